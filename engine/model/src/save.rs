@@ -86,6 +86,7 @@ pub fn mark_as_classifier(dir: &Path) -> Result<()> {
     edit_json(&dir.join(CONFIG), |config| {
         if let Some(name) = config["architectures"][0].as_str() {
             let name = name.replace("ForConditionalGeneration", "ForCausalLM");
+            let name = name.replace("LMHeadModel", "ForCausalLM");
             let name = name.replace("ForCausalLM", "ForSequenceClassification");
             config["architectures"] = json!([name]);
         }

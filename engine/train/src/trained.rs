@@ -3,8 +3,9 @@
 use std::path::Path;
 
 use fleetune_model::internal::SCORE_MODULES;
-use fleetune_model::{HEAD, adapter, expected_tensors, selected_tensors, unmatched_patterns};
+use fleetune_model::{adapter, expected_tensors, selected_tensors, unmatched_patterns};
 use fleetune_shared::internal::vision::{HasVision, TowerParts, TowerTraining, text_method};
+use fleetune_shared::model_spec::HEAD_MODULE;
 use fleetune_shared::peft::UnmatchedName;
 use fleetune_shared::recipe::{LoraBias, Method, Objective};
 use fleetune_shared::{AdapterConfig, ModelSpec, Recipe};
@@ -40,7 +41,9 @@ impl TrainedPart {
         let rewards = matches!(recipe.objective, Objective::Reward(_));
         let score = if rewards { spec.hidden_size as u64 } else { 0 };
         let in_place = |tensors: Vec<(String, Vec<usize>)>| {
-            elements(tensors.into_iter().filter(|(name, _)| !(rewards && name == HEAD)))
+            elements(
+                tensors.into_iter().filter(|(name, _)| !(rewards && name.starts_with(HEAD_MODULE))),
+            )
         };
         let parameters = match (&adapter, &recipe.method) {
             (Some(config), _) => adapter_parameters(config, spec)?,

@@ -81,6 +81,8 @@ pub(crate) fn write_files(
 
     let path = dir.join(CONFIG);
     text_name.write_config(&mut config);
+    // The key describes the base's weights. The adapter's tensors are the same with either value.
+    config.fan_in_fan_out = text_name == TextName::Gpt2;
     let mut keys = config.to_json();
     if let Some(class) = class {
         // PEFT's auto classes read the mapping only if there is no task.
@@ -130,7 +132,7 @@ fn load_with(dir: &Path, read: Reader) -> Result<Adapter> {
         };
         return Err(invalid_file(dir, why));
     }
-    let (mut tensors, towers) = read_tensors(&path, &config, read)?;
+    let (mut tensors, towers) = read_tensors(&path, &config, text_name, read)?;
     let rows = TokenRows::take(&mut tensors, &tokens).map_err(|why| invalid_file(&path, &why))?;
     let [adapted, saved] = [key("lm_head", TensorKind::A), saved_module_key(HEAD, false)];
     config.name_tied_head(tensors.contains_key(&adapted), tensors.contains_key(&saved));
@@ -194,13 +196,19 @@ fn load_with(dir: &Path, read: Reader) -> Result<Adapter> {
 /// # Errors
 /// If a file is missing or damaged.
 pub fn trained_tensors(dir: &Path) -> Result<BTreeMap<String, Tensor>> {
-    let (mut tensors, towers) = read_tensors(&dir.join(TENSORS), &config_of(dir)?, read_all)?;
+    let Settings { config, text_name, .. } = settings_of(dir)?;
+    let (mut tensors, towers) = read_tensors(&dir.join(TENSORS), &config, text_name, read_all)?;
     tensors.extend(towers.for_images().0);
     Ok(tensors)
 }
 
-fn read_tensors(path: &Path, config: &AdapterConfig, read: Reader) -> Result<(Tensors, Towers)> {
-    let (mut tensors, others) = file_layout::from_file(read(path)?, config.spelling);
+fn read_tensors(
+    path: &Path,
+    config: &AdapterConfig,
+    text_name: TextName,
+    read: Reader,
+) -> Result<(Tensors, Towers)> {
+    let (mut tensors, others) = file_layout::from_file(read(path)?, config.spelling, text_name);
     file_layout::unwrap_experts(&mut tensors, config).map_err(|why| invalid_file(path, &why))?;
     Ok((tensors, Towers(others)))
 }

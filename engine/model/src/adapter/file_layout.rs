@@ -96,7 +96,11 @@ pub(super) fn to_file(
 
 /// Splits the tensors of a file into those of the text model, with the names of the module table, and
 /// those that are passed over.
-pub(super) fn from_file(mut tensors: Tensors, spelling: Spelling) -> (Tensors, Tensors) {
+pub(super) fn from_file(
+    mut tensors: Tensors,
+    spelling: Spelling,
+    text_name: TextName,
+) -> (Tensors, Tensors) {
     // With a resized vocabulary, PEFT saves a table again under each name that its wrapper has for it.
     tensors.retain(|key, _| !key.contains(".original_module."));
     let unwrapped = |name: &str| {
@@ -104,7 +108,7 @@ pub(super) fn from_file(mut tensors: Tensors, spelling: Spelling) -> (Tensors, T
     };
     let (others, text) =
         renamed(tensors, unwrapped).into_iter().partition(|(key, _)| Spelling::passes_over(key));
-    (renamed(text, |name| spelling.canonical(name)), others)
+    (renamed(text, |name| spelling.canonical(&text_name.read(name))), others)
 }
 
 /// Inverts what [`to_file`] does to the experts' tensors. The error completes the path of the file.

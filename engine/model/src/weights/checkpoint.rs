@@ -22,7 +22,7 @@ use crate::weights::part::Part;
 use crate::weights::shards::{PART, Shards};
 use crate::weights::unread::Transposed;
 
-/// Rows of transposed experts that one core reads at a time. In the file they are columns.
+/// Rows of a transposed matrix that one core reads at a time. In the file they are columns.
 const TRANSPOSED_ROWS: usize = 64;
 
 /// Tensors of a model folder, quantised or not.
@@ -67,7 +67,9 @@ impl Checkpoint {
         own.map(|(name, shape, file)| {
             let weight = name.strip_suffix(BLOCKS).unwrap_or(name);
             let part = match self.formats.get(weight) {
-                Some(Format::Bitsandbytes(it)) => Part::whole(name, it.shape().unwrap_or(shape)),
+                Some(Format::Bitsandbytes(it)) => {
+                    Part { bitsandbytes: true, ..Part::whole(name, it.shape().unwrap_or(shape)) }
+                }
                 Some(Format::Mxfp4(it)) => Part::whole(weight, &it.shape),
                 _ => Part::whole(name, shape),
             };
@@ -153,7 +155,7 @@ impl Checkpoint {
             None => Arc::new(shards.unread(name)?),
         };
         Ok(match part.shape[..] {
-            [_, inner, out] if part.transposed => Arc::new(Transposed { source, inner, out }),
+            [.., inner, out] if part.transposed => Arc::new(Transposed { source, inner, out }),
             _ => source,
         })
     }

@@ -51,14 +51,19 @@ impl Mapped {
         }
         let mut options = MmapOptions::new();
         #[expect(unsafe_code, reason = "another process could change the file: see above")]
-        // SAFETY: the bytes are read as bf16, for which every bit pattern is valid, so a change of
-        // the file changes the model but is not undefined behaviour. Fleetune never truncates a
+        // SAFETY: the bytes are read as floats, for which every bit pattern is valid, so a change
+        // of the file changes the model but is not undefined behaviour. Fleetune never truncates a
         // file that is mapped.
         let map = unsafe { options.offset(offset).len(length).map(file)? };
         if map.as_ptr().align_offset(align_of::<bf16>()) != 0 {
             return Ok(None);
         }
         Ok(Some(Self { bytes: map, _held: TrackedBytes::of(0) }))
+    }
+
+    /// Returns the mapped bytes, for a tensor of another dtype.
+    pub(crate) fn as_bytes(&self) -> &[u8] {
+        &self.bytes
     }
 
     fn elements(&self) -> &[bf16] {

@@ -26,8 +26,8 @@ pub struct ModelFile<'a> {
     left: Vec<(Part, Dtype)>,
     /// Elements of the current part that were given.
     given: usize,
-    /// Elements of an expert that is transposed once it is complete.
-    expert: Vec<f32>,
+    /// Elements of a linear layer or an expert that is transposed once it is complete.
+    matrix: Vec<f32>,
     dtype: Dtype,
 }
 
@@ -69,7 +69,7 @@ impl<'a> ModelFile<'a> {
         let file = TensorFile::create(&partial, &entries)?;
         let dtype = tensors.first().map_or(Dtype::F32, |entry| entry.dtype);
         left.reverse();
-        Ok(Self { file, partial, source, placement, left, given: 0, expert: Vec::new(), dtype })
+        Ok(Self { file, partial, source, placement, left, given: 0, matrix: Vec::new(), dtype })
     }
 
     /// Writes the next tensor, or the next rows of one, given as f32.
@@ -85,17 +85,20 @@ impl<'a> ModelFile<'a> {
             let Some((part, dtype)) = self.left.last() else {
                 return Err(EngineError::internal("more elements than the model has"));
             };
-            let unit = if part.transposed { part.count() / part.shape[0] } else { part.count() };
+            let (unit, inner) = match part.shape[..] {
+                [.., inner, out] if part.transposed => (inner * out, Some(inner)),
+                _ => (part.count(), None),
+            };
             let (here, later) = rest.split_at((unit - self.given % unit).min(rest.len()));
             (self.given, rest) = (self.given + here.len(), later);
-            if part.transposed {
-                self.expert.extend(here);
+            if let Some(inner) = inner {
+                self.matrix.extend(here);
+                if self.matrix.len() == unit {
+                    write_transposed(&mut self.file, &self.matrix, inner, *dtype)?;
+                    self.matrix.clear();
+                }
             } else {
                 self.file.write_floats(here, *dtype)?;
-            }
-            if self.expert.len() == unit {
-                write_transposed(&mut self.file, &self.expert, part.shape[1], *dtype)?;
-                self.expert.clear();
             }
             if self.given == part.count() {
                 self.left.pop();

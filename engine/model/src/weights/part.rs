@@ -7,6 +7,8 @@ pub(crate) struct Part {
     pub(crate) name: String,
     /// Shape in the file.
     pub(crate) shape: Vec<usize>,
-    /// Whether the shape is `[E, in, out]`.
+    /// Whether the shape is `[in, out]`, or `[E, in, out]` for experts.
     pub(crate) transposed: bool,
+    /// Whether bitsandbytes quantised it, which stores every linear layer as `[out, in]`.
+    pub(crate) bitsandbytes: bool,
 }

@@ -4,6 +4,7 @@
 //!   canonical                      in files
 //!   experts.down_proj [E·out, in]  [E, out, in] │ [E, in, out] (gpt-oss) │ experts.N.down_proj.weight
 //!   experts.gate_up_proj           likewise     │ experts.N.gate_proj.weight, experts.N.up_proj.weight
+//!   linear.weight [out, in]        whole        │ [in, out] (GPT-2)
 //!   table.weight [rows, n]         whole        │ table.shard_N.weight
 //! ```
 //!
@@ -13,6 +14,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use fleetune_spec::ModelSpec;
+use fleetune_spec::internal::transposes_linears;
 use fleetune_spec::model_spec::{ModuleRole, ModuleSpec, NGramHash};
 
 use crate::Result;
@@ -21,14 +23,26 @@ use crate::weights::part::Part;
 use crate::weights::source::whole_reward_model;
 use crate::weights::source::{EMBEDDING, HEAD, SCORE};
 
+/// Ends of the names of buffers that old versions of transformers saved: RoPE frequencies and causal masks.
+const STALE_BUFFERS: [&str; 4] =
+    [".rotary_emb.inv_freq", ".attn.bias", ".attention.bias", ".masked_bias"];
+
 impl Part {
     pub(crate) fn whole(name: &str, shape: &[usize]) -> Self {
-        Self { name: name.to_owned(), shape: shape.to_vec(), transposed: false }
+        Self {
+            name: name.to_owned(),
+            shape: shape.to_vec(),
+            transposed: false,
+            bitsandbytes: false,
+        }
     }
 
     /// Returns the part in which publishers store the whole tensor `name` of `module`.
     fn published(spec: &ModelSpec, module: &ModuleSpec, name: &str, shape: &[usize]) -> Self {
         let whole = Self::whole(&spec.published_name(name), shape);
+        if module.role == ModuleRole::Linear && module.is_matrix(name) && transposes_linears(spec) {
+            return Self { shape: vec![shape[1], shape[0]], transposed: true, ..whole };
+        }
         let (ModuleRole::Experts(experts), true) = (module.role, module.is_matrix(name)) else {
             return whole;
         };
@@ -96,8 +110,9 @@ impl Placement {
         for (name, values) in hash_constants(spec) {
             placement.constants.extend(found.left.remove(&name).map(|(it, _)| (it.name, values)));
         }
-        // Redundant: the head of a tied model, and RoPE frequencies that old versions saved.
-        found.left.retain(|name, _| name != HEAD && !name.ends_with(".rotary_emb.inv_freq"));
+        let is_stale = |name: &str| STALE_BUFFERS.iter().any(|end| name.ends_with(end));
+        // Only a tied model still has its head here, which is redundant.
+        found.left.retain(|name, _| name != HEAD && !is_stale(name));
         let Some((Part { name, shape, .. }, file)) = found.left.into_values().next() else {
             return Ok(placement);
         };
@@ -132,7 +147,9 @@ impl Placement {
                 matches!(&parts[..], [part] if part.name == *name && part.shape.len() == shape.len())
             })
         };
-        if self.unused.is_empty() && tensors.iter().all(is_canonical) {
+        // GPT-2's files may lack the prefix that a head or a score needs beside it, or be quantised and
+        // therefore not transposed.
+        if transposes_linears(spec) || self.unused.is_empty() && tensors.iter().all(is_canonical) {
             return published;
         }
         let mut copy = self.clone();
@@ -157,7 +174,15 @@ impl Found<'_> {
         shape: &[usize],
     ) -> Result<Vec<Part>> {
         let published = Part::published(spec, module, name, shape);
-        if self.left.get(name).is_some_and(|(part, _)| part.shape == shape) {
+        let has_canonical_layout = |part: &Part| {
+            // The shape of a square matrix does not tell whether it is transposed.
+            if published.transposed && module.role == ModuleRole::Linear {
+                part.name == name || part.bitsandbytes
+            } else {
+                part.shape == shape
+            }
+        };
+        if self.left.get(name).is_some_and(|(part, _)| has_canonical_layout(part)) {
             return Ok(vec![self.take(name, Part::whole(name, shape))?]);
         }
         // Qwen published these as `[E, in, out]`. As in transformers, only the shape tells.
@@ -206,7 +231,9 @@ impl Found<'_> {
     fn take(&mut self, name: &str, expected: Part) -> Result<Part> {
         let shape = &expected.shape;
         match self.left.remove(name) {
-            Some((part, _)) if part.shape == *shape => Ok(Part { name: part.name, ..expected }),
+            Some((part, _)) if part.shape == *shape => {
+                Ok(Part { transposed: expected.transposed, ..part })
+            }
             Some((Part { name, shape: other, .. }, file)) => {
                 let why = format!("tensor `{name}` is {other:?}, the configuration says {shape:?}");
                 Err(invalid_file(file, &why))

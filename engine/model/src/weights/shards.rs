@@ -2,7 +2,7 @@
 //!
 //! bf16 tensors that stay in bf16 are memory-mapped. Tensors converted to f32 are copied anyway, so
 //! they are read in chunks: the buffer is small, and a file truncated meanwhile causes an error
-//! instead of SIGBUS.
+//! instead of SIGBUS. Transposed tensors of any dtype are mapped while they are read.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -189,11 +189,11 @@ impl Shards {
         Unread::new(bytes.clone(), *dtype).ok_or_else(why)
     }
 
-    /// Returns [`Self::unread`], through a memory map if it is bf16.
+    /// Returns [`Self::unread`], through a memory map.
     pub(crate) fn map_unread(&self, name: &str) -> Result<Arc<dyn QuantizedStorage>> {
         Ok(match self.entry(name)?.map(Mapped::open_unread)? {
             Some(mapped) => Arc::new(mapped),
-            None => Arc::new(self.unread(name)?),
+            None => Arc::new(self.unread(name)?.mapped()?),
         })
     }
 

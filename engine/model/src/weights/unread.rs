@@ -11,6 +11,7 @@ use candle_core::quantized::GgmlDType;
 use fleetune_compute::quant::{QuantizedMatrix, QuantizedStorage, check_range, dequantize_blocks};
 use safetensors::tensor::Dtype;
 
+use crate::weights::mapped::Mapped;
 use crate::{EngineError, Result};
 
 /// Bytes of one tensor in a file.
@@ -45,6 +46,8 @@ impl FileBytes {
 pub(crate) struct Unread {
     bytes: FileBytes,
     kind: GgmlDType,
+    /// Map of `bytes`, which is read in place of the file.
+    map: Option<Mapped>,
 }
 
 impl Unread {
@@ -56,7 +59,15 @@ impl Unread {
             Dtype::BF16 => GgmlDType::BF16,
             _ => return None,
         };
-        Some(Self { bytes, kind })
+        Some(Self { bytes, kind, map: None })
+    }
+
+    /// Reads through a memory map from now on, if the bytes can be mapped.
+    pub(crate) fn mapped(self) -> Result<Self> {
+        let FileBytes { path, file, offset, len } = &self.bytes;
+        let map = Mapped::open_unread(file, *offset, *len as u64);
+        let map = map.map_err(|e| EngineError::io(path, e))?;
+        Ok(Self { map, ..self })
     }
 }
 
@@ -71,6 +82,11 @@ impl QuantizedStorage for Unread {
 
     fn dequantize_into(&self, from: usize, out: &mut [f32]) -> Result<()> {
         let size = self.kind.type_size();
+        if let Some(map) = &self.map {
+            check_range(self.count(), from, out.len())?;
+            let bytes = &map.as_bytes()[from * size..][..out.len() * size];
+            return dequantize_blocks(self.kind, bytes, out);
+        }
         if self.kind == GgmlDType::F32 && cfg!(target_endian = "little") {
             return self.bytes.read_into(from * size, bytemuck::cast_slice_mut(out));
         }
@@ -78,7 +94,7 @@ impl QuantizedStorage for Unread {
     }
 }
 
-/// Tensor `[E, in, out]`, read as `[E · out, in]`.
+/// Tensor `[E, in, out]`, read as `[E · out, in]`. `E` is 1 for a linear layer.
 #[derive(Debug)]
 pub(crate) struct Transposed {
     pub(crate) source: Arc<dyn QuantizedStorage>,

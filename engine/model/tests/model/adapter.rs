@@ -144,7 +144,6 @@ fn configurations_we_cannot_serve_are_named() {
         ("peft_type", json!("IA3"), "does not belong to the `peft_type`"),
         ("use_dora", json!(true), "has no lora_magnitude_vector, but `use_dora` is true"),
         ("lora_bias", json!(true), "has no lora_B.bias, but `lora_bias` is true"),
-        ("fan_in_fan_out", json!(true), "`fan_in_fan_out`"),
         ("rank_pattern", json!({"q_proj": 4}), "not of rank 4"),
         ("init_lora_weights", json!("corda"), "`init_lora_weights` is \"corda\""),
         ("r", json!(0), "`r` is 0"),

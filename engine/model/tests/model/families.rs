@@ -160,7 +160,7 @@ impl Family {
         };
         let last = self.load(Quantization::Float32).spec().num_hidden_layers - 1;
         let last = TargetModules::Word(format!(
-            r".*layers\.{last}\..*(q_proj|in_proj|in_proj_a|down_proj|w2)"
+            r".*layers\.{last}\..*(q_proj|in_proj|in_proj_a|down_proj|w2|c_fc|dense)"
         ));
         for config in [
             all.clone(),
@@ -243,6 +243,8 @@ macro_rules! families {
 families! {
     gemma3: "gemma3";
     gemma4: "gemma4", "gemma4_moe", "gemma4_unified", "gemma4-text";
+    gpt2: "gpt2", "gpt2-untied";
+    gpt_neox: "gpt_neox", "gpt_neox-tied";
     gpt_oss: "gpt_oss", "gpt_oss-tied";
     granite: "granite", "granite-untied";
     granite_hybrid: "granite_hybrid-dense", "granite_hybrid";
@@ -250,7 +252,9 @@ families! {
     lfm3: "lfm3-plain", "lfm3";
     ministral3: "ministral3-text", "ministral3";
     nemotron_h: "nemotron_h", "nemotron_h-dense";
+    olmo2: "olmo2";
     olmo3: "olmo3", "olmo3-tied";
+    phi: "phi";
     qwen3_moe: "qwen3_moe", "qwen3_moe-tied";
     qwen3_5: "qwen3_5-text", "qwen3_5";
     qwen3_5_moe: "qwen3_5_moe", "qwen3_5_moe-text";

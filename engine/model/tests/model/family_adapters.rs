@@ -69,7 +69,7 @@ fn assert_decodes(family: &str, folder: &Path, trained: &Model) {
 
 #[test]
 fn adapters_of_peft_give_its_logits_and_are_saved_as_it_saves_them() {
-    for family in ["qwen3_5", "qwen3_moe", "gpt_oss"] {
+    for family in ["qwen3_5", "qwen3_moe", "gpt_oss", "gpt2", "gpt_neox", "phi"] {
         let reference = tensors(&format!("families/{family}/adapter/logits.safetensors"));
         let ids = reference["input_ids"].to_vec1::<i64>().unwrap();
         let ids: Vec<_> = ids.into_iter().map(|id| id as u32).collect();
@@ -92,6 +92,26 @@ fn adapters_of_peft_give_its_logits_and_are_saved_as_it_saves_them() {
         assert!(
             expected.iter().all(|(key, tensor)| max_abs(&saved[key], tensor) == 0.0),
             "{family}"
+        );
+    }
+}
+
+#[test]
+fn a_rewritten_adapter_keeps_the_names_and_the_orientation_of_its_base() {
+    let keys = |folder: &Path| {
+        let config: Value =
+            serde_json::from_slice(&std::fs::read(folder.join(CONFIG)).unwrap()).unwrap();
+        ["fan_in_fan_out", "target_modules", "rank_pattern"].map(|key| config[key].clone())
+    };
+    for (family, wrong) in [("gpt2", false), ("gpt_neox", true)] {
+        // PEFT corrects the key too.
+        let folder = edited(family, |config, _| config["fan_in_fan_out"] = wrong.into());
+        let out = tempfile::tempdir().unwrap();
+        adapter::write(out.path(), &adapter::load(folder.path()).unwrap()).unwrap();
+        assert_eq!(keys(out.path()), keys(&peft_folder(family)));
+        let resumed = adapter::trained_tensors(out.path()).unwrap();
+        assert!(
+            with_folder(family, out.path()).trainables().all(|it| resumed.contains_key(&it.name))
         );
     }
 }
@@ -120,11 +140,13 @@ fn round_trip(family: &str, keys: &str) {
     assert_eq!(unmatched.unwrap(), []);
 }
 
-const FAMILIES: [&str; 18] = [
+const FAMILIES: [&str; 22] = [
     "gemma3",
     "gemma4",
     "gemma4_moe",
     "gemma4_unified",
+    "gpt2",
+    "gpt_neox",
     "gpt_oss",
     "granite",
     "granite_hybrid",
@@ -133,7 +155,9 @@ const FAMILIES: [&str; 18] = [
     "lfm3",
     "ministral3",
     "nemotron_h",
+    "olmo2",
     "olmo3",
+    "phi",
     "qwen3_5",
     "qwen3_5_moe",
     "qwen3_moe",
@@ -159,6 +183,11 @@ fn other_kinds_of_adapters_survive_saving() {
         ("gemma4_moe", "use_dora: true"),
         ("gemma4_moe", "init_lora_weights: pissa"),
         ("qwen3_5_moe", "init_lora_weights: pissa"),
+        ("gpt2", "init_lora_weights: pissa"),
+        ("gpt2", "target_modules: [wte, c_attn]\nmodules_to_save: [ln_f]"),
+        ("gpt_neox", "use_dora: true\nbias: all"),
+        ("gpt_neox", "modules_to_save: [embed_in, embed_out]"),
+        ("phi", "modules_to_save: [lm_head]"),
         ("qwen4_moe", EXPERTS),
         ("gemma4_moe", "target_modules: []\ntarget_parameters: [experts.gate_up_proj]"),
         ("granite_hybrid", "target_parameters: [experts.down_proj, router.weight]"),

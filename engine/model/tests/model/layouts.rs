@@ -18,14 +18,17 @@ use tempfile::{TempDir, tempdir};
 use crate::{fixture, max_abs, rows, tensors};
 
 /// One family for each way to name and to split tensors.
-const LAYOUTS: [&str; 9] = [
+const LAYOUTS: [&str; 12] = [
     "gemma3",
     "gemma4",
+    "gpt2-untied",
+    "gpt_neox-tied",
     "gpt_oss",
     "granite_hybrid",
     "lfm2_moe",
     "lfm3",
     "nemotron_h",
+    "phi",
     "qwen3_moe",
     "qwen4_moe",
 ];
@@ -102,6 +105,54 @@ fn a_saved_model_has_the_tensors_and_the_configuration_of_its_base() {
 }
 
 #[test]
+fn results_have_the_usual_prefix_and_no_stale_buffers() {
+    for (family, buffers) in [("gpt2", 2), ("gpt_neox", 3)] {
+        // OpenAI's own files have no prefix.
+        let base = edited(family, |all| {
+            let named = std::mem::take(all).into_iter();
+            *all = named.map(|(name, it)| (name.replace("transformer.", ""), it)).collect();
+        });
+        let out = saved(&Model::load(base.path()).unwrap(), base.path());
+        let (old, new) = (read(&path(family)), read(out.path()));
+        assert_eq!(old.len(), new.len() + buffers, "{family}");
+        assert!(new.iter().all(|(name, it)| old[name] == *it), "{family}");
+    }
+}
+
+#[test]
+fn bitsandbytes_does_not_transpose_the_layers_of_gpt2() {
+    for how in [nf4(false), Quantization::EightBit { bfloat16: false }] {
+        let canonical = tempdir().unwrap();
+        write_quantized_base(&path("gpt2"), how, &canonical.path().join("model.safetensors"))
+            .unwrap();
+        let spec = spec_of(&path("gpt2")).unwrap();
+        let base = edited("gpt2", |all| {
+            let named = read(canonical.path()).into_iter();
+            *all = named.map(|(name, it)| (spec.published_name(&name), it)).collect();
+        });
+        assert_eq!(max_abs(&logits_as(base.path(), how), &logits_as(&path("gpt2"), how)), 0.0);
+        let model = Model::load(base.path()).unwrap();
+        let again = Model::load(saved(&model, base.path()).path()).unwrap();
+        assert_eq!(max_abs(&logits(&again), &logits(&model)), 0.0);
+    }
+}
+
+#[test]
+fn whole_reward_models_name_their_class_and_keep_their_scores() {
+    for (family, class) in [("gpt2", "GPT2"), ("gpt_neox", "GPTNeoX"), ("phi", "Phi")] {
+        let mut model = Model::load(&path(family)).unwrap();
+        model.add_score_head(None, 1).unwrap();
+        let out = saved(&model, &path(family));
+        assert!(config_text(out.path()).contains(&format!("\"{class}ForSequenceClassification\"")));
+        let reference = tensors(&format!("families/{family}/reference.safetensors"));
+        let batch = crate::batch(&rows(&reference, ""));
+        let [expected, found] = [model, Model::open_reward_model(out.path()).unwrap()]
+            .map(|it| it.scores(&batch).unwrap());
+        assert!(expected.iter().zip(found).all(|(a, b)| (a - b).abs() < 1e-5), "{family}");
+    }
+}
+
+#[test]
 fn an_infinite_number_keeps_its_spelling() {
     for (infinity, is_bare) in [("Infinity", true), (r#"{"__float__": "Infinity"}"#, false)] {
         let base = edited("nemotron_h", |_| ());
@@ -131,7 +182,7 @@ fn a_checkpoint_loads_and_is_saved_in_the_layout_of_transformers() {
 
 #[test]
 fn bf16_files_give_the_same_model_mapped_copied_and_unread() {
-    for family in ["gemma4", "gpt_oss", "granite_hybrid", "qwen3_moe", "qwen4_moe"] {
+    for family in ["gemma4", "gpt2", "gpt_oss", "granite_hybrid", "qwen3_moe", "qwen4_moe"] {
         let halved = edited(family, |all| {
             for (dtype, shape, bytes) in all.values_mut() {
                 if *dtype == Dtype::F32 && shape.len() > 1 {
@@ -172,7 +223,8 @@ fn a_table_stays_in_its_file_unless_it_is_trained() {
 
 #[test]
 fn a_quantised_base_has_the_bits_and_the_identity_of_its_original() {
-    let families = ["gemma4", "gpt_oss", "nemotron_h", "qwen4_moe", "formats/qwen3_5-fp8"];
+    let families =
+        ["gemma4", "gpt_oss", "nemotron_h", "qwen4_moe", "formats/qwen3_5-fp8", "gpt2", "gpt_neox"];
     for (family, how) in families
         .into_iter()
         .zip([nf4(true), Quantization::EightBit { bfloat16: true }].into_iter().cycle())

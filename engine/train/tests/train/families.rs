@@ -50,6 +50,8 @@ fn resumed_runs_equal_uninterrupted_ones() {
         ("qwen3_5_moe-text", json!({"packing": true}), "adapter_model.safetensors"),
         ("qwen4_moe-text", json!({"use_peft": false}), "model.safetensors"),
         ("gemma4-text", json!({"use_peft": false, "dtype": "bfloat16"}), "model.safetensors"),
+        ("gpt2-untied", json!({"use_peft": false}), "model.safetensors"),
+        ("gpt_neox-tied", json!({}), "adapter_model.safetensors"),
         ("gpt_oss-tied", json!({"use_peft": false}), "model.safetensors"),
     ] {
         resumes(|| scenario(name, &folder, &keys), file);
