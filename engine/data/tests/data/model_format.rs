@@ -227,3 +227,21 @@ fn a_stale_id_of_bos_becomes_that_of_the_vocabulary() {
     let tokenizer = Tokenizer::load(base.path()).unwrap();
     assert_eq!(tokenizer.prefix_ids(), tokenizer.encode_with_specials(bos).unwrap());
 }
+
+#[test]
+fn gpt2_has_special_tokens_that_its_files_do_not_name() {
+    let base = tempdir().unwrap();
+    let vocabulary = include_str!("../../../../tests/fixtures/models/tiny-llama/tokenizer.json");
+    fs::write(base.path().join("tokenizer.json"), vocabulary).unwrap();
+    let named = |model_type: &str, config: Value| {
+        let model = json!({"model_type": model_type}).to_string();
+        fs::write(base.path().join("config.json"), model).unwrap();
+        write_config(base.path(), &config);
+        let tokenizer = Tokenizer::load(base.path()).unwrap();
+        ["bos_token", "eos_token", "pad_token"].map(|name| tokenizer.named(name))
+    };
+    assert_eq!(named("gpt2", json!({"model_max_length": 1024})), [Some(0), Some(0), None]);
+    assert_eq!(named("gpt2", json!({"eos_token": "<|im_end|>"})), [Some(0), Some(2), None]);
+    assert_eq!(named("gpt2", json!({"tokenizer_class": "BertTokenizer"})), [None; 3]);
+    assert_eq!(named("llama", json!({})), [None; 3]);
+}

@@ -6,13 +6,14 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
+use fleetune_spec::model_spec;
 use fleetune_spec::recipe::Prompting;
 use serde_json::Value;
 use tokenizers::AddedToken;
 
 use super::files::{
-    CONFIG, GENERATION, PROCESSOR_FILES, RECIPE_TEMPLATE, SPECIALS, TEMPLATE, TOOL_TEMPLATE,
-    TOOL_USE, VOCABULARY, json,
+    CONFIG, CONFIG_BYTES_MAX, GENERATION, PROCESSOR_FILES, RECIPE_TEMPLATE, SPECIALS, TEMPLATE,
+    TOOL_TEMPLATE, TOOL_USE, VOCABULARY, json,
 };
 use super::{Extras, ImageFormat, TEMPLATE_BYTES_MAX, Tokenizer, file, prompt_file, to_error};
 use crate::{BasicError, Result};
@@ -20,6 +21,8 @@ use crate::{BasicError, Result};
 /// Maximum size of `tokenizer.json`.
 pub const TOKENIZER_BYTES_MAX: u64 = 512 << 20;
 const NAMES: [&str; 4] = ["bos_token", "eos_token", "pad_token", "unk_token"];
+/// Default of transformers' `GPT2Tokenizer` for all [`NAMES`] but `pad_token`.
+const GPT2_TOKEN: &str = "<|endoftext|>";
 /// Keys of lists of further special tokens, in older and newer versions of transformers.
 const MORE_NAMES: [&str; 2] = ["additional_special_tokens", "extra_special_tokens"];
 
@@ -106,8 +109,12 @@ fn extras(folder: &Path) -> Result<Extras> {
     let map = json(&folder.join(SPECIALS))?;
     let generation = json(&folder.join(GENERATION))?;
     let mut extras = Extras::default();
+    // GPT-2's files name neither the class of their tokenizer nor any token.
+    let has_defaults = config["tokenizer_class"].is_null() && is_gpt2(folder)?;
     for name in NAMES {
-        if let Some(text) = token_text(&config[name]).or_else(|| token_text(&map[name])) {
+        let default = (has_defaults && name != "pad_token").then_some(GPT2_TOKEN);
+        if let Some(text) = token_text(&config[name]).or_else(|| token_text(&map[name])).or(default)
+        {
             extras.names.push((name.to_owned(), text.to_owned()));
         }
     }
@@ -143,6 +150,13 @@ fn extras(folder: &Path) -> Result<Extras> {
         extras.tool_template = named(templates, TOOL_USE).map(of_file);
     }
     Ok(extras.with_prompting(prompt_file::of_folder(folder)?))
+}
+
+/// Returns whether `folder` has the configuration of a GPT-2. Loading the model reports invalid JSON.
+fn is_gpt2(folder: &Path) -> Result<bool> {
+    let path = folder.join(model_spec::CONFIG);
+    let Some(text) = file::text_if_any(&path, CONFIG_BYTES_MAX)? else { return Ok(false) };
+    Ok(model_spec::object(&text).is_ok_and(|keys| Value::Object(keys)["model_type"] == "gpt2"))
 }
 
 /// Reads the way of asking that a folder has saved, without its tokenizer.
