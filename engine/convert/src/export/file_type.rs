@@ -143,7 +143,7 @@ impl FileType {
         }
     }
 
-    /// Returns the type of a model's weight. Vectors, routers and convolutions stay in f32.
+    /// Returns the type of a model's weight. Vectors, routers, convolutions and positions stay in f32.
     pub(super) fn for_tensor(self, place: &TensorPlace<'_>) -> TensorType {
         use ModuleRole::{Embedding, Experts, Head, Linear, Table};
         let (&[.., _, width], Embedding | Head | Table | Linear | Experts(_)) =
@@ -154,6 +154,7 @@ impl FileType {
         let is_head = place.role == Head || (place.is_tied && place.role == Embedding);
         let is_table = matches!(place.role, Embedding | Head | Table);
         let kind = match (self, self.for_matrices()) {
+            _ if place.is("position_embd") => TensorType::F32,
             (_, TensorType::Block(_)) if place.is("per_layer_model_proj") => TensorType::F16,
             // The embedding and the head are the most sensitive to quantization.
             (Self::Q4_0 | Self::Q4_1, _) if is_table => TensorType::Block(GgmlDType::Q8_0),

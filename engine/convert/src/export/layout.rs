@@ -78,6 +78,11 @@ pub(super) fn parts(spec: &ModelSpec, module: &ModuleSpec) -> Vec<Part> {
         ("attn_q" | "attn_k", _) if ROTATE_PAIRS.contains(&spec.gguf_architecture()) => {
             (Order::Pairs(spec.head_dim), Order::Same)
         }
+        // Each head has its query, key and value together; llama.cpp expects all queries first.
+        ("attn_qkv", _) if spec.gguf_architecture() == "gptneox" => {
+            let (groups, width) = (spec.num_attention_heads, spec.head_dim);
+            (Order::Tiled { start: 0, groups, heads: 3 * groups, width }, Order::Same)
+        }
         (name, Some(RecurrentMixer::DeltaNet(layer))) => value_heads(name, &layer),
         _ => (Order::Same, Order::Same),
     };
@@ -146,9 +151,26 @@ impl Part {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::export::limits::tests::spec;
 
     fn sources(order: Order, count: usize) -> Vec<usize> {
         (0..order.count(count)).map(|at| order.source(at)).collect()
+    }
+
+    #[test]
+    fn only_the_fused_heads_of_gpt_neox_are_regrouped() {
+        for (model_type, expected) in [
+            ("gpt_neox", [0, 3, 6, 9, 1, 4, 7, 10, 2, 5, 8, 11]),
+            ("gpt2", [0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11]),
+        ] {
+            let spec = spec(model_type, &serde_json::json!({}));
+            let module = spec.modules().into_iter().find(|it| it.gguf == "attn_qkv").unwrap();
+            let rows = sources(parts(&spec, &module)[0].rows, 192);
+            assert_eq!(
+                rows,
+                expected.map(|head| Vec::from_iter(16 * head..16 * head + 16)).concat()
+            );
+        }
     }
 
     #[test]

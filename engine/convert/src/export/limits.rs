@@ -16,6 +16,8 @@ const UNKNOWN: [&str; 2] = ["lfm3", "qwen4exp"];
 /// Architectures with a bias in the output of attention, and those with biases in the MLP.
 const ATTENTION_BIASES: [&str; 5] = ["llama", "gpt-oss", "granite", "granitemoe", "granitehybrid"];
 const MLP_BIASES: [&str; 3] = ["llama", "granite", "nemotron_h"];
+/// Architectures with GELU in an MLP without a gate, and a bias in every linear layer of a block.
+const LIKE_GPT2: [&str; 3] = ["gpt2", "gptneox", "phi2"];
 
 /// A property of a model, and whether the model has it.
 type Rule = (&'static str, bool);
@@ -65,6 +67,9 @@ fn differs(a: f64, b: f64) -> bool {
 
 fn layers(spec: &ModelSpec) -> Vec<Rule> {
     let has = |kind| (0..spec.num_hidden_layers).any(|block| spec.layer_type(block) == kind);
+    if is(spec, &LIKE_GPT2) {
+        return vec![("`attention_bias` false", !spec.attention_output_bias)];
+    }
     vec![
         (
             "biases in o_proj or the MLP",
@@ -207,8 +212,8 @@ fn reuses_other_keys(spec: &ModelSpec, block: usize) -> bool {
 }
 
 fn constants(spec: &ModelSpec) -> Vec<Rule> {
-    let is_gemma = spec.gguf_architecture().starts_with("gemma");
-    let activation = if is_gemma { Activation::GeluTanh } else { Activation::Silu };
+    let has_gelu = spec.gguf_architecture().starts_with("gemma") || is(spec, &LIKE_GPT2);
+    let activation = if has_gelu { Activation::GeluTanh } else { Activation::Silu };
     let has_other_activation = match spec.features.mlp {
         MlpKind::Gated | MlpKind::FusedGated => spec.hidden_act != activation,
         MlpKind::SquaredRelu | MlpKind::ClampedSwiglu { .. } => false,
@@ -268,6 +273,7 @@ pub(super) mod tests {
             ("llama", json!({"hidden_act": "gelu_pytorch_tanh"}), "activation"),
             ("smollm3", json!({"no_rope_layer_interval": 3}), "`no_rope_layers`"),
             ("olmo3", json!({"layer_types": [full, sliding, sliding, full]}), "windows"),
+            ("gpt_neox", json!({"attention_bias": false}), "`attention_bias` false"),
             ("gpt_oss", json!({"swiglu_limit": 1.5}), "`swiglu_limit`"),
             ("qwen3_5_text", json!({"linear_key_head_dim": 64}), "`linear_key_head_dim`"),
             ("qwen3_5_text", json!({"layer_types": [full, linear, linear, full]}), "interval"),

@@ -30,13 +30,13 @@ pub(super) fn for_model(
         ("general.file_type".to_owned(), Value::U32(kind.file_type())),
         ("general.quantization_version".to_owned(), Value::U32(2)),
     ];
+    let epsilon = ("attention.layer_norm_epsilon", Value::F32(spec.rms_norm_eps as f32));
     let own = match architecture {
         "gemma4" => gemma4(spec),
         "granite" | "granitemoe" | "granitehybrid" => granite(spec),
-        // Later builds of llama.cpp require it beside the epsilon of RMS norms.
-        "nemotron_h" | "nemotron_h_moe" => {
-            vec![("attention.layer_norm_epsilon", Value::F32(spec.rms_norm_eps as f32))]
-        }
+        // Nemotron-H has only RMS norms, but later builds of llama.cpp require the key.
+        "gpt2" | "phi2" | "nemotron_h" | "nemotron_h_moe" => vec![epsilon],
+        "gptneox" => vec![epsilon, ("use_parallel_residual", Value::Bool(true))],
         "qwen35" | "qwen35moe" => qwen35(spec, tower),
         "qwen2vl" => vec![sections(spec, tower)],
         "qwen3vl" | "qwen3vlmoe" => qwen3vl(spec, tower),

@@ -22,7 +22,7 @@ use super::{
 use crate::Result;
 
 /// Architectures that have a head even if it equals the embedding.
-const WITH_HEAD: [&str; 2] = ["gpt-oss", "olmo2"];
+const WITH_HEAD: [&str; 3] = ["gpt-oss", "gptneox", "olmo2"];
 
 /// Exports the model at `model`, a folder or GGUF file, with its tokenizer to the file `out`. Of a
 /// multimodal model it exports the text part.

@@ -42,6 +42,11 @@ fn only_linear_layers_experts_and_tables_are_quantised() {
         ("qwen3_5_moe", "blk.0.ssm_conv1d.weight", &[64, 4], F32),
         ("granite_hybrid", "blk.0.ssm_norm.weight", &[1, 96], F32),
         ("granite_hybrid", "blk.0.ssm_out.weight", &[48, 96], Q8_0),
+        ("gpt2", "position_embd.weight", &[256, 32], F32),
+        ("gpt2", "blk.0.attn_qkv.weight", &[96, 32], Q8_0),
+        ("gpt_neox", "output_norm.bias", &[32], F32),
+        ("olmo2", "blk.0.attn_k_norm.weight", &[16], F32),
+        ("phi", "output.bias", &[512], F32),
         ("gemma4", "per_layer_model_proj.weight", &[48, 64], F16),
         ("gemma4_moe", "blk.0.ffn_gate_up_exps.weight", &[4, 48, 64], Q8_0),
     ] {

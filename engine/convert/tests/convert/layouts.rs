@@ -70,6 +70,17 @@ fn a_merged_model_has_the_layout_of_its_base() {
 }
 
 #[test]
+fn transposed_and_fused_layers_are_merged() {
+    for family in ["gpt2", "gpt_neox", "phi"] {
+        let base = model(family);
+        let (out, difference) = merged(base.path(), family, MergeOnto::AsStored);
+        assert!(difference < 2e-4, "{family}: {difference}");
+        let old = tensors(base.path());
+        assert!(tensors(out.path()).iter().all(|(name, it)| old[name].0 == it.0), "{family}");
+    }
+}
+
+#[test]
 fn quantised_bases_are_merged_into_floats() {
     let four = MergeOnto::Dequantized4bit { fp4: false, double: true };
     for (base, family, onto, bound) in [
@@ -87,7 +98,7 @@ fn quantised_bases_are_merged_into_floats() {
 
 #[test]
 fn the_mean_of_a_model_and_itself_has_its_tensors() {
-    for family in ["gpt_oss", "nemotron_h", "qwen4_moe"] {
+    for family in ["gpt_oss", "nemotron_h", "phi", "qwen4_moe"] {
         let (base, out) = (model(family), tempdir().unwrap());
         let entry = format!("{{model: {}, parameters: {{weight: 0.5}}}}", base.path().display());
         let merge =
@@ -104,6 +115,9 @@ fn a_vocabulary_grows_unless_other_tables_depend_on_it() {
         let out = tempdir().unwrap();
         add_tokens(model(family).path(), &["[unit]".into()], &[], out.path()).map(|()| out)
     };
+    for family in ["gpt2", "gpt_neox"] {
+        assert_eq!(Model::load(grown(family).unwrap().path()).unwrap().spec().vocab_size, 513);
+    }
     let out = grown("qwen3_5_moe").unwrap();
     assert_eq!(Model::load(out.path()).unwrap().spec().vocab_size, 513);
     assert!(tensors(out.path()).keys().eq(tensors(model("qwen3_5_moe").path()).keys()));
@@ -113,7 +127,9 @@ fn a_vocabulary_grows_unless_other_tables_depend_on_it() {
         (&config["text_config"]["vocab_size"], config.get("vocab_size")),
         (&513.into(), None)
     );
-    for (family, why) in [("gemma4", "per-layer embeddings"), ("qwen4_moe", "n-grams")] {
+    for (family, why) in
+        [("gemma4", "per-layer embeddings"), ("qwen4_moe", "n-grams"), ("phi", "bias")]
+    {
         assert!(grown(family).unwrap_err().to_string().contains(why));
     }
 }

@@ -127,7 +127,7 @@ impl Sources {
         match ModelSpec::block_of(name) {
             Some(block) if blocks > 1 => block as f64 / (blocks - 1) as f64,
             Some(_) => 1.0,
-            None if name.starts_with("model.embed_tokens") => 0.0,
+            None if name.starts_with("model.embed_tokens") || name == "model.wpe.weight" => 0.0,
             None => 1.0,
         }
     }
