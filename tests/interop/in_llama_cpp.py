@@ -11,8 +11,9 @@ from transformers import AutoModelForCausalLM
 
 MODELS = Path(__file__).parent.parent / "fixtures/models"
 TOLERANCE = 1e-4
-# llama.cpp takes Gemma's GELU from a table of f16.
-TOLERANCE_GEMMA = 1e-2
+# llama.cpp takes GELU from a table of f16.
+TOLERANCE_GELU = 1e-2
+WITH_GELU = ["gemma", "gpt2", "gptneox", "phi2"]
 IDS = [7 + 37 * i % 500 for i in range(24)]
 SIX_BLOCKS = {"num_hidden_layers": 6, "layer_types": ["sliding_attention"] * 5 + ["full_attention"]}
 YARN = {"rope_type": "yarn", "rope_theta": 10000.0, "factor": 4.0, "original_max_position_embeddings": 64}
@@ -47,7 +48,7 @@ def compare(name: str, server: Server, ids: list[int], logits: torch.Tensor, **r
     assert len(found) == len(logits), name
     expected = logits.log_softmax(-1).tolist()
     difference = max(abs(token["logprob"] - expected[token["id"]]) for token in found)
-    tolerance = TOLERANCE_GEMMA if "gemma" in name else TOLERANCE
+    tolerance = TOLERANCE_GELU if any(it in name for it in WITH_GELU) else TOLERANCE
     print(f"llama.cpp, {name}: largest difference of a log-probability {difference:.1e} (allowed {tolerance:.0e})")
     assert difference <= tolerance, name
 

@@ -23,7 +23,7 @@ SEVEN = ["q_proj", "k_proj", "v_proj", "o_proj", "gate_proj", "up_proj", "down_p
 TOLERANCE = 2e-4
 # Fixture, keys of the adapter, and whether it can be combined.
 FAMILIES: list[tuple[str, dict[str, object], bool]] = [
-    *[(name, {}, True) for name in ["gemma3", "gemma4", "gemma4_unified", "ministral3", "qwen3_5", "qwen3_moe"]],
+    *[(name, {}, True) for name in ["gemma3", "gemma4", "gemma4_unified", "gpt2", "gpt_neox", "ministral3", "phi", "qwen3_5", "qwen3_moe"]],
     ("qwen3_5", {"target_modules": ["q_proj", "proj", "pos_embed"], "rank_pattern": {"attn.proj": 4}}, True),
     ("qwen3_5", {"target_modules": ["q_proj", "proj"], "modules_to_save": ["merger"], "use_dora": True}, False),
     ("gemma3", {"target_modules": ["q_proj"], "modules_to_save": ["multi_modal_projector"], "bias": "lora_only"}, False),
@@ -132,7 +132,7 @@ def main(work: Path) -> None:
         for keys in TOKENS:
             for added in [0, 3]:
                 check_tokens(fixture, keys, added, case(fixture, keys, added))
-    for fixture in ["models/tiny-llama", "families/qwen3_5/model", "families/gemma3/model"]:
+    for fixture in ["models/tiny-llama", *(f"families/{it}/model" for it in ["qwen3_5", "gemma3", "gpt2", "gpt_neox", "phi"])]:
         check_reward(fixture, case(fixture, "reward"))
 
 

@@ -13,11 +13,18 @@ use fleetune_shared::{AdapterConfig, Recipe};
 use crate::interop::{apart, fixture};
 
 /// Cases beside the default LoRA of each family, with their recipe keys.
-const SPECIAL: [(&str, &str); 17] = [
+const SPECIAL: [(&str, &str); 24] = [
     ("gemma3.excluded", "exclude_modules: [o_proj]\nlayers_to_transform: [1]"),
     ("gemma4.tables", "target_modules: [embed_tokens, q_proj]\nmodules_to_save: [norm]"),
     ("gemma4_moe.dora", "use_dora: true"),
     ("gemma4_moe.experts", "target_modules: []\ntarget_parameters: [experts.gate_up_proj]"),
+    ("gpt2.dora", "use_dora: true\nlayers_to_transform: [1]"),
+    ("gpt2.ia3", "peft_type: IA3"),
+    ("gpt2.tables", "target_modules: [wte, c_attn]\nmodules_to_save: [ln_f]"),
+    ("gpt_neox.ia3", "peft_type: IA3"),
+    ("gpt_neox.tables", "use_dora: true\nmodules_to_save: [embed_in, embed_out]"),
+    ("phi.biases", "bias: all"),
+    ("phi.ia3", "peft_type: IA3"),
     ("gpt_oss.experts", "target_parameters: [gate_up_proj, down_proj, router.weight]\nbias: all"),
     ("granite_hybrid.experts", "target_parameters: [experts.down_proj, router.weight]"),
     ("lfm2.ia3", "peft_type: IA3"),
