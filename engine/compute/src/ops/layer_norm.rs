@@ -1,7 +1,7 @@
-//! LayerNorm (arXiv 1607.06450) on any device. Its weight and bias are always frozen.
+//! LayerNorm (arXiv 1607.06450) on any device.
 
 use super::gates::{FLOATS, check};
-use super::{Backend, cpu_f32, cuda};
+use super::{Backend, CpuDecode, cpu_f32, cuda};
 use crate::tensor::{DType, Device, Tensor};
 use crate::{EngineError, Result};
 
@@ -29,12 +29,56 @@ pub fn layer_norm(
     bias: &Tensor,
     eps: f64,
 ) -> Result<(Tensor, Tensor)> {
+    forward(ops, x, weight, bias, eps, ops.activations())
+}
+
+/// Computes [`layer_norm()`] with `y` in `dtype`.
+fn forward(
+    ops: &dyn Backend,
+    x: &Tensor,
+    weight: &Tensor,
+    bias: &Tensor,
+    eps: f64,
+    dtype: DType,
+) -> Result<(Tensor, Tensor)> {
     let [_, width] = checked_dims(x, weight)?;
     check("a LayerNorm's bias", bias, &[width], &[DType::F32])?;
     match ops.device() {
-        Device::Cpu => cpu_f32::layer_norm::forward(x, weight, bias, eps, ops.activations()),
-        Device::Gpu(_) => cuda::layer_norm(x, weight, bias, eps, ops.activations()),
+        Device::Cpu => cpu_f32::layer_norm::forward(x, weight, bias, eps, dtype),
+        Device::Gpu(_) => cuda::layer_norm(x, weight, bias, eps, dtype),
     }
+}
+
+/// Returns the `y` of [`layer_norm()`] for a decoding pass: in f32 from f32, and on the threads of
+/// decoding.
+///
+/// # Errors
+/// As [`layer_norm()`].
+pub fn decode_layer_norm(
+    ops: &dyn Backend,
+    x: &Tensor,
+    weight: &Tensor,
+    bias: &Tensor,
+    eps: f64,
+) -> Result<Tensor> {
+    let [_, width] = checked_dims(x, weight)?;
+    check("a LayerNorm's bias", bias, &[width], &[DType::F32])?;
+    match ops.device() {
+        Device::Cpu => CpuDecode::shared().layer_norm(x, weight, bias, eps),
+        Device::Gpu(_) => Ok(cuda::layer_norm(x, weight, bias, eps, DType::F32)?.0),
+    }
+}
+
+/// Returns the gradient of [`layer_norm()`] for its weight: `Σ_t dy · (x − mean) · rstd`, f32 `[n]`. It
+/// needs a temporary f32 tensor in the shape of `x`. The gradient for the bias is [`Backend::sum_rows`].
+///
+/// # Errors
+/// As the forward pass.
+pub fn layer_norm_dweight(ops: &dyn Backend, dy: &Tensor, x: &Tensor, eps: f64) -> Result<Tensor> {
+    check("the gradient of a LayerNorm's output", dy, x.dims(), &FLOATS)?;
+    let zeros = Tensor::zeros(x.dim(1)?, DType::F32, &ops.device())?;
+    let (normalized, _) = forward(ops, x, &(&zeros + 1.0_f64)?, &zeros, eps, DType::F32)?;
+    ops.dot_rows(dy, &normalized)
 }
 
 /// **Adds** the gradient of [`layer_norm()`] for its input to `dx`, in place. `dy` and `dx` have the

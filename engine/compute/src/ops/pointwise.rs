@@ -1,7 +1,7 @@
 //! Applies a [`Pointwise`] function, or its derivative, on any device.
 
 use super::gates::{FLOATS, check};
-use super::{Backend, Pointwise, cpu_math, cuda};
+use super::{Backend, CpuDecode, Pointwise, cpu_math, cuda};
 use crate::tensor::{Device, Tensor};
 use crate::{EngineError, Result};
 
@@ -23,6 +23,18 @@ pub fn pointwise(ops: &dyn Backend, f: Pointwise, x: &Tensor) -> Result<Tensor> 
     check_input(f, x)?;
     match ops.device() {
         Device::Cpu => cpu_math::pointwise::forward(f, x),
+        Device::Gpu(_) => cuda::pointwise(f, x),
+    }
+}
+
+/// Computes [`pointwise()`] of an f32 tensor on the threads of decoding.
+///
+/// # Errors
+/// As [`pointwise()`].
+pub fn decode_pointwise(ops: &dyn Backend, f: Pointwise, x: &Tensor) -> Result<Tensor> {
+    check_input(f, x)?;
+    match ops.device() {
+        Device::Cpu => CpuDecode::shared().pointwise(f, x),
         Device::Gpu(_) => cuda::pointwise(f, x),
     }
 }

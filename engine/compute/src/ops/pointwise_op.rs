@@ -1,4 +1,4 @@
-//! The functions of single elements in vision towers.
+//! The functions of single elements in ungated MLPs and vision towers.
 
 /// A function that is applied to each element of a tensor.
 #[derive(Clone, Copy, Debug, PartialEq)]

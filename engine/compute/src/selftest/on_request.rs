@@ -4,7 +4,8 @@ use super::{cases, screen_with};
 use crate::Result;
 use crate::ops::Cuda;
 
-/// Does the same as [`screen`](super::screen), also for the operations that only images need.
+/// Does the same as [`screen`](super::screen), also for the operations that only images and text models
+/// with LayerNorm need.
 ///
 /// # Errors
 /// As that function.

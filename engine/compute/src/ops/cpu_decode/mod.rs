@@ -35,8 +35,8 @@ use fleetune_basics::{Activation, KV_BLOCK_TOKENS};
 use self::kernels::Kernels;
 use self::operands::shaped;
 use self::team::Team;
-use super::cpu_math::{gated, rms};
-use super::{BatchedLinear, DecodeOps, KvBlocks, LastKeys, PagedShape};
+use super::cpu_math::{gated, layer_norm, pointwise, rms};
+use super::{BatchedLinear, DecodeOps, KvBlocks, LastKeys, PagedShape, Pointwise};
 use crate::quant::{Panels, QuantizedMatrix, Weight};
 use crate::tensor::slices::{allocate_with, tensor, view};
 use crate::tensor::{DType, Tensor};
@@ -99,6 +99,37 @@ impl CpuDecode {
         last: &LastKeys,
     ) -> Result<Tensor> {
         attention::paged_attention(&self.kernels, &self.team, qkv, cache, shape, Some(last))
+    }
+
+    /// Computes the LayerNorm of each row of `x`. All operands are f32, and their shapes were checked.
+    pub(super) fn layer_norm(
+        &self,
+        x: &Tensor,
+        weight: &Tensor,
+        bias: &Tensor,
+        eps: f64,
+    ) -> Result<Tensor> {
+        let (rows, width) = x.dims2()?;
+        let (x, weight, bias) = (view(x)?, view(weight)?, view(bias)?);
+        let (x, weight, bias) = (&*x, &*weight, &*bias);
+        let task = |at: usize, y: &mut [f32]| {
+            let mut centered = vec![0f32; width];
+            for (y, x) in y.chunks_exact_mut(width).zip(x[at..].chunks_exact(width)) {
+                layer_norm::forward_row(y, x, &mut centered, weight, bias, eps);
+            }
+        };
+        let size = NORM_GRAIN.next_multiple_of(width);
+        let (y, ()) = allocate_with(x.len(), |y| self.team.chunks(y, size, task));
+        tensor(y, &[rows, width])
+    }
+
+    /// Returns `f` of each element of `x` (f32).
+    pub(super) fn pointwise(&self, f: Pointwise, x: &Tensor) -> Result<Tensor> {
+        let elements = view(x)?;
+        let elements = &*elements;
+        let task = |at: usize, y: &mut [f32]| pointwise::apply(f, y, &elements[at..]);
+        let (y, ()) = allocate_with(elements.len(), |y| self.team.chunks(y, GATED_GRAIN, task));
+        tensor(y, x.dims())
     }
 
     /// Returns the name of the instruction set.

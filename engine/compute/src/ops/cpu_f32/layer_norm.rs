@@ -1,45 +1,16 @@
-//! LayerNorm (arXiv 1607.06450). Rows are centred before anything is multiplied, so that a large mean
-//! does not cancel their variance.
+//! LayerNorm (arXiv 1607.06450) and its gradient.
 
 use half::bf16;
 use rayon::prelude::*;
 
 use crate::Result;
-use crate::ops::reduce::{dot, dot3, sum};
+use crate::ops::cpu_math::layer_norm::{center, forward_row};
+use crate::ops::reduce::{dot, dot3};
 use crate::tensor::element::{Element, dispatch_dtype};
 use crate::tensor::parallel::{chunks, rows_per_task};
 use crate::tensor::simd::simd_dispatch;
 use crate::tensor::slices::{allocate_with, edit_as, tensor, view, view_as};
 use crate::tensor::{DType, Tensor};
-
-#[inline(always)]
-fn center<X: Element>(centered: &mut [f32], x: &[X], mean: f32) {
-    for (centered, x) in centered.iter_mut().zip(x) {
-        *centered = x.upcast() - mean;
-    }
-}
-
-simd_dispatch! {
-    /// Normalises one row and returns its mean and `rstd`. `centered` is a buffer of its length.
-    fn forward_row[X: Element, Y: Element](
-        y: &mut [Y],
-        x: &[X],
-        centered: &mut [f32],
-        weight: &[f32],
-        bias: &[f32],
-        eps: f64,
-    ) -> [f32; 2] {
-        let mean = sum(x) / x.len() as f32;
-        center(centered, x, mean);
-        let centered: &[f32] = centered;
-        let variance = dot(centered, centered) / x.len() as f32;
-        let rstd = (1.0 / (f64::from(variance) + eps).sqrt()) as f32;
-        for (((y, centered), weight), bias) in y.iter_mut().zip(centered).zip(weight).zip(bias) {
-            *y = Y::downcast(centered * rstd * weight + bias);
-        }
-        [mean, rstd]
-    }
-}
 
 fn forward_as<X: Element, Y: Element>(
     x: &Tensor,

@@ -29,7 +29,8 @@ fn normal(x: f32) -> (f32, f32) {
 }
 
 simd_dispatch! {
-    fn apply[N: Element](f: Pointwise, y: &mut [N], x: &[N]) {
+    /// Fills `y` with `f` of the first elements of `x`.
+    pub(crate) fn apply[N: Element](f: Pointwise, y: &mut [N], x: &[N]) {
         let pairs = y.iter_mut().zip(x);
         match f {
             Pointwise::GeluTanh => {

@@ -3,8 +3,10 @@
 use std::f64::consts::PI;
 
 use super::{STEP, assert_near, assert_slope, dot, elements, random};
-use crate::ops::layer_norm::{layer_norm, layer_norm_backward};
-use crate::ops::pointwise::{pointwise, pointwise_backward};
+use crate::ops::layer_norm::{
+    decode_layer_norm, layer_norm, layer_norm_backward, layer_norm_dweight,
+};
+use crate::ops::pointwise::{decode_pointwise, pointwise, pointwise_backward};
 use crate::ops::{Backend, Bf16Cpu, F32Cpu, Pointwise};
 use crate::tensor::slices::tensor;
 use crate::tensor::{DType, Tensor};
@@ -123,12 +125,31 @@ fn layer_norm_matches_the_reference_and_adds_its_gradient() {
             let (y, statistics) = layer_norm(ops, &x, &weight, &bias, EPS).unwrap();
             assert_near(&y, ops.activations(), &expected_y);
             let dy = ops.as_activation(&dy).unwrap();
+            let dweight = layer_norm_dweight(ops, &dy, &x, EPS).unwrap();
+            assert_slope(&dweight, &elements(&weight), &|weight| {
+                dot(&normed(&elements(&x), weight, &elements(&bias))[0], &elements(&dy))
+            });
             for dtype in [DType::F32, DType::BF16] {
                 let dx = earlier.to_dtype(dtype).unwrap().copy().unwrap();
                 layer_norm_backward(ops, &dy, &x, &weight, &statistics, &dx).unwrap();
                 assert_near(&dx, dtype, &sum);
             }
         }
+    }
+}
+
+#[test]
+fn decoding_has_the_bits_of_training_in_f32() {
+    // More than one task.
+    let x = random([230, 72], 64, 1);
+    let [weight, bias] = [3, 4].map(|seed| random([1, 72], 64, seed).flatten_all().unwrap());
+    let ops = Bf16Cpu::default();
+    let found = decode_layer_norm(&ops, &x, &weight, &bias, EPS).unwrap();
+    let (expected, _) = layer_norm(&F32Cpu, &x, &weight, &bias, EPS).unwrap();
+    assert_eq!(elements(&found), elements(&expected));
+    for f in [Pointwise::Gelu, Pointwise::GeluTanh] {
+        let found = decode_pointwise(&ops, f, &x).unwrap();
+        assert_eq!(elements(&found), elements(&pointwise(&F32Cpu, f, &x).unwrap()));
     }
 }
 

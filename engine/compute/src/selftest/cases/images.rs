@@ -1,4 +1,5 @@
-//! The operations that only work with images uses. They are not compared when a GPU is opened.
+//! The operations that only images and text models with LayerNorm need. They are not compared when a
+//! GPU is opened.
 
 use super::super::case::{Case, Work};
 use super::super::random::TensorRng;
