@@ -57,7 +57,7 @@ impl Module {
     }
 
     /// Iterates mutably over weight and bias.
-    fn parameters_mut(&mut self) -> impl Iterator<Item = &mut Parameter> {
+    pub(crate) fn parameters_mut(&mut self) -> impl Iterator<Item = &mut Parameter> {
         std::iter::once(&mut self.weight).chain(&mut self.bias)
     }
 

@@ -48,6 +48,11 @@ impl Segment<'_> {
     fn module(&self, id: ModuleId) -> &ModuleTerms {
         &self.adapter.modules[id.0]
     }
+
+    /// Returns the bias that replaces that of the base.
+    fn bias(&self, id: ModuleId) -> Option<&Tensor> {
+        self.module(id).linear.as_ref()?.bias.as_ref()
+    }
 }
 
 /// Rows over one base, each with its adapter. Activations are f32.
@@ -89,7 +94,11 @@ impl<'a> Batch<'a> {
     /// Splits the rows where an adapter has its own weight for one of the modules `ids`. Usually
     /// there is one part.
     fn parts(&self, ids: &[ModuleId]) -> impl Iterator<Item = Part<'_>> {
-        let shares = |it: &Segment<'_>| ids.iter().all(|id| it.module(*id).weight.is_none());
+        self.parts_by(move |it| ids.iter().all(|id| it.module(*id).weight.is_none()))
+    }
+
+    /// Splits the rows so that only segments that `shares` accepts are in one part.
+    fn parts_by(&self, shares: impl Fn(&Segment<'_>) -> bool) -> impl Iterator<Item = Part<'_>> {
         self.segments.chunk_by(move |a, b| shares(a) && shares(b)).map(|segments| Part {
             rows: segments[0].rows.start..segments[segments.len() - 1].rows.end,
             segments,
@@ -136,11 +145,25 @@ impl<'a> Batch<'a> {
         x: &Tensor,
         compute: impl Fn(&Tensor, &Tensor) -> Result<Tensor>,
     ) -> Result<Tensor> {
+        self.with_tensors(id, |rows, weight, _| {
+            compute(&x.narrow(0, rows.start, rows.len())?, &weight.to_f32()?)
+        })
+    }
+
+    /// Calls `compute` with ranges of rows and the weight and bias that the module `id` has for them,
+    /// and joins the results.
+    pub(crate) fn with_tensors(
+        &self,
+        id: ModuleId,
+        compute: impl Fn(Range<usize>, &Weight, Option<&Tensor>) -> Result<Tensor>,
+    ) -> Result<Tensor> {
+        let base_bias = self.base.get(id).bias.as_ref().map(Parameter::value);
         let each = |part: Part<'_>| {
-            let rows = x.narrow(0, part.rows.start, part.rows.len())?;
-            compute(&rows, &self.weight(&part, id).to_f32()?)
+            let (weight, bias) = (self.weight(&part, id), part.segments[0].bias(id));
+            compute(part.rows, &weight, bias.or(base_bias))
         };
-        joined(self.parts(&[id]).map(each).collect::<Result<_>>()?)
+        let parts = self.parts_by(|it| it.module(id).weight.is_none() && it.bias(id).is_none());
+        joined(parts.map(each).collect::<Result<_>>()?)
     }
 
     /// Iterates over the rows whose adapter has pairs for the experts' layer `id`, with its A and B.

@@ -3,8 +3,8 @@
 use fleetune_compute::ops::{Backend, Rotary, Span};
 use fleetune_compute::tensor::Tensor;
 use fleetune_spec::ModelSpec;
+use fleetune_spec::internal::graph::Graph;
 use fleetune_spec::internal::vision::{GraphRef, TowerGraph};
-use fleetune_spec::model_spec::graph::Graph;
 
 use crate::images::PassImages;
 use crate::noise::DropoutState;

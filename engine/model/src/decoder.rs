@@ -6,8 +6,8 @@ use fleetune_compute::ops::{Backend, Frequencies, Routes, RowOp, RowValues, Span
 use fleetune_compute::tensor::Tensor;
 use fleetune_data::internal::TokenBatch;
 use fleetune_data::{IGNORED, MicroBatch};
+use fleetune_spec::internal::graph::Graph;
 use fleetune_spec::internal::vision::wanted_with_input;
-use fleetune_spec::model_spec::graph::Graph;
 use fleetune_spec::{MemoryPlan, ModelSpec};
 
 use super::labelled::Labelled;
@@ -255,7 +255,7 @@ impl Model {
         self.head_logits(self.active(), &self.hidden(self.active(), &batch)?)
     }
 
-    /// Returns the residual stream before the final norm, `[tokens, H]`.
+    /// Returns the output of the last block, `[tokens, H]` in f32 or the dtype of activations.
     pub(super) fn hidden(&self, weights: Weights<'_>, batch: &TokenBatch) -> Result<Tensor> {
         self.hidden_after(&mut LatestRows::default(), weights, batch)
     }

@@ -76,7 +76,7 @@ impl Model {
         values.read()
     }
 
-    /// Adds to the gradients of norm and head, and returns the gradient of `x`. Logits are
+    /// Adds to the gradients of norm and head, and returns the gradient of `x` in f32. Logits are
     /// recomputed chunk by chunk. `grade` overwrites the logits of a chunk with the gradient of the
     /// loss; its other arguments are their targets and their range among the labelled positions.
     pub(super) fn head_backward(
@@ -87,7 +87,7 @@ impl Model {
         mut grade: impl FnMut(&Tensor, &[u32], Range<usize>) -> Result<()>,
     ) -> Result<Tensor> {
         let ops = pass.ops;
-        let dx = x.zeros_like()?;
+        let dx = Tensor::zeros(x.shape(), DType::F32, &x.device())?;
         let mut done = 0;
         for (rows, targets) in labelled.chunks(ops) {
             let x = ops.gather(x, rows)?;

@@ -7,6 +7,7 @@ use fleetune_compute::open_backend;
 use fleetune_compute::ops::{Backend, F32Cpu};
 use fleetune_compute::quant::Weight;
 use fleetune_compute::tensor::DType;
+use fleetune_spec::internal::graph::Graph;
 use fleetune_spec::internal::vision::VisionSpec;
 use fleetune_spec::model_spec::{ModuleRole, ModuleSpec, Rope};
 use fleetune_spec::phase::Phase;
@@ -253,7 +254,7 @@ pub(super) fn assemble(
     ops: Arc<dyn Backend>,
     weight: &dyn Fn(&ModuleSpec, &str) -> Result<Weight>,
 ) -> Result<Model> {
-    let (graph, stored) = (spec.graph(), spec.stored_modules());
+    let (graph, stored) = (Graph::of(&spec), spec.stored_modules());
     let phase =
         Phase::begin("loading weights", stored.iter().flat_map(ModuleSpec::tensors).count());
     let read = |module: &ModuleSpec, name: String| -> Result<Parameter> {

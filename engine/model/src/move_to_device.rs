@@ -313,6 +313,18 @@ mod tests {
 
     #[test]
     #[ignore = "needs a C++ compiler"]
+    fn families_with_layer_norm_match_on_gpu_and_cpu() {
+        let four = FourBit { kind: FourBitType::Nf4, double: true, bfloat16: true };
+        let bf16 = |model: &mut Model| model.train_full_bf16().unwrap();
+        for name in ["gpt2", "gpt_neox", "phi"] {
+            same(name, Quantization::Float32, 1e-4, &Model::train_full);
+            same(name, Quantization::Bfloat16, 0.1, &bf16);
+            same(name, Quantization::FourBit(four), 0.1, &|model| attach(model, lora()));
+        }
+    }
+
+    #[test]
+    #[ignore = "needs a C++ compiler"]
     fn packed_weights_are_unpacked_on_a_gpu_as_on_the_cpu() {
         for double in [false, true] {
             let four = FourBit { kind: FourBitType::Nf4, double, bfloat16: false };

@@ -4,7 +4,7 @@
 use fleetune_compute::ops::Output;
 use fleetune_compute::quant::Weight;
 use fleetune_compute::tensor::slices::view;
-use fleetune_compute::tensor::{Device, Tensor};
+use fleetune_compute::tensor::{DType, Device, Tensor};
 use fleetune_data::MicroBatch;
 use fleetune_data::internal::TokenBatch;
 use fleetune_spec::ModelSpec;
@@ -13,7 +13,7 @@ use rand_chacha::rand_core::SeedableRng;
 
 use super::{Model, random};
 use crate::context::ForwardContext;
-use crate::trainable::Trainable;
+use crate::trainable::{Parameter, Trainable};
 use crate::{EngineError, Result};
 
 /// Standard deviation of a new score's weights, the default of transformers.
@@ -48,7 +48,7 @@ impl Model {
         let has_adapter = self.trainables().any(|t| t.name.starts_with("base_model."));
         let name = if has_adapter { "base_model.model.score.weight" } else { "score.weight" };
         if !self.parameters.base.is_tied(self.head.0) {
-            self.parameters.base.get_mut(self.head.0).weight.freeze();
+            self.parameters.base.get_mut(self.head.0).parameters_mut().for_each(Parameter::freeze);
         }
         self.parameters.adapter.score = Some(Trainable::new(name, weight));
         Ok(())
@@ -107,7 +107,7 @@ pub fn forward_backward_scored_at<T>(
 ) -> Result<T> {
     let head = |model: &mut Model, pass: &ForwardContext<'_>, x: &Tensor| {
         let ForwardContext { ops, .. } = *pass;
-        let dx = x.zeros_like()?;
+        let dx = Tensor::zeros(x.shape(), DType::F32, &x.device())?;
         let x = ops.gather(x, rows)?;
         let (normed, rstd) = model.norm.forward(ops, model.parameters.weights(), &x)?;
         let (answer, dscores) = objective(&model.scored(&normed)?)?;

@@ -263,8 +263,8 @@ impl Parameter {
     /// Makes the parameter trainable if it is stored as f32.
     pub(crate) fn unfreeze(&mut self) {
         if let Self::Frozen(name, Weight::F32(value)) = self {
-            // As in transformers' `Trainer`, all but biases and norms decay.
-            let decay = !name.contains("bias") && !name.contains("norm");
+            // As in transformers' `Trainer`, all but biases and norms decay. GPT-2 calls its norms `ln_`.
+            let decay = !["bias", "norm", ".ln_"].into_iter().any(|word| name.contains(word));
             *self = Self::Trained(Trainable {
                 decay,
                 ..Trainable::new(std::mem::take(name), value.clone())

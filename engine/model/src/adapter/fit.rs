@@ -28,6 +28,9 @@ impl Adapter {
     /// [`EngineError::input`] naming the module or tensor.
     pub fn fit(&mut self, base: &ModelSpec) -> Result<ModelSpec> {
         let spec = self.resize(base)?;
+        if resizes_head_bias(base, &spec) {
+            check_resizable(base, &spec)?;
+        }
         self.check_compatible(&spec)?;
         self.check_copies(&spec).map_err(|why| EngineError::input(why).at("adapter"))?;
         Ok(spec)
@@ -95,6 +98,11 @@ impl Adapter {
     }
 }
 
+/// Returns whether the vocabularies differ and the head has a bias, which then fits only `old`.
+fn resizes_head_bias(old: &ModelSpec, new: &ModelSpec) -> bool {
+    old.vocab_size != new.vocab_size && old.modules().last().is_some_and(|head| head.bias)
+}
+
 /// Refuses to give the model `old` the vocabulary of `new` if more than its embedding and its head
 /// depend on the size.
 ///
@@ -104,6 +112,7 @@ pub fn check_resizable(old: &ModelSpec, new: &ModelSpec) -> Result<()> {
     let why = match (&old.features.per_layer_width, &old.features.ngrams) {
         (Some(_), _) => "its per-layer embeddings have no rows for further tokens",
         (_, Some(_)) => "the hash of its n-grams depends on that size",
+        _ if resizes_head_bias(old, new) => "the bias of its head has one entry for each token",
         (None, None) => return Ok(()),
     };
     if old.vocab_size == new.vocab_size {

@@ -1,20 +1,23 @@
 //! Backward pass of one node.
 
-use fleetune_compute::internal::{layer_norm_backward, pointwise_backward};
+use fleetune_compute::internal::pointwise_backward;
 use fleetune_compute::ops::{Output, RopeDirection};
 use fleetune_compute::tensor::{DType, Tensor};
+use fleetune_spec::internal::graph::{Node, Op};
 use fleetune_spec::internal::vision::{NodeRef, TowerNode, TowerOp};
-use fleetune_spec::model_spec::graph::{Node, Op};
 
 use super::forward::Saved;
 use super::gradients::{Gradient, Gradients, owned};
 use super::plain;
 use crate::Result;
 use crate::context::ForwardContext;
+use crate::layers::layer_norm::LayerNorm;
 use crate::layers::linear::Linear;
 use crate::layers::norm::Norm;
 use crate::layers::router::Router;
-use crate::layers::{attention, experts, lookup, projections, recurrent, scale, tower};
+use crate::layers::{
+    attention, experts, function, lookup, positions, projections, recurrent, scale, tower,
+};
 use crate::parameters::Parameters;
 
 /// The state that the backward pass of a node reads and changes.
@@ -86,20 +89,10 @@ impl Backward<'_> {
         saved: &Saved,
         dy: Gradient,
     ) -> Result<()> {
-        let (pass, ops, weights) = (self.pass, self.pass.ops, self.parameters.weights());
+        let (pass, ops) = (self.pass, self.pass.ops);
         let widths = node.inputs.iter().map(|id| pass.graph.values[id.0].width);
         let dxs = match (node.op, tensors, saved) {
             (TowerOp::Positions { .. }, ..) => Vec::new(),
-            (TowerOp::LayerNorm { module, .. }, [x], Saved::Statistics(statistics)) => {
-                let sum = self.gradients.take_owned(node.inputs[0])?;
-                let dx = sum.map_or_else(|| x.zeros_like(), Ok)?;
-                let weight = weights.get(module).weight.value();
-                layer_norm_backward(ops, &dy, x, weight, statistics, &dx)?;
-                vec![dx]
-            }
-            (TowerOp::Apply(function), [x], _) => {
-                vec![pointwise_backward(ops, tower::function(weights.base, function)?, x, &dy)?]
-            }
             (TowerOp::Subtract(_), ..) => vec![owned(dy)?],
             (TowerOp::JoinRows(rows), ..) => {
                 let width = dy.dim(1)? / rows;
@@ -128,12 +121,21 @@ impl Backward<'_> {
         let routing = |route: &usize| self.saved[*route].routing();
         Ok(match (&node.op, tensors, saved) {
             (&Op::Norm { module, group, eps }, [x], Saved::Statistics(rstd)) => {
-                let dx = self
-                    .gradients
-                    .take_owned(node.inputs[0])?
-                    .map_or_else(|| x.zeros_like(), Ok)?;
+                let dx = self.gradients.take_or_zeros(node.inputs[0], x)?;
                 Norm { module, group, eps }.backward(ops, parameters, &dy, x, rstd, &dx)?;
                 vec![dx]
+            }
+            (&Op::LayerNorm { module, eps }, [x], Saved::Statistics(statistics)) => {
+                let dx = self.gradients.take_or_zeros(node.inputs[0], x)?;
+                LayerNorm { module, eps }.backward(ops, parameters, &dy, x, statistics, &dx)?;
+                vec![dx]
+            }
+            (Op::Apply(f), [x], _) => {
+                vec![pointwise_backward(ops, function::resolve(&parameters.base, *f)?, x, &dy)?]
+            }
+            (Op::Positions(module), ..) => {
+                positions::backward(pass, parameters, *module, &dy)?;
+                Vec::new()
             }
             (Op::Linear(module), [x], Saved::Linears(saved)) => {
                 let (rounded, x) = (ops.as_activation(&dy)?, ops.as_activation(x)?);

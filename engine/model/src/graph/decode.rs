@@ -1,9 +1,10 @@
 //! Decoding pass: the nodes for rows with different adapters, over cached keys and states. All tensors
 //! are f32.
 
+use fleetune_compute::internal::decode_pointwise;
 use fleetune_compute::ops::{DeferredRows, Routes};
 use fleetune_compute::tensor::{DType, Tensor};
-use fleetune_spec::model_spec::graph::{Graph, Op, ValueId};
+use fleetune_spec::internal::graph::{Graph, Op, ValueId};
 use fleetune_spec::progress;
 
 use super::deferred::DeferredValues;
@@ -12,9 +13,10 @@ use super::values::Values;
 use crate::Result;
 use crate::batch::DecodeContext;
 use crate::images::PlacedRows;
+use crate::layers::layer_norm::LayerNorm;
 use crate::layers::norm::Norm;
 use crate::layers::router::Router;
-use crate::layers::{attention, experts, lookup, recurrent, scale};
+use crate::layers::{attention, experts, function, lookup, positions, recurrent, scale};
 
 /// Computes the input of the final norm from the scaled embeddings `x`, and updates the caches of `pass`.
 pub(crate) fn hidden(
@@ -118,6 +120,9 @@ fn node(
 ) -> Result<Vec<Tensor>> {
     let (batch, ops, node) = (&pass.batch, pass.batch.ops, &graph.nodes[index]);
     Ok(vec![match (&node.op, inputs, &*routing) {
+        (&Op::LayerNorm { module, eps }, [x], _) => LayerNorm { module, eps }.decode(batch, x)?,
+        (Op::Apply(f), [x], _) => decode_pointwise(ops, function::resolve(batch.base, *f)?, x)?,
+        (Op::Positions(module), ..) => positions::decode(pass, *module)?,
         (Op::ScaleBy(module), [x], _) => {
             plain::scaled(x, scale::stored_number(batch.base, *module)?)?
         }

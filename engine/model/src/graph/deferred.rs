@@ -6,7 +6,7 @@
 
 use fleetune_compute::ops::{Backend, DeferredRows};
 use fleetune_compute::tensor::Tensor;
-use fleetune_spec::model_spec::graph::{Graph, ValueId};
+use fleetune_spec::internal::graph::{Graph, ValueId};
 
 use super::values::Values;
 use crate::Result;

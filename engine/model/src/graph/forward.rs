@@ -3,15 +3,18 @@
 use fleetune_compute::internal::pointwise;
 use fleetune_compute::ops::{Output, RopeDirection, Routes};
 use fleetune_compute::tensor::{DType, Tensor};
+use fleetune_spec::internal::graph::Op;
 use fleetune_spec::internal::vision::{NodeRef, TowerNode, TowerOp};
-use fleetune_spec::model_spec::graph::Op;
 
 use super::plain;
 use crate::adapter::base::{Destination, LinearSaved};
 use crate::context::ForwardContext;
+use crate::layers::layer_norm::LayerNorm;
 use crate::layers::linear::Linear;
 use crate::layers::norm::Norm;
-use crate::layers::{attention, experts, lookup, projections, recurrent, router, scale, tower};
+use crate::layers::{
+    attention, experts, function, lookup, positions, projections, recurrent, router, scale, tower,
+};
 use crate::parameters::Weights;
 use crate::{EngineError, Result};
 
@@ -59,6 +62,12 @@ pub(super) fn node(
             let (y, rstd) = Norm { module, group, eps }.forward(ops, weights, x)?;
             (y, Saved::Statistics(rstd))
         }
+        (&Op::LayerNorm { module, eps }, [x]) => {
+            let (y, statistics) = LayerNorm { module, eps }.forward(ops, weights, x)?;
+            (y, Saved::Statistics(statistics))
+        }
+        (Op::Apply(f), [x]) => only(pointwise(ops, function::resolve(weights.base, *f)?, x)?),
+        (Op::Positions(module), []) => only(positions::forward(pass, weights, *module)?),
         (Op::Projections(modules), [x]) => {
             let (ys, saved) = projections::forward(pass, weights, modules, &ops.as_activation(x)?)?;
             return Ok((ys, Saved::Linears(saved)));
@@ -128,13 +137,6 @@ fn tower_node(
     Ok(match (node.op, inputs) {
         (TowerOp::Positions { module, table }, []) => {
             (tower::positions(pass, weights, module, table)?, None)
-        }
-        (TowerOp::LayerNorm { module, eps }, [x]) => {
-            let (y, statistics) = tower::layer_norm(ops, weights, module, eps, x)?;
-            (y, Some(statistics))
-        }
-        (TowerOp::Apply(function), [x]) => {
-            (pointwise(ops, tower::function(weights.base, function)?, x)?, None)
         }
         (TowerOp::Subtract(module), [x]) => (tower::subtract(ops, weights, module, x)?, None),
         (TowerOp::JoinRows(rows), [x]) => (x.reshape(((), rows * x.dim(1)?))?, None),

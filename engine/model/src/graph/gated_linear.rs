@@ -7,9 +7,9 @@
 //! One pass over gate and up gives their gradients, and also `x`, which is not computed beforehand. It needs no
 //! more memory than the backward pass of `Linear` alone.
 
+use fleetune_spec::internal::graph::{Node, Op, ValueId};
 use fleetune_spec::internal::vision::NodeRef;
 use fleetune_spec::model_spec::Activation;
-use fleetune_spec::model_spec::graph::{Node, Op, ValueId};
 
 use super::forward::Saved;
 use super::gradients::{Gradient, Gradients};

@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use fleetune_compute::ops::Backend;
 use fleetune_compute::tensor::Tensor;
-use fleetune_spec::model_spec::graph::ValueId;
+use fleetune_spec::internal::graph::ValueId;
 
 use crate::Result;
 
@@ -45,6 +45,11 @@ impl Gradients {
     /// Takes the sum so far, for an operation that adds to it in place.
     pub(super) fn take_owned(&mut self, id: ValueId) -> Result<Option<Tensor>> {
         self.take(id).map(owned).transpose()
+    }
+
+    /// Returns [`Self::take_owned`], or zeros like the value `x` if there is no sum yet.
+    pub(super) fn take_or_zeros(&mut self, id: ValueId, x: &Tensor) -> Result<Tensor> {
+        self.take(id).map_or_else(|| x.zeros_like(), owned)
     }
 
     /// Adds `term` to the gradient of `id`, if that is wanted.

@@ -5,8 +5,8 @@ use std::fmt::Debug;
 use fleetune_compute::ops::Backend;
 use fleetune_compute::tensor::{DType, Tensor};
 use fleetune_spec::Gate;
+use fleetune_spec::internal::graph::{Node, Op};
 use fleetune_spec::internal::vision::GraphRef;
-use fleetune_spec::model_spec::graph::{Node, Op};
 
 use crate::{EngineError, Result};
 

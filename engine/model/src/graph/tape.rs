@@ -2,8 +2,8 @@
 
 use fleetune_compute::ops::Routes;
 use fleetune_compute::tensor::Tensor;
+use fleetune_spec::internal::graph::{Fate, Node, Op, ValueId};
 use fleetune_spec::internal::vision::{GraphRef, NodeRef};
-use fleetune_spec::model_spec::graph::{Fate, Node, Op, ValueId};
 use fleetune_spec::{SavedActivations, progress};
 
 use super::backward::Backward;
@@ -106,7 +106,8 @@ impl<'a> Tape<'a> {
         Ok(())
     }
 
-    /// Returns the output of `block`, which was computed last. It is f32, and may be added to in place.
+    /// Returns the output of `block`, which was computed last. It may be added to in place, and is f32
+    /// unless the block ends with a norm.
     pub(crate) fn block_output(&self, block: usize) -> Result<Tensor> {
         self.values.get(self.graph.blocks[block].output)
     }

@@ -12,8 +12,8 @@ use fleetune_compute::ops::Backend;
 use fleetune_compute::tensor::Tensor;
 use fleetune_data::internal::{ImageRun, Tokens};
 use fleetune_images::internal::ModelImage;
+use fleetune_spec::internal::graph::AttentionOp;
 use fleetune_spec::internal::vision::ImageMask;
-use fleetune_spec::model_spec::graph::AttentionOp;
 
 pub(crate) use self::placed_rows::PlacedRows;
 pub(crate) use self::positions::rotary_of_axes;

@@ -137,7 +137,11 @@ impl Linear {
 }
 
 /// Adds to the gradient of a layer's bias, if that is trainable.
-fn accumulate_bias(ops: &dyn Backend, bias: Option<&mut Parameter>, dy: &Tensor) -> Result<()> {
+pub(crate) fn accumulate_bias(
+    ops: &dyn Backend,
+    bias: Option<&mut Parameter>,
+    dy: &Tensor,
+) -> Result<()> {
     let Some(bias) = bias.and_then(Parameter::trained_mut) else { return Ok(()) };
     bias.accumulate(ops, ops.sum_rows(dy)?)
 }

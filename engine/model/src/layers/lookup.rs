@@ -33,7 +33,12 @@ fn own_rows(mut ids: Vec<u32>, images: Option<&PassImages>, padding: Option<u32>
 }
 
 /// Returns `rows` of `table`, those of each of `tokens` tokens side by side.
-fn gather(ops: &dyn Backend, table: &Parameter, rows: &[u32], tokens: usize) -> Result<Tensor> {
+pub(crate) fn gather(
+    ops: &dyn Backend,
+    table: &Parameter,
+    rows: &[u32],
+    tokens: usize,
+) -> Result<Tensor> {
     let found = match &*table.weight() {
         Weight::F32(table) if table.device().is_cpu() => {
             F32Cpu.gather(table, rows)?.to_device(&ops.device())?

@@ -1,14 +1,13 @@
 //! The operations with weights or state that only vision towers have.
 
-use fleetune_compute::internal::{self, Pointwise, TwoWayAttention};
+use fleetune_compute::internal::TwoWayAttention;
 use fleetune_compute::ops::{AttentionShape, Backend};
 use fleetune_compute::tensor::Tensor;
 use fleetune_compute::tensor::slices::view;
-use fleetune_spec::internal::vision::{PositionTable, Size, TowerAttention, TowerFunction};
+use fleetune_spec::internal::vision::{PositionTable, Size, TowerAttention};
 
-use crate::base::{Base, ModuleId};
+use crate::base::ModuleId;
 use crate::context::ForwardContext;
-use crate::layers::scale::stored_number;
 use crate::parameters::Weights;
 use crate::patches::{Patches, Place};
 use crate::{EngineError, Result};
@@ -71,31 +70,6 @@ fn neighbours(index: usize, count: usize, side: usize) -> [(usize, f32); 2] {
     let position = (index * (side - 1)) as f32 / (count - 1).max(1) as f32;
     let below = position as usize;
     [(below, 1.0 - position.fract()), ((below + 1).min(side - 1), position.fract())]
-}
-
-/// Returns the normalised rows and their statistics.
-pub(crate) fn layer_norm(
-    ops: &dyn Backend,
-    weights: Weights<'_>,
-    id: ModuleId,
-    eps: f64,
-    x: &Tensor,
-) -> Result<(Tensor, Tensor)> {
-    let module = weights.get(id);
-    let bias = module.bias.ok_or_else(|| EngineError::internal("a LayerNorm without bias"))?;
-    internal::layer_norm(ops, x, module.weight.value(), bias.value(), eps)
-}
-
-/// Returns `function` with the numbers that `base` stores for it.
-pub(crate) fn function(base: &Base, function: TowerFunction) -> Result<Pointwise> {
-    Ok(match function {
-        TowerFunction::Gelu => Pointwise::Gelu,
-        TowerFunction::GeluTanh => Pointwise::GeluTanh,
-        TowerFunction::Clamp([min, max]) => Pointwise::Clamp {
-            min: stored_number(base, min)? as f32,
-            max: stored_number(base, max)? as f32,
-        },
-    })
 }
 
 /// Subtracts the weight of the module `id` from each row.

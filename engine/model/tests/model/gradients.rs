@@ -342,13 +342,14 @@ fn autograd_itself_agrees_with_finite_differences() {
 #[test]
 fn the_engine_agrees_with_finite_differences() {
     for name in ["tiny-llama-tied", "tiny-gemma2", "tiny-gemma3-scaled", "tiny-phi3-long"] {
-        agrees_with_finite_differences(name);
+        let mut model = Model::load(&fixture(&format!("models/{name}"))).unwrap();
+        model.train_full();
+        agrees_with_finite_differences(model);
     }
 }
 
-fn agrees_with_finite_differences(name: &str) {
-    let mut model = Model::load(&fixture(&format!("models/{name}"))).unwrap();
-    model.train_full();
+/// Checks the gradient of each trainable tensor in a random direction.
+pub(crate) fn agrees_with_finite_differences(mut model: Model) {
     let batch = examples_of(model.spec().vocab_size);
     model.forward_backward(&batch, 1.0).unwrap();
     let starts: Vec<(Tensor, Tensor, f64)> = model

@@ -62,7 +62,7 @@ fn gradients(model: &mut Model) -> Vec<(String, Tensor)> {
 
 /// Checks that both layouts give the same results. `limits` are the absolute limit for
 /// log-probabilities, in nats, and the relative limit for gradients.
-fn assert_the_same(what: &str, model: &mut Model, limits: (f64, f64)) {
+pub(crate) fn assert_the_same(what: &str, model: &mut Model, limits: (f64, f64)) {
     let near = |a: &[f64], b: &[f64]| {
         assert_eq!(a.len(), b.len());
         for (a, b) in a.iter().zip(b) {
