@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use fleetune_shared::model_spec::graph::Graph;
+use fleetune_shared::internal::graph::Graph;
 use fleetune_shared::model_spec::{ModuleRole, ModuleSpec};
 use fleetune_shared::recipe::Quantization;
 use fleetune_shared::{ModelSpec, StoredWeights};
@@ -31,7 +31,7 @@ pub(crate) struct Base<'a> {
 
 impl<'a> Base<'a> {
     pub(crate) fn of(model: &'a ModelSpec) -> Self {
-        Self { model, graph: model.shared_graph() }
+        Self { model, graph: Graph::shared(model) }
     }
 
     /// Iterates over the modules that have tensors of their own: all but a tied head.

@@ -1,5 +1,5 @@
-//! Properties that affect memory, of architectures that the engine cannot train. Source: transformers'
-//! `modeling_*.py` and `configuration_*.py`.
+//! Properties that affect memory, of architectures and variants that the engine cannot train. Source:
+//! transformers' `modeling_*.py` and `configuration_*.py`.
 
 /// Architecture properties. Other architectures are defined by their differences from [`LLAMA`].
 #[derive(Clone, Copy)]
@@ -40,7 +40,6 @@ pub(super) fn family_of(model_type: &str) -> Option<Family> {
         "mixtral" | "olmo" | "internlm2" => LLAMA,
         "qwen" => Family { qkv_bias: true, fused_qkv: true, width_includes_gate: true, ..LLAMA },
         "qwen2_moe" => Family { qkv_bias: true, ..LLAMA },
-        "olmo2" => Family { qk_norm: true, ..LLAMA },
         "cohere" | "cohere2" => Family { layer_norm: true, norms: 1, tied: true, ..LLAMA },
         "stablelm" => Family { layer_norm: true, ..LLAMA },
         "starcoder2" => Family { tied: true, ..PLAIN },

@@ -126,3 +126,19 @@ fn missing_or_huge_size_is_named() {
     assert!(refused("[1]").contains("another JSON value"));
     assert!(refused("{").contains("not a JSON object"));
 }
+
+#[test]
+fn a_variant_that_the_engine_refuses_has_the_form_of_its_family() {
+    for (name, key) in [
+        ("gpt2", r#"{"scale_attn_weights":false,"#),
+        ("pythia-410m", r#"{"use_parallel_residual":false,"#),
+        ("phi-2", r#"{"qk_layernorm":true,"#),
+    ] {
+        let variant = known_config(name).unwrap().replacen('{', key, 1);
+        assert!(shape(name).counted.is_some(), "{name}");
+        assert_eq!(
+            SizingSpec::from_hf_config(&variant).unwrap(),
+            SizingSpec { counted: None, ..shape(name) }
+        );
+    }
+}

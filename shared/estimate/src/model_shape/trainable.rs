@@ -1,6 +1,8 @@
 //! Sizes of the families that the engine trains, from their table of modules.
 
 use fleetune_shared::ModelSpec;
+use fleetune_shared::internal::graph::Graph;
+use fleetune_shared::internal::{GptForm, LayerOrder, fixed_context};
 use fleetune_shared::model_spec::{
     LayerType, MlpKind, ModuleRole, ModuleSpec, NormPlacement, RecurrentMixer,
 };
@@ -40,6 +42,9 @@ impl SizingSpec {
         let (count, chosen, width) =
             experts.map_or((1, 1, model.intermediate_size), |it| (it.count, it.chosen, it.width));
         let norms = if model.norm_placement == NormPlacement::Sandwich { 4 } else { 2 };
+        let gpt = GptForm::of(model);
+        let shares_norm =
+            gpt.is_some_and(|it| it.order == LayerOrder::Parallel { shared_norm: true });
         Self {
             model_type: model.model_type.clone(),
             assumed: false,
@@ -52,17 +57,18 @@ impl SizingSpec {
             vocab_size: model.vocab_size as u64,
             max_position_embeddings: Some(model.max_position_embeddings as u64),
             tie_word_embeddings: model.tie_word_embeddings,
-            gated: model.features.mlp != MlpKind::SquaredRelu,
+            gated: gpt.is_none() && model.features.mlp != MlpKind::SquaredRelu,
             experts: count as u64,
             experts_used: chosen as u64,
-            layer_norm: false,
-            norms: if model.features.single_layer_blocks { 1 } else { norms },
+            layer_norm: gpt.is_some(),
+            norms: if model.features.single_layer_blocks || shares_norm { 1 } else { norms },
             qk_norm: model.qk_norm,
             qkv_bias: model.attention_bias,
             linear_bias: model.mlp_bias,
             fused_qkv: model.fused_projections,
-            fused_gate_up: model.fused_projections || model.features.mlp == MlpKind::FusedGated,
-            position_rows: 0,
+            fused_gate_up: gpt.is_none() && model.fused_projections
+                || model.features.mlp == MlpKind::FusedGated,
+            position_rows: fixed_context(model).unwrap_or(0) as u64,
             counted: Some(Counted {
                 parameters: model.parameters(),
                 linears: linears(model),
@@ -103,7 +109,7 @@ impl SizingSpec {
 
 fn linears(model: &ModelSpec) -> Vec<(&'static str, Linear)> {
     let mut all: Vec<(&str, Linear)> = Vec::new();
-    for (name, layer) in model.shared_graph().modules.iter().flat_map(linears_of) {
+    for (name, layer) in Graph::shared(model).modules.iter().flat_map(linears_of) {
         let alike = |(other, it): &&mut (&str, Linear)| {
             *other == name && Linear { blocks: 1, ..*it } == layer
         };
@@ -125,7 +131,10 @@ fn linears_of(module: &ModuleSpec) -> Vec<(&'static str, Linear)> {
     };
     let (out, inp) = ((module.shape[0] / count / names.len()) as u64, module.shape[1] as u64);
     let layer = |name| {
-        let slot = slots_of(name, "").first().copied().unwrap_or(Slot::Other);
+        // GPT-2's `c_proj` has two roles.
+        let slots = slots_of(name, "");
+        let slot = if module.gguf == "ffn_down" { slots.last() } else { slots.first() };
+        let slot = slot.copied().unwrap_or(Slot::Other);
         (name, Linear { slot, out, inp, count: count as u64, blocks: 1 })
     };
     names.into_iter().map(layer).collect()

@@ -2,8 +2,8 @@
 
 use std::collections::HashMap;
 
+use fleetune_shared::internal::graph::Graph;
 use fleetune_shared::internal::vision::text_method;
-use fleetune_shared::model_spec::graph::Graph;
 use fleetune_shared::model_spec::{ModuleRole, ModuleSpec};
 use fleetune_shared::peft::AdapterLayout;
 use fleetune_shared::recipe::{LoraBias, Method, OptimName};

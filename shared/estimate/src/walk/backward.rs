@@ -1,8 +1,8 @@
 //! The backward half of a walk.
 
+use fleetune_shared::internal::graph::{Node, Op, ValueId};
 use fleetune_shared::internal::vision::{NodeRef, TowerNode, TowerOp};
 use fleetune_shared::model_spec::ModuleId;
-use fleetune_shared::model_spec::graph::{Node, Op, ValueId};
 use fleetune_shared::{Device, SavedActivations};
 
 use super::gradients::{Gradient, Gradients};
@@ -71,7 +71,15 @@ impl Walk<'_> {
             Op::Experts { module, .. } => {
                 return self.linear(node, *module, dys.remove(0), kernels::experts(pass, *module));
             }
-            Op::Norm { .. } => return self.norm(inputs[0], dys.remove(0)),
+            Op::Norm { .. } => return self.norm(inputs[0], dys.remove(0), 0),
+            Op::LayerNorm { module, .. } => {
+                // The gradient of the weight reads the normalised rows, which come with their statistics.
+                let normed = F32 * (pass.elements(y) + 2 * pass.rows(y));
+                let temporary = if pass.tuning(*module).is_trained { normed } else { 0 };
+                return self.norm(inputs[0], dys.remove(0), temporary);
+            }
+            Op::Apply(_) => (Terms::Of(given), 0),
+            Op::Positions(_) => (Terms::Of(F32), dy_as(F32)),
             Op::Add => {
                 for id in inputs {
                     let term = self.gradients.share(&dys[0]);
@@ -124,12 +132,11 @@ impl Walk<'_> {
         let pass = self.pass;
         let given = self.gradients.number(&dys[0]);
         let (number, temporary) = match node.op {
-            TowerOp::LayerNorm { .. } => return self.norm(node.inputs[0], dys.remove(0)),
             TowerOp::Subtract(_) | TowerOp::JoinRows(_) => {
                 let dx = self.gradients.owned(dys.remove(0));
                 return self.add(node.inputs[0], dx);
             }
-            TowerOp::Positions { .. } | TowerOp::Apply(_) | TowerOp::Join(_) => (given, 0),
+            TowerOp::Positions { .. } | TowerOp::Join(_) => (given, 0),
             TowerOp::Attention(op) => {
                 let sums = pass.rows(node.output) * op.heads as u64 * F32;
                 let rounded = pass.converted(node.output, given, pass.number);
@@ -140,9 +147,9 @@ impl Walk<'_> {
     }
 
     /// Runs the backward pass of a norm, which adds to the gradient of `x` in place.
-    fn norm(&mut self, x: ValueId, dy: Gradient) {
+    fn norm(&mut self, x: ValueId, dy: Gradient, temporary: u64) {
         let dx = self.sum_of(x, self.pass.number_of(x));
-        self.reach(0);
+        self.reach(temporary);
         self.gradients.release(dy);
         self.gradients.put(x, dx);
     }

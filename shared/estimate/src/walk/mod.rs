@@ -14,8 +14,8 @@ mod pass;
 mod work;
 
 use fleetune_shared::SavedActivations;
+use fleetune_shared::internal::graph::{Fate, Node, Op, ValueId};
 use fleetune_shared::internal::vision::{NodeRef, TowerNode, TowerOp};
-use fleetune_shared::model_spec::graph::{Fate, Node, Op, ValueId};
 
 use self::gradients::Gradients;
 pub(crate) use self::pass::{Pass, Tuning};
@@ -202,13 +202,11 @@ pub(crate) fn forward_peak(pass: &Pass<'_>) -> u64 {
 fn tower_extra(pass: &Pass<'_>, node: &TowerNode) -> Extra {
     let rows = pass.rows(node.output);
     match node.op {
-        TowerOp::LayerNorm { .. } => Extra { saved: 2 * F32 * rows, temporary: 0 },
         TowerOp::Attention(op) => Extra {
             saved: rows * op.heads as u64 * F32,
             temporary: kernels::attention(pass, &[node.output]),
         },
         TowerOp::Positions { .. }
-        | TowerOp::Apply(_)
         | TowerOp::Subtract(_)
         | TowerOp::JoinRows(_)
         | TowerOp::Join(_) => Extra::default(),
@@ -222,6 +220,7 @@ fn extra(pass: &Pass<'_>, node: &Node) -> Extra {
         Op::Norm { group, .. } => {
             Extra { saved: pass.elements(y) / *group as u64 * F32, temporary: 0 }
         }
+        Op::LayerNorm { .. } => Extra { saved: 2 * F32 * pass.rows(y), temporary: 0 },
         Op::Projections(modules) => linear::forward(pass, node, modules),
         Op::Linear(module) => linear::forward(pass, node, &[*module]),
         Op::Experts { module, .. } => {
@@ -240,6 +239,8 @@ fn extra(pass: &Pass<'_>, node: &Node) -> Extra {
         }
         Op::Route { .. } => kernels::routing(pass, x(), y),
         Op::Add
+        | Op::Apply(_)
+        | Op::Positions(_)
         | Op::ScaleColumns(_)
         | Op::Split(_)
         | Op::Repeat(_)

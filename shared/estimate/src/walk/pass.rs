@@ -1,9 +1,9 @@
 //! Sizes and settings of one pass over a graph.
 
 use fleetune_shared::Device;
+use fleetune_shared::internal::graph::{Graph, ValueId};
 use fleetune_shared::internal::vision::{GraphRef, TowerGraph};
 use fleetune_shared::model_spec::ModuleId;
-use fleetune_shared::model_spec::graph::{Graph, ValueId};
 use fleetune_shared::peft::AdapterShape;
 
 use crate::F32;

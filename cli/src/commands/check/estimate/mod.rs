@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use clap::{ArgGroup, Args, ValueEnum};
 use fleetune_estimate::compat::TorchVariant;
 use fleetune_estimate::internal::smaller_images;
-use fleetune_estimate::{Attention, Fit, GpuClass, Sizer, TorchSetting};
+use fleetune_estimate::{Attention, Fit, GpuClass, Sizer, TorchSetting, known_config};
 use fleetune_scheduler::calibration::DtypeKind;
 use fleetune_shared::internal::vision::first_image_key;
 use fleetune_shared::internal::{HasKeys, HasKind, RecipeKeys};
@@ -234,7 +234,12 @@ impl Estimate {
             dataset_name: Some(OneOrMany::One("-".into())),
             ..RecipeKeys::default()
         };
-        let path = named_path(context, Path::new(""), name.as_ref(), ModelFiles::Configuration)?;
+        // A known name needs no hub, although `gpt2` is also a name there.
+        let path = if !name.contains('/') && known_config(name).is_some() {
+            Path::new(name).to_owned()
+        } else {
+            named_path(context, Path::new(""), name.as_ref(), ModelFiles::Configuration)?
+        };
         let mut disk = RecipeOnDisk::in_memory(file);
         self.keys.apply_to(&mut disk, &context.output)?;
         self.with_model(context, disk, name, &path)

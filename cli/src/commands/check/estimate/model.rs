@@ -11,6 +11,9 @@ use fleetune_shared::{Device, ModelSpec, ModelSpecError};
 use crate::Failure;
 use crate::compat::{OLD_RUNTIMES, OldRuntime};
 
+/// Families that 0.5.0 sized without `--runtime`, also in the variants that the engine refuses.
+const SIZED_IN_ANY_VARIANT: [&str; 4] = ["gpt2", "gpt_neox", "olmo2", "phi"];
+
 /// Runtime that would train the model.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RuntimeArg {
@@ -103,6 +106,10 @@ impl Model {
             );
             shape.assumed.then_some(message)
         };
+        let was_sized = self
+            .shape
+            .as_ref()
+            .is_ok_and(|it| SIZED_IN_ANY_VARIANT.contains(&it.model_type.as_str()));
         match (runtime, self.spec) {
             (Some(RuntimeArg::Hf | RuntimeArg::Old(_)), _) => {
                 let shape = self.shape.map_err(failure)?;
@@ -118,6 +125,10 @@ impl Model {
                     format!("this engine does not train `{found}` yet; sized as transformers would train it")
                 });
                 Ok((torch(shape), Some(note)))
+            }
+            (None, Err(error)) if was_sized => {
+                let note = format!("{error}; sized as transformers would train it");
+                Ok((torch(self.shape.map_err(failure)?), Some(note)))
             }
             (Some(RuntimeArg::Fleetune), Err(error @ ModelSpecError::Architecture { .. })) => {
                 Err(failure(error).hint("--runtime hf sizes models of any architecture"))

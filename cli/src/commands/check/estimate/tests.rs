@@ -129,12 +129,17 @@ fn full_tuning_in_transformers_defaults_to_f32() {
 #[test]
 fn a_model_the_engine_does_not_train_is_sized_as_transformers_would() {
     assert!(matches!(sized("--model llama-3.2-1b").unwrap().0, Sizer::Fleetune { .. }));
-    let read = || Model::read("phi-2", Path::new("phi-2")).unwrap();
+    let read = || Model::read("falcon-7b", Path::new("falcon-7b")).unwrap();
     let (sizer, note) = read().sizer(None, Device::Cuda, TorchSetting::default()).unwrap();
     assert!(matches!(sizer, Sizer::Torch { .. }));
-    assert!(note.unwrap().contains("does not train `phi` yet"));
+    assert!(note.unwrap().contains("does not train `falcon` yet"));
     let ours = Some(RuntimeArg::Fleetune);
     assert!(read().sizer(ours, Device::Cuda, TorchSetting::default()).is_err());
+    assert!(matches!(sized("--model phi-2").unwrap().0, Sizer::Fleetune { .. }));
+    let variant = r#"{"model_type": "gpt_neox", "hidden_act": "gelu_fast"}"#;
+    let (_, note) =
+        Model::of_config(variant).sizer(None, Device::Cuda, TorchSetting::default()).unwrap();
+    assert!(note.unwrap().ends_with("expected gelu; sized as transformers would train it"));
     let refused = sized("--model no-such-model").unwrap_err();
     assert!(refused.contains("no model is known as `no-such-model`"), "{refused}");
 }
