@@ -51,6 +51,7 @@ pub(crate) fn absolute_name(base: &Path, name: &str) -> String {
     let set = name.rsplit_once('#').map_or(name, |(set, _split)| set);
     let is_remote = JobRef::unless_path(name, || false).is_some()
         || name.contains("://")
+        || (!name.contains('/') && Name::parse(Kind::Model, name).is_some())
         || (!is_data_file(set) && Name::parse(Kind::DataSet, set).is_some());
     let is_local = || [name, set].iter().any(|name| is_there(&base.join(name)));
     if name.starts_with("~/") || (is_remote && !is_local()) {

@@ -85,7 +85,7 @@ impl Name {
             return None;
         }
         let (revision, gguf) = (revision.to_owned(), gguf.map(str::to_owned));
-        Some(Self { repo: RepoId::parse(kind, repo)?, revision, gguf })
+        Some(Self { repo: RepoId::parse(kind, with_owner(kind, repo))?, revision, gguf })
     }
 
     /// Reads `hf://datasets/ORG/NAME[@REVISION][/PATH]`. Returns the name and the path, which can
@@ -96,6 +96,19 @@ impl Name {
         let at = rest.match_indices('/').nth(1).map_or(rest.len(), |(at, _)| at);
         let name = Self::parse(Kind::DataSet, &rest[..at].replace("%2F", "/"))?;
         Some((name, rest[at..].trim_matches('/')))
+    }
+}
+
+/// Completes the names of GPT-2, which are older than owners. Any other single word is a path, so that a
+/// mistyped folder never starts a download.
+fn with_owner(kind: Kind, repo: &str) -> &str {
+    match (kind, repo) {
+        (Kind::Model, "gpt2") => "openai-community/gpt2",
+        (Kind::Model, "gpt2-medium") => "openai-community/gpt2-medium",
+        (Kind::Model, "gpt2-large") => "openai-community/gpt2-large",
+        (Kind::Model, "gpt2-xl") => "openai-community/gpt2-xl",
+        (Kind::Model, "distilgpt2") => "distilbert/distilgpt2",
+        _ => repo,
     }
 }
 
@@ -137,6 +150,8 @@ mod tests {
         assert_eq!(parts("a/b.c").unwrap(), "a/b.c main ");
         assert_eq!(parts("a/b@refs/pr/1").unwrap(), "a/b refs/pr/1 ");
         assert_eq!(parts("a/b/q4/m.gguf@v2").unwrap(), "a/b v2 q4/m.gguf");
+        assert_eq!(parts("gpt2@v1").unwrap(), "openai-community/gpt2 v1 ");
+        assert_eq!((parts("./gpt2"), Name::parse(Kind::DataSet, "gpt2")), (None, None));
         for path in ["a", "a/b/c", "../b", "./b", "a/", "a b/c", "a/m.gguf", "a/b@../x", "/a/b"] {
             assert_eq!(parts(path), None, "{path}");
         }
