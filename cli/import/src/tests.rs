@@ -248,6 +248,18 @@ fn configs_of_axolotl_become_valid_recipes() {
 }
 
 #[test]
+fn mistral_common_and_mxfp4_are_imported() {
+    let warnings = |changes: &str| changed(AXOLOTL, changes).unwrap().warnings.join("\n");
+    assert!(warnings("tokenizer_use_mistral_common: true").contains("replace mistral-common"));
+    let mxfp4 = "model_quantization_config: Mxfp4Config";
+    let with = |options: &str| format!("{mxfp4}; model_quantization_config_kwargs: {{{options}}}");
+    assert!(warnings(mxfp4).contains("remove `dtype`"));
+    assert_eq!(warnings(&with("dequantize: true")), warnings("seed: 1"));
+    let refused = changed(AXOLOTL, &with("modules_to_not_convert: [a]")).unwrap_err();
+    assert!(refused.contains("`model_quantization_config_kwargs: "), "{refused}");
+}
+
+#[test]
 fn configs_of_axolotl_with_another_result_are_refused() {
     assert_refused(
         AXOLOTL,
@@ -338,6 +350,11 @@ fn configs_of_trl_become_valid_recipes() {
         &[
             ("dataset_name: data/reviews.jsonl", "task: null; dataset_format: text"),
             ("dataset_name: data/labels", "task: kto"),
+            ("model_name_or_path: gpt2; use_peft: true", "target_modules: [c_attn]"),
+            (
+                "model_name_or_path: lab/phi-2; use_peft: true",
+                "target_modules: [q_proj, v_proj, fc1, fc2]",
+            ),
             ("eval_strategy: steps; dataset_test_split: dev", "eval_dataset: 'lab/a#dev'"),
             ("eval_strategy: 'no'; eval_on_start: true", "eval_dataset: null"),
             ("beta: 0.2; label_smoothing: 0.1", "task: dpo; label_smoothing: null"),

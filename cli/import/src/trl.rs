@@ -9,6 +9,23 @@ use super::{Translation, data, images, online};
 pub const TASKS: [&str; 9] =
     ["sft", "dpo", "kto", "cpo", "reward", "grpo", "rloo", "online_dpo", "ppo"];
 
+/// Returns PEFT's default of `target_modules`. A model that cannot be read yet is known by its name.
+fn default_targets(t: &Translation<'_>) -> Value {
+    let name = t.recipe.get("model_name_or_path").and_then(Value::as_str).unwrap_or_default();
+    let last = name.rsplit('/').next().unwrap_or(name).to_ascii_lowercase();
+    let family = fleetune_model::spec_of(&t.folder.join(name)).map_or(last, |it| it.model_type);
+    let has = |word: &str| family.contains(word);
+    if has("gpt2") {
+        json!(["c_attn"])
+    } else if has("neox") || has("pythia") {
+        json!(["query_key_value"])
+    } else if family == "phi" || has("phi-1") || has("phi-2") {
+        json!(["q_proj", "v_proj", "fc1", "fc2"])
+    } else {
+        json!(["q_proj", "v_proj"])
+    }
+}
+
 /// Translates a config for the task that the user has `named`, or else for the one that it suggests.
 pub(super) fn translate(t: &mut Translation<'_>, named: Option<&'static str>) {
     t.move_model("model_name_or_path");
@@ -20,8 +37,7 @@ pub(super) fn translate(t: &mut Translation<'_>, named: Option<&'static str>) {
         t.move_or("lora_r", "r", 16);
         t.move_or("lora_alpha", "lora_alpha", 32);
         t.move_or("lora_dropout", "lora_dropout", 0.05);
-        // PEFT's default for Llama, Mistral, Gemma and Qwen.
-        t.move_or("lora_target_modules", "target_modules", json!(["q_proj", "v_proj"]));
+        t.move_or("lora_target_modules", "target_modules", default_targets(t));
     } else {
         t.set("use_peft", false);
         t.ignore(|key| key.starts_with("lora_"));

@@ -46,6 +46,7 @@ pub(super) fn translate(t: &mut Translation<'_>) {
     }
     t.move_held_out_size("val_set_size");
     precision(t);
+    mxfp4(t);
     t.move_optimizer("optimizer");
     schedule::translate(t, &sets);
     if let Some(scale) = t.take_number("embedding_lr_scale") {
@@ -226,7 +227,25 @@ fn precision(t: &mut Translation<'_>) {
     t.set("dtype", if single { "float32" } else { "bfloat16" });
 }
 
+/// Accepts a base in MXFP4. Its own files name the format, and `dtype` dequantises it.
+fn mxfp4(t: &mut Translation<'_>) {
+    const CLASS: &str = "model_quantization_config";
+    const OPTIONS: &str = "model_quantization_config_kwargs";
+    if t.left.get(CLASS).is_none_or(|class| class != "Mxfp4Config") {
+        return;
+    }
+    let options = t.left.get(OPTIONS).and_then(Value::as_object).cloned().unwrap_or_default();
+    let are_known = options.keys().all(|key| key == "dequantize");
+    t.ignore(|key| key == CLASS || are_known && key == OPTIONS);
+    if options.get("dequantize").is_none_or(is_off) {
+        t.warn("`Mxfp4Config` quantises nothing here; to keep the experts of an MXFP4 base in 4 bits, remove `dtype` from the imported recipe");
+    }
+}
+
 fn template(t: &mut Translation<'_>) {
+    if t.take_flag("tokenizer_use_mistral_common") {
+        t.warn("`tokenizer_use_mistral_common`: the model's tokenizer.json and chat template replace mistral-common; check the text with `fleetune data check`");
+    }
     // Axolotl writes it into ChatML's template only.
     if t.left.get("chat_template").is_some_and(|name| name == "chatml")
         && !["system_prompt", "prompt_template"].iter().any(|key| t.recipe.contains_key(*key))
