@@ -34,7 +34,7 @@ impl ModelSpec {
     #[must_use]
     pub fn state_bytes(&self) -> u64 {
         let elements = |state: &Recurrence| state.state_elements() as u64;
-        size_of::<f32>() as u64 * self.shared_graph().states.iter().map(elements).sum::<u64>()
+        size_of::<f32>() as u64 * self.live_graph().states.iter().map(elements).sum::<u64>()
     }
 }
 

@@ -99,7 +99,7 @@ impl Recipe {
             self.objective.online().into_iter().flat_map(|it| it.whole_reward_models.values());
         for model in whole.chain([model]) {
             let usual = model.hidden_size + model.query_width() + model.intermediate_size;
-            let graph = model.shared_graph();
+            let graph = model.live_graph();
             let width = graph.values.iter().map(|it| it.rows * it.width).fold(usual, usize::max);
             self.check_activation_size(model.num_hidden_layers as u64, width as u64)?;
         }

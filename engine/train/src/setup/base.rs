@@ -53,8 +53,7 @@ pub(super) fn read_ahead(
         && recipe.batching.micro_batch >= MAPPED_HEAD_ROWS_MIN
         && config.as_ref().is_some_and(|it| !it.use_dora && !it.init_lora_weights.changes_base());
     let ops = Arc::clone(ops);
-    let offloaded = offloads_embedding
-        .then(|| spec.shared_graph().modules[ModuleId::EMBEDDING.0].weight_name());
+    let offloaded = offloads_embedding.then(|| spec.modules()[ModuleId::EMBEDDING.0].weight_name());
     Ok(Some(thread::spawn(move || {
         // Computed before the weights are loaded, so that the memory use of both does not add up.
         let identity = ModelFingerprint::of(&path)?;

@@ -1,5 +1,6 @@
 //! Description of one block, derived from the configuration.
 
+use super::gpt_form::fixed_context;
 use super::{Experts, LayerType, ModelSpec, RecurrentMixer, Rope, SharedExpert};
 
 /// The layers of one block. Each reads the residual stream and adds its output to it.
@@ -98,7 +99,7 @@ impl ModelSpec {
             .filter(|_| is_full)
             .unwrap_or((self.head_dim, self.num_key_value_heads));
         let reused = if index < self.first_reusing_block() { None } else { self.key_source(index) };
-        let rotates = !features.unrotated_layers.contains(&index);
+        let rotates = !features.unrotated_layers.contains(&index) && fixed_context(self).is_none();
         AttentionSpec {
             heads: self.num_attention_heads,
             kv_heads,

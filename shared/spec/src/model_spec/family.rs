@@ -4,6 +4,7 @@
 //! configuration class. These defaults are therefore part of the format. Reference:
 //! `configuration_*.py` of transformers 5.
 
+use super::gpt_form::GptForm;
 use super::keys::Keys;
 use super::names::{LLAMA_NAMES, Names};
 use super::{Activation, ModelSpec, ModelSpecError, NormPlacement};
@@ -20,6 +21,8 @@ pub(super) struct Family {
     /// Whether older files of these have no `text_config`, or tie the head only in it.
     pub(super) was_flat: bool,
     pub(super) names: &'static Names,
+    /// Form of a family with LayerNorm.
+    pub(super) gpt: Option<GptForm>,
     /// JSON object with the values of keys that `config.json` may leave out.
     pub(super) defaults: &'static str,
     /// Other spellings of keys, as `(usual, other)`. The other one counts if both are present.
@@ -112,6 +115,7 @@ impl Family {
         wrappers: &[],
         was_flat: false,
         names: &LLAMA_NAMES,
+        gpt: None,
         defaults: "{}",
         aliases: &[],
         fixed: "{}",

@@ -3,7 +3,7 @@
 //!
 //! Reference: `conversion_mapping.py` of transformers.
 
-use super::{HEAD_MODULE, ModelSpec};
+use super::{EMBEDDING_MODULE, HEAD_MODULE, ModelSpec};
 
 /// Prefix of all canonical names but that of the head.
 const MODEL: &str = "model.";
@@ -32,15 +32,35 @@ pub(crate) const UNUSED_PARTS: [&str; 10] = [
 /// Modules that files may have in a block that reuses keys and values.
 const KEY_VALUE_MODULES: [&str; 3] = ["self_attn.k_proj", "self_attn.v_proj", "self_attn.k_norm"];
 
+/// Returns whether the model's files store the linear layers of blocks as `[in, out]`.
+#[must_use]
+pub fn transposes_linears(model: &ModelSpec) -> bool {
+    model.model_type == "gpt2"
+}
+
+/// Replaces the first parts of `name` by the first `(from, to)` of `paths` that matches them.
+pub(crate) fn replace_path<'a>(
+    name: &str,
+    mut paths: impl Iterator<Item = (&'a str, &'a str)>,
+) -> String {
+    let moved = paths.find_map(|(from, to)| {
+        let rest =
+            name.strip_prefix(from).filter(|rest| rest.is_empty() || rest.starts_with('.'))?;
+        Some(format!("{to}{rest}"))
+    });
+    moved.unwrap_or_else(|| name.to_owned())
+}
+
 impl ModelSpec {
     /// Returns the canonical name of the tensor `name` of a file; `None` if the text model does not
     /// use it. Canonical names and unknown ones stay as they are. The number of an expert or a shard
     /// stays in the name.
     #[must_use]
     pub fn canonical_name(&self, name: &str) -> Option<String> {
+        let name = replace_path(name, self.file_paths().iter().copied());
         let name = match name.strip_prefix(self.text_prefix()) {
             Some(rest) => format!("{MODEL}{rest}"),
-            None => name.strip_prefix(WRAPPED_WITH_HEAD).unwrap_or(name).to_owned(),
+            None => name.strip_prefix(WRAPPED_WITH_HEAD).unwrap_or(&name).to_owned(),
         };
         let rename = |name: String, (file, own): &(&str, &str)| name.replacen(file, own, 1);
         let mut name = self.renamed().iter().fold(name, rename);
@@ -62,7 +82,8 @@ impl ModelSpec {
     #[must_use]
     pub fn published_name(&self, name: &str) -> String {
         let rename = |name: String, (file, own): &(&str, &str)| name.replacen(own, file, 1);
-        let name = self.renamed().iter().rev().fold(name.to_owned(), rename);
+        let name = replace_path(name, self.file_paths().iter().map(|&(file, own)| (own, file)));
+        let name = self.renamed().iter().rev().fold(name, rename);
         match (&self.features.wrapper, name.strip_prefix(MODEL)) {
             (Some(_), Some(rest)) => format!("{}{rest}", self.text_prefix()),
             _ => name,
@@ -81,6 +102,9 @@ impl ModelSpec {
     /// Returns the name of the head's weight in a file that calls the embedding `embedding`.
     #[must_use]
     pub fn head_beside(embedding: &str) -> String {
+        if embedding.starts_with("gpt_neox.") {
+            return "embed_out.weight".into();
+        }
         let prefix = if embedding.starts_with(WRAPPED_WITH_HEAD) { WRAPPED_WITH_HEAD } else { "" };
         format!("{prefix}{HEAD_MODULE}.weight")
     }
@@ -95,6 +119,28 @@ impl ModelSpec {
     pub(super) fn spellings(&self, name: &str) -> [String; 4] {
         let wrapped = name.replacen(MODEL, WRAPPED, 1);
         [name.to_owned(), self.published_name(name), wrapped, format!("{WRAPPED_WITH_HEAD}{name}")]
+    }
+
+    /// Returns the first parts of names that the family's files spell differently, as `(file, canonical)`.
+    fn file_paths(&self) -> &'static [(&'static str, &'static str)] {
+        match self.model_type.as_str() {
+            "gpt2" => &[
+                ("transformer.h", "model.layers"),
+                ("transformer.wte", EMBEDDING_MODULE),
+                ("transformer", "model"),
+                // OpenAI's files are those of the model without its head.
+                ("h", "model.layers"),
+                ("wte", EMBEDDING_MODULE),
+                ("wpe", "model.wpe"),
+                ("ln_f", "model.ln_f"),
+            ],
+            "gpt_neox" => &[
+                ("gpt_neox.embed_in", EMBEDDING_MODULE),
+                ("gpt_neox", "model"),
+                ("embed_out", HEAD_MODULE),
+            ],
+            _ => &[],
+        }
     }
 
     /// Returns the parts of names that the family's files spell differently, as `(file, canonical)`.

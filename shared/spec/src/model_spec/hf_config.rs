@@ -101,6 +101,7 @@ impl ModelSpec {
     #[must_use]
     pub fn to_hf_config(&self) -> Value {
         let act = match self.hidden_act {
+            _ if self.gpt_form().is_some_and(|it| it.exact_gelu) => "gelu",
             Activation::Silu => "silu",
             Activation::GeluTanh => "gelu_pytorch_tanh",
         };
@@ -165,6 +166,12 @@ impl ModelSpec {
         {
             config["original_max_position_embeddings"] = json!(original_max_position_embeddings);
         }
+        if let Some(family) = family.filter(|it| it.gpt.is_some()) {
+            config["partial_rotary_factor"] = json!(self.partial_rotary_factor);
+            for &(usual, own) in family.aliases {
+                config[own] = config[usual].clone();
+            }
+        }
         config
     }
 }
@@ -190,6 +197,17 @@ fn head_dim_of(
 }
 
 fn activation_of(keys: Keys<'_>, family: &Family) -> Result<Activation, ModelSpecError> {
+    if let Some(form) = family.gpt {
+        let key =
+            family.aliases.iter().find(|it| it.0 == "hidden_act").map_or("hidden_act", |it| it.1);
+        let names: &[&'static str] = if form.exact_gelu {
+            &["gelu"]
+        } else {
+            &["gelu_new", "gelu_fast", "gelu_pytorch_tanh"]
+        };
+        keys.optional(key, names[0], |value| names.iter().position(|name| value == *name))?;
+        return Ok(family.hidden_act);
+    }
     // transformers ignores `hidden_act` for Gemma.
     let key = if family.gemma { "hidden_activation" } else { "hidden_act" };
     match keys.text(key)?.as_deref() {

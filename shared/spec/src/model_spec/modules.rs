@@ -135,7 +135,7 @@ impl ModelSpec {
     /// Returns all modules in the order of their ids, with the head even if it is tied.
     #[must_use]
     pub fn modules(&self) -> Vec<ModuleSpec> {
-        self.shared_graph().modules.clone()
+        self.live_graph().modules.clone()
     }
 
     /// Returns the modules that have tensors of their own: all but a tied head.
@@ -156,7 +156,7 @@ impl ModelSpec {
     /// Returns the parameters of the whole model; a tied head is counted once.
     #[must_use]
     pub fn parameters(&self) -> u64 {
-        let (graph, is_tied) = (self.shared_graph(), self.tie_word_embeddings);
+        let (graph, is_tied) = (self.live_graph(), self.tie_word_embeddings);
         let stored = graph.modules.iter().filter(|it| it.role != ModuleRole::Head || !is_tied);
         let trainable = stored.filter(|it| it.role != ModuleRole::Buffer);
         trainable.fold(0, |sum, module| sum.saturating_add(module.parameters()))
@@ -166,7 +166,7 @@ impl ModelSpec {
     #[must_use]
     pub fn linear_names(&self) -> Vec<&'static str> {
         let mut names = Vec::new();
-        for module in &self.shared_graph().modules {
+        for module in &self.live_graph().modules {
             if module.role == ModuleRole::Linear && !names.contains(&module.leaf) {
                 names.push(module.leaf);
             }

@@ -13,6 +13,8 @@ pub(super) struct Names {
     pub(super) final_norm: Name,
     /// Path of attention.
     pub(super) attention: &'static str,
+    /// Queries, keys and values in one matrix.
+    pub(super) qkv: &'static str,
     pub(super) attention_output: &'static str,
     pub(super) qk_norms: [&'static str; 2],
     /// Path of a recurrent mixer.
@@ -40,6 +42,7 @@ pub(super) const LLAMA_NAMES: Names = Names {
     ],
     final_norm: ("norm", "output_norm"),
     attention: "self_attn",
+    qkv: "qkv_proj",
     attention_output: "o_proj",
     qk_norms: ["q_norm", "k_norm"],
     recurrent: "linear_attn",

@@ -20,7 +20,7 @@ pub struct ModelSpec {
     pub model_type: String,
     /// Width of the residual stream.
     pub hidden_size: usize,
-    /// Width of the gated MLP.
+    /// Width of the MLP.
     pub intermediate_size: usize,
     /// Number of decoder blocks.
     pub num_hidden_layers: usize,
@@ -34,7 +34,7 @@ pub struct ModelSpec {
     pub vocab_size: usize,
     /// Maximum sequence length of the model.
     pub max_position_embeddings: usize,
-    /// Epsilon added to the mean square in an RMSNorm.
+    /// Epsilon added to the mean square in an RMSNorm, or to the variance in a LayerNorm.
     pub rms_norm_eps: f64,
     /// Base of the rotary frequencies.
     pub rope_theta: f64,
@@ -47,7 +47,7 @@ pub struct ModelSpec {
     /// Fraction of each head that RoPE rotates, from its start.
     #[serde(default = "full_rotary")]
     pub partial_rotary_factor: f64,
-    /// Activation function of the gate.
+    /// Activation function of the gate, if the MLP has one.
     pub hidden_act: Activation,
     /// Whether head and embedding share one weight.
     pub tie_word_embeddings: bool,
@@ -58,7 +58,7 @@ pub struct ModelSpec {
     pub attention_output_bias: bool,
     /// Whether the gate, up and down projections have a bias.
     pub mlp_bias: bool,
-    /// Whether the projections are fused into `qkv_proj` and `gate_up_proj` (Phi-3).
+    /// Whether the projections are fused into `qkv_proj` and `gate_up_proj` (Phi-3, GPT-2).
     #[serde(default)]
     pub fused_projections: bool,
     /// Whether each query and key head is normalised before RoPE (Qwen 3, Gemma 3).

@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 
+use super::gpt_form::fixed_context;
 use super::{Activation, ModelSpec, ModelSpecError, RopeScaling};
 
 const TINY: &str = r#"{"model_type":"llama","hidden_act":"silu","hidden_size":64,"intermediate_size":160,
@@ -106,6 +107,11 @@ fn bad_values_are_named() {
         (json!({"rms_norm_eps": -1.0}), "`rms_norm_eps` is -1.0"),
         (json!({"model_type": "mamba"}), "`mamba` is not supported, expected one of: llama, "),
         (json!({"model_type": "gemma3"}), "`text_config` is missing"),
+        (json!({"model_type": "gpt_neox"}), "`hidden_act` is \"silu\", expected gelu"),
+        (json!({"model_type": "gpt2", "activation_function": "gelu"}), "`activation_function` is"),
+        (json!({"model_type": "gpt2", "scale_attn_weights": false}), "`scale_attn_weights` is"),
+        (json!({"model_type": "gpt_neox", "use_parallel_residual": false}), "`use_parallel_"),
+        (json!({"model_type": "phi", "qk_layernorm": true}), "`qk_layernorm` is true"),
         (json!({"hidden_act": "relu"}), "`hidden_act` is \"relu\""),
         (json!({"partial_rotary_factor": 0.5}), "expected 1 for this architecture"),
         (
@@ -144,6 +150,10 @@ fn config_round_trips() {
         json!({"attention_bias": true, "mlp_bias": true}),
         json!({"model_type": "mistral", "sliding_window": null}),
         json!({"model_type": "qwen2", "use_sliding_window": true, "max_window_layers": 2}),
+        json!({"model_type": "olmo2"}),
+        json!({"model_type": "gpt2", "n_inner": 96, "layer_norm_epsilon": 1e-3}),
+        json!({"model_type": "gpt_neox", "hidden_act": "gelu", "rotary_pct": 1.0}),
+        json!({"model_type": "phi", "hidden_act": "gelu_new"}),
         json!({"model_type": "qwen3", "head_dim": 32}),
         json!({"model_type": "gemma", "head_dim": 32}),
         json!({"model_type": "gemma2", "final_logit_softcapping": 20.0}),
@@ -155,5 +165,46 @@ fn config_round_trips() {
         let spec = tiny(changes).unwrap();
         let again = ModelSpec::from_hf_config(&spec.to_hf_config().to_string()).unwrap();
         assert_eq!(again, spec);
+    }
+}
+
+fn read(config: Value) -> ModelSpec {
+    ModelSpec::from_hf_config(&config.to_string()).unwrap()
+}
+
+#[test]
+fn families_with_layer_norm_have_their_published_sizes() {
+    let distilgpt2 = read(json!({"model_type": "gpt2", "n_layer": 6, "pad_token_id": 50256}));
+    assert_eq!(distilgpt2.parameters(), 81_912_576);
+    assert_eq!((fixed_context(&distilgpt2), distilgpt2.pad_token_id), (Some(1024), None));
+    assert!(distilgpt2.live_graph().ropes.is_empty());
+    let medium = read(json!({"model_type": "gpt2", "n_layer": 24, "n_embd": 1024, "n_head": 16}));
+    assert_eq!(medium.parameters(), 354_823_168);
+    let pythia = read(json!({"model_type": "gpt_neox", "vocab_size": 50304, "hidden_size": 512,
+        "intermediate_size": 2048, "num_hidden_layers": 6, "num_attention_heads": 8}));
+    assert_eq!((pythia.parameters(), pythia.rotary_dim()), (70_426_624, 16));
+    let phi = read(json!({"model_type": "phi", "hidden_size": 2560, "intermediate_size": 10240,
+        "num_hidden_layers": 32, "partial_rotary_factor": 0.4}));
+    assert_eq!((phi.parameters(), phi.rotary_dim()), (2_779_683_840, 32));
+    assert_eq!(fixed_context(&phi), None);
+}
+
+#[test]
+fn tensors_of_gpt2_and_neox_are_found_under_their_published_names() {
+    let [gpt2, neox] = ["gpt2", "gpt_neox"].map(|name| read(json!({"model_type": name})));
+    for (spec, file, own) in [
+        (&gpt2, "transformer.h.1.attn.c_attn.bias", "model.layers.1.attn.c_attn.bias"),
+        (&gpt2, "transformer.wte.weight", "model.embed_tokens.weight"),
+        (&gpt2, "transformer.wpe.weight", "model.wpe.weight"),
+        (&gpt2, "transformer.ln_f.bias", "model.ln_f.bias"),
+        (&neox, "gpt_neox.embed_in.weight", "model.embed_tokens.weight"),
+        (&neox, "gpt_neox.final_layer_norm.bias", "model.final_layer_norm.bias"),
+        (&neox, "embed_out.weight", "lm_head.weight"),
+    ] {
+        assert!(spec.trainable_tensors().iter().any(|(name, _)| name == own), "{own}");
+        assert_eq!(spec.published_name(own), file);
+        for name in [file, file.trim_start_matches("transformer."), own] {
+            assert_eq!(spec.canonical_name(name).unwrap(), own);
+        }
     }
 }

@@ -31,7 +31,7 @@ pub struct AdapterConfig {
     pub target_parameters: Option<Vec<String>>,
     /// Modules trained and stored in full.
     pub modules_to_save: Option<Vec<String>>,
-    /// `true` if weights are stored transposed.
+    /// `true` if the base's weights are stored transposed. As in PEFT, the base decides and not this key.
     pub fan_in_fan_out: bool,
     /// LoRA: rank.
     pub r: usize,
@@ -148,7 +148,7 @@ impl TryFrom<Value> for LoraInit {
 
 /// Keys that change the result of an adapter in ways that Fleetune does not support, with the
 /// values that have no effect.
-const UNSUPPORTED: [(&str, &[Value]); 10] = [
+const UNSUPPORTED: [(&str, &[Value]); 9] = [
     ("alora_invocation_tokens", &[Value::Null]),
     ("arrow_config", &[Value::Null]),
     ("kasa_config", &[Value::Null]),
@@ -158,7 +158,6 @@ const UNSUPPORTED: [(&str, &[Value]); 10] = [
     ("use_bdlora", &[Value::Null, Value::Bool(false)]),
     ("use_qalora", &[Value::Null, Value::Bool(false)]),
     ("velora_config", &[Value::Null]),
-    ("fan_in_fan_out", &[Value::Null, Value::Bool(false)]),
 ];
 
 /// Values of `init_lora_weights` that only PEFT can start from. They set A and B and leave the base
@@ -472,7 +471,6 @@ mod tests {
             ("target_modules", Value::Null, "`target_modules` is missing"),
             ("trainable_token_indices", json!([1]), "`trainable_token_indices` is [1]"),
             ("layer_replication", json!([[0, 1]]), "`layer_replication`"),
-            ("fan_in_fan_out", json!(true), "`fan_in_fan_out` is true"),
             ("init_lora_weights", json!("corda"), "`init_lora_weights` is \"corda\""),
             ("init_lora_weights", json!("pissa_niter_"), "`init_lora_weights`"),
             ("r", json!(0), "`r` is 0"),

@@ -47,7 +47,7 @@ impl AdapterConfig {
     /// # Errors
     /// [`TargetError`] with the first unknown name.
     pub fn names_fit(&self, model: &ModelSpec) -> Result<(), TargetError> {
-        let (config, modules) = (self.resolved(model)?, &model.shared_graph().modules);
+        let (config, modules) = (self.resolved(model)?, &model.live_graph().modules);
         AdapterTargets::of(&config)?;
         let shown = |name: &str| name.escape_debug().to_string();
         if let Some(name) = config.absent_targets(model).iter().find(|it| !is_known_layer(it)) {
@@ -79,7 +79,7 @@ impl AdapterConfig {
         let saved = self.saved_module_parameters(model)?;
         let (mut parameters, mut saved_per_token) = (saved, 0);
         let mut modules = Vec::new();
-        for spec in &model.shared_graph().modules {
+        for spec in &model.live_graph().modules {
             let Some(module) = self.adapted(model, &targets, spec)? else { continue };
             let (out, inp) = (module.out_features, module.in_features);
             let (own, kept) = match module.shape {
@@ -182,7 +182,7 @@ impl AdapterConfig {
 
     /// Returns the number of parameters of fully trained modules.
     fn saved_module_parameters(&self, model: &ModelSpec) -> Result<u64, TargetError> {
-        let all = &model.shared_graph().modules;
+        let all = &model.live_graph().modules;
         // PEFT would also save the bias of the choice, where the router has it.
         let has_parts = |it: &ModuleSpec| {
             it.role == ModuleRole::Router
@@ -204,7 +204,7 @@ impl AdapterConfig {
         Ok(modules
             .into_iter()
             .filter(|it| self.saves_module(&it.name))
-            .map(ModuleSpec::elements)
+            .map(ModuleSpec::parameters)
             .sum())
     }
 
@@ -212,12 +212,14 @@ impl AdapterConfig {
     /// never trains them.
     fn biases(&self, model: &ModelSpec, adapted: &[AdaptedModule]) -> Result<u64, TargetError> {
         let is_trainable = |module: &ModuleSpec| match self.bias {
+            // These count among the fully trained modules.
+            _ if is_savable(module) && self.saves_module(&module.name) => false,
             LoraBias::None => false,
             LoraBias::All => true,
             LoraBias::LoraOnly => adapted.iter().any(|other| other.name == module.name),
         };
         let mut sum = 0;
-        for module in model.shared_graph().modules.iter().filter(|it| it.bias && is_trainable(it)) {
+        for module in model.live_graph().modules.iter().filter(|it| it.bias && is_trainable(it)) {
             match module.role {
                 ModuleRole::Experts(_) => {}
                 ModuleRole::Convolution => {

@@ -1,6 +1,7 @@
 //! Configuration of a new adapter from the settings of a recipe.
 
 use super::resolve::all_linear;
+use super::targets::ends_with;
 use super::text_name::TextName;
 use super::{AdapterConfig, Spelling};
 use crate::ModelSpec;
@@ -64,12 +65,14 @@ impl AdapterConfig {
         let present = |names: &[&str]| -> Vec<String> {
             names
                 .iter()
-                .filter(|name| linears.contains(name))
+                .filter(|name| linears.iter().any(|it| ends_with(name, it)))
                 .map(|name| (*name).to_owned())
                 .collect()
         };
-        let mut down = present(&["down_proj", "w2", "output_linear"]);
-        let usual = [present(&["qkv_proj", first, "v_proj"]), down.clone()].concat();
+        let mut down =
+            present(&["down_proj", "w2", "output_linear", "mlp.c_proj", "dense_4h_to_h", "fc2"]);
+        let attention = present(&["qkv_proj", "c_attn", "query_key_value", first, "v_proj"]);
+        let usual = [attention, down.clone()].concat();
         let targets = ia3.target_modules.clone().unwrap_or(Targets::Names(usual));
         // PEFT refuses feed-forward modules that are no targets.
         if let Targets::Names(names) = &targets {
@@ -104,6 +107,27 @@ fn list(names: &[String]) -> Option<Vec<String>> {
 mod tests {
     use super::*;
     use crate::Recipe;
+
+    #[test]
+    fn adapters_of_gpt2_select_the_layers_that_peft_does() {
+        let model = ModelSpec::from_hf_config(r#"{"model_type": "gpt2", "n_layer": 2}"#).unwrap();
+        let (h, saved) = (768, "target_modules: [c_attn]\nr: 1\nmodules_to_save: [ln_f]");
+        for (keys, parameters) in [
+            ("r: 1", 2 * 16 * h),
+            ("r: 1\ntarget_modules: transformer.h.1.*c_proj", 7 * h),
+            ("peft_type: IA3", 2 * 7 * h),
+            (saved, 10 * h),
+            (format!("{saved}\nbias: all").as_str(), (10 + 2 * 11) * h),
+        ] {
+            let recipe =
+                Recipe::read(&format!("model_name_or_path: m\ndataset_name: d\n{keys}")).unwrap();
+            let config = AdapterConfig::of(&recipe.method, &model, "m").unwrap();
+            assert_eq!(config.layout(&model).unwrap().parameters, parameters, "{keys}");
+        }
+        let (mlp, attention) = model.feed_forward_and_mixer_targets();
+        assert_eq!(mlp, ["mlp.c_proj", "c_fc"]);
+        assert_eq!(attention, ["c_attn", "attn.c_proj"]);
+    }
 
     #[test]
     fn patterns_keep_their_order_from_the_recipe_to_the_adapter() {

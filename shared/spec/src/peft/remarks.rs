@@ -24,7 +24,7 @@ impl AdapterConfig {
     /// Returns the names in the resolved `target_modules` that select no module of `model`.
     pub(crate) fn absent_targets(&self, model: &ModelSpec) -> Vec<&str> {
         let TargetModules::Names(names) = &self.target_modules else { return Vec::new() };
-        let graph = model.shared_graph();
+        let graph = model.live_graph();
         let modules = graph.modules.iter().filter(|it| kind_of(it).is_some());
         let present: Vec<_> = modules.map(|it| self.spelling.spell(&it.name)).collect();
         let is_absent = |name: &&str| !present.iter().any(|module| ends_with(module, name));

@@ -49,7 +49,14 @@ impl ModelSpec {
             FORMER_MODULES.iter().any(|(former, _)| former == name)
                 || modules.iter().any(|it| it.leaf == name && it.gguf.starts_with("ffn_"))
         };
-        all_linear(self, PeftType::Lora).into_iter().partition(is_feed_forward)
+        let (mut feed_forward, mut mixer): (Vec<_>, Vec<_>) =
+            all_linear(self, PeftType::Lora).into_iter().partition(is_feed_forward);
+        // GPT-2 has this name in both.
+        if let Some(name) = feed_forward.iter_mut().find(|name| *name == "c_proj") {
+            *name = "mlp.c_proj".into();
+            mixer.push("attn.c_proj".into());
+        }
+        (feed_forward, mixer)
     }
 }
 

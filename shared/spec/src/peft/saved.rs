@@ -49,7 +49,7 @@ impl AdapterConfig {
     /// `norm` does in `input_layernorm`. Versions of PEFT differ in such modules, so `is_saved` decides.
     pub fn spell_out_saved_modules(&mut self, model: &ModelSpec, is_saved: impl Fn(&str) -> bool) {
         let Some(entries) = &mut self.modules_to_save else { return };
-        let graph = model.shared_graph();
+        let graph = model.live_graph();
         let spell_out = |entry: String| {
             let savable = graph.modules.iter().filter(|it| is_savable(it));
             let names = savable.map(|it| (&it.name, self.spelling.spell(&it.name)));

@@ -1,7 +1,7 @@
 //! Names of modules in PEFT, which are those of the transformers class that the adapter was made on.
 
 use crate::ModelSpec;
-use crate::model_spec::file_names::{TEXT_MODEL, UNUSED_PARTS};
+use crate::model_spec::file_names::{TEXT_MODEL, UNUSED_PARTS, replace_path};
 use crate::model_spec::{EMBEDDING_MODULE, HEAD_MODULE};
 
 /// Iterates over the modules that text never reaches, or whose results Fleetune does not adapt: the
@@ -68,13 +68,13 @@ impl Spelling {
     /// Converts the name of a module or tensor of the table to this spelling.
     #[must_use]
     pub fn spell(self, name: &str) -> String {
-        renamed(name, self.paths().iter().copied())
+        replace_path(name, self.paths().iter().copied())
     }
 
     /// Inverts [`Self::spell`].
     #[must_use]
     pub fn canonical(self, name: &str) -> String {
-        renamed(name, self.paths().iter().map(|(table, own)| (*own, *table)))
+        replace_path(name, self.paths().iter().map(|(table, own)| (*own, *table)))
     }
 
     /// Returns paths of the table with their spelling. The first one that matches counts.
@@ -89,15 +89,6 @@ impl Spelling {
             Self::Backbone => &[(EMBEDDING_MODULE, "backbone.embeddings"), ("model", "backbone")],
         }
     }
-}
-
-fn renamed<'a>(name: &str, mut paths: impl Iterator<Item = (&'a str, &'a str)>) -> String {
-    let moved = paths.find_map(|(from, to)| {
-        let rest =
-            name.strip_prefix(from).filter(|rest| rest.is_empty() || rest.starts_with('.'))?;
-        Some(format!("{to}{rest}"))
-    });
-    moved.unwrap_or_else(|| name.to_owned())
 }
 
 #[cfg(test)]

@@ -218,7 +218,7 @@ pub fn text_method(recipe: &Recipe, model: &ModelSpec) -> Method {
     if recipe.trained_parts().any()
         && let Method::Lora(Lora { target_modules: Targets::Names(names), .. }) = &mut method
     {
-        let (graph, spelling) = (model.shared_graph(), Spelling::of(model));
+        let (graph, spelling) = (model.live_graph(), Spelling::of(model));
         let is_of_text = |name: &String| {
             let is_known = TOWER_LAYERS.split(' ').any(|layer| ends_with(name, layer));
             !(is_known || Spelling::passes_over(name))

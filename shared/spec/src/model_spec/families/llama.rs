@@ -1,4 +1,4 @@
-//! Llama and its close relatives: Mistral, Ministral 3, Phi-3, SmolLM3 and Olmo 3.
+//! Llama and its close relatives: Mistral, Ministral 3, Phi-3, SmolLM3, OLMo 2 and Olmo 3.
 
 use crate::model_spec::family::{Biases, Family, PartialRotary, Windows};
 use crate::model_spec::keys::Keys;
@@ -83,6 +83,19 @@ pub(super) const OLMO3: Family = Family {
         Ok(())
     },
     ..Family::STRICT
+};
+
+pub(super) const OLMO2: Family = Family {
+    model_type: "olmo2",
+    class: "Olmo2ForCausalLM",
+    rope_theta: 1e4,
+    rope_local_base_freq: None,
+    windows: Windows::Never,
+    sliding_window: None,
+    defaults: r#"{"vocab_size": 50304, "hidden_size": 4096, "intermediate_size": 11008, "num_hidden_layers": 32,
+        "num_attention_heads": 32, "max_position_embeddings": 2048, "rms_norm_eps": 1e-5, "pad_token_id": 1,
+        "eos_token_id": 50279}"#,
+    ..OLMO3
 };
 
 fn query_growth(keys: Keys<'_>, spec: &mut ModelSpec) -> Result<(), ModelSpecError> {

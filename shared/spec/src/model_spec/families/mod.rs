@@ -1,6 +1,7 @@
 //! The supported families, a page for each publisher.
 
 mod gemma;
+mod gpt;
 mod gpt_oss;
 mod granite;
 mod lfm;
@@ -11,6 +12,7 @@ mod qwen;
 use indexmap::IndexSet;
 
 use super::family::Family;
+use super::gpt_form::GptForm;
 use super::names::{LLAMA_NAMES, Names, SANDWICH_NAMES};
 use super::{ModelSpec, NormPlacement};
 
@@ -26,6 +28,9 @@ const FAMILIES: &[Family] = &[
     gemma::GEMMA3,
     gemma::GEMMA4,
     gemma::GEMMA4_UNIFIED,
+    gpt::GPT2,
+    gpt::GPT_NEOX,
+    gpt::PHI,
     gpt_oss::GPT_OSS,
     granite::GRANITE,
     granite::GRANITE_HYBRID,
@@ -34,6 +39,7 @@ const FAMILIES: &[Family] = &[
     lfm::LFM3,
     llama::MINISTRAL3,
     nemotron::NEMOTRON_H,
+    llama::OLMO2,
     llama::OLMO3,
     qwen::QWEN3_MOE,
     qwen::QWEN3_5,
@@ -81,6 +87,10 @@ impl Family {
 }
 
 impl ModelSpec {
+    pub(super) fn gpt_form(&self) -> Option<GptForm> {
+        Family::from_hf(&self.model_type)?.gpt
+    }
+
     /// Returns the names of the family's modules.
     pub(super) fn names(&self) -> &'static Names {
         let unknown = if self.norm_placement == NormPlacement::Sandwich {

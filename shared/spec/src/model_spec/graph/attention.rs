@@ -7,8 +7,9 @@
 use fleetune_basics::Gate;
 
 use super::builder::{Builder, Parent};
+use super::op::Op;
 use super::wiring::{LayerOutput, Wiring};
-use super::{AttentionOp, Op, ValueId};
+use super::{AttentionOp, ValueId};
 use crate::model_spec::{AttentionGate, AttentionSpec, KeyValues, Rope};
 
 /// Outputs of the input projections.
@@ -83,9 +84,10 @@ impl Builder<'_> {
             |name, out, bias| self.linear_module(parent, name, [out, spec.hidden_size], bias);
         let (bias, gate) = (spec.attention_bias, spec.features.attention.gate);
         if spec.fused_projections {
-            let module = linear(("qkv_proj", "attn_qkv"), q + 2 * kv, bias);
+            let module = linear((spec.names().qkv, "attn_qkv"), q + 2 * kv, bias);
             let all = self.projections(&[module], x)[0];
-            let parts = self.split(all, 1, &[q, kv, kv]);
+            let groups = if self.gpt.is_some_and(|it| it.qkv_by_head) { layer.heads } else { 1 };
+            let parts = self.split(all, groups, &[q, kv, kv].map(|width| width / groups));
             return Projected { q: parts[0], kv: Some([parts[1], parts[2]]), gate: None };
         }
         let queries = if gate == Some(AttentionGate::InQueries) { 2 * q } else { q };

@@ -5,12 +5,16 @@
 //!      └───────────────────────────────────────┘
 //! ```
 
+use super::ValueId;
 use super::builder::{BLOCK, Builder, MODEL};
+use super::live::Graph;
+use super::op::Op;
 use super::wiring::{LayerOutput, Wiring};
-use super::{Graph, Op, ValueId};
+use crate::model_spec::gpt_form::LayerOrder;
 use crate::model_spec::names::Name;
 use crate::model_spec::{
-    BlockSpec, FeedForward, HEAD_MODULE, Mixer, ModelSpec, ModuleId, ModuleRole, NormPlacement,
+    AttentionSpec, BlockSpec, FeedForward, HEAD_MODULE, Mixer, ModelSpec, ModuleId, ModuleRole,
+    NormPlacement,
 };
 
 /// Connection of a layer to the residual stream.
@@ -21,28 +25,36 @@ enum Residual {
     Streams(&'static str),
 }
 
-impl ModelSpec {
-    /// Returns the modules and the operations of the model.
+impl Graph {
+    /// Returns the modules and the operations of a model.
     #[must_use]
-    pub fn graph(&self) -> Graph {
-        let mut builder = Builder::new(self);
-        let table = [self.vocab_size, self.hidden_size];
+    pub fn of(spec: &ModelSpec) -> Self {
+        let mut builder = Builder::new(spec);
+        let table = [spec.vocab_size, spec.hidden_size];
         builder.module(MODEL, ("embed_tokens", "token_embd"), ModuleRole::Embedding, &table, false);
         let per_layer = builder.per_layer_inputs();
-        let mut x = builder.open_streams(ValueId::INPUT);
-        for index in 0..self.num_hidden_layers {
-            x = builder.layers(&self.block(index), per_layer.get(index).copied(), x);
-            if index + 1 == self.num_hidden_layers {
+        let embedded = builder.add_positions(ValueId::INPUT);
+        let mut x = builder.open_streams(embedded);
+        for index in 0..spec.num_hidden_layers {
+            x = builder.layers(&spec.block(index), per_layer.get(index).copied(), x);
+            if index + 1 == spec.num_hidden_layers {
                 x = builder.close_streams(x);
+                // `final_norm` is an RMSNorm, so a LayerNorm ends the last block instead.
+                if builder.gpt.is_some() {
+                    let norm =
+                        builder.norm_module(MODEL, builder.names.final_norm, spec.hidden_size);
+                    x = builder.norm(norm, x);
+                }
             }
             let block = builder.block_until(x, 1);
             builder.graph.blocks.push(block);
         }
-        if self.features.streams.is_none() {
-            let norm = builder.norm_module(MODEL, builder.names.final_norm, self.hidden_size);
+        if spec.features.streams.is_none() && builder.gpt.is_none() {
+            let norm = builder.norm_module(MODEL, builder.names.final_norm, spec.hidden_size);
             builder.graph.final_norm = Some(norm);
         }
-        builder.module(MODEL, (HEAD_MODULE, "output"), ModuleRole::Head, &table, false);
+        let bias = builder.gpt.is_some_and(|it| it.head_bias);
+        builder.module(MODEL, (HEAD_MODULE, "output"), ModuleRole::Head, &table, bias);
         builder.graph.values = builder.so_far().plan_lifetimes();
         builder.graph
     }
@@ -51,6 +63,11 @@ impl ModelSpec {
 impl Builder<'_> {
     /// Adds the layers of one block.
     fn layers(&mut self, block: &BlockSpec<'_>, per_layer: Option<ValueId>, x: ValueId) -> ValueId {
+        if let Some(LayerOrder::Parallel { shared_norm }) = self.gpt.map(|it| it.order)
+            && let Some(Mixer::Attention(attention)) = &block.mixer
+        {
+            return self.parallel_layers(attention, shared_norm, x);
+        }
         let names = self.names;
         // Checkpoints have the norms of a block before its other modules.
         let mixer = block
@@ -85,6 +102,25 @@ impl Builder<'_> {
             x = self.single(Op::ScaleBy(scalar), &[x], self.value(x));
         }
         x
+    }
+
+    /// Adds attention and an MLP that both read the block's input `x`.
+    fn parallel_layers(
+        &mut self,
+        attention: &AttentionSpec,
+        shared_norm: bool,
+        x: ValueId,
+    ) -> ValueId {
+        let (spec, names) = (self.spec, self.names);
+        let first = self.norm_module(BLOCK, names.mixer_norms[0], spec.hidden_size);
+        let second = (!shared_norm)
+            .then(|| self.norm_module(BLOCK, names.feed_forward_norms[0], spec.hidden_size));
+        let normed = self.norm(first, x);
+        let output = self.attention(attention, normed);
+        let sum = self.add_output(x, output);
+        let normed = second.map_or(normed, |norm| self.norm(norm, x));
+        let output = self.dense_mlp(spec.intermediate_size, normed);
+        self.add_output(sum, output)
     }
 
     /// Declares the norms of a layer, unless the model has several streams.

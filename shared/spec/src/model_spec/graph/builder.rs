@@ -2,9 +2,12 @@
 
 use fleetune_basics::{Gate, Recurrence};
 
+use super::live::{Graph, Node};
+use super::op::Op;
 use super::view::GraphRef;
 use super::wiring::{Wiring, input};
-use super::{Graph, Node, Op, Value, ValueId};
+use super::{Value, ValueId};
+use crate::model_spec::gpt_form::GptForm;
 use crate::model_spec::names::{Name, Names};
 use crate::model_spec::{ModelSpec, ModuleId, ModuleRole, ModuleSpec};
 
@@ -25,6 +28,7 @@ pub(super) const MODEL: Parent<'static> = Parent::Model("");
 pub(super) struct Builder<'a> {
     pub(super) spec: &'a ModelSpec,
     pub(super) names: &'static Names,
+    pub(super) gpt: Option<GptForm>,
     pub(super) graph: Graph,
     /// Keys, values and cache of each earlier block with attention of its own.
     pub(super) keys: Vec<(usize, [ValueId; 2], usize)>,
@@ -47,7 +51,7 @@ impl Wiring for Builder<'_> {
 impl<'a> Builder<'a> {
     pub(super) fn new(spec: &'a ModelSpec) -> Self {
         let graph = Graph { values: vec![input(1, spec.hidden_size)], ..Graph::default() };
-        Self { spec, names: spec.names(), graph, keys: Vec::new() }
+        Self { spec, names: spec.names(), gpt: spec.gpt_form(), graph, keys: Vec::new() }
     }
 
     pub(super) fn module(
@@ -91,19 +95,24 @@ impl<'a> Builder<'a> {
         self.module(parent, name, ModuleRole::Linear, &shape, bias)
     }
 
-    /// Declares the weight of a norm of the family's usual kind.
+    /// Declares a norm of the family's usual kind.
     pub(super) fn norm_module(&mut self, parent: Parent<'_>, name: Name, width: usize) -> ModuleId {
         let role = ModuleRole::Norm { unit_offset: self.spec.norm_unit_offset };
-        self.module(parent, name, role, &[width], false)
+        self.module(parent, name, role, &[width], self.gpt.is_some())
     }
 
     pub(super) fn vector(&mut self, parent: Parent<'_>, name: Name, width: usize) -> ModuleId {
         self.module(parent, name, ModuleRole::Vector, &[width], false)
     }
 
-    /// Normalises each part of a row that is as wide as the weight of `module`.
+    /// Normalises each part of a row that is as wide as the weight of `module`. A norm with a bias is a
+    /// LayerNorm of the whole row.
     pub(super) fn norm(&mut self, module: ModuleId, x: ValueId) -> ValueId {
-        self.norm_groups(Some(module), self.rows_of(module), self.spec.rms_norm_eps, x)
+        let (width, eps) = (self.rows_of(module), self.spec.rms_norm_eps);
+        if self.graph.modules[module.0].bias {
+            return self.single(Op::LayerNorm { module, eps }, &[x], self.activation(x, width));
+        }
+        self.norm_groups(Some(module), width, eps, x)
     }
 
     /// Normalises every `group` elements, without a weight.

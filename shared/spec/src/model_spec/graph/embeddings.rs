@@ -1,14 +1,26 @@
-//! Embeddings that blocks read besides the residual stream: per layer, and of n-grams.
+//! Embeddings that blocks read besides the residual stream: of positions, per layer, and of n-grams.
 
 use fleetune_basics::Gate;
 
+use super::ValueId;
 use super::builder::{BLOCK, Builder, MODEL, Parent};
+use super::op::Op;
 use super::recurrent::Convolution;
 use super::wiring::Wiring;
-use super::{Op, ValueId};
 use crate::model_spec::{ModuleRole, NGramHash};
 
 impl Builder<'_> {
+    /// Adds the embedding of each token's position to `x`, if the model has a table of them.
+    pub(super) fn add_positions(&mut self, x: ValueId) -> ValueId {
+        if !self.gpt.is_some_and(|it| it.learned_positions) {
+            return x;
+        }
+        let shape = [self.spec.max_position_embeddings, self.spec.hidden_size];
+        let table = self.module(MODEL, ("wpe", "position_embd"), ModuleRole::Table, &shape, false);
+        let positions = self.single(Op::Positions(table), &[], self.value(x));
+        self.add(x, positions)
+    }
+
     /// Returns Gemma 4's input of each block: a row of a table plus a projection of the token's embedding.
     /// Empty for other models.
     pub(super) fn per_layer_inputs(&mut self) -> Vec<ValueId> {

@@ -10,8 +10,10 @@
 use fleetune_basics::Gate;
 
 use super::builder::{BLOCK, Builder, Parent};
+use super::op::Op;
+use super::tower_op::TowerFunction;
 use super::wiring::{LayerOutput, Wiring};
-use super::{Op, Value, ValueId};
+use super::{Value, ValueId};
 use crate::model_spec::{Experts, MlpKind, ModuleId, ModuleRole, SharedExpert};
 
 /// Names of gate, up and down in a GGUF file.
@@ -33,10 +35,12 @@ impl Builder<'_> {
         let (h, bias) = (self.spec.hidden_size, self.spec.mlp_bias);
         let [gate, up, gate_up, down] = self.names.mlp_linears;
         let inputs = match self.spec.features.mlp {
+            kind if kind == MlpKind::SquaredRelu || self.gpt.is_some() => {
+                vec![((up, gguf[1]), width)]
+            }
             MlpKind::Gated if !self.spec.fused_projections => {
                 vec![((gate, gguf[0]), width), ((up, gguf[1]), width)]
             }
-            MlpKind::SquaredRelu => vec![((up, gguf[1]), width)],
             _ => vec![((gate_up, gguf[1]), 2 * width)],
         };
         let modules =
@@ -51,12 +55,15 @@ impl Builder<'_> {
     fn activate(&mut self, first: usize, projected: &[ValueId], width: usize) -> ValueId {
         let kind = self.spec.features.mlp;
         let inputs = match (kind, projected) {
+            _ if self.gpt.is_some() => projected.to_vec(),
             (MlpKind::Gated | MlpKind::FusedGated, [both]) => self.split(*both, 1, &[width; 2]),
             (MlpKind::ClampedSwiglu { .. }, [both]) => self.split(*both, width, &[1; 2]),
             _ => projected.to_vec(),
         };
         self.graph.nodes[first..].iter_mut().for_each(|node| node.gates = true);
         let op = match kind {
+            _ if self.gpt.is_some_and(|it| it.exact_gelu) => Op::Apply(TowerFunction::Gelu),
+            _ if self.gpt.is_some() => Op::Apply(TowerFunction::GeluTanh),
             MlpKind::Gated | MlpKind::FusedGated => Op::Gated(self.spec.hidden_act),
             MlpKind::SquaredRelu => Op::Gate(Gate::SquaredRelu),
             MlpKind::ClampedSwiglu { alpha, limit } => {

@@ -2,6 +2,7 @@
 
 use fleetune_basics::{Activation, Gate, Recurrence, RoutingRule};
 
+use super::tower_op::TowerFunction;
 use crate::model_spec::{Indexer, ModuleId, NGramHash};
 
 /// An operation. It has one input and one output unless stated otherwise.
@@ -16,6 +17,17 @@ pub enum Op {
         /// Term added to their mean square.
         eps: f64,
     },
+    /// LayerNorm of each row (arXiv 1607.06450). It keeps two f32 of each row.
+    LayerNorm {
+        /// Weight and bias.
+        module: ModuleId,
+        /// Term added to the variance.
+        eps: f64,
+    },
+    /// A function of each element, in the dtype of the input.
+    Apply(TowerFunction),
+    /// The row of this table at each token's position, in f32. It has no input.
+    Positions(ModuleId),
     /// Linear layers of one input, with an output each. The input's gradient is summed in f32.
     Projections(Vec<ModuleId>),
     /// A linear layer. With a second input, the output is their sum in f32.
@@ -113,6 +125,8 @@ impl Op {
         match self {
             Self::Projections(modules) | Self::Recur { modules, .. } => modules.clone(),
             Self::Linear(module)
+            | Self::LayerNorm { module, .. }
+            | Self::Positions(module)
             | Self::ScaleBy(module)
             | Self::ScaleColumns(module)
             | Self::Lookup { module, .. }
@@ -123,7 +137,9 @@ impl Op {
                 buffers.into_iter().flatten().chain(*sinks).collect()
             }
             Self::Route { bias, scales, .. } => bias.iter().chain(scales).copied().collect(),
+            Self::Apply(TowerFunction::Clamp(bounds)) => bounds.to_vec(),
             Self::Add
+            | Self::Apply(_)
             | Self::Scale(_)
             | Self::Split(_)
             | Self::Repeat(_)
@@ -142,6 +158,8 @@ impl Op {
     pub fn inputs_read_backward(&self) -> usize {
         match self {
             Self::Norm { .. }
+            | Self::LayerNorm { .. }
+            | Self::Apply(_)
             | Self::Projections(_)
             | Self::Linear(_)
             | Self::ScaleColumns(_)
@@ -157,6 +175,7 @@ impl Op {
             | Self::SumParts(_)
             | Self::Rotate(_)
             | Self::Lookup { .. }
+            | Self::Positions(_)
             | Self::Dispatch(_)
             | Self::Combine(_) => 0,
         }
@@ -175,6 +194,8 @@ impl Op {
             || matches!(
                 self,
                 Self::Norm { .. }
+                    | Self::LayerNorm { .. }
+                    | Self::Apply(_)
                     | Self::Scale(_)
                     | Self::ScaleColumns(_)
                     | Self::Split(_)

@@ -2,9 +2,10 @@
 
 use fleetune_basics::Gate;
 
+use super::ValueId;
 use super::builder::{Builder, Parent};
+use super::op::Op;
 use super::wiring::{LayerOutput, Wiring};
-use super::{Op, ValueId};
 use crate::model_spec::Streams;
 
 impl Builder<'_> {

@@ -1,4 +1,5 @@
-//! The operations that only vision towers have. A tower's graph mixes them with those of [`Op`](super::Op).
+//! The operations that only vision towers have. A tower's graph mixes them with those of
+//! [`Op`](super::op::Op).
 
 use super::ValueId;
 use crate::model_spec::ModuleId;
@@ -13,27 +14,18 @@ pub enum TowerOp {
         /// Meaning of its rows.
         table: PositionTable,
     },
-    /// LayerNorm of each row (arXiv 1607.06450). It keeps two f32 of each row.
-    LayerNorm {
-        /// Weight and bias. They get no gradient.
-        module: ModuleId,
-        /// Term added to the variance.
-        eps: f64,
-    },
-    /// A function of each element, in the dtype of the input.
-    Apply(TowerFunction),
     /// Subtracts this module's weight from each row. The weight gets no gradient.
     Subtract(ModuleId),
     /// Puts this number of consecutive rows side by side. The output shares the memory of the input.
     JoinRows(usize),
-    /// The inverse of [`Op::Split`](super::Op::Split) with this number of parts: it has an input for
+    /// The inverse of [`Op::Split`](super::op::Op::Split) with this number of parts: it has an input for
     /// each piece.
     Join(usize),
     /// Attention of three inputs: queries, keys and values. It keeps an f32 of each row and head.
     Attention(TowerAttention),
 }
 
-/// Function of [`TowerOp::Apply`].
+/// Function of [`Op::Apply`](super::op::Op::Apply), also in text models.
 #[derive(Clone, Copy, Debug)]
 pub enum TowerFunction {
     /// GELU by the error function (arXiv 1606.08415).
@@ -87,11 +79,8 @@ impl TowerOp {
     /// Returns the modules that it reads.
     pub(super) fn modules(self) -> Vec<ModuleId> {
         match self {
-            Self::Positions { module, .. }
-            | Self::LayerNorm { module, .. }
-            | Self::Subtract(module) => vec![module],
-            Self::Apply(TowerFunction::Clamp(bounds)) => bounds.to_vec(),
-            Self::Apply(_) | Self::JoinRows(_) | Self::Join(_) | Self::Attention(_) => Vec::new(),
+            Self::Positions { module, .. } | Self::Subtract(module) => vec![module],
+            Self::JoinRows(_) | Self::Join(_) | Self::Attention(_) => Vec::new(),
         }
     }
 
@@ -99,7 +88,6 @@ impl TowerOp {
     pub(super) fn inputs_read_backward(self) -> usize {
         match self {
             Self::Positions { .. } | Self::Subtract(_) | Self::JoinRows(_) | Self::Join(_) => 0,
-            Self::LayerNorm { .. } | Self::Apply(_) => 1,
             Self::Attention(_) => 3,
         }
     }

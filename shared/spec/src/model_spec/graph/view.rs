@@ -1,7 +1,9 @@
 //! The graph of a text model or of a tower, as passes and estimates read either.
 
+use super::live::{Graph, Node};
+use super::op::Op;
 use super::tower_op::TowerNode;
-use super::{Fate, Graph, GraphBlock, Node, Op, Value, ValueId};
+use super::{Fate, GraphBlock, Value, ValueId};
 use crate::SavedActivations;
 use crate::model_spec::{ModuleId, ModuleSpec};
 
@@ -142,6 +144,45 @@ impl<'a> GraphRef<'a> {
     }
 }
 
+impl Graph {
+    /// Returns the tensor that the final norm reads.
+    #[must_use]
+    pub fn output(&self) -> ValueId {
+        GraphRef::from(self).output()
+    }
+
+    /// Returns the id of the head.
+    #[must_use]
+    pub fn head(&self) -> ModuleId {
+        ModuleId(self.modules.len() - 1)
+    }
+
+    /// Returns whether the forward pass keeps `value`, if the block that reads it last keeps `saved`.
+    #[must_use]
+    pub fn keeps(&self, value: ValueId, saved: SavedActivations) -> bool {
+        GraphRef::from(self).keeps(value, saved)
+    }
+
+    /// Returns the input of `block` if it can wait in host memory until the block is computed again. An
+    /// input that later blocks read stays on the GPU.
+    #[must_use]
+    pub fn offloadable_input(&self, block: usize) -> Option<ValueId> {
+        GraphRef::from(self).offloadable_input(block)
+    }
+
+    /// Returns for each value whether its gradient is needed, given the modules with trainable parameters.
+    #[must_use]
+    pub fn wanted(&self, trained: impl Fn(ModuleId) -> bool) -> Vec<bool> {
+        wanted_with_input(self, false, trained)
+    }
+
+    /// Returns the lowest block that has a value of [`Self::wanted`], or the number of blocks.
+    #[must_use]
+    pub fn lowest_block(&self, wanted: &[bool]) -> usize {
+        GraphRef::from(self).lowest_block(wanted)
+    }
+}
+
 /// Returns [`Graph::wanted`]. With `input`, the input's gradient is wanted even if the embedding is
 /// frozen, as when a tower trains.
 #[must_use]
@@ -218,7 +259,7 @@ impl<'a> NodeRef<'a> {
         }
     }
 
-    /// See [`Node::is_kept`].
+    /// Returns whether a block that keeps `saved` keeps what the backward pass of this node needs.
     #[inline]
     #[must_use]
     pub fn is_kept(self, saved: SavedActivations) -> bool {

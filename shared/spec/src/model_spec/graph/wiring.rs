@@ -1,7 +1,9 @@
 //! Adds nodes to the graph of a text model or of a tower, and derives the shapes of their outputs.
 
+use super::live::Node;
+use super::op::Op;
 use super::view::GraphRef;
-use super::{Fate, GraphBlock, Node, Op, Value, ValueId};
+use super::{Fate, GraphBlock, Value, ValueId};
 use crate::model_spec::ModuleId;
 
 /// The end of a layer, which is not computed yet so that it can be fused with the residual sum.

@@ -1,10 +1,12 @@
 //! Adds modules and nodes to the graph of a tower.
 
 use super::{AxialRope, Axis, StoredWeight, TowerGraph};
+use crate::model_spec::graph::live::Node;
+use crate::model_spec::graph::op::Op;
 use crate::model_spec::graph::tower_op::{PositionTable, TowerFunction, TowerNode, TowerOp};
 use crate::model_spec::graph::view::{AnyNode, GraphRef};
 use crate::model_spec::graph::wiring::{LayerOutput, Wiring, input};
-use crate::model_spec::graph::{Node, Op, Value, ValueId};
+use crate::model_spec::graph::{Value, ValueId};
 use crate::model_spec::{ModuleId, ModuleRole, ModuleSpec};
 use crate::vision::{TowerPart, VisionSpec};
 
@@ -147,7 +149,7 @@ impl<'a> Builder<'a> {
     pub(super) fn layer_norm(&mut self, name: Name<'_>, eps: f64, x: ValueId) -> ValueId {
         let width = self.value(x).width;
         let module = self.module(name, ModuleRole::Norm { unit_offset: false }, &[width], true);
-        self.own(TowerOp::LayerNorm { module, eps }, &[x], self.activation(x, width))
+        self.single(Op::LayerNorm { module, eps }, &[x], self.activation(x, width))
     }
 
     /// Applies an RMSNorm to every `group` elements.
@@ -163,7 +165,7 @@ impl<'a> Builder<'a> {
     }
 
     pub(super) fn apply(&mut self, function: TowerFunction, x: ValueId) -> ValueId {
-        self.own(TowerOp::Apply(function), &[x], self.value(x))
+        self.single(Op::Apply(function), &[x], self.value(x))
     }
 
     /// Limits `x` to the buffers of `parent` with these names.

@@ -6,9 +6,10 @@ use super::builder::{Builder, Name};
 use super::layer::{Layers, Linears, Mlp, NormKind};
 use super::{Axis, TowerGraph};
 use crate::model_spec::ModuleRole;
+use crate::model_spec::graph::ValueId;
+use crate::model_spec::graph::op::Op;
 use crate::model_spec::graph::tower_op::{PositionTable, TowerFunction, TowerOp};
 use crate::model_spec::graph::wiring::{LayerOutput, Wiring};
-use crate::model_spec::graph::{Op, ValueId};
 use crate::vision::{TowerKind, TowerPart, VisionSpec};
 
 const VISUAL: &str = "model.visual";

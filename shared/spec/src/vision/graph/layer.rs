@@ -9,10 +9,11 @@ use fleetune_basics::Activation;
 
 use super::builder::{Builder, Name};
 use crate::model_spec::ModuleId;
+use crate::model_spec::graph::ValueId;
+use crate::model_spec::graph::op::Op;
 use crate::model_spec::graph::tower_op::{TowerAttention, TowerFunction, TowerOp};
 use crate::model_spec::graph::view::AnyNode;
 use crate::model_spec::graph::wiring::{LayerOutput, Wiring};
-use crate::model_spec::graph::{Op, ValueId};
 use crate::vision::VisionSpec;
 
 /// The layers of a family, with the names of their modules.
@@ -165,7 +166,7 @@ impl Builder<'_> {
         let projected = self.project(layers.linears, path, &inputs, width, x);
         for node in &mut self.graph.nodes[first..] {
             if let AnyNode::Common(node) = node {
-                node.gates = true;
+                node.gates = matches!(node.op, Op::Projections(_));
             }
         }
         let inner = match layers.mlp {

@@ -32,7 +32,7 @@ pub struct TowerGraph {
     values: Vec<Value>,
     blocks: Vec<GraphBlock>,
     deepstack: Vec<ValueId>,
-    /// The rotary embeddings that [`Op::Rotate`](crate::model_spec::graph::Op::Rotate) counts.
+    /// The rotary embeddings that [`Op::Rotate`](crate::model_spec::graph::op::Op::Rotate) counts.
     pub ropes: Vec<AxialRope>,
     /// Tokens along a side of the windows within which some layers attend, if any do.
     pub window: Option<usize>,

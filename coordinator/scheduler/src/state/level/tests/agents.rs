@@ -136,6 +136,20 @@ fn a_set_of_labels_needs_an_agent_that_has_the_filter() {
 }
 
 #[test]
+fn families_of_level_4_need_it_as_bases_and_as_reward_models() {
+    for (family, is_new) in
+        [("gpt2", true), ("gpt_neox", true), ("olmo2", true), ("phi", true), ("phi3", false)]
+    {
+        let mut base = job("");
+        base.model.model_type = family.into();
+        let rewards = serde_json::json!([{"model": "r", "config": base.model}]);
+        for spec in [base, job(&format!("task: grpo\nrewards: {rewards}"))] {
+            assert_eq!(Addition::level_of(Addition::in_job(&spec)) == 4, is_new, "{family}");
+        }
+    }
+}
+
+#[test]
 fn python_as_a_program_keeps_its_level() {
     let is_new = |it| Addition::in_job(&job(&format!("task: grpo\nrewards: [{it}]"))).is_some();
     assert_eq!(["{python: 'a.py:f'}", "{command: [python, a.py]}"].map(is_new), [true, false]);
