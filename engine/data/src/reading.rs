@@ -5,7 +5,7 @@ use fleetune_spec::recipe::{DataSettings, HeldOut, Packing};
 use fleetune_spec::{ModelSpec, Recipe};
 
 use crate::compat::RowRules;
-use crate::format::Purpose;
+use crate::format::{PrefixLengths, Purpose};
 
 /// Use of the rows of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -13,7 +13,7 @@ pub(crate) enum Reading {
     /// Texts with labels, by these rules.
     Examples(RowRules),
     /// Prompts with their other columns. `max_length` of the settings limits the prompt alone.
-    Prompts(RowRules, PromptLimit),
+    Prompts(RowRules, PromptLimit, Option<PrefixLengths>),
 }
 
 /// Source of the limit of a prompt's tokens.
@@ -65,12 +65,15 @@ impl Reading {
             Some(_) => PromptLimit::Length(answer),
             None => PromptLimit::Own,
         };
-        (Self::Prompts(rules, limit), limited(&recipe.data, length - answer))
+        (
+            Self::Prompts(rules, limit, PrefixLengths::of(recipe)),
+            limited(&recipe.data, length - answer),
+        )
     }
 
     pub(crate) fn rules(self) -> RowRules {
         match self {
-            Self::Examples(rules) | Self::Prompts(rules, _) => rules,
+            Self::Examples(rules) | Self::Prompts(rules, ..) => rules,
         }
     }
 
@@ -82,6 +85,14 @@ impl Reading {
         }
     }
 
+    /// Returns the lengths to which texts are cut, if the prompts are their prefixes.
+    pub(crate) fn prefix(self) -> Option<PrefixLengths> {
+        match self {
+            Self::Examples(_) => None,
+            Self::Prompts(.., lengths) => lengths,
+        }
+    }
+
     pub(crate) fn is_prompts(self) -> bool {
         matches!(self, Self::Prompts(..))
     }
@@ -90,11 +101,11 @@ impl Reading {
     pub(crate) fn length_remedy(self) -> &'static str {
         match self {
             Self::Examples(_) => "raise `max_length`",
-            Self::Prompts(_, PromptLimit::Own) => "raise `max_prompt_length`",
-            Self::Prompts(_, PromptLimit::Length(_)) => {
+            Self::Prompts(_, PromptLimit::Own, _) => "raise `max_prompt_length`",
+            Self::Prompts(_, PromptLimit::Length(_), _) => {
                 "lower `max_completion_length`, raise `max_length`"
             }
-            Self::Prompts(_, PromptLimit::Context(_)) => "lower `max_completion_length`",
+            Self::Prompts(_, PromptLimit::Context(_), _) => "lower `max_completion_length`",
         }
     }
 
@@ -110,9 +121,9 @@ impl Reading {
         };
         let limit = match self {
             Self::Examples(_) => format!("`max_length` {tokens_max}"),
-            Self::Prompts(_, PromptLimit::Own) => format!("`max_prompt_length` {tokens_max}"),
-            Self::Prompts(_, PromptLimit::Length(answer)) => rest(answer, "`max_length`"),
-            Self::Prompts(_, PromptLimit::Context(answer)) => rest(answer, "the model's"),
+            Self::Prompts(_, PromptLimit::Own, _) => format!("`max_prompt_length` {tokens_max}"),
+            Self::Prompts(_, PromptLimit::Length(answer), _) => rest(answer, "`max_length`"),
+            Self::Prompts(_, PromptLimit::Context(answer), _) => rest(answer, "the model's"),
         };
         let remedy = self.length_remedy();
         let other = if is_raw_text {

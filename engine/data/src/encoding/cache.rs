@@ -45,6 +45,9 @@ pub(crate) fn key(source: RowSource<'_>) -> Result<BlobHash> {
     if reading.is_prompts() {
         hasher.update(b" prompts");
     }
+    if let Some(lengths) = reading.prefix() {
+        hasher.update(format!(" {lengths:?}").as_bytes());
+    }
     if source.sees() {
         hasher.update(b" with vision");
     }

@@ -242,7 +242,7 @@ impl<'a> RowCollector<'a> {
                 self.expected.push(self.stats.rows as usize - 1, expected);
                 self.writer.push_record(record)?;
             }
-            Kind::One | Kind::Unended | Kind::Pair | Kind::UnendedPair | Kind::Tie => {}
+            Kind::One | Kind::Unended | Kind::Pair | Kind::UnendedPair(_) | Kind::Tie => {}
         }
         Ok(())
     }

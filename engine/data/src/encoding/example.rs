@@ -63,7 +63,7 @@ impl Example {
     pub(super) fn of(line: Option<Line>, columns: &Map<String, Value>, layout: &RowLayout) -> Self {
         let kind = line.as_ref().map(|line| &line.kind);
         let is_preference =
-            matches!(kind, Some(Kind::Pair | Kind::UnendedPair | Kind::Labelled(_)));
+            matches!(kind, Some(Kind::Pair | Kind::UnendedPair(_) | Kind::Labelled(_)));
         let sample = match kind {
             Some(Kind::Unended) => Err("an answer that was cut off"),
             Some(Kind::Tie) => Err("equal completions"),

@@ -169,7 +169,7 @@ fn tokenise(
             }
             read += 1;
             read_of_sets[set] += 1;
-            let entry = match row {
+            let entry = match row.and_then(|row| with_prefix(row, source)) {
                 Err(error) => Some((String::new(), Err(error))),
                 Ok(FileRow { place, columns }) => {
                     let bytes: usize = columns.values().map(bytes_of).sum();
@@ -324,6 +324,15 @@ fn tokenise(
         shortened,
     };
     Ok(Loaded { store: writer.finish(kept_as, &note)?, note })
+}
+
+/// Cuts the text of a row, if the recipe has `prefix_tokens`.
+fn with_prefix(mut row: FileRow, source: RowSource<'_>) -> Result<FileRow> {
+    if let Some((lengths, tokenizer)) = source.reading.prefix().zip(source.tokenizer) {
+        let cut = lengths.cut(&mut row.columns, source.settings, tokenizer);
+        cut.map_err(|why| at(&row.place, why))?;
+    }
+    Ok(row)
 }
 
 /// Returns the value of `shorten_prompts_to`, which the settings have in their layout.

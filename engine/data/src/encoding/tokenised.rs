@@ -82,14 +82,16 @@ fn line_of(
     let count = match kind {
         Kind::Tie => 0,
         Kind::One | Kind::Unended | Kind::Labelled(_) | Kind::Prompt(..) => 1,
-        Kind::Pair | Kind::UnendedPair => 2,
+        Kind::Pair | Kind::UnendedPair(_) => 2,
     };
     let own = Vec::from_iter(encoded.take(count));
     let finish = |(at, sample): (usize, Result<EncodedSample>)| match (&kind, encoder) {
-        (Kind::UnendedPair, Some(encoder)) if at == 1 => answer(encoder.without_end(sample?)),
+        (Kind::UnendedPair(are_cut), Some(encoder)) if are_cut[at] => {
+            answer(encoder.without_end(sample?))
+        }
         (Kind::Unended, Some(encoder)) => encoder.without_end(sample?),
         (Kind::One | Kind::Unended, _) => sample,
-        (Kind::Pair | Kind::UnendedPair | Kind::Tie | Kind::Labelled(_), _) => answer(sample),
+        (Kind::Pair | Kind::UnendedPair(_) | Kind::Tie | Kind::Labelled(_), _) => answer(sample),
         (Kind::Prompt(_, column, _), _) => {
             prompt(sample?, column.clone().map(Remark::AnswerLeftOut))
         }

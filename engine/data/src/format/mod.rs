@@ -20,6 +20,7 @@ mod inherited;
 mod labels;
 mod names;
 mod preferences;
+mod prefix;
 mod prompts;
 mod purpose;
 mod sample;
@@ -50,6 +51,7 @@ use self::filled::Filled;
 use self::generated::Ending;
 use self::images::RowImages;
 pub use self::names::fold_column_names;
+pub(super) use self::prefix::PrefixLengths;
 pub(super) use self::prompts::{answered, has_given_tokens};
 pub(super) use self::purpose::Purpose;
 pub(super) use self::sample::Sample;
@@ -87,8 +89,8 @@ pub(super) enum Kind {
     Unended,
     /// A chosen and a rejected completion, each with its prompt.
     Pair,
-    /// A pair whose rejected completion was cut off, and so has no end.
-    UnendedPair,
+    /// A pair with whether each completion was cut off, and so has no end.
+    UnendedPair([bool; 2]),
     /// A pair of equal completions. It has no samples, and is left out.
     Tie,
     /// A completion with its prompt, and whether it is desirable.

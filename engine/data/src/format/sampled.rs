@@ -21,6 +21,8 @@ type Row = Map<String, Value>;
 pub(crate) const FORM: &str = "sampled_as";
 /// Column with the answer that the input's row expects: its text, or else its message.
 pub(crate) const EXPECTED: &str = "expected_completion";
+/// Column that is `length` if `chosen` was cut off. Other rows lack it.
+pub(crate) const CHOSEN_END: &str = "chosen_finish_reason";
 /// Column that is `length` if `rejected` was cut off.
 pub(crate) const REJECTED_END: &str = "rejected_finish_reason";
 /// Column with the variables of the chat template.
@@ -101,8 +103,9 @@ impl Parser {
         let mut uses =
             Uses { is_unasked: false, example: None, prompt: None, answer: None, by_layout: true };
         if !matches!(purpose, Purpose::Rewards | Purpose::Generation) {
-            let is_cut = row.get(REJECTED_END).is_some_and(|end| end == "length");
-            uses.example = Some(Some(example(&columns, form, is_cut, self.vocab_size)?));
+            let are_cut = [CHOSEN_END, REJECTED_END]
+                .map(|name| row.get(name).is_some_and(|end| end == "length"));
+            uses.example = Some(Some(example(&columns, form, are_cut, self.vocab_size)?));
         }
         if purpose != Purpose::Learning {
             let original = (purpose == Purpose::Generation).then(|| row.clone());
@@ -146,11 +149,11 @@ impl Parser {
     }
 }
 
-/// Parses the two completions. `is_cut` if the rejected one has no end.
+/// Parses the two completions. `are_cut` says which have no end.
 fn example(
     columns: &Columns<'_>,
     form: Form,
-    is_cut: bool,
+    are_cut: [bool; 2],
     vocab_size: usize,
 ) -> Result<Line, String> {
     let Line { samples, kind } = preferences::pair(columns, vocab_size)?;
@@ -160,6 +163,10 @@ fn example(
         }
         other => other,
     };
-    let kind = if kind == Kind::Pair && is_cut { Kind::UnendedPair } else { kind };
+    let kind = if kind == Kind::Pair && are_cut.contains(&true) {
+        Kind::UnendedPair(are_cut)
+    } else {
+        kind
+    };
     Ok(Line { samples: samples.into_iter().map(as_sampled).collect(), kind })
 }

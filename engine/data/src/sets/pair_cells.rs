@@ -12,7 +12,7 @@ use crate::chat::tokenizer::Tokenizer;
 use crate::class_codes::{Recoding, layout_of};
 use crate::encoding::asked::RowReader;
 use crate::format::answered;
-use crate::format::sampled::{EXPECTED, FORM, Form, REJECTED_END, VARIABLES};
+use crate::format::sampled::{CHOSEN_END, EXPECTED, FORM, Form, REJECTED_END, VARIABLES};
 use crate::tokens::Tokens;
 use crate::{BasicError, Result};
 
@@ -31,7 +31,8 @@ pub struct PairCells {
 
 impl PairCells {
     /// Columns that it writes, apart from those that have the same meaning in the input.
-    pub const COLUMNS: [&str; 6] = ["prompt", "chosen", "rejected", REJECTED_END, EXPECTED, FORM];
+    pub const COLUMNS: [&str; 7] =
+        ["prompt", "chosen", "rejected", CHOSEN_END, REJECTED_END, EXPECTED, FORM];
 
     /// Takes prompts with the format and the recipe's own settings by which they were read.
     ///
@@ -72,7 +73,7 @@ impl PairCells {
         }
     }
 
-    /// Returns the cells for the chosen and the rejected reply. `is_cut` if the latter did not end.
+    /// Returns the cells for the chosen and the rejected reply. `are_cut` says which did not end.
     ///
     /// # Errors
     /// If `prompt` is none that [`Prompts`] gives.
@@ -80,7 +81,7 @@ impl PairCells {
         &self,
         prompt: &Prompt,
         replies: [&Reply; 2],
-        is_cut: bool,
+        are_cut: [bool; 2],
         expected: Option<&Value>,
     ) -> Result<Row> {
         let (form, mut cells) = match &prompt.prompt {
@@ -91,7 +92,10 @@ impl PairCells {
             }
             _ => return Err(BasicError::input("a pair needs its prompt as text or messages")),
         };
-        let end = if is_cut { "length" } else { "stop" };
+        if are_cut[0] {
+            cells.insert(CHOSEN_END.into(), "length".into());
+        }
+        let end = if are_cut[1] { "length" } else { "stop" };
         cells.insert(REJECTED_END.into(), end.into());
         if let Some(message) = expected {
             let is_text = message.as_object().is_some_and(|keys| keys.len() == 2);

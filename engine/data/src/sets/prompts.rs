@@ -191,7 +191,7 @@ impl PromptSets {
         seed: u64,
     ) -> Result<Self> {
         let settings = &limited(settings, prompt_tokens_max);
-        let reading = Reading::Prompts(rules, PromptLimit::Own);
+        let reading = Reading::Prompts(rules, PromptLimit::Own, None);
         let options = &FileOptions::of_settings(settings);
         let source = RowSource {
             sets: &files.sets,

@@ -110,7 +110,7 @@ fn sampled(stage: &Stage, replies: [&Reply; 2], is_cut: bool) -> (Value, Vec<u32
     let cells = PairCells::new(&prompts, &stage.format, &stage.recipe.data).unwrap();
     let (prompt, mut row) = (prompts.get(0).unwrap(), prompts.original(0).unwrap());
     let expected = cells.expected(0, row.clone()).unwrap();
-    row.extend(cells.of(&prompt, replies, is_cut, expected.as_ref()).unwrap());
+    row.extend(cells.of(&prompt, replies, [false, is_cut], expected.as_ref()).unwrap());
     (row.into(), prompt.input_ids)
 }
 
@@ -184,10 +184,44 @@ fn a_sampled_pair_keeps_calls_and_gives_no_end_to_what_was_cut_off() {
         json!({"content": "", "tool_calls": [{"function": {"name": "add", "arguments": {}}}]});
     let (call, text) = (Reply::of_message(&call, Markup::default()), Reply::plain("c"));
     let generation = Stage::new(&bench, &json!({}), "task: generate", r#"{"question": "q"}"#);
-    let (pair, _) = sampled(&generation, [&call, &text], true);
+    let (mut pair, _) = sampled(&generation, [&call, &text], true);
     let trained = shown(&bench, &bench.load(pair.to_string(), "task: dpo").unwrap());
     assert!(trained[0].contains("add") && trained[0].ends_with(";]"), "{trained:?}");
     assert_eq!(trained[1], "u:q;a:[c]");
+
+    pair["chosen"] = json!([assistant("b")]);
+    pair["chosen_finish_reason"] = json!("length");
+    pair["rejected_finish_reason"] = json!("stop");
+    let trained = shown(&bench, &bench.load(pair.to_string(), "task: dpo").unwrap());
+    assert_eq!(trained, ["u:q;a:[b]", "u:q;a:[c;]"]);
+}
+
+#[test]
+fn a_prefix_has_the_first_tokens_of_its_text_in_whole_characters() {
+    let bench = Bench::with_template(TURNS);
+    let prefixes = |texts: &[String], range: &str| {
+        let keys = format!("task: generate\ndataset_format: text\nprefix_tokens: {range}");
+        let rows = Vec::from_iter(texts.iter().map(|text| json!({"Text": text}).to_string()));
+        let prompts = Stage::new(&bench, &json!({}), &keys, &rows.join("\n")).prompts();
+        Vec::from_iter((0..texts.len()).map(|index| prompts.get(index).unwrap()))
+    };
+    let long = "a,b;".repeat(2000);
+    let whole = bench.tokenizer.encode(&long).unwrap();
+    let mut lengths = std::collections::BTreeSet::new();
+    for prompt in prefixes(&Vec::from_iter((0..64).map(|n| format!("{long}{n}"))), "[2, 5]") {
+        let ids = bench.tokenizer.encode(prompt.prompt.as_str().unwrap()).unwrap();
+        assert!(whole.starts_with(&ids) && prompt.input_ids.ends_with(&ids));
+        lengths.insert(ids.len());
+    }
+    assert_eq!(Vec::from_iter(lengths), [2, 3, 4, 5]);
+    assert_eq!(prefixes(&["🦀🦀🦀".into()], "[1, 1]")[0].prompt, "🦀");
+    assert_eq!(prefixes(&["a b ".into()], "[9, 9]")[0].prompt, "a b");
+
+    for (range, why) in [("[8, 2]", "in order"), ("[0, 2]", "from 1"), ("[2, 8]", "is text")] {
+        let start = "model_name_or_path: m\ndataset_name: d\ntask: generate";
+        let error = Recipe::read(&format!("{start}\nprefix_tokens: {range}")).unwrap_err();
+        assert!(error.to_string().contains(why), "{error}");
+    }
 }
 
 #[test]

@@ -139,7 +139,13 @@ impl<'a> Output<'a> {
     ) -> Result<Result<Source, Unpaired>> {
         let mut all = Vec::new();
         for ((_, response), scores) in answers.iter().zip(scores) {
-            let source = if response.end == End::Stop { Source::Ended } else { Source::CutOff };
+            let source = match response.end {
+                End::Stop => Source::Ended,
+                End::Length if self.order.recipe.keys().prefix_tokens.is_some() => {
+                    Source::Continued
+                }
+                End::Length => Source::CutOff,
+            };
             all.push(Candidate { reply: &response.reply, source, reward: scores.total });
         }
         if let Some(Expected { response, reward }) = expected {

@@ -10,8 +10,17 @@ pub(super) enum Source {
     Ended,
     /// The model reached the limit of its tokens. It can only be rejected.
     CutOff,
+    /// The model reached that limit after a prefix, whose text need not end. It can also be chosen.
+    Continued,
     /// The row expects it. It can only be chosen.
     Expected,
+}
+
+impl Source {
+    /// Returns whether the answer has no end.
+    pub(super) fn is_cut(self) -> bool {
+        matches!(self, Self::CutOff | Self::Continued)
+    }
 }
 
 /// An answer that may become a half of a pair.
@@ -28,7 +37,7 @@ impl Candidate<'_> {
     fn is_usable(&self) -> bool {
         let calls = self.reply.tool_calls();
         let has_text = !self.reply.content.trim().is_empty();
-        let has_calls = !calls.is_empty() && self.source != Source::CutOff;
+        let has_calls = !calls.is_empty() && !self.source.is_cut();
         let is_valid = calls.iter().all(|call| !call["function"]["arguments"].is_string());
         self.reward.is_some() && is_valid && (has_text || has_calls)
     }

@@ -7,7 +7,7 @@ use fleetune_shared::Recipe;
 use fleetune_shared::internal::HasKeys;
 use serde_json::{Map, Value, json};
 
-use super::pairing::{Candidate, Source};
+use super::pairing::Candidate;
 use crate::{EngineError, Result};
 
 /// Columns with the weighted sums of the rewards.
@@ -79,9 +79,9 @@ impl Pairs {
         pair: [Candidate<'_>; 2],
     ) -> Result<Map<String, Value>> {
         let expected = self.expected(index)?;
-        let is_cut = pair[1].source == Source::CutOff;
+        let are_cut = pair.map(|it| it.source.is_cut());
         let mut cells =
-            self.cells.of(prompt, pair.map(|it| it.reply), is_cut, expected.as_ref())?;
+            self.cells.of(prompt, pair.map(|it| it.reply), are_cut, expected.as_ref())?;
         for (name, answer) in REWARDS.into_iter().zip(pair) {
             cells.insert(name.into(), json!(answer.reward));
         }

@@ -333,6 +333,20 @@ fn a_text_reward_compares_with_the_taught_reply_and_not_with_an_input() {
 }
 
 #[test]
+fn the_continuation_of_a_prefix_can_be_chosen_without_an_end() {
+    let rows = [json!({"text": "The sea is calm. ".repeat(200)})];
+    let keys = json!({"dataset_format": "text", "prefix_tokens": [3, 3], "keep": "pairs",
+        "num_generations": 4, "temperature": 1, "max_completion_length": 3,
+        "rewards": [{"expression": "completion_ids | sum"}]});
+    let model = fixture("models/tiny-llama");
+    let pair = answers(&scenario(&model, &rows, &keys)).remove(0);
+    assert!("The sea is".starts_with(pair["prompt"].as_str().unwrap()), "{pair}");
+    assert_eq!(pair["chosen_finish_reason"], "length");
+    let refusal = scenario(&model, &[json!({"body": "The sea"})], &keys).refusal();
+    assert!(refusal.contains("`dataset_text_field` names another"), "{refusal}");
+}
+
+#[test]
 fn pairs_are_counted_alike_after_a_stop_and_train_a_later_stage() {
     let row = |answer: &str| json!({"question": "What colour is snow?", "answer": answer});
     let rows = [row("Blue."), row("Snow is white."), row("Red."), row("Green.")];

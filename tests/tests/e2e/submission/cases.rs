@@ -11,6 +11,13 @@ pub(super) const GENERATION: Case = [
     response_format={"type":"json_schema","json_schema":{"name":"a","schema":{"enum":[1,2]}}}"#,
 ];
 
+/// Another, which continues texts.
+pub(super) const PREFIXES: Case = [
+    "task=generate dataset_name=long.jsonl dataset_format=text dataset_text_field=question \
+    max_completion_length=2 prefix_tokens=[1,2]",
+    "prefix_tokens=[5,6]",
+];
+
 /// Each key that names files is added, replaced or removed on its own.
 pub(super) const MODELS: &[Case] = &[
     ["", "model_name_or_path=other"],
@@ -134,7 +141,7 @@ pub(super) const TASKS: &[Case] = &[
         f_alpha_divergence_coef=0.3 ld_alpha=0.5 use_weighting=true discopop_tau=0.1 rpo_alpha=1"#,
     ],
     [DPO, "task=kto dataset_name=votes.jsonl desirable_weight=2 undesirable_weight=3"],
-    [DPO, r#"scorers=["json"] eval_max_new_tokens=2"#],
+    [DPO, r#"scorers=["json"] eval_max_new_tokens=2 eval_do_sample=true"#],
     [DPO, "task=simpo cpo_alpha=0.5 simpo_gamma=1"],
     [DPO, "task=reward center_rewards_coefficient=0.1"],
     [GRPO, r#"rewards=[{"model":"second-judge"}]"#],

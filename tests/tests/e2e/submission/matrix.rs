@@ -8,14 +8,14 @@ use fleetune_shared::internal::RecipeKeys;
 use fleetune_shared::recipe::keys::{Fact, Key};
 use serde_json::{Map, Value, json};
 
-use super::cases::{Case, DATA, GENERATION, IMAGES, METHODS, MODELS, ROWS, TASKS};
+use super::cases::{Case, DATA, GENERATION, IMAGES, METHODS, MODELS, PREFIXES, ROWS, TASKS};
 use super::lab::{Lab, keys, recipe, set};
 
 const SPLIT: &str = "test_split_size=2";
 
 #[test]
 fn every_key_has_a_case() {
-    let cases = [MODELS, DATA, ROWS, METHODS, IMAGES, TASKS, &[GENERATION]].concat();
+    let cases = [MODELS, DATA, ROWS, METHODS, IMAGES, TASKS, &[GENERATION, PREFIXES]].concat();
     let changed: BTreeSet<_> = cases.iter().flat_map(|it| keys(it[1])).map(|it| it.0).collect();
     let needed = Key::all().filter(|key| key.changes_weights() || !key.slots().is_empty());
     let missing: Vec<_> = needed.map(Key::name).filter(|it| !changed.contains(*it)).collect();
@@ -72,7 +72,12 @@ fn tasks() {
 #[test]
 #[ignore = "slow"]
 fn generation() {
-    let (mut lab, [before, change]) = (Lab::new(), GENERATION);
+    check_generation(GENERATION);
+    check_generation(PREFIXES);
+}
+
+fn check_generation([before, change]: Case) {
+    let mut lab = Lab::new();
     lab.0.start_agent("desk", "4GiB");
     for (name, pairs) in [("before", before), ("after", &format!("{before} {change}"))] {
         let file = json!(keys(&format!("model_name_or_path=base {pairs}")));

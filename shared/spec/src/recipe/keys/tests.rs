@@ -27,7 +27,7 @@ const BASES: [&str; 19] = [
     "task: online_dpo, rewards: [json]",
     "task: ppo, rewards: [json]",
     "task: generate, rewards: [json], num_generations: 2",
-    "task: generate, rewards: [json], num_generations: 2, keep: pairs",
+    "task: generate, rewards: [json], num_generations: 2, keep: pairs, dataset_format: text",
     "task: loop",
     "sweep: {parameters: {}}",
 ];

@@ -1,7 +1,9 @@
 //! Validation of keys about the sampling of answers.
 
 use super::super::enums::{FinetuningTask as Task, OneOrMany};
-use super::super::{Batching, Generation, Keep, Recipe, RecipeError, RecipeKeys, response_schema};
+use super::super::{
+    Batching, DataFormat, Generation, Keep, Recipe, RecipeError, RecipeKeys, response_schema,
+};
 use super::range::{Rules, SMALLEST, refuse};
 use crate::internal::{HasKeys, HasKind};
 
@@ -208,8 +210,19 @@ fn batch(
     refuse(key, format!("set for {batch} answers in a generation"), expected)
 }
 
+fn check_prefix(rules: Rules, file: &RecipeKeys) -> Result<(), RecipeError> {
+    let Some(ends) = file.prefix_tokens.as_deref() else { return Ok(()) };
+    if !matches!(*ends, [min @ 1..=TOKENS_MAX, max @ 1..=TOKENS_MAX] if min <= max) {
+        let expected = format!("two numbers from 1 to {TOKENS_MAX} in order, as in [2, 8]");
+        return refuse("prefix_tokens", format!("{ends:?}"), expected);
+    }
+    let is_other = file.dataset_format != Some(DataFormat::Text);
+    rules.absent(&[("prefix_tokens", is_other)], "unless `dataset_format` is text")
+}
+
 /// Checks the keys that decide what `task: generate` writes.
 pub(super) fn check_output(rules: Rules, file: &RecipeKeys) -> Result<(), RecipeError> {
+    check_prefix(rules, file)?;
     let best = ("keep", file.keep.unwrap_or_default() != Keep::All);
     let includes_expected = file.include_expected == Some(true);
     let is_unused = includes_expected && file.keep != Some(Keep::Pairs);
