@@ -13,6 +13,7 @@ use super::summary::Timing;
 use crate::checkpoint::state::State;
 use crate::checkpoint::{self, Rotation};
 use crate::dataset_steps::DatasetSteps;
+use crate::initial_weights::InitialWeights;
 use crate::kept_answers::KeptAnswers;
 use crate::metrics::{METRICS, StepLog};
 use crate::pause::pause_step;
@@ -21,6 +22,7 @@ use crate::result_cache::ResultCache;
 use crate::rollout::Rollouts;
 use crate::setup::{Setup, TrainingData};
 use crate::step_source::StepSource;
+use crate::tasks::TrainingTasks;
 use crate::{EngineError, Observer, Result, best, trial_pass};
 
 /// Returns a run that is ready for its next step.
@@ -39,6 +41,9 @@ pub(super) fn open<'a>(
     };
     let (state, mut inputs) = start.state(order, setup, &model, steps_total)?;
     let folder = start.checkpoint();
+    // A resumed run has not read the weights of its checkpoint yet.
+    let samples = setup.tasks.as_ref().is_some_and(TrainingTasks::are_sampled);
+    let initial = samples.then(|| InitialWeights::keep(&mut model, &order.out)).transpose()?;
     let checks_gpu = trial_pass::checks_gpu(&model);
     let mut source: Box<dyn StepSource> = match &setup.data {
         TrainingData::Rows(rows) => {
@@ -81,6 +86,7 @@ pub(super) fn open<'a>(
         order,
         setup,
         model,
+        initial,
         source,
         optimizer,
         log: StepLog::open(&order.out.join(METRICS), logged)?,

@@ -6,6 +6,7 @@ use fleetune_shared::TrainOrder;
 use super::summary::Timing;
 use crate::checkpoint::state::State;
 use crate::checkpoint::{Inputs, Rotation};
+use crate::initial_weights::InitialWeights;
 use crate::kept_answers::KeptAnswers;
 use crate::metrics::StepLog;
 use crate::optim::Optimizer;
@@ -17,6 +18,8 @@ pub(super) struct Run<'a> {
     pub(super) order: &'a TrainOrder,
     pub(super) setup: &'a Setup,
     pub(super) model: Model,
+    /// Present with `eval_do_sample`.
+    pub(super) initial: Option<InitialWeights>,
     pub(super) source: Box<dyn StepSource + 'a>,
     pub(super) optimizer: Optimizer,
     pub(super) state: State,

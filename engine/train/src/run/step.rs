@@ -83,8 +83,9 @@ impl Run<'_> {
     /// Returns the metrics of the model on its tasks, if it has any, and keeps its answers.
     fn measure_tasks(&mut self, observer: &mut dyn Observer) -> Result<Metrics, Halt> {
         let Some(tasks) = &self.setup.tasks else { return Ok(Metrics::new()) };
+        let weights = (&mut self.model, self.initial.as_ref());
         let (metrics, answers) =
-            tasks.evaluate(&self.model, (self.state.step, self.state.steps_total), observer)?;
+            tasks.evaluate(weights, (self.state.step, self.state.steps_total), observer)?;
         self.answers.current = answers;
         Ok(metrics)
     }

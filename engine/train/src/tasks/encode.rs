@@ -202,15 +202,15 @@ fn check_texts(item: &Item, codec: &TextCodec) -> Result<()> {
     item.question.as_ref().map_or(Ok(()), |question| codec.check_length(question.text()))
 }
 
-/// Returns the row in which `choice` is the start of the answer to a prompt, and alone has labels.
-fn answered(prompt: &Tokens, choice: &str, codec: &TextCodec) -> Result<TokenRow> {
+/// Returns the row in which `ids` follow a prompt, and alone have labels.
+pub(super) fn completed(prompt: &Tokens, ids: &[u32]) -> TokenRow {
     let mut tokens = prompt.clone();
     let mut labels = vec![IGNORED; prompt.len()];
-    for id in codec.tokenizer().encode(choice)? {
+    for &id in ids {
         tokens.push(id);
         labels.push(i64::from(id));
     }
-    Ok(tokens.map(|input_ids| Row { input_ids, labels }))
+    tokens.map(|input_ids| Row { input_ids, labels })
 }
 
 fn rows(item: &Item, codec: &TextCodec, spec: &ModelSpec) -> Result<Vec<TokenRow>> {
@@ -221,7 +221,9 @@ fn rows(item: &Item, codec: &TextCodec, spec: &ModelSpec) -> Result<Vec<TokenRow
         Some(Texts::Bare(text)) => vec![encoder.bare_text(text, spec)?],
         Some(Texts::Choices { context: chat @ Question::Chat(_), choices, .. }) => {
             let prompt = prompt_tokens(codec, chat.clone(), None)?;
-            choices.iter().map(|it| answered(&prompt, it, codec)).collect::<Result<Vec<_>>>()?
+            let row =
+                |it: &String| codec.tokenizer().encode(it).map(|ids| completed(&prompt, &ids));
+            choices.iter().map(row).collect::<Result<Vec<_>, _>>()?
         }
         Some(Texts::Choices { context, choices, .. }) => {
             let row = |choice: &String| encoder.continuation(context, &format!(" {choice}"));

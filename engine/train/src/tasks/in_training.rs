@@ -12,7 +12,7 @@ use fleetune_estimate::RunDecoders;
 use fleetune_model::Model;
 use fleetune_model::generate::{AdaptedModel, Likelihood, Settings, TextCodec};
 use fleetune_model::internal::Allocation;
-use fleetune_shared::internal::HasScorers;
+use fleetune_shared::internal::{HasKeys, HasScorers};
 use fleetune_shared::phase::Phase;
 use fleetune_shared::recipe::{
     Objective, Prompting, eval_metric_name, is_task_metric, task_metrics,
@@ -20,6 +20,7 @@ use fleetune_shared::recipe::{
 use fleetune_shared::{DecodeLimits, Estimate, ModelSpec, Recipe};
 
 use super::baselines::Baselines;
+use super::divergence::{EVAL_KL, kl_divergence};
 use super::encode::{Encoded, Workload, at, size_hint};
 use super::item::{Expected, Item, Texts};
 use super::measure::{Measurement, PHASE};
@@ -29,6 +30,7 @@ use super::references::check_references;
 use super::report::Recorder;
 use super::scorers::{Scorers, unmeasured_warning};
 use super::scores::Scores;
+use crate::initial_weights::InitialWeights;
 use crate::step_source::{Halt, Metrics};
 use crate::{EngineError, Observer, Result};
 
@@ -125,7 +127,7 @@ fn metrics(values: &[(impl AsRef<str>, f64)]) -> Metrics {
     task_metrics().filter_map(named).collect()
 }
 
-/// Tasks of a run. They give the values of `fleetune eval` for the same weights.
+/// Tasks of a run. Unless they are sampled, they give the values of `fleetune eval`.
 pub(crate) struct TrainingTasks {
     tasks: Vec<Encoded>,
     /// Prompts and images of the tasks.
@@ -186,7 +188,9 @@ impl TrainingTasks {
         let of_references =
             check_references(&set, recipe.eval_scorers(), codec.markup(), is_whole)?;
         notes.extend(of_references.iter().map(ToString::to_string));
-        let settings = Settings { max_new_tokens, ..Settings::default() };
+        let temperature = if recipe.keys().eval_do_sample == Some(true) { 1.0 } else { 0.0 };
+        let settings =
+            Settings { max_new_tokens, temperature, seed: recipe.seed, ..Settings::default() };
         let scorers = Scorers::new(recipe.eval_scorers())?;
         let baselines = Baselines::new(&set, recipe.eval_scorers(), codec.markup())?;
         let columns = set.survey.scored_columns;
@@ -210,6 +214,11 @@ impl TrainingTasks {
         ))
     }
 
+    /// Returns whether the completions are sampled, and so give a KL divergence.
+    pub(crate) fn are_sampled(&self) -> bool {
+        self.settings.temperature > 0.0
+    }
+
     /// Returns whether a task has an image.
     pub(crate) fn have_images(&self) -> bool {
         self.tasks.iter().any(|task| {
@@ -229,7 +238,7 @@ impl TrainingTasks {
     /// optimizer steps and those of the whole run.
     pub(crate) fn evaluate(
         &self,
-        model: &Model,
+        (model, initial): (&mut Model, Option<&InitialWeights>),
         steps: (u64, u64),
         observer: &mut dyn Observer,
     ) -> Result<(Metrics, String), Halt> {
@@ -275,6 +284,11 @@ impl TrainingTasks {
         let mut found = metrics(&values);
         let scored = values.iter().filter(|(name, _)| self.scorers.names().any(|it| it == name));
         found.extend(scored.map(|(name, value)| (eval_metric_name(name), *value)));
+        drop(phase);
+        if let Some(initial) = initial {
+            let kl = kl_divergence((model, initial), (&self.tasks, &answers), steps.0, observer)?;
+            found.extend(kl.map(|value| (EVAL_KL.to_owned(), value)));
+        }
         Ok((found, String::from_utf8_lossy(&lines).into_owned()))
     }
 }

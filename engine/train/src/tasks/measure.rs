@@ -133,13 +133,17 @@ impl Measurement<'_> {
         }
         let model = self.weights.model;
         let mut answering = Answering::new(model, self.limits, self.allocation)?;
-        for &(_, item, question, prompt) in &asked {
+        for &(task, item, question, prompt) in &asked {
             let context = match &item.expected {
                 Some(Expected::Message(message)) => ReplyContext::of(question).expecting(message),
                 _ => ReplyContext::of(question),
             };
-            let request =
-                prompt.clone().map(|ids| self.weights.request(ids, self.settings, self.codec));
+            let request = prompt.clone().map(|ids| {
+                let mut request = self.weights.request(ids, self.settings, self.codec);
+                // Each task has random numbers of its own.
+                request.sampling.choice = task as u64;
+                request
+            });
             let reader = self.codec.reader(prompt, &context)?.with_stops(self.stops.into(), true);
             answering.submit(model, request, Some(reader)).map_err(at(item))?;
         }

@@ -191,7 +191,7 @@ pub static METRIC_GROUPS: &[MetricGroup] = &[
         scope: "`online_dpo` and `ppo` report these, as means over completions.",
         metrics: &[
             higher(&["objective/scores"], "Reward of a completion."),
-            lower(&["objective/kl"], "KL divergence from the reference model for each completion, in nats."),
+            lower(&["objective/kl"], "KL divergence from the reference model for each completion, in nats. With `eval_do_sample`, other tasks report `eval_objective/kl`."),
             neutral(&["objective/non_score_reward"], "The KL penalty, as a negative reward."),
             higher(&["objective/rlhf_reward"], "The reward less the KL penalty, which is what PPO raises."),
             neutral(&["objective/entropy"], "Negative log-probability of a completion, in nats."),

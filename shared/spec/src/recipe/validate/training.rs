@@ -256,7 +256,10 @@ fn eval_tasks(
         "with `scorers`, which need completions",
     )?;
     let Some(path) = path.or((answers_held_out || scores_held_out).then(String::new)) else {
-        let key = [("eval_max_new_tokens", file.eval_max_new_tokens.is_some())];
+        let key = [
+            ("eval_max_new_tokens", file.eval_max_new_tokens.is_some()),
+            ("eval_do_sample", file.eval_do_sample == Some(true)),
+        ];
         return rules
             .absent(&key, "without `eval_tasks`, `predict_with_generate` or `scorers`")
             .map(|()| None);

@@ -1,0 +1,51 @@
+//! KL divergence of a model in training from its initial weights, on the completions that it sampled.
+
+use fleetune_compute::memory;
+use fleetune_data::internal::TokenRow;
+use fleetune_model::Model;
+use fleetune_model::generate::AdaptedModel;
+use fleetune_model::internal::log_likelihoods;
+use fleetune_shared::phase::Phase;
+
+use super::encode::{Encoded, completed};
+use super::measure::Answered;
+use crate::Observer;
+use crate::initial_weights::InitialWeights;
+use crate::step_source::Halt;
+
+/// Name of the metric, which tasks with rewards report too.
+pub(super) const EVAL_KL: &str = "eval_objective/kl";
+
+/// Returns the mean of `ln p(completion) − ln p_initial(completion)` in nats, or `None` without
+/// completions. This estimates the KL divergence if `model` sampled them at temperature 1.
+pub(super) fn kl_divergence(
+    (model, initial): (&mut Model, &InitialWeights),
+    (tasks, answers): (&[Encoded], &[Answered]),
+    steps_done: u64,
+    observer: &dyn Observer,
+) -> Result<Option<f64>, Halt> {
+    let row = |it: &Answered| Some(completed(tasks[it.task].prompt.as_ref()?, &it.response.ids));
+    let rows: Vec<TokenRow> =
+        answers.iter().filter(|it| !it.response.ids.is_empty()).filter_map(row).collect();
+    if rows.is_empty() {
+        return Ok(None);
+    }
+    if steps_done == 0 {
+        return Ok(Some(0.0));
+    }
+    let phase = Phase::begin("measuring the KL divergence", 2 * rows.len());
+    let total = |model: &Model| -> Result<f64, Halt> {
+        let mut sum = 0.0;
+        for row in &rows {
+            let weights = AdaptedModel { model, adapter: None };
+            sum += log_likelihoods(weights, std::slice::from_ref(row))?[0].sum;
+            memory::check()?;
+            phase.advance();
+            Halt::if_requested(observer)?;
+        }
+        Ok(sum)
+    };
+    let own = total(model)?;
+    let reference = initial.with(model, total)??;
+    Ok(Some((own - reference) / rows.len() as f64))
+}
