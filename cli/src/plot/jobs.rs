@@ -39,8 +39,16 @@ struct Curve {
     points: Vec<Point>,
 }
 
+/// Quantity on the horizontal axis.
+#[derive(Clone, Copy)]
+enum Against {
+    Step,
+    Kl,
+}
+
 struct Chart {
     name: String,
+    against: Against,
     curves: Vec<Curve>,
 }
 
@@ -48,6 +56,7 @@ struct Chart {
 pub(crate) fn jobs(jobs: &[JobCurves]) -> Picture {
     let (mut large, small) = charts(jobs);
     large.splice(..0, score_charts(jobs));
+    large.splice(1..1, kl_charts(jobs));
     let legend = legend(jobs, || large.iter().chain(&small).flat_map(|chart| &chart.curves));
     let small_top = LARGE_HEIGHT * large.len() as f64;
     let height = small_top + if small.is_empty() { 0.0 } else { SMALL_HEIGHT };
@@ -75,7 +84,31 @@ fn score_charts(jobs: &[JobCurves]) -> impl Iterator<Item = Chart> {
             scores.entry(name).or_default().push(Curve { colour, is_held_out: true, points });
         }
     }
-    scores.into_iter().map(|(name, curves)| Chart { name: format!("held-out {name}"), curves })
+    scores.into_iter().map(|(name, curves)| Chart {
+        name: format!("held-out {name}"),
+        against: Against::Step,
+        curves,
+    })
+}
+
+/// Returns a chart of each main score against the KL divergence, for the evaluations that have both.
+fn kl_charts(jobs: &[JobCurves]) -> impl Iterator<Item = Chart> {
+    let mut scores: BTreeMap<&str, Vec<Curve>> = BTreeMap::new();
+    for (index, JobCurves { steps, main, .. }) in jobs.iter().enumerate() {
+        let Some(name) = main.as_ref().map(MainScore::name) else { continue };
+        let kl = score_curve(steps, "objective/kl");
+        let point = |(step, score): Point| Some((kl.iter().find(|it| it.0 == step)?.1, score));
+        let points: Vec<Point> = score_curve(steps, name).into_iter().filter_map(point).collect();
+        if !points.is_empty() {
+            let colour = colour(index, jobs.len());
+            scores.entry(name).or_default().push(Curve { colour, is_held_out: true, points });
+        }
+    }
+    scores.into_iter().map(|(name, curves)| Chart {
+        name: format!("held-out {name}"),
+        against: Against::Kl,
+        curves,
+    })
 }
 
 /// Returns the large charts, and the small ones below them.
@@ -94,7 +127,8 @@ fn charts(jobs: &[JobCurves]) -> (Vec<Chart>, Vec<Chart>) {
         add(&mut kl, false, points(steps, |it| of(it)?.kl));
         add(&mut lengths, false, points(steps, |it| of(it)?.completion_length));
     }
-    let chart = |name: &str, curves| Chart { name: name.to_owned(), curves };
+    let chart =
+        |name: &str, curves| Chart { name: name.to_owned(), against: Against::Step, curves };
     let (name, main, mut small) = if rewards.is_empty() {
         ("loss", losses, Vec::new())
     } else {
@@ -151,9 +185,16 @@ impl Chart {
     fn draw(&self, picture: &mut Picture, region: Region, ticks: usize) {
         let points = || self.curves.iter().flat_map(|curve| &curve.points);
         let ratio = if self.name.ends_with("loss") { LOGARITHMIC_FROM } else { f64::INFINITY };
-        let x = Axis::counting(points().map(|point| point.0).fold(0.0, f64::max), ticks);
+        let values = points().map(|point| point.0);
+        let (x_name, x) = match self.against {
+            Against::Step => ("step", Axis::counting(values.fold(0.0, f64::max), ticks)),
+            Against::Kl => (
+                "KL divergence from the reference, in nats per completion",
+                Axis::of(values, ticks, f64::INFINITY),
+            ),
+        };
         let y = Axis::of(points().map(|point| point.1), ticks, ratio);
-        let panel = Panel::draw(picture, region, ("step", &x), (&self.name, &y));
+        let panel = Panel::draw(picture, region, (x_name, &x), (&self.name, &y));
         let radius_max = radius_max(self.curves.iter());
         for curve in self.curves.iter().filter(|it| !it.is_held_out && radius_max > 0) {
             picture.line(panel.all(&curve.points), faint(curve.colour));
@@ -227,6 +268,19 @@ mod tests {
         let picture = jobs(&[job]);
         let place = |title| picture.texts().iter().position(|it| *it == title).unwrap();
         assert!(place("held-out rougeL") < place("loss"));
+    }
+
+    #[test]
+    fn a_score_is_drawn_against_the_kl_divergence_of_its_evaluation() {
+        let mut job = JobCurves { main: Some(MainScore::of_training("tone")), ..losses(1) };
+        job.steps[9].extra.insert("eval_tone".into(), 0.25);
+        assert_eq!(kl_charts(std::slice::from_ref(&job)).count(), 0);
+        for (step, prefix, kl, score) in [(0, "initial_eval", 0.0, 0.5), (59, "eval", 3.0, 0.75)] {
+            job.steps[step].extra.insert(format!("{prefix}_objective/kl"), kl);
+            job.steps[step].extra.insert(format!("{prefix}_tone"), score);
+        }
+        let charts = Vec::from_iter(kl_charts(std::slice::from_ref(&job)));
+        assert_eq!(charts[0].curves[0].points, [(0.0, 0.5), (3.0, 0.75)]);
     }
 
     #[test]

@@ -7,6 +7,7 @@ use super::run::WholeRun;
 
 /// Returns the names of the metrics in the order of their columns, beginning with the ranking one.
 ///
+/// The KL divergence leads the other held-out metrics, because it is the price of a higher reward.
 /// Among those of evaluation jobs, the score that ranks comes first, unless it is the loss. The main
 /// scores of these jobs follow.
 #[must_use]
@@ -21,7 +22,11 @@ pub fn metric_columns(runs: &[WholeRun], comparison: &Comparison) -> Vec<String>
     let mut metrics = Vec::from_iter(&comparison.metrics);
     if let [_, others @ ..] = metrics.as_mut_slice() {
         others.sort_by_cached_key(|it| {
-            (it.source, (it.source == MetricSource::EvalJob).then(|| place(score_in(&it.name))))
+            (
+                it.source,
+                it.name != "eval_objective/kl",
+                (it.source == MetricSource::EvalJob).then(|| place(score_in(&it.name))),
+            )
         });
     }
     metrics.into_iter().map(|it| it.name.clone()).collect()

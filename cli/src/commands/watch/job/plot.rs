@@ -13,7 +13,8 @@ use crate::plot::{self, JobCurves};
 
 /// Plot the main scores of jobs, and their losses or rewards.
 ///
-/// An existing file is replaced.
+/// If evaluations measure the KL divergence from the reference, one chart has the main score against
+/// it. An existing file is replaced.
 #[derive(Debug, Args)]
 pub(crate) struct Plot {
     #[command(flatten)]
