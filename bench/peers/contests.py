@@ -28,7 +28,7 @@ class Contest:
     rows: str
     micro_batch: int
     runners: tuple
-    # A model of random_models.py, in place of SmolLM2.
+    # A model that `setup` writes, in place of SmolLM2.
     model: str = ""
 
 
@@ -117,6 +117,17 @@ CONTESTS = [
             theirs("TRL bf16 autocast, not packed", "--peer", "trl", "--dtype", "amp", same_work=False),
             theirs("TRL bf16 autocast, packed", "--peer", "trl", "--dtype", "amp", "--packing", "bfd", same_work=False),
         ),
+    ),
+    Contest(
+        "distilgpt2",
+        "LoRA r=16 on all linear layers, distilgpt2",
+        "texts",
+        4,
+        (
+            ours("f32", "--method", "lora", "--dtype", "float32"),
+            theirs("TRL f32", "--peer", "trl", "--dtype", "f32"),
+        ),
+        "distilgpt2",
     ),
     *(
         Contest(

@@ -31,6 +31,11 @@ def pair(record):
     return {"prompt": prompt, "chosen": answer("chosen"), "rejected": answer("rejected")}
 
 
+def bare_text(record: dict) -> dict[str, str]:
+    """Returns a conversation as bare text, for a model without a chat template."""
+    return {"text": "\n".join(message["content"] for message in record["messages"])}
+
+
 def write_long(source: Path, path: Path, count: int, tokens: int) -> None:
     """Writes `count` conversations of more than `tokens` tokens, each joined from consecutive ones of `source`."""
     turns = itertools.cycle(conversation(record)["messages"] for record in records(source))
@@ -44,6 +49,6 @@ def write_long(source: Path, path: Path, count: int, tokens: int) -> None:
 
 
 def write(source, kind, path):
-    """Writes the file `source` as JSON lines of `kind`: `conversations` or `pairs`."""
-    one = {"conversations": conversation, "pairs": pair}[kind]
+    """Writes the file `source` as JSON lines of `kind`: `conversations`, `pairs` or `texts`."""
+    one = {"conversations": conversation, "pairs": pair, "texts": bare_text}[kind]
     Path(path).write_text("".join(json.dumps(one(record)) + "\n" for record in records(source)))
