@@ -45,6 +45,8 @@ enum Name {
     Sql,
     /// Model-written help-desk messages with summaries, and a pipeline
     Summaries,
+    /// Model-written film reviews, and a pipeline for the DPO paper's experiment
+    Sentiment,
     /// Data for the recipe of each method, and recipes that learn from rewards
     Methods,
     /// Pipelines for distillation and rejection sampling
@@ -86,6 +88,9 @@ impl Name {
                 "summaries/pipeline.yaml",
                 "summaries/README.md"
             ],
+            Self::Sentiment => {
+                files!["sentiment/reviews.jsonl", "sentiment/pipeline.yaml", "sentiment/README.md"]
+            }
             Self::Distill => {
                 files!["distill.yaml", "things.csv", "things_test.csv", "rejection.yaml"]
             }
