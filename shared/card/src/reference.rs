@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use fleetune_shared::internal::{HasKeys, InputKind, JobInputs};
+use fleetune_shared::internal::{EncoderScore, HasKeys, InputKind, JobInputs};
 use fleetune_shared::{BlobHash, Input, InputRole, InputSlot, JobRef, Recipe};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -83,7 +83,8 @@ pub fn references(recipe: &Recipe, inputs: &[Input]) -> Vec<Reference> {
     for key in SCORER_KEYS {
         let entries = keys.get(key).and_then(Value::as_array).into_iter().flatten();
         for (index, entry) in entries.enumerate() {
-            if let Some(name) = entry["model"].as_str() {
+            // No stage makes an encoder.
+            if let (Some(name), None) = (entry["model"].as_str(), EncoderScore::name_in(entry)) {
                 let pointer = format!("/{key}/{index}/model");
                 add(InputSlot::RewardModel(name.into()), InputRole::Reward, pointer, name);
             }

@@ -1,11 +1,9 @@
 //! Logits of every family, compared with those of candle-transformers.
 
-use std::path::PathBuf;
-
 use fleetune_model::{KvCache, Model, reference, save};
 use serde_json::json;
 
-use crate::Host;
+use crate::{Host, fixture};
 
 fn assert_close(family: &str, found: &[f32], expected: &[f32]) {
     assert_eq!(found.len(), expected.len());
@@ -16,8 +14,6 @@ fn assert_close(family: &str, found: &[f32], expected: &[f32]) {
 
 #[test]
 fn logits_are_those_of_candle_transformers() {
-    let models: PathBuf =
-        [env!("CARGO_MANIFEST_DIR"), "../../tests/fixtures/models"].iter().collect();
     let tokens = [1, 17, 50, 3];
     let families = [
         "llama",
@@ -31,12 +27,51 @@ fn logits_are_those_of_candle_transformers() {
         "gemma2",
         "gemma3",
     ];
-    for family in families {
-        let folder = models.join(format!("tiny-{family}"));
+    let tiny = families.map(|it| format!("models/tiny-{it}"));
+    let later = ["granite", "lfm2", "olmo2", "phi", "qwen3_moe-tied", "smollm3", "smollm3-untied"]
+        .map(|it| format!("families/{it}/model"));
+    let wrapped = ["qwen2_5_vl", "qwen3_vl"].map(|it| format!("vision/{it}/model"));
+    for family in tiny.iter().chain(&later).chain(&wrapped) {
+        let folder = fixture(family);
         let expected = reference::next_logits(&folder, &tokens).unwrap();
         let found = Model::load(&folder).unwrap().step(&tokens, &mut KvCache::new()).unwrap();
         assert_close(family, &found.to_vec1().unwrap(), &expected);
     }
+}
+
+#[test]
+fn a_model_that_candle_transformers_lacks_is_refused_without_its_weights() {
+    for (family, part) in [
+        ("gpt_oss", "lacks the family `gpt_oss`"),
+        ("gemma4", "lacks the family `gemma4"),
+        ("gemma3", "with RoPE scaling"),
+        ("granite-untied", "with biases"),
+        ("granite_hybrid-dense", "with Mamba layers"),
+        ("lfm2-untied", "with `conv_bias`"),
+        ("qwen3_moe", "with `mlp_only_layers`"),
+    ] {
+        let folder = tempfile::tempdir().unwrap();
+        let config = fixture(&format!("families/{family}/model/config.json"));
+        std::fs::copy(config, folder.path().join("config.json")).unwrap();
+        let error = reference::next_logits(folder.path(), &[1]).unwrap_err().to_string();
+        assert!(error.contains(part), "{family}: {error}");
+    }
+}
+
+#[test]
+fn granite_4_without_mamba_layers_has_the_logits_of_candle_transformers() {
+    let text = std::fs::read(fixture("families/granite_hybrid-dense/model/config.json")).unwrap();
+    let mut config: serde_json::Value = serde_json::from_slice(&text).unwrap();
+    config["layer_types"][1] = json!("full_attention");
+    config["tie_word_embeddings"] = json!(true);
+    let folder = tempfile::tempdir().unwrap();
+    let folder = folder.path();
+    std::fs::write(folder.join("config.json"), config.to_string()).unwrap();
+    save(folder, &Model::random(folder, 5).unwrap(), folder).unwrap();
+    let tokens = [1, 17, 50, 3];
+    let found = Model::load(folder).unwrap().step(&tokens, &mut KvCache::new()).unwrap();
+    let expected = reference::next_logits(folder, &tokens).unwrap();
+    assert_close("granitemoehybrid", &found.to_vec1().unwrap(), &expected);
 }
 
 #[test]

@@ -26,7 +26,6 @@ use crate::commands::options::device::DeviceArg;
 use crate::context::Context;
 use crate::output::SelftestReport;
 use crate::output::selftest::{GpuFacts, Operations};
-use crate::recipe::local_path;
 
 /// Compare every operation of the engine with its reference, and time it.
 ///
@@ -85,8 +84,8 @@ pub(crate) struct Selftest {
     /// safetensors, or a model of the Hugging Face hub
     ///
     /// It compares up to 24 tokens, and needs weights that are not quantised and 6 bytes of host
-    /// memory for each parameter. candle-transformers lacks some variants of RoPE scaling, so a
-    /// model with one can differ or be refused without a fault.
+    /// memory for each parameter. A family that candle-transformers lacks is refused at once. It also
+    /// lacks some variants of RoPE scaling, so a model with one can differ without a fault.
     #[arg(long, value_name = "PATH", conflicts_with_all = ["report", "quick"])]
     model: Option<PathBuf>,
     /// Only check that the device computes correct results, in less than a second; with --report,
@@ -135,7 +134,7 @@ impl Selftest {
             crate::fleet::init_logging("error");
             let device = device.resolve(&context.output);
             let dtypes: Vec<_> = self.dtypes(device == Device::Cuda).map(|it| it.1).collect();
-            let report = ModelReport::of(&local_path(context, model)?, device, &dtypes)?;
+            let report = ModelReport::of(context, model, device, &dtypes)?;
             context.output.show(&report)?;
             return status(report.passed());
         }

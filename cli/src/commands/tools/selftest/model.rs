@@ -4,13 +4,17 @@ use std::path::Path;
 
 use fleetune_agent::host_memory;
 use fleetune_compute::open_backend;
-use fleetune_model::{KvCache, Model, reference, spec_of};
+use fleetune_model::internal::Comparable;
+use fleetune_model::{KvCache, Model, reference};
 use fleetune_shared::recipe::{Dtype, Quantization};
 use fleetune_shared::{ByteSize, Device};
 use serde_json::{Value, json};
 
 use crate::Failure;
+use crate::context::Context;
+use crate::hub::ModelFiles;
 use crate::output::{Show, Style, Table};
+use crate::recipe::{local_path, named_path};
 
 /// Tokens of the prompt.
 const TOKENS: usize = 24;
@@ -40,9 +44,16 @@ impl Compared {
 }
 
 impl ModelReport {
-    /// Computes the logits after a fixed prompt in each of `dtypes` on `device`.
-    pub(super) fn of(path: &Path, device: Device, dtypes: &[Dtype]) -> Result<Self, Failure> {
-        let spec = spec_of(path)?;
+    /// Computes the logits after a fixed prompt in each of `dtypes` on `device`. A model that cannot
+    /// be compared is refused before its weights are downloaded.
+    pub(super) fn of(
+        context: &Context,
+        name: &Path,
+        device: Device,
+        dtypes: &[Dtype],
+    ) -> Result<Self, Failure> {
+        let configuration = named_path(context, Path::new(""), name, ModelFiles::Configuration)?;
+        let spec = Comparable::read(&configuration)?.spec;
         let needed = ByteSize(REFERENCE_BYTES * spec.parameters());
         if let Some(found) = host_memory().filter(|found| *found < needed) {
             let why = format!("the comparison needs {needed} of memory, this machine has {found}");
@@ -50,6 +61,7 @@ impl ModelReport {
                 Failure::new("machine", why).hint("test a smaller model of the same family")
             );
         }
+        let path = &local_path(context, name)?;
         // The sliding windows of candle-transformers differ from those of transformers.
         let count = TOKENS.min(spec.sliding_window.unwrap_or(spec.max_position_embeddings));
         let tokens = reference::prompt(&spec, count);
