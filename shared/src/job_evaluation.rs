@@ -175,7 +175,7 @@ impl JobEvaluation {
     fn scorer(&self, score: &str) -> Condition {
         if score == "reward" || score.starts_with("rewards/") {
             // The options have the rest of a reward.
-            return Condition { exact: None, rough: Some(json!(self.hashes(is_python))) };
+            return Condition { exact: None, rough: Some(json!(self.hashes(is_of_scorer))) };
         }
         if !is_scorer_metric(&eval_metric_name(score)) {
             return Condition::default();
@@ -187,9 +187,16 @@ impl JobEvaluation {
             }
             // A timeout changes no score.
             (_, Some(judge)) => json!([judge.model, judge.rubric, judge.scale, judge.column]),
-            (None, None) => json!(format!("{:?}", scorer.kind)),
+            (None, None) => match scorer.encoder() {
+                Some(encoder) => {
+                    let slot = InputSlot::RewardModel(encoder.model.clone());
+                    let files = JobInputs(&self.inputs).digest_of(|it| it.fills(&slot));
+                    json!([format!("{:?}", encoder.measure), files])
+                }
+                None => json!(format!("{:?}", scorer.kind)),
+            },
         };
-        let files = self.hashes(|it| is_python(it) || *it == InputKind::Eval(EvalFile::Scorers));
+        let files = self.hashes(|it| is_of_scorer(it) || *it == InputKind::Eval(EvalFile::Scorers));
         let exact = self.scorers().iter().find(|it| it.name == score).map(identity);
         Condition { exact, rough: Some(json!(files)) }
     }
@@ -208,6 +215,6 @@ fn is_option(kind: &InputKind) -> bool {
     matches!(kind, InputKind::Eval(EvalFile::Options | EvalFile::Template))
 }
 
-fn is_python(kind: &InputKind) -> bool {
-    matches!(kind, InputKind::PythonFile | InputKind::PythonPart(_))
+fn is_of_scorer(kind: &InputKind) -> bool {
+    matches!(kind, InputKind::PythonFile | InputKind::PythonPart(_) | InputKind::EncoderFile)
 }

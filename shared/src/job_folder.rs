@@ -3,10 +3,20 @@
 use std::cmp::Reverse;
 use std::path::{Path, PathBuf};
 
+use fleetune_spec::internal::{HasScorers, encoder_names};
 use serde::{Deserialize, Serialize};
 
-use crate::inputs::JobInputs;
+use crate::inputs::{JobInputs, encoder_folder};
 use crate::{DataFiles, Device, Input, InputRole, InputSlot, JobSpec, Recipe, TrainOrder};
+
+/// Folder of the inputs of rewards and scorers.
+const REWARDS: &str = "reward-models";
+
+/// Returns the folder of the encoder `name` in the evaluation job with this file of options.
+#[must_use]
+pub fn encoder_beside(options: &Path, name: &str) -> PathBuf {
+    options.parent().unwrap_or(options).with_file_name(REWARDS).join(encoder_folder(name))
+}
 
 /// Job whose inputs lie below one folder, for its trainer or for its preflight.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -36,7 +46,7 @@ impl JobFolder {
             InputRole::Model => "model",
             InputRole::Data => "data",
             InputRole::Adapter => "adapter",
-            InputRole::Reward => "reward-models",
+            InputRole::Reward => REWARDS,
         })
     }
 
@@ -87,13 +97,12 @@ impl JobFolder {
     /// Returns the order that trains the job's `recipe` to its end, without a memory limit.
     #[must_use]
     pub fn train_order(&self, recipe: &Recipe, out: PathBuf, device: Device) -> TrainOrder {
-        let rewards = self.folder_of(InputRole::Reward);
         TrainOrder {
             recipe: recipe.clone(),
             model: self.model(),
             data: self.data(),
             init_adapter: self.adapter(),
-            reward_models: self.spec.reward_models().map(|it| rewards.join(it.folder())).collect(),
+            reward_models: self.scoring_models().into_iter().map(|(folder, _)| folder).collect(),
             out,
             resume_from: self.resumes.then(|| self.checkpoint()),
             device,
@@ -117,8 +126,7 @@ impl JobFolder {
             (self.folder_of(InputRole::Adapter), adapter.unwrap_or("adapter")),
             (self.checkpoint(), "checkpoint"),
         ];
-        let rewards = self.folder_of(InputRole::Reward);
-        names.extend(self.spec.reward_models().map(|it| (rewards.join(it.folder()), it.0)));
+        names.extend(self.scoring_models());
         let data = self.inputs(InputRole::Data);
         names.extend(data.map(|input| (self.path_of(input), input.file.name.as_str())));
         let template = JobInputs(&self.spec.inputs).template_name();
@@ -131,6 +139,14 @@ impl JobFolder {
             let short = Path::new(name).file_name().and_then(|it| it.to_str()).unwrap_or(name);
             message.replace(&*path.to_string_lossy(), short)
         })
+    }
+
+    /// Returns the folders and names of the recipe's reward models, and then of its encoders.
+    fn scoring_models(&self) -> Vec<(PathBuf, &str)> {
+        let rewards = self.folder_of(InputRole::Reward);
+        let models = self.spec.reward_models().map(|it| (rewards.join(it.folder()), it.0));
+        let encoders = encoder_names(self.spec.all_scorers()).into_iter();
+        models.chain(encoders.map(|name| (rewards.join(encoder_folder(name)), name))).collect()
     }
 
     fn inputs(&self, role: InputRole) -> impl Iterator<Item = &Input> {

@@ -3,6 +3,7 @@
 //! The files of a reward model lie in a folder that follows from its name in the recipe. They are
 //! therefore found again if `rewards` is reordered, and are missing if it names another model.
 
+use fleetune_spec::internal::{EncoderScore, HasScorers, encoder_names};
 use serde_json::Value;
 
 use crate::{ArtifactFile, FileName, Input, InputRole, Recipe};
@@ -15,9 +16,13 @@ impl<'a> RewardModelName<'a> {
     /// Files of an adapter that a trainer reads.
     pub const FILES: [&'static str; 2] = ["adapter_config.json", "adapter_model.safetensors"];
 
+    /// Subfolder with the files of a text encoder.
+    pub(crate) const ENCODER: &'static str = "encoder";
+
     /// Iterates over the reward models of a list of `rewards`, in its order.
     pub fn all_in(rewards: &'a [Value]) -> impl Iterator<Item = Self> {
-        rewards.iter().filter_map(|entry| entry["model"].as_str()).map(Self)
+        let others = rewards.iter().filter(|entry| EncoderScore::name_in(entry).is_none());
+        others.filter_map(|entry| entry["model"].as_str()).map(Self)
     }
 
     /// Returns its folder among a job's inputs: the first 16 hex digits of the name's BLAKE3 hash.
@@ -60,6 +65,9 @@ impl<'a> RewardModelName<'a> {
     /// Returns whether `inputs` has it in the form that `recipe` expects.
     #[must_use]
     pub fn is_ready(self, recipe: &Recipe, inputs: &[Input]) -> bool {
+        if encoder_names(recipe.all_scorers()).contains(self.0) {
+            return self.has(inputs, &format!("{}/config.json", Self::ENCODER));
+        }
         match recipe.objective.online().and_then(|it| it.whole_reward_models.get(self.0)) {
             Some(_) => self.has(inputs, "config.json") && !self.is_among(inputs),
             None => self.is_among(inputs),

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use fleetune_blobs::create_private;
 use fleetune_proto::client::{BlobSources, Peer};
-use fleetune_shared::internal::HasKind;
+use fleetune_shared::internal::{HasKind, encoder_memory};
 use fleetune_shared::{
     Artifact, ArtifactFile, ArtifactKind, BlobHash, ByteSize, Device, Input, InputRole, JobFolder,
     JobSpec, ModelSpec, Source, Work,
@@ -76,14 +76,10 @@ impl Start {
         if !self.spec.kind().serves() {
             folders.extend([workspace.out(), tokens]);
         }
+        let own = process_limit(&self.spec.work, &self.spec.model, device, self.vram_bytes_limit);
         let order = Order {
             agent_pid: std::process::id(),
-            memory_bytes_limit: process_limit(
-                &self.spec.work,
-                &self.spec.model,
-                device,
-                self.vram_bytes_limit,
-            ),
+            memory_bytes_limit: ByteSize(own.0.saturating_add(encoder_memory(&self.spec.inputs).0)),
             folders: Some(folders),
             inputs: Some(workspace.root().to_owned()),
             work,

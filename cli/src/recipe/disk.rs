@@ -20,7 +20,7 @@ use super::judges::{judges_of, pin_judges};
 use super::known_images::KnownImages;
 use super::names::{source_of, whole_model, with_tokens};
 use super::reward_commands::as_commands;
-use super::{Changes, DataSets, ModelSource, RecipeText, RewardModels};
+use super::{Changes, DataSets, ModelSource, RecipeText, RewardModels, encoders};
 use crate::Failure;
 use crate::context::Context;
 use crate::hub::ModelFiles;
@@ -228,6 +228,13 @@ impl RecipeOnDisk {
                 inherit_quantization(&mut self.file, &trained, &context.output);
             }
             self.fetched.insert(name, adapter);
+        }
+        for name in encoders::names(&self.file) {
+            let filler = self.filler(&InputSlot::RewardModel(name.clone()));
+            if filler == Filler::Disk && files != ModelFiles::Configuration {
+                let folder = encoders::fetch(&context.output, &self.folder, &name)?;
+                self.fetched.insert(name, folder.into());
+            }
         }
         for name in RewardModels::names(&self.file) {
             let filler = self.filler(&InputSlot::RewardModel(name.clone()));

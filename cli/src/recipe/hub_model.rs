@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use fleetune_hub::{HubModel, ModelFiles, Name, RemoteFile};
+use fleetune_model::internal::Encoder;
 use fleetune_proto::client::HubFileState;
 use fleetune_proto::{Client, v1};
 use fleetune_shared::{ArtifactFile, BlobHash, ModelSpec};
@@ -51,8 +52,12 @@ pub(super) async fn download(
 ) -> Result<ModelSource, Failure> {
     let output = &context.output;
     // A model that cannot be trained is refused before its weights are downloaded.
-    let accept =
-        |text: &str| ModelSpec::from_hf_config(text).map(drop).map_err(|it| it.to_string());
+    let accept = |text: &str| {
+        ModelSpec::from_hf_config(text).map(drop).map_err(|why| {
+            let keys = text.parse::<serde_json::Value>().ok();
+            keys.as_ref().and_then(Encoder::label_advice).unwrap_or_else(|| why.to_string())
+        })
+    };
     let get = |files| with_hub(output, |hub, shown| hub.model(name, files, &accept, shown));
     let model = get(files)?;
     let Some(largest) = model.weights.iter().max_by_key(|file| file.bytes) else {

@@ -9,7 +9,7 @@ use fleetune_rewards::PythonFile;
 use fleetune_rewards::internal::PythonProject;
 use fleetune_shared::internal::vision::HasVision;
 use fleetune_shared::internal::{
-    HasKeys, HasKind, HasScorers, RecipeKeys, scorer_targets, training_job,
+    HasKeys, HasKind, HasScorers, RecipeKeys, encoder_names, scorer_targets, training_job,
 };
 use fleetune_shared::recipe::reward::Target;
 use fleetune_shared::recipe::{Generation, HeldOut, Online};
@@ -18,6 +18,7 @@ use fleetune_shared::{
     TrainOrder,
 };
 use fleetune_train::TrainedPart;
+use fleetune_train::internal::EncoderFolders;
 
 use super::base_files::is_weights;
 use super::commits::Commits;
@@ -25,7 +26,7 @@ use super::disk::Filler;
 use super::folders::cache_folder;
 use super::known_hashes::KnownHashes;
 use super::reward_models::Policy;
-use super::{InputFile, ModelSource, RecipeOnDisk, Uploads, python_project};
+use super::{InputFile, ModelSource, RecipeOnDisk, Uploads, encoders, python_project};
 use crate::Failure;
 use crate::output::{Output, trained_part};
 
@@ -39,6 +40,7 @@ pub(crate) struct ResolvedRecipe {
     pub(crate) init_adapter: Option<PathBuf>,
     /// Names and folders of the reward models in the recipe's order.
     reward_models: Vec<(String, PathBuf)>,
+    encoders: EncoderFolders,
     /// Python files that come from this machine.
     pub(crate) python: Vec<PythonProject>,
     pub(crate) spec: ModelSpec,
@@ -69,6 +71,7 @@ impl ResolvedRecipe {
         let mut local_slots = recipe.input_slots();
         local_slots.retain(|slot| disk.filler(slot) == Filler::Disk);
         let rewards = recipe.objective.online().into_iter().flat_map(Online::reward_models);
+        let encoders = encoder_names(recipe.all_scorers()).into_iter();
         let python = local_slots.iter().filter_map(|slot| match slot {
             InputSlot::RewardFile(name) => Some(python_project(name, &recipe, &disk.folder)),
             _ => None,
@@ -80,6 +83,7 @@ impl ResolvedRecipe {
             init_adapter: recipe.init_adapter.as_ref().map(|path| disk.resolve(path)),
             template: recipe.data.chat_template_path.as_ref().map(|path| disk.resolve(path)),
             reward_models: rewards.map(|it| (it.to_owned(), disk.resolve(it))).collect(),
+            encoders: encoders.map(|it| (it.to_owned(), disk.resolve(it))).collect(),
             folder: disk.folder.clone(),
             kept: disk.earlier.iter().flat_map(|(derived, _)| derived.kept.clone()).collect(),
             recipe,
@@ -194,6 +198,7 @@ impl ResolvedRecipe {
             let file = RecipeKeys { chat_template_path, ..recipe.keys().clone() };
             recipe = Recipe::try_from(file)?.fit_model(&self.spec)?;
         }
+        let reward_models = self.reward_models.iter().map(|(_, folder)| folder);
         Ok(TrainOrder {
             recipe,
             model: self.model.path.clone(),
@@ -205,7 +210,7 @@ impl ResolvedRecipe {
             memory_bytes_limit: None,
             memory_bytes_budget: None,
             pause_at: None,
-            reward_models: self.reward_models.iter().map(|(_, folder)| folder.clone()).collect(),
+            reward_models: reward_models.chain(self.encoders.values()).cloned().collect(),
         })
     }
 
@@ -246,6 +251,9 @@ impl ResolvedRecipe {
             }
             InputSlot::Adapter => InputFile::of_adapter(&named(self.init_adapter.as_ref())),
             InputSlot::RewardModel(name) => {
+                if let Some(folder) = self.encoders.get(name) {
+                    return encoders::inputs(name, folder);
+                }
                 let model = self.reward_models.iter().find(|(own, _)| own == name);
                 InputFile::of_reward_model(name, &named(model.map(|(_, folder)| folder)))
             }

@@ -102,19 +102,33 @@ pub fn text_scores(
     score: &TextScore,
     input: &ScorerInput<'_>,
 ) -> Result<Vec<Option<RowScore>>, BasicError> {
+    let mut scores = Vec::new();
+    for (answer, references) in
+        input.request.answers.iter().zip(references_of(title, score, input)?)
+    {
+        let scored = references.map(|it| it.score(score.measure, answer.reply()));
+        scores.push(scored.transpose().map_err(|cause| failure(title, cause))?);
+    }
+    Ok(scores)
+}
+
+/// Returns the references of each answer.
+///
+/// # Errors
+/// As [`text_scores`].
+pub fn references_of(
+    title: &str,
+    score: &TextScore,
+    input: &ScorerInput<'_>,
+) -> Result<Vec<Option<References>>, BasicError> {
     let answers = &input.request.answers;
     let failed = |cause: String| failure(title, cause);
     if let Some(column) = &score.column {
         columns::require(answers, column).map_err(failed)?;
     }
-    let mut scores = Vec::with_capacity(answers.len());
-    for (at, answer) in answers.iter().enumerate() {
-        let expected = input.expected_at(at);
-        let references = References::of(score, &answer.columns, expected).map_err(failed)?;
-        let scored = references.map(|it| it.score(score.measure, answer.reply()));
-        scores.push(scored.transpose().map_err(failed)?);
-    }
-    Ok(scores)
+    let rows = answers.iter().enumerate();
+    rows.map(|(at, it)| References::of(score, &it.columns, input.expected_at(at)).map_err(failed))
+        .collect()
 }
 
 /// Returns whether a cell is itself the reference of `json_fields`. A list holds alternatives only
@@ -150,6 +164,7 @@ fn metric_of(measure: TextMeasure) -> Result<TextMetric, String> {
             TextMetric::Bleu(tokenizer.map_err(|why| format!("`tokenize`: {why}"))?)
         }
         TextMeasure::JsonFields => TextMetric::JsonFields,
+        TextMeasure::Similarity => return Err("`similarity` needs its encoder".into()),
         TextMeasure::LabelF1 => return Err("`label_f1` compares labels, not texts".into()),
     })
 }

@@ -1,6 +1,7 @@
 //! Scores of answers by the rewards or the scorers of a recipe, for rollouts and for the evaluator.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
 use fleetune_data::internal::{TokenRow, Tokens};
@@ -12,6 +13,8 @@ use fleetune_shared::recipe::TruncationMode;
 use fleetune_shared::{BasicError, Notice, RewardInput, RewardRequest, Scores};
 use serde_json::{Value, json};
 
+use crate::encoder_folders::EncoderFolders;
+use crate::encoder_scorer::EncoderScorer;
 use crate::objective::weighted_sums;
 use crate::scored_images::ScoredImages;
 use crate::step_source::Halt;
@@ -22,6 +25,7 @@ use crate::{EngineError, Observer, Result};
 pub(crate) struct Panel {
     scorers: Vec<Scorer>,
     builtins: Builtins,
+    encoders: BTreeMap<String, EncoderScorer>,
     /// Warnings that the user has got.
     given: Mutex<Vec<Notice>>,
 }
@@ -36,16 +40,22 @@ pub(crate) struct Rewarded {
 }
 
 impl Panel {
-    pub(crate) fn new(scorers: &[Scorer]) -> Result<Self> {
+    pub(crate) fn new(scorers: &[Scorer], folders: &EncoderFolders) -> Result<Self> {
         Ok(Self {
             scorers: scorers.to_vec(),
             builtins: builtins_of(scorers)?,
+            encoders: EncoderScorer::all(scorers, folders)?,
             given: Mutex::default(),
         })
     }
 
     pub(crate) fn scorers(&self) -> &[Scorer] {
         &self.scorers
+    }
+
+    /// Returns the scorer of this name if it asks an encoder.
+    pub(crate) fn encoder(&self, name: &str) -> Option<&EncoderScorer> {
+        self.encoders.get(name)
     }
 
     /// Returns the scores of each scorer. The observer asks programs and servers. `of_caller` gets
@@ -71,7 +81,7 @@ impl Panel {
         let mut scores = Vec::with_capacity(self.scorers.len());
         for (index, scorer) in self.scorers.iter().enumerate() {
             let found = match scorer.kind {
-                ScorerKind::Text(_) if scorer.role == ScorerRole::Metric => {
+                _ if scorer.text_score().is_some() && scorer.role == ScorerRole::Metric => {
                     of_caller(scorer, observer)?
                 }
                 ScorerKind::Builtin(_) | ScorerKind::Text(_) => {
@@ -80,6 +90,7 @@ impl Panel {
                 ScorerKind::External(_) | ScorerKind::Judge(_) => {
                     external.next().unwrap_or_default()
                 }
+                ScorerKind::Encoder(_) => self.encoders[&scorer.name].scores(input, observer)?,
                 ScorerKind::Model(_) | ScorerKind::Verdict => of_caller(scorer, observer)?,
             };
             scores.push(checked(&scorer.title(), found, input.request.answers.len())?);

@@ -34,6 +34,10 @@ pub(crate) fn public_recipe(recipe: &Recipe, inputs: &[Input]) -> Map<String, Va
         match keys.get_mut(role.key()) {
             Some(Value::Array(entries)) if !scorers.is_empty() => {
                 for (entry, scorer) in entries.iter_mut().zip(scorers) {
+                    if let Some(encoder) = scorer.encoder() {
+                        let name = &encoder.model;
+                        entry[encoder.key()] = names.of(name, Source::model(name)).into();
+                    }
                     let Some((kind, value)) = stand_in(scorer, inputs, &mut names) else {
                         continue;
                     };

@@ -5,6 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use fleetune_spec::Notice;
+use fleetune_spec::internal::ENCODER_FILES;
 use fleetune_spec::model_files::{TOKENIZER_CONFIG, companions};
 use serde::Deserialize;
 
@@ -128,6 +129,34 @@ impl Hub {
             Ok(name.gguf.is_none() && is_adapter(snapshot))
         })
     }
+}
+
+/// Returns the folder of a text encoder, and downloads those of its files that are missing.
+///
+/// # Errors
+/// As [`Hub::model`], which also describes `accept`.
+pub fn download_encoder(
+    hub: &Hub,
+    name: &Name,
+    accept: &dyn Fn(&str) -> Result<(), String>,
+    observer: &mut dyn Observer,
+) -> Result<PathBuf> {
+    hub.read(name, observer, |snapshot| {
+        if !has_weights(snapshot) {
+            return Err(without(snapshot, SINGLE));
+        }
+        accept(&text(&snapshot.file(CONFIG)?)?)
+            .map_err(|why| HubError::invalid(format!("{}: {why}", name.repo)))?;
+        for file in ENCODER_FILES {
+            if snapshot.has(file) {
+                snapshot.file(file)?;
+            }
+        }
+        for file in weights(snapshot)? {
+            snapshot.file(&file)?;
+        }
+        Ok(snapshot.folder())
+    })
 }
 
 fn has_weights(snapshot: &Snapshot<'_>) -> bool {

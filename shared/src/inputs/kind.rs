@@ -3,6 +3,7 @@
 use fleetune_spec::internal::{EvalFile, PythonPart, is_image_pack};
 
 use super::commit;
+use super::encoder::is_encoder_file;
 use super::record::Record;
 use super::slot::python_part;
 use crate::{Input, InputRole, InputSlot};
@@ -12,6 +13,8 @@ use crate::{Input, InputRole, InputSlot};
 pub enum InputKind {
     /// File in the folder of a model, an adapter or a reward model.
     ModelFile,
+    /// File of a text encoder that scores completions.
+    EncoderFile,
     /// File of the recipe's `chat_template_path`, as an upload or beside an adapter.
     Template,
     /// Rows of data.
@@ -43,6 +46,7 @@ impl InputKind {
             InputSlot::RewardFile(_) => {
                 python_part(input).map_or(Self::PythonFile, Self::PythonPart)
             }
+            _ if is_encoder_file(input) => Self::EncoderFile,
             _ => Self::ModelFile,
         }
     }
@@ -64,6 +68,7 @@ impl InputKind {
             Self::Rows | Self::ImagePack | Self::Eval(_) => {
                 Self::of_data(input).as_ref() == Some(self)
             }
+            Self::EncoderFile => is_encoder_file(input),
             _ => Self::of(input) == *self,
         }
     }

@@ -8,6 +8,7 @@
 
 mod commit;
 mod derive;
+mod encoder;
 mod job_inputs;
 mod kind;
 mod record;
@@ -18,6 +19,7 @@ mod tests;
 
 pub(crate) use commit::write as commit_record;
 pub use derive::{Derived, derive};
+pub use encoder::{encoder_folder, encoder_memory};
 pub use job_inputs::JobInputs;
 pub use kind::InputKind;
 pub use slot::{name_of_python_part, python_parts};

@@ -33,7 +33,7 @@ fn holds_names(place: &[String]) -> bool {
     let place: Vec<&str> = place.iter().map(String::as_str).collect();
     match place.strip_prefix(&["sweep", "parameters"]).unwrap_or(&place) {
         ["rewards" | "scorers", .., within, "model"] if *within == "judge" => false,
-        ["rewards" | "scorers", .., "model" | "python" | "files"]
+        ["rewards" | "scorers", .., "model" | "similarity" | "python" | "files"]
         | ["rewards" | "scorers", .., "python", "source"] => true,
         [_, "when", ..] | [] => false,
         [key, ..] => Key::spelled(key).is_some_and(|key| key.has(Fact::Path)),

@@ -73,7 +73,8 @@ fn setting(Side { written, recipe, inputs }: &Side, key: &Key) -> Setting {
             for reward in rewards.iter_mut().filter_map(Value::as_object_mut) {
                 reward.shift_remove("files");
             }
-            for model in rewards.iter_mut().filter_map(|reward| reward.get_mut("model")) {
+            let options = rewards.iter_mut().filter_map(Value::as_object_mut).flatten();
+            for (_, model) in options.filter(|it| matches!(it.0.as_str(), "model" | "similarity")) {
                 if let Some(hash) = model.as_str().and_then(|it| files::reward_model(inputs, it)) {
                     *model = hash.into();
                 }

@@ -15,6 +15,7 @@
 
 mod blocks;
 mod gpu;
+pub(crate) mod host;
 mod huge;
 
 use std::alloc::{GlobalAlloc, Layout, System};
@@ -31,6 +32,8 @@ use crate::{EngineError, Result};
 
 static CURRENT: AtomicUsize = AtomicUsize::new(0);
 static PEAK: AtomicUsize = AtomicUsize::new(0);
+/// Part of both that [`host::on_host`] has set apart.
+static ON_HOST: AtomicUsize = AtomicUsize::new(0);
 static LIMIT: AtomicUsize = AtomicUsize::new(usize::MAX);
 
 /// Allocations of at least this size get their own block. glibc uses the same threshold for `mmap`.
@@ -197,16 +200,20 @@ impl Drop for RetainBlocks {
     }
 }
 
+fn without_host(bytes: &AtomicUsize) -> u64 {
+    bytes.load(Relaxed).saturating_sub(ON_HOST.load(Relaxed)) as u64
+}
+
 /// Returns the bytes in use.
 #[must_use]
 pub fn current() -> ByteSize {
-    ByteSize(gpu::counter().map_or(CURRENT.load(Relaxed) as u64, |gpu| gpu.current()))
+    ByteSize(gpu::counter().map_or(without_host(&CURRENT), |gpu| gpu.current()))
 }
 
 /// Returns the peak use since the start or the last [`reset_peak`].
 #[must_use]
 pub fn peak() -> ByteSize {
-    ByteSize(gpu::counter().map_or(PEAK.load(Relaxed) as u64, |gpu| gpu.peak()))
+    ByteSize(gpu::counter().map_or(without_host(&PEAK), |gpu| gpu.peak()))
 }
 
 /// Returns the peak resident memory of this process since its start, mapped files included, if the

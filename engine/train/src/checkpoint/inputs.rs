@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use fleetune_data::internal::{hash_with_images, options_of_run};
 use fleetune_model::ModelFingerprint;
-use fleetune_shared::internal::{HasKeys, RecipeKeys};
+use fleetune_shared::internal::{HasKeys, HasScorers, RecipeKeys, ScorerRole};
 use fleetune_shared::recipe::keys::{Key, Topic};
 use fleetune_shared::{BlobHash, InputSlot, TrainOrder};
 use serde::de::DeserializeOwned;
@@ -15,6 +15,7 @@ use serde_json::{Map, Value};
 
 use super::manifest;
 use super::state::{REMEDY, STATE, not_resumable, require_same};
+use crate::encoder_folders::{encoder_folders, reward_model_folders};
 use crate::{EngineError, Result};
 
 /// Part of `state.json`. Checkpoints of versions before 0.4.0 lack it.
@@ -48,26 +49,38 @@ impl Inputs {
     /// Hashes the adapters of an order, and the files of its evaluations.
     pub(crate) fn of(order: &TrainOrder, base: Option<ModelFingerprint>) -> Result<Self> {
         let mut files = BTreeMap::new();
-        let mut add =
-            |slot: InputSlot, paths: &[PathBuf], hash: &dyn Fn(&Path) -> Result<BlobHash>| {
-                let mut hasher = blake3::Hasher::new();
-                for path in paths {
-                    hasher.update(&hash(path)?.0);
-                }
-                if !paths.is_empty() {
-                    files.insert(slot.key().into(), BlobHash(*hasher.finalize().as_bytes()));
-                }
-                Ok::<_, EngineError>(())
-            };
+        let mut add = |key: &str, paths: &[PathBuf], hash: &dyn Fn(&Path) -> Result<BlobHash>| {
+            let mut hasher = blake3::Hasher::new();
+            for path in paths {
+                hasher.update(&hash(path)?.0);
+            }
+            if !paths.is_empty() {
+                files.insert(key.into(), BlobHash(*hasher.finalize().as_bytes()));
+            }
+            Ok::<_, EngineError>(())
+        };
         let hash_of_rows = |path: &Path| -> Result<BlobHash> {
             let options =
                 options_of_run(&order.recipe, &order.model, order.init_adapter.as_deref())?;
             hash_with_images(path, &options)?.map_or_else(|| hash_of_file(path), Ok)
         };
-        add(InputSlot::HeldOut, &order.data.held_out, &hash_of_rows)?;
-        add(InputSlot::Tasks, order.data.tasks.as_slice(), &hash_of_rows)?;
-        add(InputSlot::Adapter, order.init_adapter.as_slice(), &hash_of_adapter)?;
-        add(InputSlot::RewardModel(String::new()), &order.reward_models, &hash_of_reward_model)?;
+        add(InputSlot::HeldOut.key(), &order.data.held_out, &hash_of_rows)?;
+        add(InputSlot::Tasks.key(), order.data.tasks.as_slice(), &hash_of_rows)?;
+        add(InputSlot::Adapter.key(), order.init_adapter.as_slice(), &hash_of_adapter)?;
+        let encoders = encoder_folders(order);
+        let hash_of_scorer = |folder: &Path| {
+            if encoders.values().any(|it| it == folder) {
+                return hash_of_files(&fleetune_model::internal::encoder_files(folder)?);
+            }
+            hash_of_reward_model(folder)
+        };
+        let models = reward_model_folders(order).to_vec();
+        for (role, mut folders) in [(ScorerRole::Reward, models), (ScorerRole::Metric, Vec::new())]
+        {
+            let scorers = order.recipe.scorers_as(role).iter();
+            folders.extend(scorers.filter_map(|it| encoders.get(&it.encoder()?.model)).cloned());
+            add(role.key(), &folders, &hash_of_scorer)?;
+        }
         Ok(Self { files, base, pass_rows: None, shared_prompts: None })
     }
 
@@ -116,9 +129,13 @@ fn hash_of_reward_model(folder: &Path) -> Result<BlobHash> {
     if fleetune_model::WholeRewardModel::read(folder)?.is_none() {
         return hash_of_adapter(folder);
     }
+    hash_of_files(&fleetune_model::files_of(folder)?)
+}
+
+fn hash_of_files(paths: &[PathBuf]) -> Result<BlobHash> {
     let mut hasher = blake3::Hasher::new();
-    for path in fleetune_model::files_of(folder)? {
-        hasher.update(&hash_of_file(&path)?.0);
+    for path in paths {
+        hasher.update(&hash_of_file(path)?.0);
     }
     Ok(BlobHash(*hasher.finalize().as_bytes()))
 }

@@ -23,6 +23,7 @@ use super::rows::Rows;
 use crate::answering::{Answering, sampling, seed_of};
 use crate::checkpoint::Inputs;
 use crate::checkpoint::state::State;
+use crate::encoder_folders::{encoder_folders, reward_model_folders};
 use crate::scoring::Rewarded;
 use crate::setup::base::hash_of_models;
 use crate::setup::{fitted_recipe, format};
@@ -65,9 +66,12 @@ pub(crate) fn generate(
     let codec = TextCodec::of(format.expect("`Rows::new` requires a format"), spec)?;
     let settings = recipe.data.inheriting(codec.format().prompting());
     let run = Run { recipe, rows, codec, settings, adapter };
-    let reward_models = order.reward_models.clone();
-    let options =
-        EvalOptions { recipe: Some(recipe.clone()), reward_models, ..EvalOptions::default() };
+    let options = EvalOptions {
+        recipe: Some(recipe.clone()),
+        reward_models: reward_model_folders(order).to_vec(),
+        encoders: encoder_folders(order),
+        ..EvalOptions::default()
+    };
     let mut rewards = Rewards::load(&options, &model, &order.model)?;
     let limits = DecodeLimits::for_generation(&rows.online.generation, rows.tokens_max());
     let answering = Answering::new(&model, limits, Allocation::AtOnceOnGpu)?;

@@ -23,7 +23,7 @@ use std::sync::Arc;
 
 use fleetune_data::{DataCheck, ModelFormat};
 use fleetune_model::{stop_tokens_of, write_stop_tokens};
-use fleetune_shared::internal::HasKeys;
+use fleetune_shared::internal::{HasKeys, HasScorers};
 use fleetune_shared::recipe::Quantization;
 use fleetune_shared::recipe::keys::Key;
 use fleetune_shared::{EvalOrder, MergeOrder, ModelSpec, Notice, TrainOrder};
@@ -38,6 +38,7 @@ use self::rows::RowChecks;
 pub use self::training::Checked;
 use self::training::UntrainedEnds;
 use crate::adapter_source::AdapterSource;
+use crate::encoder_scorer::EncoderScorer;
 use crate::reward_check::RewardCheck;
 use crate::tasks::{Candidate, EvalOptions};
 use crate::{EngineError, Result};
@@ -113,6 +114,7 @@ impl Preflight {
         let base = self.headers.base(&order.model, false)?;
         let how = order.quantization.unwrap_or(Quantization::AsStored { bfloat16: false });
         let spec = base.answering_with(order.adapter.as_deref(), how)?;
+        EncoderScorer::all(options.all_scorers(), &options.encoders)?;
         base.check_reward_models(&options.reward_models, options.recipe.as_ref(), how)?;
         let format = self.rows.format_of(&order.model)?;
         Candidate::check((format, &spec), order, options, self.rows.tasks_max(&order.data)?)

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use fleetune_data::Preview;
 use fleetune_model::{EMBEDDING, HEAD, head_warning, selected_tensors};
-use fleetune_shared::internal::{HasKeys, HasKind};
+use fleetune_shared::internal::{HasKeys, HasKind, HasScorers};
 use fleetune_shared::model_spec::HEAD_MODULE;
 use fleetune_shared::recipe::{HeldOut, Method, Objective};
 use fleetune_shared::{Device, ModelSpec, Notice, TrainOrder};
@@ -19,6 +19,8 @@ use super::rows::{RowChecks, Run};
 use crate::checkpoint::state::State;
 use crate::checkpoint::{self, Inputs};
 use crate::dataset_steps::DatasetSteps;
+use crate::encoder_folders::{encoder_folders, reward_model_folders};
+use crate::encoder_scorer::EncoderScorer;
 use crate::evaluate::check_metric;
 use crate::generation::Rows;
 use crate::objective_runner::ObjectiveRunner;
@@ -142,7 +144,8 @@ pub(super) fn check(
         let typed = typed.map_err(|error| EngineError::input(error.to_string()))?;
         base.check_precision(&planned.adapter, typed.quantization, true)?;
     }
-    base.check_reward_models(&order.reward_models, Some(recipe), recipe.quantization)?;
+    EncoderScorer::all(recipe.all_scorers(), &encoder_folders(order))?;
+    base.check_reward_models(reward_model_folders(order), Some(recipe), recipe.quantization)?;
     let mut adapters = order.reward_models.iter().chain(&order.init_adapter);
     if let Some((folder, earlier)) = &resumed
         && !adapters.any(|folder| base.weightless.contains(folder))

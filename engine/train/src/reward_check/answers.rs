@@ -68,8 +68,7 @@ pub(super) fn compared_column(reward: &Scorer) -> Option<&str> {
         ScorerKind::Builtin(Builtin::Numeric(numeric) | Builtin::CosineScaled { numeric, .. }) => {
             Some(&numeric.column)
         }
-        ScorerKind::Text(score) => score.column.as_deref(),
-        _ => None,
+        _ => reward.text_score()?.column.as_deref(),
     }
 }
 

@@ -9,6 +9,7 @@ use fleetune_model::{AdapterSlot, Model, Trainable};
 use fleetune_shared::recipe::{Algorithm, Online, TargetModules};
 use fleetune_shared::{AdapterConfig, TrainOrder};
 
+use crate::encoder_folders::reward_model_folders;
 use crate::reward_model::{RewardModel, check_folders, reward_model};
 use crate::setup::Setup;
 use crate::{Observer, Result, trained_values};
@@ -34,7 +35,8 @@ impl Companions {
         policy: &Model,
         observer: &mut dyn Observer,
     ) -> Result<Self> {
-        check_folders(&order.reward_models, online)?;
+        let folders = reward_model_folders(order);
+        check_folders(folders, online)?;
         let keeps_base =
             setup.adapter.as_ref().is_some_and(|it| !it.init_lora_weights.changes_base());
         let second = || setup.second_base(order, policy, online.reference_sync.is_some(), observer);
@@ -47,10 +49,9 @@ impl Companions {
         };
         let reference = online.algorithm.uses_reference().then(reference).transpose()?;
         let load = |folder: &Path| RewardModel::load(model, folder, &order.model, &setup.recipe);
-        let rewards: Vec<_> =
-            order.reward_models.iter().map(|it| load(it)).collect::<Result<_>>()?;
+        let rewards: Vec<_> = folders.iter().map(|it| load(it)).collect::<Result<_>>()?;
         let adapter = rewards.iter().position(|it| matches!(it, RewardModel::Adapter(_)));
-        let mut value = match (&online.algorithm, adapter.map(|at| &order.reward_models[at])) {
+        let mut value = match (&online.algorithm, adapter.map(|at| &folders[at])) {
             (Algorithm::Ppo(_), Some(folder)) => Some(reward_model(model, folder, &order.model)?),
             (Algorithm::Ppo(_), None) => Some(new_value_model(model, setup)?),
             _ => None,

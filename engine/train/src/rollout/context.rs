@@ -11,6 +11,7 @@ use serde_json::Value;
 
 use super::passes::PassLimits;
 use crate::Result;
+use crate::encoder_folders::encoder_folders;
 use crate::scoring::Panel;
 use crate::setup::{PromptData, Setup};
 
@@ -63,7 +64,7 @@ impl<'a> Context<'a> {
             prompts,
             scored_texts: online.reward_models().next().map(texts).transpose()?,
             data,
-            rewards: Panel::new(recipe.reward_scorers())?,
+            rewards: Panel::new(recipe.reward_scorers(), &encoder_folders(order))?,
             stop_ids: codec.as_ref().map_or(&spec.eos_token_ids[..], TextCodec::stop_ids).to_vec(),
             codec,
             limits: PassLimits {

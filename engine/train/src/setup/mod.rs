@@ -28,6 +28,7 @@ pub(crate) use self::data::{PromptData, TrainingData};
 use super::ends::Ends;
 use super::{Observer, compat, unsupported};
 use crate::checkpoint::state::State;
+use crate::encoder_folders::encoder_folders;
 use crate::optim::Optimizer;
 use crate::reward_check::RewardCheck;
 use crate::tasks::{TrainingTasks, try_scorers};
@@ -272,8 +273,13 @@ pub(crate) fn tasks(
     };
     let resolve = || ModelFormat::resolve(&order.model, None, None);
     let format = format.cloned().map_or_else(resolve, Ok).map_err(|it| it.at("`eval_tasks`"))?;
-    let (tasks, notes) =
-        TrainingTasks::load((path, limit), (recipe, settings.max_new_tokens), format, spec)?;
+    let (tasks, notes) = TrainingTasks::load(
+        (path, limit),
+        (recipe, settings.max_new_tokens),
+        format,
+        spec,
+        &encoder_folders(order),
+    )?;
     notes.iter().for_each(|line| observer.notice(Notice::from_line(line)));
     // Held-out rows have a note of their own.
     if settings.file().is_some() {

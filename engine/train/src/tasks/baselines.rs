@@ -7,7 +7,7 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use fleetune_analysis::internal::{COMMONEST_ANSWER, COPIED_QUESTION, RowScore};
 use fleetune_data::{Markup, Question};
 use fleetune_rewards::internal::References;
-use fleetune_shared::internal::Scorer;
+use fleetune_shared::internal::{Scorer, TextMeasure};
 use serde_json::{Value, json};
 
 use super::encode::at;
@@ -85,6 +85,9 @@ impl Baselines {
                 && !matches!(texts[..], [only] if Some(only.trim()) == shown.as_deref())
             {
                 record["references"][name] = json!(texts);
+            }
+            if score.measure == TextMeasure::Similarity {
+                continue;
             }
             for (baseline, reply) in replies {
                 let Some((references, reply)) = references.as_ref().zip(reply) else { continue };

@@ -230,7 +230,7 @@ impl<'a> Evaluator<'a> {
         let device_name = ops.device_name().to_owned();
         let model = Model::load_for_decoding(&order.model, order.quantization, ops.clone())?;
         let rewards = Rewards::load(options, &model, &order.model)?;
-        let scorers = Scorers::new(options.eval_scorers())?;
+        let scorers = Scorers::new(options.eval_scorers(), &options.encoders)?;
         let memory = order.memory_bytes_limit;
         Ok(Self {
             order,

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use fleetune_shared::internal::{EvalFile, ScorerList};
+use fleetune_shared::internal::{EvalFile, HasScorers, ScorerList, encoder_beside, encoder_names};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
@@ -79,6 +79,8 @@ impl EvalOptions {
                 .map_err(|error| EngineError::input(format!("{name}: {error}")))?;
         }
         options.check_for_fleet()?;
+        let names = encoder_names(options.all_scorers()).into_iter();
+        options.encoders = names.map(|it| (it.to_owned(), encoder_beside(path, it))).collect();
         let named = options.recipe.as_ref().and_then(|it| it.data.chat_template_path.as_ref());
         options.template = named.map(|_| path.with_file_name(Self::TEMPLATE_FILE));
         Ok(options)

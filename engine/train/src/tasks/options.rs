@@ -13,6 +13,8 @@ use fleetune_shared::internal::{
 use fleetune_shared::recipe::{Online, Prompting};
 use serde::{Deserialize, Serialize};
 
+use crate::encoder_folders::EncoderFolders;
+use crate::encoder_scorer::EncoderScorer;
 use crate::{EngineError, Result};
 
 /// Options of an evaluation.
@@ -47,6 +49,9 @@ pub struct EvalOptions {
     /// Scorers in place of the recipe's. A job gets them as a file of their own.
     #[serde(skip)]
     pub(crate) scorers: ScorerList,
+    /// Folders of the encoders among rewards and scorers.
+    #[serde(skip)]
+    pub(crate) encoders: EncoderFolders,
     /// Folder of the images, as the key `image_folder` names it. A job gets the images in packs.
     #[serde(skip)]
     pub(crate) image_folder: Option<String>,
@@ -89,6 +94,22 @@ pub fn set_scorers(options: &mut EvalOptions, scorers: ScorerList) {
     options.scorers = scorers;
 }
 
+/// Gives an evaluation the folders of the encoders that its rewards and scorers name.
+///
+/// # Errors
+/// If an encoder is missing or damaged, or cannot give its score.
+pub fn set_encoders(options: &mut EvalOptions, folders: EncoderFolders) -> Result<()> {
+    EncoderScorer::all(options.all_scorers(), &folders)?;
+    options.encoders = folders;
+    Ok(())
+}
+
+/// Returns the folders of [`set_encoders`].
+#[must_use]
+pub fn encoders_of(options: &EvalOptions) -> &EncoderFolders {
+    &options.encoders
+}
+
 /// Returns what [`set_scorers`] has given an evaluation.
 #[must_use]
 pub fn own_scorers(options: &EvalOptions) -> &ScorerList {
@@ -96,7 +117,7 @@ pub fn own_scorers(options: &EvalOptions) -> &ScorerList {
 }
 
 impl EvalOptions {
-    /// Refuses rewards and scorers that need an owner's program or host, or more weights, since an
+    /// Refuses rewards and scorers that need an owner's program or host, or GPU memory, since an
     /// evaluation job is placed without regard to them.
     ///
     /// # Errors
@@ -105,7 +126,7 @@ impl EvalOptions {
         match self.all_scorers().find(|it| !it.travels()) {
             None => Ok(()),
             Some(scorer) => Err(EngineError::input(format!(
-                "{}: an evaluation job takes only built-in, `python` and `judge` {}; \
+                "{}: an evaluation job takes only built-in, encoder, `python` and `judge` {}; \
                  evaluate on your machine, with `--adapter job:N` in place of `--job N`",
                 scorer.title(),
                 scorer.role.key()

@@ -77,7 +77,8 @@ impl<'a> Rewards<'a> {
             .reward_models
             .iter()
             .map(|folder| RewardModel::load(model, folder, base, recipe));
-        let (panel, models) = (Panel::new(rewards)?, models.collect::<Result<_>>()?);
+        let panel = Panel::new(rewards, &options.encoders)?;
+        let models = models.collect::<Result<_>>()?;
         Ok(Some(Self { online, data: &recipe.data, panel, models }))
     }
 

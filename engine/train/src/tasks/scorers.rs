@@ -17,6 +17,8 @@ use super::read::TaskSet;
 use super::references::{ScorerReferences, expected_of};
 use super::rewards::row_of;
 use super::survey::Survey;
+use crate::encoder_folders::EncoderFolders;
+use crate::encoder_scorer::EncoderScorer;
 use crate::reward_check::{RewardCheck, SPREAD, check_row};
 use crate::scoring::{Panel, without_reasoning};
 use crate::step_source::Halt;
@@ -91,14 +93,28 @@ impl Scored {
         }
         Ok(Self { name: by.name.clone(), scores, counts })
     }
+
+    /// Does the same by the embeddings of an `encoder`.
+    fn of_embeddings(
+        (by, encoder): (&ScorerReferences, &EncoderScorer),
+        tasks: &[Encoded],
+        answers: &[Answered],
+        request: &RewardRequest,
+        observer: &mut dyn Observer,
+    ) -> Result<Self, Halt> {
+        let references = answers.iter().map(|it| by.of(&tasks[it.task].item, it.is_first));
+        let references = references.collect::<Result<Vec<_>>>()?;
+        let scores = encoder.similarities(&request.answers, &references, observer)?;
+        Ok(Self { name: by.name.clone(), scores, counts: vec![None; answers.len()] })
+    }
 }
 
 /// Scorers of an evaluation.
 pub(super) struct Scorers(Panel);
 
 impl Scorers {
-    pub(super) fn new(scorers: &[Scorer]) -> Result<Self> {
-        Panel::new(scorers).map(Self)
+    pub(super) fn new(scorers: &[Scorer], folders: &EncoderFolders) -> Result<Self> {
+        Panel::new(scorers, folders).map(Self)
     }
 
     /// Returns what each scorer gives the `answers` of a model with `markup`. `steps` has the
@@ -132,8 +148,13 @@ impl Scorers {
             let verdicts = batch.iter().map(|it| it.is_correct.map(f64::from));
             let expected = Vec::from_iter(batch.iter().map(reply));
             let input = ScorerInput::new(&request, &expected);
-            let texts = references.iter().map(|by| Scored::of_texts(by, tasks, batch, &request));
-            let mut texts = texts.collect::<Result<Vec<_>>>()?;
+            let mut texts = Vec::new();
+            for by in references {
+                texts.push(match self.0.encoder(&by.name) {
+                    Some(it) => Scored::of_embeddings((by, it), tasks, batch, &request, observer)?,
+                    None => Scored::of_texts(by, tasks, batch, &request)?,
+                });
+            }
             let found = self.0.by_scorer(&input, observer, |scorer, _| {
                 let own = texts.iter().find(|it| it.name == scorer.name);
                 Ok(own.map_or_else(|| verdicts.clone().collect(), |it| it.scores.clone()))

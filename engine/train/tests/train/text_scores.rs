@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use fleetune_compute::Result;
 use fleetune_shared::internal::ScorerList;
 use fleetune_shared::{Device, EvalOrder};
-use fleetune_train::internal::set_scorers;
+use fleetune_train::internal::{set_encoders, set_scorers};
 use fleetune_train::tasks::{Candidate, EvalOptions, Evaluator};
 use serde_json::{Value, json};
 
@@ -129,6 +129,53 @@ fn references_in_rows_or_in_a_list_score_as_in_sacrebleu_and_rouge_score() {
     assert!(lines[5]["answer"] == "Snow is white." && lines[5]["scores"]["bleu"].is_null());
     assert_eq!(lines[5]["joined_scores"], json!(scorers));
     assert!(lines[2].get("joined_scores").is_none());
+}
+
+#[test]
+fn encoders_score_the_reply_its_prompt_and_its_nearest_reference() {
+    let text = std::fs::read(fixture("encoders/expected.json")).unwrap();
+    let expected: Value = serde_json::from_slice(&text).unwrap();
+    let mut options = EvalOptions::default();
+    let folders =
+        ["distilbert", "sentence"].map(|it| (it.to_owned(), fixture("encoders").join(it)));
+    set_encoders(&mut options, folders.into()).unwrap();
+    let scorers = [
+        json!({"model": "distilbert", "label": "positive"}),
+        json!({"model": "distilbert", "label": "positive", "with_prompt": true}),
+        json!({"similarity": "sentence"}),
+    ];
+    let rows = [2_usize, 4, 5]
+        .map(|at| json!({"question": "what colour is snow?", "answer": expected["texts"][at]}));
+    let (values, _) = evaluated_with(options, &rows, &scorers).unwrap();
+    for (name, wanted) in [
+        ("model", &expected["distilbert"][0]),
+        ("model_2", &expected["distilbert"][1]),
+        ("similarity", &expected["sentence"][4]),
+    ] {
+        let error = values[name].as_f64().unwrap() - wanted.as_f64().unwrap();
+        assert!(error.abs() < 1e-5, "{name}: {values}, expected {wanted}");
+    }
+}
+
+#[test]
+fn encoders_are_rewards_and_warn_once_of_cut_texts() {
+    let folder = tempfile::tempdir().unwrap();
+    let row = json!({"prompt": "what colour is snow?", "answer": "Sand is not snow. ".repeat(9)});
+    let keys = json!({
+        "task": "grpo", "dataset_format": "auto", "max_steps": 2, "max_length": 64,
+        "num_generations": 2, "per_device_train_batch_size": 2, "max_completion_length": 4,
+        "rewards": [{"similarity": "b"}, {"model": "a", "label": 0}, {"model": "a", "label": 1}],
+    });
+    let data = written(folder.path(), &[row]);
+    let mut run = Scenario::new(&fixture("../../cli/assets/demo/model"), &data, keys);
+    run.order.reward_models = vec![fixture("encoders/roberta"), fixture("encoders/sentence")];
+    let mut watch = Watch::default();
+    fleetune_train::train(&run.order, &mut watch).unwrap();
+    let step = json!(watch.steps()[0]);
+    let mean = |name: &str| step[format!("rewards/{name}/mean")].as_f64().unwrap();
+    assert!((mean("model") + mean("model_2") - 1.0).abs() < 1e-5, "{step}");
+    let warning = "reward `similarity`: texts are cut to the first 24 tokens";
+    assert_eq!(json!(watch.events).to_string().matches(warning).count(), 1);
 }
 
 #[test]

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use super::keys::SlotKind;
-use super::settings::scorer::{HasScorers, python_files};
+use super::settings::scorer::{HasScorers, encoder_names, python_files};
 use super::{HeldOut, OneOrMany, Online, Recipe, RecipeKeys};
 use crate::input_names::EvalFile;
 
@@ -119,8 +119,9 @@ impl Recipe {
             self.evaluation.tasks.iter().find_map(|it| it.file().and(Some(InputSlot::Tasks))),
         );
         slots.extend(self.init_adapter.as_ref().map(|_| InputSlot::Adapter));
-        let models: BTreeSet<_> =
+        let mut models: BTreeSet<_> =
             self.objective.online().into_iter().flat_map(Online::reward_models).collect();
+        models.extend(encoder_names(self.all_scorers()));
         slots.extend(models.into_iter().map(|name| InputSlot::RewardModel(name.into())));
         let files = python_files(self.all_scorers());
         slots.extend(files.into_iter().map(|name| InputSlot::RewardFile(name.into())));

@@ -76,6 +76,37 @@ const TENSORS: &str = "adapter_model.safetensors";
 
 #[test]
 #[ignore = "slow"]
+fn encoders_travel_with_a_training_and_its_evaluations() {
+    let mut sandbox = Sandbox::new(PROGRAM);
+    sandbox.start_agent("one", "1GiB");
+    write_inputs(&sandbox);
+    let [classifier, sentence] = ["distilbert", "sentence"].map(|it| fixture("encoders").join(it));
+    let unlabelled = with_rewards(&sandbox, &json!([{"model": classifier}]).to_string());
+    refuse(&sandbox, &["submit", &unlabelled], ["`label`", "NEGATIVE, POSITIVE"]);
+
+    let reward = json!({"model": classifier, "label": "POSITIVE", "name": "sentiment"});
+    let scorers = json!([reward, {"similarity": sentence}]);
+    let keys = format!("scorers: {scorers}\neval_tasks: questions.jsonl\neval_max_new_tokens: 6");
+    with_rewards(&sandbox, &format!("[{reward}]\n{keys}"));
+    let stages = "stages: {grpo: {recipe: grpo.yaml}, score: {eval: questions.jsonl, of: grpo}}";
+    write(&sandbox, "pipeline.yaml", stages);
+    let pipeline = run(&sandbox, &[]);
+    assert_eq!(pipeline["phase"], "succeeded", "{pipeline:#}");
+
+    let job = stage(&pipeline, "grpo")["job"].to_string();
+    let evaluated = |flags: &[&str]| {
+        sandbox.json(&[&["eval", "--data", "questions.jsonl"], flags].concat()).expect("scores")
+    };
+    let in_fleet = evaluated(&["--job", &job, "--wait"]);
+    let here = evaluated(&["--adapter", &format!("job:{job}"), "--recipe", "grpo.yaml"]);
+    for name in ["sentiment", "similarity"] {
+        let [found, expected] = [&in_fleet, &here].map(|it| it[0][name].as_f64().expect(name));
+        assert!((found - expected).abs() < 1e-5, "{name}: {found}, expected {expected}");
+    }
+}
+
+#[test]
+#[ignore = "slow"]
 fn one_file_runs_sft_a_reward_model_ppo_and_an_evaluation() {
     let mut sandbox = Sandbox::new(PROGRAM);
     sandbox.start_agent("one", "1GiB");

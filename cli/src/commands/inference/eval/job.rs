@@ -11,7 +11,7 @@ use fleetune_proto::Client;
 use fleetune_scheduler::state::Addition;
 use fleetune_shared::internal::vision::{HasVision, ImageProcessor, Vision};
 use fleetune_shared::internal::{
-    HasScorers, Scorer, TRAINED_PROMPTS_FILE, prompting_of_recipe, python_files,
+    HasScorers, Scorer, TRAINED_PROMPTS_FILE, encoder_names, prompting_of_recipe, python_files,
 };
 use fleetune_shared::recipe::Prompting;
 use fleetune_shared::{
@@ -34,7 +34,7 @@ use crate::commands::submission::{Submitter, require_success};
 use crate::context::Context;
 use crate::fleet::{JobWeights, Selector, follow, repeat_warnings};
 use crate::output::Output;
-use crate::recipe::{InputFile, packed_rows, pinned_scorers, recipe_of};
+use crate::recipe::{InputFile, encoder_inputs, packed_rows, pinned_scorers, recipe_of};
 
 impl Eval {
     /// Submits the evaluation of a job's weights.
@@ -154,9 +154,14 @@ impl Eval {
         let mut inputs = weights.files().as_inputs(&job.inputs);
         if self.names_scorers() {
             files.extend(submitter.python_inputs(&plan.options)?);
+            files.extend(encoder_inputs(&plan.options)?);
         } else {
-            for file in python_files(plan.options.eval_scorers()) {
-                let slot = InputSlot::RewardFile(file.into());
+            let scorers = plan.options.eval_scorers();
+            let python = python_files(scorers).into_iter().map(str::to_owned);
+            let encoders = encoder_names(scorers).into_iter().map(str::to_owned);
+            for slot in
+                python.map(InputSlot::RewardFile).chain(encoders.map(InputSlot::RewardModel))
+            {
                 inputs.extend(of_training.iter().filter(|it| it.fills(&slot)).cloned());
             }
         }

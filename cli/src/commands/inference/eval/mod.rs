@@ -37,7 +37,9 @@ use crate::commands::submission::SendArgs;
 use crate::context::{Context, block_on_to_the_end};
 use crate::fleet::{Selector, parse_weights};
 use crate::output::{Output, sanitize_line};
-use crate::recipe::{RecipeOnDisk, RewardModels, judges_of, pin_judges, pinned_scorers};
+use crate::recipe::{
+    RecipeOnDisk, RewardModels, fetch_encoders, judges_of, pin_judges, pinned_scorers,
+};
 
 /// Default limit of a generated answer, in tokens.
 pub(crate) const MAX_NEW_TOKENS: usize = 64;
@@ -106,8 +108,8 @@ pub(crate) struct Eval {
     /// YAML or JSON; may be given several times [default: the scorers of the recipe, or else of the
     /// model's training]
     ///
-    /// `--job` uses a job's built-in scorers, its judges and the Python files that it has stored. On this
-    /// machine, only the built-in ones apply.
+    /// `--job` uses a job's built-in scorers, its judges, and the encoders and Python files that it
+    /// has stored. On this machine, only the built-in ones apply.
     #[arg(long, value_name = "ENTRY")]
     score: Vec<String>,
     /// Build prompts with the keys of this recipe, and score the completions with its scorers and
@@ -220,6 +222,7 @@ impl Eval {
         if self.is_for_fleet() {
             options.check_for_fleet()?;
         }
+        fetch_encoders(&mut options, &context.output)?;
         options.encoding = self.encoding.clone().or(options.encoding);
         options.quoting = self.quoting.or(options.quoting);
         set_image_folder(&mut options, self.image_folder.as_deref());

@@ -9,7 +9,8 @@ use fleetune_proto::internal::ReadsJobs;
 use fleetune_scheduler::internal::Directions;
 use fleetune_shared::Recipe;
 use fleetune_shared::internal::{
-    HasKeys, HasKind, HasScorers, JobDetails, MainScore, RecipeKeys, Scorer, ScorerKind, ScorerList,
+    HasKeys, HasKind, HasScorers, JobDetails, MainScore, RecipeKeys, Scorer, ScorerKind,
+    ScorerList, TextScore,
 };
 use fleetune_shared::recipe::reward::PythonFunction;
 use fleetune_shared::recipe::{FinetuningTask, OneOrMany, Prompting};
@@ -121,7 +122,10 @@ impl Scoring {
         }
         let mut scorers = ScorerList::read(entries)?;
         let left_out = scorers.retain(|it| {
-            it.kind == ScorerKind::Verdict || it.text_score().is_some_and(|it| it.column.is_none())
+            matches!(
+                it.kind,
+                ScorerKind::Verdict | ScorerKind::Text(TextScore { column: None, .. })
+            )
         });
         let max_new_tokens = self.max_new_tokens.filter(|_| !scorers.scorers().is_empty());
         Ok(Self { scorers, max_new_tokens, left_out, ..self })

@@ -37,8 +37,8 @@ use crate::context::Context;
 use crate::hub::ModelFiles;
 use crate::output::{Output, sanitize_line};
 use crate::recipe::{
-    Changes, DataSets, InputFile, ON_SAME_BASE, RecipeOnDisk, ResolvedRecipe, inherit_quantization,
-    judges_of, pin_judges,
+    Changes, DataSets, InputFile, ON_SAME_BASE, RecipeOnDisk, ResolvedRecipe, encoder_inputs,
+    fetch_encoders, inherit_quantization, judges_of, pin_judges,
 };
 
 /// Maximum number of a sweep's trials whose results later stages are checked against.
@@ -458,7 +458,8 @@ impl<'a> Planner<'a, '_> {
         let others = scoring.scorers.retain(Scorer::travels);
         if !others.is_empty() {
             let why = format!(
-                "an evaluation job takes only built-in, `python` and `judge` scorers, and not {}",
+                "an evaluation job takes only built-in, encoder, `python` and `judge` scorers, \
+                 and not {}",
                 names_of(&others)
             );
             if self.stage.scorers.is_some() {
@@ -507,6 +508,8 @@ impl<'a> Planner<'a, '_> {
         let out = new_folder(self.scratch)?;
         files.extend(data_files(rows, file_options_of(&tasks), &options, &out)?);
         files.extend(self.submitter.python_inputs(&options)?);
+        fetch_encoders(&mut options, &self.output)?;
+        files.extend(encoder_inputs(&options)?);
         let is_adapter = of.kind == ArtifactKind::Adapter;
         let checks = Vec::from_iter(of.outlines.iter().map(|outline| {
             let order = EvalOrder {

@@ -2,6 +2,7 @@
 
 use fleetune_coordinator::internal::limits as coordinator;
 use fleetune_gateway::internal::limits as gateway;
+use fleetune_model::internal::limits as model;
 use fleetune_rewards::PythonSandbox;
 use fleetune_rewards::internal::limits as rewards;
 use fleetune_scheduler::internal::limits as scheduler;
@@ -28,6 +29,7 @@ fn functions() -> Table {
             "a reference of `rougeL` or `rougeLsum`, and the start of a reply that they score",
             size(rewards::LCS_BYTES_MAX),
         )
+        .row("the start of a text that an encoder reads", of(model::ENCODER_TOKENS_MAX, "tokens"))
         .row("steps of a Jinja expression for one completion", count(rewards::FUEL))
         .row("its memory", format!("about {memory}"))
         .row("its time", time(rewards::TIME_MAX))

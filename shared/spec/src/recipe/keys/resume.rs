@@ -5,6 +5,7 @@ use thiserror::Error;
 
 use super::key::{Fact, Key};
 use crate::ModelSpec;
+use crate::recipe::settings::encoder_score::EncoderMeasure;
 use crate::recipe::settings::scorer::{HasScorers, Scorer, ScorerKind};
 use crate::recipe::{Recipe, RecipeKeys, SweepStrategy};
 
@@ -82,12 +83,17 @@ fn step_rows(Recipe { batching, objective, .. }: &Recipe) -> (usize, Option<usiz
     (batching.micro_batch * batching.accumulation, answers)
 }
 
-/// Returns the names and weights of scorers, and the kinds of the built-in ones. Where a reward model,
-/// program or server is, and how long it may take, can change, so that a run can go on after one has
-/// failed.
-fn comparable(scorers: &[Scorer]) -> Vec<(&str, f64, Option<&ScorerKind>)> {
+/// Returns the names and weights of scorers, the kinds of the built-in ones, and the measures of
+/// encoders. Where a model, program or server is, and how long it may take, can change, so that a run
+/// can go on after one has failed.
+fn comparable(
+    scorers: &[Scorer],
+) -> Vec<(&str, f64, Option<&ScorerKind>, Option<&EncoderMeasure>)> {
     scorers
         .iter()
-        .map(|it| (it.name.as_str(), it.weight, it.is_builtin().then_some(&it.kind)))
+        .map(|it| {
+            let measure = it.encoder().map(|encoder| &encoder.measure);
+            (it.name.as_str(), it.weight, it.is_builtin().then_some(&it.kind), measure)
+        })
         .collect()
 }

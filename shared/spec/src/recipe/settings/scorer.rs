@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
+use super::encoder_score::{EncoderMeasure, EncoderScore};
 use super::reward::{Builtin, External, PythonFunction, Reward, RewardKind, Target};
 use super::text_score::TextScore;
 
@@ -32,6 +33,8 @@ pub enum ScorerKind {
     Text(TextScore),
     /// Adapter or whole model with a score: a folder or a job, as written.
     Model(String),
+    /// Text encoder, which runs on the CPU beside the model.
+    Encoder(EncoderScore),
     /// Program or server, which the trainer cannot reach by itself.
     External(External),
     /// Model that the fleet serves, which the trainer cannot reach either.
@@ -111,7 +114,11 @@ impl Scorer {
     #[must_use]
     pub fn text_score(&self) -> Option<&TextScore> {
         match &self.kind {
-            ScorerKind::Text(score) => Some(score),
+            ScorerKind::Text(score)
+            | ScorerKind::Encoder(EncoderScore {
+                measure: EncoderMeasure::Similarity(score),
+                ..
+            }) => Some(score),
             _ => None,
         }
     }
@@ -121,6 +128,15 @@ impl Scorer {
     pub fn model(&self) -> Option<&str> {
         match &self.kind {
             ScorerKind::Model(model) => Some(model),
+            _ => None,
+        }
+    }
+
+    /// Returns the text encoder and its use, if this is one.
+    #[must_use]
+    pub fn encoder(&self) -> Option<&EncoderScore> {
+        match &self.kind {
+            ScorerKind::Encoder(score) => Some(score),
             _ => None,
         }
     }
@@ -160,15 +176,21 @@ impl Scorer {
     pub fn is_builtin(&self) -> bool {
         match self.kind {
             ScorerKind::Builtin(_) | ScorerKind::Text(_) | ScorerKind::Verdict => true,
-            ScorerKind::Model(_) | ScorerKind::External(_) | ScorerKind::Judge(_) => false,
+            ScorerKind::Model(_)
+            | ScorerKind::Encoder(_)
+            | ScorerKind::External(_)
+            | ScorerKind::Judge(_) => false,
         }
     }
 
     /// Returns whether an evaluation job can take it. Such a job is placed without regard to an
-    /// owner's programs and hosts, and has no further weights.
+    /// owner's programs and hosts, and has no further weights on its GPU.
     #[must_use]
     pub fn travels(&self) -> bool {
-        self.is_builtin() || self.python().is_some() || self.judge().is_some()
+        self.is_builtin()
+            || self.python().is_some()
+            || self.judge().is_some()
+            || self.encoder().is_some()
     }
 
     /// Converts entries of the released type.
@@ -193,7 +215,10 @@ impl Scorer {
             ScorerKind::Builtin(builtin) => RewardKind::Builtin(builtin),
             ScorerKind::Model(model) => RewardKind::Model(model),
             ScorerKind::External(external) => RewardKind::External(external),
-            ScorerKind::Text(_) | ScorerKind::Verdict | ScorerKind::Judge(_) => return None,
+            ScorerKind::Text(_)
+            | ScorerKind::Verdict
+            | ScorerKind::Judge(_)
+            | ScorerKind::Encoder(_) => return None,
         };
         Some(Reward { name: self.name.clone(), weight: self.weight, kind })
     }
@@ -218,6 +243,11 @@ pub trait HasScorers {
     fn all_scorers(&self) -> impl Iterator<Item = &Scorer> {
         self.reward_scorers().iter().chain(self.eval_scorers())
     }
+}
+
+/// Returns the text encoders among `scorers`, as they are written.
+pub fn encoder_names<'a>(scorers: impl IntoIterator<Item = &'a Scorer>) -> BTreeSet<&'a str> {
+    scorers.into_iter().filter_map(Scorer::encoder).map(|it| it.model.as_str()).collect()
 }
 
 /// Returns the files of the Python functions among `scorers`.

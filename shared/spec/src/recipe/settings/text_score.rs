@@ -37,6 +37,8 @@ pub enum TextMeasure {
     JsonFields,
     /// `label_f1`.
     LabelF1,
+    /// `similarity`, which only an encoder computes.
+    Similarity,
 }
 
 /// Unit of overlap in ROUGE.

@@ -29,8 +29,9 @@ fn read(rules: Rules, entries: &[Value]) -> Result<Vec<Scorer>, RecipeError> {
             rules.refuse(&place, format!("named `{}`", scorer.name), expected)?;
         }
         if scorer.model().is_some() {
-            let expected = "another kind, because the memory estimate of an evaluation does \
-                            not count a reward model; `eval --recipe` takes one under `rewards`";
+            let expected = "a classifier with its `label`, because the memory estimate of an \
+                            evaluation does not count a reward model; `eval --recipe` takes one \
+                            under `rewards`";
             rules.refuse(&place, "a `model`", expected)?;
         }
         if scorer.weight != 1.0 {
@@ -220,6 +221,14 @@ mod tests {
         assert_eq!(secret.check_resumes(&hidden, None), Ok(()));
         let other = keys("scorers: [{json: , name: http}]");
         assert_eq!(other.check_resumes(&hidden, None).unwrap_err().key, "scorers");
+    }
+
+    #[test]
+    fn an_encoder_may_move_but_keeps_its_label_when_a_run_resumes() {
+        let [first, moved, other] = ["a, label: x", "b, label: x", "a, label: z"]
+            .map(|entry| keys(&format!("scorers: [{{model: {entry}}}]")));
+        assert_eq!(moved.check_resumes(&first, None), Ok(()));
+        assert_eq!(other.check_resumes(&first, None).unwrap_err().key, "scorers");
     }
 
     #[test]

@@ -108,6 +108,9 @@ pub(super) fn read(files: &[File]) -> Schema {
             // The kinds and options of rewards are keys, which both forms of pattern match.
             let add = if key == "recipe.rewards" { Place::word_as_key } else { Place::word };
             walk.add(format!("{key}={word}"), &[], add(&Place::at(key), word));
+            if key == "recipe.rewards" {
+                walk.add(format!("{key}={word}"), &[], add(&Place::at("recipe.scorers"), word));
+            }
         }
     }
     for key in between(files, "own_keys", "\nhyperparameters! {", "}")[0].split_whitespace() {

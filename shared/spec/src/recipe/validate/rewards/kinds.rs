@@ -9,8 +9,9 @@ use super::options::{Options, TEXTS, describe, nearest, one_of};
 use super::text::{CHOICES, SYNONYMS, bleu, chrf, compared, rouge};
 use crate::recipe::RecipeError;
 use crate::recipe::reward::{Builtin, External, Extract, Numeric, PythonFunction, Target};
+use crate::recipe::settings::encoder_score::{EncoderMeasure, EncoderScore};
 use crate::recipe::settings::scorer::{Judge, ScorerKind};
-use crate::recipe::settings::text_score::{RougeUnit, TextMeasure};
+use crate::recipe::settings::text_score::{RougeUnit, TextMeasure, TextScore};
 
 const TOKENS_MAX: u64 = 1 << 24;
 /// Bound of weights and of scores that a recipe chooses.
@@ -36,7 +37,7 @@ const fn kind(
 }
 
 /// The names that end in `_reward`, and their options, are those of `trl.rewards`.
-static KINDS: [Kind; 28] = [
+static KINDS: [Kind; 29] = [
     kind(&["exact_match"], "column", exact_match),
     kind(&["numeric"], "column", |o| {
         builtin(Builtin::Numeric(numeric(o, "answer", Extract::LastNumber, &[])?))
@@ -63,6 +64,7 @@ static KINDS: [Kind; 28] = [
         builtin(Builtin::Expression(o.required("source", source, "a Jinja expression")?))
     }),
     kind(&["model"], "model", model),
+    kind(&["similarity"], "model", similarity),
     kind(&["python"], "source", python),
     kind(&["http"], "url", http),
     kind(&["command"], "args", command),
@@ -135,7 +137,7 @@ pub(super) fn split<'a>(
     let (key, value) = keys.remove(at);
     match value {
         // Submitting replaces the text directly under these keys, so they have no other form.
-        Value::Object(inner) if !matches!(key, "model" | "python") => {
+        Value::Object(inner) if !matches!(key, "model" | "python" | "similarity") => {
             keys.extend(inner.iter().map(|(key, value)| (key.as_str(), value)));
         }
         Value::Null => {}
@@ -255,12 +257,27 @@ fn cosine_scaled(options: &mut Options<'_>) -> Read {
     })
 }
 
-fn model(options: &mut Options<'_>) -> Read {
-    let expected = "a folder or a job, such as `model: job:7`";
+fn model_name(options: &mut Options<'_>, expected: &str) -> Result<String, RecipeError> {
     let is_path = |text: &&str| !text.is_empty() && !text.contains('\0');
     let model = options.typed("model", expected, |value| value.as_str().filter(is_path))?;
+    Ok(options.required("model", model, expected)?.into())
+}
+
+fn model(options: &mut Options<'_>) -> Read {
+    let model = model_name(options, "a folder or a job, such as `model: job:7`")?;
+    if let Some(label) = options.text("label")? {
+        let measure = EncoderMeasure::Label { label, with_prompt: options.switch("with_prompt")? };
+        return Ok(ScorerKind::Encoder(EncoderScore { model, measure }));
+    }
     options.typed("config", "absent: the command line writes it", super::config_of)?;
-    Ok(ScorerKind::Model(options.required("model", model, expected)?.into()))
+    Ok(ScorerKind::Model(model))
+}
+
+fn similarity(options: &mut Options<'_>) -> Read {
+    let expected = "a model, such as `similarity: sentence-transformers/all-MiniLM-L6-v2`";
+    let model = model_name(options, expected)?;
+    let score = TextScore { measure: TextMeasure::Similarity, column: options.text("column")? };
+    Ok(ScorerKind::Encoder(EncoderScore { model, measure: EncoderMeasure::Similarity(score) }))
 }
 
 fn python(options: &mut Options<'_>) -> Read {

@@ -15,9 +15,10 @@ pub const TIMEOUT_MAX: Duration = Duration::from_secs(3600);
 pub const SOURCE_BYTES_MAX: usize = 4096;
 
 /// Options of any reward that take text, so a number in them keeps its spelling.
-pub(super) const TEXTS: [&str; 9] = [
+pub(super) const TEXTS: [&str; 10] = [
     "column",
     "extract",
+    "label",
     "model",
     "name",
     "pattern",

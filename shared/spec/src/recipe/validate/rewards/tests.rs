@@ -2,6 +2,7 @@ use std::time::Duration;
 
 use super::*;
 use crate::recipe::reward::{Builtin, External, Target};
+use crate::recipe::settings::encoder_score::EncoderMeasure;
 use crate::recipe::settings::scorer::ScorerKind;
 use crate::recipe::settings::text_score::{RougeUnit, TextMeasure, TextScore};
 
@@ -36,6 +37,16 @@ fn text_scores_have_their_usual_name_in_any_spelling() {
     let measure = TextMeasure::Bleu { tokenize: Some("none") };
     assert_eq!(rewards[4].text_score(), Some(&TextScore { measure, column: None }));
     assert!(rewards.iter().all(|it| it.is_builtin() && it.to_reward().is_none()));
+}
+
+#[test]
+fn a_label_or_a_similarity_names_an_encoder() {
+    let rewards = read("[{model: a, label: 1, with_prompt: true}, {similarity: b, column: gold}]");
+    let measure = EncoderMeasure::Label { label: "1".into(), with_prompt: true };
+    assert_eq!(rewards[0].encoder().unwrap().measure, measure);
+    assert_eq!(rewards[1].encoder().unwrap().model, "b");
+    assert_eq!(rewards[1].text_score().unwrap().column.as_deref(), Some("gold"));
+    assert!(rewards.iter().all(|it| it.travels() && it.model().is_none() && !it.is_builtin()));
 }
 
 #[test]
@@ -97,6 +108,8 @@ fn errors_name_the_entry_and_the_remedy() {
         ("[{repetition: {penalty: 1}}]", "penalty` is 1"),
         ("[{json: schema.json}]", "written into the recipe"),
         ("[{json: , name: a/b}]", "A-Z a-z 0-9"),
+        ("[similarity]", "such as `similarity: sentence-transformers/"),
+        ("[{model: a, lable: b}]", "did you mean `label`?"),
         ("[{model: {path: a}}]", "such as `model: job:7`"),
         ("[{python: 'a.py:f', files: a.db}]", "[shop.sqlite, tables/]"),
         ("[{python: 'a.py:f', files: ['']}]", "paths of files and folders"),
