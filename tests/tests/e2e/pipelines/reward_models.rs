@@ -87,7 +87,7 @@ fn encoders_travel_with_a_training_and_its_evaluations() {
     let reward = json!({"model": classifier, "label": "POSITIVE", "name": "sentiment"});
     let scorers = json!([reward, {"similarity": sentence}]);
     let keys = format!("scorers: {scorers}\neval_tasks: questions.jsonl\neval_max_new_tokens: 6");
-    with_rewards(&sandbox, &format!("[{reward}]\n{keys}"));
+    with_rewards(&sandbox, &format!("[{reward}]\neval_dataset: prompts.jsonl\n{keys}"));
     let stages = "stages: {grpo: {recipe: grpo.yaml}, score: {eval: questions.jsonl, of: grpo}}";
     write(&sandbox, "pipeline.yaml", stages);
     let pipeline = run(&sandbox, &[]);
