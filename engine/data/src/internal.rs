@@ -8,12 +8,14 @@ pub use crate::chat::model_format::learnable::LearnableTokens;
 pub use crate::chat::model_format::{
     keeping_image_settings, prompting_json, seeing_like, vision_of, with_image_options,
 };
+pub use crate::chat::tokenizer::files::json as json_if_any;
 pub use crate::chat::tokenizer::image_format::vision_in;
 pub use crate::chat::tokenizer::normalised;
 pub use crate::chat::tokenizer::prompt_file::{complete_prompting, has_prompt_hashes};
 pub use crate::chat::tokenizer::text_tokens::{is_control_token, text_token_ids};
 pub use crate::column_names::{ExamplePart, column_key};
 pub use crate::compat::ResultOrder;
+pub use crate::encoder_tokenizer::EncoderTokenizer;
 pub use crate::encoding::asked::{
     Grades, TaskRow, layout_of_reader, read_task, request_notices, use_class_names,
 };

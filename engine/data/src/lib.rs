@@ -11,6 +11,7 @@ mod class_codes;
 mod column_names;
 mod compat;
 mod compat_names;
+mod encoder_tokenizer;
 mod encoding;
 mod file;
 mod format;

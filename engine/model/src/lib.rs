@@ -30,6 +30,7 @@ mod compat;
 mod context;
 pub mod decode;
 mod decoder;
+mod encoder;
 mod final_norm;
 mod frozen_tower;
 pub mod generate;

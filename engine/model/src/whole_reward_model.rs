@@ -8,8 +8,10 @@ use fleetune_spec::model_spec::{ModuleRole, ModuleSpec};
 use fleetune_spec::recipe::Quantization;
 use serde_json::Value;
 
+use crate::encoder::Encoder;
 use crate::load::assemble;
 use crate::save::SCORES_LAST_TOKEN;
+use crate::weights::files::{invalid_file, read_json};
 use crate::weights::quantize;
 use crate::weights::source::is_classifier;
 use crate::{EngineError, Model, Result, WeightFiles, check_score, spec_of};
@@ -36,6 +38,9 @@ impl WholeRewardModel {
             folder.is_dir() && has(&config)? && !has(&folder.join("adapter_config.json"))?;
         if !is_model || !is_classifier(folder)? {
             return Ok(None);
+        }
+        if let Some(advice) = Encoder::label_advice(&read_json(&config)?) {
+            return Err(invalid_file(folder, &advice));
         }
         let spec = ModelSpec { tie_word_embeddings: true, ..spec_of(folder)? };
         let keys =

@@ -10,7 +10,7 @@ pub use crate::input::ScorerInput;
 pub use crate::sandbox::parts::Parts;
 pub use crate::sandbox::removal::remove_folder;
 pub use crate::sandbox::warnings::sandbox_warning;
-pub use crate::text_scores::{References, text_scores};
+pub use crate::text_scores::{References, references_of, text_scores};
 
 /// Limits that users meet. The manual's page of limits must show each.
 pub mod limits {

@@ -3,6 +3,7 @@
 pub use crate::bench::image_rows::write_image_rows;
 pub use crate::checkpoint::state::State;
 pub use crate::continued_size::ContinuedSize;
+pub use crate::encoder_folders::EncoderFolders;
 pub use crate::preflight::all_rows::{AllRows, read_all_rows};
 pub use crate::preflight::images::check_run_images;
 pub use crate::preflight::training::{checked_steps, unlogged_warnings};
@@ -11,6 +12,7 @@ pub use crate::reward_check::outcomes::{add_check_warning, outcomes_of};
 pub use crate::tasks::first_rows::limit_notice;
 pub use crate::tasks::images::{task_tokens, tasks_have_images};
 pub use crate::tasks::job_files::{write_no_base_file, write_option_files};
+pub use crate::tasks::options::{encoders_of, set_encoders};
 pub use crate::tasks::options::{
     file_options, own_scorers, requested_prompting, set_image_folder, set_scorers,
 };

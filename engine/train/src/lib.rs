@@ -22,10 +22,13 @@ mod continued_size;
 mod custom_loop;
 mod dataset_steps;
 mod ends;
+mod encoder_folders;
+mod encoder_scorer;
 mod evaluate;
 mod generation;
 pub mod host_memory;
 mod image_references;
+mod initial_weights;
 #[doc(hidden)]
 pub mod internal;
 mod kept_answers;

@@ -8,6 +8,7 @@
 mod baselines;
 mod cells;
 mod compat;
+mod divergence;
 mod encode;
 mod evaluator;
 pub(crate) mod first_rows;

@@ -1,5 +1,7 @@
 //! Items that only Fleetune's own crates use. They are not offered, and may change in any version.
 
+pub use crate::model::download_encoder;
+
 /// Limits that users meet. The manual's page of limits must show each.
 pub mod limits {
     pub use crate::download::MISMATCHES_MAX;

@@ -10,6 +10,8 @@ pub use crate::job_kind::{HasKind, JobKind};
 pub use crate::labels::{Classes, Label, LabelSet, Naming, SetFilter};
 pub use crate::limits::*;
 pub use crate::loop_commands::images::{LOOP_WITHOUT_IMAGES, LoopImage, WithImages, images_of_row};
+pub use crate::model_spec::file_names::transposes_linears;
+pub use crate::model_spec::gpt_form::{GptForm, LayerOrder, fixed_context};
 pub use crate::notice::{WARNING_LABEL, reworded_notice};
 pub use crate::peft::text_name::TextName;
 pub use crate::python_part::PythonPart;
@@ -17,11 +19,12 @@ pub use crate::recipe::asking::prompting_of_recipe;
 pub use crate::recipe::file::{HasKeys, RecipeKeys};
 pub use crate::recipe::known_metrics::{KnownMetric, METRIC_GROUPS, MetricGroup};
 pub use crate::recipe::metric::{is_likelihood_score, is_scorer_metric, selects_by_tasks};
+pub use crate::recipe::settings::encoder_score::{ENCODER_FILES, EncoderMeasure, EncoderScore};
 pub use crate::recipe::settings::rewards_in_effect;
 pub use crate::recipe::settings::scorer::{
     HasScorers, Scorer, ScorerKind, ScorerRole, named_files, python_files, scorer_targets,
 };
-pub use crate::recipe::settings::scorer::{Judge, judge_names};
+pub use crate::recipe::settings::scorer::{Judge, encoder_names, judge_names};
 pub use crate::recipe::settings::text_score::{RougeUnit, TextMeasure, TextScore};
 pub use crate::recipe::split::split_seed;
 pub use crate::recipe::sweep_keys::TiedKey;
@@ -38,6 +41,13 @@ pub use crate::stored_responses::{
     COORDINATOR_STORE_BYTES, Recorder, SEND_WHOLE_CONVERSATION, SERVER_STORE_BYTES,
     StoredResponses, Unresolved,
 };
+
+/// The graph of a text model, with all operations.
+pub mod graph {
+    pub use crate::model_spec::graph::live::{Graph, Node};
+    pub use crate::model_spec::graph::op::Op;
+    pub use crate::model_spec::graph::{AttentionOp, Fate, GraphBlock, IndexerOp, Value, ValueId};
+}
 
 /// Vision towers, and the sizes at which they see images.
 pub mod vision {

@@ -15,6 +15,7 @@ mod gpu_waits;
 mod gradients;
 mod image_decoding;
 mod indexer;
+mod layer_norm_families;
 mod layouts;
 mod loading;
 mod log_probs;

@@ -15,6 +15,7 @@ use fleetune_shared::model_spec::ModuleId;
 use fleetune_shared::recipe::Method;
 use fleetune_shared::{AdapterConfig, BlobHash, ModelSpec, Recipe, TrainOrder, TrainerEvent};
 
+use crate::encoder_folders::reward_model_folders;
 use crate::{EngineError, Observer, Result};
 
 /// Thread that loads the base model.
@@ -107,7 +108,7 @@ pub(crate) fn hash_of_models(order: &TrainOrder, spec: &ModelSpec) -> Result<Blo
     for size in fleetune_model::weight_file_sizes(&order.model)? {
         hasher.update(&size.to_le_bytes());
     }
-    for folder in &order.reward_models {
+    for folder in reward_model_folders(order) {
         if WholeRewardModel::read(folder)?.is_some() {
             continue;
         }

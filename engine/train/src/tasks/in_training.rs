@@ -30,6 +30,7 @@ use super::references::check_references;
 use super::report::Recorder;
 use super::scorers::{Scorers, unmeasured_warning};
 use super::scores::Scores;
+use crate::encoder_folders::EncoderFolders;
 use crate::initial_weights::InitialWeights;
 use crate::step_source::{Halt, Metrics};
 use crate::{EngineError, Observer, Result};
@@ -157,6 +158,7 @@ impl TrainingTasks {
         (recipe, max_new_tokens): (&Recipe, usize),
         format: ModelFormat,
         spec: &ModelSpec,
+        encoders: &EncoderFolders,
     ) -> Result<(Self, Vec<String>)> {
         let set = TaskSet::read(path, &format, &EvalOptions::of_training(recipe, limit))?;
         set.check_graded().map_err(EngineError::input)?;
@@ -191,7 +193,7 @@ impl TrainingTasks {
         let temperature = if recipe.keys().eval_do_sample == Some(true) { 1.0 } else { 0.0 };
         let settings =
             Settings { max_new_tokens, temperature, seed: recipe.seed, ..Settings::default() };
-        let scorers = Scorers::new(recipe.eval_scorers())?;
+        let scorers = Scorers::new(recipe.eval_scorers(), encoders)?;
         let baselines = Baselines::new(&set, recipe.eval_scorers(), codec.markup())?;
         let columns = set.survey.scored_columns;
         let selecting = eval_metric_name(&recipe.evaluation.best.metric);

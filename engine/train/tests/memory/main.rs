@@ -3,6 +3,7 @@
 mod custom_loop;
 mod estimate;
 mod gpu;
+mod host;
 mod images;
 mod limits;
 mod llama;

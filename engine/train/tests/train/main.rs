@@ -32,6 +32,7 @@ mod preference;
 mod preflight;
 mod references;
 mod run;
+mod sampled_evaluation;
 mod scorers;
 mod shared_prompts;
 mod smollm2;

@@ -18,6 +18,7 @@ mod features;
 pub(crate) mod file_names;
 mod frequencies;
 mod gguf_config;
+pub(crate) mod gpt_form;
 pub mod graph;
 mod hf_config;
 mod hf_rope;

@@ -472,6 +472,13 @@ pub struct RecipeKeys {
     /// it beats all completions. Default false.
     #[since("0.5.0")]
     pub include_expected: Option<bool>,
+    /// `generate` with `dataset_format: text`: continue only the first tokens of each text. It takes
+    /// their smallest and largest number, as in `[2, 8]`.
+    ///
+    /// The number is drawn from a hash of the text. A prefix ends with a whole character and without
+    /// white space, and replaces the text for rewards and in the output.
+    #[since("0.6.0")]
+    pub prefix_tokens: Option<Vec<u64>>,
     /// `generate`: JSON that every completion must be, as in [a request](serving.md).
     ///
     /// It is `{type: json_object}` or a JSON Schema, which is enforced as with `strict: true`. A
@@ -619,6 +626,10 @@ pub struct RecipeKeys {
     /// Maximum number of tokens in a completion for `eval_tasks`, `predict_with_generate` or
     /// `scorers`. Default 64, or `max_completion_length` with both `rewards` and `scorers`.
     pub eval_max_new_tokens: Option<u64>,
+    /// [Sample these completions](evaluation.md#sampled-completions) during training, and report
+    /// their KL divergence from the initial weights. Default false, which decodes greedily.
+    #[since("0.6.0")]
+    pub eval_do_sample: Option<bool>,
     /// Rows per micro-batch of an evaluation. Default 8. A pass takes fewer if they would have more
     /// tokens than a micro-batch of training can, unless that would change the loss.
     ///

@@ -3,6 +3,7 @@
 mod clones;
 mod generation;
 mod reward_models;
+mod sentiment;
 mod tutorial;
 
 use std::fs;

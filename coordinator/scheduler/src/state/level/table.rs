@@ -114,6 +114,10 @@ pub(super) const LEVELS: &[Level] = &[
         version: "0.6.0",
         additions: &[
             "entry.operation.announce",
+            "model.model_type=gpt2",
+            "model.model_type=gpt_neox",
+            "model.model_type=olmo2",
+            "model.model_type=phi",
             "snapshot.autoscalers",
             "sweep_control.cut_short",
             "entry.consequences.timing",
@@ -125,6 +129,12 @@ pub(super) const LEVELS: &[Level] = &[
             "snapshot.moves",
             "temporary.begin_on",
             "temporary.admit",
+            "recipe.rewards.label",
+            "recipe.rewards.similarity",
+            "recipe.rewards.with_prompt",
+            "recipe.scorers.label",
+            "recipe.scorers.similarity",
+            "recipe.scorers.with_prompt",
             "snapshot.access.sponsors",
             "snapshot.temporary_agents.machines",
         ],
@@ -172,6 +182,21 @@ pub(super) const FOR_AGENTS: &[AgentRule] = &[
         level: 3,
         name: "recipe.inputs=modules or files of a Python function",
         applies: |job| job.inputs.iter().any(|it| InputKind::of(it).python_place().is_some()),
+    },
+    AgentRule {
+        level: 4,
+        name: "recipe.rewards=a GPT-2, GPT-NeoX, OLMo 2 or Phi-2 model",
+        applies: |job| {
+            let online = job.recipe().and_then(|recipe| recipe.objective.online());
+            let mut models = online.into_iter().flat_map(|it| it.whole_reward_models.values());
+            models.any(|it| matches!(it.model_type.as_str(), "gpt2" | "gpt_neox" | "olmo2" | "phi"))
+        },
+    },
+    // The scorers of an evaluation are in a file, where no pattern finds them.
+    AgentRule {
+        level: 4,
+        name: "recipe.inputs=a text encoder",
+        applies: |job| JobInputs(&job.inputs).has(InputKind::EncoderFile),
     },
     // Older agents would take a pack for rows.
     AgentRule {

@@ -34,7 +34,7 @@ pub fn format_files_in(folder: &Path) -> Result<Vec<&'static str>> {
 }
 
 /// Reads a JSON file, or returns null if it does not exist.
-pub(crate) fn json(path: &Path) -> Result<Value> {
+pub fn json(path: &Path) -> Result<Value> {
     match file::text_if_any(path, CONFIG_BYTES_MAX)? {
         None => Ok(Value::Null),
         Some(text) => serde_json::from_str(text.trim_start_matches('\u{feff}'))

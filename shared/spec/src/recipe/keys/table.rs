@@ -218,6 +218,10 @@ pub(super) static KEYS: &[Key] = rows! { |it|
     [Sft Dpo Kto Orpo Cpo Simpo Grpo Rloo OnlineDpo Ppo] {
         scorers: Evaluation Rows TaskScores Ranks Text Words, slots = &[RewardModel], level = 3;
     }
+    [Sft Dpo Kto Orpo Cpo Simpo] {
+        eval_do_sample: Evaluation TaskScores, level = 4
+            => it.keys().eval_do_sample.filter(|is_set| *is_set);
+    }
     [Dpo Kto Cpo Grpo OnlineDpo] {
         loss_type: Training Loss Text Words => it.loss_type();
     }
@@ -340,6 +344,7 @@ pub(super) static KEYS: &[Key] = rows! { |it|
         keep: Training, level = 2 => it.keys().keep.unwrap_or_default();
         min_reward: Training Unchecked, level = 2;
         include_expected: Training, level = 3 => it.keys().include_expected.filter(|is_set| *is_set);
+        prefix_tokens: Training Rows, level = 4;
         response_format: Training Text, level = 2;
         rename_columns: Training Text Names, level = 2 => filled(&it.keys().rename_columns);
     }

@@ -5,6 +5,7 @@ use serde::{Serialize, Serializer};
 mod compat;
 mod custom_loop;
 mod data;
+pub(crate) mod encoder_score;
 pub(crate) mod images;
 mod method;
 mod objective;

@@ -7,6 +7,7 @@ use fleetune_shared::{
 
 use super::{assume, job, submit};
 use crate::placement::{Policy, plan};
+use crate::state::jobs::host_need::HostNeed;
 use crate::state::{Addition, Command, Reply, State, Submitted};
 use crate::{Liveness, explain};
 
@@ -172,6 +173,21 @@ fn modules_and_files_of_a_python_function_need_an_agent_of_level_3() {
     let imports = JobSpec { inputs, ..with("name: f") };
     let specs = [with("name: files"), with("files: [a.db]"), imports];
     assert_eq!(specs.map(|it| Addition::level_of(Addition::in_job(&it))), [2, 3, 3]);
+}
+
+#[test]
+fn encoders_need_an_agent_of_level_4_and_host_memory() {
+    let level = |spec: &JobSpec| Addition::level_of(Addition::in_job(spec));
+    for list in ["task: grpo\nrewards", "test_split_size: 2\nscorers"] {
+        let entries = ["model: a, label: b", "similarity: a", "chrf: label, name: similarity"];
+        assert_eq!(entries.map(|it| level(&job(&format!("{list}: [{{{it}}}]")))), [4, 4, 3]);
+    }
+    let name = "0a/encoder/model.safetensors".to_owned().try_into().unwrap();
+    let file = ArtifactFile { name, blob: BlobHash([1; 32]), bytes: ByteSize(100 << 20) };
+    let inputs = vec![Input { role: InputRole::Reward, file }];
+    let spec = JobSpec { work: Work::Eval(EvalSpec::default()), inputs, ..job("") };
+    assert_eq!(level(&spec), 4);
+    assert_eq!(HostNeed::of(&spec).on(Device::Cuda), ByteSize(456 << 20));
 }
 
 #[test]
