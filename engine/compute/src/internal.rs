@@ -9,11 +9,13 @@ pub use crate::gpu::profile::{Profile, has_watchdog, start_profile, take_profile
 pub use crate::gpu::spot_check::{distrust, spot_checks_passed};
 pub use crate::gpu::twins::{is_fast, known_kernels};
 pub use crate::isa::{check_isa_limit, describe_isa_limit};
-pub use crate::memory::host::{HostBytes, on_host};
+pub use crate::memory::host::HostBytes;
 pub use crate::ops::backend::onto_copy;
 pub use crate::ops::cpu_f32::upcast::Upcast;
 pub use crate::ops::cuda::cublas::{describe_products, installed_cublas};
-pub use crate::ops::layer_norm::{decode_layer_norm, layer_norm, layer_norm_backward, layer_norm_dweight};
+pub use crate::ops::layer_norm::{
+    decode_layer_norm, layer_norm, layer_norm_backward, layer_norm_dweight,
+};
 pub use crate::ops::pointwise::{decode_pointwise, pointwise, pointwise_backward};
 pub use crate::ops::pointwise_op::Pointwise;
 pub use crate::ops::two_way::TwoWayAttention;

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 
-use fleetune_compute::internal::{HostBytes, on_host};
+use fleetune_compute::internal::HostBytes;
 use fleetune_model::internal::{Encoder, EncoderOutput};
 use fleetune_rewards::internal::{References, ScorerInput, references_of, text_of};
 use fleetune_shared::internal::{EncoderMeasure, EncoderScore, Scorer};
@@ -22,7 +22,8 @@ const TEXTS_AT_ONCE: usize = 64;
 #[derive(Debug)]
 struct Loaded {
     encoder: Encoder,
-    _bytes: HostBytes,
+    /// Its weights, and the caches and buffers that its batches leave.
+    bytes: HostBytes,
 }
 
 /// Folder of an encoder, and the key of the entries that use it.
@@ -55,7 +56,8 @@ impl EncoderScorer {
                 let why = format!("{title}: the order lacks the folder of `{}`", score.model);
                 return Err(EngineError::input(why));
             };
-            on_host(|| Encoder::check(&folder, &score.measure)).0.map_err(|it| it.at(&title))?;
+            let checked = HostBytes::default().during(|| Encoder::check(&folder, &score.measure));
+            checked.map_err(|it| it.at(&title))?;
             let (loaded, has_warned) = (OnceLock::new(), AtomicBool::new(false));
             all.insert(scorer.name.clone(), Self { title, score, folder, loaded, has_warned });
         }
@@ -71,7 +73,7 @@ impl EncoderScorer {
         let answers = &input.request.answers;
         match &self.score.measure {
             EncoderMeasure::Label { label, with_prompt } => {
-                let index = self.encoder()?.label_index(label)?;
+                let index = self.load()?.encoder.label_index(label)?;
                 let texts = Vec::from_iter(answers.iter().map(|it| classified(it, *with_prompt)));
                 let outputs = self.outputs(texts.iter().map(String::as_str).collect(), observer)?;
                 let score = |text: &String| Some(f64::from(outputs[text.as_str()].values[index]));
@@ -114,11 +116,11 @@ impl EncoderScorer {
         texts: BTreeSet<&'a str>,
         observer: &mut dyn Observer,
     ) -> Result<BTreeMap<&'a str, EncoderOutput>, Halt> {
-        let encoder = self.encoder()?;
+        let Loaded { encoder, bytes } = self.load()?;
         let mut outputs = BTreeMap::new();
         for texts in Vec::from_iter(texts).chunks(TEXTS_AT_ONCE) {
             Halt::if_requested(observer)?;
-            let found = on_host(|| encoder.outputs(texts)).0.map_err(|it| self.failure(it))?;
+            let found = bytes.during(|| encoder.outputs(texts)).map_err(|it| self.failure(it))?;
             if found.iter().any(|it| it.is_cut) && !self.has_warned.swap(true, Ordering::Relaxed) {
                 observer.notice(Notice::warning(format!(
                     "{}: texts are cut to the first {} tokens, which its model reads; shorten \
@@ -127,22 +129,25 @@ impl EncoderScorer {
                     encoder.context()
                 )));
             }
-            outputs.extend(texts.iter().copied().zip(found));
+            // The run frees the outputs, so it gets copies that count as its own memory.
+            outputs.extend(texts.iter().copied().zip(found.iter().cloned()));
+            bytes.during(|| drop(found));
         }
         Ok(outputs)
     }
 
-    fn encoder(&self) -> Result<&Encoder, Halt> {
+    fn load(&self) -> Result<&Loaded, Halt> {
         let mut in_use = IN_USE.lock().unwrap_or_else(PoisonError::into_inner);
         let shared = in_use.entry((self.folder.clone(), self.score.key())).or_default();
         let loaded = if let Some(loaded) = shared.upgrade() {
             loaded
         } else {
-            let (encoder, bytes) = on_host(|| Encoder::load(&self.folder, &self.score.measure));
-            Arc::new(Loaded { encoder: encoder.map_err(|it| self.failure(it))?, _bytes: bytes })
+            let bytes = HostBytes::default();
+            let encoder = bytes.during(|| Encoder::load(&self.folder, &self.score.measure));
+            Arc::new(Loaded { encoder: encoder.map_err(|it| self.failure(it))?, bytes })
         };
         *shared = Arc::downgrade(&loaded);
-        Ok(&self.loaded.get_or_init(|| loaded).encoder)
+        Ok(self.loaded.get_or_init(|| loaded).as_ref())
     }
 
     fn failure(&self, error: EngineError) -> Halt {

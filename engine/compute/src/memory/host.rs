@@ -1,29 +1,36 @@
 //! Heap that stays in host memory beside a GPU, such as that of a text encoder. A job reserves it
 //! apart, so on the CPU it counts neither towards the limit of a run nor towards its peak.
 
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use super::{CURRENT, ON_HOST, PEAK};
 
 /// Bytes of the heap that are not counted while this value exists. Drop it after their owner.
-#[derive(Debug)]
-pub struct HostBytes(usize);
+#[derive(Debug, Default)]
+pub struct HostBytes(AtomicUsize);
 
-/// Runs `work` without counting its allocations, and returns those that remain with its result.
-/// No other thread may compute meanwhile.
-pub fn on_host<T>(work: impl FnOnce() -> T) -> (T, HostBytes) {
-    let (before, peak) = (CURRENT.load(Relaxed), PEAK.load(Relaxed));
-    let result = work();
-    let kept = CURRENT.load(Relaxed).saturating_sub(before);
-    ON_HOST.fetch_add(kept, Relaxed);
-    PEAK.store(peak + kept, Relaxed);
-    (result, HostBytes(kept))
+impl HostBytes {
+    /// Runs `work`, adds the bytes that it allocates to these, and subtracts those that it frees.
+    ///
+    /// Allocations of other threads in that time are taken for those of `work`.
+    pub fn during<T>(&self, work: impl FnOnce() -> T) -> T {
+        let (before, peak) = (CURRENT.load(Relaxed), PEAK.load(Relaxed));
+        let result = work();
+        self.set((self.0.load(Relaxed) + CURRENT.load(Relaxed)).saturating_sub(before), peak);
+        result
+    }
+
+    /// Changes the number of bytes, and moves the heap's `peak` by as much.
+    fn set(&self, bytes: usize, peak: usize) {
+        let earlier = self.0.swap(bytes, Relaxed);
+        ON_HOST.fetch_add(bytes, Relaxed);
+        PEAK.store((peak + bytes).saturating_sub(earlier).max(CURRENT.load(Relaxed)), Relaxed);
+        ON_HOST.fetch_sub(earlier, Relaxed);
+    }
 }
 
 impl Drop for HostBytes {
     fn drop(&mut self) {
-        let peak = PEAK.load(Relaxed).saturating_sub(self.0);
-        PEAK.store(peak.max(CURRENT.load(Relaxed)), Relaxed);
-        ON_HOST.fetch_sub(self.0, Relaxed);
+        self.set(0, PEAK.load(Relaxed));
     }
 }

@@ -32,7 +32,7 @@ use crate::{EngineError, Result};
 
 static CURRENT: AtomicUsize = AtomicUsize::new(0);
 static PEAK: AtomicUsize = AtomicUsize::new(0);
-/// Part of both that [`host::on_host`] has set apart.
+/// Part of both that belongs to a [`host::HostBytes`].
 static ON_HOST: AtomicUsize = AtomicUsize::new(0);
 static LIMIT: AtomicUsize = AtomicUsize::new(usize::MAX);
 
