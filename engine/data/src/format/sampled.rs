@@ -21,8 +21,9 @@ type Row = Map<String, Value>;
 pub(crate) const FORM: &str = "sampled_as";
 /// Column with the answer that the input's row expects: its text, or else its message.
 pub(crate) const EXPECTED: &str = "expected_completion";
-/// Column that is `length` if `chosen` was cut off. Other rows lack it.
+/// Column that is [`CHOSEN_CUT`] if `chosen` was cut off. With another value it is the input's.
 pub(crate) const CHOSEN_END: &str = "chosen_finish_reason";
+pub(crate) const CHOSEN_CUT: &str = "truncated_continuation";
 /// Column that is `length` if `rejected` was cut off.
 pub(crate) const REJECTED_END: &str = "rejected_finish_reason";
 /// Column with the variables of the chat template.
@@ -103,8 +104,8 @@ impl Parser {
         let mut uses =
             Uses { is_unasked: false, example: None, prompt: None, answer: None, by_layout: true };
         if !matches!(purpose, Purpose::Rewards | Purpose::Generation) {
-            let are_cut = [CHOSEN_END, REJECTED_END]
-                .map(|name| row.get(name).is_some_and(|end| end == "length"));
+            let are_cut = [(CHOSEN_END, CHOSEN_CUT), (REJECTED_END, "length")]
+                .map(|(name, cut)| row.get(name).is_some_and(|end| end == cut));
             uses.example = Some(Some(example(&columns, form, are_cut, self.vocab_size)?));
         }
         if purpose != Purpose::Learning {

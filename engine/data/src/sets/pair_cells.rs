@@ -12,7 +12,9 @@ use crate::chat::tokenizer::Tokenizer;
 use crate::class_codes::{Recoding, layout_of};
 use crate::encoding::asked::RowReader;
 use crate::format::answered;
-use crate::format::sampled::{CHOSEN_END, EXPECTED, FORM, Form, REJECTED_END, VARIABLES};
+use crate::format::sampled::{
+    CHOSEN_CUT, CHOSEN_END, EXPECTED, FORM, Form, REJECTED_END, VARIABLES,
+};
 use crate::tokens::Tokens;
 use crate::{BasicError, Result};
 
@@ -31,8 +33,10 @@ pub struct PairCells {
 
 impl PairCells {
     /// Columns that it writes, apart from those that have the same meaning in the input.
-    pub const COLUMNS: [&str; 7] =
-        ["prompt", "chosen", "rejected", CHOSEN_END, REJECTED_END, EXPECTED, FORM];
+    pub const COLUMNS: [&str; 6] = ["prompt", "chosen", "rejected", REJECTED_END, EXPECTED, FORM];
+
+    /// Column and value that it adds if the chosen reply did not end.
+    pub const CUT_CHOSEN: (&str, &str) = (CHOSEN_END, CHOSEN_CUT);
 
     /// Takes prompts with the format and the recipe's own settings by which they were read.
     ///
@@ -93,7 +97,7 @@ impl PairCells {
             _ => return Err(BasicError::input("a pair needs its prompt as text or messages")),
         };
         if are_cut[0] {
-            cells.insert(CHOSEN_END.into(), "length".into());
+            cells.insert(CHOSEN_END.into(), CHOSEN_CUT.into());
         }
         let end = if are_cut[1] { "length" } else { "stop" };
         cells.insert(REJECTED_END.into(), end.into());

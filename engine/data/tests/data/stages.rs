@@ -190,10 +190,12 @@ fn a_sampled_pair_keeps_calls_and_gives_no_end_to_what_was_cut_off() {
     assert_eq!(trained[1], "u:q;a:[c]");
 
     pair["chosen"] = json!([assistant("b")]);
-    pair["chosen_finish_reason"] = json!("length");
     pair["rejected_finish_reason"] = json!("stop");
-    let trained = shown(&bench, &bench.load(pair.to_string(), "task: dpo").unwrap());
-    assert_eq!(trained, ["u:q;a:[b]", "u:q;a:[c;]"]);
+    for (reason, chosen) in [("truncated_continuation", "u:q;a:[b]"), ("length", "u:q;a:[b;]")] {
+        pair["chosen_finish_reason"] = json!(reason);
+        let trained = shown(&bench, &bench.load(pair.to_string(), "task: dpo").unwrap());
+        assert_eq!(trained, [chosen, "u:q;a:[c;]"]);
+    }
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::fs::File;
 use std::io::Write;
 use std::path::Path;
 
-use fleetune_data::internal::{ClassColumns, Spellings, prompt_at, spellings_of};
+use fleetune_data::internal::{ClassColumns, PairCells, Spellings, prompt_at, spellings_of};
 use fleetune_data::{Extent, ModelFormat, Prompt, Prompts, Reply};
 use fleetune_model::generate::End;
 use fleetune_shared::internal::{HasKeys, HasScorers};
@@ -34,6 +34,8 @@ pub(crate) struct Rows {
     pub(super) prompts: Prompts,
     pub(super) online: Online,
     pub(super) keep: Keep,
+    /// Whether the recipe has `prefix_tokens`.
+    has_prefixes: bool,
     /// Names of the rewards.
     rewards: Vec<String>,
     /// Present with `keep: pairs`.
@@ -63,6 +65,7 @@ impl Rows {
             online: data.online.clone(),
             keep: recipe.keys().keep.unwrap_or_default(),
             rewards: recipe.reward_scorers().iter().map(|it| it.name.clone()).collect(),
+            has_prefixes: recipe.keys().prefix_tokens.is_some(),
             pairs: None,
             renamed: recipe.keys().rename_columns.clone().unwrap_or_default(),
             classes: ClassColumns::of(&data.train)?,
@@ -176,6 +179,9 @@ impl Rows {
         let scored = prompt.columns.iter().filter(|(_, cell)| !cell.is_null());
         row.extend(scored.map(|(name, cell)| (self.name_of(name).to_owned(), cell.clone())));
         row.retain(|name, _| !name.eq_ignore_ascii_case("prompt"));
+        // An input that is itself a pair says nothing about the end of the new `chosen`.
+        let (column, cut) = PairCells::CUT_CHOSEN;
+        row.retain(|name, cell| name != column || cell.as_str() != Some(cut));
         row.extend(cells);
         self.spelled(index, row)
     }
@@ -225,6 +231,7 @@ impl Rows {
         written.extend(["reward", "rewards"].iter().filter(|_| !self.rewards.is_empty()));
         if self.keep == Keep::Pairs {
             written = Pairs::columns();
+            written.extend(self.has_prefixes.then_some(PairCells::CUT_CHOSEN.0));
         }
         let columns = || original.keys().chain(prompt.columns.keys());
         for column in columns() {

@@ -341,9 +341,23 @@ fn the_continuation_of_a_prefix_can_be_chosen_without_an_end() {
     let model = fixture("models/tiny-llama");
     let pair = answers(&scenario(&model, &rows, &keys)).remove(0);
     assert!("The sea is".starts_with(pair["prompt"].as_str().unwrap()), "{pair}");
-    assert_eq!(pair["chosen_finish_reason"], "length");
+    assert_eq!(pair["chosen_finish_reason"], "truncated_continuation");
+    let taken = [json!({"text": "The sea", "chosen_finish_reason": "stop"})];
+    assert!(scenario(&model, &taken, &keys).refusal().contains("would overwrite"));
     let refusal = scenario(&model, &[json!({"body": "The sea"})], &keys).refusal();
     assert!(refusal.contains("`dataset_text_field` names another"), "{refusal}");
+}
+
+#[test]
+fn a_pair_keeps_the_chosen_finish_reason_of_its_input_unless_training_would_read_it() {
+    let rows = ["length", "truncated_continuation"].map(
+        |reason| json!({"question": reason, "answer": "white", "chosen_finish_reason": reason}),
+    );
+    let keys = json!({"keep": "pairs", "include_expected": true, "num_generations": 2,
+        "temperature": 1, "max_completion_length": 3, "rewards": ["exact_match"]});
+    let pairs = answers(&scenario(&fixture("models/tiny-llama"), &rows, &keys));
+    let reasons = Vec::from_iter(pairs.iter().map(|it| it["chosen_finish_reason"].as_str()));
+    assert_eq!(reasons, [Some("length"), None]);
 }
 
 #[test]
