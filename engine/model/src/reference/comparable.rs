@@ -35,7 +35,10 @@ impl Comparable {
         if spec.stored.is_some() || config["quantization_config"]["quant_method"] == "fp8" {
             return Err(invalid_file(path, why));
         }
-        let text = config.get("text_config").filter(|it| it.is_object()).cloned();
+        let text = config
+            .get("text_config")
+            .filter(|it| it.is_object() && spec.features.wrapper.is_some())
+            .cloned();
         let config = in_candle_terms(text.unwrap_or(config), &spec);
         let forward = forward_of(&spec, &config).map_err(|part| {
             let why = format!(

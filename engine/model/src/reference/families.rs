@@ -51,6 +51,9 @@ pub(super) fn forward_of(spec: &ModelSpec, config: &Value) -> std::result::Resul
 }
 
 /// Names a part of a model that candle-transformers would ignore, or fail on after loading.
+///
+/// It also ignores Llama's biases and the RoPE scaling of a text-only Gemma 3. Releases compare
+/// those models, so they are not refused.
 fn missing_part(spec: &ModelSpec, config: &Value) -> Option<&'static str> {
     let attends = |kind: &Value| matches!(kind.as_str(), Some("attention" | "full_attention"));
     let only_attends = config["layer_types"].as_array().is_some_and(|it| it.iter().all(attends));
@@ -59,15 +62,15 @@ fn missing_part(spec: &ModelSpec, config: &Value) -> Option<&'static str> {
         "granitemoehybrid" if config["num_local_experts"] != 0 => "experts",
         "granitemoehybrid" if config["position_embedding_type"] != "rope" => "no RoPE",
         "granitemoehybrid" if !spec.tie_word_embeddings => "an untied head",
-        "llama" | "granite" | "granitemoehybrid" if spec.attention_bias || spec.mlp_bias => {
-            "biases"
-        }
+        "granite" | "granitemoehybrid" if spec.attention_bias || spec.mlp_bias => "biases",
         "llama" | "granite" if spec.head_dim * spec.num_attention_heads != spec.hidden_size => {
             "a `head_dim` of its own"
         }
         "lfm2" if config["conv_bias"] == true => "`conv_bias`",
         "qwen3_moe" if !config["mlp_only_layers"][0].is_null() => "`mlp_only_layers`",
-        "gemma3_text" if spec.rope_scaling.is_some() => "RoPE scaling",
+        "gemma3_text" if spec.rope_scaling.is_some() && spec.features.wrapper.is_some() => {
+            "RoPE scaling"
+        }
         _ => return None,
     })
 }

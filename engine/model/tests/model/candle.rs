@@ -59,6 +59,23 @@ fn a_model_that_candle_transformers_lacks_is_refused_without_its_weights() {
 }
 
 #[test]
+fn a_model_that_releases_compare_is_not_refused() {
+    for (family, key, value) in [
+        ("llama", "attention_bias", json!(true)),
+        ("gemma3", "rope_scaling", json!({"rope_type": "linear", "factor": 8.0})),
+    ] {
+        let text = std::fs::read(fixture(&format!("models/tiny-{family}/config.json"))).unwrap();
+        let mut config: serde_json::Value = serde_json::from_slice(&text).unwrap();
+        config.as_object_mut().unwrap().retain(|name, _| name != "rope_parameters");
+        config[key] = value;
+        let folder = tempfile::tempdir().unwrap();
+        std::fs::write(folder.path().join("config.json"), config.to_string()).unwrap();
+        let spec = fleetune_model::internal::Comparable::read(folder.path()).unwrap().spec;
+        assert!(spec.attention_bias || spec.rope_scaling.is_some(), "{family}");
+    }
+}
+
+#[test]
 fn granite_4_without_mamba_layers_has_the_logits_of_candle_transformers() {
     let text = std::fs::read(fixture("families/granite_hybrid-dense/model/config.json")).unwrap();
     let mut config: serde_json::Value = serde_json::from_slice(&text).unwrap();
