@@ -20,7 +20,7 @@ pub use crate::expected_end::ExpectedEnd;
 pub use crate::inputs::{
     InputKind, JobInputs, derive, name_of_python_part, python_parts, stored_form, written_recipe,
 };
-pub use crate::inputs::{encoder_folder, encoder_memory};
+pub use crate::inputs::{encoder_folder, encoder_memory, memory_of_encoder_files};
 pub use crate::job::training_job;
 pub use crate::job_evaluation::JobEvaluation;
 pub use crate::job_folder::encoder_beside;

@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use fleetune_hub::internal::download_encoder;
+use fleetune_hub::internal::{download_encoder, encoder_file_sizes};
 use fleetune_model::internal::{Encoder, encoder_files};
-use fleetune_shared::InputRole;
 use fleetune_shared::internal::{
-    EncoderScore, HasScorers, RecipeKeys, encoder_folder, encoder_names,
+    EncoderScore, HasScorers, RecipeKeys, encoder_folder, encoder_names, memory_of_encoder_files,
 };
+use fleetune_shared::{ByteSize, InputRole, Recipe};
 use fleetune_train::internal::{EncoderFolders, encoders_of, set_encoders};
 use fleetune_train::tasks::EvalOptions;
 use serde_json::Value;
@@ -43,6 +43,25 @@ pub(super) fn fetch(output: &Output, folder: &Path, name: &str) -> Result<PathBu
     Ok(path)
 }
 
+/// Returns the host memory of the encoders of a recipe in `folder`. Downloads no weights.
+pub(crate) fn memory_of_encoders(
+    output: &Output,
+    folder: &Path,
+    recipe: &Recipe,
+) -> Result<ByteSize, Failure> {
+    let mut sizes = Vec::new();
+    for name in encoder_names(recipe.all_scorers()) {
+        if let Some(name) = name_on_hub(folder, name) {
+            sizes.extend(with_hub(output, |hub, shown| encoder_file_sizes(hub, &name, shown))?);
+        } else {
+            for path in encoder_files(&fetch(output, folder, name)?)? {
+                sizes.push(path.metadata().map_err(|error| Failure::io(&path, &error))?.len());
+            }
+        }
+    }
+    Ok(memory_of_encoder_files(sizes))
+}
+
 /// Gives an evaluation the folders of its encoders, after any download.
 pub(crate) fn fetch_encoders(options: &mut EvalOptions, output: &Output) -> Result<(), Failure> {
     let mut folders = EncoderFolders::new();
@@ -69,4 +88,22 @@ pub(super) fn inputs(name: &str, folder: &Path) -> Result<Vec<InputFile>, Failur
         InputFile::new(InputRole::Reward, path, Some(name))
     };
     encoder_files(folder)?.into_iter().map(input).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::context::Context;
+
+    #[test]
+    fn an_estimate_counts_each_encoder_once() {
+        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/fixtures/encoders");
+        let keys = "model_name_or_path: m\ndataset_name: d\ntest_split_size: 2\n\
+                    scorers: [{model: bert, label: NEGATIVE}, {model: bert, label: POSITIVE}]";
+        let recipe = Recipe::read(keys).unwrap();
+        let files = folder.join("bert").read_dir().unwrap();
+        let bytes: u64 = files.map(|it| it.unwrap().metadata().unwrap().len()).sum();
+        let found = memory_of_encoders(&Context::local().output, &folder, &recipe).unwrap();
+        assert_eq!(found, ByteSize(2 * bytes + (256 << 20)));
+    }
 }

@@ -42,7 +42,7 @@ pub(crate) use changes::{Changes, SetArgs, keys_of, make_absolute, sets_text};
 pub(crate) use data::{DataSets, HeldOutSplit, slices_folder};
 pub(crate) use disk::RecipeOnDisk;
 pub(crate) use earlier_stages::EarlierStages;
-pub(crate) use encoders::{encoder_inputs, fetch_encoders};
+pub(crate) use encoders::{encoder_inputs, fetch_encoders, memory_of_encoders};
 pub(crate) use folders::{absolute_name, cache_folder};
 pub(crate) use hub_model::ModelSource;
 pub(crate) use inputs::{InputFile, Origin, python_project};

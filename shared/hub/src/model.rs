@@ -142,21 +142,42 @@ pub fn download_encoder(
     observer: &mut dyn Observer,
 ) -> Result<PathBuf> {
     hub.read(name, observer, |snapshot| {
-        if !has_weights(snapshot) {
-            return Err(without(snapshot, SINGLE));
-        }
+        let files = encoder_files(snapshot)?;
         accept(&text(&snapshot.file(CONFIG)?)?)
             .map_err(|why| HubError::invalid(format!("{}: {why}", name.repo)))?;
-        for file in ENCODER_FILES {
-            if snapshot.has(file) {
-                snapshot.file(file)?;
-            }
-        }
-        for file in weights(snapshot)? {
+        for file in files {
             snapshot.file(&file)?;
         }
         Ok(snapshot.folder())
     })
+}
+
+/// Returns the bytes of each file of [`download_encoder`]. Downloads no weights.
+///
+/// # Errors
+/// As [`Hub::model`].
+pub fn encoder_file_sizes(hub: &Hub, name: &Name, observer: &mut dyn Observer) -> Result<Vec<u64>> {
+    hub.read(name, observer, |snapshot| {
+        snapshot.is_partial = true;
+        let mut sizes = Vec::new();
+        for file in encoder_files(snapshot)? {
+            let cached = snapshot.folder().join(&file);
+            sizes.push(match snapshot.listed(&file)? {
+                Some(listed) => listed.bytes,
+                None => fs::metadata(&cached).map_err(HubError::io(&cached))?.len(),
+            });
+        }
+        Ok(sizes)
+    })
+}
+
+fn encoder_files(snapshot: &mut Snapshot<'_>) -> Result<Vec<String>> {
+    if !has_weights(snapshot) {
+        return Err(without(snapshot, SINGLE));
+    }
+    let shards = weights(snapshot)?;
+    let others = ENCODER_FILES.into_iter().filter(|file| snapshot.has(file));
+    Ok(others.chain([CONFIG]).map(str::to_owned).chain(shards).collect())
 }
 
 fn has_weights(snapshot: &Snapshot<'_>) -> bool {

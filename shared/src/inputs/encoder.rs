@@ -20,12 +20,18 @@ pub(super) fn is_encoder_file(input: &Input) -> bool {
 }
 
 /// Returns the host memory that the encoders among `inputs` take; 0 without any.
-///
-/// Their files count twice: f32 weights are copied as they load, and 16-bit ones become f32.
 #[must_use]
 pub fn encoder_memory(inputs: &[Input]) -> ByteSize {
-    let sizes = inputs.iter().filter(|it| is_encoder_file(it)).map(|it| it.file.bytes.0);
-    let bytes = sizes.reduce(u64::saturating_add);
+    memory_of_encoder_files(
+        inputs.iter().filter(|it| is_encoder_file(it)).map(|it| it.file.bytes.0),
+    )
+}
+
+/// Returns the host memory of encoders whose files have these sizes in bytes; 0 without any.
+///
+/// The files count twice: f32 weights are copied as they load, and 16-bit ones become f32.
+pub fn memory_of_encoder_files(sizes: impl IntoIterator<Item = u64>) -> ByteSize {
+    let bytes = sizes.into_iter().reduce(u64::saturating_add);
     ByteSize(bytes.map_or(0, |bytes| bytes.saturating_mul(2).saturating_add(BATCH_BYTES)))
 }
 

@@ -19,7 +19,7 @@ mod tests;
 
 pub(crate) use commit::write as commit_record;
 pub use derive::{Derived, derive};
-pub use encoder::{encoder_folder, encoder_memory};
+pub use encoder::{encoder_folder, encoder_memory, memory_of_encoder_files};
 pub use job_inputs::JobInputs;
 pub use kind::InputKind;
 pub use slot::{name_of_python_part, python_parts};

@@ -34,7 +34,7 @@ use crate::compat::{EstimateOptions, OldRuntime, RUNTIME_WARNING};
 use crate::context::{Context, block_on, block_on_to_the_end};
 use crate::hub::ModelFiles;
 use crate::output::{Durations, EstimateReport, Estimates, Mode, Offloaded};
-use crate::recipe::{RecipeOnDisk, named_path};
+use crate::recipe::{RecipeOnDisk, memory_of_encoders, named_path};
 
 /// Estimate the memory that a recipe needs, and list GPUs it fits on.
 ///
@@ -156,7 +156,10 @@ impl Estimate {
             return Err(Failure::usage("--quantization gptq requires --runtime hf"));
         }
         let (recipe, of_adapter) = self.prepared(&mut disk, &sizer)?;
-        for note in note.into_iter().chain(of_adapter) {
+        let encoders = memory_of_encoders(&context.output, &disk.folder, &recipe)?;
+        let of_encoders = (encoders.0 > 0)
+            .then(|| format!("the job also reserves {encoders} of host memory for text encoders"));
+        for note in note.into_iter().chain(of_adapter).chain(of_encoders) {
             context.output.note(&note);
         }
         if has_sweep {
