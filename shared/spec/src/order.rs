@@ -21,10 +21,10 @@ pub struct TrainOrder {
     /// PEFT folder to start from instead of a new adapter.
     pub init_adapter: Option<PathBuf>,
     /// PEFT folder of each `model` among the recipe's `rewards`, in their order.
-    #[serde(default)]
     ///
     /// The folders of the text encoders in `rewards` and `scorers` follow, each once and sorted by
     /// its name in the recipe.
+    #[serde(default)]
     pub reward_models: Vec<PathBuf>,
     /// Output folder for checkpoints, metrics, the report and the result.
     pub out: PathBuf,
