@@ -350,12 +350,13 @@ fn the_continuation_of_a_prefix_can_be_chosen_without_an_end() {
 
 #[test]
 fn a_pair_keeps_the_chosen_finish_reason_of_its_input_unless_training_would_read_it() {
-    let rows = ["length", "truncated_continuation"].map(
-        |reason| json!({"question": reason, "answer": "white", "chosen_finish_reason": reason}),
-    );
-    let keys = json!({"keep": "pairs", "include_expected": true, "num_generations": 2,
-        "temperature": 1, "max_completion_length": 3, "rewards": ["exact_match"]});
-    let pairs = answers(&scenario(&fixture("models/tiny-llama"), &rows, &keys));
+    let rows = ["length", "truncated_continuation"].map(|reason| {
+        json!({"question": "What colour is snow?", "answer": "Blue.",
+            "chosen_finish_reason": reason})
+    });
+    let keys = json!({"keep": "pairs", "include_expected": true,
+        "max_completion_length": 16, "rewards": ["exact_match"]});
+    let pairs = answers(&scenario(&demo(), &rows, &keys));
     let reasons = Vec::from_iter(pairs.iter().map(|it| it["chosen_finish_reason"].as_str()));
     assert_eq!(reasons, [Some("length"), None]);
 }
