@@ -28,6 +28,7 @@ use crate::resume::checkpoint_of;
 use crate::reward_check::{RewardCheck, noise_warnings};
 use crate::rollout::Rollouts;
 use crate::setup::base::hash_of_models;
+use crate::setup::dropout::dropout_note;
 use crate::setup::method::{Planned, plan};
 use crate::setup::{TrainingData, fitted_recipe};
 use crate::{EngineError, Result};
@@ -136,6 +137,7 @@ pub(super) fn check(
     check_resumable(has_models.then(|| hash_of_models(order, spec)).transpose()?, None)?;
 
     notes.0.extend(head_warning(&order.model, spec)?.map(Notice::note));
+    notes.0.extend(dropout_note(&order.model, recipe)?);
     let planned = if trains { plan(&base, order, recipe, &mut notes)? } else { None };
     if let Some(planned) = planned.as_ref().filter(|it| it.config.init_lora_weights.changes_base())
     {

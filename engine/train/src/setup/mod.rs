@@ -2,6 +2,7 @@
 
 pub(crate) mod base;
 mod data;
+pub(crate) mod dropout;
 pub(crate) mod format;
 mod images;
 mod memory;
@@ -120,6 +121,9 @@ impl Setup {
         data.describe(&recipe, observer);
         if let Some(message) = fleetune_model::head_warning(&order.model, &spec)? {
             observer.event(TrainerEvent::Log { message });
+        }
+        if let Some(note) = dropout::dropout_note(&order.model, &recipe)? {
+            observer.notice(note);
         }
         let mut model = base::base(order, &recipe, weights, observer)?;
         model.neftune_noise_alpha = recipe.neftune_noise_alpha;

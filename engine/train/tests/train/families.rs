@@ -37,6 +37,14 @@ pub(crate) fn scenario(name: &str, folder: &tempfile::TempDir, keys: &Value) -> 
 }
 
 #[test]
+fn a_run_says_that_it_leaves_out_the_dropout_of_its_base() {
+    let folder = tempfile::tempdir().unwrap();
+    let (summary, watch) = scenario("gpt2-untied", &folder, &json!({"max_steps": 1})).run();
+    summary.unwrap();
+    assert!(watch.logged("not applied (attn_pdrop 0.1, embd_pdrop 0.1, resid_pdrop 0.1)"));
+}
+
+#[test]
 fn dpo_on_recurrent_layers_follows_trl() {
     let (scenario, expected) = reference(&model("qwen3_5-text"), "qwen3_5-text", "dpo_sigmoid", 6);
     assert_follows("dpo", &scenario, &expected);
