@@ -158,6 +158,8 @@ const FAMILIES: &[(&str, &str)] = &[
         "ngram_vocab_size_base": 4096, "split_ngram_parts": 1, "indexer_head_dim": 64,
         "indexer_budget": 512}"#,
     ),
+    ("learned positions", r#"{"model_type": "gpt2"}"#),
+    ("parallel layers", r#"{"model_type": "phi"}"#),
 ];
 
 /// Cases for each of [`FAMILIES`].
