@@ -426,6 +426,7 @@ fn names_of_other_families_are_passed_over_with_a_remark() {
         ),
         ("lfm2", seven, &["has o_proj, gate_proj,", "self_attn.out_proj"]),
         ("nemotron_h", seven, &["has gate_proj,", "adapter: mixer.in_proj;", "the experts"]),
+        ("phi", seven, &["has o_proj,", "adapter: self_attn.dense, mlp.fc1, mlp.fc2;"]),
         ("qwen3_5", seven, &["adapter: linear_attn.in_proj_qkv,"]),
         ("qwen3_5", "", &[]),
         ("smollm3", "target_modules: [q_proj]", &[]),

@@ -4,16 +4,17 @@ use super::kinds::kind_of;
 use super::resolve::is_bypassed;
 use super::targets::ends_with;
 use super::{AdapterConfig, TargetError};
+use crate::model_spec::gpt_form::GptForm;
 use crate::model_spec::{ModuleRole, ModuleSpec};
 use crate::recipe::{PeftType, TargetModules};
 use crate::{ModelSpec, Notice};
 
-/// Linear layers in the attention, MLPs and recurrent layers of any family. One list of
+/// Linear layers in the attention, MLPs and recurrent layers of families with RMSNorm. One list of
 /// `target_modules` often serves several families, so these names are no misspellings.
 const KNOWN_LAYERS: &str = "q_proj k_proj v_proj o_proj g_proj qkv_proj gate_proj up_proj gate_up_proj \
     down_proj w1 w2 w3 input_linear output_linear in_proj in_proj_qkv in_proj_z in_proj_a in_proj_b out_proj";
 
-/// Returns whether some family has a linear layer of this name.
+/// Returns whether one of those families has a linear layer of this name.
 pub(super) fn is_known_layer(name: &str) -> bool {
     let parents = ["self_attn.", "mlp.", "shared_mlp."];
     let leaf = parents.iter().find_map(|parent| name.strip_prefix(parent)).unwrap_or(name);
@@ -85,8 +86,12 @@ impl AdapterConfig {
         let is_named = |module: &&ModuleSpec| {
             names.iter().any(|name| ends_with(&self.spelling.spell(&module.name), name))
         };
+        // In a family with LayerNorm, every linear layer is part of attention or the MLP.
+        let counts_all = GptForm::of(model).is_some();
         let linears = modules.iter().filter(|it| {
-            it.role == ModuleRole::Linear && is_known_layer(it.leaf) && !is_bypassed(model, it.leaf)
+            it.role == ModuleRole::Linear
+                && (counts_all || is_known_layer(it.leaf))
+                && !is_bypassed(model, it.leaf)
         });
         if is_foreign {
             return paths(linears.filter(|it| !is_named(it)));
