@@ -9,21 +9,33 @@ use super::{Translation, data, images, online};
 pub const TASKS: [&str; 9] =
     ["sft", "dpo", "kto", "cpo", "reward", "grpo", "rloo", "online_dpo", "ppo"];
 
-/// Returns PEFT's default of `target_modules`. A model that cannot be read yet is known by its name.
-fn default_targets(t: &Translation<'_>) -> Value {
+/// Returns PEFT's default of `target_modules`. For a model that cannot be read yet, it warns if the
+/// name selects other layers than the usual ones.
+fn default_targets(t: &mut Translation<'_>) -> Value {
     let name = t.recipe.get("model_name_or_path").and_then(Value::as_str).unwrap_or_default();
     let last = name.rsplit('/').next().unwrap_or(name).to_ascii_lowercase();
-    let family = fleetune_model::spec_of(&t.folder.join(name)).map_or(last, |it| it.model_type);
+    // Commands report such a model when they check the recipe against it.
+    let spec = fleetune_model::spec_of(&t.folder.join(name));
+    let is_guess = spec.is_err();
+    let family = spec.map_or(last, |it| it.model_type);
     let has = |word: &str| family.contains(word);
-    if has("gpt2") {
-        json!(["c_attn"])
+    let (title, names) = if has("gpt2") {
+        ("GPT-2", vec!["c_attn"])
     } else if has("neox") || has("pythia") {
-        json!(["query_key_value"])
+        ("GPT-NeoX", vec!["query_key_value"])
     } else if family == "phi" || has("phi-1") || has("phi-2") {
-        json!(["q_proj", "v_proj", "fc1", "fc2"])
+        ("Phi", vec!["q_proj", "v_proj", "fc1", "fc2"])
     } else {
-        json!(["q_proj", "v_proj"])
+        return json!(["q_proj", "v_proj"]);
+    };
+    if is_guess {
+        t.warn(format!(
+            "the model's name suggests {title}, in which PEFT adapts {}; for another family, set \
+             `lora_target_modules`",
+            names.join(", ")
+        ));
     }
+    json!(names)
 }
 
 /// Translates a config for the task that the user has `named`, or else for the one that it suggests.
@@ -37,7 +49,8 @@ pub(super) fn translate(t: &mut Translation<'_>, named: Option<&'static str>) {
         t.move_or("lora_r", "r", 16);
         t.move_or("lora_alpha", "lora_alpha", 32);
         t.move_or("lora_dropout", "lora_dropout", 0.05);
-        t.move_or("lora_target_modules", "target_modules", default_targets(t));
+        let targets = t.take("lora_target_modules").unwrap_or_else(|| default_targets(t));
+        t.set("target_modules", targets);
     } else {
         t.set("use_peft", false);
         t.ignore(|key| key.starts_with("lora_"));
