@@ -241,6 +241,10 @@ fn gpt2_has_special_tokens_that_its_files_do_not_name() {
         ["bos_token", "eos_token", "pad_token"].map(|name| tokenizer.named(name))
     };
     assert_eq!(named("gpt2", json!({"model_max_length": 1024})), [Some(0), Some(0), None]);
+    let adapter = tempdir().unwrap();
+    let format = ModelFormat::resolve(base.path(), None, None).unwrap();
+    format.files(true).unwrap().write(adapter.path()).unwrap();
+    assert_eq!(Tokenizer::load(adapter.path()).unwrap().named("eos_token"), Some(0));
     assert_eq!(named("gpt2", json!({"eos_token": "<|im_end|>"})), [Some(0), Some(2), None]);
     assert_eq!(named("gpt2", json!({"tokenizer_class": "BertTokenizer"})), [None; 3]);
     assert_eq!(named("llama", json!({})), [None; 3]);

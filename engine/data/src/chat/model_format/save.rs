@@ -6,6 +6,7 @@ use std::path::Path;
 
 use super::ModelFormat;
 use crate::chat::tokenizer::files::{self, CONFIG, PROMPTING, TEMPLATE, VOCABULARY_FILES};
+use crate::chat::tokenizer::folder::name_implied_tokens;
 use crate::{BasicError, Result};
 
 /// Content of the files in which a format differs from its base's. It is far smaller than a loaded
@@ -31,6 +32,14 @@ impl ModelFormat {
         if let Some(folder) = self.tokenizer.adapter_folder().or(of_base) {
             for name in VOCABULARY_FILES {
                 let path = folder.join(name);
+                if name == CONFIG {
+                    // An adapter's folder has no model from which tokens could follow.
+                    let mut config = files::json(&path)?;
+                    if name_implied_tokens(folder, &mut config)? {
+                        files.push((name, Some(format!("{config:#}\n").into_bytes())));
+                        continue;
+                    }
+                }
                 match fs::read(&path) {
                     Ok(content) => files.push((name, Some(content))),
                     Err(error) if error.kind() != ErrorKind::NotFound => {

@@ -105,16 +105,13 @@ impl Tokenizer {
 
 fn extras(folder: &Path) -> Result<Extras> {
     let config_path = folder.join(CONFIG);
-    let config = json(&config_path)?;
+    let mut config = json(&config_path)?;
     let map = json(&folder.join(SPECIALS))?;
     let generation = json(&folder.join(GENERATION))?;
     let mut extras = Extras::default();
-    // GPT-2's files name neither the class of their tokenizer nor any token.
-    let has_defaults = config["tokenizer_class"].is_null() && is_gpt2(folder)?;
+    name_implied_tokens(folder, &mut config)?;
     for name in NAMES {
-        let default = (has_defaults && name != "pad_token").then_some(GPT2_TOKEN);
-        if let Some(text) = token_text(&config[name]).or_else(|| token_text(&map[name])).or(default)
-        {
+        if let Some(text) = token_text(&config[name]).or_else(|| token_text(&map[name])) {
             extras.names.push((name.to_owned(), text.to_owned()));
         }
     }
@@ -150,6 +147,23 @@ fn extras(folder: &Path) -> Result<Extras> {
         extras.tool_template = named(templates, TOOL_USE).map(of_file);
     }
     Ok(extras.with_prompting(prompt_file::of_folder(folder)?))
+}
+
+/// Adds the special tokens that follow only from the model in `folder` to its tokenizer's `config`,
+/// and returns whether there are any. GPT-2's files name neither a class of tokenizer nor a token.
+pub(crate) fn name_implied_tokens(folder: &Path, config: &mut Value) -> Result<bool> {
+    let takes_keys = config.is_object() || config.is_null();
+    if !takes_keys || !config["tokenizer_class"].is_null() || !is_gpt2(folder)? {
+        return Ok(false);
+    }
+    let (map, mut has_added) = (json(&folder.join(SPECIALS))?, false);
+    for name in NAMES {
+        if name != "pad_token" && config[name].is_null() && map[name].is_null() {
+            config[name] = GPT2_TOKEN.into();
+            has_added = true;
+        }
+    }
+    Ok(has_added)
 }
 
 /// Returns whether `folder` has the configuration of a GPT-2. Loading the model reports invalid JSON.
