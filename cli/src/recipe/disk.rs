@@ -18,7 +18,7 @@ use super::adapter_origin::recipe_of_adapter;
 use super::folders::{is_there, path_in};
 use super::judges::{judges_of, pin_judges};
 use super::known_images::KnownImages;
-use super::names::{source_of, whole_model, with_tokens};
+use super::names::{has_known_sizes, source_of, whole_model, with_tokens};
 use super::reward_commands::as_commands;
 use super::{Changes, DataSets, ModelSource, RecipeText, RewardModels, encoders};
 use crate::Failure;
@@ -211,6 +211,9 @@ impl RecipeOnDisk {
         for name in self.names(&InputSlot::Model, self.file.model_name_or_path.as_ref()) {
             let model = match inherited.take() {
                 Some(base) => base,
+                None if files == ModelFiles::Configuration && has_known_sizes(&name) => {
+                    self.resolve(&name).into()
+                }
                 None => source_of(context, &self.folder, &name, files).await?,
             };
             self.fetched.insert(name, model);

@@ -28,6 +28,11 @@ pub(super) fn name_on_hub(folder: &Path, name: &str) -> Option<Name> {
     Name::parse(Kind::Model, name).filter(|_| !is_there(&path_in(folder, name)))
 }
 
+/// Returns whether an estimate needs no hub for this name. Of these names, the hub also has `gpt2`.
+pub(crate) fn has_known_sizes(name: &str) -> bool {
+    !name.contains(['/', ':']) && fleetune_estimate::known_config(name).is_some()
+}
+
 /// Finds the model or adapter of a name in `folder`. Downloads one of the hub, or a job's result.
 pub(super) async fn source_of(
     context: &Context,

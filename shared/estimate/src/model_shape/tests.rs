@@ -131,6 +131,7 @@ fn missing_or_huge_size_is_named() {
 fn a_variant_that_the_engine_refuses_has_the_form_of_its_family() {
     for (name, key) in [
         ("gpt2", r#"{"scale_attn_weights":false,"#),
+        ("gpt2", r#"{"quantization_config":{"quant_method":"gptq"},"#),
         ("pythia-410m", r#"{"use_parallel_residual":false,"#),
         ("phi-2", r#"{"qk_layernorm":true,"#),
     ] {

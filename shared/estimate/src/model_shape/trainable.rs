@@ -103,7 +103,9 @@ impl SizingSpec {
             None | Some(Value::Null) => None,
             Some(value) => Some(value.as_u64().filter(|tokens| *tokens > 0)?),
         };
-        Some(Self { max_position_embeddings, ..Self::of(&read(config).ok()?) })
+        // A table of positions has the size that was just replaced.
+        let model = read(config).ok().filter(|it| fixed_context(it).is_none())?;
+        Some(Self { max_position_embeddings, ..Self::of(&model) })
     }
 }
 

@@ -11,8 +11,8 @@ use fleetune_shared::{Device, ModelSpec, ModelSpecError};
 use crate::Failure;
 use crate::compat::{OLD_RUNTIMES, OldRuntime};
 
-/// Families that 0.5.0 sized without `--runtime`, also in the variants that the engine refuses.
-const SIZED_IN_ANY_VARIANT: [&str; 4] = ["gpt2", "gpt_neox", "olmo2", "phi"];
+/// Families that 0.5.0 sized for transformers without `--runtime`, whatever the engine refuses.
+const FORMERLY_HF: [&str; 4] = ["gpt2", "gpt_neox", "olmo2", "phi"];
 
 /// Runtime that would train the model.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -88,6 +88,13 @@ impl Model {
         self.spec.as_ref().is_ok_and(|spec| spec.features.wrapper.is_some())
     }
 
+    /// Returns the estimator for runs that the engine refuses, if the family is in [`FORMERLY_HF`].
+    pub(super) fn fallback(&self, setting: TorchSetting) -> Option<Sizer> {
+        let shape = self.shape.as_ref().ok()?;
+        let sizer = || Sizer::Torch { shape: Box::new(shape.clone()), setting };
+        FORMERLY_HF.contains(&shape.model_type.as_str()).then(sizer)
+    }
+
     /// Selects the estimator. Returns a note if the architecture is assumed or simplified, or if
     /// another runtime is used.
     pub(super) fn sizer(
@@ -106,10 +113,6 @@ impl Model {
             );
             shape.assumed.then_some(message)
         };
-        let was_sized = self
-            .shape
-            .as_ref()
-            .is_ok_and(|it| SIZED_IN_ANY_VARIANT.contains(&it.model_type.as_str()));
         match (runtime, self.spec) {
             (Some(RuntimeArg::Hf | RuntimeArg::Old(_)), _) => {
                 let shape = self.shape.map_err(failure)?;
@@ -125,10 +128,6 @@ impl Model {
                     format!("this engine does not train `{found}` yet; sized as transformers would train it")
                 });
                 Ok((torch(shape), Some(note)))
-            }
-            (None, Err(error)) if was_sized => {
-                let note = format!("{error}; sized as transformers would train it");
-                Ok((torch(self.shape.map_err(failure)?), Some(note)))
             }
             (Some(RuntimeArg::Fleetune), Err(error @ ModelSpecError::Architecture { .. })) => {
                 Err(failure(error).hint("--runtime hf sizes models of any architecture"))

@@ -27,7 +27,7 @@ fn sized(flags: &str) -> Result<(Sizer, Recipe), String> {
     };
     let (mut disk, model) = estimate.source(&Context::local()).map_err(message)?;
     let setting = estimate.setting(&[]);
-    let (sizer, _) = model.sizer(estimate.runtime, Device::Cuda, setting).map_err(message)?;
+    let (sizer, _) = estimate.sizer(&mut disk, model, Device::Cuda, setting).map_err(message)?;
     let recipe = estimate.recipe_of(&mut disk, &sizer).map_err(message)?;
     Ok((sizer, recipe))
 }
@@ -135,13 +135,33 @@ fn a_model_the_engine_does_not_train_is_sized_as_transformers_would() {
     assert!(note.unwrap().contains("does not train `falcon` yet"));
     let ours = Some(RuntimeArg::Fleetune);
     assert!(read().sizer(ours, Device::Cuda, TorchSetting::default()).is_err());
-    assert!(matches!(sized("--model phi-2").unwrap().0, Sizer::Fleetune { .. }));
-    let variant = r#"{"model_type": "gpt_neox", "hidden_act": "gelu_fast"}"#;
-    let (_, note) =
-        Model::of_config(variant).sizer(None, Device::Cuda, TorchSetting::default()).unwrap();
-    assert!(note.unwrap().ends_with("expected gelu; sized as transformers would train it"));
     let refused = sized("--model no-such-model").unwrap_err();
     assert!(refused.contains("no model is known as `no-such-model`"), "{refused}");
+}
+
+#[test]
+fn runs_of_newly_trained_families_are_still_sized_if_the_engine_refuses_them() {
+    let folder = tempfile::tempdir().unwrap();
+    let [config, recipe] = ["config.json", "recipe.yaml"].map(|name| folder.path().join(name));
+    let variant = r#"{"model_type": "gpt2", "activation_function": "relu", "n_embd": 64,
+        "n_layer": 2, "n_head": 4, "vocab_size": 512}"#;
+    std::fs::write(&config, variant).unwrap();
+    std::fs::write(&recipe, "model_name_or_path: gpt2\ndataset_name: d").unwrap();
+    for flags in ["--model phi-2", recipe.to_str().unwrap()] {
+        assert!(matches!(sized(flags).unwrap().0, Sizer::Fleetune { .. }), "{flags}");
+    }
+    for flags in [
+        config.to_str().unwrap(),
+        "gpt2 --seq 2048",
+        "pythia-410m --target q_proj",
+        "phi-2 --quantization gptq",
+    ] {
+        let (sizer, _) = sized(&format!("--model {flags}")).unwrap();
+        assert!(matches!(sizer, Sizer::Torch { .. }), "{flags}");
+        assert!(sized(&format!("--model {flags} --runtime fleetune")).is_err(), "{flags}");
+    }
+    let (_, full) = sized("--model gpt2 --seq 2048 --method full").unwrap();
+    assert_eq!(full.quantization, Quantization::Float32);
 }
 
 #[test]
