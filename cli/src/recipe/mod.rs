@@ -47,7 +47,7 @@ pub(crate) use folders::{absolute_name, cache_folder};
 pub(crate) use hub_model::ModelSource;
 pub(crate) use inputs::{InputFile, Origin, python_project};
 pub(crate) use judges::{judges_of, pin_judges, pinned_scorers, served_models};
-pub(crate) use names::{
+pub(crate) use names::{has_known_sizes, 
     adapter_path, fetch_adapter, fetch_weights, local_path, named_path, result_in,
 };
 pub(crate) use packed_rows::packed_rows;

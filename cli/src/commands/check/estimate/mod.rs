@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use clap::{ArgGroup, Args, ValueEnum};
 use fleetune_estimate::compat::TorchVariant;
 use fleetune_estimate::internal::smaller_images;
-use fleetune_estimate::{Attention, Fit, GpuClass, Sizer, TorchSetting, known_config};
+use fleetune_estimate::{Attention, Fit, GpuClass, Sizer, TorchSetting};
 use fleetune_scheduler::calibration::DtypeKind;
 use fleetune_shared::internal::vision::first_image_key;
 use fleetune_shared::internal::{HasKeys, HasKind, RecipeKeys};
@@ -34,7 +34,7 @@ use crate::compat::{EstimateOptions, OldRuntime, RUNTIME_WARNING};
 use crate::context::{Context, block_on, block_on_to_the_end};
 use crate::hub::ModelFiles;
 use crate::output::{Durations, EstimateReport, Estimates, Mode, Offloaded};
-use crate::recipe::{RecipeOnDisk, memory_of_encoders, named_path};
+use crate::recipe::{RecipeOnDisk, has_known_sizes, memory_of_encoders, named_path};
 
 /// Estimate the memory that a recipe needs, and list GPUs it fits on.
 ///
@@ -151,10 +151,7 @@ impl Estimate {
         let (mut disk, model) = self.source(context)?;
         let has_sweep = disk.file.sweep.is_some();
         let device = chosen.unwrap_or(Device::Cuda);
-        let (sizer, note) = model.sizer(self.runtime, device, self.setting(&gpus))?;
-        if self.keys.is_gptq() && matches!(sizer, Sizer::Fleetune { .. }) {
-            return Err(Failure::usage("--quantization gptq requires --runtime hf"));
-        }
+        let (sizer, note) = self.sizer(&mut disk, model, device, self.setting(&gpus))?;
         let (recipe, of_adapter) = self.prepared(&mut disk, &sizer)?;
         let encoders = memory_of_encoders(&context.output, &disk.folder, &recipe)?;
         let of_encoders = (encoders.0 > 0)
@@ -187,6 +184,37 @@ impl Estimate {
             }
         }
         Ok(estimates)
+    }
+
+    /// Selects an estimator that takes the model, the recipe and the flags, with a note about it.
+    fn sizer(
+        &self,
+        disk: &mut RecipeOnDisk,
+        model: Model,
+        device: Device,
+        setting: TorchSetting,
+    ) -> Result<(Sizer, Option<String>), Failure> {
+        let fallback = model.fallback(setting).filter(|_| self.runtime.is_none());
+        let mut check = |sizer: &Sizer| -> Result<(), Failure> {
+            if self.keys.is_gptq() && matches!(sizer, Sizer::Fleetune { .. }) {
+                return Err(Failure::usage("--quantization gptq requires --runtime hf"));
+            }
+            // Each runtime completes the recipe with its own defaults.
+            let given = disk.file.clone();
+            let recipe = self.recipe_of(disk, sizer);
+            disk.file = given;
+            sizer.prepare(recipe?)?;
+            Ok(())
+        };
+        let chosen = model.sizer(self.runtime, device, setting);
+        let chosen = chosen.and_then(|it| check(&it.0).map(|()| it));
+        if let (Err(Failure::Error(why)), Some(sizer)) = (&chosen, fallback)
+            && check(&sizer).is_ok()
+        {
+            let note = format!("{}; sized as transformers would train it", why.message);
+            return Ok((sizer, Some(note)));
+        }
+        chosen
     }
 
     /// Sizes the job for the device and the GPUs of a fleet.
@@ -237,8 +265,7 @@ impl Estimate {
             dataset_name: Some(OneOrMany::One("-".into())),
             ..RecipeKeys::default()
         };
-        // A known name needs no hub, although `gpt2` is also a name there.
-        let path = if !name.contains('/') && known_config(name).is_some() {
+        let path = if has_known_sizes(name) {
             Path::new(name).to_owned()
         } else {
             named_path(context, Path::new(""), name.as_ref(), ModelFiles::Configuration)?
