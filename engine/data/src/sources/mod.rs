@@ -15,6 +15,7 @@ pub(crate) mod image_check;
 mod image_listing;
 pub(crate) mod image_search;
 pub(crate) mod images;
+pub(crate) mod layout;
 mod released;
 mod saved;
 mod slice;
@@ -96,7 +97,8 @@ pub fn select_with<F: DataFolder>(
     folder: &mut F,
     request: &Request<'_>,
 ) -> Result<Selection, F::Error> {
-    match Content::of(reader, folder)? {
+    let (Wanted::Split(split) | Wanted::HeldOut { training: split }) = request.wanted;
+    match Content::of(reader, folder, split)? {
         Content::Images(listing) => {
             let tables = &mut ClassFolders::new(folder, *listing, request.slices);
             let mut selection = select_tables(reader, tables, request)?;

@@ -11,9 +11,10 @@ use serde_json::{Value, json};
 use super::answer::Kind;
 use super::choice::{Basis, Choice, Role};
 use super::columns::ColumnArgs;
-use super::question::{Candidate, Flag, Question};
+use super::question::{Candidate, Flag, NOTHING_ELSE, Question};
 use super::table::{Column, Table, contains, is_code, names, nested, text_of};
-use super::{guess, images, words};
+use super::turns::{self, has_messages};
+use super::{guess, images, raw_data, words};
 use crate::Failure;
 use crate::output::shortened;
 
@@ -122,7 +123,10 @@ impl Doubts<'_> {
     /// Returns the doubt about left-out columns that can mark an answer as bad, or as the better one.
     fn ratings(&self, choice: &Choice<'_>) -> Option<String> {
         let is_class = choice.answer.as_ref().is_some_and(|it| it.kind == Kind::Class);
-        let mut ratings = self.contents();
+        let contents = self.contents();
+        // Under any name, two numbers can stand for the sides of a pair.
+        let may_rank = |it: &Column| self.needs_pairs() && it.counts.len() == 2 && has_numbers(it);
+        let mut ratings = self.table.those(|it| it.is_among(&contents) || may_rank(it));
         ratings.retain(|it| {
             let has_grades =
                 it.has_classes() && it.counts.len() <= GRADES_MAX && !it.is_named(words::LABELS);
@@ -144,7 +148,12 @@ impl Doubts<'_> {
         others.retain(|it| it.name != text.name);
         let doubt = match others.len() {
             0 if has_messages(text) => format!("the column `{}` has messages", text.name),
-            0 => return None,
+            0 => {
+                let mut question = self.which_answer(choice, raw_data::text_doubt(text)?);
+                // As the answer, the only column would have no prompt.
+                question.candidates.retain(|it| it.is_guess);
+                return Some(question);
+            }
             _ => format!("the rows are learned as plain text, without {}", the_columns(&others)),
         };
         Some(self.which_answer(choice, doubt))
@@ -157,14 +166,19 @@ impl Doubts<'_> {
         let is_standard = self.is_standard(choice);
         let is_rival = |it: &&Column| it.is_named(words::ANSWERS) && !it.is_named(words::INPUTS);
         let is_certain = if is_standard || answers.iter().all(|it| it.is_named("label labels")) {
-            !others.iter().any(is_rival)
+            // Beside a question and two answers, a label can say which of them is better.
+            let may_rank =
+                !is_standard && others.iter().filter(|it| it.has_sentences()).count() > 2;
+            !may_rank && !others.iter().any(is_rival)
         } else {
             choice.basis == Basis::Evidence && others.len() + self.table.image_columns.len() < 2
         };
         let ratings = self.ratings(choice);
         let is_open = !is_certain || ratings.is_some() || answers.iter().any(|it| has_messages(it));
         let ratings = ratings.map(|it| format!(", and {it}")).unwrap_or_default();
-        let doubt = format!("the answer {} is a guess{ratings}", names(&answers));
+        let order =
+            turns::row_doubt(self.table).map(|it| format!(", and {it}")).unwrap_or_default();
+        let doubt = format!("the answer {} is a guess{ratings}{order}", names(&answers));
         (is_open && !self.is_answer_chosen()).then(|| self.which_answer(choice, doubt))
     }
 
@@ -180,25 +194,24 @@ impl Doubts<'_> {
         let contents = self.contents();
         let others = contents.iter().filter(|it| !it.is_among(&answers));
         candidates.extend(others.map(|it| candidate(it, vec![flag(it)], false)));
-        let mut offer = |name: &str, sample: String, pair: String, is_guess| {
-            let flags = vec![Flag::Set(pair)];
-            candidates.push(Candidate { name: format!("({name})"), sample, flags, is_guess });
-        };
+        if !self.is_prompt_chosen() {
+            candidates.extend(self.table.columns.iter().flat_map(turns::readings));
+        }
         let texts = self.table.those(|it| it.is_among(&contents) && it.has_phrases());
         let chats = self.table.those(has_messages);
         if texts.len() + self.table.image_columns.len() > 2 || chats.len() > 1 {
-            offer("pairs", "a better and a worse answer".into(), "task=dpo".into(), false);
+            candidates.push(pairs());
         }
         if !self.is_prompt_chosen() {
-            for Column { name, .. } in chats {
-                let pair = format!("dataset_columns.messages={name}");
-                offer("chats", format!("the answers within `{name}`"), pair, false);
-            }
             let plain = self.with_role(choice, Role::Text).pop();
             let text = plain.or_else(|| texts.iter().copied().max_by_key(|it| it.mean_words()));
             if let Some(Column { name, .. }) = text.filter(|_| !self.table.has_images()) {
-                let pair = format!("dataset_text_field={name}");
-                offer("plain text", format!("all of `{name}`"), pair, plain.is_some());
+                candidates.push(Candidate {
+                    name: "(plain text)".into(),
+                    sample: format!("all of `{name}`"),
+                    flags: vec![Flag::Set(format!("dataset_text_field={name}"))],
+                    is_guess: plain.is_some(),
+                });
             }
         }
         Question {
@@ -255,6 +268,17 @@ impl Doubts<'_> {
         let is_single = asked.len() + usize::from(self.table.has_images()) < 2;
         let doubt = if self.is_prompt_chosen() {
             return None;
+        } else if asked.len() > 1
+            && !self.with_role(choice, Role::Options).is_empty()
+            && !self.is_standard(choice)
+        {
+            let without =
+                (!missed.is_empty()).then(|| format!(", without {},", the_columns(&missed)));
+            format!(
+                "the prompt {}{} is a guess (leave out any column that explains the right option)",
+                names(&asked),
+                without.unwrap_or_default()
+            )
         } else if !missed.is_empty() {
             format!("the model does not see {}", the_columns(&missed))
         } else if is_single || is_class || self.is_standard(choice) {
@@ -265,15 +289,15 @@ impl Doubts<'_> {
         Some(self.which_prompt(choice, doubt))
     }
 
-    /// Returns a flag with the task that the rows show, since it has another meaning for SFT.
-    fn with_task(&self, choice: &Choice<'_>, flag: Flag) -> Vec<Flag> {
+    /// Returns flags with the task that the rows show, since they have another meaning for SFT.
+    fn with_task(&self, choice: &Choice<'_>, flags: Vec<Flag>) -> Vec<Flag> {
         let task = choice.keys.iter().find(|(key, ..)| *key == "task" && self.given.task.is_none());
         let task = task.and_then(|(_, name, _)| name.as_str());
-        task.map(|name| Flag::Set(format!("task={name}"))).into_iter().chain([flag]).collect()
+        task.map(|name| Flag::Set(format!("task={name}"))).into_iter().chain(flags).collect()
     }
 
     fn which_prompt(&self, choice: &Choice<'_>, doubt: String) -> Question {
-        let flags = |name: &String| self.with_task(choice, Flag::Prompt(name.clone()));
+        let flags = |name: &String| self.with_task(choice, vec![Flag::Prompt(name.clone())]);
         let mut candidates = Vec::from_iter(self.table.image_columns.iter().map(|name| {
             let sample = "images, which it always sees".into();
             Candidate { name: name.clone(), sample, flags: flags(name), is_guess: true }
@@ -308,7 +332,10 @@ impl Doubts<'_> {
         free.retain(|it| !renamed.values().any(|name| *name == it.name));
         let flag = |it: &Column| Flag::Set(format!("dataset_columns.{side}={}", it.name));
         let candidates = free.into_iter().map(|it| candidate(it, vec![flag(it)], false)).collect();
-        let doubt = format!("the pairs have no column `{side}`");
+        let doubt = format!(
+            "the pairs have no column `{side}` (if the better side differs by row, write `chosen` \
+             and `rejected` into the rows)"
+        );
         Some(Question { text, doubt, candidates, takes_several: false })
     }
 
@@ -338,19 +365,35 @@ impl Doubts<'_> {
         let pair = format!("dataset_format={}", json!(format).as_str()?);
         let sample = "the rows as they are".into();
         let kept = Candidate {
-            name: "(nothing else)".into(),
+            name: NOTHING_ELSE.into(),
             sample,
-            flags: self.with_task(choice, Flag::Set(pair)),
+            flags: self.with_task(choice, vec![Flag::Set(pair)]),
             is_guess: true,
         };
         let mut question = self.which_prompt(choice, doubts.join(", and "));
         if missed.is_empty() {
             return Some(Question { candidates: vec![kept], takes_several: false, ..question });
         }
+        if let [column] = missed[..]
+            && format == DataFormat::Preference
+            && !has_turns
+            && question.guess().is_empty()
+            && let Some(mut chat) = turns::readings(column).pop().filter(|_| has_messages(column))
+        {
+            chat.flags = self.with_task(choice, chat.flags);
+            return Some(Question {
+                candidates: vec![kept, chat],
+                takes_several: false,
+                ..question
+            });
+        }
         // A template would take the place of the messages.
         if has_turns || !matches!(format, DataFormat::Preference | DataFormat::Kto) {
             question.doubt += ", unless you copy that text into the prompts";
             (question.candidates, question.takes_several) = (vec![kept], false);
+            if format != DataFormat::Preference && missed.iter().any(|it| has_messages(it)) {
+                question.candidates.push(pairs());
+            }
         } else if question.guess().is_empty() {
             question.candidates.push(kept);
         }
@@ -372,6 +415,15 @@ pub(super) fn image_folder(folders: &[String]) -> Option<Question> {
     Some(Question { text: "Which folder has the images?", doubt, candidates, takes_several: false })
 }
 
+fn pairs() -> Candidate {
+    Candidate {
+        name: "(pairs)".into(),
+        sample: "a better and a worse answer".into(),
+        flags: vec![Flag::Set("task=dpo".into())],
+        is_guess: false,
+    }
+}
+
 fn candidate(column: &Column, flags: Vec<Flag>, is_guess: bool) -> Candidate {
     Candidate { name: column.name.clone(), sample: sample(column.filled()), flags, is_guess }
 }
@@ -386,11 +438,6 @@ fn the_columns(columns: &[&Column]) -> String {
 
 fn has_numbers(column: &Column) -> bool {
     column.mostly(|cell| is_code(&text_of(cell)))
-}
-
-fn has_messages(column: &Column) -> bool {
-    let begins_with_turn = |all: Value| ["role", "from"].iter().any(|it| all[0][*it].is_string());
-    column.mostly(|cell| nested(cell).is_some_and(begins_with_turn))
 }
 
 /// Returns the paths at which all cells have text, such as `[0]["answer"]`, each with a sample.

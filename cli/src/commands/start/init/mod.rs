@@ -21,6 +21,7 @@ mod images;
 mod labels;
 mod options;
 mod question;
+mod raw_data;
 mod roles;
 mod rows;
 mod schedule;
@@ -33,6 +34,7 @@ mod terminal;
 mod test_files;
 #[cfg(test)]
 mod tests;
+mod turns;
 mod words;
 
 use std::fs::OpenOptions;
@@ -162,16 +164,19 @@ impl Init {
                 draft.put("image_folder", ".", "the images are the rows, and not the text files");
                 disk.file.image_folder = Some(".".into());
             }
+            rows::check_files(&disk, output).map_err(raw_data::with_remedy)?;
             let planned = ResolvedRecipe::new(&disk, disk.recipe()?)?;
             adapter::describe(&mut draft, &planned, target.device())?;
-            match rows::describe(
+            let described = rows::describe(
                 &mut draft,
                 &mut disk,
                 &planned,
                 &self.columns,
+                Path::new(&self.data),
                 &mut terminal,
                 output,
-            )? {
+            );
+            match described.map_err(raw_data::with_remedy)? {
                 ControlFlow::Continue(rows) => break (is_adapter, disk, planned, rows),
                 ControlFlow::Break(flags) => {
                     flags.iter().cloned().for_each(|flag| self.add(flag));

@@ -1,7 +1,7 @@
 //! Keys that follow from the data: task, columns, row length and held-out rows.
 
 use std::ops::ControlFlow;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use fleetune_data::internal::{
     FileOptions, ImageCounts, Measured, image_folders_of, measure_rows, unquoted_evidence,
@@ -22,7 +22,7 @@ use super::images::ImageUse;
 use super::question::{Flag, Question};
 use super::table::{COLUMNS_MAX, Table};
 use super::terminal::Terminal;
-use super::{held_out, labels, score, tasks};
+use super::{held_out, labels, raw_data, score, tasks};
 use crate::Failure;
 use crate::commands::check::data::unusable;
 use crate::output::{Output, Progress, thousands};
@@ -103,6 +103,14 @@ impl Rows {
     }
 }
 
+/// Selects the training files, and warns if they are a guess.
+pub(super) fn check_files(disk: &RecipeOnDisk, output: &Output) -> Result<(), Failure> {
+    if let Some(text) = disk.data.layout_warning(&disk.recipe()?)? {
+        output.notice(&Notice::warning(text));
+    }
+    Ok(())
+}
+
 /// Reads the data, and adds the keys that say how to read it and which rows to hold out. Breaks off
 /// with further flags if the user answers a question.
 pub(super) fn describe(
@@ -110,6 +118,7 @@ pub(super) fn describe(
     disk: &mut RecipeOnDisk,
     planned: &ResolvedRecipe,
     columns: &ColumnArgs,
+    data: &Path,
     terminal: &mut Terminal,
     output: &Output,
 ) -> Result<ControlFlow<Vec<Flag>, Rows>, Failure> {
@@ -120,7 +129,17 @@ pub(super) fn describe(
     let mut prompting = planned.prompting(Prompting::default())?;
     let mut reader = FileOptions::of(recipe.keys()).for_layout(&prompting.layout).reader()?;
     let most = recipe.data.rows_max.map_or(COUNTED_MAX, |most| most.min(COUNTED_MAX));
-    let mut table = survey(&mut reader, &files, most, output)?;
+    let image_remedy = match raw_data::image_remedy(data)? {
+        Some(remedy) if tower(planned)?.is_ok() => Some(remedy),
+        _ => None,
+    };
+    let mut table =
+        survey(&mut reader, &files, most, output).map_err(|it| match &image_remedy {
+            Some(remedy) if !draft.is_given(&["image_folder"]) && folders.is_empty() => {
+                it.hint(remedy)
+            }
+            _ => it,
+        })?;
     if let Some(evidence) = unquoted_evidence(&reader) {
         output.notice(&Notice::warning(format!(
             "{evidence}; the recipe gets `dataset_quoting: false`"
@@ -150,9 +169,16 @@ pub(super) fn describe(
     if let Some(flags) = terminal.ask(&questions, output)? {
         return Ok(ControlFlow::Break(flags));
     }
+    // Plain text beside images gets its warning where the files are selected.
+    if matches!(image_use, ImageUse::NoImages)
+        && let Some(remedy) = image_remedy.filter(|_| table.columns.len() > 1)
+    {
+        output.notice(&Notice::warning(format!("no row names an image; {remedy}")));
+    }
     let mut choice = choice?;
     let mut notes = std::mem::take(&mut choice.notices);
     notes.extend(questions.iter().map(Question::warning));
+    notes.extend(choice.answer.as_ref().and_then(|it| raw_data::constant_warning(&it.columns)));
     let mut vision = None;
     if let ImageUse::Seen(seen) = image_use {
         notes.extend(seen.describe_size(draft)?);
@@ -383,9 +409,23 @@ fn measure(disk: &RecipeOnDisk) -> Result<Measured, Failure> {
     let order = planned.order(PathBuf::new(), Device::Cpu)?;
     let measured = measure_rows(&order, &planned.spec, MEASURED_MAX)?;
     unusable(&measured.check.problems).map_err(|failure| {
-        failure.hint(format!("correct the rows. If they are right but misread, {FLAGS}, and --set KEY=VALUE gives other keys"))
+        failure.hint(remedy(disk.file.image_folder.is_some() && disk.file.eval_dataset.is_some()))
     })?;
     Ok(measured)
+}
+
+/// Returns the hint for unusable rows.
+pub(super) fn remedy(splits_share_images: bool) -> String {
+    let images = if splits_share_images {
+        ". All splits use the same `image_folder`: move their images there, or hold out training \
+         rows with --set test_split_size=0.1"
+    } else {
+        ""
+    };
+    format!(
+        "correct the rows. If they are right but misread, {FLAGS}, and --set KEY=VALUE gives other \
+         keys{images}"
+    )
 }
 
 /// Surveys up to `most` rows of some files.

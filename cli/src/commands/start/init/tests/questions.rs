@@ -2,6 +2,7 @@
 
 use super::super::doubts::image_folder;
 use super::super::question::{Flag, Question};
+use super::super::rows::remedy;
 use super::roles::of;
 
 /// Returns the flags of some candidates in the notation of [`of`].
@@ -55,6 +56,7 @@ fn the_flags_of_a_guess_keep_its_roles_and_settle_it() {
         ("messages:chat notes:document", "not see the column `notes`"),
         ("prompt:phrase chosen:word rejected:sentence facts:document", "the column `facts`"),
         ("question:phrase answers:records", "`answers` is learned whole"),
+        ("post:document one:sentence two:sentence labels:code", "`labels` is a guess"),
         ("text:sentence keyword:word", "plain text, without the column `keyword`"),
     ] {
         let guessed = of(columns, &[]);
@@ -76,6 +78,32 @@ fn a_part_of_a_nested_answer_can_be_learned_alone() {
     let found = of("text:phrase captions:captions", &["answer=captions"]);
     assert!(found.read.ends_with("=> A dog sits on step 0."), "{}", found.read);
     assert_eq!(found.keys["scorers"][0], "rougeL");
+}
+
+#[test]
+fn labels_among_lines_of_text_are_doubted() {
+    let found = of("text:lines", &[]).questions;
+    assert!(found[0].doubt.contains("only a number"), "{found:?}");
+}
+
+#[test]
+fn an_id_with_two_values_can_rank_a_pair() {
+    let sides = ["task=dpo", "dataset_columns={chosen: output, rejected: right}"];
+    let found =
+        of("instruction:phrase output:sentence right:document best_id:side", &sides).questions;
+    assert!(found[0].doubt.contains("ignores the column `best_id`"), "{found:?}");
+}
+
+#[test]
+fn a_second_conversation_is_offered_as_a_side_of_pairs() {
+    let found = of("messages:chat other:retort", &[]).questions;
+    assert_eq!(flags(&found[0], &[1]), ["task=dpo"]);
+}
+
+#[test]
+fn a_second_text_beside_options_is_doubted() {
+    let found = of("question:sentence exp:document choices:choices cop:code", &["answer=cop"]);
+    assert!(found.questions[0].doubt.contains("explains the right"), "{:?}", found.questions);
 }
 
 #[test]
@@ -101,4 +129,44 @@ fn a_single_image_folder_is_a_guess_outside_the_folder_of_the_rows() {
     assert!(image_folder(&["images".into()]).is_none());
     let question = image_folder(&["../images".into()]).unwrap();
     assert_eq!(flags(&question, &question.guess()), ["image_folder=../images"]);
+}
+
+#[test]
+fn splits_that_share_an_image_folder_get_a_remedy() {
+    assert!(remedy(true).ends_with("--set test_split_size=0.1"));
+    assert!(remedy(false).ends_with("gives other keys"));
+}
+
+#[test]
+fn turns_with_other_keys_are_offered_as_messages() {
+    let offered = |columns: &str| {
+        let question = of(columns, &[]).questions.remove(0);
+        let at = question.candidates.iter().position(|it| it.name == "(chats)").unwrap();
+        flags(&question, &[at])
+    };
+    let expected = [
+        "dataset_columns.messages=call",
+        r#"message_property_mappings={"role":"by","content":"says"}"#,
+        r#"message_roles={"user":"caller","assistant":"clerk"}"#,
+    ];
+    assert_eq!(offered("situation:sentence topic:team call:calls"), expected);
+    let expected = [
+        "task=dpo",
+        "dataset_columns.messages=context",
+        r#"message_property_mappings={"content":"text"}"#,
+    ];
+    assert_eq!(offered("context:opening chosen:word rejected:chosen"), expected);
+}
+
+#[test]
+fn rows_that_are_numbered_within_groups_can_be_turns() {
+    let doubt = |ids: &str| {
+        let columns = format!("{ids} dialogue:document summary:sentence topic:team");
+        of(&columns, &[]).questions.remove(0).doubt
+    };
+    let found = doubt("conv_id:thread idx:position");
+    assert!(found.contains("`idx` numbers the rows of each `conv_id`"), "{found}");
+    for ids in ["conv_id:thread idx:number", "conv_id:word idx:position"] {
+        assert!(!doubt(ids).contains("numbers the rows"), "{ids}");
+    }
 }
