@@ -18,9 +18,9 @@ use super::adapter_origin::recipe_of_adapter;
 use super::folders::{is_there, path_in};
 use super::judges::{judges_of, pin_judges};
 use super::known_images::KnownImages;
-use super::names::{source_of, whole_model, with_tokens};
+use super::names::{has_known_sizes, source_of, whole_model, with_tokens};
 use super::reward_commands::as_commands;
-use super::{Changes, DataSets, ModelSource, RecipeText, RewardModels};
+use super::{Changes, DataSets, ModelSource, RecipeText, RewardModels, encoders};
 use crate::Failure;
 use crate::context::Context;
 use crate::hub::ModelFiles;
@@ -211,6 +211,9 @@ impl RecipeOnDisk {
         for name in self.names(&InputSlot::Model, self.file.model_name_or_path.as_ref()) {
             let model = match inherited.take() {
                 Some(base) => base,
+                None if files == ModelFiles::Configuration && has_known_sizes(&name) => {
+                    self.resolve(&name).into()
+                }
                 None => source_of(context, &self.folder, &name, files).await?,
             };
             self.fetched.insert(name, model);
@@ -228,6 +231,13 @@ impl RecipeOnDisk {
                 inherit_quantization(&mut self.file, &trained, &context.output);
             }
             self.fetched.insert(name, adapter);
+        }
+        for name in encoders::names(&self.file) {
+            let filler = self.filler(&InputSlot::RewardModel(name.clone()));
+            if filler == Filler::Disk && files != ModelFiles::Configuration {
+                let folder = encoders::fetch(&context.output, &self.folder, &name)?;
+                self.fetched.insert(name, folder.into());
+            }
         }
         for name in RewardModels::names(&self.file) {
             let filler = self.filler(&InputSlot::RewardModel(name.clone()));

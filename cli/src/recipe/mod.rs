@@ -14,6 +14,7 @@ mod commits;
 mod data;
 mod disk;
 mod earlier_stages;
+mod encoders;
 mod folders;
 mod hub_model;
 mod images;
@@ -41,12 +42,13 @@ pub(crate) use changes::{Changes, SetArgs, keys_of, make_absolute, sets_text};
 pub(crate) use data::{DataSets, HeldOutSplit, slices_folder};
 pub(crate) use disk::RecipeOnDisk;
 pub(crate) use earlier_stages::EarlierStages;
+pub(crate) use encoders::{encoder_inputs, fetch_encoders, memory_of_encoders};
 pub(crate) use folders::{absolute_name, cache_folder};
 pub(crate) use hub_model::ModelSource;
 pub(crate) use inputs::{InputFile, Origin, python_project};
 pub(crate) use judges::{judges_of, pin_judges, pinned_scorers, served_models};
 pub(crate) use names::{
-    adapter_path, fetch_adapter, fetch_weights, local_path, named_path, result_in,
+    adapter_path, fetch_adapter, fetch_weights, has_known_sizes, local_path, named_path, result_in,
 };
 pub(crate) use packed_rows::packed_rows;
 pub(crate) use pinned::pin_references;

@@ -5,6 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use fleetune_spec::Notice;
+use fleetune_spec::internal::ENCODER_FILES;
 use fleetune_spec::model_files::{TOKENIZER_CONFIG, companions};
 use serde::Deserialize;
 
@@ -128,6 +129,55 @@ impl Hub {
             Ok(name.gguf.is_none() && is_adapter(snapshot))
         })
     }
+}
+
+/// Returns the folder of a text encoder, and downloads those of its files that are missing.
+///
+/// # Errors
+/// As [`Hub::model`], which also describes `accept`.
+pub fn download_encoder(
+    hub: &Hub,
+    name: &Name,
+    accept: &dyn Fn(&str) -> Result<(), String>,
+    observer: &mut dyn Observer,
+) -> Result<PathBuf> {
+    hub.read(name, observer, |snapshot| {
+        let files = encoder_files(snapshot)?;
+        accept(&text(&snapshot.file(CONFIG)?)?)
+            .map_err(|why| HubError::invalid(format!("{}: {why}", name.repo)))?;
+        for file in files {
+            snapshot.file(&file)?;
+        }
+        Ok(snapshot.folder())
+    })
+}
+
+/// Returns the bytes of each file of [`download_encoder`]. Downloads no weights.
+///
+/// # Errors
+/// As [`Hub::model`].
+pub fn encoder_file_sizes(hub: &Hub, name: &Name, observer: &mut dyn Observer) -> Result<Vec<u64>> {
+    hub.read(name, observer, |snapshot| {
+        snapshot.is_partial = true;
+        let mut sizes = Vec::new();
+        for file in encoder_files(snapshot)? {
+            let cached = snapshot.folder().join(&file);
+            sizes.push(match snapshot.listed(&file)? {
+                Some(listed) => listed.bytes,
+                None => fs::metadata(&cached).map_err(HubError::io(&cached))?.len(),
+            });
+        }
+        Ok(sizes)
+    })
+}
+
+fn encoder_files(snapshot: &mut Snapshot<'_>) -> Result<Vec<String>> {
+    if !has_weights(snapshot) {
+        return Err(without(snapshot, SINGLE));
+    }
+    let shards = weights(snapshot)?;
+    let others = ENCODER_FILES.into_iter().filter(|file| snapshot.has(file));
+    Ok(others.chain([CONFIG]).map(str::to_owned).chain(shards).collect())
 }
 
 fn has_weights(snapshot: &Snapshot<'_>) -> bool {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use fleetune_data::Preview;
 use fleetune_model::{EMBEDDING, HEAD, head_warning, selected_tensors};
-use fleetune_shared::internal::{HasKeys, HasKind};
+use fleetune_shared::internal::{HasKeys, HasKind, HasScorers};
 use fleetune_shared::model_spec::HEAD_MODULE;
 use fleetune_shared::recipe::{HeldOut, Method, Objective};
 use fleetune_shared::{Device, ModelSpec, Notice, TrainOrder};
@@ -19,6 +19,8 @@ use super::rows::{RowChecks, Run};
 use crate::checkpoint::state::State;
 use crate::checkpoint::{self, Inputs};
 use crate::dataset_steps::DatasetSteps;
+use crate::encoder_folders::{encoder_folders, reward_model_folders};
+use crate::encoder_scorer::EncoderScorer;
 use crate::evaluate::check_metric;
 use crate::generation::Rows;
 use crate::objective_runner::ObjectiveRunner;
@@ -26,6 +28,7 @@ use crate::resume::checkpoint_of;
 use crate::reward_check::{RewardCheck, noise_warnings};
 use crate::rollout::Rollouts;
 use crate::setup::base::hash_of_models;
+use crate::setup::dropout::dropout_note;
 use crate::setup::method::{Planned, plan};
 use crate::setup::{TrainingData, fitted_recipe};
 use crate::{EngineError, Result};
@@ -134,6 +137,7 @@ pub(super) fn check(
     check_resumable(has_models.then(|| hash_of_models(order, spec)).transpose()?, None)?;
 
     notes.0.extend(head_warning(&order.model, spec)?.map(Notice::note));
+    notes.0.extend(dropout_note(&order.model, recipe)?);
     let planned = if trains { plan(&base, order, recipe, &mut notes)? } else { None };
     if let Some(planned) = planned.as_ref().filter(|it| it.config.init_lora_weights.changes_base())
     {
@@ -142,7 +146,8 @@ pub(super) fn check(
         let typed = typed.map_err(|error| EngineError::input(error.to_string()))?;
         base.check_precision(&planned.adapter, typed.quantization, true)?;
     }
-    base.check_reward_models(&order.reward_models, Some(recipe), recipe.quantization)?;
+    EncoderScorer::all(recipe.all_scorers(), &encoder_folders(order))?;
+    base.check_reward_models(reward_model_folders(order), Some(recipe), recipe.quantization)?;
     let mut adapters = order.reward_models.iter().chain(&order.init_adapter);
     if let Some((folder, earlier)) = &resumed
         && !adapters.any(|folder| base.weightless.contains(folder))

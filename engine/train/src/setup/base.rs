@@ -15,6 +15,7 @@ use fleetune_shared::model_spec::ModuleId;
 use fleetune_shared::recipe::Method;
 use fleetune_shared::{AdapterConfig, BlobHash, ModelSpec, Recipe, TrainOrder, TrainerEvent};
 
+use crate::encoder_folders::reward_model_folders;
 use crate::{EngineError, Observer, Result};
 
 /// Thread that loads the base model.
@@ -53,8 +54,7 @@ pub(super) fn read_ahead(
         && recipe.batching.micro_batch >= MAPPED_HEAD_ROWS_MIN
         && config.as_ref().is_some_and(|it| !it.use_dora && !it.init_lora_weights.changes_base());
     let ops = Arc::clone(ops);
-    let offloaded = offloads_embedding
-        .then(|| spec.shared_graph().modules[ModuleId::EMBEDDING.0].weight_name());
+    let offloaded = offloads_embedding.then(|| spec.modules()[ModuleId::EMBEDDING.0].weight_name());
     Ok(Some(thread::spawn(move || {
         // Computed before the weights are loaded, so that the memory use of both does not add up.
         let identity = ModelFingerprint::of(&path)?;
@@ -108,7 +108,7 @@ pub(crate) fn hash_of_models(order: &TrainOrder, spec: &ModelSpec) -> Result<Blo
     for size in fleetune_model::weight_file_sizes(&order.model)? {
         hasher.update(&size.to_le_bytes());
     }
-    for folder in &order.reward_models {
+    for folder in reward_model_folders(order) {
         if WholeRewardModel::read(folder)?.is_some() {
             continue;
         }

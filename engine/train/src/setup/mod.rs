@@ -2,6 +2,7 @@
 
 pub(crate) mod base;
 mod data;
+pub(crate) mod dropout;
 pub(crate) mod format;
 mod images;
 mod memory;
@@ -28,6 +29,7 @@ pub(crate) use self::data::{PromptData, TrainingData};
 use super::ends::Ends;
 use super::{Observer, compat, unsupported};
 use crate::checkpoint::state::State;
+use crate::encoder_folders::encoder_folders;
 use crate::optim::Optimizer;
 use crate::reward_check::RewardCheck;
 use crate::tasks::{TrainingTasks, try_scorers};
@@ -119,6 +121,9 @@ impl Setup {
         data.describe(&recipe, observer);
         if let Some(message) = fleetune_model::head_warning(&order.model, &spec)? {
             observer.event(TrainerEvent::Log { message });
+        }
+        if let Some(note) = dropout::dropout_note(&order.model, &recipe)? {
+            observer.notice(note);
         }
         let mut model = base::base(order, &recipe, weights, observer)?;
         model.neftune_noise_alpha = recipe.neftune_noise_alpha;
@@ -272,8 +277,13 @@ pub(crate) fn tasks(
     };
     let resolve = || ModelFormat::resolve(&order.model, None, None);
     let format = format.cloned().map_or_else(resolve, Ok).map_err(|it| it.at("`eval_tasks`"))?;
-    let (tasks, notes) =
-        TrainingTasks::load((path, limit), (recipe, settings.max_new_tokens), format, spec)?;
+    let (tasks, notes) = TrainingTasks::load(
+        (path, limit),
+        (recipe, settings.max_new_tokens),
+        format,
+        spec,
+        &encoder_folders(order),
+    )?;
     notes.iter().for_each(|line| observer.notice(Notice::from_line(line)));
     // Held-out rows have a note of their own.
     if settings.file().is_some() {

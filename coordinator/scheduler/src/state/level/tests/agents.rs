@@ -7,6 +7,7 @@ use fleetune_shared::{
 
 use super::{assume, job, submit};
 use crate::placement::{Policy, plan};
+use crate::state::jobs::host_need::HostNeed;
 use crate::state::{Addition, Command, Reply, State, Submitted};
 use crate::{Liveness, explain};
 
@@ -136,6 +137,20 @@ fn a_set_of_labels_needs_an_agent_that_has_the_filter() {
 }
 
 #[test]
+fn families_of_level_4_need_it_as_bases_and_as_reward_models() {
+    for (family, is_new) in
+        [("gpt2", true), ("gpt_neox", true), ("olmo2", true), ("phi", true), ("phi3", false)]
+    {
+        let mut base = job("");
+        base.model.model_type = family.into();
+        let rewards = serde_json::json!([{"model": "r", "config": base.model}]);
+        for spec in [base, job(&format!("task: grpo\nrewards: {rewards}"))] {
+            assert_eq!(Addition::level_of(Addition::in_job(&spec)) == 4, is_new, "{family}");
+        }
+    }
+}
+
+#[test]
 fn python_as_a_program_keeps_its_level() {
     let is_new = |it| Addition::in_job(&job(&format!("task: grpo\nrewards: [{it}]"))).is_some();
     assert_eq!(["{python: 'a.py:f'}", "{command: [python, a.py]}"].map(is_new), [true, false]);
@@ -158,6 +173,21 @@ fn modules_and_files_of_a_python_function_need_an_agent_of_level_3() {
     let imports = JobSpec { inputs, ..with("name: f") };
     let specs = [with("name: files"), with("files: [a.db]"), imports];
     assert_eq!(specs.map(|it| Addition::level_of(Addition::in_job(&it))), [2, 3, 3]);
+}
+
+#[test]
+fn encoders_need_an_agent_of_level_4_and_host_memory() {
+    let level = |spec: &JobSpec| Addition::level_of(Addition::in_job(spec));
+    for list in ["task: grpo\nrewards", "test_split_size: 2\nscorers"] {
+        let entries = ["model: a, label: b", "similarity: a", "chrf: label, name: similarity"];
+        assert_eq!(entries.map(|it| level(&job(&format!("{list}: [{{{it}}}]")))), [4, 4, 3]);
+    }
+    let name = "0a/encoder/model.safetensors".to_owned().try_into().unwrap();
+    let file = ArtifactFile { name, blob: BlobHash([1; 32]), bytes: ByteSize(100 << 20) };
+    let inputs = vec![Input { role: InputRole::Reward, file }];
+    let spec = JobSpec { work: Work::Eval(EvalSpec::default()), inputs, ..job("") };
+    assert_eq!(level(&spec), 4);
+    assert_eq!(HostNeed::of(&spec).on(Device::Cuda), ByteSize(456 << 20));
 }
 
 #[test]
