@@ -261,7 +261,8 @@ impl<'a> ImageReader<'a> {
     }
 }
 
-fn folder_of(file: &Path) -> &Path {
+/// Returns the folder of a file, which is `.` for a bare name.
+pub(crate) fn folder_of(file: &Path) -> &Path {
     file.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 

@@ -9,6 +9,7 @@ use serde_json::Value;
 
 use crate::literal::parse_literal;
 use crate::rows::Next;
+use crate::rows::image_cells::folder_of;
 use crate::rows::image_columns::{FOLDER, HASH};
 use crate::rows::options::FileOptions;
 use crate::{BasicError, Result};
@@ -72,7 +73,7 @@ fn add_paths(cell: &Value, paths: &mut Vec<String>) {
 /// # Errors
 /// If a folder cannot be listed, unless it is closed to the user.
 pub fn image_folders(file: &Path, paths: &[&str]) -> Result<Vec<String>> {
-    let own = file.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let own = folder_of(file);
     let paths = &paths[..paths.len().min(PATHS_MAX)];
     let count = |way: &str| paths.iter().filter(|it| own.join(way).join(it).is_file()).count();
     if paths.is_empty() || count("") > 0 {
