@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::answer::{Answer, Kind};
 use super::choice::{Basis, Choice, Role, Usage};
-use super::table::{Column, Table};
+use super::table::{Column, Row, Table};
 use super::words;
 
 /// Columns that a format reads beside the prompt.
@@ -121,24 +121,24 @@ fn add_reserved(choice: &mut Choice<'_>, table: &Table, reader: &RowReader) {
         };
         let Some(mut row) = column.example.as_deref().cloned() else { continue };
         row.insert("instruction".into(), json!("Why?"));
-        if reader
-            .read(&row)
-            .is_ok_and(|asked| asked.unread.iter().all(|name| words::key(name) != column.key()))
-        {
+        if reads_column(reader, &row, column) == Some(true) {
             (it.role, it.reason) = (Role::Prompt, "the format of the rows reads it".into());
             choice.reserved.push(it.name.clone());
         }
     }
 }
 
+/// Returns whether `reader` uses a column of `row`; `None` if it refuses the row.
+fn reads_column(reader: &RowReader, row: &Row, column: &Column) -> Option<bool> {
+    let asked = reader.read(row).ok()?;
+    Some(asked.unread.iter().all(|name| words::key(name) != column.key()))
+}
+
 fn usage(column: &Column, layout: &RowLayout, reader: &RowReader) -> (Role, &'static str) {
     let Some(row) = &column.example else { return (Role::LeftOut, "empty") };
     let named = named_role(column, layout);
-    let is_read = match reader.read(row) {
-        Ok(asked) => asked.unread.iter().all(|name| words::key(name) != column.key()),
-        // The check of the data reports the row, if training cannot read it either.
-        Err(_) => named.is_some(),
-    };
+    // The check of the data reports a refused row, if training cannot read it either.
+    let is_read = reads_column(reader, row, column).unwrap_or(named.is_some());
     match named {
         _ if !is_read => (Role::LeftOut, "the format of the rows does not read it"),
         Some(named) => named,
