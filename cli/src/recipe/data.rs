@@ -7,7 +7,7 @@ use std::sync::{Mutex, PoisonError};
 
 use fleetune_data::internal::{FileOptions, layout_warning, needs_image_folder};
 use fleetune_data::{
-    ClassNames, DataFolder, LocalFolder, Request, RowFiles, Selection, Subset, Wanted, class_names,
+    ClassNames, DataFolder, Request, RowFiles, Selection, Subset, Wanted, class_names,
     is_data_file, joined_with, released_files, select_with, temporary_slices,
 };
 use fleetune_hub::{HubError, Kind, Name, Snapshot};
@@ -16,6 +16,7 @@ use fleetune_shared::recipe::{EvalTasks, HeldOut};
 use fleetune_shared::{DataFiles, Notice, Recipe};
 
 use super::folders::{cache_folder, is_there, path_in};
+use super::listings::Listings;
 use super::names::{fetch_weights, result_in};
 use crate::Failure;
 use crate::context::Context;
@@ -34,6 +35,7 @@ pub(crate) struct DataSets {
     /// Folder that names are relative to.
     base: PathBuf,
     output: Output,
+    pub(crate) listings: Listings,
     found: Mutex<HashMap<Key, Selection>>,
     /// Commits of the sets that were found on the hub.
     commits: Mutex<HashMap<String, String>>,
@@ -75,6 +77,7 @@ impl DataSets {
         Self {
             base: base.to_owned(),
             output,
+            listings: Listings::default(),
             found: Mutex::default(),
             commits: Mutex::default(),
             generated: HashMap::new(),
@@ -118,7 +121,7 @@ impl DataSets {
     /// Returns whether a data set is a folder of this machine whose images need `image_folder`.
     pub(super) fn needs_image_folder(&self, name: &str) -> Result<bool, Failure> {
         let path = path_in(&self.base, self.own_split(name).0);
-        Ok(path.is_dir() && needs_image_folder(&mut LocalFolder::open(&path)?)?)
+        Ok(path.is_dir() && needs_image_folder(&mut self.listings.open(&path)?)?)
     }
 
     /// Returns all data files of a recipe. With `resumes`, also those that a release would have read.
@@ -232,7 +235,7 @@ impl DataSets {
         let wanted = Wanted::Split(split.unwrap_or(&data.split).to_owned());
         let trained =
             self.find(set, data.config.as_deref(), wanted, &FileOptions::of(recipe.keys()))?;
-        let mut folder = LocalFolder::open(&path)?;
+        let mut folder = self.listings.open(&path)?;
         let mut files = Vec::new();
         for name in trained.left_out.into_iter().filter(|name| is_for_tests(name)) {
             // The table of a folder of images is none of its files.
@@ -252,7 +255,7 @@ impl DataSets {
         let wanted = Wanted::Split(split.unwrap_or(&data.split).to_owned());
         let found = self.find(set, config, wanted, &FileOptions::of(recipe.keys()))?;
         match self.place(set) {
-            Place::Here(path) => Ok(layout_warning(&mut LocalFolder::open(&path)?, set, &found)?),
+            Place::Here(path) => Ok(layout_warning(&mut self.listings.open(&path)?, set, &found)?),
             Place::Hub(id, within) => {
                 let read = |snapshot: &mut Snapshot<'_>| {
                     layout_warning(
@@ -275,7 +278,7 @@ impl DataSets {
         let Some(file) = chosen.first() else { return Ok(ClassNames::new()) };
         match self.place(set) {
             Place::Here(path) => {
-                Ok(class_names(&mut LocalFolder::open(&path)?, file, config, set)?)
+                Ok(class_names(&mut self.listings.open(&path)?, file, config, set)?)
             }
             Place::Hub(id, within) => {
                 let read = |snapshot: &mut Snapshot<'_>| {
@@ -359,7 +362,7 @@ impl DataSets {
                 (with_hub(&self.output, |hub, shown| hub.read(&id, shown, read))?, false)
             }
             Place::Here(path) => {
-                let mut folder = LocalFolder::open(&path)?;
+                let mut folder = self.listings.open(&path)?;
                 let is_named = folder.is_one_split() && folder.names() == [path.to_string_lossy()];
                 if is_named {
                     require_file(&path)?;
@@ -396,7 +399,7 @@ impl DataSets {
             let files = match self.place(name) {
                 _ if self.own_split(name).1.is_some() => Vec::new(),
                 Place::Here(path) => {
-                    released_files(&mut LocalFolder::open(&path)?, false, config, split)?
+                    released_files(&mut self.listings.open(&path)?, false, config, split)?
                 }
                 // The releases kept the data sets that they had read here.
                 Place::Hub(id, _)

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use crate::{BasicError, Result};
 
@@ -45,11 +46,11 @@ pub(super) fn text<F: DataFolder>(folder: &mut F, name: &str) -> Result<Option<S
     Ok(Some(String::from_utf8_lossy(&bytes).into_owned()))
 }
 
-/// A file, a folder, or the matches of a pattern on this machine.
-#[derive(Debug)]
+/// A file, a folder, or the matches of a pattern on this machine. Clones share the listing.
+#[derive(Clone, Debug)]
 pub struct LocalFolder {
     root: PathBuf,
-    names: Vec<String>,
+    names: Arc<[String]>,
     is_one_split: bool,
 }
 
@@ -81,7 +82,7 @@ impl LocalFolder {
             names.sort();
         }
         let root = if is_one_split { PathBuf::new() } else { path.to_owned() };
-        Ok(Self { root, names, is_one_split })
+        Ok(Self { root, names: names.into(), is_one_split })
     }
 }
 

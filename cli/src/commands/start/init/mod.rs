@@ -63,7 +63,7 @@ use crate::commands::options::overwrite;
 use crate::context::{Context, block_on_to_the_end};
 use crate::hub::ModelFiles;
 use crate::output::{ImageSummary, Mode, Show, Style, sanitize_line};
-use crate::recipe::{Changes, RecipeOnDisk, ResolvedRecipe, SetArgs, absolute_name};
+use crate::recipe::{Changes, Listings, RecipeOnDisk, ResolvedRecipe, SetArgs, absolute_name};
 
 /// Write a recipe for a model and data that fits the fleet's GPUs.
 ///
@@ -150,6 +150,7 @@ impl Init {
         let target = Target::find(context, self.gpu.as_deref(), self.vram)?;
         let mut terminal = Terminal::of(output);
         let mut answers = Vec::new();
+        let listings = Listings::default();
         // Each answer starts over with its flags, so those flags alone give the same recipe.
         let (is_adapter, mut disk, planned, rows) = loop {
             let is_adapter = adapter::take_from_model(context, &mut draft)?;
@@ -160,6 +161,7 @@ impl Init {
                     .hint("start from json.yaml of `fleetune example --name methods`"));
             }
             block_on_to_the_end(disk.fetch(context, ModelFiles::Tokenizer))?;
+            disk.data.listings = listings.clone();
             if !draft.is_given(&["image_folder"]) && disk.needs_image_folder()? {
                 draft.put("image_folder", ".", "the images are the rows, and not the text files");
                 disk.file.image_folder = Some(".".into());

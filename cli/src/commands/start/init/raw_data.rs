@@ -3,13 +3,14 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use fleetune_data::{DataFolder, LocalFolder};
+use fleetune_data::DataFolder;
 use fleetune_images::internal::is_image_file;
 use fleetune_shared::Notice;
 use serde_json::Value;
 
 use super::table::{Column, is_code, text_of};
 use crate::Failure;
+use crate::recipe::Listings;
 
 const TABLE: &str = "for any other layout, write a CSV file with a header or a JSONL file, with one \
     example per row and the columns `instruction` and `output`, or `text` and `label`, or \
@@ -22,11 +23,11 @@ const LABEL_ROWS_MIN: usize = 10;
 const IMAGES_MIN: usize = 10;
 
 /// Returns the way to use the images in `data`, if it is a folder with many.
-pub(super) fn image_remedy(data: &Path) -> Result<Option<String>, Failure> {
+pub(super) fn image_remedy(data: &Path, listings: &Listings) -> Result<Option<String>, Failure> {
     if !data.is_dir() {
         return Ok(None);
     }
-    let folder = LocalFolder::open(data)?;
+    let folder = listings.open(data)?;
     let images = Vec::from_iter(folder.names().iter().filter(|it| is_image_file(it)));
     Ok((images.len() >= IMAGES_MIN).then(|| {
         format!(
@@ -120,7 +121,8 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         for n in 1..=IMAGES_MIN {
             std::fs::write(folder.path().join(format!("{n}.png")), "").unwrap();
-            assert_eq!(image_remedy(folder.path()).unwrap().is_some(), n == IMAGES_MIN);
+            let remedy = image_remedy(folder.path(), &Listings::default()).unwrap();
+            assert_eq!(remedy.is_some(), n == IMAGES_MIN);
         }
     }
 

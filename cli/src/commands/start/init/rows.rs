@@ -129,7 +129,7 @@ pub(super) fn describe(
     let mut prompting = planned.prompting(Prompting::default())?;
     let mut reader = FileOptions::of(recipe.keys()).for_layout(&prompting.layout).reader()?;
     let most = recipe.data.rows_max.map_or(COUNTED_MAX, |most| most.min(COUNTED_MAX));
-    let image_remedy = match raw_data::image_remedy(data)? {
+    let image_remedy = match raw_data::image_remedy(data, &disk.data.listings)? {
         Some(remedy) if tower(planned)?.is_ok() => Some(remedy),
         _ => None,
     };
@@ -294,7 +294,8 @@ fn describe_image_folder(
     files: &[PathBuf],
 ) -> Result<Vec<String>, Failure> {
     let Some(file) = files.first() else { return Ok(Vec::new()) };
-    if draft.is_given(&["image_folder"]) {
+    // The configuration rules out a text model, while `tower` loads the tokenizer.
+    if planned.spec.features.wrapper.is_none() || draft.is_given(&["image_folder"]) {
         return Ok(Vec::new());
     }
     let folders = image_folders_of(file, &FileOptions::of(draft.recipe()?.keys()))?;
