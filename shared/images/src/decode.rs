@@ -12,10 +12,13 @@ use crate::formats::{format_names, is_read};
 use crate::loss::{self, Loss};
 use crate::orientation::{self, swaps_sides};
 use crate::pixels::Pixels;
-use crate::tiff_file::Tiles;
+use crate::tiff_file::{Tiles, tiled_pixels};
 
 /// Bytes of a pixel with four channels of 16 bits.
 const PIXEL_BYTES_MAX: u64 = 8;
+/// Most pixels in the tiles of a TIFF file, whose padding is decoded too. Tiles that fit in the image
+/// at most double each side.
+const TILED_PIXELS_MAX: u64 = 4 * IMAGE_PIXELS_MAX;
 
 /// Properties of an image that its header gives.
 #[derive(Clone, Copy, Debug)]
@@ -54,6 +57,15 @@ impl Header {
             let most = IMAGE_PIXELS_MAX / 1_000_000;
             return Err(format!(
                 "the image has {width} × {height} pixels, expected 1 to {most} million; save it smaller"
+            ));
+        }
+        if format == ImageFormat::Tiff
+            && guarded(format, || tiled_pixels(bytes))? > TILED_PIXELS_MAX
+        {
+            let most = TILED_PIXELS_MAX / 1_000_000;
+            return Err(format!(
+                "the image has {width} × {height} pixels, but its tiles have more than {most} \
+                 million; save it with smaller tiles, or as PNG"
             ));
         }
         if format == ImageFormat::Jpeg && !reaches_end_marker(bytes) {

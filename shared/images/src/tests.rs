@@ -137,6 +137,43 @@ fn a_cut_file_is_refused_in_every_format() {
     assert!(check(b"<svg/>").unwrap_err().contains("no PNG, JPEG, WebP, GIF, BMP or TIFF;"));
 }
 
+/// Returns the header of a grey TIFF file that is one pixel wide, with `tiles` of 1,000,000 × 16 pixels.
+fn header_with_wide_tiles(tiles: u32) -> Vec<u8> {
+    use tiff::tags::Tag;
+
+    let mut bytes = b"II*\0".to_vec();
+    bytes.extend((8 + 4 * tiles).to_le_bytes());
+    // This array at byte 8 is both the offsets and the lengths of the tiles.
+    bytes.extend(8_u32.to_le_bytes().repeat(tiles as usize));
+    let entries: [(Tag, u32, u32); 8] = [
+        (Tag::ImageWidth, 1, 1),
+        (Tag::ImageLength, 1, 16 * tiles),
+        (Tag::BitsPerSample, 1, 8),
+        (Tag::PhotometricInterpretation, 1, 1),
+        (Tag::TileWidth, 1, 1_000_000),
+        (Tag::TileLength, 1, 16),
+        (Tag::TileOffsets, tiles, 8),
+        (Tag::TileByteCounts, tiles, 8),
+    ];
+    bytes.extend((entries.len() as u16).to_le_bytes());
+    for (tag, count, value) in entries {
+        bytes.extend(tag.to_u16().to_le_bytes());
+        bytes.extend(tiff::tags::Type::LONG.to_u16().to_le_bytes());
+        bytes.extend(count.to_le_bytes());
+        bytes.extend(value.to_le_bytes());
+    }
+    bytes.extend([0_u8; 4]);
+    bytes
+}
+
+#[test]
+fn tiles_with_too_much_padding_are_refused_from_the_header() {
+    let read = |tiles| crate::decode::Header::read(&header_with_wide_tiles(tiles));
+    assert_eq!(read(25).unwrap().size, Size { width: 1, height: 400 });
+    let refusal = read(26).unwrap_err();
+    assert!(refusal.contains("1 × 416 pixels, but its tiles have more than 400"), "{refusal}");
+}
+
 #[test]
 fn a_huge_image_is_refused_from_its_header() {
     let mut bmp = file("plain.bmp");

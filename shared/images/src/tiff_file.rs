@@ -22,6 +22,18 @@ pub(crate) fn failed(error: TiffError) -> ImageError {
     ImageError::Decoding(DecodingError::new(ImageFormat::Tiff.into(), error))
 }
 
+/// Returns the pixels of all tiles of the first page, with their padding; 0 if it has strips.
+pub(crate) fn tiled_pixels(bytes: &[u8]) -> ImageResult<u64> {
+    let mut file = open(bytes)?;
+    if file.get_chunk_type() != ChunkType::Tile {
+        return Ok(0);
+    }
+    let (width, height) = file.dimensions().map_err(failed)?;
+    let (tile_width, tile_height) = file.chunk_dimensions();
+    let padded = |side: u32, tile: u32| u64::from(side).next_multiple_of(u64::from(tile));
+    Ok(padded(width, tile_width).saturating_mul(padded(height, tile_height)))
+}
+
 /// Decoder that reads one tile at a time (TIFF 6.0, section 15).
 ///
 /// Asked for a whole image, `tiff` 0.11 reads tiles line by line, which can fail with LZW. It also panics
