@@ -167,8 +167,37 @@ impl AttemptReporter {
         let _ = self.to_session.send(message).await;
     }
 
-    /// Uploads files of a folder, however long the coordinator is unreachable.
+    /// Uploads files of a folder, and returns them in the order of `names`.
+    ///
+    /// With a `local_store` the time goes into hashes and syncs, so the largest file is uploaded
+    /// concurrently with the others. On a network they would only compete for its bandwidth.
     async fn upload(
+        &self,
+        client: &Client,
+        folder: &Path,
+        names: &[FileName],
+        local_store: Option<&Path>,
+    ) -> Result<Vec<ArtifactFile>, DeliveryError> {
+        if local_store.is_none() {
+            return self.upload_in_turn(client, folder, names, None).await;
+        }
+        let size = |name: &FileName| match fs::metadata(folder.join(name.as_str())) {
+            Ok(found) => Ok(found.len()),
+            Err(error) => Err(DeliveryError(format!("uploading {name}: {error}"))),
+        };
+        let sizes = names.iter().map(size).collect::<Result<Vec<_>, _>>()?;
+        let (largest, others) = split_largest(names, &sizes);
+        let (mut files, rest) = tokio::try_join!(
+            Box::pin(self.upload_in_turn(client, folder, &largest, local_store)),
+            Box::pin(self.upload_in_turn(client, folder, &others, local_store)),
+        )?;
+        files.extend(rest);
+        files.sort_by_cached_key(|file| names.iter().position(|name| *name == file.name));
+        Ok(files)
+    }
+
+    /// Uploads files of a folder one after another, however long the coordinator is unreachable.
+    async fn upload_in_turn(
         &self,
         client: &Client,
         folder: &Path,
@@ -200,6 +229,18 @@ impl AttemptReporter {
         let named = names.iter().cloned().zip(uploaded);
         Ok(named.map(|(name, (blob, bytes))| ArtifactFile { name, blob, bytes }).collect())
     }
+}
+
+/// Splits `names` into the files of the largest size, if those are linked, and the others. Equal files
+/// thus stay together, as a store takes only one upload of a blob at a time. `sizes` are in bytes.
+fn split_largest<T: Clone>(names: &[T], sizes: &[u64]) -> (Vec<T>, Vec<T>) {
+    let most = sizes.iter().copied().fold(LINKED_BYTES_MIN, u64::max);
+    let (mut largest, mut others) = (Vec::new(), Vec::new());
+    for (name, size) in names.iter().zip(sizes) {
+        let part = if *size == most { &mut largest } else { &mut others };
+        part.push(name.clone());
+    }
+    (largest, others)
 }
 
 /// Uploads as [`Client::upload_next`] does, but links a large file into `local_store` if it can.
@@ -246,4 +287,17 @@ pub(super) async fn should_retry(waiting: &mut Waiting, error: &ClientError) -> 
 /// Returns the pause before a retry. It doubles with every refusal.
 fn retry_delay(refusals: u32) -> Duration {
     PAUSE.saturating_mul(2_u32.saturating_pow(refusals)).min(PAUSE_MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn files_of_equal_size_are_never_uploaded_concurrently() {
+        let split = |mib: [u64; 3]| split_largest(&['a', 'b', 'c'], &mib.map(|it| it << 20));
+        assert_eq!(split([19, 38, 19]), (vec!['b'], vec!['a', 'c']));
+        assert_eq!(split([19, 0, 19]), (vec!['a', 'c'], vec!['b']));
+        assert_eq!(split([0, 1, 0]), (vec![], vec!['a', 'b', 'c']));
+    }
 }
