@@ -9,6 +9,7 @@ use std::sync::Arc;
 use fleetune_rewards::internal::ServedModels;
 use fleetune_shared::internal::HasScorers;
 use fleetune_shared::{ByteSize, Device, TrainOrder, TrainerEvent};
+use fleetune_train::internal::KnownHashes;
 
 use crate::order::{Order, OrderedWork};
 use crate::runner::{Launch, Process, RewardSetup, TrainerOutcome, finish};
@@ -67,6 +68,7 @@ pub async fn train_with_models(
             .unwrap_or(ByteSize(u64::MAX)),
         folders: None,
         inputs: None,
+        hashes: KnownHashes::default(),
         work: OrderedWork::Train(Box::new(order)),
     };
     let file = tempfile::NamedTempFile::new()?;

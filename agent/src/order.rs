@@ -11,6 +11,7 @@ use fleetune_shared::{
     ByteSize, DecodeLimits, Device, EvalOrder, InputRole, JobFolder, MergeOnto, MergeOrder, Scores,
     TrainOrder, TrainerEvent, Work,
 };
+use fleetune_train::internal::KnownHashes;
 use serde::{Deserialize, Serialize};
 
 /// Order for a trainer. The path of its JSON file is the trainer's only argument.
@@ -25,6 +26,9 @@ pub(crate) struct Order {
     /// Folder with the inputs, which a trainer with `folders` may read but not change.
     #[serde(default)]
     pub(crate) inputs: Option<PathBuf>,
+    /// Hashes of the model's files that the agent has verified. Agents before 0.6.0 give none.
+    #[serde(default)]
+    pub(crate) hashes: KnownHashes,
     pub(crate) work: OrderedWork,
 }
 

@@ -5,6 +5,7 @@ use std::{fs, io};
 
 use fleetune_compute::EngineError;
 use fleetune_shared::{BasicError, ByteSize, Device, FailureKind, JobFolder, Notice, TrainerEvent};
+use fleetune_train::internal::KnownHashes;
 use fleetune_train::preflight::Preflight;
 use fleetune_train::tasks::EvalOptions;
 use serde::Deserialize;
@@ -49,6 +50,7 @@ pub async fn preflight_confined(
         memory_bytes_limit: MEMORY_BYTES,
         folders: Some(vec![out.clone()]),
         inputs: Some(root.to_owned()),
+        hashes: KnownHashes::default(),
         work: OrderedWork::Preflight { jobs, out: out.clone() },
     };
     // The order of a sweep has megabytes.

@@ -27,8 +27,9 @@ use fleetune_shared::internal::ScorerRole;
 use fleetune_shared::phase::PhaseLog;
 use fleetune_shared::progress;
 use fleetune_shared::{ByteSize, FailureKind, RewardRequest, Scores, TrainSummary, TrainerEvent};
+use fleetune_train::Observer;
+use fleetune_train::internal::train_with_hashes;
 use fleetune_train::tasks::{EvalOptions, evaluate_with};
-use fleetune_train::{Observer, train};
 use nix::sys::signal::{SigSet, Signal};
 use serde::Serialize;
 use serde_json::{Map, Value};
@@ -188,7 +189,7 @@ fn write_request(json: &[u8]) -> io::Result<()> {
 
 fn execute(order: &Order, observer: &mut StdoutObserver) -> fleetune_compute::Result<TrainSummary> {
     match &order.work {
-        OrderedWork::Train(order) => train(order, observer),
+        OrderedWork::Train(training) => train_with_hashes(training, &order.hashes, observer),
         OrderedWork::Loop(order) => loop_socket::run(order, Arc::clone(&observer.stop), observer),
         OrderedWork::Eval { order, options } => {
             let options = options.as_deref().map(EvalOptions::read).transpose()?;

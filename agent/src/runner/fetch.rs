@@ -11,6 +11,7 @@ use fleetune_shared::{
     JobSpec, ModelSpec, Source, Work,
 };
 use fleetune_train::host_memory;
+use fleetune_train::internal::KnownHashes;
 
 use super::progress::with_progress;
 use super::quantized_base::{self, QuantizedBase};
@@ -82,6 +83,7 @@ impl Start {
             memory_bytes_limit: ByteSize(own.0.saturating_add(encoder_memory(&self.spec.inputs).0)),
             folders: Some(folders),
             inputs: Some(workspace.root().to_owned()),
+            hashes: model_hashes(&job, device),
             work,
         };
         let path = workspace.path("order.json");
@@ -147,6 +149,15 @@ pub(super) async fn fetch(
         reporter.log(format!("{inputs} input files in place, {}", ByteSize(bytes))).await;
     }
     start.write_order(workspace, device, cache.tokens()).map_err(io)
+}
+
+/// Returns the hashes of the model's files that [`fetch`] verifies and links. It leaves out weights
+/// that a quantised base may replace under the same name.
+fn model_hashes(job: &JobFolder, device: Device) -> KnownHashes {
+    let replaced = QuantizedBase::of(job.spec(), device).map(|it| it.replaced).unwrap_or_default();
+    let model = job.spec().inputs.iter().filter(|input| input.role == InputRole::Model);
+    let linked = model.filter(|input| !replaced.contains(&&input.file));
+    linked.map(|input| (job.path_of(input), input.file.blob)).collect()
 }
 
 /// Returns the limit of a child's host memory, given the job's reservation on `device`.
@@ -280,6 +291,31 @@ mod tests {
     use fleetune_shared::Recipe;
 
     use super::*;
+
+    #[test]
+    fn a_quantised_base_does_not_get_the_hash_of_its_source() {
+        let config = fleetune_estimate::known_config("llama-3.1-8b").unwrap();
+        let model = ModelSpec::from_hf_config(&config).unwrap();
+        let files = [("config.json", BlobHash([1; 32])), ("model.safetensors", BlobHash([2; 32]))];
+        for (is_quantized, listed) in [(false, 2), (true, 1)] {
+            let keys =
+                format!("model_name_or_path: m\ndataset_name: d\nload_in_4bit: {is_quantized}");
+            let work = Work::Train { recipe: Box::new(Recipe::read(&keys).unwrap()) };
+            let inputs = files.map(|(name, blob)| {
+                let name = name.to_owned().try_into().unwrap();
+                let file = ArtifactFile { name, blob, bytes: ByteSize(1 << 30) };
+                Input { role: InputRole::Model, file }
+            });
+            let spec = JobSpec::new("job".into(), work, Vec::from(inputs), model.clone());
+            let job = JobFolder::new(PathBuf::from("attempt"), spec, false);
+            let expected: KnownHashes = files[..listed]
+                .iter()
+                .map(|&(name, blob)| (job.model().join(name), blob))
+                .collect();
+            let text = serde_json::to_string(&model_hashes(&job, Device::Cpu)).unwrap();
+            assert_eq!(serde_json::from_str::<KnownHashes>(&text).unwrap(), expected);
+        }
+    }
 
     #[test]
     fn a_trainer_may_lock_host_memory_beyond_its_reservation() {

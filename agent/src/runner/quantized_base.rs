@@ -11,6 +11,7 @@ use fleetune_shared::recipe::{FourBit, Quantization};
 use fleetune_shared::{
     ArtifactFile, BlobHash, ByteSize, Device, InputRole, JobSpec, TrainerEvent, Work,
 };
+use fleetune_train::internal::KnownHashes;
 use serde_json::json;
 use tokio::time::{Instant, timeout_at};
 
@@ -88,6 +89,7 @@ impl<'a> QuantizedBase<'a> {
             memory_bytes_limit: ByteSize(u64::MAX),
             folders: Some(vec![out.clone()]),
             inputs: Some(folder.to_owned()),
+            hashes: KnownHashes::default(),
             work: OrderedWork::Quantize { model, how, out: out.join(FILE) },
         };
         fs::create_dir_all(&out).and_then(|()| order.write(&path)).map_err(io)?;

@@ -15,7 +15,8 @@ use fleetune_shared::internal::vision::HasVision;
 use fleetune_shared::phase::Phase;
 use fleetune_shared::{AdapterConfig, TrainOrder};
 
-use crate::checkpoint::{hash_of_adapter, hash_of_file};
+use super::known_hashes::KnownHashes;
+use crate::checkpoint::hash_of_adapter;
 use crate::setup::Setup;
 use crate::{EngineError, Result};
 
@@ -25,8 +26,14 @@ use crate::{EngineError, Result};
 pub(crate) struct CacheKey(Hasher);
 
 impl CacheKey {
-    /// Hashes the program, the devices and the initial model of a run. Reads all of the model's files.
-    pub(super) fn of_run(order: &TrainOrder, setup: &Setup, model: &Model) -> Result<Self> {
+    /// Hashes the program, the devices and the initial model of a run. Reads the model's files
+    /// that `known` lacks.
+    pub(super) fn of_run(
+        order: &TrainOrder,
+        setup: &Setup,
+        model: &Model,
+        known: &KnownHashes,
+    ) -> Result<Self> {
         let _phase = Phase::begin("identifying the base model", 0);
         let (mut key, recipe) = (Self::default(), &setup.recipe);
         let (program, cpu) = (Path::new("/proc/self/exe"), Path::new("/proc/cpuinfo"));
@@ -40,7 +47,7 @@ impl CacheKey {
 
         // The model's fingerprint would not do: it covers only three blocks.
         for file in fleetune_model::files_of(&order.model)? {
-            key.add(hash_of_file(&file)?);
+            key.add(known.of_file(&file)?);
         }
         key.add(order.init_adapter.as_deref().map(hash_of_adapter).transpose()?);
         let unnamed = |config| AdapterConfig { base_model_name_or_path: None, ..config };

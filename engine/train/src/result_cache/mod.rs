@@ -13,6 +13,7 @@
 //! cache is a warning, and the run computes the values.
 
 mod key;
+mod known_hashes;
 
 use std::cell::{Cell, OnceCell};
 use std::collections::BTreeMap;
@@ -30,6 +31,7 @@ use fleetune_shared::{Notice, TrainOrder};
 use tempfile::NamedTempFile;
 
 pub(crate) use self::key::CacheKey;
+pub use self::known_hashes::KnownHashes;
 use crate::Observer;
 use crate::setup::Setup;
 use crate::step_source::Metrics;
@@ -56,6 +58,7 @@ impl ResultCache {
         order: &TrainOrder,
         setup: &Setup,
         model: &Model,
+        known: &KnownHashes,
         is_new: bool,
         observer: &mut dyn Observer,
     ) -> Option<Self> {
@@ -64,7 +67,7 @@ impl ResultCache {
         // Random weights have no fingerprint, and no files to hash.
         let folder =
             order.data.cache.clone().filter(|_| has_results && model.fingerprint.is_some())?;
-        match CacheKey::of_run(order, setup, model) {
+        match CacheKey::of_run(order, setup, model, known) {
             Ok(key) => Some(Self {
                 folder,
                 key: key.hash(),

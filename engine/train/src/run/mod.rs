@@ -14,6 +14,7 @@ use fleetune_shared::{TrainOrder, TrainSummary};
 pub(crate) use self::checkpoints::OPTIMIZER;
 pub(crate) use self::start::Start;
 pub(crate) use self::summary::{Timing, summary};
+use crate::result_cache::KnownHashes;
 use crate::setup::Setup;
 use crate::{Observer, Result};
 
@@ -36,6 +37,19 @@ use crate::{Observer, Result};
 /// [`TrainerEvent::Failed`]: fleetune_shared::TrainerEvent::Failed
 /// [`TrainerEvent::Paused`]: fleetune_shared::TrainerEvent::Paused
 pub fn train(order: &TrainOrder, observer: &mut dyn Observer) -> Result<TrainSummary> {
+    train_with_hashes(order, &KnownHashes::default(), observer)
+}
+
+/// Runs an order as [`train`] does, and finds cached results by the `known` hashes of the model's
+/// files.
+///
+/// # Errors
+/// As [`train`].
+pub fn train_with_hashes(
+    order: &TrainOrder,
+    known: &KnownHashes,
+    observer: &mut dyn Observer,
+) -> Result<TrainSummary> {
     let start = Start::of(order, observer)?;
     if order.recipe.kind().makes_rows() {
         let resume = start.checkpoint().zip(start.earlier().cloned());
@@ -43,7 +57,7 @@ pub fn train(order: &TrainOrder, observer: &mut dyn Observer) -> Result<TrainSum
     }
     let (setup, model) =
         Setup::of(order, start.ops.clone(), start.earlier(), start.passes()?, observer)?;
-    let mut run = open::open(order, &setup, model, &start, observer)?;
+    let mut run = open::open(order, &setup, model, &start, known, observer)?;
     let trained = run.train(start.begun, observer);
     run.source.log_end(run.state.step, observer);
     match trained {

@@ -18,7 +18,7 @@ use crate::kept_answers::KeptAnswers;
 use crate::metrics::{METRICS, StepLog};
 use crate::pause::pause_step;
 use crate::prompt_sharing::{self, PromptSharing};
-use crate::result_cache::ResultCache;
+use crate::result_cache::{KnownHashes, ResultCache};
 use crate::rollout::Rollouts;
 use crate::setup::{Setup, TrainingData};
 use crate::step_source::StepSource;
@@ -31,6 +31,7 @@ pub(super) fn open<'a>(
     setup: &'a Setup,
     mut model: Model,
     start: &Start,
+    known: &KnownHashes,
     observer: &mut dyn Observer,
 ) -> Result<Run<'a>> {
     let recipe = &setup.recipe;
@@ -51,7 +52,7 @@ pub(super) fn open<'a>(
             let sharing = PromptSharing::of(inputs.shared_prompts, setup, &model, order.device);
             let passes = (&setup.plan, sharing);
             let resumed = folder.map(|_| state.cursor);
-            let cache = ResultCache::open(order, setup, &model, folder.is_none(), observer);
+            let cache = ResultCache::open(order, setup, &model, known, folder.is_none(), observer);
             Box::new(DatasetSteps::open(order, recipe, passes, rows, resumed, checks_gpu, cache)?)
         }
         TrainingData::Prompts(prompts) => {

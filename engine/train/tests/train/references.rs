@@ -4,7 +4,8 @@ use std::cell::Cell;
 use std::path::Path;
 
 use fleetune_compute::EngineError;
-use fleetune_shared::TrainerEvent;
+use fleetune_shared::{BlobHash, TrainerEvent};
+use fleetune_train::internal::{KnownHashes, train_with_hashes};
 use fleetune_train::{Observer, train};
 use serde_json::{Value, json};
 
@@ -158,6 +159,22 @@ fn outcome(scenario: &Scenario) -> (Watch, (Vec<u64>, blake3::Hash)) {
         bits.extend(names.iter().filter_map(|name| step.extra.get(*name)).map(|it| it.to_bits()));
     }
     (watch, (bits, blake3::hash(&scenario.bytes(ADAPTER))))
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_known_hash_stands_for_the_content_of_its_file() {
+    let (cache, keys) = (tempfile::tempdir().unwrap(), json!({"precompute_ref_log_probs": true}));
+    let first = cached(&keys, Some(cache.path()));
+    first.steps();
+    let weights = first.order.model.join("model.safetensors");
+    let own = BlobHash(blake3::hash(&std::fs::read(&weights).unwrap()).into());
+    for (hash, hits) in [(own, true), (BlobHash([0; 32]), false)] {
+        let known: KnownHashes = std::iter::once((weights.clone(), hash)).collect();
+        let (scenario, mut watch) = (cached(&keys, Some(cache.path())), Watch::default());
+        train_with_hashes(&scenario.order, &known, &mut watch).unwrap();
+        assert_eq!(watch.logged("from the cache"), hits);
+    }
 }
 
 #[test]
