@@ -22,6 +22,7 @@ mod inputs;
 mod judges;
 mod known_hashes;
 mod known_images;
+mod listings;
 mod names;
 mod packed_rows;
 mod pinned;
@@ -47,6 +48,7 @@ pub(crate) use folders::{absolute_name, cache_folder};
 pub(crate) use hub_model::ModelSource;
 pub(crate) use inputs::{InputFile, Origin, python_project};
 pub(crate) use judges::{judges_of, pin_judges, pinned_scorers, served_models};
+pub(crate) use listings::Listings;
 pub(crate) use names::{
     adapter_path, fetch_adapter, fetch_weights, has_known_sizes, local_path, named_path, result_in,
 };
