@@ -125,11 +125,7 @@ pub(super) async fn fetch(
     }
     let (fetcher, job) = (Fetcher { start, context, reporter }, start.folder_in(workspace));
     let base = QuantizedBase::of(&start.spec, device);
-    let is_replaced = |input: &&Input| {
-        let replaced = base.iter().flat_map(|base| &base.replaced);
-        input.role == InputRole::Model && replaced.into_iter().any(|file| **file == input.file)
-    };
-    for input in start.spec.inputs.iter().filter(|input| !is_replaced(input)) {
+    for input in linked_inputs(&start.spec, base.as_ref()) {
         fetcher.link(&input.file, &job.folder_of(input.role), CachePolicy::Keep).await?;
     }
     if let Some(base) = &base {
@@ -151,13 +147,21 @@ pub(super) async fn fetch(
     start.write_order(workspace, device, cache.tokens()).map_err(io)
 }
 
-/// Returns the hashes of the model's files that [`fetch`] verifies and links. It leaves out weights
-/// that a quantised base may replace under the same name.
+/// Returns the inputs that [`fetch`] verifies and links: all but the weights that a quantised `base`
+/// may replace under the same name.
+fn linked_inputs<'a>(spec: &'a JobSpec, base: Option<&QuantizedBase<'_>>) -> Vec<&'a Input> {
+    let is_replaced = |input: &Input| {
+        input.role == InputRole::Model
+            && base.is_some_and(|base| base.replaced.contains(&&input.file))
+    };
+    spec.inputs.iter().filter(|input| !is_replaced(input)).collect()
+}
+
+/// Returns the hashes of the model's files among [`linked_inputs`].
 fn model_hashes(job: &JobFolder, device: Device) -> KnownHashes {
-    let replaced = QuantizedBase::of(job.spec(), device).map(|it| it.replaced).unwrap_or_default();
-    let model = job.spec().inputs.iter().filter(|input| input.role == InputRole::Model);
-    let linked = model.filter(|input| !replaced.contains(&&input.file));
-    linked.map(|input| (job.path_of(input), input.file.blob)).collect()
+    let linked = linked_inputs(job.spec(), QuantizedBase::of(job.spec(), device).as_ref());
+    let model = linked.into_iter().filter(|input| input.role == InputRole::Model);
+    model.map(|input| (job.path_of(input), input.file.blob)).collect()
 }
 
 /// Returns the limit of a child's host memory, given the job's reservation on `device`.
