@@ -2,7 +2,9 @@
 //! checkpoints.
 
 use std::fs::{self, File};
+use std::panic::resume_unwind;
 use std::path::Path;
+use std::thread;
 
 use fleetune_shared::loop_commands::FILE_PREFIX;
 use fleetune_shared::progress::ProgressReader;
@@ -27,24 +29,37 @@ pub(crate) fn file_names(folder: &Path) -> Result<Vec<String>> {
 /// returns.
 pub(super) fn write(folder: &Path, step: u64) -> Result<()> {
     let names = file_names(folder)?;
-    let mut files = Vec::with_capacity(names.len());
-    for name in names {
-        let path = folder.join(&name);
-        let io = |e| EngineError::io(&path, e);
-        File::open(&path).and_then(|file| file.sync_all()).map_err(io)?;
-        let (blob, bytes) = hash(&path)?;
-        let name = FileName::try_from(name).map_err(|e| io(std::io::Error::other(e)))?;
-        files.push(ArtifactFile { name, blob, bytes });
-    }
+    // Syncs wait for the disk, while hashes need the CPU.
+    let files = thread::scope(|scope| -> Result<Vec<ArtifactFile>> {
+        let sync_files = || names.iter().try_for_each(|name| sync(&folder.join(name)));
+        let syncing = thread::Builder::new().spawn_scoped(scope, sync_files);
+        let files = names.iter().map(|name| entry_of(folder, name)).collect();
+        match syncing {
+            Ok(syncing) => syncing.join().unwrap_or_else(|panic| resume_unwind(panic))?,
+            // A run at its memory limit may get no thread, but still needs its checkpoint.
+            Err(_) => sync_files()?,
+        }
+        files
+    })?;
     let path = folder.join(MANIFEST);
     let artifact = Artifact { kind: ArtifactKind::Checkpoint, step, files };
     let text = serde_json::to_vec_pretty(&artifact).map_err(std::io::Error::other);
-    text.and_then(|text| {
-        fs::write(&path, text)?;
-        File::open(&path)?.sync_all()?;
-        File::open(folder)?.sync_all()
-    })
-    .map_err(|e| EngineError::io(&path, e))
+    text.and_then(|text| fs::write(&path, text)).map_err(|e| EngineError::io(&path, e))?;
+    sync(&path)?;
+    sync(folder)
+}
+
+fn sync(path: &Path) -> Result<()> {
+    File::open(path).and_then(|file| file.sync_all()).map_err(|e| EngineError::io(path, e))
+}
+
+/// Hashes the file `name` of `folder`.
+fn entry_of(folder: &Path, name: &str) -> Result<ArtifactFile> {
+    let path = folder.join(name);
+    let (blob, bytes) = hash(&path)?;
+    let name = FileName::try_from(name.to_owned())
+        .map_err(|e| EngineError::io(&path, std::io::Error::other(e)))?;
+    Ok(ArtifactFile { name, blob, bytes })
 }
 
 /// Returns whether `folder` contains a checkpoint, complete or not.
@@ -101,4 +116,21 @@ pub(super) fn hash(path: &Path) -> Result<(BlobHash, ByteSize)> {
     });
     read.map_err(|e| EngineError::io(path, e))?;
     Ok((BlobHash(*hasher.finalize().as_bytes()), ByteSize(hasher.count())))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_sync_leaves_no_manifest() {
+        let folder = tempfile::tempdir().unwrap();
+        let weights = folder.path().join("weights");
+        // This device can be read, but not synced.
+        std::os::unix::fs::symlink("/dev/null", &weights).unwrap();
+        assert_eq!(hash(&weights).unwrap().1, ByteSize(0));
+        let error = write(folder.path(), 1).unwrap_err().to_string();
+        assert!(error.contains("weights"), "{error}");
+        assert!(!exists(folder.path()));
+    }
 }
