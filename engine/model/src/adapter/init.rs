@@ -9,6 +9,7 @@ use fleetune_spec::recipe::LoraInit;
 use fleetune_spec::{AdapterConfig, ModelSpec};
 use rand_chacha::ChaCha12Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};
+use rayon::prelude::*;
 
 use super::copies::copies;
 use super::placeholder::placeholder;
@@ -23,17 +24,16 @@ const TOWER_STREAMS: u64 = 1 << 32;
 
 impl Adapter {
     /// Creates a new adapter. Each module has its own random stream of `seed`, so its values do not
-    /// depend on the other adapted modules. [`crate::Model::attach`] computes values that
+    /// depend on the number of threads. [`crate::Model::attach`] computes values that
     /// depend on the base weight (magnitudes, PiSSA, OLoRA).
     ///
     /// # Errors
     /// If the configuration selects no module of the model, or an unsupported initialisation.
     pub fn initialize(spec: &ModelSpec, config: AdapterConfig, seed: u64) -> Result<Self> {
         let (config, layout) = plan(spec, config)?;
-        let mut layers = BTreeMap::new();
-        for (stream, module) in (0..).zip(&layout.modules) {
+        let layer = |(stream, module): (usize, &AdaptedModule)| -> Result<(String, Layer)> {
             let mut rng = ChaCha12Rng::seed_from_u64(seed);
-            rng.set_stream(stream);
+            rng.set_stream(stream as u64);
             let layer = match module.shape {
                 AdapterShape::Scale { feedforward } => {
                     let shape = scale_shape(module, feedforward);
@@ -44,8 +44,10 @@ impl Adapter {
                     Layer::Lora(lora(&config, module, r, scaling, &mut rng)?)
                 }
             };
-            layers.insert(module.name.clone(), layer);
-        }
+            Ok((module.name.clone(), layer))
+        };
+        let layers = layout.modules.par_iter().enumerate().map(layer);
+        let layers = layers.collect::<Result<BTreeMap<_, _>>>()?;
         Ok(Self::of(config, layers, None))
     }
 

@@ -70,6 +70,22 @@ fn the_seed_decides_how_an_adapter_begins() {
 }
 
 #[test]
+fn a_new_adapter_does_not_depend_on_the_number_of_threads() {
+    let spec = tiny().spec().clone();
+    let drawn = |threads| {
+        let pool = rayon::ThreadPoolBuilder::new().num_threads(threads).build().unwrap();
+        let adapter = pool.install(|| Adapter::initialize(&spec, lora(), 3)).unwrap();
+        [0, 1].map(|block| match adapter.layer(&format!("model.layers.{block}.mlp.down_proj")) {
+            Some(Layer::Lora(pair)) => pair.a.host().to_vec2::<f32>().unwrap(),
+            other => panic!("{other:?}"),
+        })
+    };
+    let serial = drawn(1);
+    assert_ne!(serial[0], serial[1]);
+    assert_eq!(drawn(4), serial);
+}
+
+#[test]
 fn peft_adapter_round_trips() {
     let adapter = adapter::load(&fixture(PEFT)).unwrap();
     let config = adapter.config().clone();
