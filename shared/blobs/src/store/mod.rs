@@ -287,10 +287,9 @@ impl BlobStore {
     /// Returns the folder of a complete blob's file, and creates it if it is missing.
     fn shard_of<'a>(&'a self, whole: &'a Path) -> Result<&'a Path, BlobError> {
         let shard = whole.parent().unwrap_or(&self.folder);
-        if !shard.exists() {
-            fs::create_dir_all(shard).map_err(io_error("create", shard))?;
-            sync_folder(self.whole.root())?;
-        }
+        fs::create_dir_all(shard).map_err(io_error("create", shard))?;
+        // A concurrent upload may have created the folder, and not synced it yet.
+        sync_folder(self.whole.root())?;
         Ok(shard)
     }
 }
