@@ -37,6 +37,16 @@ fn a_wrong_kernel_costs_only_the_operations_that_need_it() {
 
 #[test]
 #[ignore = "needs a C++ compiler"]
+fn opening_bans_a_wrong_layer_norm_or_gelu() {
+    behind_stand_in(&["FLEETUNE_STAND_IN_BROKEN=layer_norm,pointwise_gelu"], || {
+        let (banned, refused) = losses(Dtype::Float32);
+        assert_eq!(banned, ["layer_norm", "pointwise_gelu"]);
+        assert_eq!(refused, ["gelu, exact", "layer_norm"]);
+    });
+}
+
+#[test]
+#[ignore = "needs a C++ compiler"]
 fn plain_twins_replace_wrong_kernels() {
     let broken = "draw_tokens,flash_256,gemm_nt,grouped_bf16_dw,packed_bf16";
     behind_stand_in(&[&format!("FLEETUNE_STAND_IN_BROKEN={broken}")], || {

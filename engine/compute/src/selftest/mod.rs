@@ -71,8 +71,8 @@ pub fn check(ops: &dyn Backend) -> Result<()> {
 }
 
 /// Runs the comparisons of [`check`], and bans the kernels that fail them ([`Gpu::bans`]). Operations
-/// then use a plain twin, which is compared too, or fail with [`Fault::Banned`]. The operations that
-/// only images need are left to spot checks.
+/// then use a plain twin, which is compared too, or fail with [`Fault::Banned`]. The attention that
+/// only images need is left to spot checks.
 ///
 /// # Errors
 /// If most operations are lost, the GPU is full, or a kernel causes a [`Fault::Lasting`].

@@ -4,8 +4,7 @@ use super::{cases, screen_with};
 use crate::Result;
 use crate::ops::Cuda;
 
-/// Does the same as [`screen`](super::screen), also for the operations that only images and text models
-/// with LayerNorm need.
+/// Does the same as [`screen`](super::screen), also for the attention that only images need.
 ///
 /// # Errors
 /// As that function.

@@ -10,8 +10,8 @@ mod elementwise;
 mod experts;
 mod gates;
 mod gemm;
-mod images;
 mod index;
+mod layer_norm;
 mod logits;
 mod magnitudes;
 mod norm;
@@ -23,7 +23,6 @@ mod storage;
 
 #[cfg(test)]
 pub(crate) use self::attention::two_way_with_prefix;
-pub(crate) use self::images::cases as for_images;
 use super::case::Case;
 use super::size::Size;
 use crate::Result;
@@ -51,7 +50,7 @@ pub(crate) fn all(size: &Size) -> Result<Vec<Case>> {
     Ok(cases)
 }
 
-/// Returns small cases for the GPU kernels that only certain shapes reach.
+/// Returns small cases for the GPU kernels that only certain shapes or families reach.
 pub(crate) fn special_shapes() -> Result<Vec<Case>> {
     let mut cases = gemm::narrow_and_split()?;
     cases.extend(gemm::four_bit()?);
@@ -64,5 +63,13 @@ pub(crate) fn special_shapes() -> Result<Vec<Case>> {
     cases.extend(storage::other_sizes()?);
     cases.push(storage::widening()?);
     cases.push(sampling::case()?);
+    cases.extend(layer_norm::cases()?);
+    Ok(cases)
+}
+
+/// Returns the cases of bidirectional attention, which only images need. Opening a GPU skips them.
+pub(crate) fn for_images() -> Result<Vec<Case>> {
+    let mut cases = attention::two_way()?;
+    cases.push(decode::two_way()?);
     Ok(cases)
 }

@@ -1,9 +1,8 @@
-//! The operations that only images and text models with LayerNorm need. They are not compared when a
-//! GPU is opened.
+//! LayerNorm, and the pointwise functions of the models that have it.
 
 use super::super::case::{Case, Work};
 use super::super::random::TensorRng;
-use super::{EXACT, FUNCTION, SUM, attention, decode};
+use super::{EXACT, FUNCTION, SUM};
 use crate::Result;
 use crate::ops::layer_norm::{layer_norm, layer_norm_backward};
 use crate::ops::pointwise::{pointwise, pointwise_backward};
@@ -14,11 +13,9 @@ const DIMS: [usize; 2] = [9, 45];
 const COUNT: usize = DIMS[0] * DIMS[1];
 const EPS: f64 = 1e-6;
 
-pub(crate) fn cases() -> Result<Vec<Case>> {
+pub(super) fn cases() -> Result<Vec<Case>> {
     let mut cases = functions()?;
     cases.extend(norms()?);
-    cases.extend(attention::two_way()?);
-    cases.push(decode::two_way()?);
     Ok(cases)
 }
 
