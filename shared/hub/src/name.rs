@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use fleetune_spec::internal::model_with_owner;
+
 /// Maximum length of `ORG` and of `NAME`.
 pub const PART_CHARS_MAX: usize = 96;
 
@@ -85,7 +87,8 @@ impl Name {
             return None;
         }
         let (revision, gguf) = (revision.to_owned(), gguf.map(str::to_owned));
-        Some(Self { repo: RepoId::parse(kind, with_owner(kind, repo))?, revision, gguf })
+        let repo = if kind == Kind::Model { model_with_owner(repo) } else { repo };
+        Some(Self { repo: RepoId::parse(kind, repo)?, revision, gguf })
     }
 
     /// Reads `hf://datasets/ORG/NAME[@REVISION][/PATH]`. Returns the name and the path, which can
@@ -96,19 +99,6 @@ impl Name {
         let at = rest.match_indices('/').nth(1).map_or(rest.len(), |(at, _)| at);
         let name = Self::parse(Kind::DataSet, &rest[..at].replace("%2F", "/"))?;
         Some((name, rest[at..].trim_matches('/')))
-    }
-}
-
-/// Completes the names of GPT-2, which are older than owners. Any other single word is a path, so that a
-/// mistyped folder never starts a download.
-fn with_owner(kind: Kind, repo: &str) -> &str {
-    match (kind, repo) {
-        (Kind::Model, "gpt2") => "openai-community/gpt2",
-        (Kind::Model, "gpt2-medium") => "openai-community/gpt2-medium",
-        (Kind::Model, "gpt2-large") => "openai-community/gpt2-large",
-        (Kind::Model, "gpt2-xl") => "openai-community/gpt2-xl",
-        (Kind::Model, "distilgpt2") => "distilbert/distilgpt2",
-        _ => repo,
     }
 }
 

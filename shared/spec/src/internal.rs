@@ -2,6 +2,7 @@
 
 pub use crate::abridge::{abridged, quoted};
 pub use crate::file_identity::{is_gone, is_same_file};
+pub use crate::hub_id::model_with_owner;
 pub use crate::input_names::{
     EvalFile, image_folder_rows, image_pack_extension, is_image_folder_rows, is_image_pack,
     pack_beside_generated_rows,

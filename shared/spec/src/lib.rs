@@ -15,6 +15,7 @@ mod fair_cache;
 mod file_identity;
 mod fit_model;
 mod gguf;
+mod hub_id;
 mod id;
 mod input_names;
 #[doc(hidden)]

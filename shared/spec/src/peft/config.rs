@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::{Spelling, TargetError};
+use crate::hub_id::is_hub_id;
 use crate::recipe::{LoraBias, LoraInit, OneOrMany, OneOrManyLayers, PeftType, TargetModules};
 
 /// Configuration of an adapter, with the key names of PEFT. Unknown keys are ignored, as in PEFT.
@@ -165,11 +166,6 @@ const UNSUPPORTED: [(&str, &[Value]); 9] = [
 const PLAIN_INITS: [&str; 2] = ["mica", "nora"];
 
 const HEAD: &str = "lm_head";
-
-/// Returns whether a name has the form `ORG/NAME`.
-fn is_hub_id(name: &str) -> bool {
-    name.matches('/').count() == 1 && !name.starts_with(['.', '/', '~']) && !name.contains('@')
-}
 
 impl AdapterConfig {
     /// Reads the text of an `adapter_config.json`.
@@ -459,9 +455,18 @@ mod tests {
     #[test]
     fn the_revision_of_the_base_is_read_as_it_is_written() {
         let mut config = with("r", json!(8)).unwrap();
-        config.base_model_name_or_path = Some("lab/tiny@12fd".into());
-        let read = AdapterConfig::read(&config.to_json().to_string()).unwrap();
-        assert_eq!(read.base_model_name_or_path, config.base_model_name_or_path);
+        for (name, id, revision) in [
+            ("lab/tiny@12fd", "lab/tiny", Some("12fd")),
+            ("gpt2@12fd", "gpt2", Some("12fd")),
+            ("folder@2", "folder@2", None),
+        ] {
+            config.base_model_name_or_path = Some(name.into());
+            let keys = config.to_json();
+            assert_eq!(keys["base_model_name_or_path"], id);
+            assert_eq!(keys["revision"].as_str(), revision);
+            let read = AdapterConfig::read(&keys.to_string()).unwrap();
+            assert_eq!(read.base_model_name_or_path, config.base_model_name_or_path);
+        }
     }
 
     #[test]
