@@ -114,6 +114,30 @@ fn a_reward_model_in_bf16_trains_all_but_the_head() {
 }
 
 #[test]
+fn only_a_reward_adapter_may_lack_the_bias_of_the_head() {
+    let mut model = random("phi", Quantization::Float32);
+    let mut config = AdapterConfig { bias: LoraBias::All, ..lora(&[]) };
+    attach(&mut model, &config);
+    let mut without_bias = |task: &str| {
+        config.task_type = Some(task.into());
+        let out = tempfile::tempdir().unwrap();
+        save_adapter(out.path(), &model, &config).unwrap();
+        let mut loaded = adapter::load(out.path()).unwrap();
+        loaded.take_saved_module("lm_head.bias", "lm_head").unwrap();
+        loaded
+    };
+    let refused = random("phi", Quantization::Float32).attach(without_bias("CAUSAL_LM"));
+    assert!(refused.unwrap_err().to_string().contains("bias asks for `lm_head.bias`"));
+    let mut again = random("phi", Quantization::Float32);
+    again.attach(without_bias("SEQ_CLS")).unwrap();
+    let [found, expected] = [again, model].map(|mut it| {
+        it.add_score_head(None, 1).unwrap();
+        it.scores(&examples_of(VOCAB)).unwrap()
+    });
+    assert_eq!(found, expected);
+}
+
+#[test]
 fn a_head_with_a_bias_keeps_its_vocabulary() {
     let mut model = random("phi", Quantization::Float32);
     let adapter = with_three_more_tokens(&model, true);
