@@ -345,14 +345,17 @@ fn configs_of_llama_factory_become_valid_recipes() {
 
 #[test]
 fn a_family_that_only_the_name_suggests_is_reported() {
-    for (model, is_guess) in [
-        ("lab/distilgpt2", true),
-        ("lab/distilgpt2; lora_target_modules: [c_fc]", false),
-        ("../families/gpt2/model", false),
+    for (model, guess) in [
+        ("lab/distilgpt2", Some("c_attn")),
+        ("lab/storyteller", Some("q_proj, v_proj")),
+        ("lab/distilgpt2; lora_target_modules: [c_fc]", None),
+        ("../families/gpt2/model", None),
     ] {
         let changes = format!("use_peft: true; model_name_or_path: {model}");
         let warnings = changed(TRL, &changes).unwrap().warnings.join("\n");
-        assert_eq!(warnings.contains("GPT-2, in which PEFT adapts c_attn;"), is_guess, "{model}");
+        let found =
+            warnings.split_once("so LoRA adapts ").and_then(|it| it.1.split(", PEFT").next());
+        assert_eq!(found, guess, "{model}");
     }
 }
 

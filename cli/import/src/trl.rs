@@ -9,8 +9,8 @@ use super::{Translation, data, images, online};
 pub const TASKS: [&str; 9] =
     ["sft", "dpo", "kto", "cpo", "reward", "grpo", "rloo", "online_dpo", "ppo"];
 
-/// Returns PEFT's default of `target_modules`. For a model that cannot be read yet, it warns if the
-/// name selects other layers than the usual ones.
+/// Returns PEFT's default of `target_modules`. For a model that cannot be read yet, it guesses from
+/// the name, and warns.
 fn default_targets(t: &mut Translation<'_>) -> Value {
     let name = t.recipe.get("model_name_or_path").and_then(Value::as_str).unwrap_or_default();
     let last = name.rsplit('/').next().unwrap_or(name).to_ascii_lowercase();
@@ -26,12 +26,12 @@ fn default_targets(t: &mut Translation<'_>) -> Value {
     } else if family == "phi" || has("phi-1") || has("phi-2") {
         ("Phi", vec!["q_proj", "v_proj", "fc1", "fc2"])
     } else {
-        return json!(["q_proj", "v_proj"]);
+        ("Llama, Mistral, Gemma and Qwen", vec!["q_proj", "v_proj"])
     };
     if is_guess {
         t.warn(format!(
-            "the model's name suggests {title}, in which PEFT adapts {}; for another family, set \
-             `lora_target_modules`",
+            "only the model's name is known, so LoRA adapts {}, PEFT's default for {title}; for \
+             another family, set `lora_target_modules`",
             names.join(", ")
         ));
     }
