@@ -14,7 +14,7 @@ use crate::Failure;
 use crate::context::Context;
 use crate::hub::ModelFiles;
 use crate::output::{Show, Style, Table};
-use crate::recipe::{local_path, named_path};
+use crate::recipe::{local_path, named_path, result_in};
 
 /// Tokens of the prompt.
 const TOKENS: usize = 24;
@@ -45,15 +45,18 @@ impl Compared {
 
 impl ModelReport {
     /// Computes the logits after a fixed prompt in each of `dtypes` on `device`. A model that cannot
-    /// be compared is refused before its weights are downloaded.
+    /// be compared is refused before its weights are loaded, or downloaded from the hub.
     pub(super) fn of(
         context: &Context,
         name: &Path,
         device: Device,
         dtypes: &[Dtype],
     ) -> Result<Self, Failure> {
-        let configuration = named_path(context, Path::new(""), name, ModelFiles::Configuration)?;
-        let spec = Comparable::read(&configuration)?.spec;
+        // A job is resolved once, because its newest checkpoint can change.
+        let is_result = result_in(Path::new(""), &name.to_string_lossy())?.is_some();
+        let files = if is_result { ModelFiles::All } else { ModelFiles::Configuration };
+        let folder = named_path(context, Path::new(""), name, files)?;
+        let spec = Comparable::read(&folder)?.spec;
         let needed = ByteSize(REFERENCE_BYTES * spec.parameters());
         if let Some(found) = host_memory().filter(|found| *found < needed) {
             let why = format!("the comparison needs {needed} of memory, this machine has {found}");
@@ -61,7 +64,7 @@ impl ModelReport {
                 Failure::new("machine", why).hint("test a smaller model of the same family")
             );
         }
-        let path = &local_path(context, name)?;
+        let path = &if is_result { folder } else { local_path(context, name)? };
         // The sliding windows of candle-transformers differ from those of transformers.
         let count = TOKENS.min(spec.sliding_window.unwrap_or(spec.max_position_embeddings));
         let tokens = reference::prompt(&spec, count);
