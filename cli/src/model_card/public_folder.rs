@@ -194,7 +194,7 @@ impl PublicFolder {
         if name != written {
             rename_base(self.staging(), &base)?;
         }
-        Ok((!name.contains('/')).then(|| {
+        Ok((base == Source::path(name)).then(|| {
             format!("PEFT will not find the base `{name}` on the hub; pass --base-model ORG/NAME")
         }))
     }
@@ -335,6 +335,14 @@ mod tests {
                 serde_json::from_str(&folder.read(ADAPTER_CONFIG).unwrap()).unwrap();
             assert_eq!(written["base_model_name_or_path"], name);
         }
+    }
+
+    #[test]
+    fn gpt2_is_a_base_of_the_hub_without_its_owner() {
+        let config = (ADAPTER_CONFIG, r#"{"base_model_name_or_path": "gpt2"}"#);
+        let (source, out) = (folder_with(&[WEIGHTS, config]), folder_with(&[]));
+        let warning = gathered(source.path(), out.path(), false).unwrap().name_base(None, None);
+        assert_eq!(warning.unwrap(), None);
     }
 
     #[test]
