@@ -39,7 +39,9 @@ fn scores_are_those_of_the_python_libraries_alone_and_in_padded_batches() {
     let expected = json_if_any(&fixture("expected.json")).unwrap();
     let texts =
         Vec::from_iter(expected["texts"].as_array().unwrap().iter().filter_map(Value::as_str));
-    for name in ["bert", "distilbert", "roberta", "sentence", "sentence-cls"] {
+    for name in
+        ["bert", "distilbert", "roberta", "xlm-roberta", "sentence", "sentence-cls", "sentence-max"]
+    {
         let (folder, measure) = (copy_of(name), measure_of(name));
         Encoder::check(folder.path(), &measure).unwrap();
         let encoder = Encoder::load(folder.path(), &measure).unwrap();
