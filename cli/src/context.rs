@@ -11,7 +11,8 @@ use tokio::runtime::Runtime;
 
 use crate::Failure;
 use crate::fleet::{Logins, Origin, same_server};
-use crate::output::Output;
+use crate::key_hint;
+use crate::output::{Mode, Output};
 
 #[derive(Clone)]
 pub(crate) struct Context {
@@ -35,11 +36,15 @@ pub(crate) struct Context {
 /// Address of a coordinator that accepts connections from this machine only.
 const ADDRESS_DEFAULT: &str = "http://127.0.0.1:7070";
 
+const LOGIN_HINT: &str = "ask an admin to run `fleetune token create --user NAME --role submitter`, \
+    then run the line that it prints; on the coordinator's machine, its admin runs commands as the \
+    user who started it, or as root, and without --coordinator";
+
 impl Context {
     /// Returns a context without a login, for tests.
     #[cfg(test)]
     pub(crate) fn local() -> Self {
-        Self::new(Instant::now(), Output::new(crate::output::Mode::Quiet), None, Logins::default())
+        Self::new(Instant::now(), Output::new(Mode::Quiet), None, Logins::default())
     }
 
     /// Selects the coordinator: `address` if the user gave one, otherwise that of the login.
@@ -84,7 +89,8 @@ impl Context {
         !self.is_chosen || split_addresses(address).any(|it| chosen.contains(&server(it)))
     }
 
-    /// Adds the way in to a refusal that has no hint.
+    /// Adds the way in to a refusal that has no hint. For people, it also names a missing login and
+    /// links recipe keys; scripts get the released texts.
     pub(crate) fn explain(&self, failure: Failure) -> Failure {
         match (&failure, &self.way_in) {
             (Failure::Error(report), Some(way))
@@ -92,8 +98,27 @@ impl Context {
             {
                 failure.hint(way)
             }
-            _ => failure,
+            _ if self.output.mode != Mode::Table => failure,
+            (Failure::Error(report), _) if self.lacks_login(&report.message) => {
+                let message = format!(
+                    "there is no login for {}, where a coordinator expects TLS or another program \
+                     listens",
+                    host_and_port(&self.coordinator)
+                );
+                failure.reworded(|_| message).hint(LOGIN_HINT)
+            }
+            _ => key_hint::added_to(failure),
         }
+    }
+
+    /// Returns whether an error suggests a secured coordinator on this machine. Without a login, a
+    /// client tries a loopback address without TLS.
+    fn lacks_login(&self, message: &str) -> bool {
+        let server = host_and_port(&self.coordinator);
+        self.credentials.is_none()
+            && !uses_tls(server)
+            && message.contains(server)
+            && message.contains("expects TLS")
     }
 
     /// Returns the user's token for the coordinator, if there is one.
@@ -125,11 +150,7 @@ impl Context {
             }
             None if uses_tls(address) => {
                 let message = format!("there is no login for the coordinator at {address}");
-                Err(Failure::new("denied", message).hint(
-                    "ask an admin to run `fleetune token create --user NAME --role submitter`, then \
-                     run the line that it prints; on the coordinator's machine, its admin runs commands as \
-                     the user who started it, or as root, and without --coordinator",
-                ))
+                Err(Failure::new("denied", message).hint(LOGIN_HINT))
             }
             None => Ok(self.remembering(Client::connect(address)?)),
         }
@@ -215,4 +236,33 @@ pub(crate) async fn until_next_poll(farewell: String) -> Result<(), Failure> {
 pub(crate) fn build(mut builder: tokio::runtime::Builder) -> Result<Runtime, Failure> {
     let failed = |error| Failure::new("io", format!("starting threads: {error}"));
     builder.enable_all().build().map_err(failed)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Read, Write};
+    use std::net::TcpListener;
+
+    use super::*;
+
+    #[test]
+    fn a_secured_coordinator_on_this_machine_asks_for_a_login() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = format!("http://{}", listener.local_addr().unwrap());
+        std::thread::spawn(move || {
+            while let Ok((mut stream, _)) = listener.accept() {
+                let _ = stream.read(&mut [0; 1024]);
+                // The alert of a TLS server that gets plain text.
+                let _ = stream.write_all(b"\x15\x03\x01\x00\x02\x02\x46");
+            }
+        });
+        for (mode, start) in [(Mode::Table, "there is no login"), (Mode::Json, "no coordinator")] {
+            let output = Output::new(mode);
+            let context = Context { output, coordinator: address.clone(), ..Context::local() };
+            let asked = block_on_to_the_end(async { Ok(context.client()?.agents().await?) });
+            let Failure::Error(report) = context.explain(asked.unwrap_err()) else { panic!() };
+            assert!(report.message.starts_with(start), "{report:?}");
+            assert_eq!(report.hint.as_deref() == Some(LOGIN_HINT), mode == Mode::Table);
+        }
+    }
 }

@@ -15,6 +15,11 @@ use serde_json::{Value, json};
 /// Exit status of a refused agent or a removed coordinator (`EX_CONFIG` in `sysexits.h`).
 pub(crate) const REFUSED: u8 = 78;
 
+// Hints of recipe errors for scripts. `key_hint` replaces them for people.
+pub(crate) const ALL_KEYS_HINT: &str = "`fleetune schema` lists every key";
+pub(crate) const MISSING_KEY_HINT: &str = "add it to the recipe";
+pub(crate) const VALUES_HINT: &str = "`fleetune schema` lists the valid values of each key";
+
 #[derive(Debug)]
 pub(crate) enum Failure {
     /// An error with a report for the user.
@@ -162,9 +167,9 @@ impl From<JobRefError> for Failure {
 impl From<RecipeError> for Failure {
     fn from(error: RecipeError) -> Self {
         let hint = match &error {
-            RecipeError::UnknownKeys(_) => "`fleetune schema` lists every key",
-            RecipeError::Missing { .. } => "add it to the recipe",
-            _ => "`fleetune schema` lists the valid values of each key",
+            RecipeError::UnknownKeys(_) => ALL_KEYS_HINT,
+            RecipeError::Missing { .. } => MISSING_KEY_HINT,
+            _ => VALUES_HINT,
         };
         Self::new("recipe", error.to_string()).hint(hint)
     }
