@@ -5,6 +5,7 @@
 //! ```
 
 mod change;
+mod completion_length;
 mod displaced;
 mod paths;
 #[cfg(test)]
@@ -75,6 +76,7 @@ impl Changed {
             let keys = self.left_out.join("`, `");
             output.note(&format!("left out in favour of the keys that are set: `{keys}`"));
         }
+        completion_length::rename_alias(&mut self.file);
         if let Some(steps) = self.file.fill_group() {
             output.note(&format!(
                 "`gradient_accumulation_steps` is {steps}, so that a step has all `num_generations` answers to a prompt"
