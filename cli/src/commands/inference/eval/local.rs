@@ -22,14 +22,15 @@ use super::{Eval, Plan, Scoring, names_of};
 use crate::Failure;
 use crate::context::{Context, block_on_to_the_end};
 use crate::output::{Mode, Output, Progress, sanitize_line};
-use crate::recipe::{BaseModel, adapter_path, result_in, served_models};
+use crate::recipe::{BaseModel, adapter_path, note_quantized_training, result_in, served_models};
 
 impl Eval {
     pub(super) fn run_here(mut self, context: &Context, mut plan: Plan) -> Result<(), Failure> {
         let first = self.adapters.iter().find(|name| *name != BASE).map(Path::new);
         let BaseModel { path: model, adapter, .. } =
             BaseModel::of(context, self.model.as_deref(), first)?;
-        if let Some(name) = first.or(self.model.as_deref())
+        let first_name = first.or(self.model.as_deref()).map(Path::to_path_buf);
+        if let Some(name) = &first_name
             && !self.names_scorers()
         {
             self.inherit_builtin_scorers(context, name, &mut plan)?;
@@ -50,6 +51,9 @@ impl Eval {
             _ => self.adapters.clone(),
         };
         let first = adapters.iter().flatten().next().map(PathBuf::as_path);
+        if let Some((name, folder)) = first_name.zip(first) {
+            note_quantized_training(context, &name, folder)?;
+        }
         let trained = prompting_over(requested_prompting(&plan.options), &model, first)?;
         let data = self.fit_to_rows(&mut plan, &trained, &context.output)?;
         let Plan { options, max_new_tokens, recipe_folder, answers, directions, .. } = plan;
