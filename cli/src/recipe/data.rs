@@ -115,6 +115,11 @@ impl DataSets {
         is_there(&path_in(&self.base, self.own_split(name).0))
     }
 
+    /// Returns whether a data set comes from the hub.
+    pub(super) fn is_on_hub(&self, name: &str) -> bool {
+        matches!(self.place(self.own_split(name).0), Place::Hub(..))
+    }
+
     /// Returns whether a data set is a folder of this machine whose images need `image_folder`.
     pub(super) fn needs_image_folder(&self, name: &str) -> Result<bool, Failure> {
         let path = path_in(&self.base, self.own_split(name).0);

@@ -18,7 +18,7 @@ use super::adapter_origin::recipe_of_adapter;
 use super::folders::{is_there, path_in};
 use super::judges::{judges_of, pin_judges};
 use super::known_images::KnownImages;
-use super::names::{has_known_sizes, source_of, whole_model, with_tokens};
+use super::names::{has_known_sizes, name_on_hub, source_of, whole_model, with_tokens};
 use super::reward_commands::as_commands;
 use super::{Changes, DataSets, ModelSource, RecipeText, RewardModels, encoders};
 use crate::Failure;
@@ -252,6 +252,23 @@ impl RecipeOnDisk {
             }
         }
         Ok(())
+    }
+
+    /// Returns whether the recipe or its sweep may need files of the hub.
+    pub(crate) fn may_download(&self) -> bool {
+        let file = &self.file;
+        let mut models = self.names(&InputSlot::Model, file.model_name_or_path.as_ref());
+        models.extend(self.names(&InputSlot::Adapter, file.init_adapter.as_ref()));
+        models.extend(encoders::names(file));
+        models.extend(RewardModels::names(file));
+        let has_hub_data = file.data_sets().iter().any(|(slot, name)| {
+            self.names(slot, Some(name)).iter().any(|name| self.data.is_on_hub(name))
+        });
+        let inherits_base = !names_model(file)
+            && file.init_adapter.as_ref().is_some_and(|name| is_there(&self.resolve(name)));
+        has_hub_data
+            || inherits_base
+            || models.iter().any(|name| name_on_hub(&self.folder, name).is_some())
     }
 
     /// Returns the source of a slot, which is the same for all trials.

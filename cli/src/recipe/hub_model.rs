@@ -67,7 +67,7 @@ pub(super) async fn download(
         let path = if is_torn { without_weights(&model)? } else { model.path };
         return Ok(ModelSource { commit: Some(model.commit), ..path.into() });
     };
-    // A coordinator that cannot be asked is reported by the command, after the recipe's own errors.
+    // A coordinator that cannot be asked is reported by the command; a dry run needs none.
     let state = match context.client() {
         Ok(client) => client.check_hub(request(largest)).await.ok(),
         Err(_) => None,

@@ -103,6 +103,24 @@ impl User {
 }
 
 #[test]
+fn a_missing_coordinator_or_login_is_named_before_any_download() {
+    let user = User::new();
+    user.recipe("lab/tiny", "dataset_name: lab/talks\nsweep: {parameters: {r: [2, 4]}}");
+    user.write("pipeline.yaml", "stages: {sft: {recipe: recipe.yaml}}");
+    let plain = unreachable_url();
+    let secured = plain.replace("http:", "https:");
+    for (line, address, expected) in [
+        ("submit recipe.yaml", &plain, "no coordinator answers"),
+        ("sweep recipe.yaml", &secured, "there is no login"),
+        ("pipeline pipeline.yaml", &secured, "there is no login"),
+    ] {
+        let text = user.says(&format!("{line} --coordinator {address}"), false);
+        assert!(text.contains(expected), "{text}");
+    }
+    assert_eq!([WEIGHTS, "config.json", "train1.jsonl"].map(|it| user.hub.bytes_sent(it)), [0; 3]);
+}
+
+#[test]
 #[ignore = "slow"]
 fn checks_download_no_weights_of_a_whole_reward_model() {
     let user = User::new();

@@ -6,8 +6,9 @@ use fleetune_shared::{Annotation, AnnotationChange, JobSpec};
 
 use crate::Failure;
 use crate::commands::options::annotation::{parse_note, parse_tag};
+use crate::context::Context;
 use crate::output::Output;
-use crate::recipe::Changes;
+use crate::recipe::{Changes, RecipeOnDisk};
 
 /// Flags for work of any kind.
 #[derive(Clone, Debug, Default, Args)]
@@ -23,9 +24,9 @@ pub(crate) struct SendArgs {
     pub(crate) follow: bool,
     /// Run all checks, and show where the fleet would place the work now; send nothing
     ///
-    /// It says which GPU would take the work and when, and fails if the submission would. A dry run
-    /// of an earlier job with new files downloads the job's other files, except base weights in
-    /// safetensors, and checks them on your machine.
+    /// It shows the first rows, says which GPU would take the work and when, and fails if the
+    /// submission would. A dry run of an earlier job with new files downloads the job's other files,
+    /// except base weights in safetensors, and checks them on your machine.
     ///
     /// If no coordinator answers within 2 seconds, or `sweep` has no login, a note says that
     /// admission and placement were left out. A viewer gets a warning, and none of the
@@ -76,6 +77,20 @@ pub(crate) struct SendArgs {
 impl SendArgs {
     pub(crate) fn waits(&self) -> bool {
         self.wait || self.follow
+    }
+
+    /// Reports a missing login or coordinator before a recipe's files are downloaded. A recipe with
+    /// only local files gets its own errors first, and a dry run needs no fleet.
+    pub(crate) async fn require_fleet(
+        &self,
+        context: &Context,
+        disk: &RecipeOnDisk,
+    ) -> Result<(), Failure> {
+        if !self.dry_run && disk.may_download() {
+            let client = context.client()?;
+            Box::pin(client.agents()).await?;
+        }
+        Ok(())
     }
 
     /// Refuses flags that a command would ignore, because it submits only with the flag `needed`.

@@ -40,6 +40,7 @@ impl Submit {
         let changes = self.set.changes()?;
         let mut disk = RecipeOnDisk::read(&self.recipe)?;
         disk.change(&changes, output)?;
+        self.args.send.require_fleet(context, &disk).await?;
         Box::pin(disk.fit_rewards_to_fleet(context)).await;
         disk.fetch(context, ModelFiles::ListedWeights).await?;
         self.args.apply(&mut disk.file);
@@ -57,8 +58,7 @@ impl Submit {
         let mut files = planned.inputs()?;
         files.retain(|file| spec.inputs.iter().any(|it| it.file.blob == file.input().file.blob));
         if disk.file.sweep.is_some() {
-            output
-                .note("the recipe's `sweep` is left out; `fleetune sweep` sends every combination");
+            output.note("the recipe's `sweep` is left out; `fleetune sweep` runs its trials");
         }
         let client = context.client()?;
         let submission = match &resumed {

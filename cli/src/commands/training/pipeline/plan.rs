@@ -69,6 +69,9 @@ pub(super) async fn plan(
             return Err(of_stage(name, refused(why)));
         }
         Box::pin(pin_judges(context, judges)).await.map_err(|it| of_stage(name, it))?;
+        if let Some(disk) = &recipe {
+            args.send.require_fleet(context, disk).await?;
+        }
         read.push((name.clone(), (stage, recipe)));
     }
     let needs = |(stage, recipe): &(StageFile, Option<RecipeOnDisk>)| {
