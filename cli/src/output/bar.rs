@@ -88,6 +88,8 @@ impl Progress {
 
     /// Updates the progress.
     pub(crate) fn at(&mut self, done: u64, total: u64, message: &str) {
+        // A transfer that ends before its first line is due prints none.
+        let reports_end = matches!(self.unit, Unit::Steps) || self.last_printed_done.is_some();
         match &self.bar {
             Some(bar) => {
                 bar.set_length(total);
@@ -96,7 +98,8 @@ impl Progress {
             }
             None if self.output.mode == Mode::Table
                 && self.last_printed_done != Some(done)
-                && (self.last_printed.elapsed() >= self.pause() || done == total) =>
+                && (self.last_printed.elapsed() >= self.pause()
+                    || (reports_end && done == total)) =>
             {
                 self.last_printed = std::time::Instant::now();
                 self.last_printed_done = Some(done);

@@ -7,6 +7,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
+use fleetune_data::internal::reports_exact_split;
 use fleetune_data::{DataCheck, DataStats, is_data_file, list_problems};
 use fleetune_rewards::internal::{compare_with_sandbox, own_externals, with_models};
 use fleetune_shared::internal::vision::HasVision;
@@ -165,7 +166,6 @@ impl Check {
         context.output.show(&report)?;
         unusable(&report.problems)?;
         report.checks().try_for_each(RewardCheck::require_success)?;
-        checker.has_shown_rows = true;
         checker.training(&order).map(drop)
     }
 }
@@ -180,17 +180,18 @@ pub(crate) fn unusable(problems: &[String]) -> Result<(), Failure> {
     if problems.is_empty() { Ok(()) } else { Err(Failure::new("input", list_problems(problems))) }
 }
 
-/// Number of characters that are shown of a row before it is submitted.
+/// Number of characters that are shown of a row in a dry run.
 const CHARS_SHOWN: usize = 240;
 
-/// Preflight that prints its progress, each note once, and the first rows of its first order.
+/// Preflight that prints its progress, and each note once.
 pub(crate) struct Checker {
     pub(crate) preflight: Preflight,
     output: Output,
     said: HashSet<String>,
     /// Temporary and cached folders, with the names that the user has for them.
     folder_names: BTreeMap<PathBuf, String>,
-    has_shown_rows: bool,
+    /// Whether the first rows of the next order are printed.
+    pub(crate) shows_rows: bool,
     /// Ends the thread that prints progress when it is dropped.
     _progress: Sender<()>,
 }
@@ -205,7 +206,7 @@ impl Checker {
             }
         });
         let (preflight, said, folder_names) = Default::default();
-        Self { preflight, output, said, folder_names, has_shown_rows: false, _progress: progress }
+        Self { preflight, output, said, folder_names, shows_rows: false, _progress: progress }
     }
 
     /// Registers a folder without weights that stands in for the model or result `name`.
@@ -245,12 +246,13 @@ impl Checker {
         let output = self.output;
         for notice in checked.notices() {
             let notice = reworded_notice(notice, |text| self.with_names(text));
-            if self.said.insert(notice.to_string()) {
+            if self.said.insert(notice.to_string()) && !reports_exact_split(&notice) {
                 output.notice(&notice);
             }
         }
-        let is_first = !std::mem::replace(&mut self.has_shown_rows, true);
-        if let Some(preview) = checked.preview().filter(|_| is_first && output.mode == Mode::Table)
+        let shows_rows = std::mem::take(&mut self.shows_rows);
+        if let Some(preview) =
+            checked.preview().filter(|_| shows_rows && output.mode == Mode::Table)
         {
             for (name, _, row) in Shown::new(preview.clone(), &order.recipe).rows() {
                 let text: String = row.segments.iter().map(|it| it.text.as_str()).collect();
@@ -325,7 +327,7 @@ impl Report {
         if *training == self.stats && self.held_out.is_none() {
             return trained;
         }
-        let held_out = self.held_out.map(|it| format!("\nheld out: {}", size(&it)));
+        let held_out = self.held_out.map(|it| format!("\nvalidation: {}", size(&it)));
         format!("{}\ntraining: {trained}{}", size(&self.stats), held_out.unwrap_or_default())
     }
 }
@@ -429,7 +431,7 @@ mod tests {
         assert_eq!(
             totals(Some(8), Some(2)),
             "10 rows, 90 tokens\ntraining: 8 rows, 72 tokens, 16 of them trained on\n\
-             held out: 2 rows, 18 tokens"
+             validation: 2 rows, 18 tokens"
         );
     }
 }

@@ -66,7 +66,7 @@ pub(super) fn warn_of(generator: &Generator, bare: Option<&str>, output: &Output
 
 /// Returns the note for a `prompt` that differs from what the `template` of training gives.
 fn bypass_note(template: &str, prompt: &str) -> Option<String> {
-    if template.is_empty() || template == prompt {
+    if template.is_empty() || template == prompt || is_one_column(template) {
         return None;
     }
     if !template.contains("{{") && !template.contains("{%") {
@@ -78,12 +78,20 @@ fn bypass_note(template: &str, prompt: &str) -> Option<String> {
     ))
 }
 
+/// Returns whether a template gives the text of one column unchanged.
+fn is_one_column(template: &str) -> bool {
+    let name = template.strip_prefix("{{").and_then(|rest| rest.strip_suffix("}}"));
+    name.is_some_and(|name| name.trim().chars().all(|c| c.is_alphanumeric() || c == '_'))
+}
+
 #[cfg(test)]
 mod tests {
     use super::bypass_note;
 
     #[test]
     fn only_a_template_with_columns_is_to_be_filled() {
+        assert_eq!(bypass_note("{{ text }}", "Hue?"), None);
+        assert!(bypass_note("{{ a }} {{ b }}", "Hue?").is_some());
         assert_eq!(bypass_note("", "Hue?"), None);
         assert_eq!(bypass_note("Hue?", "Hue?"), None);
         assert!(bypass_note("Hue?", "Size?").unwrap().ends_with(r#"one question, "Hue?""#));

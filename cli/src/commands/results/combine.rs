@@ -93,7 +93,10 @@ impl Combine {
         let cards: Result<Vec<_>, Failure> = cards.into_iter().collect();
         let card = cards.and_then(|cards| card_of_merge(&order.out, cards, true));
         add_card(&order.out, card, &context.output);
-        if let Some(warning) = fleetune_convert::merge::format_warning(&order.adapters)? {
+        if let Some(mut warning) = fleetune_convert::merge::format_warning(&order.adapters)? {
+            for (folder, name) in order.adapters.iter().zip(&self.adapters) {
+                warning = warning.replace(&*folder.to_string_lossy(), &name.to_string_lossy());
+            }
             context.output.note(&crate::output::sanitize_line(&warning));
         }
         let text = format!(

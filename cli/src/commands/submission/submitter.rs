@@ -75,12 +75,14 @@ pub(crate) struct Submitter {
 
 impl Submitter {
     pub(crate) fn new(args: &SendArgs, output: &Output) -> Self {
+        let mut checker = Checker::new(output);
+        checker.shows_rows = args.dry_run;
         Self {
             uploads: Uploads::default(),
             inherited: Vec::new(),
             args: args.clone(),
             output: *output,
-            checker: Checker::new(output),
+            checker,
             unchecked: Unchecked::Nothing,
             earlier: Vec::new(),
             warned: BTreeSet::new(),

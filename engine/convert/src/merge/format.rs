@@ -64,13 +64,22 @@ pub fn format_warning(inputs: &[PathBuf]) -> Result<Option<String>> {
         Err(e) if e.kind() == ErrorKind::NotFound => Ok(None),
         content => content.map(Some).map_err(|error| EngineError::io(&path, error)),
     };
+    // These keys differ between tasks such as SFT and DPO, and change no prompt.
+    let asked = |folder: &PathBuf| {
+        saved_prompting(folder).map(|mut prompting| {
+            prompting.layout.dataset_format = None;
+            prompting.layout.assistant_only_loss = None;
+            prompting.layout.completion_only_loss = None;
+            prompting
+        })
+    };
     let Some((first, others)) = inputs.split_first() else { return Ok(None) };
     for name in FORMAT_FILES {
         let kept = read(first.join(name))?;
         for other in others {
             // Versions write the same way of asking differently.
             if read(other.join(name))?.is_some_and(|own| Some(own) != kept)
-                && (*name != PROMPTING_FILE || saved_prompting(other)? != saved_prompting(first)?)
+                && (*name != PROMPTING_FILE || asked(other)? != asked(first)?)
             {
                 let text = format!(
                     "{} has another {name} than {}, and the result does not get it; \
@@ -92,6 +101,20 @@ mod tests {
     use fleetune_shared::internal::TRAINED_PROMPTS_FILE;
 
     use super::*;
+
+    #[test]
+    fn another_format_of_rows_changes_no_prompt() {
+        let folders = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let paths = folders.each_ref().map(|it| it.path().to_owned());
+        fs::write(paths[0].join(PROMPTING_FILE), r#"{"system_prompt": "a"}"#).unwrap();
+        for (other, warns) in [
+            (r#"{"system_prompt": "a", "dataset_format": "preference"}"#, false),
+            (r#"{"system_prompt": "b"}"#, true),
+        ] {
+            fs::write(paths[1].join(PROMPTING_FILE), other).unwrap();
+            assert_eq!(format_warning(&paths).unwrap().is_some(), warns, "{other}");
+        }
+    }
 
     #[test]
     fn a_copy_is_asked_as_its_original_whichever_has_the_hashes() {

@@ -53,6 +53,14 @@ impl Regrouping {
     }
 }
 
+/// Returns whether a notice only says that whole prompts gave as many rows as were asked for. Logs
+/// and `data check` keep it, but it asks for no action.
+#[must_use]
+pub fn reports_exact_split(notice: &Notice) -> bool {
+    let held = notice.to_string().rsplit(' ').next().and_then(|it| it.parse::<usize>().ok());
+    held.and_then(|held| Regrouping::Done { wanted: held, held }.notice()).as_ref() == Some(notice)
+}
+
 /// Draws whole prompts instead if the rows that are `taken` share a prompt with another row. A split
 /// without that fault stays, so it is the same in every version.
 ///
@@ -146,6 +154,14 @@ fn choose(order: &[usize], sizes: &[usize], classes: &[usize], wanted: usize) ->
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_split_of_the_wanted_size_is_exact() {
+        let is_exact = |it: Regrouping| reports_exact_split(&it.notice().unwrap());
+        assert!(is_exact(Regrouping::Done { wanted: 24, held: 24 }));
+        assert!(!is_exact(Regrouping::Done { wanted: 24, held: 21 }));
+        assert!(!is_exact(Regrouping::TooCoarse));
+    }
 
     /// Returns the prompts of rows, for groups of these sizes.
     fn prompts(sizes: &[usize]) -> Vec<PromptId> {

@@ -90,6 +90,37 @@ fn results_of_other_jobs_are_named_and_checked() {
 }
 
 #[test]
+fn a_clean_submission_is_short_and_only_a_dry_run_shows_rows() {
+    let lab = Lab::new();
+    lab.recipe(
+        "run",
+        r#"dtype=float32 test_split_size=2 sweep={"parameters":{"learning_rate":[0.01,0.02]}}"#,
+    );
+    for line in ["submit run.json", "sweep run.json"] {
+        // The result is the fifth line.
+        let notes = notes(&lab, line);
+        assert!(notes.lines().count() <= 4 && !notes.contains("row 1, "), "{line}: {notes}");
+    }
+    says_once(&lab, "submit run.json --dry-run", "row 1, ");
+}
+
+#[test]
+#[ignore = "slow"]
+fn local_commands_know_how_an_adapter_was_quantised() {
+    let lab = Lab::new();
+    lab.train("q", "load_in_4bit=true bnb_4bit_use_double_quant=true");
+    let merged = |out: &str, onto: &str| {
+        lab.run(&format!("merge --base base --adapter q --out {out} --onto {onto}")).unwrap();
+        std::fs::read(lab.path(out).join("model.safetensors")).unwrap()
+    };
+    let trained = merged("a", "as-trained");
+    assert!(trained == merged("b", "dequantized-4bit --bnb-4bit-use-double-quant"));
+    assert!(trained != merged("c", "dequantized-4bit"));
+    let eval = "eval --model base --adapter q --data rows.jsonl --max-new-tokens 2";
+    says_once(&lab, eval, "q: its training quantised the base");
+}
+
+#[test]
 fn stages_know_what_earlier_ones_make() {
     let lab = Lab::new();
     lab.recipe("run", "");
