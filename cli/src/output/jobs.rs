@@ -92,8 +92,8 @@ fn annotation(job: &JobLine) -> Option<String> {
 /// Counts come first, and then the main score.
 pub(crate) fn scores(job: &JobLine) -> String {
     let held_out = match job.rewards {
-        Some(rewards) => rewards.eval_reward.map(|it| ("reward", ("held-out reward", it))),
-        None => job.eval_loss.map(|it| ("loss", ("held-out loss", it))),
+        Some(rewards) => rewards.eval_reward.map(|it| ("reward", ("val reward", it))),
+        None => job.eval_loss.map(|it| ("loss", ("val loss", it))),
     };
     let results = job.results.iter().map(|(name, it)| (name.as_str(), (name.as_str(), *it)));
     let mut scores =

@@ -112,9 +112,9 @@ impl MeasureColumns {
             let mean = job.results.get("reward").filter(|_| !job.kind().trains());
             job.rewards.map(|last| mean.copied().unwrap_or(last.reward))
         }),
-        ("?>held-out reward", |job| job.rewards?.eval_reward),
+        ("?>val reward", |job| job.rewards?.eval_reward),
         Self::LOSS,
-        (">held-out", |job| job.eval_loss.filter(|_| job.rewards.is_none())),
+        (">val loss", |job| job.eval_loss.filter(|_| job.rewards.is_none())),
     ];
 
     pub(super) fn of(jobs: &[JobLine]) -> Self {
@@ -130,7 +130,7 @@ impl MeasureColumns {
         let chosen = self.has_chosen.then_some(">chosen by");
         // A narrow table keeps only the measure that ranks its jobs.
         let numbers = self.numbers.iter().map(move |(heading, _)| match *heading {
-            ">held-out" if chosen.is_some() => "?>held-out",
+            ">val loss" if chosen.is_some() => "?>val loss",
             other => other,
         });
         chosen.into_iter().chain(numbers)

@@ -29,7 +29,7 @@ pub(crate) fn sample_lines(samples: &Samples, detail: SampleDetail, style: Style
         SampleDetail::Whole => wrapped(&sanitize(text.trim_end()), width),
         SampleDetail::Brief => vec![first_line(&sanitize_line(text), width)],
     };
-    let heading = format!("SAMPLE ANSWERS of step {}", samples.step);
+    let heading = format!("SAMPLE COMPLETIONS of step {}", samples.step);
     let mut lines = vec![style.paint(Colour::Strong, &heading)];
     for group in samples.answers.chunk_by(|a, b| a.prompt == b.prompt) {
         let prompt = fitted(&group[0].prompt, width - 2);

@@ -98,7 +98,7 @@ impl SweepTable {
         columns.extend(keys.iter().map(|key| sanitize_line(key)));
         columns.extend([">mean", ">sd", ">n"].map(String::from));
         if loss_decides {
-            columns.push(">held-out loss".into());
+            columns.push(">val loss".into());
         }
         let columns: Vec<&str> = columns.iter().map(String::as_str).collect();
         let mut table = Table::new(style, &columns);
@@ -171,7 +171,7 @@ impl SweepTable {
         let parts = rungs.filter_map(|rung| self.sweep.rungs.get(*rung as usize));
         let parts = parts.map(|part| format!("{:.0} %", part * 100.0));
         Some(format!(
-            "pruned by held-out loss at {} of the run, where {} did not yet improve with it",
+            "pruned by validation loss at {} of the run, where {} did not yet improve with it",
             parts.reduce(|a, b| format!("{a} and {b}"))?,
             sanitize_line(&self.sweep.metric)
         ))
@@ -214,7 +214,7 @@ impl SweepTable {
         };
         let mut ranking = format!("ranked by {metric}, {better} is better");
         if self.loss_decides() {
-            ranking += "; equal values go by held-out loss";
+            ranking += "; equal values go by validation loss";
         }
         if self.sweep.rungs.len() > 1 {
             ranking += "; trials that saw more of the run come first";
@@ -281,7 +281,7 @@ impl Show for SweepTable {
         columns.push(format!(">{}", sanitize_line(&self.sweep.metric)));
         let loss_decides = self.loss_decides();
         if loss_decides {
-            columns.push(">held-out loss".into());
+            columns.push(">val loss".into());
         }
         let has_rewards = self.has_rewards();
         let score = if has_rewards { "?>reward" } else { "?>loss" };

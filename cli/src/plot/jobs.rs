@@ -85,7 +85,7 @@ fn score_charts(jobs: &[JobCurves]) -> impl Iterator<Item = Chart> {
         }
     }
     scores.into_iter().map(|(name, curves)| Chart {
-        name: format!("held-out {name}"),
+        name: format!("validation {name}"),
         against: Against::Step,
         curves,
     })
@@ -105,7 +105,7 @@ fn kl_charts(jobs: &[JobCurves]) -> impl Iterator<Item = Chart> {
         }
     }
     scores.into_iter().map(|(name, curves)| Chart {
-        name: format!("held-out {name}"),
+        name: format!("validation {name}"),
         against: Against::Kl,
         curves,
     })
@@ -132,7 +132,7 @@ fn charts(jobs: &[JobCurves]) -> (Vec<Chart>, Vec<Chart>) {
     let (name, main, mut small) = if rewards.is_empty() {
         ("loss", losses, Vec::new())
     } else {
-        let small = [("KL", kl), ("tokens of an answer", lengths), ("loss", losses)];
+        let small = [("KL", kl), ("completion length", lengths), ("loss", losses)];
         ("reward", rewards, small.map(|(name, curves)| chart(name, curves)).into())
     };
     small.retain(|chart: &Chart| !chart.curves.is_empty());
@@ -140,7 +140,7 @@ fn charts(jobs: &[JobCurves]) -> (Vec<Chart>, Vec<Chart>) {
         return (vec![chart(name, main)], small);
     }
     let (held_out, training) = main.into_iter().partition(|curve| curve.is_held_out);
-    let large = [("training", training), ("held-out", held_out)];
+    let large = [("training", training), ("validation", held_out)];
     (large.map(|(data, curves)| chart(&format!("{data} {name}"), curves)).into(), small)
 }
 
@@ -164,7 +164,7 @@ fn legend<'a, I: Iterator<Item = &'a Curve>>(
     }
     if curves().any(|curve| curve.is_held_out) {
         let marker = Some((Marker::Disc, GREY));
-        entries.push(Entry { marker, ..Entry::line("held-out", held_out(GREY)) });
+        entries.push(Entry { marker, ..Entry::line("validation", held_out(GREY)) });
     }
     entries
 }
@@ -267,7 +267,7 @@ mod tests {
         }
         let picture = jobs(&[job]);
         let place = |title| picture.texts().iter().position(|it| *it == title).unwrap();
-        assert!(place("held-out rougeL") < place("loss"));
+        assert!(place("validation rougeL") < place("loss"));
     }
 
     #[test]
@@ -290,7 +290,7 @@ mod tests {
         let (large, _) = charts(&both);
         assert_eq!((&*large[0].name, large[0].curves[0].points[39]), ("reward", (40.0, 0.8)));
         let picture = jobs(&both);
-        for text in ["KL", "tokens of an answer", "2 tone", "5 json", "held-out"] {
+        for text in ["KL", "completion length", "2 tone", "5 json", "validation"] {
             assert!(picture.texts().contains(&text), "{text}");
         }
     }

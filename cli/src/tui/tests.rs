@@ -377,7 +377,7 @@ fn a_recording_keeps_the_extras_and_one_without_them_plays() {
     let mut top = top();
     top.apply_update(Update::Fleet(Box::new(older)));
     let screen = drawn(&mut top, 120, 30);
-    assert!(screen.contains("5/24") && screen.contains("1.5000 held-out loss  r 32"), "{screen}");
+    assert!(screen.contains("5/24") && screen.contains("1.5000 val loss  r 32"), "{screen}");
 }
 
 /// Returns a view whose first running job learns from rewards.
@@ -405,11 +405,11 @@ fn a_narrow_row_names_the_machine_and_has_its_loss_once() {
 fn a_reward_takes_the_place_of_the_loss() {
     let mut top = top_with_rewards();
     let screen = drawn(&mut top, 80, 24);
-    for text in ["0.7500 held-out reward", "1.5000 training loss"] {
+    for text in ["0.7500 val reward", "1.5000 training loss"] {
         assert!(screen.contains(text), "{screen}");
     }
     top.fleet.jobs[0].rewards.as_mut().unwrap().eval_reward = Some(0.5);
-    assert!(drawn(&mut top, 80, 24).contains("0.5000↓ held-out reward"));
+    assert!(drawn(&mut top, 80, 24).contains("0.5000↓ val reward"));
 }
 
 #[test]

@@ -104,7 +104,9 @@ fn rewards_and_sample_answers_reach_every_view() {
         String::from_utf8(output.stdout).expect("text")
     };
     let followed = printed(&["submit", "r.json", "--follow"]);
-    for part in ["  reward -", "  KL ", "eval_reward -", "SAMPLE ANSWERS of step 2", "[brevity -"] {
+    for part in
+        ["  reward -", "  KL ", "eval_reward -", "SAMPLE COMPLETIONS of step 2", "[brevity -"]
+    {
         assert!(followed.contains(part), "{part}: {followed}");
     }
     assert!(followed.contains("\\u{1b}[2J row") && !followed.contains('\u{1b}'), "{followed}");

@@ -158,7 +158,7 @@ fn describe(s: &TrainSummary, scores: &ResultScores) -> String {
         Some(it) => ("reward", it.reward_first, it.reward, scores.reward()),
         None => ("loss", s.loss_first, s.loss_last, scores.loss()),
     };
-    let held_out = evaluated.map(|value| format!(", held-out {value:.4}"));
+    let held_out = evaluated.map(|value| format!(", validation {value:.4}"));
     let best = s.best.as_ref().map(|BestEvaluation { step, metric, value }| {
         format!(" (best {metric} {value:.4} after step {step}; the result is step {})", scores.step)
     });

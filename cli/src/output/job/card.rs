@@ -215,14 +215,14 @@ impl<'a> JobCard<'a> {
         let lines = |(step, metrics): &(u64, _)| self.evaluation(*step, metrics);
         let Some(scores) = &self.scores else {
             let total = self.summary.eval_loss.map(|loss| format!("loss {loss:.4}"));
-            return vec![fact("loss", loss), fact("held-out", last.map(lines).or(total))];
+            return vec![fact("loss", loss), fact("validation", last.map(lines).or(total))];
         };
         let held_out = match last {
             Some(_) if scores.metrics.is_empty() => "the result was not evaluated".into(),
             _ => self.evaluation(scores.step, &scores.metrics),
         };
         let other = last.filter(|(step, _)| *step != scores.step).map(lines);
-        vec![fact("loss", loss), fact("held-out", held_out), fact("last measured", other)]
+        vec![fact("loss", loss), fact("validation", held_out), fact("last measured", other)]
     }
 
     /// Returns a line for each metric of the evaluation after `step`.
@@ -248,12 +248,12 @@ impl<'a> JobCard<'a> {
         vec![
             fact("reward", format!("{reward_first:.4} → {reward:.4}  {curve}")),
             fact(
-                "held-out",
+                "validation",
                 held_out.map(|(last, best)| format!("reward {last:.4}, best {best:.4}")),
             ),
             fact("KL", progress.kl.map(|kl| format!("{kl:.4}"))),
             fact(
-                "answers",
+                "completions",
                 progress.completion_length.map(|n| format!("{n:.0} tokens on average")),
             ),
         ]
@@ -378,7 +378,7 @@ fn initial(metrics: &BTreeMap<String, f64>) -> String {
     let has_reward = metrics.contains_key("eval_reward");
     let shown = metrics.iter().filter(|(name, _)| !has_reward || *name == "eval_reward");
     let line = |(name, value): (&String, &f64)| {
-        format!("held-out {} {value:.4}", sanitize_line(name.trim_start_matches("eval_")))
+        format!("validation {} {value:.4}", sanitize_line(name.trim_start_matches("eval_")))
     };
     shown.map(line).collect::<Vec<_>>().join("\n")
 }

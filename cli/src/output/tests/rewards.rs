@@ -127,7 +127,7 @@ fn the_evaluation_before_the_first_step_is_shown_and_begins_the_curve() {
     steps[0].extra.extend([("initial_eval_reward".into(), 0.125), ("initial_eval_kl".into(), 0.0)]);
     let history = JobHistory::new(&steps, None);
     let card = JobCard::of(&job, &history);
-    assert!(card.table(Style::PLAIN).contains("at the start  held-out reward 0.1250\n"));
+    assert!(card.table(Style::PLAIN).contains("at the start  validation reward 0.1250\n"));
     assert_eq!(card.json()["initial_eval_metrics"], json!({"eval_kl": 0.0, "eval_reward": 0.125}));
     let curve = crate::output::Measure::Reward.held_out_curve(&steps);
     assert_eq!((curve[0], curve.len()), ((0.0, 0.125), 5));

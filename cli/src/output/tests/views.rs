@@ -383,7 +383,7 @@ fn a_sweep_names_the_rungs_that_prune_by_loss() {
     table.sweep.rungs = vec![1.0 / 9.0, 1.0 / 3.0, 1.0];
     table.sweep.extras.rungs_by_loss = vec![0, 1];
     let text = table.table(Style::PLAIN);
-    assert!(text.contains("pruned by held-out loss at 11 % and 33 % of the run"), "{text}");
+    assert!(text.contains("pruned by validation loss at 11 % and 33 % of the run"), "{text}");
 }
 
 /// Returns a sweep with a trial in every state.

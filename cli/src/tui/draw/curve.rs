@@ -80,7 +80,7 @@ pub(crate) fn draw(
     }
     if !held_out.is_empty() {
         let style = Style::new().fg(WARNING);
-        datasets.push(dataset("• held-out", &held_out, Marker::Dot, style));
+        datasets.push(dataset("• validation", &held_out, Marker::Dot, style));
     }
     // Neighbouring labels differ in their last digit at least.
     let digits = (1.0 - (high - low).log10()).ceil().clamp(2.0, 6.0) as usize;
@@ -118,7 +118,7 @@ mod tests {
     fn the_main_score_replaces_the_loss_once_it_has_a_curve() {
         let mut steps = [1, 2].map(|step| crate::output::tests::views::metrics(step, 5.0));
         let main = MainScore::of_training("rougeL");
-        for (at, legend) in [(0, "training loss"), (1, "held-out rougeL")] {
+        for (at, legend) in [(0, "training loss"), (1, "validation rougeL")] {
             steps[at].extra.insert("eval_rougeL".into(), 0.5);
             let text = lines(&steps, Some(&main), 78, 12).join("\n");
             assert!(text.contains(legend), "{text}");

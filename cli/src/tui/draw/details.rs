@@ -175,13 +175,13 @@ fn facts(top: &Top, job: &JobLine, width: u16) -> Vec<Line<'static>> {
         .map_or_else(String::new, |speed| format!("{} tok/s", thousands(speed as u64)));
     if let Some(rewards) = job.rewards {
         let text = number("reward", Some(rewards.reward))
-            + &number("held-out", rewards.eval_reward)
+            + &number("validation", rewards.eval_reward)
             + &number("best", rewards.eval_reward_best);
         lines.extend([text.into(), (kl_and_length(&rewards) + &speed).into()]);
         return lines;
     }
     let losses = number("loss", job.loss)
-        + &number("held-out", job.eval_loss)
+        + &number("validation", job.eval_loss)
         + &number("best", job.eval_loss_best)
         + &speed;
     if !losses.is_empty() {

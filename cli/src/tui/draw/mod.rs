@@ -249,7 +249,7 @@ fn footer(top: &Top, width: u16) -> Line<'static> {
         ],
         (_, Some(Item::Job(id))) if top.samples.contains_key(&id) => &[
             ("Esc", "back"),
-            ("a", "answers"),
+            ("a", "samples"),
             ("l", "log"),
             ("x", "stop"),
             ("c", "cancel"),
@@ -293,7 +293,7 @@ fn draw_help(frame: &mut Frame<'_>, area: Rect) {
         "↑ ↓ j k     choose a row, or scroll",
         "Enter, Esc  open, go back",
         "l           log of the job",
-        "a           its sample answers, if it has rewards",
+        "a           its sample completions, if it has rewards",
         "x           stop the job; its weights are the result",
         "c           cancel it; only its last checkpoint stays",
         "w           save its curves as job-N.svg",
@@ -304,7 +304,7 @@ fn draw_help(frame: &mut Frame<'_>, area: Rect) {
         "q           quit",
         "",
         "■ reserved for jobs   ╱ used by others   · free",
-        "↑ held-out loss rises   ↓ held-out reward falls",
+        "↑ validation loss rises   ↓ validation reward falls",
         "SCORE is the metric that ranks a job   ~ expected",
     ];
     let (width, height) = (64.min(area.width), (lines.len() as u16 + 2).min(area.height));

@@ -29,7 +29,7 @@ pub(super) fn draw_page(frame: &mut Frame<'_>, top: &mut Top, area: Rect) {
     let Some(Item::Job(id)) = top.item() else { return };
     let mut lines = lines(top, id, SampleDetail::Whole, area.width);
     if lines.is_empty() {
-        lines.push("no sample answers; a job that learns from rewards sends some".dim().into());
+        lines.push("no sample completions; a job that learns from rewards sends some".dim().into());
     }
     top.scroll = top.scroll.min(lines.len().saturating_sub(usize::from(area.height)));
     frame.render_widget(Paragraph::new(lines.split_off(top.scroll)), area);

@@ -15,7 +15,7 @@ const LISTED: [&str; 4] = ["eval_reward", "eval_loss", "reward", "loss"];
 pub(super) fn metric_name(metric: &str) -> String {
     match metric {
         "loss" | "reward" => format!("training {metric}"),
-        "eval_loss" | "eval_reward" => metric.replace("eval_", "held-out "),
+        "eval_loss" | "eval_reward" => metric.replace("eval_", "val "),
         _ => sanitize_line(metric.strip_prefix("eval_").unwrap_or(metric)),
     }
 }
@@ -95,11 +95,11 @@ pub(super) fn decline(job: &JobLine) -> Option<(char, &'static str)> {
     match job.rewards {
         Some(rewards) => {
             let (last, best) = rewards.eval_reward.zip(rewards.eval_reward_best)?;
-            (last < best - 0.1 * best.abs()).then_some(('↓', "held-out reward falls"))
+            (last < best - 0.1 * best.abs()).then_some(('↓', "validation reward falls"))
         }
         None => {
             let (last, best) = job.eval_loss.zip(job.eval_loss_best)?;
-            (last > best * 1.02).then_some(('↑', "held-out loss rises"))
+            (last > best * 1.02).then_some(('↑', "validation loss rises"))
         }
     }
 }

@@ -62,14 +62,14 @@ const number = (n, digits = 0) => n.toLocaleString("en", { minimumFractionDigits
 const loss = (n) => n === null || n === undefined ? "–" : number(n, 4);
 const measured = (n) => n && (Math.abs(n) < 1e-3 || Math.abs(n) >= 1e7) ? n.toExponential(2) : number(n, Math.abs(n) >= 1000 ? 0 : Math.abs(n) >= 100 ? 1 : 4);
 const capital = (text) => text.charAt(0).toUpperCase() + text.slice(1);
-const TITLES = { macro_f1: "Macro F1", kl: "KL", "completions/mean_length": "Answer length", "completions/clipped_ratio": "Share cut off", tokens_per_second: "Tokens/s", learning_rate: "Learning rate", grad_norm: "Gradient norm" };
+const TITLES = { macro_f1: "Macro F1", kl: "KL", "completions/mean_length": "Completion length", "completions/clipped_ratio": "Share cut off", tokens_per_second: "Tokens/s", learning_rate: "Learning rate", grad_norm: "Gradient norm" };
 const metricTitle = (metric) => {
   const name = metric.replace(/^eval_/, "");
   return TITLES[name] ?? (name.includes("/") ? name : capital(name.replaceAll("_", " ")));
 };
 // Score by which a job in a list was chosen, or else its held-out loss or reward.
 const heldOut = (job) => job.chosen_by ? `${job.chosen_by.metric.replace(/^eval_/, "")} ${loss(job.chosen_by.value)}` : !job.rewards ? loss(job.eval_loss) : job.rewards.eval_reward === null ? "–" : `reward ${loss(job.rewards.eval_reward)}`;
-const heldOutHeading = (jobs) => jobs.some((job) => job.chosen_by) ? "Held-out score or loss" : jobs.some((job) => job.rewards) ? "Held-out loss or reward" : "Held-out loss";
+const heldOutHeading = (jobs) => jobs.some((job) => job.chosen_by) ? "Validation score or loss" : jobs.some((job) => job.rewards) ? "Validation loss or reward" : "Validation loss";
 const gib = (bytes) => `${number(bytes / GiB, 1)} GiB`;
 const size = (bytes) => bytes >= GiB ? gib(bytes) : bytes >= 2 ** 20 ? `${number(bytes / 2 ** 20)} MiB` : `${number(bytes / 1024, 1)} KiB`;
 const percent = (part) => `${Math.round(100 * part)} %`;

@@ -77,7 +77,7 @@ start("Jobs", request(), (first) => {
   fill("#main", html`<div class="head"><div><h1></h1><p class="muted" id="about"></p><div id="warnings"></div></div>
       <div class="actions"><label class="inline-label" for="metric">Rank by</label><select id="metric"></select><a class="button" id="csv" download>Download CSV</a></div></div>
     <section aria-labelledby="overlay-title"><div class="title"><h2 id="overlay-title">Curves</h2>
-      <span class="key"><span><i class="swatch held"></i>held-out</span><span><i class="swatch training"></i>training</span></span>
+      <span class="key"><span><i class="swatch held"></i>validation</span><span><i class="swatch training"></i>training</span></span>
       <div id="tools"></div></div><div class="charts leading" id="leading"></div></section>
     <section id="jobs"></section><section id="seeds"></section><section id="more"><button>Show more</button></section><section id="differences"></section><section class="charts" id="minor" aria-label="More curves"></section>`);
   charts = new Charts($("#tools"), reload);

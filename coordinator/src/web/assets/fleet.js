@@ -3,7 +3,7 @@ import { agentLink, bookingSection, goneAgents, isGone, pipelineSection, statusT
 const opened = new Set();
 const timeLeft = (job) => job.expected_end_ms ? Math.max(0, job.expected_end_ms - now) : null;
 
-const scores = ({ rewards, ...job }) => !kindOf(job).trains ? [] : rewards ? [["reward", rewards.reward], ["held-out", rewards.eval_reward], ["KL", rewards.kl]] : [["loss", job.loss], ["held-out", job.eval_loss]];
+const scores = ({ rewards, ...job }) => !kindOf(job).trains ? [] : rewards ? [["reward", rewards.reward], ["validation", rewards.eval_reward], ["KL", rewards.kl]] : [["loss", job.loss], ["validation", job.eval_loss]];
 
 function running(job) {
   const left = timeLeft(job), part = job.steps_total ? (job.steps || 0) / job.steps_total : 0;

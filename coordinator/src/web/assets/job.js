@@ -15,13 +15,13 @@ const lastStep = () => lastPoint("tokens_per_second")[0];
 function heldOutFigure(name, last, best) {
   const { scores } = data, value = scores ? scores.metrics[`eval_${name}`] ?? null : last;
   const notes = [value === null ? "not evaluated" : scores && `result, step ${number(scores.step)}`, best != null && `best ${loss(best)}`];
-  return html`<div><dt>Held-out ${name}</dt><dd>${loss(value)}<small>${notes.filter(Boolean).join("; ")}</small></dd></div>`;
+  return html`<div><dt>Validation ${name}</dt><dd>${loss(value)}<small>${notes.filter(Boolean).join("; ")}</small></dd></div>`;
 }
 function rewardFigures({ reward = null, reward_first = null, eval_reward: last = null, eval_reward_best, kl = null, completion_length = null } = {}) {
   return html`<div><dt>Reward</dt><dd>${loss(reward)}<small>${reward_first !== null && `first step ${loss(reward_first)}`}</small></dd></div>
     ${heldOutFigure("reward", last, eval_reward_best)}
     ${kl !== null && html`<div><dt>KL</dt><dd>${loss(kl)}<small>from the reference</small></dd></div>`}
-    ${completion_length !== null && html`<div><dt>Answer length</dt><dd>${number(completion_length)}<small>tokens on average</small></dd></div>`}`;
+    ${completion_length !== null && html`<div><dt>Completion length</dt><dd>${number(completion_length)}<small>tokens on average</small></dd></div>`}`;
 }
 function drawSamples() {
   $("#samples").hidden = !samples?.answers.length;
@@ -39,7 +39,7 @@ function scoreFigures() {
   const { job } = data, figures = new Map();
   for (const [metric, value] of otherMetrics()) {
     const name = metric.replace(/^eval_/, "");
-    if (!hasRewards() || name === job.main_score) figures.set(name, html`<div><dt>${metricTitle(metric)}</dt><dd>${loss(value)}<small>held-out, step ${number((data.scores ?? data.evaluation).step)}</small></dd></div>`);
+    if (!hasRewards() || name === job.main_score) figures.set(name, html`<div><dt>${metricTitle(metric)}</dt><dd>${loss(value)}<small>validation, step ${number((data.scores ?? data.evaluation).step)}</small></dd></div>`);
   }
   if (hasRewards()) figures.set("reward", rewardFigures(job.rewards));
   else if (trains()) figures.set("loss", heldOutFigure("loss", data.eval_loss, data.eval_loss_best));
@@ -135,8 +135,8 @@ function page() {
       ${job.phase === "queued" && explanation && html`<section aria-labelledby="why"><div class="title"><h2 id="why">Where it can run</h2>${fitsKey()}</div>${verdicts(explanation)}</section>`}
       <section id="curves" aria-labelledby="curves-title"><div class="title"><h2 id="curves-title">Curves</h2><div id="tools"></div></div><div class="charts leading" id="leading"></div><div id="unrefined"></div></section>
       <section id="outcome"></section>
-      <section id="samples" aria-labelledby="samples-title" hidden><div class="title"><h2 id="samples-title">Sample answers</h2><span class="muted small" id="samples-step"></span></div>
-        <table class="samples"><thead><tr><th class="n">Reward</th><th>Prompt and answers</th></tr></thead><tbody></tbody></table></section>
+      <section id="samples" aria-labelledby="samples-title" hidden><div class="title"><h2 id="samples-title">Sample completions</h2><span class="muted small" id="samples-step"></span></div>
+        <table class="samples"><thead><tr><th class="n">Reward</th><th>Prompt and completions</th></tr></thead><tbody></tbody></table></section>
       <section class="charts" id="minor" aria-label="More curves"></section>
       <section aria-labelledby="log-title"><div class="title"><h2 id="log-title">Log</h2>${!log.length && html`<span class="muted small">nothing yet</span>`}</div><div class="log" role="log" tabindex="0" aria-labelledby="log-title"><ol id="log">${log.map(line)}</ol></div></section>
     </div><div>
@@ -158,7 +158,7 @@ function drawCurves() {
   const leading = generates() ? ["completions/mean_length", "reward"] : [...new Set([data.job.main_score ?? "loss", hasRewards() ? "reward" : "loss", "exact_match", "acc"])], unused = generates() ? ["loss", "learning_rate", "grad_norm"] : [];
   const names = new Set([...Object.keys(TITLES), ...Object.keys(curves).map((name) => name.replace(/^eval_/, ""))]);
   const chart = (name) => ({ name, title: metricTitle(name), isLarge: trains() && leading.includes(name), series: [
-    { name: curves[`eval_${name}`] && "training", kind: "", points: curves[name], isExact: name === "learning_rate" }, { name: "held-out", kind: "heldout", points: curves[`eval_${name}`], isHeldOut: true }] });
+    { name: curves[`eval_${name}`] && "training", kind: "", points: curves[name], isExact: name === "learning_rate" }, { name: "validation", kind: "heldout", points: curves[`eval_${name}`], isHeldOut: true }] });
   $("#curves").hidden = lastStep() === undefined;
   charts.show($("#leading"), leading.map(chart));
   charts.show($("#minor"), [...names].filter((name) => ![...leading, ...unused].includes(name)).map(chart));

@@ -69,7 +69,7 @@ fn a_log_tells_a_failure_and_a_cancelled_job_keeps_its_steps() {
         assert!(listed[1][key].is_number() && listed[1][key] == shown[1][key], "{key}: {listed}");
     }
     let (_, table) = printed(&sandbox, "jobs");
-    assert!(table.contains("attic (CPU)") && table.contains("HELD-OUT"), "{table}");
+    assert!(table.contains("attic (CPU)") && table.contains("VAL LOSS"), "{table}");
 
     let records = sandbox.json(&["job", "metrics", "1", "2", "--format", "json"]).expect("a list");
     let records: &[Value] = records.as_array().expect("records");

@@ -66,7 +66,7 @@ fn the_experiment_ends_in_a_table_and_a_plot_of_reward_against_kl() {
 
     run(plot);
     let picture = read("sentiment.svg");
-    for part in ["held-out sentiment", "KL divergence", "beta=0.05"] {
+    for part in ["validation sentiment", "KL divergence", "beta=0.05"] {
         assert!(picture.contains(part), "{part}");
     }
 }
