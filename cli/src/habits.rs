@@ -1,6 +1,7 @@
 //! Command lines that people know from other tools. Each works, or its error names what does.
 
 use std::ffi::OsString;
+use std::path::Path;
 
 use clap::Command;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
@@ -11,28 +12,50 @@ use crate::Failure;
 use crate::output::{Mode, Output};
 use crate::recipe::{Changes, keys_of};
 
-/// Words that stand for a command.
-pub(crate) const SYNONYMS: [(&str, &str); 12] = [
-    ("agent list", "agents"),
-    ("agents list", "agents"),
-    ("job list", "jobs"),
-    ("jobs list", "jobs"),
-    ("logs", "job logs"),
+/// Words that stand for a command, in the order in which they are replaced. The help shows none.
+const SYNONYMS: [(&str, &str); 17] = [
+    ("adapter", "adapters"),
+    ("agents *", "agent"),
+    ("agents", "agent list"),
+    ("bookings *", "booking"),
+    ("bookings", "booking list"),
+    ("jobs *", "job"),
+    ("jobs", "job list"),
+    ("pipelines *", "pipeline"),
     ("pipelines", "pipeline list"),
+    ("sweeps *", "sweep"),
+    ("sweeps", "sweep list"),
+    ("adapters merge", "merge"),
+    ("logs", "job logs"),
     ("pipeline run *", "pipeline"),
     ("sweep run *", "sweep"),
-    ("sweeps", "sweep list"),
-    ("job status", "job show"),
     ("status *", "job show"),
-    ("status", "jobs"),
+    ("status", "job list"),
+];
+/// Commands that share their verbs.
+const NOUNS: [&str; 6] = ["job", "sweep", "pipeline", "booking", "agent", "adapters"];
+/// Commands that end work or delete something. A mistyped word is never corrected to one of them.
+const DESTRUCTIVE: [&str; 12] = [
+    "cancel",
+    "clear",
+    "drain",
+    "gc",
+    "logout",
+    "pause",
+    "recover",
+    "remove",
+    "restore",
+    "revoke",
+    "stop",
+    "uninstall",
 ];
 /// Names of `--out` in other tools.
 const OUT_NAMES: [&str; 3] = ["output-dir", "output_dir", "out-dir"];
 
-/// Returns the position of the command, after the program and the global options.
+/// Returns the position of the command, after the program, the global options and `help`.
 fn command_at(args: &[OsString]) -> usize {
     let mut at = 1;
-    while let Some(flag) = args.get(at).filter(|arg| is_flag(arg)) {
+    while let Some(flag) = args.get(at).filter(|arg| is_flag(arg) || *arg == "help") {
         at += if flag == "--output" || flag == "--coordinator" { 2 } else { 1 };
     }
     at.min(args.len())
@@ -42,22 +65,39 @@ fn is_flag(arg: &OsString) -> bool {
     arg.as_encoded_bytes().starts_with(b"-")
 }
 
-/// Replaces one of the [`SYNONYMS`], in which `*` is an argument that stays.
+/// Replaces the [`SYNONYMS`], in which `*` is an argument that stays.
 pub(crate) fn without_synonym(mut args: Vec<OsString>) -> Vec<OsString> {
     let at = command_at(&args);
-    let is_there = |(word, at): (&str, usize)| {
-        args.get(at).is_some_and(|arg| if word == "*" { !is_flag(arg) } else { arg == word })
-    };
-    let found = SYNONYMS.iter().find(|(words, _)| words.split(' ').zip(at..).all(is_there));
-    if let Some((words, command)) = found {
-        let count = words.split(' ').filter(|word| *word != "*").count();
-        args.splice(at..at + count, command.split(' ').map(OsString::from));
+    for (words, command) in SYNONYMS {
+        let is_there = |(word, at): (&str, usize)| {
+            args.get(at).is_some_and(|arg| if word == "*" { !is_flag(arg) } else { arg == word })
+        };
+        if words.split(' ').zip(at..).all(is_there) {
+            let count = words.split(' ').filter(|word| *word != "*").count();
+            args.splice(at..at + count, command.split(' ').map(OsString::from));
+        }
     }
     args
 }
 
-/// Gives `--out` its other names, in all commands where it is a folder.
+/// Rewrites a line that does not parse so that its verb is a file, if `is_file` says that one has
+/// that name. `sweep stop --wait` ran the recipe `stop` before that was a verb, and still does.
+pub(crate) fn with_verb_as_file(
+    args: &[OsString],
+    is_file: impl Fn(&Path) -> bool,
+) -> Option<Vec<OsString>> {
+    let (start, rest) = args.split_at_checked(command_at(args) + 1)?;
+    let (noun, (verb, flags)) = (start.last()?, rest.split_first()?);
+    let flags = flags.strip_suffix(&[OsString::from("--")]).unwrap_or(flags);
+    // A second word would become the verb.
+    let takes_file = (noun == "sweep" || noun == "pipeline") && flags.first().is_none_or(is_flag);
+    let end = [OsString::from("--"), verb.clone()];
+    (takes_file && is_file(Path::new(verb))).then(|| [start, flags, end.as_slice()].concat())
+}
+
+/// Gives their other names to `show`, and to `--out` in all commands where it is a folder.
 pub(crate) fn with_aliases(command: Command) -> Command {
+    let command = if command.get_name() == "show" { command.alias("status") } else { command };
     command.mut_subcommands(with_aliases).mut_args(|arg| {
         let is_folder = arg.get_value_names().is_some_and(|names| names == ["DIR"]);
         if arg.get_long() == Some("out") && is_folder { arg.aliases(OUT_NAMES) } else { arg }
@@ -71,12 +111,16 @@ pub(crate) fn explain(line: &Command, args: &[OsString], error: &clap::Error) ->
         _ => None,
     };
     let (mut command, mut path) = (line, line.get_name().to_owned());
+    let mut next = None;
     for word in &args[command_at(args)..] {
-        let Some(inner) = command.find_subcommand(word) else { break };
+        let Some(inner) = command.find_subcommand(word) else {
+            next = Some(word);
+            break;
+        };
         (command, path) = (inner, format!("{path} {}", inner.get_name()));
     }
     let has = |flag: &str| command.get_arguments().any(|arg| arg.get_long() == Some(flag));
-    let out = || match ["out", "gguf", "answers", "csv"].into_iter().find(|flag| has(flag)) {
+    let out = || match ["out", "answers", "csv"].into_iter().find(|flag| has(flag)) {
         Some(flag) => format!("--{flag} names what the command writes"),
         None => {
             "the fleet stores results; `fleetune adapters pull JOB --out DIR` fetches one".into()
@@ -95,16 +139,13 @@ pub(crate) fn explain(line: &Command, args: &[OsString], error: &clap::Error) ->
         );
     }
     let (message, hint) = match error.kind() {
-        ErrorKind::InvalidSubcommand if path == line.get_name() => {
-            let word = text(ContextKind::InvalidSubcommand)?;
-            let has_word = |it: &&str| {
-                line.find_subcommand(it).is_some_and(|it| it.find_subcommand(word).is_some())
-            };
-            let group = ["job", "adapters", "agent"]
-                .into_iter()
-                .find(has_word)
-                .filter(|_| word != "list")?;
-            (format!("`{word}` is no command"), format!("the command is `{path} {group} {word}`"))
+        ErrorKind::InvalidSubcommand => {
+            unknown_command(command, &path, text(ContextKind::InvalidSubcommand)?)
+        }
+        // `sweep` and `pipeline` have taken a mistyped verb for their file.
+        ErrorKind::ArgumentConflict if text(ContextKind::InvalidSubcommand).is_some() => {
+            let word = next.filter(|word| !is_flag(word) && !Path::new(word).is_file())?;
+            unknown_command(command, &path, word.to_str()?)
         }
         ErrorKind::InvalidValue
             if text(ContextKind::InvalidArg)?.starts_with("--output ") && has("out") =>
@@ -112,6 +153,10 @@ pub(crate) fn explain(line: &Command, args: &[OsString], error: &clap::Error) ->
             let value = text(ContextKind::InvalidValue)?;
             (format!("--output {value}: expected table, json or quiet"), out())
         }
+        ErrorKind::UnknownArgument if command.get_name() == "merge" && !stray?.starts_with('-') => (
+            format!("`{path}` takes one adapter, and merges it into its base"),
+            "`fleetune adapters combine` takes several adapters, and `fleetune merge-models` whole models".to_owned(),
+        ),
         ErrorKind::UnknownArgument => {
             let flag = text(ContextKind::InvalidArg)?;
             let name = flag.strip_prefix("--").filter(|name| !has(name))?;
@@ -128,6 +173,8 @@ pub(crate) fn explain(line: &Command, args: &[OsString], error: &clap::Error) ->
                     .any(|it| it.get_id() == "recipe" || it.get_id() == "file")
             {
                 format!("the file is an argument: `{path} FILE`")
+            } else if ["model", "adapter", "job"].contains(&name) && takes_model(command) {
+                format!("the model is an argument: `{path} MODEL`")
             } else {
                 set(&key, value_of(flag, args))?
             };
@@ -136,6 +183,37 @@ pub(crate) fn explain(line: &Command, args: &[OsString], error: &clap::Error) ->
         _ => return None,
     };
     Some(Failure::usage(&message).hint(hint))
+}
+
+fn takes_model(command: &Command) -> bool {
+    command.get_positionals().any(|it| it.get_value_names().is_some_and(|names| names == ["MODEL"]))
+}
+
+/// Returns the message and the hint for a word that is no subcommand of `command`.
+fn unknown_command(command: &Command, path: &str, word: &str) -> (String, String) {
+    let nouns = Vec::from_iter(NOUNS.iter().filter_map(|noun| command.find_subcommand(noun)));
+    let meant = Vec::from_iter(nouns.iter().filter_map(|noun| {
+        Some(format!("`{path} {} {}`", noun.get_name(), noun.find_subcommand(word)?.get_name()))
+    }));
+    let hint = if !meant.is_empty() {
+        format!("the command is {}", meant.join(" or "))
+    } else if let Some(name) = most_similar(command, word).filter(|it| !DESTRUCTIVE.contains(it)) {
+        format!("did you mean `{path} {name}`?")
+    } else {
+        format!("`{path} --help` lists the commands")
+    };
+    (format!("`{path}` has no command `{word}`"), hint)
+}
+
+/// Returns the visible subcommand that clap finds most similar to a word.
+fn most_similar<'a>(command: &'a Command, word: &str) -> Option<&'a str> {
+    let visible = command.get_subcommands().filter(|it| !it.is_hide_set()).cloned();
+    let bare = Command::new("bare").disable_help_subcommand(true).subcommands(visible);
+    let error = bare.try_get_matches_from(["bare", word]).err()?;
+    let ContextValue::Strings(names) = error.get(ContextKind::SuggestedSubcommand)? else {
+        return None;
+    };
+    command.find_subcommand(names.last()?).map(Command::get_name)
 }
 
 /// Returns whether `--set` with this key changes a recipe. It ignores some keys of other tools.
@@ -174,20 +252,101 @@ mod tests {
     }
 
     #[test]
+    fn the_nouns_share_their_verbs() {
+        let mut line = command_line();
+        let verbs = [
+            "logs wait stop cancel remove",
+            "logs wait stop cancel remove",
+            "logs wait cancel remove",
+            "wait cancel",
+            "remove",
+            "remove",
+        ];
+        for (noun, verbs) in NOUNS.into_iter().zip(verbs) {
+            let singular = noun.trim_end_matches('s');
+            for typed in [singular.to_owned(), format!("{singular}s")] {
+                assert_eq!(outcome(&mut line, &format!("{typed} list")), format!("{noun} list"));
+                assert_eq!(
+                    outcome(&mut line, &format!("{typed} status 1")),
+                    format!("{noun} show")
+                );
+                for verb in verbs.split(' ').chain(["show"]) {
+                    let found = outcome(&mut line, &format!("{typed} {verb} 1"));
+                    assert_eq!(found, format!("{noun} {verb}"));
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn a_released_spelling_runs_the_command_of_the_shown_one() {
+        let mut line = command_line();
+        for (command, arguments, released) in [
+            ("job list", "--all", "jobs --all"),
+            ("booking list", "--all", "bookings --all"),
+            ("booking cancel", "1", "booking end 1"),
+            ("agent remove", "a", "agent forget a"),
+            ("chat", "23", "chat --adapter 23"),
+            ("generate", "a --base m Hello there", "generate --model m --adapter a Hello there"),
+            ("generate", "7 --data d --out o", "generate --model 7 --data d --out o"),
+            ("eval", "a b --data d", "eval --adapter a --adapter b --data d"),
+            ("eval", "7 --fleet --data d", "eval --job 7 --data d"),
+            ("merge", "a --out o", "merge --adapter a --out o"),
+            ("merge", "7@best --fleet --wait", "merge --job 7 --weights best --wait"),
+            ("export", "m --out f", "export m --gguf f"),
+            ("init", "m d --overwrite", "init m d --force"),
+            ("bench", "m --task dpo", "bench --model m --method dpo"),
+        ] {
+            assert_eq!(outcome(&mut line, &format!("{command} {arguments}")), command);
+            assert_eq!(outcome(&mut line, released), command);
+        }
+    }
+
+    #[test]
+    fn a_mistyped_command_is_offered_no_destructive_one() {
+        let mut line = command_line();
+        for text in ["adapters move 1", "job remote 1", "sweep top x", "agent forge a", "logot"] {
+            let hint = outcome(&mut line, text);
+            assert!(hint.ends_with("--help` lists the commands"), "{text}: {hint}");
+        }
+    }
+
+    #[test]
+    fn a_file_may_have_the_name_of_a_verb() {
+        let swapped = ["fleetune", "sweep", "s", "remove"].map(OsString::from);
+        assert_eq!(with_verb_as_file(&swapped, |_| true), None);
+        let mut line = command_line();
+        for (noun, id) in [("sweep", "recipe"), ("pipeline", "file")] {
+            for verb in ["logs", "wait", "remove", "status"] {
+                let args = ["fleetune", noun, verb, "--dry-run"].map(OsString::from);
+                assert!(line.try_get_matches_from_mut(&args).is_err());
+                assert_eq!(with_verb_as_file(&args, |_| false), None);
+                let args = with_verb_as_file(&args, |_| true).unwrap();
+                let found = line.try_get_matches_from_mut(args).unwrap();
+                let mut values = found.subcommand_matches(noun).unwrap().get_raw(id).unwrap();
+                assert_eq!(values.next().unwrap(), verb);
+            }
+        }
+    }
+
+    #[test]
     fn a_habit_works_or_gets_its_hint() {
         let mut line = command_line();
         for (text, expected) in [
-            ("job list --all --json", "jobs"),
-            ("--output json agent list", "agents"),
+            ("job list --all --json", "job list"),
+            ("--output json agents", "agent list"),
             ("--json sweeps", "sweep list"),
             ("logs 1 -f", "job logs"),
-            ("status --all", "jobs"),
+            ("status --all", "job list"),
             ("status 1", "job show"),
             ("submit status", "submit"),
             ("train r --output-dir o", "train"),
             ("adapters pull 1 --output_dir=o", "adapters pull"),
             ("train r --output o", "--out names"),
-            ("export m --out m.gguf", "--gguf names"),
+            ("serve --model m", "the model is an argument"),
+            ("adapters merge a b --out c", "`fleetune adapters combine`"),
+            ("sweep shwo x", "did you mean `fleetune sweep show`?"),
+            ("sumbit r", "did you mean `fleetune submit`?"),
             ("submit r --output-dir o", "the fleet stores results"),
             ("cancel 1", "the command is `fleetune job cancel`"),
             ("submit r --learning_rate 1e-4", "`--set learning_rate=1e-4`"),

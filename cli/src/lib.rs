@@ -34,7 +34,7 @@ use fleetune_agent::{Confined, confine};
 use fleetune_compute::memory;
 use fleetune_shared::phase::PhaseLog;
 
-use commands::{Cli, Command, command_line};
+use commands::{Cli, Command, command_line, with_summary};
 use context::Context;
 use failure::Failure;
 use fleet::Logins;
@@ -77,10 +77,17 @@ pub fn run() -> ExitCode {
 /// Parses the arguments. Laying out the help takes longer than that, so only an error or a request
 /// for help gets the whole [`command_line`].
 fn parse(args: &[OsString]) -> Result<Cli, clap::Error> {
-    let parse_with = |line: clap::Command| {
+    let parse_with = |line: clap::Command, args: &[OsString]| {
         line.try_get_matches_from(args).and_then(|matches| Cli::from_arg_matches(&matches))
     };
-    parse_with(habits::with_aliases(Cli::command())).or_else(|_| parse_with(command_line()))
+    let plain = |args: &[OsString]| parse_with(habits::with_aliases(Cli::command()), args).ok();
+    let with_file = || plain(&habits::with_verb_as_file(args, |it| it.exists() && !it.is_dir())?);
+    if let Some(cli) = plain(args).or_else(with_file) {
+        return Ok(cli);
+    }
+    let asks_for_all = args.iter().any(|arg| arg == "--help" || arg == "help");
+    let line = command_line();
+    parse_with(if asks_for_all { line } else { with_summary(line) }, args)
 }
 
 /// Runs commands that read untrusted files in a child process with resource limits. The parent

@@ -1,4 +1,4 @@
-//! The list of commands in `--help`, grouped by purpose.
+//! The list of commands in `--help`, grouped by purpose, and its summary in `-h`.
 
 use clap::{Command, CommandFactory};
 
@@ -11,14 +11,36 @@ use crate::output::{Style, wrapped};
 const GROUPS: [(&str, &[&str]); 9] = [
     ("Start", &["demo", "docs", "example", "up", "init", "import", "data", "estimate"]),
     ("Train", &["submit", "sweep", "pipeline", "loop", "train"]),
-    ("Watch and compare", &["jobs", "job", "compare", "top"]),
+    ("Watch and compare", &["job", "compare", "top"]),
     ("Try and serve results", &["generate", "chat", "eval", "answers", "serve"]),
     ("Fetch and convert results", &["adapters", "merge", "merge-models", "export"]),
-    ("Book a GPU for other work", &["book", "bookings", "booking"]),
-    ("Use a shared fleet", &["login", "logout", "whoami", "env", "agents", "usage"]),
+    ("Book a GPU for other work", &["book", "booking"]),
+    ("Use a shared fleet", &["login", "logout", "whoami", "env", "usage"]),
     ("Run a fleet", &["coordinator", "agent", "service", "token", "limits", "demand", "autoscale"]),
     ("Tools", &["doctor", "bench", "selftest", "schema", "reward-script", "completions"]),
 ];
+/// Commands of an ordinary day, each with its usual arguments and its purpose.
+const EVERYDAY: [(&str, &str, &str); 15] = [
+    ("up", "", "Run a fleet on this machine"),
+    ("init", "MODEL DATA", "Write a recipe that fits the fleet's GPUs"),
+    ("estimate", "RECIPE", "Estimate its memory"),
+    ("submit", "RECIPE", "Train on the fleet; --set KEY=VALUE sets a key"),
+    ("sweep", "RECIPE", "Search for the best values"),
+    ("top", "", "Show the fleet live"),
+    ("job", "VERB [JOB]", "list, show, logs, wait, stop, cancel, remove"),
+    ("compare", "JOB...", "Rank jobs by their held-out metrics"),
+    ("chat", "MODEL", "Chat with a model"),
+    ("generate", "MODEL PROMPT", "Complete a prompt, or the rows of --data"),
+    ("eval", "MODEL --data FILE", "Score a model, here or with --fleet"),
+    ("serve", "MODEL", "Serve it behind OpenAI's API"),
+    ("adapters", "pull JOB --out DIR", "Download a result"),
+    ("merge", "MODEL --out DIR", "Merge an adapter into its base"),
+    ("export", "MODEL --out FILE", "Write a GGUF file"),
+];
+const SUMMARY_END: &str = "\
+sweep, pipeline, booking, agent and adapters take the verbs of job that apply.
+MODEL is a folder, a name of the hub, or a result: 7, last, sweep:NAME.
+`fleetune --help` lists all commands, and `fleetune docs` is the manual.";
 const OTHER: &str = "Other";
 /// Width of the help, which `Cli` gives clap too.
 const COLUMNS_MAX: usize = 100;
@@ -51,6 +73,19 @@ pub(crate) fn command_line() -> Command {
         .help_template(template)
 }
 
+/// Replaces the program's own help by one that fits a screen of 80 × 24.
+pub(crate) fn with_summary(line: Command) -> Command {
+    let literal = *line.get_styles().get_literal();
+    let rows = EVERYDAY.map(|(name, arguments, purpose)| {
+        let width = 27 - name.len();
+        format!("  {literal}{name}{literal:#} {arguments:width$} {purpose}")
+    });
+    line.help_template(format!(
+        "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{}\n\n{SUMMARY_END}",
+        rows.join("\n")
+    ))
+}
+
 /// Returns the visible commands by their headings.
 fn grouped(line: &Command) -> Vec<(&'static str, Vec<&Command>)> {
     let named = |names: &[&str]| names.iter().filter_map(|it| line.find_subcommand(it)).collect();
@@ -76,6 +111,16 @@ mod tests {
             let start = format!("  {} ", command.get_name());
             let rows = help.lines().filter(|line| line.starts_with(&start)).count();
             assert_eq!(rows, usize::from(!command.is_hide_set()), "{start}\n{help}");
+        }
+    }
+
+    #[test]
+    fn the_summary_fits_one_screen_with_the_next_prompt() {
+        let mut line = with_summary(command_line()).term_width(80);
+        let help = line.render_help().to_string();
+        assert!(help.lines().count() < 24 && help.lines().all(|it| it.len() <= 80), "{help}");
+        for (name, ..) in EVERYDAY {
+            assert!(line.find_subcommand(name).is_some() && help.contains(name), "{name}");
         }
     }
 

@@ -54,7 +54,7 @@ const LESSONS: &[Lesson] = &[
     },
     Lesson {
         command: "init",
-        flags: "out gpu vram sweep label-column text-column set force",
+        flags: "out gpu vram sweep label-column text-column set overwrite",
         examples: &[
             "# Write recipe.yaml for the GPUs of the fleet",
             "fleetune init HuggingFaceTB/SmolLM2-135M-Instruct captain.jsonl",
@@ -87,7 +87,7 @@ const LESSONS: &[Lesson] = &[
     },
     Lesson {
         command: "estimate",
-        flags: "model method seq micro-batch rank gpu vram set",
+        flags: "model method task seq micro-batch rank gpu vram set",
         examples: &[
             "# Show the memory that a recipe needs",
             "fleetune estimate captain.yaml",
@@ -147,13 +147,13 @@ const LESSONS: &[Lesson] = &[
         topic: "pipelines",
     },
     Lesson {
-        command: "jobs",
+        command: "job list",
         flags: "watch phase user sweep name tag all",
         examples: &[
             "# List the newest jobs",
-            "fleetune jobs",
+            "fleetune job list",
             "# List those that wait or run",
-            "fleetune jobs --phase queued --phase running",
+            "fleetune job list --phase queued --phase running",
         ],
         topic: "jobs",
     },
@@ -181,7 +181,7 @@ const LESSONS: &[Lesson] = &[
     },
     Lesson {
         command: "job wait",
-        flags: "timeout sweep",
+        flags: "timeout",
         examples: &[
             "# Wait for your newest job, for at most two hours",
             "fleetune job wait last --timeout 2h",
@@ -230,29 +230,29 @@ const LESSONS: &[Lesson] = &[
     },
     Lesson {
         command: "generate",
-        flags: "adapter model image system max-new-tokens temperature device data out fleet",
+        flags: "image system max-new-tokens temperature device data out fleet",
         examples: &[
             "# Ask the result of job 1",
-            r#"fleetune generate --adapter job:1 "What is the capital of France?""#,
+            r#"fleetune generate 1 "What is the capital of France?""#,
             "# Write a completion for each row of a file",
-            "fleetune generate --adapter job:1 --data captain_questions.jsonl --out completions.jsonl",
+            "fleetune generate 1 --data captain_questions.jsonl --out completions.jsonl",
         ],
         topic: "batch-inference",
     },
     Lesson {
         command: "chat",
-        flags: "adapter model compare fleet system temperature device",
-        examples: &["# Chat with the result of job 1", "fleetune chat --adapter job:1"],
+        flags: "compare fleet system temperature device",
+        examples: &["# Chat with the result of job 1", "fleetune chat 1"],
         topic: "evaluate",
     },
     Lesson {
         command: "eval",
-        flags: "data adapter model job limit max-new-tokens device wait",
+        flags: "data fleet limit max-new-tokens device wait",
         examples: &[
             "# Score the result of job 1 and its base model on this machine",
-            "fleetune eval --adapter job:1 --data captain_questions.jsonl",
+            "fleetune eval 1 --data captain_questions.jsonl",
             "# Score it on a GPU of the fleet, and list the rows that it got wrong",
-            "fleetune eval --job 1 --data captain_questions.jsonl --wait",
+            "fleetune eval 1 --fleet --data captain_questions.jsonl --wait",
             "fleetune answers last",
         ],
         topic: "evaluate",
@@ -262,13 +262,13 @@ const LESSONS: &[Lesson] = &[
         flags: "listen adapters api-key-file device quantization max-model-len",
         examples: &[
             "# Serve the result of job 1 to OpenAI's clients, until Ctrl-C",
-            "fleetune serve job:1 --listen 127.0.0.1:8000",
+            "fleetune serve 1 --listen 127.0.0.1:8000",
         ],
         topic: "serve",
     },
     Lesson {
         command: "adapters pull",
-        flags: "out weights overwrite",
+        flags: "out overwrite",
         examples: &[
             "# Download the result of job 1",
             "fleetune adapters pull 1 --out captain-adapter",
@@ -279,23 +279,23 @@ const LESSONS: &[Lesson] = &[
     },
     Lesson {
         command: "merge",
-        flags: "adapter base out onto job wait",
+        flags: "out base onto fleet wait",
         examples: &[
             "# Merge the result of job 1 into its base model, on this machine",
-            "fleetune merge --adapter job:1 --out merged",
+            "fleetune merge 1 --out merged",
             "# Merge in the fleet, which stores the model",
-            "fleetune merge --job 1 --wait",
+            "fleetune merge 1 --fleet --wait",
         ],
         topic: "merge-and-export",
     },
     Lesson {
         command: "export",
-        flags: "gguf type modelfile base",
+        flags: "out type modelfile base",
         examples: &[
             "# Write a merged model for llama.cpp, with a Modelfile for Ollama",
-            "fleetune export merged --gguf captain.gguf --type q8_0 --modelfile Modelfile",
+            "fleetune export merged --out captain.gguf --type q8_0 --modelfile Modelfile",
             "# Write only the adapter of job 1",
-            "fleetune export job:1 --gguf adapter.gguf",
+            "fleetune export 1 --out adapter.gguf",
         ],
         topic: "merge-and-export",
     },

@@ -5,6 +5,7 @@ mod check;
 mod cli;
 mod help;
 mod inference;
+mod job_log;
 mod lessons;
 mod local_run;
 mod operate;
@@ -20,7 +21,7 @@ mod watch;
 use clap::Subcommand;
 
 pub(crate) use cli::Cli;
-pub(crate) use help::command_line;
+pub(crate) use help::{command_line, with_summary};
 
 use crate::Failure;
 use crate::context::{Context, block_on, block_on_to_the_end};
@@ -50,7 +51,6 @@ pub(crate) enum Command {
     Limits(operate::limits::Limits),
     Usage(account::usage::Usage),
     Book(account::book::Book),
-    Bookings(account::bookings::Bookings),
     #[command(subcommand)]
     Booking(account::booking::Booking),
     Train(training::train::Train),
@@ -58,11 +58,9 @@ pub(crate) enum Command {
     Sweep(training::sweep::Sweep),
     Pipeline(training::pipeline::Pipeline),
     Loop(training::custom_loop::Loop),
-    Jobs(watch::jobs::Jobs),
     #[command(subcommand)]
     Job(watch::job::Job),
     Compare(watch::compare::Compare),
-    Agents(account::agents::Agents),
     Top(watch::top::Top),
     #[command(subcommand)]
     Data(check::data::Data),
@@ -161,18 +159,15 @@ pub(crate) fn run(command: Command, context: &Context) -> Result<(), Failure> {
         Command::Limits(verb) => block_on(verb.run(context)),
         Command::Usage(verb) => block_on(verb.run(context)),
         Command::Book(verb) => block_on_to_the_end(verb.run(context)),
-        Command::Bookings(verb) => block_on(verb.run(context)),
         Command::Booking(verb) => block_on(verb.run(context)),
         Command::Train(verb) => verb.run(context),
         Command::Submit(verb) => block_on_to_the_end(verb.run(context)),
         Command::Sweep(verb) => block_on_to_the_end(verb.run(context)),
         Command::Pipeline(verb) => block_on_to_the_end(Box::pin(verb.run(context))),
         Command::Loop(verb) => block_on_to_the_end(Box::pin(verb.run(context))),
-        Command::Jobs(verb) => block_on(verb.run(context)),
         Command::Job(verb @ watch::job::Job::Clone(_)) => block_on_to_the_end(verb.run(context)),
         Command::Job(verb) => block_on(verb.run(context)),
         Command::Compare(verb) => block_on(verb.run(context)),
-        Command::Agents(verb) => block_on(verb.run(context)),
         Command::Top(verb) => block_on_to_the_end(verb.run(context)),
         Command::Data(check::data::Data::Check(verb)) => verb.run(context),
         Command::Estimate(verb) => verb.run(context),

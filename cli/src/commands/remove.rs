@@ -1,4 +1,4 @@
-//! Selection of jobs to remove: options of `fleetune job remove` and `fleetune adapters remove`.
+//! Removal of jobs, and the options of `fleetune job remove` and `fleetune adapters remove`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -64,24 +64,7 @@ impl Remove {
             selection.ended_before_ms =
                 Some(cutoff(time, now_ms).map_err(|why| Failure::usage(&why))?);
         }
-        let request = async {
-            match jobs_stay {
-                true => client.remove_files(&selection, dry_run).await,
-                false => client.remove_jobs(&selection, dry_run).await,
-            }
-        };
-        let (removal, remarks) = Remarks::collect(Box::pin(request)).await;
-        let removal = removal?;
-        for remark in &remarks.warnings {
-            output.note(&sanitize_line(remark));
-        }
-        let skipped = job_ranges(selection.jobs.difference(&removal.jobs));
-        if !skipped.is_empty() {
-            output.note(&format!(
-                "skipped {skipped}: already removed, or not matched by the options"
-            ));
-        }
-        output.show(&Removed { removal, dry_run, jobs_stay })
+        remove(&client, &selection, jobs_stay, dry_run, output).await
     }
 
     async fn selection(&self, client: &Client) -> Result<JobSelection, Failure> {
@@ -99,6 +82,33 @@ impl Remove {
         }
         Ok(JobSelection { jobs, sweep, phases, ..JobSelection::default() })
     }
+}
+
+/// Removes the selected jobs, or only their files if `jobs_stay`, and reports that. An empty
+/// selection matches every job.
+pub(super) async fn remove(
+    client: &Client,
+    selection: &JobSelection,
+    jobs_stay: bool,
+    dry_run: bool,
+    output: &Output,
+) -> Result<(), Failure> {
+    let request = async {
+        match jobs_stay {
+            true => client.remove_files(selection, dry_run).await,
+            false => client.remove_jobs(selection, dry_run).await,
+        }
+    };
+    let (removal, remarks) = Remarks::collect(Box::pin(request)).await;
+    let removal = removal?;
+    for remark in &remarks.warnings {
+        output.note(&sanitize_line(remark));
+    }
+    let skipped = job_ranges(selection.jobs.difference(&removal.jobs));
+    if !skipped.is_empty() {
+        output.note(&format!("skipped {skipped}: already removed, or not matched by the options"));
+    }
+    output.show(&Removed { removal, dry_run, jobs_stay })
 }
 
 /// Names the sweeps and pipelines whose results a selection by age leaves out.

@@ -37,7 +37,8 @@ fn examples() -> BTreeMap<String, Vec<String>> {
     let mut paths = vec![String::new()];
     while let Some(path) = paths.pop() {
         let mut ask = command(PROGRAM);
-        ask.args(path.split_whitespace()).arg("-h").env_remove("COLUMNS");
+        let flag = if path.is_empty() { "--help" } else { "-h" };
+        ask.args(path.split_whitespace()).arg(flag).env_remove("COLUMNS");
         let output = ask.output().unwrap();
         assert!(output.status.success(), "{path}: {output:?}");
         let help = String::from_utf8(output.stdout).unwrap();
@@ -167,7 +168,8 @@ fn every_example_runs() {
 
     let fleet = reader.start("up", "--listen gpu-box:7070");
     reader.run("init, import, data check, estimate, train");
-    reader.run("submit, jobs, job wait, job logs, job show, job clone, job plot, sweep, compare");
+    reader.run("submit, job list, job wait, job logs, job show, job clone, job plot");
+    reader.run("sweep, compare");
     reader.run("generate, chat, eval, adapters pull, merge, export, pipeline, doctor");
     drop(reader.start("serve", ""));
     drop(fleet);

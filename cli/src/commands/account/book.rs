@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use clap::Args;
+use fleetune_proto::Client;
 use fleetune_proto::internal::Bookings;
 use fleetune_shared::internal::{BookingPhase, BookingRequest, BookingView};
 use fleetune_shared::{AgentName, ByteSize, Requirements};
@@ -11,7 +12,7 @@ use crate::Failure;
 use crate::commands::remove::positive_duration;
 use crate::context::{Context, until_next_poll};
 use crate::fleet::own_user;
-use crate::output::{BookingCard, now_ms, sanitize_line};
+use crate::output::{BookingCard, Output, now_ms, sanitize_line};
 
 /// Number of times that a booking which is about to start is asked for without --wait.
 const POLLS_MAX: u32 = 10;
@@ -71,30 +72,42 @@ impl Book {
             requirements: Requirements { gpu, labels, ..Requirements::default() },
             note: note.unwrap_or_default(),
         };
-        let bookings = Bookings(&client);
-        let mut booking = bookings.book(&request).await?;
-        let id = booking.id;
-        let mut polls = 0;
-        let mut is_told = false;
-        while booking.phase == BookingPhase::Waiting
-            && (wait || (polls < POLLS_MAX && is_imminent(&booking)))
-        {
-            if !is_told && !is_imminent(&booking) {
-                is_told = true;
-                let why = sanitize_line(booking.waiting.as_deref().unwrap_or_default());
-                context.output.note(&format!("booking {id} waits: {why}"));
-            }
-            until_next_poll(format!("booking {id} stays; `fleetune booking end {id}` ends it"))
-                .await?;
-            polls += 1;
-            booking = bookings.get(id).await?;
-        }
-        if booking.phase == BookingPhase::Ended && booking.started_ms.is_none() {
-            let why = booking.end_reason.unwrap_or_default();
-            return Err(Failure::new("refused", format!("booking {id} did not start: {why}")));
-        }
-        context.output.show(&BookingCard(&booking))
+        let booking = Bookings(&client).book(&request).await?;
+        show_when_started(&client, booking, wait, &context.output).await
     }
+}
+
+/// Shows a booking once it has started. Without `wait`, it waits only for an imminent start.
+///
+/// # Errors
+/// The booking has ended before its start.
+pub(super) async fn show_when_started(
+    client: &Client,
+    mut booking: BookingView,
+    wait: bool,
+    output: &Output,
+) -> Result<(), Failure> {
+    let id = booking.id;
+    let mut polls = 0;
+    let mut is_told = false;
+    while booking.phase == BookingPhase::Waiting
+        && (wait || (polls < POLLS_MAX && is_imminent(&booking)))
+    {
+        if !is_told && !is_imminent(&booking) {
+            is_told = true;
+            let why = sanitize_line(booking.waiting.as_deref().unwrap_or_default());
+            output.note(&format!("booking {id} waits: {why}"));
+        }
+        until_next_poll(format!("booking {id} stays; `fleetune booking cancel {id}` ends it"))
+            .await?;
+        polls += 1;
+        booking = Bookings(client).get(id).await?;
+    }
+    if booking.phase == BookingPhase::Ended && booking.started_ms.is_none() {
+        let why = booking.end_reason.unwrap_or_default();
+        return Err(Failure::new("refused", format!("booking {id} did not start: {why}")));
+    }
+    output.show(&BookingCard(&booking))
 }
 
 fn is_imminent(booking: &BookingView) -> bool {

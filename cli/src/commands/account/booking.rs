@@ -4,24 +4,36 @@ use clap::Subcommand;
 use fleetune_proto::internal::Bookings;
 use fleetune_shared::internal::BookingId;
 
+use super::book::show_when_started;
 use crate::Failure;
+use crate::commands::options::timeout::Timeout;
 use crate::context::Context;
 use crate::output::BookingCard;
 
-/// Show or end a booking of a GPU.
+/// List, show, wait for or cancel bookings of GPUs.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Booking {
+    List(super::bookings::Bookings),
     /// Show the machine, the device and the end of a booking, or why it waits or has ended.
     Show {
         /// Number of the booking
         #[arg(value_name = "BOOKING")]
         id: u64,
     },
+    /// Wait until a booking starts; exit with an error if it is cancelled before.
+    Wait {
+        /// Number of the booking
+        #[arg(value_name = "BOOKING")]
+        id: u64,
+        #[command(flatten)]
+        timeout: Timeout,
+    },
     /// End a booking, so that its GPU takes jobs again.
     ///
     /// Its user and admins can do this. Programs on the GPU keep running, and count as those of
     /// its owner until you stop them.
-    End {
+    #[command(aliases = ["end", "stop"])]
+    Cancel {
         /// Number of the booking
         #[arg(value_name = "BOOKING")]
         id: u64,
@@ -30,10 +42,19 @@ pub(crate) enum Booking {
 
 impl Booking {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Failure> {
-        let client = context.client()?;
         let booking = match self {
-            Self::Show { id } => Bookings(&client).get(BookingId(id)).await?,
-            Self::End { id } => Bookings(&client).end(BookingId(id)).await?,
+            Self::List(list) => return list.run(context).await,
+            Self::Wait { id, timeout } => {
+                let client = context.client()?;
+                let wait = Box::pin(async {
+                    let booking = Bookings(&client).get(BookingId(id)).await?;
+                    show_when_started(&client, booking, true, &context.output).await
+                });
+                let hint = format!("it still waits; `fleetune booking show {id}` says why");
+                return timeout.limit(wait, "the booking has not started", &hint).await;
+            }
+            Self::Show { id } => Bookings(&context.client()?).get(BookingId(id)).await?,
+            Self::Cancel { id } => Bookings(&context.client()?).end(BookingId(id)).await?,
         };
         context.output.show(&BookingCard(&booking))
     }

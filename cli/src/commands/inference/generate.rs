@@ -18,6 +18,7 @@ use super::image_file::read_image;
 use super::printer::{ReplyPrinter, warn_of};
 use crate::Failure;
 use crate::commands::options::device::DeviceArg;
+use crate::commands::options::model::{BASE_HELP, MODEL_HELP, model_and_adapter};
 use crate::commands::options::prompt::PromptArgs;
 use crate::context::Context;
 use crate::output::{Mode, Output, sanitize};
@@ -29,12 +30,14 @@ use crate::recipe::{BaseModel, adapter_path};
 /// stdout, and reasoning goes to stderr.
 #[derive(Debug, Args)]
 pub(crate) struct Generate {
-    /// A model folder, a GGUF file, a model of the Hugging Face hub such as Qwen/Qwen2.5-0.5B, or
-    /// a job such as job:12. An adapter stands for its base with it [default: the base of --adapter]
-    #[arg(long, value_name = "PATH", required_unless_present_any = ["adapter", "recipe", "job"])]
+    #[arg(value_name = "MODEL", help = MODEL_HELP)]
+    #[arg(required_unless_present_any = ["model", "adapter", "recipe", "job"])]
+    named: Option<String>,
+    #[arg(long, value_name = "MODEL", help = BASE_HELP, conflicts_with_all = ["model", "adapter"])]
+    base: Option<PathBuf>,
+    #[arg(long, hide = true)]
     model: Option<PathBuf>,
-    /// An adapter's folder, or a job such as job:last or job:12@best
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, hide = true)]
     adapter: Option<PathBuf>,
     #[command(flatten)]
     format: PromptArgs,
@@ -63,14 +66,36 @@ pub(crate) struct Generate {
     #[arg(long = "image", value_name = "FILE", conflicts_with = "rows")]
     images: Vec<PathBuf>,
     /// The prompt; without one, an --image is asked as the rows of training were
-    #[arg(required_unless_present_any = ["columns", "images", "rows"])]
     prompt: Vec<String>,
     #[command(flatten, next_help_heading = "For a data set")]
     rows: RowArgs,
 }
 
 impl Generate {
-    pub(crate) fn run(self, context: &Context) -> Result<(), Failure> {
+    /// Takes the first argument as the model, or as the start of the prompt if a flag names the model.
+    fn place_first_argument(&mut self) -> Result<(), Failure> {
+        let first = self.named.take();
+        if self.model.is_none() && self.adapter.is_none() {
+            (self.model, self.adapter) =
+                model_and_adapter(first.map(PathBuf::from), self.base.take());
+        } else if let Some(word) = first {
+            self.prompt.insert(0, word);
+        }
+        let has_rows = self.rows.are_named() || !self.columns.is_empty();
+        match (self.prompt.first(), has_rows) {
+            (Some(word), true) => Err(Failure::usage(&format!(
+                "the prompt `{word}` cannot be used with --data, --recipe or --column"
+            ))),
+            (None, false) if self.images.is_empty() => {
+                Err(Failure::usage("expected a model, and a prompt or --data")
+                    .hint("the command is `fleetune generate MODEL PROMPT`"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    pub(crate) fn run(mut self, context: &Context) -> Result<(), Failure> {
+        self.place_first_argument()?;
         let settings = self.settings()?;
         if self.prompt.is_empty() && self.columns.is_empty() && self.images.is_empty() {
             return self.answer_rows(context);
@@ -177,4 +202,33 @@ pub(crate) fn greedy(
     let settings = Settings { max_new_tokens, ..Settings::default() };
     let question = Question::Chat(Conversation::question(prompt));
     Ok(generator.respond(&question, &settings, &mut Default::default(), |_| {})?.reply.content)
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::{Command, FromArgMatches};
+
+    use super::*;
+
+    /// Returns the model, the adapter and the prompt of a line.
+    fn parts(line: &str) -> Result<[String; 3], Failure> {
+        let command = Generate::augment_args(Command::new("generate").no_binary_name(true));
+        let matches = command.try_get_matches_from(line.split(' ')).unwrap();
+        let mut found = Generate::from_arg_matches(&matches).unwrap();
+        found.place_first_argument()?;
+        let text = |path: Option<PathBuf>| path.unwrap_or_default().display().to_string();
+        Ok([text(found.model), text(found.adapter), found.prompt.join(" ")])
+    }
+
+    #[test]
+    fn the_first_argument_is_the_model_unless_a_flag_names_one() {
+        assert_eq!(parts("7 plus 2").unwrap(), ["7", "", "plus 2"]);
+        assert_eq!(parts("7 --base m plus 2").unwrap(), ["m", "7", "plus 2"]);
+        assert_eq!(parts("7 --data d").unwrap(), ["7", "", ""]);
+        assert_eq!(parts("--model m 7 plus 2").unwrap(), ["m", "", "7 plus 2"]);
+        assert_eq!(parts("7 --adapter a").unwrap(), ["", "a", "7"]);
+        for line in ["7", "--model m", "--model m --data d 7", "--model m --column a=b 7"] {
+            assert!(parts(line).is_err(), "{line}");
+        }
+    }
 }

@@ -21,6 +21,7 @@ use super::agent_history::{ListHours, ShowAgent};
 use super::allowed_rewards::AllowedRewardArgs;
 use super::owner::OwnerArgs;
 use crate::Failure;
+use crate::commands::account::agents::Agents;
 use crate::commands::options::device::DeviceArg;
 use crate::commands::remove::positive_duration;
 use crate::context::{Context, block_on, block_on_one_thread};
@@ -30,7 +31,7 @@ use crate::fleet::{
 };
 use crate::output::ChangedAgents;
 
-/// Offer this machine's GPU to a fleet; show, pause, drain or forget an agent.
+/// Offer this machine's GPU to a fleet; list, show, pause, drain or remove agents.
 ///
 /// An agent runs until it is stopped, unless it has --exit-after-idle. It offers this machine's own
 /// GPU, or a declared one, for which the CPU computes.
@@ -86,6 +87,7 @@ fn idle_limit(text: &str) -> Result<IdleLimit, String> {
 
 #[derive(Debug, Subcommand)]
 enum Action {
+    List(Agents),
     /// Show an agent, its hours by day, and its faults and disappearances
     ///
     /// OFFERED is the sum of JOBS, BOOKED and IDLE. OWNER is the time in which the owner was active
@@ -97,8 +99,7 @@ enum Action {
     Show(ShowAgent),
     /// List the hours of all agents: offered, used, idle, taken by the owner, faulty and offline
     ///
-    /// The columns are those of `agent show`. The history of an agent is removed when the agent is
-    /// forgotten.
+    /// The columns are those of `agent show`. The history of an agent is removed with the agent.
     History(ListHours),
     /// Have an agent's jobs write checkpoints and stop at once; it gets no jobs until it is resumed
     ///
@@ -123,7 +124,8 @@ enum Action {
     /// Remove an agent that is gone; another agent can then use its name
     ///
     /// Its jobs return to the queue.
-    Forget {
+    #[command(alias = "forget")]
+    Remove {
         /// The agent's name
         name: AgentName,
     },
@@ -286,6 +288,7 @@ impl Agent {
         match self.other {
             Some(other) => block_on(async {
                 let agents = match other {
+                    Action::List(list) => return list.run(context).await,
                     Action::Show(show) => return show.run(context).await,
                     Action::History(list) => return list.run(context).await,
                     Action::Drain { name, undo } => {
@@ -296,7 +299,7 @@ impl Agent {
                     }
                     Action::Pause { name } => pause(context, &name, true).await?,
                     Action::Resume { name } => pause(context, &name, false).await?,
-                    Action::Forget { name } => {
+                    Action::Remove { name } => {
                         context.client()?.forget_agent(&name).await?;
                         let text = format!(
                             "removed agent {name}; if it comes back, it joins as a new one"

@@ -5,7 +5,11 @@ use fleetune_shared::internal::RecipeKeys;
 use fleetune_shared::recipe::FinetuningTask;
 use serde_json::{Value, json};
 
-/// Training method or objective that stands for several recipe keys.
+/// Values of `--task`.
+pub(crate) const TASKS: [&str; 11] =
+    ["sft", "dpo", "kto", "orpo", "cpo", "simpo", "reward", "grpo", "rloo", "online_dpo", "ppo"];
+
+/// Training method that stands for several recipe keys. The hidden values predate `--task`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Method {
     Lora,
@@ -13,16 +17,25 @@ pub(crate) enum Method {
     Ia3,
     Qlora,
     Full,
+    #[value(hide = true)]
     Dpo,
+    #[value(hide = true)]
     Kto,
+    #[value(hide = true)]
     Orpo,
+    #[value(hide = true)]
     Cpo,
+    #[value(hide = true)]
     Simpo,
+    #[value(hide = true)]
     Reward,
+    #[value(hide = true)]
     Grpo,
+    #[value(hide = true)]
     Rloo,
-    #[value(name = "online_dpo", alias = "online-dpo")]
+    #[value(name = "online_dpo", alias = "online-dpo", hide = true)]
     OnlineDpo,
+    #[value(hide = true)]
     Ppo,
 }
 

@@ -6,5 +6,7 @@ pub(super) mod disk;
 pub(super) mod earlier;
 pub(super) mod length;
 pub(super) mod method;
+pub(super) mod model;
 pub(super) mod overwrite;
 pub(super) mod prompt;
+pub(super) mod timeout;

@@ -24,8 +24,6 @@ use crate::output::{AdapterCard, AdapterList, Output, PrunedList, names_vision, 
 use crate::recipe::{fetch_adapter, result_in};
 
 /// List, download, inspect, combine and remove adapters.
-///
-/// Without a subcommand, it lists the results.
 #[derive(Debug, Args)]
 pub(crate) struct Adapters {
     #[command(subcommand)]

@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 
 use crate::Failure;
 use crate::commands::options::earlier::EarlierArgs;
+use crate::commands::options::model::MODEL_HELP;
 use crate::commands::options::overwrite;
 use crate::context::Context;
 use crate::output::{Show, Style, sanitize_line};
@@ -23,11 +24,10 @@ use crate::recipe::{NamedWeights, local_path};
 /// A model's vision tower goes into a second file, `mmproj-FILE`, which llama.cpp takes as --mmproj.
 #[derive(Debug, Args)]
 pub(crate) struct Export {
-    /// Model or adapter: a folder, a GGUF file, a model of the Hugging Face hub, or job:N
-    #[arg(value_name = "PATH")]
+    #[arg(value_name = "MODEL", help = MODEL_HELP)]
     what: PathBuf,
-    /// Output file
-    #[arg(long, value_name = "FILE")]
+    /// GGUF file to write
+    #[arg(long = "out", alias = "gguf", value_name = "FILE")]
     gguf: PathBuf,
     #[command(flatten)]
     earlier: EarlierArgs,
@@ -35,7 +35,7 @@ pub(crate) struct Export {
     #[arg(long = "type", value_name = "TYPE", default_value = "f16", value_parser = number_type)]
     kind: FileType,
     /// Base model of the adapter, also of a merged one [default: the one that it was trained on]
-    #[arg(long, value_name = "PATH")]
+    #[arg(long, value_name = "MODEL")]
     base: Option<PathBuf>,
     /// Also write a Modelfile for Ollama, with the chat template and stop words of training
     #[arg(long, value_name = "FILE")]
@@ -75,7 +75,7 @@ impl Export {
             (false, None) => None,
         };
         let inputs = [Some(&what), base.as_ref(), self.base_gguf.as_ref()].into_iter().flatten();
-        overwrite::refuse("--gguf", &self.gguf, inputs.map(PathBuf::as_path))?;
+        overwrite::refuse("--out", &self.gguf, inputs.map(PathBuf::as_path))?;
         let (base, base_of_merge) = if is_adapter { (base, None) } else { (None, base) };
         // What is wrong with a Modelfile shows before the weights are converted.
         let modelfile = self.modelfile(context, &what, base.as_deref())?;
@@ -176,7 +176,7 @@ impl Export {
             (Some(base), None) if base.is_file() => (base.to_owned(), Some(what)),
             (Some(_), None) => {
                 let why = "Ollama needs the base as a GGUF file too: write it with \
-                           `fleetune export BASE --gguf base.gguf`, and give --base-gguf base.gguf";
+                           `fleetune export BASE --out base.gguf`, and give --base-gguf base.gguf";
                 return Err(Failure::usage(why));
             }
         };

@@ -15,6 +15,7 @@ use serde_json::json;
 
 use crate::Failure;
 use crate::commands::options::earlier::EarlierArgs;
+use crate::commands::options::model::{BASE_HELP, result_in_fleet};
 use crate::commands::submission::{SendArgs, Submitter};
 use crate::context::{Context, block_on_to_the_end};
 use crate::fleet::{FollowMode, JobWeights, Selector, parse_weights};
@@ -26,19 +27,24 @@ use crate::recipe::{adapter_path, base_path, card_of_adapter, local_path};
 ///
 /// It then compares the merged model's logits with those of the base model with the adapter.
 ///
-/// With --adapter and --out, it runs on this machine. With --job, it runs in the fleet, and the
+/// With --out, it runs on this machine. With --fleet, it runs in the fleet, and the
 /// merged model is stored as that job's result.
+///
+/// `adapters combine` makes one adapter of several, and `merge-models` one model of several.
 #[derive(Debug, Args)]
 pub(crate) struct Merge {
-    /// Base model: a folder, a GGUF file, a model of the Hugging Face hub, or job:N [default: the
-    /// base of the adapter]
-    #[arg(long, value_name = "PATH")]
+    /// An adapter: a folder, a name of the Hugging Face hub, or a result such as 7, last, 7@best,
+    /// job:NAME or sweep:NAME
+    #[arg(value_name = "MODEL", conflicts_with_all = ["adapter", "job"])]
+    #[arg(required_unless_present_any = ["adapter", "job"])]
+    named: Option<PathBuf>,
+    #[arg(long, value_name = "MODEL", help = BASE_HELP)]
     base: Option<PathBuf>,
-    /// An adapter's folder, or a job such as job:7 or job:7@best
-    #[arg(long, value_name = "DIR", required_unless_present = "job", conflicts_with_all = ["wait", "priority"])]
+    #[arg(long, hide = true)]
     adapter: Option<PathBuf>,
     /// Folder for the merged model
-    #[arg(long, value_name = "DIR", required_unless_present = "job")]
+    #[arg(long, value_name = "DIR", required_unless_present_any = ["fleet", "job"])]
+    #[arg(conflicts_with_all = ["wait", "priority", "weights"])]
     out: Option<PathBuf>,
     #[command(flatten)]
     earlier: EarlierArgs,
@@ -58,13 +64,17 @@ pub(crate) struct Merge {
     /// Merge even if the adapter was trained on another base model
     #[arg(long, conflicts_with = "job")]
     allow_other_base: bool,
-    /// Merge the adapter of this job in the fleet: 7, last
-    #[arg(long, value_name = "JOB", conflicts_with_all = ["base", "adapter", "out"])]
+    /// Run as a job of the fleet, on a result or a checkpoint that it stores
+    #[arg(long, conflicts_with_all = [
+        "base", "adapter", "out", "onto", "rounding", "bnb_4bit_quant_type",
+        "bnb_4bit_use_double_quant", "allow_other_base",
+    ])]
+    fleet: bool,
+    #[arg(long, hide = true, conflicts_with_all = ["base", "adapter", "out"])]
     job: Option<Selector>,
-    /// With --job: best or latest [default: the result, or else the latest weights]
-    #[arg(long, value_name = "WHICH", value_parser = parse_weights, conflicts_with = "adapter")]
+    #[arg(long, hide = true, value_parser = parse_weights)]
     weights: Option<Weights>,
-    #[command(flatten, next_help_heading = "With --job")]
+    #[command(flatten, next_help_heading = "With --fleet")]
     send: SendArgs,
 }
 
@@ -114,9 +124,13 @@ impl Merge {
             Rounding::Nearest => MergeRounding::Nearest,
             Rounding::Stochastic => MergeRounding::Stochastic,
         });
-        match (self.base, self.adapter, self.out, self.job) {
+        let job = match &self.named {
+            Some(name) if self.fleet => Some(result_in_fleet(&name.to_string_lossy())?),
+            _ => self.job,
+        };
+        match (self.base, self.named.or(self.adapter), self.out, job) {
             (base, Some(name), Some(out), None) => {
-                self.send.refuse_without("--job")?;
+                self.send.refuse_without("--fleet")?;
                 let model = match base {
                     Some(base) => local_path(context, &base)?,
                     None => base_path(context, &name)?,
@@ -134,7 +148,7 @@ impl Merge {
             (.., Some(job)) => {
                 block_on_to_the_end(run_in_fleet(context, job, self.weights, &self.send))
             }
-            _ => Err(Failure::usage("give --adapter and --out, or --job")),
+            _ => Err(Failure::usage("give --out or --fleet")),
         }
     }
 }

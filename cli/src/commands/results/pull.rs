@@ -34,6 +34,8 @@ use crate::output::{Output, Show, Style, sanitize_line};
 pub(crate) struct Pull {
     /// A job (7, last, a name), a sweep for its best trial, or a loop's tinker:// path
     ///
+    /// `7@best` and `7@latest` choose among the weights of a job.
+    ///
     /// `last` is your last training or merge. If your last job has evaluated those weights, its
     /// `results.json` and `answers.jsonl` are downloaded too.
     #[arg(value_name = "JOB|SWEEP")]
@@ -43,8 +45,7 @@ pub(crate) struct Pull {
     out: PathBuf,
     #[command(flatten)]
     earlier: EarlierArgs,
-    /// Weights to download: best or latest [default: the result, or else the latest]
-    #[arg(long, value_name = "WHICH", value_parser = parse_weights)]
+    #[arg(long, hide = true, value_parser = parse_weights)]
     weights: Option<Weights>,
 }
 

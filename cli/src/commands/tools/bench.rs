@@ -13,7 +13,7 @@ use serde_json::{Map, Value, json};
 
 use crate::Failure;
 use crate::commands::options::device::DeviceArg;
-use crate::commands::options::method::{Method, complete_online};
+use crate::commands::options::method::{Method, TASKS, complete_online};
 use crate::context::Context;
 use crate::output::{BenchResult, Output, Progress, sanitize};
 use crate::recipe::{RecipeOnDisk, ResolvedRecipe, SetArgs, local_path};
@@ -28,12 +28,17 @@ pub(crate) struct Bench {
     /// Device to compute on
     #[arg(long, default_value = "auto")]
     device: DeviceArg,
-    /// A model folder or a GGUF file
-    #[arg(long, value_name = "PATH")]
-    model: PathBuf,
-    /// Training method or objective
+    /// A whole model: a folder, a GGUF file, a name of the Hugging Face hub, or a result such as 7
+    #[arg(value_name = "MODEL", required_unless_present = "model", conflicts_with = "model")]
+    named: Option<PathBuf>,
+    #[arg(long, hide = true)]
+    model: Option<PathBuf>,
+    /// Training method
     #[arg(long, value_enum, default_value = "lora", value_name = "METHOD")]
     method: Method,
+    /// Training objective [default: sft]
+    #[arg(long, value_name = "TASK", value_parser = TASKS)]
+    task: Option<String>,
     /// Maximum tokens in a row; longer rows are truncated
     #[arg(long, default_value = "512", value_name = "TOKENS")]
     seq: u64,
@@ -64,7 +69,9 @@ pub(crate) struct Bench {
 
 impl Bench {
     pub(crate) fn run(mut self, context: &Context) -> Result<(), Failure> {
-        self.model = local_path(context, &self.model)?;
+        let name = self.named.as_ref().or(self.model.as_ref());
+        let model = local_path(context, name.ok_or_else(|| Failure::usage("a model is missing"))?)?;
+        self.model = Some(model.clone());
         let work = tempfile::tempdir()
             .map_err(|error| Failure::new("io", format!("a temporary folder: {error}")))?;
         let synthetic = work.path().join("rows.jsonl");
@@ -91,7 +98,7 @@ impl Bench {
         } else if self.data.is_none() {
             // Every step trains on the same rows.
             let (rows, tokens) = synthetic_size(&recipe);
-            let vocab_size = fleetune_model::spec_of(&self.model)?.vocab_size;
+            let vocab_size = fleetune_model::spec_of(&model)?.vocab_size;
             write_rows(&synthetic, &recipe.objective, rows, tokens, vocab_size)?;
         }
         let device = self.device.resolve(&context.output);
@@ -133,6 +140,9 @@ impl Bench {
             set(json!({"dtype": dtype}));
         }
         set(self.method.keys());
+        if let Some(task) = &self.task {
+            set(json!({"task": task}));
+        }
         let file = RecipeKeys::from_value(Value::Object(keys))?;
         let mut file = self.set.changes()?.apply(&file)?.announced(output);
         complete_online(&mut file);
@@ -206,6 +216,15 @@ mod tests {
             let name = method.to_possible_value().unwrap();
             let found = recipe(&format!("--method {}", name.get_name()));
             assert!(found.is_ok(), "{method:?}: {found:?}");
+        }
+    }
+
+    #[test]
+    fn every_task_combines_with_a_method() {
+        for task in TASKS {
+            let found = recipe(&format!("--method qlora --task {task}")).unwrap();
+            assert!(matches!(found.quantization, Quantization::FourBit(_)), "{task}");
+            assert_eq!(json!(found.keys().task.unwrap_or_default()), task);
         }
     }
 

@@ -1,6 +1,6 @@
 //! A sweep is changed, repaired and tested.
 
-use fleetune_tests::demo_asset;
+use fleetune_tests::{demo_asset, wait_until};
 use serde_json::{Value, json};
 
 use super::commands::Lab;
@@ -104,4 +104,43 @@ fn the_sweep_of_init_grows_past_its_edge() {
     let sweep = lab.json("job wait --sweep s");
     let best: f64 = sweep["best_values"]["learning_rate"].as_str().unwrap().parse().unwrap();
     assert!(best > 8e-3 && sweep["edges"].is_null(), "{sweep:#}");
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_stopped_sweep_keeps_its_weights_until_it_is_removed() {
+    let lab = Lab::new();
+    let sweep = json!({"strategy": "grid", "max_concurrent": 1, "parameters": {"r": [2, 4]}});
+    lab.recipe("s", &json!({"max_steps": 100_000, "eval_steps": 1, "sweep": sweep}));
+    std::fs::rename(lab.0.folder().join("s.yaml"), lab.0.folder().join("stop")).unwrap();
+    assert_eq!(lab.json("sweep stop")["sweep"], "s", "without a name, `stop` is the recipe");
+    lab.0.wait_submitted(1);
+    wait_until("two steps", || lab.json("job list")[0]["steps"].as_u64() >= Some(2));
+    lab.run("sweep wait s --timeout 1s", 124, "the sweep has not ended");
+    lab.run("sweep remove s", 1, "sweep `s` has not ended");
+    for _ in 0..2 {
+        let stopped = lab.json("sweep stop s");
+        assert_eq!((&stopped["phase"], &stopped["best"]), (&json!("cancelled"), &json!(1)));
+    }
+    lab.run("sweep logs s --no-steps", 0, "==> job 1 s-1 <==");
+    assert_eq!(lab.json("generate sweep:s Hi --max-new-tokens 2")["prompt"], "Hi");
+    assert_eq!(lab.json("sweep remove s")["jobs"], json!([1]));
+    assert_eq!(lab.json("sweep list"), json!([]));
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_pipeline_removes_only_the_jobs_that_it_started() {
+    let lab = Lab::new();
+    lab.recipe("one", &json!({}));
+    lab.recipe("s", &json!({"sweep": {"max_trials": 1, "parameters": {"r": [2, 4]}}}));
+    lab.write("p.yaml", "name: p\nstages:\n  a: {recipe: one.yaml}\n  b: {sweep: s.yaml}\n");
+    lab.json("pipeline p.yaml");
+    assert_eq!(lab.json("pipeline wait p")["phase"], "succeeded");
+    lab.run("pipeline logs p", 0, "==> job 2 ");
+    lab.json("pipeline p.yaml --wait");
+    lab.run("pipeline remove p-2", 1, "has no job to remove");
+    assert_eq!(lab.json("pipeline remove p")["jobs"], json!([1, 2]));
+    lab.json("sweep s.yaml --name p-b --wait");
+    lab.run("pipeline remove p", 1, "has no job to remove");
 }

@@ -5,19 +5,22 @@ use fleetune_shared::internal::RecipeKeys;
 use serde_json::{Value, json};
 
 use crate::Failure;
-use crate::commands::options::method::Method;
+use crate::commands::options::method::{Method, TASKS};
 use crate::output::Output;
 use crate::recipe::{RecipeOnDisk, SetArgs, keys_of};
 
 /// Recipe keys that can be set by flags.
 #[derive(Debug, Default, Args)]
 pub(super) struct Keys {
-    /// Training method or objective [default: the recipe's, or lora]
+    /// Training method [default: the recipe's, or lora]
+    #[arg(long, value_enum, value_name = "METHOD")]
+    method: Option<Method>,
+    /// Training objective [default: the recipe's, or sft]
     ///
     /// For a task that generates completions and has no recipe, a step has the fewest micro-batches
     /// that make whole groups, and the reward takes no memory.
-    #[arg(long, value_enum, value_name = "METHOD")]
-    method: Option<Method>,
+    #[arg(long, value_name = "TASK", value_parser = TASKS)]
+    task: Option<String>,
     /// Rank of the adapter [default: the recipe's, or 8]
     #[arg(long, value_name = "R")]
     rank: Option<u64>,
@@ -79,6 +82,9 @@ impl Keys {
                 put(json!({"use_peft": true}));
             }
             put(method.keys());
+        }
+        if let Some(task) = &self.task {
+            put(json!({"task": task}));
         }
         match self.quantization {
             None => {}

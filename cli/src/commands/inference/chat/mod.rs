@@ -16,6 +16,7 @@ use super::image_file::read_image;
 use super::printer::ReplyPrinter;
 use crate::Failure;
 use crate::commands::options::device::DeviceArg;
+use crate::commands::options::model::{BASE_HELP, MODEL_HELP, model_and_adapter};
 use crate::commands::options::prompt::PromptArgs;
 use crate::context::Context;
 use crate::output::{Colour, Output};
@@ -33,18 +34,19 @@ use speaker::{BASE, Base, Speaker, Turn, in_fleet};
 /// Ctrl-D leaves.
 #[derive(Debug, Args)]
 pub(crate) struct Chat {
-    /// A model folder, a GGUF file, a model of the Hugging Face hub such as Qwen/Qwen2.5-0.5B, or
-    /// a job such as job:12. An adapter stands for its base with it [default: the base of the first
-    /// adapter]
-    #[arg(long, value_name = "NAME", required_unless_present_any = ["fleet", "adapter", "compare"])]
+    #[arg(value_name = "MODEL", help = MODEL_HELP, conflicts_with_all = ["model", "adapter", "compare"])]
+    #[arg(required_unless_present_any = ["fleet", "model", "adapter", "compare"])]
+    named: Option<PathBuf>,
+    #[arg(long, value_name = "MODEL", help = BASE_HELP, conflicts_with_all = ["model", "adapter"])]
+    base: Option<PathBuf>,
+    #[arg(long, hide = true)]
     model: Option<PathBuf>,
-    /// An adapter's folder, or a job such as job:last or job:12@best
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, hide = true)]
     adapter: Option<PathBuf>,
     /// Print the completions of several adapters for each message
     ///
     /// `base` is the model without an adapter. The base is loaded once for all of them. With
-    /// --fleet, `base` is the base of the first job or sweep among them, or else --model, which is
+    /// --fleet, `base` is the base of the first job or sweep among them, or else --base, which is
     /// then a job reference too.
     #[arg(long, value_name = "NAME", num_args = 2.., conflicts_with = "adapter")]
     compare: Vec<String>,
@@ -157,7 +159,13 @@ impl Chat {
         Ok(Base::Fleet(job.map(|job| format!("base:{job}")).or_else(model)))
     }
 
-    pub(crate) fn run(self, context: &Context) -> Result<(), Failure> {
+    pub(crate) fn run(mut self, context: &Context) -> Result<(), Failure> {
+        if self.model.is_none() && self.adapter.is_none() {
+            let (named, base) = (self.named.take(), self.base.take());
+            // The fleet knows the base of each result.
+            (self.model, self.adapter) =
+                if self.fleet { (base, named) } else { model_and_adapter(named, base) };
+        }
         let output = &context.output;
         let mut adapters = match self.compare.as_slice() {
             [] => vec![self.adapter.iter().map(|name| name.display().to_string()).collect()],

@@ -32,13 +32,15 @@ pub(crate) use self::scorers::{
 };
 use crate::Failure;
 use crate::commands::options::device::DeviceArg;
+use crate::commands::options::model::{MODEL_HELP, result_in_fleet};
 use crate::commands::options::prompt::PromptArgs;
 use crate::commands::submission::SendArgs;
 use crate::context::{Context, block_on_to_the_end};
 use crate::fleet::{Selector, parse_weights};
 use crate::output::{Output, sanitize_line};
 use crate::recipe::{
-    RecipeOnDisk, RewardModels, fetch_encoders, judges_of, pin_judges, pinned_scorers,
+    RecipeOnDisk, RewardModels, fetch_encoders, judges_of, names_adapter, pin_judges,
+    pinned_scorers,
 };
 
 /// Default limit of a generated answer, in tokens.
@@ -54,18 +56,23 @@ pub(crate) const MAX_NEW_TOKENS: usize = 64;
 /// answer. Rows with `question` and `answer` give the share of completions that equal the answer.
 /// Rows with `question` and `pattern` give the share of completions that match the regular
 /// expression.
+///
+/// Several models are adapters of one base, and `base` among them is the model without one.
 #[derive(Debug, Args)]
 pub(crate) struct Eval {
-    /// A model folder, a GGUF file, a model of the Hugging Face hub, or job:N. An adapter stands for
-    /// its base with it [default: the base of the first adapter]
-    #[arg(long, value_name = "NAME", required_unless_present_any = ["job", "sweep", "adapters"])]
-    model: Option<PathBuf>,
-    /// Evaluate the result or the checkpoint of this job, as a job of the fleet
+    #[arg(value_name = "MODEL", help = MODEL_HELP, conflicts_with_all = ["model", "adapters", "job", "sweep", "best"])]
+    #[arg(required_unless_present_any = ["model", "adapters", "job", "sweep"])]
+    named: Vec<String>,
+    /// Run as a job of the fleet, on a result or a checkpoint that it stores
     ///
     /// A range such as 2-4 evaluates each of its jobs, and with --wait prints one table.
-    #[arg(long, value_name = "JOB", conflicts_with_all = ["model", "adapters"])]
+    #[arg(long, conflicts_with_all = ["model", "adapters", "base", "device"])]
+    fleet: bool,
+    #[arg(long, hide = true)]
+    model: Option<PathBuf>,
+    #[arg(long, hide = true, conflicts_with_all = ["model", "adapters"])]
     job: Option<Selector>,
-    /// Evaluate each complete trial of this sweep as with --job; --wait prints one table, in the
+    /// Evaluate each complete trial of this sweep as with --fleet; --wait prints one table, in the
     /// order of the sweep's ranking
     #[arg(long, value_name = "NAME")]
     #[arg(conflicts_with_all = ["job", "model", "adapters", "base", "device", "answers"])]
@@ -74,12 +81,10 @@ pub(crate) struct Eval {
     #[arg(long, value_name = "COUNT", requires = "sweep")]
     #[arg(conflicts_with_all = ["job", "model", "adapters"])]
     best: Option<NonZeroUsize>,
-    /// With --job: best or latest [default: the result, or else the latest weights]
+    /// With --sweep or a range: best or latest [default: the result, or else the latest weights]
     #[arg(long, value_name = "WHICH", value_parser = parse_weights, conflicts_with_all = ["model", "adapters"])]
     weights: Option<Weights>,
-    /// An adapter's folder, or job:N; may be given several times. `base` is the model without one
-    /// [default: base, unless --model is an adapter]
-    #[arg(long = "adapter", value_name = "NAME")]
+    #[arg(long = "adapter", hide = true, value_name = "NAME")]
     adapters: Vec<String>,
     /// The rows: a file, or a data set of a folder or of the hub; NAME#SPLIT names a split or a slice
     /// [default split: validation, or else test]
@@ -108,7 +113,7 @@ pub(crate) struct Eval {
     /// YAML or JSON; may be given several times [default: the scorers of the recipe, or else of the
     /// model's training]
     ///
-    /// `--job` uses a job's built-in scorers, its judges, and the encoders and Python files that it
+    /// `--fleet` uses a job's built-in scorers, its judges, and the encoders and Python files that it
     /// has stored. On this machine, only the built-in ones apply.
     #[arg(long, value_name = "ENTRY")]
     score: Vec<String>,
@@ -126,16 +131,17 @@ pub(crate) struct Eval {
     /// the scorers of a training, the default is its `eval_max_new_tokens`.
     #[arg(long)]
     max_new_tokens: Option<usize>,
-    /// Write each prompt, reply and verdict to this file, as lines of JSON [default without --job:
+    /// Write each prompt, reply and verdict to this file, as lines of JSON [default without --fleet:
     /// a file in the cache folder]
     ///
-    /// An existing file is replaced. The file has the completions of the base only with
-    /// `--adapter base`. The default folder, `~/.cache/fleetune/answers`, keeps up to 20 files and
+    /// An existing file is replaced. The file has the completions of the base only if you
+    /// name `base`. The default folder, `~/.cache/fleetune/answers`, keeps up to 20 files and
     /// 256 MiB besides the newest.
     #[arg(long, value_name = "FILE")]
     answers: Option<PathBuf>,
-    /// Also measure this model, as the base of a merged or fully tuned --model
-    #[arg(long, value_name = "NAME", conflicts_with_all = ["job", "adapters", "no_base"])]
+    /// Base of the adapters, or of a merged or fully tuned model; it is measured too [default: the
+    /// one that the first adapter was trained on]
+    #[arg(long, value_name = "MODEL", conflicts_with_all = ["job", "adapters"])]
     base: Option<PathBuf>,
     /// Do not measure the base beside an adapter, which halves the time
     ///
@@ -145,7 +151,7 @@ pub(crate) struct Eval {
     /// Device that computes
     #[arg(long, default_value = "cpu", conflicts_with = "job")]
     device: DeviceArg,
-    #[command(flatten, next_help_heading = "With --job")]
+    #[command(flatten, next_help_heading = "With --fleet")]
     send: SendArgs,
 }
 
@@ -178,6 +184,7 @@ impl Plan {
 
 impl Eval {
     pub(crate) fn run(mut self, context: &Context) -> Result<(), Failure> {
+        self.place_models(context)?;
         let plan = self.plan(context)?;
         if let Some(name) = &self.sweep {
             return block_on_to_the_end(Box::pin(self.run_on_sweep(context, name, plan)));
@@ -191,13 +198,40 @@ impl Eval {
                 block_on_to_the_end(Box::pin(self.run_on_range(context, jobs, plan)))
             }
             Some(job) => block_on_to_the_end(Box::pin(self.run_in_fleet(context, job, plan))),
-            None => self.send.refuse_without("--job").and_then(|()| self.run_here(context, plan)),
+            None => self.send.refuse_without("--fleet").and_then(|()| self.run_here(context, plan)),
         }
+    }
+
+    /// Takes the arguments as a job, a model or adapters.
+    fn place_models(&mut self, context: &Context) -> Result<(), Failure> {
+        let named = std::mem::take(&mut self.named);
+        let is_adapter =
+            |name: &str| block_on_to_the_end(Box::pin(names_adapter(context, name, true)));
+        match named.as_slice() {
+            [] => {}
+            [name] if self.fleet => self.job = Some(result_in_fleet(name)?),
+            _ if self.fleet => {
+                return Err(Failure::usage("--fleet takes one result, or a range such as 2-4"));
+            }
+            _ if self.weights.is_some() => {
+                return Err(
+                    Failure::usage("--weights needs --fleet").hint("name them as in 7@best")
+                );
+            }
+            [name] if self.base.is_none() || !is_adapter(name)? => {
+                self.model = Some(PathBuf::from(name));
+            }
+            _ => (self.model, self.adapters) = (self.base.take(), named),
+        }
+        if self.base.is_some() && self.no_base {
+            return Err(Failure::usage("for a whole model, --base cannot be used with --no-base"));
+        }
+        Ok(())
     }
 
     fn plan(&self, context: &Context) -> Result<Plan, Failure> {
         if self.job.is_some() && self.answers.is_some() && !self.send.waits() {
-            return Err(Failure::usage("with --job, --answers needs --wait")
+            return Err(Failure::usage("with --fleet, --answers needs --wait")
                 .hint("`fleetune answers JOB` shows the answers of an evaluation later"));
         }
         let (

@@ -33,7 +33,7 @@ pub(super) struct RowArgs {
     ///
     /// NAME#SPLIT names a split or a slice.
     ///
-    /// The flags make a recipe with `task: generate`, in which `--model`, `--adapter`, `--data` and
+    /// The flags make a recipe with `task: generate`, in which the model, an adapter, `--data` and
     /// `--max-new-tokens` set `model_name_or_path`, `init_adapter`, `dataset_name` and
     /// `max_completion_length`. Keys for prompts, placement and the base's data type apply too, and
     /// training keys are refused. Where rows are expected, `last` is your newest `generate` job.
@@ -61,7 +61,7 @@ pub(super) struct RowArgs {
     #[arg(long, value_name = "JOB", conflicts_with_all = [
         "data", "recipe", "set", "fleet", "model", "adapter", "device", "system",
         "chat_template_kwargs", "max_new_tokens", "temperature", "top_p", "top_k", "seed",
-        "prompt_style",
+        "prompt_style", "named", "base",
     ])]
     job: Option<Selector>,
     #[command(flatten, next_help_heading = "With --fleet")]
@@ -69,6 +69,11 @@ pub(super) struct RowArgs {
 }
 
 impl RowArgs {
+    /// Returns whether a flag names rows.
+    pub(super) fn are_named(&self) -> bool {
+        self.data.is_some() || self.recipe.is_some() || self.job.is_some()
+    }
+
     /// Refuses the flags that a single prompt would ignore.
     pub(super) fn refuse_for_one_prompt(&self) -> Result<(), Failure> {
         if self.out.is_some() || self.fleet || !self.set.changes()?.is_empty() {

@@ -2,6 +2,7 @@
 
 mod base;
 mod file;
+mod jobs;
 mod plan;
 mod references;
 mod report;
@@ -16,7 +17,9 @@ use fleetune_shared::internal::GroupFilter;
 use fleetune_shared::{PipelinePhase, StagePhase, Submission};
 
 use crate::Failure;
+use crate::commands::job_log::LogArgs;
 use crate::commands::options::length::Length;
+use crate::commands::options::timeout::Timeout;
 use crate::commands::submission::{StepLines, Submitter, TrainingArgs};
 use crate::context::{Context, until_next_poll};
 use crate::fleet::{note_omitted, pipeline_name};
@@ -79,36 +82,92 @@ enum PipelineAction {
         /// The pipeline's name, or last
         name: String,
     },
-    /// Cancel a pipeline with its jobs and sweeps
+    /// Print the logs of a pipeline's jobs, one after the other
+    Logs {
+        /// The pipeline's name, or last
+        name: String,
+        /// Then continue as `pipeline wait --follow`
+        #[arg(long, short)]
+        follow: bool,
+        #[command(flatten)]
+        log: LogArgs,
+    },
+    /// Wait until a pipeline has ended, with the exit status of `pipeline --wait`
+    Wait {
+        /// The pipeline's name, or last
+        name: String,
+        /// Print the steps of its jobs meanwhile
+        #[arg(long, short)]
+        follow: bool,
+        #[command(flatten)]
+        timeout: Timeout,
+    },
+    /// Cancel a pipeline with its jobs and sweeps; stages that have ended keep their results
     Cancel {
         /// The pipeline's name, or last
         name: String,
     },
+    /// Remove the jobs and sweeps of a pipeline that has ended, with their logs and results
+    ///
+    /// Results that it reused stay, and so does its line in `pipeline list`.
+    Remove {
+        /// The pipeline's name, or last
+        name: String,
+        /// Show what would be removed and how much space it would free; remove nothing
+        #[arg(long)]
+        dry_run: bool,
+    },
+}
+
+impl PipelineAction {
+    async fn run(self, context: &Context) -> Result<(), Failure> {
+        let (client, output) = (context.client()?, &context.output);
+        let name = match self {
+            Self::List { length } => {
+                let limit = length.limit(output.mode);
+                let filter = GroupFilter { limit, ..GroupFilter::default() };
+                let page = client.views().pipelines(&filter).await?;
+                output.show(&PipelineList(&page.groups))?;
+                note_omitted(&page, output);
+                return Ok(());
+            }
+            Self::Show { name } => pipeline_name(&client, &name).await?,
+            Self::Logs { name, follow, log } => {
+                let name = pipeline_name(&client, &name).await?;
+                let pipeline = client.views().pipeline(&name).await?;
+                log.print_all(&client, &jobs::started_by(&client, &pipeline).await?, output)
+                    .await?;
+                if follow {
+                    Box::pin(wait_for(&client, &name, true, output)).await?;
+                }
+                return Ok(());
+            }
+            Self::Wait { name, follow, timeout } => {
+                let name = pipeline_name(&client, &name).await?;
+                let wait = Box::pin(wait_for(&client, &name, follow, output));
+                let hint = format!("it continues; see `fleetune pipeline show {name}`");
+                return timeout.limit(wait, "the pipeline has not ended", &hint).await;
+            }
+            Self::Cancel { name } => {
+                client.cancel_pipeline(&pipeline_name(&client, &name).await?).await?.name
+            }
+            Self::Remove { name, dry_run } => {
+                let name = pipeline_name(&client, &name).await?;
+                return Box::pin(jobs::remove_ended(&client, &name, dry_run, output)).await;
+            }
+        };
+        let pipeline = client.views().pipeline(&name).await?;
+        PipelineCard::fetch(&client, pipeline).await?.show(&client, output).await
+    }
 }
 
 impl Pipeline {
     pub(crate) async fn run(mut self, context: &Context) -> Result<(), Failure> {
+        if let Some(action) = self.action {
+            return Box::pin(action.run(context)).await;
+        }
         let output = &context.output;
-        let Some(path) = self.file.filter(|_| self.action.is_none()) else {
-            let client = context.client()?;
-            let name = match self.action {
-                Some(PipelineAction::List { length }) => {
-                    let limit = length.limit(output.mode);
-                    let filter = GroupFilter { limit, ..GroupFilter::default() };
-                    let page = client.views().pipelines(&filter).await?;
-                    output.show(&PipelineList(&page.groups))?;
-                    note_omitted(&page, output);
-                    return Ok(());
-                }
-                Some(PipelineAction::Show { name }) => pipeline_name(&client, &name).await?,
-                Some(PipelineAction::Cancel { name }) => {
-                    client.cancel_pipeline(&pipeline_name(&client, &name).await?).await?.name
-                }
-                None => return Err(Failure::usage("a pipeline's file is missing")),
-            };
-            let pipeline = client.views().pipeline(&name).await?;
-            return PipelineCard::fetch(&client, pipeline).await?.show(&client, output).await;
-        };
+        let path = self.file.ok_or_else(|| Failure::usage("a pipeline's file is missing"))?;
         let mut file = PipelineFile::read(&path, &context.output)?;
         file.change(&self.set)?;
         file.name = self.args.send.name.take().unwrap_or(file.name);

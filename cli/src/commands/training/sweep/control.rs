@@ -1,12 +1,14 @@
-//! `fleetune sweep priority`, `concurrency` and `retry`.
+//! `fleetune sweep priority`, `concurrency`, `retry`, `stop` and `remove`.
 
 use fleetune_proto::Client;
-use fleetune_proto::internal::adjust_sweep;
-use fleetune_shared::SweepPhase;
-use fleetune_shared::internal::SweepAdjustment;
+use fleetune_proto::internal::{ReadsJobs, adjust_sweep};
+use fleetune_shared::internal::{Importances, SweepAdjustment};
+use fleetune_shared::{JobSelection, SweepChange, SweepPhase};
 
 use crate::Failure;
-use crate::fleet::show_sweeps;
+use crate::commands::remove::remove;
+use crate::commands::submission::until_ended;
+use crate::fleet::{show_sweeps, sweep_jobs};
 use crate::output::{Output, sanitize_line};
 
 /// Changes a sweep, and says what follows from that.
@@ -49,4 +51,50 @@ pub(super) async fn adjust_and_show(
         output.note(&sanitize_line(&text));
     }
     show_sweeps(client, vec![sweep], output).await
+}
+
+async fn has_ended(client: &Client, name: &str) -> Result<bool, Failure> {
+    Ok(client.views().sweep(name, Importances::Omitted).await?.phase.is_final())
+}
+
+/// Changes a sweep. It is no error if the sweep has ended, which it may do at any time.
+async fn change_unended(client: &Client, name: &str, change: SweepChange) -> Result<(), Failure> {
+    if let Err(error) = client.change_sweep(name, change).await
+        && !has_ended(client, name).await?
+    {
+        return Err(error.into());
+    }
+    Ok(())
+}
+
+/// Ends a sweep after its trials have stored their weights.
+pub(super) async fn stop(client: &Client, name: &str, output: &Output) -> Result<(), Failure> {
+    // New trials would take the places of the stopped ones.
+    change_unended(client, name, SweepChange::Pause).await?;
+    let (_, jobs) = sweep_jobs(client, name).await?;
+    let ids = Vec::from_iter(jobs.iter().filter(|job| !job.phase.is_final()).map(|job| job.id));
+    for id in &ids {
+        if let Err(error) = client.stop(*id, None).await
+            && !client.views().job(*id).await?.phase.is_final()
+        {
+            return Err(Failure::from(error).within("the sweep stays paused"));
+        }
+    }
+    until_ended(client, &ids, output).await?;
+    change_unended(client, name, SweepChange::Cancel).await
+}
+
+/// Removes all jobs of a sweep, which goes with the last of them. Refuses one that has not ended.
+pub(super) async fn remove_ended(
+    client: &Client,
+    name: String,
+    dry_run: bool,
+    output: &Output,
+) -> Result<(), Failure> {
+    if !has_ended(client, &name).await? {
+        return Err(Failure::new("refused", format!("sweep `{name}` has not ended"))
+            .hint(format!("`fleetune sweep cancel {name}` ends it")));
+    }
+    let selection = JobSelection { sweep: Some(name), ..JobSelection::default() };
+    remove(client, &selection, false, dry_run, output).await
 }

@@ -26,10 +26,14 @@ use fleetune_shared::{
 use serde_json::{Value, json};
 
 use crate::Failure;
+use crate::commands::job_log::LogArgs;
 use crate::commands::options::length::Length;
+use crate::commands::options::timeout::Timeout;
 use crate::commands::submission::{StepLines, Submitter, TrainingArgs};
 use crate::context::{Context, until_next_poll};
-use crate::fleet::{add_losses, is_foreign, list_sweeps, show_sweep, show_sweeps, sweep_name};
+use crate::fleet::{
+    add_losses, is_foreign, list_sweeps, show_sweep, show_sweeps, sweep_jobs, sweep_name,
+};
 use crate::hub::ModelFiles;
 use crate::output::{
     Durations, Mode, Output, Progress, Show, Style, SweepTable, Table, phase_word, placement,
@@ -86,6 +90,26 @@ enum SweepAction {
         /// The sweep's name, or last
         name: String,
     },
+    /// Print the logs of a sweep's trials, one after the other
+    Logs {
+        /// The sweep's name, or last
+        name: String,
+        /// Then continue as `sweep wait --follow`
+        #[arg(long, short)]
+        follow: bool,
+        #[command(flatten)]
+        log: LogArgs,
+    },
+    /// Wait until a sweep has ended, with the exit status of `sweep --wait`
+    Wait {
+        /// The sweep's name, or last
+        name: String,
+        /// Print the steps of its trials meanwhile
+        #[arg(long, short)]
+        follow: bool,
+        #[command(flatten)]
+        timeout: Timeout,
+    },
     /// Begin no more trials; those that run are not stopped
     ///
     /// Trials that are already queued continue too.
@@ -98,10 +122,27 @@ enum SweepAction {
         /// The sweep's name, or last
         name: String,
     },
+    /// End a sweep early; its trials keep their weights as results
+    ///
+    /// It pauses the sweep, stops its trials as `job stop` does, waits for them, and cancels the
+    /// rest. The sweep is then listed as cancelled, with its ranking. If the command is interrupted,
+    /// the sweep stays paused.
+    Stop {
+        /// The sweep's name, or last
+        name: String,
+    },
     /// Cancel a sweep and all its trials
     Cancel {
         /// The sweep's name, or last
         name: String,
+    },
+    /// Remove a sweep that has ended, with the logs and results of all its trials
+    Remove {
+        /// The sweep's name, or last
+        name: String,
+        /// Show what would be removed and how much space it would free; remove nothing
+        #[arg(long)]
+        dry_run: bool,
     },
     /// Add trials to a sweep, also after it has ended
     ///
@@ -226,6 +267,10 @@ impl SweepAction {
             Self::List { .. } => {}
             Self::Best(best) => best.sweep = sweep_name(&client, &best.sweep).await?,
             Self::Show { name }
+            | Self::Logs { name, .. }
+            | Self::Wait { name, .. }
+            | Self::Stop { name }
+            | Self::Remove { name, .. }
             | Self::Pause { name }
             | Self::Resume { name }
             | Self::Cancel { name }
@@ -248,6 +293,25 @@ impl SweepAction {
                 let table = table_with(&client, &best.sweep, Importances::Omitted).await?;
                 table.warnings().for_each(|warning| output.notice(&warning));
                 return Box::pin(best.run(context, &table.sweep)).await;
+            }
+            Self::Logs { name, follow, log } => {
+                log.print_all(&client, &sweep_jobs(&client, &name).await?.1, output).await?;
+                if follow {
+                    Box::pin(wait_for(&client, &name, true, output)).await?;
+                }
+                return Ok(());
+            }
+            Self::Wait { name, follow, timeout } => {
+                let wait = Box::pin(wait_for(&client, &name, follow, output));
+                let hint = format!("it continues; see `fleetune sweep show {name}`");
+                return timeout.limit(wait, "the sweep has not ended", &hint).await;
+            }
+            Self::Stop { name } => {
+                Box::pin(control::stop(&client, &name, output)).await?;
+                return show_sweep(&client, &table(&client, &name).await?, output).await;
+            }
+            Self::Remove { name, dry_run } => {
+                return Box::pin(control::remove_ended(&client, name, dry_run, output)).await;
             }
             Self::Plot { name, out } => return plot(&client, &name, &out, output).await,
             Self::Priority { name, priority } => {

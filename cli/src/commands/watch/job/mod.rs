@@ -19,11 +19,12 @@ mod wait;
 
 use clap::Subcommand;
 
+use super::jobs::Jobs;
 use crate::Failure;
 use crate::commands::remove::Remove;
 use crate::context::Context;
 
-/// Show, follow, change, repeat or remove jobs.
+/// List, show, follow, change, repeat or remove jobs.
 ///
 /// You name jobs by number (`7`), range (`3-5`), name, or as `last`. Write `name:007` for a name
 /// that looks like a number, a range or `last`.
@@ -34,7 +35,7 @@ use crate::context::Context;
 /// of the user in `USER`.
 ///
 /// If several of your jobs have the same name, a command takes the newest and says so. If a job and
-/// a sweep share a name, `adapters pull`, `chat --fleet` and `compare` take the sweep, and all
+/// a sweep share a name, `adapters pull`, `--fleet` and `compare` take the sweep, and all
 /// other commands take the job. In `job` commands and --job, `tone@best` means a job with exactly
 /// that name if there is one.
 ///
@@ -43,6 +44,7 @@ use crate::context::Context;
 /// fail if none is left. A folder named `job:7` is written `./job:7`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Job {
+    List(Jobs),
     Show(show::Show),
     Plot(plot::Plot),
     Metrics(metrics::Metrics),
@@ -66,6 +68,7 @@ pub(crate) enum Job {
 impl Job {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Failure> {
         match self {
+            Self::List(list) => Box::pin(list.run(context)).await,
             Self::Show(show) => show.run(context).await,
             Self::Plot(plot) => plot.run(context).await,
             Self::Metrics(metrics) => metrics.run(context).await,

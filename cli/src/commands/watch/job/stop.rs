@@ -67,7 +67,7 @@ impl Stop {
             jobs.push(JobLine::from(&job));
         }
         if self.jobs.sweep.is_some() && !jobs.is_empty() {
-            output.note("the sweep may begin further trials; `fleetune sweep cancel` ends it");
+            output.note("the sweep may begin further trials; `fleetune sweep stop` ends it");
         }
         show_jobs(&client, &jobs, output).await?;
         if self.wait { require_all_succeeded(&client, &jobs).await } else { Ok(()) }
