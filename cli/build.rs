@@ -5,9 +5,10 @@ use std::path::Path;
 use std::process::Command;
 use std::{env, fs, io};
 
-/// Folders of `docs` that the program embeds. Where two have a page of one name, that name alone
-/// means the earlier one's.
-const PARTS: [&str; 5] = ["start", "train", "operate", "reference", "benchmarks"];
+/// Folders that the program embeds, relative to `docs`. Where two have a page of one name, that
+/// name alone means the earlier one's.
+const PARTS: [&str; 6] =
+    ["start", "train", "operate", "reference", "benchmarks", "../bench/reports"];
 
 fn main() -> io::Result<()> {
     println!("cargo::rerun-if-changed=commit.txt");

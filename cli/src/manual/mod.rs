@@ -1,4 +1,5 @@
-//! The manual that `fleetune docs` shows: the user pages of `docs`, which `build.rs` embeds.
+//! The manual that `fleetune docs` shows: the user pages of `docs` and the reports of benchmarks,
+//! which `build.rs` embeds.
 //!
 //! A topic is a page's name, such as `backup`, and may end with a section's anchor after a `#`.
 
@@ -15,6 +16,8 @@ use clap::Command;
 const SOURCES: &[(&str, &str)] = include!(concat!(env!("OUT_DIR"), "/pages.rs"));
 /// Path of the page that lists all others.
 const INDEX: &str = "README";
+/// Folder of the pages that the page of benchmarks lists, whose topics begin with `benchmarks/`.
+const REPORTS: &str = "../bench/reports/";
 
 /// Page of the manual.
 #[derive(Clone, Copy, Debug)]
@@ -33,24 +36,51 @@ impl Page {
     pub(crate) fn named(name: &str) -> Option<Self> {
         let name = name.trim_start_matches("../").trim_start_matches("docs/");
         let name = name.strip_suffix(".md").unwrap_or(name);
-        Self::all().find(|page| page.names().iter().any(|it| it.eq_ignore_ascii_case(name)))
+        Self::all().find(|page| {
+            page.path.strip_prefix("../") == Some(name)
+                || page.names().iter().any(|it| it.eq_ignore_ascii_case(name))
+        })
+    }
+
+    /// Returns the page that has a section: this one, or else the only other one.
+    ///
+    /// Messages and files of earlier releases name sections that have since moved.
+    pub(crate) fn home_of(self, anchor: &str, line: &Command) -> Option<Self> {
+        let has_section = |page: &Self| {
+            let markdown = page.markdown(line);
+            Section::all(&markdown).iter().any(|it| it.is_named(anchor))
+        };
+        if has_section(&self) {
+            return Some(self);
+        }
+        let mut others = Self::all().filter(has_section);
+        let first = others.next()?;
+        others.next().is_none().then_some(first)
+    }
+
+    fn is_guide(self) -> bool {
+        matches!(self.path.split_once('/'), Some(("start" | "train" | "operate", _)))
     }
 
     /// Returns the names that stand for the page, the shorter first. A folder's is its `README`'s.
-    fn names(self) -> [&'static str; 2] {
+    fn names(self) -> [String; 2] {
+        if let Some(stem) = self.path.strip_prefix(REPORTS) {
+            return [stem.to_owned(), format!("benchmarks/{stem}")];
+        }
         let path = self.path.trim_start_matches("../");
-        match path.split_once('/') {
+        let names = match path.split_once('/') {
             Some((folder, INDEX)) => [folder, path],
             Some((_, stem)) => [stem, path],
             None if path == INDEX => ["index", path],
             None => [path, path],
-        }
+        };
+        names.map(str::to_owned)
     }
 
     /// Returns the shortest name by which [`Self::named`] finds this page.
     pub(crate) fn topic(self) -> String {
         let [short, long] = self.names();
-        let is_enough = Self::named(short).is_some_and(|page| page.path == self.path);
+        let is_enough = Self::named(&short).is_some_and(|page| page.path == self.path);
         if is_enough { short } else { long }.to_lowercase()
     }
 
@@ -102,7 +132,19 @@ mod tests {
         assert_eq!(path_of("serving"), Some("reference/serving"));
         assert_eq!(path_of("benchmarks"), Some("benchmarks/README"));
         assert_eq!(path_of("changelog"), Some("../CHANGELOG"));
+        for name in ["build", "benchmarks/build", "../../bench/reports/build.md"] {
+            assert_eq!(path_of(name), Some("../bench/reports/build"), "{name}");
+        }
         assert_eq!(path_of(""), None);
+    }
+
+    #[test]
+    fn a_section_that_has_moved_is_found_on_its_new_page() {
+        let line = crate::commands::command_line();
+        let home = |anchor| Page::named("set-up").unwrap().home_of(anchor, &line).map(Page::topic);
+        assert_eq!(home("add-users").unwrap(), "set-up");
+        assert_eq!(home("autoscale-with-keda").unwrap(), "slurm-and-kubernetes");
+        assert_eq!(home("sweeps"), None, "several pages have it");
     }
 
     #[test]
@@ -116,7 +158,9 @@ mod tests {
     #[test]
     fn a_link_is_followed_from_the_folder_of_its_page() {
         let linked = |page, link| Page::named(page).unwrap().linked_topic(link);
-        assert_eq!(linked("benchmarks", "serving.md#a").unwrap(), "benchmarks/serving#a");
+        assert_eq!(linked("full-size", "serving.md#a").unwrap(), "benchmarks/serving#a");
+        assert_eq!(linked("full-size", "../../docs/train/data.md").unwrap(), "data");
+        assert_eq!(linked("backup", "../../bench/reports/build.md").unwrap(), "build");
         assert_eq!(linked("backup", "../reference/serving.md").unwrap(), "serving");
         assert_eq!(linked("backup", "#restore").unwrap(), "backup#restore");
         assert_eq!(linked("backup", "../../CHANGELOG.md").unwrap(), "changelog");
@@ -127,9 +171,11 @@ mod tests {
 
     #[test]
     fn the_index_lists_every_page() {
-        let index = Page::named("index").unwrap().source;
         for page in Page::all().skip(1) {
-            assert!(index.contains(&format!("]({}.md)", page.path)), "{}", page.path);
+            let (list, up) =
+                if page.path.starts_with(REPORTS) { ("benchmarks", "../") } else { ("index", "") };
+            let link = format!("]({up}{}.md)", page.path);
+            assert!(Page::named(list).unwrap().source.contains(&link), "{}", page.path);
         }
     }
 }

@@ -38,6 +38,8 @@ impl Docs {
         let (name, anchor) = query.split_once('#').unwrap_or((&query, ""));
         match Page::named(name) {
             Some(page) if !self.search => {
+                let home = if anchor.is_empty() { None } else { page.home_of(anchor, &line) };
+                let page = home.unwrap_or(page);
                 let markdown = page.markdown(&line);
                 show(output, page, section(page, &markdown, anchor)?)
             }
