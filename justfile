@@ -17,6 +17,10 @@ fix:
     cargo fmt --all
     cargo clippy --workspace --all-targets --fix --allow-dirty
 
+# Rewrites the parts of docs/reference that come from the code.
+reference:
+    FLEETUNE_FREEZE=1 cargo test -p fleetune --lib the_committed_pages_are_current
+
 # The main job on embedded defaults.
 demo *ARGS:
     cargo run -- demo {{ARGS}}

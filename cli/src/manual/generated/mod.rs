@@ -1,7 +1,7 @@
 //! The parts of the reference that the program writes from its own definitions.
 //!
-//! A line of a page that ends with `<!-- generated: PART -->` is replaced by that part. The rest of
-//! the line is for those who read the page in the repository.
+//! A page has a copy of its part between the lines `<!-- generated: PART -->` and [`END`], for those
+//! who read it in the repository. `just reference` rewrites the copies.
 
 mod commands;
 mod json;
@@ -12,6 +12,9 @@ mod routes;
 mod variables;
 
 use clap::Command;
+
+const START: &str = "<!-- generated: ";
+const END: &str = "<!-- end of the generated part; `just reference` rewrites it -->\n";
 
 /// Returns the Markdown of a part, or `None` for an unknown name.
 fn part(name: &str, line: &Command) -> Option<String> {
@@ -27,18 +30,35 @@ fn part(name: &str, line: &Command) -> Option<String> {
     })
 }
 
-/// Returns a page with its generated parts in place. `line` is the program's command line.
+/// Page with a generated part, without the two lines that mark it.
+struct Template<'a> {
+    before: &'a str,
+    name: &'a str,
+    after: &'a str,
+}
+
+impl<'a> Template<'a> {
+    fn parse(source: &'a str) -> Option<Self> {
+        let (before, rest) = source.split_once(START)?;
+        let (name, rest) = rest.split_once(" -->\n")?;
+        let (_copy, after) = rest.split_once(END)?;
+        Some(Self { before, name, after })
+    }
+}
+
+/// Returns a page with its generated part in place. `line` is the program's command line.
 pub(super) fn filled_in(source: &str, line: &Command) -> String {
-    let filled = |text: &str| {
-        let (_, name) = text.strip_suffix(" -->")?.rsplit_once("<!-- generated: ")?;
-        part(name, line)
-    };
-    let lines = source.lines().map(|text| filled(text).unwrap_or_else(|| text.to_owned()));
-    lines.map(|text| format!("{}\n", text.trim_end())).collect()
+    let filled = Template::parse(source).and_then(|Template { before, name, after }| {
+        Some(format!("{before}{}\n{after}", part(name, line)?.trim_end()))
+    });
+    filled.unwrap_or_else(|| source.to_owned())
 }
 
 #[cfg(test)]
 mod tests {
+    use std::{env, fs};
+
+    use super::*;
     use crate::commands::command_line;
     use crate::manual::Page;
 
@@ -47,6 +67,32 @@ mod tests {
         let line = command_line();
         for page in Page::all() {
             assert!(!page.markdown(&line).contains("<!--"), "{}", page.topic());
+        }
+    }
+
+    #[test]
+    fn the_copy_of_a_part_is_replaced() {
+        let source = format!("# A\n\n{START}limits -->\n\nstale\n\n{END}\n## B\n");
+        let expected = format!("# A\n\n{}\n\n## B\n", limits::markdown().trim_end());
+        assert_eq!(filled_in(&source, &Command::new("fleetune")), expected);
+    }
+
+    #[test]
+    fn the_committed_pages_are_current() {
+        let line = command_line();
+        for page in Page::all() {
+            let Some(Template { before, name, after }) = Template::parse(page.source) else {
+                continue;
+            };
+            let text = part(name, &line).expect("a known part");
+            let current =
+                format!("{before}{START}{name} -->\n\n{}\n\n{END}{after}", text.trim_end());
+            if current != page.source {
+                let file = format!("docs/{}.md", page.path);
+                let may_write = env::var_os("FLEETUNE_FREEZE").is_some();
+                assert!(may_write, "{file} differs from the code; run `just reference`");
+                fs::write(format!("{}/../{file}", env!("CARGO_MANIFEST_DIR")), current).unwrap();
+            }
         }
     }
 }
