@@ -8,6 +8,10 @@ use super::{Page, Section};
 const MATCHES_MAX: usize = 10;
 /// A word of a heading counts as often as this many in the text.
 const HEADING_WEIGHT: usize = 8;
+/// The same for a word of a page's title, in that page's first section.
+const TITLE_WEIGHT: usize = 24;
+/// Factor of the score of a guide, which so precedes a similar match in the reference.
+const GUIDE_WEIGHT: f32 = 1.25;
 /// BM25's `k1` and `b`.
 const SATURATION: f32 = 1.2;
 const LENGTH_WEIGHT: f32 = 0.5;
@@ -26,6 +30,7 @@ struct Candidate {
     counts: Vec<usize>,
     /// Length in words.
     length: usize,
+    is_guide: bool,
 }
 
 /// Returns the sections with more than half of the words of `query`, the best first.
@@ -43,13 +48,19 @@ pub(crate) fn search(query: &str, line: &Command) -> Vec<Match> {
                 found.title = format!("{}: {}", found.title, section.heading);
             }
             let heading = words(&section.heading);
+            let weight = if index == 0 { TITLE_WEIGHT } else { HEADING_WEIGHT };
             let text = words(section.own);
             let count = |word: &String| {
                 let among = |all: &[String]| all.iter().filter(|it| it.starts_with(word)).count();
-                HEADING_WEIGHT * among(&heading) + among(&text)
+                weight * among(&heading) + among(&text)
             };
             let counts = query.iter().map(count).collect();
-            candidates.push(Candidate { found, counts, length: text.len() });
+            candidates.push(Candidate {
+                found,
+                counts,
+                length: text.len(),
+                is_guide: page.is_guide(),
+            });
         }
     }
     ranked(candidates, query.len())
@@ -72,11 +83,32 @@ fn ranked(candidates: Vec<Candidate>, words: usize) -> Vec<Match> {
         let length = 1.0 - LENGTH_WEIGHT + LENGTH_WEIGHT * candidate.length as f32 / mean_length;
         let saturated = |count: f32| count / (count + SATURATION * length);
         let terms = candidate.counts.iter().zip(&rarities);
-        terms.map(|(&count, rarity)| rarity * saturated(count as f32)).sum()
+        let sum: f32 = terms.map(|(&count, rarity)| rarity * saturated(count as f32)).sum();
+        if candidate.is_guide { GUIDE_WEIGHT * sum } else { sum }
     };
     let has_most = |it: &Candidate| 2 * it.counts.iter().filter(|&&n| n > 0).count() > words;
     let mut scored: Vec<_> =
         candidates.into_iter().filter(has_most).map(|it| (score(&it), it.found)).collect();
     scored.sort_by(|a, b| b.0.total_cmp(&a.0));
     scored.into_iter().take(MATCHES_MAX).map(|(_, found)| found).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::commands::command_line;
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_task_finds_its_guide_first_and_a_key_its_entry() {
+        let line = command_line();
+        for (query, topic) in [
+            ("sweep", "sweeps"),
+            ("cancel job", "jobs#stop-or-cancel-a-job"),
+            ("add machine", "set-up#add-a-gpu-machine"),
+            ("lora_alpha", "recipe-keys#lora_alpha"),
+        ] {
+            assert_eq!(search(query, &line)[0].topic, topic, "{query}");
+        }
+    }
 }
