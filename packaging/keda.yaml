@@ -1,5 +1,5 @@
 # Temporary agents that KEDA 2.18 or later starts while work waits, and that end when they are idle.
-# It adds to kubernetes.yaml. `fleetune docs set-up#autoscale-with-keda` says how to create the secrets.
+# It adds to kubernetes.yaml. `fleetune docs slurm-and-kubernetes#autoscale-with-keda` says how to create the secrets.
 apiVersion: keda.sh/v1alpha1
 kind: TriggerAuthentication
 metadata:

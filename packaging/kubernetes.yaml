@@ -1,5 +1,5 @@
 # A coordinator, and agents with one NVIDIA GPU each, for a namespace with Pod Security `restricted`
-# and a quota. `fleetune docs set-up#kubernetes` says how to create the agents' token.
+# and a quota. `fleetune docs slurm-and-kubernetes#kubernetes` says how to create the agents' token.
 apiVersion: v1
 kind: Service
 metadata:

@@ -1,6 +1,6 @@
 #!/bin/bash
 # Lends the GPU of a Slurm allocation to a fleet.
-# `fleetune docs set-up#slurm` says how to submit it. Its arguments go to `fleetune agent`.
+# `fleetune docs slurm-and-kubernetes#slurm` says how to submit it. Its arguments go to `fleetune agent`.
 # Each task is an agent slurm-USER-N, with the next free N if a running agent has that of the task.
 # It ends after 5 minutes without a job, or after the time in FLEETUNE_EXIT_AFTER_IDLE or --exit-after-idle.
 # It uses the GPU in CUDA_VISIBLE_DEVICES, and logs to slurm-JOBID_TASK.out.

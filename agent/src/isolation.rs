@@ -2,7 +2,7 @@
 //! folder and the GPU.
 //!
 //! Landlock limits the files and seccomp the sockets. A kernel without one of them runs trainers
-//! without that limit. `docs/operate/security.md` describes what is protected.
+//! without that limit. `docs/reference/security-model.md` describes what is protected.
 //! Landlock's first version also refuses renames across folders; `transfer.rs` of the engine copies then.
 
 use std::env;

@@ -1,4 +1,4 @@
-"""The GPUs for which speeds are predicted, and all that is assumed about them. docs/benchmarks/gpu-speed.md explains it."""
+"""The GPUs for which speeds are predicted, and all that is assumed about them. bench/reports/gpu-speed.md explains it."""
 
 from dataclasses import dataclass, replace
 from typing import NamedTuple

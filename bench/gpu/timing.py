@@ -1,4 +1,4 @@
-"""The model that turns counted work into times on a GPU. docs/benchmarks/gpu-speed.md explains its assumptions."""
+"""The model that turns counted work into times on a GPU. bench/reports/gpu-speed.md explains its assumptions."""
 
 import math
 

@@ -13,6 +13,7 @@ mod failure;
 mod fleet;
 mod habits;
 mod hub;
+mod key_hint;
 mod limits;
 mod manual;
 mod metrics;

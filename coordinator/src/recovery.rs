@@ -124,7 +124,7 @@ pub(crate) async fn take_over(coordinator: &Coordinator, mark: &Mark) -> Result<
     tracing::warn!(
         "the database is new, recovered or restored from a copy, and may not contain all stored jobs. \
          {taken} finished jobs were imported with their results. {moved} other files and the logs of other jobs are kept in {}: \
-         remove that folder once nothing in it is needed. Submit again the jobs that `fleetune jobs --all` lacks",
+         remove that folder once nothing in it is needed. Submit again the jobs that `fleetune job list --all` lacks",
         aside.display()
     );
     Ok(())

@@ -111,7 +111,7 @@ class Constants(unittest.TestCase):
             self.assertEqual(found and [float(number) for number in found.groups()], values, f"{pattern} in {path}")
 
     def test_the_manual_lists_each_gpu(self) -> None:
-        lines = (ROOT / "docs/benchmarks/gpu-speed.md").read_text().splitlines()
+        lines = (ROOT / "bench/reports/gpu-speed.md").read_text().splitlines()
         for gpu in GPUS:
             teraflops = "–".join(f"{end.flops_per_second / EFFICIENCY / 1e12:.0f}" for end in gpu.range())
             self.assertIn(

@@ -168,7 +168,7 @@ fn no_result(job: &JobDetails, rest: &str) -> Failure {
         Some(at) => format!("the files of job {id} were removed {}", local_time(at)),
         None => format!("job {id} is {} and has no result{rest}", job.phase.as_str()),
     };
-    Failure::new("not_found", message).hint("`fleetune adapters` lists stored results")
+    Failure::new("not_found", message).hint("`fleetune adapters list` lists stored results")
 }
 
 /// Returns the reason why a job lacks the chosen weights.

@@ -66,9 +66,9 @@ impl Selector {
             JobLookup::Sweep(_) => "`fleetune sweep list` lists them",
             JobLookup::Named(name) if name.contains('@') => "weights are @best or @latest",
             JobLookup::Named(_) => {
-                "`fleetune jobs --all` lists jobs; name one of another user by its number"
+                "`fleetune job list --all` lists jobs; name one of another user by its number"
             }
-            JobLookup::Number(_) | JobLookup::Range(..) => "`fleetune jobs --all` lists them",
+            JobLookup::Number(_) | JobLookup::Range(..) => "`fleetune job list --all` lists them",
         }))
     }
 
@@ -198,9 +198,7 @@ impl Selector {
                 "not_found",
                 format!("job {id} is of kind {}, and has no rows", job.kind),
             )
-            .hint(format!(
-                "`fleetune generate --model job:{id} --data ROWS` lets a result answer some"
-            )));
+            .hint(format!("`fleetune generate job:{id} --data ROWS` lets a result answer some")));
         }
         JobWeights::of(client, id, None).await
     }
@@ -252,7 +250,7 @@ impl Selected {
         let Self::Sweep(sweep) = self else { return Ok(()) };
         let name = &sweep.name;
         Err(Failure::new("not_found", format!("`{name}` is a sweep, expected a job"))
-            .hint(format!("`--sweep {name}` takes its trials; name a single one by its number")))
+            .hint(format!("`fleetune sweep VERB {name}` or `--sweep {name}` takes its trials; name a single one by its number")))
     }
 
     /// Returns the jobs: of a name the newest, and of a sweep the best.

@@ -163,7 +163,7 @@ pub(super) const JSON_KEYS: &str = "\
 
 `agent show` prints one object, and `agent history` a list of them without `now` and `periods`.
 
-- `agent`, `now`: The agent's name, and its item in the list of `agents`.
+- `agent`, `now`: The agent's name, and its item in `agent list`.
 - `since`: The first date that counts, in UTC.
 - `known_since`: The time at which the stored history begins; `null` while a coordinator is older
     than 0.5.0.

@@ -1,4 +1,4 @@
-//! `fleetune agents`: all GPUs with their reserved memory.
+//! `fleetune agent list`: all GPUs with their reserved memory.
 
 use fleetune_shared::internal::{AgentDetails, AgentExtras, ShownStatus};
 use fleetune_shared::view::AgentView;
@@ -204,7 +204,7 @@ impl Show for ChangedAgents {
 pub(super) const JSON_KEYS: &str = "\
 ## Agents
 
-`agents` prints a list of objects with these keys.
+`agent list` prints a list of objects with these keys.
 `agent drain`, `agent pause` and `agent resume` leave out `temporary`, `booking` and
 `relative_speed`.
 

@@ -62,7 +62,7 @@ impl BookingCard<'_> {
                     ));
                 }
                 lines.push(format!(
-                    "Fleetune kills nothing: stop your programs by the end. `fleetune booking end {id}` ends it sooner."
+                    "Fleetune kills nothing: stop your programs by the end. `fleetune booking cancel {id}` ends it sooner."
                 ));
                 lines
             }
@@ -162,7 +162,7 @@ impl Show for BookingList<'_> {
 pub(super) const JSON_KEYS: &str = "\
 ## Bookings
 
-`book`, `booking show` and `booking end` print one object, and `bookings` a list of them.
+`book`, `booking show` and `booking cancel` print one object, and `booking list` a list of them.
 
 - `id`, `user`, `priority`, `hours`, `requested`: Its number, and who asked for what and when.
 - `phase`: `waiting`, `active` or `ended`.

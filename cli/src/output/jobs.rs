@@ -1,4 +1,4 @@
-//! `fleetune jobs`: one line per job.
+//! `fleetune job list`: one line per job.
 
 use std::collections::BTreeMap;
 
@@ -209,7 +209,7 @@ impl Show for JobList<'_> {
 pub(super) const JSON_KEYS: &str = "\
 ## Jobs
 
-`jobs` prints a list of objects with these keys.
+`job list` prints a list of objects with these keys.
 For [another user's job](../operate/security.md#what-others-see), `private` is true, losses are
 `null`, `rewards` is absent, `sweep_keys`, `tags` and `note` are empty, and messages are replaced.
 

@@ -36,7 +36,7 @@ impl BaseModel {
         adapter: Option<&Path>,
     ) -> Result<Self, Failure> {
         block_on_to_the_end(async {
-            let missing = || Failure::usage("no model is named; give --model, or an adapter");
+            let missing = || Failure::usage("no model or adapter is named");
             let name = model.or(adapter).ok_or_else(missing)?;
             let files = if model.is_some() { ModelFiles::Either } else { ModelFiles::Adapter };
             let text = name.to_string_lossy();
@@ -48,7 +48,9 @@ impl BaseModel {
             if model.is_some() && adapter.is_some() {
                 let message =
                     format!("`{text}` is an adapter, expected the base of other adapters");
-                return Err(Failure::usage(&message).hint("leave out --model"));
+                return Err(
+                    Failure::usage(&message).hint("name only the adapters; they record their base")
+                );
             }
             let (_, base) = named.base(context, Path::new(""), ModelFiles::All).await?;
             Ok(Self { path: base.path, adapter: Some(name.into()) })
@@ -256,7 +258,7 @@ async fn base_of_folder(
     let name = adapter::config_of(adapter)?.base_model_name_or_path.unwrap_or_default();
     let unknown = |why: &str| {
         Failure::new("not_found", format!("{}: {why}", adapter.display()))
-            .hint("name the base with --model, --base or `model_name_or_path`")
+            .hint("name the base with --base or `model_name_or_path`")
     };
     if name.is_empty() {
         return Err(unknown("its adapter_config.json has no `base_model_name_or_path`"));

@@ -31,6 +31,7 @@ mod reward_commands;
 mod reward_models;
 mod stored;
 mod text;
+mod trained_base;
 mod uploads;
 
 pub(crate) use adapter_base::{
@@ -56,4 +57,5 @@ pub(crate) use resolved::ResolvedRecipe;
 pub(crate) use reward_models::{ON_SAME_BASE, RewardModels, WITH_TASK_REWARD};
 pub(crate) use stored::recipe_of;
 pub(crate) use text::RecipeText;
+pub(crate) use trained_base::{note_quantized_training, weights_of_training};
 pub(crate) use uploads::Uploads;

@@ -73,7 +73,7 @@ pub(super) async fn source_of(
 /// Returns the error for a model in the place of an adapter.
 pub(super) fn whole_model(name: &str) -> Failure {
     Failure::new("input", format!("`{name}` is a whole model, not an adapter"))
-        .hint("name it as the model, with --model or `model_name_or_path`")
+        .hint("name it as the only model, or as `model_name_or_path` in a recipe")
 }
 
 /// Returns the path of [`source_of`]. Refuses a missing one that may be meant as the name of a job.

@@ -101,7 +101,7 @@ fn page(title: &str, script: &str) -> String {
 <script src="{assets}/answers.js" defer></script>
 <script src="{assets}/{script}" {loading}></script>
 <body>
-<main id="main"><p class="muted">Loading…</p><noscript><p>This page needs JavaScript. `fleetune jobs` shows the same in a terminal.</p></noscript></main>
+<main id="main"><p class="muted">Loading…</p><noscript><p>This page needs JavaScript. `fleetune job list` shows the same in a terminal.</p></noscript></main>
 </html>
 "#
     )

@@ -83,7 +83,7 @@ class Fleet:
         tags: str | list[str] | None = None,
         limit: int | None = None,
     ) -> list[Record]:
-        """Returns one record for each job that passes the filters of `fleetune jobs`, newest first."""
+        """Returns one record for each job that passes the filters of `fleetune job list`, newest first."""
         filters = options(phase=phase, user=user, sweep=sweep, name=name, tags=tags)
         jobs: list[Record] = self._program.value(["jobs", *filters, *(options(limit=limit) or ["--all"])])
         # The program applies the limit to each group of phases, and lists running jobs first.

@@ -1,4 +1,4 @@
-//! `fleetune agents`.
+//! `fleetune agent list`.
 
 use clap::Args;
 use fleetune_proto::internal::ReadsJobs;

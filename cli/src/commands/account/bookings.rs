@@ -1,4 +1,4 @@
-//! `fleetune bookings`.
+//! `fleetune booking list`.
 
 use clap::Args;
 

@@ -64,7 +64,7 @@ pub(crate) struct Agent {
     /// With several GPUs, it counts once all are idle. The exit status is 0.
     ///
     /// Also with `never`, the agent ends when it is drained or paused and has no job, and the next
-    /// agent with its name inherits nothing; see `fleetune docs scheduling-and-quotas#temporary-agents`.
+    /// agent with its name inherits nothing; see `fleetune docs slurm-and-kubernetes#temporary-agents`.
     /// If the flag is given several times, the last one counts.
     #[arg(long, value_name = "TIME", env = "FLEETUNE_EXIT_AFTER_IDLE", hide_env_values = true)]
     #[arg(value_parser = idle_limit, overrides_with = "exit_after_idle")]

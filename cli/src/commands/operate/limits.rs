@@ -54,7 +54,7 @@ struct Set {
     /// A job, sweep, pipeline or `job priority` above it is refused; for a sweep, the highest
     /// priority that a trial could get counts. After the limit is lowered, earlier jobs and later
     /// trials and stages count as the limit, plus their days of waiting, until it is raised again.
-    /// `merge --job`, `eval --job`, `job resume` and `job retry` inherit the priority of their
+    /// `merge --fleet`, `eval --fleet`, `job resume` and `job retry` inherit the priority of their
     /// source job; if that is refused, give a lower `--priority`.
     #[arg(long, value_name = "N", group = "limit", allow_negative_numbers = true)]
     #[arg(value_parser = |text: &str| count(text, i32::MAX))]

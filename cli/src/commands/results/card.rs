@@ -20,8 +20,8 @@ use crate::recipe::result_in;
 /// `train`, `adapters pull`, `merge`, `merge-models` and `adapters combine` write this card as
 /// README.md. Its metadata has `library_name`, `pipeline_tag`, `tags` and `model-index`, and
 /// `base_model` and `datasets` if they are on the hub. It has the validation scores of the weights
-/// and those of each `eval --job` that you may read, beside the base's if `eval_on_start`,
-/// `predict_with_generate` or `eval --job` measured them.
+/// and those of each `eval --fleet` that you may read, beside the base's if `eval_on_start`,
+/// `predict_with_generate` or `eval --fleet` measured them.
 ///
 /// It also has the prompt format, a command and Python code that load the result, the recipe with
 /// the commits of base and datasets, BLAKE3 hashes of data files and local weights as `b3sum`

@@ -21,7 +21,7 @@ use crate::context::{Context, block_on_to_the_end};
 use crate::fleet::{FollowMode, JobWeights, Selector, parse_weights};
 use crate::model_card::{add_card, card_of_merge};
 use crate::output::{Output, sanitize, seconds};
-use crate::recipe::{adapter_path, base_path, card_of_adapter, local_path};
+use crate::recipe::{adapter_path, base_path, card_of_adapter, local_path, weights_of_training};
 
 /// Merge an adapter into its base model.
 ///
@@ -82,6 +82,8 @@ pub(crate) struct Merge {
 enum MergeTarget {
     /// The base's weights in their own data types
     AsStored,
+    /// The weights that the adapter was trained on, with the 4-bit keys of its recipe
+    AsTrained,
     /// The base's weights, stored as float32
     Float32,
     /// The base's weights, stored as bfloat16
@@ -106,8 +108,10 @@ enum Rounding {
 }
 
 impl Merge {
-    fn onto(&self) -> MergeOnto {
-        match self.onto {
+    /// Returns `None` if the adapter's recipe decides.
+    fn onto(&self) -> Option<MergeOnto> {
+        Some(match self.onto {
+            MergeTarget::AsTrained => return None,
             MergeTarget::AsStored => MergeOnto::AsStored,
             MergeTarget::Float32 => MergeOnto::Float32,
             MergeTarget::Bfloat16 => MergeOnto::Bfloat16,
@@ -115,7 +119,7 @@ impl Merge {
                 fp4: self.bnb_4bit_quant_type == CodeBook::Fp4,
                 double: self.bnb_4bit_use_double_quant,
             },
-        }
+        })
     }
 
     pub(crate) fn run(self, context: &Context) -> Result<(), Failure> {
@@ -136,6 +140,8 @@ impl Merge {
                     None => base_path(context, &name)?,
                 };
                 let adapter = adapter_path(context, &name)?;
+                let onto =
+                    onto.map_or_else(|| weights_of_training(context, &name, &adapter), Ok)?;
                 let other_base = self.allow_other_base;
                 run_locally(
                     context,

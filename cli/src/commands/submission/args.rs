@@ -48,13 +48,13 @@ pub(crate) struct SendArgs {
     /// Name in lists [default: from the recipe, or the earlier job]
     #[arg(long)]
     pub(crate) name: Option<String>,
-    /// Tag for `jobs --tag`; may be given several times
+    /// Tag for `job list --tag`; may be given several times
     ///
     /// It adds to the tags that the job inherits, while `--note` replaces an inherited note. Trials
     /// and stages inherit the tags and note of their command, but a reused result keeps its own.
     /// `job retry` and `job resume` inherit both from the earlier job. `job clone`,
-    /// `sweep best --submit` and a copy made in the web UI inherit only the tags. `eval --job` and
-    /// `merge --job` inherit nothing.
+    /// `sweep best --submit` and a copy made in the web UI inherit only the tags. `eval --fleet` and
+    /// `merge --fleet` inherit nothing.
     #[arg(long = "tag", alias = "tags", value_name = "TAG")]
     #[arg(value_delimiter = ',', value_parser = parse_tag)]
     tags: Vec<String>,

@@ -26,7 +26,7 @@ pub(crate) async fn until_ended(
         let changed = tokio::select! {
             changed = watch.next() => changed,
             _ = tokio::signal::ctrl_c() => {
-                break Err(Failure::Interrupted(Some("the jobs continue, see `fleetune jobs`".into())));
+                break Err(Failure::Interrupted(Some("the jobs continue, see `fleetune job list`".into())));
             }
         };
         let has_ended = match changed {
@@ -40,7 +40,7 @@ pub(crate) async fn until_ended(
         if let Some(id) = watch.removed().first() {
             let failure =
                 Failure::new("not_found", format!("job {id} does not exist or was removed"));
-            break Err(failure.hint("`fleetune jobs --all` lists those that do"));
+            break Err(failure.hint("`fleetune job list --all` lists those that do"));
         }
         if has_ended {
             break Ok(ids.iter().filter_map(|id| jobs.remove(id)).collect());

@@ -32,7 +32,7 @@ use crate::output::{Mode, Output, sanitize, sanitize_line};
 /// and `CPU` says that a CPU stood in.
 ///
 /// The recipe keys that differ follow, with `–` for one that is not set, and then every `eval_*`
-/// metric, the scores of `eval --job` and the last `train_loss`. A narrow terminal omits columns,
+/// metric, the scores of `eval --fleet` and the last `train_loss`. A narrow terminal omits columns,
 /// and says which.
 ///
 /// An absent key equals its default. Models, adapters and data are compared by content, so a copy
@@ -51,7 +51,7 @@ pub(crate) struct Compare {
     /// Rank by this metric [default: that of the sweep, `metric_for_best_model`, or `eval_loss`]
     ///
     /// `exact_match` ranks by the validation set, and `exact_match@test.csv` by the newest
-    /// `eval --job` on that file. Evaluations with options such as `--limit` or `--sample` get
+    /// `eval --fleet` on that file. Evaluations with options such as `--limit` or `--sample` get
     /// other columns. To list the rows behind such a column, give `fleetune answers` the evaluation
     /// jobs.
     #[arg(long, value_name = "NAME")]

@@ -1,4 +1,4 @@
-//! `fleetune jobs`.
+//! `fleetune job list`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -36,7 +36,7 @@ impl Top {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Failure> {
         if !std::io::stdout().is_terminal() {
             return Err(Failure::new("refused", "`top` needs a terminal on stdout")
-                .hint("`fleetune jobs` and `fleetune agents` print the same once"));
+                .hint("`fleetune job list` and `fleetune agent list` print the same once"));
         }
         let (feed, user) = match self.replay {
             Some(path) => (Feed::Replay(path), own_user()),

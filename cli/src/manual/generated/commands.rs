@@ -7,19 +7,17 @@ use clap::builder::PossibleValue;
 use clap::{Arg, ArgAction, Command};
 use regex::Regex;
 
-use crate::habits::SYNONYMS;
 use crate::manual::Page;
 use crate::manual::sections::slug;
 
 /// Flags that an earlier command has too become a link if their descriptions have more bytes.
 const REPEATED_BYTES_MAX: usize = 300;
 
-/// Returns the global options, the synonyms, and a section for each visible command.
+/// Returns the global options and a section for each visible command.
 pub(super) fn markdown(line: &Command) -> String {
     let line = built(line);
     let mut blocks = vec!["## Global options".to_owned()];
     blocks.extend(arguments(&line).map(entry));
-    blocks.extend(["## Other spellings".to_owned(), synonyms()]);
     let mut homes = Homes::default();
     for (path, command) in commands(&line) {
         blocks.push(format!("{} {path}", "#".repeat(path.split(' ').count())));
@@ -60,15 +58,6 @@ pub(super) fn arguments(command: &Command) -> impl Iterator<Item = &Arg> {
 /// Returns a flag's long name with its dashes, or the placeholder of an argument.
 pub(super) fn name(arg: &Arg) -> String {
     arg.get_long().map_or_else(|| arg.to_string(), |long| format!("--{long}"))
-}
-
-fn synonyms() -> String {
-    let row = |(words, command): (&str, &str)| {
-        let argument = if words.ends_with('*') { " ARGUMENT" } else { "" };
-        let words = words.trim_end_matches(" *");
-        format!("- `fleetune {words}{argument}` means `fleetune {command}{argument}`.")
-    };
-    SYNONYMS.map(row).join("\n")
 }
 
 fn usage(command: &Command) -> String {
@@ -153,8 +142,6 @@ fn entry(arg: &Arg) -> String {
         fact("Values", quoted(values.iter().map(PossibleValue::get_name)));
     }
     fact("Variable", quoted(arg.get_env().map(|name| name.to_string_lossy())));
-    let aliases = arg.get_all_aliases().unwrap_or_default();
-    fact("Also spelled", quoted(aliases.iter().map(|alias| format!("--{alias}"))));
     let mut blocks = vec![first];
     blocks.extend(help);
     if has_list {
@@ -263,7 +250,7 @@ mod tests {
         check("fleetune", &line, &Section::all(&page));
         assert!(page.contains("\n### fleetune sweep best\n"));
         assert!(page.contains("```text\nfleetune sweep best [OPTIONS] <NAME>\n```"));
-        assert!(page.contains("`fleetune status ARGUMENT` means `fleetune job show ARGUMENT`"));
+        assert!(!page.contains("--gguf") && !page.contains("fleetune agent forget"));
         assert!(page.contains("](../train/sweeps.md).") && !page.contains("Manual: `"));
         assert_eq!(page.matches("- `--coordinator <ADDRESS>`").count(), 1);
         assert!(!page.contains("fleetune trainer") && !page.contains("--new-job"));
@@ -278,12 +265,12 @@ mod tests {
     }
 
     #[test]
-    fn a_flag_has_its_values_default_variable_and_aliases() {
+    fn a_flag_has_its_values_default_and_variable_but_no_alias() {
         let flag = Arg::new("MODE").long("mode").short('m').alias("kind").env("PATH");
         let flag = flag.value_parser(["a", "b"]).default_value("a").long_help("How\n\nMore.");
         let page = markdown(&Command::new("fleetune").subcommand(Command::new("run").arg(flag)));
         let expected = "**Options**\n\n- `-m`, `--mode <MODE>`: How. Default: `a`. \
-            Values: `a`, `b`. Variable: `PATH`. Also spelled: `--kind`.\n\n    More.";
+            Values: `a`, `b`. Variable: `PATH`.\n\n    More.";
         assert!(page.ends_with(expected), "{page}");
     }
 

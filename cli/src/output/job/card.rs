@@ -340,7 +340,7 @@ impl<'a> JobCard<'a> {
             }
         };
         let best = job.weights(Some(Weights::Best));
-        let best = best.map(|it| format!("step {}; {}", it.step, pull(" --weights best")));
+        let best = best.map(|it| format!("step {}; {}", it.step, pull("@best")));
         let saves = Vec::from_iter(self.saves.iter().flatten().map(saved_line));
         let evaluations = job_ranges(&job.evaluations);
         vec![

@@ -67,7 +67,7 @@ pub(crate) const JSON_KEYS: &str = "\
 ### Details of a job
 
 `job show`, `submit --wait` and `submit --follow` print one job with the keys above and these.
-In `jobs`, `job cancel`, `job stop`, `job wait`, `job priority` and sweeps, the jobs that you may
+In `job list`, `job cancel`, `job stop`, `job wait`, `job priority` and sweeps, the jobs that you may
 read have them too, except `losses`, `scores`, `eval_metrics`, `initial_eval_metrics`,
 `step_rewards` and `samples`.
 

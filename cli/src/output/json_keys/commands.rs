@@ -60,8 +60,8 @@ pub(super) const PLAN: &str = "\
 pub(super) const PLANS: &str = "\
 ### Dry runs of other commands
 
-With `--dry-run`, `pipeline`, `job retry`, `job resume`, `sweep best --submit`, `merge --job` and
-`eval --job` print a list with an object for each job.
+With `--dry-run`, `pipeline`, `job retry`, `job resume`, `sweep best --submit`, `merge --fleet` and
+`eval --fleet` print a list with an object for each job.
 
 - `name`: The job's name.
 - `fleet`: [Where it would run](#why-a-job-waits).
@@ -210,7 +210,7 @@ A line of `answers.jsonl` or of `eval --answers` has these keys.
 - `baselines`: With built-in text metrics, the `scores` and `score_counts` that the trivial replies
     `copied_question` and `commonest_answer` get.
 - `reward`, `rewards`: With rewards, their weighted sum and each score by name.
-- `adapter`: Without `--job`, the model's name on the command line.";
+- `adapter`: Without `--fleet`, the model's name on the command line.";
 
 pub(super) const GENERATED: &str = "\
 ## Generation
@@ -395,7 +395,7 @@ pub(super) const GPU_CASES: &str = "\
 The process therefore really holds `memory_bytes_allocated` and `context_bytes`; the verdict does
 not compare that sum with the estimate.
 The predictions come from the clocks of the tested GPU, and are
-[more optimistic than those of the manual](../benchmarks/gpu-speed.md).";
+[more optimistic than those of the manual](../../bench/reports/gpu-speed.md).";
 
 pub(super) const QUICK: &str = "\
 ### Quick self-test
@@ -438,7 +438,7 @@ pub(super) const OTHERS: &str = "\
 The following commands print an object with one key.
 
 - `card`: From `adapters card`, the model card as Markdown.
-- `agent`: From `agent forget`, the agent's name.
+- `agent`: From `agent remove`, the agent's name.
 - `removed`: From `coordinator gc`, the number of removed files, and from `coordinator remove` the
     id of the removed coordinator.
 - `leader`: From `coordinator transfer`, the id of the new leader.";

@@ -313,7 +313,7 @@ type Writer = (&'static str, &'static str);
 
 /// Sections whose output needs a fleet, a model or files, so that there is no cheap sample.
 const WRITERS: &[(&str, &[Writer])] = &[
-    ("Log lines", &[("commands/watch/job/logs.rs", "let json = json!")]),
+    ("Log lines", &[("commands/job_log.rs", "let json = json!")]),
     (
         "Events while following a job",
         &[

@@ -44,7 +44,7 @@ pub struct Metric {
 pub enum MetricSource {
     /// Evaluations during training.
     HeldOut,
-    /// Jobs of `fleetune eval --job` on one data file.
+    /// Jobs of `fleetune eval --fleet` on one data file.
     EvalJob,
     /// The last training step.
     Training,

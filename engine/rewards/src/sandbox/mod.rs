@@ -9,7 +9,7 @@
 //!   warnings what was refused, for the job's log
 //! ```
 //!
-//! `docs/operate/security.md` describes what remains.
+//! `docs/reference/security-model.md` describes what remains.
 
 #[cfg_attr(not(target_arch = "x86_64"), path = "calls_absent.rs")]
 mod calls;

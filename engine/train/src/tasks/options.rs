@@ -127,7 +127,7 @@ impl EvalOptions {
             None => Ok(()),
             Some(scorer) => Err(EngineError::input(format!(
                 "{}: an evaluation job takes only built-in, encoder, `python` and `judge` {}; \
-                 evaluate on your machine, with `--adapter job:N` in place of `--job N`",
+                 evaluate on your machine, without --fleet",
                 scorer.title(),
                 scorer.role.key()
             ))),

@@ -119,7 +119,7 @@ impl Eval {
             if !others.is_empty() {
                 output.note(&crate::output::sanitize_line(&format!(
                     "an evaluation job runs no `command` and asks no `http`, so it leaves out {}; \
-                     `fleetune eval --adapter job:{id} --recipe FILE` uses them on this machine",
+                     `fleetune eval job:{id} --recipe FILE` uses them on this machine",
                     names_of(&others)
                 )));
             }
@@ -145,7 +145,7 @@ impl Eval {
             }
             (false, false) => output.note(&format!(
                 "job {id} made a whole model, so its base is not measured; \
-                 `fleetune eval --model job:{id} --base NAME` measures both on this machine"
+                 `fleetune eval job:{id} --base NAME` measures both on this machine"
             )),
             _ => {}
         }

@@ -71,7 +71,7 @@ impl ListAnswers {
             named.as_ref().map_or((BASE, base.as_ref()), |it| (&it.0, Some(&it.1)));
         let no_base = || {
             Failure::new("not_found", format!("{name} has no answers of its base"))
-                .hint("`fleetune eval --adapter base --adapter NAME` writes those of both")
+                .hint("`fleetune eval base NAME` writes those of both")
         };
         let other = self.against.as_ref().map(|_| compared.ok_or_else(no_base)).transpose()?;
 

@@ -186,7 +186,7 @@ impl Source {
         let Some(name) = name else { return Ok(self) };
         let own = self.own.of_adapter(name)?.ok_or_else(|| {
             Failure::usage(&match self.own.answers.adapters() {
-                [] => "--adapter needs a file that `fleetune eval` wrote without --job".into(),
+                [] => "--adapter needs a file that `fleetune eval` wrote without --fleet".into(),
                 names => format!("--adapter is `{name}`, expected `{}`", names.join("` or `")),
             })
         })?;
@@ -216,7 +216,7 @@ fn missing(JobWeights { job, artifact, .. }: &JobWeights) -> Failure {
     let hint = match job.evaluations.last() {
         Some(last) => format!("`fleetune answers {last}` shows those of its last evaluation job"),
         None if has_best => format!("`fleetune answers {id}@best` shows those of its best weights"),
-        None if why.is_some() => format!("`fleetune eval --job {id} --data FILE` evaluates them"),
+        None if why.is_some() => format!("`fleetune eval {id} --fleet --data FILE` evaluates them"),
         None => NO_ANSWERS_HINT.into(),
     };
     Failure::new("not_found", format!("job {id} has no answers{}", why.unwrap_or_default()))

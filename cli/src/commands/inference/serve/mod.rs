@@ -36,8 +36,10 @@ use crate::recipe::{BaseModel, adapter_path};
 /// job:12, or the best trial of a sweep as sweep:NAME. Adapters load on their first request.
 #[derive(Debug, Args)]
 pub(crate) struct Serve {
-    /// A model folder, a GGUF file, a model of the Hugging Face hub such as Qwen/Qwen2.5-0.5B, or
-    /// a job such as job:12. An adapter is served over its base, and answers by default
+    /// A model or an adapter: a folder, a GGUF file, a name of the Hugging Face hub, or a result such
+    /// as 7, last, 7@best, job:NAME or sweep:NAME
+    ///
+    /// An adapter is served over its base, and answers by default.
     model: PathBuf,
     /// Folder with a subfolder for each adapter
     #[arg(long, value_name = "DIR")]

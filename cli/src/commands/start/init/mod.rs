@@ -69,7 +69,7 @@ use crate::recipe::{Changes, RecipeOnDisk, ResolvedRecipe, SetArgs, absolute_nam
 ///
 /// The recipe is short and has a validation set. Without a fleet, it fits this machine. The command
 /// reads the model's configuration and tokenizer, but no weights. It refuses to replace a file
-/// without --force. It lists every column of the data with its role and the reason, and shows the
+/// without --overwrite. It lists every column of the data with its role and the reason, and shows the
 /// first row as the model sees it.
 ///
 /// If the data can be read in several ways, a command that you type at a terminal asks which is right.
@@ -93,7 +93,7 @@ pub(crate) struct Init {
     #[arg(long, value_name = "FILE", default_value = OUT_DEFAULT)]
     out: PathBuf,
     /// Replace the file if it exists
-    #[arg(long, visible_alias = "overwrite")]
+    #[arg(long = "overwrite", alias = "force")]
     force: bool,
     /// Fit this GPU instead of the fleet's, such as "RTX 3080"
     #[arg(long, value_name = "NAME")]
@@ -311,7 +311,7 @@ impl Init {
 
 fn exists(out: &Path) -> Failure {
     Failure::new("refused", format!("{} exists", out.display()))
-        .hint("name another file with --out, or replace it with --force")
+        .hint("name another file with --out, or replace it with --overwrite")
 }
 
 /// Returns a row or a pair without the middle of its long texts.

@@ -185,8 +185,9 @@ impl Pipeline {
         if send.waits() {
             return wait_for(&client, &name, send.follow, output).await;
         }
+        output.show(&PipelineCard::fetch(&client, client.views().pipeline(&name).await?).await?)?;
         output.note(&format!("`fleetune pipeline show {name}` shows its stages"));
-        output.show(&PipelineCard::fetch(&client, client.views().pipeline(&name).await?).await?)
+        Ok(())
     }
 }
 

@@ -222,6 +222,7 @@ impl Sweep {
         disk.change(&changes, output)?;
         self.args.apply(&mut disk.file);
         fix_changed_keys(&mut disk.file, &changes, output);
+        send.require_fleet(context, &disk).await?;
         Box::pin(disk.fit_rewards_to_fleet(context)).await;
         disk.fetch(context, ModelFiles::ListedWeights).await?;
         prepare_recipe(&mut disk.file, output).map_err(refused)?;
@@ -254,9 +255,10 @@ impl Sweep {
         if send.waits() {
             return wait_for(&client, &name, send.follow, output).await;
         }
-        output.note(&format!("`fleetune sweep show {name}` compares its trials"));
         let shown = sanitize_line(&name);
-        output.result(&format!("sweep {shown} has started"), &shown, || json!({"sweep": name}))
+        output.result(&format!("sweep {shown} has started"), &shown, || json!({"sweep": name}))?;
+        output.note(&format!("`fleetune sweep show {name}` compares its trials"));
+        Ok(())
     }
 }
 

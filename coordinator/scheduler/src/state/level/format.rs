@@ -12,7 +12,7 @@ use fleetune_shared::{BlobHash, InputRole, InputSlot, JobSpec, Recipe};
 use serde_json::json;
 
 /// Files of a recipe without keys for its prompts: that of its result if it learns conversations, with
-/// `plain_prompts` and as up to 0.5.0, and the one that `eval --job` writes for a result of level 1.
+/// `plain_prompts` and as up to 0.5.0, and the one that `eval --fleet` writes for a result of level 1.
 static USUAL: LazyLock<[BlobHash; 3]> = LazyLock::new(|| {
     let recipe = Recipe::read("model_name_or_path: m\ndataset_name: d");
     let mut prompting = prompting_of_recipe(&recipe.expect("other keys are optional"));

@@ -135,7 +135,7 @@ fn rates(count: u64) -> String {
     format!("learning_rate: [{}]", rates.join(", "))
 }
 
-/// Draws a fleet and a sweep, as `docs/benchmarks/scheduling.md` describes them.
+/// Draws a fleet and a sweep, as `bench/reports/scheduling.md` describes them.
 fn drawn(seed: u64, is_small: bool) -> (Lab, String) {
     let mut draws = Simulation { fleet: Fleet::new(), random: seed };
     // The first numbers of neighbouring seeds are alike.
