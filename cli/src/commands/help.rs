@@ -28,7 +28,7 @@ const EVERYDAY: [(&str, &str, &str); 15] = [
     ("sweep", "RECIPE", "Search for the best values"),
     ("top", "", "Show the fleet live"),
     ("job", "VERB [JOB]", "list, show, logs, wait, stop, cancel, remove"),
-    ("compare", "JOB...", "Rank jobs by their held-out metrics"),
+    ("compare", "JOB...", "Rank jobs by their validation metrics"),
     ("chat", "MODEL", "Chat with a model"),
     ("generate", "MODEL PROMPT", "Complete a prompt, or the rows of --data"),
     ("eval", "MODEL --data FILE", "Score a model, here or with --fleet"),

@@ -58,7 +58,7 @@ impl Submit {
         let mut files = planned.inputs()?;
         files.retain(|file| spec.inputs.iter().any(|it| it.file.blob == file.input().file.blob));
         if disk.file.sweep.is_some() {
-            output.note("the recipe's `sweep` is left out; `fleetune sweep` runs its trials");
+            output.warn("the recipe's `sweep` is left out; `fleetune sweep` runs its trials");
         }
         let client = context.client()?;
         let submission = match &resumed {

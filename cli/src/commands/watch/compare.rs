@@ -15,10 +15,10 @@ use crate::context::Context;
 use crate::fleet::{Selected, Selector, find_sweep};
 use crate::output::{Mode, Output, sanitize, sanitize_line};
 
-/// Compare jobs or the trials of a sweep: keys that differ, held-out metrics, GPU-hours.
+/// Compare jobs or the trials of a sweep: keys that differ, validation metrics, GPU-hours.
 ///
 /// It lists training jobs, best first, and gives the mean and standard deviation of jobs that
-/// differ only by `seed`. Equal values go by held-out loss. The trials of one sweep have the order
+/// differ only by `seed`. Equal values go by validation loss. The trials of one sweep have the order
 /// of `sweep show`.
 ///
 /// A name stands for all your jobs of that name or all trials of a sweep, and `last` for your last

@@ -102,6 +102,7 @@ fn a_clean_submission_is_short_and_only_a_dry_run_shows_rows() {
         assert!(notes.lines().count() <= 4 && !notes.contains("row 1, "), "{line}: {notes}");
     }
     says_once(&lab, "submit run.json --dry-run", "row 1, ");
+    says_once(&lab, "submit run.json", "warning: the recipe's `sweep` is left out");
 }
 
 #[test]

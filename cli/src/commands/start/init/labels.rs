@@ -111,7 +111,7 @@ pub(super) fn describe_metric(
     {
         return Ok(());
     }
-    draft.put("predict_with_generate", true, "answer the held-out rows");
+    draft.put("predict_with_generate", true, "answer the validation rows");
     let sizes = label.sizes();
     let (classes, median) = (sizes.len(), sizes[(sizes.len() - 1) / 2]);
     let gives_f1 = median > 1 && held_out.is_some_and(|rows| rows >= 2 * classes as u64);

@@ -114,7 +114,7 @@ pub(crate) struct Init {
     grow: bool,
     #[command(flatten)]
     columns: ColumnArgs,
-    /// Score the held-out answers: a kind such as rougeL, FILE.py:FUNCTION, or an entry of `scorers`
+    /// Score the validation answers: a kind such as rougeL, FILE.py:FUNCTION, or an entry of `scorers`
     /// in YAML; may be given several times [default: by the kind of answer]
     ///
     /// The first score chooses the best weights and ranks a sweep. The default is `label_f1` for

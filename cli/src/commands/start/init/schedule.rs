@@ -72,7 +72,7 @@ pub(super) fn describe(draft: &mut Draft, rows: &Rows, model: &ModelSpec) -> Res
         draft.put(
             "eval_steps",
             eval_steps(steps * pace(rows)),
-            "steps between points of the held-out curve",
+            "steps between points of the validation curve",
         );
         draft.put("load_best_model_at_end", true, "keep the weights of the best evaluation");
     }

@@ -140,8 +140,8 @@ fn web() -> Table {
             count(coordinator::CURVE_POINTS_MAX),
         )
         .row("jobs with curves in a comparison", count(coordinator::CURVES_MAX))
-        .row("results that answer one question", count(coordinator::COMPARED_RESULTS_MAX))
-        .row("the length of such an answer", of(coordinator::ANSWER_TOKENS_MAX, "tokens"))
+        .row("results in one `POST /api/answers`", count(coordinator::COMPARED_RESULTS_MAX))
+        .row("an answer of `POST /api/answers`", of(coordinator::ANSWER_TOKENS_MAX, "tokens"))
 }
 
 fn tags() -> Table {
