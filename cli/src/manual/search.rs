@@ -40,7 +40,7 @@ pub(crate) fn search(query: &str, line: &Command) -> Vec<Match> {
     let query = words(query);
     let mut candidates = Vec::new();
     // The index only repeats the titles.
-    for page in Page::all().skip(1) {
+    for page in Page::all().skip(1).filter(|page| !page.is_release()) {
         for (index, section) in Section::all(&page.markdown(line)).iter().enumerate() {
             let mut found = Match { topic: page.topic(), title: page.title().to_owned() };
             if index > 0 {
