@@ -7,8 +7,8 @@ use std::{env, fs, io};
 
 /// Folders that the program embeds, relative to `docs`. Where two have a page of one name, that
 /// name alone means the earlier one's.
-const PARTS: [&str; 6] =
-    ["start", "train", "operate", "reference", "benchmarks", "../bench/reports"];
+const PARTS: [&str; 7] =
+    ["start", "train", "operate", "reference", "benchmarks", "../bench/reports", "releases"];
 
 fn main() -> io::Result<()> {
     println!("cargo::rerun-if-changed=commit.txt");

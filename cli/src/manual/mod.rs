@@ -1,5 +1,5 @@
-//! The manual that `fleetune docs` shows: the user pages of `docs` and the reports of benchmarks,
-//! which `build.rs` embeds.
+//! The manual that `fleetune docs` shows: the user pages of `docs`, the release notes and the
+//! reports of benchmarks, which `build.rs` embeds.
 //!
 //! A topic is a page's name, such as `backup`, and may end with a section's anchor after a `#`.
 
@@ -148,6 +148,13 @@ mod tests {
     }
 
     #[test]
+    fn the_upgrade_steps_of_a_version_are_in_the_program() {
+        let topic = Page::named("changelog").unwrap().linked_topic("docs/releases/0.5.0.md");
+        assert_eq!(topic.unwrap(), "0.5.0");
+        assert!(Page::named("0.5.0").unwrap().source.contains("\n## Upgrade steps\n"));
+    }
+
+    #[test]
     fn each_topic_finds_its_own_page() {
         for page in Page::all() {
             assert_eq!(path_of(&page.topic()), Some(page.path));
@@ -172,9 +179,12 @@ mod tests {
     #[test]
     fn the_index_lists_every_page() {
         for page in Page::all().skip(1) {
-            let (list, up) =
-                if page.path.starts_with(REPORTS) { ("benchmarks", "../") } else { ("index", "") };
-            let link = format!("]({up}{}.md)", page.path);
+            let (list, docs) = match page.path {
+                path if path.starts_with(REPORTS) => ("benchmarks", "../"),
+                path if path.starts_with("releases/") => ("changelog", "docs/"),
+                _ => ("index", ""),
+            };
+            let link = format!("]({docs}{}.md)", page.path);
             assert!(Page::named(list).unwrap().source.contains(&link), "{}", page.path);
         }
     }
