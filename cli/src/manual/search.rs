@@ -39,8 +39,8 @@ struct Candidate {
 pub(crate) fn search(query: &str, line: &Command) -> Vec<Match> {
     let query = words(query);
     let mut candidates = Vec::new();
-    // The index only repeats the titles.
-    for page in Page::all().skip(1).filter(|page| !page.is_release()) {
+    // The index only repeats the titles, and release notes would crowd out the current pages.
+    for page in Page::all().skip(1).filter(|page| !page.path.starts_with("releases/")) {
         for (index, section) in Section::all(&page.markdown(line)).iter().enumerate() {
             let mut found = Match { topic: page.topic(), title: page.title().to_owned() };
             if index > 0 {
