@@ -124,7 +124,7 @@ pub(crate) fn validation_warning(rows: Vec<(JobId, Condition)>) -> Option<String
     let sets = sets_of(&differences(&Vec::from_iter(&all)).pop()?, &ids);
     Some(format!(
         "the held-out data differ ({sets}), so held-out metrics are not comparable; `fleetune \
-         eval JOB --fleet --data FILE` scores jobs on the same rows"
+         eval --job JOB --data FILE` scores jobs on the same rows"
     ))
 }
 

@@ -23,7 +23,7 @@ pub(super) fn warnings(
     if runs.iter().any(|run| run.recipe.kind().is_scripted()) {
         warnings.push(
             "the script of a loop chooses its rows and its loss, so losses may not be comparable; \
-             `fleetune eval JOB --fleet --data FILE` scores jobs on the same rows"
+             `fleetune eval --job JOB --data FILE` scores jobs on the same rows"
                 .to_owned(),
         );
     } else if ranking.source == MetricSource::Training
