@@ -130,7 +130,7 @@ fn a_stopped_sweep_keeps_its_weights_until_it_is_removed() {
 
 #[test]
 #[ignore = "slow"]
-fn a_pipeline_removes_only_the_jobs_that_it_started() {
+fn a_pipeline_removes_only_the_jobs_that_it_does_not_share() {
     let lab = Lab::new();
     lab.recipe("one", &json!({}));
     lab.recipe("s", &json!({"sweep": {"max_trials": 1, "parameters": {"r": [2, 4]}}}));
@@ -138,9 +138,11 @@ fn a_pipeline_removes_only_the_jobs_that_it_started() {
     lab.json("pipeline p.yaml");
     assert_eq!(lab.json("pipeline wait p")["phase"], "succeeded");
     lab.run("pipeline logs p", 0, "==> job 2 ");
-    lab.json("pipeline p.yaml --wait");
-    lab.run("pipeline remove p-2", 1, "has no job to remove");
-    assert_eq!(lab.json("pipeline remove p")["jobs"], json!([1, 2]));
+    lab.write("q.yaml", "name: q\nstages:\n  a: {recipe: one.yaml}\n");
+    lab.json("pipeline q.yaml --wait");
+    lab.run("pipeline remove q", 1, "has no job to remove");
+    lab.run("pipeline remove p --dry-run", 0, "other pipelines have reused stay: 1;");
+    assert_eq!(lab.json("pipeline remove p")["jobs"], json!([2]));
     lab.json("sweep s.yaml --name p-b --wait");
     lab.run("pipeline remove p", 1, "has no job to remove");
 }

@@ -2,9 +2,9 @@
 
 use fleetune_proto::internal::ReadsJobs;
 use fleetune_proto::{Client, ErrorCode};
-use fleetune_shared::internal::{Importances, JobLine, PipelineDetails};
+use fleetune_shared::internal::{GroupFilter, Importances, JobLine, PipelineDetails};
 use fleetune_shared::view::JobFilter;
-use fleetune_shared::{JobSelection, PipelinePhase, StagePhase};
+use fleetune_shared::{JobSelection, PipelinePhase, StagePhase, job_ranges};
 
 use crate::Failure;
 use crate::commands::remove::remove;
@@ -15,6 +15,9 @@ pub(super) async fn started_by(
     client: &Client,
     pipeline: &PipelineDetails,
 ) -> Result<Vec<JobLine>, Failure> {
+    // A reused stage shows as failed once its result is removed, and a later sweep may have taken
+    // the name of a removed one.
+    let run_ms = pipeline.submitted_ms..=pipeline.ended_ms.unwrap_or(u64::MAX);
     let mut jobs: Vec<JobLine> = Vec::new();
     for stage in pipeline.stages.iter().filter(|stage| stage.phase != StagePhase::Reused) {
         if let Some(name) = &stage.sweep {
@@ -22,20 +25,29 @@ pub(super) async fn started_by(
                 Err(error) if error.code == ErrorCode::NotFound => continue,
                 sweep => sweep?,
             };
-            // A later sweep may have taken the name of a removed one.
-            if pipeline.ended_ms.is_none_or(|end| sweep.submitted_ms <= end) {
+            if run_ms.contains(&sweep.submitted_ms) {
                 let filter = JobFilter { sweep: Some(name.clone()), ..JobFilter::default() };
                 jobs.extend(client.views().jobs(filter).await?.jobs);
             }
         } else if let Some(id) = stage.job {
-            jobs.extend(client.views().readable_jobs(&[id]).await?.iter().map(JobLine::from));
+            let found = client.views().readable_jobs(&[id]).await?;
+            let lines = found.iter().map(JobLine::from);
+            jobs.extend(lines.filter(|job| run_ms.contains(&job.submitted_ms)));
         }
     }
     jobs.sort_by_key(|job| job.id);
     Ok(jobs)
 }
 
-/// Removes the jobs of [`started_by`]. Refuses a pipeline that runs, or that has none.
+/// Returns whether a job is a stage of a pipeline, or a trial of one.
+fn is_part_of(job: &JobLine, pipeline: &PipelineDetails) -> bool {
+    pipeline.stages.iter().any(|stage| {
+        stage.job == Some(job.id) || (stage.sweep.is_some() && stage.sweep == job.sweep)
+    })
+}
+
+/// Removes the jobs of [`started_by`] that no other pipeline has reused. Refuses a pipeline that
+/// runs, or that has none.
 pub(super) async fn remove_ended(
     client: &Client,
     name: &str,
@@ -47,7 +59,18 @@ pub(super) async fn remove_ended(
         return Err(Failure::new("refused", format!("pipeline `{name}` has not ended"))
             .hint(format!("`fleetune pipeline cancel {name}` ends it")));
     }
-    let jobs = started_by(client, &pipeline).await?.iter().map(|job| job.id).collect();
+    let started = started_by(client, &pipeline).await?;
+    let all = client.views().pipelines(&GroupFilter::default()).await?.groups;
+    let (shared, own): (Vec<_>, Vec<_>) = started
+        .into_iter()
+        .partition(|job| all.iter().any(|other| other.name != name && is_part_of(job, other)));
+    if !shared.is_empty() {
+        let ids = job_ranges(shared.iter().map(|job| &job.id));
+        output.note(&format!(
+            "jobs that other pipelines have reused stay: {ids}; `fleetune job remove` removes them"
+        ));
+    }
+    let jobs = own.iter().map(|job| job.id).collect();
     let selection = JobSelection { jobs, ..JobSelection::default() };
     // An empty selection would match every job.
     if selection.jobs.is_empty() {

@@ -109,7 +109,8 @@ enum PipelineAction {
     },
     /// Remove the jobs and sweeps of a pipeline that has ended, with their logs and results
     ///
-    /// Results that it reused stay, and so does its line in `pipeline list`.
+    /// Results that it reused stay, as do those that another pipeline has reused. The pipeline stays
+    /// in `pipeline list`.
     Remove {
         /// The pipeline's name, or last
         name: String,

@@ -69,19 +69,24 @@ async fn change_unended(client: &Client, name: &str, change: SweepChange) -> Res
 
 /// Ends a sweep after its trials have stored their weights.
 pub(super) async fn stop(client: &Client, name: &str, output: &Output) -> Result<(), Failure> {
-    // New trials would take the places of the stopped ones.
-    change_unended(client, name, SweepChange::Pause).await?;
-    let (_, jobs) = sweep_jobs(client, name).await?;
-    let ids = Vec::from_iter(jobs.iter().filter(|job| !job.phase.is_final()).map(|job| job.id));
-    for id in &ids {
-        if let Err(error) = client.stop(*id, None).await
-            && !client.views().job(*id).await?.phase.is_final()
-        {
-            return Err(Failure::from(error).within("the sweep stays paused"));
+    // A trial may be retried, or the sweep resumed, while the others store their weights.
+    loop {
+        // New trials would take the places of the stopped ones.
+        change_unended(client, name, SweepChange::Pause).await?;
+        let (_, jobs) = sweep_jobs(client, name).await?;
+        let ids = Vec::from_iter(jobs.iter().filter(|job| !job.phase.is_final()).map(|job| job.id));
+        if ids.is_empty() {
+            return change_unended(client, name, SweepChange::Cancel).await;
         }
+        for id in &ids {
+            if let Err(error) = client.stop(*id, None).await
+                && !client.views().job(*id).await?.phase.is_final()
+            {
+                return Err(Failure::from(error).within("the sweep stays paused"));
+            }
+        }
+        until_ended(client, &ids, output).await?;
     }
-    until_ended(client, &ids, output).await?;
-    change_unended(client, name, SweepChange::Cancel).await
 }
 
 /// Removes all jobs of a sweep, which goes with the last of them. Refuses one that has not ended.

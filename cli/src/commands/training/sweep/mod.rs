@@ -127,6 +127,8 @@ enum SweepAction {
     /// It pauses the sweep, stops its trials as `job stop` does, waits for them, and cancels the
     /// rest. The sweep is then listed as cancelled, with its ranking. If the command is interrupted,
     /// the sweep stays paused.
+    ///
+    /// A stopped sweep cannot be extended, and fails as a stage of a pipeline.
     Stop {
         /// The sweep's name, or last
         name: String,
@@ -146,7 +148,7 @@ enum SweepAction {
     },
     /// Add trials to a sweep, also after it has ended
     ///
-    /// A paused sweep stays paused until you resume it or wait for it. With `sweep_grow`, the trials
+    /// A paused sweep stays paused until you resume it. With `sweep_grow`, the trials
     /// begin only while an outer value wins.
     ///
     /// The command is refused if too few combinations are left, the sweep would have too many
