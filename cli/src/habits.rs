@@ -95,6 +95,16 @@ pub(crate) fn with_verb_as_file(
     (takes_file && is_file(Path::new(verb))).then(|| [start, flags, end.as_slice()].concat())
 }
 
+/// Makes `agent VERB` ignore the environment variables that configure an agent, which may be invalid.
+pub(crate) fn without_unused_variables(line: Command, args: &[OsString]) -> Command {
+    match &args[command_at(args)..] {
+        [noun, verb, ..] if noun == "agent" && !is_flag(verb) => {
+            line.mut_subcommand("agent", |agent| agent.mut_args(|arg| arg.env(None::<&str>)))
+        }
+        _ => line,
+    }
+}
+
 /// Gives their other names to `show`, and to `--out` in all commands where it is a folder.
 pub(crate) fn with_aliases(command: Command) -> Command {
     let command = if command.get_name() == "show" { command.alias("status") } else { command };
@@ -308,6 +318,17 @@ mod tests {
         for text in ["adapters move 1", "job remote 1", "sweep top x", "agent forge a", "logot"] {
             let hint = outcome(&mut line, text);
             assert!(hint.ends_with("--help` lists the commands"), "{text}: {hint}");
+        }
+    }
+
+    #[test]
+    fn only_an_agent_that_starts_reads_its_variables() {
+        for (text, expected) in [("fleetune agents", false), ("fleetune agent --join a", true)] {
+            let args = without_synonym(text.split(' ').map(OsString::from).collect());
+            let line = without_unused_variables(command_line(), &args);
+            let mut flags = line.find_subcommand("agent").unwrap().get_arguments();
+            let token = flags.find(|it| it.get_id() == "token").unwrap();
+            assert_eq!(token.get_env().is_some(), expected, "{text}");
         }
     }
 

@@ -79,6 +79,7 @@ pub fn run() -> ExitCode {
 /// for help gets the whole [`command_line`].
 fn parse(args: &[OsString]) -> Result<Cli, clap::Error> {
     let parse_with = |line: clap::Command, args: &[OsString]| {
+        let line = habits::without_unused_variables(line, args);
         line.try_get_matches_from(args).and_then(|matches| Cli::from_arg_matches(&matches))
     };
     let plain = |args: &[OsString]| parse_with(habits::with_aliases(Cli::command()), args).ok();
