@@ -1,4 +1,4 @@
-//! `fleetune jobs`: one line per job.
+//! `fleetune job list`: one line per job.
 
 use std::collections::BTreeMap;
 
@@ -92,8 +92,8 @@ fn annotation(job: &JobLine) -> Option<String> {
 /// Counts come first, and then the main score.
 pub(crate) fn scores(job: &JobLine) -> String {
     let held_out = match job.rewards {
-        Some(rewards) => rewards.eval_reward.map(|it| ("reward", ("held-out reward", it))),
-        None => job.eval_loss.map(|it| ("loss", ("held-out loss", it))),
+        Some(rewards) => rewards.eval_reward.map(|it| ("reward", ("val reward", it))),
+        None => job.eval_loss.map(|it| ("loss", ("val loss", it))),
     };
     let results = job.results.iter().map(|(name, it)| (name.as_str(), (name.as_str(), *it)));
     let mut scores =
@@ -209,7 +209,7 @@ impl Show for JobList<'_> {
 pub(super) const JSON_KEYS: &str = "\
 ## Jobs
 
-`jobs` prints a list of objects with these keys.
+`job list` prints a list of objects with these keys.
 For [another user's job](../operate/security.md#what-others-see), `private` is true, losses are
 `null`, `rewards` is absent, `sweep_keys`, `tags` and `note` are empty, and messages are replaced.
 

@@ -1,0 +1,81 @@
+//! Jobs that a pipeline has started, and their removal.
+
+use fleetune_proto::internal::ReadsJobs;
+use fleetune_proto::{Client, ErrorCode};
+use fleetune_shared::internal::{GroupFilter, Importances, JobLine, PipelineDetails};
+use fleetune_shared::view::JobFilter;
+use fleetune_shared::{JobSelection, PipelinePhase, StagePhase, job_ranges};
+
+use crate::Failure;
+use crate::commands::remove::remove;
+use crate::output::Output;
+
+/// Returns the jobs and trials of the stages that were not reused, oldest first.
+pub(super) async fn started_by(
+    client: &Client,
+    pipeline: &PipelineDetails,
+) -> Result<Vec<JobLine>, Failure> {
+    // A reused stage shows as failed once its result is removed, and a later sweep may have taken
+    // the name of a removed one.
+    let run_ms = pipeline.submitted_ms..=pipeline.ended_ms.unwrap_or(u64::MAX);
+    let mut jobs: Vec<JobLine> = Vec::new();
+    for stage in pipeline.stages.iter().filter(|stage| stage.phase != StagePhase::Reused) {
+        if let Some(name) = &stage.sweep {
+            let sweep = match client.views().sweep(name, Importances::Omitted).await {
+                Err(error) if error.code == ErrorCode::NotFound => continue,
+                sweep => sweep?,
+            };
+            if run_ms.contains(&sweep.submitted_ms) {
+                let filter = JobFilter { sweep: Some(name.clone()), ..JobFilter::default() };
+                jobs.extend(client.views().jobs(filter).await?.jobs);
+            }
+        } else if let Some(id) = stage.job {
+            let found = client.views().readable_jobs(&[id]).await?;
+            let lines = found.iter().map(JobLine::from);
+            jobs.extend(lines.filter(|job| run_ms.contains(&job.submitted_ms)));
+        }
+    }
+    jobs.sort_by_key(|job| job.id);
+    Ok(jobs)
+}
+
+/// Returns whether a job is a stage of a pipeline, or a trial of one.
+fn is_part_of(job: &JobLine, pipeline: &PipelineDetails) -> bool {
+    pipeline.stages.iter().any(|stage| {
+        stage.job == Some(job.id) || (stage.sweep.is_some() && stage.sweep == job.sweep)
+    })
+}
+
+/// Removes the jobs of [`started_by`] that no other pipeline has reused. Refuses a pipeline that
+/// runs, or that has none.
+pub(super) async fn remove_ended(
+    client: &Client,
+    name: &str,
+    dry_run: bool,
+    output: &Output,
+) -> Result<(), Failure> {
+    let pipeline = client.views().pipeline(name).await?;
+    if pipeline.phase == PipelinePhase::Running {
+        return Err(Failure::new("refused", format!("pipeline `{name}` has not ended"))
+            .hint(format!("`fleetune pipeline cancel {name}` ends it")));
+    }
+    let started = started_by(client, &pipeline).await?;
+    let all = client.views().pipelines(&GroupFilter::default()).await?.groups;
+    let (shared, own): (Vec<_>, Vec<_>) = started
+        .into_iter()
+        .partition(|job| all.iter().any(|other| other.name != name && is_part_of(job, other)));
+    if !shared.is_empty() {
+        let ids = job_ranges(shared.iter().map(|job| &job.id));
+        output.note(&format!(
+            "jobs that other pipelines have reused stay: {ids}; `fleetune job remove` removes them"
+        ));
+    }
+    let jobs = own.iter().map(|job| job.id).collect();
+    let selection = JobSelection { jobs, ..JobSelection::default() };
+    // An empty selection would match every job.
+    if selection.jobs.is_empty() {
+        return Err(Failure::new("not_found", format!("pipeline `{name}` has no job to remove"))
+            .hint("its results were reused, are already removed, or belong to another user"));
+    }
+    remove(client, &selection, false, dry_run, output).await
+}
