@@ -318,8 +318,8 @@ mod tests {
         let bf16 = |model: &mut Model| model.train_full_bf16().unwrap();
         for name in ["gpt2", "gpt_neox", "phi"] {
             same(name, Quantization::Float32, 1e-4, &Model::train_full);
-            same(name, Quantization::Bfloat16, 0.1, &bf16);
-            same(name, Quantization::FourBit(four), 0.1, &|model| attach(model, lora()));
+            same(name, Quantization::Bfloat16, 0.05, &bf16);
+            same(name, Quantization::FourBit(four), 0.05, &|model| attach(model, lora()));
         }
     }
 

@@ -81,7 +81,7 @@ fn tiny_models_with_mixed_adapters_decode_as_on_the_cpu() {
         (("../families/gpt2/model", None), &[], DType::F32, 2e-4),
         (("../families/gpt_neox/model", None), &[], DType::F32, 2e-4),
         (("../families/phi/model", None), &[], DType::F32, 2e-4),
-        (("../families/gpt2/model", Some(Quantization::Bfloat16)), &[], DType::BF16, 0.2),
+        (("../families/gpt2/model", Some(Quantization::Bfloat16)), &[], DType::BF16, 0.05),
         (("../families/granite/model", None), &[], DType::F32, 2e-4),
         (("../families/olmo3/model", None), &[], DType::F32, 2e-4),
         (("../families/qwen3_5/model", None), &[], DType::F32, 2e-4),

@@ -91,6 +91,8 @@ struct Watch {
 /// Fails for a metric that the manual would lack.
 fn assert_known(metrics: &StepMetrics) {
     for name in json!(metrics).as_object().unwrap().keys() {
+        // The manual has one entry for all scorers, and these tests use only `json`.
+        let name = &name.replace("eval_json", "eval_NAME");
         assert!(KnownMetric::named(name).is_some(), "add `{name}` to `METRIC_GROUPS`");
     }
 }
