@@ -325,9 +325,10 @@ mod tests {
         let sent = without_scorers(&Recipe::read(keys).unwrap()).unwrap();
         assert_eq!(sent.keys().split_seed, None);
         for key in Key::all().filter(|key| key.level() > 3) {
-            // A job gets its images in packs.
-            let is_unread =
-                key.has(Fact::HoldsOut) || key.has(Fact::Ranks) || key.name() == "image_folder";
+            // An evaluation gets its images in packs, decodes greedily, and makes no rows.
+            let is_unread = key.has(Fact::HoldsOut)
+                || key.has(Fact::Ranks)
+                || ["image_folder", "eval_do_sample", "prefix_tokens"].contains(&key.name());
             assert!(is_unread, "does an evaluation need `{}`?", key.name());
         }
     }
