@@ -17,7 +17,12 @@ import vocabularies
 from huggingface_hub import snapshot_download
 from peft import LoraConfig, PeftModel, get_peft_model
 from programs import Server, fleetune, free_port, serving
-from transformers import AutoModelForCausalLM, AutoTokenizer, PreTrainedModel, PreTrainedTokenizerBase
+from transformers import (
+    AutoModelForCausalLM,
+    AutoTokenizer,
+    PreTrainedModel,
+    PreTrainedTokenizerBase,
+)
 
 MODELS = ["distilbert/distilgpt2", "EleutherAI/pythia-70m"]
 # The last has an accent that NFC joins to its letter, and a run of spaces that is an added token in Pythia.
