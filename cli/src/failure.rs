@@ -123,8 +123,9 @@ impl Failure {
             ChildExit::Exited(status) => Self::Status(ExitCode::from(status)),
             ChildExit::Ended(signal) if signal.as_str() == "SIGINT" => Self::Interrupted(None),
             ChildExit::Ended(signal) => {
-                let message = format!("the process that read the files was ended by {signal}");
+                let message = format!("the command was ended by {signal}");
                 Self::new("machine", message)
+                    .hint("if it has submitted jobs, `fleetune job list` shows those that continue")
             }
             ChildExit::OutOfMemory => {
                 let message = "the process that read the files asked for more memory than this \
@@ -212,5 +213,19 @@ impl From<EngineError> for Failure {
             EngineError::Gpu(_) | EngineError::Tensor(_) => "internal",
         };
         Self::new(code, error.to_string())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_signal_ends_the_command_and_not_its_jobs() {
+        let failure = Failure::from_child(ChildExit::Ended("SIGTERM".parse().unwrap()));
+        let Failure::Error(report) = failure else { panic!("expected an error") };
+        assert_eq!(report.code, "machine");
+        assert_eq!(report.message, "the command was ended by SIGTERM");
+        assert!(report.hint.unwrap().contains("`fleetune job list`"));
     }
 }

@@ -44,13 +44,13 @@ pub(crate) use local::{LocalAgent, LocalCoordinator, init_logging, init_service,
 pub(crate) use logins::{Logins, Origin, login_of, same_server};
 pub(crate) use makers::{checkpoint_maker_of, maker_of, merges_of};
 pub(crate) use preflight::PREFLIGHT;
-pub(crate) use pull::{best_job, pull, read_stored};
+pub(crate) use pull::{best_job, no_complete_trial, pull, read_stored};
 pub(crate) use pulled_folder::{
     CARD_RECORD, PullRecord, PulledFolder, hash_of, if_present, result_files,
 };
 pub(crate) use repeated_trials::{add_losses, note_repeated_trials};
 pub(crate) use resolver::Selected;
 pub(crate) use selector::Selector;
-pub(crate) use submission::{Submitted, dry_run, note_empty_fleet, submit};
+pub(crate) use submission::{Submitted, dry_run, note_empty_fleet, submit, warn_of_drained_fleet};
 pub(crate) use sweep_name::{find_sweep, pipeline_name, sweep_jobs, sweep_name};
 pub(crate) use user::{is_foreign, own_user};

@@ -5,29 +5,48 @@ use std::path::{Path, PathBuf};
 use fleetune_proto::internal::ReadsJobs;
 use fleetune_proto::{Client, ErrorCode};
 use fleetune_shared::internal::{JobDetails, SweepDetails};
+use fleetune_shared::view::JobFilter;
 use fleetune_shared::{Artifact, ArtifactFile, SweepView};
 
 use crate::Failure;
-use crate::output::{Output, Progress};
+use crate::output::{Output, Progress, SweepTable};
+
+fn not_found(sweep: &str, message: String) -> Failure {
+    Failure::new("not_found", message)
+        .hint(format!("`fleetune sweep show {sweep}` shows its trials"))
+}
+
+/// Returns the error for a sweep without a complete `noun`. Its hint names any unranked weights.
+pub(crate) async fn no_complete_trial(
+    client: &Client,
+    sweep: &SweepDetails,
+    noun: &str,
+) -> Failure {
+    let name = &sweep.name;
+    let failure = not_found(name, format!("no {noun} of `{name}` is complete"));
+    let filter = JobFilter { sweep: Some(name.clone()), ..JobFilter::default() };
+    // Without the jobs, the hint to `sweep show` still leads to the same advice.
+    let Ok(listed) = client.views().jobs(filter).await else { return failure };
+    let advice = SweepTable::new(sweep.clone(), listed.jobs).unranked_line();
+    advice.into_iter().fold(failure, Failure::hint)
+}
 
 /// Returns the job of a sweep's best trial so far.
 pub(crate) async fn best_job(client: &Client, sweep: &SweepDetails) -> Result<JobDetails, Failure> {
     let name = &sweep.name;
-    let missing = |message: String| {
-        Failure::new("not_found", message)
-            .hint(format!("`fleetune sweep show {name}` shows its trials"))
-    };
     // Trials that were shared are not all trials.
     if sweep.is_private() {
         let message =
             format!("sweep `{name}` belongs to `{}`; {}", sweep.user, SweepView::PRIVATE_NOTE);
         return Err(Failure::new("denied", message));
     }
-    let best = sweep.best().and_then(|best| best.job);
-    let noun = sweep.ranked_noun();
-    let best = best.ok_or_else(|| missing(format!("no {noun} of `{name}` is complete")))?;
+    let Some(best) = sweep.best().and_then(|best| best.job) else {
+        return Err(Box::pin(no_complete_trial(client, sweep, sweep.ranked_noun())).await);
+    };
     client.views().job(best).await.map_err(|error| match error.code {
-        ErrorCode::NotFound => missing(format!("job {best}, the best of `{name}`, was removed")),
+        ErrorCode::NotFound => {
+            not_found(name, format!("job {best}, the best of `{name}`, was removed"))
+        }
         _ => error.into(),
     })
 }

@@ -41,6 +41,21 @@ pub(crate) async fn note_empty_fleet(client: &Client, output: &Output) -> Option
     Some(agents)
 }
 
+/// Warns if all connected agents are draining. The work is queued already, so a coordinator that
+/// does not answer is no error.
+pub(crate) async fn warn_of_drained_fleet(client: &Client, output: &Output) {
+    let Ok(Ok(mut agents)) = timeout(LIST_WITHIN, client.agents()).await else { return };
+    agents.retain(|agent| agent.connected);
+    if let Some(AgentView { name, .. }) = agents.first()
+        && agents.iter().all(|agent| agent.draining)
+    {
+        output.warn(&format!(
+            "every connected agent is draining, so new jobs wait; \
+             `fleetune agent drain {name} --undo` gives that one jobs again"
+        ));
+    }
+}
+
 /// Submits work whose files the coordinator has.
 pub(crate) async fn submit(
     client: &Client,

@@ -8,7 +8,7 @@ use fleetune_shared::internal::{
 };
 use fleetune_shared::recipe::SweepGoal;
 use fleetune_shared::view::JobPhase;
-use fleetune_shared::{Device, JobId, Notice, SweepPhase, SweepView, TrialView};
+use fleetune_shared::{Device, JobId, Notice, SweepPhase, SweepView, TrialView, job_ranges};
 use serde_json::{Value, json};
 
 use super::phase::phase_field;
@@ -165,6 +165,21 @@ impl SweepTable {
         }
     }
 
+    /// Returns how to score and download the trials that were stopped without an evaluation.
+    pub(crate) fn unranked_line(&self) -> Option<String> {
+        let excluded = self.sweep.trials.iter().filter(|trial| trial.excluded.is_some());
+        let jobs = excluded.filter_map(|trial| self.job(trial));
+        let stopped = jobs.filter(|job| job.stopped && job.phase == JobPhase::Succeeded);
+        let ids: BTreeSet<JobId> = stopped.map(|job| job.id).collect();
+        let first = ids.first()?;
+        let eval = |range: &str| format!("`fleetune eval job:{range} --data FILE --fleet --wait`");
+        let commands = Vec::from_iter(job_ranges(&ids).split(' ').map(eval)).join(" and ");
+        Some(format!(
+            "trials that were stopped without an evaluation have weights but no rank; score them \
+             with {commands}, and download one with `fleetune adapters pull {first} --out DIR`"
+        ))
+    }
+
     /// Returns the line that names the rungs at which the loss prunes, if there are any.
     fn pruning_line(&self) -> Option<String> {
         let rungs = self.sweep.extras.rungs_by_loss.iter();
@@ -250,6 +265,7 @@ impl SweepTable {
                 lines.push(format!("`sweep:{name}` is job {job}, which has the first listed seed"));
             }
         }
+        lines.extend(self.unranked_line());
         lines.extend(self.cancelled_line());
         lines.extend(self.warnings().map(|it| it.to_string()));
         lines

@@ -298,7 +298,7 @@ impl Agent {
                         vec![with_extras(context, &context.client()?, agent).await]
                     }
                     Action::Pause { name } => pause(context, &name, true).await?,
-                    Action::Resume { name } => pause(context, &name, false).await?,
+                    Action::Resume { name } => resume(context, &name).await?,
                     Action::Remove { name } => {
                         context.client()?.forget_agent(&name).await?;
                         let text = format!(
@@ -360,6 +360,18 @@ fn explain_drain(
         }
         _ => failure,
     })
+}
+
+/// Ends a pause, and warns of a drain, which only an admin may end.
+async fn resume(context: &Context, name: &AgentName) -> Result<Vec<AgentDetails>, Failure> {
+    let agents = pause(context, name, false).await?;
+    for agent in agents.iter().filter(|agent| agent.draining) {
+        let name = &agent.name;
+        context.output.warn(&format!(
+            "`{name}` is still draining; `fleetune agent drain {name} --undo` gives it jobs again"
+        ));
+    }
+    Ok(agents)
 }
 
 /// Pauses or resumes an agent, or all agents of a workstation on this machine. An agent on this

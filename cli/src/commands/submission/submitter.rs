@@ -24,7 +24,8 @@ use crate::Failure;
 use crate::commands::check::data::Checker;
 use crate::context::Context;
 use crate::fleet::{
-    MeasuredFleet, Submitted, dry_run, note_empty_fleet, own_user, submit, warn_of_limits,
+    MeasuredFleet, Submitted, dry_run, note_empty_fleet, own_user, submit, warn_of_drained_fleet,
+    warn_of_limits,
 };
 use crate::hub::ModelFiles;
 use crate::output::{Durations, Output, limit_warning, sanitize_line};
@@ -256,6 +257,7 @@ impl Submitter {
             output.note(&format!("queued: {}", job_ranges(&submitted.ids())));
         }
         submitted.refusal(output.style_notes())?;
+        Box::pin(warn_of_drained_fleet(client, output)).await;
         if let [(id, _)] = submitted.accepted[..] {
             warn_of_limits(client, id, self.has_script, output).await;
         }

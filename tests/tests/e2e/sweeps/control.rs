@@ -130,6 +130,48 @@ fn a_stopped_sweep_keeps_its_weights_until_it_is_removed() {
 
 #[test]
 #[ignore = "slow"]
+fn trials_that_stop_before_an_evaluation_can_be_scored_and_pulled() {
+    let lab = Lab::new();
+    let sweep = json!({"strategy": "grid", "max_concurrent": 1, "parameters": {"r": [2, 4]}});
+    lab.recipe("s", &json!({"max_steps": 100_000, "eval_strategy": "steps", "eval_steps": 50_000, "sweep": sweep}));
+    lab.json("sweep s.yaml");
+    lab.0.wait_submitted(1);
+    wait_until("two steps", || lab.json("job list")[0]["steps"].as_u64() >= Some(2));
+    let rows = std::fs::read_to_string(demo_asset("held_out.jsonl")).unwrap();
+    lab.write("test.jsonl", rows.lines().next().unwrap());
+    let eval = "eval job:1 --data FILE --fleet --wait";
+    let pull = "adapters pull 1 --out DIR";
+    lab.run("sweep stop s", 0, eval);
+    for command in ["sweep best s", "adapters pull s --out o", "eval --sweep s --data test.jsonl"] {
+        lab.run(command, 1, pull);
+    }
+    lab.json(&eval.replace("FILE", "test.jsonl --max-new-tokens 1"));
+    lab.json(pull);
+}
+
+#[test]
+#[ignore = "slow"]
+fn commands_say_that_their_work_is_queued() {
+    let lab = Lab::new();
+    lab.recipe("one", &json!({}));
+    lab.recipe("s", &json!({"sweep": {"max_trials": 1, "parameters": {"r": [2, 4]}}}));
+    lab.json("sweep s.yaml --wait");
+    let rows = std::fs::read_to_string(demo_asset("held_out.jsonl")).unwrap();
+    lab.write("test.jsonl", rows.lines().next().unwrap());
+    let eval = "eval --sweep s --data test.jsonl --max-new-tokens 1 --wait";
+    lab.run(eval, 0, "queued evaluation jobs: 2");
+    lab.json("agent drain desk");
+    lab.write("p.yaml", "name: p\nstages:\n  a: {recipe: one.yaml}\n");
+    let undo = "`fleetune agent drain desk --undo`";
+    lab.run("agent resume desk", 0, undo);
+    lab.run("pipeline p.yaml", 0, undo);
+    lab.0.wait_submitted(3);
+    lab.run("pipeline wait p --timeout 2s", 124, "a submitted as job 3");
+    lab.run("submit one.yaml", 0, "every connected agent is draining");
+}
+
+#[test]
+#[ignore = "slow"]
 fn a_pipeline_removes_only_the_jobs_that_it_does_not_share() {
     let lab = Lab::new();
     lab.recipe("one", &json!({}));

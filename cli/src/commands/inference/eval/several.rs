@@ -8,7 +8,7 @@ use fleetune_proto::internal::ReadsJobs;
 use fleetune_shared::internal::{
     Importances, JobDetails, MainScore, SeedMean, SweepDetails, final_result,
 };
-use fleetune_shared::{JobId, Submission, SweepView};
+use fleetune_shared::{JobId, Submission, SweepView, job_ranges};
 use serde_json::{Value, json};
 
 use super::stored::scratch;
@@ -16,7 +16,9 @@ use super::{Eval, Plan};
 use crate::Failure;
 use crate::commands::submission::{Submitter, require_all_succeeded, until_ended};
 use crate::context::Context;
-use crate::fleet::{JobWeights, Selector, repeat_warnings, sweep_name, warn_of_incomparable};
+use crate::fleet::{
+    JobWeights, Selector, no_complete_trial, repeat_warnings, sweep_name, warn_of_incomparable,
+};
 use crate::output::{Output, Show, Style, Table, sanitize_line};
 
 impl Eval {
@@ -33,7 +35,7 @@ impl Eval {
         for warning in sweep.warnings() {
             output.warn(&sanitize_line(&warning));
         }
-        let ids = chosen_trials(&sweep, self.best, output)?;
+        let ids = chosen_trials(&client, &sweep, self.best, output).await?;
         let mut groups: Vec<Vec<JobId>> = Vec::new();
         for group in sweep.seed_groups() {
             groups.push(sweep.trials[group.trials].iter().filter_map(|trial| trial.job).collect());
@@ -103,6 +105,7 @@ impl Eval {
         }
         let submitted = submitter.send(client, submission).await?;
         drop(folders);
+        output.note(&format!("queued evaluation jobs: {}", job_ranges(&submitted.ids())));
         let ended = until_ended(client, &submitted.ids(), output).await?;
         let mut rows = Vec::new();
         let mut evaluations = Vec::new();
@@ -121,7 +124,8 @@ impl Eval {
 
 /// Returns the jobs of the trials that have run to their end, best first: at most `best`, or
 /// those of that many complete groups of seeds.
-fn chosen_trials(
+async fn chosen_trials(
+    client: &Client,
     sweep: &SweepDetails,
     best: Option<NonZeroUsize>,
     output: &Output,
@@ -143,8 +147,7 @@ fn chosen_trials(
     let complete = ranked.filter(|trial| final_result(sweep, trial).is_some());
     let mut ids: Vec<JobId> = complete.filter_map(|trial| trial.job).collect();
     if ids.is_empty() {
-        return Err(Failure::new("not_found", format!("no {noun} of `{name}` is complete"))
-            .hint(format!("`fleetune sweep show {name}` shows its trials")));
+        return Err(Box::pin(no_complete_trial(client, sweep, noun)).await);
     }
     if !sweep.phase.is_final() {
         output.note("the sweep has not ended; these are its complete trials so far");

@@ -212,7 +212,9 @@ async fn wait_for(
             if *phase != stage.phase {
                 *phase = stage.phase;
                 let job = stage.job.map_or_else(String::new, |job| format!(" as job {job}"));
-                output.note(&format!("{} {}{job}", sanitize_line(&stage.name), phase.as_str()));
+                // A stage counts as running while its job is still queued.
+                let word = if *phase == StagePhase::Running { "submitted" } else { phase.as_str() };
+                output.note(&format!("{} {word}{job}", sanitize_line(&stage.name)));
             }
         }
         if found.phase != PipelinePhase::Running {

@@ -128,6 +128,8 @@ enum SweepAction {
     /// rest. The sweep is then listed as cancelled, with its ranking. If the command is interrupted,
     /// the sweep stays paused.
     ///
+    /// A trial that was never evaluated gets no rank; `eval` and `adapters pull` take its job.
+    ///
     /// A stopped sweep cannot be extended, and fails as a stage of a pipeline.
     Stop {
         /// The sweep's name, or last
