@@ -20,27 +20,29 @@ const GROUPS: [(&str, &[&str]); 9] = [
     ("Tools", &["doctor", "bench", "selftest", "schema", "reward-script", "completions"]),
 ];
 /// Commands of an ordinary day, each with its usual arguments and its purpose.
-const EVERYDAY: [(&str, &str, &str); 15] = [
+const EVERYDAY: [(&str, &str, &str); 17] = [
     ("up", "", "Run a fleet on this machine"),
-    ("init", "MODEL DATA", "Write a recipe that fits the fleet's GPUs"),
-    ("estimate", "RECIPE", "Estimate its memory"),
+    ("init", "MODEL DATA", "Write a recipe; `estimate RECIPE` has its memory"),
     ("submit", "RECIPE", "Train on the fleet; --set KEY=VALUE sets a key"),
     ("sweep", "RECIPE", "Search for the best values"),
     ("top", "", "Show the fleet live"),
-    ("job", "VERB [JOB]", "list, show, logs, wait, stop, cancel, remove"),
-    ("compare", "JOB...", "Rank jobs by their validation metrics"),
-    ("chat", "MODEL", "Chat with a model"),
-    ("generate", "MODEL PROMPT", "Complete a prompt, or the rows of --data"),
+    ("job", "list", "List jobs; --mine, --phase failed, --tag TAG"),
+    ("job", "VERB JOB", "show, logs, wait, stop, resume, cancel, remove"),
+    ("job", "clone JOB", "Repeat it with --set, or --print its recipe"),
+    ("job", "priority JOB NUMBER", "Reorder the queue; a higher one goes first"),
+    ("compare", "JOB...", "Rank jobs, or a --sweep NAME; also as --csv"),
+    ("generate", "MODEL PROMPT", "Complete it, or --data; also chat or serve MODEL"),
     ("eval", "MODEL --data FILE", "Score a model, here or with --fleet"),
-    ("serve", "MODEL", "Serve it behind OpenAI's API"),
     ("adapters", "pull JOB --out DIR", "Download a result"),
     ("merge", "MODEL --out DIR", "Merge an adapter into its base"),
-    ("export", "MODEL --out FILE", "Write a GGUF file"),
+    ("export", "MODEL --out FILE", "Write a GGUF file; --type q8_0 quantises it"),
+    ("book", "2h [--agent NAME]", "Book a GPU for other work"),
+    ("agent", "drain NAME", "Give a machine no new jobs, until drain --undo"),
 ];
 const SUMMARY_END: &str = "\
 sweep, pipeline, booking, agent and adapters take the verbs of job that apply.
 MODEL is a folder, a name of the hub, or a result: 7, last, sweep:NAME.
-`fleetune --help` lists all commands, and `fleetune docs` is the manual.";
+--json prints JSON, --help lists all commands, `fleetune docs` is the manual.";
 const OTHER: &str = "Other";
 /// Width of the help, which `Cli` gives clap too.
 const COLUMNS_MAX: usize = 100;
@@ -80,10 +82,7 @@ pub(crate) fn with_summary(line: Command) -> Command {
         let width = 27 - name.len();
         format!("  {literal}{name}{literal:#} {arguments:width$} {purpose}")
     });
-    line.help_template(format!(
-        "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{}\n\n{SUMMARY_END}",
-        rows.join("\n")
-    ))
+    line.help_template(format!("{{about-with-newline}}\n{}\n\n{SUMMARY_END}", rows.join("\n")))
 }
 
 /// Returns the visible commands by their headings.

@@ -1,11 +1,13 @@
 //! Logs of jobs, for `job logs`, `sweep logs` and `pipeline logs`.
 
+use std::collections::VecDeque;
+
 use clap::Args;
 use fleetune_proto::Client;
 use fleetune_proto::internal::{JobEvent, ReadsJobs};
 use fleetune_shared::internal::{JobDetails, JobLine};
 use fleetune_shared::{Attempt, AttemptEnd, JobId};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::Failure;
 use crate::fleet::format_step;
@@ -16,6 +18,9 @@ pub(crate) struct LogArgs {
     /// Leave out the steps and their evaluations
     #[arg(long)]
     no_steps: bool,
+    /// Begin with the last N messages and steps of a job
+    #[arg(long, short = 'n', value_name = "N", alias = "lines")]
+    tail: Option<usize>,
 }
 
 impl LogArgs {
@@ -49,12 +54,13 @@ impl LogArgs {
         let mut job = client.views().job(id).await?;
         let mut watch = client.views().watch(id, true);
         let mut printed: Option<Attempt> = None;
+        let mut printer = Printer { output, tail: self.tail, held: VecDeque::new() };
         // Prints the new ends of the attempts before `next`.
-        let mut print_ends = |job: &JobDetails, next: Attempt| {
+        let mut print_ends = |printer: &mut Printer<'_>, job: &JobDetails, next: Attempt| {
             for end in attempt_ends(job).filter(|end| end.attempt < next) {
                 if Some(end.attempt) > printed {
                     printed = Some(end.attempt);
-                    print(output, id, &end)?;
+                    printer.line(id, &end)?;
                 }
             }
             Ok::<_, Failure>(())
@@ -63,16 +69,17 @@ impl LogArgs {
         while let Some(event) = watch.next().await? {
             match event {
                 JobEvent::Log(line) => {
-                    print_ends(&job, line.attempt)?;
+                    print_ends(&mut printer, &job, line.attempt)?;
                     let (attempt, at_ms, text) = (line.attempt, line.at_ms, line.text);
-                    print(output, id, &Line { attempt, at_ms, text })?;
+                    printer.line(id, &Line { attempt, at_ms, text })?;
                 }
                 JobEvent::Metrics(step) if output.mode == Mode::Table && !self.no_steps => {
-                    output.line(&format_step(&step, job.steps_total))?;
+                    printer.event(format_step(&step, job.steps_total), Value::Null)?;
                 }
                 JobEvent::Job(now) => {
                     job = *now;
-                    print_ends(&job, Attempt(u32::MAX))?;
+                    print_ends(&mut printer, &job, Attempt(u32::MAX))?;
+                    printer.flush()?;
                     if !follows {
                         break;
                     }
@@ -91,10 +98,34 @@ struct Line {
     text: String,
 }
 
-fn print(output: &Output, job: JobId, line: &Line) -> Result<(), Failure> {
-    let Line { attempt, at_ms, text } = line;
-    let json = json!({"job": job, "attempt": attempt, "at": iso(*at_ms), "text": text});
-    output.event(&sanitize(text.trim_end()), &json)
+/// Output that holds back the last `tail` events until the log so far has been read.
+struct Printer<'a> {
+    output: &'a Output,
+    tail: Option<usize>,
+    held: VecDeque<(String, Value)>,
+}
+
+impl Printer<'_> {
+    fn line(&mut self, job: JobId, line: &Line) -> Result<(), Failure> {
+        let Line { attempt, at_ms, text } = line;
+        let json = json!({"job": job, "attempt": attempt, "at": iso(*at_ms), "text": text});
+        self.event(sanitize(text.trim_end()), json)
+    }
+
+    fn event(&mut self, text: String, json: Value) -> Result<(), Failure> {
+        let Some(tail) = self.tail else { return self.output.event(&text, &json) };
+        self.held.push_back((text, json));
+        if self.held.len() > tail {
+            self.held.pop_front();
+        }
+        Ok(())
+    }
+
+    /// Prints the held events. Later ones are printed at once.
+    fn flush(&mut self) -> Result<(), Failure> {
+        self.tail = None;
+        self.held.drain(..).try_for_each(|(text, json)| self.output.event(&text, &json))
+    }
 }
 
 /// Iterates over the attempts that failed or were interrupted, oldest first. Only the last of them
@@ -119,4 +150,22 @@ fn attempt_ends(job: &JobDetails) -> impl Iterator<Item = Line> {
         let text = format!("attempt {} {end}: {}", failure.attempt, failure.message);
         Line { attempt: failure.attempt, at_ms, text }
     }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_log_so_far_is_cut_to_its_tail() {
+        let output = &Output::new(Mode::Quiet);
+        let mut printer = Printer { output, tail: Some(2), held: VecDeque::new() };
+        for text in ["a", "b", "c"] {
+            printer.event(text.into(), Value::Null).unwrap();
+        }
+        assert_eq!(Vec::from_iter(printer.held.iter().map(|it| it.0.as_str())), ["b", "c"]);
+        printer.flush().unwrap();
+        printer.event("d".into(), Value::Null).unwrap();
+        assert!(printer.held.is_empty());
+    }
 }

@@ -148,7 +148,7 @@ const LESSONS: &[Lesson] = &[
     },
     Lesson {
         command: "job list",
-        flags: "watch phase user sweep name tag all",
+        flags: "watch phase mine user sweep name tag all",
         examples: &[
             "# List the newest jobs",
             "fleetune job list",
@@ -170,7 +170,7 @@ const LESSONS: &[Lesson] = &[
     },
     Lesson {
         command: "job logs",
-        flags: "follow no-steps exit-status",
+        flags: "follow tail no-steps exit-status",
         examples: &[
             "# Follow your newest job to its end",
             "fleetune job logs last --follow",

@@ -13,7 +13,7 @@ use crate::Failure;
 use crate::commands::options::annotation::parse_tag;
 use crate::commands::options::length::Length;
 use crate::context::Context;
-use crate::fleet::{matching_jobs, show_jobs, sweep_name};
+use crate::fleet::{matching_jobs, own_user, show_jobs, sweep_name};
 
 /// List jobs.
 ///
@@ -30,6 +30,9 @@ pub(crate) struct Jobs {
     /// Only jobs of this user
     #[arg(long, value_name = "NAME")]
     user: Option<String>,
+    /// Only your own jobs
+    #[arg(long, alias = "me", conflicts_with = "user")]
+    mine: bool,
     /// Only the trials of this sweep, or of the `last` one
     #[arg(long, value_name = "NAME")]
     sweep: Option<String>,
@@ -83,6 +86,9 @@ const WATCH_EVERY: Duration = Duration::from_secs(1);
 impl Jobs {
     pub(crate) async fn run(mut self, context: &Context) -> Result<(), Failure> {
         let client = context.client()?;
+        if self.mine {
+            self.user = Some(client.identity().await?.map_or_else(own_user, |(user, _)| user));
+        }
         if let Some(name) = &self.sweep {
             self.sweep = Some(sweep_name(&client, name).await?);
         }
@@ -204,6 +210,7 @@ mod tests {
         let jobs = |phase: &[Phase], all, limit| Jobs {
             watch: false,
             user: None,
+            mine: false,
             sweep: None,
             name: None,
             tags: Vec::new(),

@@ -3,7 +3,7 @@
 mod adapter;
 mod results;
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -49,6 +49,12 @@ pub(crate) struct Serve {
     /// With `--output json`, the first line has the address as `url`.
     #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:8000", value_parser = listen_address)]
     listen: SocketAddr,
+    /// The IP address of --listen
+    #[arg(long, hide = true, conflicts_with = "listen")]
+    host: Option<IpAddr>,
+    /// The port of --listen
+    #[arg(long, hide = true, conflicts_with = "listen")]
+    port: Option<u16>,
     /// Key that clients must send. Other users of this machine can read a flag, but not the variable
     #[arg(long, value_name = "KEY", env = "FLEETUNE_API_KEY", hide_env_values = true)]
     api_key: Option<String>,
@@ -122,8 +128,10 @@ enum StorageArg {
 }
 
 impl Serve {
-    pub(crate) fn run(self, context: &Context) -> Result<(), Failure> {
+    pub(crate) fn run(mut self, context: &Context) -> Result<(), Failure> {
         init_logging("info");
+        self.listen.set_ip(self.host.unwrap_or(self.listen.ip()));
+        self.listen.set_port(self.port.unwrap_or(self.listen.port()));
         let output = &context.output;
         let (mut catalog, key) = (self.catalog(context)?, self.key()?);
         let base = BaseModel::of(context, Some(&self.model), None)?;

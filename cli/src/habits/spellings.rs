@@ -1,0 +1,126 @@
+//! Other spellings of commands and flags. The help shows none of them.
+
+use std::ffi::OsString;
+use std::path::Path;
+
+use clap::{Arg, Command};
+
+/// Words that stand for a command, in the order in which they are replaced.
+const SYNONYMS: [(&str, &str); 25] = [
+    ("adapter", "adapters"),
+    ("agents *", "agent"),
+    ("agents|gpus", "agent list"),
+    ("bookings *", "booking"),
+    ("bookings", "booking list"),
+    ("jobs *", "job"),
+    ("jobs|queue", "job list"),
+    ("pipelines *", "pipeline"),
+    ("pipelines", "pipeline list"),
+    ("sweeps *", "sweep"),
+    ("sweeps", "sweep list"),
+    ("adapters merge", "merge"),
+    ("adapters export", "export"),
+    ("adapters note", "job note"),
+    ("adapters share", "job share"),
+    ("adapters tag", "job tag"),
+    ("booking submit|create|add", "book"),
+    ("job compare|diff", "compare"),
+    ("job ls", "job list"),
+    ("job submit|create|run", "submit"),
+    ("logs", "job logs"),
+    ("pipeline submit|create|run|start *", "pipeline"),
+    ("sweep submit|create|run|start *", "sweep"),
+    ("status *", "job show"),
+    ("status", "job list"),
+];
+/// Verbs with their names in other tools. Each needs an argument, so `sweep NAME` stays a recipe.
+const VERB_NAMES: [(&str, &[&str]); 6] = [
+    ("clone", &["rerun"]),
+    ("explain", &["why"]),
+    ("logs", &["log"]),
+    ("pull", &["download"]),
+    ("remove", &["rm", "delete"]),
+    ("show", &["status", "info", "describe"]),
+];
+/// Names of `--out` in other tools.
+pub(super) const OUT_NAMES: [&str; 3] = ["output-dir", "output_dir", "out-dir"];
+
+/// Returns the position of the command, after the program, the global options and `help`.
+pub(super) fn command_at(args: &[OsString]) -> usize {
+    let mut at = 1;
+    while let Some(flag) = args.get(at).filter(|arg| is_flag(arg) || *arg == "help") {
+        at += if flag == "--output" || flag == "--coordinator" { 2 } else { 1 };
+    }
+    at.min(args.len())
+}
+
+pub(super) fn is_flag(arg: &OsString) -> bool {
+    arg.as_encoded_bytes().starts_with(b"-")
+}
+
+/// Replaces the [`SYNONYMS`], in which `*` is an argument that stays and `|` means "or".
+pub(crate) fn without_synonym(mut args: Vec<OsString>) -> Vec<OsString> {
+    let at = command_at(&args);
+    for (words, command) in SYNONYMS {
+        let is_there = |(word, at): (&str, usize)| {
+            args.get(at).is_some_and(|arg| {
+                if word == "*" { !is_flag(arg) } else { word.split('|').any(|it| arg == it) }
+            })
+        };
+        if words.split(' ').zip(at..).all(is_there) {
+            let count = words.split(' ').filter(|word| *word != "*").count();
+            args.splice(at..at + count, command.split(' ').map(OsString::from));
+        }
+    }
+    args
+}
+
+/// Rewrites a line that does not parse so that its verb is a file, if `is_file` says that one has
+/// that name. `sweep stop --wait` ran the recipe `stop` before that was a verb, and still does.
+pub(crate) fn with_verb_as_file(
+    args: &[OsString],
+    is_file: impl Fn(&Path) -> bool,
+) -> Option<Vec<OsString>> {
+    let (start, rest) = args.split_at_checked(command_at(args) + 1)?;
+    let (noun, (verb, flags)) = (start.last()?, rest.split_first()?);
+    let flags = flags.strip_suffix(&[OsString::from("--")]).unwrap_or(flags);
+    // A second word would become the verb.
+    let takes_file = (noun == "sweep" || noun == "pipeline") && flags.first().is_none_or(is_flag);
+    let end = [OsString::from("--"), verb.clone()];
+    (takes_file && is_file(Path::new(verb))).then(|| [start, flags, end.as_slice()].concat())
+}
+
+/// Makes `agent VERB` ignore the environment variables that configure an agent, which may be invalid.
+pub(crate) fn without_unused_variables(line: Command, args: &[OsString]) -> Command {
+    match &args[command_at(args)..] {
+        [noun, verb, ..] if noun == "agent" && !is_flag(verb) => {
+            line.mut_subcommand("agent", |agent| agent.mut_args(|arg| arg.env(None::<&str>)))
+        }
+        _ => line,
+    }
+}
+
+/// Gives their other names to all verbs and flags.
+pub(crate) fn with_aliases(command: Command) -> Command {
+    let name = command.get_name().to_owned();
+    let verbs = VERB_NAMES.into_iter().filter(|(verb, _)| *verb == name);
+    let command = command.aliases(verbs.flat_map(|(_, names)| names.iter().copied()));
+    command.mut_subcommands(with_aliases).mut_args(|arg| {
+        let names = flag_names(&name, &arg);
+        arg.aliases(names.iter().copied())
+    })
+}
+
+/// Returns the names that a flag of a command has in other tools, with the same meaning.
+fn flag_names(command: &str, arg: &Arg) -> &'static [&'static str] {
+    match (command, arg.get_long().unwrap_or_default()) {
+        (_, "out") if arg.get_value_names().is_some_and(|names| names == ["DIR"]) => &OUT_NAMES,
+        ("list", "phase") => &["state", "status"],
+        ("export", "type") => &["quantize", "quantization", "quant", "outtype"],
+        ("serve", "quantization") => &["quantize", "quant"],
+        ("chat" | "eval" | "generate", "max-new-tokens") => &["max-tokens"],
+        ("chat" | "eval" | "generate", "system") => &["system-prompt"],
+        ("eval" | "generate", "data") => &["dataset"],
+        _ => &[],
+    }
+}

@@ -1,0 +1,196 @@
+use std::ffi::OsString;
+
+use clap::Command;
+use fleetune_shared::recipe::keys::Key;
+
+use super::choices::NOUNS;
+use super::*;
+use crate::Failure;
+use crate::commands::command_line;
+
+/// Returns the command that a line runs, or the hint of its error.
+fn outcome(line: &mut Command, text: &str) -> String {
+    let args = without_synonym(format!("fleetune {text}").split(' ').map(Into::into).collect());
+    match line.try_get_matches_from_mut(&args) {
+        Ok(found) => {
+            let path = std::iter::successors(found.subcommand(), |(_, it)| it.subcommand());
+            path.map(|(name, _)| name).collect::<Vec<_>>().join(" ")
+        }
+        Err(error) => match explain(line, &args, &error) {
+            Some(Failure::Error(report)) => report.hint.unwrap(),
+            _ => error.to_string(),
+        },
+    }
+}
+
+#[test]
+fn the_nouns_share_their_verbs() {
+    let mut line = command_line();
+    let verbs = [
+        "logs wait stop cancel remove",
+        "logs wait stop cancel remove",
+        "logs wait cancel remove",
+        "wait cancel",
+        "remove",
+        "remove",
+    ];
+    for ((noun, _), verbs) in NOUNS.into_iter().zip(verbs) {
+        let singular = noun.trim_end_matches('s');
+        for typed in [singular.to_owned(), format!("{singular}s")] {
+            assert_eq!(outcome(&mut line, &format!("{typed} list")), format!("{noun} list"));
+            assert_eq!(outcome(&mut line, &format!("{typed} status 1")), format!("{noun} show"));
+            for verb in verbs.split(' ').chain(["show"]) {
+                let found = outcome(&mut line, &format!("{typed} {verb} 1"));
+                assert_eq!(found, format!("{noun} {verb}"));
+            }
+        }
+    }
+}
+
+#[test]
+fn a_released_spelling_runs_the_command_of_the_shown_one() {
+    let mut line = command_line();
+    for (command, arguments, released) in [
+        ("job list", "--all", "jobs --all"),
+        ("booking list", "--all", "bookings --all"),
+        ("booking cancel", "1", "booking end 1"),
+        ("agent remove", "a", "agent forget a"),
+        ("chat", "23", "chat --adapter 23"),
+        ("generate", "a --base m Hello there", "generate --model m --adapter a Hello there"),
+        ("generate", "7 --data d --out o", "generate --model 7 --data d --out o"),
+        ("eval", "a b --data d", "eval --adapter a --adapter b --data d"),
+        ("eval", "7 --fleet --data d", "eval --job 7 --data d"),
+        ("merge", "a --out o", "merge --adapter a --out o"),
+        ("merge", "7@best --fleet --wait", "merge --job 7 --weights best --wait"),
+        ("export", "m --out f", "export m --gguf f"),
+        ("init", "m d --overwrite", "init m d --force"),
+        ("bench", "m --task dpo", "bench --model m --method dpo"),
+    ] {
+        assert_eq!(outcome(&mut line, &format!("{command} {arguments}")), command);
+        assert_eq!(outcome(&mut line, released), command);
+    }
+}
+
+#[test]
+fn a_mistyped_command_is_offered_no_destructive_one() {
+    let mut line = command_line();
+    for text in ["adapters move 1", "job remote 1", "sweep top x", "agent forge a", "logot"] {
+        let hint = outcome(&mut line, text);
+        let is_list =
+            hint.starts_with("its verbs are list, ") || hint.ends_with("lists the commands");
+        assert!(is_list, "{text}: {hint}");
+    }
+    let hint = outcome(&mut line, "agent resme a");
+    assert_eq!(
+        hint,
+        "did you mean `fleetune agent resume`? The verbs include list, show, history, resume"
+    );
+}
+
+#[test]
+fn an_unknown_word_gets_the_choices() {
+    let mut line = command_line();
+    let verbs = "its verbs are list, show, wait, cancel; `fleetune book DURATION` makes a new one";
+    assert_eq!(outcome(&mut line, "booking extend 1"), verbs);
+    for text in ["agent drain a --now", "agent drain a -z"] {
+        assert_eq!(outcome(&mut line, text), "`fleetune agent drain NAME` takes --undo, --json");
+    }
+}
+
+#[test]
+fn the_names_of_other_tools_work() {
+    let mut line = command_line();
+    line.clone().debug_assert();
+    for (text, expected) in [
+        ("job submit r", "submit"),
+        ("sweep submit r", "sweep"),
+        ("pipelines submit p", "pipeline"),
+        ("booking create 2h", "book"),
+        ("adapters tag 1 a", "job tag"),
+        ("job rerun 1 --set r=4", "job clone"),
+        ("job list --mine --state failed", "job list"),
+        ("job logs 1 --tail 5", "job logs"),
+        ("serve 1 --host ::1 --port 80", "serve"),
+        ("generate 1 Hi --max-tokens 8", "generate"),
+        ("export 1 --out f --quantize q8_0", "export"),
+    ] {
+        assert_eq!(outcome(&mut line, text), expected);
+    }
+}
+
+#[test]
+fn only_an_agent_that_starts_reads_its_variables() {
+    for (text, expected) in [("fleetune agents", false), ("fleetune agent --join a", true)] {
+        let args = without_synonym(text.split(' ').map(OsString::from).collect());
+        let line = without_unused_variables(command_line(), &args);
+        let mut flags = line.find_subcommand("agent").unwrap().get_arguments();
+        let token = flags.find(|it| it.get_id() == "token").unwrap();
+        assert_eq!(token.get_env().is_some(), expected, "{text}");
+    }
+}
+
+#[test]
+fn a_file_may_have_the_name_of_a_verb() {
+    let swapped = ["fleetune", "sweep", "s", "remove"].map(OsString::from);
+    assert_eq!(with_verb_as_file(&swapped, |_| true), None);
+    let mut line = command_line();
+    for (noun, id) in [("sweep", "recipe"), ("pipeline", "file")] {
+        for verb in ["logs", "wait", "remove", "status"] {
+            let args = ["fleetune", noun, verb, "--dry-run"].map(OsString::from);
+            assert!(line.try_get_matches_from_mut(&args).is_err());
+            assert_eq!(with_verb_as_file(&args, |_| false), None);
+            let args = with_verb_as_file(&args, |_| true).unwrap();
+            let found = line.try_get_matches_from_mut(args).unwrap();
+            let mut values = found.subcommand_matches(noun).unwrap().get_raw(id).unwrap();
+            assert_eq!(values.next().unwrap(), verb);
+        }
+    }
+}
+
+#[test]
+fn a_habit_works_or_gets_its_hint() {
+    let mut line = command_line();
+    for (text, expected) in [
+        ("job list --all --json", "job list"),
+        ("--output json agents", "agent list"),
+        ("--json sweeps", "sweep list"),
+        ("logs 1 -f", "job logs"),
+        ("status --all", "job list"),
+        ("status 1", "job show"),
+        ("submit status", "submit"),
+        ("train r --output-dir o", "train"),
+        ("adapters pull 1 --output_dir=o", "adapters pull"),
+        ("train r --output o", "--out names"),
+        ("serve --model m", "the model is an argument"),
+        ("adapters merge a b --out c", "`fleetune adapters combine`"),
+        ("sweep shwo x", "did you mean `fleetune sweep show`?"),
+        ("sumbit r", "did you mean `fleetune submit`?"),
+        ("submit r --output-dir o", "the fleet stores results"),
+        ("cancel 1", "the command is `fleetune job cancel`"),
+        ("submit r --learning_rate 1e-4", "`--set learning_rate=1e-4`"),
+        ("job clone 1 --lora-alpha=8", "`--set lora_alpha=8`"),
+        ("sweep r --lr 0.1", "`--set lr=0.1`"),
+        ("train r --packing --out o", "`--set packing=true`"),
+        ("train r --resume_from_checkpoint x", "--resume continues"),
+        ("submit --config r", "the file is an argument"),
+        ("submit r --local_rank 0", "`fleetune submit RECIPE` takes --"),
+        ("job pause 1", "its verbs are"),
+        ("job --json logs 1 --since 1h", "`fleetune job logs JOB` takes --"),
+        ("sweep show s --csv", "`fleetune compare --csv`"),
+        ("job show 1 --recipe", "`fleetune job clone JOB --print`"),
+        ("submit r --bf16", "`--set bf16=true`"),
+        ("submit r lr=1e-4", "`--set lr=1e-4`"),
+        ("sweep r lr=1e-4", "`--set lr=1e-4`"),
+        ("pipeline run p", "pipeline"),
+        ("submit r --dry_run", "write it as --dry-run"),
+        ("submit r --wiat", "did you mean --wait?"),
+        ("--output", "error: a value is required"),
+    ] {
+        let found = outcome(&mut line, text);
+        assert!(found.starts_with(expected), "{text}: {found}");
+    }
+    for key in Key::all() {
+        let found = outcome(&mut line, &format!("train r --out o --{} 1", key.name()));
+        assert!(found.starts_with(&format!("`--set {}=1`", key.name())), "{found}");
+    }
+}
