@@ -4,6 +4,7 @@ use std::cmp::Ordering;
 
 use crate::open_view::{SweepDetails, SweepExtras};
 use crate::recipe::SweepGoal;
+use crate::recipe::keys::Fact;
 use crate::seed_mean::{SeedMean, TrialGroup};
 use crate::sweep::{RungResult, SweepView, TrialView, final_result};
 
@@ -133,7 +134,7 @@ impl SweepDetails {
         let contenders = self.contenders();
         let Some(&Contender { trial, result, mean }) = contenders.first() else { return self };
         let next = contenders.get(1);
-        let tie_break = next.and_then(|it| tie_break(&result, &self.trials[it.trial], &it.result));
+        let tie_break = next.and_then(|it| tie_break(&self.trials, &contenders[0], it));
         let mut values = self.trials[trial].values.clone();
         values.retain(|key, _| !self.extras.idle_keys.contains(key));
         if mean.is_some() {
@@ -164,17 +165,24 @@ impl SweepExtras {
     }
 }
 
-/// Says why the `best` result is ahead of the `other` one of the trial `next`, if their values are
-/// equal.
-fn tie_break(best: &RungResult, next: &TrialView, other: &RungResult) -> Option<String> {
-    if best.value != other.value {
+/// Says why `best` is ahead of `next`, if their values are equal.
+fn tie_break(trials: &[TrialView], best: &Contender, next: &Contender) -> Option<String> {
+    if best.result.value != next.result.value {
         return None;
     }
-    let job = next.job?;
-    Some(match best.eval_loss.zip(other.eval_loss) {
-        Some((own, other)) if own != other => {
-            format!("tied with job {job}, and ahead by held-out loss: {own:.4} against {other:.4}")
-        }
+    let job = trials[next.trial].job?;
+    let (ours, theirs) = (&trials[best.trial].values, &trials[next.trial].values);
+    let mut keys = ours.keys().chain(theirs.keys());
+    let loss_key = keys.find(|key| Fact::Loss.holds_for(key) && ours.get(*key) != theirs.get(*key));
+    Some(match best.result.eval_loss.zip(next.result.eval_loss) {
+        Some((own, other)) if own != other => match loss_key {
+            Some(key) => format!(
+                "tied with job {job}; the order is arbitrary, because `{key}` changes the loss"
+            ),
+            None => format!(
+                "tied with job {job}, and ahead by held-out loss: {own:.4} against {other:.4}"
+            ),
+        },
         _ => format!("tied with job {job}, and ahead as the earlier one"),
     })
 }
@@ -218,6 +226,15 @@ mod tests {
             assert_eq!(sweep.extras.best_remark(), remark);
             assert_eq!(sweep.best(), SweepView::best(&sweep));
         }
+    }
+
+    #[test]
+    fn losses_that_are_not_comparable_give_no_lead() {
+        let tied = json!(sweep(None, &[(Some(0.5), 1.89), (Some(0.5), 1.2)]));
+        let text = tied.to_string().replace(r#""r":"#, r#""beta":"#);
+        let sweep = serde_json::from_str::<SweepDetails>(&text).unwrap().with_best();
+        let remark = " (tied with job 1; the order is arbitrary, because `beta` changes the loss)";
+        assert_eq!(sweep.extras.best_remark(), remark);
     }
 
     #[test]

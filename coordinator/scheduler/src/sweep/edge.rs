@@ -47,17 +47,18 @@ pub(super) fn edges(state: &State, sweep: &Sweep, search: &Search) -> Vec<Edge> 
     let lower_rate = || Vec::from_iter(below_harmful_rates(state, sweep, search));
     let Some(best) = contenders.first() else { return lower_rate() };
     let winner = &sweep.trials[best.trial];
-    let wins_alone = |key: &str| {
-        let equal =
-            contenders.iter().filter(|it| it.result.compare(&best.result, search.goal).is_eq());
-        equal
-            .map(|it| sweep.trials[it.trial].values.get(key))
-            .all(|it| it == winner.values.get(key))
+    let rivals = |key: &str| {
+        let tied = contenders.iter().filter(|it| it.result.value == best.result.value);
+        let own = winner.values.get(key);
+        Vec::from_iter(tied.filter(|it| sweep.trials[it.trial].values.get(key) != own))
     };
-    if !wins_alone(RATE) && was_best_at_start(state, winner) {
+    // Trials that keep their first weights also have equal losses.
+    let has_equal =
+        rivals(RATE).iter().any(|it| it.result.compare(&best.result, search.goal).is_eq());
+    if has_equal && was_best_at_start(state, winner) {
         return lower_rate();
     }
-    let keys = search.keys().filter(|key| wins_alone(key.as_str()));
+    let keys = search.keys().filter(|key| rivals(key.as_str()).is_empty());
     keys.filter_map(|key| edge(sweep, search, winner, key)).collect()
 }
 

@@ -7,6 +7,7 @@ use fleetune_shared::internal::{
 use fleetune_shared::{BestEvaluation, Limits};
 use serde_json::{Value, json};
 
+use super::pruning::SCORER;
 use super::ranking::MEAN;
 use super::*;
 
@@ -139,6 +140,22 @@ fn a_tie_or_a_trial_without_a_value_ends_growth() {
         assert_eq!((sweep.phase, sweep.trials.len()), (SweepPhase::Ended, 4));
         assert_eq!(sweep.best(), Some(&sweep.trials[2]));
     }
+}
+
+#[test]
+fn a_tie_that_the_loss_breaks_is_no_edge() {
+    let mut simulation = started(&format!("{{parameters: {{{THREE}}}}}\n{SCORER}"));
+    for loss in [3.0, 2.0, 1.0] {
+        let job = simulation.next().unwrap();
+        let (eval_metric, eval_loss_last) = (Some(0.5), Some(loss));
+        let summary =
+            TrainSummary { steps: 90, eval_metric, eval_loss_last, ..TrainSummary::default() };
+        let artifact = artifact(ArtifactKind::Adapter, 90);
+        simulation.report(job, Report::Finished { artifact, summary: Box::new(summary) });
+    }
+    let sweep = run(&mut simulation, |_| unreachable!("all trials have ended"));
+    assert_eq!(sweep.best(), Some(&sweep.trials[2]));
+    assert_eq!((sweep.phase, sweep.extras.edges.len()), (SweepPhase::Ended, 0));
 }
 
 #[test]

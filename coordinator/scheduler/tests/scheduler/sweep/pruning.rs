@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::*;
 
-const SCORER: &str = "scorers: [rougeL]";
+pub(super) const SCORER: &str = "scorers: [rougeL]";
 const BY_LOSS: &str = "sweep_prune_by_loss: true";
 /// Steps of the three rungs.
 const STEPS: [u64; 3] = [10, 30, 90];
