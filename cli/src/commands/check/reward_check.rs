@@ -43,7 +43,15 @@ pub(super) fn table(check: &RewardCheck, style: Style) -> String {
         table.row_of(fields);
     }
     let warnings = check.warnings().map(|it| format!("\n{}", Notice::warning(sanitize_line(&it))));
-    table.text("") + &warnings.collect::<String>()
+    let all = outcomes_of(check).iter().map(|(it, outcome)| (it.name.as_str(), outcome));
+    untried(all).unwrap_or_else(|| table.text("")) + &warnings.collect::<String>()
+}
+
+/// Returns the line that replaces the table if none of the named rewards was tried.
+fn untried<'a>(outcomes: impl Iterator<Item = (&'a str, &'a Outcome)>) -> Option<String> {
+    let names = outcomes.map(|(name, it)| matches!(it, Outcome::NotTried).then_some(name));
+    let names = names.collect::<Option<Vec<_>>>().filter(|it| !it.is_empty())?;
+    Some(format!("not tried on made-up answers: `{}`", sanitize_line(&names.join("`, `"))))
 }
 
 /// Returns the rewards, the answers with their scores, and the warnings.
@@ -90,5 +98,17 @@ fn described(MadeUp { column, input, .. }: &MadeUp) -> Field {
         Some(column) => format!("{text} (column `{}`)", sanitize_line(column)).into(),
         None if text.is_empty() => Field::new("(empty)", Colour::Quiet),
         None => text.into(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_table_without_scores_is_one_line() {
+        let line = |other: Outcome| untried([("a", &Outcome::NotTried), ("b", &other)].into_iter());
+        assert_eq!(line(Outcome::NotTried).unwrap(), "not tried on made-up answers: `a`, `b`");
+        assert_eq!(line(Outcome::Failed(String::new())), None);
     }
 }

@@ -309,7 +309,7 @@ impl<'a> JobCard<'a> {
         let attempts = job.attempts.iter().filter(|_| job.attempt.0 > 1 || !job.phase.is_final());
         facts.extend(attempts.map(|it| (format!("attempt {}", it.attempt), history::attempt(it))));
         let ended = job.ended_ms.map(|ms| match job.started_ms {
-            Some(started) => format!("{}, after {}", local_time(ms), since(started, ms)),
+            Some(started) => format!("{}, {} after loading", local_time(ms), since(started, ms)),
             None => format!("{}, {} after submission", local_time(ms), since(job.submitted_ms, ms)),
         });
         let hours = if job.device == Some(Device::Cpu) { ", on a CPU" } else { "" };

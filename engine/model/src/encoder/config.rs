@@ -57,7 +57,7 @@ impl EncoderConfig {
         let key = |usual: &'static str, own: &'static str| if is_distilled { own } else { usual };
         let size = |key: &str| match keys[key].as_u64() {
             Some(size @ 1..=0x00ff_ffff) => Ok(size as usize),
-            _ => Err(refused(key, "a number from 1 to 16777215")),
+            _ => Err(refused(key, "a whole number from 1 to 16777215")),
         };
         let activation = key("hidden_act", "activation");
         let hidden_act = match keys[activation].as_str() {

@@ -65,8 +65,8 @@ use crate::recipe::{RecipeOnDisk, has_known_sizes, memory_of_encoders, named_pat
 pub(crate) struct Estimate {
     /// The recipe, or - for standard input; paths in it are relative to its folder
     recipe: Option<PathBuf>,
-    /// Model to use instead of a recipe: a known name such as llama-3.2-1b, a model folder or a
-    /// config.json
+    /// Model to use instead of a recipe: a known name such as llama-3.2-1b, a name on the Hugging
+    /// Face hub, a model folder or a config.json
     #[arg(long, value_name = "MODEL")]
     model: Option<String>,
     #[command(flatten)]
@@ -165,6 +165,9 @@ impl Estimate {
                  gives the memory of each trial and the duration of all",
             );
         }
+        if let Some(warning) = length_warning(&sizer, &recipe) {
+            context.output.warn(&warning);
+        }
         if self.old_runtime().is_some() {
             context.output.warn(RUNTIME_WARNING);
         }
@@ -211,7 +214,7 @@ impl Estimate {
         if let (Err(Failure::Error(why)), Some(sizer)) = (&chosen, fallback)
             && check(&sizer).is_ok()
         {
-            let note = format!("{}; sized as transformers would train it", why.message);
+            let note = format!("{}; sized with `--runtime hf` instead", why.message);
             return Ok((sizer, Some(note)));
         }
         chosen
@@ -251,7 +254,7 @@ impl Estimate {
     /// Reads the recipe, applies the flags, and reads its model. For `--model`, creates a minimal recipe.
     fn source(&self, context: &Context) -> Result<(RecipeOnDisk, Model), Failure> {
         let Some(name) = &self.model else {
-            let mut disk = RecipeOnDisk::read(self.recipe.as_deref().unwrap_or(Path::new("")))?;
+            let mut disk = read_recipe(self.recipe.as_deref().unwrap_or(Path::new("")))?;
             self.keys.apply_to(&mut disk, &context.output)?;
             block_on_to_the_end(disk.fetch(context, ModelFiles::Configuration))?;
             let name = disk.file.model_name_or_path.clone().unwrap_or_default();
@@ -340,6 +343,32 @@ impl Estimate {
             family: gpus.first().map_or_else(GpuClass::default, |gpu| GpuClass::of(&gpu.name)),
         }
     }
+}
+
+/// Reads a recipe. The error suggests `--model` if `path` may name a model.
+fn read_recipe(path: &Path) -> Result<RecipeOnDisk, Failure> {
+    let is_yaml = path.extension().is_some_and(|end| end == "yaml" || end == "yml");
+    RecipeOnDisk::read(path).map_err(|failure| {
+        if path.is_dir() || !(is_yaml || path.exists() || path == Path::new("-")) {
+            failure.hint("check the path of the recipe, or give a model with --model")
+        } else {
+            failure
+        }
+    })
+}
+
+/// Returns a warning if rows exceed a model's learned positions. The estimate for transformers
+/// accepts such rows, as in released versions.
+fn length_warning(sizer: &Sizer, recipe: &Recipe) -> Option<String> {
+    let Sizer::Torch { shape, .. } = sizer else { return None };
+    let limit = shape.max_position_embeddings.filter(|_| shape.position_rows > 0)?;
+    let length = recipe.data.max_length as u64;
+    (length > limit).then(|| {
+        format!(
+            "no runtime can train this model on rows of {length} tokens, even if they fit in \
+             memory; lower `max_length` to its {limit} positions"
+        )
+    })
 }
 
 /// Estimates a prepared recipe and compares it with `gpus`.

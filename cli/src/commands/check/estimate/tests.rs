@@ -165,6 +165,27 @@ fn runs_of_newly_trained_families_are_still_sized_if_the_engine_refuses_them() {
 }
 
 #[test]
+fn rows_beyond_learned_positions_get_a_warning() {
+    let warning = |flags: &str| {
+        let (sizer, recipe) = sized(flags).unwrap();
+        super::length_warning(&sizer, &recipe)
+    };
+    assert!(warning("--model gpt2 --seq 2048").unwrap().ends_with("its 1024 positions"));
+    assert_eq!(warning("--model gpt2 --seq 1024 --runtime hf"), None);
+    assert_eq!(warning("--model pythia-410m --seq 4096"), None);
+}
+
+#[test]
+fn a_model_in_place_of_the_recipe_leads_to_its_flag() {
+    for (name, is_model) in [("gpt2", true), ("llama-3.2-1b", true), ("absent.yaml", false)] {
+        let Err(Failure::Error(report)) = super::read_recipe(Path::new(name)) else {
+            panic!("{name} was read")
+        };
+        assert_eq!(report.hint.unwrap().contains("--model"), is_model, "{name}");
+    }
+}
+
+#[test]
 fn an_estimate_for_transformers_says_what_it_simplifies() {
     let note = |runtime| {
         let model = Model::read("qwen3.5-4b", Path::new("qwen3.5-4b")).unwrap();

@@ -260,11 +260,6 @@ pub(super) fn describe(
     let beyond = stats.truncated + stats.dropped;
     let exceed_model = beyond > 0;
     let longest = if exceed_model { limit } else { stats.longest as u64 };
-    if exceed_model {
-        let read = stats.rows + stats.dropped;
-        output
-            .warn(&format!("{beyond} of {read} rows exceed the model's context of {limit} tokens"));
-    }
     let for_texts = max_length(&lengths, is_measured.then_some(longest), reserve);
     let for_rows = for_texts.max(length_for(images)).min(limit);
     let max_length = tasks::fitting_length(disk, for_rows, limit)?;
