@@ -3,7 +3,7 @@
 //! It decides both where a grid grows and what an ended sweep says.
 
 use fleetune_shared::internal::{EdgeSide, recipe_of_sweep};
-use fleetune_shared::recipe::keys::{Key, Topic};
+use fleetune_shared::recipe::keys::{Fact, Key, Topic};
 use fleetune_shared::recipe::{SweepRange, SweepValues};
 use serde_json::{Value, json};
 
@@ -47,18 +47,20 @@ pub(super) fn edges(state: &State, sweep: &Sweep, search: &Search) -> Vec<Edge> 
     let lower_rate = || Vec::from_iter(below_harmful_rates(state, sweep, search));
     let Some(best) = contenders.first() else { return lower_rate() };
     let winner = &sweep.trials[best.trial];
-    let rivals = |key: &str| {
-        let tied = contenders.iter().filter(|it| it.result.value == best.result.value);
-        let own = winner.values.get(key);
-        Vec::from_iter(tied.filter(|it| sweep.trials[it.trial].values.get(key) != own))
+    let wins_alone = |key: &str| {
+        // The loss breaks a tie of scores, but says nothing about a key that changes its scale.
+        let equal = contenders.iter().filter(|it| {
+            it.result.compare(&best.result, search.goal).is_eq()
+                || (Fact::Loss.holds_for(key) && it.result.value == best.result.value)
+        });
+        equal
+            .map(|it| sweep.trials[it.trial].values.get(key))
+            .all(|it| it == winner.values.get(key))
     };
-    // Trials that keep their first weights also have equal losses.
-    let has_equal =
-        rivals(RATE).iter().any(|it| it.result.compare(&best.result, search.goal).is_eq());
-    if has_equal && was_best_at_start(state, winner) {
+    if !wins_alone(RATE) && was_best_at_start(state, winner) {
         return lower_rate();
     }
-    let keys = search.keys().filter(|key| rivals(key.as_str()).is_empty());
+    let keys = search.keys().filter(|key| wins_alone(key.as_str()));
     keys.filter_map(|key| edge(sweep, search, winner, key)).collect()
 }
 

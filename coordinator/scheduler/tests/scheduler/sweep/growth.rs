@@ -143,19 +143,21 @@ fn a_tie_or_a_trial_without_a_value_ends_growth() {
 }
 
 #[test]
-fn a_tie_that_the_loss_breaks_is_no_edge() {
-    let mut simulation = started(&format!("{{parameters: {{{THREE}}}}}\n{SCORER}"));
-    for loss in [3.0, 2.0, 1.0] {
-        let job = simulation.next().unwrap();
-        let (eval_metric, eval_loss_last) = (Some(0.5), Some(loss));
-        let summary =
-            TrainSummary { steps: 90, eval_metric, eval_loss_last, ..TrainSummary::default() };
-        let artifact = artifact(ArtifactKind::Adapter, 90);
-        simulation.report(job, Report::Finished { artifact, summary: Box::new(summary) });
+fn a_tie_of_scores_has_an_edge_only_if_the_losses_are_comparable() {
+    for (values, edges) in [(THREE, 1), ("label_smoothing_factor: [0.01, 0.03, 0.09]", 0)] {
+        let mut simulation = started(&format!("{{parameters: {{{values}}}}}\n{SCORER}"));
+        for loss in [3.0, 2.0, 1.0] {
+            let job = simulation.next().unwrap();
+            let (eval_metric, eval_loss_last) = (Some(0.5), Some(loss));
+            let summary =
+                TrainSummary { steps: 90, eval_metric, eval_loss_last, ..TrainSummary::default() };
+            let artifact = artifact(ArtifactKind::Adapter, 90);
+            simulation.report(job, Report::Finished { artifact, summary: Box::new(summary) });
+        }
+        let sweep = run(&mut simulation, |_| unreachable!("all trials have ended"));
+        assert_eq!(sweep.best(), Some(&sweep.trials[2]));
+        assert_eq!((sweep.phase, sweep.extras.edges.len()), (SweepPhase::Ended, edges), "{values}");
     }
-    let sweep = run(&mut simulation, |_| unreachable!("all trials have ended"));
-    assert_eq!(sweep.best(), Some(&sweep.trials[2]));
-    assert_eq!((sweep.phase, sweep.extras.edges.len()), (SweepPhase::Ended, 0));
 }
 
 #[test]
