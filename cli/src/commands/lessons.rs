@@ -148,7 +148,7 @@ const LESSONS: &[Lesson] = &[
     },
     Lesson {
         command: "job list",
-        flags: "watch phase mine user sweep name tag all",
+        flags: "watch phase mine user since agent sweep name tag all",
         examples: &[
             "# List the newest jobs",
             "fleetune job list",

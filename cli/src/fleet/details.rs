@@ -7,12 +7,13 @@ use fleetune_proto::{Client, ClientError};
 use fleetune_rewards::internal::sandbox_warning;
 use fleetune_scheduler::view::Evaluated;
 use fleetune_shared::internal::{
-    GroupFilter, GroupPage, Importances, JobDetails, JobLine, SweepDetails, SweepLine,
+    GroupPage, Importances, JobDetails, JobLine, SweepDetails, SweepLine,
 };
 use fleetune_shared::view::JobFilter;
 use fleetune_shared::{JobId, Notice, SweepView};
 use serde_json::{Value, json};
 
+use super::group_query::GroupQuery;
 use crate::Failure;
 use crate::output::{JobList, Mode, Output, Show, SweepList, SweepTable, add_details, job_line};
 
@@ -46,23 +47,26 @@ pub(crate) async fn show_sweep(
 /// Prints the newest sweeps. Only JSON has their trials, which released scripts read.
 pub(crate) async fn list_sweeps(
     client: &Client,
-    limit: Option<u32>,
+    query: &GroupQuery,
     output: &Output,
 ) -> Result<(), Failure> {
-    let filter = GroupFilter { limit, ..GroupFilter::default() };
+    let filter = query.request();
     if output.mode == Mode::Json {
-        return output.json(json!(client.views().whole_sweeps(&filter).await?.groups));
+        let mut page = client.views().whole_sweeps(&filter).await?;
+        query.apply(&mut page, |sweep| sweep.user.as_str());
+        return output.json(json!(page.groups));
     }
-    let page = client.views().sweeps(&filter).await?;
-    output.show(&SweepList(&page.groups))?;
+    let mut page = client.views().sweeps(&filter).await?;
+    query.apply(&mut page, |sweep| sweep.user.as_str());
+    output.show_list(&SweepList(&page.groups), query.user.is_some() && page.total == 0)?;
     note_omitted(&page, output);
     Ok(())
 }
 
 /// Says if a list of sweeps or pipelines leaves out the older ones.
 pub(crate) fn note_omitted<T>(page: &GroupPage<T>, output: &Output) {
-    if page.next.is_some() {
-        let (count, total) = (page.groups.len(), page.total);
+    let (count, total) = (page.groups.len() as u64, page.total);
+    if count < total {
         output.note(&format!("these are the newest {count} of {total}; --all lists all"));
     }
 }

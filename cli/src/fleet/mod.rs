@@ -6,6 +6,7 @@ mod details;
 mod durations;
 mod folders;
 mod follow;
+mod group_query;
 mod job_ending;
 mod job_weights;
 mod limits;
@@ -35,6 +36,7 @@ pub(crate) use folders::{SERVICE_FOLDER, bytes_in, config_folder, data_folder};
 pub(crate) use follow::{
     FollowMode, MultiJobWatch, follow, format_evaluation, format_metrics, format_step,
 };
+pub(crate) use group_query::GroupQuery;
 pub(crate) use job_ending::{describe_cancelled, describe_stopped, has_saved_step};
 pub(crate) use job_weights::{JobWeights, base_files, parse_weights, result_of};
 pub(crate) use limits::warn_of_limits;

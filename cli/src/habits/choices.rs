@@ -2,15 +2,8 @@
 
 use clap::{Arg, Command};
 
-/// Commands that share their verbs, each with the command that makes a new one.
-pub(super) const NOUNS: [(&str, &str); 6] = [
-    ("job", "submit RECIPE"),
-    ("sweep", "sweep RECIPE"),
-    ("pipeline", "pipeline FILE"),
-    ("booking", "book DURATION"),
-    ("agent", "agent --join ADDRESS"),
-    ("adapters", "submit RECIPE"),
-];
+/// Commands that share their verbs.
+pub(super) const NOUNS: [&str; 6] = ["job", "sweep", "pipeline", "booking", "agent", "adapters"];
 /// Commands that end work or delete something. A mistyped word is never corrected to one of them.
 const DESTRUCTIVE: [&str; 12] = [
     "cancel",
@@ -32,7 +25,7 @@ pub(super) fn commands(line: &Command, word: &str) -> String {
     let with_verb = |noun: &Command| {
         Some(format!("`fleetune {} {}`", noun.get_name(), noun.find_subcommand(word)?.get_name()))
     };
-    let nouns = NOUNS.iter().filter_map(|(noun, _)| line.find_subcommand(noun));
+    let nouns = NOUNS.iter().filter_map(|noun| line.find_subcommand(noun));
     let mut meant = Vec::from_iter(nouns.filter_map(with_verb));
     if meant.is_empty() {
         meant.extend(visible(line).filter_map(with_verb));
@@ -48,6 +41,14 @@ pub(super) fn commands(line: &Command, word: &str) -> String {
 
 /// Returns the hint for a word that is no verb of `noun`, whose words are `path`.
 pub(super) fn verbs(line: &Command, noun: &Command, path: &str, word: &str) -> String {
+    if let Some(verb) = word.strip_prefix("un").and_then(|verb| noun.find_subcommand(verb))
+        && let Some(flag) = verb
+            .get_arguments()
+            .filter_map(Arg::get_long)
+            .find(|it| ["undo", "remove"].contains(it))
+    {
+        return format!("use `{path} {}` with --{flag}", verb.get_name());
+    }
     if let Some(name) = harmless(noun).find(|name| is_near_miss(word, name)) {
         let verbs = Vec::from_iter(harmless(noun)).join(", ");
         return format!("did you mean `{path} {name}`? The verbs include {verbs}");
@@ -55,8 +56,6 @@ pub(super) fn verbs(line: &Command, noun: &Command, path: &str, word: &str) -> S
     let verbs = Vec::from_iter(visible(noun).map(Command::get_name)).join(", ");
     if harmless(line).any(|name| name == word) {
         format!("its verbs are {verbs}; `fleetune {word}` is a command of its own")
-    } else if let Some((_, start)) = NOUNS.iter().find(|(name, _)| *name == noun.get_name()) {
-        format!("its verbs are {verbs}; `fleetune {start}` makes a new one")
     } else {
         format!("its verbs are {verbs}")
     }

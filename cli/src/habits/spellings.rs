@@ -6,14 +6,13 @@ use std::path::Path;
 use clap::{Arg, Command};
 
 /// Words that stand for a command, in the order in which they are replaced.
-const SYNONYMS: [(&str, &str); 25] = [
+const SYNONYMS: [(&str, &str); 24] = [
     ("adapter", "adapters"),
     ("agents *", "agent"),
-    ("agents|gpus", "agent list"),
+    ("gpus", "agent list"),
     ("bookings *", "booking"),
-    ("bookings", "booking list"),
     ("jobs *", "job"),
-    ("jobs|queue", "job list"),
+    ("queue", "job list"),
     ("pipelines *", "pipeline"),
     ("pipelines", "pipeline list"),
     ("sweeps *", "sweep"),
@@ -115,7 +114,7 @@ pub(crate) fn with_aliases(command: Command) -> Command {
 fn flag_names(command: &str, arg: &Arg) -> &'static [&'static str] {
     match (command, arg.get_long().unwrap_or_default()) {
         (_, "out") if arg.get_value_names().is_some_and(|names| names == ["DIR"]) => &OUT_NAMES,
-        ("list", "phase") => &["state", "status"],
+        ("list" | "jobs", "phase") => &["state", "status"],
         ("export", "type") => &["quantize", "quantization", "quant", "outtype"],
         ("serve", "quantization") => &["quantize", "quant"],
         ("chat" | "eval" | "generate", "max-new-tokens") => &["max-tokens"],

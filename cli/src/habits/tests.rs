@@ -34,7 +34,7 @@ fn the_nouns_share_their_verbs() {
         "remove",
         "remove",
     ];
-    for ((noun, _), verbs) in NOUNS.into_iter().zip(verbs) {
+    for (noun, verbs) in NOUNS.into_iter().zip(verbs) {
         let singular = noun.trim_end_matches('s');
         for typed in [singular.to_owned(), format!("{singular}s")] {
             assert_eq!(outcome(&mut line, &format!("{typed} list")), format!("{noun} list"));
@@ -51,10 +51,6 @@ fn the_nouns_share_their_verbs() {
 fn a_released_spelling_runs_the_command_of_the_shown_one() {
     let mut line = command_line();
     for (command, arguments, released) in [
-        ("job list", "--all", "jobs --all"),
-        ("booking list", "--all", "bookings --all"),
-        ("booking cancel", "1", "booking end 1"),
-        ("agent remove", "a", "agent forget a"),
         ("chat", "23", "chat --adapter 23"),
         ("generate", "a --base m Hello there", "generate --model m --adapter a Hello there"),
         ("generate", "7 --data d --out o", "generate --model 7 --data d --out o"),
@@ -68,6 +64,39 @@ fn a_released_spelling_runs_the_command_of_the_shown_one() {
     ] {
         assert_eq!(outcome(&mut line, &format!("{command} {arguments}")), command);
         assert_eq!(outcome(&mut line, released), command);
+    }
+}
+
+#[test]
+fn a_released_command_has_its_own_help_and_the_arguments_of_the_shown_one() {
+    let mut line = command_line();
+    for (released, shown) in [
+        ("jobs", "job list"),
+        ("agents", "agent list"),
+        ("bookings", "booking list"),
+        ("booking end", "booking cancel"),
+        ("agent forget", "agent remove"),
+    ] {
+        let help = outcome(&mut line, &format!("{released} --help"));
+        assert!(help.contains(&format!("Usage: fleetune {released} ")), "{help}");
+        let unbuilt = command_line();
+        let [released, shown] = [released, shown].map(|path| {
+            path.split(' ').fold(&unbuilt, |it, word| it.find_subcommand(word).unwrap())
+        });
+        assert!(released.is_hide_set());
+        for arg in shown.get_arguments() {
+            assert!(released.get_arguments().any(|it| it.get_id() == arg.get_id()), "{arg:?}");
+        }
+    }
+}
+
+#[test]
+fn every_list_of_owned_things_filters_by_user() {
+    let mut line = command_line();
+    for noun in NOUNS.into_iter().filter(|noun| *noun != "agent") {
+        for flag in ["--mine", "--user ann"] {
+            assert_eq!(outcome(&mut line, &format!("{noun} list {flag}")), format!("{noun} list"));
+        }
     }
 }
 
@@ -90,7 +119,7 @@ fn a_mistyped_command_is_offered_no_destructive_one() {
 #[test]
 fn an_unknown_word_gets_the_choices() {
     let mut line = command_line();
-    let verbs = "its verbs are list, show, wait, cancel; `fleetune book DURATION` makes a new one";
+    let verbs = "its verbs are list, show, wait, cancel";
     assert_eq!(outcome(&mut line, "booking extend 1"), verbs);
     for text in ["agent drain a --now", "agent drain a -z"] {
         assert_eq!(outcome(&mut line, text), "`fleetune agent drain NAME` takes --undo, --json");
@@ -120,7 +149,7 @@ fn the_names_of_other_tools_work() {
 
 #[test]
 fn only_an_agent_that_starts_reads_its_variables() {
-    for (text, expected) in [("fleetune agents", false), ("fleetune agent --join a", true)] {
+    for (text, expected) in [("fleetune agent list", false), ("fleetune agent --join a", true)] {
         let args = without_synonym(text.split(' ').map(OsString::from).collect());
         let line = without_unused_variables(command_line(), &args);
         let mut flags = line.find_subcommand("agent").unwrap().get_arguments();
@@ -152,7 +181,10 @@ fn a_habit_works_or_gets_its_hint() {
     let mut line = command_line();
     for (text, expected) in [
         ("job list --all --json", "job list"),
-        ("--output json agents", "agent list"),
+        ("--output json gpus", "agent list"),
+        ("job untag 3 a", "use `fleetune job tag` with --remove"),
+        ("agent undrain a", "use `fleetune agent drain` with --undo"),
+        ("agent history a", "agent history"),
         ("--json sweeps", "sweep list"),
         ("logs 1 -f", "job logs"),
         ("status --all", "job list"),

@@ -199,6 +199,14 @@ impl Output {
         }
     }
 
+    /// Prints a list. If filters have left it empty, a table says so instead of how to add to it.
+    pub(crate) fn show_list(&self, list: &impl Show, has_no_match: bool) -> Result<(), Failure> {
+        if has_no_match && self.mode == Mode::Table {
+            return self.line("nothing matches the filters");
+        }
+        self.show(list)
+    }
+
     /// Prints a result that needs no type of its own. The arguments are as in [`Show`].
     ///
     /// `json` is called only in its mode, because JSON cannot hold a path that is not UTF-8.

@@ -1,6 +1,6 @@
 //! `fleetune booking …`.
 
-use clap::Subcommand;
+use clap::{Args, Subcommand};
 use fleetune_proto::internal::Bookings;
 use fleetune_shared::internal::BookingId;
 
@@ -15,11 +15,7 @@ use crate::output::BookingCard;
 pub(crate) enum Booking {
     List(super::bookings::Bookings),
     /// Show the machine, the device and the end of a booking, or why it waits or has ended.
-    Show {
-        /// Number of the booking
-        #[arg(value_name = "BOOKING")]
-        id: u64,
-    },
+    Show(BookingArg),
     /// Wait until a booking starts; exit with an error if it is cancelled before.
     Wait {
         /// Number of the booking
@@ -32,12 +28,18 @@ pub(crate) enum Booking {
     ///
     /// Its user and admins can do this. Programs on the GPU keep running, and count as those of
     /// its owner until you stop them.
-    #[command(aliases = ["end", "stop"])]
-    Cancel {
-        /// Number of the booking
-        #[arg(value_name = "BOOKING")]
-        id: u64,
-    },
+    #[command(alias = "stop")]
+    Cancel(BookingArg),
+    /// End a booking, as `booking cancel` does.
+    #[command(hide = true)]
+    End(BookingArg),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct BookingArg {
+    /// Number of the booking
+    #[arg(value_name = "BOOKING")]
+    id: u64,
 }
 
 impl Booking {
@@ -53,8 +55,12 @@ impl Booking {
                 let hint = format!("it still waits; `fleetune booking show {id}` says why");
                 return timeout.limit(wait, "the booking has not started", &hint).await;
             }
-            Self::Show { id } => Bookings(&context.client()?).get(BookingId(id)).await?,
-            Self::Cancel { id } => Bookings(&context.client()?).end(BookingId(id)).await?,
+            Self::Show(BookingArg { id }) => {
+                Bookings(&context.client()?).get(BookingId(id)).await?
+            }
+            Self::Cancel(BookingArg { id }) | Self::End(BookingArg { id }) => {
+                Bookings(&context.client()?).end(BookingId(id)).await?
+            }
         };
         context.output.show(&BookingCard(&booking))
     }

@@ -3,6 +3,7 @@
 use clap::Args;
 
 use crate::Failure;
+use crate::commands::options::user::UserFilter;
 use crate::context::Context;
 use crate::output::BookingList;
 
@@ -12,12 +13,16 @@ pub(crate) struct Bookings {
     /// Also list those that have ended, the latest first
     #[arg(long)]
     all: bool,
+    #[command(flatten)]
+    user: UserFilter,
 }
 
 impl Bookings {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Failure> {
         let client = context.client()?;
-        let bookings = fleetune_proto::internal::Bookings(&client).list(self.all).await?;
-        context.output.show(&BookingList(&bookings))
+        let user = self.user.name(&client).await?;
+        let mut bookings = fleetune_proto::internal::Bookings(&client).list(self.all).await?;
+        bookings.retain(|booking| user.as_ref().is_none_or(|user| *user == booking.user));
+        context.output.show_list(&BookingList(&bookings), user.is_some() && bookings.is_empty())
     }
 }

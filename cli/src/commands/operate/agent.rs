@@ -124,11 +124,16 @@ enum Action {
     /// Remove an agent that is gone; another agent can then use its name
     ///
     /// Its jobs return to the queue.
-    #[command(alias = "forget")]
-    Remove {
-        /// The agent's name
-        name: AgentName,
-    },
+    Remove(AgentArg),
+    /// Remove an agent that is gone, as `agent remove` does
+    #[command(hide = true)]
+    Forget(AgentArg),
+}
+
+#[derive(Debug, Args)]
+struct AgentArg {
+    /// The agent's name
+    name: AgentName,
 }
 
 /// GPU that an agent offers, and the agent's name and folders.
@@ -299,7 +304,7 @@ impl Agent {
                     }
                     Action::Pause { name } => pause(context, &name, true).await?,
                     Action::Resume { name } => resume(context, &name).await?,
-                    Action::Remove { name } => {
+                    Action::Remove(AgentArg { name }) | Action::Forget(AgentArg { name }) => {
                         context.client()?.forget_agent(&name).await?;
                         let text = format!(
                             "removed agent {name}; if it comes back, it joins as a new one"

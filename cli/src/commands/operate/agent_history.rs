@@ -30,6 +30,8 @@ pub(super) struct ShowAgent {
 
 #[derive(Debug, Args)]
 pub(super) struct ListHours {
+    /// Only this agent, by day, as `agent show` prints it
+    name: Option<AgentName>,
     /// First day: a date such as 2026-03-01, or an age such as 7d
     #[arg(long, value_name = "DATE|AGE", default_value = "30d", value_parser = time)]
     since: u64,
@@ -59,6 +61,10 @@ impl ShowAgent {
 
 impl ListHours {
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
+        if let Some(name) = self.name {
+            let show = ShowAgent { name, since: self.since, by: Period::Day };
+            return Box::pin(show.run(context)).await;
+        }
         let client = context.client()?;
         let query = AgentHistoryQuery { since_ms: self.since, ..AgentHistoryQuery::default() };
         let histories = agent_histories(&client, &query).await?;

@@ -10,3 +10,4 @@ pub(super) mod model;
 pub(super) mod overwrite;
 pub(super) mod prompt;
 pub(super) mod timeout;
+pub(super) mod user;

@@ -16,9 +16,10 @@ use super::publish::Publish;
 use super::pull::Pull;
 use crate::Failure;
 use crate::commands::options::length::Length;
+use crate::commands::options::user::UserFilter;
 use crate::commands::remove::Remove;
 use crate::context::Context;
-use crate::fleet::Selector;
+use crate::fleet::{Selector, matching_jobs};
 use crate::model_card::card_of_job;
 use crate::output::{AdapterCard, AdapterList, Output, PrunedList, names_vision, sanitize_line};
 use crate::recipe::{fetch_adapter, result_in};
@@ -38,6 +39,8 @@ enum Action {
     List {
         #[command(flatten)]
         length: Length,
+        #[command(flatten)]
+        user: UserFilter,
         /// List the checkpoints that pruned trials hold instead
         #[arg(long)]
         pruned: bool,
@@ -68,16 +71,25 @@ const CONFIG: &str = "adapter_config.json";
 
 impl Adapters {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Failure> {
-        match self.what.unwrap_or(Action::List { length: Length::default(), pruned: false }) {
-            Action::List { length, pruned: true } => Box::pin(list_pruned(context, length)).await,
-            Action::List { length, pruned: false } => {
+        let list =
+            Action::List { length: Length::default(), user: UserFilter::default(), pruned: false };
+        match self.what.unwrap_or(list) {
+            Action::List { length, user, pruned: true } => {
+                Box::pin(list_pruned(context, length, &user)).await
+            }
+            Action::List { length, user, pruned: false } => {
+                let client = context.client()?;
                 let stored = JobFilter {
                     limit: length.limit(context.output.mode),
+                    user: user.name(&client).await?,
                     results: true,
                     ..JobFilter::default()
                 };
-                let page = context.client()?.views().jobs(stored).await?;
-                context.output.show(&AdapterList(&page.jobs))?;
+                let is_filtered = stored.user.is_some();
+                let page = Box::pin(matching_jobs(&client, stored)).await?;
+                context
+                    .output
+                    .show_list(&AdapterList(&page.jobs), is_filtered && page.total == 0)?;
                 let more = page.total.saturating_sub(page.jobs.len() as u64);
                 if more > 0 {
                     let how = "`fleetune adapters list --limit N` lists more, `--all` all";
@@ -106,13 +118,16 @@ impl Adapters {
 }
 
 /// Lists the stored checkpoints of the newest pruned trials that the user may read.
-async fn list_pruned(context: &Context, length: Length) -> Result<(), Failure> {
+async fn list_pruned(context: &Context, length: Length, user: &UserFilter) -> Result<(), Failure> {
     let (client, output) = (context.client()?, &context.output);
     let limit = length.limit(output.mode);
-    let filter = JobFilter { phases: vec![JobPhase::Pruned], limit, ..JobFilter::default() };
-    let page = client.views().jobs(filter).await?;
+    let user = user.name(&client).await?;
+    let is_filtered = user.is_some();
+    let filter = JobFilter { phases: vec![JobPhase::Pruned], limit, user, ..JobFilter::default() };
+    let page = matching_jobs(&client, filter).await?;
     let ids: Vec<_> = page.jobs.iter().map(|job| job.id).collect();
-    output.show(&PrunedList(client.views().readable_jobs(&ids).await?))?;
+    let list = PrunedList(client.views().readable_jobs(&ids).await?);
+    output.show_list(&list, is_filtered && page.total == 0)?;
     let more = page.total.saturating_sub(ids.len() as u64);
     if more > 0 {
         output.note(&format!("{more} older pruned trials may hold more; `--all` lists them"));

@@ -6,33 +6,42 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 use fleetune_proto::Client;
 use fleetune_proto::internal::ReadsJobs;
+use fleetune_shared::AgentName;
 use fleetune_shared::internal::{Importances, JobLine, LinePage};
 use fleetune_shared::view::{JobFilter, JobPhase};
 
 use crate::Failure;
 use crate::commands::options::annotation::parse_tag;
 use crate::commands::options::length::Length;
+use crate::commands::options::user::UserFilter;
+use crate::commands::remove::cutoff;
 use crate::context::Context;
-use crate::fleet::{matching_jobs, own_user, show_jobs, sweep_name};
+use crate::fleet::{matching_jobs, show_jobs, sweep_name};
+use crate::output::{JobList, Mode, Output, now_ms};
 
 /// List jobs.
 ///
 /// It lists running jobs, waiting jobs and the last ten that ended, newest first. A table has at
 /// most 50 of each, unless you give --limit or --all. A narrow terminal gets fewer columns, and the
 /// reasons why jobs wait or failed stand below the table.
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 pub(crate) struct Jobs {
     #[command(flatten)]
     length: Length,
     /// Only jobs in this phase; may be given several times
     #[arg(long, value_name = "PHASE")]
     phase: Vec<Phase>,
-    /// Only jobs of this user
+    #[command(flatten)]
+    owner: UserFilter,
+    /// Name that `owner` resolves to.
+    #[arg(skip)]
+    user_name: Option<String>,
+    /// Only jobs submitted since a date such as 2026-03-01, or within an age such as 7d
+    #[arg(long, value_name = "DATE|AGE", value_parser = |text: &str| cutoff(text, now_ms()))]
+    since: Option<u64>,
+    /// Only jobs whose current or last attempt is on this agent
     #[arg(long, value_name = "NAME")]
-    user: Option<String>,
-    /// Only your own jobs
-    #[arg(long, alias = "me", conflicts_with = "user")]
-    mine: bool,
+    agent: Option<AgentName>,
     /// Only the trials of this sweep, or of the `last` one
     #[arg(long, value_name = "NAME")]
     sweep: Option<String>,
@@ -86,9 +95,7 @@ const WATCH_EVERY: Duration = Duration::from_secs(1);
 impl Jobs {
     pub(crate) async fn run(mut self, context: &Context) -> Result<(), Failure> {
         let client = context.client()?;
-        if self.mine {
-            self.user = Some(client.identity().await?.map_or_else(own_user, |(user, _)| user));
-        }
+        self.user_name = self.owner.name(&client).await?;
         if let Some(name) = &self.sweep {
             self.sweep = Some(sweep_name(&client, name).await?);
         }
@@ -97,7 +104,7 @@ impl Jobs {
             // An unknown sweep is an error, not an empty list.
             client.views().sweep(sweep, Importances::Omitted).await?;
         }
-        show_jobs(&client, &jobs, &context.output).await?;
+        self.show(&client, &jobs, &context.output).await?;
         if let Some(note) = note {
             context.output.note(&note);
         }
@@ -110,10 +117,45 @@ impl Jobs {
             let (jobs, _) = self.list(&client, context).await?;
             if jobs != shown {
                 context.output.clear_screen();
-                show_jobs(&client, &jobs, &context.output).await?;
+                self.show(&client, &jobs, &context.output).await?;
                 shown = jobs;
             }
         }
+    }
+
+    async fn show(
+        &self,
+        client: &Client,
+        jobs: &[JobLine],
+        output: &Output,
+    ) -> Result<(), Failure> {
+        if output.mode == Mode::Json {
+            return show_jobs(client, jobs, output).await;
+        }
+        let is_filtered = self.is_selection() || self.user_name.is_some();
+        output.show_list(&JobList::new(jobs), is_filtered && jobs.is_empty())
+    }
+
+    /// Returns whether a filter other than the user's is given.
+    fn is_selection(&self) -> bool {
+        self.sweep.is_some()
+            || self.name.is_some()
+            || self.since.is_some()
+            || self.agent.is_some()
+            || !self.tags.is_empty()
+            || !self.phase.is_empty()
+    }
+
+    /// Returns whether only stopped jobs are wanted of those that the coordinator calls succeeded.
+    fn omits_completed(&self) -> bool {
+        self.phase.contains(&Phase::Stopped) && !self.phase.contains(&Phase::Succeeded)
+    }
+
+    /// Returns whether a job passes the filters that the coordinator lacks.
+    fn passes(&self, job: &JobLine) -> bool {
+        (!self.omits_completed() || job.stopped || job.phase != JobPhase::Succeeded)
+            && self.since.is_none_or(|since| job.submitted_ms >= since)
+            && (self.agent.is_none() || self.agent == job.agent)
     }
 
     /// Returns the jobs, and a note about those that are left out.
@@ -136,14 +178,14 @@ impl Jobs {
         Ok((jobs, note(&left_out)))
     }
 
-    /// Returns the jobs of a filter. To the coordinator, a stopped job has succeeded.
+    /// Returns the jobs of a filter that [`Self::passes`] accepts.
     async fn page(&self, client: &Client, mut filter: JobFilter) -> Result<LinePage, Failure> {
-        if !self.phase.contains(&Phase::Stopped) || self.phase.contains(&Phase::Succeeded) {
+        if !self.omits_completed() && self.since.is_none() && self.agent.is_none() {
             return matching_jobs(client, filter).await;
         }
         let limit = filter.limit.take().map_or(usize::MAX, |limit| limit as usize);
         let mut page = matching_jobs(client, filter).await?;
-        page.jobs.retain(|job| job.stopped || job.phase != JobPhase::Succeeded);
+        page.jobs.retain(|job| self.passes(job));
         page.total = page.jobs.len() as u64;
         page.jobs.truncate(limit);
         Ok(page)
@@ -155,14 +197,13 @@ impl Jobs {
         let part = |phases: &[JobPhase], limit| JobFilter {
             phases: phases.to_vec(),
             limit,
-            user: self.user.clone(),
+            user: self.user_name.clone(),
             sweep: self.sweep.clone(),
             name: self.name.clone(),
             tags: self.tags.clone(),
             ..JobFilter::default()
         };
-        let is_selection = self.sweep.is_some() || self.name.is_some() || !self.tags.is_empty();
-        if !self.phase.is_empty() || self.length.all || is_selection {
+        if self.length.all || self.is_selection() {
             let phases: Vec<JobPhase> = self.phase.iter().map(|phase| (*phase).into()).collect();
             return vec![("", part(&phases, limit))];
         }
@@ -199,6 +240,17 @@ mod tests {
     use super::*;
 
     #[test]
+    fn jobs_are_filtered_by_time_and_agent() {
+        let named = |name: &str| AgentName::try_from(name.to_owned()).ok();
+        let mut job = JobLine::from(&crate::output::tests::views::jobs()[0]);
+        job.submitted_ms = 5;
+        job.agent = named("ws1");
+        let passes = |since, agent| Jobs { since, agent, ..Jobs::default() }.passes(&job);
+        assert!(passes(None, None) && passes(Some(5), named("ws1")));
+        assert!(!passes(Some(6), None) && !passes(None, named("ws2")));
+    }
+
+    #[test]
     fn omitted_jobs_are_counted() {
         assert_eq!(note(&[(0, " running"), (0, " ended")]), None);
         let text = note(&[(0, " running"), (950, " waiting"), (51_990, " ended")]).unwrap();
@@ -208,14 +260,9 @@ mod tests {
     #[test]
     fn unfinished_jobs_are_listed_first_by_default() {
         let jobs = |phase: &[Phase], all, limit| Jobs {
-            watch: false,
-            user: None,
-            mine: false,
-            sweep: None,
-            name: None,
-            tags: Vec::new(),
             length: Length { all, limit },
             phase: phase.to_vec(),
+            ..Jobs::default()
         };
         let limits = |jobs: Jobs, limit| -> Vec<_> {
             jobs.groups(limit).into_iter().map(|(_, f)| (f.phases.len(), f.limit)).collect()

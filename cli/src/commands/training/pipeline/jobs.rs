@@ -8,7 +8,7 @@ use fleetune_shared::{JobSelection, PipelinePhase, StagePhase, job_ranges};
 
 use crate::Failure;
 use crate::commands::remove::remove;
-use crate::output::Output;
+use crate::output::{Output, sanitize_line};
 
 /// Returns the jobs and trials of the stages that were not reused, oldest first.
 pub(super) async fn started_by(
@@ -37,6 +37,19 @@ pub(super) async fn started_by(
     }
     jobs.sort_by_key(|job| job.id);
     Ok(jobs)
+}
+
+/// Names the reused stages, each with the command that prints its log.
+pub(super) fn note_reused(pipeline: &PipelineDetails, output: &Output) {
+    for stage in pipeline.stages.iter().filter(|stage| stage.phase == StagePhase::Reused) {
+        let command = match (&stage.sweep, stage.job) {
+            (Some(sweep), _) => format!("sweep logs {sweep}"),
+            (None, Some(job)) => format!("job logs {job}"),
+            (None, None) => format!("pipeline show {}", pipeline.name),
+        };
+        let note = format!("stage {} was reused; see `fleetune {command}`", stage.name);
+        output.note(&sanitize_line(&note));
+    }
 }
 
 /// Returns whether a job is a stage of a pipeline, or a trial of one.

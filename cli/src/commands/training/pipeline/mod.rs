@@ -13,16 +13,16 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use fleetune_proto::Client;
 use fleetune_proto::internal::ReadsJobs;
-use fleetune_shared::internal::GroupFilter;
 use fleetune_shared::{PipelinePhase, StagePhase, Submission};
 
 use crate::Failure;
 use crate::commands::job_log::LogArgs;
 use crate::commands::options::length::Length;
 use crate::commands::options::timeout::Timeout;
+use crate::commands::options::user::UserFilter;
 use crate::commands::submission::{StepLines, Submitter, TrainingArgs};
 use crate::context::{Context, until_next_poll};
-use crate::fleet::{note_omitted, pipeline_name};
+use crate::fleet::{GroupQuery, note_omitted, pipeline_name};
 use crate::output::{Output, sanitize_line};
 use file::PipelineFile;
 use report::{PipelineCard, PipelineList};
@@ -76,6 +76,8 @@ enum PipelineAction {
     List {
         #[command(flatten)]
         length: Length,
+        #[command(flatten)]
+        user: UserFilter,
     },
     /// Show the stages of a pipeline
     Show {
@@ -124,11 +126,13 @@ impl PipelineAction {
     async fn run(self, context: &Context) -> Result<(), Failure> {
         let (client, output) = (context.client()?, &context.output);
         let name = match self {
-            Self::List { length } => {
-                let limit = length.limit(output.mode);
-                let filter = GroupFilter { limit, ..GroupFilter::default() };
-                let page = client.views().pipelines(&filter).await?;
-                output.show(&PipelineList(&page.groups))?;
+            Self::List { length, user } => {
+                let user = user.name(&client).await?;
+                let query = GroupQuery { user, limit: length.limit(output.mode) };
+                let mut page = client.views().pipelines(&query.request()).await?;
+                query.apply(&mut page, |pipeline| pipeline.user.as_str());
+                let has_no_match = query.user.is_some() && page.total == 0;
+                output.show_list(&PipelineList(&page.groups), has_no_match)?;
                 note_omitted(&page, output);
                 return Ok(());
             }
@@ -138,6 +142,7 @@ impl PipelineAction {
                 let pipeline = client.views().pipeline(&name).await?;
                 log.print_all(&client, &jobs::started_by(&client, &pipeline).await?, output)
                     .await?;
+                jobs::note_reused(&pipeline, output);
                 if follow {
                     Box::pin(wait_for(&client, &name, true, output)).await?;
                 }

@@ -29,10 +29,12 @@ use crate::Failure;
 use crate::commands::job_log::LogArgs;
 use crate::commands::options::length::Length;
 use crate::commands::options::timeout::Timeout;
+use crate::commands::options::user::UserFilter;
 use crate::commands::submission::{StepLines, Submitter, TrainingArgs};
 use crate::context::{Context, until_next_poll};
 use crate::fleet::{
-    add_losses, is_foreign, list_sweeps, show_sweep, show_sweeps, sweep_jobs, sweep_name,
+    GroupQuery, add_losses, is_foreign, list_sweeps, show_sweep, show_sweeps, sweep_jobs,
+    sweep_name,
 };
 use crate::hub::ModelFiles;
 use crate::output::{
@@ -84,6 +86,8 @@ enum SweepAction {
     List {
         #[command(flatten)]
         length: Length,
+        #[command(flatten)]
+        user: UserFilter,
     },
     /// Show a sweep's trials, best first
     Show {
@@ -289,8 +293,10 @@ impl SweepAction {
             }
         }
         let (name, change) = match self {
-            Self::List { length } => {
-                return list_sweeps(&client, length.limit(output.mode), output).await;
+            Self::List { length, user } => {
+                let user = user.name(&client).await?;
+                let query = GroupQuery { user, limit: length.limit(output.mode) };
+                return list_sweeps(&client, &query, output).await;
             }
             Self::Show { name } => {
                 return show_sweep(&client, &table(&client, &name).await?, output).await;

@@ -1,6 +1,7 @@
 //! `fleetune job resume`.
 
 use clap::Args;
+use fleetune_proto::ErrorCode;
 use fleetune_proto::internal::ReadsJobs;
 use fleetune_shared::JobSpec;
 use fleetune_shared::internal::JobLine;
@@ -48,6 +49,7 @@ impl Resume {
         let ids = self.jobs.own_unrepeated(&client, output, is_unfinished).await?;
         let resume = async |id| {
             let job = client.views().job(id).await?;
+            refuse_stopping(&JobLine::from(&job))?;
             let (mut submitter, mut spec) = (Submitter::new(send, output), None);
             if is_changed {
                 let changed = submitter.repeated(context, &job, &changes, &self.args).await?;
@@ -79,6 +81,15 @@ impl Resume {
             Err(_) => output.show(&submitted).and(outcome),
         }
     }
+}
+
+/// Refuses a job that was told to stop and has not ended yet.
+fn refuse_stopping(job: &JobLine) -> Result<(), Failure> {
+    if !job.stopped || job.phase.is_final() {
+        return Ok(());
+    }
+    Err(Failure::new(ErrorCode::Invalid.as_str(), format!("job {} is still stopping", job.id))
+        .hint(format!("run `fleetune job wait {}`, then resume it", job.id)))
 }
 
 /// Returns whether a trial has ended with a checkpoint, and not by the decision of its sweep.
