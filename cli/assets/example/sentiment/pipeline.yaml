@@ -40,12 +40,13 @@ stages:
       r: 16
       max_length: 128
       learning_rate: 3e-4
-      num_train_epochs: 3
+      num_train_epochs: 1
       per_device_train_batch_size: 8
       test_split_size: 64
       split_seed: 42
       scorers: *sentiment
-      eval_strategy: epoch
+      eval_strategy: steps
+      eval_steps: 8
       eval_do_sample: true
       eval_max_new_tokens: *tokens
-      sweep: {parameters: {beta: [0.05, 0.15, 0.5]}}
+      sweep: {parameters: {beta: [0.05, 0.5, 5]}}
