@@ -54,10 +54,17 @@ pub(super) fn verbs(line: &Command, noun: &Command, path: &str, word: &str) -> S
         return format!("did you mean `{path} {name}`? The verbs include {verbs}");
     }
     let verbs = Vec::from_iter(visible(noun).map(Command::get_name)).join(", ");
+    // These nouns have no verb that starts one.
+    let start = match noun.get_name() {
+        "booking" => "; `fleetune book DURATION` books more time, as a new booking",
+        "pipeline" => "; `fleetune pipeline FILE` runs the stages that have no result yet",
+        "sweep" => "; `fleetune sweep RECIPE` starts a sweep",
+        _ => "",
+    };
     if harmless(line).any(|name| name == word) {
-        format!("its verbs are {verbs}; `fleetune {word}` is a command of its own")
+        format!("its verbs are {verbs}{start}; `fleetune {word}` is a command of its own")
     } else {
-        format!("its verbs are {verbs}")
+        format!("its verbs are {verbs}{start}")
     }
 }
 

@@ -119,8 +119,15 @@ fn a_mistyped_command_is_offered_no_destructive_one() {
 #[test]
 fn an_unknown_word_gets_the_choices() {
     let mut line = command_line();
-    let verbs = "its verbs are list, show, wait, cancel";
-    assert_eq!(outcome(&mut line, "booking extend 1"), verbs);
+    for (text, end) in [
+        ("booking extend 1 1h", "; `fleetune book DURATION` books more time, as a new booking"),
+        ("pipeline resume p", "; `fleetune pipeline FILE` runs the stages that have no result yet"),
+        ("sweep run --wait r", "; `fleetune sweep RECIPE` starts a sweep"),
+        ("job pause 1", ", explain, remove"),
+    ] {
+        let hint = outcome(&mut line, text);
+        assert!(hint.starts_with("its verbs are list, show, ") && hint.ends_with(end), "{hint}");
+    }
     for text in ["agent drain a --now", "agent drain a -z"] {
         assert_eq!(outcome(&mut line, text), "`fleetune agent drain NAME` takes --undo, --json");
     }
