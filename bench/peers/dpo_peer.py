@@ -18,8 +18,8 @@ datasets, peft, pyarrow, torch, transformers, trl = map(
     import_module, ("datasets", "peft", "pyarrow", "torch", "transformers", "trl")
 )
 
-SAMPLES = 4
-PROMPTS_AT_ONCE = 8
+SAMPLES = 2
+PROMPTS_AT_ONCE = 16
 SHARED_KEYS = ("learning_rate", "num_train_epochs", "per_device_train_batch_size", "max_length", "train_sampling_strategy")
 
 
