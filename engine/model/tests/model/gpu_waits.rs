@@ -31,7 +31,7 @@ fn write_repeated(from: &Path, times: usize, to: &Path) {
     for (key, value) in config.pointer_mut(place).unwrap().as_object_mut().unwrap() {
         let copies = |block: usize| (0..times).map(move |copy| block + copy * blocks);
         *value = match (key.as_str(), &*value) {
-            ("num_hidden_layers", _) => (times * blocks).into(),
+            ("num_hidden_layers" | "n_layer", _) => (times * blocks).into(),
             ("hybrid_override_pattern", Value::String(pattern)) => pattern.repeat(times).into(),
             ("layer_types" | "layers_block_type" | "no_rope_layers", Value::Array(all)) => {
                 vec![&all[..]; times].concat().into()

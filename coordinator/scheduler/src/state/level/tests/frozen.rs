@@ -167,6 +167,10 @@ fn additions_to_the_source_fail_until_they_have_their_level() {
         assert!(found.contains(&format!("is new: add {pattern:?}")), "{pattern}: {found}");
     }
     assume(&[&patterns]);
+    // A kind of reward is a kind of scorer too.
+    let scorer = "recipe.scorers=probe";
+    assert!(faults(&schema).contains(&format!("is new: add {scorer:?}")));
+    assume(&[&[&patterns[..], &[scorer]].concat()]);
     assert_eq!(faults(&schema), "");
 
     assume(&[&["model.probe", "recipe.seed"]]);
