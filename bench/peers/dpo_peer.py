@@ -59,7 +59,7 @@ def train(out: Path) -> None:
 
 
 def sample(model: Any, tokenizer: Any, prompts: list[str], tokens: int) -> tuple[list[str], Any]:
-    """Returns SAMPLES texts for each prompt by the adapter `policy`, and their log-ratios to SFT in nats."""
+    """Returns SAMPLES texts for each prompt by the adapter `policy`, and their KL divergences from SFT in nats."""
     inputs, end = tokenizer(prompts, return_tensors="pt", padding=True), tokenizer.eos_token_id
     options = {"do_sample": True, "temperature": 1.0, "top_k": 0, "top_p": 1.0, "eos_token_id": end, "pad_token_id": end}
     model.set_adapter("policy")
@@ -72,10 +72,12 @@ def sample(model: Any, tokenizer: Any, prompts: list[str], tokens: int) -> tuple
     def log_probabilities(adapter: str) -> Any:
         model.set_adapter(adapter)
         logits = model(ids, attention_mask=mask, position_ids=(mask.cumsum(1) - 1).clamp(min=0)).logits
-        of_tokens = logits[:, start - 1 : -1].log_softmax(-1).gather(2, ids[:, start:, None]).squeeze(2)
-        return (of_tokens * is_sampled).sum(1)
+        return logits[:, start - 1 : -1].log_softmax(-1)
 
-    return tokenizer.batch_decode(ids, skip_special_tokens=True), log_probabilities("policy") - log_probabilities("default")
+    # The exact divergence at each position has the mean of the sampled token's log-ratio, and less variance.
+    policy = log_probabilities("policy")
+    divergences = (policy.exp() * (policy - log_probabilities("default"))).sum(-1)
+    return tokenizer.batch_decode(ids, skip_special_tokens=True), (divergences * is_sampled).sum(1)
 
 
 def score(out: Path) -> None:
@@ -92,11 +94,11 @@ def score(out: Path) -> None:
         for first in range(0, len(run["prompts"]), PROMPTS_AT_ONCE):
             torch.manual_seed(first)
             prompts = run["prompts"][first : first + PROMPTS_AT_ONCE]
-            texts, ratios = sample(model, tokenizer, prompts, run["recipe"]["eval_max_new_tokens"])
+            texts, divergences = sample(model, tokenizer, prompts, run["recipe"]["eval_max_new_tokens"])
             labels = classify(texts, batch_size=len(texts), truncation=True, max_length=classify.model.config.max_position_embeddings)
             rewards = torch.tensor([it["score"] for of_text in labels for it in of_text if it["label"] == "POSITIVE"])
             scores[name]["texts"] += texts
-            for key, values in (("reward", rewards), ("kl", ratios)):
+            for key, values in (("reward", rewards), ("kl", divergences)):
                 scores[name][key] += values.view(-1, SAMPLES).mean(1).tolist()
     (out / "scores.json").write_text(json.dumps(scores))
 
