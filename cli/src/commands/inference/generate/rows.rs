@@ -180,7 +180,8 @@ impl Generate {
 
     async fn submit(&self, context: &Context) -> Result<(), Failure> {
         let (rows, output) = (&self.rows, &context.output);
-        let run = rows.resolve(&self.recipe(context, ModelFiles::ListedWeights).await?)?;
+        let disk = Box::pin(self.recipe(context, ModelFiles::ListedWeights)).await?;
+        let run = rows.resolve(&disk)?;
         run.announce(output);
         let (send, sweep_keys) = (&rows.args.send, rows.set.changes()?.listed());
         let mut submitter = Submitter::new(send, output);
