@@ -198,7 +198,7 @@ impl Estimate {
         setting: TorchSetting,
     ) -> Result<(Sizer, Option<String>), Failure> {
         let fallback = model.fallback(setting).filter(|_| self.runtime.is_none());
-        let mut check = |sizer: &Sizer| -> Result<(), Failure> {
+        let mut check = |sizer: &Sizer| -> Result<Recipe, Failure> {
             if self.keys.is_gptq() && matches!(sizer, Sizer::Fleetune { .. }) {
                 return Err(Failure::usage("--quantization gptq requires --runtime hf"));
             }
@@ -206,16 +206,17 @@ impl Estimate {
             let given = disk.file.clone();
             let recipe = self.recipe_of(disk, sizer);
             disk.file = given;
-            sizer.prepare(recipe?)?;
-            Ok(())
+            Ok(sizer.prepare(recipe?)?)
         };
         let chosen = model.sizer(self.runtime, device, setting);
-        let chosen = chosen.and_then(|it| check(&it.0).map(|()| it));
+        let chosen = chosen.and_then(|it| check(&it.0).map(|_| it));
         if let (Err(Failure::Error(why)), Some(sizer)) = (&chosen, fallback)
-            && check(&sizer).is_ok()
+            && let Ok(recipe) = check(&sizer)
         {
             let note = format!("{}; sized with `--runtime hf` instead", why.message);
-            return Ok((sizer, Some(note)));
+            // The warning already says why Fleetune's runtime refuses such rows.
+            let note = length_warning(&sizer, &recipe).is_none().then_some(note);
+            return Ok((sizer, note));
         }
         chosen
     }

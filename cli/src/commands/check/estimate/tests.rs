@@ -165,6 +165,18 @@ fn runs_of_newly_trained_families_are_still_sized_if_the_engine_refuses_them() {
 }
 
 #[test]
+fn no_note_repeats_the_warning_about_learned_positions() {
+    for (name, has_note) in [("gpt2", false), ("pythia-410m", true)] {
+        let words = ["estimate", "--model", name, "--seq", "4096"];
+        let estimate = Line::try_parse_from(words).unwrap().estimate;
+        let (mut disk, model) = estimate.source(&Context::local()).unwrap();
+        let setting = estimate.setting(&[]);
+        let (_, note) = estimate.sizer(&mut disk, model, Device::Cuda, setting).unwrap();
+        assert_eq!(note.is_some(), has_note, "{name}");
+    }
+}
+
+#[test]
 fn rows_beyond_learned_positions_get_a_warning() {
     let warning = |flags: &str| {
         let (sizer, recipe) = sized(flags).unwrap();
