@@ -46,7 +46,9 @@ impl TrainedPart {
             )
         };
         let parameters = match (&adapter, &recipe.method) {
-            (Some(config), _) => adapter_parameters(config, spec)?,
+            (Some(config), _) => {
+                parameters_without(config, spec, |name| rewards && name == "lm_head.bias")?
+            }
             (None, Method::Freeze(freeze)) => in_place(selected_tensors(spec, freeze)?),
             (None, _) => in_place(spec.trainable_tensors()),
         };
@@ -84,6 +86,15 @@ pub(crate) fn without_score(mut config: AdapterConfig) -> AdapterConfig {
 
 /// Counts the parameters of an adapter's layers and of the tensors that it copies from the base.
 pub(crate) fn adapter_parameters(config: &AdapterConfig, spec: &ModelSpec) -> Result<u64> {
+    parameters_without(config, spec, |_| false)
+}
+
+/// Counts as [`adapter_parameters`], but skips the copies of unused tensors.
+fn parameters_without(
+    config: &AdapterConfig,
+    spec: &ModelSpec,
+    is_unused: impl Fn(&str) -> bool,
+) -> Result<u64> {
     let config = config.resolved(spec).map_err(|error| EngineError::input(error.to_string()))?;
     let config = without_score(config);
     let layout = config.layout(spec).map_err(|error| EngineError::input(error.to_string()))?;
@@ -96,11 +107,26 @@ pub(crate) fn adapter_parameters(config: &AdapterConfig, spec: &ModelSpec) -> Re
         config.saves_module(module) || (tensor == "bias" && trains_bias)
     };
     let untied = ModelSpec { tie_word_embeddings: false, ..spec.clone() };
-    let tensors = expected_tensors(&untied).into_iter();
+    let tensors = expected_tensors(&untied).into_iter().filter(|(name, _)| !is_unused(name));
     let copies = tensors.filter(|(name, _)| name.rsplit_once('.').is_some_and(is_copied));
     Ok(layout.parameters - layout.copied + elements(copies))
 }
 
 fn elements(tensors: impl Iterator<Item = (String, Vec<usize>)>) -> u64 {
     tensors.map(|(_, shape)| shape.iter().product::<usize>() as u64).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reward_adapter_counts_its_score_and_no_bias_of_the_head() {
+        let spec = ModelSpec::from_hf_config(r#"{"model_type": "phi"}"#).unwrap();
+        let [sft, reward] = ["sft", "reward"].map(|task| {
+            let keys = format!("model_name_or_path: m\ndataset_name: d\nbias: all\ntask: {task}");
+            TrainedPart::of(&Recipe::read(&keys).unwrap(), &spec, None).unwrap().parameters
+        });
+        assert_eq!(reward, sft - 51_200 + 2048);
+    }
 }

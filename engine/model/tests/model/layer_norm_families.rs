@@ -138,6 +138,21 @@ fn only_a_reward_adapter_may_lack_the_bias_of_the_head() {
 }
 
 #[test]
+fn a_reward_adapter_saves_no_bias_of_the_head() {
+    let mut model = random("phi", Quantization::Float32);
+    let mut config = AdapterConfig { bias: LoraBias::All, ..lora(&[]) };
+    attach(&mut model, &config);
+    model.add_score_head(None, 1).unwrap();
+    config.task_type = Some("SEQ_CLS".into());
+    config.modules_to_save = Some(vec!["score".into()]);
+    let out = tempfile::tempdir().unwrap();
+    save_adapter(out.path(), &model, &config).unwrap();
+    let loaded = adapter::load(out.path()).unwrap();
+    let is_saved = |tensor: &str| loaded.saved_modules().any(|(name, _)| name == tensor);
+    assert_eq!(["model.final_layernorm.bias", "lm_head.bias"].map(is_saved), [true, false]);
+}
+
+#[test]
 fn a_head_with_a_bias_keeps_its_vocabulary() {
     let mut model = random("phi", Quantization::Float32);
     let adapter = with_three_more_tokens(&model, true);
