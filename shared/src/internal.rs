@@ -25,6 +25,7 @@ pub use crate::job::training_job;
 pub use crate::job_evaluation::JobEvaluation;
 pub use crate::job_folder::encoder_beside;
 pub use crate::lent_hours::{LentHours, LentPeriod, ZoneOffset};
+pub use crate::loss_scale::LossScale;
 pub use crate::main_score::MainScore;
 pub use crate::open_view::{
     AgentDetails, AgentExtras, ChosenBy, EdgeSide, JobDetails, JobExtras, JobLine, JobRetention,

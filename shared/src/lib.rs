@@ -46,6 +46,7 @@ mod lent_hours;
 mod limits;
 mod loop_start;
 mod loop_view;
+mod loss_scale;
 mod main_score;
 mod model_merge;
 mod open_view;

@@ -2,9 +2,9 @@
 
 use std::cmp::Ordering;
 
+use crate::loss_scale::LossScale;
 use crate::open_view::{SweepDetails, SweepExtras};
 use crate::recipe::SweepGoal;
-use crate::recipe::keys::Fact;
 use crate::seed_mean::{SeedMean, TrialGroup};
 use crate::sweep::{RungResult, SweepView, TrialView, final_result};
 
@@ -171,11 +171,9 @@ fn tie_break(trials: &[TrialView], best: &Contender, next: &Contender) -> Option
         return None;
     }
     let job = trials[next.trial].job?;
-    let (ours, theirs) = (&trials[best.trial].values, &trials[next.trial].values);
-    let mut keys = ours.keys().chain(theirs.keys());
-    let loss_key = keys.find(|key| Fact::Loss.holds_for(key) && ours.get(*key) != theirs.get(*key));
+    let scale = |it: &Contender| LossScale::of(&trials[it.trial].values);
     Some(match best.result.eval_loss.zip(next.result.eval_loss) {
-        Some((own, other)) if own != other => match loss_key {
+        Some((own, other)) if own != other => match scale(best).difference(&scale(next)) {
             Some(key) => format!(
                 "tied with job {job}; the order is arbitrary, because `{key}` changes the loss"
             ),

@@ -2,8 +2,10 @@
 //!
 //! It decides both where a grid grows and what an ended sweep says.
 
-use fleetune_shared::internal::{EdgeSide, recipe_of_sweep};
-use fleetune_shared::recipe::keys::{Fact, Key, Topic};
+use std::collections::BTreeMap;
+
+use fleetune_shared::internal::{EdgeSide, LossScale, recipe_of_sweep};
+use fleetune_shared::recipe::keys::{Key, Topic};
 use fleetune_shared::recipe::{SweepRange, SweepValues};
 use serde_json::{Value, json};
 
@@ -47,16 +49,16 @@ pub(super) fn edges(state: &State, sweep: &Sweep, search: &Search) -> Vec<Edge> 
     let lower_rate = || Vec::from_iter(below_harmful_rates(state, sweep, search));
     let Some(best) = contenders.first() else { return lower_rate() };
     let winner = &sweep.trials[best.trial];
-    let wins_alone = |key: &str| {
-        // The loss breaks a tie of scores, but says nothing about a key that changes its scale.
-        let equal = contenders.iter().filter(|it| {
-            it.result.compare(&best.result, search.goal).is_eq()
-                || (Fact::Loss.holds_for(key) && it.result.value == best.result.value)
-        });
-        equal
-            .map(|it| sweep.trials[it.trial].values.get(key))
-            .all(|it| it == winner.values.get(key))
-    };
+    // Of the trials with the best score, each scale of the loss has its own winners.
+    let (mut best_of_scale, mut unbeaten) = (BTreeMap::new(), Vec::new());
+    for tied in contenders.iter().take_while(|it| it.result.value == best.result.value) {
+        let values = &sweep.trials[tied.trial].values;
+        let first = best_of_scale.entry(LossScale::of(values)).or_insert(tied.result);
+        if tied.result.compare(first, search.goal).is_eq() {
+            unbeaten.push(values);
+        }
+    }
+    let wins_alone = |key: &str| unbeaten.iter().all(|it| it.get(key) == winner.values.get(key));
     if !wins_alone(RATE) && was_best_at_start(state, winner) {
         return lower_rate();
     }

@@ -144,10 +144,17 @@ fn a_tie_or_a_trial_without_a_value_ends_growth() {
 
 #[test]
 fn a_tie_of_scores_has_an_edge_only_if_the_losses_are_comparable() {
-    for (values, edges) in [(THREE, 1), ("label_smoothing_factor: [0.01, 0.03, 0.09]", 0)] {
+    let scales = "label_smoothing_factor: [0.01, 0.03, 0.09]";
+    let both = format!("label_smoothing_factor: [0.01, 0.03], {THREE}");
+    for (values, losses, edges) in [
+        (THREE, &[3.0, 2.0, 1.0][..], 1),
+        (scales, &[3.0, 2.0, 1.0][..], 0),
+        (&*both, &[3.0, 2.0, 1.0, 6.0, 5.0, 4.0][..], 1),
+        (&*both, &[3.0, 2.0, 1.0, 6.0, 4.0, 5.0][..], 0),
+    ] {
         let mut simulation = Simulation::current(0);
         simulation.begin(&format!("{{parameters: {{{values}}}}}\n{SCORER}"));
-        for loss in [3.0, 2.0, 1.0] {
+        for &loss in losses {
             let job = simulation.next().unwrap();
             let (eval_metric, eval_loss_last) = (Some(0.5), Some(loss));
             let summary =
