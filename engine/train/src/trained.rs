@@ -4,10 +4,11 @@ use std::path::Path;
 
 use fleetune_model::internal::SCORE_MODULES;
 use fleetune_model::{adapter, expected_tensors, selected_tensors, unmatched_patterns};
+use fleetune_shared::internal::trains_bias;
 use fleetune_shared::internal::vision::{HasVision, TowerParts, TowerTraining, text_method};
 use fleetune_shared::model_spec::HEAD_MODULE;
 use fleetune_shared::peft::UnmatchedName;
-use fleetune_shared::recipe::{LoraBias, Method, Objective};
+use fleetune_shared::recipe::{Method, Objective};
 use fleetune_shared::{AdapterConfig, ModelSpec, Recipe};
 
 use crate::{EngineError, Result};
@@ -99,12 +100,8 @@ fn parameters_without(
     let config = without_score(config);
     let layout = config.layout(spec).map_err(|error| EngineError::input(error.to_string()))?;
     let is_copied = |(module, tensor): (&str, &str)| {
-        let trains_bias = match config.bias {
-            LoraBias::None => false,
-            LoraBias::All => true,
-            LoraBias::LoraOnly => layout.modules.iter().any(|adapted| adapted.name == module),
-        };
-        config.saves_module(module) || (tensor == "bias" && trains_bias)
+        let is_adapted = || layout.modules.iter().any(|adapted| adapted.name == module);
+        config.saves_module(module) || (tensor == "bias" && trains_bias(&config, is_adapted))
     };
     let untied = ModelSpec { tie_word_embeddings: false, ..spec.clone() };
     let tensors = expected_tensors(&untied).into_iter().filter(|(name, _)| !is_unused(name));

@@ -1,6 +1,6 @@
 //! Tensors of a base that an adapter trains in full.
 
-use fleetune_spec::recipe::LoraBias;
+use fleetune_spec::internal::trains_bias;
 use fleetune_spec::{AdapterConfig, ModelSpec};
 
 /// Returns the key that makes an adapter train a copy of the tensor `name`. `adapted` tells whether
@@ -14,8 +14,7 @@ pub(super) fn copying_key(
     if config.saves_module(module) {
         return Some("modules_to_save");
     }
-    let has_bias = config.bias == LoraBias::All || config.bias == LoraBias::LoraOnly && adapted;
-    (tensor == "bias" && has_bias).then_some("bias")
+    (tensor == "bias" && trains_bias(config, || adapted)).then_some("bias")
 }
 
 /// Returns the name, the shape and the [`copying_key`] of all copies.

@@ -40,6 +40,16 @@ pub struct AdapterLayout {
     pub saved_per_token: u64,
 }
 
+/// Returns whether the key `bias` trains the bias of a module, which `is_adapted` if it has a layer
+/// of the adapter.
+pub fn trains_bias(config: &AdapterConfig, is_adapted: impl FnOnce() -> bool) -> bool {
+    match config.bias {
+        LoraBias::None => false,
+        LoraBias::All => true,
+        LoraBias::LoraOnly => is_adapted(),
+    }
+}
+
 impl AdapterConfig {
     /// Checks that every module name in this configuration exists in `model` or is a linear layer
     /// of another family. PEFT ignores unknown names.
@@ -211,12 +221,10 @@ impl AdapterConfig {
     /// Returns the number of parameters of trainable biases. Those of experts have other names, so PEFT
     /// never trains them.
     fn biases(&self, model: &ModelSpec, adapted: &[AdaptedModule]) -> Result<u64, TargetError> {
-        let is_trainable = |module: &ModuleSpec| match self.bias {
+        let is_trainable = |module: &ModuleSpec| {
             // These count among the fully trained modules.
-            _ if is_savable(module) && self.saves_module(&module.name) => false,
-            LoraBias::None => false,
-            LoraBias::All => true,
-            LoraBias::LoraOnly => adapted.iter().any(|other| other.name == module.name),
+            let is_saved = is_savable(module) && self.saves_module(&module.name);
+            !is_saved && trains_bias(self, || adapted.iter().any(|other| other.name == module.name))
         };
         let mut sum = 0;
         for module in model.live_graph().modules.iter().filter(|it| it.bias && is_trainable(it)) {

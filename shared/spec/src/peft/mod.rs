@@ -7,7 +7,7 @@
 
 mod config;
 mod kinds;
-mod layout;
+pub(crate) mod layout;
 mod limits;
 mod lint;
 mod recipe;
