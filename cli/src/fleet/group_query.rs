@@ -2,6 +2,8 @@
 
 use fleetune_shared::internal::{GroupFilter, GroupPage};
 
+use super::listing::keep_first;
+
 /// Selection of the newest sweeps or pipelines.
 pub(crate) struct GroupQuery {
     pub(crate) user: Option<String>,
@@ -17,9 +19,7 @@ impl GroupQuery {
     /// Keeps the user's newest groups.
     pub(crate) fn apply<T>(&self, page: &mut GroupPage<T>, user_of: impl Fn(&T) -> &str) {
         let Some(user) = self.user.as_deref() else { return };
-        page.groups.retain(|group| user_of(group) == user);
-        page.total = page.groups.len() as u64;
-        page.groups.truncate(self.limit.map_or(usize::MAX, |limit| limit as usize));
+        page.total = keep_first(&mut page.groups, self.limit, |group| user_of(group) == user);
     }
 }
 

@@ -14,15 +14,43 @@ pub(crate) async fn matching_jobs(client: &Client, filter: JobFilter) -> Result<
     if page.jobs.iter().all(|job| passes(&filter, job)) {
         return Ok(page);
     }
-    let mut jobs = match page.next {
-        Some(_) => client.views().jobs(JobFilter { limit: None, ..filter.clone() }).await?.jobs,
-        None => page.jobs,
-    };
-    jobs.retain(|job| passes(&filter, job));
-    let total = jobs.len() as u64;
-    jobs.truncate(filter.limit.map_or(usize::MAX, |limit| limit as usize));
+    if page.next.is_none() {
+        return Ok(page_of(page.jobs, &filter, |_| true));
+    }
+    jobs_where(client, filter, |_| true).await
+}
+
+/// Returns the jobs that pass a filter and a condition that the coordinator lacks, newest first.
+/// It downloads the filter's whole list.
+pub(crate) async fn jobs_where(
+    client: &Client,
+    filter: JobFilter,
+    condition: impl Fn(&JobLine) -> bool,
+) -> Result<LinePage, Failure> {
+    let all = client.views().jobs(JobFilter { limit: None, ..filter.clone() }).await?;
+    Ok(page_of(all.jobs, &filter, condition))
+}
+
+fn page_of(
+    mut jobs: Vec<JobLine>,
+    filter: &JobFilter,
+    condition: impl Fn(&JobLine) -> bool,
+) -> LinePage {
+    let total = keep_first(&mut jobs, filter.limit, |job| passes(filter, job) && condition(job));
     let next = jobs.last().map(|job| job.id).filter(|_| (jobs.len() as u64) < total);
-    Ok(LinePage { jobs, total, next })
+    LinePage { jobs, total, next }
+}
+
+/// Keeps the first `limit` items that meet a condition, and returns the number of all that do.
+pub(super) fn keep_first<T>(
+    items: &mut Vec<T>,
+    limit: Option<u32>,
+    condition: impl Fn(&T) -> bool,
+) -> u64 {
+    items.retain(condition);
+    let total = items.len() as u64;
+    items.truncate(limit.map_or(usize::MAX, |limit| limit as usize));
+    total
 }
 
 fn passes(filter: &JobFilter, job: &JobLine) -> bool {

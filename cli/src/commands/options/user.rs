@@ -17,6 +17,10 @@ pub(crate) struct UserFilter {
 }
 
 impl UserFilter {
+    pub(crate) fn is_given(&self) -> bool {
+        self.mine || self.user.is_some()
+    }
+
     /// Returns the name of the selected user; `None` selects all users.
     pub(crate) async fn name(&self, client: &Client) -> Result<Option<String>, Failure> {
         if !self.mine {

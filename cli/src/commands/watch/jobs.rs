@@ -16,7 +16,7 @@ use crate::commands::options::length::Length;
 use crate::commands::options::user::UserFilter;
 use crate::commands::remove::cutoff;
 use crate::context::Context;
-use crate::fleet::{matching_jobs, show_jobs, sweep_name};
+use crate::fleet::{jobs_where, matching_jobs, show_jobs, sweep_name};
 use crate::output::{JobList, Mode, Output, now_ms};
 
 /// List jobs.
@@ -33,9 +33,6 @@ pub(crate) struct Jobs {
     phase: Vec<Phase>,
     #[command(flatten)]
     owner: UserFilter,
-    /// Name that `owner` resolves to.
-    #[arg(skip)]
-    user_name: Option<String>,
     /// Only jobs submitted since a date such as 2026-03-01, or within an age such as 7d
     #[arg(long, value_name = "DATE|AGE", value_parser = |text: &str| cutoff(text, now_ms()))]
     since: Option<u64>,
@@ -87,6 +84,35 @@ impl From<Phase> for JobPhase {
     }
 }
 
+/// Filters that the coordinator lacks.
+#[derive(Default, PartialEq, Eq)]
+struct LocalFilter {
+    /// Whether only stopped jobs are wanted of those that the coordinator calls succeeded.
+    omits_completed: bool,
+    since: Option<u64>,
+    agent: Option<AgentName>,
+}
+
+impl LocalFilter {
+    fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    fn passes(&self, job: &JobLine) -> bool {
+        (!self.omits_completed || job.stopped || job.phase != JobPhase::Succeeded)
+            && self.since.is_none_or(|since| job.submitted_ms >= since)
+            && (self.agent.is_none() || self.agent == job.agent)
+    }
+
+    /// Returns the jobs that pass both this filter and the coordinator's.
+    async fn page(&self, client: &Client, filter: JobFilter) -> Result<LinePage, Failure> {
+        if self.is_empty() {
+            return matching_jobs(client, filter).await;
+        }
+        jobs_where(client, filter, |job| self.passes(job)).await
+    }
+}
+
 /// Number of ended jobs that are listed by default.
 const ENDED_MAX: u32 = 10;
 /// Pause between two requests with `--watch`.
@@ -95,11 +121,11 @@ const WATCH_EVERY: Duration = Duration::from_secs(1);
 impl Jobs {
     pub(crate) async fn run(mut self, context: &Context) -> Result<(), Failure> {
         let client = context.client()?;
-        self.user_name = self.owner.name(&client).await?;
+        let user = self.owner.name(&client).await?;
         if let Some(name) = &self.sweep {
             self.sweep = Some(sweep_name(&client, name).await?);
         }
-        let (jobs, note) = self.list(&client, context).await?;
+        let (jobs, note) = self.list(&client, user.as_deref(), context).await?;
         if let Some(sweep) = self.sweep.as_ref().filter(|_| jobs.is_empty()) {
             // An unknown sweep is an error, not an empty list.
             client.views().sweep(sweep, Importances::Omitted).await?;
@@ -114,7 +140,7 @@ impl Jobs {
         let mut shown = jobs;
         loop {
             tokio::time::sleep(WATCH_EVERY).await;
-            let (jobs, _) = self.list(&client, context).await?;
+            let (jobs, _) = self.list(&client, user.as_deref(), context).await?;
             if jobs != shown {
                 context.output.clear_screen();
                 self.show(&client, &jobs, &context.output).await?;
@@ -132,7 +158,7 @@ impl Jobs {
         if output.mode == Mode::Json {
             return show_jobs(client, jobs, output).await;
         }
-        let is_filtered = self.is_selection() || self.user_name.is_some();
+        let is_filtered = self.is_selection() || self.owner.is_given();
         output.show_list(&JobList::new(jobs), is_filtered && jobs.is_empty())
     }
 
@@ -140,33 +166,30 @@ impl Jobs {
     fn is_selection(&self) -> bool {
         self.sweep.is_some()
             || self.name.is_some()
-            || self.since.is_some()
-            || self.agent.is_some()
+            || !self.local_filter().is_empty()
             || !self.tags.is_empty()
             || !self.phase.is_empty()
     }
 
-    /// Returns whether only stopped jobs are wanted of those that the coordinator calls succeeded.
-    fn omits_completed(&self) -> bool {
-        self.phase.contains(&Phase::Stopped) && !self.phase.contains(&Phase::Succeeded)
-    }
-
-    /// Returns whether a job passes the filters that the coordinator lacks.
-    fn passes(&self, job: &JobLine) -> bool {
-        (!self.omits_completed() || job.stopped || job.phase != JobPhase::Succeeded)
-            && self.since.is_none_or(|since| job.submitted_ms >= since)
-            && (self.agent.is_none() || self.agent == job.agent)
+    fn local_filter(&self) -> LocalFilter {
+        let has = |phase| self.phase.contains(&phase);
+        LocalFilter {
+            omits_completed: has(Phase::Stopped) && !has(Phase::Succeeded),
+            since: self.since,
+            agent: self.agent.clone(),
+        }
     }
 
     /// Returns the jobs, and a note about those that are left out.
     async fn list(
         &self,
         client: &Client,
+        user: Option<&str>,
         context: &Context,
     ) -> Result<(Vec<JobLine>, Option<String>), Failure> {
         let (mut listed, mut left_out) = (BTreeMap::new(), Vec::new());
-        for (what, filter) in self.groups(self.length.limit(context.output.mode)) {
-            let page = self.page(client, filter).await?;
+        for (what, filter) in self.groups(user, self.length.limit(context.output.mode)) {
+            let page = self.local_filter().page(client, filter).await?;
             left_out.push((page.total.saturating_sub(page.jobs.len() as u64), what));
             // A job whose phase changes between two requests is listed once, with its latest state.
             listed.extend(page.jobs.into_iter().map(|job| (job.id, job)));
@@ -178,26 +201,13 @@ impl Jobs {
         Ok((jobs, note(&left_out)))
     }
 
-    /// Returns the jobs of a filter that [`Self::passes`] accepts.
-    async fn page(&self, client: &Client, mut filter: JobFilter) -> Result<LinePage, Failure> {
-        if !self.omits_completed() && self.since.is_none() && self.agent.is_none() {
-            return matching_jobs(client, filter).await;
-        }
-        let limit = filter.limit.take().map_or(usize::MAX, |limit| limit as usize);
-        let mut page = matching_jobs(client, filter).await?;
-        page.jobs.retain(|job| self.passes(job));
-        page.total = page.jobs.len() as u64;
-        page.jobs.truncate(limit);
-        Ok(page)
-    }
-
     /// Returns a label and a filter for each group of jobs. Groups follow the order of a job's
     /// phases, so that a job whose phase changes between two requests is not missed.
-    fn groups(&self, limit: Option<u32>) -> Vec<(&'static str, JobFilter)> {
+    fn groups(&self, user: Option<&str>, limit: Option<u32>) -> Vec<(&'static str, JobFilter)> {
         let part = |phases: &[JobPhase], limit| JobFilter {
             phases: phases.to_vec(),
             limit,
-            user: self.user_name.clone(),
+            user: user.map(str::to_owned),
             sweep: self.sweep.clone(),
             name: self.name.clone(),
             tags: self.tags.clone(),
@@ -245,7 +255,8 @@ mod tests {
         let mut job = JobLine::from(&crate::output::tests::views::jobs()[0]);
         job.submitted_ms = 5;
         job.agent = named("ws1");
-        let passes = |since, agent| Jobs { since, agent, ..Jobs::default() }.passes(&job);
+        let passes =
+            |since, agent| Jobs { since, agent, ..Jobs::default() }.local_filter().passes(&job);
         assert!(passes(None, None) && passes(Some(5), named("ws1")));
         assert!(!passes(Some(6), None) && !passes(None, named("ws2")));
     }
@@ -265,7 +276,7 @@ mod tests {
             ..Jobs::default()
         };
         let limits = |jobs: Jobs, limit| -> Vec<_> {
-            jobs.groups(limit).into_iter().map(|(_, f)| (f.phases.len(), f.limit)).collect()
+            jobs.groups(None, limit).into_iter().map(|(_, f)| (f.phases.len(), f.limit)).collect()
         };
         let usual = limits(jobs(&[], false, None), Some(50));
         assert_eq!(usual, [(1, Some(50)), (2, Some(50)), (1, Some(10)), (4, Some(10))]);
