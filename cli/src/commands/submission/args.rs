@@ -84,9 +84,9 @@ impl SendArgs {
     pub(crate) async fn require_fleet(
         &self,
         context: &Context,
-        disk: &RecipeOnDisk,
+        recipes: &[&RecipeOnDisk],
     ) -> Result<(), Failure> {
-        if !self.dry_run && disk.may_download() {
+        if !self.dry_run && recipes.iter().any(|recipe| recipe.may_download()) {
             let client = context.client()?;
             Box::pin(client.agents()).await?;
         }

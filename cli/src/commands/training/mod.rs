@@ -1,6 +1,7 @@
 //! Commands that train.
 
 pub(super) mod custom_loop;
+mod group;
 pub(super) mod pipeline;
 pub(super) mod submit;
 pub(super) mod sweep;

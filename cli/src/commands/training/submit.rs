@@ -40,7 +40,7 @@ impl Submit {
         let changes = self.set.changes()?;
         let mut disk = RecipeOnDisk::read(&self.recipe)?;
         disk.change(&changes, output)?;
-        self.args.send.require_fleet(context, &disk).await?;
+        self.args.send.require_fleet(context, &[&disk]).await?;
         Box::pin(disk.fit_rewards_to_fleet(context)).await;
         disk.fetch(context, ModelFiles::ListedWeights).await?;
         self.args.apply(&mut disk.file);

@@ -240,7 +240,7 @@ impl Generate {
         disk.change(&Changes::of_keys("flags", &keys)?.then(rows.set.changes()?), &context.output)?;
         rows.args.apply(&mut disk.file);
         if files == ModelFiles::ListedWeights {
-            rows.args.send.require_fleet(context, &disk).await?;
+            rows.args.send.require_fleet(context, &[&disk]).await?;
         }
         Box::pin(disk.fetch(context, files)).await?;
         Ok(disk)

@@ -8,6 +8,7 @@ use fleetune_shared::{JobSelection, PipelinePhase, StagePhase, job_ranges};
 
 use crate::Failure;
 use crate::commands::remove::remove;
+use crate::commands::training::group::Group;
 use crate::output::{Output, sanitize_line};
 
 /// Returns the jobs and trials of the stages that were not reused, oldest first.
@@ -69,8 +70,7 @@ pub(super) async fn remove_ended(
 ) -> Result<(), Failure> {
     let pipeline = client.views().pipeline(name).await?;
     if pipeline.phase == PipelinePhase::Running {
-        return Err(Failure::new("refused", format!("pipeline `{name}` has not ended"))
-            .hint(format!("`fleetune pipeline cancel {name}` ends it")));
+        return Err(Group::pipeline(name).not_ended());
     }
     let started = started_by(client, &pipeline).await?;
     let all = client.views().pipelines(&GroupFilter::default()).await?.groups;

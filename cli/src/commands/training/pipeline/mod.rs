@@ -15,13 +15,14 @@ use fleetune_proto::Client;
 use fleetune_proto::internal::ReadsJobs;
 use fleetune_shared::{PipelinePhase, StagePhase, Submission};
 
+use super::group::{Group, with_verb_hint};
 use crate::Failure;
 use crate::commands::job_log::LogArgs;
 use crate::commands::options::length::Length;
 use crate::commands::options::timeout::Timeout;
 use crate::commands::options::user::UserFilter;
 use crate::commands::submission::{StepLines, Submitter, TrainingArgs};
-use crate::context::{Context, until_next_poll};
+use crate::context::Context;
 use crate::fleet::{GroupQuery, note_omitted, pipeline_name};
 use crate::output::{Output, sanitize_line};
 use file::PipelineFile;
@@ -151,8 +152,7 @@ impl PipelineAction {
             Self::Wait { name, follow, timeout } => {
                 let name = pipeline_name(&client, &name).await?;
                 let wait = Box::pin(wait_for(&client, &name, follow, output));
-                let hint = format!("it continues; see `fleetune pipeline show {name}`");
-                return timeout.limit(wait, "the pipeline has not ended", &hint).await;
+                return Group::pipeline(&name).wait_within(timeout, wait).await;
             }
             Self::Cancel { name } => {
                 client.cancel_pipeline(&pipeline_name(&client, &name).await?).await?.name
@@ -174,7 +174,8 @@ impl Pipeline {
         }
         let output = &context.output;
         let path = self.file.ok_or_else(|| Failure::usage("a pipeline's file is missing"))?;
-        let mut file = PipelineFile::read(&path, &context.output)?;
+        let mut file = PipelineFile::read(&path, output)
+            .map_err(|it| with_verb_hint(it, "pipeline", &path))?;
         file.change(&self.set)?;
         file.name = self.args.send.name.take().unwrap_or(file.name);
         let send = &self.args.send;
@@ -225,8 +226,7 @@ async fn wait_for(
         if found.phase != PipelinePhase::Running {
             break found;
         }
-        until_next_poll(format!("the pipeline continues, see `fleetune pipeline show {name}`"))
-            .await?;
+        Group::pipeline(name).until_next_poll().await?;
     };
     let phase = found.phase;
     let lost = found.extras.lost_trials;

@@ -69,11 +69,10 @@ pub(super) async fn plan(
             return Err(of_stage(name, refused(why)));
         }
         Box::pin(pin_judges(context, judges)).await.map_err(|it| of_stage(name, it))?;
-        if let Some(disk) = &recipe {
-            args.send.require_fleet(context, disk).await?;
-        }
         read.push((name.clone(), (stage, recipe)));
     }
+    let recipes = Vec::from_iter(read.iter().filter_map(|(_, (_, recipe))| recipe.as_ref()));
+    args.send.require_fleet(context, &recipes).await?;
     let needs = |(stage, recipe): &(StageFile, Option<RecipeOnDisk>)| {
         let used = recipe.iter().flat_map(|recipe| references(&recipe.file)).map(|(name, _)| name);
         let named = [&stage.merge, &stage.of].into_iter().flatten().cloned();

@@ -8,6 +8,7 @@ use fleetune_shared::{JobSelection, SweepChange, SweepPhase};
 use crate::Failure;
 use crate::commands::remove::remove;
 use crate::commands::submission::until_ended;
+use crate::commands::training::group::Group;
 use crate::fleet::{show_sweeps, sweep_jobs};
 use crate::output::{Output, sanitize_line};
 
@@ -97,8 +98,7 @@ pub(super) async fn remove_ended(
     output: &Output,
 ) -> Result<(), Failure> {
     if !has_ended(client, &name).await? {
-        return Err(Failure::new("refused", format!("sweep `{name}` has not ended"))
-            .hint(format!("`fleetune sweep cancel {name}` ends it")));
+        return Err(Group::sweep(&name).not_ended());
     }
     let selection = JobSelection { sweep: Some(name), ..JobSelection::default() };
     remove(client, &selection, false, dry_run, output).await

@@ -25,13 +25,14 @@ use fleetune_shared::{
 };
 use serde_json::{Value, json};
 
+use super::group::{Group, with_verb_hint};
 use crate::Failure;
 use crate::commands::job_log::LogArgs;
 use crate::commands::options::length::Length;
 use crate::commands::options::timeout::Timeout;
 use crate::commands::options::user::UserFilter;
 use crate::commands::submission::{StepLines, Submitter, TrainingArgs};
-use crate::context::{Context, until_next_poll};
+use crate::context::Context;
 use crate::fleet::{
     GroupQuery, add_losses, is_foreign, list_sweeps, show_sweep, show_sweeps, sweep_jobs,
     sweep_name,
@@ -219,7 +220,8 @@ impl Sweep {
         }
         let recipe = self.recipe.ok_or_else(|| Failure::usage("a recipe is missing"))?;
         let (output, send) = (&context.output, &self.args.send);
-        let mut disk = RecipeOnDisk::read(&recipe)?;
+        let mut disk =
+            RecipeOnDisk::read(&recipe).map_err(|it| with_verb_hint(it, "sweep", &recipe))?;
         if let Some(path) = self.sweep_file {
             let source = RecipeText::read(&path)?;
             let (sweep, notes) = source.parse(read_sweep)?;
@@ -230,7 +232,7 @@ impl Sweep {
         disk.change(&changes, output)?;
         self.args.apply(&mut disk.file);
         fix_changed_keys(&mut disk.file, &changes, output);
-        send.require_fleet(context, &disk).await?;
+        send.require_fleet(context, &[&disk]).await?;
         Box::pin(disk.fit_rewards_to_fleet(context)).await;
         disk.fetch(context, ModelFiles::ListedWeights).await?;
         prepare_recipe(&mut disk.file, output).map_err(refused)?;
@@ -315,8 +317,7 @@ impl SweepAction {
             }
             Self::Wait { name, follow, timeout } => {
                 let wait = Box::pin(wait_for(&client, &name, follow, output));
-                let hint = format!("it continues; see `fleetune sweep show {name}`");
-                return timeout.limit(wait, "the sweep has not ended", &hint).await;
+                return Group::sweep(&name).wait_within(timeout, wait).await;
             }
             Self::Stop { name } => {
                 Box::pin(control::stop(&client, &name, output)).await?;
@@ -462,7 +463,7 @@ pub(crate) async fn wait_for(
         parts.extend(found.progress());
         let message = parts.join("; ");
         progress.at(found.count_with_results() as u64, *trials_max, &message);
-        until_next_poll(format!("the sweep continues, see `fleetune sweep show {name}`")).await?;
+        Group::sweep(name).until_next_poll().await?;
     };
     progress.clear();
     let verdict = require_success(&found);

@@ -1,0 +1,72 @@
+//! Waits and refusals that sweeps and pipelines share.
+
+use std::path::Path;
+
+use crate::Failure;
+use crate::commands::options::timeout::Timeout;
+use crate::context::until_next_poll;
+
+/// Sweep or pipeline, as commands name it.
+#[derive(Clone, Copy)]
+pub(super) struct Group<'a> {
+    noun: &'static str,
+    name: &'a str,
+}
+
+impl<'a> Group<'a> {
+    pub(super) fn sweep(name: &'a str) -> Self {
+        Self { noun: "sweep", name }
+    }
+
+    pub(super) fn pipeline(name: &'a str) -> Self {
+        Self { noun: "pipeline", name }
+    }
+
+    /// Runs `wait` within the limit of `--timeout`.
+    pub(super) async fn wait_within(
+        self,
+        timeout: Timeout,
+        wait: impl Future<Output = Result<(), Failure>>,
+    ) -> Result<(), Failure> {
+        timeout.limit(wait, &format!("the {} has not ended", self.noun), &self.continues()).await
+    }
+
+    /// Pauses between two requests of a wait. Ctrl-C ends only the wait.
+    pub(super) async fn until_next_poll(self) -> Result<(), Failure> {
+        until_next_poll(self.continues()).await
+    }
+
+    /// Returns the error of a command that needs the group to have ended.
+    pub(super) fn not_ended(self) -> Failure {
+        let Self { noun, name } = self;
+        Failure::new("refused", format!("{noun} `{name}` has not ended"))
+            .hint(format!("`fleetune {noun} cancel {name}` ends it"))
+    }
+
+    fn continues(self) -> String {
+        let Self { noun, name } = self;
+        format!("the {noun} continues, see `fleetune {noun} show {name}`")
+    }
+}
+
+/// Points to the verbs of `noun` if the file that it could not read may be a mistyped one.
+pub(super) fn with_verb_hint(failure: Failure, noun: &str, file: &Path) -> Failure {
+    if file.exists() || !file.to_string_lossy().chars().all(char::is_alphabetic) {
+        return failure;
+    }
+    failure.hint(format!("check the path, or see `fleetune {noun} -h` for its verbs"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_missing_file_of_one_word_may_be_a_verb() {
+        for (file, expected) in [("ls", true), ("ls.yaml", false), ("-", false), ("src", false)] {
+            let failure = with_verb_hint(Failure::new("io", "missing"), "sweep", Path::new(file));
+            let Failure::Error(report) = failure else { panic!("{file}") };
+            assert_eq!(report.hint.is_some(), expected, "{file}");
+        }
+    }
+}
