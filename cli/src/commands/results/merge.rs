@@ -23,6 +23,18 @@ use crate::model_card::{add_card, card_of_merge};
 use crate::output::{Output, sanitize, seconds};
 use crate::recipe::{adapter_path, base_path, card_of_adapter, local_path, weights_of_training};
 
+/// Flags that only a merge on this machine takes.
+const LOCAL_FLAGS: [&str; 8] = [
+    "base",
+    "adapter",
+    "out",
+    "onto",
+    "rounding",
+    "bnb_4bit_quant_type",
+    "bnb_4bit_use_double_quant",
+    "allow_other_base",
+];
+
 /// Merge an adapter into its base model.
 ///
 /// It then compares the merged model's logits with those of the base model with the adapter.
@@ -43,34 +55,30 @@ pub(crate) struct Merge {
     #[arg(long, hide = true)]
     adapter: Option<PathBuf>,
     /// Folder for the merged model
-    #[arg(long, value_name = "DIR", required_unless_present_any = ["fleet", "job"])]
-    #[arg(conflicts_with_all = ["wait", "priority", "weights"])]
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["wait", "priority", "weights"])]
     out: Option<PathBuf>,
     #[command(flatten)]
     earlier: EarlierArgs,
     /// Base weights that the adapter is added to, and the data type of the result
-    #[arg(long, value_name = "HOW", default_value = "as-stored", conflicts_with = "job")]
+    #[arg(long, value_name = "HOW", default_value = "as-stored")]
     onto: MergeTarget,
     /// Rounding of changed weights to 16 bits [default: nearest, or stochastic if that would lose
     /// more than 5 % of the adapter's change]
-    #[arg(long, value_name = "HOW", conflicts_with = "job")]
+    #[arg(long, value_name = "HOW")]
     rounding: Option<Rounding>,
     /// 4-bit data type, for dequantized-4bit
-    #[arg(long, value_name = "TYPE", default_value = "nf4", conflicts_with = "job")]
+    #[arg(long, value_name = "TYPE", default_value = "nf4")]
     bnb_4bit_quant_type: CodeBook,
     /// Quantise the scales as well, for dequantized-4bit
-    #[arg(long, conflicts_with = "job")]
+    #[arg(long)]
     bnb_4bit_use_double_quant: bool,
     /// Merge even if the adapter was trained on another base model
-    #[arg(long, conflicts_with = "job")]
+    #[arg(long)]
     allow_other_base: bool,
     /// Run as a job of the fleet, on a result or a checkpoint that it stores
-    #[arg(long, conflicts_with_all = [
-        "base", "adapter", "out", "onto", "rounding", "bnb_4bit_quant_type",
-        "bnb_4bit_use_double_quant", "allow_other_base",
-    ])]
+    #[arg(long, conflicts_with_all = LOCAL_FLAGS)]
     fleet: bool,
-    #[arg(long, hide = true, conflicts_with_all = ["base", "adapter", "out"])]
+    #[arg(long, hide = true, conflicts_with_all = LOCAL_FLAGS)]
     job: Option<Selector>,
     #[arg(long, hide = true, value_parser = parse_weights)]
     weights: Option<Weights>,
@@ -122,8 +130,18 @@ impl Merge {
         })
     }
 
+    fn ignores_4bit_flags(&self) -> bool {
+        (self.bnb_4bit_quant_type == CodeBook::Fp4 || self.bnb_4bit_use_double_quant)
+            && !matches!(self.onto, MergeTarget::Dequantized4bit)
+    }
+
     pub(crate) fn run(self, context: &Context) -> Result<(), Failure> {
         let onto = self.onto();
+        if self.ignores_4bit_flags() {
+            context
+                .output
+                .warn("the --bnb-4bit flags have no effect without `--onto dequantized-4bit`");
+        }
         let rounding = self.rounding.map(|rounding| match rounding {
             Rounding::Nearest => MergeRounding::Nearest,
             Rounding::Stochastic => MergeRounding::Stochastic,
@@ -154,7 +172,7 @@ impl Merge {
             (.., Some(job)) => {
                 block_on_to_the_end(run_in_fleet(context, job, self.weights, &self.send))
             }
-            _ => Err(Failure::usage("give --out or --fleet")),
+            _ => Err(Failure::usage("give --out DIR to merge on this machine, or --fleet")),
         }
     }
 }
@@ -245,4 +263,30 @@ pub(crate) fn merge_of(weights: JobWeights) -> Result<JobSpec, Failure> {
     let work = Work::Merge(MergeSpec { adapter_of: Some(id) });
     let spec = JobSpec::new(name, work, artifact.as_inputs(&job.inputs), job.model.clone());
     Ok(JobSpec { priority: job.priority, ..spec })
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Parser)]
+    struct Line {
+        #[command(flatten)]
+        merge: Merge,
+    }
+
+    #[test]
+    fn flags_for_4_bits_need_their_target() {
+        for (flags, expected) in [
+            ("--onto float32", false),
+            ("--bnb-4bit-quant-type fp4", true),
+            ("--bnb-4bit-use-double-quant --onto as-trained", true),
+            ("--bnb-4bit-use-double-quant --onto dequantized-4bit", false),
+        ] {
+            let line = Line::try_parse_from(format!("merge a --out o {flags}").split(' ')).unwrap();
+            assert_eq!(line.merge.ignores_4bit_flags(), expected, "{flags}");
+        }
+    }
 }

@@ -43,6 +43,8 @@ use crate::recipe::{
     pinned_scorers,
 };
 
+/// Flags that only an evaluation on this machine takes.
+const LOCAL_FLAGS: [&str; 4] = ["model", "adapters", "base", "device"];
 /// Default limit of a generated answer, in tokens.
 pub(crate) const MAX_NEW_TOKENS: usize = 64;
 
@@ -66,16 +68,16 @@ pub(crate) struct Eval {
     /// Run as a job of the fleet, on a result or a checkpoint that it stores
     ///
     /// A range such as 2-4 evaluates each of its jobs, and with --wait prints one table.
-    #[arg(long, conflicts_with_all = ["model", "adapters", "base", "device"])]
+    #[arg(long, conflicts_with_all = LOCAL_FLAGS)]
     fleet: bool,
     #[arg(long, hide = true)]
     model: Option<PathBuf>,
-    #[arg(long, hide = true, conflicts_with_all = ["model", "adapters"])]
+    #[arg(long, hide = true, conflicts_with_all = LOCAL_FLAGS)]
     job: Option<Selector>,
     /// Evaluate each complete trial of this sweep as with --fleet; --wait prints one table, in the
     /// order of the sweep's ranking
     #[arg(long, value_name = "NAME")]
-    #[arg(conflicts_with_all = ["job", "model", "adapters", "base", "device", "answers"])]
+    #[arg(conflicts_with_all = LOCAL_FLAGS, conflicts_with_all = ["job", "answers"])]
     sweep: Option<String>,
     /// With --sweep: only this many of its best trials, or groups with `sweep_mean_over_seeds`
     #[arg(long, value_name = "COUNT", requires = "sweep")]
@@ -141,7 +143,7 @@ pub(crate) struct Eval {
     answers: Option<PathBuf>,
     /// Base of the adapters, or of a merged or fully tuned model; it is measured too [default: the
     /// one that the first adapter was trained on]
-    #[arg(long, value_name = "MODEL", conflicts_with_all = ["job", "adapters"])]
+    #[arg(long, value_name = "MODEL", conflicts_with = "adapters")]
     base: Option<PathBuf>,
     /// Do not measure the base beside an adapter, which halves the time
     ///
@@ -149,7 +151,7 @@ pub(crate) struct Eval {
     #[arg(long)]
     no_base: bool,
     /// Device that computes
-    #[arg(long, default_value = "cpu", conflicts_with = "job")]
+    #[arg(long, default_value = "cpu")]
     device: DeviceArg,
     #[command(flatten, next_help_heading = "With --fleet")]
     send: SendArgs,
