@@ -4,6 +4,7 @@ use std::pin::Pin;
 use std::time::{Duration, Instant};
 
 use fleetune_proto::client::{AddressBook, host_and_port, split_addresses};
+use fleetune_proto::internal::OTHER_PROTOCOL;
 use fleetune_proto::tls::{Credentials, Proof, Token, TokenKind};
 use fleetune_proto::waiting::Notices;
 use fleetune_proto::{Client, Login, uses_tls};
@@ -118,7 +119,7 @@ impl Context {
         self.credentials.is_none()
             && !uses_tls(server)
             && message.contains(server)
-            && message.contains("expects TLS")
+            && message.contains(OTHER_PROTOCOL)
     }
 
     /// Returns the user's token for the coordinator, if there is one.
@@ -195,6 +196,8 @@ fn block_until_ctrl_c(future: BoxedCommand<'_, ()>) -> Result<(), Failure> {
             }
         });
         tokio::select! {
+            // A command that also waits for Ctrl-C says what continues.
+            biased;
             result = future => result,
             _ = tokio::signal::ctrl_c() => Err(Failure::Interrupted(None)),
         }

@@ -45,8 +45,9 @@ use output::{Mode, Output};
 #[must_use]
 pub fn run() -> ExitCode {
     let begun = Instant::now();
-    let args = habits::without_synonym(std::env::args_os().collect());
-    let cli = match parse(&args) {
+    let typed = Vec::from_iter(std::env::args_os());
+    let args = habits::without_synonym(typed.clone());
+    let cli = match parse(&args, &typed) {
         Ok(cli) => cli,
         Err(error) => return usage(&args, &error),
     };
@@ -76,15 +77,16 @@ pub fn run() -> ExitCode {
 }
 
 /// Parses the arguments. Laying out the help takes longer than that, so only an error or a request
-/// for help gets the whole [`command_line`].
-fn parse(args: &[OsString]) -> Result<Cli, clap::Error> {
+/// for help gets the whole [`command_line`]. `typed` are the arguments before synonyms are replaced.
+fn parse(args: &[OsString], typed: &[OsString]) -> Result<Cli, clap::Error> {
     let parse_with = |line: clap::Command, args: &[OsString]| {
         let line = habits::without_unused_variables(line, args);
         line.try_get_matches_from(args).and_then(|matches| Cli::from_arg_matches(&matches))
     };
     let plain = |args: &[OsString]| parse_with(habits::with_aliases(Cli::command()), args).ok();
-    let with_file = || plain(&habits::with_verb_as_file(args, |it| it.exists() && !it.is_dir())?);
-    if let Some(cli) = plain(args).or_else(with_file) {
+    let with_file = || plain(&habits::with_verb_as_file(typed, |it| it.exists() && !it.is_dir())?);
+    let reordered = || plain(&habits::with_options_first(args));
+    if let Some(cli) = plain(args).or_else(with_file).or_else(reordered) {
         return Ok(cli);
     }
     let asks_for_all = args.iter().any(|arg| arg == "--help" || arg == "help");

@@ -13,6 +13,7 @@ pub use crate::client::loops::send_loop_frame;
 pub use crate::client::speeds::speeds;
 pub use crate::client::sweep_control::{adjust_sweep, as_retries};
 pub use crate::client::transport::RETRIED_HEADER;
+pub use crate::client::unreachable::OTHER_PROTOCOL;
 pub use crate::client::watch::{JobEvent, JobWatch};
 pub use crate::client::watch_jobs::LineWatch;
 pub use crate::convert::extended::Extended;

@@ -70,6 +70,11 @@ pub(super) fn verbs(line: &Command, noun: &Command, path: &str, word: &str) -> S
 
 /// Returns the hint for a `name`, without dashes, that is no flag of `command`.
 pub(super) fn flags(command: &Command, path: &str, name: &str) -> String {
+    let has_flag = |verb: &&Command| verb.get_arguments().any(|arg| arg.get_long() == Some(name));
+    let mut verbs = harmless(command).filter_map(|verb| command.find_subcommand(verb));
+    if let Some(verb) = verbs.find(has_flag) {
+        return format!("`{path} {}` takes it", verb.get_name());
+    }
     let shown = || command.get_arguments().filter(|arg| !arg.is_hide_set());
     let own = shown().filter(|arg| !arg.is_global_set()).filter_map(Arg::get_long);
     let flags = Vec::from_iter(own.filter(|it| !["help", "version"].contains(it)).chain(["json"]));

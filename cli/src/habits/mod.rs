@@ -8,5 +8,5 @@ mod tests;
 
 pub(crate) use hints::explain;
 pub(crate) use spellings::{
-    with_aliases, with_verb_as_file, without_synonym, without_unused_variables,
+    with_aliases, with_options_first, with_verb_as_file, without_synonym, without_unused_variables,
 };

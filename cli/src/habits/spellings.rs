@@ -27,8 +27,8 @@ const SYNONYMS: [(&str, &str); 24] = [
     ("job ls", "job list"),
     ("job submit|create|run", "submit"),
     ("logs", "job logs"),
-    ("pipeline submit|create|run|start *", "pipeline"),
-    ("sweep submit|create|run|start *", "sweep"),
+    ("pipeline submit|create|run|start", "pipeline"),
+    ("sweep submit|create|run|start", "sweep"),
     ("status *", "job show"),
     ("status", "job list"),
 ];
@@ -87,6 +87,18 @@ pub(crate) fn with_verb_as_file(
     let takes_file = (noun == "sweep" || noun == "pipeline") && flags.first().is_none_or(is_flag);
     let end = [OsString::from("--"), verb.clone()];
     (takes_file && is_file(Path::new(verb))).then(|| [start, flags, end.as_slice()].concat())
+}
+
+/// Moves the global options between a noun and its verb before the noun. The parser takes no verb
+/// after an option if the noun is also a command, as `sweep` and `agent` are.
+pub(crate) fn with_options_first(args: &[OsString]) -> Vec<OsString> {
+    let mut args = args.to_vec();
+    let noun = command_at(&args);
+    let verb = noun + command_at(&args[noun..]);
+    if noun < verb {
+        args[noun..verb].rotate_left(1);
+    }
+    args
 }
 
 /// Makes `agent VERB` ignore the environment variables that configure an agent, which may be invalid.

@@ -122,7 +122,6 @@ fn an_unknown_word_gets_the_choices() {
     for (text, end) in [
         ("booking extend 1 1h", "; `fleetune book DURATION` books more time, as a new booking"),
         ("pipeline resume p", "; `fleetune pipeline FILE` runs the stages that have no result yet"),
-        ("sweep run --wait r", "; `fleetune sweep RECIPE` starts a sweep"),
         ("job pause 1", ", explain, remove"),
     ] {
         let hint = outcome(&mut line, text);
@@ -140,6 +139,7 @@ fn the_names_of_other_tools_work() {
     for (text, expected) in [
         ("job submit r", "submit"),
         ("sweep submit r", "sweep"),
+        ("sweep run --wait r", "sweep"),
         ("pipelines submit p", "pipeline"),
         ("booking create 2h", "book"),
         ("adapters tag 1 a", "job tag"),
@@ -147,6 +147,7 @@ fn the_names_of_other_tools_work() {
         ("job list --mine --state failed", "job list"),
         ("job logs 1 --tail 5", "job logs"),
         ("serve 1 --host ::1 --port 80", "serve"),
+        ("serve 1 --host localhost", "serve"),
         ("generate 1 Hi --max-tokens 8", "generate"),
         ("export 1 --out f --quantize q8_0", "export"),
     ] {
@@ -171,15 +172,28 @@ fn a_file_may_have_the_name_of_a_verb() {
     assert_eq!(with_verb_as_file(&swapped, |_| true), None);
     let mut line = command_line();
     for (noun, id) in [("sweep", "recipe"), ("pipeline", "file")] {
-        for verb in ["logs", "wait", "remove", "status"] {
+        for verb in ["logs", "wait", "remove", "status", "run"] {
             let args = ["fleetune", noun, verb, "--dry-run"].map(OsString::from);
-            assert!(line.try_get_matches_from_mut(&args).is_err());
+            assert!(line.try_get_matches_from_mut(without_synonym(args.to_vec())).is_err());
             assert_eq!(with_verb_as_file(&args, |_| false), None);
             let args = with_verb_as_file(&args, |_| true).unwrap();
             let found = line.try_get_matches_from_mut(args).unwrap();
             let mut values = found.subcommand_matches(noun).unwrap().get_raw(id).unwrap();
             assert_eq!(values.next().unwrap(), verb);
         }
+    }
+}
+
+#[test]
+fn a_global_option_may_stand_before_a_verb() {
+    let words = |text: &str| Vec::from_iter(text.split(' ').map(OsString::from));
+    for (typed, expected) in [
+        ("fleetune sweep --output json stop x", "fleetune --output json sweep stop x"),
+        ("fleetune agent --json list", "fleetune --json agent list"),
+        ("fleetune job list --json", "fleetune job list --json"),
+        ("fleetune --json", "fleetune --json"),
+    ] {
+        assert_eq!(with_options_first(&words(typed)), words(expected));
     }
 }
 
@@ -214,6 +228,7 @@ fn a_habit_works_or_gets_its_hint() {
         ("submit --config r", "the file is an argument"),
         ("submit r --local_rank 0", "`fleetune submit RECIPE` takes --"),
         ("job pause 1", "its verbs are"),
+        ("adapters --mine", "`fleetune adapters list` takes it"),
         ("job --json logs 1 --since 1h", "`fleetune job logs JOB` takes --"),
         ("sweep show s --csv", "`fleetune compare --csv`"),
         ("job show 1 --recipe", "`fleetune job clone JOB --print`"),

@@ -54,7 +54,7 @@ mod search;
 pub(crate) mod speeds;
 pub(crate) mod sweep_control;
 pub(crate) mod transport;
-mod unreachable;
+pub(crate) mod unreachable;
 pub(crate) mod watch;
 pub(crate) mod watch_jobs;
 

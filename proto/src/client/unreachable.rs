@@ -17,7 +17,7 @@ pub fn why_unreachable(status: &Status) -> Option<String> {
         return Some(why.into());
     }
     let text = causes(status).last().map(ToString::to_string).unwrap_or_default();
-    Some(format!("something else listens there, or it expects TLS ({text})"))
+    Some(format!("{OTHER_PROTOCOL} ({text})"))
 }
 
 /// Returns whether the connection was opened, but what came back is not HTTP/2.
@@ -84,6 +84,8 @@ fn tls_failure(text: &str) -> Option<&'static str> {
     known.iter().find(|(part, _)| text.contains(part)).map(|(_, why)| *why)
 }
 
+/// Reason for a connection that was opened, but not answered with HTTP/2.
+pub const OTHER_PROTOCOL: &str = "something else listens there, or it expects TLS";
 const NO_ANSWER: &str = "no answer; is the address right, and is a firewall in between?";
 
 /// Returns whether the connection failed. `false` if the coordinator refused the request.

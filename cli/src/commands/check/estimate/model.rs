@@ -140,9 +140,10 @@ impl Model {
 fn unknown(name: &str) -> Failure {
     let names: Vec<&str> = known_models().collect();
     let name: String = name.chars().filter(|c| !c.is_control()).take(80).collect();
-    Failure::new(
-        "not_found",
-        format!("no model is known as `{name}`, and that path does not exist"),
-    )
-    .hint(format!("give a model folder or its config.json; known are {}", names.join(", ")))
+    let message = match name.as_str() {
+        "" => "`model_name_or_path` is missing".to_owned(),
+        _ => format!("no model is known as `{name}`, and that path does not exist"),
+    };
+    Failure::new("not_found", message)
+        .hint(format!("give a model folder or its config.json; known are {}", names.join(", ")))
 }

@@ -3,7 +3,7 @@
 mod adapter;
 mod results;
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -49,8 +49,8 @@ pub(crate) struct Serve {
     /// With `--output json`, the first line has the address as `url`.
     #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:8000", value_parser = listen_address)]
     listen: SocketAddr,
-    /// The IP address of --listen
-    #[arg(long, hide = true, conflicts_with = "listen")]
+    /// The IP address of --listen, or a name for it
+    #[arg(long, hide = true, conflicts_with = "listen", value_parser = address_of)]
     host: Option<IpAddr>,
     /// The port of --listen
     #[arg(long, hide = true, conflicts_with = "listen")]
@@ -125,6 +125,12 @@ enum StorageArg {
     Nf4,
     /// NF4 with quantised scales
     Nf4Dq,
+}
+
+/// Resolves a host name, to an IPv4 address if it has one.
+fn address_of(host: &str) -> Result<IpAddr, String> {
+    let found = (host, 0).to_socket_addrs().map_err(|error| error.to_string())?;
+    found.map(|it| it.ip()).min().ok_or_else(|| "the name has no address".into())
 }
 
 impl Serve {
