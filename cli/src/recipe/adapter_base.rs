@@ -14,7 +14,7 @@ use fleetune_shared::{ArtifactFile, ArtifactKind};
 use super::base_files::{fetch_base, local_copy};
 use super::folders::{is_there, path_in};
 use super::hub_model::{ModelSource, require_weights_of_snapshot};
-use super::names::{fetch_weights, path_of, result_in, source_of};
+use super::names::{fetch_weights, is_hub_adapter, path_of, result_in, source_of};
 use crate::Failure;
 use crate::context::{Context, block_on_to_the_end};
 use crate::fleet::{JobWeights, PullRecord, base_files};
@@ -105,16 +105,13 @@ impl NamedWeights {
     }
 }
 
-/// Returns whether a name on the command line is that of an adapter. Unless it `asks_hub`, which
-/// downloads the weights, a name of the hub counts as a model.
-pub(crate) async fn names_adapter(
-    context: &Context,
-    name: &str,
-    asks_hub: bool,
-) -> Result<bool, Failure> {
+/// Returns whether a name on the command line is that of an adapter. Downloads no file.
+pub(crate) async fn names_adapter(context: &Context, name: &str) -> Result<bool, Failure> {
     let here = Path::new("");
-    let is_known = asks_hub || result_in(here, name)?.is_some() || is_there(&path_in(here, name));
-    Ok(is_known && Named::find(context, here, name, ModelFiles::Either).await?.is_adapter())
+    if result_in(here, name)?.is_none() && !is_there(&path_in(here, name)) {
+        return is_hub_adapter(&context.output, here, name);
+    }
+    Ok(Named::find(context, here, name, ModelFiles::Either).await?.is_adapter())
 }
 
 /// Returns whether a recipe sets or sweeps its model.

@@ -14,6 +14,7 @@ use super::hub_model::{self, ModelSource};
 use crate::Failure;
 use crate::context::{Context, block_on_to_the_end};
 use crate::fleet::{JobWeights, Selector};
+use crate::hub::with_hub;
 use crate::output::Output;
 
 /// Returns the result in the fleet that the name of a model or adapter stands for; `None` for a path
@@ -26,6 +27,12 @@ pub(crate) fn result_in(folder: &Path, name: &str) -> Result<Option<Selector>, F
 /// Returns the repository that a name stands for, unless it is a path from `folder`.
 pub(super) fn name_on_hub(folder: &Path, name: &str) -> Option<Name> {
     Name::parse(Kind::Model, name).filter(|_| !is_there(&path_in(folder, name)))
+}
+
+/// Returns whether a name in `folder` is that of an adapter of the hub. Downloads no file.
+pub(super) fn is_hub_adapter(output: &Output, folder: &Path, name: &str) -> Result<bool, Failure> {
+    let Some(name) = name_on_hub(folder, name) else { return Ok(false) };
+    with_hub(output, |hub, shown| hub.is_adapter(&name, shown))
 }
 
 /// Returns whether an estimate needs no hub for this name. Of these names, the hub also has `gpt2`.

@@ -12,10 +12,10 @@ use fleetune_shared::internal::RecipeKeys;
 use fleetune_shared::recipe::{DataSettings, SweepValues};
 use serde_json::Value;
 
-use super::names::{name_on_hub, source_of};
+use super::names::{is_hub_adapter, source_of};
 use crate::Failure;
 use crate::context::Context;
-use crate::hub::{ModelFiles, with_hub};
+use crate::hub::ModelFiles;
 use crate::output::{Output, sanitize_line};
 
 /// Remedy for a reward model of another base.
@@ -73,11 +73,8 @@ impl RewardModels {
         name: &str,
         files: ModelFiles,
     ) -> Result<PathBuf, Failure> {
-        let is_hub_adapter = || match name_on_hub(folder, name) {
-            Some(name) => with_hub(&context.output, |hub, shown| hub.is_adapter(&name, shown)),
-            None => Ok(false),
-        };
-        if matches!(files, ModelFiles::Configuration | ModelFiles::Tokenizer) && !is_hub_adapter()?
+        if matches!(files, ModelFiles::Configuration | ModelFiles::Tokenizer)
+            && !is_hub_adapter(&context.output, folder, name)?
         {
             return Ok(source_of(context, folder, name, files).await?.path);
         }

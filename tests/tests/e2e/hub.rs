@@ -168,6 +168,7 @@ fn a_model_on_the_hub_works_in_every_command() {
         "merge --base lab/tiny --adapter lab/adapter --out merged",
         "adapters combine lab/adapter out --out combined",
         "adapters show lab/adapter",
+        "init lab/adapter rows.jsonl --vram 8GB --out continued.yaml",
         "export lab/adapter --base lab/tiny --gguf adapter.gguf",
         "export lab/tiny --gguf tiny.gguf",
         "submit --dry-run recipe.yaml",

@@ -207,8 +207,7 @@ impl Eval {
     /// Takes the arguments as a job, a model or adapters.
     fn place_models(&mut self, context: &Context) -> Result<(), Failure> {
         let named = std::mem::take(&mut self.named);
-        let is_adapter =
-            |name: &str| block_on_to_the_end(Box::pin(names_adapter(context, name, true)));
+        let is_adapter = |name: &str| block_on_to_the_end(Box::pin(names_adapter(context, name)));
         match named.as_slice() {
             [] => {}
             [name] if self.fleet => self.job = Some(result_in_fleet(name)?),

@@ -206,7 +206,7 @@ impl Generate {
         let [mut model, mut adapter] =
             [&self.model, &self.adapter].map(|it| Some(it.as_ref()?.to_string_lossy()));
         if let (Some(name), None) = (&model, &adapter)
-            && names_adapter(context, name, !rows.fleet).await?
+            && names_adapter(context, name).await?
         {
             adapter = model.take();
         }

@@ -17,7 +17,7 @@ const MODEL: &str = "model_name_or_path";
 pub(super) fn take_from_model(context: &Context, draft: &mut Draft) -> Result<bool, Failure> {
     let name = draft.written()?.model_name_or_path.unwrap_or_default();
     if draft.is_given(&[MODEL, "init_adapter"])
-        || !block_on_to_the_end(names_adapter(context, &name, false))?
+        || !block_on_to_the_end(names_adapter(context, &name))?
     {
         return Ok(false);
     }
