@@ -25,12 +25,20 @@ pub fn read_values(text: &str) -> Result<Value, RecipeError> {
         )));
     }
     let text = text.strip_prefix('\u{FEFF}').unwrap_or(text);
-    if text.trim_start().starts_with('{') {
+    if begins_as_json(text) {
         serde_json::from_str(text).map_err(|e| RecipeError::Syntax(wording::json(&e)))
     } else {
         serde_saphyr::from_str(text)
             .map_err(|e| RecipeError::Syntax(e.render_with_formatter(&YamlWording)))
     }
+}
+
+/// Returns whether a text begins as a JSON object or a Python dict does, unlike the YAML `{r: 4}`.
+///
+/// Malformed JSON is not retried as YAML, which would read a mistake such as `None` as a string.
+fn begins_as_json(text: &str) -> bool {
+    let body = text.trim_start().strip_prefix('{');
+    body.is_some_and(|body| body.trim_start().starts_with(['"', '\'', '}']))
 }
 
 /// Reads like [`read_values`], but keeps a number or truth value as it is written if `is_text` says
@@ -233,6 +241,17 @@ mod tests {
         assert_eq!(sweep(["lr", "optimizer", "lora_r"]), Ok(own));
         let twice = sweep(["r", "optim", "rank"]).unwrap_err().to_string();
         assert!(twice.contains("`r` under two names"), "{twice}");
+    }
+
+    #[test]
+    fn flow_style_yaml_is_read_and_malformed_json_is_refused() {
+        let block = read_recipe_values("name: '007'\nr: 4").unwrap();
+        for text in ["{name: 007, r: 4}", "\n{ # a comment\n  'name': 007,\n  r: 4,\n}\n"] {
+            assert_eq!(read_recipe_values(text).unwrap(), block, "{text}");
+        }
+        for text in ["{ \"name\": None}", "{'name': None}", "{r: 4", "{r: 4}\nseed: 5"] {
+            assert!(matches!(read_values(text), Err(RecipeError::Syntax(_))), "{text}");
+        }
     }
 
     #[test]
