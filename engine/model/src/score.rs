@@ -50,7 +50,7 @@ impl Model {
         if !self.parameters.base.is_tied(self.head.0) {
             self.parameters.base.get_mut(self.head.0).parameters_mut().for_each(Parameter::freeze);
         }
-        // transformers' classifiers have no such head, so `bias: all` leaves its bias out.
+        // An adapter that was attached to the language model may have a copy.
         self.parameters.adapter.modules[self.head.0.0].bias = None;
         self.parameters.adapter.score = Some(Trainable::new(name, weight));
         Ok(())

@@ -4,8 +4,8 @@ use std::path::Path;
 
 use fleetune_model::internal::SCORE_MODULES;
 use fleetune_model::{adapter, expected_tensors, selected_tensors, unmatched_patterns};
-use fleetune_shared::internal::trains_bias;
 use fleetune_shared::internal::vision::{HasVision, TowerParts, TowerTraining, text_method};
+use fleetune_shared::internal::{copying_key, with_task_type};
 use fleetune_shared::model_spec::HEAD_MODULE;
 use fleetune_shared::peft::UnmatchedName;
 use fleetune_shared::recipe::{Method, Objective};
@@ -48,7 +48,7 @@ impl TrainedPart {
         };
         let parameters = match (&adapter, &recipe.method) {
             (Some(config), _) => {
-                parameters_without(config, spec, |name| rewards && name == "lm_head.bias")?
+                adapter_parameters(&with_task_type(config.clone(), &recipe.objective), spec)?
             }
             (None, Method::Freeze(freeze)) => in_place(selected_tensors(spec, freeze)?),
             (None, _) => in_place(spec.trainable_tensors()),
@@ -87,25 +87,13 @@ pub(crate) fn without_score(mut config: AdapterConfig) -> AdapterConfig {
 
 /// Counts the parameters of an adapter's layers and of the tensors that it copies from the base.
 pub(crate) fn adapter_parameters(config: &AdapterConfig, spec: &ModelSpec) -> Result<u64> {
-    parameters_without(config, spec, |_| false)
-}
-
-/// Counts as [`adapter_parameters`], but skips the copies of unused tensors.
-fn parameters_without(
-    config: &AdapterConfig,
-    spec: &ModelSpec,
-    is_unused: impl Fn(&str) -> bool,
-) -> Result<u64> {
     let config = config.resolved(spec).map_err(|error| EngineError::input(error.to_string()))?;
     let config = without_score(config);
     let layout = config.layout(spec).map_err(|error| EngineError::input(error.to_string()))?;
-    let is_copied = |(module, tensor): (&str, &str)| {
-        let is_adapted = || layout.modules.iter().any(|adapted| adapted.name == module);
-        config.saves_module(module) || (tensor == "bias" && trains_bias(&config, is_adapted))
-    };
+    let is_adapted = |module: &str| layout.modules.iter().any(|adapted| adapted.name == module);
     let untied = ModelSpec { tie_word_embeddings: false, ..spec.clone() };
-    let tensors = expected_tensors(&untied).into_iter().filter(|(name, _)| !is_unused(name));
-    let copies = tensors.filter(|(name, _)| name.rsplit_once('.').is_some_and(is_copied));
+    let tensors = expected_tensors(&untied).into_iter();
+    let copies = tensors.filter(|(name, _)| copying_key(&config, name, is_adapted).is_some());
     Ok(layout.parameters - layout.copied + elements(copies))
 }
 

@@ -14,7 +14,7 @@ pub use crate::loop_commands::images::{LOOP_WITHOUT_IMAGES, LoopImage, WithImage
 pub use crate::model_spec::file_names::transposes_linears;
 pub use crate::model_spec::gpt_form::{GptForm, LayerOrder, fixed_context};
 pub use crate::notice::{WARNING_LABEL, reworded_notice};
-pub use crate::peft::layout::trains_bias;
+pub use crate::peft::copies::{copying_key, is_classifier, with_task_type};
 pub use crate::peft::text_name::TextName;
 pub use crate::python_part::PythonPart;
 pub use crate::recipe::asking::prompting_of_recipe;

@@ -81,11 +81,8 @@ impl Adapter {
             return Err(format!("`{module}` is in both target_modules and modules_to_save"));
         }
         let Some(mut left) = self.saved_modules.clone() else { return Ok(()) };
-        let is_classifier = self.config().task_type.as_deref() == Some("SEQ_CLS");
         for (name, expected, key) in copies(self.config(), spec, |it| self.layer(it).is_some()) {
             match left.remove(&name).as_ref().map(Tensor::dims) {
-                // transformers' classifiers have no such head, so PEFT saves no bias of it.
-                None if is_classifier && name == "lm_head.bias" => {}
                 None => return Err(format!("{key} asks for `{name}`, which has no tensor")),
                 Some(found) if found != expected => {
                     return Err(format!(

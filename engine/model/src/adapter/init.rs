@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::f64::consts::TAU;
 
 use fleetune_compute::tensor::{DType, Device, Tensor};
+use fleetune_spec::internal::is_classifier;
 use fleetune_spec::peft::{AdaptedModule, AdapterLayout, AdapterShape, ModuleKind, Spelling};
 use fleetune_spec::recipe::LoraInit;
 use fleetune_spec::{AdapterConfig, ModelSpec};
@@ -67,7 +68,7 @@ impl Adapter {
     /// # Errors
     /// If the configuration does not fit the model.
     pub fn expected_shapes(spec: &ModelSpec, config: AdapterConfig) -> Result<Self> {
-        let has_score = config.task_type.as_deref() == Some("SEQ_CLS");
+        let has_score = is_classifier(&config);
         let config = AdapterConfig { spelling: Spelling::of(spec), ..config };
         let mut bare = Self::of(config.resolved(spec).map_err(refused)?, BTreeMap::new(), None);
         bare.take_score();

@@ -7,6 +7,7 @@ use fleetune_model::adapter::Adapter;
 use fleetune_model::internal::{adapted_parts, has_idle_tensors};
 use fleetune_model::{Model, check_score, unfrozen_tensors, unmatched_patterns};
 use fleetune_shared::internal::vision::{HasVision, TowerTraining, names_tower, text_method};
+use fleetune_shared::internal::with_task_type;
 use fleetune_shared::internal::{HasKeys, RecipeKeys};
 use fleetune_shared::peft::UnmatchedName;
 use fleetune_shared::recipe::keys::Key;
@@ -77,8 +78,7 @@ pub(crate) fn plan(
         base_model_name_or_path: Some(recipe.model.clone()),
         ..adapter.config().clone()
     };
-    // PEFT's auto classes need a task, which an `init_adapter` may lack.
-    config.task_type.get_or_insert_with(|| "CAUSAL_LM".into());
+    config = with_task_type(config, &recipe.objective);
     let unmatched = config.unmatched_names(spec);
     let mut unmatched = unmatched.map_err(|e| EngineError::input(format!("adapter: {e}")))?;
     let mut tower = TowerTraining::default();
@@ -92,7 +92,6 @@ pub(crate) fn plan(
     }
     warn_of_names(unmatched, observer);
     if matches!(recipe.objective, Objective::Reward(_)) {
-        config.task_type = Some("SEQ_CLS".into());
         config.modules_to_save.get_or_insert_default().push(SCORE.into());
     }
     Ok(Some(Planned { adapter, config, score, tower }))

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 
 use fleetune_shared::internal::graph::Graph;
 use fleetune_shared::internal::vision::text_method;
+use fleetune_shared::internal::with_task_type;
 use fleetune_shared::model_spec::{ModuleRole, ModuleSpec};
 use fleetune_shared::peft::AdapterLayout;
 use fleetune_shared::recipe::{LoraBias, Method, OptimName};
@@ -33,6 +34,7 @@ impl Trainable {
     pub(super) fn of(base: &Base<'_>, recipe: &Recipe) -> (Self, Vec<Tuning>) {
         // Every recipe that fits its model has a layout.
         let config = AdapterConfig::of(&text_method(recipe, base.model), base.model, &recipe.model);
+        let config = config.map(|config| with_task_type(config, &recipe.objective));
         let layout = config.as_ref().and_then(|config| config.layout(base.model).ok());
         match config.zip(layout) {
             Some((config, layout)) => Self::of_adapter(base, &config, &layout),

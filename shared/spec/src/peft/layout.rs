@@ -1,5 +1,6 @@
 //! Layout of an adapter on a model: adapted modules, their sizes, and fully trained modules.
 
+use super::copies::copying_key;
 use super::kinds::{is_savable, kind_of};
 use super::remarks::is_known_layer;
 use super::resolve::all_linear;
@@ -7,7 +8,7 @@ use super::targets::ends_with;
 use super::{AdapterConfig, AdapterShape, AdapterTargets, ModuleKind, TargetError};
 use crate::ModelSpec;
 use crate::model_spec::{EMBEDDING_MODULE, ModuleRole, ModuleSpec};
-use crate::recipe::{LoraBias, TargetModules};
+use crate::recipe::TargetModules;
 
 /// Module with an adapter.
 #[derive(Clone, Debug, PartialEq)]
@@ -38,16 +39,6 @@ pub struct AdapterLayout {
     pub copied: u64,
     /// Number of activation elements per token that are kept for the backward pass.
     pub saved_per_token: u64,
-}
-
-/// Returns whether the key `bias` trains the bias of a module, which `is_adapted` if it has a layer
-/// of the adapter.
-pub fn trains_bias(config: &AdapterConfig, is_adapted: impl FnOnce() -> bool) -> bool {
-    match config.bias {
-        LoraBias::None => false,
-        LoraBias::All => true,
-        LoraBias::LoraOnly => is_adapted(),
-    }
 }
 
 impl AdapterConfig {
@@ -222,9 +213,8 @@ impl AdapterConfig {
     /// never trains them.
     fn biases(&self, model: &ModelSpec, adapted: &[AdaptedModule]) -> Result<u64, TargetError> {
         let is_trainable = |module: &ModuleSpec| {
-            // These count among the fully trained modules.
-            let is_saved = is_savable(module) && self.saves_module(&module.name);
-            !is_saved && trains_bias(self, || adapted.iter().any(|other| other.name == module.name))
+            let is_adapted = |name: &str| adapted.iter().any(|other| other.name == name);
+            copying_key(self, &format!("{}.bias", module.name), is_adapted) == Some("bias")
         };
         let mut sum = 0;
         for module in model.live_graph().modules.iter().filter(|it| it.bias && is_trainable(it)) {
@@ -288,6 +278,7 @@ impl ModuleSpec {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::recipe::LoraBias;
     use crate::recipe::PeftType;
 
     fn model() -> ModelSpec {

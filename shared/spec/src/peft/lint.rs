@@ -2,6 +2,7 @@
 
 use serde::Serialize;
 
+use super::copies::is_classifier;
 use super::{AdapterConfig, AdapterTargets, ModuleKind, TargetError};
 use crate::recipe::{LoraBias, PeftType};
 
@@ -72,7 +73,7 @@ impl AdapterConfig {
         if self.spelling.is_multimodal() || self.excludes_passed_over() {
             let why = "load a multimodal base with `AutoModelForImageTextToText`; `AutoModelForCausalLM` may give \
                        its modules other names, and PEFT then applies nothing";
-            if self.task_type.as_deref() != Some("SEQ_CLS") {
+            if !is_classifier(self) {
                 warn(Reader::Peft, why.into());
             }
         }

@@ -6,8 +6,9 @@
 //! ```
 
 mod config;
+pub(crate) mod copies;
 mod kinds;
-pub(crate) mod layout;
+mod layout;
 mod limits;
 mod lint;
 mod recipe;

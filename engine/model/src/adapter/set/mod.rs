@@ -9,11 +9,11 @@ use fleetune_compute::ops::Backend;
 use fleetune_compute::quant::Weight;
 use fleetune_compute::tensor::Tensor;
 use fleetune_spec::AdapterConfig;
+use fleetune_spec::internal::copying_key;
 use fleetune_spec::model_spec::{EMBEDDING_MODULE, HEAD_MODULE, ModuleRole};
 use fleetune_spec::peft::Spelling;
 
 use self::tower::TowerAdapter;
-use super::copies::copying_key;
 use super::embedding::EmbeddingLora;
 use super::experts::ExpertLora;
 use super::ia3::Scale;
@@ -169,7 +169,7 @@ impl Copies<'_> {
     /// Returns the copy of the tensor `name`, if the adapter trains one. `adapted` tells whether its
     /// module has a layer of the adapter.
     fn of(&mut self, name: &str, base: &Parameter, adapted: bool) -> Result<Option<Parameter>> {
-        if copying_key(self.config, name, adapted).is_none() {
+        if copying_key(self.config, name, |_| adapted).is_none() {
             return Ok(None);
         }
         let saved = self.saved_modules.as_mut().and_then(|values| values.remove(name));
