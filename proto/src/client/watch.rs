@@ -44,7 +44,30 @@ pub enum JobEvent {
 struct ReportedState {
     step: u64,
     samples: Option<Samples>,
-    lines: LinePosition,
+    lines: ReportedLines,
+}
+
+/// Position in a log that each new stream sends from its start.
+#[derive(Debug, Default)]
+struct ReportedLines {
+    position: LinePosition,
+    /// Latest attempt and time in this stream. A line's own time may fall, because a log mixes the
+    /// clocks of agents and coordinators.
+    latest: Option<(Attempt, u64)>,
+}
+
+impl ReportedLines {
+    fn expect_repetitions(&mut self) {
+        self.position.expect_repetitions();
+        self.latest = None;
+    }
+
+    /// Returns whether a line is new.
+    fn advance(&mut self, attempt: Attempt, at_ms: u64) -> bool {
+        let latest = self.latest.get_or_insert((attempt, at_ms));
+        *latest = (attempt, at_ms).max(*latest);
+        self.position.advance(latest.0, latest.1)
+    }
 }
 
 /// Stream of a job's events until it has ended.
@@ -94,7 +117,8 @@ impl JobWatch {
         }
     }
 
-    fn reconnect(&mut self) {
+    /// Closes the stream. [`Self::next`] opens a new one, and repeats no step or line.
+    pub fn reconnect(&mut self) {
         self.stream = None;
         self.reported.lines.expect_repetitions();
     }
@@ -198,5 +222,23 @@ impl Logs {
             }
         };
         stream.message().await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lines_of_two_clocks_are_new_once() {
+        let times = [50, 7, 51, 51, 8, 9, 52];
+        for first in 0..=times.len() {
+            let (mut lines, mut read) = (ReportedLines::default(), Vec::<u64>::new());
+            for end in [first, times.len()] {
+                read.extend(times[..end].iter().filter(|at_ms| lines.advance(Attempt(1), **at_ms)));
+                lines.expect_repetitions();
+            }
+            assert_eq!(read, times, "after {first} lines");
+        }
     }
 }
