@@ -1,11 +1,14 @@
 //! Logs of jobs, for `job logs`, `sweep logs` and `pipeline logs`.
 
+use std::cell::Cell;
 use std::collections::VecDeque;
 
 use clap::Args;
 use fleetune_proto::Client;
-use fleetune_proto::internal::{JobEvent, ReadsJobs};
-use fleetune_shared::internal::{JobDetails, JobLine};
+use fleetune_proto::client::LogLine;
+use fleetune_proto::internal::{JobEvent, JobWatch, ReadsJobs};
+use fleetune_shared::internal::JobDetails;
+use fleetune_shared::view::JobPhase;
 use fleetune_shared::{Attempt, AttemptEnd, JobId};
 use serde_json::{Value, json};
 
@@ -23,71 +26,94 @@ pub(crate) struct LogArgs {
     tail: Option<usize>,
 }
 
+/// Headings between the logs of several jobs, as `tail` prints them.
+#[derive(Default)]
+pub(crate) struct Headings {
+    latest: Cell<Option<JobId>>,
+}
+
+impl Headings {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.latest.get().is_none()
+    }
+}
+
+/// Log of a job, which is printed as it is read.
+pub(crate) struct JobLog<'a> {
+    /// State of the job at the end of what was printed.
+    pub(crate) job: JobDetails,
+    watch: JobWatch,
+    has_steps: bool,
+    /// Latest attempt whose end was printed.
+    ended: Option<Attempt>,
+    printer: Printer<'a>,
+}
+
 impl LogArgs {
-    /// Prints the logs so far, each under the name of its job.
-    pub(crate) async fn print_all(
-        self,
-        client: &Client,
-        jobs: &[JobLine],
-        output: &Output,
-    ) -> Result<(), Failure> {
-        if jobs.is_empty() {
-            output.note("there is no job with a log");
-        }
-        for job in jobs {
-            if output.mode == Mode::Table {
-                output.line(&format!("==> job {} {} <==", job.id, sanitize_line(&job.name)))?;
-            }
-            Box::pin(self.print(client, job.id, false, output)).await?;
-        }
-        Ok(())
+    pub(crate) fn without_tail(self) -> Self {
+        Self { tail: None, ..self }
     }
 
-    /// Prints a job's log, up to its end if it `follows`, and returns the job.
-    pub(crate) async fn print(
+    /// Returns a job's log, of which nothing is printed yet.
+    pub(crate) async fn open<'a>(
         self,
         client: &Client,
         id: JobId,
-        follows: bool,
-        output: &Output,
-    ) -> Result<JobDetails, Failure> {
-        let mut job = client.views().job(id).await?;
-        let mut watch = client.views().watch(id, true);
-        let mut printed: Option<Attempt> = None;
-        let mut printer = Printer { output, tail: self.tail, held: VecDeque::new() };
-        // Prints the new ends of the attempts before `next`.
-        let mut print_ends = |printer: &mut Printer<'_>, job: &JobDetails, next: Attempt| {
-            for end in attempt_ends(job).filter(|end| end.attempt < next) {
-                if Some(end.attempt) > printed {
-                    printed = Some(end.attempt);
-                    printer.line(id, &end)?;
-                }
-            }
-            Ok::<_, Failure>(())
-        };
+        headings: Option<&'a Headings>,
+        output: &'a Output,
+    ) -> Result<JobLog<'a>, Failure> {
+        let job = client.views().job(id).await?;
+        let is_table = output.mode == Mode::Table;
+        let heading = headings.map(|it| (it, id, sanitize_line(&job.name)));
+        let printer = Printer { output, heading, tail: self.tail, held: VecDeque::new() };
+        let (watch, has_steps) = (client.views().watch(id, true), is_table && !self.no_steps);
+        Ok(JobLog { job, watch, has_steps, ended: None, printer })
+    }
+}
+
+impl JobLog<'_> {
+    /// Prints new lines and steps until the job has ended, or has a phase for which `stops` is true.
+    pub(crate) async fn print_until(
+        &mut self,
+        stops: impl Fn(JobPhase) -> bool,
+    ) -> Result<(), Failure> {
         // The coordinator sends the lines and steps so far, and then the job.
-        while let Some(event) = watch.next().await? {
+        while let Some(event) = Box::pin(self.watch.next()).await? {
             match event {
-                JobEvent::Log(line) => {
-                    print_ends(&mut printer, &job, line.attempt)?;
-                    let (attempt, at_ms, text) = (line.attempt, line.at_ms, line.text);
-                    printer.line(id, &Line { attempt, at_ms, text })?;
+                JobEvent::Log(LogLine { attempt, at_ms, text }) => {
+                    self.print_ends_before(attempt)?;
+                    self.printer.line(self.job.id, &Line { attempt, at_ms, text })?;
                 }
-                JobEvent::Metrics(step) if output.mode == Mode::Table && !self.no_steps => {
-                    printer.event(format_step(&step, job.steps_total), Value::Null)?;
+                JobEvent::Metrics(step) if self.has_steps => {
+                    self.printer.event(format_step(&step, self.job.steps_total), Value::Null)?;
                 }
                 JobEvent::Job(now) => {
-                    job = *now;
-                    print_ends(&mut printer, &job, Attempt(u32::MAX))?;
-                    printer.flush()?;
-                    if !follows {
+                    self.job = *now;
+                    self.print_ends_before(Attempt(u32::MAX))?;
+                    self.printer.flush()?;
+                    if stops(self.job.phase) {
                         break;
                     }
                 }
                 JobEvent::Metrics(_) | JobEvent::Samples(_) => {}
             }
         }
-        Ok(job)
+        Ok(())
+    }
+
+    /// Closes the stream until more is to be printed.
+    pub(crate) fn suspend(&mut self) {
+        self.watch.reconnect();
+    }
+
+    fn print_ends_before(&mut self, next: Attempt) -> Result<(), Failure> {
+        for end in attempt_ends(&self.job).filter(|end| end.attempt < next) {
+            if Some(end.attempt) > self.ended {
+                self.ended = Some(end.attempt);
+                self.printer.line(self.job.id, &end)?;
+            }
+        }
+        Ok(())
     }
 }
 
@@ -101,11 +127,24 @@ struct Line {
 /// Output that holds back the last `tail` events until the log so far has been read.
 struct Printer<'a> {
     output: &'a Output,
+    /// Shared headings, with the job's number and name.
+    heading: Option<(&'a Headings, JobId, String)>,
     tail: Option<usize>,
     held: VecDeque<(String, Value)>,
 }
 
 impl Printer<'_> {
+    /// Names the job, unless the latest heading does.
+    fn heading(&self) -> Result<(), Failure> {
+        if let Some((headings, id, name)) = &self.heading
+            && headings.latest.replace(Some(*id)) != Some(*id)
+            && self.output.mode == Mode::Table
+        {
+            self.output.line(&format!("==> job {id} {name} <=="))?;
+        }
+        Ok(())
+    }
+
     fn line(&mut self, job: JobId, line: &Line) -> Result<(), Failure> {
         let Line { attempt, at_ms, text } = line;
         let json = json!({"job": job, "attempt": attempt, "at": iso(*at_ms), "text": text});
@@ -113,7 +152,10 @@ impl Printer<'_> {
     }
 
     fn event(&mut self, text: String, json: Value) -> Result<(), Failure> {
-        let Some(tail) = self.tail else { return self.output.event(&text, &json) };
+        let Some(tail) = self.tail else {
+            self.heading()?;
+            return self.output.event(&text, &json);
+        };
         self.held.push_back((text, json));
         if self.held.len() > tail {
             self.held.pop_front();
@@ -124,7 +166,9 @@ impl Printer<'_> {
     /// Prints the held events. Later ones are printed at once.
     fn flush(&mut self) -> Result<(), Failure> {
         self.tail = None;
-        self.held.drain(..).try_for_each(|(text, json)| self.output.event(&text, &json))
+        std::mem::take(&mut self.held)
+            .into_iter()
+            .try_for_each(|(text, json)| self.event(text, json))
     }
 }
 
@@ -159,7 +203,7 @@ mod tests {
     #[test]
     fn only_the_log_so_far_is_cut_to_its_tail() {
         let output = &Output::new(Mode::Quiet);
-        let mut printer = Printer { output, tail: Some(2), held: VecDeque::new() };
+        let mut printer = Printer { output, heading: None, tail: Some(2), held: VecDeque::new() };
         for text in ["a", "b", "c"] {
             printer.event(text.into(), Value::Null).unwrap();
         }

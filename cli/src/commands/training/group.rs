@@ -1,10 +1,16 @@
-//! Waits and refusals that sweeps and pipelines share.
+//! Waits, stops and refusals that sweeps and pipelines share.
 
 use std::path::Path;
 
+use fleetune_proto::Client;
+use fleetune_proto::internal::ReadsJobs;
+use fleetune_shared::internal::JobLine;
+
 use crate::Failure;
 use crate::commands::options::timeout::Timeout;
+use crate::commands::submission::until_ended;
 use crate::context::until_next_poll;
+use crate::output::Output;
 
 /// Sweep or pipeline, as commands name it.
 #[derive(Clone, Copy)]
@@ -46,6 +52,36 @@ impl<'a> Group<'a> {
     fn continues(self) -> String {
         let Self { noun, name } = self;
         format!("the {noun} continues, see `fleetune {noun} show {name}`")
+    }
+}
+
+/// Stops the jobs that `list` returns, and waits until they have stored their results. It repeats
+/// that until all have ended, because others may start or be retried meanwhile.
+pub(super) async fn stop_all(
+    client: &Client,
+    list: impl AsyncFn() -> Result<Vec<JobLine>, Failure>,
+    output: &Output,
+) -> Result<(), Failure> {
+    loop {
+        let jobs = list().await?;
+        let ids = Vec::from_iter(jobs.iter().filter(|job| !job.phase.is_final()).map(|job| job.id));
+        if ids.is_empty() {
+            return Ok(());
+        }
+        for id in &ids {
+            if let Err(error) = client.stop(*id, None).await
+                && !client.views().job(*id).await?.phase.is_final()
+            {
+                let failure = Failure::from(error);
+                let has_trials = jobs.iter().any(|job| job.sweep.is_some());
+                return Err(if has_trials {
+                    failure.within("the sweep stays paused")
+                } else {
+                    failure
+                });
+            }
+        }
+        until_ended(client, &ids, output).await?;
     }
 }
 

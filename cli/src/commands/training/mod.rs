@@ -2,6 +2,7 @@
 
 pub(super) mod custom_loop;
 mod group;
+mod group_logs;
 pub(super) mod pipeline;
 pub(super) mod submit;
 pub(super) mod sweep;

@@ -188,3 +188,58 @@ fn a_pipeline_removes_only_the_jobs_that_it_does_not_share() {
     lab.json("sweep s.yaml --name p-b --wait");
     lab.run("pipeline remove p", 1, "has no job to remove");
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_stopped_pipeline_keeps_the_weights_of_its_running_stages() {
+    let lab = Lab::new();
+    lab.recipe("long", &json!({"max_steps": 100_000}));
+    let sweep = json!({"strategy": "grid", "max_concurrent": 1, "parameters": {"r": [2, 4]}});
+    lab.recipe("s", &json!({"max_steps": 100_000, "eval_steps": 1, "sweep": sweep}));
+    let later = "b: {recipe: long.yaml, needs: [a]}";
+    for (name, stages, phase) in [
+        ("job", format!("a: {{recipe: long.yaml}}, {later}"), "cancelled"),
+        ("sweep", format!("a: {{sweep: s.yaml}}, {later}"), "cancelled"),
+        ("alone", "a: {recipe: long.yaml}".into(), "succeeded"),
+    ] {
+        lab.write("p.yaml", &format!("{{name: {name}, stages: {{{stages}}}}}"));
+        lab.json("pipeline p.yaml");
+        let running = || lab.json("job list --phase running");
+        wait_until("two steps", || running()[0]["steps"].as_u64() >= Some(2));
+        let job = running()[0]["id"].clone();
+        for _ in 0..2 {
+            assert_eq!(lab.json(&format!("pipeline stop {name}"))["phase"], phase, "{name}");
+        }
+        assert_eq!(running(), json!([]));
+        lab.json(&format!("adapters pull {job} --out {name}"));
+    }
+    lab.json("agent drain desk");
+    lab.json("pipeline p.yaml --name queued");
+    assert_eq!(lab.json("pipeline stop queued")["phase"], "cancelled");
+}
+
+#[test]
+#[ignore = "slow"]
+fn followed_logs_have_each_line_of_every_job_once() {
+    let lab = Lab::new();
+    let rates = json!({"learning_rate": [1e-2, 1e-3, 1e-4]});
+    let sweep = json!({"strategy": "asha", "max_concurrent": 2, "parameters": rates});
+    lab.recipe("s", &json!({"max_steps": 9, "sweep": sweep}));
+    lab.recipe("one", &json!({}));
+    lab.write(
+        "p.yaml",
+        "stages: {a: {recipe: one.yaml}, b: {recipe: one.yaml, needs: [a], set: {r: 4}}}",
+    );
+    for (noun, name, last_job) in [("sweep", "s", 3), ("pipeline", "p", 5)] {
+        lab.json(&format!("{noun} {name}.yaml --name {name}"));
+        let [followed, stored] = [" -f", ""].map(|flag| {
+            let text = lab.run(&format!("{noun} --json logs {name}{flag}"), 0, "");
+            let mut lines: Vec<Value> =
+                text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+            lines.sort_by_key(|line| line["job"].as_u64());
+            lines
+        });
+        assert_eq!(followed, stored);
+        assert_eq!(followed.last().unwrap()["job"], last_job);
+    }
+}

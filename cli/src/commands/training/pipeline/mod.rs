@@ -7,6 +7,7 @@ mod plan;
 mod references;
 mod report;
 mod stage;
+mod stop;
 
 use std::path::PathBuf;
 
@@ -16,8 +17,8 @@ use fleetune_proto::internal::ReadsJobs;
 use fleetune_shared::{PipelinePhase, StagePhase, Submission};
 
 use super::group::{Group, with_verb_hint};
+use super::group_logs::{GroupLogs, Members};
 use crate::Failure;
-use crate::commands::job_log::LogArgs;
 use crate::commands::options::length::Length;
 use crate::commands::options::timeout::Timeout;
 use crate::commands::options::user::UserFilter;
@@ -85,15 +86,12 @@ enum PipelineAction {
         /// The pipeline's name, or last
         name: String,
     },
-    /// Print the logs of a pipeline's jobs, one after the other
+    /// Print the logs of a pipeline's jobs, each under its name
     Logs {
         /// The pipeline's name, or last
         name: String,
-        /// Then continue as `pipeline wait --follow`
-        #[arg(long, short)]
-        follow: bool,
         #[command(flatten)]
-        log: LogArgs,
+        logs: GroupLogs,
     },
     /// Wait until a pipeline has ended, with the exit status of `pipeline --wait`
     Wait {
@@ -104,6 +102,17 @@ enum PipelineAction {
         follow: bool,
         #[command(flatten)]
         timeout: Timeout,
+    },
+    /// End a pipeline early; the stages that run keep their weights or rows as results
+    ///
+    /// It stops those stages as `job stop` and `sweep stop` do, waits for them, and cancels the rest,
+    /// including merges, evaluations and stages that have begun meanwhile. If the command is
+    /// interrupted, sweeps stay paused, and later stages continue from what a job has kept.
+    ///
+    /// If no stage is left to cancel, the pipeline ends as usual.
+    Stop {
+        /// The pipeline's name, or last
+        name: String,
     },
     /// Cancel a pipeline with its jobs and sweeps; stages that have ended keep their results
     Cancel {
@@ -138,21 +147,30 @@ impl PipelineAction {
                 return Ok(());
             }
             Self::Show { name } => pipeline_name(&client, &name).await?,
-            Self::Logs { name, follow, log } => {
+            Self::Logs { name, logs } => {
                 let name = pipeline_name(&client, &name).await?;
-                let pipeline = client.views().pipeline(&name).await?;
-                log.print_all(&client, &jobs::started_by(&client, &pipeline).await?, output)
-                    .await?;
-                jobs::note_reused(&pipeline, output);
-                if follow {
-                    Box::pin(wait_for(&client, &name, true, output)).await?;
-                }
+                let list = async || {
+                    let pipeline = client.views().pipeline(&name).await?;
+                    let has_ended = pipeline.phase != PipelinePhase::Running;
+                    Ok(Members {
+                        has_ended,
+                        obstacle: None,
+                        jobs: jobs::started_by(&client, &pipeline).await?,
+                    })
+                };
+                Box::pin(logs.print(&client, Group::pipeline(&name), list, output)).await?;
+                jobs::note_reused(&client.views().pipeline(&name).await?, output);
                 return Ok(());
             }
             Self::Wait { name, follow, timeout } => {
                 let name = pipeline_name(&client, &name).await?;
                 let wait = Box::pin(wait_for(&client, &name, follow, output));
                 return Group::pipeline(&name).wait_within(timeout, wait).await;
+            }
+            Self::Stop { name } => {
+                let name = pipeline_name(&client, &name).await?;
+                Box::pin(stop::stop(&client, &name, output)).await?;
+                name
             }
             Self::Cancel { name } => {
                 client.cancel_pipeline(&pipeline_name(&client, &name).await?).await?.name

@@ -1,14 +1,14 @@
 //! `fleetune sweep priority`, `concurrency`, `retry`, `stop` and `remove`.
 
-use fleetune_proto::Client;
 use fleetune_proto::internal::{ReadsJobs, adjust_sweep};
+use fleetune_proto::{Client, ErrorCode};
 use fleetune_shared::internal::{Importances, SweepAdjustment};
 use fleetune_shared::{JobSelection, SweepChange, SweepPhase};
 
 use crate::Failure;
 use crate::commands::remove::remove;
-use crate::commands::submission::until_ended;
-use crate::commands::training::group::Group;
+use crate::commands::training::group::{Group, stop_all};
+use crate::commands::training::group_logs::Members;
 use crate::fleet::{show_sweeps, sweep_jobs};
 use crate::output::{Output, sanitize_line};
 
@@ -58,6 +58,22 @@ async fn has_ended(client: &Client, name: &str) -> Result<bool, Failure> {
     Ok(client.views().sweep(name, Importances::Omitted).await?.phase.is_final())
 }
 
+/// Returns the jobs of a sweep.
+pub(super) async fn members(client: &Client, name: &str) -> Result<Members, Failure> {
+    let phase = match client.views().sweep(name, Importances::Omitted).await {
+        // A sweep that was submitted as a list of jobs begins no others.
+        Err(error) if error.code == ErrorCode::NotFound => SweepPhase::Ended,
+        sweep => sweep?.phase,
+    };
+    let obstacle = (phase == SweepPhase::Paused).then(|| pause_note(name));
+    Ok(Members { has_ended: phase.is_final(), obstacle, jobs: sweep_jobs(client, name).await?.1 })
+}
+
+/// Returns the note of a command that waits for a paused sweep.
+pub(super) fn pause_note(name: &str) -> String {
+    sanitize_line(&format!("the sweep is paused; `fleetune sweep resume {name}` resumes it"))
+}
+
 /// Changes a sweep. It is no error if the sweep has ended, which it may do at any time.
 async fn change_unended(client: &Client, name: &str, change: SweepChange) -> Result<(), Failure> {
     if let Err(error) = client.change_sweep(name, change).await
@@ -70,24 +86,17 @@ async fn change_unended(client: &Client, name: &str, change: SweepChange) -> Res
 
 /// Ends a sweep after its trials have stored their weights.
 pub(super) async fn stop(client: &Client, name: &str, output: &Output) -> Result<(), Failure> {
-    // A trial may be retried, or the sweep resumed, while the others store their weights.
-    loop {
-        // New trials would take the places of the stopped ones.
-        change_unended(client, name, SweepChange::Pause).await?;
-        let (_, jobs) = sweep_jobs(client, name).await?;
-        let ids = Vec::from_iter(jobs.iter().filter(|job| !job.phase.is_final()).map(|job| job.id));
-        if ids.is_empty() {
-            return change_unended(client, name, SweepChange::Cancel).await;
-        }
-        for id in &ids {
-            if let Err(error) = client.stop(*id, None).await
-                && !client.views().job(*id).await?.phase.is_final()
-            {
-                return Err(Failure::from(error).within("the sweep stays paused"));
-            }
-        }
-        until_ended(client, &ids, output).await?;
-    }
+    let trials = async || {
+        pause_for_stop(client, name).await?;
+        Ok(sweep_jobs(client, name).await?.1)
+    };
+    stop_all(client, trials, output).await?;
+    change_unended(client, name, SweepChange::Cancel).await
+}
+
+/// Keeps new trials from taking the places of stopped ones.
+pub(crate) async fn pause_for_stop(client: &Client, name: &str) -> Result<(), Failure> {
+    change_unended(client, name, SweepChange::Pause).await
 }
 
 /// Removes all jobs of a sweep, which goes with the last of them. Refuses one that has not ended.

@@ -26,16 +26,15 @@ use fleetune_shared::{
 use serde_json::{Value, json};
 
 use super::group::{Group, with_verb_hint};
+use super::group_logs::GroupLogs;
 use crate::Failure;
-use crate::commands::job_log::LogArgs;
 use crate::commands::options::length::Length;
 use crate::commands::options::timeout::Timeout;
 use crate::commands::options::user::UserFilter;
 use crate::commands::submission::{StepLines, Submitter, TrainingArgs};
 use crate::context::Context;
 use crate::fleet::{
-    GroupQuery, add_losses, is_foreign, list_sweeps, show_sweep, show_sweeps, sweep_jobs,
-    sweep_name,
+    GroupQuery, add_losses, is_foreign, list_sweeps, show_sweep, show_sweeps, sweep_name,
 };
 use crate::hub::ModelFiles;
 use crate::output::{
@@ -45,6 +44,7 @@ use crate::output::{
 use crate::plot::{self, TrialCurve};
 use crate::recipe::{RecipeOnDisk, RecipeText, SetArgs};
 use best::Best;
+pub(super) use control::pause_for_stop;
 pub(crate) use submission::{fix_changed_keys, prepare_recipe, specify};
 use submission::{listed, refused};
 
@@ -95,15 +95,12 @@ enum SweepAction {
         /// The sweep's name, or last
         name: String,
     },
-    /// Print the logs of a sweep's trials, one after the other
+    /// Print the logs of a sweep's trials, each under its name
     Logs {
         /// The sweep's name, or last
         name: String,
-        /// Then continue as `sweep wait --follow`
-        #[arg(long, short)]
-        follow: bool,
         #[command(flatten)]
-        log: LogArgs,
+        logs: GroupLogs,
     },
     /// Wait until a sweep has ended, with the exit status of `sweep --wait`
     Wait {
@@ -308,12 +305,9 @@ impl SweepAction {
                 table.warnings().for_each(|warning| output.notice(&warning));
                 return Box::pin(best.run(context, &table.sweep)).await;
             }
-            Self::Logs { name, follow, log } => {
-                log.print_all(&client, &sweep_jobs(&client, &name).await?.1, output).await?;
-                if follow {
-                    Box::pin(wait_for(&client, &name, true, output)).await?;
-                }
-                return Ok(());
+            Self::Logs { name, logs } => {
+                let list = async || control::members(&client, &name).await;
+                return Box::pin(logs.print(&client, Group::sweep(&name), list, output)).await;
             }
             Self::Wait { name, follow, timeout } => {
                 let wait = Box::pin(wait_for(&client, &name, follow, output));
@@ -455,8 +449,7 @@ pub(crate) async fn wait_for(
         }
         let is_paused = *phase == SweepPhase::Paused;
         if is_paused && !was_paused {
-            let text = format!("the sweep is paused; `fleetune sweep resume {name}` resumes it");
-            progress.suspend(|| output.note(&sanitize_line(&text)));
+            progress.suspend(|| output.note(&control::pause_note(name)));
         }
         was_paused = is_paused;
         let mut parts = vec!["trials with results".to_owned()];

@@ -33,7 +33,9 @@ impl Logs {
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         let (client, output) = (context.client()?, &context.output);
         let id = self.job.resolve_one(&client).await?;
-        let job = self.log.print(&client, id, self.follow, output).await?;
+        let mut log = self.log.open(&client, id, None, output).await?;
+        log.print_until(|_| !self.follow).await?;
+        let job = log.job;
         if self.follow && job.phase != JobPhase::Failed {
             output.note(&format!("job {id} has ended: {}", phase_word(&(&job).into())));
         }

@@ -1,0 +1,51 @@
+//! `fleetune pipeline stop`.
+
+use fleetune_proto::Client;
+use fleetune_proto::internal::ReadsJobs;
+use fleetune_shared::internal::JobLine;
+use fleetune_shared::{PipelinePhase, StagePhase, StageView};
+
+use super::jobs::started_by;
+use crate::Failure;
+use crate::commands::training::group::{Group, stop_all};
+use crate::commands::training::sweep::pause_for_stop;
+use crate::output::Output;
+
+/// Ends a pipeline after its running stages have stored their results.
+pub(super) async fn stop(client: &Client, name: &str, output: &Output) -> Result<(), Failure> {
+    let pipeline = client.views().pipeline(name).await?;
+    // A sweep of an ended pipeline may run again, on its own.
+    if pipeline.phase != PipelinePhase::Running {
+        output.note("the pipeline has already ended");
+        return Ok(());
+    }
+    let may_have_steps = |job: &JobLine| job.kind().step().is_some() && job.attempt.0 > 0;
+    let jobs = async || {
+        let running = pipeline.stages.iter().filter(|stage| stage.phase == StagePhase::Running);
+        for sweep in running.filter_map(|stage| stage.sweep.as_deref()) {
+            pause_for_stop(client, sweep).await?;
+        }
+        Ok(started_by(client, &pipeline).await?.into_iter().filter(may_have_steps).collect())
+    };
+    stop_all(client, jobs, output).await?;
+    cancel_open_stages(client, name).await
+}
+
+/// Cancels a pipeline, or waits for its own end if all its stages have ended.
+async fn cancel_open_stages(client: &Client, name: &str) -> Result<(), Failure> {
+    let is_open = |it: &StageView| matches!(it.phase, StagePhase::Waiting | StagePhase::Running);
+    let mut cancelled = Ok(());
+    loop {
+        let pipeline = client.views().pipeline(name).await?;
+        if pipeline.phase != PipelinePhase::Running {
+            return Ok(());
+        }
+        // The request also fails if the pipeline has just ended.
+        cancelled?;
+        cancelled = if pipeline.stages.iter().any(is_open) {
+            client.cancel_pipeline(name).await.map(drop).map_err(Failure::from)
+        } else {
+            Group::pipeline(name).until_next_poll().await
+        };
+    }
+}
