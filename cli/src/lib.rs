@@ -46,10 +46,10 @@ use output::{Mode, Output};
 pub fn run() -> ExitCode {
     let begun = Instant::now();
     let typed = Vec::from_iter(std::env::args_os());
-    let args = habits::without_synonym(typed.clone());
-    let cli = match parse(&args, &typed) {
+    let readings = habits::readings(&typed, |path| path.exists() && !path.is_dir());
+    let cli = match parse(&readings) {
         Ok(cli) => cli,
-        Err(error) => return usage(&args, &error),
+        Err(error) => return usage(&readings[0], &error),
     };
     let output = Output::new(if cli.global.json { Mode::Json } else { cli.global.output });
     let logins = match Logins::read() {
@@ -76,19 +76,18 @@ pub fn run() -> ExitCode {
     }
 }
 
-/// Parses the arguments. Laying out the help takes longer than that, so only an error or a request
-/// for help gets the whole [`command_line`]. `typed` are the arguments before synonyms are replaced.
-fn parse(args: &[OsString], typed: &[OsString]) -> Result<Cli, clap::Error> {
+/// Parses the first valid one of the [`habits::readings`]. Laying out the help takes longer than
+/// that, so only an error or a request for help gets the whole [`command_line`].
+fn parse(readings: &[Vec<OsString>]) -> Result<Cli, clap::Error> {
     let parse_with = |line: clap::Command, args: &[OsString]| {
         let line = habits::without_unused_variables(line, args);
         line.try_get_matches_from(args).and_then(|matches| Cli::from_arg_matches(&matches))
     };
     let plain = |args: &[OsString]| parse_with(habits::with_aliases(Cli::command()), args).ok();
-    let with_file = || plain(&habits::with_verb_as_file(typed, |it| it.exists() && !it.is_dir())?);
-    let reordered = || plain(&habits::with_options_first(args));
-    if let Some(cli) = plain(args).or_else(with_file).or_else(reordered) {
+    if let Some(cli) = readings.iter().find_map(|args| plain(args)) {
         return Ok(cli);
     }
+    let args = &readings[0];
     let asks_for_all = args.iter().any(|arg| arg == "--help" || arg == "help");
     let line = command_line();
     parse_with(if asks_for_all { line } else { with_summary(line) }, args)

@@ -9,7 +9,7 @@ use fleetune_shared::internal::RecipeKeys;
 use fleetune_shared::recipe::keys::Key;
 
 use super::choices;
-use super::spellings::{OUT_NAMES, command_at, is_flag};
+use super::spellings::{OUT_NAMES, after_global_options, command_at, is_flag};
 use crate::Failure;
 use crate::output::{Mode, Output};
 use crate::recipe::{Changes, keys_of};
@@ -116,17 +116,12 @@ fn named_command<'a>(
     args: &'a [OsString],
 ) -> (&'a Command, String, Option<&'a OsString>) {
     let (mut command, mut path) = (line, line.get_name().to_owned());
-    let mut words = args[command_at(args)..].iter();
-    while let Some(word) = words.next() {
-        if let Some(inner) = command.find_subcommand(word) {
-            (command, path) = (inner, format!("{path} {}", inner.get_name()));
-        } else if word == "--output" || word == "--coordinator" {
-            words.next();
-        } else if word != "--json" {
-            return (command, path, Some(word));
-        }
+    let mut at = command_at(args);
+    while let Some(inner) = args.get(at).and_then(|word| command.find_subcommand(word)) {
+        (command, path) = (inner, format!("{path} {}", inner.get_name()));
+        at = after_global_options(args, at + 1);
     }
-    (command, path, None)
+    (command, path, args.get(at))
 }
 
 /// Returns whether `--set` with this key changes a recipe. It ignores some keys of other tools.

@@ -7,6 +7,4 @@ mod spellings;
 mod tests;
 
 pub(crate) use hints::explain;
-pub(crate) use spellings::{
-    with_aliases, with_options_first, with_verb_as_file, without_synonym, without_unused_variables,
-};
+pub(crate) use spellings::{readings, with_aliases, without_unused_variables};

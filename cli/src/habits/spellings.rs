@@ -46,11 +46,11 @@ pub(super) const OUT_NAMES: [&str; 3] = ["output-dir", "output_dir", "out-dir"];
 
 /// Returns the position of the command, after the program, the global options and `help`.
 pub(super) fn command_at(args: &[OsString]) -> usize {
-    let mut at = 1;
-    while let Some(flag) = args.get(at).filter(|arg| is_flag(arg) || *arg == "help") {
-        at += if flag == "--output" || flag == "--coordinator" { 2 } else { 1 };
+    let mut at = after_global_options(args, 1);
+    while args.get(at).is_some_and(|arg| is_flag(arg) || arg == "help") {
+        at = after_global_options(args, at + 1);
     }
-    at.min(args.len())
+    at
 }
 
 pub(super) fn is_flag(arg: &OsString) -> bool {
@@ -58,7 +58,7 @@ pub(super) fn is_flag(arg: &OsString) -> bool {
 }
 
 /// Replaces the [`SYNONYMS`], in which `*` is an argument that stays and `|` means "or".
-pub(crate) fn without_synonym(mut args: Vec<OsString>) -> Vec<OsString> {
+fn without_synonym(mut args: Vec<OsString>) -> Vec<OsString> {
     let at = command_at(&args);
     for (words, command) in SYNONYMS {
         let is_there = |(word, at): (&str, usize)| {
@@ -76,10 +76,7 @@ pub(crate) fn without_synonym(mut args: Vec<OsString>) -> Vec<OsString> {
 
 /// Rewrites a line that does not parse so that its verb is a file, if `is_file` says that one has
 /// that name. `sweep stop --wait` ran the recipe `stop` before that was a verb, and still does.
-pub(crate) fn with_verb_as_file(
-    args: &[OsString],
-    is_file: impl Fn(&Path) -> bool,
-) -> Option<Vec<OsString>> {
+fn with_verb_as_file(args: &[OsString], is_file: impl Fn(&Path) -> bool) -> Option<Vec<OsString>> {
     let (start, rest) = args.split_at_checked(command_at(args) + 1)?;
     let (noun, (verb, flags)) = (start.last()?, rest.split_first()?);
     let flags = flags.strip_suffix(&[OsString::from("--")]).unwrap_or(flags);
@@ -89,16 +86,42 @@ pub(crate) fn with_verb_as_file(
     (takes_file && is_file(Path::new(verb))).then(|| [start, flags, end.as_slice()].concat())
 }
 
+/// Returns the position of the first argument from `at` on that is no global option.
+pub(super) fn after_global_options(args: &[OsString], mut at: usize) -> usize {
+    while let Some(arg) = args.get(at).and_then(|arg| arg.to_str()) {
+        let (flag, words) = arg.split_once('=').map_or((arg, 2), |(flag, _)| (flag, 1));
+        at += match flag {
+            "--json" => 1,
+            "--output" | "--coordinator" => words,
+            _ => break,
+        };
+    }
+    at.min(args.len())
+}
+
 /// Moves the global options between a noun and its verb before the noun. The parser takes no verb
 /// after an option if the noun is also a command, as `sweep` and `agent` are.
-pub(crate) fn with_options_first(args: &[OsString]) -> Vec<OsString> {
+///
+/// A word that names a file is no verb there: `sweep --json list` runs a recipe of that name.
+fn with_options_first(args: &[OsString], is_file: impl Fn(&Path) -> bool) -> Vec<OsString> {
     let mut args = args.to_vec();
     let noun = command_at(&args);
-    let verb = noun + command_at(&args[noun..]);
-    if noun < verb {
+    let verb = after_global_options(&args, noun + 1);
+    if args.get(verb).is_some_and(|word| !is_flag(word) && !is_file(Path::new(word))) {
         args[noun..verb].rotate_left(1);
     }
     args
+}
+
+/// Returns what the typed arguments may mean, in the parser's spelling. The first reading that
+/// parses counts, and errors describe the very first.
+pub(crate) fn readings(typed: &[OsString], is_file: impl Fn(&Path) -> bool) -> Vec<Vec<OsString>> {
+    let in_place = without_synonym(typed.to_vec());
+    let mut all = vec![without_synonym(with_options_first(typed, &is_file)), in_place.clone()];
+    all.extend([typed, &in_place].into_iter().filter_map(|args| with_verb_as_file(args, &is_file)));
+    all.push(without_synonym(with_options_first(typed, |_| false)));
+    all.dedup();
+    all
 }
 
 /// Makes `agent VERB` ignore the environment variables that configure an agent, which may be invalid.

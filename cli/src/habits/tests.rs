@@ -8,9 +8,20 @@ use super::*;
 use crate::Failure;
 use crate::commands::command_line;
 
+/// Returns the readings of a line in a folder with one `file`.
+fn readings_beside(file: &str, text: &str) -> Vec<Vec<OsString>> {
+    let typed = Vec::from_iter(format!("fleetune {text}").split(' ').map(OsString::from));
+    readings(&typed, |path| path.as_os_str() == file)
+}
+
+/// Returns all values that a line has in a folder with one `file`.
+fn parsed(file: &str, text: &str) -> Option<String> {
+    crate::parse(&readings_beside(file, text)).ok().map(|cli| format!("{cli:?}"))
+}
+
 /// Returns the command that a line runs, or the hint of its error.
 fn outcome(line: &mut Command, text: &str) -> String {
-    let args = without_synonym(format!("fleetune {text}").split(' ').map(Into::into).collect());
+    let args = readings_beside("", text).remove(0);
     match line.try_get_matches_from_mut(&args) {
         Ok(found) => {
             let path = std::iter::successors(found.subcommand(), |(_, it)| it.subcommand());
@@ -29,7 +40,7 @@ fn the_nouns_share_their_verbs() {
     let verbs = [
         "logs wait stop cancel remove",
         "logs wait stop cancel remove",
-        "logs wait cancel remove",
+        "logs wait stop cancel remove",
         "wait cancel",
         "remove",
         "remove",
@@ -157,8 +168,8 @@ fn the_names_of_other_tools_work() {
 
 #[test]
 fn only_an_agent_that_starts_reads_its_variables() {
-    for (text, expected) in [("fleetune agent list", false), ("fleetune agent --join a", true)] {
-        let args = without_synonym(text.split(' ').map(OsString::from).collect());
+    for (text, expected) in [("agent --json list", false), ("agent --join a", true)] {
+        let args = readings_beside("", text).remove(0);
         let line = without_unused_variables(command_line(), &args);
         let mut flags = line.find_subcommand("agent").unwrap().get_arguments();
         let token = flags.find(|it| it.get_id() == "token").unwrap();
@@ -168,32 +179,34 @@ fn only_an_agent_that_starts_reads_its_variables() {
 
 #[test]
 fn a_file_may_have_the_name_of_a_verb() {
-    let swapped = ["fleetune", "sweep", "s", "remove"].map(OsString::from);
-    assert_eq!(with_verb_as_file(&swapped, |_| true), None);
-    let mut line = command_line();
-    for (noun, id) in [("sweep", "recipe"), ("pipeline", "file")] {
-        for verb in ["logs", "wait", "remove", "status", "run"] {
-            let args = ["fleetune", noun, verb, "--dry-run"].map(OsString::from);
-            assert!(line.try_get_matches_from_mut(without_synonym(args.to_vec())).is_err());
-            assert_eq!(with_verb_as_file(&args, |_| false), None);
-            let args = with_verb_as_file(&args, |_| true).unwrap();
-            let found = line.try_get_matches_from_mut(args).unwrap();
-            let mut values = found.subcommand_matches(noun).unwrap().get_raw(id).unwrap();
-            assert_eq!(values.next().unwrap(), verb);
-        }
+    assert_eq!(parsed("s", "sweep s remove"), None);
+    assert_eq!(parsed("", "sweep stop --dry-run"), None);
+    for (file, typed, plain) in [
+        ("logs", "sweep logs --dry-run", "sweep --dry-run -- logs"),
+        ("status", "sweep status", "sweep -- status"),
+        ("run", "sweep run --wait", "sweep --wait -- run"),
+        ("stop", "pipeline stop", "pipeline -- stop"),
+        ("wait", "pipeline run wait", "pipeline -- wait"),
+        ("list", "sweep --json list", "--json sweep -- list"),
+        ("list", "agent --json list", "--json agent list"),
+        ("stop", "sweep --json stop x", "--json sweep stop x"),
+    ] {
+        assert_eq!(parsed(file, typed).expect(typed), parsed("", plain).unwrap());
     }
 }
 
 #[test]
 fn a_global_option_may_stand_before_a_verb() {
-    let words = |text: &str| Vec::from_iter(text.split(' ').map(OsString::from));
-    for (typed, expected) in [
-        ("fleetune sweep --output json stop x", "fleetune --output json sweep stop x"),
-        ("fleetune agent --json list", "fleetune --json agent list"),
-        ("fleetune job list --json", "fleetune job list --json"),
-        ("fleetune --json", "fleetune --json"),
+    for (typed, plain) in [
+        ("sweep --output json stop x", "--output json sweep stop x"),
+        ("sweep --json list", "--json sweep list"),
+        ("pipeline --output=quiet list", "--output quiet pipeline list"),
+        ("sweep --json run r", "--json sweep r"),
+        ("jobs --coordinator a show 1", "--coordinator a job show 1"),
+        ("--json job --json list", "--json job list"),
+        ("sweep --name list r", "sweep r --name=list"),
     ] {
-        assert_eq!(with_options_first(&words(typed)), words(expected));
+        assert_eq!(parsed("", typed).expect(typed), parsed("", plain).unwrap());
     }
 }
 
