@@ -5,6 +5,8 @@ use fleetune_shared::internal::RecipeKeys;
 use fleetune_shared::recipe::FinetuningTask;
 use serde_json::{Value, json};
 
+use crate::Failure;
+
 /// Values of `--task`.
 pub(crate) const TASKS: [&str; 11] =
     ["sft", "dpo", "kto", "orpo", "cpo", "simpo", "reward", "grpo", "rloo", "online_dpo", "ppo"];
@@ -40,8 +42,21 @@ pub(crate) enum Method {
 }
 
 impl Method {
-    /// Returns the recipe keys of this method.
-    pub(crate) fn keys(self) -> Value {
+    /// Returns the recipe keys of this method and of `--task`. Refuses two different tasks.
+    pub(crate) fn keys_with(self, task: Option<&str>) -> Result<Value, Failure> {
+        let mut keys = self.keys();
+        let Some(task) = task else { return Ok(keys) };
+        if let Some(own) = keys["task"].as_str().filter(|own| *own != task) {
+            return Err(Failure::usage(&format!(
+                "--method {own} and --task {task} name two tasks"
+            ))
+            .hint("leave out --method, or choose one such as lora or qlora"));
+        }
+        keys["task"] = task.into();
+        Ok(keys)
+    }
+
+    fn keys(self) -> Value {
         match self {
             Self::Lora => json!({}),
             Self::Dora => json!({"use_dora": true}),

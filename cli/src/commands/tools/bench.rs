@@ -139,10 +139,7 @@ impl Bench {
         if let Some(dtype) = &self.dtype {
             set(json!({"dtype": dtype}));
         }
-        set(self.method.keys());
-        if let Some(task) = &self.task {
-            set(json!({"task": task}));
-        }
+        set(self.method.keys_with(self.task.as_deref())?);
         let file = RecipeKeys::from_value(Value::Object(keys))?;
         let mut file = self.set.changes()?.apply(&file)?.announced(output);
         complete_online(&mut file);
@@ -237,5 +234,12 @@ mod tests {
         assert!(message("--set packin=true").contains("did you mean `packing`"));
         assert!(message("--dtype float17").contains("`dtype`"));
         assert!(message("--set packing").contains("expected KEY=VALUE"));
+    }
+
+    #[test]
+    fn two_tasks_are_refused() {
+        assert!(recipe("--method dpo --task dpo").is_ok());
+        let refused = format!("{:?}", recipe("--method dpo --task kto"));
+        assert!(refused.contains("--method dpo and --task kto name two tasks"), "{refused}");
     }
 }

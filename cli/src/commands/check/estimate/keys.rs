@@ -76,16 +76,11 @@ impl Keys {
                 keys.extend(more);
             }
         };
-        if let Some(method) = self.method {
-            // The recipe may select full fine-tuning.
-            if matches!(method, Method::Lora | Method::Qlora | Method::Dora) {
-                put(json!({"use_peft": true}));
-            }
-            put(method.keys());
+        // The recipe may select full fine-tuning.
+        if matches!(self.method, Some(Method::Lora | Method::Qlora | Method::Dora)) {
+            put(json!({"use_peft": true}));
         }
-        if let Some(task) = &self.task {
-            put(json!({"task": task}));
-        }
+        put(self.method.unwrap_or(Method::Lora).keys_with(self.task.as_deref())?);
         match self.quantization {
             None => {}
             Some(QuantizationArg::None | QuantizationArg::Gptq) => put(
