@@ -3,7 +3,7 @@
 mod adapter;
 mod results;
 
-use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -23,6 +23,7 @@ use self::results::FleetResults;
 use crate::Failure;
 use crate::commands::operate::coordinator::listen_address;
 use crate::commands::options::device::DeviceArg;
+use crate::commands::options::model::MODEL_HELP;
 use crate::context::{Context, block_on_one_thread};
 use crate::fleet::{init_logging, shutdown_signal};
 use crate::output::{Mode, Output, sanitize_line};
@@ -30,16 +31,14 @@ use crate::recipe::{BaseModel, adapter_path};
 
 /// Serve a model and its adapters behind OpenAI's API.
 ///
-/// It serves a base model and any number of its adapters, until it is stopped.
+/// It serves a base model and any number of its adapters, until it is stopped. If MODEL is an
+/// adapter, it is served over its base, and answers by default.
 ///
 /// A request's `model` names the base, a folder in --adapters, a result of the fleet such as
 /// job:12, or the best trial of a sweep as sweep:NAME. Adapters load on their first request.
 #[derive(Debug, Args)]
 pub(crate) struct Serve {
-    /// A model or an adapter: a folder, a GGUF file, a name of the Hugging Face hub, or a result such
-    /// as 7, last, 7@best, job:NAME or sweep:NAME
-    ///
-    /// An adapter is served over its base, and answers by default.
+    #[arg(help = MODEL_HELP)]
     model: PathBuf,
     /// Folder with a subfolder for each adapter
     #[arg(long, value_name = "DIR")]
@@ -127,10 +126,10 @@ enum StorageArg {
     Nf4Dq,
 }
 
-/// Resolves a host name, to an IPv4 address if it has one.
+/// Resolves a host as `--listen` does.
 fn address_of(host: &str) -> Result<IpAddr, String> {
-    let found = (host, 0).to_socket_addrs().map_err(|error| error.to_string())?;
-    found.map(|it| it.ip()).min().ok_or_else(|| "the name has no address".into())
+    let found = host.parse().or_else(|_| listen_address(&format!("{host}:0")).map(|it| it.ip()));
+    found.map_err(|_| "expected an IP address, or a name that has one".into())
 }
 
 impl Serve {
