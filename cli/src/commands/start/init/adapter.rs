@@ -13,17 +13,18 @@ use crate::recipe::{RecipeOnDisk, ResolvedRecipe, absolute_name, names_adapter};
 
 const MODEL: &str = "model_name_or_path";
 
-/// Makes the draft's model its `init_adapter`, if it is an adapter. Returns whether it is one.
-pub(super) fn take_from_model(context: &Context, draft: &mut Draft) -> Result<bool, Failure> {
+/// Returns the draft's model if it is an adapter. It may ask the hub.
+pub(super) fn named_as_model(context: &Context, draft: &Draft) -> Result<Option<String>, Failure> {
     let name = draft.written()?.model_name_or_path.unwrap_or_default();
-    if draft.is_given(&[MODEL, "init_adapter"])
-        || !block_on_to_the_end(names_adapter(context, &name))?
-    {
-        return Ok(false);
-    }
+    let is_adapter = !draft.is_given(&[MODEL, "init_adapter"])
+        && block_on_to_the_end(names_adapter(context, &name))?;
+    Ok(is_adapter.then_some(name))
+}
+
+/// Replaces the draft's model by the `init_adapter` of this name.
+pub(super) fn continue_from(draft: &mut Draft, name: &str) {
     draft.remove(MODEL);
     draft.put("init_adapter", name, "training continues it, in its prompt format");
-    Ok(true)
 }
 
 /// Adds the base and the rank of `init_adapter`, and its other keys that decide the memory on `device`.

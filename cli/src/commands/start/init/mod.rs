@@ -151,9 +151,12 @@ impl Init {
         let mut terminal = Terminal::of(output);
         let mut answers = Vec::new();
         let listings = Listings::default();
+        let continued = adapter::named_as_model(context, &draft)?;
         // Each answer starts over with its flags, so those flags alone give the same recipe.
-        let (is_adapter, mut disk, planned, rows) = loop {
-            let is_adapter = adapter::take_from_model(context, &mut draft)?;
+        let (mut disk, planned, rows) = loop {
+            if let Some(name) = &continued {
+                adapter::continue_from(&mut draft, name);
+            }
             let mut disk = RecipeOnDisk::in_memory(draft.written()?);
             if disk.file.task.unwrap_or_default().is_online() {
                 let message = "init writes no recipe for a task that learns from rewards";
@@ -179,7 +182,7 @@ impl Init {
                 output,
             );
             match described.map_err(raw_data::with_remedy)? {
-                ControlFlow::Continue(rows) => break (is_adapter, disk, planned, rows),
+                ControlFlow::Continue(rows) => break (disk, planned, rows),
                 ControlFlow::Break(flags) => {
                     flags.iter().cloned().for_each(|flag| self.add(flag));
                     answers.extend(flags);
@@ -207,7 +210,7 @@ impl Init {
         if let Some(notice) = test_files::leak_notice(&disk)? {
             output.notice(&notice);
         }
-        if is_adapter {
+        if continued.is_some() {
             adapter::locate_base(&mut draft, &disk)?;
             disk.file = draft.written()?;
         }
