@@ -196,6 +196,26 @@ fn a_model_on_the_hub_works_in_every_command() {
 }
 
 #[test]
+#[ignore = "slow"]
+fn the_fleet_generates_with_an_adapter_of_the_hub() {
+    let mut fleet = Sandbox::new(PROGRAM);
+    fleet.start_agent("desk", "64MiB");
+    let user = User::of(&fleet);
+    user.recipe("lab/tiny", "dataset_name: lab/talks\nlearning_rate: 0.1");
+    user.says("train recipe.yaml --out out", true);
+    user.hub.put("lab/adapter", &hub_files(&user.home.path().join("out")));
+    user.write("prompts.jsonl", "{\"prompt\": \"Count\"}\n");
+    let [remote, local, base] = ["lab/adapter --fleet", "out", "lab/tiny"].map(|model| {
+        let flags =
+            "--data prompts.jsonl --out rows.jsonl --overwrite --max-new-tokens 8 --temperature 0";
+        user.says(&format!("generate {model} {flags}"), true);
+        user.read("rows.jsonl")
+    });
+    assert_eq!(remote, local);
+    assert_ne!(remote, base);
+}
+
+#[test]
 fn a_model_without_its_weights_is_never_trained_from_random_ones() {
     let mut user = User::new();
     user.recipe("lab/tiny", "dataset_name: lab/talks\nuse_peft: false");
