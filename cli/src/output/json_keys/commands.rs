@@ -263,6 +263,8 @@ pub(super) const MERGED: &str = "\
 and `modelfile`.
 For an adapter or a merged one, it adds `change` with `kept` and `noise`, or the reason
 `change_not_measured`.
+For a model with a vision tower, it adds `mmproj`, which describes the second file and has llama.cpp's
+`flags`, or the reason `mmproj_left_out`.
 The commands that merge adapters or models on this machine print these keys.
 
 - `path`: The written folder.

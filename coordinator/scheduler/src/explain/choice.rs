@@ -121,7 +121,7 @@ impl ExplainContext<'_> {
         } else if gains_little && work.fetch_ms_on(other) > work.fetch_ms_on(own) {
             "but lacks the base model"
         } else {
-            "but is passed over (see `fleetune docs scheduling-and-quotas#which-gpu-a-job-gets`)"
+            "but is passed over (see `fleetune docs fleet-rules#choice-of-a-gpu`)"
         };
         format!("`{name}` is {ratio:.1} times as fast, {obstacle}")
     }
