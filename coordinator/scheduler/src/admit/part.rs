@@ -32,6 +32,8 @@ pub struct Part {
     pub omitted: usize,
     /// Whether the jobs need no result of an earlier stage.
     pub has_all_inputs: bool,
+    /// Whether the stage takes the result of earlier work.
+    pub(crate) is_reused: bool,
     /// Whether one of the jobs fits a GPU, or the stage needs none.
     can_end: bool,
     /// The first jobs that fit no GPU, and the number of all.
@@ -67,12 +69,9 @@ impl Part {
         }
     }
 
-    pub(super) fn has_unfit(&self) -> bool {
-        self.unfit_count > 0
-    }
-
     /// Records that the stage takes the result of earlier work, and so needs no GPU.
     pub(super) fn reuse(&mut self) {
+        self.is_reused = true;
         (self.can_end, self.unfit, self.unfit_count) = (true, Vec::new(), 0);
     }
 

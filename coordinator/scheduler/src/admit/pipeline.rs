@@ -60,9 +60,7 @@ pub fn pipeline(state: &State, spec: PipelineSpec) -> Result<Admitted<PipelineSp
         stages.push(StageSpec { work, ..stage });
     }
     let spec = PipelineSpec { stages, ..spec };
-    if parts.iter().any(Part::has_unfit) {
-        reused_stages(state, &spec).for_each(|index| parts[index].reuse());
-    }
+    reused_stages(state, &spec).for_each(|index| parts[index].reuse());
     Ok(Admitted { spec, parts })
 }
 

@@ -13,6 +13,7 @@ use crate::state::{Command, Reply, ResourceRequest, State, Submitted};
 const DETAILED_MAX: usize = 16;
 /// Number of explained trials of a sweep, beside its first. Each needs a search for its hint.
 const TRIALS_MAX: usize = 5;
+const REUSED: &str = "reuses an earlier result; the estimates are for a new run";
 
 /// Returns the result of submitting a job now: a refusal, or its place in the queue.
 #[must_use]
@@ -33,10 +34,18 @@ pub fn dry_run(
     let mut run = DryRun::default();
     run.jobs = plans(state, liveness, jobs, now_ms);
     for part in parts {
-        let blocked = part.jobs.iter().skip(1).filter(|job| !can_run(state, job));
+        let blocked =
+            part.jobs.iter().skip(1).filter(|job| !part.is_reused && !can_run(state, job));
         for job in part.jobs.iter().take(1).chain(blocked.take(TRIALS_MAX)) {
             let alone = vec![JobSpec { sweep: None, ..job.clone() }];
-            let planned = plans(state, liveness, alone, now_ms).swap_remove(0);
+            let mut planned = plans(state, liveness, alone, now_ms).swap_remove(0);
+            if part.is_reused {
+                planned.prospect = Prospect::Queued;
+                let plan = &mut planned.plan;
+                plan.summary = REUSED.into();
+                (plan.hint, plan.ahead, plan.expected_start_ms, plan.start_note) =
+                    Default::default();
+            }
             // `Part::fit_warnings` warns of those that fit no GPU.
             if planned.prospect == Prospect::AwaitsPermission {
                 run.warnings.push(format!("{}: {}", part.name_of(job), planned.plan.summary));
