@@ -228,10 +228,13 @@ fn block_on_boxed<T>(
     build(builder)?.block_on(future)
 }
 
+/// Time between the requests of a command that waits for the fleet.
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
 /// Waits until it is time to ask the fleet again. Ctrl-C ends the wait with the note `farewell`.
 pub(crate) async fn until_next_poll(farewell: String) -> Result<(), Failure> {
     tokio::select! {
-        () = tokio::time::sleep(Duration::from_millis(500)) => Ok(()),
+        () = tokio::time::sleep(POLL_INTERVAL) => Ok(()),
         _ = tokio::signal::ctrl_c() => Err(Failure::Interrupted(Some(farewell))),
     }
 }

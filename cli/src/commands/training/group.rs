@@ -10,7 +10,7 @@ use crate::Failure;
 use crate::commands::options::timeout::Timeout;
 use crate::commands::submission::until_ended;
 use crate::context::until_next_poll;
-use crate::output::Output;
+use crate::output::{Output, sanitize_line};
 
 /// Sweep or pipeline, as commands name it.
 #[derive(Clone, Copy)]
@@ -49,22 +49,32 @@ impl<'a> Group<'a> {
             .hint(format!("`fleetune {noun} cancel {name}` ends it"))
     }
 
+    /// Returns the note that the group has ended.
+    pub(super) fn ended(self) -> String {
+        let Self { noun, name } = self;
+        sanitize_line(&format!(
+            "the {noun} has ended; `fleetune {noun} show {name}` has its results"
+        ))
+    }
+
     fn continues(self) -> String {
         let Self { noun, name } = self;
         format!("the {noun} continues, see `fleetune {noun} show {name}`")
     }
 }
 
-/// Stops the jobs that `list` returns, and waits until they have stored their results. It repeats
+/// Stops the `chosen` jobs of `list`, and waits until they have stored their results. It repeats
 /// that until all have ended, because others may start or be retried meanwhile.
 pub(super) async fn stop_all(
     client: &Client,
     list: impl AsyncFn() -> Result<Vec<JobLine>, Failure>,
+    chosen: impl Fn(&JobLine) -> bool,
     output: &Output,
 ) -> Result<(), Failure> {
     loop {
         let jobs = list().await?;
-        let ids = Vec::from_iter(jobs.iter().filter(|job| !job.phase.is_final()).map(|job| job.id));
+        let unended = jobs.iter().filter(|job| !job.phase.is_final() && chosen(job));
+        let ids = Vec::from_iter(unended.map(|job| job.id));
         if ids.is_empty() {
             return Ok(());
         }

@@ -11,9 +11,9 @@ use fleetune_shared::view::JobPhase;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 
-use super::group::Group;
 use crate::Failure;
 use crate::commands::job_log::{Headings, JobLog, LogArgs};
+use crate::context::POLL_INTERVAL;
 use crate::output::Output;
 
 #[derive(Clone, Copy, Debug, Args)]
@@ -27,8 +27,8 @@ pub(super) struct GroupLogs {
 
 /// Jobs of a sweep or pipeline, oldest first.
 pub(super) struct Members {
-    /// Whether the group had ended before the jobs were listed, so that no more can come.
-    pub(super) has_ended: bool,
+    /// Note on how the group had ended before the jobs were listed; `None` while more can come.
+    pub(super) end: Option<String>,
     /// Reason why it will not end by itself.
     pub(super) obstacle: Option<String>,
     pub(super) jobs: Vec<JobLine>,
@@ -42,7 +42,6 @@ impl GroupLogs {
     pub(super) async fn print(
         self,
         client: &Client,
-        group: Group<'_>,
         list: impl AsyncFn() -> Result<Members, Failure>,
         output: &Output,
     ) -> Result<(), Failure> {
@@ -83,7 +82,8 @@ impl GroupLogs {
                     live.push(read(self.log.without_tail(), job.id, known, is_idle));
                 }
             }
-            let has_ended = members.has_ended && members.jobs.iter().all(|it| it.phase.is_final());
+            let has_ended =
+                members.end.is_some() && members.jobs.iter().all(|it| it.phase.is_final());
             if !self.follow || has_ended && live.is_empty() {
                 break;
             }
@@ -91,7 +91,7 @@ impl GroupLogs {
                 obstacle = members.obstacle.inspect(|text| output.note(text));
             }
             let mut next = pin!(async {
-                group.until_next_poll().await?;
+                tokio::time::sleep(POLL_INTERVAL).await;
                 list().await
             });
             members = loop {
@@ -105,6 +105,9 @@ impl GroupLogs {
         }
         if headings.is_empty() {
             output.note("no job has lines to print");
+        }
+        if let Some(end) = members.end.filter(|_| self.follow) {
+            output.note(&end);
         }
         Ok(())
     }

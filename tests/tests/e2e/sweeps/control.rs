@@ -181,6 +181,7 @@ fn a_pipeline_removes_only_the_jobs_that_it_does_not_share() {
     assert_eq!(lab.json("pipeline wait p")["phase"], "succeeded");
     lab.run("pipeline logs p", 0, "==> job 2 ");
     lab.write("q.yaml", "name: q\nstages:\n  a: {recipe: one.yaml}\n");
+    lab.run("pipeline q.yaml --dry-run", 0, "reuses an earlier result");
     lab.json("pipeline q.yaml --wait");
     lab.run("pipeline remove q", 1, "has no job to remove");
     lab.run("pipeline remove p --dry-run", 0, "other pipelines have reused stay: 1;");
@@ -213,6 +214,9 @@ fn a_stopped_pipeline_keeps_the_weights_of_its_running_stages() {
         assert_eq!(running(), json!([]));
         lab.json(&format!("adapters pull {job} --out {name}"));
     }
+    let shown = lab.run("pipeline wait job", 1, "job 1 has stopped after step");
+    assert!(shown.contains(" stopped ") && !shown.contains("failed"), "{shown}");
+    assert!(!lab.run("pipeline p.yaml --dry-run", 0, "").contains("reuses"));
     lab.json("agent drain desk");
     lab.json("pipeline p.yaml --name queued");
     assert_eq!(lab.json("pipeline stop queued")["phase"], "cancelled");

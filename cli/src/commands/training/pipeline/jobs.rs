@@ -4,11 +4,13 @@ use fleetune_proto::internal::ReadsJobs;
 use fleetune_proto::{Client, ErrorCode};
 use fleetune_shared::internal::{GroupFilter, Importances, JobLine, PipelineDetails};
 use fleetune_shared::view::JobFilter;
-use fleetune_shared::{JobSelection, PipelinePhase, StagePhase, job_ranges};
+use fleetune_shared::{JobSelection, PipelinePhase, StagePhase, SweepPhase, job_ranges};
 
 use crate::Failure;
 use crate::commands::remove::remove;
 use crate::commands::training::group::Group;
+use crate::commands::training::group_logs::Members;
+use crate::commands::training::sweep::{pause_note, phase_of};
 use crate::output::{Output, sanitize_line};
 
 /// Returns the jobs and trials of the stages that were not reused, oldest first.
@@ -38,6 +40,25 @@ pub(super) async fn started_by(
     }
     jobs.sort_by_key(|job| job.id);
     Ok(jobs)
+}
+
+/// Returns the names of the sweeps that a pipeline waits for.
+pub(super) fn running_sweeps(pipeline: &PipelineDetails) -> impl Iterator<Item = &str> {
+    let running = pipeline.stages.iter().filter(|stage| stage.phase == StagePhase::Running);
+    running.filter_map(|stage| stage.sweep.as_deref())
+}
+
+/// Returns the jobs of [`started_by`], for their logs.
+pub(super) async fn members(client: &Client, name: &str) -> Result<Members, Failure> {
+    let pipeline = client.views().pipeline(name).await?;
+    let mut obstacle = None;
+    for sweep in running_sweeps(&pipeline) {
+        if phase_of(client, sweep).await? == SweepPhase::Paused {
+            obstacle = Some(pause_note(sweep, "is"));
+        }
+    }
+    let end = (pipeline.phase != PipelinePhase::Running).then(|| Group::pipeline(name).ended());
+    Ok(Members { end, obstacle, jobs: started_by(client, &pipeline).await? })
 }
 
 /// Names the reused stages, each with the command that prints its log.

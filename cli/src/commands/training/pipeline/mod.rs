@@ -17,7 +17,7 @@ use fleetune_proto::internal::ReadsJobs;
 use fleetune_shared::{PipelinePhase, StagePhase, Submission};
 
 use super::group::{Group, with_verb_hint};
-use super::group_logs::{GroupLogs, Members};
+use super::group_logs::GroupLogs;
 use crate::Failure;
 use crate::commands::options::length::Length;
 use crate::commands::options::timeout::Timeout;
@@ -149,16 +149,8 @@ impl PipelineAction {
             Self::Show { name } => pipeline_name(&client, &name).await?,
             Self::Logs { name, logs } => {
                 let name = pipeline_name(&client, &name).await?;
-                let list = async || {
-                    let pipeline = client.views().pipeline(&name).await?;
-                    let has_ended = pipeline.phase != PipelinePhase::Running;
-                    Ok(Members {
-                        has_ended,
-                        obstacle: None,
-                        jobs: jobs::started_by(&client, &pipeline).await?,
-                    })
-                };
-                Box::pin(logs.print(&client, Group::pipeline(&name), list, output)).await?;
+                let list = async || jobs::members(&client, &name).await;
+                Box::pin(logs.print(&client, list, output)).await?;
                 jobs::note_reused(&client.views().pipeline(&name).await?, output);
                 return Ok(());
             }
@@ -258,6 +250,7 @@ async fn wait_for(
                 "complete them as `fleetune sweep show SWEEP` says; then run the pipeline again",
             ))
         }
+        PipelinePhase::Cancelled => Err(Failure::new("job_failed", "the pipeline was cancelled")),
         phase => Err(Failure::new("job_failed", format!("the pipeline has {}", phase.as_str()))),
     }
 }

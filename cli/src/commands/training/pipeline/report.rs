@@ -6,15 +6,16 @@ use fleetune_card::internal::kept;
 use fleetune_proto::internal::ReadsJobs;
 use fleetune_proto::{Client, ClientError};
 use fleetune_shared::internal::{Importances, JobDetails, JobLine, PipelineDetails};
+use fleetune_shared::view::JobPhase;
 use fleetune_shared::{JobId, Notice, PipelinePhase, StagePhase, StageView};
 use serde_json::{Value, json};
 
 use crate::Failure;
-use crate::fleet::{logged_warnings, warn_of_incomparable};
+use crate::fleet::{describe_stopped, logged_warnings, warn_of_incomparable};
 use crate::output::time::{end_line, expected_end, now_ms};
 use crate::output::{
-    Colour, Field, JobCard, JobHistory, Output, Show, Style, Table, placement, sanitize_line,
-    scores,
+    Colour, Field, JobCard, JobHistory, Output, Show, Style, Table, phase_word, placement,
+    sanitize_line, scores,
 };
 
 fn colour(phase: StagePhase) -> Colour {
@@ -58,6 +59,9 @@ impl PipelineCard {
         output.show(self)?;
         for stage in &self.pipeline.stages {
             let Some(job) = self.details(stage) else { continue };
+            if job.stop.is_some() {
+                output.note(&describe_stopped(job, None));
+            }
             let warnings = warnings_of(client, stage, job).await;
             let unread = |why: ClientError| vec![format!("its warnings are unread: {why}")];
             for text in warnings.unwrap_or_else(unread) {
@@ -122,9 +126,14 @@ impl Show for PipelineCard {
             let never_starts =
                 stage.phase == StagePhase::Waiting && self.pipeline.phase != PipelinePhase::Running;
             let phase = if never_starts { StagePhase::Skipped } else { stage.phase };
+            // A stage has no phases of its own for these two ends.
+            let is_cut_short = |job: &&JobLine| {
+                job.stopped && phase != StagePhase::Failed || job.phase == JobPhase::Cancelled
+            };
+            let word = self.job(stage).filter(is_cut_short).map_or(phase.as_str(), phase_word);
             table.row([
                 sanitize_line(&stage.name).into(),
-                Field::new(phase.as_str(), colour(phase)),
+                Field::new(word, colour(phase)),
                 job.into(),
                 self.job(stage).and_then(placement).unwrap_or_else(|| "–".into()).into(),
                 sanitize_line(&stage.needs.join(", ")).into(),

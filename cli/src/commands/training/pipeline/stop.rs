@@ -5,7 +5,7 @@ use fleetune_proto::internal::ReadsJobs;
 use fleetune_shared::internal::JobLine;
 use fleetune_shared::{PipelinePhase, StagePhase, StageView};
 
-use super::jobs::started_by;
+use super::jobs::{running_sweeps, started_by};
 use crate::Failure;
 use crate::commands::training::group::{Group, stop_all};
 use crate::commands::training::sweep::pause_for_stop;
@@ -19,15 +19,19 @@ pub(super) async fn stop(client: &Client, name: &str, output: &Output) -> Result
         output.note("the pipeline has already ended");
         return Ok(());
     }
-    let may_have_steps = |job: &JobLine| job.kind().step().is_some() && job.attempt.0 > 0;
+    let before = started_by(client, &pipeline).await?;
+    // A job that only takes a GPU which this stop has freed has nothing to keep before its first step.
+    let may_have_steps = |job: &JobLine| {
+        let had_begun = before.iter().any(|it| it.id == job.id && it.attempt.0 > 0);
+        job.kind().step().is_some() && (had_begun || job.steps > Some(0))
+    };
     let jobs = async || {
-        let running = pipeline.stages.iter().filter(|stage| stage.phase == StagePhase::Running);
-        for sweep in running.filter_map(|stage| stage.sweep.as_deref()) {
+        for sweep in running_sweeps(&pipeline) {
             pause_for_stop(client, sweep).await?;
         }
-        Ok(started_by(client, &pipeline).await?.into_iter().filter(may_have_steps).collect())
+        started_by(client, &pipeline).await
     };
-    stop_all(client, jobs, output).await?;
+    stop_all(client, jobs, may_have_steps, output).await?;
     cancel_open_stages(client, name).await
 }
 

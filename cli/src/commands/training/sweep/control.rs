@@ -48,8 +48,7 @@ pub(super) async fn adjust_and_show(
     adjust(client, name, adjustment, output).await?;
     let sweep = client.sweep(name).await?;
     if sweep.phase == SweepPhase::Paused {
-        let text = format!("the sweep stays paused; `fleetune sweep resume {name}` resumes it");
-        output.note(&sanitize_line(&text));
+        output.note(&pause_note(name, "stays"));
     }
     show_sweeps(client, vec![sweep], output).await
 }
@@ -58,20 +57,26 @@ async fn has_ended(client: &Client, name: &str) -> Result<bool, Failure> {
     Ok(client.views().sweep(name, Importances::Omitted).await?.phase.is_final())
 }
 
-/// Returns the jobs of a sweep.
-pub(super) async fn members(client: &Client, name: &str) -> Result<Members, Failure> {
-    let phase = match client.views().sweep(name, Importances::Omitted).await {
-        // A sweep that was submitted as a list of jobs begins no others.
-        Err(error) if error.code == ErrorCode::NotFound => SweepPhase::Ended,
-        sweep => sweep?.phase,
-    };
-    let obstacle = (phase == SweepPhase::Paused).then(|| pause_note(name));
-    Ok(Members { has_ended: phase.is_final(), obstacle, jobs: sweep_jobs(client, name).await?.1 })
+/// Returns the phase of a sweep. One that was removed, or submitted as a list of jobs, begins no
+/// more trials, and so counts as ended.
+pub(crate) async fn phase_of(client: &Client, name: &str) -> Result<SweepPhase, Failure> {
+    match client.views().sweep(name, Importances::Omitted).await {
+        Err(error) if error.code == ErrorCode::NotFound => Ok(SweepPhase::Ended),
+        sweep => Ok(sweep?.phase),
+    }
 }
 
-/// Returns the note of a command that waits for a paused sweep.
-pub(super) fn pause_note(name: &str) -> String {
-    sanitize_line(&format!("the sweep is paused; `fleetune sweep resume {name}` resumes it"))
+/// Returns the jobs of a sweep.
+pub(super) async fn members(client: &Client, name: &str) -> Result<Members, Failure> {
+    let phase = phase_of(client, name).await?;
+    let obstacle = (phase == SweepPhase::Paused).then(|| pause_note(name, "is"));
+    let end = phase.is_final().then(|| Group::sweep(name).ended());
+    Ok(Members { end, obstacle, jobs: sweep_jobs(client, name).await?.1 })
+}
+
+/// Returns the note that a sweep "is" or "stays" paused.
+pub(crate) fn pause_note(name: &str, verb: &str) -> String {
+    sanitize_line(&format!("the sweep {verb} paused; `fleetune sweep resume {name}` resumes it"))
 }
 
 /// Changes a sweep. It is no error if the sweep has ended, which it may do at any time.
@@ -90,7 +95,7 @@ pub(super) async fn stop(client: &Client, name: &str, output: &Output) -> Result
         pause_for_stop(client, name).await?;
         Ok(sweep_jobs(client, name).await?.1)
     };
-    stop_all(client, trials, output).await?;
+    stop_all(client, trials, |_| true, output).await?;
     change_unended(client, name, SweepChange::Cancel).await
 }
 

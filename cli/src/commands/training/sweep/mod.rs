@@ -44,7 +44,7 @@ use crate::output::{
 use crate::plot::{self, TrialCurve};
 use crate::recipe::{RecipeOnDisk, RecipeText, SetArgs};
 use best::Best;
-pub(super) use control::pause_for_stop;
+pub(super) use control::{pause_for_stop, pause_note, phase_of};
 pub(crate) use submission::{fix_changed_keys, prepare_recipe, specify};
 use submission::{listed, refused};
 
@@ -307,7 +307,7 @@ impl SweepAction {
             }
             Self::Logs { name, logs } => {
                 let list = async || control::members(&client, &name).await;
-                return Box::pin(logs.print(&client, Group::sweep(&name), list, output)).await;
+                return Box::pin(logs.print(&client, list, output)).await;
             }
             Self::Wait { name, follow, timeout } => {
                 let wait = Box::pin(wait_for(&client, &name, follow, output));
@@ -345,9 +345,9 @@ impl SweepAction {
         let before = client.views().sweep(&name, Importances::Omitted).await?.phase;
         let changed = client.change_sweep(&name, change).await?;
         match (change, before) {
-            (SweepChange::Extend { .. }, _) if changed.phase == SweepPhase::Paused => output.note(
-                &format!("the sweep stays paused; `fleetune sweep resume {name}` resumes it"),
-            ),
+            (SweepChange::Extend { .. }, _) if changed.phase == SweepPhase::Paused => {
+                output.note(&pause_note(&name, "stays"));
+            }
             // Earlier coordinators resume it.
             (SweepChange::Extend { .. }, SweepPhase::Paused) => output.note(&format!(
                 "the sweep was paused and runs again; `fleetune sweep pause {name}` pauses it"
@@ -449,7 +449,7 @@ pub(crate) async fn wait_for(
         }
         let is_paused = *phase == SweepPhase::Paused;
         if is_paused && !was_paused {
-            progress.suspend(|| output.note(&control::pause_note(name)));
+            progress.suspend(|| output.note(&pause_note(name, "is")));
         }
         was_paused = is_paused;
         let mut parts = vec!["trials with results".to_owned()];
