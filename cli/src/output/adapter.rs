@@ -53,7 +53,10 @@ impl Show for AdapterList<'_> {
                 if job.kind().makes_rows() { "rows" } else { kind(artifact.kind) }.into(),
                 artifact.step.to_string().into(),
             ];
-            row.extend(measures.cells(job).into_iter().map(Field::from));
+            // The training loss is that of the last step, which the result may precede.
+            let mut kept = job.clone();
+            kept.loss = job.loss.filter(|_| job.steps <= Some(artifact.step));
+            row.extend(measures.cells(&kept).into_iter().map(Field::from));
             row.extend([
                 artifact.bytes().to_string().into(),
                 base.unwrap_or_else(|| "–".into()).into(),

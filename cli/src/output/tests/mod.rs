@@ -272,3 +272,14 @@ fn a_remote_name_cannot_paint_the_screen() {
     let whole = JobCard::new(&jobs[0], &[]).table(Style::PLAIN);
     assert!(!list.contains('\u{1b}') && !whole.contains('\u{1b}'), "{list}\n{whole}");
 }
+
+#[test]
+fn a_result_of_an_earlier_step_is_listed_without_the_last_loss() {
+    let mut job = summaries().remove(2);
+    let kept = job.artifact.as_ref().unwrap().step;
+    for (steps, is_shown) in [(kept, true), (kept + 1, false)] {
+        (job.steps, job.loss) = (Some(steps), Some(7.125));
+        let table = AdapterList(std::slice::from_ref(&job)).table(Style::PLAIN);
+        assert_eq!(table.contains("7.1250"), is_shown, "{table}");
+    }
+}
