@@ -57,7 +57,7 @@ pub(super) fn verbs(line: &Command, noun: &Command, path: &str, word: &str) -> S
     // These nouns have no verb that starts one.
     let start = match noun.get_name() {
         "booking" => "; `fleetune book DURATION` books more time, as a new booking",
-        "pipeline" => "; `fleetune pipeline FILE` runs the stages that have no result yet",
+        "pipeline" => "; `fleetune pipeline FILE` runs the unfinished stages from their start",
         "sweep" => "; `fleetune sweep RECIPE` starts a sweep",
         _ => "",
     };

@@ -81,6 +81,8 @@ pub(crate) fn explain(line: &Command, args: &[OsString], error: &clap::Error) ->
                 format!("the file is an argument: `{path} FILE`")
             } else if ["model", "adapter", "job"].contains(&name) && takes_model(command) {
                 format!("the model is an argument: `{path} MODEL`")
+            } else if ["at", "start", "from"].contains(&name) && command.get_name() == "book" {
+                "a booking has no start time: it begins at its turn in the queue".into()
             } else if name == "csv" {
                 "`fleetune compare --csv` writes jobs or a --sweep as CSV, and `fleetune job metrics JOB --format csv` their steps".into()
             } else if ["recipe", "config"].contains(&name) && command.get_name() == "show" {

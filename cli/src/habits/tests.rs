@@ -132,7 +132,10 @@ fn an_unknown_word_gets_the_choices() {
     let mut line = command_line();
     for (text, end) in [
         ("booking extend 1 1h", "; `fleetune book DURATION` books more time, as a new booking"),
-        ("pipeline resume p", "; `fleetune pipeline FILE` runs the stages that have no result yet"),
+        (
+            "pipeline resume p",
+            "; `fleetune pipeline FILE` runs the unfinished stages from their start",
+        ),
         ("job pause 1", ", explain, remove"),
     ] {
         let hint = outcome(&mut line, text);
@@ -149,6 +152,7 @@ fn the_names_of_other_tools_work() {
     line.clone().debug_assert();
     for (text, expected) in [
         ("job submit r", "submit"),
+        ("usage --mine", "usage"),
         ("sweep submit r", "sweep"),
         ("sweep run --wait r", "sweep"),
         ("pipelines submit p", "pipeline"),
@@ -241,6 +245,7 @@ fn a_habit_works_or_gets_its_hint() {
         ("submit --config r", "the file is an argument"),
         ("submit r --local_rank 0", "`fleetune submit RECIPE` takes --"),
         ("job pause 1", "its verbs are"),
+        ("book 2h --at 09:00", "a booking has no start time"),
         ("adapters --mine", "`fleetune adapters list` takes it"),
         ("job --json logs 1 --since 1h", "`fleetune job logs JOB` takes --"),
         ("sweep show s --csv", "`fleetune compare --csv`"),

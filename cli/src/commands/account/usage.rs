@@ -6,6 +6,7 @@ use fleetune_scheduler::compare::csv_table;
 use fleetune_shared::{Day, UsageFilter};
 
 use crate::Failure;
+use crate::commands::options::user::UserFilter;
 use crate::commands::remove::cutoff;
 use crate::context::Context;
 use crate::output::{UsageGroup, UsageTables, booking_line, now_ms};
@@ -29,9 +30,8 @@ pub(crate) struct Usage {
     /// Show only the sums by user, or only those by machine
     #[arg(long)]
     by: Option<UsageGroup>,
-    /// Count only the jobs of this user
-    #[arg(long, value_name = "NAME")]
-    user: Option<String>,
+    #[command(flatten)]
+    user: UserFilter,
     /// Print CSV: a row for each user and machine, or for each of --by
     #[arg(long)]
     csv: bool,
@@ -51,6 +51,7 @@ impl Usage {
             .hint("give an earlier --since"));
         }
         let client = context.client()?;
+        let user = user.name(&client).await?;
         let report = client.usage(UsageFilter { since, until, user }).await?;
         if until.is_none() {
             // These hours grow although `jobs` shows nothing that runs.
