@@ -25,6 +25,7 @@ macro_rules! item {
     };
 }
 
+include!("releases/95830dd.rs");
 include!("releases/01853ca.rs");
 include!("releases/da1a9e7.rs");
 include!("releases/db33312.rs");
