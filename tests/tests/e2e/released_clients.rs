@@ -87,21 +87,25 @@ fn checkpoints_resume_to_the_losses_of_their_release() {
     }
 }
 
-/// The release computed every row whole. Its bits depend on the CPU, so this compares its numbers,
-/// and checks that no step shares a prompt.
+/// 01853ca computed every row whole, and 95830dd shared prompts. Their bits depend on the CPU, so this
+/// compares their numbers, and the tokens that each step shares.
 #[test]
 #[ignore = "slow"]
 fn an_old_checkpoint_with_a_common_prompt_keeps_its_passes() {
-    let sandbox = with_model("01853ca/common-prompt.tar.gz");
+    resumes_with_its_passes("01853ca", false);
+    resumes_with_its_passes("95830dd", true);
+}
+
+fn resumes_with_its_passes(release: &str, has_shared: bool) {
+    let sandbox = with_model(&format!("{release}/common-prompt.tar.gz"));
     let train = |out: &str, more: &str| {
         let (result, _) =
             run(&sandbox, &format!("train recipe.yaml --device cpu --out {out}{more}"));
-        assert_eq!(result["shared_tokens"].is_u64(), out == "new", "{result}");
+        assert_eq!(result["shared_tokens"].is_u64(), has_shared || out == "new", "{result}");
         assert_eq!(result["summary"]["steps"], 6, "{result}");
         read(&sandbox, &format!("{out}/metrics.jsonl"))
     };
-    let shares = |step: &Value| step.get("shared_tokens").is_some();
-    assert!(train("new", "").iter().all(shares));
+    assert!(train("new", "").iter().all(|step| step.get("shared_tokens").is_some()));
 
     let released = read(&sandbox, "resumed/metrics.jsonl");
     // The second checkpoint is one that this version added to the run.
@@ -109,7 +113,7 @@ fn an_old_checkpoint_with_a_common_prompt_keeps_its_passes() {
         let steps = train("old", &format!(" --resume {checkpoint}"));
         assert_eq!(steps.len(), released.len(), "{checkpoint}");
         for (found, expected) in steps.iter().zip(&released) {
-            assert!(!shares(found), "{checkpoint}: {found}");
+            assert_eq!(found.get("shared_tokens"), expected.get("shared_tokens"), "{checkpoint}");
             for key in ["loss", "grad_norm", "supervised_tokens"] {
                 let ratio = found[key].as_f64().unwrap() / expected[key].as_f64().unwrap();
                 assert!((ratio - 1.0).abs() < 1e-4, "{checkpoint}: {found}, expected {expected}");
@@ -226,7 +230,7 @@ fn a_recipe_with_habitual_keys_announces_and_trains_its_adapter() {
 #[test]
 #[ignore = "slow"]
 fn adapters_get_the_scores_of_their_release() {
-    for release in ["da1a9e7", "01853ca"] {
+    for release in ["da1a9e7", "01853ca", "95830dd"] {
         let sandbox = with_model(&format!("{release}/results.tar.gz"));
         for (name, rows) in
             [("chat", "chat"), ("chat", "plain"), ("mixed", "chat"), ("mixed", "plain")]

@@ -13,8 +13,9 @@ use serde_json::{Value, json};
 use crate::PROGRAM;
 use crate::recordings::{differences, recordings};
 
-/// Fixtures that the commands read, besides those in `01853ca/inputs`.
-const FIXTURES: &str = "models/tiny-llama adapters/rslora rl/reward_adapter vision/qwen3_vl";
+/// Fixtures that the commands read, besides those in the `inputs` of releases.
+const FIXTURES: &str = "models/tiny-llama adapters/rslora rl/reward_adapter vision/qwen3_vl \
+    families/gpt2/model encoders/distilbert encoders/sentence";
 
 /// Name and command of each job, in the order of their ids.
 const JOBS: &[(&str, &str)] = &[
@@ -39,6 +40,16 @@ const JOBS: &[(&str, &str)] = &[
     ("merge", "merge --job 1"),
     // The coordinator makes this job, and the command waits for it.
     ("serve", "chat --fleet --adapter job:1 < tables/colours.txt"),
+    // The keys and values of level 4.
+    ("train-encoders", "submit encoders.yaml"),
+    ("train-image-folder", "submit folder.yaml"),
+    ("generate-prefix", "submit prefix.yaml"),
+    ("eval-image-folder", "eval --job 2 --data shapes.jsonl --image-folder vision/qwen3_vl/images"),
+    (
+        "eval-encoders",
+        "eval --job 1 --data held.jsonl --score '{similarity: encoders/sentence}' \
+        --score '{model: encoders/distilbert, label: POSITIVE, with_prompt: true}'",
+    ),
 ];
 
 /// Files that stand in for the results of the first jobs. The first has not saved its prompt format.
@@ -129,7 +140,8 @@ fn commands_submit_the_recorded_jobs() {
     let mut sandbox = Sandbox::new(PROGRAM);
     let folder = sandbox.folder().join("inputs");
     shell(&format!(
-        "cd '{}' && cp -r releases/01853ca/inputs '{1}' && cp -r --parents {FIXTURES} '{1}'",
+        "cd '{}' && mkdir '{1}' && cp -r releases/*/inputs/* '{1}' && \
+         cp -r --parents {FIXTURES} '{1}' && cp models/tiny-llama/tokenizer* '{1}/families/gpt2/model'",
         fixture("").display(),
         folder.display()
     ));
