@@ -4,10 +4,14 @@
 //! On Linux an allocation beyond the free memory fails, and NVML does not report that. Beside a job,
 //! a program's size therefore does not tell what it needs, and these signs count in its place:
 //!
-//! 1. A new process computes, or has the size of a context and soon ends.
-//! 2. Unlisted memory suddenly grows by a context. That may be a desktop, but a notebook that survives
-//!    its error looks the same.
+//! 1. A new process computes and draws nothing, as a notebook or a script does.
+//! 2. Unlisted memory suddenly grows by a context. Where the driver hides processes, that is all that a
+//!    notebook shows, although a desktop looks the same.
 //! 3. Others fill the GPU: they quickly take most of a small rest, or leave no room for a context.
+//!
+//! A listed program that draws shows only the third sign, also if it computes too, as browsers do.
+//! With 484 MiB free beside a job, one of 130 MiB fits. One of 300 MiB leaves less than it took,
+//! so it may need more.
 //!
 //! An owner who has raised the trigger allows the first two, while the free memory suffices to reach it.
 
@@ -32,17 +36,10 @@ const NEARLY_FULL_BYTES: u64 = 512 << 20;
 /// Watch for crowded programs.
 #[derive(Debug, Default)]
 pub(super) struct Crowding {
-    newcomers: Option<Newcomers>,
+    /// IDs of the processes of others that the driver has listed beside these jobs.
+    seen: Option<BTreeSet<u32>>,
     period: Option<Period>,
     found: Option<OwnerActivity>,
-}
-
-/// Listed processes of others that have appeared beside jobs.
-#[derive(Debug)]
-struct Newcomers {
-    seen: BTreeSet<u32>,
-    /// Those of the last [`ATTEMPT_MS`], each with its time of arrival and its largest size.
-    recent: Vec<(u64, ForeignProcess)>,
 }
 
 /// Time in which the reservations stay the same.
@@ -86,12 +83,20 @@ impl Crowding {
             let mut period = same.unwrap_or_else(|| Period::new(measured, memory, now_ms));
             period.record(memory, now_ms);
             let growth = period.growth(measured).unwrap_or_default();
-            let newcomers = self.newcomers.get_or_insert_with(|| Newcomers::new(measured));
-            newcomers.record(measured, now_ms);
-            self.found = sign(newcomers.crowded(measured), &growth, memory.free_bytes, allowed);
+            let newcomer = self.new_compute_process(measured);
+            self.found = sign(newcomer, &growth, memory.free_bytes, allowed);
             self.period = Some(period);
         }
         self.found.clone()
+    }
+
+    /// Returns the largest process that shows the first sign. Those of the first measurement are not new.
+    fn new_compute_process<'a>(&mut self, measured: &'a Measurement) -> Option<&'a ForeignProcess> {
+        let listed = &measured.snapshot.foreign_processes;
+        let seen = self.seen.get_or_insert_with(|| listed.iter().map(|it| it.pid).collect());
+        let new = listed.iter().filter(|it| seen.insert(it.pid));
+        new.filter(|it| measured.compute.contains(&it.pid) && !measured.graphics.contains(&it.pid))
+            .max_by_key(|it| it.vram_bytes)
     }
 }
 
@@ -113,41 +118,6 @@ fn sign(
         count: 1,
         vram_bytes,
     })
-}
-
-impl Newcomers {
-    fn new(measured: &Measurement) -> Self {
-        let seen = measured.snapshot.foreign_processes.iter().map(|it| it.pid).collect();
-        Self { seen, recent: Vec::new() }
-    }
-
-    fn record(&mut self, measured: &Measurement, now_ms: u64) {
-        self.recent.retain(|(ms, _)| now_ms.saturating_sub(*ms) <= ATTEMPT_MS);
-        for process in &measured.snapshot.foreign_processes {
-            if self.seen.insert(process.pid) {
-                self.recent.push((now_ms, process.clone()));
-            } else if let Some((_, it)) = self.recent.iter_mut().find(|it| it.1.pid == process.pid)
-            {
-                it.vram_bytes = it.vram_bytes.max(process.vram_bytes);
-            }
-        }
-    }
-
-    /// Returns the largest that shows the first sign.
-    fn crowded(&self, measured: &Measurement) -> Option<&ForeignProcess> {
-        let shows_sign = |process: &&ForeignProcess| {
-            let computes = measured.compute.contains(&process.pid);
-            let draws = measured.graphics.contains(&process.pid);
-            let has_ended = !computes && !draws;
-            if process.vram_bytes > Some(ByteSize(CONTEXT_BYTES)) {
-                computes || has_ended
-            } else {
-                // Small programs of a desktop may be listed as doing both.
-                computes && !draws
-            }
-        };
-        self.recent.iter().map(|(_, it)| it).filter(shows_sign).max_by_key(|it| it.vram_bytes)
-    }
 }
 
 impl Period {

@@ -491,35 +491,65 @@ fn an_older_program_that_quickly_takes_most_of_the_rest_is_the_owner() {
     });
 }
 
+/// Reservation that leaves 1,024 MiB, as jobs do if they can.
+const USUAL_MIB: u64 = 8960;
+
 #[test]
-fn a_small_graphics_program_is_the_owner_if_it_soon_ends() {
+fn a_desktop_program_stops_a_job_only_if_it_fills_the_gpu() {
     everywhere(&GpuAnswer::rtx_3080(), |agent| {
-        let is_listed = agent.gpu.container != Some(Driver::Open);
-        let job = agent.train(TRAINER, 8960);
+        let container = agent.gpu.container;
+        for computes in [false, true] {
+            for (job_mib, mib, fits) in [
+                (USUAL_MIB, 50, true),
+                (USUAL_MIB, 130, true),
+                (USUAL_MIB, 390, true),
+                (FULL_MIB, 130, true),
+                (FULL_MIB, 300, false),
+            ] {
+                *agent = TestAgent::new(GpuAnswer { container, ..GpuAnswer::rtx_3080() });
+                let job = agent.train(TRAINER, job_mib);
+                agent.stays(true, 2);
+                agent.gpu.graphics.push(process(OWNER, mib, 0));
+                agent.gpu.processes.extend(computes.then(|| process(OWNER, 0, 0)));
+                // A hidden program of this size may be a notebook.
+                let is_lent = fits && (container != Some(Driver::Open) || mib < 100);
+                assert_eq!(agent.poll(), is_lent, "{mib} MiB beside {job_mib}");
+                agent.after(Duration::from_secs(10));
+                agent.gpu.graphics.clear();
+                agent.gpu.processes.truncate(1);
+                agent.stays(is_lent, 1);
+                if !is_lent {
+                    agent.leaves_for_the_idle_time(job);
+                }
+            }
+        }
+    });
+}
+
+#[test]
+fn small_programs_that_together_fill_the_gpu_are_the_owner() {
+    in_child_process(&[], || {
+        let mut agent = TestAgent::new(GpuAnswer::rtx_3080());
+        let _job = agent.train(TRAINER, USUAL_MIB);
         agent.stays(true, 2);
-        for (pid, mib, seconds, is_lent) in
-            [(OWNER, 50, 1, true), (OWNER + 1, 300, 40, is_listed), (OWNER + 2, 300, 1, false)]
+        for (pid, mib, is_lent) in
+            [(OWNER, 130, true), (OWNER + 1, 150, true), (OWNER + 2, 390, false)]
         {
             agent.gpu.graphics.push(process(pid, mib, 0));
-            agent.poll();
-            agent.after(Duration::from_secs(seconds));
-            agent.gpu.graphics.clear();
-            assert_eq!(agent.poll(), is_lent, "{mib} MiB for {seconds} s");
+            assert_eq!(agent.after(Duration::from_secs(5)), is_lent, "{mib} MiB");
         }
-        agent.leaves_for_the_idle_time(job);
     });
 }
 
 #[test]
 fn a_notebook_that_keeps_its_context_gets_the_gpu_however_much_is_free() {
     everywhere(&GpuAnswer::rtx_3080(), |agent| {
-        for (mib, draws) in [(3000, false), (8960, false), (8960, true)] {
+        for mib in [3000, USUAL_MIB] {
             let container = agent.gpu.container;
             *agent = TestAgent::new(GpuAnswer { container, ..GpuAnswer::rtx_3080() });
             let job = agent.train(TRAINER, mib);
             agent.stays(true, 2);
             agent.gpu.processes.push(process(OWNER, 107, 0));
-            agent.gpu.graphics.extend(draws.then(|| process(OWNER, 0, 0)));
             assert!(!agent.poll());
             agent.leaves_for_the_idle_time(job);
         }
