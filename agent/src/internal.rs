@@ -6,6 +6,7 @@ pub use crate::fleet_models::FleetModels;
 pub use crate::isolation::try_landlock;
 pub use crate::local::train_with_models;
 pub use crate::probe::answers::nvml_answers;
+pub use crate::probe::check::first_gpu;
 pub use crate::probe::settings::device_of;
 pub use crate::roster::{computes_on_cpu, keeps_numbering};
 pub use crate::runner::trial::{Trial, TrialError};

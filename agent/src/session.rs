@@ -142,6 +142,7 @@ pub(crate) async fn run(
         gpu_uuid: probe.gpu_uuid().map(str::to_owned),
         compile_cache,
         bans: Bans::new(Arc::new(publish_bans)),
+        crashed_kernels: probe.crashed_kernels.clone(),
         reservations: reservations.clone(),
         allowed_rewards: RewardPermissions {
             python: reward_python.is_some(),

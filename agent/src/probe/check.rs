@@ -1,30 +1,54 @@
-//! The check of a GPU by a child process, so that the agent takes no memory on it.
+//! The check of a GPU by a child process, so that the caller takes no memory on it, and survives a
+//! kernel that crashes.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::Command;
 
 use fleetune_blobs::create_private;
+use fleetune_compute::internal::{add_crashed_kernels, visible_gpus};
+use fleetune_compute::{EngineError, GpuInfo, open_gpu};
 use serde::Deserialize;
+use serde_json::Value;
 use tracing::warn;
 
 use crate::child_failure::failure_of;
 use crate::compile_cache::{CACHE_PATH, CompileCache};
 use crate::gpu_choice::VISIBLE_DEVICES;
+use crate::supervisor::own_program;
 
-/// Output of a check that has only banned kernels.
-#[derive(Deserialize)]
-struct Bans {
-    banned_kernels: BTreeMap<String, String>,
+/// Output of `selftest --quick` for a GPU that can be used.
+#[derive(Default, Deserialize)]
+pub(super) struct Findings {
+    /// The kernels with the reasons.
+    pub(super) banned_kernels: BTreeMap<String, String>,
+    /// Those among them that later processes must ban without a trial.
+    #[serde(default)]
+    pub(super) crashed_kernels: Vec<String>,
+    /// Warning that the machine code did not load.
+    pub(super) ptx_fallback: Option<String>,
 }
 
-/// Lets `program` check the GPU with a UUID, or the first. Returns its banned kernels with the
-/// reasons, or why it cannot be used. What the driver compiles stays in `compiled`.
+/// Like [`GpuInfo::first`], also if kernels crash. This process and its trainers then ban those.
+///
+/// # Errors
+/// If there is a GPU that cannot be used.
+pub fn first_gpu() -> Result<Option<GpuInfo>, EngineError> {
+    if visible_gpus()?.is_none_or(|gpus| gpus.is_empty()) {
+        return Ok(None);
+    }
+    add_crashed_kernels(check(&own_program(), None, None)?.crashed_kernels);
+    let gpu = open_gpu(0)?;
+    Ok(Some(GpuInfo { name: gpu.name().to_owned(), free: gpu.free()? }))
+}
+
+/// Lets `program` check the GPU with a UUID, or the first. Fails if it cannot be used. What the driver
+/// compiles stays in `compiled`.
 pub(super) fn check(
     program: &Path,
     uuid: Option<&str>,
     compiled: Option<&CompileCache>,
-) -> Result<BTreeMap<String, String>, String> {
+) -> Result<Findings, EngineError> {
     let mut command = Command::new(program);
     command.args(["selftest", "--device", "cuda", "--quick", "--output", "json"]);
     command.envs(uuid.map(|uuid| (VISIBLE_DEVICES, uuid)));
@@ -35,10 +59,15 @@ pub(super) fn check(
         }
         command.env(CACHE_PATH, folder);
     }
-    let checked = command.output().map_err(|error| format!("{}: {error}", program.display()))?;
-    if checked.status.success() {
-        return Ok(BTreeMap::new());
+    let checked = command.output().map_err(|error| EngineError::io(program, error))?;
+    let printed: Value = serde_json::from_slice(&checked.stdout).unwrap_or_default();
+    match Findings::deserialize(&printed) {
+        Ok(findings) => Ok(findings),
+        // The program of `--trainer` may answer by its status alone.
+        Err(_) if checked.status.success() => Ok(Findings::default()),
+        Err(_) if printed["error"]["code"] == "input" => {
+            Err(EngineError::input(failure_of(&checked)))
+        }
+        Err(_) => Err(EngineError::machine(failure_of(&checked))),
     }
-    let bans: Bans = serde_json::from_slice(&checked.stdout).map_err(|_| failure_of(&checked))?;
-    Ok(bans.banned_kernels)
 }

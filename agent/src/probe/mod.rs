@@ -13,7 +13,7 @@
 pub(crate) mod answers;
 mod attribution;
 mod blind_spot;
-mod check;
+pub(crate) mod check;
 mod find;
 mod load;
 mod nvml;
@@ -158,6 +158,8 @@ pub struct Probe {
     lost: bool,
     /// Kernels that failed the check.
     pub(crate) banned_kernels: Vec<String>,
+    /// Those among them that crashed it, which trainers must not try.
+    pub(crate) crashed_kernels: Vec<String>,
 }
 
 impl Probe {
@@ -178,12 +180,18 @@ impl Probe {
         compiled: Option<&CompileCache>,
     ) -> Result<Self, ProbeError> {
         let library = std::env::var_os(LIBRARY);
-        let bans = Cell::default();
+        let findings = Cell::default();
         let mut probe = Self::open_with(settings, library.as_deref(), |uuid| {
-            check::check(program, uuid, compiled).map(|found| bans.set(found))
+            findings.set(check::check(program, uuid, compiled).map_err(|error| error.to_string())?);
+            Ok(())
         })?;
-        for (kernel, why) in bans.take() {
-            let name = &probe.gpu.name;
+        let check::Findings { banned_kernels, crashed_kernels, ptx_fallback } = findings.take();
+        probe.crashed_kernels = crashed_kernels;
+        let name = &probe.gpu.name;
+        if let Some(warning) = ptx_fallback {
+            warn!("GPU {name}: {warning}");
+        }
+        for (kernel, why) in banned_kernels {
             warn!(
                 "GPU {name}: the kernel `{kernel}` is banned ({why}); jobs use a slower one, or else go to other GPUs"
             );
@@ -270,6 +278,7 @@ impl Probe {
             opened: Instant::now(),
             lost: false,
             banned_kernels: Vec::new(),
+            crashed_kernels: Vec::new(),
         }
     }
 

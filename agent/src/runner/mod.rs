@@ -35,7 +35,7 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use fleetune_compute::internal::EARLIER_BANS;
+use fleetune_compute::internal::{CRASHED_KERNELS, EARLIER_BANS};
 use fleetune_proto::v1;
 use fleetune_proto::v1::report::Change;
 use fleetune_rewards::PythonSandbox;
@@ -82,6 +82,8 @@ pub(crate) struct RunnerContext {
     pub(crate) device: Device,
     pub(crate) gpu_uuid: Option<String>,
     pub(crate) bans: Bans,
+    /// Kernels that crashed the check of the GPU.
+    pub(crate) crashed_kernels: Vec<String>,
     pub(crate) compile_cache: CompileCache,
     pub(crate) reservations: Reservations,
     pub(crate) allowed_rewards: RewardPermissions,
@@ -296,6 +298,7 @@ impl Attempt {
         let reservation = self.context.reservations.add(start.vram_bytes_on_gpu());
         let variables = vec![
             (EARLIER_BANS, self.context.bans.list().into()),
+            (CRASHED_KERNELS, self.context.crashed_kernels.join(",").into()),
             (CACHE_PATH, self.workspace.compile_cache().into()),
         ];
         let process = match Process::start_with(&launch, stdin, variables).await {

@@ -7,6 +7,7 @@ use std::sync::{OnceLock, mpsc as std_mpsc};
 use std::time::Instant;
 use std::{io, thread};
 
+use fleetune_compute::internal::{CRASHED_KERNELS, crashed_kernels};
 use fleetune_shared::{FailureKind, TrainerEvent};
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::{Pid, gettid};
@@ -61,8 +62,10 @@ pub(crate) struct Process {
 }
 
 impl Process {
+    /// Starts a trainer that bans the crashed kernels which this process knows.
     pub(crate) async fn start(launch: &Launch<'_>) -> io::Result<Self> {
-        Self::start_with(launch, Stdio::piped(), Vec::new()).await
+        let variables = vec![(CRASHED_KERNELS, crashed_kernels().join(",").into())];
+        Self::start_with(launch, Stdio::piped(), variables).await
     }
 
     /// Starts a trainer with further `variables` and its own `stdin`. Unless that is a pipe,

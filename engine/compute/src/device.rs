@@ -7,6 +7,8 @@ use fleetune_basics::{ByteSize, Device};
 use parking_lot::Mutex;
 
 use crate::gpu::driver::{self, VisibleGpu};
+use crate::gpu::fault::describe_ptx_fallback;
+use crate::gpu::twins::describe_bans;
 use crate::gpu::{DriverError, Gpu};
 use crate::isa::check_isa_limit;
 use crate::ops::{Backend, Bf16Cpu, Cuda, F32Cpu};
@@ -32,8 +34,9 @@ pub fn open_backend(
         (Device::Cpu, Dtype::Bfloat16) => Arc::new(Bf16Cpu::default()),
         (Device::Cuda, _) => {
             let cuda = checked(open_gpu(ordinal)?, activations)?;
-            for ban in crate::gpu::twins::describe_bans(&cuda.gpu().bans()) {
-                tracing::warn!("{ban}");
+            let bans = describe_bans(&cuda.gpu().bans());
+            for warning in describe_ptx_fallback(cuda.gpu()).into_iter().chain(bans) {
+                tracing::warn!("{warning}");
             }
             cuda.gpu().begin_spot_checks()?;
             Arc::new(cuda)

@@ -2,8 +2,11 @@
 
 pub use crate::device::{latest_gpu, visible_gpus};
 pub use crate::error::capability_min;
+pub use crate::gpu::crashes::{CRASHED_KERNELS, add_crashed_kernels, crashed_kernels};
 pub use crate::gpu::driver::{VisibleGpu, is_refused_lock};
-pub use crate::gpu::fault::{PLEASE_REPORT, handle_fault, latest_fault, pending_fault};
+pub use crate::gpu::fault::{
+    PLEASE_REPORT, describe_ptx_fallback, handle_fault, latest_fault, pending_fault,
+};
 pub use crate::gpu::late_bans::{EARLIER_BANS, take_late_bans};
 pub use crate::gpu::profile::{Profile, has_watchdog, start_profile, take_profile};
 pub use crate::gpu::spot_check::{distrust, spot_checks_passed};

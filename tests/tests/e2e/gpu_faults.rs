@@ -9,6 +9,7 @@ use fleetune_test_support::stand_in_driver;
 use fleetune_tests::lab::Lab;
 use fleetune_tests::{Process, command, fixture, wait_for};
 use serde_json::{Value, json};
+use tempfile::TempDir;
 use ureq::tls::TlsConfig;
 
 use crate::PROGRAM;
@@ -53,19 +54,61 @@ fn a_server_needs_only_its_own_kernels_and_ends_with_a_lasting_error() {
     assert!(llama.output().contains("CUDA_ERROR_ILLEGAL_ADDRESS"), "{}", llama.output());
 }
 
-#[test]
-#[ignore = "needs a C++ compiler"]
-fn local_commands_name_bans_and_wrong_settings() {
+/// Returns a folder with `model` and a `recipe.yaml` of one step.
+fn local_run() -> TempDir {
     let folder = tempfile::tempdir().unwrap();
-    let generate = "generate a --device auto --max-new-tokens 1 --model model";
-    let serve =
-        "serve model --device cuda --no-fleet --listen 127.0.0.1:0 --kv-cache-tokens 100000000";
     let path = |name| folder.path().join(name);
     std::os::unix::fs::symlink(fixture("models/tiny-llama"), path("model")).unwrap();
     std::fs::write(path("rows.jsonl"), r#"{"text": "a b c d"}"#).unwrap();
     let recipe =
         "model_name_or_path: model\ndataset_name: rows.jsonl\nmax_length: 16\nmax_steps: 1";
     std::fs::write(path("recipe.yaml"), recipe).unwrap();
+    folder
+}
+
+#[test]
+#[ignore = "needs a C++ compiler"]
+fn local_commands_keep_the_gpu_in_spite_of_a_crashing_kernel_and_refused_machine_code() {
+    let folder = local_run();
+    for words in
+        ["generate a --device auto --max-new-tokens 1 --model model", "train recipe.yaml --out out"]
+    {
+        let mut run = command(PROGRAM);
+        run.args(words.split(' '))
+            .current_dir(folder.path())
+            .env("LD_LIBRARY_PATH", stand_in_driver().parent().unwrap())
+            .env(BROKEN, "cubin,lion!");
+        let output = run.output().unwrap();
+        let notes = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "{notes}");
+        for expected in ["computing on stand-in", "compiles their PTX", "`lion` is banned"] {
+            assert!(notes.contains(expected), "{notes}");
+        }
+    }
+}
+
+#[test]
+#[ignore = "needs a C++ compiler"]
+fn an_agent_trains_in_spite_of_crashing_kernels_and_refused_machine_code() {
+    let mut lab = Lab::new(PROGRAM);
+    lab.add_gpu_with("flawed", GpuAnswer::rtx_3080(), &[(BROKEN, "cubin,flash_512!,lion!")]);
+    let log = fs::read_to_string(lab.fleet.folder().join("flawed.log")).unwrap();
+    for words in ["compiles their PTX", "`flash_512` is banned (its check has", "`lion` is banned"]
+    {
+        assert!(log.contains(words), "{log}");
+    }
+    let id = lab.fleet.submit(&recipe(lab.fleet.folder(), "A ship.", &json!({"max_steps": 1})));
+    let job = lab.fleet.wait_job(id);
+    assert_eq!((&job["phase"], &job["attempt"]), (&json!("succeeded"), &json!(1)), "{job}");
+}
+
+#[test]
+#[ignore = "needs a C++ compiler"]
+fn local_commands_name_bans_and_wrong_settings() {
+    let folder = local_run();
+    let generate = "generate a --device auto --max-new-tokens 1 --model model";
+    let serve =
+        "serve model --device cuda --no-fleet --listen 127.0.0.1:0 --kv-cache-tokens 100000000";
     for (words, banned, succeeds, expected) in [
         (generate, "four_bit", true, "the kernel `four_bit` is banned"),
         (generate, "four_bitt", false, "`four_bitt`, which is no kernel"),

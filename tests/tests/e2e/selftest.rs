@@ -3,6 +3,7 @@
 use std::os::unix::fs::PermissionsExt;
 use std::process::Output;
 
+use fleetune_compute::internal::known_kernels;
 use fleetune_stub_nvml::{ANSWERS, Answers, GpuAnswer, Stub};
 use fleetune_test_support::stand_in_driver;
 use fleetune_tests::{command, fixture};
@@ -205,4 +206,46 @@ fn the_quick_check_lists_banned_kernels() {
     let report: Value = serde_json::from_slice(&output.stdout).unwrap();
     assert!(!output.status.success() && report["passed"] == false, "{report}");
     assert!(report["banned_kernels"]["sgd"].as_str().unwrap().starts_with("SGD: off by"));
+}
+
+/// Returns the JSON of the quick check in f32 with these faults of the stand-in.
+fn quick_check(broken: &str, capability: &str) -> Value {
+    let args = ["--device", "cuda", "--dtype", "float32", "--output", "json"];
+    let variables =
+        [("FLEETUNE_STAND_IN_BROKEN", broken), ("FLEETUNE_STAND_IN_CAPABILITY", capability)];
+    let output = selftest(&args, &variables);
+    serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"))
+}
+
+#[test]
+#[ignore = "needs a C++ compiler"]
+fn the_quick_check_goes_on_after_each_crash() {
+    let report = quick_check("transfer!,lion!,sgd", "8.6");
+    assert_eq!(report["crashed_kernels"], serde_json::json!(["lion", "transfer"]), "{report}");
+    let banned = report["banned_kernels"].as_object().unwrap();
+    assert_eq!(Vec::from_iter(banned.keys()), ["lion", "sgd", "transfer"]);
+}
+
+#[test]
+#[ignore = "needs a C++ compiler"]
+fn a_gpu_on_which_every_kernel_crashes_is_not_used() {
+    let all = Vec::from_iter(known_kernels().iter().map(|kernel| format!("{kernel}!")));
+    let report = quick_check(&all.join(","), "8.6");
+    assert_eq!(report["error"]["code"], "machine", "{report}");
+}
+
+#[test]
+#[ignore = "needs a C++ compiler"]
+fn machine_code_that_does_not_load_falls_back_to_ptx() {
+    let report = quick_check("cubin", "8.6");
+    assert_eq!(report["passed"], true, "{report}");
+    assert!(report["ptx_fallback"].as_str().unwrap().contains("CUDA_ERROR_INVALID_IMAGE"));
+    // The PTX needs capability 8.0.
+    for (broken, capability, expected) in [
+        ("cubin", "7.5", "GPU 0: cuModuleLoadData: CUDA_ERROR_INVALID_IMAGE"),
+        ("cubin,ptx", "8.6", "neither machine code nor PTX loads"),
+    ] {
+        let report = quick_check(broken, capability);
+        assert!(report["error"]["message"].as_str().unwrap().contains(expected), "{report}");
+    }
 }

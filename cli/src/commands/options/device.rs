@@ -3,6 +3,7 @@
 use std::fmt::Display;
 
 use clap::ValueEnum;
+use fleetune_agent::internal::first_gpu;
 use fleetune_agent::{DeviceChoice, VISIBLE_DEVICES};
 use fleetune_compute::GpuInfo;
 use fleetune_compute::internal::visible_gpus;
@@ -38,7 +39,7 @@ impl DeviceArg {
         let device = match self {
             Self::Cpu => Device::Cpu,
             Self::Cuda => Device::Cuda,
-            Self::Auto => match GpuInfo::first() {
+            Self::Auto => match first_gpu() {
                 Ok(Some(_)) => Device::Cuda,
                 Ok(None) => {
                     warn_of_idle_driver(output);
@@ -65,7 +66,7 @@ impl DeviceArg {
 
 /// Returns this machine's first GPU. Prints the reason if there is one that cannot be used.
 pub(crate) fn usable_gpu(output: &Output) -> Option<GpuInfo> {
-    GpuInfo::first().inspect_err(|error| warn_of_cpu(output, &error)).ok().flatten()
+    first_gpu().inspect_err(|error| warn_of_cpu(output, &error)).ok().flatten()
 }
 
 /// Warns of a driver that finds no GPU although none is hidden.

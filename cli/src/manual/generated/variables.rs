@@ -275,9 +275,10 @@ mod tests {
     const SOURCES: [&str; 7] =
         ["agent", "cli", "coordinator", "engine", "packaging", "proto", "shared"];
     /// Starts of the names that no user sets, after `FLEETUNE_`.
-    const INTERNAL: [&str; 8] = [
+    const INTERNAL: [&str; 9] = [
         // From one of our processes to its child.
         "CONFINED_BY",
+        "CRASHED_KERNELS",
         "EARLIER_BANS",
         "LOOP_NEW_JOB",
         "PEERS",

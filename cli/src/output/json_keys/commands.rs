@@ -363,6 +363,7 @@ A part that did not run is `null`.
     you have chosen a GPU with them.
 - `gpu`: `name`, `has_watchdog`, `memory_bytes_free`, and the size of the context by NVML:
     `context_bytes_opened`, `context_bytes` after all kernels ran, and `context_bytes_estimated`.
+    `ptx_fallback` is the warning that the machine code did not load, or `null`.
 - `nvml`: NVML's answers while the GPU is `idle` and after it is `opened`. Other programs appear
     by their process ids.
 - `nvml.job`: Its answers at several times during the job.
@@ -405,7 +406,9 @@ pub(super) const QUICK: &str = "\
 `selftest --quick` prints one object.
 
 - `device`, `passed`: The tested device and the verdict.
-- `banned_kernels`: The kernels that failed a check, with the reason for each.";
+- `banned_kernels`: The kernels that failed a check, with the reason for each.
+- `crashed_kernels`: Those among them that are suspected of a crash.
+- `ptx_fallback`: The warning that the machine code did not load, or `null`.";
 
 pub(super) const DOCS: &str = "\
 ## Pages of the manual

@@ -11,7 +11,8 @@
 //                               The self-check has ended when a context frees memory for the first time (src/device.rs).
 // FLEETUNE_STAND_IN_BROKEN      kernels that compute nothing, with commas; NAME! faults instead, NAME> runs only 40 blocks,
 //                               NAME~ loses random blocks of such launches from the fourth on, and NAME- gets 0 as its last
-//                               argument, which for a product in 4 bits is LoRA's rank; the last three after the self-check
+//                               argument, which for a product in 4 bits is LoRA's rank; the last three after the self-check.
+//                               `cubin` refuses to load machine code, and `ptx` refuses PTX
 // FLEETUNE_STAND_IN_FAULT       a file; if its size changes, the next kernel of each open GPU faults
 // FLEETUNE_STAND_IN_OPEN_ERROR  a CUresult of cuInit; 46 is one of cuDevicePrimaryCtxRetain
 // FLEETUNE_STAND_IN_WATCHDOG=1  the GPU reports a display's time limit for kernels
@@ -376,7 +377,9 @@ int cuMemsetD8Async(std::uint64_t to, unsigned char byte, std::size_t bytes, voi
 int cuModuleLoadData(void** module, const char* image) {
     Guard guard(lock);
     *module = const_cast<char*>(image);
-    if (std::strncmp(image, "\177ELF", 4) != 0) use_compile_cache();
+    bool is_ptx = std::strncmp(image, "\177ELF", 4) != 0;
+    if (is_broken(is_ptx ? "ptx" : "cubin")) return INVALID_IMAGE;
+    if (is_ptx) use_compile_cache();
     return stand_in::load_kernels(image) ? SUCCESS : INVALID_IMAGE;
 }
 

@@ -149,6 +149,16 @@ pub(super) fn unrepeatable(gpu: &Gpu, why: &str) -> EngineError {
     raise(gpu, Fault::Banned, message)
 }
 
+/// Returns the warning for a GPU that runs the PTX in place of its machine code.
+#[must_use]
+pub fn describe_ptx_fallback(gpu: &Gpu) -> Option<String> {
+    let error = gpu.machine_code_error.as_ref()?;
+    Some(format!(
+        "the machine code of the kernels does not load ({error}), so the driver compiles their PTX; \
+         {PLEASE_REPORT}"
+    ))
+}
+
 /// The last words of a message about wrong results.
 pub const PLEASE_REPORT: &str =
     "please report it with the file of `fleetune selftest --report FILE`";

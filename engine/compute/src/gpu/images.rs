@@ -1,8 +1,10 @@
-//! Machine code of the kernels (`scripts/compile-kernels`).
+//! Machine code and PTX of the kernels (`scripts/compile-kernels`).
 
 use std::io::Read;
 
 use flate2::read::ZlibDecoder;
+
+use super::DriverError;
 
 /// Compute capabilities with machine code, ten times the version, in ascending order.
 const IMAGES: [(u32, &[u8]); 8] = [
@@ -20,9 +22,36 @@ const IMAGES: [(u32, &[u8]); 8] = [
 /// in `CUDA_CACHE_PATH`, or else in the home folder.
 const PTX: &[u8] = include_bytes!("../../kernels/built/compute_80.z");
 
+/// Lowest major version of the compute capability that runs [`PTX`].
+const PTX_MAJOR_MIN: u32 = 8;
+
+/// Loads the code for a compute capability. If the driver refuses the machine code, it loads the PTX,
+/// and returns the refusal.
+pub(super) fn load(
+    major: u32,
+    minor: u32,
+    mut load_module: impl FnMut(&[u8]) -> Result<(), DriverError>,
+) -> Result<Option<DriverError>, DriverError> {
+    let Err(refusal) = load_module(&image(major, minor)) else { return Ok(None) };
+    if newest(major, minor).is_none() || major < PTX_MAJOR_MIN {
+        return Err(refusal);
+    }
+    match load_module(&inflated(PTX)) {
+        Ok(()) => Ok(Some(refusal)),
+        Err(error) => Err(DriverError::Failed {
+            call: "the kernels",
+            name: "neither machine code nor PTX loads".into(),
+            text: format!("{refusal}; {error}"),
+        }),
+    }
+}
+
 /// Returns the code for a compute capability.
-pub(super) fn image(major: u32, minor: u32) -> Vec<u8> {
-    let image = newest(major, minor).map_or(PTX, |(_, image)| image);
+fn image(major: u32, minor: u32) -> Vec<u8> {
+    inflated(newest(major, minor).map_or(PTX, |(_, image)| image))
+}
+
+fn inflated(image: &[u8]) -> Vec<u8> {
     let mut code = Vec::new();
     let read = ZlibDecoder::new(image).read_to_end(&mut code);
     read.expect("scripts/compile-kernels wrote a valid image");

@@ -8,8 +8,9 @@
 //!        ├─ fault     errors that last, and work that needs a banned kernel
 //!        ├─ spot_check   samples of results at real sizes, computed again on the CPU
 //!        ├─ late_bans    what those have banned, for later processes
+//!        ├─ crashes   the kernels that have crashed a check, likewise
 //!        ├─ twins     the kernels that have a plain twin
-//!        ├─ images    machine code of the kernels, embedded in the binary
+//!        ├─ images    machine code and PTX of the kernels, embedded in the binary
 //!        ├─ launch    arguments of a kernel
 //!        ├─ profile   measured time of kernels
 //!        └─ account   work of kernels, and the time it is predicted to take
@@ -38,6 +39,7 @@ mod account;
 mod arena;
 mod bus;
 mod compat;
+pub(crate) mod crashes;
 mod cublas;
 pub(crate) mod driver;
 pub(crate) mod fault;
@@ -87,6 +89,8 @@ use crate::{EngineError, Result};
 pub struct Gpu {
     driver: Driver,
     properties: Properties,
+    /// Why the machine code did not load, if the kernels come from the PTX for that reason.
+    machine_code_error: Option<DriverError>,
     functions: Mutex<HashMap<&'static str, Arc<Function>>>,
     arena: Mutex<Arena>,
     /// `None` if the driver refused the memory; every upload waits then.
@@ -179,7 +183,7 @@ impl Gpu {
             let (name, major, minor) = (properties.name, major as i32, minor as i32);
             return Err(DriverError::TooOld { name, major, minor });
         }
-        driver.load_module(&images::image(major, minor))?;
+        let machine_code_error = images::load(major, minor, |code| driver.load_module(code))?;
         let staging = driver
             .allocate_pinned(ring::BYTES as u64)
             .inspect_err(|error| tracing::warn!("every upload will wait for the GPU: {error}"));
@@ -187,6 +191,7 @@ impl Gpu {
             staging: staging.ok().map(|address| Staging { address, ring: Mutex::default() }),
             driver,
             properties,
+            machine_code_error,
             functions: Mutex::default(),
             arena: Mutex::default(),
             reservation: OnceLock::new(),

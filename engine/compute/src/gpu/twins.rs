@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::account::uses_tensor_cores;
 use super::images::kernels;
 
-/// The variable with kernels to ban without a trial, with commas. A kernel that faults cannot be tried.
+/// The variable with kernels to ban without a trial, with commas.
 pub(crate) const BANNED_KERNELS: &str = "FLEETUNE_BANNED_KERNELS";
 
 /// The kernel that copies across the bus. If it is banned, the driver copies.

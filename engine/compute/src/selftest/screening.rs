@@ -15,6 +15,7 @@ use fleetune_basics::FailureKind;
 
 use super::blame::{Evidence, Verdict, alternatives, passes, suspects};
 use super::trial::Trial;
+use crate::gpu::crashes::{self, CRASHED_KERNELS, crashed_kernels};
 use crate::gpu::fault::handle_fault;
 use crate::gpu::late_bans::EARLIER_BANS;
 use crate::gpu::twins::BANNED_KERNELS;
@@ -66,6 +67,10 @@ pub(super) fn ban_failures(cuda: &Cuda, trials: &[Trial<'_>]) -> Result<()> {
             gpu.ban(&kernel, &why);
         }
     }
+    let crashed = crashed_kernels().join(",");
+    for kernel in listed_kernels(CRASHED_KERNELS, &crashed)? {
+        gpu.ban(&kernel, "its check has crashed");
+    }
     // Every trial uploads, and a wrong table could make a correct kernel fault.
     if !copies_arrive(gpu).map_err(|error| with_remedy(gpu, error, TRANSFER, &[TRANSFER]))? {
         gpu.ban(TRANSFER, "a copy through page-locked memory differs");
@@ -74,7 +79,7 @@ pub(super) fn ban_failures(cuda: &Cuda, trials: &[Trial<'_>]) -> Result<()> {
     let (_, launched) = traced(gpu, || cuda.cublas_path());
     let products = Vec::from_iter(launched.into_iter().filter(|kernel| uses_tensor_cores(kernel)));
     gpu.synchronize().map_err(|error| with_remedy(gpu, error, "cuBLAS", &products))?;
-    let mut first_failure = None;
+    let mut first_failure = (!crashed.is_empty()).then(|| format!("crashes in {crashed}"));
     // A ban can also move other operations to their twins, so the last round must ban nothing.
     loop {
         let before = gpu.bans().len();
@@ -169,14 +174,15 @@ fn observe(gpu: &Gpu, trial: &Trial<'_>, earlier: &[Evidence]) -> Result<Evidenc
     Ok(Evidence { kernels, verdict })
 }
 
-/// Adds to a lasting error how the next process can leave out the suspected kernels.
+/// Records the suspected kernels of a lasting error, and adds how the next process can leave them out.
 fn with_remedy(gpu: &Gpu, error: EngineError, op: &str, suspects: &[&str]) -> EngineError {
     if gpu.health().is_ok() {
         return error;
     }
+    let suspects = crashes::blamed(suspects);
+    crashes::record(&suspects);
     let bans = gpu.bans();
-    let list =
-        Vec::from_iter(bans.keys().map(String::as_str).chain(suspects.iter().copied())).join(",");
+    let list = Vec::from_iter(bans.keys().map(String::as_str).chain(suspects)).join(",");
     EngineError::machine(format!(
         "the check of `{op}` failed: {error}; please report it, and set {BANNED_KERNELS}={list} to use this GPU for other work"
     ))

@@ -12,7 +12,9 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 use fleetune_agent::VISIBLE_DEVICES;
 use fleetune_compute::gpu::Gpu;
-use fleetune_compute::internal::{screen_all, visible_gpus};
+use fleetune_compute::internal::{
+    CRASHED_KERNELS, crashed_kernels, describe_ptx_fallback, screen_all, visible_gpus,
+};
 use fleetune_compute::ops::{Backend, Cuda};
 use fleetune_compute::selftest::Size;
 use fleetune_compute::tensor::DType;
@@ -146,6 +148,9 @@ impl Selftest {
                 _ => None,
             },
         };
+        if let Some(warning) = gpu.as_deref().and_then(describe_ptx_fallback) {
+            context.output.warn(&warning);
+        }
         if self.quick {
             return self.check(gpu.as_ref(), context);
         }
@@ -159,7 +164,7 @@ impl Selftest {
     fn check(&self, gpu: Option<&Arc<Gpu>>, context: &Context) -> Result<(), Failure> {
         for (_, dtype, elements) in self.dtypes(gpu.is_some()) {
             match gpu {
-                Some(gpu) => screen_all(&Cuda::new(gpu.clone(), elements))?,
+                Some(gpu) => screen(&Cuda::new(gpu.clone(), elements), context)?,
                 None => selftest::check(&*open_backend(Device::Cpu, 0, dtype)?)?,
             }
         }
@@ -168,12 +173,26 @@ impl Selftest {
         for (kernel, why) in &bans {
             context.output.note(&format!("the kernel `{kernel}` is banned ({why})"));
         }
+        let crashed = crashed_kernels();
+        if !crashed.is_empty() {
+            context.output.note(&format!(
+                "agents and `--device auto` ban the crashing kernels by themselves; for `--device cuda`, \
+                 set FLEETUNE_BANNED_KERNELS={}",
+                crashed.join(",")
+            ));
+        }
         let passed = bans.is_empty();
         let verdict = match passed {
             true => "all results are correct",
             false => "work that needs a banned kernel uses a slower one, or is refused",
         };
-        let json = serde_json::json!({"device": name, "passed": passed, "banned_kernels": bans});
+        let json = serde_json::json!({
+            "device": name,
+            "passed": passed,
+            "banned_kernels": bans,
+            "crashed_kernels": crashed,
+            "ptx_fallback": gpu.and_then(|gpu| describe_ptx_fallback(gpu)),
+        });
         context.output.done(&format!("{name}: {verdict}"), json)?;
         status(passed)
     }
@@ -213,6 +232,22 @@ impl Selftest {
     }
 }
 
+/// Bans the kernels that fail their check. After a crash, only a new process can use the GPU, so the
+/// program starts again without the suspected kernels.
+fn screen(cuda: &Cuda, context: &Context) -> Result<(), Failure> {
+    let before = crashed_kernels();
+    let Err(error) = screen_all(cuda) else { return Ok(()) };
+    let crashed = crashed_kernels();
+    if crashed == before {
+        return Err(error.into());
+    }
+    let list = crashed.join(",");
+    let cause = cuda.gpu().health().err().unwrap_or(error);
+    context.output.warn(&format!("a kernel has crashed: {cause}; checking again without {list}"));
+    let error = start_again(&[(CRASHED_KERNELS, &list)]);
+    Err(Failure::new("io", format!("starting the check again: {error}")))
+}
+
 /// Describes a GPU on which this process has allocated nothing yet.
 fn facts(gpu: &Arc<Gpu>) -> Result<GpuFacts, Failure> {
     let properties = gpu.properties().clone();
@@ -233,7 +268,11 @@ fn see_only(index: usize) -> Result<(), Failure> {
     if wanted.iter().all(|(name, value)| std::env::var(name).is_ok_and(|found| found == *value)) {
         return Ok(());
     }
-    let failure = |error| Failure::new("io", format!("selecting GPU {index}: {error}"));
+    Err(Failure::new("io", format!("selecting GPU {index}: {}", start_again(&wanted))))
+}
+
+/// Replaces this process by the same command with further variables. Returns only after an error.
+fn start_again(variables: &[(&str, &str)]) -> std::io::Error {
     let mut again = Command::new(fleetune_agent::own_program());
-    Err(failure(again.args(std::env::args_os().skip(1)).envs(wanted).exec()))
+    again.args(std::env::args_os().skip(1)).envs(variables.iter().copied()).exec()
 }

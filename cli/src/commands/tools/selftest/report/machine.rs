@@ -7,7 +7,9 @@ use std::sync::Arc;
 use fleetune_agent::internal::nvml_answers;
 use fleetune_agent::{DeviceChoice, GpuChoice, GpuSettings};
 use fleetune_compute::gpu::Gpu;
-use fleetune_compute::internal::{has_watchdog, installed_cublas, visible_gpus};
+use fleetune_compute::internal::{
+    describe_ptx_fallback, has_watchdog, installed_cublas, visible_gpus,
+};
 use fleetune_compute::memory::Counter;
 use fleetune_compute::open_gpu;
 use fleetune_shared::ByteSize;
@@ -52,6 +54,7 @@ impl Machine {
         let opened = nvml_answers(&uuid);
         let facts = json!({
             "name": gpu.name(),
+            "ptx_fallback": describe_ptx_fallback(&gpu),
             "has_watchdog": has_watchdog(&gpu)?,
             "memory_bytes_free": free.0,
             "context_bytes_opened": context_bytes(&gpu, &idle, &opened),
