@@ -5,6 +5,8 @@
     copy, clear, queued-upload, queued-download BYTES
     wait, upload, download BYTES              calls that wait for the GPU
     tokens COUNT                              the download before it has ended a decoding pass
+    answers COUNT                             with given lengths of answers: so many get a token in this pass
+    skipped COUNT                             an answer ends so many tokens before its given length
     time NANOSECONDS                          CPU time of the process, without that of the library
     fault MESSAGE
 """
@@ -56,7 +58,7 @@ class Event(NamedTuple):
 
     @property
     def is_queued(self) -> bool:
-        return self.kind not in ("host", "tokens", *WAITS)
+        return self.kind not in ("host", "tokens", "answers", "skipped", *WAITS)
 
     @property
     def is_large_product(self) -> bool:
@@ -113,12 +115,19 @@ class Record:
         return events
 
 
-def second_step(events: list[Event]) -> list[Event]:
-    """Returns the second of two training steps. A step ends with the last launch of the optimizer."""
+def step_ends(events: list[Event], steps: int) -> list[int]:
+    """Returns the index after each of so many training steps. A step ends with the last launch of the optimizer."""
     ends = [index + 1 for index, event in enumerate(events) if event.work and event.work.kernel == "adamw"]
-    if not ends or len(ends) % 2:
-        raise BenchmarkError(f"expected two equal steps, found {len(ends)} launches of the optimizer")
-    return events[ends[len(ends) // 2 - 1] : ends[-1]]
+    if not ends or len(ends) % steps:
+        raise BenchmarkError(f"expected {steps} equal steps, found {len(ends)} launches of the optimizer")
+    each = len(ends) // steps
+    return ends[each - 1 :: each]
+
+
+def second_step(events: list[Event]) -> list[Event]:
+    """Returns the second of two training steps."""
+    first, second = step_ends(events, 2)
+    return events[first:second]
 
 
 def full_passes(events: list[Event], answers: int) -> tuple[list[Event], int]:

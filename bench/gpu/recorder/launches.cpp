@@ -3,6 +3,8 @@
 #include <cstring>
 #include <utility>
 
+#include "answers.h"
+#include "known.h"
 #include "log.h"
 #include "logits.h"
 
@@ -29,7 +31,7 @@ template <bool MAY_IDLE> unsigned skip(const Launch& launch) {
     auto [entry, is_new] = known.try_emplace(launch.shape(true));
     if (is_new) {
         Untimed untimed;
-        entry->second = measure_sample(launch, MAY_IDLE);
+        entry->second = log_measurement(entry->first, [&] { return measure_sample(launch, MAY_IDLE); });
     }
     return entry->second;
 }
@@ -55,7 +57,8 @@ unsigned route(const Launch& launch) {
         else std::generate_n(static_cast<bf16*>(logits.data), count, [] { return to_bf16(router_logit()); });
     }
     Extents written;
-    measurement = measure_first(launch, launch.grid.blocks, &written);
+    std::string fields = measure_first(launch, launch.grid.blocks, &written);
+    measurement = log_measurement(entry->first, [&] { return fields; });
     for (std::size_t tensor = 0; tensor < tensors.size(); tensor++) {
         Extent it = written[tensors[tensor]];
         if (it.end != 0) writes.push_back({tensor, it.start - tensors[tensor], {reinterpret_cast<u8*>(it.start), reinterpret_cast<u8*>(it.end)}});
@@ -74,23 +77,26 @@ u64 mode_of(const sampling::Task& it) {
 // The kernels of sampling.cu take logits, tasks, summaries and the vocabulary. All of a pass meet a new mode together, so each
 // finds the results of the one before.
 unsigned sample(const Launch& launch) {
-    static std::map<std::tuple<std::string, bool, unsigned, u64>, unsigned> known;
+    static std::unordered_map<u64, unsigned> known;
     Untimed untimed;
     bool summarizes = launch.name == "summarize_logits", is_first = summarizes && launch.argument<u32>(5) == 0;
     unsigned row_blocks = summarizes ? launch.argument<u32>(4) : 1, rows = launch.grid.blocks / row_blocks;
     unsigned interpreted = std::min(rows, SAMPLED_ROWS);
     auto tasks = launch.argument<sampling::Task*>(1);
-    auto [entry, is_new] = known.try_emplace({launch.name, is_first, interpreted, mode_of(tasks[0])});
-    if (is_new) {
+    auto [entry, is_new] = known.try_emplace(mixed(mixed(mixed(mode_of(tasks[0]), std::hash<std::string>()(launch.name)), is_first), interpreted));
+    auto measure = [&] {
         for (unsigned i = 0; is_first && i < interpreted; i++) invent_token_logits(launch.argument<float*>(0) + tasks[i].row * VOCABULARY, VOCABULARY);
-        entry->second = measure_first(launch, interpreted * row_blocks);
-    }
+        return measure_first(launch, interpreted * row_blocks);
+    };
+    if (is_new) entry->second = log_measurement(entry->first, measure);
     if (launch.name == "draw_tokens") {
+        static Answers answers;
         auto records = launch.argument<u32*>(4);
         for (unsigned i = 0; i < rows; i++) {
             std::fill_n(records + tasks[i].record, sampling::TOP + 2 * tasks[i].alternatives, 0);
-            records[tasks[i].record + sampling::ID] = likely_token();
+            records[tasks[i].record + sampling::ID] = tasks[i].choice == sampling::GIVEN ? likely_token() : answers.next_token();
         }
+        answers.end_pass();
         drawn = records, drawn_rows += rows;
     }
     return entry->second;

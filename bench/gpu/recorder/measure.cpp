@@ -4,7 +4,7 @@
 #include <cmath>
 
 #include "host/memory.h"
-#include "log.h"
+#include "known.h"
 
 namespace recorder {
 namespace {
@@ -49,9 +49,8 @@ bool works(Block& block, unsigned index) {
     }
 }
 
-// Logs the mean work of a block. `counters` has a sample of so many `blocks`, and a `share` of the grid works as they do.
-unsigned log_work(const Launch& launch, const Counters& counters, double blocks, double share, const Work& idle) {
-    static unsigned logged = 0;
+// Describes the mean work of a block. `counters` has a sample of so many `blocks`, and a `share` of the grid works as they do.
+std::string describe(const Launch& launch, const Counters& counters, double blocks, double share, const Work& idle) {
     // A byte crosses the bus of the memory once in a launch, however many blocks use it.
     auto bytes = [&](const Extents& extents, bool pinned) {
         double sum = 0;
@@ -66,7 +65,7 @@ unsigned log_work(const Launch& launch, const Counters& counters, double blocks,
     };
     const Work& work = counters.work;
     double count = counters.blocks;
-    std::string line = "work " + std::to_string(logged) + " " + launch.name;
+    std::string line = launch.name;
     for (double field : {
         double(launch.grid.threads), double(launch.program.static_shared_bytes + launch.grid.shared_bytes), share,
         bytes(counters.read, false) + bytes(counters.written, false), bytes(counters.read, true), bytes(counters.written, true),
@@ -75,8 +74,7 @@ unsigned log_work(const Launch& launch, const Counters& counters, double blocks,
     }) {
         line += " " + std::to_string(field);
     }
-    log_line(line);
-    return logged++;
+    return line;
 }
 
 }  // namespace
@@ -94,17 +92,19 @@ u64 Launch::shape(bool with_tables) const {
     constexpr unsigned WORDS = 64, ENTRIES = 8, DTYPE_U32 = 3;
     // A growing context is measured again after so many tokens.
     constexpr unsigned TOKENS = 32;
-    u64 hash = mixed(mixed(0, reinterpret_cast<u64>(&program)), grid.blocks);
+    u64 hash = mixed(mixed(0, std::hash<std::string>()(name)), significant(grid.blocks));
     for_words(*this, WORDS, [&](u64 word, u64 dtype) {
         bool address = is_address(word);
-        hash = mixed(hash, address ? 1 + memory::is_pinned(word) : word);
+        hash = mixed(hash, address ? 1 + memory::is_pinned(word) : significant(word));
         if (!with_tables || !address || dtype != DTYPE_U32 || !memory::holds(word, ENTRIES * sizeof(u32))) return;
-        for (unsigned i = 0; i < ENTRIES; i++) hash = mixed(hash, reinterpret_cast<const u32*>(word)[i] / TOKENS);
+        auto entries = reinterpret_cast<const u32*>(word);
+        if (shares_measurements()) hash = mixed(hash, std::ilogb(*std::max_element(entries, entries + ENTRIES) / TOKENS + 1.0));
+        else std::for_each(entries, entries + ENTRIES, [&](u32 entry) { hash = mixed(hash, entry / TOKENS); });
     });
     return hash;
 }
 
-unsigned measure_sample(const Launch& launch, bool may_idle) {
+std::string measure_sample(const Launch& launch, bool may_idle) {
     Block block = block_of(launch);
     Counters busy(launch.program, launch.grid.threads, launch.tensors(), Numbers::Skipped), idle = busy;
     unsigned blocks = launch.grid.blocks, probes = std::min(blocks, may_idle ? PROBES_MAX : SAMPLES_MAX);
@@ -123,15 +123,15 @@ unsigned measure_sample(const Launch& launch, bool may_idle) {
         busy.run(block, index);
     }
     double share = double(working.size()) / probes;
-    return log_work(launch, busy, share * blocks, share, idle.work);
+    return describe(launch, busy, share * blocks, share, idle.work);
 }
 
-unsigned measure_first(const Launch& launch, unsigned blocks, Extents* written) {
+std::string measure_first(const Launch& launch, unsigned blocks, Extents* written) {
     Block block = block_of(launch);
     Counters counters(launch.program, launch.grid.threads, launch.tensors(), Numbers::Computed);
     for (unsigned index = 0; index < blocks; index++) counters.run(block, index);
     if (written) *written = counters.written;
-    return log_work(launch, counters, blocks, 1, {});
+    return describe(launch, counters, blocks, 1, {});
 }
 
 }  // namespace recorder

@@ -1,4 +1,4 @@
-// Measures a launch by interpreting some of its blocks, and logs the result.
+// Measures a launch by interpreting some of its blocks, and describes the result.
 #pragma once
 
 #include "counters.h"
@@ -22,12 +22,12 @@ struct Launch {
 
 inline u64 mixed(u64 hash, u64 word) { return (hash ^ word ^ hash >> 29) * 0x9e3779b97f4a7c15; }
 
-// Each of these returns the number by which the log knows the measurement.
+// Each of these returns the fields of a line `work`.
 
 // Runs up to 13 blocks from all over the grid without their numbers. `may_idle` says that the grid is sized for the worst case.
-unsigned measure_sample(const Launch& launch, bool may_idle);
+std::string measure_sample(const Launch& launch, bool may_idle);
 
 // Runs the first blocks with their numbers. `written` gets what they wrote.
-unsigned measure_first(const Launch& launch, unsigned blocks, Extents* written = nullptr);
+std::string measure_first(const Launch& launch, unsigned blocks, Extents* written = nullptr);
 
 }  // namespace recorder

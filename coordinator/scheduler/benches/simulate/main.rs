@@ -8,6 +8,7 @@
 //! cargo bench -p fleetune-scheduler --bench simulate -- draw FOLDER   # the same as charts
 //! cargo bench -p fleetune-scheduler --bench simulate -- forecast      # errors of forecasts
 //! cargo bench -p fleetune-scheduler --bench simulate -- speeds        # sweeps on unequal cards
+//! cargo bench -p fleetune-scheduler --bench simulate -- timed FILE    # for bench/gpu/default-sweep
 //! ```
 //!
 //! `TRACE` is a CSV file with a header and the columns
@@ -17,6 +18,7 @@
 #![expect(clippy::print_stdout, reason = "a bench prints what it measured")]
 
 mod forecast;
+mod lab;
 mod leader;
 mod plain;
 mod plot;
@@ -25,6 +27,7 @@ mod real;
 mod replay;
 mod scale;
 mod speeds;
+mod timed;
 mod workload;
 
 fn main() {
@@ -39,6 +42,7 @@ fn main() {
         ["forecast"] => forecast::run(),
         ["scale"] => scale::run(),
         ["speeds"] => speeds::run(),
+        ["timed", file] => timed::run(file),
         ["policies"] => policies::run(None),
         ["policies", trace] => policies::run(Some(trace)),
         ["draw", folder] => {
@@ -47,7 +51,7 @@ fn main() {
             }
         }
         _ => println!(
-            "expected nothing, `scale`, `speeds`, `forecast`, `policies [TRACE]` or `draw FOLDER`, found {words:?}"
+            "expected nothing, `scale`, `speeds`, `forecast`, `policies [TRACE]`, `timed FILE` or `draw FOLDER`, found {words:?}"
         ),
     }
 }

@@ -1,0 +1,134 @@
+"""Dry runs of the orders that agents gave their trainers, and of the winner's test, with the times predicted for them."""
+
+import json
+import os
+import shutil
+import statistics
+import subprocess
+from itertools import pairwise
+from pathlib import Path
+from typing import NamedTuple
+
+from gpus import Gpu
+from lab_tasks import TEST_ROWS, Inputs, Task
+from program import Json, Program, failure
+from record import BenchmarkError, Event, Record, step_ends
+from timing import replay
+
+# The share of its steps after which a run pauses. It is before the first evaluation, if there are at most 25.
+PAUSE_AT = 0.035
+
+
+class Decoding(NamedTuple):
+    seconds: float
+    # The most answers in a pass.
+    width: int
+
+
+class TrialRun(NamedTuple):
+    """The first steps of a trial, and the evaluation at its pause."""
+
+    steps_total: int
+    step_seconds: float
+    step_launches: float
+    # Of an evaluation.
+    loss_seconds: float
+    answers_seconds: float
+    width: int
+    # Whether answers were decoded before the first step.
+    answers_base: bool
+    peak_bytes: int
+    estimate_bytes: int
+    reserved_bytes: int
+    checkpoint_bytes: int
+    adapter_bytes: int
+
+
+def without_host_time(record: Record) -> list[Event]:
+    return [event for event in record.read() if event.kind != "host"]
+
+
+def split_at_answers(events: list[Event]) -> tuple[list[Event], list[Event]]:
+    """Returns the events from the first decoding pass to the last, and all others."""
+    passes = [index for index, event in enumerate(events) if event.kind == "answers"]
+    first, end = (passes[0], passes[-1] + 1) if passes else (0, 0)
+    return events[first:end], events[:first] + events[end:]
+
+
+def decoding_of(events: list[Event], gpu: Gpu) -> Decoding:
+    """Returns the time of decoding passes. Tokens that the recorder has skipped cost as much as those of the median pass before."""
+    seconds = replay(events, gpu)
+    if skipped := [index for index, event in enumerate(events) if event.kind == "skipped"]:
+        passes = [index for index, event in enumerate(events[: skipped[0]]) if event.kind == "answers"]
+        each = statistics.median(replay(events[start:end], gpu) / events[end].amount for start, end in pairwise(passes))
+        seconds += each * sum(events[index].amount for index in skipped)
+    return Decoding(seconds, max((event.amount for event in events if event.kind == "answers"), default=0))
+
+
+def with_lengths(program: Program, lengths: list[int]) -> Program:
+    return program.using(FLEETUNE_RECORD_ANSWERS=" ".join(map(str, lengths)))
+
+
+def local_order(order: Json, task: Task, inputs: Inputs, home: Path) -> Json:
+    """Returns an agent's order with the whole model and an early pause. Runs in one `home` share their cache, as on an agent."""
+    work = order["work"]
+    hashes = {str(inputs.quantised / Path(path).name): value for path, value in order["hashes"].items()}
+    data = work["data"] | {"sets": [[str(inputs.data(task))]], "cache": str(home / "cache")}
+    work = work | {"model": str(inputs.quantised), "data": data, "out": str(home / "out"), "pause_at": PAUSE_AT}
+    return order | {"agent_pid": os.getpid(), "folders": None, "inputs": None, "hashes": hashes, "work": work}
+
+
+def run_trainer(program: Program, order: Json) -> list[Json]:
+    """Runs an order as an agent does, and returns the trainer's events."""
+    path, log = program.home / "order.json", program.home / "trainer.log"
+    path.write_text(json.dumps(order))
+    shutil.rmtree(order["work"]["out"], ignore_errors=True)
+    with log.open("w") as output, subprocess.Popen(
+        [program.path, "trainer", path], env=program.environment, stdin=subprocess.PIPE, stdout=output, stderr=output,
+    ) as trainer:
+        # It stops if its input is closed.
+        status = trainer.wait()
+    if status != 0:
+        raise failure(f"the trainer ended with status {status}", log.read_text())
+    return [json.loads(line) for line in log.read_text().splitlines() if line.startswith("{")]
+
+
+def record_trial(program: Program, record: Record, gpu: Gpu, order: Json, lengths: list[int]) -> TrialRun:
+    """Runs an order whose evaluation at the pause gets answers of these lengths. Those of the base end at once."""
+    told = run_trainer(with_lengths(program, [1] * len(lengths) + lengths), order)
+    started, paused = (next(it for it in told if it["event"] == kind) for kind in ("started", "paused"))
+    summary, events = paused["summary"], without_host_time(record)
+    ends = step_ends(events, summary["steps"])
+    evaluated = [it["step"] for it in told if it["event"] == "step" and "eval_loss" in json.dumps(it).replace("initial_eval_loss", "")]
+    if len(ends) < 3 or evaluated != [summary["steps"]]:
+        raise BenchmarkError(f"expected three steps or more and then one evaluation, found {len(ends)} and evaluations at {evaluated}")
+    # Nothing marks the start of the first step.
+    steps = events[ends[0] : ends[-1]]
+    answers, rest = split_at_answers(events[ends[-1] :])
+    drawn = sum(event.amount for event in answers if event.kind in ("answers", "skipped"))
+    if lengths and drawn != sum(lengths):
+        raise BenchmarkError(f"expected answers of {sum(lengths)} tokens in all, found {drawn}")
+    decoding, checkpoint = decoding_of(answers, gpu), Path(order["work"]["out"], paused["folder"])
+    return TrialRun(
+        steps_total=started["steps_total"],
+        step_seconds=replay(steps, gpu) / (len(ends) - 1),
+        step_launches=sum(event.is_queued for event in steps) / (len(ends) - 1),
+        loss_seconds=replay(rest, gpu),
+        answers_seconds=decoding.seconds,
+        width=decoding.width,
+        answers_base=any(event.kind == "answers" for event in events[: ends[0]]),
+        peak_bytes=summary["memory_bytes_peak"],
+        estimate_bytes=sum(summary["estimate"].values()),
+        reserved_bytes=order["work"]["memory_bytes_limit"],
+        checkpoint_bytes=sum(path.stat().st_size for path in checkpoint.rglob("*") if path.is_file()),
+        adapter_bytes=(checkpoint / "adapter_model.safetensors").stat().st_size,
+    )
+
+
+def record_test(program: Program, record: Record, task: Task, inputs: Inputs, recipe: Path, most: int | None) -> list[Event]:
+    """Evaluates an adapter on the test rows, with answers of up to `most` tokens."""
+    lengths = task.answer_lengths(TEST_ROWS, most) if most else []
+    with_lengths(program, lengths).run(
+        "eval", inputs.quantised / "adapters/tuned", "--base", inputs.quantised, "--data", inputs.test_data(task), "--recipe", recipe,
+        "--no-base", "--device", "cuda")
+    return without_host_time(record)
