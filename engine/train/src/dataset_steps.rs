@@ -14,6 +14,7 @@ use fleetune_estimate::internal::RunPlan;
 use fleetune_model::{DropoutState, Model, Trainable};
 use fleetune_shared::internal::PARTIAL_REFERENCE_FILE;
 use fleetune_shared::phase::Phase;
+use fleetune_shared::recipe::Batching;
 use fleetune_shared::{Recipe, TrainOrder, TrainerEvent};
 
 use crate::checkpoint::state::State;
@@ -62,29 +63,34 @@ pub(crate) struct DatasetSteps<'a> {
     largest: LargestBatch,
 }
 
-fn loader(recipe: &Recipe, rows: &Dataset) -> Loader {
-    Loader::new(rows, recipe.batching, recipe.data.sampling, recipe.seed)
+fn loader(recipe: &Recipe, batching: Batching, rows: &Dataset) -> Loader {
+    Loader::new(rows, batching, recipe.data.sampling, recipe.seed)
 }
 
 impl<'a> DatasetSteps<'a> {
     /// Returns the optimizer steps of a run on `rows`.
     pub(crate) fn steps_total(recipe: &Recipe, rows: &Dataset) -> u64 {
-        loader(recipe, rows).steps_total(recipe.duration)
+        loader(recipe, recipe.batching, rows).steps_total(recipe.duration)
     }
 
-    /// Creates a source that begins at the `resumed` position, or at the first row.
+    /// Creates a source that begins at the `resumed` position, or at the first row. Its passes take
+    /// the rows of a step up to `filled` tokens, if that is given.
     pub(crate) fn open(
         order: &TrainOrder,
         recipe: &'a Recipe,
-        (plan, sharing): (&RunPlan, PromptSharing),
+        (plan, sharing, filled): (&RunPlan, PromptSharing, Option<usize>),
         data: &'a Datasets,
         resumed: Option<Cursor>,
         checks_gpu: bool,
-        cache: Option<ResultCache>,
+        cache: Option<Rc<ResultCache>>,
     ) -> Result<Self> {
-        let cache = cache.map(Rc::new);
-        let piece = plan.sub_batch_tokens(recipe, order.device);
-        let mut loader = loader(recipe, &data.train).with_sub_batches(piece);
+        let piece = filled.or(plan.sub_batch_tokens(recipe, order.device));
+        let mut batching = recipe.batching;
+        if filled.is_some() {
+            let micro_batch = batching.micro_batch * batching.accumulation;
+            batching = Batching { micro_batch, accumulation: 1 };
+        }
+        let mut loader = loader(recipe, batching, &data.train).with_sub_batches(piece);
         let shares_prompts =
             sharing.training.map_or(Ok(false), |tokens| share_prompts(&mut loader, tokens))?;
         let steps_total = loader.steps_total(recipe.duration);

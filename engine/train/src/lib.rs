@@ -25,6 +25,7 @@ mod encoder_folders;
 mod encoder_scorer;
 mod ends;
 mod evaluate;
+mod filled_passes;
 mod generation;
 pub mod host_memory;
 mod image_references;

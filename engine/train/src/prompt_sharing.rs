@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use fleetune_data::internal::TokenBatch;
-use fleetune_estimate::internal::{has_terms_per_pass, is_bounded_by_tokens};
+use fleetune_estimate::internal::is_bounded_by_tokens;
 use fleetune_model::Model;
 use fleetune_shared::Device;
 use fleetune_shared::internal::{COMPUTED_TOKENS, SHARED_TOKENS};
@@ -33,8 +33,7 @@ impl PromptSharing {
             && !recipe.objective.couples_rows();
         let Some(record) = record.filter(|_| is_possible) else { return Self::default() };
         let tokens = if record.grows { setup.plan.pass_tokens(spec, recipe, device) } else { 0 };
-        let drops = setup.adapter.as_ref().is_some_and(|adapter| adapter.lora_dropout > 0.0);
-        let needs_whole_rows = has_terms_per_pass(spec, recipe, drops);
+        let needs_whole_rows = setup.has_terms_per_pass(spec);
         Self { training: (!needs_whole_rows).then_some(tokens), validation: Some(tokens) }
     }
 }

@@ -36,8 +36,8 @@ mod verdict;
 #[doc(hidden)]
 pub use self::compat::{Task, TaskFile, check_metric};
 pub use self::evaluator::{Candidate, Evaluator};
-pub(crate) use self::in_training::TrainingTasks;
 pub use self::in_training::check_tasks;
+pub(crate) use self::in_training::{TaskSizing, TrainingTasks};
 pub use self::job::{evaluate, evaluate_with};
 pub use self::options::EvalOptions;
 pub use self::read::TaskSet;

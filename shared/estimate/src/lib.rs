@@ -16,6 +16,7 @@ mod advice;
 mod bisect;
 pub mod compat;
 mod decoder_sizes;
+mod evaluation_cost;
 mod fit;
 mod headroom;
 mod host;
@@ -32,6 +33,7 @@ mod server_sizing;
 mod serving;
 mod sizer;
 mod stored;
+mod task_decoder;
 mod torch;
 mod tower;
 mod training;
@@ -44,6 +46,7 @@ use fleetune_shared::{ByteSize, Device, Estimate, JobSpec, MemoryPlan, ModelSpec
 
 use self::run::Run;
 use self::stored::Base;
+use self::task_decoder::TaskDecoder;
 
 pub use advice::{Change, CompletionKey, changed, changes_to_fit, longest_length, most_rows};
 pub use fit::Fit;
@@ -121,8 +124,11 @@ pub fn useful_bytes(spec: &JobSpec, device: Device) -> Option<ByteSize> {
     let needed = spec.vram_bytes_needed(device)?;
     match &spec.work {
         Work::Train { recipe } if recipe.gradient_checkpointing == CheckpointingLevel::Auto => {
-            let most = estimate_with_plan(&spec.model, recipe, device, &MemoryPlan::default());
-            Some(most.total().max(needed))
+            let (model, tokens) = (&spec.model, recipe.data.max_length);
+            let training = estimate_with_plan(model, recipe, device, &MemoryPlan::default());
+            let decoder = TaskDecoder::of(model, recipe, device, usize::MAX, tokens);
+            let answering = decoder.map(|decoder| decoder.useful()).unwrap_or_default();
+            Some(training.total().max(answering).max(needed))
         }
         Work::Eval(eval) if device == Device::Cuda => {
             Some(EvalSizing::of_job(&spec.model, eval, device).useful().max(needed))

@@ -3,6 +3,8 @@
 //! On a GPU they grow only into memory that the run's estimate holds anyway, however it keeps its
 //! activations. So wherever that estimate fits, they depend neither on the memory nor on checkpointing and
 //! offloading, and a resumed run has the same passes, which round alike.
+//!
+//! Tasks of a new run can use more, see [`crate::task_decoder`].
 
 use fleetune_shared::recipe::Generation;
 use fleetune_shared::{ByteSize, DecodeLimits, Device, Estimate, ModelSpec, Recipe};

@@ -8,7 +8,7 @@ use fleetune_data::internal::{hash_with_images, options_of_run};
 use fleetune_model::ModelFingerprint;
 use fleetune_shared::internal::{HasKeys, HasScorers, RecipeKeys, ScorerRole};
 use fleetune_shared::recipe::keys::{Key, Topic};
-use fleetune_shared::{BlobHash, InputSlot, TrainOrder};
+use fleetune_shared::{BlobHash, DecodeLimits, InputSlot, TrainOrder};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
@@ -34,6 +34,13 @@ pub(crate) struct Inputs {
     /// Absent if a version before 0.6.0 has trained the run, whose rows then share no prompt.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) shared_prompts: Option<SharedPrompts>,
+    /// Whether the run has begun on a GPU, and [fills its passes](crate::filled_passes) there. Versions
+    /// before 0.7.0 do not.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) fills_passes: bool,
+    /// Limits of the decoder of the tasks, if they follow the memory. Before 0.7.0 they never do.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) task_decoder: Option<DecodeLimits>,
 }
 
 /// Record of a run whose rows may compute a common prompt once.
@@ -81,7 +88,7 @@ impl Inputs {
             folders.extend(scorers.filter_map(|it| encoders.get(&it.encoder()?.model)).cloned());
             add(role.key(), &folders, &hash_of_scorer)?;
         }
-        Ok(Self { files, base, pass_rows: None, shared_prompts: None })
+        Ok(Self { files, base, ..Self::default() })
     }
 
     /// Reads those of the checkpoint in `folder`.

@@ -9,10 +9,11 @@ use blake3::Hasher;
 use fleetune_compute::internal::{describe_isa_limit, describe_products, visible_gpus};
 use fleetune_compute::ops::{Backend, has_amx};
 use fleetune_compute::tensor::{DType, Device};
-use fleetune_data::internal::TokenBatch;
-use fleetune_model::Model;
+use fleetune_data::internal::{ImageRun, TokenBatch};
+use fleetune_model::{Model, Role};
 use fleetune_shared::internal::vision::HasVision;
 use fleetune_shared::phase::Phase;
+use fleetune_shared::recipe::{LoraInit, Method};
 use fleetune_shared::{AdapterConfig, TrainOrder};
 
 use super::known_hashes::KnownHashes;
@@ -25,17 +26,24 @@ use crate::{EngineError, Result};
 #[derive(Clone, Default)]
 pub(crate) struct CacheKey(Hasher);
 
-impl CacheKey {
-    /// Hashes the program, the devices and the initial model of a run. Reads the model's files
-    /// that `known` lacks.
-    pub(super) fn of_run(
+/// Hashes of a run's program, devices and initial model.
+pub(super) struct RunKeys {
+    /// For results that depend on the passes of training.
+    pub(super) passes: [u8; 32],
+    /// For answers. Trials that differ only in a plain adapter's rank or seed have the same.
+    pub(super) answers: [u8; 32],
+}
+
+impl RunKeys {
+    /// Hashes a run. Reads the model's files that `known` lacks.
+    pub(super) fn of(
         order: &TrainOrder,
         setup: &Setup,
         model: &Model,
         known: &KnownHashes,
     ) -> Result<Self> {
         let _phase = Phase::begin("identifying the base model", 0);
-        let (mut key, recipe) = (Self::default(), &setup.recipe);
+        let (mut key, recipe) = (CacheKey::default(), &setup.recipe);
         let (program, cpu) = (Path::new("/proc/self/exe"), Path::new("/proc/cpuinfo"));
         let build = fs::metadata(program).and_then(|it| Ok((it.len(), it.modified()?)));
         key.add((env!("CARGO_PKG_VERSION"), build.map_err(|e| EngineError::io(program, e))?));
@@ -50,19 +58,37 @@ impl CacheKey {
             key.add(known.of_file(&file)?);
         }
         key.add(order.init_adapter.as_deref().map(hash_of_adapter).transpose()?);
+        key.add((recipe.quantization, recipe.vision(), order.device, setup.ops.device_name()));
+        let of_files = key.hash();
+
         let unnamed = |config| AdapterConfig { base_model_name_or_path: None, ..config };
         key.add(setup.adapter.clone().map(unnamed));
-        key.add((&recipe.method, recipe.seed, recipe.quantization, recipe.vision()));
+        key.add((&recipe.method, recipe.seed));
         key.add(Vec::from_iter(model.trainables().map(|it| &it.name)));
+        let answers =
+            if method_changes_nothing(order, setup, model) { of_files } else { key.hash() };
+
         let offloads = setup.sized.offloads_embedding(model.spec(), order.device);
-        key.add((order.device, offloads, setup.plan.host_embedding.0));
+        key.add((offloads, setup.plan.host_embedding.0));
 
         // Each entry names its pass. These only keep runs from overwriting each other's entries.
         key.add((recipe.batching, recipe.data.sampling, recipe.evaluation.micro_batch));
-        key.add(setup.ops.device_name());
-        Ok(key)
+        Ok(Self { passes: key.hash(), answers })
     }
+}
 
+/// Returns whether the initial model computes what its files do, whatever the rank and the seed. A new LoRA
+/// pair adds zeros, whereas DoRA's magnitudes and trained copies of tensors round differently.
+fn method_changes_nothing(order: &TrainOrder, setup: &Setup, model: &Model) -> bool {
+    let Method::Lora(lora) = &setup.recipe.method else { return false };
+    let has_only_pairs = model
+        .trainables()
+        .all(|it| matches!(it.role, Role::LoraA | Role::LoraB | Role::LoraEmbedding));
+    let begins_at_zero = matches!(lora.init, LoraInit::Default | LoraInit::Gaussian);
+    has_only_pairs && (begins_at_zero || order.init_adapter.is_some())
+}
+
+impl CacheKey {
     pub(crate) fn add(&mut self, value: impl Debug) {
         self.0.update(format!("{value:?}\n").as_bytes());
     }
@@ -70,8 +96,12 @@ impl CacheKey {
     /// Adds the tokens, labels, shared prefixes and images of a pass.
     pub(crate) fn add_batch(&mut self, batch: &TokenBatch) {
         self.add(batch);
-        // An image prints only the start of its hash.
-        for run in batch.image_runs() {
+        self.add_images(batch.image_runs());
+    }
+
+    /// Adds the whole hashes of images, which print only their start.
+    pub(crate) fn add_images(&mut self, runs: &[ImageRun]) {
+        for run in runs {
             self.add(run.image.key());
         }
     }

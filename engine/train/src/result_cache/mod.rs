@@ -1,9 +1,9 @@
 //! Results of the model before its first step, which the runs on a machine share: reference
-//! log-probabilities, and the metrics of `eval_on_start`.
+//! log-probabilities, the metrics of `eval_on_start`, and the answers to the tasks.
 //!
 //! The files are in the token cache, and count towards its limit. The references of a data set are
 //! one sparse file with a record at each sequence's index, so runs fill it together without a lock
-//! or an index in memory. The metrics of an evaluation are a file with a single record.
+//! or an index in memory. The metrics or the answers of an evaluation are a file with a single record.
 //!
 //! ```text
 //!   record = checksum (16 bytes) | hash of the passes and kernels (32) | values
@@ -28,9 +28,12 @@ use fleetune_data::internal::{touch_cached, trim_cache};
 use fleetune_model::Model;
 use fleetune_shared::recipe::Objective;
 use fleetune_shared::{Notice, TrainOrder};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use tempfile::NamedTempFile;
 
 pub(crate) use self::key::CacheKey;
+use self::key::RunKeys;
 pub use self::known_hashes::KnownHashes;
 use crate::Observer;
 use crate::setup::Setup;
@@ -43,9 +46,9 @@ const RECORD_BYTES: usize = 64;
 /// Cached results of one initial model.
 pub(crate) struct ResultCache {
     folder: PathBuf,
-    key: [u8; 32],
+    keys: RunKeys,
     ops: Arc<dyn Backend>,
-    /// Sequences that were read since [`Self::take_hits`].
+    /// Sequences and answers that were read since [`Self::take_hits`].
     hits: Cell<usize>,
     /// First failure. Later ones would repeat it for each pass.
     failure: OnceCell<String>,
@@ -62,15 +65,16 @@ impl ResultCache {
         is_new: bool,
         observer: &mut dyn Observer,
     ) -> Option<Self> {
+        let has_metrics = setup.recipe.evaluation.on_start && setup.data.held_out_rows().is_some();
         let has_results = matches!(setup.recipe.objective, Objective::Dpo(_) | Objective::Kto(_))
-            || is_new && setup.recipe.evaluation.on_start && setup.data.held_out_rows().is_some();
+            || is_new && (has_metrics || setup.tasks.is_some());
         // Random weights have no fingerprint, and no files to hash.
         let folder =
             order.data.cache.clone().filter(|_| has_results && model.fingerprint.is_some())?;
-        match CacheKey::of_run(order, setup, model, known) {
-            Ok(key) => Some(Self {
+        match RunKeys::of(order, setup, model, known) {
+            Ok(keys) => Some(Self {
                 folder,
-                key: key.hash(),
+                keys,
                 ops: Arc::clone(&setup.ops),
                 hits: Cell::new(0),
                 failure: OnceCell::new(),
@@ -86,19 +90,30 @@ impl ResultCache {
 
     /// Returns the entry for the references of a `pass` over the data set with the hash `data`.
     pub(crate) fn references(&self, data: &[u8; 32], pass: CacheKey) -> Entry<'_> {
-        self.entry(data, "references", pass)
+        self.entry(self.keys.passes, data, "references", pass)
     }
 
     /// Returns the entry for the metrics of an evaluation with these `passes`.
     pub(crate) fn metrics(&self, passes: CacheKey) -> Entry<'_> {
-        self.entry(&passes.hash(), "metrics", passes)
+        self.entry(self.keys.passes, &passes.hash(), "metrics", passes)
     }
 
-    fn entry(&self, name: &[u8; 32], extension: &str, mut passes: CacheKey) -> Entry<'_> {
-        let path = self.folder.join(format!("{}.{extension}", blake3::keyed_hash(&self.key, name)));
+    /// Returns the entry for the answers to these `requests`.
+    pub(crate) fn answers(&self, requests: CacheKey) -> Entry<'_> {
+        self.entry(self.keys.answers, &requests.hash(), "answers", requests)
+    }
+
+    fn entry(
+        &self,
+        key: [u8; 32],
+        name: &[u8; 32],
+        extension: &str,
+        mut passes: CacheKey,
+    ) -> Entry<'_> {
+        let path = self.folder.join(format!("{}.{extension}", blake3::keyed_hash(&key, name)));
         let kernels = self.kernels();
         passes.add((name, kernels));
-        Entry { cache: self, path, kernels, passes: passes.hash() }
+        Entry { cache: self, key, path, kernels, passes: passes.hash() }
     }
 
     fn kernels(&self) -> [u8; 32] {
@@ -107,7 +122,7 @@ impl ResultCache {
         key.hash()
     }
 
-    /// Returns the number of sequences whose references were read since the last call.
+    /// Returns the number of sequences and answers that were read since the last call.
     pub(crate) fn take_hits(&self) -> usize {
         self.hits.take()
     }
@@ -125,6 +140,8 @@ impl ResultCache {
 /// Place of a result. Create it before the result is computed.
 pub(crate) struct Entry<'a> {
     cache: &'a ResultCache,
+    /// Hash of the run's model.
+    key: [u8; 32],
     path: PathBuf,
     kernels: [u8; 32],
     passes: [u8; 32],
@@ -167,19 +184,38 @@ impl Entry<'_> {
     }
 
     pub(crate) fn read_metrics(&self) -> Option<Metrics> {
-        self.read(|path| {
-            let record = fs::read(path)?;
-            let Some(json) = self.decode(0, &record)? else { return Ok(None) };
-            let bits: BTreeMap<String, u64> = serde_json::from_slice(json)?;
-            Ok(Some(bits.into_iter().map(|(name, it)| (name, f64::from_bits(it))).collect()))
-        })
+        let bits: BTreeMap<String, u64> = self.read_json()?;
+        Some(bits.into_iter().map(|(name, it)| (name, f64::from_bits(it))).collect())
     }
 
     pub(crate) fn write_metrics(&self, metrics: &Metrics) {
-        self.write(metrics.values(), |path| {
-            let bits = BTreeMap::from_iter(metrics.iter().map(|(name, it)| (name, it.to_bits())));
+        let bits = BTreeMap::from_iter(metrics.iter().map(|(name, it)| (name, it.to_bits())));
+        self.write_json(metrics.values(), &bits);
+    }
+
+    pub(crate) fn read_answers<T: DeserializeOwned>(&self) -> Option<Vec<T>> {
+        let answers: Vec<T> = self.read_json()?;
+        self.cache.hits.set(self.cache.hits.get() + answers.len());
+        Some(answers)
+    }
+
+    pub(crate) fn write_answers(&self, answers: &[impl Serialize]) {
+        // The decoder refuses logits that are not finite.
+        self.write_json([], &answers);
+    }
+
+    fn read_json<T: DeserializeOwned>(&self) -> Option<T> {
+        self.read(|path| {
+            let record = fs::read(path)?;
+            Ok(self.decode(0, &record)?.map(serde_json::from_slice).transpose()?)
+        })
+    }
+
+    /// Stores `json` as the only record, under the rule of [`Self::write`] for its `values`.
+    fn write_json<'v>(&self, values: impl IntoIterator<Item = &'v f64>, json: &impl Serialize) {
+        self.write(values, |path| {
             let mut file = NamedTempFile::new_in(&self.cache.folder)?;
-            file.write_all(&self.encode(0, &serde_json::to_vec(&bits)?))?;
+            file.write_all(&self.encode(0, &serde_json::to_vec(json)?))?;
             file.persist(path)?;
             trim_cache(&self.cache.folder, path);
             Ok(())
@@ -232,7 +268,7 @@ impl Entry<'_> {
 
     fn checksum(&self, index: usize, body: &[u8]) -> [u8; CHECKSUM_BYTES] {
         let mut checksum = [0; CHECKSUM_BYTES];
-        let mut hasher = blake3::Hasher::new_keyed(&self.cache.key);
+        let mut hasher = blake3::Hasher::new_keyed(&self.key);
         hasher.update(&index.to_le_bytes()).update(body).finalize_xof().fill(&mut checksum);
         checksum
     }
@@ -257,7 +293,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let cache = ResultCache {
             folder: folder.path().into(),
-            key: [1; 32],
+            keys: RunKeys { passes: [1; 32], answers: [3; 32] },
             ops: Arc::new(F32Cpu),
             hits: Cell::new(0),
             failure: OnceCell::new(),

@@ -94,15 +94,8 @@ impl Run<'_> {
         let (recipe, spec, plan) = (&setup.sized, model.spec(), &model.memory_plan);
         let mut measured_batch = (source.largest_batch())
             .and_then(|largest| largest.measured_batch(spec, recipe, order.device, plan));
-        // With short rows, the answers to the tasks can be the peak.
-        if let Some(ran) = &mut measured_batch
-            && let Some(answering) = setup.tasks.as_ref().and_then(|tasks| tasks.grown)
-            && answering.total() > ran.estimate.total()
-        {
-            ran.estimate = answering;
-        }
         if let Some(ran) = &mut measured_batch {
-            ran.estimate = setup.plan.on_device(ran.estimate);
+            ran.estimate = setup.with_tasks(setup.plan.on_device(ran.estimate));
         }
         TrainSummary {
             seconds_waited_for_data: source.waited().as_secs_f64(),

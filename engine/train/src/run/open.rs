@@ -1,6 +1,7 @@
 //! Opening of a run: at its first step, or at a checkpoint.
 
 use std::path::Path;
+use std::rc::Rc;
 
 use fleetune_model::Model;
 use fleetune_shared::recipe::LoopSettings;
@@ -23,7 +24,7 @@ use crate::rollout::Rollouts;
 use crate::setup::{Setup, TrainingData};
 use crate::step_source::StepSource;
 use crate::tasks::TrainingTasks;
-use crate::{EngineError, Observer, Result, best, trial_pass};
+use crate::{EngineError, Observer, Result, best, filled_passes, trial_pass};
 
 /// Returns a run that is ready for its next step.
 pub(super) fn open<'a>(
@@ -46,13 +47,16 @@ pub(super) fn open<'a>(
     let samples = setup.tasks.as_ref().is_some_and(TrainingTasks::are_sampled);
     let initial = samples.then(|| InitialWeights::keep(&mut model, &order.out)).transpose()?;
     let checks_gpu = trial_pass::checks_gpu(&model);
+    let cache =
+        ResultCache::open(order, setup, &model, known, folder.is_none(), observer).map(Rc::new);
     let mut source: Box<dyn StepSource> = match &setup.data {
         TrainingData::Rows(rows) => {
             inputs.shared_prompts = prompt_sharing::record(folder, setup, &model, order.device)?;
             let sharing = PromptSharing::of(inputs.shared_prompts, setup, &model, order.device);
-            let passes = (&setup.plan, sharing);
+            let filled = filled_passes::tokens(&inputs, setup, &model, order.device);
+            let passes = (&setup.plan, sharing, filled);
             let resumed = folder.map(|_| state.cursor);
-            let cache = ResultCache::open(order, setup, &model, known, folder.is_none(), observer);
+            let cache = cache.clone();
             Box::new(DatasetSteps::open(order, recipe, passes, rows, resumed, checks_gpu, cache)?)
         }
         TrainingData::Prompts(prompts) => {
@@ -88,6 +92,7 @@ pub(super) fn open<'a>(
         setup,
         model,
         initial,
+        cache,
         source,
         optimizer,
         log: StepLog::open(&order.out.join(METRICS), logged)?,

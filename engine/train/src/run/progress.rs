@@ -1,5 +1,7 @@
 //! A training run in progress.
 
+use std::rc::Rc;
+
 use fleetune_model::Model;
 use fleetune_shared::TrainOrder;
 
@@ -10,6 +12,7 @@ use crate::initial_weights::InitialWeights;
 use crate::kept_answers::KeptAnswers;
 use crate::metrics::StepLog;
 use crate::optim::Optimizer;
+use crate::result_cache::ResultCache;
 use crate::setup::Setup;
 use crate::step_source::StepSource;
 
@@ -20,6 +23,8 @@ pub(super) struct Run<'a> {
     pub(super) model: Model,
     /// Present with `eval_do_sample`.
     pub(super) initial: Option<InitialWeights>,
+    /// Results of earlier runs with the same initial weights.
+    pub(super) cache: Option<Rc<ResultCache>>,
     pub(super) source: Box<dyn StepSource + 'a>,
     pub(super) optimizer: Optimizer,
     pub(super) state: State,

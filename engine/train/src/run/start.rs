@@ -8,10 +8,9 @@ use fleetune_compute::internal::{describe_isa_limit, describe_products};
 use fleetune_compute::memory::{MemoryLimit, RetainBlocks};
 use fleetune_compute::open_backend;
 use fleetune_compute::ops::Backend;
-use fleetune_estimate::internal::Passes;
 use fleetune_model::Model;
 use fleetune_shared::internal::HasKeys;
-use fleetune_shared::{TrainOrder, TrainerEvent};
+use fleetune_shared::{Device, TrainOrder, TrainerEvent};
 
 use crate::checkpoint::Inputs;
 use crate::checkpoint::state::{FORMAT_REGROUPED, State};
@@ -58,10 +57,9 @@ impl Start {
         self.resume.as_ref().map(|(_, state)| state)
     }
 
-    /// Returns the passes of the run that wrote that checkpoint.
-    pub(crate) fn passes(&self) -> Result<Passes> {
-        let earlier = self.checkpoint().map(Inputs::read).transpose()?;
-        Ok(earlier.map_or(Passes::Open, |inputs| Passes::Fixed(inputs.pass_rows)))
+    /// Reads the inputs of that checkpoint, which have the sizes of its run's passes.
+    pub(crate) fn earlier_inputs(&self) -> Result<Option<Inputs>> {
+        self.checkpoint().map(Inputs::read).transpose()
     }
 
     /// Returns the first state of the run and the hashes of its inputs. A checkpoint must belong to this
@@ -80,6 +78,9 @@ impl Start {
         }
         let mut inputs = Inputs::of(order, model.fingerprint.clone())?;
         inputs.pass_rows = setup.plan.pass_rows;
+        inputs.fills_passes =
+            self.earlier_inputs()?.map_or(order.device == Device::Cuda, |then| then.fills_passes);
+        inputs.task_decoder = setup.tasks.as_ref().and_then(|tasks| tasks.limits_by_memory());
         let Some((folder, earlier)) = &self.resume else { return Ok((new, inputs)) };
         new.check_resumes(earlier, folder, Some(model.spec()))?;
         inputs.check_resumes(order, (folder, &earlier.recipe), |then| {

@@ -84,8 +84,9 @@ impl Run<'_> {
     fn measure_tasks(&mut self, observer: &mut dyn Observer) -> Result<Metrics, Halt> {
         let Some(tasks) = &self.setup.tasks else { return Ok(Metrics::new()) };
         let weights = (&mut self.model, self.initial.as_ref());
-        let (metrics, answers) =
-            tasks.evaluate(weights, (self.state.step, self.state.steps_total), observer)?;
+        let steps = (self.state.step, self.state.steps_total);
+        let cache = self.cache.as_deref().filter(|_| self.state.step == 0);
+        let (metrics, answers) = tasks.evaluate(weights, steps, cache, observer)?;
         self.answers.current = answers;
         Ok(metrics)
     }

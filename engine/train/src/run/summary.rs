@@ -56,7 +56,7 @@ pub(crate) fn summary(
         seconds: timing.seconds,
         tokens_per_second: timing.tokens as f64 / timing.seconds.max(1e-9),
         seconds_to_first_step: timing.seconds_to_first_step.unwrap_or_default(),
-        estimate: Some(setup.plan.estimate(model.spec(), recipe, order.device)),
+        estimate: Some(setup.with_tasks(setup.plan.estimate(model.spec(), recipe, order.device))),
         memory_bytes_peak: memory::peak(),
         peak_source: PeakSource::Trainer,
         rewards: totals.rewards,

@@ -210,7 +210,10 @@ pub(super) fn offload_activations(
     if matches!(data, TrainingData::Rows(_)) && recipe.data.packing.0.is_none() {
         longest.data.max_length = data.stats().longest.clamp(1, recipe.data.max_length);
     }
-    let tokens = fleetune_estimate::pass_tokens(model.spec(), &longest, Device::Cuda);
+    let [of_rows, estimated] =
+        [&longest, recipe].map(|it| fleetune_estimate::pass_tokens(model.spec(), it, Device::Cuda));
+    // A pass can join the micro-batches of a step.
+    let tokens = of_rows.saturating_mul(recipe.batching.accumulation).min(estimated);
     model.offload_activations(tokens).map_err(|error| {
         explain_refused_lock(error, &estimate_host(model.spec(), &longest, Device::Cuda))
     })

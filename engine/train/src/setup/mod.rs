@@ -13,26 +13,28 @@ use std::sync::Arc;
 use fleetune_compute::ops::Backend;
 use fleetune_data::internal::{Overlap, RowIds};
 use fleetune_data::{Dataset, FormatFiles, ModelFormat};
-use fleetune_estimate::internal::{Passes, RunPlan};
-use fleetune_estimate::{HostMemory, RunDecoders, estimate_host};
+use fleetune_estimate::internal::{Passes, RunPlan, has_terms_per_pass};
+use fleetune_estimate::{HostMemory, estimate_host};
 use fleetune_model::internal::train_tower;
 use fleetune_model::{Model, Trainable};
 use fleetune_shared::internal::HasScorers;
 use fleetune_shared::internal::vision::HasVision;
 use fleetune_shared::phase::Phase;
 use fleetune_shared::{
-    AdapterConfig, BlobHash, ByteSize, Device, ModelSpec, Notice, Recipe, TrainOrder, TrainerEvent,
+    AdapterConfig, BlobHash, ByteSize, Device, Estimate, ModelSpec, Notice, Recipe, TrainOrder,
+    TrainerEvent,
 };
 use tempfile::NamedTempFile;
 
 pub(crate) use self::data::{PromptData, TrainingData};
 use super::ends::Ends;
 use super::{Observer, compat, unsupported};
+use crate::checkpoint::Inputs;
 use crate::checkpoint::state::State;
 use crate::encoder_folders::encoder_folders;
 use crate::optim::Optimizer;
 use crate::reward_check::RewardCheck;
-use crate::tasks::{TrainingTasks, try_scorers};
+use crate::tasks::{TaskSizing, TrainingTasks, try_scorers};
 use crate::trained_prompts::TrainedPrompts;
 use crate::validation_rows::ValidationRows;
 use crate::{EngineError, Result};
@@ -69,15 +71,16 @@ pub(super) struct Setup {
 }
 
 impl Setup {
-    /// Prepares a run and its model, which is on the device of `ops`. `earlier` is the state of the
-    /// checkpoint that the run resumes from, and `passes` has the size of that run's passes.
+    /// Prepares a run and its model, which is on the device of `ops`. `earlier` and `inputs` are
+    /// those of the checkpoint that the run resumes from.
     pub(super) fn of(
         order: &TrainOrder,
         ops: Arc<dyn Backend>,
         earlier: Option<&State>,
-        passes: Passes,
+        inputs: Option<Inputs>,
         observer: &mut dyn Observer,
     ) -> Result<(Self, Model)> {
+        let passes = inputs.as_ref().map_or(Passes::Open, |then| Passes::Fixed(then.pass_rows));
         let spec = fleetune_model::spec_of(&order.model)?;
         let mut recipe = fitted_recipe(order, &spec, earlier, observer)?;
         let continued = memory::with_continued_size(&recipe, &spec, order, observer);
@@ -109,8 +112,6 @@ impl Setup {
                 weights = base::read_ahead(order, &recipe, &spec, &ops, true)?;
             }
         }
-        let tasks =
-            tasks.map(|it| it.fitted(&RunDecoders::new(&spec, &sized, order.device, memory)));
         drop(tokenising);
         let ends = ends(order, &recipe, (&spec, format.as_ref()), &data, observer)?;
         let format_files = format::files(format.as_ref(), &recipe)?;
@@ -134,6 +135,9 @@ impl Setup {
         if on_host(&sized, &plan) {
             memory::offload_embedding(&mut model, (&sized, memory), &mut plan, &*ops, observer)?;
         }
+        // Only now is it certain where the embedding is.
+        let sizing = TaskSizing { spec: &spec, recipe: &sized, device: order.device, memory, plan };
+        let tasks = tasks.map(|it| it.fitted(sizing, inputs.as_ref(), observer));
         model.memory_plan = plan.activations;
         model.move_to_device(ops.clone())?;
         if recipe.vision().is_some() {
@@ -165,6 +169,19 @@ impl Setup {
             },
             model,
         ))
+    }
+
+    /// Returns whether the division of a step into passes changes more than the rounding.
+    pub(super) fn has_terms_per_pass(&self, spec: &ModelSpec) -> bool {
+        let drops = self.adapter.as_ref().is_some_and(|adapter| adapter.lora_dropout > 0.0);
+        has_terms_per_pass(spec, &self.sized, drops)
+    }
+
+    /// Returns the larger of an estimate of the run and that of the decoder of its tasks, which can be
+    /// larger than estimates assume.
+    pub(super) fn with_tasks(&self, estimate: Estimate) -> Estimate {
+        let answering = self.tasks.as_ref().and_then(|tasks| tasks.grown);
+        answering.filter(|it| it.total() > estimate.total()).unwrap_or(estimate)
     }
 
     /// Creates the recipe's optimizer for `trainables`.

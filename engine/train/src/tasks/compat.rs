@@ -217,7 +217,8 @@ impl Scores {
         let limits =
             DecodeLimits { context_tokens, ..DecodeLimits::for_serving(spec, Device::Cpu) };
         let allocation = Allocation::OnDemand;
-        let measurement = Measurement { weights, codec, settings, stops: &[], limits, allocation };
+        let measurement =
+            Measurement { weights, codec, settings, stops: &[], limits, allocation, cache: None };
         let answers = measurement.run(&tasks, self, &mut SharedResponses::new(), &mut |_| Ok(()));
         Ok(answers.map_err(|halt| halt.into_error(0))?.pop().map(|it| it.response.reply.content))
     }

@@ -398,6 +398,7 @@ impl<'a> Evaluator<'a> {
             },
             limits: *limits,
             allocation: Allocation::AtOnceOnGpu,
+            cache: None,
         };
         let answers =
             measurement.run(chunk, &mut recorder.scores, &mut recorder.shared, &mut |count| {

@@ -9,6 +9,7 @@ use fleetune_analysis::internal::MACRO_F1;
 use fleetune_data::internal::RowIds;
 use fleetune_data::{Markup, ModelFormat, Reply};
 use fleetune_estimate::RunDecoders;
+use fleetune_estimate::internal::{RunPlan, TaskDecoder};
 use fleetune_model::Model;
 use fleetune_model::generate::{AdaptedModel, Likelihood, Settings, TextCodec};
 use fleetune_model::internal::Allocation;
@@ -17,7 +18,7 @@ use fleetune_shared::phase::Phase;
 use fleetune_shared::recipe::{
     Objective, Prompting, eval_metric_name, is_task_metric, task_metrics,
 };
-use fleetune_shared::{DecodeLimits, Estimate, ModelSpec, Recipe};
+use fleetune_shared::{ByteSize, DecodeLimits, Device, Estimate, ModelSpec, Recipe, TrainerEvent};
 
 use super::baselines::Baselines;
 use super::divergence::{EVAL_KL, kl_divergence};
@@ -30,8 +31,10 @@ use super::references::check_references;
 use super::report::Recorder;
 use super::scorers::{Scorers, unmeasured_warning};
 use super::scores::Scores;
+use crate::checkpoint::Inputs;
 use crate::encoder_folders::EncoderFolders;
 use crate::initial_weights::InitialWeights;
+use crate::result_cache::ResultCache;
 use crate::step_source::{Halt, Metrics};
 use crate::{EngineError, Observer, Result};
 
@@ -128,6 +131,18 @@ fn metrics(values: &[(impl AsRef<str>, f64)]) -> Metrics {
     task_metrics().filter_map(named).collect()
 }
 
+/// Facts of a run that decide the size of the decoder of its tasks.
+#[derive(Clone, Copy)]
+pub(crate) struct TaskSizing<'a> {
+    pub(crate) spec: &'a ModelSpec,
+    /// The recipe for estimates.
+    pub(crate) recipe: &'a Recipe,
+    pub(crate) device: Device,
+    /// Memory that the run may use, if it is limited.
+    pub(crate) memory: Option<ByteSize>,
+    pub(crate) plan: RunPlan,
+}
+
 /// Tasks of a run. Unless they are sampled, they give the values of `fleetune eval`.
 pub(crate) struct TrainingTasks {
     tasks: Vec<Encoded>,
@@ -142,8 +157,10 @@ pub(crate) struct TrainingTasks {
     selecting: String,
     codec: TextCodec,
     limits: DecodeLimits,
+    /// Whether the run's memory has decided those limits.
+    follows_memory: bool,
     settings: Settings,
-    /// Memory of the run while it answers, if the cache is larger than estimates assume.
+    /// Memory of the device while the run answers, if the decoder is larger than estimates assume.
     pub(crate) grown: Option<Estimate>,
 }
 
@@ -209,6 +226,7 @@ impl TrainingTasks {
                 selecting,
                 codec,
                 limits,
+                follows_memory: false,
                 settings,
                 grown,
             },
@@ -229,19 +247,55 @@ impl TrainingTasks {
         })
     }
 
-    /// Sizes the decoder for the run's memory.
-    pub(crate) fn fitted(self, decoders: &RunDecoders<'_>) -> Self {
-        let limits = decoders.tasks(self.workload.answers, self.workload.tokens_max);
-        let is_larger = limits.cache_tokens > self.limits.cache_tokens;
-        Self { limits, grown: is_larger.then(|| decoders.estimate(&limits)), ..self }
+    /// Sizes the decoder. `earlier` are the inputs of the checkpoint that the run resumes.
+    pub(crate) fn fitted(
+        self,
+        TaskSizing { spec, recipe, device, memory, plan }: TaskSizing<'_>,
+        earlier: Option<&Inputs>,
+        observer: &mut dyn Observer,
+    ) -> Self {
+        let Workload { answers, tokens_max, .. } = self.workload;
+        let decoders = RunDecoders::new(spec, recipe, device, memory);
+        let recorded = earlier.and_then(|inputs| inputs.task_decoder);
+        let decoder = TaskDecoder::of(spec, recipe, device, answers, tokens_max);
+        // A run that has begun with other limits goes on with them.
+        let open = decoder.zip(memory).filter(|_| earlier.is_none() || recorded.is_some());
+        let limits = match open {
+            Some((decoder, memory)) => {
+                // The estimates count an embedding that the plan has moved to host memory.
+                decoder.limits(ByteSize(memory.0.saturating_add(plan.host_embedding.0)), recorded)
+            }
+            None => decoders.tasks(answers, tokens_max),
+        };
+        let estimate = plan.on_device(decoders.estimate(&limits));
+        if open.is_some() && answers > 0 {
+            let message = format!(
+                "evaluations decode up to {} answers at a time in a KV cache of {} tokens, by an \
+                 estimate of {}; `per_device_eval_batch_size` sets another number",
+                limits.sequences,
+                limits.cache_tokens,
+                estimate.total()
+            );
+            observer.event(TrainerEvent::Log { message });
+        }
+        let is_larger = limits.cache_tokens > self.limits.cache_tokens
+            || limits.sequences > self.limits.sequences;
+        let grown = is_larger.then_some(estimate);
+        Self { limits, follows_memory: open.is_some(), grown, ..self }
+    }
+
+    /// Returns the limits of the decoder if the memory has decided them. Checkpoints keep them.
+    pub(crate) fn limits_by_memory(&self) -> Option<DecodeLimits> {
+        self.follows_memory.then_some(self.limits)
     }
 
     /// Returns the metrics of the model, and its answers as JSON lines. `steps` has the completed
-    /// optimizer steps and those of the whole run.
+    /// optimizer steps and those of the whole run. `cache` is given if the model has its initial weights.
     pub(crate) fn evaluate(
         &self,
         (model, initial): (&mut Model, Option<&InitialWeights>),
         steps: (u64, u64),
+        cache: Option<&ResultCache>,
         observer: &mut dyn Observer,
     ) -> Result<(Metrics, String), Halt> {
         let measurement = Measurement {
@@ -251,6 +305,7 @@ impl TrainingTasks {
             settings: &self.settings,
             limits: self.limits,
             allocation: Allocation::AtOnce,
+            cache,
         };
         let phase = Phase::begin(PHASE, self.workload.units);
         let mut lines = Vec::new();
@@ -264,6 +319,13 @@ impl TrainingTasks {
                 Halt::if_requested(observer)
             },
         )?;
+        if let Some(cache) = cache {
+            cache.report(observer);
+            if let hits @ 1.. = cache.take_hits() {
+                let message = format!("{hits} answers before the first step are from the cache");
+                observer.event(TrainerEvent::Log { message });
+            }
+        }
         let scores = self.scorers.score(
             (&self.tasks, &self.columns),
             &answers,

@@ -3,18 +3,20 @@
 use std::collections::{HashMap, HashSet};
 
 use fleetune_compute::memory;
-use fleetune_data::ReplyContext;
-use fleetune_data::internal::{PromptId, normalised};
+use fleetune_data::internal::{PromptId, Tokens, normalised};
+use fleetune_data::{Question, ReplyContext, ReplyReader};
+use fleetune_model::decode::End;
 use fleetune_model::generate::{AdaptedModel, Response, Settings, TextCodec};
 use fleetune_model::internal::{Allocation, Decoded, log_likelihoods};
 use fleetune_shared::DecodeLimits;
 
 use super::encode::{Encoded, at};
-use super::item::Expected;
+use super::item::{Expected, Item};
 use super::scores::Scores;
 use super::verdict::Verdict;
 use crate::Result;
 use crate::answering::Answering;
+use crate::result_cache::{CacheKey, ResultCache};
 use crate::step_source::Halt;
 
 /// Name of an evaluation in progress messages.
@@ -47,7 +49,21 @@ pub(super) struct Measurement<'a> {
     pub(super) stops: &'a [String],
     pub(super) limits: DecodeLimits,
     pub(super) allocation: Allocation,
+    /// Answers that these weights have given in earlier runs.
+    pub(super) cache: Option<&'a ResultCache>,
 }
+
+/// Prompt that gets an answer.
+struct Asked<'a> {
+    /// Index of its task.
+    task: usize,
+    item: &'a Item,
+    question: &'a Question,
+    prompt: &'a Tokens,
+}
+
+/// Answer as the cache holds it: its tokens, and whether it has ended by itself.
+type CachedAnswer = (Vec<u32>, bool);
 
 impl Measurement<'_> {
     /// Adds `tasks` to `scores`, and returns their answers in order. After each pass, `advance` gets
@@ -121,39 +137,91 @@ impl Measurement<'_> {
         shared: &SharedResponses,
         advance: &mut dyn FnMut(usize) -> Result<(), Halt>,
     ) -> Result<Vec<(usize, Response)>, Halt> {
-        let mut asked = Vec::from_iter(tasks.iter().enumerate().filter_map(|(index, task)| {
-            Some((index, &task.item, task.item.question.as_ref()?, task.prompt.as_ref()?))
+        let mut asked = Vec::from_iter(tasks.iter().enumerate().filter_map(|(task, encoded)| {
+            let (item, prompt) = (&encoded.item, encoded.prompt.as_ref()?);
+            Some(Asked { task, item, question: item.question.as_ref()?, prompt })
         }));
         let mut seen = HashSet::new();
-        asked.retain(|(_, item, ..)| {
+        asked.retain(|Asked { item, .. }| {
             item.repeat.is_none_or(|it| !shared.contains_key(&it.prompt) && seen.insert(it.prompt))
         });
         if asked.is_empty() {
             return Ok(Vec::new());
         }
+        let entry = self.cache.map(|cache| cache.answers(self.key(&asked)));
+        let responses = match entry.as_ref().and_then(|entry| entry.read_answers()) {
+            Some(cached) => {
+                advance(2 * asked.len())?;
+                self.replay(&asked, cached)?
+            }
+            None => {
+                let responses = self.decode(&asked, advance)?;
+                if let Some(entry) = entry {
+                    let cached = responses.iter().map(|it| (&it.ids, it.end == End::Stop));
+                    entry.write_answers(&Vec::from_iter(cached));
+                }
+                responses
+            }
+        };
+        Ok(asked.iter().map(|it| it.task).zip(responses).collect())
+    }
+
+    fn decode(
+        &self,
+        asked: &[Asked<'_>],
+        advance: &mut dyn FnMut(usize) -> Result<(), Halt>,
+    ) -> Result<Vec<Response>, Halt> {
         let model = self.weights.model;
         let mut answering = Answering::new(model, self.limits, self.allocation)?;
-        for &(task, item, question, prompt) in &asked {
-            let context = match &item.expected {
-                Some(Expected::Message(message)) => ReplyContext::of(question).expecting(message),
-                _ => ReplyContext::of(question),
-            };
-            let request = prompt.clone().map(|ids| {
+        for one in asked {
+            let request = one.prompt.clone().map(|ids| {
                 let mut request = self.weights.request(ids, self.settings, self.codec);
                 // Each task has random numbers of its own.
-                request.sampling.choice = task as u64;
+                request.sampling.choice = one.task as u64;
                 request
             });
-            let reader = self.codec.reader(prompt, &context)?.with_stops(self.stops.into(), true);
-            answering.submit(model, request, Some(reader)).map_err(at(item))?;
+            answering.submit(model, request, Some(self.reader(one)?)).map_err(at(one.item))?;
         }
         let decoded = answering.finish(model, |passed| advance(passed.prompts + passed.answers))?;
         let mut responses = Vec::with_capacity(asked.len());
-        for ((task, .., prompt), (Decoded { ids, end, .. }, reply)) in
-            asked.into_iter().zip(decoded)
-        {
-            responses.push((task, Response::new(prompt.to_vec(), ids, end, reply)));
+        for (one, (Decoded { ids, end, .. }, reply)) in asked.iter().zip(decoded) {
+            responses.push(Response::new(one.prompt.to_vec(), ids, end, reply));
         }
         Ok(responses)
+    }
+
+    /// Reads cached answers as [`Self::decode`] has read them.
+    fn replay(&self, asked: &[Asked<'_>], cached: Vec<CachedAnswer>) -> Result<Vec<Response>> {
+        let mut responses = Vec::with_capacity(asked.len());
+        for (one, (ids, has_ended)) in asked.iter().zip(cached) {
+            let reply = self.reader(one)?.read(&ids)?;
+            let end = if has_ended { End::Stop } else { End::Length };
+            responses.push(Response::new(one.prompt.to_vec(), ids, end, reply));
+        }
+        Ok(responses)
+    }
+
+    fn reader(&self, asked: &Asked<'_>) -> Result<ReplyReader<'_>> {
+        let mut context = ReplyContext::of(asked.question);
+        if let Some(Expected::Message(message)) = &asked.item.expected {
+            context = context.expecting(message);
+        }
+        Ok(self.codec.reader(asked.prompt, &context)?.with_stops(self.stops.into(), true))
+    }
+
+    /// Hashes all but the weights that decides the answers. The size of the decoder is left out: it changes
+    /// only the rounding, on a GPU, and the trials of a sweep get different amounts of memory.
+    fn key(&self, asked: &[Asked<'_>]) -> CacheKey {
+        let mut settings = self.settings.clone();
+        if settings.temperature == 0.0 {
+            settings.seed = 0;
+        }
+        let mut key = CacheKey::default();
+        key.add((settings, self.stops, self.codec.stop_ids(), self.limits.context_tokens));
+        for Asked { task, prompt, .. } in asked {
+            key.add((task, prompt));
+            key.add_images(prompt.image_runs());
+        }
+        key
     }
 }

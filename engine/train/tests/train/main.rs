@@ -17,6 +17,7 @@ mod families;
 mod fp16;
 mod full_size;
 mod generation;
+mod gpu_passes;
 mod gpus;
 mod image_answers;
 mod images;

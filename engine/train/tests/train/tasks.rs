@@ -129,6 +129,65 @@ fn learning_an_answer(rows: &std::path::Path, tasks: &std::path::Path, more: Val
     run
 }
 
+/// Returns a run of two steps that answers `count` different questions before the first and after the last.
+pub(crate) fn answering(count: usize, more: &Value) -> Scenario {
+    let mut keys = json!({
+        "max_steps": 2, "eval_max_new_tokens": 3, "lora_dropout": 0, "modules_to_save": null,
+        "dtype": "float32", "per_device_train_batch_size": 1,
+    });
+    keys.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
+    let out = tempfile::tempdir().unwrap();
+    let [rows, tasks] = ["rows.jsonl", "tasks.jsonl"].map(|name| out.path().join(name));
+    let task = |n| json!({"question": format!("{n} + 1?"), "answer": "2"}).to_string();
+    std::fs::write(&rows, CALM).unwrap();
+    std::fs::write(&tasks, Vec::from_iter((0..count).map(task)).join("\n")).unwrap();
+    let mut order = learning_an_answer(&rows, &tasks, keys).order;
+    order.out = out.path().join("out");
+    Scenario { out, order }
+}
+
+/// Runs with a `cache`. Returns whether that had the base's answers, and those answers.
+fn base_answers(keys: &Value, cache: Option<&std::path::Path>) -> (bool, Vec<u8>) {
+    let mut scenario = answering(3, keys);
+    scenario.order.data.cache = cache.map(Into::into);
+    let (summary, watch) = scenario.run();
+    summary.unwrap();
+    let is_cached = watch.logged("3 answers before the first step are from the cache");
+    (is_cached, scenario.bytes("base_answers.jsonl"))
+}
+
+#[test]
+fn a_later_trial_takes_the_answers_of_the_base_from_the_cache() {
+    let cache = tempfile::tempdir().unwrap();
+    let (is_cached, answers) = base_answers(&json!({}), Some(cache.path()));
+    assert!(!is_cached && !answers.is_empty());
+    let other = json!({"learning_rate": 1e-3, "r": 2, "seed": 7, "per_device_train_batch_size": 2});
+    assert_eq!(base_answers(&other, Some(cache.path())), (true, answers));
+}
+
+#[test]
+#[ignore = "slow"]
+fn runs_that_can_answer_differently_share_no_answers() {
+    let cache = tempfile::tempdir().unwrap();
+    for keys in [
+        json!({}),
+        json!({"eval_max_new_tokens": 4}),
+        json!({"system_prompt": "S"}),
+        json!({"dtype": "bfloat16"}),
+        json!({"use_dora": true}),
+        json!({"init_lora_weights": false}),
+        json!({"init_lora_weights": false, "seed": 7}),
+        json!({"eval_do_sample": true}),
+        json!({"eval_do_sample": true, "seed": 7}),
+    ] {
+        let expected = base_answers(&keys, None).1;
+        for is_cached in [false, true] {
+            let found = base_answers(&keys, Some(cache.path()));
+            assert_eq!(found, (is_cached, expected.clone()), "{keys}");
+        }
+    }
+}
+
 const CALM: &str = r#"{"messages": [{"role": "user", "content": "Calm?"}, {"role": "assistant", "content": "Yes"}]}"#;
 
 #[test]

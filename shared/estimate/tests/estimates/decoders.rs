@@ -1,5 +1,6 @@
 //! Sizes of decoders for the memory that they may use.
 
+use fleetune_estimate::internal::TaskDecoder;
 use fleetune_estimate::{EvalSizing, RunDecoders, ServerSizing, estimate_training, known_config};
 use fleetune_shared::{ByteSize, DecodeLimits, Device, ModelSpec, Recipe};
 
@@ -130,6 +131,31 @@ fn the_decoders_of_a_run_do_not_depend_on_where_it_keeps_activations() {
         });
         assert_eq!(limits, [limits[0]; 4]);
     }
+}
+
+#[test]
+fn the_tasks_of_8b_fill_an_rtx_3080_unless_the_recipe_has_a_size() {
+    let (model, memory) = (model("llama-3.1-8b"), ByteSize(9 * GIB + GIB / 4));
+    let recipe = |keys: &str| {
+        let common = "model_name_or_path: m\ndataset_name: d\nr: 16\nload_in_4bit: true\n\
+            bnb_4bit_use_double_quant: true\ndtype: bfloat16\nmax_length: 1024\n\
+            per_device_train_batch_size: 1\ntest_split_size: 100\npredict_with_generate: true";
+        Recipe::read(&format!("{common}\n{keys}")).unwrap()
+    };
+    let open = recipe("");
+    let decoder = TaskDecoder::of(&model, &open, Device::Cuda, 100, 1000).unwrap();
+    let need = |it| RunDecoders::new(&model, &open, Device::Cuda, None).estimate(&it).total();
+    let limits = decoder.limits(memory, None);
+    assert!(limits.sequences == 64 && limits.cache_tokens >= 12 * 1000, "{limits:?}");
+    assert!(need(limits) <= memory);
+    assert_eq!(sizes(decoder.limits(ByteSize(80 * GIB), None)), [64 * 1024, 512, 64]);
+    assert_eq!(decoder.limits(ByteSize(80 * GIB), Some(limits)), limits);
+    let least = estimate_training(&model, &open, Device::Cuda).total();
+    assert!(need(decoder.limits(least, Some(limits))) <= least);
+
+    let given = recipe("per_device_eval_batch_size: 8");
+    assert!(TaskDecoder::of(&model, &given, Device::Cuda, 100, 1000).is_none());
+    assert!(TaskDecoder::of(&model, &open, Device::Cpu, 100, 1000).is_none());
 }
 
 #[test]

@@ -276,7 +276,8 @@ pub struct RecipeKeys {
     /// Peak learning rate. Default 2e-5 for `sft`, 1e-5 for `reward`, 3e-6 for `ppo`, 5e-7 for
     /// `online_dpo` and 1e-6 for other tasks; ten times as much for adapters.
     pub learning_rate: Option<f64>,
-    /// Rows per micro-batch. Default 8.
+    /// Rows per micro-batch. Default 8. A GPU [joins micro-batches](sft-and-adapters.md#passes-on-a-gpu)
+    /// of short rows, up to the tokens of this many rows of `max_length`.
     ///
     /// For `grpo`, `rloo` and `ppo` it counts completions. For `online_dpo` it counts prompts, each
     /// with two completions.
@@ -633,8 +634,9 @@ pub struct RecipeKeys {
     /// Rows per micro-batch of an evaluation. Default 8. A pass takes fewer if they would have more
     /// tokens than a micro-batch of training can, unless that would change the loss.
     ///
-    /// It is also the number of completions that `eval_tasks` and `predict_with_generate` decode at
-    /// a time, which the memory estimate includes.
+    /// It is also the number of completions that `eval_tasks`, `predict_with_generate` and `scorers`
+    /// decode at a time, which the memory estimate includes. Without this key, a GPU decodes as many as
+    /// the run's memory holds, up to 64.
     pub per_device_eval_batch_size: Option<u64>,
     /// Return the best checkpoint instead of the last step. Default false.
     pub load_best_model_at_end: Option<bool>,
