@@ -27,6 +27,15 @@ enum Storage {
     FourBit,
 }
 
+/// Size of the passes of evaluations.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Evaluations {
+    /// The run chooses it, on a GPU by its memory.
+    Default,
+    /// That of a micro-batch of training. Answers are then decoded that few at a time.
+    AsTraining,
+}
+
 /// Result of the choice.
 #[derive(Debug)]
 pub(super) struct Fitted {
@@ -53,7 +62,8 @@ struct Search<'a> {
 }
 
 /// Adds the keys that decide the memory. Prefers whole rows to an exact base, and that to a large
-/// micro-batch. The base is quantised if the recipe then fits more than twice as many GPUs.
+/// micro-batch. The base is quantised if the recipe then fits more than twice as many GPUs. No GPU is
+/// given up for a larger micro-batch.
 pub(super) fn choose(
     draft: &mut Draft,
     model: &ModelSpec,
@@ -75,15 +85,13 @@ pub(super) fn choose(
     let halved = |length: &u64| (*length > length_min).then(|| (length / 2).max(length_min));
     let lengths: Vec<u64> = std::iter::successors(Some(rows.max_length), halved).collect();
     for length in &lengths {
-        for headroom in [Headroom::Comfortable, Headroom::Tight] {
-            let Some(found) = search.best(*length, headroom)? else { continue };
-            let fitted = Fitted { summary: summary(&found, target), need: found.need.total() };
-            *draft = found.draft;
-            rows.describe_length(draft, found.recipe.data.max_length as u64);
-            return Ok(fitted);
-        }
+        let Some(found) = search.best(*length)? else { continue };
+        let fitted = Fitted { summary: summary(&found, target), need: found.need.total() };
+        *draft = found.draft;
+        rows.describe_length(draft, found.recipe.data.max_length as u64);
+        return Ok(fitted);
     }
-    let smallest = search.sized(Storage::FourBit, lengths[lengths.len() - 1], batch_min)?;
+    let smallest = search.smallest(Storage::FourBit, lengths[lengths.len() - 1])?;
     let message = format!(
         "the model does not fit {}: {} with rows of {} tokens needs {}",
         target.title(&target.gpus[target.gpus.len() - 1]),
@@ -100,32 +108,60 @@ pub(super) fn choose(
 
 impl Search<'_> {
     /// Returns the best candidate with rows of `length` tokens; `None` if none fits any GPU.
-    fn best(&self, length: u64, headroom: Headroom) -> Result<Option<Candidate>, Failure> {
-        let reach = |sized: &Candidate| fitting(sized, self.target, headroom).count();
+    fn best(&self, length: u64) -> Result<Option<Candidate>, Failure> {
+        let Some((storage, least)) = self.storage(length)? else { return Ok(None) };
+        let gpus = self.reach(&least, Headroom::Tight);
+        let mut batch = self.rows_per_step;
+        while batch > self.batch_min {
+            let sized = self.sized(storage, length, batch, Evaluations::Default)?;
+            if self.reach(&sized, Headroom::Comfortable) >= gpus {
+                return Ok(Some(sized));
+            }
+            batch /= 2;
+        }
+        let sized = self.sized(storage, length, self.batch_min, Evaluations::Default)?;
+        Ok(Some(if self.reach(&sized, Headroom::Tight) >= gpus { sized } else { least }))
+    }
+
+    /// Returns the most exact storage that fits half as many GPUs as any, with its smallest candidate. One
+    /// that leaves a margin on them comes first.
+    fn storage(&self, length: u64) -> Result<Option<(Storage, Candidate)>, Failure> {
         let mut storages = vec![Storage::Default];
         // A quantised file stays as it is.
         if self.model.stored.is_none() {
             storages.extend((self.target.device() == Device::Cpu).then_some(Storage::Bfloat16));
             storages.push(Storage::FourBit);
         }
-        let mut reaches = Vec::new();
+        let mut smallest = Vec::new();
         for storage in storages {
-            reaches.push((storage, reach(&self.sized(storage, length, self.batch_min)?)));
+            smallest.push((storage, self.smallest(storage, length)?));
         }
-        let most = reaches.iter().map(|(_, gpus)| *gpus).max().unwrap_or(0);
-        let chosen = reaches.into_iter().find(|(_, gpus)| *gpus > 0 && 2 * gpus >= most);
-        let Some((storage, gpus)) = chosen else { return Ok(None) };
-        let mut batch = self.rows_per_step;
-        loop {
-            let sized = self.sized(storage, length, batch)?;
-            if batch <= self.batch_min || reach(&sized) >= gpus {
-                return Ok(Some(sized));
+        let most = smallest.iter().map(|(_, it)| self.reach(it, Headroom::Tight)).max();
+        let half = most.unwrap_or(0).div_ceil(2).max(1);
+        for headroom in [Headroom::Comfortable, Headroom::Tight] {
+            if let Some(at) = smallest.iter().position(|(_, it)| self.reach(it, headroom) >= half) {
+                return Ok(Some(smallest.swap_remove(at)));
             }
-            batch /= 2;
         }
+        Ok(None)
     }
 
-    fn sized(&self, storage: Storage, length: u64, batch: u64) -> Result<Candidate, Failure> {
+    /// Returns the number of GPUs that a candidate fits with at least this headroom.
+    fn reach(&self, sized: &Candidate, headroom: Headroom) -> usize {
+        fitting(sized, self.target, headroom).count()
+    }
+
+    fn smallest(&self, storage: Storage, length: u64) -> Result<Candidate, Failure> {
+        self.sized(storage, length, self.batch_min, Evaluations::AsTraining)
+    }
+
+    fn sized(
+        &self,
+        storage: Storage,
+        length: u64,
+        batch: u64,
+        evaluations: Evaluations,
+    ) -> Result<Candidate, Failure> {
         let mut draft = self.draft.clone();
         draft.put("max_length", length, "");
         match storage {
@@ -136,7 +172,7 @@ impl Search<'_> {
                 draft.put("bnb_4bit_use_double_quant", true, "");
             }
         }
-        draft.put("per_device_train_batch_size", batch, "rows in memory at a time");
+        draft.put("per_device_train_batch_size", batch, "rows of max_length in memory at a time");
         let batch = draft.recipe()?.batching.micro_batch as u64;
         if batch < self.rows_per_step {
             let steps = self.rows_per_step / batch;
@@ -144,8 +180,13 @@ impl Search<'_> {
             draft.put("gradient_accumulation_steps", steps, &comment);
         }
         let before = draft.recipe()?;
-        if before.data.held_out != HeldOut::None && batch < before.evaluation.micro_batch as u64 {
-            draft.put("per_device_eval_batch_size", batch, "");
+        // A loss that compares rows takes whole micro-batches, and the estimate covers those of training.
+        let is_limited = evaluations == Evaluations::AsTraining || before.objective.couples_rows();
+        if is_limited
+            && before.data.held_out != HeldOut::None
+            && batch < before.evaluation.micro_batch as u64
+        {
+            draft.put("per_device_eval_batch_size", batch, "more could exceed the memory");
         }
         let device = self.target.device();
         let recipe = draft.recipe()?.with_default_dtype(self.model, device)?;

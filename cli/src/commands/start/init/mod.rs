@@ -12,6 +12,7 @@ mod choice;
 mod columns;
 mod doubts;
 mod draft;
+mod evaluations;
 mod fit;
 mod giveaway;
 mod guess;
@@ -77,9 +78,10 @@ use crate::recipe::{Changes, Listings, RecipeOnDisk, ResolvedRecipe, SetArgs, ab
 /// input or output, with JSON or quiet output, after Esc, or if nobody presses Enter within 30 seconds.
 ///
 /// `max_length` is measured on the first 5,000 rows, and also covers the questions and answers of
-/// `--set eval_tasks=FILE`. `eval_steps` gives at least 10 evaluations. LoRA is preferred, and
-/// QLoRA is chosen if it more than doubles the number of GPUs that can run the job. Rows are
-/// shortened to save memory only if the job fits no GPU otherwise.
+/// `--set eval_tasks=FILE`. `eval_steps` keeps evaluations near a tenth of the time of training, but
+/// gives at least three. LoRA is preferred, and QLoRA is chosen if it more than doubles the number of
+/// GPUs that can run the job. A micro-batch has several rows only if it leaves a margin on every GPU
+/// that one row fits. Rows are shortened to save memory only if the job fits no GPU otherwise.
 ///
 /// Images need a model with a vision tower. If an image has more than 512 tokens, the recipe gets
 /// the key that shrinks them. See `fleetune docs images`.
@@ -196,7 +198,7 @@ impl Init {
         };
         let rows_per_step = schedule::rows_per_step(rows.trained / schedule::pace(&rows));
         let fitted = fit::choose(&mut draft, &planned.spec, &target, &rows, rows_per_step)?;
-        schedule::describe(&mut draft, &rows, &planned.spec)?;
+        schedule::describe(&mut draft, &rows, &planned.spec, target.device())?;
         held_out::split_once(&mut draft)?;
         if self.sweep {
             let rate = draft.recipe()?.schedule.learning_rate;

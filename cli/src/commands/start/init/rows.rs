@@ -10,7 +10,9 @@ use fleetune_data::internal::{
 use fleetune_data::{DataCheck, ModelFormat, Next, RowFiles, RowPreview, RowReader};
 use fleetune_shared::internal::vision::Vision;
 use fleetune_shared::internal::{HasKeys, RecipeKeys};
-use fleetune_shared::recipe::{DataFormat, OverLength, Prompting, RowLayout, TruncationMode};
+use fleetune_shared::recipe::{
+    DataFormat, HeldOut, OverLength, Prompting, RowLayout, TruncationMode,
+};
 use fleetune_shared::{Device, Notice};
 
 use super::answer::{Answer, Kind};
@@ -18,6 +20,7 @@ use super::choice::{Choice, FLAGS, Usage};
 use super::columns::ColumnArgs;
 use super::doubts::{self, Doubts};
 use super::draft::Draft;
+use super::evaluations::Validation;
 use super::images::ImageUse;
 use super::question::{Flag, Question};
 use super::table::{COLUMNS_MAX, Table};
@@ -60,6 +63,7 @@ pub(super) struct Rows {
     pub(super) has_longer_tasks: bool,
     /// Number of classes, if the answers are labels.
     pub(super) classes: Option<usize>,
+    pub(super) validation: Validation,
     pub(super) columns: Vec<Usage>,
     /// First usable row, or both sides of the first pair.
     pub(super) first: Vec<RowPreview>,
@@ -226,6 +230,15 @@ pub(super) fn describe(
     if let Some(kind) = kind {
         score::describe(draft, kind)?;
     }
+    let validation_max = recipe.data.held_out_rows_max.map_or(COUNTED_MAX, |most| most as u64);
+    let validation_rows = match (held, draft.recipe()?.data.held_out) {
+        (Some(rows), _) | (None, HeldOut::Rows(rows)) => rows,
+        (None, HeldOut::None) => 0,
+        (None, HeldOut::Part(part)) => (part * usable as f64).ceil() as u64,
+        (None, HeldOut::Sets(_)) => {
+            survey(&mut reader, &planned.data.held_out, validation_max, output)?.rows
+        }
+    };
     notes.extend(reader.into_notes().iter().map(|line| Notice::from_line(line)));
     notes.iter().for_each(|notice| output.notice(notice));
     let limit = planned.spec.max_position_embeddings as u64;
@@ -275,6 +288,11 @@ pub(super) fn describe(
         max_length,
         has_longer_tasks: max_length > for_rows,
         classes: label.map(|it| it.counts.len()),
+        validation: Validation {
+            rows: validation_rows.min(validation_max),
+            row_tokens: stats.tokens as f64 / stats.rows.max(1) as f64,
+            answer_tokens: stats.supervised as f64 / stats.rows.max(1) as f64,
+        },
         columns: choice.columns.clone(),
         first: preview.sequences.into_iter().next().unwrap_or_default(),
         images,

@@ -1,7 +1,7 @@
 //! Keys that follow from the number of rows: length of the run, learning rate and evaluations.
 
-use fleetune_shared::ModelSpec;
 use fleetune_shared::recipe::{Duration, HeldOut};
+use fleetune_shared::{Device, ModelSpec};
 
 use super::draft::Draft;
 use super::rows::Rows;
@@ -10,8 +10,6 @@ use crate::output::quantity;
 
 /// Number of rows from which one epoch is enough.
 const ONE_EPOCH_FROM: u64 = 10_000;
-/// Fewest evaluations of a run that has that many steps.
-const EVALUATIONS_MIN: u64 = 10;
 /// Fewest steps for labels, of which a row teaches only a token or two, and most epochs to get them.
 const LABEL_STEPS_MIN: u64 = 100;
 const LABEL_EPOCHS_MAX: u64 = 10;
@@ -19,7 +17,7 @@ const LABEL_EPOCHS_MAX: u64 = 10;
 const WIDE: usize = 3072;
 const RATE_FACTOR_MAX: usize = 5;
 
-/// Returns the factor by which steps are more frequent, and evaluations rarer, than usual.
+/// Returns the factor by which steps are more frequent than usual.
 pub(super) fn pace(rows: &Rows) -> u64 {
     if rows.classes.is_some() { 2 } else { 1 }
 }
@@ -29,14 +27,12 @@ pub(super) fn rows_per_step(rows: u64) -> u64 {
     1 << (rows / 16).clamp(2, 16).ilog2()
 }
 
-/// Returns the steps between two evaluations: 1, 2 or 5 times a power of ten.
-pub(super) fn eval_steps(steps: u64) -> u64 {
-    let most = (steps / EVALUATIONS_MIN).max(1);
-    let unit = 10_u64.pow(most.ilog10());
-    [5, 2].into_iter().map(|times| times * unit).find(|it| *it <= most).unwrap_or(unit)
-}
-
-pub(super) fn describe(draft: &mut Draft, rows: &Rows, model: &ModelSpec) -> Result<(), Failure> {
+pub(super) fn describe(
+    draft: &mut Draft,
+    rows: &Rows,
+    model: &ModelSpec,
+    device: Device,
+) -> Result<(), Failure> {
     let before = draft.recipe()?;
     let rows_per_step = (before.batching.micro_batch * before.batching.accumulation) as u64;
     let epoch_steps = rows.trained.div_ceil(rows_per_step).max(1);
@@ -69,11 +65,9 @@ pub(super) fn describe(draft: &mut Draft, rows: &Rows, model: &ModelSpec) -> Res
         draft.put("num_train_epochs", epochs, &format!("{about} {}", quantity(steps, "step")));
     }
     if recipe.data.held_out != HeldOut::None {
-        draft.put(
-            "eval_steps",
-            eval_steps(steps * pace(rows)),
-            "steps between points of the validation curve",
-        );
+        let interval = rows.validation.interval(&recipe, device, steps);
+        let evaluations = quantity(steps.div_ceil(interval), "evaluation");
+        draft.put("eval_steps", interval, &format!("about {evaluations}"));
         draft.put("load_best_model_at_end", true, "keep the weights of the best evaluation");
     }
     Ok(())

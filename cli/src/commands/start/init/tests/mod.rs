@@ -4,6 +4,7 @@ mod roles;
 use fleetune_estimate::known_config;
 use fleetune_shared::{Device, Gpu, ModelSpec, Recipe};
 
+use super::evaluations::Validation;
 use super::rows::{Rows, max_length};
 use super::*;
 use crate::commands::check::estimate::gpu;
@@ -27,7 +28,15 @@ fn gpus(gib: &[u64]) -> Vec<Gpu> {
 
 /// Returns the text of a recipe for Qwen2.5-7B and 1,000 rows.
 fn written(gpus: Vec<Gpu>, tokens: u64, pairs: &[&str]) -> Result<String, Failure> {
-    let model = qwen();
+    written_for(&qwen(), gpus, tokens, pairs)
+}
+
+fn written_for(
+    model: &ModelSpec,
+    gpus: Vec<Gpu>,
+    tokens: u64,
+    pairs: &[&str],
+) -> Result<String, Failure> {
     let target = Target::of_fleet(gpus).unwrap();
     let rows = Rows {
         trained: 1000,
@@ -40,17 +49,18 @@ fn written(gpus: Vec<Gpu>, tokens: u64, pairs: &[&str]) -> Result<String, Failur
         max_length: tokens,
         has_longer_tasks: false,
         classes: None,
+        validation: Validation { rows: 10, row_tokens: tokens as f64, answer_tokens: 8.0 },
         columns: Vec::new(),
         first: Vec::new(),
         images: None,
         vision: None,
     };
     let mut draft = draft(pairs);
-    let fitted = fit::choose(&mut draft, &model, &target, &rows, 16)?;
-    schedule::describe(&mut draft, &rows, &model)?;
+    let fitted = fit::choose(&mut draft, model, &target, &rows, 16)?;
+    schedule::describe(&mut draft, &rows, model, target.device())?;
     let text = draft.yaml(&fitted.summary)?;
-    let recipe = Recipe::read(&text)?.fit_model(&model)?;
-    let need = fleetune_estimate::estimate_training(&model, &recipe, target.device()).total();
+    let recipe = Recipe::read(&text)?.fit_model(model)?;
+    let need = fleetune_estimate::estimate_training(model, &recipe, target.device()).total();
     assert_eq!(need, fitted.need, "{text}");
     assert!(target.gpus.iter().any(|gpu| need <= gpu.usable()), "{text}");
     Ok(text)
@@ -72,6 +82,30 @@ fn the_base_is_quantised_only_if_most_gpus_need_that() {
             * file.gradient_accumulation_steps.unwrap_or(1);
         assert_eq!((step, file.max_length, file.eval_steps), (16, Some(1024), Some(10)), "{text}");
     }
+}
+
+/// Returns the keys for Llama-8B on six GPUs of 10 GiB and two of 20, and the text.
+fn for_mixed_fleet(tokens: u64, pairs: &[&str]) -> (RecipeKeys, String) {
+    let model = ModelSpec::from_hf_config(&known_config("llama-3.1-8b").unwrap()).unwrap();
+    let text = written_for(&model, gpus(&[10, 10, 10, 10, 10, 10, 20, 20]), tokens, pairs).unwrap();
+    (RecipeKeys::read(&text).unwrap(), text)
+}
+
+#[test]
+fn no_gpu_is_given_up_for_a_larger_micro_batch() {
+    for (task, tokens) in [("task=sft", 2048), ("task=dpo", 1024), ("task=sft", 256)] {
+        let (file, text) = for_mixed_fleet(tokens, &[task]);
+        assert!(text.contains("It fits 8 of the fleet's 8 GPUs"), "{text}");
+        assert_eq!(file.per_device_train_batch_size == Some(1), tokens > 256, "{text}");
+    }
+}
+
+#[test]
+fn the_run_sizes_its_evaluations_unless_its_loss_compares_rows() {
+    let (answered, text) = for_mixed_fleet(1024, &["predict_with_generate=true"]);
+    assert_eq!(answered.per_device_eval_batch_size, None, "{text}");
+    let (orpo, text) = for_mixed_fleet(1024, &["task=orpo"]);
+    assert_eq!(orpo.per_device_eval_batch_size, Some(1), "{text}");
 }
 
 #[test]
@@ -118,8 +152,7 @@ fn one_very_long_row_does_not_decide_the_length() {
 }
 
 #[test]
-fn every_run_gets_a_curve() {
-    assert_eq!([3, 63, 189, 640, 62_500].map(schedule::eval_steps), [1, 5, 10, 50, 5000]);
+fn little_data_gets_smaller_steps() {
     assert_eq!([1, 2, 54, 200, 1 << 20].map(schedule::rows_per_step), [2, 2, 2, 8, 16]);
 }
 

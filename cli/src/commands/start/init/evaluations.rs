@@ -1,0 +1,84 @@
+//! Number of a run's evaluations, by what one costs beside the training.
+
+use fleetune_estimate::internal::evaluation_cost;
+use fleetune_shared::{Device, Recipe};
+
+/// Answers in a decoding pass. Short ones reach 64 on a GPU, and a CPU has 8.
+const ANSWERS_PER_PASS: f64 = 16.0;
+/// Part of the time of training that evaluations may add.
+const SHARE: f64 = 0.1;
+/// Fewest evaluations of a run that has that many steps, whatever they cost: one for each of the usual
+/// three epochs. With fewer, the best weights could hardly be chosen.
+const FEWEST: u64 = 3;
+/// Evaluations that make a good curve. Cheap ones are up to 2.5 times as many, for a round interval.
+const ENOUGH: u64 = 10;
+
+/// Sizes of the rows that an evaluation reads.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Validation {
+    pub(super) rows: u64,
+    /// Mean tokens of a row. Training rows have as many.
+    pub(super) row_tokens: f64,
+    /// Mean tokens of its answer.
+    pub(super) answer_tokens: f64,
+}
+
+impl Validation {
+    /// Returns the tokens of training that take as long as one evaluation of `recipe`.
+    fn cost(&self, recipe: &Recipe, device: Device) -> f64 {
+        let tokens = self.rows as f64 * self.row_tokens;
+        let Some(tasks) = &recipe.evaluation.tasks else {
+            return evaluation_cost(device, tokens, 0.0);
+        };
+        // The last passes wait for the longest answer.
+        let passes =
+            self.rows as f64 * self.answer_tokens / ANSWERS_PER_PASS + tasks.max_new_tokens as f64;
+        // The loss and the answers each compute all tokens.
+        evaluation_cost(device, 2.0 * tokens, passes)
+    }
+
+    /// Returns the steps between two evaluations of a run of `recipe` that has `steps` steps.
+    ///
+    /// For example, 900 rows of 200 tokens train 540,000 tokens in three epochs. The loss of 100 more rows
+    /// costs 8,000, so the run gets six evaluations.
+    pub(super) fn interval(&self, recipe: &Recipe, device: Device, steps: u64) -> u64 {
+        let step_rows = (recipe.batching.micro_batch * recipe.batching.accumulation) as f64;
+        let training = steps as f64 * step_rows * self.row_tokens;
+        let affordable = (SHARE * training / self.cost(recipe, device).max(1.0)) as u64;
+        steps.div_ceil(affordable.max(FEWEST)).max(round_interval(steps))
+    }
+}
+
+/// Returns the longest interval of 1, 2 or 5 times a power of ten that gives [`ENOUGH`] evaluations.
+fn round_interval(steps: u64) -> u64 {
+    let most = (steps / ENOUGH).max(1);
+    let unit = 10_u64.pow(most.ilog10());
+    [5, 2].into_iter().map(|times| times * unit).find(|it| *it <= most).unwrap_or(unit)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn interval(rows: u64, keys: &str, steps: u64) -> u64 {
+        let start = "model_name_or_path: m\ndataset_name: d\ntest_split_size: 1";
+        let text = format!("{start}\nper_device_train_batch_size: 15\n{keys}");
+        let validation = Validation { rows, row_tokens: 200.0, answer_tokens: 140.0 };
+        validation.interval(&Recipe::read(&text).unwrap(), Device::Cuda, steps)
+    }
+
+    #[test]
+    fn cheap_evaluations_give_a_curve() {
+        let steps = [3, 63, 189, 640, 62_500];
+        assert_eq!(steps.map(|steps| interval(1, "", steps)), [1, 5, 10, 50, 5000]);
+    }
+
+    #[test]
+    fn dear_evaluations_are_rare_but_never_fewer_than_three() {
+        let answered = "predict_with_generate: true\neval_max_new_tokens: 512";
+        assert_eq!(interval(100, "", 180), 30);
+        assert_eq!(interval(100, answered, 180), 60);
+        assert_eq!(interval(100, answered, 1800), 150);
+        assert_eq!(interval(100, answered, 2), 1);
+    }
+}
