@@ -35,6 +35,7 @@ mod local;
 mod location;
 mod loop_socket;
 mod membership;
+mod memory_advice;
 mod oom_kills;
 mod order;
 mod outbox;

@@ -7,12 +7,12 @@ use std::path::Path;
 use std::sync::Arc;
 
 use fleetune_rewards::internal::ServedModels;
-use fleetune_shared::internal::HasScorers;
+use fleetune_shared::internal::{HasKind, HasScorers};
 use fleetune_shared::{ByteSize, Device, TrainOrder, TrainerEvent};
 use fleetune_train::internal::KnownHashes;
 
 use crate::order::{Order, OrderedWork};
-use crate::runner::{Launch, Process, RewardSetup, TrainerOutcome, finish};
+use crate::runner::{Launch, Process, RewardSetup, TrainerOutcome, finish_as};
 
 /// Trains by `order` in a child process of `program` (this binary) and passes its events to `on_event`.
 /// When `stop` resolves, the child writes a checkpoint and exits. Dropping the future kills the
@@ -58,6 +58,7 @@ pub async fn train_with_models(
     stop: impl Future<Output = ()>,
     on_event: &mut dyn FnMut(TrainerEvent),
 ) -> std::io::Result<TrainerOutcome> {
+    let kind = order.recipe.kind();
     let scorers = Vec::from_iter(order.recipe.all_scorers().cloned());
     let order = Order {
         agent_pid: std::process::id(),
@@ -79,5 +80,5 @@ pub async fn train_with_models(
     let reward_folder = folder.join(reward_folder);
     let rewards = Some(RewardSetup::Own { scorers, folder: reward_folder, models, is_log_shown });
     let launch = Launch { program, order: file.path(), folder: &folder, gpu_uuid: None, rewards };
-    finish(Process::start(&launch).await?, stop, on_event).await
+    finish_as(kind, Process::start(&launch).await?, stop, on_event).await
 }

@@ -23,7 +23,7 @@ use fleetune_model::decode::Constraint;
 use fleetune_model::generate::TextCodec;
 use fleetune_model::write_quantized_base;
 use fleetune_serve::SchemaGrammars;
-use fleetune_shared::internal::ScorerRole;
+use fleetune_shared::internal::{HasKind, JobKind, ScorerRole};
 use fleetune_shared::phase::PhaseLog;
 use fleetune_shared::progress;
 use fleetune_shared::{ByteSize, FailureKind, RewardRequest, Scores, TrainSummary, TrainerEvent};
@@ -35,13 +35,13 @@ use serde::Serialize;
 use serde_json::{Map, Value};
 
 use crate::isolation::isolate;
-use crate::loop_socket;
 use crate::order::{
     BANNED, EventLine, Order, OrderedWork, REQUEST_BYTES_MAX, SCORE, STOP, STOPPED, Scored,
     ScoresReply, ScoresRequest,
 };
 use crate::rlimits::{exit_with_parent, set_limits};
 use crate::server::serve;
+use crate::{loop_socket, memory_advice};
 
 /// Interval at which the phases of the engine are looked at.
 const TICK: Duration = Duration::from_millis(500);
@@ -110,7 +110,7 @@ pub fn run_child(order_file: &Path) -> ExitCode {
         }
         Ok(Err(error)) => {
             observer.report_peak();
-            observer.fail(error.kind(), error.to_string())
+            observer.fail(error.kind(), memory_advice::message(&error, kind_of(&order.work)))
         }
         Err(panic) => {
             let text = panic
@@ -120,6 +120,18 @@ pub fn run_child(order_file: &Path) -> ExitCode {
                 .unwrap_or("no message");
             observer.fail(FailureKind::Machine, format!("a defect in the trainer: {text}"))
         }
+    }
+}
+
+/// Returns the kind of job whose remedies apply to the work.
+fn kind_of(work: &OrderedWork) -> JobKind {
+    match work {
+        OrderedWork::Train(order) => order.recipe.kind(),
+        OrderedWork::Loop(_) => JobKind::Loop,
+        OrderedWork::Eval { .. } => JobKind::Evaluate,
+        OrderedWork::Serve(_) => JobKind::Serve,
+        OrderedWork::Merge(_) => JobKind::Merge,
+        OrderedWork::Preflight { .. } | OrderedWork::Quantize { .. } => JobKind::Train,
     }
 }
 

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use fleetune_shared::TrainerEvent;
+use fleetune_shared::internal::JobKind;
 
 use super::outcome::{ExitContext, TrainerOutcome, classify};
 use super::process::{Process, TrainerOutput};
@@ -12,11 +13,21 @@ const LAST_LINES: Duration = Duration::from_secs(2);
 
 /// Passes the events of a child to `on_event` until it ends. Asks it to stop when `stop` resolves.
 pub(crate) async fn finish(
+    process: Process,
+    stop: impl Future<Output = ()>,
+    on_event: impl FnMut(TrainerEvent),
+) -> std::io::Result<TrainerOutcome> {
+    finish_as(JobKind::Train, process, stop, on_event).await
+}
+
+/// Runs [`finish`] for a child whose lack of memory has the remedies of `kind`.
+pub(crate) async fn finish_as(
+    kind: JobKind,
     mut process: Process,
     stop: impl Future<Output = ()>,
     mut on_event: impl FnMut(TrainerEvent),
 ) -> std::io::Result<TrainerOutcome> {
-    let mut exit_context = ExitContext::default();
+    let mut exit_context = ExitContext::new(kind);
     let mut note = |output: TrainerOutput, exit_context: &mut ExitContext| match output {
         TrainerOutput::Event(event) => {
             exit_context.event(*event).into_iter().for_each(&mut on_event);

@@ -61,7 +61,7 @@ use uploader::{CheckpointUploader, PendingCheckpoint};
 
 pub(crate) use bans::Bans;
 pub(crate) use fetch::Start;
-pub(crate) use finish::finish;
+pub(crate) use finish::{finish, finish_as};
 pub(crate) use lines::now_ms;
 pub use outcome::TrainerOutcome;
 pub(crate) use outcome::{ExitContext, classify};
@@ -322,7 +322,7 @@ impl Attempt {
             workspace: &self.workspace,
             uploader: &uploader,
             throttle: Throttle::new(Instant::now()),
-            exit_context: ExitContext::new(start.spec.kind().serves()),
+            exit_context: ExitContext::new(start.spec.kind()),
         };
         let silence_max = self.context.silence_max;
         let mut silence = Box::pin(tokio::time::sleep(silence_max));

@@ -4,9 +4,11 @@ use std::collections::VecDeque;
 use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
 
+use fleetune_shared::internal::JobKind;
 use fleetune_shared::{ByteSize, FailureKind, TrainSummary, TrainerEvent};
 use nix::sys::signal::Signal;
 
+use crate::memory_advice;
 use crate::order::STOPPED;
 
 /// Information that is collected during a run to derive its result.
@@ -21,15 +23,15 @@ pub(crate) struct ExitContext {
     pub(crate) memory_bytes_peak: Option<ByteSize>,
     /// Last lines of the output, for a crash without an error event.
     lines: VecDeque<String>,
-    /// Whether the process is a server, which has no recipe to change.
-    is_server: bool,
+    /// Kind of the job, which decides the remedies; without one, those of a training apply.
+    kind: Option<JobKind>,
 }
 
 impl ExitContext {
     const LINES: usize = 8;
 
-    pub(crate) fn new(is_server: bool) -> Self {
-        Self { is_server, ..Self::default() }
+    pub(crate) fn new(kind: JobKind) -> Self {
+        Self { kind: Some(kind), ..Self::default() }
     }
 
     /// Stores events that describe the end of a run, and returns all others.
@@ -107,13 +109,9 @@ pub(crate) fn classify(
     let signal = status.signal();
     let name = signal.and_then(|number| Signal::try_from(number).ok());
     let refused = exit_context.lines.iter().any(|line| line.contains("memory allocation of"));
-    let (who, remedy) = match exit_context.is_server {
-        true => ("server", "free host memory on this machine, or send fewer and shorter requests"),
-        false => (
-            "trainer",
-            "lower per_device_train_batch_size or max_length, or set gradient_checkpointing: true",
-        ),
-    };
+    let kind = exit_context.kind.unwrap_or(JobKind::Train);
+    let who = if kind.serves() { "server" } else { "trainer" };
+    let remedy = memory_advice::remedy(kind);
     match name {
         Some(Signal::SIGKILL) if memory_ran_out() => failed(
             FailureKind::OutOfMemory,
@@ -182,8 +180,10 @@ mod tests {
 
     #[test]
     fn a_server_gets_no_advice_on_training() {
-        let said =
-            format!("{:?}", classify(ExitStatus::from_raw(9), ExitContext::new(true), || true));
+        let said = format!(
+            "{:?}",
+            classify(ExitStatus::from_raw(9), ExitContext::new(JobKind::Serve), || true)
+        );
         assert!(said.contains("killed the server") && !said.contains("train"), "{said}");
     }
 

@@ -7,6 +7,7 @@ use axum::Json;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use fleetune_model::EngineError;
+use fleetune_model::internal::without_training_advice;
 use fleetune_spec::BasicError;
 use fleetune_spec::internal::Unresolved;
 pub(crate) use fleetune_spec::internal::quoted;
@@ -97,14 +98,14 @@ impl ApiError {
     pub(crate) fn of_engine(param: &'static str, error: impl Into<EngineError>) -> Self {
         match error.into() {
             EngineError::Basic(BasicError::Input(why)) => Self::invalid(param, why),
-            other => Self::internal(other),
+            other => Self::internal(without_training_advice(&other)),
         }
     }
 
     /// An answer failed in the decoder. Only a grammar can be the client's fault there.
     pub(crate) fn of_pass(error: EngineError) -> Self {
         if !matches!(error, EngineError::Basic(BasicError::Input(_))) {
-            tracing::error!("an answer failed: {error}");
+            tracing::error!("an answer failed: {}", without_training_advice(&error));
         }
         Self { param: None, ..Self::of_engine("", error) }
     }

@@ -7,6 +7,7 @@
 pub(crate) mod adapted;
 pub(crate) mod codec;
 mod compat;
+pub(crate) mod errors;
 mod generator;
 mod reply;
 mod response;

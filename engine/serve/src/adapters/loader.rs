@@ -14,6 +14,7 @@ use fleetune_data::internal::has_prompt_hashes;
 use fleetune_model::adapter::{self, Adapter};
 use fleetune_model::decode::ResidentAdapter;
 use fleetune_model::generate::TextCodec;
+use fleetune_model::internal::without_training_advice;
 use fleetune_model::{EngineError, Model, ModelFingerprint};
 use fleetune_spec::BasicError;
 
@@ -128,6 +129,6 @@ fn refusal(error: EngineError) -> ApiError {
         {
             ApiError::adapter_gone()
         }
-        other => ApiError::internal(other),
+        other => ApiError::internal(without_training_advice(&other)),
     }
 }
