@@ -1,6 +1,6 @@
 //! Items that only Fleetune's own crates use. They are not offered, and may change in any version.
 
-pub use crate::model::{download_encoder, encoder_file_sizes};
+pub use crate::model::{download_encoder, download_model, encoder_file_sizes};
 
 /// Limits that users meet. The manual's page of limits must show each.
 pub mod limits {

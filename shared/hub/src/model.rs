@@ -67,6 +67,17 @@ impl Hub {
         accept: &dyn Fn(&str) -> Result<(), String>,
         observer: &mut dyn Observer,
     ) -> Result<HubModel> {
+        self.announced_model(name, files, accept, &|_| {}, observer)
+    }
+
+    fn announced_model(
+        &self,
+        name: &Name,
+        files: ModelFiles,
+        accept: &dyn Fn(&str) -> Result<(), String>,
+        announce: &dyn Fn(u64),
+        observer: &mut dyn Observer,
+    ) -> Result<HubModel> {
         self.read(name, observer, |snapshot| {
             let mut model = HubModel {
                 path: snapshot.folder(),
@@ -113,7 +124,7 @@ impl Hub {
                 check_unlisted(snapshot)?;
             }
             // A missing file is reported before the others are downloaded.
-            model.present.iter().try_for_each(|name| snapshot.listed(name).map(drop))?;
+            announce(snapshot.bytes_to_download(&model.present)?);
             model.present.iter().try_for_each(|name| snapshot.file(name).map(drop))?;
             Ok(model)
         })
@@ -129,6 +140,21 @@ impl Hub {
             Ok(name.gguf.is_none() && is_adapter(snapshot))
         })
     }
+}
+
+/// Runs [`Hub::model`], and gives `announce` the bytes that the cache lacks before it downloads them.
+///
+/// # Errors
+/// As [`Hub::model`].
+pub fn download_model(
+    hub: &Hub,
+    name: &Name,
+    files: ModelFiles,
+    accept: &dyn Fn(&str) -> Result<(), String>,
+    announce: &dyn Fn(u64),
+    observer: &mut dyn Observer,
+) -> Result<HubModel> {
+    hub.announced_model(name, files, accept, announce, observer)
 }
 
 /// Returns the folder of a text encoder, and downloads those of its files that are missing.

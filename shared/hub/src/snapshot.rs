@@ -208,6 +208,19 @@ impl Snapshot<'_> {
         }
     }
 
+    /// Returns the size of those files that the cache lacks. Fails for one that the hub lacks too.
+    pub(crate) fn bytes_to_download(&self, names: &[String]) -> Result<u64> {
+        let mut bytes = 0_u64;
+        for name in names {
+            if let Some(file) = self.listed(name)?
+                && link_if_stored(&self.cache, &file)?.is_none()
+            {
+                bytes = bytes.saturating_add(file.bytes);
+            }
+        }
+        Ok(bytes)
+    }
+
     /// Returns what the hub lists about a file; `None` if only the cached files are known.
     pub(crate) fn listed(&self, name: &str) -> Result<Option<RemoteFile>> {
         let (repo, Some(tree)) = (self.repo, &self.tree) else { return Ok(None) };

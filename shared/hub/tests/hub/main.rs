@@ -8,6 +8,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use fleetune_hub::internal::download_model;
 use fleetune_hub::{
     Access, Hub, HubError, HubErrorKind, HubModel, Kind, ModelFiles, Name, Settings,
 };
@@ -84,6 +85,23 @@ impl Lab {
             is_hit.then(|| fault.clone())
         });
     }
+}
+
+#[test]
+fn a_download_is_announced_before_it_begins() {
+    let lab = Lab::new();
+    let (hub, name) =
+        (Hub::new(lab.settings.clone()).unwrap(), Name::parse(Kind::Model, "lab/tiny"));
+    let announced = std::cell::RefCell::new(Vec::new());
+    let announce =
+        |bytes| announced.borrow_mut().push((bytes, lab.hub.requests().iter().any(is_weights)));
+    for _ in 0..2 {
+        let name = name.as_ref().unwrap();
+        download_model(&hub, name, ModelFiles::All, &|_| Ok(()), &announce, &mut Vec::new())
+            .unwrap();
+    }
+    // The tokenizer's two files have 7 bytes, and the configuration has been read.
+    assert_eq!(announced.into_inner(), [(BYTES as u64 + 7, false), (0, true)]);
 }
 
 #[test]
