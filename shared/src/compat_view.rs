@@ -31,6 +31,7 @@ pub trait ReleasedView: Sized {
                 chosen_by: None,
                 script_failed,
                 max_new_tokens: None,
+                quantization: None,
                 main_score: None,
                 retention: None,
             },

@@ -6,7 +6,7 @@ use fleetune_spec::internal::{HasKind, HasScorers, RecipeKeys, Scorer, ScorerRol
 use serde::{Deserialize, Serialize};
 
 use crate::internal::stored_form;
-use crate::recipe::{Duration, Quantization, RecipeError};
+use crate::recipe::{Duration, FourBitType, Quantization, RecipeError};
 use crate::{
     BlobHash, ByteSize, DecodeLimits, Device, Estimate, Input, InputRole, JobId, ModelSpec, Recipe,
     Requirements, RewardModelName,
@@ -33,6 +33,21 @@ pub struct EvalSpec {
     /// Storage of the base during the training that led to the result.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub quantization: Option<Quantization>,
+}
+
+/// Returns the name of a storage that quantises the base as it loads, such as `nf4-dq`.
+#[must_use]
+pub fn quantization_name(how: Quantization) -> Option<&'static str> {
+    match how {
+        Quantization::FourBit(four) => Some(match (four.kind, four.double) {
+            (FourBitType::Nf4, false) => "nf4",
+            (FourBitType::Nf4, true) => "nf4-dq",
+            (FourBitType::Fp4, false) => "fp4",
+            (FourBitType::Fp4, true) => "fp4-dq",
+        }),
+        Quantization::EightBit { .. } => Some("int8"),
+        Quantization::Float32 | Quantization::Bfloat16 | Quantization::AsStored { .. } => None,
+    }
 }
 
 impl EvalSpec {

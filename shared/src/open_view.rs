@@ -35,6 +35,9 @@ pub struct JobExtras {
     /// Most tokens of an answer that an evaluation job generates.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_new_tokens: Option<u32>,
+    /// Format in which an evaluation job quantises its base, such as `nf4`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub quantization: Option<String>,
     /// Score that is shown first, for a training and for a succeeded evaluation or generation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub main_score: Option<MainScore>,

@@ -224,6 +224,8 @@ For [another user's job](../operate/security.md#what-others-see), `private` is t
 - `script_failed`: `true` if an error or a signal in its script has ended a loop; absent otherwise.
 - `max_new_tokens`: The most tokens of an answer, only for an evaluation. It is absent once the
     scores show that nothing was generated.
+- `quantization`: For an evaluation that quantises its base as the training did: `nf4`, `fp4`,
+    either with `-dq` for quantised scales, or `int8`.
 - `main_score`: The name of [the main score](evaluation.md#main-score), without `eval_`, for a
     training and for an evaluation or generation that has succeeded.
 - `private`: Whether you may not read the job.

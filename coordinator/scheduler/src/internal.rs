@@ -21,6 +21,7 @@ pub use crate::state::agent_records::report::agent_histories;
 pub use crate::state::agents::autoscalers::Autoscaler;
 pub use crate::state::agents::temporary::TemporaryLookups;
 pub use crate::state::bookings::BookingLookups;
+pub use crate::state::jobs::defaults::storage_after_merge;
 pub use crate::state::kept_tags::KeptTags;
 pub use crate::state::lent_hours::{HOURS_LEVEL, has_other_hours, reports_hours};
 pub use crate::state::log::operation::Operation;
@@ -28,7 +29,7 @@ pub use crate::state::log::record_change::{AgentStanding, RecordChange};
 pub use crate::state::queue::supply::failing_autoscalers;
 pub use crate::state::transitions::announcements::announced;
 pub use crate::stored::stored_bytes;
-pub use crate::view::evaluated::max_new_tokens;
+pub use crate::view::evaluated::{evaluated_quantization, max_new_tokens};
 pub use crate::view::main_score::main_score;
 
 /// Lists and names of sweeps and pipelines.

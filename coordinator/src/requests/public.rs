@@ -27,11 +27,13 @@ pub(super) fn summary(job: &Job, mut summary: JobLine) -> JobLine {
         // Private.
         chosen_by,
         max_new_tokens,
+        quantization,
         main_score,
         retention,
     } = &mut summary.extras;
     *chosen_by = None;
     *max_new_tokens = None;
+    *quantization = None;
     *main_score = None;
     *retention = None;
     let JobSummary {

@@ -14,7 +14,7 @@ use fleetune_scheduler::internal::speed::relative_speed;
 use fleetune_scheduler::internal::sweep::{idle_keys, ranked_sweep, trial_counts, view_with};
 use fleetune_scheduler::internal::sweep_control::{losses_and_retry, lost_in_pipeline};
 use fleetune_scheduler::internal::{BookingLookups, Retention, TemporaryLookups};
-use fleetune_scheduler::internal::{groups, main_score, max_new_tokens};
+use fleetune_scheduler::internal::{evaluated_quantization, groups, main_score, max_new_tokens};
 use fleetune_scheduler::state::{Job, Phase, Refusal, State};
 use fleetune_scheduler::{Liveness, explain, list, pipeline, view};
 use fleetune_shared::internal::BookingView;
@@ -146,6 +146,7 @@ impl<'a> Views<'a> {
                 chosen_by,
                 script_failed,
                 max_new_tokens,
+                quantization: evaluated_quantization(job).map(Into::into),
                 main_score,
                 retention: None,
             },

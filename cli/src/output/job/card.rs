@@ -128,6 +128,10 @@ impl<'a> JobCard<'a> {
                 "generates",
                 job.extras.max_new_tokens.map(|it| format!("at most {it} tokens for a row")),
             ),
+            fact(
+                "quantises",
+                job.extras.quantization.as_deref().map(|it| format!("to {}", sanitize_line(it))),
+            ),
             fact("resumes", job.resumed_from.map(|earlier| format!("job {earlier}"))),
         ]
     }

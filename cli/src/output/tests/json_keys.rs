@@ -84,6 +84,7 @@ fn jobs() {
     lines[0].end_reason = Some("idle".into());
     lines[0].extras.script_failed = true;
     lines[0].extras.max_new_tokens = Some(64);
+    lines[0].extras.quantization = Some("nf4".into());
     lines[0].extras.main_score = from_value(json!("acc")).unwrap();
     lines[0].results.insert("acc".into(), 1.0);
     lines[0].extras.chosen_by = from_value(json!({"metric": "eval_acc", "value": 1.0})).unwrap();

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use fleetune_shared::internal::{InputKind, JobInputs, is_likelihood_score};
+use fleetune_shared::internal::{InputKind, JobInputs, is_likelihood_score, quantization_name};
 use fleetune_shared::{JobId, JobSpec, Work};
 use serde::{Deserialize, Serialize};
 
@@ -34,6 +34,13 @@ impl fmt::Display for Evaluated {
         let weights = self.job.map_or_else(|| "a model".to_owned(), |id| format!("job {id}"));
         write!(f, "{weights} on {}", self.data.join(", "))
     }
+}
+
+/// Returns the format in which an evaluation job quantises its base; `None` if it does not.
+#[must_use]
+pub fn evaluated_quantization(job: &Job) -> Option<&'static str> {
+    let Work::Eval(eval) = job.spec.other_work()? else { return None };
+    quantization_name(eval.quantization?)
 }
 
 /// Returns the token limit of an evaluation job, unless its scores show that it generated nothing.

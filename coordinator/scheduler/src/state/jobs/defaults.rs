@@ -128,8 +128,15 @@ pub(crate) fn evaluated_as(
     if !is_merged {
         return (EvalSpec { quantization: how, ..eval }, model);
     }
-    // The weights of a merged model are dense, also if those of its base were not.
-    let quantization = how.map(|how| match (how, model.stored) {
+    let quantization = how.map(|how| storage_after_merge(how, &model));
+    (EvalSpec { quantization, ..eval }, ModelSpec { stored: None, ..model })
+}
+
+/// Returns the storage of a merged model that matches a training which stored its `base` `how`. The
+/// weights of a merged model are dense, also if those of its base were not.
+#[must_use]
+pub fn storage_after_merge(how: Quantization, base: &ModelSpec) -> Quantization {
+    match (how, base.stored) {
         (Quantization::AsStored { bfloat16 }, Some(StoredWeights::FourBit { double })) => {
             Quantization::FourBit(FourBit { kind: Default::default(), double, bfloat16 })
         }
@@ -137,8 +144,7 @@ pub(crate) fn evaluated_as(
             Quantization::EightBit { bfloat16 }
         }
         _ => how,
-    });
-    (EvalSpec { quantization, ..eval }, ModelSpec { stored: None, ..model })
+    }
 }
 
 #[cfg(test)]

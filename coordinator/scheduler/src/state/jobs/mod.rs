@@ -1,6 +1,6 @@
 //! Stored jobs, and the indexes of their lists.
 
-pub(super) mod defaults;
+pub(crate) mod defaults;
 pub(crate) mod faults;
 pub(super) mod host_need;
 pub(super) mod job;
