@@ -8,11 +8,13 @@ use fleetune_proto::internal::OTHER_PROTOCOL;
 use fleetune_proto::tls::{Credentials, Proof, Token, TokenKind};
 use fleetune_proto::waiting::Notices;
 use fleetune_proto::{Client, Login, uses_tls};
+use fleetune_shared::ByteSize;
 use tokio::runtime::Runtime;
 
 use crate::Failure;
 use crate::fleet::{Logins, Origin, same_server};
 use crate::key_hint;
+use crate::large_model::FleetForm;
 use crate::output::{Mode, Output};
 
 #[derive(Clone)]
@@ -32,6 +34,8 @@ pub(crate) struct Context {
     way_in: Option<String>,
     /// Absent for a user without a home folder.
     book: Option<AddressBook>,
+    /// Present if the command runs a model on this machine that the fleet could run.
+    fleet_form: Option<FleetForm>,
 }
 
 /// Address of a coordinator that accepts connections from this machine only.
@@ -71,7 +75,29 @@ impl Context {
             Some(token) if uses_tls(&coordinator) => (Some(token.into()), None),
             _ => chosen.map(|(login, origin)| (login.credentials(), origin.clone())).unzip(),
         };
-        Self { begun, output, coordinator, is_chosen, credentials, login_origin, way_in, book }
+        Self {
+            begun,
+            output,
+            coordinator,
+            is_chosen,
+            credentials,
+            login_origin,
+            way_in,
+            book,
+            fleet_form: None,
+        }
+    }
+
+    /// Returns a context that names the fleet's way before it downloads a large model.
+    pub(crate) fn offering(&self, form: FleetForm) -> Self {
+        Self { fleet_form: Some(form), ..self.clone() }
+    }
+
+    /// Tells the context that a model's download of this size begins.
+    pub(crate) fn announce_download(&self, size: ByteSize) {
+        if let Some(form) = self.fleet_form {
+            form.note_download(size, &self.output);
+        }
     }
 
     /// Returns a context whose clients write no file and print no note.

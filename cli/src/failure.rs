@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use fleetune_agent::ChildExit;
 use fleetune_compute::EngineError;
 use fleetune_import::{Cause, ImportError};
+use fleetune_model::internal::without_training_advice;
 use fleetune_proto::ClientError;
 use fleetune_shared::BasicError;
 use fleetune_shared::recipe::RecipeError;
@@ -72,6 +73,10 @@ impl Failure {
             report.hint = Some(hint.into());
         }
         self
+    }
+
+    pub(crate) fn is_out_of_memory(&self) -> bool {
+        matches!(self, Self::Error(report) if report.code == "out_of_memory")
     }
 
     /// Appends the part of the work that the error is about, such as a trial.
@@ -212,7 +217,8 @@ impl From<EngineError> for Failure {
             EngineError::Stopped { .. } => return Self::Interrupted(Some(error.to_string())),
             EngineError::Gpu(_) | EngineError::Tensor(_) => "internal",
         };
-        Self::new(code, error.to_string())
+        // Each command knows its own remedies for a lack of memory.
+        Self::new(code, without_training_advice(&error))
     }
 }
 

@@ -14,6 +14,7 @@ mod fleet;
 mod habits;
 mod hub;
 mod key_hint;
+mod large_model;
 mod limits;
 mod manual;
 mod metrics;

@@ -24,12 +24,14 @@ pub(super) struct Watcher {
     pacer: SamplePacer,
     /// Latest sample answers.
     pub(super) samples: Option<Samples>,
+    /// Whether the run has completed a step.
+    pub(super) has_trained: bool,
 }
 
 impl Watcher {
     pub(super) fn new(output: &Output, name: &str) -> Self {
         let (progress, pacer) = (Progress::steps(output, name), SamplePacer::default());
-        Self { progress, output: *output, total: 0, pacer, samples: None }
+        Self { progress, output: *output, total: 0, pacer, samples: None, has_trained: false }
     }
 
     /// Trains in a child process, because input files may be untrusted and a crash must not end
@@ -95,6 +97,7 @@ impl Watcher {
                 self.progress.at(step, steps_total, "");
             }
             TrainerEvent::Step(metrics) => {
+                self.has_trained |= metrics.step > 0;
                 if let Some(text) = format_evaluation(&metrics) {
                     self.progress.note(&format!("step {}: {text}", metrics.step));
                 }

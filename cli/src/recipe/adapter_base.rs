@@ -8,17 +8,17 @@ use std::path::{Path, PathBuf};
 use fleetune_hub::ModelFiles;
 use fleetune_model::adapter;
 use fleetune_proto::internal::ReadsJobs;
-use fleetune_shared::internal::{HasKind, RecipeKeys};
+use fleetune_shared::internal::RecipeKeys;
 use fleetune_shared::{ArtifactFile, ArtifactKind};
 
-use super::base_files::{fetch_base, local_copy};
+use super::base_files::{announce_download, fetch_base, local_copy};
 use super::folders::{is_there, path_in};
 use super::hub_model::{ModelSource, require_weights_of_snapshot};
 use super::names::{fetch_weights, is_hub_adapter, path_of, result_in, source_of};
 use crate::Failure;
 use crate::context::{Context, block_on_to_the_end};
 use crate::fleet::{JobWeights, PullRecord, base_files};
-use crate::output::{Output, sanitize_line};
+use crate::output::sanitize_line;
 
 /// Base model of a command.
 pub(crate) struct BaseModel {
@@ -137,33 +137,6 @@ pub(super) async fn inherit_base(
     Ok(Some(base))
 }
 
-/// Returns whether a recipe is of `task: generate` and chooses no storage for its base.
-pub(super) fn inherits_quantization(recipe: &RecipeKeys) -> bool {
-    let has_chosen =
-        recipe.load_in_4bit.or(recipe.load_in_8bit).is_some() || recipe.compute_dtype.is_some();
-    recipe.kind().makes_rows() && !has_chosen
-}
-
-/// Quantises the base as the recipe that `trained` the adapter did, if [`inherits_quantization`].
-pub(crate) fn inherit_quantization(recipe: &mut RecipeKeys, trained: &RecipeKeys, output: &Output) {
-    if !inherits_quantization(recipe) {
-        return;
-    }
-    let key = match (trained.load_in_4bit, trained.load_in_8bit) {
-        (Some(true), _) => "load_in_4bit",
-        (_, Some(true)) => "load_in_8bit",
-        _ => return,
-    };
-    recipe.load_in_4bit = trained.load_in_4bit;
-    recipe.load_in_8bit = trained.load_in_8bit;
-    recipe.bnb_4bit_quant_type = recipe.bnb_4bit_quant_type.or(trained.bnb_4bit_quant_type);
-    recipe.bnb_4bit_use_double_quant =
-        recipe.bnb_4bit_use_double_quant.or(trained.bnb_4bit_use_double_quant);
-    output.note(&format!(
-        "the base is quantised as in the adapter's training; `{key}: false` uses it as stored"
-    ));
-}
-
 /// Model or adapter that a name refers to.
 enum Named {
     /// Weights of a job, which are not downloaded.
@@ -198,6 +171,7 @@ impl Named {
         match self {
             Self::Job(weights) => {
                 weights.announce(&context.output);
+                announce_download(context, &weights.files())?;
                 fetch_weights(&context.client()?, *weights, &context.output).await
             }
             Self::Local(path) => require_weights_of_snapshot(&path).map(|()| path),

@@ -52,8 +52,17 @@ pub(super) async fn fetch_base(
     // An index comes before its shards, as in a local folder.
     stored.sort_by_key(|file| !file.name.as_str().ends_with(".json"));
     let model = as_artifact(files);
+    announce_download(context, &model)?;
     let folder = fetch_result(&context.client()?, &model, &context.output).await?;
     Ok(ModelSource { stored, ..model_in(folder, &model.files).into() })
+}
+
+/// Announces the download of a result, unless the cache folder has it.
+pub(super) fn announce_download(context: &Context, result: &Artifact) -> Result<(), Failure> {
+    if !is_fetched(result, &result_folder(result)?) {
+        context.announce_download(result.bytes());
+    }
+    Ok(())
 }
 
 /// Returns whether a file has tensors in safetensors, or is their index.

@@ -13,18 +13,19 @@ use fleetune_shared::recipe::read_values;
 use fleetune_shared::{Derived, InputSlot, ModelSpec, Recipe};
 use tokio::time::timeout;
 
-use super::adapter_base::{inherit_base, inherit_quantization, inherits_quantization, names_model};
+use super::adapter_base::{inherit_base, names_model};
 use super::adapter_origin::recipe_of_adapter;
 use super::folders::{is_there, path_in};
 use super::judges::{judges_of, pin_judges};
 use super::known_images::KnownImages;
 use super::names::{has_known_sizes, name_on_hub, source_of, whole_model, with_tokens};
+use super::quantized_training::{QuantizedTraining, always_inherits, leaves_storage_open};
 use super::reward_commands::as_commands;
 use super::{Changes, DataSets, ModelSource, RecipeText, RewardModels, encoders};
 use crate::Failure;
 use crate::context::Context;
 use crate::hub::ModelFiles;
-use crate::output::{Mode, Output};
+use crate::output::{Mode, Output, sanitize_line};
 
 /// Time to wait for the permissions of a fleet's agents.
 const PERMISSIONS_WITHIN: Duration = Duration::from_secs(5);
@@ -49,6 +50,8 @@ pub(crate) struct RecipeOnDisk {
     pub(crate) provided: HashMap<String, PathBuf>,
     /// Base of the earlier stage whose adapter the recipe continues, if it named no model itself.
     stage_base: Option<ModelSource>,
+    /// That stage, if it quantises its base.
+    stage_training: Option<QuantizedTraining>,
     /// Inputs and model of the job that the recipe comes from.
     pub(super) earlier: Option<(Derived, ModelSpec)>,
     pub(super) images: KnownImages,
@@ -105,6 +108,7 @@ impl RecipeOnDisk {
             resumes: false,
             provided: HashMap::new(),
             stage_base: None,
+            stage_training: None,
             earlier: None,
             images: KnownImages::default(),
             output: Output::new(Mode::Quiet),
@@ -139,6 +143,41 @@ impl RecipeOnDisk {
             self.file.model_name_or_path = Some(name.to_owned());
             self.stage_base = Some(base.clone());
         }
+    }
+
+    /// Records the recipe of the stage whose adapter this one continues.
+    pub(crate) fn continue_stage(&mut self, trained: RecipeKeys, output: &Output) {
+        self.stage_training = QuantizedTraining::of(trained);
+        if let Some(trained) = &self.stage_training {
+            trained.pass_to_generation(&mut self.file, output);
+        }
+    }
+
+    /// Returns the training whose storage a run takes if it fits nowhere as written: that of its
+    /// `init_adapter`, if it quantised the base and the recipe leaves that open. Follows [`Self::fetch`].
+    pub(crate) async fn fallback_storage(
+        &self,
+        context: &Context,
+    ) -> Result<Option<QuantizedTraining>, Failure> {
+        if !leaves_storage_open(&self.file) {
+            return Ok(None);
+        }
+        for name in self.names(&InputSlot::Adapter, self.file.init_adapter.as_ref()) {
+            let folder = self.resolve(&name);
+            match recipe_of_adapter(context, &self.folder, &name, &folder).await {
+                // The weights are usable without their recipe.
+                Err(Failure::Error(why)) => context.output.note(&sanitize_line(&format!(
+                    "the quantisation of `init_adapter` is unknown: {}",
+                    why.message
+                ))),
+                recipe => {
+                    if let Some(trained) = recipe?.and_then(QuantizedTraining::of) {
+                        return Ok(Some(trained));
+                    }
+                }
+            }
+        }
+        Ok(self.stage_training.clone())
     }
 
     /// Gives the Python functions of another tool's config the form that the fleet's agents allow.
@@ -224,11 +263,12 @@ impl RecipeOnDisk {
             if has("config.json") && !has("adapter_config.json") {
                 return Err(whole_model(&name));
             }
-            if inherits_quantization(&self.file)
+            if always_inherits(&self.file)
                 && let Some(trained) =
                     recipe_of_adapter(context, &self.folder, &name, &adapter.path).await?
+                && let Some(trained) = QuantizedTraining::of(trained)
             {
-                inherit_quantization(&mut self.file, &trained, &context.output);
+                trained.pass_to_generation(&mut self.file, &context.output);
             }
             self.fetched.insert(name, adapter);
         }

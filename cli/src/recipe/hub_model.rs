@@ -4,11 +4,12 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use fleetune_hub::internal::download_model;
 use fleetune_hub::{HubModel, ModelFiles, Name, RemoteFile};
 use fleetune_model::internal::Encoder;
 use fleetune_proto::client::HubFileState;
 use fleetune_proto::{Client, v1};
-use fleetune_shared::{ArtifactFile, BlobHash, ModelSpec};
+use fleetune_shared::{ArtifactFile, BlobHash, ByteSize, ModelSpec};
 
 use super::folders::cache_folder;
 use crate::Failure;
@@ -37,6 +38,15 @@ impl ModelSource {
     }
 }
 
+/// Returns the size of the files of a model on this machine.
+pub(crate) fn size_of_model(path: &Path) -> Result<ByteSize, Failure> {
+    let mut bytes = 0;
+    for file in fleetune_model::files_of(path)? {
+        bytes += file.metadata().map_err(|error| Failure::io(&file, &error))?.len();
+    }
+    Ok(ByteSize(bytes))
+}
+
 impl From<PathBuf> for ModelSource {
     fn from(path: PathBuf) -> Self {
         Self { path, ..Self::default() }
@@ -58,7 +68,10 @@ pub(super) async fn download(
             keys.as_ref().and_then(Encoder::label_advice).unwrap_or_else(|| why.to_string())
         })
     };
-    let get = |files| with_hub(output, |hub, shown| hub.model(name, files, &accept, shown));
+    let announce = |bytes| context.announce_download(ByteSize(bytes));
+    let get = |files| {
+        with_hub(output, |hub, shown| download_model(hub, name, files, &accept, &announce, shown))
+    };
     let model = get(files)?;
     let Some(largest) = model.weights.iter().max_by_key(|file| file.bytes) else {
         let is_partial = matches!(files, ModelFiles::Configuration | ModelFiles::Tokenizer);

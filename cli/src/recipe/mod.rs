@@ -27,6 +27,7 @@ mod names;
 mod packed_rows;
 mod pinned;
 mod prompting;
+mod quantized_training;
 mod resolved;
 mod reward_commands;
 mod reward_models;
@@ -35,9 +36,7 @@ mod text;
 mod trained_base;
 mod uploads;
 
-pub(crate) use adapter_base::{
-    BaseModel, NamedWeights, base_path, inherit_quantization, names_adapter,
-};
+pub(crate) use adapter_base::{BaseModel, NamedWeights, base_path, names_adapter};
 pub(crate) use adapter_origin::card_of_adapter;
 pub(crate) use base_files::{is_fetched, is_weights, result_folder};
 pub(crate) use changes::{Changes, SetArgs, keys_of, make_absolute, sets_text};
@@ -46,7 +45,7 @@ pub(crate) use disk::RecipeOnDisk;
 pub(crate) use earlier_stages::EarlierStages;
 pub(crate) use encoders::{encoder_inputs, fetch_encoders, memory_of_encoders};
 pub(crate) use folders::{absolute_name, cache_folder};
-pub(crate) use hub_model::ModelSource;
+pub(crate) use hub_model::{ModelSource, size_of_model};
 pub(crate) use inputs::{InputFile, Origin, python_project};
 pub(crate) use judges::{judges_of, pin_judges, pinned_scorers, served_models};
 pub(crate) use listings::Listings;
@@ -55,9 +54,10 @@ pub(crate) use names::{
 };
 pub(crate) use packed_rows::packed_rows;
 pub(crate) use pinned::pin_references;
+pub(crate) use quantized_training::QuantizedTraining;
 pub(crate) use resolved::ResolvedRecipe;
 pub(crate) use reward_models::{ON_SAME_BASE, RewardModels, WITH_TASK_REWARD};
 pub(crate) use stored::recipe_of;
 pub(crate) use text::RecipeText;
-pub(crate) use trained_base::{note_quantized_training, weights_of_training};
+pub(crate) use trained_base::{storage_of_training, weights_of_training};
 pub(crate) use uploads::Uploads;

@@ -8,7 +8,7 @@ use fleetune_proto::Client;
 use fleetune_shared::internal::RecipeKeys;
 use fleetune_shared::{ArtifactKind, JobRef};
 
-use super::base_files::{fetch_base, fetch_result};
+use super::base_files::{announce_download, fetch_base, fetch_result};
 use super::folders::{cache_folder, create_whole, is_there, path_in};
 use super::hub_model::{self, ModelSource};
 use crate::Failure;
@@ -61,6 +61,7 @@ pub(super) async fn source_of(
         if skips_weights && weights.artifact.kind == ArtifactKind::Model {
             return fetch_base(context, &weights.files().files, files).await;
         }
+        announce_download(context, &weights.files())?;
         return Ok(fetch_weights(&client, weights, &context.output).await?.into());
     }
     let path = path_in(folder, name);

@@ -14,8 +14,8 @@ use fleetune_shared::internal::{
 use fleetune_shared::recipe::reward::Target;
 use fleetune_shared::recipe::{Generation, HeldOut, Online};
 use fleetune_shared::{
-    ByteSize, DataFiles, Device, Estimate, Input, InputRole, InputSlot, JobSpec, ModelSpec, Recipe,
-    TrainOrder,
+    ArtifactFile, BlobHash, ByteSize, DataFiles, Device, Estimate, Input, InputRole, InputSlot,
+    JobSpec, ModelSpec, Recipe, RewardModelName, TrainOrder,
 };
 use fleetune_train::TrainedPart;
 use fleetune_train::internal::EncoderFolders;
@@ -25,6 +25,7 @@ use super::commits::Commits;
 use super::disk::Filler;
 use super::folders::cache_folder;
 use super::known_hashes::KnownHashes;
+use super::quantized_training::{QuantizedTraining, leaves_storage_open};
 use super::reward_models::Policy;
 use super::{InputFile, ModelSource, RecipeOnDisk, Uploads, encoders, python_project};
 use crate::Failure;
@@ -144,13 +145,23 @@ impl ResolvedRecipe {
         Ok(Self { recipe: self.recipe.with_default_dtype(&self.spec, device)?, ..self })
     }
 
-    /// Gives a recipe without a data type that of the run which it resumes.
+    /// Gives a recipe what it leaves open of the run which it resumes: the data type, and the storage
+    /// that this took from its `init_adapter`.
     pub(crate) fn resuming(self, begun: &RecipeKeys) -> Result<Self, Failure> {
-        let (dtype, compute_dtype) = (begun.dtype, begun.compute_dtype);
-        if self.recipe.keys().names_dtype() {
-            return Ok(self);
+        let mut file = self.recipe.keys().clone();
+        if leaves_storage_open(&file)
+            && let Some(trained) = QuantizedTraining::of(begun.clone())
+        {
+            trained.copy_to(&mut file);
         }
-        let file = RecipeKeys { dtype, compute_dtype, ..self.recipe.keys().clone() };
+        if !file.names_dtype() {
+            (file.dtype, file.compute_dtype) = (begun.dtype, begun.compute_dtype);
+        }
+        self.with_keys(file)
+    }
+
+    /// Returns the run with other keys, which must name the same files.
+    pub(crate) fn with_keys(self, file: RecipeKeys) -> Result<Self, Failure> {
         Ok(Self { recipe: Recipe::try_from(file)?.fit_model(&self.spec)?, ..self })
     }
 
@@ -288,6 +299,43 @@ impl ResolvedRecipe {
     pub(crate) fn job(&self, uploads: &mut Uploads) -> Result<JobSpec, Failure> {
         let inputs = self.commits.recorded_in(uploads.add(self.inputs()?));
         Ok(training_job(self.recipe.keys().clone(), inputs, self.spec.clone())?)
+    }
+
+    /// Builds a job that is only good for a dry run. Empty files stand for the results of stages.
+    pub(crate) fn job_for_dry_run(&self) -> Result<JobSpec, Failure> {
+        let mut inputs = Uploads::default().add(self.inputs()?);
+        for slot in self.recipe.input_slots() {
+            if !inputs.iter().any(|input| input.fills(&slot)) {
+                inputs.extend(self.placeholders(&slot)?);
+            }
+        }
+        Ok(training_job(self.recipe.keys().clone(), inputs, self.spec.clone())?)
+    }
+
+    /// Returns the least inputs that fill a slot in place of a stage.
+    fn placeholders(&self, slot: &InputSlot) -> Result<Vec<Input>, Failure> {
+        let (role, names) = match slot {
+            InputSlot::Model => (InputRole::Model, vec!["config.json".to_owned()]),
+            InputSlot::Adapter => (InputRole::Adapter, vec!["adapter_config.json".to_owned()]),
+            InputSlot::RewardModel(name) => {
+                let online = self.recipe.objective.online();
+                let is_whole = online.is_some_and(|it| it.whole_reward_models.contains_key(name));
+                let files: &[&str] =
+                    if is_whole { &["config.json"] } else { &RewardModelName::FILES };
+                let names = files.iter().map(|file| RewardModelName(name).input_name(file));
+                (InputRole::Reward, names.collect())
+            }
+            // The outline of generated rows is a file.
+            _ => return Ok(Uploads::default().add(self.local_files(slot, None)?)),
+        };
+        let empty = |name: String| {
+            let name = name
+                .try_into()
+                .map_err(|_| Failure::new("input", format!("{slot}: no valid name")))?;
+            let file = ArtifactFile { name, blob: BlobHash([0; 32]), bytes: ByteSize(0) };
+            Ok(Input { role, file })
+        };
+        names.into_iter().map(empty).collect()
     }
 }
 

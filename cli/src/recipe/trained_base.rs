@@ -2,14 +2,18 @@
 
 use std::path::Path;
 
-use fleetune_shared::MergeOnto;
-use fleetune_shared::internal::RecipeKeys;
-use fleetune_shared::recipe::FourBitType;
+use fleetune_proto::internal::ReadsJobs;
+use fleetune_scheduler::internal::storage_after_merge;
+use fleetune_shared::internal::{JobKind, RecipeKeys};
+use fleetune_shared::recipe::{FourBit, FourBitType, Quantization};
+use fleetune_shared::{MergeOnto, Recipe};
 
 use super::adapter_origin::recipe_of_adapter;
+use super::folders::path_in;
+use super::names::result_in;
+use super::quantized_training::QuantizedTraining;
 use crate::Failure;
 use crate::context::{Context, block_on_to_the_end};
-use crate::output::sanitize_line;
 
 fn training(context: &Context, name: &Path, folder: &Path) -> Result<Option<RecipeKeys>, Failure> {
     let name = name.to_string_lossy();
@@ -31,43 +35,49 @@ pub(crate) fn weights_of_training(
             "for QLoRA, give `--onto dequantized-4bit` and the --bnb-4bit flags of its training",
         )
     })?;
-    merge_target(&recipe).ok_or_else(|| {
+    merge_target(recipe).ok_or_else(|| {
         refused("it was trained on 8-bit weights, which a merge cannot reproduce")
             .hint("leave out --onto")
     })
 }
 
 /// Returns `None` for 8-bit weights.
-fn merge_target(recipe: &RecipeKeys) -> Option<MergeOnto> {
-    match (recipe.load_in_4bit, recipe.load_in_8bit) {
-        (Some(true), _) => Some(MergeOnto::Dequantized4bit {
-            fp4: recipe.bnb_4bit_quant_type == Some(FourBitType::Fp4),
-            double: recipe.bnb_4bit_use_double_quant == Some(true),
-        }),
-        (_, Some(true)) => None,
-        _ => Some(MergeOnto::AsStored),
+fn merge_target(recipe: RecipeKeys) -> Option<MergeOnto> {
+    match QuantizedTraining::of(recipe).map(|it| it.storage) {
+        Some(Quantization::FourBit(FourBit { kind, double, .. })) => {
+            Some(MergeOnto::Dequantized4bit { fp4: kind == FourBitType::Fp4, double })
+        }
+        Some(_) => None,
+        None => Some(MergeOnto::AsStored),
     }
 }
 
-/// Prints a note if a local evaluation measures an adapter on other weights than its training had.
-pub(crate) fn note_quantized_training(
+/// Returns how the training behind the adapter or merged model `name` quantised its base; `None` if it
+/// did not, or if nothing records it. A download from the hub has no record.
+pub(crate) fn storage_of_training(
     context: &Context,
     name: &Path,
-    folder: &Path,
-) -> Result<(), Failure> {
-    let text = match training(context, name, folder) {
-        Ok(Some(it)) if it.load_in_4bit == Some(true) || it.load_in_8bit == Some(true) => {
-            "its training quantised the base, which is measured here as stored; `fleetune eval JOB \
-             --fleet` measures it as trained"
-                .to_owned()
-        }
-        Ok(_) => return Ok(()),
-        // The weights are usable without their recipe.
-        Err(Failure::Error(why)) => format!("its quantisation is unknown: {}", why.message),
-        Err(other) => return Err(other),
+) -> Result<Option<Quantization>, Failure> {
+    let Some(result) = result_in(Path::new(""), &name.to_string_lossy())? else {
+        let folder = path_in(Path::new(""), &name.to_string_lossy());
+        let recipe = if folder.is_dir() { training(context, name, &folder)? } else { None };
+        return Ok(recipe.and_then(QuantizedTraining::of).map(|it| it.storage));
     };
-    context.output.note(&sanitize_line(&format!("{}: {text}", name.display())));
-    Ok(())
+    block_on_to_the_end(Box::pin(async {
+        let client = context.client()?;
+        let job = result.weights(&client, None).await?.job;
+        if job.kind() != JobKind::Merge {
+            let recipe = RecipeKeys::read(&job.recipe_json)?;
+            return Ok(QuantizedTraining::of(recipe).map(|it| it.storage));
+        }
+        // A merge may also read the model of another job, which is older than the adapter.
+        let parents = job.lineage.as_ref().map_or(&[][..], |it| &it.parents);
+        let parents = client.views().readable_jobs(parents).await?;
+        let trainings = parents.into_iter().filter(|it| !it.recipe_json.is_empty());
+        let Some(training) = trainings.max_by_key(|it| it.id) else { return Ok(None) };
+        let how = Recipe::read(&training.recipe_json)?.quantization;
+        Ok(Some(storage_after_merge(how, &training.model)).filter(|it| it.quantizes()))
+    }))
 }
 
 #[cfg(test)]
@@ -83,7 +93,7 @@ mod tests {
             ("load_in_4bit: true\nbnb_4bit_quant_type: fp4", four_bit(true, false)),
             ("load_in_8bit: true", None),
         ] {
-            assert_eq!(merge_target(&RecipeKeys::read(keys).unwrap()), expected, "{keys}");
+            assert_eq!(merge_target(RecipeKeys::read(keys).unwrap()), expected, "{keys}");
         }
     }
 }

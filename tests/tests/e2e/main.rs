@@ -44,6 +44,7 @@ mod sweeps;
 mod tags;
 mod temporary;
 mod threads;
+mod trained_storage;
 mod unreachable;
 mod wrong_kernels;
 

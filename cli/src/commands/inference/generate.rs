@@ -16,11 +16,14 @@ use serde_json::{Map, json};
 use self::rows::RowArgs;
 use super::image_file::read_image;
 use super::printer::{ReplyPrinter, warn_of};
+use super::storage::{BaseStorage, LocalRun};
 use crate::Failure;
 use crate::commands::options::device::DeviceArg;
 use crate::commands::options::model::{BASE_HELP, MODEL_HELP, model_and_adapter};
 use crate::commands::options::prompt::PromptArgs;
+use crate::commands::options::storage::{STORAGE_HELP, StorageArg};
 use crate::context::Context;
+use crate::large_model::FleetForm;
 use crate::output::{Mode, Output, sanitize};
 use crate::recipe::{BaseModel, adapter_path};
 
@@ -44,6 +47,8 @@ pub(crate) struct Generate {
     /// Device that computes [default: cpu; auto for a data set]
     #[arg(long)]
     device: Option<DeviceArg>,
+    #[arg(long, value_name = "FORMAT", help = STORAGE_HELP, conflicts_with = "rows")]
+    quantization: Option<StorageArg>,
     /// Maximum number of tokens to generate [default: 256]
     #[arg(long)]
     max_new_tokens: Option<usize>,
@@ -103,22 +108,55 @@ impl Generate {
         self.rows.refuse_for_one_prompt()?;
         let output = &context.output;
         let images = self.images.iter().map(|path| read_image(path, output));
-        let images = images.collect::<Result<_, _>>()?;
+        let images = images.collect::<Result<Vec<_>, _>>()?;
+        let fleet_form = FleetForm::CHAT;
+        let context = &context.offering(fleet_form);
         let base = BaseModel::of(context, self.model.as_deref(), self.adapter.as_deref())?;
-        let adapter = base.adapter.map(|name| adapter_path(context, &name)).transpose()?;
-        let device = self.device.unwrap_or(DeviceArg::Cpu).resolve(output);
-        let generator = Generator::load_on(device, &base.path, adapter.as_deref())?
-            .with_prompting(self.format.prompting())?;
+        let adapter = base.adapter.as_ref().map(|name| adapter_path(context, name)).transpose()?;
+        let run = LocalRun {
+            model: &base.path,
+            results: Vec::from_iter(base.adapter.or_else(|| self.model.clone())),
+            device: self.device.unwrap_or(DeviceArg::Cpu).resolve(output),
+            flag: self.quantization,
+            fleet_form,
+        };
+        let mut storage = BaseStorage::choose(context, &run)?;
+        loop {
+            let mut has_printed = false;
+            let answered = storage.generator(adapter.as_deref()).and_then(|generator| {
+                self.answer(generator, images.clone(), &settings, &mut has_printed, output)
+            });
+            match answered {
+                Ok(()) => return Ok(()),
+                Err(failure) if has_printed => return Err(storage.explained(failure)),
+                Err(failure) => storage.recover(failure)?,
+            }
+        }
+    }
+
+    /// Prints the completion of the prompt, and sets `has_printed` with its first part.
+    fn answer(
+        &self,
+        generator: Generator,
+        images: Vec<Image>,
+        settings: &Settings,
+        has_printed: &mut bool,
+        output: &Output,
+    ) -> Result<(), Failure> {
+        let generator = generator.with_prompting(self.format.prompting())?;
         warn_of(&generator, self.bare_prompt().as_deref(), output);
         let question = self.question(generator.codec().format(), images, output)?;
         let memory = &mut ConversationCache::default();
         if output.mode == Mode::Json {
-            let response = generator.respond(&question, &settings, memory, |_| {})?;
+            let response = generator.respond(&question, settings, memory, |_| {})?;
             return output
                 .line(&response.json_after([("prompt", json!(question.text()))]).to_string());
         }
         let mut printer = ReplyPrinter::new(output);
-        generator.respond(&question, &settings, memory, |parts| printer.parts(parts))?;
+        generator.respond(&question, settings, memory, |parts| {
+            *has_printed = true;
+            printer.parts(parts);
+        })?;
         printer.finish()
     }
 

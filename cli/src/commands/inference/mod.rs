@@ -6,3 +6,4 @@ pub(super) mod generate;
 mod image_file;
 mod printer;
 pub(super) mod serve;
+mod storage;

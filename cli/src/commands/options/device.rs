@@ -5,10 +5,12 @@ use std::fmt::Display;
 use clap::ValueEnum;
 use fleetune_agent::internal::first_gpu;
 use fleetune_agent::{DeviceChoice, VISIBLE_DEVICES};
-use fleetune_compute::GpuInfo;
 use fleetune_compute::internal::visible_gpus;
-use fleetune_shared::{Device, FailureKind};
+use fleetune_compute::{GpuInfo, open_gpu};
+use fleetune_shared::{ByteSize, Device, FailureKind};
+use fleetune_train::host_memory;
 
+use crate::Failure;
 use crate::fleet::init_logging;
 use crate::output::{Mode, Output};
 
@@ -62,6 +64,15 @@ impl DeviceArg {
         }
         device
     }
+}
+
+/// Returns the most memory that weights can have on a device of this machine: what is free of a GPU,
+/// and all that the CPU has. The CPU maps weights, so other programs only make it slower.
+pub(crate) fn memory_for_weights(device: Device) -> Result<ByteSize, Failure> {
+    Ok(match device {
+        Device::Cpu => host_memory::total().unwrap_or(ByteSize(u64::MAX)),
+        Device::Cuda => open_gpu(0)?.free()?,
+    })
 }
 
 /// Returns this machine's first GPU. Prints the reason if there is one that cannot be used.

@@ -9,5 +9,6 @@ pub(super) mod method;
 pub(super) mod model;
 pub(super) mod overwrite;
 pub(super) mod prompt;
+pub(super) mod storage;
 pub(super) mod timeout;
 pub(super) mod user;

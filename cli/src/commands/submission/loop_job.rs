@@ -9,6 +9,7 @@ use fleetune_shared::{JobId, JobSpec, LoopLora, LoopStart, Recipe, Submission};
 use serde_json::{Map, Value, json};
 
 use super::args::TrainingArgs;
+use super::storage::fit_storage_to_fleet;
 use super::submitter::{Submitter, check_resumes};
 use crate::Failure;
 use crate::context::Context;
@@ -131,6 +132,7 @@ async fn new_adapter(
     if is_new && disk.file.target_modules.is_none() {
         disk.file.target_modules = Some(lora.targets(&ResolvedRecipe::new(&disk, recipe)?.spec));
     }
+    Box::pin(fit_storage_to_fleet(context, &mut disk, false)).await?;
     ResolvedRecipe::new(&disk, disk.recipe()?)
 }
 

@@ -20,6 +20,7 @@ use super::adapter_notes::AdapterNotes;
 use super::args::{SendArgs, TrainingArgs};
 use super::copy;
 use super::report::Plans;
+use super::storage::fit_storage_to_fleet;
 use crate::Failure;
 use crate::commands::check::data::Checker;
 use crate::context::Context;
@@ -176,6 +177,7 @@ impl Submitter {
         let mut disk = RecipeOnDisk::in_memory(args.changed(earlier, changes, &self.output)?);
         disk.keep_inputs(job, earlier, changes, &self.output)?;
         Box::pin(disk.fetch(context, ModelFiles::ListedWeights)).await?;
+        Box::pin(fit_storage_to_fleet(context, &mut disk, false)).await?;
         self.earlier.push(job.id);
         let run = ResolvedRecipe::new(&disk, disk.recipe()?)?;
         let (mut sweep_keys, written) = (job.sweep_keys.clone(), keys_of(&disk.file));

@@ -4,8 +4,8 @@ use std::path::PathBuf;
 
 use clap::Args;
 use fleetune_compute::threads;
-use fleetune_shared::TrainerEvent;
 use fleetune_shared::internal::{HasKeys, HasKind, HasScorers, RecipeKeys};
+use fleetune_shared::{FailureKind, TrainerEvent};
 use fleetune_train::Observer;
 use fleetune_train::bench::{bench, synthetic_size, write_rows};
 use fleetune_train::internal::write_image_rows;
@@ -109,7 +109,12 @@ impl Bench {
         let name = order.recipe.name.clone();
         let mut watcher = Watcher { progress: Progress::steps(&context.output, &name), total: 0 };
         threads::join_pool();
-        let found = bench(&order, self.warm, context.begun, &mut watcher)?;
+        let found = bench(&order, self.warm, context.begun, &mut watcher).map_err(|error| {
+            match error.kind() {
+                kind @ FailureKind::OutOfMemory => Failure::from_trainer(kind, error.to_string()),
+                _ => error.into(),
+            }
+        })?;
         watcher.progress.clear();
         let keys = RecipeKeys { vision: None, ..order.recipe.keys().clone() };
         context.output.show(&BenchResult { recipe: &keys, found: &found })

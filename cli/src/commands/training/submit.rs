@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use crate::Failure;
 use crate::commands::check::estimate::{known_gpus, report_of};
-use crate::commands::submission::{Plans, Submitter, TrainingArgs};
+use crate::commands::submission::{Plans, Submitter, TrainingArgs, fit_storage_to_fleet};
 use crate::context::Context;
 use crate::fleet::{Selector, note_empty_fleet};
 use crate::hub::ModelFiles;
@@ -44,6 +44,10 @@ impl Submit {
         Box::pin(disk.fit_rewards_to_fleet(context)).await;
         disk.fetch(context, ModelFiles::ListedWeights).await?;
         self.args.apply(&mut disk.file);
+        // A resumed run has the storage of its checkpoint.
+        if self.resume.is_none() {
+            Box::pin(fit_storage_to_fleet(context, &mut disk, false)).await?;
+        }
         let mut planned = ResolvedRecipe::new(&disk, disk.recipe()?)?;
         let mut resumed = None;
         if let Some(job) = &self.resume {

@@ -5,19 +5,24 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use fleetune_card::ModelCard;
 use fleetune_card::internal::set_rows;
-use fleetune_shared::internal::HasKind;
-use fleetune_shared::{BestEvaluation, ResultScores, StepMetrics, TrainOrder, TrainSummary};
+use fleetune_estimate::estimate_training;
+use fleetune_shared::internal::{HasKeys, HasKind};
+use fleetune_shared::{
+    BestEvaluation, ByteSize, Device, ResultScores, StepMetrics, TrainOrder, TrainSummary,
+};
 use serde_json::json;
 
 use crate::Failure;
 use crate::commands::local_run::Watcher;
-use crate::commands::options::device::DeviceArg;
+use crate::commands::options::device::{DeviceArg, memory_for_weights};
 use crate::commands::options::earlier::EarlierArgs;
 use crate::context::{Context, block_on_to_the_end};
 use crate::hub::ModelFiles;
 use crate::model_card::{add_card, card_of_folder};
 use crate::output::{JobHistory, quantity, seconds};
-use crate::recipe::{EarlierStages, RecipeOnDisk, ResolvedRecipe, SetArgs};
+use crate::recipe::{
+    EarlierStages, QuantizedTraining, RecipeOnDisk, ResolvedRecipe, SetArgs, size_of_model,
+};
 
 /// Train a recipe on this machine, without a fleet.
 ///
@@ -84,22 +89,44 @@ impl Train {
             crate::commands::check::data::check_local_run(&planned, &context.output)?;
         }
         let device = self.device.resolve(&context.output);
-        let planned = match begun {
+        let (written, mut fallback) = (planned.clone(), None);
+        let mut planned = match begun {
             Some(begun) => planned.resuming(&begun)?,
-            None => planned.for_device(device)?,
+            None => {
+                fallback = block_on_to_the_end(Box::pin(disk.fallback_storage(context)))?;
+                planned.for_device(device)?
+            }
         };
+        let quantized = |trained: QuantizedTraining, reason: &str| {
+            let mut file = written.recipe.keys().clone();
+            trained.apply(&mut file, reason, &context.output);
+            written.clone().with_keys(file)?.for_device(device)
+        };
+        if fallback.is_some()
+            && least_weights(&planned, device)? > memory_for_weights(device)?
+            && let Some(trained) = fallback.take()
+        {
+            planned = quantized(trained, "as stored, the weights exceed the memory")?;
+        }
         planned.announce(&context.output);
         let order = TrainOrder { resume_from, ..planned.order(out.clone(), device)? };
         let mut watcher = Watcher::new(&context.output, &order.recipe.name);
         let loads_best = order.recipe.evaluation.best.load_at_end;
         // The files are hashed while the trainer starts, since they may change during a long run.
-        let recipe = planned.recipe.clone();
+        let mut recipe = planned.recipe.clone();
         let stages = block_on_to_the_end(EarlierStages::read(context, &disk.folder, &recipe))?;
         let hashing =
             recipe.kind().trains().then(|| std::thread::spawn(move || planned.hashed_inputs()));
-        let summary = self
-            .earlier
-            .write_folder(&out, &context.output, || watcher.follow(context, order, &disk.folder))?;
+        let summary = self.earlier.write_folder(&out, &context.output, || {
+            // With short rows a run can fit although its estimate does not, so only a try tells.
+            let ending = watcher.follow(context, order, &disk.folder);
+            let is_too_large =
+                !watcher.has_trained && ending.as_ref().is_err_and(Failure::is_out_of_memory);
+            let Some(trained) = fallback.filter(|_| is_too_large) else { return ending };
+            let run = quantized(trained, "with its base as stored, the run is out of memory")?;
+            recipe = run.recipe.clone();
+            watcher.follow(context, run.order(out.clone(), device)?, &disk.folder)
+        })?;
         let metrics = read_metrics(&out)?;
         let steps = evaluated_steps(&metrics);
         let scores = ResultScores::of(&summary, loads_best, None).with_steps(&steps);
@@ -170,4 +197,13 @@ fn describe(s: &TrainSummary, scores: &ResultScores) -> String {
         s.tokens_per_second,
         s.memory_bytes_peak,
     )
+}
+
+/// Returns the least memory that the weights of a run take on `device`.
+fn least_weights(run: &ResolvedRecipe, device: Device) -> Result<ByteSize, Failure> {
+    if device == Device::Cpu {
+        return size_of_model(&run.model.path);
+    }
+    let offloaded = run.recipe.offloaded_by_auto(device);
+    Ok(estimate_training(&run.spec, offloaded.as_ref().unwrap_or(&run.recipe), device).weights)
 }

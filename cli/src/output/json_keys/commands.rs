@@ -171,11 +171,13 @@ pub(super) const EVAL: &str = "\
 name and these keys.
 
 - `adapter`, `rows`: The model's name, and the number of measured rows.
+- `quantization`: The format to which the base was quantised as it loaded, such as `nf4`; absent
+    if it was not.
 - `analysis`: [Its error analysis](#error-analysis).
 - `base`, `difference`: For an adapter, such an object for its base, and
     [the difference](#difference-between-two-models) from it.
 - `contrasts`: For an adapter, [the tests](#test-of-a-score) against its base.
-- `job`, `sweep_keys`, `evaluation`, `phase`: With `--sweep` or a range, in place of the last four
+- `job`, `sweep_keys`, `evaluation`, `phase`: With `--sweep` or a range, in place of the last five
     keys: the evaluated job and its values, and the job of its evaluation with its phase.";
 
 pub(super) const COMPLETION: &str = "\
@@ -210,7 +212,8 @@ A line of `answers.jsonl` or of `eval --answers` has these keys.
 - `baselines`: With built-in text metrics, the `scores` and `score_counts` that the trivial replies
     `copied_question` and `commonest_answer` get.
 - `reward`, `rewards`: With rewards, their weighted sum and each score by name.
-- `adapter`: Without `--fleet`, the model's name on the command line.";
+- `adapter`: Without `--fleet`, the model's name on the command line.
+- `quantization`: Without `--fleet`, the format to which the base was quantised, if it was.";
 
 pub(super) const GENERATED: &str = "\
 ## Generation

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use clap::{ArgGroup, Args, ValueEnum};
 use fleetune_estimate::compat::TorchVariant;
 use fleetune_estimate::internal::smaller_images;
-use fleetune_estimate::{Attention, Fit, GpuClass, Sizer, TorchSetting};
+use fleetune_estimate::{Attention, Fit, GpuClass, Headroom, Sizer, TorchSetting};
 use fleetune_scheduler::calibration::DtypeKind;
 use fleetune_shared::internal::vision::first_image_key;
 use fleetune_shared::internal::{HasKeys, HasKind, RecipeKeys};
@@ -33,8 +33,10 @@ use crate::commands::options::method::complete_online;
 use crate::compat::{EstimateOptions, OldRuntime, RUNTIME_WARNING};
 use crate::context::{Context, block_on, block_on_to_the_end};
 use crate::hub::ModelFiles;
-use crate::output::{Durations, EstimateReport, Estimates, Mode, Offloaded};
-use crate::recipe::{RecipeOnDisk, has_known_sizes, memory_of_encoders, named_path};
+use crate::output::{Durations, EstimateReport, Estimates, Mode, Offloaded, Output};
+use crate::recipe::{
+    QuantizedTraining, RecipeOnDisk, has_known_sizes, memory_of_encoders, named_path,
+};
 
 /// Estimate the memory that a recipe needs, and list GPUs it fits on.
 ///
@@ -152,6 +154,8 @@ impl Estimate {
         let has_sweep = disk.file.sweep.is_some();
         let device = chosen.unwrap_or(Device::Cuda);
         let (sizer, note) = self.sizer(&mut disk, model, device, self.setting(&gpus))?;
+        let mut fallback = block_on_to_the_end(Box::pin(disk.fallback_storage(context)))?;
+        self.fit_storage(&mut disk, &sizer, &gpus, &mut fallback, &context.output)?;
         let (recipe, of_adapter) = self.prepared(&mut disk, &sizer)?;
         let encoders = memory_of_encoders(&context.output, &disk.folder, &recipe)?;
         let of_encoders = (encoders.0 > 0)
@@ -178,7 +182,7 @@ impl Estimate {
         }
         let is_torch = matches!(sizer, Sizer::Torch { .. });
         if let Some(fleet) = find(if is_torch { Some(Device::Cuda) } else { chosen }) {
-            match self.on_fleet(&mut disk, sizer, &fleet) {
+            match self.on_fleet(&mut disk, sizer, &fleet, &mut fallback, &context.output) {
                 Ok((report, durations)) => {
                     estimates.fleet = Some(report);
                     estimates.durations = durations;
@@ -227,17 +231,46 @@ impl Estimate {
         disk: &mut RecipeOnDisk,
         mut sizer: Sizer,
         fleet: &Fleet,
+        fallback: &mut Option<QuantizedTraining>,
+        output: &Output,
     ) -> Result<(EstimateReport, Durations), Failure> {
         match &mut sizer {
             Sizer::Fleetune { device, .. } => *device = fleet.device,
             Sizer::Torch { setting, .. } => *setting = self.setting(&fleet.gpus),
         }
+        self.fit_storage(disk, &sizer, &fleet.gpus, fallback, output)?;
         let (recipe, _) = self.prepared(disk, &sizer)?;
         let durations = match &sizer {
             Sizer::Fleetune { model, .. } => fleet.durations(&recipe, model),
             Sizer::Torch { .. } => Durations::Absent,
         };
         Ok((self.report(&sizer, &recipe, fleet.gpus.clone()), durations))
+    }
+
+    /// Takes the `fallback` if the run fits none of `gpus` without it, as a submission does.
+    fn fit_storage(
+        &self,
+        disk: &mut RecipeOnDisk,
+        sizer: &Sizer,
+        gpus: &[Gpu],
+        fallback: &mut Option<QuantizedTraining>,
+        output: &Output,
+    ) -> Result<(), Failure> {
+        if fallback.is_none() || matches!(sizer, Sizer::Torch { .. }) {
+            return Ok(());
+        }
+        let recipe = sizer.prepare(self.recipe_of(disk, sizer)?)?;
+        let fits = |recipe: &Recipe| {
+            let need = sizer.size(recipe);
+            gpus.iter().any(|gpu| Headroom::of(&need, gpu) != Headroom::No)
+        };
+        let is_placed =
+            fits(&recipe) || sizer.offloaded_by_auto(&recipe).as_ref().is_some_and(fits);
+        if let Some(trained) = fallback.take_if(|_| !is_placed) {
+            let reason = "with its base as stored, the run fits none of these GPUs";
+            trained.apply(&mut disk.file, reason, output);
+        }
+        Ok(())
     }
 
     fn old_runtime(&self) -> Option<&OldRuntime> {

@@ -8,17 +8,20 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use fleetune_compute::internal::latest_gpu;
 use fleetune_data::Role;
-use fleetune_model::generate::{Generator, Settings};
+use fleetune_model::generate::Settings;
 use fleetune_shared::recipe::Prompting;
 use serde_json::{Value, json};
 
 use super::image_file::read_image;
 use super::printer::ReplyPrinter;
+use super::storage::{BaseStorage, LocalRun, results_among};
 use crate::Failure;
 use crate::commands::options::device::DeviceArg;
 use crate::commands::options::model::{BASE_HELP, MODEL_HELP, model_and_adapter};
 use crate::commands::options::prompt::PromptArgs;
+use crate::commands::options::storage::{STORAGE_HELP, StorageArg};
 use crate::context::Context;
+use crate::large_model::FleetForm;
 use crate::output::{Colour, Output};
 use crate::recipe::BaseModel;
 use speaker::{BASE, Base, Speaker, Turn, in_fleet};
@@ -51,7 +54,7 @@ pub(crate) struct Chat {
     #[arg(long, value_name = "NAME", num_args = 2.., conflicts_with = "adapter")]
     compare: Vec<String>,
     /// Let a GPU of the fleet answer, and download nothing. Names are jobs, sweep:NAME and base:12
-    #[arg(long, conflicts_with_all = ["device", "prompt_style"])]
+    #[arg(long, conflicts_with_all = ["device", "quantization", "prompt_style"])]
     fleet: bool,
     /// An image file for the first message; may be given several times
     #[arg(long = "image", value_name = "FILE")]
@@ -61,6 +64,8 @@ pub(crate) struct Chat {
     /// Device that computes
     #[arg(long, default_value = "cpu")]
     device: DeviceArg,
+    #[arg(long, value_name = "FORMAT", help = STORAGE_HELP)]
+    quantization: Option<StorageArg>,
     /// Maximum number of tokens in a completion
     #[arg(long, default_value_t = 1024)]
     max_new_tokens: usize,
@@ -131,29 +136,42 @@ fn content_of(mut parts: Vec<Value>, text: &str) -> Value {
     parts.into()
 }
 
+/// Returns whether a name on the command line stands for more than the base.
+fn is_adapter(name: &str) -> bool {
+    !name.is_empty() && name != BASE
+}
+
 /// Returns whether every later answer of this process would fail too.
 fn has_lasting_fault() -> bool {
     latest_gpu().is_some_and(|gpu| gpu.health().is_err())
 }
 
 impl Chat {
-    /// Loads the base model, or finds its name in the fleet. A model that is an adapter becomes the
+    /// Finds the base on this machine, and chooses its storage. A model that is an adapter becomes the
     /// only one of `adapters`.
-    fn base(&self, context: &Context, adapters: &mut Vec<String>) -> Result<Base, Failure> {
-        let first = adapters.iter().find(|name| !name.is_empty() && *name != BASE);
-        if !self.fleet {
-            let base = BaseModel::of(context, self.model.as_deref(), first.map(Path::new))?;
-            if let Some(model) =
-                base.adapter.filter(|_| self.adapter.is_none() && self.compare.is_empty())
-            {
-                *adapters = vec![model.display().to_string()];
-            }
-            return Ok(Base::Local(Box::new(Generator::load_on(
-                self.device.resolve(&context.output),
-                &base.path,
-                None,
-            )?)));
+    fn storage(
+        &self,
+        context: &Context,
+        adapters: &mut Vec<String>,
+    ) -> Result<BaseStorage, Failure> {
+        let fleet_form = FleetForm::FLAG;
+        let first = adapters.iter().find(|name| is_adapter(name)).map(Path::new);
+        let base = BaseModel::of(&context.offering(fleet_form), self.model.as_deref(), first)?;
+        if let Some(model) =
+            base.adapter.filter(|_| self.adapter.is_none() && self.compare.is_empty())
+        {
+            *adapters = vec![model.display().to_string()];
         }
+        let named = adapters.iter().filter(|name| is_adapter(name));
+        let results = results_among(named, self.model.as_deref());
+        let (device, flag) = (self.device.resolve(&context.output), self.quantization);
+        let run = LocalRun { model: &base.path, results, device, flag, fleet_form };
+        BaseStorage::choose(context, &run)
+    }
+
+    /// Returns the name of the base in the fleet.
+    fn fleet_base(&self, context: &Context, adapters: &[String]) -> Result<Base, Failure> {
+        let first = adapters.iter().find(|name| is_adapter(name));
         let job = first.map(|name| in_fleet(context, name)).transpose()?.map(|(job, _)| job);
         let model = || self.model.as_ref().map(|name| name.display().to_string());
         Ok(Base::Fleet(job.map(|job| format!("base:{job}")).or_else(model)))
@@ -173,12 +191,26 @@ impl Chat {
         };
         let images = self.images.iter().map(|path| image_part(path, output));
         let mut images = images.collect::<Result<Vec<_>, _>>()?;
-        let base = self.base(context, &mut adapters)?;
+        let mut storage =
+            (!self.fleet).then(|| self.storage(context, &mut adapters)).transpose()?;
         let mut format = self.format.prompting();
         // A system message is a turn, which /system replaces. An empty one removes the model's own.
         let mut system = format.system_prompt.take_if(|text| self.fleet || !text.is_empty());
-        let load = |name: &String| ChatSession::new(context, &base, name, &format);
-        let mut speakers = adapters.iter().map(load).collect::<Result<Vec<_>, _>>()?;
+        let with_speakers = |base: Base| {
+            let load = |name: &String| ChatSession::new(context, &base, name, &format);
+            let speakers = adapters.iter().map(load).collect::<Result<Vec<_>, _>>()?;
+            Ok::<_, Failure>((base, speakers))
+        };
+        let (base, mut speakers) = match &mut storage {
+            Some(storage) => {
+                storage.try_each(|it| with_speakers(Base::Local(Box::new(it.generator(None)?))))?
+            }
+            None => with_speakers(self.fleet_base(context, &adapters)?)?,
+        };
+        let explained = |failure| match &storage {
+            Some(storage) => storage.explained(failure),
+            None => failure,
+        };
         speakers.iter_mut().for_each(|speaker| speaker.begin(system.as_deref()));
         let mut settings = Settings {
             max_new_tokens: self.max_new_tokens,
@@ -200,16 +232,18 @@ impl Chat {
                     system = Some(rest.to_owned()).filter(|text| !text.is_empty());
                     speakers.iter_mut().for_each(|one| one.begin(system.as_deref()));
                 }
-                "/adapter" => match ChatSession::new(context, &base, rest, &format) {
-                    Ok(mut speaker) => {
-                        // The conversation continues with the other adapter.
-                        speaker.turns = std::mem::take(&mut speakers[0].turns);
-                        output.note(&format!("now answering: {}", speaker.name));
-                        speakers = vec![speaker];
+                "/adapter" => {
+                    match ChatSession::new(context, &base, rest, &format).map_err(explained) {
+                        Ok(mut speaker) => {
+                            // The conversation continues with the other adapter.
+                            speaker.turns = std::mem::take(&mut speakers[0].turns);
+                            output.note(&format!("now answering: {}", speaker.name));
+                            speakers = vec![speaker];
+                        }
+                        Err(failure) if has_lasting_fault() => return Err(failure),
+                        Err(failure) => drop(output.fail(&failure)),
                     }
-                    Err(failure) if has_lasting_fault() => return Err(failure),
-                    Err(failure) => drop(output.fail(&failure)),
-                },
+                }
                 "/image" => match image_part(Path::new(rest.trim()), output) {
                     Ok(part) => images.push(part),
                     Err(failure) if is_terminal => drop(output.fail(&failure)),
@@ -228,7 +262,7 @@ impl Chat {
                             let name = output.style().paint(Colour::Strong, &speaker.name);
                             output.line(&format!("── {name}"))?;
                         }
-                        match speaker.answer(context, &content, &settings) {
+                        match speaker.answer(context, &content, &settings).map_err(explained) {
                             // A person can ask again, or choose another adapter.
                             Err(failure @ Failure::Error(_))
                                 if is_terminal && !has_lasting_fault() =>

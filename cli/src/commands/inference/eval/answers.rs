@@ -40,14 +40,20 @@ impl AnswersFile {
         Ok(Self { partial: partial.map_err(|error| Failure::io(&path, &error))?, path })
     }
 
-    /// Adds the JSON lines of one model, each with its name.
-    pub(super) fn add(&mut self, model: &Measured) -> Result<(), Failure> {
+    /// Adds the JSON lines of one model, each with its name and any `quantization` of its base.
+    pub(super) fn add(
+        &mut self,
+        model: &Measured,
+        quantization: Option<&str>,
+    ) -> Result<(), Failure> {
+        let storage = quantization.map(|it| format!(",\"quantization\":{}", Value::from(it)));
+        let storage = storage.unwrap_or_default();
         let (name, mut file) = (Value::from(&*model.adapter), BufWriter::new(&mut self.partial));
         let written = model.lines().and_then(|lines| {
             for line in lines.lines() {
                 let line = line?;
                 let fields = line.strip_suffix('}').unwrap_or(&line);
-                writeln!(file, "{fields},\"adapter\":{name}}}")?;
+                writeln!(file, "{fields},\"adapter\":{name}{storage}}}")?;
             }
             file.flush()
         });

@@ -83,6 +83,7 @@ impl Eval {
                 training.main.as_ref(),
             )
         };
+        evaluated.quantization.clone_from(&job.extras.quantization);
         let name = weights.reference();
         evaluated.results.push(measured(&name, summary.results, lines)?);
         if let Some(of_base) = stored(Artifact::BASE_RESULTS).await? {

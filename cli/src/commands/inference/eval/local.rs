@@ -4,14 +4,15 @@ use std::cell::RefCell;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
+use fleetune_compute::memory;
 use fleetune_data::ModelFormat;
 use fleetune_data::internal::prompting_over;
 use fleetune_rewards::Externals;
 use fleetune_rewards::internal::{own_externals, with_models, with_shown_log};
-use fleetune_shared::internal::{HasScorers, Scorer};
+use fleetune_shared::internal::{HasScorers, Scorer, quantization_name};
 use fleetune_shared::{Artifact, BasicError, EvalOrder, RewardRequest, Scores, TrainerEvent};
 use fleetune_train::internal::{limit_notice, requested_prompting};
-use fleetune_train::tasks::{Candidate, Evaluator, Report};
+use fleetune_train::tasks::{Candidate, EvalOptions, Evaluator, Report};
 use fleetune_train::{EngineError, Observer};
 
 use super::answers::AnswersFile;
@@ -20,12 +21,16 @@ use super::scorers::scoring_of;
 use super::stored::{BASE, scratch_file};
 use super::{Eval, Plan, Scoring, names_of};
 use crate::Failure;
+use crate::commands::inference::storage::{BaseStorage, LocalRun, results_among};
 use crate::context::{Context, block_on_to_the_end};
+use crate::large_model::FleetForm;
 use crate::output::{Mode, Output, Progress, sanitize_line};
-use crate::recipe::{BaseModel, adapter_path, note_quantized_training, result_in, served_models};
+use crate::recipe::{BaseModel, adapter_path, result_in, served_models};
 
 impl Eval {
     pub(super) fn run_here(mut self, context: &Context, mut plan: Plan) -> Result<(), Failure> {
+        let fleet_form = FleetForm::FLAG;
+        let context = &context.offering(fleet_form);
         let first = self.adapters.iter().find(|name| *name != BASE).map(Path::new);
         let BaseModel { path: model, adapter, .. } =
             BaseModel::of(context, self.model.as_deref(), first)?;
@@ -51,9 +56,6 @@ impl Eval {
             _ => self.adapters.clone(),
         };
         let first = adapters.iter().flatten().next().map(PathBuf::as_path);
-        if let Some((name, folder)) = first_name.zip(first) {
-            note_quantized_training(context, &name, folder)?;
-        }
         let trained = prompting_over(requested_prompting(&plan.options), &model, first)?;
         let data = self.fit_to_rows(&mut plan, &trained, &context.output)?;
         let Plan { options, max_new_tokens, recipe_folder, answers, directions, .. } = plan;
@@ -61,17 +63,22 @@ impl Eval {
         let measured = |name: &str, report: &Report, lines: File| {
             Measured::new(name, report.rows, report.values.clone(), lines, &directions, main)
         };
-        let order = EvalOrder {
+        let named = self.adapters.iter().filter(|name| *name != BASE);
+        let results = results_among(named, self.model.as_deref());
+        let (device, flag) = (self.device.resolve(&context.output), self.quantization);
+        let run = LocalRun { model: &model, results, device, flag, fleet_form };
+        let mut storage = BaseStorage::choose(context, &run)?;
+        let mut order = EvalOrder {
             model,
             adapter: None,
             data,
             max_new_tokens,
             out: PathBuf::new(),
-            device: self.device.resolve(&context.output),
-            quantization: None,
+            device,
+            quantization: storage.quantization(),
             memory_bytes_limit: None,
         };
-        let candidates = Candidate::read_all(&order, &options, &adapters)?;
+        let mut candidates = Candidate::read_all(&order, &options, &adapters)?;
         if options.reward_scorers().is_empty() && answers.is_none() {
             let hint =
                 "--answers FILE writes the answers, and --score ENTRY or --recipe FILE scores them";
@@ -95,24 +102,38 @@ impl Eval {
         };
         let (rewards, scorers) = (options.reward_scorers(), options.eval_scorers());
         let externals = &mut Programs { rewards: prepare(rewards)?, scorers: prepare(scorers)? };
-        let base_order = base_model.map(|model| EvalOrder { model, ..order.clone() });
-        let mut evaluator = Evaluator::load(&order, &options)?;
-        let mut reports = Vec::new();
-        for (name, candidate) in names.iter().zip(candidates) {
-            let about = if adapters.len() > 1 { format!(" ({name})") } else { String::new() };
-            let lines = scratch_file()?;
-            let report = watched(&output, (name, about), externals, |watcher, shown| {
-                evaluator.measure(candidate, &lines, watcher, shown)
-            })?;
-            evaluated.results.push(measured(name, &report, lines)?);
-            reports.push(report);
+        // The evaluator may come to borrow this order, so it is declared first.
+        let base_order;
+        // A further try measures all models again, so that they have one storage.
+        let (mut evaluator, reports) = loop {
+            let named = names.iter().zip(candidates);
+            match measure_all((&order, &options), named, externals, &output) {
+                Ok(done) => break done,
+                Err(failure) => storage.recover(failure)?,
+            }
+            order.quantization = storage.quantization();
+            candidates = Candidate::read_all(&order, &options, &adapters)?;
+        };
+        if let Some(name) = storage.unlike_training() {
+            output.note(&sanitize_line(&format!(
+                "{name}: its training quantised the base, which is measured here as stored; \
+                 `--quantization as-trained` measures it as trained, as does `--fleet`"
+            )));
         }
+        let (reports, files): (Vec<_>, Vec<_>) = reports.into_iter().unzip();
+        for ((name, report), lines) in names.iter().zip(&reports).zip(files) {
+            evaluated.results.push(measured(name, report, lines)?);
+        }
+        evaluated.quantization = order.quantization.and_then(quantization_name).map(Into::into);
+        base_order = base_model.map(|model| EvalOrder { model, ..order.clone() });
         // The user's file has only the named models, and is complete even if the base fails.
-        let named_file =
-            answers.map(|file| write_answers(file, evaluated.results.iter())).transpose()?;
+        let named_file = answers
+            .map(|file| write_answers(file, evaluated.results.iter(), &evaluated))
+            .transpose()?;
         if let Some(order) = &base_order {
             drop(evaluator);
-            evaluator = Evaluator::load(order, &options)?;
+            evaluator =
+                load_evaluator(order, &options).map_err(|it| storage.explained(it.into()))?;
         }
         if base_order.is_some() || !(self.no_base || adapters.contains(&None)) {
             let lines = scratch_file()?;
@@ -125,7 +146,8 @@ impl Eval {
                     output.warn(&sanitize_line(&format!("the base is not measured: {why}")));
                     None
                 }
-                base => base?.map(|report| measured(BASE, &report, lines)).transpose()?,
+                Err(why) => return Err(storage.explained(why.into())),
+                Ok(base) => base.map(|report| measured(BASE, &report, lines)).transpose()?,
             };
         }
         let kept = match named_file {
@@ -204,12 +226,44 @@ impl Eval {
     }
 }
 
+/// Loads the base of an order in place of any earlier one, whose evaluator must have been dropped.
+fn load_evaluator<'a>(
+    order: &'a EvalOrder,
+    options: &'a EvalOptions,
+) -> Result<Evaluator<'a>, EngineError> {
+    // The counter of the earlier evaluator keeps its GPU open, with all of its memory.
+    memory::set_counter(None);
+    Evaluator::load(order, options)
+}
+
+/// Loads the base, and measures each named candidate. Returns its report with the JSON lines of its
+/// answers.
+fn measure_all<'a, 'b>(
+    (order, options): (&'a EvalOrder, &'a EvalOptions),
+    named: impl ExactSizeIterator<Item = (&'b String, Candidate)>,
+    externals: &mut Programs,
+    output: &Output,
+) -> Result<(Evaluator<'a>, Vec<(Report, File)>), Failure> {
+    let mut evaluator = load_evaluator(order, options)?;
+    let (has_several, mut reports) = (named.len() > 1, Vec::new());
+    for (name, candidate) in named {
+        let about = if has_several { format!(" ({name})") } else { String::new() };
+        let lines = scratch_file()?;
+        let report = watched(output, (name, about), externals, |watcher, shown| {
+            evaluator.measure(candidate, &lines, watcher, shown)
+        })?;
+        reports.push((report, lines));
+    }
+    Ok((evaluator, reports))
+}
+
 /// Writes the JSON lines of each named model, and returns the path.
 fn write_answers<'a>(
     mut file: AnswersFile,
     mut models: impl Iterator<Item = &'a Measured>,
+    evaluated: &Evaluated,
 ) -> Result<PathBuf, Failure> {
-    models.try_for_each(|model| file.add(model))?;
+    models.try_for_each(|model| file.add(model, evaluated.quantization.as_deref()))?;
     file.keep()
 }
 
@@ -219,7 +273,7 @@ fn keep_in_cache(evaluated: &Evaluated, output: &Output) -> Result<Option<PathBu
     if !models.clone().any(Measured::has_answers) {
         return Ok(None);
     }
-    match AnswersFile::begin_in_cache().and_then(|file| write_answers(file, models)) {
+    match AnswersFile::begin_in_cache().and_then(|file| write_answers(file, models, evaluated)) {
         Err(Failure::Error(why)) => {
             let why = sanitize_line(&why.message);
             output.warn(&format!("the answers are not kept: {why}; give --answers FILE"));

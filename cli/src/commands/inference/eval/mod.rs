@@ -34,6 +34,7 @@ use crate::Failure;
 use crate::commands::options::device::DeviceArg;
 use crate::commands::options::model::{MODEL_HELP, result_in_fleet};
 use crate::commands::options::prompt::PromptArgs;
+use crate::commands::options::storage::{STORAGE_HELP, StorageArg};
 use crate::commands::submission::SendArgs;
 use crate::context::{Context, block_on_to_the_end};
 use crate::fleet::{Selector, parse_weights};
@@ -44,7 +45,7 @@ use crate::recipe::{
 };
 
 /// Flags that only an evaluation on this machine takes.
-const LOCAL_FLAGS: [&str; 4] = ["model", "adapters", "base", "device"];
+const LOCAL_FLAGS: [&str; 5] = ["model", "adapters", "base", "device", "quantization"];
 /// Default limit of a generated answer, in tokens.
 pub(crate) const MAX_NEW_TOKENS: usize = 64;
 
@@ -153,6 +154,8 @@ pub(crate) struct Eval {
     /// Device that computes
     #[arg(long, default_value = "cpu")]
     device: DeviceArg,
+    #[arg(long, value_name = "FORMAT", help = STORAGE_HELP)]
+    quantization: Option<StorageArg>,
     #[command(flatten, next_help_heading = "With --fleet")]
     send: SendArgs,
 }

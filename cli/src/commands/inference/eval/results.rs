@@ -31,6 +31,8 @@ pub(super) struct Evaluated {
     training: ScoredTraining,
     /// Name in tables of a whole model that is measured alone. Scripts know it as [`BASE`].
     pub(super) whole_model: Option<String>,
+    /// Format to which the base was quantised as it loaded.
+    pub(super) quantization: Option<String>,
 }
 
 pub(super) struct Measured {
@@ -124,7 +126,15 @@ impl Evaluated {
         let scorers = options.eval_scorers().to_vec();
         let mut secondary = tasks.secondary_metrics();
         secondary.retain(|name| training.is_earlier || scorers.iter().all(|own| own.name != *name));
-        Self { results: Vec::new(), base: None, secondary, scorers, training, whole_model: None }
+        Self {
+            results: Vec::new(),
+            base: None,
+            secondary,
+            scorers,
+            training,
+            whole_model: None,
+            quantization: None,
+        }
     }
 
     /// Prints the results, and the `source` that keeps their answers.
@@ -206,7 +216,9 @@ impl Show for Evaluated {
         rows.dedup();
         let rows = rows.join(" and ");
         let noun = if rows == "1" { "row" } else { "rows" };
-        let metrics = format!("{}\n{rows} {noun}", table.text("nothing measured"));
+        let storage = self.quantization.as_deref().map(sanitize_line);
+        let storage = storage.map(|it| format!(", on a base in {it}")).unwrap_or_default();
+        let metrics = format!("{}\n{rows} {noun}{storage}", table.text("nothing measured"));
         let is_shown =
             |it: &&Measured| it.has_scores() && (it.adapter != BASE || self.results.len() == 1);
         let errors = self.results.iter().filter(is_shown).map(|it| self.errors_of(it).table(style));
@@ -216,6 +228,9 @@ impl Show for Evaluated {
     fn json(&self) -> Value {
         let one = |result: &Measured| {
             let mut value = result.json();
+            if let Some(format) = &self.quantization {
+                value["quantization"] = json!(format);
+            }
             if let Some(base) = self.base_of(result) {
                 value["base"] = base.json();
                 value["difference"] = json!(result.answers.difference(&base.answers, None));

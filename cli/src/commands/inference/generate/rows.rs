@@ -20,8 +20,9 @@ use crate::commands::submission::{Submitter, TrainingArgs, require_success};
 use crate::context::{Context, block_on_to_the_end};
 use crate::fleet::{JobWeights, Selector, follow, pull};
 use crate::hub::ModelFiles;
+use crate::large_model::FleetForm;
 use crate::output::{Show, Style, quantity, sanitize_line, seconds};
-use crate::recipe::{Changes, RecipeOnDisk, ResolvedRecipe, SetArgs, names_adapter};
+use crate::recipe::{Changes, RecipeOnDisk, ResolvedRecipe, SetArgs, names_adapter, size_of_model};
 
 #[derive(Debug, Args)]
 #[command(group(
@@ -150,6 +151,7 @@ impl Generate {
     }
 
     fn run_here(&self, context: &Context, file: OutFile, out: &Path) -> Result<(), Failure> {
+        let context = &context.offering(FleetForm::FLAG);
         let output = &context.output;
         let disk = block_on_to_the_end(Box::pin(self.recipe(context, ModelFiles::All)))?;
         let (run, device) =
@@ -162,6 +164,9 @@ impl Generate {
         let checked = Preflight::default().training(&run.order(file.work.clone(), Device::Cpu)?)?;
         unlogged_warnings(&checked).iter().for_each(|it| output.note(&sanitize_line(it)));
         drop(checked);
+        if device == Device::Cpu {
+            FleetForm::FLAG.note_cpu(size_of_model(&run.model.path)?, output);
+        }
         run.announce(output);
         let order = TrainOrder {
             resume_from: Some(file.work.clone()),

@@ -7,12 +7,12 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use clap::Args;
 use clap::builder::RangedU64ValueParser;
-use clap::{Args, ValueEnum};
 use fleetune_estimate::ServerSizing;
 use fleetune_model::generate::decoding_backend;
 use fleetune_serve::{ApiKey, Catalog, QUEUE_DEFAULT, Server, ServerOptions, Site};
-use fleetune_shared::recipe::{FourBit, FourBitType, Quantization};
+use fleetune_shared::recipe::Quantization;
 use fleetune_shared::{ByteSize, DecodeLimits, Device, FailureKind, ModelSpec};
 use serde_json::json;
 use tokio::net::TcpListener;
@@ -20,12 +20,15 @@ use tokio::sync::oneshot;
 
 use self::adapter::ServedAdapter;
 use self::results::FleetResults;
+use super::storage::{BaseStorage, LocalRun};
 use crate::Failure;
 use crate::commands::operate::coordinator::listen_address;
 use crate::commands::options::device::DeviceArg;
 use crate::commands::options::model::MODEL_HELP;
+use crate::commands::options::storage::{STORAGE_HELP, StorageArg};
 use crate::context::{Context, block_on_one_thread};
 use crate::fleet::{init_logging, shutdown_signal};
+use crate::large_model::FleetForm;
 use crate::output::{Mode, Output, sanitize_line};
 use crate::recipe::{BaseModel, adapter_path};
 
@@ -71,14 +74,13 @@ pub(crate) struct Serve {
     /// Device that computes
     #[arg(long, default_value = "auto")]
     device: DeviceArg,
-    /// Storage of the base in memory [default: as in its files]
-    #[arg(long, value_name = "FORMAT")]
+    #[arg(long, value_name = "FORMAT", help = STORAGE_HELP)]
     quantization: Option<StorageArg>,
     #[command(flatten)]
     limits: LimitArgs,
 }
 
-#[derive(Debug, Args)]
+#[derive(Clone, Copy, Debug, Args)]
 #[command(next_help_heading = "Limits")]
 struct LimitArgs {
     /// Tokens of one prompt with its completion [default: the model's context, at most 8192]
@@ -116,16 +118,6 @@ fn positive() -> RangedU64ValueParser<usize> {
     RangedU64ValueParser::new().range(1..=1 << 30)
 }
 
-#[derive(Clone, Copy, Debug, ValueEnum)]
-enum StorageArg {
-    Float32,
-    Bfloat16,
-    Int8,
-    Nf4,
-    /// NF4 with quantised scales
-    Nf4Dq,
-}
-
 /// Resolves a host as `--listen` does.
 fn address_of(host: &str) -> Result<IpAddr, String> {
     let found = host.parse().or_else(|_| listen_address(&format!("{host}:0")).map(|it| it.ip()));
@@ -139,13 +131,27 @@ impl Serve {
         self.listen.set_port(self.port.unwrap_or(self.listen.port()));
         let output = &context.output;
         let (mut catalog, key) = (self.catalog(context)?, self.key()?);
-        let base = BaseModel::of(context, Some(&self.model), None)?;
+        let fleet_form = FleetForm::CHAT;
+        let base = BaseModel::of(&context.offering(fleet_form), Some(&self.model), None)?;
         if let Some(name) = &base.adapter {
             let adapter = ServedAdapter::new(adapter_path(context, name)?, catalog.source.take());
             catalog.source = Some(Arc::new(adapter));
         }
         let site = Site::new(catalog, key, env!("FLEETUNE_VERSION"));
-        let (options, too_large) = self.options(context, base.path)?;
+        let (device, spec) = (self.device.resolve(output), fleetune_model::spec_of(&base.path)?);
+        check_context(&spec, &self.limits.sizing(None).usual(&spec, device))?;
+        let results = vec![self.model.clone()];
+        let run =
+            LocalRun { model: &base.path, results, device, flag: self.quantization, fleet_form };
+        let storage = BaseStorage::choose(context, &run)?;
+        let loader = Loader {
+            name: self.served_model_name.clone().unwrap_or_else(|| name_of(&self.model)),
+            model: base.path,
+            spec,
+            device,
+            limits: self.limits,
+            output: *output,
+        };
         // One thread serves all connections, and leaves the cores to the passes.
         block_on_one_thread(async {
             let failed =
@@ -158,7 +164,7 @@ impl Serve {
             let shutdown = async {
                 tokio::select! {
                     () = shutdown_signal() => {}
-                    result = run_server(&site, options, too_large, address, output) => end = result,
+                    result = run_server(&site, loader, storage, address, output) => end = result,
                 }
             };
             site.serve(listener, shutdown).await.map_err(failed)?;
@@ -199,70 +205,78 @@ impl Serve {
         }
         Ok(catalog)
     }
+}
 
-    /// Returns the options, and for a GPU the failure to report if loading runs out of memory.
-    fn options(
-        &self,
-        context: &Context,
-        model: PathBuf,
-    ) -> Result<(ServerOptions, Option<Failure>), Failure> {
-        let device = self.device.resolve(&context.output);
-        let spec = fleetune_model::spec_of(&model)?;
-        let quantization = self.quantization.map(|storage| storage.on(device));
-        let sizing = self.limits.sizing(quantization);
-        let mut limits = sizing.usual(&spec, device);
-        check_context(&spec, &limits)?;
-        let ops = decoding_backend(device, quantization)?;
+/// Settings of a server but for the storage of its base.
+struct Loader {
+    name: String,
+    model: PathBuf,
+    spec: ModelSpec,
+    device: Device,
+    limits: LimitArgs,
+    output: Output,
+}
+
+impl Loader {
+    /// Sizes the server for the free memory of its device, and loads the model.
+    fn start(&self, quantization: Option<Quantization>) -> Result<Server, Failure> {
+        let (spec, sizing) = (&self.spec, self.limits.sizing(quantization));
+        let mut limits = sizing.usual(spec, self.device);
+        let ops = decoding_backend(self.device, quantization)?;
         let mut too_large = None;
         if let Some(free) = ops.free_memory()? {
-            limits = sizing.on_gpu(&spec, free);
+            limits = sizing.on_gpu(spec, free);
             // One piece leaves no gaps between tensors. Adapters take their memory when they load.
             let mut bare = sizing;
             bare.adapter_bytes = ByteSize(0);
-            let need = bare.need(&spec, &limits);
+            let need = bare.need(spec, &limits);
             ops.preallocate(need.min(free).0)?;
             let DecodeLimits { cache_tokens, sequences, .. } = limits;
             let message = format!(
                 "out of memory: the model with a KV cache of {cache_tokens} tokens needs {need}, and {free} of the GPU are free"
             );
-            let hint = "lower --kv-cache-tokens or --max-num-seqs, or give --quantization nf4";
+            let mut hint = "lower --kv-cache-tokens or --max-num-seqs".to_owned();
+            if !quantization.is_some_and(Quantization::quantizes) {
+                hint.push_str(", or give --quantization nf4");
+            }
             too_large = Some(Failure::new("out_of_memory", message).hint(hint));
-            context.output.note(&format!(
+            self.output.note(&format!(
                 "{free} of the GPU are free: {sequences} answers at a time share a KV cache of {cache_tokens} tokens"
             ));
         }
         let options = ServerOptions {
-            name: self.served_model_name.clone().unwrap_or_else(|| name_of(&self.model)),
-            model,
+            name: self.name.clone(),
+            model: self.model.clone(),
             ops,
             quantization,
             limits,
             adapter_bytes: self.limits.adapter_memory.0,
             queue: self.limits.max_queue,
         };
-        Ok((options, too_large))
+        Server::start(options).map_err(|error| match too_large {
+            Some(failure) if error.kind() == FailureKind::OutOfMemory => failure,
+            _ => Failure::from(error),
+        })
     }
 }
 
 /// Loads the model, opens the routes and prints their address. Returns only with an error.
 async fn run_server(
     site: &Site,
-    options: ServerOptions,
-    too_large: Option<Failure>,
+    loader: Loader,
+    mut storage: BaseStorage,
     address: SocketAddr,
     output: &Output,
 ) -> Result<(), Failure> {
-    let name = options.name.clone();
+    let name = loader.name.clone();
     let (started, starting) = oneshot::channel();
     // The runtime would wait for a blocking task at Ctrl-C, but not for a thread.
-    std::thread::spawn(move || started.send(Server::start(options)).is_ok());
+    std::thread::spawn(move || {
+        started.send(storage.try_each(|it| loader.start(it.quantization()))).is_ok()
+    });
     let defect =
         |what| Failure::new("internal", format!("{what} ended by a defect; please report it"));
-    let loaded = starting.await.map_err(|_| defect("loading"))?;
-    let server = loaded.map_err(|error| match too_large {
-        Some(failure) if error.kind() == FailureKind::OutOfMemory => failure,
-        _ => Failure::from(error),
-    })?;
+    let server = starting.await.map_err(|_| defect("loading"))??;
     site.open(server.clone());
     let url = format!("http://{address}/v1");
     let line = sanitize_line(&format!("serving {name} at {url}; Ctrl-C stops it"));
@@ -309,19 +323,4 @@ fn check_context(spec: &ModelSpec, limits: &DecodeLimits) -> Result<(), Failure>
         }
     }
     Ok(())
-}
-
-impl StorageArg {
-    fn on(self, device: Device) -> Quantization {
-        let bfloat16 = device == Device::Cuda;
-        let nf4 =
-            |double| Quantization::FourBit(FourBit { kind: FourBitType::Nf4, double, bfloat16 });
-        match self {
-            Self::Float32 => Quantization::Float32,
-            Self::Bfloat16 => Quantization::Bfloat16,
-            Self::Int8 => Quantization::EightBit { bfloat16 },
-            Self::Nf4 => nf4(false),
-            Self::Nf4Dq => nf4(true),
-        }
-    }
 }

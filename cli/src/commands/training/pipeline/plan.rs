@@ -31,14 +31,14 @@ use crate::Failure;
 use crate::commands::inference::eval::{
     MAX_NEW_TOKENS, Scoring, data_files, drop_unfit_scorers, names_of,
 };
-use crate::commands::submission::{Submitter, TrainingArgs};
+use crate::commands::submission::{Submitter, TrainingArgs, fit_storage_to_fleet};
 use crate::commands::training::sweep;
 use crate::context::Context;
 use crate::hub::ModelFiles;
 use crate::output::{Output, sanitize_line};
 use crate::recipe::{
     Changes, DataSets, InputFile, ON_SAME_BASE, RecipeOnDisk, ResolvedRecipe, encoder_inputs,
-    fetch_encoders, inherit_quantization, judges_of, pin_judges,
+    fetch_encoders, judges_of, pin_judges,
 };
 
 /// Maximum number of a sweep's trials whose results later stages are checked against.
@@ -202,7 +202,7 @@ impl<'a> Planner<'a, '_> {
             if role == InputRole::Adapter
                 && let Some(trained) = recipe_of_stage(&parent.spec)
             {
-                inherit_quantization(&mut disk.file, &trained, &self.output);
+                disk.continue_stage(trained, &self.output);
             }
             parents.push(parent);
         }
@@ -215,6 +215,7 @@ impl<'a> Planner<'a, '_> {
             sweep::prepare_recipe(&mut disk.file, &context.output)
                 .map_err(|it| refused(it.to_string()))?;
         }
+        Box::pin(fit_storage_to_fleet(context, &mut disk, self.stage.sweep.is_some())).await?;
         let count = parents.iter().map(|it| it.result.outlines.len()).fold(1, usize::max);
         let attempts = Vec::from_iter((0..count).map(|number| {
             let outline = |it: &&PlannedStage| {

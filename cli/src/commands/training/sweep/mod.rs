@@ -31,7 +31,7 @@ use crate::Failure;
 use crate::commands::options::length::Length;
 use crate::commands::options::timeout::Timeout;
 use crate::commands::options::user::UserFilter;
-use crate::commands::submission::{StepLines, Submitter, TrainingArgs};
+use crate::commands::submission::{StepLines, Submitter, TrainingArgs, fit_storage_to_fleet};
 use crate::context::Context;
 use crate::fleet::{
     GroupQuery, add_losses, is_foreign, list_sweeps, show_sweep, show_sweeps, sweep_name,
@@ -233,6 +233,7 @@ impl Sweep {
         Box::pin(disk.fit_rewards_to_fleet(context)).await;
         disk.fetch(context, ModelFiles::ListedWeights).await?;
         prepare_recipe(&mut disk.file, output).map_err(refused)?;
+        Box::pin(fit_storage_to_fleet(context, &mut disk, true)).await?;
         let mut submitter = Submitter::new(send, output);
         let spec = specify(&mut submitter, &disk, |_, _, verdict| verdict.map(drop))?;
         let submission = Submission::Sweep(Box::new(spec.clone()));

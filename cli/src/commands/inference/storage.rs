@@ -1,0 +1,191 @@
+//! Storage of the base for `chat`, `generate`, `eval` and `serve` on this machine.
+//!
+//! The base stays as its files store it wherever that works. Otherwise it is quantised as in the
+//! result's training: at once if its weights alone exceed the memory, and else after a try has run out
+//! of memory. No estimate decides, because it would change the numbers of runs that just fit.
+
+use std::path::{Path, PathBuf};
+
+use fleetune_estimate::estimate_serving;
+use fleetune_model::generate::{Generator, decoding_backend};
+use fleetune_shared::internal::quantization_name;
+use fleetune_shared::recipe::Quantization;
+use fleetune_shared::{ByteSize, DecodeLimits, Device};
+
+use crate::Failure;
+use crate::commands::options::device::memory_for_weights;
+use crate::commands::options::storage::StorageArg;
+use crate::context::Context;
+use crate::large_model::FleetForm;
+use crate::output::{Output, sanitize_line};
+use crate::recipe::{size_of_model, storage_of_training};
+
+/// Model and device that a command is about to use.
+pub(super) struct LocalRun<'a> {
+    /// Folder or file of the base.
+    pub(super) model: &'a Path,
+    /// Names of the adapters, or of the whole model. The first whose training quantised
+    /// the base gives its storage to all, so that their scores can be compared.
+    pub(super) results: Vec<PathBuf>,
+    pub(super) device: Device,
+    pub(super) flag: Option<StorageArg>,
+    pub(super) fleet_form: FleetForm,
+}
+
+/// Returns the results of a [`LocalRun`]: its adapters, or its model if it has none.
+pub(super) fn results_among<'a>(
+    adapters: impl Iterator<Item = &'a String>,
+    model: Option<&Path>,
+) -> Vec<PathBuf> {
+    let mut results = Vec::from_iter(adapters.map(PathBuf::from));
+    if results.is_empty() {
+        results.extend(model.map(PathBuf::from));
+    }
+    results
+}
+
+/// Storage for the next try of a run.
+pub(super) struct BaseStorage {
+    model: PathBuf,
+    device: Device,
+    /// `None` for that of the files.
+    current: Option<Quantization>,
+    /// Storage of the training and the name of its result, until it is taken.
+    fallback: Option<(Quantization, String)>,
+    fleet_form: FleetForm,
+    output: Output,
+}
+
+impl BaseStorage {
+    /// Chooses the storage for the first try, and names the size of a large model on the CPU.
+    pub(super) fn choose(context: &Context, run: &LocalRun<'_>) -> Result<Self, Failure> {
+        let LocalRun { model, device, flag, fleet_form, .. } = *run;
+        let output = context.output;
+        let mut storage =
+            Self { model: model.into(), device, current: None, fallback: None, fleet_form, output };
+        let needs_training = matches!(flag, None | Some(StorageArg::AsTrained));
+        let trained = if needs_training { first_quantized(context, &run.results)? } else { None };
+        if flag == Some(StorageArg::AsTrained) && trained.is_none() {
+            output.note("no training is known to have quantised the base, so it stays as stored");
+        }
+        match flag {
+            Some(flag) => storage.current = flag.on(device, trained.map(|(how, _)| how)),
+            None => storage.fallback = trained,
+        }
+        // Loading reports a model that cannot be read, after the files that are quicker to refuse.
+        let Ok(weights) = stored_weights(model, device) else { return Ok(storage) };
+        if device == Device::Cpu {
+            fleet_form.note_cpu(weights, &output);
+        }
+        if storage.fallback.is_some() {
+            let memory = memory_for_weights(device)?;
+            if weights > memory {
+                let place = if device == Device::Cpu { "this machine" } else { "the GPU" };
+                storage
+                    .fall_back(&format!("the base has {weights}, and {place} can hold {memory}"));
+            }
+        }
+        Ok(storage)
+    }
+
+    /// Returns the format to load the base in; `None` for that of its files.
+    pub(super) fn quantization(&self) -> Option<Quantization> {
+        self.current
+    }
+
+    /// Returns the name of a result that was trained on a quantised base, and runs on the stored one.
+    pub(super) fn unlike_training(&self) -> Option<&str> {
+        self.fallback.as_ref().map(|(_, name)| name.as_str())
+    }
+
+    /// Takes the storage of the training after a try has run out of memory. The caller must have freed
+    /// all that it loaded. Returns the failure if there is no further try.
+    pub(super) fn recover(&mut self, failure: Failure) -> Result<(), Failure> {
+        if failure.is_out_of_memory()
+            && self.fall_back("as stored, the base leaves too little memory")
+        {
+            return Ok(());
+        }
+        Err(self.explained(failure))
+    }
+
+    /// Calls `work` until it succeeds or [`Self::recover`] gives up.
+    pub(super) fn try_each<T>(
+        &mut self,
+        mut work: impl FnMut(&Self) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        loop {
+            match work(self) {
+                Ok(done) => return Ok(done),
+                Err(failure) => self.recover(failure)?,
+            }
+        }
+    }
+
+    /// Adds the remedies to a lack of memory that has none.
+    pub(super) fn explained(&self, failure: Failure) -> Failure {
+        let has_hint = matches!(&failure, Failure::Error(report) if report.hint.is_some());
+        if has_hint || !failure.is_out_of_memory() {
+            return failure;
+        }
+        let first = match (self.current, &self.fallback) {
+            (_, Some(_)) => "give `--quantization as-trained`",
+            (Some(how), _) if how.quantizes() => "use shorter prompts and completions",
+            _ => "give `--quantization nf4`",
+        };
+        let fleet = self.fleet_form.0;
+        failure.hint(format!("{first}, or use `--device cpu` or, for a job's result, `{fleet}`"))
+    }
+
+    /// Loads the base with the adapter in a folder.
+    pub(super) fn generator(&self, adapter: Option<&Path>) -> Result<Generator, Failure> {
+        let Some(how) = self.current else {
+            return Ok(Generator::load_on(self.device, &self.model, adapter)?);
+        };
+        let ops = decoding_backend(self.device, self.current)?;
+        Ok(Generator::load_onto(&self.model, adapter, how, ops)?)
+    }
+
+    /// Takes the storage of the training and says why. Returns whether there was one.
+    fn fall_back(&mut self, reason: &str) -> bool {
+        let Some((how, result)) = self.fallback.take() else { return false };
+        self.current = Some(how);
+        let format = quantization_name(how).unwrap_or_default();
+        self.output.note(&sanitize_line(&format!(
+            "{reason}, so it is quantised to {format} as in the training of {result}; \
+             --quantization chooses the storage"
+        )));
+        true
+    }
+}
+
+/// Returns the storage of the first training that quantised its base, and the name of its result.
+fn first_quantized(
+    context: &Context,
+    results: &[PathBuf],
+) -> Result<Option<(Quantization, String)>, Failure> {
+    for name in results {
+        match storage_of_training(context, name) {
+            Ok(Some(how)) => return Ok(Some((how, name.display().to_string()))),
+            Ok(None) => {}
+            // The weights are usable without their recipe.
+            Err(Failure::Error(why)) => context.output.note(&sanitize_line(&format!(
+                "{}: its quantisation is unknown: {}",
+                name.display(),
+                why.message
+            ))),
+            Err(other) => return Err(other),
+        }
+    }
+    Ok(None)
+}
+
+/// Returns the memory of a model's weights in the storage of its files.
+fn stored_weights(model: &Path, device: Device) -> Result<ByteSize, Failure> {
+    if device == Device::Cpu {
+        return size_of_model(model);
+    }
+    let spec = fleetune_model::spec_of(model)?;
+    let limits = DecodeLimits::for_serving(&spec, device);
+    Ok(estimate_serving(&spec, None, &limits, 0, device).weights)
+}
