@@ -42,6 +42,7 @@ pub use crate::sets::overlap::{Overlap, RowIds, trained_ids};
 pub use crate::sets::pair_cells::PairCells;
 pub use crate::sets::preview::{Measured, measure_rows};
 pub use crate::sets::prompts::{expected_at, prompt_at, rows_of_prompts, spellings_of};
+pub use crate::sets::row_count::has_more_rows;
 pub use crate::sets::split::{Split, reports_exact_split};
 pub use crate::sets::style::{style_of_prompts, style_of_rows};
 pub use crate::sources::class_folders::needs_image_folder;

@@ -63,6 +63,7 @@ mod trained_values;
 mod transfer;
 mod trial_pass;
 pub mod unsupported;
+mod unused_rows;
 mod validation_rows;
 
 pub use compat::names::resumed_recipe;

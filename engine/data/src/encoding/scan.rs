@@ -38,7 +38,7 @@ impl Extent {
         Ok((sizes.sum::<Result<u64>>()? > WHOLE_BYTES_MAX).then_some(FIRST_ROWS))
     }
 
-    pub(super) fn ends_after(self, text_bytes: usize) -> bool {
+    pub(crate) fn ends_after(self, text_bytes: usize) -> bool {
         self != Self::All && text_bytes > TEXT_BYTES_MAX
     }
 }

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use fleetune_data::internal::has_more_rows;
 use fleetune_data::{DataCheck, Extent, FormatFiles, Inspection, ModelFormat, PromptSets};
 use fleetune_shared::internal::{HasKeys, HasScorers};
 use fleetune_shared::phase::Phase;
@@ -15,7 +16,7 @@ use crate::checkpoint::state::State;
 use crate::ends::Ends;
 use crate::reward_check::{RewardCheck, check_held_out};
 use crate::setup::{self, TrainingData, format};
-use crate::{EngineError, Result};
+use crate::{EngineError, Result, unused_rows};
 
 /// An order with its fitted recipe, and the state of the checkpoint that it resumes.
 #[derive(Clone, Copy)]
@@ -58,6 +59,8 @@ pub(super) struct RowChecks {
     rewards: Memo<RewardCheck, 8>,
     scorers: Memo<Option<RewardCheck>, 8>,
     tasks: Memo<Notes, 32>,
+    /// Whether files have more rows than a number.
+    counts: Memo<bool, 32>,
 }
 
 impl Default for RowChecks {
@@ -68,8 +71,8 @@ impl Default for RowChecks {
 
 impl RowChecks {
     pub(super) fn new(extent: Extent, shown: usize) -> Self {
-        let (formats, rows, rewards, scorers, tasks) = Default::default();
-        Self { extent, shown, formats, rows, rewards, scorers, tasks }
+        let (formats, rows, rewards, scorers, tasks, counts) = Default::default();
+        Self { extent, shown, formats, rows, rewards, scorers, tasks, counts }
     }
 
     /// Returns the number of tasks that are read of the file at `path`; `None` for all.
@@ -101,6 +104,9 @@ impl RowChecks {
         }
         let Ok(loaded) = &rows.loaded else { return Ok(rows) };
         notes.0.extend(loaded.notes.0.iter().cloned());
+        if run.earlier.is_none() {
+            notes.0.extend(self.unused_rows(run, &loaded.data, rows.is_partial)?);
+        }
         let Run { order, recipe, spec, .. } = run;
         let limit = order.data.tasks.as_deref().map_or(Ok(None), |path| self.tasks_max(path))?;
         let key = (&rows.key, &recipe.evaluation.tasks, &recipe.evaluation.best.metric);
@@ -118,6 +124,25 @@ impl RowChecks {
         })?;
         notes.0.extend(of_tasks.0);
         Ok(rows)
+    }
+
+    /// Returns the note for a run that needs few of its rows, as far as a bounded reading shows that.
+    fn unused_rows(
+        &mut self,
+        Run { order, recipe, .. }: Run<'_>,
+        data: &TrainingData,
+        is_partial: bool,
+    ) -> Result<Option<Notice>> {
+        let early = unused_rows::before_loading(recipe, |count| {
+            let has_more = || Ok(has_more_rows(&order.data, recipe, count, Extent::Bounded)?);
+            self.counts.get((&order.data.sets, &recipe.data.encoding, count), has_more)
+        })?;
+        Ok(match data {
+            TrainingData::Rows(sets) if !is_partial => {
+                early.or_else(|| unused_rows::after_packing(recipe, &sets.train))
+            }
+            _ => early,
+        })
     }
 
     /// Refuses unusable data. Returns the refusal instead if unread rows could avert it.

@@ -11,8 +11,8 @@ pub(crate) mod method;
 use std::sync::Arc;
 
 use fleetune_compute::ops::Backend;
-use fleetune_data::internal::{Overlap, RowIds};
-use fleetune_data::{Dataset, FormatFiles, ModelFormat};
+use fleetune_data::internal::{Overlap, RowIds, has_more_rows};
+use fleetune_data::{Dataset, Extent, FormatFiles, ModelFormat};
 use fleetune_estimate::internal::{Passes, RunPlan, has_terms_per_pass};
 use fleetune_estimate::{HostMemory, estimate_host};
 use fleetune_model::internal::train_tower;
@@ -28,7 +28,7 @@ use tempfile::NamedTempFile;
 
 pub(crate) use self::data::{PromptData, TrainingData};
 use super::ends::Ends;
-use super::{Observer, compat, unsupported};
+use super::{Observer, compat, unsupported, unused_rows};
 use crate::checkpoint::Inputs;
 use crate::checkpoint::state::State;
 use crate::encoder_folders::encoder_folders;
@@ -96,8 +96,7 @@ impl Setup {
         let offloads_embedding = on_host(&sized, &plan);
         let mut weights = base::read_ahead(order, &recipe, &spec, &ops, offloads_embedding)?;
         let tokenising = Phase::begin("tokenising rows", 0);
-        let (format, data) =
-            format::with_data(order, (&recipe, &spec), format::inherited, earlier, None, observer)?;
+        let (format, data) = rows(order, (&recipe, &spec), earlier, observer)?;
         data.check_count(&recipe)?;
         let tasks = tasks(order, &recipe, (&spec, format.as_ref()), &data, None, observer)?;
         let vision = images::vision(&recipe, format.as_ref(), &data, tasks.as_ref(), observer)?;
@@ -214,6 +213,30 @@ impl Setup {
         second.move_to_device(self.ops.clone())?;
         Ok(second)
     }
+}
+
+/// Loads the format and the data. A new run also says if it needs few of the rows; one that resumes
+/// cannot change them.
+fn rows(
+    order: &TrainOrder,
+    (recipe, spec): (&Recipe, &ModelSpec),
+    earlier: Option<&State>,
+    observer: &mut dyn Observer,
+) -> Result<(Option<ModelFormat>, TrainingData)> {
+    let has_more = |count| Ok(has_more_rows(&order.data, recipe, count, Extent::All)?);
+    if earlier.is_none()
+        && let Some(note) = unused_rows::before_loading(recipe, has_more)?
+    {
+        observer.notice(note);
+    }
+    let (format, data) =
+        format::with_data(order, (recipe, spec), format::inherited, earlier, None, observer)?;
+    if let (None, TrainingData::Rows(sets)) = (earlier, &data)
+        && let Some(note) = unused_rows::after_packing(recipe, &sets.train)
+    {
+        observer.notice(note);
+    }
+    Ok((format, data))
 }
 
 /// Returns the recipe that a run follows on its model.

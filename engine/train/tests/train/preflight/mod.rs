@@ -6,6 +6,7 @@ mod large;
 mod mistakes;
 mod reports;
 mod resumed;
+mod unused_rows;
 
 use std::fs;
 use std::path::{Path, PathBuf};
