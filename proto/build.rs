@@ -12,6 +12,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "cluster",
         "disk_use",
         "demand",
+        "downloads",
         "fleet",
         "fleet_views",
         "blobs",

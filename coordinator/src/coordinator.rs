@@ -17,6 +17,7 @@ use tokio_util::sync::CancellationToken;
 use crate::answer_cache::AnswerCache;
 use crate::clock::Clock;
 use crate::copies::{Copies, Pinned};
+use crate::downloads::Downloads;
 use crate::ends_cache::EndsCache;
 use crate::error::Error;
 use crate::evaluation_files::{JudgeCache, ScorerCache};
@@ -53,6 +54,7 @@ pub(crate) struct Coordinator {
     pub(crate) journal: Journal,
     pub(crate) sessions: Sessions,
     pub(crate) waits: Waits,
+    pub(crate) downloads: Downloads,
     pub(crate) paused_extensions: PausedExtensions,
     pub(crate) answers: AnswerCache,
     pub(crate) ends: EndsCache,

@@ -22,6 +22,7 @@ mod compat;
 mod coordinator;
 mod copies;
 mod dispatch;
+mod downloads;
 mod ends_cache;
 mod error;
 mod evaluation_files;

@@ -7,6 +7,8 @@ pub use crate::client::agent_sites::report_site;
 pub use crate::client::bookings::Bookings;
 pub use crate::client::demand::{announce, demand};
 pub use crate::client::disk_use::stored_bytes;
+pub use crate::client::download::sources::BaseFile;
+pub use crate::client::download::turns::ask_for_turn;
 pub use crate::client::job_views::{JobViews, ReadsJobs};
 pub use crate::client::judges::{grade_as_user, grade_for_job, job_of_model};
 pub use crate::client::loops::send_loop_frame;

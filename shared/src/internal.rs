@@ -15,6 +15,7 @@ pub use crate::compat::renamed::{RENAMED_KEYS, RENAMED_VALUES};
 pub use crate::compat_view::ReleasedView;
 pub use crate::conditions::{Aspect, Condition, Conditions, Difference, differences};
 pub use crate::demand::{ALLOCATION_LABEL, Announcement, Demand, GpuKind, autoscaler_of};
+pub use crate::download_turn::{SharingAgent, Turn, TurnRequest};
 pub use crate::earlier_stage::{job_number_in, weights_among};
 pub use crate::expected_end::ExpectedEnd;
 pub use crate::inputs::{

@@ -25,6 +25,7 @@ mod compat_sweep;
 mod compat_view;
 mod conditions;
 mod demand;
+mod download_turn;
 mod earlier_stage;
 mod estimate;
 mod event;

@@ -65,7 +65,7 @@ pub(crate) struct Cache {
 }
 
 /// Minimum size of a reported blob. Smaller ones are downloaded quickly.
-const LARGE_BYTES_MIN: u64 = 16 << 20;
+pub(crate) const LARGE_BYTES_MIN: u64 = 16 << 20;
 /// Minimum size of a blob that is used from the folder of a coordinator. An own copy of a smaller
 /// one costs little, and outlasts its removal there.
 const BORROWED_BYTES_MIN: u64 = 128 << 20;

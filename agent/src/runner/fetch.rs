@@ -1,10 +1,12 @@
 //! Prepares an attempt: fetches inputs and checkpoint, and writes the trainer's order.
 
+use std::collections::HashMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use fleetune_blobs::create_private;
 use fleetune_proto::client::{BlobSources, Peer};
+use fleetune_proto::internal::BaseFile;
 use fleetune_shared::internal::{HasKind, encoder_memory};
 use fleetune_shared::{
     Artifact, ArtifactFile, ArtifactKind, BlobHash, ByteSize, Device, Input, InputRole, JobFolder,
@@ -19,7 +21,7 @@ use super::reporter::should_retry;
 use super::workspace::Workspace;
 use super::{AttemptReporter, RunnerContext};
 use crate::blocking::blocking;
-use crate::cache::CacheError;
+use crate::cache::{CacheError, LARGE_BYTES_MIN};
 use crate::order::{Order, OrderedWork};
 
 /// Request of the coordinator to start an attempt.
@@ -157,6 +159,23 @@ fn linked_inputs<'a>(spec: &'a JobSpec, base: Option<&QuantizedBase<'_>>) -> Vec
     spec.inputs.iter().filter(|input| !is_replaced(input)).collect()
 }
 
+/// Returns the bytes that the cache lacks of the large files of a job's models, apart from `blob`.
+/// Returns `None` if `blob` is no such file.
+fn other_missing_weights(
+    inputs: &[Input],
+    blob: BlobHash,
+    is_cached: impl Fn(BlobHash) -> bool,
+) -> Option<u64> {
+    let mut weights: HashMap<BlobHash, u64> = inputs
+        .iter()
+        .filter(|input| matches!(input.role, InputRole::Model | InputRole::Reward))
+        .map(|input| (input.file.blob, input.file.bytes.0))
+        .filter(|(_, bytes)| *bytes >= LARGE_BYTES_MIN)
+        .collect();
+    weights.remove(&blob)?;
+    Some(weights.into_iter().filter(|(blob, _)| !is_cached(*blob)).map(|(_, bytes)| bytes).sum())
+}
+
 /// Returns the hashes of the model's files among [`linked_inputs`].
 fn model_hashes(job: &JobFolder, device: Device) -> KnownHashes {
     let linked = linked_inputs(job.spec(), QuantizedBase::of(job.spec(), device).as_ref());
@@ -195,6 +214,18 @@ struct Fetcher<'a> {
 }
 
 impl Fetcher<'_> {
+    /// Returns the sources of an input. For the weights of a model, the agent takes turns with others.
+    fn sources_of(&self, file: &ArtifactFile) -> BlobSources {
+        let sources = self.start.blob_sources(file.blob);
+        let is_cached = |blob| self.context.cache.bytes_of(blob).is_some();
+        match other_missing_weights(&self.start.spec.inputs, file.blob, is_cached) {
+            Some(other_bytes) => {
+                BaseFile { job: self.reporter.id.job, other_bytes }.in_turns(sources)
+            }
+            None => sources,
+        }
+    }
+
     /// Links a verified file into `folder`, after downloading it if necessary.
     async fn link(
         &self,
@@ -204,7 +235,7 @@ impl Fetcher<'_> {
     ) -> Result<(), String> {
         let (cache, reporter, client) = (&self.context.cache, self.reporter, &self.reporter.client);
         let mut sources = match policy {
-            CachePolicy::Keep => self.start.blob_sources(file.blob),
+            CachePolicy::Keep => self.sources_of(file),
             CachePolicy::Discard => BlobSources::default(),
         };
         let from = &mut sources;
@@ -319,6 +350,28 @@ mod tests {
             let text = serde_json::to_string(&model_hashes(&job, Device::Cpu)).unwrap();
             assert_eq!(serde_json::from_str::<KnownHashes>(&text).unwrap(), expected);
         }
+    }
+
+    #[test]
+    fn only_weights_take_turns_and_all_missing_shards_count() {
+        const GIB: u64 = 1 << 30;
+        let (model, shard) = (InputRole::Model, 5 * GIB);
+        let files = [
+            (model, 900),
+            (model, shard),
+            (model, shard),
+            (model, GIB),
+            (InputRole::Data, GIB),
+            (InputRole::Adapter, GIB),
+        ];
+        let inputs = Vec::from_iter(files.into_iter().zip(0..).map(|((role, bytes), number)| {
+            let (name, blob) = (format!("f{number}").try_into().unwrap(), BlobHash([number; 32]));
+            Input { role, file: ArtifactFile { name, blob, bytes: ByteSize(bytes) } }
+        }));
+        let others = Vec::from_iter(inputs.iter().map(|input| {
+            other_missing_weights(&inputs, input.file.blob, |blob| blob == inputs[1].file.blob)
+        }));
+        assert_eq!(others, [None, Some(shard + GIB), Some(GIB), Some(shard), None, None]);
     }
 
     #[test]

@@ -655,3 +655,34 @@ async fn a_program_that_is_not_there_fails_the_attempt() {
     assert!(failed.message.starts_with("starting /nowhere/fleetune: "), "{}", failed.message);
     agent.shut_down().await.unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn a_base_waits_for_its_turn_and_a_data_set_does_not() {
+    let (mut fleet, folder) = (Fleet::start(), folder());
+    let _agent = Agent::join(&fleet, folder.path(), "started; finished");
+    fleet.hello().await;
+    fleet.queue_downloads(3);
+    let bytes = ByteSize(16 << 20);
+    let with_large = |role, byte: u8| {
+        let (mut spec, blob) = (job(&fleet), fleet.store(&vec![byte; bytes.0 as usize]));
+        let name = "large".to_owned().try_into().unwrap();
+        spec.inputs.push(Input { role, file: ArtifactFile { name, blob, bytes } });
+        (spec, blob)
+    };
+    let ((with_base, base), (with_data, data)) =
+        (with_large(InputRole::Model, 1), with_large(InputRole::Data, 2));
+
+    fleet.start_job(1, 1, with_base, None);
+    let pick = |message| if let Up::Waiting(log) = message { Some(log.text) } else { None };
+    let why = fleet.next("reason to wait", pick).await;
+    assert!(why.starts_with("waiting for its turn to download the base"), "{why}");
+    assert!(why.ends_with("3 downloads go first"), "{why}");
+    fleet.start_job(2, 1, with_data, None);
+    assert!(matches!(fleet.report().await.1, Change::Finished(_)));
+    assert_eq!((fleet.given(base), fleet.given(data)), (0, bytes.0));
+
+    fleet.queue_downloads(0);
+    assert!(matches!(fleet.report().await.1, Change::Finished(_)));
+    assert_eq!(fleet.given(base), bytes.0);
+}

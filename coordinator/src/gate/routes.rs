@@ -105,6 +105,7 @@ pub(super) fn grpc(method: &str) -> Option<Rule> {
         "Blobs/Get" | "Blobs/Outboard" | "Blobs/Outline" => {
             allow(Open::AgentsAnd(Viewer), "download files")
         }
+        "Downloads/Turn" => allow(Open::Agents, "download base models"),
 
         "Bookings/Book" => change(Submitter, "book", "book GPUs"),
         "Bookings/End" => change(Submitter, "end booking", "end bookings"),

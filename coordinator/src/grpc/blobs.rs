@@ -1,13 +1,15 @@
 //! Upload and download of blobs in chunks. Files are read and written on blocking threads.
 
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use fleetune_proto::blob::{ChunkStream, read_hash};
+use fleetune_proto::blob::read_hash;
 use fleetune_proto::v1::{self, blobs_server, put_part::Part};
 use fleetune_shared::BlobHash;
 use tokio::sync::Semaphore;
-use tonic::Streaming;
+use tokio_stream::{Stream, StreamExt};
+use tonic::{Status, Streaming};
 
 use super::service::{Call, Reply, service};
 use crate::coordinator::Coordinator;
@@ -20,6 +22,8 @@ const TRANSFERS_MAX: usize = 128;
 const STAT_HASHES_MAX: usize = 10_000;
 /// Time without data after which a client is considered gone.
 const IDLE_MAX: Duration = Duration::from_secs(60);
+
+type Chunks = Pin<Box<dyn Stream<Item = Result<v1::Chunk, Status>> + Send>>;
 
 pub(super) struct Blobs {
     coordinator: Arc<Coordinator>,
@@ -72,7 +76,7 @@ service!(blobs_server::Blobs for Blobs {
     put_small(v1::PutSmallRequest) -> v1::PutReply;
     outline(v1::OutboardRequest) -> v1::OutboardReply;
     outboard(v1::OutboardRequest) -> v1::OutboardReply;
-    get(v1::GetRequest) -> ChunkStream as GetStream;
+    get(v1::GetRequest) -> Chunks as GetStream;
 });
 
 impl Blobs {
@@ -154,11 +158,16 @@ impl Blobs {
         Ok(v1::OutboardReply { values })
     }
 
-    async fn get(&self, call: Call<v1::GetRequest>) -> Reply<ChunkStream> {
+    async fn get(&self, call: Call<v1::GetRequest>) -> Reply<Chunks> {
         let name = hash(&call.request.hash)?;
         self.require_blob(call.caller, name).await?;
         let v1::GetRequest { offset, length, .. } = call.request;
         let transfer = Arc::clone(&self.transfers).try_acquire_owned().map_err(|_| Error::Busy)?;
-        self.coordinator.read_blob(name, (offset, length), transfer).await
+        let chunks = self.coordinator.read_blob(name, (offset, length), transfer).await?;
+        let coordinator = Arc::clone(&self.coordinator);
+        let counted: Chunks = Box::pin(chunks.map(move |chunk| {
+            chunk.inspect(|chunk| coordinator.downloads.count_sent(chunk.bytes.len()))
+        }));
+        Ok(counted)
     }
 }

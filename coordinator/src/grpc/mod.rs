@@ -15,6 +15,7 @@ mod cluster;
 mod compare;
 mod demand;
 mod disk_use;
+mod downloads;
 mod fleet;
 mod fleet_views;
 mod hub;
@@ -51,6 +52,7 @@ use fleetune_proto::v1::bookings_server::BookingsServer;
 use fleetune_proto::v1::cluster_server::ClusterServer;
 use fleetune_proto::v1::demands_server::DemandsServer;
 use fleetune_proto::v1::disk_use_server::DiskUseServer;
+use fleetune_proto::v1::downloads_server::DownloadsServer;
 use fleetune_proto::v1::fleet_server::FleetServer;
 use fleetune_proto::v1::fleet_views_server::FleetViewsServer;
 use fleetune_proto::v1::hub_server::HubServer;
@@ -150,6 +152,7 @@ pub(crate) async fn serve(
         .add_service(AnnotationsServer::from_arc(handlers))
         .add_service(LoopJobsServer::new(loop_jobs::LoopJobs(Arc::clone(&coordinator))))
         .add_service(blobs)
+        .add_service(DownloadsServer::new(downloads::Downloads(Arc::clone(&coordinator))))
         .add_service(BookingsServer::new(bookings::Bookings(Arc::clone(&coordinator))))
         .add_service(HubServer::new(hub::Hub(Arc::clone(&coordinator))))
         .add_service(agents);

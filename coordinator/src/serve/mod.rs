@@ -26,6 +26,7 @@ use crate::answer_cache::AnswerCache;
 use crate::clock::Clock;
 use crate::coordinator::Coordinator;
 use crate::copies::Copies;
+use crate::downloads::Downloads;
 use crate::ends_cache::EndsCache;
 use crate::evaluation_files::{JudgeCache, ScorerCache};
 use crate::fleet_state::own_profile;
@@ -279,6 +280,7 @@ async fn start(
         journal: Journal::new(&folder.join("jobs"), Limits::default()),
         sessions: Sessions::default(),
         waits: Waits::default(),
+        downloads: Downloads::default(),
         paused_extensions: PausedExtensions::default(),
         answers: AnswerCache::default(),
         ends: EndsCache::default(),

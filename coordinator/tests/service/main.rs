@@ -14,6 +14,7 @@ mod backup;
 mod blobs;
 mod cluster;
 mod control;
+mod downloads;
 mod fleet_views;
 mod job_views;
 mod jobs;

@@ -8,8 +8,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use fleetune_proto::internal::{
-    Bookings, ReadsJobs, adjust_sweep, agent_histories, announce, demand, from_json, report_site,
-    speeds, stored_bytes, to_json,
+    Bookings, ReadsJobs, adjust_sweep, agent_histories, announce, ask_for_turn, demand, from_json,
+    report_site, speeds, stored_bytes, to_json,
 };
 use fleetune_proto::{Client, v1};
 use fleetune_scheduler::calibration::ThroughputStats;
@@ -66,6 +66,7 @@ async fn call(client: &Client, route: &str, request: &v1::Json) -> Result<Value,
         "Bookings/End" => json!(bookings.end(from_json(request)?).await?),
         "Demands/Get" => json!(demand(client, &from_json(request)?).await?),
         "DiskUse/Get" => json!(stored_bytes(client).await?),
+        "Downloads/Turn" => json!(ask_for_turn(client, &from_json(request)?).await?),
         "FleetViews/Overview" => json!(Box::pin(views.overview()).await?),
         "FleetViews/ListAgents" => json!(views.agents().await?),
         "FleetViews/ListSweeps" => json!(views.sweeps(&from_json(request)?).await?),

@@ -31,7 +31,7 @@ mod date;
 pub(crate) mod demand;
 mod directory;
 pub(crate) mod disk_use;
-mod download;
+pub(crate) mod download;
 mod either;
 mod error;
 #[cfg(test)]

@@ -11,10 +11,12 @@ use std::time::Duration;
 
 use fleetune_agent::{AgentError, DeviceChoice, GpuSettings, Settings};
 use fleetune_blobs::OutboardHasher;
+use fleetune_proto::internal::to_json;
 use fleetune_proto::v1::agent_message::Message as Up;
 use fleetune_proto::v1::coordinator_message::Message as Down;
 use fleetune_proto::v1::report::Change;
-use fleetune_proto::v1::{self, agents_server, blobs_server};
+use fleetune_proto::v1::{self, agents_server, blobs_server, downloads_server};
+use fleetune_shared::internal::Turn;
 use fleetune_shared::{
     Artifact, ArtifactFile, BlobHash, ByteSize, FileName, Input, InputRole, JobSpec, ModelSpec,
     Recipe, Work,
@@ -42,6 +44,8 @@ struct Shared {
     vram_bytes_limit: Option<u64>,
     /// Agents from which jobs can fetch their inputs.
     sources: Vec<v1::Source>,
+    /// Answer to every question for a turn.
+    turn: Turn,
     /// Number of downloaded bytes, by blob.
     given: HashMap<Vec<u8>, u64>,
     /// Attempts whose reports are refused.
@@ -120,6 +124,7 @@ impl Fleet {
             let listener = tokio::net::TcpListener::from_std(std_listener).unwrap();
             tonic::transport::Server::builder()
                 .add_service(agents_server::AgentsServer::new(service.clone()))
+                .add_service(downloads_server::DownloadsServer::new(service.clone()))
                 .add_service(blobs_server::BlobsServer::new(service))
                 .serve_with_incoming(TcpListenerStream::new(listener))
                 .await
@@ -198,6 +203,11 @@ impl Fleet {
         let blobs = blobs.iter().map(|blob| blob.0.to_vec()).collect();
         let source = v1::Source { agent: "bench-2".into(), address: address.into(), blobs };
         self.shared.lock().unwrap().sources = vec![source];
+    }
+
+    /// Lets downloads of bases wait behind so many others.
+    pub(crate) fn queue_downloads(&self, ahead: usize) {
+        self.shared.lock().unwrap().turn = Turn { ahead, peers: Vec::new() };
     }
 
     /// Returns how many bytes of a blob were downloaded from this coordinator.
@@ -352,6 +362,13 @@ impl agents_server::Agents for Service {
             }
         });
         Ok(Response::new(Box::pin(ReceiverStream::new(outbound))))
+    }
+}
+
+#[tonic::async_trait]
+impl downloads_server::Downloads for Service {
+    async fn turn(&self, _: Request<v1::Json>) -> Result<Response<v1::Json>, Status> {
+        Ok(Response::new(to_json(&self.shared.lock().unwrap().turn)))
     }
 }
 

@@ -104,6 +104,7 @@ fn table(job: &JobSpec) -> Vec<Row> {
         ),
         ("Autoscalers/Announce", none(), "soac", true),
         ("AgentSites/Report", in_json(r#"{"agent": "desk"}"#), "g", false),
+        ("Downloads/Turn", none(), "g", false),
         ("Demands/Get", none(), USERS, false),
         ("Speeds/Get", none(), USERS, false),
         ("Hub/Check", none(), "soac", false),

@@ -6,12 +6,14 @@
 //!
 //! Every chunk is verified against the outboard, and the outboard against the blob's hash, so no
 //! server must be trusted. A peer is not used again after a failure. Requests to the coordinator
-//! are retried.
+//! are retried. The files of a base model come from the coordinator in [`turns`].
 
+mod interruption;
 mod missing;
 mod partial_file;
 mod publish;
-mod sources;
+pub(crate) mod sources;
+pub(crate) mod turns;
 
 #[cfg(test)]
 mod tests;
@@ -30,6 +32,7 @@ use super::{Client, ClientError, ErrorCode};
 use crate::v1;
 use fleetune_blobs::Outboard;
 
+use interruption::Interruption;
 use partial_file::{PartialFile, TransferError};
 
 pub use sources::{BlobSources, Peer};
@@ -44,6 +47,11 @@ const PEER_PAUSE: Duration = Duration::from_millis(200);
 /// Time limit for one chunk from the coordinator. It is longer, because all agents use the
 /// coordinator.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Time between two reports of progress while peers send.
+const PROGRESS_EVERY: Duration = Duration::from_millis(500);
+
+/// Receiver of the verified bytes of a blob, and of its size.
+type OnProgress<'a> = dyn FnMut(u64, u64) + Send + 'a;
 
 impl Client {
     /// Downloads a blob to `path`. The file appears there after it is complete and verified. An
@@ -91,9 +99,16 @@ impl Client {
         let partial_file = Arc::new(PartialFile::open(partial(path, blob), outboard).await?);
         blob_sources.record_resumed(partial_file.verified_bytes());
         on_progress(partial_file.verified_bytes(), bytes.0);
-        self.fetch_from_peers(blob_sources, &partial_file).await?;
-        let fetched =
-            self.fetch_from_coordinator(blob_sources, &partial_file, &mut on_progress).await;
+        let (on_progress, never) = (&mut on_progress, &Interruption::default());
+        self.fetch_from_peers(blob_sources, &partial_file, on_progress, never).await?;
+        let fetched = match blob_sources.base.filter(|_| partial_file.is_incomplete()) {
+            Some(base) => {
+                Box::pin(self.fetch_in_turns(base, blob_sources, &partial_file, on_progress)).await
+            }
+            None => {
+                self.fetch_from_coordinator(blob_sources, &partial_file, on_progress, never).await
+            }
+        };
         if let Err(error) = &fetched
             && error.code == ErrorCode::Corrupt
         {
@@ -155,17 +170,21 @@ impl Client {
         &self,
         blob_sources: &mut BlobSources,
         partial_file: &PartialFile,
-        on_progress: &mut (dyn FnMut(u64, u64) + Send),
+        on_progress: &mut OnProgress<'_>,
+        interruption: &Interruption,
     ) -> Result<(), ClientError> {
         let mut retry = RetryPolicy::new();
-        while let Some(chunks) = partial_file.reserve(u64::MAX) {
+        while !interruption.has_come()
+            && let Some(chunks) = partial_file.reserve(u64::MAX)
+        {
             let mut received = 0;
             let mut on_chunk = |bytes| {
                 received += bytes;
                 on_progress(partial_file.verified_bytes(), partial_file.outboard().bytes());
             };
-            let tried =
-                partial_file.fetch_chunks(self.blobs(), chunks, IDLE_TIMEOUT, &mut on_chunk).await;
+            let tried = partial_file
+                .fetch_chunks(self.blobs(), chunks, IDLE_TIMEOUT, &mut on_chunk, interruption)
+                .await;
             blob_sources.record_coordinator_bytes(received);
             if received > 0 {
                 self.note_answer();
@@ -185,13 +204,22 @@ impl Client {
         &self,
         blob_sources: &mut BlobSources,
         partial_file: &Arc<PartialFile>,
+        on_progress: &mut OnProgress<'_>,
+        interruption: &Interruption,
     ) -> Result<(), ClientError> {
-        while !blob_sources.peers.is_empty() && partial_file.is_incomplete() {
+        while !blob_sources.peers.is_empty()
+            && partial_file.is_incomplete()
+            && !interruption.has_come()
+        {
             let mut round = JoinSet::new();
             for peer in &blob_sources.peers {
-                round.spawn(fetch_from_peer(self.clone(), peer.clone(), Arc::clone(partial_file)));
+                let (file, interruption) = (Arc::clone(partial_file), interruption.clone());
+                round.spawn(fetch_from_peer(self.clone(), peer.clone(), file, interruption));
             }
-            while let Some(joined) = round.join_next().await {
+            while !round.is_empty() {
+                let joined = timeout(PROGRESS_EVERY, round.join_next()).await;
+                on_progress(partial_file.verified_bytes(), partial_file.outboard().bytes());
+                let Ok(Some(joined)) = joined else { continue };
                 let (peer, received, end) = joined
                     .map_err(|error| ClientError::new(ErrorCode::Internal, error.to_string()))?;
                 blob_sources.record_peer_bytes(&peer, received);
@@ -211,6 +239,7 @@ async fn fetch_from_peer(
     client: Client,
     peer: Peer,
     partial_file: Arc<PartialFile>,
+    interruption: Interruption,
 ) -> (Peer, u64, Result<(), TransferError>) {
     let client = match client.connect_peer(&peer.address) {
         Ok(client) => client,
@@ -221,11 +250,14 @@ async fn fetch_from_peer(
     let mut received = 0;
     let mut moved = Instant::now();
     let end = loop {
+        if interruption.has_come() {
+            break Ok(());
+        }
         let Some(chunks) = partial_file.reserve(PEER_CHUNKS_MAX) else { break Ok(()) };
         let before = received;
         let mut on_chunk = |bytes| received += bytes;
         let filled = partial_file
-            .fetch_chunks(client.blobs(), chunks, PEER_IDLE_TIMEOUT, &mut on_chunk)
+            .fetch_chunks(client.blobs(), chunks, PEER_IDLE_TIMEOUT, &mut on_chunk, &interruption)
             .await;
         if received > before {
             moved = Instant::now();

@@ -12,9 +12,10 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use thiserror::Error;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tonic::{Code, Status};
 
+use super::interruption::Interruption;
 use super::missing::Missing;
 use super::publish::publish;
 use crate::client::blocking::blocking;
@@ -23,6 +24,9 @@ use crate::client::{ClientError, ErrorCode, Transport};
 use crate::v1;
 use crate::v1::blobs_client::BlobsClient;
 use fleetune_blobs::{CHUNK_BYTES, Outboard};
+
+/// Pause between two syncs of a file that is still arriving.
+const SYNC_EVERY: Duration = Duration::from_secs(1);
 
 /// Reason why a transfer ended early.
 #[derive(Debug, Error)]
@@ -124,17 +128,19 @@ impl PartialFile {
         self.missing.lock()
     }
 
-    /// Fetches reserved chunks. Chunks that do not arrive become available to other callers again.
-    /// `on_chunk` is called with the length of each received chunk.
+    /// Fetches reserved chunks until `interruption`. Chunks that do not arrive become available to
+    /// other callers again. `on_chunk` is called with the length of each received chunk.
     pub(super) async fn fetch_chunks(
         &self,
         blobs: BlobsClient<Transport>,
         chunks: Range<u64>,
         silence_max: Duration,
         on_chunk: &mut (dyn FnMut(u64) + Send),
+        interruption: &Interruption,
     ) -> Result<(), TransferError> {
         let mut next = chunks.start;
-        let filled = self.receive(blobs, &mut next, chunks.end, silence_max, on_chunk).await;
+        let filled =
+            self.receive(blobs, &mut next, chunks.end, silence_max, on_chunk, interruption).await;
         self.missing().release(next..chunks.end);
         filled
     }
@@ -146,6 +152,7 @@ impl PartialFile {
         end: u64,
         silence_max: Duration,
         on_chunk: &mut (dyn FnMut(u64) + Send),
+        interruption: &Interruption,
     ) -> Result<(), TransferError> {
         let place = self.outboard.byte_range(*next..end);
         let hash = self.outboard.blob().0.to_vec();
@@ -154,6 +161,9 @@ impl PartialFile {
         let mut stream = with_timeout(silence_max, blobs.get(request)).await?.into_inner();
         let mut received = Vec::new();
         while *next < end {
+            if interruption.has_come() {
+                return Ok(());
+            }
             let size = self.size_of(*next);
             // A chunk may arrive in several messages. The time limit applies to the whole chunk.
             let fill = async {
@@ -204,6 +214,22 @@ impl PartialFile {
                 )))
             }
             Err(error) => Err(TransferError::Local(ClientError::io(&self.path, &error))),
+        }
+    }
+
+    /// Syncs the chunks as they arrive, so that [`Self::finish`] is quick. Returns only an error.
+    pub(super) async fn keep_synced(&self) -> ClientError {
+        loop {
+            sleep(SYNC_EVERY).await;
+            // Linux reports a failed write once to each open file, and `finish` must see it too.
+            let path = self.path.clone();
+            match blocking(move || File::open(path)?.sync_data()).await {
+                Ok(Ok(())) => {}
+                // Another download of this blob has finished the file.
+                Ok(Err(error)) if error.kind() == io::ErrorKind::NotFound => {}
+                Ok(Err(error)) => return ClientError::io(&self.path, &error),
+                Err(error) => return error,
+            }
         }
     }
 

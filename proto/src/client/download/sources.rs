@@ -2,7 +2,8 @@
 
 use std::fmt;
 
-use fleetune_shared::ByteSize;
+use fleetune_shared::internal::SharingAgent;
+use fleetune_shared::{ByteSize, JobId};
 
 /// Another agent that may have a blob.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -13,6 +14,23 @@ pub struct Peer {
     pub address: String,
 }
 
+/// Place of a file in the base model of a job.
+#[derive(Clone, Copy, Debug)]
+pub struct BaseFile {
+    /// Job that waits for the base.
+    pub job: JobId,
+    /// Size of the other files that the agent lacks of it.
+    pub other_bytes: u64,
+}
+
+impl BaseFile {
+    /// Returns `sources` for a download that reads from the coordinator only in its turn.
+    #[must_use]
+    pub fn in_turns(self, sources: BlobSources) -> BlobSources {
+        BlobSources { base: Some(self), ..sources }
+    }
+}
+
 /// Peers of a download. After the download, it also has the source of all bytes.
 #[derive(Clone, Debug, Default)]
 pub struct BlobSources {
@@ -20,6 +38,10 @@ pub struct BlobSources {
     pub peers: Vec<Peer>,
     /// Error messages of the removed peers.
     pub failures: Vec<String>,
+    /// The removed peers.
+    failed: Vec<Peer>,
+    /// Present if the download takes turns.
+    pub(super) base: Option<BaseFile>,
     /// Verified bytes of an earlier, interrupted download.
     bytes_kept: u64,
     bytes_from_coordinator: u64,
@@ -40,7 +62,15 @@ impl BlobSources {
         self.to_string().is_empty()
     }
 
+    /// Takes those of `agents` as the peers that have not failed before.
+    pub(super) fn replace_peers(&mut self, agents: Vec<SharingAgent>) {
+        let peers =
+            agents.into_iter().map(|it| Peer { name: it.agent.to_string(), address: it.address });
+        self.peers = peers.filter(|peer| !self.failed.contains(peer)).collect();
+    }
+
     pub(super) fn record_failure(&mut self, peer: &Peer, why: &str) {
+        self.failed.push(peer.clone());
         self.peers.retain(|other| other != peer);
         self.failures.push(format!("agent {} at {}: {why}", peer.name, peer.address));
     }

@@ -1,10 +1,13 @@
 //! Tests of downloads from a coordinator and agents that are correct, faulty or malicious.
 
+mod turns;
+
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use fleetune_shared::internal::{Turn, TurnRequest};
 use fleetune_shared::{BlobHash, ByteSize};
 use tokio::net::TcpListener;
 use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
@@ -12,8 +15,10 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::{BlobSources, Peer, partial};
 use crate::client::{Client, ClientError, ErrorCode};
+use crate::convert::json::{from_json, to_json};
 use crate::v1;
 use crate::v1::blobs_server::{Blobs, BlobsServer};
+use crate::v1::downloads_server::{Downloads, DownloadsServer};
 use fleetune_blobs::{Outboard, OutboardHasher};
 
 const MIB: usize = 1 << 20;
@@ -32,6 +37,8 @@ enum PeerBehaviour {
     Vanishes(u64),
     /// The server sends nothing after this number of chunks.
     Stalls(u64),
+    /// The server pauses before each chunk.
+    Dawdles,
     /// The blob was evicted from the cache.
     Evicted,
     /// The server is busy for this number of requests.
@@ -48,6 +55,18 @@ struct Holder {
     blob: Arc<Vec<u8>>,
     /// Requested chunks, in order and with repetitions.
     asked: Arc<Mutex<Vec<u64>>>,
+    /// Answer to questions for a turn; `None` as before version 0.7.0.
+    turn: Arc<Mutex<Option<Result<Turn, Status>>>>,
+    questions: Arc<Mutex<Vec<TurnRequest>>>,
+}
+
+#[tonic::async_trait]
+impl Downloads for Holder {
+    async fn turn(&self, request: Request<v1::Json>) -> Result<Response<v1::Json>, Status> {
+        let turn = self.turn.lock().unwrap().clone();
+        self.questions.lock().unwrap().push(from_json(request.get_ref()).unwrap());
+        Ok(Response::new(to_json(&turn.ok_or_else(|| Status::unimplemented(""))??)))
+    }
 }
 
 impl Holder {
@@ -135,6 +154,7 @@ impl Blobs for Holder {
                     PeerBehaviour::Stalls(after) if after == sent => {
                         tokio::time::sleep(Duration::from_secs(60)).await;
                     }
+                    PeerBehaviour::Dawdles => tokio::time::sleep(Duration::from_millis(300)).await,
                     PeerBehaviour::Overflows => bytes.push(0),
                     _ => {}
                 }
@@ -229,14 +249,15 @@ async fn serve(blob: &Arc<Vec<u8>>, manner: PeerBehaviour) -> (Holder, String) {
     let holder = Holder {
         manner: Arc::new(Mutex::new(manner)),
         blob: Arc::clone(blob),
-        asked: Arc::default(),
+        ..Holder::default()
     };
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let service = BlobsServer::new(holder.clone());
     let incoming = TcpListenerStream::new(listener);
+    let server = tonic::transport::Server::builder().add_service(service);
     tokio::spawn(
-        tonic::transport::Server::builder().add_service(service).serve_with_incoming(incoming),
+        server.add_service(DownloadsServer::new(holder.clone())).serve_with_incoming(incoming),
     );
     (holder, address)
 }
