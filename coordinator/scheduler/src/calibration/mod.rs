@@ -14,6 +14,7 @@ mod row_length;
 mod speed_fit;
 mod throughput;
 mod timings;
+mod validation;
 mod work_kind;
 
 pub use corrections::{EstimateCalibration, Key, Kind, Sample};
@@ -24,4 +25,5 @@ pub(crate) use job_key::{ImageKey, JobKey};
 pub(crate) use speed_fit::{FittedCost, FittedTimings, MARGIN_SIMILAR, SPREAD_ASSUMED, SpeedFit};
 pub use throughput::{Speed, ThroughputStats};
 pub(crate) use timings::{AttemptTiming, TimingChange};
+pub(crate) use validation::{ValidationAnswers, ValidationWork};
 pub(crate) use work_kind::{WorkKind, fingerprint};

@@ -15,13 +15,14 @@ pub(super) struct RowLength {
 }
 
 impl RowLength {
-    /// Returns the lengths in timings with their weights; `None` if no trainer has counted tokens.
-    pub(super) fn of(timings: &[(&AttemptTiming, f64)]) -> Option<Self> {
-        let real = timings.iter().filter_map(|(it, weight)| {
-            let share = it.token_rate? * it.run_ms as f64 / 1e3 / it.units;
+    /// Returns the lengths in timings, each with the milliseconds of its steps and its weight; `None`
+    /// if no trainer has counted tokens.
+    pub(super) fn of(timings: &[(&AttemptTiming, f64, f64)]) -> Option<Self> {
+        let real = timings.iter().filter_map(|(it, steps_ms, weight)| {
+            let share = it.token_rate? * steps_ms / 1e3 / it.units;
             Some(((share.min(1.0) * limit_of(it.key)).ln(), *weight))
         });
-        let limits = timings.iter().map(|(it, weight)| (limit_of(it.key).ln(), *weight));
+        let limits = timings.iter().map(|(it, _, weight)| (limit_of(it.key).ln(), *weight));
         Some(Self { real: mean(real)?.exp(), limit: mean(limits)?.exp() })
     }
 

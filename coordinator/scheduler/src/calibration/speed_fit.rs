@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, OnceLock};
 
-use fleetune_shared::GpuFamily;
+use fleetune_shared::{GpuFamily, JobId};
 use serde::{Deserialize, Serialize};
 
 use super::comparison::{Comparison, Lap, mean};
@@ -13,6 +13,7 @@ use super::estimate_key::Log2Bucket;
 use super::row_length::RowLength;
 use super::throughput::{Speed, ThroughputStats};
 use super::timings::{AttemptTiming, CARDS_MAX, CardTimings, TimedCard, TimingChange};
+use super::validation::ValidationWork;
 use super::work_kind::WorkKey;
 
 const DAY_MS: u64 = 86_400_000;
@@ -38,6 +39,9 @@ const MARGIN_OTHER: f64 = 1.8;
 /// Least margin of a cost that was only timed on shared cards.
 const MARGIN_SHARED: f64 = 0.4;
 
+/// Returns the validation answers of a timed job; `None` if the job was removed.
+type ValidationOf<'a> = &'a dyn Fn(JobId) -> Option<ValidationWork>;
+
 /// Timings with their fit, which copies of the state share until the next timing.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(transparent)]
@@ -62,8 +66,8 @@ impl FittedTimings {
         &self.stored
     }
 
-    pub(crate) fn fit(&self) -> &SpeedFit {
-        self.fit.get_or_init(|| SpeedFit::of(&self.stored))
+    pub(crate) fn fit(&self, validation_of: ValidationOf<'_>) -> &SpeedFit {
+        self.fit.get_or_init(|| SpeedFit::of(&self.stored, validation_of))
     }
 
     pub(crate) fn apply(&mut self, card: u64, family: GpuFamily, change: TimingChange) {
@@ -87,6 +91,9 @@ pub(crate) struct FittedSpeed {
 pub(crate) struct FittedCost {
     /// Milliseconds for 10⁶ parameters × most tokens.
     pub(crate) unit_ms: f64,
+    /// Whether that is the time of steps without validation answers. It is not if their share is
+    /// unknown, because all timed jobs were removed.
+    pub(crate) lacks_validation: bool,
     pub(crate) start_ms: u64,
     pub(crate) spread: f64,
     pub(crate) margin: f64,
@@ -116,6 +123,8 @@ pub(crate) struct SpeedFit {
 struct Weighted<'a> {
     card: usize,
     timing: &'a AttemptTiming,
+    /// Its time as a multiple of that without validation answers, if its job still exists.
+    validation_factor: Option<f64>,
     /// Weight by its age.
     weight: f64,
     /// The same for its time, which says less if it is short.
@@ -123,11 +132,14 @@ struct Weighted<'a> {
 }
 
 impl SpeedFit {
-    fn of(stored: &CardTimings) -> Self {
+    fn of(stored: &CardTimings, validation_of: ValidationOf<'_>) -> Self {
         let cards = recent_cards(stored);
         let each = FITTED_MAX / cards.len().max(1);
-        let mut all: Vec<Weighted<'_>> =
-            cards.iter().enumerate().flat_map(|(at, it)| weighted(at, it.1).take(each)).collect();
+        let mut all: Vec<Weighted<'_>> = cards
+            .iter()
+            .enumerate()
+            .flat_map(|(at, it)| weighted(at, it.1, validation_of).take(each))
+            .collect();
         discount_short(&mut all);
         let mut fit = Self::default();
         fit.add_cards(&cards, compare(cards.len(), &all));
@@ -141,7 +153,8 @@ impl SpeedFit {
         let is_plain = |key: WorkKey| key.images.is_none() && key.text.online.is_none();
         let mut plain: Vec<_> = all.iter().copied().filter(|it| is_plain(it.timing.key)).collect();
         keep_comparable(&mut plain, &speeds);
-        let rows: Vec<_> = plain.iter().map(|it| (it.timing, it.time_weight)).collect();
+        let rows: Vec<_> =
+            plain.iter().map(|it| (it.timing, it.steps_ms(), it.time_weight)).collect();
         fit.text_rows = RowLength::of(&rows);
         fit.any_text = FittedCost::of(plain, &speeds).map(|it| FittedCost {
             spread: SPREAD_ASSUMED,
@@ -208,6 +221,7 @@ impl SpeedFit {
         let earlier = |(family, fitted): (&GpuFamily, &FittedSpeed)| {
             Some(FittedCost {
                 unit_ms: finished.of_job(*family, key.job_key())?.unit_ms() * fitted.speed,
+                lacks_validation: false,
                 start_ms: 0,
                 spread: SPREAD_ASSUMED,
                 margin: MARGIN_SIMILAR,
@@ -271,6 +285,7 @@ impl FittedCost {
         starts.sort_unstable();
         Some(Self {
             unit_ms: ln_cost.exp(),
+            lacks_validation: timings.iter().any(|it| it.validation_factor.is_some()),
             // The lower quartile leaves out the starts that fetched the base.
             start_ms: starts[(starts.len() - 1) / 4],
             spread,
@@ -282,10 +297,15 @@ impl FittedCost {
 }
 
 impl Weighted<'_> {
+    /// Returns the time without the share of validation answers.
+    fn steps_ms(&self) -> f64 {
+        self.timing.run_ms as f64 / self.validation_factor.unwrap_or(1.0)
+    }
+
     /// Returns the logarithm of the milliseconds for a unit of work. Jobs on one card take turns.
     fn ln_unit_ms(&self) -> f64 {
         let timing = self.timing;
-        (timing.run_ms as f64 / timing.units / (f64::from(timing.others) + 1.0)).ln()
+        (self.steps_ms() / timing.units / (f64::from(timing.others) + 1.0)).ln()
     }
 
     fn lap(&self, ln_time: f64, weight: f64) -> Lap {
@@ -306,11 +326,17 @@ fn recent_cards(stored: &CardTimings) -> Vec<(u64, &TimedCard)> {
 }
 
 /// Returns the timings of a card. Each newer one, and each day before the newest, halves the weight.
-fn weighted(card: usize, timed: &TimedCard) -> impl Iterator<Item = Weighted<'_>> {
+fn weighted<'a>(
+    card: usize,
+    timed: &'a TimedCard,
+    validation_of: ValidationOf<'_>,
+) -> impl Iterator<Item = Weighted<'a>> {
     timed.latest.iter().enumerate().map(move |(newer, timing)| {
         let days = (timed.latest[0].at_ms.abs_diff(timing.at_ms) / DAY_MS).min(16);
         let weight = 0.5_f64.powi(newer as i32 + days as i32);
-        Weighted { card, timing, weight, time_weight: weight }
+        let validation_factor =
+            validation_of(timing.attempt.0).map(|it| it.factor(timed.family.device));
+        Weighted { card, timing, validation_factor, weight, time_weight: weight }
     })
 }
 

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::estimate_key::EstimateKey;
 use super::job_key::{ImageKey, JobKey};
+use super::validation::ValidationWork;
 
 /// Work of a job, without the number of its steps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -18,6 +19,8 @@ pub(crate) struct WorkKind {
     pub(crate) base: Option<BlobHash>,
     /// Size of all files of the base model.
     pub(crate) base_bytes: u64,
+    /// Answers of its evaluations. They are no part of its units.
+    pub(crate) validation: ValidationWork,
 }
 
 /// Key of jobs that take equally long for a row on one GPU, as the trials of most sweeps do.
@@ -32,6 +35,7 @@ pub(crate) struct WorkKey {
 }
 
 impl WorkKind {
+    /// Returns the work of the steps. That of validation depends on their number, so a job adds it.
     pub(crate) fn of(spec: &JobSpec) -> Self {
         let recipe = spec.recipe().filter(|recipe| !recipe.kind().is_scripted());
         let tokens = recipe.map_or(0, |it| {
@@ -44,6 +48,7 @@ impl WorkKind {
             step_size: tokens.saturating_mul(u128::from(spec.model.parameters())),
             base: spec.base(),
             base_bytes: base.map(|input| input.file.bytes.0).fold(0, u64::saturating_add),
+            validation: ValidationWork::default(),
         }
     }
 

@@ -162,6 +162,9 @@ pub struct State {
     /// Hours of the GPUs that are not always lent.
     #[serde(skip_serializing_if = "OrdMap::is_empty")]
     lent_hours: OrdMap<AgentName, LentHours>,
+    /// Whether `speeds` is the summary that a client got, and no average of whole jobs.
+    #[serde(skip)]
+    has_speed_summary: bool,
     /// Derived data, rebuilt when a snapshot is read.
     #[serde(skip)]
     index: Index,
@@ -301,6 +304,7 @@ impl From<Snapshot> for State {
             temporary_agents: temporary_agents.restored().into(),
             lent_hours,
             autoscalers: autoscalers.restored().into(),
+            has_speed_summary: false,
             index,
         }
         .with_indexed_groups()

@@ -4,17 +4,21 @@
 //!   time = start + fetch of a missing base + steps × cost of the work ÷ speed of the card + sharing
 //! ```
 //!
+//! A timing includes its job's validation answers. The fit takes their share out, and the cost of
+//! other work gets the share of its own.
+//!
 //! Without timings, as while a coordinator is older, the answers are those of version 0.5.0. The
 //! logs of the first releases need them to replay.
 
-use fleetune_shared::GpuFamily;
 use fleetune_shared::internal::HasKind;
+use fleetune_shared::{Device, GpuFamily};
 
 use super::agents::temporary::TemporaryLookups;
 use super::{Agent, Job, State};
 pub(crate) use crate::calibration::WorkKind;
 use crate::calibration::{
-    FittedCost, MARGIN_SIMILAR, SPREAD_ASSUMED, Speed, SpeedFit, ThroughputStats, fingerprint,
+    FittedCost, MARGIN_SIMILAR, SPREAD_ASSUMED, Speed, SpeedFit, ThroughputStats, ValidationWork,
+    fingerprint,
 };
 
 /// Factor by which placement overrates an untried card, so that it gets a job.
@@ -71,11 +75,11 @@ pub(crate) struct WorkCost<'a> {
 /// Expected duration of an attempt, in its parts.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct JobTime {
-    /// From the reservation to the first step, with a cached base.
+    /// From the reservation to the first step, with a cached base. It includes the base's answers.
     pub(crate) start_ms: u64,
     /// Download of the base.
     pub(crate) fetch_ms: u64,
-    /// The steps, alone on the card.
+    /// The steps with their evaluations, alone on the card.
     pub(crate) run_ms: u64,
     /// Turns of the card's other jobs, if they stay.
     pub(crate) sharing_ms: u64,
@@ -103,12 +107,14 @@ impl State {
     }
 
     pub(crate) fn speed_model(&self) -> SpeedModel<'_> {
-        SpeedModel { state: self, fit: self.timings.fit() }
+        let fit = self.timings.fit(&|job| Some(self.job(job)?.validation_work()));
+        SpeedModel { state: self, fit }
     }
 
     /// Gives a state without a log the [summary](SpeedModel::summary) of a fleet.
     pub(crate) fn set_speed_summary(&mut self, summary: ThroughputStats) {
         self.speeds = summary.into();
+        self.has_speed_summary = true;
     }
 
     /// Returns the expected duration of a job on an agent's GPU, from its last checkpoint on.
@@ -132,7 +138,23 @@ impl State {
 
 impl Job {
     pub(crate) fn work_kind(&self) -> WorkKind {
-        self.spec.common.work_kind()
+        let mut kind = self.spec.common.work_kind();
+        kind.validation = self.validation_work();
+        kind
+    }
+
+    fn validation_work(&self) -> ValidationWork {
+        let Some(answers) = self.spec.common.validation_answers() else {
+            return ValidationWork::default();
+        };
+        answers.work(self.spec.steps().or(self.steps_total), self.spec.epochs())
+    }
+
+    /// Returns the most work of its steps and its validation answers on a GPU, in 10⁶ parameters ×
+    /// tokens. `None` if the data decides its length.
+    pub(crate) fn work_max(&self) -> Option<u64> {
+        let of_steps = self.spec.common.spec.work_max()?;
+        Some((of_steps as f64 * self.validation_work().factor(Device::Cuda)) as u64)
     }
 
     /// Returns the steps from its checkpoint to its end or its next rung.
@@ -199,7 +221,8 @@ impl<'a> SpeedModel<'a> {
         self.card(agent).ms_at_most(work)
     }
 
-    /// Returns the speed of each kind of job on each GPU model. It names no agent, job or data.
+    /// Returns the speed of each kind of job on each GPU model, without validation answers. It names
+    /// no agent, job or data.
     pub(crate) fn summary(self) -> ThroughputStats {
         let mut summary = ThroughputStats::clone(&self.state.speeds);
         self.fit.summarize(&mut summary);
@@ -244,8 +267,22 @@ impl CardSpeed {
 }
 
 impl WorkCost<'_> {
-    /// Returns the milliseconds for a step, alone on a card; `None` if nothing comparable has run.
+    /// Returns the milliseconds for a step with its share of validation answers, alone on a card;
+    /// `None` if nothing comparable has run.
     pub(crate) fn step_ms(self, card: CardSpeed) -> Option<f64> {
+        Some(self.known_step_ms(card)? * self.added_validation(card).factor(card.family.device))
+    }
+
+    /// Returns the validation answers that [`Self::known_step_ms`] lacks. The averages of finished
+    /// jobs include theirs.
+    fn added_validation(self, card: CardSpeed) -> ValidationWork {
+        let is_summary = self.model.state.has_speed_summary;
+        let is_lacking = self.fitted_on(card).map_or(is_summary, |cost| cost.lacks_validation);
+        if is_lacking { self.kind.validation } else { ValidationWork::default() }
+    }
+
+    /// Returns the milliseconds for a step by the work that has run.
+    fn known_step_ms(self, card: CardSpeed) -> Option<f64> {
         let unit_ms = match self.fitted_on(card) {
             Some(cost) => cost.unit_ms / card.speed,
             None => self.finished(card)?.unit_ms(),
@@ -303,18 +340,29 @@ impl WorkCost<'_> {
         others: u32,
     ) -> Option<JobTime> {
         let evidence = self.evidence(card);
+        let (validation, device) = (self.added_validation(card), card.family.device);
+        // An attempt answers once more: before its first step, or at the pause that ends it.
+        let answers_ms = (self.known_step_ms(card)? * validation.evaluation_steps(device)) as u64;
         if self.fitted_on(card).is_none() {
             // The speed of finished jobs includes the other parts.
             let units = self.kind.units(steps);
-            let run_ms = match self.finished_on_model(card) {
+            let known_ms = match self.finished_on_model(card) {
                 Some(speed) => speed.duration_ms(units),
                 None => self.finished_on_card(card)?.whole_ms(units),
             };
-            return Some(JobTime { start_ms: 0, fetch_ms: 0, run_ms, sharing_ms: 0, evidence });
+            let run_ms = (known_ms as f64 * validation.factor(device)) as u64;
+            return Some(JobTime {
+                start_ms: answers_ms,
+                fetch_ms: 0,
+                run_ms,
+                sharing_ms: 0,
+                evidence,
+            });
         }
         let run_ms = (self.step_ms(card)? * steps as f64).round() as u64;
         Some(JobTime {
-            start_ms: self.start_ms(),
+            // A timed start may include such answers.
+            start_ms: self.start_ms().max(answers_ms),
             fetch_ms: if has_base { 0 } else { self.fetch_ms() },
             run_ms,
             sharing_ms: run_ms.saturating_mul(u64::from(others)),

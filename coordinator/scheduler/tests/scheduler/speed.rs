@@ -1,16 +1,18 @@
 //! The model of speed, fed by reports as the leader feeds it.
 
+use std::collections::BTreeMap;
+
 use fleetune_scheduler::calibration::EstimateKey;
-use fleetune_scheduler::internal::ends::{measured_speeds, with_live_steps};
+use fleetune_scheduler::internal::ends::{EpochRows, durations, measured_speeds, with_live_steps};
 use fleetune_scheduler::internal::speed::{LEVEL, relative_speed, with_step_timing, with_timing};
 use fleetune_scheduler::state::{Command, Report, State};
 use fleetune_shared::{
-    ArtifactKind, Attempt, BlobHash, ByteSize, Input, InputRole, JobId, JobSpec, Offer,
-    TrainSummary,
+    ArtifactKind, Attempt, BlobHash, ByteSize, Input, InputRole, JobId, JobSpec, Offer, StageSpec,
+    StageWork, TrainSummary,
 };
 use serde_json::json;
 
-use crate::scenario::{Fleet, GIB, artifact, asks, checkpoint_with, finished, name, offer};
+use crate::scenario::{Fleet, GIB, artifact, asks, checkpoint_with, finished, gpu, name, offer};
 
 const DAY_MS: u64 = 86_400_000;
 
@@ -382,4 +384,92 @@ fn a_report_for_older_members_stores_no_timing() {
     fleet.state.apply_entry(entry).reply.unwrap();
     assert!(json!(fleet.state).get("timings").is_none());
     assert_eq!(expected_ms(&mut fleet, "a", work("")), Some(100_000));
+}
+
+/// Steps of 1,000 tokens. A GPU takes 20 for a pass, and 200 for the forward pass of a row.
+const ROWS: &str = "max_length: 500\nper_device_train_batch_size: 2\n\
+                    gradient_accumulation_steps: 1\ndtype: bfloat16";
+/// Ten answers after steps 5 and 10.
+const ANSWERS: &str = "predict_with_generate: true\neval_max_new_tokens: 100\ntest_split_size: 10\n\
+                       eval_steps: 5";
+
+/// Returns work whose evaluations decode so many answers in a pass.
+fn answering(width: u64) -> JobSpec {
+    work(&format!("{ROWS}\n{ANSWERS}\nper_device_eval_batch_size: {width}"))
+}
+
+/// Returns a fleet whose GPU has run some work.
+fn after(spec: JobSpec, seconds: u64) -> Fleet {
+    let mut fleet = fleet(&[]);
+    fleet.join_with("a", gpu(24.0), &[]);
+    run(&mut fleet, "a", spec, seconds);
+    fleet
+}
+
+fn expected_seconds(fleet: &mut Fleet, spec: JobSpec) -> u64 {
+    (expected_ms(fleet, "a", spec).unwrap() + 500) / 1000
+}
+
+/// Returns the duration that `estimate` and dry runs give.
+fn planned_seconds(fleet: &Fleet, spec: JobSpec) -> u64 {
+    let work = StageWork::Job { spec: Box::new(spec) };
+    let stages = [StageSpec { name: String::new(), needs: Vec::new(), work }];
+    let agents = fleetune_scheduler::view::agents(&fleet.state, &fleet.liveness);
+    let speeds = measured_speeds(&fleet.state);
+    let found = durations(&agents, &speeds, &BTreeMap::new(), &stages, &EpochRows::default());
+    (found[0].forecast.end.unwrap().at_ms + 500) / 1000
+}
+
+#[test]
+fn validation_answers_are_added_to_the_steps_whichever_work_was_timed() {
+    // A step takes 10 s. Ten answers take as long as 22 steps one at a time, and as 12 in pairs.
+    for (timed, seconds) in [(work(ROWS), 100), (answering(1), 540), (answering(2), 340)] {
+        let mut fleet = after(timed, seconds);
+        // The base answers too.
+        for (spec, expected) in [(work(ROWS), 100), (answering(1), 760), (answering(2), 460)] {
+            assert_eq!(planned_seconds(&fleet, spec.clone()), expected, "after {seconds} s");
+            assert_eq!(expected_seconds(&mut fleet, spec), expected, "after {seconds} s");
+        }
+    }
+}
+
+#[test]
+fn a_duration_follows_the_number_and_length_of_answers_and_evaluations() {
+    let mut fleet = after(work(ROWS), 100);
+    for (from, to, seconds) in [
+        ("test_split_size: 10", "test_split_size: 20", 100 + 3 * 440),
+        ("eval_max_new_tokens: 100", "eval_max_new_tokens: 50", 100 + 3 * 120),
+        ("eval_steps: 5", "eval_steps: 3", 100 + 5 * 220),
+        ("eval_steps: 5", "eval_strategy: no", 100),
+        ("test_split_size: 10", "eval_dataset: e\nmax_eval_samples: 10", 100 + 3 * 220),
+    ] {
+        let keys = format!("{ROWS}\n{}\nper_device_eval_batch_size: 1", ANSWERS.replace(from, to));
+        assert_eq!(expected_seconds(&mut fleet, work(&keys)), seconds, "{to}");
+    }
+}
+
+#[test]
+fn without_a_batch_size_a_gpu_decodes_all_answers_together() {
+    let mut fleet = after(work(ROWS), 100);
+    assert_eq!(expected_seconds(&mut fleet, answering(8)), 100 + 3 * 60);
+    assert_eq!(expected_seconds(&mut fleet, work(&format!("{ROWS}\n{ANSWERS}"))), 100 + 3 * 40);
+}
+
+#[test]
+fn counted_steps_tell_the_evaluations_and_answers_of_epochs() {
+    let mut fleet = after(work(ROWS), 100);
+    let keys = "num_train_epochs: 2\ntest_split_size: 0.5\npredict_with_generate: true\n\
+                eval_max_new_tokens: 100\nper_device_eval_batch_size: 1";
+    // Its ten steps show ten training rows, and so ten others.
+    let job = begin(&mut fleet, "a", asks(1.0, &format!("{ROWS}\n{keys}")));
+    let ms = fleet.state.ms_expected(fleet.job(job), fleet.state.agent(&name("a")).unwrap());
+    assert_eq!((ms.unwrap() + 500) / 1000, 100 + 3 * 220);
+}
+
+#[test]
+fn the_answers_of_a_removed_job_do_not_count_twice() {
+    let mut fleet = after(answering(1), 540);
+    fleet.apply(Command::RemoveJobs { jobs: [JobId(1)].into() }).reply.unwrap();
+    fleet.state = serde_json::from_str(&serde_json::to_string(&fleet.state).unwrap()).unwrap();
+    assert_eq!(expected_seconds(&mut fleet, answering(1)), 540);
 }

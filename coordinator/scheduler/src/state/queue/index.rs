@@ -105,14 +105,14 @@ pub(crate) struct ResourceRequest {
 
 impl ResourceRequest {
     pub(crate) fn of(spec: &JobSpec) -> Self {
-        Self::new(spec, Addition::in_job(spec), HostNeed::of(spec))
+        Self::new(spec, Addition::in_job(spec), HostNeed::of(spec), spec.work_max())
     }
 
-    fn new(spec: &JobSpec, addition: Option<Addition>, host: HostNeed) -> Self {
+    fn new(spec: &JobSpec, addition: Option<Addition>, host: HostNeed, work: Option<u64>) -> Self {
         let is_server = spec.kind().serves();
         let offloads = spec.recipe().is_some_and(|recipe| recipe.offloads(Device::Cuda));
         let key = JobKey::of(spec);
-        let work = spec.work_max().filter(|_| key.is_some_and(JobKey::is_text));
+        let work = work.filter(|_| key.is_some_and(JobKey::is_text));
         Self {
             is_server,
             addition,
@@ -130,7 +130,8 @@ impl ResourceRequest {
 
     /// Returns the resource request of a job at its retry stage.
     pub(crate) fn for_job(job: &Job) -> Self {
-        let request = Self::new(&job.spec.common.spec, job.addition(), job.host_need());
+        let request =
+            Self::new(&job.spec.common.spec, job.addition(), job.host_need(), job.work_max());
         let mut request = Self { avoids: job.avoids.clone(), ..request };
         if !request.is_server && job.machine_failures as usize > RETRY_MS.len() {
             request.await_other_machine();

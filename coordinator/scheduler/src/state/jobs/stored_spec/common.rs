@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use fleetune_shared::JobSpec;
 use imbl::OrdMap;
 
-use crate::calibration::WorkKind;
+use crate::calibration::{ValidationAnswers, WorkKind};
 use crate::state::Addition;
 use crate::state::jobs::host_need::HostNeed;
 
@@ -19,6 +19,7 @@ pub(crate) struct Common {
     addition: OnceLock<Option<Addition>>,
     host: OnceLock<HostNeed>,
     work_kind: OnceLock<WorkKind>,
+    validation_answers: OnceLock<Option<ValidationAnswers>>,
 }
 
 impl Common {
@@ -32,6 +33,7 @@ impl Common {
             addition: OnceLock::new(),
             host: OnceLock::new(),
             work_kind: OnceLock::new(),
+            validation_answers: OnceLock::new(),
         })
     }
 
@@ -42,6 +44,10 @@ impl Common {
 
     pub(crate) fn work_kind(&self) -> WorkKind {
         *self.work_kind.get_or_init(|| WorkKind::of(&self.spec))
+    }
+
+    pub(crate) fn validation_answers(&self) -> Option<&ValidationAnswers> {
+        self.validation_answers.get_or_init(|| ValidationAnswers::of(&self.spec)).as_ref()
     }
 
     pub(crate) fn host(&self) -> HostNeed {

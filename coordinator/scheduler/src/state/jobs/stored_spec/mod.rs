@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 use fleetune_shared::internal::{HasKeys, HasKind, MainScore};
+use fleetune_shared::recipe::Duration;
 use fleetune_shared::{InputRole, JobRef, JobSpec, Recipe, Work};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -88,6 +89,12 @@ impl StoredSpec {
     #[must_use]
     pub fn to_recipe(&self) -> Option<Recipe> {
         self.common.spec.recipe().map(|common| self.recipe.join(common))
+    }
+
+    /// Returns the epochs of a training whose length they decide.
+    pub(crate) fn epochs(&self) -> Option<f64> {
+        let Duration::Epochs(common) = self.common.spec.recipe()?.duration else { return None };
+        Some(self.recipe.epochs().unwrap_or(common))
     }
 
     /// Returns the main score of a training.

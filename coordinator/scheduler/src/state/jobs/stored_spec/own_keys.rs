@@ -76,6 +76,12 @@ impl OwnKeys {
         own
     }
 
+    /// Returns `num_train_epochs`, if it was taken out.
+    pub(super) fn epochs(&self) -> Option<f64> {
+        let mut all = self.hyperparameters.iter();
+        all.find(|(key, _)| *key == Hyperparameter::num_train_epochs).map(|(_, value)| *value)
+    }
+
     /// Returns the recipe from which [`Self::take_from`] made `self` and `common`.
     pub(super) fn join(&self, common: &Recipe) -> Recipe {
         let mut file = common.keys().clone();
