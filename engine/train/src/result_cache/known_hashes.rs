@@ -16,7 +16,7 @@ pub struct KnownHashes(BTreeMap<PathBuf, BlobHash>);
 
 impl KnownHashes {
     /// Returns the hash of a file, which is read only if it is not listed.
-    pub(super) fn of_file(&self, path: &Path) -> Result<BlobHash> {
+    pub(crate) fn of_file(&self, path: &Path) -> Result<BlobHash> {
         self.0.get(path).copied().map_or_else(|| hash_of_file(path), Ok)
     }
 }

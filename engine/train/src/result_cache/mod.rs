@@ -25,18 +25,14 @@ use std::sync::Arc;
 
 use fleetune_compute::ops::Backend;
 use fleetune_data::internal::{touch_cached, trim_cache};
-use fleetune_model::Model;
-use fleetune_shared::recipe::Objective;
-use fleetune_shared::{Notice, TrainOrder};
+use fleetune_shared::Notice;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tempfile::NamedTempFile;
 
-pub(crate) use self::key::CacheKey;
-use self::key::RunKeys;
+pub(crate) use self::key::{CacheKey, RunKeys};
 pub use self::known_hashes::KnownHashes;
 use crate::Observer;
-use crate::setup::Setup;
 use crate::step_source::Metrics;
 
 const CHECKSUM_BYTES: usize = 16;
@@ -56,36 +52,9 @@ pub(crate) struct ResultCache {
 }
 
 impl ResultCache {
-    /// Opens the cache if the order has one, and the run has results to share.
-    pub(crate) fn open(
-        order: &TrainOrder,
-        setup: &Setup,
-        model: &Model,
-        known: &KnownHashes,
-        is_new: bool,
-        observer: &mut dyn Observer,
-    ) -> Option<Self> {
-        let has_metrics = setup.recipe.evaluation.on_start && setup.data.held_out_rows().is_some();
-        let has_results = matches!(setup.recipe.objective, Objective::Dpo(_) | Objective::Kto(_))
-            || is_new && (has_metrics || setup.tasks.is_some());
-        // Random weights have no fingerprint, and no files to hash.
-        let folder =
-            order.data.cache.clone().filter(|_| has_results && model.fingerprint.is_some())?;
-        match RunKeys::of(order, setup, model, known) {
-            Ok(keys) => Some(Self {
-                folder,
-                keys,
-                ops: Arc::clone(&setup.ops),
-                hits: Cell::new(0),
-                failure: OnceCell::new(),
-                is_reported: Cell::new(false),
-            }),
-            Err(error) => {
-                observer
-                    .notice(Notice::warning(format!("{error}; the run uses no cached results")));
-                None
-            }
-        }
+    pub(crate) fn new(folder: PathBuf, keys: RunKeys, ops: Arc<dyn Backend>) -> Self {
+        let (hits, failure, is_reported) = Default::default();
+        Self { folder, keys, ops, hits, failure, is_reported }
     }
 
     /// Returns the entry for the references of a `pass` over the data set with the hash `data`.
@@ -291,14 +260,8 @@ mod tests {
     #[test]
     fn only_the_same_pass_finds_its_references() {
         let folder = tempfile::tempdir().unwrap();
-        let cache = ResultCache {
-            folder: folder.path().into(),
-            keys: RunKeys { passes: [1; 32], answers: [3; 32] },
-            ops: Arc::new(F32Cpu),
-            hits: Cell::new(0),
-            failure: OnceCell::new(),
-            is_reported: Cell::new(false),
-        };
+        let keys = RunKeys { passes: [1; 32], answers: [3; 32] };
+        let cache = ResultCache::new(folder.path().into(), keys, Arc::new(F32Cpu));
         let entry = |pass: u8| {
             let mut key = CacheKey::default();
             key.add(pass);

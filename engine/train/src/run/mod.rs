@@ -1,5 +1,6 @@
 //! Training loop over optimizer steps.
 
+mod cached_results;
 mod checkpoints;
 mod finish;
 mod open;

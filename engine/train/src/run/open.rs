@@ -7,6 +7,7 @@ use fleetune_model::Model;
 use fleetune_shared::recipe::LoopSettings;
 use fleetune_shared::{TrainOrder, TrainerEvent};
 
+use super::cached_results;
 use super::checkpoints::OPTIMIZER;
 use super::progress::Run;
 use super::start::Start;
@@ -19,7 +20,7 @@ use crate::kept_answers::KeptAnswers;
 use crate::metrics::{METRICS, StepLog};
 use crate::pause::pause_step;
 use crate::prompt_sharing::{self, PromptSharing};
-use crate::result_cache::{KnownHashes, ResultCache};
+use crate::result_cache::KnownHashes;
 use crate::rollout::Rollouts;
 use crate::setup::{Setup, TrainingData};
 use crate::step_source::StepSource;
@@ -48,7 +49,7 @@ pub(super) fn open<'a>(
     let initial = samples.then(|| InitialWeights::keep(&mut model, &order.out)).transpose()?;
     let checks_gpu = trial_pass::checks_gpu(&model);
     let cache =
-        ResultCache::open(order, setup, &model, known, folder.is_none(), observer).map(Rc::new);
+        cached_results::open(order, setup, &model, known, folder.is_none(), observer).map(Rc::new);
     let mut source: Box<dyn StepSource> = match &setup.data {
         TrainingData::Rows(rows) => {
             inputs.shared_prompts = prompt_sharing::record(folder, setup, &model, order.device)?;

@@ -1,0 +1,102 @@
+//! The cached results that a run may take, by all that determines its forward pass before the first step.
+
+use std::fs::{self, File};
+use std::io::{self, BufRead, BufReader};
+use std::path::Path;
+use std::sync::Arc;
+
+use fleetune_compute::internal::{describe_isa_limit, visible_gpus};
+use fleetune_model::{Model, Role};
+use fleetune_shared::internal::vision::HasVision;
+use fleetune_shared::phase::Phase;
+use fleetune_shared::recipe::{LoraInit, Method, Objective};
+use fleetune_shared::{AdapterConfig, Notice, TrainOrder};
+
+use crate::checkpoint::hash_of_adapter;
+use crate::result_cache::{CacheKey, KnownHashes, ResultCache, RunKeys};
+use crate::setup::Setup;
+use crate::{EngineError, Observer, Result};
+
+/// Opens the cache if the order has one, and the run has results to share.
+pub(super) fn open(
+    order: &TrainOrder,
+    setup: &Setup,
+    model: &Model,
+    known: &KnownHashes,
+    is_new: bool,
+    observer: &mut dyn Observer,
+) -> Option<ResultCache> {
+    let has_metrics = setup.recipe.evaluation.on_start && setup.data.held_out_rows().is_some();
+    let has_results = matches!(setup.recipe.objective, Objective::Dpo(_) | Objective::Kto(_))
+        || is_new && (has_metrics || setup.tasks.is_some());
+    // Random weights have no fingerprint, and no files to hash.
+    let folder = order.data.cache.clone().filter(|_| has_results && model.fingerprint.is_some())?;
+    match keys(order, setup, model, known) {
+        Ok(keys) => Some(ResultCache::new(folder, keys, Arc::clone(&setup.ops))),
+        Err(error) => {
+            observer.notice(Notice::warning(format!("{error}; the run uses no cached results")));
+            None
+        }
+    }
+}
+
+/// Hashes the program, the devices and the initial model of a run. Reads the model's files that `known` lacks.
+fn keys(order: &TrainOrder, setup: &Setup, model: &Model, known: &KnownHashes) -> Result<RunKeys> {
+    let _phase = Phase::begin("identifying the base model", 0);
+    let (mut key, recipe) = (CacheKey::default(), &setup.recipe);
+    let (program, cpu) = (Path::new("/proc/self/exe"), Path::new("/proc/cpuinfo"));
+    let build = fs::metadata(program).and_then(|it| Ok((it.len(), it.modified()?)));
+    key.add((env!("CARGO_PKG_VERSION"), build.map_err(|e| EngineError::io(program, e))?));
+    key.add((processor(cpu).map_err(|e| EngineError::io(cpu, e))?, describe_isa_limit()?));
+    // A run uses the first GPU. Its UUID keeps an undetected fault from reaching other cards.
+    if !setup.ops.device().is_cpu() {
+        key.add(visible_gpus()?.into_iter().flatten().next().map(|gpu| gpu.uuid));
+    }
+
+    // The model's fingerprint would not do: it covers only three blocks.
+    for file in fleetune_model::files_of(&order.model)? {
+        key.add(known.of_file(&file)?);
+    }
+    key.add(order.init_adapter.as_deref().map(hash_of_adapter).transpose()?);
+    key.add((recipe.quantization, recipe.vision(), order.device, setup.ops.device_name()));
+    let of_files = key.hash();
+
+    let unnamed = |config| AdapterConfig { base_model_name_or_path: None, ..config };
+    key.add(setup.adapter.clone().map(unnamed));
+    key.add((&recipe.method, recipe.seed));
+    key.add(Vec::from_iter(model.trainables().map(|it| &it.name)));
+    let answers = if method_changes_nothing(order, setup, model) { of_files } else { key.hash() };
+
+    let offloads = setup.sized.offloads_embedding(model.spec(), order.device);
+    key.add((offloads, setup.plan.host_embedding.0));
+
+    // Each entry names its pass. These only keep runs from overwriting each other's entries.
+    key.add((recipe.batching, recipe.data.sampling, recipe.evaluation.micro_batch));
+    Ok(RunKeys { passes: key.hash(), answers })
+}
+
+/// Returns whether the initial model computes what its files do, whatever the rank and the seed. A new LoRA
+/// pair adds zeros, whereas DoRA's magnitudes and trained copies of tensors round differently.
+fn method_changes_nothing(order: &TrainOrder, setup: &Setup, model: &Model) -> bool {
+    let Method::Lora(lora) = &setup.recipe.method else { return false };
+    let has_only_pairs = model
+        .trainables()
+        .all(|it| matches!(it.role, Role::LoraA | Role::LoraB | Role::LoraEmbedding));
+    let begins_at_zero = matches!(lora.init, LoraInit::Default | LoraInit::Gaussian);
+    has_only_pairs && (begins_at_zero || order.init_adapter.is_some())
+}
+
+/// Returns the model and the instruction sets of the first processor. Machines may share a home folder.
+fn processor(cpuinfo: &Path) -> io::Result<Vec<String>> {
+    let mut found = Vec::new();
+    for line in BufReader::new(File::open(cpuinfo)?).lines() {
+        let line = line?;
+        if line.is_empty() {
+            break;
+        }
+        if ["model", "flags", "CPU part", "Features"].iter().any(|name| line.starts_with(*name)) {
+            found.push(line);
+        }
+    }
+    Ok(found)
+}
