@@ -21,6 +21,8 @@ pub(crate) fn tokens(
 ) -> Option<usize> {
     let (recipe, spec) = (&setup.sized, model.spec());
     let may_grow = inputs.fills_passes && inputs.shared_prompts.is_some_and(|record| record.grows);
+    // On a smaller GPU, a resumed run had better round differently than run out of memory.
+    let may_grow = may_grow && setup.holds_estimate(spec, device);
     // The CPU splits every micro-batch whose loss and optimizer allow other passes.
     let may_regroup =
         sub_batch_tokens(recipe, Device::Cpu).is_some() && !setup.has_terms_per_pass(spec);

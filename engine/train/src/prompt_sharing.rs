@@ -48,10 +48,7 @@ pub(crate) fn record(
     if let Some(folder) = checkpoint {
         return Ok(Inputs::read(folder)?.shared_prompts);
     }
-    // With short rows a run can fit although its estimate does not.
-    let estimate = || setup.plan.estimate(model.spec(), &setup.sized, device).total();
-    let grows = setup.memory.is_none_or(|memory| estimate() <= memory);
-    Ok(Some(SharedPrompts { grows, tokens: 0 }))
+    Ok(Some(SharedPrompts { grows: setup.holds_estimate(model.spec(), device), tokens: 0 }))
 }
 
 /// Returns the shared and the computed tokens of a step's passes, by their names.

@@ -124,9 +124,9 @@ pub fn useful_bytes(spec: &JobSpec, device: Device) -> Option<ByteSize> {
     let needed = spec.vram_bytes_needed(device)?;
     match &spec.work {
         Work::Train { recipe } if recipe.gradient_checkpointing == CheckpointingLevel::Auto => {
-            let (model, tokens) = (&spec.model, recipe.data.max_length);
+            let model = &spec.model;
             let training = estimate_with_plan(model, recipe, device, &MemoryPlan::default());
-            let decoder = TaskDecoder::of(model, recipe, device, usize::MAX, tokens);
+            let decoder = TaskDecoder::largest(model, recipe, device);
             let answering = decoder.map(|decoder| decoder.useful()).unwrap_or_default();
             Some(training.total().max(answering).max(needed))
         }

@@ -4,6 +4,7 @@
 //! never needs that to fit: its estimate counts [`DecodeLimits::for_tasks`].
 
 use fleetune_shared::internal::HasKeys;
+use fleetune_shared::recipe::HeldOut;
 use fleetune_shared::{ByteSize, DecodeLimits, Device, ModelSpec, Recipe};
 
 use crate::decoder_sizes::{DecoderSizes, SEQUENCES_MAX, filling_pass, whole_cache};
@@ -55,6 +56,18 @@ impl<'a> TaskDecoder<'a> {
         }
         let least = DecodeLimits { cache_tokens: usual.context_tokens, sequences: 1, ..estimated };
         Some(Self { model, recipe, sizes: DecoderSizes { least, usual, most } })
+    }
+
+    /// Describes the decoder for the most answers that a recipe can have, whatever its data.
+    #[must_use]
+    pub fn largest(model: &'a ModelSpec, recipe: &'a Recipe, device: Device) -> Option<Self> {
+        let has_file = recipe.evaluation.tasks.as_ref()?.file().is_some();
+        let answers = match recipe.data.held_out {
+            _ if has_file => usize::MAX,
+            HeldOut::Rows(rows) => rows as usize,
+            _ => recipe.data.held_out_rows_max.unwrap_or(usize::MAX),
+        };
+        Self::of(model, recipe, device, answers, recipe.data.max_length)
     }
 
     /// Returns the limits for a run that may use `memory`.

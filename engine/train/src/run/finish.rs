@@ -95,8 +95,10 @@ impl Run<'_> {
         let mut measured_batch = (source.largest_batch())
             .and_then(|largest| largest.measured_batch(spec, recipe, order.device, plan));
         if let Some(ran) = &mut measured_batch {
-            ran.estimate = setup.with_tasks(setup.plan.on_device(ran.estimate));
+            ran.estimate = setup.plan.on_device(ran.estimate);
         }
+        // If the decoder of the tasks makes the peak, that tells nothing about a batch of training.
+        measured_batch.take_if(|ran| setup.answering_beyond(ran.estimate).is_some());
         TrainSummary {
             seconds_waited_for_data: source.waited().as_secs_f64(),
             measured_batch,

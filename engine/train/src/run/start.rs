@@ -78,9 +78,13 @@ impl Start {
         }
         let mut inputs = Inputs::of(order, model.fingerprint.clone())?;
         inputs.pass_rows = setup.plan.pass_rows;
-        inputs.fills_passes =
-            self.earlier_inputs()?.map_or(order.device == Device::Cuda, |then| then.fills_passes);
+        inputs.fills_passes = order.device == Device::Cuda;
         inputs.task_decoder = setup.tasks.as_ref().and_then(|tasks| tasks.limits_by_memory());
+        // The records outlast an attempt on the CPU, which uses neither.
+        if let Some(then) = self.earlier_inputs()? {
+            inputs.fills_passes = then.fills_passes;
+            inputs.task_decoder = inputs.task_decoder.or(then.task_decoder);
+        }
         let Some((folder, earlier)) = &self.resume else { return Ok((new, inputs)) };
         new.check_resumes(earlier, folder, Some(model.spec()))?;
         inputs.check_resumes(order, (folder, &earlier.recipe), |then| {

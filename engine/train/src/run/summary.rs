@@ -42,6 +42,7 @@ pub(crate) fn summary(
 ) -> TrainSummary {
     let recipe = &setup.sized;
     let (State { totals, best_metric, .. }, stats) = (state, setup.data.stats());
+    let planned = setup.plan.estimate(model.spec(), recipe, order.device);
     TrainSummary {
         device: setup.ops.device_name().to_owned(),
         steps: state.step,
@@ -56,7 +57,7 @@ pub(crate) fn summary(
         seconds: timing.seconds,
         tokens_per_second: timing.tokens as f64 / timing.seconds.max(1e-9),
         seconds_to_first_step: timing.seconds_to_first_step.unwrap_or_default(),
-        estimate: Some(setup.with_tasks(setup.plan.estimate(model.spec(), recipe, order.device))),
+        estimate: Some(setup.answering_beyond(planned).unwrap_or(planned)),
         memory_bytes_peak: memory::peak(),
         peak_source: PeakSource::Trainer,
         rewards: totals.rewards,

@@ -176,11 +176,15 @@ impl Setup {
         has_terms_per_pass(spec, &self.sized, drops)
     }
 
-    /// Returns the larger of an estimate of the run and that of the decoder of its tasks, which can be
-    /// larger than estimates assume.
-    pub(super) fn with_tasks(&self, estimate: Estimate) -> Estimate {
+    /// Returns whether the run's memory holds its estimate. With short rows it can fit without that.
+    pub(super) fn holds_estimate(&self, spec: &ModelSpec, device: Device) -> bool {
+        self.memory.is_none_or(|it| self.plan.estimate(spec, &self.sized, device).total() <= it)
+    }
+
+    /// Returns the estimate while the run answers its tasks, if their decoder has grown beyond `estimate`.
+    pub(super) fn answering_beyond(&self, estimate: Estimate) -> Option<Estimate> {
         let answering = self.tasks.as_ref().and_then(|tasks| tasks.grown);
-        answering.filter(|it| it.total() > estimate.total()).unwrap_or(estimate)
+        answering.filter(|it| it.total() > estimate.total())
     }
 
     /// Creates the recipe's optimizer for `trainables`.

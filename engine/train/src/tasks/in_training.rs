@@ -279,6 +279,7 @@ impl TrainingTasks {
             observer.event(TrainerEvent::Log { message });
         }
         let is_larger = limits.cache_tokens > self.limits.cache_tokens
+            || limits.batch_tokens > self.limits.batch_tokens
             || limits.sequences > self.limits.sequences;
         let grown = is_larger.then_some(estimate);
         Self { limits, follows_memory: open.is_some(), grown, ..self }

@@ -58,17 +58,23 @@ fn a_resumed_run_keeps_the_passes_that_it_began_with() {
     behind_stand_in(&[], || {
         let whole = short_rows(&json!({}));
         whole.steps();
-        for (first, expected) in [(Device::Cuda, FILLED), (Device::Cpu, SINGLE)] {
+        for (first, budget, expected) in [
+            (Device::Cuda, None, FILLED),
+            (Device::Cpu, None, SINGLE),
+            // The estimate no longer fits.
+            (Device::Cuda, Some(ByteSize(1)), SINGLE),
+        ] {
             let mut scenario = short_rows(&json!({}));
             (scenario.order.device, scenario.order.pause_at) = (first, Some(0.5));
             assert_eq!(scenario.steps().len(), 1);
             (scenario.order.device, scenario.order.pause_at) = (Device::Cuda, None);
+            scenario.order.memory_bytes_budget = budget;
             scenario.order.resume_from = Some(scenario.order.out.clone());
             let (summary, watch) = scenario.run();
             assert_eq!(summary.unwrap().steps, 2);
             assert!(watch.logged(expected), "{first:?}: {:?}", watch.events);
             let adapter = "adapter_model.safetensors";
-            assert!(first == Device::Cpu || scenario.bytes(adapter) == whole.bytes(adapter));
+            assert!(expected == SINGLE || scenario.bytes(adapter) == whole.bytes(adapter));
         }
     });
 }

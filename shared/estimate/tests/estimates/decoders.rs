@@ -139,10 +139,10 @@ fn the_tasks_of_8b_fill_an_rtx_3080_unless_the_recipe_has_a_size() {
     let recipe = |keys: &str| {
         let common = "model_name_or_path: m\ndataset_name: d\nr: 16\nload_in_4bit: true\n\
             bnb_4bit_use_double_quant: true\ndtype: bfloat16\nmax_length: 1024\n\
-            per_device_train_batch_size: 1\ntest_split_size: 100\npredict_with_generate: true";
+            per_device_train_batch_size: 1\npredict_with_generate: true";
         Recipe::read(&format!("{common}\n{keys}")).unwrap()
     };
-    let open = recipe("");
+    let open = recipe("test_split_size: 100");
     let decoder = TaskDecoder::of(&model, &open, Device::Cuda, 100, 1000).unwrap();
     let need = |it| RunDecoders::new(&model, &open, Device::Cuda, None).estimate(&it).total();
     let limits = decoder.limits(memory, None);
@@ -153,7 +153,11 @@ fn the_tasks_of_8b_fill_an_rtx_3080_unless_the_recipe_has_a_size() {
     let least = estimate_training(&model, &open, Device::Cuda).total();
     assert!(need(decoder.limits(least, Some(limits))) <= least);
 
-    let given = recipe("per_device_eval_batch_size: 8");
+    let few = recipe("test_split_size: 10");
+    let largest = TaskDecoder::largest(&model, &few, Device::Cuda).unwrap();
+    assert_eq!(sizes(largest.limits(ByteSize(80 * GIB), None)), [10 * 1040, 512, 10]);
+
+    let given = recipe("test_split_size: 100\nper_device_eval_batch_size: 8");
     assert!(TaskDecoder::of(&model, &given, Device::Cuda, 100, 1000).is_none());
     assert!(TaskDecoder::of(&model, &open, Device::Cpu, 100, 1000).is_none());
 }
