@@ -272,6 +272,10 @@ fn keep_comparable(
 impl FittedCost {
     /// Returns the cost by the [comparable](keep_comparable) timings.
     fn of(mut timings: Vec<Weighted<'_>>, speeds: &[FittedSpeed]) -> Option<Self> {
+        // The timing of a removed job includes its validation answers, which the others are rid of.
+        if timings.iter().any(|it| it.validation_factor.is_some_and(|factor| factor > 1.0)) {
+            timings.retain(|it| it.validation_factor.is_some());
+        }
         let (is_shared, group) = keep_comparable(&mut timings, speeds)?;
         let cost = |it: &Weighted<'_>| it.ln_unit_ms() + speeds[it.card].speed.ln();
         let ln_cost = mean(timings.iter().map(|it| (cost(it), it.time_weight)))?;

@@ -473,3 +473,12 @@ fn the_answers_of_a_removed_job_do_not_count_twice() {
     fleet.state = serde_json::from_str(&serde_json::to_string(&fleet.state).unwrap()).unwrap();
     assert_eq!(expected_seconds(&mut fleet, answering(1)), 540);
 }
+
+#[test]
+fn a_removed_job_does_not_lengthen_the_steps_of_one_that_is_left() {
+    let mut fleet = after(answering(1), 540);
+    run(&mut fleet, "a", answering(1), 540);
+    fleet.apply(Command::RemoveJobs { jobs: [JobId(1)].into() }).reply.unwrap();
+    fleet.state = serde_json::from_str(&serde_json::to_string(&fleet.state).unwrap()).unwrap();
+    assert_eq!(expected_seconds(&mut fleet, answering(1)), 760);
+}
