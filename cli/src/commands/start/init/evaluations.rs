@@ -17,6 +17,8 @@ const ENOUGH: u64 = 10;
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Validation {
     pub(super) rows: u64,
+    /// Rows that get an answer, if the recipe generates any: those above, or those of `eval_tasks`.
+    pub(super) tasks: u64,
     /// Mean tokens of a row. Training rows have as many.
     pub(super) row_tokens: f64,
     /// Mean tokens of its answer.
@@ -32,9 +34,8 @@ impl Validation {
         };
         // The last passes wait for the longest answer.
         let passes =
-            self.rows as f64 * self.answer_tokens / ANSWERS_PER_PASS + tasks.max_new_tokens as f64;
-        // The loss and the answers each compute all tokens.
-        evaluation_cost(device, 2.0 * tokens, passes)
+            self.tasks as f64 * self.answer_tokens / ANSWERS_PER_PASS + tasks.max_new_tokens as f64;
+        evaluation_cost(device, tokens + self.tasks as f64 * self.row_tokens, passes)
     }
 
     /// Returns the steps between two evaluations of a run of `recipe` that has `steps` steps.
@@ -63,7 +64,7 @@ mod tests {
     fn interval(rows: u64, keys: &str, steps: u64) -> u64 {
         let start = "model_name_or_path: m\ndataset_name: d\ntest_split_size: 1";
         let text = format!("{start}\nper_device_train_batch_size: 15\n{keys}");
-        let validation = Validation { rows, row_tokens: 200.0, answer_tokens: 140.0 };
+        let validation = Validation { rows, tasks: rows, row_tokens: 200.0, answer_tokens: 140.0 };
         validation.interval(&Recipe::read(&text).unwrap(), Device::Cuda, steps)
     }
 

@@ -276,6 +276,14 @@ pub(super) fn describe(
     let for_texts = max_length(&lengths, is_measured.then_some(longest), reserve);
     let for_rows = for_texts.max(length_for(images)).min(limit);
     let max_length = tasks::fitting_length(disk, for_rows, limit)?;
+    let validation_rows = validation_rows.min(validation_max);
+    let task_rows = match &planned.data.tasks {
+        Some(file) => {
+            let mut reader = FileOptions::of(recipe.keys()).reader()?;
+            survey(&mut reader, std::slice::from_ref(file), COUNTED_MAX, output)?.rows
+        }
+        None => validation_rows,
+    };
     Ok(ControlFlow::Continue(Rows {
         trained,
         is_counted: count < COUNTED_MAX,
@@ -289,7 +297,8 @@ pub(super) fn describe(
         has_longer_tasks: max_length > for_rows,
         classes: label.map(|it| it.counts.len()),
         validation: Validation {
-            rows: validation_rows.min(validation_max),
+            rows: validation_rows,
+            tasks: task_rows,
             row_tokens: stats.tokens as f64 / stats.rows.max(1) as f64,
             answer_tokens: stats.supervised as f64 / stats.rows.max(1) as f64,
         },

@@ -49,7 +49,12 @@ fn written_for(
         max_length: tokens,
         has_longer_tasks: false,
         classes: None,
-        validation: Validation { rows: 10, row_tokens: tokens as f64, answer_tokens: 8.0 },
+        validation: Validation {
+            rows: 10,
+            tasks: 10,
+            row_tokens: tokens as f64,
+            answer_tokens: 8.0,
+        },
         columns: Vec::new(),
         first: Vec::new(),
         images: None,
