@@ -63,8 +63,10 @@ impl BaseStorage {
         let output = context.output;
         let mut storage =
             Self { model: model.into(), device, current: None, fallback: None, fleet_form, output };
-        let needs_training = matches!(flag, None | Some(StorageArg::AsTrained));
-        let trained = if needs_training { first_quantized(context, &run.results)? } else { None };
+        let trained = match flag {
+            None | Some(StorageArg::AsTrained) => first_quantized(context, run)?,
+            Some(_) => None,
+        };
         if flag == Some(StorageArg::AsTrained) && trained.is_none() {
             output.note("no training is known to have quantised the base, so it stays as stored");
         }
@@ -162,18 +164,16 @@ impl BaseStorage {
 /// Returns the storage of the first training that quantised its base, and the name of its result.
 fn first_quantized(
     context: &Context,
-    results: &[PathBuf],
+    run: &LocalRun<'_>,
 ) -> Result<Option<(Quantization, String)>, Failure> {
-    for name in results {
+    for name in &run.results {
         match storage_of_training(context, name) {
             Ok(Some(how)) => return Ok(Some((how, name.display().to_string()))),
             Ok(None) => {}
-            // The weights are usable without their recipe.
-            Err(Failure::Error(why)) => context.output.note(&sanitize_line(&format!(
-                "{}: its quantisation is unknown: {}",
-                name.display(),
-                why.message
-            ))),
+            // The weights are usable without their recipe, unless the user asks for its storage.
+            Err(Failure::Error(why)) if run.flag.is_none() => context.output.note(&sanitize_line(
+                &format!("{}: its quantisation is unknown: {}", name.display(), why.message),
+            )),
             Err(other) => return Err(other),
         }
     }

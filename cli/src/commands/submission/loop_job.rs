@@ -93,6 +93,7 @@ pub(crate) async fn submit_loop(
             if !with_optimizer {
                 changes = changes.then(script_key("init_adapter", json!(path))?);
             }
+            submitter.resumes = with_optimizer;
             let (spec, _) =
                 submitter.derived(context, &job, &recipe_of(&job)?, &changes, args).await?;
             if with_optimizer {

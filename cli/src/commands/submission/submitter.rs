@@ -58,6 +58,8 @@ pub(crate) struct Submitter {
     pub(crate) uploads: Uploads,
     /// Tags and note that each job has from an earlier one; empty for new work.
     pub(crate) inherited: Vec<Annotation>,
+    /// Whether a [derived](Self::derived) run resumes a checkpoint, and so has its storage of the base.
+    pub(crate) resumes: bool,
     args: SendArgs,
     output: Output,
     pub(crate) checker: Checker,
@@ -82,6 +84,7 @@ impl Submitter {
         Self {
             uploads: Uploads::default(),
             inherited: Vec::new(),
+            resumes: false,
             args: args.clone(),
             output: *output,
             checker,
@@ -177,7 +180,9 @@ impl Submitter {
         let mut disk = RecipeOnDisk::in_memory(args.changed(earlier, changes, &self.output)?);
         disk.keep_inputs(job, earlier, changes, &self.output)?;
         Box::pin(disk.fetch(context, ModelFiles::ListedWeights)).await?;
-        Box::pin(fit_storage_to_fleet(context, &mut disk, false)).await?;
+        if !self.resumes {
+            Box::pin(fit_storage_to_fleet(context, &mut disk, false)).await?;
+        }
         self.earlier.push(job.id);
         let run = ResolvedRecipe::new(&disk, disk.recipe()?)?;
         let (mut sweep_keys, written) = (job.sweep_keys.clone(), keys_of(&disk.file));

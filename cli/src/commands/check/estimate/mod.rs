@@ -259,7 +259,7 @@ impl Estimate {
         if fallback.is_none() || matches!(sizer, Sizer::Torch { .. }) {
             return Ok(());
         }
-        let recipe = sizer.prepare(self.recipe_of(disk, sizer)?)?;
+        let (recipe, _) = self.prepared(disk, sizer)?;
         let fits = |recipe: &Recipe| {
             let need = sizer.size(recipe);
             gpus.iter().any(|gpu| Headroom::of(&need, gpu) != Headroom::No)

@@ -51,6 +51,7 @@ impl Resume {
             let job = client.views().job(id).await?;
             refuse_stopping(&JobLine::from(&job))?;
             let (mut submitter, mut spec) = (Submitter::new(send, output), None);
+            submitter.resumes = true;
             if is_changed {
                 let changed = submitter.repeated(context, &job, &changes, &self.args).await?;
                 spec = Some(JobSpec { user: job.user.clone(), ..changed });
