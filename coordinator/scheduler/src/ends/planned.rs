@@ -39,7 +39,8 @@ pub fn durations(
     stages: &[StageSpec],
     rows: &EpochRows,
 ) -> Vec<GpuDuration> {
-    let state = idle_fleet(agents);
+    let mut state = idle_fleet(agents);
+    state.set_speed_summary(speeds.clone());
     let stages: Vec<StageSpec> = stages.iter().map(|stage| with_defaults(&state, stage)).collect();
     let mut kinds: BTreeMap<_, Vec<&Agent>> = BTreeMap::new();
     let all: Vec<&Agent> = state.agents().collect();

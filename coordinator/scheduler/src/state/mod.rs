@@ -162,9 +162,10 @@ pub struct State {
     /// Hours of the GPUs that are not always lent.
     #[serde(skip_serializing_if = "OrdMap::is_empty")]
     lent_hours: OrdMap<AgentName, LentHours>,
-    /// Whether `speeds` is the summary that a client got, and no average of whole jobs.
+    /// Whether a client has built it from views, without a log. `speeds` is then the summary that it got,
+    /// and no average of whole jobs.
     #[serde(skip)]
-    has_speed_summary: bool,
+    is_from_views: bool,
     /// Derived data, rebuilt when a snapshot is read.
     #[serde(skip)]
     index: Index,
@@ -304,7 +305,7 @@ impl From<Snapshot> for State {
             temporary_agents: temporary_agents.restored().into(),
             lent_hours,
             autoscalers: autoscalers.restored().into(),
-            has_speed_summary: false,
+            is_from_views: false,
             index,
         }
         .with_indexed_groups()

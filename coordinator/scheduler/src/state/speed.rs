@@ -114,7 +114,7 @@ impl State {
     /// Gives a state without a log the [summary](SpeedModel::summary) of a fleet.
     pub(crate) fn set_speed_summary(&mut self, summary: ThroughputStats) {
         self.speeds = summary.into();
-        self.has_speed_summary = true;
+        self.is_from_views = true;
     }
 
     /// Returns the expected duration of a job on an agent's GPU, from its last checkpoint on.
@@ -276,7 +276,7 @@ impl WorkCost<'_> {
     /// Returns the validation answers that [`Self::known_step_ms`] lacks. The averages of finished
     /// jobs include theirs.
     fn added_validation(self, card: CardSpeed) -> ValidationWork {
-        let is_summary = self.model.state.has_speed_summary;
+        let is_summary = self.model.state.is_from_views;
         let is_lacking = self.fitted_on(card).map_or(is_summary, |cost| cost.lacks_validation);
         if is_lacking { self.kind.validation } else { ValidationWork::default() }
     }

@@ -1,10 +1,13 @@
 //! Offloading in a fleet, and the host memory that jobs lock.
 
+use std::collections::BTreeMap;
+
 use fleetune_scheduler::internal::demand;
+use fleetune_scheduler::internal::ends::{EpochRows, durations, measured_speeds};
 use fleetune_scheduler::placement::Policy;
 use fleetune_scheduler::state::Submitted;
 use fleetune_shared::internal::GpuKind;
-use fleetune_shared::{ByteSize, Device, JobId, JobSpec, Offer, Work};
+use fleetune_shared::{ByteSize, Device, JobId, JobSpec, Offer, StageSpec, StageWork, Work};
 
 use crate::oom_retry::runs_out;
 use crate::scenario::{Fleet, GIB, gpu, needs, phase, recipe};
@@ -63,6 +66,22 @@ fn auto_offloads_only_if_no_gpu_is_large_enough() {
     fleet.join_with("large", gpu(24.0), &[]);
     let second = submit(&mut fleet, OPEN);
     assert!(!offloads(&fleet, second) && fleet.place(second) == Some("large"));
+}
+
+#[test]
+fn a_job_that_fits_only_with_offloading_has_a_planned_duration() {
+    let (mut fleet, keys) = (fleet(&[("a", 1, 16)]), format!("{OPEN}\nmax_steps: 10"));
+    let timed = submit(&mut fleet, &keys);
+    fleet.start(timed);
+    fleet.wait(100_000);
+    fleet.finish(timed);
+    // A fleet without GPUs leaves the offloading open.
+    let work = StageWork::Job { spec: Box::new(job(&Fleet::new(), &keys)) };
+    let stages = [StageSpec { name: String::new(), needs: Vec::new(), work }];
+    let agents = fleetune_scheduler::view::agents(&fleet.state, &fleet.liveness);
+    let speeds = measured_speeds(&fleet.state);
+    let found = durations(&agents, &speeds, &BTreeMap::new(), &stages, &EpochRows::default());
+    assert!(found[0].forecast.end.is_some(), "{found:?}");
 }
 
 #[test]

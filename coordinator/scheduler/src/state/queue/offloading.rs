@@ -14,8 +14,8 @@ impl State {
 
     /// Returns whether all coordinators read a job that offloads, and an agent could run it.
     pub(in crate::state) fn can_offload(&self, offloaded: &JobSpec) -> bool {
-        // Entries are timed from the level of this key on.
-        self.uptime.is_measuring() && self.fits_any_gpu(offloaded)
+        // Entries are timed from the level of this key on. A client cannot see that.
+        (self.is_from_views || self.uptime.is_measuring()) && self.fits_any_gpu(offloaded)
     }
 }
 
