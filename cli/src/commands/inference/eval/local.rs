@@ -102,7 +102,10 @@ impl Eval {
         };
         let (rewards, scorers) = (options.reward_scorers(), options.eval_scorers());
         let externals = &mut Programs { rewards: prepare(rewards)?, scorers: prepare(scorers)? };
-        // The evaluator may come to borrow this order, so it is declared first.
+        #[expect(
+            clippy::needless_late_init,
+            reason = "it must outlive the evaluator, which may borrow it"
+        )]
         let base_order;
         // A further try measures all models again, so that they have one storage.
         let (mut evaluator, reports) = loop {
