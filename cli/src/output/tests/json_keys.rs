@@ -399,7 +399,7 @@ const WRITERS: &[(&str, &[Writer])] = &[
         ],
     ),
     ("GPU report", &[("commands/tools/selftest/report/mod.rs", "let mut json = json!")]),
-    ("Quick self-test", &[("commands/tools/selftest/mod.rs", "json!({\"device\": name")]),
+    ("Quick self-test", &[("commands/tools/selftest/mod.rs", "\"device\": name,")]),
     (
         "Pages of the manual",
         &[
