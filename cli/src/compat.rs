@@ -3,9 +3,10 @@
 
 use clap::{Args, ValueEnum};
 use fleetune_estimate::compat::{Meter, Precision, Runtime, TorchVariant};
-use fleetune_shared::SweepView;
 use fleetune_shared::compat::{LISTED_SWEEP_METRIC, ROOT, SWEEP, add_old_keys};
-use fleetune_shared::internal::JobLine;
+use fleetune_shared::internal::{JobLine, RecipeKeys};
+use fleetune_shared::recipe::HeldOut;
+use fleetune_shared::{Recipe, SweepView};
 use serde_json::Value;
 
 /// Returns a command's JSON with the old name of each renamed key beside the new one.
@@ -13,6 +14,16 @@ pub(crate) fn with_old_keys(mut value: Value) -> Value {
     let name = if value.get("trials").is_some() { SWEEP } else { ROOT };
     add_old_keys(name, &mut value);
     value
+}
+
+/// Returns the `keys` that `init` has written, for its JSON. Releases wrote `per_device_eval_batch_size` for
+/// every micro-batch below that key's default, so the JSON has the default where the file leaves it open.
+pub(crate) fn with_eval_batch_size(mut keys: RecipeKeys, recipe: &Recipe) -> RecipeKeys {
+    let rows = recipe.evaluation.micro_batch;
+    if recipe.data.held_out != HeldOut::None && recipe.batching.micro_batch < rows {
+        keys.per_device_eval_batch_size = Some(rows as u64);
+    }
+    keys
 }
 
 /// Sorts the jobs of a sweep that release 7ebb097 submitted as it printed them: best first.

@@ -86,7 +86,9 @@ pub(super) const INIT: &str = "\
 
 `init` prints one object.
 
-- `path`, `recipe`, `text`: The written file, the recipe as an object, and its YAML.
+- `path`, `recipe`, `text`: The written file, the recipe as an object, and its YAML. With
+    a micro-batch below 8, the object also has the default of `per_device_eval_batch_size`. Submit the
+    file or the text, which let a GPU choose the size.
 - `columns.name`, `columns.role`, `columns.reason`: Each column of the data, and why it has its
     role: `prompt`, `options`, `image`, `answer`, `conversation`, `text` or `left_out`.
 - `images`: Only with images, [their numbers and sizes](#images-of-a-dataset) in the measured rows.

@@ -30,6 +30,8 @@ fn a_sorted_table_is_validated_on_all_its_classes() {
     std::fs::write(lab.path("odd.jsonl"), (0..20).map(row).collect::<String>()).unwrap();
     let written = lab.run("init base odd.jsonl --out -").unwrap();
     assert_eq!(written["recipe"]["metric_for_best_model"], "exact_match");
+    assert_eq!(written["recipe"]["per_device_eval_batch_size"], 8);
+    assert!(!written["text"].as_str().unwrap().contains("per_device_eval_batch_size"));
     let error = lab.run("job clone 1 --set stratify_by_column=kind").unwrap_err();
     assert!(error.contains("`kind`, which `stratify_by_column` names, is missing"), "{error}");
 }

@@ -238,7 +238,7 @@ impl Init {
         output.show(&Written {
             out,
             text,
-            recipe: disk.file,
+            recipe: crate::compat::with_eval_batch_size(disk.file, &draft.recipe()?),
             columns,
             first,
             images,
