@@ -27,6 +27,11 @@ impl Downloads {
     }
 }
 
+/// Returns the turn of a job's agent, and the peers from which it may read.
+///
+/// The links of peers are left to the agents that wait, so one whose turn it is gets peers only if
+/// it is alone in the queue. With four equal links, the second agent then reads from the coordinator
+/// while the third and fourth read from the first, and both senders are fully used.
 fn turn(coordinator: &Coordinator, caller: &Caller, request: TurnRequest) -> Result<Turn, Error> {
     let liveness = coordinator.sessions.liveness();
     coordinator.state(|state| {
@@ -39,7 +44,7 @@ fn turn(coordinator: &Coordinator, caller: &Caller, request: TurnRequest) -> Res
         let shares = state.agent(&lease.agent).is_some_and(|it| it.offer.share.is_some());
         let need = Need { bytes_left: request.bytes_left, shares };
         let ahead = coordinator.downloads.ask(job.id, need);
-        if ahead == 0 {
+        if ahead == 0 && !coordinator.downloads.is_alone(job.id) {
             return Ok(Turn::default());
         }
         let peers = sources(state, &liveness, job, &lease.agent)

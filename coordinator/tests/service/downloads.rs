@@ -3,13 +3,16 @@
 use std::path::Path;
 use std::time::Duration;
 
-use fleetune_proto::internal::ask_for_turn;
+use fleetune_proto::client::BlobSources;
+use fleetune_proto::internal::{BaseFile, ask_for_turn};
 use fleetune_proto::{Client, v1};
 use fleetune_shared::internal::{SharingAgent, Turn, TurnRequest};
 use fleetune_shared::{ArtifactFile, BlobHash, JobId};
+use tempfile::TempDir;
 use tokio::time::{sleep, timeout};
 
 use crate::agent::{FakeAgent, offer};
+use crate::cluster::{Cluster, until};
 use crate::rig::{GIB, Rig, spec, submit, upload};
 
 const PATIENCE: Duration = Duration::from_secs(120);
@@ -19,7 +22,8 @@ async fn ask(client: &Client, job: JobId, blob: BlobHash, bytes_left: u64) -> Tu
 }
 
 /// Fills the link with a client's downloads of `file`, which never wait, until only the first of
-/// `jobs` may read. Each job lacks more of `blob` than the one before. Returns the last job's turn.
+/// `jobs` may read, and has no peers. Each job lacks more of `blob` than the one before. Returns the
+/// last job's turn.
 async fn last_turn(
     client: &Client,
     (jobs, blob): (&[JobId], BlobHash),
@@ -35,7 +39,8 @@ async fn last_turn(
             for (job, gib) in jobs.iter().zip(1..) {
                 turns.push(ask(client, *job, blob, gib * GIB.0).await);
             }
-            if turns.iter().map(|turn| turn.ahead).eq(0..jobs.len()) {
+            let is_in_order = turns.iter().map(|turn| turn.ahead).eq(0..jobs.len());
+            if is_in_order && turns[0].peers.is_empty() {
                 break turns.pop().unwrap();
             }
         }
@@ -76,10 +81,51 @@ async fn agents_wait_behind_a_full_link_and_learn_of_one_that_has_finished() {
     assert_eq!(turn, Turn { ahead: 2, peers: Vec::new() });
 
     ask(&client, jobs[0], blob, 0).await;
-    assert_eq!(ask(&client, jobs[1], blob, GIB.0).await, Turn::default());
+    assert_eq!(ask(&client, jobs[1], blob, GIB.0).await.ahead, 0);
     let peer = SharingAgent { agent: "desk".parse().unwrap(), address: "desk:7071".into() };
     let turn = last_turn(&client, (&jobs[1..], blob), (&file, folder)).await;
-    assert_eq!(turn, Turn { ahead: 1, peers: vec![peer] });
+    assert_eq!(turn, Turn { ahead: 1, peers: vec![peer.clone()] });
     assert!(ask(&client, jobs[2], file.blob, GIB.0).await.peers.is_empty());
+
+    // Nobody else needs the link of `desk` any more.
+    ask(&client, jobs[2], blob, 0).await;
+    assert_eq!(ask(&client, jobs[1], blob, GIB.0).await, Turn { ahead: 0, peers: vec![peer] });
     rig.stop().await;
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn a_waiting_download_outlasts_its_leader_and_the_next_one_gives_turns() {
+    let first = Rig::start_with_lease(Duration::from_secs(600)).await;
+    let mut cluster = Cluster::around(first, 3).await;
+    let (client, home) = (cluster.members[0].client(), TempDir::new().unwrap());
+    let job = spec(&client, home.path(), "job").await;
+    let base = &job.inputs[1].file;
+    let (mut agents, mut jobs) = (Vec::new(), Vec::new());
+    for name in ["desk", "rack"] {
+        let mut agent = FakeAgent::join(&cluster.members[0], name, GIB).await;
+        jobs.push(submit(&client, name, job.clone()).await.unwrap());
+        agent.started().await;
+        client.drain(&name.parse().unwrap(), true).await.unwrap();
+        agents.push(agent);
+    }
+    let queue_up = async |client: &Client| {
+        let file = upload(client, home.path(), "adapter", &"a".repeat(2 << 20)).await;
+        last_turn(client, (&jobs, base.blob), (&file, home.path())).await
+    };
+    until("the members", async || (client.member_addresses().len() == 3).then_some(())).await;
+    assert_eq!(queue_up(&client).await.ahead, 1);
+
+    // The second job now waits for at least two measurements of the link.
+    let place = BaseFile { job: jobs[1], other_bytes: 2 * GIB.0 };
+    let (mut sources, path) = (place.in_turns(BlobSources::default()), home.path().join("base"));
+    let download = client.download_from(&mut sources, base.blob, base.bytes, &path, |_, _| {});
+    let stop = async {
+        sleep(Duration::from_millis(500)).await;
+        cluster.stop(0).await
+    };
+    let (downloaded, _stopped) =
+        tokio::join!(timeout(PATIENCE, Box::pin(download)), Box::pin(stop));
+    assert_eq!(downloaded.unwrap().unwrap().blob(), base.blob);
+    assert_eq!(queue_up(&client).await.ahead, 1);
 }

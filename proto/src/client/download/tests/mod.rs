@@ -4,6 +4,7 @@ mod turns;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -57,6 +58,8 @@ struct Holder {
     asked: Arc<Mutex<Vec<u64>>>,
     /// Answer to questions for a turn; `None` as before version 0.7.0.
     turn: Arc<Mutex<Option<Result<Turn, Status>>>>,
+    /// Whether such questions stay open, as at a frozen leader.
+    is_frozen: Arc<AtomicBool>,
     questions: Arc<Mutex<Vec<TurnRequest>>>,
 }
 
@@ -65,6 +68,9 @@ impl Downloads for Holder {
     async fn turn(&self, request: Request<v1::Json>) -> Result<Response<v1::Json>, Status> {
         let turn = self.turn.lock().unwrap().clone();
         self.questions.lock().unwrap().push(from_json(request.get_ref()).unwrap());
+        if self.is_frozen.load(Ordering::Relaxed) {
+            std::future::pending::<()>().await;
+        }
         Ok(Response::new(to_json(&turn.ok_or_else(|| Status::unimplemented(""))??)))
     }
 }
