@@ -28,26 +28,35 @@ pub(crate) struct Derived<'a> {
 impl Cache {
     /// Waits until no other job reads or computes the file of `key`.
     pub(crate) async fn derived(&self, key: BlobHash) -> Derived<'_> {
-        let index = self.folder.root().join("derived").join(format!("{key}.blob"));
+        let index = self.index_of(key);
         Derived { cache: self, index, _guard: self.entry(key).lock_owned().await }
+    }
+
+    /// Returns the hash and size of the file of `key`; `None` if the cache does not have it. Unless
+    /// the caller holds its [`Derived`], another job may be computing it.
+    pub(crate) fn find_derived(
+        &self,
+        key: BlobHash,
+    ) -> Result<Option<(BlobHash, u64)>, CacheError> {
+        let index = self.index_of(key);
+        let text = match fs::read(&index) {
+            Ok(text) => text,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            Err(source) => return Err(CacheError::Io { path: index, source }),
+        };
+        let Ok(blob) = String::from_utf8_lossy(&text).parse() else {
+            warn!("{}: is no hash; the file is computed again", index.display());
+            return Ok(None);
+        };
+        Ok(self.bytes_of(blob).map(|bytes| (blob, bytes)))
+    }
+
+    fn index_of(&self, key: BlobHash) -> PathBuf {
+        self.folder.root().join("derived").join(format!("{key}.blob"))
     }
 }
 
 impl Derived<'_> {
-    /// Returns the hash and size of the file; `None` if the cache does not have it.
-    pub(crate) fn find(&self) -> Result<Option<(BlobHash, u64)>, CacheError> {
-        let text = match fs::read(&self.index) {
-            Ok(text) => text,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(source) => return Err(CacheError::Io { path: self.index.clone(), source }),
-        };
-        let Ok(blob) = String::from_utf8_lossy(&text).parse() else {
-            warn!("{}: is no hash; the file is computed again", self.index.display());
-            return Ok(None);
-        };
-        Ok(self.cache.bytes_of(blob).map(|bytes| (blob, bytes)))
-    }
-
     /// Verifies the file `blob` and links it to `to`. Returns `false` if it is missing or damaged.
     /// `done` counts the verified bytes.
     pub(crate) async fn link(

@@ -125,8 +125,13 @@ pub(super) async fn fetch(
                 .await;
         }
     }
-    let (fetcher, job) = (Fetcher { start, context, reporter }, start.folder_in(workspace));
-    let base = QuantizedBase::of(&start.spec, device);
+    let (job, base) = (start.folder_in(workspace), QuantizedBase::of(&start.spec, device));
+    let mut fetcher = Fetcher { start, context, reporter, cached_base: None };
+    if let Some(base) = &base
+        && cache.find_derived(base.key).map_err(|error| error.to_string())?.is_some()
+    {
+        fetcher.cached_base = Some(base);
+    }
     for input in linked_inputs(&start.spec, base.as_ref()) {
         fetcher.link(&input.file, &job.folder_of(input.role), CachePolicy::Keep).await?;
     }
@@ -160,14 +165,15 @@ fn linked_inputs<'a>(spec: &'a JobSpec, base: Option<&QuantizedBase<'_>>) -> Vec
 }
 
 /// Returns the bytes that the cache lacks of the large files of a job's models, apart from `blob`.
-/// Returns `None` if `blob` is no such file.
+/// Returns `None` if `blob` is no such file. Those that a `cached_base` replaces are not needed.
 fn other_missing_weights(
-    inputs: &[Input],
+    spec: &JobSpec,
+    cached_base: Option<&QuantizedBase<'_>>,
     blob: BlobHash,
     is_cached: impl Fn(BlobHash) -> bool,
 ) -> Option<u64> {
-    let mut weights: HashMap<BlobHash, u64> = inputs
-        .iter()
+    let mut weights: HashMap<BlobHash, u64> = linked_inputs(spec, cached_base)
+        .into_iter()
         .filter(|input| matches!(input.role, InputRole::Model | InputRole::Reward))
         .map(|input| (input.file.blob, input.file.bytes.0))
         .filter(|(_, bytes)| *bytes >= LARGE_BYTES_MIN)
@@ -211,6 +217,8 @@ struct Fetcher<'a> {
     start: &'a Start,
     context: &'a RunnerContext,
     reporter: &'a AttemptReporter,
+    /// The job's quantised base, if the cache seems to have it.
+    cached_base: Option<&'a QuantizedBase<'a>>,
 }
 
 impl Fetcher<'_> {
@@ -218,7 +226,7 @@ impl Fetcher<'_> {
     fn sources_of(&self, file: &ArtifactFile) -> BlobSources {
         let sources = self.start.blob_sources(file.blob);
         let is_cached = |blob| self.context.cache.bytes_of(blob).is_some();
-        match other_missing_weights(&self.start.spec.inputs, file.blob, is_cached) {
+        match other_missing_weights(&self.start.spec, self.cached_base, file.blob, is_cached) {
             Some(other_bytes) => {
                 BaseFile { job: self.reporter.id.job, other_bytes }.in_turns(sources)
             }
@@ -279,7 +287,9 @@ impl Fetcher<'_> {
         let file = &model.join(quantized_base::FILE);
         let waiting = ("waiting for another job that prepares this base", 0);
         let derived = &with_progress(reporter, waiting, |_| cache.derived(base.key)).await;
-        if let Some((blob, bytes)) = derived.find().map_err(|error| error.to_string())? {
+        if let Some((blob, bytes)) =
+            cache.find_derived(base.key).map_err(|error| error.to_string())?
+        {
             let link = |done| async move { derived.link(blob, file, &done).await };
             let linked =
                 with_progress(reporter, ("verifying the quantised base", bytes), link).await;
@@ -293,8 +303,10 @@ impl Fetcher<'_> {
         }
         let folder = workspace.path("quantize");
         let io = |error: std::io::Error| format!("{}: {error}", folder.display());
+        // A base that was in the cache has been removed since, or is damaged.
+        let fetcher = Self { cached_base: None, ..*self };
         for source in base.replaced.iter().chain([&base.config]) {
-            self.link(source, &folder.join("model"), CachePolicy::Keep).await?;
+            fetcher.link(source, &folder.join("model"), CachePolicy::Keep).await?;
         }
         reporter.log("quantising the base model for the cache".into()).await;
         let computed = base.compute(&folder, file, self.context, reporter).await;
@@ -327,6 +339,21 @@ mod tests {
 
     use super::*;
 
+    const GIB: u64 = 1 << 30;
+
+    /// Returns a QLoRA job with these inputs, each of which has its own blob.
+    fn job_with(files: &[(InputRole, &str, u64)]) -> JobSpec {
+        let config = fleetune_estimate::known_config("llama-3.1-8b").unwrap();
+        let keys = "model_name_or_path: m\ndataset_name: d\nload_in_4bit: true";
+        let work = Work::Train { recipe: Box::new(Recipe::read(keys).unwrap()) };
+        let inputs = files.iter().zip(0..).map(|(&(role, name, bytes), number)| {
+            let (name, blob) = (name.to_owned().try_into().unwrap(), BlobHash([number; 32]));
+            Input { role, file: ArtifactFile { name, blob, bytes: ByteSize(bytes) } }
+        });
+        let model = ModelSpec::from_hf_config(&config).unwrap();
+        JobSpec::new("job".into(), work, Vec::from_iter(inputs), model)
+    }
+
     #[test]
     fn a_quantised_base_does_not_get_the_hash_of_its_source() {
         let config = fleetune_estimate::known_config("llama-3.1-8b").unwrap();
@@ -354,24 +381,33 @@ mod tests {
 
     #[test]
     fn only_weights_take_turns_and_all_missing_shards_count() {
-        const GIB: u64 = 1 << 30;
         let (model, shard) = (InputRole::Model, 5 * GIB);
-        let files = [
-            (model, 900),
-            (model, shard),
-            (model, shard),
-            (model, GIB),
-            (InputRole::Data, GIB),
-            (InputRole::Adapter, GIB),
-        ];
-        let inputs = Vec::from_iter(files.into_iter().zip(0..).map(|((role, bytes), number)| {
-            let (name, blob) = (format!("f{number}").try_into().unwrap(), BlobHash([number; 32]));
-            Input { role, file: ArtifactFile { name, blob, bytes: ByteSize(bytes) } }
-        }));
-        let others = Vec::from_iter(inputs.iter().map(|input| {
-            other_missing_weights(&inputs, input.file.blob, |blob| blob == inputs[1].file.blob)
-        }));
+        let spec = job_with(&[
+            (model, "config.json", 900),
+            (model, "1.safetensors", shard),
+            (model, "2.safetensors", shard),
+            (model, "3.safetensors", GIB),
+            (InputRole::Data, "rows.jsonl", GIB),
+            (InputRole::Adapter, "adapter_model.safetensors", GIB),
+        ]);
+        let is_cached = |blob| blob == spec.inputs[1].file.blob;
+        let of = |input: &Input| other_missing_weights(&spec, None, input.file.blob, is_cached);
+        let others = Vec::from_iter(spec.inputs.iter().map(of));
         assert_eq!(others, [None, Some(shard + GIB), Some(GIB), Some(shard), None, None]);
+    }
+
+    #[test]
+    fn shards_that_a_cached_quantised_base_replaces_do_not_count() {
+        let spec = job_with(&[
+            (InputRole::Model, "tokenizer.json", LARGE_BYTES_MIN),
+            (InputRole::Model, "config.json", 900),
+            (InputRole::Model, "model.safetensors", 16 * GIB),
+            (InputRole::Reward, "model.safetensors", GIB),
+        ]);
+        let base = QuantizedBase::of(&spec, Device::Cuda).unwrap();
+        let others = [None, Some(&base)]
+            .map(|base| other_missing_weights(&spec, base, spec.inputs[0].file.blob, |_| false));
+        assert_eq!(others, [Some(17 * GIB), Some(GIB)]);
     }
 
     #[test]
