@@ -89,6 +89,9 @@ impl ExplanationReport<'_> {
             Some(_) if !plain => "\n\nneeded: more than the attempts that ran out of memory had",
             _ => "",
         };
+        if estimate.total().0 == 0 {
+            return format!("it needs no GPU memory\n\n{}{note}", gpus(self, style));
+        }
         // The coordinator estimates for the device of its first agent.
         let label = estimated_for(verdicts.first().map(|verdict| verdict.gpu.device));
         let breakdown = estimate::breakdown(estimate, style);
@@ -203,3 +206,19 @@ pub(super) const JSON_KEYS: &str = "\
     GPUs that its user has, and the highest that is allowed.
 - `limits.used_ms`, `limits.expected_ms`, `limits.max_ms`: For `time`, the used, the expected and
     the allowed duration in milliseconds.";
+
+#[cfg(test)]
+mod tests {
+    use fleetune_shared::Estimate;
+
+    use super::*;
+    use crate::output::tests::views::explanation;
+
+    #[test]
+    fn a_merge_on_a_gpu_has_no_table_of_zeros() {
+        let merge = Explanation { estimate: Estimate::default(), ..explanation() };
+        let text = ExplanationReport::new(&merge, None).numbers(Style::PLAIN);
+        assert!(text.starts_with("it needs no GPU memory\n\n"), "{text}");
+        assert!(text.contains("bench-4") && !text.contains("total"), "{text}");
+    }
+}

@@ -2,15 +2,16 @@
 
 use std::collections::BTreeSet;
 
+use fleetune_estimate::{HostMemory, estimate_host};
 use fleetune_scheduler::admit::{self, Admitted, Part};
 use fleetune_scheduler::internal::judge_warning;
 use fleetune_scheduler::serving;
 use fleetune_scheduler::state::{Command, Job, Phase, Refusal, State};
 use fleetune_shared::internal::{HasKind, HasScorers, pinned_model};
 use fleetune_shared::{
-    AnnotatedSubmission, Annotation, Artifact, ArtifactFile, Input, JobId, JobSpec, MergeSpec,
-    PipelineSpec, RequestId, Role, SavedKind, SavedPath, StageSpec, StageWork, Submission,
-    SweepSpec, Work,
+    AnnotatedSubmission, Annotation, Artifact, ArtifactFile, Device, Input, JobId, JobSpec,
+    MergeSpec, PipelineSpec, RequestId, Role, SavedKind, SavedPath, StageSpec, StageWork,
+    Submission, SweepSpec, Work,
 };
 
 use super::caller::Caller;
@@ -133,6 +134,17 @@ impl Valid {
         let of_parts =
             parts.filter_map(|(at, part)| judge_warning(state, &part.jobs, sweep_of(at)));
         of_parts.chain(judge_warning(state, self.jobs(), None)).collect()
+    }
+
+    /// Returns the most host memory that one of its jobs locks by offloading. The fleet may have
+    /// switched that on by itself, so the client cannot know it.
+    pub(super) fn offloading_warning(&self) -> Option<String> {
+        let locked = self.all_jobs().filter_map(|spec| {
+            let recipe = spec.recipe().filter(|recipe| recipe.offloads(Device::Cuda))?;
+            Some(estimate_host(&spec.model, recipe, Device::Cuda))
+        });
+        let most = locked.max_by_key(HostMemory::locked)?;
+        Some(format!("on a GPU, training uses `activation_offloading` and locks up to {most}"))
     }
 
     /// Returns the job that is resumed, and its checkpoint.

@@ -33,8 +33,8 @@ struct Checked {
     earlier: Option<Reply>,
     /// Warnings of a preflight that did not end, and of jobs that may never run.
     warnings: Vec<String>,
-    /// Warnings about the files. They stay out of a job's log, to which its trainer writes its own.
-    of_files: BTreeSet<String>,
+    /// Warnings about files and offloading. They stay out of a job's log, to which its trainer writes its own.
+    of_trainer: BTreeSet<String>,
     /// Permission that each job, or else each part, waits for.
     awaited: Vec<Option<String>>,
     /// Decision about the jobs that repeat trials.
@@ -74,15 +74,16 @@ async fn check(
             if coordinator.logs_level(stopped_trials::LEVEL) {
                 filling = filling.map(|it| stopped_trials::replacing(state, it));
             }
-            let of_files = BTreeSet::new();
-            Ok::<_, Error>(Checked { valid, earlier, warnings, of_files, awaited, filling })
+            let of_trainer = BTreeSet::from_iter(valid.offloading_warning());
+            Ok::<_, Error>(Checked { valid, earlier, warnings, of_trainer, awaited, filling })
         })
     };
     let mut checked =
         if is_small { admit(coordinator) } else { coordinator.read_local(admit).await? }?;
     if checked.earlier.is_none() {
         let unfinished =
-            preflight::require(coordinator, caller, &checked.valid, &mut checked.of_files).await?;
+            preflight::require(coordinator, caller, &checked.valid, &mut checked.of_trainer)
+                .await?;
         checked.warnings.splice(..0, unfinished);
     }
     if let Err(why) = coordinator.refuse_if_isolated() {
@@ -99,13 +100,13 @@ pub(crate) async fn dry_run(
     submission: AnnotatedSubmission,
 ) -> Result<DryRun, Error> {
     // No real request has an empty id.
-    let Checked { valid, warnings, of_files, .. } =
+    let Checked { valid, warnings, of_trainer, .. } =
         check(coordinator, caller, RequestId(String::new()), submission).await?;
     let files = if caller.wants_preflight() { valid.files() } else { Vec::new() };
     let (jobs, Valid { command, parts, annotations }) = (valid.jobs().to_vec(), valid);
     coordinator.require_submittable(files, command, annotations).await?;
     let mut run = views::read(coordinator, caller, |views| views.dry_run(jobs, parts)).await?;
-    run.warnings.extend(warnings.into_iter().chain(of_files));
+    run.warnings.extend(warnings.into_iter().chain(of_trainer));
     Ok(run)
 }
 
@@ -115,7 +116,7 @@ async fn submit(
     request: RequestId,
     submission: AnnotatedSubmission,
 ) -> Result<(Reply, Remarks), Error> {
-    let Checked { valid, earlier, warnings, of_files, awaited, filling } =
+    let Checked { valid, earlier, warnings, of_trainer, awaited, filling } =
         check(coordinator, caller, request, submission).await?;
     let resumed = valid.resumed().map(|(from, checkpoint)| (from, checkpoint.step));
     let reply = if let Some(reply) = earlier {
@@ -128,7 +129,7 @@ async fn submit(
         coordinator.submit(valid.files(), valid.command, valid.annotations, filling).await?
     };
     let mut remarks = Remarks::default();
-    remarks.warnings.extend(warnings.iter().cloned().chain(of_files));
+    remarks.warnings.extend(warnings.iter().cloned().chain(of_trainer));
     remarks.warnings.extend(awaited.into_iter().enumerate().filter_map(|(index, why)| {
         Some(match &reply {
             Reply::Submitted(outcomes) => match outcomes.get(index)? {

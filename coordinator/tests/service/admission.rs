@@ -4,8 +4,8 @@ use fleetune_proto::client::{Outcome, Remarks};
 use fleetune_proto::{Client, ErrorCode};
 use fleetune_shared::InputRole::{Adapter, Data, Model};
 use fleetune_shared::{
-    ArtifactKind, BlobHash, ByteSize, EvalSpec, InputRole, InputSlot, JobId, JobSpec, Limits,
-    LimitsChange, MergeSpec, Offer, PipelineSpec, Prospect, Recipe, RequestId, StageNeed,
+    ArtifactKind, BlobHash, ByteSize, Device, EvalSpec, InputRole, InputSlot, JobId, JobSpec,
+    Limits, LimitsChange, MergeSpec, Offer, PipelineSpec, Prospect, Recipe, RequestId, StageNeed,
     StageSpec, StageWork, Submission, SweepInputs, SweepSpec, Work,
 };
 
@@ -274,5 +274,27 @@ async fn no_stage_waits_for_a_sweep_without_evaluations() {
     let Submission::Pipeline(mut pipeline) = after(&plain, None, stage(&plain)) else { panic!() };
     pipeline.stages[0].work = StageWork::Sweep { spec };
     assert_refused(&client, Submission::Pipeline(pipeline), "needs the best trial of `a`").await;
+    rig.stop().await;
+}
+
+#[tokio::test]
+async fn work_that_offloads_is_told_the_host_memory_that_it_locks() {
+    const KEYS: &str = "activation_offloading: true";
+    let (rig, client, plain) = fleet().await;
+    let job = variant(&plain, KEYS, &[]);
+    let host = fleetune_estimate::estimate_host(&job.model, job.recipe().unwrap(), Device::Cuda);
+    assert!(host.locked().0 > 0);
+    let expected = format!("`activation_offloading` and locks up to {host}");
+    let trials = sweep(&plain, &format!("{KEYS}\nsweep: {{parameters: {{r: [2, 4]}}}}"));
+    for submission in [
+        Submission::Jobs(vec![plain.clone(), job.clone()]),
+        Submission::Sweep(Box::new(trials)),
+        after(&plain, None, stage(&job)),
+    ] {
+        assert_warned(&client, submission, &expected).await;
+    }
+    assert!(!warnings_of(&client, Submission::Jobs(vec![plain])).await.contains("locks"));
+    let (_, remarks) = Remarks::collect(Box::pin(submit(&client, "real", job))).await;
+    assert!(remarks.warnings.concat().contains(&expected), "{remarks:?}");
     rig.stop().await;
 }

@@ -1,5 +1,6 @@
 //! Outcome of a submission, found by applying it to a copy of the state.
 
+use fleetune_shared::internal::HasKind;
 use fleetune_shared::view::Explanation;
 use fleetune_shared::{DryRun, JobLimit, JobPlan, JobSpec, Prospect, RequestId};
 
@@ -93,6 +94,11 @@ fn plans(state: &State, liveness: &Liveness, specs: Vec<JobSpec>, now_ms: u64) -
                     .map_or_else(|| admission::check(state, &spec), |it| context.explain(it)),
             ),
         };
+        // The estimate for a GPU has nothing of a merge.
+        if prospect == Prospect::Queued && spec.kind().merges() {
+            let needed = spec.host_bytes_needed();
+            plan.summary += &format!("; the CPU merges in {needed} of host memory");
+        }
         if index >= DETAILED_MAX {
             (plan.ahead, plan.gpus) = Default::default();
         }

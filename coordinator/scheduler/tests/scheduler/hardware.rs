@@ -4,7 +4,7 @@ use crate::calibration::ten_steps;
 use crate::scenario::{Fleet, GIB, asks, gpu, needs, offer};
 use fleetune_estimate::estimate_work;
 use fleetune_scheduler::state::{Command, StageStart, Submitted};
-use fleetune_scheduler::{admit, pipeline};
+use fleetune_scheduler::{admit, explain, pipeline};
 use fleetune_shared::recipe::Quantization;
 use fleetune_shared::{
     ArtifactFile, BlobHash, ByteSize, Device, EvalSpec, Input, InputRole, JobId, JobSpec,
@@ -77,6 +77,9 @@ fn a_merge_is_placed_by_host_memory() {
     let Submitted::Refused(why) = fleet.try_submit(merge.clone()) else { panic!("accepted") };
     assert!(why.summary.contains("MiB of host memory"), "{}", why.summary);
     fleet.join_with("rich", with(64 * GIB, 8.0), &[]);
+    let plan = explain::plan(&fleet.state, &fleet.liveness, merge.clone(), 0);
+    let needed = merge.estimates[&Device::Cpu].total();
+    assert!(plan.summary.ends_with(&format!("in {needed} of host memory")), "{}", plan.summary);
     let job = fleet.submit(merge);
     fleet.settle();
     assert_eq!(fleet.place(job), Some("rich"));
