@@ -1,14 +1,11 @@
 //! Rules for the runs whose rows may compute a common prompt once.
 
-use std::path::Path;
-
 use fleetune_data::internal::TokenBatch;
 use fleetune_estimate::internal::is_bounded_by_tokens;
 use fleetune_model::Model;
 use fleetune_shared::Device;
 use fleetune_shared::internal::{COMPUTED_TOKENS, SHARED_TOKENS};
 
-use crate::Result;
 use crate::checkpoint::{Inputs, SharedPrompts};
 use crate::setup::Setup;
 
@@ -38,17 +35,17 @@ impl PromptSharing {
     }
 }
 
-/// Returns the record of a new run, or that of the `checkpoint` that it resumes.
+/// Returns the record of a new run, or that in the `earlier` inputs of a resumed one.
 pub(crate) fn record(
-    checkpoint: Option<&Path>,
+    earlier: Option<&Inputs>,
     setup: &Setup,
     model: &Model,
     device: Device,
-) -> Result<Option<SharedPrompts>> {
-    if let Some(folder) = checkpoint {
-        return Ok(Inputs::read(folder)?.shared_prompts);
+) -> Option<SharedPrompts> {
+    if let Some(inputs) = earlier {
+        return inputs.shared_prompts;
     }
-    Ok(Some(SharedPrompts { grows: setup.holds_estimate(model.spec(), device), tokens: 0 }))
+    Some(SharedPrompts { grows: setup.holds_estimate(model.spec(), device), tokens: 0 })
 }
 
 /// Returns the shared and the computed tokens of a step's passes, by their names.

@@ -46,7 +46,7 @@ pub fn run_loop(
     };
     let start = Start::of(order, observer)?;
     let (setup, model) =
-        Setup::of(order, start.ops.clone(), start.earlier(), start.earlier_inputs()?, observer)?;
+        Setup::of(order, start.ops.clone(), start.earlier(), start.earlier_inputs(), observer)?;
     let mut session = Session::open(order, &setup, model, &start, calls)?;
     match session.answer_until_idle(settings.idle, observer) {
         Ok(()) => session.pause(observer),

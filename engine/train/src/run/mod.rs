@@ -57,7 +57,7 @@ pub fn train_with_hashes(
         return crate::generation::generate(order, start.ops.clone(), resume, observer);
     }
     let (setup, model) =
-        Setup::of(order, start.ops.clone(), start.earlier(), start.earlier_inputs()?, observer)?;
+        Setup::of(order, start.ops.clone(), start.earlier(), start.earlier_inputs(), observer)?;
     let mut run = open::open(order, &setup, model, &start, known, observer)?;
     let trained = run.train(start.begun, observer);
     run.source.log_end(run.state.step, observer);

@@ -52,7 +52,8 @@ pub(super) fn open<'a>(
         cached_results::open(order, setup, &model, known, folder.is_none(), observer).map(Rc::new);
     let mut source: Box<dyn StepSource> = match &setup.data {
         TrainingData::Rows(rows) => {
-            inputs.shared_prompts = prompt_sharing::record(folder, setup, &model, order.device)?;
+            inputs.shared_prompts =
+                prompt_sharing::record(start.earlier_inputs(), setup, &model, order.device);
             let sharing = PromptSharing::of(inputs.shared_prompts, setup, &model, order.device);
             let filled = filled_passes::tokens(&inputs, setup, &model, order.device);
             let passes = (&setup.plan, sharing, filled);

@@ -22,10 +22,22 @@ use crate::{EngineError, Observer, Result, result, trained_values};
 pub(crate) struct Start {
     pub(crate) begun: Instant,
     pub(crate) ops: Arc<dyn Backend>,
-    /// Verified checkpoint with its state.
-    resume: Option<(PathBuf, State)>,
+    resume: Option<Resumed>,
     _retain_blocks: RetainBlocks,
     _limit: MemoryLimit,
+}
+
+/// Verified checkpoint that a run resumes.
+struct Resumed {
+    folder: PathBuf,
+    state: State,
+    inputs: Inputs,
+}
+
+impl Resumed {
+    fn read(folder: PathBuf) -> Result<Self> {
+        Ok(Self { state: State::read(&folder)?, inputs: Inputs::read(&folder)?, folder })
+    }
 }
 
 impl Start {
@@ -42,24 +54,23 @@ impl Start {
         }
         let _limit = MemoryLimit::set(order.memory_bytes_limit, ops.counter());
         let _retain_blocks = RetainBlocks::begin();
-        let folder = checkpoint_of(order, observer)?;
-        let earlier = folder.as_deref().map(State::read).transpose()?;
-        Ok(Self { begun, ops, resume: folder.zip(earlier), _retain_blocks, _limit })
+        let resume = checkpoint_of(order, observer)?.map(Resumed::read).transpose()?;
+        Ok(Self { begun, ops, resume, _retain_blocks, _limit })
     }
 
     /// Returns the folder of the checkpoint that the run resumes.
     pub(crate) fn checkpoint(&self) -> Option<&Path> {
-        self.resume.as_ref().map(|(folder, _)| folder.as_path())
+        self.resume.as_ref().map(|it| it.folder.as_path())
     }
 
     /// Returns the state of that checkpoint.
     pub(crate) fn earlier(&self) -> Option<&State> {
-        self.resume.as_ref().map(|(_, state)| state)
+        self.resume.as_ref().map(|it| &it.state)
     }
 
-    /// Reads the inputs of that checkpoint, which have the sizes of its run's passes.
-    pub(crate) fn earlier_inputs(&self) -> Result<Option<Inputs>> {
-        self.checkpoint().map(Inputs::read).transpose()
+    /// Returns the inputs of that checkpoint, which have the sizes of its run's passes.
+    pub(crate) fn earlier_inputs(&self) -> Option<&Inputs> {
+        self.resume.as_ref().map(|it| &it.inputs)
     }
 
     /// Returns the first state of the run and the hashes of its inputs. A checkpoint must belong to this
@@ -80,12 +91,12 @@ impl Start {
         inputs.pass_rows = setup.plan.pass_rows;
         inputs.fills_passes = order.device == Device::Cuda;
         inputs.task_decoder = setup.tasks.as_ref().and_then(|tasks| tasks.limits_by_memory());
+        let Some(Resumed { folder, state: earlier, inputs: then }) = &self.resume else {
+            return Ok((new, inputs));
+        };
         // The records outlast an attempt on the CPU, which uses neither.
-        if let Some(then) = self.earlier_inputs()? {
-            inputs.fills_passes = then.fills_passes;
-            inputs.task_decoder = inputs.task_decoder.or(then.task_decoder);
-        }
-        let Some((folder, earlier)) = &self.resume else { return Ok((new, inputs)) };
+        inputs.fills_passes = then.fills_passes;
+        inputs.task_decoder = inputs.task_decoder.or(then.task_decoder);
         new.check_resumes(earlier, folder, Some(model.spec()))?;
         inputs.check_resumes(order, (folder, &earlier.recipe), |then| {
             Ok(model.fingerprint.as_ref().is_some_and(|now| now.is_identical(then)))

@@ -77,10 +77,10 @@ impl Setup {
         order: &TrainOrder,
         ops: Arc<dyn Backend>,
         earlier: Option<&State>,
-        inputs: Option<Inputs>,
+        inputs: Option<&Inputs>,
         observer: &mut dyn Observer,
     ) -> Result<(Self, Model)> {
-        let passes = inputs.as_ref().map_or(Passes::Open, |then| Passes::Fixed(then.pass_rows));
+        let passes = inputs.map_or(Passes::Open, |then| Passes::Fixed(then.pass_rows));
         let spec = fleetune_model::spec_of(&order.model)?;
         let mut recipe = fitted_recipe(order, &spec, earlier, observer)?;
         let continued = memory::with_continued_size(&recipe, &spec, order, observer);
@@ -136,7 +136,7 @@ impl Setup {
         }
         // Only now is it certain where the embedding is.
         let sizing = TaskSizing { spec: &spec, recipe: &sized, device: order.device, memory, plan };
-        let tasks = tasks.map(|it| it.fitted(sizing, inputs.as_ref(), observer));
+        let tasks = tasks.map(|it| it.fitted(sizing, inputs, observer));
         model.memory_plan = plan.activations;
         model.move_to_device(ops.clone())?;
         if recipe.vision().is_some() {
