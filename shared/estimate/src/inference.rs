@@ -2,8 +2,8 @@
 
 use fleetune_shared::recipe::Quantization;
 use fleetune_shared::{
-    ByteSize, DecodeLimits, Device, Estimate, EvalSpec, KV_BLOCK_TOKENS, MERGE_PROMPT_TOKENS,
-    ModelSpec, logits_chunk_rows, runtime_bytes,
+    ByteSize, DecodeLimits, Device, Estimate, EvalSpec, JobSpec, KV_BLOCK_TOKENS,
+    MERGE_PROMPT_TOKENS, ModelSpec, Work, logits_chunk_rows, runtime_bytes,
 };
 
 use crate::decoder_sizes::{DecoderSizes, SEQUENCES_MAX, filling_pass, whole_cache};
@@ -124,6 +124,20 @@ impl<'a> EvalSizing<'a> {
     fn with(&self, limits: &DecodeLimits) -> Estimate {
         evaluation(self.model, self.storage, self.device, limits)
     }
+}
+
+/// Returns an evaluation job with the estimates of a decoder for one answer at a time, and `None` for
+/// other work. It still decodes more wherever it gets more memory.
+#[must_use]
+pub fn with_least_decoder(spec: &JobSpec) -> Option<JobSpec> {
+    let Work::Eval(eval) = &spec.work else { return None };
+    let mut spec = spec.clone();
+    for (device, estimate) in &mut spec.estimates {
+        let sizing = EvalSizing::of_job(&spec.model, eval, *device);
+        // The workspace does not depend on the decoder, and holds the job's tower.
+        *estimate = Estimate { workspace: estimate.workspace, ..sizing.with(&sizing.sizes.least) };
+    }
+    Some(spec)
 }
 
 /// Estimates an evaluation, which generates all answers and then scores one row at a time.

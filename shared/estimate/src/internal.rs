@@ -2,6 +2,7 @@
 
 pub use crate::advice::{advised_keys, micro_batch_min, smaller_images};
 pub use crate::evaluation_cost::evaluation_cost;
+pub use crate::inference::with_least_decoder;
 pub use crate::model_shape::known_image_files;
 pub use crate::run_plan::{
     Passes, PlanLimits, RunPlan, depends_on_passes, has_terms_per_pass, is_bounded_by_tokens,

@@ -108,7 +108,12 @@ impl Trained {
         let sized = |how: &Quantization| {
             let (eval, model) = evaluated_as(eval, job.model.clone(), Some(*how), self.is_merged);
             let estimates = EvalTower::estimates(tower.as_slice(), &eval, &model);
-            JobSpec { work: Work::Eval(eval), model, estimates, ..job.clone() }
+            state.shrunk_if_needed(JobSpec {
+                work: Work::Eval(eval),
+                model,
+                estimates,
+                ..job.clone()
+            })
         };
         let jobs = self.storages.iter().map(sized);
         jobs.min_by_key(|job| state.refuses_as_unfit(job)).unwrap_or_else(|| job.clone())

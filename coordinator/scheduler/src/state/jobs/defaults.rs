@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use fleetune_estimate::internal::{EvalTower, tower_inference_bytes};
+use fleetune_estimate::internal::{EvalTower, tower_inference_bytes, with_least_decoder};
 use fleetune_shared::internal::vision::Vision;
 use fleetune_shared::internal::{InputKind, JobInputs};
 use fleetune_shared::recipe::{FourBit, Quantization, RecipeError};
@@ -94,7 +94,16 @@ impl State {
         {
             add_tower_of_merge(&mut estimates, &model, vision);
         }
-        Ok(self.offloaded_if_needed(JobSpec { work, model, estimates, ..spec }))
+        Ok(self.shrunk_if_needed(JobSpec { work, model, estimates, ..spec }))
+    }
+
+    /// Returns a new job in the slower form that needs less memory, if only that lets it run. A training
+    /// then offloads its activations, and an evaluation decodes fewer answers at a time.
+    pub(crate) fn shrunk_if_needed(&self, spec: JobSpec) -> JobSpec {
+        match with_least_decoder(&spec) {
+            Some(least) if self.refuses_as_unfit(&spec) => least,
+            _ => self.offloaded_if_needed(spec),
+        }
     }
 
     /// Returns an evaluation with the quantisation of the training that led to the result, and the
