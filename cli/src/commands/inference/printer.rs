@@ -11,12 +11,14 @@ pub(super) struct ReplyPrinter<'a> {
     output: &'a Output,
     /// Whether a line of reasoning is open.
     is_reasoning: bool,
+    /// Whether stdout has a part of the answer.
+    has_text: bool,
     printed: Result<(), Failure>,
 }
 
 impl<'a> ReplyPrinter<'a> {
     pub(super) fn new(output: &'a Output) -> Self {
-        Self { output, is_reasoning: false, printed: Ok(()) }
+        Self { output, is_reasoning: false, has_text: false, printed: Ok(()) }
     }
 
     pub(super) fn parts(&mut self, parts: &ReplyParts) {
@@ -41,7 +43,13 @@ impl<'a> ReplyPrinter<'a> {
         if std::mem::take(&mut self.is_reasoning) {
             self.output.raw_note("\n\n");
         }
+        self.has_text = true;
         self.printed = self.output.raw(&sanitize(text));
+    }
+
+    /// Returns whether stdout has a part of the answer, which another try would repeat.
+    pub(super) fn has_text(&self) -> bool {
+        self.has_text
     }
 
     /// Ends the line, and returns the first error of stdout.

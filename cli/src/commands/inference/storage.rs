@@ -100,8 +100,8 @@ impl BaseStorage {
         self.fallback.as_ref().map(|(_, name)| name.as_str())
     }
 
-    /// Takes the storage of the training after a try has run out of memory. The caller must have freed
-    /// all that it loaded. Returns the failure if there is no further try.
+    /// Takes the storage of the training after a try has run out of memory. The caller must free all
+    /// that it loaded before the next try. Returns the failure if there is no further try.
     pub(super) fn recover(&mut self, failure: Failure) -> Result<(), Failure> {
         if failure.is_out_of_memory()
             && self.fall_back("as stored, the base leaves too little memory")

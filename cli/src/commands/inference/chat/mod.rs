@@ -1,5 +1,6 @@
 //! `fleetune chat`.
 
+mod sessions;
 mod speaker;
 
 use std::io::{BufRead, IsTerminal};
@@ -7,13 +8,10 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use fleetune_compute::internal::latest_gpu;
-use fleetune_data::Role;
 use fleetune_model::generate::Settings;
-use fleetune_shared::recipe::Prompting;
 use serde_json::{Value, json};
 
 use super::image_file::read_image;
-use super::printer::ReplyPrinter;
 use super::storage::{BaseStorage, LocalRun, results_among};
 use crate::Failure;
 use crate::commands::options::device::DeviceArg;
@@ -24,7 +22,8 @@ use crate::context::Context;
 use crate::large_model::FleetForm;
 use crate::output::{Colour, Output};
 use crate::recipe::BaseModel;
-use speaker::{BASE, Base, Speaker, Turn, in_fleet};
+use sessions::{Sessions, Source};
+use speaker::{BASE, in_fleet};
 
 /// Chat with a model, with one adapter or several.
 ///
@@ -77,50 +76,6 @@ pub(crate) struct Chat {
     seed: u64,
 }
 
-/// Model with one adapter, and its conversation.
-struct ChatSession {
-    name: String,
-    speaker: Speaker,
-    turns: Vec<Turn>,
-}
-
-impl ChatSession {
-    fn new(
-        context: &Context,
-        base: &Base,
-        adapter: &str,
-        format: &Prompting,
-    ) -> Result<Self, Failure> {
-        let name = if adapter.is_empty() { BASE } else { adapter };
-        Ok(Self {
-            name: name.into(),
-            speaker: base.speaker(context, name, format)?,
-            turns: Vec::new(),
-        })
-    }
-
-    fn begin(&mut self, system: Option<&str>) {
-        self.turns = system.iter().map(|text| (Role::System, (*text).into())).collect();
-    }
-
-    /// Answers a message and prints the answer as it is generated. A message without an answer is
-    /// left out of the conversation.
-    fn answer(
-        &mut self,
-        context: &Context,
-        content: &Value,
-        settings: &Settings,
-    ) -> Result<(), Failure> {
-        let mut turns = self.turns.clone();
-        turns.push((Role::User, content.clone()));
-        let mut printer = ReplyPrinter::new(&context.output);
-        let answer = self.speaker.answer(context, &turns, settings, &mut printer)?;
-        turns.push((Role::Assistant, answer.into()));
-        self.turns = turns;
-        printer.finish()
-    }
-}
-
 /// Returns an image file as a part of a message.
 fn image_part(path: &Path, output: &Output) -> Result<Value, Failure> {
     let url = read_image(path, output)?.to_data_url().map_err(|why| Failure::new("input", why))?;
@@ -170,11 +125,15 @@ impl Chat {
     }
 
     /// Returns the name of the base in the fleet.
-    fn fleet_base(&self, context: &Context, adapters: &[String]) -> Result<Base, Failure> {
+    fn fleet_base(
+        &self,
+        context: &Context,
+        adapters: &[String],
+    ) -> Result<Option<String>, Failure> {
         let first = adapters.iter().find(|name| is_adapter(name));
         let job = first.map(|name| in_fleet(context, name)).transpose()?.map(|(job, _)| job);
         let model = || self.model.as_ref().map(|name| name.display().to_string());
-        Ok(Base::Fleet(job.map(|job| format!("base:{job}")).or_else(model)))
+        Ok(job.map(|job| format!("base:{job}")).or_else(model))
     }
 
     pub(crate) fn run(mut self, context: &Context) -> Result<(), Failure> {
@@ -191,27 +150,16 @@ impl Chat {
         };
         let images = self.images.iter().map(|path| image_part(path, output));
         let mut images = images.collect::<Result<Vec<_>, _>>()?;
-        let mut storage =
-            (!self.fleet).then(|| self.storage(context, &mut adapters)).transpose()?;
+        let source = if self.fleet {
+            Source::Fleet(self.fleet_base(context, &adapters)?)
+        } else {
+            Source::Local(self.storage(context, &mut adapters)?)
+        };
         let mut format = self.format.prompting();
         // A system message is a turn, which /system replaces. An empty one removes the model's own.
         let mut system = format.system_prompt.take_if(|text| self.fleet || !text.is_empty());
-        let with_speakers = |base: Base| {
-            let load = |name: &String| ChatSession::new(context, &base, name, &format);
-            let speakers = adapters.iter().map(load).collect::<Result<Vec<_>, _>>()?;
-            Ok::<_, Failure>((base, speakers))
-        };
-        let (base, mut speakers) = match &mut storage {
-            Some(storage) => {
-                storage.try_each(|it| with_speakers(Base::Local(Box::new(it.generator(None)?))))?
-            }
-            None => with_speakers(self.fleet_base(context, &adapters)?)?,
-        };
-        let explained = |failure| match &storage {
-            Some(storage) => storage.explained(failure),
-            None => failure,
-        };
-        speakers.iter_mut().for_each(|speaker| speaker.begin(system.as_deref()));
+        let mut sessions = Sessions::load(context, source, format, &adapters)?;
+        sessions.begin(system.as_deref());
         let mut settings = Settings {
             max_new_tokens: self.max_new_tokens,
             temperature: self.temperature,
@@ -227,23 +175,16 @@ impl Chat {
             match word {
                 "" => {}
                 "/quit" | "/exit" => break,
-                "/reset" => speakers.iter_mut().for_each(|one| one.begin(system.as_deref())),
+                "/reset" => sessions.begin(system.as_deref()),
                 "/system" => {
                     system = Some(rest.to_owned()).filter(|text| !text.is_empty());
-                    speakers.iter_mut().for_each(|one| one.begin(system.as_deref()));
+                    sessions.begin(system.as_deref());
                 }
-                "/adapter" => {
-                    match ChatSession::new(context, &base, rest, &format).map_err(explained) {
-                        Ok(mut speaker) => {
-                            // The conversation continues with the other adapter.
-                            speaker.turns = std::mem::take(&mut speakers[0].turns);
-                            output.note(&format!("now answering: {}", speaker.name));
-                            speakers = vec![speaker];
-                        }
-                        Err(failure) if has_lasting_fault() => return Err(failure),
-                        Err(failure) => drop(output.fail(&failure)),
-                    }
-                }
+                "/adapter" => match sessions.switch_to(context, rest) {
+                    Ok(name) => output.note(&format!("now answering: {name}")),
+                    Err(failure) if has_lasting_fault() => return Err(failure),
+                    Err(failure) => drop(output.fail(&failure)),
+                },
                 "/image" => match image_part(Path::new(rest.trim()), output) {
                     Ok(part) => images.push(part),
                     Err(failure) if is_terminal => drop(output.fail(&failure)),
@@ -256,13 +197,13 @@ impl Chat {
                 }
                 _ => {
                     let content = content_of(std::mem::take(&mut images), &line);
-                    let several = speakers.len() > 1;
-                    for speaker in &mut speakers {
-                        if several {
-                            let name = output.style().paint(Colour::Strong, &speaker.name);
+                    let names = sessions.names();
+                    for (index, name) in names.iter().enumerate() {
+                        if names.len() > 1 {
+                            let name = output.style().paint(Colour::Strong, name);
                             output.line(&format!("── {name}"))?;
                         }
-                        match speaker.answer(context, &content, &settings).map_err(explained) {
+                        match sessions.answer(context, index, &content, &settings) {
                             // A person can ask again, or choose another adapter.
                             Err(failure @ Failure::Error(_))
                                 if is_terminal && !has_lasting_fault() =>
