@@ -94,6 +94,25 @@ fn local_commands_quantise_the_base_only_if_it_does_not_fit() {
 
 #[test]
 #[ignore = "needs a C++ compiler"]
+fn a_chat_quantises_a_base_that_loads_but_leaves_no_room_for_an_answer() {
+    let lab = with_local_adapter();
+    let chat = |mib: u64, typed: &str, flags: &str| {
+        let path = lab.fleet.folder().join("typed");
+        fs::write(&path, typed).unwrap();
+        let line = format!("chat sft --device cuda --max-new-tokens 2{flags}");
+        on_gpu(&lab, mib, &line).stdin(File::open(path).unwrap()).output().unwrap()
+    };
+    let loads = |mib: &u64| chat(*mib, "", " --quantization as-stored").status.success();
+    let mib = (JUST_ABOVE_WEIGHTS..AMPLE).step_by(16).find(loads).unwrap();
+    let long = "Calm ".repeat(600) + "\n";
+    assert!(!chat(mib, &long, " --quantization as-stored").status.success());
+    let answered = chat(mib, &long, "");
+    assert!(answered.status.success(), "{}", text_of(&answered));
+    assert!(text_of(&answered).contains(TAKEN), "{}", text_of(&answered));
+}
+
+#[test]
+#[ignore = "needs a C++ compiler"]
 fn a_local_training_continues_in_the_storage_of_its_adapter_if_nothing_else_fits() {
     let lab = with_local_adapter();
     let keys = json!({"init_adapter": "sft", "max_steps": 1, "r": 1, "save_steps": 1});
@@ -145,21 +164,49 @@ fn a_fleet_continues_an_adapter_in_its_storage_if_nothing_else_fits() {
     let own = run(&lab, AMPLE, "submit dpo.json --set load_in_4bit=false", false);
     assert!(own.contains("fits no GPU") && !own.contains(CONTINUED), "{own}");
 
-    lab.add_gpu("large", GpuAnswer::rtx_3080());
-    for (line, _) in lines {
-        assert!(!run(&lab, AMPLE, line, true).contains(CONTINUED), "{line}");
-    }
-
+    // The GPU that trained it has no room for the usual decoder.
     write_rows(&lab);
     let flags = "--data rows.jsonl --max-new-tokens 2";
     let said = run(&lab, AMPLE, &format!("eval job:2 {flags} --fleet --wait"), true);
     assert!(said.contains("1 row, on a base in nf4-dq"), "{said}");
     assert_eq!(lab.fleet.show(3)["quantization"], "nf4-dq");
+
+    lab.add_gpu("large", GpuAnswer::rtx_3080());
+    for (line, _) in lines {
+        assert!(!run(&lab, AMPLE, line, true).contains(CONTINUED), "{line}");
+    }
+
     let said = run(&lab, BELOW_WEIGHTS, &format!("eval job:2 {flags} --device cuda"), true);
     assert!(said.contains(TAKEN), "{said}");
     let pulled = run(&lab, AMPLE, "adapters pull 2 --out pulled", true);
     let said = run(&lab, BELOW_WEIGHTS, "chat pulled --device cuda --max-new-tokens 2", true);
     assert!(said.contains(TAKEN), "{pulled}{said}");
+}
+
+#[test]
+#[ignore = "needs a C++ compiler"]
+fn a_pipeline_reuses_what_a_gpu_that_has_left_trained_as_written() {
+    let mut lab = Lab::new(PROGRAM);
+    lab.add_gpu("large", GpuAnswer::rtx_3080());
+    let sft = lab.recipe("sft", SMOLLM2_135M, 16, &qlora(&json!({"max_steps": 1, "r": 1})));
+    let keys = json!({"init_adapter": "job:first", "max_steps": 1, "r": 1, "test_split_size": 0.5});
+    let next = lab.recipe("next", SMOLLM2_135M, 16, &keys);
+    let sweep = json!({"parameters": {"learning_rate": {"values": [0.001]}}});
+    let stages = json!({"stages": {
+        "first": {"recipe": sft}, "job": {"recipe": next}, "swept": {"recipe": next, "sweep": sweep},
+    }});
+    fs::write(lab.fleet.folder().join("stages.json"), stages.to_string()).unwrap();
+    assert!(!run(&lab, AMPLE, "pipeline stages.json --wait", true).contains(CONTINUED));
+
+    lab.add_gpu("small", GpuAnswer { total: 880 << 20, reserved: 0, ..GpuAnswer::rtx_3080() });
+    lab.fleet.kill_agent("large");
+    lab.fleet.agent_when("large", "to be gone", |agent| !agent.connected);
+    run(&lab, AMPLE, "agent remove large", true);
+    let again = run(&lab, AMPLE, "pipeline stages.json --dry-run", true);
+    assert_eq!(again.matches("reuses an earlier result").count(), 3, "{again}");
+    assert!(!again.contains(CONTINUED), "{again}");
+    let changed = run(&lab, AMPLE, "pipeline stages.json --dry-run --set swept:seed=1", true);
+    assert_eq!(changed.matches(CONTINUED).count(), 1, "{changed}");
 }
 
 #[test]

@@ -18,5 +18,5 @@ pub(crate) use args::{SendArgs, TrainingArgs};
 pub(crate) use ending::{require_all_succeeded, until_ended};
 pub(crate) use loop_job::{check_loop_changes, submit_loop};
 pub(crate) use report::{Plans, StepLines, require_success};
-pub(crate) use storage::fit_storage_to_fleet;
+pub(crate) use storage::{fit_storage_to_fleet, needed_storage};
 pub(crate) use submitter::Submitter;

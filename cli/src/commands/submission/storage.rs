@@ -15,8 +15,8 @@ use tokio::time::timeout;
 use crate::Failure;
 use crate::context::Context;
 use crate::fleet::{dry_run, own_user};
-use crate::output::sanitize_line;
-use crate::recipe::{RecipeOnDisk, ResolvedRecipe};
+use crate::output::{Output, sanitize_line};
+use crate::recipe::{QuantizedTraining, RecipeOnDisk, ResolvedRecipe};
 
 /// Time to wait for a first answer of the coordinator. A dry run needs none.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
@@ -28,24 +28,45 @@ pub(crate) async fn fit_storage_to_fleet(
     disk: &mut RecipeOnDisk,
     is_sweep: bool,
 ) -> Result<(), Failure> {
-    let Some(trained) = Box::pin(disk.fallback_storage(context)).await? else { return Ok(()) };
+    if let Some(storage) = Box::pin(needed_storage(context, disk, is_sweep)).await? {
+        storage.apply(disk, &context.output);
+    }
+    Ok(())
+}
+
+/// Storage of an adapter's training, without which a recipe fits no GPU of the fleet.
+pub(crate) struct NeededStorage(QuantizedTraining);
+
+impl NeededStorage {
+    /// Changes the recipe, and says so.
+    pub(crate) fn apply(self, disk: &mut RecipeOnDisk, output: &Output) {
+        let reason = "with its base as stored, the run fits no GPU of the fleet";
+        self.0.apply(&mut disk.file, reason, output);
+    }
+}
+
+/// Returns the storage that [`fit_storage_to_fleet`] would give a recipe.
+pub(crate) async fn needed_storage(
+    context: &Context,
+    disk: &RecipeOnDisk,
+    is_sweep: bool,
+) -> Result<Option<NeededStorage>, Failure> {
+    let Some(trained) = Box::pin(disk.fallback_storage(context)).await? else { return Ok(None) };
     let recipes = if is_sweep { distinct_trials(disk) } else { Vec::from_iter(disk.recipe().ok()) };
     let runs = smallest_runs(disk, recipes);
     match Box::pin(are_too_large(context, &runs)).await {
-        Ok(true) => {
-            let reason = "with its base as stored, the run fits no GPU of the fleet";
-            trained.apply(&mut disk.file, reason, &context.output);
-        }
-        Ok(false) => {}
+        Ok(is_needed) => Ok(is_needed.then_some(NeededStorage(trained))),
         // The submission itself reports what it cannot do without.
-        Err(Failure::Error(why)) => context.output.note(&sanitize_line(&format!(
-            "the base stays as stored, although the adapter's training quantised it; the fleet did \
-             not say whether that fits: {}",
-            why.message
-        ))),
-        Err(other) => return Err(other),
+        Err(Failure::Error(why)) => {
+            context.output.note(&sanitize_line(&format!(
+                "the base stays as stored, although the adapter's training quantised it; the fleet \
+                 did not say whether that fits: {}",
+                why.message
+            )));
+            Ok(None)
+        }
+        Err(other) => Err(other),
     }
-    Ok(())
 }
 
 /// Returns the trials that may differ in memory or placement; none for an invalid sweep.

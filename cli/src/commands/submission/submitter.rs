@@ -10,7 +10,9 @@ use fleetune_rewards::internal::PythonProject;
 use fleetune_scheduler::internal::ends::EpochRows;
 use fleetune_shared::internal::{HasKeys, HasScorers, JobDetails, RecipeKeys, python_files};
 use fleetune_shared::view::JobFilter;
-use fleetune_shared::{Annotation, Device, JobId, JobSpec, Submission, job_ranges};
+use fleetune_shared::{
+    Annotation, Device, JobId, JobSpec, PipelineSpec, Prospect, StageSpec, Submission, job_ranges,
+};
 use fleetune_train::internal::checked_steps;
 use fleetune_train::preflight::{Checked, Preflight};
 use fleetune_train::tasks::EvalOptions;
@@ -351,6 +353,21 @@ impl Submitter {
             Err(error) => Durations::Unknown(error.message),
         };
         Ok(Plans(verdict.jobs, durations))
+    }
+
+    /// Returns whether the last of these `stages` of a pipeline fits no GPU, and has no earlier result
+    /// to reuse either.
+    pub(crate) async fn lacks_gpu_for_last(
+        &self,
+        client: &Client,
+        stages: Vec<StageSpec>,
+    ) -> Result<bool, Failure> {
+        let spec = PipelineSpec { name: "stages".into(), user: String::new(), stages };
+        let submission = self.with_user(client, Submission::Pipeline(Box::new(spec)));
+        let submission = Box::pin(self.uploads.hashed(submission, &self.output)).await?;
+        let verdict =
+            Box::pin(dry_run(&client.without_preflight(), &submission, Vec::new())).await?;
+        Ok(verdict.jobs.last().is_none_or(|job| job.prospect == Prospect::FitsNoGpu))
     }
 
     /// Returns whether the coordinator is to run the preflight.

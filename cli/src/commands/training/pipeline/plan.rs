@@ -31,7 +31,7 @@ use crate::Failure;
 use crate::commands::inference::eval::{
     MAX_NEW_TOKENS, Scoring, data_files, drop_unfit_scorers, names_of,
 };
-use crate::commands::submission::{Submitter, TrainingArgs, fit_storage_to_fleet};
+use crate::commands::submission::{Submitter, TrainingArgs, needed_storage};
 use crate::commands::training::sweep;
 use crate::context::Context;
 use crate::hub::ModelFiles;
@@ -99,7 +99,9 @@ pub(super) async fn plan(
             }
             let Some(mut disk) = recipe else { return planner.merge_or_evaluation(&data) };
             args.apply(&mut disk.file);
-            Box::pin(planner.training(context, disk)).await
+            let (work, result) = Box::pin(planner.training(context, disk)).await?;
+            planner.warn_of_other_base(&result.base)?;
+            Ok((work, result))
         };
         let work = Box::pin(work).await;
         let (mut work, result) = work.map_err(|it| planner.located(it))?;
@@ -215,20 +217,41 @@ impl<'a> Planner<'a, '_> {
             sweep::prepare_recipe(&mut disk.file, &context.output)
                 .map_err(|it| refused(it.to_string()))?;
         }
-        Box::pin(fit_storage_to_fleet(context, &mut disk, self.stage.sweep.is_some())).await?;
+        if let Some(storage) =
+            Box::pin(needed_storage(context, &disk, self.stage.sweep.is_some())).await?
+        {
+            // A GPU that has left since may have trained the stage as it is written.
+            let (work, result) = self.checked(&mut disk, &parents)?;
+            let (name, needs) = (self.name.into(), self.needs.clone());
+            let mut stages = Vec::from_iter(self.earlier.iter().map(|it| it.spec.clone()));
+            stages.push(StageSpec { name, needs, work: work.clone() });
+            if !Box::pin(self.submitter.lacks_gpu_for_last(&context.client()?, stages)).await? {
+                return Ok((work, result));
+            }
+            storage.apply(&mut disk, &self.output);
+        }
+        self.checked(&mut disk, &parents)
+    }
+
+    /// Returns the work of a fetched recipe, which is checked against each result that its `parents` may
+    /// have.
+    fn checked(
+        &mut self,
+        disk: &mut RecipeOnDisk,
+        parents: &[&PlannedStage],
+    ) -> Result<(StageWork, StageResult), Failure> {
         let count = parents.iter().map(|it| it.result.outlines.len()).fold(1, usize::max);
         let attempts = Vec::from_iter((0..count).map(|number| {
             let outline = |it: &&PlannedStage| {
                 Some((it.spec.result_name(), it.result.outlines.get(number)?.clone()))
             };
             disk.provided.extend(parents.iter().filter_map(outline));
-            self.attempt(&disk, &parents)
+            self.attempt(disk, parents)
         }));
         let mut fitting = self.fitting(attempts)?.into_iter();
         let (work, mut result) = fitting.next().expect("there is at least one attempt");
         result.outlines.extend(fitting.flat_map(|(_, other)| other.outlines));
         result.outlines.truncate(OUTLINES_MAX);
-        self.warn_of_other_base(&result.base)?;
         Ok((work, result))
     }
 
