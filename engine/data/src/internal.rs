@@ -30,7 +30,7 @@ pub use crate::rows::options::{FileOptions, unquoted_evidence};
 pub use crate::rows::spellings::Spellings;
 pub use crate::sets::class_columns::ClassColumns;
 pub use crate::sets::dataset::{
-    batch_of, file_positions, has_token, is_regrouped, prompt_ids, taught_classes,
+    batch_of, file_positions, has_token, needed_split, prompt_ids, taught_classes,
 };
 pub use crate::sets::images::{
     ImageCounts, ImageMeasures, PlacedImages, has_images, placed_images, prompts_have_images,
@@ -43,7 +43,7 @@ pub use crate::sets::pair_cells::PairCells;
 pub use crate::sets::preview::{Measured, measure_rows};
 pub use crate::sets::prompts::{expected_at, prompt_at, rows_of_prompts, spellings_of};
 pub use crate::sets::row_count::has_more_rows;
-pub use crate::sets::split::{Split, reports_exact_split};
+pub use crate::sets::split::Split;
 pub use crate::sets::style::{style_of_prompts, style_of_rows};
 pub use crate::sources::class_folders::needs_image_folder;
 pub use crate::sources::image_check::{ImageCheck, check_images};

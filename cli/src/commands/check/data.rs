@@ -7,7 +7,6 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
-use fleetune_data::internal::reports_exact_split;
 use fleetune_data::{DataCheck, DataStats, is_data_file, list_problems};
 use fleetune_rewards::internal::{compare_with_sandbox, own_externals, with_models};
 use fleetune_shared::internal::vision::HasVision;
@@ -246,7 +245,7 @@ impl Checker {
         let output = self.output;
         for notice in checked.notices() {
             let notice = reworded_notice(notice, |text| self.with_names(text));
-            if self.said.insert(notice.to_string()) && !reports_exact_split(&notice) {
+            if self.said.insert(notice.to_string()) {
                 output.notice(&notice);
             }
         }

@@ -15,6 +15,7 @@ use tempfile::NamedTempFile;
 use super::origin::Origin;
 use super::pack::{self, RowSegment};
 use super::sequences::Sequences;
+use super::split::Split;
 use crate::batch::{Row, TokenBatch, TokenRow};
 use crate::chat::tokenizer::Tokenizer;
 use crate::compat::{ResultOrder, RowRules};
@@ -64,8 +65,8 @@ pub struct Dataset {
     unread: Arc<Unread>,
     /// Number of rows of the loaded files whose prompt is shortened.
     pub(super) shortened: u64,
-    /// See [`is_regrouped`].
-    pub(super) is_regrouped: bool,
+    /// See [`needed_split`].
+    pub(super) needed_split: Split,
     pub stats: DataStats,
     /// Notes for the user about the rows, in whole sentences.
     pub notes: Vec<String>,
@@ -254,7 +255,7 @@ impl Dataset {
             unmasked: Arc::default(),
             unread: Arc::default(),
             shortened: 0,
-            is_regrouped: false,
+            needed_split: Split::ByRows,
             stats,
             notes: Vec::new(),
         }
@@ -314,7 +315,7 @@ impl Dataset {
             unmasked: Arc::new(unmasked),
             unread: Arc::new(unread),
             shortened,
-            is_regrouped: false,
+            needed_split: Split::ByRows,
             stats,
             notes,
         };
@@ -527,10 +528,10 @@ pub(super) fn first_rows(dataset: &Dataset) -> impl Iterator<Item = usize> {
     rows.filter(|row| row.is_multiple_of(dataset.rows_per_example))
 }
 
-/// Returns whether training rows are other ones than a split by rows would have left.
+/// Returns the rule that a version must know to leave the same training rows.
 #[must_use]
-pub fn is_regrouped(dataset: &Dataset) -> bool {
-    dataset.is_regrouped
+pub fn needed_split(dataset: &Dataset) -> Split {
+    dataset.needed_split
 }
 
 /// Concatenates sequences to a micro-batch.

@@ -67,7 +67,7 @@ impl Datasets {
             order: ResultOrder::ByCalls,
             options,
         };
-        Self::read(source, Split::ByPrompts, files, seed)
+        Self::read(source, Split::ByTasks, files, seed)
     }
 
     /// Loads the files like [`Self::load`]. Each part of them takes the place of the sets of `source`.
@@ -129,15 +129,13 @@ impl Datasets {
             _ => Some(all.select(&held.sequences)?),
         };
         if let Some(held_out) = &mut held_out {
-            let of_split = held.regrouping.and_then(Regrouping::notice);
-            held_out.notes.extend(of_split.map(|it| it.to_string()));
-            // The notice of a split by single rows says already that the sides share prompts.
-            if !matches!(held.regrouping, Some(Regrouping::Impossible | Regrouping::TooCoarse)) {
+            held_out.notes.extend(held.notes());
+            if !held.regrouping.is_some_and(Regrouping::reports_shared_prompts) {
                 let note = overlap::note(&train, held_out, reading);
                 held_out.notes.extend(note);
             }
         }
-        train.is_regrouped = matches!(held.regrouping, Some(Regrouping::Done { .. }));
+        train.needed_split = held.regrouping.map_or(Split::ByRows, Regrouping::needed_split);
         let train = train.pack(settings)?;
         Ok(Self { train, held_out })
     }
@@ -179,7 +177,14 @@ fn strata(all: &Dataset, settings: &DataSettings) -> Result<Option<Vec<usize>>> 
 pub(super) struct Held {
     sequences: Vec<u32>,
     /// Present if sequences were drawn by prompts.
-    pub(super) regrouping: Option<Regrouping>,
+    regrouping: Option<Regrouping>,
+}
+
+impl Held {
+    /// Returns the notes for the user.
+    pub(super) fn notes(&self) -> impl Iterator<Item = String> {
+        self.regrouping.into_iter().flat_map(Regrouping::notices).map(|it| it.to_string())
+    }
 }
 
 /// Removes the sequences that `test_split_size` draws from `sets`, which number those of `all`.

@@ -53,7 +53,7 @@ impl<'a> RecipeData<'a> {
         spec: &'a ModelSpec,
         format: Option<&'a ModelFormat>,
     ) -> Self {
-        Self { files, recipe, spec, format, split: Split::ByPrompts, order: ResultOrder::ByCalls }
+        Self { files, recipe, spec, format, split: Split::ByTasks, order: ResultOrder::ByCalls }
     }
 
     /// Loads the rows, or the part of them that `inspection` reads.

@@ -16,4 +16,6 @@ pub(crate) mod row_count;
 pub(crate) mod scored;
 pub(crate) mod sequences;
 pub(crate) mod split;
+mod split_tasks;
 pub(crate) mod style;
+mod whole_prompts;

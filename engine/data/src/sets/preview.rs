@@ -14,7 +14,7 @@ use super::datasets::{Datasets, hold_out};
 use super::images::{ImageCounts, resized_size};
 use super::overlap;
 use super::prompts::PromptSets;
-use super::split::{Regrouping, Split};
+use super::split::Split;
 use crate::batch::{IGNORED, Row, TokenRow};
 use crate::chat::model_format::learnable::LearnableTokens;
 use crate::chat::model_format::{ModelFormat, with_image_options};
@@ -231,9 +231,9 @@ fn check_sets(
     {
         let mut trained = [(0..train.len() as u32).collect::<Vec<_>>()];
         let held =
-            hold_out(train, &mut trained, &settings, Split::ByPrompts, split_seed(&order.recipe))?;
+            hold_out(train, &mut trained, &settings, Split::ByTasks, split_seed(&order.recipe))?;
         let notes = &mut check.preview.notes;
-        notes.extend(held.regrouping.and_then(Regrouping::notice).map(|it| it.to_string()));
+        notes.extend(held.notes());
         notes.extend(held_out.as_ref().and_then(|rows| overlap::note(train, rows, reading)));
     }
     Ok((check, train.map(|train| Datasets { train, held_out })))

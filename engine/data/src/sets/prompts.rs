@@ -202,7 +202,7 @@ impl PromptSets {
             order: ResultOrder::ByCalls,
             options,
         };
-        Datasets::read(source, Split::ByPrompts, files, seed).map(Self::of)
+        Datasets::read(source, Split::ByTasks, files, seed).map(Self::of)
     }
 
     /// Wraps sets that were read as [`Reading::Prompts`].

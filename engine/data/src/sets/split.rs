@@ -1,18 +1,21 @@
-//! Split of `test_split_size` that keeps the rows of one prompt on one side. It uses only indices
-//! and hashes.
+//! Split of `test_split_size`. It keeps the rows of one prompt on one side, and gives each task a
+//! share on both. It uses only indices and hashes.
 
-use std::collections::{HashMap, HashSet};
-use std::iter::repeat_n;
+use std::collections::HashSet;
 
 use fleetune_spec::Notice;
 
-use super::mixture::draw;
+use super::split_tasks::{TaskShares, Tasks, misses_size, task_size};
+use super::whole_prompts::draw_prompts;
 use crate::encoding::prompt_id::PromptId;
 
-/// Unit that `test_split_size` draws.
+/// Rule by which `test_split_size` draws. A checkpoint resumes with the rule that it began with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Split {
-    /// All rows of a prompt, or single rows where prompts are too large, in every new run.
+    /// Single rows of each task, and all rows of other prompts, in every new run.
+    ByTasks,
+    /// All rows of a prompt that is no task, or single rows where prompts are too large, as in
+    /// release 0.6.0. Without tasks it equals [`Self::ByTasks`].
     ByPrompts,
     /// All rows of a prompt, however many they are, as in release 0.5.0.
     AlwaysByPrompts,
@@ -31,136 +34,135 @@ pub(super) enum Regrouping {
     TooCoarse,
     /// Whole prompts with `held` rows have replaced the `wanted` rows.
     Done { wanted: usize, held: usize },
+    /// The data has tasks. Unless it `is_redrawn`, the draw by rows has given each a share.
+    Tasks { shares: TaskShares, is_redrawn: bool },
 }
 
+const TOO_COARSE: &str = "too many rows share a prompt to hold out whole prompts, so \
+    `test_split_size` holds out single rows, whose prompts are also trained on; to measure unseen \
+    prompts, name them in `eval_dataset`";
+
 impl Regrouping {
-    pub(super) fn notice(self) -> Option<Notice> {
+    /// Says how the split differs from what `test_split_size` promises: so many rows, whose prompts
+    /// are not trained on.
+    pub(super) fn notices(self) -> Vec<Notice> {
         match self {
-            Self::Needless => None,
-            Self::Impossible => Some(Notice::note(
+            Self::Needless => Vec::new(),
+            Self::Impossible => vec![Notice::note(
                 "all rows have the same prompt, so `test_split_size` holds out single rows",
-            )),
-            Self::TooCoarse => Some(Notice::warning(
-                "too many rows share a prompt to hold out whole prompts, so `test_split_size` holds \
-                 out single rows, whose prompts are also trained on; to measure unseen prompts, name \
-                 them in `eval_dataset`",
-            )),
-            Self::Done { wanted, held } => Some(Notice::note(format!(
+            )],
+            Self::TooCoarse => vec![Notice::warning(TOO_COARSE)],
+            Self::Done { wanted, held } if wanted == held => Vec::new(),
+            Self::Done { wanted, held } => vec![Notice::note(format!(
                 "rows that share a prompt stay on one side: `test_split_size` asks for {wanted} \
                  rows, and holds out {held}"
-            ))),
+            ))],
+            Self::Tasks { shares, .. } => notices_of_tasks(shares),
+        }
+    }
+
+    /// Returns whether the notices say that the two sides share prompts.
+    pub(super) fn reports_shared_prompts(self) -> bool {
+        match self {
+            Self::Needless | Self::Done { .. } => false,
+            Self::Impossible | Self::TooCoarse | Self::Tasks { .. } => true,
+        }
+    }
+
+    /// Returns a rule of the oldest kind that holds out the same rows.
+    pub(super) fn needed_split(self) -> Split {
+        match self {
+            Self::Tasks { is_redrawn: true, .. } => Split::ByTasks,
+            Self::Done { .. } => Split::ByPrompts,
+            Self::Needless | Self::Impossible | Self::TooCoarse | Self::Tasks { .. } => {
+                Split::ByRows
+            }
         }
     }
 }
 
-/// Returns whether a notice only says that whole prompts gave as many rows as were asked for. Logs
-/// and `data check` keep it, but it asks for no action.
-#[must_use]
-pub fn reports_exact_split(notice: &Notice) -> bool {
-    let held = notice.to_string().rsplit(' ').next().and_then(|it| it.parse::<usize>().ok());
-    held.and_then(|held| Regrouping::Done { wanted: held, held }.notice()).as_ref() == Some(notice)
+fn notices_of_tasks(shares: TaskShares) -> Vec<Notice> {
+    let TaskShares { tasks, unmeasured, task_rows, other_rows, divides_others } = shares;
+    let mut notices = Vec::new();
+    if divides_others || other_rows == 0 {
+        notices.push(Notice::warning(TOO_COARSE));
+    } else if task_rows > 0 {
+        notices.push(Notice::note(format!(
+            "a very frequent prompt counts as a task, and has rows on both sides: such prompts \
+             have {task_rows} of the {} rows that `test_split_size` holds out",
+            task_rows + other_rows
+        )));
+    }
+    if unmeasured > 0 {
+        notices.push(Notice::warning(format!(
+            "`test_split_size` is too small to hold out a row of each very frequent prompt, so \
+             validation leaves out {unmeasured} of {tasks}; raise it to measure them all"
+        )));
+    }
+    notices
 }
 
-/// Draws whole prompts instead if the rows that are `taken` share a prompt with another row. A split
-/// without that fault stays, so it is the same in every version.
+/// Draws again if the rows that are `taken` break the rule of `split`. A split without a fault
+/// stays, so it is the same in every version.
 ///
-/// `taken`, `prompts` and `classes` have one value for each row, and some row is not taken. A prompt
-/// has the class of its first row.
+/// `taken`, `prompts` and `classes` have one value for each row. Some row is taken, and some is not.
 pub(super) fn regroup(
-    taken: &mut [bool],
+    taken: &mut Vec<bool>,
     prompts: &[PromptId],
     classes: Option<&[usize]>,
     split: Split,
     seed: u64,
 ) -> Regrouping {
-    let side = |is_held: bool| {
-        let rows = prompts.iter().zip(taken.iter());
-        rows.filter(move |(_, taken)| **taken == is_held).map(|(prompt, _)| *prompt)
-    };
-    let held_prompts: HashSet<PromptId> = side(true).collect();
-    if !side(false).any(|prompt| held_prompts.contains(&prompt)) {
-        return Regrouping::Needless;
-    }
-    let wanted = side(true).count();
-    let mut groups: HashMap<PromptId, usize> = HashMap::new();
-    let mut sizes: Vec<usize> = Vec::new();
-    let mut group_classes: Vec<usize> = Vec::new();
-    for (row, prompt) in prompts.iter().enumerate() {
-        let group = *groups.entry(*prompt).or_insert(sizes.len());
-        if group == sizes.len() {
-            sizes.push(0);
-            group_classes.push(classes.map_or(0, |classes| classes[row]));
-        }
-        sizes[group] += 1;
-    }
-    if sizes.len() == 1 {
+    if prompts.iter().all(|prompt| *prompt == prompts[0]) {
         return Regrouping::Impossible;
     }
-    let mut order = draw(sizes.len(), sizes.len(), classes.map(|_| (&group_classes[..], 1)), seed);
-    if split == Split::ByPrompts {
-        let task_size = task_size(&sizes);
-        order.retain(|group| sizes[*group] < task_size);
+    let wanted = count(taken);
+    if split == Split::ByTasks
+        && let Some(tasks) = Tasks::find(prompts)
+    {
+        let is_redrawn = !tasks.is_fair(taken);
+        if is_redrawn {
+            *taken = tasks.draw(wanted, classes, seed);
+        }
+        return Regrouping::Tasks { shares: tasks.shares(taken), is_redrawn };
     }
-    let chosen = choose(&order, &sizes, &group_classes, wanted);
-    let held: usize = sizes.iter().zip(&chosen).filter(|(_, is)| **is).map(|(size, _)| *size).sum();
-    if split == Split::ByPrompts && (held > 2 * wanted || wanted > 2 * held) {
+    if !divides_a_prompt(taken, prompts) {
+        return Regrouping::Needless;
+    }
+    let size_limit = if split == Split::ByPrompts { task_size(prompts) } else { usize::MAX };
+    let whole = draw_prompts(prompts, classes, wanted, size_limit, seed);
+    let held = count(&whole);
+    if split != Split::AlwaysByPrompts && misses_size(wanted, held) {
         return Regrouping::TooCoarse;
     }
-    for (taken, prompt) in taken.iter_mut().zip(prompts) {
-        *taken = chosen[groups[prompt]];
-    }
+    *taken = whole;
     Regrouping::Done { wanted, held }
 }
 
-/// Returns the number of rows from which a prompt is a task of its own, such as "Write a joke.", and
-/// not one question with several answers. `sizes` has the rows of each prompt.
-fn task_size(sizes: &[usize]) -> usize {
-    let large = sizes.iter().sum::<usize>().div_ceil(10).max(10);
-    let others = sizes.iter().filter(|size| **size < large);
-    let mut of_rows = Vec::from_iter(others.flat_map(|size| repeat_n(*size, *size)));
-    of_rows.sort_unstable();
-    of_rows.get(of_rows.len() / 2).map_or(large, |median| large.min(10 * median))
+fn count(taken: &[bool]) -> usize {
+    taken.iter().filter(|taken| **taken).count()
 }
 
-/// Takes each group in `order` that still fits into `wanted` rows, and then the smallest other one if
-/// that comes nearer. Returns for each of two or more groups whether it is taken, which is never all.
-fn choose(order: &[usize], sizes: &[usize], classes: &[usize], wanted: usize) -> Vec<bool> {
-    let mut left = vec![0_usize; classes.iter().max().map_or(0, |last| last + 1)];
-    classes.iter().for_each(|class| left[*class] += 1);
-    let mut chosen = vec![false; sizes.len()];
-    let mut missing = wanted;
-    let mut has_skipped = false;
-    for &group in order {
-        // A class does not lose its last prompt only to fill a gap.
-        if sizes[group] > missing || (has_skipped && left[classes[group]] == 1) {
-            has_skipped = true;
-            continue;
-        }
-        chosen[group] = true;
-        missing -= sizes[group];
-        left[classes[group]] -= 1;
-    }
-    let is_last = |group: usize| left[classes[group]] == 1;
-    let others = order.iter().copied().filter(|group| !chosen[*group]);
-    let smallest = others.min_by_key(|group| (is_last(*group), sizes[*group]));
-    if let Some(group) = smallest
-        && (missing == wanted || (!is_last(group) && sizes[group] < 2 * missing))
-    {
-        chosen[group] = true;
-    }
-    chosen
+/// Returns whether some prompt has rows on both sides.
+fn divides_a_prompt(taken: &[bool], prompts: &[PromptId]) -> bool {
+    let mut rows = prompts.iter().zip(taken);
+    let held: HashSet<_> = rows.clone().filter(|(_, taken)| **taken).map(|(it, _)| it).collect();
+    rows.any(|(prompt, taken)| !taken && held.contains(prompt))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::sets::mixture::draw;
 
     #[test]
-    fn only_a_split_of_the_wanted_size_is_exact() {
-        let is_exact = |it: Regrouping| reports_exact_split(&it.notice().unwrap());
-        assert!(is_exact(Regrouping::Done { wanted: 24, held: 24 }));
-        assert!(!is_exact(Regrouping::Done { wanted: 24, held: 21 }));
-        assert!(!is_exact(Regrouping::TooCoarse));
+    fn whole_prompts_get_a_note_only_if_they_miss_the_size() {
+        assert!(Regrouping::Done { wanted: 24, held: 24 }.notices().is_empty());
+        assert!(said(Regrouping::Done { wanted: 24, held: 21 }).contains("and holds out 21"));
+    }
+
+    fn said(outcome: Regrouping) -> String {
+        outcome.notices().iter().map(Notice::to_string).collect()
     }
 
     /// Returns the prompts of rows, for groups of these sizes.
@@ -169,7 +171,8 @@ mod tests {
     }
 
     /// Regroups a draw of `count` rows. Returns the rows that are held out before and after.
-    fn split(
+    fn split_by(
+        rule: Split,
         prompts: &[PromptId],
         count: usize,
         classes: Option<&[usize]>,
@@ -180,12 +183,17 @@ mod tests {
             before[row] = true;
         }
         let mut after = before.clone();
-        let outcome = regroup(&mut after, prompts, classes, Split::ByPrompts, seed);
+        let outcome = regroup(&mut after, prompts, classes, rule, seed);
         (before, after, outcome)
     }
 
-    fn count(taken: &[bool]) -> usize {
-        taken.iter().filter(|taken| **taken).count()
+    fn split(
+        prompts: &[PromptId],
+        count: usize,
+        classes: Option<&[usize]>,
+        seed: u64,
+    ) -> (Vec<bool>, Vec<bool>, Regrouping) {
+        split_by(Split::ByTasks, prompts, count, classes, seed)
     }
 
     #[test]
@@ -215,26 +223,105 @@ mod tests {
     }
 
     #[test]
-    fn no_task_leaves_the_training() {
-        let cases: [(&[usize], usize); 5] =
-            [(&[60, 40], 5), (&[60, 40], 30), (&[90, 10], 5), (&[60, 40, 1], 5), (&[50; 10], 50)];
-        for (sizes, wanted) in cases {
-            let (before, after, outcome) = split(&prompts(sizes), wanted, None, 1);
-            assert_eq!((after, outcome), (before, Regrouping::TooCoarse), "{sizes:?} {wanted}");
+    fn every_task_and_the_other_prompts_are_on_both_sides() {
+        // The rows of each task, those of each other prompt, and the rows to hold out.
+        let cases: [(&[usize], &[usize], usize); 10] = [
+            (&[180], &[1; 20], 20),
+            (&[100], &[1; 100], 20),
+            (&[990], &[1; 10], 10),
+            (&[20], &[1; 380], 4),
+            (&[20, 400], &[2; 140], 60),
+            (&[20, 20, 20, 20], &[1; 60], 5),
+            (&[400], &[4; 5], 21),
+            (&[90, 10], &[], 5),
+            (&[50; 10], &[], 10),
+            (&[10, 10], &[1; 5], 22),
+        ];
+        for (tasks, others, wanted) in cases {
+            let prompts = prompts(&[tasks, others].concat());
+            let classes = Vec::from_iter((0..prompts.len()).map(|row| row % 2));
+            for seed in 0..20 {
+                let classes = (seed % 2 == 1).then_some(&classes[..]);
+                let (_, taken, outcome) = split(&prompts, wanted, classes, seed);
+                let case = format!("{tasks:?}, {wanted} rows, seed {seed}");
+                let mut rest = &taken[..];
+                for size in tasks {
+                    let own = rest.split_off(..*size).unwrap();
+                    assert!((1..*size).contains(&count(own)), "{case}");
+                }
+                assert!(rest.is_empty() || (1..rest.len()).contains(&count(rest)), "{case}");
+                assert!(!divides_a_prompt(rest, &prompts[taken.len() - rest.len()..]), "{case}");
+                assert!(count(&taken).abs_diff(wanted) < 4, "{case}");
+                assert_eq!(said(outcome).contains(TOO_COARSE), others.is_empty(), "{case}");
+            }
         }
-        let samples = split(&prompts(&[64; 50]), 320, None, 1).2;
-        assert_eq!(samples, Regrouping::Done { wanted: 320, held: 320 });
-        let mixed = split(&prompts(&[vec![1; 51], vec![20; 49]].concat()), 103, None, 1).2;
-        assert_eq!(mixed, Regrouping::Done { wanted: 103, held: 103 });
-        assert!(Regrouping::TooCoarse.notice().unwrap().as_warning().is_some());
     }
 
     #[test]
-    fn a_small_task_among_other_prompts_is_trained_on() {
+    fn a_new_draw_gives_tasks_and_other_prompts_their_proportions() {
         let prompts = prompts(&[vec![20, 400], vec![2; 140]].concat());
+        for seed in 0..10 {
+            let (_, taken, outcome) = split(&prompts, 70, None, seed);
+            assert_eq!([&taken[..20], &taken[20..420], &taken[420..]].map(count), [2, 40, 28]);
+            assert!(said(outcome).contains("have 42 of the 70 rows"), "{outcome:?}");
+            assert_eq!(outcome.needed_split(), Split::ByTasks);
+        }
+    }
+
+    #[test]
+    fn a_draw_by_rows_stays_if_it_gives_each_task_a_share() {
+        let (before, after, outcome) = split(&prompts(&[60, 40]), 30, None, 1);
+        assert_eq!((after, outcome.needed_split()), (before, Split::ByRows));
+    }
+
+    #[test]
+    fn many_small_tasks_do_not_fill_the_validation_set() {
+        let prompts = prompts(&[vec![10; 30], vec![1; 1200]].concat());
+        let (_, taken, outcome) = split(&prompts, 20, None, 1);
+        assert_eq!([&taken[..300], &taken[300..]].map(count), [12, 8]);
+        assert!(said(outcome).contains("leaves out 18 of 30"), "{outcome:?}");
+    }
+
+    #[test]
+    fn no_size_empties_a_side_or_takes_a_task_out_of_the_training() {
+        for others in [&[][..], &[1], &[9], &[1, 1], &[9, 9], &[1; 12]] {
+            let prompts = prompts(&[&[30, 12], others].concat());
+            for wanted in 1..prompts.len() {
+                let (_, taken, _) = split(&prompts, wanted, None, wanted as u64);
+                assert!(count(&taken) > 0, "{others:?} {wanted}");
+                for part in [&taken[..30], &taken[30..42], &taken[42..]] {
+                    assert!(part.is_empty() || part.contains(&false), "{others:?} {wanted}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn data_without_tasks_keeps_the_split_of_release_0_6() {
+        let cases = [vec![64; 50], vec![5, 5], vec![4; 8], [vec![1; 51], vec![20; 49]].concat()];
+        for sizes in cases {
+            let prompts = prompts(&sizes);
+            for seed in 0..10 {
+                let wanted = prompts.len().div_ceil(10);
+                let released = split_by(Split::ByPrompts, &prompts, wanted, None, seed);
+                assert_eq!(split(&prompts, wanted, None, seed), released, "{sizes:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn release_0_6_holds_out_no_row_of_a_task_unless_it_draws_by_rows() {
+        let mixed = prompts(&[vec![20, 400], vec![2; 140]].concat());
         for seed in 0..30 {
-            let (_, taken, _) = split(&prompts, 60, None, seed);
+            let (_, taken, _) = split_by(Split::ByPrompts, &mixed, 60, None, seed);
             assert_eq!([&taken[..420], &taken[420..]].map(count), [0, 60], "{seed}");
+        }
+        let cases: [(&[usize], usize); 5] =
+            [(&[60, 40], 5), (&[60, 40], 30), (&[90, 10], 5), (&[60, 40, 1], 5), (&[50; 10], 50)];
+        for (sizes, wanted) in cases {
+            let (before, after, outcome) =
+                split_by(Split::ByPrompts, &prompts(sizes), wanted, None, 1);
+            assert_eq!((after, outcome), (before, Regrouping::TooCoarse), "{sizes:?} {wanted}");
         }
     }
 

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use fleetune_data::Cursor;
+use fleetune_data::internal::Split;
 use fleetune_shared::internal::RecipeKeys;
 use fleetune_shared::{BlobHash, ModelSpec, RewardProgress, StepMetrics};
 use serde::{Deserialize, Serialize};
@@ -16,9 +17,20 @@ pub(super) const REMEDY: &str = "resume with what the run began with, or begin a
 
 /// Format version. It changes when older checkpoints cannot be resumed exactly.
 const FORMAT: u32 = 1;
-/// Format of a run whose split by prompts differs from that by rows. An agent before 0.5.0 cannot repeat
-/// the split: for this number it leaves the job to others, where another hash of the data would fail it.
-pub(crate) const FORMAT_REGROUPED: u32 = 2;
+/// Newest format that this version reads; see [`format_for`].
+const FORMAT_NEWEST: u32 = 3;
+
+/// Returns the format of a run whose rows only `split` gives. An older agent cannot repeat that split.
+/// For an unknown format it leaves the job to others, where another hash of the data would fail it.
+pub(crate) fn format_for(split: Split) -> u32 {
+    match split {
+        Split::ByRows => FORMAT,
+        // Since 0.5.0.
+        Split::AlwaysByPrompts | Split::ByPrompts => 2,
+        // Since 0.7.0.
+        Split::ByTasks => FORMAT_NEWEST,
+    }
+}
 
 /// State with all keys of its recipe.
 pub type State = StateOf<RecipeKeys>;
@@ -127,10 +139,10 @@ impl State {
         let text = std::fs::read(&path).map_err(|e| EngineError::io(&path, e))?;
         let bad = |why: String| EngineError::machine(format!("{}: {why}", path.display()));
         let value: Value = serde_json::from_slice(&text).map_err(|e| bad(e.to_string()))?;
-        if value["format"] != FORMAT && value["format"] != FORMAT_REGROUPED {
+        if !(FORMAT..=FORMAT_NEWEST).any(|known| value["format"] == known) {
             let (format, engine) = (&value["format"], &value["engine"]);
             return Err(bad(format!(
-                "written in format {format} by engine {engine}, expected format {FORMAT} or {FORMAT_REGROUPED}; resume with that version"
+                "written in format {format} by engine {engine}, expected format {FORMAT} to {FORMAT_NEWEST}; resume with that version"
             )));
         }
         let state: Self = serde_json::from_value(value).map_err(|e| bad(e.to_string()))?;

@@ -13,7 +13,7 @@ use fleetune_shared::internal::HasKeys;
 use fleetune_shared::{Device, TrainOrder, TrainerEvent};
 
 use crate::checkpoint::Inputs;
-use crate::checkpoint::state::{FORMAT_REGROUPED, State};
+use crate::checkpoint::state::{State, format_for};
 use crate::resume::checkpoint_of;
 use crate::setup::Setup;
 use crate::{EngineError, Observer, Result, result, trained_values};
@@ -84,9 +84,7 @@ impl Start {
     ) -> Result<(State, Inputs)> {
         let mut new =
             State::new(setup.recipe.keys(), steps_total, setup.model_hash, setup.data.hash());
-        if setup.data.is_regrouped() {
-            new.format = FORMAT_REGROUPED;
-        }
+        new.format = format_for(setup.data.needed_split());
         let mut inputs = Inputs::of(order, model.fingerprint.clone())?;
         inputs.pass_rows = setup.plan.pass_rows;
         inputs.fills_passes = order.device == Device::Cuda;

@@ -1,7 +1,7 @@
 //! Data of a run: rows to learn from, or prompts to answer.
 
 use fleetune_data::internal::{
-    PromptId, ResultOrder, Split, is_regrouped, prompts_have_images, rows_of_prompts,
+    PromptId, ResultOrder, Split, needed_split, prompts_have_images, rows_of_prompts,
     style_of_prompts, style_of_rows, trained_ids, with_result_order, with_split,
 };
 use fleetune_data::{
@@ -68,7 +68,8 @@ impl TrainingData {
                 return read(rules, Split::ByRows);
             }
             let message = "`test_split_size` holds out the same rows as the earlier version that began this run";
-            let ways = (Split::ByPrompts, &[Split::ByRows, Split::AlwaysByPrompts][..], message);
+            let released = [Split::ByPrompts, Split::ByRows, Split::AlwaysByPrompts];
+            let ways = (Split::ByTasks, &released[..], message);
             let read_split = |split: Split, _: &mut dyn Observer| read(rules, split);
             compat::data(ways, read_split, Self::hash, earlier, observer)
         };
@@ -121,9 +122,9 @@ impl TrainingData {
         self.training_rows().into_iter().flat_map(trained_ids)
     }
 
-    /// Returns whether a split by rows would have left other training rows.
-    pub(crate) fn is_regrouped(&self) -> bool {
-        self.training_rows().is_some_and(is_regrouped)
+    /// Returns the rule that a version must know to leave the same training rows.
+    pub(crate) fn needed_split(&self) -> Split {
+        self.training_rows().map_or(Split::ByRows, needed_split)
     }
 
     /// Returns the statistics of the training data.

@@ -152,6 +152,26 @@ fn only_a_checkpoint_that_began_without_a_task_goes_on_without_it() {
 }
 
 #[test]
+fn a_task_gets_a_share_of_each_side_unless_release_0_6_began_the_run() {
+    let folder = tempfile::tempdir().unwrap();
+    let rows = write(folder.path().join("rows.jsonl"), 0..3, &["a", "b"]);
+    let task = format!("{}\n", json!({"instruction": "A joke?", "output": "c"})).repeat(30);
+    fs::write(&rows, fs::read_to_string(&rows).unwrap() + &task).unwrap();
+    let keys = json!({"test_split_size": 3, "max_steps": 2, "save_steps": 1});
+    let run = scenario(&rows, &keys);
+    let (summary, watch) = run.run();
+    summary.unwrap();
+    assert!(watch.logged("such prompts have 2 of the 4 rows"));
+    assert!(!watch.logged("also occur in the training rows"));
+    // Agents of 0.6.0 must leave it to others.
+    assert_eq!(State::read(&run.order.out.join("checkpoint-2")).unwrap().format, 3);
+
+    let (trained, notes) = resumed_from_release(scenario(&rows, &keys), Split::ByPrompts);
+    assert_eq!(trained, 34);
+    assert!(notes.contains("holds out the same rows as the earlier version"), "{notes}");
+}
+
+#[test]
 fn test_rows_with_a_trained_prompt_of_any_stage_are_counted() {
     let folder = tempfile::tempdir().unwrap();
     let path = |name: &str| folder.path().join(name);
