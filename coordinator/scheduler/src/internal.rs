@@ -82,6 +82,7 @@ pub mod sweep {
     pub use crate::sweep::details::ranked_sweep;
     pub use crate::sweep::effect::idle_keys;
     pub use crate::sweep::growth::growth_hint;
+    pub use crate::sweep::length::LENGTH_KEYS;
     pub use crate::sweep::progress::{trial_counts, view_with};
     pub use crate::sweep::to_check::trials_to_check;
     pub use crate::sweep::trials::{expand, prepare, with_values};

@@ -10,6 +10,7 @@ use fleetune_shared::recipe::{
 use serde_json::Value;
 
 use super::effect::{idle_keys, idle_warning};
+use super::length::length_warning;
 use super::pruning::check_pruning;
 use super::search::Search;
 use super::seeds::{SEED, split_warning};
@@ -242,6 +243,9 @@ pub fn warnings(file: &RecipeKeys) -> Vec<String> {
         warnings.push(format!(
             "`{key}` also changes the answers to held-out prompts, so a trial can win without learning more"
         ));
+    }
+    if let Ok(search) = Search::of_keys(file) {
+        warnings.extend(length_warning(file, &search));
     }
     let is_averaged = !file.averaged_seeds().is_empty();
     if has_several(file, SEED) && !is_averaged {

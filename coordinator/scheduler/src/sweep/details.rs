@@ -6,6 +6,7 @@ use fleetune_shared::internal::{
 use fleetune_shared::{Artifact, BlobHash, SweepView};
 
 use super::growth::remaining_edges;
+use super::length::length_warning;
 use super::pruning::rungs_by_loss;
 use super::search::Search;
 use super::seeds::split_warning;
@@ -19,17 +20,21 @@ pub fn ranked_sweep(state: &State, view: SweepView, mut extras: SweepExtras) -> 
     let sweep = state.sweep(&view.name);
     let recipe = sweep.map(|it| recipe_of_sweep(&it.spec));
     let seeds = recipe.as_ref().map(|it| it.averaged_seeds().len()).filter(|count| *count > 0);
+    // `top` asks each second, and a large grid is dear to list.
+    let needs_search = view.rungs.len() > 1 || view.phase.is_final();
+    let search = recipe.as_ref().filter(|_| needs_search).and_then(|it| Search::of_keys(it).ok());
     let reasons = [
         sweep.and_then(|it| stop_warning(state, it)),
         rows_warning(state, &view, seeds.unwrap_or(1)),
         seeds.and(recipe.as_ref()).and_then(split_warning),
+        recipe
+            .as_ref()
+            .zip(search.as_ref())
+            .and_then(|(file, search)| length_warning(file, search)),
     ];
     extras.mean_over_seeds = seeds;
     extras.incomparable = reasons.into_iter().flatten().reduce(|a, b| format!("{a}; also, {b}"));
-    if let Some((sweep, recipe)) = sweep.zip(recipe.as_ref())
-        && (view.rungs.len() > 1 || view.phase.is_final())
-        && let Ok(search) = Search::of_keys(recipe)
-    {
+    if let Some((sweep, search)) = sweep.zip(search) {
         extras.rungs_by_loss = rungs_by_loss(sweep, &search);
         extras.edges = remaining_edges(state, sweep, &search);
     }

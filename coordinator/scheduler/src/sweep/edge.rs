@@ -10,6 +10,7 @@ use fleetune_shared::recipe::{SweepRange, SweepValues};
 use serde_json::{Value, json};
 
 use super::effect::idle_keys;
+use super::length::uneven_keys;
 use super::search::Search;
 use super::tied_keys::takes_integers;
 use super::trial_job::fitted;
@@ -104,6 +105,10 @@ fn edge(sweep: &Sweep, search: &Search, trial: &SweepTrial, key: &str) -> Option
     let tried = sweep.trials.iter().filter_map(|it| number(it, key));
     let Step { from, factor } = step(swept, tried.collect(), value)?;
     if idle_keys(&file).contains(&key) {
+        return None;
+    }
+    // Pruning has favoured the long trials, so their win says nothing about longer ones.
+    if uneven_keys(&file, search).contains(&key) {
         return None;
     }
     let side = if factor > 1.0 { EdgeSide::High } else { EdgeSide::Low };

@@ -21,6 +21,7 @@ mod extension;
 pub(crate) mod growth;
 pub mod halving;
 pub mod importance;
+pub(crate) mod length;
 pub(crate) mod limits;
 mod normal;
 mod population;

@@ -244,6 +244,33 @@ fn other_sweeps_keep_their_trials_and_name_their_edge() {
 }
 
 #[test]
+fn the_edge_of_a_length_is_named_only_if_all_trials_ran_to_their_ends() {
+    for (strategy, prunes) in [("asha", true), ("random", false)] {
+        let parameters = "{learning_rate: [1e-4], max_steps: [30, 90, 270]}";
+        let sweep = format!("{{strategy: {strategy}, max_trials: 3, parameters: {parameters}}}");
+        let mut simulation = started(&sweep);
+        while let Some(id) = simulation.next() {
+            let job = simulation.fleet.job(id);
+            let steps: u64 = job.spec.sweep_keys["max_steps"].parse().unwrap();
+            let kind = job.pause_at().map_or(ArtifactKind::Adapter, |_| ArtifactKind::Checkpoint);
+            let steps = (job.pause_at().unwrap_or(1.0) * steps as f64).ceil() as u64;
+            let eval_metric = Some(1.0 / steps as f64);
+            let summary = Box::new(TrainSummary { steps, eval_metric, ..TrainSummary::default() });
+            simulation.report(id, Report::Finished { artifact: artifact(kind, steps), summary });
+        }
+        let view = simulation.view("s");
+        let sweep = ranked_sweep(&simulation.fleet.state, view, SweepExtras::default());
+        assert_eq!(
+            (sweep.phase, &*sweep.extras.best_values["max_steps"]),
+            (SweepPhase::Ended, "270")
+        );
+        let said = sweep.warnings().concat();
+        assert_eq!(said.contains("compares different amounts of training"), prunes, "{said}");
+        assert_eq!(said.contains("`max_steps` is at the high edge"), !prunes, "{said}");
+    }
+}
+
+#[test]
 fn a_submission_says_how_far_it_may_grow() {
     for (settings, expected) in [
         ("", "begins with 3 trials, and grows to at most 8"),
