@@ -20,6 +20,7 @@ mod hub_model;
 mod images;
 mod inputs;
 mod judges;
+mod kept_length;
 mod known_hashes;
 mod known_images;
 mod listings;
@@ -48,6 +49,7 @@ pub(crate) use folders::{absolute_name, cache_folder};
 pub(crate) use hub_model::{ModelSource, size_of_model};
 pub(crate) use inputs::{InputFile, Origin, python_project};
 pub(crate) use judges::{judges_of, pin_judges, pinned_scorers, served_models};
+pub(crate) use kept_length::KeptLength;
 pub(crate) use listings::Listings;
 pub(crate) use names::{
     adapter_path, fetch_adapter, fetch_weights, has_known_sizes, local_path, named_path, result_in,

@@ -2,6 +2,7 @@
 
 mod commands;
 mod control;
+mod length;
 mod references;
 mod requests;
 mod rewards;

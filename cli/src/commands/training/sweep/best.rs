@@ -1,8 +1,10 @@
 //! `fleetune sweep best`.
 
 use clap::Args;
+use fleetune_proto::internal::ReadsJobs;
+use fleetune_proto::{Client, ErrorCode};
 use fleetune_scheduler::sweep::job_name;
-use fleetune_shared::internal::{InputKind, RecipeKeys, SweepDetails};
+use fleetune_shared::internal::{InputKind, JobDetails, RecipeKeys, SweepDetails};
 use fleetune_shared::recipe::keys::{Fact, Topic};
 use fleetune_shared::recipe::{OneOrMany, SweepStrategy};
 use fleetune_shared::{DataFiles, Input, InputSlot, Submission};
@@ -12,10 +14,14 @@ use crate::Failure;
 use crate::commands::submission::{Submitter, TrainingArgs};
 use crate::context::Context;
 use crate::fleet::best_job;
-use crate::output::{JobRecipe, sanitize_line};
-use crate::recipe::{SetArgs, pin_references, recipe_of};
+use crate::output::{JobRecipe, Output, sanitize_line};
+use crate::recipe::{KeptLength, SetArgs, pin_references, recipe_of};
 
 /// Show the recipe with the best values.
+///
+/// If validation or a stop has kept the weights of an early step, the recipe ends at that step, and
+/// its learning rate falls only as far as it had by then. A group of seeds gives its median step.
+/// Epochs stay epochs, so more rows take more steps. A length or schedule from --set holds instead.
 ///
 /// A reference that can move, such as `job:last` or a stage, is replaced by the number of the job
 /// whose result was used. A warning says if no stored result has those files.
@@ -66,6 +72,9 @@ impl Best {
                 "the recipe keeps the trial's priority {priority}; --priority sets another"
             ));
         }
+        if let Some((length, origin)) = winning_length(&client, sweep, &job, output).await? {
+            length.carry_into(&mut file, &changes, &origin, output)?;
+        }
         let joins = self.submit && file.eval_dataset.is_some();
         if joins {
             output.note(match join_eval_dataset(&mut file, &mut job.inputs)? {
@@ -92,6 +101,35 @@ impl Best {
         let (spec, _) = submitter.derived(context, &job, &file, &changes, &self.args).await?;
         submitter.finish(&client, Submission::Jobs(vec![spec])).await
     }
+}
+
+/// Returns the length of training of the `best` trial, or the median of its group of seeds, with the
+/// words that precede it in a note.
+async fn winning_length(
+    client: &Client,
+    sweep: &SweepDetails,
+    best: &JobDetails,
+    output: &Output,
+) -> Result<Option<(KeptLength, String)>, Failure> {
+    let mut lengths = Vec::from_iter(KeptLength::of(best));
+    let mut groups = sweep.seed_groups().into_iter().map(|group| &sweep.trials[group.trials]);
+    let group = groups.find(|trials| trials[0].job == Some(best.id)).unwrap_or_default();
+    for id in group.iter().skip(1).filter_map(|trial| trial.job) {
+        match client.views().job(id).await {
+            Ok(job) => lengths.extend(KeptLength::of(&job)),
+            Err(error) if error.code == ErrorCode::NotFound => {
+                output.note(&format!("job {id} was removed, so its seed's step does not count"));
+            }
+            Err(error) => return Err(error.into()),
+        }
+    }
+    let origin = if lengths.len() > 1 {
+        let steps = Vec::from_iter(lengths.iter().map(|it| it.step.to_string())).join(", ");
+        format!("the seeds have the weights of the steps {steps}, whose median is")
+    } else {
+        format!("job {} has the weights of", best.id)
+    };
+    Ok(KeptLength::median(&lengths).map(|length| (length, origin)))
 }
 
 /// Makes `eval_dataset` the last training set. Returns whether that adds any file.

@@ -3,15 +3,15 @@
 use clap::Args;
 use fleetune_proto::internal::ReadsJobs;
 use fleetune_shared::Submission;
-use fleetune_shared::internal::{HasKeys, RecipeKeys};
+use fleetune_shared::internal::{HasKeys, JobDetails, RecipeKeys};
 use serde_json::{Value, json};
 
 use crate::Failure;
 use crate::commands::submission::{Plans, Submitter, TrainingArgs};
 use crate::context::Context;
 use crate::fleet::Selector;
-use crate::output::{JobRecipe, Show, Style, sanitize_line};
-use crate::recipe::{InputFile, SetArgs, pin_references, recipe_of};
+use crate::output::{JobRecipe, Output, Show, Style, sanitize_line};
+use crate::recipe::{Changes, InputFile, KeptLength, SetArgs, pin_references, recipe_of};
 
 /// Submit a new job with the recipe, model and data of another one.
 ///
@@ -20,6 +20,9 @@ use crate::recipe::{InputFile, SetArgs, pin_references, recipe_of};
 /// changed recipe against all files before it queues the job. A clone keeps the job's
 /// `chat_template_path`, even with another model. To change `add_tokens`, or to return to the
 /// model's own template, set `model_name_or_path` too.
+///
+/// If --set removes the validation set of a sweep's trial, the clone ends at the step of that
+/// trial's weights, as with `fleetune sweep best`.
 #[derive(Debug, Args)]
 pub(crate) struct CloneJob {
     /// A job: 7, last, or sweep:NAME for the best trial of a sweep
@@ -43,6 +46,7 @@ impl CloneJob {
         let client = context.client()?;
         let job = client.views().job(self.job.resolve_one(&client).await?).await?;
         let mut earlier = recipe_of(&job)?;
+        carry_length(&job, &mut earlier, &changes, output)?;
         if self.print {
             pin_references(&client, &job, &mut earlier, output).await?;
             let recipe = json!(self.args.changed(&earlier, &changes, output)?);
@@ -61,6 +65,30 @@ impl CloneJob {
         let recipe = JobRecipe { job: job.id, recipe: json!(keys) };
         output.show(&Plan { recipe, added: &added, fleet })
     }
+}
+
+/// Names the step of a trial whose weights are early ones. Ends its `recipe` there if `changes` remove
+/// the validation set, without which the clone cannot choose a step itself.
+fn carry_length(
+    job: &JobDetails,
+    recipe: &mut RecipeKeys,
+    changes: &Changes,
+    output: &Output,
+) -> Result<(), Failure> {
+    let Some(length) = KeptLength::of(job).filter(|it| job.sweep.is_some() && it.is_early()) else {
+        return Ok(());
+    };
+    let origin = format!("job {} has the weights of", job.id);
+    let changed = changes.apply(recipe)?.file;
+    if recipe.holds_out_rows() && !changed.holds_out_rows() {
+        return length.carry_into(recipe, changes, &origin, output);
+    }
+    let kept = if changed.load_best_model_at_end == Some(true) { "best" } else { "last" };
+    output.note(&format!(
+        "{origin} {length}; the clone does not end there, and keeps its own {kept} weights; \
+         `fleetune sweep best` gives the best trial's recipe with its length"
+    ));
+    Ok(())
 }
 
 /// Result of a dry run.

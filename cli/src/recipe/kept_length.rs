@@ -1,0 +1,317 @@
+//! The length of training that a job's weights have, and the recipe that ends there.
+//!
+//! Validation or a stop can keep the weights of an early step. Say a run of 24 epochs and 96 steps
+//! keeps step 16. The shortened recipe has 4 epochs, which are more steps if it gets more rows.
+//!
+//! Its learning rate must not fall to 0 in those 4 epochs, or it would learn about half as much. The
+//! rate of the run had only fallen to 5/6 of its peak by then, and the new schedule ends there too.
+
+use fleetune_scheduler::internal::sweep::LENGTH_KEYS;
+use fleetune_shared::internal::{JobDetails, RecipeKeys};
+use fleetune_shared::recipe::{Duration, Schedule, ScheduleArgs, ScheduleName, Warmup};
+
+use super::Changes;
+use crate::Failure;
+use crate::output::Output;
+
+/// Keys that choose the course of the learning rate after its warm-up.
+const DECAY_KEYS: [&str; 2] = ["lr_scheduler_type", "lr_scheduler_kwargs"];
+
+/// Place of a job's weights in its run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct KeptLength {
+    /// Optimizer step of the weights; 0 for those before the training.
+    pub(crate) step: u64,
+    /// Optimizer steps that the recipe asks for.
+    pub(crate) steps_total: u64,
+}
+
+impl KeptLength {
+    /// Returns that of a training job's result; `None` if it has no result.
+    pub(crate) fn of(job: &JobDetails) -> Option<Self> {
+        let step = job.result_scores()?.step;
+        Some(Self { step, steps_total: job.steps_total.unwrap_or(step) })
+    }
+
+    /// Returns the median share of several runs, in the steps of the first; `None` without a run.
+    /// With packing, seeds can differ in their number of steps.
+    pub(crate) fn median(runs: &[Self]) -> Option<Self> {
+        let steps_total = runs.first()?.steps_total;
+        let mut shares = Vec::from_iter(runs.iter().map(|run| run.share()));
+        shares.sort_by(f64::total_cmp);
+        let median = shares[(shares.len() - 1) / 2].midpoint(shares[shares.len() / 2]);
+        Some(Self { step: (median * steps_total as f64).round() as u64, steps_total })
+    }
+
+    /// Returns whether the weights are those of a step before the last.
+    pub(crate) fn is_early(self) -> bool {
+        self.step < self.steps_total
+    }
+
+    fn share(self) -> f64 {
+        self.step as f64 / self.steps_total.max(1) as f64
+    }
+
+    /// Lets `file`, the recipe of the run, end at the step of its weights, unless the user's
+    /// `changes` set a length. A note says which, after `origin`, such as "job 3 has the weights of".
+    pub(crate) fn carry_into(
+        self,
+        file: &mut RecipeKeys,
+        changes: &Changes,
+        origin: &str,
+        output: &Output,
+    ) -> Result<(), Failure> {
+        if !self.is_early() {
+            return Ok(());
+        }
+        let outcome = self.shorten(file, changes)?;
+        output.note(&format!("{origin} {self}; {outcome}"));
+        if self.step == 0 {
+            output.warn(
+                "the kept weights are those before any training; try a lower `learning_rate`",
+            );
+        }
+        Ok(())
+    }
+
+    /// Shortens `file`, to which `changes` are yet to apply. Returns a clause on what it did.
+    fn shorten(self, file: &mut RecipeKeys, changes: &Changes) -> Result<String, Failure> {
+        let changed = changes.apply(file)?.file;
+        if sets_any(changes, file, &changed, &LENGTH_KEYS) {
+            return Ok("--set gives the recipe its own length".into());
+        }
+        let keeps_decay = !sets_any(changes, file, &changed, &DECAY_KEYS);
+        let recipe = file.clone().into_accepted()?;
+        // No recipe has less than one step.
+        let end = Self { step: self.step.max(1), ..self };
+        let length = end.set_length(file, recipe.duration);
+
+        // A warm-up that is given as a share would shrink with the run.
+        let warmup = match recipe.schedule.warmup {
+            Warmup::Steps(steps) => steps,
+            Warmup::Ratio(ratio) => (self.steps_total as f64 * ratio).ceil() as u64,
+        };
+        if file.warmup_ratio.take().is_some() {
+            file.warmup_steps = Some(warmup);
+        }
+        if !keeps_decay {
+            return Ok(format!("the recipe ends there, with {length}"));
+        }
+        let learning_rate = changed.learning_rate.unwrap_or(recipe.schedule.learning_rate);
+        if let Some((name, args)) = end.decay(Schedule { learning_rate, ..recipe.schedule }, warmup)
+        {
+            file.lr_scheduler_type = Some(name);
+            file.lr_scheduler_kwargs = Some(args);
+        }
+        Ok(format!(
+            "the recipe ends there, with {length}, and its learning rate falls only as far as it \
+             had by then"
+        ))
+    }
+
+    /// Sets the length in the unit of the run's `duration`. Returns the key and value for a message.
+    fn set_length(self, file: &mut RecipeKeys, duration: Duration) -> String {
+        match duration {
+            Duration::Epochs(all) => {
+                let epochs = self.epochs(all);
+                file.num_train_epochs = Some(epochs);
+                format!("`num_train_epochs: {epochs}`")
+            }
+            Duration::Steps(_) => {
+                file.total_episodes = None;
+                file.max_steps = Some(self.step as i64);
+                format!("`max_steps: {}`", self.step)
+            }
+        }
+    }
+
+    /// Returns the epochs up to the step, of a run with `all` epochs, with no more digits than needed.
+    /// The trainer rounds a part of a step up, so this rounds down: 7 steps of 3 an epoch give 2.3.
+    fn epochs(self, all: f64) -> f64 {
+        let steps_per_epoch = self.steps_total as f64 / all;
+        let (step, exact) = (self.step as f64, self.step as f64 / steps_per_epoch);
+        for digits in 0..12 {
+            let scale = 10_f64.powi(digits);
+            let epochs = (exact * scale).floor() / scale;
+            if (step - 0.25..=step).contains(&(epochs * steps_per_epoch)) {
+                return epochs;
+            }
+        }
+        exact
+    }
+
+    /// Returns the schedule with which a run that ends at the step has the rates that the whole run
+    /// had up to there; `None` if its own `schedule` does that. `warmup` is in steps.
+    fn decay(self, schedule: Schedule, warmup: u64) -> Option<(ScheduleName, ScheduleArgs)> {
+        let Schedule { name, learning_rate, mut args, .. } = schedule;
+        if self.step <= warmup || !self.is_early() {
+            return None;
+        }
+        // Part of the decay that had passed.
+        let part = (self.step - warmup) as f64 / (self.steps_total - warmup) as f64;
+        match name {
+            ScheduleName::Constant
+            | ScheduleName::ConstantWithWarmup
+            | ScheduleName::InverseSqrt => {
+                return None;
+            }
+            // A polynomial has the power 1 by default, and can end above 0.
+            ScheduleName::Linear => {
+                args.lr_end = Some(rounded(learning_rate * (1.0 - part)));
+                return Some((ScheduleName::Polynomial, args));
+            }
+            // The beginning of such a curve is no curve of the same kind. This one has its first
+            // slope and its last rate.
+            ScheduleName::Polynomial => {
+                let floor = args.lr_end.unwrap_or(1e-7);
+                let left = (1.0 - part).powf(args.power.unwrap_or(1.0));
+                args.lr_end = Some(rounded(floor + (learning_rate - floor) * left));
+                if let Some(power) = args.power.filter(|power| *power > 0.0) {
+                    args.power = Some(rounded(power * part / (1.0 - left)));
+                }
+            }
+            ScheduleName::Cosine | ScheduleName::CosineWithMinLr => {
+                args.num_cycles = Some(rounded(args.num_cycles.unwrap_or(0.5) * part));
+            }
+            ScheduleName::CosineWithRestarts => {
+                args.num_cycles = Some(rounded(args.num_cycles.unwrap_or(1.0) * part));
+            }
+            // By default its decay takes the last steps, and would move with the end.
+            ScheduleName::WarmupStableDecay => {
+                let others = warmup + args.num_decay_steps.unwrap_or(0);
+                args.num_stable_steps.get_or_insert(self.steps_total.saturating_sub(others));
+            }
+        }
+        Some((name, args))
+    }
+}
+
+impl std::fmt::Display for KeptLength {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "step {} of {}", self.step, self.steps_total)
+    }
+}
+
+/// Returns whether `changes`, which turn `before` into `after`, set one of the `keys`. They may
+/// repeat its value, or reach it through the key of another tool.
+fn sets_any(changes: &Changes, before: &RecipeKeys, after: &RecipeKeys, keys: &[&str]) -> bool {
+    let [before, after] = [before, after].map(|it| it.values_of(|key| keys.contains(&key.name())));
+    before != after || keys.iter().any(|key| changes.touches(key))
+}
+
+/// Rounds to six significant digits, which keeps a recipe readable.
+fn rounded(value: f64) -> f64 {
+    format!("{value:.5e}").parse().unwrap_or(value)
+}
+
+#[cfg(test)]
+mod tests {
+    use fleetune_shared::Recipe;
+    use serde_json::json;
+
+    use super::*;
+
+    fn read(keys: &str) -> RecipeKeys {
+        let start = "model_name_or_path: m\ndataset_name: d\nlearning_rate: 0.01";
+        RecipeKeys::read(&format!("{start}\n{keys}")).unwrap()
+    }
+
+    /// Returns the recipe of a run of 96 steps that ends at `step`, after the values of `--set`.
+    fn shortened(keys: &str, step: u64, set: &[&str]) -> RecipeKeys {
+        let (mut file, changes) = (read(keys), Changes::parse(set.iter().copied()).unwrap());
+        KeptLength { step, steps_total: 96 }.shorten(&mut file, &changes).unwrap();
+        changes.apply(&file).unwrap().file
+    }
+
+    /// Returns the trainer's learning rates in a run of so many `steps`.
+    fn rates(file: RecipeKeys, steps: u64) -> Vec<f64> {
+        let recipe = Recipe::try_from(file).unwrap();
+        let schedule = fleetune_train::optim::Schedule::new(&recipe.schedule, steps);
+        (0..steps).map(|step| schedule.rate(step)).collect()
+    }
+
+    #[test]
+    fn the_length_keeps_its_unit() {
+        let ppo = "task: ppo\nrewards: [json]\ntotal_episodes: 192";
+        for (keys, step, expected) in [
+            ("num_train_epochs: 24", 16, json!({"num_train_epochs": 4.0})),
+            ("", 48, json!({"num_train_epochs": 1.5})),
+            ("num_train_epochs: 32", 7, json!({"num_train_epochs": 2.3})),
+            ("max_steps: 96", 16, json!({"max_steps": 16})),
+            ("max_steps: 96", 0, json!({"max_steps": 1})),
+            (ppo, 16, json!({"max_steps": 16})),
+        ] {
+            let length =
+                shortened(keys, step, &[]).values_of(|it| LENGTH_KEYS.contains(&it.name()));
+            assert_eq!(json!(length), expected, "{keys}");
+        }
+    }
+
+    #[test]
+    fn the_epochs_give_the_step_again_on_the_same_rows() {
+        for steps_per_epoch in 1..60 {
+            for all in [1, 3, 10] {
+                let steps_total = steps_per_epoch * all;
+                for step in 1..steps_total {
+                    let epochs = KeptLength { step, steps_total }.epochs(all as f64);
+                    assert_eq!((epochs * steps_per_epoch as f64).ceil() as u64, step, "{epochs}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn every_schedule_keeps_its_rates_up_to_the_step() {
+        for (name, args, tolerance) in [
+            ("linear", "", 1e-6),
+            ("cosine", "", 1e-6),
+            ("cosine", "num_cycles: 1.5", 1e-6),
+            ("cosine_with_min_lr", "min_lr_rate: 0.1", 1e-6),
+            ("cosine_with_restarts", "num_cycles: 2.3", 1e-6),
+            ("constant", "", 0.0),
+            ("constant_with_warmup", "", 0.0),
+            ("inverse_sqrt", "", 0.0),
+            ("warmup_stable_decay", "num_decay_steps: 40", 0.0),
+            ("polynomial", "lr_end: 0.001", 1e-6),
+            ("polynomial", "power: 2", 5e-4),
+        ] {
+            for warmup in ["", "warmup_ratio: 0.1", "warmup_steps: 20"] {
+                let schedule =
+                    format!("lr_scheduler_type: {name}\nlr_scheduler_kwargs: {{{args}}}");
+                let keys = format!("max_steps: 96\n{schedule}\n{warmup}");
+                let whole = rates(read(&keys), 96);
+                for step in [5, 16, 70, 95] {
+                    let short = rates(shortened(&keys, step, &[]), step);
+                    let is_near = short.iter().zip(&whole).all(|(a, b)| (a - b).abs() <= tolerance);
+                    assert!(is_near, "{keys}\nstep {step}: {short:?}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn a_length_or_schedule_of_the_user_holds() {
+        let keys = "num_train_epochs: 24\nwarmup_ratio: 0.1";
+        assert_eq!(shortened(keys, 16, &["epochs=24"]), read(keys));
+        assert_eq!(
+            shortened(keys, 16, &["max_steps=50"]),
+            read("max_steps: 50\nwarmup_ratio: 0.1")
+        );
+        let own = shortened("max_steps: 96", 16, &["lr_scheduler_type=linear"]);
+        assert_eq!(own, read("max_steps: 16\nlr_scheduler_type: linear"));
+        let slower = shortened("max_steps: 96", 24, &["lr=0.001"]);
+        assert_eq!(slower.lr_scheduler_kwargs.unwrap().lr_end, Some(0.00075));
+    }
+
+    #[test]
+    fn seeds_give_their_median_share() {
+        let median = |runs: &[(u64, u64)]| {
+            let runs = runs.iter().map(|&(step, steps_total)| KeptLength { step, steps_total });
+            KeptLength::median(&Vec::from_iter(runs)).map(|it| it.step)
+        };
+        assert_eq!(median(&[(96, 96), (12, 96), (16, 96)]), Some(16));
+        assert_eq!(median(&[(12, 96), (20, 96)]), Some(16));
+        assert_eq!(median(&[(96, 96), (90, 90), (93, 93)]), Some(96));
+        assert_eq!(median(&[]), None);
+    }
+}
