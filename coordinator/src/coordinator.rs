@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use fleetune_scheduler::internal::{Operation, speed, stopped_trials};
 use fleetune_scheduler::state::{
-    AccessChange, ClockReading, Command, Entry, Job, Phase, Reply, Report, State, Submitted,
+    AccessChange, ClockReading, Command, Entry, Job, Phase, Reply, State, Submitted,
 };
 use fleetune_scheduler::view;
 use fleetune_shared::view::JobView;
@@ -130,16 +130,11 @@ impl Coordinator {
         {
             entry = operation.beside(entry);
         }
-        if self.logs_level(speed::LEVEL) {
-            let latest = match &entry.command {
-                Command::Report {
-                    job,
-                    report: Report::Checkpoint { .. } | Report::Finished { .. },
-                    ..
-                } => self.journal.latest(*job),
-                _ => None,
-            };
-            entry = self.state(|state| speed::with_step_timing(state, entry, latest.as_ref()));
+        if let Command::Report { job, .. } = &entry.command
+            && self.logs_level(speed::LEVEL)
+        {
+            let rates = self.journal.step_rates(*job);
+            entry = self.state(|state| speed::with_timing(state, entry, &rates));
         }
         entry.timed(self.reading().map(|it| it.of_agent(silent_ms, BTreeMap::new())))
     }

@@ -50,13 +50,14 @@ pub mod bookings {
 
 /// The model of speed.
 pub mod speed {
-    pub use crate::state::log::timing::{LEVEL, with_step_timing, with_timing};
-    pub use crate::state::speed::relative_speed;
+    pub use crate::calibration::step_rates::StepRates;
+    pub use crate::state::log::timing::{LEVEL, with_timing};
+    pub use crate::state::speed::{relative_speed, with_known_speeds};
 }
 
 /// Moves of running jobs to other GPUs.
 pub mod moves {
-    pub use crate::placement::moves::{Plan, plan_with_moves, plan_with_steps};
+    pub use crate::placement::moves::{Plan, plan_with_moves};
     pub use crate::state::moves::{Move, MoveCause};
 }
 

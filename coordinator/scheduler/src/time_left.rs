@@ -3,7 +3,7 @@
 
 use fleetune_shared::{AttemptEnd, RungResult};
 
-use crate::state::log::timing::LIVE_STEPS_MIN;
+use crate::calibration::STEPS_MIN;
 use crate::state::{Job, Progress, State};
 
 /// Returns the expected end of a job on a GPU whose latest reported step is `step`. A limit of
@@ -35,7 +35,7 @@ pub(crate) fn step_ms(job: &Job, step: Option<u64>, now_ms: u64) -> Option<f64> 
     }
     let Progress { began, last } = job.progress?;
     let (step, ms) = match step {
-        Some(step) if step >= began.0.saturating_add(LIVE_STEPS_MIN) => (step, now_ms),
+        Some(step) if step >= began.0.saturating_add(STEPS_MIN) => (step, now_ms),
         _ if last.0 > began.0 => last,
         _ => return None,
     };
@@ -117,7 +117,7 @@ pub(crate) fn slowness(
 
 /// Returns the time of the step `last`, from two steps with their times.
 fn extrapolate(began: (u64, u64), now: (u64, u64), last: u64) -> Option<u64> {
-    let steps = now.0.checked_sub(began.0).filter(|steps| *steps >= LIVE_STEPS_MIN)?;
+    let steps = now.0.checked_sub(began.0).filter(|steps| *steps >= STEPS_MIN)?;
     let (ms, left) = (now.1.saturating_sub(began.1), last.saturating_sub(now.0));
     Some(now.1.saturating_add(left.saturating_mul(ms) / steps))
 }

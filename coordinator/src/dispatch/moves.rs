@@ -1,7 +1,7 @@
 //! Moves of running jobs that the leader decides.
 
 use fleetune_scheduler::internal::Operation;
-use fleetune_scheduler::internal::moves::{Move, Plan, plan_with_steps};
+use fleetune_scheduler::internal::moves::{Move, Plan, plan_with_moves};
 use fleetune_scheduler::placement::{self, Policy};
 use fleetune_scheduler::state::State;
 use fleetune_shared::JobId;
@@ -20,7 +20,7 @@ pub(super) fn plan(coordinator: &Coordinator, policy: Policy, now_ms: u64) -> Pl
     // The journal may read a file, so the state is not locked meanwhile.
     let state = coordinator.state(State::clone);
     let step_of = |id: JobId| coordinator.journal.latest(id).map(|it| it.step);
-    plan_with_steps(&state, &liveness, policy, &step_of, now_ms)
+    plan_with_moves(&state, &liveness, policy, &step_of, now_ms)
 }
 
 /// Proposes a move, and writes its reason into the job's log.

@@ -5,6 +5,7 @@ use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 
 use fleetune_scheduler::internal::ServerEnding;
+use fleetune_scheduler::internal::speed::StepRates;
 use fleetune_shared::{RewardProgress, StepMetrics};
 use serde::Serialize;
 use tokio::sync::watch;
@@ -23,6 +24,7 @@ pub(super) struct JobLogFile {
     evaluations: Option<Evaluations>,
     /// Last step with an evaluation; valid once `evaluations` is read.
     evaluated: Option<StepMetrics>,
+    pub(super) step_rates: StepRates,
     changes: watch::Sender<u64>,
 }
 
@@ -64,7 +66,8 @@ impl JobLogFile {
     pub(super) fn new(log: PathBuf, metrics: PathBuf, limits: Limits) -> Self {
         let (changes, _) = watch::channel(0);
         let [log, metrics] = [log, metrics].map(|path| Lines { path, open: None });
-        Self { limits, log, metrics, latest: None, evaluations: None, evaluated: None, changes }
+        let (latest, evaluations, evaluated, step_rates) = Default::default();
+        Self { limits, log, metrics, latest, evaluations, evaluated, step_rates, changes }
     }
 
     /// Appends a line. A full log takes only one with an `ending`.
@@ -94,6 +97,7 @@ impl JobLogFile {
 
     pub(super) fn metrics(&mut self, metrics: &StepMetrics) -> io::Result<()> {
         self.latest = Some(Some(metrics.clone()));
+        self.step_rates.add_metrics(metrics);
         if let Some(evaluations) = &mut self.evaluations {
             evaluations.add(metrics, &mut self.evaluated);
         }
@@ -145,6 +149,7 @@ impl JobLogFile {
     pub(super) fn reset(&mut self) {
         self.close();
         (self.latest, self.evaluations, self.evaluated) = (None, None, None);
+        self.step_rates = StepRates::default();
         self.changed();
     }
 

@@ -28,6 +28,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use fleetune_blobs::AtomicFile;
+use fleetune_scheduler::internal::speed::StepRates;
 use fleetune_shared::view::JobView;
 use fleetune_shared::{Attempt, ByteSize, JobId, StepMetrics};
 use parking_lot::Mutex;
@@ -146,6 +147,11 @@ impl Journal {
     /// Returns the metrics of the latest step.
     pub(crate) fn latest(&self, job: JobId) -> Option<StepMetrics> {
         self.log_file(job).lock().latest().cloned()
+    }
+
+    /// Returns the speeds of the latest steps that this member has received. It reads no file.
+    pub(crate) fn step_rates(&self, job: JobId) -> StepRates {
+        self.log_file(job).lock().step_rates.clone()
     }
 
     /// Adds the latest step and the rewards to a job, because the state lacks them.

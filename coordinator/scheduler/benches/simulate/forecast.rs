@@ -6,10 +6,10 @@ use fleetune_scheduler::explain;
 use fleetune_scheduler::placement::{Forecast, Start};
 use fleetune_shared::JobId;
 
-use crate::leader::Mode;
-use crate::real::Real;
-use crate::replay::{Change, DoneMs, Scheduler, replay};
-use crate::workload::{self, Task};
+use super::leader::Mode;
+use super::real::Real;
+use super::replay::{Change, DoneMs, Scheduler, replay};
+use super::workload::{self, Task};
 
 const GPUS: usize = 100;
 const JOBS: usize = 1_000;

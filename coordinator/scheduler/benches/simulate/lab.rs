@@ -13,11 +13,15 @@ use fleetune_shared::{
 };
 use serde::Serialize;
 
-use crate::leader::Leader;
-use crate::real::model;
+use super::leader::{Leader, Mode};
+use super::real::model;
 
 /// Time between checkpoints: the default of `save_minutes`.
 const CHECKPOINT_MS: f64 = 600_000.0;
+/// A leader also plans between events. That matters while a new attempt may not move yet.
+const TICK_MS: u64 = 5_000;
+/// An attempt is new for this many times its start, which includes the start itself.
+const NEW_STARTS: u64 = 7;
 
 /// Times and losses of a sweep's trials.
 pub(crate) trait Trials {
@@ -99,15 +103,28 @@ impl<T: Trials> Lab<T> {
         self.leader.apply(Command::StartSweep { request, spec, now_ms: began_ms });
         self.settle();
         while let Some((&id, &(at_ms, event))) = self.due.iter().min_by_key(|(_, due)| due.0) {
-            self.due.remove(&id);
-            self.now_ms = at_ms;
-            self.report(id, (id.0 - first) as usize, event);
+            if self.now_ms + TICK_MS < at_ms && self.awaits_move() {
+                self.now_ms += TICK_MS;
+            } else {
+                self.due.remove(&id);
+                self.now_ms = at_ms;
+                self.report(id, (id.0 - first) as usize, event);
+            }
             self.settle();
         }
         let sweep = self.leader.state.sweep(name).expect("it was started");
         assert!(sweep.ended_ms.is_some(), "the sweep ends");
         assert_eq!(sweep.trials.len(), trials, "every trial begins");
         self.now_ms - began_ms
+    }
+
+    /// Returns whether a card idles while an attempt is new.
+    fn awaits_move(&self) -> bool {
+        let is_new =
+            |it: &Attempt| self.now_ms < it.reserved_ms + NEW_STARTS * self.trials.start_ms(it);
+        self.leader.mode == Mode::WithMoves
+            && self.running.len() < self.leader.state.agents().count()
+            && self.running.values().any(is_new)
     }
 
     /// Applies the leader's decisions until it has none.

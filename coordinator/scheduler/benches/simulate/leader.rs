@@ -5,14 +5,16 @@ use std::collections::BTreeMap;
 use fleetune_scheduler::Liveness;
 use fleetune_scheduler::internal::Operation;
 use fleetune_scheduler::internal::moves::{Move, Plan, plan_with_moves};
-use fleetune_scheduler::internal::speed::with_timing;
+use fleetune_scheduler::internal::speed::{StepRates, with_timing};
 use fleetune_scheduler::placement::{Policy, plan};
 use fleetune_scheduler::state::{Command, Effect, Entry, Job, Report, State};
 use fleetune_shared::{AgentName, Artifact, ArtifactKind, JobId, Offer};
 
-use crate::workload::Card;
+use super::workload::Card;
 
 const POLICY: Policy = Policy { lease_ms: 10_000 };
+/// Tokens of every step.
+const STEP_TOKENS: f64 = 1_024.0;
 
 /// Use that the leader makes of speeds.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -69,17 +71,34 @@ impl Leader {
 
     pub(crate) fn plan(&self, now_ms: u64) -> Plan {
         if self.mode == Mode::WithMoves {
-            return plan_with_moves(&self.state, &self.liveness, POLICY, now_ms);
+            return plan_with_moves(&self.state, &self.liveness, POLICY, &|_| None, now_ms);
         }
         Plan { commands: plan(&self.state, &self.liveness, POLICY, now_ms), next_move: None }
     }
 
     pub(crate) fn apply(&mut self, command: Command) -> Vec<Effect> {
+        let rates = self.steady_steps(&command).unwrap_or_default();
         let mut entry = self.state.decide(command);
         if self.mode != Mode::MemoryAlone {
-            entry = with_timing(&self.state, entry);
+            entry = with_timing(&self.state, entry, &rates);
         }
         self.apply_entry(entry)
+    }
+
+    /// Returns the last steps before a checkpoint or a result, at the mean pace of their attempt.
+    fn steady_steps(&self, command: &Command) -> Option<StepRates> {
+        let Command::Report { job, report, now_ms, .. } = command else { return None };
+        let (Report::Checkpoint { artifact } | Report::Finished { artifact, .. }) = report else {
+            return None;
+        };
+        let (first, since_ms) = self.job(*job).progress?.began;
+        let steps = artifact.step.checked_sub(first)? as f64;
+        let tokens_per_second = steps * STEP_TOKENS * 1e3 / (now_ms - since_ms) as f64;
+        let mut rates = StepRates::default();
+        for step in artifact.step.saturating_sub(8)..=artifact.step {
+            rates.add(step, tokens_per_second);
+        }
+        Some(rates)
     }
 
     pub(crate) fn begin_move(&mut self, planned: Move, now_ms: u64) -> Vec<Effect> {

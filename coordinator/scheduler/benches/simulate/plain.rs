@@ -2,8 +2,8 @@
 
 use std::collections::VecDeque;
 
-use crate::replay::{Change, DoneMs, Scheduler};
-use crate::workload::Task;
+use super::replay::{Change, DoneMs, Scheduler};
+use super::workload::Task;
 
 pub(crate) struct FirstFit<'a> {
     tasks: &'a [Task],

@@ -3,19 +3,19 @@
 use std::path::Path;
 use std::time::Instant;
 
-use crate::leader::Mode;
-use crate::plain::FirstFit;
-use crate::plot::{Line, Plot};
-use crate::real::Real;
-use crate::replay::{Outcome, Scheduler, replay};
-use crate::workload::{self, Task};
+use super::leader::Mode;
+use super::plain::FirstFit;
+use super::plot::{Line, Plot};
+use super::real::Real;
+use super::replay::{Outcome, Scheduler, replay};
+use super::workload::{self, Task};
 
 const SEED: u64 = 42;
 const GPUS: usize = 100;
-const CONTENTION: [f64; 2] = [0.0, 0.3];
+pub(crate) const CONTENTION: [f64; 2] = [0.0, 0.3];
 const MIXED: &str = "4,000 jobs of mixed size in an hour, 100 GPUs";
 
-fn mixed() -> Vec<Task> {
+pub(crate) fn mixed() -> Vec<Task> {
     workload::burst(4_000, 20, SEED)
 }
 
@@ -77,7 +77,7 @@ pub(crate) fn draw(folder: &str) -> std::io::Result<()> {
 
 /// Simulates the same tasks with every scheduler. Fleetune with one job per GPU comes before its
 /// other settings.
-fn outcomes(tasks: &[Task], contention: f64) -> [(&'static str, Outcome); 5] {
+pub(crate) fn outcomes(tasks: &[Task], contention: f64) -> [(&'static str, Outcome); 5] {
     let fleet = workload::gpus(GPUS);
     let usable = || fleet.iter().map(|card| card.gpu().usable().0).collect();
     let run = |name: &'static str, scheduler: &mut dyn Scheduler| {

@@ -11,9 +11,9 @@ use fleetune_shared::{
     RequestId, TrainSummary, Work,
 };
 
-use crate::leader::{Leader, Mode, agent_name};
-use crate::replay::{Change, DoneMs, Scheduler};
-use crate::workload::{Card, Task};
+use super::leader::{Leader, Mode, agent_name};
+use super::replay::{Change, DoneMs, Scheduler};
+use super::workload::{Card, Task};
 
 pub(crate) struct Real<'a> {
     tasks: &'a [Task],

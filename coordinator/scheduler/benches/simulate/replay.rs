@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 
-use crate::workload::{Card, Task};
+use super::workload::{Card, Task};
 
 /// Scheduler under test. Tasks have the indices of the workload, GPUs those of the fleet.
 pub(crate) trait Scheduler {

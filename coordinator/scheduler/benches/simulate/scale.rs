@@ -9,9 +9,9 @@ use fleetune_shared::JobId;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
-use crate::leader::{Leader, Mode};
-use crate::real::{Real, finished};
-use crate::workload::{self, Card};
+use super::leader::{Leader, Mode};
+use super::real::{Real, finished};
+use super::workload::{self, Card};
 
 const AGENTS: usize = 10_000;
 const EVENTS: usize = 2_000;

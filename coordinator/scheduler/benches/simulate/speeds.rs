@@ -5,9 +5,9 @@ use rand::seq::SliceRandom;
 use rand_chacha::ChaCha8Rng;
 use serde::Deserialize;
 
-use crate::lab::{Attempt, Lab, Trials};
-use crate::leader::{Leader, Mode};
-use crate::workload::{self, Card};
+use super::lab::{Attempt, Lab, Trials};
+use super::leader::{Leader, Mode};
+use super::workload::{self, Card};
 
 /// Steps of a whole trial, as in the recorded curves.
 const STEPS: u64 = 243;
@@ -44,22 +44,27 @@ struct Curve {
 }
 
 pub(crate) fn run() {
-    let text = include_str!("../../../../tests/fixtures/sweeps/curves.json");
-    let recording: Recording = serde_json::from_str(text).expect("valid curves");
     println!("\ntime in whole trials on the slowest card; for ASHA, the mean of {SEEDS} seeds");
     println!("| work | memory alone | fastest first | with moves | with moves, nothing measured |");
     println!("|---|---:|---:|---:|---:|");
-    for work in &WORKLOADS {
-        let mean = |mode, is_measured| work.mean_time(&recording.trials, mode, is_measured);
-        println!(
-            "| {} | {:.2} | {:.2} | {:.2} | {:.2} |",
-            work.name,
-            mean(Mode::MemoryAlone, false),
-            mean(Mode::FastestFirst, true),
-            mean(Mode::WithMoves, true),
-            mean(Mode::WithMoves, false)
-        );
+    for (name, times) in rows() {
+        println!("| {name} | {} |", times.map(|it| format!("{it:.2}")).join(" | "));
     }
+}
+
+/// Returns each workload with its times, in the order of the table's columns.
+pub(crate) fn rows() -> [(&'static str, [f64; 4]); 4] {
+    let text = include_str!("../../../../tests/fixtures/sweeps/curves.json");
+    let Recording { trials } = serde_json::from_str(text).expect("valid curves");
+    let columns = [
+        (Mode::MemoryAlone, false),
+        (Mode::FastestFirst, true),
+        (Mode::WithMoves, true),
+        (Mode::WithMoves, false),
+    ];
+    WORKLOADS.map(|work| {
+        (work.name, columns.map(|(mode, is_measured)| work.mean_time(&trials, mode, is_measured)))
+    })
 }
 
 impl Workload {

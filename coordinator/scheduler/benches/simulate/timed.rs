@@ -3,9 +3,9 @@
 
 use serde::Deserialize;
 
-use crate::lab::{Attempt, Lab, Trials};
-use crate::leader::{Leader, Mode};
-use crate::workload::Card;
+use super::lab::{Attempt, Lab, Trials};
+use super::leader::{Leader, Mode};
+use super::workload::Card;
 
 #[derive(Deserialize)]
 struct TimedSweep {

@@ -1,12 +1,14 @@
 //! Relative speeds of cards from times for equal work, by weighted least squares on
 //! `ln(time) = ln(cost of the work) − ln(speed of the card)`.
 
+use std::collections::BTreeMap;
+
 /// Rounds of alternating means. They start from speeds that fit a spanning tree.
 const ROUNDS: usize = 16;
 
 /// Time of a card for some work.
 #[derive(Clone, Copy)]
-pub(super) struct Lap {
+pub(super) struct Observation {
     pub(super) card: usize,
     pub(super) ln_time: f64,
     /// Above 0.
@@ -23,21 +25,23 @@ pub(super) struct Comparison {
 
 impl Comparison {
     /// Compares the cards `0..cards`. Each item of `works` has the times for one work.
-    pub(super) fn of(cards: usize, mut works: Vec<Vec<Lap>>) -> Self {
-        works.retain(|laps| laps.iter().any(|lap| lap.card != laps[0].card));
-        let mut by_card: Vec<Vec<(usize, Lap)>> = vec![Vec::new(); cards];
-        for (work, laps) in works.iter().enumerate() {
-            for lap in laps {
-                by_card[lap.card].push((work, *lap));
+    pub(super) fn of(cards: usize, mut works: Vec<Vec<Observation>>) -> Self {
+        works.retain(|times| times.iter().any(|time| time.card != times[0].card));
+        let mut by_card: Vec<Vec<(usize, Observation)>> = vec![Vec::new(); cards];
+        for (work, times) in works.iter().enumerate() {
+            for time in times {
+                by_card[time.card].push((work, *time));
             }
         }
         let mut found = Self::along_tree(&works, &by_card);
         for _ in 0..ROUNDS {
-            let cost = |lap: &Lap| (lap.ln_time + found.ln_speeds[lap.card], lap.weight);
+            let cost =
+                |time: &Observation| (time.ln_time + found.ln_speeds[time.card], time.weight);
             let costs: Vec<f64> =
-                works.iter().map(|laps| mean(laps.iter().map(cost)).unwrap_or(0.0)).collect();
-            for (speed, laps) in found.ln_speeds.iter_mut().zip(&by_card) {
-                let shown = laps.iter().map(|(work, lap)| (costs[*work] - lap.ln_time, lap.weight));
+                works.iter().map(|times| mean(times.iter().map(cost)).unwrap_or(0.0)).collect();
+            for (speed, times) in found.ln_speeds.iter_mut().zip(&by_card) {
+                let shown =
+                    times.iter().map(|(work, time)| (costs[*work] - time.ln_time, time.weight));
                 *speed = mean(shown).unwrap_or(0.0);
             }
         }
@@ -45,7 +49,7 @@ impl Comparison {
     }
 
     /// Finds the groups, and takes each card's speed from the first work that reaches it.
-    fn along_tree(works: &[Vec<Lap>], by_card: &[Vec<(usize, Lap)>]) -> Self {
+    fn along_tree(works: &[Vec<Observation>], by_card: &[Vec<(usize, Observation)>]) -> Self {
         let mut found = Self { ln_speeds: vec![0.0; by_card.len()], groups: Vec::new() };
         let (mut has_card, mut has_work) = (vec![false; by_card.len()], vec![false; works.len()]);
         let is_new = |has: &mut [bool], at: usize| !std::mem::replace(&mut has[at], true);
@@ -58,9 +62,9 @@ impl Comparison {
                 next += 1;
                 for (work, own) in by_card[card].iter().filter(|it| is_new(&mut has_work, it.0)) {
                     let cost = own.ln_time + found.ln_speeds[card];
-                    for lap in works[*work].iter().filter(|it| is_new(&mut has_card, it.card)) {
-                        found.ln_speeds[lap.card] = cost - lap.ln_time;
-                        group.push(lap.card);
+                    for time in works[*work].iter().filter(|it| is_new(&mut has_card, it.card)) {
+                        found.ln_speeds[time.card] = cost - time.ln_time;
+                        group.push(time.card);
                     }
                 }
             }
@@ -78,4 +82,13 @@ pub(super) fn mean(values: impl Iterator<Item = (f64, f64)>) -> Option<f64> {
         weights += weight;
     }
     (weights > 0.0).then(|| sum / weights)
+}
+
+/// Returns the values of each key, in their order.
+pub(super) fn by_key<K: Ord, V>(items: impl IntoIterator<Item = (K, V)>) -> BTreeMap<K, Vec<V>> {
+    let mut map: BTreeMap<K, Vec<V>> = BTreeMap::new();
+    for (key, value) in items {
+        map.entry(key).or_default().push(value);
+    }
+    map
 }

@@ -6,15 +6,18 @@
 //!   placement uses      estimate × correction  ◀──────────────────────────────────┘
 //! ```
 
+mod card_speeds;
 mod comparison;
 mod corrections;
 mod estimate_key;
 mod job_key;
 mod row_length;
 mod speed_fit;
+pub(crate) mod step_rates;
 mod throughput;
 mod timings;
 mod validation;
+mod work_costs;
 mod work_kind;
 
 pub use corrections::{EstimateCalibration, Key, Kind, Sample};
@@ -22,8 +25,10 @@ pub use estimate_key::{
     AttentionKind, DtypeKind, EstimateKey, LayerKinds, Log2Bucket, MethodKind, OnlineKind,
 };
 pub(crate) use job_key::{ImageKey, JobKey};
-pub(crate) use speed_fit::{FittedCost, FittedTimings, MARGIN_SIMILAR, SPREAD_ASSUMED, SpeedFit};
+pub(crate) use speed_fit::{FittedTimings, SpeedFit};
+pub(crate) use step_rates::STEPS_MIN;
 pub use throughput::{Speed, ThroughputStats};
-pub(crate) use timings::{AttemptTiming, TimingChange};
+pub(crate) use timings::{AttemptTiming, CARDS_MAX, TimingChange};
 pub(crate) use validation::{ValidationAnswers, ValidationWork};
+pub(crate) use work_costs::{FittedCost, MARGIN_SIMILAR, SPREAD_ASSUMED};
 pub(crate) use work_kind::{WorkKind, fingerprint};

@@ -1,7 +1,7 @@
 //! Real lengths of timed rows. Work is counted in tokens up to `max_length`, but only real ones take time.
 
 use super::comparison::mean;
-use super::timings::AttemptTiming;
+use super::timings::WeightedTiming;
 use super::work_kind::WorkKey;
 
 /// Share of `max_length` above which rows are taken to grow with it, as cut or packed ones do.
@@ -15,14 +15,13 @@ pub(super) struct RowLength {
 }
 
 impl RowLength {
-    /// Returns the lengths in timings, each with the milliseconds of its steps and its weight; `None`
-    /// if no trainer has counted tokens.
-    pub(super) fn of(timings: &[(&AttemptTiming, f64, f64)]) -> Option<Self> {
-        let real = timings.iter().filter_map(|(it, steps_ms, weight)| {
-            let share = it.token_rate? * steps_ms / 1e3 / it.units;
-            Some(((share.min(1.0) * limit_of(it.key)).ln(), *weight))
+    /// Returns the lengths in timings; `None` if no trainer has counted tokens.
+    pub(super) fn of(timings: &[WeightedTiming<'_>]) -> Option<Self> {
+        let real = timings.iter().filter_map(|it| {
+            let share = it.timing.token_rate? * it.steps_ms() / 1e3 / it.timing.units;
+            Some(((share.min(1.0) * limit_of(it.timing.key)).ln(), it.weight))
         });
-        let limits = timings.iter().map(|(it, _, weight)| (limit_of(it.key).ln(), *weight));
+        let limits = timings.iter().map(|it| (limit_of(it.timing.key).ln(), it.weight));
         Some(Self { real: mean(real)?.exp(), limit: mean(limits)?.exp() })
     }
 

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::work_kind::WorkKey;
 
 /// Maximum number of timed cards, and separately of shared ones. The oldest entry is removed.
-pub(super) const CARDS_MAX: usize = 1024;
+pub(crate) const CARDS_MAX: usize = 1024;
 /// Maximum number of timings of a card, and of those with the same work.
 const TIMINGS_MAX: usize = 16;
 const SAME_WORK_MAX: usize = 4;
@@ -25,12 +25,50 @@ pub(crate) struct AttemptTiming {
     pub(crate) run_ms: u64,
     /// Time from the reservation to the first step.
     pub(crate) start_ms: u64,
-    /// The trainer's own figure, in 10⁶ parameters × real tokens per second; above 0.
+    /// Speed of the steps by the trainer's clock, in 10⁶ parameters × real tokens per second; above
+    /// 0. It is their median. Version 0.6.0 took the mean, or one step.
     pub(crate) token_rate: Option<f64>,
     /// Number of other jobs on the card.
     pub(crate) others: u32,
     /// Date of the report.
     pub(crate) at_ms: u64,
+}
+
+impl AttemptTiming {
+    /// Returns the number of jobs that took turns on the card.
+    pub(super) fn sharers(&self) -> f64 {
+        f64::from(self.others) + 1.0
+    }
+
+    /// Returns whether the steps include time that is not the card's: other jobs' turns, or rewards.
+    pub(super) fn has_waiting_steps(&self) -> bool {
+        self.others > 0 || self.key.text.online.is_some()
+    }
+}
+
+/// Timing as a fit reads it.
+#[derive(Clone, Copy)]
+pub(super) struct WeightedTiming<'a> {
+    /// Position of its card among those of the fit.
+    pub(super) card: usize,
+    pub(super) timing: &'a AttemptTiming,
+    pub(super) weight: f64,
+    /// Its time as a multiple of that without validation answers, if its job still exists.
+    pub(super) validation_factor: Option<f64>,
+    /// Whether the card had run the same work before, so that this start downloaded no base.
+    pub(super) is_repeat: bool,
+}
+
+impl WeightedTiming<'_> {
+    /// Returns the time without the share of validation answers.
+    pub(super) fn steps_ms(&self) -> f64 {
+        self.timing.run_ms as f64 / self.validation_factor.unwrap_or(1.0)
+    }
+
+    /// Returns the logarithm of the milliseconds for a unit of work, alone on the card.
+    pub(super) fn ln_unit_ms(&self) -> f64 {
+        (self.steps_ms() / self.timing.units / self.timing.sharers()).ln()
+    }
 }
 
 /// Fact that the leader has taken from a report.
@@ -81,9 +119,9 @@ impl CardTimings {
         self.shared.get(&card).filter(|it| it.attempts.contains(&attempt))
     }
 
-    /// Returns the token rate in the latest timing of an attempt.
-    pub(crate) fn token_rate(&self, card: u64, attempt: (JobId, Attempt)) -> Option<f64> {
-        self.cards.get(&card)?.latest.iter().find(|it| it.attempt == attempt)?.token_rate
+    /// Returns the latest timing of an attempt.
+    pub(crate) fn latest(&self, card: u64, attempt: (JobId, Attempt)) -> Option<&AttemptTiming> {
+        self.cards.get(&card)?.latest.iter().find(|it| it.attempt == attempt)
     }
 
     pub(super) fn apply(&mut self, card: u64, family: GpuFamily, change: TimingChange) {

@@ -1,10 +1,10 @@
 //! Properties of a job that decide how long its steps take.
 
-use fleetune_shared::internal::{HasKeys, HasKind};
+use fleetune_shared::internal::{HasKeys, HasKind, HasScorers};
 use fleetune_shared::{BlobHash, InputRole, JobSpec, Recipe};
 use serde::{Deserialize, Serialize};
 
-use super::estimate_key::EstimateKey;
+use super::estimate_key::{EstimateKey, Log2Bucket};
 use super::job_key::{ImageKey, JobKey};
 use super::validation::ValidationWork;
 
@@ -28,7 +28,7 @@ pub(crate) struct WorkKind {
 pub(crate) struct WorkKey {
     pub(super) text: EstimateKey,
     pub(super) images: Option<ImageKey>,
-    /// Fingerprint of the task.
+    /// Fingerprint of the task and the names of its rewards, whose time is part of a step.
     task: u64,
     /// Fingerprint of the model's size, the data and the lengths of rows and answers.
     rows: u64,
@@ -73,7 +73,8 @@ impl WorkKey {
     fn of(spec: &JobSpec, recipe: &Recipe) -> Option<Self> {
         let JobKey { text, images } = JobKey::of(spec)?;
         let keys = recipe.keys();
-        let task = format!("{:?}", keys.task.unwrap_or_default());
+        let mut task = format!("{:?}", keys.task.unwrap_or_default());
+        task.extend(recipe.reward_scorers().iter().flat_map(|it| [" ", it.name.as_str()]));
         let lengths = (recipe.data.max_length, keys.max_completion_length, keys.packing);
         let sizes = format!("{} {lengths:?} {:?}", spec.model.parameters(), recipe.data.paths);
         let data = spec.inputs.iter().filter(|input| input.role == InputRole::Data);
@@ -84,6 +85,12 @@ impl WorkKey {
     /// Returns the key of all such work, whatever its data.
     pub(super) fn on_any_data(self) -> Self {
         Self { rows: 0, ..self }
+    }
+
+    /// Returns the key of all such work, whatever its data and the length of its rows.
+    pub(super) fn of_any_length(mut self) -> Self {
+        self.text.length = Log2Bucket::of(0);
+        self.on_any_data()
     }
 
     pub(crate) fn job_key(self) -> JobKey {

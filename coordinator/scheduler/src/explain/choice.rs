@@ -89,8 +89,12 @@ impl ExplainContext<'_> {
         if card.evidence == Evidence::Assumed {
             return "no other GPU has a measured speed yet".into();
         }
-        if own_card.is_untried() {
-            return "this GPU is tried, as it has no measured speed".into();
+        if own_card.is_untried() && job.work_kind().has_steps() {
+            return match own_card.evidence {
+                Evidence::Measured => "this GPU is tried again, as other GPUs got the last jobs",
+                _ => "this GPU is tried, as it has no measured speed",
+            }
+            .into();
         }
         let (ratio, inverse) = (card.speed / own_card.speed, own_card.speed / card.speed);
         // The speed of its GPU model cannot tell a card from its twins.
@@ -114,7 +118,8 @@ impl ExplainContext<'_> {
         let obstacle = if gpu.jobs > 0 || gpu.verdict != Verdict::Fits {
             "but busy"
         } else if !job.is_waiting() {
-            let rule = move_obstacle(self.state, job, other).unwrap_or(GAIN_RULE);
+            let obstacle = move_obstacle(self.state, job, other, self.now_ms());
+            let rule = obstacle.as_deref().unwrap_or(GAIN_RULE);
             return format!("`{name}` is {ratio:.1} times as fast, and idle now, but {rule}");
         } else if self.next_agents.get().is_some_and(|all| all.values().any(|it| it == name)) {
             "but another job gets it"

@@ -47,15 +47,6 @@ pub enum MoveCause {
 impl Move {
     /// Lowest level at which members read a move.
     pub const LEVEL: u32 = 4;
-
-    /// Returns whether a job's `earlier` moves, oldest first, let it move to an agent for speed.
-    pub(crate) fn may_follow(earlier: &[Self], to: &AgentName) -> bool {
-        let for_speed = |it: &Self| matches!(it.cause, MoveCause::Speed { .. });
-        let returns = earlier.split_last().is_some_and(|(last, before)| {
-            last.from == *to && !for_speed(last) && before.iter().all(for_speed)
-        });
-        returns || !earlier.iter().any(|it| it.to == *to || (it.from == *to && for_speed(it)))
-    }
 }
 
 /// Writes the words that follow "moves" or "has moved".

@@ -17,8 +17,8 @@ use super::agents::temporary::TemporaryLookups;
 use super::{Agent, Job, State};
 pub(crate) use crate::calibration::WorkKind;
 use crate::calibration::{
-    FittedCost, MARGIN_SIMILAR, SPREAD_ASSUMED, Speed, SpeedFit, ThroughputStats, ValidationWork,
-    fingerprint,
+    CARDS_MAX, FittedCost, MARGIN_SIMILAR, SPREAD_ASSUMED, Speed, SpeedFit, ThroughputStats,
+    ValidationWork, fingerprint,
 };
 
 /// Factor by which placement overrates an untried card, so that it gets a job.
@@ -50,8 +50,8 @@ pub(crate) struct CardSpeed {
     /// Relative to the fastest card. Without timings: that of its model, or else 1.
     pub(crate) speed: f64,
     pub(crate) evidence: Evidence,
-    /// Speed that placement counts on.
-    hoped_speed: f64,
+    /// Speed that placement counts on. It is too high for an untried card.
+    placement_speed: f64,
     is_untried: bool,
     /// Whether it or another card of its model has timings.
     is_fitted: bool,
@@ -92,6 +92,19 @@ pub(crate) struct JobTime {
 pub fn relative_speed(state: &State, agent: &Agent) -> Option<f64> {
     let card = state.speed_model().card(agent);
     (card.evidence != Evidence::Assumed).then_some(card.speed)
+}
+
+/// Returns a copy of the state that knows the true speeds of its agents, where the fastest has 1.
+/// A simulation plans on it to learn what measuring them costs.
+#[must_use]
+pub fn with_known_speeds(state: &State, speed_of: &dyn Fn(&Agent) -> Option<f64>) -> State {
+    let known =
+        state.agents().filter_map(|it| Some((state.card_key(it), it.family, speed_of(it)?)));
+    let validation_of = |job| Some(state.job(job)?.validation_work());
+    let fit = SpeedFit::of(state.timings.stored(), &validation_of, &Vec::from_iter(known));
+    let mut copy = state.clone();
+    copy.timings.set_fit(fit);
+    copy
 }
 
 /// Returns the assumed milliseconds for an upload or a download.
@@ -172,34 +185,43 @@ impl Job {
 impl<'a> SpeedModel<'a> {
     /// Returns whether nothing was timed yet. All cards then have speed 1.
     pub(crate) fn is_empty(self) -> bool {
-        self.fit.cards.is_empty()
+        self.fit.speeds.cards.is_empty()
     }
 
     pub(crate) fn card(self, agent: &Agent) -> CardSpeed {
-        let is_timed = !self.is_empty();
-        let own = if is_timed { self.fit.cards.get(&self.state.card_key(agent)) } else { None };
+        let (speeds, key) = (&self.fit.speeds, self.state.card_key(agent));
+        let own = speeds.cards.get(&key);
         let group = own.map(|own| own.group);
-        let fitted = own.or_else(|| self.fit.families.get(&agent.family));
+        let fitted = own.or_else(|| speeds.families.get(&agent.family));
         let speed = fitted.map_or(1.0, |it| it.speed);
-        // Tries would never end where timings are soon forgotten, so the GPU model must do there.
-        let is_fleeting = || self.fit.is_full() || self.state.is_temporary(&agent.name);
-        let is_known = own.is_some() || (fitted.is_some() && is_fleeting());
-        let is_untried = is_timed && !is_known && !agent.health.is_on_probation();
+        let is_untried = if self.is_empty() || agent.health.is_on_probation() {
+            false
+        } else if own.is_some() {
+            speeds.passed_over.contains(&key)
+        } else {
+            // Tries would never end where timings are soon forgotten, so the GPU model must do there.
+            let is_forgotten =
+                speeds.cards.len() >= CARDS_MAX || self.state.is_temporary(&agent.name);
+            fitted.is_none() || !is_forgotten
+        };
+        // The speed of a card that was passed over is in doubt, so it counts like an unknown model.
+        let assumed_speed = if own.is_some() { 1.0 } else { speed };
         CardSpeed {
             speed,
             evidence: self.evidence(0, group, agent.family),
-            hoped_speed: if is_untried { speed * OPTIMISM } else { speed },
+            placement_speed: if is_untried { assumed_speed * OPTIMISM } else { speed },
             is_untried,
             is_fitted: fitted.is_some(),
             family: agent.family,
             group,
-            text_unit_ms: fitted.and(self.fit.any_text).map(|cost| cost.unit_ms),
+            text_unit_ms: fitted.and(self.fit.costs.any_text).map(|cost| cost.unit_ms),
             finished: Speed::per_second(agent.speed),
         }
     }
 
     pub(crate) fn cost(self, kind: WorkKind) -> WorkCost<'a> {
-        let fitted = kind.key.and_then(|key| self.fit.cost(key, &self.state.speeds));
+        let fitted =
+            kind.key.and_then(|key| self.fit.costs.cost(key, &self.fit.speeds, &self.state.speeds));
         WorkCost { model: self, kind, fitted }
     }
 
@@ -225,7 +247,7 @@ impl<'a> SpeedModel<'a> {
     /// no agent, job or data.
     pub(crate) fn summary(self) -> ThroughputStats {
         let mut summary = ThroughputStats::clone(&self.state.speeds);
-        self.fit.summarize(&mut summary);
+        self.fit.costs.summarize(&self.fit.speeds, &mut summary);
         summary
     }
 
@@ -233,7 +255,7 @@ impl<'a> SpeedModel<'a> {
     fn evidence(self, group: usize, own: Option<usize>, family: GpuFamily) -> Evidence {
         if own == Some(group) {
             Evidence::Measured
-        } else if self.fit.members.contains(&(group, family)) {
+        } else if self.fit.speeds.members.contains(&(group, family)) {
             Evidence::GpuModel
         } else {
             Evidence::Assumed
@@ -242,14 +264,14 @@ impl<'a> SpeedModel<'a> {
 }
 
 impl CardSpeed {
-    /// Returns whether the card should get a job in order to be timed.
+    /// Returns whether the card should get a job in order to be timed, for the first time or again.
     pub(crate) fn is_untried(self) -> bool {
         self.is_untried
     }
 
-    /// Returns the speed that placement counts on.
-    pub(crate) fn hoped(self) -> Self {
-        Self { speed: self.hoped_speed, ..self }
+    /// Returns the card with the speed that placement counts on.
+    pub(crate) fn for_placement(self) -> Self {
+        Self { speed: self.placement_speed, ..self }
     }
 
     /// Returns the speed in thousandths, at least 1.
@@ -292,13 +314,18 @@ impl WorkCost<'_> {
 
     /// Returns the mean steps of an attempt of the same work, for a job whose own are unknown.
     pub(crate) fn typical_steps(self) -> Option<u64> {
-        let units = self.model.fit.typical_units(self.kind.key?)?;
+        let units = self.model.fit.costs.typical_units(self.kind.key?)?;
         Some(((units / self.kind.step_units()).round() as u64).max(1))
     }
 
     /// Returns [`JobTime::start_ms`], or 0 if it is unknown.
-    pub(crate) fn start_ms(self) -> u64 {
+    fn start_ms(self) -> u64 {
         self.fitted.map_or(0, |cost| cost.start_ms)
+    }
+
+    /// Returns the time of a start on an agent that has the base, or 0 if it is unknown.
+    pub(crate) fn restart_ms(self) -> u64 {
+        self.fitted.map_or(0, |cost| cost.restart_ms)
     }
 
     /// Returns the time of a download of the whole base.

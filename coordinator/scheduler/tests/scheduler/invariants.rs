@@ -98,26 +98,20 @@ fn check_gpus(Fleet { state, now_ms, .. }: &Fleet) {
     }
 }
 
-/// Checks that no job has moved for speed to an agent to which it had moved, or that it left for speed.
-/// The exception is the return right after it has first made room.
+/// Checks that each move leaves its agent, and that no attempt moves twice.
 fn check_moves(run: &mut Run<'_>) {
     let moves = run.moves().to_vec();
     for (at, now) in moves.iter().enumerate() {
         assert_ne!(now.from, now.to);
-        if matches!(now.cause, MoveCause::Room { .. }) {
-            run.count("a job makes room");
-            continue;
+        let mut earlier = moves[..at].iter().filter(|it| it.job == now.job);
+        assert!(earlier.clone().all(|it| it.attempt < now.attempt), "{now:?}");
+        if earlier.any(|it| it.to == now.to) {
+            run.count("a job returns to an earlier target");
         }
-        run.count("a job moves for speed");
-        let earlier: Vec<_> = moves[..at].iter().filter(|it| it.job == now.job).collect();
-        let room = earlier.iter().position(|it| matches!(it.cause, MoveCause::Room { .. }));
-        if room.is_some_and(|room| room + 1 == earlier.len() && earlier[room].from == now.to) {
-            continue;
-        }
-        for old in earlier {
-            let undoes = matches!(old.cause, MoveCause::Speed { .. }) && old.from == now.to;
-            assert!(old.to != now.to && !undoes, "{now:?} follows {old:?}");
-        }
+        run.count(match now.cause {
+            MoveCause::Room { .. } => "a job makes room",
+            MoveCause::Speed { .. } => "a job moves for speed",
+        });
     }
 }
 

@@ -16,6 +16,7 @@ mod oracle;
 mod owner;
 mod placement;
 mod policies;
+mod published;
 mod scenario;
 mod sources;
 mod speed;

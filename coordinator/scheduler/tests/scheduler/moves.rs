@@ -3,7 +3,7 @@
 use crate::scenario::{Fleet, GIB, LEASE_MS, asks, checkpoint_with, gpu, name};
 use fleetune_scheduler::internal::Operation;
 use fleetune_scheduler::internal::ends::{live_end_ms, with_live_steps};
-use fleetune_scheduler::internal::moves::{Move, MoveCause, plan_with_moves, plan_with_steps};
+use fleetune_scheduler::internal::moves::{Move, MoveCause, plan_with_moves};
 use fleetune_scheduler::placement::{Forecast, Policy};
 use fleetune_scheduler::state::{Command, Effect, Report, State, StopReason};
 use fleetune_shared::internal::{LentHours, LentPeriod};
@@ -29,34 +29,47 @@ fn start(fleet: &mut Fleet, id: JobId) {
     fleet.report(id, attempt, &agent, Report::Started { steps_total }).reply.unwrap();
 }
 
-fn run_on(fleet: &mut Fleet, agent: &str, gib: u8, steps: u64) -> JobId {
+fn assign(fleet: &mut Fleet, agent: &str, gib: u8, steps: u64) -> JobId {
     let id = fleet.submit(job(f64::from(gib), steps));
     let (agent, vram_bytes, now_ms) = (name(agent), ByteSize(u64::from(gib) * GIB), fleet.now_ms);
     fleet.apply(Command::Assign { job: id, agent, vram_bytes, now_ms }).reply.unwrap();
+    id
+}
+
+fn run_on(fleet: &mut Fleet, agent: &str, gib: u8, steps: u64) -> JobId {
+    let id = assign(fleet, agent, gib, steps);
     start(fleet, id);
     id
 }
 
-fn measure(fleet: &mut Fleet, agent: &str, step_ms: u64) {
-    let id = run_on(fleet, agent, 6, 100);
+fn measure(fleet: &mut Fleet, agent: &str, start_ms: u64, step_ms: u64) {
+    let id = assign(fleet, agent, 6, 100);
+    fleet.wait(start_ms);
+    start(fleet, id);
     fleet.wait(100 * step_ms);
+    fleet.steps(id, 1..=100, 1e7 / step_ms as f64);
     fleet.finish(id);
 }
 
 /// Returns the measured cards `fast` of 24 GiB, and `slow` of 10 GiB with this time for a step.
 fn two_cards(slow_step_ms: u64) -> Fleet {
+    two_cards_starting_in(0, slow_step_ms)
+}
+
+/// Returns the same, after jobs that took this time to start.
+fn two_cards_starting_in(start_ms: u64, slow_step_ms: u64) -> Fleet {
     let mut fleet = Fleet::new();
     fleet.version = env!("CARGO_PKG_VERSION");
     for (agent, gib, step_ms) in [("fast", 24.0, STEP_MS), ("slow", 10.0, slow_step_ms)] {
         fleet.join_with(agent, gpu(gib), &[]);
-        measure(&mut fleet, agent, step_ms);
+        measure(&mut fleet, agent, start_ms, step_ms);
     }
     fleet
 }
 
 fn next_move(fleet: &Fleet) -> Option<Move> {
     let policy = Policy { lease_ms: LEASE_MS };
-    plan_with_moves(&fleet.state, &fleet.liveness, policy, fleet.now_ms).next_move
+    plan_with_moves(&fleet.state, &fleet.liveness, policy, &|_| None, fleet.now_ms).next_move
 }
 
 /// Lets the hours of `fast` end after `length_ms`.
@@ -162,7 +175,7 @@ fn a_small_job_leaves_the_large_card_to_one_that_waits_with_it() {
 }
 
 #[test]
-fn a_small_job_makes_room_for_a_later_large_one_and_returns_once() {
+fn a_small_job_makes_room_for_a_later_large_one_and_returns() {
     let mut fleet = two_cards(3_000);
     let small = run_on(&mut fleet, "fast", 6, 1_000);
     let [large, later] = [18.0, 6.0].map(|gib| fleet.submit(job(gib, 100)));
@@ -176,18 +189,13 @@ fn a_small_job_makes_room_for_a_later_large_one_and_returns_once() {
     }
     begin_move(&mut fleet);
     restart(&mut fleet, small, "fast");
-    let job = fleet.submit(job(18.0, 100));
-    begin_move(&mut fleet);
-    restart(&mut fleet, small, "slow");
-    fleet.apply(Command::Cancel { job, now_ms: fleet.now_ms });
-    assert_eq!(next_move(&fleet), None);
 }
 
 #[test]
-fn a_job_returns_once_to_the_card_to_which_it_had_moved_for_speed() {
+fn a_job_returns_each_time_that_it_has_made_room() {
     let mut fleet = two_cards(3_000);
     let small = run_on(&mut fleet, "slow", 6, 1_000);
-    for _ in 0..2 {
+    for _ in 0..3 {
         begin_move(&mut fleet);
         restart(&mut fleet, small, "fast");
         let waiting = fleet.submit(job(18.0, 100));
@@ -195,7 +203,29 @@ fn a_job_returns_once_to_the_card_to_which_it_had_moved_for_speed() {
         restart(&mut fleet, small, "slow");
         fleet.apply(Command::Cancel { job: waiting, now_ms: fleet.now_ms });
     }
-    assert_eq!(next_move(&fleet), None);
+    assert_eq!(next_move(&fleet).unwrap().to, name("fast"));
+}
+
+#[test]
+fn no_job_makes_room_if_its_limit_of_time_would_then_cut_it_short() {
+    // The job needs 1,000 s where it is, and 3,000 s on `slow`.
+    for (limit_ms, moves) in [(2_000_000, false), (4_000_000, true)] {
+        let mut fleet = two_cards(3_000);
+        fleet.limit(None, Limits { job_ms_max: Some(limit_ms), ..Limits::default() });
+        run_on(&mut fleet, "fast", 6, 1_000);
+        fleet.submit(job(18.0, 100));
+        assert_eq!(next_move(&fleet).is_some(), moves, "{limit_ms}");
+    }
+}
+
+#[test]
+fn no_job_makes_room_on_a_card_that_is_far_slower() {
+    for (slow_step_ms, moves) in [(7_000, true), (9_000, false)] {
+        let mut fleet = two_cards(slow_step_ms);
+        run_on(&mut fleet, "fast", 6, 1_000);
+        fleet.submit(job(18.0, 100));
+        assert_eq!(next_move(&fleet).is_some(), moves, "{slow_step_ms}");
+    }
 }
 
 #[test]
@@ -253,7 +283,7 @@ fn a_move_needs_a_large_gain_and_enough_hours() {
 fn no_job_moves_to_an_awaited_card_or_into_an_allocation() {
     let mut fleet = two_cards(3_000);
     fleet.join_in(Some(1), "node", gpu(24.0), &[]);
-    measure(&mut fleet, "node", STEP_MS);
+    measure(&mut fleet, "node", 0, STEP_MS);
     run_on(&mut fleet, "slow", 6, 1_000);
     assert_eq!(next_move(&fleet).unwrap().to, name("fast"));
     fleet.submit(job(6.0, 100));
@@ -278,20 +308,64 @@ fn a_job_stays_while_its_user_is_above_a_lowered_limit() {
 }
 
 #[test]
-fn a_job_moves_to_a_card_for_speed_only_once() {
-    let mut fleet = two_cards(3_000);
+fn a_job_returns_after_each_visit_of_an_owner_once_it_has_run_for_five_starts() {
+    let mut fleet = two_cards_starting_in(8_000, 3_000);
     let id = run_on(&mut fleet, "slow", 6, 1_000);
-    begin_move(&mut fleet);
-    restart(&mut fleet, id, "fast");
-    drain(&mut fleet, "fast", true);
-    restart(&mut fleet, id, "slow");
-    drain(&mut fleet, "fast", false);
+    for _ in 0..3 {
+        fleet.wait(30_000);
+        assert_eq!(next_move(&fleet), None);
+        let why = fleet.explain(id).summary;
+        assert!(why.contains("`fast` is 3.0 times as fast, and idle now"), "{why}");
+        assert!(why.contains("may move in 10 s"), "{why}");
+        fleet.wait(10_000);
+        begin_move(&mut fleet);
+        restart(&mut fleet, id, "fast");
+        drain(&mut fleet, "fast", true);
+        restart(&mut fleet, id, "slow");
+        drain(&mut fleet, "fast", false);
+    }
+}
+
+#[test]
+fn a_job_makes_room_only_once_it_has_run_for_five_starts() {
+    let mut fleet = two_cards_starting_in(8_000, 3_000);
+    run_on(&mut fleet, "fast", 6, 1_000);
+    let waiting = fleet.submit(job(18.0, 100));
+    fleet.wait(39_000);
     assert_eq!(next_move(&fleet), None);
-    let why = fleet.explain(id).summary;
-    assert!(
-        why.contains("`fast` is 3.0 times as fast, and idle now, but the job has moved"),
-        "{why}"
-    );
+    fleet.wait(1_000);
+    assert_eq!(begin_move(&mut fleet).cause, MoveCause::Room { waiting });
+}
+
+#[test]
+fn the_first_download_of_a_base_is_no_cost_of_a_move() {
+    // Both cards have taken half an hour to download the base. A later start may tell the real time.
+    for (later_start_ms, wait_ms) in
+        [(None, 300_000), (Some(8_000), 40_000), (Some(90_000), 450_000)]
+    {
+        let mut fleet = two_cards_starting_in(1_800_000, 3_000);
+        cache_base(&mut fleet, "fast", 24.0);
+        if let Some(start_ms) = later_start_ms {
+            measure(&mut fleet, "fast", start_ms, STEP_MS);
+        }
+        run_on(&mut fleet, "slow", 6, 600);
+        fleet.wait(wait_ms - 1);
+        assert_eq!(next_move(&fleet), None, "{later_start_ms:?}");
+        fleet.wait(1);
+        assert!(next_move(&fleet).is_some(), "{later_start_ms:?}");
+    }
+}
+
+#[test]
+fn a_job_that_tries_a_slow_card_again_leaves_it_after_three_steps() {
+    let mut fleet = two_cards(3_000);
+    (0..4).for_each(|_| measure(&mut fleet, "fast", 0, STEP_MS));
+    let id = placed(&mut fleet, job(6.0, 1_000));
+    assert_eq!(fleet.place(id), Some("slow"));
+    start(&mut fleet, id);
+    assert_eq!(next_move(&fleet), None);
+    fleet.wait(9_000);
+    assert_eq!(begin_move(&mut fleet).to, name("fast"));
 }
 
 #[test]
@@ -412,7 +486,7 @@ fn the_latest_step_decides_the_move_of_an_overdue_job() {
     for (step, moves) in [(10, true), (99, false)] {
         let policy = Policy { lease_ms: LEASE_MS };
         let plan =
-            plan_with_steps(&fleet.state, &fleet.liveness, policy, &|_| Some(step), fleet.now_ms);
+            plan_with_moves(&fleet.state, &fleet.liveness, policy, &|_| Some(step), fleet.now_ms);
         assert_eq!(plan.next_move.is_some(), moves, "{step}");
     }
 }

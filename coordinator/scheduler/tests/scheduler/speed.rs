@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use fleetune_scheduler::calibration::EstimateKey;
 use fleetune_scheduler::internal::ends::{EpochRows, durations, measured_speeds, with_live_steps};
-use fleetune_scheduler::internal::speed::{LEVEL, relative_speed, with_step_timing, with_timing};
+use fleetune_scheduler::internal::speed::{LEVEL, StepRates, relative_speed, with_timing};
 use fleetune_scheduler::state::{Command, Report, State};
 use fleetune_shared::{
-    ArtifactKind, Attempt, BlobHash, ByteSize, Input, InputRole, JobId, JobSpec, Offer, StageSpec,
-    StageWork, TrainSummary,
+    ArtifactKind, Attempt, BlobHash, ByteSize, Input, InputRole, JobId, JobSpec, Offer, Recipe,
+    StageSpec, StageWork, TrainSummary, Work,
 };
 use serde_json::json;
 
@@ -61,6 +61,7 @@ fn run_at(fleet: &mut Fleet, agent: &str, spec: JobSpec, seconds: u64, tokens_pe
     let steps = spec.steps().unwrap();
     let job = begin(fleet, agent, spec);
     fleet.wait(seconds * 1000);
+    fleet.steps(job, 1..=steps, tokens_per_second);
     let summary = Box::new(TrainSummary { steps, tokens_per_second, ..TrainSummary::default() });
     let report = Report::Finished { artifact: artifact(ArtifactKind::Adapter, steps), summary };
     fleet.report(job, 1, agent, report).reply.unwrap();
@@ -130,25 +131,138 @@ fn a_checkpoint_compares_cards_that_had_different_data() {
     run_at(&mut fleet, "b", with_file(InputRole::Data, 2), 90, 4e3);
     let job = begin(&mut fleet, "a", with_file(InputRole::Data, 1));
     fleet.wait(600_000);
-    let (agent, attempt, now_ms) = (name("a"), Attempt(1), fleet.now_ms);
-    let report = Report::Checkpoint { artifact: artifact(ArtifactKind::Checkpoint, 2) };
-    let entry = fleet.state.decide(Command::Report { agent, job, attempt, report, now_ms });
-    // A quarter of its tokens are computed.
-    let latest = fleetune_shared::StepMetrics {
-        step: 2,
-        loss: 1.0,
-        grad_norm: 1.0,
-        learning_rate: 1e-4,
-        supervised_tokens: 1,
-        tokens_per_second: 4e3,
-        epoch: 0.5,
-        extra: [("shared_tokens".into(), 300.0), ("computed_tokens".into(), 100.0)].into(),
-    };
-    let entry = with_step_timing(&fleet.state, entry, Some(&latest));
-    fleet.state.apply_entry(entry).reply.unwrap();
+    for step in 1..=3 {
+        // A quarter of its tokens are computed.
+        fleet.step_rates(job).add_metrics(&fleetune_shared::StepMetrics {
+            step,
+            loss: 1.0,
+            grad_norm: 1.0,
+            learning_rate: 1e-4,
+            supervised_tokens: 1,
+            tokens_per_second: 4e3,
+            epoch: 0.5,
+            extra: [("shared_tokens".into(), 300.0), ("computed_tokens".into(), 100.0)].into(),
+        });
+    }
+    fleet.checkpoint(job, 3);
     assert_eq!(percents(&fleet.state), [25, 100]);
-    let live = with_live_steps(&fleet.state, &|_| Some(3), fleet.now_ms);
+    let live = with_live_steps(&fleet.state, &|_| Some(4), fleet.now_ms);
     assert_eq!(percents(&live), [25, 100], "a later step keeps the token rate");
+    *fleet.step_rates(job) = StepRates::default();
+    fleet.checkpoint(job, 5);
+    assert_eq!(percents(&fleet.state), [25, 100], "so does a leader that has seen no step");
+}
+
+/// Returns the cards `fast` and `slow`, which have run the same job in 50 and in 100 seconds.
+fn fast_and_slow() -> Fleet {
+    let mut fleet = fleet(&[("fast", 24.0), ("slow", 10.0)]);
+    run_at(&mut fleet, "fast", work(""), 50, 2e3);
+    run_at(&mut fleet, "slow", work(""), 100, 1e3);
+    fleet
+}
+
+#[test]
+fn a_stall_lengthens_the_work_and_leaves_the_speed_of_its_card() {
+    let mut fleet = fast_and_slow();
+    let job = begin(&mut fleet, "fast", work(""));
+    fleet.steps(job, 1..=9, 2e3);
+    fleet.steps(job, 10..=10, 20.0);
+    fleet.wait(545_000);
+    fleet.finish(job);
+    assert_eq!(percents(&fleet.state), [100, 50]);
+    assert_eq!(chosen(&mut fleet), "fast");
+    assert!(expected_ms(&mut fleet, "slow", work("")).unwrap() > 200_000);
+}
+
+#[test]
+fn validation_leaves_the_speed_of_its_card() {
+    let mut fleet = fast_and_slow();
+    run_at(&mut fleet, "fast", work("test_split_size: 0.3\neval_steps: 1"), 500, 2e3);
+    assert_eq!(percents(&fleet.state), [100, 50]);
+    assert_eq!(chosen(&mut fleet), "fast");
+}
+
+#[test]
+fn slow_rewards_leave_the_speed_of_their_card() {
+    let grpo =
+        |name: &str| work(&format!("task: grpo\nrewards: [{{expression: '1', name: {name}}}]"));
+    let mut fleet = fast_and_slow();
+    run_at(&mut fleet, "slow", grpo("quick"), 100, 1e3);
+    run_at(&mut fleet, "fast", grpo("judged"), 10_000, 10.0);
+    assert_eq!(percents(&fleet.state), [100, 50], "other rewards are other work");
+    run_at(&mut fleet, "slow", grpo("judged"), 10_000, 10.0);
+    assert!(percents(&fleet.state)[1] <= 53, "rewards make cards look equal, and so hardly count");
+}
+
+#[test]
+fn the_steps_of_a_lost_attempt_do_not_count_for_the_next_card() {
+    let mut fleet = fast_and_slow();
+    let job = begin(&mut fleet, "slow", asks(1.0, "max_steps: 100"));
+    fleet.steps(job, 1..=90, 1e3);
+    fleet.release(job);
+    fleet.settle();
+    assert_eq!(fleet.place(job), Some("fast"));
+    fleet.start(job);
+    fleet.steps(job, 1..=5, 2e3);
+    fleet.wait(25_000);
+    fleet.checkpoint(job, 5);
+    assert_eq!(percents(&fleet.state), [100, 50]);
+}
+
+/// Runs jobs one after another where the scheduler puts them. Returns those that `slow` has got,
+/// counted from 1. Its steps have this speed, and those of `fast` 2,000.
+fn jobs_of_slow(fleet: &mut Fleet, jobs: u64, slow_tokens_per_second: f64) -> Vec<u64> {
+    let mut found = Vec::new();
+    for number in 1..=jobs {
+        let job = fleet.submit(work(""));
+        fleet.settle();
+        let is_slow = fleet.place(job) == Some("slow");
+        let rate = if is_slow { slow_tokens_per_second } else { 2e3 };
+        found.extend(is_slow.then_some(number));
+        fleet.start(job);
+        fleet.steps(job, 1..=10, rate);
+        fleet.wait((1e8 / rate) as u64);
+        fleet.finish(job);
+    }
+    found
+}
+
+#[test]
+fn a_card_that_is_passed_over_is_tried_again_ever_more_seldom() {
+    assert_eq!(jobs_of_slow(&mut fast_and_slow(), 45, 1e3), [5, 16, 39]);
+}
+
+#[test]
+fn a_try_corrects_the_speed_of_a_card_that_has_recovered() {
+    assert_eq!(jobs_of_slow(&mut fast_and_slow(), 8, 6e3), [5, 6, 7, 8]);
+}
+
+#[test]
+fn the_checkpoints_of_one_long_job_pass_no_card_over() {
+    let mut fleet = fast_and_slow();
+    let job = begin(&mut fleet, "fast", asks(1.0, "max_steps: 1000"));
+    for step in 1..=20 {
+        fleet.wait(5_000);
+        fleet.checkpoint(job, step);
+    }
+    fleet.apply(Command::Cancel { job, now_ms: fleet.now_ms });
+    assert_eq!(chosen(&mut fleet), "fast");
+}
+
+#[test]
+fn only_a_job_with_steps_tries_a_card_again() {
+    let mut fleet = fast_and_slow();
+    jobs_of_slow(&mut fleet, 4, 1e3);
+    let scripted = Recipe::read("model_name_or_path: m\ntask: loop").unwrap();
+    let work_of_loop = Work::Train { recipe: Box::new(scripted) };
+    let job = fleet.submit(JobSpec { work: work_of_loop, ..work("") });
+    fleet.settle();
+    assert_eq!(fleet.place(job), Some("fast"));
+    fleet.release(job);
+    fleet.apply(Command::Cancel { job, now_ms: fleet.now_ms });
+    let job = fleet.submit(work(""));
+    let why = fleet.explain(job).summary;
+    assert!(why.contains("it gets `slow`: this GPU is tried again"), "{why}");
 }
 
 #[test]
@@ -168,7 +282,7 @@ fn the_overhead_of_a_short_run_does_not_make_its_card_slow() {
     let mut fleet = fleet(&[("a", 10.0), ("b", 24.0)]);
     run_at(&mut fleet, "a", asks(1.0, "max_steps: 1000"), 3_200, 1e3);
     run_at(&mut fleet, "b", asks(1.0, "max_steps: 5"), 5 + 40, 3.2e3);
-    assert_eq!(percents(&fleet.state), [34, 100], "31 without the 40 seconds");
+    assert_eq!(percents(&fleet.state), [31, 100]);
 }
 
 #[test]
@@ -380,7 +494,8 @@ fn a_report_for_older_members_stores_no_timing() {
     let (agent, attempt, now_ms) = (name("a"), Attempt(1), fleet.now_ms);
     let entry =
         fleet.state.decide(Command::Report { agent, job, attempt, report: finished(), now_ms });
-    assert_eq!((entry.level(), with_timing(&fleet.state, entry.clone()).level()), (1, LEVEL));
+    let timed = with_timing(&fleet.state, entry.clone(), &StepRates::default());
+    assert_eq!((entry.level(), timed.level()), (1, LEVEL));
     fleet.state.apply_entry(entry).reply.unwrap();
     assert!(json!(fleet.state).get("timings").is_none());
     assert_eq!(expected_ms(&mut fleet, "a", work("")), Some(100_000));

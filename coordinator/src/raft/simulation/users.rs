@@ -7,7 +7,7 @@ use fleetune_scheduler::Liveness;
 use fleetune_scheduler::internal::Operation as StateOperation;
 use fleetune_scheduler::internal::bookings::{BookingChange, check_bookings};
 use fleetune_scheduler::internal::moves::{Move, MoveCause};
-use fleetune_scheduler::internal::speed::with_timing;
+use fleetune_scheduler::internal::speed::{StepRates, with_timing};
 use fleetune_scheduler::placement::{Policy, plan};
 use fleetune_scheduler::state::{
     ClockReading, Command, Phase, Refusal, Reply, Report, State, Submitted,
@@ -78,7 +78,7 @@ fn propose_beside(
     let fleet = member.state().unwrap().1;
     let mut entry = fleet.state.decide(command).timed(reading);
     if is_upgraded {
-        entry = with_timing(&fleet.state, entry);
+        entry = with_timing(&fleet.state, entry, &StepRates::default());
     }
     if is_upgraded && let Some(operation) = operation {
         entry = operation.beside(entry);

@@ -11,7 +11,7 @@ use fleetune_shared::internal::HasKind;
 
 use super::{Backfill, GpuCapacity, Placement, PlacementState};
 use crate::placement::{NEAR_TIE, Policy};
-use crate::state::speed::Evidence;
+use crate::state::speed::{CardSpeed, Evidence};
 use crate::state::{Agent, Job, ResourceRequest, State};
 
 /// Assumed time of a job of unknown length. It only weighs the fetch of the base against speed.
@@ -19,7 +19,7 @@ const UNKNOWN_RUN_MS: u64 = 3_600_000;
 /// Maximum number of GPUs of one cohort that a job looks at.
 const CANDIDATES_MAX: usize = 32;
 /// Maximum number of faster GPUs that a job looks at only because their jobs may end soon.
-const HOPES_MAX: usize = 8;
+const BUSY_CANDIDATES_MAX: usize = 8;
 /// Leading bits of a card's rank that count, so that a large fleet has few cohorts.
 const RANK_BITS: u32 = 6;
 /// Parts of the unit in which costs are counted.
@@ -37,7 +37,11 @@ struct Cohort {
 impl Cohort {
     /// Returns the cohort of a GPU with this number of other jobs.
     fn of(state: &State, capacity: &GpuCapacity<'_>, jobs: u32) -> Self {
-        let rank = state.speed_model().card(capacity.agent).hoped().rank();
+        Self::at_speed(state.speed_model().card(capacity.agent).for_placement(), capacity, jobs)
+    }
+
+    fn at_speed(card: CardSpeed, capacity: &GpuCapacity<'_>, jobs: u32) -> Self {
+        let rank = card.rank();
         let dropped = (rank.ilog2() + 1).saturating_sub(RANK_BITS);
         let alone = COST_SCALE / u64::from((rank >> dropped) << dropped);
         Self { alone, jobs, family: capacity.family }
@@ -135,19 +139,23 @@ impl<'a> PlacementState<'a> {
         job: &Job,
     ) -> Option<Candidate> {
         let holders = job.spec.base().and_then(|base| self.state.caching_agents(base));
-        let own = Cohort::of(self.state, here, here.jobs_now() - 1);
-        let scale = LazyCell::new(|| self.scale(here.agent, own.alone, job));
+        // Only a job with steps times its card, so no other job is sent to try one.
+        let (model, tries) = (self.state.speed_model(), job.work_kind().has_steps());
+        let card = model.card(here.agent);
+        let card = if tries { card.for_placement() } else { card };
+        let own = Cohort::at_speed(card, here, here.jobs_now() - 1);
+        let scale = LazyCell::new(|| self.scale(card, own.alone, job));
         let fetch_on = |agent: &Agent| {
-            // A base that no agent caches takes equally long everywhere. The first timing of a card
-            // is worth a download.
+            // A base that no agent caches takes equally long everywhere. The try of a card is worth
+            // a download.
             let is_free = holders.is_none_or(|it| it.contains(&agent.name))
-                || (self.state.speed_model().card(agent).is_untried()
-                    && job.work_kind().has_steps());
+                || (tries && model.card(agent).is_untried());
             if is_free { 0 } else { scale.cost(scale.fetch_ms) }
         };
         let cost_here = own.cost().saturating_add(fetch_on(here.agent));
         let avoided = self.avoided(request);
-        let (mut least, mut candidates, mut hopes) = (cost_here, Vec::new(), HOPES_MAX);
+        let (mut least, mut candidates, mut busy_left) =
+            (cost_here, Vec::new(), BUSY_CANDIDATES_MAX);
         for (cohort, gpus) in &self.by_speed.0 {
             let competes = |cost| is_clearly_less(cost, cost_here) && !is_clearly_less(least, cost);
             if !competes(cohort.alone) {
@@ -155,22 +163,27 @@ impl<'a> PlacementState<'a> {
             }
             // Between cards of one speed the number of jobs decides, which spreads them evenly.
             let weighs_jobs = cohort.jobs > 0 && is_clearly_less(cohort.alone, own.alone);
-            let is_hope = !competes(cohort.cost());
-            let looks = match (is_hope, weighs_jobs) {
-                (false, _) => CANDIDATES_MAX,
-                (true, true) if hopes > 0 => hopes,
-                (true, _) => continue,
-            };
+            // A faster card that loses with its jobs may still win if they end soon.
+            let loses_if_jobs_stay = !competes(cohort.cost());
+            if loses_if_jobs_stay && (!weighs_jobs || busy_left == 0) {
+                continue;
+            }
+            let gpus_max = if loses_if_jobs_stay { busy_left } else { CANDIDATES_MAX };
             let Some(need) = self.state.need(request, self.families[cohort.family]) else {
                 continue;
             };
             let (need, jobs) = (need.0, cohort.jobs);
-            for &(vram_bytes_now, capacity) in gpus.range((need, 0)..).take(looks) {
-                hopes -= usize::from(is_hope);
+            for &(vram_bytes_now, capacity) in gpus.range((need, 0)..).take(gpus_max) {
+                busy_left -= usize::from(loses_if_jobs_stay);
                 let there = &self.capacities[capacity];
                 let fetch = fetch_on(there.agent);
+                let cohort = if tries {
+                    *cohort
+                } else {
+                    Cohort::at_speed(model.card(there.agent), there, jobs)
+                };
                 let cost = if weighs_jobs {
-                    self.shared_cost(there, *cohort, *scale)
+                    self.shared_cost(there, cohort, *scale)
                 } else {
                     cohort.cost()
                 };
@@ -181,7 +194,7 @@ impl<'a> PlacementState<'a> {
                     && self.backfill_fit(capacity, request, need).is_some()
                     && self.hosts.in_the_way(there.agent, request, |it| it == job.id).is_none()
                     && !there.agent.health.is_on_probation()
-                    && !self.is_gamble(job, here, there)
+                    && !self.rests_on_assumed_speed(job, here, there)
                     && !self.closes_early(job, here.agent, there.agent, || scale.ms(cost))
                 {
                     least = least.min(cost);
@@ -202,10 +215,9 @@ impl<'a> PlacementState<'a> {
         candidates.into_iter().filter(|it| !is_clearly_less(least, it.cost)).min()
     }
 
-    /// Returns the scale of a job whose steps cost `alone` on an agent.
-    fn scale(&self, agent: &Agent, alone: u64, job: &Job) -> Scale {
-        let model = self.state.speed_model();
-        let (work, card) = (model.cost(job.work_kind()), model.card(agent).hoped());
+    /// Returns the scale of a job whose steps cost `alone` on a card.
+    fn scale(&self, card: CardSpeed, alone: u64, job: &Job) -> Scale {
+        let work = self.state.speed_model().cost(job.work_kind());
         let steps = job.steps_left().or_else(|| work.typical_steps());
         let time = steps.and_then(|steps| work.time(steps, card, true, 0));
         let run_ms = time.map_or(UNKNOWN_RUN_MS, |it| it.run_ms.max(1));
@@ -241,16 +253,21 @@ impl<'a> PlacementState<'a> {
     }
 
     /// Returns whether only an assumed speed speaks for a slower tier, or for more jobs on one GPU.
-    fn is_gamble(&self, job: &Job, here: &GpuCapacity<'_>, there: &GpuCapacity<'_>) -> bool {
+    fn rests_on_assumed_speed(
+        &self,
+        job: &Job,
+        here: &GpuCapacity<'_>,
+        there: &GpuCapacity<'_>,
+    ) -> bool {
         let model = self.state.speed_model();
         let is_assumed = |agent: &Agent| {
             model.is_empty()
                 || model.card(agent).is_untried()
                 || model.cost(job.work_kind()).evidence(model.card(agent)) == Evidence::Assumed
         };
-        let looks_worse = there.jobs_now() >= here.jobs_now()
+        let seems_worse = there.jobs_now() >= here.jobs_now()
             || there.agent.offer.gpu.tier() > here.agent.offer.gpu.tier();
-        looks_worse && (is_assumed(here.agent) || is_assumed(there.agent))
+        seems_worse && (is_assumed(here.agent) || is_assumed(there.agent))
     }
 }
 

@@ -1,10 +1,11 @@
 //! Simulated fleet for tests: agents join, jobs are submitted, and plans are executed.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 use fleetune_scheduler::internal::Operation;
 use fleetune_scheduler::internal::moves::{Move, Plan, plan_with_moves};
-use fleetune_scheduler::internal::speed::with_timing;
+use fleetune_scheduler::internal::speed::{StepRates, with_known_speeds, with_timing};
 use fleetune_scheduler::internal::temporary::{beside_join, on_machine};
 use fleetune_scheduler::placement::{Policy, plan};
 use fleetune_scheduler::state::{
@@ -38,6 +39,9 @@ pub(crate) struct Fleet {
     pub(crate) moves: Option<Vec<Move>>,
     /// Machine that temporary agents name when they join.
     pub(crate) machine: Option<String>,
+    /// True speeds of the cards, if the leader plans with them in place of measured ones.
+    pub(crate) known_speeds: Option<BTreeMap<AgentName, f64>>,
+    step_rates: BTreeMap<JobId, StepRates>,
     requests: u64,
 }
 
@@ -134,6 +138,8 @@ impl Fleet {
             log: None,
             moves: None,
             machine: None,
+            known_speeds: None,
+            step_rates: BTreeMap::new(),
             requests: 0,
         }
     }
@@ -168,8 +174,10 @@ impl Fleet {
         if let Some(operation) = operation {
             entry = operation.beside(entry);
         }
-        if self.version == env!("CARGO_PKG_VERSION") {
-            entry = with_timing(&self.state, entry);
+        if let Command::Report { job, .. } = entry.command
+            && self.version == env!("CARGO_PKG_VERSION")
+        {
+            entry = with_timing(&self.state, entry, self.step_rates.entry(job).or_default());
         }
         if let Some(log) = &mut self.log {
             log.push(entry.clone());
@@ -279,10 +287,13 @@ impl Fleet {
     fn next_plan(&self) -> Plan {
         let Self { state, liveness, now_ms, .. } = self;
         let (commands, policy) = (sweep::decide(state, *now_ms), Policy { lease_ms: LEASE_MS });
+        let known = self.known_speeds.as_ref();
+        let informed = known.map(|all| with_known_speeds(state, &|it| all.get(&it.name).copied()));
+        let state = informed.as_ref().unwrap_or(state);
         if !commands.is_empty() {
             Plan { commands, next_move: None }
         } else if self.moves.is_some() {
-            plan_with_moves(state, liveness, policy, *now_ms)
+            plan_with_moves(state, liveness, policy, &|_| None, *now_ms)
         } else {
             Plan { commands: plan(state, liveness, policy, *now_ms), next_move: None }
         }
@@ -326,6 +337,16 @@ impl Fleet {
         let (agent, attempt) = (self.place(id).expect("placed").to_owned(), self.job(id).attempt.0);
         let applied = self.report(id, attempt, &agent, Report::Started { steps_total: 10 });
         assert!(applied.reply.is_ok());
+    }
+
+    /// Returns the steps that the leader has heard of.
+    pub(crate) fn step_rates(&mut self, id: JobId) -> &mut StepRates {
+        self.step_rates.entry(id).or_default()
+    }
+
+    /// Reports steps of one speed. It takes no time.
+    pub(crate) fn steps(&mut self, id: JobId, steps: RangeInclusive<u64>, tokens_per_second: f64) {
+        steps.for_each(|step| self.step_rates(id).add(step, tokens_per_second));
     }
 
     pub(crate) fn checkpoint(&mut self, id: JobId, step: u64) {

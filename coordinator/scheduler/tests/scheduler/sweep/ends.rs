@@ -65,12 +65,13 @@ impl Lab {
         let next = fleet.state.jobs().filter_map(|job| self.next_report(job)).min();
         let Some((at_ms, id, steps)) = next else { return false };
         let job = fleet.job(id);
+        let tokens_per_second = 1e7 / self.step_ms(job);
         let report = if job.is_running() {
             let rate = job.spec.sweep_keys.get("learning_rate");
             let summary = TrainSummary {
                 steps,
                 eval_metric: rate.map(|rate| loss(rate, job.pause_at().unwrap_or(1.0))),
-                tokens_per_second: 1e7 / self.step_ms(job),
+                tokens_per_second,
                 ..TrainSummary::default()
             };
             let pauses = job.pause_at().is_some();
@@ -84,6 +85,9 @@ impl Lab {
         let frees_gpu = job.is_running();
         let fleet = &mut self.simulation.fleet;
         fleet.wait(at_ms - fleet.now_ms);
+        if frees_gpu {
+            fleet.steps(id, 1..=steps, tokens_per_second);
+        }
         fleet.report(id, attempt, &agent, report).reply.unwrap();
         if frees_gpu {
             self.settle();

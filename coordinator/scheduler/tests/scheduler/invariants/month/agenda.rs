@@ -6,7 +6,7 @@ use std::ops::Range;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
-use crate::invariants::events::{DAY, HOUR};
+use crate::invariants::events::{DAY, HOUR, USERS};
 
 pub(super) const MINUTE: u64 = 60_000;
 pub(super) const MONTH: u64 = 30 * DAY;
@@ -19,13 +19,42 @@ pub(super) const STEP_MS: Range<u64> = 1_000..4_000;
 /// Number of busy periods. Faults fall into these, as they show nothing in an idle fleet.
 const BURSTS: u64 = 10;
 
-pub(super) enum Incident {
-    Submit {
-        gib: f64,
+/// Job as it really behaves. The scheduler knows only its recipe.
+#[derive(Clone, Copy)]
+pub(super) struct DrawnJob {
+    pub(super) gib: f64,
+    pub(super) steps: u64,
+    pub(super) user: &'static str,
+    pub(super) priority: i32,
+    pub(super) scorer: Scorer,
+    /// A step that hangs, and for how long.
+    pub(super) stall: Option<(u64, u64)>,
+}
+
+/// Slow scorer of a job, with its time for each step. That is the same on every card.
+#[derive(Clone, Copy)]
+pub(super) enum Scorer {
+    None,
+    /// It scores validation answers, between the steps.
+    Validation {
+        ms: u64,
     },
-    Book,
+    /// It gives rewards, so that the steps wait for it.
+    Reward {
+        ms: u64,
+    },
+}
+
+pub(super) enum Incident {
+    Submit(DrawnJob),
+    Book {
+        ms: u64,
+    },
     /// A card gets another speed, from its next attempt on.
-    NewSpeed(&'static str),
+    NewSpeed {
+        desk: &'static str,
+        step_ms: u64,
+    },
     Owner {
         desk: &'static str,
         is_there: bool,
@@ -63,8 +92,41 @@ impl Agenda {
                 agenda.add_soon(at_ms, Incident::LeaderOutage { ms });
             }
         }
-        agenda.add(start_ms + MONTH, Incident::Submit { gib: 6.0 });
+        // The owners of the largest card and of one other come every day.
+        for desk in [DESKS[0].0, agenda.pick(&DESKS[1..]).0] {
+            for day_ms in (start_ms..start_ms + MONTH).step_by(DAY as usize) {
+                let at_ms = day_ms + agenda.draw(8 * HOUR..12 * HOUR);
+                agenda.add_owner(at_ms, desk);
+            }
+        }
+        let last = agenda.draw_job(6.0);
+        agenda.add(start_ms + MONTH, Incident::Submit(last));
         agenda
+    }
+
+    /// Draws a job. A third are short, a third stall, and half have a slow scorer.
+    pub(super) fn draw_job(&mut self, gib: f64) -> DrawnJob {
+        let [short, long] = [20..500, 500..10_000].map(|range| self.draw(range));
+        let steps = self.pick(&[short, long, long]);
+        let stall = (self.draw(1..steps), self.draw(MINUTE..15 * MINUTE));
+        let ms = self.pick(&[1_000, 6_000]);
+        let slow = self.pick(&[Scorer::Validation { ms }, Scorer::Reward { ms }]);
+        DrawnJob {
+            gib,
+            steps,
+            user: self.pick(&USERS),
+            priority: self.pick(&[0, 0, 0, 0, 1]),
+            scorer: self.pick(&[Scorer::None, slow]),
+            stall: self.pick(&[None, None, Some(stall)]),
+        }
+    }
+
+    /// Removes the outages, whose hours would hide the minutes that placement gains or loses.
+    pub(super) fn remove_outages(&mut self) {
+        use Incident::{ClusterOutage, Cut, LeaderOutage, Return};
+        self.coming.retain(|(_, it)| {
+            !matches!(it, Cut { .. } | Return(_) | ClusterOutage { .. } | LeaderOutage { .. })
+        });
     }
 
     pub(super) fn draw(&mut self, range: Range<u64>) -> u64 {
@@ -109,12 +171,14 @@ impl Agenda {
     fn add_burst(&mut self, from_ms: u64) {
         for _ in 0..self.draw(3..8) {
             let gib = self.pick(&[6.0, 6.0, 6.0, 6.0, 18.0, HUGE_GIB]);
-            self.add_soon(from_ms, Incident::Submit { gib });
+            let job = self.draw_job(gib);
+            self.add_soon(from_ms, Incident::Submit(job));
         }
         let [changed, owned, cut] = [(); 3].map(|()| self.pick(&DESKS).0);
         let [owned_ms, cut_ms] = [(); 2].map(|()| from_ms + self.draw(HOUR..6 * HOUR));
-        self.add_soon(from_ms, Incident::Book);
-        self.add_soon(from_ms, Incident::NewSpeed(changed));
+        let (ms, step_ms) = (self.draw(MINUTE..4 * HOUR), self.draw(STEP_MS));
+        self.add_soon(from_ms, Incident::Book { ms });
+        self.add_soon(from_ms, Incident::NewSpeed { desk: changed, step_ms });
         self.add_owner(owned_ms, owned);
         self.add_cut(cut_ms, cut);
     }

@@ -3,20 +3,37 @@
 use std::collections::BTreeMap;
 
 use fleetune_scheduler::internal::limits::RETRY_MS;
+use fleetune_scheduler::internal::moves::MoveCause;
 use fleetune_scheduler::internal::speed::relative_speed;
 use fleetune_scheduler::internal::{BookingLookups, TemporaryLookups};
 use fleetune_scheduler::state::{Command, Effect, Health, Report, State, StopReason};
 use fleetune_shared::internal::BookingRequest;
 use fleetune_shared::{AgentName, JobId, JobSpec};
 
-use super::agenda::{Agenda, DESKS, HUGE_GIB, Incident, MINUTE, STEP_MS};
-use super::card::{Card, Trainer, saved_step};
+use super::agenda::{Agenda, DESKS, DrawnJob, HUGE_GIB, Incident, STEP_MS, Scorer};
+use super::card::{Card, START_MS, Trainer, saved_step};
 use super::cluster::{Allocation, BAD_NODE, Cluster};
 use crate::invariants::events::{DAY, HOUR, USERS};
 use crate::invariants::run::{Run, Tally};
 use crate::scenario::{Fleet, LEASE_MS, asks, is_queued, name};
 
+/// Conditions of a month.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Conditions {
+    /// Machines and the leader fail, also during moves.
+    Outages,
+    /// There are no outages, and no job needs the cluster. The same seed gives the same events in
+    /// this and the next two.
+    MeasuredSpeeds,
+    /// The leader also knows the true speed of every card at every moment.
+    KnownSpeeds,
+    /// The leader takes all cards for equally fast.
+    EqualSpeeds,
+}
+
 pub(super) struct Lab<'a> {
+    conditions: Conditions,
+    drawn: BTreeMap<JobId, DrawnJob>,
     pub(super) run: Run<'a>,
     agenda: Agenda,
     cards: BTreeMap<AgentName, Card>,
@@ -26,20 +43,26 @@ pub(super) struct Lab<'a> {
 }
 
 impl<'a> Lab<'a> {
-    /// Begins a month with a job that has only the bad node.
-    pub(super) fn new(seed: u64, tally: &'a mut Tally) -> Self {
+    /// Begins a month. One with outages begins with a job that has only the bad node.
+    pub(super) fn new(seed: u64, conditions: Conditions, tally: &'a mut Tally) -> Self {
         let run = Run::new(true, &[], tally);
         let mut agenda = Agenda::new(seed, run.fleet.now_ms);
         let cluster = Cluster::new(&mut agenda);
-        let mut lab =
-            Self { run, agenda, cards: BTreeMap::new(), cluster, yielded_at: BTreeMap::new() };
+        let (drawn, cards, yielded_at) = Default::default();
+        let mut lab = Self { conditions, drawn, run, agenda, cards, cluster, yielded_at };
         for (desk, gib) in DESKS {
             let step_ms = lab.agenda.draw(STEP_MS);
             lab.cards.insert(name(desk), Card { gib, step_ms, ..Card::default() });
             lab.join(&name(desk));
         }
-        lab.allocate(BAD_NODE);
-        lab.submit(HUGE_GIB);
+        if conditions == Conditions::Outages {
+            lab.allocate(BAD_NODE);
+            let first = lab.agenda.draw_job(HUGE_GIB);
+            lab.submit(first);
+        } else {
+            lab.agenda.remove_outages();
+            lab.cluster.opens_ms = u64::MAX;
+        }
         lab.lead();
         lab
     }
@@ -57,6 +80,10 @@ impl<'a> Lab<'a> {
         let mut times: Vec<u64> = Vec::new();
         for job in state.jobs().filter(|job| is_queued(job)) {
             times.extend([job.retry_ms, self.cluster.opens_ms, now_ms + 3 * HOUR]);
+        }
+        for job in state.jobs().filter(|job| job.is_running()) {
+            // It may move from then on.
+            times.extend(job.progress.map(|it| it.began.1 + 6 * START_MS));
         }
         for agent in state.agents().filter(|it| it.present) {
             times.extend(agent.availability(*now_ms).available_at_ms());
@@ -100,13 +127,13 @@ impl<'a> Lab<'a> {
     fn play(&mut self, incident: Incident) {
         let now_ms = self.run.fleet.now_ms;
         match incident {
-            Incident::Submit { gib } => self.submit(gib),
-            Incident::Book => {
-                let (user, duration_ms) = (USERS[1].to_owned(), self.agenda.draw(MINUTE..4 * HOUR));
+            Incident::Submit(job) => self.submit(job),
+            Incident::Book { ms } => {
+                let (user, duration_ms) = (USERS[1].to_owned(), ms);
                 self.run.book(BookingRequest { user, duration_ms, ..Default::default() });
             }
-            Incident::NewSpeed(desk) => {
-                self.card(&name(desk)).step_ms = self.agenda.draw(STEP_MS);
+            Incident::NewSpeed { desk, step_ms } => {
+                self.card(&name(desk)).step_ms = step_ms;
                 let state = &self.run.fleet.state;
                 if relative_speed(state, state.agent(&name(desk)).unwrap()).is_some() {
                     self.run.count("a measured card changes its speed");
@@ -141,14 +168,18 @@ impl<'a> Lab<'a> {
         self.cards.get_mut(agent).unwrap()
     }
 
-    fn submit(&mut self, gib: f64) {
+    fn submit(&mut self, job: DrawnJob) {
         // A week after its last allocation, the fleet refuses a job that needs the cluster.
         let state = &self.run.fleet.state;
         let knows_cluster = state.agents().any(|it| state.is_temporary(&it.name));
-        let gib = if knows_cluster { gib } else { gib.min(18.0) };
-        let spec = asks(gib, &format!("max_steps: {}", self.agenda.draw(500..10_000)));
-        let (user, priority) = (self.agenda.pick(&USERS), self.agenda.pick(&[0, 0, 0, 0, 1]));
-        self.run.fleet.submit(JobSpec { user: user.to_owned(), priority, ..spec });
+        let gib = if knows_cluster { job.gib } else { job.gib.min(18.0) };
+        let mut keys = format!("max_steps: {}", job.steps);
+        if let Scorer::Reward { ms } = job.scorer {
+            keys += &format!("\ntask: grpo\nrewards: [{{expression: '1', name: takes_{ms}}}]");
+        }
+        let spec =
+            JobSpec { user: job.user.to_owned(), priority: job.priority, ..asks(gib, &keys) };
+        self.drawn.insert(self.run.fleet.submit(spec), job);
     }
 
     fn join(&mut self, agent: &AgentName) {
@@ -212,6 +243,7 @@ impl<'a> Lab<'a> {
     fn report(&mut self, agent: &AgentName, trainer: Trainer) {
         let (id, now_ms) = (trainer.job, self.run.fleet.now_ms);
         let retries = |fleet: &Fleet| (fleet.job(id).machine_failures, fleet.job(id).retry_ms);
+        trainer.report_steps(self.run.fleet.step_rates(id), now_ms);
         for report in self.card(agent).reports(now_ms) {
             let before = retries(&self.run.fleet);
             let yields = matches!(report, Report::Released { .. });
@@ -226,14 +258,32 @@ impl<'a> Lab<'a> {
     /// Lets the leader decide, and the agents obey.
     fn lead(&mut self) {
         let (known, now_ms) = (self.run.moves().len(), self.run.fleet.now_ms);
+        self.run.fleet.known_speeds = self.known_speeds();
         let effects = self.run.settle();
         self.execute(effects);
         for begun in &self.run.moves()[known..] {
-            self.agenda.disturb_move(now_ms, [begun.from.as_str(), begun.to.as_str()]);
+            if matches!(begun.cause, MoveCause::Speed { .. }) {
+                let began_ms = self.run.fleet.job(begun.job).progress.unwrap().began.1;
+                assert!(now_ms - began_ms >= 5 * START_MS, "{begun:?} comes too early");
+            }
+            if self.conditions == Conditions::Outages {
+                self.agenda.disturb_move(now_ms, [begun.from.as_str(), begun.to.as_str()]);
+            }
         }
         for (agent, allocation) in &mut self.cluster.allocations {
             allocation.watch(self.cards[agent].trainer.is_none(), now_ms);
         }
+    }
+
+    /// Returns the speeds that the leader is told.
+    fn known_speeds(&self) -> Option<BTreeMap<AgentName, f64>> {
+        let fastest_ms = self.cards.values().map(|it| it.step_ms).min()? as f64;
+        let speed_of = |card: &Card| match self.conditions {
+            Conditions::Outages | Conditions::MeasuredSpeeds => None,
+            Conditions::KnownSpeeds => Some(fastest_ms / card.step_ms as f64),
+            Conditions::EqualSpeeds => Some(1.0),
+        };
+        self.cards.iter().map(|(agent, card)| Some((agent.clone(), speed_of(card)?))).collect()
     }
 
     fn execute(&mut self, effects: Vec<Effect>) {
@@ -256,7 +306,7 @@ impl<'a> Lab<'a> {
 
     fn start(&mut self, agent: &AgentName, id: JobId) {
         let job = self.run.fleet.job(id);
-        self.cards.get_mut(agent).unwrap().start(job, self.run.fleet.now_ms);
+        self.cards.get_mut(agent).unwrap().start(job, self.drawn[&id], self.run.fleet.now_ms);
         if let Some(step) = self.yielded_at.remove(&id) {
             assert_eq!(saved_step(job), step, "job {id} has lost steps by yielding");
         }

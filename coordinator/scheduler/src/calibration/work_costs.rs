@@ -1,0 +1,182 @@
+//! Costs of work, by the whole time of its attempts: with evaluations, scorers, checkpoints and stalls.
+
+use std::collections::BTreeMap;
+
+use super::card_speeds::{CardSpeeds, FittedSpeed};
+use super::comparison::{by_key, mean};
+use super::row_length::RowLength;
+use super::throughput::{Speed, ThroughputStats};
+use super::timings::WeightedTiming;
+use super::work_kind::WorkKey;
+
+/// Duration beside which an attempt's last evaluation, saving and upload matter little.
+const LONG_MS: f64 = 600_000.0;
+/// Longest restart that is assumed while every timed start may have downloaded the base.
+const RESTART_MS_ASSUMED: u64 = 60_000;
+/// Spread that is assumed before attempts show their own, and the number of attempts that it counts as.
+pub(crate) const SPREAD_ASSUMED: f64 = 0.25;
+const SPREAD_WEIGHT: f64 = 2.0;
+/// Margins of a cost that only similar work has shown, and of one that only other work has.
+/// They are factors of 4 and 6, because the length of rows that have not run is unknown.
+pub(crate) const MARGIN_SIMILAR: f64 = 1.4;
+const MARGIN_OTHER: f64 = 1.8;
+/// Least margin of a cost that was only timed on shared cards.
+const MARGIN_SHARED: f64 = 0.4;
+
+/// Cost of some work on a card of speed 1.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct FittedCost {
+    /// Milliseconds for 10⁶ parameters × most tokens.
+    pub(crate) unit_ms: f64,
+    /// Whether that is the time of steps without validation answers. It is not if their share is
+    /// unknown, because all timed jobs were removed.
+    pub(crate) lacks_validation: bool,
+    pub(crate) start_ms: u64,
+    /// Start on an agent that certainly has the base and the data.
+    pub(crate) restart_ms: u64,
+    pub(crate) spread: f64,
+    pub(crate) margin: f64,
+    /// Group of the cards that have run such work; `None` if none has.
+    pub(crate) group: Option<usize>,
+    /// Mean work of the timings.
+    units: f64,
+}
+
+#[derive(Debug)]
+pub(crate) struct WorkCosts {
+    same_work: BTreeMap<WorkKey, FittedCost>,
+    similar_work: BTreeMap<WorkKey, FittedCost>,
+    /// Cost of all work on text that generates nothing.
+    pub(crate) any_text: Option<FittedCost>,
+    /// Rows in the timings of that cost.
+    text_rows: Option<RowLength>,
+}
+
+impl WorkCosts {
+    /// Fits the costs to timings, whose cards have these `speeds`.
+    pub(super) fn of(mut timings: Vec<WeightedTiming<'_>>, speeds: &[FittedSpeed]) -> Self {
+        discount_short(&mut timings);
+        let [same_work, similar_work] = [|key| key, WorkKey::on_any_data].map(|key_of| {
+            let works = by_key(timings.iter().map(|it| (key_of(it.timing.key), *it))).into_iter();
+            works.filter_map(|(key, own)| Some((key, FittedCost::of(own, speeds)?))).collect()
+        });
+        timings.retain(|it| it.timing.key.images.is_none() && it.timing.key.text.online.is_none());
+        keep_comparable(&mut timings, speeds);
+        let text_rows = RowLength::of(&timings);
+        let any_text = FittedCost::of(timings, speeds).map(|it| FittedCost {
+            spread: SPREAD_ASSUMED,
+            margin: MARGIN_OTHER,
+            group: None,
+            ..it
+        });
+        Self { same_work, similar_work, any_text, text_rows }
+    }
+
+    /// Returns the mean units of work in the timings of the same work.
+    pub(crate) fn typical_units(&self, key: WorkKey) -> Option<f64> {
+        Some(self.same_work.get(&key)?.units)
+    }
+
+    /// Returns the cost of work by the closest that has run: itself, the same on other data, a job of
+    /// its kind in `finished`, whose timings are gone, or any work on text.
+    pub(crate) fn cost(
+        &self,
+        key: WorkKey,
+        speeds: &CardSpeeds,
+        finished: &ThroughputStats,
+    ) -> Option<FittedCost> {
+        if let Some(cost) = self.same_work.get(&key) {
+            return Some(*cost);
+        }
+        let (spread, margin) = (SPREAD_ASSUMED, MARGIN_SIMILAR);
+        if let Some(cost) = self.similar_work.get(&key.on_any_data()) {
+            return Some(FittedCost { spread, margin, ..*cost });
+        }
+        for (family, fitted) in &speeds.families {
+            if let Some(average) = finished.of_job(*family, key.job_key()) {
+                let (unit_ms, group) = (average.unit_ms() * fitted.speed, Some(fitted.group));
+                return Some(FittedCost { unit_ms, spread, margin, group, ..Default::default() });
+            }
+        }
+        let cost = self.any_text.filter(|_| key.images.is_none())?;
+        // Generated answers are no rows of data.
+        let rows = self.text_rows.filter(|_| key.text.online.is_none());
+        let factor = rows.map_or(1.0, |it| it.cost_factor(key));
+        Some(FittedCost { unit_ms: cost.unit_ms * factor, ..cost })
+    }
+
+    /// Sets the speed of each kind of job on each GPU model that was compared: the mean of the tasks
+    /// that share the kind. The start is left out, because it does not grow with the steps.
+    pub(crate) fn summarize(&self, speeds: &CardSpeeds, summary: &mut ThroughputStats) {
+        let mut times = Vec::new();
+        for (key, cost) in &self.similar_work {
+            for (_, family) in speeds.members.iter().filter(|it| Some(it.0) == cost.group) {
+                let unit_ms = cost.unit_ms / speeds.families[family].speed;
+                times.push(((*family, key.job_key()), unit_ms.ln()));
+            }
+        }
+        for ((family, job), tasks) in by_key(times) {
+            let ln_unit_ms = tasks.iter().sum::<f64>() / tasks.len() as f64;
+            summary.replace(family, job, Speed::of_unit_ms(ln_unit_ms.exp()));
+        }
+    }
+}
+
+impl FittedCost {
+    /// Returns the cost by the [comparable](keep_comparable) timings.
+    fn of(mut timings: Vec<WeightedTiming<'_>>, speeds: &[FittedSpeed]) -> Option<Self> {
+        // The timing of a removed job includes its validation answers, which the others are rid of.
+        if timings.iter().any(|it| it.validation_factor.is_some_and(|factor| factor > 1.0)) {
+            timings.retain(|it| it.validation_factor.is_some());
+        }
+        let (is_shared, group) = keep_comparable(&mut timings, speeds)?;
+        let cost = |it: &WeightedTiming<'_>| it.ln_unit_ms() + speeds[it.card].speed.ln();
+        let ln_cost = mean(timings.iter().map(|it| (cost(it), it.weight)))?;
+        let squares: f64 = timings.iter().map(|it| (cost(it) - ln_cost).powi(2)).sum();
+        // A card's first timing has gone into its speed, so only the further ones show a spread.
+        let further = timings.windows(2).filter(|pair| pair[0].card == pair[1].card).count() as f64;
+        let assumed = SPREAD_WEIGHT * SPREAD_ASSUMED.powi(2);
+        let spread = ((squares + assumed) / (further + SPREAD_WEIGHT)).sqrt();
+        // A little more than the 80 % interval of a mean.
+        let margin = 0.03 + 1.3 * spread / (timings.len() as f64).sqrt();
+        let mut starts: Vec<u64> = timings.iter().map(|it| it.timing.start_ms).collect();
+        starts.sort_unstable();
+        // The lower quartile leaves out the starts that fetched the base, unless most of them did.
+        let start_ms = starts[(starts.len() - 1) / 4];
+        let restarts = timings.iter().filter(|it| it.is_repeat).map(|it| it.timing.start_ms);
+        Some(Self {
+            unit_ms: ln_cost.exp(),
+            lacks_validation: timings.iter().any(|it| it.validation_factor.is_some()),
+            start_ms,
+            restart_ms: start_ms.min(restarts.min().unwrap_or(RESTART_MS_ASSUMED)),
+            spread,
+            margin: if is_shared { margin.max(MARGIN_SHARED) } else { margin },
+            group: Some(group),
+            units: mean(timings.iter().map(|it| (it.timing.units, 1.0)))?,
+        })
+    }
+}
+
+/// Keeps the timings of the largest group that has any, and those on a shared card only if there
+/// are no others. Returns whether they are shared, and their group.
+fn keep_comparable(
+    timings: &mut Vec<WeightedTiming<'_>>,
+    speeds: &[FittedSpeed],
+) -> Option<(bool, usize)> {
+    let rank = |it: &WeightedTiming<'_>| (it.timing.others > 0, speeds[it.card].group);
+    let best = timings.iter().map(rank).min()?;
+    timings.retain(|it| rank(it) == best);
+    Some(best)
+}
+
+/// Lowers the weight of short times beside longer runs of the same work, because the last save
+/// distorts them: a run of one minute beside one of ten has a hundredth of its weight.
+fn discount_short(timings: &mut [WeightedTiming<'_>]) {
+    for same in by_key(timings.iter_mut().map(|it| (it.timing.key, it))).into_values() {
+        let units_max = same.iter().map(|it| it.timing.units).fold(0.0, f64::max);
+        for it in same {
+            let length = (it.timing.run_ms as f64 / LONG_MS).max(it.timing.units / units_max);
+            it.weight *= length.min(1.0).powi(2);
+        }
+    }
+}
