@@ -1,7 +1,8 @@
 #!/bin/bash
 # Lends the GPU of a Slurm allocation to a fleet.
 # `fleetune docs slurm-and-kubernetes#slurm` says how to submit it. Its arguments go to `fleetune agent`.
-# Each task is an agent slurm-USER-N, with the next free N if a running agent has that of the task.
+# Each task is an agent slurm-USER-CLUSTER-N, with the next free N if a running agent has that of the task.
+# A home folder keeps the names with which it first joined.
 # It ends after 5 minutes without a job, or after the time in FLEETUNE_EXIT_AFTER_IDLE or --exit-after-idle.
 # It uses the GPU in CUDA_VISIBLE_DEVICES, and logs to slurm-JOBID_TASK.out.
 # Models stay in fleetune-NAME below FLEETUNE_SCRATCH, SLURM_TMPDIR, TMPDIR or /tmp, whichever is set
@@ -28,17 +29,44 @@ try_lock() {
     return 1
 }
 
-# A login that is too long for a name, or has other characters, stays unique by its checksum.
-user=$(printf %s "$SLURM_JOB_USER" | LC_ALL=C tr -c 'A-Za-z0-9_.-' _)
-if [ "$user" != "$SLURM_JOB_USER" ] || [ ${#user} -gt 52 ]; then
-    checksum=$(cksum <<<"$SLURM_JOB_USER")
-    user=${user:0:36}.${checksum%% *}
+# Succeeds if the agent of this folder has a key and a certificate.
+has_joined() {
+    local certificate
+    for certificate in "$1"/fleet.json "$1"/gpus/*/fleet.json; do
+        [ -f "$certificate" ] && [ -s "$1/agent.key" ] && return
+    done
+    return 1
+}
+
+# The folder of the lowest name that has joined, if any.
+agents=~/.fleetune-slurm
+joined=''
+mapfile -t owners < <(printf '%s\n' "$agents"/slurm-* | sort -V)
+for owner in "${owners[@]}"; do
+    if has_joined "$owner"; then
+        joined=$owner
+        break
+    fi
+done
+
+if [ -n "$joined" ]; then
+    # Its key admits only names that differ in the last number.
+    stem=$(basename "${joined%-*}")
+else
+    # One login may exist on several clusters, each with a home folder and a key of its own.
+    wanted=$SLURM_JOB_USER${SLURM_CLUSTER_NAME:+-$SLURM_CLUSTER_NAME}
+    # A text that is too long for a name, or has other characters, stays unique by its checksum.
+    valid=$(printf %s "$wanted" | LC_ALL=C tr -c 'A-Za-z0-9_.-' _)
+    if [ "$valid" != "$wanted" ] || [ ${#valid} -gt 52 ]; then
+        checksum=$(cksum <<<"$wanted")
+        valid=${valid:0:36}.${checksum%% *}
+    fi
+    stem=slurm-$valid
 fi
 
 # Takes the first name that no running agent has.
-agents=~/.fleetune-slurm
 for ((number = ${SLURM_ARRAY_TASK_ID:-1}; ; number++)); do
-    name=slurm-$user-$number
+    name=$stem-$number
     folder=$agents/$name
     mkdir -p "$folder"
     exec 9>>"$folder/slurm.lock"
@@ -47,16 +75,8 @@ done
 
 # A key that has joined can take further names after its token has expired. So a name without a
 # certificate takes the key of the lowest name that has one, and the first names share a new key.
-key=''
-mapfile -t owners < <(printf '%s\n' "$agents"/slurm-* | sort -V)
-for owner in "$folder" "${owners[@]}"; do
-    for certificate in "$owner"/fleet.json "$owner"/gpus/*/fleet.json; do
-        if [ -f "$certificate" ] && [ -s "$owner/agent.key" ]; then
-            key=$owner/agent.key
-            break 2
-        fi
-    done
-done
+key=${joined:+$joined/agent.key}
+if has_joined "$folder"; then key=$folder/agent.key; fi
 if [ -z "$key" ] && [ ! -s "$folder/agent.key" ]; then
     key=$agents/first.key
     exec 7>>"$key"
