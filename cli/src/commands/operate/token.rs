@@ -59,7 +59,7 @@ pub(crate) struct Revoke {
     /// agent is revoked with all others that have its key
     #[arg(long, value_name = "NAME", group = "whom")]
     agent: Option<AgentName>,
-    /// Name of a user; the user's jobs continue
+    /// Name of a user; the user's jobs continue, and agents that they have started keep their access
     #[arg(long, value_name = "NAME", group = "whom")]
     user: Option<UserName>,
 }
@@ -100,6 +100,11 @@ impl Token {
             Self::Revoke(Revoke { agent, user }) => {
                 if let Some(name) = &user {
                     client.revoke_user(name).await?;
+                    context.output.note(&format!(
+                        "agents that {name} has started, such as Slurm allocations, keep their access; \
+                         `fleetune token list` names all agents, and `fleetune token revoke --agent NAME` \
+                         revokes one"
+                    ));
                 }
                 if let Some(name) = &agent {
                     client.revoke_agent(name).await?;

@@ -42,24 +42,40 @@ pub fn judge_warning(state: &State, jobs: &[JobSpec], sweep: Option<&SweepSpec>)
     if !jobs.iter().any(|job| job.all_scorers().any(|it| it.judge().is_some())) {
         return None;
     }
-    let places = state.supply().places();
+    let supply = state.supply();
+    let (places_now, places_ever) = (supply.places(Agent::is_schedulable), supply.places(|_| true));
+    // Without any place, nothing starts before machines return.
+    let places = if places_now == 0 { places_ever } else { places_now };
+    let meanwhile = if places < places_ever { while_unusable(state) } else { String::new() };
     if places == 1 {
-        return Some(
-            "the fleet runs one job at a time, so a judge's server has no GPU and the job will \
-             fail when it first asks; add a GPU, or raise the agent's `--max-jobs-per-gpu`"
-                .into(),
-        );
+        // A job waits for a machine that may return, see `reason_not_to_wait`.
+        let when =
+            if places_ever == 1 { "when it first asks" } else { "after the judge's `timeout`" };
+        return Some(format!(
+            "the fleet runs one job at a time{meanwhile}, so a judge's server has no GPU and the \
+             job will fail {when}; add a GPU, or raise the agent's `--max-jobs-per-gpu`"
+        ));
     }
     // Admission has refused an invalid search.
     let search = Search::of_keys(&recipe_of_sweep(sweep?)).ok()?;
     let at_once = search.trials_max.min(search.concurrent_max.unwrap_or(u64::MAX));
     (2..=at_once).contains(&places).then(|| {
         format!(
-            "the fleet runs {places} jobs at a time, and trials fail if they leave no GPU to \
-             their judge's server; set `max_concurrent: {}` in `sweep`",
+            "the fleet runs {places} jobs at a time{meanwhile}, and trials fail if they leave no \
+             GPU to their judge's server; set `max_concurrent: {}` in `sweep`",
             places - 1
         )
     })
+}
+
+/// Returns a clause that names the machines which get no jobs now, with a space before it.
+fn while_unusable(state: &State) -> String {
+    let unusable = Vec::from_iter(state.supply().machines().filter(|it| !it.is_schedulable()));
+    match unusable[..] {
+        [agent] if agent.present => format!(" while `{}` is drained", agent.name),
+        [agent] => format!(" while `{}` is offline", agent.name),
+        _ => format!(" while {} agents are offline or drained", unusable.len()),
+    }
 }
 
 /// Returns why the running `job` must not wait for a server of its judge `target`, and what to do.

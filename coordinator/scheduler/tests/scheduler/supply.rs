@@ -2,9 +2,9 @@
 
 use fleetune_scheduler::internal::limits::{ANNOUNCEMENT_KEPT_MS, AUTOSCALERS_PER_USER_MAX};
 use fleetune_scheduler::internal::{Operation, announced, demand, failing_autoscalers};
-use fleetune_scheduler::state::{Command, State};
+use fleetune_scheduler::state::{AccessChange, Command, State};
 use fleetune_shared::internal::{Announcement, GpuKind};
-use fleetune_shared::{ByteSize, Device, RequestId, Requirements};
+use fleetune_shared::{ByteSize, Device, RequestId, Requirements, Role};
 
 use crate::scenario::{Fleet, GIB, gpu, name, needs};
 
@@ -54,6 +54,30 @@ fn an_announced_size_counts_for_as_long_as_it_is_repeated() {
     fleet.wait(120_000);
     fleet.apply(Command::Clock { now_ms: fleet.now_ms });
     assert!(!accepts(&fleet, 20.0));
+}
+
+#[test]
+fn the_announcement_of_a_revoked_user_does_not_count() {
+    let mut fleet = lab_with_a_small_gpu();
+    let ann = || "ann".parse().unwrap();
+    let admit =
+        || AccessChange::SetUser { name: ann(), role: Role::Submitter, token_hash: [1; 32] };
+    let change = |fleet: &mut Fleet, change| {
+        fleet.apply(Command::Access { change, now_ms: fleet.now_ms }).reply.unwrap();
+    };
+    change(&mut fleet, admit());
+    announce(&mut fleet, Announcement { is_failing: true, ..up_to(2) });
+    assert!(accepts(&fleet, 20.0));
+    change(&mut fleet, AccessChange::RevokeUser { name: ann() });
+    assert!(!accepts(&fleet, 20.0));
+    assert!(failing_autoscalers(&fleet.state).is_empty());
+
+    // The state keeps it through other announcements, as that of 0.6.0 does.
+    let of_bob =
+        announced(&fleet.state, "bob", Announcement { kind: GpuKind::default(), ..up_to(1) });
+    fleet.apply_operation(Operation::Announce(Box::new(of_bob.unwrap()))).reply.unwrap();
+    change(&mut fleet, admit());
+    assert!(accepts(&fleet, 20.0));
 }
 
 #[test]

@@ -59,8 +59,14 @@ impl<'a> GpuSupply<'a> {
         self.0.temporary_agents.gpus.iter().rev().map(|gpu| &gpu.agent)
     }
 
-    /// Returns the autoscalers whose announcements have not lapsed.
+    /// Returns the autoscalers that can bring GPUs. That of a revoked user sees no demand any more.
     pub(crate) fn autoscalers(self) -> impl Iterator<Item = &'a Autoscaler> {
+        self.announcements().filter(move |it| !self.0.access.is_revoked(&it.user))
+    }
+
+    /// Returns the announcements that have not lapsed. `apply` keeps these, so the rule must not
+    /// change between versions.
+    pub(in crate::state) fn announcements(self) -> impl Iterator<Item = &'a Autoscaler> {
         let state = self.0;
         state.autoscalers.0.iter().filter(move |it| state.age_ms(it.seen_ms) <= it.kept_ms)
     }
@@ -91,13 +97,15 @@ impl<'a> GpuSupply<'a> {
             .saturating_sub(made.len() as u32)
     }
 
-    /// Returns the number of jobs that run at a time once every GPU has come.
-    pub(crate) fn places(self) -> u64 {
+    /// Returns the number of jobs that run at a time on the `counted` machines and on the
+    /// allocations that autoscalers may add.
+    pub(crate) fn places(self, counted: impl Fn(&Agent) -> bool) -> u64 {
         let of_agent = |agent: &Agent| u64::from(agent.jobs_max());
         let further = |it: &Autoscaler| u64::from(self.allocations_left(it)) * of_agent(&it.agent);
         let by_name: BTreeMap<_, _> =
             self.working_autoscalers().map(|it| (&it.agent.name, further(it))).collect();
-        self.machines().map(of_agent).chain(by_name.into_values()).fold(0, u64::saturating_add)
+        let machines = self.machines().filter(|agent| counted(agent));
+        machines.map(of_agent).chain(by_name.into_values()).fold(0, u64::saturating_add)
     }
 
     /// Returns whether an agent could run a request on its empty GPU.

@@ -65,7 +65,7 @@ impl State {
     /// Replaces an autoscaler's announcement, and forgets those that have lapsed.
     pub(in crate::state) fn announce(&mut self, new: Autoscaler) -> Outcome {
         let is_other = |it: &&Autoscaler| it.user != new.user || it.agent.name != new.agent.name;
-        let mut all = Vec::from_iter(self.supply().autoscalers().filter(is_other).cloned());
+        let mut all = Vec::from_iter(self.supply().announcements().filter(is_other).cloned());
         all.push(Autoscaler { seen_ms: self.clock_ms, ..new });
         self.autoscalers = Autoscalers(all).restored().into();
         done(Vec::new())

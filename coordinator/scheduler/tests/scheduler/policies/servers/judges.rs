@@ -2,12 +2,13 @@
 
 use fleetune_scheduler::internal::{Operation, announced, judge_warning, reason_not_to_wait};
 use fleetune_scheduler::serving::{Ending, Target};
+use fleetune_scheduler::state::Command;
 use fleetune_shared::internal::Announcement;
 use fleetune_shared::{JobId, JobSpec, Offer, SweepSpec};
 use serde_json::json;
 
 use super::serving_gpu;
-use crate::scenario::{Fleet, asks, needs, of};
+use crate::scenario::{Fleet, asks, name, needs, of};
 use crate::supply::{announce, up_to};
 
 const JUDGED: &str = "test_split_size: 2\nscorers: [{judge: {model: 'job:1', rubric: Good}}]";
@@ -93,6 +94,24 @@ fn a_submission_warns_if_it_can_take_every_gpu_from_its_judge() {
         let warning = judge_warning(&fleet.state, &jobs, Some(&spec));
         assert_eq!(warning.map(|it| it.contains("`max_concurrent: 1`")), warns.then_some(true));
     }
+}
+
+#[test]
+fn a_submission_warns_if_the_only_gpu_for_its_judge_is_offline_or_drained() {
+    let mut fleet = Fleet::reading_judges();
+    let warning = |fleet: &Fleet| judge_warning(&fleet.state, &[asks(1.0, JUDGED)], None);
+    fleet.join_with("second", serving_gpu(24.0), &[]);
+    fleet.apply(Command::AgentLost { agent: name("second"), now_ms: fleet.now_ms });
+    let text = warning(&fleet).unwrap();
+    assert!(text.contains("one job at a time while `second` is offline"), "{text}");
+    assert!(text.contains("after the judge's `timeout`"), "{text}");
+    fleet.join_with("second", serving_gpu(24.0), &[]);
+    assert_eq!(warning(&fleet), None);
+    fleet.apply(Command::Drain { agent: name("second"), draining: true });
+    assert!(warning(&fleet).unwrap().contains("while `second` is drained"));
+    // The job then holds no GPU.
+    fleet.apply(Command::Drain { agent: name("one"), draining: true });
+    assert_eq!(warning(&fleet), None);
 }
 
 #[test]
