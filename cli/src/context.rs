@@ -213,7 +213,8 @@ where
 }
 
 fn block_until_ctrl_c(future: BoxedCommand<'_, ()>) -> Result<(), Failure> {
-    block_on_to_the_end(async {
+    let runtime = build(tokio::runtime::Builder::new_multi_thread())?;
+    let command: BoxedCommand<'_, ()> = Box::pin(async {
         // A command that downloads or reads files blocks this thread, and sees no signal.
         tokio::spawn(async {
             if tokio::signal::ctrl_c().await.is_ok() {
@@ -227,10 +228,17 @@ fn block_until_ctrl_c(future: BoxedCommand<'_, ()>) -> Result<(), Failure> {
             result = future => result,
             _ = tokio::signal::ctrl_c() => Err(Failure::Interrupted(None)),
         }
-    })
+    });
+    let outcome = runtime.block_on(command);
+    if matches!(outcome, Err(Failure::Interrupted(_))) {
+        // Dropping the runtime would wait for its threads, one of which may hash a large file.
+        runtime.shutdown_background();
+    }
+    outcome
 }
 
-/// Runs a command that handles Ctrl-C itself.
+/// Runs a command that handles Ctrl-C itself, or a part of one that leaves the signal its default
+/// action.
 pub(crate) fn block_on_to_the_end<F, T>(future: F) -> Result<T, Failure>
 where
     F: Future<Output = Result<T, Failure>>,
@@ -252,17 +260,6 @@ fn block_on_boxed<T>(
     future: BoxedCommand<'_, T>,
 ) -> Result<T, Failure> {
     build(builder)?.block_on(future)
-}
-
-/// Time between the requests of a command that waits for the fleet.
-pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(500);
-
-/// Waits until it is time to ask the fleet again. Ctrl-C ends the wait with the note `farewell`.
-pub(crate) async fn until_next_poll(farewell: String) -> Result<(), Failure> {
-    tokio::select! {
-        () = tokio::time::sleep(POLL_INTERVAL) => Ok(()),
-        _ = tokio::signal::ctrl_c() => Err(Failure::Interrupted(Some(farewell))),
-    }
 }
 
 pub(crate) fn build(mut builder: tokio::runtime::Builder) -> Result<Runtime, Failure> {

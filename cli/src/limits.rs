@@ -7,6 +7,8 @@ pub(crate) const KEY_PARTS_MAX: usize = 8;
 /// Time for which `fleetune serve` reuses the coordinator's answer to a name. `job:last`, a
 /// checkpoint and a sweep's best change.
 pub(crate) const ANSWER_LIFE: Duration = Duration::from_secs(2);
+/// Jobs of a wait whose long phases are shown at a time.
+pub(crate) const PROGRESS_JOBS_MAX: usize = 8;
 
 /// Submissions of the autoscaler in an hour, for each allocation of its maximum.
 pub(crate) const AUTOSCALE_SUBMISSIONS_PER_HOUR: u32 = 10;

@@ -9,12 +9,14 @@ use fleetune_proto::{Client, ClientError};
 use fleetune_shared::internal::{JobDetails, is_scorer_metric};
 use fleetune_shared::recipe::is_task_metric;
 use fleetune_shared::view::JobPhase;
-use fleetune_shared::{Device, JobId, RewardProgress, StepMetrics, phase};
+use fleetune_shared::{Device, JobId, RewardProgress, StepMetrics};
 use regex::Regex;
 use serde_json::json;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
+use super::long_phases::progress_note;
+use super::wait::{Awaited, wait};
 use crate::Failure;
 use crate::output::{
     JobHistory, Mode, Output, Progress, SamplePacer, estimated_for, iso, kl_and_length, sanitize,
@@ -37,24 +39,24 @@ pub(crate) async fn follow(
     how: FollowMode,
     output: &Output,
 ) -> Result<(JobDetails, JobHistory), Failure> {
+    wait(client, Awaited::Job(id), Box::pin(print_events(client, id, how, output))).await
+}
+
+async fn print_events(
+    client: &Client,
+    id: JobId,
+    how: FollowMode,
+    output: &Output,
+) -> Result<(JobDetails, JobHistory), Failure> {
     let mut watch = client.views().watch(id, true);
     let mut progress = Progress::steps(output, &format!("job {id}"));
     // Without a terminal, progress is printed as lines, which would repeat the steps.
     let shows_progress = how == FollowMode::Progress || output.is_watched();
     let (mut history, mut pacer) = (JobHistory::default(), SamplePacer::default());
     let mut job: Option<JobDetails> = None;
-    loop {
-        let next = tokio::select! {
-            next = watch.next() => next?,
-            _ = tokio::signal::ctrl_c() => {
-                progress.clear();
-                let text = format!("job {id} continues, see `fleetune job show {id}`");
-                return Err(Failure::Interrupted(Some(text)));
-            }
-        };
-        match next {
-            None => break,
-            Some(JobEvent::Job(now)) => {
+    while let Some(event) = watch.next().await? {
+        match event {
+            JobEvent::Job(now) => {
                 if let Some(text) = describe_change(job.as_ref(), &now) {
                     progress.note(&text);
                 }
@@ -72,7 +74,7 @@ pub(crate) async fn follow(
                 }
                 job = Some(*now);
             }
-            Some(JobEvent::Metrics(metrics)) => {
+            JobEvent::Metrics(metrics) => {
                 history.push(&metrics);
                 if how == FollowMode::Everything {
                     let line = format_step(&metrics, job.as_ref().and_then(|j| j.steps_total));
@@ -87,7 +89,7 @@ pub(crate) async fn follow(
                     progress.at(metrics.step, total, &format_metrics(&metrics));
                 }
             }
-            Some(JobEvent::Samples(samples)) => {
+            JobEvent::Samples(samples) => {
                 if how == FollowMode::Everything {
                     let text = pacer.text(&samples, output.style(), Instant::now());
                     if text.is_some() || output.mode == Mode::Json {
@@ -97,15 +99,13 @@ pub(crate) async fn follow(
                 }
                 history.samples = Some(samples);
             }
-            Some(JobEvent::Log(line)) if how == FollowMode::Progress => {
+            JobEvent::Log(line) if how == FollowMode::Progress => {
                 let has_ended = job.as_ref().is_some_and(|job| job.phase.is_final());
-                if let Some(text) =
-                    line.text.strip_prefix(phase::LINE_PREFIX).filter(|_| !has_ended)
-                {
-                    progress.note(&format!("job {id}: {}", sanitize_line(text)));
+                if let Some(note) = progress_note(id, &line).filter(|_| !has_ended) {
+                    progress.note(&note);
                 }
             }
-            Some(JobEvent::Log(line)) => {
+            JobEvent::Log(line) => {
                 let json = json!({
                     "event": "log", "job": id, "attempt": line.attempt, "at": iso(line.at_ms),
                     "text": line.text,

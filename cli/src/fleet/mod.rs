@@ -14,6 +14,7 @@ mod links;
 mod listing;
 mod local;
 mod logins;
+mod long_phases;
 mod makers;
 mod meaning;
 mod preflight;
@@ -25,6 +26,7 @@ mod selector;
 mod submission;
 mod sweep_name;
 mod user;
+mod wait;
 
 pub(crate) use comparable::warn_of_incomparable;
 pub(crate) use details::{
@@ -44,6 +46,7 @@ pub(crate) use links::{FolderLink, coordinator_folder, local_folders, local_rost
 pub(crate) use listing::{jobs_where, matching_jobs};
 pub(crate) use local::{LocalAgent, LocalCoordinator, init_logging, init_service, shutdown_signal};
 pub(crate) use logins::{Logins, Origin, login_of, same_server};
+pub(crate) use long_phases::LongPhases;
 pub(crate) use makers::{checkpoint_maker_of, maker_of, merges_of};
 pub(crate) use preflight::PREFLIGHT;
 pub(crate) use pull::{best_job, no_complete_trial, pull, read_stored};
@@ -56,3 +59,4 @@ pub(crate) use selector::Selector;
 pub(crate) use submission::{Submitted, dry_run, note_empty_fleet, submit, warn_of_drained_fleet};
 pub(crate) use sweep_name::{find_sweep, pipeline_name, sweep_jobs, sweep_name};
 pub(crate) use user::{is_foreign, own_user};
+pub(crate) use wait::{Awaited, POLL_INTERVAL, wait};

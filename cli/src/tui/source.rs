@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use fleetune_proto::internal::{JobEvent, ReadsJobs};
-use fleetune_proto::{Client, ClientError};
+use fleetune_proto::{Client, ClientError, ErrorCode};
 use fleetune_shared::internal::{Importances, Overview, ReleasedView};
 use fleetune_shared::view::JobFilter;
 use fleetune_shared::{AgentName, JobId};
@@ -237,7 +237,16 @@ async fn follow_job(client: Client, id: JobId, log: bool, sender: mpsc::Sender<U
         return;
     }
     let mut watch = client.views().watch(id, log);
-    while let Ok(Some(event)) = watch.next().await {
+    loop {
+        let event = match watch.next().await {
+            Ok(Some(event)) => event,
+            // `poll_fleet` reports a coordinator that is down, and the view outlasts it.
+            Err(error) if error.code == ErrorCode::Unavailable => {
+                tokio::time::sleep(REFRESH).await;
+                continue;
+            }
+            Ok(None) | Err(_) => return,
+        };
         let update = match event {
             JobEvent::Job(job) => {
                 if let Ok(Some(what)) = evaluated(&client, &job).await {

@@ -44,6 +44,7 @@ class Job:
 
         Raises `Error` unless the job succeeded, and with the code `timeout` after `timeout` seconds.
         The job continues after a timeout and after Ctrl-C.
+        If the coordinator goes down, it retries until `timeout`, or for 15 minutes without one.
         """
         self._run("job", "wait", *timeout_option(timeout))
         return self.show()

@@ -47,7 +47,7 @@ mod line_position;
 mod loop_jobs;
 pub(crate) mod loops;
 mod remarks;
-mod retry;
+pub(crate) mod retry;
 mod router;
 mod scrub;
 mod search;

@@ -19,7 +19,12 @@ const CONNECT_PERIOD: Duration = Duration::from_millis(800);
 /// Retry period if the first answer is that there is no leader.
 const ELECTION_PERIOD: Duration = Duration::from_secs(10);
 /// Retry period if the coordinator has answered before and may be restarting.
-const RECONNECT_PERIOD: Duration = Duration::from_secs(60);
+pub const RECONNECT_PERIOD: Duration = Duration::from_secs(60);
+/// The same for a command that waits for work, long enough for a reboot of the coordinator's machine.
+pub const WAIT_PERIOD: Duration = Duration::from_secs(15 * 60);
+/// Hint after that period. The error must not be taken for a failure of the work.
+const WAIT_HINT: &str = "only the wait has ended, and nothing was cancelled; wait again when the \
+    coordinator is back";
 /// Pauses between attempts.
 const BACKOFF: ExponentialBuilder = ExponentialBuilder::new()
     .with_min_delay(Duration::from_millis(50))
@@ -27,6 +32,34 @@ const BACKOFF: ExponentialBuilder = ExponentialBuilder::new()
     .without_max_times();
 /// Time limit for one reply.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Time for which a client retries a request once the coordinator has answered, shortest first.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum RetryPeriod {
+    /// That of an ordinary request.
+    #[default]
+    Request,
+    /// That of a command that waits for work.
+    Wait,
+    /// Until the caller gives up, by a time limit of its own.
+    Unlimited,
+}
+
+impl RetryPeriod {
+    fn duration(self) -> Duration {
+        match self {
+            Self::Request => RECONNECT_PERIOD,
+            Self::Wait => WAIT_PERIOD,
+            Self::Unlimited => Duration::MAX,
+        }
+    }
+}
+
+/// Lets a client and all its clones retry for at least `period` from now on.
+pub fn extend_retries(client: &Client, period: RetryPeriod) {
+    let mut current = client.router.retry_period.lock();
+    *current = period.max(*current);
+}
 
 /// Retry state with exponential backoff.
 pub(super) struct RetryPolicy {
@@ -60,15 +93,18 @@ impl RetryPolicy {
         client.note_failure(status);
         self.saw_election |= is_leaderless(status);
         let limit = match client.router.answered.load(Ordering::Relaxed) {
-            true => RECONNECT_PERIOD,
+            true => client.router.retry_period.lock().duration(),
             false if self.saw_election => ELECTION_PERIOD,
             false => CONNECT_PERIOD,
         };
         let since = *self.since.get_or_insert_with(Instant::now);
         let pause = self.pauses.next().unwrap_or_default();
         let error = client.error_of(status);
-        if !is_transient(status) || since.elapsed() + pause > limit {
+        if !is_transient(status) {
             return Err(error);
+        }
+        if since.elapsed() + pause > limit {
+            return Err(if limit == WAIT_PERIOD { error.with_hint(WAIT_HINT) } else { error });
         }
         self.waiting(client).pause(&error.message, pause).await;
         Ok(())
@@ -114,5 +150,46 @@ impl Client {
             }
         };
         self.call_with_retry(ask).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::timeout;
+
+    use super::*;
+
+    /// Returns the error of a request that fails again after `seconds`, or `None` if it is retried.
+    async fn error_after(client: &Client, seconds: u64) -> Option<ClientError> {
+        let since = Instant::now().checked_sub(Duration::from_secs(seconds)).unwrap();
+        let mut retry = RetryPolicy { since: Some(since), ..RetryPolicy::new() };
+        let status = Status::unavailable("it is down");
+        // An error comes without a pause.
+        timeout(Duration::ZERO, retry.wait_for_retry(client, &status)).await.ok()?.err()
+    }
+
+    #[tokio::test]
+    async fn a_wait_that_was_answered_outlasts_a_reboot() {
+        let client = Client::connect("127.0.0.1:1").unwrap();
+        let clone = client.clone();
+        client.note_answer();
+        assert_eq!(error_after(&clone, 30).await, None);
+        assert_eq!(error_after(&clone, 75).await.unwrap().hint, None);
+
+        extend_retries(&client, RetryPeriod::Wait);
+        assert_eq!(error_after(&clone, 14 * 60).await, None);
+        assert_eq!(error_after(&clone, 16 * 60).await.unwrap().hint.unwrap(), WAIT_HINT);
+
+        // A wait inside `--timeout` does not shorten it.
+        extend_retries(&client, RetryPeriod::Unlimited);
+        extend_retries(&client, RetryPeriod::Wait);
+        assert_eq!(error_after(&clone, 24 * 3600).await, None);
+    }
+
+    #[tokio::test]
+    async fn a_wait_at_a_wrong_address_fails_soon() {
+        let client = Client::connect("127.0.0.1:1").unwrap();
+        extend_retries(&client, RetryPeriod::Unlimited);
+        assert_eq!(error_after(&client, 11).await.unwrap().message, "it is down");
     }
 }

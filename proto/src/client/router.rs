@@ -17,6 +17,7 @@ use tonic::{Code, Status};
 use super::connection::{Connection, Connector};
 use super::directory::Directory;
 use super::error::ClientError;
+use super::retry::RetryPeriod;
 use super::search::{Found, Search, ping};
 use crate::tls::ServerKind;
 
@@ -49,6 +50,8 @@ pub(super) struct Router {
     pub(super) directory: Arc<Directory>,
     /// Whether a coordinator has ever answered. If so, requests are retried for longer.
     pub(super) answered: AtomicBool,
+    /// Time for which they are retried then.
+    pub(super) retry_period: Mutex<RetryPeriod>,
     state: Mutex<State>,
     /// Held during a search for a request, so that concurrent requests share one.
     searching: tokio::sync::Mutex<()>,
@@ -72,8 +75,8 @@ impl Router {
     ) -> Result<Arc<Self>, ClientError> {
         let current = Route::new(connector.open(url)?);
         let state = Mutex::new(State { connector, current, replied_at: None, leader_tried: None });
-        let (answered, searching) = Default::default();
-        Ok(Arc::new(Self { directory, answered, state, searching }))
+        let (answered, retry_period, searching) = Default::default();
+        Ok(Arc::new(Self { directory, answered, retry_period, state, searching }))
     }
 
     pub(super) fn connector(&self) -> Connector {

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 
 use crate::PROGRAM;
 use crate::small_model::small_model;
+use crate::waits::start_command;
 
 const MIB: u64 = 1 << 20;
 /// Padding that makes a model file large enough to be reported by its agent.
@@ -161,6 +162,36 @@ fn a_base_model_comes_from_the_agent_that_has_it() {
     succeeds(&scenario.sandbox, scenario.job, "two");
     let line = told(&scenario.sandbox, scenario.job);
     assert!(line.ends_with("MiB from agent one") && !line.contains(','), "{line}");
+}
+
+#[test]
+#[ignore = "slow"]
+fn every_wait_shows_that_an_agent_fetches_the_base() {
+    let line = StallingLine::after(STALL_AFTER);
+    let Scenario { mut sandbox, job } = Scenario::begin(|share| line.to(share));
+    assert!(sandbox.cli(&["job", "cancel", &job.to_string()]).status.success());
+    let recipe = fs::read_to_string(sandbox.folder().join("base.yaml")).unwrap();
+    let sweep = recipe + "sweep: {parameters: {seed: [1]}}";
+    fs::write(sandbox.folder().join("s.yaml"), sweep).unwrap();
+    fs::write(sandbox.folder().join("p.yaml"), "name: p\nstages: {a: {sweep: s.yaml}}").unwrap();
+    assert!(sandbox.cli(&["pipeline", "p.yaml"]).status.success());
+    sandbox.wait_submitted(3);
+    let commands = ["sweep wait p-a", "pipeline wait p", "job wait 3"];
+    let mut waits = commands.map(|it| start_command(&sandbox, it));
+    start(&mut sandbox, "two", &[]);
+    for wait in &waits {
+        wait_until("a line of progress", || {
+            let output = wait.output();
+            let shows =
+                output.lines().any(|it| it.starts_with("job 3: ") && it.contains(" % after "));
+            assert!(shows || !output.contains("succeeded"), "{output}");
+            shows
+        });
+    }
+    line.cut();
+    for wait in &mut waits {
+        assert!(wait.wait().success(), "{}", wait.output());
+    }
 }
 
 #[test]

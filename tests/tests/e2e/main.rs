@@ -46,6 +46,7 @@ mod temporary;
 mod threads;
 mod trained_storage;
 mod unreachable;
+mod waits;
 mod wrong_kernels;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_fleetune-under-test");

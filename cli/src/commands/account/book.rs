@@ -10,8 +10,8 @@ use fleetune_shared::{AgentName, ByteSize, Requirements};
 
 use crate::Failure;
 use crate::commands::remove::positive_duration;
-use crate::context::{Context, until_next_poll};
-use crate::fleet::own_user;
+use crate::context::Context;
+use crate::fleet::{Awaited, POLL_INTERVAL, own_user, wait};
 use crate::output::{BookingCard, Output, now_ms, sanitize_line};
 
 /// Number of times that a booking which is about to start is asked for without --wait.
@@ -77,37 +77,48 @@ impl Book {
     }
 }
 
-/// Shows a booking once it has started. Without `wait`, it waits only for an imminent start.
+/// Shows a booking once it has started. Without `waits`, it waits only for an imminent start.
 ///
 /// # Errors
 /// The booking has ended before its start.
 pub(super) async fn show_when_started(
     client: &Client,
-    mut booking: BookingView,
-    wait: bool,
+    booking: BookingView,
+    waits: bool,
     output: &Output,
 ) -> Result<(), Failure> {
+    let id = booking.id;
+    let polling = Box::pin(poll_until_started(client, booking, waits, output));
+    let booking = wait(client, Awaited::Booking(id), polling).await?;
+    if booking.phase == BookingPhase::Ended && booking.started_ms.is_none() {
+        let why = booking.end_reason.unwrap_or_default();
+        return Err(Failure::new("refused", format!("booking {id} did not start: {why}")));
+    }
+    output.show(&BookingCard(&booking))
+}
+
+async fn poll_until_started(
+    client: &Client,
+    mut booking: BookingView,
+    waits: bool,
+    output: &Output,
+) -> Result<BookingView, Failure> {
     let id = booking.id;
     let mut polls = 0;
     let mut is_told = false;
     while booking.phase == BookingPhase::Waiting
-        && (wait || (polls < POLLS_MAX && is_imminent(&booking)))
+        && (waits || (polls < POLLS_MAX && is_imminent(&booking)))
     {
         if !is_told && !is_imminent(&booking) {
             is_told = true;
             let why = sanitize_line(booking.waiting.as_deref().unwrap_or_default());
             output.note(&format!("booking {id} waits: {why}"));
         }
-        until_next_poll(format!("booking {id} stays; `fleetune booking cancel {id}` ends it"))
-            .await?;
+        tokio::time::sleep(POLL_INTERVAL).await;
         polls += 1;
         booking = Bookings(client).get(id).await?;
     }
-    if booking.phase == BookingPhase::Ended && booking.started_ms.is_none() {
-        let why = booking.end_reason.unwrap_or_default();
-        return Err(Failure::new("refused", format!("booking {id} did not start: {why}")));
-    }
-    output.show(&BookingCard(&booking))
+    Ok(booking)
 }
 
 fn is_imminent(booking: &BookingView) -> bool {

@@ -53,7 +53,7 @@ impl Booking {
                     show_when_started(&client, booking, true, &context.output).await
                 });
                 let hint = format!("it still waits; `fleetune booking show {id}` says why");
-                return timeout.limit(wait, "the booking has not started", &hint).await;
+                return timeout.limit(&client, wait, "the booking has not started", &hint).await;
             }
             Self::Show(BookingArg { id }) => {
                 Bookings(&context.client()?).get(BookingId(id)).await?

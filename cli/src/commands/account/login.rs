@@ -27,7 +27,7 @@ pub(crate) struct Login {
     /// A command or an agent first asks the last known leader, and after 0.3 s all other members.
     /// It leaves a member that is frozen or cut off after about 3 s, once another one responds. If
     /// no member has a leader, a command fails after about 20 s, or after a minute if it had a
-    /// response before.
+    /// response before. A command that waits for work then keeps trying for 15 minutes.
     ///
     /// If a recovered fleet, or with TLS a restored one, responds at a member's address, it is used
     /// with a warning, unless a leader of the known fleet responds within 6 s. Any other fleet at a

@@ -17,7 +17,7 @@ use crate::Failure;
 use crate::commands::options::earlier::EarlierArgs;
 use crate::commands::options::model::{BASE_HELP, result_in_fleet};
 use crate::commands::submission::{SendArgs, Submitter};
-use crate::context::{Context, block_on_to_the_end};
+use crate::context::{Context, block_on, block_on_to_the_end};
 use crate::fleet::{FollowMode, JobWeights, Selector, parse_weights};
 use crate::model_card::{add_card, card_of_merge};
 use crate::output::{Output, sanitize, seconds};
@@ -169,9 +169,7 @@ impl Merge {
                     rounding,
                 )
             }
-            (.., Some(job)) => {
-                block_on_to_the_end(run_in_fleet(context, job, self.weights, &self.send))
-            }
+            (.., Some(job)) => block_on(run_in_fleet(context, job, self.weights, &self.send)),
             _ => Err(Failure::usage("give --out DIR to merge on this machine, or --fleet")),
         }
     }

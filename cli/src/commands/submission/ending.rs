@@ -10,6 +10,7 @@ use fleetune_shared::{JobId, job_ranges};
 
 use super::report::require_success;
 use crate::Failure;
+use crate::fleet::{Awaited, LongPhases, wait};
 use crate::output::{Output, Progress, is_aborted};
 
 /// Waits until jobs have ended, and returns them in the order of `ids`. Returns an error as soon as
@@ -19,37 +20,31 @@ pub(crate) async fn until_ended(
     ids: &[JobId],
     output: &Output,
 ) -> Result<Vec<JobLine>, Failure> {
+    wait(client, Awaited::Jobs, Box::pin(count_ended(client, ids, output))).await
+}
+
+async fn count_ended(
+    client: &Client,
+    ids: &[JobId],
+    output: &Output,
+) -> Result<Vec<JobLine>, Failure> {
     let mut watch = client.views().watch_jobs(ids);
     let mut progress = Progress::steps(output, "waiting");
+    let mut long_phases = LongPhases::new(client, output);
     let mut jobs = HashMap::new();
-    let outcome = loop {
-        let changed = tokio::select! {
-            changed = watch.next() => changed,
-            _ = tokio::signal::ctrl_c() => {
-                break Err(Failure::Interrupted(Some("the jobs continue, see `fleetune job list`".into())));
-            }
-        };
-        let has_ended = match changed {
-            Ok(Some(changed)) => {
-                jobs.extend(changed.into_iter().map(|job| (job.id, job)));
-                false
-            }
-            Ok(None) => true,
-            Err(error) => break Err(error.into()),
-        };
+    while let Some(changed) = watch.next().await? {
         if let Some(id) = watch.removed().first() {
             let failure =
                 Failure::new("not_found", format!("job {id} does not exist or was removed"));
-            break Err(failure.hint("`fleetune job list --all` lists those that do"));
+            return Err(failure.hint("`fleetune job list --all` lists those that do"));
         }
-        if has_ended {
-            break Ok(ids.iter().filter_map(|id| jobs.remove(id)).collect());
-        }
-        let ended = jobs.values().filter(|job: &&JobLine| job.phase.is_final()).count();
+        jobs.extend(changed.into_iter().map(|job| (job.id, job)));
+        long_phases.show(jobs.values());
+        let ended = jobs.values().filter(|job| job.phase.is_final()).count();
         progress.at(ended as u64, ids.len() as u64, "jobs have ended");
-    };
+    }
     progress.clear();
-    outcome
+    Ok(ids.iter().filter_map(|id| jobs.remove(id)).collect())
 }
 
 /// Returns an error unless all jobs have succeeded: that of `submit --wait` if only one has not.

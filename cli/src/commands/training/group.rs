@@ -9,7 +9,7 @@ use fleetune_shared::internal::JobLine;
 use crate::Failure;
 use crate::commands::options::timeout::Timeout;
 use crate::commands::submission::until_ended;
-use crate::context::until_next_poll;
+use crate::fleet::Awaited;
 use crate::output::{Output, sanitize_line};
 
 /// Sweep or pipeline, as commands name it.
@@ -31,15 +31,16 @@ impl<'a> Group<'a> {
     /// Runs `wait` within the limit of `--timeout`.
     pub(super) async fn wait_within(
         self,
+        client: &Client,
         timeout: Timeout,
         wait: impl Future<Output = Result<(), Failure>>,
     ) -> Result<(), Failure> {
-        timeout.limit(wait, &format!("the {} has not ended", self.noun), &self.continues()).await
+        let hint = self.awaited().continues().unwrap_or_default();
+        timeout.limit(client, wait, &format!("the {} has not ended", self.noun), &hint).await
     }
 
-    /// Pauses between two requests of a wait. Ctrl-C ends only the wait.
-    pub(super) async fn until_next_poll(self) -> Result<(), Failure> {
-        until_next_poll(self.continues()).await
+    pub(super) fn awaited(self) -> Awaited<'a> {
+        Awaited::Group { noun: self.noun, name: self.name }
     }
 
     /// Returns the error of a command that needs the group to have ended.
@@ -55,11 +56,6 @@ impl<'a> Group<'a> {
         sanitize_line(&format!(
             "the {noun} has ended; `fleetune {noun} show {name}` has its results"
         ))
-    }
-
-    fn continues(self) -> String {
-        let Self { noun, name } = self;
-        format!("the {noun} continues, see `fleetune {noun} show {name}`")
     }
 }
 

@@ -11,9 +11,10 @@ use fleetune_shared::view::JobPhase;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 
+use super::group::Group;
 use crate::Failure;
 use crate::commands::job_log::{Headings, JobLog, LogArgs};
-use crate::context::POLL_INTERVAL;
+use crate::fleet::{POLL_INTERVAL, wait};
 use crate::output::Output;
 
 #[derive(Clone, Copy, Debug, Args)]
@@ -36,10 +37,20 @@ pub(super) struct Members {
 
 impl GroupLogs {
     /// Prints the logs of the jobs that `list` returns, each under its heading.
-    ///
+    pub(super) async fn print(
+        self,
+        client: &Client,
+        group: Group<'_>,
+        list: impl AsyncFn() -> Result<Members, Failure>,
+        output: &Output,
+    ) -> Result<(), Failure> {
+        let printing = Box::pin(self.print_members(client, list, output));
+        if self.follow { wait(client, group.awaited(), printing).await } else { printing.await }
+    }
+
     /// Only jobs on an agent keep a stream open, because a connection has fewer streams than a sweep
     /// may have paused trials.
-    pub(super) async fn print(
+    async fn print_members(
         self,
         client: &Client,
         list: impl AsyncFn() -> Result<Members, Failure>,

@@ -16,7 +16,7 @@ use crate::commands::options::length::Length;
 use crate::commands::options::user::UserFilter;
 use crate::commands::remove::cutoff;
 use crate::context::Context;
-use crate::fleet::{jobs_where, matching_jobs, show_jobs, sweep_name};
+use crate::fleet::{Awaited, jobs_where, matching_jobs, show_jobs, sweep_name, wait};
 use crate::output::{JobList, Mode, Output, now_ms};
 
 /// List jobs.
@@ -138,15 +138,18 @@ impl Jobs {
             return Ok(());
         }
         let mut shown = jobs;
-        loop {
-            tokio::time::sleep(WATCH_EVERY).await;
-            let (jobs, _) = self.list(&client, user.as_deref(), context).await?;
-            if jobs != shown {
-                context.output.clear_screen();
-                self.show(&client, &jobs, &context.output).await?;
-                shown = jobs;
+        let watching = Box::pin(async {
+            loop {
+                tokio::time::sleep(WATCH_EVERY).await;
+                let (jobs, _) = self.list(&client, user.as_deref(), context).await?;
+                if jobs != shown {
+                    context.output.clear_screen();
+                    self.show(&client, &jobs, &context.output).await?;
+                    shown = jobs;
+                }
             }
-        }
+        });
+        wait(&client, Awaited::Nothing, watching).await
     }
 
     async fn show(

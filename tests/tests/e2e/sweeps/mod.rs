@@ -1,6 +1,6 @@
 //! Sweeps on a fleet of three GPUs of different size, while processes are killed.
 
-mod commands;
+pub(crate) mod commands;
 mod control;
 mod length;
 mod references;

@@ -36,7 +36,7 @@ use crate::commands::options::model::{MODEL_HELP, result_in_fleet};
 use crate::commands::options::prompt::PromptArgs;
 use crate::commands::options::storage::{STORAGE_HELP, StorageArg};
 use crate::commands::submission::SendArgs;
-use crate::context::{Context, block_on_to_the_end};
+use crate::context::{Context, block_on, block_on_to_the_end};
 use crate::fleet::{Selector, parse_weights};
 use crate::output::{Output, sanitize_line};
 use crate::recipe::{
@@ -192,7 +192,7 @@ impl Eval {
         self.place_models(context)?;
         let plan = self.plan(context)?;
         if let Some(name) = &self.sweep {
-            return block_on_to_the_end(Box::pin(self.run_on_sweep(context, name, plan)));
+            return block_on(Box::pin(self.run_on_sweep(context, name, plan)));
         }
         let is_range = |job: &Selector| {
             matches!(job.reference.target(), JobLookup::Range(..))
@@ -200,9 +200,9 @@ impl Eval {
         };
         match self.job.take() {
             Some(jobs) if is_range(&jobs) => {
-                block_on_to_the_end(Box::pin(self.run_on_range(context, jobs, plan)))
+                block_on(Box::pin(self.run_on_range(context, jobs, plan)))
             }
-            Some(job) => block_on_to_the_end(Box::pin(self.run_in_fleet(context, job, plan))),
+            Some(job) => block_on(Box::pin(self.run_in_fleet(context, job, plan))),
             None => self.send.refuse_without("--fleet").and_then(|()| self.run_here(context, plan)),
         }
     }

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use clap::{ArgGroup, Args};
+use fleetune_proto::Client;
 use fleetune_shared::internal::RecipeKeys;
 use fleetune_shared::{Device, JobId, JobSpec, Submission, TrainOrder, TrainSummary};
 use fleetune_train::internal::unlogged_warnings;
@@ -17,11 +18,11 @@ use crate::commands::options::device::DeviceArg;
 use crate::commands::options::earlier::EarlierArgs;
 use crate::commands::options::overwrite;
 use crate::commands::submission::{Submitter, TrainingArgs, require_success};
-use crate::context::{Context, block_on_to_the_end};
+use crate::context::{Context, block_on, block_on_to_the_end};
 use crate::fleet::{JobWeights, Selector, follow, pull};
 use crate::hub::ModelFiles;
 use crate::large_model::FleetForm;
-use crate::output::{Show, Style, quantity, sanitize_line, seconds};
+use crate::output::{Output, Show, Style, quantity, sanitize_line, seconds};
 use crate::recipe::{Changes, RecipeOnDisk, ResolvedRecipe, SetArgs, names_adapter, size_of_model};
 
 #[derive(Debug, Args)]
@@ -111,18 +112,18 @@ impl RowArgs {
     /// Downloads the rows of a job, also those that it has so far.
     async fn fetch(
         &self,
-        context: &Context,
+        client: &Client,
         mut rows: JobWeights,
         file: &OutFile,
         out: &Path,
+        output: &Output,
     ) -> Result<(), Failure> {
-        let (output, id) = (&context.output, rows.job.id);
+        let id = rows.job.id;
         if rows.of_checkpoint().is_some() {
             let (phase, done) = (rows.job.phase.as_str(), quantity(rows.artifact.step, "prompt"));
             output.warn(&format!("job {id} is {phase}; its checkpoint has the rows of {done}"));
         }
         let summary = rows.job.summary.clone();
-        let client = &context.client()?;
         let fetch = |rows: JobWeights| async move {
             let parts =
                 tempfile::tempdir_in(&file.work).map_err(|it| Failure::io(&file.work, &it))?;
@@ -139,14 +140,16 @@ impl Generate {
     pub(super) fn answer_rows(&self, context: &Context) -> Result<(), Failure> {
         let rows = &self.rows;
         if rows.fleet {
-            return block_on_to_the_end(Box::pin(self.submit(context)));
+            return block_on(Box::pin(self.submit(context)));
         }
         rows.refuse_without_fleet()?;
         let out = rows.out.as_deref().ok_or_else(|| Failure::usage("--out is missing"))?;
         let file = OutFile::open(out)?;
         let Some(job) = &rows.job else { return self.run_here(context, file, out) };
         block_on_to_the_end(Box::pin(async {
-            Box::pin(rows.fetch(context, job.rows(&context.client()?).await?, &file, out)).await
+            let client = context.client()?;
+            Box::pin(rows.fetch(&client, job.rows(&client).await?, &file, out, &context.output))
+                .await
         }))
     }
 
@@ -202,7 +205,8 @@ impl Generate {
             "queued as job {id}; `fleetune generate --job {id} --out FILE` also fetches its rows"
         ));
         require_success(&follow(&client, id, send.follow_mode(), output).await?.0)?;
-        Box::pin(rows.fetch(context, JobWeights::of(&client, id, None).await?, &file, out)).await
+        let weights = JobWeights::of(&client, id, None).await?;
+        Box::pin(rows.fetch(&client, weights, &file, out, output)).await
     }
 
     /// Returns the recipe with the flags as its keys, after downloading `files` of its model.

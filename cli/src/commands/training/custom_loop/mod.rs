@@ -11,7 +11,7 @@ use fleetune_agent::ShutdownSignals;
 use fleetune_gateway::internal::start_gateway;
 use fleetune_gateway::{Ending, Gateway};
 use fleetune_proto::Client;
-use fleetune_proto::internal::ReadsJobs;
+use fleetune_proto::internal::{ReadsJobs, RetryPeriod, extend_retries};
 use fleetune_shared::ScriptEnd;
 use fleetune_shared::internal::JobDetails;
 use fleetune_shared::view::JobPhase;
@@ -165,6 +165,8 @@ async fn finish(
     client: &Client,
     output: &Output,
 ) -> Result<(), Failure> {
+    // This wait has its own rule for signals.
+    extend_retries(client, RetryPeriod::Wait);
     let mut errors = Vec::new();
     for Ending { job, error, .. } in gateway.finish(end).await {
         let described = match error {

@@ -3,7 +3,7 @@
 use fleetune_proto::internal::ReadsJobs;
 use fleetune_proto::{Client, ErrorCode};
 use fleetune_shared::internal::{GroupFilter, Importances, JobLine, PipelineDetails};
-use fleetune_shared::view::JobFilter;
+use fleetune_shared::view::{JobFilter, JobPhase};
 use fleetune_shared::{JobSelection, PipelinePhase, StagePhase, SweepPhase, job_ranges};
 
 use crate::Failure;
@@ -39,6 +39,20 @@ pub(super) async fn started_by(
         }
     }
     jobs.sort_by_key(|job| job.id);
+    Ok(jobs)
+}
+
+/// Returns the jobs and trials of a running pipeline that are on an agent.
+pub(super) async fn on_agents(
+    client: &Client,
+    pipeline: &PipelineDetails,
+) -> Result<Vec<JobLine>, Failure> {
+    let phases = vec![JobPhase::Assigned, JobPhase::Running];
+    let mut jobs = client.views().jobs(JobFilter { phases, ..JobFilter::default() }).await?.jobs;
+    jobs.retain(|job| {
+        pipeline.stages.iter().any(|stage| stage.job == Some(job.id))
+            || running_sweeps(pipeline).any(|sweep| job.sweep.as_deref() == Some(sweep))
+    });
     Ok(jobs)
 }
 

@@ -14,6 +14,7 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use fleetune_proto::Client;
 use fleetune_proto::internal::ReadsJobs;
+use fleetune_shared::internal::PipelineDetails;
 use fleetune_shared::{PipelinePhase, StagePhase, Submission};
 
 use super::group::{Group, with_verb_hint};
@@ -24,7 +25,7 @@ use crate::commands::options::timeout::Timeout;
 use crate::commands::options::user::UserFilter;
 use crate::commands::submission::{StepLines, Submitter, TrainingArgs};
 use crate::context::Context;
-use crate::fleet::{GroupQuery, note_omitted, pipeline_name};
+use crate::fleet::{GroupQuery, LongPhases, POLL_INTERVAL, note_omitted, pipeline_name, wait};
 use crate::output::{Output, sanitize_line};
 use file::PipelineFile;
 use report::{PipelineCard, PipelineList};
@@ -150,14 +151,14 @@ impl PipelineAction {
             Self::Logs { name, logs } => {
                 let name = pipeline_name(&client, &name).await?;
                 let list = async || jobs::members(&client, &name).await;
-                Box::pin(logs.print(&client, list, output)).await?;
+                logs.print(&client, Group::pipeline(&name), list, output).await?;
                 jobs::note_reused(&client.views().pipeline(&name).await?, output);
                 return Ok(());
             }
             Self::Wait { name, follow, timeout } => {
                 let name = pipeline_name(&client, &name).await?;
                 let wait = Box::pin(wait_for(&client, &name, follow, output));
-                return Group::pipeline(&name).wait_within(timeout, wait).await;
+                return Group::pipeline(&name).wait_within(&client, timeout, wait).await;
             }
             Self::Stop { name } => {
                 let name = pipeline_name(&client, &name).await?;
@@ -208,16 +209,17 @@ impl Pipeline {
     }
 }
 
-/// Waits until a pipeline has ended. Returns an error unless it succeeded.
-async fn wait_for(
+/// Prints the progress of a pipeline until it has ended, and returns it.
+async fn poll_until_ended(
     client: &Client,
     name: &str,
     follows: bool,
     output: &Output,
-) -> Result<(), Failure> {
+) -> Result<PipelineDetails, Failure> {
     let mut phases: Vec<StagePhase> = Vec::new();
     let mut steps = StepLines::default();
-    let found = loop {
+    let mut long_phases = LongPhases::new(client, output);
+    loop {
         let found = client.views().pipeline(name).await?;
         if follows {
             let card = PipelineCard::fetch(client, found.clone()).await?;
@@ -234,10 +236,22 @@ async fn wait_for(
             }
         }
         if found.phase != PipelinePhase::Running {
-            break found;
+            return Ok(found);
         }
-        Group::pipeline(name).until_next_poll().await?;
-    };
+        long_phases.show(&jobs::on_agents(client, &found).await?);
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Waits until a pipeline has ended. Returns an error unless it succeeded.
+async fn wait_for(
+    client: &Client,
+    name: &str,
+    follows: bool,
+    output: &Output,
+) -> Result<(), Failure> {
+    let polling = Box::pin(poll_until_ended(client, name, follows, output));
+    let found = wait(client, Group::pipeline(name).awaited(), polling).await?;
     let phase = found.phase;
     let lost = found.extras.lost_trials;
     PipelineCard::fetch(client, found).await?.show(client, output).await?;

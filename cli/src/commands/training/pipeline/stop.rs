@@ -7,8 +7,9 @@ use fleetune_shared::{PipelinePhase, StagePhase, StageView};
 
 use super::jobs::{running_sweeps, started_by};
 use crate::Failure;
-use crate::commands::training::group::{Group, stop_all};
+use crate::commands::training::group::stop_all;
 use crate::commands::training::sweep::pause_for_stop;
+use crate::fleet::POLL_INTERVAL;
 use crate::output::Output;
 
 /// Ends a pipeline after its running stages have stored their results.
@@ -49,7 +50,8 @@ async fn cancel_open_stages(client: &Client, name: &str) -> Result<(), Failure> 
         cancelled = if pipeline.stages.iter().any(is_open) {
             client.cancel_pipeline(name).await.map(drop).map_err(Failure::from)
         } else {
-            Group::pipeline(name).until_next_poll().await
+            tokio::time::sleep(POLL_INTERVAL).await;
+            Ok(())
         };
     }
 }

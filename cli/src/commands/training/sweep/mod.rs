@@ -34,7 +34,8 @@ use crate::commands::options::user::UserFilter;
 use crate::commands::submission::{StepLines, Submitter, TrainingArgs, fit_storage_to_fleet};
 use crate::context::Context;
 use crate::fleet::{
-    GroupQuery, add_losses, is_foreign, list_sweeps, show_sweep, show_sweeps, sweep_name,
+    GroupQuery, LongPhases, POLL_INTERVAL, add_losses, is_foreign, list_sweeps, show_sweep,
+    show_sweeps, sweep_name, wait,
 };
 use crate::hub::ModelFiles;
 use crate::output::{
@@ -308,11 +309,11 @@ impl SweepAction {
             }
             Self::Logs { name, logs } => {
                 let list = async || control::members(&client, &name).await;
-                return Box::pin(logs.print(&client, list, output)).await;
+                return logs.print(&client, Group::sweep(&name), list, output).await;
             }
             Self::Wait { name, follow, timeout } => {
                 let wait = Box::pin(wait_for(&client, &name, follow, output));
-                return Group::sweep(&name).wait_within(timeout, wait).await;
+                return Group::sweep(&name).wait_within(&client, timeout, wait).await;
             }
             Self::Stop { name } => {
                 Box::pin(control::stop(&client, &name, output)).await?;
@@ -430,11 +431,30 @@ pub(crate) async fn wait_for(
     follows: bool,
     output: &Output,
 ) -> Result<(), Failure> {
+    let polling = Box::pin(poll_until_ended(client, name, follows, output));
+    let mut found = wait(client, Group::sweep(name).awaited(), polling).await?;
+    let verdict = require_success(&found);
+    if output.mode == Mode::Table {
+        // The error below the table says it.
+        found.sweep.extras.losses.message = None;
+    }
+    show_sweep(client, &found, output).await?;
+    verdict
+}
+
+/// Prints the progress of a sweep until it has ended, and returns it.
+async fn poll_until_ended(
+    client: &Client,
+    name: &str,
+    follows: bool,
+    output: &Output,
+) -> Result<SweepTable, Failure> {
     let mut progress = Progress::steps(output, "sweep");
+    let mut long_phases = LongPhases::new(client, output);
     let mut phases: BTreeMap<JobId, JobPhase> = BTreeMap::new();
     let mut steps = StepLines::default();
     let mut was_paused = false;
-    let mut found = loop {
+    loop {
         let found = table_with(client, name, Importances::Omitted).await?;
         for job in found.jobs() {
             if follows {
@@ -446,8 +466,10 @@ pub(crate) async fn wait_for(
         }
         let SweepView { trials_max, phase, .. } = &*found.sweep;
         if phase.is_final() {
-            break table(client, name).await?;
+            progress.clear();
+            return table(client, name).await;
         }
+        long_phases.show(found.jobs());
         let is_paused = *phase == SweepPhase::Paused;
         if is_paused && !was_paused {
             progress.suspend(|| output.note(&pause_note(name, "is")));
@@ -457,16 +479,8 @@ pub(crate) async fn wait_for(
         parts.extend(found.progress());
         let message = parts.join("; ");
         progress.at(found.count_with_results() as u64, *trials_max, &message);
-        Group::sweep(name).until_next_poll().await?;
-    };
-    progress.clear();
-    let verdict = require_success(&found);
-    if output.mode == Mode::Table {
-        // The error below the table says it.
-        found.sweep.extras.losses.message = None;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
-    show_sweep(client, &found, output).await?;
-    verdict
 }
 
 /// Returns an error if a sweep was cancelled, has no complete trial, or has lost trials.

@@ -7,7 +7,7 @@ use crate::Failure;
 use crate::commands::job_log::LogArgs;
 use crate::commands::submission::require_success;
 use crate::context::Context;
-use crate::fleet::Selector;
+use crate::fleet::{Awaited, Selector, wait};
 use crate::output::phase_word;
 
 /// Print a job's log with its steps, evaluations and failures.
@@ -33,9 +33,16 @@ impl Logs {
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         let (client, output) = (context.client()?, &context.output);
         let id = self.job.resolve_one(&client).await?;
-        let mut log = self.log.open(&client, id, None, output).await?;
-        log.print_until(|_| !self.follow).await?;
-        let job = log.job;
+        let printing = Box::pin(async {
+            let mut log = self.log.open(&client, id, None, output).await?;
+            log.print_until(|_| !self.follow).await?;
+            Ok(log.job)
+        });
+        let job = if self.follow {
+            wait(&client, Awaited::Job(id), printing).await?
+        } else {
+            printing.await?
+        };
         if self.follow && job.phase != JobPhase::Failed {
             output.note(&format!("job {id} has ended: {}", phase_word(&(&job).into())));
         }

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use super::selection::JobArgs;
 use crate::Failure;
 use crate::context::Context;
-use crate::fleet::{MultiJobWatch, sweep_jobs};
+use crate::fleet::{Awaited, MultiJobWatch, sweep_jobs, wait};
 use crate::metrics;
 use crate::output::{Output, now_ms};
 
@@ -72,12 +72,17 @@ impl Metrics {
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         let (client, output) = (context.client()?, &context.output);
         self.check()?;
-        let ids = self.jobs.all(&client, output).await?;
+        let export = Box::pin(self.export(&client, output));
+        if self.follow { wait(&client, Awaited::Jobs, export).await } else { export.await }
+    }
+
+    async fn export(&self, client: &Client, output: &Output) -> Result<(), Failure> {
+        let ids = self.jobs.all(client, output).await?;
         match self.format {
-            MetricsFormat::Json if self.follow => follow_records(&client, &ids, output).await,
-            MetricsFormat::Json | MetricsFormat::Csv => self.print(&client, &ids, output).await,
+            MetricsFormat::Json if self.follow => follow_records(client, &ids, output).await,
+            MetricsFormat::Json | MetricsFormat::Csv => self.print(client, &ids, output).await,
             MetricsFormat::Tensorboard | MetricsFormat::Wandb => {
-                self.write(&client, ids, output).await
+                self.write(client, ids, output).await
             }
         }
     }

@@ -14,9 +14,8 @@ use crate::output::Output;
 
 /// Wait until jobs have ended; exit with an error unless all succeeded.
 ///
-/// The exit status is 0 if all jobs have succeeded, 124 after the timeout, and otherwise 1. The
-/// command survives a restart of the coordinator that takes up to a minute. A loop that is listed
-/// as `aborted` has not succeeded.
+/// The exit status is 0 if all jobs have succeeded, 124 after the timeout, and otherwise 1. A loop
+/// that is listed as `aborted` has not succeeded.
 #[derive(Debug, Args)]
 pub(crate) struct Wait {
     /// Jobs: 7, 3-5, last, a name, name:007
@@ -30,20 +29,20 @@ pub(crate) struct Wait {
 
 impl Wait {
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
-        let wait = Box::pin(self.wait(context));
+        let client = context.client()?;
+        let wait = Box::pin(self.wait(&client, &context.output));
         let hint = "they continue; `fleetune job list` lists them";
-        self.timeout.limit(wait, "not all jobs have ended", hint).await
+        self.timeout.limit(&client, wait, "not all jobs have ended", hint).await
     }
 
-    async fn wait(&self, context: &Context) -> Result<(), Failure> {
-        let (client, output) = (context.client()?, &context.output);
+    async fn wait(&self, client: &Client, output: &Output) -> Result<(), Failure> {
         if let Some(name) = &self.sweep {
-            let name = sweep_name(&client, name).await?;
-            sweep::resume_if_extended(&client, &name, output).await?;
-            return sweep::wait_for(&client, &name, false, output).await;
+            let name = sweep_name(client, name).await?;
+            sweep::resume_if_extended(client, &name, output).await?;
+            return sweep::wait_for(client, &name, false, output).await;
         }
-        let ids = Selector::resolve_checked(&self.jobs, &client, Selected::refuse_sweep).await?;
-        wait_and_show(&client, &ids, output).await
+        let ids = Selector::resolve_checked(&self.jobs, client, Selected::refuse_sweep).await?;
+        wait_and_show(client, &ids, output).await
     }
 }
 

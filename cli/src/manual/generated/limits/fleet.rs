@@ -26,6 +26,7 @@ pub(super) fn tables() -> Vec<Table> {
         notifications(),
         machines(),
         autoscaling(),
+        waits(),
         connections(),
         web(),
     ]
@@ -262,6 +263,18 @@ fn autoscaling() -> Table {
             time(Duration::from_millis(scheduler::ANNOUNCEMENT_KEPT_MS)),
         )
         .row("announced autoscalers of one user", count(scheduler::AUTOSCALERS_PER_USER_MAX))
+}
+
+fn waits() -> Table {
+    Table::new("Waiting commands")
+        .row("the time without the coordinator, for a wait or `--follow`", time(proto::WAIT_PERIOD))
+        .row("that time for any other command", time(proto::RECONNECT_PERIOD))
+        .row(
+            "jobs whose fetching and loading a wait shows at a time",
+            count(cli::PROGRESS_JOBS_MAX),
+        )
+        .note("Both times apply once the coordinator has responded.")
+        .note("A wait with `--timeout` has only that limit.")
 }
 
 fn connections() -> Table {
