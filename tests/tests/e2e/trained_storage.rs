@@ -189,11 +189,13 @@ fn a_pipeline_reuses_what_a_gpu_that_has_left_trained_as_written() {
     let mut lab = Lab::new(PROGRAM);
     lab.add_gpu("large", GpuAnswer::rtx_3080());
     let sft = lab.recipe("sft", SMOLLM2_135M, 16, &qlora(&json!({"max_steps": 1, "r": 1})));
-    let keys = json!({"init_adapter": "job:first", "max_steps": 1, "r": 1, "test_split_size": 0.5});
+    let mut keys =
+        json!({"init_adapter": "job:first", "max_steps": 1, "r": 1, "test_split_size": 0.5});
     let next = lab.recipe("next", SMOLLM2_135M, 16, &keys);
-    let sweep = json!({"parameters": {"learning_rate": {"values": [0.001]}}});
+    keys["sweep"] = json!({"parameters": {"learning_rate": {"values": [0.001]}}});
+    let swept = lab.recipe("swept", SMOLLM2_135M, 16, &keys);
     let stages = json!({"stages": {
-        "first": {"recipe": sft}, "job": {"recipe": next}, "swept": {"recipe": next, "sweep": sweep},
+        "first": {"recipe": sft}, "job": {"recipe": next}, "swept": {"sweep": swept},
     }});
     fs::write(lab.fleet.folder().join("stages.json"), stages.to_string()).unwrap();
     assert!(!run(&lab, AMPLE, "pipeline stages.json --wait", true).contains(CONTINUED));
