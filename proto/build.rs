@@ -15,6 +15,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "downloads",
         "fleet",
         "fleet_views",
+        "group_stops",
         "blobs",
         "bookings",
         "hub",

@@ -9,6 +9,7 @@ pub use crate::client::demand::{announce, demand};
 pub use crate::client::disk_use::stored_bytes;
 pub use crate::client::download::sources::BaseFile;
 pub use crate::client::download::turns::ask_for_turn;
+pub use crate::client::group_stops::stop_group;
 pub use crate::client::job_views::{JobViews, ReadsJobs};
 pub use crate::client::judges::{grade_as_user, grade_for_job, job_of_model};
 pub use crate::client::loops::send_loop_frame;

@@ -18,6 +18,7 @@ pub use crate::demand::{ALLOCATION_LABEL, Announcement, Demand, GpuKind, autosca
 pub use crate::download_turn::{SharingAgent, Turn, TurnRequest};
 pub use crate::earlier_stage::{job_number_in, weights_among};
 pub use crate::expected_end::ExpectedEnd;
+pub use crate::group_stop::{GroupStopReply, GroupStopRequest};
 pub use crate::inputs::{
     InputKind, JobInputs, derive, name_of_python_part, python_parts, stored_form, written_recipe,
 };
@@ -30,8 +31,8 @@ pub use crate::loss_scale::LossScale;
 pub use crate::main_score::MainScore;
 pub use crate::open_view::{
     AgentDetails, AgentExtras, ChosenBy, EdgeSide, JobDetails, JobExtras, JobLine, JobRetention,
-    LinePage, Open, Overview, PipelineDetails, PipelineExtras, SweepDetails, SweepEdge,
-    SweepExtras, SweepLine, SweepSummary, TrialCounts,
+    LinePage, Open, Overview, PipelineDetails, PipelineExtras, StoppedTrial, SweepDetails,
+    SweepEdge, SweepExtras, SweepLine, SweepSummary, TrialCounts,
 };
 pub use crate::owner_room::owner_room;
 pub use crate::pinned_model::pinned_model;

@@ -33,6 +33,7 @@ mod expected_end;
 mod gpu;
 mod gpu_family;
 mod gpu_time;
+mod group_stop;
 mod history;
 mod inputs;
 #[doc(hidden)]

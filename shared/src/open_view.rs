@@ -131,6 +131,19 @@ pub struct SweepExtras {
     /// Keys whose best value lies at an edge of the search, once the sweep has ended.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub edges: Vec<SweepEdge>,
+    /// Trials that are ranked although they were stopped. Their last result has the last rung,
+    /// whatever they have seen.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub stopped_trials: Vec<StoppedTrial>,
+}
+
+/// Trial that is ranked by the weights which a stop has kept.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub struct StoppedTrial {
+    /// Its job.
+    pub job: JobId,
+    /// Share of its steps that it has trained, from 0 to 1; `None` if their number is unknown.
+    pub seen: Option<f64>,
 }
 
 /// Key of a sweep whose best value may lie outside its search.

@@ -113,6 +113,15 @@ impl SweepDetails {
         self.contenders().first().map(|it| &self.trials[it.trial])
     }
 
+    /// Returns the share of its run that a trial has seen at its last result, from 0 to 1.
+    #[must_use]
+    pub fn seen(&self, trial: &TrialView) -> Option<f64> {
+        match self.extras.stopped_trials.iter().find(|it| Some(it.job) == trial.job) {
+            Some(stopped) => stopped.seen,
+            None => self.rungs.get(trial.results.last()?.rung as usize).copied(),
+        }
+    }
+
     /// Returns the sentences that belong beside the ranking.
     #[must_use]
     pub fn warnings(&self) -> Vec<String> {

@@ -25,6 +25,11 @@ pub(crate) enum Awaited<'a> {
         noun: &'static str,
         name: &'a str,
     },
+    /// The end of such a group after its stop.
+    Stop {
+        noun: &'static str,
+        name: &'a str,
+    },
     Booking(BookingId),
     /// The command shows changes until Ctrl-C.
     Nothing,
@@ -38,6 +43,9 @@ impl Awaited<'_> {
             Self::Jobs => "the jobs continue, see `fleetune job list`".into(),
             Self::Group { noun, name } => {
                 format!("the {noun} continues, see `fleetune {noun} show {name}`")
+            }
+            Self::Stop { noun, name } => {
+                format!("the stop continues, see `fleetune {noun} show {name}`")
             }
             Self::Booking(id) => {
                 format!("booking {id} stays; `fleetune booking cancel {id}` ends it")

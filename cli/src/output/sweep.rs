@@ -233,6 +233,9 @@ impl SweepTable {
         }
         if self.sweep.rungs.len() > 1 {
             ranking += "; trials that saw more of the run come first";
+            if !self.sweep.extras.stopped_trials.is_empty() {
+                ranking += ", but stopped ones count as complete";
+            }
         }
         if self.sweep.seed_groups().iter().any(|group| !group.is_complete) {
             ranking += "; groups that lack a seed come last";
@@ -314,7 +317,7 @@ impl Show for SweepTable {
             }));
             let last = trial.results.last().filter(|_| trial.excluded.is_none());
             if has_rungs {
-                let part = last.and_then(|last| self.sweep.rungs.get(last.rung as usize));
+                let part = last.and_then(|_| self.sweep.seen(trial));
                 row.push(
                     part.map_or_else(|| "–".into(), |it| format!("{:.0} %", it * 100.0)).into(),
                 );
@@ -471,6 +474,9 @@ A list of sweeps has no `best`, `typed_values`, `jobs` or `seed_groups`.
 - `edges.next`, `edges.message`: A value beyond that edge, and the warning with its remedy.
 - `incomparable`: A warning, only if trials were measured on different validation rows, or a
     stopped one is ranked.
+- `stopped_trials.job`, `stopped_trials.seen`: Only if there are any: the trials that are ranked
+    although they were stopped, and the share of their steps that they have trained. Their last result
+    has the last rung.
 - `mean_over_seeds`, `best_std`: Only with `sweep_mean_over_seeds`: the number of seeds, and the
     sample standard deviation of the best group, whose mean is `best_value`.
 - `seed_groups.jobs`, `seed_groups.complete`: The jobs of each group of seeds, best group first, and

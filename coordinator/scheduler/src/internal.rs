@@ -21,6 +21,7 @@ pub use crate::state::agent_records::report::agent_histories;
 pub use crate::state::agents::autoscalers::Autoscaler;
 pub use crate::state::agents::temporary::TemporaryLookups;
 pub use crate::state::bookings::BookingLookups;
+pub use crate::state::group_stop::GroupStop;
 pub use crate::state::jobs::defaults::storage_after_merge;
 pub use crate::state::kept_tags::KeptTags;
 pub use crate::state::lent_hours::{HOURS_LEVEL, has_other_hours, reports_hours};
@@ -104,12 +105,14 @@ pub mod temporary {
 
 /// Changes and repairs of a sweep, and its lost trials.
 pub mod sweep_control {
+    pub use crate::continuation::continuation;
     pub use crate::state::sweep_control::{
-        SweepOperation, TrialFilling, count_repairs, repeated_trials,
+        SweepContinuation, SweepOperation, TrialFilling, count_repairs, repeated_trials,
     };
     pub use crate::sweep::control::{
         RetryCandidates, fill, keep_pipelines, losses, losses_and_retry, losses_in,
-        lost_in_pipeline, retry, retry_candidates, set_concurrency, set_priority,
+        lost_in_pipeline, reopening_cancelled, retry, retry_candidates, set_concurrency,
+        set_priority,
     };
 }
 

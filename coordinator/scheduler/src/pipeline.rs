@@ -15,7 +15,7 @@ use fleetune_shared::{
 };
 
 use crate::same_result::{changed_keys, keys_of_result};
-use crate::state::{Command, Job, Phase, Pipeline, Stage, StageStart, State};
+use crate::state::{Command, Job, Phase, Pipeline, Stage, StageStart, State, Sweep};
 use crate::sweep::control::losses;
 
 /// Returns the commands that begin stages and end pipelines.
@@ -28,6 +28,16 @@ fn decide_one(state: &State, pipeline: &Pipeline, now_ms: u64) -> Vec<Command> {
     let name = || pipeline.spec.name.clone();
     let phases: Vec<StagePhase> =
         pipeline.stages.iter().map(|stage| outcome(state, stage).0).collect();
+    if state.is_stopping_pipeline(&pipeline.spec.name) {
+        if phases.contains(&StagePhase::Running) {
+            return Vec::new();
+        }
+        // If each stage has begun and has kept its work, the pipeline ends as usual.
+        if pipeline.stages.iter().any(|stage| is_left_undone(state, stage)) {
+            let phase = PipelinePhase::Cancelled;
+            return vec![Command::EndPipeline { pipeline: name(), phase, now_ms }];
+        }
+    }
     let mut commands = Vec::new();
     for (index, stage) in pipeline.spec.stages.iter().enumerate() {
         if phases[index] != StagePhase::Waiting {
@@ -61,6 +71,18 @@ fn decide_one(state: &State, pipeline: &Pipeline, now_ms: u64) -> Vec<Command> {
         commands.push(Command::EndPipeline { pipeline: name(), phase, now_ms });
     }
     commands
+}
+
+/// Returns whether a stage of a stopped pipeline never began, or was cancelled.
+fn is_left_undone(state: &State, stage: &Stage) -> bool {
+    match stage {
+        Stage::Waiting => true,
+        Stage::Skipped { .. } => false,
+        Stage::Job { job, .. } => state.job(*job).is_some_and(|it| it.phase == Phase::Cancelled),
+        Stage::Sweep { sweep, .. } => {
+            state.sweep(sweep).is_some_and(|it| it.phase == SweepPhase::Cancelled)
+        }
+    }
 }
 
 /// Returns the phase of a stage, its job, and the reason for a failure.
@@ -110,20 +132,25 @@ fn outcome(state: &State, stage: &Stage) -> (StagePhase, Option<JobId>, Option<S
     }
 }
 
-/// Returns the stages of a new pipeline that would take the results of earlier work.
-pub(crate) fn reused_stages(state: &State, pipeline: &PipelineSpec) -> impl Iterator<Item = usize> {
+/// Returns how each stage of a new pipeline would begin; `None` if it needs a result that does not
+/// exist yet.
+pub(crate) fn planned_starts(
+    state: &State,
+    pipeline: &PipelineSpec,
+) -> impl Iterator<Item = Option<StageStart>> {
     let mut stages = Vec::new();
-    (0..pipeline.stages.len()).filter(move |&index| {
+    (0..pipeline.stages.len()).map(move |index| {
         let has_inputs = pipeline.stages[index].needs.iter().all(|need| {
             stages
                 .get(need.stage as usize)
                 .is_some_and(|it| need.role.is_none() || *it != Stage::Waiting)
         });
-        stages.push(match has_inputs.then(|| start(state, pipeline, &stages, index)) {
-            Some(StageStart::Reuse { stage }) => stage,
+        let planned = has_inputs.then(|| start(state, pipeline, &stages, index));
+        stages.push(match &planned {
+            Some(StageStart::Reuse { stage }) => stage.clone(),
             _ => Stage::Waiting,
         });
-        stages[index] != Stage::Waiting
+        planned
     })
 }
 
@@ -271,6 +298,21 @@ fn known_job(state: &State, spec: &JobSpec) -> Option<JobId> {
 fn known_sweep(state: &State, spec: &SweepSpec) -> Option<String> {
     let was_stopped =
         |id: Option<JobId>| id.and_then(|id| state.job(id)).is_some_and(|job| job.stop.is_some());
+    let complete = equal_sweeps(state, spec, |known| {
+        known.phase == SweepPhase::Ended && !known.trials.iter().any(|trial| was_stopped(trial.job))
+    });
+    let has_result = |known: &&Sweep| {
+        state.best_trial(known).and_then(|job| state.job(job)).is_some_and(Job::has_result)
+    };
+    complete.into_iter().find(has_result).map(|sweep| sweep.spec.name.clone())
+}
+
+/// Returns the `wanted` sweeps of the same user with the same recipe and inputs, sorted by name.
+pub(crate) fn equal_sweeps<'a>(
+    state: &'a State,
+    spec: &SweepSpec,
+    wanted: impl Fn(&Sweep) -> bool,
+) -> Vec<&'a Sweep> {
     let read = |it: &SweepInputs| SweepInputs {
         files: JobInputs(&it.files).files().cloned().collect(),
         ..it.clone()
@@ -292,16 +334,14 @@ fn known_sweep(state: &State, spec: &SweepSpec) -> Option<String> {
         // A key without an effect in the recipe may have one in a trial.
         !keys_of_result().any(|key| known.differs_in(&recipe, key))
     };
-    let is_same = |known: &&crate::state::Sweep| {
-        known.phase == SweepPhase::Ended
-            && known.spec.user == spec.user
+    let is_same = |known: &&Sweep| {
+        known.spec.user == spec.user
+            && wanted(known)
             && known.spec.inputs.iter().map(read).eq(spec.inputs.iter().map(read))
             && known.spec.dtype_for == spec.dtype_for
             && has_same_keys(searched(&known.spec))
-            && !known.trials.iter().any(|trial| was_stopped(trial.job))
-            && state.best_trial(known).and_then(|job| state.job(job)).is_some_and(Job::has_result)
     };
-    state.sweeps().find(is_same).map(|sweep| sweep.spec.name.clone())
+    state.sweeps().filter(is_same).collect()
 }
 
 /// Returns the [`outcome`] of a stage as its pipeline found it, with the trials that a sweep has lost.
@@ -315,6 +355,9 @@ fn shown_outcome(
         return (StagePhase::Failed, None, Some("its sweep was removed".into()));
     };
     let used = state.best_before_repair(name, &pipeline.spec.name).copied();
+    if used.is_none() && state.was_cancelled_before_repair(name, &pipeline.spec.name) {
+        return (StagePhase::Failed, None, Some("its sweep was cancelled".into()));
+    }
     let (phase, job, why) = match used {
         None => outcome(state, stage),
         Some(Some(job)) => outcome(state, &Stage::Job { job, reused: *reused }),

@@ -12,6 +12,7 @@ mod bookings;
 mod effects;
 mod hours;
 mod moves;
+mod stages;
 mod stops;
 
 use std::sync::Arc;
@@ -21,7 +22,7 @@ use fleetune_scheduler::internal::moves::Plan;
 use fleetune_scheduler::internal::{Operation, RecordChange, ServerEnding, needs_records};
 use fleetune_scheduler::placement::Policy;
 use fleetune_scheduler::state::{Command, Effect, Job};
-use fleetune_scheduler::{pipeline, sweep};
+use fleetune_scheduler::sweep;
 use fleetune_shared::NotifyTarget;
 
 use crate::cluster;
@@ -125,7 +126,7 @@ impl Leader {
         }
         self.propose(&coordinator.state(|state| coordinator.gateways.stops(state, now_ms))).await;
         self.end_stopped_jobs(now_ms).await;
-        self.propose(&coordinator.state(|state| pipeline::decide(state, now_ms))).await;
+        self.propose(&stages::advance(&coordinator, now_ms).await).await;
         self.propose(&coordinator.state(|state| sweep::decide(state, now_ms))).await;
         self.notifier.check_sweeps(&coordinator);
         if let Err(error) = self.watch_agents().await {

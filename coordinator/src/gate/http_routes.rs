@@ -7,7 +7,8 @@ use fleetune_shared::Endpoint;
 use fleetune_shared::Role::{self, Submitter};
 
 use super::routes::{
-    ANNOTATE, CANCEL, CHANGE_SWEEP, Open, READ_JOB, RESUME, Rule, STOP, SUBMIT, allow, read,
+    ANNOTATE, CANCEL, CHANGE_SWEEP, Open, READ_JOB, RESUME, Rule, STOP, STOP_PIPELINE, STOP_SWEEP,
+    SUBMIT, allow, read,
 };
 
 /// Routes for one kind of client or task.
@@ -226,7 +227,8 @@ For its owner and admins, `settings` has `priority` and `max_concurrent`.",
 The reply has one page of [`pipelines`](json.md#sweeps-and-pipelines), newest first, `total` and
 `next`.
 The query takes `limit`, and as `after` the `next` of the previous page.
-`can_read` of a stage says whether you may read its job.",
+`can_read` of a stage says whether you may read its job.
+`can_stop` of a pipeline says whether it runs and is yours to stop.",
         },
         RouteRow {
             heading: "Follow the fleet",
@@ -330,6 +332,22 @@ The reply has `id` and `warnings`.",
 The body has `change`, which is `pause`, `resume`, `cancel`, or `retry`.
 It may also be `extend` or `concurrency` with a number of `trials`, or `priority` with `priority`.
 The reply is the sweep, with the `warnings` of the change.",
+        },
+        RouteRow {
+            heading: "Stop a sweep",
+            routes: &["POST /api/sweeps/{name}/stop"],
+            rule: STOP_SWEEP,
+            text: "\
+It does what [`sweep stop`](cli.md#fleetune-sweep-stop) does, and leaves a sweep that has ended as it is.
+The reply has the name in `stopped`, and comes before the trials have ended.
+The request is refused while a coordinator is older than 0.7.0.",
+        },
+        RouteRow {
+            heading: "Stop a pipeline",
+            routes: &["POST /api/pipelines/{name}/stop"],
+            rule: STOP_PIPELINE,
+            text: "\
+It does what [`pipeline stop`](cli.md#fleetune-pipeline-stop) does, and replies as for a sweep.",
         },
         RouteRow {
             heading: "Ask results a question",

@@ -64,6 +64,8 @@ pub(super) const STOP: Rule = change(Submitter, "stop", "stop jobs").named();
 pub(super) const RESUME: Rule = change(Submitter, "resume", "resume jobs").named();
 pub(super) const ANNOTATE: Rule = change(Submitter, "annotate", "change tags and notes").named();
 pub(super) const CHANGE_SWEEP: Rule = change(Submitter, "change sweep", "change sweeps").named();
+pub(super) const STOP_SWEEP: Rule = change(Submitter, "stop sweep", "stop sweeps");
+pub(super) const STOP_PIPELINE: Rule = change(Submitter, "stop pipeline", "stop pipelines");
 pub(super) const READ_JOB: Rule = Rule { verb: "read jobs", ..read("read job").named() };
 
 /// Returns the rule of a gRPC method, such as `Fleet/Submit`.
@@ -138,6 +140,8 @@ pub(super) fn grpc(method: &str) -> Option<Rule> {
         }
 
         "SweepControl/Adjust" => Rule { is_named: false, ..CHANGE_SWEEP },
+        "GroupStops/StopSweep" => STOP_SWEEP,
+        "GroupStops/StopPipeline" => STOP_PIPELINE,
 
         "Autoscalers/Announce" => change(Submitter, "announce GPUs", "announce GPUs"),
         "Demands/Get" => read("see the demand"),

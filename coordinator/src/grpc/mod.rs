@@ -18,6 +18,7 @@ mod disk_use;
 mod downloads;
 mod fleet;
 mod fleet_views;
+mod group_stops;
 mod hub;
 mod judges;
 mod loop_jobs;
@@ -55,6 +56,7 @@ use fleetune_proto::v1::disk_use_server::DiskUseServer;
 use fleetune_proto::v1::downloads_server::DownloadsServer;
 use fleetune_proto::v1::fleet_server::FleetServer;
 use fleetune_proto::v1::fleet_views_server::FleetViewsServer;
+use fleetune_proto::v1::group_stops_server::GroupStopsServer;
 use fleetune_proto::v1::hub_server::HubServer;
 use fleetune_proto::v1::job_views_server::JobViewsServer;
 use fleetune_proto::v1::judges_server::JudgesServer;
@@ -145,6 +147,7 @@ pub(crate) async fn serve(
         .add_service(views)
         .add_service(FleetViewsServer::new(fleet_views::FleetViews(Arc::clone(&coordinator))))
         .add_service(admission)
+        .add_service(GroupStopsServer::new(group_stops::GroupStops(Arc::clone(&coordinator))))
         .add_service(SweepControlServer::new(sweep_control::SweepControl(Arc::clone(&coordinator))))
         .add_service(AgentHistoriesServer::new(agent_histories::AgentHistories(Arc::clone(
             &coordinator,

@@ -55,9 +55,13 @@ pub(crate) async fn stop(
     if !job.is_final() {
         require_stoppable(&job, keep)?;
     }
-    let user = caller.user().map_or("a user", |name| name.as_str());
-    let (reason, now_ms) = (format!("stopped by {user}"), coordinator.clock.now_ms());
+    let (reason, now_ms) = (stop_reason(caller), coordinator.clock.now_ms());
     once::propose(coordinator, caller, Command::Stop { job: id, keep, reason, now_ms }).await
+}
+
+/// Returns the reason that a job gets if the caller stops it.
+pub(super) fn stop_reason(caller: &Caller) -> String {
+    format!("stopped by {}", caller.user().map_or("a user", |name| name.as_str()))
 }
 
 /// Returns an error if a job can never have the weights that a stop is to keep.

@@ -9,6 +9,7 @@ mod caller;
 pub(crate) mod comparison;
 pub(crate) mod control;
 mod demand;
+pub(crate) mod group_stops;
 mod identity;
 pub(crate) mod model_card;
 pub(crate) mod once;

@@ -17,15 +17,23 @@ pub(crate) async fn cancel(
     caller: &Caller,
     name: String,
 ) -> Result<v1::Pipeline, Error> {
-    caller.set_subject(&name);
-    let view = || {
-        let name = name.clone();
-        views::read(coordinator, caller, move |views| views.pipeline(&name))
-    };
-    let user = view().await??.into_released().user;
-    caller.require_own(&user, &format!("pipeline `{name}`"), "cancel it")?;
+    require_own(coordinator, caller, &name, "cancel it").await?;
     let (phase, now_ms) = (PipelinePhase::Cancelled, coordinator.clock.now_ms());
     let command = Command::EndPipeline { pipeline: name.clone(), phase, now_ms };
     once::propose(coordinator, caller, command).await?;
-    Ok(view().await??.into_released().into())
+    let view = views::read(coordinator, caller, move |views| views.pipeline(&name)).await??;
+    Ok(view.into_released().into())
+}
+
+/// Returns an error unless the caller may change a pipeline. `action` completes "only … can".
+pub(super) async fn require_own(
+    coordinator: &Arc<Coordinator>,
+    caller: &Caller,
+    name: &str,
+    action: &str,
+) -> Result<(), Error> {
+    caller.set_subject(name);
+    let pipeline = name.to_owned();
+    let view = views::read(coordinator, caller, move |views| views.pipeline(&pipeline)).await??;
+    caller.require_own(&view.user, &format!("pipeline `{name}`"), action)
 }

@@ -190,6 +190,7 @@ pub(super) fn sweep(
         incomparable,
         rungs_by_loss,
         edges,
+        stopped_trials,
         // Private.
         can_retry,
         idle_keys,
@@ -208,6 +209,7 @@ pub(super) fn sweep(
         *incomparable = None;
         rungs_by_loss.clear();
         edges.clear();
+        stopped_trials.clear();
         sweep.trials = sweep.trials.iter().map(trial).collect();
     }
     sweep.note = Some(SweepView::PRIVATE_NOTE.into());

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use fleetune_proto::client::Remarks;
 use fleetune_scheduler::explain::awaited_permission;
-use fleetune_scheduler::internal::{Operation, pruning, stopped_trials, sweep_control};
+use fleetune_scheduler::internal::{GroupStop, Operation, pruning, stopped_trials, sweep_control};
 use fleetune_scheduler::state::{Reply, Submitted};
 use fleetune_shared::{AnnotatedSubmission, Attempt, DryRun, JobId, Notice, RequestId, Submission};
 
@@ -73,6 +73,9 @@ async fn check(
                 sweep_control::fill(state, &valid.command, &sender.retried_jobs()?, may_fill);
             if coordinator.logs_level(stopped_trials::LEVEL) {
                 filling = filling.map(|it| stopped_trials::replacing(state, it));
+            }
+            if coordinator.logs_level(GroupStop::LEVEL) {
+                filling = filling.map(|it| sweep_control::reopening_cancelled(state, it));
             }
             let of_trainer = BTreeSet::from_iter(valid.offloading_warning());
             Ok::<_, Error>(Checked { valid, earlier, warnings, of_trainer, awaited, filling })

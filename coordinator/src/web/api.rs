@@ -366,9 +366,11 @@ pub(super) async fn sweeps(visit: Visit, Query(query): Query<GroupsQuery>) -> Js
     Ok(Json(found))
 }
 
-/// Returns a pipeline whose stages say whether the visitor may read their jobs.
+/// Returns a pipeline that says whether the visitor may stop it, and read the jobs of its stages.
 fn with_access(views: &Views<'_>, pipeline: &PipelineDetails) -> Value {
     let mut value = json!(pipeline);
+    let is_running = pipeline.phase == fleetune_shared::PipelinePhase::Running;
+    value["can_stop"] = (is_running && views.caller.owns(&pipeline.user)).into();
     for (index, stage) in pipeline.stages.iter().enumerate() {
         value["stages"][index]["can_read"] = stage.job.is_some_and(|id| views.can_read(id)).into();
     }

@@ -1,8 +1,9 @@
-//! JSON requests that stop, resume and annotate a job.
+//! JSON requests that stop, resume and annotate a job, and that stop a sweep or a pipeline.
 
 use axum::Json;
 use axum::body::Bytes;
 use axum::extract::Path;
+use fleetune_shared::internal::GroupKind;
 use fleetune_shared::{JobId, Submission, Weights};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -11,8 +12,8 @@ use serde_json::json;
 use super::new_job::submit_all;
 use super::{JsonReply, Visit};
 use crate::error::Error;
-use crate::requests::control;
 use crate::requests::submission::request_id_of;
+use crate::requests::{control, group_stops};
 
 #[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -39,6 +40,16 @@ pub(super) async fn stop(visit: Visit, Path(id): Path<u64>, body: Bytes) -> Json
     let Stop { keep } = options(&body)?;
     control::stop(&visit.coordinator, &visit.caller, JobId(id), keep).await?;
     Ok(Json(json!({"stopped": id})))
+}
+
+pub(super) async fn stop_sweep(visit: Visit, Path(name): Path<String>) -> JsonReply {
+    group_stops::stop(&visit.coordinator, &visit.caller, GroupKind::Sweep, &name).await?;
+    Ok(Json(json!({"stopped": name})))
+}
+
+pub(super) async fn stop_pipeline(visit: Visit, Path(name): Path<String>) -> JsonReply {
+    group_stops::stop(&visit.coordinator, &visit.caller, GroupKind::Pipeline, &name).await?;
+    Ok(Json(json!({"stopped": name})))
 }
 
 pub(super) async fn resume(visit: Visit, Path(id): Path<u64>, body: Bytes) -> JsonReply {

@@ -9,12 +9,13 @@ use std::time::Duration;
 
 use fleetune_proto::internal::{
     Bookings, ReadsJobs, adjust_sweep, agent_histories, announce, ask_for_turn, demand, from_json,
-    report_site, speeds, stored_bytes, to_json,
+    report_site, speeds, stop_group, stored_bytes, to_json,
 };
 use fleetune_proto::{Client, v1};
 use fleetune_scheduler::calibration::ThroughputStats;
 use fleetune_shared::internal::{
-    AdjustmentRequest, BOOKABLE_LABEL, LastQuery, PipelineQuery, SweepQuery,
+    AdjustmentRequest, BOOKABLE_LABEL, GroupKind, GroupStopRequest, LastQuery, PipelineQuery,
+    SweepQuery,
 };
 use fleetune_shared::{
     ArtifactKind, ByteSize, JobId, PipelineSpec, RequestId, StageSpec, StageWork, SweepSpec,
@@ -82,6 +83,14 @@ async fn call(client: &Client, route: &str, request: &v1::Json) -> Result<Value,
         "FleetViews/FindName" => json!(Box::pin(views.find_name(&from_json(request)?)).await?),
         "FleetViews/LastJob" => {
             json!(views.last_job(from_json::<LastQuery>(request)?.among).await?)
+        }
+        "GroupStops/StopSweep" => {
+            let request: GroupStopRequest = from_json(request)?;
+            json!(stop_group(client, GroupKind::Sweep, &request.name).await?)
+        }
+        "GroupStops/StopPipeline" => {
+            let request: GroupStopRequest = from_json(request)?;
+            json!(stop_group(client, GroupKind::Pipeline, &request.name).await?)
         }
         "Speeds/Get" => json!(speeds::<ThroughputStats>(client).await?),
         "SweepControl/Adjust" => {

@@ -39,6 +39,7 @@ mod flaky;
 mod fleet;
 mod fleet_views;
 mod fleet_views_compat;
+pub(crate) mod group_stops;
 mod hub;
 pub(crate) mod job_views;
 pub(crate) mod judges;

@@ -1,16 +1,13 @@
-//! Waits, stops and refusals that sweeps and pipelines share.
+//! Waits and refusals that sweeps and pipelines share.
 
 use std::path::Path;
 
 use fleetune_proto::Client;
-use fleetune_proto::internal::ReadsJobs;
-use fleetune_shared::internal::JobLine;
 
 use crate::Failure;
 use crate::commands::options::timeout::Timeout;
-use crate::commands::submission::until_ended;
 use crate::fleet::Awaited;
-use crate::output::{Output, sanitize_line};
+use crate::output::sanitize_line;
 
 /// Sweep or pipeline, as commands name it.
 #[derive(Clone, Copy)]
@@ -56,38 +53,6 @@ impl<'a> Group<'a> {
         sanitize_line(&format!(
             "the {noun} has ended; `fleetune {noun} show {name}` has its results"
         ))
-    }
-}
-
-/// Stops the `chosen` jobs of `list`, and waits until they have stored their results. It repeats
-/// that until all have ended, because others may start or be retried meanwhile.
-pub(super) async fn stop_all(
-    client: &Client,
-    list: impl AsyncFn() -> Result<Vec<JobLine>, Failure>,
-    chosen: impl Fn(&JobLine) -> bool,
-    output: &Output,
-) -> Result<(), Failure> {
-    loop {
-        let jobs = list().await?;
-        let unended = jobs.iter().filter(|job| !job.phase.is_final() && chosen(job));
-        let ids = Vec::from_iter(unended.map(|job| job.id));
-        if ids.is_empty() {
-            return Ok(());
-        }
-        for id in &ids {
-            if let Err(error) = client.stop(*id, None).await
-                && !client.views().job(*id).await?.phase.is_final()
-            {
-                let failure = Failure::from(error);
-                let has_trials = jobs.iter().any(|job| job.sweep.is_some());
-                return Err(if has_trials {
-                    failure.within("the sweep stays paused")
-                } else {
-                    failure
-                });
-            }
-        }
-        until_ended(client, &ids, output).await?;
     }
 }
 

@@ -3,6 +3,7 @@
 pub(super) mod custom_loop;
 mod group;
 mod group_logs;
+mod group_stop;
 pub(super) mod pipeline;
 pub(super) mod submit;
 pub(super) mod sweep;

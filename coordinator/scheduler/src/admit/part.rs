@@ -34,6 +34,8 @@ pub struct Part {
     pub has_all_inputs: bool,
     /// Whether the stage takes the result of earlier work.
     pub(crate) is_reused: bool,
+    /// Clause that names the stopped sweep which the stage continues, if it does.
+    pub(crate) continuation: Option<String>,
     /// Whether one of the jobs fits a GPU, or the stage needs none.
     can_end: bool,
     /// The first jobs that fit no GPU, and the number of all.

@@ -11,8 +11,9 @@ use fleetune_shared::{
 use super::error::AdmitError;
 use super::part::{Admitted, KEPT_BYTES_MAX, Part};
 use super::{job, sweep};
-use crate::pipeline::reused_stages;
-use crate::state::{State, add_tower_of_merge, evaluated_as};
+use crate::continuation::continuation_note;
+use crate::pipeline::planned_starts;
+use crate::state::{StageStart, State, add_tower_of_merge, evaluated_as};
 use crate::sweep::why_unranked;
 
 /// Maximum number of stages.
@@ -60,7 +61,13 @@ pub fn pipeline(state: &State, spec: PipelineSpec) -> Result<Admitted<PipelineSp
         stages.push(StageSpec { work, ..stage });
     }
     let spec = PipelineSpec { stages, ..spec };
-    reused_stages(state, &spec).for_each(|index| parts[index].reuse());
+    for (part, start) in parts.iter_mut().zip(planned_starts(state, &spec)) {
+        match start {
+            Some(StageStart::Reuse { .. }) => part.reuse(),
+            Some(StageStart::Sweep { spec }) => part.continuation = continuation_note(state, &spec),
+            _ => {}
+        }
+    }
     Ok(Admitted { spec, parts })
 }
 

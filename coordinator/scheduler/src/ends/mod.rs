@@ -30,6 +30,8 @@ use workload::WorkloadBuilder;
 
 /// Maximum number of running sweeps that get an expected end, and the same of pipelines.
 pub const FORECASTS_MAX: usize = 32;
+/// Reason why a stopped sweep or pipeline has no expected end.
+const STOPPED: &str = "it was stopped, and ends with its last job";
 
 /// Expected ends of all sweeps and pipelines that have not ended, by name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -52,7 +54,7 @@ pub fn measured_speeds(state: &State) -> ThroughputStats {
 pub struct ForecastSubjects {
     /// Sweeps that have not ended.
     pub sweeps: Vec<SweepSubject>,
-    /// Pipelines that run.
+    /// Pipelines that run and were not stopped.
     pub pipelines: Vec<String>,
 }
 
@@ -60,9 +62,10 @@ impl ForecastSubjects {
     /// Returns those of a state.
     #[must_use]
     pub fn of(state: &State) -> Self {
+        let names = state.running_pipelines().map(|it| it.spec.name.clone());
         Self {
             sweeps: state.unfinished_sweeps().map(|it| SweepSubject::of(state, it)).collect(),
-            pipelines: state.running_pipelines().map(|it| it.spec.name.clone()).collect(),
+            pipelines: names.filter(|name| !state.is_stopping_pipeline(name)).collect(),
         }
     }
 }
@@ -72,6 +75,7 @@ impl ForecastSubjects {
 pub struct SweepSubject {
     name: String,
     phase: SweepPhase,
+    is_stopped: bool,
     priority: Option<i32>,
     concurrent_max: Option<u64>,
     trials_added: u64,
@@ -84,6 +88,7 @@ impl SweepSubject {
         Self {
             name: sweep.spec.name.clone(),
             phase: sweep.phase,
+            is_stopped: state.is_stopped_sweep(&sweep.spec.name),
             priority: recipe.priority,
             concurrent_max: recipe.sweep.as_ref().and_then(|section| section.max_concurrent),
             trials_added: sweep.trials_added,
@@ -108,6 +113,7 @@ pub fn expected_ends(
     for sweep in state.unfinished_sweeps() {
         running += usize::from(sweep.phase == SweepPhase::Running);
         let goal = match sweep.phase {
+            _ if state.is_stopped_sweep(&sweep.spec.name) => Err(STOPPED.to_owned()),
             SweepPhase::Running if running > FORECASTS_MAX => too_many(),
             SweepPhase::Running => builder.add_sweep(sweep),
             _ => Err("it is paused".to_owned()),
@@ -117,7 +123,9 @@ pub fn expected_ends(
     let mut pipelines = Vec::new();
     for (number, pipeline) in state.running_pipelines().enumerate() {
         let spec = &pipeline.spec;
-        let goal = if number < FORECASTS_MAX {
+        let goal = if state.is_stopping_pipeline(&spec.name) {
+            Err(STOPPED.to_owned())
+        } else if number < FORECASTS_MAX {
             builder.add_stages(&spec.user, &spec.stages, &pipeline.stages)
         } else {
             too_many()

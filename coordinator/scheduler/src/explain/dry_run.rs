@@ -47,6 +47,9 @@ pub fn dry_run(
                 (plan.hint, plan.ahead, plan.expected_start_ms, plan.start_note) =
                     Default::default();
             }
+            if let Some(continuation) = &part.continuation {
+                planned.plan.summary = format!("{continuation}; {}", planned.plan.summary);
+            }
             // `Part::fit_warnings` warns of those that fit no GPU.
             if planned.prospect == Prospect::AwaitsPermission {
                 run.warnings.push(format!("{}: {}", part.name_of(job), planned.plan.summary));

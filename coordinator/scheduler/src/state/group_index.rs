@@ -183,7 +183,8 @@ impl State {
         let sweep = self.sweep(sweep)?;
         let is_earlier = pipeline.ended_ms.is_none_or(|end_ms| sweep.submitted_ms <= end_ms);
         let was_reused = *reused && is_earlier && sweep.spec.user == pipeline.spec.user;
-        (was_reused || pipeline.has_started(sweep)).then_some(sweep)
+        let was_continued = self.is_continued_by(&sweep.spec.name, &pipeline.spec.name);
+        (was_reused || was_continued || pipeline.has_started(sweep)).then_some(sweep)
     }
 
     /// Returns a running pipeline that uses the best trial of a sweep that has ended.

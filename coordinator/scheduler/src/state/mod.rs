@@ -16,6 +16,7 @@ pub mod compat;
 mod compat_schedule;
 mod effect;
 mod group_index;
+pub(crate) mod group_stop;
 mod history;
 pub(crate) mod jobs;
 pub(crate) mod kept_tags;
@@ -71,6 +72,7 @@ use agents::autoscalers::Autoscalers;
 use agents::temporary::TemporaryAgents;
 use bookings::Bookings;
 use clone_on_write::CloneOnWrite;
+use group_stop::StoppedGroups;
 use history::Timeline;
 use jobs::list_index::ListIndex;
 use kept_tags::KeptTags;
@@ -128,6 +130,9 @@ pub struct State {
     moves: OrdMap<JobId, Vec<Move>>,
     /// Pipelines by name.
     pipelines: OrdMap<String, CloneOnWrite<Pipeline>>,
+    /// Sweeps and pipelines that begin nothing more.
+    #[serde(skip_serializing_if = "StoppedGroups::is_empty")]
+    stopped_groups: StoppedGroups,
     /// Attempts that an agent had when it joined, and that were not the current ones. After a
     /// restore, their numbers would be issued again.
     fenced: OrdMap<AgentName, Vec<ActiveAttempt>>,
@@ -201,6 +206,8 @@ struct Snapshot {
     #[serde(default)]
     pipelines: BTreeMap<String, Pipeline>,
     #[serde(default)]
+    stopped_groups: StoppedGroups,
+    #[serde(default)]
     fenced: OrdMap<AgentName, Vec<ActiveAttempt>>,
     #[serde(default)]
     limits: FleetLimits,
@@ -243,6 +250,7 @@ impl From<Snapshot> for State {
             repairs,
             moves,
             pipelines,
+            stopped_groups,
             fenced,
             limits,
             kept_tags,
@@ -293,6 +301,7 @@ impl From<Snapshot> for State {
                 .into_iter()
                 .map(|(name, it)| (name, CloneOnWrite::from(it)))
                 .collect(),
+            stopped_groups,
             fenced,
             limits,
             kept_tags,

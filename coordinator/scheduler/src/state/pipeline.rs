@@ -130,10 +130,7 @@ impl State {
         refusal: Option<String>,
         now_ms: u64,
     ) -> Outcome {
-        let pipeline = self.running_pipeline(name)?;
-        if pipeline.stages.get(index as usize) != Some(&Stage::Waiting) {
-            return Err(Refusal::pipeline(name, format!("has no waiting stage {}", index + 1)));
-        }
+        let pipeline = self.pipeline_to_advance(name, index)?;
         let request = RequestId(format!("{}/{index}", pipeline.request.0));
         let annotation = pipeline.annotation.clone();
         let mut effects = vec![Effect::Replan];
@@ -151,11 +148,27 @@ impl State {
                 Stage::Sweep { sweep, reused: false }
             }
         };
+        self.set_stage(name, index, stage);
+        done(effects)
+    }
+
+    /// Returns a pipeline whose stage with this index may begin.
+    pub(super) fn pipeline_to_advance(&self, name: &str, index: u32) -> Result<&Pipeline, Refusal> {
+        let pipeline = self.running_pipeline(name)?;
+        if self.is_stopping_pipeline(name) {
+            return Err(Refusal::pipeline(name, "was stopped".into()));
+        }
+        if pipeline.stages.get(index as usize) != Some(&Stage::Waiting) {
+            return Err(Refusal::pipeline(name, format!("has no waiting stage {}", index + 1)));
+        }
+        Ok(pipeline)
+    }
+
+    pub(super) fn set_stage(&mut self, name: &str, index: u32, stage: Stage) {
         if let Some(pipeline) = self.pipelines.get_mut(name) {
             pipeline.stages[index as usize] = stage;
         }
         self.index_pipeline(name);
-        done(effects)
     }
 
     pub(super) fn end_pipeline(
@@ -185,6 +198,7 @@ impl State {
         if let Some(pipeline) = self.pipelines.get_mut(name) {
             (pipeline.phase, pipeline.ended_ms) = (phase, Some(now_ms));
         }
+        self.stopped_groups.pipelines.remove(name);
         self.index_pipeline(name);
         done(effects)
     }

@@ -290,6 +290,9 @@ impl State {
 
     /// Ends a sweep. Paused trials do not continue.
     pub(super) fn end_sweep(&mut self, name: &str, note: Option<String>, now_ms: u64) -> Outcome {
+        if self.is_stopped_sweep(name) {
+            return self.end_stopped_sweep(name, now_ms);
+        }
         let sweep = self.running_sweep(name)?;
         if self.is_under_repair(sweep) {
             return Err(Refusal::sweep(name, "repeats a trial".into()));
@@ -324,12 +327,18 @@ impl State {
         keeps_pause: bool,
         now_ms: u64,
     ) -> Outcome {
+        let is_stopped = self.is_stopped_sweep(name);
         let unknown = || Refusal::UnknownSweep(name.to_owned());
         let sweep = self.sweeps.get_mut(name).ok_or_else(unknown)?;
         let phase = sweep.phase;
         let ended = || Refusal::sweep(name, format!("has already {}", phase.as_str()));
         match change {
             SweepChange::Pause | SweepChange::Resume if phase.is_final() => return Err(ended()),
+            // It begins nothing anyway. The stop of an older client pauses it first.
+            SweepChange::Pause if is_stopped => {}
+            SweepChange::Resume | SweepChange::Extend { .. } if is_stopped => {
+                return Err(Refusal::sweep(name, "was stopped".into()));
+            }
             SweepChange::Pause => sweep.phase = SweepPhase::Paused,
             SweepChange::Resume => sweep.phase = SweepPhase::Running,
             SweepChange::Extend { trials } => {
@@ -363,6 +372,9 @@ impl State {
     fn running_sweep(&self, name: &str) -> Result<&Sweep, Refusal> {
         let sweep = self.sweep(name).ok_or_else(|| Refusal::UnknownSweep(name.to_owned()))?;
         match sweep.phase {
+            SweepPhase::Running if self.is_stopped_sweep(name) => {
+                Err(Refusal::sweep(name, "was stopped".into()))
+            }
             SweepPhase::Running => Ok(sweep),
             phase => Err(Refusal::sweep(name, format!("is {}", phase.as_str()))),
         }
@@ -399,6 +411,7 @@ impl State {
         if is_over && self.in_sweep(name).is_empty() {
             self.sweeps.remove(name);
             self.repairs.remove(name);
+            self.stopped_groups.sweeps.remove(name);
         }
         self.index_sweep(name);
     }

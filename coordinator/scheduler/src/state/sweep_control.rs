@@ -1,22 +1,23 @@
 //! Changes of a sweep's priority and concurrency, and repeated trials.
 //!
-//! The leader decides (`crate::sweep::control`). A trial is repeated in one of two ways:
+//! The leader decides (`crate::sweep::control`). A trial is repeated in one of three ways:
 //!
 //! ```text
 //!   job retry, job resume ─▶ a submitted job fills the trial, and runs to its end
 //!   sweep retry ─▶ the trial awaits a job ─▶ BeginTrial, in the sweep's own turns and rungs
+//!   a new pipeline continues a stopped sweep ─▶ the same
 //! ```
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use fleetune_shared::internal::RepeatedTrial;
-use fleetune_shared::{FailureKind, JobId, RequestId, SweepPhase};
+use fleetune_shared::{FailureKind, JobId, RequestId, SweepPhase, SweepSpec};
 use serde::{Deserialize, Serialize};
 
 use super::compat_schedule::{set_concurrency, set_priority};
 use super::effect::{Outcome, done};
 use super::sweep::Exclusion;
-use super::{Effect, Refusal, State, Submitted, Sweep, SweepTrial, TrialOf, TrialRung};
+use super::{Effect, Refusal, Stage, State, Submitted, Sweep, SweepTrial, TrialOf, TrialRung};
 
 /// Change of a sweep in the log.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -68,6 +69,22 @@ pub enum SweepOperation {
         /// Reason and remedy, for users.
         message: String,
     },
+    /// Begins a stage with a stopped sweep, which runs again.
+    Continue(Box<SweepContinuation>),
+}
+
+/// Decision that a stage continues a stopped sweep.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct SweepContinuation {
+    pub(crate) pipeline: String,
+    /// Index of the waiting stage.
+    pub(crate) stage: u32,
+    /// Specification of the stage under the sweep's name. It replaces that of the sweep, from which
+    /// it may differ in priority, placement and speed.
+    pub(crate) spec: SweepSpec,
+    /// Numbers of the trials that begin again, from 0.
+    pub(crate) trials: Vec<u64>,
 }
 
 /// Decision about a submitted job that repeats a trial.
@@ -88,6 +105,10 @@ pub struct TrialFilling {
     /// Stopped job that gives way although its trial is not excluded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) replaces: Option<JobId>,
+    /// Whether it also fills a trial of a sweep that was stopped or cancelled. That sweep then waits
+    /// for the job, and begins no other.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) reopens_cancelled: bool,
 }
 
 /// Record of the repeated trials of a sweep.
@@ -99,6 +120,12 @@ pub(super) struct SweepRepairs {
     jobs: Vec<RepeatedTrial>,
     /// Pipelines that had ended before such a change or an extension, with the best trial then.
     pipelines: BTreeMap<String, Option<JobId>>,
+    /// Pipelines that had ended before such a change, and found the sweep cancelled.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    cancelled_in: BTreeSet<String>,
+    /// Pipelines that have continued the sweep after a stop.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    continued_by: BTreeSet<String>,
 }
 
 impl SweepTrial {
@@ -146,16 +173,31 @@ impl State {
         self.repairs.get(sweep)?.pipelines.get(pipeline)
     }
 
-    /// Returns why no trial of a sweep can run again now, if so.
+    /// Returns whether a pipeline found a sweep cancelled, which ran again after its end.
+    pub(crate) fn was_cancelled_before_repair(&self, sweep: &str, pipeline: &str) -> bool {
+        self.repairs.get(sweep).is_some_and(|it| it.cancelled_in.contains(pipeline))
+    }
+
+    /// Returns whether a pipeline has continued a sweep after a stop.
+    pub(super) fn is_continued_by(&self, sweep: &str, pipeline: &str) -> bool {
+        self.repairs.get(sweep).is_some_and(|it| it.continued_by.contains(pipeline))
+    }
+
+    /// Returns why a sweep cannot begin a trial again now, if so.
     pub(crate) fn obstacle_to_repair(&self, sweep: &Sweep) -> Option<String> {
-        match sweep.phase {
-            SweepPhase::Running | SweepPhase::Paused => None,
-            SweepPhase::Cancelled => Some("the sweep was cancelled".into()),
-            SweepPhase::Ended => {
-                let name = &self.pipeline_that_uses(sweep)?.spec.name;
-                Some(format!("pipeline `{name}` uses the best trial; try again after its end"))
-            }
+        if self.is_stopped_sweep(&sweep.spec.name) {
+            return Some("the sweep was stopped".into());
         }
+        if sweep.phase == SweepPhase::Cancelled {
+            return Some("the sweep was cancelled".into());
+        }
+        self.obstacle_of_pipeline(sweep)
+    }
+
+    /// Returns why the results of a sweep that has ended must stay as they are for now, if so.
+    fn obstacle_of_pipeline(&self, sweep: &Sweep) -> Option<String> {
+        let name = &self.pipeline_that_uses(sweep)?.spec.name;
+        Some(format!("pipeline `{name}` uses the best trial; try again after its end"))
     }
 
     /// Returns whether a sweep has a repeated trial that has not ended. A decision to end the sweep
@@ -185,9 +227,10 @@ impl State {
                 set_concurrency(&mut self.uncancelled_sweep(&sweep)?.spec, trials);
             }
             SweepOperation::Retry { sweep, trials, best } => {
-                self.reopen(&sweep, &trials, None, best).map_err(|why| {
-                    Refusal::sweep(&sweep, format!("cannot repeat its trials: {why}"))
-                })?;
+                self.require_repeatable(&sweep, &trials, None, Self::obstacle_to_repair).map_err(
+                    |why| Refusal::sweep(&sweep, format!("cannot repeat its trials: {why}")),
+                )?;
+                self.reopen(&sweep, best);
                 for number in trials {
                     self.restart_trial(&sweep, number, None, 0);
                 }
@@ -196,6 +239,7 @@ impl State {
             SweepOperation::CutShort { sweep, job, message } => {
                 self.cut_short(&sweep, job, message);
             }
+            SweepOperation::Continue(continuation) => self.continue_sweep(*continuation)?,
             SweepOperation::Fill { request, jobs } => {
                 let outcomes = self.requests.get(&request).unwrap_or_default().to_vec();
                 for filling in jobs {
@@ -228,14 +272,21 @@ impl State {
 
     /// Makes a job that of its trial, or records why it is not.
     fn fill(&mut self, id: JobId, filling: TrialFilling) {
-        let TrialFilling { sweep, trial, rung, best, obstacle, replaces, .. } = filling;
+        let TrialFilling {
+            sweep, trial, rung, best, obstacle, replaces, reopens_cancelled, ..
+        } = filling;
         // The submission may be in the log twice.
         let mut repeats: Vec<RepeatedTrial> = repeated_trials(self, &sweep).cloned().collect();
         if self.sweep(&sweep).is_none() || repeats.iter().any(|it| it.job == id) {
             return;
         }
-        let obstacle = obstacle.or_else(|| self.reopen(&sweep, &[trial], replaces, best).err());
+        let obstacle_of_sweep =
+            if reopens_cancelled { Self::obstacle_of_pipeline } else { Self::obstacle_to_repair };
+        let obstacle = obstacle.or_else(|| {
+            self.require_repeatable(&sweep, &[trial], replaces, obstacle_of_sweep).err()
+        });
         if obstacle.is_none() {
+            self.reopen(&sweep, best);
             self.restart_trial(&sweep, trial, Some(id), rung);
             self.change(id, |job| {
                 let until = TrialRung { rung, pause_at: None };
@@ -247,14 +298,37 @@ impl State {
         self.repairs.entry(sweep).or_default().jobs = repeats;
     }
 
-    /// Lets a sweep run for these trials, or returns why it cannot. Each must be excluded, or have
-    /// the job `replaced`. A pause stays.
-    fn reopen(
-        &mut self,
+    /// Gives a stopped sweep to a waiting stage, and lets it begin trials again.
+    fn continue_sweep(&mut self, continuation: SweepContinuation) -> Result<(), Refusal> {
+        let SweepContinuation { pipeline, stage, spec, trials } = continuation;
+        let annotation = self.pipeline_to_advance(&pipeline, stage)?.annotation.clone();
+        let name = spec.name.clone();
+        let sweep = self.sweep(&name).ok_or_else(|| Refusal::UnknownSweep(name.clone()))?;
+        // Another stage or a resumed job may have taken it since the decision.
+        if sweep.phase != SweepPhase::Cancelled || !self.is_stopped_sweep(&name) {
+            return Err(Refusal::sweep(&name, "runs again already".into()));
+        }
+        self.reopen(&name, None);
+        self.stopped_groups.sweeps.remove(&name);
+        if let Some(sweep) = self.sweeps.get_mut(&name) {
+            (sweep.spec, sweep.annotation) = (spec, annotation);
+        }
+        for number in trials {
+            self.restart_trial(&name, number, None, 0);
+        }
+        self.repairs.entry(name.clone()).or_default().continued_by.insert(pipeline.clone());
+        self.set_stage(&pipeline, stage, Stage::Sweep { sweep: name, reused: false });
+        Ok(())
+    }
+
+    /// Returns why these trials cannot run again, if so. Each must be excluded, or have the job
+    /// `replaced`.
+    fn require_repeatable(
+        &self,
         name: &str,
         trials: &[u64],
         replaced: Option<JobId>,
-        best: Option<JobId>,
+        obstacle_of_sweep: fn(&Self, &Sweep) -> Option<String>,
     ) -> Result<(), String> {
         let sweep = self.sweep(name).ok_or("the sweep was removed")?;
         let is_open = |number: &u64| {
@@ -265,17 +339,30 @@ impl State {
         if !trials.iter().all(is_open) {
             return Err("the trial has a result, or is repeated already".into());
         }
-        if let Some(why) = self.obstacle_to_repair(sweep) {
-            return Err(why);
-        }
-        let has_ended = sweep.phase == SweepPhase::Ended;
+        obstacle_of_sweep(self, sweep).map_or(Ok(()), Err)
+    }
+
+    /// Lets a sweep run for repeated trials. A pause stays, and a cancelled sweep runs as a stopped
+    /// one, which begins no trial of its own.
+    fn reopen(&mut self, name: &str, best: Option<JobId>) {
+        let Some(phase) = self.sweep(name).map(|sweep| sweep.phase) else { return };
         self.keep_pipelines(name, best);
+        if phase == SweepPhase::Cancelled {
+            let pipelines = self.names_of_pipelines_with(name);
+            self.repairs.entry(name.to_owned()).or_default().cancelled_in.extend(pipelines);
+            self.stopped_groups.sweeps.insert(name.to_owned());
+        }
         self.repairs.entry(name.to_owned()).or_default().count += 1;
-        if has_ended && let Some(sweep) = self.sweeps.get_mut(name) {
+        if phase.is_final()
+            && let Some(sweep) = self.sweeps.get_mut(name)
+        {
             (sweep.phase, sweep.note, sweep.ended_ms) = (SweepPhase::Running, None, None);
         }
         self.index_sweep(name);
-        Ok(())
+    }
+
+    fn names_of_pipelines_with(&self, sweep: &str) -> Vec<String> {
+        self.pipelines_with_sweep(sweep).map(|it| it.spec.name.clone()).collect()
     }
 
     /// Records the best trial of an ended sweep for those of its pipelines that have no record.
@@ -283,8 +370,10 @@ impl State {
         if self.sweep(name).is_none_or(|sweep| sweep.phase != SweepPhase::Ended) {
             return;
         }
-        let users = Vec::from_iter(self.pipelines_with_sweep(name).map(|it| it.spec.name.clone()));
-        for pipeline in users {
+        for pipeline in self.names_of_pipelines_with(name) {
+            if self.was_cancelled_before_repair(name, &pipeline) {
+                continue;
+            }
             self.repairs
                 .entry(name.to_owned())
                 .or_default()

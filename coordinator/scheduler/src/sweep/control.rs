@@ -199,6 +199,7 @@ pub fn fill(
             best: state.best_trial(sweep),
             obstacle: change.or_else(|| search.err().map(|error| error.to_string())),
             replaces: None,
+            reopens_cancelled: false,
         })
     };
     let jobs: Vec<_> = specs.iter().zip(earlier).enumerate().filter_map(filling).collect();
@@ -206,6 +207,20 @@ pub fn fill(
         return None;
     }
     Some(Operation::SweepControl(SweepOperation::Fill { request: request.clone(), jobs }))
+}
+
+/// Lets the jobs of a `Fill` also fill trials of sweeps that were stopped or cancelled. All members
+/// must read the level of a [`GroupStop`](crate::internal::GroupStop).
+#[must_use]
+pub fn reopening_cancelled(state: &State, mut operation: Operation) -> Operation {
+    if let Operation::SweepControl(SweepOperation::Fill { jobs, .. }) = &mut operation {
+        for filling in jobs {
+            let phase = state.sweep(&filling.sweep).map(|sweep| sweep.phase);
+            filling.reopens_cancelled =
+                phase == Some(SweepPhase::Cancelled) || state.is_stopped_sweep(&filling.sweep);
+        }
+    }
+    operation
 }
 
 /// Returns why a job is another training than the `earlier` one of a trial, if so. Its name,

@@ -39,6 +39,9 @@ pub(crate) fn startable_trials(
 fn decide_one(state: &State, sweep: &Sweep, idle_gpus: Option<usize>, now_ms: u64) -> Vec<Command> {
     let name = || sweep.spec.name.clone();
     let end = |note| vec![Command::EndSweep { sweep: name(), note, now_ms }];
+    if state.is_stopped_sweep(&sweep.spec.name) {
+        return if state.unended_trials(sweep).is_empty() { end(None) } else { Vec::new() };
+    }
     let search = match Search::of_keys(&recipe_of_sweep(&sweep.spec)) {
         Ok(search) => grown(state, sweep, search),
         Err(error) => return end(Some(error.to_string())),

@@ -1,7 +1,7 @@
 //! The open view of a sweep, which orders its trials.
 
 use fleetune_shared::internal::{
-    Condition, SweepDetails, SweepExtras, VALIDATION_ROWS_FILE, recipe_of_sweep,
+    Condition, StoppedTrial, SweepDetails, SweepExtras, VALIDATION_ROWS_FILE, recipe_of_sweep,
 };
 use fleetune_shared::{Artifact, BlobHash, SweepView};
 
@@ -23,8 +23,9 @@ pub fn ranked_sweep(state: &State, view: SweepView, mut extras: SweepExtras) -> 
     // `top` asks each second, and a large grid is dear to list.
     let needs_search = view.rungs.len() > 1 || view.phase.is_final();
     let search = recipe.as_ref().filter(|_| needs_search).and_then(|it| Search::of_keys(it).ok());
+    extras.stopped_trials = sweep.map(|it| stopped_trials(state, it)).unwrap_or_default();
     let reasons = [
-        sweep.and_then(|it| stop_warning(state, it)),
+        stop_warning(&extras.stopped_trials),
         rows_warning(state, &view, seeds.unwrap_or(1)),
         seeds.and(recipe.as_ref()).and_then(split_warning),
         recipe
@@ -41,9 +42,22 @@ pub fn ranked_sweep(state: &State, view: SweepView, mut extras: SweepExtras) -> 
     SweepDetails::new(view, extras).with_best()
 }
 
+/// Returns the trials that are ranked although they were stopped.
+fn stopped_trials(state: &State, sweep: &Sweep) -> Vec<StoppedTrial> {
+    let mut stopped = Vec::new();
+    for trial in &sweep.trials {
+        let Some(job) = ranked_job(state, trial) else { continue };
+        let steps_total = state.job(job).and_then(|it| it.steps_total).filter(|total| *total > 0);
+        let steps = trial.results.last().map(|last| last.step);
+        let seen = steps.zip(steps_total).map(|(steps, total)| steps as f64 / total as f64);
+        stopped.push(StoppedTrial { job, seen });
+    }
+    stopped
+}
+
 /// Returns a warning if stopped trials are ranked.
-fn stop_warning(state: &State, sweep: &Sweep) -> Option<String> {
-    let jobs = Vec::from_iter(sweep.trials.iter().filter_map(|trial| ranked_job(state, trial)));
+fn stop_warning(stopped: &[StoppedTrial]) -> Option<String> {
+    let jobs = Vec::from_iter(stopped.iter().map(|trial| trial.job));
     let first = jobs.first()?;
     Some(format!(
         "{} stopped early, and the ranking uses the kept weights; `fleetune job resume {first}` \

@@ -29,6 +29,9 @@ pub fn check_extension(
 
 fn check(state: &State, sweep: &Sweep, trials: u64, now_ms: u64) -> Result<(), String> {
     let never = |why: &str| Err(format!("{why}; start a new sweep"));
+    if state.is_stopped_sweep(&sweep.spec.name) {
+        return never("it was stopped");
+    }
     if sweep.phase == SweepPhase::Cancelled {
         return never("it was cancelled");
     }

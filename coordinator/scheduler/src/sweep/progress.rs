@@ -64,7 +64,10 @@ pub fn trial_counts(
 /// Returns how many more trials a sweep will create, unless its budget or its values run out, or
 /// more are lost.
 pub(crate) fn trials_to_create(state: &State, sweep: &Sweep, now_ms: u64) -> u64 {
-    if sweep.phase.is_final() || invalid(sweep).is_some() {
+    if sweep.phase.is_final()
+        || state.is_stopped_sweep(&sweep.spec.name)
+        || invalid(sweep).is_some()
+    {
         return 0;
     }
     let Ok(search) = Search::of_keys(&recipe_of_sweep(&sweep.spec)) else { return 0 };

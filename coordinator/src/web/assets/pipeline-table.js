@@ -20,6 +20,37 @@ function stageItem(pipeline, { name, phase, needs, job, sweep, message, can_read
     ${message && html`<span class="why small ${phase === "failed" ? "bad" : "muted"}">${prose(visible(message))}</span>`}</li>`;
 }
 
+/** Error of the last stop of each pipeline. It stays while the page is redrawn. */
+const refusals = new Map();
+
+const stopId = (name) => encodeURIComponent(`stop/${name}`);
+
+function stopButton({ name, can_stop }) {
+  if (!can_stop || !may()) return "";
+  return html`<div class="stop-pipeline"><button id="${stopId(name)}" class="small" data-stop="${name}" aria-label="Stop and keep ${name}">Stop and keep</button>
+    <div class="small">${refusals.get(name)}</div></div>`;
+}
+
+async function stop(name) {
+  try {
+    await api(`/api/pipelines/${encodeURIComponent(name)}/stop`, {});
+    // The list of pipelines does not follow changes.
+    location.reload();
+  } catch (error) {
+    refusals.set(name, problem(error));
+    const place = document.getElementById(stopId(name))?.nextElementSibling;
+    if (place) fill(place, refusals.get(name));
+  }
+}
+
+// One listener serves the buttons of every redrawn table.
+document.addEventListener("click", ({ target }) => {
+  const name = target.closest("[data-stop]")?.dataset.stop;
+  if (name === undefined) return;
+  const text = "No further stage begins. Those that train or generate end now, and keep their weights or rows.";
+  confirmed(`Stop ${name}?`, text, "Stop pipeline", () => stop(name));
+});
+
 const COLUMNS = [
   {
     title: "Pipeline",
@@ -31,7 +62,7 @@ const COLUMNS = [
     title: "Stages",
     cell: (pipeline) => html`<ol class="stages">${pipeline.stages.map((stage) => stageItem(pipeline, stage))}</ol>`,
   },
-  { title: "End", classes: "n", label: "end", cell: ending },
+  { title: "End", classes: "n", label: "end", cell: (pipeline) => html`${ending(pipeline)}${stopButton(pipeline)}` },
 ];
 
 export const pipelineTable = (pipelines) => stackedTable("pipelines", COLUMNS, pipelines);

@@ -52,22 +52,30 @@ function editSettings(name, settings, change) {
 
 /** Fills `#controls` and `#outcome`. `settings` are there for the sweep's owner, and `reload` follows each change. */
 export function drawControls({ sweep, settings }, reload) {
-  const change = async (request) => {
-    const reply = await api(`/api/sweeps/${encodeURIComponent(sweep.name)}`, request);
+  const change = async (request, path = "") => {
+    const reply = await api(`/api/sweeps/${encodeURIComponent(sweep.name)}${path}`, request);
     await reload();
     return reply;
   };
-  const act = async (word) => {
+  const showOutcome = async (reply) => {
     try {
-      const { warnings = [] } = await change({ change: word });
+      const { warnings = [] } = await reply;
       outcome = warnings.map((text) => html`<p class="warn">${prose(text)}</p>`);
     } catch (error) {
       outcome = problem(error);
     }
     fill("#outcome", outcome);
   };
+  const act = (word) => showOutcome(change({ change: word }));
+  const stop = () =>
+    confirmed(
+      `Stop ${sweep.name}?`,
+      "No further trial begins. Those that have begun end after their current step, and keep their weights.",
+      "Stop sweep",
+      () => showOutcome(change({}, "/stop")),
+    );
   const cancel = () =>
-    confirmed(`Cancel ${sweep.name}?`, "All its trials end now.", "Cancel sweep", () => act("cancel"));
+    confirmed(`Cancel ${sweep.name}?`, "All its trials end now, without a result; “Stop and keep” saves their weights.", "Cancel sweep", () => act("cancel"));
   const isOpen = ["running", "paused"].includes(sweep.phase);
   const buttons = [
     sweep.can_retry && { id: "retry", text: "Retry missing trials", click: () => act("retry") },
@@ -79,6 +87,7 @@ export function drawControls({ sweep, settings }, reload) {
       },
     sweep.phase === "running" && { id: "pause", text: "Pause", click: () => act("pause") },
     sweep.phase === "paused" && { id: "pause", text: "Resume", click: () => act("resume") },
+    isOpen && { id: "stop", text: "Stop and keep", click: stop },
     isOpen && { id: "cancel", text: "Cancel sweep", classes: "danger", click: cancel },
   ].filter((button) => button && may());
   fill(

@@ -102,6 +102,8 @@ fn table(job: &JobSpec) -> Vec<Row> {
             "oa",
             true,
         ),
+        ("GroupStops/StopSweep", in_json(r#"{"name": "sweep"}"#), "oa", true),
+        ("GroupStops/StopPipeline", in_json(r#"{"name": "pipeline"}"#), "oa", true),
         ("Autoscalers/Announce", none(), "soac", true),
         ("AgentSites/Report", in_json(r#"{"agent": "desk"}"#), "g", false),
         ("Downloads/Turn", none(), "g", false),
@@ -211,6 +213,8 @@ fn table(job: &JobSpec) -> Vec<Row> {
         ("POST /api/jobs/{id}/stop", none(), "oa", true),
         ("POST /api/jobs/{id}/resume", none(), "oa", true),
         ("POST /api/sweeps/{name}", json(r#"{"change": "pause"}"#), "oa", true),
+        ("POST /api/sweeps/{name}/stop", none(), "oa", true),
+        ("POST /api/pipelines/{name}/stop", none(), "oa", true),
     ]
 }
 
@@ -295,6 +299,7 @@ async fn every_route_lets_in_only_its_roles_and_is_audited() {
     assert_eq!(table.iter().map(|row| row.0.to_owned()).collect::<BTreeSet<_>>(), declared());
     for (pattern, body, allowed, is_change) in table {
         let route = pattern.replace("{version}/{name}", "1/style.css").replace("{id}", "1");
+        let route = route.replace("pipelines/{name}", "pipelines/pipeline");
         let route =
             route.replace("{name}", "sweep").replace("{*name}", "file").replace("{*id}", "base:1");
         let route = route.replace("{owner}/{repo}", "jobs/1").replace("{revision}", "main");

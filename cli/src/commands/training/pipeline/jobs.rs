@@ -28,10 +28,13 @@ pub(super) async fn started_by(
                 Err(error) if error.code == ErrorCode::NotFound => continue,
                 sweep => sweep?,
             };
-            if run_ms.contains(&sweep.submitted_ms) {
-                let filter = JobFilter { sweep: Some(name.clone()), ..JobFilter::default() };
-                jobs.extend(client.views().jobs(filter).await?.jobs);
+            let filter = JobFilter { sweep: Some(name.clone()), ..JobFilter::default() };
+            let mut trials = client.views().jobs(filter).await?.jobs;
+            // Of a stopped sweep that it has continued, only the later trials are its own.
+            if !run_ms.contains(&sweep.submitted_ms) {
+                trials.retain(|job| run_ms.contains(&job.submitted_ms));
             }
+            jobs.extend(trials);
         } else if let Some(id) = stage.job {
             let found = client.views().readable_jobs(&[id]).await?;
             let lines = found.iter().map(JobLine::from);

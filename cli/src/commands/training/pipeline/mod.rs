@@ -1,24 +1,25 @@
 //! `fleetune pipeline`.
 
 mod base;
+mod compat;
 mod file;
 mod jobs;
 mod plan;
 mod references;
 mod report;
 mod stage;
-mod stop;
 
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use fleetune_proto::Client;
 use fleetune_proto::internal::ReadsJobs;
-use fleetune_shared::internal::PipelineDetails;
+use fleetune_shared::internal::{GroupKind, PipelineDetails};
 use fleetune_shared::{PipelinePhase, StagePhase, Submission};
 
 use super::group::{Group, with_verb_hint};
 use super::group_logs::GroupLogs;
+use super::group_stop;
 use crate::Failure;
 use crate::commands::options::length::Length;
 use crate::commands::options::timeout::Timeout;
@@ -106,11 +107,14 @@ enum PipelineAction {
     },
     /// End a pipeline early; the stages that run keep their weights or rows as results
     ///
-    /// It stops those stages as `job stop` and `sweep stop` do, waits for them, and cancels the rest,
-    /// including merges, evaluations and stages that have begun meanwhile. If the command is
-    /// interrupted, sweeps stay paused, and later stages continue from what a job has kept.
+    /// The coordinator begins no more stages, stops those that run as `job stop` and `sweep stop` do,
+    /// and cancels merges and evaluations. The command waits for that, but the stop also completes
+    /// without it.
     ///
     /// If no stage is left to cancel, the pipeline ends as usual.
+    ///
+    /// If you submit the file again, finished stages are reused, and a stopped sweep continues with
+    /// the trials that had not finished.
     Stop {
         /// The pipeline's name, or last
         name: String,
@@ -162,7 +166,9 @@ impl PipelineAction {
             }
             Self::Stop { name } => {
                 let name = pipeline_name(&client, &name).await?;
-                Box::pin(stop::stop(&client, &name, output)).await?;
+                let by_client = Box::pin(compat::stop(&client, &name, output));
+                Box::pin(group_stop::stop(&client, GroupKind::Pipeline, &name, by_client, output))
+                    .await?;
                 name
             }
             Self::Cancel { name } => {

@@ -1,14 +1,15 @@
-//! `fleetune sweep priority`, `concurrency`, `retry`, `stop` and `remove`.
+//! `fleetune sweep priority`, `concurrency`, `retry` and `remove`.
 
 use fleetune_proto::internal::{ReadsJobs, adjust_sweep};
 use fleetune_proto::{Client, ErrorCode};
-use fleetune_shared::internal::{Importances, SweepAdjustment};
-use fleetune_shared::{JobSelection, SweepChange, SweepPhase};
+use fleetune_shared::internal::{GroupKind, Importances, SweepAdjustment};
+use fleetune_shared::{JobSelection, SweepPhase};
 
 use crate::Failure;
 use crate::commands::remove::remove;
-use crate::commands::training::group::{Group, stop_all};
+use crate::commands::training::group::Group;
 use crate::commands::training::group_logs::Members;
+use crate::commands::training::group_stop::has_ended;
 use crate::fleet::{show_sweeps, sweep_jobs};
 use crate::output::{Output, sanitize_line};
 
@@ -53,10 +54,6 @@ pub(super) async fn adjust_and_show(
     show_sweeps(client, vec![sweep], output).await
 }
 
-async fn has_ended(client: &Client, name: &str) -> Result<bool, Failure> {
-    Ok(client.views().sweep(name, Importances::Omitted).await?.phase.is_final())
-}
-
 /// Returns the phase of a sweep. One that was removed, or submitted as a list of jobs, begins no
 /// more trials, and so counts as ended.
 pub(crate) async fn phase_of(client: &Client, name: &str) -> Result<SweepPhase, Failure> {
@@ -79,31 +76,6 @@ pub(crate) fn pause_note(name: &str, verb: &str) -> String {
     sanitize_line(&format!("the sweep {verb} paused; `fleetune sweep resume {name}` resumes it"))
 }
 
-/// Changes a sweep. It is no error if the sweep has ended, which it may do at any time.
-async fn change_unended(client: &Client, name: &str, change: SweepChange) -> Result<(), Failure> {
-    if let Err(error) = client.change_sweep(name, change).await
-        && !has_ended(client, name).await?
-    {
-        return Err(error.into());
-    }
-    Ok(())
-}
-
-/// Ends a sweep after its trials have stored their weights.
-pub(super) async fn stop(client: &Client, name: &str, output: &Output) -> Result<(), Failure> {
-    let trials = async || {
-        pause_for_stop(client, name).await?;
-        Ok(sweep_jobs(client, name).await?.1)
-    };
-    stop_all(client, trials, |_| true, output).await?;
-    change_unended(client, name, SweepChange::Cancel).await
-}
-
-/// Keeps new trials from taking the places of stopped ones.
-pub(crate) async fn pause_for_stop(client: &Client, name: &str) -> Result<(), Failure> {
-    change_unended(client, name, SweepChange::Pause).await
-}
-
 /// Removes all jobs of a sweep, which goes with the last of them. Refuses one that has not ended.
 pub(super) async fn remove_ended(
     client: &Client,
@@ -111,7 +83,7 @@ pub(super) async fn remove_ended(
     dry_run: bool,
     output: &Output,
 ) -> Result<(), Failure> {
-    if !has_ended(client, &name).await? {
+    if !has_ended(client, GroupKind::Sweep, &name).await? {
         return Err(Group::sweep(&name).not_ended());
     }
     let selection = JobSelection { sweep: Some(name), ..JobSelection::default() };

@@ -1,6 +1,7 @@
 //! `fleetune sweep`.
 
 mod best;
+mod compat;
 mod control;
 mod submission;
 
@@ -16,7 +17,7 @@ use fleetune_proto::{Client, ErrorCode};
 use fleetune_scheduler::internal::sweep::expand;
 use fleetune_scheduler::sweep::Trial;
 use fleetune_shared::internal::{
-    GroupFilter, Importances, JobLine, SweepAdjustment, recipe_of_sweep,
+    GroupFilter, GroupKind, Importances, JobLine, SweepAdjustment, recipe_of_sweep,
 };
 use fleetune_shared::view::{JobFilter, JobPhase};
 use fleetune_shared::{
@@ -27,6 +28,7 @@ use serde_json::{Value, json};
 
 use super::group::{Group, with_verb_hint};
 use super::group_logs::GroupLogs;
+use super::group_stop;
 use crate::Failure;
 use crate::commands::options::length::Length;
 use crate::commands::options::timeout::Timeout;
@@ -45,7 +47,8 @@ use crate::output::{
 use crate::plot::{self, TrialCurve};
 use crate::recipe::{RecipeOnDisk, RecipeText, SetArgs};
 use best::Best;
-pub(super) use control::{pause_for_stop, pause_note, phase_of};
+pub(super) use compat::{pause_for_stop, stop_all};
+pub(super) use control::{pause_note, phase_of};
 pub(crate) use submission::{fix_changed_keys, prepare_recipe, specify};
 use submission::{listed, refused};
 
@@ -127,13 +130,14 @@ enum SweepAction {
     },
     /// End a sweep early; its trials keep their weights as results
     ///
-    /// It pauses the sweep, stops its trials as `job stop` does, waits for them, and cancels the
-    /// rest. The sweep is then listed as cancelled, with its ranking. If the command is interrupted,
-    /// the sweep stays paused.
+    /// The coordinator begins no more trials, and stops the others as `job stop` does. The command
+    /// waits for that, but the stop also completes without it. The sweep is then listed as
+    /// cancelled, with its ranking.
     ///
     /// A trial that was never evaluated gets no rank; `eval` and `adapters pull` take its job.
     ///
-    /// A stopped sweep cannot be extended, and fails as a stage of a pipeline.
+    /// `job resume` completes a stopped trial, which is then ranked by its new result. A stopped sweep
+    /// cannot be extended, and fails as a stage of a pipeline.
     Stop {
         /// The sweep's name, or last
         name: String,
@@ -157,7 +161,7 @@ enum SweepAction {
     /// begin only while an outer value wins.
     ///
     /// The command is refused if too few combinations are left, the sweep would have too many
-    /// trials, or its budget is spent. It is also refused if the sweep was cancelled, its first
+    /// trials, or its budget is spent. It is also refused if the sweep was stopped or cancelled, its first
     /// trials were invalid, or its model or data was removed. Nor can you extend a `pbt` population
     /// after its first generation, or a sweep whose result a running pipeline uses.
     Extend {
@@ -189,7 +193,7 @@ enum SweepAction {
     /// `asha` and `hyperband` may prune them. Under `pbt`, a trial that has missed a generation
     /// trains alone, with its last values.
     ///
-    /// The command is refused if the sweep was cancelled, its budget is spent, its model or data was
+    /// The command is refused if the sweep was stopped or cancelled, its budget is spent, its model or data was
     /// removed, or a running pipeline uses its result. A pipeline that has ended keeps its results.
     Retry {
         /// The sweep's name, or last
@@ -316,7 +320,9 @@ impl SweepAction {
                 return Group::sweep(&name).wait_within(&client, timeout, wait).await;
             }
             Self::Stop { name } => {
-                Box::pin(control::stop(&client, &name, output)).await?;
+                let by_client = Box::pin(compat::stop(&client, &name, output));
+                Box::pin(group_stop::stop(&client, GroupKind::Sweep, &name, by_client, output))
+                    .await?;
                 return show_sweep(&client, &table(&client, &name).await?, output).await;
             }
             Self::Remove { name, dry_run } => {

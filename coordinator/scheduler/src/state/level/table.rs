@@ -139,6 +139,17 @@ pub(super) const LEVELS: &[Level] = &[
             "snapshot.temporary_agents.machines",
         ],
     },
+    Level {
+        version: "0.7.0",
+        additions: &[
+            "operation.stop_group",
+            "snapshot.stopped_groups",
+            "jobs.reopens_cancelled",
+            "sweep_control.continue",
+            "repairs.*.cancelled_in",
+            "repairs.*.continued_by",
+        ],
+    },
 ];
 
 /// Inputs that give an evaluation a level, because older agents would take them for its rows.

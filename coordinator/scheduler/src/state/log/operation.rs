@@ -11,6 +11,7 @@ use crate::state::agents::autoscalers::Autoscaler;
 use crate::state::agents::temporary::TemporaryChange;
 use crate::state::bookings::booking::BookingChange;
 use crate::state::effect::Outcome;
+use crate::state::group_stop::GroupStop;
 use crate::state::kept_tags::KeptTags;
 use crate::state::moves::Move;
 use crate::state::sweep_control::SweepOperation;
@@ -40,6 +41,8 @@ pub enum Operation {
         /// `None` if it is always lent.
         hours: Option<LentHours>,
     },
+    /// Stops a sweep or a pipeline with its jobs.
+    StopGroup(GroupStop),
 }
 
 impl Operation {
@@ -59,6 +62,7 @@ impl State {
             Operation::Move(planned) => self.begin_move(planned),
             Operation::Announce(autoscaler) => self.announce(*autoscaler),
             Operation::LentHours { agent, hours } => self.set_lent_hours(agent, hours),
+            Operation::StopGroup(stop) => self.stop_group(&stop),
         }
     }
 }

@@ -1,4 +1,7 @@
-//! `fleetune pipeline stop`.
+//! `fleetune pipeline stop` for a fleet with a coordinator that is older than version 0.7.0.
+//!
+//! The client pauses the sweeps, stops the jobs, waits for them, and cancels the rest. If it is
+//! interrupted, the sweeps stay paused, and later stages continue from what a job has kept.
 
 use fleetune_proto::Client;
 use fleetune_proto::internal::ReadsJobs;
@@ -7,8 +10,7 @@ use fleetune_shared::{PipelinePhase, StagePhase, StageView};
 
 use super::jobs::{running_sweeps, started_by};
 use crate::Failure;
-use crate::commands::training::group::stop_all;
-use crate::commands::training::sweep::pause_for_stop;
+use crate::commands::training::sweep::{pause_for_stop, stop_all};
 use crate::fleet::POLL_INTERVAL;
 use crate::output::Output;
 
@@ -17,7 +19,6 @@ pub(super) async fn stop(client: &Client, name: &str, output: &Output) -> Result
     let pipeline = client.views().pipeline(name).await?;
     // A sweep of an ended pipeline may run again, on its own.
     if pipeline.phase != PipelinePhase::Running {
-        output.note("the pipeline has already ended");
         return Ok(());
     }
     let before = started_by(client, &pipeline).await?;

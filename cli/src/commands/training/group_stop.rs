@@ -1,0 +1,57 @@
+//! `fleetune sweep stop` and `fleetune pipeline stop`.
+
+use fleetune_proto::Client;
+use fleetune_proto::internal::{ReadsJobs, stop_group};
+use fleetune_shared::PipelinePhase;
+use fleetune_shared::internal::{GroupKind, Importances};
+
+use crate::Failure;
+use crate::fleet::{Awaited, POLL_INTERVAL, wait};
+use crate::output::Output;
+
+/// Stops a sweep or a pipeline, and waits until it has ended.
+///
+/// `stop_by_client` does the same with released requests. It runs only if a coordinator is too old
+/// to take the stop over.
+pub(super) async fn stop(
+    client: &Client,
+    kind: GroupKind,
+    name: &str,
+    stop_by_client: impl Future<Output = Result<(), Failure>>,
+    output: &Output,
+) -> Result<(), Failure> {
+    let noun = kind.as_str();
+    if has_ended(client, kind, name).await? {
+        output.note(&format!("the {noun} has already ended"));
+        return Ok(());
+    }
+    if !stop_group(client, kind, name).await?.is_accepted {
+        output.warn(&format!(
+            "a coordinator is older than 0.7.0, so this command stops the {noun} itself; \
+             if it is interrupted, run it again"
+        ));
+        return stop_by_client.await;
+    }
+    output.note(&format!("the {noun} begins nothing more, and ends when its jobs have saved"));
+    wait(client, Awaited::Stop { noun, name }, Box::pin(poll_until_ended(client, kind, name))).await
+}
+
+async fn poll_until_ended(client: &Client, kind: GroupKind, name: &str) -> Result<(), Failure> {
+    while !has_ended(client, kind, name).await? {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
+}
+
+/// Returns whether a sweep or a pipeline has ended.
+pub(super) async fn has_ended(
+    client: &Client,
+    kind: GroupKind,
+    name: &str,
+) -> Result<bool, Failure> {
+    let views = client.views();
+    Ok(match kind {
+        GroupKind::Sweep => views.sweep(name, Importances::Omitted).await?.phase.is_final(),
+        GroupKind::Pipeline => views.pipeline(name).await?.phase != PipelinePhase::Running,
+    })
+}

@@ -1,0 +1,41 @@
+//! Service that stops sweeps and pipelines.
+
+use std::sync::Arc;
+
+use fleetune_proto::internal::{from_json, to_json};
+use fleetune_proto::v1::{self, group_stops_server};
+use fleetune_shared::internal::{GroupKind, GroupStopReply, GroupStopRequest};
+
+use super::service::{Call, Reply, service};
+use crate::coordinator::Coordinator;
+use crate::error::Error;
+use crate::raft::ProposeError;
+use crate::requests::group_stops;
+
+pub(super) struct GroupStops(pub(super) Arc<Coordinator>);
+
+service!(group_stops_server::GroupStops for GroupStops {
+    stop_sweep(v1::Json) -> v1::Json;
+    stop_pipeline(v1::Json) -> v1::Json;
+});
+
+impl GroupStops {
+    async fn stop_sweep(&self, call: Call<v1::Json>) -> Reply<v1::Json> {
+        self.stop(GroupKind::Sweep, call).await
+    }
+
+    async fn stop_pipeline(&self, call: Call<v1::Json>) -> Reply<v1::Json> {
+        self.stop(GroupKind::Pipeline, call).await
+    }
+
+    async fn stop(&self, kind: GroupKind, call: Call<v1::Json>) -> Reply<v1::Json> {
+        let GroupStopRequest { name } = from_json(&call.request)?;
+        let is_accepted = match group_stops::stop(&self.0, &call.caller, kind, &name).await {
+            Ok(()) => true,
+            // The client then stops the group with released requests.
+            Err(Error::Propose(ProposeError::Outdated { .. })) => false,
+            Err(error) => return Err(error),
+        };
+        Ok(to_json(&GroupStopReply { is_accepted }))
+    }
+}
