@@ -1,4 +1,4 @@
-// Tests bookings, pipelines, temporary agents, a machine's page and the controls of a sweep. No job of it trains.
+// Tests bookings, pipelines, temporary agents, a machine's page and the controls of sweeps and pipelines. No job of it trains.
 const fs = require("node:fs");
 const path = require("node:path");
 
@@ -93,9 +93,41 @@ async function testSweep(tools) {
   fleetune(["sweep", "cancel", sweep]);
 }
 
+async function testStops(tools) {
+  const { page, viewer, fleetune, recipe, folder, check, wait } = tools;
+  const { shows, visit, press } = userOf(page, tools);
+  const confirm = "dialog button[value=yes]";
+  const grid = { strategy: "grid", max_concurrent: 1, parameters: { r: [2, 4] } };
+  const { sweep } = fleetune(["sweep", recipe("halted", { ...WAITING, sweep: grid })]);
+  await wait("a trial", () => fleetune(["sweep", "show", sweep]).trials[0]?.job);
+  await visit(`/sweeps/${sweep}`, "#stop");
+  await press("#stop");
+  await press(confirm);
+  await shows("#stop", /^$/);
+  const { phase, trials } = fleetune(["sweep", "show", sweep]);
+  check("the page stops a sweep", phase === "cancelled" && trials.length === 1, `${phase}, ${trials.length} trials`);
+
+  const file = path.join(folder, "halted.json");
+  const stages = { sft: { recipe: recipe("halted-sft", WAITING) }, merged: { merge: "sft" } };
+  fs.writeFileSync(file, JSON.stringify({ name: "halted", stages }));
+  fleetune(["pipeline", file]);
+  const button = "[data-stop=halted]";
+  await userOf(viewer, tools).visit("/pipelines", ".pipelines");
+  check("a viewer cannot stop a pipeline", (await viewer.$(button)) === null);
+  await visit("/pipelines", button);
+  await press(button);
+  await Promise.all([page.waitForNavigation(), press(confirm)]);
+  const ended = await wait("the stop", () => {
+    const pipeline = fleetune(["pipeline", "show", "halted"]);
+    return pipeline.phase !== "running" && pipeline;
+  });
+  check("the page stops a pipeline", ended.phase === "cancelled" && ended.stages[1].job === null, ended.phase);
+}
+
 async function test(tools) {
   await testFleet(tools);
   await testSweep(tools);
+  await testStops(tools);
 }
 
 module.exports = { prepare, test };

@@ -243,7 +243,7 @@ async function main() {
   const viewer = await open();
   await signIn(viewer, tokens.viewer);
   await analysis.test({ page, viewer, base, fleetune, check, wait, expectErrors: (text) => { expected = text; } }, { ...study, long });
-  await fleet.test({ page, viewer, base, fleetune, recipe, check, wait });
+  await fleet.test({ page, viewer, base, fleetune, recipe, folder, check, wait });
 
   // Three jobs are chosen and compared, and one of them is stopped meanwhile.
   const day = [["=1+1", 3e-3, 40], ["<i>fast</i>", 1e-2, 40], ["endless", 1e-3, 200000]].map(([name, learning_rate, max_steps]) => submit(name, { learning_rate, max_steps, eval_steps: 10, save_steps: 10 }));

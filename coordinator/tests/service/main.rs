@@ -16,6 +16,7 @@ mod cluster;
 mod control;
 mod downloads;
 mod fleet_views;
+mod group_stops;
 mod job_views;
 mod jobs;
 #[path = "../../../tests/tests/e2e/recordings.rs"]

@@ -13,6 +13,7 @@ mod growth;
 mod progress;
 mod pruning;
 mod ranking;
+mod stops;
 mod storage;
 mod winner;
 

@@ -21,7 +21,7 @@ use crate::rig::{Rig, replace_inputs, spec, submit, upload};
 
 const MIB: usize = 1 << 20;
 
-async fn take(rig: &Rig, folder: &Path) -> BackupReport {
+pub(crate) async fn take(rig: &Rig, folder: &Path) -> BackupReport {
     back_up(&rig.client(), folder, false, |_| {}).await.unwrap()
 }
 
@@ -30,7 +30,7 @@ fn try_restore(backup: &Path, to: &Path) -> Result<RestoreReport, BackupError> {
 }
 
 /// Restores a backup, and starts a coordinator with it that listens as `like` does.
-async fn start_restored(backup: &Path, like: &Settings) -> Rig {
+pub(crate) async fn start_restored(backup: &Path, like: &Settings) -> Rig {
     let folder = TempDir::new().unwrap();
     assert!(try_restore(backup, folder.path()).unwrap().missing.files.is_empty());
     let (data_dir, listen) = (folder.path().into(), (like.listen.ip(), 0).into());

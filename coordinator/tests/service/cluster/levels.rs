@@ -3,10 +3,11 @@
 use std::fs;
 use std::path::Path;
 
-use fleetune_proto::internal::report_site;
+use fleetune_proto::internal::{report_site, stop_group};
 use fleetune_proto::members::MemberId;
 use fleetune_proto::v1::{self, agent_message::Message, peers_client::PeersClient};
 use fleetune_scheduler::state::LEVEL;
+use fleetune_shared::internal::GroupKind;
 use fleetune_shared::{
     AnnotatedSubmission, Annotation, AnnotationChange, ByteSize, JobId, JobSpec, Offer, Recipe,
     RequestId, Submission, SweepSpec, Work,
@@ -87,6 +88,26 @@ async fn an_old_member_postpones_trials_with_a_new_key_and_no_other_job() {
 
     announce(&cluster, third, LEVEL).await;
     assert_eq!(agent.started().await.job, 3);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_stop_of_a_sweep_is_left_to_the_client_while_a_member_is_older() {
+    let (cluster, third) = with_stopped_member().await;
+    let rig = &cluster.members[0];
+    let (client, plain) = (rig.client(), jobs(rig).await.0);
+    let keys = "test_split_size: 0.5\nsweep: {max_concurrent: 1, parameters: {r: [2, 4]}}";
+    client.start_sweep(&RequestId("sweep".into()), sweep(&plain, keys)).await.unwrap();
+    until("the first trial", async || client.job(JobId(1)).await.ok()).await;
+
+    announce(&cluster, third, 4).await;
+    assert!(!stop_group(&client, GroupKind::Sweep, "sweep").await.unwrap().is_accepted);
+    let trial = client.job(JobId(1)).await.unwrap();
+    assert!(trial.stop.is_none() && !trial.phase.is_final(), "{trial:?}");
+
+    announce(&cluster, third, LEVEL).await;
+    assert!(stop_group(&client, GroupKind::Sweep, "sweep").await.unwrap().is_accepted);
+    let ended = async || client.sweep("sweep").await.ok().filter(|it| it.phase.is_final());
+    assert_eq!(until("the end of the sweep", ended).await.trials.len(), 1);
 }
 
 /// Returns whether a file at or below `path` contains `text`.

@@ -7,6 +7,7 @@ mod references;
 mod requests;
 mod rewards;
 mod served;
+mod stops;
 mod weights;
 mod winner;
 
