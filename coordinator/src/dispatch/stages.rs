@@ -19,7 +19,7 @@ pub(super) async fn advance(coordinator: &Coordinator, now_ms: u64) -> Vec<Comma
         match coordinator.propose_entry(&coordinator.operation_entry(operation)).await {
             Ok(_) => {}
             Err(Error::Refused(refusal)) => {
-                tracing::debug!(%refusal, "a planned stage is obsolete")
+                tracing::debug!(%refusal, "a planned stage is obsolete");
             }
             Err(error) => tracing::warn!(%error, "a planned stage did not reach the log"),
         }

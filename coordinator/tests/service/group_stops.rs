@@ -1,7 +1,7 @@
 //! Stops of sweeps and pipelines, which need neither their client nor their leader once they are
 //! acknowledged.
 
-use fleetune_proto::internal::stop_group;
+use fleetune_proto::internal::{ReadsJobs, stop_group};
 use fleetune_proto::v1;
 use fleetune_shared::internal::GroupKind;
 use fleetune_shared::view::{JobFilter, JobPhase};
@@ -62,7 +62,7 @@ async fn assert_stopped(rig: &Rig) {
     assert_eq!(pipeline.phase, PipelinePhase::Cancelled);
     let sweep = client.sweep(pipeline.stages[1].sweep.as_ref().unwrap()).await.unwrap();
     assert_eq!((sweep.phase, sweep.trials.len()), (SweepPhase::Cancelled, 1));
-    let jobs = client.jobs(JobFilter::default()).await.unwrap().jobs;
+    let jobs = client.views().jobs(JobFilter::default()).await.unwrap().jobs;
     let jobs = Vec::from_iter(jobs.iter().map(|job| (job.id, job.phase)));
     assert_eq!(jobs, [2, 1].map(|id| (JobId(id), JobPhase::Succeeded)));
 }

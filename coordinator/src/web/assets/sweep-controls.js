@@ -75,7 +75,12 @@ export function drawControls({ sweep, settings }, reload) {
       () => showOutcome(change({}, "/stop")),
     );
   const cancel = () =>
-    confirmed(`Cancel ${sweep.name}?`, "All its trials end now, without a result; “Stop and keep” saves their weights.", "Cancel sweep", () => act("cancel"));
+    confirmed(
+      `Cancel ${sweep.name}?`,
+      "All its trials end now, without a result; “Stop and keep” saves their weights.",
+      "Cancel sweep",
+      () => act("cancel"),
+    );
   const isOpen = ["running", "paused"].includes(sweep.phase);
   const buttons = [
     sweep.can_retry && { id: "retry", text: "Retry missing trials", click: () => act("retry") },

@@ -161,9 +161,9 @@ enum SweepAction {
     /// begin only while an outer value wins.
     ///
     /// The command is refused if too few combinations are left, the sweep would have too many
-    /// trials, or its budget is spent. It is also refused if the sweep was stopped or cancelled, its first
-    /// trials were invalid, or its model or data was removed. Nor can you extend a `pbt` population
-    /// after its first generation, or a sweep whose result a running pipeline uses.
+    /// trials, or its budget is spent. It is also refused if the sweep was stopped or cancelled,
+    /// its first trials were invalid, or its model or data was removed. Nor can you extend a `pbt`
+    /// population after its first generation, or a sweep whose result a running pipeline uses.
     Extend {
         /// The sweep's name, or last
         name: String,
@@ -193,8 +193,9 @@ enum SweepAction {
     /// `asha` and `hyperband` may prune them. Under `pbt`, a trial that has missed a generation
     /// trains alone, with its last values.
     ///
-    /// The command is refused if the sweep was stopped or cancelled, its budget is spent, its model or data was
-    /// removed, or a running pipeline uses its result. A pipeline that has ended keeps its results.
+    /// The command is refused if the sweep was stopped or cancelled, its budget is spent, its model
+    /// or data was removed, or a running pipeline uses its result. A pipeline that has ended keeps
+    /// its results.
     Retry {
         /// The sweep's name, or last
         name: String,

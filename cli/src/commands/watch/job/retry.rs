@@ -25,8 +25,9 @@ use crate::recipe::SetArgs;
 ///
 /// The retry of a failed or cancelled trial fills that trial, also after the sweep has ended. It is
 /// never pruned, and under `pbt` it trains alone. It may have another name, priority, GPU or a key
-/// that only changes the speed. After any other change, for a cancelled sweep, or while a pipeline
-/// uses the sweep's result, it is a job of its own, and a warning says so.
+/// that only changes the speed. After any other change, or while a pipeline uses the sweep's result,
+/// it is a job of its own, and a warning says so. A sweep that was stopped or cancelled waits for it,
+/// but begins no other trial.
 #[derive(Debug, Args)]
 pub(crate) struct Retry {
     #[command(flatten)]
