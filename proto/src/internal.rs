@@ -13,7 +13,8 @@ pub use crate::client::group_stops::stop_group;
 pub use crate::client::job_views::{JobViews, ReadsJobs};
 pub use crate::client::judges::{grade_as_user, grade_for_job, job_of_model};
 pub use crate::client::loops::send_loop_frame;
-pub use crate::client::retry::{RetryPeriod, extend_retries};
+pub use crate::client::retry::extend_retries;
+pub use crate::client::retry_period::RetryPeriod;
 pub use crate::client::speeds::speeds;
 pub use crate::client::sweep_control::{adjust_sweep, as_retries};
 pub use crate::client::transport::RETRIED_HEADER;
@@ -27,8 +28,8 @@ pub use crate::disk_warning::DiskWarning;
 
 /// Limits that users meet. The manual's page of limits must show each.
 pub mod limits {
-    pub use crate::client::retry::RECONNECT_PERIOD;
-    pub use crate::client::retry::WAIT_PERIOD;
+    pub use crate::client::retry_period::RECONNECT_PERIOD;
+    pub use crate::client::retry_period::WAIT_PERIOD;
     pub use crate::connections::HANDSHAKE_WITHIN;
     pub use crate::connections::PEER_DIVISOR;
     pub use crate::connections::SILENCE_MAX;

@@ -49,6 +49,7 @@ mod loop_jobs;
 pub(crate) mod loops;
 mod remarks;
 pub(crate) mod retry;
+pub(crate) mod retry_period;
 mod router;
 mod scrub;
 mod search;

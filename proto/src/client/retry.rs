@@ -9,6 +9,7 @@ use tonic::{Code, Response, Status};
 
 use super::error::is_transient;
 use super::remarks::Remarks;
+use super::retry_period::{RetryPeriod, WAIT_PERIOD};
 use super::transport::REQUEST_ID;
 use super::unreachable::is_leaderless;
 use super::{Client, ClientError};
@@ -18,11 +19,7 @@ use crate::waiting::Waiting;
 const CONNECT_PERIOD: Duration = Duration::from_millis(800);
 /// Retry period if the first answer is that there is no leader.
 const ELECTION_PERIOD: Duration = Duration::from_secs(10);
-/// Retry period if the coordinator has answered before and may be restarting.
-pub const RECONNECT_PERIOD: Duration = Duration::from_secs(60);
-/// The same for a command that waits for work, long enough for a reboot of the coordinator's machine.
-pub const WAIT_PERIOD: Duration = Duration::from_secs(15 * 60);
-/// Hint after that period. The error must not be taken for a failure of the work.
+/// Hint after [`WAIT_PERIOD`]. The error must not be taken for a failure of the work.
 const WAIT_HINT: &str = "only the wait has ended, and nothing was cancelled; wait again when the \
     coordinator is back";
 /// Pauses between attempts.
@@ -32,28 +29,6 @@ const BACKOFF: ExponentialBuilder = ExponentialBuilder::new()
     .without_max_times();
 /// Time limit for one reply.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// Time for which a client retries a request once the coordinator has answered, shortest first.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum RetryPeriod {
-    /// That of an ordinary request.
-    #[default]
-    Request,
-    /// That of a command that waits for work.
-    Wait,
-    /// Until the caller gives up, by a time limit of its own.
-    Unlimited,
-}
-
-impl RetryPeriod {
-    fn duration(self) -> Duration {
-        match self {
-            Self::Request => RECONNECT_PERIOD,
-            Self::Wait => WAIT_PERIOD,
-            Self::Unlimited => Duration::MAX,
-        }
-    }
-}
 
 /// Lets a client and all its clones retry for at least `period` from now on.
 pub fn extend_retries(client: &Client, period: RetryPeriod) {

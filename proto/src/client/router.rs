@@ -17,7 +17,7 @@ use tonic::{Code, Status};
 use super::connection::{Connection, Connector};
 use super::directory::Directory;
 use super::error::ClientError;
-use super::retry::RetryPeriod;
+use super::retry_period::RetryPeriod;
 use super::search::{Found, Search, ping};
 use crate::tls::ServerKind;
 
