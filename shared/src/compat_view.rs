@@ -1,41 +1,52 @@
-//! Views of jobs without extras: from coordinators of the releases, and in their recordings of `top`.
+//! Views that lack extras: from coordinators of the releases, and in their recordings of `top`.
 
 use fleetune_spec::internal::{HasKind, JobKind};
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
-use crate::loop_view::ScriptEnd;
-use crate::open_view::{JobExtras, Open};
+use crate::ending::{Ending, Status, StopCause};
+use crate::open_view::{
+    AgentExtras, JobDetails, JobExtras, Open, PipelineDetails, PipelineExtras, SweepExtras,
+    SweepSummary,
+};
 use crate::recipe::FinetuningTask;
-use crate::stop_reason::script_end_of;
-use crate::view::{JobSummary, JobView};
+use crate::sweep_ranking::Standings;
+use crate::view::{AgentView, JobPhase, JobSummary, JobView};
+use crate::{PipelineView, SweepView};
 
 /// View of a job as the releases have it.
 pub trait ReleasedView: Sized {
     /// Returns the kind of the job, as far as the view tells it.
     fn derived_kind(&self) -> JobKind;
 
-    /// Returns whether the view shows that the script of a loop has failed.
-    fn shows_failed_script(&self) -> bool {
-        false
+    /// Returns the phase of the job, and the cause of its stop as far as the view tells it.
+    fn phase_and_stop(&self) -> (JobPhase, Option<StopCause>);
+
+    /// Adds the extras that a coordinator states. Up to version 0.6.0, they lack the status.
+    fn with_stated_extras(self, mut extras: JobExtras) -> Open<Self> {
+        if extras.status.word.is_empty() {
+            let (phase, stop) = self.phase_and_stop();
+            let stop = if extras.script_failed { Some(StopCause::FailedScript) } else { stop };
+            extras.status = Status::of_job(phase, stop);
+        }
+        Open::new(self, extras)
     }
 
     /// Adds the extras that follow from a view whose coordinator states none.
     fn with_derived_extras(self) -> Open<Self> {
-        let (job_kind, script_failed) = (self.derived_kind(), self.shows_failed_script());
-        Open::new(
-            self,
-            JobExtras {
-                job_kind,
-                chosen_by: None,
-                script_failed,
-                max_new_tokens: None,
-                quantization: None,
-                main_score: None,
-                retention: None,
-            },
-        )
+        let (phase, stop) = self.phase_and_stop();
+        let extras = JobExtras {
+            job_kind: self.derived_kind(),
+            status: Status::of_job(phase, stop),
+            chosen_by: None,
+            script_failed: stop == Some(StopCause::FailedScript),
+            max_new_tokens: None,
+            quantization: None,
+            main_score: None,
+            retention: None,
+        };
+        Open::new(self, extras)
     }
 }
 
@@ -53,8 +64,8 @@ impl ReleasedView for JobView {
         }
     }
 
-    fn shows_failed_script(&self) -> bool {
-        self.stop.as_ref().and_then(|stop| script_end_of(&stop.reason)) == Some(ScriptEnd::Failure)
+    fn phase_and_stop(&self) -> (JobPhase, Option<StopCause>) {
+        (self.phase, self.stop.as_ref().map(|stop| StopCause::of_reason(&stop.reason)))
     }
 }
 
@@ -62,6 +73,10 @@ impl ReleasedView for JobSummary {
     /// A summary lacks the recipe, so a loop counts as a training.
     fn derived_kind(&self) -> JobKind {
         JobKind::named(&self.kind)
+    }
+
+    fn phase_and_stop(&self) -> (JobPhase, Option<StopCause>) {
+        (self.phase, self.stopped.then_some(StopCause::Unknown))
     }
 }
 
@@ -72,7 +87,92 @@ impl<'de, V: ReleasedView + DeserializeOwned> Deserialize<'de> for Open<V> {
         if json.get("job_kind").is_none() {
             return Ok(view.with_derived_extras());
         }
-        Ok(Self::new(view, JobExtras::deserialize(&json).map_err(D::Error::custom)?))
+        Ok(view.with_stated_extras(JobExtras::deserialize(&json).map_err(D::Error::custom)?))
+    }
+}
+
+/// Extras of a view `V` that have defaults, unlike those of a job.
+pub trait DefaultExtras<V>: Default {
+    /// Derives from the view the endings that a coordinator up to version 0.6.0 does not state.
+    fn add_endings(&mut self, _view: &V) {}
+}
+
+impl DefaultExtras<AgentView> for AgentExtras {}
+
+impl DefaultExtras<SweepView> for SweepExtras {
+    fn add_endings(&mut self, view: &SweepView) {
+        if self.ending.is_some() || !view.phase.is_final() {
+            return;
+        }
+        let has_winner = !Standings::of(view, self.mean_over_seeds).contenders().is_empty();
+        // Other users see which trials count, but not their results.
+        let hides_winner = view.is_private() && view.trials.iter().any(|it| it.excluded.is_none());
+        let lacks_results = self.losses.lost > 0 || !(has_winner || hides_winner);
+        self.ending = Ending::of_sweep(view.phase, lacks_results, []);
+    }
+}
+
+impl DefaultExtras<SweepSummary> for SweepExtras {
+    fn add_endings(&mut self, view: &SweepSummary) {
+        let has_none_done = self.trial_counts.is_some_and(|counts| counts.done == 0);
+        let lacks_results = self.losses.lost > 0 || has_none_done;
+        self.ending = self.ending.or(Ending::of_sweep(view.phase, lacks_results, []));
+    }
+}
+
+impl DefaultExtras<PipelineView> for PipelineExtras {
+    fn add_endings(&mut self, view: &PipelineView) {
+        if !self.stage_statuses.is_empty() {
+            return;
+        }
+        for stage in &view.stages {
+            self.stage_statuses.push(Status::of_stage(view.phase, stage.phase, None, false));
+        }
+        self.ending = match Ending::of_pipeline(view.phase, &self.stage_statuses) {
+            Some(Ending::Complete) if self.lost_trials > 0 => Some(Ending::Failed),
+            ending => ending,
+        };
+    }
+}
+
+impl PipelineDetails {
+    /// Adds the stops that a coordinator up to version 0.6.0 shows only in the jobs of the stages.
+    pub fn add_stops_of(&mut self, jobs: &[JobDetails]) {
+        let (phase, stages) = (self.phase, self.stages.clone());
+        for (stage, status) in stages.iter().zip(&mut self.extras.stage_statuses) {
+            let job = jobs.iter().find(|job| Some(job.id) == stage.job);
+            if let Some(job) = job.filter(|job| job.was_stopped() || job.is_stopping())
+                && matches!(status.ending, None | Some(Ending::Complete))
+            {
+                *status = Status::of_stage(phase, stage.phase, job.ending(), job.is_stopping());
+            }
+        }
+        if self.extras.ending == Some(Ending::Complete) {
+            self.extras.ending = Ending::of_pipeline(phase, &self.extras.stage_statuses);
+        }
+    }
+}
+
+impl<V, X: DefaultExtras<V>> Open<V, X> {
+    /// Opens a view whose extras nobody has stated.
+    pub fn bare(view: V) -> Self {
+        let mut extras = X::default();
+        extras.add_endings(&view);
+        Self::new(view, extras)
+    }
+}
+
+impl<'de, V, X> Deserialize<'de> for Open<V, X>
+where
+    V: DeserializeOwned,
+    X: DeserializeOwned + Default + DefaultExtras<V>,
+{
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        let json = Value::deserialize(from)?;
+        let view = V::deserialize(&json).map_err(D::Error::custom)?;
+        let mut extras = X::deserialize(&json).map_err(D::Error::custom)?;
+        extras.add_endings(&view);
+        Ok(Self::new(view, extras))
     }
 }
 

@@ -12,11 +12,12 @@ pub use crate::booking::{
     BOOKABLE_LABEL, BookingId, BookingPhase, BookingRequest, BookingView, GpuLocation,
 };
 pub use crate::compat::renamed::{RENAMED_KEYS, RENAMED_VALUES};
-pub use crate::compat_view::ReleasedView;
+pub use crate::compat_view::{DefaultExtras, ReleasedView};
 pub use crate::conditions::{Aspect, Condition, Conditions, Difference, differences};
 pub use crate::demand::{ALLOCATION_LABEL, Announcement, Demand, GpuKind, autoscaler_of};
 pub use crate::download_turn::{SharingAgent, Turn, TurnRequest};
 pub use crate::earlier_stage::{job_number_in, weights_among};
+pub use crate::ending::{Ending, Status, StopCause};
 pub use crate::expected_end::ExpectedEnd;
 pub use crate::group_stop::{GroupStopReply, GroupStopRequest};
 pub use crate::inputs::{
@@ -43,8 +44,7 @@ pub use crate::shared_tokens::{
     COMPUTED_TOKENS, SHARED_TOKENS, SHARED_TOKENS_TOTAL, computed_tokens_per_second,
 };
 pub use crate::stop_reason::{
-    cut_short_cause, cut_short_message, ranks_after_stop, script_end_of, stop_reason_of,
-    time_limit_reason,
+    cut_short_cause, cut_short_message, script_end_of, stop_reason_of, time_limit_reason,
 };
 pub use crate::stored_bytes::{StoredBytes, StoredKind};
 pub use crate::sweep::{complete_result, final_result, recipe_of_sweep};

@@ -20,8 +20,13 @@ impl JobView {
             return saved;
         };
         let restores_best = recipe.evaluation.best.load_at_end
-            && self.stop.as_ref().is_none_or(|stop| stop.weights == Weights::Best);
+            && self.weights_of_stop().is_none_or(|kept| kept == Weights::Best);
         of_ended_run(choice, (result, summary), restores_best, saved)
+    }
+
+    /// Returns the weights that a stop keeps or has kept; `None` without a stop.
+    pub(crate) fn weights_of_stop(&self) -> Option<Weights> {
+        self.stop.as_ref().map(|stop| stop.weights)
     }
 }
 

@@ -27,6 +27,7 @@ mod conditions;
 mod demand;
 mod download_turn;
 mod earlier_stage;
+mod ending;
 mod estimate;
 mod event;
 mod expected_end;

@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 use std::ops::{Deref, DerefMut};
 
 use fleetune_spec::internal::JobKind;
-use serde::de::{DeserializeOwned, Error as _};
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::booking::BookingView;
+use crate::ending::{Ending, Status};
 use crate::expected_end::ExpectedEnd;
 use crate::main_score::MainScore;
 use crate::recipe::{SweepGoal, SweepStrategy, eval_metric_name};
@@ -26,6 +26,9 @@ use crate::{JobId, PipelineView, ResultScores, StepMetrics, SweepPhase, SweepVie
 pub struct JobExtras {
     /// Kind of the job. The released `kind` calls a loop `train`.
     pub job_kind: JobKind,
+    /// Its ending, and the word for it.
+    #[serde(flatten)]
+    pub status: Status,
     /// Score by which a result was or will be chosen, unless that is the held-out loss or reward.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub chosen_by: Option<ChosenBy>,
@@ -96,6 +99,8 @@ impl ChosenBy {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SweepExtras {
+    /// `None` until it has ended.
+    pub ending: Option<Ending>,
     /// Trials by state.
     pub trial_counts: Option<TrialCounts>,
     /// `None` if it has ended, is paused, or nothing is known about its speed.
@@ -201,6 +206,10 @@ pub struct AgentExtras {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PipelineExtras {
+    /// `None` until it has ended.
+    pub ending: Option<Ending>,
+    /// Status of each stage, in the order of the stages.
+    pub stage_statuses: Vec<Status>,
     /// Trials that its sweeps have lost. With any, its success is no plain one.
     pub lost_trials: u64,
     /// `None` if it has ended, or nothing is known about its speed.
@@ -271,13 +280,6 @@ impl<V, X> Open<V, X> {
     }
 }
 
-impl<V, X: Default> Open<V, X> {
-    /// Opens a view whose extras nobody has stated.
-    pub fn bare(view: V) -> Self {
-        Self::new(view, X::default())
-    }
-}
-
 impl<V> Open<V> {
     /// Returns the kind of the job.
     pub fn kind(&self) -> JobKind {
@@ -296,15 +298,6 @@ impl<V, X> Deref for Open<V, X> {
 impl<V, X> DerefMut for Open<V, X> {
     fn deref_mut(&mut self) -> &mut V {
         &mut self.view
-    }
-}
-
-/// The extras of a job have no default; `compat_view` reads those.
-impl<'de, V: DeserializeOwned, X: DeserializeOwned + Default> Deserialize<'de> for Open<V, X> {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        let json = Value::deserialize(from)?;
-        let view = V::deserialize(&json).map_err(D::Error::custom)?;
-        Ok(Self::new(view, X::deserialize(&json).map_err(D::Error::custom)?))
     }
 }
 

@@ -1,6 +1,6 @@
-//! Reasons of stops, and what they mean for a trial. Stored data has these texts, so they must not
-//! change.
+//! Reasons of stops as stored data has them. These texts must not change, and no other file reads them.
 
+use crate::ending::StopCause;
 use crate::{JobId, ScriptEnd, format_duration};
 
 const TIME_LIMIT: &str = "stopped at its time limit of ";
@@ -12,11 +12,18 @@ pub fn time_limit_reason(limit_ms: u64) -> String {
     format!("{TIME_LIMIT}{}", format_duration(limit_ms))
 }
 
-/// Returns whether a trial that was stopped for this reason is ranked by its kept weights. A user's
-/// own stop asks for that, but a mean over seeds needs whole runs.
-#[must_use]
-pub fn ranks_after_stop(reason: &str, is_in_mean: bool) -> bool {
-    !is_in_mean && !reason.starts_with(TIME_LIMIT)
+impl StopCause {
+    /// Reads the stored reason of a stop. Any reason but these two is a user's doing.
+    #[must_use]
+    pub fn of_reason(reason: &str) -> Self {
+        if reason.starts_with(TIME_LIMIT) {
+            Self::TimeLimit
+        } else if script_end_of(reason) == Some(ScriptEnd::Failure) {
+            Self::FailedScript
+        } else {
+            Self::User
+        }
+    }
 }
 
 /// Returns the message that excludes a stopped trial from its sweep.
@@ -60,7 +67,13 @@ mod tests {
         ] {
             assert_eq!(script_end_of(reason), end, "{reason}");
         }
-        assert!(!ranks_after_stop("stopped at its time limit of 2h", false));
-        assert!(ranks_after_stop("stopped by ann", false));
+        for (reason, cause) in [
+            ("stopped at its time limit of 2h", StopCause::TimeLimit),
+            ("stopped by an error or a signal in its script", StopCause::FailedScript),
+            ("stopped by ann", StopCause::User),
+            ("left by its gateway for 10 min", StopCause::User),
+        ] {
+            assert_eq!(StopCause::of_reason(reason), cause, "{reason}");
+        }
     }
 }

@@ -2,11 +2,11 @@
 
 use fleetune_proto::Client;
 use fleetune_proto::internal::ReadsJobs;
-use fleetune_shared::internal::{JobDetails, JobLine};
+use fleetune_shared::internal::{Ending, JobDetails};
 use fleetune_shared::{Artifact, ArtifactFile, InputRole, JobId, SavedPath, Weights};
 
 use crate::Failure;
-use crate::output::{Output, SCRIPT_CRASHED, is_aborted, local_time};
+use crate::output::{Output, local_time};
 
 /// Maximum number of newer checkpoints that one download changes to.
 const REPLACEMENTS_MAX: usize = 5;
@@ -86,20 +86,23 @@ impl JobWeights {
         name.chars().take(100).collect()
     }
 
-    /// Warns if these are the weights at which a loop's script failed. A named checkpoint is the
-    /// user's own choice.
-    pub(crate) fn warn_if_aborted(&self, output: &Output) {
-        if self.saved.is_none() && is_aborted(&JobLine::from(&self.job)) {
+    /// Warns if these are the weights at which a limit or a failed script ended the job. A named
+    /// checkpoint is the user's own choice.
+    pub(crate) fn warn_if_cut_short(&self, output: &Output) {
+        if let Some(stop) = self.job.ending().and_then(Ending::unwanted_stop)
+            && self.saved.is_none()
+            && self.job.kind().trains()
+        {
             output.warn(&format!(
-                "job {} was aborted: {SCRIPT_CRASHED}; its weights of step {} may be partly trained",
+                "job {} {stop}; its weights of step {} may be partly trained",
                 self.job.id, self.artifact.step
             ));
         }
     }
 
-    /// Prints a note if the weights come from a checkpoint, and a warning if from an aborted loop.
+    /// Prints a note if the weights come from a checkpoint, and a warning if the job was cut short.
     pub(crate) fn announce(&self, output: &Output) {
-        self.warn_if_aborted(output);
+        self.warn_if_cut_short(output);
         let Some(origin) = self.origin() else { return };
         output.note(&format!("job {} ({}): using {origin}", self.job.id, self.job.phase.as_str()));
     }

@@ -7,7 +7,6 @@ mod durations;
 mod folders;
 mod follow;
 mod group_query;
-mod job_ending;
 mod job_weights;
 mod limits;
 mod links;
@@ -39,7 +38,6 @@ pub(crate) use follow::{
     FollowMode, MultiJobWatch, follow, format_evaluation, format_metrics, format_step,
 };
 pub(crate) use group_query::GroupQuery;
-pub(crate) use job_ending::{describe_cancelled, describe_stopped, has_saved_step};
 pub(crate) use job_weights::{JobWeights, base_files, parse_weights, result_of};
 pub(crate) use limits::warn_of_limits;
 pub(crate) use links::{FolderLink, coordinator_folder, local_folders, local_rosters};

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use fleetune_proto::Client;
 use fleetune_proto::internal::ReadsJobs;
-use fleetune_shared::internal::{Importances, JobDetails, TrialLosses};
+use fleetune_shared::internal::{Ending, Importances, JobDetails, TrialLosses};
 use fleetune_shared::{JobId, job_ranges};
 
 use crate::Failure;
@@ -15,6 +15,9 @@ pub(crate) fn add_losses(table: &mut SweepTable) {
     if table.sweep.extras.trial_counts.is_none() {
         let gaps = table.gaps();
         table.sweep.extras.losses = TrialLosses::of(&table.sweep, &gaps);
+        if table.sweep.extras.losses.lost > 0 {
+            table.sweep.extras.ending = Ending::of_sweep(table.sweep.phase, true, []);
+        }
     }
 }
 

@@ -12,7 +12,6 @@ use std::path::{Path, PathBuf};
 use crc::{CRC_32_ISO_HDLC, Crc};
 use fleetune_shared::internal::JobDetails;
 use fleetune_shared::recipe::remove_secrets;
-use fleetune_shared::view::JobPhase;
 use jiff::Timestamp;
 use prost::{Message, Oneof};
 use serde_json::{Map, Value};
@@ -174,9 +173,9 @@ pub(super) fn run_id(job: &JobDetails) -> String {
     format!("job{}-{:x}", job.id, job.submitted_ms)
 }
 
-/// Returns the exit code of a job's run, if the job has ended.
+/// Returns the exit code of a job's run, if the job has ended. It is that of `job wait`.
 pub(super) fn exit_code(job: &JobDetails) -> Option<i32> {
-    job.phase.is_final().then(|| i32::from(job.phase != JobPhase::Succeeded))
+    job.ending().map(|ending| i32::from(!ending.is_success()))
 }
 
 /// Writes the offline run of a job in `folder`, or brings it up to date. Returns its path.

@@ -79,7 +79,7 @@ impl Show for AdapterList<'_> {
                 "eval_loss": job.eval_loss,
                 "model_name": job.model_name,
                 "data_names": job.data_names,
-                "stopped": job.stopped,
+                "stopped": job.was_stopped(),
                 "lineage": job.lineage,
                 "ended": job.ended_ms.map(iso),
             });

@@ -8,8 +8,9 @@ use fleetune_shared::view::JobPhase;
 use fleetune_shared::{JobId, job_ranges};
 use serde_json::Value;
 
+use super::job_ending::shortfall;
 use super::measure::MeasureColumns;
-use super::phase::{SCRIPT_CRASHED, is_aborted, phase_field};
+use super::phase::phase_field;
 use super::table::Field;
 use super::{
     Colour, Show, Style, Table, placement, sanitize, sanitize_line, shortened, since, text, time,
@@ -110,10 +111,12 @@ pub(super) fn short_name(name: &str) -> String {
     shortened(&sanitize_line(last), 28)
 }
 
-/// Returns why a job waits or failed, or why a server or a loop has ended.
+/// Returns why a job waits, failed or was cut short, or why a server has ended.
 fn reason(job: &JobLine, now_ms: u64) -> Option<String> {
+    if let Some(why) = shortfall(job) {
+        return Some(why.into());
+    }
     match job.phase {
-        _ if is_aborted(job) => Some(SCRIPT_CRASHED.into()),
         JobPhase::Queued => job.waiting.as_ref().map(|waiting| match job.expected_start_ms {
             Some(ms) if ms > now_ms => format!("in {}: {waiting}", since(now_ms, ms)),
             _ => waiting.clone(),
@@ -220,6 +223,11 @@ For [another user's job](../operate/security.md#what-others-see), `private` is t
     of a later version. A coordinator of version 0.4.0 lists another user's loop as `train`.
 - `phase`: `queued`, `assigned`, `running`, `succeeded`, `failed` or `cancelled`. A trial of a
     sweep can also be `paused` or `pruned`, and a loop `paused`.
+- `ending`: How it has ended, or `null` until then. Its `kind` is `complete`, `stopped`, `pruned`,
+    `failed` or `cancelled`. A stop also has a `cause`: `user`, `time_limit`, `failed_script`, or
+    `unknown` if an older coordinator does not say.
+- `status`: The word in tables: the phase, or `stopping`, `stopped` or `aborted`.
+- `stopping`: `true` if the job was asked to stop and has not ended yet; absent otherwise.
 - `stopped`: Whether the job was asked to end before its last step.
 - `script_failed`: `true` if an error or a signal in its script has ended a loop; absent otherwise.
 - `max_new_tokens`: The most tokens of an answer, only for an evaluation. It is absent once the

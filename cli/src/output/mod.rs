@@ -19,6 +19,7 @@ mod history;
 mod identity;
 mod images;
 mod job;
+mod job_ending;
 mod jobs;
 mod json_keys;
 mod limits;
@@ -79,6 +80,7 @@ pub(crate) use history::CalibrationReport;
 pub(crate) use identity::{CredentialSource, Identity};
 pub(crate) use images::{ImageSummary, LARGE_IMAGE_TOKENS};
 pub(crate) use job::{JobCard, JobHistory, add_details, shown_recipe};
+pub(crate) use job_ending::{describe_cancelled, describe_stopped, has_saved_step};
 pub(crate) use jobs::{JobList, json as job_line, keys as sweep_keys, scores};
 pub(crate) use json_keys::JSON_SECTIONS;
 pub(crate) use limits::{LimitList, limit_warning, loop_limit_warning};
@@ -86,7 +88,7 @@ pub(crate) use markdown::for_terminal;
 pub(crate) use measure::{
     Measure, charted_score, chosen_by, kl_and_length, median, points, score_curve,
 };
-pub(crate) use phase::{SCRIPT_CRASHED, estimated_for, is_aborted, phase_word, placement};
+pub(crate) use phase::{estimated_for, phase_word, placement};
 pub(crate) use plans::plan_summary;
 pub(crate) use recipe::JobRecipe;
 pub(crate) use removal::Removed;

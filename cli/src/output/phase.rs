@@ -4,24 +4,12 @@ use fleetune_shared::internal::JobLine;
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{Device, Gpu};
 
+use super::job_ending::shortfall;
 use super::{Colour, Field, sanitize_line, shortened};
 
-/// Cause of the end of an `aborted` loop.
-pub(crate) const SCRIPT_CRASHED: &str = "its script crashed or was interrupted";
-
-/// Returns whether a loop has ended because its script failed. A failure of the job takes precedence.
-pub(crate) fn is_aborted(job: &JobLine) -> bool {
-    job.extras.script_failed && matches!(job.phase, JobPhase::Succeeded | JobPhase::Cancelled)
-}
-
 /// Returns the phase of a job, or that it ends before its last step.
-pub(crate) fn phase_word(job: &JobLine) -> &'static str {
-    match job.phase {
-        _ if is_aborted(job) => "aborted",
-        JobPhase::Succeeded if job.stopped => "stopped",
-        phase if job.stopped && !phase.is_final() => "stopping",
-        phase => phase.as_str(),
-    }
+pub(crate) fn phase_word(job: &JobLine) -> String {
+    sanitize_line(job.status())
 }
 
 pub(super) fn phase_colour(phase: JobPhase) -> Colour {
@@ -36,7 +24,7 @@ pub(super) fn phase_colour(phase: JobPhase) -> Colour {
 
 /// Returns the colour of [`phase_word`].
 pub(super) fn word_colour(job: &JobLine) -> Colour {
-    if is_aborted(job) { Colour::Bad } else { phase_colour(job.phase) }
+    if shortfall(job).is_some() { Colour::Bad } else { phase_colour(job.phase) }
 }
 
 pub(super) fn phase_field(job: &JobLine) -> Field {
@@ -73,20 +61,6 @@ pub(crate) fn estimated_for(device: Option<Device>) -> &'static str {
 mod tests {
     use super::*;
     use crate::output::tests::views;
-
-    #[test]
-    fn a_loop_whose_script_failed_is_no_plain_success_or_cancellation() {
-        let mut job = views::summaries().remove(0);
-        job.stopped = true;
-        job.extras.script_failed = true;
-        let words = [JobPhase::Running, JobPhase::Succeeded, JobPhase::Cancelled].map(|phase| {
-            job.phase = phase;
-            phase_word(&job)
-        });
-        assert_eq!(words, ["stopping", "aborted", "aborted"]);
-        job.phase = JobPhase::Failed;
-        assert_eq!(phase_word(&job), "failed");
-    }
 
     #[test]
     fn a_job_that_never_ran_has_no_placement() {

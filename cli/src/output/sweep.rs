@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use fleetune_scheduler::sweep::idle_warning;
 use fleetune_shared::internal::{
-    JobLine, SweepDetails, SweepLine, TrialCounts, TrialGap, TrialGroup,
+    JobLine, Status, SweepDetails, SweepLine, TrialCounts, TrialGap, TrialGroup,
 };
 use fleetune_shared::recipe::SweepGoal;
 use fleetune_shared::view::JobPhase;
@@ -62,11 +62,11 @@ impl SweepTable {
     /// Returns the columns of a trial that are the same for all sweeps.
     fn row(&self, trial: &TrialView, has_rewards: bool) -> Vec<Field> {
         let job = self.job(trial);
-        let phase = match (job, &trial.excluded) {
-            (Some(job), _) => phase_field(job),
-            (None, Some(_)) => Field::new("excluded", Colour::Bad),
-            (None, None) if trial.job.is_none() => "not begun".into(),
-            (None, None) => "removed".into(),
+        let word = Status::word_of_trial(trial, job);
+        let phase = match job {
+            Some(job) => phase_field(job),
+            None if trial.excluded.is_some() => Field::new(word, Colour::Bad),
+            None => word.into(),
         };
         let time = job.and_then(|job| job.started_ms.zip(job.ended_ms));
         let time = time.map(|(from, to)| seconds(to.saturating_sub(from) as f64 / 1e3));
@@ -169,7 +169,11 @@ impl SweepTable {
     pub(crate) fn unranked_line(&self) -> Option<String> {
         let excluded = self.sweep.trials.iter().filter(|trial| trial.excluded.is_some());
         let jobs = excluded.filter_map(|trial| self.job(trial));
-        let stopped = jobs.filter(|job| job.stopped && job.phase == JobPhase::Succeeded);
+        // A trial whose stop allows a rank is excluded only for want of a value. Any other was cut
+        // short, and its row says how to continue it.
+        let is_in_mean = self.sweep.extras.mean_over_seeds.is_some();
+        let stopped = jobs
+            .filter(|job| job.ending().is_some_and(|it| it.is_stop() && it.is_ranked(is_in_mean)));
         let ids: BTreeSet<JobId> = stopped.map(|job| job.id).collect();
         let first = ids.first()?;
         let eval = |range: &str| format!("`fleetune eval job:{range} --data FILE --fleet --wait`");
@@ -447,6 +451,8 @@ A list of sweeps has no `best`, `typed_values`, `jobs` or `seed_groups`.
 
 - `name`, `user`: The sweep and its owner.
 - `phase`, `note`: `running`, `paused`, `ended` or `cancelled`, and why it ended early.
+- `ending`: How it has ended, as for [a job](#jobs). It is `stopped` if a stopped trial is ranked or
+    a limit has cost it trials, and `failed` if it lacks results for another reason.
 - `submitted_ms`, `ended_ms`, `gpu_ms`: Its times, and the milliseconds for which its trials had a
     GPU.
 - `strategy`, `metric`, `goal`, `trials_max`: How it searches.

@@ -19,8 +19,8 @@ use tokio_util::task::AbortOnDropHandle;
 use super::messages::{Action, Subscriptions, Update};
 use super::{Feed, members};
 use crate::Failure;
-use crate::fleet::{describe_cancelled, describe_stopped, evaluated};
-use crate::output::{now_ms, sanitize_line};
+use crate::fleet::evaluated;
+use crate::output::{describe_cancelled, describe_stopped, now_ms, sanitize_line};
 use crate::plot::{self, JobCurves};
 
 /// Polling interval for the fleet.

@@ -63,7 +63,7 @@ fn begins_again(state: &State, trial: &SweepTrial) -> bool {
     let Some(job) = state.job(id) else { return !trial.pruned };
     match job.phase {
         // It may still win, and later stages would then need its files.
-        Phase::Succeeded { .. } => job.stop.is_some() || !job.has_result(),
+        Phase::Succeeded { .. } => job.was_stopped() || !job.has_result(),
         Phase::Cancelled => true,
         _ => false,
     }

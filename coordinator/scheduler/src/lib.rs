@@ -41,6 +41,7 @@ mod retention;
 mod same_result;
 pub mod serving;
 mod sources;
+mod stage_status;
 pub mod state;
 mod stored;
 pub mod sweep;

@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 
 use fleetune_shared::internal::vision::{HasVision, Vision};
 use fleetune_shared::internal::{
-    HasKeys, HasKind, InputKind, JobInputs, RecipeKeys, pack_beside_generated_rows,
-    recipe_of_stage, recipe_of_sweep,
+    Ending, HasKeys, HasKind, InputKind, JobInputs, RecipeKeys, cut_short_message,
+    pack_beside_generated_rows, recipe_of_stage, recipe_of_sweep,
 };
-use fleetune_shared::view::JobPhase;
 use fleetune_shared::{
     Artifact, ArtifactFile, DataFiles, EvalSpec, FileName, Input, InputRole, InputSlot, JobId,
     JobSpec, MergeSpec, ModelSpec, PipelinePhase, PipelineSpec, PipelineView, RewardModelName,
@@ -15,6 +14,7 @@ use fleetune_shared::{
 };
 
 use crate::same_result::{changed_keys, keys_of_result};
+use crate::state::jobs::ending::HasEnding;
 use crate::state::{Command, Job, Phase, Pipeline, Stage, StageStart, State, Sweep};
 use crate::sweep::control::losses;
 
@@ -88,20 +88,16 @@ fn is_left_undone(state: &State, stage: &Stage) -> bool {
 /// Returns the phase of a stage, its job, and the reason for a failure.
 fn outcome(state: &State, stage: &Stage) -> (StagePhase, Option<JobId>, Option<String>) {
     let of_job = |job: JobId, reused: bool| {
-        let known = state.job(job);
         let failed = |why: &str| (StagePhase::Failed, Some(job), Some(why.to_owned()));
-        match known.map(|known| (known, known.phase.kind())) {
-            None => failed("its job was removed"),
-            Some((known, JobPhase::Succeeded)) if !known.has_result() => {
-                failed("the files of its result were removed")
-            }
-            Some((_, JobPhase::Succeeded)) if reused => (StagePhase::Reused, Some(job), None),
-            Some((_, JobPhase::Succeeded)) => (StagePhase::Succeeded, Some(job), None),
-            Some((known, JobPhase::Failed)) => {
-                failed(known.failure.as_ref().map_or("", |failure| failure.message.as_str()))
-            }
-            Some((_, JobPhase::Cancelled | JobPhase::Pruned)) => failed("its job was cancelled"),
-            Some(_) => (StagePhase::Running, Some(job), None),
+        let Some(known) = state.job(job) else { return failed("its job was removed") };
+        let Some(ending) = known.ending() else { return (StagePhase::Running, Some(job), None) };
+        match ending {
+            Ending::Failed => failed(known.failure.as_ref().map_or("", |it| it.message.as_str())),
+            Ending::Cancelled | Ending::Pruned => failed("its job was cancelled"),
+            _ if !known.has_result() => failed("the files of its result were removed"),
+            _ if !ending.is_success() => failed(&cut_short(known)),
+            _ if reused => (StagePhase::Reused, Some(job), None),
+            _ => (StagePhase::Succeeded, Some(job), None),
         }
     };
     match stage {
@@ -130,6 +126,15 @@ fn outcome(state: &State, stage: &Stage) -> (StagePhase, Option<JobId>, Option<S
             }
         }
     }
+}
+
+/// Says why a stage does not pass on the result of its stopped job, in the words for a lost trial.
+fn cut_short(job: &Job) -> String {
+    let steps = match &job.phase {
+        Phase::Succeeded { summary, .. } => summary.steps,
+        _ => 0,
+    };
+    cut_short_message(job.stop_reason().unwrap_or_default(), steps, job.id)
 }
 
 /// Returns how each stage of a new pipeline would begin; `None` if it needs a result that does not
@@ -276,7 +281,7 @@ fn result_of(job: &Job) -> impl Iterator<Item = &ArtifactFile> {
 /// Returns a job of the same user with the same work and inputs, whose complete result is stored.
 fn known_job(state: &State, spec: &JobSpec) -> Option<JobId> {
     let is_same = |job: &&Job| {
-        job.stop.is_none()
+        job.ending() == Some(Ending::Complete)
             && job.spec.user == spec.user
             && JobInputs(job.spec.inputs()).files().eq(JobInputs(&spec.inputs).files())
             && match (&job.spec.to_work(), &spec.work) {
@@ -297,7 +302,7 @@ fn known_job(state: &State, spec: &JobSpec) -> Option<JobId> {
 /// result is stored.
 fn known_sweep(state: &State, spec: &SweepSpec) -> Option<String> {
     let was_stopped =
-        |id: Option<JobId>| id.and_then(|id| state.job(id)).is_some_and(|job| job.stop.is_some());
+        |id: Option<JobId>| id.and_then(|id| state.job(id)).is_some_and(Job::was_stopped);
     let complete = equal_sweeps(state, spec, |known| {
         known.phase == SweepPhase::Ended && !known.trials.iter().any(|trial| was_stopped(trial.job))
     });

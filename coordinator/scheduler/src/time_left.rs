@@ -103,10 +103,9 @@ pub(crate) fn slowness(
     } else {
         // After an interruption, an attempt begins at an unknown step.
         let is_whole = job.attempts.iter().rev().take(2).all(|it| it.end == AttemptEnd::Finished);
-        let record = job
-            .attempts
-            .last()
-            .filter(|_| is_whole && job.stop.is_none() && job.resumed_from.is_none())?;
+        let record = job.attempts.last().filter(|_| {
+            is_whole && !job.was_stopped() && !job.is_stopping() && job.resumed_from.is_none()
+        })?;
         let (last, earlier) = results.split_last()?;
         let steps = last.step.checked_sub(earlier.last().map_or(0, |result| result.step))?;
         let time = cost.time(steps, model.card(state.agent(&record.agent)?), true, 0)?;

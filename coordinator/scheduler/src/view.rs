@@ -205,7 +205,7 @@ pub(crate) fn summary(context: &ExplainContext<'_>, job: &Job) -> JobSummary {
         expected_end_ms: job.leaves_ms(),
         artifact: None,
         lineage: None,
-        stopped: job.stop.is_some(),
+        stopped: job.is_stopping() || job.was_stopped(),
         device: job.device(),
         gpu_ms: job.gpu_ms(context.now_ms()),
         model_name: recipe.map(|recipe| recipe.model_name().to_owned()),

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::collections::hash_map::Entry;
 
-use fleetune_shared::internal::JobLine;
+use fleetune_shared::internal::{JobLine, StopCause};
 use fleetune_shared::view::{JobPhase, JobSummary};
-use fleetune_shared::{JobId, ResultScores, ScriptEnd, StepMetrics};
+use fleetune_shared::{JobId, ResultScores, StepMetrics};
 
 use super::log_file::JobLogFile;
-use super::stop_end::script_end_in;
+use super::stop_end::stop_cause_in;
 use super::{Evaluations, Journal};
 
 /// Values of a journal that a list shows. They are small enough to be kept for every ended job.
@@ -111,7 +111,7 @@ impl Journal {
     }
 
     /// Returns whether the log of a cancelled loop says that its script has stopped it.
-    pub(crate) fn reports_failed_script(&self, job: JobId) -> bool {
+    pub(super) fn reports_failed_script(&self, job: JobId) -> bool {
         if let Some(known) = self.cached_progress(job, Progress::of_training).script_failed {
             return known;
         }
@@ -120,7 +120,7 @@ impl Journal {
         let _writing = log_file.lock();
         let mut log = self.log_tail(job);
         let has_failed =
-            log.read_new().any(|line| script_end_in(&line.text) == Some(ScriptEnd::Failure));
+            log.read_new().any(|line| stop_cause_in(&line.text) == Some(StopCause::FailedScript));
         if let Some(progress) = self.progress.lock().get_mut(&job) {
             progress.script_failed = Some(has_failed);
         }

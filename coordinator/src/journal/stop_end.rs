@@ -1,9 +1,10 @@
 //! Log entry about the end of a stopped job. The state forgets a stop that leaves no result, so only
 //! this entry keeps its reason. Stored logs have these texts, so they must not change.
 
+use fleetune_scheduler::internal::HasEnding;
 use fleetune_scheduler::state::{Job, StopResult};
-use fleetune_shared::internal::{HasKind, script_end_of};
-use fleetune_shared::{ScriptEnd, Weights};
+use fleetune_shared::Weights;
+use fleetune_shared::internal::{Ending, HasKind, StopCause};
 
 use super::{Journal, LogLine};
 
@@ -19,6 +20,15 @@ const WITHOUT_RESULT: &str = "and is cancelled, because an older agent wrote its
                               a complete result; `fleetune job resume` continues it";
 
 impl Journal {
+    /// Returns the cause of the stop that ends or has ended a job. That of a loop without a result
+    /// comes from its log.
+    pub(crate) fn stop_cause(&self, job: &Job) -> Option<StopCause> {
+        if job.spec.kind().is_scripted() && job.ending() == Some(Ending::Cancelled) {
+            return self.reports_failed_script(job.id).then_some(StopCause::FailedScript);
+        }
+        job.stop_cause()
+    }
+
     /// Writes the end of a stopped job into its log.
     pub(crate) fn stop_ends(&self, job: &Job, result: Option<&StopResult>, at_ms: u64) {
         self.log(job.id, &LogLine { attempt: job.attempt, at_ms, text: describe(job, result) });
@@ -27,7 +37,7 @@ impl Journal {
 
 /// Describes the end of a stopped job, with the failure of its last attempt.
 fn describe(job: &Job, result: Option<&StopResult>) -> String {
-    let reason = job.stop.as_ref().map_or("stopped", |stop| &stop.reason);
+    let reason = job.stop_reason().unwrap_or("stopped");
     let failure = job.failure.as_ref().filter(|failure| failure.kind.is_some());
     let failure =
         failure.map(|it| format!("{FAILURE_START}{} has failed: {}\n", it.attempt, it.message));
@@ -47,11 +57,11 @@ fn describe(job: &Job, result: Option<&StopResult>) -> String {
     format!("{}{SUBJECT}{reason} {end}", failure.unwrap_or_default())
 }
 
-/// Returns how a script has ended, if `text` is what [`describe`] writes for its loop.
-pub(super) fn script_end_in(text: &str) -> Option<ScriptEnd> {
+/// Returns the cause of a stop, if `text` is what [`describe`] writes for a loop.
+pub(super) fn stop_cause_in(text: &str) -> Option<StopCause> {
     let line = if text.starts_with(FAILURE_START) { text.rsplit_once('\n')?.1 } else { text };
     let rest = line.strip_prefix(SUBJECT)?;
     let reason = rest.strip_suffix(WITHOUT_STEP).or_else(|| rest.strip_suffix(WITHOUT_RESULT));
     let reason = reason.or_else(|| Some(rest.split_once(AFTER_STEP)?.0))?;
-    script_end_of(reason.strip_suffix(' ')?)
+    Some(StopCause::of_reason(reason.strip_suffix(' ')?))
 }

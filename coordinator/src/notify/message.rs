@@ -3,10 +3,10 @@
 use fleetune_proto::health::Problem;
 use fleetune_proto::members::MemberView;
 use fleetune_scheduler::internal::{AgentNews, AgentStanding};
-use fleetune_shared::internal::SweepDetails;
+use fleetune_shared::internal::{Ending, SweepDetails};
 use fleetune_shared::recipe::remove_secrets;
-use fleetune_shared::view::{JobPhase, JobSummary, JobView};
-use fleetune_shared::{Device, NotifyTarget, RewardProgress, SweepPhase};
+use fleetune_shared::view::{JobSummary, JobView};
+use fleetune_shared::{Device, NotifyTarget, RewardProgress};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -48,6 +48,8 @@ pub(super) struct Message {
     name: String,
     pub(super) user: String,
     phase: String,
+    /// `None` unless it is about a job or sweep.
+    ending: Option<Ending>,
 }
 
 pub(super) fn message(
@@ -65,7 +67,7 @@ pub(super) fn message(
         content.replace_range(end.., "…");
     }
     let (text, allowed_mentions) = (without_mentions(&content), json!({"parse": []}));
-    Message { text, content, allowed_mentions, kind, id, name, user, phase }
+    Message { text, content, allowed_mentions, kind, id, name, user, phase, ending: None }
 }
 
 /// Keeps names and errors from calling people, as `<!channel>` does in Slack and `@all` in
@@ -85,28 +87,29 @@ fn without_mentions(text: &str) -> String {
 }
 
 /// Describes the end of a job, with the held-out values of its line in a list.
-pub(super) fn about_job(job: &JobView, listed: &JobSummary) -> Message {
-    let end = match job.phase {
-        JobPhase::Succeeded => {
-            let loss = listed.eval_loss.map(|loss| format!(": held-out loss {loss:.4}"));
-            let measured = listed.rewards.or(job.rewards).map(rewards).or(loss);
-            let stopped = job.stop.as_ref().zip(job.artifact.as_ref()).map(|(stop, result)| {
-                format!(
-                    "was {} with the {} weights, of step {}",
-                    stop.reason, stop.weights, result.step
-                )
-            });
-            stopped.unwrap_or_else(|| "has succeeded".into()) + &measured.unwrap_or_default()
-        }
-        JobPhase::Failed => {
+pub(super) fn about_job(job: &JobView, ending: Ending, listed: &JobSummary) -> Message {
+    let loss = listed.eval_loss.map(|loss| format!(": held-out loss {loss:.4}"));
+    let measured = listed.rewards.or(job.rewards).map(rewards).or(loss).unwrap_or_default();
+    let end = match ending {
+        Ending::Complete => format!("has succeeded{measured}"),
+        Ending::Stopped(cause) => match job.stop.as_ref().zip(job.artifact.as_ref()) {
+            Some((stop, result)) => format!(
+                "was {} with the {} weights, of step {}{measured}",
+                stop.reason, stop.weights, result.step
+            ),
+            None => ending.unwanted_stop().unwrap_or_else(|| format!("was {}", cause.word())),
+        },
+        Ending::Failed => {
             let why = job.failure.as_ref().map_or("", |failure| failure.message.as_str());
             format!("has failed: {why}")
         }
-        phase => format!("was {}", phase.as_str()),
+        Ending::Cancelled => "was cancelled".into(),
+        Ending::Pruned => "was pruned".into(),
     };
     let cpu = if job.device == Some(Device::Cpu) { " (a CPU stood in for the GPU)" } else { "" };
     let text = format!("job {} {} {end}{cpu}", job.id, job.name);
-    message(Kind::Job, job.id.to_string(), &job.name, &job.user, job.phase.as_str(), text)
+    let (id, phase) = (job.id.to_string(), job.phase.as_str());
+    Message { ending: Some(ending), ..message(Kind::Job, id, &job.name, &job.user, phase, text) }
 }
 
 /// Describes the problem of a coordinator's disk.
@@ -133,7 +136,7 @@ fn public_setting(key: &str, text: &str) -> Option<String> {
     })
 }
 
-pub(super) fn about_sweep(sweep: &SweepDetails, lost: Option<String>) -> Message {
+pub(super) fn about_sweep(sweep: &SweepDetails) -> Message {
     let best = sweep.extras.best_value.map(|value| {
         let values = sweep.extras.best_values.iter();
         let values = values.filter_map(|(key, value)| public_setting(key, value));
@@ -144,11 +147,13 @@ pub(super) fn about_sweep(sweep: &SweepDetails, lost: Option<String>) -> Message
         format!(": best {} {value:.4}{std}{with}{values}{remark}", sweep.metric)
     });
     let (name, phase) = (&sweep.name, sweep.phase.as_str());
-    let verb = if sweep.phase == SweepPhase::Cancelled { "was" } else { "has" };
+    let ending = sweep.extras.ending;
+    let verb = if ending == Some(Ending::Cancelled) { "was" } else { "has" };
     let best = best.unwrap_or_else(|| format!(": no {} is complete", sweep.ranked_noun()));
-    let lost = lost.map_or_else(String::new, |lost| format!("; {lost}"));
+    let lost =
+        sweep.extras.losses.message.as_ref().map_or_else(String::new, |lost| format!("; {lost}"));
     let text = format!("sweep {name} {verb} {phase}{best}{lost}");
-    message(Kind::Sweep, name.clone(), name, &sweep.user, phase, text)
+    Message { ending, ..message(Kind::Sweep, name.clone(), name, &sweep.user, phase, text) }
 }
 
 /// Describes agents with the same standing. The message has all keys of one about a job, and a

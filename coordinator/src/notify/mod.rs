@@ -24,7 +24,7 @@ use fleetune_scheduler::internal::sweep::{idle_keys, ranked_sweep, view_with};
 use fleetune_scheduler::internal::sweep_control::{count_repairs, losses_in};
 use fleetune_scheduler::internal::{Operation, RecordChange, agent_news};
 use fleetune_scheduler::state::{Job, State, Sweep};
-use fleetune_shared::internal::{Importances, SweepExtras, recipe_of_sweep};
+use fleetune_shared::internal::{Ending, Importances, SweepExtras, recipe_of_sweep};
 use fleetune_shared::view::JobSummary;
 use fleetune_shared::{JobId, NotifyTarget, NotifyUrl, Work};
 
@@ -108,7 +108,9 @@ impl Notifier {
             if let Some(scores) = job.result_scores() {
                 coordinator.journal.add_listed_scores(&mut listed, scores, true);
             }
-            Some((about_job(&job, &listed), Some(id)))
+            let stored = coordinator.state(|state| state.job(id).cloned())?;
+            let ending = Ending::of_job(job.phase, coordinator.journal.stop_cause(&stored))?;
+            Some((about_job(&job, ending, &listed), Some(id)))
         });
     }
 
@@ -128,11 +130,11 @@ impl Notifier {
                     let view = view_with(state, &sweep.spec.name, Importances::Omitted, now_ms)?;
                     let idle = idle_keys(&recipe_of_sweep(&sweep.spec));
                     let idle_keys = idle.into_iter().map(String::from).collect();
-                    let extras = SweepExtras { idle_keys, ..SweepExtras::default() };
+                    let losses = losses_in(state, &view);
+                    let extras = SweepExtras { idle_keys, losses, ..SweepExtras::default() };
                     let view = ranked_sweep(state, view, extras);
                     let job = view.ranked().into_iter().find_map(|index| view.trials[index].job);
-                    let lost = losses_in(state, &view).message;
-                    Some((about_sweep(&view, lost), job))
+                    Some((about_sweep(&view), job))
                 });
             }
         });

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use fleetune_estimate::{HostMemory, estimate_host};
 use fleetune_scheduler::admit::{self, Admitted, Part};
-use fleetune_scheduler::internal::judge_warning;
+use fleetune_scheduler::internal::{HasEnding, judge_warning};
 use fleetune_scheduler::serving;
 use fleetune_scheduler::state::{Command, Job, Phase, Refusal, State};
-use fleetune_shared::internal::{HasKind, HasScorers, pinned_model};
+use fleetune_shared::internal::{Ending, HasKind, HasScorers, pinned_model};
 use fleetune_shared::{
     AnnotatedSubmission, Annotation, Artifact, ArtifactFile, Device, Input, JobId, JobSpec,
     MergeSpec, PipelineSpec, RequestId, Role, SavedKind, SavedPath, StageSpec, StageWork,
@@ -213,7 +213,7 @@ fn checkpoint_to_resume(job: &Job) -> Result<Artifact, Error> {
         phase if !job.is_final() => {
             format!("it is still {}; `fleetune job stop {id}` ends it with one", phase.as_str())
         }
-        Phase::Succeeded { .. } if job.stop.is_none() => {
+        _ if job.ending() == Some(Ending::Complete) => {
             format!("it has run to its end; `init_adapter: job:{id}` trains its adapter further")
         }
         Phase::Pruned { .. } if job.files_removed_ms.is_some() => format!(

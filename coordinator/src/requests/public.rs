@@ -23,6 +23,7 @@ pub(super) fn summary(job: &Job, mut summary: JobLine) -> JobLine {
     let JobExtras {
         // Public.
         job_kind: _,
+        status: _,
         script_failed: _,
         // Private.
         chosen_by,
@@ -158,7 +159,13 @@ pub(super) fn agent(mut agent: AgentDetails) -> AgentDetails {
 
 /// Returns the pipeline of another user.
 pub(super) fn pipeline(mut pipeline: PipelineDetails) -> PipelineDetails {
-    let PipelineExtras { lost_trials: _, expected_end: _, end_note: _ } = &mut pipeline.extras;
+    let PipelineExtras {
+        ending: _,
+        stage_statuses: _,
+        lost_trials: _,
+        expected_end: _,
+        end_note: _,
+    } = &mut pipeline.extras;
     for stage in &mut pipeline.stages {
         stage.message = stage.message.take().map(|_| PRIVATE_MESSAGE.into());
         // The job of a sweep's stage is its best trial.
@@ -176,6 +183,7 @@ pub(super) fn sweep(
     let shows_results = sweep.trials.iter().all(is_shared);
     let SweepExtras {
         // Public.
+        ending: _,
         trial_counts: _,
         expected_end: _,
         // Partly public.

@@ -14,20 +14,21 @@ use fleetune_scheduler::internal::speed::relative_speed;
 use fleetune_scheduler::internal::sweep::{idle_keys, ranked_sweep, trial_counts, view_with};
 use fleetune_scheduler::internal::sweep_control::{losses_and_retry, lost_in_pipeline};
 use fleetune_scheduler::internal::{BookingLookups, Retention, TemporaryLookups};
-use fleetune_scheduler::internal::{evaluated_quantization, groups, main_score, max_new_tokens};
+use fleetune_scheduler::internal::{
+    evaluated_quantization, groups, main_score, max_new_tokens, stage_statuses,
+};
 use fleetune_scheduler::state::{Job, Phase, Refusal, State};
 use fleetune_scheduler::{Liveness, explain, list, pipeline, view};
 use fleetune_shared::internal::BookingView;
 use fleetune_shared::internal::{
-    AgentDetails, AgentExtras, Candidates, ChosenBy, GroupFilter, GroupKind, GroupPage, HasKind,
-    Importances, JobDetails, JobExtras, JobLine, LinePage, Open, Overview, PipelineDetails,
-    PipelineExtras, SweepDetails, SweepExtras, SweepLine, recipe_of_sweep, script_end_of,
+    AgentDetails, AgentExtras, Candidates, ChosenBy, Ending, GroupFilter, GroupKind, GroupPage,
+    HasKind, Importances, JobDetails, JobExtras, JobLine, LinePage, Open, Overview,
+    PipelineDetails, PipelineExtras, Status, StopCause, SweepDetails, SweepExtras, SweepLine,
+    recipe_of_sweep,
 };
 use fleetune_shared::recipe::eval_metric_name;
 use fleetune_shared::view::{AgentView, Explanation, JobFilter, JobPage, JobPhase, JobSummary};
-use fleetune_shared::{
-    DryRun, JobId, JobSpec, PipelinePhase, PipelineView, ScriptEnd, SweepView, TrialView,
-};
+use fleetune_shared::{DryRun, JobId, JobSpec, PipelinePhase, PipelineView, SweepView, TrialView};
 
 use super::caller::Caller;
 use super::public;
@@ -135,7 +136,7 @@ impl<'a> Views<'a> {
             Phase::Running(_) => self.score_so_far(job),
             _ => None,
         };
-        let script_failed = self.has_failed_script(job);
+        let stop_cause = self.coordinator.journal.stop_cause(job);
         let max_new_tokens = max_new_tokens(job);
         let scorers_in = |file| self.coordinator.scorers.get(&self.coordinator.blobs, file);
         let main_score = main_score(&self.state, job, |it| self.caller.can_read(it), scorers_in);
@@ -143,24 +144,15 @@ impl<'a> Views<'a> {
             view,
             JobExtras {
                 job_kind: job.spec.kind(),
+                status: Status::of_job(job.phase.kind(), stop_cause),
                 chosen_by,
-                script_failed,
+                script_failed: stop_cause == Some(StopCause::FailedScript),
                 max_new_tokens,
                 quantization: evaluated_quantization(job).map(Into::into),
                 main_score,
                 retention: None,
             },
         )
-    }
-
-    /// Returns whether its script has stopped a loop. The state forgets a stop that leaves no result.
-    fn has_failed_script(&self, job: &Job) -> bool {
-        match (&job.stop, &job.phase) {
-            _ if !job.spec.kind().is_scripted() => false,
-            (Some(stop), _) => script_end_of(&stop.reason) == Some(ScriptEnd::Failure),
-            (None, Phase::Cancelled) => self.coordinator.journal.reports_failed_script(job.id),
-            (None, _) => false,
-        }
     }
 
     /// Returns the last value of the metric that will choose the result of a running job.
@@ -470,7 +462,18 @@ impl<'a> Views<'a> {
         let is_running = view.phase == PipelinePhase::Running;
         let forecast = if is_running { self.ends().pipelines.get(&view.name) } else { None };
         let EndForecast { end, note } = forecast.cloned().unwrap_or_default();
-        Open::new(view, PipelineExtras { lost_trials, expected_end: end, end_note: note })
+        let stage_statuses = stage_statuses(&self.state, &view);
+        let ending = Ending::of_pipeline(view.phase, &stage_statuses);
+        Open::new(
+            view,
+            PipelineExtras {
+                ending,
+                stage_statuses,
+                lost_trials,
+                expected_end: end,
+                end_note: note,
+            },
+        )
     }
 
     /// Returns one page of pipelines.

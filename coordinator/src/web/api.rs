@@ -13,7 +13,7 @@ use fleetune_scheduler::sweep::idle_warning;
 use fleetune_scheduler::view::Evaluated;
 use fleetune_shared::internal::{
     AgentDetails, GroupFilter, GroupKind, GroupPosition, HasKeys, Importances, JobLine,
-    PipelineDetails, SweepAdjustment, SweepDetails, recipe_of_sweep, written_recipe,
+    PipelineDetails, Status, SweepAdjustment, SweepDetails, recipe_of_sweep, written_recipe,
 };
 use fleetune_shared::view::{JobFilter, JobPhase};
 use fleetune_shared::{
@@ -412,11 +412,17 @@ pub(super) async fn sweep(visit: Visit, Path(name): Path<String>) -> JsonReply {
         let readable = jobs.iter().filter(|job| views.can_read(job.id));
         let curves: BTreeMap<String, Vec<Value>> = readable.map(curve).collect();
         let ranked = sweep.ranked();
+        let by_id = BTreeMap::from_iter(jobs.iter().map(|job| (job.id, job)));
+        let mut shown = with_best(&sweep);
+        for (index, trial) in sweep.trials.iter().enumerate() {
+            let job = trial.job.and_then(|id| by_id.get(&id).copied());
+            shown["trials"][index]["status"] = Status::word_of_trial(trial, job).into();
+        }
         let idle = &sweep.extras.idle_keys;
         let mut warnings: Vec<_> = idle.iter().map(|key| idle_warning(key)).collect();
         warnings.extend(sweep.warnings());
         Ok(json!({
-            "sweep": with_best(&sweep), "ranked": ranked, "jobs": jobs, "curves": curves,
+            "sweep": shown, "ranked": ranked, "jobs": jobs, "curves": curves,
             "idle_keys": idle, "warnings": warnings,
             "settings": sweep_settings(views, &sweep.name),
             "now_ms": views.coordinator.clock.now_ms(),

@@ -4,10 +4,10 @@ use std::collections::HashMap;
 
 use fleetune_shared::internal::{
     Candidates, FoundName, GroupFilter, GroupKind, GroupPage, GroupPosition, JobLine, LinePage,
-    NameQuery, Open, Overview, PipelineDetails, SweepDetails, SweepExtras,
+    NameQuery, Open, Overview, PipelineDetails, SweepDetails,
 };
 use fleetune_shared::view::{JobFilter, JobPhase};
-use fleetune_shared::{JobRef, LastSubmission, PipelinePhase, StagePhase, SweepView};
+use fleetune_shared::{JobRef, LastSubmission, PipelinePhase, StagePhase};
 
 use super::job_views::JobViews;
 use super::{Client, ClientError, ErrorCode, Remarks};
@@ -53,9 +53,9 @@ pub(super) async fn overview(views: JobViews<'_>) -> Result<Overview, ClientErro
 /// Returns a sweep with the extras that follow from its released reply.
 pub(super) async fn sweep(client: &Client, name: &str) -> Result<SweepDetails, ClientError> {
     let (view, remarks) = Remarks::collect(Box::pin(client.sweep(name))).await;
-    let view: SweepView = view?;
-    let extras = SweepExtras { idle_keys: remarks.idle_keys, ..SweepExtras::default() };
-    Ok(SweepDetails::new(view, extras).with_best())
+    let mut sweep = SweepDetails::bare(view?);
+    sweep.extras.idle_keys = remarks.idle_keys;
+    Ok(sweep.with_best())
 }
 
 /// Reads a sweep of a list again if it has values to show, since lists lack the idle keys.

@@ -80,7 +80,7 @@ where
         let found = format!("{} objects for {} jobs", extras.len(), views.len());
         return Err(invalid("extras_json", found));
     }
-    views.zip(extras).map(|(view, extras)| Ok(Open::new(view?, extras))).collect()
+    views.zip(extras).map(|(view, extras)| Ok(view?.with_stated_extras(extras))).collect()
 }
 
 fn invalid(field: &str, why: impl Display) -> ConvertError {

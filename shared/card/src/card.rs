@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use fleetune_shared::BlobHash;
 use fleetune_shared::internal::{
-    HasKind, MainScore, RecipeKeys, SavedPrompting, TRAINED_PROMPTS_FILE,
+    HasKind, MainScore, RecipeKeys, SavedPrompting, StopCause, TRAINED_PROMPTS_FILE,
 };
 use fleetune_shared::model_files::PROMPTING;
 use fleetune_shared::recipe::FinetuningTask;
@@ -48,6 +48,9 @@ pub struct ModelCard {
     pub(crate) trial: Option<Trial>,
     /// Whether its job began with the checkpoint of another.
     pub(crate) is_resumed: bool,
+    /// Cause of the stop that ended its job before the last step.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) stop_cause: Option<StopCause>,
     /// Whether its rows had images.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_images: bool,

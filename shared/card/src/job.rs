@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use fleetune_shared::internal::{
-    Conditions, InputKind, JobDetails, JobEvaluation, MainScore, Scorer, differences,
+    Conditions, Ending, InputKind, JobDetails, JobEvaluation, MainScore, Scorer, differences,
     job_number_in, weights_among,
 };
 use fleetune_shared::{
@@ -292,6 +292,9 @@ fn described(job: &JobDetails) -> (ModelCard, Vec<UsedResult>) {
     }
     card.name = last_part(&job.name).into();
     card.is_resumed = job.resumed_from.is_some();
+    if let Some(Ending::Stopped(cause)) = job.ending() {
+        card.stop_cause = Some(cause);
+    }
     card.trial = job.sweep.as_deref().map(|sweep| Trial {
         sweep: last_part(sweep).into(),
         keys: job.sweep_keys.keys().cloned().collect(),

@@ -220,6 +220,10 @@ pub(crate) fn run_facts(card: &ModelCard) -> String {
     if card.is_resumed {
         facts.push(" It continued the checkpoint of an earlier job.".into());
     }
+    if let Some(cause) = card.stop_cause {
+        let why = cause.shortfall().map(|why| format!(": {why}")).unwrap_or_default();
+        facts.push(format!(" Its job was {} before its end{why}.", cause.word()));
+    }
     facts.concat()
 }
 

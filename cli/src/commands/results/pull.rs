@@ -73,7 +73,7 @@ impl Pull {
         };
         let (folder, result) = weights.download(&client, output, fetch).await?;
         let history = history(&client, &weights, &folder).await?;
-        weights.warn_if_aborted(output);
+        weights.warn_if_cut_short(output);
         self.warn_of_changes(&weights, &folder, output);
         self.earlier.write_folder(&self.out, output, || {
             folder.install(&PullRecord {

@@ -4,14 +4,13 @@ use std::collections::HashMap;
 
 use fleetune_proto::internal::ReadsJobs;
 use fleetune_proto::{Client, ErrorCode};
-use fleetune_shared::internal::JobLine;
-use fleetune_shared::view::JobPhase;
+use fleetune_shared::internal::{Ending, JobLine};
 use fleetune_shared::{JobId, job_ranges};
 
 use super::report::require_success;
 use crate::Failure;
 use crate::fleet::{Awaited, LongPhases, wait};
-use crate::output::{Output, Progress, is_aborted};
+use crate::output::{Output, Progress};
 
 /// Waits until jobs have ended, and returns them in the order of `ids`. Returns an error as soon as
 /// one of them does not exist.
@@ -52,7 +51,7 @@ pub(crate) async fn require_all_succeeded(
     client: &Client,
     jobs: &[JobLine],
 ) -> Result<(), Failure> {
-    let others = jobs.iter().filter(|job| job.phase != JobPhase::Succeeded || is_aborted(job));
+    let others = jobs.iter().filter(|job| !job.ending().is_some_and(Ending::is_success));
     let others: Vec<_> = others.map(|job| job.id).collect();
     let subject = match others[..] {
         [] => return Ok(()),

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use fleetune_proto::Client;
-use fleetune_shared::internal::{JobDetails, JobLine};
+use fleetune_shared::internal::{Ending, JobDetails, JobLine};
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{JobId, JobPlan};
 use serde_json::{Value, json};
@@ -12,8 +12,8 @@ use super::args::SendArgs;
 use crate::Failure;
 use crate::fleet::{FollowMode, Submitted, follow, sandbox_warnings};
 use crate::output::{
-    Colour, Durations, ExplanationReport, JobCard, Mode, Output, SCRIPT_CRASHED, Show, Style,
-    is_aborted, plan_summary, sanitize, sanitize_line,
+    Colour, Durations, ExplanationReport, JobCard, Mode, Output, Show, Style, plan_summary,
+    sanitize, sanitize_line,
 };
 
 impl SendArgs {
@@ -63,26 +63,39 @@ fn headline(message: &str) -> &str {
     first.strip_suffix(':').map_or(first, |it| it.rsplit_once("; ").map_or(it, |(head, _)| head))
 }
 
-/// Returns an error unless the job succeeded. An aborted loop has not, even if it has a result.
+/// Returns an error unless the ending of the job [is a success](Ending::is_success). One that a limit
+/// or its script has cut short is none, even if it has a result.
 pub(crate) fn require_success(job: &JobDetails) -> Result<(), Failure> {
     let id = job.id;
-    let aborted = |code| Failure::new(code, format!("job {id} was aborted: {SCRIPT_CRASHED}"));
-    match job.phase {
-        JobPhase::Succeeded if is_aborted(&JobLine::from(job)) => {
-            Err(aborted("job_failed").hint(format!(
-                "`fleetune adapters pull {id} --out DIR` fetches the weights that it had reached"
-            )))
+    match job.ending() {
+        Some(Ending::Complete) => Ok(()),
+        Some(ending @ Ending::Stopped(_)) => match ending.unwanted_stop() {
+            Some(stop) => Err(cut_short(job, format!("job {id} {stop}"))),
+            None => Ok(()),
+        },
+        Some(Ending::Cancelled) => {
+            Err(Failure::new("cancelled", format!("job {id} was cancelled")))
         }
-        JobPhase::Cancelled if is_aborted(&JobLine::from(job)) => Err(aborted("cancelled")),
-        JobPhase::Succeeded => Ok(()),
-        JobPhase::Cancelled => Err(Failure::new("cancelled", format!("job {id} was cancelled"))),
-        JobPhase::Pruned => Err(Failure::new("cancelled", format!("job {id} was pruned"))),
-        _ => {
+        Some(Ending::Pruned) => Err(Failure::new("cancelled", format!("job {id} was pruned"))),
+        Some(Ending::Failed) | None => {
             let why = job.failure.as_ref().map_or("it did not succeed", |f| f.message.as_str());
             Err(Failure::new("job_failed", format!("job {id} failed: {}", sanitize(why)))
                 .hint(format!("`fleetune job logs {id}` prints its log")))
         }
     }
+}
+
+/// Returns the error of a job that was cut short, with the way to use what it has kept.
+fn cut_short(job: &JobDetails, message: String) -> Failure {
+    let id = job.id;
+    if job.phase == JobPhase::Cancelled {
+        return Failure::new("cancelled", message);
+    }
+    Failure::new("job_failed", message).hint(if job.kind().resumes() {
+        format!("it keeps what it had reached, and `fleetune job resume {id}` continues it")
+    } else {
+        format!("`fleetune adapters pull {id} --out DIR` fetches the weights that it had reached")
+    })
 }
 
 /// Latest printed step of each job of a sweep or a pipeline, for `--follow`.

@@ -99,7 +99,7 @@ impl LocalFilter {
     }
 
     fn passes(&self, job: &JobLine) -> bool {
-        (!self.omits_completed || job.stopped || job.phase != JobPhase::Succeeded)
+        (!self.omits_completed || job.was_stopped() || job.phase != JobPhase::Succeeded)
             && self.since.is_none_or(|since| job.submitted_ms >= since)
             && (self.agent.is_none() || self.agent == job.agent)
     }

@@ -10,13 +10,14 @@ use fleetune_shared::internal::{
 };
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{
-    Device, JobId, Recipe, ResultScores, RewardProgress, SavedCheckpoint, TrainSummary, Weights,
+    Device, JobId, Recipe, ResultScores, RewardProgress, SavedCheckpoint, TrainSummary,
     format_duration, job_ranges,
 };
 use serde_json::{Value, json};
 
 use super::{JobHistory, json, memory};
-use crate::output::phase::{SCRIPT_CRASHED, is_aborted, word_colour};
+use crate::output::job_ending::stop_fact;
+use crate::output::phase::word_colour;
 use crate::output::text::counted;
 use crate::output::{
     Colour, SampleDetail, Show, Style, history, jobs, local_time, now_ms, oom_retry, phase_word,
@@ -92,16 +93,6 @@ impl<'a> JobCard<'a> {
             _ => None,
         };
         let failure = job.failure.as_ref();
-        let stop = job.stop.as_ref().map(|stop| {
-            let weights = if stop.weights == Weights::Best { "best" } else { "latest" };
-            let kept = match &job.artifact {
-                _ if job.kind().makes_rows() => String::new(),
-                Some(result) => format!("; kept the {weights} weights, of step {}", result.step),
-                None if job.phase.is_final() => String::new(),
-                None => format!("; keeps the {weights} weights"),
-            };
-            sanitize_line(&stop.reason) + &kept
-        });
         let cpu =
             if job.device == Some(Device::Cpu) { "; a CPU stands in for its GPU" } else { "" };
         let agent = job.agent.as_ref().map(|it| format!("{it}, attempt {}{cpu}", job.attempt));
@@ -113,7 +104,7 @@ impl<'a> JobCard<'a> {
                 "failure",
                 failure.map(|f| format!("attempt {}: {}", f.attempt, sanitize(&f.message))),
             ),
-            fact("stop", stop.or_else(|| is_aborted(&self.summary).then(|| SCRIPT_CRASHED.into()))),
+            fact("stop", stop_fact(job)),
             fact("ended by", self.summary.end_reason.as_deref().map(sanitize_line)),
             fact("agent", agent),
             fact("user", sanitize_line(&job.user)),
@@ -394,7 +385,7 @@ impl Show for JobCard<'_> {
     fn table(&self, style: Style) -> String {
         let job = self.job;
         let title = style.paint(Colour::Strong, &format!("job {}", job.id));
-        let phase = style.paint(word_colour(&self.summary), phase_word(&self.summary));
+        let phase = style.paint(word_colour(&self.summary), &phase_word(&self.summary));
         let mut lines = vec![format!("{title} {}  {phase}", sanitize_line(&job.name))];
         let training = match job.kind() {
             JobKind::Train | JobKind::Loop => Some(self.training(style)),

@@ -155,6 +155,10 @@ pub(super) const PIPELINE: &str = "\
 
 - `name`, `user`, `submitted_ms`, `ended_ms`: The pipeline, its owner and its times.
 - `phase`: `running`, `succeeded`, `failed` or `cancelled`.
+- `ending`: How it has ended, as for [a job](#jobs). It is that of its worst stage, so a pipeline
+    whose phase is `succeeded` has the kind `failed` if a failure has cost it trials.
+- `stage_statuses`: For each stage, an object with `ending`, `status` and `stopping` as for a job.
+    A stage that never began has no ending.
 - `lost_trials`: The trials that its sweeps have lost. It can succeed with the others.
 - `expected_end`: When it should end, or `null`. `at_ms` is the best guess, and `earliest_ms` and
     `latest_ms` are the likely range.

@@ -83,6 +83,7 @@ fn jobs() {
     let mut lines = views::summaries();
     lines[0].end_reason = Some("idle".into());
     lines[0].extras.script_failed = true;
+    lines[0].extras.status.stopping = true;
     lines[0].extras.max_new_tokens = Some(64);
     lines[0].extras.quantization = Some("nf4".into());
     lines[0].extras.main_score = from_value(json!("acc")).unwrap();

@@ -155,7 +155,9 @@ fn facts(top: &Top, job: &JobLine, width: u16) -> Vec<Line<'static>> {
             let why = sanitize_line(job.waiting.as_deref().unwrap_or("waits"));
             lines.push(why.fg(WARNING).into());
         }
-        _ if job.extras.script_failed => lines.push(phase_word(job).fg(WARNING).into()),
+        _ if job.ending().is_some_and(|it| it.unwanted_stop().is_some()) => {
+            lines.push(phase_word(job).fg(WARNING).into())
+        }
         _ => lines.push(phase_word(job).fg(GOOD).into()),
     }
     let evaluates = top.evaluates.get(&job.id).map(|what| format!("evaluates {what}"));

@@ -11,7 +11,7 @@ use super::table::{Column, Table};
 use super::text::or_dash;
 use super::{ACTIVE, BAD, WARNING, at, gib, short_time, time_of};
 use crate::output::{
-    Measure, estimated_for, placement, quantity, sanitize_line, sparkline, thousands,
+    Measure, estimated_for, phase_word, placement, quantity, sanitize_line, sparkline, thousands,
 };
 use crate::tui::top::{Top, Waiting};
 
@@ -85,7 +85,7 @@ fn own(top: &Top, job: &JobLine, text: String) -> Line<'static> {
 
 fn progress(job: &JobLine, bar_width: usize) -> Line<'static> {
     match job.phase {
-        _ if job.stopped => "stopping".fg(WARNING).into(),
+        _ if job.is_stopping() => phase_word(job).fg(WARNING).into(),
         JobPhase::Assigned => "starts".fg(ACTIVE).into(),
         _ if job.kind().serves() => "serves".fg(ACTIVE).into(),
         _ if job.steps_total.is_none() => "runs".fg(ACTIVE).into(),
@@ -169,7 +169,8 @@ fn done_job(top: &Top, job: &JobLine) -> [Line<'static>; 7] {
         None if job.kind().makes_scores() => "evaluated".to_owned(),
         None => sanitize_line(&job.kind),
     };
-    let stopped = if job.stopped { "stopped after " } else { "" };
+    let stopped =
+        if job.was_stopped() { format!("{} after ", phase_word(job)) } else { String::new() };
     let took = job.started_ms.zip(job.ended_ms).map(|(from, to)| to.saturating_sub(from));
     let took = took.map_or_else(String::new, |ms| format!(" in {}", short_time(ms)));
     [

@@ -179,7 +179,7 @@ fn draw_heading(frame: &mut Frame<'_>, top: &Top, area: Rect) {
                     let job = top.summary(id);
                     let name = job.map_or_else(String::new, |job| sanitize_line(&job.name));
                     let user = job.map_or_else(String::new, |job| sanitize_line(&job.user));
-                    let phase = job.map_or("", phase_word);
+                    let phase = job.map(phase_word).unwrap_or_default();
                     let agent = job.and_then(placement);
                     let agent = agent.map_or_else(String::new, |agent| format!(" on {agent}"));
                     (format!("{id} {name}"), format!("{user}  {phase}{agent}"))

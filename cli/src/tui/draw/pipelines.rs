@@ -38,7 +38,7 @@ fn cells(top: &Top, pipeline: &PipelineDetails) -> [Line<'static>; 5] {
         sanitize_line(&pipeline.user).into(),
         bar.into(),
         or_dash(end),
-        listed(pipeline.stages.iter().filter_map(current).chain(lost)),
+        listed((0..all).filter_map(|index| current(pipeline, index)).chain(lost)),
     ]
 }
 
@@ -55,12 +55,15 @@ pub(super) fn remarks(top: &Top, pipeline: &PipelineDetails) -> Vec<String> {
 }
 
 /// Names a stage that runs or has failed.
-fn current(stage: &StageView) -> Option<Span<'static>> {
+fn current(pipeline: &PipelineDetails, index: usize) -> Option<Span<'static>> {
+    let stage = &pipeline.stages[index];
     let name = sanitize_line(&stage.name);
     match (stage.phase, work(stage)) {
         (StagePhase::Running, Some(work)) => Some(format!("{name} ({work})").into()),
         (StagePhase::Running, None) => Some(name.into()),
-        (StagePhase::Failed, _) => Some(format!("{name} failed").fg(BAD)),
+        (StagePhase::Failed, _) => {
+            Some(format!("{name} {}", sanitize_line(pipeline.stage_status(index))).fg(BAD))
+        }
         _ => None,
     }
 }
@@ -72,18 +75,20 @@ fn work(stage: &StageView) -> Option<String> {
 
 /// Gives the end of a pipeline and the phase of each stage.
 pub(super) fn description(top: &Top, pipeline: &PipelineDetails) -> String {
-    let stage = |it: &StageView| format!("{} {}", sanitize_line(&it.name), it.phase.as_str());
-    let stages = pipeline.stages.iter().map(stage).collect::<Vec<_>>().join(", ");
+    let stage = |(index, it): (usize, &StageView)| {
+        sanitize_line(&format!("{} {}", it.name, pipeline.stage_status(index)))
+    };
+    let stages = pipeline.stages.iter().enumerate().map(stage).collect::<Vec<_>>().join(", ");
     remarks(top, pipeline).into_iter().chain([stages]).collect::<Vec<_>>().join("; ")
 }
 
 /// Returns the stages of a pipeline as a table.
 pub(super) fn stages(pipeline: &PipelineDetails, style: Style) -> String {
     let mut table = output::Table::new(style, &["stage", "phase", "work", "?needs", ""]);
-    for stage in &pipeline.stages {
+    for (index, stage) in pipeline.stages.iter().enumerate() {
         table.row([
             sanitize_line(&stage.name).into(),
-            stage.phase.as_str().into(),
+            sanitize_line(pipeline.stage_status(index)).into(),
             work(stage).unwrap_or_default().into(),
             sanitize_line(&stage.needs.join(", ")).into(),
             sanitize_line(stage.message.as_deref().unwrap_or_default()).into(),

@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 
 use fleetune_shared::BlobHash;
-use fleetune_shared::internal::{HasKeys, KnownMetric, is_scorer_metric};
+use fleetune_shared::internal::{Ending, HasKeys, KnownMetric, is_scorer_metric};
 use fleetune_shared::recipe::{Ranking, SweepGoal, eval_metric_name};
-use fleetune_shared::view::{JobPhase, JobView};
+use fleetune_shared::view::JobView;
 
 use super::comparable::{EvaluationJob, evaluation_warnings};
 use super::files::tagged;
@@ -142,7 +142,7 @@ fn scoring(run: &WholeRun) -> impl Iterator<Item = &EvaluationJob> {
         }
         // The files were removed. A complete job has had no other weights since its end.
         None => {
-            let is_complete = job.phase == JobPhase::Succeeded && job.stop.is_none();
+            let is_complete = job.ending() == Some(Ending::Complete);
             is_complete && job.ended_ms.is_none_or(|ended| ended <= evaluation.submitted_ms)
         }
     };

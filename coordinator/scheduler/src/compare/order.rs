@@ -3,9 +3,8 @@
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 
-use fleetune_shared::internal::{HasKeys, SweepDetails, ranks_after_stop, selects_by_tasks};
+use fleetune_shared::internal::{HasKeys, SweepDetails, selects_by_tasks};
 use fleetune_shared::recipe::{Ranking, eval_metric_name};
-use fleetune_shared::view::JobPhase;
 use fleetune_shared::{JobId, RungResult};
 use serde_json::Value;
 use thiserror::Error;
@@ -118,10 +117,7 @@ pub(super) fn rank(jobs: &mut [Row], runs: &[WholeRun], metric: &Metric) {
     let loss_decides = !is_sweep || runs.iter().all(|run| selects_by_tasks(&run.recipe.evaluation));
     // Jobs do not say whether their sweep takes means. A comparison does wherever seeds differ.
     let has_means = runs.iter().any(|run| run.recipe.seed != runs[0].recipe.seed);
-    let is_ranked = |run: &&WholeRun| {
-        run.job.phase == JobPhase::Succeeded
-            && run.job.stop.as_ref().is_none_or(|stop| ranks_after_stop(&stop.reason, has_means))
-    };
+    let is_ranked = |run: &&WholeRun| run.job.ending().is_some_and(|it| it.is_ranked(has_means));
     let ranked: BTreeSet<JobId> = runs.iter().filter(is_ranked).map(|run| run.job.id).collect();
     let is_behind = |row: &Row| is_sweep && !ranked.contains(&row.id);
     let result = |row: &Row| {

@@ -48,9 +48,7 @@ impl WholeRun {
     }
 
     fn result_scores(&self) -> Option<ResultScores> {
-        let totals = self.job.summary.as_ref().filter(|_| self.job.phase == JobPhase::Succeeded)?;
-        let stop = self.job.stop.as_ref().map(|stop| stop.weights);
-        Some(ResultScores::of(totals, self.recipe.evaluation.best.load_at_end, stop))
+        self.job.result_scores_by(&self.recipe)
     }
 
     /// Returns the finite values of every `eval_*` metric, by name and step.
@@ -67,7 +65,8 @@ impl WholeRun {
         }
         // The totals are replicated, and remain if the file of steps is lost.
         let Some(summary) = &self.job.summary else { return curves };
-        let is_evaluated_at_end = curves.is_empty() && self.job.stop.is_none();
+        let is_evaluated_at_end =
+            curves.is_empty() && !self.job.was_stopped() && !self.job.is_stopping();
         if let Some(loss) = summary.eval_loss_last.filter(|_| is_evaluated_at_end) {
             curves.entry("eval_loss".into()).or_default().insert(summary.steps, loss);
         }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use fleetune_shared::internal::Ending;
 use fleetune_shared::view::JobPhase;
 
 use super::keys::{self, Settings};
@@ -53,7 +54,8 @@ fn row(
     metrics: BTreeMap<String, Measurement>,
 ) -> Row {
     let job = &run.job;
-    let is_stopped = job.phase == JobPhase::Succeeded && job.stop.is_some();
+    // The released values of `status` have neither `stopping` nor `aborted`.
+    let is_stopped = job.phase == JobPhase::Succeeded && job.was_stopped();
     let values = settings.iter().map(|setting| setting.shown.clone());
     Row {
         id: job.id,
@@ -61,7 +63,7 @@ fn row(
         user: job.user.clone(),
         phase: job.phase,
         status: if is_stopped { "stopped" } else { job.phase.as_str() }.to_owned(),
-        complete: job.phase == JobPhase::Succeeded && !is_stopped,
+        complete: job.ending() == Some(Ending::Complete),
         steps: run.steps(),
         steps_total: job.steps_total,
         result_step: run.result_step(),

@@ -405,7 +405,7 @@ impl<'a> WorkloadBuilder<'a> {
 fn status(job: &Job) -> Status {
     match job.phase.kind() {
         JobPhase::Assigned | JobPhase::Running => Status::Running,
-        JobPhase::Queued if job.stop.is_none() => Status::Queued,
+        JobPhase::Queued if job.is_waiting() => Status::Queued,
         JobPhase::Paused => Status::Paused,
         _ => Status::Over,
     }

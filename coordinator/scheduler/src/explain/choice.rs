@@ -7,6 +7,7 @@ use super::ExplainContext;
 use crate::placement::arrivals::reserved;
 use crate::placement::moves::move_obstacle;
 use crate::placement::{NEAR_TIE, assignments_now};
+use crate::state::jobs::ending::HasEnding;
 use crate::state::speed::Evidence;
 use crate::state::{Agent, Command, Job};
 
@@ -30,7 +31,7 @@ impl ExplainContext<'_> {
     /// Returns why a job has its GPU, or is about to get it; `None` if speed plays no part.
     pub(super) fn choice_reason(&self, job: &Job, gpus: &[GpuVerdict]) -> Option<String> {
         let kind = job.spec.kind();
-        let leaves = job.stop.is_some() || self.state.pending_move(job).is_some();
+        let leaves = job.stop_cause().is_some() || self.state.pending_move(job).is_some();
         if gpus.len() < 2 || leaves || kind.serves() || kind.merges() {
             return None;
         }

@@ -5,18 +5,19 @@ use fleetune_shared::internal::HasKind;
 use fleetune_shared::view::GpuVerdict;
 
 use super::ExplainContext;
+use crate::state::jobs::ending::HasEnding;
 use crate::state::{Job, Lease, Phase};
 
 impl ExplainContext<'_> {
     /// Summarizes the current phase of a job in one line.
     pub(super) fn summary(&self, job: &Job, gpus: &[GpuVerdict], ahead: &[JobId]) -> String {
-        if let Some(stop) = &job.stop {
+        if let Some(reason) = job.stop_reason() {
             let end = match job.is_final() {
                 false => " and saves its weights",
                 true if job.spec.kind().is_scripted() => "",
                 true => " before its last step",
             };
-            return format!("was {}{end}", stop.reason);
+            return format!("was {reason}{end}");
         }
         match &job.phase {
             Phase::Queued => self.waiting_reason(job, gpus, ahead),

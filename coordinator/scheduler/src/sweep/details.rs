@@ -1,10 +1,11 @@
 //! The open view of a sweep, which orders its trials.
 
 use fleetune_shared::internal::{
-    Condition, StoppedTrial, SweepDetails, SweepExtras, VALIDATION_ROWS_FILE, recipe_of_sweep,
+    Condition, DefaultExtras, StoppedTrial, SweepDetails, SweepExtras, VALIDATION_ROWS_FILE, recipe_of_sweep,
 };
 use fleetune_shared::{Artifact, BlobHash, SweepView};
 
+use super::ending::sweep_ending;
 use super::growth::remaining_edges;
 use super::length::length_warning;
 use super::pruning::rungs_by_loss;
@@ -34,6 +35,11 @@ pub fn ranked_sweep(state: &State, view: SweepView, mut extras: SweepExtras) -> 
             .and_then(|(file, search)| length_warning(file, search)),
     ];
     extras.mean_over_seeds = seeds;
+    match sweep {
+        Some(sweep) => extras.ending = sweep_ending(state, sweep, extras.losses.lost),
+        // The first release stored a sweep only as a name on its jobs.
+        None => extras.add_endings(&view),
+    }
     extras.incomparable = reasons.into_iter().flatten().reduce(|a, b| format!("{a}; also, {b}"));
     if let Some((sweep, search)) = sweep.zip(search) {
         extras.rungs_by_loss = rungs_by_loss(sweep, &search);

@@ -17,6 +17,7 @@ mod decide;
 pub(crate) mod details;
 mod edge;
 pub(crate) mod effect;
+pub(crate) mod ending;
 mod extension;
 pub(crate) mod growth;
 pub mod halving;

@@ -1,15 +1,14 @@
 //! Decisions of the leader about trials that were stopped before their last step.
 //!
-//! Its sweep has lost such a trial, unless it [`ranks_after_stop`].
+//! Its sweep has lost such a trial, unless it [is ranked](Ending::is_ranked).
 //!
 //! Applying `EndStop` counts every stopped trial, as the logs of releases require. These decisions
 //! go into the log beside their commands, once all members read [`LEVEL`].
 
-use fleetune_shared::internal::{
-    cut_short_cause, cut_short_message, ranks_after_stop, recipe_of_sweep,
-};
+use fleetune_shared::internal::{Ending, cut_short_cause, cut_short_message, recipe_of_sweep};
 use fleetune_shared::{JobId, RungResult};
 
+use crate::state::jobs::ending::HasEnding;
 use crate::state::log::operation::Operation;
 use crate::state::sweep_control::SweepOperation;
 use crate::state::{Command, State, SweepTrial};
@@ -24,9 +23,9 @@ pub fn exclusion(state: &State, command: &Command) -> Option<Operation> {
     let Command::EndStop { job: id, result: Some(result), .. } = command else { return None };
     let job = state.job(*id)?;
     let sweep = state.sweep(job.spec.sweep.as_ref()?)?;
-    let reason = &job.stop.as_ref()?.reason;
+    let (cause, reason) = job.stop_cause().zip(job.stop_reason())?;
     let is_in_mean = !recipe_of_sweep(&sweep.spec).averaged_seeds().is_empty();
-    if ranks_after_stop(reason, is_in_mean) {
+    if Ending::Stopped(cause).is_ranked(is_in_mean) {
         return None;
     }
     Some(Operation::SweepControl(SweepOperation::CutShort {
@@ -52,7 +51,7 @@ pub fn replacing(state: &State, mut operation: Operation) -> Operation {
 /// Returns the job of a trial that is ranked although it was stopped.
 pub(super) fn ranked_job(state: &State, trial: &SweepTrial) -> Option<JobId> {
     let job = state.job(trial.job?)?;
-    (job.stop.is_some() && state.final_result(trial).is_some()).then_some(job.id)
+    (job.was_stopped() && state.final_result(trial).is_some()).then_some(job.id)
 }
 
 /// Returns the results of a trial that count for pruning.

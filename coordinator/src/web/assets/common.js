@@ -239,8 +239,6 @@ function confirmed(title, text, yes, then) {
   dialog.showModal();
 }
 
-// Phase of a job or of its line in a list, or that it ends before its last step.
-const phaseOf = (job) => job.script_failed && ["succeeded", "cancelled"].includes(job.phase) ? "aborted" : !(job.stopped || job.stop) || ["failed", "cancelled", "pruned"].includes(job.phase) ? job.phase : job.phase === "succeeded" ? "stopped" : "stopping";
 // Keys that `--set` gave a job. Trials have names of their own.
 const setKeys = (job) => job.sweep ? "" : Object.entries(job.sweep_keys || {}).map(([key, value]) => `${key}=${value}`).join(" ");
 // Number and name of a job, as a link if the visitor may open it.

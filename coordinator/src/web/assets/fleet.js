@@ -7,7 +7,7 @@ const scores = ({ rewards, ...job }) => !kindOf(job).trains ? [] : rewards ? [["
 
 function running(job) {
   const left = timeLeft(job), part = job.steps_total ? (job.steps || 0) / job.steps_total : 0;
-  return html`<div class="run"><div class="line">${jobLink(job)}<span class="nowrap">${job.stopped ? "stopping" : job.phase === "assigned" ? "starting" : kindOf(job).serves ? "serving" : left !== null ? `${duration(left)} left` : job.steps_total ? percent(part) : "running"}</span></div>
+  return html`<div class="run"><div class="line">${jobLink(job)}<span class="nowrap">${job.stopping ? job.status : job.phase === "assigned" ? "starting" : kindOf(job).serves ? "serving" : left !== null ? `${duration(left)} left` : job.steps_total ? percent(part) : "running"}</span></div>
     ${job.steps_total > 0 && meter(part)}
     <div class="facts small">${scores(job).map(([name, value]) => value !== null && html`<span>${name} ${loss(value)}</span>`)}${job.tokens_per_second && html`<span>${number(job.tokens_per_second)} tokens/s</span>`}<span>${job.user}</span></div></div>`;
 }
@@ -67,7 +67,7 @@ function draw({ agents: all, running: jobs, queued, queued_total, failed, coordi
   const recent = failed.filter((job) => now - job.ended_ms < 12 * 60 * MINUTE).length;
   const focus = document.activeElement?.dataset?.sweep;
   fill("#main", html`<div class="head"><div><h1>${headline}</h1><p class="muted">${cpus > 0 && html`<span class="warn">${cpus === 1 ? "A CPU stands in for one GPU" : `CPUs stand in for ${cpus} GPUs`}.</span> `}${queued_total ? `${many(queued_total, "job")} queued` : "No job is queued"}${recent > 0 && html`, <a class="bad" href="#failed">${recent} failed today</a>`}. ${roomiest && `Most free memory: ${gib(roomiest.vram_bytes_available)} on ${roomiest.name}.`}</p>
-      ${coordinatorWarnings(coordinators)}${own.length > 0 && html`<p>Yours: ${own.map((job, i) => html`${i > 0 && ", "}<a href="/jobs/${job.id}">${job.name}</a> ${timeLeft(job) !== null ? `${duration(timeLeft(job))} left` : job.phase}`)}</p>`}</div></div>
+      ${coordinatorWarnings(coordinators)}${own.length > 0 && html`<p>Yours: ${own.map((job, i) => html`${i > 0 && ", "}<a href="/jobs/${job.id}">${job.name}</a> ${timeLeft(job) !== null ? `${duration(timeLeft(job))} left` : job.status}`)}</p>`}</div></div>
     <div class="two"><div><section aria-labelledby="gpus"><div class="title"><h2 id="gpus">GPUs</h2>${memoryKey()}</div>
       <table role="table" class="gpus stack" ${!agents.length && html`hidden`}><thead><tr role="row"><th role="columnheader">GPU</th><th role="columnheader">Memory</th><th role="columnheader" class="n">Load</th><th role="columnheader" class="n">Temp</th><th role="columnheader" class="n">Power</th><th role="columnheader">Running</th></tr></thead><tbody>${agents.map((a) => gpu(a, jobs, scale))}</tbody></table>${goneAgents(all.filter(isGone))}</section>${pipelineSection(pipelines, pipelines_total)}${coordinatorTable(coordinators)}</div>
     <div><section aria-labelledby="queue"><div class="title"><h2 id="queue">Queue <span class="count">${queued_total || ""}</span></h2></div>

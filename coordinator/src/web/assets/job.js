@@ -123,11 +123,11 @@ async function drawResult(section) {
 function page() {
   const { job, explanation } = data, ended = ENDED.includes(job.phase), owner = may() && data.is_owner;
   fill("#main", html`<div class="head"><div><h1>${job.name}</h1>
-      <p class="muted">Job ${job.id}, ${phaseOf(job)}${job.agent && html` on ${job.agent}`}${job.device === "cpu" && html`, <span class="warn">with a CPU in place of a GPU</span>`}. Submitted${job.user && ` by ${job.user}`} ${ago(job.submitted_ms)}${job.attempt > 1 && html`, attempt ${job.attempt}`}${job.sweep && html`, <a href="/sweeps/${encodeURIComponent(job.sweep)}">sweep ${job.sweep}</a>`}${job.resumed_from && html`, resumes ${otherJob(job.resumed_from, data.can_read_resumed)}`}</p>
+      <p class="muted">Job ${job.id}, ${job.status}${job.agent && html` on ${job.agent}`}${job.device === "cpu" && html`, <span class="warn">with a CPU in place of a GPU</span>`}. Submitted${job.user && ` by ${job.user}`} ${ago(job.submitted_ms)}${job.attempt > 1 && html`, attempt ${job.attempt}`}${job.sweep && html`, <a href="/sweeps/${encodeURIComponent(job.sweep)}">sweep ${job.sweep}</a>`}${job.resumed_from && html`, resumes ${otherJob(job.resumed_from, data.can_read_resumed)}`}</p>
       ${setKeys(job) && html`<p><code>${setKeys(job)}</code></p>`}
       <p id="origin">${origin()}</p><div id="annotation"></div>
       ${trains() && job.stop && job.artifact && html`<p>The result has the ${job.stop.weights} weights, of step ${number(job.artifact.step)}: ${job.stop.reason}.</p>`}</div>
-      <div class="actions">${job.recipe_json && may() && !kindOf(job).isScripted && html`<a class="button" href="/new?from=${job.id}">Copy as new job</a>`}${ended && owner && job.checkpoint && !kindOf(job).isScripted && html`<button id="resume">Resume</button>`}${!ended && owner && job.recipe_json && job.started_ms && !job.stop && html`<button id="stop">Stop and keep</button>`}${!ended && owner && html`<button class="danger" id="cancel">Cancel job</button>`}</div></div>
+      <div class="actions">${job.recipe_json && may() && !kindOf(job).isScripted && html`<a class="button" href="/new?from=${job.id}">Copy as new job</a>`}${ended && owner && job.checkpoint && !kindOf(job).isScripted && html`<button id="resume">Resume</button>`}${!ended && owner && job.recipe_json && job.started_ms && !job.stopping && html`<button id="stop">Stop and keep</button>`}${!ended && owner && html`<button class="danger" id="cancel">Cancel job</button>`}</div></div>
     ${job.phase === "failed" && html`<div class="reason" role="region" aria-label="Why it failed"><h2 class="bad">Failed</h2><p>${prose(job.failure?.message)}</p></div>`}
     ${job.phase === "queued" && html`<div class="reason wait"><h2>${explanation?.expected_start_ms ? `Starts in about ${duration(explanation.expected_start_ms - now)}` : "Waiting"}</h2><p>${prose(explanation?.summary)}</p>${explanation?.hint && html`<p><b>${prose(explanation.hint)}</b></p>`}</div>`}
     <dl class="figures" id="figures">${figures()}</dl>
@@ -201,10 +201,10 @@ start("Jobs", request(), (first) => {
       box.scrollTop = box.scrollHeight;
     },
     job: async (update) => {
-      const before = phaseOf(data.job), checkpoint = data.job.checkpoint_step, { tags, note } = data.job;
+      const before = data.job.status, checkpoint = data.job.checkpoint_step, { tags, note } = data.job;
       data = { ...data, ...update };
       // The reason why it waits changes with other jobs.
-      const moved = data.job.phase === "queued" || phaseOf(data.job) !== before;
+      const moved = data.job.phase === "queued" || data.job.status !== before;
       if (moved) data = { ...data, explanation: (await api(`/api/jobs/${id}`)).explanation };
       if (moved) page(); else fill("#figures", figures());
       if (data.job.note !== note || data.job.tags.join() !== tags.join()) drawAnnotation();

@@ -1,7 +1,7 @@
 // Every job. The coordinator filters and sorts all of them, and sends one page.
 "use strict";
 const PHASES = ["queued", "running", "paused", "succeeded", "failed", "cancelled", "pruned"];
-const PAGE = 100, colours = { failed: "bad", succeeded: "muted", cancelled: "muted", pruned: "muted", running: "good" };
+const PAGE = 100, colours = { failed: "bad", aborted: "bad", succeeded: "muted", cancelled: "muted", pruned: "muted", running: "good" };
 // Metrics that have a column until the visitor chooses others, after the main scores of the jobs.
 const USUAL = ["eval_loss", "eval_reward", "eval_exact_match", "eval_acc", "eval_macro_f1"];
 const request = () => `/api/jobs?${parameters({ limit: PAGE, offset: wholeNumber("offset") ?? 0, ...remembered("find", "phase", "tag", "sort") })}`;
@@ -14,7 +14,7 @@ const sortKey = () => order().replace(/^-/, "");
 function columns() {
   const names = query.has("columns") ? listed("columns") : [...page.jobs.flatMap((job) => job.main_score ? `eval_${job.main_score}` : []), ...USUAL].filter((name) => name in page.metrics);
   const metric = (key) => ({ key, title: key, first: page.metrics[key] === "maximize" ? `-${key}` : key, isNumber: true, label: key, cell: (job) => key in job.metrics && (job.chosen_by?.metric === key ? html`<strong title="The result was chosen by this score">${measured(job.metrics[key])}</strong>` : measured(job.metrics[key])) });
-  return [{ key: "phase", title: "Phase", cell: (job) => html`<span class="${job.script_failed ? "bad" : colours[job.phase]}">${phaseOf(job)}</span>` },
+  return [{ key: "phase", title: "Phase", cell: (job) => html`<span class="${colours[job.status] ?? colours[job.phase]}">${job.status}</span>` },
     ...[...new Set([...names, ...sortKey() in page.metrics ? [sortKey()] : []])].map(metric),
     { key: "steps", first: "-steps", title: "Steps", isNumber: true, label: "steps", cell: (job) => job.steps !== null && number(job.steps) },
     { key: "user", title: "User", cell: (job) => job.user }, { key: "agent", title: "GPU", cell: placement },

@@ -5,7 +5,7 @@ const from = new URLSearchParams(location.search).get("from");
 function choose({ jobs }) {
   const made = jobs.filter((job) => kindOf(job).trains && !job.private).slice(0, 50);
   fill("#main", html`<div class="head"><div><h1>New job</h1><p class="muted">Choose a job whose model and data to use. <code>fleetune submit recipe.yaml</code> uploads others.</p></div></div>
-    ${made.length ? html`<table role="table" class="stack dense"><thead><tr role="row"><th role="columnheader">Job</th><th role="columnheader">Phase</th><th role="columnheader">User</th></tr></thead><tbody>${made.map((job) => html`<tr role="row"><td role="cell">${jobLink(job, `/new?from=${job.id}`)}</td><td role="cell" class="inline">${phaseOf(job)}</td><td role="cell" class="inline">${job.user}</td></tr>`)}</tbody></table>` : html`<p class="empty">No job yet.</p>`}`);
+    ${made.length ? html`<table role="table" class="stack dense"><thead><tr role="row"><th role="columnheader">Job</th><th role="columnheader">Phase</th><th role="columnheader">User</th></tr></thead><tbody>${made.map((job) => html`<tr role="row"><td role="cell">${jobLink(job, `/new?from=${job.id}`)}</td><td role="cell" class="inline">${job.status}</td><td role="cell" class="inline">${job.user}</td></tr>`)}</tbody></table>` : html`<p class="empty">No job yet.</p>`}`);
 }
 
 const PROSPECTS = { awaits_permission: "Waits for an owner's permission", fits_no_gpu: "Fits no GPU of this fleet", above_priority_limit: "Priority above your limit" };

@@ -4,21 +4,22 @@ import { ending } from "./times.js";
 
 const COLOURS = { running: "good", failed: "bad", waiting: "muted", skipped: "muted", cancelled: "muted" };
 
-function stageItem(pipeline, { name, phase, needs, job, sweep, message, can_read }) {
+function stageItem(pipeline, { name, phase, needs, job, sweep, message, can_read }, { status }) {
   // The id keeps the focus on a link while the page is redrawn.
   const link = (kind, target, text) =>
     html`<a id="${encodeURIComponent(`${kind}/${pipeline.name}/${name}`)}" href="/${kind}/${encodeURIComponent(target)}">${text}</a>`;
   const jobText = `${sweep ? "best: " : ""}job ${job}`;
-  // A stage that never began keeps its phase when its pipeline is cancelled.
-  const word = phase === "waiting" && pipeline.phase !== "running" ? "skipped" : phase;
   const parts = [
     sweep && link("sweeps", sweep, `sweep ${sweep}`),
     job !== null && (can_read ? link("jobs", job, jobText) : html`<span class="muted">${jobText}</span>`),
-    word === "waiting" && needs.length > 0 && html`<span class="muted">after ${needs.join(", ")}</span>`,
+    status === "waiting" && needs.length > 0 && html`<span class="muted">after ${needs.join(", ")}</span>`,
   ];
-  return html`<li><span>${name}</span> <span class="${COLOURS[phase]}">${word}</span> <span class="made">${parts}</span>
+  return html`<li><span>${name}</span> <span class="${COLOURS[phase]}">${status}</span> <span class="made">${parts}</span>
     ${message && html`<span class="why small ${phase === "failed" ? "bad" : "muted"}">${prose(visible(message))}</span>`}</li>`;
 }
+
+const stageItems = (pipeline) =>
+  pipeline.stages.map((stage, index) => stageItem(pipeline, stage, pipeline.stage_statuses[index]));
 
 /** Error of the last stop of each pipeline. It stays while the page is redrawn. */
 const refusals = new Map();
@@ -60,7 +61,7 @@ const COLUMNS = [
   },
   {
     title: "Stages",
-    cell: (pipeline) => html`<ol class="stages">${pipeline.stages.map((stage) => stageItem(pipeline, stage))}</ol>`,
+    cell: (pipeline) => html`<ol class="stages">${stageItems(pipeline)}</ol>`,
   },
   { title: "End", classes: "n", label: "end", cell: (pipeline) => html`${ending(pipeline)}${stopButton(pipeline)}` },
 ];

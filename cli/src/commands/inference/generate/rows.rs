@@ -204,9 +204,14 @@ impl Generate {
         output.note(&format!(
             "queued as job {id}; `fleetune generate --job {id} --out FILE` also fetches its rows"
         ));
-        require_success(&follow(&client, id, send.follow_mode(), output).await?.0)?;
+        let (job, _) = follow(&client, id, send.follow_mode(), output).await?;
+        // A job that a limit has stopped is no success, but its rows are worth having.
+        if !job.was_stopped() {
+            require_success(&job)?;
+        }
         let weights = JobWeights::of(&client, id, None).await?;
-        Box::pin(rows.fetch(&client, weights, &file, out, output)).await
+        Box::pin(rows.fetch(&client, weights, &file, out, output)).await?;
+        require_success(&job)
     }
 
     /// Returns the recipe with the flags as its keys, after downloading `files` of its model.

@@ -20,8 +20,8 @@ use crate::Failure;
 use crate::commands::account::env::Variables;
 use crate::commands::submission::{TrainingArgs, check_loop_changes};
 use crate::context::Context;
-use crate::fleet::{has_saved_step, own_user};
-use crate::output::Output;
+use crate::fleet::own_user;
+use crate::output::{Output, has_saved_step};
 use crate::recipe::SetArgs;
 use submission::{ChildSubmitter, JOB_VARIABLE};
 
@@ -186,7 +186,7 @@ fn describe_end(job: &JobDetails) -> Result<String, String> {
     let id = job.id;
     match job.phase {
         JobPhase::Succeeded => {
-            let ended = if job.stop.is_some() { "was stopped" } else { "has ended" };
+            let ended = if job.was_stopped() { "was stopped" } else { "has ended" };
             Ok(format!("job {id} {ended}; `fleetune adapters pull {id}` fetches its weights"))
         }
         JobPhase::Cancelled if !has_saved_step(job) => {

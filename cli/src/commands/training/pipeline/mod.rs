@@ -37,6 +37,7 @@ use report::{PipelineCard, PipelineList};
 /// are unchanged is not computed again.
 ///
 /// With --wait, the exit status is 1 unless the pipeline succeeds and its sweeps lose no trial.
+/// A stage that a time limit stops fails; resume its job, and run the pipeline again.
 ///
 /// If the name is taken, the new pipeline becomes `NAME-2`. A later stage is checked against the
 /// configuration and format that its earlier stages will write. It gets a warning if it fits no
@@ -232,13 +233,17 @@ async fn poll_until_ended(
             card.jobs.values().for_each(|job| steps.note(job, output));
         }
         phases.resize(found.stages.len(), StagePhase::Waiting);
-        for (stage, phase) in found.stages.iter().zip(&mut phases) {
+        for (index, (stage, phase)) in found.stages.iter().zip(&mut phases).enumerate() {
             if *phase != stage.phase {
                 *phase = stage.phase;
                 let job = stage.job.map_or_else(String::new, |job| format!(" as job {job}"));
                 // A stage counts as running while its job is still queued.
-                let word = if *phase == StagePhase::Running { "submitted" } else { phase.as_str() };
-                output.note(&format!("{} {word}{job}", sanitize_line(&stage.name)));
+                let word = if *phase == StagePhase::Running {
+                    "submitted"
+                } else {
+                    found.stage_status(index)
+                };
+                output.note(&sanitize_line(&format!("{} {word}{job}", stage.name)));
             }
         }
         if found.phase != PipelinePhase::Running {
@@ -258,19 +263,7 @@ async fn wait_for(
 ) -> Result<(), Failure> {
     let polling = Box::pin(poll_until_ended(client, name, follows, output));
     let found = wait(client, Group::pipeline(name).awaited(), polling).await?;
-    let phase = found.phase;
-    let lost = found.extras.lost_trials;
-    PipelineCard::fetch(client, found).await?.show(client, output).await?;
-    match phase {
-        PipelinePhase::Succeeded if lost == 0 => Ok(()),
-        PipelinePhase::Succeeded => {
-            let message =
-                format!("all stages have results, but {lost} of their trials did not finish");
-            Err(Failure::new("job_failed", message).hint(
-                "complete them as `fleetune sweep show SWEEP` says; then run the pipeline again",
-            ))
-        }
-        PipelinePhase::Cancelled => Err(Failure::new("job_failed", "the pipeline was cancelled")),
-        phase => Err(Failure::new("job_failed", format!("the pipeline has {}", phase.as_str()))),
-    }
+    let card = PipelineCard::fetch(client, found).await?;
+    card.show(client, output).await?;
+    card.require_success()
 }

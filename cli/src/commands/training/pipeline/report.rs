@@ -5,16 +5,15 @@ use std::collections::BTreeMap;
 use fleetune_card::internal::kept;
 use fleetune_proto::internal::ReadsJobs;
 use fleetune_proto::{Client, ClientError};
-use fleetune_shared::internal::{Importances, JobDetails, JobLine, PipelineDetails};
-use fleetune_shared::view::JobPhase;
+use fleetune_shared::internal::{Ending, Importances, JobDetails, JobLine, PipelineDetails};
 use fleetune_shared::{JobId, Notice, PipelinePhase, StagePhase, StageView};
 use serde_json::{Value, json};
 
 use crate::Failure;
-use crate::fleet::{describe_stopped, logged_warnings, warn_of_incomparable};
+use crate::fleet::{logged_warnings, warn_of_incomparable};
 use crate::output::time::{end_line, expected_end, now_ms};
 use crate::output::{
-    Colour, Field, JobCard, JobHistory, Output, Show, Style, Table, phase_word, placement,
+    Colour, Field, JobCard, JobHistory, Output, Show, Style, Table, describe_stopped, placement,
     sanitize_line, scores,
 };
 
@@ -46,9 +45,13 @@ pub(super) struct PipelineCard {
 }
 
 impl PipelineCard {
-    pub(super) async fn fetch(client: &Client, pipeline: PipelineDetails) -> Result<Self, Failure> {
+    pub(super) async fn fetch(
+        client: &Client,
+        mut pipeline: PipelineDetails,
+    ) -> Result<Self, Failure> {
         let ids: Vec<JobId> = pipeline.stages.iter().filter_map(|stage| stage.job).collect();
         let details = client.views().readable_jobs(&ids).await?;
+        pipeline.add_stops_of(&details);
         let jobs = details.iter().map(|job| (job.id, job.into())).collect();
         Ok(Self { pipeline, jobs, details })
     }
@@ -59,7 +62,7 @@ impl PipelineCard {
         output.show(self)?;
         for stage in &self.pipeline.stages {
             let Some(job) = self.details(stage) else { continue };
-            if job.stop.is_some() {
+            if job.was_stopped() || job.is_stopping() {
                 output.note(&describe_stopped(job, None));
             }
             let warnings = warnings_of(client, stage, job).await;
@@ -72,6 +75,41 @@ impl PipelineCard {
         let evaluations = evaluations.map(|job| (job.id, job.clone())).collect();
         Box::pin(warn_of_incomparable(client, evaluations, output)).await;
         Ok(())
+    }
+
+    /// Returns an error unless the ending of the pipeline [is a success](Ending::is_success).
+    pub(super) fn require_success(&self) -> Result<(), Failure> {
+        let extras = &self.pipeline.extras;
+        let failure = |message: String| Failure::new("job_failed", message);
+        let lost = extras.lost_trials;
+        match extras.ending {
+            Some(ending) if ending.is_success() => Ok(()),
+            Some(Ending::Cancelled) => Err(failure("the pipeline was cancelled".into())),
+            _ if self.pipeline.phase == PipelinePhase::Succeeded && lost > 0 => Err(failure(
+                format!("all stages have results, but {lost} of their trials did not finish"),
+            )
+            .hint(
+                "complete them as `fleetune sweep show SWEEP` says; then run the pipeline again",
+            )),
+            Some(ending @ Ending::Stopped(_)) => Err(self.cut_short(ending)),
+            _ => Err(failure(format!("the pipeline has {}", self.pipeline.phase.as_str()))),
+        }
+    }
+
+    /// Returns the error of a pipeline that has its `ending` from a stopped stage.
+    fn cut_short(&self, ending: Ending) -> Failure {
+        let mut stages = self.pipeline.stages.iter().zip(&self.pipeline.extras.stage_statuses);
+        let stage = stages.find(|(_, status)| status.ending == Some(ending)).map(|it| it.0);
+        let name = stage.map_or_else(String::new, |stage| sanitize_line(&stage.name));
+        let remedy = match stage {
+            Some(StageView { sweep: None, job: Some(id), .. }) => {
+                format!("`fleetune job resume {id}` continues it")
+            }
+            _ => "complete its trials as `fleetune sweep show SWEEP` says".into(),
+        };
+        let stop = ending.unwanted_stop().unwrap_or_default();
+        Failure::new("job_failed", format!("stage `{name}` {stop}"))
+            .hint(format!("{remedy}; then run the pipeline again"))
     }
 
     fn job(&self, stage: &StageView) -> Option<&JobLine> {
@@ -115,7 +153,7 @@ async fn warnings_of(
 impl Show for PipelineCard {
     fn table(&self, style: Style) -> String {
         let mut table = Table::new(style, &["stage", "phase", "job", "??agent", "?needs", ""]);
-        for stage in &self.pipeline.stages {
+        for (index, stage) in self.pipeline.stages.iter().enumerate() {
             let job = match (stage.job, &stage.sweep) {
                 (Some(job), Some(sweep)) => format!("{job}, best of {}", sanitize_line(sweep)),
                 (Some(job), None) => job.to_string(),
@@ -126,11 +164,7 @@ impl Show for PipelineCard {
             let never_starts =
                 stage.phase == StagePhase::Waiting && self.pipeline.phase != PipelinePhase::Running;
             let phase = if never_starts { StagePhase::Skipped } else { stage.phase };
-            // A stage has no phases of its own for these two ends.
-            let is_cut_short = |job: &&JobLine| {
-                job.stopped && phase != StagePhase::Failed || job.phase == JobPhase::Cancelled
-            };
-            let word = self.job(stage).filter(is_cut_short).map_or(phase.as_str(), phase_word);
+            let word = sanitize_line(self.pipeline.stage_status(index));
             table.row([
                 sanitize_line(&stage.name).into(),
                 Field::new(word, colour(phase)),
@@ -167,6 +201,17 @@ impl Show for PipelineCard {
     }
 }
 
+/// Returns the phase of a pipeline, with the number of its lost trials or else of its stopped stages.
+fn listed_phase(pipeline: &PipelineDetails) -> String {
+    let (phase, extras) = (pipeline.phase.as_str(), &pipeline.extras);
+    let endings = extras.stage_statuses.iter().filter_map(|status| status.ending);
+    match (extras.lost_trials, endings.filter(|ending| ending.is_stop()).count()) {
+        (0, 0) => phase.into(),
+        (0, stopped) => format!("{phase}, {stopped} stopped"),
+        (lost, _) => format!("{phase}, {lost} lost"),
+    }
+}
+
 /// List of pipelines.
 pub(super) struct PipelineList<'a>(pub(super) &'a [PipelineDetails]);
 
@@ -189,10 +234,7 @@ impl Show for PipelineList<'_> {
             table.row([
                 sanitize_line(&pipeline.name).into(),
                 sanitize_line(&pipeline.user).into(),
-                match pipeline.extras.lost_trials {
-                    0 => pipeline.phase.as_str().into(),
-                    lost => format!("{}, {lost} lost", pipeline.phase.as_str()).into(),
-                },
+                listed_phase(pipeline).into(),
                 format!("{done}/{}", pipeline.stages.len()).into(),
                 begun.to_string().into(),
                 waiting.to_string().into(),

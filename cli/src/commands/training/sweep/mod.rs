@@ -17,7 +17,7 @@ use fleetune_proto::{Client, ErrorCode};
 use fleetune_scheduler::internal::sweep::expand;
 use fleetune_scheduler::sweep::Trial;
 use fleetune_shared::internal::{
-    GroupFilter, GroupKind, Importances, JobLine, SweepAdjustment, recipe_of_sweep,
+    Ending,    GroupFilter, GroupKind, Importances, JobLine, SweepAdjustment, recipe_of_sweep,
 };
 use fleetune_shared::view::{JobFilter, JobPhase};
 use fleetune_shared::{
@@ -490,15 +490,21 @@ async fn poll_until_ended(
     }
 }
 
-/// Returns an error if a sweep was cancelled, has no complete trial, or has lost trials.
+/// Returns an error unless the ending of a sweep [is a success](Ending::is_success).
 fn require_success(SweepTable { sweep, .. }: &SweepTable) -> Result<(), Failure> {
     let none = format!("no {} of the sweep is complete", sweep.ranked_noun());
-    let message = match (sweep.extras.losses.message.as_deref().map(sanitize_line), sweep.best()) {
-        _ if sweep.phase == SweepPhase::Cancelled => "the sweep was cancelled".into(),
-        (None, None) => none,
-        (Some(lost), None) => format!("{none}: {lost}"),
-        (Some(lost), Some(_)) => lost,
-        (None, Some(_)) => return Ok(()),
+    // Other users may not see the best trial.
+    let may_have_best = sweep.best().is_some() || sweep.is_private();
+    let lost = sweep.extras.losses.message.as_deref().map(sanitize_line);
+    let message = match (sweep.extras.ending, lost) {
+        (Some(ending), _) if ending.is_success() => return Ok(()),
+        (Some(Ending::Cancelled), _) => "the sweep was cancelled".into(),
+        (_, Some(lost)) if may_have_best => lost,
+        (_, Some(lost)) => format!("{none}: {lost}"),
+        (ending, None) => match ending.and_then(Ending::unwanted_stop) {
+            Some(stop) => format!("a trial of the sweep {stop}"),
+            None => none,
+        },
     };
     Err(Failure::new("job_failed", message))
 }

@@ -11,7 +11,8 @@ use super::change::{change_each, note_ended};
 use super::selection::JobArgs;
 use crate::Failure;
 use crate::context::Context;
-use crate::fleet::{describe_cancelled, show_jobs, sweep_name};
+use crate::fleet::{show_jobs, sweep_name};
+use crate::output::describe_cancelled;
 
 /// Cancel jobs at once, without a result; their last checkpoints stay.
 ///

@@ -4,8 +4,7 @@ use clap::Args;
 use fleetune_proto::ErrorCode;
 use fleetune_proto::internal::ReadsJobs;
 use fleetune_shared::JobSpec;
-use fleetune_shared::internal::JobLine;
-use fleetune_shared::view::JobPhase;
+use fleetune_shared::internal::{Ending, JobLine};
 
 use super::change::change_each;
 use super::selection::JobArgs;
@@ -86,7 +85,7 @@ impl Resume {
 
 /// Refuses a job that was told to stop and has not ended yet.
 fn refuse_stopping(job: &JobLine) -> Result<(), Failure> {
-    if !job.stopped || job.phase.is_final() {
+    if !job.is_stopping() {
         return Ok(());
     }
     Err(Failure::new(ErrorCode::Invalid.as_str(), format!("job {} is still stopping", job.id))
@@ -95,7 +94,6 @@ fn refuse_stopping(job: &JobLine) -> Result<(), Failure> {
 
 /// Returns whether a trial has ended with a checkpoint, and not by the decision of its sweep.
 fn is_unfinished(trial: &JobLine) -> bool {
-    let is_stopped = trial.phase == JobPhase::Succeeded && trial.stopped;
-    (is_stopped || matches!(trial.phase, JobPhase::Failed | JobPhase::Cancelled))
+    matches!(trial.ending(), Some(Ending::Stopped(_) | Ending::Failed | Ending::Cancelled))
         && trial.checkpoint_step.is_some()
 }

@@ -11,7 +11,8 @@ use super::selection::JobArgs;
 use crate::Failure;
 use crate::commands::submission::{require_all_succeeded, until_ended};
 use crate::context::Context;
-use crate::fleet::{describe_stopped, show_jobs};
+use crate::fleet::show_jobs;
+use crate::output::describe_stopped;
 
 /// End trainings early, with their best or latest weights as the result.
 ///

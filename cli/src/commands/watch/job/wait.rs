@@ -14,8 +14,8 @@ use crate::output::Output;
 
 /// Wait until jobs have ended; exit with an error unless all succeeded.
 ///
-/// The exit status is 0 if all jobs have succeeded, 124 after the timeout, and otherwise 1. A loop
-/// that is listed as `aborted` has not succeeded.
+/// The exit status is 0 if all jobs have succeeded, 124 after the timeout, and otherwise 1. A job
+/// that a time limit has stopped has not succeeded, nor has a loop that is listed as `aborted`.
 #[derive(Debug, Args)]
 pub(crate) struct Wait {
     /// Jobs: 7, 3-5, last, a name, name:007

@@ -1,10 +1,10 @@
-//! Messages about jobs that a command or the live view has ended early.
+//! Messages about jobs that were stopped or cancelled.
 
 use fleetune_shared::Weights;
-use fleetune_shared::internal::JobDetails;
+use fleetune_shared::internal::{Ending, JobDetails, Open};
 use fleetune_shared::view::JobPhase;
 
-use crate::output::quantity;
+use super::{quantity, sanitize_line};
 
 /// Describes the weights that a cancelled training keeps; `None` for any other job, and for one that
 /// has no weights because it never started.
@@ -30,6 +30,25 @@ pub(crate) fn describe_cancelled(job: &JobDetails) -> Option<String> {
 /// Returns whether the job has run and has a checkpoint after a step, from which a result can be made.
 pub(crate) fn has_saved_step(job: &JobDetails) -> bool {
     job.started_ms.is_some() && job.checkpoint_step.is_some_and(|step| step > 0)
+}
+
+/// Returns why a job was stopped, unless its user wanted that.
+pub(super) fn shortfall<V>(job: &Open<V>) -> Option<&'static str> {
+    let Ending::Stopped(cause) = job.ending()? else { return None };
+    cause.shortfall()
+}
+
+/// Returns the reason of a job's stop, with the weights that it keeps; `None` without a stop.
+pub(super) fn stop_fact(job: &JobDetails) -> Option<String> {
+    let Some(stop) = &job.stop else { return shortfall(job).map(Into::into) };
+    let weights = stop.weights;
+    let kept = match &job.artifact {
+        _ if job.kind().makes_rows() => String::new(),
+        Some(result) => format!("; kept the {weights} weights, of step {}", result.step),
+        None if job.phase.is_final() => String::new(),
+        None => format!("; keeps the {weights} weights"),
+    };
+    Some(sanitize_line(&stop.reason) + &kept)
 }
 
 /// Describes what has become of a job that was asked to stop and keep `asked`.

@@ -1,0 +1,32 @@
+//! The endings of trials and sweeps, from those of their jobs.
+
+use fleetune_shared::internal::{Ending, StopCause, cut_short_cause};
+
+use crate::state::jobs::ending::HasEnding;
+use crate::state::{State, Sweep, SweepTrial};
+
+/// Returns how a sweep that has `lost` so many trials has ended; `None` until it has.
+pub(crate) fn sweep_ending(state: &State, sweep: &Sweep, lost: u64) -> Option<Ending> {
+    if !sweep.phase.is_final() {
+        return None;
+    }
+    let lacks_results = lost > 0 || state.best_trial(sweep).is_none();
+    let matters = |trial: &&SweepTrial| match lacks_results {
+        true => trial.has_failed(),
+        false => state.final_result(trial).is_some(),
+    };
+    let trials = sweep.trials.iter().filter(matters).map(|trial| trial_ending(state, trial));
+    Ending::of_sweep(sweep.phase, lacks_results, trials)
+}
+
+/// Returns the ending of a trial that has ended. Without a job, its exclusion tells.
+fn trial_ending(state: &State, trial: &SweepTrial) -> Ending {
+    if let Some(ending) = trial.job.and_then(|id| state.job(id)?.ending()) {
+        return ending;
+    }
+    let Some(exclusion) = &trial.excluded else { return Ending::Complete };
+    match cut_short_cause(&exclusion.message) {
+        Some(reason) => Ending::Stopped(StopCause::of_reason(reason)),
+        None => Ending::Failed,
+    }
+}
