@@ -182,3 +182,52 @@ impl JobView {
         self.derived_kind().is_scripted()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+    use crate::open_view::{JobLine, SweepDetails};
+
+    #[test]
+    fn a_listed_job_of_an_older_coordinator_has_an_ending() {
+        let status = |stopped: bool, script_failed: bool| {
+            let job = json!({"id": 1, "name": "", "kind": "train", "job_kind": "loop", "priority": 0,
+                "sweep_keys": {}, "phase": "succeeded", "attempt": 1, "vram_bytes_needed": 0,
+                "submitted_ms": 0, "stopped": stopped, "script_failed": script_failed});
+            let job: JobLine = from_value(job).unwrap();
+            (job.status().to_owned(), job.ending().unwrap().is_success())
+        };
+        assert_eq!(status(false, false), ("succeeded".into(), true));
+        assert_eq!(status(true, false), ("stopped".into(), true));
+        assert_eq!(status(true, true), ("aborted".into(), false));
+    }
+
+    #[test]
+    fn a_sweep_of_an_older_coordinator_has_an_ending_also_for_other_users() {
+        let ending = |note: Option<&str>, lost: u64| {
+            let sweep = json!({"name": "s", "user": "", "phase": "ended", "note": note,
+                "submitted_ms": 0, "strategy": "grid", "metric": "eval_loss", "goal": "minimize",
+                "trials_max": 1, "rungs": [1.0], "gpu_ms": 0, "importance": [], "lost_trials": lost,
+                "trials": [{"job": 1, "values": {}, "results": []}]});
+            from_value::<SweepDetails>(sweep).unwrap().extras.ending.unwrap()
+        };
+        assert_eq!(ending(None, 0), Ending::Failed);
+        assert_eq!(ending(Some(SweepView::PRIVATE_NOTE), 0), Ending::Complete);
+        assert_eq!(ending(Some(SweepView::PRIVATE_NOTE), 1), Ending::Failed);
+    }
+
+    #[test]
+    fn a_pipeline_of_an_older_coordinator_has_an_ending() {
+        for (lost, expected) in [(0, Ending::Complete), (1, Ending::Failed)] {
+            let pipeline = json!({"name": "p", "user": "", "phase": "succeeded", "submitted_ms": 0,
+                "lost_trials": lost, "stages": [{"name": "sft", "needs": [], "phase": "reused"}]});
+            let pipeline: PipelineDetails = from_value(pipeline).unwrap();
+            assert_eq!(
+                (pipeline.extras.ending, pipeline.stage_status(0)),
+                (Some(expected), "reused")
+            );
+        }
+    }
+}

@@ -435,4 +435,18 @@ mod tests {
         let public = Value::Object(public_keys(recipe).unwrap()).to_string();
         assert_eq!(public, r#"{"r":4,"sweep":{"parameters":{"seed":[1]}}}"#);
     }
+
+    #[test]
+    fn the_exit_code_of_a_run_is_that_of_its_wait() {
+        use fleetune_shared::internal::Status;
+        use fleetune_shared::internal::StopCause::{FailedScript, TimeLimit, User};
+        use fleetune_shared::view::JobPhase;
+
+        let mut job = crate::output::tests::views::jobs().remove(2);
+        let codes = [None, Some(User), Some(TimeLimit), Some(FailedScript)].map(|cause| {
+            job.extras.status = Status::of_job(JobPhase::Succeeded, cause);
+            exit_code(&job)
+        });
+        assert_eq!(codes, [0, 0, 1, 1].map(Some));
+    }
 }

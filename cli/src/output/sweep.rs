@@ -515,4 +515,20 @@ mod tests {
         assert_eq!(table.matches("waits for a retry").count(), 1, "{table}");
         assert!(table.contains("waits for a retry: rows.jsonl: line 3"), "{table}");
     }
+
+    #[test]
+    fn a_trial_that_was_cut_short_is_not_said_to_lack_an_evaluation() {
+        use fleetune_shared::internal::StopCause::{TimeLimit, User};
+
+        for (cause, seeds, lacks_value) in
+            [(User, None, true), (User, Some(2), false), (TimeLimit, None, false)]
+        {
+            let mut table = views::sweep();
+            table.sweep.trials[2].excluded = Some("it does not count".into());
+            table.sweep.extras.mean_over_seeds = seeds;
+            let status = Status::of_job(JobPhase::Succeeded, Some(cause));
+            table.jobs.get_mut(&JobId(3)).unwrap().extras.status = status;
+            assert_eq!(table.unranked_line().is_some(), lacks_value, "{cause:?} {seeds:?}");
+        }
+    }
 }

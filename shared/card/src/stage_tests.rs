@@ -140,6 +140,18 @@ fn assert_has(text: &str, parts: &[&str]) {
 }
 
 #[test]
+fn a_card_says_that_a_stage_was_cut_short() {
+    let sentence = "Its job was stopped before its end: it reached its time limit.";
+    let mut fleet = fleet();
+    assert!(!fleet.card(4).markdown().contains("stopped"));
+    let stop = json!({"weights": "latest", "reason": "stopped at its time limit of 2 h"});
+    fleet.0[2].stop = serde_json::from_value(stop).unwrap();
+    for id in [3, 4] {
+        assert_has(&fleet.card(id).markdown(), &[sentence]);
+    }
+}
+
+#[test]
 fn a_merge_lists_each_stage_once_and_as_a_pipeline() {
     let card = fleet().card(4);
     let text = card.markdown();

@@ -8,6 +8,7 @@ mod cache;
 mod chaos;
 mod demo;
 mod doctor;
+mod endings;
 mod evaluation;
 mod exports;
 mod formats;

@@ -1,6 +1,6 @@
 //! Output for jobs that were evaluated, stopped, or computed by a CPU.
 
-use fleetune_shared::internal::{ChosenBy, JobDetails, JobKind, JobLine};
+use fleetune_shared::internal::{ChosenBy, JobDetails, JobKind, JobLine, Status, StopCause};
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{BestEvaluation, Device, JobId, RewardProgress, StepMetrics, Stop, Weights};
 use insta::assert_snapshot;
@@ -36,6 +36,7 @@ fn a_stopped_job_says_what_it_kept() {
     let card = |job: JobDetails| {
         let mut job = on_cpu(job);
         job.stop.clone_from(&stop);
+        job.extras.status = Status::of_job(job.phase, Some(StopCause::User));
         job.resumed_from = Some(JobId(1));
         JobCard::of(&job, &history).table(Style::PLAIN)
     };
@@ -142,6 +143,7 @@ fn a_narrow_list_keeps_its_reasons() {
     server.extras.job_kind = JobKind::Serve;
     server.kind = "serve".into();
     server.phase = JobPhase::Cancelled;
+    server.extras.status = Status::of_job(server.phase, None);
     server.end_reason = Some("job 1 waits for its GPU".into());
     jobs.push(server);
     let list = JobList { jobs: &jobs, now_ms: views::NOW };

@@ -616,3 +616,24 @@ impl Show for Trials<'_> {
         names.collect::<Vec<_>>().join("\n")
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::output::tests::views;
+
+    #[test]
+    fn a_wait_does_not_take_hidden_results_for_missing_ones() {
+        let mut table = views::sweep();
+        table.sweep.phase = SweepPhase::Ended;
+        table.sweep.note = Some(SweepView::PRIVATE_NOTE.into());
+        table.sweep.trials.iter_mut().for_each(|trial| trial.results.clear());
+        table.sweep.extras.ending = Some(Ending::Complete);
+        assert!(require_success(&table).is_ok());
+
+        let lost = "1 of its trials did not finish";
+        table.sweep.extras.ending = Some(Ending::Failed);
+        table.sweep.extras.losses.message = Some(lost.into());
+        assert_eq!(require_success(&table).unwrap_err().to_string(), lost);
+    }
+}

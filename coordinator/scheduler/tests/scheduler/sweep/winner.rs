@@ -11,7 +11,9 @@ use fleetune_scheduler::internal::{
 use fleetune_scheduler::pipeline;
 use fleetune_scheduler::serving::{NameError, resolve};
 use fleetune_scheduler::state::{Job, StageStart};
-use fleetune_shared::internal::{Importances, ReleasedView, SweepDetails, SweepExtras, SweepLine};
+use fleetune_shared::internal::{
+    Ending, Importances, ReleasedView, StopCause, SweepDetails, SweepExtras, SweepLine,
+};
 use fleetune_shared::{Artifact, JobSpec, Limits, PipelineSpec, StageNeed, StageSpec, StageWork};
 
 use super::ranking::{Admin, MEAN};
@@ -393,6 +395,7 @@ fn a_trial_that_was_cut_short_stays_lost_without_its_job() {
     let mut lab = with_short_trial("", End::Limit, true);
     lab.log(Command::RemoveJobs { jobs: [JobId(1)].into() }, None);
     assert_eq!((lab.best("s"), lab.shown("s").extras.losses.lost), (Some(JobId(3)), 1));
+    assert_eq!(lab.shown("s").extras.ending, Some(Ending::Stopped(StopCause::TimeLimit)));
 }
 
 #[test]

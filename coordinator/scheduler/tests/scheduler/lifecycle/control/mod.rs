@@ -1,11 +1,13 @@
 //! Stops, checkpoints that outlive their jobs, and changes of priority.
 
+use fleetune_scheduler::internal::stage_statuses;
 use fleetune_scheduler::pipeline;
 use fleetune_scheduler::placement::Policy;
 use fleetune_scheduler::state::{Command, Effect, Refusal, Report, Stage, State, StopReason};
+use fleetune_shared::internal::{Ending, StopCause};
 use fleetune_shared::{
-    Attempt, FailureKind, JobId, PipelineSpec, RequestId, StageSpec, StageWork, TrainSummary,
-    Weights,
+    Attempt, FailureKind, JobId, Limits, PipelineSpec, RequestId, StageNeed, StagePhase, StageSpec,
+    StageWork, TrainSummary, Weights,
 };
 use serde_json::json;
 
@@ -132,6 +134,51 @@ fn a_pipeline_reuses_a_complete_result_and_never_a_stopped_one() {
     fleet.settle();
     fleet.finish(JobId(2));
     assert_eq!(begin(&mut fleet, "b"), Stage::Job { job: JobId(2), reused: true });
+}
+
+#[test]
+fn a_stage_passes_on_the_weights_of_a_users_stop_but_not_those_of_a_limit() {
+    for (cause, phases) in [
+        (StopCause::User, [StagePhase::Succeeded, StagePhase::Running]),
+        (StopCause::TimeLimit, [StagePhase::Failed, StagePhase::Skipped]),
+    ] {
+        let mut fleet = Fleet::with(&[("one", 10.0)]);
+        let stage = |name: &str, earlier: Option<u32>| StageSpec {
+            name: name.into(),
+            needs: Vec::from_iter(earlier.map(|stage| StageNeed { stage, role: None })),
+            work: StageWork::Job { spec: Box::new(needs(8.0)) },
+        };
+        let stages = vec![stage("sft", None), stage("more", Some(0))];
+        let spec = Box::new(PipelineSpec { name: "p".into(), user: String::new(), stages });
+        fleet.apply(Command::StartPipeline { request: RequestId("p".into()), spec, now_ms: 1_000 });
+        let advance = |fleet: &mut Fleet| {
+            for command in pipeline::decide(&fleet.state, fleet.now_ms) {
+                fleet.apply(command).reply.unwrap();
+            }
+            fleet.settle();
+        };
+        advance(&mut fleet);
+        let job = JobId(1);
+        fleet.start(job);
+        fleet.report(job, 1, "one", Report::Checkpoint { artifact: checkpoint_with(5, WITH_BEST) });
+        if cause == StopCause::User {
+            fleet.stop(job, None);
+        } else {
+            fleet.limit(None, Limits { job_ms_max: Some(1_000), ..Limits::default() });
+            fleet.wait(1_000);
+            fleet.settle();
+        }
+        fleet.release(job);
+        fleet.end_stops(&TrainSummary::default());
+        advance(&mut fleet);
+
+        let view = pipeline::view(&fleet.state, fleet.state.pipeline("p").unwrap(), fleet.now_ms);
+        assert_eq!([view.stages[0].phase, view.stages[1].phase], phases);
+        assert_eq!(stage_statuses(&fleet.state, &view)[0].ending, Some(Ending::Stopped(cause)));
+        let message = view.stages[0].message.as_deref().unwrap_or_default();
+        let has_advice = message.ends_with("after step 5; `fleetune job resume 1` continues it");
+        assert_eq!(has_advice, cause == StopCause::TimeLimit, "{message}");
+    }
 }
 
 #[test]
