@@ -12,7 +12,6 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::open_view::{JobLine, Open, PipelineDetails};
 use crate::view::JobPhase;
 use crate::{PipelinePhase, StagePhase, SweepPhase, TrialView};
 
@@ -223,44 +222,13 @@ impl Status {
 
     /// Returns the word for a trial: that of its job, if it has one.
     #[must_use]
-    pub fn word_of_trial<'a>(trial: &TrialView, job: Option<&'a JobLine>) -> &'a str {
+    pub fn word_of_trial<'a>(trial: &TrialView, job: Option<&'a Self>) -> &'a str {
         match job {
-            Some(job) => job.status(),
+            Some(job) => &job.word,
             None if trial.excluded.is_some() => "excluded",
             None if trial.job.is_none() => "not begun",
             None => "removed",
         }
-    }
-}
-
-impl<V> Open<V> {
-    /// Returns how the job has ended; `None` until it has.
-    pub fn ending(&self) -> Option<Ending> {
-        self.extras.status.ending
-    }
-
-    /// Returns whether the job has ended by a stop.
-    pub fn was_stopped(&self) -> bool {
-        self.ending().is_some_and(Ending::is_stop)
-    }
-
-    /// Returns whether the job was asked to stop and has not ended yet.
-    pub fn is_stopping(&self) -> bool {
-        self.extras.status.stopping
-    }
-
-    /// Returns the word for the job in every view.
-    pub fn status(&self) -> &str {
-        &self.extras.status.word
-    }
-}
-
-impl PipelineDetails {
-    /// Returns the word for the stage with this index in every view.
-    #[must_use]
-    pub fn stage_status(&self, index: usize) -> &str {
-        let stated = self.extras.stage_statuses.get(index);
-        stated.map_or(self.stages[index].phase.as_str(), |status| &status.word)
     }
 }
 

@@ -1,7 +1,8 @@
 //! Weights that a job offers: those of its result, or of its checkpoint.
 
-use crate::view::JobView;
-use crate::{Artifact, Recipe, TrainSummary, Weights};
+use crate::open_view::JobDetails;
+use crate::view::{JobPhase, JobView};
+use crate::{Artifact, Recipe, ResultScores, TrainSummary, Weights};
 
 impl JobView {
     /// Returns the chosen weights, from the result if it has them, or else from the checkpoint.
@@ -27,6 +28,15 @@ impl JobView {
     /// Returns the weights that a stop keeps or has kept; `None` without a stop.
     pub(crate) fn weights_of_stop(&self) -> Option<Weights> {
         self.stop.as_ref().map(|stop| stop.weights)
+    }
+}
+
+impl JobDetails {
+    /// Does the same as [`JobView::result_scores`] for a caller that has read the training's recipe.
+    #[must_use]
+    pub fn result_scores_by(&self, recipe: &Recipe) -> Option<ResultScores> {
+        let totals = self.summary.as_ref().filter(|_| self.phase == JobPhase::Succeeded)?;
+        Some(ResultScores::of(totals, recipe.evaluation.best.load_at_end, self.weights_of_stop()))
     }
 }
 

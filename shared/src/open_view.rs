@@ -285,6 +285,35 @@ impl<V> Open<V> {
     pub fn kind(&self) -> JobKind {
         self.extras.job_kind
     }
+
+    /// Returns how the job has ended; `None` until it has.
+    pub fn ending(&self) -> Option<Ending> {
+        self.extras.status.ending
+    }
+
+    /// Returns whether the job has ended by a stop.
+    pub fn was_stopped(&self) -> bool {
+        self.ending().is_some_and(Ending::is_stop)
+    }
+
+    /// Returns whether the job was asked to stop and has not ended yet.
+    pub fn is_stopping(&self) -> bool {
+        self.extras.status.stopping
+    }
+
+    /// Returns the word for the job in every view.
+    pub fn status(&self) -> &str {
+        &self.extras.status.word
+    }
+}
+
+impl PipelineDetails {
+    /// Returns the word for the stage with this index in every view.
+    #[must_use]
+    pub fn stage_status(&self, index: usize) -> &str {
+        let stated = self.extras.stage_statuses.get(index);
+        stated.map_or(self.stages[index].phase.as_str(), |status| &status.word)
+    }
 }
 
 impl<V, X> Deref for Open<V, X> {

@@ -6,10 +6,9 @@ use fleetune_spec::internal::{JobKind, is_scorer_metric};
 use serde::Serialize;
 use serde_json::Value;
 
-use crate::open_view::JobDetails;
 use crate::recipe::{eval_metric_name, is_task_metric};
 use crate::view::{JobPhase, JobSummary, JobView};
-use crate::{Recipe, StepMetrics, TrainSummary, Weights};
+use crate::{StepMetrics, TrainSummary, Weights};
 
 const LOSS: &str = "eval_loss";
 const REWARD: &str = "eval_reward";
@@ -82,15 +81,6 @@ impl JobView {
         let recipe: Value = serde_json::from_str(&self.recipe_json).unwrap_or_default();
         let loads_best = recipe["load_best_model_at_end"] == true;
         Some(ResultScores::of(totals, loads_best, self.weights_of_stop()))
-    }
-}
-
-impl JobDetails {
-    /// Does the same as [`JobView::result_scores`] for a caller that has read the training's recipe.
-    #[must_use]
-    pub fn result_scores_by(&self, recipe: &Recipe) -> Option<ResultScores> {
-        let totals = self.summary.as_ref().filter(|_| self.phase == JobPhase::Succeeded)?;
-        Some(ResultScores::of(totals, recipe.evaluation.best.load_at_end, self.weights_of_stop()))
     }
 }
 

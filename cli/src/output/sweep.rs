@@ -62,7 +62,7 @@ impl SweepTable {
     /// Returns the columns of a trial that are the same for all sweeps.
     fn row(&self, trial: &TrialView, has_rewards: bool) -> Vec<Field> {
         let job = self.job(trial);
-        let word = Status::word_of_trial(trial, job);
+        let word = Status::word_of_trial(trial, job.map(|job| &job.extras.status));
         let phase = match job {
             Some(job) => phase_field(job),
             None if trial.excluded.is_some() => Field::new(word, Colour::Bad),

@@ -412,7 +412,7 @@ pub(super) async fn sweep(visit: Visit, Path(name): Path<String>) -> JsonReply {
         let readable = jobs.iter().filter(|job| views.can_read(job.id));
         let curves: BTreeMap<String, Vec<Value>> = readable.map(curve).collect();
         let ranked = sweep.ranked();
-        let by_id = BTreeMap::from_iter(jobs.iter().map(|job| (job.id, job)));
+        let by_id = BTreeMap::from_iter(jobs.iter().map(|job| (job.id, &job.extras.status)));
         let mut shown = with_best(&sweep);
         for (index, trial) in sweep.trials.iter().enumerate() {
             let job = trial.job.and_then(|id| by_id.get(&id).copied());

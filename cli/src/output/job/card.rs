@@ -10,7 +10,7 @@ use fleetune_shared::internal::{
 };
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{
-    Device, JobId, Recipe, ResultScores, RewardProgress, SavedCheckpoint, TrainSummary,
+    Device, JobId, Recipe, ResultScores, RewardProgress, SavedCheckpoint, TrainSummary, Weights,
     format_duration, job_ranges,
 };
 use serde_json::{Value, json};

@@ -634,6 +634,7 @@ mod tests {
         let lost = "1 of its trials did not finish";
         table.sweep.extras.ending = Some(Ending::Failed);
         table.sweep.extras.losses.message = Some(lost.into());
-        assert_eq!(require_success(&table).unwrap_err().to_string(), lost);
+        let Err(Failure::Error(report)) = require_success(&table) else { panic!("no error") };
+        assert_eq!(report.message, lost);
     }
 }
