@@ -1,7 +1,8 @@
 //! The open view of a sweep, which orders its trials.
 
 use fleetune_shared::internal::{
-    Condition, DefaultExtras, StoppedTrial, SweepDetails, SweepExtras, VALIDATION_ROWS_FILE, recipe_of_sweep,
+    Condition, DefaultExtras, StoppedTrial, SweepDetails, SweepExtras, VALIDATION_ROWS_FILE,
+    recipe_of_sweep,
 };
 use fleetune_shared::{Artifact, BlobHash, SweepView};
 

@@ -17,7 +17,7 @@ use fleetune_proto::{Client, ErrorCode};
 use fleetune_scheduler::internal::sweep::expand;
 use fleetune_scheduler::sweep::Trial;
 use fleetune_shared::internal::{
-    Ending,    GroupFilter, GroupKind, Importances, JobLine, SweepAdjustment, recipe_of_sweep,
+    Ending, GroupFilter, GroupKind, Importances, JobLine, SweepAdjustment, recipe_of_sweep,
 };
 use fleetune_shared::view::{JobFilter, JobPhase};
 use fleetune_shared::{

@@ -45,7 +45,7 @@ fn job_obstacle(state: &State, job: &Job) -> Option<&'static str> {
     let user = &job.spec.user;
     if !job.spec.kind().resumes() {
         Some("a job of this kind cannot move")
-    } else if job.stop.is_some() {
+    } else if job.is_stopping() {
         Some("the job is being stopped")
     } else if state.limits_of(user).gpus_max.is_some_and(|max| state.gpus_in_use(user) > max) {
         // A job that left its GPU would get no other.
