@@ -61,11 +61,31 @@ impl ModelCard {
         };
         let Some(block) = block else { return Vec::new() };
         let mut parts = vec!["## Recipe".into(), note.into(), block];
-        let mut cards = self.stages.iter().map(|stage| &stage.card).chain([self]);
-        if cards.any(Self::hides_a_scorer) {
+        let cards = self.stages.iter().map(|stage| &stage.card).chain([self]);
+        if cards.clone().any(Self::hides_a_scorer) {
             parts.push(REWARDS_NOTE.into());
         }
+        // A merge has the recipe of its adapter, which is a stage too.
+        parts.extend(cards.filter(|it| it.merge.is_empty()).filter_map(Self::length_note));
         parts
+    }
+
+    /// Says where the weights were kept, if the length in the recipe does not decide that.
+    fn length_note(&self) -> Option<String> {
+        let (name, step) = (code(&self.name), self.step?);
+        let loads_best = self.recipe.get("load_best_model_at_end").is_some_and(|it| it == true);
+        if self.stop_cause.is_some() {
+            Some(format!(
+                "The weights of {name} are those of step {step}; its recipe trains longer."
+            ))
+        } else if loads_best || self.recipe.contains_key("early_stopping_patience") {
+            Some(format!(
+                "Validation chose step {step} for {name}; without a validation set, its recipe keeps \
+                 the weights of its last step."
+            ))
+        } else {
+            None
+        }
     }
 
     /// Returns whether the recipe has a reward or scorer whose command or address is a placeholder.

@@ -26,6 +26,17 @@ fn recipe_in(text: &str) -> &str {
 }
 
 #[test]
+fn a_recipe_names_the_step_that_validation_chose() {
+    let text = |keys: &str| {
+        let recipe = format!("model_name_or_path: m\ndataset_name: d\neval_dataset: e\n{keys}");
+        let totals = TrainSummary { steps: 16, ..TrainSummary::default() };
+        card(&recipe, &[]).with_scores(ResultScores::of(&totals, false, None), &[]).markdown()
+    };
+    assert!(text("load_best_model_at_end: true").contains("Validation chose step 16 for"));
+    assert!(!text("").contains("Validation chose"));
+}
+
+#[test]
 fn nothing_private_is_left_and_the_recipe_is_valid() {
     let recipe = "
         model_name_or_path: /home/SECRET/base/
