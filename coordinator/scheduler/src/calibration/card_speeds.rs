@@ -13,7 +13,7 @@ use super::timings::{TimedCard, WeightedTiming};
 const OTHER_DATA_WEIGHT: f64 = 0.25;
 /// Weight of steps that also wait for rewards, or for the card's other jobs. It is so low that they
 /// decide only between cards that have no better comparison.
-const WAITING_STEPS_WEIGHT: f64 = 0.01;
+const WAITING_STEPS_WEIGHT: f64 = 0.001;
 /// Weight of the whole time of an attempt. It decides only until steps are reported.
 const WHOLE_TIME_WEIGHT: f64 = 0.0001;
 /// Fewest and most jobs that each other card gets before a card is tried again.

@@ -80,16 +80,21 @@ impl SpeedFit {
         let cards = recent_cards(stored);
         let mut timings = Vec::new();
         for (position, (_, card)) in cards.iter().enumerate() {
-            for (newer, timing) in card.latest.iter().enumerate().take(FITTED_MAX / cards.len()) {
+            // Timings whose steps wait say little, and so must not age the others.
+            let mut newer = [0, 0];
+            for (at, timing) in card.latest.iter().enumerate().take(FITTED_MAX / cards.len()) {
                 // Each newer timing of the card, and each day before its newest, halves the weight.
                 let days = (card.latest[0].at_ms.abs_diff(timing.at_ms) / DAY_MS).min(16);
+                let newer = &mut newer[usize::from(timing.has_waiting_steps())];
+                let weight = 0.5_f64.powi(*newer + days as i32);
+                *newer += 1;
                 let validation = validation_of(timing.attempt.0);
                 timings.push(WeightedTiming {
                     card: position,
                     timing,
-                    weight: 0.5_f64.powi(newer as i32 + days as i32),
+                    weight,
                     validation_factor: validation.map(|it| it.factor(card.family.device)),
-                    is_repeat: card.latest[newer + 1..].iter().any(|it| it.key == timing.key),
+                    is_repeat: card.latest[at + 1..].iter().any(|it| it.key == timing.key),
                 });
             }
         }

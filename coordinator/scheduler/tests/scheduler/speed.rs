@@ -187,11 +187,14 @@ fn slow_rewards_leave_the_speed_of_their_card() {
     let grpo =
         |name: &str| work(&format!("task: grpo\nrewards: [{{expression: '1', name: {name}}}]"));
     let mut fleet = fast_and_slow();
+    for (agent, gib) in [("fast", 24.0), ("slow", 10.0)] {
+        fleet.join_with(agent, Offer { trains_online: true, ..offer(gib) }, &[]);
+    }
     run_at(&mut fleet, "slow", grpo("quick"), 100, 1e3);
     run_at(&mut fleet, "fast", grpo("judged"), 10_000, 10.0);
     assert_eq!(percents(&fleet.state), [100, 50], "other rewards are other work");
     run_at(&mut fleet, "slow", grpo("judged"), 10_000, 10.0);
-    assert!(percents(&fleet.state)[1] <= 53, "rewards make cards look equal, and so hardly count");
+    assert_eq!(percents(&fleet.state), [100, 50], "equal times for rewards hardly count");
 }
 
 #[test]
