@@ -19,8 +19,7 @@ impl FrozenTrainer {
     pub(crate) fn after(folder: &Path, steps: u64) -> Option<Self> {
         let (pid, begun) = (Pid::from_raw(*trainers_under(folder).first()?), Instant::now());
         // The coordinator learns of a step too late for a short job.
-        let metrics = format!("/proc/{pid}/cwd/out/metrics.jsonl");
-        while !fs::read_to_string(&metrics).is_ok_and(|text| text.lines().count() as u64 >= steps) {
+        while !has_logged(pid, steps) {
             assert!(begun.elapsed() < TIMEOUT, "the trainer hangs before step {steps}");
             signal(pid, None)?;
             thread::sleep(Duration::from_millis(5));
@@ -28,10 +27,25 @@ impl FrozenTrainer {
         signal(pid, Some(Signal::SIGSTOP)).map(|()| Self(pid))
     }
 
+    /// Lets the trainer run for a sixteenth of the time, as on a slow GPU, until it has logged
+    /// `steps` steps or is gone. It is frozen again afterwards.
+    pub fn run_slowly_until(&self, steps: u64) {
+        while !has_logged(self.0, steps) && signal(self.0, Some(Signal::SIGCONT)).is_some() {
+            thread::sleep(Duration::from_millis(2));
+            signal(self.0, Some(Signal::SIGSTOP));
+            thread::sleep(Duration::from_millis(30));
+        }
+    }
+
     /// Lets the trainer continue, unless it was killed.
     pub fn thaw(&self) {
         signal(self.0, Some(Signal::SIGCONT));
     }
+}
+
+fn has_logged(trainer: Pid, steps: u64) -> bool {
+    let metrics = fs::read_to_string(format!("/proc/{trainer}/cwd/out/metrics.jsonl"));
+    metrics.is_ok_and(|text| text.lines().count() as u64 >= steps)
 }
 
 /// Sends a signal. Returns `None` if the process is gone.

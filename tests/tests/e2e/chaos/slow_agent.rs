@@ -1,8 +1,7 @@
-//! One agent is slower than another with the same GPU model, because its trainer is frozen for a
-//! while. It has less memory, so the best fit alone would give it every job.
+//! One agent is slower than another with the same GPU model, because its trainer is frozen most of
+//! the time. It has less memory, so the best fit alone would give it every job.
 
-use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use std::{fs, thread};
 
 use fleetune_shared::JobId;
@@ -21,35 +20,32 @@ fn summary(sandbox: &Sandbox, job: u64) -> String {
     sandbox.ask(async |client| client.explain(JobId(job)).await).summary
 }
 
-/// Runs a recipe on `fast`, and leaves only `slow` open. Returns the result and the time of its steps.
-fn measure_fast(sandbox: &mut Sandbox, recipe: &Path) -> (String, Duration) {
-    sandbox.start_agent("fast", "2GiB");
-    let id = sandbox.submit(recipe);
-    let weights = result(&succeeded(sandbox, id));
-    output(sandbox, &["agent", "pause", "fast"]);
-    sandbox.start_agent("slow", "1GiB");
-    let job = sandbox.ended_job(id);
-    (weights, Duration::from_millis(job.ended_ms.unwrap() - job.started_ms.unwrap()))
-}
-
 #[test]
 #[ignore = "slow"]
-fn a_slowed_agent_gets_no_job_while_a_fast_one_idles() {
+fn a_fast_agent_gets_the_jobs_despite_a_stall_until_the_slow_one_is_tried_again() {
     let mut sandbox = Sandbox::new(PROGRAM);
     let recipe = recipe(sandbox.folder());
-    let (_, fast_time) = measure_fast(&mut sandbox, &recipe);
-    let slowed = sandbox.submit(&recipe);
+    sandbox.start_agent("slow", "1GiB");
+    let (slowed, begun) = (sandbox.submit(&recipe), Instant::now());
     let trainer = sandbox.freeze(slowed, SAVE_STEPS + 1);
-    thread::sleep((fast_time * 6).max(Duration::from_secs(10)));
+    trainer.run_slowly_until(38);
     trainer.thaw();
-    assert_eq!(succeeded(&sandbox, slowed)["attempts"][0]["agent"], "slow");
+    succeeded(&sandbox, slowed);
+    let slow_time = begun.elapsed();
+
+    // The first job of `fast` takes longer than that of `slow`, because one step stalls.
+    sandbox.start_agent("fast", "2GiB");
+    let stalled = sandbox.submit(&recipe);
+    let trainer = sandbox.freeze(stalled, SAVE_STEPS + 1);
+    thread::sleep(slow_time);
+    trainer.thaw();
+    assert_eq!(succeeded(&sandbox, stalled)["attempts"][0]["agent"], "fast");
     let shown = sandbox.json(&["agent", "show", "slow"]).unwrap();
     assert!(shown["now"]["relative_speed"].as_f64().is_some_and(|it| it < 1.0), "{shown:#}");
 
-    output(&sandbox, &["agent", "resume", "fast"]);
-    for _ in 0..3 {
+    for agent in ["fast", "fast", "fast", "slow"] {
         let job = succeeded(&sandbox, sandbox.submit(&recipe));
-        assert!(job["attempt"] == 1 && job["attempts"][0]["agent"] == "fast", "{job:#}");
+        assert_eq!(job["attempts"][0]["agent"], agent, "{job:#}");
     }
 }
 
@@ -66,15 +62,16 @@ fn a_job_moves_to_a_faster_agent_with_the_same_result_unless_moves_are_off() {
         &format!("max_steps: 400\nsave_steps: {PERIOD}"),
     );
     fs::write(&recipe, long).unwrap();
-    let (unmoved, fast_time) = measure_fast(&mut sandbox, &recipe);
+    sandbox.start_agent("fast", "2GiB");
+    let unmoved = result(&succeeded(&sandbox, sandbox.submit(&recipe)));
+    output(&sandbox, &["agent", "pause", "fast"]);
+    sandbox.start_agent("slow", "1GiB");
 
-    // A tenth of the steps takes as long as all did on `fast`, so the rest seems to need minutes.
+    // Most steps before the checkpoint `saved` are slow.
     let id = sandbox.submit(&recipe);
     let trainer = sandbox.freeze(id, PERIOD + 1);
-    thread::sleep(fast_time.max(Duration::from_secs(15)));
-    let saved = sandbox.wait_checkpoint(id) + PERIOD;
-    trainer.thaw();
-    let trainer = sandbox.freeze(id, saved + 1);
+    let saved = 3 * sandbox.wait_checkpoint(id) + PERIOD;
+    trainer.run_slowly_until(saved + 1);
     sandbox.job_when(id, "to show its pace", |job| job.checkpoint_step >= Some(saved));
 
     output(&sandbox, &["agent", "resume", "fast"]);
