@@ -1,7 +1,7 @@
 //! Expected ends of sweeps and pipelines, and durations of work that is not submitted yet.
 //!
 //! ```text
-//!   sweeps, stages ─▶ workload ─▶ courses ── queue jobs ──▶ Forecast     × draws ─▶ ends
+//!   sweeps, stages ─▶ workload ─▶ trials  ── queue jobs ──▶ Forecast     × draws ─▶ ends
 //!                                    ▲──── starts and ends ────┘
 //! ```
 //!
@@ -9,11 +9,11 @@
 //! decides when and where they run, for the whole fleet at once, because sweeps compete. Neither
 //! knows of later submissions and moves, owners who return, later failures and early stopping.
 
-mod course;
 pub(crate) mod length;
 pub(crate) mod live;
 pub(crate) mod outcomes;
 pub(crate) mod planned;
+mod simulated_work;
 mod workload;
 
 use std::collections::BTreeMap;

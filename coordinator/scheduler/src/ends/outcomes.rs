@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use fleetune_shared::JobId;
 use fleetune_shared::internal::ExpectedEnd;
 
-use super::course::{Course, Work};
+use super::simulated_work::{SimulatedWork, Work};
 use crate::placement::Forecast;
 use crate::sweep::random::RandomStream;
 
@@ -74,23 +74,23 @@ impl Outcomes {
     /// Simulates until the wanted works have ended or nothing changes. Returns the cost.
     fn draw(&mut self, seed: u64, mut forecast: Forecast<'_>, mut last_job: JobId) -> usize {
         let mut now_ms = self.now_ms;
-        let mut courses: Vec<Course<'_>> = Vec::new();
+        let mut simulated: Vec<SimulatedWork<'_>> = Vec::new();
         let mut owners: HashMap<JobId, (usize, usize)> = HashMap::new();
         for (number, work) in self.works.iter().enumerate() {
             let draws = RandomStream::new(seed, number as u64, "end");
-            courses.push(Course::new(work, draws, &mut forecast, now_ms));
+            simulated.push(SimulatedWork::new(work, draws, &mut forecast, now_ms));
             owners.extend(work.trials.iter().enumerate().map(|(at, it)| (it.job, (number, at))));
         }
         let mut cost = owners.len();
         loop {
             for (number, work) in self.works.iter().enumerate() {
-                if courses[number].has_changed
-                    && work.after.iter().all(|it| courses[*it].end_ms.is_some())
+                if simulated[number].has_changed
+                    && work.after.iter().all(|it| simulated[*it].end_ms.is_some())
                 {
-                    cost += courses[number].fill(&mut forecast, &mut last_job, now_ms);
+                    cost += simulated[number].fill(&mut forecast, &mut last_job, now_ms);
                 }
             }
-            if courses.iter().all(|course| !course.work.is_wanted || course.end_ms.is_some()) {
+            if simulated.iter().all(|it| !it.work.is_wanted || it.end_ms.is_some()) {
                 break;
             }
             if cost + forecast.cost() > COST_MAX {
@@ -101,10 +101,10 @@ impl Outcomes {
             now_ms = ms;
             for (job, event) in events {
                 let (work, trial) = owners[&job];
-                courses[work].record(trial, event, now_ms);
+                simulated[work].record(trial, event, now_ms);
             }
         }
-        self.draws.push(courses.iter().map(|course| course.end_ms).collect());
+        self.draws.push(simulated.iter().map(|it| it.end_ms).collect());
         self.has_guessed |= forecast.has_guessed();
         cost + forecast.cost()
     }

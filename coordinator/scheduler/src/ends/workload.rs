@@ -7,10 +7,10 @@ use fleetune_shared::recipe::SweepStrategy;
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{JobId, JobSpec, RungResult, StageSpec, StageWork, SweepSpec};
 
-use super::course::{Rules, Status, Trial, Work};
 use super::length::EpochRows;
 use super::live::{renew_end, with_live_steps};
 use super::outcomes::{Goal, MARGIN_GUESS, Outcomes, TOO_LARGE};
+use super::simulated_work::{Rules, Status, Trial, Work};
 use crate::Liveness;
 use crate::placement::Forecast;
 use crate::placement::forecast::offered_gpus;

@@ -27,7 +27,7 @@ use crate::state::bookings::booking::Booking;
 use crate::state::{
     Agent, FairShareQueue, FairShareUsage, Job, Reservation, ResourceRequest, State,
 };
-use following::{Following, Stint};
+use following::{Following, NextAttempt};
 
 /// Maximum number of simulated times. At each one a job ends or a GPU becomes available.
 pub const EVENTS_MAX: usize = 1_024;
@@ -371,16 +371,17 @@ impl<'a> Forecast<'a> {
     /// Returns the duration of an attempt that starts now, beside the simulated jobs of its GPU.
     /// Servers count as idle.
     fn attempt_ms(&self, job: &Job, capacity: usize) -> Option<u64> {
-        let stint = self.following.stints.get(&job.id).copied();
-        let stint = stint.unwrap_or_else(|| Stint { steps: job.steps_left(), factor: 1.0 });
+        let attempt = self.following.next_attempts.get(&job.id).copied();
+        let attempt =
+            attempt.unwrap_or_else(|| NextAttempt { steps: job.steps_left(), factor: 1.0 });
         let gpu = &self.fleet.capacities()[capacity];
         let model = self.state.speed_model();
         let cost = model.cost(job.work_kind());
         let has_base = cost.fetch_ms_on(gpu.agent) == 0
             || job.spec.base().is_some_and(|base| self.fetched.contains(&(capacity, base)));
         let others = gpu.sharers(self.state).count() as u32;
-        let time = cost.time(stint.steps?, model.card(gpu.agent), has_base, others)?;
-        Some((time.total_ms() as f64 * stint.factor) as u64)
+        let time = cost.time(attempt.steps?, model.card(gpu.agent), has_base, others)?;
+        Some((time.total_ms() as f64 * attempt.factor) as u64)
     }
 
     fn start_booking(&mut self, id: BookingId, capacity: usize) {

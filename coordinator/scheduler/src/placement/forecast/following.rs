@@ -12,7 +12,7 @@ const TURN_COST: usize = 10;
 
 /// Size of the next attempt of a followed job.
 #[derive(Clone, Copy)]
-pub(crate) struct Stint {
+pub(crate) struct NextAttempt {
     pub(crate) steps: Option<u64>,
     /// Duration as a multiple of the expected one.
     pub(crate) factor: f64,
@@ -28,7 +28,7 @@ pub(crate) enum Event {
 /// Jobs that the caller follows.
 #[derive(Default)]
 pub(super) struct Following {
-    pub(super) stints: HashMap<JobId, Stint>,
+    pub(super) next_attempts: HashMap<JobId, NextAttempt>,
     /// Ends of those on GPUs, also on GPUs that take no further job.
     ends: BTreeSet<(u64, JobId)>,
     events: Vec<(JobId, Event)>,
@@ -50,7 +50,7 @@ impl Following {
     }
 
     pub(super) fn start(&mut self, job: JobId, ends_ms: Option<u64>) {
-        if self.stints.contains_key(&job) {
+        if self.next_attempts.contains_key(&job) {
             self.events.push((job, Event::Started));
             self.ends.extend(ends_ms.map(|ms| (ms, job)));
         }
@@ -82,9 +82,9 @@ impl Forecast<'_> {
     }
 
     /// Follows a job that waits or is on a GPU. Call it before the first step.
-    pub(crate) fn follow(&mut self, job: JobId, stint: Stint) {
+    pub(crate) fn follow(&mut self, job: JobId, attempt: NextAttempt) {
         let state = self.state;
-        self.following.stints.insert(job, stint);
+        self.following.next_attempts.insert(job, attempt);
         let Some(agent) = state.job(job).and_then(|it| state.agent(&it.lease()?.agent)) else {
             return;
         };
@@ -100,16 +100,17 @@ impl Forecast<'_> {
 
     /// Queues and follows a job that the state foresees. It takes the place of a job with the ID
     /// and the time of submission in `arrival`.
-    pub(crate) fn enqueue(&mut self, job: JobId, arrival: (JobId, u64), stint: Stint) {
+    pub(crate) fn enqueue(&mut self, job: JobId, arrival: (JobId, u64), attempt: NextAttempt) {
         let Some(job) = self.state.job(job) else { return };
         self.fair_share.add(job, arrival);
-        self.following.stints.insert(job.id, stint);
+        self.following.next_attempts.insert(job.id, attempt);
         self.following.is_settled = false;
     }
 
     /// Returns a job that loses its GPU to the queue, if it is followed and does not move.
     pub(super) fn requeue(&mut self, id: JobId) {
-        let returns = self.following.stints.contains_key(&id) && !self.movers.contains_key(&id);
+        let returns =
+            self.following.next_attempts.contains_key(&id) && !self.movers.contains_key(&id);
         if let Some(job) = self.state.job(id).filter(|_| returns) {
             self.following.ends.retain(|(_, other)| *other != id);
             self.fair_share.add(job, (id, job.submitted_ms));

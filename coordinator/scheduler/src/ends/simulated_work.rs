@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use fleetune_shared::JobId;
 
 use crate::placement::Forecast;
-use crate::placement::forecast::following::{Event, Stint};
+use crate::placement::forecast::following::{Event, NextAttempt};
 use crate::sweep::halving::{open_quota, settled_quota};
 use crate::sweep::random::RandomStream;
 
@@ -113,7 +113,7 @@ impl Trial {
 }
 
 /// Changing part of a work.
-pub(super) struct Course<'a> {
+pub(super) struct SimulatedWork<'a> {
     pub(super) work: &'a Work,
     trials: Vec<Trial>,
     new: VecDeque<usize>,
@@ -138,7 +138,7 @@ struct Rung {
     active: usize,
 }
 
-impl<'a> Course<'a> {
+impl<'a> SimulatedWork<'a> {
     /// Draws what is unknown, and lets `forecast` follow the trials that wait or run.
     pub(super) fn new(
         work: &'a Work,
@@ -146,7 +146,7 @@ impl<'a> Course<'a> {
         forecast: &mut Forecast<'_>,
         now_ms: u64,
     ) -> Self {
-        let mut course = Self {
+        let mut simulated = Self {
             work,
             trials: work.trials.clone(),
             new: VecDeque::new(),
@@ -159,23 +159,23 @@ impl<'a> Course<'a> {
             has_changed: true,
             end_ms: None,
         };
-        for trial in &mut course.trials {
+        for trial in &mut simulated.trials {
             // Every trial draws both, so that later ones keep theirs when it becomes known.
             let deviation = (2.0 * draws.next() - 1.0) * 3f64.sqrt() * work.spread;
             trial.factor.get_or_insert((deviation - work.spread.powi(2) / 2.0).exp());
             trial.rank.get_or_insert(draws.next());
         }
         for (number, trial) in work.trials.iter().enumerate() {
-            (trial.first..trial.reached).for_each(|rung| course.rank(number, rung));
+            (trial.first..trial.reached).for_each(|rung| simulated.rank(number, rung));
             match trial.status {
-                Status::New => course.new.push_back(number),
+                Status::New => simulated.new.push_back(number),
                 Status::Queued | Status::Running => {
-                    forecast.follow(trial.job, course.activate(number));
+                    forecast.follow(trial.job, simulated.activate(number));
                 }
                 Status::Paused | Status::Over => {}
             }
         }
-        course
+        simulated
     }
 
     fn rank(&mut self, number: usize, rung: usize) {
@@ -186,13 +186,13 @@ impl<'a> Course<'a> {
     }
 
     /// Counts a trial as on its way to its rung, and returns that way.
-    fn activate(&mut self, number: usize) -> Stint {
+    fn activate(&mut self, number: usize) -> NextAttempt {
         let trial = self.trials[number];
         self.queued += usize::from(trial.status == Status::Queued);
         self.running += usize::from(trial.status == Status::Running);
         self.rungs.entry((trial.first, trial.rung)).or_default().active += 1;
         let last = trial.step_at(self.work.rules.rungs[trial.rung]);
-        Stint {
+        NextAttempt {
             steps: last.map(|last| last.saturating_sub(trial.done)),
             factor: trial.factor.unwrap_or(1.0),
         }
