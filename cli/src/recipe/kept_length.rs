@@ -1,14 +1,15 @@
 //! The length of training that a job's weights have, and the recipe that ends there.
 //!
 //! Validation or a stop can keep the weights of an early step. Say a run of 24 epochs and 96 steps
-//! keeps step 16. The shortened recipe has 4 epochs, which are more steps if it gets more rows.
+//! keeps step 16. The shortened recipe has `max_steps: 16`, also if it gets more rows: 4 epochs of
+//! those would be more steps than validation has tried, and can overfit.
 //!
-//! Its learning rate must not fall to 0 in those 4 epochs, or it would learn about half as much. The
+//! Its learning rate must not fall to 0 in those 16 steps, or it would learn about half as much. The
 //! rate of the run had only fallen to 5/6 of its peak by then, and the new schedule ends there too.
 
 use fleetune_scheduler::internal::sweep::LENGTH_KEYS;
 use fleetune_shared::internal::{JobDetails, RecipeKeys};
-use fleetune_shared::recipe::{Duration, Schedule, ScheduleArgs, ScheduleName, Warmup};
+use fleetune_shared::recipe::{Schedule, ScheduleArgs, ScheduleName, Warmup};
 
 use super::Changes;
 use crate::Failure;
@@ -84,7 +85,9 @@ impl KeptLength {
         let recipe = file.clone().into_accepted()?;
         // No recipe has less than one step.
         let end = Self { step: self.step.max(1), ..self };
-        let length = end.set_length(file, recipe.duration);
+        *file = std::mem::take(file).without(|key| LENGTH_KEYS.contains(&key.name()));
+        file.max_steps = Some(end.step as i64);
+        let outcome = format!("the recipe ends there, with `max_steps: {}`", end.step);
 
         // A warm-up that is given as a share would shrink with the run.
         let warmup = match recipe.schedule.warmup {
@@ -95,7 +98,7 @@ impl KeptLength {
             file.warmup_steps = Some(warmup);
         }
         if !keeps_decay {
-            return Ok(format!("the recipe ends there, with {length}"));
+            return Ok(outcome);
         }
         let learning_rate = changed.learning_rate.unwrap_or(recipe.schedule.learning_rate);
         if let Some((name, args)) = end.decay(Schedule { learning_rate, ..recipe.schedule }, warmup)
@@ -103,41 +106,7 @@ impl KeptLength {
             file.lr_scheduler_type = Some(name);
             file.lr_scheduler_kwargs = Some(args);
         }
-        Ok(format!(
-            "the recipe ends there, with {length}, and its learning rate falls only as far as it \
-             had by then"
-        ))
-    }
-
-    /// Sets the length in the unit of the run's `duration`. Returns the key and value for a message.
-    fn set_length(self, file: &mut RecipeKeys, duration: Duration) -> String {
-        match duration {
-            Duration::Epochs(all) => {
-                let epochs = self.epochs(all);
-                file.num_train_epochs = Some(epochs);
-                format!("`num_train_epochs: {epochs}`")
-            }
-            Duration::Steps(_) => {
-                file.total_episodes = None;
-                file.max_steps = Some(self.step as i64);
-                format!("`max_steps: {}`", self.step)
-            }
-        }
-    }
-
-    /// Returns the epochs up to the step, of a run with `all` epochs, with no more digits than needed.
-    /// The trainer rounds a part of a step up, so this rounds down: 7 steps of 3 an epoch give 2.3.
-    fn epochs(self, all: f64) -> f64 {
-        let steps_per_epoch = self.steps_total as f64 / all;
-        let (step, exact) = (self.step as f64, self.step as f64 / steps_per_epoch);
-        for digits in 0..12 {
-            let scale = 10_f64.powi(digits);
-            let epochs = (exact * scale).floor() / scale;
-            if (step - 0.25..=step).contains(&(epochs * steps_per_epoch)) {
-                return epochs;
-            }
-        }
-        exact
+        Ok(format!("{outcome}, and has the same learning rates up to that step"))
     }
 
     /// Returns the schedule with which a run that ends at the step has the rates that the whole run
@@ -231,32 +200,18 @@ mod tests {
     }
 
     #[test]
-    fn the_length_keeps_its_unit() {
+    fn the_step_replaces_every_kind_of_length() {
         let ppo = "task: ppo\nrewards: [json]\ntotal_episodes: 192";
         for (keys, step, expected) in [
-            ("num_train_epochs: 24", 16, json!({"num_train_epochs": 4.0})),
-            ("", 48, json!({"num_train_epochs": 1.5})),
-            ("num_train_epochs: 32", 7, json!({"num_train_epochs": 2.3})),
-            ("max_steps: 96", 16, json!({"max_steps": 16})),
-            ("max_steps: 96", 0, json!({"max_steps": 1})),
-            (ppo, 16, json!({"max_steps": 16})),
+            ("num_train_epochs: 24", 16, 16),
+            ("", 48, 48),
+            ("max_steps: 96", 16, 16),
+            ("max_steps: 96", 0, 1),
+            (ppo, 16, 16),
         ] {
-            let length =
-                shortened(keys, step, &[]).values_of(|it| LENGTH_KEYS.contains(&it.name()));
-            assert_eq!(json!(length), expected, "{keys}");
-        }
-    }
-
-    #[test]
-    fn the_epochs_give_the_step_again_on_the_same_rows() {
-        for steps_per_epoch in 1..60 {
-            for all in [1, 3, 10] {
-                let steps_total = steps_per_epoch * all;
-                for step in 1..steps_total {
-                    let epochs = KeptLength { step, steps_total }.epochs(all as f64);
-                    assert_eq!((epochs * steps_per_epoch as f64).ceil() as u64, step, "{epochs}");
-                }
-            }
+            let file = shortened(keys, step, &[]);
+            let length = file.values_of(|it| LENGTH_KEYS.contains(&it.name()));
+            assert_eq!(json!(length), json!({"max_steps": expected}), "{keys}");
         }
     }
 

@@ -28,24 +28,25 @@ fn kept_step(lab: &Lab, job: u64) -> u64 {
 
 #[test]
 #[ignore = "slow"]
-fn a_winner_is_printed_and_trained_again_with_the_epochs_that_validation_chose() {
+fn a_winner_is_printed_and_trained_again_with_the_step_that_validation_chose() {
     let lab = overfitted(&json!({"early_stopping_patience": 2}));
     let step = kept_step(&lab, 1);
     assert!(step < 24);
-    let (epochs, said) = (step / 4, format!("job 1 has the weights of step {step} of 24; "));
-    let printed_epochs = |command: &str, outcome: &str| {
+    let said = format!("job 1 has the weights of step {step} of 24; ");
+    let printed_length = |command: &str, outcome: &str| {
         lab.run(command, 0, &format!("{said}{outcome}"));
-        lab.json(command)["recipe"]["num_train_epochs"].as_f64().unwrap() as u64
+        let recipe = &lab.json(command)["recipe"];
+        (recipe["max_steps"].as_u64(), recipe["num_train_epochs"].as_f64())
     };
-    assert_eq!(printed_epochs("sweep best s", "the recipe ends there"), epochs);
-    assert_eq!(printed_epochs("sweep best s --set epochs=6", "--set gives"), 6);
-    assert_eq!(printed_epochs("job clone sweep:s --print", "the clone does not end"), 6);
+    let (short, whole) = ((Some(step), None), (None, Some(6.0)));
+    assert_eq!(printed_length("sweep best s", "the recipe ends there"), short);
+    assert_eq!(printed_length("sweep best s --set epochs=6", "--set gives"), whole);
+    assert_eq!(printed_length("job clone sweep:s --print", "the clone does not end"), whole);
     let unvalidated = "job clone sweep:s --print --set eval_dataset=null";
-    assert_eq!(printed_epochs(unvalidated, "the recipe ends there"), epochs);
+    assert_eq!(printed_length(unvalidated, "the recipe ends there"), short);
 
-    // With the validation rows, an epoch has 5 steps.
     lab.run("sweep best s --submit --wait", 0, &said);
-    assert_eq!(kept_step(&lab, 2), 5 * epochs);
+    assert_eq!(kept_step(&lab, 2), step);
 
     // On the winner's rows, the recipe gives the winner's weights.
     lab.json("job clone sweep:s --set eval_dataset=null --wait");

@@ -19,9 +19,9 @@ use crate::recipe::{KeptLength, SetArgs, pin_references, recipe_of};
 
 /// Show the recipe with the best values.
 ///
-/// If validation or a stop has kept the weights of an early step, the recipe ends at that step, and
-/// its learning rate falls only as far as it had by then. A group of seeds gives its median step.
-/// Epochs stay epochs, so more rows take more steps. A length or schedule from --set holds instead.
+/// If validation or a stop has kept the weights of an early step, the recipe has that step as
+/// `max_steps`, and a schedule with the same learning rates up to there. A group of seeds gives its
+/// median step. A length or schedule from --set holds instead.
 ///
 /// A reference that can move, such as `job:last` or a stage, is replaced by the number of the job
 /// whose result was used. A warning says if no stored result has those files.
