@@ -130,10 +130,12 @@ impl Datasets {
         };
         if let Some(held_out) = &mut held_out {
             held_out.notes.extend(held.notes());
-            if !held.regrouping.is_some_and(Regrouping::reports_shared_prompts) {
-                let note = overlap::note(&train, held_out, reading);
-                held_out.notes.extend(note);
-            }
+            let note = if held.regrouping.is_some_and(Regrouping::reports_shared_prompts) {
+                overlap::image_note(&train, held_out, reading)
+            } else {
+                overlap::note(&train, held_out, reading)
+            };
+            held_out.notes.extend(note);
         }
         train.needed_split = held.regrouping.map_or(Split::ByRows, Regrouping::needed_split);
         let train = train.pack(settings)?;

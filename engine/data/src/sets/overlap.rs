@@ -98,6 +98,16 @@ impl Overlap {
 /// Returns a note with the number of rows of `held_out`, which is not packed, whose prompt or image
 /// `train` has too; `None` if there is none.
 pub(crate) fn note(train: &Dataset, held_out: &Dataset, reading: Reading) -> Option<String> {
+    held_out_text(Overlap::of(&RowIds::of(held_out), trained_ids(train)), reading)
+}
+
+/// Returns the same for the images alone, where the split has said that its sides share prompts.
+pub(crate) fn image_note(train: &Dataset, held_out: &Dataset, reading: Reading) -> Option<String> {
+    let overlap = Overlap::of(&RowIds::of(held_out), trained_ids(train));
+    held_out_text(Overlap { found: 0, ..overlap }, reading)
+}
+
+fn held_out_text(overlap: Overlap, reading: Reading) -> Option<String> {
     let measure = if reading.is_prompts() { "the held-out reward" } else { "the held-out loss" };
-    Overlap::of(&RowIds::of(held_out), trained_ids(train)).text("held-out rows", measure)
+    overlap.text("held-out rows", measure)
 }

@@ -102,8 +102,8 @@ fn notices_of_tasks(shares: TaskShares) -> Vec<Notice> {
     notices
 }
 
-/// Draws again if the rows that are `taken` break the rule of `split`. A split without a fault
-/// stays, so it is the same in every version.
+/// Draws again if the rows that are `taken` break the rule of `split`. A draw by rows without a
+/// fault stays, so every version can resume a run with it.
 ///
 /// `taken`, `prompts` and `classes` have one value for each row. Some row is taken, and some is not.
 pub(super) fn regroup(

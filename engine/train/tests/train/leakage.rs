@@ -241,3 +241,22 @@ fn a_trained_image_counts_under_another_question() {
     assert!(run.run().1.logged(&format!("3 of 4 held-out {said}")));
     assert!(notes(&run, &tested).contains(&format!("3 of 4 evaluated {said}")));
 }
+
+#[test]
+fn a_trained_image_counts_in_the_split_of_data_with_a_task() {
+    let folder = tempfile::tempdir().unwrap();
+    let image = fixture("vision/qwen3_5/images/rows-0.png");
+    let line = |n: usize| {
+        let question = if n < 10 { "What?".into() } else { format!("{n}?") };
+        json!({"instruction": question, "output": "a", "image": image}).to_string()
+    };
+    let rows = folder.path().join("rows.jsonl");
+    fs::write(&rows, Vec::from_iter((0..20).map(line)).join("\n")).unwrap();
+    let keys = json!({"dataset_format": "auto", "test_split_size": 2, "max_length": 160});
+    let run = Scenario::new(&fixture("vision/qwen3_5/model"), &rows, keys);
+    let notes = Preflight::default().training(&run.order).unwrap().notes().concat();
+    assert!(
+        notes.contains("1 of 2 held-out rows also occur in the training rows, by an image"),
+        "{notes}"
+    );
+}
