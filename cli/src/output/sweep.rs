@@ -478,8 +478,8 @@ A list of sweeps has no `best`, `typed_values`, `jobs` or `seed_groups`.
     the outer tenth of a range, or its outer quarter if nothing was tried further out. A tie is no edge,
     but if no trial has improved the model, the lowest `learning_rate` is one.
 - `edges.next`, `edges.message`: A value beyond that edge, and the warning with its remedy.
-- `incomparable`: A warning, only if trials were measured on different validation rows, or a
-    stopped one is ranked.
+- `incomparable`: A warning, only if trials were measured on different validation rows, a
+    stopped one is ranked, or rungs compare different amounts of training.
 - `stopped_trials.job`, `stopped_trials.seen`: Only if there are any: the trials that are ranked
     although they were stopped, and the share of their steps that they have trained. Their last result
     has the last rung.

@@ -105,8 +105,11 @@ impl KeptLength {
         {
             file.lr_scheduler_type = Some(name);
             file.lr_scheduler_kwargs = Some(args);
+            return Ok(format!(
+                "{outcome}, and its `lr_scheduler_kwargs` give the same learning rates up to that step"
+            ));
         }
-        Ok(format!("{outcome}, and has the same learning rates up to that step"))
+        Ok(outcome)
     }
 
     /// Returns the schedule with which a run that ends at the step has the rates that the whole run

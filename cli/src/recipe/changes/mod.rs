@@ -82,8 +82,22 @@ impl Changed {
                 "`gradient_accumulation_steps` is {steps}, so that a step has all `num_generations` answers to a prompt"
             ));
         }
+        if let Some(warning) = rising_rate(&self.file) {
+            output.warn(&warning);
+        }
         self.file
     }
+}
+
+/// Returns a warning if a schedule ends above its peak, as after lowering the rate of a recipe that
+/// `sweep best` has written.
+fn rising_rate(file: &RecipeKeys) -> Option<String> {
+    let (rate, end) = (file.learning_rate?, file.lr_scheduler_kwargs?.lr_end?);
+    (end > rate).then(|| {
+        format!(
+            "the learning rate rises from {rate} to {end}; lower `lr_scheduler_kwargs.lr_end` too"
+        )
+    })
 }
 
 /// Returns whether a key tells runs apart in a list, and others may read it there.

@@ -189,3 +189,11 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_rate_below_the_end_of_its_schedule_gets_a_warning() {
+    let keys = "lr_scheduler_type: polynomial\nlr_scheduler_kwargs: {lr_end: 0.001}";
+    let warning = |pair| rising_rate(&changed(keys, &[pair]).unwrap().file);
+    assert!(warning("lr=0.0001").unwrap().contains("rises from 0.0001 to 0.001"));
+    assert_eq!(warning("lr=0.002"), None);
+}
