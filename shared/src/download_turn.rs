@@ -20,7 +20,7 @@ pub struct TurnRequest {
 pub struct Turn {
     /// Number of downloads that go first; 0 if the agent may read from the coordinator.
     pub ahead: usize,
-    /// Agents from which it can fetch the file while it waits, or if no other download waits.
+    /// Agents from which it can fetch the file while it waits.
     pub peers: Vec<SharingAgent>,
 }
 

@@ -39,8 +39,4 @@ impl Downloads {
     pub(crate) fn has_turn(&self, job: JobId) -> bool {
         self.queue.lock().has_turn(job)
     }
-
-    pub(crate) fn is_alone(&self, job: JobId) -> bool {
-        self.queue.lock().is_alone(job)
-    }
 }

@@ -27,11 +27,10 @@ impl Downloads {
     }
 }
 
-/// Returns the turn of a job's agent, and the peers from which it may read.
+/// Returns the turn of a job's agent, and the peers from which it may read meanwhile.
 ///
-/// The links of peers are left to the agents that wait, so one whose turn it is gets peers only if
-/// it is alone in the queue. With four equal links, the second agent then reads from the coordinator
-/// while the third and fourth read from the first, and both senders are fully used.
+/// An agent whose turn it is gets no peers, because their links are left to those that wait. With four
+/// equal links, the second agent reads from the coordinator while the third and fourth read from the first.
 fn turn(coordinator: &Coordinator, caller: &Caller, request: TurnRequest) -> Result<Turn, Error> {
     let liveness = coordinator.sessions.liveness();
     coordinator.state(|state| {
@@ -44,7 +43,7 @@ fn turn(coordinator: &Coordinator, caller: &Caller, request: TurnRequest) -> Res
         let shares = state.agent(&lease.agent).is_some_and(|it| it.offer.share.is_some());
         let need = Need { bytes_left: request.bytes_left, shares };
         let ahead = coordinator.downloads.ask(job.id, need);
-        if ahead == 0 && !coordinator.downloads.is_alone(job.id) {
+        if ahead == 0 {
             return Ok(Turn::default());
         }
         let peers = sources(state, &liveness, job, &lease.agent)

@@ -22,8 +22,7 @@ async fn ask(client: &Client, job: JobId, blob: BlobHash, bytes_left: u64) -> Tu
 }
 
 /// Fills the link with a client's downloads of `file`, which never wait, until only the first of
-/// `jobs` may read, and has no peers. Each job lacks more of `blob` than the one before. Returns the
-/// last job's turn.
+/// `jobs` may read. Each job lacks more of `blob` than the one before. Returns the last job's turn.
 async fn last_turn(
     client: &Client,
     (jobs, blob): (&[JobId], BlobHash),
@@ -39,8 +38,7 @@ async fn last_turn(
             for (job, gib) in jobs.iter().zip(1..) {
                 turns.push(ask(client, *job, blob, gib * GIB.0).await);
             }
-            let is_in_order = turns.iter().map(|turn| turn.ahead).eq(0..jobs.len());
-            if is_in_order && turns[0].peers.is_empty() {
+            if turns.iter().map(|turn| turn.ahead).eq(0..jobs.len()) {
                 break turns.pop().unwrap();
             }
         }
@@ -81,15 +79,11 @@ async fn agents_wait_behind_a_full_link_and_learn_of_one_that_has_finished() {
     assert_eq!(turn, Turn { ahead: 2, peers: Vec::new() });
 
     ask(&client, jobs[0], blob, 0).await;
-    assert_eq!(ask(&client, jobs[1], blob, GIB.0).await.ahead, 0);
+    assert_eq!(ask(&client, jobs[1], blob, GIB.0).await, Turn::default());
     let peer = SharingAgent { agent: "desk".parse().unwrap(), address: "desk:7071".into() };
     let turn = last_turn(&client, (&jobs[1..], blob), (&file, folder)).await;
-    assert_eq!(turn, Turn { ahead: 1, peers: vec![peer.clone()] });
+    assert_eq!(turn, Turn { ahead: 1, peers: vec![peer] });
     assert!(ask(&client, jobs[2], file.blob, GIB.0).await.peers.is_empty());
-
-    // Nobody else needs the link of `desk` any more.
-    ask(&client, jobs[2], blob, 0).await;
-    assert_eq!(ask(&client, jobs[1], blob, GIB.0).await, Turn { ahead: 0, peers: vec![peer] });
     rig.stop().await;
 }
 

@@ -108,11 +108,6 @@ impl DownloadQueue {
         self.readers.iter().take(self.turns).any(|reader| reader.job == job)
     }
 
-    /// Returns whether no other job is in the queue beside this one.
-    pub(super) fn is_alone(&self, job: JobId) -> bool {
-        matches!(&self.readers[..], [only] if only.job == job)
-    }
-
     fn record(&mut self, asker: Reader) {
         let now = asker.asked_at;
         match self.readers.iter_mut().find(|reader| reader.job == asker.job) {

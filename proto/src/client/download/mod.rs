@@ -50,12 +50,6 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time between two reports of progress while peers send.
 const PROGRESS_EVERY: Duration = Duration::from_millis(500);
 
-/// One of several servers that send a blob at the same time.
-enum Server {
-    Peer(Peer),
-    Coordinator,
-}
-
 /// Receiver of the verified bytes of a blob, and of its size.
 type OnProgress<'a> = dyn FnMut(u64, u64) + Send + 'a;
 
@@ -217,71 +211,40 @@ impl Client {
             && partial_file.is_incomplete()
             && !interruption.has_come()
         {
-            let peers = blob_sources.peers.iter().cloned().map(Server::Peer).collect();
-            self.fetch_in_parallel(peers, blob_sources, partial_file, on_progress, interruption)
-                .await?;
-        }
-        Ok(())
-    }
-
-    /// Downloads from each of `servers` until it fails or finds no further chunk to fetch. Chunks
-    /// may be missing afterwards.
-    async fn fetch_in_parallel(
-        &self,
-        servers: Vec<Server>,
-        blob_sources: &mut BlobSources,
-        partial_file: &Arc<PartialFile>,
-        on_progress: &mut OnProgress<'_>,
-        interruption: &Interruption,
-    ) -> Result<(), ClientError> {
-        let mut round = JoinSet::new();
-        for server in servers {
-            let (file, interruption) = (Arc::clone(partial_file), interruption.clone());
-            round.spawn(fetch_from_server(self.clone(), server, file, interruption));
-        }
-        while !round.is_empty() {
-            let joined = timeout(PROGRESS_EVERY, round.join_next()).await;
-            on_progress(partial_file.verified_bytes(), partial_file.outboard().bytes());
-            let Ok(Some(joined)) = joined else { continue };
-            let (server, received, end) =
-                joined.map_err(|error| ClientError::new(ErrorCode::Internal, error.to_string()))?;
-            match &server {
-                Server::Peer(peer) => blob_sources.record_peer_bytes(peer, received),
-                Server::Coordinator => blob_sources.record_coordinator_bytes(received),
+            let mut round = JoinSet::new();
+            for peer in &blob_sources.peers {
+                let (file, interruption) = (Arc::clone(partial_file), interruption.clone());
+                round.spawn(fetch_from_peer(self.clone(), peer.clone(), file, interruption));
             }
-            match (end, server) {
-                (Ok(()), _) => {}
-                (Err(TransferError::Local(error)), _) => return Err(error),
-                (Err(cut), Server::Peer(peer)) => {
-                    blob_sources.record_failure(&peer, &cut.to_string());
+            while !round.is_empty() {
+                let joined = timeout(PROGRESS_EVERY, round.join_next()).await;
+                on_progress(partial_file.verified_bytes(), partial_file.outboard().bytes());
+                let Ok(Some(joined)) = joined else { continue };
+                let (peer, received, end) = joined
+                    .map_err(|error| ClientError::new(ErrorCode::Internal, error.to_string()))?;
+                blob_sources.record_peer_bytes(&peer, received);
+                match end {
+                    Ok(()) => {}
+                    Err(TransferError::Local(error)) => return Err(error),
+                    Err(cut) => blob_sources.record_failure(&peer, &cut.to_string()),
                 }
-                // If the peers fail too, `fetch_from_coordinator` retries and reports it.
-                (Err(cut), Server::Coordinator) => tracing::debug!("peers send the rest: {cut}"),
             }
         }
         Ok(())
     }
 }
 
-/// Downloads from one server until no missing chunks are left. Returns the received bytes.
-async fn fetch_from_server(
+/// Downloads from one peer until no missing chunks are left. Returns the received bytes.
+async fn fetch_from_peer(
     client: Client,
-    server: Server,
+    peer: Peer,
     partial_file: Arc<PartialFile>,
     interruption: Interruption,
-) -> (Server, u64, Result<(), TransferError>) {
-    let connected = match &server {
-        Server::Peer(peer) => client.connect_peer(&peer.address),
-        Server::Coordinator => Ok(client),
-    };
-    let client = match connected {
+) -> (Peer, u64, Result<(), TransferError>) {
+    let client = match client.connect_peer(&peer.address) {
         Ok(client) => client,
         Err(error) => {
-            return (
-                server,
-                0,
-                Err(TransferError::Status(Status::invalid_argument(error.message))),
-            );
+            return (peer, 0, Err(TransferError::Status(Status::invalid_argument(error.message))));
         }
     };
     let mut received = 0;
@@ -310,7 +273,7 @@ async fn fetch_from_server(
             Err(cut) => break Err(cut),
         }
     };
-    (server, received, end)
+    (peer, received, end)
 }
 
 /// Returns the message size limit for the outboard of a blob of `bytes` bytes.

@@ -1,8 +1,8 @@
 //! Downloads of a base model's files, for which agents take turns on the coordinator's link.
 //!
 //! ```text
-//!   ask, twice a second ──▶ Turn ──▶ its turn:  chunks from the coordinator, and from named agents
-//!                                    otherwise: chunks from named agents, which have the file by now
+//!   ask, twice a second ──▶ Turn ──▶ its turn:  chunks from the coordinator
+//!                                    otherwise: chunks from agents that have the file by now
 //! ```
 //!
 //! A turn is only advice. Without an answer the download goes on, so it never fails for one.
@@ -21,7 +21,7 @@ use tonic::{Code, Status};
 use super::interruption::Interruption;
 use super::partial_file::PartialFile;
 use super::sources::BaseFile;
-use super::{BlobSources, OnProgress, Server};
+use super::{BlobSources, OnProgress};
 use crate::client::{Client, ClientError};
 use crate::convert::json::{from_json, to_json};
 use crate::v1::downloads_client::DownloadsClient;
@@ -118,20 +118,17 @@ impl Client {
             let Turn { ahead, peers } = turns.borrow_and_update().clone();
             let change = Interruption::by_change_of(&turns);
             blob_sources.replace_peers(peers);
-            if !blob_sources.peers.is_empty() {
-                waiting.end();
-                let peers = blob_sources.peers.iter().cloned().map(Server::Peer);
-                let servers = peers.chain((ahead == 0).then_some(Server::Coordinator)).collect();
-                self.fetch_in_parallel(servers, blob_sources, partial_file, on_progress, &change)
-                    .await?;
-            } else if ahead == 0 {
+            if ahead == 0 {
                 waiting.end();
                 self.fetch_from_coordinator(blob_sources, partial_file, on_progress, &change)
                     .await?;
-            } else {
+            } else if blob_sources.peers.is_empty() {
                 waiting.failed(&why_waiting(ahead));
                 // The sender outlives this loop.
                 let _ = waiting.during(pin!(turns.changed())).await;
+            } else {
+                waiting.end();
+                self.fetch_from_peers(blob_sources, partial_file, on_progress, &change).await?;
             }
         }
         Ok(())

@@ -138,35 +138,6 @@ async fn a_coordinator_that_gives_no_turns_holds_no_download_up() {
 
 #[tokio::test]
 #[ignore = "slow"]
-async fn a_download_in_its_turn_reads_from_the_coordinator_beside_a_named_agent() {
-    use PeerBehaviour::{Dawdles, Honest};
-    for (of_coordinator, of_peer) in [(Dawdles, Honest), (Honest, Dawdles)] {
-        let mut scenario = in_turns(of_coordinator, None).await;
-        let (peer, address) = serve(&scenario.blob, of_peer).await;
-        scenario.coordinator.answer(Turn { ahead: 0, ..behind(Some(address)) });
-        let origin = scenario.arrives().await;
-        assert!(
-            origin.contains("from agent one") && origin.contains("from the coordinator"),
-            "{origin}"
-        );
-        let mut asked = [scenario.coordinator.asked(), peer.asked()].concat();
-        asked.sort_unstable();
-        assert_eq!(asked, Vec::from_iter(0..CHUNKS));
-    }
-}
-
-#[tokio::test]
-#[ignore = "slow"]
-async fn a_named_agent_sends_the_chunks_at_which_the_coordinator_fails() {
-    let mut scenario = in_turns(PeerBehaviour::Vanishes(0), None).await;
-    let (_peer, address) = serve(&scenario.blob, PeerBehaviour::Honest).await;
-    scenario.coordinator.answer(Turn { ahead: 0, ..behind(Some(address)) });
-    assert_eq!(scenario.arrives().await, "21.0 MiB from agent one");
-    assert!(scenario.failures().is_empty());
-}
-
-#[tokio::test]
-#[ignore = "slow"]
 async fn a_waiting_download_goes_on_if_its_leader_is_lost_or_frozen() {
     for is_frozen in [false, true] {
         let mut scenario = in_turns(PeerBehaviour::Honest, Some(Ok(behind(None)))).await;
