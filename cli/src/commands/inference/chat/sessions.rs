@@ -1,5 +1,7 @@
 //! The conversations of a chat, one for each adapter, and the models that answer in them.
 
+use std::path::PathBuf;
+
 use fleetune_data::Role;
 use fleetune_model::generate::Settings;
 use fleetune_shared::recipe::Prompting;
@@ -10,6 +12,7 @@ use crate::Failure;
 use crate::commands::inference::printer::ReplyPrinter;
 use crate::commands::inference::storage::BaseStorage;
 use crate::context::Context;
+use crate::recipe::adapter_path;
 
 /// Place from which the base is loaded.
 pub(super) enum Source {
@@ -30,7 +33,28 @@ impl Source {
 /// Conversation with one adapter, or with [`BASE`].
 struct Session {
     name: String,
+    /// Folder of a local adapter. It is found once, because `sweep:NAME` may later name another trial.
+    folder: Option<PathBuf>,
     turns: Vec<Turn>,
+}
+
+impl Session {
+    /// Finds an adapter. An empty name stands for the base.
+    fn new(context: &Context, source: &Source, adapter: &str) -> Result<Self, Failure> {
+        let name = if adapter.is_empty() { BASE } else { adapter };
+        let is_local = matches!(source, Source::Local(_)) && name != BASE;
+        let folder = is_local.then(|| adapter_path(context, name.as_ref())).transpose()?;
+        Ok(Self { name: name.into(), folder, turns: Vec::new() })
+    }
+
+    fn speaker(
+        &self,
+        context: &Context,
+        base: &Base,
+        format: &Prompting,
+    ) -> Result<Speaker, Failure> {
+        base.speaker(context, &self.name, self.folder.as_deref(), format)
+    }
 }
 
 /// A base, and a speaker on it for each session.
@@ -48,20 +72,17 @@ pub(super) struct Sessions {
     models: Option<Models>,
 }
 
-fn name_of(adapter: &str) -> String {
-    if adapter.is_empty() { BASE } else { adapter }.into()
-}
-
 impl Sessions {
-    /// Loads the base and these adapters. An empty name stands for the base.
+    /// Loads the base and these adapters.
     pub(super) fn load(
         context: &Context,
         source: Source,
         format: Prompting,
         adapters: &[String],
     ) -> Result<Self, Failure> {
-        let sessions = adapters.iter().map(|it| Session { name: name_of(it), turns: Vec::new() });
-        let mut loaded = Self { source, format, sessions: sessions.collect(), models: None };
+        let sessions = adapters.iter().map(|it| Session::new(context, &source, it));
+        let sessions = sessions.collect::<Result<_, _>>()?;
+        let mut loaded = Self { source, format, sessions, models: None };
         loaded.models = Some(loaded.take_models(context)?);
         Ok(loaded)
     }
@@ -72,8 +93,7 @@ impl Sessions {
             return Ok(models);
         }
         let with_speakers = |base: Base| {
-            let speakers =
-                self.sessions.iter().map(|it| base.speaker(context, &it.name, &self.format));
+            let speakers = self.sessions.iter().map(|it| it.speaker(context, &base, &self.format));
             Ok(Models { speakers: speakers.collect::<Result<_, _>>()?, base })
         };
         match &mut self.source {
@@ -102,12 +122,14 @@ impl Sessions {
         context: &Context,
         adapter: &str,
     ) -> Result<String, Failure> {
-        let (name, models) = (name_of(adapter), self.take_models(context)?);
+        let mut session = Session::new(context, &self.source, adapter)?;
+        let models = self.take_models(context)?;
         let models = self.models.insert(models);
-        let speaker = models.base.speaker(context, &name, &self.format);
+        let speaker = session.speaker(context, &models.base, &self.format);
         models.speakers = vec![speaker.map_err(|it| self.source.explained(it))?];
-        self.sessions.truncate(1);
-        self.sessions[0].name.clone_from(&name);
+        session.turns = std::mem::take(&mut self.sessions[0].turns);
+        let name = session.name.clone();
+        self.sessions = vec![session];
         Ok(name)
     }
 

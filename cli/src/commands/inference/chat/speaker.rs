@@ -1,6 +1,7 @@
 //! Where the answers of a chat come from: a model in this process, or a server of the fleet.
 
 use std::cell::RefCell;
+use std::path::Path;
 
 use fleetune_data::{Conversation, Question, Role};
 use fleetune_model::generate::{ConversationCache, Generator, Settings};
@@ -15,7 +16,6 @@ use crate::commands::inference::printer::{ReplyPrinter, warn_of};
 use crate::context::{Context, block_on_one_thread};
 use crate::fleet::Selector;
 use crate::output::sanitize;
-use crate::recipe::adapter_path;
 
 /// Name of the model without an adapter.
 pub(super) const BASE: &str = "base";
@@ -38,18 +38,18 @@ pub(super) enum Speaker {
 }
 
 impl Base {
-    /// Returns the speaker with this adapter.
+    /// Returns the speaker with this adapter, which on this machine is the one in `folder`.
     pub(super) fn speaker(
         &self,
         context: &Context,
         adapter: &str,
+        folder: Option<&Path>,
         format: &Prompting,
     ) -> Result<Speaker, Failure> {
         let adapter = Some(adapter).filter(|name| *name != BASE);
         match self {
             Self::Local(base) => {
-                let path = adapter.map(|name| adapter_path(context, name.as_ref())).transpose()?;
-                let generator = base.with_adapter(path.as_deref())?;
+                let generator = base.with_adapter(folder)?;
                 let generator = generator.with_prompting(format.clone())?;
                 warn_of(&generator, Some(""), &context.output);
                 Ok(Speaker::Local(Box::new((generator, ConversationCache::default()))))
