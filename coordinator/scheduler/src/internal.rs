@@ -1,5 +1,6 @@
 //! Items that only Fleetune's own crates use. They are not offered, and may change in any version.
 
+pub use crate::admit::part::jobs_to_run;
 pub use crate::compare::columns::metric_columns;
 pub use crate::compare::comparable::{EvaluationJob, evaluation_warnings};
 pub use crate::compare::contest::{ScoreContest, score_contest, verdict_contest};

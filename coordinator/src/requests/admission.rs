@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use fleetune_estimate::{HostMemory, estimate_host};
 use fleetune_scheduler::admit::{self, Admitted, Part};
-use fleetune_scheduler::internal::{HasEnding, judge_warning};
+use fleetune_scheduler::internal::{HasEnding, jobs_to_run, judge_warning};
 use fleetune_scheduler::serving;
 use fleetune_scheduler::state::{Command, Job, Phase, Refusal, State};
 use fleetune_shared::internal::{Ending, HasKind, HasScorers, pinned_model};
@@ -139,7 +139,7 @@ impl Valid {
     /// Returns the most host memory that one of its jobs locks by offloading. The fleet may have
     /// switched that on by itself, so the client cannot know it.
     pub(super) fn offloading_warning(&self) -> Option<String> {
-        let locked = self.all_jobs().filter_map(|spec| {
+        let locked = self.jobs().iter().chain(jobs_to_run(&self.parts)).filter_map(|spec| {
             let recipe = spec.recipe().filter(|recipe| recipe.offloads(Device::Cuda))?;
             Some(estimate_host(&spec.model, recipe, Device::Cuda))
         });

@@ -206,7 +206,7 @@ fn a_pipeline_reuses_what_a_gpu_that_has_left_trained_as_written() {
     run(&lab, AMPLE, "agent remove large", true);
     let again = run(&lab, AMPLE, "pipeline stages.json --dry-run", true);
     assert_eq!(again.matches("reuses an earlier result").count(), 3, "{again}");
-    assert!(!again.contains(CONTINUED), "{again}");
+    assert!(!again.contains(CONTINUED) && again.contains("--set job:load_in_4bit"), "{again}");
     let changed = run(&lab, AMPLE, "pipeline stages.json --dry-run --set swept:seed=1", true);
     assert_eq!(changed.matches(CONTINUED).count(), 1, "{changed}");
 }

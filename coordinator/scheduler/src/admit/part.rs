@@ -20,6 +20,11 @@ pub struct Admitted<T> {
     pub parts: Vec<Part>,
 }
 
+/// Returns the jobs of those `parts` that take no result of earlier work.
+pub fn jobs_to_run(parts: &[Part]) -> impl Iterator<Item = &JobSpec> {
+    parts.iter().filter(|part| !part.is_reused).flat_map(|part| &part.jobs)
+}
+
 /// Jobs of a sweep or a stage, as far as they are known before it begins.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]

@@ -35,7 +35,7 @@ use crate::commands::submission::{Submitter, TrainingArgs, needed_storage};
 use crate::commands::training::sweep;
 use crate::context::Context;
 use crate::hub::ModelFiles;
-use crate::output::{Output, sanitize_line};
+use crate::output::Output;
 use crate::recipe::{
     Changes, DataSets, InputFile, ON_SAME_BASE, RecipeOnDisk, ResolvedRecipe, encoder_inputs,
     fetch_encoders, judges_of, pin_judges,
@@ -226,6 +226,11 @@ impl<'a> Planner<'a, '_> {
             let mut stages = Vec::from_iter(self.earlier.iter().map(|it| it.spec.clone()));
             stages.push(StageSpec { name, needs, work: work.clone() });
             if !Box::pin(self.submitter.lacks_gpu_for_last(&context.client()?, stages)).await? {
+                self.warn(&format!(
+                    "it reuses a result whose base now fits no GPU, so work that needs this base \
+                     may wait; `--set {}:load_in_4bit=true` trains it anew",
+                    self.name
+                ));
                 return Ok((work, result));
             }
             storage.apply(&mut disk, &self.output);
@@ -291,7 +296,7 @@ impl<'a> Planner<'a, '_> {
 
     fn warn(&self, text: &str) {
         let text = self.submitter.checker.with_names(text);
-        self.output.warn(&sanitize_line(&format!("stage `{}`: {text}", self.name)));
+        self.output.notice(&Notice::warning(format!("stage `{}`: {text}", self.name)));
     }
 
     /// Takes a check for each trial that may win an earlier sweep, and returns those that passed.
@@ -304,7 +309,7 @@ impl<'a> Planner<'a, '_> {
             }
             if let Failure::Error(why) = self.located(misfit) {
                 let text = "the pipeline fails if certain trials win their sweep";
-                self.output.warn(&sanitize_line(&format!("{text}: {}", why.message)));
+                self.output.notice(&Notice::warning(format!("{text}: {}", why.message)));
             }
         }
         passed.into_iter().collect()

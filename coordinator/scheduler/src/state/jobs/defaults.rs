@@ -98,7 +98,8 @@ impl State {
     }
 
     /// Returns a new job in the slower form that needs less memory, if only that lets it run. A training
-    /// then offloads its activations, and an evaluation decodes fewer answers at a time.
+    /// then offloads its activations, and an evaluation decodes fewer answers at a time. The refusal
+    /// of an evaluation thus names the least that it needs.
     pub(crate) fn shrunk_if_needed(&self, spec: JobSpec) -> JobSpec {
         match with_least_decoder(&spec) {
             Some(least) if self.refuses_as_unfit(&spec) => least,
