@@ -12,7 +12,7 @@ use super::timings::{TimedCard, WeightedTiming};
 /// Weight of a comparison between jobs whose data may differ.
 const OTHER_DATA_WEIGHT: f64 = 0.25;
 /// Weight of steps that also wait for rewards, or for the card's other jobs. It is so low that they
-/// decide only between cards that have no better comparison.
+/// decide only between cards that have had no better comparison for days.
 const WAITING_STEPS_WEIGHT: f64 = 0.001;
 /// Weight of the whole time of an attempt. It decides only until steps are reported.
 const WHOLE_TIME_WEIGHT: f64 = 0.0001;
@@ -93,19 +93,20 @@ impl CardSpeeds {
     }
 }
 
-/// Compares the cards that have run the same or similar work.
+/// Compares the cards that have run the same or similar work, with the same rewards.
 fn compare(cards: usize, timings: &[WeightedTiming<'_>]) -> Comparison {
     let (mut same_work, mut similar_work, mut whole_times) = (Vec::new(), Vec::new(), Vec::new());
     for it in timings {
         let (key, card) = (it.timing.key, it.card);
         let share = if it.timing.has_waiting_steps() { WAITING_STEPS_WEIGHT } else { 1.0 };
         let observed = |ln_time, weight: f64| Observation { card, ln_time, weight: weight * share };
-        whole_times.push((key, observed(it.ln_unit_ms(), it.weight * WHOLE_TIME_WEIGHT)));
+        whole_times
+            .push(((key, it.rewards), observed(it.ln_unit_ms(), it.weight * WHOLE_TIME_WEIGHT)));
         if let Some(rate) = it.timing.token_rate {
             let ln_time = -(rate * it.timing.sharers()).ln();
-            same_work.push((key, observed(ln_time, it.weight)));
+            same_work.push(((key, it.rewards), observed(ln_time, it.weight)));
             let similar = observed(ln_time, it.weight * OTHER_DATA_WEIGHT);
-            similar_work.push((key.of_any_length(), similar));
+            similar_work.push(((key.of_any_length(), it.rewards), similar));
         }
     }
     let works = [same_work, similar_work, whole_times].map(by_key);

@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 
 use super::card_speeds::CardSpeeds;
 use super::timings::{CARDS_MAX, CardTimings, TimedCard, TimingChange, WeightedTiming};
-use super::validation::ValidationWork;
 use super::work_costs::WorkCosts;
+use super::work_kind::WorkKind;
 
 const DAY_MS: u64 = 86_400_000;
 /// A card is forgotten once its timings are this much older than the fleet's newest, and the fleet
@@ -20,8 +20,8 @@ const STALE_CHANGES: u64 = 8;
 /// Maximum number of timings in a fit, which follows every checkpoint. Each card has an equal part.
 const FITTED_MAX: usize = 2 * CARDS_MAX;
 
-/// Returns the validation answers of a timed job; `None` if the job was removed.
-type ValidationOf<'a> = &'a dyn Fn(JobId) -> Option<ValidationWork>;
+/// Returns the work of a timed job; `None` if the job was removed.
+type WorkOf<'a> = &'a dyn Fn(JobId) -> Option<WorkKind>;
 
 /// Timings with their fit, which copies of the state share until the next timing.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -47,8 +47,8 @@ impl FittedTimings {
         &self.stored
     }
 
-    pub(crate) fn fit(&self, validation_of: ValidationOf<'_>) -> &SpeedFit {
-        self.fit.get_or_init(|| SpeedFit::of(&self.stored, validation_of, &[]))
+    pub(crate) fn fit(&self, work_of: WorkOf<'_>) -> &SpeedFit {
+        self.fit.get_or_init(|| SpeedFit::of(&self.stored, work_of, &[]))
     }
 
     /// Replaces the fit until the next timing.
@@ -74,7 +74,7 @@ impl SpeedFit {
     /// Fits the timings. A simulation may give the `known` speeds of some cards.
     pub(crate) fn of(
         stored: &CardTimings,
-        validation_of: ValidationOf<'_>,
+        work_of: WorkOf<'_>,
         known: &[(u64, GpuFamily, f64)],
     ) -> Self {
         let cards = recent_cards(stored);
@@ -88,12 +88,13 @@ impl SpeedFit {
                 let newer = &mut newer[usize::from(timing.has_waiting_steps())];
                 let weight = 0.5_f64.powi(*newer + days as i32);
                 *newer += 1;
-                let validation = validation_of(timing.attempt.0);
+                let work = work_of(timing.attempt.0);
                 timings.push(WeightedTiming {
                     card: position,
                     timing,
                     weight,
-                    validation_factor: validation.map(|it| it.factor(card.family.device)),
+                    validation_factor: work.map(|it| it.validation.factor(card.family.device)),
+                    rewards: work.and_then(|it| it.rewards),
                     is_repeat: card.latest[at + 1..].iter().any(|it| it.key == timing.key),
                 });
             }

@@ -55,6 +55,8 @@ pub(super) struct WeightedTiming<'a> {
     pub(super) weight: f64,
     /// Its time as a multiple of that without validation answers, if its job still exists.
     pub(super) validation_factor: Option<f64>,
+    /// Fingerprint of its rewards, if its job has any and still exists.
+    pub(super) rewards: Option<u64>,
     /// Whether the card had run the same work before, so that this start downloaded no base.
     pub(super) is_repeat: bool,
 }

@@ -21,6 +21,8 @@ pub(crate) struct WorkKind {
     pub(crate) base_bytes: u64,
     /// Answers of its evaluations. They are no part of its units.
     pub(crate) validation: ValidationWork,
+    /// Fingerprint of the names of its rewards, for which its steps wait; `None` without any.
+    pub(super) rewards: Option<u64>,
 }
 
 /// Key of jobs that take equally long for a row on one GPU, as the trials of most sweeps do.
@@ -28,7 +30,7 @@ pub(crate) struct WorkKind {
 pub(crate) struct WorkKey {
     pub(super) text: EstimateKey,
     pub(super) images: Option<ImageKey>,
-    /// Fingerprint of the task and the names of its rewards, whose time is part of a step.
+    /// Fingerprint of the task.
     task: u64,
     /// Fingerprint of the model's size, the data and the lengths of rows and answers.
     rows: u64,
@@ -42,6 +44,7 @@ impl WorkKind {
             let rows = it.batching.micro_batch as u128 * it.batching.accumulation as u128;
             rows.saturating_mul(it.data.max_length as u128)
         });
+        let rewards = spec.reward_scorers();
         let base = spec.inputs.iter().filter(|input| input.role == InputRole::Model);
         Self {
             key: recipe.and_then(|recipe| WorkKey::of(spec, recipe)),
@@ -49,6 +52,8 @@ impl WorkKind {
             base: spec.base(),
             base_bytes: base.map(|input| input.file.bytes.0).fold(0, u64::saturating_add),
             validation: ValidationWork::default(),
+            rewards: (!rewards.is_empty())
+                .then(|| fingerprint(rewards.iter().flat_map(|it| it.name.bytes().chain([0])))),
         }
     }
 
@@ -73,8 +78,7 @@ impl WorkKey {
     fn of(spec: &JobSpec, recipe: &Recipe) -> Option<Self> {
         let JobKey { text, images } = JobKey::of(spec)?;
         let keys = recipe.keys();
-        let mut task = format!("{:?}", keys.task.unwrap_or_default());
-        task.extend(recipe.reward_scorers().iter().flat_map(|it| [" ", it.name.as_str()]));
+        let task = format!("{:?}", keys.task.unwrap_or_default());
         let lengths = (recipe.data.max_length, keys.max_completion_length, keys.packing);
         let sizes = format!("{} {lengths:?} {:?}", spec.model.parameters(), recipe.data.paths);
         let data = spec.inputs.iter().filter(|input| input.role == InputRole::Data);

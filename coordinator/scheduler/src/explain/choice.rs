@@ -49,7 +49,7 @@ impl ExplainContext<'_> {
         }
         let last = self.state.moves_of(job.id).last();
         Some(match last.filter(|it| it.to == agent.name && it.attempt.next() == job.attempt) {
-            Some(last) => format!("it has moved {last}"),
+            Some(last) => format!("it has moved {last}; {}", self.comparison(job, agent, gpus)),
             None => self.comparison(job, agent, gpus),
         })
     }
@@ -90,12 +90,11 @@ impl ExplainContext<'_> {
         if card.evidence == Evidence::Assumed {
             return "no other GPU has a measured speed yet".into();
         }
-        if own_card.is_untried() && job.work_kind().has_steps() {
-            return match own_card.evidence {
-                Evidence::Measured => "this GPU is tried again, as other GPUs got the last jobs",
-                _ => "this GPU is tried, as it has no measured speed",
-            }
-            .into();
+        if own_card.is_passed_over() && job.work_kind().has_steps() {
+            return "this GPU is tried again, as other GPUs got the last jobs".into();
+        }
+        if own_card.is_untried() && !own_card.is_passed_over() {
+            return "this GPU is tried, as it has no measured speed".into();
         }
         let (ratio, inverse) = (card.speed / own_card.speed, own_card.speed / card.speed);
         // The speed of its GPU model cannot tell a card from its twins.

@@ -100,8 +100,8 @@ pub fn relative_speed(state: &State, agent: &Agent) -> Option<f64> {
 pub fn with_known_speeds(state: &State, speed_of: &dyn Fn(&Agent) -> Option<f64>) -> State {
     let known =
         state.agents().filter_map(|it| Some((state.card_key(it), it.family, speed_of(it)?)));
-    let validation_of = |job| Some(state.job(job)?.validation_work());
-    let fit = SpeedFit::of(state.timings.stored(), &validation_of, &Vec::from_iter(known));
+    let work_of = |job| Some(state.job(job)?.work_kind());
+    let fit = SpeedFit::of(state.timings.stored(), &work_of, &Vec::from_iter(known));
     let mut copy = state.clone();
     copy.timings.set_fit(fit);
     copy
@@ -120,7 +120,7 @@ impl State {
     }
 
     pub(crate) fn speed_model(&self) -> SpeedModel<'_> {
-        let fit = self.timings.fit(&|job| Some(self.job(job)?.validation_work()));
+        let fit = self.timings.fit(&|job| Some(self.job(job)?.work_kind()));
         SpeedModel { state: self, fit }
     }
 
@@ -269,6 +269,11 @@ impl CardSpeed {
         self.is_untried
     }
 
+    /// Returns whether it is untried although it has timings, because it was passed over.
+    pub(crate) fn is_passed_over(self) -> bool {
+        self.is_untried && self.group.is_some()
+    }
+
     /// Returns the card with the speed that placement counts on.
     pub(crate) fn for_placement(self) -> Self {
         Self { speed: self.placement_speed, ..self }
@@ -319,7 +324,7 @@ impl WorkCost<'_> {
     }
 
     /// Returns [`JobTime::start_ms`], or 0 if it is unknown.
-    fn start_ms(self) -> u64 {
+    pub(crate) fn start_ms(self) -> u64 {
         self.fitted.map_or(0, |cost| cost.start_ms)
     }
 

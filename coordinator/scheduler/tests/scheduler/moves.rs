@@ -219,6 +219,39 @@ fn no_job_makes_room_if_its_limit_of_time_would_then_cut_it_short() {
 }
 
 #[test]
+fn a_distant_limit_of_time_lets_a_job_make_room_on_an_unmeasured_card() {
+    for (limit_ms, moves) in [(7_000_000, false), (9_000_000, true)] {
+        let mut fleet = two_cards(3_000);
+        drain(&mut fleet, "slow", true);
+        fleet.join_with("new", gpu(12.0), &[]);
+        fleet.limit(None, Limits { job_ms_max: Some(limit_ms), ..Limits::default() });
+        run_on(&mut fleet, "fast", 6, 1_000);
+        fleet.submit(job(18.0, 100));
+        assert_eq!(next_move(&fleet).is_some(), moves, "{limit_ms}");
+    }
+}
+
+#[test]
+fn no_job_tries_a_slow_card_again_if_it_would_be_stranded_there() {
+    for (is_temporary, job_ms_max, steps, expected) in [
+        (true, None, 1_000, "fast"),
+        (true, None, 100, "slow"),
+        (false, Some(2_000_000), 1_000, "fast"),
+        (false, Some(4_000_000), 1_000, "slow"),
+    ] {
+        let mut fleet = Fleet::new();
+        fleet.version = env!("CARGO_PKG_VERSION");
+        fleet.join_with("slow", gpu(10.0), &[]);
+        fleet.join_in(is_temporary.then_some(1), "fast", gpu(24.0), &[]);
+        measure(&mut fleet, "slow", 0, 3_000);
+        (0..4).for_each(|_| measure(&mut fleet, "fast", 0, STEP_MS));
+        fleet.limit(None, Limits { job_ms_max, ..Limits::default() });
+        let id = placed(&mut fleet, job(6.0, steps));
+        assert_eq!(fleet.place(id), Some(expected), "{is_temporary} {job_ms_max:?} {steps}");
+    }
+}
+
+#[test]
 fn no_job_makes_room_on_a_card_that_is_far_slower() {
     for (slow_step_ms, moves) in [(7_000, true), (9_000, false)] {
         let mut fleet = two_cards(slow_step_ms);
@@ -329,12 +362,16 @@ fn a_job_returns_after_each_visit_of_an_owner_once_it_has_run_for_five_starts() 
 #[test]
 fn a_job_makes_room_only_once_it_has_run_for_five_starts() {
     let mut fleet = two_cards_starting_in(8_000, 3_000);
-    run_on(&mut fleet, "fast", 6, 1_000);
+    let small = run_on(&mut fleet, "fast", 6, 1_000);
     let waiting = fleet.submit(job(18.0, 100));
     fleet.wait(39_000);
     assert_eq!(next_move(&fleet), None);
     fleet.wait(1_000);
     assert_eq!(begin_move(&mut fleet).cause, MoveCause::Room { waiting });
+    restart(&mut fleet, small, "slow");
+    fleet.apply(Command::Cancel { job: waiting, now_ms: fleet.now_ms });
+    let why = fleet.explain(small).summary;
+    assert!(why.contains("it has moved from `fast`") && why.contains("may move in"), "{why}");
 }
 
 #[test]

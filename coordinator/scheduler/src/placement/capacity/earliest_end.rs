@@ -11,6 +11,7 @@ use fleetune_shared::internal::HasKind;
 
 use super::{Backfill, GpuCapacity, Placement, PlacementState};
 use crate::placement::{NEAR_TIE, Policy};
+use crate::state::agents::temporary::TemporaryLookups;
 use crate::state::speed::{CardSpeed, Evidence};
 use crate::state::{Agent, Job, ResourceRequest, State};
 
@@ -139,17 +140,14 @@ impl<'a> PlacementState<'a> {
         job: &Job,
     ) -> Option<Candidate> {
         let holders = job.spec.base().and_then(|base| self.state.caching_agents(base));
-        // Only a job with steps times its card, so no other job is sent to try one.
-        let (model, tries) = (self.state.speed_model(), job.work_kind().has_steps());
-        let card = model.card(here.agent);
-        let card = if tries { card.for_placement() } else { card };
+        let card = self.card_for(job, here.agent);
         let own = Cohort::at_speed(card, here, here.jobs_now() - 1);
         let scale = LazyCell::new(|| self.scale(card, own.alone, job));
         let fetch_on = |agent: &Agent| {
             // A base that no agent caches takes equally long everywhere. The try of a card is worth
             // a download.
             let is_free = holders.is_none_or(|it| it.contains(&agent.name))
-                || (tries && model.card(agent).is_untried());
+                || self.tries(job, self.state.speed_model().card(agent));
             if is_free { 0 } else { scale.cost(scale.fetch_ms) }
         };
         let cost_here = own.cost().saturating_add(fetch_on(here.agent));
@@ -177,11 +175,7 @@ impl<'a> PlacementState<'a> {
                 busy_left -= usize::from(loses_if_jobs_stay);
                 let there = &self.capacities[capacity];
                 let fetch = fetch_on(there.agent);
-                let cohort = if tries {
-                    *cohort
-                } else {
-                    Cohort::at_speed(model.card(there.agent), there, jobs)
-                };
+                let cohort = Cohort::at_speed(self.card_for(job, there.agent), there, jobs);
                 let cost = if weighs_jobs {
                     self.shared_cost(there, cohort, *scale)
                 } else {
@@ -215,13 +209,41 @@ impl<'a> PlacementState<'a> {
         candidates.into_iter().filter(|it| !is_clearly_less(least, it.cost)).min()
     }
 
+    /// Returns a card with the speed that counts for a job.
+    fn card_for(&self, job: &Job, agent: &Agent) -> CardSpeed {
+        let card = self.state.speed_model().card(agent);
+        if self.tries(job, card) { card.for_placement() } else { card }
+    }
+
+    /// Returns whether a job may go to a card in order to time it. Only a job with steps does that.
+    fn tries(&self, job: &Job, card: CardSpeed) -> bool {
+        if !card.is_untried() || !job.work_kind().has_steps() {
+            return false;
+        }
+        if !card.is_passed_over() {
+            return true;
+        }
+        // The card is probably as slow as before, and the job must not be stranded there.
+        let ms = self.run_ms(job, card).unwrap_or(u64::MAX);
+        if self.state.limits_of_job(&job.spec).job_ms_max.is_some_and(|max| ms > max) {
+            return false;
+        }
+        // A long job moves on afterwards, but never to a temporary agent.
+        let is_temporary = |it: &Agent| it.present && self.state.is_temporary(&it.name);
+        ms <= Policy::RUN_MS_MIN || !self.state.agents().any(is_temporary)
+    }
+
+    /// Returns the time of a job's steps alone on a card.
+    fn run_ms(&self, job: &Job, card: CardSpeed) -> Option<u64> {
+        let work = self.state.speed_model().cost(job.work_kind());
+        let steps = job.steps_left().or_else(|| work.typical_steps())?;
+        Some(work.time(steps, card, true, 0)?.run_ms.max(1))
+    }
+
     /// Returns the scale of a job whose steps cost `alone` on a card.
     fn scale(&self, card: CardSpeed, alone: u64, job: &Job) -> Scale {
-        let work = self.state.speed_model().cost(job.work_kind());
-        let steps = job.steps_left().or_else(|| work.typical_steps());
-        let time = steps.and_then(|steps| work.time(steps, card, true, 0));
-        let run_ms = time.map_or(UNKNOWN_RUN_MS, |it| it.run_ms.max(1));
-        Scale { alone, run_ms, fetch_ms: work.fetch_ms() }
+        let run_ms = self.run_ms(job, card).unwrap_or(UNKNOWN_RUN_MS);
+        Scale { alone, run_ms, fetch_ms: self.state.speed_model().cost(job.work_kind()).fetch_ms() }
     }
 
     /// Returns the cost of a GPU without the fetch. Its jobs count until their expected ends, and

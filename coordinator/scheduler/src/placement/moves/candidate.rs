@@ -21,6 +21,9 @@ const RUN_COSTS_MIN: u64 = 5;
 /// A move saves at least the time of this many starts, and at least this time.
 const SAVED_STARTS_MIN: u64 = 3;
 const SAVED_MS_MIN: u64 = 30_000;
+/// No job moves to a card that is more than this many times as slow, and a card of unknown speed is
+/// taken to be no slower.
+pub(super) const SLOWDOWN_MAX: f64 = 8.0;
 
 /// Returns the rule that keeps a job from moving to a faster, idle GPU, whatever that would save.
 pub(crate) fn move_obstacle(
@@ -157,17 +160,22 @@ impl<'a> Candidate<'a> {
 
     /// Returns the expected time to its last step or its next rung after a move.
     pub(super) fn left_ms_on(&self, target: &Target<'_>) -> Option<u64> {
-        let run_ms = self.work_ms? as f64 * self.slowdown_on(target)?;
-        let start_ms = self.work.fetch_ms_on(target.agent) + self.work.restart_ms();
-        Some((self.checkpoint_ms + start_ms).saturating_add(run_ms as u64))
+        self.ms_after_move(target, self.work.restart_ms(), self.slowdown_on(target)?)
     }
 
-    /// Returns whether it is known to end on a target within that agent's hours and its own limit.
+    fn ms_after_move(&self, target: &Target<'_>, start_ms: u64, slowdown: f64) -> Option<u64> {
+        let before_ms = self.checkpoint_ms + self.work.fetch_ms_on(target.agent) + start_ms;
+        Some(before_ms.saturating_add((self.work_ms? as f64 * slowdown) as u64))
+    }
+
+    /// Returns whether it is expected to end on a target within that agent's hours and its own limit.
     pub(super) fn ends_in_time_on(&self, target: &Target<'_>, state: &State, now_ms: u64) -> bool {
         let closes_ms = state.lent_until_ms(&target.agent.name, now_ms);
         let lent_ms = closes_ms.map(|ms| ms.saturating_sub(now_ms));
         let Some(ms_max) = lent_ms.into_iter().chain(self.limit_ms).min() else { return true };
-        self.left_ms_on(target).is_some_and(|ms| ms <= ms_max)
+        // A mistake would cut the job short, so the start counts as it was timed, even with a download.
+        let slowdown = self.slowdown_on(target).unwrap_or(SLOWDOWN_MAX);
+        self.ms_after_move(target, self.work.start_ms(), slowdown).is_some_and(|ms| ms <= ms_max)
     }
 
     pub(super) fn move_to(&self, target: &Target<'_>, cause: MoveCause) -> Move {

@@ -7,7 +7,7 @@ use fleetune_shared::AgentName;
 use fleetune_shared::internal::HasKind;
 
 use super::Search;
-use super::candidate::{Candidate, Target};
+use super::candidate::{Candidate, SLOWDOWN_MAX, Target};
 use crate::placement::arrivals::takes;
 use crate::placement::{Decision, Policy, is_open};
 use crate::state::moves::{Move, MoveCause};
@@ -15,8 +15,6 @@ use crate::state::{Agent, FairShareQueue, Job, ResourceRequest};
 
 /// Maximum number of waiting jobs that a plan examines, with those that no GPU could hold.
 const WAITING_JOBS_MAX: usize = 256;
-/// No job makes room by going to a card that is measured to be more than this many times as slow.
-const SLOWDOWN_MAX: f64 = 8.0;
 
 impl<'a> Search<'a> {
     /// Returns a move that lets one of the first waiting jobs start. It follows the queue in the
