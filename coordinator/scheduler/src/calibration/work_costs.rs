@@ -95,7 +95,10 @@ impl WorkCosts {
         for (family, fitted) in &speeds.families {
             if let Some(average) = finished.of_job(*family, key.job_key()) {
                 let (unit_ms, group) = (average.unit_ms() * fitted.speed, Some(fitted.group));
-                return Some(FittedCost { unit_ms, spread, margin, group, ..Default::default() });
+                // An average has no start of its own, but a move must not seem free.
+                let restart_ms = self.any_text.map_or(RESTART_MS_ASSUMED, |it| it.restart_ms);
+                let cost = FittedCost { unit_ms, restart_ms, ..Default::default() };
+                return Some(FittedCost { spread, margin, group, ..cost });
             }
         }
         let cost = self.any_text.filter(|_| key.images.is_none())?;

@@ -135,5 +135,6 @@ fn jobs_end_nearly_as_soon_as_with_the_true_speeds_known() {
     }
     eprintln!("all: {:.3} ({:.3} with equal speeds)", measured_ms / known_ms, equal_ms / known_ms);
     assert!(measured_ms < 1.1 * known_ms);
-    assert!(measured_ms < equal_ms, "speeds do not matter in these months");
+    // Queues and owners take much of the time, so that bound alone would let a poor fit pass.
+    assert!(measured_ms - known_ms < (equal_ms - known_ms) / 2.0);
 }

@@ -262,12 +262,12 @@ impl<'a> Lab<'a> {
         let effects = self.run.settle();
         self.execute(effects);
         for begun in &self.run.moves()[known..] {
-            if matches!(begun.cause, MoveCause::Speed { .. }) {
-                let began_ms = self.run.fleet.job(begun.job).progress.unwrap().began.1;
-                assert!(now_ms - began_ms >= 5 * START_MS, "{begun:?} comes too early");
-            }
             if self.conditions == Conditions::Outages {
                 self.agenda.disturb_move(now_ms, [begun.from.as_str(), begun.to.as_str()]);
+            } else if matches!(begun.cause, MoveCause::Speed { .. }) {
+                // Without outages, the leader times every start exactly.
+                let began_ms = self.run.fleet.job(begun.job).progress.unwrap().began.1;
+                assert!(now_ms - began_ms >= 5 * START_MS, "{begun:?} comes too early");
             }
         }
         for (agent, allocation) in &mut self.cluster.allocations {
