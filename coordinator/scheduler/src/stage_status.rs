@@ -1,6 +1,6 @@
 //! The endings of a pipeline's stages, from those of their jobs and sweeps.
 
-use fleetune_shared::internal::Status;
+use fleetune_shared::internal::{Ending, Status};
 use fleetune_shared::{PipelineView, StagePhase, StageView};
 
 use crate::state::jobs::ending::HasEnding;
@@ -18,16 +18,27 @@ pub fn stage_statuses(state: &State, view: &PipelineView) -> Vec<Status> {
         .collect()
 }
 
-/// A stage ends as the job whose result it passes on, which for a sweep is the best trial. The
-/// sweep itself decides if it has no such trial, or has lost others.
+/// A stage ends as its job or its sweep. The best trial plays no part, since other users may not
+/// learn which it is.
 fn status(state: &State, view: &PipelineView, stage: &StageView, sweep: Option<&Sweep>) -> Status {
-    let job = stage.job.and_then(|id| state.job(id));
-    let mut ending = job.and_then(Job::ending);
-    if let Some(sweep) = sweep.filter(|sweep| sweep.phase.is_final()) {
-        let lost = losses(state, sweep).lost;
-        if lost > 0 || stage.phase == StagePhase::Failed {
-            ending = sweep_ending(state, sweep, lost);
-        }
+    if let Some(sweep) = sweep {
+        return Status::of_stage(view.phase, stage.phase, of_sweep(state, stage, sweep), false);
     }
-    Status::of_stage(view.phase, stage.phase, ending, job.is_some_and(Job::is_stopping))
+    let job = stage.job.and_then(|id| state.job(id));
+    let is_stopping = job.is_some_and(Job::is_stopping);
+    Status::of_stage(view.phase, stage.phase, job.and_then(Job::ending), is_stopping)
+}
+
+/// Returns the ending that a sweep gives its stage. The sweep may have run again since that stage
+/// ended: its lost trials then still count, and a later cancellation undoes no success.
+fn of_sweep(state: &State, stage: &StageView, sweep: &Sweep) -> Option<Ending> {
+    if stage.phase == StagePhase::Running {
+        return None;
+    }
+    let lost = losses(state, sweep).lost;
+    match sweep_ending(state, sweep, lost) {
+        None if lost > 0 => Some(Ending::Failed),
+        Some(Ending::Cancelled) if stage.phase != StagePhase::Failed => None,
+        ending => ending,
+    }
 }

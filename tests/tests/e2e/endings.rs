@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use crate::sweeps::commands::Lab;
 use crate::{PROGRAM, loops};
 
-/// What happens to a job.
+/// Event that ends a job.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Fate {
     Finish,
@@ -24,7 +24,7 @@ enum Fate {
     Crash,
 }
 
-/// What the views say of a job, sweep or pipeline.
+/// Expected views of a job, sweep or pipeline.
 #[derive(Clone, Copy)]
 struct Shown {
     /// Its `ending`, as the kind and then the cause.

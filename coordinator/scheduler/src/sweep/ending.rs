@@ -12,11 +12,18 @@ pub(crate) fn sweep_ending(state: &State, sweep: &Sweep, lost: u64) -> Option<En
     }
     let lacks_results = lost > 0 || state.best_trial(sweep).is_none();
     let matters = |trial: &&SweepTrial| match lacks_results {
-        true => trial.has_failed(),
+        true => is_lost(state, trial),
         false => state.final_result(trial).is_some(),
     };
     let trials = sweep.trials.iter().filter(matters).map(|trial| trial_ending(state, trial));
     Ending::of_sweep(sweep.phase, lacks_results, trials)
+}
+
+/// Returns whether a trial failed or was cut short. A job that meets its time limit before its first
+/// checkpoint fails without a kind of failure, which its trial therefore lacks too.
+fn is_lost(state: &State, trial: &SweepTrial) -> bool {
+    let ending = trial.job.and_then(|id| state.job(id)?.ending());
+    trial.has_failed() || (trial.excluded.is_some() && ending == Some(Ending::Failed))
 }
 
 /// Returns the ending of a trial that has ended. Without a job, its exclusion tells.

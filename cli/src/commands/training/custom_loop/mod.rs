@@ -181,13 +181,19 @@ async fn finish(
     if errors.is_empty() { Ok(()) } else { Err(Failure::new("job_failed", errors.join("; "))) }
 }
 
-/// Describes a job that has ended. It is an error if the job failed, or its steps gave no result.
+/// Describes a job that has ended. It is an error if the job failed or met a limit, or its steps
+/// gave no result.
 fn describe_end(job: &JobDetails) -> Result<String, String> {
     let id = job.id;
     match job.phase {
         JobPhase::Succeeded => {
-            let ended = if job.was_stopped() { "was stopped" } else { "has ended" };
-            Ok(format!("job {id} {ended}; `fleetune adapters pull {id}` fetches its weights"))
+            let unwanted = job.ending().and_then(|ending| ending.unwanted_stop());
+            let usual = if job.was_stopped() { "was stopped" } else { "has ended" };
+            let ended = unwanted.as_deref().unwrap_or(usual);
+            let text =
+                format!("job {id} {ended}; `fleetune adapters pull {id}` fetches its weights");
+            // A script that has failed gives the command its own exit status.
+            if unwanted.is_some() && !job.extras.script_failed { Err(text) } else { Ok(text) }
         }
         JobPhase::Cancelled if !has_saved_step(job) => {
             Ok(format!("job {id} took no optimizer step, so it has no result"))
@@ -203,6 +209,19 @@ fn describe_end(job: &JobDetails) -> Result<String, String> {
 mod tests {
     use super::*;
     use crate::output::tests::views::jobs;
+
+    #[test]
+    fn a_limit_is_an_error_and_a_users_stop_is_none() {
+        use fleetune_shared::internal::{Status, StopCause};
+
+        let described = |cause| {
+            let mut job = jobs().remove(2);
+            job.extras.status = Status::of_job(job.phase, Some(cause));
+            describe_end(&job)
+        };
+        assert!(described(StopCause::User).unwrap().starts_with("job 3 was stopped; "));
+        assert!(described(StopCause::TimeLimit).unwrap_err().contains("its time limit"));
+    }
 
     #[test]
     fn only_a_job_without_steps_may_end_without_a_result() {

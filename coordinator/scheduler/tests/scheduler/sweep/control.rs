@@ -9,7 +9,7 @@ use fleetune_scheduler::internal::sweep_control::{
 };
 use fleetune_scheduler::pipeline;
 use fleetune_scheduler::state::Submitted;
-use fleetune_shared::internal::TrialLosses;
+use fleetune_shared::internal::{Ending, TrialLosses};
 use fleetune_shared::{
     AnnotationChange, JobSpec, PipelineSpec, StagePhase, StageSpec, StageView, StageWork, Work,
 };
@@ -265,10 +265,18 @@ fn a_pipeline_names_lost_trials_and_keeps_the_best_that_it_used() {
     assert_eq!(simulation.lost_in_pipeline(), 1);
     assert!(message.starts_with("1 of 3 combinations could not run (bad)"), "{message}");
 
+    let ending = |simulation: &Simulation| {
+        let state = &simulation.fleet.state;
+        let view = pipeline::view(state, state.pipeline("p").unwrap(), 0);
+        fleetune_scheduler::internal::stage_statuses(state, &view)[0].ending
+    };
+    assert_eq!(ending(&simulation), Some(Ending::Failed));
+
     let again = simulation.retry_job(first, |_| ());
     assert_eq!(simulation.finish("s", false).best().unwrap().job, Some(again));
     let stage = simulation.advance_pipeline();
     assert_eq!((stage.phase, stage.job), (StagePhase::Succeeded, used));
+    assert_eq!(ending(&simulation), Some(Ending::Complete));
     assert!(stage.message.unwrap().contains("a better trial after the pipeline's end"));
 }
 
