@@ -43,7 +43,7 @@ pub fn judge_warning(state: &State, jobs: &[JobSpec], sweep: Option<&SweepSpec>)
         return None;
     }
     let supply = state.supply();
-    let (places_now, places_ever) = (supply.places(Agent::is_schedulable), supply.places(|_| true));
+    let (places_now, places_ever) = (supply.places(is_usable), supply.places(|_| true));
     // Without any place, nothing starts before machines return.
     let places = if places_now == 0 { places_ever } else { places_now };
     let meanwhile = if places < places_ever { while_unusable(state) } else { String::new() };
@@ -68,13 +68,19 @@ pub fn judge_warning(state: &State, jobs: &[JobSpec], sweep: Option<&SweepSpec>)
     })
 }
 
+/// Returns whether an agent gets jobs without a person's help, at the latest when its GPU is free.
+fn is_usable(agent: &Agent) -> bool {
+    agent.is_schedulable() && !agent.paused
+}
+
 /// Returns a clause that names the machines which get no jobs now, with a space before it.
 fn while_unusable(state: &State) -> String {
-    let unusable = Vec::from_iter(state.supply().machines().filter(|it| !it.is_schedulable()));
+    let unusable = Vec::from_iter(state.supply().machines().filter(|it| !is_usable(it)));
     match unusable[..] {
-        [agent] if agent.present => format!(" while `{}` is drained", agent.name),
-        [agent] => format!(" while `{}` is offline", agent.name),
-        _ => format!(" while {} agents are offline or drained", unusable.len()),
+        [agent] if !agent.present => format!(" while `{}` is offline", agent.name),
+        [agent] if agent.draining => format!(" while `{}` is drained", agent.name),
+        [agent] => format!(" while `{}` is paused", agent.name),
+        _ => format!(" while {} agents are offline, drained or paused", unusable.len()),
     }
 }
 

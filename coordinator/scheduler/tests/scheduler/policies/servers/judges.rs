@@ -97,7 +97,7 @@ fn a_submission_warns_if_it_can_take_every_gpu_from_its_judge() {
 }
 
 #[test]
-fn a_submission_warns_if_the_only_gpu_for_its_judge_is_offline_or_drained() {
+fn a_submission_warns_if_the_only_gpu_for_its_judge_takes_no_jobs() {
     let mut fleet = Fleet::reading_judges();
     let warning = |fleet: &Fleet| judge_warning(&fleet.state, &[asks(1.0, JUDGED)], None);
     fleet.join_with("second", serving_gpu(24.0), &[]);
@@ -107,6 +107,8 @@ fn a_submission_warns_if_the_only_gpu_for_its_judge_is_offline_or_drained() {
     assert!(text.contains("after the judge's `timeout`"), "{text}");
     fleet.join_with("second", serving_gpu(24.0), &[]);
     assert_eq!(warning(&fleet), None);
+    fleet.apply(Command::Pause { agent: name("second"), paused: true });
+    assert!(warning(&fleet).unwrap().contains("while `second` is paused"));
     fleet.apply(Command::Drain { agent: name("second"), draining: true });
     assert!(warning(&fleet).unwrap().contains("while `second` is drained"));
     // The job then holds no GPU.
