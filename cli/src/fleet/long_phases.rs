@@ -1,12 +1,10 @@
 //! Progress of long phases, such as fetching or quantising a base, in a wait for several jobs.
 
 use std::collections::HashMap;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use fleetune_proto::client::LogLine;
 use fleetune_proto::internal::{JobEvent, ReadsJobs};
-use fleetune_proto::{Client, ClientError, ErrorCode};
+use fleetune_proto::{Client, ClientError};
 use fleetune_shared::internal::JobLine;
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{JobId, phase};
@@ -26,19 +24,21 @@ pub(crate) struct LongPhases {
     client: Client,
     output: Output,
     readers: HashMap<JobId, AbortOnDropHandle<()>>,
-    /// Whether a log was refused. Every user may wait for a job, but not read its log.
-    is_denied: Arc<AtomicBool>,
 }
 
 impl LongPhases {
     pub(crate) fn new(client: &Client, output: &Output) -> Self {
-        let (readers, is_denied) = Default::default();
-        Self { client: client.clone(), output: *output, readers, is_denied }
+        Self { client: client.clone(), output: *output, readers: HashMap::new() }
+    }
+
+    /// Returns whether the output has a place for progress.
+    pub(crate) fn is_shown(&self) -> bool {
+        self.output.mode != Mode::Quiet
     }
 
     /// Shows the progress of `jobs` from now on, in place of the earlier ones.
     pub(crate) fn show<'a>(&mut self, jobs: impl IntoIterator<Item = &'a JobLine>) {
-        if self.output.mode == Mode::Quiet || self.is_denied.load(Ordering::Relaxed) {
+        if !self.is_shown() {
             return;
         }
         let chosen = chosen_jobs(jobs);
@@ -52,10 +52,8 @@ impl LongPhases {
 
     fn start_reader(&self, id: JobId) -> AbortOnDropHandle<()> {
         let (client, output) = (self.client.clone(), self.output);
-        let is_denied = Arc::clone(&self.is_denied);
         AbortOnDropHandle::new(tokio::spawn(async move {
-            let Err(error) = print_progress(&client, id, &output).await else { return };
-            if error.code != ErrorCode::Denied || !is_denied.swap(true, Ordering::Relaxed) {
+            if let Err(error) = print_progress(&client, id, &output).await {
                 output.interject(&format!("the progress of job {id} is not shown: {error}"));
             }
         }))
@@ -73,6 +71,10 @@ fn chosen_jobs<'a>(jobs: impl IntoIterator<Item = &'a JobLine>) -> Vec<JobId> {
 
 /// Prints the progress of a job until it has ended.
 async fn print_progress(client: &Client, id: JobId, output: &Output) -> Result<(), ClientError> {
+    // Every user may wait for a job, but not read its log. A refusal would go into the audit log.
+    if Box::pin(client.views().readable_jobs(&[id])).await?.is_empty() {
+        return Ok(());
+    }
     let mut watch = client.views().watch(id, true);
     // The coordinator sends the lines and steps so far, and then the job. Only the last of them
     // can still be true.

@@ -89,7 +89,8 @@ pub(super) async fn show_when_started(
 ) -> Result<(), Failure> {
     let id = booking.id;
     let polling = Box::pin(poll_until_started(client, booking, waits, output));
-    let booking = wait(client, Awaited::Booking(id), polling).await?;
+    let booking =
+        if waits { wait(client, Awaited::Booking(id), polling).await? } else { polling.await? };
     if booking.phase == BookingPhase::Ended && booking.started_ms.is_none() {
         let why = booking.end_reason.unwrap_or_default();
         return Err(Failure::new("refused", format!("booking {id} did not start: {why}")));

@@ -22,7 +22,8 @@ pub(crate) async fn until_ended(
     wait(client, Awaited::Jobs, Box::pin(count_ended(client, ids, output))).await
 }
 
-async fn count_ended(
+/// Does the work of [`until_ended`] without the rules of a wait, for jobs that end at once.
+pub(crate) async fn count_ended(
     client: &Client,
     ids: &[JobId],
     output: &Output,

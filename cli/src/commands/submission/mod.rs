@@ -15,7 +15,7 @@ mod storage;
 mod submitter;
 
 pub(crate) use args::{SendArgs, TrainingArgs};
-pub(crate) use ending::{require_all_succeeded, until_ended};
+pub(crate) use ending::{count_ended, require_all_succeeded, until_ended};
 pub(crate) use loop_job::{check_loop_changes, submit_loop};
 pub(crate) use report::{Plans, StepLines, require_success};
 pub(crate) use storage::{fit_storage_to_fleet, needed_storage};

@@ -249,7 +249,9 @@ async fn poll_until_ended(
         if found.phase != PipelinePhase::Running {
             return Ok(found);
         }
-        long_phases.show(&jobs::on_agents(client, &found).await?);
+        if long_phases.is_shown() {
+            long_phases.show(&jobs::on_agents(client, &found).await?);
+        }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

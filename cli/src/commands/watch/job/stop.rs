@@ -9,7 +9,7 @@ use fleetune_shared::view::JobPhase;
 use super::change::change_each;
 use super::selection::JobArgs;
 use crate::Failure;
-use crate::commands::submission::{require_all_succeeded, until_ended};
+use crate::commands::submission::{count_ended, require_all_succeeded, until_ended};
 use crate::context::Context;
 use crate::fleet::show_jobs;
 use crate::output::describe_stopped;
@@ -60,7 +60,11 @@ impl Stop {
         // A job without a trainer ends at once.
         let awaited = asked.iter().filter(|job| self.wait || job.phase == JobPhase::Queued);
         let awaited: Vec<_> = awaited.map(|job| job.id).collect();
-        until_ended(&client, &awaited, output).await?;
+        if self.wait {
+            until_ended(&client, &awaited, output).await?;
+        } else {
+            Box::pin(count_ended(&client, &awaited, output)).await?;
+        }
         let mut jobs = Vec::new();
         for job in asked {
             let job = client.views().job(job.id).await?;
