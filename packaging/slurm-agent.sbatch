@@ -2,7 +2,7 @@
 # Lends the GPU of a Slurm allocation to a fleet.
 # `fleetune docs slurm-and-kubernetes#slurm` says how to submit it. Its arguments go to `fleetune agent`.
 # Each task is an agent slurm-USER-CLUSTER-N, with the next free N if a running agent has that of the task.
-# A home folder keeps the names with which it first joined.
+# A home folder keeps the names with which it first joined a fleet with tokens.
 # It ends after 5 minutes without a job, or after the time in FLEETUNE_EXIT_AFTER_IDLE or --exit-after-idle.
 # It uses the GPU in CUDA_VISIBLE_DEVICES, and logs to slurm-JOBID_TASK.out.
 # Models stay in fleetune-NAME below FLEETUNE_SCRATCH, SLURM_TMPDIR, TMPDIR or /tmp, whichever is set
