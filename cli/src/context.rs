@@ -12,7 +12,7 @@ use fleetune_shared::ByteSize;
 use tokio::runtime::Runtime;
 
 use crate::Failure;
-use crate::fleet::{Logins, Origin, same_server};
+use crate::fleet::{Logins, Origin, interrupted, same_server};
 use crate::key_hint;
 use crate::large_model::FleetForm;
 use crate::output::{Mode, Output};
@@ -223,10 +223,10 @@ fn block_until_ctrl_c(future: BoxedCommand<'_, ()>) -> Result<(), Failure> {
             }
         });
         tokio::select! {
-            // A command that also waits for Ctrl-C says what continues.
+            // A command that has ended keeps its result.
             biased;
             result = future => result,
-            _ = tokio::signal::ctrl_c() => Err(Failure::Interrupted(None)),
+            _ = tokio::signal::ctrl_c() => Err(interrupted()),
         }
     });
     let outcome = runtime.block_on(command);

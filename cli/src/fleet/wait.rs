@@ -3,6 +3,7 @@
 //! A wait ends when the work does, so it outlasts a restart of the coordinator. Ctrl-C ends it at
 //! any moment, also during a request, and cancels nothing. `--timeout` is in `options/timeout.rs`.
 
+use std::cell::RefCell;
 use std::time::Duration;
 
 use fleetune_proto::Client;
@@ -14,6 +15,11 @@ use crate::Failure;
 
 /// Time between the requests of a wait that has no stream.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+thread_local! {
+    /// Note of the wait that runs now. A command's own future never leaves its thread.
+    static CONTINUES: RefCell<Option<String>> = const { RefCell::new(None) };
+}
 
 /// Work that a command waits for.
 #[derive(Clone, Copy, Debug)]
@@ -58,20 +64,21 @@ impl Awaited<'_> {
 /// Runs `waiting`, whose requests go through `client` or its clones. The requests after it, which
 /// fetch the result, outlast a restart too.
 ///
-/// The command must run in [`crate::context::block_on`]. Once a process has listened for Ctrl-C,
-/// the signal no longer ends it by default, so something has to listen until its end.
-///
-/// # Errors
-/// That of `waiting`, or after Ctrl-C [`Failure::Interrupted`].
+/// The command must run in [`crate::context::block_on`], which listens for Ctrl-C from its start to
+/// its end. A second listener here would race with that one, so this only leaves it the note.
 pub(crate) async fn wait<T>(
     client: &Client,
     awaited: Awaited<'_>,
     waiting: impl Future<Output = Result<T, Failure>>,
 ) -> Result<T, Failure> {
     extend_retries(client, RetryPeriod::Wait);
-    tokio::select! {
-        biased;
-        _ = tokio::signal::ctrl_c() => Err(Failure::Interrupted(awaited.continues())),
-        outcome = waiting => outcome,
-    }
+    let outer = CONTINUES.replace(awaited.continues());
+    let outcome = waiting.await;
+    CONTINUES.set(outer);
+    outcome
+}
+
+/// Returns the end of a command after Ctrl-C. During a wait, it says what continues.
+pub(crate) fn interrupted() -> Failure {
+    Failure::Interrupted(CONTINUES.take())
 }
