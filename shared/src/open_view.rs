@@ -101,6 +101,9 @@ impl ChosenBy {
 pub struct SweepExtras {
     /// `None` until it has ended.
     pub ending: Option<Ending>,
+    /// Whether it was stopped and waits for its last jobs.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub stopping: bool,
     /// Trials by state.
     pub trial_counts: Option<TrialCounts>,
     /// `None` if it has ended, is paused, or nothing is known about its speed.

@@ -480,6 +480,7 @@ A list of sweeps has no `best`, `typed_values`, `jobs` or `seed_groups`.
 - `edges.next`, `edges.message`: A value beyond that edge, and the warning with its remedy.
 - `incomparable`: A warning, only if trials were measured on different validation rows, a
     stopped one is ranked, or rungs compare different amounts of training.
+- `stopping`: Only `true`, while a stopped sweep waits for its last jobs.
 - `stopped_trials.job`, `stopped_trials.seen`: Only if there are any: the trials that are ranked
     although they were stopped, and the share of their steps that they have trained. Their last result
     has the last rung.

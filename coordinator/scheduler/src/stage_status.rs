@@ -22,6 +22,12 @@ pub fn stage_statuses(state: &State, view: &PipelineView) -> Vec<Status> {
 /// learn which it is.
 fn status(state: &State, view: &PipelineView, stage: &StageView, sweep: Option<&Sweep>) -> Status {
     if let Some(sweep) = sweep {
+        // A later pipeline may have continued the sweep that this one found cancelled.
+        if stage.phase == StagePhase::Failed
+            && state.was_cancelled_before_repair(&sweep.spec.name, &view.name)
+        {
+            return Status::of_stage(view.phase, stage.phase, Some(Ending::Cancelled), false);
+        }
         return Status::of_stage(view.phase, stage.phase, of_sweep(state, stage, sweep), false);
     }
     let job = stage.job.and_then(|id| state.job(id));

@@ -184,6 +184,7 @@ pub(super) fn sweep(
     let SweepExtras {
         // Public.
         ending: _,
+        stopping: _,
         trial_counts: _,
         expected_end: _,
         // Partly public.

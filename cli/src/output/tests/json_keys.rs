@@ -195,6 +195,7 @@ fn sweeps_and_comparisons() {
     sweep.sweep.extras.rungs_by_loss = vec![0];
     let edges = json!([{"key": "r", "side": "high", "next": 64, "message": "at the edge"}]);
     sweep.sweep.extras.edges = from_value(edges).unwrap();
+    sweep.sweep.extras.stopping = true;
     sweep.sweep.extras.stopped_trials = from_value(json!([{"job": 1, "seen": 0.5}])).unwrap();
     sweep.sweep.extras.tie_break = Some("tied".into());
     assert_describes(&["Sweeps and pipelines"], &sweep.json());

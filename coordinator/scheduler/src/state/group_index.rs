@@ -200,11 +200,14 @@ impl State {
         }
         let name = job.spec.sweep.as_ref()?;
         let sweep = self.sweep(name);
-        let mut pipelines = self.pipelines_with_sweep(name);
-        match pipelines.find(|it| sweep.is_some_and(|sweep| it.has_started(sweep))) {
-            Some(pipeline) => Some(pipeline.submitted_ms),
-            None => self.index.sweep_groups.submitted_ms(name),
-        }
+        // The later trials of a continued sweep belong to the pipeline that has continued it.
+        let owners = self.pipelines_with_sweep(name).filter(|pipeline| {
+            sweep.is_some_and(|sweep| pipeline.has_started(sweep))
+                || (self.is_continued_by(name, &pipeline.spec.name)
+                    && pipeline.submitted_ms <= job.submitted_ms)
+        });
+        let newest_ms = owners.map(|pipeline| pipeline.submitted_ms).max();
+        newest_ms.or_else(|| self.index.sweep_groups.submitted_ms(name))
     }
 
     /// Brings the index up to date with the sweep of this name, which need not exist.

@@ -227,9 +227,9 @@ impl State {
                 set_concurrency(&mut self.uncancelled_sweep(&sweep)?.spec, trials);
             }
             SweepOperation::Retry { sweep, trials, best } => {
-                self.require_repeatable(&sweep, &trials, None, Self::obstacle_to_repair).map_err(
-                    |why| Refusal::sweep(&sweep, format!("cannot repeat its trials: {why}")),
-                )?;
+                self.require_repeatable(&sweep, &trials, None, false).map_err(|why| {
+                    Refusal::sweep(&sweep, format!("cannot repeat its trials: {why}"))
+                })?;
                 self.reopen(&sweep, best);
                 for number in trials {
                     self.restart_trial(&sweep, number, None, 0);
@@ -280,10 +280,8 @@ impl State {
         if self.sweep(&sweep).is_none() || repeats.iter().any(|it| it.job == id) {
             return;
         }
-        let obstacle_of_sweep =
-            if reopens_cancelled { Self::obstacle_of_pipeline } else { Self::obstacle_to_repair };
         let obstacle = obstacle.or_else(|| {
-            self.require_repeatable(&sweep, &[trial], replaces, obstacle_of_sweep).err()
+            self.require_repeatable(&sweep, &[trial], replaces, reopens_cancelled).err()
         });
         if obstacle.is_none() {
             self.reopen(&sweep, best);
@@ -322,24 +320,32 @@ impl State {
     }
 
     /// Returns why these trials cannot run again, if so. Each must be excluded, or have the job
-    /// `replaced`.
+    /// `replaced`. [`TrialFilling`] explains `reopens_cancelled`.
     fn require_repeatable(
         &self,
         name: &str,
         trials: &[u64],
         replaced: Option<JobId>,
-        obstacle_of_sweep: fn(&Self, &Sweep) -> Option<String>,
+        reopens_cancelled: bool,
     ) -> Result<(), String> {
         let sweep = self.sweep(name).ok_or("the sweep was removed")?;
         let is_open = |number: &u64| {
             sweep.trials.get(*number as usize).is_some_and(|trial| {
-                trial.excluded.is_some() || (replaced.is_some() && trial.job == replaced)
+                trial.excluded.is_some()
+                    || (replaced.is_some() && trial.job == replaced)
+                    // A stopped sweep never begins the job that such a trial waits for.
+                    || (reopens_cancelled && trial.awaits_job())
             })
         };
         if !trials.iter().all(is_open) {
             return Err("the trial has a result, or is repeated already".into());
         }
-        obstacle_of_sweep(self, sweep).map_or(Ok(()), Err)
+        let obstacle = if reopens_cancelled {
+            self.obstacle_of_pipeline(sweep)
+        } else {
+            self.obstacle_to_repair(sweep)
+        };
+        obstacle.map_or(Ok(()), Err)
     }
 
     /// Lets a sweep run for repeated trials. A pause stays, and a cancelled sweep runs as a stopped

@@ -25,6 +25,7 @@ pub fn ranked_sweep(state: &State, view: SweepView, mut extras: SweepExtras) -> 
     // `top` asks each second, and a large grid is dear to list.
     let needs_search = view.rungs.len() > 1 || view.phase.is_final();
     let search = recipe.as_ref().filter(|_| needs_search).and_then(|it| Search::of_keys(it).ok());
+    extras.stopping = !view.phase.is_final() && state.is_stopped_sweep(&view.name);
     extras.stopped_trials = sweep.map(|it| stopped_trials(state, it)).unwrap_or_default();
     let reasons = [
         stop_warning(&extras.stopped_trials),

@@ -90,7 +90,7 @@ export function drawControls({ sweep, settings }, reload) {
         text: "Priority and concurrency",
         click: () => editSettings(sweep.name, settings, change),
       },
-    sweep.phase === "running" && { id: "pause", text: "Pause", click: () => act("pause") },
+    sweep.phase === "running" && !sweep.stopping && { id: "pause", text: "Pause", click: () => act("pause") },
     sweep.phase === "paused" && { id: "pause", text: "Resume", click: () => act("resume") },
     isOpen && { id: "stop", text: "Stop and keep", click: stop },
     isOpen && { id: "cancel", text: "Cancel sweep", classes: "danger", click: cancel },

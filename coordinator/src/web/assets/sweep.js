@@ -53,7 +53,7 @@ let shownText = "", isLive = false;
 // The expected end changes all the time, so only it is drawn each time.
 function show(data) {
   const { sweep, jobs, warnings, settings } = data, focus = document.activeElement.id;
-  const text = JSON.stringify([sweep.trials, sweep.phase, jobs.map((job) => job.phase), warnings, settings]);
+  const text = JSON.stringify([sweep.trials, sweep.phase, sweep.stopping, jobs.map((job) => job.phase), warnings, settings]);
   if (text !== shownText) {
     draw(data);
     drawControls(data, reload);

@@ -93,8 +93,10 @@ pub(super) fn note_reused(pipeline: &PipelineDetails, output: &Output) {
 
 /// Returns whether a job is a stage of a pipeline, or a trial of one.
 fn is_part_of(job: &JobLine, pipeline: &PipelineDetails) -> bool {
+    // A later pipeline may have continued its sweep.
+    let existed = pipeline.ended_ms.is_none_or(|end_ms| job.submitted_ms <= end_ms);
     pipeline.stages.iter().any(|stage| {
-        stage.job == Some(job.id) || (stage.sweep.is_some() && stage.sweep == job.sweep)
+        stage.job == Some(job.id) || (existed && stage.sweep.is_some() && stage.sweep == job.sweep)
     })
 }
 

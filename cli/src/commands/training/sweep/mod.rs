@@ -365,6 +365,9 @@ impl SweepAction {
             | (SweepChange::Resume, SweepPhase::Running) => {
                 output.note(&format!("the sweep was already {}", before.as_str()));
             }
+            (SweepChange::Pause, _) if changed.phase == SweepPhase::Running => {
+                output.note("the sweep was stopped, so it begins no trials and needs no pause");
+            }
             (SweepChange::Pause, _) => output.note("trials that are queued or running continue"),
             _ => {}
         }

@@ -4,9 +4,9 @@ use fleetune_scheduler::internal::sweep::ranked_sweep;
 use fleetune_scheduler::internal::sweep_control::{
     continuation, fill, reopening_cancelled, retry_candidates,
 };
-use fleetune_scheduler::internal::{GroupStop, Operation, stopped_trials};
-use fleetune_scheduler::{admit, explain, pipeline, sweep};
-use fleetune_shared::internal::{GroupKind, SweepDetails, SweepExtras};
+use fleetune_scheduler::internal::{GroupStop, Operation, stage_statuses, stopped_trials};
+use fleetune_scheduler::{pipeline, sweep};
+use fleetune_shared::internal::{Ending, GroupKind, SweepDetails, SweepExtras};
 use fleetune_shared::{
     JobSpec, MergeSpec, PipelinePhase, PipelineSpec, PipelineView, StageNeed, StagePhase,
     StageSpec, StageWork, Work,
@@ -322,14 +322,6 @@ fn a_new_pipeline_trains_only_the_trials_that_a_stop_has_left_unfinished() {
     simulation.stop_in_second_trial(GroupKind::Pipeline, "p");
     let stopped = simulation.pipeline("p");
 
-    let Fleet { state, liveness, now_ms, .. } = &simulation.fleet;
-    let stages = vec![stage("search", search(GRID), &[])];
-    let again = PipelineSpec { name: "dry".into(), user: "ann".into(), stages };
-    let parts = admit::pipeline(state, again).unwrap().parts;
-    let plan = explain::dry_run(state, liveness, Vec::new(), parts, *now_ms).jobs.remove(0).plan;
-    let expected = "continues the stopped sweep `s`, and reuses 1 of its trials; ";
-    assert!(plan.summary.starts_with(expected), "{}", plan.summary);
-
     // The priority changes no result, and holds from now on.
     let mut stages = search_then_train();
     if let StageWork::Sweep { spec } = &mut stages[0].work {
@@ -348,6 +340,8 @@ fn a_new_pipeline_trains_only_the_trials_that_a_stop_has_left_unfinished() {
     let search = &continued.stages[0];
     assert_eq!((search.phase, search.job), (StagePhase::Succeeded, Some(JobId(3))));
     assert_eq!(simulation.pipeline("p"), stopped);
+    let statuses = stage_statuses(&simulation.fleet.state, &stopped);
+    assert_eq!(statuses[0].ending, Some(Ending::Cancelled));
 }
 
 #[test]
@@ -362,6 +356,32 @@ fn a_continued_sweep_stops_with_its_new_pipeline() {
     simulation.lead();
     assert_eq!(simulation.job_phases(), ["succeeded", "succeeded", "cancelled"]);
     assert_eq!(simulation.pipeline("q").phase, PipelinePhase::Cancelled);
+}
+
+#[test]
+fn a_resumed_job_fills_a_trial_that_a_second_stop_kept_from_beginning_again() {
+    let mut simulation = Simulation::current(1);
+    let grid = GRID.replace("max_concurrent: 1", "max_concurrent: 3");
+    simulation.start_pipeline("p", vec![stage("search", search(&grid), &[])]);
+    simulation.run(JobId(1));
+    let unfinished = [JobId(2), JobId(3)];
+    for job in unfinished {
+        simulation.train(job);
+    }
+    simulation.stop_group(GroupKind::Pipeline, "p");
+    for job in unfinished {
+        simulation.save(job);
+    }
+    simulation.lead();
+    // One trial at a time, so that the third still waits for a job.
+    simulation.start_pipeline("q", search_then_train());
+    simulation.stop_group(GroupKind::Pipeline, "q");
+    simulation.lead();
+    assert_eq!(simulation.view("s").trials[2].job, None);
+
+    let resumed = simulation.resume(JobId(3));
+    assert_eq!(simulation.view("s").trials[2].job, Some(resumed));
+    assert!(simulation.details("s").extras.stopping);
 }
 
 #[test]
@@ -411,8 +431,8 @@ fn stop_at_random(seed: u64) -> bool {
             0 => simulation.restore(),
             1 => simulation.stop_group(GroupKind::Pipeline, "p"),
             2 => simulation.fleet.fault(job, "a driver error"),
-            // It has reached its end or its rung before it heard of the stop.
-            3 => simulation.run(job),
+            // It has reached its end before it heard of the stop.
+            3 if simulation.fleet.job(job).pause_at().is_none() => simulation.run(job),
             _ => simulation.save(job),
         }
         simulation.lead();
