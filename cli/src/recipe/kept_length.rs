@@ -55,7 +55,7 @@ impl KeptLength {
 
     /// Lets `file`, the recipe of the run, end at the step of its weights, unless the user's
     /// `changes` set a length. A note says which, after `origin`, such as "job 3 has the weights of".
-    pub(crate) fn carry_into(
+    pub(crate) fn apply_to(
         self,
         file: &mut RecipeKeys,
         changes: &Changes,

@@ -73,7 +73,7 @@ impl Best {
             ));
         }
         if let Some((length, origin)) = winning_length(&client, sweep, &job, output).await? {
-            length.carry_into(&mut file, &changes, &origin, output)?;
+            length.apply_to(&mut file, &changes, &origin, output)?;
         }
         let joins = self.submit && file.eval_dataset.is_some();
         if joins {

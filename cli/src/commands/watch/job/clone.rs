@@ -46,7 +46,7 @@ impl CloneJob {
         let client = context.client()?;
         let job = client.views().job(self.job.resolve_one(&client).await?).await?;
         let mut earlier = recipe_of(&job)?;
-        carry_length(&job, &mut earlier, &changes, output)?;
+        keep_length(&job, &mut earlier, &changes, output)?;
         if self.print {
             pin_references(&client, &job, &mut earlier, output).await?;
             let recipe = json!(self.args.changed(&earlier, &changes, output)?);
@@ -69,7 +69,7 @@ impl CloneJob {
 
 /// Names the step of a trial whose weights are early ones. Ends its `recipe` there if `changes` remove
 /// the validation set, without which the clone cannot choose a step itself.
-fn carry_length(
+fn keep_length(
     job: &JobDetails,
     recipe: &mut RecipeKeys,
     changes: &Changes,
@@ -81,7 +81,7 @@ fn carry_length(
     let origin = format!("job {} has the weights of", job.id);
     let changed = changes.apply(recipe)?.file;
     if recipe.holds_out_rows() && !changed.holds_out_rows() {
-        return length.carry_into(recipe, changes, &origin, output);
+        return length.apply_to(recipe, changes, &origin, output);
     }
     let kept = if changed.load_best_model_at_end == Some(true) { "best" } else { "last" };
     output.note(&format!(
