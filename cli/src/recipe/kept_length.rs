@@ -251,10 +251,7 @@ mod tests {
     fn a_length_or_schedule_of_the_user_holds() {
         let keys = "num_train_epochs: 24\nwarmup_ratio: 0.1";
         assert_eq!(shortened(keys, 16, &["epochs=24"]), read(keys));
-        assert_eq!(
-            shortened(keys, 16, &["max_steps=50"]),
-            read("max_steps: 50\nwarmup_ratio: 0.1")
-        );
+        assert_eq!(shortened(keys, 16, &["max_steps=50"]), read(&format!("{keys}\nmax_steps: 50")));
         let own = shortened("max_steps: 96", 16, &["lr_scheduler_type=linear"]);
         assert_eq!(own, read("max_steps: 16\nlr_scheduler_type: linear"));
         let slower = shortened("max_steps: 96", 24, &["lr=0.001"]);

@@ -44,7 +44,7 @@ pub(super) struct Tasks<'a> {
     others: Vec<usize>,
 }
 
-/// What a split of data with tasks holds out.
+/// Numbers of the held-out rows of data with tasks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct TaskShares {
     /// Number of tasks.
