@@ -136,8 +136,13 @@ impl Fleet {
         let mut keys = json!({
             "max_steps": steps, "save_steps": 2, "eval_steps": 2, "test_split_size": 1,
             "per_device_train_batch_size": 1, "lr_scheduler_type": "constant", "warmup_steps": 0,
-            "learning_rate": if fate == Fate::Diverge { 1e37 } else { 1e-3 },
+            "learning_rate": 1e-3,
         });
+        if fate == Fate::Diverge {
+            // The decay multiplies each weight by 1 - 10 × 1 = -9 in each step.
+            keys["learning_rate"] = json!(10);
+            keys["weight_decay"] = json!(1);
+        }
         if let Some(sweep) = sweep {
             keys["sweep"] = sweep;
         }
