@@ -35,12 +35,14 @@ pub enum Ending {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum StopCause {
-    /// A user asked for it, or the gateway of their loop has left.
+    /// A user asked for it.
     User,
     /// The job has used the hours that its user's limits allow.
     TimeLimit,
     /// An error or a signal has ended the script of a loop.
     FailedScript,
+    /// The gateway of a loop has stayed away, as after `kill -9`.
+    LostGateway,
     /// The coordinator does not say, as in the lists of version 0.6.0, or names a later cause.
     #[serde(other)]
     Unknown,
@@ -55,6 +57,7 @@ impl StopCause {
             Self::User | Self::Unknown => None,
             Self::TimeLimit => Some("it reached its time limit"),
             Self::FailedScript => Some("its script crashed or was interrupted"),
+            Self::LostGateway => Some("its gateway did not come back"),
         }
     }
 
@@ -62,7 +65,7 @@ impl StopCause {
     #[must_use]
     pub fn word(self) -> &'static str {
         match self {
-            Self::User | Self::TimeLimit | Self::Unknown => "stopped",
+            Self::User | Self::TimeLimit | Self::LostGateway | Self::Unknown => "stopped",
             Self::FailedScript => "aborted",
         }
     }

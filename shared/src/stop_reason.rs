@@ -4,6 +4,7 @@ use crate::ending::StopCause;
 use crate::{JobId, ScriptEnd, format_duration};
 
 const TIME_LIMIT: &str = "stopped at its time limit of ";
+const LOST_GATEWAY: &str = "left by its gateway for ";
 const RESUME: &str = "; `fleetune job resume ";
 
 /// Returns the reason of a stop at a user's limit of time.
@@ -13,11 +14,19 @@ pub fn time_limit_reason(limit_ms: u64) -> String {
 }
 
 impl StopCause {
-    /// Reads the stored reason of a stop. Any reason but these two is a user's doing.
+    /// Returns the reason of the stop of a loop whose gateway was absent for `limit_ms`.
+    #[must_use]
+    pub fn lost_gateway_reason(limit_ms: u64) -> String {
+        format!("{LOST_GATEWAY}{}", format_duration(limit_ms))
+    }
+
+    /// Reads the stored reason of a stop. Any other reason than these is a user's doing.
     #[must_use]
     pub fn of_reason(reason: &str) -> Self {
         if reason.starts_with(TIME_LIMIT) {
             Self::TimeLimit
+        } else if reason.starts_with(LOST_GATEWAY) {
+            Self::LostGateway
         } else if script_end_of(reason) == Some(ScriptEnd::Failure) {
             Self::FailedScript
         } else {
@@ -71,7 +80,7 @@ mod tests {
             ("stopped at its time limit of 2h", StopCause::TimeLimit),
             ("stopped by an error or a signal in its script", StopCause::FailedScript),
             ("stopped by ann", StopCause::User),
-            ("left by its gateway for 10 min", StopCause::User),
+            ("left by its gateway for 10 min", StopCause::LostGateway),
         ] {
             assert_eq!(StopCause::of_reason(reason), cause, "{reason}");
         }

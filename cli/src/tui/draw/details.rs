@@ -156,7 +156,7 @@ fn facts(top: &Top, job: &JobLine, width: u16) -> Vec<Line<'static>> {
             lines.push(why.fg(WARNING).into());
         }
         _ if job.ending().is_some_and(|it| it.unwanted_stop().is_some()) => {
-            lines.push(phase_word(job).fg(WARNING).into())
+            lines.push(phase_word(job).fg(WARNING).into());
         }
         _ => lines.push(phase_word(job).fg(GOOD).into()),
     }

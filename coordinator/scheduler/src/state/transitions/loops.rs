@@ -7,10 +7,8 @@
 
 use std::time::Duration;
 
-use fleetune_shared::internal::{HasKind, script_end_of, stop_reason_of};
-use fleetune_shared::{
-    Artifact, JobId, SavedCheckpoint, SavedKind, SavedPath, ScriptEnd, Weights, format_duration,
-};
+use fleetune_shared::internal::{HasKind, StopCause, script_end_of, stop_reason_of};
+use fleetune_shared::{Artifact, JobId, SavedCheckpoint, SavedKind, SavedPath, ScriptEnd, Weights};
 
 use crate::state::effect::{Outcome, done};
 use crate::state::{Command, Effect, Job, LoopChange, Phase, Refusal, State, StopRequest};
@@ -128,8 +126,7 @@ impl State {
         let stop = |job: &Job| {
             let limit = job.spec.loop_settings()?.disconnect;
             (absent_for(job.id) > limit).then(|| {
-                let limit = format_duration(limit.as_millis() as u64);
-                let reason = format!("left by its gateway for {limit}");
+                let reason = StopCause::lost_gateway_reason(limit.as_millis() as u64);
                 Command::Stop { job: job.id, keep: None, reason, now_ms }
             })
         };

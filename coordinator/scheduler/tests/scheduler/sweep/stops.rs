@@ -460,7 +460,7 @@ fn stop_at_random(seed: u64) -> bool {
 fn no_job_follows_a_drawn_stop_and_no_finished_one_is_repeated() {
     let mut continued = 0;
     for seed in 0..60 {
-        println!("seed {seed}");
+        eprintln!("seed {seed}");
         continued += u64::from(stop_at_random(seed));
     }
     assert!(continued > 0, "no seed has continued a sweep");
