@@ -177,10 +177,12 @@ impl SweepTable {
         let ids: BTreeSet<JobId> = stopped.map(|job| job.id).collect();
         let first = ids.first()?;
         let eval = |range: &str| format!("`fleetune eval job:{range} --data FILE --fleet --wait`");
-        let commands = Vec::from_iter(job_ranges(&ids).split(' ').map(eval)).join(" and ");
+        let ranges = job_ranges(&ids);
+        let commands = Vec::from_iter(ranges.split(' ').map(eval)).join(" and ");
         Some(format!(
-            "trials that were stopped without an evaluation have weights but no rank; score them \
-             with {commands}, and download one with `fleetune adapters pull {first} --out DIR`"
+            "trials that were stopped without an evaluation have weights but no rank; `fleetune job \
+             resume {ranges}` completes and ranks them; or score them with {commands}, and download \
+             one with `fleetune adapters pull {first} --out DIR`"
         ))
     }
 
@@ -452,7 +454,8 @@ A list of sweeps has no `best`, `typed_values`, `jobs` or `seed_groups`.
 - `name`, `user`: The sweep and its owner.
 - `phase`, `note`: `running`, `paused`, `ended` or `cancelled`, and why it ended early.
 - `ending`: How it has ended, as for [a job](#jobs). It is `stopped` if a stopped trial is ranked or
-    a limit has cost it trials, and `failed` if it lacks results for another reason.
+    a limit has cost it trials, and `failed` if it lacks results for another reason. After
+    `sweep stop` it is `cancelled`.
 - `submitted_ms`, `ended_ms`, `gpu_ms`: Its times, and the milliseconds for which its trials had a
     GPU.
 - `strategy`, `metric`, `goal`, `trials_max`: How it searches.

@@ -145,6 +145,7 @@ fn trials_that_stop_before_an_evaluation_can_be_scored_and_pulled() {
     for command in ["sweep best s", "adapters pull s --out o", "eval --sweep s --data test.jsonl"] {
         lab.run(command, 1, pull);
     }
+    lab.run("sweep best s", 1, "`fleetune job resume 1` completes and ranks them");
     lab.json(&eval.replace("FILE", "test.jsonl --max-new-tokens 1"));
     lab.json(pull);
 }

@@ -105,7 +105,13 @@ impl PipelineCard {
             Some(StageView { sweep: None, job: Some(id), .. }) => {
                 format!("`fleetune job resume {id}` continues it")
             }
-            _ => "complete its trials as `fleetune sweep show SWEEP` says".into(),
+            _ => {
+                let sweep = stage.and_then(|it| it.sweep.as_deref()).unwrap_or("SWEEP");
+                format!(
+                    "complete its trials as `fleetune sweep show {}` says",
+                    sanitize_line(sweep)
+                )
+            }
         };
         let stop = ending.unwanted_stop().unwrap_or_default();
         Failure::new("job_failed", format!("stage `{name}` {stop}"))

@@ -57,9 +57,6 @@ impl Best {
         if let Some(why) = &sweep.extras.tie_break {
             output.note(&sanitize_line(&format!("the best is {why}")));
         }
-        if let Some(warning) = &sweep.extras.incomparable {
-            output.warn(&sanitize_line(warning));
-        }
         if sweep.strategy == SweepStrategy::Pbt {
             output
                 .note("these are the trial's last values; earlier generations may have had others");
