@@ -225,7 +225,7 @@ For [another user's job](../operate/security.md#what-others-see), `private` is t
     sweep can also be `paused` or `pruned`, and a loop `paused`.
 - `ending`: How it has ended, or `null` until then. Its `kind` is `complete`, `stopped`, `pruned`,
     `failed` or `cancelled`. A stop also has a `cause`: `user`, `time_limit`, `failed_script`, `lost_gateway`, or
-    `unknown` if an older coordinator does not say. A loop whose gateway has left counts as `user`.
+    `unknown` if an older coordinator does not say.
 - `status`: The word in tables: the phase, or `stopping`, `stopped` or `aborted`.
 - `stopping`: `true` if the job was asked to stop and has not ended yet; absent otherwise.
 - `stopped`: Whether the job was asked to end before its last step.

@@ -164,7 +164,7 @@ fn a_fleet_continues_an_adapter_in_its_storage_if_nothing_else_fits() {
     let own = run(&lab, AMPLE, "submit dpo.json --set load_in_4bit=false", false);
     assert!(own.contains("fits no GPU") && !own.contains(CONTINUED), "{own}");
 
-    // The GPU that trained it has no room for the usual decoder.
+    // The GPU that trained it has too little memory for the usual decoder.
     write_rows(&lab);
     let flags = "--data rows.jsonl --max-new-tokens 2";
     let said = run(&lab, AMPLE, &format!("eval job:2 {flags} --fleet --wait"), true);

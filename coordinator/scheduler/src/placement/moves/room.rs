@@ -1,5 +1,5 @@
-//! Moves that make room. A job of 6 GiB runs on the only card of 24 GiB, a job of 18 GiB waits, and a
-//! card of 10 GiB idles: the small job moves there, and both run.
+//! Moves that free a large GPU. A job of 6 GiB runs on the only card of 24 GiB, a job of 18 GiB waits,
+//! and a card of 10 GiB idles: the small job moves there, and both run.
 
 use std::collections::HashSet;
 
