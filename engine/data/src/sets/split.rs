@@ -1,12 +1,10 @@
 //! Split of `test_split_size`. It keeps the rows of one prompt on one side, and gives each task a
 //! share on both. It uses only indices and hashes.
 
-use std::collections::HashSet;
-
 use fleetune_spec::Notice;
 
 use super::split_tasks::{TaskShares, Tasks, misses_size, task_size};
-use super::whole_prompts::draw_prompts;
+use super::whole_prompts::{divides_a_prompt, draw_prompts};
 use crate::encoding::prompt_id::PromptId;
 
 /// Rule by which `test_split_size` draws. A checkpoint resumes with the rule that it began with.
@@ -126,7 +124,7 @@ pub(super) fn regroup(
         }
         return Regrouping::Tasks { shares: tasks.shares(taken), is_redrawn };
     }
-    if !divides_a_prompt(taken, prompts) {
+    if !divides_a_prompt(prompts.iter().zip(&*taken)) {
         return Regrouping::Needless;
     }
     let size_limit = if split == Split::ByPrompts { task_size(prompts) } else { usize::MAX };
@@ -143,15 +141,10 @@ fn count(taken: &[bool]) -> usize {
     taken.iter().filter(|taken| **taken).count()
 }
 
-/// Returns whether some prompt has rows on both sides.
-fn divides_a_prompt(taken: &[bool], prompts: &[PromptId]) -> bool {
-    let mut rows = prompts.iter().zip(taken);
-    let held: HashSet<_> = rows.clone().filter(|(_, taken)| **taken).map(|(it, _)| it).collect();
-    rows.any(|(prompt, taken)| !taken && held.contains(prompt))
-}
-
 #[cfg(test)]
 mod tests {
+    use std::collections::HashSet;
+
     use super::*;
     use crate::sets::mixture::draw;
 
@@ -250,7 +243,8 @@ mod tests {
                     assert!((1..*size).contains(&count(own)), "{case}");
                 }
                 assert!(rest.is_empty() || (1..rest.len()).contains(&count(rest)), "{case}");
-                assert!(!divides_a_prompt(rest, &prompts[taken.len() - rest.len()..]), "{case}");
+                let others = prompts[taken.len() - rest.len()..].iter().zip(rest);
+                assert!(!divides_a_prompt(others), "{case}");
                 assert!(count(&taken).abs_diff(wanted) < 4, "{case}");
                 assert_eq!(said(outcome).contains(TOO_COARSE), others.is_empty(), "{case}");
             }

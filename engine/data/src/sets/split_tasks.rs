@@ -4,11 +4,10 @@
 //! With 180 jokes, 20 distinct questions and 20 rows to hold out, the validation set gets 18 jokes
 //! and 2 questions.
 
-use std::collections::HashSet;
 use std::iter::repeat_n;
 
 use super::mixture::draw;
-use super::whole_prompts::draw_prompts;
+use super::whole_prompts::{divides_a_prompt, draw_prompts};
 use crate::encoding::prompt_id::PromptId;
 
 /// Returns the number of rows from which a prompt is a task. `prompts` has that of each row.
@@ -84,15 +83,13 @@ impl<'a> Tasks<'a> {
     /// Sums up the rows that are `taken`.
     pub(super) fn shares(&self, taken: &[bool]) -> TaskShares {
         let of_tasks = Vec::from_iter(self.tasks.iter().map(|rows| count(rows, taken)));
-        let (held, trained): (Vec<usize>, Vec<usize>) =
-            self.others.iter().partition(|row| taken[**row]);
-        let held_prompts: HashSet<PromptId> = held.iter().map(|row| self.prompts[*row]).collect();
+        let others = self.others.iter().map(|row| (&self.prompts[*row], &taken[*row]));
         TaskShares {
             tasks: self.tasks.len(),
             unmeasured: of_tasks.iter().filter(|held| **held == 0).count(),
             task_rows: of_tasks.iter().sum(),
-            other_rows: held.len(),
-            divides_others: trained.iter().any(|row| held_prompts.contains(&self.prompts[*row])),
+            other_rows: count(&self.others, taken),
+            divides_others: divides_a_prompt(others),
         }
     }
 

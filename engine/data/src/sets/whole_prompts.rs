@@ -1,6 +1,6 @@
 //! Draw of whole prompts, which keeps all rows of a prompt on one side of a split.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use super::mixture::draw;
 use crate::encoding::prompt_id::PromptId;
@@ -64,4 +64,12 @@ fn choose(order: &[usize], sizes: &[usize], classes: &[usize], wanted: usize) ->
         chosen[group] = true;
     }
     chosen
+}
+
+/// Returns whether some prompt has rows on both sides. A row is its prompt, and whether it is taken.
+pub(super) fn divides_a_prompt<'a>(
+    mut rows: impl Iterator<Item = (&'a PromptId, &'a bool)> + Clone,
+) -> bool {
+    let held: HashSet<_> = rows.clone().filter(|(_, taken)| **taken).map(|(it, _)| it).collect();
+    rows.any(|(prompt, taken)| !taken && held.contains(prompt))
 }
