@@ -12,6 +12,8 @@ pub(crate) struct CheckpointState {
     /// First and last loss, and the counts of tokens.
     totals: Option<TrainSummary>,
     standing: Standing,
+    /// Last step, if a stop has interrupted its evaluation. The trainer has not reported it then.
+    pub(crate) unevaluated: Option<StepMetrics>,
 }
 
 #[derive(Default, Deserialize)]

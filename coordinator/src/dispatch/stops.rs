@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use fleetune_blobs::{BlobError, BlobStore};
 use fleetune_scheduler::state::{Command, Job, StopResult};
+use fleetune_shared::internal::HasKind;
 use fleetune_shared::{Artifact, ArtifactFile, BlobHash, ByteSize, TrainSummary, Weights};
 use serde::de::DeserializeOwned;
 use tokio::runtime::Handle;
@@ -43,6 +44,12 @@ fn result(
     else {
         return Ok(None);
     };
+    if let Err(error) = add_unreported_step(coordinator, job, latest.step) {
+        if error.is_retryable() {
+            return Err(error);
+        }
+        log(coordinator, job, format!("the metrics lack step {}: {error}", latest.step), now_ms);
+    }
     let summary = |weights: &Artifact| match stored_summary(coordinator, job, weights) {
         // A damaged report does not cost the weights.
         Err(error) if !error.is_retryable() => {
@@ -66,12 +73,28 @@ fn stored_summary(
     if let Some(report) = weights.report() {
         return read_json(coordinator, report);
     }
+    let state = checkpoint_state(coordinator, job)?;
+    Ok(state.summary(job, weights.step, &coordinator.journal.steps(job.id)))
+}
+
+/// Adds the `last` step of a training to its metrics, if the stop came during that step's evaluation.
+fn add_unreported_step(coordinator: &Arc<Coordinator>, job: &Job, last: u64) -> Result<(), Error> {
+    let reported = coordinator.journal.latest(job.id).map_or(0, |it| it.step);
+    if reported + 1 == last
+        && job.spec.kind().trains()
+        && let Some(metrics) = checkpoint_state(coordinator, job)?.unevaluated
+    {
+        coordinator.journal.metrics(job.id, &metrics);
+    }
+    Ok(())
+}
+
+fn checkpoint_state(coordinator: &Arc<Coordinator>, job: &Job) -> Result<CheckpointState, Error> {
     let mut files = job.checkpoint.iter().flat_map(|checkpoint| &checkpoint.files);
     let name = CheckpointState::FILE;
     let file = files.find(|file| file.name.as_str() == name);
     let file = file.ok_or_else(|| Error::Invalid(format!("the checkpoint lacks `{name}`")))?;
-    let state: CheckpointState = read_json(coordinator, file)?;
-    Ok(state.summary(job, weights.step, &coordinator.journal.steps(job.id)))
+    read_json(coordinator, file)
 }
 
 fn read_json<T: DeserializeOwned>(

@@ -85,6 +85,27 @@ async fn a_checkpoint_without_a_readable_report_gives_a_result_too() {
 }
 
 #[tokio::test]
+async fn a_stop_during_an_evaluation_keeps_that_step_in_the_metrics() {
+    let rig = Rig::start().await;
+    let mut agent = FakeAgent::join(&rig, "bench-1", GIB).await;
+    let (client, folder) = (rig.client(), rig.folder.path());
+    let id = submit(&client, "first", spec(&client, folder, "first").await).await.unwrap();
+    agent.started().await;
+    agent.report(id.0, 1, started(30)).await;
+    agent.step(id.0, 1, 2, 0.5).await;
+    let state = r#"{"unevaluated": {"step": 3, "loss": 0.25, "grad_norm": 1.0, "learning_rate": 0.1,
+        "supervised_tokens": 5, "tokens_per_second": 9.0, "epoch": 1.0}}"#;
+    agent.report(id.0, 1, checkpoint(saved(&client, folder, &[("state.json", state)]).await)).await;
+    client.stop(id, None).await.unwrap();
+    agent.stopped().await;
+    agent.report(id.0, 1, released("wanted elsewhere")).await;
+    ended(&client, id).await;
+    let steps = client.metrics(id).await.unwrap();
+    assert_eq!(Vec::from_iter(steps.iter().map(|it| (it.step, it.loss))), [(2, 0.5), (3, 0.25)]);
+    rig.stop().await;
+}
+
+#[tokio::test]
 async fn a_cancelled_job_is_resumed_with_its_steps_also_after_the_database_was_lost() {
     let rig = Rig::start().await;
     let mut agent = FakeAgent::join(&rig, "bench-1", GIB).await;
