@@ -177,11 +177,11 @@ pub enum EdgeSide {
     High,
 }
 
-/// Numbers of a sweep's trials. One that was cancelled, or that another has replaced, is in none.
+/// Numbers of a sweep's trials. One that was cancelled, stopped without a value or replaced is in none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct TrialCounts {
-    /// Trials that have run to the end or diverged.
+    /// Trials that have run to the end, diverged, or are ranked after a stop.
     pub done: u64,
     /// Trials on a GPU.
     pub running: u64,

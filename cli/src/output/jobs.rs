@@ -246,7 +246,8 @@ For [another user's job](../operate/security.md#what-others-see), `private` is t
 - `device`, `gpu_ms`: `cuda`, or `cpu` if a CPU stands in for the GPU, and the duration of its
     attempts in milliseconds.
 - `submitted`, `started`, `ended`, `seconds`: Its times, and the time from start to end. A job
-    starts when it has loaded its model.
+    starts when it has loaded its model. A start or an end during an outage has the time at which
+    the coordinator learned of it; `gpu_ms` is then the measure of its work.
 - `expected_start`, `expected_end_ms`: When a queued job is expected to start, and a running job
     to end.
 - `steps`, `steps_total`, `checkpoint_step`, `loss`, `tokens_per_second`: Its progress, also after

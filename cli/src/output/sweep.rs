@@ -498,7 +498,7 @@ A list of sweeps has no `best`, `typed_values`, `jobs` or `seed_groups`.
     `trial_counts` is `null` with a coordinator of version 0.4.0 or earlier.
 - `trial_counts.waiting`: The trials that are queued, paused at a rung, or not yet created.
 - `trial_counts.pruned`, `trial_counts.lost`: Those that were ended because others were better, and
-    `lost_trials`. A trial that was cancelled or replaced is in no count.
+    `lost_trials`. A trial that was cancelled, stopped without a value or replaced is in no count.
 - `expected_end`: When it should end, or `null`. `at_ms` is the best guess, and `earliest_ms` and
     `latest_ms` are the likely range.
 - `end_note`: Why a sweep that has not ended has no expected end.

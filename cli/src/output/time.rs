@@ -68,7 +68,11 @@ pub(super) fn time_until(end: &ExpectedEnd, now_ms: u64) -> String {
         many => many.round().max(1.0),
     };
     let [at, earliest, latest] = [end.at_ms, end.earliest_ms, end.latest_ms].map(number);
-    format!("{at} {unit} ({earliest} to {latest} {unit})")
+    if earliest < latest {
+        format!("{at} {unit} ({earliest} to {latest} {unit})")
+    } else {
+        format!("{at} {unit}")
+    }
 }
 
 /// Returns the line about the end of a sweep or a pipeline, if the coordinator has said anything.

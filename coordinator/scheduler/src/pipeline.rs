@@ -95,7 +95,7 @@ fn outcome(state: &State, stage: &Stage) -> (StagePhase, Option<JobId>, Option<S
             Ending::Failed => failed(known.failure.as_ref().map_or("", |it| it.message.as_str())),
             Ending::Cancelled | Ending::Pruned => failed("its job was cancelled"),
             _ if !known.has_result() => failed("the files of its result were removed"),
-            _ if !ending.is_success() => failed(&cut_short(known)),
+            _ if !ending.is_success() => failed(&cut_short(state, known)),
             _ if reused => (StagePhase::Reused, Some(job), None),
             _ => (StagePhase::Succeeded, Some(job), None),
         }
@@ -129,12 +129,17 @@ fn outcome(state: &State, stage: &Stage) -> (StagePhase, Option<JobId>, Option<S
 }
 
 /// Says why a stage does not pass on the result of its stopped job, in the words for a lost trial.
-fn cut_short(job: &Job) -> String {
+fn cut_short(state: &State, job: &Job) -> String {
     let steps = match &job.phase {
         Phase::Succeeded { summary, .. } => summary.steps,
         _ => 0,
     };
-    cut_short_message(job.stop_reason().unwrap_or_default(), steps, job.id)
+    let reason = job.stop_reason().unwrap_or_default();
+    let mut later = state.jobs().rev().take_while(|it| it.id > job.id);
+    match later.find(|it| it.resumed_from == Some(job.id)) {
+        Some(next) => format!("{reason} after step {steps}; job {} has resumed it", next.id),
+        None => cut_short_message(reason, steps, job.id),
+    }
 }
 
 /// Returns how each stage of a new pipeline would begin; `None` if it needs a result that does not
@@ -298,18 +303,18 @@ fn known_job(state: &State, spec: &JobSpec) -> Option<JobId> {
     jobs.filter_map(|id| state.job(id)).find(is_same).map(|job| job.id)
 }
 
-/// Returns a sweep of the same user with the same recipe and inputs that has ended, and whose best
-/// result is stored.
+/// Returns a sweep of the same user with the same recipe and inputs that [is reusable](is_reusable).
 fn known_sweep(state: &State, spec: &SweepSpec) -> Option<String> {
-    let was_stopped =
-        |id: Option<JobId>| id.and_then(|id| state.job(id)).is_some_and(Job::was_stopped);
-    let complete = equal_sweeps(state, spec, |known| {
-        known.phase == SweepPhase::Ended && !known.trials.iter().any(|trial| was_stopped(trial.job))
-    });
-    let has_result = |known: &&Sweep| {
-        state.best_trial(known).and_then(|job| state.job(job)).is_some_and(Job::has_result)
-    };
-    complete.into_iter().find(has_result).map(|sweep| sweep.spec.name.clone())
+    let ended = equal_sweeps(state, spec, |known| known.phase == SweepPhase::Ended);
+    ended.into_iter().find(|it| is_reusable(state, it)).map(|sweep| sweep.spec.name.clone())
+}
+
+/// Returns whether a sweep has ended without a stopped trial, and its best result is stored.
+fn is_reusable(state: &State, sweep: &Sweep) -> bool {
+    let mut jobs = sweep.trials.iter().filter_map(|trial| state.job(trial.job?));
+    sweep.phase == SweepPhase::Ended
+        && !jobs.any(Job::was_stopped)
+        && state.best_trial(sweep).and_then(|job| state.job(job)).is_some_and(Job::has_result)
 }
 
 /// Returns the `wanted` sweeps of the same user with the same recipe and inputs, sorted by name.
@@ -369,8 +374,17 @@ fn shown_outcome(
         Some(None) => (StagePhase::Failed, None, Some("its sweep had no complete trial".into())),
     };
     let mut remarks = Vec::from_iter(why.into_iter().chain(losses(state, sweep).message));
-    if used.is_some_and(|used| used != state.best_trial(sweep)) {
-        remarks.push("its sweep found a better trial after the pipeline's end".into());
+    if state.is_continued_by(name, &pipeline.spec.name) {
+        remarks.push("it continues a stopped sweep, whose finished trials count".into());
+    }
+    if let Some(used) = used.filter(|used| *used != state.best_trial(sweep)) {
+        remarks.push(match used {
+            Some(_) => "its sweep found a better trial after the pipeline's end".into(),
+            None => "a trial was completed after the pipeline's end".into(),
+        });
+        if is_reusable(state, sweep) {
+            remarks.push("submit the pipeline again to use it".into());
+        }
     }
     (phase, job, (!remarks.is_empty()).then(|| remarks.join("; ")))
 }

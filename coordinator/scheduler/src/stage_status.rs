@@ -6,7 +6,7 @@ use fleetune_shared::{PipelineView, StagePhase, StageView};
 use crate::state::jobs::ending::HasEnding;
 use crate::state::{Job, State, Sweep};
 use crate::sweep::control::losses;
-use crate::sweep::ending::sweep_ending;
+use crate::sweep::ending::{ending_of_losses, sweep_ending};
 
 /// Returns the status of each stage of the owner's view of a pipeline.
 #[must_use]
@@ -28,7 +28,12 @@ fn status(state: &State, view: &PipelineView, stage: &StageView, sweep: Option<&
         {
             return Status::of_stage(view.phase, stage.phase, Some(Ending::Cancelled), false);
         }
-        return Status::of_stage(view.phase, stage.phase, of_sweep(state, stage, sweep), false);
+        return Status::of_stage(
+            view.phase,
+            stage.phase,
+            of_sweep(state, view, stage, sweep),
+            false,
+        );
     }
     let job = stage.job.and_then(|id| state.job(id));
     let is_stopping = job.is_some_and(Job::is_stopping);
@@ -36,15 +41,26 @@ fn status(state: &State, view: &PipelineView, stage: &StageView, sweep: Option<&
 }
 
 /// Returns the ending that a sweep gives its stage. The sweep may have run again since that stage
-/// ended: its lost trials then still count, and a later cancellation undoes no success.
-fn of_sweep(state: &State, stage: &StageView, sweep: &Sweep) -> Option<Ending> {
+/// ended. A failed stage then keeps its cause, lost trials count until they are complete, and a later
+/// cancellation undoes no success.
+fn of_sweep(
+    state: &State,
+    pipeline: &PipelineView,
+    stage: &StageView,
+    sweep: &Sweep,
+) -> Option<Ending> {
     if stage.phase == StagePhase::Running {
         return None;
     }
+    let as_found = || ending_of_losses(state, sweep, pipeline.ended_ms.unwrap_or(u64::MAX));
+    let has_failed = stage.phase == StagePhase::Failed;
+    if has_failed && state.best_before_repair(&sweep.spec.name, &pipeline.name).is_some() {
+        return as_found();
+    }
     let lost = losses(state, sweep).lost;
     match sweep_ending(state, sweep, lost) {
-        None if lost > 0 => Some(Ending::Failed),
-        Some(Ending::Cancelled) if stage.phase != StagePhase::Failed => None,
+        None if lost > 0 => as_found(),
+        Some(Ending::Cancelled) if !has_failed => None,
         ending => ending,
     }
 }

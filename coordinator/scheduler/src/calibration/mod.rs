@@ -30,5 +30,5 @@ pub(crate) use step_rates::STEPS_MIN;
 pub use throughput::{Speed, ThroughputStats};
 pub(crate) use timings::{AttemptTiming, CARDS_MAX, TimingChange};
 pub(crate) use validation::{ValidationAnswers, ValidationWork};
-pub(crate) use work_costs::{FittedCost, MARGIN_SIMILAR, SPREAD_ASSUMED};
+pub(crate) use work_costs::{FittedCost, MARGIN_SIMILAR, RESTART_MS_ASSUMED, SPREAD_ASSUMED};
 pub(crate) use work_kind::{WorkKind, fingerprint};

@@ -12,7 +12,7 @@ use super::work_kind::WorkKey;
 /// Duration beside which an attempt's last evaluation, saving and upload matter little.
 const LONG_MS: f64 = 600_000.0;
 /// Longest restart that is assumed while every timed start may have downloaded the base.
-const RESTART_MS_ASSUMED: u64 = 60_000;
+pub(crate) const RESTART_MS_ASSUMED: u64 = 60_000;
 /// Spread that is assumed before attempts show their own, and the number of attempts that it counts as.
 pub(crate) const SPREAD_ASSUMED: f64 = 0.25;
 const SPREAD_WEIGHT: f64 = 2.0;

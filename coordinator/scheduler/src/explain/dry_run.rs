@@ -49,6 +49,8 @@ pub fn dry_run(
             }
             if let Some(continuation) = &part.continuation {
                 planned.plan.summary = format!("{continuation}; {}", planned.plan.summary);
+            } else if !part.is_reused && !part.has_all_inputs {
+                planned.plan.summary = format!("after earlier stages: {}", planned.plan.summary);
             }
             // `Part::fit_warnings` warns of those that fit no GPU.
             if planned.prospect == Prospect::AwaitsPermission {

@@ -97,7 +97,7 @@ pub enum Refusal {
         why: String,
     },
     /// The job has ended.
-    #[error("job {job} has already {phase}")]
+    #[error("job {job} {}", already(phase))]
     Ended {
         /// ID of the job.
         job: JobId,
@@ -153,6 +153,12 @@ impl Refusal {
     pub(super) fn pipeline(pipeline: &str, why: String) -> Self {
         Self::Pipeline { pipeline: pipeline.to_owned(), why }
     }
+}
+
+/// Says that work is in a final phase, such as "has already failed".
+pub(super) fn already(phase: &str) -> String {
+    let verb = if matches!(phase, "cancelled" | "pruned") { "was" } else { "has" };
+    format!("{verb} already {phase}")
 }
 
 fn unended(jobs: &[JobId]) -> String {

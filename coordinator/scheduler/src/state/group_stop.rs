@@ -13,7 +13,7 @@ use fleetune_shared::{JobId, PipelinePhase, SweepPhase};
 use imbl::OrdSet;
 use serde::{Deserialize, Serialize};
 
-use super::effect::{Outcome, done};
+use super::effect::{Outcome, already, done};
 use super::{Effect, Refusal, Stage, State, StopRequest, Sweep};
 
 /// A user's request to end a group, whose jobs keep their weights or rows as results.
@@ -129,7 +129,7 @@ impl State {
     pub(super) fn end_stopped_sweep(&mut self, name: &str, now_ms: u64) -> Outcome {
         let sweep = self.sweep(name).ok_or_else(|| Refusal::UnknownSweep(name.to_owned()))?;
         if sweep.phase.is_final() {
-            return Err(Refusal::sweep(name, format!("has already {}", sweep.phase.as_str())));
+            return Err(Refusal::sweep(name, already(sweep.phase.as_str())));
         }
         if !self.unended_trials(sweep).is_empty() {
             return Err(Refusal::sweep(name, "has trials that have not ended".into()));

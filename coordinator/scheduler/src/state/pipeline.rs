@@ -8,7 +8,7 @@ use fleetune_shared::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::effect::{Outcome, done};
+use super::effect::{Outcome, already, done};
 use super::{Effect, Refusal, Reply, State};
 
 /// Pipeline with the state of its stages.
@@ -208,7 +208,7 @@ impl State {
         let pipeline = self.pipeline(name).ok_or_else(unknown)?;
         match pipeline.phase {
             PipelinePhase::Running => Ok(pipeline),
-            phase => Err(Refusal::pipeline(name, format!("has already {}", phase.as_str()))),
+            phase => Err(Refusal::pipeline(name, already(phase.as_str()))),
         }
     }
 }

@@ -11,7 +11,7 @@
 //! logs of the first releases need them to replay.
 
 use fleetune_shared::internal::HasKind;
-use fleetune_shared::{Device, GpuFamily};
+use fleetune_shared::{Device, GpuFamily, JobId};
 
 use super::agents::temporary::TemporaryLookups;
 use super::{Agent, Job, State};
@@ -100,8 +100,7 @@ pub fn relative_speed(state: &State, agent: &Agent) -> Option<f64> {
 pub fn with_known_speeds(state: &State, speed_of: &dyn Fn(&Agent) -> Option<f64>) -> State {
     let known =
         state.agents().filter_map(|it| Some((state.card_key(it), it.family, speed_of(it)?)));
-    let work_of = |job| Some(state.job(job)?.work_kind());
-    let fit = SpeedFit::of(state.timings.stored(), &work_of, &Vec::from_iter(known));
+    let fit = SpeedFit::of(state.timings.stored(), &|id| state.work_of(id), &Vec::from_iter(known));
     let mut copy = state.clone();
     copy.timings.set_fit(fit);
     copy
@@ -120,8 +119,11 @@ impl State {
     }
 
     pub(crate) fn speed_model(&self) -> SpeedModel<'_> {
-        let fit = self.timings.fit(&|job| Some(self.job(job)?.work_kind()));
-        SpeedModel { state: self, fit }
+        SpeedModel { state: self, fit: self.timings.fit(&|id| self.work_of(id)) }
+    }
+
+    fn work_of(&self, id: JobId) -> Option<WorkKind> {
+        Some(self.job(id)?.work_kind())
     }
 
     /// Gives a state without a log the [summary](SpeedModel::summary) of a fleet.
@@ -325,7 +327,12 @@ impl WorkCost<'_> {
 
     /// Returns [`JobTime::start_ms`], or 0 if it is unknown.
     pub(crate) fn start_ms(self) -> u64 {
-        self.fitted.map_or(0, |cost| cost.start_ms)
+        self.timed_start_ms().unwrap_or(0)
+    }
+
+    /// Returns the same; `None` if it is unknown.
+    pub(crate) fn timed_start_ms(self) -> Option<u64> {
+        self.fitted.map(|cost| cost.start_ms).filter(|ms| *ms > 0)
     }
 
     /// Returns the time of a start on an agent that has the base, or 0 if it is unknown.

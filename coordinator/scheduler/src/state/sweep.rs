@@ -12,7 +12,7 @@ use fleetune_shared::{
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::effect::{Outcome, done};
+use super::effect::{Outcome, already, done};
 use super::pipeline::free_name;
 use super::{Effect, Job, Phase, Refusal, Reply, State, TrialOf, TrialRung};
 
@@ -331,7 +331,7 @@ impl State {
         let unknown = || Refusal::UnknownSweep(name.to_owned());
         let sweep = self.sweeps.get_mut(name).ok_or_else(unknown)?;
         let phase = sweep.phase;
-        let ended = || Refusal::sweep(name, format!("has already {}", phase.as_str()));
+        let ended = || Refusal::sweep(name, already(phase.as_str()));
         match change {
             SweepChange::Pause | SweepChange::Resume if phase.is_final() => return Err(ended()),
             // It begins nothing anyway. The stop of an older client pauses it first.

@@ -179,7 +179,7 @@ impl State {
     }
 
     /// Returns whether a pipeline has continued a sweep after a stop.
-    pub(super) fn is_continued_by(&self, sweep: &str, pipeline: &str) -> bool {
+    pub(crate) fn is_continued_by(&self, sweep: &str, pipeline: &str) -> bool {
         self.repairs.get(sweep).is_some_and(|it| it.continued_by.contains(pipeline))
     }
 

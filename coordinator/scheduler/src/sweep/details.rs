@@ -4,7 +4,7 @@ use fleetune_shared::internal::{
     Condition, DefaultExtras, StoppedTrial, SweepDetails, SweepExtras, VALIDATION_ROWS_FILE,
     recipe_of_sweep,
 };
-use fleetune_shared::{Artifact, BlobHash, SweepView};
+use fleetune_shared::{Artifact, BlobHash, SweepView, job_ranges};
 
 use super::ending::sweep_ending;
 use super::growth::remaining_edges;
@@ -66,11 +66,16 @@ fn stopped_trials(state: &State, sweep: &Sweep) -> Vec<StoppedTrial> {
 /// Returns a warning if stopped trials are ranked.
 fn stop_warning(stopped: &[StoppedTrial]) -> Option<String> {
     let jobs = Vec::from_iter(stopped.iter().map(|trial| trial.job));
-    let first = jobs.first()?;
+    let trials = match jobs.len() {
+        0 => return None,
+        1 => "that trial",
+        _ => "those trials",
+    };
     Some(format!(
-        "{} stopped early, and the ranking uses the kept weights; `fleetune job resume {first}` \
-         completes that trial",
-        name_jobs(&jobs)
+        "{} stopped early, and the ranking uses the kept weights; `fleetune job resume {}` \
+         completes {trials}",
+        name_jobs(&jobs),
+        job_ranges(&jobs)
     ))
 }
 

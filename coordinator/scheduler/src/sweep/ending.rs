@@ -1,5 +1,6 @@
 //! The endings of trials and sweeps, from those of their jobs.
 
+use fleetune_shared::SweepPhase;
 use fleetune_shared::internal::{Ending, StopCause, cut_short_cause};
 
 use crate::state::jobs::ending::HasEnding;
@@ -17,6 +18,16 @@ pub(crate) fn sweep_ending(state: &State, sweep: &Sweep, lost: u64) -> Option<En
     };
     let trials = sweep.trials.iter().filter(matters).map(|trial| trial_ending(state, trial));
     Ending::of_sweep(sweep.phase, lacks_results, trials)
+}
+
+/// Returns how a sweep that lacked results had ended by `at_ms`. The trials forget a job that was
+/// repeated, so the jobs tell.
+pub(crate) fn ending_of_losses(state: &State, sweep: &Sweep, at_ms: u64) -> Option<Ending> {
+    let jobs = state.in_sweep(&sweep.spec.name).into_iter().filter_map(|id| state.job(id));
+    let ended = jobs.filter(|job| job.ended_ms.is_some_and(|ms| ms <= at_ms));
+    // A cancelled trial is no loss.
+    let endings = ended.filter_map(HasEnding::ending).filter(|it| *it != Ending::Cancelled);
+    Ending::of_sweep(SweepPhase::Ended, true, endings)
 }
 
 /// Returns whether a trial failed or was cut short. A job that meets its time limit before its first

@@ -19,9 +19,12 @@ pub(super) fn uneven_keys(file: &RecipeKeys, search: &Search) -> Vec<&'static st
         return Vec::new();
     }
     let mut keys = LENGTH_KEYS.to_vec();
-    // The number of rows sets the length of an epoch.
-    if file.max_steps.is_none_or(|steps| steps < 0) && file.total_episodes.is_none() {
-        keys.push("max_samples");
+    if file.max_steps.is_some_and(|steps| steps >= 0) {
+        // These set the rows of a step.
+        keys.extend(["per_device_train_batch_size", "gradient_accumulation_steps"]);
+    } else if file.total_episodes.is_none() {
+        // These set the rows of an epoch.
+        keys.extend(["max_samples", "dataset_name"]);
     }
     keys.retain(|key| {
         let listed = file.swept(key).and_then(|values| values.choices());
@@ -49,6 +52,8 @@ mod tests {
     fn only_rungs_after_different_amounts_of_training_get_a_warning() {
         let epochs = "parameters: {epochs: [3, 8, 27]}";
         let rows = "strategy: asha, parameters: {max_samples: [10, 100]}";
+        let sets = "strategy: asha, parameters: {dataset_name: [a, b]}";
+        let batches = "strategy: asha, parameters: {gradient_accumulation_steps: [1, 8]}";
         let tied = "sweep_tied_keys: {max_steps: {follows: r, factor: 2}}";
         for (keys, sweep, expected) in [
             ("", &*format!("strategy: asha, {epochs}"), Some("num_train_epochs")),
@@ -62,6 +67,10 @@ mod tests {
             ("", "strategy: asha, parameters: {epochs: [3], r: [4, 8]}", None),
             ("max_steps: 9", &format!("strategy: asha, {epochs}"), None),
             ("max_steps: 9", rows, None),
+            ("", sets, Some("dataset_name")),
+            ("max_steps: 9", sets, None),
+            ("max_steps: 9", batches, Some("gradient_accumulation_steps")),
+            ("", batches, None),
         ] {
             let data = "model_name_or_path: m\ndataset_name: d\neval_dataset: e";
             let file = RecipeKeys::read(&format!("{data}\n{keys}\nsweep: {{{sweep}}}")).unwrap();

@@ -1,7 +1,7 @@
 //! Progress of a sweep, as lists and overviews show it.
 
 use fleetune_shared::SweepView;
-use fleetune_shared::internal::{Importances, TrialCounts, TrialLosses, recipe_of_sweep};
+use fleetune_shared::internal::{Ending, Importances, TrialCounts, TrialLosses, recipe_of_sweep};
 use fleetune_shared::recipe::SweepStrategy;
 use fleetune_shared::view::JobPhase;
 
@@ -11,7 +11,8 @@ use super::population::has_evolved;
 use super::search::Search;
 use super::view;
 use crate::state::compat::listed_sweep;
-use crate::state::{State, Sweep, SweepTrial};
+use crate::state::jobs::ending::HasEnding;
+use crate::state::{State, Sweep};
 
 /// Returns the view of the sweep with a name, also of one that is only a name on jobs.
 #[must_use]
@@ -42,11 +43,10 @@ pub fn trial_counts(
     for (number, trial) in view.trials.iter().enumerate() {
         let stored = sweep.and_then(|it| it.trials.get(number));
         let is_pruned = stored.is_some_and(|it| it.pruned);
-        let phase = trial.job.and_then(|id| state.job(id)).map(|job| job.phase.kind());
-        let count = match phase {
-            Some(JobPhase::Succeeded) if !stored.is_some_and(SweepTrial::has_failed) => {
-                &mut counts.done
-            }
+        let job = trial.job.and_then(|id| state.job(id));
+        let count = match job.map(|job| job.phase.kind()) {
+            // A trial that has run to its end is done even if it has no value.
+            _ if job.and_then(HasEnding::ending) == Some(Ending::Complete) => &mut counts.done,
             _ if trial.excluded.is_some() => continue,
             // `sweep retry` has left it without a job.
             _ if trial.job.is_none() && view.phase.is_final() => continue,

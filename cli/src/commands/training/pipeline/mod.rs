@@ -29,7 +29,7 @@ use crate::context::Context;
 use crate::fleet::{GroupQuery, LongPhases, POLL_INTERVAL, note_omitted, pipeline_name, wait};
 use crate::output::{Output, sanitize_line};
 use file::PipelineFile;
-use report::{PipelineCard, PipelineList};
+use report::{PipelineCard, PipelineList, RERUN};
 
 /// Run stages that use the results of each other, from one file.
 ///
@@ -170,6 +170,7 @@ impl PipelineAction {
                 let by_client = Box::pin(compat::stop(&client, &name, output));
                 Box::pin(group_stop::stop(&client, GroupKind::Pipeline, &name, by_client, output))
                     .await?;
+                output.note(RERUN);
                 name
             }
             Self::Cancel { name } => {

@@ -17,6 +17,10 @@ use crate::output::{
     sanitize_line, scores,
 };
 
+/// Advice for a pipeline that was stopped or cancelled.
+pub(super) const RERUN: &str = "if you submit its file again, finished stages are reused, and a \
+                                stopped sweep continues with the trials that had not finished";
+
 fn colour(phase: StagePhase) -> Colour {
     match phase {
         StagePhase::Waiting => Colour::Waiting,
@@ -84,13 +88,13 @@ impl PipelineCard {
         let lost = extras.lost_trials;
         match extras.ending {
             Some(ending) if ending.is_success() => Ok(()),
-            Some(Ending::Cancelled) => Err(failure("the pipeline was cancelled".into())),
+            Some(Ending::Cancelled) => {
+                Err(failure("the pipeline was cancelled".into()).hint(RERUN))
+            }
             _ if self.pipeline.phase == PipelinePhase::Succeeded && lost > 0 => Err(failure(
                 format!("all stages have results, but {lost} of their trials did not finish"),
             )
-            .hint(
-                "complete them as `fleetune sweep show SWEEP` says; then run the pipeline again",
-            )),
+            .hint(self.remedy(|ending| !ending.is_success()))),
             Some(ending @ Ending::Stopped(_)) => Err(self.cut_short(ending)),
             _ => Err(failure(format!("the pipeline has {}", self.pipeline.phase.as_str()))),
         }
@@ -98,24 +102,30 @@ impl PipelineCard {
 
     /// Returns the error of a pipeline that has its `ending` from a stopped stage.
     fn cut_short(&self, ending: Ending) -> Failure {
-        let mut stages = self.pipeline.stages.iter().zip(&self.pipeline.extras.stage_statuses);
-        let stage = stages.find(|(_, status)| status.ending == Some(ending)).map(|it| it.0);
+        let stage = self.first_stage(|it| it == ending);
         let name = stage.map_or_else(String::new, |stage| sanitize_line(&stage.name));
-        let remedy = match stage {
-            Some(StageView { sweep: None, job: Some(id), .. }) => {
-                format!("`fleetune job resume {id}` continues it")
-            }
-            _ => {
-                let sweep = stage.and_then(|it| it.sweep.as_deref()).unwrap_or("SWEEP");
-                format!(
-                    "complete its trials as `fleetune sweep show {}` says",
-                    sanitize_line(sweep)
-                )
-            }
-        };
         let stop = ending.unwanted_stop().unwrap_or_default();
         Failure::new("job_failed", format!("stage `{name}` {stop}"))
-            .hint(format!("{remedy}; then run the pipeline again"))
+            .hint(self.remedy(|it| it == ending))
+    }
+
+    fn first_stage(&self, has_ended_so: impl Fn(Ending) -> bool) -> Option<&StageView> {
+        let mut stages = self.pipeline.stages.iter().zip(&self.pipeline.extras.stage_statuses);
+        stages.find(|(_, status)| status.ending.is_some_and(&has_ended_so)).map(|it| it.0)
+    }
+
+    /// Says how to complete the first stage that has ended so.
+    fn remedy(&self, has_ended_so: impl Fn(Ending) -> bool) -> String {
+        let remedy = match self.first_stage(has_ended_so) {
+            Some(StageView { sweep: Some(name), .. }) => {
+                format!("complete its trials as `fleetune sweep show {}` says", sanitize_line(name))
+            }
+            Some(StageView { job: Some(id), .. }) => {
+                format!("`fleetune job resume {id}` continues it")
+            }
+            _ => "complete the trials as `fleetune sweep show` says for each sweep".into(),
+        };
+        format!("{remedy}; then run the pipeline again")
     }
 
     fn job(&self, stage: &StageView) -> Option<&JobLine> {

@@ -137,7 +137,7 @@ enum SweepAction {
     /// A trial that was never evaluated gets no rank; `eval` and `adapters pull` take its job.
     ///
     /// `job resume` completes a stopped trial, which is then ranked by its new result. A stopped sweep
-    /// cannot be extended, and fails as a stage of a pipeline.
+    /// cannot be extended. As a stage it is `cancelled`, and its pipeline fails.
     Stop {
         /// The sweep's name, or last
         name: String,

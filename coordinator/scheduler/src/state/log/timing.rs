@@ -3,7 +3,7 @@
 use fleetune_shared::JobId;
 
 use crate::calibration::step_rates::StepRates;
-use crate::calibration::{AttemptTiming, STEPS_MIN, TimingChange};
+use crate::calibration::{AttemptTiming, RESTART_MS_ASSUMED, STEPS_MIN, TimingChange};
 use crate::state::{Agent, Command, Entry, Job, Progress, Report, State};
 
 /// Lowest level at which members read the result of [`with_timing`].
@@ -100,7 +100,8 @@ impl State {
         let (lease, kind, attempt) = (job.lease()?, job.work_kind(), (job.id, job.attempt));
         let Progress { began, last } = job.progress?;
         let sharing = self.timings.stored().sharing(self.card_key(agent), attempt);
-        let later = if agent.joined_ms <= lease.since_ms {
+        let was_in_touch = agent.joined_ms <= lease.since_ms;
+        let later = if was_in_touch {
             sharing.and_then(|it| it.alone_since)
         } else {
             Some((last.1.saturating_sub(agent.joined_ms) >= BACKLOG_MS).then_some(last)?)
@@ -116,12 +117,19 @@ impl State {
         // A new leader has seen too few steps, so the attempt keeps its rate.
         let earlier = self.timings.stored().latest(self.card_key(agent), attempt);
         let earlier_rate = earlier.filter(|it| it.others == others).and_then(|it| it.token_rate);
+        let start_ms = if was_in_touch {
+            began.1.saturating_sub(lease.since_ms)
+        } else {
+            // An outage has moved the lease, so the start could seem to have taken no time.
+            let usual_ms = || self.speed_model().cost(kind).timed_start_ms();
+            earlier.map(|it| it.start_ms).or_else(usual_ms).unwrap_or(RESTART_MS_ASSUMED)
+        };
         let timing = AttemptTiming {
             attempt,
             key: kind.key?,
             units: step.saturating_sub(first) as f64 * kind.step_units(),
             run_ms: now_ms.saturating_sub(since_ms),
-            start_ms: began.1.saturating_sub(lease.since_ms),
+            start_ms,
             token_rate: median.filter(|it| it.is_normal()).or(earlier_rate),
             others,
             at_ms: now_ms,

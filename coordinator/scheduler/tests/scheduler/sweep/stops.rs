@@ -1,6 +1,6 @@
 //! Stops of whole sweeps and pipelines, and what may follow them.
 
-use fleetune_scheduler::internal::sweep::ranked_sweep;
+use fleetune_scheduler::internal::sweep::{ranked_sweep, trial_counts};
 use fleetune_scheduler::internal::sweep_control::{
     continuation, fill, reopening_cancelled, retry_candidates,
 };
@@ -289,6 +289,26 @@ fn a_resumed_job_completes_its_trial_after_a_stop_or_a_cancel() {
         assert_eq!((sweep.phase, sweep.trials.len()), (SweepPhase::Cancelled, 2));
         assert_eq!(sweep.best().unwrap().job, Some(resumed));
         assert_eq!(sweep.warnings(), [""; 0]);
+    }
+}
+
+#[test]
+fn the_advice_names_all_stopped_trials_and_those_without_a_value_are_not_done() {
+    for (eval_metric, done) in [(Some(1.0), 2), (None, 0)] {
+        let mut simulation = Simulation::current(1);
+        simulation.begin(&GRID.replace("max_concurrent: 1", "max_concurrent: 2"));
+        simulation.lead();
+        let jobs = [JobId(1), JobId(2)];
+        jobs.into_iter().for_each(|job| simulation.train(job));
+        simulation.stop_group(GroupKind::Sweep, "s");
+        jobs.into_iter().for_each(|job| simulation.save(job));
+        simulation.fleet.end_stops(&TrainSummary { eval_metric, ..Default::default() });
+        simulation.lead();
+        let sweep = simulation.details("s");
+        let counts = trial_counts(&simulation.fleet.state, &sweep, &Default::default(), 0);
+        assert_eq!(counts.done, done);
+        let advice = sweep.warnings().concat();
+        assert_eq!(advice.contains("job resume 1-2` completes those"), done > 0, "{advice}");
     }
 }
 

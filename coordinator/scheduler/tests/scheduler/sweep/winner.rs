@@ -6,7 +6,7 @@ use fleetune_scheduler::compare::{Comparison, Order};
 use fleetune_scheduler::internal::sweep::{ranked_sweep, trial_counts, view_with};
 use fleetune_scheduler::internal::sweep_control::{fill, losses_in, retry, retry_candidates};
 use fleetune_scheduler::internal::{
-    Operation, WholeRun, compare_runs, follow_sweep, stopped_trials,
+    Operation, WholeRun, compare_runs, follow_sweep, stage_statuses, stopped_trials,
 };
 use fleetune_scheduler::pipeline;
 use fleetune_scheduler::serving::{NameError, resolve};
@@ -388,6 +388,30 @@ fn a_trial_that_was_cut_short_is_lost_until_it_is_repeated() {
             assert_eq!((lab.best("s"), lab.shown("s").extras.losses.lost), (Some(JobId(5)), 0));
         }
     }
+}
+
+#[test]
+fn an_ended_pipeline_keeps_its_ending_while_its_trials_are_resumed() {
+    let mut lab = Lab::new(1);
+    lab.begin_pipeline("p", "{max_concurrent: 1, parameters: {learning_rate: [1e-4, 2e-4]}}");
+    lab.run(&[(End::Limit, 1.0), (End::Limit, 1.0)]);
+    while let Some(command) = pipeline::decide(lab.state(), lab.simulation.fleet.now_ms).pop() {
+        lab.log(command, None);
+    }
+    let stage = |lab: &Lab| {
+        let view = pipeline::view(lab.state(), lab.state().pipeline("p").unwrap(), 0);
+        let ending = stage_statuses(lab.state(), &view)[0].ending;
+        assert_eq!(ending, Some(Ending::Stopped(StopCause::TimeLimit)));
+        view.stages[0].message.clone().unwrap()
+    };
+    for job in [JobId(1), JobId(2)] {
+        assert!(!stage(&lab).contains("submit the pipeline again"));
+        lab.simulation.fleet.wait(1);
+        lab.repeat(job);
+        stage(&lab);
+        lab.run(&[(End::Finish, 1.0)]);
+    }
+    assert!(stage(&lab).ends_with("submit the pipeline again to use it"), "{}", stage(&lab));
 }
 
 #[test]

@@ -264,8 +264,8 @@ impl<'a> Lab<'a> {
         for begun in &self.run.moves()[known..] {
             if self.conditions == Conditions::Outages {
                 self.agenda.disturb_move(now_ms, [begun.from.as_str(), begun.to.as_str()]);
-            } else if matches!(begun.cause, MoveCause::Speed { .. }) {
-                // Without outages, the leader times every start exactly.
+            }
+            if matches!(begun.cause, MoveCause::Speed { .. }) {
                 let began_ms = self.run.fleet.job(begun.job).progress.unwrap().began.1;
                 assert!(now_ms - began_ms >= 5 * START_MS, "{begun:?} comes too early");
             }
