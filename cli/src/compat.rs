@@ -1,10 +1,12 @@
 //! Options and JSON keys of earlier releases. They work, and the help does not list them.
+//! Also what their coordinators lack.
 #![allow(clippy::disallowed_methods, reason = "compat")]
 
 use clap::{Args, ValueEnum};
 use fleetune_estimate::compat::{Meter, Precision, Runtime, TorchVariant};
+use fleetune_proto::{Client, ClientError};
 use fleetune_shared::compat::{LISTED_SWEEP_METRIC, ROOT, SWEEP, add_old_keys};
-use fleetune_shared::internal::{JobLine, RecipeKeys};
+use fleetune_shared::internal::{JobDetails, JobLine, RecipeKeys, ResultCheck, RunRecords};
 use fleetune_shared::recipe::HeldOut;
 use fleetune_shared::{Recipe, SweepView};
 use serde_json::Value;
@@ -24,6 +26,28 @@ pub(crate) fn with_eval_batch_size(mut keys: RecipeKeys, recipe: &Recipe) -> Rec
         keys.per_device_eval_batch_size = Some(rows as u64);
     }
     keys
+}
+
+/// Returns the check of a job's result. A coordinator before 0.7.0 makes none, so one is made of its metrics.
+pub(crate) async fn check_of(
+    client: &Client,
+    job: &JobDetails,
+) -> Result<Option<Box<ResultCheck>>, ClientError> {
+    // A viewer gets no recipe.
+    let (None, Some(result), Ok(recipe)) =
+        (&job.extras.check, job.result_scores(), Recipe::read(&job.recipe_json))
+    else {
+        return Ok(job.extras.check.clone());
+    };
+    let steps = client.metrics(job.id).await?;
+    let run = RunRecords {
+        recipe: &recipe,
+        result: &result,
+        steps: &steps,
+        answers: &[],
+        base_answers: &[],
+    };
+    Ok(Some(Box::new(ResultCheck::of(run))))
 }
 
 /// Sorts the jobs of a sweep that release 7ebb097 submitted as it printed them: best first.

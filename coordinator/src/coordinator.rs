@@ -31,6 +31,7 @@ use crate::preflight::Preflights;
 use crate::raft::storage::Disk;
 use crate::raft::{Node, Proposal};
 use crate::recent_checkpoints::RecentCheckpoints;
+use crate::result_checks::CheckCache;
 use crate::rules::CoordinatorRules;
 use crate::security::Security;
 use crate::servers::Servers;
@@ -59,6 +60,7 @@ pub(crate) struct Coordinator {
     pub(crate) answers: AnswerCache,
     pub(crate) ends: EndsCache,
     pub(crate) scorers: ScorerCache,
+    pub(crate) checks: CheckCache,
     pub(crate) judges: JudgeCache,
     pub(crate) recent_checkpoints: RecentCheckpoints,
     pub(crate) gateways: Gateways,

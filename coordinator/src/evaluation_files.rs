@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use fleetune_blobs::BlobStore;
-use fleetune_shared::BlobHash;
 use fleetune_shared::internal::{JobEvaluation, ScorerList};
+use fleetune_shared::{BlobHash, ByteSize};
 use parking_lot::Mutex;
 
 /// Most lists of scorers that are kept.
@@ -80,9 +80,13 @@ pub(crate) fn parse_judges(content: &[u8]) -> serde_json::Result<Vec<String>> {
 
 /// Returns at most [`JobEvaluation::FILE_BYTES_MAX`] of a file; `None` if this member cannot read it.
 pub(crate) fn content_of(blobs: &BlobStore, blob: BlobHash) -> Option<Vec<u8>> {
+    beginning_of(blobs, blob, JobEvaluation::FILE_BYTES_MAX)
+}
+
+/// Does the same with another limit.
+pub(crate) fn beginning_of(blobs: &BlobStore, blob: BlobHash, limit: ByteSize) -> Option<Vec<u8>> {
     let mut content = Vec::new();
-    let limit = JobEvaluation::FILE_BYTES_MAX.0;
-    let mut chunks = blobs.open_complete(blob).ok()?.chunks(0, limit).ok()?;
+    let mut chunks = blobs.open_complete(blob).ok()?.chunks(0, limit.0).ok()?;
     while let Some(chunk) = chunks.next_chunk().ok()? {
         content.extend(chunk);
     }

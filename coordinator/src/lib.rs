@@ -49,6 +49,7 @@ mod recovery;
 mod replica;
 mod replication;
 mod requests;
+mod result_checks;
 mod retention;
 mod rules;
 mod security;

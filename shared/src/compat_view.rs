@@ -45,6 +45,7 @@ pub trait ReleasedView: Sized {
             quantization: None,
             main_score: None,
             retention: None,
+            check: None,
         };
         Open::new(self, extras)
     }

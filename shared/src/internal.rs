@@ -38,6 +38,9 @@ pub use crate::open_view::{
 pub use crate::owner_room::owner_room;
 pub use crate::pinned_model::pinned_model;
 pub use crate::pipeline::recipe_of_stage;
+pub use crate::result_check::{
+    BF16_GRADIENT_ERROR, ResultCheck, RunRecords, ShownAnswer, precision_warning,
+};
 pub use crate::reward_permissions::reward_script_command;
 pub use crate::seed_mean::{SeedMean, TrialGroup};
 pub use crate::shared_tokens::{

@@ -57,6 +57,7 @@ mod owner_room;
 mod pinned_model;
 mod pipeline;
 mod ratio;
+mod result_check;
 mod result_scores;
 mod reward_model;
 mod reward_permissions;

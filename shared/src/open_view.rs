@@ -15,6 +15,7 @@ use crate::ending::{Ending, Status};
 use crate::expected_end::ExpectedEnd;
 use crate::main_score::MainScore;
 use crate::recipe::{SweepGoal, SweepStrategy, eval_metric_name};
+use crate::result_check::ResultCheck;
 use crate::sweep_control::TrialLosses;
 use crate::view::{AgentView, JobSummary, JobView};
 use crate::{JobId, PipelineView, ResultScores, StepMetrics, SweepPhase, SweepView, TrainSummary};
@@ -47,6 +48,9 @@ pub struct JobExtras {
     /// Expiry of its files, only in the view of a single job.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retention: Option<Box<JobRetention>>,
+    /// Check of a training's result. Lists lack it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub check: Option<Box<ResultCheck>>,
 }
 
 /// Expiry of the files of a job that has ended.
@@ -133,6 +137,9 @@ pub struct SweepExtras {
     /// Reason why the values of its trials are not comparable, if their results show one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub incomparable: Option<String>,
+    /// Warnings of the check of the best trial's result.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub best_warnings: Vec<String>,
     /// Indices of the rungs at which the validation loss decides which trials continue.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub rungs_by_loss: Vec<u32>,

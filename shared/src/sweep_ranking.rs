@@ -127,6 +127,7 @@ impl SweepDetails {
     pub fn warnings(&self) -> Vec<String> {
         let mut all = self.extras.losses.warnings(&self.name);
         all.extend(self.extras.incomparable.clone());
+        all.extend(self.extras.best_warnings.iter().map(|it| format!("the best trial: {it}")));
         all.extend(self.extras.edges.iter().map(|it| it.message.clone()));
         all
     }

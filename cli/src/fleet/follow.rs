@@ -115,10 +115,12 @@ async fn print_events(
         }
     }
     progress.clear();
-    match job {
-        Some(job) => Ok((job, history)),
-        None => Ok((client.views().job(id).await?, history)),
-    }
+    let mut job = match job {
+        Some(job) => job,
+        None => client.views().job(id).await?,
+    };
+    job.extras.check = crate::compat::check_of(client, &job).await?;
+    Ok((job, history))
 }
 
 /// Formats a step as a line of a log.

@@ -481,6 +481,7 @@ A list of sweeps has no `best`, `typed_values`, `jobs` or `seed_groups`.
     the outer tenth of a range, or its outer quarter if nothing was tried further out. A tie is no edge,
     but if no trial has improved the model, the lowest `learning_rate` is one.
 - `edges.next`, `edges.message`: A value beyond that edge, and the warning with its remedy.
+- `best_warnings`: The warnings of the check of the best trial's result, only if there are any.
 - `incomparable`: A warning, only if trials were measured on different validation rows, a
     stopped one is ranked, or rungs compare different amounts of training.
 - `stopping`: Only `true`, while a stopped sweep waits for its last jobs.

@@ -5,6 +5,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use fleetune_convert::internal::SpareRows;
 use fleetune_data::Tokenizer;
 use fleetune_import::internal::{Imported, import};
 use fleetune_import::{Expected, Tool};
@@ -46,6 +47,8 @@ pub(crate) struct RecipeOnDisk {
     pub(crate) reward_models: RewardModels,
     /// Whether the run continues from a checkpoint, which a release may have written.
     pub(crate) resumes: bool,
+    /// Start of added tokens. A resumed run keeps the one that it began with.
+    pub(crate) spare_rows: SpareRows,
     /// Folders that stand in for the results of earlier stages, by the names in the recipe.
     pub(crate) provided: HashMap<String, PathBuf>,
     /// Base of the earlier stage whose adapter the recipe continues, if it named no model itself.
@@ -106,6 +109,7 @@ impl RecipeOnDisk {
             data,
             reward_models,
             resumes: false,
+            spare_rows: SpareRows::Replaced,
             provided: HashMap::new(),
             stage_base: None,
             stage_training: None,
@@ -344,7 +348,7 @@ impl RecipeOnDisk {
             }
             _ if !file.adds_tokens() => {}
             (Filler::Stage, _) => require_tokens(&model.path, recipe)?,
-            _ => model.path = with_tokens(&model.path, file, &self.output)?,
+            _ => model.path = with_tokens(&model.path, file, self.spare_rows, &self.output)?,
         }
         let spec = fleetune_model::spec_of(&model.path).map_err(|error| {
             let (failure, hint) =

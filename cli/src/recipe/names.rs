@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use fleetune_convert::internal::{SpareRows, add_tokens_with};
 use fleetune_data::internal::has_prompt_hashes;
 use fleetune_hub::{Kind, ModelFiles, Name};
 use fleetune_proto::Client;
@@ -145,6 +146,7 @@ pub(crate) async fn fetch_weights(
 pub(super) fn with_tokens(
     model: &Path,
     recipe: &RecipeKeys,
+    spare: SpareRows,
     output: &Output,
 ) -> Result<PathBuf, Failure> {
     let [plain, special] = [&recipe.add_tokens, &recipe.add_special_tokens]
@@ -152,6 +154,10 @@ pub(super) fn with_tokens(
     // The copy is made again if a file of the model changes.
     let mut hasher = blake3::Hasher::new();
     hasher.update(format!("{plain:?} {special:?}").as_bytes());
+    // The copies of earlier releases have the other name.
+    if spare == SpareRows::Replaced {
+        hasher.update(b"with means in spare rows");
+    }
     if has_prompt_hashes(model)? {
         hasher.update(b"with hashes of prompts");
     }
@@ -167,7 +173,7 @@ pub(super) fn with_tokens(
     let count = plain.len() + special.len();
     output.note(&format!("adding {count} tokens to a copy of the model, {}", folder.display()));
     create_whole(&folder, |new| {
-        fleetune_convert::add_tokens(model, plain, special, new)?;
+        add_tokens_with(model, (plain, special), spare, new)?;
         Ok(())
     })?;
     Ok(folder)

@@ -31,12 +31,14 @@ pub(super) fn summary(job: &Job, mut summary: JobLine) -> JobLine {
         quantization,
         main_score,
         retention,
+        check,
     } = &mut summary.extras;
     *chosen_by = None;
     *max_new_tokens = None;
     *quantization = None;
     *main_score = None;
     *retention = None;
+    *check = None;
     let JobSummary {
         // Public.
         id: _,
@@ -203,9 +205,11 @@ pub(super) fn sweep(
         // Private.
         can_retry,
         idle_keys,
+        best_warnings,
     } = &mut sweep.extras;
     *can_retry = None;
     idle_keys.clear();
+    best_warnings.clear();
     // A reason may quote a recipe or a row.
     *message = (*lost > 0).then(|| format!("{lost} of its trials did not finish"));
     repeats.clear();

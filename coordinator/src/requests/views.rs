@@ -23,11 +23,13 @@ use fleetune_shared::internal::BookingView;
 use fleetune_shared::internal::{
     AgentDetails, AgentExtras, Candidates, ChosenBy, Ending, GroupFilter, GroupKind, GroupPage,
     HasKind, Importances, JobDetails, JobExtras, JobLine, LinePage, Open, Overview,
-    PipelineDetails, PipelineExtras, Status, StopCause, SweepDetails, SweepExtras, SweepLine,
-    recipe_of_sweep,
+    PipelineDetails, PipelineExtras, ResultCheck, Status, StopCause, SweepDetails, SweepExtras,
+    SweepLine, recipe_of_sweep,
 };
 use fleetune_shared::recipe::eval_metric_name;
-use fleetune_shared::view::{AgentView, Explanation, JobFilter, JobPage, JobPhase, JobSummary};
+use fleetune_shared::view::{
+    AgentView, Explanation, JobFilter, JobPage, JobPhase, JobSummary, JobView,
+};
 use fleetune_shared::{DryRun, JobId, JobSpec, PipelinePhase, PipelineView, SweepView, TrialView};
 
 use super::caller::Caller;
@@ -151,8 +153,20 @@ impl<'a> Views<'a> {
                 quantization: evaluated_quantization(job).map(Into::into),
                 main_score,
                 retention: None,
+                check: None,
             },
         )
+    }
+
+    fn check_of(&self, job: &Job) -> Option<ResultCheck> {
+        self.coordinator.checks.of(job, &self.coordinator.blobs, &self.coordinator.journal)
+    }
+
+    /// Opens a job's view, and adds the check of the job's result.
+    fn open_whole(&self, job: &Job, view: JobView) -> JobDetails {
+        let mut details = self.open(job, view);
+        details.extras.check = self.check_of(job).map(Box::new);
+        details
     }
 
     /// Returns the last value of the metric that will choose the result of a running job.
@@ -171,7 +185,7 @@ impl<'a> Views<'a> {
             let waiting = self.coordinator.waits.of((id, view.attempt), Instant::now());
             view.waiting = waiting.or(view.waiting);
         }
-        let mut view = self.open(job, view);
+        let mut view = self.open_whole(job, view);
         if job.is_final() {
             let rules = self.retention.get_or_init(|| self.coordinator.retention().map(Box::new));
             view.extras.retention = rules.as_ref().and_then(|it| it.of(job)).map(Box::new);
@@ -191,7 +205,7 @@ impl<'a> Views<'a> {
             self.coordinator.journal.add_progress(job);
         }
         jobs.into_iter()
-            .filter_map(|view| Some(self.open(self.state.job(view.id)?, view)))
+            .filter_map(|view| Some(self.open_whole(self.state.job(view.id)?, view)))
             .collect()
     }
 
@@ -398,7 +412,11 @@ impl<'a> Views<'a> {
         name: &str,
         importances: Importances,
     ) -> Result<SweepDetails, Error> {
-        Ok(self.visible_sweep(self.open_sweep(self.stored_sweep(name, importances)?)))
+        let mut sweep = self.open_sweep(self.stored_sweep(name, importances)?);
+        let best = sweep.best().and_then(|trial| self.state.job(trial.job?));
+        let check = best.and_then(|job| self.check_of(job));
+        sweep.extras.best_warnings = check.unwrap_or_default().warnings;
+        Ok(self.visible_sweep(sweep))
     }
 
     /// Returns the same for a released route, without the cost of the extras.
@@ -410,7 +428,9 @@ impl<'a> Views<'a> {
     /// Returns one page of sweeps, without their trials.
     pub(crate) fn sweeps(&self, filter: &GroupFilter) -> Result<GroupPage<SweepLine>, Error> {
         self.group_page(GroupKind::Sweep, filter, PAGE_GROUPS_MAX, |name| {
-            self.sweep(name, Importances::Omitted).map(SweepLine::from)
+            // A line needs no check of the best result, which reads files.
+            let sweep = self.open_sweep(self.stored_sweep(name, Importances::Omitted)?);
+            Ok(self.visible_sweep(sweep).into())
         })
     }
 

@@ -285,6 +285,7 @@ async fn start(
         answers: AnswerCache::default(),
         ends: EndsCache::default(),
         scorers: ScorerCache::default(),
+        checks: crate::result_checks::CheckCache::default(),
         judges: JudgeCache::default(),
         gateways: Gateways::default(),
         recent_checkpoints: RecentCheckpoints::default(),

@@ -1,6 +1,7 @@
 //! Models with additional tokens.
 
 use std::fs;
+use std::ops::Range;
 use std::path::Path;
 
 use fleetune_compute::memory;
@@ -18,16 +19,41 @@ use safetensors::tensor::Dtype;
 use crate::merge::create_model_file;
 use crate::{EngineError, Result};
 
+/// Use of the rows that a padded table has beyond its tokenizer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SpareRows {
+    /// A new token starts as the mean there too.
+    Replaced,
+    /// A new token keeps the row that it finds, as in the releases up to 0.6.0. A trained model all
+    /// but rules such a token out.
+    Kept,
+}
+
 /// Writes a copy of the model `base` to the existing folder `folder`, whose tokenizer has
 /// additional tokens. User text is tokenised to `special` tokens only once a run has learned them.
 ///
-/// Embedding and head get a row for each new token, with the mean of all other rows, as
-/// transformers' `resize_token_embeddings` does. A model without weights is copied without them.
+/// In embedding and head, the row of each new token is the mean of those of the other tokens, as
+/// after transformers' `resize_token_embeddings`. That also holds for the spare rows of a padded
+/// table. A model without weights is copied without them.
 ///
 /// # Errors
 /// If the model cannot be read, its vocabulary cannot grow, or the copy cannot be written.
 pub fn add_tokens(base: &Path, plain: &[String], special: &[String], folder: &Path) -> Result<()> {
+    add_tokens_with(base, (plain, special), SpareRows::Replaced, folder)
+}
+
+/// Does [`add_tokens`], with a choice for the `spare` rows.
+///
+/// # Errors
+/// As [`add_tokens`].
+pub fn add_tokens_with(
+    base: &Path,
+    (plain, special): (&[String], &[String]),
+    spare: SpareRows,
+    folder: &Path,
+) -> Result<()> {
     let mut tokenizer = Tokenizer::load(base)?;
+    let known_tokens = tokenizer.vocab_size();
     tokenizer.add_tokens(plain, special)?;
     let larger = |spec: &ModelSpec| {
         let larger =
@@ -37,13 +63,19 @@ pub fn add_tokens(base: &Path, plain: &[String], special: &[String], folder: &Pa
     if has_weights(base)? {
         let files = WeightFiles::open(base)?;
         let spec = larger(files.spec())?;
+        let stored_rows = files.spec().vocab_size;
+        let first_new = match spare {
+            SpareRows::Replaced => known_tokens.min(stored_rows),
+            SpareRows::Kept => stored_rows,
+        };
+        let new = first_new..tokenizer.vocab_size().max(first_new);
         let mut file = create_model_file(folder, &spec, &files, |name| files.dtype(name))?;
         for (name, _) in expected_tensors(&spec) {
             for rows in files.pieces(&name)? {
                 memory::check()?;
                 let tensor = files.read_rows(&name, rows)?;
                 let grows = name == EMBEDDING || name == HEAD;
-                file.put(&if grows { with_rows(&tensor, spec.vocab_size)? } else { tensor })?;
+                file.put(&if grows { with_means(&tensor, new.clone())? } else { tensor })?;
             }
         }
         save_config_and_tokenizer(folder, &spec, base, file.finish()?)?;
@@ -55,15 +87,19 @@ pub fn add_tokens(base: &Path, plain: &[String], special: &[String], folder: &Pa
     fs::write(&path, tokenizer.to_json()?.to_string()).map_err(|e| EngineError::io(&path, e))
 }
 
-/// Returns `table` with `rows` rows. New ones have the mean of the others.
-fn with_rows(table: &Tensor, rows: usize) -> Result<Tensor> {
+/// Returns `table` with the mean of all earlier rows in the rows `new`, for which it may grow.
+fn with_means(table: &Tensor, new: Range<usize>) -> Result<Tensor> {
     let (old, width) = table.dims2()?;
     let mut elements = slices::view(table)?.to_vec();
     let mut means = vec![0.0; width];
-    for row in elements.chunks_exact(width) {
-        means.iter_mut().zip(row).for_each(|(mean, x)| *mean += f64::from(*x) / old as f64);
+    for row in elements.chunks_exact(width).take(new.start) {
+        means.iter_mut().zip(row).for_each(|(mean, x)| *mean += f64::from(*x) / new.start as f64);
     }
     let means: Vec<f32> = means.into_iter().map(|mean| mean as f32).collect();
-    elements.extend(std::iter::repeat_n(means, rows - old).flatten());
+    let rows = old.max(new.end);
+    elements.resize(rows * width, 0.0);
+    for row in elements[new.start * width..new.end * width].chunks_exact_mut(width) {
+        row.copy_from_slice(&means);
+    }
     slices::tensor(elements, &[rows, width])
 }

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use fleetune_spec::model_files::{TOKENIZER_CONFIG, VOCABULARY};
 use serde_json::{Map, Value, json};
+use tokenizers::NormalizerWrapper;
 
 use crate::chat::tokenizer::files::json as json_if_any;
 use crate::chat::tokenizer::folder::TOKENIZER_BYTES_MAX;
@@ -16,6 +17,34 @@ pub struct EncoderTokenizer {
     inner: tokenizers::Tokenizer,
     /// `model_max_length`, if the folder sets it.
     pub tokens_max: Option<u64>,
+    /// Whether a long text loses its start (`truncation_side: left`).
+    keeps_end: bool,
+}
+
+/// Input of an encoder: a text, and a prompt before it, which may be empty.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct EncoderText<'a> {
+    /// It loses its start before `text` loses anything.
+    pub prompt: &'a str,
+    pub text: &'a str,
+    /// Whether the two are the texts of a pair. Otherwise they are joined directly.
+    pub is_pair: bool,
+}
+
+impl<'a> From<&'a str> for EncoderText<'a> {
+    fn from(text: &'a str) -> Self {
+        Self { text, ..Self::default() }
+    }
+}
+
+/// Tokens of an [`EncoderText`], at least two.
+#[derive(Clone, Debug, Default)]
+pub struct EncoderTokens {
+    pub ids: Vec<u32>,
+    /// Segment of each token: 1 in the second text of a pair for BERT, else 0.
+    pub type_ids: Vec<u32>,
+    /// Whether tokens were left out.
+    pub is_cut: bool,
 }
 
 impl EncoderTokenizer {
@@ -32,22 +61,56 @@ impl EncoderTokenizer {
         let invalid = |why: tokenizers::Error| refusal(folder, format!("invalid tokenizer: {why}"));
         let mut inner = tokenizers::Tokenizer::from_bytes(source).map_err(invalid)?;
         inner.with_padding(None).with_truncation(None).map_err(invalid)?;
-        let tokenizer = Self { inner, tokens_max: config["model_max_length"].as_u64() };
-        if tokenizer.encode("")?.len() != 2 {
+        // transformers lets the configuration override `tokenizer.json`.
+        if let Some(NormalizerWrapper::BertNormalizer(own)) = inner.get_normalizer()
+            && let Some(lowercase) = config["do_lower_case"].as_bool()
+        {
+            let mut normalizer = *own;
+            normalizer.lowercase = lowercase;
+            inner.with_normalizer(Some(normalizer)).map_err(invalid)?;
+        }
+        let tokens_max = config["model_max_length"].as_u64();
+        let tokenizer = Self { inner, tokens_max, keeps_end: config["truncation_side"] == "left" };
+        if tokenizer.encode("".into(), usize::MAX)?.ids.len() != 2 {
             return Err(refusal(folder, "its tokenizer does not add one start and one end token"));
         }
         Ok(tokenizer)
     }
 
-    /// Returns all tokens of a text, which are at least two.
+    /// Returns at most `context` tokens of a text. Its start, end and separator tokens always stay.
     ///
     /// # Errors
     /// If the vocabulary lacks a token that the tokenizer's rules name.
-    pub fn encode(&self, text: &str) -> Result<Vec<u32>> {
-        match self.inner.encode(text, true) {
-            Ok(encoding) => Ok(encoding.get_ids().to_vec()),
-            Err(why) => Err(BasicError::input(format!("its tokenizer failed: {why}"))),
+    pub fn encode(&self, input: EncoderText<'_>, context: usize) -> Result<EncoderTokens> {
+        let EncoderText { prompt, text, is_pair } = input;
+        let encoding = if is_pair {
+            self.inner.encode((prompt, text), true)
+        } else {
+            self.inner.encode(format!("{prompt}{text}"), true)
+        };
+        let encoding =
+            encoding.map_err(|why| BasicError::input(format!("its tokenizer failed: {why}")))?;
+        let (mut of_prompt, mut of_text) = (Vec::new(), Vec::new());
+        for (at, sequence) in encoding.get_sequence_ids().into_iter().enumerate() {
+            let is_in_prompt = match sequence {
+                None => continue,
+                Some(sequence) if is_pair => sequence == 0,
+                Some(_) => !prompt.is_empty() && encoding.get_offsets()[at].1 <= prompt.len(),
+            };
+            if is_in_prompt { of_prompt.push(at) } else { of_text.push(at) }
         }
+        if !self.keeps_end {
+            of_text.reverse();
+        }
+        let excess = encoding.len().saturating_sub(context);
+        let mut is_kept = vec![true; encoding.len()];
+        for at in of_prompt.into_iter().chain(of_text).take(excess) {
+            is_kept[at] = false;
+        }
+        let kept =
+            |all: &[u32]| all.iter().zip(&is_kept).filter(|it| *it.1).map(|it| *it.0).collect();
+        let (ids, type_ids) = (kept(encoding.get_ids()), kept(encoding.get_type_ids()));
+        Ok(EncoderTokens { ids, type_ids, is_cut: excess > 0 })
     }
 }
 
@@ -77,8 +140,13 @@ fn converted(folder: &Path, config: &Value) -> Result<Value> {
         let id = id.ok_or_else(|| refusal(folder, format!("its vocabulary lacks `{token}`")))?;
         tokens.push((token, id));
     }
-    tokenizer["post_processor"] =
-        json!({"type": "BertProcessing", "cls": tokens[0], "sep": tokens[1]});
+    tokenizer["post_processor"] = match tokenizer["model"]["type"].as_str() {
+        Some("WordPiece") => json!({"type": "BertProcessing", "cls": tokens[0], "sep": tokens[1]}),
+        _ => json!({
+            "type": "RobertaProcessing", "cls": tokens[0], "sep": tokens[1],
+            "trim_offsets": false, "add_prefix_space": false,
+        }),
+    };
     let added = json_if_any(&folder.join("added_tokens.json"))?;
     for (token, id) in added.as_object().into_iter().flatten() {
         tokens.extend(id.as_u64().map(|id| (token.as_str(), id)));

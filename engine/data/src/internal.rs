@@ -7,6 +7,7 @@ pub use crate::chat::images::{images_of, question_with_images};
 pub use crate::chat::model_format::learnable::LearnableTokens;
 pub use crate::chat::model_format::{
     keeping_image_settings, prompting_json, seeing_like, vision_of, with_image_options,
+    with_template,
 };
 pub use crate::chat::tokenizer::files::json as json_if_any;
 pub use crate::chat::tokenizer::image_format::vision_in;
@@ -15,7 +16,7 @@ pub use crate::chat::tokenizer::prompt_file::{complete_prompting, has_prompt_has
 pub use crate::chat::tokenizer::text_tokens::{is_control_token, text_token_ids};
 pub use crate::column_names::{ExamplePart, column_key};
 pub use crate::compat::ResultOrder;
-pub use crate::encoder_tokenizer::EncoderTokenizer;
+pub use crate::encoder_tokenizer::{EncoderText, EncoderTokenizer, EncoderTokens};
 pub use crate::encoding::asked::{
     Grades, TaskRow, layout_of_reader, read_task, request_notices, use_class_names,
 };
@@ -26,7 +27,7 @@ pub use crate::encoding::prompt_id::PromptId;
 pub use crate::encoding::text::TextEncoder;
 pub use crate::format::checks::pairs::question_of_pair;
 pub use crate::rows::image_columns::ImageColumns;
-pub use crate::rows::options::{FileOptions, unquoted_evidence};
+pub use crate::rows::options::{FileOptions, has_running_text, unquoted_evidence};
 pub use crate::rows::spellings::Spellings;
 pub use crate::sets::class_columns::ClassColumns;
 pub use crate::sets::dataset::{
@@ -43,6 +44,7 @@ pub use crate::sets::pair_cells::PairCells;
 pub use crate::sets::preview::{Measured, measure_rows};
 pub use crate::sets::prompts::{expected_at, prompt_at, rows_of_prompts, spellings_of};
 pub use crate::sets::row_count::has_more_rows;
+pub use crate::sets::sample_prompts::{SamplePrompt, sample_prompts};
 pub use crate::sets::split::Split;
 pub use crate::sets::style::{style_of_prompts, style_of_rows};
 pub use crate::sources::class_folders::needs_image_folder;
@@ -82,6 +84,7 @@ pub mod limits {
     pub use crate::rows::decompress::RATIO_MAX;
     pub use crate::rows::decompress::ROW_BYTES as ROW_EXTRA_BYTES;
     pub use crate::rows::decompress::UNCHECKED_BYTES_MAX;
+    pub use crate::rows::running_text::PASSAGE_BYTES;
     pub use crate::rows::table::COLUMNS_MAX;
     pub use crate::rows::table::HEAD_RECORDS;
     pub use crate::rows::table::NAME_BYTES_MAX as COLUMN_NAME_BYTES_MAX;

@@ -6,6 +6,7 @@ use fleetune_spec::{ModelSpec, Recipe};
 
 use crate::compat::RowRules;
 use crate::format::{PrefixLengths, Purpose};
+use crate::rows::options::FileOptions;
 
 /// Use of the rows of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,13 +33,15 @@ pub(crate) fn limited(settings: &DataSettings, tokens_max: usize) -> DataSetting
     DataSettings { max_length: tokens_max, packing: Packing(None), ..settings.clone() }
 }
 
-/// Returns the settings with which the sets of `eval_dataset` are read: whole, and never split.
-pub(crate) fn of_held_out(settings: &DataSettings) -> DataSettings {
+/// Returns the settings with which the sets of `eval_dataset` are read: whole, and split only if
+/// they are documents.
+pub(crate) fn of_held_out(settings: &DataSettings, options: &FileOptions) -> DataSettings {
     let paths = match &settings.held_out {
         HeldOut::Sets(paths) => paths.clone(),
         HeldOut::None | HeldOut::Part(_) | HeldOut::Rows(_) => Vec::new(),
     };
-    DataSettings { paths, rows_max: None, packing: Packing(None), ..settings.clone() }
+    let packing = if options.reads_blocks(settings) { settings.packing } else { Packing(None) };
+    DataSettings { paths, rows_max: None, packing, ..settings.clone() }
 }
 
 /// Returns the end of a message about raw text that is too long, with the keys that keep all of it.

@@ -313,7 +313,7 @@ impl Model {
     }
 
     /// Returns `pass` with the rows of a checked batch, and their scaled embeddings.
-    fn begin<'a>(
+    pub(super) fn begin<'a>(
         &self,
         pass: ForwardContext<'a>,
         weights: Weights<'_>,

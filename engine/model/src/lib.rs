@@ -38,6 +38,7 @@ mod graph;
 mod head;
 mod images;
 mod input;
+mod input_gradient;
 #[doc(hidden)]
 pub mod internal;
 mod labelled;

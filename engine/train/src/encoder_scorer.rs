@@ -6,9 +6,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 
 use fleetune_compute::internal::HostBytes;
+use fleetune_data::internal::EncoderText;
 use fleetune_model::internal::{Encoder, EncoderOutput};
 use fleetune_rewards::internal::{References, ScorerInput, references_of, text_of};
-use fleetune_shared::internal::{EncoderMeasure, EncoderScore, Scorer};
+use fleetune_shared::internal::{ClassifiedText, EncoderMeasure, EncoderScore, Scorer};
 use fleetune_shared::{Notice, RewardInput, Scores};
 use serde_json::Value;
 
@@ -39,7 +40,8 @@ pub(crate) struct EncoderScorer {
     score: EncoderScore,
     folder: PathBuf,
     loaded: OnceLock<Arc<Loaded>>,
-    has_warned: AtomicBool,
+    has_warned_of_cuts: AtomicBool,
+    has_warned_of_pairs: AtomicBool,
 }
 
 impl EncoderScorer {
@@ -58,8 +60,10 @@ impl EncoderScorer {
             };
             let checked = HostBytes::default().during(|| Encoder::check(&folder, &score.measure));
             checked.map_err(|it| it.at(&title))?;
-            let (loaded, has_warned) = (OnceLock::new(), AtomicBool::new(false));
-            all.insert(scorer.name.clone(), Self { title, score, folder, loaded, has_warned });
+            let (loaded, has_warned_of_cuts, has_warned_of_pairs) = Default::default();
+            let own =
+                Self { title, score, folder, loaded, has_warned_of_cuts, has_warned_of_pairs };
+            all.insert(scorer.name.clone(), own);
         }
         Ok(all)
     }
@@ -72,12 +76,25 @@ impl EncoderScorer {
     ) -> Result<Scores, Halt> {
         let answers = &input.request.answers;
         match &self.score.measure {
-            EncoderMeasure::Label { label, with_prompt } => {
-                let index = self.load()?.encoder.label_index(label)?;
-                let texts = Vec::from_iter(answers.iter().map(|it| classified(it, *with_prompt)));
-                let outputs = self.outputs(texts.iter().map(String::as_str).collect(), observer)?;
-                let score = |text: &String| Some(f64::from(outputs[text.as_str()].values[index]));
-                Ok(texts.iter().map(score).collect())
+            EncoderMeasure::Label { label, text: form } => {
+                let encoder = &self.load()?.encoder;
+                let index = encoder.label_index(label)?;
+                if *form == ClassifiedText::Joined
+                    && encoder.has_one_label()
+                    && !self.has_warned_of_pairs.swap(true, Ordering::Relaxed)
+                {
+                    observer.notice(Notice::warning(format!(
+                        "{}: `with_prompt` joins prompt and reply into one text; a reranker or a \
+                         reward model was trained on pairs, and needs `text_pair: true`",
+                        self.title
+                    )));
+                }
+                let parts = Vec::from_iter(answers.iter().map(|it| classified(it, *form)));
+                let is_pair = *form == ClassifiedText::Pair;
+                let texts =
+                    parts.iter().map(|(prompt, text)| EncoderText { prompt, text, is_pair });
+                let outputs = self.outputs(texts.clone().collect(), observer)?;
+                Ok(texts.map(|text| Some(f64::from(outputs[&text].values[index]))).collect())
             }
             EncoderMeasure::Similarity(score) => {
                 let references = references_of(&self.title, score, input)
@@ -101,11 +118,14 @@ impl EncoderScorer {
                 texts.extend(references.texts().into_iter().map(str::trim));
             }
         }
-        let outputs = self.outputs(texts, observer)?;
+        let outputs = self.outputs(texts.into_iter().map(Into::into).collect(), observer)?;
         let nearest = |(answer, references): (&RewardInput, &Option<References>)| {
             let texts = references.as_ref()?.texts();
-            let reply = &outputs[answer.reply().trim()];
-            texts.into_iter().map(|text| reply.cosine(&outputs[text.trim()])).reduce(f64::max)
+            let reply = &outputs[&answer.reply().trim().into()];
+            texts
+                .into_iter()
+                .map(|text| reply.cosine(&outputs[&text.trim().into()]))
+                .reduce(f64::max)
         };
         Ok(answers.iter().zip(references).map(nearest).collect())
     }
@@ -113,18 +133,20 @@ impl EncoderScorer {
     /// Computes each text once, so that equal completions tie whatever their batches.
     fn outputs<'a>(
         &self,
-        texts: BTreeSet<&'a str>,
+        texts: BTreeSet<EncoderText<'a>>,
         observer: &mut dyn Observer,
-    ) -> Result<BTreeMap<&'a str, EncoderOutput>, Halt> {
+    ) -> Result<BTreeMap<EncoderText<'a>, EncoderOutput>, Halt> {
         let Loaded { encoder, bytes } = self.load()?;
         let mut outputs = BTreeMap::new();
         for texts in Vec::from_iter(texts).chunks(TEXTS_AT_ONCE) {
             Halt::if_requested(observer)?;
             let found = bytes.during(|| encoder.outputs(texts)).map_err(|it| self.failure(it))?;
-            if found.iter().any(|it| it.is_cut) && !self.has_warned.swap(true, Ordering::Relaxed) {
+            if found.iter().any(|it| it.is_cut)
+                && !self.has_warned_of_cuts.swap(true, Ordering::Relaxed)
+            {
                 observer.notice(Notice::warning(format!(
-                    "{}: texts are cut to the first {} tokens, which its model reads; shorten \
-                     them if their ends matter",
+                    "{}: texts are cut to the {} tokens that its model reads, and a prompt before its \
+                     reply; shorten them if all of them matters",
                     self.title,
                     encoder.context()
                 )));
@@ -155,15 +177,19 @@ impl EncoderScorer {
     }
 }
 
-/// Returns the text that a classifier reads of an answer.
-fn classified(answer: &RewardInput, with_prompt: bool) -> String {
-    match &answer.prompt {
-        Value::Array(messages) if with_prompt => {
-            let lines = messages.iter().map(|message| text_of(&message["content"]) + "\n");
-            lines.collect::<String>() + answer.reply()
+/// Returns the prompt and the text that a classifier reads of an answer.
+fn classified(answer: &RewardInput, form: ClassifiedText) -> (String, &str) {
+    let lines = |messages: &[Value]| {
+        Vec::from_iter(messages.iter().map(|message| text_of(&message["content"]))).join("\n")
+    };
+    match (form, &answer.prompt) {
+        (ClassifiedText::Joined, Value::Array(messages)) => {
+            (lines(messages) + "\n", answer.reply())
         }
+        (ClassifiedText::Pair, Value::Array(messages)) => (lines(messages), answer.reply()),
         // The completion continues the prompt, perhaps within a word.
-        Value::String(prompt) if with_prompt => format!("{prompt}{}", answer.completion),
-        _ => answer.reply().to_owned(),
+        (ClassifiedText::Joined, Value::String(prompt)) => (prompt.clone(), &answer.completion),
+        (ClassifiedText::Pair, Value::String(prompt)) => (prompt.clone(), answer.reply()),
+        _ => (String::new(), answer.reply()),
     }
 }

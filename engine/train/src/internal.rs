@@ -8,7 +8,7 @@ pub use crate::preflight::all_rows::{AllRows, read_all_rows};
 pub use crate::preflight::images::check_run_images;
 pub use crate::preflight::training::{checked_steps, unlogged_warnings};
 pub use crate::result_cache::KnownHashes;
-pub use crate::resume::resumed_recipe;
+pub use crate::resume::{Begun, begun_run};
 pub use crate::reward_check::outcomes::{add_check_warning, outcomes_of};
 pub use crate::run::train_with_hashes;
 pub use crate::tasks::first_rows::limit_notice;

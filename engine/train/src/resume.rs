@@ -48,13 +48,25 @@ fn find(
     }
 }
 
-/// Returns the recipe with which a run began, if `from` is a checkpoint or holds one. The weights
-/// are hashed only when the run resumes.
+/// Facts of the start of a run.
+#[derive(Debug)]
+pub struct Begun {
+    /// Its recipe.
+    pub recipe: RecipeKeys,
+    /// Major and minor version of the program; `None` if the checkpoint names none.
+    pub version: Option<(u32, u32)>,
+}
+
+/// Returns how a run began, if `from` is a checkpoint or holds one. The weights are hashed only when
+/// the run resumes.
 ///
 /// # Errors
 /// As [`train`](crate::train), for a checkpoint that cannot be read.
-pub fn resumed_recipe(from: Option<&Path>) -> Result<Option<RecipeKeys>> {
+pub fn begun_run(from: Option<&Path>) -> Result<Option<Begun>> {
     let Some(from) = from else { return Ok(None) };
-    let folder = find(from, checkpoint::verify_state, &mut |_| ())?;
-    folder.map(|folder| Ok(checkpoint::state::State::read(&folder)?.recipe)).transpose()
+    let Some(folder) = find(from, checkpoint::verify_state, &mut |_| ())? else { return Ok(None) };
+    let state = checkpoint::state::State::read(&folder)?;
+    let mut numbers = state.engine.split('.').map(|number| number.parse().ok());
+    let version = numbers.next().flatten().zip(numbers.next().flatten());
+    Ok(Some(Begun { recipe: state.recipe, version }))
 }

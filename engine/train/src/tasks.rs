@@ -5,6 +5,7 @@
 //!              ▲ ModelFormat ▲         ▲ stored weights (Evaluator), or a run's (TrainingTasks)
 //! ```
 
+mod asking;
 mod baselines;
 mod cells;
 mod compat;
@@ -42,6 +43,7 @@ pub use self::job::{evaluate, evaluate_with};
 pub use self::options::EvalOptions;
 pub use self::read::TaskSet;
 pub use self::report::Report;
+pub(crate) use self::report::with_short_runs;
 pub(crate) use self::rewards::Rewards;
 pub(crate) use self::scorers::try_scorers;
 pub use self::scores::Scores;

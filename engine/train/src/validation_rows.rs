@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 
 use fleetune_data::Dataset;
-use fleetune_data::internal::file_positions;
+use fleetune_data::internal::{FileOptions, file_positions};
 use fleetune_shared::Recipe;
 use fleetune_shared::internal::{HasKeys, VALIDATION_ROWS_FILE};
 use fleetune_shared::recipe::HeldOut;
@@ -25,10 +25,12 @@ impl ValidationRows {
             _ => json!(recipe.data.split),
         };
         let hash = blake3::hash(&bytes).to_string();
-        Self(format!(
-            "{}\n",
-            json!({"positions_hash": hash, "rows": positions.len(), "split": split})
-        ))
+        let mut record = json!({"positions_hash": hash, "rows": positions.len(), "split": split});
+        // The blocks of a document have the same position.
+        if FileOptions::of(recipe.keys()).reads_blocks(&recipe.data) {
+            record["blocks_hash"] = json!(rows.hash());
+        }
+        Self(format!("{record}\n"))
     }
 
     pub(crate) fn write(&self, folder: &Path) -> Result<()> {

@@ -51,6 +51,9 @@ pub struct ModelCard {
     /// Cause of the stop that ended its job before the last step.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) stop_cause: Option<StopCause>,
+    /// Warnings of the check of its result.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) warnings: Vec<String>,
     /// Whether its rows had images.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_images: bool,
@@ -95,6 +98,11 @@ pub fn add_stage(card: &mut ModelCard, content: &Content, mut made: ModelCard) {
 #[must_use]
 pub fn bases_of(card: &ModelCard) -> &[Source] {
     &card.bases
+}
+
+/// Records the warnings of the check of a result.
+pub fn set_warnings(card: &mut ModelCard, warnings: Vec<String>) {
+    card.warnings = warnings;
 }
 
 /// Records the number of rows that a result was trained on, unless the run counted none.

@@ -255,6 +255,10 @@ async fn of_stage<J: JobSource>(
 ) -> Result<(ModelCard, Vec<UsedResult>), J::Error> {
     let (mut card, used) = described(job);
     if let Some(scores) = scores_of(job, weights) {
+        let is_result = job.result_scores().is_some_and(|it| it.step == scores.step);
+        if let Some(check) = job.extras.check.as_ref().filter(|_| is_result) {
+            card.warnings.clone_from(&check.warnings);
+        }
         let steps = jobs.steps(job.id).await?;
         card = card.with_scores(scores, &steps);
     }

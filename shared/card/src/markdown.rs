@@ -17,6 +17,7 @@ const PIPELINE_NOTE: &str = "Save this as `pipeline.yaml` beside the files that 
     appears as the trial that was used.";
 const REWARDS_NOTE: &str =
     "Commands and addresses of rewards and scorers are left out; fill in your own.";
+const WARNINGS_NOTE: &str = "The check at the end of the training has found these faults:";
 const HASHES_NOTE: &str = "`b3sum FILE` prints these hashes. For a slice of a split, the file has \
     only the rows of the slice.";
 
@@ -27,6 +28,12 @@ impl ModelCard {
         let kind = if self.is_adapter() { "adapter" } else { "model" };
         let title = if self.name.is_empty() { kind } else { &self.name };
         let mut parts = vec![metadata(self, title), format!("# {}", code(title)), self.origin()];
+        if !self.warnings.is_empty() {
+            parts.extend(["## Warnings".into(), WARNINGS_NOTE.into()]);
+            // A warning can name a user's scorer.
+            let lines = self.warnings.iter().map(|it| format!("- {}", code(&it.replace('`', ""))));
+            parts.push(Vec::from_iter(lines).join("\n"));
+        }
         for (heading, evaluations) in [
             ("## Scores", &self.evaluations),
             ("## Scores of the adapter, before the merge", &self.adapter_evaluations),

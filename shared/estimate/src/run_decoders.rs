@@ -6,6 +6,7 @@
 //!
 //! Tasks of a new run can use more, see [`crate::task_decoder`].
 
+use fleetune_shared::internal::validation_limits;
 use fleetune_shared::recipe::Generation;
 use fleetune_shared::{ByteSize, DecodeLimits, Device, Estimate, ModelSpec, Recipe};
 
@@ -48,7 +49,7 @@ impl<'a> RunDecoders<'a> {
     /// Returns the limits for `eval_tasks` with this many `answers`, of up to `tokens` with their prompts.
     #[must_use]
     pub fn tasks(&self, answers: usize, tokens: usize) -> DecodeLimits {
-        let usual = DecodeLimits::for_tasks(self.recipe);
+        let usual = validation_limits(self.recipe, self.model);
         self.fitted(usual, whole_cache(answers.min(usual.sequences), tokens))
     }
 

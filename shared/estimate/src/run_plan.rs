@@ -7,7 +7,7 @@
 use std::iter::successors;
 
 use fleetune_shared::internal::vision::HasVision;
-use fleetune_shared::internal::{HasKeys, HasKind};
+use fleetune_shared::internal::{HasKeys, HasKind, answers_validation_rows};
 use fleetune_shared::recipe::{Batching, CheckpointingLevel, Method};
 use fleetune_shared::{
     ByteSize, Device, Estimate, MemoryPlan, ModelSpec, Recipe, sub_batch_tokens,
@@ -114,8 +114,8 @@ impl RunPlan {
         let split = in_passes(recipe, self.pass_rows);
         let training = estimate_with_plan(model, &split, device, &self.activations);
         // The decoder of `eval_tasks` grows into the estimate of whole micro-batches.
-        let answering = (self.pass_rows.and(recipe.evaluation.tasks.as_ref()))
-            .map(|_| estimate_training(model, recipe, device));
+        let answering = (self.pass_rows.is_some() && answers_validation_rows(recipe))
+            .then(|| estimate_training(model, recipe, device));
         self.on_device(answering.filter(|it| it.total() > training.total()).unwrap_or(training))
     }
 

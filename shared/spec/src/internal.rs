@@ -21,7 +21,10 @@ pub use crate::recipe::asking::prompting_of_recipe;
 pub use crate::recipe::file::{HasKeys, RecipeKeys};
 pub use crate::recipe::known_metrics::{KnownMetric, METRIC_GROUPS, MetricGroup};
 pub use crate::recipe::metric::{is_likelihood_score, is_scorer_metric, selects_by_tasks};
-pub use crate::recipe::settings::encoder_score::{ENCODER_FILES, EncoderMeasure, EncoderScore};
+pub use crate::recipe::sample_by::SampleBy;
+pub use crate::recipe::settings::encoder_score::{
+    ClassifiedText, ENCODER_FILES, EncoderMeasure, EncoderScore,
+};
 pub use crate::recipe::settings::rewards_in_effect;
 pub use crate::recipe::settings::scorer::{
     HasScorers, Scorer, ScorerKind, ScorerRole, named_files, python_files, scorer_targets,
@@ -31,7 +34,11 @@ pub use crate::recipe::settings::text_score::{RougeUnit, TextMeasure, TextScore}
 pub use crate::recipe::split::split_seed;
 pub use crate::recipe::sweep_keys::TiedKey;
 pub use crate::recipe::validate::scorers::ScorerList;
+pub use crate::recipe::validate::training::default_learning_rate;
 pub use crate::result_files::{RESULTS_FILE, TRAINED_PROMPTS_FILE, VALIDATION_ROWS_FILE};
+pub use crate::sample_answers::{
+    SAMPLE_ANSWER_TOKENS_MAX, answers_validation_rows, has_sample_answers, validation_limits,
+};
 pub use crate::saved_prompting::SavedPrompting;
 
 /// Lists and objects that are written as text.

@@ -38,6 +38,7 @@ mod recent;
 pub mod recipe;
 mod requirements;
 mod result_files;
+mod sample_answers;
 mod saved_activations;
 mod saved_prompting;
 mod stored_responses;

@@ -34,6 +34,7 @@ mod recordings;
 mod released_clients;
 mod released_folders;
 mod released_jobs;
+mod result_checks;
 mod secured_access;
 mod secured_fleet;
 mod selftest;

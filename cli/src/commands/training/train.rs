@@ -1,14 +1,16 @@
 //! `fleetune train`.
 
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
 use fleetune_card::ModelCard;
-use fleetune_card::internal::set_rows;
+use fleetune_card::internal::{set_rows, set_warnings};
+use fleetune_convert::internal::SpareRows;
 use fleetune_estimate::estimate_training;
-use fleetune_shared::internal::{HasKeys, HasKind};
+use fleetune_shared::internal::{HasKeys, HasKind, ResultCheck, RunRecords};
 use fleetune_shared::{
-    BestEvaluation, ByteSize, Device, ResultScores, StepMetrics, TrainOrder, TrainSummary,
+    Artifact, BestEvaluation, ByteSize, Device, ResultScores, StepMetrics, TrainOrder, TrainSummary,
 };
 use serde_json::json;
 
@@ -19,10 +21,13 @@ use crate::commands::options::earlier::EarlierArgs;
 use crate::context::{Context, block_on_to_the_end};
 use crate::hub::ModelFiles;
 use crate::model_card::{add_card, card_of_folder};
-use crate::output::{JobHistory, quantity, seconds};
+use crate::output::{quantity, sanitize_line, seconds, shown_answers};
 use crate::recipe::{
     EarlierStages, QuantizedTraining, RecipeOnDisk, ResolvedRecipe, SetArgs, size_of_model,
 };
+
+/// First version whose added tokens start as the mean in a padded table too.
+const REPLACES_SPARE_ROWS: (u32, u32) = (0, 7);
 
 /// Train a recipe on this machine, without a fleet.
 ///
@@ -70,8 +75,11 @@ impl Train {
                 "latest" => out,
                 _ => PathBuf::from(from),
             });
-        let begun = fleetune_train::internal::resumed_recipe(resume_from.as_deref())?;
+        let begun = fleetune_train::internal::begun_run(resume_from.as_deref())?;
         disk.resumes = begun.is_some();
+        if begun.as_ref().is_some_and(|it| it.version < Some(REPLACES_SPARE_ROWS)) {
+            disk.spare_rows = SpareRows::Kept;
+        }
         let planned = ResolvedRecipe::new(&disk, disk.recipe()?)?;
         if let Some(rows) = self.preview {
             return crate::commands::check::preview::preview(&planned, rows, context);
@@ -91,7 +99,7 @@ impl Train {
         let device = self.device.resolve(&context.output);
         let (written, mut fallback) = (planned.clone(), None);
         let mut planned = match begun {
-            Some(begun) => planned.resuming(&begun)?,
+            Some(begun) => planned.resuming(&begun.recipe)?,
             None => {
                 fallback = block_on_to_the_end(Box::pin(disk.fallback_storage(context)))?;
                 planned.for_device(device)?
@@ -128,27 +136,35 @@ impl Train {
             watcher.follow(context, run.order(out.clone(), device)?, &disk.folder)
         })?;
         let metrics = read_metrics(&out)?;
-        let steps = evaluated_steps(&metrics);
+        let steps = finite_steps(&metrics);
         let scores = ResultScores::of(&summary, loads_best, None).with_steps(&steps);
+        let check = ResultCheck::of(RunRecords {
+            recipe: &recipe,
+            result: &scores,
+            steps: &steps,
+            answers: &read_answers(&out, Artifact::EVAL_ANSWERS)?,
+            base_answers: &read_answers(&out, Artifact::BASE_ANSWERS)?,
+        });
         if let Some(hashing) = hashing {
             let inputs = hashing.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
             let card = inputs.and_then(|inputs| {
                 let mut card =
                     ModelCard::of_training(&recipe, &inputs).with_scores(scores.clone(), &steps);
                 set_rows(&mut card, summary.rows);
+                set_warnings(&mut card, check.warnings.clone());
                 stages.add_to(&mut card, &recipe, &inputs);
                 card_of_folder(&out, card, recipe.method.makes_adapter())
             });
             add_card(&out, card, &context.output);
         }
-        if let Some(text) =
-            JobHistory::new(&steps, None).regression(&recipe.evaluation.best, &scores)
-        {
-            context.output.warn(&text);
+        if let Some(answers) = shown_answers(&check, context.output.style_notes()) {
+            context.output.note(&answers);
         }
+        check.warnings.iter().for_each(|text| context.output.warn(&sanitize_line(text)));
         let text = format!("{}\n{}", describe(&summary, &scores), out.display());
         context.output.wrote(&out, &text, || {
-            let mut value = json!({"path": out, "summary": summary, "scores": scores});
+            let mut value =
+                json!({"path": out, "summary": summary, "scores": scores, "check": check});
             if let Some(tokens) = shared_tokens(&metrics) {
                 value["shared_tokens"] = json!(tokens);
             }
@@ -167,10 +183,18 @@ fn read_metrics(out: &Path) -> Result<String, Failure> {
         .map_err(|error| Failure::new("io", format!("{}: {error}", path.display())))
 }
 
-fn evaluated_steps(metrics: &str) -> Vec<StepMetrics> {
-    let evaluated = metrics.lines().filter(|line| line.contains("eval_"));
+/// Returns the content of a file of answers in a result; nothing if the run has kept none.
+fn read_answers(out: &Path, name: &str) -> Result<Vec<u8>, Failure> {
+    let path = out.join(name);
+    match std::fs::read(&path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
+        read => read.map_err(|error| Failure::io(&path, &error)),
+    }
+}
+
+fn finite_steps(metrics: &str) -> Vec<StepMetrics> {
     // A value that is not finite is written as `null`, and its step gives no scores.
-    evaluated.filter_map(|line| serde_json::from_str(line).ok()).collect()
+    metrics.lines().filter_map(|line| serde_json::from_str(line).ok()).collect()
 }
 
 /// Returns the tokens that common prompts saved, if the last step states them.

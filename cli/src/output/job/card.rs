@@ -21,7 +21,7 @@ use crate::output::phase::word_colour;
 use crate::output::text::counted;
 use crate::output::{
     Colour, SampleDetail, Show, Style, history, jobs, local_time, now_ms, oom_retry, phase_word,
-    sample_lines, sanitize, sanitize_line, seconds, since, sparkline,
+    sample_lines, sanitize, sanitize_line, seconds, shown_answers, since, sparkline,
 };
 
 /// Job with the curve of its loss or reward.
@@ -178,15 +178,10 @@ impl<'a> JobCard<'a> {
         let shared = shared.map(|tokens| counted(*tokens as u64, "token"));
         facts.push(fact("saved", shared.map(|tokens| format!("{tokens} by common prompts"))));
         facts.push(fact("warning", self.missing_signal()));
-        facts.push(fact("warning", self.regression()));
+        let warnings = job.extras.check.iter().flat_map(|check| &check.warnings);
+        facts.extend(warnings.map(|text| fact("warning", sanitize_line(text))));
         facts.push(fact("at the start", self.history.map(|history| initial(&history.initial))));
         facts
-    }
-
-    /// Returns a warning if the result is worse than the weights that the job began with.
-    pub(crate) fn regression(&self) -> Option<String> {
-        let recipe = Recipe::read(&self.job.recipe_json).ok()?;
-        self.history?.regression(&recipe.evaluation.best, self.scores.as_ref()?)
     }
 
     /// Returns a warning if the rewards of the last steps taught nothing.
@@ -412,6 +407,9 @@ impl Show for JobCard<'_> {
         if !self.chart.is_empty() {
             lines.push(String::new());
             lines.extend(self.chart.iter().cloned());
+        }
+        if let Some(answers) = job.extras.check.as_ref().and_then(|it| shown_answers(it, style)) {
+            lines.extend([String::new(), answers]);
         }
         let samples = self.history.and_then(|history| history.samples.as_ref());
         if let Some(samples) = samples.filter(|samples| !samples.answers.is_empty()) {

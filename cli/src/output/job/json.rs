@@ -96,6 +96,9 @@ read have them too, except `losses`, `scores`, `eval_metrics`, `initial_eval_met
 - `retention.expires_ms`, `retention.kept_by`, `retention.keep_tags`: When its files expire, or else
     the tag or the work that keeps them, and all tags that keep a job. Lists lack them, and so does a
     job to which no time of retention applies.
+- `check.warnings`: The faults that [the check of its result](evaluation.md#the-check-of-a-result) has
+    found. Only a training that has succeeded has `check`, and lists lack it.
+- `check.answers`: Up to three answers, each with its `prompt`, and `answer`, `base` and `expected`.
 - `evaluations`: The jobs that have evaluated its weights, oldest first.
 - `evaluates.job`, `evaluates.data`: The evaluated job and the files of the data, only in
     `job show` of an evaluation.

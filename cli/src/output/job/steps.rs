@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 
 use fleetune_shared::internal::JobLine;
-use fleetune_shared::recipe::{BestModel, eval_metric_name};
-use fleetune_shared::{ResultScores, Samples, StepMetrics};
+use fleetune_shared::{Samples, StepMetrics};
 
 use crate::output::measure::{Measure, initial_metrics};
 
@@ -31,21 +30,6 @@ impl JobHistory {
         let mut history = Self { samples, ..Self::default() };
         steps.iter().for_each(|step| history.push(step));
         history
-    }
-
-    /// Returns a warning if the result is worse by the selecting metric than the initial weights.
-    pub(crate) fn regression(&self, best: &BestModel, result: &ResultScores) -> Option<String> {
-        let metric = eval_metric_name(&best.metric);
-        let before = *self.initial.get(&metric)?;
-        let after = *result.metrics.get(&metric)?;
-        let is_worse = if best.greater_is_better { after < before } else { after > before };
-        is_worse.then(|| {
-            format!(
-                "the result is worse than the weights that it began with: {} {after:.4}, and \
-                 {before:.4} before the first step",
-                crate::output::sanitize_line(&metric)
-            )
-        })
     }
 
     pub(crate) fn push(&mut self, step: &StepMetrics) {
@@ -77,24 +61,4 @@ impl JobHistory {
 fn eval_metrics(step: &StepMetrics) -> BTreeMap<String, f64> {
     let metrics = step.extra.iter().filter(|(name, _)| name.starts_with("eval_"));
     metrics.map(|(name, value)| (name.clone(), *value)).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_result_that_is_worse_than_its_start_gets_a_warning() {
-        let history =
-            JobHistory { initial: [("eval_f".into(), 0.5)].into(), ..JobHistory::default() };
-        let warns = |metric: &str, greater_is_better: bool, value: f64| {
-            let best = BestModel { load_at_end: true, metric: metric.into(), greater_is_better };
-            let mut result =
-                ResultScores::of(&fleetune_shared::TrainSummary::default(), false, None);
-            result.metrics = [("eval_f".into(), value), ("eval_g".into(), value)].into();
-            history.regression(&best, &result).is_some()
-        };
-        assert!(warns("f", true, 0.25) && warns("eval_f", false, 0.75));
-        assert!(!warns("f", true, 0.5) && !warns("f", false, 0.25) && !warns("g", true, 0.25));
-    }
 }

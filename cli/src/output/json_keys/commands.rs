@@ -39,6 +39,8 @@ pub(super) const TRAINED: &str = "\
 - `path`: The folder of the result.
 - `summary`: [The totals of the run](#summary-of-a-run).
 - `scores`: The `step` of the kept weights, and the `metrics` of their evaluation.
+- `check`: [The check of the result](evaluation.md#the-check-of-a-result), with `warnings` and
+    `answers` as in a job.
 - `shared_tokens`: The tokens that common prompts saved, only if rows shared one.
 - `samples`: The latest [sample completions](#sample-completions), only for a run that learns from
     rewards.";
@@ -206,6 +208,7 @@ A line of `answers.jsonl` or of `eval --answers` has these keys.
     has any.
 - `accepted`: All right answers, if the row has a list of them. `expected` is then the first.
 - `correct`: The verdict, or `null` if the row does not count for `exact_match`.
+- `continues_text`: Only `true`, for a sample answer that continues a text, and so need not end.
 - `choices`, `log_likelihoods`, `correct_norm`: For a multiple-choice row, these replace the keys
     about tokens and parts. The last is the verdict of `acc_norm`.
 - `scores`: With scorers, the score of each by its name, or `null`.

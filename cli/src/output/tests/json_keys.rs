@@ -97,6 +97,7 @@ fn jobs() {
     let mut ended = views::jobs().remove(2);
     ended.stop = from_value(json!({"weights": "best", "reason": "stopped by ann"})).unwrap();
     ended.extras.retention = from_value(json!({"keep_tags": ["paper"]})).unwrap();
+    ended.extras.check = Some(Box::default());
     let mut card = JobCard::new(&ended, &[]);
     card.evaluates = from_value(json!({"job": 1, "data": []})).unwrap();
     card.saves = Some(Vec::new());
@@ -192,6 +193,7 @@ fn sweeps_and_comparisons() {
     sweep.sweep.extras.mean_over_seeds = Some(2);
     sweep.sweep.extras.best_std = Some(0.5);
     sweep.sweep.extras.incomparable = Some("other rows".into());
+    sweep.sweep.extras.best_warnings = vec!["2 of 10 answers do not end".into()];
     sweep.sweep.extras.rungs_by_loss = vec![0];
     let edges = json!([{"key": "r", "side": "high", "next": 64, "message": "at the edge"}]);
     sweep.sweep.extras.edges = from_value(edges).unwrap();

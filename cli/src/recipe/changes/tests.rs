@@ -124,7 +124,7 @@ fn keys_that_would_defeat_a_change_give_way() {
         ("num_train_epochs: 2", "max_steps=9", &[]),
         ("warmup_steps: 9", "warmup_ratio=0.1", &["warmup_steps"]),
         ("eval_dataset: e", "test_split_size=5", &["eval_dataset"]),
-        ("test_split_size: 5\nsplit_seed: 1", "test_split_size=null", &["split_seed"]),
+        ("test_split_size: 5\nsplit_seed: 1", "test_split_size=null", &[]),
         ("test_split_size: 5\neval_strategy: epoch", "eval_steps=2", &["eval_strategy"]),
         ("test_split_size: 5\neval_on_start: true", "test_split_size=null", &["eval_on_start"]),
         ("load_in_8bit: true", "load_in_4bit=false", &[]),

@@ -1,6 +1,9 @@
 //! Models with additional tokens.
 
+use std::path::Path;
+
 use fleetune_convert::add_tokens;
+use fleetune_convert::internal::{SpareRows, add_tokens_with};
 use fleetune_data::Tokenizer;
 use fleetune_model::{EMBEDDING, HEAD, WeightFiles};
 
@@ -37,5 +40,34 @@ fn new_tokens_get_the_mean_row() {
         let mean = column.iter().sum::<f32>() / column.len() as f32;
         let first_of_last_row = new[new.len() - width];
         assert!((first_of_last_row - mean).abs() < 1e-6, "{name}: {first_of_last_row} {mean}");
+    }
+}
+
+#[test]
+fn a_spare_row_gets_the_mean_unless_its_run_began_with_a_release() {
+    let [padded, folder] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let base = fixture("imports/model");
+    add_tokens(&base, &["[a]".into(), "[b]".into()], &[], padded.path()).unwrap();
+    std::fs::copy(base.join("tokenizer.json"), padded.path().join("tokenizer.json")).unwrap();
+    let id = Tokenizer::load(padded.path()).unwrap().vocab_size();
+    let rows = |folder: &Path| -> Vec<Vec<f32>> {
+        let table = WeightFiles::open(folder).unwrap().read(EMBEDDING).unwrap();
+        let values: Vec<f32> = table.flatten_all().unwrap().to_vec1().unwrap();
+        values.chunks(table.dims2().unwrap().1).map(<[f32]>::to_vec).collect()
+    };
+    let mean = rows(padded.path())[id].clone();
+
+    let file = padded.path().join("model.safetensors");
+    let mut bytes = std::fs::read(&file).unwrap();
+    let (header, tensors) = safetensors::SafeTensors::read_metadata(&bytes).unwrap();
+    let end = 8 + header + tensors.info(EMBEDDING).unwrap().data_offsets.1;
+    bytes[end - 2 * 4 * mean.len()..end].fill(0);
+    std::fs::write(&file, bytes).unwrap();
+
+    let zeros = vec![0.0; mean.len()];
+    for (spare, expected) in [(SpareRows::Replaced, &mean), (SpareRows::Kept, &zeros)] {
+        let copy = tempfile::tempdir_in(&folder).unwrap();
+        add_tokens_with(padded.path(), (&["[c]".into()], &[]), spare, copy.path()).unwrap();
+        assert_eq!(rows(copy.path())[id..], [expected.clone(), zeros.clone()], "{spare:?}");
     }
 }

@@ -29,7 +29,7 @@ pub(crate) fn key(source: RowSource<'_>) -> Result<BlobHash> {
     // Without `..`, a new field does not compile until it is in the key.
     let RowSource { sets, settings, tokenizer, spec, reading, order, options } = source;
     // The settings decide which columns are images, and rows with images are not stored.
-    let FileOptions { encoding, quoting, images: _, image_folder: _ } = options;
+    let FileOptions { encoding, quoting, sample_by, images: _, image_folder: _ } = options;
     let DataSettings { rows_max, max_length, over_length, truncation, .. } = settings;
     let DataSettings { packing, inherited, .. } = settings;
     let prompting = own_prompting(settings);
@@ -42,6 +42,9 @@ pub(crate) fn key(source: RowSource<'_>) -> Result<BlobHash> {
     );
     hasher.update(text.as_bytes());
     hasher.update(format!(" {quoting:?} {order:?}").as_bytes());
+    if let Some(unit) = sample_by {
+        hasher.update(format!(" {unit:?}").as_bytes());
+    }
     if reading.is_prompts() {
         hasher.update(b" prompts");
     }

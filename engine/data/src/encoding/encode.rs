@@ -25,7 +25,8 @@ use crate::{BasicError, Result};
 /// Text of up to this size is always tokenised. The tokens of released recipes depend on it.
 const TEXT_BYTES_ALWAYS: usize = 1 << 20;
 const WITHOUT_TEMPLATE: &str = "a conversation needs a chat template, and the model has none; \
-                                name one as `chat_template`, or give one as `chat_template_path`";
+                                set `chat_template: mistral`, which needs no new tokens, or give \
+                                one as `chat_template_path`";
 
 /// Part of a text that is trained on.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -314,7 +315,8 @@ impl Encoder {
             if !ends(tokens.end) {
                 return Err(BasicError::input(format!(
                     "assistant turn {} ends without a special token, so the model would not learn to stop; \
-                     end it with {{{{ eos_token }}}} in the chat template",
+                     choose a template that ends it with {{{{ eos_token }}}}, such as `chat_template: mistral`, \
+                     or name the template's own tokens in `add_special_tokens`",
                     i + 1
                 )));
             }

@@ -96,7 +96,7 @@ fn read_past_images(
     }
 }
 
-fn text_of(line: &[u8]) -> Result<&str, String> {
+pub(super) fn text_of(line: &[u8]) -> Result<&str, String> {
     let text = std::str::from_utf8(line)
         .map_err(|e| format!("column {}: not UTF-8; {ADVICE}", e.valid_up_to() + 1))?;
     match text.find('\0') {

@@ -30,6 +30,7 @@ pub(crate) mod options;
 mod parquet;
 mod quoting;
 mod released_csv;
+pub(crate) mod running_text;
 pub(crate) mod spellings;
 pub(crate) mod table;
 pub(crate) mod workbook;
@@ -41,6 +42,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 
 use encoding_rs::{Encoding, UTF_8, WINDOWS_1252};
+use fleetune_spec::internal::SampleBy;
 use serde_json::{Map, Value};
 
 use self::charset::Survey;
@@ -115,6 +117,10 @@ pub struct RowFiles {
     quoting: Option<bool>,
     /// First clear evidence that a table quotes no cells.
     unquoted: Option<String>,
+    /// Part of a `.txt` file that is a row. `None` also looks for a table and for JSON.
+    sample_by: Option<SampleBy>,
+    /// Whether the lines of a `.txt` file look like running text.
+    has_running_text: bool,
     /// Whether rows of JSON have their [`Spellings`] attached.
     keeps_spellings: bool,
     notes: Vec<String>,
@@ -275,7 +281,7 @@ fn text_rows(
     if let Some(why) = why_no_text(peek(&mut unpacked, path)?) {
         return Err(refusal(path, why));
     }
-    let RowFiles { named, quoting, keeps_spellings, .. } = *files;
+    let RowFiles { named, quoting, sample_by, keeps_spellings, .. } = *files;
     let is_unquoted = quoting == Some(false);
     let detects_quoting = quoting.is_none() && rules == RowRules::Current;
     let choose = || files.choose(path).map_err(std::io::Error::other);
@@ -291,7 +297,7 @@ fn text_rows(
         return coco.rows(path, images.map(|it| it.base.as_path()), take);
     }
     let reader = BufReader::with_capacity(HEAD_BYTES, Cursor::new(&head).chain(decoded));
-    let (mut header, mut doubt) = (None, None);
+    let (mut header, mut doubt, mut is_running_text) = (None, None, false);
     let finding: OnceCell<Option<Finding>> = OnceCell::new();
     let mut table = |reader, dialect: csv::Dialect| {
         header = dialect.header_notice(path);
@@ -313,13 +319,21 @@ fn text_rows(
                 released_csv::rows(path, reader, delimiter, take)
             }
         }
+        "txt" if let Some(unit) = sample_by => match unit {
+            SampleBy::Line => lines::plain_text(path, reader, Lines::of(&head), take),
+            _ => running_text::rows(path, reader, Lines::of(&head), unit, take),
+        },
         "txt" if !json::begins(&head) => match csv::Dialect::of(&head, b'\t', is_unquoted) {
             // Excel saves tables as `.txt` too.
             dialect if dialect.is_table() => table(reader, dialect),
-            _ => lines::plain_text(path, reader, Lines::of(&head), take),
+            _ => {
+                is_running_text = running_text::is_likely(&String::from_utf8_lossy(&head));
+                lines::plain_text(path, reader, Lines::of(&head), take)
+            }
         },
         _ => json::rows(path, reader, Lines::of(&head), keeps_spellings, take),
     };
+    files.has_running_text |= is_running_text;
     let finding = finding.into_inner().flatten();
     for notice in [header, finding.map(|it| it.notice(path)), doubt].into_iter().flatten() {
         files.note(notice.to_string());

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use fleetune_spec::Recipe;
-use fleetune_spec::internal::{HasKeys, RecipeKeys};
+use fleetune_spec::internal::{HasKeys, RecipeKeys, SampleBy};
 use fleetune_spec::recipe::{DataSettings, RowLayout};
 
 use super::RowFiles;
@@ -17,6 +17,8 @@ pub struct FileOptions {
     pub encoding: Option<String>,
     /// Whether quotation marks enclose the cells of CSV files.
     pub quoting: Option<bool>,
+    /// Part of a `.txt` file that is a row.
+    pub sample_by: Option<SampleBy>,
     /// Columns with images.
     pub images: ImageColumns,
     /// Folder that the paths of images are relative to: absolute, or relative to the file of the rows.
@@ -30,6 +32,7 @@ impl FileOptions {
         Self {
             encoding: keys.dataset_encoding.clone(),
             quoting: keys.dataset_quoting,
+            sample_by: keys.sample_by,
             images: ImageColumns::of_keys(keys),
             image_folder: keys.image_folder.clone(),
         }
@@ -51,6 +54,15 @@ impl FileOptions {
         Self { images: ImageColumns::of(layout), ..self.clone() }
     }
 
+    /// Returns whether the rows are documents that `settings` split. Their blocks are then held out
+    /// and mixed, since a book is a single row.
+    #[must_use]
+    pub fn reads_blocks(&self, settings: &DataSettings) -> bool {
+        self.sample_by == Some(SampleBy::Document)
+            && settings.packing.splits()
+            && settings.stratify_by.is_none()
+    }
+
     /// Returns a reader that applies them.
     ///
     /// # Errors
@@ -59,6 +71,7 @@ impl FileOptions {
         let images = Some(self.images.clone());
         Ok(RowFiles {
             quoting: self.quoting,
+            sample_by: self.sample_by,
             images,
             image_folder: self.image_folder.as_deref().map(with_home),
             ..RowFiles::new(self.encoding.as_deref())?
@@ -78,4 +91,10 @@ fn with_home(path: &str) -> String {
 #[must_use]
 pub fn unquoted_evidence(reader: &RowFiles) -> Option<&str> {
     reader.unquoted.as_deref()
+}
+
+/// Returns whether `reader` has read the lines of a file as rows, although they look like running text.
+#[must_use]
+pub fn has_running_text(reader: &RowFiles) -> bool {
+    reader.has_running_text
 }

@@ -195,6 +195,11 @@ impl Dataset {
         settings.stratify_by.as_ref().map(|name| self.origin.classes(name, self.len())).transpose()
     }
 
+    /// Returns whether sequence `i` has a label, and that calls its completion bad.
+    pub(super) fn is_undesirable(&self, i: usize) -> bool {
+        !self.verdicts.is_empty() && !self.desirable(i)
+    }
+
     /// Returns the prompt of sequence `i` of a dataset that is not packed.
     pub(super) fn prompt_of(&self, i: usize) -> PromptId {
         self.store.prompt_of(self.sequences.get(i)[0].row as usize)
@@ -380,6 +385,26 @@ impl Dataset {
         }
         self.sequences = Arc::new(Sequences::packed(bins));
         Ok(self)
+    }
+
+    /// Returns the sequences in blocks of up to `max_length` tokens, and the number of blocks of each.
+    /// A block without a token to train on is left out, and a row with images stays whole.
+    pub(super) fn in_blocks(mut self, max_length: usize) -> Result<(Self, Vec<u32>)> {
+        let (mut blocks, mut counts) = (Vec::new(), Vec::new());
+        for row in self.sequences.segments() {
+            let is_whole = self.store.has_images(row.row as usize);
+            let most = if is_whole { row.tokens } else { max_length as u32 };
+            let before = blocks.len();
+            for block in pack::split(&[*row], most) {
+                if self.has_label(&[block])? {
+                    blocks.push(vec![block]);
+                }
+            }
+            counts.push((blocks.len() - before) as u32);
+        }
+        let all = Vec::from_iter(0..blocks.len() as u32);
+        self.sequences = Arc::new(Sequences::packed(blocks));
+        Ok((self.select(&all)?, counts))
     }
 
     /// Iterates over the stored rows with images that the sequences use. They can repeat.

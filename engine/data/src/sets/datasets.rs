@@ -101,8 +101,14 @@ impl Datasets {
             Some(sets) if !reading.rules().is_since_third() => sets,
             _ => &files.sets,
         };
+        let in_blocks = options.reads_blocks(settings);
+        let mut load = |sets: &[Vec<PathBuf>], settings: &DataSettings| {
+            let loaded = load(sets, settings)?;
+            if in_blocks { as_blocks(loaded, settings.max_length) } else { Ok(loaded) }
+        };
         let (all, sizes) = load(sets, &read)?;
-        let split = if reading.rules() == RowRules::Current { split } else { Split::ByRows };
+        let is_by_rows = in_blocks || reading.rules() != RowRules::Current;
+        let split = if is_by_rows { Split::ByRows } else { split };
         let (mut train, held) = match sizes {
             Some(sizes) => divide(&all, sizes, settings, split, seed)?,
             None => {
@@ -114,7 +120,7 @@ impl Datasets {
         let mut held_out = match &settings.held_out {
             HeldOut::Sets(_) => {
                 let (paths, notes) = held_out_files(files, options, settings, &all)?;
-                let (mut rows, sizes) = load(&[paths], &of_held_out(settings))?;
+                let (mut rows, sizes) = load(&[paths], &of_held_out(settings, options))?;
                 rows.notes = rows.notes_after(&all);
                 rows.notes.extend(notes);
                 Some(match settings.held_out_rows_max.filter(|_| sizes.is_some()) {
@@ -130,7 +136,10 @@ impl Datasets {
         };
         if let Some(held_out) = &mut held_out {
             held_out.notes.extend(held.notes());
-            let note = if held.regrouping.is_some_and(Regrouping::reports_shared_prompts) {
+            let note = if in_blocks && !held.sequences.is_empty() {
+                // Both sides have blocks of the same documents.
+                None
+            } else if held.regrouping.is_some_and(Regrouping::reports_shared_prompts) {
                 overlap::image_note(&train, held_out, reading)
             } else {
                 overlap::note(&train, held_out, reading)
@@ -141,6 +150,14 @@ impl Datasets {
         let train = train.pack(settings)?;
         Ok(Self { train, held_out })
     }
+}
+
+/// Cuts each document of some sets into blocks of `max_length` tokens, which count as rows from then on.
+fn as_blocks((all, sizes): Sets, max_length: usize) -> Result<Sets> {
+    let (blocks, counts) = all.in_blocks(max_length)?;
+    let mut counts = counts.into_iter();
+    let size_in_blocks = |documents: u32| counts.by_ref().take(documents as usize).sum();
+    Ok((blocks, sizes.map(|sizes| sizes.into_iter().map(size_in_blocks).collect())))
 }
 
 /// Returns the files of `eval_dataset`, and notes. A file that numbers its classes differently from

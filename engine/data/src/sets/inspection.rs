@@ -93,6 +93,7 @@ impl<'a> RecipeData<'a> {
         (found.scan.problems, found.sets, found.notes) = Default::default();
         found.tokenizer = format.map(|format| format.tokenizer().clone());
         found.are_prompts = reading.is_prompts();
+        found.block_tokens = options.reads_blocks(&settings).then_some(settings.max_length);
         let loaded =
             Datasets::assemble(source, split, files, split_seed(recipe), |sets, settings| {
                 let source = RowSource { sets, settings, ..source };
@@ -132,6 +133,8 @@ pub struct Inspection {
     /// Usable rows of the training files and of the held-out files, in their order.
     sets: Vec<Dataset>,
     are_prompts: bool,
+    /// Length of the blocks into which its documents are cut, if they are.
+    block_tokens: Option<usize>,
     tokenizer: Option<Tokenizer>,
     /// Notes of the training and held-out rows, after these are split and mixed.
     notes: Vec<String>,
@@ -175,7 +178,13 @@ impl Inspection {
     /// If rows cannot be read back.
     pub fn report(&self, shown: usize) -> Result<DataCheck> {
         let problems = self.scan.problems.clone();
-        let mut check = DataCheck::of(self.sets.iter(), problems, self.tokenizer.as_ref(), shown)?;
+        let mut check = DataCheck::of(
+            self.sets.iter(),
+            problems,
+            self.tokenizer.as_ref(),
+            shown,
+            self.block_tokens,
+        )?;
         let notes = &mut check.preview.notes;
         notes.extend(Vec::from_iter(self.notes.iter().filter(|it| !notes.contains(it)).cloned()));
         Ok(check)

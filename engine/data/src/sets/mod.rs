@@ -13,6 +13,7 @@ pub(crate) mod pair_cells;
 pub(crate) mod preview;
 pub(crate) mod prompts;
 pub(crate) mod row_count;
+pub(crate) mod sample_prompts;
 pub(crate) mod scored;
 pub(crate) mod sequences;
 pub(crate) mod split;

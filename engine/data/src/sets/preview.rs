@@ -77,7 +77,9 @@ pub fn preview_rows(order: &TrainOrder, spec: &ModelSpec, count: u64) -> Result<
     };
     let mut dataset = Dataset::load_sets(source, None)?.0.pack(&settings)?;
     dataset.notes.extend(dataset.unmasked.warning(&order.recipe));
-    let sequences = (0..dataset.len()).map(|i| previews(&dataset.rows(i)?, tokenizer));
+    // One document has many blocks.
+    let shown = if options.reads_blocks(&settings) { count.max(1) as usize } else { usize::MAX };
+    let sequences = (0..dataset.len().min(shown)).map(|i| previews(&dataset.rows(i)?, tokenizer));
     Ok(Preview { sequences: sequences.collect::<Result<_>>()?, notes: dataset.notes })
 }
 
@@ -101,15 +103,19 @@ impl DataCheck {
         problems: Vec<String>,
         tokenizer: Option<&Tokenizer>,
         shown: usize,
+        block_tokens: Option<usize>,
     ) -> Result<Self> {
         let mut preview = Preview { sequences: Vec::new(), notes: Vec::new() };
         let (mut stats, mut lengths) = (DataStats::default(), Vec::new());
         let mut earlier = None;
         for dataset in sets {
-            stats.add(&dataset.stats);
-            lengths.extend((0..dataset.len()).map(|i| dataset.tokens_of(i)));
-            for i in 0..dataset.len().min(shown - preview.sequences.len()) {
-                preview.sequences.push(previews(&dataset.rows(i)?, tokenizer)?);
+            let blocks =
+                block_tokens.map(|tokens| dataset.clone().in_blocks(tokens)).transpose()?;
+            let rows = blocks.as_ref().map_or(dataset, |(blocks, _)| blocks);
+            stats.add(&rows.stats);
+            lengths.extend((0..rows.len()).map(|i| rows.tokens_of(i)));
+            for i in 0..rows.len().min(shown - preview.sequences.len()) {
+                preview.sequences.push(previews(&rows.rows(i)?, tokenizer)?);
             }
             preview.notes.extend(match earlier.replace(dataset) {
                 Some(earlier) => dataset.notes_after(earlier),
@@ -221,11 +227,12 @@ fn check_sets(
         (None, _) | (_, []) => None,
         // `max_samples` limits the training rows only.
         (_, files) => {
-            load(&[files.to_vec()], &DataSettings { rows_max, ..of_held_out(&settings) })?
+            load(&[files.to_vec()], &DataSettings { rows_max, ..of_held_out(&settings, options) })?
         }
     };
     let sets = train.iter().chain(&held_out);
-    let mut check = DataCheck::of(sets, scan.problems, tokenizer.as_ref(), shown)?;
+    let block_tokens = options.reads_blocks(&settings).then_some(settings.max_length);
+    let mut check = DataCheck::of(sets, scan.problems, tokenizer.as_ref(), shown, block_tokens)?;
     if let Some(train) = &train
         && (held_out.is_some() || rows_max.is_none() && check.problems.is_empty())
     {

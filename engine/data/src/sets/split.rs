@@ -243,8 +243,8 @@ mod tests {
                     assert!((1..*size).contains(&count(own)), "{case}");
                 }
                 assert!(rest.is_empty() || (1..rest.len()).contains(&count(rest)), "{case}");
-                let others = prompts[taken.len() - rest.len()..].iter().zip(rest);
-                assert!(!divides_a_prompt(others), "{case}");
+                let of_others = prompts[taken.len() - rest.len()..].iter().zip(rest);
+                assert!(!divides_a_prompt(of_others), "{case}");
                 assert!(count(&taken).abs_diff(wanted) < 4, "{case}");
                 assert_eq!(said(outcome).contains(TOO_COARSE), others.is_empty(), "{case}");
             }

@@ -12,7 +12,7 @@ use std::cmp::Reverse;
 use std::fmt;
 use std::path::Path;
 
-use fleetune_data::internal::{EncoderTokenizer, json_if_any};
+use fleetune_data::internal::{EncoderText, EncoderTokenizer, json_if_any};
 use fleetune_spec::internal::EncoderMeasure;
 use serde_json::Value;
 
@@ -40,7 +40,7 @@ pub struct Encoder {
 pub struct EncoderOutput {
     /// Score of each label of a classifier, or else the embedding.
     pub values: Vec<f32>,
-    /// Whether the end of the text was beyond the context.
+    /// Whether the text was longer than the context.
     pub is_cut: bool,
 }
 
@@ -118,6 +118,12 @@ impl Encoder {
         self.context
     }
 
+    /// Returns whether it gives a single score, as rerankers and reward models do, which read pairs.
+    #[must_use]
+    pub fn has_one_label(&self) -> bool {
+        self.config.labels.len() == 1
+    }
+
     /// Returns the place of a label in [`EncoderOutput::values`].
     ///
     /// # Errors
@@ -130,27 +136,25 @@ impl Encoder {
     ///
     /// # Errors
     /// [`EngineError::input`] if the tokenizer does not fit the weights.
-    pub fn outputs(&self, texts: &[&str]) -> Result<Vec<EncoderOutput>> {
+    pub fn outputs(&self, texts: &[EncoderText<'_>]) -> Result<Vec<EncoderOutput>> {
         let mut outputs = vec![EncoderOutput::default(); texts.len()];
         let mut rows = Vec::new();
-        for (at, &text) in texts.iter().enumerate() {
-            let lowered = self.settings.lowercases.then(|| text.to_lowercase());
-            let mut ids = self.tokenizer.encode(lowered.as_deref().unwrap_or(text))?;
-            if ids.len() > self.context {
-                let end_token = ids.len() - 1;
-                ids.drain(self.context - 1..end_token);
-                outputs[at].is_cut = true;
-            }
-            rows.push((at, ids));
+        for (at, &input) in texts.iter().enumerate() {
+            let lowered = self.settings.lowercases.then(|| input.text.to_lowercase());
+            let text = lowered.as_deref().unwrap_or(input.text);
+            let tokens = self.tokenizer.encode(EncoderText { text, ..input }, self.context)?;
+            outputs[at].is_cut = tokens.is_cut;
+            rows.push((at, tokens));
         }
-        rows.sort_by_key(|(_, ids)| Reverse(ids.len()));
+        rows.sort_by_key(|(_, tokens)| Reverse(tokens.ids.len()));
         let mut rest = rows.as_slice();
         while let Some((_, longest)) = rest.first() {
-            let (batch, later) = rest.split_at((TOKENS_MAX / longest.len()).min(rest.len()));
-            let ids = Vec::from_iter(batch.iter().map(|(_, ids)| ids.as_slice()));
+            let (batch, later) = rest.split_at((TOKENS_MAX / longest.ids.len()).min(rest.len()));
+            let ids = Vec::from_iter(batch.iter().map(|(_, tokens)| tokens));
             let found = self.network.forward(&ids, self.settings.pooling);
             let found = found.map_err(|why| EngineError::input(format!("it failed: {why}")))?;
-            for ((at, _), values) in batch.iter().zip(found) {
+            for ((at, _), mut values) in batch.iter().zip(found) {
+                values.truncate(self.settings.dimensions_max.unwrap_or(usize::MAX));
                 outputs[*at].values = values;
             }
             fleetune_spec::progress::advance();

@@ -8,6 +8,7 @@ use std::collections::HashMap;
 use candle_core::{DType, Device, Result, Tensor};
 use candle_nn::{Linear, VarBuilder, linear, ops};
 use candle_transformers::models::bert::BertModel;
+use fleetune_data::internal::EncoderTokens;
 
 use super::config::{EncoderConfig, Family, Link};
 use super::sentence::Pooling;
@@ -50,6 +51,8 @@ struct Classifier {
 pub(super) struct Network {
     bert: BertModel,
     classifier: Option<Classifier>,
+    /// Whether it has an embedding for the second text of a pair.
+    has_segments: bool,
 }
 
 impl Network {
@@ -84,23 +87,33 @@ impl Network {
             })
         };
         let classifier = classifies.then(classifier).transpose()?;
-        Ok(Self { bert: BertModel::load(weights, &config.bert)?, classifier })
+        let has_segments = config.bert.type_vocab_size > 1;
+        Ok(Self { bert: BertModel::load(weights, &config.bert)?, classifier, has_segments })
     }
 
     /// Returns the scores of the labels, `[B, labels]`, or else the embeddings, `[B, H]`.
-    pub(super) fn forward(&self, rows: &[&[u32]], pooling: Pooling) -> Result<Vec<Vec<f32>>> {
-        let longest = rows.iter().map(|row| row.len()).max().unwrap_or(0);
-        let (mut ids, mut mask) = (Vec::new(), Vec::new());
+    pub(super) fn forward(
+        &self,
+        rows: &[&EncoderTokens],
+        pooling: Pooling,
+    ) -> Result<Vec<Vec<f32>>> {
+        let longest = rows.iter().map(|row| row.ids.len()).max().unwrap_or(0);
+        let (mut ids, mut types, mut mask) = (Vec::new(), Vec::new(), Vec::new());
         for row in rows {
-            ids.extend((0..longest).map(|at| row.get(at).copied().unwrap_or(0)));
-            mask.extend((0..longest).map(|at| u8::from(at < row.len())));
+            ids.extend((0..longest).map(|at| row.ids.get(at).copied().unwrap_or(0)));
+            types.extend((0..longest).map(|at| row.type_ids.get(at).copied().unwrap_or(0)));
+            mask.extend((0..longest).map(|at| u8::from(at < row.ids.len())));
+        }
+        if !self.has_segments {
+            types.fill(0);
         }
         let ids = Tensor::from_vec(ids, (rows.len(), longest), &Device::Cpu)?;
+        let types = Tensor::from_vec(types, (rows.len(), longest), &Device::Cpu)?;
         let mask = Tensor::from_vec(mask, (rows.len(), longest), &Device::Cpu)?;
-        let states = self.bert.forward(&ids, &ids.zeros_like()?, Some(&mask))?;
+        let states = self.bert.forward(&ids, &types, Some(&mask))?;
         let mut pooled = Vec::new();
         for (at, row) in rows.iter().enumerate() {
-            let states = states.get(at)?.narrow(0, 0, row.len())?;
+            let states = states.get(at)?.narrow(0, 0, row.ids.len())?;
             pooled.push(match pooling {
                 Pooling::First => states.get(0)?,
                 Pooling::Mean => states.mean(0)?,

@@ -23,6 +23,8 @@ pub(super) struct SentenceSettings {
     pub(super) pooling: Pooling,
     pub(super) tokens_max: Option<u64>,
     pub(super) lowercases: bool,
+    /// Number of the first values of an embedding that count (`truncate_dim`).
+    pub(super) dimensions_max: Option<usize>,
 }
 
 impl SentenceSettings {
@@ -41,7 +43,9 @@ impl SentenceSettings {
                  in 1_Pooling, and a Normalize"
             ));
         }
-        if !read("config_sentence_transformers.json")?["default_prompt_name"].is_null() {
+        let general = read("config_sentence_transformers.json")?;
+        let dimensions_max = general["truncate_dim"].as_u64().map(|it| it as usize);
+        if !general["default_prompt_name"].is_null() {
             return refused("has a `default_prompt_name`, expected a model without a prompt");
         }
         let Some(pooling) = pooling(&read("1_Pooling/config.json")?) else {
@@ -49,7 +53,7 @@ impl SentenceSettings {
         };
         let own = read("sentence_bert_config.json")?;
         let lowercases = own["do_lower_case"] == true;
-        Ok(Self { pooling, tokens_max: own["max_seq_length"].as_u64(), lowercases })
+        Ok(Self { pooling, tokens_max: own["max_seq_length"].as_u64(), lowercases, dimensions_max })
     }
 }
 

@@ -1,4 +1,4 @@
-//! The references are those of `tests/fixtures/encoders/make.py`.
+//! The references are those of `make.py` and `settings.py` in `tests/fixtures/encoders`.
 
 use std::fs;
 use std::path::PathBuf;
@@ -16,7 +16,10 @@ fn fixture(name: &str) -> PathBuf {
 }
 
 fn label(label: &str) -> EncoderMeasure {
-    EncoderMeasure::Label { label: label.into(), with_prompt: false }
+    EncoderMeasure::Label {
+        label: label.into(),
+        text: fleetune_spec::internal::ClassifiedText::Reply,
+    }
 }
 
 fn measure_of(name: &str) -> EncoderMeasure {
@@ -34,11 +37,14 @@ fn copy_of(name: &str) -> tempfile::TempDir {
     to
 }
 
+fn texts_of(reference: &Value) -> Vec<EncoderText<'_>> {
+    reference["texts"].as_array().unwrap().iter().map(|it| it.as_str().unwrap().into()).collect()
+}
+
 #[test]
 fn scores_are_those_of_the_python_libraries_alone_and_in_padded_batches() {
     let expected = json_if_any(&fixture("expected.json")).unwrap();
-    let texts =
-        Vec::from_iter(expected["texts"].as_array().unwrap().iter().filter_map(Value::as_str));
+    let texts = texts_of(&expected);
     for name in
         ["bert", "distilbert", "roberta", "xlm-roberta", "sentence", "sentence-cls", "sentence-max"]
     {
@@ -56,6 +62,48 @@ fn scores_are_those_of_the_python_libraries_alone_and_in_padded_batches() {
             };
             let wanted = expected[name][at % texts.len()].as_f64().unwrap();
             assert!((found - wanted).abs() < 1e-5, "{name}, text {at}: {found}, not {wanted}");
+        }
+    }
+}
+
+#[test]
+fn a_pair_of_texts_has_the_score_of_transformers() {
+    let expected = json_if_any(&fixture("settings.json")).unwrap();
+    let [prompt, text] = ["text", "text_pair"].map(|key| expected["pair"][key].as_str().unwrap());
+    for (name, wanted) in expected["pair_scores"].as_object().unwrap() {
+        let encoder = Encoder::load(&fixture(name), &label("1")).unwrap();
+        let found = encoder.outputs(&[EncoderText { prompt, text, is_pair: true }]).unwrap();
+        let difference = f64::from(found[0].values[1]) - wanted.as_f64().unwrap();
+        assert!(difference.abs() < 1e-5, "{name}: {difference}");
+    }
+}
+
+#[test]
+fn a_long_prompt_is_cut_before_its_reply() {
+    let (encoder, prompt) =
+        (Encoder::load(&fixture("bert"), &label("1")).unwrap(), "snow ".repeat(200));
+    for is_pair in [false, true] {
+        let texts =
+            ["is white", "is sand"].map(|text| EncoderText { prompt: &prompt, text, is_pair });
+        let found = encoder.outputs(&texts).unwrap();
+        assert!(found[0].is_cut && found[0].values != found[1].values);
+    }
+}
+
+#[test]
+fn rare_settings_act_as_in_sentence_transformers() {
+    let expected = json_if_any(&fixture("settings.json")).unwrap();
+    for edit in expected["edits"].as_array().unwrap() {
+        let folder = copy_of(edit["model"].as_str().unwrap());
+        let path = folder.path().join(edit["file"].as_str().unwrap());
+        let mut keys = json_if_any(&path).unwrap().as_object().cloned().unwrap_or_default();
+        keys.extend(edit["keys"].as_object().unwrap().clone());
+        fs::write(&path, Value::Object(keys).to_string()).unwrap();
+        let encoder = Encoder::load(folder.path(), &SIMILARITY).unwrap();
+        let found = encoder.outputs(&texts_of(&expected)).unwrap();
+        for (output, wanted) in found.iter().zip(edit["values"].as_array().unwrap()) {
+            let difference = output.cosine(&found[0]) - wanted.as_f64().unwrap();
+            assert!(difference.abs() < 1e-5, "{}: {difference}", edit["keys"]);
         }
     }
 }

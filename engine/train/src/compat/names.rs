@@ -31,6 +31,6 @@ impl State {
 /// # Errors
 /// If the checkpoint cannot be read, or its recipe has a key that [`RecipeFile`] lacks.
 pub fn resumed_recipe(from: Option<&Path>) -> Result<Option<RecipeFile>> {
-    let recipe = resume::resumed_recipe(from)?.map(|keys| keys.to_released());
+    let recipe = resume::begun_run(from)?.map(|begun| begun.recipe.to_released());
     recipe.transpose().map_err(|error| EngineError::input(error.to_string()))
 }

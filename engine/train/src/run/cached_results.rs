@@ -28,7 +28,7 @@ pub(super) fn open(
 ) -> Option<ResultCache> {
     let has_metrics = setup.recipe.evaluation.on_start && setup.data.held_out_rows().is_some();
     let has_results = matches!(setup.recipe.objective, Objective::Dpo(_) | Objective::Kto(_))
-        || is_new && (has_metrics || setup.tasks.is_some());
+        || is_new && (has_metrics || setup.tasks.is_some() || setup.sample_answers.is_some());
     // Random weights have no fingerprint, and no files to hash.
     let folder = order.data.cache.clone().filter(|_| has_results && model.fingerprint.is_some())?;
     match keys(order, setup, model, known) {
@@ -40,10 +40,23 @@ pub(super) fn open(
     }
 }
 
-/// Hashes the program, the devices and the initial model of a run. Reads the model's files that `known` lacks.
-fn keys(order: &TrainOrder, setup: &Setup, model: &Model, known: &KnownHashes) -> Result<RunKeys> {
-    let _phase = Phase::begin("identifying the base model", 0);
-    let (mut key, recipe) = (CacheKey::default(), &setup.recipe);
+/// Opens the cache for the precision of the base, if the order has one. The fingerprint tells the base,
+/// so that no run reads all its files for this.
+pub(super) fn of_base(
+    order: &TrainOrder,
+    setup: &Setup,
+    model: &Model,
+) -> Result<Option<ResultCache>> {
+    let Some(folder) = order.data.cache.clone() else { return Ok(None) };
+    let mut key = key_of_machine(setup)?;
+    key.add((&model.fingerprint, setup.model_hash, setup.recipe.quantization));
+    let keys = RunKeys { passes: key.hash(), answers: key.hash() };
+    Ok(Some(ResultCache::new(folder, keys, Arc::clone(&setup.ops))))
+}
+
+/// Hashes the program and the devices.
+fn key_of_machine(setup: &Setup) -> Result<CacheKey> {
+    let mut key = CacheKey::default();
     let (program, cpu) = (Path::new("/proc/self/exe"), Path::new("/proc/cpuinfo"));
     let build = fs::metadata(program).and_then(|it| Ok((it.len(), it.modified()?)));
     key.add((env!("CARGO_PKG_VERSION"), build.map_err(|e| EngineError::io(program, e))?));
@@ -52,7 +65,13 @@ fn keys(order: &TrainOrder, setup: &Setup, model: &Model, known: &KnownHashes) -
     if !setup.ops.device().is_cpu() {
         key.add(visible_gpus()?.into_iter().flatten().next().map(|gpu| gpu.uuid));
     }
+    Ok(key)
+}
 
+/// Hashes the program, the devices and the initial model of a run. Reads the model's files that `known` lacks.
+fn keys(order: &TrainOrder, setup: &Setup, model: &Model, known: &KnownHashes) -> Result<RunKeys> {
+    let _phase = Phase::begin("identifying the base model", 0);
+    let (mut key, recipe) = (key_of_machine(setup)?, &setup.recipe);
     // The model's fingerprint would not do: it covers only three blocks.
     for file in fleetune_model::files_of(&order.model)? {
         key.add(known.of_file(&file)?);

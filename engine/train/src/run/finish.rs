@@ -2,7 +2,7 @@
 
 use fleetune_shared::phase::Phase;
 use fleetune_shared::recipe::eval_metric_name;
-use fleetune_shared::{TrainSummary, TrainerEvent};
+use fleetune_shared::{Notice, TrainSummary, TrainerEvent};
 use serde::Serialize;
 
 use super::progress::Run;
@@ -35,6 +35,7 @@ impl Run<'_> {
             return Ok(summary);
         }
         self.choose_result(observer)?;
+        self.answer_samples(observer);
         let summary = self.summary();
         let Self { order, setup, model, .. } = &self;
         let shared_tokens = self.inputs.shared_prompts.map(|it| it.tokens).filter(|it| *it > 0);
@@ -75,6 +76,20 @@ impl Run<'_> {
             ));
         }
         Ok(())
+    }
+
+    /// Answers the sample prompts with the result. Neither a stop nor a failure may cost that result,
+    /// whose steps no checkpoint may have.
+    fn answer_samples(&mut self, observer: &mut dyn Observer) {
+        let Some(samples) = &self.setup.sample_answers else { return };
+        match samples.answer(&self.model, None, observer) {
+            Ok(lines) => self.answers.current = lines,
+            Err(halt) => {
+                let why = halt.into_error(self.state.step);
+                observer
+                    .notice(Notice::warning(format!("the result has no sample answers: {why}")));
+            }
+        }
     }
 
     /// Returns the summary for the current weights. It has the values of the last evaluation only if

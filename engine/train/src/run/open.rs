@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use fleetune_model::Model;
 use fleetune_shared::recipe::LoopSettings;
-use fleetune_shared::{TrainOrder, TrainerEvent};
+use fleetune_shared::{Notice, TrainOrder, TrainerEvent};
 
 use super::cached_results;
 use super::checkpoints::OPTIMIZER;
@@ -23,9 +23,9 @@ use crate::prompt_sharing::{self, PromptSharing};
 use crate::result_cache::KnownHashes;
 use crate::rollout::Rollouts;
 use crate::setup::{Setup, TrainingData};
-use crate::step_source::StepSource;
+use crate::step_source::{Metrics, StepSource};
 use crate::tasks::TrainingTasks;
-use crate::{EngineError, Observer, Result, best, filled_passes, trial_pass};
+use crate::{EngineError, Observer, Result, best, filled_passes, precision, trial_pass};
 
 /// Returns a run that is ready for its next step.
 pub(super) fn open<'a>(
@@ -81,6 +81,11 @@ pub(super) fn open<'a>(
         used.map_err(|halt| halt.into_error(state.step))?;
         start.restore_weights(setup, &mut model)?;
     }
+    // The optimizer's states do not exist yet, and leave their memory to it.
+    let first_metrics = match folder {
+        None => check_precision(order, setup, &mut model, observer)?,
+        Some(_) => Metrics::new(),
+    };
     let mut trainables = source.trainables();
     trainables.splice(0..0, model.trainables_mut());
     let optimizer = setup.optimizer(order, trainables)?;
@@ -99,6 +104,7 @@ pub(super) fn open<'a>(
         optimizer,
         log: StepLog::open(&order.out.join(METRICS), logged)?,
         answers: folder.map(KeptAnswers::read).transpose()?.unwrap_or_default(),
+        first_metrics,
         state,
         inputs,
         pause_step,
@@ -113,6 +119,29 @@ pub(super) fn open<'a>(
         source.use_initial_weights(model, steps, observer).map_err(|halt| halt.into_error(0))?;
     }
     Ok(run)
+}
+
+/// Compares bf16 with f32 if the run computes in it, and its base has trained weights.
+fn check_precision(
+    order: &TrainOrder,
+    setup: &Setup,
+    model: &mut Model,
+    observer: &mut dyn Observer,
+) -> Result<Metrics> {
+    if setup.precision_row.len() < 2 || model.fingerprint.is_none() {
+        return Ok(Metrics::new());
+    }
+    let cache = cached_results::of_base(order, setup, model).unwrap_or_else(|error| {
+        observer.notice(Notice::warning(format!("{error}; the run compares bfloat16 anew")));
+        None
+    });
+    precision::check(
+        (&setup.recipe, &setup.precision_row),
+        &setup.ops,
+        model,
+        cache.as_ref(),
+        observer,
+    )
 }
 
 /// Reads the optimizer and the best model from a checkpoint.

@@ -14,7 +14,7 @@ use crate::metrics::StepLog;
 use crate::optim::Optimizer;
 use crate::result_cache::ResultCache;
 use crate::setup::Setup;
-use crate::step_source::StepSource;
+use crate::step_source::{Metrics, StepSource};
 
 /// Everything that steps change. `state` always describes the last completed step.
 pub(super) struct Run<'a> {
@@ -31,6 +31,8 @@ pub(super) struct Run<'a> {
     pub(super) inputs: Inputs,
     pub(super) log: StepLog,
     pub(super) answers: KeptAnswers,
+    /// Metrics from before the first step, which that step reports.
+    pub(super) first_metrics: Metrics,
     /// Step at which the run pauses.
     pub(super) pause_step: Option<u64>,
     pub(super) rotation: Rotation,

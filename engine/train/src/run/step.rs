@@ -21,7 +21,11 @@ impl Run<'_> {
         begun: Instant,
         observer: &mut dyn Observer,
     ) -> Result<(), Halt> {
-        let mut initial = self.evaluate_first(observer)?;
+        let initial = self.evaluate_first(observer)?;
+        self.first_metrics.extend(initial);
+        if let Some(samples) = self.setup.sample_answers.as_ref().filter(|_| self.state.step == 0) {
+            self.answers.base = samples.answer(&self.model, self.cache.as_deref(), observer)?;
+        }
         let (first, steps_total) = (self.state.step, self.state.steps_total);
         let schedule = Schedule::new(&self.setup.recipe.schedule, steps_total);
         observer.event(TrainerEvent::Started { step: first, steps_total });
@@ -38,7 +42,11 @@ impl Run<'_> {
                 supervised_tokens: step.supervised as u64,
                 tokens_per_second: self.timing.count_step(step.tokens, step_begun, begun),
                 epoch: step.epochs_done,
-                extra: step.metrics.into_iter().chain(std::mem::take(&mut initial)).collect(),
+                extra: step
+                    .metrics
+                    .into_iter()
+                    .chain(std::mem::take(&mut self.first_metrics))
+                    .collect(),
             });
             self.conclude_step(observer)?;
             if self.has_next_step() {

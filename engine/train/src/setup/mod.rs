@@ -17,8 +17,8 @@ use fleetune_estimate::internal::{Passes, RunPlan, has_terms_per_pass};
 use fleetune_estimate::{HostMemory, estimate_host};
 use fleetune_model::internal::train_tower;
 use fleetune_model::{Model, Trainable};
-use fleetune_shared::internal::HasScorers;
 use fleetune_shared::internal::vision::HasVision;
+use fleetune_shared::internal::{HasScorers, has_sample_answers};
 use fleetune_shared::phase::Phase;
 use fleetune_shared::{
     AdapterConfig, BlobHash, ByteSize, Device, Estimate, ModelSpec, Notice, Recipe, TrainOrder,
@@ -28,12 +28,13 @@ use tempfile::NamedTempFile;
 
 pub(crate) use self::data::{PromptData, TrainingData};
 use super::ends::Ends;
-use super::{Observer, compat, unsupported, unused_rows};
+use super::{Observer, compat, precision, unsupported, unused_rows};
 use crate::checkpoint::Inputs;
 use crate::checkpoint::state::State;
 use crate::encoder_folders::encoder_folders;
 use crate::optim::Optimizer;
 use crate::reward_check::RewardCheck;
+use crate::sample_answers::SampleAnswers;
 use crate::tasks::{TaskSizing, TrainingTasks, try_scorers};
 use crate::trained_prompts::TrainedPrompts;
 use crate::validation_rows::ValidationRows;
@@ -50,6 +51,10 @@ pub(super) struct Setup {
     pub(super) data: TrainingData,
     /// Tasks that evaluations measure, if the recipe has any.
     pub(super) tasks: Option<TrainingTasks>,
+    /// Prompts that show the result of a run without tasks, if the recipe asks for that.
+    pub(super) sample_answers: Option<SampleAnswers>,
+    /// Row on which bf16 is compared with f32; empty for a run in f32.
+    pub(super) precision_row: Vec<u32>,
     /// Format of sampled answers, if the run has any and the model has a tokenizer.
     pub(super) format: Option<ModelFormat>,
     /// Configuration of the trained adapter; `None` if the model itself is trained.
@@ -116,7 +121,9 @@ impl Setup {
         let format_files = format::files(format.as_ref(), &recipe)?;
         let trained_prompts = trained_prompts(order, &data, observer);
         let validation_rows = data.held_out_rows().map(|rows| ValidationRows::of(&recipe, rows));
+        let precision_row = precision::row(&recipe, &spec, format.as_ref())?;
         // Rows are tokenised for good, and a tokenizer takes much memory.
+        let format_of_samples = format.clone().filter(|_| has_sample_answers(&recipe));
         let format = format.filter(|_| recipe.samples_answers());
         data.describe(&recipe, observer);
         if let Some(message) = fleetune_model::head_warning(&order.model, &spec)? {
@@ -137,6 +144,15 @@ impl Setup {
         // Only now is it certain where the embedding is.
         let sizing = TaskSizing { spec: &spec, recipe: &sized, device: order.device, memory, plan };
         let tasks = tasks.map(|it| it.fitted(sizing, inputs, observer));
+        let sample_answers = match (&data, format_of_samples) {
+            (TrainingData::Rows(rows), Some(format)) => {
+                Some(SampleAnswers::new(rows, format, sizing)?)
+            }
+            _ => None,
+        };
+        if sample_answers.is_none() && has_sample_answers(&recipe) {
+            observer.notice(Notice::note("without a tokenizer, the run gives no sample answers"));
+        }
         model.memory_plan = plan.activations;
         model.move_to_device(ops.clone())?;
         if recipe.vision().is_some() {
@@ -156,6 +172,8 @@ impl Setup {
                 ops,
                 data,
                 tasks,
+                sample_answers,
+                precision_row,
                 format,
                 adapter,
                 format_files,

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use fleetune_compute::memory::{self, MemoryLimit, RetainBlocks};
 use fleetune_compute::ops::Backend;
 use fleetune_data::ModelFormat;
-use fleetune_data::internal::{seeing_like, text_token_ids, vision_of};
+use fleetune_data::internal::{text_token_ids, vision_of};
 use fleetune_estimate::EvalSizing;
 use fleetune_estimate::internal::tower_inference_bytes;
 use fleetune_model::decode::Request;
@@ -17,14 +17,13 @@ use fleetune_model::generate::{
 use fleetune_model::internal::Allocation;
 use fleetune_model::{Model, adapter};
 use fleetune_shared::internal::HasScorers;
-use fleetune_shared::internal::vision::Vision;
 use fleetune_shared::phase::Phase;
-use fleetune_shared::recipe::{PromptStyle, Prompting};
 use fleetune_shared::{
     BasicError, ByteSize, DecodeLimits, Device, EvalOrder, ModelSpec, Notice, TrainerEvent,
     runtime_bytes,
 };
 
+use super::asking::Asking;
 use super::baselines::Baselines;
 use super::encode::{Encoded, Workload, at};
 use super::images::check_measured_images;
@@ -124,10 +123,8 @@ impl Candidate {
             adapters.iter().map(|it| it.as_ref().map(|it| base.of_adapter(it)).transpose());
         let formats = formats.collect::<Result<Vec<_>, _>>()?;
         let first = formats.iter().flatten().next().unwrap_or(&base);
-        let prompting = first.prompting().clone();
         // The adapter reports why it takes no images, if the rows have any.
-        let vision = vision_of(first).ok();
-        let base = asked_like(base, prompting, vision.as_ref());
+        let base = Asking::of(first, vision_of(first).ok()).applied_to(base)?;
         let read = |(adapter, own): (&Option<PathBuf>, Option<ModelFormat>)| {
             Self::read(adapter.clone(), own.unwrap_or_else(|| base.clone()), order, options)
         };
@@ -150,19 +147,6 @@ impl Candidate {
     #[must_use]
     pub fn tasks(&self) -> &TaskSet {
         &self.tasks
-    }
-}
-
-/// Gives a base the layout, the system prompt, the variables and the settings for images of a result.
-fn asked_like(base: ModelFormat, mut result: Prompting, vision: Option<&Vision>) -> ModelFormat {
-    // Of the styles only chat is passed on, so that both get a text prompt in the same form.
-    if result.style != Some(PromptStyle::Chat) || base.prompting().style.is_some() {
-        result.style = None;
-        result.plain_prompts = false;
-    }
-    match vision {
-        Some(vision) => seeing_like(base, vision).with(result),
-        None => base.with(result),
     }
 }
 
@@ -300,7 +284,7 @@ impl<'a> Evaluator<'a> {
             return Ok(None);
         }
         let format = ModelFormat::resolve(&self.order.model, None, None)?;
-        let format = asked_like(format, result.prompting.clone(), result.vision.as_ref());
+        let format = result.asking.applied_to(format)?;
         let report = Candidate::read(None, format, self.order, self.options)
             .and_then(|base| base.tasks.require_rows(result.digest).map(|()| base))
             .and_then(|base| self.prepare(base))

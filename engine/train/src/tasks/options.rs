@@ -63,7 +63,7 @@ pub fn file_options(options: &EvalOptions) -> FileOptions {
     let own = options.recipe.as_ref().map(|it| FileOptions::of(it.keys())).unwrap_or_default();
     let image_folder = options.image_folder.clone().or(own.image_folder);
     let encoding = options.encoding.clone();
-    FileOptions { encoding, quoting: options.quoting, images: own.images, image_folder }
+    FileOptions { encoding, quoting: options.quoting, image_folder, ..own }
 }
 
 /// Gives an evaluation the folder of its images, if one is named.

@@ -7,10 +7,9 @@ use fleetune_analysis::{Answers, Kind};
 use fleetune_data::Question;
 use fleetune_data::internal::{ImageRun, vision_of};
 use fleetune_model::generate::{End, TextCodec};
-use fleetune_shared::internal::vision::Vision;
-use fleetune_shared::recipe::Prompting;
 use serde_json::{Map, Value, json};
 
+use super::asking::Asking;
 use super::baselines::Baselines;
 use super::encode::Encoded;
 use super::item::{Expected, Item, Texts};
@@ -29,9 +28,7 @@ pub struct Report {
     /// Metrics by name. Those of scorers come first, in their order.
     pub values: Vec<(String, f64)>,
     /// Way in which the model was asked.
-    pub(super) prompting: Prompting,
-    /// Way in which it saw the images, if the rows have any.
-    pub(super) vision: Option<Vision>,
+    pub(super) asking: Asking,
     /// Hash of the measured rows.
     pub(super) digest: blake3::Hash,
 }
@@ -139,10 +136,14 @@ impl<'a, F: Read + Write + Seek> Recorder<'a, F> {
             }
         }
         values.extend(of_rewards);
-        let prompting = self.codec.format().prompting().clone();
         let digest = self.digest.finalize();
         let vision = if self.has_images { Some(vision_of(self.codec.format())?) } else { None };
-        Ok(Report { rows: self.rows, values, prompting, vision, digest })
+        Ok(Report {
+            rows: self.rows,
+            values,
+            asking: Asking::of(self.codec.format(), vision),
+            digest,
+        })
     }
 }
 
@@ -154,7 +155,7 @@ fn storage_error(error: io::Error) -> EngineError {
 }
 
 /// Returns the ids of a prompt with only the first token of each of its `runs`.
-fn with_short_runs(ids: &[u32], runs: &[ImageRun]) -> Vec<u32> {
+pub(crate) fn with_short_runs(ids: &[u32], runs: &[ImageRun]) -> Vec<u32> {
     let mut kept = ids.to_vec();
     for run in runs.iter().rev() {
         kept.drain(run.tokens.start + 1..run.tokens.end);

@@ -29,6 +29,7 @@ mod objective;
 mod offloading;
 mod online;
 mod online_parity;
+mod precision;
 mod preference;
 mod preflight;
 mod references;

@@ -14,7 +14,7 @@ mod rollout;
 
 use std::borrow::Cow;
 
-use fleetune_shared::internal::HasKind;
+use fleetune_shared::internal::{HasKind, answers_validation_rows, validation_limits};
 use fleetune_shared::recipe::Online;
 use fleetune_shared::{ByteSize, DecodeLimits, Device, Estimate, MemoryPlan, Recipe};
 
@@ -52,8 +52,8 @@ struct OnlineRun<'a> {
 impl<'a> Run<'a> {
     pub(crate) fn new(base: &'a Base<'a>, recipe: &'a Recipe, device: Device) -> Self {
         let mut policy = Training::new(base, Cow::Borrowed(recipe), device);
-        let tasks = recipe.evaluation.tasks.as_ref();
-        let decodes = tasks.is_some() || recipe.kind().is_scripted();
+        let answers = answers_validation_rows(recipe);
+        let decodes = answers || recipe.kind().is_scripted();
         if decodes && device == Device::Cpu && recipe.objective.online().is_none() {
             // The tokenizer stays, to decode the answers.
             policy.always.runtime.0 += TOKENIZER * base.model.vocab_size as u64;
@@ -80,7 +80,7 @@ impl<'a> Run<'a> {
         let sampling = recipe.kind().is_scripted().then(|| Rollout::of_loop(base, recipe, &policy));
         let run = Self { policy, online, answering: None, sampling, generating };
         let answering =
-            tasks.map(|_| run.with_decoder(base, recipe, &DecodeLimits::for_tasks(recipe)));
+            answers.then(|| run.with_decoder(base, recipe, &validation_limits(recipe, base.model)));
         Self { answering, ..run }
     }
 

@@ -17,6 +17,7 @@ use super::enums::{
     TruncationMode, eval_strategy,
 };
 use super::policy_enums::{ImportanceSampling, Keep, KlEstimator, RewardAggregation};
+use super::sample_by::SampleBy;
 use super::style_choice::StyleChoice;
 use super::sweep::SweepFile;
 use super::sweep_keys::TiedKey;
@@ -102,6 +103,10 @@ pub struct RecipeKeys {
     /// without quoting.
     #[since("0.5.0")]
     pub dataset_quoting: Option<bool>,
+    /// Part of a `.txt` file that is a row, as in `datasets`. [Running text](data-formats.md#running-text)
+    /// needs `document`. Default `line`, unless the file is a table or JSON.
+    #[since("0.7.0")]
+    pub sample_by: Option<SampleBy>,
     /// Folder that the paths of images are relative to. It is absolute, or relative to each file of
     /// rows and not to the recipe. Default: the folder of that file.
     #[since("0.6.0")]
@@ -220,6 +225,10 @@ pub struct RecipeKeys {
     pub bias: Option<LoraBias>,
     /// Add a bias to B. Default false.
     pub lora_bias: Option<bool>,
+    /// Whether the base stores its matrices transposed, as GPT-2 does. As in PEFT, the base decides
+    /// this, whatever the key says.
+    #[since("0.7.0")]
+    pub fan_in_fan_out: Option<bool>,
     /// IA³: layers of `target_modules` whose input is scaled instead of the output. Default: the
     /// last layer of the MLP, which is `down_proj`, `w2` or `output_linear`, depending on the
     /// model.
@@ -610,6 +619,11 @@ pub struct RecipeKeys {
     /// Step 1 reports the results with the prefix `initial_`, as in `initial_eval_loss` or
     /// `initial_eval_reward`. The best model is chosen among later evaluations.
     pub eval_on_start: Option<bool>,
+    /// Measure all that [the check of the result](evaluation.md#the-check-of-a-result) reads. The run
+    /// evaluates before its first step, and answers ten prompts before that step and at its end,
+    /// unless it scores answers anyway. Default false; `init` sets it.
+    #[since("0.7.0")]
+    pub check_result: Option<bool>,
     /// Rows that each evaluation also measures as `fleetune eval` does, such as questions with
     /// answers. They give `eval_acc`, `eval_acc_norm`, `eval_exact_match`, `eval_macro_f1` and
     /// `eval_tasks_loss`. Needs a validation set too: set `eval_dataset` or `test_split_size`.

@@ -90,6 +90,13 @@ pub static METRIC_GROUPS: &[MetricGroup] = &[
         ],
     },
     MetricGroup {
+        title: "Precision",
+        scope: "The first step reports this if [bfloat16 spoils the gradient](evaluation.md#precision) of the base.",
+        metrics: &[
+            neutral(&["bf16_gradient_error"], "Norm of the difference between the gradients in bfloat16 and float32, relative to the latter."),
+        ],
+    },
+    MetricGroup {
         title: "Common prompts",
         scope: "A run reports these if its rows [compute a common prompt once](sft-and-adapters.md#common-prompts).",
         metrics: &[

@@ -27,6 +27,7 @@ mod policy_enums;
 mod read;
 mod received;
 mod renamed;
+pub(crate) mod sample_by;
 mod secrets;
 pub(crate) mod settings;
 pub(crate) mod slots;

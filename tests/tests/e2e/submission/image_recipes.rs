@@ -1,13 +1,12 @@
 //! `init`, `data check` and the guide on data with images.
 
 use std::fs;
-use std::io::Write as _;
-use std::process::Stdio;
 
-use fleetune_tests::{command_at_home, fixture};
+use fleetune_tests::fixture;
 use serde_json::{Value, json};
 
 use super::lab::Lab;
+use super::questions::{ENTER, in_terminal};
 use crate::PROGRAM;
 
 const GUIDE: &str = include_str!("../../../../docs/train/images.md");
@@ -181,18 +180,8 @@ fn a_typed_command_asks_for_the_image_folder_and_a_script_does_not() {
     let line = format!("'{PROGRAM}' init idefics3 shapes/bare.csv --vram 8GiB --force");
     for (line, folder) in [(format!("exec {line}"), "thumbs"), (format!("{line}; exit"), "images")]
     {
-        let mut child = command_at_home("timeout", lab.0.folder())
-            .args(["120", "script", "-qec", line.as_str(), "/dev/null"])
-            .env("SHELL", "/bin/sh")
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .spawn()
-            .unwrap();
-        // The keys open the menu, move down, and accept.
-        let mut keys = child.stdin.take().unwrap();
-        keys.write_all(b"\nj\n").unwrap();
-        let output = child.wait_with_output().unwrap();
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
+        let (is_done, screen) = in_terminal(&lab, &line, &[ENTER, ("Enter accepts", "j\n")]);
+        assert!(is_done, "{screen}");
         let recipe = fs::read_to_string(lab.path("recipe.yaml")).unwrap();
         assert!(recipe.contains(&format!("image_folder: {folder}")), "{recipe}");
     }

@@ -53,6 +53,7 @@ impl Lab {
         lab.write("set/README.md", format!("---\nconfigs:\n{configs}\n---\n"));
         lab.rows("pairs.jsonl", |it| json!({"prompt": it, "chosen": "blue", "rejected": "no"}));
         lab.rows("votes.jsonl", |it| json!({"prompt": it, "completion": "a", "label": it < "p"}));
+        lab.write("book.txt", (0..6).map(|n| format!("day {n}\nwas long\n\n")).collect::<String>());
         lab.rows("prompts.jsonl", |it| json!({"prompt": it}));
         lab.rows("questions.jsonl", |it| json!({"question": it, "answer": "blue"}));
         lab.rows("long.jsonl", |it| json!({"question": it.repeat(150), "answer": "blue"}));

@@ -9,7 +9,7 @@ use super::lab::Lab;
 use crate::PROGRAM;
 
 const INIT: &str = "init base rated.csv --vram 8GiB --force";
-const ENTER: (&str, &str) = ("Press Enter", "\n");
+pub(super) const ENTER: (&str, &str) = ("Press Enter", "\n");
 
 fn lab() -> Lab {
     let lab = Lab::new();
@@ -20,7 +20,7 @@ fn lab() -> Lab {
 
 /// Runs a line of the shell, in which `$0` is the program. Each step waits for a text and presses
 /// keys. Returns whether the line succeeded, and the screen.
-fn in_terminal(lab: &Lab, line: &str, steps: &[(&str, &str)]) -> (bool, String) {
+pub(super) fn in_terminal(lab: &Lab, line: &str, steps: &[(&str, &str)]) -> (bool, String) {
     let output = command("python3")
         .args(["-c", include_str!("terminal.py"), json!(steps).to_string().as_str()])
         .args(["sh", "-c", line])
@@ -68,6 +68,16 @@ fn scripts_and_unattended_terminals_get_the_guess_and_its_flags() {
         assert!(is_done && screen.contains("with --answer-column schlecht"), "{line}: {screen}");
         assert_eq!(screen.contains(ENTER.0), waits, "{line}: {screen}");
     }
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_line_that_waits_in_the_terminal_is_left_to_the_shell() {
+    // With `-m`, the shell gives the command a process group, as an interactive one does.
+    let line =
+        format!("set -m; echo ready; read first; \"$0\" {INIT}; read next; echo \"got $next\"");
+    let (is_done, screen) = in_terminal(&lab(), &line, &[("ready", "one\ntwo\n")]);
+    assert!(is_done && screen.contains("got two") && !screen.contains(ENTER.0), "{screen}");
 }
 
 #[test]

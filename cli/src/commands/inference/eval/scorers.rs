@@ -325,10 +325,13 @@ mod tests {
         let sent = without_scorers(&Recipe::read(keys).unwrap()).unwrap();
         assert_eq!(sent.keys().split_seed, None);
         for key in Key::all().filter(|key| key.level() > 3) {
-            // An evaluation gets its images in packs, decodes greedily, and makes no rows.
+            // An evaluation gets its images in packs, reads text by lines, decodes greedily, and
+            // neither makes rows nor trains.
             let is_unread = key.has(Fact::HoldsOut)
                 || key.has(Fact::Ranks)
-                || ["image_folder", "eval_do_sample", "prefix_tokens"].contains(&key.name());
+                || ["image_folder", "sample_by", "eval_do_sample", "prefix_tokens"]
+                    .contains(&key.name())
+                || ["check_result", "fan_in_fan_out"].contains(&key.name());
             assert!(is_unread, "does an evaluation need `{}`?", key.name());
         }
     }

@@ -159,7 +159,7 @@ impl Generate {
         let disk = block_on_to_the_end(Box::pin(self.recipe(context, ModelFiles::All)))?;
         let (run, device) =
             (self.rows.resolve(&disk)?, self.device.unwrap_or(DeviceArg::Auto).resolve(output));
-        let begun = fleetune_train::internal::resumed_recipe(Some(&file.work))?;
+        let begun = fleetune_train::internal::begun_run(Some(&file.work))?.map(|it| it.recipe);
         let run = match &begun {
             Some(begun) => run.resuming(begun)?,
             None => run.for_device(device)?,

@@ -51,6 +51,9 @@ impl<'a> Answer<'a> {
             found
         } else if !is_label && has_captions(column) {
             (Kind::Long, format!("{} | first | default(\"\")", column.nested_variable()))
+        } else if !is_label && has_single_texts(column) {
+            // A longer list in a row outside the sample loses nothing.
+            (kind_of_text(column), format!("{} | join(\", \")", column.nested_variable()))
         } else if let Some((labels, separator)) = label_set(column, is_label) {
             let argument = separator.map(|it| format!("({})", json!(it))).unwrap_or_default();
             (Kind::Labels(labels), format!("{variable} | {}{argument}", SetFilter::NAME))
@@ -148,6 +151,15 @@ fn has_captions(column: &Column) -> bool {
     column.is_called("caption captions")
         && column.filled().all(is_list)
         && column.mostly(|cell| nested(cell).is_some_and(|all| all[0].is_string()))
+}
+
+/// Returns whether each cell is a list of one text, as in ChartQA, and these are no classes.
+fn has_single_texts(column: &Column) -> bool {
+    let is_single =
+        |cell: Value| matches!(cell.as_array().map(Vec::as_slice), Some([Value::String(_)]));
+    column.cells > 0
+        && column.filled().all(|cell| nested(cell).is_some_and(is_single))
+        && !column.repeats()
 }
 
 /// Returns the labels of a column whose cells have several, and their separator unless it is the

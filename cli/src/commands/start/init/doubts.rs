@@ -12,7 +12,7 @@ use super::answer::Kind;
 use super::choice::{Basis, Choice, Role};
 use super::columns::ColumnArgs;
 use super::question::{Candidate, Flag, NOTHING_ELSE, Question};
-use super::table::{Column, Table, contains, is_code, names, nested, text_of};
+use super::table::{Column, SENTENCE_WORDS_MIN, Table, contains, is_code, names, nested, text_of};
 use super::turns::{self, has_messages};
 use super::{guess, images, raw_data, words};
 use crate::Failure;
@@ -94,6 +94,18 @@ impl Doubts<'_> {
         })
     }
 
+    /// Returns [`Self::contents`], and any column with more text than the prompt, whatever its name.
+    fn contents_beside(&self, choice: &Choice<'_>) -> Vec<&Column> {
+        let asked = self.table.those(|it| choice.role_of(&it.name).is_asked());
+        let prompt_words: usize = asked.iter().map(|it| it.mean_words()).sum();
+        let contents = self.contents();
+        self.table.those(|it| {
+            let words = it.mean_words_of_phrases();
+            let is_longer = prompt_words > 0 && words > prompt_words && words >= SENTENCE_WORDS_MIN;
+            it.is_among(&contents) || is_longer
+        })
+    }
+
     /// Returns whether the question and the answer have standard names.
     fn is_standard(&self, choice: &Choice<'_>) -> bool {
         let is_squad = self.table.column("question").is_some()
@@ -108,7 +120,7 @@ impl Doubts<'_> {
     fn missed(&self, choice: &Choice<'_>) -> Vec<&Column> {
         let used = self.table.those(|it| choice.role_of(&it.name) != Role::LeftOut);
         let is_standard = self.is_standard(choice);
-        let mut missed = self.contents();
+        let mut missed = self.contents_beside(choice);
         missed.retain(|it| {
             // A short part of a text can be the subject of a label, such as a word or an aspect.
             let is_copy = (is_standard || it.has_sentences())
@@ -302,7 +314,7 @@ impl Doubts<'_> {
             let sample = "images, which it always sees".into();
             Candidate { name: name.clone(), sample, flags: flags(name), is_guess: true }
         }));
-        let contents = self.contents();
+        let contents = self.contents_beside(choice);
         for column in &self.table.columns {
             let role = choice.role_of(&column.name);
             let is_taken = choice.reserved.contains(&column.name)

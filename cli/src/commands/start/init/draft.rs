@@ -14,9 +14,11 @@ const PARAGRAPHS: [&[&str]; 5] = [
     &[
         "dataset_name",
         "dataset_quoting",
+        "sample_by",
         "image_folder",
         "dataset_columns",
         "dataset_text_field",
+        "chat_template",
         "system_prompt",
         "prompt_template",
         "completion_template",
@@ -27,9 +29,12 @@ const PARAGRAPHS: [&[&str]; 5] = [
         "max_length",
         "shorten_prompts_to",
         "over_length",
+        "packing",
+        "packing_strategy",
     ],
     &["r", "lora_alpha", "dtype", "compute_dtype", "load_in_4bit", "bnb_4bit_use_double_quant"],
     &[
+        "rpo_alpha",
         "learning_rate",
         "lr_scheduler_type",
         "warmup_ratio",
@@ -52,6 +57,7 @@ const PARAGRAPHS: [&[&str]; 5] = [
         "per_device_eval_batch_size",
         "metric_for_best_model",
         "load_best_model_at_end",
+        "check_result",
     ],
 ];
 /// Column at which the comments of short lines begin.

@@ -8,11 +8,13 @@
 mod adapter;
 mod answer;
 mod as_written;
+mod base_model;
 mod choice;
 mod columns;
 mod doubts;
 mod draft;
 mod evaluations;
+mod first_rows;
 mod fit;
 mod giveaway;
 mod guess;
@@ -25,6 +27,7 @@ mod question;
 mod raw_data;
 mod roles;
 mod rows;
+mod running_text;
 mod schedule;
 mod score;
 mod sweep;
@@ -75,7 +78,8 @@ use crate::recipe::{Changes, Listings, RecipeOnDisk, ResolvedRecipe, SetArgs, ab
 ///
 /// If the data can be read in several ways, a command that you type at a terminal asks which is right.
 /// It writes its guess instead, and warns with the flags that settle it, in a script, with redirected
-/// input or output, with JSON or quiet output, after Esc, or if nobody presses Enter within 30 seconds.
+/// input or output, with JSON or quiet output, after Esc, if other input waits, or if
+/// nobody presses Enter within 30 seconds.
 ///
 /// `max_length` is measured on the first 5,000 rows, and also covers the questions and answers of
 /// `--set eval_tasks=FILE`. `eval_steps` keeps evaluations near a tenth of the time of training, but
@@ -285,6 +289,7 @@ impl Init {
         if !draft.is_given(&held_out::KEYS) {
             draft.put("test_split_size", 1, "");
         }
+        draft.put("check_result", true, "compare the result and its answers with the base");
         if self.sweep {
             sweep::describe(&mut draft, 1.0, self.grow);
         }

@@ -53,7 +53,10 @@ pub(super) fn with_remedy(mut failure: Failure) -> Failure {
 /// Returns a doubt if the cells of plain text look like labels, or like lines with several fields.
 pub(super) fn text_doubt(text: &Column) -> Option<String> {
     let codes = text.filled().filter(|cell| is_code(&text_of(cell))).count();
-    let separates = |c: &char| text.mostly(|cell| line(cell).is_some_and(|it| it.contains(*c)));
+    // A book on one line has every separator.
+    let separates = |c: &char| {
+        text.cells > 1 && text.mostly(|cell| line(cell).is_some_and(|it| it.contains(*c)))
+    };
     let evidence = if 4 * codes > text.filled().count() {
         "many rows are only a number".to_owned()
     } else if let Some(separator) = SEPARATORS.into_iter().find(separates) {

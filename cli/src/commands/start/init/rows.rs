@@ -4,30 +4,31 @@ use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 
 use fleetune_data::internal::{
-    FileOptions, ImageCounts, Measured, image_folders_of, measure_rows, unquoted_evidence,
+    FileOptions, ImageCounts, Measured, has_running_text, image_folders_of, unquoted_evidence,
     vision_of,
 };
 use fleetune_data::{DataCheck, ModelFormat, Next, RowFiles, RowPreview, RowReader};
 use fleetune_shared::internal::vision::Vision;
-use fleetune_shared::internal::{HasKeys, RecipeKeys};
+use fleetune_shared::internal::{HasKeys, RecipeKeys, SampleBy};
 use fleetune_shared::recipe::{
-    DataFormat, HeldOut, OverLength, Prompting, RowLayout, TruncationMode,
+    DataFormat, FinetuningTask, HeldOut, OverLength, Prompting, RowLayout, TruncationMode,
 };
 use fleetune_shared::{Device, Notice};
 
 use super::answer::{Answer, Kind};
-use super::choice::{Choice, FLAGS, Usage};
+use super::choice::{Choice, Role, Usage};
 use super::columns::ColumnArgs;
 use super::doubts::{self, Doubts};
 use super::draft::Draft;
 use super::evaluations::Validation;
+use super::first_rows::measure_first;
 use super::images::ImageUse;
 use super::question::{Flag, Question};
+use super::running_text::{self, Blocks, Documents};
 use super::table::{COLUMNS_MAX, Table};
 use super::terminal::Terminal;
-use super::{held_out, labels, raw_data, score, tasks};
+use super::{base_model, held_out, labels, raw_data, score, tasks};
 use crate::Failure;
-use crate::commands::check::data::unusable;
 use crate::output::{Output, Progress, thousands};
 use crate::recipe::{RecipeOnDisk, ResolvedRecipe};
 
@@ -41,7 +42,7 @@ const LENGTH_UNIT: u64 = 64;
 const SEAM_TOKENS: u64 = 4;
 
 /// Measurements of the training rows.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Rows {
     /// Number of rows that are trained on.
     pub(super) trained: u64,
@@ -49,6 +50,8 @@ pub(super) struct Rows {
     pub(super) is_counted: bool,
     /// Whether the lengths of all rows were measured.
     pub(super) is_measured: bool,
+    /// Whether they are blocks of running text, which have any length that the recipe names.
+    pub(super) is_in_blocks: bool,
     /// Whether some have more tokens than the model has positions.
     pub(super) exceed_model: bool,
     /// Tokens of the longest measured row, up to the model's context.
@@ -74,8 +77,29 @@ pub(super) struct Rows {
 }
 
 impl Rows {
+    fn of_blocks(Blocks { trained, held, length, first }: Blocks, columns: Vec<Usage>) -> Self {
+        Self {
+            trained,
+            is_counted: true,
+            is_in_blocks: true,
+            longest: length,
+            max_length: length,
+            validation: Validation {
+                rows: held,
+                row_tokens: length as f64,
+                ..Validation::default()
+            },
+            columns,
+            first,
+            ..Self::default()
+        }
+    }
+
     /// Adds `max_length`, and what becomes of longer rows if there may be any.
     pub(super) fn describe_length(&self, draft: &mut Draft, length: u64) {
+        if self.is_in_blocks {
+            return draft.put("max_length", length, "tokens of a block");
+        }
         let longest = self.longest;
         let comment = match self.is_measured {
             _ if length < self.max_length => "memory allows no more".into(),
@@ -153,6 +177,19 @@ pub(super) fn describe(
         reader = FileOptions::of(recipe.keys()).for_layout(&prompting.layout).reader()?;
         table = survey(&mut reader, &files, most, output)?;
     }
+    let is_running_text = has_running_text(&reader)
+        && !draft.is_given(&["sample_by"])
+        && recipe.keys().packing != Some(false)
+        && recipe.keys().task.unwrap_or_default() == FinetuningTask::Sft
+        && recipe.keys().prompt_template.is_none()
+        && matches!(&table.columns[..], [text] if raw_data::text_doubt(text).is_none());
+    if is_running_text {
+        questions.push(running_text::question());
+        draft.put("sample_by", "document", "learn across the ends of lines");
+        recipe = draft.recipe()?;
+        reader = FileOptions::of(recipe.keys()).for_layout(&prompting.layout).reader()?;
+        table = survey(&mut reader, &files, most, output)?;
+    }
     let given = recipe.keys();
     let may_guess = given.dataset_columns.is_none()
         && given.prompt_template.is_none()
@@ -192,6 +229,19 @@ pub(super) fn describe(
         notes.push(Notice::warning(format!("only the first {COLUMNS_MAX} columns are considered")));
     }
     notes.extend(describe_layout(draft, disk, planned, &choice, output)?);
+    notes.extend(base_model::describe(draft, planned, &table, &choice)?);
+    let limit = planned.spec.max_position_embeddings as u64;
+    if given.sample_by == Some(SampleBy::Document)
+        && given.packing != Some(false)
+        && let [text] = table.those(|it| choice.role_of(&it.name) == Role::Text)[..]
+    {
+        notes.extend(reader.into_notes().iter().map(|line| Notice::from_line(line)));
+        notes.iter().for_each(|notice| output.notice(notice));
+        let validation = disk.data.validation_split(&recipe)?;
+        let documents = Documents { text, validation, context: limit };
+        let blocks = running_text::describe(draft, disk, documents)?;
+        return Ok(ControlFlow::Continue(Rows::of_blocks(blocks, choice.columns)));
+    }
     let label = choice.answer.as_ref().and_then(Answer::class);
     let kind = choice.answer.as_ref().map(|it| &it.kind);
     let usable = match (label, &choice.answer) {
@@ -241,7 +291,6 @@ pub(super) fn describe(
     };
     notes.extend(reader.into_notes().iter().map(|line| Notice::from_line(line)));
     notes.iter().for_each(|notice| output.notice(notice));
-    let limit = planned.spec.max_position_embeddings as u64;
     let over_length = Some(OverLength::Truncate);
     // With their ends, rows beyond the model's context keep their answers, and are measured too.
     let truncation_mode = Some(TruncationMode::KeepEnd);
@@ -288,6 +337,7 @@ pub(super) fn describe(
         trained,
         is_counted: count < COUNTED_MAX,
         is_measured,
+        is_in_blocks: false,
         exceed_model,
         longest,
         // Shorter cells do not help a prompt that its images fill.
@@ -407,7 +457,7 @@ fn answer_tokens(lengths: &[usize]) -> Option<u64> {
 pub(super) fn confirm(disk: &RecipeOnDisk, rows: &Rows, output: &Output) -> Result<(), Failure> {
     let length = ResolvedRecipe::new(disk, disk.recipe()?)?.recipe.data.max_length as u64;
     let prompt_tokens = disk.file.shorten_prompts_to;
-    if length > rows.longest && prompt_tokens.is_none() {
+    if rows.is_in_blocks || length > rows.longest && prompt_tokens.is_none() {
         return Ok(());
     }
     let Measured { check: DataCheck { stats, .. }, shortened, .. } = measure(disk)?;
@@ -428,27 +478,7 @@ pub(super) fn confirm(disk: &RecipeOnDisk, rows: &Rows, output: &Output) -> Resu
 
 /// Tokenises the first rows, and refuses unusable ones.
 fn measure(disk: &RecipeOnDisk) -> Result<Measured, Failure> {
-    let planned = ResolvedRecipe::new(disk, disk.recipe()?)?;
-    let order = planned.order(PathBuf::new(), Device::Cpu)?;
-    let measured = measure_rows(&order, &planned.spec, MEASURED_MAX)?;
-    unusable(&measured.check.problems).map_err(|failure| {
-        failure.hint(remedy(disk.file.image_folder.is_some() && disk.file.eval_dataset.is_some()))
-    })?;
-    Ok(measured)
-}
-
-/// Returns the hint for unusable rows.
-pub(super) fn remedy(splits_share_images: bool) -> String {
-    let images = if splits_share_images {
-        ". All splits use the same `image_folder`: move their images there, or hold out training \
-         rows with --set test_split_size=0.1"
-    } else {
-        ""
-    };
-    format!(
-        "correct the rows. If they are right but misread, {FLAGS}, and --set KEY=VALUE gives other \
-         keys{images}"
-    )
+    measure_first(disk, MEASURED_MAX)
 }
 
 /// Surveys up to `most` rows of some files.

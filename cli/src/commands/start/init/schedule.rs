@@ -13,7 +13,8 @@ const ONE_EPOCH_FROM: u64 = 10_000;
 /// Fewest steps for labels, of which a row teaches only a token or two, and most epochs to get them.
 const LABEL_STEPS_MIN: u64 = 100;
 const LABEL_EPOCHS_MAX: u64 = 10;
-/// Hidden size below which an adapter's learning rate for labels rises in proportion, and its limit.
+/// Hidden size below which an adapter's learning rate rises in proportion, and its limit.
+/// At the default rate, distilgpt2 gives mostly empty answers after 160 chats.
 const WIDE: usize = 3072;
 const RATE_FACTOR_MAX: usize = 5;
 
@@ -40,9 +41,9 @@ pub(super) fn describe(
     let mut rate = before.schedule.learning_rate;
     if rows.classes.is_some() {
         epochs = LABEL_STEPS_MIN.div_ceil(epoch_steps).clamp(epochs, LABEL_EPOCHS_MAX);
-        if before.method.makes_adapter() {
-            rate *= (WIDE / model.hidden_size).clamp(1, RATE_FACTOR_MAX) as f64;
-        }
+    }
+    if before.method.makes_adapter() {
+        rate *= (WIDE / model.hidden_size).clamp(1, RATE_FACTOR_MAX) as f64;
     }
     let proposes_epochs = !draft.is_given(&["max_steps"]);
     if proposes_epochs {

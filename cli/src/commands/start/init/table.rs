@@ -74,7 +74,8 @@ pub(super) struct Column {
     pub(super) cells: u64,
     /// Number of rows that have it, even as an empty cell.
     pub(super) rows: u64,
-    /// Number of cells with several words, or with letters of a script that may have no spaces.
+    /// Number of cells with several words, or with letters of a script that may have no spaces. A list
+    /// of sentences counts as its text.
     phrases: u64,
     /// First row that fills it.
     pub(super) example: Option<Rc<Row>>,
@@ -180,6 +181,7 @@ impl Column {
         if !is_nested && self.leading.len() < LEADING_MAX {
             self.leading.push(text_of(cell).chars().take(VALUE_BYTES_MAX).collect());
         }
+        self.phrases += u64::from(is_list_of_phrases(cell));
         if is_nested && self.is_open {
             self.cells += 1;
             return;
@@ -194,8 +196,7 @@ impl Column {
         }
         self.cells += 1;
         self.is_padded |= cell.as_str().is_some_and(|whole| whole != text);
-        let is_phrase = !is_nested && (text.contains(char::is_whitespace) || !text.is_ascii());
-        self.phrases += u64::from(is_phrase && text.contains(char::is_alphabetic));
+        self.phrases += u64::from(!is_nested && is_phrase(&text));
         if text.len() > VALUE_BYTES_MAX || self.counts.len() > VALUES_MAX {
             self.is_open = true;
             self.counts.clear();
@@ -256,12 +257,17 @@ impl Column {
 
     /// Returns whether it has classes, by its name and values or by its values alone.
     pub(super) fn has_classes(&self) -> bool {
-        let repeats = self.cells >= CLASS_ROWS_MIN * self.counts.len() as u64;
+        let repeats = self.repeats();
         self.can_be_classes()
             && match self.is_named(words::LABELS) {
                 true => repeats || !self.has_phrases(),
                 false => repeats && self.has_short_values(),
             }
+    }
+
+    /// Returns whether its average value has as many rows as a class.
+    pub(super) fn repeats(&self) -> bool {
+        !self.is_open && self.cells >= CLASS_ROWS_MIN * self.counts.len() as u64
     }
 
     fn has_short_values(&self) -> bool {
@@ -277,6 +283,12 @@ impl Column {
     pub(super) fn is_binary(&self, table: &Table) -> bool {
         let is_bit = |label: &Label| matches!(label.as_str(), "0" | "1");
         self.cells == table.rows && !self.is_open && self.spellings.keys().all(is_bit)
+    }
+
+    /// Returns the number of words in the texts of an average cell, also in those of lists and objects.
+    pub(super) fn mean_words_of_phrases(&self) -> usize {
+        let phrases = self.filled().flat_map(texts).filter(|text| is_phrase(text));
+        phrases.map(words::count).sum::<usize>() / self.filled().count().max(1)
     }
 
     pub(super) fn has_phrases(&self) -> bool {
@@ -321,7 +333,11 @@ impl Column {
     /// Returns its line in the template of a prompt with `count` columns.
     pub(super) fn template(&self, table: &Table, count: usize) -> String {
         let default = if self.rows < table.rows { " | default(\"\")" } else { "" };
-        let filter = if self.is_nested { " | tojson" } else { "" };
+        let filter = match self.is_nested {
+            true if self.has_sentences() && self.filled().all(is_list_of_texts) => " | join(\" \")",
+            true => " | tojson",
+            false => "",
+        };
         let cell = format!("{{{{ {}{default}{filter} }}}}", self.variable);
         if count == 1 { cell } else { format!("{}: {cell}", self.name.replace('{', "(")) }
     }
@@ -340,6 +356,23 @@ pub(super) fn text_of(cell: &Value) -> Cow<'_, str> {
         Value::Null => "".into(),
         Value::String(text) => text.trim().into(),
         other => other.to_string().into(),
+    }
+}
+
+fn is_phrase(text: &str) -> bool {
+    (text.contains(char::is_whitespace) || !text.is_ascii()) && text.contains(char::is_alphabetic)
+}
+
+fn is_list_of_texts(cell: &Value) -> bool {
+    cell.as_array().is_some_and(|items| items.iter().all(Value::is_string))
+}
+
+/// Returns whether a cell is a list of sentences, and not one of tokens or tags.
+fn is_list_of_phrases(cell: &Value) -> bool {
+    let is_sentence = |item: &&str| words::count(item) >= SENTENCE_WORDS_MIN && is_phrase(item);
+    is_list_of_texts(cell) && {
+        let items = texts(cell);
+        2 * items.iter().copied().filter(is_sentence).count() > items.len()
     }
 }
 

@@ -1,11 +1,13 @@
 //! Menus for open questions, and the rule that keeps scripts from waiting for them.
 
 use std::io::{self, IsTerminal};
-use std::sync::mpsc;
-use std::time::Duration;
+use std::os::fd::AsFd;
+use std::time::{Duration, Instant};
 
 use dialoguer::console::Term;
 use dialoguer::{MultiSelect, Select};
+use nix::errno::Errno;
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::{SigSet, Signal};
 use nix::unistd::{Pid, setpgid};
 
@@ -76,15 +78,32 @@ fn joins_foreground() -> bool {
 
 /// Returns whether Enter is pressed in time. A menu has no time limit, and `ssh -t` or
 /// `docker run -t` in a script looks like a typed command.
+///
+/// Any other line stays unread, since it is the shell's next command.
 fn waits_for_enter(output: &Output) -> bool {
+    if has_input(Duration::ZERO) {
+        return false;
+    }
     let seconds = WAIT.as_secs();
     output.note(&format!("Press Enter to choose. In {seconds} seconds, init goes on by itself."));
-    let (sender, receiver) = mpsc::channel();
-    std::thread::spawn(move || {
-        let mut line = String::new();
-        let _ = sender.send(io::stdin().read_line(&mut line).is_ok() && line == "\n");
-    });
-    receiver.recv_timeout(WAIT) == Ok(true)
+    let mut byte = [0];
+    has_input(WAIT)
+        && rustix::io::ioctl_fionread(io::stdin()) == Ok(1)
+        && nix::unistd::read(io::stdin(), &mut byte) == Ok(1)
+        && byte == *b"\n"
+}
+
+/// Returns whether the terminal has a line, or its end, within some time.
+fn has_input(within: Duration) -> bool {
+    let (stdin, end) = (io::stdin(), Instant::now() + within);
+    loop {
+        let left = end.saturating_duration_since(Instant::now());
+        let mut watched = [PollFd::new(stdin.as_fd(), PollFlags::POLLIN)];
+        match poll(&mut watched, PollTimeout::try_from(left).unwrap_or(PollTimeout::ZERO)) {
+            Err(Errno::EINTR) => {}
+            ready => return ready.is_ok_and(|count| count > 0),
+        }
+    }
 }
 
 /// Returns the positions of the chosen candidates, or `None` after Esc.

@@ -13,13 +13,13 @@ use crate::Failure;
 use crate::fleet::{logged_warnings, warn_of_incomparable};
 use crate::output::time::{end_line, expected_end, now_ms};
 use crate::output::{
-    Colour, Field, JobCard, JobHistory, Output, Show, Style, Table, describe_stopped, placement,
-    sanitize_line, scores,
+    Colour, Field, Output, Show, Style, Table, describe_stopped, placement, sanitize_line, scores,
 };
 
 /// Advice for a pipeline that was stopped or cancelled.
-pub(super) const RERUN: &str = "if you submit its file again, finished stages are reused, and a \
-                                stopped sweep continues with the trials that had not finished";
+pub(super) const RERUN: &str = "if you submit its file again, finished stages are reused, a stopped \
+    sweep continues with the trials that had not finished, and a stopped job starts again unless \
+    `fleetune job resume` has completed it";
 
 fn colour(phase: StagePhase) -> Colour {
     match phase {
@@ -154,10 +154,9 @@ async fn warnings_of(
     let mut warnings = Vec::new();
     if job.kind().makes_scores() {
         warnings.extend(logged_warnings(client, job.id).await?);
-    } else if job.result_scores().is_some_and(|it| !it.metrics.is_empty()) {
-        let history = JobHistory::new(&client.metrics(job.id).await?, None);
-        warnings.extend(JobCard::of(job, &history).regression());
     }
+    warnings
+        .extend(crate::compat::check_of(client, job).await?.into_iter().flat_map(|it| it.warnings));
     if let Some(name) = &stage.sweep {
         let extras = client.views().sweep(name, Importances::Omitted).await?.extras;
         warnings.extend(extras.incomparable);

@@ -84,7 +84,10 @@ impl Best {
             });
         }
         if file.test_split_size.take().is_some() || joins {
+            // Sample answers need no validation set.
+            let check_result = file.check_result;
             file = file.without(|key| key.topic() == Topic::Evaluation || key.has(Fact::HoldsOut));
+            file.check_result = check_result;
         }
         if !self.submit {
             self.args.send.refuse_without("--submit")?;

@@ -44,7 +44,8 @@ impl Show {
             ids.extend(Selector::resolve_all(&[selector], &client).await?);
         }
         for id in ids {
-            let job = client.views().job(id).await?;
+            let mut job = client.views().job(id).await?;
+            job.extras.check = crate::compat::check_of(&client, &job).await?;
             let metrics = client.metrics(id).await?;
             let history = JobHistory::new(&metrics, samples_of(&client, &job).await?);
             let mut card = JobCard::of(&job, &history);

@@ -34,6 +34,10 @@ fn json_depth() -> String {
 fn data_files() -> Table {
     Table::new("Data files")
         .row("the text of a row", size(data::ROW_BYTES_MAX))
+        .row(
+            "a paragraph or document of `sample_by`; the rest is another row",
+            size(data::PASSAGE_BYTES as u64),
+        )
         .row("levels of nested lists and objects, in JSON or in a cell", json_depth())
         .row("rows of a run; a preference pair counts as two", count(data::ROWS_MAX))
         .row(

@@ -148,6 +148,8 @@ pub(super) const LEVELS: &[Level] = &[
             "sweep_control.continue",
             "repairs.*.cancelled_in",
             "repairs.*.continued_by",
+            "recipe.rewards.text_pair",
+            "recipe.scorers.text_pair",
         ],
     },
 ];

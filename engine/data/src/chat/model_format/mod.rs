@@ -9,7 +9,7 @@
 pub(crate) mod learnable;
 mod save;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use fleetune_spec::internal::SavedPrompting;
 use fleetune_spec::internal::vision::{ImageOptions, Vision};
@@ -197,6 +197,19 @@ pub fn with_image_options(format: ModelFormat, options: &ImageOptions) -> Result
     }
     let images = format.tokenizer.image_format().with(options)?;
     Ok(ModelFormat { tokenizer: format.tokenizer.with_image_format(images), ..format })
+}
+
+/// Returns the format with the chat template `source`, which the file `path` has.
+///
+/// # Errors
+/// If the tokenizer's special tokens cannot be searched for.
+pub fn with_template(
+    mut format: ModelFormat,
+    source: String,
+    path: PathBuf,
+) -> Result<ModelFormat> {
+    format.tokenizer.replace_template(source, path)?;
+    Ok(format)
 }
 
 /// Returns the format with the settings for images of `other`. That of another tower stays as it is.

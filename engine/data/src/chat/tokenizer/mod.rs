@@ -254,7 +254,7 @@ impl Tokenizer {
         self.replace_template(source, Path::new("built-in").join(name))
     }
 
-    fn replace_template(&mut self, source: String, path: PathBuf) -> Result<()> {
+    pub(crate) fn replace_template(&mut self, source: String, path: PathBuf) -> Result<()> {
         self.chat_template = Some((source, path));
         self.tool_template = None;
         self.find_specials()

@@ -70,11 +70,13 @@ pub(super) static KEYS: &[Key] = rows! { |it|
         eval_dataset_split: Evaluation Rows Text HoldsOut, slots = &[HeldOut];
         test_split_size: Training Rows HoldsOut, rivals = &["eval_dataset", "eval_dataset_split"],
             aliases = &["val_set_size", "val_size"];
-        split_seed: Training Rows HoldsOut, level = 4;
+        split_seed: Training Rows HoldsOut, level = 4
+            => it.keys().test_split_size.and(it.keys().split_seed);
         max_eval_samples: Evaluation Rows HoldsOut, level = 2;
         stratify_by_column: Training Rows Text Names HoldsOut, level = 2;
         dataset_encoding: Training Generation Rows Text, level = 2;
         dataset_quoting: Training Generation Rows, level = 3;
+        sample_by: Training Generation Rows Loss Split, level = 5;
         image_folder: Training Generation Rows Text Names, slots = &[Training, HeldOut, Tasks],
             level = 4;
         dataset_format: Training Generation Rows Loss => it.data.format;
@@ -122,6 +124,8 @@ pub(super) static KEYS: &[Key] = rows! { |it|
         target_modules: Training Loop Inherited Text, aliases = &["lora_target_modules"]
             => it.target_modules();
         exclude_modules: Training Loop Inherited Text;
+        fan_in_fan_out: Training Loop, level = 5
+            => it.keys().fan_in_fan_out.and(None::<bool>);
         target_parameters: Training Loop Inherited Text => filled(&it.lora()?.target_parameters);
         layers_to_transform: Training Loop Inherited => it.lora()?.layers_to_transform;
         rank_pattern: Training Loop Inherited Text Patterns => filled(&it.lora()?.rank_pattern);
@@ -189,6 +193,7 @@ pub(super) static KEYS: &[Key] = rows! { |it|
         eval_steps: Evaluation
             => (it.evaluation.strategy == EvalStrategy::Steps).then_some(it.evaluation.steps);
         eval_on_start: Evaluation => it.evaluation.on_start;
+        check_result: Evaluation, level = 5 => it.keys().check_result.filter(|is_set| *is_set);
         eval_tasks: Evaluation Rows Path TaskScores, slots = &[Tasks],
             rivals = &["predict_with_generate"];
         predict_with_generate: Evaluation Rows TaskScores, rivals = &["eval_tasks"], level = 2

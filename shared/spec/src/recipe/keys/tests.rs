@@ -114,7 +114,11 @@ fn a_row_says_which_settings_its_key_changes() {
                 assert!(key.changes_weights() || !changes.any(Key::changes_weights), "{name}");
             }
         }
-        assert!(has_effect, "no value of `{name}` has an effect; extend `BASES` or `samples`");
+        // As in PEFT, the base decides that key.
+        assert!(
+            has_effect || name == "fan_in_fan_out",
+            "no value of `{name}` has an effect; extend `BASES` or `samples`"
+        );
     }
 }
 

@@ -34,11 +34,22 @@ pub enum EncoderMeasure {
     Label {
         /// Name or index of the label.
         label: String,
-        /// Whether the classifier reads the prompt before the reply.
-        with_prompt: bool,
+        /// Input of the classifier.
+        text: ClassifiedText,
     },
     /// Cosine of the embeddings of the reply and its nearest reference.
     Similarity(TextScore),
+}
+
+/// Input of a classifier.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ClassifiedText {
+    /// The reply alone.
+    Reply,
+    /// The prompt and the reply as one text (`with_prompt`).
+    Joined,
+    /// The prompt and the reply as the two texts of a pair (`text_pair`).
+    Pair,
 }
 
 impl EncoderScore {

@@ -219,9 +219,6 @@ fn held_out(rules: Rules, file: &RecipeKeys) -> Result<HeldOut, RecipeError> {
         let key = [("stratify_by_column", file.stratify_by_column.is_some())];
         rules.absent(&key, "without `test_split_size` or `max_eval_samples`")?;
     }
-    if file.test_split_size.is_none() {
-        rules.absent(&[("split_seed", file.split_seed.is_some())], "without `test_split_size`")?;
-    }
     match file.test_split_size {
         None if sets.is_empty() => Ok(HeldOut::None),
         None => Ok(HeldOut::Sets(sets)),

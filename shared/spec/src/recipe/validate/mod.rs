@@ -12,7 +12,7 @@ mod range;
 mod requirements;
 pub(crate) mod rewards;
 pub(crate) mod scorers;
-mod training;
+pub(crate) mod training;
 
 use range::Rules;
 pub(crate) use range::refuse;

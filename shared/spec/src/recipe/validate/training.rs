@@ -53,8 +53,9 @@ pub(super) fn duration(
 
 /// Returns the default learning rate: that of TRL for whole models, and ten times as much for
 /// adapters, as TRL's guide recommends.
-fn rate(file: &RecipeKeys, method: &Method) -> f64 {
-    let whole = match file.task.unwrap_or_default() {
+#[must_use]
+pub fn default_learning_rate(task: FinetuningTask, method: &Method) -> f64 {
+    let whole = match task {
         FinetuningTask::Sft => 2e-5,
         FinetuningTask::Reward => 1e-5,
         FinetuningTask::Ppo => 3e-6,
@@ -69,7 +70,7 @@ pub(super) fn schedule(
     file: &RecipeKeys,
     method: &Method,
 ) -> Result<Schedule, RecipeError> {
-    let default = rate(file, method);
+    let default = default_learning_rate(file.task.unwrap_or_default(), method);
     let name = file.lr_scheduler_type.unwrap_or_default();
     let args = file.lr_scheduler_kwargs.unwrap_or_default();
     check_args(rules, name, &args)?;
@@ -331,7 +332,9 @@ pub(super) fn evaluation(
         strategy,
         tasks,
         steps: rules.count("eval_steps", file.eval_steps, 500, 1, 1 << 40)? as u64,
-        on_start: file.eval_on_start.unwrap_or(false),
+        on_start: file
+            .eval_on_start
+            .unwrap_or(file.check_result == Some(true) && strategy != EvalStrategy::No),
         micro_batch: rules.count(
             "per_device_eval_batch_size",
             file.per_device_eval_batch_size,

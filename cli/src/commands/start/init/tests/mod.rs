@@ -39,6 +39,7 @@ fn written_for(
 ) -> Result<String, Failure> {
     let target = Target::of_fleet(gpus).unwrap();
     let rows = Rows {
+        is_in_blocks: false,
         trained: 1000,
         is_counted: true,
         is_measured: true,

@@ -1,8 +1,8 @@
 //! Open questions, on tables in the layouts of public data sets.
 
 use super::super::doubts::image_folder;
+use super::super::first_rows::remedy;
 use super::super::question::{Flag, Question};
-use super::super::rows::remedy;
 use super::roles::of;
 
 /// Returns the flags of some candidates in the notation of [`of`].

@@ -57,6 +57,8 @@ fn cell(kind: &str, n: usize) -> Value {
         "squad2" => json!({"text": set[1..], "answer_start": [0]}),
         "accepted" => json!([format!("w{n}"), "other"]),
         "captions" => json!([format!("A dog sits on step {n}."), format!("Stair {n} has a dog.")]),
+        "single" => json!([format!("w{n}")]),
+        "abstract" => json!(vec![format!("We show in part {n} that it works well."); 5]),
         "records" => json!([{"answer": format!("w{n}"), "answer_id": 1}]),
         "chat" => json!([{"role": "user", "content": "a"}, {"role": "assistant", "content": "b"}]),
         "retort" => json!([
@@ -190,6 +192,17 @@ fn two_columns_get_their_roles_and_a_score() {
     }
     let scorers = &of("en:sentence zh:chinese", &[]).keys["scorers"];
     assert_eq!(*scorers, json!(["chrf", {"bleu": {"tokenize": "zh"}}]));
+}
+
+#[test]
+fn a_list_of_sentences_or_of_one_answer_is_its_text() {
+    let found = of("source:abstract summary:sentence", &[]);
+    assert_eq!(found.roles, "source -> summary");
+    assert!(found.read.starts_with("We show in part 0 that it works well. We"), "{}", found.read);
+    let found = of("question:sentence answer:single", &[]);
+    assert!(found.read.ends_with("=> w0"), "{}", found.read);
+    let beside = of("source:abstract title:sentence summary:sentence", &[]);
+    assert!(beside.roles.contains("source") || beside.said.contains("the column `source`"));
 }
 
 #[test]

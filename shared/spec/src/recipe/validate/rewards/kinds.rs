@@ -9,7 +9,7 @@ use super::options::{Options, TEXTS, describe, nearest, one_of};
 use super::text::{CHOICES, SYNONYMS, bleu, chrf, compared, rouge};
 use crate::recipe::RecipeError;
 use crate::recipe::reward::{Builtin, External, Extract, Numeric, PythonFunction, Target};
-use crate::recipe::settings::encoder_score::{EncoderMeasure, EncoderScore};
+use crate::recipe::settings::encoder_score::{ClassifiedText, EncoderMeasure, EncoderScore};
 use crate::recipe::settings::scorer::{Judge, ScorerKind};
 use crate::recipe::settings::text_score::{RougeUnit, TextMeasure, TextScore};
 
@@ -266,7 +266,12 @@ fn model_name(options: &mut Options<'_>, expected: &str) -> Result<String, Recip
 fn model(options: &mut Options<'_>) -> Read {
     let model = model_name(options, "a folder or a job, such as `model: job:7`")?;
     if let Some(label) = options.text("label")? {
-        let measure = EncoderMeasure::Label { label, with_prompt: options.switch("with_prompt")? };
+        let text = match (options.switch("text_pair")?, options.switch("with_prompt")?) {
+            (true, _) => ClassifiedText::Pair,
+            (false, true) => ClassifiedText::Joined,
+            (false, false) => ClassifiedText::Reply,
+        };
+        let measure = EncoderMeasure::Label { label, text };
         return Ok(ScorerKind::Encoder(EncoderScore { model, measure }));
     }
     options.typed("config", "absent: the command line writes it", super::config_of)?;

@@ -1,0 +1,63 @@
+//! Gradient of a base's loss by its input. It passes through every block, and is small to keep.
+
+use std::sync::Arc;
+
+use fleetune_compute::ops::{Backend, RowOp, RowValues};
+use fleetune_compute::tensor::DType;
+use fleetune_data::Row;
+use fleetune_data::internal::TokenBatch;
+use fleetune_spec::SavedActivations;
+use fleetune_spec::internal::vision::wanted_with_input;
+
+use crate::adapter::set::AdapterSet;
+use crate::context::ForwardContext;
+use crate::graph::tape::Tape;
+use crate::labelled::Labelled;
+use crate::layers::router::ExpertLoad;
+use crate::parameters::Parameters;
+use crate::{EngineError, Model, Result};
+
+/// Returns the gradient of the next-token loss on `ids` by their embeddings, `[tokens × H]`.
+///
+/// It is that of the frozen base, computed by `ops`, which must be on the model's device. The model
+/// stays as it was, without new gradients.
+///
+/// # Errors
+/// [`EngineError::input`] for ids outside the vocabulary, or if the device fails.
+pub fn input_gradient(model: &mut Model, ops: Arc<dyn Backend>, ids: &[u32]) -> Result<Vec<f32>> {
+    let labels = ids.iter().copied().map(i64::from).collect();
+    let batch = TokenBatch::of(&[Row { input_ids: ids.to_vec(), labels }.into()]);
+    model.check(&batch)?;
+    let frozen = Parameters {
+        base: model.parameters.base.shared(),
+        adapter: AdapterSet::empty(model.head.0),
+    };
+    let own_parameters = std::mem::replace(&mut model.parameters, frozen);
+    let own_ops = std::mem::replace(&mut model.ops, ops);
+    let gradient = of_frozen(model, &batch);
+    (model.parameters, model.ops) = (own_parameters, own_ops);
+    gradient
+}
+
+fn of_frozen(model: &mut Model, batch: &TokenBatch) -> Result<Vec<f32>> {
+    let (ops, spec, graph) = (model.ops.clone(), model.spec.clone(), model.graph.clone());
+    let bare = ForwardContext::without_rows(ops.as_ref(), &spec, &graph);
+    let (pass, x) = model.begin(bare, model.parameters.weights(), batch)?;
+    let (mut tape, kept) = (Tape::new(&pass, x), SavedActivations::Input);
+    for block in 0..graph.blocks.len() {
+        tape.forward(model.parameters.weights(), block, Some(kept), &mut |_, _| Ok(()))?;
+    }
+    let labelled = Labelled::of(batch);
+    let mut losses = RowValues::<1>::new(pass.ops, labelled.rows.len())?;
+    let dx = model.head_backward(&pass, &tape.output()?, &labelled, |logits, targets, _| {
+        let op = RowOp::CrossEntropyBackward { targets, smoothing: 0.0, scale: 1.0 };
+        losses.push(pass.ops, 0, logits, op)
+    })?;
+    let (_, balance) = ExpertLoad::default().finish(0.0)?;
+    let mut tape = tape.reverse(wanted_with_input(&graph, true, |_| false), dx, balance)?;
+    for block in (0..graph.blocks.len()).rev() {
+        tape.backward(&mut model.parameters, block, kept)?;
+    }
+    let dx = tape.input_gradient()?.ok_or_else(|| EngineError::internal("no input gradient"))?;
+    dx.to_dtype(DType::F32)?.flatten_all()?.to_vec1()
+}

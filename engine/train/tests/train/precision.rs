@@ -1,0 +1,70 @@
+//! Comparison of bf16 with f32 before the first step.
+
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+use fleetune_shared::internal::BF16_GRADIENT_ERROR as METRIC;
+use safetensors::SafeTensors;
+use serde_json::json;
+
+use crate::{Scenario, Watch, fixture};
+
+/// Writes a tiny Pythia whose keys have the common part `offset`, which leaves exact attention as it is.
+fn pythia(folder: &Path, offset: f32) {
+    let from = fixture("families/gpt_neox/model");
+    let mut bytes = fs::read(from.join("model.safetensors")).unwrap();
+    let (header, tensors) = SafeTensors::read_metadata(&bytes).unwrap();
+    for (name, tensor) in tensors.tensors() {
+        if name.ends_with("query_key_value.bias") {
+            let (start, end) = tensor.data_offsets;
+            let values = bytes[8 + header..][start..end].chunks_exact_mut(4).enumerate();
+            // Of a head's 48 outputs, 24 to 31 are keys without rotation.
+            let keys = values.filter(|(at, _)| (24..32).contains(&(at % 48)));
+            keys.for_each(|(_, value)| value.copy_from_slice(&offset.to_le_bytes()));
+        }
+    }
+    fs::write(folder.join("model.safetensors"), bytes).unwrap();
+    fs::copy(from.join("config.json"), folder.join("config.json")).unwrap();
+}
+
+fn run(model: &Path, dtype: &str, cache: &Path) -> Watch {
+    let keys =
+        json!({"dtype": dtype, "max_steps": 1, "max_length": 128, "over_length": "truncate"});
+    let mut scenario = Scenario::new(model, &fixture("train/tiny-llama/rows.jsonl"), keys);
+    scenario.order.data.cache = Some(cache.to_owned());
+    let (summary, watch) = scenario.run();
+    summary.unwrap();
+    watch
+}
+
+/// Returns the inodes of the files below a folder that have a comparison. A new one replaces its file.
+fn comparisons(path: &Path) -> Vec<u64> {
+    if path.is_dir() {
+        return fs::read_dir(path)
+            .unwrap()
+            .flat_map(|it| comparisons(&it.unwrap().path()))
+            .collect();
+    }
+    let is_comparison = String::from_utf8_lossy(&fs::read(path).unwrap()).contains(METRIC);
+    Vec::from_iter(is_comparison.then(|| path.metadata().unwrap().ino()))
+}
+
+#[test]
+#[ignore = "slow"]
+fn only_a_base_that_bf16_spoils_gets_a_warning_and_is_measured_once() {
+    for (offset, dtype, warns) in
+        [(0.0, "bfloat16", false), (1000.0, "bfloat16", true), (1000.0, "float32", false)]
+    {
+        let [model, cache] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        pythia(model.path(), offset);
+        let [first, second] = [(); 2].map(|()| {
+            let watch = run(model.path(), dtype, cache.path());
+            assert_eq!(watch.logged("set `dtype: float32`"), warns, "{offset} in {dtype}");
+            assert_eq!(watch.steps()[0].extra.contains_key(METRIC), warns);
+            comparisons(cache.path())
+        });
+        assert_eq!(first.len(), usize::from(dtype == "bfloat16"));
+        assert_eq!(first, second);
+    }
+}

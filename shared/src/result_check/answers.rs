@@ -1,0 +1,199 @@
+//! Faults that the kept answers of a run show: they are empty, repeat themselves, or do not end.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::RunRecords;
+use super::scores::{has_high_rate, why_unlearned};
+use crate::recipe::Objective;
+
+/// One of this many answers may be faulty.
+const ANSWERS_PER_FAULT: usize = 10;
+/// An answer repeats itself if it ends with this many copies of some text, and these have so many bytes.
+const COPIES_MIN: usize = 3;
+const REPEATED_BYTES_MIN: usize = 60;
+/// Longest text whose copies are looked for.
+const PERIOD_BYTES_MAX: usize = 600;
+/// Number of answers that are shown, and the most characters of each text.
+const SHOWN: usize = 3;
+const SHOWN_CHARS_MAX: usize = 300;
+
+/// Answer of a result. Its texts are shortened, and untrusted: front ends must escape them.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ShownAnswer {
+    /// The question, or the end of a long one.
+    pub prompt: String,
+    /// The answer of the row, if it has one.
+    pub expected: Option<String>,
+    /// The answer of the weights before the first step, if the run has kept it.
+    pub base: Option<String>,
+    /// The answer of the result.
+    pub answer: String,
+}
+
+/// Line of a file of answers.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Record {
+    row: u64,
+    question: Option<String>,
+    expected: Option<String>,
+    /// All that the model has written, with its reasoning and calls.
+    raw: String,
+    /// `stop` or `length`. The line of a multiple-choice row has none.
+    ended: Option<String>,
+    correct: Option<bool>,
+    continues_text: bool,
+}
+
+impl Record {
+    fn expected(&self) -> &str {
+        self.expected.as_deref().unwrap_or_default()
+    }
+
+    /// An answer such as `.` counts too, unless the expected one has no letter or digit either.
+    fn is_empty(&self) -> bool {
+        let is_blank = |text: &str| !text.contains(char::is_alphanumeric);
+        is_blank(&self.raw)
+            && self.correct != Some(true)
+            && !self.expected.as_deref().is_some_and(is_blank)
+    }
+
+    fn repeats(&self) -> bool {
+        ends_in_copies(&self.raw) && !ends_in_copies(self.expected())
+    }
+
+    /// A limit near the length of the expected answer says nothing about the model.
+    fn is_unended(&self) -> bool {
+        self.ended.as_deref() == Some("length")
+            && !self.continues_text
+            && self.correct != Some(true)
+            && self.expected.as_ref().is_some_and(|expected| self.raw.len() > 2 * expected.len())
+    }
+}
+
+/// Answer of the result, with its faults.
+struct Judged<'a> {
+    own: &'a Record,
+    base: Option<&'a Record>,
+    is_empty: bool,
+    repeats: bool,
+    is_unended: bool,
+}
+
+impl<'a> Judged<'a> {
+    /// Only SFT teaches the length of an answer. After preferences, a long answer is no fault if the
+    /// base's was too long as well.
+    fn new(own: &'a Record, base: Option<&'a Record>, is_sft: bool) -> Self {
+        let is_unended = own.is_unended() && (is_sft || !base.is_some_and(Record::is_unended));
+        Self { own, base, is_empty: own.is_empty(), repeats: own.repeats(), is_unended }
+    }
+
+    fn is_faulty(&self) -> bool {
+        self.is_empty || self.repeats || self.is_unended
+    }
+
+    fn was_faulty(&self) -> bool {
+        self.base.is_some_and(|it| it.is_empty() || it.repeats() || it.is_unended())
+    }
+
+    fn shown(&self) -> ShownAnswer {
+        let start = |text: &str| match text.char_indices().nth(SHOWN_CHARS_MAX) {
+            Some((at, _)) => format!("{}…", &text[..at]),
+            None => text.to_owned(),
+        };
+        let question = self.own.question.as_deref().unwrap_or_default();
+        ShownAnswer {
+            prompt: match question.char_indices().nth_back(SHOWN_CHARS_MAX) {
+                Some((at, _)) => format!("…{}", &question[at..]),
+                None => question.to_owned(),
+            },
+            expected: self.own.expected.as_deref().map(start),
+            base: self.base.map(|it| start(&it.raw)),
+            answer: start(&self.own.raw),
+        }
+    }
+}
+
+/// Returns a warning if too many answers are faulty, and those to show. `is_explained` says whether an
+/// earlier warning names a cause that would spoil answers too.
+pub(super) fn check(run: RunRecords<'_>, is_explained: bool) -> (Option<String>, Vec<ShownAnswer>) {
+    let (own, base) = match (read(run.answers), read(run.base_answers)) {
+        (Ok(own), Ok(base)) => (own, base),
+        (Err(why), _) | (_, Err(why)) => {
+            return (Some(format!("its answers are not checked: {why}")), Vec::new());
+        }
+    };
+    let base = BTreeMap::from_iter(base.iter().map(|it| (it.row, it)));
+    let is_sft = matches!(run.recipe.objective, Objective::Sft(_));
+    let judge = |it| Judged::new(it, base.get(&it.row).copied(), is_sft);
+    let mut all = Vec::from_iter(own.iter().map(judge));
+    all.sort_by_key(|it| !it.is_faulty());
+    let faulty = &all[..all.partition_point(Judged::is_faulty)];
+    let warning = (faulty.len() * ANSWERS_PER_FAULT > all.len()).then(|| {
+        let is_limited = run.recipe.evaluation.tasks.is_some()
+            && faulty.iter().any(|it| it.is_unended && !it.repeats);
+        let limit = if is_limited {
+            "; if such long answers are right, raise `eval_max_new_tokens`"
+        } else {
+            ""
+        };
+        format!("{}; {}{limit}", counts(faulty, all.len()), remedy(run, faulty, is_explained))
+    });
+    (warning, all.iter().take(SHOWN).map(Judged::shown).collect())
+}
+
+/// Reads the generated answers. A last line without its end is where the reading of a long file stopped.
+fn read(lines: &[u8]) -> Result<Vec<Record>, String> {
+    let mut records = Vec::new();
+    let whole = lines.split_inclusive(|byte| *byte == b'\n').filter(|line| line.ends_with(b"\n"));
+    for (number, line) in (1..).zip(whole) {
+        let record: Record =
+            serde_json::from_slice(line).map_err(|_| format!("line {number} is damaged"))?;
+        records.extend(record.ended.is_some().then_some(record));
+    }
+    Ok(records)
+}
+
+fn counts(faulty: &[Judged<'_>], all: usize) -> String {
+    let count = |has: fn(&Judged<'_>) -> bool| faulty.iter().filter(|it| has(it)).count();
+    let kinds = [
+        (count(|it| it.is_empty), "are empty"),
+        (count(|it| it.is_unended), "do not end"),
+        (count(|it| it.repeats), "repeat themselves"),
+    ];
+    let found = kinds.into_iter().filter(|(count, _)| *count > 0);
+    let found = found.map(|(count, fault)| format!("{count} of {all} answers {fault}"));
+    Vec::from_iter(found).join(", and ")
+}
+
+fn remedy(run: RunRecords<'_>, faulty: &[Judged<'_>], is_explained: bool) -> String {
+    let is_inherited = 2 * faulty.iter().filter(|it| it.was_faulty()).count() >= faulty.len();
+    let has_base = faulty.iter().any(|it| it.base.is_some());
+    match run.recipe.objective {
+        _ if is_explained => "that probably has the same cause".into(),
+        _ if has_high_rate(run) => why_unlearned(run),
+        Objective::Sft(_) if is_inherited || !has_base || !faulty.iter().all(|it| it.is_empty) => {
+            why_unlearned(run)
+        }
+        Objective::Sft(_) => "see with `fleetune data check` whether the rows end too early".into(),
+        _ if is_inherited => "so do those of the base, and only SFT teaches how an answer ends; \
+                              train with `task: sft` first, and name its result as `init_adapter`"
+            .into(),
+        _ => "it has probably moved too far from its base, so lower `learning_rate`".into(),
+    }
+}
+
+/// Returns whether a text ends with copies of a shorter one, as `go on, go on, go on, go` does.
+fn ends_in_copies(text: &str) -> bool {
+    let bytes = text.as_bytes();
+    (1..=PERIOD_BYTES_MAX.min(bytes.len() / COPIES_MIN)).any(|period| {
+        let Some(start) = bytes.len().checked_sub(REPEATED_BYTES_MIN.max(COPIES_MIN * period))
+        else {
+            return false;
+        };
+        bytes[start..bytes.len() - period] == bytes[start + period..]
+    })
+}

@@ -1,0 +1,144 @@
+use serde_json::{Value, json};
+
+use super::*;
+use crate::TrainSummary;
+
+/// Checks a run whose result is its last step, or its first if it loads the best one. Each step is its loss and its other metrics.
+fn check(keys: &str, steps: &[(f64, Value)], answers: &[Value], base: &[Value]) -> ResultCheck {
+    let text = format!("model_name_or_path: m\ndataset_name: d\ntest_split_size: 10\n{keys}");
+    let steps = Vec::from_iter((1..).zip(steps).map(|(step, (loss, extra))| {
+        let mut all = json!({"step": step, "loss": loss, "grad_norm": 1, "learning_rate": 1,
+            "supervised_tokens": 1, "tokens_per_second": 1, "epoch": 1});
+        all.as_object_mut().unwrap().extend(extra.as_object().unwrap().clone());
+        serde_json::from_value::<StepMetrics>(all).unwrap()
+    }));
+    let totals = TrainSummary { steps: steps.len() as u64, ..TrainSummary::default() };
+    let mut result = ResultScores::of(&totals, false, None);
+    if keys.contains("load_best_model_at_end") {
+        result.step = 1;
+    }
+    let lines = |all: &[Value]| -> String {
+        let line = |(row, it): (u64, &Value)| {
+            let mut it = it.clone();
+            it["row"] = json!(row);
+            it.to_string() + "\n"
+        };
+        (1..).zip(all).map(line).collect()
+    };
+    ResultCheck::of(RunRecords {
+        recipe: &Recipe::read(&text).unwrap(),
+        result: &result,
+        steps: &steps,
+        answers: lines(answers).as_bytes(),
+        base_answers: lines(base).as_bytes(),
+    })
+}
+
+#[track_caller]
+fn assert_warns(found: &ResultCheck, parts: &[&str]) {
+    assert_eq!(found.warnings.len(), usize::from(!parts.is_empty()), "{found:?}");
+    assert!(parts.iter().all(|it| found.warnings[0].contains(it)), "{found:?}");
+}
+
+#[test]
+fn a_result_is_compared_with_its_start() {
+    let exact = "predict_with_generate: true\nmetric_for_best_model: exact_match";
+    let scores = |prefix: &str, exact: f64, loss: f64| json!({format!("{prefix}eval_exact_match"): exact, format!("{prefix}eval_loss"): loss});
+    let start = || scores("initial_", 0.5, 3.0);
+    for (keys, first, last_loss, last, parts) in [
+        ("", start(), 2.0, scores("", 0.0, 2.0), &[][..]),
+        (
+            "",
+            start(),
+            9.0,
+            scores("", 0.9, 3.5),
+            &["eval_loss 3.5000, and 3.0000", "lower `learning_rate`"],
+        ),
+        ("", start(), 0.1, scores("", 0.9, 3.5), &["overfitted; lower `num_train_epochs`"]),
+        (exact, start(), 2.0, scores("", 0.6, 3.5), &[]),
+        (exact, start(), 2.0, scores("", 0.4, 2.0), &["eval_exact_match 0.4000"]),
+        (exact, start(), 2.0, scores("", 0.5, 9.0), &["eval_loss 9.0000"]),
+        ("", json!({}), 110.0, json!({}), &["loss 110.0000, and 3.0000"]),
+        ("", json!({}), 5.0, json!({}), &[]),
+    ] {
+        assert_warns(&check(keys, &[(3.0, first), (last_loss, last)], &[], &[]), parts);
+    }
+}
+
+#[test]
+fn only_a_clearly_better_step_is_missed() {
+    for (last, parts) in [(1.05, &[][..]), (1.2, &["step 1", "`load_best_model_at_end: true`"])] {
+        let steps = [1.0, last].map(|loss| (1.0, json!({"eval_loss": loss})));
+        assert_warns(&check("", &steps, &[], &[]), parts);
+    }
+}
+
+#[test]
+fn preferences_must_beat_chance() {
+    for (task, metric, value, steps, warns) in [
+        ("dpo", "eval_rewards/accuracies", 0.5, 1, true),
+        ("dpo", "eval_rewards/accuracies", 0.6, 1, false),
+        ("dpo", "rewards/accuracies", 0.4, 20, true),
+        ("dpo", "rewards/accuracies", 0.4, 5, false),
+        ("reward", "eval_accuracy", 0.3, 1, true),
+        ("kto", "eval_rewards/margins", -0.1, 1, true),
+        ("kto", "eval_rewards/margins", 0.1, 1, false),
+    ] {
+        let found =
+            check(&format!("task: {task}"), &vec![(0.7, json!({metric: value})); steps], &[], &[]);
+        assert_warns(&found, if warns { &["no better than chance"] } else { &[] });
+    }
+}
+
+#[test]
+fn a_spoilt_gradient_names_the_key_of_the_type() {
+    let found = check("dtype: bfloat16", &[(1.0, json!({BF16_GRADIENT_ERROR: 2.5}))], &[], &[]);
+    assert_warns(&found, &["250 % off", "`dtype: float32`"]);
+}
+
+fn answer(raw: &str, ended: &str) -> Value {
+    json!({"question": "Is it?", "expected": "Yes indeed", "raw": raw, "ended": ended})
+}
+
+#[test]
+fn more_than_one_faulty_answer_in_ten_gets_a_warning() {
+    let (good, looping) =
+        (answer("No", "stop"), answer(&"Yes, it is. ".repeat(9)[..100], "length"));
+    let (long, short) =
+        (answer("It is so, as far as I know", "length"), answer("Yes indeed, it is", "length"));
+    let mut text = long.clone();
+    text["continues_text"] = json!(true);
+    let steps = [(1.0, json!({}))];
+    for (keys, own, count, base, parts) in [
+        ("", &long, 1, &long, &[][..]),
+        ("", &long, 2, &long, &["2 of 10 answers do not end;", "raise `learning_rate`"]),
+        ("", &short, 9, &long, &[]),
+        ("", &json!({"expected": "", "raw": "", "ended": "stop"}), 9, &good, &[]),
+        ("predict_with_generate: true", &long, 9, &long, &["raise `eval_max_new_tokens`"]),
+        (
+            "learning_rate: 0.5",
+            &answer(".", "stop"),
+            9,
+            &good,
+            &["are empty", "lower `learning_rate`"],
+        ),
+        ("", &text, 9, &text, &[]),
+        ("", &looping, 3, &long, &["3 of 10 answers repeat themselves"]),
+        ("", &answer(" ", "stop"), 9, &good, &["9 of 10 answers are empty", "end too early"]),
+        ("task: dpo", &long, 9, &long, &[]),
+        ("task: dpo", &long, 9, &good, &["do not end", "lower `learning_rate`"]),
+        ("task: dpo", &looping, 9, &looping, &["repeat themselves", "`task: sft` first"]),
+    ] {
+        let answers = [vec![good.clone(); 10 - count], vec![own.clone(); count]].concat();
+        let found = check(keys, &steps, &answers, &vec![base.clone(); 10]);
+        assert_warns(&found, parts);
+        assert_eq!(found.answers.len(), 3);
+        assert_eq!(found.answers[0].base.as_deref(), base["raw"].as_str());
+        assert!(parts.is_empty() || found.answers[0].answer == own["raw"], "{found:?}");
+    }
+    let steps_of_overfitting = [1.0, 2.0].map(|loss| (1.0, json!({"eval_loss": loss})));
+    let found = check("load_best_model_at_end: true", &steps_of_overfitting, &[looping], &[]);
+    assert_warns(&found, &["overfitted after step 1, so it probably needs more rows"]);
+    let damaged = check("", &steps, &[json!({"raw": 1})], &[]);
+    assert_warns(&damaged, &["not checked: line 1"]);
+}

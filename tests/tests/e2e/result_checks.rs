@@ -1,0 +1,131 @@
+//! Results of the recipes that `init` writes, and their check in each view.
+
+use std::fs;
+
+use fleetune_tests::{Sandbox, demo_asset};
+use serde_json::{Value, json};
+
+use crate::PROGRAM;
+use crate::small_model::small_model;
+use crate::sweeps::commands::Lab;
+
+const WORSE: &str = "the result is worse than the weights that it began with";
+
+/// Returns a fleet without agents, with the small model as `base` and the demo's rows as `rows.jsonl`.
+fn lab() -> Lab {
+    let lab = Lab(Sandbox::new(PROGRAM));
+    fs::create_dir(lab.0.folder().join("base")).unwrap();
+    for file in fs::read_dir(small_model()).unwrap().map(Result::unwrap) {
+        fs::copy(file.path(), lab.0.folder().join("base").join(file.file_name())).unwrap();
+    }
+    lab.write("rows.jsonl", &fs::read_to_string(demo_asset("data.jsonl")).unwrap());
+    lab
+}
+
+fn init(lab: &Lab, data: &str) -> Value {
+    let keys = "--set max_steps=2 --set dtype=float32";
+    lab.json(&format!("init base {data} --vram 8GiB --force {keys}"))["recipe"].clone()
+}
+
+fn read(lab: &Lab, name: &str) -> String {
+    fs::read_to_string(lab.0.folder().join(name)).unwrap()
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_bad_result_gets_its_warning_in_every_view_and_succeeds() {
+    let mut lab = lab();
+    lab.0.start_agent("desk", "1GiB");
+    init(&lab, "rows.jsonl");
+    let bad = "recipe.yaml --set learning_rate=5 --set warmup_ratio=0";
+    lab.run(&format!("train {bad} --out out"), 0, WORSE);
+    assert!(read(&lab, "out/README.md").contains(WORSE));
+
+    lab.run(&format!("sweep {bad} --set sweep.parameters.seed=[1] --name bad --wait"), 0, "");
+    let shown = lab.run("job show 1", 0, WORSE);
+    assert!(shown.contains("SAMPLE ANSWERS") && shown.contains("\n  base "), "{shown}");
+    assert!(lab.run("sweep best bad", 0, WORSE).contains("check_result: true"));
+    lab.run("adapters card 1", 0, WORSE);
+    lab.run("answers 1", 0, "");
+    let page = ureq::get(format!("{}/api/jobs/1", lab.0.url()))
+        .call()
+        .unwrap()
+        .into_body()
+        .read_to_string();
+    assert!(page.unwrap().contains(WORSE));
+}
+
+#[test]
+#[ignore = "slow"]
+fn only_a_recipe_that_asks_for_them_gets_sample_answers_and_its_weights_stay() {
+    let lab = lab();
+    init(&lab, "rows.jsonl");
+    let checked = lab.json("train recipe.yaml --out checked")["check"].clone();
+    assert!(checked["answers"][0]["base"].is_string(), "{checked}");
+    assert!(read(&lab, "checked/metrics.jsonl").contains("initial_eval_loss"));
+
+    let plain = lab.json("train recipe.yaml --set check_result=null --out plain");
+    assert_eq!(plain["check"], json!({"warnings": [], "answers": []}));
+    assert!(!read(&lab, "plain/metrics.jsonl").contains("initial_"));
+    let weights = |name| fs::read(lab.0.folder().join(name).join("adapter_model.safetensors"));
+    assert_eq!(weights("checked").unwrap(), weights("plain").unwrap());
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_base_without_a_template_learns_chats_and_is_compared_with_its_result() {
+    let lab = lab();
+    lab.write("base/tokenizer_config.json", r#"{"eos_token": "<|endoftext|>"}"#);
+    assert_eq!(init(&lab, "rows.jsonl")["chat_template"], "mistral");
+    lab.run("train recipe.yaml --preview 1", 0, "<|endoftext|>⟧");
+    lab.run("train recipe.yaml --out out", 0, "");
+    let scores = lab.json("eval out --data rows.jsonl --limit 2 --max-new-tokens 1");
+    assert!(scores[0]["base"]["loss"].is_number(), "{scores}");
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_book_is_learned_in_blocks_of_which_some_are_held_out() {
+    let lab = lab();
+    let speeches = (0..200).map(|n| format!("Sailor {n}:\nWe sail at dawn.\n\n"));
+    lab.write("book.txt", &speeches.collect::<String>());
+    let recipe = init(&lab, "book.txt");
+    assert_eq!(recipe["sample_by"], "document");
+    assert!(!lab.run("data check recipe.yaml", 0, "longest 128").contains("Sailor 199"));
+    let trained = lab.json("train recipe.yaml --out out");
+    assert!(trained["scores"]["metrics"]["eval_loss"].is_number(), "{trained}");
+    let answer = &trained["check"]["answers"][0];
+    assert!(answer["expected"].as_str().unwrap().contains("\n\nSailor"), "{answer}");
+
+    lab.write("held.txt", &"The tide was low, and\nwe waited.\n".repeat(99));
+    init(&lab, "book.txt --set eval_dataset=held.txt");
+    lab.run("train recipe.yaml --out held", 0, "eval_loss");
+
+    // A recipe without the key keeps its lines.
+    lab.recipe("lines", &json!({"dataset_name": "book.txt"}));
+    assert_eq!(lab.json("train lines.yaml --out lines")["summary"]["rows"], 400);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_recipe_of_init_takes_a_validation_file_and_the_keys_of_peft() {
+    let lab = lab();
+    init(&lab, "rows.jsonl");
+    lab.write("held.jsonl", &fs::read_to_string(demo_asset("held_out.jsonl")).unwrap());
+    let keys = "--set eval_dataset=held.jsonl --set fan_in_fan_out=true";
+    let trained = lab.json(&format!("train recipe.yaml {keys} --out out"));
+    assert_eq!(trained["summary"]["rows"], 54);
+    assert!(read(&lab, "out/adapter_config.json").contains(r#""fan_in_fan_out": false"#));
+}
+
+#[test]
+#[ignore = "slow"]
+fn only_a_base_learns_the_chosen_answers_of_pairs() {
+    let lab = lab();
+    let pair = |n| json!({"prompt": format!("Why {n}?"), "chosen": " So.", "rejected": " No."});
+    lab.write("pairs.jsonl", &(0..20).map(|n| format!("{}\n", pair(n))).collect::<String>());
+    let keys = |recipe: Value| json!([recipe["rpo_alpha"], recipe["learning_rate"]]);
+    assert_eq!(keys(init(&lab, "pairs.jsonl")), json!([null, 5e-5]));
+    lab.write("base/tokenizer_config.json", r#"{"eos_token": "<|endoftext|>"}"#);
+    assert_eq!(keys(init(&lab, "pairs.jsonl")), json!([1.0, 1e-3]));
+}
