@@ -17,6 +17,8 @@ from timing import replay
 
 # The share of its steps after which a run pauses. It is before the first evaluation, if there are at most 25.
 PAUSE_AT = 0.035
+# Tokens of the sample answers, whose limit is at least that.
+SAMPLE_LENGTHS = [200] * 10
 
 
 class Decoding(NamedTuple):
@@ -42,6 +44,9 @@ class TrialRun(NamedTuple):
     reserved_bytes: int
     checkpoint_bytes: int
     adapter_bytes: int
+    # Of all work up to the end of the first step but decoding, and of the sample answers of a run without validation answers.
+    opening_seconds: float = 0
+    samples_seconds: float = 0
 
 
 def without_host_time(record: Record) -> list[Event]:
@@ -94,8 +99,9 @@ def run_trainer(program: Program, order: Json) -> list[Json]:
 
 
 def record_trial(program: Program, record: Record, gpu: Gpu, order: Json, lengths: list[int]) -> TrialRun:
-    """Runs an order whose evaluation at the pause gets answers of these lengths. Those of the base end at once."""
-    told = run_trainer(with_lengths(program, [1] * len(lengths) + lengths), order)
+    """Runs an order whose evaluation at the pause gets answers of these lengths. Those of the base end at once, but for sample answers."""
+    has_tasks = "eval_max_new_tokens" in order["work"]["recipe"]
+    told = run_trainer(with_lengths(program, [1] * len(lengths) + lengths if has_tasks else SAMPLE_LENGTHS), order)
     started, paused = (next(it for it in told if it["event"] == kind) for kind in ("started", "paused"))
     summary, events = paused["summary"], without_host_time(record)
     ends = step_ends(events, summary["steps"])
@@ -109,6 +115,7 @@ def record_trial(program: Program, record: Record, gpu: Gpu, order: Json, length
     if lengths and drawn != sum(lengths):
         raise BenchmarkError(f"expected answers of {sum(lengths)} tokens in all, found {drawn}")
     decoding, checkpoint = decoding_of(answers, gpu), Path(order["work"]["out"], paused["folder"])
+    of_base, opening = split_at_answers(events[: ends[0]])
     return TrialRun(
         steps_total=started["steps_total"],
         step_seconds=replay(steps, gpu) / (len(ends) - 1),
@@ -116,12 +123,14 @@ def record_trial(program: Program, record: Record, gpu: Gpu, order: Json, length
         loss_seconds=replay(rest, gpu),
         answers_seconds=decoding.seconds,
         width=decoding.width,
-        answers_base=any(event.kind == "answers" for event in events[: ends[0]]),
+        answers_base=bool(of_base),
         peak_bytes=summary["memory_bytes_peak"],
         estimate_bytes=sum(summary["estimate"].values()),
         reserved_bytes=order["work"]["memory_bytes_limit"],
         checkpoint_bytes=sum(path.stat().st_size for path in checkpoint.rglob("*") if path.is_file()),
         adapter_bytes=(checkpoint / "adapter_model.safetensors").stat().st_size,
+        opening_seconds=replay(opening, gpu),
+        samples_seconds=0 if has_tasks else decoding_of(of_base, gpu).seconds,
     )
 
 

@@ -37,10 +37,12 @@ class Reuse(NamedTuple):
     step_share: float
     loss_share: float
     answers_base: bool
+    # What it saves before its first step: the comparison of bfloat16 with float32, and the base's validation loss.
+    saved_seconds: float = 0
 
     @classmethod
     def of(cls, first: TrialRun, second: TrialRun) -> "Reuse":
-        return cls(second.step_seconds / first.step_seconds, second.loss_seconds / first.loss_seconds, second.answers_base)
+        return cls(second.step_seconds / first.step_seconds, second.loss_seconds / first.loss_seconds, second.answers_base, first.opening_seconds - second.opening_seconds)
 
 
 class Measured(NamedTuple):
@@ -96,7 +98,9 @@ def trial_on(measured: Measured, card: int, is_later: bool) -> Trial:
     for count, step in enumerate(measured.evaluated_steps()):
         steps[step - 1] |= {LOSS: run.loss_seconds * (reuse if count else opening).loss_share, ANSWERS: run.answers_seconds}
     steps[-1][OTHER] = run.adapter_bytes / LINK_BYTES_PER_SECOND
-    start = {OTHER: START_SECONDS, ANSWERS: run.answers_seconds * opening.answers_base}
+    steps[-1][ANSWERS] += run.samples_seconds
+    of_base = (run.answers_seconds + run.samples_seconds) * opening.answers_base
+    start = {OTHER: START_SECONDS, ANSWERS: of_base, LOSS: 0 if is_later else reuse.saved_seconds}
     return Trial(start, {OTHER: START_SECONDS + 2 * run.checkpoint_bytes / LINK_BYTES_PER_SECOND}, steps)
 
 
