@@ -30,8 +30,18 @@ pub fn is_isolated(folder: &Path) -> std::io::Result<bool> {
     folder.join(ISOLATED).try_exists()
 }
 
-/// Locks the folder for one coordinator while the returned file is open.
-pub(crate) fn lock(folder: &Path) -> Result<File, Fault> {
+/// Lock of a data folder, until it is dropped.
+pub(crate) struct FolderLock(File);
+
+impl Drop for FolderLock {
+    fn drop(&mut self) {
+        // Closing would not do: a child process that is just starting has the file open too.
+        let _ = self.0.unlock();
+    }
+}
+
+/// Locks the folder for one coordinator.
+pub(crate) fn lock(folder: &Path) -> Result<FolderLock, Fault> {
     // A coordinator would take the backup's blobs for its own, and move them aside.
     if is_backup(folder).map_err(Fault::io("read", folder))? {
         let why =
@@ -42,7 +52,7 @@ pub(crate) fn lock(folder: &Path) -> Result<File, Fault> {
     let path = folder.join("lock");
     let file = File::create(&path).map_err(Fault::io("create", &path))?;
     match file.try_lock() {
-        Ok(()) => Ok(file),
+        Ok(()) => Ok(FolderLock(file)),
         Err(TryLockError::WouldBlock) => Err(Fault::Taken(folder.to_owned())),
         Err(TryLockError::Error(source)) => Err(Fault::io("lock", &path)(source)),
     }
