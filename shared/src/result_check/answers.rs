@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::RunRecords;
-use super::scores::{has_high_rate, why_unlearned};
+use super::scores::{SAME_CAUSE, has_high_rate, why_unlearned};
 use crate::recipe::Objective;
 
 /// One of this many answers may be faulty.
@@ -173,7 +173,7 @@ fn remedy(run: RunRecords<'_>, faulty: &[Judged<'_>], is_explained: bool) -> Str
     let is_inherited = 2 * faulty.iter().filter(|it| it.was_faulty()).count() >= faulty.len();
     let has_base = faulty.iter().any(|it| it.base.is_some());
     match run.recipe.objective {
-        _ if is_explained => "that probably has the same cause".into(),
+        _ if is_explained => SAME_CAUSE.into(),
         _ if has_high_rate(run) => why_unlearned(run),
         Objective::Sft(_) if is_inherited || !has_base || !faulty.iter().all(|it| it.is_empty) => {
             why_unlearned(run)

@@ -54,7 +54,7 @@ impl ResultCheck {
         let run = RunRecords { result: &result, ..run };
         let of_precision =
             run.steps.first().and_then(|it| precision_warning(run.recipe, &it.extra));
-        let worse = scores::worse_than_start(run);
+        let worse = scores::worse_than_start(run, of_precision.is_some());
         let (of_answers, answers) = answers::check(run, of_precision.is_some() || worse.is_some());
         let others = [scores::better_step_was_dropped(run), scores::no_better_than_chance(run)];
         let all = [of_precision, worse].into_iter().chain(others).chain([of_answers]);

@@ -7,6 +7,7 @@ use crate::recipe::{Duration, FinetuningTask, HeldOut, Objective, eval_metric_na
 use crate::{Recipe, StepMetrics};
 
 const EVAL_LOSS: &str = "eval_loss";
+pub(super) const SAME_CAUSE: &str = "that probably has the same cause";
 const TOO_LARGE: &str = "its steps are probably too large, so lower `learning_rate`";
 /// Multiple of SFT's default learning rate above which a higher one is never advised.
 const HIGH_RATE_FACTOR: f64 = 40.0;
@@ -75,8 +76,9 @@ fn before_and_after(run: RunRecords<'_>, metric: &str) -> Option<(f64, f64)> {
 }
 
 /// Compares by the selecting metric. If that has not moved, as an accuracy of 0, the validation loss
-/// decides, and without a first evaluation the training loss.
-pub(super) fn worse_than_start(run: RunRecords<'_>) -> Option<String> {
+/// decides, and without a first evaluation the training loss. `is_explained` says whether an earlier
+/// warning names the cause.
+pub(super) fn worse_than_start(run: RunRecords<'_>, is_explained: bool) -> Option<String> {
     let selecting = eval_metric_name(&run.recipe.evaluation.best.metric);
     let losses = training_losses(run);
     let (metric, before, after) =
@@ -93,7 +95,9 @@ pub(super) fn worse_than_start(run: RunRecords<'_>) -> Option<String> {
                 ("loss", first, last)
             }
         };
-    let cause = if losses.is_some_and(|(first, last)| last < first / 2.0) {
+    let cause = if is_explained {
+        SAME_CAUSE.into()
+    } else if losses.is_some_and(|(first, last)| last < first / 2.0) {
         format!(
             "its training loss fell, so it has probably overfitted; lower `{}` or `learning_rate`, \
              or add rows",

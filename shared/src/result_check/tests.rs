@@ -94,6 +94,8 @@ fn preferences_must_beat_chance() {
 fn a_spoilt_gradient_names_the_key_of_the_type() {
     let found = check("dtype: bfloat16", &[(1.0, json!({BF16_GRADIENT_ERROR: 2.5}))], &[], &[]);
     assert_warns(&found, &["250 % off", "`dtype: float32`"]);
+    let steps = [(1.0, json!({BF16_GRADIENT_ERROR: 2.5})), (9.0, json!({}))];
+    assert!(check("dtype: bfloat16", &steps, &[], &[]).warnings[1].ends_with("the same cause"));
 }
 
 fn answer(raw: &str, ended: &str) -> Value {
