@@ -145,8 +145,8 @@ impl EncoderScorer {
                 && !self.has_warned_of_cuts.swap(true, Ordering::Relaxed)
             {
                 observer.notice(Notice::warning(format!(
-                    "{}: texts are cut to the {} tokens that its model reads, and a prompt before its \
-                     reply; shorten them if all of them matters",
+                    "{}: texts are cut to the {} tokens that its model reads; shorten them if \
+                     every part matters",
                     self.title,
                     encoder.context()
                 )));

@@ -174,7 +174,7 @@ fn encoders_are_rewards_and_warn_once_of_cut_texts() {
     let step = json!(watch.steps()[0]);
     let mean = |name: &str| step[format!("rewards/{name}/mean")].as_f64().unwrap();
     assert!((mean("model") + mean("model_2") - 1.0).abs() < 1e-5, "{step}");
-    let warning = "reward `similarity`: texts are cut to the first 24 tokens";
+    let warning = "reward `similarity`: texts are cut to the 24 tokens";
     assert_eq!(json!(watch.events).to_string().matches(warning).count(), 1);
 }
 
