@@ -355,7 +355,7 @@ fn init_writes_a_sweep_that_runs_with_its_tasks() {
     let is_low = [1, 2].map(|id| {
         let job = lab.json(&format!("job show {id}"));
         assert!(job["initial_eval_metrics"]["eval_exact_match"].is_number(), "{job}");
-        job["sweep_keys"]["learning_rate"].as_str().unwrap().parse::<f64>().unwrap() < 2e-4
+        job["sweep_keys"]["learning_rate"].as_str().unwrap().parse::<f64>().unwrap() < 1e-3
     });
     assert_ne!(is_low[0], is_low[1]);
     lab.run("job show 1", 0, "data type     float32");

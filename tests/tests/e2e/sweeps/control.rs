@@ -89,10 +89,13 @@ fn the_sweep_of_init_grows_past_its_edge() {
     // Scripts read these keys, change them and extend the sweep, so only --grow gives the grid.
     let recipe = &lab.json(&format!("{init} --out -"))["recipe"];
     assert!(recipe["sweep"]["max_trials"] == 8 && recipe["sweep_grow"].is_null(), "{recipe}");
-    assert_eq!(recipe["sweep"]["parameters"]["learning_rate"]["max"], 2e-3);
-    let recipe = &lab.json(&format!("{init} --grow"))["recipe"];
-    let rates = &recipe["sweep"]["parameters"]["learning_rate"];
-    assert_eq!(rates, &json!([1e-4, 3e-4, 9e-4]));
+    assert_eq!(recipe["sweep"]["parameters"]["learning_rate"]["max"], 1e-2);
+    for (flags, rates) in
+        [("--out -", [5e-4, 1.5e-3, 4.5e-3]), ("--set learning_rate=3e-4", [1e-4, 3e-4, 9e-4])]
+    {
+        let recipe = &lab.json(&format!("{init} --grow {flags}"))["recipe"];
+        assert_eq!(recipe["sweep"]["parameters"]["learning_rate"], json!(rates));
+    }
     lab.run("sweep recipe.yaml --dry-run", 0, "begins with 3 trials, and grows to at most 8");
     let advice = "at the high edge of the search; `fleetune sweep extend s --trials 3`";
     lab.run("sweep recipe.yaml --set sweep.max_trials=4 --wait", 0, advice);
