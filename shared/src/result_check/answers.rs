@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::RunRecords;
 use super::scores::{SAME_CAUSE, has_high_rate, why_unlearned};
-use crate::recipe::Objective;
+use crate::recipe::{DpoLoss, Objective};
 
 /// One of this many answers may be faulty.
 const ANSWERS_PER_FAULT: usize = 10;
@@ -127,7 +127,7 @@ pub(super) fn check(run: RunRecords<'_>, is_explained: bool) -> (Option<String>,
         }
     };
     let base = BTreeMap::from_iter(base.iter().map(|it| (it.row, it)));
-    let is_sft = matches!(run.recipe.objective, Objective::Sft(_));
+    let is_sft = has_sft_loss(&run.recipe.objective);
     let judge = |it| Judged::new(it, base.get(&it.row).copied(), is_sft);
     let mut all = Vec::from_iter(own.iter().map(judge));
     all.sort_by_key(|it| !it.is_faulty());
@@ -157,6 +157,19 @@ fn read(lines: &[u8]) -> Result<Vec<Record>, String> {
     Ok(records)
 }
 
+/// Returns whether the objective learns to write answers, and not only to rank them.
+fn has_sft_loss(objective: &Objective) -> bool {
+    match objective {
+        Objective::Sft(_) | Objective::Orpo { .. } => true,
+        Objective::Dpo(dpo) => {
+            dpo.rpo_alpha.is_some_and(|alpha| alpha > 0.0)
+                || dpo.losses.iter().any(|(loss, _)| *loss == DpoLoss::Sft)
+        }
+        Objective::Cpo(cpo) => cpo.alpha > 0.0,
+        Objective::Kto(_) | Objective::Reward(_) | Objective::Online(_) => false,
+    }
+}
+
 fn counts(faulty: &[Judged<'_>], all: usize) -> String {
     let count = |has: fn(&Judged<'_>) -> bool| faulty.iter().filter(|it| has(it)).count();
     let kinds = [
@@ -172,13 +185,13 @@ fn counts(faulty: &[Judged<'_>], all: usize) -> String {
 fn remedy(run: RunRecords<'_>, faulty: &[Judged<'_>], is_explained: bool) -> String {
     let is_inherited = 2 * faulty.iter().filter(|it| it.was_faulty()).count() >= faulty.len();
     let has_base = faulty.iter().any(|it| it.base.is_some());
-    match run.recipe.objective {
+    match has_sft_loss(&run.recipe.objective) {
         _ if is_explained => SAME_CAUSE.into(),
         _ if has_high_rate(run) => why_unlearned(run),
-        Objective::Sft(_) if is_inherited || !has_base || !faulty.iter().all(|it| it.is_empty) => {
+        true if is_inherited || !has_base || !faulty.iter().all(|it| it.is_empty) => {
             why_unlearned(run)
         }
-        Objective::Sft(_) => "see with `fleetune data check` whether the rows end too early".into(),
+        true => "see with `fleetune data check` whether the rows end too early".into(),
         _ if is_inherited => "so do those of the base, and only SFT teaches how an answer ends; \
                               train with `task: sft` first, and name its result as `init_adapter`"
             .into(),

@@ -128,6 +128,7 @@ fn more_than_one_faulty_answer_in_ten_gets_a_warning() {
         ("", &looping, 3, &long, &["3 of 10 answers repeat themselves"]),
         ("", &answer(" ", "stop"), 9, &good, &["9 of 10 answers are empty", "end too early"]),
         ("task: dpo", &long, 9, &long, &[]),
+        ("task: dpo\nrpo_alpha: 1", &looping, 9, &looping, &["raise `learning_rate`"]),
         ("task: dpo", &long, 9, &good, &["do not end", "lower `learning_rate`"]),
         ("task: dpo", &looping, 9, &looping, &["repeat themselves", "`task: sft` first"]),
     ] {
