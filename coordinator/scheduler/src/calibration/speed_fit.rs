@@ -8,11 +8,14 @@ use fleetune_shared::{GpuFamily, JobId};
 use serde::{Deserialize, Serialize};
 
 use super::card_speeds::CardSpeeds;
+use super::comparison::by_key;
 use super::timings::{CARDS_MAX, CardTimings, TimedCard, TimingChange, WeightedTiming};
 use super::work_costs::WorkCosts;
 use super::work_kind::WorkKind;
 
 const DAY_MS: u64 = 86_400_000;
+/// Duration beside which the first seconds and the last save of an attempt matter little.
+const LONG_MS: f64 = 600_000.0;
 /// A card is forgotten once its timings are this much older than the fleet's newest, and the fleet
 /// has had this many timings for each card. So idle days alone forget nothing.
 const STALE_MS: u64 = 3 * DAY_MS;
@@ -99,10 +102,24 @@ impl SpeedFit {
                 });
             }
         }
+        discount_short(&mut timings);
         let mut speeds = CardSpeeds::of(&cards, &timings, stored.changes);
         speeds.replace(known);
         let by_position: Vec<_> = cards.iter().map(|(id, _)| speeds.cards[id]).collect();
         Self { costs: WorkCosts::of(timings, &by_position), speeds }
+    }
+}
+
+/// Lowers the weight of short times beside longer runs of the same work: a run of one minute beside
+/// one of ten has a hundredth of its weight. The last save distorts a short time, and a card that
+/// throttles has its full speed at first.
+fn discount_short(timings: &mut [WeightedTiming<'_>]) {
+    for same in by_key(timings.iter_mut().map(|it| (it.timing.key, it))).into_values() {
+        let units_max = same.iter().map(|it| it.timing.units).fold(0.0, f64::max);
+        for it in same {
+            let length = (it.timing.run_ms as f64 / LONG_MS).max(it.timing.units / units_max);
+            it.weight *= length.min(1.0).powi(2);
+        }
     }
 }
 

@@ -9,8 +9,6 @@ use super::throughput::{Speed, ThroughputStats};
 use super::timings::WeightedTiming;
 use super::work_kind::WorkKey;
 
-/// Duration beside which an attempt's last evaluation, saving and upload matter little.
-const LONG_MS: f64 = 600_000.0;
 /// Longest restart that is assumed while every timed start may have downloaded the base.
 pub(crate) const RESTART_MS_ASSUMED: u64 = 60_000;
 /// Spread that is assumed before attempts show their own, and the number of attempts that it counts as.
@@ -55,7 +53,6 @@ pub(crate) struct WorkCosts {
 impl WorkCosts {
     /// Fits the costs to timings, whose cards have these `speeds`.
     pub(super) fn of(mut timings: Vec<WeightedTiming<'_>>, speeds: &[FittedSpeed]) -> Self {
-        discount_short(&mut timings);
         let [same_work, similar_work] = [|key| key, WorkKey::on_any_data].map(|key_of| {
             let works = by_key(timings.iter().map(|it| (key_of(it.timing.key), *it))).into_iter();
             works.filter_map(|(key, own)| Some((key, FittedCost::of(own, speeds)?))).collect()
@@ -170,16 +167,4 @@ fn keep_comparable(
     let best = timings.iter().map(rank).min()?;
     timings.retain(|it| rank(it) == best);
     Some(best)
-}
-
-/// Lowers the weight of short times beside longer runs of the same work, because the last save
-/// distorts them: a run of one minute beside one of ten has a hundredth of its weight.
-fn discount_short(timings: &mut [WeightedTiming<'_>]) {
-    for same in by_key(timings.iter_mut().map(|it| (it.timing.key, it))).into_values() {
-        let units_max = same.iter().map(|it| it.timing.units).fold(0.0, f64::max);
-        for it in same {
-            let length = (it.timing.run_ms as f64 / LONG_MS).max(it.timing.units / units_max);
-            it.weight *= length.min(1.0).powi(2);
-        }
-    }
 }

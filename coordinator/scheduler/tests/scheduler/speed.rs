@@ -175,6 +175,13 @@ fn a_stall_lengthens_the_work_and_leaves_the_speed_of_its_card() {
 }
 
 #[test]
+fn a_few_fast_steps_do_not_outweigh_a_whole_run() {
+    let mut fleet = fast_and_slow();
+    run_at(&mut fleet, "slow", asks(1.0, "max_steps: 3"), 2, 16e3);
+    assert_eq!(chosen(&mut fleet), "fast");
+}
+
+#[test]
 fn validation_leaves_the_speed_of_its_card() {
     let mut fleet = fast_and_slow();
     run_at(&mut fleet, "fast", work("test_split_size: 0.3\neval_steps: 1"), 500, 2e3);
