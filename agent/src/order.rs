@@ -51,6 +51,8 @@ pub(crate) enum OrderedWork {
         order: EvalOrder,
         /// File with its `EvalOptions`, if the job has any.
         options: Option<PathBuf>,
+        /// Folder in which evaluations share the results of their base.
+        cache: Option<PathBuf>,
     },
     Serve(ServeOrder),
     /// Checks jobs without running them.
@@ -83,6 +85,7 @@ impl OrderedWork {
             }
             Work::Eval(eval) => Self::Eval {
                 options: options_file(job),
+                cache: None,
                 order: EvalOrder {
                     model,
                     adapter: job.adapter(),

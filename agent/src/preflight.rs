@@ -105,7 +105,7 @@ pub fn preflight_here(
                     .try_for_each(fleetune_serve::SchemaGrammars::check);
                 schema.and_then(|()| preflight.training(&order)).map(|it| it.notices().to_vec())
             }
-            OrderedWork::Eval { order, options } => {
+            OrderedWork::Eval { order, options, .. } => {
                 let options = options.as_deref().map(EvalOptions::read).transpose();
                 options.and_then(|it| preflight.check_evaluation(&order, &it.unwrap_or_default()))
             }

@@ -28,8 +28,9 @@ use fleetune_shared::phase::PhaseLog;
 use fleetune_shared::progress;
 use fleetune_shared::{ByteSize, FailureKind, RewardRequest, Scores, TrainSummary, TrainerEvent};
 use fleetune_train::Observer;
+use fleetune_train::internal::evaluate_with_cache;
 use fleetune_train::internal::train_with_hashes;
-use fleetune_train::tasks::{EvalOptions, evaluate_with};
+use fleetune_train::tasks::EvalOptions;
 use nix::sys::signal::{SigSet, Signal};
 use serde::Serialize;
 use serde_json::{Map, Value};
@@ -203,9 +204,10 @@ fn execute(order: &Order, observer: &mut StdoutObserver) -> fleetune_compute::Re
     match &order.work {
         OrderedWork::Train(training) => train_with_hashes(training, &order.hashes, observer),
         OrderedWork::Loop(order) => loop_socket::run(order, Arc::clone(&observer.stop), observer),
-        OrderedWork::Eval { order, options } => {
+        OrderedWork::Eval { order: evaluation, options, cache } => {
             let options = options.as_deref().map(EvalOptions::read).transpose()?;
-            evaluate_with(order, &options.unwrap_or_default(), observer)
+            let options = options.unwrap_or_default();
+            evaluate_with_cache(evaluation, &options, cache.as_deref(), &order.hashes, observer)
         }
         OrderedWork::Serve(order) => serve(order, observer),
         OrderedWork::Preflight { jobs, out } => {

@@ -116,7 +116,8 @@ pub struct JobSpec {
     pub user: String,
     /// Sweep that the job belongs to, if any.
     pub sweep: Option<String>,
-    /// Recipe keys set by the sweep, with their values, for tables.
+    /// Recipe keys set by the sweep, with their values, for tables. A pipeline's stage that evaluates
+    /// a sweep takes the trial with these values, and without any the best one.
     pub sweep_keys: BTreeMap<String, String>,
     /// Work to do.
     pub work: Work,

@@ -126,6 +126,25 @@ impl JobEvaluation {
         self.scorers.as_ref().map_or(&[], ScorerList::scorers)
     }
 
+    /// Returns the number of examples before each question; `None` until the options are read.
+    #[must_use]
+    pub fn num_fewshot(&self) -> Option<usize> {
+        let examples = self.options.as_ref()?.get("fewshot_rows");
+        Some(examples.and_then(Value::as_array).map_or(0, Vec::len))
+    }
+
+    /// Returns whether both are known to measure the same rows, under any prompt.
+    #[must_use]
+    pub fn has_rows_of(&self, other: &Self) -> bool {
+        let choice = |it: &Self| {
+            let options = it.options.as_ref()?;
+            Some(["limit", "sample"].map(|key| options.get(key).cloned()))
+        };
+        self.row_hashes() == other.row_hashes()
+            && choice(self).is_some()
+            && choice(self) == choice(other)
+    }
+
     /// Returns the conditions of a score, by its name in `fleetune eval`.
     #[must_use]
     pub fn conditions(&self, score: &str) -> Conditions {
@@ -146,6 +165,9 @@ impl JobEvaluation {
     #[must_use]
     pub fn settings<'a>(&self, mut scores: impl Iterator<Item = &'a String>) -> Vec<String> {
         let describe = |(name, value): (&String, &Value)| match Self::shown(value) {
+            None if name == "fewshot_rows" => {
+                format!("num_fewshot {}", self.num_fewshot().unwrap_or_default())
+            }
             Some(value) => format!("{name} {value}"),
             None => format!("with {name}"),
         };

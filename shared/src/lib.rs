@@ -74,6 +74,7 @@ mod sweep;
 mod sweep_control;
 mod sweep_ranking;
 mod telemetry;
+mod trial_label;
 pub mod view;
 mod view_query;
 mod weights;

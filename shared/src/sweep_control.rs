@@ -5,10 +5,10 @@ use serde::{Deserialize, Serialize};
 use crate::recipe::SweepStrategy;
 use crate::stop_reason::cut_short_cause;
 use crate::view::JobPhase;
-use crate::{JobId, SweepPhase, SweepView, TrialView};
+use crate::{JobId, SweepPhase, SweepSpec, SweepView, TrialView};
 
 /// Change of a sweep that the closed [`SweepChange`](crate::SweepChange) cannot express.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "change", rename_all = "snake_case")]
 pub enum SweepAdjustment {
     /// Set the priority of the trials that have not ended, and of all later ones.
@@ -23,6 +23,11 @@ pub enum SweepAdjustment {
     },
     /// Begin failed and cancelled trials again.
     Retry,
+    /// Train the trials that a grid with more values adds.
+    AddValues {
+        /// The sweep as it would be submitted with all values. Its files are uploaded.
+        spec: Box<SweepSpec>,
+    },
 }
 
 /// Request of `SweepControl/Adjust`.
@@ -37,7 +42,7 @@ pub struct AdjustmentRequest {
 /// Reply of `SweepControl/Adjust`. It is empty for a request that arrives again.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct AdjustmentReply {
-    /// Number of trials that begin again.
+    /// Number of trials that begin again, or that were added.
     pub repeated: u64,
     /// Sentences for the user, such as why a trial is left out.
     pub warnings: Vec<String>,

@@ -75,6 +75,9 @@ impl Start {
             order.memory_bytes_budget = self.vram_bytes_budget.or(Some(self.vram_bytes_limit));
             order.pause_at = self.pause_at;
         }
+        if let OrderedWork::Eval { cache, .. } = &mut work {
+            *cache = Some(tokens.clone());
+        }
         let mut folders = vec![workspace.compile_cache()];
         if !self.spec.kind().serves() {
             folders.extend([workspace.out(), tokens]);

@@ -23,6 +23,7 @@ pub use crate::encoding::asked::{
 pub use crate::encoding::cache::{touch as touch_cached, trim as trim_cache};
 pub use crate::encoding::empty_prompts::EmptyPrompts;
 pub use crate::encoding::expected::expected_column;
+pub use crate::encoding::fewshot::Fewshot;
 pub use crate::encoding::prompt_id::PromptId;
 pub use crate::encoding::text::TextEncoder;
 pub use crate::format::checks::pairs::question_of_pair;

@@ -66,7 +66,6 @@ pub fn begun_run(from: Option<&Path>) -> Result<Option<Begun>> {
     let Some(from) = from else { return Ok(None) };
     let Some(folder) = find(from, checkpoint::verify_state, &mut |_| ())? else { return Ok(None) };
     let state = checkpoint::state::State::read(&folder)?;
-    let mut numbers = state.engine.split('.').map(|number| number.parse().ok());
-    let version = numbers.next().flatten().zip(numbers.next().flatten());
+    let version = fleetune_shared::internal::release_of(&state.engine);
     Ok(Some(Begun { recipe: state.recipe, version }))
 }

@@ -8,15 +8,17 @@
 mod asking;
 mod baselines;
 mod cells;
+mod classes;
 mod compat;
 mod divergence;
 mod encode;
 mod evaluator;
+pub(crate) mod fewshot;
 pub(crate) mod first_rows;
 pub(crate) mod images;
 mod in_training;
 mod item;
-mod job;
+pub(crate) mod job;
 pub(crate) mod job_files;
 #[cfg(test)]
 mod label_tests;

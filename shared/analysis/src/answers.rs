@@ -16,6 +16,7 @@ use crate::labels::{Labels, TextId, Texts, hash, label_id};
 use crate::lines::Lines;
 use crate::prompts::Prompts;
 use crate::statistics::{Estimate, Share};
+use crate::surest::{SurestRows, surest};
 
 /// Number of models in one file whose names are kept.
 const ADAPTERS_MAX: usize = 100;
@@ -84,6 +85,7 @@ struct Record {
     expected: Option<String>,
     correct: Option<bool>,
     correct_norm: Option<bool>,
+    probability: Option<f64>,
     #[serde(default)]
     kind: Kind,
     row_hash: Option<String>,
@@ -199,6 +201,8 @@ pub struct Answers {
     /// Number of the columns that are those of scorers.
     scorers: usize,
     pub(crate) baselines: BTreeMap<String, Vec<Baseline>>,
+    /// Empty unless judged answers have a probability.
+    pub(crate) surest: Vec<SurestRows>,
     /// Value and interval of each score, once they are asked for.
     pub(crate) estimates: Vec<OnceLock<Estimate>>,
 }
@@ -224,7 +228,7 @@ impl Answers {
     pub fn read(file: impl BufRead, adapter: Option<&str>) -> io::Result<Self> {
         let (mut lines, mut rows, mut adapters) = (Lines::new(file), Vec::new(), Vec::new());
         let (mut of_replies, mut of_choices) = (Texts::default(), Texts::default());
-        let mut scored = Scored::default();
+        let (mut scored, mut probabilities) = (Scored::default(), Vec::new());
         while lines.advance()? {
             let record: Record = lines.parse()?;
             if let Some(name) = &record.adapter {
@@ -238,6 +242,7 @@ impl Answers {
             rows.push(Row::of(&record, lines.number, lines.text.len()));
             scored.add(&record, lines.number).map_err(|why| lines.error(why))?;
             let Some(is_right) = record.correct else { continue };
+            probabilities.extend(record.probability.map(|it| (it, is_right)));
             let texts = if record.kind == Kind::Choice { &mut of_choices } else { &mut of_replies };
             let is_text = record.kind != Kind::Pattern && record.expected_tool_calls.is_none();
             texts.expect(record.expected.as_deref().map(str::trim).filter(|_| is_text));
@@ -258,7 +263,8 @@ impl Answers {
         let classifier = analysis.labels.as_ref().zip(analysis.metric.map(Metric::name));
         let baselines =
             baselines.finish(classifier, [Metric::Acc, Metric::AccNorm].map(Metric::name));
-        Ok(Self { rows, analysis, adapters, columns, scorers, baselines, estimates })
+        let surest = surest(probabilities);
+        Ok(Self { rows, analysis, adapters, columns, scorers, baselines, surest, estimates })
     }
 
     /// Returns their summary.

@@ -8,7 +8,7 @@ use crate::score::Score;
 use crate::statistics::{Estimate, fisher, mcnemar};
 
 /// P-value from which a difference is within the noise.
-const SIGNIFICANCE: f64 = 0.05;
+pub(crate) const SIGNIFICANCE: f64 = 0.05;
 const JOINED_ON_ONE_SIDE: &str = "only one side joins the references of a repeated prompt, as \
     versions from 0.6.0 do, so the values are not comparable; evaluate both again";
 
@@ -150,7 +150,7 @@ impl Contrast {
 }
 
 /// Puts the result of a test into words. `basis` names its rows.
-fn finding(metric: &str, change: f64, basis: &str, p_value: f64) -> String {
+pub(crate) fn finding(metric: &str, change: f64, basis: &str, p_value: f64) -> String {
     format!(
         "{metric} {change:+.4} is {} the noise ({basis}, p {})",
         if p_value >= SIGNIFICANCE { "within" } else { "beyond" },

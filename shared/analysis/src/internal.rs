@@ -10,5 +10,7 @@ pub use crate::scores::{
     BleuTokenizer, CountTable, CountsError, LabelAverages, ReferenceError, Rouge, RowScore,
     ScoreCounts, TextMetric, Totals,
 };
+pub use crate::seeds::SeedContrast;
 pub use crate::selection::RowOrder;
 pub use crate::statistics::Estimate;
+pub use crate::surest::SurestRows;

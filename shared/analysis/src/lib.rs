@@ -23,8 +23,10 @@ mod prompts;
 mod resampling;
 mod score;
 mod scores;
+mod seeds;
 mod selection;
 mod statistics;
+mod surest;
 
 pub use answers::{Analysis, Answers, Kind, Metric};
 pub use difference::{Difference, Discordant};

@@ -10,6 +10,7 @@ use crate::prompts::Prompts;
 use crate::resampling::Terms;
 use crate::scores::{CountTable, LabelAverages};
 use crate::statistics::{Estimate, Share};
+use crate::surest::SurestRows;
 
 /// All that is reported of one score.
 #[derive(Clone, Debug, PartialEq, Serialize)]
@@ -45,13 +46,16 @@ pub struct Summary {
     pub analysis: Analysis,
     /// The scores in the order of [`Score::all`].
     pub metrics: Vec<Rating>,
+    /// Accuracy by probability, if the answers have one.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub surest: Vec<SurestRows>,
 }
 
 impl Summary {
     /// Sums up `answers`, which keep the intervals for later calls.
     pub fn of(answers: &Answers) -> Self {
         let metrics = Score::all(answers).iter().map(Score::rating).collect();
-        Self { analysis: answers.analysis().clone(), metrics }
+        Self { analysis: answers.analysis().clone(), metrics, surest: answers.surest.clone() }
     }
 }
 
@@ -115,6 +119,11 @@ impl<'a> Score<'a> {
             let known = if names.is_empty() { "none".into() } else { names.join(", ") };
             UnknownScore { name: name.into(), known }
         })
+    }
+
+    /// Returns its values for trivial answers.
+    pub fn baselines(&self) -> &'a [Baseline] {
+        self.answers.baselines.get(self.name()).map_or(&[], Vec::as_slice)
     }
 
     /// Returns its name in `fleetune eval`.
@@ -232,7 +241,7 @@ impl<'a> Score<'a> {
             name: self.name().into(),
             estimate: self.estimate(),
             of_verdicts: self.is_of_verdicts(),
-            baselines: self.answers.baselines.get(self.name()).cloned().unwrap_or_default(),
+            baselines: self.baselines().to_vec(),
             label_sets: self.label_table(),
         }
     }

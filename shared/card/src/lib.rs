@@ -10,6 +10,7 @@
 //! It also holds the cards of the earlier stages, to which its inputs link by their hashes.
 #![warn(missing_docs)]
 
+mod asking;
 mod card;
 mod compat;
 mod figures;

@@ -1,15 +1,15 @@
 //! Paragraphs on how to prompt and load a result.
 
-use std::collections::BTreeSet;
-
 use fleetune_shared::internal::vision::ImageOptions;
 use fleetune_shared::recipe::PromptStyle;
 use serde_json::json;
 
+use crate::asking::{Asking, plain_columns};
 use crate::card::ModelCard;
 use crate::quoting::{quoted, yaml_block};
 
 const IMAGE_FLAG: &str = "--image your-image.png";
+const AS_THIS_TEXT: &str = "The model continues this text, without a chat template:";
 
 pub(crate) fn usage(card: &ModelCard) -> Vec<String> {
     let mut parts = vec!["## Use".into(), "In a folder with these files:".into()];
@@ -19,7 +19,6 @@ pub(crate) fn usage(card: &ModelCard) -> Vec<String> {
     let is_fixed = card.has_images
         && prompt_template.is_some_and(|it| !it.contains("{{") && !it.contains("{%"));
     if !card.scores_texts() {
-        let flag = if card.is_adapter() { "adapter" } else { "model" };
         let arguments = match question_arguments(prompt_template) {
             _ if is_fixed => IMAGE_FLAG.into(),
             question if card.has_images && !question.starts_with("--data") => {
@@ -27,9 +26,13 @@ pub(crate) fn usage(card: &ModelCard) -> Vec<String> {
             }
             question => question,
         };
-        parts.push(format!("```sh\nfleetune generate --{flag} . {arguments}\n```"));
+        parts.push(format!("```sh\nfleetune generate . {arguments}\n```"));
     }
-    parts.extend(python(card).map(|lines| format!("```python\n{}\n```", lines.join("\n"))));
+    let asking = Asking::of(card);
+    if let Some(mut lines) = python(card) {
+        lines.extend(asking.iter().flat_map(|it| it.python(card)));
+        parts.push(format!("```python\n{}\n```", lines.join("\n")));
+    }
     parts.extend(card.has_images.then(|| image_settings(card)));
     if card.is_scripted() {
         parts.push(
@@ -48,7 +51,10 @@ pub(crate) fn usage(card: &ModelCard) -> Vec<String> {
         Some(PromptStyle::Alpaca) => "Send the prompt in Alpaca's format, without a chat template.",
         None => "Prompt it in the form of its training rows.",
     };
-    parts.push(format!("{template}{style}"));
+    match asking.and_then(|it| it.text_prompt()) {
+        Some(prompt) => parts.extend([format!("{template}{AS_THIS_TEXT}"), prompt]),
+        None => parts.push(format!("{template}{style}")),
+    }
     if let Some(tokens @ 1..) = card.prompting.layout.shorten_prompts_to {
         parts.push(format!(
             "Training cut the middle out of the longest cells or messages of a prompt above \
@@ -135,19 +141,4 @@ fn question_arguments(template: Option<&str>) -> String {
         Some(names) => Vec::from_iter(names.into_iter().map(flag)).join(" "),
         None => "--data your-rows.jsonl --out your-answers.jsonl".into(),
     }
-}
-
-/// Returns the columns of a template whose tags all have the form `{{ name }}`. Any other would
-/// have to be compiled, which needs the engine's sandbox.
-fn plain_columns(template: &str) -> Option<BTreeSet<&str>> {
-    let is_column = |name: &&str| {
-        name.starts_with(char::is_alphabetic)
-            && name.chars().all(|c| c.is_alphanumeric() || c == '_')
-            && *name != "row"
-    };
-    let tags = template.split("{{").skip(1);
-    let names = tags.map(|tag| Some(tag.split_once("}}")?.0.trim()).filter(is_column));
-    let names = names.collect::<Option<BTreeSet<_>>>()?;
-    let has_other_tags = template.contains("{%") || template.contains("{#");
-    (!names.is_empty() && !has_other_tags).then_some(names)
 }

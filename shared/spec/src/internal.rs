@@ -16,6 +16,7 @@ pub use crate::model_spec::gpt_form::{GptForm, LayerOrder, fixed_context};
 pub use crate::notice::{WARNING_LABEL, reworded_notice};
 pub use crate::peft::copies::{copying_key, is_classifier, with_task_type};
 pub use crate::peft::text_name::TextName;
+pub use crate::prompt_text::{text_in, with_input};
 pub use crate::python_part::PythonPart;
 pub use crate::recipe::asking::prompting_of_recipe;
 pub use crate::recipe::file::{HasKeys, RecipeKeys};
@@ -35,6 +36,7 @@ pub use crate::recipe::split::split_seed;
 pub use crate::recipe::sweep_keys::TiedKey;
 pub use crate::recipe::validate::scorers::ScorerList;
 pub use crate::recipe::validate::training::default_learning_rate;
+pub use crate::release::release_of;
 pub use crate::result_files::{RESULTS_FILE, TRAINED_PROMPTS_FILE, VALIDATION_ROWS_FILE};
 pub use crate::sample_answers::{
     SAMPLE_ANSWER_TOKENS_MAX, answers_validation_rows, has_sample_answers, validation_limits,

@@ -88,6 +88,16 @@ impl Example {
         }
     }
 
+    /// Returns it with another sample, of which only the answer has a loss.
+    pub(super) fn with_sample(&self, sample: Sample) -> Self {
+        Self {
+            sample: Ok(Box::new(sample)),
+            assistant_only_loss: true,
+            completion_only_loss: true,
+            ..self.clone()
+        }
+    }
+
     pub(super) fn sample(&self) -> Option<&Sample> {
         self.sample.as_deref().ok()
     }

@@ -8,6 +8,7 @@ pub(crate) mod encode;
 pub(crate) mod example;
 pub(crate) mod expected;
 pub(crate) mod expected_columns;
+pub(crate) mod fewshot;
 pub(crate) mod load;
 pub(crate) mod prompt_id;
 pub(crate) mod remarks;

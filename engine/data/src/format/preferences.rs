@@ -5,13 +5,13 @@
 
 use std::borrow::Cow;
 
+use fleetune_spec::internal::with_input;
 use serde_json::{Map, Value};
 
 use super::columns::{Columns, list, names, optional, required, text, text_if_any};
 use super::{Kind, Line, Sample, chats};
 use crate::batch::Row;
 use crate::chat::conversation::{Message, Role};
-use crate::chat::question::with_input;
 use crate::values::abbreviate;
 
 /// Parses a pair. The columns are `prompt`, `chosen` and `rejected` as texts or messages, or

@@ -4,13 +4,14 @@
 use std::sync::Arc;
 
 use fleetune_spec::Notice;
+use fleetune_spec::internal::{text_in, with_input};
 use fleetune_spec::recipe::{PromptStyle, Prompting};
 
 use super::columns::Columns;
 use super::{Sample, chats};
 use crate::chat::conversation::{Conversation, Message, Role};
 use crate::chat::guard::Specials;
-use crate::chat::question::{Question, text_in, with_input};
+use crate::chat::question::Question;
 
 /// Source of a row's prompt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -35,6 +35,16 @@ pub struct Decoded {
     pub end: End,
 }
 
+impl Decoded {
+    /// Returns the probability of all its tokens, with the one that ended it; `None` unless the
+    /// request asked for their log-probabilities.
+    #[must_use]
+    pub fn probability(&self) -> Option<f64> {
+        let sum: f64 = self.logps.iter().copied().map(f64::from).sum();
+        (!self.logps.is_empty()).then(|| sum.exp())
+    }
+}
+
 /// Decoder with its unfinished answers, each with the caller's `State`.
 #[derive(Debug)]
 pub struct Driver<State> {

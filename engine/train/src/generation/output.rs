@@ -69,14 +69,15 @@ impl<'a> Output<'a> {
     pub(super) fn add(
         &mut self,
         answers: &[(Prompt, &Response)],
-        scores: &[Rewarded],
+        (scores, probabilities): (&[Rewarded], &[Option<f64>]),
         expected: &[Option<Expected>],
         observer: &mut dyn Observer,
     ) -> Result<()> {
         let (group, mut batch) = (self.rows.online.generation.group, Tally::default());
         let rows = self.rows;
-        let groups = answers.chunks(group).zip(scores.chunks(group));
-        for ((answers, scores), expected) in groups.zip(expected) {
+        let groups =
+            answers.chunks(group).zip(scores.chunks(group)).zip(probabilities.chunks(group));
+        for (((answers, scores), probabilities), expected) in groups.zip(expected) {
             for ((_, response), scores) in answers.iter().zip(scores) {
                 batch.count(response, scores.total);
                 self.tally.count(response, scores.total);
@@ -86,7 +87,7 @@ impl<'a> Output<'a> {
                 batch.pairs.get_or_insert_default().count(outcome);
                 self.tally.pairs.get_or_insert_default().count(outcome);
             } else {
-                self.write_answers(answers, scores)?;
+                self.write_answers(answers, scores, probabilities)?;
             }
             self.state.step += 1;
         }
@@ -116,13 +117,14 @@ impl<'a> Output<'a> {
         &mut self,
         answers: &[(Prompt, &Response)],
         scores: &[Rewarded],
+        probabilities: &[Option<f64>],
     ) -> Result<()> {
         let ranks =
             answers.iter().zip(scores).map(|((_, it), scores)| (scores.total, it.end == End::Stop));
         let min_reward = self.order.recipe.keys().min_reward;
         for at in kept(&Vec::from_iter(ranks), self.rows.keep, min_reward) {
             let (prompt, response) = &answers[at];
-            let answer = (&response.reply, response.end);
+            let answer = (&response.reply, response.end, probabilities[at]);
             let line = self.rows.line(self.done(), prompt, answer, &scores[at])?;
             self.write(&line)?;
         }

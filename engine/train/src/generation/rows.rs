@@ -27,6 +27,8 @@ type Row = Map<String, Value>;
 /// Columns that any answer may get.
 const WRITTEN: [&str; 5] =
     ["completion", "finish_reason", "reasoning_content", "tool_calls", "messages"];
+/// Column of `with_probability`.
+const PROBABILITY: &str = "probability";
 
 /// Prompts of a run, and the way in which they become rows.
 #[derive(Clone, Debug)]
@@ -36,6 +38,8 @@ pub(crate) struct Rows {
     pub(super) keep: Keep,
     /// Whether the recipe has `prefix_tokens`.
     has_prefixes: bool,
+    /// Whether each answer gets its probability.
+    pub(super) has_probability: bool,
     /// Names of the rewards.
     rewards: Vec<String>,
     /// Present with `keep: pairs`.
@@ -66,6 +70,7 @@ impl Rows {
             keep: recipe.keys().keep.unwrap_or_default(),
             rewards: recipe.reward_scorers().iter().map(|it| it.name.clone()).collect(),
             has_prefixes: recipe.keys().prefix_tokens.is_some(),
+            has_probability: recipe.keys().with_probability == Some(true),
             pairs: None,
             renamed: recipe.keys().rename_columns.clone().unwrap_or_default(),
             classes: ClassColumns::of(&data.train)?,
@@ -104,7 +109,10 @@ impl Rows {
             let prompt = prompt_at(&self.prompts, index)?.into_holder();
             let replies = [" a", " b"].map(Reply::plain);
             lines += &match &self.pairs {
-                None => self.line(index, &prompt, (&replies[0], End::Stop), &scores)?,
+                None => {
+                    let answer = (&replies[0], End::Stop, self.has_probability.then_some(1.0));
+                    self.line(index, &prompt, answer, &scores)?
+                }
                 Some(pairs) => {
                     let pair = replies.each_ref().map(|reply| Candidate {
                         reply,
@@ -133,7 +141,7 @@ impl Rows {
         &self,
         index: usize,
         prompt: &Prompt,
-        (reply, end): (&Reply, End),
+        (reply, end, probability): (&Reply, End, Option<f64>),
         scores: &Rewarded,
     ) -> Result<String> {
         let (mut row, asked) = self.unanswered(index, prompt)?;
@@ -152,6 +160,7 @@ impl Rows {
         };
         row.insert("completion".into(), json!(reply.content));
         row.insert("finish_reason".into(), json!(reason));
+        row.extend(probability.map(|value| (PROBABILITY.to_owned(), json!(value))));
         row.extend(parts.clone());
         if !self.rewards.is_empty() {
             let names = self.rewards.iter().cloned();
@@ -229,6 +238,7 @@ impl Rows {
         let mut written = WRITTEN.to_vec();
         written.extend((!prompt.prompt.is_array()).then_some("prompt"));
         written.extend(["reward", "rewards"].iter().filter(|_| !self.rewards.is_empty()));
+        written.extend(self.has_probability.then_some(PROBABILITY));
         if self.keep == Keep::Pairs {
             written = Pairs::columns();
             written.extend(self.has_prefixes.then_some(PairCells::CUT_CHOSEN.0));

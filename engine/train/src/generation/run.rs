@@ -136,6 +136,7 @@ impl Run<'_> {
             };
             let (mut asked, mut responses) = (Vec::new(), Vec::new());
             let mut references = Vec::new();
+            let probabilities = Vec::from_iter(decoded.iter().map(|(it, _)| it.probability()));
             for (at, (Decoded { ids, end, .. }, reply)) in decoded.into_iter().enumerate() {
                 let index = output.done() + at / settings.group;
                 let prompt = prompt_at(prompts, index)?.into_holder();
@@ -154,7 +155,7 @@ impl Run<'_> {
             };
             let indices = output.done()..output.done() + count;
             let expected = self.expected(indices, model, rewards.as_deref_mut(), observer)?;
-            output.add(&answers, &scores, &expected, observer)?;
+            output.add(&answers, (&scores, &probabilities), &expected, observer)?;
         }
         Ok(())
     }
@@ -216,6 +217,7 @@ impl Run<'_> {
                 sampling: sampling(settings, seed, choice),
                 max_new_tokens: settings.max_completion_length,
                 stop_ids: self.codec.stop_ids().to_vec(),
+                logprobs: self.rows.has_probability.then_some(0),
                 constraint,
                 ..Request::default()
             });

@@ -1,12 +1,18 @@
 //! Hashes that name cached results.
 
 use std::fmt::Debug;
+use std::fs::{self, File};
+use std::io::{self, BufRead, BufReader};
+use std::path::Path;
 
 use blake3::Hasher;
-use fleetune_compute::internal::describe_products;
+use fleetune_compute::internal::{describe_isa_limit, describe_products, visible_gpus};
 use fleetune_compute::ops::{Backend, has_amx};
 use fleetune_compute::tensor::{DType, Device};
 use fleetune_data::internal::{ImageRun, TokenBatch};
+
+use super::known_hashes::KnownHashes;
+use crate::{EngineError, Result};
 
 /// Hash under construction. It takes values as `Debug` prints them, so it covers their new fields.
 /// That format may differ between builds, which share no entry.
@@ -22,6 +28,29 @@ pub(crate) struct RunKeys {
 }
 
 impl CacheKey {
+    /// Hashes the program and the devices.
+    pub(crate) fn of_machine(ops: &dyn Backend) -> Result<Self> {
+        let mut key = Self::default();
+        let (program, cpu) = (Path::new("/proc/self/exe"), Path::new("/proc/cpuinfo"));
+        let build = fs::metadata(program).and_then(|it| Ok((it.len(), it.modified()?)));
+        key.add((env!("CARGO_PKG_VERSION"), build.map_err(|e| EngineError::io(program, e))?));
+        key.add((processor(cpu).map_err(|e| EngineError::io(cpu, e))?, describe_isa_limit()?));
+        // A run uses the first GPU. Its UUID keeps an undetected fault from reaching other cards.
+        if !ops.device().is_cpu() {
+            key.add(visible_gpus()?.into_iter().flatten().next().map(|gpu| gpu.uuid));
+        }
+        Ok(key)
+    }
+
+    /// Adds the files of a model, and reads those that `known` lacks. Its fingerprint would not do,
+    /// because that covers only three blocks.
+    pub(crate) fn add_model(&mut self, model: &Path, known: &KnownHashes) -> Result<()> {
+        for file in fleetune_model::files_of(model)? {
+            self.add(known.of_file(&file)?);
+        }
+        Ok(())
+    }
+
     pub(crate) fn add(&mut self, value: impl Debug) {
         self.0.update(format!("{value:?}\n").as_bytes());
     }
@@ -53,4 +82,19 @@ impl CacheKey {
     pub(crate) fn hash(&self) -> [u8; 32] {
         self.0.finalize().into()
     }
+}
+
+/// Returns the model and the instruction sets of the first processor. Machines may share a home folder.
+fn processor(cpuinfo: &Path) -> io::Result<Vec<String>> {
+    let mut found = Vec::new();
+    for line in BufReader::new(File::open(cpuinfo)?).lines() {
+        let line = line?;
+        if line.is_empty() {
+            break;
+        }
+        if ["model", "flags", "CPU part", "Features"].iter().any(|name| line.starts_with(*name)) {
+            found.push(line);
+        }
+    }
+    Ok(found)
 }

@@ -1,5 +1,6 @@
 //! Results of the model before its first step, which the runs on a machine share: reference
-//! log-probabilities, the metrics of `eval_on_start`, and the answers to the tasks.
+//! log-probabilities, the metrics of `eval_on_start`, and the answers to the tasks. Evaluation jobs share
+//! the results of their base in the same way.
 //!
 //! The files are in the token cache, and count towards its limit. The references of a data set are
 //! one sparse file with a record at each sequence's index, so runs fill it together without a lock
@@ -25,6 +26,7 @@ use std::sync::Arc;
 
 use fleetune_compute::ops::Backend;
 use fleetune_data::internal::{touch_cached, trim_cache};
+use fleetune_model::generate::Likelihood;
 use fleetune_shared::Notice;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -171,6 +173,20 @@ impl Entry<'_> {
     pub(crate) fn write_answers(&self, answers: &[impl Serialize]) {
         // The decoder refuses logits that are not finite.
         self.write_json([], &answers);
+    }
+
+    pub(crate) fn read_likelihoods(&self) -> Option<Vec<Vec<Likelihood>>> {
+        let all: Vec<Vec<(u64, usize)>> = self.read_json()?;
+        let of_bits = |(bits, tokens)| Likelihood { sum: f64::from_bits(bits), tokens };
+        Some(all.into_iter().map(|group| group.into_iter().map(of_bits).collect()).collect())
+    }
+
+    pub(crate) fn write_likelihoods(&self, all: &[Vec<Likelihood>]) {
+        let bits = |group: &Vec<Likelihood>| {
+            Vec::from_iter(group.iter().map(|it| (it.sum.to_bits(), it.tokens)))
+        };
+        let sums = all.iter().flatten().map(|it| &it.sum);
+        self.write_json(sums, &Vec::from_iter(all.iter().map(bits)));
     }
 
     fn read_json<T: DeserializeOwned>(&self) -> Option<T> {

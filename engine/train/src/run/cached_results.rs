@@ -1,11 +1,7 @@
 //! The cached results that a run may take, by all that determines its forward pass before the first step.
 
-use std::fs::{self, File};
-use std::io::{self, BufRead, BufReader};
-use std::path::Path;
 use std::sync::Arc;
 
-use fleetune_compute::internal::{describe_isa_limit, visible_gpus};
 use fleetune_model::{Model, Role};
 use fleetune_shared::internal::vision::HasVision;
 use fleetune_shared::phase::Phase;
@@ -15,7 +11,7 @@ use fleetune_shared::{AdapterConfig, Notice, TrainOrder};
 use crate::checkpoint::hash_of_adapter;
 use crate::result_cache::{CacheKey, KnownHashes, ResultCache, RunKeys};
 use crate::setup::Setup;
-use crate::{EngineError, Observer, Result};
+use crate::{Observer, Result};
 
 /// Opens the cache if the order has one, and the run has results to share.
 pub(super) fn open(
@@ -48,34 +44,17 @@ pub(super) fn of_base(
     model: &Model,
 ) -> Result<Option<ResultCache>> {
     let Some(folder) = order.data.cache.clone() else { return Ok(None) };
-    let mut key = key_of_machine(setup)?;
+    let mut key = CacheKey::of_machine(&*setup.ops)?;
     key.add((&model.fingerprint, setup.model_hash, setup.recipe.quantization));
     let keys = RunKeys { passes: key.hash(), answers: key.hash() };
     Ok(Some(ResultCache::new(folder, keys, Arc::clone(&setup.ops))))
 }
 
-/// Hashes the program and the devices.
-fn key_of_machine(setup: &Setup) -> Result<CacheKey> {
-    let mut key = CacheKey::default();
-    let (program, cpu) = (Path::new("/proc/self/exe"), Path::new("/proc/cpuinfo"));
-    let build = fs::metadata(program).and_then(|it| Ok((it.len(), it.modified()?)));
-    key.add((env!("CARGO_PKG_VERSION"), build.map_err(|e| EngineError::io(program, e))?));
-    key.add((processor(cpu).map_err(|e| EngineError::io(cpu, e))?, describe_isa_limit()?));
-    // A run uses the first GPU. Its UUID keeps an undetected fault from reaching other cards.
-    if !setup.ops.device().is_cpu() {
-        key.add(visible_gpus()?.into_iter().flatten().next().map(|gpu| gpu.uuid));
-    }
-    Ok(key)
-}
-
 /// Hashes the program, the devices and the initial model of a run. Reads the model's files that `known` lacks.
 fn keys(order: &TrainOrder, setup: &Setup, model: &Model, known: &KnownHashes) -> Result<RunKeys> {
     let _phase = Phase::begin("identifying the base model", 0);
-    let (mut key, recipe) = (key_of_machine(setup)?, &setup.recipe);
-    // The model's fingerprint would not do: it covers only three blocks.
-    for file in fleetune_model::files_of(&order.model)? {
-        key.add(known.of_file(&file)?);
-    }
+    let (mut key, recipe) = (CacheKey::of_machine(&*setup.ops)?, &setup.recipe);
+    key.add_model(&order.model, known)?;
     key.add(order.init_adapter.as_deref().map(hash_of_adapter).transpose()?);
     key.add((recipe.quantization, recipe.vision(), order.device, setup.ops.device_name()));
     let of_files = key.hash();
@@ -103,19 +82,4 @@ fn method_changes_nothing(order: &TrainOrder, setup: &Setup, model: &Model) -> b
         .all(|it| matches!(it.role, Role::LoraA | Role::LoraB | Role::LoraEmbedding));
     let begins_at_zero = matches!(lora.init, LoraInit::Default | LoraInit::Gaussian);
     has_only_pairs && (begins_at_zero || order.init_adapter.is_some())
-}
-
-/// Returns the model and the instruction sets of the first processor. Machines may share a home folder.
-fn processor(cpuinfo: &Path) -> io::Result<Vec<String>> {
-    let mut found = Vec::new();
-    for line in BufReader::new(File::open(cpuinfo)?).lines() {
-        let line = line?;
-        if line.is_empty() {
-            break;
-        }
-        if ["model", "flags", "CPU part", "Features"].iter().any(|name| line.starts_with(*name)) {
-            found.push(line);
-        }
-    }
-    Ok(found)
 }

@@ -16,7 +16,7 @@ use super::cells::Row;
 use super::encode::Encoded;
 use super::in_training::check_items;
 use super::item::{Expected, Item, Scoring, Texts};
-use super::measure::{Measurement, SharedResponses};
+use super::measure::{Measurement, SharedResponses, Stops};
 use super::options::EvalOptions;
 use super::read::Source;
 use super::scores::Scores;
@@ -217,8 +217,16 @@ impl Scores {
         let limits =
             DecodeLimits { context_tokens, ..DecodeLimits::for_serving(spec, Device::Cpu) };
         let allocation = Allocation::OnDemand;
-        let measurement =
-            Measurement { weights, codec, settings, stops: &[], limits, allocation, cache: None };
+        let measurement = Measurement {
+            weights,
+            codec,
+            settings,
+            stops: Stops::default(),
+            has_probability: false,
+            limits,
+            allocation,
+            cache: None,
+        };
         let answers = measurement.run(&tasks, self, &mut SharedResponses::new(), &mut |_| Ok(()));
         Ok(answers.map_err(|halt| halt.into_error(0))?.pop().map(|it| it.response.reply.content))
     }

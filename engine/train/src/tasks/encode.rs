@@ -8,7 +8,7 @@ use fleetune_model::generate::{Likelihood, TextCodec};
 use fleetune_model::internal::{encoder_of, prompt_tokens};
 use fleetune_shared::{ModelSpec, Notice};
 
-use super::item::{Item, Texts};
+use super::item::{ClassChoices, Item, Texts};
 use crate::{EngineError, Result};
 
 /// Task with its tokens.
@@ -16,6 +16,8 @@ pub(super) struct Encoded {
     pub(super) item: Item,
     /// Rows whose likelihoods are measured.
     pub(super) rows: Vec<TokenRow>,
+    /// The same for each class, if the likeliest is scored.
+    pub(super) class_rows: Vec<TokenRow>,
     /// Tokens that its generated answer follows, if it has one.
     pub(super) prompt: Option<Tokens>,
     /// Whether it measures nothing, because it exceeds the model's context.
@@ -48,7 +50,7 @@ impl Workload {
         let answers = usize::from(task.prompt.is_some());
         self.rows += 1;
         self.answers += answers;
-        self.units += 2 * answers + usize::from(task.item.texts.is_some());
+        self.units += 2 * answers + task.measured().count();
         self.tokens_max = self.tokens_max.max(task.tokens(max_new_tokens));
         self.is_scored |= task.item.is_scored;
         if task.is_too_long {
@@ -105,8 +107,12 @@ impl Encoded {
             return Self::beyond_context(item, &why, codec);
         }
         let context = spec.max_position_embeddings;
-        let rows = rows(&item, codec, spec).map_err(at(&item))?;
-        for row in &rows {
+        let rows = item.texts.as_ref().map(|texts| rows_of(texts, " ", &item, codec, spec));
+        let rows = rows.transpose().map_err(at(&item))?.unwrap_or_default();
+        let of_classes = |ClassChoices { texts, gap }: &_| rows_of(texts, gap, &item, codec, spec);
+        let class_rows = item.classes.as_ref().map(of_classes);
+        let class_rows = class_rows.transpose().map_err(at(&item))?.unwrap_or_default();
+        for row in rows.iter().chain(&class_rows) {
             match Likelihood::check(row, spec) {
                 Err(why) if row.input_ids.len() > context => {
                     return Self::beyond_context(item, &why, codec);
@@ -114,7 +120,7 @@ impl Encoded {
                 checked => checked.map_err(at(&item))?,
             }
         }
-        let prompt = item.question.clone().map(|question| prompt_tokens(codec, question, None));
+        let prompt = item.question.as_ref().map(|it| prompt_tokens(codec, item.asked(it), None));
         let mut prompt = prompt.transpose().map_err(at(&item))?;
         let expected_tokens = match (&rows[..], &prompt, item.expected_reply()) {
             ([row], Some(prompt), _) if item.is_training_row => {
@@ -139,22 +145,26 @@ impl Encoded {
             );
             return Self::beyond_context(item, &why, codec);
         }
-        Ok(Self { item, rows, prompt, is_too_long, is_beyond_context: false })
+        Ok(Self { item, rows, class_rows, prompt, is_too_long, is_beyond_context: false })
     }
 
     /// Refuses a task that is too long. A format that shortens prompts leaves it out instead.
     fn beyond_context(item: Item, why: &dyn Display, codec: &TextCodec) -> Result<Self> {
         if codec.format().prompting().layout.shorten_prompts_to.unwrap_or(0) == 0 {
-            let hint = size_hint(&item, codec.format()).map_err(at(&item))?;
+            let mut hint = size_hint(&item, codec.format()).map_err(at(&item))?;
+            if item.fewshot.is_some() {
+                hint += "; fewer few-shot examples make it shorter too";
+            }
             return Err(at(&item)(EngineError::input(format!(
                 "{why}, or set `shorten_prompts_to` in the recipe (`eval --recipe`), which shortens \
                  long prompts and leaves out the rows that stay too long{hint}"
             ))));
         }
-        let item = Item { texts: None, question: None, expected: None, ..item };
+        let item = Item { texts: None, classes: None, question: None, expected: None, ..item };
         Ok(Self {
             item,
             rows: Vec::new(),
+            class_rows: Vec::new(),
             prompt: None,
             is_too_long: false,
             is_beyond_context: true,
@@ -162,7 +172,14 @@ impl Encoded {
     }
 
     pub(super) fn longest_row(&self) -> usize {
-        self.rows.iter().map(|row| row.input_ids.len()).max().unwrap_or(0)
+        self.rows.iter().chain(&self.class_rows).map(|row| row.input_ids.len()).max().unwrap_or(0)
+    }
+
+    /// Iterates over the texts whose likelihoods are measured, each with its rows.
+    pub(super) fn measured(&self) -> impl Iterator<Item = (&Texts, &[TokenRow])> {
+        let own = self.item.texts.as_ref().map(|texts| (texts, &self.rows[..]));
+        let classes = self.item.classes.as_ref().map(|it| (&it.texts, &self.class_rows[..]));
+        own.into_iter().chain(classes)
     }
 
     /// Returns the tokens of its longest sequence.
@@ -213,20 +230,30 @@ pub(super) fn completed(prompt: &Tokens, ids: &[u32]) -> TokenRow {
     tokens.map(|input_ids| Row { input_ids, labels })
 }
 
-fn rows(item: &Item, codec: &TextCodec, spec: &ModelSpec) -> Result<Vec<TokenRow>> {
+/// Returns the rows of some `texts` of an item. `gap` separates a choice from a text prompt.
+fn rows_of(
+    texts: &Texts,
+    gap: &str,
+    item: &Item,
+    codec: &TextCodec,
+    spec: &ModelSpec,
+) -> Result<Vec<TokenRow>> {
     let encoder = encoder_of(codec);
-    Ok(match &item.texts {
-        None => Vec::new(),
-        Some(Texts::Example(example)) => vec![encoder.example(example, spec)?],
-        Some(Texts::Bare(text)) => vec![encoder.bare_text(text, spec)?],
-        Some(Texts::Choices { context: chat @ Question::Chat(_), choices, .. }) => {
-            let prompt = prompt_tokens(codec, chat.clone(), None)?;
+    Ok(match texts {
+        Texts::Example(example) => {
+            let with_examples = item.fewshot.as_ref().map(|it| it.before_row(example));
+            vec![encoder.example(with_examples.as_ref().unwrap_or(example), spec)?]
+        }
+        Texts::Bare(text) => vec![encoder.bare_text(text, spec)?],
+        Texts::Choices { context: chat @ Question::Chat(_), choices, .. } => {
+            let prompt = prompt_tokens(codec, item.asked(chat), None)?;
             let row =
                 |it: &String| codec.tokenizer().encode(it).map(|ids| completed(&prompt, &ids));
             choices.iter().map(row).collect::<Result<Vec<_>, _>>()?
         }
-        Some(Texts::Choices { context, choices, .. }) => {
-            let row = |choice: &String| encoder.continuation(context, &format!(" {choice}"));
+        Texts::Choices { context, choices, .. } => {
+            let context = item.asked(context);
+            let row = |choice: &String| encoder.continuation(&context, &format!("{gap}{choice}"));
             choices.iter().map(row).collect::<Result<Vec<_>, _>>()?
         }
     })

@@ -17,23 +17,23 @@ use fleetune_model::generate::{
 use fleetune_model::internal::Allocation;
 use fleetune_model::{Model, adapter};
 use fleetune_shared::internal::HasScorers;
-use fleetune_shared::phase::Phase;
 use fleetune_shared::{
     BasicError, ByteSize, DecodeLimits, Device, EvalOrder, ModelSpec, Notice, TrainerEvent,
-    runtime_bytes,
+    progress, runtime_bytes,
 };
 
 use super::asking::Asking;
 use super::baselines::Baselines;
 use super::encode::{Encoded, Workload, at};
 use super::images::check_measured_images;
-use super::measure::{BASE_PHASE, Measurement, PHASE};
+use super::measure::Measurement;
 use super::options::EvalOptions;
 use super::read::TaskSet;
 use super::references::check_references;
 use super::report::{Recorder, Report};
 use super::rewards::{Rewards, check_columns};
 use super::scorers::{Scorers, check_scorers, unmeasured_warning};
+use crate::result_cache::ResultCache;
 use crate::step_source::Halt;
 use crate::text_tokens::loss_warning;
 use crate::{EngineError, Observer, Result};
@@ -194,7 +194,9 @@ pub struct Evaluator<'a> {
     rewards: Option<Rewards<'a>>,
     scorers: Scorers,
     pub(super) device_name: String,
-    ops: Arc<dyn Backend>,
+    pub(super) ops: Arc<dyn Backend>,
+    /// Results of the base in earlier evaluations on this device.
+    pub(super) base_cache: Option<ResultCache>,
     /// The order's limit, or else what the first candidate took of a GPU.
     memory: Option<ByteSize>,
     _limit: MemoryLimit,
@@ -224,14 +226,15 @@ impl<'a> Evaluator<'a> {
             scorers,
             device_name,
             ops,
+            base_cache: None,
             memory,
             _limit: limit,
         })
     }
 
     /// Measures a candidate, and writes a JSON line for each answer to the empty `lines`. `observer`
-    /// gets notes and scores external rewards; `on_progress` gets the units of work that are done,
-    /// and their total.
+    /// gets notes and scores external rewards; `on_progress` gets the share of the work that is done,
+    /// in rows, and the number of rows.
     ///
     /// # Errors
     /// An adapter that does not fit, a row beyond the model's context, or a reward that fails;
@@ -249,13 +252,8 @@ impl<'a> Evaluator<'a> {
             step: 0,
             steps_total: prepared.tasks.survey.rows as u64,
         });
-        let recorder = self.run(&prepared, PHASE, lines, observer, on_progress)?;
-        if recorder.cut_off > 0 {
-            let (tokens, all) = (self.order.max_new_tokens, prepared.workload.answers);
-            let count = recorder.cut_off;
-            let text = format!("answers that were cut off at {tokens} tokens: {count} of {all}");
-            observer.notice(Notice::note(text));
-        }
+        let recorder = self.run(&prepared, lines, observer, on_progress)?;
+        self.note_cut_off("answers", &prepared, recorder.cut_off, observer);
         let report = recorder.finish()?;
         for scorer in self.scorers.unmeasured(&report.values) {
             observer.notice(unmeasured_warning(scorer));
@@ -288,7 +286,11 @@ impl<'a> Evaluator<'a> {
         let report = Candidate::read(None, format, self.order, self.options)
             .and_then(|base| base.tasks.require_rows(result.digest).map(|()| base))
             .and_then(|base| self.prepare(base))
-            .and_then(|base| self.run(&base, BASE_PHASE, lines, observer, on_progress)?.finish());
+            .and_then(|base| {
+                let recorder = self.run(&base, lines, observer, on_progress)?;
+                self.note_cut_off("answers of the base", &base, recorder.cut_off, observer);
+                recorder.finish()
+            });
         match report {
             Err(EngineError::Basic(BasicError::Input(why))) => {
                 observer.notice(Notice::warning(format!("the base is not measured: {why}")));
@@ -296,6 +298,19 @@ impl<'a> Evaluator<'a> {
             }
             report => report.map(Some),
         }
+    }
+
+    /// Says how many wrong answers did not end. A base often goes on after a right one.
+    fn note_cut_off(&self, what: &str, of: &Prepared, count: usize, observer: &mut dyn Observer) {
+        if count == 0 {
+            return;
+        }
+        let (tokens, all) = (self.order.max_new_tokens, of.workload.answers);
+        let mut text = format!("{what} that were cut off at {tokens} tokens: {count} of {all}");
+        if of.adapter.is_none() && self.options.stops().texts.is_empty() {
+            text += "; `--stop '\\n'` scores their first line";
+        }
+        observer.notice(Notice::note(text));
     }
 
     /// Loads a candidate's adapter, checks its tasks and sizes the decoder for them.
@@ -330,20 +345,17 @@ impl<'a> Evaluator<'a> {
     fn run<'p, F: Read + Write + Seek>(
         &mut self,
         prepared: &'p Prepared,
-        phase: &'static str,
         lines: F,
         observer: &mut dyn Observer,
         on_progress: &mut dyn FnMut(usize, usize),
     ) -> Result<Recorder<'p, F>> {
         let Prepared { spec, codec, tasks, workload, limits, .. } = prepared;
         let _retain_blocks = RetainBlocks::begin();
-        let (phase, mut done) = (Phase::begin(phase, workload.units), 0);
-        // Callers show this total, so a prompt and its answer are one unit for them.
-        let total = workload.units - workload.answers;
+        let (rows, mut done) = (tasks.survey.rows, 0);
         let mut advance = |count: usize| {
-            (0..count).for_each(|_| phase.advance());
             done += count;
-            on_progress(done * total / workload.units.max(1), total);
+            progress::advance();
+            on_progress(done * rows / workload.units.max(1), rows);
         };
         let reward_batch = self.options.online().map_or(1, |online| online.generation.batch);
         let chunk_tasks =
@@ -373,7 +385,8 @@ impl<'a> Evaluator<'a> {
     ) -> Result<(), Halt> {
         let Prepared { adapter, codec, tasks, limits, .. } = prepared;
         let measurement = Measurement {
-            stops: self.options.recipe.as_ref().map_or(&[], |recipe| recipe.stop_strings()),
+            stops: self.options.stops(),
+            has_probability: self.options.probability,
             weights: AdaptedModel { model: &self.model, adapter: adapter.as_ref() },
             codec,
             settings: &Settings {
@@ -382,7 +395,7 @@ impl<'a> Evaluator<'a> {
             },
             limits: *limits,
             allocation: Allocation::AtOnceOnGpu,
-            cache: None,
+            cache: self.base_cache.as_ref().filter(|_| adapter.is_none()),
         };
         let answers =
             measurement.run(chunk, &mut recorder.scores, &mut recorder.shared, &mut |count| {

@@ -24,7 +24,7 @@ use super::baselines::Baselines;
 use super::divergence::{EVAL_KL, kl_divergence};
 use super::encode::{Encoded, Workload, at, size_hint};
 use super::item::{Expected, Item, Texts};
-use super::measure::{Measurement, PHASE};
+use super::measure::{Measurement, PHASE, Stops};
 use super::options::EvalOptions;
 use super::read::TaskSet;
 use super::references::check_references;
@@ -300,7 +300,8 @@ impl TrainingTasks {
         observer: &mut dyn Observer,
     ) -> Result<(Metrics, String), Halt> {
         let measurement = Measurement {
-            stops: &[],
+            stops: Stops::default(),
+            has_probability: false,
             weights: AdaptedModel { model, adapter: None },
             codec: &self.codec,
             settings: &self.settings,

@@ -1,7 +1,9 @@
 //! One row of an evaluation: what is asked, and what is measured.
 
+use std::sync::Arc;
+
 use fleetune_data::internal::{
-    Grades, PromptId, TaskRow, expected_column, images_of, layout_of_reader, read_task,
+    Fewshot, Grades, PromptId, TaskRow, expected_column, images_of, layout_of_reader, read_task,
 };
 use fleetune_data::{AskedRow, Example, Question, RowReader};
 use fleetune_images::internal::Image;
@@ -21,6 +23,15 @@ pub(super) enum Texts {
     Bare(String),
     Example(Example),
     Choices { context: Question, choices: Vec<String>, answer: usize },
+}
+
+/// Classes as the choices of a row that expects one of them.
+#[derive(Debug)]
+pub(super) struct ClassChoices {
+    /// Always [`Texts::Choices`].
+    pub(super) texts: Texts,
+    /// White space between a text prompt and a class.
+    pub(super) gap: String,
 }
 
 /// Reference that a reply is compared with.
@@ -81,6 +92,10 @@ pub(super) struct Item {
     /// Present if other rows share its answer.
     pub(super) repeat: Option<Repeat>,
     pub(super) texts: Option<Texts>,
+    /// Present if the likeliest class is scored too.
+    pub(super) classes: Option<ClassChoices>,
+    /// Examples that precede its question.
+    pub(super) fewshot: Option<Arc<Fewshot>>,
     /// Present if an answer is generated.
     pub(super) question: Option<Question>,
     /// Images of the prompt in their order, each with the reference that its saved answer gets.
@@ -184,6 +199,26 @@ impl Item {
             Expected::Set(set) => Some(json!({"content": set.to_string()})),
             Expected::Pattern(_) => None,
         }
+    }
+
+    /// Returns `question` as the model gets it, after any examples.
+    pub(super) fn asked(&self, question: &Question) -> Question {
+        self.fewshot.as_ref().map_or_else(|| question.clone(), |examples| examples.before(question))
+    }
+
+    /// Returns the texts among which the likeliest is scored: its own choices, or the classes.
+    pub(super) fn choices(&self) -> Option<&Texts> {
+        let own = self.texts.as_ref().filter(|it| matches!(it, Texts::Choices { .. }));
+        own.or(self.classes.as_ref().map(|it| &it.texts))
+    }
+
+    /// Returns the white space between its question as a text and its `answer`. A training row has
+    /// that of training. In any other row, a space separates two words.
+    pub(super) fn gap_before<'a>(&self, answer: &'a str) -> &'a str {
+        let own = &answer[..answer.len() - answer.trim_start().len()];
+        let question = self.question.as_ref().map_or("", Question::text);
+        let is_separated = !own.is_empty() || question.ends_with(char::is_whitespace);
+        if self.is_training_row || is_separated { own } else { " " }
     }
 
     /// Returns the identity of its question, if other rows can share its answer. Choices make a task

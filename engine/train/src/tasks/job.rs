@@ -3,17 +3,22 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Instant;
 
 use fleetune_compute::memory;
+use fleetune_compute::ops::Backend;
 use fleetune_shared::internal::RESULTS_FILE;
-use fleetune_shared::{Artifact, EvalOrder, PeakSource, TrainSummary, TrainerEvent};
+use fleetune_shared::phase::Phase;
+use fleetune_shared::{Artifact, EvalOrder, Notice, PeakSource, TrainSummary, TrainerEvent};
 use serde_json::json;
 
 use super::evaluator::{Candidate, Evaluator};
 use super::job_files::measures_base;
+use super::measure::{BASE_PHASE, PHASE};
 use super::options::EvalOptions;
 use crate::report::publish;
+use crate::result_cache::{CacheKey, KnownHashes, ResultCache, RunKeys};
 use crate::{EngineError, Observer, Result};
 
 /// Runs an evaluation order. Its result is a JSON file with the measured values, and a
@@ -34,19 +39,55 @@ pub fn evaluate_with(
     options: &EvalOptions,
     observer: &mut dyn Observer,
 ) -> Result<TrainSummary> {
+    evaluate_with_cache(order, options, None, &KnownHashes::default(), observer)
+}
+
+/// Does the same, and keeps the results of the base in the folder `cache`. The evaluations of a
+/// sweep's trials then compute them once on each device. `known` has hashes of the base's files.
+///
+/// # Errors
+/// As [`evaluate`].
+pub fn evaluate_with_cache(
+    order: &EvalOrder,
+    options: &EvalOptions,
+    cache: Option<&Path>,
+    known: &KnownHashes,
+    observer: &mut dyn Observer,
+) -> Result<TrainSummary> {
     let begun = Instant::now();
     let adapters = std::slice::from_ref(&order.adapter);
     let candidate = Candidate::read_all(order, options, adapters)?.remove(0);
     let mut evaluator = Evaluator::load(order, options)?;
     let has_base = order.adapter.as_deref().map_or(Ok(false), measures_base)?;
+    if let Some(folder) = cache.filter(|_| has_base) {
+        match cache_of_base(folder, order, &evaluator.ops, known) {
+            Ok(cache) => evaluator.base_cache = Some(cache),
+            Err(error) => {
+                observer.notice(Notice::warning(format!("{error}; the base is measured anew")))
+            }
+        }
+    }
     let summary = publish(&order.out, |folder| {
         let path = folder.join(Artifact::ANSWERS);
-        let report = evaluator.measure(candidate, create(&path)?, observer, &mut |_, _| {})?;
+        let report =
+            evaluator.measure(candidate, create(&path)?, observer, &mut as_phase(PHASE))?;
         remove_unused(&path, true)?;
         if has_base {
             let path = folder.join(Artifact::BASE_ANSWERS);
-            let base = evaluator.measure_base(&report, create(&path)?, observer, &mut |_, _| {})?;
+            let base = evaluator.measure_base(
+                &report,
+                create(&path)?,
+                observer,
+                &mut as_phase(BASE_PHASE),
+            )?;
             remove_unused(&path, base.is_some())?;
+            if let Some(cache) = &evaluator.base_cache {
+                cache.report(observer);
+                if let hits @ 1.. = cache.take_hits() {
+                    let message = format!("{hits} answers of the base are from the cache");
+                    observer.event(TrainerEvent::Log { message });
+                }
+            }
             if let Some(base) = base {
                 // JSON has no infinity.
                 let finite = base.values.into_iter().filter(|(_, value)| value.is_finite());
@@ -68,6 +109,29 @@ pub fn evaluate_with(
     })?;
     observer.event(TrainerEvent::Finished { summary: summary.clone() });
     Ok(summary)
+}
+
+/// Returns a function that shows the progress of an evaluation in the job's log, until it is dropped.
+fn as_phase(name: &'static str) -> impl FnMut(usize, usize) {
+    let (mut phase, mut shown) = (None, 0);
+    move |done, total| {
+        let phase = phase.get_or_insert_with(|| Phase::begin(name, total));
+        (shown..done).for_each(|_| phase.advance());
+        shown = done;
+    }
+}
+
+fn cache_of_base(
+    folder: &Path,
+    order: &EvalOrder,
+    ops: &Arc<dyn Backend>,
+    known: &KnownHashes,
+) -> Result<ResultCache> {
+    let mut key = CacheKey::of_machine(&**ops)?;
+    key.add_model(&order.model, known)?;
+    key.add((order.quantization, order.device, ops.device_name()));
+    let keys = RunKeys { passes: key.hash(), answers: key.hash() };
+    Ok(ResultCache::new(folder.into(), keys, Arc::clone(ops)))
 }
 
 /// Creates a file for writing and reading.

@@ -3,7 +3,7 @@
 use std::collections::{HashMap, HashSet};
 
 use fleetune_compute::memory;
-use fleetune_data::internal::{PromptId, Tokens, normalised};
+use fleetune_data::internal::{Fewshot, PromptId, TokenRow, Tokens, normalised};
 use fleetune_data::{Question, ReplyContext, ReplyReader};
 use fleetune_model::decode::End;
 use fleetune_model::generate::{AdaptedModel, Response, Settings, TextCodec};
@@ -29,6 +29,8 @@ pub(super) struct Answered {
     /// Index of the task.
     pub(super) task: usize,
     pub(super) response: Response,
+    /// Probability of the response, if it was asked for.
+    pub(super) probability: Option<f64>,
     /// Whether no earlier row got this response.
     pub(super) is_first: bool,
     /// Comparison with what the row expects.
@@ -37,19 +39,31 @@ pub(super) struct Answered {
     pub(super) is_correct: Option<bool>,
 }
 
+/// Response with its probability, if that was asked for.
+type Generated = (Response, Option<f64>);
+
 /// Responses of one model to the prompts that later rows repeat.
-pub(super) type SharedResponses = HashMap<PromptId, Response>;
+pub(super) type SharedResponses = HashMap<PromptId, Generated>;
+
+/// Texts that end an answer.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Stops<'a> {
+    pub(super) texts: &'a [String],
+    /// Whether the answer includes the text that ended it.
+    pub(super) are_kept: bool,
+}
 
 /// A model, and the way in which it answers.
 pub(super) struct Measurement<'a> {
     pub(super) weights: AdaptedModel<'a>,
     pub(super) codec: &'a TextCodec,
     pub(super) settings: &'a Settings,
-    /// Texts that end an answer.
-    pub(super) stops: &'a [String],
+    pub(super) stops: Stops<'a>,
+    /// Whether answers get their probability.
+    pub(super) has_probability: bool,
     pub(super) limits: DecodeLimits,
     pub(super) allocation: Allocation,
-    /// Answers that these weights have given in earlier runs.
+    /// Answers and likelihoods that these weights have given in earlier runs.
     pub(super) cache: Option<&'a ResultCache>,
 }
 
@@ -62,8 +76,9 @@ struct Asked<'a> {
     prompt: &'a Tokens,
 }
 
-/// Answer as the cache holds it: its tokens, and whether it has ended by itself.
-type CachedAnswer = (Vec<u32>, bool);
+/// Answer as the cache holds it: its tokens, whether it has ended by itself, and the bits of its
+/// probability.
+type CachedAnswer = (Vec<u32>, bool, Option<u64>);
 
 impl Measurement<'_> {
     /// Adds `tasks` to `scores`, and returns their answers in order. After each pass, `advance` gets
@@ -75,16 +90,27 @@ impl Measurement<'_> {
         shared: &mut SharedResponses,
         advance: &mut dyn FnMut(usize) -> Result<(), Halt>,
     ) -> Result<Vec<Answered>, Halt> {
-        let scored = tasks.iter().filter_map(|task| Some((task, task.item.texts.as_ref()?)));
         let answers = self.answers(tasks, shared, advance)?;
         for is_correct in answers.iter().filter_map(|answer| answer.is_correct) {
             scores.count_answer(is_correct);
         }
-        for (task, texts) in scored {
-            let found = log_likelihoods(self.weights, &task.rows).map_err(at(&task.item))?;
+        let measured = || tasks.iter().flat_map(|task| task.measured().map(move |it| (task, it)));
+        let cache = self.cache.filter(|_| measured().next().is_some());
+        let entry = cache.map(|it| it.answers(key_of_rows(measured().map(|(_, it)| it.1))));
+        let cached = entry.as_ref().and_then(|it| it.read_likelihoods());
+        let mut all = Vec::new();
+        for (index, (task, (texts, rows))) in measured().enumerate() {
+            let found = match &cached {
+                Some(cached) => cached[index].clone(),
+                None => log_likelihoods(self.weights, rows).map_err(at(&task.item))?,
+            };
             scores.count_texts(texts, &found);
+            all.push(found);
             memory::check()?;
             advance(1)?;
+        }
+        if let (Some(entry), None) = (entry, cached) {
+            entry.write_likelihoods(&all);
         }
         Ok(answers)
     }
@@ -114,7 +140,7 @@ impl Measurement<'_> {
                     shared.remove(&repeat.prompt);
                 }
             }
-            let Some(response) = response else { continue };
+            let Some((response, probability)) = response else { continue };
             let verdict = item
                 .expected
                 .as_ref()
@@ -124,7 +150,7 @@ impl Measurement<'_> {
                 Some(verdict) if item.is_judged() => Some(verdict.is_correct),
                 _ => None,
             };
-            answers.push(Answered { task, response, is_first, verdict, is_correct });
+            answers.push(Answered { task, response, probability, is_first, verdict, is_correct });
         }
         Ok(answers)
     }
@@ -136,7 +162,7 @@ impl Measurement<'_> {
         tasks: &[Encoded],
         shared: &SharedResponses,
         advance: &mut dyn FnMut(usize) -> Result<(), Halt>,
-    ) -> Result<Vec<(usize, Response)>, Halt> {
+    ) -> Result<Vec<(usize, Generated)>, Halt> {
         let mut asked = Vec::from_iter(tasks.iter().enumerate().filter_map(|(task, encoded)| {
             let (item, prompt) = (&encoded.item, encoded.prompt.as_ref()?);
             Some(Asked { task, item, question: item.question.as_ref()?, prompt })
@@ -157,7 +183,9 @@ impl Measurement<'_> {
             None => {
                 let responses = self.decode(&asked, advance)?;
                 if let Some(entry) = entry {
-                    let cached = responses.iter().map(|it| (&it.ids, it.end == End::Stop));
+                    let cached = responses.iter().map(|(it, probability)| {
+                        (&it.ids, it.end == End::Stop, probability.map(f64::to_bits))
+                    });
                     entry.write_answers(&Vec::from_iter(cached));
                 }
                 responses
@@ -170,7 +198,7 @@ impl Measurement<'_> {
         &self,
         asked: &[Asked<'_>],
         advance: &mut dyn FnMut(usize) -> Result<(), Halt>,
-    ) -> Result<Vec<Response>, Halt> {
+    ) -> Result<Vec<Generated>, Halt> {
         let model = self.weights.model;
         let mut answering = Answering::new(model, self.limits, self.allocation)?;
         for one in asked {
@@ -178,25 +206,28 @@ impl Measurement<'_> {
                 let mut request = self.weights.request(ids, self.settings, self.codec);
                 // Each task has random numbers of its own.
                 request.sampling.choice = one.task as u64;
+                request.logprobs = self.has_probability.then_some(0);
                 request
             });
             answering.submit(model, request, Some(self.reader(one)?)).map_err(at(one.item))?;
         }
         let decoded = answering.finish(model, |passed| advance(passed.prompts + passed.answers))?;
         let mut responses = Vec::with_capacity(asked.len());
-        for (one, (Decoded { ids, end, .. }, reply)) in asked.iter().zip(decoded) {
-            responses.push(Response::new(one.prompt.to_vec(), ids, end, reply));
+        for (one, (decoded, reply)) in asked.iter().zip(decoded) {
+            let (probability, Decoded { ids, end, .. }) = (decoded.probability(), decoded);
+            responses.push((Response::new(one.prompt.to_vec(), ids, end, reply), probability));
         }
         Ok(responses)
     }
 
     /// Reads cached answers as [`Self::decode`] has read them.
-    fn replay(&self, asked: &[Asked<'_>], cached: Vec<CachedAnswer>) -> Result<Vec<Response>> {
+    fn replay(&self, asked: &[Asked<'_>], cached: Vec<CachedAnswer>) -> Result<Vec<Generated>> {
         let mut responses = Vec::with_capacity(asked.len());
-        for (one, (ids, has_ended)) in asked.iter().zip(cached) {
+        for (one, (ids, has_ended, bits)) in asked.iter().zip(cached) {
             let reply = self.reader(one)?.read(&ids)?;
             let end = if has_ended { End::Stop } else { End::Length };
-            responses.push(Response::new(one.prompt.to_vec(), ids, end, reply));
+            let response = Response::new(one.prompt.to_vec(), ids, end, reply);
+            responses.push((response, bits.map(f64::from_bits)));
         }
         Ok(responses)
     }
@@ -206,7 +237,16 @@ impl Measurement<'_> {
         if let Some(Expected::Message(message)) = &asked.item.expected {
             context = context.expecting(message);
         }
-        Ok(self.codec.reader(asked.prompt, &context)?.with_stops(self.stops.into(), true))
+        let reader = self.codec.reader(asked.prompt, &context)?;
+        let continues_examples =
+            asked.item.fewshot.is_some() && !matches!(asked.question, Question::Chat(_));
+        Ok(match self.stops.texts {
+            // The model would go on to invent further examples.
+            [] if continues_examples => {
+                reader.with_stops([Fewshot::DELIMITER.into()].into(), false)
+            }
+            texts => reader.with_stops(texts.into(), self.stops.are_kept),
+        })
     }
 
     /// Hashes all but the weights that decides the answers. The size of the decoder is left out: it changes
@@ -218,10 +258,21 @@ impl Measurement<'_> {
         }
         let mut key = CacheKey::default();
         key.add((settings, self.stops, self.codec.stop_ids(), self.limits.context_tokens));
-        for Asked { task, prompt, .. } in asked {
-            key.add((task, prompt));
+        key.add(self.has_probability);
+        for Asked { task, item, prompt, .. } in asked {
+            key.add((task, prompt, item.fewshot.is_some()));
             key.add_images(prompt.image_runs());
         }
         key
     }
+}
+
+/// Hashes all but the weights that decides the likelihoods of some rows.
+fn key_of_rows<'a>(groups: impl Iterator<Item = &'a [TokenRow]>) -> CacheKey {
+    let mut key = CacheKey::default();
+    for rows in groups {
+        key.add(rows);
+        rows.iter().for_each(|row| key.add_images(row.image_runs()));
+    }
+    key
 }

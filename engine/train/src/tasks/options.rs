@@ -12,7 +12,9 @@ use fleetune_shared::internal::{
 };
 use fleetune_shared::recipe::{Online, Prompting};
 use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
 
+use super::measure::Stops;
 use crate::encoder_folders::EncoderFolders;
 use crate::encoder_scorer::EncoderScorer;
 use crate::{EngineError, Result};
@@ -46,6 +48,18 @@ pub struct EvalOptions {
     /// Number of rows that are drawn at random from those, the same in every evaluation; `None` for all.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sample: Option<NonZeroUsize>,
+    /// Texts that end an answer and are not part of it. They replace the `stop` of the recipe.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub stop: Vec<String>,
+    /// Rows that stand as solved examples before each question. They are read as the measured ones.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub fewshot_rows: Vec<Map<String, Value>>,
+    /// Whether rows that expect a label also give `acc` and `acc_norm`, with all classes as choices.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub likeliest_class: bool,
+    /// Whether each answer is saved with its probability.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub probability: bool,
     /// Scorers in place of the recipe's. A job gets them as a file of their own.
     #[serde(skip)]
     pub(crate) scorers: ScorerList,
@@ -167,6 +181,16 @@ impl EvalOptions {
     pub(super) fn request(&self) -> Prompting {
         let of_recipe = self.recipe.as_ref().map(prompting_of_recipe);
         self.prompting.clone().over(&of_recipe.unwrap_or_default())
+    }
+
+    /// Returns the texts that end an answer. Training with rewards keeps them in it.
+    pub(super) fn stops(&self) -> Stops<'_> {
+        match &self.recipe {
+            Some(recipe) if self.stop.is_empty() => {
+                Stops { texts: recipe.stop_strings(), are_kept: true }
+            }
+            _ => Stops { texts: &self.stop, are_kept: false },
+        }
     }
 
     /// Returns the format in which a model of the format `own` is asked.

@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use fleetune_data::internal::{
-    EmptyPrompts, FileOptions, PromptId, RowIds, layout_of_reader, sample, use_class_names,
+    EmptyPrompts, Fewshot, FileOptions, PromptId, RowIds, layout_of_reader, sample, use_class_names,
 };
 use fleetune_data::{BasicError, ModelFormat, Next, RowReader};
 use fleetune_shared::Notice;
@@ -12,6 +13,8 @@ use fleetune_shared::internal::HasScorers;
 use fleetune_shared::recipe::Prompting;
 
 use super::cells::Row;
+use super::classes::ClassList;
+use super::fewshot::read_examples;
 use super::item::{Item, Scoring};
 use super::options::{EvalOptions, file_options};
 use super::repeats::Repeats;
@@ -84,6 +87,9 @@ pub struct TaskSet {
     source: Source,
     reader: RowReader,
     scoring: Scoring,
+    fewshot: Option<Arc<Fewshot>>,
+    /// Present if the likeliest class is scored.
+    classes: Option<ClassList>,
     pub(super) survey: Survey,
     /// Prompts and images of the rows that give a score.
     pub(super) row_ids: RowIds,
@@ -106,15 +112,22 @@ impl TaskSet {
     /// [`EngineError::input`] with the line of an invalid row.
     pub fn preview(path: &Path, trained: &Prompting, options: &EvalOptions) -> Result<Self> {
         let prompting = options.request().over(trained);
-        Self::read_by(path, RowReader::new(&prompting, true)?, options)
+        Self::read_by(path, RowReader::new(&prompting, true)?, &prompting, options)
     }
 
     /// Reads a file for a `format` that has the options already.
     pub(super) fn read(path: &Path, format: &ModelFormat, options: &EvalOptions) -> Result<Self> {
-        Self::read_by(path, RowReader::of(format)?, options)
+        Self::read_by(path, RowReader::of(format)?, format.prompting(), options)
     }
 
-    fn read_by(path: &Path, rows: RowReader, options: &EvalOptions) -> Result<Self> {
+    fn read_by(
+        path: &Path,
+        rows: RowReader,
+        prompting: &Prompting,
+        options: &EvalOptions,
+    ) -> Result<Self> {
+        // They are training rows, so the class names of the measured file do not apply to them.
+        let fewshot = read_examples(&options.fewshot_rows, &rows, prompting)?.map(Arc::new);
         let has_rewards = !options.rewards_in_effect().is_empty();
         let scoring = Scoring { has_rewards, has_scorers: !options.eval_scorers().is_empty() };
         let mut reader = if has_rewards { rows.for_rewards() } else { rows };
@@ -133,6 +146,7 @@ impl TaskSet {
         }
         let (mut row_ids, mut asked) = (RowIds::default(), Vec::new());
         let (mut warnings, mut survey) = (BTreeSet::new(), Survey::of(layout_of_reader(&reader)));
+        survey.fewshot_bytes = fewshot.as_deref().map_or(0, Fewshot::text_bytes);
         let read = |row: &Row| {
             warnings.extend(reader.warning(row));
             Item::read(&reader, row, scoring)
@@ -163,7 +177,19 @@ impl TaskSet {
                 repeats.later_rows, survey.rows
             ));
         }
-        Ok(Self { source, reader, scoring, survey, row_ids, repeats, notes })
+        if fewshot.is_some() && !survey.has_questions {
+            notes.push(
+                Notice::warning("no row has a question, so the examples are not used").to_string(),
+            );
+        }
+        let classes = None;
+        let mut tasks =
+            Self { source, reader, scoring, fewshot, classes, survey, row_ids, repeats, notes };
+        if options.likeliest_class {
+            let taught = prompting.layout.classes.as_deref().unwrap_or_default();
+            tasks.classes = Some(ClassList::read(&tasks, taught)?);
+        }
+        Ok(tasks)
     }
 
     /// Adds a warning if an adapter or its base was trained on the prompts or images of some rows.
@@ -198,7 +224,10 @@ impl TaskSet {
             }
             index += 1;
             digest.update(item.hash.as_bytes());
-            take(self.survey.restrict(item))
+            let mut item = self.survey.restrict(item);
+            item.fewshot.clone_from(&self.fewshot);
+            item.classes = self.classes.as_ref().and_then(|classes| classes.choices_of(&item));
+            take(item)
         };
         self.source.for_each(|row| Item::read(&self.reader, row, self.scoring), hash_and_take)?;
         self.require_rows(digest.finalize())

@@ -99,14 +99,14 @@ impl<'a, F: Read + Write + Seek> Recorder<'a, F> {
                 self.baselines.add_to(&mut record, item, answer.is_first)?;
                 self.write(item, record)?;
             }
-            if let Some(Texts::Choices { context, choices, answer }) = &item.texts
+            if let Some(Texts::Choices { context, choices, answer }) = item.choices()
                 && let Some(Chosen { index, log_likelihoods, is_correct, is_correct_norm }) =
                     chosen.next()
             {
                 let record = json!({
                     "row": self.rows, "kind": Kind::Choice, "question": context.text(),
                     "correct": is_correct, "expected": choices[*answer], "answer": choices[index],
-                    "prompt": context.text(), "choices": choices,
+                    "prompt": item.asked(context).text(), "choices": choices,
                     "log_likelihoods": log_likelihoods, "correct_norm": is_correct_norm,
                 });
                 self.write(item, record)?;
@@ -179,6 +179,9 @@ fn of_reply(
         ("correct", json!(answered.is_correct)),
         ("expected", json!(verdict.map(|it| &it.expected))),
     ]);
+    if let Some(probability) = answered.probability {
+        record["probability"] = json!(probability);
+    }
     if let Some(Expected::AnyOf(texts)) = &item.expected {
         record["accepted"] = json!(texts);
     }

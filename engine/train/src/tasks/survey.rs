@@ -19,7 +19,11 @@ pub(super) struct Survey {
     pub(super) digest: blake3::Hasher,
     /// Expected tokens of the longest task, without its images.
     pub(super) tokens_max: u32,
+    /// Size of the examples before each question.
+    pub(super) fewshot_bytes: usize,
     pub(super) has_images: bool,
+    /// Whether a row has a question or choices.
+    pub(super) has_questions: bool,
     /// Whether a row other than a training row expects an answer.
     pub(super) has_graded_questions: bool,
     /// Whether a row gives only its loss beside such questions.
@@ -64,7 +68,8 @@ impl Survey {
 
     /// Returns the expected tokens of a task, without its images.
     pub(super) fn text_tokens(&self, item: &Item) -> u32 {
-        item.shortened_tokens(self.prompt_tokens_max)
+        let examples = u32::try_from(self.fewshot_bytes / 2).unwrap_or(u32::MAX);
+        item.shortened_tokens(self.prompt_tokens_max).saturating_add(examples)
     }
 
     pub(super) fn add(&mut self, item: Item) {
@@ -72,6 +77,7 @@ impl Survey {
         self.digest.update(item.hash.as_bytes());
         self.tokens_max = self.tokens_max.max(self.text_tokens(&item));
         self.has_images |= !item.images.is_empty();
+        self.has_questions |= item.question.is_some() || item.choices().is_some();
         self.has_graded_questions |= item.expected.is_some() && !item.is_training_row;
         self.training_answers +=
             usize::from(item.expected.is_some() && item.is_training_row && !item.is_scored);

@@ -489,6 +489,13 @@ pub struct RecipeKeys {
     /// white space, and replaces the text for rewards and in the output.
     #[since("0.6.0")]
     pub prefix_tokens: Option<Vec<u64>>,
+    /// `generate`: give each row the column `probability`, the model's probability of its whole
+    /// completion. Default: false.
+    ///
+    /// It counts the token or text that ends the completion, since one label can begin another. It is
+    /// the value before `temperature`, penalties and `response_format`, and is not calibrated.
+    #[since("0.7.0")]
+    pub with_probability: Option<bool>,
     /// `generate`: JSON that every completion must be, as in [a request](serving.md).
     ///
     /// It is `{type: json_object}` or a JSON Schema, which is enforced as with `strict: true`. A

@@ -350,6 +350,7 @@ pub(super) static KEYS: &[Key] = rows! { |it|
         min_reward: Training Unchecked, level = 2;
         include_expected: Training, level = 3 => it.keys().include_expected.filter(|is_set| *is_set);
         prefix_tokens: Training Rows, level = 4;
+        with_probability: Training, level = 5 => it.keys().with_probability.filter(|is_set| *is_set);
         response_format: Training Text, level = 2;
         rename_columns: Training Text Names, level = 2 => filled(&it.keys().rename_columns);
     }

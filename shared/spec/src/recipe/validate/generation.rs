@@ -227,6 +227,8 @@ pub(super) fn check_output(rules: Rules, file: &RecipeKeys) -> Result<(), Recipe
     let includes_expected = file.include_expected == Some(true);
     let is_unused = includes_expected && file.keep != Some(Keep::Pairs);
     rules.absent(&[("include_expected", is_unused)], "unless `keep` is pairs")?;
+    let is_unused = file.with_probability == Some(true) && file.keep == Some(Keep::Pairs);
+    rules.absent(&[("with_probability", is_unused)], "where `keep` is pairs")?;
     if file.rewards.is_none() {
         let scored = [
             best,

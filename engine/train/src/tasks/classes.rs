@@ -1,0 +1,63 @@
+//! Classes of an evaluation, among which the likeliest one answers a row.
+
+use std::collections::BTreeMap;
+use std::iter::repeat_n;
+
+use fleetune_analysis::are_labels;
+use fleetune_shared::internal::{Classes, Label};
+
+use super::item::{ClassChoices, Expected, Item, Texts};
+use super::read::TaskSet;
+use crate::{EngineError, Result};
+
+/// Each class with its spelling. The order does not depend on that of the rows.
+#[derive(Debug)]
+pub(super) struct ClassList(BTreeMap<Label, String>);
+
+impl ClassList {
+    /// Returns the classes that training has `taught`, and those that any row of the file expects.
+    ///
+    /// # Errors
+    /// If the rows expect no labels.
+    pub(super) fn read(tasks: &TaskSet, taught: &[String]) -> Result<Self> {
+        let mut counts: BTreeMap<String, usize> = BTreeMap::new();
+        tasks.for_each_up_to(usize::MAX, |item| {
+            if let Some(text) = expected_label(&item).filter(|_| counts.len() <= Classes::COUNT_MAX)
+            {
+                *counts.entry(text.trim().to_owned()).or_default() += 1;
+            }
+            Ok(())
+        })?;
+        let expected = counts.iter().flat_map(|(text, count)| repeat_n(text.as_str(), *count));
+        // A few rows suffice if the classes are known.
+        let known = taught.iter().flat_map(|text| repeat_n(text.as_str(), 2));
+        if counts.is_empty() || !are_labels(expected.chain(known)) {
+            return Err(EngineError::input(
+                "the likeliest class needs rows that each expect one label: 2 to 1,000 different \
+                 short lines, with two rows for each on average; give other rows their `choices`",
+            ));
+        }
+        // The spelling of training comes last, and so stays.
+        let all = counts.keys().chain(taught).map(|text| (Label::of(text), text.trim().to_owned()));
+        Ok(Self(all.collect()))
+    }
+
+    /// Returns the classes as the choices of a row, if it expects one of them.
+    pub(super) fn choices_of(&self, item: &Item) -> Option<ClassChoices> {
+        let expected = expected_label(item)?;
+        let label = Label::of(expected);
+        let texts = Texts::Choices {
+            context: item.question.clone()?,
+            choices: self.0.values().cloned().collect(),
+            answer: self.0.keys().position(|class| *class == label)?,
+        };
+        Some(ClassChoices { texts, gap: item.gap_before(expected).to_owned() })
+    }
+}
+
+fn expected_label(item: &Item) -> Option<&str> {
+    match &item.expected {
+        Some(Expected::Message(it)) if it["tool_calls"].get(0).is_none() => it["content"].as_str(),
+        _ => None,
+    }
+}

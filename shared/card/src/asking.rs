@@ -1,0 +1,137 @@
+//! One question to a result, as the card's Python code asks it and as the model reads it.
+
+use std::collections::BTreeSet;
+
+use fleetune_shared::internal::text_in;
+use fleetune_shared::recipe::PromptStyle;
+use serde_json::Value;
+
+use crate::card::ModelCard;
+use crate::quoting::quoted;
+
+const QUESTION: &str = "Your question";
+/// Limit of the answer if the recipe has none, as in `fleetune eval`.
+const MAX_NEW_TOKENS: u64 = 64;
+
+/// The parts of a result's format that make the prompt of a single question.
+pub(crate) struct Asking<'a> {
+    style: PromptStyle,
+    system: Option<&'a str>,
+    template: Option<&'a str>,
+}
+
+impl<'a> Asking<'a> {
+    /// Returns `None` for a result that answers no text with text, or whose style is unknown.
+    pub(crate) fn of(card: &'a ModelCard) -> Option<Self> {
+        if card.scores_texts() || card.is_scripted() || card.has_images {
+            return None;
+        }
+        let template = card.prompting.layout.prompt_template.as_deref().filter(|it| !it.is_empty());
+        Some(Self { style: card.prompting.style?, system: card.prompting.system(), template })
+    }
+
+    /// Returns the texts before and after the question; `None` if a chat template writes them.
+    fn frame(&self) -> Option<(String, String)> {
+        // The question is the last part that a user's text can be, so the last mark is this one.
+        let text = text_in(self.style, self.system, "\0", None);
+        let (before, after) = text.rsplit_once('\0').filter(|_| self.style != PromptStyle::Chat)?;
+        Some((before.into(), after.into()))
+    }
+
+    /// Returns the whole prompt as a block of Markdown, with the tags of the template in the places of
+    /// the cells; `None` for a conversation.
+    pub(crate) fn text_prompt(&self) -> Option<String> {
+        let (before, after) = self.frame()?;
+        // Jinja removes one line break at the end.
+        let question = self.template.map_or(QUESTION, |it| it.strip_suffix('\n').unwrap_or(it));
+        let text = [&before, question, &after].concat();
+        let text =
+            text.replace(|it: char| it.is_control() && !matches!(it, '\n' | '\t'), "\u{fffd}");
+        let longest = text.split(|letter| letter != '`').map(str::len).max().unwrap_or(0);
+        let fence = "`".repeat(longest.max(2) + 1);
+        Some(format!("{fence}text\n{text}\n{fence}"))
+    }
+
+    /// Returns the lines that ask the loaded `model` greedily, as `fleetune eval` does.
+    pub(crate) fn python(&self, card: &ModelCard) -> Vec<String> {
+        let mut lines = vec![String::new()];
+        match self.template {
+            None => lines.push(format!("question = {}", quoted(QUESTION))),
+            Some(template) => {
+                let cell = |name| format!("{}: {}", quoted(name), quoted(&format!("Your {name}")));
+                let row = match plain_columns(template) {
+                    Some(names) => {
+                        format!("{{{}}}", Vec::from_iter(names.into_iter().map(cell)).join(", "))
+                    }
+                    None => "{}  # the columns of your row".into(),
+                };
+                lines.extend([
+                    "from jinja2.sandbox import SandboxedEnvironment\n".into(),
+                    format!("row = {row}"),
+                    format!("template = {}", quoted(template)),
+                    "jinja = SandboxedEnvironment(trim_blocks=True, lstrip_blocks=True)".into(),
+                    "question = jinja.from_string(template).render(row, row=row)".into(),
+                ]);
+            }
+        }
+        match self.frame() {
+            Some((before, after)) => {
+                let text = |text: String| (!text.is_empty()).then(|| quoted(&text));
+                let parts = [text(before), Some("question".into()), text(after)];
+                let prompt = Vec::from_iter(parts.into_iter().flatten()).join(" + ");
+                lines.push(format!("prompt = {prompt}"));
+                lines.push(r#"inputs = tokenizer(prompt, return_tensors="pt")"#.into());
+            }
+            // The saved chat template adds the system prompt.
+            None => lines.extend([
+                r#"messages = [{"role": "user", "content": question}]"#.into(),
+                "inputs = tokenizer.apply_chat_template(".into(),
+                r#"    messages, add_generation_prompt=True, return_dict=True, return_tensors="pt""#.into(),
+                ")".into(),
+            ]),
+        }
+        let tokens = card.recipe.get("eval_max_new_tokens").and_then(Value::as_u64);
+        let tokens = tokens.unwrap_or(MAX_NEW_TOKENS);
+        lines.extend([
+            "ends = model.generation_config.eos_token_id or []".into(),
+            "ends = [tokenizer.eos_token_id] + (ends if isinstance(ends, list) else [ends])".into(),
+            "output = model.generate(".into(),
+            format!("    **inputs, max_new_tokens={tokens}, do_sample=False, repetition_penalty=1.0, eos_token_id=ends"),
+            ")".into(),
+            r#"answer = output[0, inputs["input_ids"].shape[1] :]"#.into(),
+            "print(tokenizer.decode(answer, skip_special_tokens=True).strip())".into(),
+        ]);
+        lines
+    }
+}
+
+/// Returns the columns of a template whose tags all have the form `{{ name }}`. Any other would
+/// have to be compiled, which needs the engine's sandbox.
+pub(crate) fn plain_columns(template: &str) -> Option<BTreeSet<&str>> {
+    let is_column = |name: &&str| {
+        name.starts_with(char::is_alphabetic)
+            && name.chars().all(|c| c.is_alphanumeric() || c == '_')
+            && *name != "row"
+    };
+    let tags = template.split("{{").skip(1);
+    let names = tags.map(|tag| Some(tag.split_once("}}")?.0.trim()).filter(is_column));
+    let names = names.collect::<Option<BTreeSet<_>>>()?;
+    let has_other_tags = template.contains("{%") || template.contains("{#");
+    (!names.is_empty() && !has_other_tags).then_some(names)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_plain_prompt_begins_with_the_system_prompt() {
+        let template = Some("Text: {{ text }} ```\nLabel:\n");
+        let asking = Asking { style: PromptStyle::Plain, system: Some("Sort {it}."), template };
+        let shown = "````text\nSort {it}.\n\nText: {{ text }} ```\nLabel:\n````";
+        assert_eq!(asking.text_prompt().as_deref(), Some(shown));
+        let code = asking.python(&ModelCard::default());
+        assert!(code.contains(&r#"prompt = "Sort {it}.\n\n" + question"#.to_owned()), "{code:?}");
+        assert_eq!(Asking { style: PromptStyle::Chat, ..asking }.text_prompt(), None);
+    }
+}
