@@ -41,6 +41,12 @@ pub mod groups {
     pub use crate::groups::{find, last_job, page, recent_sweeps, sweeps_ended_since};
 }
 
+/// Scores by configuration, beside their baselines.
+pub mod study {
+    pub use crate::compare::baselines::{BaselineFiles, baseline_files, is_baseline_job};
+    pub use crate::compare::study::{Baseline, Configuration, ConfigurationTest, Study, TestSet};
+}
+
 /// Bookings of whole GPUs.
 pub mod bookings {
     pub use crate::explain::bookings::booking_views;
@@ -90,7 +96,7 @@ pub mod sweep {
     pub use crate::sweep::length::LENGTH_KEYS;
     pub use crate::sweep::progress::{trial_counts, view_with};
     pub use crate::sweep::to_check::trials_to_check;
-    pub use crate::sweep::trials::{expand, prepare, with_values};
+    pub use crate::sweep::trials::{expand, fixed_trials, prepare, with_values};
 }
 
 /// The leader's decisions about stopped trials.
@@ -117,6 +123,7 @@ pub mod sweep_control {
         lost_in_pipeline, reopening_cancelled, retry, retry_candidates, set_concurrency,
         set_priority,
     };
+    pub use crate::sweep::extension::add_values;
 }
 
 /// Limits that users meet. The manual's page of limits must show each.

@@ -5,18 +5,20 @@ use std::collections::BTreeMap;
 use fleetune_shared::internal::vision::{HasVision, Vision};
 use fleetune_shared::internal::{
     Ending, HasKeys, HasKind, InputKind, JobInputs, RecipeKeys, cut_short_message,
-    pack_beside_generated_rows, recipe_of_stage, recipe_of_sweep,
+    pack_beside_generated_rows, recipe_of_stage, recipe_of_sweep, weights_among,
 };
 use fleetune_shared::{
     Artifact, ArtifactFile, DataFiles, EvalSpec, FileName, Input, InputRole, InputSlot, JobId,
     JobSpec, MergeSpec, ModelSpec, PipelinePhase, PipelineSpec, PipelineView, RewardModelName,
-    StagePhase, StageView, StageWork, SweepInputs, SweepPhase, SweepSpec, Work,
+    StageNeed, StagePhase, StageSpec, StageView, StageWork, SweepInputs, SweepPhase, SweepSpec,
+    Work,
 };
 
 use crate::same_result::{changed_keys, keys_of_result};
 use crate::state::jobs::ending::HasEnding;
 use crate::state::{Command, Job, Phase, Pipeline, Stage, StageStart, State, Sweep};
 use crate::sweep::control::losses;
+use crate::sweep::display_values;
 
 /// Returns the commands that begin stages and end pipelines.
 #[must_use]
@@ -170,7 +172,18 @@ fn start(state: &State, pipeline: &PipelineSpec, stages: &[Stage], index: usize)
     let (mut inputs, mut merged, mut first) = (Vec::new(), None, None);
     let mut generators = Vec::new();
     for need in &stage.needs {
-        let (_, job, _) = outcome(state, &stages[need.stage as usize]);
+        let begun = &stages[need.stage as usize];
+        let job = match (begun, evaluated_trial(stage, *need)) {
+            (Stage::Sweep { sweep, .. }, Some(values)) => {
+                match complete_trial(state, sweep, values) {
+                    None => {
+                        return StageStart::Skip { message: "its trial is not complete".into() };
+                    }
+                    job => job,
+                }
+            }
+            _ => outcome(state, begun).1,
+        };
         let Some((job, role)) = job.and_then(|job| state.job(job)).zip(need.role) else { continue };
         let source = &pipeline.stages[need.stage as usize];
         if role == InputRole::Data
@@ -243,6 +256,22 @@ fn start(state: &State, pipeline: &PipelineSpec, stages: &[Stage], index: usize)
             }
         }
     }
+}
+
+/// Returns the values of the trial that a stage evaluates in place of the best one, if `need` gives it
+/// the evaluated weights.
+fn evaluated_trial(stage: &StageSpec, need: StageNeed) -> Option<&BTreeMap<String, String>> {
+    let StageWork::Job { spec } = &stage.work else { return None };
+    let is_evaluated = matches!(spec.work, Work::Eval(_))
+        && weights_among(&stage.needs, |it, role| it.role == Some(role)) == Some(&need);
+    (is_evaluated && !spec.sweep_keys.is_empty()).then_some(&spec.sweep_keys)
+}
+
+/// Returns the job of a sweep's trial with these values, if its complete result is stored.
+fn complete_trial(state: &State, sweep: &str, values: &BTreeMap<String, String>) -> Option<JobId> {
+    let mut trials = state.sweep(sweep)?.trials.iter();
+    let job = state.job(trials.find(|trial| display_values(&trial.values) == *values)?.job?)?;
+    (job.ending() == Some(Ending::Complete) && job.has_result()).then_some(job.id)
 }
 
 /// Returns the tower of a job that generated rows with images, if it suits `model`. A stage that was

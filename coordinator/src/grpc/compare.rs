@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use fleetune_proto::v1;
 use fleetune_scheduler::compare::{Comparison, Order};
+use fleetune_scheduler::internal::study::TestSet;
 use fleetune_scheduler::internal::{metric_columns, score_contest};
 use fleetune_shared::JobId;
 use serde::Serialize;
@@ -11,7 +12,8 @@ use serde::Serialize;
 use crate::coordinator::Coordinator;
 use crate::error::Error;
 use crate::requests::answers::test_differences;
-use crate::requests::comparison::{Request, comparison};
+use crate::requests::baselines::test_sets;
+use crate::requests::comparison::{Request, baselines, comparison};
 use crate::requests::{Caller, Views, views};
 
 /// JSON of the reply. Released clients read only the comparison's keys.
@@ -21,6 +23,7 @@ struct Reply {
     comparison: Comparison,
     columns: Vec<String>,
     warnings_brief: Vec<String>,
+    test_sets: Vec<TestSet>,
 }
 
 pub(super) async fn compare(
@@ -33,12 +36,15 @@ pub(super) async fn compare(
     let request = Request { jobs, sweeps, order: Order { metric, sort } };
     let read = move |views: &Views<'_>| {
         comparison(views, &request).map(|(found, runs)| {
-            (score_contest(&runs, &found), metric_columns(&runs, &found), found)
+            let files = baselines(views, &found, &runs);
+            (score_contest(&runs, &found), metric_columns(&runs, &found), files, found)
         })
     };
-    let (contest, columns, mut found) = views::read(coordinator, caller, read).await??;
+    let (contest, columns, files, mut found) = views::read(coordinator, caller, read).await??;
+    let test_sets = test_sets(coordinator, files, &mut found.warnings).await;
     let tested = test_differences(coordinator, contest, &mut found).await;
-    let reply = Reply { comparison: found, columns, warnings_brief: tested.warnings_brief };
+    let reply =
+        Reply { comparison: found, columns, warnings_brief: tested.warnings_brief, test_sets };
     let json = serde_json::to_string(&reply).map_err(|error| Error::Internal(error.to_string()))?;
     Ok(v1::CompareReply { comparison_json: json })
 }

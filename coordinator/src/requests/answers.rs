@@ -185,7 +185,11 @@ pub(crate) async fn test_differences(
     let close = contrasts.iter().filter(|it| it.difference.within_noise == Some(true));
     let close = Vec::from_iter(close);
     comparison.warnings.extend(close.iter().map(|it| it.warning()));
-    warnings_brief.extend(summed_up(&close));
+    // With seeds on both sides, the study tests the recipes, which is what people want to know.
+    if comparison.groups.len() < 2 {
+        let about = "that tests these weights, and other seeds give others";
+        warnings_brief.extend(summed_up(&close).map(|finding| format!("{finding}; {about}")));
+    }
     TestedDifferences { contrasts, warnings_brief }
 }
 

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use fleetune_blobs::BlobStore;
 use fleetune_scheduler::compare::{Comparison, Order, name_jobs};
+use fleetune_scheduler::internal::study::{BaselineFiles, baseline_files, is_baseline_job};
 use fleetune_scheduler::internal::{
     EvaluationJob, WholeRun, compare_runs, evaluation_warnings, follow_sweep, groups,
 };
@@ -84,6 +85,23 @@ pub(crate) fn comparison(
     }
     comparison.warnings.splice(..0, warnings);
     Ok((comparison, runs))
+}
+
+/// Returns the test sets of a comparison, with the evaluations of its bases that the caller may read.
+pub(crate) fn baselines(
+    views: &Views<'_>,
+    comparison: &Comparison,
+    runs: &[WholeRun],
+) -> Vec<BaselineFiles> {
+    if runs.iter().all(|run| run.evaluations.is_empty()) {
+        return Vec::new();
+    }
+    let (is_wanted, mut contents) = (is_baseline_job(runs), Contents::new());
+    let users = BTreeSet::from_iter(runs.iter().map(|run| &run.job.user));
+    let jobs = views.state().jobs().filter(|job| is_wanted(job) && users.contains(&job.spec.user));
+    let jobs = jobs.filter_map(|job| views.job(job.id));
+    let of_bases = jobs.map(|job| with_settings(&views.coordinator.blobs, &mut contents, job));
+    baseline_files(runs, comparison, &Vec::from_iter(of_bases))
 }
 
 /// Files that have been read. The evaluations of a sweep usually share them.

@@ -4,6 +4,7 @@
 mod admission;
 pub(crate) mod agent_histories;
 pub(crate) mod answers;
+pub(crate) mod baselines;
 pub(crate) mod bookings;
 mod caller;
 pub(crate) mod comparison;

@@ -11,8 +11,10 @@ use std::sync::Arc;
 use fleetune_proto::client::Remarks;
 use fleetune_scheduler::explain::awaited_permission;
 use fleetune_scheduler::internal::{GroupStop, Operation, pruning, stopped_trials, sweep_control};
-use fleetune_scheduler::state::{Reply, Submitted};
-use fleetune_shared::{AnnotatedSubmission, Attempt, DryRun, JobId, Notice, RequestId, Submission};
+use fleetune_scheduler::state::{Command, Reply, Submitted};
+use fleetune_shared::{
+    AnnotatedSubmission, Attempt, DryRun, JobId, Notice, RequestId, Submission, SweepSpec,
+};
 
 use super::admission::Valid;
 use super::caller::Caller;
@@ -111,6 +113,20 @@ pub(crate) async fn dry_run(
     let mut run = views::read(coordinator, caller, |views| views.dry_run(jobs, parts)).await?;
     run.warnings.extend(warnings.into_iter().chain(of_trainer));
     Ok(run)
+}
+
+/// Checks a sweep as its submission would be. Returns it as it would be logged, and the warnings.
+pub(super) async fn admitted_sweep(
+    coordinator: &Arc<Coordinator>,
+    caller: &Caller,
+    spec: SweepSpec,
+) -> Result<(SweepSpec, Vec<String>), Error> {
+    let submission = Submission::Sweep(Box::new(spec)).into();
+    let Checked { valid, mut warnings, of_trainer, .. } =
+        check(coordinator, caller, RequestId(String::new()), submission).await?;
+    let Command::StartSweep { spec, .. } = valid.command else { return Err(unexpected()) };
+    warnings.extend(of_trainer);
+    Ok((*spec, warnings))
 }
 
 async fn submit(

@@ -1,12 +1,13 @@
-//! Requests that set the priority or the concurrency of a sweep, or repeat its lost trials.
+//! Requests that set the priority or the concurrency of a sweep, add values to it, or repeat its lost
+//! trials.
 
 use std::sync::Arc;
 
 use fleetune_scheduler::internal::Operation;
 use fleetune_scheduler::internal::sweep_control::{self as control, RetryCandidates};
 use fleetune_scheduler::state::{Refusal, State, Sweep};
-use fleetune_shared::Submission;
 use fleetune_shared::internal::{AdjustmentReply, SweepAdjustment};
+use fleetune_shared::{Submission, SweepSpec};
 
 use super::caller::Caller;
 use super::{once, submission, sweeps};
@@ -33,6 +34,9 @@ pub(crate) async fn adjust(
             caller.set_subject(format!("{name} to {trials} trials at once"));
             coordinator.state(|state| control::set_concurrency(find(state, name)?, trials))?
         }
+        SweepAdjustment::AddValues { spec } => {
+            return Box::pin(add_values(coordinator, caller, name, *spec)).await;
+        }
         SweepAdjustment::Retry => return Box::pin(retry(coordinator, caller, name)).await,
     };
     once::operate(coordinator, caller, operation).await?;
@@ -41,6 +45,29 @@ pub(crate) async fn adjust(
 
 fn find<'a>(state: &'a State, name: &str) -> Result<&'a Sweep, Refusal> {
     state.sweep(name).ok_or_else(|| Refusal::UnknownSweep(name.to_owned()))
+}
+
+/// Gives a grid a specification with more values, after the checks of a submission.
+async fn add_values(
+    coordinator: &Arc<Coordinator>,
+    caller: &Caller,
+    name: &str,
+    spec: SweepSpec,
+) -> Result<AdjustmentReply, Error> {
+    let user = coordinator.state(|state| find(state, name).map(|sweep| sweep.spec.user.clone()))?;
+    let spec = SweepSpec { name: name.to_owned(), user, ..spec };
+    let (spec, warnings) = submission::admitted_sweep(coordinator, caller, spec).await?;
+    let files = spec.inputs.iter().flat_map(|inputs| &inputs.files).map(|it| it.file.clone());
+    let files = Vec::from_iter(files);
+    let blobs = files.iter().map(|file| file.blob).collect();
+    let now_ms = coordinator.clock.now_ms();
+    let (operation, added) =
+        coordinator.state(|state| control::add_values(state, find(state, name)?, spec, now_ms))?;
+    let _pinned = coordinator.require_copies(files).await?;
+    caller.set_subject(format!("{name}, by {added} trials"));
+    once::operate(coordinator, caller, operation).await?;
+    coordinator.blobs.mark_referenced(&blobs);
+    Ok(AdjustmentReply { repeated: added, warnings })
 }
 
 /// Lets the failed and cancelled trials whose jobs pass the checks of a submission begin again.

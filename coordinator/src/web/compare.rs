@@ -7,7 +7,9 @@ use axum::extract::Query;
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use fleetune_scheduler::compare::{Comparison, Order, to_csv};
+use fleetune_scheduler::internal::study::Study;
 use fleetune_scheduler::internal::{WholeRun, metric_columns, score_contest, verdict_contest};
+use fleetune_shared::JobId;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -17,11 +19,14 @@ use super::{JsonReply, Visit, WebError};
 use crate::error::Error;
 use crate::requests::Views;
 use crate::requests::answers::{test_differences, untested_warning, verdict_differences};
-use crate::requests::comparison::{JOBS_MAX, Request, comparison};
+use crate::requests::baselines::test_sets;
+use crate::requests::comparison::{JOBS_MAX, Request, baselines, comparison};
 use crate::requests::reference::all_jobs;
 
-/// Number of jobs with curves, which is the number of the page's colours.
+/// Number of configurations with curves, which is the number of the page's colours.
 pub const CURVES_MAX: usize = 8;
+/// Most seeds of a configuration whose curves are sent.
+const SEEDS_MAX: usize = 10;
 /// Maximum number of references that are no numbers. Each may visit thousands of jobs.
 const SEARCHES_MAX: usize = 100;
 
@@ -63,18 +68,22 @@ pub(super) async fn json(
 ) -> JsonReply {
     let read = move |views: &Views<'_>| -> Result<_, Error> {
         let (comparison, runs) = comparison(views, &query.request(views)?)?;
-        let first = comparison.jobs.iter().take(CURVES_MAX);
-        let first = first.filter_map(|row| runs.iter().find(|run| run.job.id == row.id));
+        let first = with_curves(&comparison).into_iter();
+        let first = first.filter_map(|id| runs.iter().find(|run| run.job.id == id));
         let curves: Vec<Value> = first.map(|run| curves(views, run, &comparison, zoom)).collect();
         Ok((
             score_contest(&runs, &comparison),
             verdict_contest(&runs, &comparison),
             metric_columns(&runs, &comparison),
+            baselines(views, &comparison, &runs),
             comparison,
             curves,
         ))
     };
-    let (by_score, by_verdicts, columns, mut comparison, curves) = visit.read(read).await??;
+    let (by_score, by_verdicts, columns, files, mut comparison, curves) =
+        visit.read(read).await??;
+    let test_sets = test_sets(&visit.coordinator, files, &mut comparison.warnings).await;
+    let study = Study::of(&comparison, &columns, &test_sets);
     let tested = test_differences(&visit.coordinator, by_score, &mut comparison).await;
     let differences = verdict_differences(&visit.coordinator, by_verdicts).await;
     let differences = differences.unwrap_or_else(|error| {
@@ -86,9 +95,24 @@ pub(super) async fn json(
     });
     Ok(Json(json!({
         "comparison": comparison, "curves": curves, "differences": differences,
-        "contrasts": tested.contrasts, "columns": columns,
+        "contrasts": tested.contrasts, "columns": columns, "study": study,
         "warnings_brief": tested.warnings_brief, "visitor": visitor(&visit.caller),
     })))
+}
+
+/// Returns the jobs whose curves are drawn: the first ones, and their other seeds, which share a colour.
+fn with_curves(comparison: &Comparison) -> Vec<JobId> {
+    let (mut jobs, mut colours) = (Vec::new(), 0);
+    for row in &comparison.jobs {
+        if colours < CURVES_MAX && !jobs.contains(&row.id) {
+            jobs.push(row.id);
+            let group = comparison.groups.iter().find(|group| group.jobs.contains(&row.id));
+            let others = group.iter().flat_map(|it| &it.jobs).filter(|id| **id != row.id);
+            jobs.extend(others.take(SEEDS_MAX - 1));
+            colours += 1;
+        }
+    }
+    jobs
 }
 
 /// Returns the `points` that the page draws of a run. Released programs read the other keys.

@@ -33,6 +33,6 @@ pub fn metric_columns(runs: &[WholeRun], comparison: &Comparison) -> Vec<String>
 }
 
 /// Returns the score in a name such as `acc@quiz.jsonl`.
-fn score_in(column: &str) -> &str {
+pub(super) fn score_in(column: &str) -> &str {
     column.split_once('@').map_or(column, |it| it.0)
 }

@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use fleetune_shared::internal::{
     Aspect, Condition, Conditions, Difference, JobDetails, JobEvaluation, VALIDATION_ROWS_FILE,
-    differences,
+    differences, is_scorer_metric,
 };
+use fleetune_shared::recipe::is_task_metric;
 use fleetune_shared::recipe::keys::SlotKind;
-use fleetune_shared::{Artifact, BlobHash, Input, JobId};
+use fleetune_shared::{Artifact, BlobHash, Input, InputRole, JobId};
 use serde_json::{Value, json};
 
 use super::files::contents;
@@ -126,6 +127,47 @@ pub(crate) fn validation_warning(rows: Vec<(JobId, Condition)>) -> Option<String
         "the held-out data differ ({sets}), so held-out metrics are not comparable; `fleetune \
          eval --job JOB --data FILE` scores jobs on the same rows"
     ))
+}
+
+/// Returns the warnings about trainings whose input files make their metrics incomparable, each with
+/// the kind of metric that it concerns.
+pub(crate) fn input_warnings(jobs: &[(JobId, &[Input])]) -> Vec<(Affected, String)> {
+    let tokenizers = jobs.iter().filter_map(|(id, inputs)| Some((tokenizer(inputs)?, *id)));
+    let of_tokenizers = name_sets(tokenizers, |_| None).map(|sets| {
+        let text =
+            format!("the tokenizers differ ({sets}), so losses per token are not comparable");
+        (Affected::Losses, text)
+    });
+    let tasks =
+        jobs.iter().filter_map(|(id, inputs)| Some((contents(inputs, SlotKind::Tasks)?, *id)));
+    let of_tasks = name_sets(tasks, |_| None).map(|sets| {
+        (
+            Affected::TaskScores,
+            format!("`eval_tasks` differ ({sets}), so their scores are not comparable"),
+        )
+    });
+    of_tokenizers.into_iter().chain(of_tasks).collect()
+}
+
+/// Metrics that a difference between trainings makes incomparable.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Affected {
+    Losses,
+    TaskScores,
+}
+
+impl Affected {
+    pub(crate) fn includes(self, metric: &str) -> bool {
+        match self {
+            Self::Losses => metric.ends_with("loss") || metric.ends_with("perplexity"),
+            Self::TaskScores => is_task_metric(metric) || is_scorer_metric(metric),
+        }
+    }
+}
+
+fn tokenizer(inputs: &[Input]) -> Option<BlobHash> {
+    let mut model = inputs.iter().filter(|input| input.role == InputRole::Model);
+    Some(model.find(|input| input.file.name.as_str() == "tokenizer.json")?.file.blob)
 }
 
 /// Names the jobs of each value, as in `64 in job 1; 4 in jobs 2, 3`.

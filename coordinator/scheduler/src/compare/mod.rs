@@ -3,9 +3,10 @@
 //! ```text
 //!   recipes, inputs ──▶ keys ─────┐
 //!   evaluations, scores ─▶ metrics ┼─▶ rows, best first ─▶ seeds ─▶ Comparison ─▶ csv
-//!   held-out rows, tasks ─▶ warnings
+//!   held-out rows, tasks ─▶ warnings                               └─▶ Study ◀─ baselines
 //! ```
 
+pub(crate) mod baselines;
 pub(crate) mod columns;
 pub(crate) mod comparable;
 mod compat;
@@ -20,6 +21,7 @@ mod replaced;
 mod report;
 pub(crate) mod run;
 mod seeds;
+pub(crate) mod study;
 pub(crate) mod table;
 mod warnings;
 

@@ -163,7 +163,9 @@ fn by_number(a: Option<f64>, b: Option<f64>) -> Ordering {
 }
 
 /// Orders numbers first, then other values by their JSON, then `null`.
-fn by_value(a: &Value, b: &Value) -> Ordering {
+pub(super) fn by_value(a: &Value, b: &Value) -> Ordering {
     let text = |value: &Value| (value.is_null(), value.to_string());
-    by_number(a.as_f64(), b.as_f64()).then_with(|| text(a).cmp(&text(b)))
+    // The values of a trial are texts.
+    let number = |value: &Value| value.as_f64().or_else(|| value.as_str()?.parse().ok());
+    by_number(number(a), number(b)).then_with(|| text(a).cmp(&text(b)))
 }

@@ -8,7 +8,7 @@ use super::keys::Settings;
 use super::report::{Row, SeedGroup, Spread};
 use super::run::WholeRun;
 
-const SEED: &str = "seed";
+pub(super) const SEED: &str = "seed";
 
 /// Returns the groups with at least two seeds. `settings` and `rows` are in the order of `runs`.
 pub(super) fn groups(
@@ -46,6 +46,6 @@ fn group(mut members: Vec<(u64, &Row)>) -> SeedGroup {
     SeedGroup { values, jobs, left_out, metrics: metrics.collect() }
 }
 
-fn spread(values: &[f64]) -> Option<Spread> {
+pub(super) fn spread(values: &[f64]) -> Option<Spread> {
     SeedMean::of(values).map(|SeedMean { n, mean, std }| Spread { n, mean, std })
 }

@@ -1,12 +1,11 @@
 //! Reasons why the values of runs are not comparable.
 
-use fleetune_shared::InputRole;
 use fleetune_shared::internal::{Condition, HasKeys, HasKind, split_seed};
 use fleetune_shared::recipe::keys::{Fact, SlotKind};
 use fleetune_shared::recipe::{HeldOut, OverLength};
 use serde_json::json;
 
-use super::comparable::{name_sets, validation_rows, validation_warning};
+use super::comparable::{input_warnings, name_sets, validation_rows, validation_warning};
 use super::files::contents;
 use super::keys::Settings;
 use super::report::{Metric, MetricSource};
@@ -44,18 +43,8 @@ pub(super) fn warnings(
         }
         None => warnings.extend(of_keys(runs, keys, settings)),
     }
-    let tokenizer = |run: &WholeRun| {
-        let mut model = run.job.inputs.iter().filter(|input| input.role == InputRole::Model);
-        Some(model.find(|input| input.file.name.as_str() == "tokenizer.json")?.file.blob)
-    };
-    if let Some(sets) = split(runs, tokenizer) {
-        warnings.push(format!(
-            "the tokenizers differ ({sets}), so losses per token are not comparable"
-        ));
-    }
-    if let Some(sets) = split(runs, |run| contents(&run.job.inputs, SlotKind::Tasks)) {
-        warnings.push(format!("`eval_tasks` differ ({sets}), so their scores are not comparable"));
-    }
+    let inputs = Vec::from_iter(runs.iter().map(|run| (run.job.id, &run.job.inputs[..])));
+    warnings.extend(input_warnings(&inputs).into_iter().map(|(_, text)| text));
     warnings
 }
 

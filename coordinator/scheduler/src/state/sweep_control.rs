@@ -71,6 +71,13 @@ pub enum SweepOperation {
     },
     /// Begins a stage with a stopped sweep, which runs again.
     Continue(Box<SweepContinuation>),
+    /// Replaces the specification of a grid by one with more values, and lets it run again.
+    AddValues {
+        /// New specification, under the sweep's name.
+        spec: Box<SweepSpec>,
+        /// Best trial before the change.
+        best: Option<JobId>,
+    },
 }
 
 /// Decision that a stage continues a stopped sweep.
@@ -240,6 +247,15 @@ impl State {
                 self.cut_short(&sweep, job, message);
             }
             SweepOperation::Continue(continuation) => self.continue_sweep(*continuation)?,
+            SweepOperation::AddValues { spec, best } => {
+                let name = spec.name.clone();
+                let sweep = self.sweep(&name).ok_or_else(|| Refusal::UnknownSweep(name.clone()))?;
+                if let Some(why) = self.obstacle_to_repair(sweep) {
+                    return Err(Refusal::sweep(&name, format!("cannot be extended: {why}")));
+                }
+                self.uncancelled_sweep(&name)?.spec = *spec;
+                self.reopen(&name, best);
+            }
             SweepOperation::Fill { request, jobs } => {
                 let outcomes = self.requests.get(&request).unwrap_or_default().to_vec();
                 for filling in jobs {

@@ -241,7 +241,7 @@ pub fn warnings(file: &RecipeKeys) -> Vec<String> {
     }
     if let Some(key) = first_swept(file, Fact::Sampling) {
         warnings.push(format!(
-            "`{key}` also changes the answers to held-out prompts, so a trial can win without learning more"
+            "`{key}` also changes the answers to validation prompts, so a trial can win without learning more"
         ));
     }
     if let Ok(search) = Search::of_keys(file) {
@@ -261,7 +261,8 @@ pub fn warnings(file: &RecipeKeys) -> Vec<String> {
     let splits = splits.filter(|_| file.test_split_size.is_some());
     if let Some(key) = splits.or(first_swept(file, Fact::HoldsOut)) {
         warnings.push(format!(
-            "`{key}` changes the held-out rows; one `eval_dataset` compares all trials on the same"
+            "`{key}` changes the validation rows; set one `eval_dataset`, so that all trials are \
+             scored on the same rows"
         ));
     }
     if let Some(key) = first_swept(file, Fact::TaskScores) {

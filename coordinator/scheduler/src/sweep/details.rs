@@ -13,7 +13,7 @@ use super::pruning::rungs_by_loss;
 use super::search::Search;
 use super::seeds::split_warning;
 use super::stopped::ranked_job;
-use crate::compare::comparable::{name_jobs, validation_rows, validation_warning};
+use crate::compare::comparable::{input_warnings, name_jobs, validation_rows, validation_warning};
 use crate::state::{Job, Phase, State, Sweep};
 
 /// Joins a view with its extras, and adds those that rank its trials.
@@ -30,6 +30,7 @@ pub fn ranked_sweep(state: &State, view: SweepView, mut extras: SweepExtras) -> 
     let reasons = [
         stop_warning(&extras.stopped_trials),
         rows_warning(state, &view, seeds.unwrap_or(1)),
+        sweep.and_then(|sweep| inputs_warning(state, sweep, &view.metric)),
         seeds.and(recipe.as_ref()).and_then(split_warning),
         recipe
             .as_ref()
@@ -98,6 +99,18 @@ fn rows_warning(state: &State, view: &SweepView, seeds: usize) -> Option<String>
         };
         validation_warning(jobs.map(rows).collect())
     })
+}
+
+/// Returns a warning if the input files of the trials make the ranking `metric` incomparable.
+fn inputs_warning(state: &State, sweep: &Sweep, metric: &str) -> Option<String> {
+    // `top` asks each second, and most sweeps give all trials the same files.
+    if sweep.spec.inputs.len() < 2 {
+        return None;
+    }
+    let ranked = sweep.trials.iter().filter(|trial| trial.excluded.is_none());
+    let jobs = ranked.filter_map(|trial| state.job(trial.job?));
+    let warnings = input_warnings(&Vec::from_iter(jobs.map(|job| (job.id, job.spec.inputs()))));
+    warnings.into_iter().find(|(affected, _)| affected.includes(metric)).map(|(_, text)| text)
 }
 
 fn record_of_rows(job: &Job) -> Option<BlobHash> {

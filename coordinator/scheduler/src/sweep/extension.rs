@@ -1,14 +1,17 @@
-//! Check of a request for more trials, before the leader proposes it.
+//! Checks of a request for more trials or for more values, before the leader proposes it.
 
-use fleetune_shared::SweepPhase;
-use fleetune_shared::internal::recipe_of_sweep;
+use fleetune_shared::internal::{JobInputs, RecipeKeys, recipe_of_sweep};
 use fleetune_shared::recipe::SweepStrategy;
+use fleetune_shared::{SweepPhase, SweepSpec};
 
 use super::TRIALS_MAX;
 use super::growth::may_grow;
 use super::limits::{invalid, spent, trials_left};
 use super::population::has_evolved;
 use super::search::Search;
+use crate::same_result::keys_of_result;
+use crate::state::log::operation::Operation;
+use crate::state::sweep_control::SweepOperation;
 use crate::state::{Refusal, State, Sweep, Values};
 
 /// Checks that a sweep would begin this number of additional trials.
@@ -27,8 +30,8 @@ pub fn check_extension(
     })
 }
 
-fn check(state: &State, sweep: &Sweep, trials: u64, now_ms: u64) -> Result<(), String> {
-    let never = |why: &str| Err(format!("{why}; start a new sweep"));
+/// Returns the search of a sweep, unless it can begin no further trial.
+fn open_search(state: &State, sweep: &Sweep, now_ms: u64) -> Result<Search, String> {
     if state.is_stopped_sweep(&sweep.spec.name) {
         return never("it was stopped");
     }
@@ -52,6 +55,15 @@ fn check(state: &State, sweep: &Sweep, trials: u64, now_ms: u64) -> Result<(), S
             pipeline.spec.name
         ));
     }
+    Ok(search)
+}
+
+fn never<T>(why: &str) -> Result<T, String> {
+    Err(format!("{why}; start a new sweep"))
+}
+
+fn check(state: &State, sweep: &Sweep, trials: u64, now_ms: u64) -> Result<(), String> {
+    let search = open_search(state, sweep, now_ms)?;
     let trials_max =
         search.grown_max.unwrap_or(search.trials_max).saturating_add(sweep.trials_added);
     if trials == 0 || trials_max.saturating_add(trials) > TRIALS_MAX as u64 {
@@ -70,8 +82,95 @@ fn check(state: &State, sweep: &Sweep, trials: u64, now_ms: u64) -> Result<(), S
     let taken: Vec<&Values> = sweep.trials.iter().map(|it| &it.values).collect();
     let untried = search.next_values(&taken, planned + trials).len() as u64;
     match untried.saturating_sub(planned) {
+        0 if search.grid_size().is_some() => Err(format!(
+            "it already covers all combinations of its values; add values to its recipe, and run \
+             `fleetune sweep extend {} RECIPE`",
+            sweep.spec.name
+        )),
         0 => never("it already covers all combinations of its values"),
         left if left < trials => Err(format!("its values allow only {left} more")),
         _ => Ok(()),
     }
+}
+
+/// Returns the operation that gives a grid the admitted specification `wider`, and the number of
+/// trials that this adds.
+///
+/// # Errors
+/// [`Refusal::Sweep`] unless `wider` only adds values, so that the earlier trials are part of it.
+pub fn add_values(
+    state: &State,
+    sweep: &Sweep,
+    wider: SweepSpec,
+    now_ms: u64,
+) -> Result<(Operation, u64), Refusal> {
+    let SweepSpec { name, user, dtype_for, .. } = sweep.spec.clone();
+    let added = count_added(state, sweep, &wider, now_ms).map_err(|why| Refusal::Sweep {
+        sweep: name.clone(),
+        why: format!("cannot be extended by this recipe: {why}"),
+    })?;
+    // The new trials must compute in the data type of the earlier ones.
+    let spec = Box::new(SweepSpec { name, user, dtype_for, ..wider });
+    let operation = SweepOperation::AddValues { spec, best: state.best_trial(sweep) };
+    Ok((Operation::SweepControl(operation), added))
+}
+
+fn count_added(
+    state: &State,
+    sweep: &Sweep,
+    wider: &SweepSpec,
+    now_ms: u64,
+) -> Result<u64, String> {
+    let mut before = open_search(state, sweep, now_ms)?;
+    let recipes = [&sweep.spec, wider].map(recipe_of_sweep);
+    let mut after = Search::of_keys(&recipes[1]).map_err(|error| error.to_string())?;
+    if before.grid_size().is_none() || after.grid_size().is_none() {
+        return Err(
+            "only a grid takes more values; `--trials` adds trials to another search".into()
+        );
+    }
+    let [earlier, later] = recipes.map(without_values);
+    if let Some(key) = keys_of_result().find(|key| earlier.differs_in(&later, key)) {
+        return never(&format!("`{}` differs from that of its trials", key.name()));
+    }
+    if before.seeds != after.seeds {
+        return Err("the seeds of a mean cannot change; run the new seeds as another sweep, and \
+                    give `fleetune compare` both"
+            .into());
+    }
+    if !after.covers(&before) {
+        return never("its grid has other keys, or lacks earlier values");
+    }
+    for trial in &sweep.trials {
+        let [then, now] = [&sweep.spec, wider].map(|spec| {
+            let inputs = spec.inputs_of(&trial.values).map_or(&[][..], |it| &it.files);
+            Vec::from_iter(JobInputs(inputs).files())
+        });
+        let mut both = now.iter().chain(&then);
+        if let Some(input) = both.find(|it| !(then.contains(it) && now.contains(it))) {
+            return never(&format!("{} has changed since its trials began", input.file.name));
+        }
+    }
+    for search in [&mut before, &mut after] {
+        search.begin_grid_with(sweep.trials.iter().map(|trial| &trial.values));
+    }
+    let [before, after] = [before, after].map(|search| {
+        search.trials_wanted(sweep.trials_added).min(search.grid_size().unwrap_or_default())
+    });
+    match after.saturating_sub(before) {
+        0 => {
+            Err("it adds no trial; add a value to `sweep.parameters`, or raise `sweep.max_trials`"
+                .into())
+        }
+        added => Ok(added),
+    }
+}
+
+/// Removes all that more values may change from the recipe of a sweep.
+fn without_values(mut recipe: RecipeKeys) -> RecipeKeys {
+    if let Some(sweep) = &mut recipe.sweep {
+        sweep.parameters.clear();
+        (sweep.max_trials, sweep.max_concurrent) = (None, None);
+    }
+    recipe.with_visions(Vec::new())
 }

@@ -20,11 +20,8 @@ fn grows(search: &Search, key: &str) -> bool {
 /// Returns the search of a stored sweep with the configurations that its grid has gained, and with
 /// the next one if that is due: all trials have ended, and the best lies at an edge.
 pub(crate) fn grown(state: &State, sweep: &Sweep, mut search: Search) -> Search {
-    let (Some(most), Some(listed)) = (search.grown_max, search.grid_size()) else { return search };
-    let added = sweep.trials.iter().skip(listed as usize);
-    for trial in added.step_by(search.seeds.group_size() as usize) {
-        search.add_to_grid(trial.values.clone());
-    }
+    search.begin_grid_with(sweep.trials.iter().map(|trial| &trial.values));
+    let Some(most) = search.grown_max else { return search };
     let has_ended = |trial: &SweepTrial| {
         !trial.awaits_job() && trial.job.and_then(|job| state.job(job)).is_none_or(Job::is_final)
     };
@@ -66,6 +63,11 @@ pub(super) fn remaining_edges(state: &State, sweep: &Sweep, search: &Search) -> 
         let remedy = if grows(search, &key) && sweep.note.is_none() {
             let (name, trials) = (&sweep.spec.name, 3 * search.seeds.group_size());
             format!("`fleetune sweep extend {name} --trials {trials}` searches further")
+        } else if search.grid_size().is_some() && sweep.note.is_none() {
+            let name = &sweep.spec.name;
+            format!(
+                "add {next} to `sweep.parameters.{key}`, and run `fleetune sweep extend {name} RECIPE`"
+            )
         } else {
             format!("extend `sweep.parameters.{key}` to {next} in a new sweep")
         };

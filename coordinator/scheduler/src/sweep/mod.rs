@@ -18,7 +18,7 @@ pub(crate) mod details;
 mod edge;
 pub(crate) mod effect;
 pub(crate) mod ending;
-mod extension;
+pub(crate) mod extension;
 pub(crate) mod growth;
 pub mod halving;
 pub mod importance;
@@ -210,7 +210,7 @@ fn overlay(base: &RecipeKeys, values: &Values) -> Result<RecipeKeys, RecipeError
 }
 
 /// Returns values as they are shown to users.
-fn display_values(values: &Values) -> BTreeMap<String, String> {
+pub(crate) fn display_values(values: &Values) -> BTreeMap<String, String> {
     let plain = |value: &Value| match value.as_str() {
         // Agents and clients refuse a job whose `sweep_keys` have line ends.
         Some(text) if !text.contains(char::is_control) => text.to_owned(),

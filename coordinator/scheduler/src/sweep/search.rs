@@ -203,12 +203,37 @@ impl Search {
         }
     }
 
-    /// Appends the configuration of a trial to the grid.
-    pub(super) fn add_to_grid(&mut self, mut values: Values) {
+    /// Returns the values of a trial without an averaged seed.
+    fn configuration_of(&self, mut values: Values) -> Values {
         if self.seeds.are_averaged() {
             values.remove(SEED);
         }
-        self.grid.push(values);
+        values
+    }
+
+    /// Appends the configuration of a trial to the grid.
+    pub(super) fn add_to_grid(&mut self, values: Values) {
+        self.grid.push(self.configuration_of(values));
+    }
+
+    /// Puts the configurations of the trials that have `begun` first in a grid, in their order. Those
+    /// by which it has grown are added. Values that a user has added then come after them.
+    pub(super) fn begin_grid_with<'a>(&mut self, begun: impl Iterator<Item = &'a Values>) {
+        if self.strategy != SweepStrategy::Grid {
+            return;
+        }
+        for (place, values) in begun.step_by(self.seeds.group_size() as usize).enumerate() {
+            let values = self.configuration_of(values.clone());
+            match self.grid[place..].iter().position(|it| *it == values) {
+                Some(later) => self.grid[place..=place + later].rotate_right(1),
+                None => self.grid.insert(place, values),
+            }
+        }
+    }
+
+    /// Returns whether its grid has all configurations of `other`'s.
+    pub(super) fn covers(&self, other: &Self) -> bool {
+        other.grid.iter().all(|values| self.grid.contains(values))
     }
 
     /// Returns the number of combinations, if the strategy is a grid.

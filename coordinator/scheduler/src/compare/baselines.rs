@@ -1,0 +1,119 @@
+//! Choice of the evaluations that give the baselines of a comparison's test scores.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use fleetune_shared::internal::{HasKeys, HasKind, JobInputs, prompting_of_recipe, written_recipe};
+use fleetune_shared::{Artifact, ArtifactFile, BlobHash, Input, InputRole, JobId};
+use serde_json::{Map, Value, json};
+
+use super::comparable::EvaluationJob;
+use super::metrics::{data_names, evaluation_on};
+use super::report::Comparison;
+use super::run::WholeRun;
+use super::study::{Baseline, TestSet};
+use crate::state::{Job, Phase};
+
+const MODEL: &str = "model_name_or_path";
+
+/// A test set, with the stored files that complete its baselines.
+#[derive(Clone, Debug)]
+pub struct BaselineFiles {
+    /// The set, with the baselines that a job of their own has measured.
+    pub set: TestSet,
+    /// Bases that were measured beside an adapter, each with the file of its scores.
+    pub bases: Vec<(Baseline, ArtifactFile)>,
+    /// An evaluation with its answers, which give the scores of trivial answers.
+    pub answers: Option<(JobId, ArtifactFile)>,
+}
+
+/// Returns the hashes of a model's weights. Its other files can be those of a recipe's template.
+fn weights(inputs: &[Input]) -> BTreeSet<BlobHash> {
+    let is_weights = |name: &str| name.ends_with(".safetensors") || name.ends_with(".gguf");
+    let model = JobInputs(inputs).files().filter(|it| it.role == InputRole::Model);
+    model.filter(|it| is_weights(it.file.name.as_str())).map(|it| it.file.blob).collect()
+}
+
+/// Returns a test of whether a job has evaluated the base of one of `runs` without an adapter.
+pub fn is_baseline_job(runs: &[WholeRun]) -> impl Fn(&Job) -> bool {
+    let tested = runs.iter().filter(|run| !run.evaluations.is_empty());
+    let bases = BTreeSet::from_iter(tested.map(|run| weights(&run.job.inputs)));
+    move |job| {
+        !bases.is_empty()
+            && job.spec.kind().makes_scores()
+            && matches!(job.phase, Phase::Succeeded { .. })
+            && JobInputs(job.spec.inputs()).files().all(|it| it.role != InputRole::Adapter)
+            && bases.contains(&weights(job.spec.inputs()))
+    }
+}
+
+/// Returns the test sets of a comparison. `of_bases` are the [jobs that measured a base
+/// alone](is_baseline_job). Of several evaluations of one base with equally many examples, the newest
+/// counts.
+#[must_use]
+pub fn baseline_files(
+    runs: &[WholeRun],
+    comparison: &Comparison,
+    of_bases: &[EvaluationJob],
+) -> Vec<BaselineFiles> {
+    let names = data_names(runs);
+    let of_set = |name: &String| {
+        let measured = runs.iter().filter_map(|run| Some((run, evaluation_on(run, &names, name)?)));
+        let measured = Vec::from_iter(measured);
+        let mut found: Vec<(Baseline, Option<ArtifactFile>)> = Vec::new();
+        for (run, own) in &measured {
+            let values = values_of_base(run, &comparison.keys);
+            if let Some(file) =
+                own.job.artifact.as_ref().and_then(|it| it.file(Artifact::BASE_RESULTS))
+            {
+                found.push((base(own, values.clone(), BTreeMap::new()), Some(file.clone())));
+            }
+            // A job of its own does not tell which of the jobs' prompts it had.
+            let model = Map::from_iter(values.into_iter().filter(|(key, _)| key == MODEL));
+            for other in of_bases {
+                if weights(&other.job.inputs) == weights(&run.job.inputs)
+                    && other.evaluation.has_rows_of(&own.evaluation)
+                {
+                    let scores = other.scores().map(|(name, value)| (name.clone(), *value));
+                    found.push((base(other, model.clone(), scores.collect()), None));
+                }
+            }
+        }
+        found.sort_by_key(|(it, _)| it.evaluation);
+        let by_row =
+            found.into_iter().map(|it| ((it.0.name.clone(), json!(it.0.values).to_string()), it));
+        let (mut baselines, mut bases) = (Vec::new(), Vec::new());
+        for (baseline, file) in BTreeMap::from_iter(by_row).into_values() {
+            match file {
+                Some(file) => bases.push((baseline, file)),
+                None => baselines.push(baseline),
+            }
+        }
+        let jobs = || measured.iter().map(|(_, it)| &it.job);
+        let answers =
+            jobs().rev().find_map(|job| Some((job.id, job.artifact.as_ref()?.answers()?.clone())));
+        let evaluations = jobs().map(|job| job.id).collect();
+        BaselineFiles {
+            set: TestSet { name: name.clone(), evaluations, baselines },
+            bases,
+            answers,
+        }
+    };
+    names.values().map(of_set).collect()
+}
+
+fn base(by: &EvaluationJob, values: Map<String, Value>, scores: BTreeMap<String, f64>) -> Baseline {
+    let name = match by.evaluation.num_fewshot() {
+        Some(count) => format!("base, {count}-shot"),
+        None => format!("base, in job {}", by.job.id),
+    };
+    Baseline { name, values, evaluation: by.job.id, scores }
+}
+
+/// Returns the model of a run, and those of the differing `keys` that make its prompts.
+fn values_of_base(run: &WholeRun, keys: &[String]) -> Map<String, Value> {
+    let written = written_recipe(run.recipe.keys(), &run.job.inputs);
+    let mut values = Map::from_iter([(MODEL.to_owned(), json!(written.model_name_or_path))]);
+    let prompting = json!(prompting_of_recipe(&run.recipe));
+    values.extend(keys.iter().filter_map(|key| Some((key.clone(), prompting.get(key)?.clone()))));
+    values
+}
