@@ -6,10 +6,14 @@ use clap::{Args, ValueEnum};
 use fleetune_estimate::compat::{Meter, Precision, Runtime, TorchVariant};
 use fleetune_proto::{Client, ClientError};
 use fleetune_shared::compat::{LISTED_SWEEP_METRIC, ROOT, SWEEP, add_old_keys};
-use fleetune_shared::internal::{JobDetails, JobLine, RecipeKeys, ResultCheck, RunRecords};
+use fleetune_shared::internal::{
+    JobDetails, JobLine, RecipeKeys, ResultCheck, RunRecords, release_of,
+};
 use fleetune_shared::recipe::HeldOut;
 use fleetune_shared::{Recipe, SweepView};
 use serde_json::Value;
+
+use crate::failure::Failure;
 
 /// Returns a command's JSON with the old name of each renamed key beside the new one.
 pub(crate) fn with_old_keys(mut value: Value) -> Value {
@@ -48,6 +52,17 @@ pub(crate) async fn check_of(
         base_answers: &[],
     };
     Ok(Some(Box::new(ResultCheck::of(run))))
+}
+
+/// Refuses `what`, which 0.7.0 added, if a coordinator is older.
+pub(crate) async fn require_version(client: &Client, what: &str) -> Result<(), Failure> {
+    let members = client.health().await?.view.members;
+    let Some(old) = members.iter().find(|it| release_of(&it.version) < Some((0, 7))) else {
+        return Ok(());
+    };
+    let message = format!("{what} needs version 0.7.0, but coordinator {} is older", old.id);
+    Err(Failure::new("refused", message)
+        .hint("upgrade it; see `fleetune docs upgrade#upgrade-a-fleet`"))
 }
 
 /// Sorts the jobs of a sweep that release 7ebb097 submitted as it printed them: best first.

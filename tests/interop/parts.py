@@ -62,7 +62,7 @@ def run_part(part: str, e2e: Path, work: Path) -> None:
             exchange_with_peft(e2e, work)
         case "exports" | "serve":
             run_here(f"run_{part}", work / "peft", work / part)
-        case "cookbook" | "encoders" | "granite" | "images" | "loops" | "published_bases" | "reward_models":
+        case "baselines" | "cookbook" | "encoders" | "granite" | "images" | "loops" | "published_bases" | "reward_models":
             run_here(f"run_{part}", work / part)
         # The others gain little from the imports, or need them only in programs that they start.
         case _:

@@ -2,6 +2,7 @@
 //! a coordinator or agents in this process.
 
 mod comparable;
+mod compared;
 mod details;
 mod durations;
 mod folders;
@@ -28,6 +29,7 @@ mod user;
 mod wait;
 
 pub(crate) use comparable::warn_of_incomparable;
+pub(crate) use compared::Compared;
 pub(crate) use details::{
     evaluated, list_sweeps, listed_job, logged_warnings, note_omitted, repeat_warnings,
     sandbox_warnings, show_jobs, show_sweep, show_sweeps, sweep_json,

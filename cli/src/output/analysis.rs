@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use fleetune_analysis::internal::{
-    Contrast, Estimate, LabelTable, Rating, RowOrder, Score, Summary,
+    Contrast, Estimate, LabelTable, Rating, RowOrder, Score, Summary, SurestRows,
 };
 use fleetune_analysis::{Class, Confusion, Difference, Labels, Page};
 use fleetune_scheduler::internal::Directions;
@@ -15,6 +15,8 @@ use super::{Field, Show, Style, Table, sanitize_line, shortened};
 
 /// Characters of a name or a label in a table.
 const ANSWER_CHARS: usize = 40;
+const ABOUT_THESE_WEIGHTS: &str = "this tests two sets of weights, and another seed gives others; \
+    `fleetune compare` tests recipes that ran with several seeds";
 
 #[derive(Serialize)]
 pub(crate) struct ErrorAnalysis {
@@ -104,6 +106,9 @@ impl ErrorAnalysis {
         let finding =
             |it: &Contrast| format!("{name} against {against}: {}", sanitize_line(&it.text));
         lines.extend(self.contrasts.iter().map(finding));
+        if self.other.is_some() && !self.contrasts.is_empty() {
+            lines.push(ABOUT_THESE_WEIGHTS.into());
+        }
         lines.join("\n")
     }
 
@@ -120,8 +125,17 @@ impl ErrorAnalysis {
             }
         }
         all.into_iter().map(|(name, scores)| {
-            format!("baseline, always the {}: {}", name.replace('_', " "), scores.join(", "))
+            format!("trivial answer, always the {}: {}", name.replace('_', " "), scores.join(", "))
         })
+    }
+
+    fn surest(&self, style: Style) -> String {
+        let mut table = Table::new(style, &["surest", ">rows", ">probability from", ">accuracy"]);
+        for &SurestRows { percent, rows, probability_min, accuracy } in &self.analysis.surest {
+            let [share, rows] = [format!("{percent} %"), rows.to_string()].map(Field::from);
+            table.row([share, rows, number(probability_min), number(accuracy)]);
+        }
+        table.text("")
     }
 
     fn label_sets(&self, name: &str, sets: &LabelTable, style: Style) -> String {
@@ -193,7 +207,8 @@ impl Show for ErrorAnalysis {
     fn table(&self, style: Style) -> String {
         let mut parts = vec![self.scores(style)];
         if self.classes_max > 0 {
-            let Summary { analysis, metrics } = &self.analysis;
+            parts.extend((!self.analysis.surest.is_empty()).then(|| self.surest(style)));
+            let Summary { analysis, metrics, .. } = &self.analysis;
             let of_sets =
                 |it: &Rating| Some(self.label_sets(&it.name, it.label_sets.as_ref()?, style));
             parts.extend(metrics.iter().filter_map(of_sets));
@@ -251,6 +266,9 @@ pub(super) const JSON_KEYS: &str = "\
 - `analysis.labels.no_label`, `analysis.labels.no_label_answers.answer`,
     `analysis.labels.no_label_answers.count`: The number of answers that are no label, and the
     commonest of them.
+- `analysis.surest.percent`, `analysis.surest.rows`, `analysis.surest.probability_min`,
+    `analysis.surest.accuracy`: If the completions have a `probability`, the surest 50, 80 and 95 %
+    of them: their number with all ties, their lowest probability, and the share that is right.
 - `base`: The `analysis` of the base.
 - `against`, `difference`: The model that it is compared with, and
     [the difference](#difference-between-two-models).

@@ -1,11 +1,13 @@
-//! `fleetune compare`: one line per job, then one per group of seeds.
+//! `fleetune compare`: one line per job, one per group of seeds, and the table of test scores.
 
 use fleetune_scheduler::compare::{Comparison, Metric, MetricSource, Row, SeedGroup};
+use fleetune_scheduler::internal::study::Study;
 use fleetune_shared::recipe::SweepGoal;
 use fleetune_shared::{Device, JobId};
 use serde_json::{Map, Value, json};
 
 use super::phase::phase_colour;
+use super::short_table::{MISSING, ShortTable, value_text};
 use super::table::Field;
 use super::text::wrapped;
 use super::{Colour, Show, Style, Table, sanitize_line, shortened};
@@ -14,30 +16,47 @@ use super::{Colour, Show, Style, Table, sanitize_line, shortened};
 const VALUE_CHARS_MAX: usize = 28;
 /// Maximum number of groups of seeds in a table.
 const GROUPS_MAX: usize = 50;
-const MISSING: &str = "–";
 
 /// Heading in the form that [`Table::new`] takes, and the cells below it.
 type Column = (String, Vec<Field>);
 
-impl Show for Comparison {
+/// A comparison with its scores by configuration.
+pub(crate) struct ComparisonReport<'a> {
+    pub(crate) comparison: &'a Comparison,
+    pub(crate) study: &'a Study,
+}
+
+impl Show for ComparisonReport<'_> {
     fn table(&self, style: Style) -> String {
-        let (mut text, omitted) = jobs(self, style);
-        if !self.groups.is_empty() {
-            text = format!("{text}\n\n{}", groups(self, style));
+        let Self { comparison, study } = *self;
+        let (mut text, omitted) = jobs(comparison, style);
+        if !comparison.groups.is_empty() {
+            text = format!("{text}\n\n{}", groups(comparison, style));
+        }
+        let has_tests = comparison.metrics.iter().any(|it| it.source == MetricSource::EvalJob);
+        if has_tests && (study.has_seeds() || !study.baselines.is_empty()) {
+            text = format!("{text}\n\n{}", ShortTable::of(study).text(style));
         }
         let width = style.width.map_or(usize::MAX, usize::from);
-        let notes = notes(self, &omitted);
+        let findings = study.tests.iter().map(|test| sanitize_line(&test.contrast.text));
+        let findings = Vec::from_iter(findings.flat_map(|finding| wrapped(&finding, width)));
+        if !findings.is_empty() {
+            text = format!("{text}\n\n{}", findings.join("\n"));
+        }
+        let notes = notes(comparison, &omitted);
         let lines = notes.iter().flat_map(|note| wrapped(&sanitize_line(note), width));
         let lines: Vec<String> = lines.map(|line| style.paint(Colour::Quiet, &line)).collect();
         format!("{text}\n\n{}", lines.join("\n"))
     }
 
     fn json(&self) -> Value {
-        json!(self)
+        let mut value = json!(self.comparison);
+        value["study"] = json!(self.study);
+        value
     }
 
     fn quiet(&self) -> String {
-        self.jobs.iter().map(|row| row.id.to_string()).collect::<Vec<_>>().join("\n")
+        Vec::from_iter(self.comparison.jobs.iter().map(|row| row.id.to_string())).join("\n")
     }
 }
 
@@ -70,7 +89,7 @@ fn jobs(comparison: &Comparison, style: Style) -> (String, Vec<String>) {
         format!("{}{:.digits$}", if is_marked { "CPU " } else { "" }, row.gpu_hours).into()
     }));
     if rows.iter().any(|row| row.name != rows[0].name) {
-        rest.insert(0, column("?name", &|row| shortened(&sanitize_line(&row.name), 28).into()));
+        rest.insert(0, column("??name", &|row| shortened(&sanitize_line(&row.name), 28).into()));
     }
     let values: Vec<_> = rows.iter().map(|row| &row.values).collect();
     fitted(style, &first, &values, &rest)
@@ -105,7 +124,14 @@ fn groups(comparison: &Comparison, style: Style) -> String {
     }
     let other =
         |it: &Metric| column(&format!("?{} ± sd", it.name), &|group| mean(group, &it.name));
-    let rest: Vec<Column> = comparison.metrics.iter().skip(1).map(other).collect();
+    // Test scores have a table of their own.
+    let rest: Vec<Column> = comparison
+        .metrics
+        .iter()
+        .skip(1)
+        .filter(|it| it.source != MetricSource::EvalJob)
+        .map(other)
+        .collect();
     let values: Vec<_> = groups.iter().map(|group| &group.values).collect();
     fitted(style, &first, &values, &rest).0
 }
@@ -148,25 +174,10 @@ fn table_of(style: Style, columns: &[Column]) -> Table {
 
 /// Formats a recipe's value. A long text keeps its end, where paths differ.
 fn text(value: &Value) -> String {
-    let text = match value {
-        Value::Null => return MISSING.to_owned(),
-        Value::String(text) => sanitize_line(text),
-        Value::Number(number) if number.is_f64() => return float(number.as_f64().unwrap_or(0.0)),
-        other => sanitize_line(&other.to_string()),
-    };
+    let text = value_text(value);
     match text.chars().count().saturating_sub(VALUE_CHARS_MAX) {
         0 => text,
         excess => format!("…{}", text.chars().skip(excess + 1).collect::<String>()),
-    }
-}
-
-/// Formats a number with at most four significant digits.
-fn float(number: f64) -> String {
-    let rounded: f64 = format!("{number:.3e}").parse().unwrap_or(number);
-    if rounded != 0.0 && rounded.abs() < 0.001 {
-        format!("{rounded:e}")
-    } else {
-        rounded.to_string()
     }
 }
 
@@ -246,6 +257,18 @@ pub(super) const JSON_KEYS: &str = "\
     `seed`, with the jobs in its means and the others.
 - `groups.metrics.NAME.n`, `groups.metrics.NAME.mean`, `groups.metrics.NAME.std`: For each metric,
     the number of seeds, the mean and the standard deviation.
+- `study.keys`, `study.columns`: For the short table, the keys in which configurations differ, and
+    its scores, the main one first.
+- `study.configurations.values`, `study.configurations.jobs`: Each group of seeds, and each other
+    complete job.
+- `study.configurations.scores.NAME.n`, `study.configurations.scores.NAME.mean`,
+    `study.configurations.scores.NAME.std`: Its statistics, as in `groups`.
+- `study.baselines.name`, `study.baselines.values`, `study.baselines.evaluation`,
+    `study.baselines.scores`: Each base or trivial answer, with the model and prompt keys of a base,
+    the job that measured it, and its scores.
+- `study.tests.configurations`, `study.tests.column`, `study.tests.change`, `study.tests.p_value`,
+    `study.tests.within_noise`, `study.tests.text`: Welch's t-test over seeds of the best
+    configuration against another, both by their index.
 - `warnings`: The jobs that were left out, and the reasons why values are not comparable.";
 
 #[cfg(test)]
@@ -268,20 +291,25 @@ mod tests {
         .unwrap()
     }
 
+    fn table(values: &Value, style: Style) -> String {
+        let comparison = &comparison(values);
+        ComparisonReport { comparison, study: &Study::of(comparison, &[], &[]) }.table(style)
+    }
+
     #[test]
     fn every_key_is_visible_at_80_columns() {
         let style = Style { colour: false, width: Some(80) };
-        let few = comparison(&json!({"learning_rate": 0.000_316_227, "r": 8})).table(style);
+        let few = table(&json!({"learning_rate": 0.000_316_227, "r": 8}), style);
         let words: Vec<_> = few.lines().nth(1).unwrap().split_whitespace().collect();
         assert_eq!(
             words,
             ["2", "stopped", "*1.2500", "1.0000@40", "45/120", "1.50", "3.162e-4", "8"]
         );
         assert!(few.contains("CPU 1.50"), "{few}");
-        assert!(comparison(&json!({"adam_beta1": 0.8})).table(style).contains("ADAM_BETA1"));
+        assert!(table(&json!({"adam_beta1": 0.8}), style).contains("ADAM_BETA1"));
 
         let many = json!({"learning_rate": 0.01, "lr_scheduler_type": "cosine", "optim": "\u{1b}"});
-        let many = comparison(&many).table(style);
+        let many = table(&many, style);
         for pair in ["learning_rate=0.01", "lr_scheduler_type=cosine", "optim=\\u{1b}"] {
             assert!(many.contains(pair), "{many}");
         }

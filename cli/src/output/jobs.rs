@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use fleetune_card::internal::{figure, is_pair_count};
+use fleetune_shared::internal::trial_label;
 use fleetune_shared::internal::{JobLine, MainScore};
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{JobId, job_ranges};
@@ -70,6 +71,15 @@ pub(super) fn number(value: Option<f64>, digits: usize) -> String {
 
 pub(super) fn gpu_hours(gpu_ms: u64) -> String {
     format!("{:.3}", gpu_ms as f64 / 3.6e6)
+}
+
+/// Returns the name of a job with the values that a sweep or `--set` gave it. A trial's come first,
+/// because its name is only a number.
+pub(crate) fn labelled_name(job: &JobLine) -> String {
+    let (name, values) = (&job.name, trial_label(&job.sweep_keys));
+    let text =
+        if job.sweep.is_some() { format!("{values} {name}") } else { format!("{name} {values}") };
+    sanitize_line(text.trim())
 }
 
 /// Returns the keys that a sweep or `--set` gave a job, such as `r=8 seed=1`.

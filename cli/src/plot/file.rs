@@ -16,6 +16,7 @@ const FONT: &str = "sans-serif";
 /// Pixels of a PNG file for each pixel of a picture. Its lines have no anti-aliasing.
 const PNG_SCALE: f64 = 2.0;
 const MARKER_RADIUS: f64 = 3.5;
+const BAND_OPACITY: f64 = 0.18;
 
 /// Writes a picture to an SVG or PNG file, depending on its name.
 pub(crate) fn write(picture: &Picture, path: &Path) -> Result<(), Failure> {
@@ -74,6 +75,10 @@ fn draw<DB: DrawingBackend>(
                         ))?;
                     }
                 }
+            }
+            Shape::Band(corners, colour) => {
+                let corners = Vec::from_iter(corners.iter().copied().map(pixel));
+                area.draw(&Polygon::new(corners, colour.mix(BAND_OPACITY).filled()))?;
             }
             Shape::Marker(at, marker, colour) => {
                 let (at, radius) = (pixel(*at), length(MARKER_RADIUS));

@@ -1,7 +1,7 @@
 //! Plots as SVG and PNG files.
 //!
 //! ```text
-//!   jobs, sweep ──▶ panel, legend, axis ──▶ Picture (shapes in pixels) ──▶ file
+//!   jobs, sweep, study ──▶ panel, legend, axis ──▶ Picture (shapes in pixels) ──▶ file
 //! ```
 
 mod axis;
@@ -11,8 +11,11 @@ mod legend;
 mod panel;
 mod parameter;
 mod picture;
+mod study;
 mod sweep;
 
 pub(crate) use file::write;
 pub(crate) use jobs::{JobCurves, jobs};
+pub(crate) use picture::Picture;
+pub(crate) use study::study;
 pub(crate) use sweep::{TrialCurve, sweep};

@@ -72,6 +72,12 @@ impl<'a> Panel<'a> {
         (left + self.x.place(x) * width, top + (1.0 - self.y.place(y)) * height)
     }
 
+    /// Returns the left and the right end of the horizontal line at a value.
+    pub(super) fn level(&self, y: f64) -> [Point; 2] {
+        let Region { left, top, width, height } = self.area;
+        [left, left + width].map(|x| (x, top + (1.0 - self.y.place(y)) * height))
+    }
+
     /// Iterates over the pixels of the pairs with a finite value.
     pub(super) fn all(&self, points: &[Point]) -> impl Iterator<Item = Point> {
         points.iter().filter(|point| point.1.is_finite()).map(|point| self.at(*point))

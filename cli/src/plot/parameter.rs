@@ -22,8 +22,11 @@ pub(super) struct Parameter {
 impl Parameter {
     pub(super) fn new(key: &str, view: &SweepView) -> Self {
         let trials = view.trials.iter().enumerate();
-        let texts: BTreeMap<usize, &String> =
-            trials.filter_map(|(index, trial)| Some((index, trial.values.get(key)?))).collect();
+        Self::of(key, trials.filter_map(|(index, it)| Some((index, it.values.get(key)?))).collect())
+    }
+
+    /// Places the `texts` of a key, by the index of their trial or configuration.
+    pub(super) fn of(key: &str, texts: BTreeMap<usize, &String>) -> Self {
         let number = |text: &str| text.parse::<f64>().ok().filter(|it| it.is_finite());
         let different: BTreeSet<&String> = texts.values().copied().collect();
         let numbers: Option<BTreeMap<usize, f64>> =

@@ -54,6 +54,8 @@ pub(super) enum Marker {
 
 pub(super) enum Shape {
     Line(Vec<Point>, Stroke),
+    /// Area within these corners, in a faint colour.
+    Band(Vec<Point>, RGBColor),
     Marker(Point, Marker, RGBColor),
     /// Text whose vertical middle is at the point.
     Text {
@@ -84,6 +86,21 @@ impl Picture {
 
     pub(super) fn line(&mut self, points: impl IntoIterator<Item = Point>, stroke: Stroke) {
         self.shapes.push(Shape::Line(points.into_iter().collect(), stroke));
+    }
+
+    /// Shades the area between two lines that run in the same direction.
+    pub(super) fn band(&mut self, [low, high]: [Vec<Point>; 2], colour: RGBColor) {
+        self.shapes
+            .push(Shape::Band(low.into_iter().chain(high.into_iter().rev()).collect(), colour));
+    }
+
+    /// Draws a vertical error bar with its caps.
+    pub(super) fn error_bar(&mut self, ends: [Point; 2], colour: RGBColor) {
+        let stroke = Stroke::solid(colour, 1.5);
+        self.line(ends, stroke);
+        for (x, y) in ends {
+            self.line([(x - 4.0, y), (x + 4.0, y)], stroke);
+        }
     }
 
     pub(super) fn marker(&mut self, at: Point, marker: Marker, colour: RGBColor) {

@@ -1,9 +1,10 @@
 //! Plots of a sweep: learning curves, the best value so far, the value over each parameter, and
-//! parallel coordinates.
+//! parallel coordinates. Trials that differ only by `seed` are drawn as their mean, with one standard
+//! deviation on each side.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use fleetune_shared::internal::{SweepDetails, final_result};
+use fleetune_shared::internal::{SeedMean, SweepDetails, final_result};
 use fleetune_shared::recipe::SweepGoal;
 use fleetune_shared::{SweepView, TrialView};
 use plotters::style::RGBColor;
@@ -50,6 +51,47 @@ impl Trial {
         let stroke = Stroke::solid(self.colour, if self.colour == BEST { 2.5 } else { 1.2 });
         Stroke { is_dashed: self.marker != Marker::Disc, ..stroke }
     }
+}
+
+/// Divides the trials into those that differ only by `seed` and have ended alike, best last.
+fn configurations<'a>(view: &SweepView, trials: &'a [Trial]) -> Vec<Vec<&'a Trial>> {
+    let values = |trial: &Trial| view.trials[trial.index].values.iter().filter(|it| it.0 != "seed");
+    let mut groups: Vec<Vec<&Trial>> = Vec::new();
+    for trial in trials.iter().rev() {
+        let is_alike =
+            |first: &Trial| first.marker == trial.marker && values(first).eq(values(trial));
+        match groups.iter_mut().find(|group| is_alike(group[0])) {
+            Some(group) => group.push(trial),
+            None => groups.push(vec![trial]),
+        }
+    }
+    groups.reverse();
+    groups
+}
+
+/// Returns the mean of some values, and one standard deviation below and above it.
+fn mean_with_spread(values: &[f64]) -> [f64; 3] {
+    let Some(SeedMean { mean, std, .. }) = SeedMean::of(values) else { return [f64::NAN; 3] };
+    [0.0, -1.0, 1.0].map(|side| mean + side * std.unwrap_or_default())
+}
+
+fn values_of(group: &[&Trial]) -> [f64; 3] {
+    mean_with_spread(&Vec::from_iter(group.iter().map(|trial| trial.value)))
+}
+
+/// Returns the mean curve and the two edges of its band, at the steps that all `curves` have.
+fn mean_curve(curves: &[&TrialCurve]) -> [Vec<Point>; 3] {
+    let mut by_step: BTreeMap<u64, Vec<f64>> = BTreeMap::new();
+    for (step, value) in curves.iter().flat_map(|curve| &curve.points) {
+        by_step.entry(*step as u64).or_default().push(*value);
+    }
+    by_step.retain(|_, values| values.len() >= curves.len());
+    [0, 1, 2].map(|line| {
+        by_step
+            .iter()
+            .map(|(step, values)| (*step as f64, mean_with_spread(values)[line]))
+            .collect()
+    })
 }
 
 /// Returns the colour for a part of the ranking: dark blue for 0, light blue for 1.
@@ -100,11 +142,14 @@ pub(crate) fn sweep(
     is_pruned: impl Fn(&TrialView) -> bool,
 ) -> Picture {
     let trials = trials(view, is_pruned);
-    let keys: BTreeSet<&String> = view.trials.iter().flat_map(|it| it.values.keys()).collect();
+    let groups = configurations(view, &trials);
+    let keys = view.trials.iter().flat_map(|it| it.values.keys()).filter(|key| *key != "seed");
+    let keys: BTreeSet<&String> = keys.collect();
+    let bars = groups.iter().flat_map(|group| values_of(group));
     let parameters: Vec<_> = keys.into_iter().map(|key| Parameter::new(key, view)).collect();
     let metric = Parameter {
         key: view.metric.clone(),
-        axis: Axis::of(trials.iter().map(|it| it.value), 7, LOGARITHMIC_FROM),
+        axis: Axis::of(trials.iter().map(|it| it.value).chain(bars), 7, LOGARITHMIC_FROM),
         values: trials.iter().map(|it| (it.index, it.value)).collect(),
     };
     let rows = 2 + parameters.len().div_ceil(SLICES_PER_ROW);
@@ -115,7 +160,7 @@ pub(crate) fn sweep(
         height: ROW,
     };
     let picture = Picture::new(WIDTH, HEADING + ROW * rows as f64);
-    let mut plot = SweepPlot { picture, view, trials: &trials, metric: &metric };
+    let mut plot = SweepPlot { picture, view, trials: &trials, groups: &groups, metric: &metric };
     plot.heading();
     plot.learning(row(0).column(0, 2), learning);
     plot.best_so_far(row(0).column(1, 2));
@@ -131,6 +176,8 @@ struct SweepPlot<'a> {
     picture: Picture,
     view: &'a SweepDetails,
     trials: &'a [Trial],
+    /// The same by configuration. The first trial of each stands for it.
+    groups: &'a [Vec<&'a Trial>],
     metric: &'a Parameter,
 }
 
@@ -167,15 +214,25 @@ impl SweepPlot<'_> {
     }
 
     fn learning(&mut self, region: Region, curves: &[TrialCurve]) {
-        let of = |trial: &Trial| curves.iter().find(|curve| curve.trial == trial.index);
-        let points = || self.trials.iter().filter_map(of).flat_map(|curve| &curve.points);
+        let of = |trial: &&Trial| curves.iter().find(|curve| curve.trial == trial.index);
+        let means =
+            self.groups.iter().map(|it| mean_curve(&Vec::from_iter(it.iter().filter_map(of))));
+        let means = Vec::from_iter(means);
+        let points = || means.iter().flatten().flatten();
         let x = Axis::counting(points().map(|point| point.0).fold(0.0, f64::max), 7);
         let y = Axis::of(points().map(|point| point.1), 7, LOGARITHMIC_FROM);
-        let panel = Panel::draw(&mut self.picture, region, ("step", &x), (&self.metric.key, &y));
-        for trial in self.trials {
-            let Some(curve) = of(trial) else { continue };
-            self.picture.line(panel.all(&curve.points), trial.stroke());
-            if let Some(end) = panel.all(&curve.points).last() {
+        let mut name = self.metric.key.clone();
+        if self.groups.len() < self.trials.len() {
+            name += ", mean and SD over seeds";
+        }
+        let panel = Panel::draw(&mut self.picture, region, ("step", &x), (&name, &y));
+        for (group, [mean, low, high]) in self.groups.iter().zip(&means) {
+            let trial = group[0];
+            if group.len() > 1 {
+                self.picture.band([low, high].map(|edge| panel.all(edge).collect()), trial.colour);
+            }
+            self.picture.line(panel.all(mean), trial.stroke());
+            if let Some(end) = panel.all(mean).last() {
                 self.picture.marker(end, trial.marker, trial.colour);
             }
         }
@@ -207,24 +264,30 @@ impl SweepPlot<'_> {
     fn slice(&mut self, region: Region, parameter: &Parameter) {
         let [x, y] = [parameter, self.metric].map(|it| (it.key.as_str(), &it.axis));
         let panel = Panel::draw(&mut self.picture, region, x, y);
-        for trial in self.trials {
-            if let Some(value) = parameter.values.get(&trial.index) {
-                self.picture.marker(panel.at((*value, trial.value)), trial.marker, trial.colour);
+        for group in self.groups {
+            let trial = group[0];
+            let Some(x) = parameter.values.get(&trial.index) else { continue };
+            let [mean, low, high] = values_of(group).map(|y| panel.at((*x, y)));
+            if group.len() > 1 {
+                self.picture.error_bar([low, high], trial.colour);
             }
+            self.picture.marker(mean, trial.marker, trial.colour);
         }
     }
 
-    /// Draws a line for each trial through its values, from the parameters to the metric.
+    /// Draws a line for each configuration through its values, from the parameters to the metric.
     fn parallel(&mut self, region: Region, parameters: &[Parameter]) {
         let axes: Vec<&Parameter> = parameters.iter().chain([self.metric]).collect();
         let gap = (region.width - 220.0) / (axes.len().max(2) - 1) as f64;
         let x = |axis: usize| region.left + 110.0 + gap * axis as f64;
         let y = |place: f64| region.top + region.height - 20.0 - place * (region.height - 60.0);
-        for trial in self.trials {
+        for group in self.groups {
             let line = axes.iter().enumerate().filter_map(|(index, it)| {
-                Some((x(index), y(it.axis.place(*it.values.get(&trial.index)?))))
+                let values = group.iter().map(|trial| it.values.get(&trial.index).copied());
+                let [mean, ..] = mean_with_spread(&values.collect::<Option<Vec<_>>>()?);
+                Some((x(index), y(it.axis.place(mean))))
             });
-            self.picture.line(line, trial.stroke());
+            self.picture.line(line, group[0].stroke());
         }
         let fitted = |text: &str, width: f64| shortened(text, (width / CHARACTER) as usize);
         for (index, Parameter { key, axis, .. }) in axes.iter().enumerate() {
@@ -278,6 +341,25 @@ mod tests {
         view.rungs = vec![1.0];
         view.extras.mean_over_seeds = Some(2);
         assert_eq!(ranked_values(&view), [(2.0, 1.5)]);
+    }
+
+    #[test]
+    fn seeds_are_one_curve_with_a_band_and_no_parameter() {
+        let mut view = halved([1.0, 3.0, 5.0]);
+        view.rungs = vec![1.0];
+        for (trial, (r, seed)) in view.trials.iter_mut().zip([("4", "1"), ("4", "2"), ("8", "1")]) {
+            trial.values = [("r".into(), r.into()), ("seed".into(), seed.into())].into();
+        }
+        let curve = |trial, points: &[Point]| TrialCurve { trial, points: points.into() };
+        let curves = [curve(0, &[(5.0, 1.0), (9.0, 1.0)]), curve(1, &[(5.0, 3.0)])];
+        let [mean, _, high] = mean_curve(&curves.each_ref());
+        assert_eq!((mean, high), (vec![(5.0, 2.0)], vec![(5.0, 2.0 + 2_f64.sqrt())]));
+
+        let picture = sweep(&view, &curves, |_| false);
+        let bands =
+            picture.shapes.iter().filter(|it| matches!(it, super::super::picture::Shape::Band(..)));
+        assert_eq!(bands.count(), 1);
+        assert!(!picture.texts().contains(&"seed"), "{:?}", picture.texts());
     }
 
     #[test]

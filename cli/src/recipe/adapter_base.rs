@@ -9,15 +9,16 @@ use fleetune_hub::ModelFiles;
 use fleetune_model::adapter;
 use fleetune_proto::internal::ReadsJobs;
 use fleetune_shared::internal::RecipeKeys;
-use fleetune_shared::{ArtifactFile, ArtifactKind};
+use fleetune_shared::{ArtifactFile, ArtifactKind, JobRef};
 
 use super::base_files::{announce_download, fetch_base, local_copy};
 use super::folders::{is_there, path_in};
 use super::hub_model::{ModelSource, require_weights_of_snapshot};
 use super::names::{fetch_weights, is_hub_adapter, path_of, result_in, source_of};
+use super::stored::recipe_of;
 use crate::Failure;
 use crate::context::{Context, block_on_to_the_end};
-use crate::fleet::{JobWeights, PullRecord, base_files};
+use crate::fleet::{JobWeights, PullRecord, Selector, base_files};
 use crate::output::sanitize_line;
 
 /// Base model of a command.
@@ -105,6 +106,47 @@ impl NamedWeights {
     }
 }
 
+/// Model that a job is to read. Weights that the coordinator has or can download stay there.
+pub(crate) struct ModelForJob {
+    pub(crate) base: ModelSource,
+    /// Folder of the adapter, if the name was that of one.
+    pub(crate) adapter: Option<PathBuf>,
+}
+
+impl ModelForJob {
+    /// Finds the model or adapter that a name on the command line stands for.
+    pub(crate) async fn find(context: &Context, name: &str) -> Result<Self, Failure> {
+        let (here, files) = (Path::new(""), ModelFiles::ListedWeights);
+        if let Some(base) = base_of_job(context, here, name, files).await? {
+            return Ok(Self { base, adapter: None });
+        }
+        if !names_adapter(context, name).await? {
+            return Ok(Self { base: source_of(context, here, name, files).await?, adapter: None });
+        }
+        let folder = path_of(context, here, name, ModelFiles::Adapter).await?;
+        let (_, base) = base_of_folder(context, here, &folder, files).await?;
+        Ok(Self { base, adapter: Some(folder) })
+    }
+}
+
+/// Returns `files` of the model that a job started from, for a name such as `base:7` that is no path
+/// from `folder`.
+async fn base_of_job(
+    context: &Context,
+    folder: &Path,
+    name: &str,
+    files: ModelFiles,
+) -> Result<Option<ModelSource>, Failure> {
+    let Some(job) = JobRef::of_base(name).filter(|_| !is_there(&path_in(folder, name))) else {
+        return Ok(None);
+    };
+    let client = context.client()?;
+    let job = client.views().job(Selector::of_result(job).resolve_one(&client).await?).await?;
+    let name = recipe_of(&job)?.model_name_or_path.unwrap_or_default();
+    let places = [path_in(folder, &name)];
+    stored_base(context, &base_files(&job), &name, &places, files).await.map(Some)
+}
+
 /// Returns whether a name on the command line is that of an adapter. Downloads no file.
 pub(crate) async fn names_adapter(context: &Context, name: &str) -> Result<bool, Failure> {
     let here = Path::new("");
@@ -151,6 +193,12 @@ impl Named {
         name: &str,
         files: ModelFiles,
     ) -> Result<Self, Failure> {
+        if files != ModelFiles::Adapter
+            && let Some(base) =
+                Box::pin(base_of_job(context, folder, name, ModelFiles::All)).await?
+        {
+            return Ok(Self::Local(base.path));
+        }
         Ok(match result_in(folder, name)? {
             Some(result) => Self::Job(Box::new(result.weights(&context.client()?, None).await?)),
             None => Self::Local(path_of(context, folder, name, files).await?),

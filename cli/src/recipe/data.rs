@@ -204,6 +204,17 @@ impl DataSets {
         Ok(file)
     }
 
+    /// Returns the files of one data set for training: those of `NAME#SPLIT`, or else of `split`.
+    pub(crate) fn training(
+        &self,
+        name: &str,
+        (config, split): (Option<&str>, &str),
+        options: &FileOptions,
+    ) -> Result<Vec<PathBuf>, Failure> {
+        let (name, own) = self.own_split(name);
+        Ok(self.find(name, config, Wanted::Split(own.unwrap_or(split).to_owned()), options)?.files)
+    }
+
     fn show_notes(&self, reader: RowFiles) {
         reader.into_notes().iter().for_each(|note| self.output.notice(&Notice::from_line(note)));
     }

@@ -140,7 +140,7 @@ impl InputFile {
     }
 
     /// Returns the files of an adapter to start from, with its format.
-    pub(super) fn of_adapter(folder: &Path) -> Result<Vec<Self>, Failure> {
+    pub(crate) fn of_adapter(folder: &Path) -> Result<Vec<Self>, Failure> {
         let mut names = vec!["adapter_config.json", "adapter_model.safetensors"];
         names.extend(format_files_in(folder)?);
         let file = |name: &str| Self::new(InputRole::Adapter, folder.join(name), Some(name.into()));

@@ -37,7 +37,7 @@ mod text;
 mod trained_base;
 mod uploads;
 
-pub(crate) use adapter_base::{BaseModel, NamedWeights, base_path, names_adapter};
+pub(crate) use adapter_base::{BaseModel, ModelForJob, NamedWeights, base_path, names_adapter};
 pub(crate) use adapter_origin::card_of_adapter;
 pub(crate) use base_files::{is_fetched, is_weights, result_folder};
 pub(crate) use changes::{Changes, SetArgs, keys_of, make_absolute, sets_text};
@@ -59,7 +59,7 @@ pub(crate) use pinned::pin_references;
 pub(crate) use quantized_training::QuantizedTraining;
 pub(crate) use resolved::ResolvedRecipe;
 pub(crate) use reward_models::{ON_SAME_BASE, RewardModels, WITH_TASK_REWARD};
-pub(crate) use stored::recipe_of;
+pub(crate) use stored::{note_changed_data, recipe_of};
 pub(crate) use text::RecipeText;
 pub(crate) use trained_base::{storage_of_training, weights_of_training};
 pub(crate) use uploads::Uploads;

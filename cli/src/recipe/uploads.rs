@@ -147,7 +147,7 @@ async fn store(
 }
 
 /// Returns the hash and size of a file, and shows the progress if that takes long.
-async fn hash(
+pub(super) async fn hash(
     at: &Path,
     file: &InputFile,
     output: &Output,

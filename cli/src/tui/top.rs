@@ -7,6 +7,7 @@ use fleetune_shared::internal::{
     AgentDetails, BookingId, BookingView, JobDetails, JobLine, Overview, PipelineDetails,
     ShownStatus, SweepDetails,
 };
+use fleetune_shared::phase::LINE_PREFIX;
 use fleetune_shared::view::{Explanation, JobPhase};
 use fleetune_shared::{AgentName, JobId, Samples, StepMetrics};
 use ratatui::crossterm::event::KeyCode;
@@ -18,7 +19,7 @@ use super::messages::{Action, Subscriptions, Update};
 const LOST_MS: u64 = 3_000;
 /// Number of log lines that are kept.
 const LOG_MAX: usize = 2_000;
-/// Maximum number of running jobs whose curves are shown beside them.
+/// Maximum number of running jobs, or of a sweep's trials, whose curves are shown.
 const CURVES_MAX: usize = 16;
 /// Time for which a note is shown.
 const NOTE_MS: u64 = 5_000;
@@ -130,7 +131,9 @@ pub(super) struct Top {
     /// Stop or cancellation that waits for a confirmation.
     pub(super) asked: Option<Action>,
     note: Option<(String, u64)>,
-    /// Number of lines that a page was scrolled back.
+    /// Sweep from which the shown trial was opened, with the rank of that trial.
+    opened_from: Option<(Item, usize)>,
+    /// Number of lines that a page was scrolled back. In a sweep, the rank of the selected trial.
     pub(super) scroll: usize,
     pub(super) steps: HashMap<JobId, Vec<StepMetrics>>,
     pub(super) details: HashMap<JobId, JobDetails>,
@@ -168,6 +171,7 @@ impl Top {
             help: false,
             asked: None,
             note: None,
+            opened_from: None,
             scroll: 0,
             steps: HashMap::new(),
             details: HashMap::new(),
@@ -323,6 +327,28 @@ impl Top {
         self.idle_keys.get(&sweep.name).unwrap_or(&sweep.extras.idle_keys)
     }
 
+    /// Returns a sweep, with its importances if they have arrived.
+    pub(super) fn sweep_named(&self, name: &str) -> Option<&SweepDetails> {
+        self.sweep.as_deref().into_iter().chain(&self.fleet.sweeps).find(|it| it.name == name)
+    }
+
+    /// Returns the jobs of the opened sweep, best first.
+    pub(super) fn ranked_trials(&self) -> Vec<JobId> {
+        let (Page::Details, Some(Item::Sweep(name))) = (self.page, &self.cursor) else {
+            return Vec::new();
+        };
+        let jobs = |sweep: &SweepDetails| {
+            sweep.ranked().into_iter().filter_map(|index| sweep.trials[index].job).collect()
+        };
+        self.sweep_named(name).map_or_else(Vec::new, jobs)
+    }
+
+    /// Returns the selected trial of the opened sweep.
+    pub(super) fn selected_trial(&self) -> Option<JobId> {
+        let trials = self.ranked_trials();
+        trials.get(self.scroll).or(trials.last()).copied()
+    }
+
     pub(super) fn agent(&self, name: &AgentName) -> Option<&AgentDetails> {
         self.fleet.agents.iter().find(|agent| agent.name == *name)
     }
@@ -356,6 +382,11 @@ impl Top {
                 _ => {}
             }
         }
+        if let Some((Item::Sweep(name), _)) = &self.opened_from {
+            wants.sweep = Some(name.clone());
+        }
+        let trials = self.ranked_trials().into_iter().take(CURVES_MAX).chain(self.selected_trial());
+        wants.jobs.extend(trials.map(|job| (job, false)));
         wants
     }
 
@@ -386,8 +417,19 @@ impl Top {
             KeyCode::Esc if self.page == Page::Overview => {
                 (self.filter, self.own_only) = (String::new(), false);
             }
-            KeyCode::Esc => self.open(Page::Overview),
+            KeyCode::Esc => match self.opened_from.take() {
+                Some((sweep, rank)) => {
+                    (self.page, self.cursor, self.scroll) = (Page::Details, Some(sweep), rank);
+                }
+                None => self.open(Page::Overview),
+            },
             KeyCode::Enter if self.page == Page::Overview => self.open(Page::Details),
+            KeyCode::Enter => {
+                if let Some(trial) = self.selected_trial() {
+                    let rank = std::mem::take(&mut self.scroll);
+                    self.opened_from = self.cursor.replace(Item::Job(trial)).map(|it| (it, rank));
+                }
+            }
             KeyCode::Char('l') => match self.page {
                 Page::Log => self.open(Page::Details),
                 _ => self.open(Page::Log),
@@ -472,6 +514,10 @@ impl Top {
             Update::LogBegins(id) => _ = self.log.remove(&id),
             Update::Log(id, line) => {
                 let log = self.log.entry(id).or_default();
+                // Only the latest line of progress is still true.
+                if log.back().is_some_and(|last| last.starts_with(LINE_PREFIX)) {
+                    log.pop_back();
+                }
                 log.push_back(line);
                 if log.len() > LOG_MAX {
                     log.pop_front();

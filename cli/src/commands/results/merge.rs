@@ -225,7 +225,7 @@ async fn run_in_fleet(
     let weights = job.weights(&client, choice).await?;
     weights.announce(&context.output);
     let (mut submitter, id) = (Submitter::new(send, &context.output), weights.job.id);
-    let spec = submitter.stored_work(merge_of(weights)?, id);
+    let spec = submitter.stored_work(merge_of(weights)?, Some(id));
     let (submission, output) = (Submission::Jobs(vec![spec]), &context.output);
     if send.dry_run || !send.waits() || send.follow_mode() == FollowMode::Everything {
         return Box::pin(submitter.finish(&client, submission)).await;

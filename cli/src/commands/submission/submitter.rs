@@ -8,10 +8,13 @@ use fleetune_proto::internal::ReadsJobs;
 use fleetune_proto::{Client, ErrorCode};
 use fleetune_rewards::internal::PythonProject;
 use fleetune_scheduler::internal::ends::EpochRows;
-use fleetune_shared::internal::{HasKeys, HasScorers, JobDetails, RecipeKeys, python_files};
+use fleetune_shared::internal::{
+    HasKeys, HasScorers, JobDetails, RecipeKeys, SweepAdjustment, python_files,
+};
 use fleetune_shared::view::JobFilter;
 use fleetune_shared::{
-    Annotation, Device, JobId, JobSpec, PipelineSpec, Prospect, StageSpec, Submission, job_ranges,
+    Annotation, Device, JobId, JobSpec, PipelineSpec, Prospect, StageSpec, Submission, SweepSpec,
+    job_ranges,
 };
 use fleetune_train::internal::checked_steps;
 use fleetune_train::preflight::{Checked, Preflight};
@@ -208,10 +211,10 @@ impl Submitter {
         Ok(self.derived(context, job, &earlier, changes, args).await?.0)
     }
 
-    /// Returns a merge or an evaluation with the flags applied. It reads files of the job `of`.
-    pub(crate) fn stored_work(&mut self, spec: JobSpec, of: JobId) -> JobSpec {
+    /// Returns a merge or an evaluation with the flags applied. It may read files of the job `of`.
+    pub(crate) fn stored_work(&mut self, spec: JobSpec, of: Option<JobId>) -> JobSpec {
         self.unchecked = Unchecked::All;
-        self.earlier.push(of);
+        self.earlier.extend(of);
         self.args.apply(spec)
     }
 
@@ -273,13 +276,32 @@ impl Submitter {
         Ok(submitted)
     }
 
+    /// Uploads the files of a sweep, and returns the request that gives its values to an earlier one,
+    /// with the client that sends it.
+    pub(crate) async fn as_added_values(
+        &self,
+        client: &Client,
+        spec: SweepSpec,
+    ) -> Result<(Client, SweepAdjustment), Failure> {
+        let (client, draft) = (self.sender(client), Submission::Sweep(Box::new(spec)));
+        let Submission::Sweep(spec) = self.uploads.send(&client, draft, &self.output).await? else {
+            unreachable!("uploading keeps the kind of a submission")
+        };
+        Ok((client, SweepAdjustment::AddValues { spec }))
+    }
+
+    /// Returns the client for one upload and its submission.
+    fn sender(&self, client: &Client) -> Client {
+        let client = client.for_upload(&uuid::Uuid::new_v4().to_string());
+        if self.leaves_check() { client } else { client.without_preflight() }
+    }
+
     async fn upload_and_submit(
         &self,
         client: &Client,
         draft: &Submission,
     ) -> Result<Submitted, Failure> {
-        let client = client.for_upload(&uuid::Uuid::new_v4().to_string());
-        let client = if self.leaves_check() { client } else { client.without_preflight() };
+        let client = self.sender(client);
         let annotations = self.args.annotations(&self.inherited)?;
         let mut attempts_left = if self.uploads.is_empty() { 1 } else { UPLOADS_MAX };
         loop {

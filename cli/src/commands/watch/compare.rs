@@ -5,21 +5,23 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use fleetune_proto::Client;
 use fleetune_proto::v1::CompareRequest;
-use fleetune_scheduler::compare::{Comparison, to_csv};
+use fleetune_scheduler::compare::to_csv;
 use fleetune_shared::{JobLookup, JobRef};
-use serde::Deserialize;
 
 use crate::Failure;
 use crate::commands::options::length::Length;
 use crate::context::Context;
-use crate::fleet::{Selected, Selector, find_sweep};
-use crate::output::{Mode, Output, sanitize, sanitize_line};
+use crate::fleet::{Compared, Selected, Selector, find_sweep};
+use crate::output::{ComparisonReport, Mode, Output, ShortTable, sanitize, sanitize_line};
 
 /// Compare jobs or the trials of a sweep: keys that differ, validation metrics, GPU-hours.
 ///
 /// It lists training jobs, best first, and gives the mean and standard deviation of jobs that
 /// differ only by `seed`. Equal values go by validation loss. The trials of one sweep have the order
 /// of `sweep show`.
+///
+/// Test scores get a table of their own, with a row for each configuration, each base and the trivial
+/// answer. The best configuration is tested against the next ones over their seeds.
 ///
 /// A name stands for all your jobs of that name or all trials of a sweep, and `last` for your last
 /// training. For a stopped job whose kept weights were not evaluated, it takes the evaluation
@@ -65,39 +67,62 @@ pub(crate) struct Compare {
     /// metric has NAME_step, NAME_best and NAME_best_step beside it, and with several seeds NAME_n,
     /// NAME_mean and NAME_std. Text that a spreadsheet would run as a formula gets a leading `'`;
     /// JSON output has it unchanged.
-    #[arg(long, value_name = "FILE", num_args = 0..=1, default_missing_value = "-")]
+    #[arg(long, value_name = "FILE", num_args = 0..=1, default_missing_value = "-", group = "format")]
     csv: Option<PathBuf>,
+    /// Write the short table of means and deviations as Markdown: to FILE, or else to stdout
+    ///
+    /// It has a row for each configuration and each baseline, and the test scores, or without any
+    /// the ranking metric. An existing file is replaced.
+    #[arg(long, value_name = "FILE", num_args = 0..=1, default_missing_value = "-", group = "format")]
+    markdown: Option<PathBuf>,
+    /// Write that table as LaTeX, as a `tabular` that needs no package
+    #[arg(long, value_name = "FILE", num_args = 0..=1, default_missing_value = "-", group = "format")]
+    latex: Option<PathBuf>,
     #[command(flatten)]
     length: Length,
 }
 
-/// Reply of the coordinator.
-#[derive(Deserialize)]
-struct Reply {
-    #[serde(flatten)]
-    comparison: Comparison,
-    /// Names of its metrics in the order of a table; none from an older coordinator.
-    #[serde(default)]
-    columns: Vec<String>,
-    /// The comparison's warnings with repeated ones summed up; `None` from an older coordinator.
-    warnings_brief: Option<Vec<String>>,
+/// Format of a file that the command writes.
+#[derive(Clone, Copy, Debug)]
+enum Export {
+    Csv,
+    Markdown,
+    Latex,
 }
 
 impl Compare {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Failure> {
         let output = &context.output;
-        if let Some(file) = &self.csv {
-            refuse_job_as_file(file)?;
+        let exports = [
+            (Export::Csv, &self.csv),
+            (Export::Markdown, &self.markdown),
+            (Export::Latex, &self.latex),
+        ];
+        let export =
+            exports.into_iter().find_map(|(format, file)| Some((format, file.as_deref()?)));
+        if let Some((format, file)) = export {
+            refuse_job_as_file(format, file)?;
         }
-        let Reply { mut comparison, columns, warnings_brief } =
-            self.fetch(&context.client()?).await?;
+        let compared = self.fetch(&context.client()?).await?;
+        let study = compared.study();
+        let Compared { mut comparison, columns, warnings_brief, .. } = compared;
         let all = comparison.jobs.len();
         let rows = |mode| self.length.limit(mode).map_or(all, |limit| all.min(limit as usize));
         comparison.jobs.truncate(rows(Mode::Json));
-        let csv = || to_csv(&comparison).map_err(|error| Failure::new("io", error.to_string()));
-        match self.csv.as_deref() {
-            Some(file) if file == Path::new("-") => {
-                let text = String::from_utf8_lossy(&csv()?).into_owned();
+        let content = |format| match format {
+            Export::Csv => {
+                to_csv(&comparison).map_err(|error| Failure::new("io", error.to_string()))
+            }
+            _ if study.configurations.is_empty() => Err(Failure::new(
+                "not_found",
+                format!("no complete job has a value of `{}` yet", study.columns[0]),
+            )),
+            Export::Markdown => Ok(ShortTable::of(&study).markdown().into_bytes()),
+            Export::Latex => Ok(ShortTable::of(&study).latex().into_bytes()),
+        };
+        match export {
+            Some((format, file)) if file == Path::new("-") => {
+                let text = String::from_utf8_lossy(&content(format)?).into_owned();
                 let is_terminal = output.style().width.is_some();
                 output.raw(&if is_terminal {
                     sanitize(&text.replace("\r\n", "\n"))
@@ -105,9 +130,10 @@ impl Compare {
                     text
                 })?;
             }
-            file => {
-                if let Some(file) = file {
-                    std::fs::write(file, csv()?).map_err(|error| Failure::io(file, &error))?;
+            export => {
+                if let Some((format, file)) = export {
+                    std::fs::write(file, content(format)?)
+                        .map_err(|error| Failure::io(file, &error))?;
                     output.note(&sanitize_line(&format!("wrote {}", file.display())));
                 }
                 comparison.jobs.truncate(rows(output.mode));
@@ -116,7 +142,7 @@ impl Compare {
                         .metrics
                         .sort_by_key(|it| columns.iter().position(|name| *name == it.name));
                 }
-                output.show(&comparison)?;
+                output.show(&ComparisonReport { comparison: &comparison, study: &study })?;
                 if rows(output.mode) < all {
                     let more = all - rows(output.mode);
                     output.note(&format!("{more} more; `--all` lists every job"));
@@ -135,7 +161,7 @@ impl Compare {
         Ok(())
     }
 
-    async fn fetch(&self, client: &Client) -> Result<Reply, Failure> {
+    async fn fetch(&self, client: &Client) -> Result<Compared, Failure> {
         let (metric, sort) = (self.metric.clone(), self.sort.clone());
         let mut request = CompareRequest { metric, sort, ..CompareRequest::default() };
         // The comparison warns of a later sweep with the same name.
@@ -154,16 +180,16 @@ impl Compare {
                 Selected::Sweep(sweep) => request.sweeps.push(sweep.name.clone()),
             }
         }
-        Ok(client.compare(&request).await?)
+        Ok(Compared::fetch(client, &request).await?)
     }
 }
 
 /// Refuses `--csv 3 4 5`, which would write jobs 4 and 5 to the file `3`.
-fn refuse_job_as_file(file: &Path) -> Result<(), Failure> {
-    let name = file.to_string_lossy();
+fn refuse_job_as_file(format: Export, file: &Path) -> Result<(), Failure> {
+    let (flag, name) = (format!("--{format:?}").to_lowercase(), file.to_string_lossy());
     if name.parse::<JobRef>().is_ok_and(|job| !matches!(job.target(), JobLookup::Named(_))) {
-        let message = format!("--csv {name}: expected a file, found a job");
-        return Err(Failure::usage(&message).hint("write `--csv` after the jobs"));
+        let message = format!("{flag} {name}: expected a file, found a job");
+        return Err(Failure::usage(&message).hint(format!("write `{flag}` after the jobs")));
     }
     Ok(())
 }

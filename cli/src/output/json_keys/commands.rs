@@ -208,6 +208,7 @@ A line of `answers.jsonl` or of `eval --answers` has these keys.
     has any.
 - `accepted`: All right answers, if the row has a list of them. `expected` is then the first.
 - `correct`: The verdict, or `null` if the row does not count for `exact_match`.
+- `probability`: With `--probability`, the product of the probabilities of the completion's tokens.
 - `continues_text`: Only `true`, for a sample answer that continues a text, and so need not end.
 - `choices`, `log_likelihoods`, `correct_norm`: For a multiple-choice row, these replace the keys
     about tokens and parts. The last is the verdict of `acc_norm`.

@@ -6,6 +6,7 @@ use fleetune_analysis::internal::{Contrast, Summary};
 use fleetune_analysis::{Answers, Page};
 use fleetune_estimate::{Fit, Rollout, Sizer};
 use fleetune_scheduler::compare::Comparison;
+use fleetune_scheduler::internal::study::Study;
 use fleetune_shared::internal::JobLine;
 use fleetune_shared::{
     ByteSize, Device, JobLimit, LimitsView, ModelSpec, Recipe, Removal, Role, UsageReport,
@@ -16,9 +17,9 @@ use serde_json::{Value, from_value, json};
 use super::{report, rewards, views};
 use crate::failure::Failure;
 use crate::output::{
-    AdapterList, AgentList, CalibrationReport, CredentialSource, ErrorAnalysis, EstimateReport,
-    ExplanationReport, Identity, JSON_SECTIONS, JobCard, JobHistory, LimitList, Offloaded, Removed,
-    Show, UsageTables, job_line,
+    AdapterList, AgentList, CalibrationReport, ComparisonReport, CredentialSource, ErrorAnalysis,
+    EstimateReport, ExplanationReport, Identity, JSON_SECTIONS, JobCard, JobHistory, LimitList,
+    Offloaded, Removed, Show, UsageTables, job_line,
 };
 
 /// Returns the keys that a section describes, with the objects that hold them.
@@ -206,11 +207,15 @@ fn sweeps_and_comparisons() {
         "complete": true, "gpu_hours": 1.0, "values": {},
         "metrics": {"eval_loss": {"value": 1.0, "step": 1}}});
     let group = json!({"values": {}, "jobs": [], "left_out": [],
-        "metrics": {"eval_loss": {"n": 1, "mean": 1.0}}});
+        "metrics": {"eval_loss": {"n": 2, "mean": 1.0, "std": 0.1}}});
     let comparison = json!({"metric": "eval_loss", "goal": "minimize", "keys": [], "warnings": [],
         "metrics": [{"name": "eval_loss", "goal": "minimize", "source": "held_out"}],
-        "jobs": [job], "groups": [group]});
-    assert_describes(&["Comparisons"], &from_value::<Comparison>(comparison).unwrap().json());
+        "jobs": [job], "groups": [group, group]});
+    let comparison = &from_value::<Comparison>(comparison).unwrap();
+    let mut study = Study::of(comparison, &[], &[]);
+    let baseline = json!({"name": "", "values": {}, "evaluation": 2, "scores": {}});
+    study.baselines.push(from_value(baseline).unwrap());
+    assert_describes(&["Comparisons"], &ComparisonReport { comparison, study: &study }.json());
 }
 
 #[test]
@@ -218,7 +223,7 @@ fn analyses() {
     let read = |answers: &str| {
         let line = |(row, (expected, answer)): (usize, (char, char))| {
             let line = json!({"row_hash": row.to_string(), "expected": expected, "answer": answer,
-                "correct": expected == answer});
+                "correct": expected == answer, "probability": 0.5});
             format!("{line}\n")
         };
         let file: String = "aabb".chars().zip(answers.chars()).enumerate().map(line).collect();
@@ -244,7 +249,8 @@ fn analyses() {
     assert_describes(&["Difference between two models"], &analysis.json()["difference"]);
     assert_describes(&["Test of a score"], &analysis.json()["contrasts"]);
     let table = analysis.table(crate::output::Style::PLAIN);
-    let baseline = "baseline, always the commonest answer: exact_match 0.5000, macro_f1 0.3333";
+    let baseline =
+        "trivial answer, always the commonest answer: exact_match 0.5000, macro_f1 0.3333";
     assert!(table.contains(baseline) && table.contains("macro_f1 -0.4167 is within"), "{table}");
 }
 

@@ -53,17 +53,6 @@ pub(crate) fn draw(
         Measure::Loss | Measure::Reward => (0, LegendPosition::BottomRight),
     };
     let settled = training.iter().skip(skipped).chain(&held_out).map(|it| it.1);
-    let finite = settled.filter(|value| value.is_finite());
-    let (low, high) = finite.fold((f64::INFINITY, f64::NEG_INFINITY), |(low, high), value| {
-        (f64::min(low, value), f64::max(high, value))
-    });
-    if low > high {
-        return;
-    }
-    let (low, high) = widened(low, high);
-    let margin = (high - low) * 0.05;
-    let bounds = [if low < 0.0 { low - margin } else { (low - margin).max(0.0) }, high + margin];
-    let last = steps[steps.len() - 1].step.max(1);
     let dataset = |data: &str, points, marker, style| {
         let name = format!("{data} {}", sanitize_line(shown));
         let kind = if marker == Marker::Dot { GraphType::Scatter } else { GraphType::Line };
@@ -82,23 +71,32 @@ pub(crate) fn draw(
         let style = Style::new().fg(WARNING);
         datasets.push(dataset("• validation", &held_out, Marker::Dot, style));
     }
+    let chart = Chart::new(datasets)
+        .legend_position(Some(corner))
+        .hidden_legend_constraints((Constraint::Ratio(1, 2), Constraint::Ratio(1, 2)));
+    if let Some(chart) = with_axes(chart, settled, steps[steps.len() - 1].step) {
+        chart.render(area, buffer);
+    }
+}
+
+/// Gives a chart axes for these `values` and for the steps up to `last`; `None` if no value is finite.
+pub(super) fn with_axes(
+    chart: Chart<'_>,
+    values: impl Iterator<Item = f64>,
+    last: u64,
+) -> Option<Chart<'_>> {
+    let ends = values.filter(|value| value.is_finite()).map(|value| (value, value));
+    let (low, high) = ends.reduce(|a, b| (a.0.min(b.0), a.1.max(b.1)))?;
+    let ((low, high), last) = (widened(low, high), last.max(1));
+    let margin = (high - low) * 0.05;
+    let bounds = [if low < 0.0 { low - margin } else { (low - margin).max(0.0) }, high + margin];
     // Neighbouring labels differ in their last digit at least.
     let digits = (1.0 - (high - low).log10()).ceil().clamp(2.0, 6.0) as usize;
     let label = |value: f64| Line::from(format!("{value:.digits$}")).dim();
-    let chart =
-        Chart::new(datasets)
-            .legend_position(Some(corner))
-            .hidden_legend_constraints((Constraint::Ratio(1, 2), Constraint::Ratio(1, 2)))
-            .x_axis(Axis::default().bounds([0.0, last as f64]).labels([
-                Line::from("0").dim(),
-                Line::from(format!("step {}", thousands(last))).dim(),
-            ]))
-            .y_axis(Axis::default().bounds(bounds).labels([
-                label(low),
-                label((low + high) / 2.0),
-                label(high),
-            ]));
-    chart.render(area, buffer);
+    let steps = [Line::from("0").dim(), Line::from(format!("step {}", thousands(last))).dim()];
+    let x = Axis::default().bounds([0.0, last as f64]).labels(steps);
+    let y = Axis::default().bounds(bounds).labels([low, (low + high) / 2.0, high].map(label));
+    Some(chart.x_axis(x).y_axis(y))
 }
 
 /// Returns a range around a curve that is too flat for three different labels, and any other as it is.

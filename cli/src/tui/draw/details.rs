@@ -11,10 +11,11 @@ use ratatui::widgets::{Paragraph, Wrap};
 
 use super::job_status::{completed_fraction, failure_lines, progress_bar};
 use super::scores::results;
+use super::trials;
 use super::{GOOD, WARNING, at, curve, gpus, pipelines, samples, short_time, thousands};
 use crate::output::{
-    AgentList, BookingCard, ExplanationReport, SampleDetail, Show, Style as TextStyle, SweepTable,
-    bar, chosen_by, estimated_for, kl_and_length, phase_word, sanitize_line, wrapped,
+    AgentList, BookingCard, ExplanationReport, SampleDetail, Show, Style as TextStyle, bar,
+    chosen_by, estimated_for, kl_and_length, phase_word, sanitize_line, wrapped,
 };
 use crate::tui::top::{Item, Top};
 
@@ -26,18 +27,7 @@ pub(super) fn draw(frame: &mut Frame<'_>, top: &Top, area: Rect, is_page: bool) 
             Some(job) => draw_job(frame, top, job, area, is_page),
             None => frame.render_widget("the job was removed", area),
         },
-        Some(Item::Sweep(name)) => {
-            let mut known = top.sweep.as_deref().into_iter().chain(&top.fleet.sweeps);
-            let sweep = known.find(|sweep| sweep.name == name);
-            let jobs = top.trials.as_ref().filter(|(of, _)| *of == name);
-            let jobs = jobs.map(|(_, jobs)| jobs.clone()).unwrap_or_default();
-            let text = sweep.map(|sweep| {
-                let mut table = SweepTable::new(sweep.clone(), jobs);
-                table.sweep.extras.idle_keys = top.idle_keys(sweep).to_vec();
-                table.table(style)
-            });
-            draw_text(frame, top, text.unwrap_or_default(), area);
-        }
+        Some(Item::Sweep(name)) => trials::draw(frame, top, &name, area, is_page),
         Some(Item::Gpu(name)) => {
             let agents: Vec<_> =
                 top.fleet.agents.iter().filter(|agent| agent.name == name).cloned().collect();
@@ -129,6 +119,7 @@ fn facts(top: &Top, job: &JobLine, width: u16) -> Vec<Line<'static>> {
         JobPhase::Running if job.kind().serves() => {
             lines.push("answers requests, and ends when it is idle".into());
         }
+        JobPhase::Running if job.kind().makes_scores() => {}
         JobPhase::Running if job.kind().trains() && job.steps_total.is_none() => {
             lines.push(format!("step {}, no predicted end", job.steps.unwrap_or(0)).into());
         }

@@ -7,13 +7,7 @@ use ratatui::style::Stylize;
 use ratatui::text::{Line, Span};
 
 use super::{ACTIVE, BAD};
-use crate::output::{sanitize_line, sweep_keys, wrapped};
-
-/// Returns the name of a job, with the keys that `--set` gave it. Trials have names of their own.
-pub(super) fn name_with_keys(job: &JobLine) -> String {
-    let keys = if job.sweep.is_none() { sweep_keys(job) } else { String::new() };
-    sanitize_line(&format!("{} {keys}", job.name))
-}
+use crate::output::{sanitize_line, wrapped};
 
 /// Returns the kind of a failure in two or three words.
 pub(super) fn failure_kind(job: &JobLine) -> &'static str {

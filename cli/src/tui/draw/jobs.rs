@@ -5,11 +5,12 @@ use fleetune_shared::view::JobPhase;
 use ratatui::style::Stylize;
 use ratatui::text::Line;
 
-use super::job_status::{completed_fraction, failure_kind, name_with_keys, progress_bar};
+use super::job_status::{completed_fraction, failure_kind, progress_bar};
 use super::scores::{best_held_out, decline, figure, has_separate_score, score};
 use super::table::{Column, Table};
 use super::text::or_dash;
 use super::{ACTIVE, BAD, WARNING, at, gib, short_time, time_of};
+use crate::output::labelled_name;
 use crate::output::{
     Measure, estimated_for, phase_word, placement, quantity, sanitize_line, sparkline, thousands,
 };
@@ -88,7 +89,8 @@ fn progress(job: &JobLine, bar_width: usize) -> Line<'static> {
         _ if job.is_stopping() => phase_word(job).fg(WARNING).into(),
         JobPhase::Assigned => "starts".fg(ACTIVE).into(),
         _ if job.kind().serves() => "serves".fg(ACTIVE).into(),
-        _ if job.steps_total.is_none() => "runs".fg(ACTIVE).into(),
+        // An evaluation reports its progress only in its log.
+        _ if job.steps_total.is_none() || job.kind().makes_scores() => "runs".fg(ACTIVE).into(),
         _ => {
             let part = completed_fraction(job);
             let mut bar = progress_bar(part, bar_width);
@@ -117,11 +119,11 @@ fn running_job(top: &Top, job: &JobLine, shows_training: bool) -> [Line<'static>
     let loss = if job.rewards.is_some() { None } else { job.loss };
     [
         own(top, job, job.id.to_string()),
-        own(top, job, name_with_keys(job)),
+        own(top, job, labelled_name(job)),
         own(top, job, sanitize_line(&job.user)),
         or_dash(placement(job)),
         progress(job, if top.is_wide { 16 } else { 8 }),
-        or_dash(if job.kind().serves() { None } else { Some(steps) }),
+        or_dash(if job.kind().serves() || job.kind().makes_scores() { None } else { Some(steps) }),
         or_dash(left.map(short_time)),
         or_dash(job.expected_end_ms.map(|end| at(end, top.now_ms))),
         or_dash(job.tokens_per_second.map(|it| thousands(it as u64))),
@@ -137,7 +139,7 @@ fn waiting_job(top: &Top, row: &Waiting<'_>) -> [Line<'static>; 6] {
     let job = row.first;
     let name = match (&job.sweep, row.count) {
         (Some(sweep), 2..) => format!("{} ×{}", sanitize_line(sweep), row.count),
-        _ => name_with_keys(job),
+        _ => labelled_name(job),
     };
     [
         own(top, job, job.id.to_string()),
@@ -156,7 +158,7 @@ fn end_time(top: &Top, job: &JobLine) -> Line<'static> {
 fn failed_job(top: &Top, job: &JobLine) -> [Line<'static>; 5] {
     [
         own(top, job, job.id.to_string()),
-        own(top, job, name_with_keys(job)),
+        own(top, job, labelled_name(job)),
         own(top, job, sanitize_line(&job.user)),
         end_time(top, job),
         Line::from(vec![failure_kind(job).fg(BAD), format!("  {}", description(job)).into()]),
@@ -175,7 +177,7 @@ fn done_job(top: &Top, job: &JobLine) -> [Line<'static>; 7] {
     let took = took.map_or_else(String::new, |ms| format!(" in {}", short_time(ms)));
     [
         own(top, job, job.id.to_string()),
-        own(top, job, name_with_keys(job)),
+        own(top, job, labelled_name(job)),
         own(top, job, sanitize_line(&job.user)),
         end_time(top, job),
         or_dash(placement(job)),

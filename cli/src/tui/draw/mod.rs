@@ -16,6 +16,7 @@ mod scores;
 mod sweeps;
 mod table;
 mod text;
+mod trials;
 
 use fleetune_shared::Device;
 use fleetune_shared::internal::{AgentDetails, ShownStatus};
@@ -256,7 +257,14 @@ fn footer(top: &Top, width: u16) -> Line<'static> {
             ("w", "save plot"),
             ("q", "quit"),
         ],
-        (_, Some(Item::Gpu(_) | Item::Sweep(_) | Item::Pipeline(_) | Item::Booking(_))) => {
+        (_, Some(Item::Sweep(_))) => &[
+            ("↑↓", "select"),
+            ("Enter", "open trial"),
+            ("Esc", "back"),
+            ("?", "help"),
+            ("q", "quit"),
+        ],
+        (_, Some(Item::Gpu(_) | Item::Pipeline(_) | Item::Booking(_))) => {
             &[("Esc", "back"), ("?", "help"), ("q", "quit")]
         }
         _ => &[

@@ -6,10 +6,10 @@ use ratatui::style::Stylize;
 use ratatui::text::Line;
 use ratatui::widgets::{Paragraph, Wrap};
 
-use super::job_status::name_with_keys;
 use super::layout::{Panels, WIDE};
 use super::text::shortened;
 use super::{bookings, details, gpus, jobs, pipelines, sweeps};
+use crate::output::labelled_name;
 use crate::output::{quantity, sanitize_line, wrapped};
 use crate::tui::top::{Item, Top};
 
@@ -93,7 +93,7 @@ fn about(top: &Top, item: &Item) -> Option<(String, String)> {
         Item::Gpu(name) => (name.to_string(), gpus::description(top, top.agent(name)?)),
         Item::Job(id) => {
             let job = top.summary(*id)?;
-            (format!("job {id} {}", name_with_keys(job)), jobs::description(job))
+            (format!("job {id} {}", labelled_name(job)), jobs::description(job))
         }
         Item::Sweep(name) => {
             let sweep = top.fleet.sweeps.iter().find(|it| it.name == *name)?;

@@ -4,6 +4,7 @@ mod clones;
 mod generation;
 mod reward_models;
 mod sentiment;
+mod study;
 mod tutorial;
 
 use std::fs;

@@ -1,56 +1,62 @@
 //! Evaluation as a job of the fleet.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
-use std::path::{Path, PathBuf};
+use std::fs::File;
+use std::path::Path;
 
-use fleetune_data::internal::{FileOptions, complete_prompting, vision_in};
-use fleetune_data::{PROMPTING_FILE, saved_prompting};
+use fleetune_data::internal::FileOptions;
 use fleetune_estimate::internal::EvalTower;
 use fleetune_proto::Client;
 use fleetune_scheduler::state::Addition;
-use fleetune_shared::internal::vision::{HasVision, ImageProcessor, Vision};
-use fleetune_shared::internal::{
-    HasScorers, Scorer, TRAINED_PROMPTS_FILE, encoder_names, prompting_of_recipe, python_files,
-};
-use fleetune_shared::recipe::Prompting;
+use fleetune_shared::internal::vision::{HasVision, Vision};
+use fleetune_shared::internal::{HasScorers, Scorer, encoder_names, python_files};
 use fleetune_shared::{
-    Artifact, ArtifactKind, EvalSpec, Input, InputRole, InputSlot, JobSpec, Notice, Recipe,
-    Submission, Work,
+    Artifact, EvalSpec, Input, InputRole, InputSlot, JobSpec, Notice, Submission, Work,
 };
 use fleetune_train::internal::{
     file_options_of, limit_notice, own_scorers, set_scorers, task_tokens, tasks_have_images,
     write_no_base_file, write_option_files,
 };
 use fleetune_train::tasks::{EvalOptions, TaskSet};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::results::{Evaluated, Measured};
 use super::scorers::scoring_of;
 use super::stored::{BASE, fetch, scratch, scratch_file};
+use super::subject::Subject;
 use super::{Eval, Plan, names_of};
 use crate::Failure;
 use crate::commands::submission::{Submitter, require_success};
 use crate::context::Context;
-use crate::fleet::{JobWeights, Selector, follow, repeat_warnings};
+use crate::fleet::{Selector, follow, repeat_warnings};
 use crate::output::Output;
-use crate::recipe::{InputFile, encoder_inputs, packed_rows, pinned_scorers, recipe_of};
+use crate::recipe::{InputFile, encoder_inputs, packed_rows, pinned_scorers};
 
 impl Eval {
     /// Submits the evaluation of a job's weights.
-    pub(super) async fn run_in_fleet(
+    pub(super) async fn run_on_result(
         &self,
         context: &Context,
         selector: Selector,
+        plan: Plan,
+    ) -> Result<(), Failure> {
+        let weights = selector.weights(&context.client()?, self.weights).await?;
+        weights.announce(&context.output);
+        Box::pin(self.run_in_fleet(context, Subject::Stored(Box::new(weights)), plan)).await
+    }
+
+    /// Submits an evaluation, and shows its scores if the command waits.
+    pub(super) async fn run_in_fleet(
+        &self,
+        context: &Context,
+        subject: Subject,
         mut plan: Plan,
     ) -> Result<(), Failure> {
         let (client, output) = (context.client()?, &context.output);
-        let weights = selector.weights(&client, self.weights).await?;
-        weights.announce(output);
         let scratch = scratch()?;
         let mut submitter = Submitter::new(&self.send, output);
         let job =
-            self.evaluation(context, &weights, &mut plan, &mut submitter, scratch.path(), output);
+            self.evaluation(context, &subject, &mut plan, &mut submitter, scratch.path(), output);
         let (spec, tasks) = Box::pin(job).await?;
         let submission = Submission::Jobs(vec![spec]);
         if self.send.dry_run || !self.send.waits() {
@@ -84,7 +90,7 @@ impl Eval {
             )
         };
         evaluated.quantization.clone_from(&job.extras.quantization);
-        let name = weights.reference();
+        let name = subject.reference();
         evaluated.results.push(measured(&name, summary.results, lines)?);
         if let Some(of_base) = stored(Artifact::BASE_RESULTS).await? {
             let values = serde_json::from_reader(of_base)
@@ -100,15 +106,16 @@ impl Eval {
     pub(super) async fn evaluation(
         &self,
         context: &Context,
-        weights: &JobWeights,
+        subject: &Subject,
         plan: &mut Plan,
         submitter: &mut Submitter,
         scratch: &Path,
         output: &Output,
     ) -> Result<(JobSpec, TaskSet), Failure> {
-        let (client, id) = (context.client()?, weights.job.id);
+        let (client, stored) = (context.client()?, subject.stored());
         let mut of_training: Vec<Input> = Vec::new();
-        if !self.names_scorers() {
+        if let Some(weights) = stored.filter(|_| !self.names_scorers()) {
+            let id = weights.job.id;
             let (scoring, training) = Box::pin(scoring_of(&client, &weights.job, output)).await?;
             of_training.clone_from(&training.inputs);
             let title = format!("job {}", training.id);
@@ -125,7 +132,7 @@ impl Eval {
                 )));
             }
         }
-        let (trained, format) = prompting_of(&client, weights, scratch).await?;
+        let (trained, format) = subject.prompting(&client, scratch).await?;
         let data = self.fit_to_rows(plan, &trained, output)?;
         let tasks = TaskSet::preview(&data, &trained, &plan.options)?;
         for note in tasks.notes() {
@@ -134,25 +141,19 @@ impl Eval {
         if let Some(notice) = limit_notice(&tasks)? {
             output.notice(&notice);
         }
-        let mut files = Vec::from_iter(format.into_iter().chain(data_files(
-            &data,
-            file_options_of(&tasks),
-            &plan.options,
-            scratch,
-        )?));
-        match (weights.artifact.kind == ArtifactKind::Adapter, self.no_base) {
-            (true, true) => {
+        let (mut inputs, mut files) = subject.inputs()?;
+        files.extend(format);
+        files.extend(data_files(&data, file_options_of(&tasks), &plan.options, scratch)?);
+        match (subject.is_adapter(), self.no_base, stored.map(|it| it.job.id)) {
+            (true, true, _) => {
                 files.push(InputFile::new(InputRole::Adapter, write_no_base_file(scratch)?, None)?);
             }
-            (false, false) => output.note(&format!(
+            (false, false, Some(id)) => output.note(&format!(
                 "job {id} made a whole model, so its base is not measured; \
                  `fleetune eval job:{id} --base NAME` measures both on this machine"
             )),
             _ => {}
         }
-
-        let job = &weights.job;
-        let mut inputs = weights.files().as_inputs(&job.inputs);
         if self.names_scorers() {
             files.extend(submitter.python_inputs(&plan.options)?);
             files.extend(encoder_inputs(&plan.options)?);
@@ -168,70 +169,27 @@ impl Eval {
         }
         let mut vision = None;
         if tasks_have_images(&tasks) {
-            vision = Some(stored_vision(&client, &inputs, &plan.options).await?);
+            let Vision { tower, processor } = Box::pin(subject.vision(&client)).await?;
+            let keys = plan.options.recipe.as_ref().map(HasVision::image_options);
+            let processor = processor.with(&keys.unwrap_or_default());
+            let processor = processor.map_err(|why| Failure::new("input", why))?;
+            vision = Some(Vision { tower, processor });
         }
         let tokens = task_tokens(&tasks, &plan.options, vision.as_ref())?;
         let eval = EvalSpec {
             max_new_tokens: u32::try_from(plan.max_new_tokens).unwrap_or(u32::MAX),
             task_tokens: Some(tokens),
-            result_of: Some(id),
-            quantization: None,
+            result_of: stored.map(|it| it.job.id),
+            quantization: subject.quantization(),
         };
-        let tower = vision.map(|it| EvalTower::new(&it, &eval, &job.model));
-        let estimates = EvalTower::estimates(tower.as_slice(), &eval, &job.model);
-        let work = Work::Eval(eval);
+        let model = subject.spec();
+        let tower = vision.map(|it| EvalTower::new(&it, &eval, model));
+        let estimates = EvalTower::estimates(tower.as_slice(), &eval, model);
         inputs.extend(submitter.uploads.add(files));
-        let spec =
-            JobSpec::new(weights.name_of_work("evaluation"), work, inputs, job.model.clone());
-        let spec = JobSpec { priority: job.priority, estimates, ..spec };
-        Ok((submitter.stored_work(spec, id), tasks))
+        let spec = JobSpec::new(subject.name_of_job(), Work::Eval(eval), inputs, model.clone());
+        let spec = JobSpec { priority: stored.map_or(0, |it| it.job.priority), estimates, ..spec };
+        Ok((submitter.stored_work(spec, eval.result_of), tasks))
     }
-}
-
-/// Returns the tower of the stored model among `inputs`, with the settings for images that the
-/// evaluation will use.
-async fn stored_vision(
-    client: &Client,
-    inputs: &[Input],
-    options: &EvalOptions,
-) -> Result<Vision, Failure> {
-    let model = scratch()?;
-    let adapter = scratch()?;
-    for Input { role, file } in inputs {
-        let name = file.name.as_str();
-        let folder = match role {
-            InputRole::Model => model.path(),
-            InputRole::Adapter => adapter.path(),
-            InputRole::Data | InputRole::Reward => continue,
-        };
-        if name == "config.json" || ImageProcessor::FILES.contains(&name) {
-            fetch(client, Some(file), folder).await?;
-        }
-    }
-    let Vision { tower, processor } = vision_in(model.path(), Some(adapter.path()))?;
-    let keys = options.recipe.as_ref().map(HasVision::image_options).unwrap_or_default();
-    let processor = processor.with(&keys).map_err(|why| Failure::new("input", why))?;
-    Ok(Vision { tower, processor })
-}
-
-/// Returns how the weights were asked in training. Those of versions up to 0.3 have not saved that,
-/// so their recipe makes the file that they lack.
-async fn prompting_of(
-    client: &Client,
-    JobWeights { job, artifact, .. }: &JobWeights,
-    scratch: &Path,
-) -> Result<(Prompting, Option<InputFile>), Failure> {
-    let is_saved = fetch(client, artifact.file(PROMPTING_FILE), scratch).await?.is_some();
-    if is_saved || job.recipe_json.is_empty() {
-        complete_prompting(scratch, artifact.file(TRAINED_PROMPTS_FILE).is_some())?;
-        return Ok((saved_prompting(scratch)?, None));
-    }
-    let prompting = prompting_of_recipe(&Recipe::try_from(recipe_of(job)?)?);
-    let is_adapter = artifact.kind == ArtifactKind::Adapter;
-    let role = if is_adapter { InputRole::Adapter } else { InputRole::Model };
-    let file = || written(role, scratch.join(PROMPTING_FILE), &json!(prompting));
-    let file = (prompting != Prompting::default()).then(file).transpose()?;
-    Ok((prompting, file))
 }
 
 /// Returns the scorers and the options, if there are any, and the rows with their packs of images.
@@ -255,11 +213,6 @@ pub(crate) fn data_files(
     Ok(files)
 }
 
-fn written(role: InputRole, path: PathBuf, content: &Value) -> Result<InputFile, Failure> {
-    fs::write(&path, content.to_string()).map_err(|error| Failure::io(&path, &error))?;
-    InputFile::new(role, path, None)
-}
-
 /// Downloads and opens the file `name`, if the result has it.
 async fn download(
     client: &Client,
@@ -273,13 +226,15 @@ async fn download(
 
 #[cfg(test)]
 mod tests {
+    use fleetune_shared::Recipe;
+
     use super::*;
 
     #[test]
     fn new_options_come_with_the_file_that_keeps_older_agents_away() {
         let folder = tempfile::tempdir().unwrap();
         let rows = folder.path().join("rows.csv");
-        fs::write(&rows, "text\na").unwrap();
+        std::fs::write(&rows, "text\na").unwrap();
         let count = |change: &dyn Fn(&mut EvalOptions)| {
             let mut options = EvalOptions::default();
             change(&mut options);

@@ -162,7 +162,7 @@ impl Eval {
 
     /// Uses the built-in scorers of the training whose job or folder `name` stands for. Its code
     /// runs outside the sandbox only if the user names it.
-    fn inherit_builtin_scorers(
+    pub(super) fn inherit_builtin_scorers(
         &self,
         context: &Context,
         name: &Path,

@@ -1,6 +1,7 @@
 //! `fleetune eval`.
 
 mod answers;
+mod examples;
 mod job;
 mod list;
 mod local;
@@ -9,20 +10,26 @@ mod rows;
 mod scorers;
 mod several;
 mod stored;
+mod subject;
 
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clap::Args;
+use fleetune_proto::ErrorCode;
 use fleetune_scheduler::internal::Directions;
 use fleetune_shared::internal::{HasScorers, Scorer};
-use fleetune_shared::recipe::Prompting;
-use fleetune_shared::{JobLookup, Weights};
-use fleetune_train::internal::{file_options, requested_prompting, set_image_folder, set_scorers};
+use fleetune_shared::recipe::{OneOrMany, Prompting};
+use fleetune_shared::{JobLookup, JobRef, Weights};
+use fleetune_train::internal::{
+    draw_examples, file_options, requested_prompting, set_image_folder, set_scorers,
+};
 use fleetune_train::tasks::EvalOptions;
 
 use self::answers::AnswersFile;
+pub(crate) use self::examples::NUM_FEWSHOT_MAX;
+use self::examples::TrainingSets;
 pub(crate) use self::job::data_files;
 pub(crate) use self::list::ListAnswers;
 use self::rows::Rows;
@@ -30,9 +37,10 @@ use self::scorers::ScoredTraining;
 pub(crate) use self::scorers::{
     Scoring, drop_unfit_scorers, names_of, of_flags as scorers_of_flags,
 };
+use self::subject::Subject;
 use crate::Failure;
 use crate::commands::options::device::DeviceArg;
-use crate::commands::options::model::{MODEL_HELP, result_in_fleet};
+use crate::commands::options::model::MODEL_HELP;
 use crate::commands::options::prompt::PromptArgs;
 use crate::commands::options::storage::{STORAGE_HELP, StorageArg};
 use crate::commands::submission::SendArgs;
@@ -45,7 +53,7 @@ use crate::recipe::{
 };
 
 /// Flags that only an evaluation on this machine takes.
-const LOCAL_FLAGS: [&str; 5] = ["model", "adapters", "base", "device", "quantization"];
+const LOCAL_FLAGS: [&str; 4] = ["model", "adapters", "base", "device"];
 /// Default limit of a generated answer, in tokens.
 pub(crate) const MAX_NEW_TOKENS: usize = 64;
 
@@ -61,12 +69,13 @@ pub(crate) const MAX_NEW_TOKENS: usize = 64;
 /// expression.
 ///
 /// Several models are adapters of one base, and `base` among them is the model without one.
+/// `base:7` is the model that job 7 started from; --recipe asks it as that job's result is asked.
 #[derive(Debug, Args)]
 pub(crate) struct Eval {
     #[arg(value_name = "MODEL", help = MODEL_HELP, conflicts_with_all = ["model", "adapters", "job", "sweep", "best"])]
     #[arg(required_unless_present_any = ["model", "adapters", "job", "sweep"])]
     named: Vec<String>,
-    /// Run as a job of the fleet, on a result or a checkpoint that it stores
+    /// Run as a job of the fleet
     ///
     /// A range such as 2-4 evaluates each of its jobs, and with --wait prints one table.
     #[arg(long, conflicts_with_all = LOCAL_FLAGS)]
@@ -128,6 +137,37 @@ pub(crate) struct Eval {
     recipe: Option<PathBuf>,
     #[command(flatten)]
     format: PromptArgs,
+    /// End a completion before this text, such as '\n'; may be given several times [default: the
+    /// recipe's `stop`]
+    ///
+    /// `\n`, `\t` and `\\` stand for a line break, a tab and a backslash.
+    #[arg(long, value_name = "TEXT", value_parser = parse_stop)]
+    stop: Vec<String>,
+    /// Put this many solved training rows before each question
+    ///
+    /// All rows and all models get the same examples, and none has the prompt of a row of --data.
+    /// Each class gets an example before any gets a second. Without a chat template and without
+    /// --stop, an empty line ends the completion.
+    #[arg(
+        long,
+        value_name = "COUNT",
+        default_value_t = 0,
+        hide_default_value = true,
+        alias = "num_fewshot"
+    )]
+    #[arg(value_parser = clap::value_parser!(u16).range(..=i64::from(NUM_FEWSHOT_MAX)))]
+    num_fewshot: u16,
+    /// The rows from which the examples are drawn [default: the `dataset_name` of --recipe]
+    #[arg(long, value_name = "NAME", requires = "num_fewshot")]
+    fewshot_data: Option<String>,
+    /// For rows that expect a label, also score the likeliest class, as `acc` and `acc_norm`
+    ///
+    /// The classes are those of the model's training and of --data. Each costs a pass for each row.
+    #[arg(long)]
+    likeliest_class: bool,
+    /// Save the probability of each completion, and show the accuracy of the surest rows
+    #[arg(long)]
+    probability: bool,
     /// Maximum number of tokens in a completion [default: the recipe's, or else 64]
     ///
     /// The recipe's value is its `max_completion_length`, or else its `eval_max_new_tokens`. With
@@ -154,15 +194,24 @@ pub(crate) struct Eval {
     /// Device that computes
     #[arg(long, default_value = "cpu")]
     device: DeviceArg,
-    #[arg(long, value_name = "FORMAT", help = STORAGE_HELP)]
+    #[arg(long, value_name = "FORMAT", help = STORAGE_HELP, conflicts_with_all = ["job", "sweep"])]
     quantization: Option<StorageArg>,
     #[command(flatten, next_help_heading = "With --fleet")]
     send: SendArgs,
 }
 
+/// Reads the escapes that a shell leaves in `--stop '\n'`.
+fn parse_stop(text: &str) -> Result<String, &'static str> {
+    let parts = text.split("\\\\").map(|part| part.replace("\\n", "\n").replace("\\t", "\t"));
+    let stop = Vec::from_iter(parts).join("\\");
+    if stop.is_empty() { Err("expected a text, such as '\\n'") } else { Ok(stop) }
+}
+
 /// Settings from the flags, for a local evaluation or a job.
 struct Plan {
     data: Arc<Rows>,
+    /// Files from which few-shot examples are drawn.
+    training_files: Vec<PathBuf>,
     options: EvalOptions,
     max_new_tokens: usize,
     /// Folder in which the programs of rewards and scorers run.
@@ -177,6 +226,7 @@ impl Plan {
     fn without_answers(&self) -> Self {
         Self {
             data: Arc::clone(&self.data),
+            training_files: self.training_files.clone(),
             options: self.options.clone(),
             max_new_tokens: self.max_new_tokens,
             recipe_folder: self.recipe_folder.clone(),
@@ -198,12 +248,25 @@ impl Eval {
             matches!(job.reference.target(), JobLookup::Range(..))
                 && job.reference.weights().is_none()
         };
-        match self.job.take() {
-            Some(jobs) if is_range(&jobs) => {
+        match (self.job.take(), self.model.as_ref().filter(|_| self.fleet)) {
+            (Some(jobs), _) if is_range(&jobs) => {
                 block_on(Box::pin(self.run_on_range(context, jobs, plan)))
             }
-            Some(job) => block_on(Box::pin(self.run_in_fleet(context, job, plan))),
-            None => self.send.refuse_without("--fleet").and_then(|()| self.run_here(context, plan)),
+            (Some(job), _) => block_on(Box::pin(self.run_on_result(context, job, plan))),
+            (None, Some(name)) => {
+                let mut plan = plan;
+                if !self.names_scorers() {
+                    self.inherit_builtin_scorers(context, name, &mut plan)?;
+                }
+                let name = name.to_string_lossy();
+                block_on(Box::pin(async {
+                    let subject = Subject::of_name(context, &name, self.quantization).await?;
+                    Box::pin(self.run_in_fleet(context, subject, plan)).await
+                }))
+            }
+            (None, None) => {
+                self.send.refuse_without("--fleet").and_then(|()| self.run_here(context, plan))
+            }
         }
     }
 
@@ -213,9 +276,17 @@ impl Eval {
         let is_adapter = |name: &str| block_on_to_the_end(Box::pin(names_adapter(context, name)));
         match named.as_slice() {
             [] => {}
-            [name] if self.fleet => self.job = Some(result_in_fleet(name)?),
+            [name] if self.fleet => {
+                self.job = block_on_to_the_end(Box::pin(result_named(context, name)))?;
+                if self.job.is_some() && self.quantization.is_some() {
+                    return Err(Failure::usage(
+                        "--quantization cannot be used with a result of the fleet, which is evaluated as trained",
+                    ));
+                }
+                self.model = self.job.is_none().then(|| name.into());
+            }
             _ if self.fleet => {
-                return Err(Failure::usage("--fleet takes one result, or a range such as 2-4"));
+                return Err(Failure::usage("--fleet takes one model, or a range such as 2-4"));
             }
             _ if self.weights.is_some() => {
                 return Err(
@@ -227,6 +298,9 @@ impl Eval {
             }
             _ => (self.model, self.adapters) = (self.base.take(), named),
         }
+        if self.weights.is_some() && self.model.is_some() {
+            return Err(Failure::usage("--weights needs a result of the fleet, such as 7"));
+        }
         if self.base.is_some() && self.no_base {
             return Err(Failure::usage("for a whole model, --base cannot be used with --no-base"));
         }
@@ -234,7 +308,7 @@ impl Eval {
     }
 
     fn plan(&self, context: &Context) -> Result<Plan, Failure> {
-        if self.job.is_some() && self.answers.is_some() && !self.send.waits() {
+        if (self.fleet || self.job.is_some()) && self.answers.is_some() && !self.send.waits() {
             return Err(Failure::usage("with --fleet, --answers needs --wait")
                 .hint("`fleetune answers JOB` shows the answers of an evaluation later"));
         }
@@ -248,6 +322,7 @@ impl Eval {
                 training,
                 ..
             },
+            training_sets,
         ) = match &self.recipe {
             Some(path) => self.read_recipe(context, path)?,
             None => Default::default(),
@@ -267,15 +342,47 @@ impl Eval {
         let data = Arc::new(Rows::find(context, &self.data, file_options(&options))?);
         (options.prompting, options.limit) = (self.format.prompting(), self.limit);
         options.sample = self.sample;
+        (options.likeliest_class, options.probability) = (self.likeliest_class, self.probability);
+        if !self.stop.is_empty() {
+            options.stop.clone_from(&self.stop);
+        }
+        let training_files = self.training_files(context, training_sets, &options)?;
         let max_new_tokens = self.max_new_tokens.or(options.max_new_tokens()).or(max_new_tokens);
         let max_new_tokens = max_new_tokens.unwrap_or(MAX_NEW_TOKENS);
         let answers =
             self.answers.as_ref().map(|it| AnswersFile::begin(it, &data.file)).transpose()?;
-        Ok(Plan { data, options, max_new_tokens, recipe_folder, answers, directions, training })
+        Ok(Plan {
+            data,
+            training_files,
+            options,
+            max_new_tokens,
+            recipe_folder,
+            answers,
+            directions,
+            training,
+        })
+    }
+
+    /// Returns the files from which the examples are drawn; none without `--num-fewshot`.
+    fn training_files(
+        &self,
+        context: &Context,
+        of_recipe: Option<TrainingSets>,
+        options: &EvalOptions,
+    ) -> Result<Vec<PathBuf>, Failure> {
+        if self.num_fewshot == 0 {
+            return Ok(Vec::new());
+        }
+        let sets = self.fewshot_data.as_deref().map(TrainingSets::named).or(of_recipe);
+        let sets = sets.ok_or_else(|| {
+            Failure::usage("--num-fewshot needs training rows to draw its examples from")
+                .hint("name them with --fewshot-data FILE, or pass the --recipe of a training")
+        })?;
+        sets.files(context, &file_options(options))
     }
 
     fn is_for_fleet(&self) -> bool {
-        self.job.is_some() || self.sweep.is_some()
+        self.fleet || self.job.is_some() || self.sweep.is_some()
     }
 
     /// Returns whether the command line says which scorers apply.
@@ -309,8 +416,8 @@ impl Eval {
         others
     }
 
-    /// Returns the file with the rows for weights that were asked as `trained`. Scorers of an earlier
-    /// stage stay in `plan` only if they can score it.
+    /// Returns the file with the rows for weights that were asked as `trained`, and gives `plan` its
+    /// examples. Scorers of an earlier stage stay there only if they can score that file.
     fn fit_to_rows(
         &self,
         plan: &mut Plan,
@@ -324,23 +431,32 @@ impl Eval {
             output.warn(&sanitize_line(&warning));
             plan.max_new_tokens = self.max_new_tokens.unwrap_or(MAX_NEW_TOKENS);
         }
+        if self.num_fewshot > 0 {
+            let (files, count) = (&plan.training_files, self.num_fewshot.into());
+            plan.options.fewshot_rows = draw_examples(files, &rows, count, trained, &plan.options)?;
+        }
         Ok(rows)
     }
 
-    /// Returns the options that a recipe gives, and its scorers.
+    /// Returns the options that a recipe gives, its scorers, and its training data if it names any.
     fn read_recipe(
         &self,
         context: &Context,
         path: &Path,
-    ) -> Result<(EvalOptions, Scoring), Failure> {
+    ) -> Result<(EvalOptions, Scoring, Option<TrainingSets>), Failure> {
         let mut disk = RecipeOnDisk::read(path)?;
         // Its URL is a secret, which must not become an input of a job.
         disk.file.notify = None;
         block_on_to_the_end(pin_judges(context, judges_of(&mut disk.file)))?;
+        // Only a training with rewards takes this key, and keeps the text in its completions.
+        let has_rewards = disk.file.rewards.is_some();
+        let stop = disk.file.stop.take_if(|_| !has_rewards);
         let is_an_option = scorers::has_more_than_scorers(&disk.file);
+        let names_data = disk.file.dataset_name.is_some();
         scorers::complete(&mut disk.file);
         let recipe = disk.recipe()?;
         let mut options = EvalOptions::default();
+        options.stop = stop.as_ref().map(OneOrMany::to_vec).unwrap_or_default();
         options.encoding.clone_from(&disk.file.dataset_encoding);
         options.quoting = disk.file.dataset_quoting;
         set_image_folder(&mut options, disk.file.image_folder.as_deref());
@@ -356,6 +472,38 @@ impl Eval {
         let fetch = |name| block_on_to_the_end(RewardModels::fetch(context, &disk.folder, name));
         let folders = recipe.reward_scorers().iter().filter_map(Scorer::model).map(fetch);
         options.reward_models = folders.collect::<Result<_, _>>()?;
-        Ok((options, Scoring::of(&recipe, &disk.folder)))
+        let training_sets = names_data.then(|| TrainingSets::of_recipe(&recipe, &disk.folder));
+        Ok((options, Scoring::of(&recipe, &disk.folder), training_sets))
+    }
+}
+
+/// Returns the results that MODEL names with `--fleet`; `None` for a folder or a name of the hub. A
+/// name without `job:` is a result if the user has one of that name, and else a model.
+async fn result_named(context: &Context, name: &str) -> Result<Option<Selector>, Failure> {
+    let Ok(reference) = name.parse::<JobRef>() else {
+        return crate::recipe::result_in(Path::new(""), name);
+    };
+    let is_plain = reference.plain_name().is_some() && reference.weights().is_none();
+    let selector = Selector::of_result(reference);
+    let may_be_model =
+        name.contains('/') || Path::new(name).exists() || JobRef::of_base(name).is_some();
+    if !(is_plain && may_be_model) {
+        return Ok(Some(selector));
+    }
+    match selector.resolve_one(&context.client()?).await {
+        Err(Failure::Error(why)) if why.code == ErrorCode::NotFound.as_str() => Ok(None),
+        found => found.map(|_| Some(selector)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stop_text_takes_the_escapes_that_a_shell_leaves() {
+        let found = [r"\n", "\n", r"a\tb\\n", r"\d"].map(|text| parse_stop(text).unwrap());
+        assert_eq!(found, ["\n", "\n", "a\tb\\n", r"\d"]);
+        assert!(parse_stop("").is_err());
     }
 }

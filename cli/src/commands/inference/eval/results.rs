@@ -203,7 +203,7 @@ impl Show for Evaluated {
         names.sort_by_key(|name| MainScore::place(main.as_ref(), name));
         let headings: Vec<String> =
             names.iter().map(|name| format!(">{}", sanitize_line(name))).collect();
-        let columns = std::iter::once("adapter").chain(headings.iter().map(String::as_str));
+        let columns = std::iter::once("model").chain(headings.iter().map(String::as_str));
         let mut table = Table::new(style, &columns.collect::<Vec<_>>());
         for result in self.all() {
             let cell = |name| result.get(name).map_or_else(|| "–".into(), |it| format!("{it:.4}"));

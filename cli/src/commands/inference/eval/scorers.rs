@@ -233,7 +233,12 @@ pub(super) fn complete(file: &mut RecipeKeys) {
     if !file.kind().is_scripted() {
         file.dataset_name.get_or_insert_with(|| OneOrMany::One("rows".into()));
     }
-    if file.has_scorers() && file.test_split_size.is_none() && file.eval_dataset.is_none() {
+    let has_tasks = file.has_scorers() || file.eval_tasks.is_some();
+    if file.eval_max_new_tokens.is_some() && !has_tasks {
+        file.predict_with_generate = Some(true);
+    }
+    let answers_held_out = file.has_scorers() || file.predict_with_generate == Some(true);
+    if answers_held_out && file.test_split_size.is_none() && file.eval_dataset.is_none() {
         file.test_split_size = Some(0.5);
     }
 }
@@ -331,7 +336,7 @@ mod tests {
                 || key.has(Fact::Ranks)
                 || ["image_folder", "sample_by", "eval_do_sample", "prefix_tokens"]
                     .contains(&key.name())
-                || ["check_result", "fan_in_fan_out"].contains(&key.name());
+                || ["check_result", "fan_in_fan_out", "with_probability"].contains(&key.name());
             assert!(is_unread, "does an evaluation need `{}`?", key.name());
         }
     }
@@ -342,6 +347,7 @@ mod tests {
             ("scorers: [json]\neval_max_new_tokens: 9", false, (0, 1)),
             ("scorers: [json]\nsystem_prompt: Be brief.", true, (0, 1)),
             ("rewards: [json]", true, (1, 0)),
+            ("prompt_template: '{{ a }}'\neval_max_new_tokens: 9", true, (0, 0)),
         ] {
             let mut file = RecipeKeys::read(text).unwrap();
             assert_eq!(has_more_than_scorers(&file), has_more, "{text}");

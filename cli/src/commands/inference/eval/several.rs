@@ -5,21 +5,25 @@ use std::num::NonZeroUsize;
 
 use fleetune_proto::Client;
 use fleetune_proto::internal::ReadsJobs;
+use fleetune_proto::v1::CompareRequest;
+use fleetune_scheduler::internal::study::{Baseline, Configuration, Study, TestSet};
 use fleetune_shared::internal::{
-    Importances, JobDetails, MainScore, SeedMean, SweepDetails, final_result,
+    Importances, JobDetails, JobLine, MainScore, SweepDetails, final_result,
 };
 use fleetune_shared::{JobId, Submission, SweepView, job_ranges};
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
 use super::stored::scratch;
+use super::subject::Subject;
 use super::{Eval, Plan};
 use crate::Failure;
 use crate::commands::submission::{Submitter, require_all_succeeded, until_ended};
 use crate::context::Context;
 use crate::fleet::{
-    JobWeights, Selector, no_complete_trial, repeat_warnings, sweep_name, warn_of_incomparable,
+    Compared, JobWeights, Selector, no_complete_trial, repeat_warnings, sweep_name,
+    warn_of_incomparable,
 };
-use crate::output::{Output, Show, Style, Table, sanitize_line};
+use crate::output::{Mode, Output, ShortTable, Show, Style, Table, sanitize_line};
 
 impl Eval {
     /// Evaluates the complete trials of a sweep, best first.
@@ -36,11 +40,7 @@ impl Eval {
             output.warn(&sanitize_line(&warning));
         }
         let ids = chosen_trials(&client, &sweep, self.best, output).await?;
-        let mut groups: Vec<Vec<JobId>> = Vec::new();
-        for group in sweep.seed_groups() {
-            groups.push(sweep.trials[group.trials].iter().filter_map(|trial| trial.job).collect());
-        }
-        Box::pin(self.run_on_jobs(context, &client, &ids, groups, plan)).await
+        Box::pin(self.run_on_jobs(context, &client, &ids, plan)).await
     }
 
     /// Evaluates the jobs of a range.
@@ -53,9 +53,9 @@ impl Eval {
         let client = context.client()?;
         let ids = Selector::resolve_all(std::slice::from_ref(&range), &client).await?;
         if ids.len() == 1 {
-            return Box::pin(self.run_in_fleet(context, range, plan)).await;
+            return Box::pin(self.run_on_result(context, range, plan)).await;
         }
-        Box::pin(self.run_on_jobs(context, &client, &ids, Vec::new(), plan)).await
+        Box::pin(self.run_on_jobs(context, &client, &ids, plan)).await
     }
 
     async fn run_on_jobs(
@@ -63,7 +63,6 @@ impl Eval {
         context: &Context,
         client: &Client,
         ids: &[JobId],
-        groups: Vec<Vec<JobId>>,
         plan: Plan,
     ) -> Result<(), Failure> {
         let output = &context.output;
@@ -84,9 +83,10 @@ impl Eval {
             let notes = if is_told { output.silent() } else { *output };
             let folder = scratch()?;
             let mut plan = plan.without_answers();
+            let subject = Subject::Stored(Box::new(weights.clone()));
             let job = self.evaluation(
                 context,
-                &weights,
+                &subject,
                 &mut plan,
                 &mut submitter,
                 folder.path(),
@@ -116,9 +116,38 @@ impl Eval {
             evaluations.push((weights.job.id, evaluation));
         }
         let main = evaluations.iter().find_map(|(_, job)| job.extras.main_score.clone());
-        output.show(&ScoreTable { rows, groups, main })?;
+        let baselines = match output.mode {
+            Mode::Table => Box::pin(baselines_of(client, &evaluated, &ended, output)).await,
+            Mode::Json | Mode::Quiet => Vec::new(),
+        };
+        output.show(&ScoreTable { rows, baselines, main })?;
         Box::pin(warn_of_incomparable(client, evaluations, output)).await;
         require_all_succeeded(client, &ended).await
+    }
+}
+
+/// Returns the scores of the bases and of trivial answers on the rows of some `evaluations`.
+async fn baselines_of(
+    client: &Client,
+    evaluated: &[JobWeights],
+    evaluations: &[JobLine],
+    output: &Output,
+) -> Vec<Baseline> {
+    let trainings = evaluated.iter().map(|it| &it.job).filter(|job| job.kind().trains());
+    let jobs = Vec::from_iter(trainings.map(|job| job.id.0));
+    if jobs.is_empty() {
+        return Vec::new();
+    }
+    let is_own = |set: &TestSet| evaluations.iter().any(|job| set.evaluations.contains(&job.id));
+    match Compared::fetch(client, &CompareRequest { jobs, ..CompareRequest::default() }).await {
+        Ok(found) => {
+            found.test_sets.into_iter().filter(is_own).flat_map(|it| it.baselines).collect()
+        }
+        // The scores are complete without them.
+        Err(why) => {
+            output.warn(&sanitize_line(&format!("the baselines are not shown: {}", why.message)));
+            Vec::new()
+        }
     }
 }
 
@@ -169,6 +198,8 @@ struct JobScores {
     adapter: String,
     /// Values that a sweep or `--set` gave the job.
     values: BTreeMap<String, String>,
+    /// Sweep of the job, or else its name.
+    sweep: String,
     evaluation: JobId,
     phase: &'static str,
     rows: Option<u64>,
@@ -182,6 +213,7 @@ impl JobScores {
             job: weights.job.id,
             adapter: weights.reference(),
             values: weights.job.sweep_keys.clone(),
+            sweep: weights.job.sweep.as_ref().unwrap_or(&weights.job.name).clone(),
             evaluation: evaluation.id,
             phase: evaluation.phase.as_str(),
             rows: summary.map(|it| it.rows),
@@ -192,46 +224,30 @@ impl JobScores {
 
 struct ScoreTable {
     rows: Vec<JobScores>,
-    /// Jobs that differ only in their seed, if their sweep ranks such groups.
-    groups: Vec<Vec<JobId>>,
+    baselines: Vec<Baseline>,
     main: Option<MainScore>,
 }
 
 impl ScoreTable {
-    /// Returns an empty line and the mean scores of each group of seeds; nothing without groups.
-    fn means(&self, style: Style, keys: &BTreeSet<&String>, metrics: &[&String]) -> String {
-        if self.groups.is_empty() || metrics.is_empty() {
-            return String::new();
-        }
-        let keys = Vec::from_iter(keys.iter().copied().filter(|key| *key != "seed"));
-        let mut columns = vec!["jobs".to_owned()];
-        columns.extend(keys.iter().map(|key| sanitize_line(key)));
-        columns.push(">n".into());
-        columns.extend(metrics.iter().map(|name| format!(">{} ± sd", sanitize_line(name))));
-        let mut table = Table::new(style, &Vec::from_iter(columns.iter().map(String::as_str)));
-        for group in &self.groups {
-            let members = self.rows.iter().filter(|row| group.contains(&row.job));
-            let rows = Vec::from_iter(members.filter(|row| !row.scores.is_empty()));
-            let Some(first) = rows.first() else { continue };
-            let mut cells =
-                vec![Vec::from_iter(rows.iter().map(|it| it.job.to_string())).join(",")];
-            for key in &keys {
-                cells.push(first.values.get(*key).map_or_else(String::new, |it| sanitize_line(it)));
+    /// Returns the means of the jobs that differ only in their seed, with the baselines.
+    fn study(&self, metrics: &[&String]) -> Study {
+        let mut groups: Vec<(Map<String, Value>, Vec<&JobScores>)> = Vec::new();
+        for row in self.rows.iter().filter(|row| !row.scores.is_empty()) {
+            let values = row.values.iter().filter(|(key, _)| *key != "seed");
+            let values = Map::from_iter(values.map(|(key, value)| (key.clone(), json!(value))));
+            let is_sibling = |other: &&JobScores| {
+                other.sweep == row.sweep && other.values.get("seed") != row.values.get("seed")
+            };
+            match groups.iter_mut().find(|it| it.0 == values && it.1.iter().all(is_sibling)) {
+                Some((_, rows)) => rows.push(row),
+                None => groups.push((values, vec![row])),
             }
-            cells.push(rows.len().to_string());
-            for name in metrics {
-                // A mean of fewer values than `n` would mislead.
-                let scores: Option<Vec<f64>> =
-                    rows.iter().map(|row| row.scores.get(*name).copied()).collect();
-                cells.push(match scores.as_deref().and_then(SeedMean::of) {
-                    Some(SeedMean { mean, std: Some(std), .. }) => format!("{mean:.4} ± {std:.4}"),
-                    Some(SeedMean { mean, .. }) => format!("{mean:.4}"),
-                    None => "–".into(),
-                });
-            }
-            table.row_of(cells.into_iter().map(Into::into).collect());
         }
-        format!("\n\n{}", table.text(""))
+        let configurations = groups.into_iter().map(|(values, rows)| {
+            Configuration::of(values, rows.iter().map(|row| (row.job, &row.scores)))
+        });
+        let columns = metrics.iter().map(|name| (*name).clone()).collect();
+        Study::new(columns, configurations.collect(), self.baselines.clone())
     }
 }
 
@@ -259,7 +275,16 @@ impl Show for ScoreTable {
             cells.push(format!("job {} {}", row.evaluation, row.phase));
             table.row_of(cells.into_iter().map(Into::into).collect());
         }
-        table.text("nothing measured") + &self.means(style, &keys, &metrics)
+        let mut study = self.study(&metrics);
+        if !study.has_seeds() {
+            // They would repeat the table.
+            study.configurations.clear();
+        }
+        let mut parts = vec![table.text("nothing measured")];
+        if !study.configurations.is_empty() || !study.baselines.is_empty() {
+            parts.push(ShortTable::of(&study).text(style));
+        }
+        parts.join("\n\n")
     }
 
     fn json(&self) -> Value {
@@ -291,6 +316,7 @@ mod tests {
             job: JobId(job),
             adapter: format!("job:{job}"),
             values: BTreeMap::from([("r".into(), r.into()), ("seed".into(), job.to_string())]),
+            sweep: "tone".into(),
             evaluation: JobId(job + 10),
             phase: if loss.is_some() { "succeeded" } else { "failed" },
             rows: None,
@@ -302,14 +328,13 @@ mod tests {
             row(3, "4", Some(3.0)),
             row(4, "4", None),
         ];
-        let groups = Vec::from_iter([1, 3, 5].map(|first| vec![JobId(first), JobId(first + 1)]));
-        let mut table = ScoreTable { rows, groups, main: None };
+        let mut table = ScoreTable { rows, baselines: Vec::new(), main: None };
         let text = table.table(Style::PLAIN);
         let (_, means) = text.split_once("\n\n").unwrap();
         let cells = |line: &str| Vec::from_iter(line.split_whitespace()).join(" ");
         let lines = Vec::from_iter(means.lines().skip(1).map(cells));
-        assert_eq!(lines, ["1,2 8 2 1.5000 ± 0.7071", "3 4 1 3.0000"]);
-        table.groups.clear();
+        assert_eq!(lines, ["fine-tuned 4 1 3.0000", "fine-tuned 8 2 1.5000 ± 0.7071"]);
+        table.rows.remove(0);
         assert!(!table.table(Style::PLAIN).contains("\n\n"));
     }
 }

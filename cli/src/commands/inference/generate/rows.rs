@@ -56,6 +56,9 @@ pub(super) struct RowArgs {
     recipe: Option<PathBuf>,
     #[command(flatten)]
     set: SetArgs,
+    /// Give each row the column `probability`, the model's probability of its completion
+    #[arg(long, conflicts_with = "job")]
+    probability: bool,
     /// Run as a job of the fleet; with --out, wait for it and fetch its rows
     #[arg(long, conflicts_with = "device")]
     fleet: bool,
@@ -82,6 +85,9 @@ impl RowArgs {
             return Err(Failure::usage(
                 "--out, --set and --fleet need --data in place of a prompt",
             ));
+        }
+        if self.probability {
+            return Err(Failure::usage("--probability needs --data in place of a prompt"));
         }
         self.refuse_without_fleet()
     }
@@ -241,6 +247,7 @@ impl Generate {
             ("top_p", json!(self.top_p)),
             ("top_k", json!(self.top_k)),
             ("seed", json!(self.seed)),
+            ("with_probability", json!(rows.probability.then_some(true))),
         ];
         let given = flags.into_iter().filter(|(_, value)| !value.is_null());
         let keys = Map::from_iter(given.map(|(key, value)| (key.to_owned(), value)));

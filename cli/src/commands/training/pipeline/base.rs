@@ -1,10 +1,10 @@
 //! Base models of stages.
 
 use fleetune_model::{ModelFingerprint, has_weights};
-use fleetune_shared::ModelSpec;
+use fleetune_shared::{InputRole, ModelSpec, StageNeed};
 
 use crate::Failure;
-use crate::recipe::{ModelSource, ResolvedRecipe};
+use crate::recipe::{InputFile, ModelSource, ResolvedRecipe};
 
 /// Base model of a stage.
 #[derive(Clone)]
@@ -26,6 +26,16 @@ impl Base {
             spec: recipe.spec.clone(),
             stage,
         }
+    }
+
+    /// Returns the need of a job that reads it, if a stage makes it.
+    pub(super) fn need(&self) -> Option<StageNeed> {
+        self.stage.map(|stage| StageNeed { stage, role: Some(InputRole::Model) })
+    }
+
+    /// Returns the files that such a job is submitted with.
+    pub(super) fn files(&self) -> Result<Vec<InputFile>, Failure> {
+        if self.stage.is_some() { Ok(Vec::new()) } else { InputFile::of_model(&self.model) }
     }
 
     /// Returns whether both are known to be different models. Of weights that are not on this

@@ -7,6 +7,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value};
 
 use crate::Failure;
+use crate::commands::inference::eval::NUM_FEWSHOT_MAX;
 use crate::output::Output;
 use crate::recipe::{Changes, RecipeText, sets_text};
 
@@ -32,8 +33,18 @@ pub(super) struct StageFile {
     pub(super) merge: Option<String>,
     /// Rows on which to evaluate.
     pub(super) eval: Option<PathBuf>,
-    /// Stage whose result is evaluated.
+    /// Stage whose result is evaluated, or `base:STAGE` for the models that it starts from.
     pub(super) of: Option<String>,
+    /// Trials of that stage's sweep that are evaluated; `None` for the best.
+    pub(super) trials: Option<Trials>,
+    /// Texts that end an answer of an evaluation.
+    pub(super) stop: Option<OneOrMany>,
+    /// Number of training rows that precede each of its questions.
+    pub(super) num_fewshot: Option<u16>,
+    /// Whether it also scores the likeliest class.
+    pub(super) likeliest_class: Option<bool>,
+    /// Whether it saves the probability of each answer.
+    pub(super) probability: Option<bool>,
     /// Maximum number of tokens in a generated answer of an evaluation.
     pub(super) max_new_tokens: Option<u32>,
     /// Scorers of an evaluation, in place of those of the training behind `of`.
@@ -53,6 +64,17 @@ pub(super) struct StageFile {
     needs: Option<OneOrMany>,
 }
 
+/// Trials of a sweep that an evaluation measures.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Trials {
+    Best,
+    All,
+}
+
+/// Start of an `of` that names the bases of a stage.
+const BASE_OF: &str = "base:";
+
 /// Recipe of a stage.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(untagged, expecting = "expected the path of a recipe, or its keys")]
@@ -65,6 +87,17 @@ impl StageFile {
     /// Returns the stages that must succeed first.
     pub(super) fn needs(&self) -> Vec<String> {
         self.needs.as_ref().map_or_else(Vec::new, OneOrMany::to_vec)
+    }
+
+    /// Returns the stage that it merges or evaluates, or whose bases it evaluates.
+    pub(super) fn subject(&self) -> Option<&str> {
+        let of = self.of.as_deref().map(|name| name.strip_prefix(BASE_OF).unwrap_or(name));
+        self.merge.as_deref().or(of)
+    }
+
+    /// Returns whether it evaluates the bases of its subject.
+    pub(super) fn is_of_bases(&self) -> bool {
+        self.of.as_ref().is_some_and(|name| name.starts_with(BASE_OF))
     }
 
     /// Returns the recipe that the stage runs or sweeps.
@@ -98,6 +131,26 @@ impl StageFile {
             let why = "`image_folder` belongs to `eval`; a recipe takes it under `set`";
             return Err(refused(format!("stage `{name}`: {why}")));
         }
+        let of_evaluations = [
+            ("trials", self.trials.is_some()),
+            ("stop", self.stop.is_some()),
+            ("num_fewshot", self.num_fewshot.is_some()),
+            ("likeliest_class", self.likeliest_class.is_some()),
+            ("probability", self.probability.is_some()),
+        ];
+        if let Some((key, _)) = of_evaluations.into_iter().find(|(_, is_set)| *is_set)
+            && self.eval.is_none()
+        {
+            return Err(refused(format!("stage `{name}`: `{key}` belongs to `eval`")));
+        }
+        if self.trials.is_some() && self.is_of_bases() {
+            let why = "`trials` does not apply to `base:`, which evaluates each base once";
+            return Err(refused(format!("stage `{name}`: {why}")));
+        }
+        if let Some(count) = self.num_fewshot.filter(|count| *count > NUM_FEWSHOT_MAX) {
+            let why = format!("`num_fewshot` is {count}, expected at most {NUM_FEWSHOT_MAX}");
+            return Err(refused(format!("stage `{name}`: {why}")));
+        }
         if self.scorers.is_some() && self.eval.is_none() {
             let why =
                 "`scorers` belongs to `eval`; a training takes it in its recipe or under `set`";
@@ -120,7 +173,8 @@ fn split_stage(pair: &str) -> (Option<&str>, &str) {
 /// Returns whether a number or truth value stands for text at these keys of a pipeline.
 fn is_text(path: &[&str], value: &Value) -> bool {
     match path {
-        ["name"] | ["stages", _, "recipe" | "sweep" | "merge" | "eval" | "of" | "needs"] => true,
+        ["name"]
+        | ["stages", _, "recipe" | "sweep" | "merge" | "eval" | "of" | "needs" | "stop"] => true,
         ["stages", _, "scorers", within @ ..] => sets_text("scorers", within, value),
         ["stages", _, "set" | "recipe" | "sweep", key, within @ ..] => {
             sets_text(key, within, value)

@@ -1,44 +1,34 @@
 //! Conversion of a pipeline file to its specification. Each stage is checked against the outlines of
 //! the results that it uses.
 
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+mod evaluation;
+
+use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 
-use fleetune_data::ModelFormat;
-use fleetune_data::internal::{FileOptions, vision_in, vision_of};
-use fleetune_estimate::internal::EvalTower;
+use fleetune_scheduler::internal::sweep::fixed_trials;
 use fleetune_scheduler::sweep::Values;
-use fleetune_shared::internal::vision::Vision;
-use fleetune_shared::internal::{
-    HasKind, RecipeKeys, Scorer, ScorerList, judge_names, recipe_of_stage, weights_among,
-};
+use fleetune_shared::internal::{HasKind, RecipeKeys, judge_names, recipe_of_stage};
 use fleetune_shared::recipe::{Online, OverLength};
 use fleetune_shared::{
-    ArtifactKind, Device, EvalOrder, EvalSpec, FileName, InputRole, JobRef, JobSpec, MergeOnto,
-    MergeOrder, MergeSpec, Notice, PipelineSpec, StageNeed, StageSpec, StageWork, Work,
-};
-use fleetune_train::internal::{
-    file_options_of, set_image_folder, set_scorers, task_tokens, tasks_have_images,
+    ArtifactKind, FileName, InputRole, JobRef, JobSpec, MergeOnto, MergeOrder, MergeSpec, Notice,
+    PipelineSpec, StageNeed, StageSpec, StageWork, Work,
 };
 use fleetune_train::preflight::Checked;
-use fleetune_train::tasks::{EvalOptions, TaskSet};
 
 use super::base::Base;
-use super::file::{PipelineFile, RecipeSource, StageFile, refused, sorted};
+use super::file::{PipelineFile, RecipeSource, StageFile, Trials, refused, sorted};
 use super::references::{references, stage_of_judge, stage_of_rows};
 use super::stage::{PlannedStage, StageResult};
 use crate::Failure;
-use crate::commands::inference::eval::{
-    MAX_NEW_TOKENS, Scoring, data_files, drop_unfit_scorers, names_of,
-};
 use crate::commands::submission::{Submitter, TrainingArgs, needed_storage};
 use crate::commands::training::sweep;
+use crate::compat::require_version;
 use crate::context::Context;
 use crate::hub::ModelFiles;
 use crate::output::Output;
 use crate::recipe::{
-    Changes, DataSets, InputFile, ON_SAME_BASE, RecipeOnDisk, ResolvedRecipe, encoder_inputs,
-    fetch_encoders, judges_of, pin_judges,
+    Changes, DataSets, ON_SAME_BASE, RecipeOnDisk, ResolvedRecipe, judges_of, pin_judges,
 };
 
 /// Maximum number of a sweep's trials whose results later stages are checked against.
@@ -73,9 +63,13 @@ pub(super) async fn plan(
     }
     let recipes = Vec::from_iter(read.iter().filter_map(|(_, (_, recipe))| recipe.as_ref()));
     args.send.require_fleet(context, &recipes).await?;
+    // An earlier coordinator would accept it, and give each of these stages the best trial.
+    if !args.send.dry_run && file.stages.iter().any(|(_, it)| it.trials == Some(Trials::All)) {
+        require_version(&context.client()?, "`trials: all`").await?;
+    }
     let needs = |(stage, recipe): &(StageFile, Option<RecipeOnDisk>)| {
         let used = recipe.iter().flat_map(|recipe| references(&recipe.file)).map(|(name, _)| name);
-        let named = [&stage.merge, &stage.of].into_iter().flatten().cloned();
+        let named = stage.subject().map(str::to_owned).into_iter();
         named.chain(used).chain(stage.needs()).collect::<Vec<_>>()
     };
     let mut data = DataSets::new(&file.folder, context.output);
@@ -90,34 +84,42 @@ pub(super) async fn plan(
             scratch,
             output: context.output,
             needs: Vec::new(),
+            warned: HashSet::new(),
         };
         let work = async {
-            stage.needs().iter().try_for_each(|name| planner.need(name, None).map(drop))?;
+            stage.needs().iter().try_for_each(|name| planner.wait_for(name))?;
             let rows = stage.eval.as_deref().map(Path::to_string_lossy);
             if let Some(rows) = rows.filter(|it| stage_of_rows(it).is_none()) {
                 Box::pin(data.fetch(context, &rows)).await?;
             }
-            let Some(mut disk) = recipe else { return planner.merge_or_evaluation(&data) };
+            let Some(mut disk) = recipe else { return planner.merge_or_evaluations(&data) };
             args.apply(&mut disk.file);
             let (work, result) = Box::pin(planner.training(context, disk)).await?;
             planner.warn_of_other_base(&result.base)?;
-            Ok((work, result))
+            Ok(vec![planner.work(None, work, result)])
         };
-        let work = Box::pin(work).await;
-        let (mut work, result) = work.map_err(|it| planner.located(it))?;
-        let title = format!("{}-{name}", file.name);
-        match &mut work {
-            StageWork::Job { spec } => {
-                spec.name = title.chars().take(100).collect();
-                spec.priority = args.send.priority.unwrap_or(spec.priority);
+        let all = Box::pin(work).await;
+        for Planned { suffix, needs, mut work, result } in all.map_err(|it| planner.located(it))? {
+            let own = suffix.map_or_else(|| name.clone(), |suffix| format!("{name}-{suffix}"));
+            if own != name && file.stages.iter().any(|(other, _)| *other == own) {
+                let why =
+                    format!("it makes a stage `{own}`, so rename the other stage of that name");
+                return Err(of_stage(&name, refused(why)));
             }
-            StageWork::Sweep { spec } => spec.name = title,
+            let title = format!("{}-{own}", file.name);
+            match &mut work {
+                StageWork::Job { spec } => {
+                    spec.name = title.chars().take(100).collect();
+                    spec.priority = args.send.priority.unwrap_or(spec.priority);
+                }
+                StageWork::Sweep { spec } => spec.name = title,
+            }
+            let spec = StageSpec { needs, name: own, work };
+            for folder in &result.outlines {
+                submitter.checker.add_outline(folder, spec.result_name());
+            }
+            planned.push(PlannedStage { written_name: name.clone(), spec, result });
         }
-        let spec = StageSpec { needs: planner.needs, name, work };
-        for folder in &result.outlines {
-            submitter.checker.add_outline(folder, spec.result_name());
-        }
-        planned.push(PlannedStage { spec, result });
     }
     let stages = planned.into_iter().map(|stage| stage.spec).collect();
     Ok(PipelineSpec { name: file.name.clone(), user: String::new(), stages })
@@ -154,7 +156,16 @@ fn read_recipe(
     Ok(disk)
 }
 
-/// Planner of one stage.
+/// One of the stages that a stage of the file stands for.
+struct Planned {
+    /// End of its name, if there are several.
+    suffix: Option<String>,
+    needs: Vec<StageNeed>,
+    work: StageWork,
+    result: StageResult,
+}
+
+/// Planner of one stage of the file.
 struct Planner<'a, 'b> {
     name: &'a str,
     earlier: &'a [PlannedStage],
@@ -165,22 +176,30 @@ struct Planner<'a, 'b> {
     scratch: &'a Path,
     output: Output,
     needs: Vec<StageNeed>,
+    /// Warnings that were given for an earlier trial or base.
+    warned: HashSet<String>,
 }
 
 impl<'a> Planner<'a, '_> {
     fn find(&self, name: &str) -> Result<(u32, &'a PlannedStage), Failure> {
-        let found = (0..).zip(self.earlier).find(|(_, stage)| stage.spec.name == name);
+        let found = (0..).zip(self.earlier).find(|(_, stage)| stage.written_name == name);
         found.ok_or_else(|| refused(format!("no stage is named `{name}`")))
     }
 
-    /// Records that the stage needs an earlier one, and with `role` its result.
-    fn need(&mut self, name: &str, role: Option<InputRole>) -> Result<&'a PlannedStage, Failure> {
+    /// Records that the stage needs the result of an earlier one.
+    fn need(&mut self, name: &str, role: InputRole) -> Result<&'a PlannedStage, Failure> {
         let (stage, parent) = self.find(name)?;
-        if role.is_some() {
-            parent.require_known_result()?;
-        }
-        self.needs.push(StageNeed { stage, role });
+        parent.require_known_result()?;
+        self.needs.push(StageNeed { stage, role: Some(role) });
         Ok(parent)
+    }
+
+    /// Records that it begins only after all stages of this name in the file have succeeded.
+    fn wait_for(&mut self, name: &str) -> Result<(), Failure> {
+        self.find(name)?;
+        let all = (0..).zip(self.earlier).filter(|(_, stage)| stage.written_name == name);
+        self.needs.extend(all.map(|(stage, _)| StageNeed { stage, role: None }));
+        Ok(())
     }
 
     fn provider(&self, role: InputRole) -> Option<u32> {
@@ -198,7 +217,7 @@ impl<'a> Planner<'a, '_> {
         }
         let mut parents = Vec::new();
         for (name, role) in references(&disk.file) {
-            let parent = self.need(&name, Some(role))?;
+            let parent = self.need(&name, role)?;
             parent.require_role(role, &disk.file)?;
             disk.provided.insert(parent.spec.result_name(), parent.result.folder());
             if role == InputRole::Adapter
@@ -322,8 +341,13 @@ impl<'a> Planner<'a, '_> {
         parents: &[&PlannedStage],
     ) -> Result<(StageWork, StageResult), Failure> {
         let (model, scratch) = (self.provider(InputRole::Model), self.scratch);
+        let [of_adapter, of_model] = [InputRole::Adapter, InputRole::Model].map(|role| {
+            let parent = self.provider(role).map(|stage| &self.earlier[stage as usize]);
+            parent.map(|it| it.result.prompting.clone()).unwrap_or_default()
+        });
+        let inherited = of_adapter.over(&of_model);
         let (mut first, mut outlines, mut row_tokens) = (None, Vec::new(), None);
-        let (mut seen, mut compared) = (HashSet::new(), HashSet::new());
+        let (mut seen, mut compared, mut by_values) = (HashSet::new(), HashSet::new(), Vec::new());
         let mut visit = |values: &Values,
                          run: ResolvedRecipe,
                          verdict: Result<Option<Checked>, Failure>| {
@@ -331,28 +355,30 @@ impl<'a> Planner<'a, '_> {
             let known = seen.len();
             seen.extend(values.iter().map(|(key, value)| format!("{key}={value}")));
             let is_new = (first.is_none() || seen.len() > known) && outlines.len() < OUTLINES_MAX;
-            if let Some(checked) = verdict?.filter(|_| is_new) {
+            let checked = verdict?.filter(|_| is_new);
+            let mut result = StageResult::of(&run, model, inherited.clone(), &disk.folder)?;
+            if let Some(checked) = checked {
                 let folder = new_folder(scratch)?;
                 checked.write_outline(&folder)?;
+                result.outlines.push(folder.clone());
                 outlines.push(folder);
                 row_tokens = row_tokens.max(checked.generated_tokens_max());
             }
+            by_values.push((values.clone(), result));
             first.get_or_insert(run);
             Ok(())
         };
+        let mut trials = None;
         let work = if self.stage.sweep.is_some() {
-            StageWork::Sweep { spec: Box::new(sweep::specify(self.submitter, disk, visit)?) }
+            let spec = Box::new(sweep::specify(self.submitter, disk, visit)?);
+            trials = fixed_trials(&disk.file).map_err(|why| refused(why.to_string()))?;
+            StageWork::Sweep { spec }
         } else {
             let run = ResolvedRecipe::new(disk, disk.recipe()?)?;
             visit(&Values::new(), run.clone(), self.submitter.check(&run))?;
             StageWork::Job { spec: Box::new(run.job(&mut self.submitter.uploads)?) }
         };
         let run = &first.ok_or_else(|| refused("it has no trial".into()))?;
-        let [of_adapter, of_model] = [InputRole::Adapter, InputRole::Model].map(|role| {
-            let parent = self.provider(role).map(|stage| &self.earlier[stage as usize]);
-            parent.map(|it| it.result.prompting.clone()).unwrap_or_default()
-        });
-        let prompting = run.prompting(of_adapter.over(&of_model))?;
         self.warn_of_long_rows(run, parents);
         if run.recipe.kind().makes_rows() && outlines.is_empty() {
             // Without checks, a later stage only needs to find a file.
@@ -361,87 +387,42 @@ impl<'a> Planner<'a, '_> {
                 .map_err(|error| Failure::io(&folder, &error))?;
             outlines.push(folder);
         }
-        let kind = ArtifactKind::made_by(&run.recipe);
-        let scoring = Scoring::of(&run.recipe, &disk.folder);
-        Ok((
-            work,
-            StageResult {
-                base: Base::of(run, model),
-                kind,
-                prompting,
-                outlines,
-                row_tokens,
-                scoring,
-            },
-        ))
+        let of_first = by_values[0].1.clone();
+        Ok((work, StageResult { outlines, row_tokens, by_values, trials, ..of_first }))
     }
 
-    fn merge_or_evaluation(
-        &mut self,
-        data: &DataSets,
-    ) -> Result<(StageWork, StageResult), Failure> {
-        let stage = self.stage;
-        let name = stage.merge.as_deref().or(stage.of.as_deref()).unwrap_or_default();
+    fn merge(&mut self, name: &str) -> Result<Planned, Failure> {
+        let parent = &self.find(name)?.1.result;
+        if parent.kind != ArtifactKind::Adapter {
+            return Err(refused(format!("`{name}` makes no adapter to merge")));
+        }
+        self.need(name, InputRole::Adapter)?;
+        self.needs.extend(parent.base.need());
+        let files = parent.base.files()?;
+        let outlines = self.merged(parent)?;
+        let work = Work::Merge(MergeSpec { adapter_of: None });
+        let inputs = self.submitter.uploads.add(files);
+        let spec = Box::new(JobSpec::new(String::new(), work, inputs, parent.base.spec.clone()));
+        let result = parent.followed_by(ArtifactKind::Model, outlines);
+        Ok(self.work(None, StageWork::Job { spec }, result))
+    }
+
+    /// Returns the stages of a merge or an evaluation.
+    fn merge_or_evaluations(&mut self, data: &DataSets) -> Result<Vec<Planned>, Failure> {
+        let name = self.stage.subject().unwrap_or_default();
         let parent = self.find(name)?.1;
         if parent.makes_rows() {
             return Err(refused(format!("`{name}` generates rows, and has no weights")));
         }
-        if stage.eval.as_ref().is_some_and(|rows| stage_of_rows(&rows.to_string_lossy()).is_some())
-        {
-            return Err(refused(
-                "`eval` takes no rows of a stage; make them the `eval_dataset` of the stage that \
-                 trains, with `predict_with_generate: true`"
-                    .into(),
-            ));
+        match &self.stage.eval {
+            Some(rows) => self.evaluations(name, rows, data),
+            None => Ok(vec![self.merge(name)?]),
         }
-        let parent = &parent.result;
-        let base = parent.base.clone();
-        match parent.kind {
-            ArtifactKind::Adapter => {
-                self.need(name, Some(InputRole::Adapter))?;
-                self.needs.extend(
-                    base.stage.map(|stage| StageNeed { stage, role: Some(InputRole::Model) }),
-                );
-            }
-            ArtifactKind::Model if stage.eval.is_some() => {
-                _ = self.need(name, Some(InputRole::Model))?;
-            }
-            _ => return Err(refused(format!("`{name}` makes no adapter to merge"))),
-        }
-        let mut files = match self.provider(InputRole::Model) {
-            Some(_) => Vec::new(),
-            None => InputFile::of_model(&base.model)?,
-        };
-        let mut estimates = BTreeMap::new();
-        let (work, kind, outlines) = match &stage.eval {
-            Some(rows) => {
-                let options = FileOptions {
-                    encoding: stage.encoding.clone(),
-                    quoting: stage.quoting,
-                    image_folder: stage.image_folder.clone(),
-                    ..FileOptions::default()
-                }
-                .for_layout(&parent.prompting.layout);
-                let rows = data.held_out(rows, &options)?;
-                let (eval, towers) = self.evaluation(parent, &rows, &mut files)?;
-                estimates = EvalTower::estimates(&towers, &eval, &base.spec);
-                (Work::Eval(eval), ArtifactKind::Report, Vec::new())
-            }
-            None => (
-                Work::Merge(MergeSpec { adapter_of: None }),
-                ArtifactKind::Model,
-                self.merged(parent)?,
-            ),
-        };
-        let inputs = self.submitter.uploads.add(files);
-        let spec = JobSpec::new(String::new(), work, inputs, base.spec.clone());
-        let spec = Box::new(JobSpec { estimates, ..spec });
-        let prompting = parent.prompting.clone();
-        let scoring = parent.scoring.clone();
-        Ok((
-            StageWork::Job { spec },
-            StageResult { base, kind, prompting, outlines, row_tokens: None, scoring },
-        ))
+    }
+
+    /// Returns a stage with the needs so far.
+    fn work(&self, suffix: Option<String>, work: StageWork, result: StageResult) -> Planned {
+        Planned { suffix, needs: self.needs.clone(), work, result }
     }
 
     /// Checks the merge of an adapter, and returns the outlines of the merged model.
@@ -459,135 +440,6 @@ impl<'a> Planner<'a, '_> {
         let checks = of.outlines.iter().map(merged).collect();
         self.fitting(checks)
     }
-
-    /// Returns the nearest stage that sets a scoring, among those that the weights come from.
-    fn scored_ancestor(&self) -> Option<&'a PlannedStage> {
-        let earlier = self.earlier;
-        let parent = |needs: &[StageNeed]| -> Option<&'a PlannedStage> {
-            let need = weights_among(needs, |need, role| need.role == Some(role))?;
-            earlier.get(need.stage as usize)
-        };
-        std::iter::successors(parent(&self.needs), |stage| parent(&stage.spec.needs))
-            .find(|stage| stage.result.scoring.is_set())
-    }
-
-    /// Returns the stage's scorers, or else those of the training that sets its scoring, as far as an
-    /// evaluation job can take them.
-    fn scoring(&self, trained: &Scoring) -> Result<Scoring, Failure> {
-        let mut scoring = trained.clone();
-        if let Some(entries) = &self.stage.scorers {
-            scoring.scorers = ScorerList::read(entries.clone())?;
-            scoring.folder = self.folder.into();
-        } else if !trained.is_set()
-            && let Some(scored) = self.scored_ancestor()
-        {
-            scoring = scored.result.scoring.clone().for_later_stage()?;
-            if let Some(warning) = scoring.left_out_warning("`scorers` in this stage") {
-                self.warn(&warning);
-            }
-        }
-        let others = scoring.scorers.retain(Scorer::travels);
-        if !others.is_empty() {
-            let why = format!(
-                "an evaluation job takes only built-in, encoder, `python` and `judge` scorers, \
-                 and not {}",
-                names_of(&others)
-            );
-            if self.stage.scorers.is_some() {
-                return Err(refused(why));
-            }
-            self.warn(&why);
-        }
-        if scoring.scorers.scorers().is_empty() {
-            scoring.max_new_tokens = None;
-        }
-        Ok(scoring)
-    }
-
-    /// Checks the evaluation of a result on `rows`, and adds its data to `files`. Rows with images
-    /// also give the towers that the result may have.
-    fn evaluation(
-        &mut self,
-        of: &StageResult,
-        rows: &Path,
-        files: &mut Vec<InputFile>,
-    ) -> Result<(EvalSpec, Vec<EvalTower>), Failure> {
-        let mut options = EvalOptions::default();
-        options.encoding.clone_from(&self.stage.encoding);
-        options.quoting = self.stage.quoting;
-        set_image_folder(&mut options, self.stage.image_folder.as_deref());
-        let Scoring { scorers, folder, mut max_new_tokens, training, .. } =
-            self.scoring(&of.scoring)?;
-        set_scorers(&mut options, scorers);
-        options.reward_folder = folder;
-        if training.is_earlier
-            && let Some(warning) = drop_unfit_scorers(&mut options, rows, &of.prompting)
-        {
-            self.warn(&warning);
-            max_new_tokens = None;
-        }
-        let tasks = TaskSet::preview(rows, &of.prompting, &options)?;
-        let has_images = tasks_have_images(&tasks);
-        let mut visions = if has_images { visions_of(of)? } else { Vec::new() };
-        let task_tokens = Some(longest_task(&tasks, &options, &visions)?);
-        if has_images && visions.is_empty() {
-            // Checks are skipped, so the job itself reports a model that takes no images.
-            visions.extend(vision_in(&of.base.model.path, None).ok());
-        }
-        let default = max_new_tokens.unwrap_or(MAX_NEW_TOKENS) as u32;
-        let max_new_tokens = self.stage.max_new_tokens.unwrap_or(default);
-        let out = new_folder(self.scratch)?;
-        files.extend(data_files(rows, file_options_of(&tasks), &options, &out)?);
-        files.extend(self.submitter.python_inputs(&options)?);
-        fetch_encoders(&mut options, &self.output)?;
-        files.extend(encoder_inputs(&options)?);
-        let is_adapter = of.kind == ArtifactKind::Adapter;
-        let checks = Vec::from_iter(of.outlines.iter().map(|outline| {
-            let order = EvalOrder {
-                model: if is_adapter { &of.base.model.path } else { outline }.clone(),
-                adapter: is_adapter.then(|| outline.clone()),
-                data: rows.to_owned(),
-                max_new_tokens: max_new_tokens as usize,
-                out: out.clone(),
-                device: Device::Cpu,
-                quantization: None,
-                memory_bytes_limit: None,
-            };
-            let preflight = self.submitter.preflight();
-            Ok(preflight.map(|it| it.check_evaluation(&order, &options)).transpose()?)
-        }));
-        let notes: BTreeSet<_> = self.fitting(checks)?.into_iter().flatten().flatten().collect();
-        notes.iter().filter_map(Notice::as_warning).for_each(|it| self.warn(it));
-        let eval = EvalSpec { max_new_tokens, task_tokens, ..EvalSpec::default() };
-        Ok((eval, visions.iter().map(|it| EvalTower::new(it, &eval, &of.base.spec)).collect()))
-    }
-}
-
-/// Returns the tower of each outline of a result, with the sizes at which it sees images.
-fn visions_of(result: &StageResult) -> Result<Vec<Vision>, Failure> {
-    let mut visions = Vec::new();
-    for outline in &result.outlines {
-        let format = if result.kind == ArtifactKind::Adapter {
-            ModelFormat::resolve(&result.base.model.path, Some(outline.as_path()), None)?
-        } else {
-            ModelFormat::resolve(outline, None, None)?
-        };
-        visions.push(vision_of(&format)?);
-    }
-    Ok(visions)
-}
-
-/// Returns the expected tokens of the longest task under any of `visions`, if those are known.
-fn longest_task(
-    tasks: &TaskSet,
-    options: &EvalOptions,
-    visions: &[Vision],
-) -> Result<u32, Failure> {
-    let mut most = task_tokens(tasks, options, visions.first())?;
-    for vision in visions.iter().skip(1) {
-        most = most.max(task_tokens(tasks, options, Some(vision))?);
-    }
-    Ok(most)
 }
 
 fn new_folder(scratch: &Path) -> Result<PathBuf, Failure> {

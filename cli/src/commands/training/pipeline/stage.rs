@@ -1,24 +1,30 @@
 //! Planned stages, and what later stages may do with their results.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
+use fleetune_scheduler::sweep::{Trial, Values};
 use fleetune_shared::internal::{HasKind, RecipeKeys, recipe_of_stage};
 use fleetune_shared::recipe::keys::{Fact, Key};
-use fleetune_shared::recipe::{FinetuningTask, Prompting};
+use fleetune_shared::recipe::{FinetuningTask, Prompting, Quantization};
 use fleetune_shared::{ArtifactKind, InputRole, InputSlot, JobRef, StageSpec};
 
 use super::base::Base;
 use super::file::refused;
+use super::references::stage_of_rows;
 use crate::Failure;
 use crate::commands::inference::eval::Scoring;
-use crate::recipe::WITH_TASK_REWARD;
+use crate::commands::training::sweep::checked_values;
+use crate::recipe::{ResolvedRecipe, WITH_TASK_REWARD};
 
 pub(super) struct PlannedStage {
+    /// Its name in the file. An evaluation of several trials or bases makes a stage for each.
+    pub(super) written_name: String,
     pub(super) spec: StageSpec,
     pub(super) result: StageResult,
 }
 
 /// Known properties of a result before its stage has run.
+#[derive(Clone)]
 pub(super) struct StageResult {
     /// Model that it belongs to, or that it is.
     pub(super) base: Base,
@@ -31,9 +37,65 @@ pub(super) struct StageResult {
     pub(super) row_tokens: Option<usize>,
     /// Scorers of the training behind it; for a sweep, those of the first trial.
     pub(super) scoring: Scoring,
+    /// Files of that training's rows; none if a stage generates them.
+    pub(super) training_files: Vec<PathBuf>,
+    /// Storage of the base in that training.
+    pub(super) quantization: Quantization,
+    /// For a sweep, the same for each trial that differs in a check, by the values that do.
+    pub(super) by_values: Vec<(Values, Self)>,
+    /// All trials of a sweep, if they are known beforehand and each runs to its end.
+    pub(super) trials: Option<Vec<Trial>>,
 }
 
 impl StageResult {
+    /// Returns that of one run, without outlines. `model` is the stage whose result it trains,
+    /// `inherited` the prompting of the stages that it continues, and `folder` that of its recipe.
+    pub(super) fn of(
+        run: &ResolvedRecipe,
+        model: Option<u32>,
+        inherited: Prompting,
+        folder: &Path,
+    ) -> Result<Self, Failure> {
+        let sets = run.recipe.data.paths.iter().zip(&run.data.sets);
+        let existing = sets.filter(|(name, _)| stage_of_rows(name).is_none());
+        Ok(Self {
+            base: Base::of(run, model),
+            kind: ArtifactKind::made_by(&run.recipe),
+            prompting: run.prompting(inherited)?,
+            outlines: Vec::new(),
+            row_tokens: None,
+            scoring: Scoring::of(&run.recipe, folder),
+            training_files: existing.flat_map(|(_, files)| files.clone()).collect(),
+            quantization: run.recipe.quantization,
+            by_values: Vec::new(),
+            trials: None,
+        })
+    }
+
+    /// Returns that of a merge or an evaluation of it.
+    pub(super) fn followed_by(&self, kind: ArtifactKind, outlines: Vec<PathBuf>) -> Self {
+        Self {
+            kind,
+            outlines,
+            row_tokens: None,
+            by_values: Vec::new(),
+            trials: None,
+            ..self.clone()
+        }
+    }
+
+    /// Returns that of the trial with these values.
+    pub(super) fn of_trial(&self, values: &Values) -> &Self {
+        let checked = checked_values(values.clone());
+        self.by_values.iter().find(|(own, _)| *own == checked).map_or(self, |(_, result)| result)
+    }
+
+    /// Returns whether the bases of both answer alike.
+    pub(super) fn has_base_of(&self, other: &Self) -> bool {
+        self.base.model.path == other.base.model.path
+            && (&self.prompting, self.quantization) == (&other.prompting, other.quantization)
+    }
+
     /// Returns a folder that stands in for it.
     pub(super) fn folder(&self) -> PathBuf {
         self.outlines.first().unwrap_or(&self.base.model.path).clone()
@@ -48,7 +110,8 @@ impl PlannedStage {
         });
         swept.map_or(Ok(()), |key| {
             Err(refused(format!(
-                "stage `{}` sweeps `{key}`, so no stage can use its result; run that sweep first",
+                "stage `{}` sweeps `{key}`, so no stage can use its best result; run that sweep first, \
+                 or evaluate it with `trials: all`",
                 self.spec.name
             )))
         })

@@ -1,9 +1,9 @@
-//! `fleetune sweep priority`, `concurrency`, `retry` and `remove`.
+//! Changes of a sweep that exists, and its removal.
 
 use fleetune_proto::internal::{ReadsJobs, adjust_sweep};
 use fleetune_proto::{Client, ErrorCode};
 use fleetune_shared::internal::{GroupKind, Importances, SweepAdjustment};
-use fleetune_shared::{JobSelection, SweepPhase};
+use fleetune_shared::{JobSelection, SweepChange, SweepPhase, SweepView};
 
 use crate::Failure;
 use crate::commands::remove::remove;
@@ -11,16 +11,45 @@ use crate::commands::training::group::Group;
 use crate::commands::training::group_logs::Members;
 use crate::commands::training::group_stop::has_ended;
 use crate::fleet::{show_sweeps, sweep_jobs};
-use crate::output::{Output, sanitize_line};
+use crate::output::{Output, quantity, sanitize_line};
 
-/// Changes a sweep, and says what follows from that.
+/// Makes one of the released changes of a sweep, and says what follows from that.
+pub(super) async fn change(
+    client: &Client,
+    name: &str,
+    change: SweepChange,
+    output: &Output,
+) -> Result<SweepView, Failure> {
+    let before = client.views().sweep(name, Importances::Omitted).await?.phase;
+    let changed = client.change_sweep(name, change).await?;
+    match (change, before) {
+        (SweepChange::Extend { .. }, _) if changed.phase == SweepPhase::Paused => {
+            output.note(&pause_note(name, "stays"));
+        }
+        // Earlier coordinators resume it.
+        (SweepChange::Extend { .. }, SweepPhase::Paused) => output.note(&format!(
+            "the sweep was paused and runs again; `fleetune sweep pause {name}` pauses it"
+        )),
+        (SweepChange::Pause, SweepPhase::Paused) | (SweepChange::Resume, SweepPhase::Running) => {
+            output.note(&format!("the sweep was already {}", before.as_str()));
+        }
+        (SweepChange::Pause, _) if changed.phase == SweepPhase::Running => {
+            output.note("the sweep was stopped, so it begins no trials and needs no pause");
+        }
+        (SweepChange::Pause, _) => output.note("trials that are queued or running continue"),
+        _ => {}
+    }
+    Ok(changed)
+}
+
+/// Makes any other change of a sweep, and says what follows from that.
 pub(super) async fn adjust(
     client: &Client,
     name: &str,
     adjustment: SweepAdjustment,
     output: &Output,
 ) -> Result<(), Failure> {
-    let reply = adjust_sweep(client, name, adjustment).await?;
+    let reply = adjust_sweep(client, name, adjustment.clone()).await?;
     for warning in &reply.warnings {
         output.warn(&sanitize_line(warning));
     }
@@ -35,6 +64,13 @@ pub(super) async fn adjust(
         (SweepAdjustment::Retry, 0) => "the trials begin again".into(),
         (SweepAdjustment::Retry, 1) => "1 trial begins again".into(),
         (SweepAdjustment::Retry, count) => format!("{count} trials begin again"),
+        (SweepAdjustment::AddValues { .. }, 0) => "the sweep trains its new combinations".into(),
+        (SweepAdjustment::AddValues { .. }, count) => {
+            format!(
+                "the sweep gains {}; the earlier ones keep their results",
+                quantity(count, "trial")
+            )
+        }
     });
     Ok(())
 }

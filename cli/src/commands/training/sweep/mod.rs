@@ -3,6 +3,7 @@
 mod best;
 mod compat;
 mod control;
+mod plot;
 mod submission;
 
 use std::collections::BTreeMap;
@@ -21,8 +22,7 @@ use fleetune_shared::internal::{
 };
 use fleetune_shared::view::{JobFilter, JobPhase};
 use fleetune_shared::{
-    Device, JobId, ModelSpec, StepMetrics, Submission, SweepChange, SweepPhase, SweepSpec,
-    SweepView, TrialView,
+    Device, JobId, ModelSpec, Submission, SweepChange, SweepPhase, SweepSpec, SweepView,
 };
 use serde_json::{Value, json};
 
@@ -34,6 +34,7 @@ use crate::commands::options::length::Length;
 use crate::commands::options::timeout::Timeout;
 use crate::commands::options::user::UserFilter;
 use crate::commands::submission::{StepLines, Submitter, TrainingArgs, fit_storage_to_fleet};
+use crate::compat::require_version;
 use crate::context::Context;
 use crate::fleet::{
     GroupQuery, LongPhases, POLL_INTERVAL, add_losses, is_foreign, list_sweeps, show_sweep,
@@ -44,12 +45,12 @@ use crate::output::{
     Durations, Mode, Output, Progress, Show, Style, SweepTable, Table, phase_word, placement,
     sanitize_line, sweep_keys,
 };
-use crate::plot::{self, TrialCurve};
 use crate::recipe::{RecipeOnDisk, RecipeText, SetArgs};
 use best::Best;
 pub(super) use compat::{pause_for_stop, stop_all};
 pub(super) use control::{pause_note, phase_of};
-pub(crate) use submission::{fix_changed_keys, prepare_recipe, specify};
+use plot::Plot;
+pub(crate) use submission::{checked_values, fix_changed_keys, prepare_recipe, specify};
 use submission::{listed, refused};
 
 /// Search for the best values of a recipe's `sweep`.
@@ -155,7 +156,11 @@ enum SweepAction {
         #[arg(long)]
         dry_run: bool,
     },
-    /// Add trials to a sweep, also after it has ended
+    /// Add values or trials to a sweep, also after it has ended
+    ///
+    /// To add values to a grid, add them to `sweep.parameters` in its recipe and name that file. Only
+    /// the new combinations are trained. All other keys, the files of the earlier trials, and the
+    /// seeds of a mean must be as they were.
     ///
     /// A paused sweep stays paused until you resume it. With `sweep_grow`, the trials
     /// begin only while an outer value wins.
@@ -167,9 +172,17 @@ enum SweepAction {
     Extend {
         /// The sweep's name, or last
         name: String,
+        /// The sweep's recipe with more values
+        #[arg(required_unless_present = "trials", conflicts_with = "trials")]
+        recipe: Option<PathBuf>,
+        #[command(flatten)]
+        set: SetArgs,
         /// Number of additional trials
-        #[arg(long, value_parser = clap::value_parser!(u64).range(1..=1000))]
-        trials: u64,
+        #[arg(long, value_parser = clap::value_parser!(u64).range(1..=1000), conflicts_with = "set")]
+        trials: Option<u64>,
+        /// Wait until the sweep has ended, with the exit status of `sweep --wait`
+        #[arg(long)]
+        wait: bool,
     },
     /// Set the priority of the trials that have not ended, and of all later ones
     Priority {
@@ -204,16 +217,7 @@ enum SweepAction {
         wait: bool,
     },
     Best(Box<Best>),
-    /// Plot learning curves, parameters and results
-    ///
-    /// An existing file is replaced.
-    Plot {
-        /// The sweep's name, or last
-        name: String,
-        /// File to write; its name ends with .svg or .png
-        #[arg(long, short)]
-        out: PathBuf,
-    },
+    Plot(Plot),
 }
 
 impl Sweep {
@@ -231,17 +235,8 @@ impl Sweep {
             disk.file.sweep = Some(sweep);
             source.note.iter().chain(&notes).for_each(|note| output.note(note));
         }
-        let changes = self.set.changes()?;
-        disk.change(&changes, output)?;
-        self.args.apply(&mut disk.file);
-        fix_changed_keys(&mut disk.file, &changes, output);
-        send.require_fleet(context, &[&disk]).await?;
-        Box::pin(disk.fit_rewards_to_fleet(context)).await;
-        disk.fetch(context, ModelFiles::ListedWeights).await?;
-        prepare_recipe(&mut disk.file, output).map_err(refused)?;
-        Box::pin(fit_storage_to_fleet(context, &mut disk, true)).await?;
-        let mut submitter = Submitter::new(send, output);
-        let spec = specify(&mut submitter, &disk, |_, _, verdict| verdict.map(drop))?;
+        let (submitter, spec) =
+            Box::pin(checked(context, &mut disk, &self.set, &self.args)).await?;
         let submission = Submission::Sweep(Box::new(spec.clone()));
         if send.dry_run {
             let mut durations = Durations::Absent;
@@ -276,6 +271,46 @@ impl Sweep {
     }
 }
 
+/// Checks the sweep of a recipe after the changes of the command line, and returns it with its uploads.
+async fn checked(
+    context: &Context,
+    disk: &mut RecipeOnDisk,
+    set: &SetArgs,
+    args: &TrainingArgs,
+) -> Result<(Submitter, SweepSpec), Failure> {
+    let (output, changes) = (&context.output, set.changes()?);
+    disk.change(&changes, output)?;
+    args.apply(&mut disk.file);
+    fix_changed_keys(&mut disk.file, &changes, output);
+    args.send.require_fleet(context, &[disk]).await?;
+    Box::pin(disk.fit_rewards_to_fleet(context)).await;
+    disk.fetch(context, ModelFiles::ListedWeights).await?;
+    prepare_recipe(&mut disk.file, output).map_err(refused)?;
+    Box::pin(fit_storage_to_fleet(context, disk, true)).await?;
+    let mut submitter = Submitter::new(&args.send, output);
+    let spec = specify(&mut submitter, disk, |_, _, verdict| verdict.map(drop))?;
+    Ok((submitter, spec))
+}
+
+/// Lets the sweep `name` train the combinations that its changed `recipe` adds.
+async fn add_values(
+    context: &Context,
+    name: &str,
+    recipe: &Path,
+    set: &SetArgs,
+) -> Result<(), Failure> {
+    let (client, output) = (context.client()?, &context.output);
+    require_version(&client, "adding values to a sweep").await?;
+    let (mut disk, args) = (RecipeOnDisk::read(recipe)?, TrainingArgs::default());
+    let (submitter, spec) = Box::pin(checked(context, &mut disk, set, &args)).await?;
+    let (sender, adjustment) = submitter.as_added_values(&client, spec).await?;
+    control::adjust(&sender, name, adjustment, output).await?;
+    if phase_of(&client, name).await? == SweepPhase::Paused {
+        output.note(&pause_note(name, "stays"));
+    }
+    Ok(())
+}
+
 impl SweepAction {
     async fn run(mut self, context: &Context) -> Result<(), Failure> {
         let (client, output) = (context.client()?, &context.output);
@@ -294,7 +329,7 @@ impl SweepAction {
             | Self::Priority { name, .. }
             | Self::Concurrency { name, .. }
             | Self::Retry { name, .. }
-            | Self::Plot { name, .. } => {
+            | Self::Plot(Plot { name, .. }) => {
                 *name = sweep_name(&client, name).await?;
             }
         }
@@ -329,7 +364,7 @@ impl SweepAction {
             Self::Remove { name, dry_run } => {
                 return Box::pin(control::remove_ended(&client, name, dry_run, output)).await;
             }
-            Self::Plot { name, out } => return plot(&client, &name, &out, output).await,
+            Self::Plot(plot) => return Box::pin(plot.run(&client, output)).await,
             Self::Priority { name, priority } => {
                 let adjustment = SweepAdjustment::Priority { priority };
                 return control::adjust_and_show(&client, &name, adjustment, output).await;
@@ -349,28 +384,23 @@ impl SweepAction {
             Self::Pause { name } => (name, SweepChange::Pause),
             Self::Resume { name } => (name, SweepChange::Resume),
             Self::Cancel { name } => (name, SweepChange::Cancel),
-            Self::Extend { name, trials } => (name, SweepChange::Extend { trials }),
+            Self::Extend { name, recipe, set, trials, wait } => {
+                match (recipe, trials) {
+                    (Some(recipe), _) => {
+                        Box::pin(add_values(context, &name, &recipe, &set)).await?
+                    }
+                    (None, trials) => {
+                        let change = SweepChange::Extend { trials: trials.unwrap_or_default() };
+                        control::change(&client, &name, change, output).await?;
+                    }
+                }
+                if wait {
+                    return Box::pin(wait_for(&client, &name, false, output)).await;
+                }
+                return show_sweeps(&client, vec![client.sweep(&name).await?], output).await;
+            }
         };
-        let before = client.views().sweep(&name, Importances::Omitted).await?.phase;
-        let changed = client.change_sweep(&name, change).await?;
-        match (change, before) {
-            (SweepChange::Extend { .. }, _) if changed.phase == SweepPhase::Paused => {
-                output.note(&pause_note(&name, "stays"));
-            }
-            // Earlier coordinators resume it.
-            (SweepChange::Extend { .. }, SweepPhase::Paused) => output.note(&format!(
-                "the sweep was paused and runs again; `fleetune sweep pause {name}` pauses it"
-            )),
-            (SweepChange::Pause, SweepPhase::Paused)
-            | (SweepChange::Resume, SweepPhase::Running) => {
-                output.note(&format!("the sweep was already {}", before.as_str()));
-            }
-            (SweepChange::Pause, _) if changed.phase == SweepPhase::Running => {
-                output.note("the sweep was stopped, so it begins no trials and needs no pause");
-            }
-            (SweepChange::Pause, _) => output.note("trials that are queued or running continue"),
-            _ => {}
-        }
+        let changed = control::change(&client, &name, change, output).await?;
         show_sweeps(&client, vec![changed], output).await
     }
 }
@@ -516,41 +546,6 @@ fn format_progress(job: &JobLine) -> String {
     let place = if job.agent.is_some() { placement(job) } else { None };
     let agent = place.map_or_else(String::new, |place| format!(" on {place}"));
     format!("job {} ({}) {}{agent}", job.id, sanitize_line(&sweep_keys(job)), phase_word(job))
-}
-
-/// Maximum number of trials with a learning curve in a plot. The best are drawn.
-const CURVES_MAX: usize = 100;
-
-/// Plots a sweep.
-async fn plot(client: &Client, name: &str, out: &Path, output: &Output) -> Result<(), Failure> {
-    let table = table_with(client, name, Importances::Omitted).await?;
-    let sweep = &table.sweep;
-    let mut curves = Vec::new();
-    for trial in sweep.ranked().into_iter().take(CURVES_MAX) {
-        let Some(job) = sweep.trials[trial].job else { continue };
-        let metrics = match client.metrics(job).await {
-            Err(error) if error.code == ErrorCode::NotFound => {
-                output.note(&format!("job {job} was removed and has no learning curve"));
-                continue;
-            }
-            Err(error) if error.code == ErrorCode::Denied => {
-                output.note(&format!("learning curves are left out: {}", error.message));
-                break;
-            }
-            metrics => metrics?,
-        };
-        let value = |step: &StepMetrics| {
-            let value =
-                if sweep.metric == "loss" { step.loss } else { *step.extra.get(&sweep.metric)? };
-            Some((step.step as f64, value))
-        };
-        curves.push(TrialCurve { trial, points: metrics.iter().filter_map(value).collect() });
-    }
-    let is_pruned =
-        |trial: &TrialView| table.job(trial).is_some_and(|it| it.phase == JobPhase::Pruned);
-    plot::write(&plot::sweep(sweep, &curves, is_pruned), out)?;
-    output.note(&format!("wrote {}", out.display()));
-    Ok(())
 }
 
 /// Maximum number of trials in the table of a dry run.

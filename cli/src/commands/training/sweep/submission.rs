@@ -71,8 +71,8 @@ pub(crate) fn specify(
     ) -> Result<(), Failure>,
 ) -> Result<SweepSpec, Failure> {
     let mut seen = HashSet::new();
-    for Trial { recipe, mut keys, mut values } in trials_to_check(&disk.file).map_err(refused)? {
-        values.retain(|key, _| Key::named(key).is_none_or(Key::affects_check));
+    for Trial { recipe, mut keys, values } in trials_to_check(&disk.file).map_err(refused)? {
+        let values = checked_values(values);
         if !seen.insert(json!(values).to_string()) {
             continue;
         }
@@ -100,6 +100,12 @@ pub(crate) fn specify(
     let name = disk.file.name.clone().unwrap_or_else(|| "sweep".into());
     let recipe = disk.file.clone().with_visions(visions).into_stored().to_released()?;
     Ok(SweepSpec { name, user: String::new(), recipe, inputs, dtype_for: None })
+}
+
+/// Returns those values of a trial on which the verdict of its check depends.
+pub(crate) fn checked_values(mut values: Values) -> Values {
+    values.retain(|key, _| Key::named(key).is_none_or(Key::affects_check));
+    values
 }
 
 /// Returns the values of a trial in one line.

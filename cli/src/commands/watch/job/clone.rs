@@ -11,11 +11,15 @@ use crate::commands::submission::{Plans, Submitter, TrainingArgs};
 use crate::context::Context;
 use crate::fleet::Selector;
 use crate::output::{JobRecipe, Output, Show, Style, sanitize_line};
-use crate::recipe::{Changes, InputFile, KeptLength, SetArgs, pin_references, recipe_of};
+use crate::recipe::{
+    Changes, InputFile, KeptLength, SetArgs, note_changed_data, pin_references, recipe_of,
+};
 
 /// Submit a new job with the recipe, model and data of another one.
 ///
-/// It needs no files on this machine. The clone trains from the beginning. If --set names other
+/// It needs no files on this machine, and says if a data file of the same name differs here.
+///
+/// The clone trains from the beginning. If --set names other
 /// files or another split, only those are read here and uploaded, and the coordinator checks the
 /// changed recipe against all files before it queues the job. A clone keeps the job's
 /// `chat_template_path`, even with another model. To change `add_tokens`, or to return to the
@@ -47,6 +51,7 @@ impl CloneJob {
         let job = client.views().job(self.job.resolve_one(&client).await?).await?;
         let mut earlier = recipe_of(&job)?;
         keep_length(&job, &mut earlier, &changes, output)?;
+        note_changed_data(&job, &changes, output).await?;
         if self.print {
             pin_references(&client, &job, &mut earlier, output).await?;
             let recipe = json!(self.args.changed(&earlier, &changes, output)?);

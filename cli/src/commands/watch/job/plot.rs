@@ -8,7 +8,7 @@ use fleetune_proto::internal::ReadsJobs;
 use super::selection::JobArgs;
 use crate::Failure;
 use crate::context::Context;
-use crate::output::sweep_keys;
+use crate::output::labelled_name;
 use crate::plot::{self, JobCurves};
 
 /// Plot the main scores of jobs, and their losses or rewards.
@@ -35,7 +35,7 @@ impl Plot {
                 context.output.note(&format!("job {id} has no steps to plot"));
                 continue;
             }
-            let label = format!("{id} {} {}", job.name, sweep_keys(&(&job).into()));
+            let label = format!("{id} {}", labelled_name(&(&job).into()));
             jobs.push(JobCurves { label, steps, main: job.extras.main_score });
         }
         plot::write(&plot::jobs(&jobs), &self.out)?;

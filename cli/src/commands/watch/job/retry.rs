@@ -55,7 +55,7 @@ impl Retry {
                     let (spec, priority) = (client.job_spec(job.id).await?, job.priority);
                     submitter.stored_work(
                         JobSpec { priority, user: String::new(), sweep: None, ..spec },
-                        job.id,
+                        Some(job.id),
                     )
                 } else {
                     submitter.repeated(context, job, &changes, &self.args).await?

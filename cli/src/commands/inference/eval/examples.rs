@@ -1,0 +1,53 @@
+//! Training rows from which the examples of `--num-fewshot` are drawn.
+
+use std::path::{Path, PathBuf};
+
+use fleetune_data::internal::FileOptions;
+use fleetune_shared::Recipe;
+
+use crate::Failure;
+use crate::context::{Context, block_on_to_the_end};
+use crate::recipe::DataSets;
+
+/// Most examples before a question.
+pub(crate) const NUM_FEWSHOT_MAX: u16 = 1000;
+
+/// Data sets with their split, as a recipe or `--fewshot-data` names them.
+pub(super) struct TrainingSets {
+    /// Folder that the names are relative to.
+    folder: PathBuf,
+    names: Vec<String>,
+    config: Option<String>,
+    split: String,
+}
+
+impl TrainingSets {
+    pub(super) fn named(name: &str) -> Self {
+        Self {
+            folder: PathBuf::new(),
+            names: vec![name.into()],
+            config: None,
+            split: "train".into(),
+        }
+    }
+
+    pub(super) fn of_recipe(recipe: &Recipe, folder: &Path) -> Self {
+        let data = &recipe.data;
+        let (names, config, split) = (data.paths.clone(), data.config.clone(), data.split.clone());
+        Self { folder: folder.into(), names, config, split }
+    }
+
+    /// Returns their files, after downloading those of the hub.
+    pub(super) fn files(
+        &self,
+        context: &Context,
+        options: &FileOptions,
+    ) -> Result<Vec<PathBuf>, Failure> {
+        let (mut sets, mut files) = (DataSets::new(&self.folder, context.output), Vec::new());
+        for name in &self.names {
+            block_on_to_the_end(sets.fetch(context, name))?;
+            files.extend(sets.training(name, (self.config.as_deref(), &self.split), options)?);
+        }
+        Ok(files)
+    }
+}

@@ -1,0 +1,168 @@
+//! Weights that an evaluation job measures.
+
+use std::path::{Path, PathBuf};
+
+use fleetune_data::internal::{complete_prompting, prompting_over, vision_in};
+use fleetune_data::{PROMPTING_FILE, saved_prompting};
+use fleetune_proto::Client;
+use fleetune_shared::internal::vision::{ImageProcessor, Vision};
+use fleetune_shared::internal::{TRAINED_PROMPTS_FILE, prompting_of_recipe};
+use fleetune_shared::recipe::{Prompting, Quantization};
+use fleetune_shared::{ArtifactKind, Device, Input, InputRole, ModelSpec, Recipe};
+use serde_json::json;
+
+use super::stored::{fetch, scratch};
+use crate::Failure;
+use crate::commands::options::storage::StorageArg;
+use crate::context::Context;
+use crate::fleet::JobWeights;
+use crate::recipe::{InputFile, ModelForJob, recipe_of, storage_of_training};
+
+pub(super) enum Subject {
+    /// A result or a checkpoint that the fleet stores.
+    Stored(Box<JobWeights>),
+    /// Any other model or adapter.
+    Named(Box<NamedModel>),
+}
+
+pub(super) struct NamedModel {
+    name: String,
+    model: ModelForJob,
+    spec: ModelSpec,
+    /// `None` for the usual storage of its files.
+    quantization: Option<Quantization>,
+}
+
+impl Subject {
+    /// Finds a folder, a GGUF file, a name of the hub or `base:JOB`.
+    pub(super) async fn of_name(
+        context: &Context,
+        name: &str,
+        storage: Option<StorageArg>,
+    ) -> Result<Self, Failure> {
+        let model = Box::pin(ModelForJob::find(context, name)).await?;
+        let spec = fleetune_model::spec_of(&model.base.path)?;
+        let mut trained = None;
+        if storage.is_none_or(|it| it == StorageArg::AsTrained) {
+            trained = storage_of_training(context, Path::new(name))?;
+        }
+        let quantization = storage.unwrap_or(StorageArg::AsTrained).on(Device::Cuda, trained);
+        Ok(Self::Named(Box::new(NamedModel { name: name.into(), model, spec, quantization })))
+    }
+
+    pub(super) fn stored(&self) -> Option<&JobWeights> {
+        match self {
+            Self::Stored(weights) => Some(weights),
+            Self::Named(_) => None,
+        }
+    }
+
+    /// Returns the name by which commands take it.
+    pub(super) fn reference(&self) -> String {
+        match self {
+            Self::Stored(weights) => weights.reference(),
+            Self::Named(it) => it.name.clone(),
+        }
+    }
+
+    pub(super) fn name_of_job(&self) -> String {
+        match self {
+            Self::Stored(weights) => weights.name_of_work("evaluation"),
+            Self::Named(it) => {
+                // Other users see the name, so it has no path.
+                let name = Path::new(&it.name).file_name().unwrap_or_default().to_string_lossy();
+                format!("evaluation of {name}").chars().take(100).collect()
+            }
+        }
+    }
+
+    pub(super) fn is_adapter(&self) -> bool {
+        match self {
+            Self::Stored(weights) => weights.artifact.kind == ArtifactKind::Adapter,
+            Self::Named(it) => it.model.adapter.is_some(),
+        }
+    }
+
+    /// Returns the configuration of the model, or of an adapter's base.
+    pub(super) fn spec(&self) -> &ModelSpec {
+        match self {
+            Self::Stored(weights) => &weights.job.model,
+            Self::Named(it) => &it.spec,
+        }
+    }
+
+    /// Returns the storage that the job asks for. The coordinator knows that of its own results.
+    pub(super) fn quantization(&self) -> Option<Quantization> {
+        match self {
+            Self::Stored(_) => None,
+            Self::Named(it) => it.quantization,
+        }
+    }
+
+    /// Returns its inputs that the coordinator has, and the files that it may lack.
+    pub(super) fn inputs(&self) -> Result<(Vec<Input>, Vec<InputFile>), Failure> {
+        Ok(match self {
+            Self::Stored(weights) => (weights.files().as_inputs(&weights.job.inputs), Vec::new()),
+            Self::Named(it) => {
+                let mut files = InputFile::of_model(&it.model.base)?;
+                if let Some(folder) = &it.model.adapter {
+                    files.extend(InputFile::of_adapter(folder)?);
+                }
+                (Vec::new(), files)
+            }
+        })
+    }
+
+    /// Returns how it was asked in training. Results of versions up to 0.3 have not saved that, so
+    /// their recipe makes the file that they lack, in `scratch`.
+    pub(super) async fn prompting(
+        &self,
+        client: &Client,
+        scratch: &Path,
+    ) -> Result<(Prompting, Option<InputFile>), Failure> {
+        let JobWeights { job, artifact, .. } = match self {
+            Self::Stored(weights) => &**weights,
+            Self::Named(it) => {
+                let ModelForJob { base, adapter } = &it.model;
+                return Ok((
+                    prompting_over(Prompting::default(), &base.path, adapter.as_deref())?,
+                    None,
+                ));
+            }
+        };
+        let is_saved = fetch(client, artifact.file(PROMPTING_FILE), scratch).await?.is_some();
+        if is_saved || job.recipe_json.is_empty() {
+            complete_prompting(scratch, artifact.file(TRAINED_PROMPTS_FILE).is_some())?;
+            return Ok((saved_prompting(scratch)?, None));
+        }
+        let prompting = prompting_of_recipe(&Recipe::try_from(recipe_of(job)?)?);
+        if prompting == Prompting::default() {
+            return Ok((prompting, None));
+        }
+        let role = if self.is_adapter() { InputRole::Adapter } else { InputRole::Model };
+        let path: PathBuf = scratch.join(PROMPTING_FILE);
+        std::fs::write(&path, json!(prompting).to_string())
+            .map_err(|it| Failure::io(&path, &it))?;
+        Ok((prompting, Some(InputFile::new(role, path, None)?)))
+    }
+
+    /// Returns its tower, with the settings for images that it has saved.
+    pub(super) async fn vision(&self, client: &Client) -> Result<Vision, Failure> {
+        if let Self::Named(it) = self {
+            return Ok(vision_in(&it.model.base.path, it.model.adapter.as_deref())?);
+        }
+        let (model, adapter) = (scratch()?, scratch()?);
+        for Input { role, file } in &self.inputs()?.0 {
+            let name = file.name.as_str();
+            let folder = match role {
+                InputRole::Model => model.path(),
+                InputRole::Adapter => adapter.path(),
+                InputRole::Data | InputRole::Reward => continue,
+            };
+            if name == "config.json" || ImageProcessor::FILES.contains(&name) {
+                fetch(client, Some(file), folder).await?;
+            }
+        }
+        Ok(vision_in(model.path(), Some(adapter.path()))?)
+    }
+}

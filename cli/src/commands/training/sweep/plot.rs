@@ -1,0 +1,106 @@
+//! `fleetune sweep plot`.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use fleetune_proto::v1::CompareRequest;
+use fleetune_proto::{Client, ErrorCode};
+use fleetune_shared::internal::Importances;
+use fleetune_shared::view::JobPhase;
+use fleetune_shared::{StepMetrics, TrialView};
+
+use super::table_with;
+use crate::Failure;
+use crate::fleet::Compared;
+use crate::output::{Output, sanitize_line};
+use crate::plot::{self, Picture, TrialCurve};
+
+/// Plot learning curves, parameters and results, or one score over one key
+///
+/// Trials that differ only by `seed` are drawn as their mean, with one standard deviation on each
+/// side. An existing file is replaced.
+#[derive(Debug, Args)]
+pub(super) struct Plot {
+    /// The sweep's name, or last
+    pub(super) name: String,
+    /// File to write; its name ends with .svg or .png
+    #[arg(long, short)]
+    out: PathBuf,
+    /// Draw only a score over this key, with a line for each value of the other keys, and the
+    /// baselines of a test score
+    #[arg(long, value_name = "KEY", alias = "x")]
+    against: Option<String>,
+    /// With --against: the score, as in `fleetune compare` [default: the main test score, or without
+    /// any the sweep's metric]
+    #[arg(long, value_name = "NAME", requires = "against")]
+    metric: Option<String>,
+}
+
+impl Plot {
+    pub(super) async fn run(self, client: &Client, output: &Output) -> Result<(), Failure> {
+        let picture = match &self.against {
+            Some(key) => self.figure(client, key, output).await?,
+            None => overview(client, &self.name, output).await?,
+        };
+        plot::write(&picture, &self.out)?;
+        output.note(&format!("wrote {}", self.out.display()));
+        Ok(())
+    }
+
+    async fn figure(
+        &self,
+        client: &Client,
+        key: &str,
+        output: &Output,
+    ) -> Result<Picture, Failure> {
+        let (sweeps, metric) = (vec![self.name.clone()], self.metric.clone());
+        let request = CompareRequest { sweeps, metric, ..CompareRequest::default() };
+        let mut compared = Compared::fetch(client, &request).await?;
+        if self.metric.is_some() {
+            // The requested metric comes first.
+            compared.comparison.metrics.truncate(1);
+        }
+        let study = compared.study();
+        let picture = plot::study(&study, key)
+            .map_err(|why| Failure::usage(&sanitize_line(&format!("--against: {why}"))))?;
+        for warning in compared.warnings_brief.iter().flatten() {
+            output.warn(&sanitize_line(warning));
+        }
+        let score = sanitize_line(&study.columns[0]);
+        output.note(&format!("the figure shows `{score}`; --metric chooses another score"));
+        Ok(picture)
+    }
+}
+
+/// Maximum number of trials with a learning curve in a plot. The best are drawn.
+const CURVES_MAX: usize = 100;
+
+/// Returns the overview of a sweep.
+async fn overview(client: &Client, name: &str, output: &Output) -> Result<Picture, Failure> {
+    let table = table_with(client, name, Importances::Omitted).await?;
+    let sweep = &table.sweep;
+    let mut curves = Vec::new();
+    for trial in sweep.ranked().into_iter().take(CURVES_MAX) {
+        let Some(job) = sweep.trials[trial].job else { continue };
+        let metrics = match client.metrics(job).await {
+            Err(error) if error.code == ErrorCode::NotFound => {
+                output.note(&format!("job {job} was removed and has no learning curve"));
+                continue;
+            }
+            Err(error) if error.code == ErrorCode::Denied => {
+                output.note(&format!("learning curves are left out: {}", error.message));
+                break;
+            }
+            metrics => metrics?,
+        };
+        let value = |step: &StepMetrics| {
+            let value =
+                if sweep.metric == "loss" { step.loss } else { *step.extra.get(&sweep.metric)? };
+            Some((step.step as f64, value))
+        };
+        curves.push(TrialCurve { trial, points: metrics.iter().filter_map(value).collect() });
+    }
+    let is_pruned =
+        |trial: &TrialView| table.job(trial).is_some_and(|it| it.phase == JobPhase::Pruned);
+    Ok(plot::sweep(sweep, &curves, is_pruned))
+}

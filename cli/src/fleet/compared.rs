@@ -1,0 +1,34 @@
+//! The coordinator's reply to a comparison.
+
+use fleetune_proto::v1::CompareRequest;
+use fleetune_proto::{Client, ClientError};
+use fleetune_scheduler::compare::Comparison;
+use fleetune_scheduler::internal::study::{Study, TestSet};
+use serde::Deserialize;
+
+#[derive(Deserialize)]
+pub(crate) struct Compared {
+    #[serde(flatten)]
+    pub(crate) comparison: Comparison,
+    /// Names of its metrics in the order of a table; none from an older coordinator.
+    #[serde(default)]
+    pub(crate) columns: Vec<String>,
+    /// The comparison's warnings with repeated ones summed up; `None` from an older coordinator.
+    pub(crate) warnings_brief: Option<Vec<String>>,
+    /// Baselines of its test scores; none from an older coordinator.
+    #[serde(default)]
+    pub(crate) test_sets: Vec<TestSet>,
+}
+
+impl Compared {
+    pub(crate) async fn fetch(
+        client: &Client,
+        request: &CompareRequest,
+    ) -> Result<Self, ClientError> {
+        client.compare(request).await
+    }
+
+    pub(crate) fn study(&self) -> Study {
+        Study::of(&self.comparison, &self.columns, &self.test_sets)
+    }
+}

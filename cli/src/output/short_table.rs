@@ -1,0 +1,252 @@
+//! The short table of means and deviations, for a terminal, for Markdown and for LaTeX.
+
+use std::fmt::Write;
+
+use fleetune_scheduler::compare::Spread;
+use fleetune_scheduler::internal::study::Study;
+use serde_json::{Map, Value};
+
+use super::{Style, Table, sanitize_line};
+
+pub(super) const MISSING: &str = "–";
+
+/// Cells of a [`Study`], before any markup.
+pub(crate) struct ShortTable {
+    /// Headings of the columns with text, which precede those with numbers.
+    names: Vec<String>,
+    /// Headings of the scores.
+    scores: Vec<String>,
+    /// Rows of the configurations, and of the baselines.
+    sections: [Vec<Row>; 2],
+}
+
+struct Row {
+    names: Vec<String>,
+    /// Number of seeds; `None` for a baseline.
+    seeds: Option<usize>,
+    scores: Vec<Option<Spread>>,
+}
+
+/// Formats a recipe's value. A number has at most four significant digits.
+pub(crate) fn value_text(value: &Value) -> String {
+    match value {
+        Value::Null => MISSING.to_owned(),
+        Value::String(text) => sanitize_line(text),
+        Value::Number(number) if number.is_f64() => {
+            let number = number.as_f64().unwrap_or_default();
+            let rounded: f64 = format!("{number:.3e}").parse().unwrap_or(number);
+            let is_tiny = rounded != 0.0 && rounded.abs() < 0.001;
+            if is_tiny { format!("{rounded:e}") } else { rounded.to_string() }
+        }
+        other => sanitize_line(&other.to_string()),
+    }
+}
+
+impl ShortTable {
+    pub(crate) fn of(study: &Study) -> Self {
+        let mut keys = study.keys.clone();
+        // Without configurations, only the baselines tell the models apart.
+        for key in study.baselines.iter().flat_map(|it| it.values.keys()) {
+            let first = study.baselines.iter().find_map(|it| it.values.get(key));
+            let differs = study
+                .baselines
+                .iter()
+                .filter_map(|it| it.values.get(key))
+                .any(|it| Some(it) != first);
+            if differs && !keys.contains(key) {
+                keys.push(key.clone());
+            }
+        }
+        let names = |name: &str, values: &Map<String, Value>| {
+            let cells = keys.iter().map(|key| values.get(key).map(value_text).unwrap_or_default());
+            Vec::from_iter([name.to_owned()].into_iter().chain(cells))
+        };
+        let trained = study.configurations.iter().map(|it| Row {
+            names: names("fine-tuned", &it.values),
+            seeds: it.scores.values().map(|spread| spread.n).max(),
+            scores: study.columns.iter().map(|name| it.scores.get(name).copied()).collect(),
+        });
+        let once = |mean: &f64| Spread { n: 1, mean: *mean, std: None };
+        let baselines = study.baselines.iter().map(|it| Row {
+            names: names(&it.name, &it.values),
+            seeds: None,
+            scores: study.columns.iter().map(|name| it.scores.get(name).map(once)).collect(),
+        });
+        let sections = [trained.collect(), baselines.collect()];
+        let headings = ["answers by"].into_iter().chain(keys.iter().map(String::as_str));
+        Self {
+            names: headings.map(sanitize_line).collect(),
+            scores: headings_of(&study.columns),
+            sections,
+        }
+    }
+
+    /// Returns the headings and each section as cells. `text` escapes users' text, and `number` marks
+    /// up a mean with its deviation.
+    fn cells(
+        &self,
+        text: fn(&str) -> String,
+        number: fn(f64, Option<f64>) -> String,
+    ) -> (Vec<String>, [Vec<Vec<String>>; 2]) {
+        let headings = self.names.iter().map(String::as_str).chain(["seeds"]);
+        let headings = headings.chain(self.scores.iter().map(String::as_str)).map(text).collect();
+        let cells = |row: &Row| {
+            let score = |spread: &Option<Spread>| match *spread {
+                None => text(MISSING),
+                // A mean of fewer values than the row has seeds would mislead.
+                Some(Spread { n, mean, std }) if row.seeds.is_some_and(|seeds| n < seeds) => {
+                    format!("{} (n={n})", number(mean, std))
+                }
+                Some(Spread { mean, std, .. }) => number(mean, std),
+            };
+            let seeds = row.seeds.map(|count| count.to_string()).unwrap_or_default();
+            let names = row.names.iter().map(|name| text(name));
+            names.chain([seeds]).chain(row.scores.iter().map(score)).collect()
+        };
+        (headings, self.sections.each_ref().map(|rows| rows.iter().map(cells).collect()))
+    }
+
+    pub(crate) fn text(&self, style: Style) -> String {
+        let (mut headings, sections) = self.cells(str::to_owned, plain_number);
+        // A narrow terminal keeps the main score.
+        for heading in headings.iter_mut().skip(self.names.len() + 2) {
+            heading.insert(0, '?');
+        }
+        headings[self.names.len()].insert(0, '>');
+        let mut table = Table::new(style, &Vec::from_iter(headings.iter().map(String::as_str)));
+        for row in sections.into_iter().flatten() {
+            table.row_of(row.into_iter().map(Into::into).collect());
+        }
+        table.text("")
+    }
+
+    /// Returns a table of GitHub's Markdown.
+    pub(crate) fn markdown(&self) -> String {
+        let (headings, sections) = self.cells(markdown_text, plain_number);
+        let rule = (0..headings.len()).map(|at| if at < self.names.len() { "---" } else { "--:" });
+        let rule = rule.map(String::from).collect();
+        let rows = [headings, rule].into_iter().chain(sections.into_iter().flatten());
+        rows.map(|cells| format!("| {} |\n", cells.join(" | "))).collect()
+    }
+
+    /// Returns a `tabular` that needs no package.
+    pub(crate) fn latex(&self) -> String {
+        let (headings, sections) = self.cells(latex_text, latex_number);
+        let columns = "l".repeat(self.names.len()) + &"r".repeat(1 + self.scores.len());
+        let mut text = format!("\\begin{{tabular}}{{{columns}}}\n\\hline\n");
+        for rows in [vec![headings]].into_iter().chain(sections).filter(|rows| !rows.is_empty()) {
+            for cells in rows {
+                let _ = writeln!(text, "{} \\\\", cells.join(" & "));
+            }
+            text += "\\hline\n";
+        }
+        text + "\\end{tabular}\n"
+    }
+}
+
+/// Leaves the name of the test set out of columns such as `acc@test.csv`, if all have the same.
+fn headings_of(columns: &[String]) -> Vec<String> {
+    let set = |column: &String| column.split_once('@').map(|(_, set)| set.to_owned());
+    let is_one_set = columns.iter().all(|column| set(column) == set(&columns[0]));
+    let heading = |column: &String| match column.split_once('@') {
+        Some((score, _)) if is_one_set => format!("test {}", sanitize_line(score)),
+        _ => sanitize_line(column),
+    };
+    columns.iter().map(heading).collect()
+}
+
+fn plain_number(mean: f64, std: Option<f64>) -> String {
+    std.map_or_else(|| format!("{mean:.4}"), |std| format!("{mean:.4} ± {std:.4}"))
+}
+
+fn latex_number(mean: f64, std: Option<f64>) -> String {
+    format!("${}$", plain_number(mean, std).replace('±', "\\pm"))
+}
+
+/// Escapes all that could begin markup or HTML, or end a cell. `_` within a word begins nothing.
+fn markdown_text(text: &str) -> String {
+    let letters = Vec::from_iter(text.chars());
+    let is_in_word = |at: usize| {
+        let beside = [at.wrapping_sub(1), at + 1].map(|it| letters.get(it));
+        beside.iter().all(|it| it.is_some_and(|letter| letter.is_alphanumeric()))
+    };
+    let mut escaped = String::new();
+    for (at, letter) in letters.iter().enumerate() {
+        if "\\`*[]<>|&~$!".contains(*letter) || (*letter == '_' && !is_in_word(at)) {
+            escaped.push('\\');
+        }
+        escaped.push(*letter);
+    }
+    escaped
+}
+
+/// Escapes all that LaTeX would run, drop or join. Letters outside ASCII stay, and need the fonts of
+/// the document.
+fn latex_text(text: &str) -> String {
+    let mut escaped = String::new();
+    for letter in text.chars() {
+        match letter {
+            '&' | '%' | '$' | '#' | '_' | '{' | '}' => escaped.extend(['\\', letter]),
+            '\\' => escaped += "\\textbackslash{}",
+            '~' => escaped += "\\textasciitilde{}",
+            '^' => escaped += "\\textasciicircum{}",
+            '<' => escaped += "\\textless{}",
+            '>' => escaped += "\\textgreater{}",
+            '|' => escaped += "\\textbar{}",
+            '"' => escaped += "\\texttt{\\char34}",
+            '–' => escaped += "--",
+            // Two of them would become one sign.
+            '-' | '`' | '\'' if escaped.ends_with([letter, '!', '?']) => {
+                escaped.extend(['{', '}', letter])
+            }
+            _ => escaped.push(letter),
+        }
+    }
+    escaped
+}
+
+#[cfg(test)]
+mod tests {
+    use fleetune_scheduler::internal::study::{Baseline, Configuration};
+    use fleetune_shared::JobId;
+    use serde_json::json;
+
+    use super::*;
+
+    fn table(model: &str) -> ShortTable {
+        let values = Map::from_iter([("model_name_or_path".to_owned(), json!(model))]);
+        let scores = [0.5, 0.75].map(|value| [("acc@t.csv".to_owned(), value)].into());
+        let trained = Configuration::of(values.clone(), scores.iter().map(|it| (JobId(1), it)));
+        let (name, scores) = ("base, 0-shot".into(), scores[0].clone());
+        let base = Baseline { name, values, evaluation: JobId(2), scores };
+        ShortTable::of(&Study::new(vec!["acc@t.csv".into()], vec![trained], vec![base]))
+    }
+
+    #[test]
+    fn markdown_and_latex_have_the_same_cells() {
+        assert_eq!(
+            table("org/m").markdown(),
+            "| answers by | model_name_or_path | seeds | test acc |\n\
+             | --- | --- | --: | --: |\n\
+             | fine-tuned | org/m | 2 | 0.6250 ± 0.1768 |\n\
+             | base, 0-shot | org/m |  | 0.5000 |\n"
+        );
+        assert_eq!(
+            table("org/m").latex(),
+            "\\begin{tabular}{llrr}\n\\hline\n\
+             answers by & model\\_name\\_or\\_path & seeds & test acc \\\\\n\\hline\n\
+             fine-tuned & org/m & 2 & $0.6250 \\pm 0.1768$ \\\\\n\\hline\n\
+             base, 0-shot & org/m &  & $0.5000$ \\\\\n\\hline\n\\end{tabular}\n"
+        );
+    }
+
+    #[test]
+    fn users_text_stays_text() {
+        let table = table("a|b <i> _c_ \\input{x} 5% & --\n");
+        let markdown = r"| a\|b \<i\> \_c\_ \\input{x} 5% \& --\\n |";
+        assert!(table.markdown().contains(markdown), "{}", table.markdown());
+        let latex =
+            r"a\textbar{}b \textless{}i\textgreater{} \_c\_ \textbackslash{}input\{x\} 5\% \& -{}-";
+        assert!(table.latex().contains(latex), "{}", table.latex());
+    }
+}

@@ -1,0 +1,139 @@
+//! A study from one file: a sweep over models and seeds, its test, its baselines, table and figure.
+
+use std::fs;
+
+use fleetune_tests::{Sandbox, demo_asset, fixture};
+use serde_json::{Value, json};
+
+use crate::PROGRAM;
+
+const PIPELINE: &str = "name: study
+stages:
+  grid: {sweep: recipe.yaml}
+  test: {eval: test.csv, of: grid, trials: all, likeliest_class: true}
+  shots: {eval: test.csv, of: 'base:grid', num_fewshot: 2, likeliest_class: true}
+";
+const TRAIN: &str = "text,kind\nrain,wet\nsand,dry\nsea,wet\ndust,dry\nfog,wet\nash,dry\n";
+/// `rain` is a training row too, and so must not be an example.
+const TEST: &str = "text,kind\nrain,wet\nlake,wet\ndew,wet\nrock,dry\n";
+
+fn write(sandbox: &Sandbox, name: &str, content: &str) {
+    fs::write(sandbox.folder().join(name), content).unwrap();
+}
+
+fn read(sandbox: &Sandbox, name: &str) -> String {
+    fs::read_to_string(sandbox.folder().join(name)).unwrap()
+}
+
+fn write_recipe(sandbox: &Sandbox, parameters: &Value) {
+    let recipe = json!({
+        "model_name_or_path": demo_asset("model"), "dataset_name": "train.csv",
+        "prompt_template": "{{ text }} is", "completion_template": "{{ kind }}",
+        "eval_dataset": "test.csv", "max_steps": 2, "max_length": 64,
+        "sweep": {"parameters": parameters},
+    });
+    write(sandbox, "recipe.yaml", &recipe.to_string());
+}
+
+fn fleet(parameters: &Value) -> Sandbox {
+    let mut sandbox = Sandbox::new(PROGRAM);
+    sandbox.start_agent("one", "1GiB");
+    write_recipe(&sandbox, parameters);
+    write(&sandbox, "train.csv", TRAIN);
+    write(&sandbox, "test.csv", TEST);
+    sandbox
+}
+
+/// Returns all that a command prints, which must end with `status`.
+#[track_caller]
+fn text(sandbox: &Sandbox, line: &str, status: i32) -> String {
+    let output = sandbox.cli(&Vec::from_iter(line.split(' ')));
+    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    assert_eq!(output.status.code(), Some(status), "{line}: {text}");
+    text
+}
+
+#[track_caller]
+fn assert_has(text: &str, part: &str) {
+    assert!(text.contains(part), "no `{part}` in:\n{text}");
+}
+
+fn answers(sandbox: &Sandbox) -> Vec<Value> {
+    read(sandbox, "said.jsonl").lines().map(|line| serde_json::from_str(line).unwrap()).collect()
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_pipeline_tests_all_trials_and_each_base_once() {
+    let models = [demo_asset("model"), fixture("models/tiny-llama")];
+    let sandbox = &fleet(&json!({"model_name_or_path": models, "seed": [1, 2]}));
+    write(sandbox, "study.yaml", PIPELINE);
+    assert_has(&text(sandbox, "pipeline study.yaml --wait", 0), "tokenizer");
+
+    let jobs = sandbox.json(&["job", "list", "--all"]).unwrap();
+    let jobs = jobs.as_array().unwrap().iter().map(|it| sandbox.show(it["id"].as_u64().unwrap()));
+    let evaluations = Vec::from_iter(jobs.filter(|job| job["kind"] == "eval"));
+    let with_base = |job: &&Value| job["artifact"].to_string().contains("base_results.json");
+    assert_eq!((evaluations.len(), evaluations.iter().filter(with_base).count()), (6, 2));
+
+    let study = &sandbox.json(&["compare", "--sweep", "study-grid"]).unwrap()["study"];
+    let each = |list: &str, key: &str| {
+        json!(Vec::from_iter(study[list].as_array().unwrap().iter().map(|it| &it[key])))
+    };
+    let jobs = each("configurations", "jobs");
+    assert!(jobs[0][1].is_u64() && jobs[1][1].is_u64() && jobs[2].is_null(), "{study:#}");
+    let (zero, two) = ("base, 0-shot", "base, 2-shot");
+    let names = each("baselines", "name");
+    assert_eq!(names.as_array().unwrap()[..4], [zero, two, zero, two], "{study:#}");
+    assert_eq!(study["baselines"][4]["scores"]["exact_match@test.csv"], 0.75, "{study:#}");
+
+    assert_has(&text(sandbox, "compare --sweep study-grid --markdown", 0), "| base, 2-shot |");
+    assert_has(&text(sandbox, "compare --sweep study-grid --latex", 0), "\\pm");
+    text(sandbox, "sweep plot study-grid --against model_name_or_path --out figure.svg", 0);
+    assert_has(&read(sandbox, "figure.svg"), "2-shot");
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_model_gets_the_same_examples_and_scores_here_and_in_the_fleet() {
+    let sandbox = &fleet(&json!({"seed": [1]}));
+    let line = format!(
+        "eval {} --data test.csv --recipe recipe.yaml --num-fewshot 5 --stop e --likeliest-class \
+         --probability --answers said.jsonl",
+        demo_asset("model").display()
+    );
+    assert_has(&text(sandbox, &line, 0), "SUREST");
+    let here = answers(sandbox);
+    text(sandbox, &format!("{line} --fleet --wait"), 0);
+    assert_eq!(answers(sandbox), here);
+
+    let of_lake = |kind: &str| {
+        let is_it = |it: &&Value| it["kind"] == kind && it["row"] == 2;
+        here.iter().find(is_it).unwrap()
+    };
+    let prompt = of_lake("answer")["prompt"].as_str().unwrap();
+    assert!(prompt.matches(" is").count() == 6 && !prompt.contains("rain"), "{prompt}");
+    assert!(!of_lake("answer")["answer"].as_str().unwrap().contains('e'));
+    assert!((0.0..=1.0).contains(&of_lake("answer")["probability"].as_f64().unwrap()));
+    assert_eq!(of_lake("choice")["choices"], json!(["dry", "wet"]));
+    assert_has(&text(sandbox, &line.replace("fewshot 5", "fewshot 6"), 1), "5");
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_grid_gains_values_and_a_clone_notes_changed_data() {
+    let sandbox = &fleet(&json!({"r": [2, 4]}));
+    text(sandbox, "sweep recipe.yaml --name grid --wait", 0);
+    write_recipe(sandbox, &json!({"r": [2, 4, 8]}));
+    assert_has(&text(sandbox, "sweep extend grid recipe.yaml --set max_steps=3", 1), "max_steps");
+    assert_has(&text(sandbox, "sweep extend grid recipe.yaml --wait", 0), "gains 1 trial");
+    let jobs = sandbox.json(&["job", "list", "--all"]).unwrap();
+    assert_eq!(jobs.as_array().unwrap().len(), 3);
+    assert_eq!(sandbox.show(3)["sweep_keys"], json!({"r": "8"}));
+
+    assert!(!text(sandbox, "job clone 1 --print", 0).contains("differs"));
+    write(sandbox, "train.csv", &format!("{TRAIN}mud,wet\n"));
+    assert_has(&text(sandbox, "job clone 1 --print", 0), "differs");
+    write_recipe(sandbox, &json!({"r": [2, 4, 8, 16]}));
+    assert_has(&text(sandbox, "sweep extend grid recipe.yaml", 1), "train.csv");
+}
