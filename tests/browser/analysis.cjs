@@ -21,7 +21,7 @@ function submit({ fleetune, recipe, folder, isPlain }) {
   // Each reply is the first word of its reference, so longer references score lower.
   const sentences = write("sentences.jsonl", rows.slice(0, 6).map((row, i) => ({ ...row, completion: `${row.completion} <img src=x>${" now".repeat(i)}` })));
   return {
-    data, sentences, good: train("--tag", "paper", "--tag", "v2", "--note", "Ten intents, full fine-tuning."), weak: train("--tag", "v2", "--set", "learning_rate=1e-4", "--set", "lr_scheduler_type=constant_with_warmup"), twin: train(),
+    training: keys.dataset_name, data, sentences, good: train("--tag", "paper", "--tag", "v2", "--note", "Ten intents, full fine-tuning."), weak: train("--tag", "v2", "--set", "learning_rate=1e-4", "--set", "lr_scheduler_type=constant_with_warmup"), twin: train(),
     scored: fleetune(["sweep", recipe("intent-rate", { ...keys, max_steps: 40, eval_steps: 10, sweep: { strategy: "grid", parameters: { learning_rate: [1e-4, 3e-3], save_steps: [500, 600] } } })]).sweep,
     generation: fleetune(["submit", recipe("replies", { task: "generate", dataset_name: data, test_split_size: undefined, learning_rate: undefined, rename_columns: { completion: "label" }, max_completion_length: 8 })]).id,
   };

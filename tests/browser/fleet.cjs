@@ -130,4 +130,4 @@ async function test(tools) {
   await testStops(tools);
 }
 
-module.exports = { prepare, test };
+module.exports = { prepare, test, userOf };

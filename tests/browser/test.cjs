@@ -8,6 +8,7 @@ const path = require("node:path");
 const analysis = require("./analysis.cjs");
 const chromium = require("./chromium.cjs");
 const fleet = require("./fleet.cjs");
+const seeds = require("./seeds.cjs");
 
 const root = path.resolve(__dirname, "../..");
 const program = path.resolve(root, process.env.FLEETUNE_PROGRAM || "target/debug/fleetune");
@@ -210,6 +211,9 @@ async function main() {
     fleetune(["sweep", "plot", sweep, "--out", path.join(pictures, "sweep.png")]);
     return browser.close();
   }
+  const seeded = await seeds.prepare({ fleetune, recipe, wait }, study);
+  Object.assign(pages, { "sweep-seeds": `/sweeps/${seeded}`, "compare-seeds": `/compare?sweep=${seeded}` });
+  Object.assign(lastParts, { "sweep-seeds": "#study table", "compare-seeds": "#rows .difference" });
   // Only the endless job trains now. It would take a core until it is cancelled.
   await wait("a long curve", () => fleetune(["job", "show", String(long)]).steps > 400, 120);
   signalTrainers("SIGSTOP");
@@ -243,6 +247,7 @@ async function main() {
   const viewer = await open();
   await signIn(viewer, tokens.viewer);
   await analysis.test({ page, viewer, base, fleetune, check, wait, expectErrors: (text) => { expected = text; } }, { ...study, long });
+  await seeds.test({ page, base, fleetune, check, wait }, seeded);
   await fleet.test({ page, viewer, base, fleetune, recipe, folder, check, wait });
 
   // Three jobs are chosen and compared, and one of them is stopped meanwhile.

@@ -27,14 +27,14 @@ const fill = (selector, content) => {
 const visible = (text) => text.replace(/(?![\n\t])[\p{Cc}\p{Bidi_Control}]/gu, (c) => `\\u{${c.codePointAt(0).toString(16)}}`);
 const said = (text) => text?.trim() ? html`<p class="said">${visible(text)}</p>` : html`<p class="muted"><i>empty</i></p>`;
 const problem = (error) => html`<p class="bad" role="alert">${prose(error.message)}</p>`;
-const scrollTable = (label, head, body) => html`<div class="scroll" tabindex="0" role="region" aria-label="${label}"><table class="dense compared"><thead><tr>${head}</tr></thead><tbody>${body}</tbody></table></div>`;
+const scrollTable = (label, head, body, above) => html`<div class="scroll" tabindex="0" role="region" aria-label="${label}"><table class="dense compared"><thead>${above && html`<tr class="parts">${above}</tr>`}<tr>${head}</tr></thead><tbody>${body}</tbody></table></div>`;
 
 // What follows from the kind of a job, as in `JobKind`.
 const KINDS = {
   train: { trains: true, step: "Step", hasAnswers: true },
   loop: { trains: true, step: "Step", hasAnswers: true, isScripted: true },
   generate: { makesRows: true, step: "Prompts" },
-  eval: { hasAnswers: true },
+  eval: { hasAnswers: true, tests: true },
   serve: { serves: true },
 };
 // A leader of version 0.4.0 sends only `kind`, in which a loop is `train`.

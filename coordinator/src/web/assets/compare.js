@@ -1,68 +1,94 @@
-// Chosen jobs: their curves in one chart, above the table of `fleetune compare`. The address holds the choice.
-"use strict";
+// Chosen jobs: their curves in one chart, above the tables of `fleetune compare`. The address holds the choice.
+import { jobNumbers, SPREAD_NOTE, scoreParts, seedTests, spread, testScores } from "./study.js";
+import { partedTable } from "./tables.js";
+import { trialName, variedPart } from "./trials.js";
 const ROWS = 200, FINAL = ["succeeded", "failed", "cancelled", "pruned"];
 const STATUS_COLOURS = { failed: "bad", running: "good", stopped: "warn", cancelled: "muted", pruned: "muted" };
-let comparison, columnNames, curves, charts, shownDifferences, rows = ROWS;
+let comparison, columnNames, lines, charts, shownDifferences, rows = ROWS;
 
-// A job keeps its colour while the ranking changes.
-const colours = new Map();
-function assignColours() {
-  for (const id of colours.keys()) if (!curves.some((curve) => curve.id === id)) colours.delete(id);
-  curves.sort((a, b) => a.id - b.id);
-  for (const { id } of curves) if (!colours.has(id)) colours.set(id, curves.map((_, i) => `c${i}`).find((colour) => ![...colours.values()].includes(colour)));
+const jobOf = (id) => comparison.jobs.find((job) => job.id === id);
+const nameOf = (id) => trialName(jobOf(id).values, [id], jobOf(id).name);
+// Returns a line for each configuration, with its `jobs` and their `curves`. A job that is in no mean has its own.
+function toLines(curves) {
+  const byJob = new Map(curves.sort((a, b) => a.id - b.id).map(({ id, points }) => [id, points]));
+  const groupOf = (id) => comparison.groups.find((group) => group.jobs.includes(id));
+  return [...Map.groupBy(byJob.keys(), (id) => groupOf(id) ?? id)].map(([group, jobs]) =>
+    ({ id: jobs.join(" "), jobs, name: jobs.length > 1 ? trialName(group.values, jobs) : nameOf(jobs[0]), curves: jobs.map((id) => byJob.get(id)) }));
 }
 
-const nameOf = (id) => `${id} ${comparison.jobs.find((job) => job.id === id).name}`;
-// Returns the chart of a metric, with the training and the held-out values of each job.
-function overlay(name, isLarge) {
-  const series = curves.flatMap(({ id, points: { [name]: training, [`eval_${name}`]: heldOut } }) => [
-    { id, name: `${nameOf(id)}, training`, kind: `${colours.get(id)} training`, quiet: Boolean(heldOut), points: training },
-    { id, name: isLarge ? nameOf(id) : `job ${id}`, kind: `${colours.get(id)} held`, points: heldOut, isHeldOut: true }]);
-  return { name, title: metricTitle(name), isLarge, series };
+// A job keeps its colour while the ranking changes. Seeds have that of their first job.
+let colours = new Map();
+function assignColours() {
+  const kept = lines.map(({ jobs }) => colours.get(jobs[0])).map((colour, i, all) => all.indexOf(colour) === i ? colour : undefined);
+  const free = COLOURS.filter((colour) => !kept.includes(colour));
+  lines.forEach((line, i) => { line.colour = kept[i] ?? free.shift(); });
+  colours = new Map(lines.flatMap(({ jobs, colour }) => jobs.map((id) => [id, colour])));
+}
+
+// Returns the chart of a metric, with the training and the held-out values of each line.
+function overlay(metric, isLarge) {
+  const series = lines.flatMap(({ id, name, colour, curves }) => {
+    const [training, heldOut] = [metric, `eval_${metric}`].map((key) => meanCurve(curves.map((points) => points[key])));
+    return [{ id, name: `${name}, training`, kind: `${colour} training`, quiet: Boolean(heldOut), points: training }, { id, name, kind: `${colour} held`, points: heldOut, isHeldOut: true }];
+  });
+  return { name: metric, title: metricTitle(metric), isLarge, series };
 }
 function drawCurves() {
-  const names = [...new Set(curves.flatMap(({ points }) => Object.keys(points).map((name) => name.replace(/^eval_/, ""))))];
+  const names = [...new Set(lines.flatMap((line) => line.curves).flatMap((points) => Object.keys(points).map((name) => name.replace(/^eval_/, ""))))];
   const leading = [...new Set([comparison.metric.replace(/^eval_/, ""), names.includes("reward") ? "reward" : "loss"])], others = names.filter((name) => !leading.includes(name));
   charts.show($("#leading"), leading.map((name) => overlay(name, true)));
   charts.show($("#minor"), others.map((name) => overlay(name, false)));
 }
 
-const cell = (value) => value === null ? "–" : typeof value === "string" ? value : typeof value !== "number" ? JSON.stringify(value)
-  : Number.isInteger(value) ? String(value) : Math.abs(value) < .001 ? Number(value.toPrecision(4)).toExponential() : String(Number(value.toPrecision(4)));
-const keyCells = (values) => Object.values(values).map((value) => html`<td class="value">${cell(value)}</td>`);
 const metricColumns = () => columnNames.map((name) => comparison.metrics.find((it) => it.name === name));
 const isEarlier = (job, metric) => metric.source === "held_out" && job.metrics[metric.name]?.step < job.result_step;
 
+const swatchOf = (id) => html`<i class="swatch ${colours.get(id) ?? "none"}"></i>`;
 function jobTable() {
-  const [first, ...others] = metricColumns(), { keys, jobs } = comparison, hasBest = first.source === "held_out";
-  const value = (job, metric) => html`<td class="n">${isEarlier(job, metric) && "*"}${loss(job.metrics[metric.name]?.value)}</td>`;
-  const best = (found) => html`<td class="n">${loss(found?.best)}${found && html` <span class="muted">at ${number(found.best_step)}</span>`}</td>`;
+  const { keys, jobs } = comparison;
+  const best = (found) => html`${loss(found?.best)}${found && html` <span class="muted">at ${number(found.best_step)}</span>`}`;
+  const score = (metric, title) => [{ title, classes: "n", cell: (job) => html`${isEarlier(job, metric) && "*"}${loss(job.metrics[metric.name]?.value)}` },
+    metric.name === comparison.metric && metric.source === "held_out" && { title: "Best, at step", classes: "n", cell: (job) => best(job.metrics[metric.name]) }];
   const steps = (job) => job.steps === null ? "–" : `${number(job.steps)}${job.steps_total > job.steps ? ` of ${number(job.steps_total)}` : ""}`;
-  return scrollTable("Table of jobs", html`<th>Job</th><th class="n">${first.name}</th>${hasBest && html`<th class="n">Best, at step</th>`}${keys.map((key) => html`<th>${key}</th>`)}<th>Status</th><th class="n">Steps</th><th class="n">GPU-hours</th>${others.map((metric) => html`<th class="n">${metric.name}</th>`)}`,
-    jobs.slice(0, rows).map((job) => html`<tr data-id="${job.id}"><td class="nowrap"><i class="swatch ${colours.get(job.id) || "none"}"></i>${jobLink(job)}</td>${value(job, first)}${hasBest && best(job.metrics[first.name])}${keyCells(job.values)}
-      <td class="status ${STATUS_COLOURS[job.status]}">${job.status}</td><td class="n">${steps(job)}</td><td class="n">${number(job.gpu_hours, job.gpu_hours < .1 ? 4 : 2)}${job.device === "cpu" && html` <span class="muted">on CPU</span>`}</td>${others.map((metric) => value(job, metric))}</tr>`));
+  const hours = (job) => html`${number(job.gpu_hours, job.gpu_hours < .1 ? 4 : 2)}${job.device === "cpu" && html` <span class="muted">on CPU</span>`}`;
+  // The name of a trial is only another number.
+  const name = !query.has("sweep") && { title: "Name", classes: "nowrap", cell: (job) => html`<a class="job" href="/jobs/${job.id}"><b>${job.name}</b></a>` };
+  return partedTable("Table of jobs", [
+    { columns: [{ title: "Job", classes: "nowrap", cell: (job) => html`${swatchOf(job.id)}${jobNumbers([job.id])}` }] },
+    variedPart(keys, jobs),
+    { columns: [name, { title: "Status", cell: (job) => html`<span class="status ${STATUS_COLOURS[job.status]}">${job.status}</span>` }] },
+    ...scoreParts(metricColumns(), score),
+    { columns: [{ title: "Steps", classes: "n", cell: steps }, { title: "GPU-hours", classes: "n", cell: hours }] },
+  ], jobs.slice(0, rows), (job) => html`data-id="${job.id}"`);
 }
 
-function seedTable() {
-  const [first, ...others] = metricColumns(), { groups } = comparison, links = (ids) => ids.map((id) => html`<a href="/jobs/${id}">${id}</a> `);
-  const spread = (found) => html`<td class="n">${found ? html`${loss(found.mean)} ± ${loss(found.std)} <span class="muted">n = ${found.n}</span>` : "–"}</td>`;
-  return html`<div class="title"><h2>Seeds</h2><span class="muted small">mean ± sample standard deviation of the newest complete job of each seed</span></div>
-    ${scrollTable("Table of seeds", html`<th>Jobs</th><th class="n">${first.name}</th>${Object.keys(groups[0].values).map((key) => html`<th>${key}</th>`)}<th>Left out</th>${others.map((metric) => html`<th class="n">${metric.name}</th>`)}`,
-      groups.slice(0, rows).map((group) => html`<tr><td>${links(group.jobs)}</td>${spread(group.metrics[first.name])}${keyCells(group.values)}<td>${group.left_out.length ? links(group.left_out) : "–"}</td>${others.map((metric) => spread(group.metrics[metric.name]))}</tr>`))}`;
+function seedTable(metrics) {
+  const { groups } = comparison, score = ({ name }, title) => ({ title, classes: "n", cell: (group) => spread(group.metrics[name], group.jobs.length) });
+  return html`<div class="title"><h2>Means over seeds</h2><span class="muted small">${SPREAD_NOTE}</span></div>${partedTable("Table of seeds", [
+    { columns: [{ title: "Jobs", classes: "nowrap", cell: ({ jobs }) => html`${swatchOf(jobs.find((id) => colours.has(id)))}${jobNumbers(jobs)}` }] },
+    variedPart(Object.keys(groups[0].values), groups),
+    ...scoreParts(metrics, score),
+    { columns: [groups.some((group) => group.left_out.length) && { title: "Left out", cell: (group) => jobNumbers(group.left_out) }] },
+  ], groups.slice(0, rows), (group) => html`data-id="${group.jobs.join(" ")}"`)}`;
 }
 
 const selection = () => remembered("jobs", "sweep", "metric", "sort");
 function draw(data) {
-  ({ comparison, columns: columnNames, curves } = data);
+  ({ comparison, columns: columnNames } = data);
+  lines = toLines(data.curves);
   assignColours();
   const { metric, metrics, goal, jobs, groups } = comparison;
   $("h1").textContent = `${query.has("sweep") ? `${query.get("sweep")}: ` : ""}${many(jobs.length, "job")} by ${metric}`;
-  $("#about").textContent = `${goal === "maximize" ? "Higher" : "Lower"} is better.${curves.length < jobs.length ? ` The charts show the first ${curves.length} jobs of the table.` : ""}`;
+  $("#about").textContent = `${goal === "maximize" ? "Higher" : "Lower"} is better.${colours.size < jobs.length ? ` The charts show the ${colours.size} jobs that have a colour in the table.` : ""}`;
+  $("#band").hidden = lines.every((line) => line.jobs.length === 1);
   fill("#warnings", data.warnings_brief.map((text) => html`<p class="warn">${prose(capital(text))}.</p>`));
   if ($("#metric").options.length !== metrics.length) fill("#metric", metrics.map(({ name }) => name).sort().map((name) => html`<option value="${name}" ${name === metric && html`selected`}>${name}</option>`));
   $("#csv").href = `/api/compare.csv?${parameters(selection())}`;
-  fill("#jobs", html`${jobTable()}${jobs.some((job) => metrics.some((it) => isEarlier(job, it))) && html`<p class="muted small">* measured at an earlier step than that of the job's weights</p>`}`);
-  fill("#seeds", groups.length > 0 && seedTable());
+  fill("#jobs", html`<div class="title"><h2>Jobs</h2></div>${jobTable()}${jobs.some((job) => metrics.some((it) => isEarlier(job, it))) && html`<p class="muted small">* measured at an earlier step than that of the job's weights</p>`}`);
+  // Test scores have a table of their own, and the tests over seeds stand below the score that they are about.
+  const tested = testScores(data);
+  fill("#study", tested);
+  fill("#seeds", groups.length > 0 && html`${seedTable(metricColumns().filter((it) => !tested || it.source !== "eval_job"))}${!tested && data.study && seedTests(data.study)}`);
   $("#more").hidden = jobs.length <= rows;
   drawCurves();
   const differences = JSON.stringify(data.contrasts);
@@ -77,9 +103,9 @@ start("Jobs", request(), (first) => {
   fill("#main", html`<div class="head"><div><h1></h1><p class="muted" id="about"></p><div id="warnings"></div></div>
       <div class="actions"><label class="inline-label" for="metric">Rank by</label><select id="metric"></select><a class="button" id="csv" download>Download CSV</a></div></div>
     <section aria-labelledby="overlay-title"><div class="title"><h2 id="overlay-title">Curves</h2>
-      <span class="key"><span><i class="swatch held"></i>validation</span><span><i class="swatch training"></i>training</span></span>
+      <span class="key"><span><i class="swatch held"></i>validation</span><span><i class="swatch training"></i>training</span><span id="band">${BAND_NOTE}</span></span>
       <div id="tools"></div></div><div class="charts leading" id="leading"></div></section>
-    <section id="jobs"></section><section id="seeds"></section><section id="more"><button>Show more</button></section><section id="differences"></section><section class="charts" id="minor" aria-label="More curves"></section>`);
+    <section id="study"></section><section id="seeds"></section><section id="jobs"></section><section id="more"><button>Show more</button></section><section id="differences"></section><section class="charts" id="minor" aria-label="More curves"></section>`);
   charts = new Charts($("#tools"), reload);
   draw(first);
   $("#metric").onchange = () => { remember({ metric: $("#metric").value, offset: null }); reload(); };

@@ -13,9 +13,15 @@ const sortKey = () => order().replace(/^-/, "");
 // Returns the columns. `first` is the order after the first click, which for a metric is best first.
 function columns() {
   const names = query.has("columns") ? listed("columns") : [...page.jobs.flatMap((job) => job.main_score ? `eval_${job.main_score}` : []), ...USUAL].filter((name) => name in page.metrics);
-  const metric = (key) => ({ key, title: key, first: page.metrics[key] === "maximize" ? `-${key}` : key, isNumber: true, label: key, cell: (job) => key in job.metrics && (job.chosen_by?.metric === key ? html`<strong title="The result was chosen by this score">${measured(job.metrics[key])}</strong>` : measured(job.metrics[key])) });
+  const isTest = (job) => Boolean(kindOf(job).tests), figure = (job, key) => job.chosen_by?.metric === key ? html`<strong title="The result was chosen by this score">${measured(job.metrics[key])}</strong>` : measured(job.metrics[key]);
+  const metric = (key, ofTests) => {
+    const title = ofTests ? key.replace(/^eval_/, "test ") : key;
+    return { key, id: ofTests ? `test-${key}` : key, title, first: page.metrics[key] === "maximize" ? `-${key}` : key, isNumber: true, label: title, cell: (job) => key in job.metrics && isTest(job) === ofTests && figure(job, key) };
+  };
+  // The scores of evaluation jobs have the names of validation scores, and get columns of their own.
+  const keys = [...new Set([...names, ...sortKey() in page.metrics ? [sortKey()] : []])], has = (key, ofTests) => page.jobs.some((job) => key in job.metrics && isTest(job) === ofTests);
   return [{ key: "phase", title: "Phase", cell: (job) => html`<span class="${colours[job.status] ?? colours[job.phase]}">${job.status}</span>` },
-    ...[...new Set([...names, ...sortKey() in page.metrics ? [sortKey()] : []])].map(metric),
+    ...keys.filter((key) => has(key, false) || !has(key, true)).map((key) => metric(key, false)), ...keys.filter((key) => has(key, true)).map((key) => metric(key, true)),
     { key: "steps", first: "-steps", title: "Steps", isNumber: true, label: "steps", cell: (job) => job.steps !== null && number(job.steps) },
     { key: "user", title: "User", cell: (job) => job.user }, { key: "agent", title: "GPU", cell: placement },
     { key: "ended_ms", first: "-ended_ms", title: "Ended", isNumber: true, cell: (job) => job.ended_ms && html`<span class="muted">${ago(job.ended_ms)}</span>` }];
@@ -23,7 +29,7 @@ function columns() {
 const NAMES = [{ key: "id", first: "-id", title: "Job" }, { key: "name", title: "Name" }];
 function heading(...some) {
   const isDescending = order().startsWith("-");
-  const button = ({ key, title, first = key }) => html`<button class="sort" id="sort-${key}" data-sort="${key !== sortKey() ? first : isDescending ? key : `-${key}`}">${title}${key === sortKey() && html`<span aria-hidden="true">${isDescending ? "↓" : "↑"}</span>`}</button>`;
+  const button = ({ key, id = key, title, first = key }) => html`<button class="sort" id="sort-${id}" data-sort="${key !== sortKey() ? first : isDescending ? key : `-${key}`}">${title}${key === sortKey() && html`<span aria-hidden="true">${isDescending ? "↓" : "↑"}</span>`}</button>`;
   return html`<th role="columnheader" class="${some[0].isNumber && "n"}" ${some.some(({ key }) => key === sortKey()) && html`aria-sort="${isDescending ? "descending" : "ascending"}"`}>${some.map(button)}</th>`;
 }
 const tagButton = (tag, id) => html`<button class="tag" id="tag-${id}-${tag}" data-tag="${tag}" aria-pressed="${listed("tag").includes(tag)}">${tag}</button> `;

@@ -1,4 +1,4 @@
-// Arithmetic of charts: axes, ticks and smoothing. A point is [step, value], or [step, value, lowest, highest] if it stands for several steps.
+// Arithmetic of charts: axes, ticks and smoothing. A point is [step, value], or [step, value, low, high] if it stands for several steps or seeds.
 "use strict";
 const extent = (values) => values.reduce(([low, high], value) => [Math.min(low, value), Math.max(high, value)], [Infinity, -Infinity]);
 
@@ -33,6 +33,25 @@ function rangeOf(values, isLog) {
   const [low, high] = extent(values), isFlat = high - low <= Math.abs(high) * 1e-9;
   const space = isFlat ? Math.abs(high) * .1 || .1 : (high - low) * .05;
   return [low - space, high + space];
+}
+
+// Returns the value of a curve at a step between its ends.
+function valueAt(points, step) {
+  const next = points.findIndex((point) => point[0] >= step), [to, after] = points[next];
+  if (to === step) return after;
+  const [from, before] = points[next - 1];
+  return before + (after - before) * (step - from) / (to - from);
+}
+// Returns the mean of the curves of some seeds, with one sample standard deviation below and above it.
+// It covers only the steps that all of them span, because it would jump where a seed ends.
+function meanCurve(all) {
+  const curves = all.filter((points) => points?.length).sort((a, b) => a.at(-1)[0] - b.at(-1)[0]);
+  if (curves.length < 2) return curves[0];
+  return curves[0].filter(([step]) => curves.every((points) => points[0][0] <= step)).map(([step]) => {
+    const values = curves.map((points) => valueAt(points, step)), mean = values.reduce((a, b) => a + b) / values.length;
+    const deviation = Math.hypot(...values.map((value) => value - mean)) / Math.sqrt(values.length - 1);
+    return [step, mean, mean - deviation, mean + deviation];
+  });
 }
 
 // Replaces each value by the median of equally many neighbours on both sides, at most `reach`.
