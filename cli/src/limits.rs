@@ -4,6 +4,8 @@ use std::time::Duration;
 
 /// Maximum number of parts in a dotted key.
 pub(crate) const KEY_PARTS_MAX: usize = 8;
+/// Maximum number of examples before a question of an evaluation.
+pub(crate) const NUM_FEWSHOT_MAX: u16 = 1000;
 /// Time for which `fleetune serve` reuses the coordinator's answer to a name. `job:last`, a
 /// checkpoint and a sweep's best change.
 pub(crate) const ANSWER_LIFE: Duration = Duration::from_secs(2);

@@ -188,7 +188,7 @@ fn tie_break(trials: &[TrialView], best: &Contender, next: &Contender) -> Option
                 "tied with job {job}; the order is arbitrary, because `{key}` changes the loss"
             ),
             None => format!(
-                "tied with job {job}, and ahead by held-out loss: {own:.4} against {other:.4}"
+                "tied with job {job}, and ahead by validation loss: {own:.4} against {other:.4}"
             ),
         },
         _ => format!("tied with job {job}, and ahead as the earlier one"),
@@ -226,7 +226,7 @@ mod tests {
             ([(0.5, 1.89), (0.75, 2.0)], ""),
             (
                 [(0.5, 1.89), (0.5, 1.2)],
-                " (tied with job 1, and ahead by held-out loss: 1.2000 against 1.8900)",
+                " (tied with job 1, and ahead by validation loss: 1.2000 against 1.8900)",
             ),
             ([(0.5, 1.2), (0.5, 1.2)], " (tied with job 2, and ahead as the earlier one)"),
         ] {
@@ -270,6 +270,6 @@ mod tests {
         let results = [(0.1, 2.0), (0.2, 2.0), (0.0, 1.0), (0.3, 1.5)];
         let sweep = sweep(Some(2), &results.map(|(value, loss)| (Some(value), loss)));
         assert_eq!(sweep.ranked(), [2, 3, 0, 1]);
-        assert!(sweep.extras.best_remark().contains("held-out loss: 1.2500 against 2.0000"));
+        assert!(sweep.extras.best_remark().contains("validation loss: 1.2500 against 2.0000"));
     }
 }

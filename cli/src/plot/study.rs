@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use fleetune_scheduler::compare::Spread;
 use fleetune_scheduler::internal::study::{Baseline, Configuration, Study};
-use fleetune_shared::internal::trial_label;
+use fleetune_shared::internal::trial_labels;
 use plotters::style::RGBColor;
 use plotters::style::text_anchor::HPos;
 use serde_json::{Map, Value};
@@ -67,7 +67,7 @@ pub(crate) fn study(study: &Study, key: &str) -> Result<Picture, String> {
     let mut picture = Picture::new(CHART.width, CHART.height);
     let panel = Panel::draw(&mut picture, CHART, (key, &x.axis), (&title(score, &spreads), &y));
     let labels = draw_baselines(&mut picture, &panel, &baselines, &lines);
-    let mut legend = Vec::new();
+    let (mut legend, names) = (Vec::new(), labels_of(lines.iter().map(|it| &it.values)));
     for (index, line) in lines.iter().enumerate() {
         let (colour, marker) = (colour(index, lines.len()), MARKERS[index % MARKERS.len()]);
         let shift = (index as f64 - (lines.len() - 1) as f64 / 2.0) * DODGE;
@@ -85,8 +85,8 @@ pub(crate) fn study(study: &Study, key: &str) -> Result<Picture, String> {
             }
             picture.marker(at(member, spreads[member].mean), marker, colour);
         }
-        let name = label(&line.values, "fine-tuned");
-        legend.push(Entry { marker: Some((marker, colour)), ..Entry::line(&name, stroke) });
+        let name = if names[index].is_empty() { "fine-tuned" } else { &names[index] };
+        legend.push(Entry { marker: Some((marker, colour)), ..Entry::line(name, stroke) });
     }
     picture.width =
         (CHART.width + labels).max(legend.iter().map(Entry::width).fold(0.0, f64::max) + 70.0);
@@ -142,10 +142,11 @@ fn title(score: &str, spreads: &[Spread]) -> String {
     }
 }
 
-/// Names values, or returns `otherwise` if there are none.
-fn label(values: &Map<String, Value>, otherwise: &str) -> String {
-    let name = trial_label(values.iter().map(|(key, value)| (key, value_text(value))));
-    shortened(if name.is_empty() { otherwise } else { &name }, LABEL_CHARS_MAX)
+/// Names each set of values; an empty one gets an empty name.
+fn labels_of<'a>(all: impl Iterator<Item = &'a Map<String, Value>>) -> Vec<String> {
+    let pairs =
+        all.map(|it| it.iter().map(|(key, value)| (key.clone(), value_text(value))).collect());
+    trial_labels(&Vec::from_iter(pairs)).iter().map(|it| shortened(it, LABEL_CHARS_MAX)).collect()
 }
 
 /// Draws a dashed line for each baseline, in the colour of the only line that began with that base.
@@ -159,14 +160,15 @@ fn draw_baselines(
     let mut baselines = baselines.to_vec();
     baselines.sort_by(|a, b| a.1.total_cmp(&b.1));
     let (mut below, mut width) = (f64::INFINITY, 0.0_f64);
-    for (baseline, value) in baselines {
+    let names = labels_of(baselines.iter().map(|it| &it.0.values));
+    for ((baseline, value), name) in baselines.into_iter().zip(names) {
         let colour = colour_of_base(baseline, lines);
         let [start, end] = panel.level(value);
         picture.line([start, end], Stroke { is_dashed: true, ..Stroke::solid(colour, 1.2) });
         // Close values get their names one above the other, each with a line to its level.
         below = end.1.min(below - LABEL - 2.0);
         picture.line([end, (end.0 + 12.0, below)], Stroke::solid(colour, 1.0));
-        let name = format!("{} {}", label(&baseline.values, ""), baseline.name);
+        let name = format!("{name} {}", baseline.name);
         picture.text((end.0 + 16.0, below), name.trim(), LABEL, HPos::Left);
         width = width.max(name.chars().count() as f64 * CHARACTER + 8.0);
     }

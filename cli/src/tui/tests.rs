@@ -319,6 +319,29 @@ fn enter_opens_the_job_with_its_curve() {
 }
 
 #[test]
+fn an_opened_sweep_has_curves_and_trials_to_select() {
+    let mut top = top();
+    let sweep = Item::Sweep(top.fleet.sweeps[0].name.clone());
+    for _ in 0..99 {
+        if top.item().as_ref() != Some(&sweep) {
+            top.key(KeyCode::Down);
+        }
+    }
+    top.key(KeyCode::Enter);
+    let trials = top.ranked_trials();
+    for job in &trials {
+        steps(&mut top, *job, 30);
+    }
+    top.key(KeyCode::Down);
+    assert_snapshot!("top_sweep", drawn(&mut top, 80, 24));
+
+    top.key(KeyCode::Enter);
+    assert_eq!(top.item(), Some(Item::Job(trials[1])));
+    top.key(KeyCode::Esc);
+    assert_eq!((top.item(), top.selected_trial()), (Some(sweep), Some(trials[1])));
+}
+
+#[test]
 fn a_job_that_does_not_train_shows_its_own_work() {
     let mut top = top();
     top.fleet.ended.retain(|job| job.phase == JobPhase::Succeeded);

@@ -174,7 +174,9 @@ fn start(state: &State, pipeline: &PipelineSpec, stages: &[Stage], index: usize)
     for need in &stage.needs {
         let begun = &stages[need.stage as usize];
         let job = match (begun, evaluated_trial(stage, *need)) {
-            (Stage::Sweep { sweep, .. }, Some(values)) => {
+            (Stage::Sweep { sweep, .. }, Some(values))
+                if sweeps_these_keys(state, sweep, values) =>
+            {
                 match complete_trial(state, sweep, values) {
                     None => {
                         return StageStart::Skip { message: "its trial is not complete".into() };
@@ -265,6 +267,12 @@ fn evaluated_trial(stage: &StageSpec, need: StageNeed) -> Option<&BTreeMap<Strin
     let is_evaluated = matches!(spec.work, Work::Eval(_))
         && weights_among(&stage.needs, |it, role| it.role == Some(role)) == Some(&need);
     (is_evaluated && !spec.sweep_keys.is_empty()).then_some(&spec.sweep_keys)
+}
+
+/// Returns whether `values` can name a trial. A client may also label a stage with keys of its own.
+fn sweeps_these_keys(state: &State, sweep: &str, values: &BTreeMap<String, String>) -> bool {
+    let mut trials = state.sweep(sweep).into_iter().flat_map(|it| &it.trials);
+    trials.any(|trial| trial.values.keys().eq(values.keys()))
 }
 
 /// Returns the job of a sweep's trial with these values, if its complete result is stored.

@@ -102,17 +102,15 @@ pub(super) async fn json(
 
 /// Returns the jobs whose curves are drawn: the first ones, and their other seeds, which share a colour.
 fn with_curves(comparison: &Comparison) -> Vec<JobId> {
-    let (mut jobs, mut colours) = (Vec::new(), 0);
+    let mut colours: Vec<Vec<JobId>> = Vec::new();
     for row in &comparison.jobs {
-        if colours < CURVES_MAX && !jobs.contains(&row.id) {
-            jobs.push(row.id);
+        if colours.len() < CURVES_MAX && colours.iter().all(|jobs| !jobs.contains(&row.id)) {
             let group = comparison.groups.iter().find(|group| group.jobs.contains(&row.id));
             let others = group.iter().flat_map(|it| &it.jobs).filter(|id| **id != row.id);
-            jobs.extend(others.take(SEEDS_MAX - 1));
-            colours += 1;
+            colours.push([&row.id].into_iter().chain(others).copied().collect());
         }
     }
-    jobs
+    colours.into_iter().flat_map(|jobs| jobs.into_iter().take(SEEDS_MAX)).collect()
 }
 
 /// Returns the `points` that the page draws of a run. Released programs read the other keys.

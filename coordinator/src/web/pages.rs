@@ -26,7 +26,8 @@ const PAGES: [(&str, &str, &str); 11] = [
 ];
 
 /// Scripts of pages that import other files. Like all scripts, they see the names of `common.js`.
-const MODULES: [&str; 5] = ["fleet.js", "machine.js", "sweeps.js", "sweep.js", "pipelines.js"];
+const MODULES: [&str; 6] =
+    ["compare.js", "fleet.js", "machine.js", "sweeps.js", "sweep.js", "pipelines.js"];
 
 macro_rules! assets {
     ($($name:literal),+) => {
@@ -34,7 +35,7 @@ macro_rules! assets {
     };
 }
 
-const ASSETS: [(&str, &str); 27] = assets![
+const ASSETS: [(&str, &str); 29] = assets![
     "style.css",
     "icon.svg",
     "common.js",
@@ -46,6 +47,8 @@ const ASSETS: [(&str, &str); 27] = assets![
     "answers.js",
     "times.js",
     "tables.js",
+    "trials.js",
+    "study.js",
     "fleet.js",
     "fleet-parts.js",
     "machine.js",

@@ -162,15 +162,18 @@ pub(crate) struct Row {
     pub(crate) correct: Option<bool>,
     correct_norm: Option<bool>,
     is_choice: bool,
+    /// Whether it is the likeliest class of a row whose reply is on the line before.
+    pub(crate) follows_reply: bool,
 }
 
 impl Row {
-    fn of(record: &Record, line: usize, bytes: usize) -> Self {
+    fn of(record: &Record, line: usize, bytes: usize, earlier: Option<&Self>) -> Self {
+        let key = |kind: Kind| hash((kind, record.row_hash.as_ref().or(record.question.as_ref())));
         let calls = record.tool_calls.iter().flatten().map(Value::to_string);
         Self {
             line,
             bytes: u32::try_from(bytes).unwrap_or(u32::MAX),
-            key: hash((record.kind, record.row_hash.as_ref().or(record.question.as_ref()))),
+            key: key(record.kind),
             prompt: record.prompt_hash().unwrap_or(line as u64),
             expected: label_id(record.expected.as_deref().unwrap_or_default()),
             answer: label_id(&record.answer),
@@ -178,6 +181,8 @@ impl Row {
             correct: record.correct,
             correct_norm: record.correct_norm,
             is_choice: record.kind == Kind::Choice,
+            follows_reply: record.kind == Kind::Choice
+                && earlier.is_some_and(|it| it.key == key(Kind::Answer)),
         }
     }
 
@@ -239,7 +244,7 @@ impl Answers {
                     continue;
                 }
             }
-            rows.push(Row::of(&record, lines.number, lines.text.len()));
+            rows.push(Row::of(&record, lines.number, lines.text.len(), rows.last()));
             scored.add(&record, lines.number).map_err(|why| lines.error(why))?;
             let Some(is_right) = record.correct else { continue };
             probabilities.extend(record.probability.map(|it| (it, is_right)));
@@ -308,5 +313,5 @@ fn analyse(rows: &[Row], of_replies: &Texts, of_choices: &Texts) -> Analysis {
     let metric = scores.keys().next().copied();
     let texts = if metric == Some(Metric::ExactMatch) { of_replies } else { of_choices };
     let labels = metric.and_then(|metric| texts.score(judged(metric)));
-    Analysis { rows: rows.len(), metric, scores, labels }
+    Analysis { rows: rows.iter().filter(|it| !it.follows_reply).count(), metric, scores, labels }
 }

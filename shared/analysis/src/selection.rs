@@ -77,14 +77,16 @@ pub struct Page {
 
 impl Answers {
     /// Selects answers. With `other`, only rows remain whose verdicts differ, or whose answers
-    /// differ without both being right.
+    /// differ without both being right. A row with a reply and a likeliest class is listed by its reply.
     #[must_use]
     pub fn select<'a>(&'a self, filter: &Filter, other: Option<&'a Self>) -> Selection<'a> {
         let disagrees = |row: &Row, other: &Row| {
             row.correct != other.correct || (row.reply != other.reply && row.correct != Some(true))
         };
         let mut selection = self.filtered(filter, other);
-        selection.rows.retain(|(row, other)| other.is_none_or(|other| disagrees(row, other)));
+        selection.rows.retain(|(row, other)| {
+            !row.follows_reply && other.is_none_or(|other| disagrees(row, other))
+        });
         selection.page.total = selection.rows.len();
         selection
     }

@@ -131,7 +131,7 @@ fn every_view_names_the_conditions_in_which_scores_differ() {
         format!("{recipe}\nname: s\ntest_split_size: 4\nsweep: {{parameters: {{seed: [1, 2]}}}}"),
     );
     user.says("sweep s.yaml --wait", true);
-    assert_has(&user.says("sweep show s", true), &["the held-out data differ (job 1; job 2)"]);
+    assert_has(&user.says("sweep show s", true), &["the validation rows differ (job 1; job 2)"]);
 
     for flags in
         ["1 --max-new-tokens 3 --score chrf", "2 --max-new-tokens 3", "2 --max-new-tokens 2"]

@@ -103,7 +103,10 @@ impl Compare {
         if let Some((format, file)) = export {
             refuse_job_as_file(format, file)?;
         }
-        let compared = self.fetch(&context.client()?).await?;
+        // The short table has no order of jobs, and needs no warning about it.
+        let is_short = matches!(export, Some((Export::Markdown | Export::Latex, file)) if file == Path::new("-"));
+        let sort = self.sort.clone().or_else(|| is_short.then(|| "job".into()));
+        let compared = self.fetch(&context.client()?, sort).await?;
         let study = compared.study();
         let Compared { mut comparison, columns, warnings_brief, .. } = compared;
         let all = comparison.jobs.len();
@@ -156,13 +159,13 @@ impl Compare {
             notes.warn(&sanitize_line(warning));
         }
         if warnings.len() < comparison.warnings.len() && output.mode == Mode::Table {
-            output.note("`--json` has a warning with the figures for each of these jobs");
+            output.note("`--json` has the test of the best job against each of the next ones");
         }
         Ok(())
     }
 
-    async fn fetch(&self, client: &Client) -> Result<Compared, Failure> {
-        let (metric, sort) = (self.metric.clone(), self.sort.clone());
+    async fn fetch(&self, client: &Client, sort: Option<String>) -> Result<Compared, Failure> {
+        let metric = self.metric.clone();
         let mut request = CompareRequest { metric, sort, ..CompareRequest::default() };
         // The comparison warns of a later sweep with the same name.
         for name in &self.sweep {

@@ -47,8 +47,8 @@ pub fn is_baseline_job(runs: &[WholeRun]) -> impl Fn(&Job) -> bool {
 }
 
 /// Returns the test sets of a comparison. `of_bases` are the [jobs that measured a base
-/// alone](is_baseline_job). Of several evaluations of one base with equally many examples, the newest
-/// counts.
+/// alone](is_baseline_job). Of several evaluations of one base with the same settings, the newest
+/// counts. Rows that only their settings tell apart name their jobs.
 #[must_use]
 pub fn baseline_files(
     runs: &[WholeRun],
@@ -59,13 +59,13 @@ pub fn baseline_files(
     let of_set = |name: &String| {
         let measured = runs.iter().filter_map(|run| Some((run, evaluation_on(run, &names, name)?)));
         let measured = Vec::from_iter(measured);
-        let mut found: Vec<(Baseline, Option<ArtifactFile>)> = Vec::new();
+        let mut found: Vec<(Baseline, &EvaluationJob, Option<ArtifactFile>)> = Vec::new();
         for (run, own) in &measured {
             let values = values_of_base(run, &comparison.keys);
             if let Some(file) =
                 own.job.artifact.as_ref().and_then(|it| it.file(Artifact::BASE_RESULTS))
             {
-                found.push((base(own, values.clone(), BTreeMap::new()), Some(file.clone())));
+                found.push((base(own, values.clone(), BTreeMap::new()), own, Some(file.clone())));
             }
             // A job of its own does not tell which of the jobs' prompts it had.
             let model = Map::from_iter(values.into_iter().filter(|(key, _)| key == MODEL));
@@ -74,18 +74,27 @@ pub fn baseline_files(
                     && other.evaluation.has_rows_of(&own.evaluation)
                 {
                     let scores = other.scores().map(|(name, value)| (name.clone(), *value));
-                    found.push((base(other, model.clone(), scores.collect()), None));
+                    found.push((base(other, model.clone(), scores.collect()), other, None));
                 }
             }
         }
-        found.sort_by_key(|(it, _)| it.evaluation);
-        let by_row =
-            found.into_iter().map(|it| ((it.0.name.clone(), json!(it.0.values).to_string()), it));
+        found.sort_by_key(|(it, ..)| it.evaluation);
+        let mut by_row: BTreeMap<_, BTreeMap<_, _>> = BTreeMap::new();
+        for (baseline, by, file) in found {
+            let row = (baseline.name.clone(), json!(baseline.values).to_string());
+            by_row.entry(row).or_default().insert(settings(by), (baseline, file));
+        }
         let (mut baselines, mut bases) = (Vec::new(), Vec::new());
-        for (baseline, file) in BTreeMap::from_iter(by_row).into_values() {
-            match file {
-                Some(file) => bases.push((baseline, file)),
-                None => baselines.push(baseline),
+        for alike in by_row.into_values() {
+            let is_ambiguous = alike.len() > 1;
+            for (mut baseline, file) in alike.into_values() {
+                if is_ambiguous {
+                    baseline.name += &format!(" (job {})", baseline.evaluation);
+                }
+                match file {
+                    Some(file) => bases.push((baseline, file)),
+                    None => baselines.push(baseline),
+                }
             }
         }
         let jobs = || measured.iter().map(|(_, it)| &it.job);
@@ -99,6 +108,12 @@ pub fn baseline_files(
         }
     };
     names.values().map(of_set).collect()
+}
+
+/// Returns what identifies the way in which a job has asked its base.
+fn settings(by: &EvaluationJob) -> String {
+    let files = Vec::from_iter(by.evaluation.setting_files().map(|it| it.file.blob));
+    json!([files, by.job.extras.max_new_tokens, by.job.extras.quantization]).to_string()
 }
 
 fn base(by: &EvaluationJob, values: Map<String, Value>, scores: BTreeMap<String, f64>) -> Baseline {

@@ -104,6 +104,7 @@ fn subject(difference: &Difference) -> String {
         Aspect::Rows => "their rows".into(),
         Aspect::Scorer => "their scorers or Python files".into(),
         Aspect::Options => "their options".into(),
+        Aspect::Setting(name) if name == "fewshot_rows" => "their few-shot examples".into(),
         Aspect::Setting(name) => format!("`{name}`"),
     }
 }
@@ -124,8 +125,8 @@ pub(crate) fn validation_warning(rows: Vec<(JobId, Condition)>) -> Option<String
     let (ids, all): (Vec<JobId>, Vec<Conditions>) = rows.into_iter().map(conditions).unzip();
     let sets = sets_of(&differences(&Vec::from_iter(&all)).pop()?, &ids);
     Some(format!(
-        "the held-out data differ ({sets}), so held-out metrics are not comparable; `fleetune \
-         eval --job JOB --data FILE` scores jobs on the same rows"
+        "the validation rows differ ({sets}), so their metrics are not comparable; `fleetune \
+         eval JOB --fleet --data FILE` scores jobs on the same rows"
     ))
 }
 

@@ -1,10 +1,12 @@
 //! The short table of a comparison: a row for each configuration, whatever its seeds, and the
 //! baselines. Tables, significance tests and figures are made from it.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use fleetune_analysis::internal::SeedContrast;
 use fleetune_shared::JobId;
+use fleetune_shared::internal::trial_labels;
 use fleetune_shared::recipe::SweepGoal;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
@@ -133,13 +135,17 @@ impl Study {
         Self { keys, columns, configurations, baselines, tests: Vec::new() }
     }
 
-    /// Returns the table of a comparison. It has the test scores, in the `order` of their names, or
-    /// else the ranking metric. Losses stand in it only if they rank, or if nothing else was tested.
+    /// Returns the table of a comparison. It has the test scores, or else the ranking metric. Those
+    /// that more jobs have come first, and the others in the `order` of their names. Losses stand in it
+    /// only if they rank, or if nothing else was tested.
     #[must_use]
     pub fn of(comparison: &Comparison, order: &[String], test_sets: &[TestSet]) -> Self {
         let tested = comparison.metrics.iter().filter(|it| it.source == MetricSource::EvalJob);
         let mut columns = Vec::from_iter(tested.map(|it| it.name.clone()));
-        columns.sort_by_key(|name| order.iter().position(|it| it == name));
+        columns.sort_by_cached_key(|name| {
+            let jobs = comparison.jobs.iter().filter(|row| row.metrics.contains_key(name)).count();
+            (*name != comparison.metric, Reverse(jobs), order.iter().position(|it| it == name))
+        });
         let is_loss = |name: &String| {
             matches!(score_in(name), "loss" | "perplexity") && *name != comparison.metric
         };
@@ -168,22 +174,30 @@ impl Study {
             Vec::from_iter(samples.filter_map(|(at, it)| Some((at, it.sample(column)?))));
         samples.sort_by(|a, b| cost(goal, a.1.1).total_cmp(&cost(goal, b.1.1)));
         let Some((&(best, of_best), others)) = samples.split_first() else { return Vec::new() };
+        let names = self.names();
         let test = |&(other, of_other): &(usize, _)| {
             let mut contrast = SeedContrast::of(column, [of_best, of_other]);
-            let [first, second] = [best, other].map(|at| self.name_of(at));
+            let [first, second] = [best, other].map(|at| &names[at]);
             contrast.text = format!("{first} against {second}: {}", contrast.text);
             ConfigurationTest { configurations: [best, other], column: column.clone(), contrast }
         };
         others.iter().take(TESTED_MAX).map(test).collect()
     }
 
-    /// Names a configuration by its values, as in `r=8 optim=sgd`.
-    fn name_of(&self, index: usize) -> String {
-        let Configuration { values, jobs, .. } = &self.configurations[index];
+    /// Names the configurations by their values, as in `r=8 optim=sgd`.
+    fn names(&self) -> Vec<String> {
         let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-        let pairs = self.keys.iter().filter_map(|key| Some((key, text(values.get(key)?))));
-        let name = fleetune_shared::internal::trial_label(pairs);
-        if name.is_empty() { name_jobs(jobs) } else { name }
+        let pairs = |it: &Configuration| {
+            self.keys
+                .iter()
+                .filter_map(|key| Some((key.clone(), text(it.values.get(key)?))))
+                .collect()
+        };
+        let labels = trial_labels(&Vec::from_iter(self.configurations.iter().map(pairs)));
+        let name = |(label, it): (String, &Configuration)| {
+            if label.is_empty() { name_jobs(&it.jobs) } else { label }
+        };
+        labels.into_iter().zip(&self.configurations).map(name).collect()
     }
 }
 
@@ -269,6 +283,17 @@ mod tests {
             text.starts_with("r=16 against r=8: acc@t +0.0100 is within the noise (3 and 3 seeds"),
             "{text}"
         );
+    }
+
+    #[test]
+    fn a_score_of_one_job_does_not_lead_the_table() {
+        let mut comparison = comparison();
+        let mut stray = comparison.metrics[1].clone();
+        stray.name = "acc@few".into();
+        comparison.metrics.insert(1, stray);
+        let value = comparison.jobs[0].metrics["acc@t"].clone();
+        comparison.jobs[0].metrics.insert("acc@few".into(), value);
+        assert_eq!(Study::of(&comparison, &[], &[]).columns, ["acc@t", "acc@few"]);
     }
 
     #[test]

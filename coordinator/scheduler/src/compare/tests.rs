@@ -146,7 +146,7 @@ fn files_differ_by_their_contents() {
     let found = compared(&[run(1, json!({}), &[]), edited]);
     assert_eq!(found.keys, ["eval_dataset"]);
     assert_ne!(found.jobs[0].values, found.jobs[1].values);
-    assert!(found.warnings[0].starts_with("the held-out data differ (job 1; job 2)"));
+    assert!(found.warnings[0].starts_with("the validation rows differ (job 1; job 2)"));
 }
 
 #[test]
@@ -365,7 +365,7 @@ fn the_record_of_validation_rows_decides_where_all_runs_have_one() {
     };
     let is_warned = |keys, rows| {
         let found = compared(&[recorded(1, json!({}), Some(1)), recorded(2, keys, rows)]);
-        found.warnings.concat().contains("the held-out data differ (job 1; job 2)")
+        found.warnings.concat().contains("the validation rows differ (job 1; job 2)")
     };
     let limited = || json!({"max_eval_samples": 1000});
     assert_eq!([Some(1), Some(2), None].map(|it| is_warned(json!({}), it)), [false, true, false]);

@@ -22,7 +22,7 @@ pub(super) fn warnings(
     if runs.iter().any(|run| run.recipe.kind().is_scripted()) {
         warnings.push(
             "the script of a loop chooses its rows and its loss, so losses may not be comparable; \
-             `fleetune eval --job JOB --data FILE` scores jobs on the same rows"
+             `fleetune eval JOB --fleet --data FILE` scores jobs on the same rows"
                 .to_owned(),
         );
     } else if ranking.source == MetricSource::Training
@@ -98,7 +98,7 @@ fn of_held_out_rows(runs: &[WholeRun]) -> Option<String> {
     {
         return Some(warning);
     }
-    let of_seeds = "the held-out data differ, because `test_split_size` draws its rows by `seed`; \
+    let of_seeds = "the validation rows differ, because `test_split_size` draws its rows by `seed`; \
                     a spread includes that of the split, unless the recipe has `split_seed` or \
                     `eval_dataset`";
     Some(of_seeds.to_owned())

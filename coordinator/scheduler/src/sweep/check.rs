@@ -81,7 +81,7 @@ fn check_ranking(file: &RecipeKeys, sweep: &SweepFile, search: &Search) -> Resul
     }
     if !file.holds_out_rows() {
         let expected = "`eval_dataset` or `test_split_size`";
-        return Err(SweepError::setting(key, "needs held-out rows".into(), expected));
+        return Err(SweepError::setting(key, "needs validation rows".into(), expected));
     }
     Ok(())
 }

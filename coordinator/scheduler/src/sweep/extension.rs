@@ -104,13 +104,14 @@ pub fn add_values(
     wider: SweepSpec,
     now_ms: u64,
 ) -> Result<(Operation, u64), Refusal> {
-    let SweepSpec { name, user, dtype_for, .. } = sweep.spec.clone();
-    let added = count_added(state, sweep, &wider, now_ms).map_err(|why| Refusal::Sweep {
-        sweep: name.clone(),
+    let refused = |why: String| Refusal::Sweep {
+        sweep: sweep.spec.name.clone(),
         why: format!("cannot be extended by this recipe: {why}"),
-    })?;
-    // The new trials must compute in the data type of the earlier ones.
-    let spec = Box::new(SweepSpec { name, user, dtype_for, ..wider });
+    };
+    let added = count_added(state, sweep, &wider, now_ms).map_err(refused)?;
+    let recipe = with_values_of(recipe_of_sweep(&sweep.spec), recipe_of_sweep(&wider));
+    let recipe = recipe.to_released().map_err(|error| refused(error.to_string()))?;
+    let spec = Box::new(SweepSpec { recipe, inputs: wider.inputs, ..sweep.spec.clone() });
     let operation = SweepOperation::AddValues { spec, best: state.best_trial(sweep) };
     Ok((Operation::SweepControl(operation), added))
 }
@@ -164,6 +165,16 @@ fn count_added(
         }
         added => Ok(added),
     }
+}
+
+/// Gives the recipe of a sweep the values of `wider`. It keeps all else, such as a priority or a GPU that
+/// flags have set.
+fn with_values_of(mut recipe: RecipeKeys, wider: RecipeKeys) -> RecipeKeys {
+    if let Some((own, wider)) = recipe.sweep.as_mut().zip(wider.sweep) {
+        (own.parameters, own.max_trials) = (wider.parameters, wider.max_trials);
+    }
+    (recipe.vision, recipe.sweep_visions) = (wider.vision, wider.sweep_visions);
+    recipe
 }
 
 /// Removes all that more values may change from the recipe of a sweep.

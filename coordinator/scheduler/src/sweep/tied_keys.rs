@@ -75,7 +75,7 @@ fn rule(
         return refuse("a key that takes no number", "one that does");
     }
     if own.has(Fact::HoldsOut) || key == SEED || follows == SEED {
-        return refuse(&tied_to, "two keys that choose neither the seed nor the held-out rows");
+        return refuse(&tied_to, "two keys that choose neither the seed nor the validation rows");
     }
     if file.sweep_tied_keys.as_ref().is_some_and(|all| all.contains_key(follows)) {
         return refuse(&tied_to, "a key that is not tied itself");

@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::path::{Path, PathBuf};
 
-use fleetune_data::internal::{Fewshot, PromptId};
+use fleetune_data::internal::{Fewshot, FileOptions, PromptId};
 use fleetune_data::{Question, RowReader};
 use fleetune_shared::internal::Label;
 use fleetune_shared::recipe::Prompting;
@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::cells::Row;
 use super::item::{Expected, Item, Scoring, Texts};
-use super::options::{EvalOptions, file_options};
+use super::options::EvalOptions;
 use super::read::{Source, TaskSet};
 use crate::{EngineError, Result};
 
@@ -64,8 +64,8 @@ pub(super) fn read_examples(
     Ok((!rows.is_empty()).then_some(examples))
 }
 
-/// Draws `count` examples from the `training` files for an evaluation on the `test` file. `trained` is
-/// the way in which the model was asked in training.
+/// Gives an evaluation on the `test` file `count` examples from the `training` files, which are read
+/// by `of_file`. `trained` is the way in which the model was asked in training.
 ///
 /// No example has the prompt of a test row. Each different answer gets an example before any gets a
 /// second, so six examples of six classes show them all. The draw depends only on the contents of the
@@ -74,12 +74,12 @@ pub(super) fn read_examples(
 /// # Errors
 /// [`EngineError::input`] for an invalid row, or if too few rows can be examples.
 pub fn draw_examples(
-    training: &[PathBuf],
+    (training, of_file): (&[PathBuf], &FileOptions),
     test: &Path,
     count: usize,
     trained: &Prompting,
-    options: &EvalOptions,
-) -> Result<Vec<Row>> {
+    options: &mut EvalOptions,
+) -> Result<()> {
     let mut tested: HashSet<PromptId> = HashSet::new();
     TaskSet::preview(test, trained, options)?.for_each_up_to(usize::MAX, |item| {
         tested.extend(item.prompt_id);
@@ -88,7 +88,7 @@ pub fn draw_examples(
 
     let prompting = options.request().over(trained);
     let reader = RowReader::new(&prompting, true)?;
-    let of_file = file_options(options).for_layout(&prompting.layout);
+    let of_file = of_file.clone().for_layout(&prompting.layout);
     let (mut draw, latest) = (Draw::new(count), RefCell::new(Row::new()));
     for path in training {
         let options = of_file.clone();
@@ -114,7 +114,8 @@ pub fn draw_examples(
             rows.len()
         )));
     }
-    Ok(rows)
+    options.fewshot_rows = rows;
+    Ok(())
 }
 
 /// The rows with the lowest hashes, for each of the answers that may still give an example.
@@ -165,14 +166,10 @@ mod tests {
     }
 
     fn draw(training: &NamedTempFile, test: &NamedTempFile, count: usize) -> Result<Vec<Row>> {
-        let options = EvalOptions { limit: Some(1), ..EvalOptions::default() };
-        draw_examples(
-            &[training.path().into()],
-            test.path(),
-            count,
-            &Prompting::default(),
-            &options,
-        )
+        let mut options = EvalOptions { limit: Some(1), ..EvalOptions::default() };
+        let training = (&[training.path().into()][..], &FileOptions::default());
+        draw_examples(training, test.path(), count, &Prompting::default(), &mut options)?;
+        Ok(options.fewshot_rows)
     }
 
     #[test]

@@ -50,16 +50,16 @@ pub struct EvalOptions {
     pub sample: Option<NonZeroUsize>,
     /// Texts that end an answer and are not part of it. They replace the `stop` of the recipe.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub stop: Vec<String>,
+    pub(crate) stop: Vec<String>,
     /// Rows that stand as solved examples before each question. They are read as the measured ones.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub fewshot_rows: Vec<Map<String, Value>>,
+    pub(crate) fewshot_rows: Vec<Map<String, Value>>,
     /// Whether rows that expect a label also give `acc` and `acc_norm`, with all classes as choices.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub likeliest_class: bool,
+    pub(crate) likeliest_class: bool,
     /// Whether each answer is saved with its probability.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub probability: bool,
+    pub(crate) probability: bool,
     /// Scorers in place of the recipe's. A job gets them as a file of their own.
     #[serde(skip)]
     pub(crate) scorers: ScorerList,
@@ -78,6 +78,23 @@ pub fn file_options(options: &EvalOptions) -> FileOptions {
     let image_folder = options.image_folder.clone().or(own.image_folder);
     let encoding = options.encoding.clone();
     FileOptions { encoding, quoting: options.quoting, image_folder, ..own }
+}
+
+/// Gives an evaluation the texts that end its answers, if any are named.
+pub fn set_stop(options: &mut EvalOptions, texts: Vec<String>) {
+    if !texts.is_empty() {
+        options.stop = texts;
+    }
+}
+
+/// Sets whether an evaluation also scores the likeliest class.
+pub fn set_likeliest_class(options: &mut EvalOptions, is_scored: bool) {
+    options.likeliest_class = is_scored;
+}
+
+/// Sets whether an evaluation saves the probability of each answer.
+pub fn set_probability(options: &mut EvalOptions, is_saved: bool) {
+    options.probability = is_saved;
 }
 
 /// Gives an evaluation the folder of its images, if one is named.

@@ -68,7 +68,9 @@ fn a_pipeline_tests_all_trials_and_each_base_once() {
     let models = [demo_asset("model"), fixture("models/tiny-llama")];
     let sandbox = &fleet(&json!({"model_name_or_path": models, "seed": [1, 2]}));
     write(sandbox, "study.yaml", PIPELINE);
-    assert_has(&text(sandbox, "pipeline study.yaml --wait", 0), "tokenizer");
+    let said = text(sandbox, "pipeline study.yaml --wait", 0);
+    assert_has(&said, "the tokenizers differ");
+    assert!(!said.contains("the evaluations differ"), "{said}");
 
     let jobs = sandbox.json(&["job", "list", "--all"]).unwrap();
     let jobs = jobs.as_array().unwrap().iter().map(|it| sandbox.show(it["id"].as_u64().unwrap()));
@@ -91,6 +93,12 @@ fn a_pipeline_tests_all_trials_and_each_base_once() {
     assert_has(&text(sandbox, "compare --sweep study-grid --latex", 0), "\\pm");
     text(sandbox, "sweep plot study-grid --against model_name_or_path --out figure.svg", 0);
     assert_has(&read(sandbox, "figure.svg"), "2-shot");
+
+    // A base that is asked in another way does not replace a baseline.
+    let other = "--data test.csv --recipe recipe.yaml --max-new-tokens 1 --fleet --wait";
+    text(sandbox, &format!("eval {} {other}", models[0].display()), 0);
+    let table = text(sandbox, "compare --sweep study-grid --markdown", 0);
+    assert_eq!(table.matches("| base, 0-shot (job ").count(), 2, "{table}");
 }
 
 #[test]
@@ -103,6 +111,8 @@ fn a_model_gets_the_same_examples_and_scores_here_and_in_the_fleet() {
         demo_asset("model").display()
     );
     assert_has(&text(sandbox, &line, 0), "SUREST");
+    let listed = sandbox.json(&["answers", "said.jsonl"]).unwrap();
+    assert_eq!(listed["total"], 4, "each wrong row is listed once");
     let here = answers(sandbox);
     text(sandbox, &format!("{line} --fleet --wait"), 0);
     assert_eq!(answers(sandbox), here);
@@ -123,17 +133,31 @@ fn a_model_gets_the_same_examples_and_scores_here_and_in_the_fleet() {
 #[ignore = "slow"]
 fn a_grid_gains_values_and_a_clone_notes_changed_data() {
     let sandbox = &fleet(&json!({"r": [2, 4]}));
-    text(sandbox, "sweep recipe.yaml --name grid --wait", 0);
+    text(sandbox, "sweep recipe.yaml --name grid --priority -3 --wait", 0);
     write_recipe(sandbox, &json!({"r": [2, 4, 8]}));
     assert_has(&text(sandbox, "sweep extend grid recipe.yaml --set max_steps=3", 1), "max_steps");
     assert_has(&text(sandbox, "sweep extend grid recipe.yaml --wait", 0), "gains 1 trial");
     let jobs = sandbox.json(&["job", "list", "--all"]).unwrap();
     assert_eq!(jobs.as_array().unwrap().len(), 3);
-    assert_eq!(sandbox.show(3)["sweep_keys"], json!({"r": "8"}));
+    let added = sandbox.show(3);
+    assert_eq!([&added["sweep_keys"], &added["priority"]], [&json!({"r": "8"}), &json!(-3)]);
 
     assert!(!text(sandbox, "job clone 1 --print", 0).contains("differs"));
     write(sandbox, "train.csv", &format!("{TRAIN}mud,wet\n"));
     assert_has(&text(sandbox, "job clone 1 --print", 0), "differs");
     write_recipe(sandbox, &json!({"r": [2, 4, 8, 16]}));
     assert_has(&text(sandbox, "sweep extend grid recipe.yaml", 1), "train.csv");
+}
+
+#[test]
+#[ignore = "slow"]
+fn generated_rows_have_the_probabilities_of_an_evaluation() {
+    let sandbox = &Sandbox::new(PROGRAM);
+    write(sandbox, "rows.jsonl", r#"{"question": "What colour is snow?", "answer": "White."}"#);
+    let flags = format!("{} --data rows.jsonl --probability", demo_asset("model").display());
+    text(sandbox, &format!("eval {flags} --answers said.jsonl"), 0);
+    text(sandbox, &format!("generate {flags} --out made.jsonl"), 0);
+    let made: Value = serde_json::from_str(&read(sandbox, "made.jsonl")).unwrap();
+    let [made, said] = [&made, &answers(sandbox)[0]].map(|it| it["probability"].as_f64().unwrap());
+    assert!(said > 0.0 && said < 1.0 && (made - said).abs() < 1e-6, "{made} and {said}");
 }

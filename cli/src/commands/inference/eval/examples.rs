@@ -9,9 +9,6 @@ use crate::Failure;
 use crate::context::{Context, block_on_to_the_end};
 use crate::recipe::DataSets;
 
-/// Most examples before a question.
-pub(crate) const NUM_FEWSHOT_MAX: u16 = 1000;
-
 /// Data sets with their split, as a recipe or `--fewshot-data` names them.
 pub(super) struct TrainingSets {
     /// Folder that the names are relative to.

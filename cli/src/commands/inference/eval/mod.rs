@@ -19,16 +19,16 @@ use std::sync::Arc;
 use clap::Args;
 use fleetune_proto::ErrorCode;
 use fleetune_scheduler::internal::Directions;
-use fleetune_shared::internal::{HasScorers, Scorer};
+use fleetune_shared::internal::{HasKind, HasScorers, Scorer};
 use fleetune_shared::recipe::{OneOrMany, Prompting};
 use fleetune_shared::{JobLookup, JobRef, Weights};
 use fleetune_train::internal::{
-    draw_examples, file_options, requested_prompting, set_image_folder, set_scorers,
+    draw_examples, file_options, requested_prompting, set_image_folder, set_likeliest_class,
+    set_probability, set_scorers, set_stop,
 };
 use fleetune_train::tasks::EvalOptions;
 
 use self::answers::AnswersFile;
-pub(crate) use self::examples::NUM_FEWSHOT_MAX;
 use self::examples::TrainingSets;
 pub(crate) use self::job::data_files;
 pub(crate) use self::list::ListAnswers;
@@ -46,6 +46,7 @@ use crate::commands::options::storage::{STORAGE_HELP, StorageArg};
 use crate::commands::submission::SendArgs;
 use crate::context::{Context, block_on, block_on_to_the_end};
 use crate::fleet::{Selector, parse_weights};
+use crate::limits::NUM_FEWSHOT_MAX;
 use crate::output::{Output, sanitize_line};
 use crate::recipe::{
     RecipeOnDisk, RewardModels, fetch_encoders, judges_of, names_adapter, pin_judges,
@@ -258,11 +259,9 @@ impl Eval {
                 if !self.names_scorers() {
                     self.inherit_builtin_scorers(context, name, &mut plan)?;
                 }
-                let name = name.to_string_lossy();
-                block_on(Box::pin(async {
-                    let subject = Subject::of_name(context, &name, self.quantization).await?;
-                    Box::pin(self.run_in_fleet(context, subject, plan)).await
-                }))
+                let subject =
+                    Subject::of_name(context, &name.to_string_lossy(), self.quantization)?;
+                block_on(Box::pin(self.run_in_fleet(context, subject, plan)))
             }
             (None, None) => {
                 self.send.refuse_without("--fleet").and_then(|()| self.run_here(context, plan))
@@ -342,10 +341,9 @@ impl Eval {
         let data = Arc::new(Rows::find(context, &self.data, file_options(&options))?);
         (options.prompting, options.limit) = (self.format.prompting(), self.limit);
         options.sample = self.sample;
-        (options.likeliest_class, options.probability) = (self.likeliest_class, self.probability);
-        if !self.stop.is_empty() {
-            options.stop.clone_from(&self.stop);
-        }
+        set_likeliest_class(&mut options, self.likeliest_class);
+        set_probability(&mut options, self.probability);
+        set_stop(&mut options, self.stop.clone());
         let training_files = self.training_files(context, training_sets, &options)?;
         let max_new_tokens = self.max_new_tokens.or(options.max_new_tokens()).or(max_new_tokens);
         let max_new_tokens = max_new_tokens.unwrap_or(MAX_NEW_TOKENS);
@@ -432,8 +430,8 @@ impl Eval {
             plan.max_new_tokens = self.max_new_tokens.unwrap_or(MAX_NEW_TOKENS);
         }
         if self.num_fewshot > 0 {
-            let (files, count) = (&plan.training_files, self.num_fewshot.into());
-            plan.options.fewshot_rows = draw_examples(files, &rows, count, trained, &plan.options)?;
+            let training = (&plan.training_files[..], &file_options(&plan.options));
+            draw_examples(training, &rows, self.num_fewshot.into(), trained, &mut plan.options)?;
         }
         Ok(rows)
     }
@@ -448,15 +446,15 @@ impl Eval {
         // Its URL is a secret, which must not become an input of a job.
         disk.file.notify = None;
         block_on_to_the_end(pin_judges(context, judges_of(&mut disk.file)))?;
-        // Only a training with rewards takes this key, and keeps the text in its completions.
-        let has_rewards = disk.file.rewards.is_some();
-        let stop = disk.file.stop.take_if(|_| !has_rewards);
+        // A run that generates has this key of its own, and keeps the text in its completions.
+        let generates = disk.file.rewards.is_some() || disk.file.kind().makes_rows();
+        let stop = disk.file.stop.take_if(|_| !generates);
         let is_an_option = scorers::has_more_than_scorers(&disk.file);
         let names_data = disk.file.dataset_name.is_some();
         scorers::complete(&mut disk.file);
         let recipe = disk.recipe()?;
         let mut options = EvalOptions::default();
-        options.stop = stop.as_ref().map(OneOrMany::to_vec).unwrap_or_default();
+        set_stop(&mut options, stop.as_ref().map(OneOrMany::to_vec).unwrap_or_default());
         options.encoding.clone_from(&disk.file.dataset_encoding);
         options.quoting = disk.file.dataset_quoting;
         set_image_folder(&mut options, disk.file.image_folder.as_deref());
@@ -483,7 +481,9 @@ async fn result_named(context: &Context, name: &str) -> Result<Option<Selector>,
     let Ok(reference) = name.parse::<JobRef>() else {
         return crate::recipe::result_in(Path::new(""), name);
     };
-    let is_plain = reference.plain_name().is_some() && reference.weights().is_none();
+    let is_plain = reference.plain_name().is_some()
+        && reference.weights().is_none()
+        && reference.saved().is_none();
     let selector = Selector::of_result(reference);
     let may_be_model =
         name.contains('/') || Path::new(name).exists() || JobRef::of_base(name).is_some();

@@ -198,8 +198,8 @@ struct JobScores {
     adapter: String,
     /// Values that a sweep or `--set` gave the job.
     values: BTreeMap<String, String>,
-    /// Sweep of the job, or else its name.
-    sweep: String,
+    /// Only the trials of one sweep are known to share all their other keys.
+    sweep: Option<String>,
     evaluation: JobId,
     phase: &'static str,
     rows: Option<u64>,
@@ -213,7 +213,7 @@ impl JobScores {
             job: weights.job.id,
             adapter: weights.reference(),
             values: weights.job.sweep_keys.clone(),
-            sweep: weights.job.sweep.as_ref().unwrap_or(&weights.job.name).clone(),
+            sweep: weights.job.sweep.clone(),
             evaluation: evaluation.id,
             phase: evaluation.phase.as_str(),
             rows: summary.map(|it| it.rows),
@@ -229,14 +229,16 @@ struct ScoreTable {
 }
 
 impl ScoreTable {
-    /// Returns the means of the jobs that differ only in their seed, with the baselines.
+    /// Returns the means of the trials that differ only in their seed, with the baselines.
     fn study(&self, metrics: &[&String]) -> Study {
         let mut groups: Vec<(Map<String, Value>, Vec<&JobScores>)> = Vec::new();
         for row in self.rows.iter().filter(|row| !row.scores.is_empty()) {
             let values = row.values.iter().filter(|(key, _)| *key != "seed");
             let values = Map::from_iter(values.map(|(key, value)| (key.clone(), json!(value))));
             let is_sibling = |other: &&JobScores| {
-                other.sweep == row.sweep && other.values.get("seed") != row.values.get("seed")
+                row.sweep.is_some()
+                    && other.sweep == row.sweep
+                    && other.values.get("seed") != row.values.get("seed")
             };
             match groups.iter_mut().find(|it| it.0 == values && it.1.iter().all(is_sibling)) {
                 Some((_, rows)) => rows.push(row),
@@ -316,7 +318,7 @@ mod tests {
             job: JobId(job),
             adapter: format!("job:{job}"),
             values: BTreeMap::from([("r".into(), r.into()), ("seed".into(), job.to_string())]),
-            sweep: "tone".into(),
+            sweep: Some("tone".into()),
             evaluation: JobId(job + 10),
             phase: if loss.is_some() { "succeeded" } else { "failed" },
             rows: None,

@@ -14,7 +14,7 @@ use serde_json::json;
 use super::stored::{fetch, scratch};
 use crate::Failure;
 use crate::commands::options::storage::StorageArg;
-use crate::context::Context;
+use crate::context::{Context, block_on_to_the_end};
 use crate::fleet::JobWeights;
 use crate::recipe::{InputFile, ModelForJob, recipe_of, storage_of_training};
 
@@ -34,13 +34,13 @@ pub(super) struct NamedModel {
 }
 
 impl Subject {
-    /// Finds a folder, a GGUF file, a name of the hub or `base:JOB`.
-    pub(super) async fn of_name(
+    /// Finds a folder, a GGUF file, a name of the hub or `base:JOB`. It starts runtimes of its own.
+    pub(super) fn of_name(
         context: &Context,
         name: &str,
         storage: Option<StorageArg>,
     ) -> Result<Self, Failure> {
-        let model = Box::pin(ModelForJob::find(context, name)).await?;
+        let model = block_on_to_the_end(Box::pin(ModelForJob::find(context, name)))?;
         let spec = fleetune_model::spec_of(&model.base.path)?;
         let mut trained = None;
         if storage.is_none_or(|it| it == StorageArg::AsTrained) {

@@ -7,7 +7,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value};
 
 use crate::Failure;
-use crate::commands::inference::eval::NUM_FEWSHOT_MAX;
+use crate::limits::NUM_FEWSHOT_MAX;
 use crate::output::Output;
 use crate::recipe::{Changes, RecipeText, sets_text};
 

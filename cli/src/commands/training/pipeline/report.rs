@@ -75,7 +75,10 @@ impl PipelineCard {
                 output.notice(&Notice::warning(format!("stage `{}`: {text}", stage.name)));
             }
         }
-        let evaluations = self.details.iter().filter(|job| job.kind().makes_scores());
+        // A base is asked in its own way on purpose, such as with examples.
+        let is_of_result = |job: &JobDetails| job.lineage.iter().any(|it| !it.parents.is_empty());
+        let evaluations =
+            self.details.iter().filter(|job| job.kind().makes_scores() && is_of_result(job));
         let evaluations = evaluations.map(|job| (job.id, job.clone())).collect();
         Box::pin(warn_of_incomparable(client, evaluations, output)).await;
         Ok(())

@@ -2,8 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
+use fleetune_data::internal::FileOptions;
 use fleetune_scheduler::sweep::{Trial, Values};
-use fleetune_shared::internal::{HasKind, RecipeKeys, recipe_of_stage};
+use fleetune_shared::internal::{HasKeys, HasKind, RecipeKeys, recipe_of_stage};
 use fleetune_shared::recipe::keys::{Fact, Key};
 use fleetune_shared::recipe::{FinetuningTask, Prompting, Quantization};
 use fleetune_shared::{ArtifactKind, InputRole, InputSlot, JobRef, StageSpec};
@@ -39,6 +40,7 @@ pub(super) struct StageResult {
     pub(super) scoring: Scoring,
     /// Files of that training's rows; none if a stage generates them.
     pub(super) training_files: Vec<PathBuf>,
+    pub(super) training_file_options: FileOptions,
     /// Storage of the base in that training.
     pub(super) quantization: Quantization,
     /// For a sweep, the same for each trial that differs in a check, by the values that do.
@@ -66,6 +68,7 @@ impl StageResult {
             row_tokens: None,
             scoring: Scoring::of(&run.recipe, folder),
             training_files: existing.flat_map(|(_, files)| files.clone()).collect(),
+            training_file_options: FileOptions::of(run.recipe.keys()),
             quantization: run.recipe.quantization,
             by_values: Vec::new(),
             trials: None,

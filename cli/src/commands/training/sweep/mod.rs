@@ -160,7 +160,7 @@ enum SweepAction {
     ///
     /// To add values to a grid, add them to `sweep.parameters` in its recipe and name that file. Only
     /// the new combinations are trained. All other keys, the files of the earlier trials, and the
-    /// seeds of a mean must be as they were.
+    /// seeds of a mean must be as they were. The sweep keeps its priority, concurrency and choice of GPUs.
     ///
     /// A paused sweep stays paused until you resume it. With `sweep_grow`, the trials
     /// begin only while an outer value wins.

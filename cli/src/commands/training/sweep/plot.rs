@@ -54,7 +54,13 @@ impl Plot {
         output: &Output,
     ) -> Result<Picture, Failure> {
         let (sweeps, metric) = (vec![self.name.clone()], self.metric.clone());
-        let request = CompareRequest { sweeps, metric, ..CompareRequest::default() };
+        // A figure needs no warning about the order of the jobs.
+        let request = CompareRequest {
+            sweeps,
+            metric,
+            sort: Some("job".into()),
+            ..CompareRequest::default()
+        };
         let mut compared = Compared::fetch(client, &request).await?;
         if self.metric.is_some() {
             // The requested metric comes first.

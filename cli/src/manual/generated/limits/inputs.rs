@@ -44,6 +44,7 @@ fn data_files() -> Table {
             "training prompts of a result that `eval` compares its rows with",
             count(train::TRAINED_PROMPTS_MAX),
         )
+        .row("few-shot examples before a question of `eval`", count(cli::NUM_FEWSHOT_MAX))
         .row("columns of a CSV file or a sheet", count(data::COLUMNS_MAX))
         .row("the name of such a column", size(data::COLUMN_NAME_BYTES_MAX))
         .row(

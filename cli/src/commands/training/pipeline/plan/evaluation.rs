@@ -14,8 +14,8 @@ use fleetune_shared::{
     Work,
 };
 use fleetune_train::internal::{
-    draw_examples, file_options_of, set_image_folder, set_scorers, task_tokens, tasks_have_images,
-    write_no_base_file,
+    draw_examples, file_options_of, set_image_folder, set_likeliest_class, set_probability,
+    set_scorers, set_stop, task_tokens, tasks_have_images, write_no_base_file,
 };
 use fleetune_train::tasks::{EvalOptions, TaskSet};
 
@@ -159,9 +159,9 @@ impl<'a> Planner<'a, '_> {
         let (stage, mut options) = (self.stage, EvalOptions::default());
         options.encoding.clone_from(&stage.encoding);
         options.quoting = stage.quoting;
-        options.stop = stage.stop.as_ref().map(OneOrMany::to_vec).unwrap_or_default();
-        options.likeliest_class = stage.likeliest_class == Some(true);
-        options.probability = stage.probability == Some(true);
+        set_stop(&mut options, stage.stop.as_ref().map(OneOrMany::to_vec).unwrap_or_default());
+        set_likeliest_class(&mut options, stage.likeliest_class == Some(true));
+        set_probability(&mut options, stage.probability == Some(true));
         set_image_folder(&mut options, stage.image_folder.as_deref());
         options
     }
@@ -191,9 +191,8 @@ impl<'a> Planner<'a, '_> {
             max_new_tokens = None;
         }
         if let Some(count @ 1..) = self.stage.num_fewshot {
-            let training = &of.training_files;
-            options.fewshot_rows =
-                draw_examples(training, rows, count.into(), &of.prompting, &options)?;
+            let training = (&of.training_files[..], &of.training_file_options);
+            draw_examples(training, rows, count.into(), &of.prompting, &mut options)?;
         }
         let tasks = TaskSet::preview(rows, &of.prompting, &options)?;
         let has_images = tasks_have_images(&tasks);
