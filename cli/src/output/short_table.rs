@@ -243,7 +243,7 @@ mod tests {
     #[test]
     fn users_text_stays_text() {
         let table = table("a|b <i> _c_ \\input{x} 5% & --\n");
-        let markdown = r"| a\|b \<i\> \_c\_ \\input{x} 5% \& --\\n |";
+        let markdown = r"| a\|b \<i\> \_c\_ \\input{x} 5% \& -- |";
         assert!(table.markdown().contains(markdown), "{}", table.markdown());
         let latex =
             r"a\textbar{}b \textless{}i\textgreater{} \_c\_ \textbackslash{}input\{x\} 5\% \& -{}-";

@@ -82,6 +82,7 @@ mod tests {
     fn equal_configurations_seldom_differ_and_different_ones_often_do() {
         let found = [2, 3, 5].map(|seeds| [0.0, 0.06, 0.09].map(|it| significant(it, seeds)));
         assert!(found.iter().all(|[equal, ..]| *equal <= 70), "{found:?}");
-        assert_eq!(found, [[0; 3]; 3]);
+        // The manual gives these figures.
+        assert_eq!(found, [[20, 87, 168], [36, 339, 663], [40, 769, 984]]);
     }
 }

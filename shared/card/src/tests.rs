@@ -96,7 +96,7 @@ fn a_classifier_of_a_folder_of_images_is_asked_with_an_image() {
     });
     let recipe = "model_name_or_path: lab/m\ndataset_name: pets\nprompt_template: Which pet?";
     let text = card(recipe, &inputs).markdown();
-    assert!(text.contains("generate --adapter . --image your-image.png\n"), "{text}");
+    assert!(text.contains("generate . --image your-image.png\n"), "{text}");
     assert!(text.contains("a folder of images") && !text.contains(".jsonl"), "{text}");
 }
 
@@ -125,7 +125,7 @@ fn the_command_names_the_columns_of_the_prompt() {
         let keys =
             json!({"model_name_or_path": "m", "dataset_name": "d", "prompt_template": template});
         let text = card(&keys.to_string(), &[]).markdown();
-        assert!(text.contains(&format!("generate --adapter . {arguments}\n")), "{text}");
+        assert!(text.contains(&format!("generate . {arguments}\n")), "{text}");
     }
 }
 

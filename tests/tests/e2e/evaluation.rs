@@ -299,7 +299,7 @@ fn a_main_score_without_a_scorer_crosses_a_training_and_a_merge() {
     assert_eq!(card.matches("---|\n| `macro_f1` |").count(), 2, "{card}");
     let eval = "eval --data test.csv --max-new-tokens 8";
     for model in ["--job 2 --wait", "--adapter job:2", "--adapter tuned", "--model job:3"] {
-        says(sandbox, &format!("{eval} {model}"), 0, "ADAPTER  MACRO_F1");
+        says(sandbox, &format!("{eval} {model}"), 0, "MACRO_F1  EXACT_MATCH");
     }
     let table = String::from_utf8(sandbox.cli(&words("compare 2")).stdout).unwrap();
     assert!(table.find("MACRO_F1@").unwrap() < table.find("EXACT_MATCH@").unwrap(), "{table}");
@@ -346,7 +346,7 @@ fn a_later_stage_inherits_the_main_score() {
     let card = fs::read_to_string(sandbox.folder().join("tuned/README.md")).unwrap();
     assert_eq!(card.matches("---|\n| `rougeL` |").count(), 2, "{card}");
     for model in ["--job 2 --wait", "--adapter job:2", "--adapter tuned"] {
-        says(sandbox, &format!("eval {model} --data test.jsonl"), 0, "ADAPTER  ROUGEL");
+        says(sandbox, &format!("eval {model} --data test.jsonl"), 0, "ROUGEL     CHRF");
         says(sandbox, &format!("eval {model} --data text.jsonl"), 0, "earlier stage are left out");
         let line = format!("eval {model} --data test.jsonl");
         let quiet = sandbox.cli(&words(&format!("{line} --output quiet"))).stdout;

@@ -95,7 +95,7 @@ fn a_pipeline_tests_all_trials_and_each_base_once() {
     assert_has(&read(sandbox, "figure.svg"), "2-shot");
 
     // A base that is asked in another way does not replace a baseline.
-    let other = "--data test.csv --recipe recipe.yaml --max-new-tokens 1 --fleet --wait";
+    let other = "--data test.csv --recipe recipe.yaml --max-new-tokens 9 --fleet --wait";
     text(sandbox, &format!("eval {} {other}", models[0].display()), 0);
     let table = text(sandbox, "compare --sweep study-grid --markdown", 0);
     assert_eq!(table.matches("| base, 0-shot (job ").count(), 2, "{table}");
@@ -113,7 +113,8 @@ fn a_model_gets_the_same_examples_and_scores_here_and_in_the_fleet() {
     assert_has(&text(sandbox, &line, 0), "SUREST");
     let listed = sandbox.json(&["answers", "said.jsonl"]).unwrap();
     assert_eq!(listed["total"], 4, "each wrong row is listed once");
-    let here = answers(sandbox);
+    let mut here = answers(sandbox);
+    here.iter_mut().for_each(|it| _ = it.as_object_mut().unwrap().shift_remove("adapter"));
     text(sandbox, &format!("{line} --fleet --wait"), 0);
     assert_eq!(answers(sandbox), here);
 

@@ -75,10 +75,10 @@ impl PipelineCard {
                 output.notice(&Notice::warning(format!("stage `{}`: {text}", stage.name)));
             }
         }
-        // A base is asked in its own way on purpose, such as with examples.
-        let is_of_result = |job: &JobDetails| job.lineage.iter().any(|it| !it.parents.is_empty());
-        let evaluations =
-            self.details.iter().filter(|job| job.kind().makes_scores() && is_of_result(job));
+        // A stage that needs no other measures a base, which is asked in its own way on purpose.
+        let of_results = self.pipeline.stages.iter().filter(|stage| !stage.needs.is_empty());
+        let jobs = of_results.filter_map(|stage| self.details(stage));
+        let evaluations = jobs.filter(|job| job.kind().makes_scores());
         let evaluations = evaluations.map(|job| (job.id, job.clone())).collect();
         Box::pin(warn_of_incomparable(client, evaluations, output)).await;
         Ok(())

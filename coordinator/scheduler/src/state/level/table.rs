@@ -147,8 +147,6 @@ pub(super) const LEVELS: &[Level] = &[
             "jobs.reopens_cancelled",
             "sweep_control.continue",
             "sweep_control.add_values",
-            // An older leader would give such a stage the best trial of its sweep.
-            "stages.work.spec.sweep_keys.*",
             "repairs.*.cancelled_in",
             "repairs.*.continued_by",
             "recipe.rewards.text_pair",
