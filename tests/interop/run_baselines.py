@@ -101,7 +101,7 @@ def check_baselines(folder: Path, work: Path) -> None:
             assert ours["answer"].strip() == sample["filtered_resps"][0].strip(), (ours, sample)
             probability_errors.append(abs(ours["probability"] - probability_of(model, ours)))
         for ours, sample in zip(chosen, theirs["samples"]["choose"], strict=True):
-            errors += [abs(a / b - 1) for a, (b, _) in zip(ours["log_likelihoods"], sample["filtered_resps"], strict=True)]
+            errors += [abs(a - b) / max(1, -b) for a, (b, _) in zip(ours["log_likelihoods"], sample["filtered_resps"], strict=True)]
         print(f"  {shots}-shot: acc {scores['acc']:.2f}; likelihoods differ by {max(errors):.1e}, probabilities by {max(probability_errors):.1e}")
         assert max(errors) <= TOLERANCE and max(probability_errors) <= TOLERANCE
         for name in ("acc", "acc_norm"):
@@ -128,7 +128,9 @@ def main(work: Path) -> None:
         own.mkdir(parents=True)
         write_rows(own / "test.jsonl", TEST)
         files = {"model_name_or_path": str(folder), "dataset_name": write_rows(own / "train.jsonl", TRAIN), "eval_dataset": "train.jsonl"}
-        prompts = {"system_prompt": SYSTEM, "prompt_template": TEMPLATE, "completion_template": "{{ label }}"}
+        # As in the recipes of `init`, an answer in plain text begins with a space.
+        answer = "{{ label }}" if name == SMOLLM2 else " {{ label }}"
+        prompts = {"system_prompt": SYSTEM, "prompt_template": TEMPLATE, "completion_template": answer}
         answers = {"predict_with_generate": True, "eval_max_new_tokens": TOKENS}
         steps = {"max_steps": 8, "max_length": 64, "learning_rate": 1e-3, "per_device_train_batch_size": 3, "dtype": "float32"}
         (own / "recipe.json").write_text(json.dumps(files | prompts | answers | steps))

@@ -197,7 +197,7 @@ fn latex_text(text: &str) -> String {
             '–' => escaped += "--",
             // Two of them would become one sign.
             '-' | '`' | '\'' if escaped.ends_with([letter, '!', '?']) => {
-                escaped.extend(['{', '}', letter])
+                escaped.extend(['{', '}', letter]);
             }
             _ => escaped.push(letter),
         }

@@ -15,7 +15,7 @@ use super::base_files::{announce_download, fetch_base, local_copy};
 use super::folders::{is_there, path_in};
 use super::hub_model::{ModelSource, require_weights_of_snapshot};
 use super::names::{fetch_weights, is_hub_adapter, path_of, result_in, source_of};
-use super::stored::recipe_of;
+use super::of_job::recipe_of;
 use crate::Failure;
 use crate::context::{Context, block_on_to_the_end};
 use crate::fleet::{JobWeights, PullRecord, Selector, base_files};

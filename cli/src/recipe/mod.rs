@@ -25,6 +25,7 @@ mod known_hashes;
 mod known_images;
 mod listings;
 mod names;
+mod of_job;
 mod packed_rows;
 mod pinned;
 mod prompting;
@@ -54,12 +55,12 @@ pub(crate) use listings::Listings;
 pub(crate) use names::{
     adapter_path, fetch_adapter, fetch_weights, has_known_sizes, local_path, named_path, result_in,
 };
+pub(crate) use of_job::{note_changed_data, recipe_of};
 pub(crate) use packed_rows::packed_rows;
 pub(crate) use pinned::pin_references;
 pub(crate) use quantized_training::QuantizedTraining;
 pub(crate) use resolved::ResolvedRecipe;
 pub(crate) use reward_models::{ON_SAME_BASE, RewardModels, WITH_TASK_REWARD};
-pub(crate) use stored::{note_changed_data, recipe_of};
 pub(crate) use text::RecipeText;
 pub(crate) use trained_base::{storage_of_training, weights_of_training};
 pub(crate) use uploads::Uploads;

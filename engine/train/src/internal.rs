@@ -11,7 +11,7 @@ pub use crate::result_cache::KnownHashes;
 pub use crate::resume::{Begun, begun_run};
 pub use crate::reward_check::outcomes::{add_check_warning, outcomes_of};
 pub use crate::run::train_with_hashes;
-pub use crate::tasks::fewshot::draw_examples;
+pub use crate::tasks::fewshot_draw::draw_examples;
 pub use crate::tasks::first_rows::limit_notice;
 pub use crate::tasks::images::{task_tokens, tasks_have_images};
 pub use crate::tasks::job::evaluate_with_cache;

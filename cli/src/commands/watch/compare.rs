@@ -108,6 +108,7 @@ impl Compare {
         let sort = self.sort.clone().or_else(|| is_short.then(|| "job".into()));
         let compared = self.fetch(&context.client()?, sort).await?;
         let study = compared.study();
+        let omissions = study.omissions(&compared.comparison);
         let Compared { mut comparison, columns, warnings_brief, .. } = compared;
         let all = comparison.jobs.len();
         let rows = |mode| self.length.limit(mode).map_or(all, |limit| all.min(limit as usize));
@@ -155,7 +156,8 @@ impl Compare {
         // A script that takes the first id must also learn that jobs are missing from the ranking.
         let notes = Output::new(Mode::Table);
         let warnings = warnings_brief.as_ref().unwrap_or(&comparison.warnings);
-        for warning in warnings {
+        let is_short_table = matches!(export, Some((Export::Markdown | Export::Latex, _)));
+        for warning in warnings.iter().chain(omissions.iter().filter(|_| is_short_table)) {
             notes.warn(&sanitize_line(warning));
         }
         if warnings.len() < comparison.warnings.len() && output.mode == Mode::Table {

@@ -137,15 +137,27 @@ impl Study {
 
     /// Returns the table of a comparison. It has the test scores, or else the ranking metric. Those
     /// that more jobs have come first, and the others in the `order` of their names. Losses stand in it
-    /// only if they rank, or if nothing else was tested.
+    /// only if they rank, or if nothing else was tested. Where one file was tested under several options,
+    /// it has those that most jobs had.
     #[must_use]
     pub fn of(comparison: &Comparison, order: &[String], test_sets: &[TestSet]) -> Self {
         let tested = comparison.metrics.iter().filter(|it| it.source == MetricSource::EvalJob);
         let mut columns = Vec::from_iter(tested.map(|it| it.name.clone()));
+        let jobs = |name: &String| {
+            comparison.jobs.iter().filter(|row| row.metrics.contains_key(name)).count()
+        };
         columns.sort_by_cached_key(|name| {
-            let jobs = comparison.jobs.iter().filter(|row| row.metrics.contains_key(name)).count();
-            (*name != comparison.metric, Reverse(jobs), order.iter().position(|it| it == name))
+            (
+                *name != comparison.metric,
+                Reverse(jobs(name)),
+                order.iter().position(|it| it == name),
+            )
         });
+        let all = columns.clone();
+        let is_side_test = |name: &String| {
+            all.iter().any(|other| are_variants(name, other) && jobs(other) > jobs(name))
+        };
+        columns.retain(|name| *name == comparison.metric || !is_side_test(name));
         let is_loss = |name: &String| {
             matches!(score_in(name), "loss" | "perplexity") && *name != comparison.metric
         };
@@ -159,6 +171,27 @@ impl Study {
         let main = comparison.metrics.iter().find(|it| it.name == study.columns[0]);
         study.tests = study.tested(main.map_or(comparison.goal, |it| it.goal));
         study
+    }
+
+    /// Returns a warning for each kind of thing in `comparison` that the table lacks.
+    #[must_use]
+    pub fn omissions(&self, comparison: &Comparison) -> Vec<String> {
+        let (main, mut warnings) = (&self.columns[0], Vec::new());
+        let lacking =
+            comparison.jobs.iter().filter(|it| it.complete && !it.metrics.contains_key(main));
+        let lacking = Vec::from_iter(lacking.map(|row| row.id));
+        if !lacking.is_empty() {
+            warnings
+                .push(format!("`{main}` leaves out {}, for lack of a value", name_jobs(&lacking)));
+        }
+        let names = comparison.metrics.iter().map(|it| &it.name);
+        let mut others = names.filter(|it| are_variants(it, main) && !self.columns.contains(it));
+        if let Some(other) = others.find(|it| score_in(it) == score_in(main)) {
+            warnings.push(format!(
+                "`{other}` is left out, since few jobs were tested with its options; --metric shows it"
+            ));
+        }
+        warnings
     }
 
     /// Returns whether a configuration has more than one seed.
@@ -199,6 +232,13 @@ impl Study {
         };
         labels.into_iter().zip(&self.configurations).map(name).collect()
     }
+}
+
+/// Returns whether two columns are of files of one name, but of different evaluations, as `acc@t.csv#3f2a1c`
+/// and `loss@t.csv#84308a` are.
+fn are_variants(first: &str, second: &str) -> bool {
+    let [first, second] = [first, second].map(|it| it.split_once('@').map_or("", |it| it.1));
+    first != second && first.split('#').next() == second.split('#').next()
 }
 
 /// Returns the groups of seeds, and each other configuration by its newest complete job.
@@ -291,9 +331,20 @@ mod tests {
         let mut stray = comparison.metrics[1].clone();
         stray.name = "acc@few".into();
         comparison.metrics.insert(1, stray);
-        let value = comparison.jobs[0].metrics["acc@t"].clone();
+        let value = comparison.jobs[0].metrics["acc@t"];
         comparison.jobs[0].metrics.insert("acc@few".into(), value);
         assert_eq!(Study::of(&comparison, &[], &[]).columns, ["acc@t", "acc@few"]);
+
+        comparison.metrics[1].name = "acc@t#2".into();
+        comparison.jobs[0].metrics.insert("acc@t#2".into(), value);
+        let study = Study::of(&comparison, &[], &[]);
+        assert_eq!(study.columns, ["acc@t"]);
+        assert!(study.omissions(&comparison)[0].starts_with("`acc@t#2` is left out"));
+        comparison.jobs[1].metrics.clear();
+        assert_eq!(
+            study.omissions(&comparison)[0],
+            "`acc@t` leaves out job 20, for lack of a value"
+        );
     }
 
     #[test]

@@ -149,7 +149,8 @@ fn count_added(
         });
         let mut both = now.iter().chain(&then);
         if let Some(input) = both.find(|it| !(then.contains(it) && now.contains(it))) {
-            return never(&format!("{} has changed since its trials began", input.file.name));
+            let name = input.file.name.as_str().rsplit('/').next().unwrap_or_default();
+            return never(&format!("{name} has changed since its trials began"));
         }
     }
     for search in [&mut before, &mut after] {

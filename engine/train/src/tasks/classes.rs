@@ -7,8 +7,19 @@ use fleetune_analysis::are_labels;
 use fleetune_shared::internal::{Classes, Label};
 
 use super::item::{ClassChoices, Expected, Item, Texts};
-use super::read::TaskSet;
 use crate::{EngineError, Result};
+
+/// Number of rows that expect each text.
+#[derive(Debug, Default)]
+pub(super) struct LabelCounts(BTreeMap<String, usize>);
+
+impl LabelCounts {
+    pub(super) fn add(&mut self, item: &Item) {
+        if let Some(text) = expected_label(item).filter(|_| self.0.len() <= Classes::COUNT_MAX) {
+            *self.0.entry(text.trim().to_owned()).or_default() += 1;
+        }
+    }
+}
 
 /// Each class with its spelling. The order does not depend on that of the rows.
 #[derive(Debug)]
@@ -19,15 +30,7 @@ impl ClassList {
     ///
     /// # Errors
     /// If the rows expect no labels.
-    pub(super) fn read(tasks: &TaskSet, taught: &[String]) -> Result<Self> {
-        let mut counts: BTreeMap<String, usize> = BTreeMap::new();
-        tasks.for_each_up_to(usize::MAX, |item| {
-            if let Some(text) = expected_label(&item).filter(|_| counts.len() <= Classes::COUNT_MAX)
-            {
-                *counts.entry(text.trim().to_owned()).or_default() += 1;
-            }
-            Ok(())
-        })?;
+    pub(super) fn of(LabelCounts(counts): &LabelCounts, taught: &[String]) -> Result<Self> {
         let expected = counts.iter().flat_map(|(text, count)| repeat_n(text.as_str(), *count));
         // A few rows suffice if the classes are known.
         let known = taught.iter().flat_map(|text| repeat_n(text.as_str(), 2));

@@ -63,7 +63,7 @@ pub fn evaluate_with_cache(
         match cache_of_base(folder, order, &evaluator.ops, known) {
             Ok(cache) => evaluator.base_cache = Some(cache),
             Err(error) => {
-                observer.notice(Notice::warning(format!("{error}; the base is measured anew")))
+                observer.notice(Notice::warning(format!("{error}; the base is measured anew")));
             }
         }
     }

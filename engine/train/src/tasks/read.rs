@@ -13,7 +13,7 @@ use fleetune_shared::internal::HasScorers;
 use fleetune_shared::recipe::Prompting;
 
 use super::cells::Row;
-use super::classes::ClassList;
+use super::classes::{ClassList, LabelCounts};
 use super::fewshot::read_examples;
 use super::item::{Item, Scoring};
 use super::options::{EvalOptions, file_options};
@@ -187,7 +187,12 @@ impl TaskSet {
             Self { source, reader, scoring, fewshot, classes, survey, row_ids, repeats, notes };
         if options.likeliest_class {
             let taught = prompting.layout.classes.as_deref().unwrap_or_default();
-            tasks.classes = Some(ClassList::read(&tasks, taught)?);
+            let mut counts = LabelCounts::default();
+            tasks.for_each_up_to(usize::MAX, |item| {
+                counts.add(&item);
+                Ok(())
+            })?;
+            tasks.classes = Some(ClassList::of(&counts, taught)?);
         }
         Ok(tasks)
     }

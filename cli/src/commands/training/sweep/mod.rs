@@ -387,7 +387,7 @@ impl SweepAction {
             Self::Extend { name, recipe, set, trials, wait } => {
                 match (recipe, trials) {
                     (Some(recipe), _) => {
-                        Box::pin(add_values(context, &name, &recipe, &set)).await?
+                        Box::pin(add_values(context, &name, &recipe, &set)).await?;
                     }
                     (None, trials) => {
                         let change = SweepChange::Extend { trials: trials.unwrap_or_default() };

@@ -69,7 +69,8 @@ impl Plot {
         let study = compared.study();
         let picture = plot::study(&study, key)
             .map_err(|why| Failure::usage(&sanitize_line(&format!("--against: {why}"))))?;
-        for warning in compared.warnings_brief.iter().flatten() {
+        let omissions = study.omissions(&compared.comparison);
+        for warning in compared.warnings_brief.iter().flatten().chain(&omissions) {
             output.warn(&sanitize_line(warning));
         }
         let score = sanitize_line(&study.columns[0]);
