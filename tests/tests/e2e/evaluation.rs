@@ -299,7 +299,7 @@ fn a_main_score_without_a_scorer_crosses_a_training_and_a_merge() {
     assert_eq!(card.matches("---|\n| `macro_f1` |").count(), 2, "{card}");
     let eval = "eval --data test.csv --max-new-tokens 8";
     for model in ["--job 2 --wait", "--adapter job:2", "--adapter tuned", "--model job:3"] {
-        says(sandbox, &format!("{eval} {model}"), 0, "MACRO_F1  EXACT_MATCH");
+        says(sandbox, &format!("{eval} {model}"), 0, "MODEL  MACRO_F1");
     }
     let table = String::from_utf8(sandbox.cli(&words("compare 2")).stdout).unwrap();
     assert!(table.find("MACRO_F1@").unwrap() < table.find("EXACT_MATCH@").unwrap(), "{table}");

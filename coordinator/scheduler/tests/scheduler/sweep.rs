@@ -472,7 +472,7 @@ fn sweep_with_rewards_is_ranked_by_a_held_out_reward_that_all_trials_share() {
     assert_eq!(prepared("{strategy: asha, parameters: {beta: [0, 0.1]}}"), Ok(String::new()));
     assert!(prepared(&format!("{{{weights}}}")).unwrap().contains("ranking may mislead"));
     assert!(
-        prepared("{parameters: {temperature: [0.5, 1]}}").unwrap().contains("held-out prompts")
+        prepared("{parameters: {temperature: [0.5, 1]}}").unwrap().contains("validation prompts")
     );
     let unprepared = fleetune_scheduler::sweep::check(&grpo("{parameters: {r: [1]}}"));
     assert!(unprepared.unwrap_err().to_string().contains("set `eval_dataset` or"));
@@ -486,7 +486,7 @@ fn likely_mistakes_get_a_warning() {
         warned("{parameters: {learning_rate: {min: 1e-5, max: 1e-2}}}").contains("log_uniform")
     );
     assert!(warned("{goal: maximize, parameters: {r: [1]}}").contains("reverses"));
-    assert!(warned("{parameters: {seed: [1, 2]}}").contains("held-out rows"));
+    assert!(warned("{parameters: {seed: [1, 2]}}").contains("validation rows"));
 }
 
 #[test]

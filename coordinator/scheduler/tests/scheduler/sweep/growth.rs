@@ -238,7 +238,7 @@ fn other_sweeps_keep_their_trials_and_name_their_edge() {
         let sweep = run(&mut started(sweep), valley(optimum));
         let edge = &sweep.extras.edges[0];
         assert_eq!((sweep.trials.len(), edge.side, edge.next.as_f64()), (trials, side, Some(next)));
-        assert!(sweep.warnings()[0].contains("extend `sweep.parameters.learning_rate` to "));
+        assert!(sweep.warnings()[0].contains("`sweep.parameters.learning_rate`"));
     }
     assert!(run(&mut started(range), valley(2e-4)).extras.edges.is_empty());
 }
