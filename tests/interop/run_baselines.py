@@ -101,7 +101,10 @@ def check_baselines(folder: Path, work: Path) -> None:
             assert ours["answer"].strip() == sample["filtered_resps"][0].strip(), (ours, sample)
             probability_errors.append(abs(ours["probability"] - probability_of(model, ours)))
         for ours, sample in zip(chosen, theirs["samples"]["choose"], strict=True):
-            errors += [abs(a - b) / max(1, -b) for a, (b, _) in zip(ours["log_likelihoods"], sample["filtered_resps"], strict=True)]
+            pairs = [(a, b) for a, (b, _) in zip(ours["log_likelihoods"], sample["filtered_resps"], strict=True)]
+            # The harness also scores the white space that ends a prompt, which is the same for all choices.
+            offset = pairs[0][0] - pairs[0][1] if tokenizer.chat_template else 0
+            errors += [abs(a - b - offset) / max(1, -b) for a, b in pairs]
         print(f"  {shots}-shot: acc {scores['acc']:.2f}; likelihoods differ by {max(errors):.1e}, probabilities by {max(probability_errors):.1e}")
         assert max(errors) <= TOLERANCE and max(probability_errors) <= TOLERANCE
         for name in ("acc", "acc_norm"):
