@@ -16,13 +16,14 @@
 mod key;
 mod known_hashes;
 
-use std::cell::{Cell, OnceCell};
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::sync::{Arc, OnceLock};
 
 use fleetune_compute::ops::Backend;
 use fleetune_data::internal::{touch_cached, trim_cache};
@@ -47,10 +48,10 @@ pub(crate) struct ResultCache {
     keys: RunKeys,
     ops: Arc<dyn Backend>,
     /// Sequences and answers that were read since [`Self::take_hits`].
-    hits: Cell<usize>,
+    hits: AtomicUsize,
     /// First failure. Later ones would repeat it for each pass.
-    failure: OnceCell<String>,
-    is_reported: Cell<bool>,
+    failure: OnceLock<String>,
+    is_reported: AtomicBool,
 }
 
 impl ResultCache {
@@ -95,13 +96,13 @@ impl ResultCache {
 
     /// Returns the number of sequences and answers that were read since the last call.
     pub(crate) fn take_hits(&self) -> usize {
-        self.hits.take()
+        self.hits.swap(0, Relaxed)
     }
 
     /// Warns of the first failure, once.
     pub(crate) fn report(&self, observer: &mut dyn Observer) {
         if let Some(text) = self.failure.get()
-            && !self.is_reported.replace(true)
+            && !self.is_reported.swap(true, Relaxed)
         {
             observer.notice(Notice::warning(text));
         }
@@ -133,7 +134,7 @@ impl Entry<'_> {
                 let ([first, second], []) = values.as_chunks::<8>() else { return Err(damaged()) };
                 found.push([*first, *second].map(f64::from_le_bytes));
             }
-            self.cache.hits.set(self.cache.hits.get() + found.len());
+            self.cache.hits.fetch_add(found.len(), Relaxed);
             Ok(Some(found))
         })
     }
@@ -166,7 +167,7 @@ impl Entry<'_> {
 
     pub(crate) fn read_answers<T: DeserializeOwned>(&self) -> Option<Vec<T>> {
         let answers: Vec<T> = self.read_json()?;
-        self.cache.hits.set(self.cache.hits.get() + answers.len());
+        self.cache.hits.fetch_add(answers.len(), Relaxed);
         Some(answers)
     }
 
