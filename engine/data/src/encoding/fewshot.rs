@@ -1,4 +1,4 @@
-//! Solved examples before a question, laid out as in lm-evaluation-harness: paragraphs of a text, or
+//! Solved examples before a question, formatted as in lm-evaluation-harness: paragraphs of a text, or
 //! earlier turns of a conversation (its `fewshot_as_multiturn`). The system prompt stays first.
 
 use fleetune_spec::recipe::Prompting;
