@@ -235,10 +235,15 @@ fn other_sweeps_keep_their_trials_and_name_their_edge() {
         (range, 1.0, 8, EdgeSide::High, 3e-3),
         (range, 1e-9, 8, EdgeSide::Low, 1e-5),
     ] {
+        let advice = if sweep == range {
+            "extend `sweep.parameters.learning_rate` to "
+        } else {
+            " to `sweep.parameters.learning_rate`, and run `fleetune sweep extend "
+        };
         let sweep = run(&mut started(sweep), valley(optimum));
         let edge = &sweep.extras.edges[0];
         assert_eq!((sweep.trials.len(), edge.side, edge.next.as_f64()), (trials, side, Some(next)));
-        assert!(sweep.warnings()[0].contains("`sweep.parameters.learning_rate`"));
+        assert!(sweep.warnings()[0].contains(advice));
     }
     assert!(run(&mut started(range), valley(2e-4)).extras.edges.is_empty());
 }
