@@ -172,6 +172,21 @@ impl TokenBatch {
         batch
     }
 
+    /// Returns the batch of as many of the first rows as compute at most `tokens`, and at least of one. A
+    /// row with images stays alone. With `shares_prompt`, they are one of [`Self::from_groups`].
+    pub fn of_first(rows: &[TokenRow], shares_prompt: bool, tokens: usize) -> Self {
+        let mut batch = Self::of(&rows[..rows.len().min(1)]);
+        for row in rows.iter().skip(1) {
+            let shared = if shares_prompt { row.begins_with(&rows[0]) } else { 0 };
+            let has_images = !batch.images.is_empty() || !row.images.is_empty();
+            if has_images || batch.tokens_computed() + row.input_ids.len() - shared > tokens {
+                break;
+            }
+            batch.push_row(row, 0..shared);
+        }
+        batch
+    }
+
     /// Appends rows that each leave out up to `most` tokens with which the first one begins.
     pub(crate) fn push_group(&mut self, group: &[TokenRow], most: usize) {
         let start = self.tokens_computed();
@@ -248,6 +263,17 @@ mod tests {
         assert_eq!(batch.cu_seqlens, [0, 3, 5]);
         assert_eq!(batch.supervised(), a.supervised() + b.supervised());
         assert_eq!(batch.supervised_each().collect::<Vec<_>>(), [2, 1]);
+    }
+
+    #[test]
+    fn choices_fill_a_pass_up_to_its_tokens() {
+        let choice = |id| TokenRow::from(Row::labelled(vec![1, 2, 3, 4, id], |at| at == 4));
+        let rows = [choice(5), choice(6), choice(7)];
+        let ends = |shares, tokens| TokenBatch::of_first(&rows, shares, tokens).cu_seqlens.clone();
+        assert_eq!(ends(true, 9), [0, 5, 7, 9]);
+        assert_eq!(ends(true, 8), [0, 5, 7]);
+        assert_eq!(ends(false, 14), [0, 5, 10]);
+        assert_eq!(ends(true, 0), [0, 5]);
     }
 
     #[test]

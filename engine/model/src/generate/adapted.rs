@@ -84,29 +84,35 @@ impl AdaptedModel<'_> {
     /// # Errors
     /// As [`Likelihood::check`], or a device error.
     pub fn log_likelihood(self, row: &Row) -> Result<Likelihood> {
-        log_likelihood(&mut LatestRows::default(), self, &row.clone().into())
+        Ok(log_likelihoods(self, &[row.clone().into()], 0)?.remove(0))
     }
 }
 
-/// Computes [`AdaptedModel::log_likelihood`] for each row. The tower runs once for neighbouring rows with
-/// the same images, such as the choices of a question.
-pub fn log_likelihoods(weights: AdaptedModel<'_>, rows: &[TokenRow]) -> Result<Vec<Likelihood>> {
-    let mut latest = LatestRows::default();
-    rows.iter().map(|row| log_likelihood(&mut latest, weights, row)).collect()
-}
-
-fn log_likelihood(
-    latest: &mut LatestRows,
+/// Computes [`AdaptedModel::log_likelihood`] for each row, such as the choices of a question.
+///
+/// Neighbouring rows share a pass, and their common prompt, while it computes at most `pass_tokens`. A row
+/// with images has a pass of its own, and the tower runs once for neighbours with the same images.
+pub fn log_likelihoods(
     weights: AdaptedModel<'_>,
-    row: &TokenRow,
-) -> Result<Likelihood> {
-    Likelihood::check(row, weights.model.spec())?;
-    let active = weights.model.active();
-    let batch = TokenBatch::of(std::slice::from_ref(row));
-    check_batch(&batch, weights.vocab_size())?;
+    mut rows: &[TokenRow],
+    pass_tokens: usize,
+) -> Result<Vec<Likelihood>> {
+    let (spec, active) = (weights.model.spec(), weights.model.active());
+    rows.iter().try_for_each(|row| Likelihood::check(row, spec))?;
     let adapter = weights.adapter.map(|adapter| &adapter.set).or(active.adapter);
-    let logps = weights.model.logps(latest, Weights { adapter, ..active }, &batch, false)?.logps;
-    Ok(Likelihood { sum: logps.iter().sum(), tokens: logps.len() })
+    let (mut latest, mut all) = (LatestRows::default(), Vec::with_capacity(rows.len()));
+    while !rows.is_empty() {
+        let batch = TokenBatch::of_first(rows, spec.shares_prefixes(), pass_tokens);
+        check_batch(&batch, weights.vocab_size())?;
+        let logps =
+            weights.model.logps(&mut latest, Weights { adapter, ..active }, &batch, false)?;
+        let mut logps = logps.logps.into_iter();
+        for tokens in batch.supervised_each() {
+            all.push(Likelihood { sum: logps.by_ref().take(tokens).sum(), tokens });
+        }
+        rows = &rows[batch.examples().count()..];
+    }
+    Ok(all)
 }
 
 impl Likelihood {

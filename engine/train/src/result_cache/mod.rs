@@ -13,6 +13,7 @@
 //! The checksum is keyed by the hash of the run's model, which is stored nowhere. A failure of the
 //! cache is a warning, and the run computes the values.
 
+mod claim;
 mod key;
 mod known_hashes;
 
@@ -33,6 +34,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tempfile::NamedTempFile;
 
+use self::claim::Claim;
 pub(crate) use self::key::{CacheKey, RunKeys};
 pub use self::known_hashes::KnownHashes;
 use crate::Observer;
@@ -120,6 +122,11 @@ pub(crate) struct Entry<'a> {
 }
 
 impl Entry<'_> {
+    /// Waits for any other process that computes this result. See [`Claim::take`].
+    pub(crate) fn claim<E>(&self, is_wanted: impl FnMut() -> Result<(), E>) -> Result<Claim, E> {
+        Claim::take(self.path.with_extension("claim"), is_wanted)
+    }
+
     /// Returns the two log-probabilities of each of `sequences`, if this very pass has stored them.
     pub(crate) fn read_references(&self, sequences: &[usize]) -> Option<Vec<[f64; 2]>> {
         self.read(|path| {

@@ -38,7 +38,7 @@ pub(super) fn kl_divergence(
         let mut sum = 0.0;
         for row in &rows {
             let weights = AdaptedModel { model, adapter: None };
-            sum += log_likelihoods(weights, std::slice::from_ref(row))?[0].sum;
+            sum += log_likelihoods(weights, std::slice::from_ref(row), 0)?[0].sum;
             memory::check()?;
             phase.advance();
             Halt::if_requested(observer)?;

@@ -97,12 +97,14 @@ impl Measurement<'_> {
         let measured = || tasks.iter().flat_map(|task| task.measured().map(move |it| (task, it)));
         let cache = self.cache.filter(|_| measured().next().is_some());
         let entry = cache.map(|it| it.answers(key_of_rows(measured().map(|(_, it)| it.1))));
+        let _claim = entry.as_ref().map(|it| it.claim(|| advance(0))).transpose()?;
         let cached = entry.as_ref().and_then(|it| it.read_likelihoods());
         let mut all = Vec::new();
         for (index, (task, (texts, rows))) in measured().enumerate() {
             let found = match &cached {
                 Some(cached) => cached[index].clone(),
-                None => log_likelihoods(self.weights, rows).map_err(at(&task.item))?,
+                None => log_likelihoods(self.weights, rows, self.limits.context_tokens)
+                    .map_err(at(&task.item))?,
             };
             scores.count_texts(texts, &found);
             all.push(found);
@@ -175,6 +177,7 @@ impl Measurement<'_> {
             return Ok(Vec::new());
         }
         let entry = self.cache.map(|cache| cache.answers(self.key(&asked)));
+        let _claim = entry.as_ref().map(|it| it.claim(|| advance(0))).transpose()?;
         let responses = match entry.as_ref().and_then(|entry| entry.read_answers()) {
             Some(cached) => {
                 advance(2 * asked.len())?;
