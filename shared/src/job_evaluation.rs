@@ -15,6 +15,8 @@ use crate::recipe::eval_metric_name;
 use crate::{ArtifactFile, BlobHash, ByteSize, Input, InputRole, InputSlot, JobSpec, Work};
 
 const MAX_NEW_TOKENS: &str = "max_new_tokens";
+/// Option that changes no score, so an evaluation with it counts as the one without it.
+const PROBABILITY: &str = "probability";
 
 /// Rows, options, scorers and token limit of an evaluation job.
 ///
@@ -99,7 +101,11 @@ impl JobEvaluation {
     pub fn read(&mut self, file: &ArtifactFile, content: &[u8]) {
         match (EvalFile::of_data(file.name.as_str()), serde_json::from_slice(content)) {
             (Some(EvalFile::Options), Ok(Value::Object(mut options))) => {
+                let plain = options.shift_remove(PROBABILITY).map(|_| json!(options).to_string());
                 options.retain(|_, value| !value.is_null() && *value != json!({}));
+                if let Some(plain) = plain {
+                    self.replace_options(file, (!options.is_empty()).then_some(&plain));
+                }
                 if let Some(template) = self.file(EvalFile::Template) {
                     options.insert("template".into(), json!(template.file.blob));
                 }
@@ -109,6 +115,17 @@ impl JobEvaluation {
                 self.scorers = ScorerList::read(entries).ok();
             }
             _ => {}
+        }
+    }
+
+    /// Makes this the evaluation whose options `file` has another content, or that lacks the file.
+    fn replace_options(&mut self, file: &ArtifactFile, content: Option<&String>) {
+        let Some(at) = self.inputs.iter().position(|it| it.file == *file) else { return };
+        match content {
+            Some(text) => {
+                self.inputs[at].file.blob = BlobHash(blake3::hash(text.as_bytes()).into());
+            }
+            None => drop(self.inputs.remove(at)),
         }
     }
 
@@ -239,4 +256,36 @@ fn is_option(kind: &InputKind) -> bool {
 
 fn is_of_scorer(kind: &InputKind) -> bool {
     matches!(kind, InputKind::PythonFile | InputKind::PythonPart(_) | InputKind::EncoderFile)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read(options: Option<&str>) -> JobEvaluation {
+        let input = |text: &str| {
+            let (blob, name) =
+                (blake3::hash(text.as_bytes()).to_string(), EvalFile::Options.name());
+            let file = json!({"name": name, "blob": blob, "bytes": text.len()});
+            Input { role: InputRole::Data, file: serde_json::from_value(file).unwrap() }
+        };
+        let inputs = Vec::from_iter(options.map(input));
+        let mut evaluation = JobEvaluation::new(&inputs, Some(64));
+        for (input, text) in inputs.iter().zip(options) {
+            evaluation.read(&input.file, text.as_bytes());
+        }
+        evaluation
+    }
+
+    #[test]
+    fn probabilities_change_no_column_and_no_setting() {
+        let seen = |options| {
+            let evaluation = read(options);
+            (evaluation.column_hashes(), evaluation.settings(std::iter::empty()))
+        };
+        assert_eq!(seen(Some(r#"{"recipe":null,"probability":true}"#)), seen(None));
+        let limited = seen(Some(r#"{"recipe":null,"limit":9}"#));
+        assert_eq!(seen(Some(r#"{"recipe":null,"limit":9,"probability":true}"#)), limited);
+        assert_ne!(limited, seen(None));
+    }
 }
