@@ -57,7 +57,7 @@ pub(crate) async fn check_of(
 /// Refuses `what`, which 0.7.0 added, if a coordinator is older.
 pub(crate) async fn require_version(client: &Client, what: &str) -> Result<(), Failure> {
     let members = client.health().await?.view.members;
-    let Some(old) = members.iter().find(|it| release_of(&it.version) < Some((0, 7))) else {
+    let Some(old) = members.iter().find(|it| release_of(&it.version) < Some([0, 7, 0])) else {
         return Ok(());
     };
     let message = format!("{what} needs version 0.7.0, but coordinator {} is older", old.id);

@@ -70,4 +70,4 @@ pub mod limits {
     pub use crate::job_ref::RANGE_JOBS_MAX;
     pub use crate::saved::NAME_CHARS_MAX as SAVED_NAME_CHARS_MAX;
 }
-pub use crate::trial_label::{trial_label, trial_labels};
+pub use crate::trial_label::{SEED, configuration, trial_label, trial_labels};

@@ -1,8 +1,16 @@
 //! The name of a trial or a configuration in legends and lists.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use fleetune_spec::recipe::keys::{Fact, Key};
+
+/// The key in which the trials of one configuration differ.
+pub const SEED: &str = "seed";
+
+/// Iterates over the values that a trial shares with the other seeds of its configuration.
+pub fn configuration<V>(values: &BTreeMap<String, V>) -> impl Iterator<Item = (&String, &V)> {
+    values.iter().filter(|(key, _)| *key != SEED)
+}
 
 /// Names a trial by its values, as in `pythia-70m max_samples=96 seed=1`. A model or a file speaks for
 /// itself, so it has no key and no folder. It comes first, and the seed last.
@@ -35,7 +43,7 @@ fn label(
         let name = name_of(value).filter(|_| is_path);
         match name.filter(|_| !value.starts_with('[') && value != "null") {
             Some(name) => parts.push((0, name.to_owned())),
-            None => parts.push((if key == "seed" { 2 } else { 1 }, format!("{key}={value}"))),
+            None => parts.push((if key == SEED { 2 } else { 1 }, format!("{key}={value}"))),
         }
     }
     parts.sort_by_key(|(place, _)| *place);

@@ -34,13 +34,13 @@ def submit_three(ann: dict[str, str], work: Path, base: Path) -> None:
 
 
 def stop_at_best(ann: dict[str, str], pulled: Path) -> None:
-    """Stops job 3 once its held-out loss rises, and checks that the pulled weights are those of its best evaluation."""
+    """Stops job 3 once its validation loss rises, and checks that the pulled weights are those of its best evaluation."""
 
     def overfits() -> bool:
         job = fleetune(ann, "job", "show", 3)
         return job["eval_loss"] is not None and job["eval_loss"] > job["eval_loss_best"] + 0.01
 
-    wait_until("the held-out loss rises", overfits)
+    wait_until("the validation loss rises", overfits)
     run(PROGRAM, "job", "stop", 3, "--wait", env=ann)
     run(PROGRAM, "adapters", "pull", 3, "--out", pulled, env=ann)
     steps = fleetune(ann, "job", "metrics", 3, "--format", "json")

@@ -169,7 +169,7 @@ fn other(t: &mut Translation<'_>, key: String, value: Value) {
         "save_strategy" if value == "steps" => t.ignored.push(key),
         "save_strategy" => t.warn("`save_strategy` is left out; `save_steps` and `load_best_model_at_end` choose checkpoints"),
         "model_revision" if value == "main" => t.ignored.push(key),
-        "dataset_test_split" => t.warn("`dataset_test_split` is left out; `eval_dataset` or `test_split_size` chooses held-out rows"),
+        "dataset_test_split" => t.warn("`dataset_test_split` is left out; `eval_dataset` or `test_split_size` chooses validation rows"),
         _ if all_in(&["ignore"]) || (is_off(&value) && all_in(&["ignore", "warn", "refuse"])) => t.ignored.push(key),
         _ if all_in(&["ignore", "warn"]) => t.warn(format!("`{key}` has no counterpart and is left out")),
         // The reader of recipes refuses it, and names the key to use.

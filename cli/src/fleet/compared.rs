@@ -1,7 +1,5 @@
 //! The coordinator's reply to a comparison.
 
-use fleetune_proto::v1::CompareRequest;
-use fleetune_proto::{Client, ClientError};
 use fleetune_scheduler::compare::Comparison;
 use fleetune_scheduler::internal::study::{Study, TestSet};
 use serde::Deserialize;
@@ -21,13 +19,6 @@ pub(crate) struct Compared {
 }
 
 impl Compared {
-    pub(crate) async fn fetch(
-        client: &Client,
-        request: &CompareRequest,
-    ) -> Result<Self, ClientError> {
-        client.compare(request).await
-    }
-
     pub(crate) fn study(&self) -> Study {
         Study::of(&self.comparison, &self.columns, &self.test_sets)
     }

@@ -192,7 +192,7 @@ fn missing(job: &JobDetails, choice: Option<Weights>) -> Failure {
         ),
         (_, Some(checkpoint), _) if job.weights(None).is_some() => lacks(
             format!("job {id}: its checkpoint of step {} has no best weights", checkpoint.step),
-            "a checkpoint has them after an evaluation on held-out rows, and those of a whole \
+            "a checkpoint has them after an evaluation on validation rows, and those of a whole \
              model only with `load_best_model_at_end: true`; `latest` gives the last weights",
         ),
         (_, Some(_), _) => lacks(

@@ -56,6 +56,14 @@ pub(crate) fn score_curve(steps: &[StepMetrics], score: &str) -> Vec<(f64, f64)>
     first.into_iter().chain(points(steps, |step| step.extra.get(&key).copied())).collect()
 }
 
+/// Returns the finite values of a sweep's `metric` over the steps of a trial.
+pub(crate) fn sweep_curve(metric: &str, steps: &[StepMetrics]) -> Vec<(f64, f64)> {
+    let value = |it: &StepMetrics| {
+        if metric == "loss" { Some(it.loss) } else { it.extra.get(metric).copied() }
+    };
+    points(steps, |step| value(step).filter(|it| it.is_finite()))
+}
+
 /// Returns the name of the main score if it has a curve of its own, beside that of the [`Measure`].
 pub(crate) fn charted_score<'a>(
     steps: &[StepMetrics],

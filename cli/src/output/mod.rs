@@ -89,7 +89,7 @@ pub(crate) use json_keys::JSON_SECTIONS;
 pub(crate) use limits::{LimitList, limit_warning, loop_limit_warning};
 pub(crate) use markdown::for_terminal;
 pub(crate) use measure::{
-    Measure, charted_score, chosen_by, kl_and_length, median, points, score_curve,
+    Measure, charted_score, chosen_by, kl_and_length, median, points, score_curve, sweep_curve,
 };
 pub(crate) use phase::{estimated_for, phase_word, placement};
 pub(crate) use plans::plan_summary;

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use fleetune_shared::internal::{SeedMean, SweepDetails, final_result};
+use fleetune_shared::internal::{SeedMean, SweepDetails, configuration, final_result};
 use fleetune_shared::recipe::SweepGoal;
 use fleetune_shared::{SweepView, TrialView};
 use plotters::style::RGBColor;
@@ -55,7 +55,7 @@ impl Trial {
 
 /// Divides the trials into those that differ only by `seed` and have ended alike, best last.
 fn configurations<'a>(view: &SweepView, trials: &'a [Trial]) -> Vec<Vec<&'a Trial>> {
-    let values = |trial: &Trial| view.trials[trial.index].values.iter().filter(|it| it.0 != "seed");
+    let values = |trial: &Trial| configuration(&view.trials[trial.index].values);
     let mut groups: Vec<Vec<&Trial>> = Vec::new();
     for trial in trials.iter().rev() {
         let is_alike =
@@ -143,7 +143,7 @@ pub(crate) fn sweep(
 ) -> Picture {
     let trials = trials(view, is_pruned);
     let groups = configurations(view, &trials);
-    let keys = view.trials.iter().flat_map(|it| it.values.keys()).filter(|key| *key != "seed");
+    let keys = view.trials.iter().flat_map(|it| configuration(&it.values)).map(|(key, _)| key);
     let keys: BTreeSet<&String> = keys.collect();
     let bars = groups.iter().flat_map(|group| values_of(group));
     let parameters: Vec<_> = keys.into_iter().map(|key| Parameter::new(key, view)).collect();

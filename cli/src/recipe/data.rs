@@ -176,7 +176,7 @@ impl DataSets {
             // A run that began so goes on, and its log counts the rows that are on both sides.
             if found.lacks_held_out && !resumes && found.chosen.iter().any(is_trained) {
                 let why =
-                    "has no split for evaluation, and its training rows cannot be held-out rows";
+                    "has no split for evaluation, and its training rows cannot be validation rows";
                 return Err(Failure::new("input", format!("`eval_dataset`: {name} {why}")).hint(
                     "name a split as `eval_dataset_split`, or hold rows out with `test_split_size`",
                 ));

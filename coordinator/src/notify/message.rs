@@ -88,7 +88,7 @@ fn without_mentions(text: &str) -> String {
 
 /// Describes the end of a job, with the held-out values of its line in a list.
 pub(super) fn about_job(job: &JobView, ending: Ending, listed: &JobSummary) -> Message {
-    let loss = listed.eval_loss.map(|loss| format!(": held-out loss {loss:.4}"));
+    let loss = listed.eval_loss.map(|loss| format!(": validation loss {loss:.4}"));
     let measured = listed.rewards.or(job.rewards).map(rewards).or(loss).unwrap_or_default();
     let end = match ending {
         Ending::Complete => format!("has succeeded{measured}"),
@@ -120,7 +120,7 @@ pub(super) fn about_disk(member: &MemberView, problem: &Problem) -> Message {
 }
 
 fn rewards(progress: RewardProgress) -> String {
-    let held_out = progress.eval_reward.map(|reward| format!(", held-out reward {reward:.4}"));
+    let held_out = progress.eval_reward.map(|reward| format!(", validation reward {reward:.4}"));
     let RewardProgress { reward, reward_first, .. } = progress;
     format!(": reward {reward_first:.4} → {reward:.4}{}", held_out.unwrap_or_default())
 }
@@ -241,7 +241,7 @@ mod tests {
         let progress = RewardProgress { reward: 0.5, reward_first: -1.0, ..Default::default() };
         assert_eq!(rewards(progress), ": reward -1.0000 → 0.5000");
         let evaluated = RewardProgress { eval_reward: Some(0.25), ..progress };
-        assert!(rewards(evaluated).ends_with("0.5000, held-out reward 0.2500"));
+        assert!(rewards(evaluated).ends_with("0.5000, validation reward 0.2500"));
     }
 
     #[test]

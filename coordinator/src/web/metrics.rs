@@ -154,11 +154,11 @@ fn job_metrics(gauges: &mut Gauges, jobs: &[JobLine]) {
     let total = |job: &JobLine| job.steps_total.map(|it| it as f64);
     gauges.add("job_steps_total", "Steps of the whole run.", each(total));
     gauges.add("job_loss", "Training loss of the last step.", each(|job| job.loss));
-    gauges.add("job_eval_loss", "Last loss on held-out rows.", each(|job| job.eval_loss));
+    gauges.add("job_eval_loss", "Last loss on validation rows.", each(|job| job.eval_loss));
     let reward = |job: &JobLine| Some(job.rewards?.reward);
     gauges.add("job_reward", "Mean reward of the last step.", each(reward));
     let held_out = |job: &JobLine| job.rewards?.eval_reward;
-    gauges.add("job_eval_reward", "Last mean reward on held-out prompts.", each(held_out));
+    gauges.add("job_eval_reward", "Last mean reward on validation prompts.", each(held_out));
     let speed = |job: &JobLine| job.tokens_per_second;
     gauges.add("job_tokens_per_second", "Throughput of the last step.", each(speed));
 }

@@ -128,6 +128,10 @@ async fn asset(Path((_, name)): Path<(String, String)>) -> Response {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
+    use fleetune_shared::recipe::keys::{Fact, Key};
+
     use super::*;
 
     #[test]
@@ -142,6 +146,15 @@ mod tests {
         for (_, _, script) in PAGES {
             assert!(ASSETS.iter().any(|(name, _)| *name == script), "{script}");
         }
+    }
+
+    #[test]
+    fn the_page_knows_the_keys_that_are_paths() {
+        let (_, script) = ASSETS.iter().find(|(name, _)| *name == "trials.js").unwrap();
+        let (_, rest) = script.split_once("const PATHS = [").unwrap();
+        let listed = rest.split_once(']').unwrap().0.split('"').skip(1).step_by(2);
+        let paths = Key::all().filter(|key| key.has(Fact::Path)).map(|key| key.name());
+        assert_eq!(BTreeSet::from_iter(listed), BTreeSet::from_iter(paths));
     }
 
     #[test]

@@ -195,7 +195,7 @@ impl<'a> DatasetSteps<'a> {
                 evaluator.keep_references(model, observer)?;
             }
         }
-        self.log_references(pending, "held-out rows", begun, observer);
+        self.log_references(pending, "validation rows", begun, observer);
         Ok(())
     }
 

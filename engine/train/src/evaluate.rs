@@ -155,7 +155,7 @@ impl<'a> Evaluator<'a> {
         }
         if units == 0 {
             return Err(Halt::Error(EngineError::input(
-                "none of the held-out rows has a supervised token, so there is nothing to evaluate",
+                "none of the validation rows has a supervised token, so there is nothing to evaluate",
             )));
         }
         let more =
@@ -190,7 +190,7 @@ mod tests {
     fn evaluation_follows_its_strategy() {
         assert_eq!(is_due("eval_strategy: steps\neval_steps: 3", &[5], 10), [3, 6, 9, 10]);
         assert_eq!(is_due("eval_strategy: epoch", &[4, 8], 10), [4, 8, 10]);
-        assert_eq!(is_due("", &[4], 6), [4, 6], "held-out rows are there to be asked");
+        assert_eq!(is_due("", &[4], 6), [4, 6], "validation rows are there to be asked");
         assert!(is_due("eval_strategy: no", &[4], 6).is_empty());
     }
 

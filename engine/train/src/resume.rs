@@ -53,8 +53,8 @@ fn find(
 pub struct Begun {
     /// Its recipe.
     pub recipe: RecipeKeys,
-    /// Major and minor version of the program; `None` if the checkpoint names none.
-    pub version: Option<(u32, u32)>,
+    /// Version of the program; `None` if the checkpoint names none.
+    pub version: Option<[u32; 3]>,
 }
 
 /// Returns how a run began, if `from` is a checkpoint or holds one. The weights are hashed only when

@@ -102,7 +102,7 @@ class Job:
         return metrics
 
     def answers(self, verdict: str = "any", against: Job | int | str | None = None, **flags: object) -> list[Record]:
-        """Returns the answers of an evaluation, or those of a training to its held-out rows.
+        """Returns the answers of an evaluation, or those of a training to its validation rows.
 
         `verdict` is `wrong`, `right` or `any`. `against` keeps the rows on which another job, or `base`, disagrees.
         `flags` are those of `fleetune answers`, such as `expected="refund"`.

@@ -17,7 +17,7 @@ def with_nan(steps: Sequence[Record]) -> list[Record]:
 
 
 def comparison_rows(comparison: Record) -> list[Record]:
-    """Flattens the output of `fleetune compare`. A held-out metric NAME has its best value in NAME_best."""
+    """Flattens the output of `fleetune compare`. A validation metric NAME has its best value in NAME_best."""
     rows = []
     for job in comparison["jobs"]:
         row = {"job": job["id"], "name": job["name"], "status": job["status"], **job["values"]}

@@ -391,7 +391,10 @@ fn a_received_recipe_is_validated_again() {
     assert!(refused("not json").starts_with("field `recipe_json` is refused: recipe: "));
     let path =
         r#"{"model_name_or_path":"a","dataset_name":"b","chat_template_path":"/etc/shadow"}"#;
-    assert!(refused(path).contains("`chat_template_path` is \"/etc/shadow\", expected absent"));
+    assert!(
+        refused(path)
+            .contains("`chat_template_path` is \"/etc/shadow\", expected it to be left out")
+    );
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use fleetune_shared::internal::text_in;
+use fleetune_shared::internal::{EVAL_NEW_TOKENS, text_in};
 use fleetune_shared::recipe::PromptStyle;
 use serde_json::Value;
 
@@ -10,8 +10,6 @@ use crate::card::ModelCard;
 use crate::quoting::quoted;
 
 const QUESTION: &str = "Your question";
-/// Limit of the answer if the recipe has none, as in `fleetune eval`.
-const MAX_NEW_TOKENS: u64 = 64;
 
 /// The parts of a result's format that make the prompt of a single question.
 pub(crate) struct Asking<'a> {
@@ -91,7 +89,7 @@ impl<'a> Asking<'a> {
             ]),
         }
         let tokens = card.recipe.get("eval_max_new_tokens").and_then(Value::as_u64);
-        let tokens = tokens.unwrap_or(MAX_NEW_TOKENS);
+        let tokens = tokens.unwrap_or(EVAL_NEW_TOKENS as u64);
         lines.extend([
             "ends = model.generation_config.eos_token_id or []".into(),
             "ends = [tokenizer.eos_token_id] + (ends if isinstance(ends, list) else [ends])".into(),

@@ -127,7 +127,8 @@ fn fit_shape(mut recipe: Recipe, shape: &SizingSpec) -> Result<Recipe, RecipeErr
         return Err(RecipeError::Value {
             key: key.into(),
             found: "set".into(),
-            expected: "absent: images are estimated only for Fleetune's own runtime".into(),
+            expected: "it to be left out: images are estimated only for Fleetune's own runtime"
+                .into(),
         });
     }
     let targets = match &recipe.method {

@@ -45,10 +45,14 @@ impl Recipe {
         if let Some(key) = first_image_key(self.keys())
             && model.features.wrapper.is_none()
         {
-            return refuse(key, "set", "absent for a model without a vision tower");
+            return refuse(key, "set", "it to be left out for a model without a vision tower");
         }
         if self.vision().is_some_and(|vision| vision.tower.text_width != model.hidden_size) {
-            return refuse("vision", "that of another model", "absent, since Fleetune sets it");
+            return refuse(
+                "vision",
+                "that of another model",
+                "it to be left out, since Fleetune sets it",
+            );
         }
         if let Method::Lora(lora) = &self.method
             && self.keys().kind().trains()
@@ -67,7 +71,7 @@ impl Recipe {
             return refuse(
                 "router_aux_loss_coef",
                 weight,
-                "absent for a model without a load-balancing loss",
+                "it to be left out for a model without a load-balancing loss",
             );
         }
         let limit = model.max_position_embeddings;

@@ -269,7 +269,7 @@ fn splits_are_printed_sliced_and_kept_apart() {
     for line in ["train recipe.yaml --out out", "data check recipe.yaml"] {
         let text = user.says(line, true);
         assert!(text.contains("lab/talks, split test: test1.jsonl"), "{text}");
-        assert!(text.contains("1 of 2 held-out rows also occur in the training rows"), "{text}");
+        assert!(text.contains("1 of 2 validation rows also occur in the training rows"), "{text}");
     }
 
     let nested = [("rl/train.jsonl", "a b"), ("rl/test.jsonl", "t"), ("sft/train.jsonl", "c d e")];

@@ -112,7 +112,10 @@ fn rewards_and_sample_answers_reach_every_view() {
     assert!(followed.contains("\\u{1b}[2J row") && !followed.contains('\u{1b}'), "{followed}");
     assert!(printed(&["jobs"]).contains(" REWARD "));
     let message = messages.recv_timeout(TIMEOUT).expect("a notification");
-    assert!(message["text"].as_str().expect("a text").contains(", held-out reward -"), "{message}");
+    assert!(
+        message["text"].as_str().expect("a text").contains(", validation reward -"),
+        "{message}"
+    );
 
     // The fleet gives the files that a run on this machine writes.
     printed(&["adapters", "pull", "1", "--out", "pulled"]);

@@ -27,7 +27,7 @@ use crate::recipe::{
 };
 
 /// First version whose added tokens start as the mean in a padded table too.
-const REPLACES_SPARE_ROWS: (u32, u32) = (0, 7);
+const REPLACES_SPARE_ROWS: [u32; 3] = [0, 7, 0];
 
 /// Train a recipe on this machine, without a fleet.
 ///

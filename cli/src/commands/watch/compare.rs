@@ -185,7 +185,7 @@ impl Compare {
                 Selected::Sweep(sweep) => request.sweeps.push(sweep.name.clone()),
             }
         }
-        Ok(Compared::fetch(client, &request).await?)
+        Ok(client.compare(&request).await?)
     }
 }
 

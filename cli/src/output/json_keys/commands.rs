@@ -135,7 +135,7 @@ pub(super) const DATA: &str = "\
     trained on.
 - `max_prompt_length`, `reward_check`: Only for a task that generates completions, the limit of a
     prompt and [the check of its rewards](#reward-check).
-- `scorer_check`: Only with `scorers`, the same check of those on held-out rows. It has no sum.";
+- `scorer_check`: Only with `scorers`, the same check of those on validation rows. It has no sum.";
 
 pub(super) const REWARD_CHECK: &str = "\
 ### Reward check

@@ -56,7 +56,7 @@ pub(super) const REWARDS: &str = "\
 It is also in `summary`, in `report.json` and in the list of `adapters`.
 
 - `reward`, `reward_first`: The mean reward of the last step and of the first.
-- `eval_reward`, `eval_reward_best`: The last and the highest mean reward on held-out prompts, or
+- `eval_reward`, `eval_reward_best`: The last and the highest mean reward on validation prompts, or
     `null`. Outside `summary` and `report.json`, a job with a result has that of its weights in
     place of the last.
 - `kl`: The KL divergence from the reference model in the last step, or `null`.

@@ -1,7 +1,7 @@
 //! An opened sweep: its table with the selected trial, and the curves of its best trials.
 
-use fleetune_shared::internal::{SweepDetails, trial_label};
-use fleetune_shared::{JobId, StepMetrics, TrialView};
+use fleetune_shared::internal::{SweepDetails, configuration, trial_label};
+use fleetune_shared::{JobId, TrialView};
 use ratatui::Frame;
 use ratatui::layout::{Constraint, Layout, Rect};
 use ratatui::style::{Color, Style, Stylize};
@@ -11,7 +11,7 @@ use ratatui::widgets::{Chart, Dataset, GraphType, Paragraph};
 
 use super::curve::with_axes;
 use super::{ACTIVE, WARNING};
-use crate::output::{Show, Style as TextStyle, SweepTable, sanitize_line};
+use crate::output::{Show, Style as TextStyle, SweepTable, sanitize_line, sweep_curve};
 use crate::tui::top::Top;
 
 /// Fewest lines of a page that has curves.
@@ -71,20 +71,16 @@ struct Curve<'a> {
 
 /// Returns the sweep's metric over the steps of the trials that are followed.
 fn curves<'a>(top: &Top, sweep: &'a SweepDetails, selected: JobId) -> Vec<Curve<'a>> {
-    let values = |trial: &'a TrialView| trial.values.iter().filter(|(key, _)| *key != "seed");
     let Some(chosen) = sweep.trials.iter().find(|it| it.job == Some(selected)) else {
         return Vec::new();
     };
-    let point = |step: &StepMetrics| {
-        let value =
-            if sweep.metric == "loss" { step.loss } else { *step.extra.get(&sweep.metric)? };
-        value.is_finite().then_some((step.step as f64, value))
-    };
     let curve = |trial: &'a TrialView| {
-        let points = Vec::from_iter(top.steps.get(&trial.job?)?.iter().filter_map(point));
+        let points = sweep_curve(&sweep.metric, top.steps.get(&trial.job?)?);
         let role = match trial.job == Some(selected) {
             true => Role::Selected,
-            false if values(trial).eq(values(chosen)) => Role::OtherSeed,
+            false if configuration(&trial.values).eq(configuration(&chosen.values)) => {
+                Role::OtherSeed
+            }
             false => Role::Other,
         };
         (!points.is_empty()).then_some(Curve { role, trial, points })

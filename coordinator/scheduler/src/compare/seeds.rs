@@ -2,13 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use fleetune_shared::internal::SeedMean;
+use fleetune_shared::internal::{SEED, SeedMean};
 
 use super::keys::Settings;
 use super::report::{Row, SeedGroup, Spread};
 use super::run::WholeRun;
-
-pub(super) const SEED: &str = "seed";
 
 /// Returns the groups with at least two seeds. `settings` and `rows` are in the order of `runs`.
 pub(super) fn groups(

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use fleetune_analysis::internal::SeedContrast;
 use fleetune_shared::JobId;
-use fleetune_shared::internal::trial_labels;
+use fleetune_shared::internal::{SEED, trial_labels};
 use fleetune_shared::recipe::SweepGoal;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
@@ -16,7 +16,7 @@ use super::comparable::name_jobs;
 use super::metrics::cost;
 use super::order::by_value;
 use super::report::{Comparison, MetricSource, Spread};
-use super::seeds::{SEED, spread};
+use super::seeds::spread;
 
 /// Number of configurations against which the best is tested.
 const TESTED_MAX: usize = 7;

@@ -2,7 +2,7 @@
 //! [`Search::of_recipe`].
 
 use fleetune_shared::Recipe;
-use fleetune_shared::internal::RecipeKeys;
+use fleetune_shared::internal::{RecipeKeys, SEED};
 use fleetune_shared::recipe::keys::{Fact, Key};
 use fleetune_shared::recipe::{
     EvalStrategy, Ranking, RecipeError, SweepFile, SweepStrategy, SweepValues,
@@ -13,7 +13,7 @@ use super::effect::{idle_keys, idle_warning};
 use super::length::length_warning;
 use super::pruning::check_pruning;
 use super::search::Search;
-use super::seeds::{SEED, split_warning};
+use super::seeds::split_warning;
 use super::{SweepError, overlay};
 use crate::state::Values;
 

@@ -126,7 +126,7 @@ pub enum SweepError {
     IncomparableRewards(String),
     /// A sweep of a task with rewards has no evaluations.
     #[error(
-        "recipe: a sweep with `rewards` is ranked by the reward on held-out prompts, because its training loss says nothing; {0}"
+        "recipe: a sweep with `rewards` is ranked by the reward on validation prompts, because its training loss says nothing; {0}"
     )]
     NoHeldOutReward(&'static str),
     /// The trials do not measure the metric.

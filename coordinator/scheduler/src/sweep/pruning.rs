@@ -56,13 +56,13 @@ pub(super) fn check_pruning(file: &RecipeKeys, search: &Search) -> Result<(), Re
         Some(clause) if search.prunes_by_loss => Err(RecipeError::Value {
             key: "sweep_prune_by_loss".into(),
             found: "true".into(),
-            expected: format!("absent {clause}"),
+            expected: format!("it to be left out {clause}"),
         }),
         _ => Ok(()),
     }
 }
 
-/// Returns why the loss cannot stand in for the metric, as a clause that follows "absent".
+/// Returns why the loss cannot stand in for the metric, as a clause that follows "it to be left out".
 fn obstacle(file: &RecipeKeys, search: &Search) -> Option<String> {
     let metric = &search.metric;
     let is_score = is_task_metric(metric) || file.scorer_metrics().contains(metric);

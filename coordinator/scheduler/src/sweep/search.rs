@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use fleetune_shared::internal::RecipeKeys;
+use fleetune_shared::internal::{RecipeKeys, SEED};
 use fleetune_shared::recipe::keys::Fact;
 use fleetune_shared::recipe::{
     Ranking, SweepBudget, SweepFile, SweepGoal, SweepSampler, SweepStrategy, SweepValues,
@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::halving::fractions;
 use super::random::RandomStream;
-use super::seeds::{SEED, Seeds};
+use super::seeds::Seeds;
 use super::space::{Domain, Point};
 use super::tied_keys::{TiedKeys, takes_integers};
 use super::tpe::{self, Observation};
@@ -132,7 +132,7 @@ impl Search {
             ("min_resource", sweep.min_resource.is_some()),
         ] {
             if is_set && !halves && !(is_population && key == "min_resource") {
-                let expected = "absent unless `strategy` is asha or hyperband";
+                let expected = "it to be left out unless `strategy` is asha or hyperband";
                 return Err(SweepError::setting(key, "is set".into(), expected));
             }
         }

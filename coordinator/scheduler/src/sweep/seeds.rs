@@ -1,13 +1,11 @@
 //! Seeds with which each configuration of a sweep is trained, if it ranks by their mean.
 
-use fleetune_shared::internal::RecipeKeys;
+use fleetune_shared::internal::{RecipeKeys, SEED};
 use fleetune_shared::recipe::{SweepFile, SweepSampler, SweepStrategy, SweepValues};
 use serde_json::Value;
 
 use super::SweepError;
 use crate::state::Values;
-
-pub(super) const SEED: &str = "seed";
 
 /// Returns a warning if the seeds of a sweep hold out different rows.
 pub(super) fn split_warning(file: &RecipeKeys) -> Option<String> {

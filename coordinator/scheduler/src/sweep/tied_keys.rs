@@ -1,12 +1,11 @@
 //! Keys whose value in each trial follows from that of another key.
 
-use fleetune_shared::internal::{RecipeKeys, TiedKey};
+use fleetune_shared::internal::{RecipeKeys, SEED, TiedKey};
 use fleetune_shared::recipe::keys::{Fact, Key};
 use fleetune_shared::recipe::{RecipeError, SweepStrategy, SweepValues, nearest_key};
 use serde_json::{Value, json};
 
 use super::SweepError;
-use super::seeds::SEED;
 use crate::state::Values;
 
 /// Validated `sweep_tied_keys`.

@@ -74,10 +74,11 @@ function draw({ sweep, ranked, jobs, curves, warnings }) {
   charts.show($("#curves"), [{ name: sweep.metric, title: sweep.metric, isLarge: true, series }]);
 }
 let shownText = "", isLive = false, tested = false;
+const unavailable = (error) => html`<p class="warn">The test scores cannot be shown: ${error.message}</p>`;
 // A comparison reads the files of all evaluations, so it is asked for once. The sweep stays useful without it.
 async function drawTestScores({ jobs }) {
   if (jobs.some((job) => job.private) || !jobs.some((job) => job.phase === "succeeded")) return;
-  tested = await api(`/api/compare?sweep=${name}`).then(testScores, () => false);
+  tested = await api(`/api/compare?sweep=${name}`).then(testScores, unavailable);
   fill("#study", tested);
 }
 // The expected end changes all the time, so only it is drawn each time.

@@ -108,6 +108,7 @@ pub(crate) fn image_note(train: &Dataset, held_out: &Dataset, reading: Reading) 
 }
 
 fn held_out_text(overlap: Overlap, reading: Reading) -> Option<String> {
-    let measure = if reading.is_prompts() { "the held-out reward" } else { "the held-out loss" };
-    overlap.text("held-out rows", measure)
+    let measure =
+        if reading.is_prompts() { "the validation reward" } else { "the validation loss" };
+    overlap.text("validation rows", measure)
 }

@@ -212,8 +212,8 @@ fn columns_follow_their_prompts_through_mixing_and_holding_out() {
 
     files.held_out = files.sets.remove(1);
     let held_out = sets(&bench, &files, "eval_dataset: b", 9).unwrap().held_out.unwrap();
-    assert!(held_out.notes[0].starts_with("5 of 20 held-out rows"), "{:?}", held_out.notes);
-    assert!(held_out.notes[0].contains("held-out reward"));
+    assert!(held_out.notes[0].starts_with("5 of 20 validation rows"), "{:?}", held_out.notes);
+    assert!(held_out.notes[0].contains("validation reward"));
 }
 
 #[test]

@@ -69,7 +69,7 @@ fn a_mixture_counts_the_rows_that_it_leaves_unused() {
     let notes = mixed("stopping_strategy: all_exhausted\nmax_samples: 1").notes.concat();
     assert!(notes.contains("101 of 102") && notes.ends_with("`max_samples` is 1"), "{notes}");
     let notes = mixed("stopping_strategy: all_exhausted\ntest_split_size: 5").notes;
-    assert_eq!(notes, [""; 0], "held-out rows are used");
+    assert_eq!(notes, [""; 0], "validation rows are used");
 }
 
 #[test]

@@ -48,7 +48,7 @@ pub(crate) fn check_held_out(recipe: &Recipe, held_out: Option<&Prompts>) -> Res
         }
     }
     Err(EngineError::input(format!(
-        "`rewards` can score no held-out row, since none has a usable `{}`; hold out rows that have one",
+        "`rewards` can score no validation row, since none has a usable `{}`; hold out rows that have one",
         columns.join("` or `")
     )))
 }
@@ -72,7 +72,7 @@ pub(crate) fn try_held_out(
     let request = request(std::iter::repeat_n(sentence, online.generation.group_eval));
     let input = ScorerInput::new(&request, &[]);
     let sent = relayed(&input, rewards.iter()).map_err(EngineError::from)?;
-    let place = format!("the held-out rows have no `{}`", lacking.join("` and no `"));
+    let place = format!("the validation rows have no `{}`", lacking.join("` and no `"));
     observer.external_rewards(&sent).map_err(|error| error.at(place))?.ok_or(Halt::Stop).map(drop)
 }
 

@@ -80,7 +80,7 @@ impl RewardCheck {
         let train = spread(&sets.train).map(|i| ("row", &sets.train, i, false));
         let held_out = sets.held_out.iter();
         let held_out =
-            held_out.flat_map(|set| spread(set).map(move |i| ("held-out row", set, i, false)));
+            held_out.flat_map(|set| spread(set).map(move |i| ("validation row", set, i, false)));
         let trials = first.chain(train).chain(held_out).map(|(title, prompts, i, is_shown)| {
             let place = format!("{title} {}", i + 1);
             let expected = expected_at(prompts, i)?;
@@ -106,7 +106,7 @@ impl RewardCheck {
         let trials =
             first.chain(all).map(|((row, asked), is_shown): ((usize, &(Prompt, Value)), bool)| {
                 let (prompt, expected) = asked.clone();
-                let place = format!("held-out row {row}");
+                let place = format!("validation row {row}");
                 Ok(Trial { prompt, expected, place, shown_as: is_shown.then_some(row) })
             });
         Self::of_trials(scorers, trials, Some(tokenizer))

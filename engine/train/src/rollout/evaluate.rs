@@ -59,7 +59,7 @@ pub(super) fn evaluate(
     let metrics = generation_metrics(context, &all, group);
     if !metrics.contains_key("reward") {
         return Err(Halt::Reward(EngineError::input(
-            "no reward scored an answer to a held-out prompt; try the rewards with `fleetune data check`",
+            "no reward scored an answer to a validation prompt; try the rewards with `fleetune data check`",
         )));
     }
     Ok(metrics

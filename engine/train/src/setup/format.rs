@@ -129,7 +129,7 @@ fn check_references(
         survey.require_references()?;
     }
     if let Some(held_out) = &prompts.held_out {
-        survey.add_prompts(held_out, "held-out row")?;
+        survey.add_prompts(held_out, "validation row")?;
     }
     Ok(survey.notices())
 }

@@ -286,7 +286,7 @@ fn trained_prompts(
     warning.into_iter().for_each(|warning| observer.notice(warning));
     let held_out = data.held_out_rows().map(RowIds::of).unwrap_or_default();
     let overlap = earlier.overlap(&held_out);
-    if let Some(text) = overlap.text("held-out rows", "their scores") {
+    if let Some(text) = overlap.text("validation rows", "their scores") {
         observer.notice(Notice::warning(format!("in an earlier stage: {text}")));
     }
     let mut all = TrainedPrompts::of(data.trained_ids());
@@ -331,7 +331,7 @@ pub(crate) fn tasks(
         let Some(rows) = data.held_out_rows() else { return Ok(None) };
         let (copied, cut) = copy_whole_rows(order, recipe, rows)?;
         if cut > 0 {
-            let message = format!("held-out rows that `max_length` cuts are not answered: {cut}");
+            let message = format!("validation rows that `max_length` cuts are not answered: {cut}");
             observer.event(TrainerEvent::Log { message });
         }
         copy = copied;

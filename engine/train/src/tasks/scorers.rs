@@ -59,7 +59,7 @@ pub(crate) fn try_scorers(
     })?;
     if prompts.is_empty() && limit != Some(tasks.survey.rows) {
         return Err(EngineError::input(
-            "`scorers` need prompts to answer, and the held-out rows have only texts or tokens; \
+            "`scorers` need prompts to answer, and the validation rows have only texts or tokens; \
              name rows with questions in `eval_tasks`",
         ));
     }

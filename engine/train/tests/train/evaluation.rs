@@ -132,7 +132,7 @@ fn without_asking_for_the_best_the_last_model_is_the_result() {
     let scenario = scenario(json!({"max_steps": 12}));
     let summary = scenario.run().0.unwrap();
     let best = summary.best.unwrap();
-    assert!(best.step < 12, "the held-out loss increases in the end");
+    assert!(best.step < 12, "the validation loss increases in the end");
     assert!(loss_of(&scenario.order.out) > best.value);
 }
 

@@ -135,7 +135,7 @@ fn a_checkpoint_of_a_release_resumes_with_its_split_by_rows() {
     let (trained, notes) = resumed_from_release(run, Split::ByRows);
     assert_eq!(trained, 14);
     assert!(notes.contains("holds out the same rows as the earlier version"), "{notes}");
-    assert!(notes.contains("of 4 held-out rows also occur in the training rows"), "{notes}");
+    assert!(notes.contains("of 4 validation rows also occur in the training rows"), "{notes}");
 }
 
 #[test]
@@ -185,7 +185,7 @@ fn test_rows_with_a_trained_prompt_of_any_stage_are_counted() {
     first.order.data.tasks = Some(tests.clone());
     let (summary, watch) = first.run();
     summary.unwrap();
-    assert!(watch.logged("2 of 8 held-out rows also occur in the training rows"));
+    assert!(watch.logged("2 of 8 validation rows also occur in the training rows"));
     assert!(watch.logged("2 of 8 rows of `eval_tasks` also occur in the training rows"));
 
     let keys = json!({"init_adapter": "first", "r": null, "eval_dataset": "tests.jsonl"});
@@ -194,7 +194,7 @@ fn test_rows_with_a_trained_prompt_of_any_stage_are_counted() {
     second.order.data.held_out.push(tests.clone());
     let (summary, watch) = second.run();
     summary.unwrap();
-    assert!(watch.logged("in an earlier stage: 2 of 8 held-out rows"));
+    assert!(watch.logged("in an earlier stage: 2 of 8 validation rows"));
     assert!(notes(&first, &tests).contains("2 of 8 evaluated rows"));
     assert!(notes(&second, &tests).contains("5 of 8 evaluated rows"));
     // Results of the releases lack the file.
@@ -238,7 +238,7 @@ fn a_trained_image_counts_under_another_question() {
     let mut run = Scenario::new(&fixture("vision/qwen3_5/model"), &trained, keys);
     run.order.data.held_out.push(tested.clone());
     let said = "rows also occur in the training rows, 1 by their prompts and 2 by an image";
-    assert!(run.run().1.logged(&format!("3 of 4 held-out {said}")));
+    assert!(run.run().1.logged(&format!("3 of 4 validation {said}")));
     assert!(notes(&run, &tested).contains(&format!("3 of 4 evaluated {said}")));
 }
 
@@ -256,7 +256,7 @@ fn a_trained_image_counts_in_the_split_of_data_with_a_task() {
     let run = Scenario::new(&fixture("vision/qwen3_5/model"), &rows, keys);
     let notes = Preflight::default().training(&run.order).unwrap().notes().concat();
     assert!(
-        notes.contains("1 of 2 held-out rows also occur in the training rows, by an image"),
+        notes.contains("1 of 2 validation rows also occur in the training rows, by an image"),
         "{notes}"
     );
 }

@@ -65,7 +65,7 @@ fn stored(scenario: &Scenario, path: &str) -> usize {
 #[test]
 fn a_trial_computes_only_the_references_of_its_rung() {
     let mut scenario = trial(&json!({"use_peft": false}));
-    assert_eq!(computed(&attempt(&mut scenario, 0.125)), ["4 held-out rows", "8 rows"]);
+    assert_eq!(computed(&attempt(&mut scenario, 0.125)), ["4 validation rows", "8 rows"]);
     assert_eq!(stored(&scenario, "checkpoint-1/partial_reference.safetensors"), 8);
     assert!(!scenario.has("checkpoint-1/reference.safetensors"), "older agents must not resume it");
 
@@ -136,7 +136,7 @@ fn kto_computes_its_references_again_for_other_micro_batches() {
     keys["per_device_train_batch_size"] = 2.into();
     keys["gradient_accumulation_steps"] = 4.into();
     scenario.order.recipe = trial(&keys).order.recipe;
-    assert_eq!(computed(&attempt(&mut scenario, 1.0)), ["4 held-out rows", "8 rows"]);
+    assert_eq!(computed(&attempt(&mut scenario, 1.0)), ["4 validation rows", "8 rows"]);
 }
 
 /// Returns a trial of two steps with a `cache`.

@@ -263,7 +263,7 @@ fn known_parameters(model: &ModelSpec) -> String {
         }
     }
     if names.is_empty() {
-        return "absent for a model without experts; use `target_modules`".into();
+        return "it to be left out for a model without experts; use `target_modules`".into();
     }
     format!("names of parameters ({})", names.join(", "))
 }

@@ -108,7 +108,7 @@ impl AdapterTargets {
                 return Err(TargetError::new(
                     "layers_to_transform",
                     "set",
-                    "absent where `target_modules` is a regular expression, which can name blocks itself",
+                    "it to be left out where `target_modules` is a regular expression, which can name blocks itself",
                 ));
             }
             Some(layers) => {

@@ -707,7 +707,7 @@ pub struct RecipeKeys {
     /// these groups by their mean. Default false.
     ///
     /// Only a group in which every seed has a value can be the best, so a lost or diverged trial
-    /// never improves a mean. Equal means go by the mean held-out loss, where trials do, and then
+    /// never improves a mean. Equal means go by the mean validation loss, where trials do, and then
     /// to the earlier group. `sweep:NAME`, `fleetune sweep best` and pipelines take the best
     /// group's trial with the first listed seed, whatever its own value is.
     ///

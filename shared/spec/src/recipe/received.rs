@@ -40,7 +40,8 @@ impl RecipeKeys {
         let Ok(Value::Object(keys)) = serde_json::to_value(self) else { return Ok(()) };
         for (key, value) in &keys {
             if Fact::Opened.holds_for(key) {
-                let expected = "absent in a job: the template is uploaded with the model folder";
+                let expected =
+                    "it to be left out in a job: the template is uploaded with the model folder";
                 return refuse(key, value, expected);
             }
             if has_control(value) {
@@ -78,7 +79,7 @@ mod tests {
         assert_eq!(received("r: 8"), Ok(()));
         let error = received("chat_template_path: /etc/shadow").unwrap_err().to_string();
         assert!(
-            error.contains("`chat_template_path` is \"/etc/shadow\", expected absent"),
+            error.contains("`chat_template_path` is \"/etc/shadow\", expected it to be left out"),
             "{error}"
         );
     }

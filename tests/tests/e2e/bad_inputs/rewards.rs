@@ -111,7 +111,7 @@ fn held_out_rows_without_the_column_of_a_function_fail_before_the_first_step() {
     write("f.py", "def f(tone, **_):\n    return [1.0 for _ in tone]\n");
     write("e.jsonl", r#"{"question": "3 + 3?", "answer": 6}"#);
     let said = says(&folder, "train recipes/r.yaml --out o", false);
-    assert!(said.contains("the held-out rows have no `tone`"), "{said}");
+    assert!(said.contains("the validation rows have no `tone`"), "{said}");
 }
 
 #[test]
@@ -160,7 +160,7 @@ fn a_missing_column_is_refused_before_anything_starts() {
 
     let held_out = folder("rewards: [{numeric: answer}]\neval_dataset: eval.jsonl", ROWS);
     fs::write(held_out.path().join("recipes/eval.jsonl"), r#"{"question": "Why?"}"#).expect("rows");
-    assert!(says(&held_out, CHECK, false).contains("(held-out row 1)"));
+    assert!(says(&held_out, CHECK, false).contains("(validation row 1)"));
 
     let sweep = "rewards: [{numeric: answer}]\n\
                  sweep: {parameters: {rewards: [[{numeric: answer}], [{numeric: solution}]]}}";

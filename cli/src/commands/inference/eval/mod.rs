@@ -19,7 +19,7 @@ use std::sync::Arc;
 use clap::Args;
 use fleetune_proto::ErrorCode;
 use fleetune_scheduler::internal::Directions;
-use fleetune_shared::internal::{HasKind, HasScorers, Scorer};
+use fleetune_shared::internal::{EVAL_NEW_TOKENS, HasKind, HasScorers, Scorer};
 use fleetune_shared::recipe::{OneOrMany, Prompting};
 use fleetune_shared::{JobLookup, JobRef, Weights};
 use fleetune_train::internal::{
@@ -55,8 +55,6 @@ use crate::recipe::{
 
 /// Flags that only an evaluation on this machine takes.
 const LOCAL_FLAGS: [&str; 4] = ["model", "adapters", "base", "device"];
-/// Default limit of a generated answer, in tokens.
-pub(crate) const MAX_NEW_TOKENS: usize = 64;
 
 /// Measure a model and its adapters on rows of your own.
 ///
@@ -346,7 +344,7 @@ impl Eval {
         set_stop(&mut options, self.stop.clone());
         let training_files = self.training_files(context, training_sets, &options)?;
         let max_new_tokens = self.max_new_tokens.or(options.max_new_tokens()).or(max_new_tokens);
-        let max_new_tokens = max_new_tokens.unwrap_or(MAX_NEW_TOKENS);
+        let max_new_tokens = max_new_tokens.unwrap_or(EVAL_NEW_TOKENS);
         let answers =
             self.answers.as_ref().map(|it| AnswersFile::begin(it, &data.file)).transpose()?;
         Ok(Plan {
@@ -408,7 +406,7 @@ impl Eval {
                 format!("scoring as {training} does, with {names}; --score names other scorers");
             output.note(&sanitize_line(&text));
         }
-        plan.max_new_tokens = self.max_new_tokens.or(max_new_tokens).unwrap_or(MAX_NEW_TOKENS);
+        plan.max_new_tokens = self.max_new_tokens.or(max_new_tokens).unwrap_or(EVAL_NEW_TOKENS);
         (plan.directions, plan.training) = (directions, scoring.training);
         set_scorers(&mut plan.options, scorers);
         others
@@ -427,7 +425,7 @@ impl Eval {
             && let Some(warning) = drop_unfit_scorers(&mut plan.options, &rows, trained)
         {
             output.warn(&sanitize_line(&warning));
-            plan.max_new_tokens = self.max_new_tokens.unwrap_or(MAX_NEW_TOKENS);
+            plan.max_new_tokens = self.max_new_tokens.unwrap_or(EVAL_NEW_TOKENS);
         }
         if self.num_fewshot > 0 {
             let training = (&plan.training_files[..], &file_options(&plan.options));

@@ -8,7 +8,7 @@ use fleetune_proto::internal::ReadsJobs;
 use fleetune_proto::v1::CompareRequest;
 use fleetune_scheduler::internal::study::{Baseline, Configuration, Study, TestSet};
 use fleetune_shared::internal::{
-    Importances, JobDetails, JobLine, MainScore, SweepDetails, final_result,
+    Importances, JobDetails, JobLine, MainScore, SweepDetails, configuration, final_result,
 };
 use fleetune_shared::{JobId, Submission, SweepView, job_ranges};
 use serde_json::{Map, Value, json};
@@ -139,7 +139,7 @@ async fn baselines_of(
         return Vec::new();
     }
     let is_own = |set: &TestSet| evaluations.iter().any(|job| set.evaluations.contains(&job.id));
-    match Compared::fetch(client, &CompareRequest { jobs, ..CompareRequest::default() }).await {
+    match client.compare::<Compared>(&CompareRequest { jobs, ..CompareRequest::default() }).await {
         Ok(found) => {
             found.test_sets.into_iter().filter(is_own).flat_map(|it| it.baselines).collect()
         }
@@ -233,12 +233,10 @@ impl ScoreTable {
     fn study(&self, metrics: &[&String]) -> Study {
         let mut groups: Vec<(Map<String, Value>, Vec<&JobScores>)> = Vec::new();
         for row in self.rows.iter().filter(|row| !row.scores.is_empty()) {
-            let values = row.values.iter().filter(|(key, _)| *key != "seed");
+            let values = configuration(&row.values);
             let values = Map::from_iter(values.map(|(key, value)| (key.clone(), json!(value))));
             let is_sibling = |other: &&JobScores| {
-                row.sweep.is_some()
-                    && other.sweep == row.sweep
-                    && other.values.get("seed") != row.values.get("seed")
+                row.sweep.is_some() && other.sweep == row.sweep && other.values != row.values
             };
             match groups.iter_mut().find(|it| it.0 == values && it.1.iter().all(is_sibling)) {
                 Some((_, rows)) => rows.push(row),

@@ -70,7 +70,7 @@ impl<'a> Task<'a> {
             let is_needed = column.is_among(&only) || role == Role::Prompt && self.is_sure(column);
             if is_judged && let Some(evidence) = self.evidence(column) {
                 let fate = if is_needed {
-                    "held-out scores will be too high unless new rows have it too"
+                    "validation scores will be too high unless new rows have it too"
                 } else {
                     role = Role::LeftOut;
                     reason = format!("gives the label away: {evidence}");

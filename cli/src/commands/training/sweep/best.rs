@@ -30,7 +30,7 @@ pub(super) struct Best {
     /// The sweep's name, or last
     #[arg(value_name = "NAME")]
     pub(super) sweep: String,
-    /// Submit it as a job that trains on all rows, including held-out ones and `eval_dataset`
+    /// Submit it as a job that trains on all rows, including the validation rows and `eval_dataset`
     ///
     /// It refuses a recipe that has `eval_dataset` together with `dataset_probabilities` or
     /// `max_samples`.

@@ -5,14 +5,14 @@ use std::path::PathBuf;
 use clap::Args;
 use fleetune_proto::v1::CompareRequest;
 use fleetune_proto::{Client, ErrorCode};
+use fleetune_shared::TrialView;
 use fleetune_shared::internal::Importances;
 use fleetune_shared::view::JobPhase;
-use fleetune_shared::{StepMetrics, TrialView};
 
 use super::table_with;
 use crate::Failure;
 use crate::fleet::Compared;
-use crate::output::{Output, sanitize_line};
+use crate::output::{Output, sanitize_line, sweep_curve};
 use crate::plot::{self, Picture, TrialCurve};
 
 /// Plot learning curves, parameters and results, or one score over one key
@@ -61,7 +61,7 @@ impl Plot {
             sort: Some("job".into()),
             ..CompareRequest::default()
         };
-        let mut compared = Compared::fetch(client, &request).await?;
+        let mut compared: Compared = client.compare(&request).await?;
         if self.metric.is_some() {
             // The requested metric comes first.
             compared.comparison.metrics.truncate(1);
@@ -100,12 +100,7 @@ async fn overview(client: &Client, name: &str, output: &Output) -> Result<Pictur
             }
             metrics => metrics?,
         };
-        let value = |step: &StepMetrics| {
-            let value =
-                if sweep.metric == "loss" { step.loss } else { *step.extra.get(&sweep.metric)? };
-            Some((step.step as f64, value))
-        };
-        curves.push(TrialCurve { trial, points: metrics.iter().filter_map(value).collect() });
+        curves.push(TrialCurve { trial, points: sweep_curve(&sweep.metric, &metrics) });
     }
     let is_pruned =
         |trial: &TrialView| table.job(trial).is_some_and(|it| it.phase == JobPhase::Pruned);

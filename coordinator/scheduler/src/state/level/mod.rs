@@ -18,7 +18,7 @@ use std::cell::LazyCell;
 use std::fmt;
 use std::sync::LazyLock;
 
-use fleetune_shared::internal::PARTIAL_REFERENCE_FILE;
+use fleetune_shared::internal::{PARTIAL_REFERENCE_FILE, release_of};
 use fleetune_shared::{Artifact, JobSpec};
 use serde_json::{Map, Value};
 
@@ -80,7 +80,7 @@ impl Addition {
 
     /// Returns whether a version of Fleetune reads it. An unknown version does not.
     pub(crate) fn is_read_by(self, version: &str) -> bool {
-        numbers(version) >= numbers(self.version)
+        release_of(version) >= release_of(self.version)
     }
 
     /// Searches `json` as the value of the key `root`. Parses it only if its text has all names of
@@ -115,12 +115,6 @@ impl fmt::Display for Addition {
     }
 }
 
-/// Returns the numbers of a version such as `0.4.1`.
-fn numbers(version: &str) -> Option<[u32; 3]> {
-    let mut parts = version.split(['.', '-', '+']).map(|part| part.parse().ok());
-    Some([parts.next()??, parts.next()??, parts.next()??])
-}
-
 /// Returns whether a version reads more than level 1, which stands for all earlier releases.
 pub(in crate::state) fn has_levels(version: &str) -> bool {
     reads_level(version, 2)
@@ -128,7 +122,7 @@ pub(in crate::state) fn has_levels(version: &str) -> bool {
 
 /// Returns whether a version has reached a level, counted from 1.
 pub(super) fn reads_level(version: &str, level: u32) -> bool {
-    numbers(version) >= numbers(LEVELS[level as usize - 1].version)
+    release_of(version) >= release_of(LEVELS[level as usize - 1].version)
 }
 
 /// Returns whether a version reads level 3, which brought images.

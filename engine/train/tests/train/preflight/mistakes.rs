@@ -81,7 +81,7 @@ fn rows_must_fit_the_task_and_the_lengths() {
         ),
         (grpo(&json!({"per_device_train_batch_size": 16})), "one generation takes 8"),
         (grpo(&json!({"rewards": [{"numeric": "solution"}]})), "no column `solution`"),
-        (grpo(&json!({"eval_dataset": "unanswered"})), "held-out"),
+        (grpo(&json!({"eval_dataset": "unanswered"})), "validation"),
         (
             grpo(&json!({"max_completion_length": 508})),
             "`max_completion_length` 508 leaves of the model's 512",

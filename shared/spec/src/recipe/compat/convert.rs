@@ -74,7 +74,7 @@ fn fix(
     }
     for (key, value) in later {
         if parameters.get(&key).is_some_and(|swept| swept.when().is_some()) {
-            return refuse(&key, value, "absent where `sweep` sets it under `when`");
+            return refuse(&key, value, "it to be left out where `sweep` sets it under `when`");
         }
         let fixed = SweepOptions { values: vec![value], when: BTreeMap::new() };
         parameters.entry(key).or_insert(SweepValues::Options(fixed));
@@ -133,7 +133,10 @@ mod tests {
         let conditional = json!({"r": [4, 8], "seed": {"values": [1], "when": {"r": 4}}});
         assert!(fixed(conditional.clone(), json!({})).is_ok());
         let error = fixed(conditional, json!({"seed": 7})).unwrap_err().to_string();
-        assert!(error.contains("`seed` is 7, expected absent where `sweep` sets it"), "{error}");
+        assert!(
+            error.contains("`seed` is 7, expected it to be left out where `sweep` sets it"),
+            "{error}"
+        );
     }
 
     #[test]

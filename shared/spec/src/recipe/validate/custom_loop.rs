@@ -46,7 +46,8 @@ mod tests {
         assert_eq!(read("r: 4\nload_in_4bit: true").unwrap().input_slots(), [InputSlot::Model]);
         for keys in ["dataset_name: d", "learning_rate: 1", "max_steps: 3", "lora_dropout: 0.1"] {
             let key = keys.split(':').next().unwrap();
-            let expected = format!("recipe: `{key}` is set, expected absent where `task` is loop");
+            let expected =
+                format!("recipe: `{key}` is set, expected it to be left out where `task` is loop");
             assert_eq!(read(keys).unwrap_err().to_string(), expected);
         }
         assert!(read("idle_seconds: 0").is_err());

@@ -124,7 +124,7 @@ fn checkpointing_level(rules: Rules, file: &RecipeKeys) -> Result<CheckpointingL
 pub struct SurplusKey {
     /// Name, which may continue with a dot and a part of the value.
     pub key: String,
-    /// Rule for messages, such as "absent unless `packing` is true".
+    /// Rule for messages, such as "it to be left out unless `packing` is true".
     pub expected: String,
 }
 
@@ -254,8 +254,14 @@ mod tests {
                 "tokens per optimizer step",
             ),
             ("r: 0", "`r` is 0"),
-            ("task: generate\nr: 4", "`r` is set, expected absent where `task` is generate"),
-            ("task: generate\nkeep: best", "`keep` is set, expected absent without `rewards`"),
+            (
+                "task: generate\nr: 4",
+                "`r` is set, expected it to be left out where `task` is generate",
+            ),
+            (
+                "task: generate\nkeep: best",
+                "`keep` is set, expected it to be left out without `rewards`",
+            ),
             ("task: generate\nkeep: best\nrewards: [json]", "`num_generations` is above 1"),
             ("task: generate\nnum_generations: 2\ntemperature: 0", "`temperature` is above 0"),
             ("task: generate\nresponse_format: {type: xml}", "expected the `type` text"),
@@ -267,7 +273,7 @@ mod tests {
             ),
             ("max_steps: 0", "`max_steps` is 0, expected a positive number"),
             ("max_stepz: 5", "unknown key `max_stepz`, did you mean `max_steps`?"),
-            ("beta: 0.1", "`beta` is set, expected absent where `task` is sft"),
+            ("beta: 0.1", "`beta` is set, expected it to be left out where `task` is sft"),
             (
                 "task: dpo\nloss_type: sigmoidal",
                 "`loss_type` is sigmoidal, expected one of sigmoid, hinge",
@@ -275,10 +281,13 @@ mod tests {
             ("task: orpo\npacking: true", "`packing` is set"),
             ("load_in_4bit: true\nload_in_8bit: true", "`load_in_8bit` is set"),
             ("use_peft: false\nload_in_4bit: true", "`load_in_4bit` is set"),
-            ("peft_type: IA3\nr: 8", "`r` is set, expected absent where `peft_type` is IA3"),
+            (
+                "peft_type: IA3\nr: 8",
+                "`r` is set, expected it to be left out where `peft_type` is IA3",
+            ),
             ("test_split_size: 0", "`test_split_size` is 0"),
             ("test_split_size: 0", "rows above 0; to hold out no rows, remove the key"),
-            ("eval_strategy: epoch", "`eval_strategy` is set, expected absent without"),
+            ("eval_strategy: epoch", "`eval_strategy` is set, expected it to be left out without"),
             ("eval_strategy: never", "`eval_strategy` is"),
             ("init_lora_weights: eva", "`init_lora_weights` is eva"),
             (
@@ -286,7 +295,7 @@ mod tests {
                 "`lr_scheduler_kwargs.num_decay_steps` is missing",
             ),
             ("r: eight", "`r` is \"eight\""),
-            ("use_peft: false\nr: 8", "`r` is set, expected absent"),
+            ("use_peft: false\nr: 8", "`r` is set, expected it to be left out"),
             ("target_modules: '('", "`target_modules` is (, expected"),
         ] {
             let message = message(text);

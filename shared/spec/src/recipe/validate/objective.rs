@@ -30,7 +30,7 @@ pub(super) fn check_keys_of_task(rules: Rules, file: &RecipeKeys) -> Result<(), 
         when += &format!(", its default; set `task` to {choice}{}", tasks.join(", "));
     }
     if name == "rewards" && Key::named("scorers").is_some_and(|key| key.belongs_to(task)) {
-        when += "; to measure held-out rows with these entries, list them under `scorers`";
+        when += "; to measure validation rows with these entries, list them under `scorers`";
     }
     rules.absent(&[(name, true)], &when)
 }

@@ -61,7 +61,7 @@ impl Rules {
     /// Refuses the first key that is set. All rules that only a removal satisfies pass through here.
     pub(super) fn absent(self, keys: &[(&str, bool)], when: &str) -> Result<(), RecipeError> {
         match keys.iter().find(|(_, set)| *set && self != Self::SurplusAllowed) {
-            Some((key, _)) => self.refuse(key, "set", format!("absent {when}")),
+            Some((key, _)) => self.refuse(key, "set", format!("it to be left out {when}")),
             None => Ok(()),
         }
     }

@@ -35,7 +35,7 @@ fn read(rules: Rules, entries: &[Value]) -> Result<Vec<Scorer>, RecipeError> {
             rules.refuse(&place, "a `model`", expected)?;
         }
         if scorer.weight != 1.0 {
-            let expected = "absent, because each scorer is a metric of its own";
+            let expected = "it to be left out, because each scorer is a metric of its own";
             rules.refuse(&format!("{place}.weight"), scorer.weight, expected)?;
         }
     }

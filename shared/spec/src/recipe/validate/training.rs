@@ -294,7 +294,7 @@ pub(super) fn evaluation(
         ("predict_with_generate", file.predict_with_generate == Some(true)),
     ];
     if nothing {
-        let when = "without `eval_dataset` or `test_split_size`; evaluations need held-out rows, so \
+        let when = "without `eval_dataset` or `test_split_size`; evaluations need validation rows, so \
                     add one of them, such as `test_split_size: 0.1`";
         rules.absent(&keys, when)?;
     }

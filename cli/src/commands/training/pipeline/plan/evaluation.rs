@@ -7,7 +7,7 @@ use fleetune_data::ModelFormat;
 use fleetune_data::internal::{FileOptions, vision_in, vision_of};
 use fleetune_estimate::internal::EvalTower;
 use fleetune_shared::internal::vision::Vision;
-use fleetune_shared::internal::{Scorer, ScorerList, trial_label, weights_among};
+use fleetune_shared::internal::{EVAL_NEW_TOKENS, Scorer, ScorerList, trial_label, weights_among};
 use fleetune_shared::recipe::{OneOrMany, PromptStyle};
 use fleetune_shared::{
     ArtifactKind, Device, EvalOrder, EvalSpec, InputRole, JobSpec, Notice, StageNeed, StageWork,
@@ -24,9 +24,7 @@ use super::super::references::stage_of_rows;
 use super::super::stage::{PlannedStage, StageResult};
 use super::{Planned, Planner, new_folder};
 use crate::Failure;
-use crate::commands::inference::eval::{
-    MAX_NEW_TOKENS, Scoring, data_files, drop_unfit_scorers, names_of,
-};
+use crate::commands::inference::eval::{Scoring, data_files, drop_unfit_scorers, names_of};
 use crate::recipe::{DataSets, InputFile, encoder_inputs, fetch_encoders};
 
 /// Weights that one job measures.
@@ -202,7 +200,7 @@ impl<'a> Planner<'a, '_> {
             // Without an outline, the job itself reports a model that takes no images.
             visions.extend(vision_in(&of.base.model.path, None).ok());
         }
-        let default = max_new_tokens.unwrap_or(MAX_NEW_TOKENS) as u32;
+        let default = max_new_tokens.unwrap_or(EVAL_NEW_TOKENS) as u32;
         let max_new_tokens = self.stage.max_new_tokens.unwrap_or(default);
         let out = new_folder(self.scratch)?;
         files.extend(data_files(rows, file_options_of(&tasks), &options, &out)?);

@@ -6,7 +6,7 @@ use std::fs;
 
 use serde_json::json;
 
-use super::super::{ADDITIONS, LEVEL, LEVELS, numbers, pattern};
+use super::super::{ADDITIONS, LEVEL, LEVELS, pattern, release_of};
 use super::schema::{self, Place, Schema};
 use super::{assume, source};
 use crate::state::Addition;
@@ -99,8 +99,8 @@ fn the_schema_of_each_level_is_frozen() {
 
 #[test]
 fn the_table_names_existing_versions_and_keys() {
-    let versions: Vec<_> = LEVELS.iter().map(|it| numbers(it.version).unwrap()).collect();
-    assert!(versions.last().copied() <= numbers(VERSION), "raise the version in Cargo.toml");
+    let versions: Vec<_> = LEVELS.iter().map(|it| release_of(it.version).unwrap()).collect();
+    assert!(versions.last().copied() <= release_of(VERSION), "raise the version in Cargo.toml");
     assert!(versions.is_sorted_by(|a, b| a < b), "a new level needs a new version");
     assert!(
         LEVELS[1..].iter().all(|level| level.patterns().next().is_some()),

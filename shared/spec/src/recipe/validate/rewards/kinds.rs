@@ -274,7 +274,7 @@ fn model(options: &mut Options<'_>) -> Read {
         let measure = EncoderMeasure::Label { label, text };
         return Ok(ScorerKind::Encoder(EncoderScore { model, measure }));
     }
-    options.typed("config", "absent: the command line writes it", super::config_of)?;
+    options.typed("config", "it to be left out: the command line writes it", super::config_of)?;
     Ok(ScorerKind::Model(model))
 }
 
