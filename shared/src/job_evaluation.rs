@@ -15,7 +15,8 @@ use crate::recipe::eval_metric_name;
 use crate::{ArtifactFile, BlobHash, ByteSize, Input, InputRole, InputSlot, JobSpec, Work};
 
 const MAX_NEW_TOKENS: &str = "max_new_tokens";
-/// Option that changes no score, so an evaluation with it counts as the one without it.
+/// Option that changes no score, so an evaluation with it counts as the one without it, once its
+/// options are read.
 const PROBABILITY: &str = "probability";
 
 /// Rows, options, scorers and token limit of an evaluation job.

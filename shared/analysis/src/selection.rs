@@ -96,7 +96,7 @@ impl Answers {
             Some(other) => self.pairs(other).map(|(own, other)| (own, Some(other))).collect(),
             None => self.rows.iter().map(|row| (row, None)).collect(),
         };
-        let common = other.map(|_| rows.len());
+        let common = other.map(|_| rows.iter().filter(|(row, _)| !row.follows_reply).count());
         let [expected, answer] =
             [&filter.expected, &filter.answered].map(|text| text.as_deref().map(label_id));
         rows.retain(|(row, _)| {

@@ -137,8 +137,8 @@ impl Study {
 
     /// Returns the table of a comparison. It has the test scores, or else the ranking metric. Those
     /// that more jobs have come first, and the others in the `order` of their names. Losses stand in it
-    /// only if they rank, or if nothing else was tested. Where one file was tested under several options,
-    /// it has those that most jobs had.
+    /// only if they rank, or if nothing else was tested. Of the tests on files of one name, it
+    /// leaves out those that at most half as many jobs had as another.
     #[must_use]
     pub fn of(comparison: &Comparison, order: &[String], test_sets: &[TestSet]) -> Self {
         let tested = comparison.metrics.iter().filter(|it| it.source == MetricSource::EvalJob);
@@ -155,7 +155,7 @@ impl Study {
         });
         let all = columns.clone();
         let is_side_test = |name: &String| {
-            all.iter().any(|other| are_variants(name, other) && jobs(other) > jobs(name))
+            all.iter().any(|other| are_variants(name, other) && jobs(other) >= 2 * jobs(name))
         };
         columns.retain(|name| *name == comparison.metric || !is_side_test(name));
         let is_loss = |name: &String| {
@@ -188,7 +188,7 @@ impl Study {
         let mut others = names.filter(|it| are_variants(it, main) && !self.columns.contains(it));
         if let Some(other) = others.find(|it| score_in(it) == score_in(main)) {
             warnings.push(format!(
-                "`{other}` is left out, since few jobs were tested with its options; --metric shows it"
+                "`{other}` is left out, since few jobs had that test; --metric shows it"
             ));
         }
         warnings

@@ -2,6 +2,7 @@
 
 use fleetune_shared::internal::{JobInputs, RecipeKeys, recipe_of_sweep};
 use fleetune_shared::recipe::SweepStrategy;
+use fleetune_shared::recipe::keys::Key;
 use fleetune_shared::{SweepPhase, SweepSpec};
 
 use super::TRIALS_MAX;
@@ -133,6 +134,12 @@ fn count_added(
     let [earlier, later] = recipes.map(without_values);
     if let Some(key) = keys_of_result().find(|key| earlier.differs_in(&later, key)) {
         return never(&format!("`{}` differs from that of its trials", key.name()));
+    }
+    // New trials get the earlier recipe, so such a change would have no effect.
+    let is_changed = |key: &&Key| later.written(key).is_some() && earlier.differs_in(&later, key);
+    if let Some(key) = Key::all().filter(|key| !key.schedules()).find(is_changed) {
+        let name = key.name();
+        return Err(format!("new trials keep the `{name}` of the sweep; remove that change"));
     }
     if before.seeds != after.seeds {
         return Err("the seeds of a mean cannot change; run the new seeds as another sweep, and \

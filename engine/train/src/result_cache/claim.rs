@@ -12,6 +12,7 @@ const WAIT_MAX: Duration = Duration::from_mins(10);
 
 /// A locked file, which is removed with this value. The lock only saves work, so a run that cannot get it
 /// computes the result itself.
+#[derive(Default)]
 pub(crate) struct Claim(Option<(File, PathBuf)>);
 
 impl Claim {
@@ -28,12 +29,14 @@ impl Claim {
             File::options().write(true).create(true).truncate(false).mode(0o600).open(&path);
         let Ok(file) = opened else { return Ok(Self(None)) };
         let begun = Instant::now();
-        while matches!(file.try_lock(), Err(TryLockError::WouldBlock)) && begun.elapsed() < WAIT_MAX
-        {
-            is_wanted()?;
+        loop {
+            match file.try_lock() {
+                Ok(()) => return Ok(Self(Some((file, path)))),
+                Err(TryLockError::WouldBlock) if begun.elapsed() < WAIT_MAX => is_wanted()?,
+                Err(_) => return Ok(Self(None)),
+            }
             sleep(POLL);
         }
-        Ok(Self(Some((file, path))))
     }
 }
 

@@ -54,12 +54,18 @@ pub(crate) struct ResultCache {
     /// First failure. Later ones would repeat it for each pass.
     failure: OnceLock<String>,
     is_reported: AtomicBool,
+    takes_turns: bool,
 }
 
 impl ResultCache {
     pub(crate) fn new(folder: PathBuf, keys: RunKeys, ops: Arc<dyn Backend>) -> Self {
         let (hits, failure, is_reported) = Default::default();
-        Self { folder, keys, ops, hits, failure, is_reported }
+        Self { folder, keys, ops, hits, failure, is_reported, takes_turns: false }
+    }
+
+    /// Makes runs that begin together wait for each other's results. That suits small parts of work.
+    pub(crate) fn taking_turns(self) -> Self {
+        Self { takes_turns: true, ..self }
     }
 
     /// Returns the entry for the references of a `pass` over the data set with the hash `data`.
@@ -122,8 +128,11 @@ pub(crate) struct Entry<'a> {
 }
 
 impl Entry<'_> {
-    /// Waits for any other process that computes this result. See [`Claim::take`].
+    /// Waits for any other process that computes this result, if the cache takes turns. See [`Claim::take`].
     pub(crate) fn claim<E>(&self, is_wanted: impl FnMut() -> Result<(), E>) -> Result<Claim, E> {
+        if !self.cache.takes_turns {
+            return Ok(Claim::default());
+        }
         Claim::take(self.path.with_extension("claim"), is_wanted)
     }
 

@@ -225,6 +225,7 @@ impl Scores {
             has_probability: false,
             limits,
             allocation,
+            choice_tokens: 0,
             cache: None,
         };
         let answers = measurement.run(&tasks, self, &mut SharedResponses::new(), &mut |_| Ok(()));

@@ -395,6 +395,7 @@ impl<'a> Evaluator<'a> {
             },
             limits: *limits,
             allocation: Allocation::AtOnceOnGpu,
+            choice_tokens: limits.context_tokens,
             cache: self.base_cache.as_ref().filter(|_| adapter.is_none()),
         };
         let answers =

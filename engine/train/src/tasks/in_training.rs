@@ -307,6 +307,7 @@ impl TrainingTasks {
             settings: &self.settings,
             limits: self.limits,
             allocation: Allocation::AtOnce,
+            choice_tokens: 0,
             cache,
         };
         let phase = Phase::begin(PHASE, self.workload.units);

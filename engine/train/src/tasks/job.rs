@@ -131,7 +131,7 @@ fn cache_of_base(
     key.add_model(&order.model, known)?;
     key.add((order.quantization, order.device, ops.device_name()));
     let keys = RunKeys { passes: key.hash(), answers: key.hash() };
-    Ok(ResultCache::new(folder.into(), keys, Arc::clone(ops)))
+    Ok(ResultCache::new(folder.into(), keys, Arc::clone(ops)).taking_turns())
 }
 
 /// Creates a file for writing and reading.

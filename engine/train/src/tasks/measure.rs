@@ -63,6 +63,8 @@ pub(super) struct Measurement<'a> {
     pub(super) has_probability: bool,
     pub(super) limits: DecodeLimits,
     pub(super) allocation: Allocation,
+    /// Tokens up to which the choices of a row share a pass; 0 gives each its own.
+    pub(super) choice_tokens: usize,
     /// Answers and likelihoods that these weights have given in earlier runs.
     pub(super) cache: Option<&'a ResultCache>,
 }
@@ -103,7 +105,7 @@ impl Measurement<'_> {
         for (index, (task, (texts, rows))) in measured().enumerate() {
             let found = match &cached {
                 Some(cached) => cached[index].clone(),
-                None => log_likelihoods(self.weights, rows, self.limits.context_tokens)
+                None => log_likelihoods(self.weights, rows, self.choice_tokens)
                     .map_err(at(&task.item))?,
             };
             scores.count_texts(texts, &found);

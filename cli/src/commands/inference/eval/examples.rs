@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use fleetune_data::internal::FileOptions;
 use fleetune_shared::Recipe;
+use fleetune_shared::internal::HasKeys;
 
 use crate::Failure;
 use crate::context::{Context, block_on_to_the_end};
@@ -16,34 +17,42 @@ pub(super) struct TrainingSets {
     names: Vec<String>,
     config: Option<String>,
     split: String,
+    pub(super) options: FileOptions,
 }
 
 impl TrainingSets {
-    pub(super) fn named(name: &str) -> Self {
+    pub(super) fn named(name: &str, options: FileOptions) -> Self {
         Self {
             folder: PathBuf::new(),
             names: vec![name.into()],
             config: None,
             split: "train".into(),
+            options,
         }
     }
 
     pub(super) fn of_recipe(recipe: &Recipe, folder: &Path) -> Self {
         let data = &recipe.data;
         let (names, config, split) = (data.paths.clone(), data.config.clone(), data.split.clone());
-        Self { folder: folder.into(), names, config, split }
+        Self {
+            folder: folder.into(),
+            names,
+            config,
+            split,
+            options: FileOptions::of(recipe.keys()),
+        }
     }
 
     /// Returns their files, after downloading those of the hub.
-    pub(super) fn files(
-        &self,
-        context: &Context,
-        options: &FileOptions,
-    ) -> Result<Vec<PathBuf>, Failure> {
+    pub(super) fn files(&self, context: &Context) -> Result<Vec<PathBuf>, Failure> {
         let (mut sets, mut files) = (DataSets::new(&self.folder, context.output), Vec::new());
         for name in &self.names {
             block_on_to_the_end(sets.fetch(context, name))?;
-            files.extend(sets.training(name, (self.config.as_deref(), &self.split), options)?);
+            files.extend(sets.training(
+                name,
+                (self.config.as_deref(), &self.split),
+                &self.options,
+            )?);
         }
         Ok(files)
     }

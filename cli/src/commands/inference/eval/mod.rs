@@ -17,6 +17,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clap::Args;
+use fleetune_data::internal::FileOptions;
 use fleetune_proto::ErrorCode;
 use fleetune_scheduler::internal::Directions;
 use fleetune_shared::internal::{EVAL_NEW_TOKENS, HasKind, HasScorers, Scorer};
@@ -209,8 +210,8 @@ fn parse_stop(text: &str) -> Result<String, &'static str> {
 /// Settings from the flags, for a local evaluation or a job.
 struct Plan {
     data: Arc<Rows>,
-    /// Files from which few-shot examples are drawn.
-    training_files: Vec<PathBuf>,
+    /// Files from which few-shot examples are drawn, and how they are read.
+    training_files: (Vec<PathBuf>, FileOptions),
     options: EvalOptions,
     max_new_tokens: usize,
     /// Folder in which the programs of rewards and scorers run.
@@ -365,16 +366,17 @@ impl Eval {
         context: &Context,
         of_recipe: Option<TrainingSets>,
         options: &EvalOptions,
-    ) -> Result<Vec<PathBuf>, Failure> {
+    ) -> Result<(Vec<PathBuf>, FileOptions), Failure> {
         if self.num_fewshot == 0 {
-            return Ok(Vec::new());
+            return Ok(Default::default());
         }
-        let sets = self.fewshot_data.as_deref().map(TrainingSets::named).or(of_recipe);
+        let named = |name| TrainingSets::named(name, file_options(options));
+        let sets = self.fewshot_data.as_deref().map(named).or(of_recipe);
         let sets = sets.ok_or_else(|| {
             Failure::usage("--num-fewshot needs training rows to draw its examples from")
                 .hint("name them with --fewshot-data FILE, or pass the --recipe of a training")
         })?;
-        sets.files(context, &file_options(options))
+        Ok((sets.files(context)?, sets.options))
     }
 
     fn is_for_fleet(&self) -> bool {
@@ -428,7 +430,7 @@ impl Eval {
             plan.max_new_tokens = self.max_new_tokens.unwrap_or(EVAL_NEW_TOKENS);
         }
         if self.num_fewshot > 0 {
-            let training = (&plan.training_files[..], &file_options(&plan.options));
+            let training = (&plan.training_files.0[..], &plan.training_files.1);
             draw_examples(training, &rows, self.num_fewshot.into(), trained, &mut plan.options)?;
         }
         Ok(rows)
