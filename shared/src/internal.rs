@@ -24,7 +24,7 @@ pub use crate::inputs::{
     InputKind, JobInputs, derive, name_of_python_part, python_parts, stored_form, written_recipe,
 };
 pub use crate::inputs::{encoder_folder, encoder_memory, memory_of_encoder_files};
-pub use crate::job::{quantization_name, training_job};
+pub use crate::job::{EVAL_NEW_TOKENS, quantization_name, training_job};
 pub use crate::job_evaluation::JobEvaluation;
 pub use crate::job_folder::encoder_beside;
 pub use crate::lent_hours::{LentHours, LentPeriod, ZoneOffset};

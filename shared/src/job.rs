@@ -12,6 +12,9 @@ use crate::{
     Requirements, RewardModelName,
 };
 
+/// Most tokens of an answer in an evaluation, unless the user or the recipe gives another limit.
+pub const EVAL_NEW_TOKENS: usize = 64;
+
 /// Merge of an adapter into its base model. The adapter is uploaded or comes from a finished job.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MergeSpec {

@@ -4,8 +4,6 @@
 pub const REQUEST_BODY_BYTES_MAX: usize = 32 << 20;
 /// Maximum size of that body without its images. Servers before version 0.5.0 take no larger body.
 pub const REQUEST_TEXT_BYTES_MAX: usize = 4 << 20;
-/// Most tokens of an answer in an evaluation, unless the user or the recipe gives another limit.
-pub const EVAL_NEW_TOKENS: usize = 64;
 /// Most stop tokens or stop texts of a request, or of a loop's sample.
 pub const STOPS_MAX: usize = 64;
 /// Most bytes of a stop text.
