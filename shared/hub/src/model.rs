@@ -124,7 +124,9 @@ impl Hub {
                 check_unlisted(snapshot)?;
             }
             // A missing file is reported before the others are downloaded.
-            announce(snapshot.bytes_to_download(&model.present)?);
+            let bytes = snapshot.bytes_to_download(&model.present)?;
+            snapshot.require_space(bytes)?;
+            announce(bytes);
             model.present.iter().try_for_each(|name| snapshot.file(name).map(drop))?;
             Ok(model)
         })

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use fleetune_spec::internal::is_gone;
+use nix::sys::statvfs::statvfs;
 
 use crate::cache::bytes_of;
 use crate::{HubError, HubErrorKind, Observer, Remote, RemoteFile, Result};
@@ -73,6 +74,16 @@ impl Partial {
     fn is_spared(&self) -> bool {
         self.idle < self.origin.spared_for()
     }
+}
+
+/// Returns the free bytes of the disk of `blobs`, and those that partial files have taken there. `None` if
+/// the file system does not tell, so that only a failed write shows that it is full.
+pub(crate) fn space_for_downloads(blobs: &Path) -> Option<u64> {
+    let disk = statvfs(blobs.ancestors().find(|folder| folder.exists())?).ok()?;
+    let entries = fs::read_dir(blobs).into_iter().flatten().flatten();
+    let partial = entries.filter(|it| it.file_name().to_string_lossy().ends_with(SUFFIX));
+    let taken: u64 = partial.filter_map(|it| Some(it.metadata().ok()?.len())).sum();
+    (disk.blocks() > 0).then(|| disk.blocks_available() * disk.fragment_size() + taken)
 }
 
 /// Makes the blob of `file` in the folder `blobs` whole, unless another download does it first.

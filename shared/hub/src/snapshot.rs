@@ -2,9 +2,11 @@
 
 use std::path::{Path, PathBuf};
 
+use fleetune_spec::ByteSize;
+
 use crate::cache::{Cache, bytes_of};
 use crate::name::is_commit;
-use crate::partial::complete_blob;
+use crate::partial::{complete_blob, space_for_downloads};
 use crate::retry::RetryPolicy;
 use crate::tree::Tree;
 use crate::{
@@ -219,6 +221,19 @@ impl Snapshot<'_> {
             }
         }
         Ok(bytes)
+    }
+
+    /// Fails if the disk of the cache cannot hold a download of `bytes`.
+    pub(crate) fn require_space(&self, bytes: u64) -> Result<()> {
+        let blobs = self.cache.blobs();
+        let space = self.remote.filter(|_| bytes > 0).and_then(|_| space_for_downloads(&blobs));
+        let Some(space) = space.filter(|space| *space < bytes) else { return Ok(()) };
+        let (repo, bytes, space) = (self.repo, ByteSize(bytes), ByteSize(space));
+        let message =
+            format!("{repo}: the download has {bytes}, and its disk has only {space} free");
+        let hint =
+            format!("free space at {}, or name another folder as HF_HUB_CACHE", blobs.display());
+        Err(HubError::new(HubErrorKind::Io, message).hint(hint))
     }
 
     /// Returns what the hub lists about a file; `None` if only the cached files are known.

@@ -66,6 +66,8 @@ struct State {
     /// Addresses of the hub, of the second server and of the CAS.
     urls: [String; 3],
     offers_xet: bool,
+    /// Size that listings give every large file, in place of its own.
+    listed_size: Option<usize>,
 }
 
 /// A hub that serves until the process ends. A repository `old/NAME` is renamed to `lab/NAME`.
@@ -167,6 +169,11 @@ impl FakeHub {
     /// never names it.
     pub fn offer_xet(&self) {
         self.state().offers_xet = true;
+    }
+
+    /// Lists every large file with this size.
+    pub fn list_with_size(&self, bytes: usize) {
+        self.state().listed_size = Some(bytes);
     }
 
     /// Sends clients to another CAS.
@@ -321,7 +328,8 @@ impl State {
                 let oid = shown(hex(&Sha256::digest(bytes)));
                 entry["xetHash"] = shown(xet::hash(bytes)).into();
                 entry["oid"] = git_id(oid.as_bytes()).into();
-                entry["lfs"] = json!({"oid": oid, "size": bytes.len(), "pointerSize": 134});
+                entry["size"] = self.listed_size.unwrap_or(bytes.len()).into();
+                entry["lfs"] = json!({"oid": oid, "size": entry["size"], "pointerSize": 134});
             }
             entry
         };

@@ -105,6 +105,16 @@ fn a_download_is_announced_before_it_begins() {
 }
 
 #[test]
+fn a_model_that_the_disk_cannot_hold_is_refused_before_its_download() {
+    let lab = Lab::new();
+    lab.hub.list_with_size(1 << 50);
+    let error = lab.get("lab/tiny", ModelFiles::All).unwrap_err().to_string();
+    assert!(error.contains("its disk has only"), "{error}");
+    assert!(!lab.hub.requests().iter().any(is_weights));
+    lab.get("lab/tiny", ModelFiles::Tokenizer).unwrap();
+}
+
+#[test]
 fn a_model_is_stored_as_python_stores_it() {
     let lab = Lab::new();
     let model = lab.get("lab/tiny", ModelFiles::All).unwrap();
