@@ -478,9 +478,13 @@ impl Driver {
     }
 
     pub(super) fn clear(&self, address: u64, bytes: usize) -> Result<(), DriverError> {
+        self.fill(address, 0, bytes)
+    }
+
+    pub(super) fn fill(&self, address: u64, byte: u8, bytes: usize) -> Result<(), DriverError> {
         let f = self.enter()?;
         // SAFETY: the caller allocated as many bytes.
-        let queue = || unsafe { (f.clear)(address, 0, bytes, null_mut()) };
+        let queue = || unsafe { (f.clear)(address, byte, bytes, null_mut()) };
         self.timed("clear", || self.check("cuMemsetD8Async", queue()))
     }
 

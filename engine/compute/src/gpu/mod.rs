@@ -4,6 +4,7 @@
 //!   Gpu ─┬─ driver    functions of libcuda.so.1, loaded at run time
 //!        ├─ arena     memory of tensors, cut from a few large allocations
 //!        ├─ slack     extra memory of the arena for fragmentation
+//!        ├─ slot      memory that blocks of weights take in turn
 //!        ├─ bus       copies from and to the CPU, and waits; small uploads pass through `ring`
 //!        ├─ fault     errors that last, and work that needs a banned kernel
 //!        ├─ spot_check   samples of results at real sizes, computed again on the CPU
@@ -50,6 +51,7 @@ pub(crate) mod profile;
 mod rates;
 mod ring;
 mod slack;
+pub(crate) mod slot;
 pub(crate) mod spot_check;
 #[cfg(test)]
 mod tests;
@@ -104,6 +106,8 @@ pub struct Gpu {
     fault: Mutex<Option<Fault>>,
     ledger: Mutex<Ledger>,
     rehearses: AtomicBool,
+    /// See [`Self::check_slots`].
+    has_stale_read: AtomicBool,
     /// Path of the driver's library, if it is not the system's.
     library: Option<PathBuf>,
     /// A kernel that does nothing, to test that the tests notice it; [`ALL`] to count the work of
@@ -123,7 +127,7 @@ pub(crate) struct Memory {
     kind: MemoryKind,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Debug)]
 enum MemoryKind {
     /// A block of the arena that counts as used.
     Tensor,
@@ -131,21 +135,23 @@ enum MemoryKind {
     Scratch,
     /// Page-locked memory of the CPU.
     Pinned,
+    /// A part of a slot, which is valid while that holds this block.
+    InSlot(Arc<slot::Slot>, usize),
 }
 
 impl Drop for Memory {
     fn drop(&mut self) {
-        if self.kind == MemoryKind::Pinned {
-            // Kernels may still use the memory. An error has no consequence.
-            let _ = self.gpu.synchronize();
-            self.gpu.driver.free_pinned(self.address);
-        } else {
-            // Kernels that still use the memory run before those that use it next.
-            let mut arena = self.gpu.arena.lock();
-            match self.kind {
-                MemoryKind::Scratch => arena.free_uncounted(self.address, self.bytes),
-                _ => arena.free(self.address, self.bytes),
+        let Self { gpu, address, bytes, .. } = self;
+        // Kernels that still use memory of the arena run before those that use it next.
+        match self.kind {
+            MemoryKind::Tensor => gpu.arena.lock().free(*address, *bytes),
+            MemoryKind::Scratch => gpu.arena.lock().free_uncounted(*address, *bytes),
+            MemoryKind::Pinned => {
+                // Kernels may still use the memory. An error has no consequence.
+                let _ = gpu.synchronize();
+                gpu.driver.free_pinned(*address);
             }
+            MemoryKind::InSlot(..) => {}
         }
     }
 }
@@ -156,6 +162,9 @@ impl Memory {
     }
 
     pub(crate) fn address(&self) -> u64 {
+        if matches!(&self.kind, MemoryKind::InSlot(slot, block) if !slot.holds(*block)) {
+            self.gpu.has_stale_read.store(true, Relaxed);
+        }
         self.address
     }
 
@@ -164,7 +173,7 @@ impl Memory {
     }
 
     pub(crate) fn is_pinned(&self) -> bool {
-        self.kind == MemoryKind::Pinned
+        matches!(self.kind, MemoryKind::Pinned)
     }
 }
 
@@ -200,6 +209,7 @@ impl Gpu {
             fault: Mutex::default(),
             ledger: Mutex::default(),
             rehearses: AtomicBool::new(false),
+            has_stale_read: AtomicBool::new(false),
             library: library.map(Path::to_owned),
             disabled: None,
         })
@@ -323,6 +333,7 @@ impl Gpu {
 
     /// Copies `bytes` within the GPU.
     pub(crate) fn copy(&self, to: u64, from: u64, bytes: usize) -> Result<()> {
+        self.check_slots()?;
         self.record("copy", || Work::of_launch(bytes, bytes, 0));
         Ok(self.driver.copy(to, from, bytes)?)
     }
@@ -354,11 +365,13 @@ impl Gpu {
             account.add(launch.kernel, launch.work(), launch.tiles, launch.traffic());
         }
         if self.disabled.is_some_and(|kernel| kernel == launch.kernel || kernel == ALL) {
-            return Ok(());
+            return self.check_slots();
         }
         self.warn_of_watchdog(launch)?;
         let function = self.function(launch.kernel)?;
-        Ok(self.driver.launch(&function, launch)?)
+        self.driver.launch(&function, launch)?;
+        // Only the launch takes the addresses of its tensors.
+        self.check_slots()
     }
 
     /// Opens cuBLAS; `None` if `search` finds no copy that works.
@@ -379,6 +392,7 @@ impl Gpu {
         scale: f32,
         out: Destination,
     ) -> Result<()> {
+        self.check_slots()?;
         spot_check::note_launch("cublas");
         self.record("cublas", || {
             let size = out.rows * out.columns;

@@ -149,6 +149,23 @@ impl GpuTensor {
         self.dtype
     }
 
+    /// Returns all of `memory` as bytes.
+    pub(crate) fn bytes_of(memory: &Arc<Memory>) -> Self {
+        let layout = Layout::contiguous(memory.bytes() as usize);
+        Self { memory: memory.clone(), layout, dtype: DType::U8 }
+    }
+
+    pub(crate) fn memory(&self) -> &Arc<Memory> {
+        &self.memory
+    }
+
+    /// Returns a contiguous tensor of its shape and dtype that begins at the aligned byte `offset` of `memory`.
+    pub(crate) fn like_in(&self, memory: &Arc<Memory>, offset: usize) -> Self {
+        let start = offset / self.dtype.size_in_bytes();
+        let layout = Layout::contiguous_with_offset(self.layout.shape(), start);
+        Self { memory: memory.clone(), layout, dtype: self.dtype }
+    }
+
     fn with_layout(&self, layout: Layout) -> Self {
         Self { memory: self.memory.clone(), layout, dtype: self.dtype }
     }

@@ -38,6 +38,7 @@ mod recurrent;
 mod rows;
 mod sampling;
 mod sight;
+pub(crate) mod streamed;
 #[cfg(test)]
 mod tests;
 mod tiling;

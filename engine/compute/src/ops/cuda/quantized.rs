@@ -388,6 +388,38 @@ pub(super) fn on_device(cuda: &Cuda, weight: &Weight) -> Result<Weight> {
     Ok(Weight::Quantized(QuantizedMatrix::new(held, width)))
 }
 
+/// Returns a weight of [`on_device`] with `replace` of each of its tensors, which come in a fixed order.
+pub(super) fn with_tensors(
+    weight: &Weight,
+    replace: &mut dyn FnMut(&GpuTensor) -> Result<GpuTensor>,
+) -> Result<Weight> {
+    let matrix = match weight {
+        Weight::F32(value) => return Ok(Weight::F32(replace(value.on_gpu()?)?.into())),
+        Weight::Quantized(matrix) => matrix,
+    };
+    let (storage, (_, width)) = (matrix.storage(), matrix.dims2());
+    if let Some(value) = storage.as_tensor() {
+        let value = Bf16Tensor(replace(value.on_gpu()?)?.into());
+        return Ok(Weight::Quantized(QuantizedMatrix::new(Arc::new(value), width)));
+    }
+    let own: &OnGpu = (storage as &dyn Any).downcast_ref().ok_or_else(on_the_cpu)?;
+    let format = match &own.format {
+        Format::FourBit { codebook, absmax, second, block } => Format::FourBit {
+            codebook: replace(codebook)?,
+            absmax: replace(absmax)?,
+            second: match second {
+                Some((map, absmax, offset)) => Some((replace(map)?, replace(absmax)?, *offset)),
+                None => None,
+            },
+            block: *block,
+        },
+        Format::Int8 { absmax, width } => Format::Int8 { absmax: replace(absmax)?, width: *width },
+        Format::Gguf { format } => Format::Gguf { format: *format },
+    };
+    let replaced = OnGpu { codes: replace(&own.codes)?, format, ..*own };
+    Ok(Weight::Quantized(QuantizedMatrix::new(Arc::new(replaced), width)))
+}
+
 impl Cuda {
     /// Returns the weight as a matrix in f32 or bf16.
     pub(super) fn dense(&self, weight: &Weight) -> Result<GpuTensor> {
