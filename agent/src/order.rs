@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use fleetune_estimate::internal::Streaming;
 use fleetune_shared::internal::{HasKind, JobEvaluation};
 use fleetune_shared::recipe::Quantization;
 use fleetune_shared::{
@@ -53,6 +54,9 @@ pub(crate) enum OrderedWork {
         options: Option<PathBuf>,
         /// Folder in which evaluations share the results of their base.
         cache: Option<PathBuf>,
+        /// Blocks that stream from host memory.
+        #[serde(default)]
+        streamed_blocks: usize,
     },
     Serve(ServeOrder),
     /// Checks jobs without running them.
@@ -86,6 +90,9 @@ impl OrderedWork {
             Work::Eval(eval) => Self::Eval {
                 options: options_file(job),
                 cache: None,
+                streamed_blocks: Streaming::of_job(spec)
+                    .zip(memory_bytes_limit.filter(|_| device == Device::Cuda))
+                    .map_or(0, |(levels, limit)| levels.within(limit).blocks),
                 order: EvalOrder {
                     model,
                     adapter: job.adapter(),

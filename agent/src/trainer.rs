@@ -18,6 +18,7 @@ use fleetune_compute::gpu::Fault;
 use fleetune_compute::internal::{latest_fault, take_late_bans};
 use fleetune_compute::{EngineError, memory, threads};
 use fleetune_convert::merge;
+use fleetune_estimate::internal::Streaming;
 use fleetune_images::internal::known;
 use fleetune_model::decode::Constraint;
 use fleetune_model::generate::TextCodec;
@@ -29,6 +30,7 @@ use fleetune_shared::progress;
 use fleetune_shared::{ByteSize, FailureKind, RewardRequest, Scores, TrainSummary, TrainerEvent};
 use fleetune_train::Observer;
 use fleetune_train::internal::evaluate_with_cache;
+use fleetune_train::internal::set_streaming;
 use fleetune_train::internal::train_with_hashes;
 use fleetune_train::tasks::EvalOptions;
 use nix::sys::signal::{SigSet, Signal};
@@ -204,9 +206,15 @@ fn execute(order: &Order, observer: &mut StdoutObserver) -> fleetune_compute::Re
     match &order.work {
         OrderedWork::Train(training) => train_with_hashes(training, &order.hashes, observer),
         OrderedWork::Loop(order) => loop_socket::run(order, Arc::clone(&observer.stop), observer),
-        OrderedWork::Eval { order: evaluation, options, cache } => {
+        OrderedWork::Eval { order: evaluation, options, cache, streamed_blocks } => {
             let options = options.as_deref().map(EvalOptions::read).transpose()?;
-            let options = options.unwrap_or_default();
+            let mut options = options.unwrap_or_default();
+            if *streamed_blocks > 0 {
+                let spec = fleetune_model::spec_of(&evaluation.model)?;
+                let levels = Streaming::of_answers(&spec, evaluation.quantization);
+                let level = levels.map(|it| it.with_blocks(*streamed_blocks));
+                set_streaming(&mut options, level.unwrap_or_default());
+            }
             evaluate_with_cache(evaluation, &options, cache.as_deref(), &order.hashes, observer)
         }
         OrderedWork::Serve(order) => serve(order, observer),

@@ -66,6 +66,8 @@ pub(crate) struct Cache {
 
 /// Minimum size of a reported blob. Smaller ones are downloaded quickly.
 pub(crate) const LARGE_BYTES_MIN: u64 = 16 << 20;
+/// Size of a job's files from which the space for them is checked before their download.
+const CHECKED_BYTES_MIN: u64 = 1 << 30;
 /// Minimum size of a blob that is used from the folder of a coordinator. An own copy of a smaller
 /// one costs little, and outlasts its removal there.
 const BORROWED_BYTES_MIN: u64 = 128 << 20;
@@ -170,6 +172,30 @@ impl Cache {
                 false
             }
         }
+    }
+
+    /// Returns an error if the disk could not hold `files` even without the rest of the
+    /// cache. Those that a coordinator on this machine lends take no space.
+    pub(crate) fn require_space(&self, files: &[&ArtifactFile]) -> Result<(), String> {
+        let is_lent = |file: &ArtifactFile| self.borrowable(file).is_some_and(|it| it.exists());
+        let own = files.iter().filter(|file| !is_lent(file));
+        let needed: u64 = own.map(|file| file.bytes.0).sum();
+        if needed < CHECKED_BYTES_MIN {
+            return Ok(());
+        }
+        let root = self.folder.root();
+        let free = free_bytes(root).map_err(|error| format!("{}: {error}", root.display()))?;
+        let held: u64 = fleetune_blobs::cached(&self.folder).iter().map(|blob| blob.bytes).sum();
+        if needed <= free + held {
+            return Ok(());
+        }
+        Err(format!(
+            "the job's files need {} of disk, and this agent has {} with all of its cache; free \
+             space at {}",
+            ByteSize(needed),
+            ByteSize(free + held),
+            root.display()
+        ))
     }
 
     /// Returns where a coordinator on this machine would store a large file that the cache lacks.
@@ -486,6 +512,17 @@ mod tests {
             cache.verified(file.blob, &done).await.unwrap();
             assert_eq!(done.load(Ordering::Relaxed), expected);
         }
+    }
+
+    #[test]
+    fn files_that_no_eviction_makes_space_for_are_refused() {
+        let folder = tempfile::tempdir().unwrap();
+        let small = put(folder.path(), "aaaa", 0);
+        let huge = ArtifactFile { bytes: ByteSize(1 << 60), ..small.clone() };
+        let cache = cache(folder.path(), 5);
+        assert_eq!(cache.require_space(&[&small]), Ok(()));
+        let why = cache.require_space(&[&small, &huge]).unwrap_err();
+        assert!(why.contains("of disk") && why.contains(folder.path().to_str().unwrap()), "{why}");
     }
 
     #[test]

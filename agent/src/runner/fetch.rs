@@ -5,6 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use fleetune_blobs::create_private;
+use fleetune_estimate::internal::Streaming;
 use fleetune_proto::client::{BlobSources, Peer};
 use fleetune_proto::internal::BaseFile;
 use fleetune_shared::internal::{HasKind, encoder_memory};
@@ -83,9 +84,12 @@ impl Start {
             folders.extend([workspace.out(), tokens]);
         }
         let own = process_limit(&self.spec.work, &self.spec.model, device, self.vram_bytes_limit);
+        let levels = Streaming::of_job(&self.spec).filter(|_| device == Device::Cuda);
+        let streamed = levels.map_or(0, |it| it.least().host.needed().0);
+        let beside = streamed + encoder_memory(&self.spec.inputs).0;
         let order = Order {
             agent_pid: std::process::id(),
-            memory_bytes_limit: ByteSize(own.0.saturating_add(encoder_memory(&self.spec.inputs).0)),
+            memory_bytes_limit: ByteSize(own.0.saturating_add(beside)),
             folders: Some(folders),
             inputs: Some(workspace.root().to_owned()),
             hashes: model_hashes(&job, device),
@@ -135,6 +139,9 @@ pub(super) async fn fetch(
     {
         fetcher.cached_base = Some(base);
     }
+    let files =
+        Vec::from_iter(linked_inputs(&start.spec, fetcher.cached_base).iter().map(|it| &it.file));
+    cache.require_space(&files)?;
     for input in linked_inputs(&start.spec, base.as_ref()) {
         fetcher.link(&input.file, &job.folder_of(input.role), CachePolicy::Keep).await?;
     }

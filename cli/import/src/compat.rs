@@ -8,19 +8,21 @@ use fleetune_shared::internal::RecipeKeys;
 use fleetune_shared::recipe::RecipeFile;
 
 use crate::imported::{self, ImportedAs};
+use crate::offloading::LAYERS;
 use crate::{Expected, ImportError};
 
 /// Translated config.
 pub type Imported = ImportedAs<RecipeFile>;
 
 /// Translates the text of a config in `folder`. Returns `None` for a recipe without keys of other
-/// tools. It fails for a config that needs a key which [`RecipeFile`] lacks.
+/// tools. It fails for a config that needs a key which [`RecipeFile`] lacks, but ignores `layer_offloading`.
 pub fn import(
     text: &str,
     folder: &Path,
     expected: Expected,
 ) -> Result<Option<Imported>, ImportError> {
-    let Some(found) = imported::import(text, folder, expected)? else { return Ok(None) };
+    let found = imported::import_ignoring(&[LAYERS], text, folder, expected)?;
+    let Some(found) = found else { return Ok(None) };
     Ok(Some(found.with_recipe(found.recipe.to_released()?)))
 }
 

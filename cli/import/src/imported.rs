@@ -37,9 +37,21 @@ pub fn import(
     folder: &Path,
     expected: Expected,
 ) -> Result<Option<Imported>, ImportError> {
+    import_ignoring(&[], text, folder, expected)
+}
+
+/// Translates as [`import`] does, and counts these `keys` as ignored.
+pub(crate) fn import_ignoring(
+    keys: &[&str],
+    text: &str,
+    folder: &Path,
+    expected: Expected,
+) -> Result<Option<Imported>, ImportError> {
     let Ok(Value::Object(mut config)) = read_recipe_values(text) else { return Ok(None) };
     rename_recipe_keys(&mut config);
-    if config.keys().all(|key| detect::is_recipe_key(&config, key)) {
+    let dropped = keys.iter().filter(|key| config.shift_remove(**key).is_some());
+    let dropped = Vec::from_iter(dropped.map(|key| (*key).to_owned()));
+    if dropped.is_empty() && config.keys().all(|key| detect::is_recipe_key(&config, key)) {
         return Ok(None);
     }
     let tool = detect::tool_of(&config, expected)?;
@@ -48,6 +60,7 @@ pub fn import(
         return Err(ImportError::new(Cause::Usage(message)));
     }
     let mut translation = Translation::new(tool, folder, config);
+    translation.ignored = dropped;
     if tool != Tool::Fleetune {
         translation.warn_of_several_gpus();
         offloading::translate(&mut translation);

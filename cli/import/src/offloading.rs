@@ -1,4 +1,4 @@
-//! The ways in which other tools ask for `activation_offloading`.
+//! The ways in which other tools ask for `activation_offloading` and `layer_offloading`.
 
 use serde_json::Value;
 
@@ -10,9 +10,14 @@ const SWITCHES: [&str; 3] =
 /// Keys of Axolotl and of Unsloth, which ask for it by one of [`LEVELS`].
 const CHECKPOINTING: [&str; 2] = ["gradient_checkpointing", "use_gradient_checkpointing"];
 const LEVELS: [&str; 3] = ["offload", "offload_disk", "unsloth"];
+/// Switch of Axolotl for frozen blocks.
+pub(super) const LAYERS: &str = "layer_offloading";
 
 /// Translates these keys. A switch that is off is the tool's default, and leaves the choice to `auto`.
 pub(super) fn translate(t: &mut Translation<'_>) {
+    if t.take(LAYERS).is_some_and(|value| asks(t, LAYERS, &value)) {
+        t.set(LAYERS, true);
+    }
     let mut offloads = false;
     for key in SWITCHES {
         if let Some(value) = t.take(key) {
@@ -63,6 +68,30 @@ pub(super) fn settle(t: &mut Translation<'_>) {
 mod tests {
     use crate::Expected;
     use crate::internal::import;
+
+    #[test]
+    fn axolotl_can_ask_for_streamed_blocks() {
+        let axolotl = "base_model: m\nadapter: lora\ndatasets: [{path: d, type: alpaca}]";
+        for (value, expected) in [("true", Some(true)), ("false", None), ("null", None)] {
+            let text = format!("{axolotl}\nlayer_offloading: {value}");
+            let imported = import(&text, &crate::tests::configs(), Expected::Config);
+            assert_eq!(imported.unwrap().unwrap().recipe.layer_offloading, expected, "{value}");
+        }
+    }
+
+    #[test]
+    #[allow(clippy::disallowed_methods, reason = "compat")]
+    fn the_released_import_still_ignores_streamed_blocks() {
+        let axolotl = "base_model: m\nadapter: lora\ndatasets: [{path: d, type: alpaca}]";
+        for (text, expected) in [
+            (axolotl, Expected::Config),
+            ("model_name_or_path: m\ndataset_name: d\nr: 4", Expected::Any),
+        ] {
+            let text = format!("{text}\nlayer_offloading: true");
+            let imported = crate::import(&text, &crate::tests::configs(), expected);
+            assert_eq!(imported.unwrap().unwrap().ignored, ["layer_offloading"]);
+        }
+    }
 
     #[test]
     fn every_tool_can_ask_for_offloading() {

@@ -1,10 +1,10 @@
 //! `fleetune estimate`: memory of a job by category, and the GPUs on which it fits.
 
-use fleetune_estimate::internal::advised_keys;
+use fleetune_estimate::internal::{StreamingLevel, advised_keys, level_to_fit};
 use fleetune_estimate::{
     EstimateInterval, Fit, Headroom, HostMemory, Rollout, Sizer, longest_length,
 };
-use fleetune_shared::internal::RecipeKeys;
+use fleetune_shared::internal::{HasKeys, RecipeKeys};
 use fleetune_shared::{ByteSize, Device, Estimate, Gpu, GpuTier, Recipe};
 use serde_json::{Value, json};
 
@@ -59,6 +59,30 @@ pub(crate) struct EstimateReport {
     /// Memory that the job locks on the GPU's machine.
     pub(crate) host: HostMemory,
     pub(crate) offloaded: Option<Offloaded>,
+    pub(crate) streamed: Option<Streamed>,
+}
+
+/// The job with `layer_offloading`.
+pub(crate) struct Streamed {
+    /// Whether the recipe has the key.
+    is_set: bool,
+    blocks: usize,
+    /// Level on each GPU of the report that needs one, and that it fits.
+    levels: Vec<Option<StreamingLevel>>,
+}
+
+impl Streamed {
+    /// Sizes it, unless the recipe forbids it.
+    pub(crate) fn of(sizer: &Sizer, recipe: &Recipe, gpus: &[Gpu]) -> Option<Self> {
+        let Sizer::Fleetune { model, device: Device::Cuda } = sizer else { return None };
+        let (key, need) = (recipe.keys().layer_offloading, sizer.size(recipe).total());
+        let level = |gpu: &Gpu| (need > gpu.usable()).then(|| level_to_fit(model, recipe, gpu))?;
+        (key != Some(false)).then(|| Self {
+            is_set: key.is_some(),
+            blocks: model.num_hidden_layers,
+            levels: gpus.iter().map(level).collect(),
+        })
+    }
 }
 
 /// The job at the last level of `gradient_checkpointing: auto`.
@@ -90,6 +114,10 @@ struct Row<'a> {
     /// `None` unless the job fits only at that level.
     offloaded: Option<&'a Offloaded>,
     length_offloaded: Option<u64>,
+    /// Level of `layer_offloading`, if the job needs that or is refused without it.
+    streamed: Option<StreamingLevel>,
+    /// Whether the job runs at that level.
+    streams: bool,
     /// Memory at the level that the job takes, even if that is not enough.
     needed: ByteSize,
 }
@@ -108,7 +136,23 @@ impl EstimateReport {
             let plain = self.need.total();
             let taken = level.filter(|_| plain > fit.gpu.usable());
             let needed = taken.map_or(plain, |it| it.need.total().min(plain));
-            Row { fit, offloaded, needed, length_offloaded: level.and_then(|it| it.lengths[index]) }
+            let length_offloaded = level.and_then(|it| it.lengths[index]);
+            let is_set = self.streamed.as_ref().is_some_and(|it| it.is_set);
+            let streamed = self.streamed.as_ref().and_then(|it| it.levels[index]);
+            // Where `auto` offloads, the key's level without blocks is the same.
+            let streamed =
+                streamed.filter(|it| fit.headroom == Headroom::No || (is_set && it.blocks > 0));
+            let row = Row { fit, offloaded, length_offloaded, streamed, streams: false, needed };
+            match streamed.filter(|_| is_set) {
+                Some(level) => Row {
+                    fit: Fit { headroom: Headroom::Tight, changes: None, ..row.fit },
+                    offloaded: None,
+                    streams: true,
+                    needed: level.need,
+                    ..row
+                },
+                None => row,
+            }
         };
         self.fits.iter().enumerate().map(row).collect()
     }
@@ -130,7 +174,7 @@ impl EstimateReport {
             memory += &format!("\nthe job also locks {}", self.host);
         }
         if let Some(Offloaded { need, host, .. }) = &self.offloaded
-            && rows.iter().any(|row| row.needed < self.need.total())
+            && rows.iter().any(|row| !row.streams && row.needed < self.need.total())
         {
             memory += &format!(
                 "\non a GPU with less than the total it offloads: it then needs {}, and locks {host}",
@@ -138,6 +182,23 @@ impl EstimateReport {
             );
         }
         memory
+    }
+
+    /// Returns a paragraph about the GPUs that fit only with `layer_offloading`, if there are any.
+    fn streaming(&self, rows: &[Row<'_>]) -> Option<String> {
+        let Streamed { is_set, blocks, .. } = self.streamed.as_ref()?;
+        let line = |row: &Row<'_>| {
+            Some(format!(
+                "\n{}: {}",
+                sanitize_line(&row.fit.gpu.name),
+                row.streamed?.describe(*blocks)
+            ))
+        };
+        let lines: String = rows.iter().filter_map(line).collect();
+        let verb = if *is_set { "keeps" } else { "would keep" };
+        (!lines.is_empty()).then(|| {
+            format!("\n\n`layer_offloading: true` {verb} frozen blocks in host memory, so that the job fits as it is:{lines}")
+        })
     }
 }
 
@@ -187,9 +248,10 @@ fn left(fit: &Fit, needed: ByteSize) -> String {
     }
 }
 
-fn verdict(Row { fit, offloaded, .. }: &Row<'_>) -> String {
+fn verdict(Row { fit, offloaded, streams, .. }: &Row<'_>) -> String {
     let is_slow = fit.headroom != Headroom::No && fit.gpu.tier() == GpuTier::Slow;
     let how = if offloaded.is_some() { ", offloads" } else { "" };
+    let how = if *streams { ", streams" } else { how };
     format!("{}{how}{}", fit.headroom.as_str(), if is_slow { ", slow" } else { "" })
 }
 
@@ -257,17 +319,18 @@ impl Show for EstimateReport {
         }
         let figure = format!("{} {}", self.need.total(), estimated_for(Some(self.device)));
         format!(
-            "{}\n{}\n{}\n\n{memory}\n\n{}\n\n{}",
+            "{}\n{}\n{}\n\n{memory}\n\n{}{}\n\n{}",
             style.paint(Colour::Strong, &sanitize_line(&self.name)),
             style.paint(Colour::Strong, &figure),
             style.paint(Colour::Quiet, &sanitize_line(&self.about)),
             gpus.text("no GPUs"),
+            self.streaming(&rows).unwrap_or_default(),
             style.paint(Colour::Quiet, &caption)
         )
     }
 
     fn json(&self) -> Value {
-        let gpu = |Row { fit, offloaded, length_offloaded, .. }: &Row<'_>| {
+        let gpu = |Row { fit, offloaded, length_offloaded, streamed, streams, .. }: &Row<'_>| {
             json!({
                 "name": fit.gpu.name,
                 "vram_bytes_total": fit.gpu.vram_bytes_total,
@@ -278,6 +341,13 @@ impl Show for EstimateReport {
                 "max_length_fits": fit.length,
                 "max_length_fits_offloaded": length_offloaded,
                 "offloads": offloaded.is_some(),
+                "streams": streams,
+                "layer_offloading": streamed.map(|level| json!({
+                    "blocks": level.blocks,
+                    "vram_bytes_needed": level.need,
+                    "host_bytes_locked": level.host.locked(),
+                    "added_time_percent": level.added_percent,
+                })),
                 "micro_batch_fits": fit.rows,
                 "changes_to_fit": advice(fit, &self.keys),
             })
@@ -336,7 +406,7 @@ pub(super) const JSON_KEYS: &str = "\
 - `rollout.estimate`, `rollout.cache_bytes`, `rollout.max_num_seqs`: The parts of the rollout, its
     KV cache, and the completions that it decodes at a time.
 - `host_bytes_locked`: The host memory that offloading and paged optimizers lock.
-- `host.activations`, `host.embedding`, `host.optimizer`: The parts of that memory.
+- `host.activations`, `host.embedding`, `host.optimizer`, `host.layers`: The parts of that memory.
 - `offloaded.vram_bytes_needed`, `offloaded.host`, `offloaded.host_bytes_locked`: The same for the
     last level of `gradient_checkpointing: auto`.
 - `gpus.name`, `gpus.vram_bytes_total`, `gpus.vram_bytes_usable`: Each GPU, with its memory and
@@ -344,6 +414,11 @@ pub(super) const JSON_KEYS: &str = "\
 - `gpus.fits`, `gpus.verdict`: Whether the job fits, and `comfortable`, `tight` or `no`.
 - `gpus.tier`: `fast`, `slow` (no tensor cores) or `unusable` (too old).
 - `gpus.offloads`: Whether the job fits only by offloading.
+- `gpus.streams`: Whether it fits only by streaming blocks, with `layer_offloading`.
+- `gpus.layer_offloading.blocks`, `gpus.layer_offloading.vram_bytes_needed`,
+    `gpus.layer_offloading.host_bytes_locked`, `gpus.layer_offloading.added_time_percent`: What the
+    job streams there, or would stream with that key, and what that costs. `gpus.layer_offloading`
+    is `null` if the job fits without streaming, or not even with it.
 - `gpus.max_length_fits`, `gpus.max_length_fits_offloaded`, `gpus.micro_batch_fits`: The longest
     row that fits, the longest with offloading, and the most rows at a time.
 - `gpus.changes_to_fit`: The changes of the recipe that would make it fit.

@@ -270,9 +270,12 @@ impl RecipeOnDisk {
             if always_inherits(&self.file)
                 && let Some(trained) =
                     recipe_of_adapter(context, &self.folder, &name, &adapter.path).await?
-                && let Some(trained) = QuantizedTraining::of(trained)
             {
-                trained.pass_to_generation(&mut self.file, &context.output);
+                self.file.layer_offloading =
+                    self.file.layer_offloading.or(trained.layer_offloading);
+                if let Some(trained) = QuantizedTraining::of(trained) {
+                    trained.pass_to_generation(&mut self.file, &context.output);
+                }
             }
             self.fetched.insert(name, adapter);
         }

@@ -53,7 +53,8 @@ pub(crate) use judges::{judges_of, pin_judges, pinned_scorers, served_models};
 pub(crate) use kept_length::KeptLength;
 pub(crate) use listings::Listings;
 pub(crate) use names::{
-    adapter_path, fetch_adapter, fetch_weights, has_known_sizes, local_path, named_path, result_in,
+    adapter_path, fetch_adapter, fetch_weights, has_known_sizes, local_path, name_on_hub,
+    named_path, result_in,
 };
 pub(crate) use of_job::{note_changed_data, recipe_of};
 pub(crate) use packed_rows::packed_rows;
@@ -62,5 +63,5 @@ pub(crate) use quantized_training::QuantizedTraining;
 pub(crate) use resolved::ResolvedRecipe;
 pub(crate) use reward_models::{ON_SAME_BASE, RewardModels, WITH_TASK_REWARD};
 pub(crate) use text::RecipeText;
-pub(crate) use trained_base::{storage_of_training, weights_of_training};
+pub(crate) use trained_base::{TrainedBase, weights_of_training};
 pub(crate) use uploads::Uploads;

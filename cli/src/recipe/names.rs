@@ -26,7 +26,7 @@ pub(crate) fn result_in(folder: &Path, name: &str) -> Result<Option<Selector>, F
 }
 
 /// Returns the repository that a name stands for, unless it is a path from `folder`.
-pub(super) fn name_on_hub(folder: &Path, name: &str) -> Option<Name> {
+pub(crate) fn name_on_hub(folder: &Path, name: &str) -> Option<Name> {
     Name::parse(Kind::Model, name).filter(|_| !is_there(&path_in(folder, name)))
 }
 

@@ -1,10 +1,11 @@
-//! Quantisation of the base in an adapter's training, for commands that run on this machine.
+//! How the training of an adapter held its base, for commands that use the adapter.
 
 use std::path::Path;
 
+use fleetune_proto::Client;
 use fleetune_proto::internal::ReadsJobs;
 use fleetune_scheduler::internal::storage_after_merge;
-use fleetune_shared::internal::{JobKind, RecipeKeys};
+use fleetune_shared::internal::{HasKeys, JobDetails, JobKind, RecipeKeys};
 use fleetune_shared::recipe::{FourBit, FourBitType, Quantization};
 use fleetune_shared::{MergeOnto, Recipe};
 
@@ -14,6 +15,7 @@ use super::names::result_in;
 use super::quantized_training::QuantizedTraining;
 use crate::Failure;
 use crate::context::{Context, block_on_to_the_end};
+use crate::output::sanitize_line;
 
 fn training(context: &Context, name: &Path, folder: &Path) -> Result<Option<RecipeKeys>, Failure> {
     let name = name.to_string_lossy();
@@ -52,32 +54,56 @@ fn merge_target(recipe: RecipeKeys) -> Option<MergeOnto> {
     }
 }
 
-/// Returns how the training behind the adapter or merged model `name` quantised its base; `None` if it
-/// did not, or if nothing records it. A download from the hub has no record.
-pub(crate) fn storage_of_training(
-    context: &Context,
-    name: &Path,
-) -> Result<Option<Quantization>, Failure> {
-    let Some(result) = result_in(Path::new(""), &name.to_string_lossy())? else {
-        let folder = path_in(Path::new(""), &name.to_string_lossy());
-        let recipe = if folder.is_dir() { training(context, name, &folder)? } else { None };
-        return Ok(recipe.and_then(QuantizedTraining::of).map(|it| it.storage));
-    };
-    block_on_to_the_end(Box::pin(async {
-        let client = context.client()?;
-        let job = result.weights(&client, None).await?.job;
+/// How a training held its base.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct TrainedBase {
+    /// `None` if it did not quantise the base.
+    pub(crate) storage: Option<Quantization>,
+    /// Whether it had `layer_offloading`.
+    pub(crate) may_stream: bool,
+}
+
+impl TrainedBase {
+    /// Returns that of the training behind the adapter or merged model `name`; the default if nothing
+    /// records it. A download from the hub has no record.
+    pub(crate) fn of_name(context: &Context, name: &Path) -> Result<Self, Failure> {
+        let Some(result) = result_in(Path::new(""), &name.to_string_lossy())? else {
+            let folder = path_in(Path::new(""), &name.to_string_lossy());
+            let recipe = if folder.is_dir() { training(context, name, &folder)? } else { None };
+            return Ok(recipe.map(Self::of).unwrap_or_default());
+        };
+        block_on_to_the_end(Box::pin(async {
+            let client = context.client()?;
+            Self::of_job(&client, &result.weights(&client, None).await?.job).await
+        }))
+    }
+
+    /// Returns that of the training behind the weights of a job.
+    pub(crate) async fn of_job(client: &Client, job: &JobDetails) -> Result<Self, Failure> {
         if job.kind() != JobKind::Merge {
-            let recipe = RecipeKeys::read(&job.recipe_json)?;
-            return Ok(QuantizedTraining::of(recipe).map(|it| it.storage));
+            return Ok(Self::of(RecipeKeys::read(&job.recipe_json)?));
         }
         // A merge may also read the model of another job, which is older than the adapter.
         let parents = job.lineage.as_ref().map_or(&[][..], |it| &it.parents);
         let parents = client.views().readable_jobs(parents).await?;
         let trainings = parents.into_iter().filter(|it| !it.recipe_json.is_empty());
-        let Some(training) = trainings.max_by_key(|it| it.id) else { return Ok(None) };
-        let how = Recipe::read(&training.recipe_json)?.quantization;
-        Ok(Some(storage_after_merge(how, &training.model)).filter(|it| it.quantizes()))
-    }))
+        let Some(training) = trainings.max_by_key(|it| it.id) else { return Ok(Self::default()) };
+        let recipe = Recipe::read(&training.recipe_json)?;
+        let storage = storage_after_merge(recipe.quantization, &training.model);
+        let of_keys = Self::of(recipe.keys().clone());
+        Ok(Self { storage: Some(storage).filter(|it| it.quantizes()), ..of_keys })
+    }
+
+    /// Says why the training behind `name` cannot be read, and returns the default.
+    pub(crate) fn unknown(context: &Context, name: &str, why: &str) -> Self {
+        context.output.note(&sanitize_line(&format!("{name}: its quantisation is unknown: {why}")));
+        Self::default()
+    }
+
+    fn of(recipe: RecipeKeys) -> Self {
+        let may_stream = recipe.layer_offloading == Some(true);
+        Self { storage: QuantizedTraining::of(recipe).map(|it| it.storage), may_stream }
+    }
 }
 
 #[cfg(test)]

@@ -53,7 +53,7 @@ pub fn demand(state: &State, liveness: &Liveness, kind: &GpuKind, now_ms: u64) -
             }
         };
         let request = &queued.class.request;
-        let Some(need) = then.need(request, agent.family) else { continue };
+        let Some(need) = then.need_on(request, agent) else { continue };
         if need > agent.offer.usable() || !request.suits(agent) {
             // The queue then leaves out the other jobs of its class.
             continue;

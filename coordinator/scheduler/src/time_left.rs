@@ -99,7 +99,7 @@ pub(crate) fn slowness(
     let model = state.speed_model();
     let cost = model.cost(job.work_kind());
     let factor = if let Some(ms) = step_ms(job, step, now_ms) {
-        ms / cost.step_ms(model.card(state.agent(job.agent()?)?))?
+        ms / cost.step_ms(model.card_for(job, state.agent(job.agent()?)?))?
     } else {
         // After an interruption, an attempt begins at an unknown step.
         let is_whole = job.attempts.iter().rev().take(2).all(|it| it.end == AttemptEnd::Finished);
@@ -108,7 +108,7 @@ pub(crate) fn slowness(
         })?;
         let (last, earlier) = results.split_last()?;
         let steps = last.step.checked_sub(earlier.last().map_or(0, |result| result.step))?;
-        let time = cost.time(steps, model.card(state.agent(&record.agent)?), true, 0)?;
+        let time = cost.time(steps, model.card_for(job, state.agent(&record.agent)?), true, 0)?;
         record.ended_ms.saturating_sub(record.started_ms) as f64 / time.total_ms() as f64
     };
     factor.is_normal().then_some(factor)

@@ -1,13 +1,16 @@
 //! The command for a submission, after the checks of its caller and those of the scheduler.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use fleetune_estimate::internal::level_to_fit;
 use fleetune_estimate::{HostMemory, estimate_host};
 use fleetune_scheduler::admit::{self, Admitted, Part};
 use fleetune_scheduler::internal::{HasEnding, jobs_to_run, judge_warning};
 use fleetune_scheduler::serving;
 use fleetune_scheduler::state::{Command, Job, Phase, Refusal, State};
+use fleetune_shared::Gpu;
 use fleetune_shared::internal::{Ending, HasKind, HasScorers, pinned_model};
+use fleetune_shared::internal::{HasKeys, StreamsBlocks};
 use fleetune_shared::{
     AnnotatedSubmission, Annotation, Artifact, ArtifactFile, Device, Input, JobId, JobSpec,
     MergeSpec, PipelineSpec, RequestId, Role, SavedKind, SavedPath, StageSpec, StageWork,
@@ -145,6 +148,27 @@ impl Valid {
         });
         let most = locked.max_by_key(HostMemory::locked)?;
         Some(format!("on a GPU, training uses `activation_offloading` and locks up to {most}"))
+    }
+
+    /// Says what `layer_offloading` does on the smallest GPU that needs it for one of the jobs, or that it
+    /// has no effect.
+    pub(super) fn streaming_warning(&self, state: &State) -> Option<String> {
+        let jobs = self.jobs().iter().chain(jobs_to_run(&self.parts));
+        let runs = jobs.filter_map(|spec| Some((&spec.model, spec.recipe()?)));
+        let (model, recipe) =
+            runs.filter(|(_, it)| it.keys().layer_offloading == Some(true)).last()?;
+        let device = state.default_device(&recipe.requirements);
+        recipe.unused_streaming_note(model, device).or_else(|| {
+            let offers = state.agents().map(|agent| &agent.offer);
+            let suitable = offers.filter(|offer| recipe.requirements.unmet(*offer).is_none());
+            let gpus = BTreeMap::from_iter(suitable.map(|it| (it.gpu.vram_bytes_total, &it.gpu)));
+            let streams = |gpu: &&Gpu| {
+                let level = level_to_fit(model, recipe, gpu).filter(|level| level.blocks > 0)?;
+                let how = level.describe(model.num_hidden_layers);
+                Some(format!("layer_offloading: on {}, a run {how}", gpu.name))
+            };
+            gpus.values().find_map(streams)
+        })
     }
 
     /// Returns the job that is resumed, and its checkpoint.

@@ -79,7 +79,9 @@ async fn check(
             if coordinator.logs_level(GroupStop::LEVEL) {
                 filling = filling.map(|it| sweep_control::reopening_cancelled(state, it));
             }
-            let of_trainer = BTreeSet::from_iter(valid.offloading_warning());
+            let of_trainer =
+                valid.offloading_warning().into_iter().chain(valid.streaming_warning(state));
+            let of_trainer = BTreeSet::from_iter(of_trainer);
             Ok::<_, Error>(Checked { valid, earlier, warnings, of_trainer, awaited, filling })
         })
     };

@@ -12,8 +12,9 @@ use fleetune_scheduler::internal::ends::live_end_ms;
 use fleetune_scheduler::sweep::idle_warning;
 use fleetune_scheduler::view::Evaluated;
 use fleetune_shared::internal::{
-    AgentDetails, GroupFilter, GroupKind, GroupPosition, HasKeys, Importances, JobLine,
-    PipelineDetails, Status, SweepAdjustment, SweepDetails, recipe_of_sweep, written_recipe,
+    AgentDetails, EvalFile, GroupFilter, GroupKind, GroupPosition, HasKeys, Importances, JobLine,
+    PipelineDetails, RecipeKeys, Status, SweepAdjustment, SweepDetails, recipe_of_sweep,
+    written_recipe,
 };
 use fleetune_shared::view::{JobFilter, JobPhase};
 use fleetune_shared::{
@@ -280,22 +281,21 @@ pub(super) async fn ask(
         return Err(Error::Invalid(message).into());
     }
     let row = format!("{}\n", json!({"question": question}));
-    let blob = BlobHash(*blake3::hash(row.as_bytes()).as_bytes());
-    let name = FileName::try_from("question.jsonl".to_owned())
-        .map_err(|error| Error::Internal(error.to_string()))?;
-    let file = ArtifactFile { name, blob, bytes: ByteSize(row.len() as u64) };
-    let blobs = visit.coordinator.blobs.clone();
-    spawn_blocking(move || blobs.put(blob, row.as_bytes())).await??;
+    let question = data_input(&visit, "question.jsonl", row).await?;
     let mut specs = Vec::new();
     for id in jobs.into_iter().map(JobId) {
         visit.require_read(id, "use its result")?;
         let job =
             Views::new(&visit.coordinator, &visit.caller).job(id).map(|job| job.into_released());
+        let keys = job.as_ref().and_then(|job| RecipeKeys::read(&job.recipe_json).ok());
         let result = job.and_then(|job| Some((job.artifact?, job.name, job.inputs, job.model)));
         let (artifact, name, inputs, model) =
             result.ok_or_else(|| Error::Invalid(format!("job {id} has no result")))?;
         let mut inputs = artifact.as_inputs(&inputs);
-        inputs.push(Input { role: InputRole::Data, file: file.clone() });
+        inputs.push(question.clone());
+        if keys.is_some_and(|keys| keys.layer_offloading == Some(true)) {
+            inputs.push(data_input(&visit, EvalFile::LayerOffloading.name(), "true".into()).await?);
+        }
         let work = Work::Eval(EvalSpec {
             max_new_tokens: ANSWER_TOKENS_MAX,
             result_of: Some(id),
@@ -307,6 +307,17 @@ pub(super) async fn ask(
     let (ids, warnings) =
         submit_all(&visit, visit.caller.request_id(), Submission::Jobs(specs)).await?;
     Ok(Json(json!({"ids": ids, "warnings": warnings})))
+}
+
+/// Stores `text`, and returns it as a data file of a job.
+async fn data_input(visit: &Visit, name: &str, text: String) -> Result<Input, WebError> {
+    let blob = BlobHash(*blake3::hash(text.as_bytes()).as_bytes());
+    let name =
+        FileName::try_from(name.to_owned()).map_err(|error| Error::Internal(error.to_string()))?;
+    let file = ArtifactFile { name, blob, bytes: ByteSize(text.len() as u64) };
+    let blobs = visit.coordinator.blobs.clone();
+    spawn_blocking(move || blobs.put(blob, text.as_bytes())).await??;
+    Ok(Input { role: InputRole::Data, file })
 }
 
 /// Returns a sweep with the job of its best trial.

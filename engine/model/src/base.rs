@@ -1,8 +1,10 @@
 //! Weights of a base model, by module. Layers refer to them by [`ModuleId`], and so does an
 //! [`AdapterSet`](crate::adapter::set::AdapterSet), which leaves them as they are.
 
-use std::sync::OnceLock;
+use std::ops::Range;
+use std::sync::{Arc, OnceLock};
 
+use fleetune_compute::internal::StreamedBlock;
 use fleetune_compute::ops::Backend;
 use fleetune_compute::tensor::slices::view;
 use fleetune_compute::tensor::{Device, Tensor};
@@ -23,6 +25,8 @@ pub(crate) struct Module {
     pub(crate) removed: Option<InitialLora>,
     /// Copy of a buffer of one element, so that no pass waits for a GPU to deliver it.
     pub(crate) number: Option<f32>,
+    /// Block with which the weight comes from host memory, if it does. See [`Self::fetch`].
+    pub(crate) streamed: Option<Arc<StreamedBlock>>,
     /// See [`Self::row_squares`].
     squares: OnceLock<Tensor>,
 }
@@ -40,7 +44,21 @@ pub(crate) struct InitialLora {
 
 impl Module {
     pub(crate) fn new(role: ModuleRole, weight: Parameter, bias: Option<Parameter>) -> Self {
-        Self { role, weight, bias, removed: None, number: None, squares: OnceLock::new() }
+        Self {
+            role,
+            weight,
+            bias,
+            removed: None,
+            number: None,
+            streamed: None,
+            squares: OnceLock::new(),
+        }
+    }
+
+    /// Makes a streamed weight readable, until a module of another block is fetched.
+    pub(crate) fn fetch(&self) -> Result<()> {
+        // Builds for tests poison the slot between blocks.
+        self.streamed.as_ref().map_or(Ok(()), |block| block.fetch(cfg!(debug_assertions)))
     }
 
     /// Sets [`Self::number`] if the module is such a buffer.
@@ -97,9 +115,15 @@ impl Base {
         let frozen = |parameter: &Parameter| parameter.frozen_as(parameter.name());
         let share = |module: &Module| Module {
             number: module.number,
+            streamed: module.streamed.clone(),
             ..Module::new(module.role, frozen(&module.weight), module.bias.as_ref().map(frozen))
         };
         Self { modules: self.modules.iter().map(share).collect() }
+    }
+
+    /// Makes the weights of a block readable, whose modules have these numbers.
+    pub(crate) fn fetch(&self, ids: Range<usize>) -> Result<()> {
+        self.modules.iter().take(ids.end).skip(ids.start).try_for_each(Module::fetch)
     }
 
     /// Returns whether `id` is that of a tied head.

@@ -54,6 +54,8 @@ pub struct Model {
     pub memory_plan: MemoryPlan,
     /// See [`Model::offload_activations`].
     pub(super) host_inputs: Option<HostInputs>,
+    /// Blocks whose weights wait in host memory for [`Model::begin_streaming`].
+    pub(super) blocks_to_stream: usize,
     /// Magnitude of the noise on embeddings during training (α of arXiv 2310.05914), if any.
     pub neftune_noise_alpha: Option<f64>,
     /// Weight of the load-balancing loss of a mixture of experts in [`Model::forward_backward`], if any.

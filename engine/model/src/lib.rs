@@ -57,6 +57,7 @@ mod resident;
 mod save;
 mod score;
 mod slot;
+mod streaming;
 mod terms;
 mod tower;
 mod train_tower;

@@ -23,6 +23,7 @@ use crate::frozen_tower::{LazyTower, Tower};
 use crate::layers::linear::Linear;
 use crate::layers::norm::Norm;
 use crate::parameters::Parameters;
+use crate::streaming::Destinations;
 use crate::trainable::Parameter;
 use crate::weights::quantize;
 use crate::weights::slabs::{Storage, rows_of};
@@ -60,7 +61,7 @@ impl Model {
         how: Option<Quantization>,
         ops: Arc<dyn Backend>,
     ) -> Result<Self> {
-        Ok(Self::for_decoding(&WeightFiles::open(path)?, how, &ops)?.read_from(path))
+        load_streamed_for_decoding(path, how, &ops, 0)
     }
 
     /// Loads a model as [`Self::load_for_decoding`] does, and also takes a whole reward model.
@@ -76,7 +77,7 @@ impl Model {
             return Self::load_for_decoding(path, how, ops);
         }
         let (files, score) = WeightFiles::open_with_score(path)?;
-        let mut model = Self::for_decoding(&files, how, &ops)?.read_from(path);
+        let mut model = Self::for_decoding(&files, how, &ops, 0)?.read_from(path);
         model.add_score_head(Some(score), 0)?;
         Ok(model)
     }
@@ -85,7 +86,9 @@ impl Model {
         files: &WeightFiles,
         how: Option<Quantization>,
         ops: &Arc<dyn Backend>,
+        blocks_to_stream: usize,
     ) -> Result<Self> {
+        let destinations = Destinations::new(&**ops, files.spec(), blocks_to_stream);
         let as_stored = Quantization::AsStored { bfloat16: ops.activations() == DType::BF16 };
         let weight = |module: &ModuleSpec, name: &str| {
             let is_table = module.role == ModuleRole::Table;
@@ -95,9 +98,16 @@ impl Model {
                 Some(matrix) => Weight::Quantized(matrix),
                 None => quantize::read_tensor(files, module, name, how.unwrap_or(as_stored))?,
             };
-            if is_table { Ok(weight) } else { ops.decoding().repack(ops.on_device(&weight)?) }
+            if is_table {
+                Ok(weight)
+            } else {
+                ops.decoding().repack(destinations.place(name, &weight)?)
+            }
         };
-        assemble(files.spec().clone(), ops.clone(), &weight)
+        let model = assemble(files.spec().clone(), ops.clone(), &weight)?;
+        let mut model = Self { blocks_to_stream, ..model };
+        model.begin_streaming(&**ops)?;
+        Ok(model)
     }
 
     /// Loads a model as [`Self::load`] does, with weights in the format `how`. Weights are
@@ -127,7 +137,7 @@ impl Model {
         ops: &dyn Backend,
         stays: &dyn Fn(&str) -> bool,
     ) -> Result<Self> {
-        Self::load_mapping(path, how, ops, stays, &|_| false)
+        Self::load_mapping(path, how, ops, stays, &|_| false, 0)
     }
 
     /// Runs [`Self::load_onto`], and tries [`quantize::map_upcast`] for the weights that `maps` accepts.
@@ -137,8 +147,10 @@ impl Model {
         ops: &dyn Backend,
         stays: &dyn Fn(&str) -> bool,
         maps: &dyn Fn(&str) -> bool,
+        blocks_to_stream: usize,
     ) -> Result<Self> {
         let files = WeightFiles::open(path)?;
+        let destinations = Destinations::new(ops, files.spec(), blocks_to_stream);
         let weight = |module: &ModuleSpec, name: &str| {
             if maps(name)
                 && let Some(weight) = quantize::map_upcast(&files, module, name, how)?
@@ -149,11 +161,12 @@ impl Model {
             if module.role == ModuleRole::Table || stays(name) {
                 Ok(weight)
             } else {
-                ops.on_device(&weight)
+                destinations.place(name, &weight)
             }
         };
         let cpu = open_backend(Device::Cpu, 0, how.activations())?;
-        Ok(assemble(files.spec().clone(), cpu, &weight)?.read_from(path))
+        let model = assemble(files.spec().clone(), cpu, &weight)?.read_from(path);
+        Ok(Self { blocks_to_stream, ..model })
     }
 
     /// Opens a model whose matrices stay in their files and are read again by every pass, which
@@ -236,6 +249,7 @@ impl Model {
 
 /// Loads a base as [`Model::load_onto`] does, for a run that trains only an adapter. On the CPU, linear
 /// layers, embedding and head may remain in bf16, with the results of f32, unless `stays` accepts them.
+/// On a GPU, the lowest `streamed_blocks` keep their weights in host memory.
 ///
 /// # Errors
 /// As [`Model::load_onto`].
@@ -244,8 +258,24 @@ pub fn load_for_adapter(
     how: Quantization,
     ops: &dyn Backend,
     stays: &dyn Fn(&str) -> bool,
+    streamed_blocks: usize,
 ) -> Result<Model> {
-    Model::load_mapping(path, how, ops, stays, &|name| ops.device().is_cpu() && !stays(name))
+    let maps = |name: &str| ops.device().is_cpu() && !stays(name);
+    Model::load_mapping(path, how, ops, stays, &maps, streamed_blocks)
+}
+
+/// Loads a model as [`Model::load_for_decoding`] does. The lowest `streamed_blocks` keep their weights in
+/// host memory, which needs a GPU. Passes of such a model must not overlap.
+///
+/// # Errors
+/// As that function; also if the driver refuses the memory.
+pub fn load_streamed_for_decoding(
+    path: &Path,
+    how: Option<Quantization>,
+    ops: &Arc<dyn Backend>,
+    streamed_blocks: usize,
+) -> Result<Model> {
+    Ok(Model::for_decoding(&WeightFiles::open(path)?, how, ops, streamed_blocks)?.read_from(path))
 }
 
 /// Creates a frozen model; `weight` returns a tensor of a module by its name.
@@ -281,6 +311,7 @@ pub(super) fn assemble(
         disable_dropout: false,
         memory_plan: MemoryPlan::default(),
         host_inputs: None,
+        blocks_to_stream: 0,
         neftune_noise_alpha: None,
         router_aux_loss_coef: None,
         fingerprint: None,
@@ -308,7 +339,7 @@ mod tests {
         std::fs::write(path.join("config.json"), config).unwrap();
         write_noise_weights(&spec_of(path).unwrap(), path).unwrap();
         let stays = |name: &str| name.contains("q_proj");
-        let mapped = load_for_adapter(path, Quantization::Float32, &F32Cpu, &stays).unwrap();
+        let mapped = load_for_adapter(path, Quantization::Float32, &F32Cpu, &stays, 0).unwrap();
         let copied = Model::load(path).unwrap();
         let spared = copied.weights().count() - mapped.weights().count();
         assert_eq!(spared, if Upcast::suits(&[96, 96]) { 8 } else { 0 });

@@ -13,6 +13,7 @@ impl Model {
     /// # Errors
     /// If the device fails or is out of memory.
     pub fn move_to_device(&mut self, ops: Arc<dyn Backend>) -> Result<()> {
+        self.begin_streaming(&*ops)?;
         self.parameters.base.move_to_device(&*ops)?;
         self.parameters.adapter.move_to_device(&*ops)?;
         self.tower.move_to_device(&*ops)?;
@@ -161,6 +162,36 @@ mod tests {
         // A buffer that is allocated is also cleared.
         let launches = |it: &Account| it.kernels.values().map(|work| work.launches).sum::<u64>();
         assert_eq!(launches(&offloaded), launches(&kept) + 2 * spec.num_hidden_layers as u64);
+    }
+
+    #[test]
+    #[ignore = "needs a C++ compiler"]
+    fn a_pass_copies_each_streamed_block_at_most_twice_and_never_waits() {
+        let (path, how) = (folder("tiny-llama"), Quantization::Bfloat16);
+        let blocks = crate::spec_of(&path).unwrap().num_hidden_layers;
+        let [(kept, expected), (streamed, found)] = [0, blocks].map(|streamed| {
+            let gpu = Arc::new(stand_in());
+            let ops = Arc::new(Cuda::new(gpu.clone(), DType::BF16));
+            let stays = |name: &str| crate::attach_reads(&lora(), name);
+            let mut model =
+                crate::load::load_for_adapter(&path, how, &*ops, &stays, streamed).unwrap();
+            attach(&mut model, lora());
+            model.memory_plan =
+                fleetune_spec::MemoryPlan::uniform(recipe::CheckpointingLevel::Block);
+            model.move_to_device(ops).unwrap();
+            pass(&mut model);
+            gpu.account(true);
+            let results = pass(&mut model);
+            (gpu.account(false).unwrap(), results)
+        });
+        assert!(found == expected);
+        assert_eq!((streamed.waits(), streamed.bytes_down()), (kept.waits(), kept.bytes_down()));
+        let modules = crate::spec_of(&path).unwrap().modules();
+        let bytes: u64 =
+            modules.iter().filter(|it| it.quantizes()).map(|it| 2 * it.elements()).sum();
+        // The slot already has the first block of the forward pass and of the backward pass.
+        let block = bytes / blocks as u64;
+        assert_eq!(streamed.bytes_up() - kept.bytes_up(), 2 * (bytes - block));
     }
 
     #[test]

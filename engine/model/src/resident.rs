@@ -160,6 +160,7 @@ impl Model {
             let module = self.parameters.base.get(id);
             let name = if id == self.head.0 { "lm_head" } else { module.name() };
             let Some(Layer::Lora(layer)) = parts.layers.get_mut(name) else { continue };
+            module.fetch()?;
             let weight = match &*module.weight.weight() {
                 Weight::Quantized(matrix) if Stored::matrix(matrix).is_none() => {
                     return Err(InitialLora::needs_exact_weight(name));

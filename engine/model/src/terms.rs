@@ -61,7 +61,10 @@ impl Terms {
                     let b = (&lora.b.value * lora.scaling)?.to_device(&device)?;
                     terms.experts = Some([lora.a.value.to_device(&device)?, b].map(Weight::F32));
                 }
-                _ => {
+                layer => {
+                    if matches!(layer, Some(AdapterLayer::Lora(lora)) if lora.has_magnitudes()) {
+                        base.get(id).fetch()?;
+                    }
                     let own =
                         terms.weight.clone().map(|weight| Parameter::Frozen(String::new(), weight));
                     let module = weights.get(id);

@@ -4,6 +4,7 @@ pub use crate::bench::image_rows::write_image_rows;
 pub use crate::checkpoint::state::State;
 pub use crate::continued_size::ContinuedSize;
 pub use crate::encoder_folders::EncoderFolders;
+pub use crate::locked_memory::require_host_memory;
 pub use crate::preflight::all_rows::{AllRows, read_all_rows};
 pub use crate::preflight::images::check_run_images;
 pub use crate::preflight::training::{checked_steps, unlogged_warnings};
@@ -11,11 +12,15 @@ pub use crate::result_cache::KnownHashes;
 pub use crate::resume::{Begun, begun_run};
 pub use crate::reward_check::outcomes::{add_check_warning, outcomes_of};
 pub use crate::run::train_with_hashes;
+pub use crate::streaming::{load_for_answers, slow_answers_note};
 pub use crate::tasks::fewshot_draw::draw_examples;
 pub use crate::tasks::first_rows::limit_notice;
 pub use crate::tasks::images::{task_tokens, tasks_have_images};
 pub use crate::tasks::job::evaluate_with_cache;
-pub use crate::tasks::job_files::{write_no_base_file, write_option_files};
+pub use crate::tasks::job_files::{
+    write_layer_offloading_file, write_no_base_file, write_option_files,
+};
+pub use crate::tasks::options::set_streaming;
 pub use crate::tasks::options::{encoders_of, set_encoders};
 pub use crate::tasks::options::{
     file_options, own_scorers, requested_prompting, set_image_folder, set_likeliest_class,

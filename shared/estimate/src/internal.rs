@@ -1,11 +1,15 @@
 //! Items that only Fleetune's own crates use. They are not offered, and may change in any version.
 
-pub use crate::advice::{advised_keys, micro_batch_min, smaller_images};
+pub use crate::advice::{
+    advised_keys, level_to_fit, micro_batch_min, smaller_images, streaming_advice,
+};
 pub use crate::evaluation_cost::evaluation_cost;
+pub use crate::host::host_peak;
 pub use crate::inference::with_least_decoder;
 pub use crate::model_shape::known_image_files;
 pub use crate::run_plan::{
     Passes, PlanLimits, RunPlan, depends_on_passes, has_terms_per_pass, is_bounded_by_tokens,
 };
+pub use crate::streaming::{Streaming, StreamingLevel};
 pub use crate::task_decoder::TaskDecoder;
 pub use crate::tower::{EvalTower, tower_inference_bytes};

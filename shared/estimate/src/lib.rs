@@ -33,6 +33,7 @@ mod server_sizing;
 mod serving;
 mod sizer;
 mod stored;
+mod streaming;
 mod task_decoder;
 mod torch;
 mod tower;
@@ -41,6 +42,7 @@ mod walk;
 
 use std::collections::BTreeMap;
 
+use fleetune_shared::internal::StreamsBlocks;
 use fleetune_shared::recipe::CheckpointingLevel;
 use fleetune_shared::{ByteSize, Device, Estimate, JobSpec, MemoryPlan, ModelSpec, Recipe, Work};
 
@@ -90,7 +92,8 @@ pub fn estimate_with_plan(
 /// Estimates the most host memory that a training run locks, under any plan.
 #[must_use]
 pub fn estimate_host(model: &ModelSpec, recipe: &Recipe, device: Device) -> HostMemory {
-    if device == Device::Cpu || !(recipe.offloads(device) || recipe.optim.is_paged()) {
+    let locks = recipe.offloads(device) || recipe.optim.is_paged() || recipe.streamed_blocks() > 0;
+    if device == Device::Cpu || !locks {
         return HostMemory::default();
     }
     Run::new(&Base::of(model), recipe, device).host()

@@ -7,7 +7,7 @@
 use std::iter::successors;
 
 use fleetune_shared::internal::vision::HasVision;
-use fleetune_shared::internal::{HasKeys, HasKind, answers_validation_rows};
+use fleetune_shared::internal::{HasKeys, HasKind, StreamsBlocks, answers_validation_rows};
 use fleetune_shared::recipe::{Batching, CheckpointingLevel, Method};
 use fleetune_shared::{
     ByteSize, Device, Estimate, MemoryPlan, ModelSpec, Recipe, sub_batch_tokens,
@@ -18,7 +18,7 @@ use crate::stored::Base;
 use crate::{estimate_host, estimate_training, estimate_with_plan, pass_tokens, plan_within};
 
 /// Fewest tokens of a pass that is split off: enough for the products to fill a GPU.
-const LEAST_PASS_TOKENS: usize = 2048;
+pub(crate) const LEAST_PASS_TOKENS: usize = 2048;
 /// Tokens that take as long as a further pass does with its launches and its reading of weights. The
 /// predictions for Llama-8B on an RTX 3080 give about half of this.
 const TOKENS_PER_PASS: f64 = 128.0;
@@ -67,6 +67,8 @@ impl RunPlan {
             Passes::Fixed(fixed) if device == Device::Cuda => {
                 rows[0] = fixed.filter(|rows| (1..recipe.batching.micro_batch).contains(rows));
             }
+            // Each further pass would copy the streamed blocks again.
+            Passes::Open if recipe.streamed_blocks() > 0 => {}
             Passes::Open if is_auto && device == Device::Cuda && may_split(model, recipe) => {
                 rows.extend(smaller_passes(model, recipe).map(Some));
             }
@@ -152,7 +154,7 @@ pub fn is_bounded_by_tokens(recipe: &Recipe) -> bool {
 }
 
 /// Returns whether smaller passes change nothing but the rounding, and their estimate is an upper bound.
-fn may_split(model: &ModelSpec, recipe: &Recipe) -> bool {
+pub(crate) fn may_split(model: &ModelSpec, recipe: &Recipe) -> bool {
     let reads_rows = recipe.objective.online().is_none() && !recipe.kind().is_scripted();
     reads_rows
         && is_bounded_by_tokens(recipe)

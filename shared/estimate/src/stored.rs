@@ -5,10 +5,11 @@
 
 use std::sync::Arc;
 
+use fleetune_shared::internal::StreamsBlocks;
 use fleetune_shared::internal::graph::Graph;
 use fleetune_shared::model_spec::{ModuleRole, ModuleSpec};
 use fleetune_shared::recipe::Quantization;
-use fleetune_shared::{ModelSpec, StoredWeights};
+use fleetune_shared::{ModelSpec, Recipe, StoredWeights};
 
 use crate::{BF16, F32};
 
@@ -43,12 +44,25 @@ impl<'a> Base<'a> {
     /// Returns the bytes of the weights. A table that blocks read stays in its file unless the run `trains`
     /// it.
     pub(crate) fn weights(&self, how: Quantization, trains: impl Fn(&ModuleSpec) -> bool) -> u64 {
-        let stored = self.model.stored;
         if let (Quantization::AsStored { .. }, Some(StoredWeights::Blocks { bytes })) =
-            (how, stored)
+            (how, self.model.stored)
         {
             return bytes;
         }
+        let biases = self.modules().map(|it| F32 * (it.parameters() - it.elements()));
+        self.weight_of_each(how, trains).into_iter().chain(biases).sum()
+    }
+
+    /// Returns the bytes of each block that can stream from host memory.
+    pub(crate) fn streamable(&self, how: Quantization) -> Vec<u64> {
+        let each = self.weight_of_each(how, |_| false);
+        let of_block = |block| self.graph.streamed_modules(block).map(|id| each[id]).sum();
+        (0..self.graph.blocks.len()).map(of_block).collect()
+    }
+
+    /// Returns the bytes of the weight of each of [`Self::modules`], without its bias.
+    fn weight_of_each(&self, how: Quantization, trains: impl Fn(&ModuleSpec) -> bool) -> Vec<u64> {
+        let stored = self.model.stored;
         let float = if how.computes_in_bf16() { BF16 } else { F32 };
         let mut dense = self.model.dense_linears.clone();
         let mut is_dense = |module: &ModuleSpec| {
@@ -57,15 +71,14 @@ impl<'a> Base<'a> {
         };
         let bytes = |module: &ModuleSpec| {
             let elements = module.elements();
-            let weight = match module.role {
+            match module.role {
                 ModuleRole::Table if !trains(module) => 0,
                 _ if module.shape.len() != 2 => F32 * elements,
                 _ if !module.quantizes() || is_dense(module) => float * elements,
                 _ => quantized(module, how, stored).unwrap_or(float * elements),
-            };
-            weight + F32 * (module.parameters() - elements)
+            }
         };
-        self.modules().map(bytes).sum()
+        self.modules().map(bytes).collect()
     }
 
     /// Returns the elements of the largest weight among the modules that `counts` accepts.
@@ -104,6 +117,31 @@ impl<'a> Base<'a> {
             None => model.intermediate_size,
         };
         F32 * (4 * model.hidden_size * width + self.modules().map(pairs).sum::<usize>()) as u64
+    }
+}
+
+/// Weights of the lowest blocks in host memory.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Streamed {
+    /// Their bytes.
+    pub(crate) bytes: u64,
+    /// Bytes that the GPU needs less. It keeps a slot for the largest block, so one block saves nothing.
+    pub(crate) saved: u64,
+}
+
+impl Streamed {
+    /// `blocks` is a beginning of [`Base::streamable`].
+    pub(crate) fn of(blocks: &[u64]) -> Self {
+        let bytes = blocks.iter().sum();
+        Self { bytes, saved: bytes - blocks.iter().max().unwrap_or(&0) }
+    }
+
+    /// Returns those of a run.
+    pub(crate) fn in_run(base: &Base<'_>, recipe: &Recipe) -> Self {
+        match recipe.streamed_blocks() {
+            0 => Self::default(),
+            blocks => Self::of(&base.streamable(recipe.quantization)[..blocks]),
+        }
     }
 }
 

@@ -19,6 +19,8 @@ pub enum EvalFile {
     Scorers,
     /// File of the adapter that makes the job skip the base.
     NoBase,
+    /// Data file that lets the job stream blocks, as `layer_offloading` did in the training.
+    LayerOffloading,
 }
 
 impl EvalFile {
@@ -30,13 +32,16 @@ impl EvalFile {
             Self::Template => "eval_template.jinja",
             Self::Scorers => "eval_scorers.json",
             Self::NoBase => "eval_no_base.json",
+            Self::LayerOffloading => "eval_layer_offloading.json",
         }
     }
 
     /// Returns the data file of this name.
     #[must_use]
     pub fn of_data(name: &str) -> Option<Self> {
-        [Self::Options, Self::Template, Self::Scorers].into_iter().find(|it| it.name() == name)
+        [Self::Options, Self::Template, Self::Scorers, Self::LayerOffloading]
+            .into_iter()
+            .find(|it| it.name() == name)
     }
 }
 

@@ -41,6 +41,7 @@ mod selftest;
 mod serving;
 mod serving_memory;
 mod small_model;
+mod streaming;
 mod submission;
 mod sweeps;
 mod tags;

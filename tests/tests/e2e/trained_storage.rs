@@ -39,7 +39,7 @@ fn text_of(output: &Output) -> String {
 
 /// Runs a line on such a machine, and returns all that it prints.
 #[track_caller]
-fn run(lab: &Lab, mib: u64, line: &str, succeeds: bool) -> String {
+pub(crate) fn run(lab: &Lab, mib: u64, line: &str, succeeds: bool) -> String {
     let typed = lab.fleet.folder().join("typed");
     fs::write(&typed, "Calm\n").unwrap();
     let output = on_gpu(lab, mib, line).stdin(File::open(typed).unwrap()).output().unwrap();
@@ -47,7 +47,7 @@ fn run(lab: &Lab, mib: u64, line: &str, succeeds: bool) -> String {
     text_of(&output)
 }
 
-fn write_rows(lab: &Lab) {
+pub(crate) fn write_rows(lab: &Lab) {
     let row = json!({"question": "Why?", "answer": "So."});
     fs::write(lab.fleet.folder().join("rows.jsonl"), row.to_string()).unwrap();
 }

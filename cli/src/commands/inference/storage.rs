@@ -2,15 +2,19 @@
 //!
 //! The base stays as its files store it wherever that works. Otherwise it is quantised as in the
 //! result's training: at once if its weights alone exceed the memory, and else after a try has run out
-//! of memory. No estimate decides, because it would change the numbers of runs that just fit.
+//! of memory. No estimate decides, because it would change the numbers of runs that just fit. If that is
+//! not enough and the training had `layer_offloading`, blocks stream from host memory by the same rule.
 
 use std::path::{Path, PathBuf};
 
 use fleetune_estimate::estimate_serving;
+use fleetune_estimate::internal::{Streaming, StreamingLevel};
 use fleetune_model::generate::{Generator, decoding_backend};
+use fleetune_model::internal::load_generator_by;
 use fleetune_shared::internal::quantization_name;
 use fleetune_shared::recipe::Quantization;
 use fleetune_shared::{ByteSize, DecodeLimits, Device};
+use fleetune_train::internal::{load_for_answers, slow_answers_note};
 
 use crate::Failure;
 use crate::commands::options::device::memory_for_weights;
@@ -18,7 +22,7 @@ use crate::commands::options::storage::StorageArg;
 use crate::context::Context;
 use crate::large_model::FleetForm;
 use crate::output::{Output, sanitize_line};
-use crate::recipe::{size_of_model, storage_of_training};
+use crate::recipe::{TrainedBase, size_of_model};
 
 /// Model and device that a command is about to use.
 pub(super) struct LocalRun<'a> {
@@ -52,6 +56,9 @@ pub(super) struct BaseStorage {
     current: Option<Quantization>,
     /// Storage of the training and the name of its result, until it is taken.
     fallback: Option<(Quantization, String)>,
+    /// Memory of the GPU, if blocks may stream.
+    streams_beyond: Option<ByteSize>,
+    streaming: StreamingLevel,
     fleet_form: FleetForm,
     output: Output,
 }
@@ -61,11 +68,21 @@ impl BaseStorage {
     pub(super) fn choose(context: &Context, run: &LocalRun<'_>) -> Result<Self, Failure> {
         let LocalRun { model, device, flag, fleet_form, .. } = *run;
         let output = context.output;
-        let mut storage =
-            Self { model: model.into(), device, current: None, fallback: None, fleet_form, output };
-        let trained = match flag {
-            None | Some(StorageArg::AsTrained) => first_quantized(context, run)?,
-            Some(_) => None,
+        let (trained, may_stream) = match flag {
+            Some(flag) if flag != StorageArg::AsTrained && device == Device::Cpu => (None, false),
+            _ => first_quantized(context, run)?,
+        };
+        let trained = trained.filter(|_| flag.is_none_or(|it| it == StorageArg::AsTrained));
+        let streams = may_stream && device == Device::Cuda;
+        let mut storage = Self {
+            model: model.into(),
+            device,
+            current: None,
+            fallback: None,
+            streams_beyond: streams.then(|| memory_for_weights(device)).transpose()?,
+            streaming: StreamingLevel::default(),
+            fleet_form,
+            output,
         };
         if flag == Some(StorageArg::AsTrained) && trained.is_none() {
             output.note("no training is known to have quantised the base, so it stays as stored");
@@ -75,7 +92,7 @@ impl BaseStorage {
             None => storage.fallback = trained,
         }
         // Loading reports a model that cannot be read, after the files that are quicker to refuse.
-        let Ok(weights) = stored_weights(model, device) else { return Ok(storage) };
+        let Ok(weights) = size_of_weights(model, device, None) else { return Ok(storage) };
         if device == Device::Cpu {
             fleet_form.note_cpu(weights, &output);
         }
@@ -87,7 +104,22 @@ impl BaseStorage {
                     .fall_back(&format!("the base has {weights}, and {place} can hold {memory}"));
             }
         }
+        if let Some(memory) = storage.streams_beyond
+            && size_of_weights(model, device, storage.current)? > memory
+        {
+            storage.stream_more()?;
+        }
         Ok(storage)
+    }
+
+    /// Returns it for a server, which streams nothing.
+    pub(super) fn resident(self) -> Self {
+        Self { streams_beyond: None, streaming: StreamingLevel::default(), ..self }
+    }
+
+    /// Returns the blocks that stream from host memory.
+    pub(super) fn streaming(&self) -> StreamingLevel {
+        self.streaming
     }
 
     /// Returns the format to load the base in; `None` for that of its files.
@@ -104,7 +136,8 @@ impl BaseStorage {
     /// that it loaded before the next try. Returns the failure if there is no further try.
     pub(super) fn recover(&mut self, failure: Failure) -> Result<(), Failure> {
         if failure.is_out_of_memory()
-            && self.fall_back("as stored, the base leaves too little memory")
+            && (self.fall_back("as stored, the base leaves too little memory")
+                || self.stream_more()?)
         {
             return Ok(());
         }
@@ -141,11 +174,25 @@ impl BaseStorage {
 
     /// Loads the base with the adapter in a folder.
     pub(super) fn generator(&self, adapter: Option<&Path>) -> Result<Generator, Failure> {
-        let Some(how) = self.current else {
-            return Ok(Generator::load_on(self.device, &self.model, adapter)?);
+        let load = || {
+            let ops = decoding_backend(self.device, self.current)?;
+            let model = load_for_answers(&self.model, self.current, &ops, &self.streaming)?;
+            slow_answers_note(model.spec(), &self.streaming).inspect(|it| self.output.note(it));
+            Ok(model)
         };
-        let ops = decoding_backend(self.device, self.current)?;
-        Ok(Generator::load_onto(&self.model, adapter, how, ops)?)
+        Ok(load_generator_by(&self.model, adapter, load)?)
+    }
+
+    /// Streams the fewest blocks that the estimate requires, and after that all. Returns whether those are
+    /// more than before.
+    fn stream_more(&mut self) -> Result<bool, Failure> {
+        let Some(memory) = self.streams_beyond else { return Ok(false) };
+        let spec = fleetune_model::spec_of(&self.model)?;
+        let Some(levels) = Streaming::of_answers(&spec, self.current) else { return Ok(false) };
+        let before = self.streaming.blocks;
+        let fewest = Some(levels.within(memory)).filter(|level| level.blocks > before);
+        self.streaming = fewest.unwrap_or(levels.least());
+        Ok(self.streaming.blocks > before)
     }
 
     /// Takes the storage of the training and says why. Returns whether there was one.
@@ -161,31 +208,41 @@ impl BaseStorage {
     }
 }
 
-/// Returns the storage of the first training that quantised its base, and the name of its result.
+/// Returns the storage of the first training that quantised its base with the name of its result, and
+/// whether that or an earlier one had `layer_offloading`.
 fn first_quantized(
     context: &Context,
     run: &LocalRun<'_>,
-) -> Result<Option<(Quantization, String)>, Failure> {
+) -> Result<(Option<(Quantization, String)>, bool), Failure> {
+    let mut may_stream = false;
     for name in &run.results {
-        match storage_of_training(context, name) {
-            Ok(Some(how)) => return Ok(Some((how, name.display().to_string()))),
-            Ok(None) => {}
+        match TrainedBase::of_name(context, name) {
+            Ok(trained) => {
+                may_stream |= trained.may_stream;
+                if let Some(how) = trained.storage {
+                    return Ok((Some((how, name.display().to_string())), may_stream));
+                }
+            }
             // The weights are usable without their recipe, unless the user asks for its storage.
-            Err(Failure::Error(why)) if run.flag.is_none() => context.output.note(&sanitize_line(
-                &format!("{}: its quantisation is unknown: {}", name.display(), why.message),
-            )),
+            Err(Failure::Error(why)) if run.flag != Some(StorageArg::AsTrained) => {
+                TrainedBase::unknown(context, &name.to_string_lossy(), &why.message);
+            }
             Err(other) => return Err(other),
         }
     }
-    Ok(None)
+    Ok((None, may_stream))
 }
 
-/// Returns the memory of a model's weights in the storage of its files.
-fn stored_weights(model: &Path, device: Device) -> Result<ByteSize, Failure> {
+/// Returns the memory of a model's weights: on a GPU in the storage `how`, or else in that of its files.
+fn size_of_weights(
+    model: &Path,
+    device: Device,
+    how: Option<Quantization>,
+) -> Result<ByteSize, Failure> {
     if device == Device::Cpu {
         return size_of_model(model);
     }
     let spec = fleetune_model::spec_of(model)?;
     let limits = DecodeLimits::for_serving(&spec, device);
-    Ok(estimate_serving(&spec, None, &limits, 0, device).weights)
+    Ok(estimate_serving(&spec, how, &limits, 0, device).weights)
 }

@@ -8,10 +8,12 @@ use fleetune_card::ModelCard;
 use fleetune_card::internal::{set_rows, set_warnings};
 use fleetune_convert::internal::SpareRows;
 use fleetune_estimate::estimate_training;
+use fleetune_estimate::internal::Streaming;
 use fleetune_shared::internal::{HasKeys, HasKind, ResultCheck, RunRecords};
 use fleetune_shared::{
     Artifact, BestEvaluation, ByteSize, Device, ResultScores, StepMetrics, TrainOrder, TrainSummary,
 };
+use fleetune_train::internal::require_host_memory;
 use serde_json::json;
 
 use crate::Failure;
@@ -23,7 +25,8 @@ use crate::hub::ModelFiles;
 use crate::model_card::{add_card, card_of_folder};
 use crate::output::{quantity, sanitize_line, seconds, shown_answers};
 use crate::recipe::{
-    EarlierStages, QuantizedTraining, RecipeOnDisk, ResolvedRecipe, SetArgs, size_of_model,
+    EarlierStages, QuantizedTraining, RecipeOnDisk, ResolvedRecipe, SetArgs, name_on_hub,
+    named_path, size_of_model,
 };
 
 /// First version whose added tokens start as the mean in a padded table too.
@@ -69,6 +72,9 @@ impl Train {
                 .hint("`fleetune generate --recipe FILE --out FILE` runs it"));
         }
         let files = if self.preview.is_some() { ModelFiles::Tokenizer } else { ModelFiles::All };
+        if self.preview.is_none() && disk.file.layer_offloading == Some(true) {
+            check_host_before_download(context, &disk, self.device)?;
+        }
         block_on_to_the_end(disk.fetch(context, files))?;
         let resume_from =
             self.resume.zip(self.out.clone()).map(|(from, out)| match from.as_str() {
@@ -221,6 +227,29 @@ fn describe(s: &TrainSummary, scores: &ResultScores) -> String {
         s.tokens_per_second,
         s.memory_bytes_peak,
     )
+}
+
+/// Refuses a run that would stream more than this machine can lock, by the configuration of its base. The
+/// trainer checks again, and reports what is wrong with the recipe.
+fn check_host_before_download(
+    context: &Context,
+    disk: &RecipeOnDisk,
+    device: DeviceArg,
+) -> Result<(), Failure> {
+    let (Some(name), Ok(recipe)) = (&disk.file.model_name_or_path, disk.recipe()) else {
+        return Ok(());
+    };
+    let device = device.resolve(&context.output.silent());
+    // The adapter that a run continues may still decide the storage of the base.
+    let is_open = disk.file.init_adapter.is_some() && !recipe.quantization.quantizes();
+    if device == Device::Cpu || is_open || name_on_hub(&disk.folder, name).is_none() {
+        return Ok(());
+    }
+    let path = named_path(context, &disk.folder, name.as_ref(), ModelFiles::Configuration)?;
+    let spec = fleetune_model::spec_of(&path)?;
+    let recipe = recipe.with_default_dtype(&spec, device)?;
+    let Some(levels) = Streaming::of_run(&spec, &recipe, device) else { return Ok(()) };
+    Ok(require_host_memory(&levels.within(memory_for_weights(device)?).host)?)
 }
 
 /// Returns the least memory that the weights of a run take on `device`.

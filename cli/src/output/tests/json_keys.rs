@@ -176,8 +176,9 @@ fn estimates() {
         useful: need.total(),
         phases: Some((rollout, need.total())),
         host: sizer.host(&recipe),
-        offloaded: Offloaded::of(&sizer, &recipe, &[views::gpu(24)]),
-        fits: vec![Fit::of(&sizer, &recipe, &need, views::gpu(24))],
+        offloaded: Offloaded::of(&sizer, &recipe, &[views::gpu(24), views::gpu(8)]),
+        streamed: crate::output::Streamed::of(&sizer, &recipe, &[views::gpu(24), views::gpu(8)]),
+        fits: [24, 8].map(|gib| Fit::of(&sizer, &recipe, &need, views::gpu(gib))).into(),
     };
     let durations = crate::output::Durations::Absent;
     let estimates = crate::output::Estimates { report: estimate, fleet: None, durations };

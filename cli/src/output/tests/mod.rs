@@ -162,6 +162,7 @@ fn estimate_shows_where_auto_offloads() {
         phases: None,
         host: sizer.host(&recipe),
         offloaded: super::Offloaded::of(&sizer, &recipe, &gpus),
+        streamed: None,
         fits: gpus.map(|gpu| Fit::of(&sizer, &recipe, &need, gpu)).into(),
     };
     let (json, table) = (report.json(), report.table(Style::PLAIN));
@@ -177,6 +178,40 @@ fn estimate_shows_where_auto_offloads() {
         table.contains("locks 10.74 GiB of host memory") && table.contains(", offloads"),
         "{table}"
     );
+}
+
+#[test]
+fn estimate_names_layer_offloading_with_its_cost() {
+    let config = fleetune_estimate::known_config("qwen3-14b").unwrap();
+    let model = Box::new(fleetune_shared::ModelSpec::from_hf_config(&config).unwrap());
+    let sizer = fleetune_estimate::Sizer::Fleetune { model, device: fleetune_shared::Device::Cuda };
+    for (key, verb) in [("", Some("would keep")), ("true", Some("keeps")), ("false", None)] {
+        let keys = format!(
+            "model_name_or_path: m\ndataset_name: d\nload_in_4bit: true\ndtype: bfloat16\n\
+             per_device_train_batch_size: 1\nlayer_offloading: {key}"
+        );
+        let recipe = sizer.prepare(fleetune_shared::Recipe::read(&keys).unwrap()).unwrap();
+        let (need, gpus) = (sizer.size(&recipe), [8, 24].map(gpu));
+        let report = EstimateReport {
+            keys: fleetune_shared::internal::RecipeKeys::default(),
+            device: fleetune_shared::Device::Cuda,
+            name: String::new(),
+            about: String::new(),
+            need,
+            useful: need.total(),
+            phases: None,
+            host: sizer.host(&recipe),
+            offloaded: super::Offloaded::of(&sizer, &recipe, &gpus),
+            streamed: super::Streamed::of(&sizer, &recipe, &gpus),
+            fits: gpus.map(|gpu| Fit::of(&sizer, &recipe, &need, gpu)).into(),
+        };
+        let (json, table) = (report.json(), report.table(Style::PLAIN));
+        let each = |name: &str| [0, 1].map(|gpu| json["gpus"][gpu][name] == true);
+        let streams = key == "true";
+        assert_eq!((each("fits"), each("streams")), ([streams, true], [streams, false]), "{key}");
+        assert_eq!(table.contains("of 40 blocks, locks"), verb.is_some(), "{table}");
+        assert!(verb.is_none_or(|verb| table.contains(&format!("true` {verb} frozen"))), "{table}");
+    }
 }
 
 #[test]
@@ -203,6 +238,7 @@ fn estimate_report() {
         phases: None,
         host: fleetune_estimate::HostMemory::default(),
         offloaded: None,
+        streamed: None,
         fits: vec![
             fit(6, Headroom::No, None, None, None),
             fit(8, Headroom::No, None, Some(2), longest),

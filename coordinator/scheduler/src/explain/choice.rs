@@ -79,14 +79,14 @@ impl ExplainContext<'_> {
         };
         let others = gpus.iter().filter(could_run);
         let others = others.filter_map(|it| Some((it, self.state.agent(&it.agent)?)));
-        let others = others.map(|(gpu, agent)| (gpu, agent, model.card(agent)));
+        let others = others.map(|(gpu, agent)| (gpu, agent, model.card_for(job, agent)));
         let fastest = others.max_by_key(|(gpu, _, card)| {
             (card.evidence != Evidence::Assumed, card.rank(), gpu.jobs == 0)
         });
         let Some((gpu, other, card)) = fastest else {
             return "no other available GPU can run it".into();
         };
-        let (name, own_card) = (&other.name, model.card(own));
+        let (name, own_card) = (&other.name, model.card_for(job, own));
         if card.evidence == Evidence::Assumed {
             return "no other GPU has a measured speed yet".into();
         }

@@ -32,7 +32,7 @@ impl ExplainContext<'_> {
         }
         let request = ResourceRequest::for_job(job);
         let can_hold = |agent: &&Agent| {
-            let need = self.state.need(&request, agent.family);
+            let need = self.state.need_on(&request, agent);
             need.is_some_and(|need| need <= agent.offer.gpu.usable()) && request.suits(agent)
         };
         let agents = self.state.agents().filter(can_hold);

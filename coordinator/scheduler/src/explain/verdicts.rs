@@ -83,6 +83,12 @@ fn crowded_host(
 ) -> Option<String> {
     let taken = hosts.in_the_way(agent, request, |other| other == job.id)?;
     let (needed, total) = (request.host_bytes(agent), agent.offer.host_memory_bytes?);
+    if request.exceeds_host(agent) {
+        return Some(format!(
+            "beside the other programs on its GPU the job needs {needed} of host memory, and the \
+             machine has {total}"
+        ));
+    }
     Some(format!(
         "the job needs {needed} of host memory, and other jobs hold {taken} of the machine's {total}"
     ))

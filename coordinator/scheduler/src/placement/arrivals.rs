@@ -45,7 +45,7 @@ pub(super) fn takes(
     now_ms: u64,
 ) -> bool {
     let available = agent.offer.usable().0.saturating_sub(agent.allocations.vram_bytes - freed);
-    state.need(request, agent.family).is_some_and(|need| need.0 <= available)
+    state.need_on(request, agent).is_some_and(|need| need.0 <= available)
         && request.suits(agent)
         && request.avoids_until(&agent.name, now_ms).is_none()
         && request.anti_affinity().is_none_or(|label| !agent.allocations.has_label(label))
@@ -58,7 +58,7 @@ pub(super) fn assignments(state: &State, liveness: &Liveness, now_ms: u64) -> Ve
         let agent =
             state.agent(name).filter(|_| job.is_waiting() && liveness.is_connected(name))?;
         let request = ResourceRequest::for_job(job);
-        let need = state.need(&request, agent.family)?.0;
+        let need = state.need_on(&request, agent)?.0;
         let useful = job.vram_bytes_useful(agent.family.device);
         let useful = corrected(state, &request, agent.family, useful);
         let extra = growth(agent, useful.saturating_sub(need), agent.offer.usable().0 - need);

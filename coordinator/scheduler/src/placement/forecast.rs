@@ -380,7 +380,7 @@ impl<'a> Forecast<'a> {
         let has_base = cost.fetch_ms_on(gpu.agent) == 0
             || job.spec.base().is_some_and(|base| self.fetched.contains(&(capacity, base)));
         let others = gpu.sharers(self.state).count() as u32;
-        let time = cost.time(attempt.steps?, model.card(gpu.agent), has_base, others)?;
+        let time = cost.time(attempt.steps?, model.card_for(job, gpu.agent), has_base, others)?;
         Some((time.total_ms() as f64 * attempt.factor) as u64)
     }
 

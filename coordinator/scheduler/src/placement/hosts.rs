@@ -40,7 +40,7 @@ impl<'a> Hosts<'a> {
         }
         for agent in state.agents() {
             for job in agent.allocations.reservations.iter().filter_map(|it| state.job(it.job)) {
-                hosts.hold(agent, job.id, job.host_need().on(agent.family.device));
+                hosts.hold(agent, job.id, job.host_bytes_on(agent));
             }
         }
         hosts

@@ -90,7 +90,7 @@ impl<'a> Preemptions<'a> {
         job: &Job,
     ) -> Option<Vec<&'r Reservation>> {
         let offer = &capacity.agent.offer;
-        let need = self.state.need(request, capacity.agent.family)?.0;
+        let need = self.state.need_on(request, capacity.agent)?.0;
         if need > offer.usable().0 {
             return None;
         }

@@ -172,7 +172,7 @@ fn blocked_jobs<'a>(state: &'a State, lease: &Lease, now_ms: u64) -> Vec<&'a Job
             && !state.is_at_gpu_limit(&job.spec)
             && class.request.suits(agent)
             && hosts.in_the_way(agent, &class.request, |_| false).is_none()
-            && state.need(&class.request, agent.family).is_some_and(|need| is_blocked(need.0))
+            && state.need_on(&class.request, agent).is_some_and(|need| is_blocked(need.0))
     });
     waiting.map(|(_, job)| job).collect()
 }

@@ -171,7 +171,7 @@ fn share_of(state: &State, (agent, gpu): &OpenGpu<'_>) -> Option<ByteSize> {
     // Each job that may still start here has an equal claim to the spare memory.
     let is_wanted = state.oldest_of_classes().any(|(class, _)| {
         let fits = |need| need <= agent.offer.usable();
-        class.request.suits(agent) && state.need(&class.request, agent.family).is_some_and(fits)
+        class.request.suits(agent) && state.need_on(&class.request, agent).is_some_and(fits)
     });
     (gpu.verdict == Verdict::Fits && !is_wanted).then(|| {
         let spare = (gpu.vram_bytes_available.0 - gpu.vram_bytes_needed.0).saturating_sub(room);

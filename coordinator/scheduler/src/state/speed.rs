@@ -221,6 +221,11 @@ impl<'a> SpeedModel<'a> {
         }
     }
 
+    /// Returns a card with its speed for a job, which is less where the job streams blocks.
+    pub(crate) fn card_for(self, job: &Job, agent: &Agent) -> CardSpeed {
+        self.card(agent).slowed(job.slowdown_on(agent))
+    }
+
     pub(crate) fn cost(self, kind: WorkKind) -> WorkCost<'a> {
         let fitted =
             kind.key.and_then(|key| self.fit.costs.cost(key, &self.fit.speeds, &self.state.speeds));
@@ -237,7 +242,7 @@ impl<'a> SpeedModel<'a> {
     pub(crate) fn time_of_steps(self, steps: u64, job: &Job, agent: &Agent) -> Option<JobTime> {
         let cost = self.cost(job.work_kind());
         let others = self.state.sharers(agent).filter(|it| it.id != job.id).count();
-        cost.time(steps, self.card(agent), cost.fetch_ms_on(agent) == 0, others as u32)
+        cost.time(steps, self.card_for(job, agent), cost.fetch_ms_on(agent) == 0, others as u32)
     }
 
     /// See [`CardSpeed::ms_at_most`].
@@ -279,6 +284,11 @@ impl CardSpeed {
     /// Returns the card with the speed that placement counts on.
     pub(crate) fn for_placement(self) -> Self {
         Self { speed: self.placement_speed, ..self }
+    }
+
+    /// Returns the card for work that takes `factor` times as long on it.
+    pub(crate) fn slowed(self, factor: f64) -> Self {
+        Self { speed: self.speed / factor, placement_speed: self.placement_speed / factor, ..self }
     }
 
     /// Returns the speed in thousandths, at least 1.

@@ -20,6 +20,7 @@ mod published;
 mod scenario;
 mod sources;
 mod speed;
+mod streaming;
 mod supply;
 mod sweep;
 mod temporary;

@@ -79,6 +79,7 @@ impl Lora {
             stream,
         };
         if config.use_dora {
+            module.fetch()?;
             let squares = module.row_squares(ops)?;
             let value = match magnitude {
                 Some(value) => value,
@@ -91,6 +92,11 @@ impl Lora {
             lora.magnitude = Some(Magnitude { value, squares, dora_scale: OnceLock::new() });
         }
         Ok(lora)
+    }
+
+    /// Returns whether it has DoRA's magnitudes, whose norms read the weight of the base.
+    pub(crate) fn has_magnitudes(&self) -> bool {
+        self.magnitude.is_some()
     }
 
     /// Returns A, or `None` if dropout changes its input.

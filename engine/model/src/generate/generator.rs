@@ -44,6 +44,18 @@ pub struct ConversationCache {
     driver: Mutex<Option<Driver<()>>>,
 }
 
+/// Loads as [`Generator::load`] does, with the base that `load` returns.
+///
+/// # Errors
+/// As that function, and those of `load`.
+pub fn load_generator_by(
+    model_path: &Path,
+    adapter_path: Option<&Path>,
+    load: impl FnOnce() -> Result<Model>,
+) -> Result<Generator> {
+    Generator::load_by(model_path, adapter_path, load)
+}
+
 impl Generator {
     /// Loads a model folder or GGUF file, and the PEFT adapter in `adapter_path`.
     ///

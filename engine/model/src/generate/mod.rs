@@ -8,7 +8,7 @@ pub(crate) mod adapted;
 pub(crate) mod codec;
 mod compat;
 pub(crate) mod errors;
-mod generator;
+pub(crate) mod generator;
 mod reply;
 mod response;
 mod sample;

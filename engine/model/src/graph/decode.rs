@@ -28,6 +28,7 @@ pub(crate) fn hidden(
     let (mut values, mut routing) = (DeferredValues::new(pass.batch.ops, graph, x), None);
     for (number, block) in graph.blocks.iter().enumerate() {
         fleetune_compute::memory::check()?;
+        pass.batch.base.fetch(block.modules.clone())?;
         for index in block.nodes.clone() {
             let current = &graph.nodes[index];
             if let Some(outputs) = deferred(pass, graph, index, &mut values)? {

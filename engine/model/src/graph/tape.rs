@@ -52,6 +52,7 @@ impl<'a> Tape<'a> {
     ) -> Result<()> {
         fleetune_compute::memory::check()?;
         let graph = self.graph;
+        weights.base.fetch(graph.blocks[block].modules.clone())?;
         let nodes = graph.blocks[block].nodes.clone();
         for index in nodes.clone() {
             self.run(weights, index)?;
@@ -182,6 +183,7 @@ impl ReverseTape<'_> {
     ) -> Result<()> {
         fleetune_compute::memory::check()?;
         let graph = self.tape.graph;
+        parameters.base.fetch(graph.blocks[block].modules.clone())?;
         if kept == SavedActivations::Input {
             self.tape.recompute(parameters.weights(), &self.gradients, block)?;
         }

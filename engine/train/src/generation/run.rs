@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use fleetune_compute::ops::Backend;
 use fleetune_data::internal::{expected_at, prompt_at};
+use fleetune_estimate::internal::StreamingLevel;
 use fleetune_model::decode::{Request, ResidentAdapter};
 use fleetune_model::generate::{Response, TextCodec, weights_warning};
 use fleetune_model::internal::{Allocation, Decoded};
@@ -28,6 +29,7 @@ use crate::scoring::Rewarded;
 use crate::setup::base::hash_of_models;
 use crate::setup::{fitted_recipe, format};
 use crate::step_source::Halt;
+use crate::streaming::{level_of_run, load_for_answers, slow_answers_note};
 use crate::tasks::{EvalOptions, Rewards};
 use crate::{Observer, Result};
 
@@ -39,7 +41,7 @@ pub(crate) fn generate(
     observer: &mut dyn Observer,
 ) -> Result<TrainSummary> {
     let (device, base) = (ops.device_name().to_owned(), ModelFingerprint::of(&order.model)?);
-    let (mut model, adapter) = load(order, ops, observer)?;
+    let (mut model, adapter) = load(order, &ops, observer)?;
     let vocab_size = adapter.as_ref().map_or(model.spec().vocab_size, |it| it.vocab_size());
     let spec = &ModelSpec { vocab_size, ..model.spec().clone() };
     let recipe = &fitted_recipe(order, spec, None, observer)?;
@@ -87,13 +89,24 @@ pub(crate) fn generate(
 
 fn load(
     order: &TrainOrder,
-    ops: Arc<dyn Backend>,
+    ops: &Arc<dyn Backend>,
     observer: &mut dyn Observer,
 ) -> Result<(Model, Option<Arc<ResidentAdapter>>)> {
     let how =
         Some(order.recipe.quantization).filter(|it| !matches!(it, Quantization::AsStored { .. }));
     let adapter = order.init_adapter.as_deref().map(adapter::load).transpose()?;
-    let model = Model::load_for_decoding(&order.model, how, ops)?;
+    let mut level = StreamingLevel::default();
+    if order.recipe.keys().layer_offloading == Some(true) {
+        let spec = fleetune_model::spec_of(&order.model)?;
+        let recipe = order.recipe.clone().fit_model(&spec);
+        let recipe = recipe.map_err(|error| crate::EngineError::input(error.to_string()))?;
+        let limit = order.memory_bytes_budget.or(order.memory_bytes_limit).or(ops.free_memory()?);
+        level = level_of_run(&spec, &recipe, order.device, limit, observer);
+        if let Some(note) = slow_answers_note(&spec, &level) {
+            observer.notice(Notice::note(note));
+        }
+    }
+    let model = load_for_answers(&order.model, how, ops, &level)?;
     if let Some(text) = weights_warning(&order.model, model.spec(), adapter.as_ref())? {
         observer.notice(Notice::warning(text));
     }

@@ -31,7 +31,8 @@ pub(crate) fn is_random(order: &TrainOrder, recipe: &Recipe) -> Result<bool> {
 }
 
 /// Starts to load the weights onto the device on a thread, in parallel with tokenisation. Returns
-/// `None` for a model without weights. An embedding that will be offloaded stays on the CPU.
+/// `None` for a model without weights. An embedding that will be offloaded stays on the CPU, and
+/// streamed blocks go to host memory.
 ///
 /// Errors in the rows are thus reported before all weights are loaded.
 pub(super) fn read_ahead(
@@ -39,7 +40,7 @@ pub(super) fn read_ahead(
     recipe: &Recipe,
     spec: &ModelSpec,
     ops: &Arc<dyn Backend>,
-    offloads_embedding: bool,
+    (offloads_embedding, streamed_blocks): (bool, usize),
 ) -> Result<Option<BaseLoader>> {
     if is_random(order, recipe)? {
         return Ok(None);
@@ -63,8 +64,10 @@ pub(super) fn read_ahead(
             offloaded.as_deref() == Some(name)
                 || !is_mapped && config.as_ref().is_some_and(|config| attach_reads(config, name))
         };
-        let load = if config.is_some() { load_for_adapter } else { Model::load_onto };
-        let mut model = load(&path, quantization, &*ops, &stays)?;
+        let mut model = match config {
+            Some(_) => load_for_adapter(&path, quantization, &*ops, &stays, streamed_blocks)?,
+            None => Model::load_onto(&path, quantization, &*ops, &stays)?,
+        };
         model.fingerprint = Some(identity);
         Ok(model)
     })))

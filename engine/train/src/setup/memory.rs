@@ -6,14 +6,15 @@ use fleetune_compute::tensor::{DType, Tensor};
 use fleetune_estimate::internal::{Passes, PlanLimits, RunPlan};
 use fleetune_estimate::{HostMemory, Sizer, estimate_host, estimate_training};
 use fleetune_model::Model;
+use fleetune_shared::internal::answers_validation_rows;
 use fleetune_shared::recipe::CheckpointingLevel;
 use fleetune_shared::{ByteSize, Device, ModelSpec, Recipe, TrainOrder, TrainerEvent};
 
 use super::data::TrainingData;
 use crate::continued_size::ContinuedSize;
-use crate::{EngineError, Observer, Result, host_memory};
+use crate::locked_memory::{explain_refused_lock, lack_of_host_memory, require_host_memory};
+use crate::{Observer, Result, host_memory, streaming};
 
-const FREE_MEMORY: &str = "free memory on this machine";
 /// The embedding may take one in so many bytes of the available host memory, if that only saves time.
 const SPARE_HOST_SHARE: u64 = 4;
 
@@ -69,15 +70,14 @@ pub(super) fn plan_under(
     passes: Passes,
     observer: &mut dyn Observer,
 ) -> Result<(Recipe, RunPlan)> {
+    let level = streaming::level_of_run(spec, recipe, order.device, limit, observer);
+    let mut recipe = level.applied_to(spec, recipe);
     let (device, mut log) = (order.device, |message| observer.event(TrainerEvent::Log { message }));
-    let mut recipe = recipe.clone();
-    if let Some(lack) = lack_of_host_memory(spec, &recipe, device)? {
-        return Err(EngineError::machine(format!("the run {lack}")));
-    }
+    require_host_memory(&estimate_host(spec, &recipe, device))?;
     if order.memory_bytes_budget.is_none()
         && let Some(offloaded) = limit.and_then(|it| offloaded_for(it, spec, &recipe, device))
     {
-        match lack_of_host_memory(spec, &offloaded, device)? {
+        match lack_of_host_memory(&estimate_host(spec, &offloaded, device))? {
             None => recipe = offloaded,
             Some(lack) => {
                 log(format!("rows of max_length do not fit the GPU; activation_offloading {lack}"));
@@ -99,7 +99,15 @@ pub(super) fn plan_under(
         let bound = limit.map_or_else(|| "no limit".into(), |limit| format!("a limit of {limit}"));
         log(format!("gradient_checkpointing: {words}, by an estimate of {estimate} under {bound}"));
     }
-    if recipe.offloads(device) {
+    if level.blocks > 0 {
+        log(format!("layer_offloading: {}", level.describe(spec.num_hidden_layers)));
+        if answers_validation_rows(&recipe) {
+            let factor = level.slowdown_of_answers();
+            log(format!(
+                "layer_offloading: generated answers take about {factor:.0} times as long"
+            ));
+        }
+    } else if recipe.offloads(device) {
         log(format!("activation_offloading: locks up to {}", estimate_host(spec, &recipe, device)));
     }
     Ok((recipe, plan))
@@ -151,15 +159,6 @@ pub(super) fn offload_embedding(
     }
 }
 
-/// Adds sizes and remedies if the driver has refused to lock a part of `host`. Other errors stay.
-pub(super) fn explain_refused_lock(error: EngineError, host: &HostMemory) -> EngineError {
-    if !is_refused_lock(&error) {
-        return error;
-    }
-    let advice = advice(host, FREE_MEMORY);
-    EngineError::machine(format!("the driver cannot lock {host}: {error}; {advice}"))
-}
-
 /// Returns the last level of `auto`, if the run exceeds `limit` without it and needs less with it.
 fn offloaded_for(
     limit: ByteSize,
@@ -169,35 +168,6 @@ fn offloaded_for(
 ) -> Option<Recipe> {
     let need = |recipe: &Recipe| estimate_training(spec, recipe, device).total();
     recipe.offloaded_by_auto(device).filter(|offloaded| need(recipe) > limit.max(need(offloaded)))
-}
-
-/// Describes the memory that `recipe` would lock, if this machine does not have it.
-fn lack_of_host_memory(
-    spec: &ModelSpec,
-    recipe: &Recipe,
-    device: Device,
-) -> Result<Option<String>> {
-    let host = estimate_host(spec, recipe, device);
-    let found = host_memory::available()?.filter(|found| *found < host.locked());
-    Ok(found.map(|found| {
-        let more = match host_memory::declared() {
-            Ok(Some(declared)) if declared == found => format!("raise {}", host_memory::VARIABLE),
-            _ => FREE_MEMORY.to_owned(),
-        };
-        format!("would lock {host}, but only {found} is available; {}", advice(&host, &more))
-    }))
-}
-
-/// Lists the changes that shrink the parts of `host`, and then the way to get `more` memory.
-fn advice(host: &HostMemory, more: &str) -> String {
-    let changes = [
-        (host.activations, "lower per_device_train_batch_size or max_length, "),
-        (host.activations.max(host.embedding), "set activation_offloading: false, "),
-        (host.optimizer, "choose an optimizer that is not paged or has smaller states, "),
-    ];
-    let useful: String =
-        changes.iter().filter(|(bytes, _)| bytes.0 > 0).map(|(_, text)| *text).collect();
-    format!("{useful}or {more}")
 }
 
 /// Locks the host memory for the largest pass over `data`, so that no step has to.

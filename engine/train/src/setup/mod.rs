@@ -17,6 +17,7 @@ use fleetune_estimate::internal::{Passes, RunPlan, has_terms_per_pass};
 use fleetune_estimate::{HostMemory, estimate_host};
 use fleetune_model::internal::train_tower;
 use fleetune_model::{Model, Trainable};
+use fleetune_shared::internal::StreamsBlocks;
 use fleetune_shared::internal::vision::HasVision;
 use fleetune_shared::internal::{HasScorers, has_sample_answers};
 use fleetune_shared::phase::Phase;
@@ -32,6 +33,7 @@ use super::{Observer, compat, precision, unsupported, unused_rows};
 use crate::checkpoint::Inputs;
 use crate::checkpoint::state::State;
 use crate::encoder_folders::encoder_folders;
+use crate::locked_memory::explain_refused_lock;
 use crate::optim::Optimizer;
 use crate::reward_check::RewardCheck;
 use crate::sample_answers::SampleAnswers;
@@ -43,7 +45,8 @@ use crate::{EngineError, Result};
 /// Inputs of a training run, which its steps do not change.
 pub(super) struct Setup {
     pub(super) recipe: Recipe,
-    /// The recipe for estimates, which has the size of `init_adapter`, and offloads if `auto` has chosen that.
+    /// The recipe for estimates, which has the size of `init_adapter`, and offloads and streams as
+    /// its memory requires.
     pub(super) sized: Recipe,
     /// How that recipe uses its memory.
     pub(super) plan: RunPlan,
@@ -98,8 +101,8 @@ impl Setup {
         let on_host = |sized: &Recipe, plan: &RunPlan| {
             sized.offloads_embedding(&spec, order.device) || plan.host_embedding.0 > 0
         };
-        let offloads_embedding = on_host(&sized, &plan);
-        let mut weights = base::read_ahead(order, &recipe, &spec, &ops, offloads_embedding)?;
+        let loaded = (on_host(&sized, &plan), sized.streamed_blocks());
+        let mut weights = base::read_ahead(order, &recipe, &spec, &ops, loaded)?;
         let tokenising = Phase::begin("tokenising rows", 0);
         let (format, data) = rows(order, (&recipe, &spec), earlier, observer)?;
         data.check_count(&recipe)?;
@@ -110,10 +113,11 @@ impl Setup {
             let continued = continued.with_vision(vision.clone());
             recipe = recipe.with_vision(vision);
             (sized, plan) = memory::plan_under(memory, &continued, &spec, order, passes, observer)?;
-            if !offloads_embedding && on_host(&sized, &plan) {
-                // The first loader puts the embedding on the GPU, where the new plan has no memory for it.
+            let wanted = (loaded.0 || on_host(&sized, &plan), sized.streamed_blocks());
+            if wanted != loaded {
+                // The first loader puts weights on the GPU for which the new plan has no memory.
                 weights.map(base::loaded).transpose()?;
-                weights = base::read_ahead(order, &recipe, &spec, &ops, true)?;
+                weights = base::read_ahead(order, &recipe, &spec, &ops, wanted)?;
             }
         }
         drop(tokenising);
@@ -132,7 +136,9 @@ impl Setup {
         if let Some(note) = dropout::dropout_note(&order.model, &recipe)? {
             observer.notice(note);
         }
-        let mut model = base::base(order, &recipe, weights, observer)?;
+        let host = estimate_host(&spec, &sized, order.device);
+        let explain = |error| explain_refused_lock(error, &host);
+        let mut model = base::base(order, &recipe, weights, observer).map_err(explain)?;
         model.neftune_noise_alpha = recipe.neftune_noise_alpha;
         model.router_aux_loss_coef = recipe.balancing_weight(&spec);
         model.disable_dropout = recipe.objective.disables_dropout();
@@ -154,7 +160,7 @@ impl Setup {
             observer.notice(Notice::note("without a tokenizer, the run gives no sample answers"));
         }
         model.memory_plan = plan.activations;
-        model.move_to_device(ops.clone())?;
+        model.move_to_device(ops.clone()).map_err(explain)?;
         if recipe.vision().is_some() {
             train_tower(&mut model, &tower, recipe.seed)?;
         }
@@ -163,7 +169,6 @@ impl Setup {
         }
         let cannot_learn = |id, reserved: &[u32]| model.cannot_learn(id, reserved);
         ends.check_learnable(cannot_learn, &spec, &recipe.method, observer)?;
-        let host = estimate_host(&spec, &sized, order.device);
         Ok((
             Self {
                 recipe,
@@ -213,7 +218,7 @@ impl Setup {
     ) -> Result<Optimizer> {
         let (recipe, peak) = (&self.recipe, self.recipe.schedule.learning_rate);
         Optimizer::new(self.ops.clone(), recipe.optim, peak, recipe.seed, &order.out, trainables)
-            .map_err(|error| memory::explain_refused_lock(error, &self.host))
+            .map_err(|error| explain_refused_lock(error, &self.host))
     }
 
     /// Loads the base of `model` again, as it was before training. With `unfrozen`, the tensors that
@@ -225,7 +230,7 @@ impl Setup {
         unfrozen: bool,
         observer: &mut dyn Observer,
     ) -> Result<Model> {
-        let weights = base::read_ahead(order, &self.recipe, model.spec(), &self.ops, false)?;
+        let weights = base::read_ahead(order, &self.recipe, model.spec(), &self.ops, (false, 0))?;
         let mut second = base::base(order, &self.recipe, weights, observer)?;
         second.keep_activations_like(model);
         second.disable_dropout = true;

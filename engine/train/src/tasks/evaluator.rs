@@ -35,6 +35,7 @@ use super::rewards::{Rewards, check_columns};
 use super::scorers::{Scorers, check_scorers, unmeasured_warning};
 use crate::result_cache::ResultCache;
 use crate::step_source::Halt;
+use crate::streaming::{load_for_answers, slow_answers_note};
 use crate::text_tokens::loss_warning;
 use crate::{EngineError, Observer, Result};
 
@@ -214,7 +215,7 @@ impl<'a> Evaluator<'a> {
         }
         let limit = MemoryLimit::set(order.memory_bytes_limit, ops.counter());
         let device_name = ops.device_name().to_owned();
-        let model = Model::load_for_decoding(&order.model, order.quantization, ops.clone())?;
+        let model = load_for_answers(&order.model, order.quantization, &ops, &options.streaming)?;
         let rewards = Rewards::load(options, &model, &order.model)?;
         let scorers = Scorers::new(options.eval_scorers(), &options.encoders)?;
         let memory = order.memory_bytes_limit;
@@ -333,10 +334,18 @@ impl<'a> Evaluator<'a> {
             tower =
                 tower_inference_bytes(&spec, &vision, tokens, order.quantization, order.device).0;
         }
+        // The sizing counts all weights on the GPU, and no tower.
+        let saved = self.options.streaming.saved.0;
         if self.memory.is_none() {
-            self.memory = take_free_memory(&*self.ops, ByteSize(sizing.useful().0 + tower))?;
+            let useful = ByteSize(sizing.useful().0 + tower - saved);
+            self.memory = take_free_memory(&*self.ops, useful)?;
         }
-        let limits = sizing.limits(self.memory.map(|all| ByteSize(all.0.saturating_sub(tower))));
+        let memory =
+            self.memory.map(|all| ByteSize(all.0.saturating_add(saved).saturating_sub(tower)));
+        let limits = sizing.limits(memory);
+        if workload.answers > 0 {
+            notes.extend(slow_answers_note(&spec, &self.options.streaming).map(Notice::note));
+        }
         let baselines = Baselines::new(&tasks, self.options.eval_scorers(), codec.markup())?;
         Ok(Prepared { adapter, spec, codec, tasks, baselines, workload, limits, notes })
     }

@@ -44,6 +44,14 @@ pub fn write_no_base_file(folder: &Path) -> Result<PathBuf> {
     write(folder, EvalFile::NoBase, &json!(true))
 }
 
+/// Writes the file that lets a job stream blocks if it is among its data files.
+///
+/// # Errors
+/// If it cannot be written.
+pub fn write_layer_offloading_file(folder: &Path) -> Result<PathBuf> {
+    write(folder, EvalFile::LayerOffloading, &json!(true))
+}
+
 /// Returns whether a job also measures the base of the adapter in this folder.
 pub(super) fn measures_base(adapter: &Path) -> Result<bool> {
     Ok(!exists(&adapter.join(EvalFile::NoBase.name()))?)

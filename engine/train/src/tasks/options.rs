@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use fleetune_data::ModelFormat;
 use fleetune_data::internal::{FileOptions, with_image_options};
+use fleetune_estimate::internal::StreamingLevel;
 use fleetune_shared::Recipe;
 use fleetune_shared::internal::vision::HasVision;
 use fleetune_shared::internal::{
@@ -60,6 +61,9 @@ pub struct EvalOptions {
     /// Whether each answer is saved with its probability.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) probability: bool,
+    /// Blocks that stream from host memory, which follow from the memory of the GPU.
+    #[serde(skip)]
+    pub(crate) streaming: StreamingLevel,
     /// Scorers in place of the recipe's. A job gets them as a file of their own.
     #[serde(skip)]
     pub(crate) scorers: ScorerList,
@@ -90,6 +94,11 @@ pub fn set_stop(options: &mut EvalOptions, texts: Vec<String>) {
 /// Sets whether an evaluation also scores the likeliest class.
 pub fn set_likeliest_class(options: &mut EvalOptions, is_scored: bool) {
     options.likeliest_class = is_scored;
+}
+
+/// Makes an evaluation on a GPU stream the blocks of `level`.
+pub fn set_streaming(options: &mut EvalOptions, level: StreamingLevel) {
+    options.streaming = level;
 }
 
 /// Sets whether an evaluation saves the probability of each answer.

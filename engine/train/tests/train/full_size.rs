@@ -2,7 +2,9 @@
 
 use fleetune_compute::memory;
 use fleetune_data::internal::vision_in;
-use fleetune_estimate::internal::{PlanLimits, RunPlan, known_image_files};
+use fleetune_estimate::internal::{
+    PlanLimits, RunPlan, Streaming, known_image_files, level_to_fit,
+};
 use fleetune_estimate::{Headroom, Sizer, estimate_training, known_config};
 use fleetune_shared::internal::vision::{HasVision, Vision, VisionSpec};
 use fleetune_shared::{ByteSize, Device, EvalOrder, FailureKind, Gpu, ModelSpec};
@@ -277,6 +279,112 @@ fn qlora_fits(name: &str, gib: u64, cut: Value, keys: Value) {
         let tenths = if run.scenario.order.recipe.offloads(device) { 8 } else { 9 };
         assert!(peak <= estimate && peak.0 > planned.0 / 10 * tenths, "{peak} of {planned}");
     });
+}
+
+#[test]
+#[ignore = "needs a C++ compiler"]
+fn blocks_that_the_driver_cannot_lock_fail_the_machine() {
+    behind_stand_in(&[DRY, HOST, LOCKS_LITTLE], || {
+        let mut run = with_untied_embedding(json!({"layer_offloading": true}));
+        run.scenario.order.memory_bytes_budget = Some(ByteSize(0));
+        let error = run.scenario.run().0.unwrap_err();
+        for words in ["the driver cannot lock", "blocks", "a larger GPU"] {
+            assert!(error.to_string().contains(words), "{words}: {error}");
+        }
+        assert_eq!(error.kind(), FailureKind::Machine);
+    });
+}
+
+/// Checks that a published model with `layer_offloading` fits an RTX 3080 and 20 GiB of host memory at 2,048
+/// tokens. A run with the few blocks of `cut` then streams them all within its estimates, and the driver locks
+/// no more. `FLEETUNE_TEST_WHOLE` runs the whole model, and gives the figures of the manual.
+fn streamed_fits(name: &str, is_4_bit: bool, cut: &Value) {
+    let in_nf4 = json!({"load_in_4bit": true, "bnb_4bit_use_double_quant": true});
+    let storage = if is_4_bit { json!({"quantization_config": in_nf4}) } else { json!({}) };
+    let whole = with(storage, serde_json::from_str(&known_config(name).unwrap()).unwrap());
+    let keys = json!({
+        "layer_offloading": true, "per_device_train_batch_size": 1, "max_length": 2048,
+        "gradient_accumulation_steps": 2, "max_steps": 1,
+    });
+    let keys = with(keys, if is_4_bit { in_nf4 } else { json!({}) });
+    let is_whole = std::env::var_os("FLEETUNE_TEST_WHOLE").is_some();
+    let cut = with(whole.clone(), cut.clone());
+    let mut run = FullSize::new(if is_whole { &whole } else { &cut }, keys);
+    let (recipe, device) = (&run.scenario.order.recipe, Device::Cuda);
+    let vram_bytes_total = ByteSize(9875 << 20);
+    let gpu =
+        Gpu { name: "RTX 3080".into(), vram_bytes_total, compute_capability: Some((8, 6)), device };
+    let published = ModelSpec::from_hf_config(&whole.to_string()).unwrap();
+    let on_gpu = level_to_fit(&published, recipe, &gpu).unwrap();
+    assert!(on_gpu.host.needed() <= ByteSize(20 << 30), "{on_gpu:?}");
+
+    let level = if is_whole {
+        on_gpu
+    } else {
+        Streaming::of_run(&run.spec, recipe, device).unwrap().least()
+    };
+    // The buffer of uploads and the self-check lock a little too.
+    let lockable = format!("FLEETUNE_STAND_IN_LOCKABLE={}", level.host.locked().0 + (16 << 20));
+    let memory = format!("FLEETUNE_STAND_IN_MEMORY={}", 10_u64 << 30);
+    behind_stand_in(&[DRY, HOST, &lockable, &memory], || {
+        run.scenario.order.memory_bytes_limit = Some(level.need);
+        let (summary, watch) = run.scenario.run();
+        let peak = summary.unwrap().memory_bytes_peak;
+        eprintln!(
+            "{name}: peak {peak} of {}; {}",
+            level.need,
+            level.describe(run.spec.num_hidden_layers)
+        );
+        assert!(watch.logged(&format!("streams {} of", level.blocks)));
+        // The peak does not count the gaps between tensors, which weigh more in a small run.
+        let percent = if is_whole { 95 } else { 75 };
+        assert!(
+            peak <= level.need && peak.0 > level.need.0 / 100 * percent,
+            "{peak} of {}",
+            level.need
+        );
+    });
+}
+
+fn few_blocks() -> Value {
+    json!({"num_hidden_layers": 3, "vocab_size": 8192})
+}
+
+#[test]
+#[ignore = "needs a C++ compiler"]
+fn streamed_qwen3_14b_fits_10_gb() {
+    streamed_fits("qwen3-14b", true, &few_blocks());
+}
+
+#[test]
+#[ignore = "needs a C++ compiler"]
+fn streamed_qwen3_32b_fits_10_gb() {
+    streamed_fits("qwen3-32b", true, &few_blocks());
+}
+
+#[test]
+#[ignore = "needs a C++ compiler"]
+fn streamed_qwen3_6_27b_fits_10_gb() {
+    streamed_fits("qwen3.6-27b", true, &with(few_blocks(), json!({"full_attention_interval": 2})));
+}
+
+#[test]
+#[ignore = "needs a C++ compiler"]
+fn streamed_qwen3_5_35b_a3b_fits_10_gb() {
+    let cut = json!({"full_attention_interval": 2, "num_experts": 16});
+    streamed_fits("qwen3.5-35b-a3b", true, &with(few_blocks(), cut));
+}
+
+#[test]
+#[ignore = "needs a C++ compiler"]
+fn streamed_gpt_oss_20b_fits_10_gb() {
+    streamed_fits("gpt-oss-20b", true, &with(few_blocks(), json!({"num_local_experts": 8})));
+}
+
+#[test]
+#[ignore = "needs a C++ compiler"]
+fn streamed_7b_in_bf16_fits_10_gb() {
+    streamed_fits("qwen2.5-7b", false, &few_blocks());
 }
 
 fn two_rows() -> Value {

@@ -40,6 +40,7 @@ mod shared_prompts;
 mod smollm2;
 mod sparse_model;
 mod starts;
+mod streaming;
 mod tasks;
 mod text_scores;
 mod text_tokens;

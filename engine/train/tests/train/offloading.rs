@@ -39,13 +39,13 @@ fn assert_equal_bits(mut scenario: Scenario, label: &str) {
     assert!(weights(&scenario) == expected, "{label}");
 }
 
-fn two_steps(keys: Value) -> Value {
+pub(crate) fn two_steps(keys: Value) -> Value {
     let usual = json!({"max_steps": 2, "save_steps": 1, "save_total_limit": 2, "per_device_train_batch_size": 2, "max_length": 8});
     with(usual, keys)
 }
 
 /// Returns a run of tiny Llama on rows of `max_length`.
-fn tiny(keys: Value) -> Scenario {
+pub(crate) fn tiny(keys: Value) -> Scenario {
     let mut scenario = Scenario::tiny(two_steps(keys));
     let (rows, recipe) = (scenario.out.path().join("rows.jsonl"), &scenario.order.recipe);
     write_rows(&rows, &recipe.objective, 8, fleetune_train::bench::synthetic_size(recipe).1, 60)

@@ -5,9 +5,11 @@ mod change;
 mod images;
 mod limits;
 mod search;
+mod streaming;
 
 pub use change::{Change, CompletionKey, advised_keys, changed};
 pub use images::smaller_images;
 pub use limits::{longest_length, most_rows};
 pub(crate) use limits::{longest_length_as, most_rows_as};
 pub use search::{changes_to_fit, micro_batch_min};
+pub use streaming::{level_to_fit, streaming_advice};

@@ -70,6 +70,17 @@ const CONFIGS: &[(&str, &str)] = &[
         "num_attention_heads": 16, "max_position_embeddings": 262144}"#,
     ),
     (
+        "qwen3.6-27b",
+        r#"{"model_type": "qwen3_5_text", "hidden_size": 5120, "intermediate_size": 17408, "num_hidden_layers": 64,
+        "num_attention_heads": 24, "linear_num_value_heads": 48, "max_position_embeddings": 262144}"#,
+    ),
+    (
+        "qwen3.5-35b-a3b",
+        r#"{"model_type": "qwen3_5_moe_text", "hidden_size": 2048, "num_hidden_layers": 40, "num_attention_heads": 16,
+        "num_key_value_heads": 2, "num_experts": 256, "num_experts_per_tok": 8, "moe_intermediate_size": 512,
+        "shared_expert_intermediate_size": 512, "max_position_embeddings": 262144}"#,
+    ),
+    (
         "qwen3-30b-a3b",
         r#"{"model_type": "qwen3_moe", "hidden_size": 2048, "num_hidden_layers": 48, "num_attention_heads": 32,
         "head_dim": 128, "max_position_embeddings": 40960, "norm_topk_prob": true}"#,

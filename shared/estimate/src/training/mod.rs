@@ -28,7 +28,7 @@ use fleetune_shared::{
 pub(crate) use self::batch::Batch;
 use self::blocks::{BlockUsage, Blocks};
 use self::trainable::{Trainable, trains_in_base};
-use crate::stored::{self, Base};
+use crate::stored::{self, Base, Streamed};
 use crate::tower::Tower;
 use crate::walk::{Pass, Usage, forward_peak};
 use crate::{BF16, F32, HostMemory, TOKENIZER};
@@ -85,7 +85,8 @@ impl<'a> Training<'a> {
         let text = Estimate {
             weights: ByteSize(
                 base.weights(recipe.quantization, trains)
-                    - offloaded_embedding(base, &recipe, &pass),
+                    - offloaded_embedding(base, &recipe, &pass)
+                    - Streamed::in_run(base, &recipe).saved,
             ),
             adapter: ByteSize(trainable.adapter_bytes),
             optimizer: ByteSize(trainable.optimizer_bytes(base, &recipe, device)),
@@ -145,7 +146,14 @@ impl<'a> Training<'a> {
         let inputs = (*lowest..pass.graph.blocks.len()).filter_map(|block| pass.offloaded(block));
         let is_paged = self.recipe.optim.is_paged();
         let states = if is_paged { self.trainable.state_bytes(self.base, &self.recipe) } else { 0 };
+        let layers = Streamed::in_run(self.base, &self.recipe).bytes;
+        // DoRA reads every weight on the CPU.
+        let reads_all = layers > 0 && pass.has_magnitudes;
+        let read =
+            if reads_all { self.base.weights(self.recipe.quantization, |_| false) } else { 0 };
         HostMemory {
+            layers: ByteSize(layers),
+            loading: ByteSize(read.saturating_sub(layers)),
             activations: ByteSize(inputs.map(|id| pass.bytes(id)).sum()),
             embedding: ByteSize(offloaded_embedding(self.base, &self.recipe, pass)),
             optimizer: ByteSize(states),

@@ -343,6 +343,14 @@ pub struct RecipeKeys {
     /// `gradient_checkpointing: offload`, LLaMA-Factory's `use_unsloth_gc` and torchtune's
     /// `enable_activation_offloading` are read as this key.
     pub activation_offloading: Option<bool>,
+    /// On a GPU that cannot hold the run, keep frozen blocks in host memory, and copy each to the GPU
+    /// when a pass needs it. Each attempt streams the fewest blocks that its GPU requires. Default false.
+    ///
+    /// It serves adapters in SFT, the preference methods and reward models, and `task: generate`. It has
+    /// no effect on the CPU, in full fine-tuning, online RL and loops, with PiSSA and OLoRA, and on a
+    /// base that stays in the blocks of a GGUF file.
+    #[since("0.7.0")]
+    pub layer_offloading: Option<bool>,
     /// Noise on embeddings during training, arXiv 2310.05914.
     pub neftune_noise_alpha: Option<f64>,
     /// Fraction of each label that is spread over the vocabulary. Default 0.

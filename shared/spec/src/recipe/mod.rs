@@ -21,6 +21,7 @@ mod generate;
 pub mod keys;
 mod kind;
 pub(crate) mod known_metrics;
+pub(crate) mod layer_offloading;
 pub(crate) mod metric;
 mod offloading;
 mod policy_enums;

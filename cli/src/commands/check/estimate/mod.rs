@@ -15,6 +15,7 @@ use fleetune_estimate::compat::TorchVariant;
 use fleetune_estimate::internal::smaller_images;
 use fleetune_estimate::{Attention, Fit, GpuClass, Headroom, Sizer, TorchSetting};
 use fleetune_scheduler::calibration::DtypeKind;
+use fleetune_shared::internal::StreamsBlocks;
 use fleetune_shared::internal::vision::first_image_key;
 use fleetune_shared::internal::{HasKeys, HasKind, RecipeKeys};
 use fleetune_shared::recipe::keys::Key;
@@ -33,7 +34,7 @@ use crate::commands::options::method::complete_online;
 use crate::compat::{EstimateOptions, OldRuntime, RUNTIME_WARNING};
 use crate::context::{Context, block_on, block_on_to_the_end};
 use crate::hub::ModelFiles;
-use crate::output::{Durations, EstimateReport, Estimates, Mode, Offloaded, Output};
+use crate::output::{Durations, EstimateReport, Estimates, Mode, Offloaded, Output, Streamed};
 use crate::recipe::{
     QuantizedTraining, RecipeOnDisk, has_known_sizes, memory_of_encoders, named_path,
 };
@@ -168,6 +169,9 @@ impl Estimate {
                 "this is one run of the recipe without its `sweep`; `fleetune sweep RECIPE --dry-run` \
                  gives the memory of each trial and the duration of all",
             );
+        }
+        if let Sizer::Fleetune { model, device } = &sizer {
+            recipe.unused_streaming_note(model, *device).inspect(|it| context.output.note(it));
         }
         if let Some(warning) = length_warning(&sizer, &recipe) {
             context.output.warn(&warning);
@@ -429,6 +433,7 @@ pub(crate) fn report_of(
         phases: sizer.phases(recipe),
         host: sizer.host(recipe),
         offloaded: Offloaded::of(sizer, recipe, &gpus),
+        streamed: Streamed::of(sizer, recipe, &gpus),
         fits: gpus.into_iter().map(fit).collect(),
     }
 }

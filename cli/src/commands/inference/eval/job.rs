@@ -15,7 +15,7 @@ use fleetune_shared::{
 };
 use fleetune_train::internal::{
     file_options_of, limit_notice, own_scorers, set_scorers, task_tokens, tasks_have_images,
-    write_no_base_file, write_option_files,
+    write_layer_offloading_file, write_no_base_file, write_option_files,
 };
 use fleetune_train::tasks::{EvalOptions, TaskSet};
 use serde_json::json;
@@ -143,6 +143,9 @@ impl Eval {
         }
         let (mut inputs, mut files) = subject.inputs()?;
         files.extend(format);
+        if Box::pin(subject.may_stream(&client)).await? {
+            files.push(layer_offloading_file(scratch)?);
+        }
         files.extend(data_files(&data, file_options_of(&tasks), &plan.options, scratch)?);
         match (subject.is_adapter(), self.no_base, stored.map(|it| it.job.id)) {
             (true, true, _) => {
@@ -211,6 +214,11 @@ pub(crate) fn data_files(
         files.push(InputFile::new(InputRole::Data, path, None)?);
     }
     Ok(files)
+}
+
+/// Returns the input that lets an evaluation job stream blocks.
+pub(crate) fn layer_offloading_file(scratch: &Path) -> Result<InputFile, Failure> {
+    InputFile::new(InputRole::Data, write_layer_offloading_file(scratch)?, None)
 }
 
 /// Downloads and opens the file `name`, if the result has it.

@@ -11,6 +11,7 @@ use fleetune_rewards::Externals;
 use fleetune_rewards::internal::{own_externals, with_models, with_shown_log};
 use fleetune_shared::internal::{HasScorers, Scorer, quantization_name};
 use fleetune_shared::{Artifact, BasicError, EvalOrder, RewardRequest, Scores, TrainerEvent};
+use fleetune_train::internal::set_streaming;
 use fleetune_train::internal::{limit_notice, requested_prompting};
 use fleetune_train::tasks::{Candidate, EvalOptions, Evaluator, Report};
 use fleetune_train::{EngineError, Observer};
@@ -58,7 +59,7 @@ impl Eval {
         let first = adapters.iter().flatten().next().map(PathBuf::as_path);
         let trained = prompting_over(requested_prompting(&plan.options), &model, first)?;
         let data = self.fit_to_rows(&mut plan, &trained, &context.output)?;
-        let Plan { options, max_new_tokens, recipe_folder, answers, directions, .. } = plan;
+        let Plan { mut options, max_new_tokens, recipe_folder, answers, directions, .. } = plan;
         let main = plan.training.main.as_ref();
         let measured = |name: &str, report: &Report, lines: File| {
             Measured::new(name, report.rows, report.values.clone(), lines, &directions, main)
@@ -78,6 +79,7 @@ impl Eval {
             quantization: storage.quantization(),
             memory_bytes_limit: None,
         };
+        set_streaming(&mut options, storage.streaming());
         let mut candidates = Candidate::read_all(&order, &options, &adapters)?;
         if options.reward_scorers().is_empty() && answers.is_none() {
             let hint =
@@ -115,6 +117,7 @@ impl Eval {
                 Err(failure) => storage.recover(failure)?,
             }
             order.quantization = storage.quantization();
+            set_streaming(&mut options, storage.streaming());
             candidates = Candidate::read_all(&order, &options, &adapters)?;
         };
         if let Some(name) = storage.unlike_training() {

@@ -31,7 +31,7 @@ use fleetune_train::tasks::EvalOptions;
 
 use self::answers::AnswersFile;
 use self::examples::TrainingSets;
-pub(crate) use self::job::data_files;
+pub(crate) use self::job::{data_files, layer_offloading_file};
 pub(crate) use self::list::ListAnswers;
 use self::rows::Rows;
 use self::scorers::ScoredTraining;

@@ -16,7 +16,7 @@ use crate::Failure;
 use crate::commands::options::storage::StorageArg;
 use crate::context::{Context, block_on_to_the_end};
 use crate::fleet::JobWeights;
-use crate::recipe::{InputFile, ModelForJob, recipe_of, storage_of_training};
+use crate::recipe::{InputFile, ModelForJob, TrainedBase, recipe_of};
 
 pub(super) enum Subject {
     /// A result or a checkpoint that the fleet stores.
@@ -31,6 +31,7 @@ pub(super) struct NamedModel {
     spec: ModelSpec,
     /// `None` for the usual storage of its files.
     quantization: Option<Quantization>,
+    may_stream: bool,
 }
 
 impl Subject {
@@ -42,12 +43,25 @@ impl Subject {
     ) -> Result<Self, Failure> {
         let model = block_on_to_the_end(Box::pin(ModelForJob::find(context, name)))?;
         let spec = fleetune_model::spec_of(&model.base.path)?;
-        let mut trained = None;
-        if storage.is_none_or(|it| it == StorageArg::AsTrained) {
-            trained = storage_of_training(context, Path::new(name))?;
-        }
-        let quantization = storage.unwrap_or(StorageArg::AsTrained).on(Device::Cuda, trained);
-        Ok(Self::Named(Box::new(NamedModel { name: name.into(), model, spec, quantization })))
+        let is_needed = storage.is_none_or(|it| it == StorageArg::AsTrained);
+        let trained = match TrainedBase::of_name(context, Path::new(name)) {
+            Err(Failure::Error(why)) if !is_needed => {
+                TrainedBase::unknown(context, name, &why.message)
+            }
+            trained => trained?,
+        };
+        let quantization =
+            storage.unwrap_or(StorageArg::AsTrained).on(Device::Cuda, trained.storage);
+        let (name, may_stream) = (name.into(), trained.may_stream);
+        Ok(Self::Named(Box::new(NamedModel { name, model, spec, quantization, may_stream })))
+    }
+
+    /// Returns whether its training had `layer_offloading`, which its evaluation then has too.
+    pub(super) async fn may_stream(&self, client: &Client) -> Result<bool, Failure> {
+        Ok(match self {
+            Self::Stored(weights) => TrainedBase::of_job(client, &weights.job).await?.may_stream,
+            Self::Named(it) => it.may_stream,
+        })
     }
 
     pub(super) fn stored(&self) -> Option<&JobWeights> {

@@ -143,7 +143,7 @@ impl Serve {
         let results = vec![self.model.clone()];
         let run =
             LocalRun { model: &base.path, results, device, flag: self.quantization, fleet_form };
-        let storage = BaseStorage::choose(context, &run)?;
+        let storage = BaseStorage::choose(context, &run)?.resident();
         let loader = Loader {
             name: self.served_model_name.clone().unwrap_or_else(|| name_of(&self.model)),
             model: base.path,

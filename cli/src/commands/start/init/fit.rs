@@ -1,6 +1,6 @@
 //! Choice of the method, the row length and the micro-batch by the memory estimate.
 
-use fleetune_estimate::internal::micro_batch_min;
+use fleetune_estimate::internal::{level_to_fit, micro_batch_min};
 use fleetune_estimate::{EstimateInterval, Headroom, Sizer};
 use fleetune_shared::internal::HasKeys;
 use fleetune_shared::internal::vision::{HasVision, Vision};
@@ -63,7 +63,7 @@ struct Search<'a> {
 
 /// Adds the keys that decide the memory. Prefers whole rows to an exact base, and that to a large
 /// micro-batch. The base is quantised if the recipe then fits more than twice as many GPUs. No GPU is
-/// given up for a larger micro-batch.
+/// given up for a larger micro-batch. Blocks stream from host memory only if nothing else fits.
 pub(super) fn choose(
     draft: &mut Draft,
     model: &ModelSpec,
@@ -87,6 +87,12 @@ pub(super) fn choose(
     for length in &lengths {
         let Some(found) = search.best(*length)? else { continue };
         let fitted = Fitted { summary: summary(&found, target), need: found.need.total() };
+        *draft = found.draft;
+        rows.describe_length(draft, found.recipe.data.max_length as u64);
+        return Ok(fitted);
+    }
+    for length in &lengths {
+        let Some((found, fitted)) = search.streamed(*length)? else { continue };
         *draft = found.draft;
         rows.describe_length(draft, found.recipe.data.max_length as u64);
         return Ok(fitted);
@@ -121,6 +127,25 @@ impl Search<'_> {
         }
         let sized = self.sized(storage, length, self.batch_min, Evaluations::Default)?;
         Ok(Some(if self.reach(&sized, Headroom::Tight) >= gpus { sized } else { least }))
+    }
+
+    /// Returns the smallest candidate with `layer_offloading`, if that makes it fit the largest GPU.
+    fn streamed(&self, length: u64) -> Result<Option<(Candidate, Fitted)>, Failure> {
+        let storage = if self.model.stored.is_none() { Storage::FourBit } else { Storage::Default };
+        let mut found = self.smallest(storage, length)?;
+        let gpu = &self.target.gpus[self.target.gpus.len() - 1];
+        let is_allowed = found.recipe.keys().layer_offloading != Some(false);
+        let level = level_to_fit(self.model, &found.recipe, gpu).filter(|_| is_allowed);
+        let Some(level) = level else { return Ok(None) };
+        found.draft.put("layer_offloading", true, "what the GPU cannot hold stays in host memory");
+        let summary = format!(
+            "{} needs {}, which no GPU has.\nOn {} it {}.",
+            method_name(&found.recipe),
+            found.need.total(),
+            self.target.title(gpu),
+            level.describe(self.model.num_hidden_layers),
+        );
+        Ok(Some((found, Fitted { summary, need: level.need })))
     }
 
     /// Returns the most exact storage that fits half as many GPUs as any, with its smallest candidate. One

@@ -43,6 +43,8 @@ pub(super) struct StageResult {
     pub(super) training_file_options: FileOptions,
     /// Storage of the base in that training.
     pub(super) quantization: Quantization,
+    /// Whether that training has `layer_offloading`.
+    pub(super) may_stream: bool,
     /// For a sweep, the same for each trial that differs in a check, by the values that do.
     pub(super) by_values: Vec<(Values, Self)>,
     /// All trials of a sweep, if they are known beforehand and each runs to its end.
@@ -70,6 +72,7 @@ impl StageResult {
             training_files: existing.flat_map(|(_, files)| files.clone()).collect(),
             training_file_options: FileOptions::of(run.recipe.keys()),
             quantization: run.recipe.quantization,
+            may_stream: run.recipe.keys().layer_offloading == Some(true),
             by_values: Vec::new(),
             trials: None,
         })

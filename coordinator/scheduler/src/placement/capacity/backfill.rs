@@ -43,6 +43,10 @@ impl<'a> PlacementState<'a> {
             if need > vram_bytes_later || unavailable || loses || !request.suits(capacity.agent) {
                 continue;
             }
+            let need = request.need_on(capacity.agent, need);
+            if need > vram_bytes_later || request.exceeds_host(capacity.agent) {
+                continue;
+            }
             let runs_here = |job| capacity.allocations.reservations.iter().any(|it| it.job == job);
             if self.hosts.in_the_way(capacity.agent, request, runs_here).is_some() {
                 // The job waits for other GPUs' jobs to free host memory, so this GPU need not idle.
@@ -61,7 +65,8 @@ impl<'a> PlacementState<'a> {
             return crowded;
         };
         let capacity = &mut self.capacities[number];
-        capacity.vram_bytes_later -= needs[capacity.family].unwrap_or(0);
+        capacity.vram_bytes_later -=
+            request.need_on(capacity.agent, needs[capacity.family].unwrap_or(0));
         capacity.slots_later -= 1;
         let start_ms = (start_ms < u64::MAX).then_some(start_ms);
         if capacity.backfill == Backfill::No {
@@ -99,6 +104,8 @@ impl<'a> PlacementState<'a> {
         }
         let Backfill::Until(Some(start_ms)) = capacity.backfill else { return None };
         let ms = self.state.speed_model().ms_at_most(request.work, capacity.agent)?;
+        let ms =
+            request.level_on(capacity.agent).map_or(ms, |it| (ms as f64 * it.slowdown()) as u64);
         (self.now_ms.saturating_add(ms) <= start_ms).then_some(true)
     }
 }

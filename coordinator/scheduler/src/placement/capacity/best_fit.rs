@@ -16,8 +16,9 @@ pub(super) struct BestFitEntry {
     capacity: usize,
 }
 
-/// Sort key of a placement: GPU with jobs, tier, base model missing, available memory, GPU index.
-type Fit = (bool, GpuTier, bool, u64, usize);
+/// Sort key of a placement: GPU with jobs, tier, time of copies from host memory, base model missing,
+/// available memory, GPU index.
+type Fit = (bool, GpuTier, u32, bool, u64, usize);
 
 impl<'a> PlacementState<'a> {
     pub(super) fn best_fit_entry(&self, capacity: usize) -> Option<BestFitEntry> {
@@ -29,8 +30,8 @@ impl<'a> PlacementState<'a> {
     }
 
     /// Returns the GPU on which the job can start now and leaves the most to later jobs. It prefers,
-    /// in this order: an idle GPU, a faster tier, an agent that caches the base model, the least
-    /// available memory. A job with automatic checkpointing prefers a GPU with all the memory it can
+    /// in this order: an idle GPU, a faster tier, fewer streamed blocks, an agent that caches the base
+    /// model, the least available memory. A job with automatic checkpointing prefers a GPU with all the memory it can
     /// use, but only among those that are equal in the first two.
     pub(in crate::placement) fn find_best_fit(
         &mut self,
@@ -56,6 +57,7 @@ impl<'a> PlacementState<'a> {
             let adapts = useful > need;
             let (order, placement) =
                 adapts.then(|| self.tightest(request, family, useful, base, &avoided))??;
+            let need = request.need_on(self.capacities[placement.capacity].agent, need);
             Some((order, Placement { vram_bytes: need, useful, ..placement }))
         });
         let preferred = preferred
@@ -85,6 +87,8 @@ impl<'a> PlacementState<'a> {
         });
         let placed = |entry: &BestFitEntry| {
             let capacity = &self.capacities[entry.capacity];
+            let need = Some(request.need_on(capacity.agent, need));
+            let need = need.filter(|need| *need <= entry.vram_bytes_now)?;
             let is_backfilled = self.backfill_fit(entry.capacity, request, need)?;
             if self.hosts.in_the_way(capacity.agent, request, |_| false).is_some() {
                 return None;
@@ -94,16 +98,17 @@ impl<'a> PlacementState<'a> {
             let tier = capacity.agent.offer.gpu.tier();
             let placement =
                 Placement { capacity: number, vram_bytes: need, useful: need, is_backfilled };
-            Some(((shared, tier, !is_cached, vram_bytes_now, number), placement))
+            let copies = request.level_on(capacity.agent).map_or(0, |level| level.added_percent);
+            Some(((shared, tier, copies, !is_cached, vram_bytes_now, number), placement))
         };
         let mut fitting =
             enough.filter(|entry| !avoided.contains(&entry.capacity)).filter_map(placed);
         let first = fitting.next()?;
-        let ((shared, _, is_missing, ..), _) = first;
+        let ((shared, _, _, is_missing, ..), _) = first;
         if holders.is_none() || !is_missing {
             return Some(first);
         }
         let mut equal = fitting.take_while(|(order, _)| order.0 == shared);
-        Some(equal.find(|(order, _)| !order.2).unwrap_or(first))
+        Some(equal.find(|(order, _)| !order.3).unwrap_or(first))
     }
 }

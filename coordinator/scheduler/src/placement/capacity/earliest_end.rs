@@ -174,7 +174,7 @@ impl<'a> PlacementState<'a> {
             for &(vram_bytes_now, capacity) in gpus.range((need, 0)..).take(gpus_max) {
                 busy_left -= usize::from(loses_if_jobs_stay);
                 let there = &self.capacities[capacity];
-                let fetch = fetch_on(there.agent);
+                let (need, fetch) = (request.need_on(there.agent, need), fetch_on(there.agent));
                 let cohort = Cohort::at_speed(self.card_for(job, there.agent), there, jobs);
                 let cost = if weighs_jobs {
                     self.shared_cost(there, cohort, *scale)
@@ -183,6 +183,7 @@ impl<'a> PlacementState<'a> {
                 };
                 let cost = cost.saturating_add(fetch);
                 if is_clearly_less(cost, cost_here)
+                    && need <= vram_bytes_now
                     && there.backfill == Backfill::No
                     && !avoided.contains(&capacity)
                     && self.backfill_fit(capacity, request, need).is_some()
@@ -211,7 +212,7 @@ impl<'a> PlacementState<'a> {
 
     /// Returns a card with the speed that counts for a job.
     fn card_for(&self, job: &Job, agent: &Agent) -> CardSpeed {
-        let card = self.state.speed_model().card(agent);
+        let card = self.state.speed_model().card_for(job, agent);
         if self.tries(job, card) { card.for_placement() } else { card }
     }
 

@@ -109,7 +109,7 @@ impl<'a> Candidate<'a> {
 
     fn running(state: &'a State, job: &'a Job, step: Option<u64>, now_ms: u64) -> Option<Self> {
         let (model, agent) = (state.speed_model(), state.agent(job.agent()?)?);
-        let (card, work) = (model.card(agent), model.cost(job.work_kind()));
+        let (card, work) = (model.card_for(job, agent), model.cost(job.work_kind()));
         let checkpoint_ms = 2 * transfer_ms(checkpoint_bytes(job, agent));
         // A download of the base is left out: it happens once for each agent, not with each move.
         let mut run_ms_min = RUN_COSTS_MIN * (checkpoint_ms + work.restart_ms());
@@ -155,7 +155,8 @@ impl<'a> Candidate<'a> {
         if [self.card, target.card].iter().any(|it| self.work.evidence(*it) == Evidence::Assumed) {
             return None;
         }
-        Some(self.work.step_ms(target.card)? / self.work.step_ms(self.card)? / self.sharers)
+        let there = target.card.slowed(self.job.slowdown_on(target.agent));
+        Some(self.work.step_ms(there)? / self.work.step_ms(self.card)? / self.sharers)
     }
 
     /// Returns the expected time to its last step or its next rung after a move.

@@ -1,35 +1,59 @@
 //! Memory that a job takes from its agent's machine.
 
 use fleetune_estimate::estimate_host;
-use fleetune_shared::internal::encoder_memory;
-use fleetune_shared::{ByteSize, Device, JobSpec};
+use fleetune_estimate::internal::{Streaming, StreamingLevel};
+use fleetune_shared::internal::{encoder_memory, owner_room};
+use fleetune_shared::{ByteSize, Device, Gpu, JobSpec};
 
-/// Host memory of a job, by the device of its agent.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+/// Host memory of a job, by the device of its agent and by the blocks that it streams there.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct HostNeed {
     cpu: ByteSize,
+    /// Without that of a level of `streaming`.
     cuda: ByteSize,
+    pub(crate) streaming: Option<Streaming>,
 }
 
 impl HostNeed {
     pub(crate) fn of(spec: &JobSpec) -> Self {
+        let streaming = Streaming::of_job(spec);
         let own = |device| match spec.recipe() {
+            Some(_) if device == Device::Cuda && streaming.is_some() => ByteSize(0),
             Some(recipe) => estimate_host(&spec.model, recipe, device).needed(),
             None => spec.host_bytes_needed(),
         };
         let encoders = encoder_memory(&spec.inputs);
         let on = |device| ByteSize(own(device).0.saturating_add(encoders.0));
-        Self { cpu: on(Device::Cpu), cuda: on(Device::Cuda) }
+        Self { cpu: on(Device::Cpu), cuda: on(Device::Cuda), streaming }
     }
 
-    pub(crate) fn on(self, device: Device) -> ByteSize {
+    /// Returns the level that the job gets on a GPU of which jobs can use `usable`; `None` if it cannot stream.
+    pub(crate) fn level_on(&self, gpu: &Gpu, usable: ByteSize) -> Option<StreamingLevel> {
+        Some(self.levels(gpu.device)?.on_gpu(usable, owner_room(gpu)))
+    }
+
+    /// Returns the level of an attempt that has reserved this memory.
+    pub(crate) fn level_within(
+        &self,
+        device: Device,
+        reserved: ByteSize,
+    ) -> Option<StreamingLevel> {
+        Some(self.levels(device)?.within(reserved))
+    }
+
+    /// Returns the bytes on a machine, for the job's `level` there.
+    pub(crate) fn on(&self, device: Device, level: Option<StreamingLevel>) -> ByteSize {
         match device {
             Device::Cpu => self.cpu,
-            Device::Cuda => self.cuda,
+            Device::Cuda => ByteSize(self.cuda.0 + level.map_or(0, |it| it.host.needed().0)),
         }
     }
 
-    pub(crate) fn is_none(self) -> bool {
-        self == Self::default()
+    pub(crate) fn is_none(&self) -> bool {
+        *self == Self::default()
+    }
+
+    fn levels(&self, device: Device) -> Option<&Streaming> {
+        self.streaming.as_ref().filter(|_| device == Device::Cuda)
     }
 }

@@ -311,13 +311,19 @@ impl Job {
         if may_shrink || self.offloads_in_retry() {
             HostNeed::of(&self.attempt_spec())
         } else {
-            submitted
+            submitted.clone()
         }
     }
 
-    /// Returns whether its attempts on a GPU offload.
+    /// Returns whether it streams blocks on a GPU that cannot hold it.
+    pub(crate) fn may_stream(&self) -> bool {
+        self.spec.common.host().streaming.is_some()
+    }
+
+    /// Returns whether its attempts on a GPU offload, or may.
     pub(crate) fn offloads(&self) -> bool {
         self.offloads_in_retry()
+            || self.may_stream()
             || self.spec.common.spec.recipe().is_some_and(|it| it.offloads(Device::Cuda))
     }
 

@@ -10,3 +10,4 @@ pub(super) mod models;
 pub(super) mod snapshot_jobs;
 pub(super) mod stop_result;
 pub(super) mod stored_spec;
+mod streamed;

@@ -156,7 +156,8 @@ pub(super) const LEVELS: &[Level] = &[
 ];
 
 /// Inputs that give an evaluation a level, because older agents would take them for its rows.
-const EVAL_FILES: [(u32, EvalFile); 2] = [(2, EvalFile::Options), (3, EvalFile::Scorers)];
+const EVAL_FILES: [(u32, EvalFile); 3] =
+    [(2, EvalFile::Options), (3, EvalFile::Scorers), (5, EvalFile::LayerOffloading)];
 
 /// Jobs that every coordinator reads, but that agents below a level refuse or run wrongly. No
 /// pattern describes them.

@@ -239,7 +239,13 @@ impl State {
             return None;
         }
         let family = agent.family;
-        let estimate = job.estimate(family.device).map(Estimate::total);
+        let (estimate, correction) = match job.level_on(agent) {
+            Some(level) => (Some(level.need), job.streaming_correction()),
+            None => {
+                let estimate = job.estimate(family.device).map(Estimate::total);
+                (estimate, self.correction(request.estimate_key, family))
+            }
+        };
         let fenced = self.fenced.get(name).into_iter().flatten().filter(|it| it.job == id);
         Some(Placement {
             joined_ms: agent.joined_ms,
@@ -247,7 +253,7 @@ impl State {
             basis: ReservationBasis {
                 family,
                 vram_bytes_estimated: estimate.unwrap_or_default(),
-                correction: self.correction(request.estimate_key, family),
+                correction,
             },
             duration_ms: self.ms_expected(job, agent),
             fenced: fenced.map(|it| it.attempt).max().unwrap_or_default(),
@@ -269,7 +275,7 @@ impl State {
             job.progress.filter(|_| serves).map_or(0, |it| now_ms.saturating_sub(it.began.1));
         Consequences {
             sample: end_of(report).and_then(|end| job.sample(end, Measured::of(report))),
-            speed: job.speed(now_ms).filter(|_| has_finished),
+            speed: job.speed(now_ms).filter(|_| has_finished && !job.may_stream()),
             images: job.spec.estimate_key().and_then(|key| key.images),
             timing: None,
             work_hash: has_finished.then(|| job.work_hash()),
@@ -289,6 +295,9 @@ impl State {
     ) -> Option<RetryDecision> {
         let Report::OutOfMemory { vram_bytes_peak: peak, .. } = report else { return None };
         let lease = job.lease()?;
+        if let Some(retry) = self.agent(&lease.agent).and_then(|it| job.retry_streaming_more(it)) {
+            return Some(RetryDecision::Try(retry));
+        }
         let tried = OomAttempt {
             device: lease.basis.family.device,
             reserved: lease.vram_bytes,

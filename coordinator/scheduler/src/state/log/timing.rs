@@ -98,6 +98,10 @@ impl State {
         now_ms: u64,
     ) -> Option<AttemptTiming> {
         let (lease, kind, attempt) = (job.lease()?, job.work_kind(), (job.id, job.attempt));
+        // Copies of streamed blocks are no time of the card, and their share is only predicted.
+        if job.level_on(agent).is_some_and(|level| level.blocks > 0) {
+            return None;
+        }
         let Progress { began, last } = job.progress?;
         let sharing = self.timings.stored().sharing(self.card_key(agent), attempt);
         let was_in_touch = agent.joined_ms <= lease.since_ms;

@@ -1,8 +1,8 @@
 //! Admission control: whether a job fits each GPU, and the recipe change that would make it fit.
 
-use fleetune_estimate::internal::{advised_keys, smaller_images};
+use fleetune_estimate::internal::{advised_keys, smaller_images, streaming_advice};
 use fleetune_estimate::{Sizer, changed, changes_to_fit};
-use fleetune_shared::internal::HasKeys;
+use fleetune_shared::internal::{HasKeys, StreamsBlocks};
 use fleetune_shared::view::{Explanation, GpuVerdict, Verdict};
 use fleetune_shared::{ByteSize, Device, GpuFamily, JobSpec, Recipe, Work};
 
@@ -79,13 +79,13 @@ pub(crate) fn verdict(
     let own = own.map_or(0, |lease| lease.vram_bytes.0);
     let open = ByteSize(agent.vram_bytes_available().0 + own);
     let gpu = &agent.offer.gpu;
-    let needed = state.need(request, agent.family).unwrap_or(ByteSize(u64::MAX));
+    let needed = state.need_on(request, agent).unwrap_or(ByteSize(u64::MAX));
     let unmet = request.requirements.as_ref().and_then(|it| it.unmet(&agent.offer));
     let unmet = unmet.or_else(|| {
         request.is_unreadable_for(agent).then(|| agent.too_old(request.unknown_to(agent)))
     });
     let unmet = unmet.or_else(|| {
-        let (found, needed) = (request.lacks_host_memory(agent)?, request.host_bytes(agent));
+        let (found, needed) = (request.lacks_host_memory(agent)?, request.host_bytes_min(agent));
         Some(format!("has {found} of host memory, the job needs {needed}"))
     });
     // No flag helps a GPU that is too small.
@@ -156,7 +156,7 @@ pub(crate) fn hint(state: &State, spec: &JobSpec, gpus: &[GpuVerdict]) -> Option
     let is_comparable = JobKey::of(spec).is_some();
     let need = |recipe: &Recipe| {
         // A request is slow to make, and adds something only for a recipe that locks memory.
-        if sizer.host(recipe).locked().0 == 0 {
+        if sizer.host(recipe).locked().0 == 0 && !recipe.may_stream(&spec.model, family.device) {
             let key = is_comparable.then(|| JobKey::for_training(recipe, &spec.model));
             return state.correction(key, family).times(sizer.size(recipe).total());
         }
@@ -181,7 +181,9 @@ pub(crate) fn hint(state: &State, spec: &JobSpec, gpus: &[GpuVerdict]) -> Option
         ),
     };
     let images = smaller_images(recipe).map(|text| format!("; {text}")).unwrap_or_default();
-    Some(advice + &images + &why_not_offloaded(state, spec).unwrap_or_default())
+    let streaming = streaming_advice(&spec.model, recipe, &near.gpu);
+    let streaming = streaming.map(|text| format!("; {text}")).unwrap_or_default();
+    Some(advice + &images + &why_not_offloaded(state, spec).unwrap_or_default() + &streaming)
 }
 
 /// Continues a hint with the reason why a job does not offload on a GPU that would then be large enough.

@@ -3,6 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use fleetune_estimate::internal::StreamingLevel;
+use fleetune_shared::Estimate;
 use fleetune_shared::internal::{HasKind, HasScorers};
 use fleetune_shared::recipe::reward::Target;
 use fleetune_shared::view::JobPhase;
@@ -79,7 +81,7 @@ pub(crate) struct JobClass {
 /// Properties of a job that decide where it can run.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct ResourceRequest {
-    /// Estimated memory by device, not corrected.
+    /// Estimated memory by device, not corrected. For a job that may stream it is the least.
     pub(crate) needs: Vec<(Device, u64)>,
     /// Memory needed on the agent's machine.
     pub(crate) host: HostNeed,
@@ -110,7 +112,12 @@ impl ResourceRequest {
 
     fn new(spec: &JobSpec, addition: Option<Addition>, host: HostNeed, work: Option<u64>) -> Self {
         let is_server = spec.kind().serves();
-        let offloads = spec.recipe().is_some_and(|recipe| recipe.offloads(Device::Cuda));
+        let offloads = host.streaming.is_some()
+            || spec.recipe().is_some_and(|recipe| recipe.offloads(Device::Cuda));
+        let need = |(device, estimate): (&Device, &Estimate)| {
+            let least = host.level_within(*device, ByteSize(0));
+            (*device, least.map_or(estimate.total(), |level| level.need).0)
+        };
         let key = JobKey::of(spec);
         let work = work.filter(|_| key.is_some_and(JobKey::is_text));
         Self {
@@ -118,7 +125,7 @@ impl ResourceRequest {
             addition,
             is_online: !spec.reward_scorers().is_empty(),
             reward_targets: spec.reward_targets(),
-            needs: spec.estimates.iter().map(|(device, e)| (*device, e.total().0)).collect(),
+            needs: spec.estimates.iter().map(need).collect(),
             host,
             estimate_key: key.filter(|_| !is_server && !offloads),
             work: work.and_then(u64::checked_next_power_of_two),
@@ -179,12 +186,38 @@ impl ResourceRequest {
 
     /// Returns the memory that the job needs on an agent's machine.
     pub(crate) fn host_bytes(&self, agent: &Agent) -> ByteSize {
-        self.host.on(agent.family.device)
+        self.host.on(agent.family.device, self.level_on(agent))
+    }
+
+    /// Returns the level at which a job that may stream would run on an agent's GPU now.
+    pub(crate) fn level_on(&self, agent: &Agent) -> Option<StreamingLevel> {
+        self.host.streaming.as_ref()?;
+        self.host.level_on(&agent.offer.gpu, agent.offer.usable())
+    }
+
+    /// Returns the memory on an agent's GPU, from the `least` that its family requires. A job that may
+    /// stream takes all that it can use, so it waits for other jobs rather than stream beside them.
+    pub(crate) fn need_on(&self, agent: &Agent, least: u64) -> u64 {
+        self.level_on(agent).map_or(least, |level| level.need.0.max(least))
+    }
+
+    /// Returns the host memory that the job needs if no other program uses an agent's GPU.
+    pub(crate) fn host_bytes_min(&self, agent: &Agent) -> ByteSize {
+        let gpu = &agent.offer.gpu;
+        let level =
+            self.host.streaming.as_ref().and_then(|_| self.host.level_on(gpu, gpu.usable()));
+        self.host.on(agent.family.device, level)
+    }
+
+    /// Returns whether the job would stream more than an agent's machine holds, now that other programs use
+    /// a part of its GPU.
+    pub(crate) fn exceeds_host(&self, agent: &Agent) -> bool {
+        agent.offer.host_memory_bytes.is_some_and(|bytes| bytes < self.host_bytes(agent))
     }
 
     /// Returns the memory of an agent's machine if it is too little.
     pub(crate) fn lacks_host_memory(&self, agent: &Agent) -> Option<ByteSize> {
-        agent.offer.host_memory_bytes.filter(|bytes| *bytes < self.host_bytes(agent))
+        agent.offer.host_memory_bytes.filter(|bytes| *bytes < self.host_bytes_min(agent))
     }
 
     /// Returns the key or value of the job that an agent's version does not read.

@@ -18,16 +18,21 @@ impl State {
         }
     }
 
-    /// Returns the memory need of a request on this GPU family; `None` without an estimate.
+    /// Returns the least memory of a request on this GPU family; `None` without an estimate.
     pub(crate) fn need(&self, request: &ResourceRequest, family: GpuFamily) -> Option<ByteSize> {
         let estimated = request.estimated(family.device)?;
         Some(self.correction(request.estimate_key, family).times(estimated))
     }
 
+    /// Returns the same on an agent's GPU. It is more only for a job that may stream.
+    pub(crate) fn need_on(&self, request: &ResourceRequest, agent: &Agent) -> Option<ByteSize> {
+        Some(ByteSize(request.need_on(agent, self.need(request, agent.family)?.0)))
+    }
+
     /// Returns the memory need of a job on an agent's GPU.
     #[must_use]
     pub fn vram_bytes_needed(&self, job: &Job, agent: &Agent) -> Option<ByteSize> {
-        self.need(&ResourceRequest::for_job(job), agent.family)
+        self.need_on(&ResourceRequest::for_job(job), agent)
     }
 
     /// Returns whether an agent's GPU has the memory for a request if it is otherwise empty.

@@ -26,6 +26,12 @@ enum Residual {
 }
 
 impl Graph {
+    /// Iterates over the numbers of the modules of a block whose weights can stream from host memory: its
+    /// linear layers and experts. Biases, norms and routers stay on the GPU.
+    pub fn streamed_modules(&self, block: usize) -> impl Iterator<Item = usize> {
+        self.blocks[block].modules.clone().filter(|id| self.modules[*id].quantizes())
+    }
+
     /// Returns the modules and the operations of a model.
     #[must_use]
     pub fn of(spec: &ModelSpec) -> Self {

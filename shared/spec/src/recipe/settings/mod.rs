@@ -50,6 +50,8 @@ pub struct Recipe {
     pub(super) scorers: Vec<Scorer>,
     /// The key `vision` with the recipe's options, if it is valid.
     pub(super) vision: Option<Box<Vision>>,
+    /// Blocks that a memory plan keeps in host memory. No key sets it.
+    pub(super) streamed_blocks: usize,
     /// Display name.
     pub name: String,
     /// Priority; higher values run first.

@@ -59,6 +59,7 @@ fn validate(rules: Rules, file: RecipeKeys) -> Result<Recipe, RecipeError> {
     }
     let recipe = Recipe {
         name: name(rules, &file)?,
+        streamed_blocks: 0,
         priority: file.priority.unwrap_or(0),
         notify: rules.waive(file.notify_url())?,
         requirements: requirements::requirements(rules, &file)?,

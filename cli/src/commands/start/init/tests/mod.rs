@@ -1,7 +1,9 @@
 mod questions;
 mod roles;
 
+use fleetune_estimate::internal::level_to_fit;
 use fleetune_estimate::known_config;
+use fleetune_shared::internal::StreamsBlocks;
 use fleetune_shared::{Device, Gpu, ModelSpec, Recipe};
 
 use super::evaluations::Validation;
@@ -67,6 +69,9 @@ fn written_for(
     let text = draft.yaml(&fitted.summary)?;
     let recipe = Recipe::read(&text)?.fit_model(model)?;
     let need = fleetune_estimate::estimate_training(model, &recipe, target.device()).total();
+    let streamed = level_to_fit(model, &recipe, target.gpus.last().unwrap())
+        .filter(|_| recipe.may_stream(model, target.device()));
+    let need = streamed.map_or(need, |level| level.need);
     assert_eq!(need, fitted.need, "{text}");
     assert!(target.gpus.iter().any(|gpu| need <= gpu.usable()), "{text}");
     Ok(text)
@@ -119,8 +124,23 @@ fn rows_are_shortened_last_and_a_model_that_cannot_fit_is_refused() {
     let file = RecipeKeys::read(&written(gpus(&[10]), 32_768, &[]).unwrap()).unwrap();
     assert!(file.max_length < Some(32_768) && file.over_length.is_some(), "{file:?}");
     assert_eq!(file.shorten_prompts_to, file.max_length.map(|length| length - 8));
-    let refused = format!("{:?}", written(gpus(&[4]), 1024, &[]));
-    assert!(refused.contains("does not fit GPU (4.00 GiB): QLoRA with rows of 256"), "{refused}");
+    for (gib, keys) in [(4, &["layer_offloading=false"][..]), (2, &[])] {
+        let refused = format!("{:?}", written(gpus(&[gib]), 1024, keys));
+        let expected = format!("does not fit GPU ({gib}.00 GiB): QLoRA with rows of 256");
+        assert!(refused.contains(&expected), "{refused}");
+    }
+}
+
+#[test]
+fn blocks_stream_only_if_nothing_else_fits() {
+    let model = ModelSpec::from_hf_config(&known_config("qwen3-32b").unwrap()).unwrap();
+    for (gib, streams) in [(&[10][..], true), (&[10, 24], false)] {
+        let text = written_for(&model, gpus(gib), 1024, &[]).unwrap();
+        let file = RecipeKeys::read(&text).unwrap();
+        assert_eq!(file.layer_offloading, streams.then_some(true), "{text}");
+        assert_eq!(text.contains("of 64 blocks, locks"), streams, "{text}");
+        assert_eq!((file.load_in_4bit, file.max_length), (Some(true), Some(1024)), "{text}");
+    }
 }
 
 #[test]

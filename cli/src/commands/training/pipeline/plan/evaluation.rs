@@ -24,7 +24,9 @@ use super::super::references::stage_of_rows;
 use super::super::stage::{PlannedStage, StageResult};
 use super::{Planned, Planner, new_folder};
 use crate::Failure;
-use crate::commands::inference::eval::{Scoring, data_files, drop_unfit_scorers, names_of};
+use crate::commands::inference::eval::{
+    Scoring, data_files, drop_unfit_scorers, layer_offloading_file, names_of,
+};
 use crate::recipe::{DataSets, InputFile, encoder_inputs, fetch_encoders};
 
 /// Weights that one job measures.
@@ -203,6 +205,9 @@ impl<'a> Planner<'a, '_> {
         let default = max_new_tokens.unwrap_or(EVAL_NEW_TOKENS) as u32;
         let max_new_tokens = self.stage.max_new_tokens.unwrap_or(default);
         let out = new_folder(self.scratch)?;
+        if of.may_stream {
+            files.push(layer_offloading_file(&out)?);
+        }
         files.extend(data_files(rows, file_options_of(&tasks), &options, &out)?);
         files.extend(self.submitter.python_inputs(&options)?);
         fetch_encoders(&mut options, &self.output)?;

@@ -50,8 +50,8 @@ impl Common {
         self.validation_answers.get_or_init(|| ValidationAnswers::of(&self.spec)).as_ref()
     }
 
-    pub(crate) fn host(&self) -> HostNeed {
-        *self.host.get_or_init(|| HostNeed::of(&self.spec))
+    pub(crate) fn host(&self) -> &HostNeed {
+        self.host.get_or_init(|| HostNeed::of(&self.spec))
     }
 }
 

@@ -187,7 +187,7 @@ fn encoders_need_an_agent_of_level_4_and_host_memory() {
     let inputs = vec![Input { role: InputRole::Reward, file }];
     let spec = JobSpec { work: Work::Eval(EvalSpec::default()), inputs, ..job("") };
     assert_eq!(level(&spec), 4);
-    assert_eq!(HostNeed::of(&spec).on(Device::Cuda), ByteSize(456 << 20));
+    assert_eq!(HostNeed::of(&spec).on(Device::Cuda, None), ByteSize(456 << 20));
 }
 
 #[test]

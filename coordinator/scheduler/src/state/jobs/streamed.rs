@@ -1,0 +1,69 @@
+//! The level at which a job with `layer_offloading` runs on a GPU, and what that costs.
+
+use fleetune_estimate::internal::StreamingLevel;
+use fleetune_shared::{AttemptEnd, ByteSize, Device, Ratio};
+
+use crate::oom_retry::{AdjustedRun, OomRetry};
+use crate::state::{Agent, Job};
+
+/// Most retries after running out of memory that stream more blocks. Each plans for an eighth less.
+const RETRIES_MAX: usize = 3;
+
+impl Job {
+    /// Returns the level of its attempt on an agent's GPU, or of one that would begin there now; `None`
+    /// if it cannot stream.
+    pub(crate) fn level_on(&self, agent: &Agent) -> Option<StreamingLevel> {
+        if !self.may_stream() {
+            return None;
+        }
+        let budget = match self.lease().filter(|lease| lease.agent == agent.name) {
+            Some(lease) => lease.vram_bytes_budget(),
+            None => {
+                let level = self.host_need().level_on(&agent.offer.gpu, agent.offer.usable())?;
+                self.streaming_correction().divide(level.need)
+            }
+        };
+        self.host_need().level_within(agent.family.device, budget)
+    }
+
+    /// Returns the factor by which the reservation of a job that may stream exceeds what it plans for.
+    pub(crate) fn streaming_correction(&self) -> Ratio {
+        let retries = if self.spec.recipe().is_some() { self.times_out_of_memory() } else { 0 };
+        let eighths = |count: usize| ByteSize(8 - count.min(RETRIES_MAX) as u64);
+        Ratio::of(eighths(0), eighths(retries)).unwrap_or(Ratio::ONE)
+    }
+
+    /// Returns the retry of a run that has streamed and run out of memory, if it can stream more blocks.
+    pub(crate) fn retry_streaming_more(&self, agent: &Agent) -> Option<OomRetry> {
+        let (level, least) =
+            (self.level_on(agent)?, self.host_need().level_within(Device::Cuda, ByteSize(0))?);
+        let can_stream_more = (1..least.blocks).contains(&level.blocks)
+            && self.times_out_of_memory() < RETRIES_MAX
+            && self.spec.recipe().is_some();
+        can_stream_more.then(|| {
+            OomRetry::MoreCheckpointing(AdjustedRun {
+                change: self.oom_retry.adapted().and_then(|it| it.change),
+                estimates: self.attempt_spec().estimates,
+                vram_bytes_min: least.need,
+                tried_on: Device::Cuda,
+            })
+        })
+    }
+
+    fn times_out_of_memory(&self) -> usize {
+        self.attempts.iter().filter(|it| it.end == AttemptEnd::OutOfMemory).count()
+    }
+
+    /// Returns the host memory of that attempt.
+    pub(crate) fn host_bytes_on(&self, agent: &Agent) -> ByteSize {
+        self.host_need().on(agent.family.device, self.level_on(agent))
+    }
+
+    /// Returns how many times as long its steps and its validation answers take there because of copies
+    /// from host memory.
+    pub(crate) fn slowdown_on(&self, agent: &Agent) -> f64 {
+        let Some(level) = self.level_on(agent) else { return 1.0 };
+        let all = self.work_kind().validation.factor(Device::Cuda);
+        (level.slowdown() + (all - 1.0) * level.slowdown_of_answers()) / all
+    }
+}

@@ -1,0 +1,194 @@
+//! Jobs with `layer_offloading` in a fleet.
+
+use fleetune_estimate::known_config;
+use fleetune_scheduler::internal::speed::relative_speed;
+use fleetune_scheduler::state::{Report, Submitted};
+use fleetune_shared::{ByteSize, JobId, JobSpec, ModelSpec, Offer, Work};
+
+use crate::oom_retry::runs_out;
+use crate::scenario::{Fleet, GIB, gpu, name, needs, phase, recipe};
+
+/// Memory of an RTX 3080 and of an RTX 4000 Ada, in GiB.
+const SMALL: f64 = 9.64;
+const LARGE: f64 = 19.52;
+const KEY: &str = "layer_offloading: true";
+const STEPS: u64 = 1_000;
+
+/// Returns an upgraded fleet whose agents have these GiB on their GPU, and 20 GiB on a machine each.
+fn fleet(agents: &[(&str, f64)]) -> Fleet {
+    let mut fleet = Fleet::new();
+    (fleet.version, fleet.stopwatch) = (env!("CARGO_PKG_VERSION"), Some((1, 0)));
+    for ((name, gib), host) in agents.iter().zip(1..) {
+        join(&mut fleet, name, *gib, (host, 20));
+    }
+    fleet
+}
+
+fn join(fleet: &mut Fleet, name: &str, gib: f64, (host, host_gib): (u64, u64)) {
+    let (host_id, host_memory_bytes) = (Some(host), Some(ByteSize(host_gib * GIB)));
+    fleet.join_with(name, Offer { host_id, host_memory_bytes, ..gpu(gib) }, &[]);
+}
+
+/// Returns QLoRA of a known model.
+fn job(fleet: &Fleet, model: &str, keys: &str) -> JobSpec {
+    let model = ModelSpec::from_hf_config(&known_config(model).unwrap()).unwrap();
+    let keys = format!(
+        "load_in_4bit: true\nbnb_4bit_use_double_quant: true\nr: 16\nmax_length: 2048\n\
+         per_device_train_batch_size: 1\nmax_steps: {STEPS}\n{keys}"
+    );
+    let recipe = Box::new(recipe(&keys).fit_model(&model).unwrap());
+    let spec = JobSpec { work: Work::Train { recipe }, model, ..needs(0.0) };
+    fleet.state.with_defaults(spec).unwrap()
+}
+
+fn submit(fleet: &mut Fleet, model: &str) -> JobId {
+    let id = fleet.submit(job(fleet, model, KEY));
+    fleet.settle();
+    id
+}
+
+fn refusal(mut fleet: Fleet, model: &str, keys: &str) -> String {
+    let spec = job(&fleet, model, keys);
+    let Submitted::Refused(why) = fleet.try_submit(spec) else { panic!("accepted") };
+    format!("{}; {}", why.summary, why.hint.unwrap_or_default())
+}
+
+fn start(fleet: &mut Fleet, id: JobId) {
+    let (agent, attempt) = (fleet.place(id).unwrap().to_owned(), fleet.job(id).attempt.0);
+    fleet.report(id, attempt, &agent, Report::Started { steps_total: STEPS }).reply.unwrap();
+}
+
+/// Runs the first `steps` of a placed job, each of 2,048 tokens.
+fn run(fleet: &mut Fleet, id: JobId, steps: u64, step_ms: u64) {
+    start(fleet, id);
+    fleet.wait(steps * step_ms);
+    fleet.steps(id, 1..=steps, 2048e3 / step_ms as f64);
+}
+
+/// Returns a fleet whose two cards are equally fast, as a small model has shown on each.
+fn measured() -> Fleet {
+    let mut fleet = fleet(&[("small", SMALL), ("large", LARGE)]);
+    let jobs = [(); 2].map(|()| fleet.submit(job(&fleet, "llama-3.1-8b", "")));
+    fleet.settle();
+    jobs.into_iter().for_each(|id| start(&mut fleet, id));
+    fleet.wait(STEPS * 2_000);
+    for id in jobs {
+        fleet.steps(id, 1..=STEPS, 1024.0);
+        fleet.finish(id);
+    }
+    fleet
+}
+
+fn speed(fleet: &Fleet, agent: &str) -> f64 {
+    relative_speed(&fleet.state, fleet.state.agent(&name(agent)).unwrap()).unwrap()
+}
+
+#[test]
+fn a_refusal_names_the_key_with_its_cost() {
+    let why = refusal(fleet(&[("a", SMALL)]), "qwen3-32b", "");
+    for part in ["with `layer_offloading: true` it fits", "of 64 blocks, locks", "% longer"] {
+        assert!(why.contains(part), "{why}");
+    }
+    let why = refusal(fleet(&[("a", SMALL)]), "qwen3-32b", "layer_offloading: false");
+    assert!(!why.contains("layer_offloading"), "{why}");
+}
+
+#[test]
+fn a_small_machine_and_an_agent_of_an_earlier_release_get_no_such_job() {
+    let [mut small_host, mut old] = [(); 2].map(|()| fleet(&[]));
+    join(&mut small_host, "a", SMALL, (1, 8));
+    let why = refusal(small_host, "qwen3-32b", KEY);
+    assert!(why.contains("has 8.00 GiB of host memory, the job needs"), "{why}");
+
+    old.version = "0.6.0";
+    join(&mut old, "a", LARGE, (1, 64));
+    let why = refusal(old, "qwen3-14b", KEY);
+    assert!(why.contains("cannot read `layer_offloading`"), "{why}");
+}
+
+#[test]
+fn a_free_card_that_holds_the_model_wins_and_the_others_stream() {
+    for mut fleet in [fleet(&[("small", SMALL), ("large", LARGE)]), measured()] {
+        let jobs = [(); 3].map(|()| submit(&mut fleet, "qwen3-14b"));
+        assert_eq!(jobs.map(|id| fleet.place(id)), [Some("large"), Some("small"), None]);
+    }
+}
+
+#[test]
+fn every_card_of_a_lab_takes_a_trial_of_14b() {
+    let small = ["a", "b", "c", "d", "e", "f"].map(|name| (name, SMALL));
+    let placed = |keys: &str| {
+        let mut fleet = fleet(&[&small[..], &[("g", LARGE), ("h", LARGE)]].concat());
+        let jobs = [(); 8].map(|()| fleet.submit(job(&fleet, "qwen3-14b", keys)));
+        fleet.settle();
+        jobs.into_iter().filter(|id| fleet.place(*id).is_some()).count()
+    };
+    assert_eq!(["", KEY].map(placed), [2, 8]);
+}
+
+#[test]
+fn streamed_blocks_take_the_memory_of_their_machine() {
+    let mut fleet = fleet(&[]);
+    for name in ["a", "b"] {
+        join(&mut fleet, name, SMALL, (1, 20));
+    }
+    let jobs = [(); 2].map(|()| submit(&mut fleet, "qwen3-32b"));
+    assert_eq!(jobs.map(|id| fleet.place(id)), [Some("a"), None]);
+    let why = fleet.explain(jobs[1]).summary;
+    assert!(why.contains("of host memory, and other jobs hold"), "{why}");
+    // A card that holds the model needs none of it.
+    join(&mut fleet, "c", 48.0, (1, 20));
+    fleet.settle();
+    assert_eq!(fleet.place(jobs[1]), Some("c"));
+}
+
+#[test]
+fn copies_do_not_make_a_card_look_slow() {
+    let mut fleet = measured();
+    let model = "qwen3.5-35b-a3b";
+    join(&mut fleet, "large", 48.0, (2, 20));
+    let [resident, streamed] = [(); 2].map(|()| submit(&mut fleet, model));
+    assert_eq!([resident, streamed].map(|id| fleet.place(id)), [Some("large"), Some("small")]);
+    start(&mut fleet, streamed);
+    run(&mut fleet, resident, STEPS, 1_000);
+    fleet.finish(resident);
+    fleet.wait(STEPS * 2_000);
+    fleet.steps(streamed, 1..=STEPS, 2048.0 / 3.0);
+    fleet.finish(streamed);
+    let ratio = speed(&fleet, "small") / speed(&fleet, "large");
+    assert!((0.9..1.1).contains(&ratio), "{ratio}");
+}
+
+#[test]
+fn a_job_moves_from_a_streaming_card_to_one_that_holds_it() {
+    let mut fleet = measured();
+    fleet.moves = Some(Vec::new());
+    join(&mut fleet, "large", 48.0, (2, 20));
+    let [first, second] = [(); 2].map(|()| submit(&mut fleet, "qwen3.5-35b-a3b"));
+    start(&mut fleet, second);
+    run(&mut fleet, first, STEPS, 1_000);
+    fleet.steps(second, 1..=STEPS / 3, 2048.0 / 3.0);
+    fleet.checkpoint(second, STEPS / 3);
+    fleet.finish(first);
+    fleet.settle();
+    let moved = Vec::from_iter(fleet.moves.iter().flatten().map(|it| it.job));
+    assert_eq!(moved, [second]);
+    fleet.release(second);
+    fleet.settle();
+    assert_eq!(fleet.place(second), Some("large"));
+}
+
+#[test]
+fn a_retry_streams_more_blocks_and_retries_end() {
+    let mut fleet = fleet(&[]);
+    join(&mut fleet, "a", SMALL, (1, 64));
+    let id = submit(&mut fleet, "qwen3-32b");
+    let mut budgets = Vec::new();
+    while let Some(lease) = fleet.job(id).lease().filter(|_| budgets.len() < 20) {
+        assert!(lease.basis.vram_bytes_estimated <= lease.vram_bytes_budget());
+        budgets.push(lease.vram_bytes_budget());
+        runs_out(&mut fleet, id, 1);
+    }
+    assert!(budgets[..4].is_sorted_by(|a, b| a.0 > b.0 + GIB / 2), "{budgets:?}");
+    assert_eq!(phase(fleet.job(id)), "failed", "{budgets:?}");
+}
