@@ -76,6 +76,7 @@ fn a_job_goes_elsewhere_if_the_driver_cannot_lock_its_blocks() {
     let job = lab.fleet.wait_job(id);
     assert_eq!(job["phase"], "succeeded", "{job:#}");
     let attempts = job["attempts"].as_array().unwrap();
-    assert!(attempts[0].to_string().contains("the driver cannot lock"), "{job:#}");
     assert_eq!(attempts.last().unwrap()["agent"], "other");
+    let log = run(&lab, SMALL, &format!("job logs {id}"), true);
+    assert!(log.contains("the driver cannot lock"), "{log}");
 }

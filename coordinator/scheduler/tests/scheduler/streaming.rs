@@ -67,7 +67,7 @@ fn run(fleet: &mut Fleet, id: JobId, steps: u64, step_ms: u64) {
 
 /// Returns a fleet whose two cards are equally fast, as a small model has shown on each.
 fn measured() -> Fleet {
-    let mut fleet = fleet(&[("small", SMALL), ("large", LARGE)]);
+    let mut fleet = fleet(&[("small", SMALL), ("large", 48.0)]);
     let jobs = [(); 2].map(|()| fleet.submit(job(&fleet, "llama-3.1-8b", "")));
     fleet.settle();
     jobs.into_iter().for_each(|id| start(&mut fleet, id));
@@ -146,7 +146,6 @@ fn streamed_blocks_take_the_memory_of_their_machine() {
 fn copies_do_not_make_a_card_look_slow() {
     let mut fleet = measured();
     let model = "qwen3.5-35b-a3b";
-    join(&mut fleet, "large", 48.0, (2, 20));
     let [resident, streamed] = [(); 2].map(|()| submit(&mut fleet, model));
     assert_eq!([resident, streamed].map(|id| fleet.place(id)), [Some("large"), Some("small")]);
     start(&mut fleet, streamed);
@@ -163,7 +162,6 @@ fn copies_do_not_make_a_card_look_slow() {
 fn a_job_moves_from_a_streaming_card_to_one_that_holds_it() {
     let mut fleet = measured();
     fleet.moves = Some(Vec::new());
-    join(&mut fleet, "large", 48.0, (2, 20));
     let [first, second] = [(); 2].map(|()| submit(&mut fleet, "qwen3.5-35b-a3b"));
     start(&mut fleet, second);
     run(&mut fleet, first, STEPS, 1_000);

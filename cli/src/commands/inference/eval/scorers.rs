@@ -331,11 +331,12 @@ mod tests {
         assert_eq!(sent.keys().split_seed, None);
         for key in Key::all().filter(|key| key.level() > 3) {
             // An evaluation gets its images in packs, reads text by lines, decodes greedily, and
-            // neither makes rows nor trains.
+            // neither makes rows nor trains. A file of its own lets it stream.
             let is_unread = key.has(Fact::HoldsOut)
                 || key.has(Fact::Ranks)
                 || ["image_folder", "sample_by", "eval_do_sample", "prefix_tokens"]
                     .contains(&key.name())
+                || key.name() == "layer_offloading"
                 || ["check_result", "fan_in_fan_out", "with_probability"].contains(&key.name());
             assert!(is_unread, "does an evaluation need `{}`?", key.name());
         }
