@@ -261,10 +261,11 @@ fn advice(fit: &Fit, keys: &RecipeKeys) -> Option<Vec<String>> {
 }
 
 /// Returns the recipe keys to change, or what is left if none is sufficient.
-fn changes(fit: &Fit, keys: &RecipeKeys) -> String {
+fn changes(Row { fit, streamed, .. }: &Row<'_>, keys: &RecipeKeys) -> String {
     match (advice(fit, keys), fit.headroom) {
         _ if fit.gpu.tier() == GpuTier::Unusable => "none: the GPU is too old".into(),
         (_, Headroom::Comfortable | Headroom::Tight) => String::new(),
+        (None, Headroom::No) if streamed.is_some() => "layer_offloading: true".into(),
         (None, Headroom::No) => "a smaller model or adapter".into(),
         (Some(changes), Headroom::No) => changes.join(", "),
     }
@@ -304,7 +305,7 @@ impl Show for EstimateReport {
                 fields.push(most(row.length_offloaded).into());
             }
             if any_too_small {
-                fields.push(changes(fit, &self.keys).into());
+                fields.push(changes(row, &self.keys).into());
             }
             gpus.row_of(fields);
         }

@@ -2,6 +2,7 @@
 
 pub use crate::advice::{
     advised_keys, level_to_fit, micro_batch_min, smaller_images, streaming_advice,
+    streaming_advice_within,
 };
 pub use crate::evaluation_cost::evaluation_cost;
 pub use crate::host::host_peak;

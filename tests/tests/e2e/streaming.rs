@@ -10,6 +10,7 @@ use crate::trained_storage::{run, write_rows};
 /// Size of a GPU in MiB. The weights of [`LLAMA_3_2_1B`] have 2,357.
 const SMALL: u64 = 2304;
 const STREAMS: &str = "layer_offloading: streams";
+const ADVICE: &str = "with `layer_offloading: true` it fits";
 const SLOW: &str = "generation is slow";
 
 fn small_gpu() -> GpuAnswer {
@@ -27,8 +28,8 @@ fn one_machine_trains_evaluates_and_asks_what_its_gpu_cannot_hold() {
     let _ = lab.recipe("sft", LLAMA_3_2_1B, 16, &keys());
     write_rows(&lab);
     let train = "train sft.json --device cuda --out";
-    let said = run(&lab, SMALL, &format!("{train} plain --set layer_offloading=false"), false);
-    assert!(said.contains("out of memory"), "{said}");
+    let said = run(&lab, SMALL, &format!("{train} plain --set layer_offloading=null"), false);
+    assert!(said.contains("out of memory") && said.contains(ADVICE), "{said}");
     let said = run(&lab, SMALL, &format!("{train} sft"), true);
     assert!(said.contains(STREAMS), "{said}");
     for line in ["chat sft", "generate sft Calm", "eval sft --data rows.jsonl"] {
@@ -51,7 +52,7 @@ fn a_fleet_names_the_key_and_then_trains_and_evaluates_with_it() {
     open.as_object_mut().unwrap().remove("layer_offloading");
     let _ = lab.recipe("open", LLAMA_3_2_1B, 16, &open);
     let refused = run(&lab, SMALL, "submit open.json", false);
-    assert!(refused.contains("with `layer_offloading: true` it fits"), "{refused}");
+    assert!(refused.contains(ADVICE), "{refused}");
     let estimated = run(&lab, SMALL, "estimate open.json", true);
     assert!(estimated.contains("`layer_offloading: true` would keep"), "{estimated}");
 

@@ -142,6 +142,28 @@ fn unavailable_gpu_has_a_reason_below_the_table() {
     assert!(table.contains("\nbench-4: its owner uses it: blender, 6.10 GiB\n"), "{table}");
 }
 
+/// Returns the report of a recipe on GPUs of these sizes.
+fn report_on(
+    sizer: &fleetune_estimate::Sizer,
+    recipe: &fleetune_shared::Recipe,
+    gib: &[u64],
+) -> EstimateReport {
+    let (need, gpus) = (sizer.size(recipe), Vec::from_iter(gib.iter().copied().map(gpu)));
+    EstimateReport {
+        keys: fleetune_shared::internal::RecipeKeys::default(),
+        device: fleetune_shared::Device::Cuda,
+        name: String::new(),
+        about: String::new(),
+        need,
+        useful: need.total(),
+        phases: None,
+        host: sizer.host(recipe),
+        offloaded: super::Offloaded::of(sizer, recipe, &gpus),
+        streamed: super::Streamed::of(sizer, recipe, &gpus),
+        fits: gpus.into_iter().map(|gpu| Fit::of(sizer, recipe, &need, gpu)).collect(),
+    }
+}
+
 #[test]
 fn estimate_shows_where_auto_offloads() {
     let config = fleetune_estimate::known_config("llama-3.1-8b").unwrap();
@@ -151,20 +173,7 @@ fn estimate_shows_where_auto_offloads() {
     let keys = "model_name_or_path: m\ndataset_name: d\nload_in_4bit: true\ndtype: bfloat16\n\
                 per_device_train_batch_size: 1\nmax_length: 20000";
     let recipe = fleetune_shared::Recipe::read(keys).unwrap();
-    let (need, gpus) = (sizer.size(&recipe), [8, 12, 24].map(gpu));
-    let report = EstimateReport {
-        keys: fleetune_shared::internal::RecipeKeys::default(),
-        device: fleetune_shared::Device::Cuda,
-        name: String::new(),
-        about: String::new(),
-        need,
-        useful: need.total(),
-        phases: None,
-        host: sizer.host(&recipe),
-        offloaded: super::Offloaded::of(&sizer, &recipe, &gpus),
-        streamed: None,
-        fits: gpus.map(|gpu| Fit::of(&sizer, &recipe, &need, gpu)).into(),
-    };
+    let report = report_on(&sizer, &recipe, &[8, 12, 24]);
     let (json, table) = (report.json(), report.table(Style::PLAIN));
     let each = |key: &str| [0, 1, 2].map(|gpu| json["gpus"][gpu][key] == true);
     assert_eq!((each("fits"), each("offloads")), ([false, true, true], [false, true, false]));
@@ -191,20 +200,7 @@ fn estimate_names_layer_offloading_with_its_cost() {
              per_device_train_batch_size: 1\nlayer_offloading: {key}"
         );
         let recipe = sizer.prepare(fleetune_shared::Recipe::read(&keys).unwrap()).unwrap();
-        let (need, gpus) = (sizer.size(&recipe), [8, 24].map(gpu));
-        let report = EstimateReport {
-            keys: fleetune_shared::internal::RecipeKeys::default(),
-            device: fleetune_shared::Device::Cuda,
-            name: String::new(),
-            about: String::new(),
-            need,
-            useful: need.total(),
-            phases: None,
-            host: sizer.host(&recipe),
-            offloaded: super::Offloaded::of(&sizer, &recipe, &gpus),
-            streamed: super::Streamed::of(&sizer, &recipe, &gpus),
-            fits: gpus.map(|gpu| Fit::of(&sizer, &recipe, &need, gpu)).into(),
-        };
+        let report = report_on(&sizer, &recipe, &[8, 24]);
         let (json, table) = (report.json(), report.table(Style::PLAIN));
         let each = |name: &str| [0, 1].map(|gpu| json["gpus"][gpu][name] == true);
         let streams = key == "true";

@@ -3,7 +3,7 @@
 use fleetune_compute::internal::is_refused_lock;
 use fleetune_compute::ops::Backend;
 use fleetune_compute::tensor::{DType, Tensor};
-use fleetune_estimate::internal::{Passes, PlanLimits, RunPlan};
+use fleetune_estimate::internal::{Passes, PlanLimits, RunPlan, streaming_advice_within};
 use fleetune_estimate::{HostMemory, Sizer, estimate_host, estimate_training};
 use fleetune_model::Model;
 use fleetune_shared::internal::answers_validation_rows;
@@ -98,6 +98,11 @@ pub(super) fn plan_under(
         }
         let bound = limit.map_or_else(|| "no limit".into(), |limit| format!("a limit of {limit}"));
         log(format!("gradient_checkpointing: {words}, by an estimate of {estimate} under {bound}"));
+    }
+    if let Some(limit) = limit.filter(|limit| estimate > *limit)
+        && let Some(advice) = streaming_advice_within(spec, &recipe, device, limit)
+    {
+        log(format!("the estimate of {estimate} exceeds the {limit} of the GPU; {advice}"));
     }
     if level.blocks > 0 {
         log(format!("layer_offloading: {}", level.describe(spec.num_hidden_layers)));

@@ -343,9 +343,7 @@ impl<'a> Evaluator<'a> {
         let memory =
             self.memory.map(|all| ByteSize(all.0.saturating_add(saved).saturating_sub(tower)));
         let limits = sizing.limits(memory);
-        if workload.answers > 0 {
-            notes.extend(slow_answers_note(&spec, &self.options.streaming).map(Notice::note));
-        }
+        notes.extend(slow_answers_note(&spec, &self.options.streaming).map(Notice::note));
         let baselines = Baselines::new(&tasks, self.options.eval_scorers(), codec.markup())?;
         Ok(Prepared { adapter, spec, codec, tasks, baselines, workload, limits, notes })
     }

@@ -1,7 +1,7 @@
 //! Advice to set `layer_offloading`, for which the closed [`Change`](super::Change) has no variant.
 
 use fleetune_shared::internal::{HasKeys, StreamsBlocks, owner_room};
-use fleetune_shared::{Gpu, GpuTier, ModelSpec, Recipe};
+use fleetune_shared::{ByteSize, Device, Gpu, GpuTier, ModelSpec, Recipe};
 
 use crate::streaming::{Streaming, StreamingLevel};
 
@@ -18,8 +18,24 @@ pub fn level_to_fit(model: &ModelSpec, recipe: &Recipe, gpu: &Gpu) -> Option<Str
 /// Returns a sentence about the key if a recipe leaves it open, and streamed blocks would make it fit.
 #[must_use]
 pub fn streaming_advice(model: &ModelSpec, recipe: &Recipe, gpu: &Gpu) -> Option<String> {
-    let is_open = recipe.keys().layer_offloading.is_none();
-    let level = level_to_fit(model, recipe, gpu).filter(|level| is_open && level.blocks > 0)?;
-    let how = level.describe(model.num_hidden_layers);
-    Some(format!("with `layer_offloading: true` it fits as it is: it {how}"))
+    advice(model, recipe, level_to_fit(model, recipe, gpu)?)
+}
+
+/// Returns the same for a run that has this `memory` to itself.
+#[must_use]
+pub fn streaming_advice_within(
+    model: &ModelSpec,
+    recipe: &Recipe,
+    device: Device,
+    memory: ByteSize,
+) -> Option<String> {
+    let levels = Streaming::of_run(model, &recipe.clone().with_layer_offloading(), device)?;
+    advice(model, recipe, Some(levels.within(memory)).filter(|level| level.need <= memory)?)
+}
+
+fn advice(model: &ModelSpec, recipe: &Recipe, level: StreamingLevel) -> Option<String> {
+    (recipe.keys().layer_offloading.is_none() && level.blocks > 0).then(|| {
+        let how = level.describe(model.num_hidden_layers);
+        format!("with `layer_offloading: true` it fits as it is: it {how}")
+    })
 }

@@ -200,7 +200,7 @@ fn templates() -> Table {
 
 fn hardware() -> Table {
     Table::new("GPUs and CPUs")
-        .row("GPUs of a job", "one, and the model must fit it")
+        .row("GPUs of a job", "one, which must hold the model unless `layer_offloading` is set")
         .row("CPUs with vector kernels for decoding", "x86 with AVX2 or AVX-512")
         .note("[GPUs](../operate/gpus.md) lists the GPUs that work.")
         .note("Older CPUs decode in plain Rust and are much slower.")

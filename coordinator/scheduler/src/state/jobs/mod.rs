@@ -10,4 +10,3 @@ pub(super) mod models;
 pub(super) mod snapshot_jobs;
 pub(super) mod stop_result;
 pub(super) mod stored_spec;
-mod streamed;

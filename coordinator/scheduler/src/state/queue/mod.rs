@@ -7,4 +7,5 @@ pub(super) mod index;
 pub(super) mod offloading;
 pub(super) mod priority_limit;
 pub(super) mod sizing;
+mod streamed;
 pub(crate) mod supply;
