@@ -164,7 +164,9 @@ class Weights:
             self.base.add(f"{name}.k_norm.weight", shape.head_dim)
 
     def delta_rule(self, name: str) -> None:
-        heads, width, channels = 32, 128, 8192
+        heads, width = self.shape.other_keys.get("linear_num_value_heads", 32), 128
+        # Queries and keys have 16 heads each.
+        channels = (heads + 32) * width
         for part, sizes in {"A_log": [heads], "dt_bias": [heads], "conv1d.weight": [channels, 1, 4], "norm.weight": [width]}.items():
             self.base.add(f"{name}.{part}", *sizes)
         for part, rows in {"a": heads, "b": heads, "qkv": channels, "z": heads * width}.items():

@@ -24,6 +24,8 @@ class Span(NamedTuple):
     repeats: int = 1
     # What the program has chosen for the GPU's memory.
     setup: str = ""
+    # What a training has printed to stderr.
+    log: str = ""
 
     def without_host_time(self) -> "Span":
         return self._replace(events=[event for event in self.events if event.kind != "host"])
@@ -88,7 +90,7 @@ def train(stage: Stage, title: str, rows: list[Json], recipe: Json, batches: tup
     offloading = ", offloaded" * ("activation_offloading: locks" in log)
     setup = f"{count} × {length:,}; {plan[1] if plan else recipe.get('gradient_checkpointing', 'default')}{offloading}"
     planned = sum(json.loads(output)["summary"]["estimate"].values())
-    return Recording([Span(title, count * length, second_step(stage.record.read()), setup=setup)], max(least, planned))
+    return Recording([Span(title, count * length, second_step(stage.record.read()), setup=setup, log=log)], max(least, planned))
 
 
 @dataclass
