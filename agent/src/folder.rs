@@ -34,6 +34,15 @@ pub(crate) struct DataFolder {
     lock: File,
 }
 
+impl Drop for DataFolder {
+    fn drop(&mut self) {
+        // A child that another thread has just forked shares the lock, so closing would not end it.
+        if let Err(error) = self.lock.unlock() {
+            warn!("cannot unlock {}: {error}", self.root.display());
+        }
+    }
+}
+
 impl DataFolder {
     /// Creates the folder if it is missing, and locks it.
     pub(crate) fn open(root: &Path) -> Result<Self, AgentError> {
