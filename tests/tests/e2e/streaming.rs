@@ -72,12 +72,12 @@ fn a_job_goes_elsewhere_if_the_driver_cannot_lock_its_blocks() {
     let mut lab = Lab::new(PROGRAM);
     lab.add_gpu_with("stingy", small_gpu(), &[("FLEETUNE_STAND_IN_LOCKABLE", "100000000")]);
     let id = lab.fleet.submit(&lab.recipe("sft", LLAMA_3_2_1B, 16, &keys()));
-    lab.fleet.agent_when("stingy", "to get the job", |agent| !agent.jobs.is_empty());
+    lab.fleet.job_when(id, "to fail once", |job| job.failure.is_some());
+    let log = run(&lab, SMALL, &format!("job logs {id}"), true);
+    assert!(log.contains("the driver cannot lock"), "{log}");
     lab.add_gpu("other", small_gpu());
     let job = lab.fleet.wait_job(id);
     assert_eq!(job["phase"], "succeeded", "{job:#}");
     let attempts = job["attempts"].as_array().unwrap();
     assert_eq!(attempts.last().unwrap()["agent"], "other");
-    let log = run(&lab, SMALL, &format!("job logs {id}"), true);
-    assert!(log.contains("the driver cannot lock"), "{log}");
 }
