@@ -11,6 +11,7 @@ pub use crate::job_kind::{HasKind, JobKind};
 pub use crate::labels::{Classes, Label, LabelSet, Naming, SetFilter};
 pub use crate::limits::*;
 pub use crate::loop_commands::images::{LOOP_WITHOUT_IMAGES, LoopImage, WithImages, images_of_row};
+pub use crate::model_spec::families::config_type;
 pub use crate::model_spec::file_names::transposes_linears;
 pub use crate::model_spec::gpt_form::{GptForm, LayerOrder, fixed_context};
 pub use crate::notice::{WARNING_LABEL, reworded_notice};

@@ -2,6 +2,7 @@
 
 use fleetune_shared::ModelSpec;
 use fleetune_shared::internal::vision::{TowerKind, VisionSpec};
+use fleetune_shared::internal::{GptForm, LayerOrder};
 use fleetune_shared::model_spec::{Experts, FeedForward, Mixer, RecurrentMixer, SharedExpert};
 
 use super::file::Value;
@@ -36,7 +37,11 @@ pub(super) fn for_model(
         "granite" | "granitemoe" | "granitehybrid" => granite(spec),
         // Nemotron-H has only RMS norms, but later builds of llama.cpp require the key.
         "gpt2" | "phi2" | "nemotron_h" | "nemotron_h_moe" => vec![epsilon],
-        "gptneox" => vec![epsilon, ("use_parallel_residual", Value::Bool(true))],
+        "gptneox" => {
+            let is_parallel =
+                GptForm::of(spec).is_some_and(|it| it.order != LayerOrder::Sequential);
+            vec![epsilon, ("use_parallel_residual", Value::Bool(is_parallel))]
+        }
         "qwen35" | "qwen35moe" => qwen35(spec, tower),
         "qwen2vl" => vec![sections(spec, tower)],
         "qwen3vl" | "qwen3vlmoe" => qwen3vl(spec, tower),

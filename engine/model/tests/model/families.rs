@@ -244,7 +244,7 @@ families! {
     gemma3: "gemma3";
     gemma4: "gemma4", "gemma4_moe", "gemma4_unified", "gemma4-text";
     gpt2: "gpt2", "gpt2-untied";
-    gpt_neox: "gpt_neox", "gpt_neox-tied";
+    gpt_neox: "gpt_neox", "gpt_neox-tied", "gpt_neox-sequential";
     gpt_oss: "gpt_oss", "gpt_oss-tied";
     granite: "granite", "granite-untied";
     granite_hybrid: "granite_hybrid-dense", "granite_hybrid";
@@ -258,6 +258,7 @@ families! {
     qwen3_moe: "qwen3_moe", "qwen3_moe-tied";
     qwen3_5: "qwen3_5-text", "qwen3_5";
     qwen3_5_moe: "qwen3_5_moe", "qwen3_5_moe-text";
+    qwen4: "qwen4-text";
     qwen4_moe: "qwen4_moe-text", "qwen4_moe";
     smollm3: "smollm3", "smollm3-untied";
 }

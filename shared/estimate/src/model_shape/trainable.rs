@@ -2,7 +2,7 @@
 
 use fleetune_shared::ModelSpec;
 use fleetune_shared::internal::graph::Graph;
-use fleetune_shared::internal::{GptForm, LayerOrder, fixed_context};
+use fleetune_shared::internal::{GptForm, LayerOrder, config_type, fixed_context};
 use fleetune_shared::model_spec::{
     LayerType, MlpKind, ModuleRole, ModuleSpec, NormPlacement, RecurrentMixer,
 };
@@ -46,7 +46,7 @@ impl SizingSpec {
         let shares_norm =
             gpt.is_some_and(|it| it.order == LayerOrder::Parallel { shared_norm: true });
         Self {
-            model_type: model.model_type.clone(),
+            model_type: config_type(model).to_owned(),
             assumed: false,
             hidden_size: model.hidden_size as u64,
             num_hidden_layers: model.num_hidden_layers as u64,

@@ -18,6 +18,9 @@ pub(super) struct Family {
     pub(super) gguf: &'static str,
     /// `model_type` of the multimodal models that have it as their text part.
     pub(super) wrappers: &'static [&'static str],
+    /// `model_type` in `config.json`, if that is another family's. A key then selects this one, which has
+    /// a type of its own because [`ModelSpec`] is closed.
+    pub(super) variant_of: Option<&'static str>,
     /// Whether older files of these have no `text_config`, or tie the head only in it.
     pub(super) was_flat: bool,
     pub(super) names: &'static Names,
@@ -113,6 +116,7 @@ impl Family {
         gemma: false,
         unit_offset: false,
         wrappers: &[],
+        variant_of: None,
         was_flat: false,
         names: &LLAMA_NAMES,
         gpt: None,

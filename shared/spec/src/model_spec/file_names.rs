@@ -123,7 +123,7 @@ impl ModelSpec {
 
     /// Returns the first parts of names that the family's files spell differently, as `(file, canonical)`.
     fn file_paths(&self) -> &'static [(&'static str, &'static str)] {
-        match self.model_type.as_str() {
+        match super::families::config_type(self) {
             "gpt2" => &[
                 ("transformer.h", "model.layers"),
                 ("transformer.wte", EMBEDDING_MODULE),

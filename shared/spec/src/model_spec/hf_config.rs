@@ -112,7 +112,7 @@ impl ModelSpec {
         };
         let mut config = json!({
             "architectures": [Family::from_hf(&self.model_type).map_or("", |family| family.class)],
-            "model_type": self.model_type,
+            "model_type": super::families::config_type(self),
             "hidden_act": act,
             "hidden_activation": act,
             "hidden_size": self.hidden_size,
@@ -161,6 +161,11 @@ impl ModelSpec {
         only(capped, "final_logit_softcapping", json!(self.final_logit_softcapping));
         only(windows == Windows::Upper, "use_sliding_window", json!(self.sliding_window.is_some()));
         only(matches!(windows, Windows::Upper | Windows::Pattern(_)), "layer_types", layer_types);
+        only(
+            family.is_some_and(|it| it.variant_of.is_some()),
+            "use_parallel_residual",
+            json!(false),
+        );
         if let Some(RopeScaling::LongRope { original_max_position_embeddings, .. }) =
             &self.rope_scaling
         {

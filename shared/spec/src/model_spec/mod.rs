@@ -11,7 +11,7 @@
 mod block;
 mod compat;
 mod error;
-mod families;
+pub(crate) mod families;
 mod family;
 mod family_keys;
 mod features;

@@ -110,7 +110,10 @@ fn bad_values_are_named() {
         (json!({"model_type": "gpt_neox"}), "`hidden_act` is \"silu\", expected gelu"),
         (json!({"model_type": "gpt2", "activation_function": "gelu"}), "`activation_function` is"),
         (json!({"model_type": "gpt2", "scale_attn_weights": false}), "`scale_attn_weights` is"),
-        (json!({"model_type": "gpt_neox", "use_parallel_residual": false}), "`use_parallel_"),
+        (
+            json!({"model_type": "gpt_neox", "hidden_act": "gelu", "use_parallel_residual": 2}),
+            "`use_parallel_",
+        ),
         (json!({"model_type": "phi", "qk_layernorm": true}), "`qk_layernorm` is true"),
         (json!({"hidden_act": "relu"}), "`hidden_act` is \"relu\""),
         (json!({"partial_rotary_factor": 0.5}), "expected 1 for this architecture"),

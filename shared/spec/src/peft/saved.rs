@@ -79,6 +79,7 @@ impl AdapterConfig {
             "mistral3" => Some("Mistral3ForConditionalGeneration"),
             "qwen3_5" => Some("Qwen3_5ForConditionalGeneration"),
             "qwen3_5_moe" => Some("Qwen3_5MoeForConditionalGeneration"),
+            "qwen4" => Some("Qwen4ForConditionalGeneration"),
             "qwen4_moe" => Some("Qwen4MoeForConditionalGeneration"),
             _ => None,
         }

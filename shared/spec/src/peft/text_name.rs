@@ -37,7 +37,7 @@ impl TextName {
     /// Returns the name in transformers 5 for `model`.
     #[must_use]
     pub fn of(model: &ModelSpec) -> Self {
-        match model.model_type.as_str() {
+        match crate::model_spec::families::config_type(model) {
             "gpt2" => Self::Gpt2,
             "gpt_neox" => Self::NeoX,
             _ if model.has_text_model() => Self::TextModel,

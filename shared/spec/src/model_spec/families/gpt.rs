@@ -13,6 +13,9 @@ const PLAIN: GptForm = GptForm {
     head_bias: false,
 };
 
+const NEOX: GptForm = GptForm { exact_gelu: true, qkv_by_head: true, ..PLAIN };
+const NEOX_SEQUENTIAL_TYPE: &str = "gpt_neox_sequential";
+
 pub(super) const GPT2: Family = Family {
     model_type: "gpt2",
     gguf: "gpt2",
@@ -57,12 +60,7 @@ pub(super) const GPT_NEOX: Family = Family {
     model_type: "gpt_neox",
     gguf: "gptneox",
     class: "GPTNeoXForCausalLM",
-    gpt: Some(GptForm {
-        order: LayerOrder::Parallel { shared_norm: false },
-        exact_gelu: true,
-        qkv_by_head: true,
-        ..PLAIN
-    }),
+    gpt: Some(GptForm { order: LayerOrder::Parallel { shared_norm: false }, ..NEOX }),
     names: &Names {
         final_norm: ("final_layer_norm", "output_norm"),
         attention: "attention",
@@ -82,13 +80,23 @@ pub(super) const GPT_NEOX: Family = Family {
         ("rope_theta", "rotary_emb_base"),
         ("partial_rotary_factor", "rotary_pct"),
     ],
-    fixed: r#"{"use_parallel_residual": true}"#,
     read: |keys, spec| {
+        if keys.flag("use_parallel_residual")? == Some(false) {
+            NEOX_SEQUENTIAL_TYPE.clone_into(&mut spec.model_type);
+        }
         set_biases(spec, keys.flag("attention_bias")?.unwrap_or(true));
         clear_unread_keys(spec);
         Ok(())
     },
     ..Family::LLAMA
+};
+
+/// GPT-NeoX with `use_parallel_residual: false`, as in RedPajama-INCITE.
+pub(super) const GPT_NEOX_SEQUENTIAL: Family = Family {
+    model_type: NEOX_SEQUENTIAL_TYPE,
+    variant_of: Some(GPT_NEOX.model_type),
+    gpt: Some(NEOX),
+    ..GPT_NEOX
 };
 
 pub(super) const PHI: Family = Family {

@@ -30,6 +30,7 @@ const FAMILIES: &[Family] = &[
     gemma::GEMMA4_UNIFIED,
     gpt::GPT2,
     gpt::GPT_NEOX,
+    gpt::GPT_NEOX_SEQUENTIAL,
     gpt::PHI,
     gpt_oss::GPT_OSS,
     granite::GRANITE,
@@ -44,6 +45,7 @@ const FAMILIES: &[Family] = &[
     qwen::QWEN3_MOE,
     qwen::QWEN3_5,
     qwen::QWEN3_5_MOE,
+    qwen::QWEN4,
     qwen::QWEN4_MOE,
     qwen::QWEN2_5_VL,
     qwen::QWEN3_VL,
@@ -75,6 +77,7 @@ impl Family {
         } else {
             FAMILIES
                 .iter()
+                .filter(|it| it.variant_of.is_none())
                 .flat_map(|it| std::iter::once(it.model_type).chain(it.wrappers.iter().copied()))
                 .collect()
         };
@@ -84,6 +87,12 @@ impl Family {
     fn readable() -> impl Iterator<Item = &'static Self> {
         FAMILIES.iter().filter(|family| crate::gguf::ARCHITECTURES.contains(&family.gguf))
     }
+}
+
+/// Returns the `model_type` that the model's `config.json` has for its text part.
+#[must_use]
+pub fn config_type(model: &ModelSpec) -> &str {
+    Family::from_hf(&model.model_type).and_then(|it| it.variant_of).unwrap_or(&model.model_type)
 }
 
 impl ModelSpec {

@@ -134,6 +134,18 @@ pub(super) const QWEN3_5_MOE: Family = Family {
     ..QWEN3_5
 };
 
+pub(super) const QWEN4: Family = Family {
+    model_type: "qwen4_text",
+    class: "Qwen4ForCausalLM",
+    wrappers: &["qwen4"],
+    defaults: r#"{"vocab_size": 248320, "max_position_embeddings": 32768, "rms_norm_eps": 1e-6,
+        "intermediate_size": 12288, "hc_count": 4, "hc_lowrank": 320, "indexer_n_heads": 16,
+        "indexer_head_dim": 256, "indexer_budget": 2048, "indexer_compress_ratio": 4}"#,
+    aliases: &[],
+    read: qwen4,
+    ..QWEN4_MOE
+};
+
 pub(super) const QWEN4_MOE: Family = Family {
     model_type: "qwen4_moe_text",
     gguf: "qwen4exp",
@@ -146,7 +158,12 @@ pub(super) const QWEN4_MOE: Family = Family {
         "make_ngram_vocab_size_divisible_by": 128, "seed": 1234, "split_ngram_parts": 512, "indexer_n_heads": 4,
         "indexer_head_dim": 256, "indexer_budget": 2048, "indexer_compress_ratio": 4}"#,
     fixed: r#"{"attention_dropout": 0, "hidden_act": "silu", "attn_output_gate": true, "indexer_kv_heads": 1}"#,
-    read: qwen4,
+    read: |keys, spec| {
+        qwen4(keys, spec)?;
+        spec.features.experts = Some(with_shared_expert(keys, spec)?);
+        spec.features.ngrams = ngrams(keys, spec)?;
+        Ok(())
+    },
     ..QWEN3_5_MOE
 };
 
@@ -197,7 +214,6 @@ fn qwen4(keys: Keys<'_>, spec: &mut ModelSpec) -> Result<(), ModelSpecError> {
     let gate =
         keys.word("output_gate_type", &[("silu", false), ("sigmoid", true)], "silu or sigmoid")?;
     hybrid(keys, spec, gate.unwrap_or(false))?;
-    spec.features.experts = Some(with_shared_expert(keys, spec)?);
     spec.features.streams =
         Some(Streams { count: keys.count("hc_count")?, rank: keys.count("hc_lowrank")? });
     spec.features.attention.indexer = Some(Indexer {
@@ -206,7 +222,6 @@ fn qwen4(keys: Keys<'_>, spec: &mut ModelSpec) -> Result<(), ModelSpecError> {
         budget: keys.count("indexer_budget")?,
         group: keys.count("indexer_compress_ratio")?,
     });
-    spec.features.ngrams = ngrams(keys, spec)?;
     Ok(())
 }
 
