@@ -32,7 +32,7 @@ pub use crate::rows::options::{FileOptions, has_running_text, unquoted_evidence}
 pub use crate::rows::spellings::Spellings;
 pub use crate::sets::class_columns::ClassColumns;
 pub use crate::sets::dataset::{
-    batch_of, file_positions, has_token, needed_split, prompt_ids, taught_classes,
+    batch_of, file_positions, has_token, keep_pairs_whole, needed_split, prompt_ids, taught_classes,
 };
 pub use crate::sets::images::{
     ImageCounts, ImageMeasures, PlacedImages, has_images, placed_images, prompts_have_images,

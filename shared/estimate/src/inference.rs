@@ -150,7 +150,9 @@ pub(crate) fn evaluation(
     let how = storage.unwrap_or(Quantization::Float32);
     let number = if how.computes_in_bf16() { BF16 } else { F32 };
     let (base, tokens) = (Base::of(model), limits.context_tokens as u64);
-    let scoring = serving::pass_bytes(&Pass::frozen(&base.graph, device, number, tokens));
+    // The choices of a question share a pass.
+    let pass = Pass::frozen(&base.graph, device, number, tokens);
+    let scoring = serving::pass_bytes(&Pass { shares_prefixes: model.shares_prefixes(), ..pass });
     let decoder = serving::decoder(&base, how, limits, device);
     // On the CPU and on older agents the cache grows on demand, and one layer then exists twice.
     let growth = serving::caches(&base, how, limits.cache_blocks() as u64, device).max();

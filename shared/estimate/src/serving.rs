@@ -1,5 +1,6 @@
 //! Memory of the batched decoder, under a server and under an evaluation.
 
+use fleetune_shared::internal::prompt_states;
 use fleetune_shared::model_spec::graph::ValueId;
 use fleetune_shared::recipe::Quantization;
 use fleetune_shared::{
@@ -69,14 +70,15 @@ pub(crate) fn decoder(
     }
 }
 
-/// Returns the bytes of a full KV cache and of the recurrent states of all sequences.
+/// Returns the bytes of a full KV cache and of the recurrent states of all sequences and prompts.
 pub(crate) fn cache(
     base: &Base<'_>,
     how: Quantization,
     limits: &DecodeLimits,
     device: Device,
 ) -> u64 {
-    let states = limits.sequences as u64 * base.model.state_bytes();
+    let slots = limits.sequences + prompt_states(base.model, limits.sequences);
+    let states = slots as u64 * base.model.state_bytes();
     caches(base, how, limits.cache_blocks() as u64, device).sum::<u64>() + states
 }
 

@@ -13,6 +13,9 @@ const STATE_BYTES_MAX: u64 = 1 << 30;
 /// Tokens in the cache of a loop for each answer under way.
 const LOOP_TOKENS_PER_SEQUENCE: usize = 128;
 
+/// Prompts whose recurrent states a full decoder keeps: a system prompt, and the question of a group.
+const PROMPT_STATES_MAX: usize = 2;
+
 /// Limits of a batched decoder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DecodeLimits {
@@ -36,6 +39,14 @@ impl ModelSpec {
         let elements = |state: &Recurrence| state.state_elements() as u64;
         size_of::<f32>() as u64 * self.live_graph().states.iter().map(elements).sum::<u64>()
     }
+}
+
+/// Returns the number of recurrent states that a decoder holds for common prompts, in addition to those
+/// of its `sequences`. A decoder for one sequence has none, so that it fits the least memory.
+#[must_use]
+pub fn prompt_states(model: &ModelSpec, sequences: usize) -> usize {
+    let has_any = model.is_recurrent() && model.shares_prefixes();
+    if has_any { (sequences / 2).min(PROMPT_STATES_MAX) } else { 0 }
 }
 
 impl DecodeLimits {

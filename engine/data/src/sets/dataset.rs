@@ -559,6 +559,11 @@ pub fn needed_split(dataset: &Dataset) -> Split {
     dataset.needed_split
 }
 
+/// Lets a micro-batch store the prompt of a pair in both of its rows.
+pub fn keep_pairs_whole(dataset: &mut Dataset) {
+    dataset.shares_prompts = false;
+}
+
 /// Concatenates sequences to a micro-batch.
 pub fn batch_of(dataset: &Dataset, sequences: &[usize]) -> Result<TokenBatch> {
     let mut rows = Vec::new();

@@ -4,6 +4,7 @@ use fleetune_compute::ops::KvBlocks;
 use fleetune_compute::tensor::{DType, Tensor};
 
 use super::image_cache::ImageCache;
+use super::queue::StateCopy;
 use crate::{Model, Result};
 
 /// The caches of a model's graph, on its device.
@@ -13,7 +14,7 @@ pub(crate) struct PagedCache {
     pub(crate) keys: Vec<KvBlocks>,
     /// Keys of each indexer, in blocks with the same numbers.
     pub(crate) index_keys: Vec<Tensor>,
-    /// f32 `[slots, state_elements]` of each recurrence. A slot belongs to one sequence in every layer.
+    /// f32 `[slots, state_elements]` of each recurrence. A slot means the same tokens in every layer.
     pub(crate) states: Vec<Tensor>,
     /// Rows of the images that the next pass reads.
     pub(crate) images: ImageCache,
@@ -56,6 +57,17 @@ impl PagedCache {
                 put(&mut self.states, index, new);
             }
             self.slots = slots;
+        }
+        Ok(())
+    }
+
+    /// Copies the states of all layers.
+    pub(super) fn copy_states(&self, StateCopy { from, to }: StateCopy) -> Result<()> {
+        for states in self.states.iter().filter(|states| states.elem_count() > 0) {
+            // A tensor cannot be assigned a part of itself.
+            let between = Tensor::zeros((1, states.dim(1)?), DType::F32, &states.device())?;
+            between.assign(&states.narrow(0, from, 1)?)?;
+            states.narrow(0, to, 1)?.assign(&between)?;
         }
         Ok(())
     }

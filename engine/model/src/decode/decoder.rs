@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use fleetune_compute::memory;
 use fleetune_compute::ops::sampling::Samples;
 use fleetune_data::internal::Tokens;
+use fleetune_spec::internal::prompt_states;
 use fleetune_spec::internal::vision::ImageMask;
 use fleetune_spec::model_spec::Mixer;
 use fleetune_spec::{DecodeLimits, ModelSpec, RopeScaling};
@@ -14,7 +15,6 @@ use super::cache::PagedCache;
 use super::pass::Run;
 use super::queue::{Owner, Planned, Queue, SequenceId, Shape};
 use super::request::{End, Event, Request};
-use super::slots::Slots;
 use crate::resident::ResidentAdapter;
 use crate::{EngineError, Model, Result};
 
@@ -45,7 +45,6 @@ pub struct Decoder {
     limits: DecodeLimits,
     queue: Queue,
     cache: PagedCache,
-    slots: Slots,
     answers: BTreeMap<SequenceId, Answer>,
     /// The adapter that is attached to the model; usually empty.
     attached: ResidentAdapter,
@@ -81,9 +80,8 @@ impl Decoder {
         }
         Ok(Self {
             limits,
-            queue: Queue::new(limits, shape(model.spec())),
+            queue: Queue::new(limits, shape(model.spec(), &limits)),
             cache: PagedCache::default(),
-            slots: Slots::default(),
             answers: BTreeMap::new(),
             attached: model.attached()?,
             scores: BTreeMap::new(),
@@ -97,7 +95,7 @@ impl Decoder {
     /// # Errors
     /// If the device fails or is out of memory.
     pub fn allocate_cache(&mut self, model: &Model) -> Result<()> {
-        self.cache.grow(model, self.queue.pool.limit(), self.limits.sequences)?;
+        self.cache.grow(model, self.queue.pool.limit(), self.queue.slots.limit())?;
         self.queue.pool.grow(usize::MAX);
         Ok(())
     }
@@ -257,18 +255,17 @@ impl Decoder {
         if plan.is_empty() {
             return Ok(outcomes);
         }
-        let Self { queue, cache, answers, attached, slots, limits, .. } = self;
-        let own: Vec<_> =
-            plan.iter().map(|it| slots.of(it.id, |id| queue.is_running(id))).collect();
-        cache.grow(
-            model,
-            queue.pool.capacity(),
-            slots.len().next_power_of_two().min(limits.sequences),
-        )?;
+        let Self { queue, cache, answers, attached, limits, .. } = self;
+        cache.grow(model, queue.pool.capacity(), queue.slots.capacity())?;
+        // A copy that fails stays due, because its slot counts as valid.
+        while let Some(copy) = queue.slots.copies.front() {
+            cache.copy_states(*copy)?;
+            queue.slots.copies.pop_front();
+        }
         let adapters: Vec<_> =
             plan.iter().map(|it| answers[&it.id].request.adapter.clone()).collect();
         let mut runs = Vec::with_capacity(plan.len());
-        for ((Planned { id, positions }, adapter), slot) in plan.iter().zip(&adapters).zip(own) {
+        for (Planned { id, positions }, adapter) in plan.iter().zip(&adapters) {
             let sequence = queue.get(*id);
             let (adapter, request) = (adapter.as_deref().unwrap_or(attached), &answers[id].request);
             let is_scored = adapter.has_score_head()
@@ -277,7 +274,7 @@ impl Decoder {
             let logits = answers[id].wanted(positions, sequence.tokens.len()).len();
             runs.push(Run {
                 text: sequence.tokens.part(0..positions.end),
-                slot,
+                slot: sequence.slot,
                 position: positions.start,
                 length: sequence.tokens.len(),
                 blocks: &sequence.blocks,
@@ -343,7 +340,7 @@ pub fn submit(
     Ok(id)
 }
 
-fn shape(spec: &ModelSpec) -> Shape {
+pub(super) fn shape(spec: &ModelSpec, limits: &DecodeLimits) -> Shape {
     let attends = |layer: &usize| matches!(spec.block(*layer).mixer, Some(Mixer::Attention(_)));
     let windows: Option<Vec<usize>> =
         (0..spec.num_hidden_layers).filter(attends).map(|it| spec.window(it)).collect();
@@ -354,7 +351,8 @@ fn shape(spec: &ModelSpec) -> Shape {
         _ => None,
     };
     let window = windows.and_then(|windows| windows.into_iter().max());
-    Shape { window, short_rope_tokens, recurrent: spec.is_recurrent() }
+    let prompt_states = spec.is_recurrent().then(|| prompt_states(spec, limits.sequences));
+    Shape { window, short_rope_tokens, prompt_states }
 }
 
 /// Returns an error with the text of `error`, for the other answers of a failed pass.

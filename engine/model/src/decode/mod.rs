@@ -20,7 +20,6 @@ pub(crate) mod pass;
 mod queue;
 mod request;
 pub(crate) mod sampling;
-mod slots;
 
 pub use decoder::{Decoder, Stats};
 pub use queue::{Owner, SequenceId};

@@ -6,7 +6,6 @@ use fleetune_compute::quant::Weight;
 use fleetune_compute::tensor::Tensor;
 use fleetune_spec::model_spec::NGramHash;
 
-use crate::Result;
 use crate::base::ModuleId;
 use crate::batch::DecodeContext;
 use crate::context::ForwardContext;
@@ -14,13 +13,16 @@ use crate::images::PassImages;
 use crate::layers::{embedding, recurrent};
 use crate::parameters::{Parameters, Weights};
 use crate::trainable::Parameter;
+use crate::{EngineError, Result};
 
 /// Returns the rows for the examples of a training pass.
 fn rows(pass: &ForwardContext<'_>, hash: Option<&NGramHash>) -> Result<Vec<u32>> {
     let (Some(hash), mut rows) = (hash, Vec::new()) else {
         return Ok(own_rows(pass.ids.to_vec(), pass.images.as_ref(), pass.pad_token_id));
     };
-    recurrent::sequences(pass)?.into_iter().for_each(|it| hash.rows(&pass.ids[it], 0, &mut rows));
+    let shared = || EngineError::internal("examples with a shared prefix in a table of n-grams");
+    let sequences = recurrent::sequences(pass).ok_or_else(shared)?;
+    sequences.into_iter().for_each(|it| hash.rows(&pass.ids[it], 0, &mut rows));
     Ok(rows)
 }
 

@@ -394,6 +394,33 @@ fn a_driver_ends_each_answer_by_itself_and_leaves_failures_to_its_caller() {
 }
 
 #[test]
+fn saved_states_change_no_bit_and_belong_to_one_adapter_and_salt() {
+    for name in ["qwen3_5-text", "lfm2-untied", "nemotron_h-dense"] {
+        let folder = fixture(&format!("families/{name}/model"));
+        let model = Model::load_for_generation(&folder).unwrap();
+        let adapter = Adapter::initialize(model.spec(), lora(&[]), 1).unwrap();
+        let adapter = prepare(&model, adapter);
+        let of = |(number, (adapter, cache_salt)): (u32, (Option<_>, u64))| Request {
+            sampling: Sampling { temperature: 1.0, seed: number.into(), ..Sampling::default() },
+            cache_salt,
+            ..request(Vec::from_iter((1..36).chain([40 + number])), adapter, 6)
+        };
+        let senders = [(None, 1), (None, 1), (None, 1), (None, 2), (Some(&adapter), 1)];
+        let requests = || Vec::from_iter((0..).zip(senders).map(of));
+        let expected = Vec::from_iter(requests().into_iter().map(|it| alone(&model, it)));
+        for (batch_tokens, sequences, cached) in [(7, 8, 64), (64, 8, 64), (64, 1, 0)] {
+            let limits = DecodeLimits { batch_tokens, sequences, ..ROOMY };
+            let (found, stats) = decode(&model, limits, requests());
+            assert_eq!(
+                (found, stats.cached_tokens),
+                (expected.clone(), cached),
+                "{name}: {limits:?}"
+            );
+        }
+    }
+}
+
+#[test]
 fn a_prefix_is_shared_only_under_the_same_salt() {
     let model = load("tiny-llama");
     let salted = |cache_salt| Request { cache_salt, ..request(prompt(40), None, 1) };

@@ -106,6 +106,25 @@ fn a_prompt_that_answers_share_is_computed_once() {
     assert_the_same("full", &mut full, (1e-5, 1e-5));
 }
 
+/// Full training also compares the gradients of the recurrences' own parameters.
+#[test]
+#[ignore = "slow"]
+fn recurrent_layers_continue_from_a_shared_prompt() {
+    for name in ["qwen3_5-text", "lfm2-untied", "nemotron_h-dense", "granite_hybrid-dense"] {
+        let mut model = Model::load(&fixture(&format!("families/{name}/model"))).unwrap();
+        model.train_full();
+        assert_the_same(name, &mut model, (1e-4, 1e-4));
+    }
+}
+
+#[test]
+fn recurrent_layers_share_a_prompt_in_bf16() {
+    let base = fixture("families/qwen3_5-text/model");
+    let mut model = Model::load_as(&base, Quantization::Bfloat16).unwrap();
+    attach(&mut model, &lora(&[]));
+    assert_the_same("bf16", &mut model, (1e-2, 2e-2));
+}
+
 /// The gradient of a shared prompt has one more rounding step, at another position.
 #[test]
 fn and_in_bf16_to_the_precision_of_its_numbers() {

@@ -34,6 +34,9 @@ pub(crate) struct Inputs {
     /// Absent if a version before 0.6.0 has trained the run, whose rows then share no prompt.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) shared_prompts: Option<SharedPrompts>,
+    /// Whether the model is recurrent, and its rows may share prompts. Before 0.7.0 they never do.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) recurrent_rows_share: bool,
     /// Whether the run has begun on a GPU, and [fills its passes](crate::filled_passes) there. Versions
     /// before 0.7.0 do not.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

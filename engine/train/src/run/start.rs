@@ -87,6 +87,7 @@ impl Start {
         new.format = format_for(setup.data.needed_split());
         let mut inputs = Inputs::of(order, model.fingerprint.clone())?;
         inputs.pass_rows = setup.plan.pass_rows;
+        inputs.recurrent_rows_share = setup.shares_prefixes && model.spec().is_recurrent();
         inputs.fills_passes = order.device == Device::Cuda;
         inputs.task_decoder = setup.tasks.as_ref().and_then(|tasks| tasks.limits_by_memory());
         let Some(Resumed { folder, state: earlier, inputs: then }) = &self.resume else {

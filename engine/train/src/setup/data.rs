@@ -1,8 +1,8 @@
 //! Data of a run: rows to learn from, or prompts to answer.
 
 use fleetune_data::internal::{
-    PromptId, ResultOrder, Split, needed_split, prompts_have_images, rows_of_prompts,
-    style_of_prompts, style_of_rows, trained_ids, with_result_order, with_split,
+    PromptId, ResultOrder, Split, keep_pairs_whole, needed_split, prompts_have_images,
+    rows_of_prompts, style_of_prompts, style_of_rows, trained_ids, with_result_order, with_split,
 };
 use fleetune_data::{
     DataStats, Dataset, Datasets, Inspection, PromptSets, Prompts, RecipeData, RowRules,
@@ -78,6 +78,13 @@ impl TrainingData {
             .map(|rules| (rules, ResultOrder::AsGiven));
         let message = "rows are rendered as by the earlier version that began this run";
         compat::data((current, &released, message), load, Self::hash, earlier, observer)
+    }
+
+    /// Lets both rows of each pair compute their prompt.
+    pub(super) fn keep_pairs_whole(&mut self) {
+        if let Self::Rows(rows) = self {
+            std::iter::once(&mut rows.train).chain(&mut rows.held_out).for_each(keep_pairs_whole);
+        }
     }
 
     /// Checks that there are prompts for one generation of `recipe`, if it samples answers.

@@ -40,7 +40,7 @@ use crate::sample_answers::SampleAnswers;
 use crate::tasks::{TaskSizing, TrainingTasks, try_scorers};
 use crate::trained_prompts::TrainedPrompts;
 use crate::validation_rows::ValidationRows;
-use crate::{EngineError, Result};
+use crate::{EngineError, Result, prompt_sharing};
 
 /// Inputs of a training run, which its steps do not change.
 pub(super) struct Setup {
@@ -52,6 +52,8 @@ pub(super) struct Setup {
     pub(super) plan: RunPlan,
     pub(super) ops: Arc<dyn Backend>,
     pub(super) data: TrainingData,
+    /// See [`prompt_sharing::is_allowed`].
+    pub(super) shares_prefixes: bool,
     /// Tasks that evaluations measure, if the recipe has any.
     pub(super) tasks: Option<TrainingTasks>,
     /// Prompts that show the result of a run without tasks, if the recipe asks for that.
@@ -104,7 +106,11 @@ impl Setup {
         let loaded = (on_host(&sized, &plan), sized.streamed_blocks());
         let mut weights = base::read_ahead(order, &recipe, &spec, &ops, loaded)?;
         let tokenising = Phase::begin("tokenising rows", 0);
-        let (format, data) = rows(order, (&recipe, &spec), earlier, observer)?;
+        let (format, mut data) = rows(order, (&recipe, &spec), earlier, observer)?;
+        let shares_prefixes = prompt_sharing::is_allowed(&spec, inputs);
+        if !shares_prefixes {
+            data.keep_pairs_whole();
+        }
         data.check_count(&recipe)?;
         let tasks = tasks(order, &recipe, (&spec, format.as_ref()), &data, None, observer)?;
         let vision = images::vision(&recipe, format.as_ref(), &data, tasks.as_ref(), observer)?;
@@ -176,6 +182,7 @@ impl Setup {
                 plan,
                 ops,
                 data,
+                shares_prefixes,
                 tasks,
                 sample_answers,
                 precision_row,

@@ -3,7 +3,7 @@
 
 use std::fs;
 
-use fleetune_shared::{ByteSize, StepMetrics};
+use fleetune_shared::{Artifact, BlobHash, ByteSize, StepMetrics};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -80,6 +80,22 @@ fn a_window_shorter_than_the_prompts_follows_trl() {
     follows("window", 0.4);
 }
 
+/// `.ci/run all` also runs the three hybrids behind the stand-in.
+#[test]
+fn a_hybrid_with_the_delta_rule_follows_trl() {
+    follows("qwen3_5", 0.4);
+}
+
+#[test]
+fn a_hybrid_with_convolutions_follows_trl() {
+    follows("lfm2", 0.4);
+}
+
+#[test]
+fn a_hybrid_with_mamba_follows_trl() {
+    follows("mamba2", 0.4);
+}
+
 /// Each step has equal and different images behind equal tokens, and trains the tower. The text
 /// before the images would save only a fifth.
 #[test]
@@ -99,6 +115,37 @@ fn a_run_that_shares_resumes_bit_for_bit() {
     let begin = || Scenario::new(&model, &rows, recipe(json!({"r": 4})));
     assert!(begin().steps().iter().all(|step| saved_tokens(step) > 0.0));
     resumes(begin, "adapter_model.safetensors");
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_hybrid_shares_after_a_resume_only_if_its_checkpoint_says_so() {
+    let model = fixture("families/qwen3_5-text/model");
+    let keys = json!({"max_steps": 2, "max_length": 256, "per_device_train_batch_size": 4});
+    for is_recorded in [true, false] {
+        let rows = fixture("shared_prompts/small_vocabulary.jsonl");
+        let mut scenario = Scenario::new(&model, &rows, keys.clone());
+        scenario.order.pause_at = Some(0.5);
+        assert!(saved_tokens(&scenario.steps()[0]) > 0.0);
+        if !is_recorded {
+            let checkpoint = scenario.order.out.join("checkpoint-1");
+            let mut state: Value =
+                serde_json::from_slice(&scenario.bytes("checkpoint-1/state.json")).unwrap();
+            state.as_object_mut().unwrap().remove("recurrent_rows_share").unwrap();
+            fs::write(checkpoint.join("state.json"), state.to_string()).unwrap();
+            let path = checkpoint.join("manifest.json");
+            let mut manifest: Artifact = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
+            let text = state.to_string();
+            for file in manifest.files.iter_mut().filter(|it| it.name.as_str() == "state.json") {
+                file.blob = BlobHash(*blake3::hash(text.as_bytes()).as_bytes());
+                file.bytes = ByteSize(text.len() as u64);
+            }
+            fs::write(path, json!(manifest).to_string()).unwrap();
+        }
+        scenario.order.pause_at = None;
+        scenario.order.resume_from = Some(scenario.order.out.clone());
+        assert_eq!(saved_tokens(scenario.steps().last().unwrap()) > 0.0, is_recorded);
+    }
 }
 
 /// Single rows share only in passes that grow, which the first attempt decides.
@@ -157,13 +204,8 @@ fn experts_share_only_without_a_balancing_loss() {
 }
 
 #[test]
-fn recurrent_layers_and_long_rope_share_nothing() {
-    for model in [
-        "families/qwen3_5-text/model",
-        "families/nemotron_h-dense/model",
-        "families/lfm2/model",
-        "models/tiny-phi3-long",
-    ] {
+fn indexed_attention_and_long_rope_share_nothing() {
+    for model in ["families/qwen4-text/model", "models/tiny-phi3-long"] {
         assert_eq!(saved_by(model, json!({})), 0.0, "{model}");
     }
 }

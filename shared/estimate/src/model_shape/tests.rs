@@ -132,7 +132,6 @@ fn a_variant_that_the_engine_refuses_has_the_form_of_its_family() {
     for (name, key) in [
         ("gpt2", r#"{"scale_attn_weights":false,"#),
         ("gpt2", r#"{"quantization_config":{"quant_method":"gptq"},"#),
-        ("pythia-410m", r#"{"quantization_config":{"quant_method":"gptq"},"#),
         ("phi-2", r#"{"qk_layernorm":true,"#),
     ] {
         let variant = known_config(name).unwrap().replacen('{', key, 1);

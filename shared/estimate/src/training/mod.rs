@@ -75,6 +75,7 @@ impl<'a> Training<'a> {
         let number = if recipe.quantization.computes_in_bf16() { BF16 } else { F32 };
         let pass = Pass {
             sequences: batch.sequences as u64,
+            shares_prefixes: base.model.shares_prefixes(),
             tunings,
             offloads: recipe.offloads(device),
             has_dropout: lora.is_some_and(|lora| lora.dropout > 0.0),
@@ -164,7 +165,7 @@ impl<'a> Training<'a> {
     pub(crate) fn scoring(&self) -> Estimate {
         let batch = Batch::of_rows(&self.recipe, 1, self.device());
         let (tokens, sequences) = (batch.tokens as u64, batch.sequences as u64);
-        let pass = Pass { tokens, sequences, ..self.blocks.pass.clone() };
+        let pass = Pass { tokens, sequences, shares_prefixes: false, ..self.blocks.pass.clone() };
         let buffers = pass.angles() + dequantizing(self.base, self.recipe.quantization, &pass);
         let images = self.tower.as_ref().map_or(0, |tower| tower.inference(batch.pictured as u64));
         Estimate {

@@ -116,7 +116,11 @@ impl Walk<'_> {
                 (Terms::Of(number), dy_as(number) + sums + mask + kernels::attention(pass, inputs))
             }
             Op::Recur { kind, .. } => {
-                (Terms::LikeInputs, dy_as(number) + kernels::recurrence_backward(pass, *kind))
+                let gathered = kernels::gathered_rows(pass, *kind, true);
+                (
+                    Terms::LikeInputs,
+                    dy_as(number) + gathered + kernels::recurrence_backward(pass, *kind),
+                )
             }
             // The rows of padding are removed from a copy.
             Op::Lookup { .. } => (Terms::Of(F32), dy_as(F32) + pass.bytes(y)),

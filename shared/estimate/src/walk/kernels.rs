@@ -73,6 +73,14 @@ pub(super) fn experts(pass: &Pass<'_>, module: ModuleId) -> u64 {
     THREADS.min(experts as u64) * (tiles + F32 * rows * module.shape[1] as u64)
 }
 
+/// Returns the memory in which a recurrence repeats a common prompt for each row: the gathered inputs,
+/// and their copy in f32. The backward pass also gathers the gradient of the output.
+pub(super) fn gathered_rows(pass: &Pass<'_>, kind: Recurrence, is_backward: bool) -> u64 {
+    let inputs: usize = kind.input_widths().into_iter().sum();
+    let width = 2 * inputs + if is_backward { kind.output_width() } else { 0 };
+    if pass.shares_prefixes { F32 * pass.tokens * width as u64 } else { 0 }
+}
+
 /// Returns the memory of a recurrence's backward pass, which computes the states again.
 pub(super) fn recurrence_backward(pass: &Pass<'_>, kind: Recurrence) -> u64 {
     let (is_delta_rule, sizes) = match kind {

@@ -237,6 +237,7 @@ fn extra(pass: &Pass<'_>, node: &Node) -> Extra {
                 temporary: kernels::attention(pass, &[y]) + indexer.temporary,
             }
         }
+        Op::Recur { kind, .. } => temporary(kernels::gathered_rows(pass, *kind, false)),
         Op::Route { .. } => kernels::routing(pass, x(), y),
         Op::Add
         | Op::Apply(_)
@@ -247,7 +248,6 @@ fn extra(pass: &Pass<'_>, node: &Node) -> Extra {
         | Op::Dots(_)
         | Op::Gate(_)
         | Op::Rotate(_)
-        | Op::Recur { .. }
         | Op::Lookup { .. }
         | Op::Dispatch(_)
         | Op::Combine(_) => Extra::default(),

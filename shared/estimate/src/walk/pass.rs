@@ -28,6 +28,8 @@ pub(crate) struct Pass<'a> {
     pub(crate) tokens: u64,
     /// Sequences that the tokens belong to.
     pub(crate) sequences: u64,
+    /// Whether sequences may share a prefix among the tokens.
+    pub(crate) shares_prefixes: bool,
     /// Most tokens of a sequence in the cache, if the pass decodes.
     pub(crate) context: Option<u64>,
     /// Entries by [`ModuleId`]; empty if nothing is trained.
@@ -67,6 +69,7 @@ impl<'a> Pass<'a> {
             number,
             tokens,
             sequences: 1,
+            shares_prefixes: false,
             context: None,
             tunings: Vec::new(),
             has_dropout: false,

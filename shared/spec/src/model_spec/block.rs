@@ -126,21 +126,23 @@ impl ModelSpec {
         }
     }
 
-    /// Returns whether the model keeps more of earlier tokens than their keys and values. Sequences can
-    /// then neither share a prefix nor be cut back.
+    /// Returns whether the model keeps more of earlier tokens than their keys and values. A sequence can
+    /// then not be cut back.
     #[must_use]
     pub fn is_recurrent(&self) -> bool {
-        let features = &self.features;
-        self.layer_types.contains(&LayerType::Recurrent)
-            || features.ngrams.is_some()
-            || features.attention.indexer.is_some()
+        self.layer_types.contains(&LayerType::Recurrent) || self.reads_whole_rows()
     }
 
-    /// Returns whether a prompt gives the same keys and values whatever follows it, so that the answers
-    /// of a preference pair can share them.
+    /// Returns whether rows that begin with the same tokens, such as the answers of a preference pair,
+    /// can compute them once.
     #[must_use]
     pub fn shares_prefixes(&self) -> bool {
         let by_length = matches!(self.rope_scaling, Some(super::RopeScaling::LongRope { .. }));
-        !by_length && !self.is_recurrent()
+        !by_length && !self.reads_whole_rows()
+    }
+
+    /// Returns whether a layer finds the earlier tokens of an example only in the rows before its own.
+    fn reads_whole_rows(&self) -> bool {
+        self.features.ngrams.is_some() || self.features.attention.indexer.is_some()
     }
 }

@@ -9,9 +9,12 @@
 //!    has waited for long takes the place of an owner with at least two more.
 //! 4. Short prompts overtake long ones, and get up to half of the tokens for prompts. A long prompt is
 //!    at least twice as long, without counting its cached part.
+//! 5. A recurrent model continues only from saved states. A chunk ends, and saves them, at the last
+//!    block that its prompt has in common with the cache, or with the request whose turn is next.
 
 mod owners;
 mod sequence;
+mod slots;
 #[cfg(test)]
 mod tests;
 
@@ -24,6 +27,8 @@ use fleetune_spec::{DecodeLimits, KV_BLOCK_TOKENS};
 use self::owners::Holdings;
 pub use self::owners::Owner;
 use self::sequence::{Sequence, Turn};
+use self::slots::Slots;
+pub(super) use self::slots::StateCopy;
 use super::blocks::BlockPool;
 
 /// Passes that a request waits for a place to become free. Taking one may cost a recomputation.
@@ -40,8 +45,15 @@ pub(super) struct Shape {
     pub(super) window: Option<usize>,
     /// Length beyond which all keys of a sequence are rotated by other angles (LongRoPE).
     pub(super) short_rope_tokens: Option<usize>,
-    /// Whether sequences have states besides their blocks, so that none can start from cached blocks.
-    pub(super) recurrent: bool,
+    /// Slots that hold the states of prompts when all places are taken; `None` if the model has no states.
+    pub(super) prompt_states: Option<usize>,
+}
+
+impl Shape {
+    /// Returns whether a sequence can begin with cached blocks.
+    fn shares(self) -> bool {
+        self.prompt_states != Some(0)
+    }
 }
 
 /// Tokens of one sequence in the next pass.
@@ -73,6 +85,7 @@ enum Entry {
 #[derive(Debug)]
 pub(super) struct Queue {
     pub(super) pool: BlockPool,
+    pub(super) slots: Slots,
     limits: DecodeLimits,
     shape: Shape,
     sequences: BTreeMap<SequenceId, Sequence>,
@@ -90,6 +103,7 @@ impl Queue {
         let pool = BlockPool::new(limits.cache_blocks());
         Self {
             pool,
+            slots: Slots::new(limits.sequences + shape.prompt_states.unwrap_or(0)),
             limits,
             shape,
             sequences,
@@ -113,7 +127,7 @@ impl Queue {
         self.submitted += 1;
         let id = SequenceId(self.submitted);
         let long_rope = self.is_long(prompt.len());
-        let shares = shares && !self.shape.recurrent;
+        let shares = shares && self.shape.shares();
         let may_overtake = owner.is_some();
         let owner = owner.unwrap_or(Owner { caller: 0, client: adapter });
         let turn =
@@ -140,6 +154,9 @@ impl Queue {
     pub(super) fn remove(&mut self, id: SequenceId) {
         let Some(mut sequence) = self.sequences.remove(&id) else { return };
         sequence.release(&mut self.pool);
+        if self.is_running(id) {
+            self.slots.release(sequence.slot);
+        }
         self.running.retain(|other| *other != id);
         let group = self.group(sequence.turn.owner);
         group.waiting.retain(|other| *other != id);
@@ -154,7 +171,7 @@ impl Queue {
         &self.sequences[&id]
     }
 
-    pub(super) fn is_running(&self, id: SequenceId) -> bool {
+    fn is_running(&self, id: SequenceId) -> bool {
         self.running.contains(&id)
     }
 
@@ -174,6 +191,7 @@ impl Queue {
             self.admit(self.limits.batch_tokens.saturating_sub(pending));
             while self.overtake().is_some() {}
         }
+        self.prepare_for_next();
         let mut plan = self.divide();
         plan.sort_by_key(|planned| self.get(planned.id).adapter);
         plan
@@ -206,6 +224,9 @@ impl Queue {
     pub(super) fn advance(&mut self, planned: &Planned) {
         if let Some(sequence) = self.sequences.get_mut(&planned.id) {
             sequence.advance(&mut self.pool, planned.positions.len());
+            if let Some(prefix) = sequence.take_stop() {
+                self.slots.save(prefix, sequence.slot);
+            }
         }
     }
 
@@ -214,7 +235,7 @@ impl Queue {
         let long_rope = self.is_long(self.get(id).tokens.len() + 1);
         let Some(sequence) = self.sequences.get_mut(&id) else { return };
         sequence.tokens.push(token);
-        sequence.shares = !self.shape.recurrent;
+        sequence.shares = self.shape.shares();
         if long_rope != sequence.long_rope {
             // As in transformers, the whole sequence is computed again with the other angles.
             sequence.release(&mut self.pool);
@@ -259,6 +280,7 @@ impl Queue {
         let id = self.running.remove(at);
         let sequence = self.sequences.get_mut(&id)?;
         sequence.release(&mut self.pool);
+        self.slots.release(sequence.slot);
         let turn = &mut sequence.turn;
         (turn.since, turn.may_overtake, turn.has_overtaken) = (self.passes, false, false);
         self.group(owner).waiting.push_front(id);
@@ -327,7 +349,7 @@ impl Queue {
         let shortest = shortest.filter(|_| self.get(next).turn.overtaken < sequences);
         let id = [next].into_iter().chain(shortest).find(|id| {
             let sequence = self.get(*id);
-            let cached = || sequence.find_cached(&self.pool).0.end * KV_BLOCK_TOKENS;
+            let cached = || self.find_cached(sequence).0.end * KV_BLOCK_TOKENS;
             sequence.turn.may_overtake
                 && sequence.tokens.len() - cached() <= limit
                 && matches!(self.enter(*id), Entry::Entered)
@@ -337,15 +359,48 @@ impl Queue {
         Some(())
     }
 
+    /// Returns the cached blocks from which a sequence can continue, and their places in its table.
+    fn find_cached(&self, sequence: &Sequence) -> (Range<usize>, Vec<u32>) {
+        let has_states = |prefix| self.shape.prompt_states.is_none() || self.slots.has(prefix);
+        sequence.find_cached(&self.pool, has_states)
+    }
+
+    /// Returns whether a running sequence is about to compute more than `cached` blocks of a waiting one.
+    /// In a recurrent model, it will then save its states after the last of these.
+    fn wait_for_prompt(&mut self, id: SequenceId, cached: usize) -> bool {
+        let sequence = self.get(id);
+        let mut others = self.running.iter().map(|other| (self.get(*other), *other));
+        if self.shape.prompt_states.is_none() {
+            return others.any(|(other, _)| sequence.can_wait_for(other, cached));
+        }
+        let ahead = others.filter_map(|(other, id)| Some((sequence.common_ahead_of(other)?, id)));
+        let Some((blocks, other)) = ahead.max().filter(|(blocks, _)| *blocks > cached) else {
+            return false;
+        };
+        self.sequences.entry(other).and_modify(|other| other.stop_after(blocks));
+        true
+    }
+
+    /// Lets running prompts save their states for the sequence that cannot enter yet.
+    fn prepare_for_next(&mut self) {
+        let reads_prompt = || self.running.iter().any(|id| self.get(*id).pending() > 1);
+        if self.shape.prompt_states.is_some()
+            && reads_prompt()
+            && let Some(id) = self.next(&BTreeSet::new())
+        {
+            self.wait_for_prompt(id, self.find_cached(self.get(id)).0.end);
+        }
+    }
+
     fn enter(&mut self, id: SequenceId) -> Entry {
         if self.running.len() >= self.limits.sequences {
             return Entry::NoRoom;
         }
-        let sequence = self.get(id);
-        let (places, cached) = sequence.find_cached(&self.pool);
-        if self.running.iter().any(|other| sequence.can_wait_for(self.get(*other), places.end)) {
+        let (places, cached) = self.find_cached(self.get(id));
+        if self.wait_for_prompt(id, places.end) {
             return Entry::Later;
         }
+        let sequence = self.get(id);
         let revived = cached.iter().filter(|block| !self.pool.is_used(**block)).count();
         let new = sequence.tokens.len().div_ceil(KV_BLOCK_TOKENS) - places.end;
         // One spare block for each running answer, so that entering causes no preemption at once.
@@ -353,7 +408,11 @@ impl Queue {
             return Entry::NoRoom;
         }
         if let Some(sequence) = self.sequences.get_mut(&id) {
+            sequence.slot = self.slots.begin(sequence.prefix_of(places.end));
             sequence.begin(&mut self.pool, (places, cached));
+            if self.shape.prompt_states.is_some() {
+                sequence.stop_after(sequence.find_cached(&self.pool, |_| true).0.end);
+            }
             sequence.allocate(&mut self.pool);
             sequence.turn.may_overtake = false;
             let group = self.groups.entry(sequence.turn.owner).or_default();

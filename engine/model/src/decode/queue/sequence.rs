@@ -1,5 +1,6 @@
 //! The tokens of one answer and the blocks that hold their keys and values.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use fleetune_data::internal::Tokens;
@@ -17,6 +18,10 @@ pub(in crate::decode) struct Sequence {
     pub(in crate::decode) tokens: Tokens,
     /// Block of every [`BLOCK`] tokens; empty while the sequence waits.
     pub(in crate::decode) blocks: Vec<u32>,
+    /// Slot of its recurrent states while it runs.
+    pub(in crate::decode) slot: usize,
+    /// Positions beyond `computed` at which a pass ends, so that the states can be saved.
+    stops: BTreeSet<usize>,
     pub(super) turn: Turn,
     /// Identity of its adapter.
     pub(super) adapter: u64,
@@ -57,10 +62,12 @@ impl Sequence {
         shares: bool,
         turn: Turn,
     ) -> Self {
-        let (blocks, prefixes) = Default::default();
+        let (blocks, prefixes, stops) = Default::default();
         Self {
             tokens,
             blocks,
+            slot: 0,
+            stops,
             turn,
             adapter,
             salt,
@@ -78,9 +85,10 @@ impl Sequence {
         self.tokens.len() - self.computed
     }
 
-    /// Returns the end of a pass that computes at least `count` more tokens.
+    /// Returns the end of a pass that is offered `count` more tokens. It can be earlier, at a stop, or
+    /// later, at the end of an image.
     pub(super) fn end_of_pass(&self, count: usize) -> usize {
-        let end = self.computed + count;
+        let end = self.stops.first().copied().unwrap_or(usize::MAX).min(self.computed + count);
         if count == 0 || !self.has_two_way_images {
             return end;
         }
@@ -114,15 +122,19 @@ impl Sequence {
     }
 
     /// Returns the blocks of the cache that let it skip the most tokens, and their places in its
-    /// table.
-    pub(super) fn find_cached(&self, pool: &BlockPool) -> (Range<usize>, Vec<u32>) {
+    /// table. They end with a prefix that `may_end` accepts.
+    pub(super) fn find_cached(
+        &self,
+        pool: &BlockPool,
+        may_end: impl Fn(Prefix) -> bool,
+    ) -> (Range<usize>, Vec<u32>) {
         let found: Vec<_> = self.sharable().iter().map(|prefix| pool.find(*prefix)).collect();
         let (mut best, mut after_gap) = (0..0, 0);
         for (end, block) in (1..).zip(&found) {
             let first = self.first_block(end * BLOCK);
             if block.is_none() {
                 after_gap = end;
-            } else if after_gap <= first {
+            } else if after_gap <= first && may_end(self.prefixes[end - 1]) {
                 best = first..end;
             }
         }
@@ -133,6 +145,30 @@ impl Sequence {
     pub(super) fn can_wait_for(&self, other: &Self, index: usize) -> bool {
         let own = self.sharable().get(index);
         own.is_some() && own == other.prefixes.get(index) && other.computed < (index + 1) * BLOCK
+    }
+
+    /// Returns the number of blocks that it could take from `other`, unless that has computed them all.
+    pub(super) fn common_ahead_of(&self, other: &Self) -> Option<usize> {
+        let pairs = self.sharable().iter().zip(&other.prefixes);
+        let common = pairs.take_while(|(own, other)| own == other).count();
+        (other.computed < common * BLOCK).then_some(common)
+    }
+
+    /// Returns the name of its first `blocks`; `None` for 0.
+    pub(super) fn prefix_of(&self, blocks: usize) -> Option<Prefix> {
+        Some(self.prefixes[blocks.checked_sub(1)?])
+    }
+
+    /// Lets a pass end after its first `blocks`, unless they are computed.
+    pub(super) fn stop_after(&mut self, blocks: usize) {
+        self.stops.extend(Some(blocks * BLOCK).filter(|end| *end > self.computed));
+    }
+
+    /// Removes the stops that it has reached. Returns the name of its computed tokens if they end at one.
+    pub(super) fn take_stop(&mut self) -> Option<Prefix> {
+        let is_at_stop = self.stops.contains(&self.computed);
+        self.stops.retain(|stop| *stop > self.computed);
+        self.prefix_of(self.computed / BLOCK).filter(|_| is_at_stop)
     }
 
     /// Begins with the result of [`Self::find_cached`].
@@ -173,5 +209,6 @@ impl Sequence {
         let blocks = self.blocks.drain(..).rev().filter(|block| *block != BEHIND);
         blocks.for_each(|block| pool.release(block));
         self.computed = 0;
+        self.stops.clear();
     }
 }

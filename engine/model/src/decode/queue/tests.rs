@@ -163,18 +163,78 @@ fn a_window_keeps_few_blocks_and_the_next_turn_continues_from_them() {
     assert_eq!(queue.plan(), [Planned { id, positions: 496..501 }]);
 }
 
+const RECURRENT: Shape = Shape { window: None, short_rope_tokens: None, prompt_states: Some(2) };
+
+/// Answers all requests with `answer` tokens. Returns the computed tokens and the passes.
+fn drain(queue: &mut Queue, answer: usize) -> (usize, usize) {
+    let (mut tokens, mut passes, mut answered) = (0, 0, BTreeMap::<_, usize>::new());
+    while queue.counts() != (0, 0) {
+        let (plan, ready) = pass(queue);
+        tokens += plan.iter().map(|it| it.positions.len()).sum::<usize>();
+        passes += 1;
+        for id in ready {
+            let count = answered.entry(id).and_modify(|count| *count += 1).or_insert(1);
+            if *count == answer { queue.remove(id) } else { queue.push(id, 0) }
+        }
+    }
+    (tokens, passes)
+}
+
+#[test]
+fn a_recurrent_model_computes_each_question_once_also_with_all_places_taken() {
+    for places in [4, 5, 64] {
+        let mut queue = queue(2000, 128, places, RECURRENT);
+        for question in (1..=6).flat_map(|question| [question; 4]) {
+            let prompt = [vec![0; 20 * BLOCK], vec![question; 2 * BLOCK + 3]].concat();
+            queue.submit(prompt.into(), (0, 0), true, None);
+        }
+        // Only the second question shows where the system prompt ends.
+        let prompts = 2 * 20 * BLOCK + 6 * 2 * BLOCK + 24 * 3;
+        assert_eq!(drain(&mut queue, 9).0, prompts + 24 * 8, "{places} places");
+    }
+}
+
+#[test]
+fn prompts_without_a_common_block_take_no_further_pass_and_no_copy() {
+    let [dense, recurrent] = [Shape::default(), RECURRENT].map(|shape| {
+        let mut queue = queue(2000, 128, 8, shape);
+        for token in 0..30 {
+            queue.submit(
+                [vec![99; BLOCK - 1], vec![token; 90]].concat().into(),
+                (0, 0),
+                true,
+                None,
+            );
+        }
+        (drain(&mut queue, 5), queue.slots.copies.len())
+    });
+    assert_eq!((recurrent, recurrent.1), (dense, 0));
+}
+
+#[test]
+fn a_chat_with_a_recurrent_model_computes_its_last_two_turns() {
+    let mut queue = queue(2000, 128, 4, RECURRENT);
+    let mut turn = |turns: usize| {
+        ask(&mut queue, vec![1; turns * 10 * BLOCK + 1], [0, 0]);
+        drain(&mut queue, 1).0 / BLOCK
+    };
+    assert_eq!([1, 2, 3, 4].map(&mut turn), [10, 20, 20, 20]);
+}
+
 /// Drives random requests through a small cache that records what each place was computed from.
 #[test]
 #[ignore = "slow"]
-fn every_token_reads_its_own_keys_and_no_block_is_lost() {
-    let (mut preemptions, mut skipped) = (0, 0);
-    for seed in 0..40 {
+fn every_token_reads_its_own_keys_and_states_and_no_block_is_lost() {
+    let (mut preemptions, mut skipped, mut copied) = (0, 0, 0);
+    for seed in 0..60 {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let window = [None, Some(1), Some(16), Some(25)][seed as usize % 4];
         let short_rope_tokens = [None, Some(30), None][seed as usize % 3];
         let batch_tokens = rng.random_range(1..40);
+        let prompt_states = (seed >= 40).then_some(seed as usize % 7 % 3);
         let mut queue =
-            queue(7, batch_tokens, 5, Shape { window, short_rope_tokens, recurrent: false });
+            queue(7, batch_tokens, 5, Shape { window, short_rope_tokens, prompt_states });
+        let mut states = vec![None; queue.slots.limit()];
         let (mut cache, mut lengths) = (HashMap::<_, (_, SequenceId)>::new(), BTreeMap::new());
         for round in 0.. {
             if round < 300 && rng.random_bool(0.1) {
@@ -192,6 +252,10 @@ fn every_token_reads_its_own_keys_and_no_block_is_lost() {
             let plan = queue.plan();
             assert_eq!(plan.is_empty(), lengths.is_empty(), "seed {seed}");
             assert!(plan.iter().map(|it| it.positions.len()).sum::<usize>() <= batch_tokens);
+            for StateCopy { from, to } in queue.slots.copies.drain(..) {
+                states[to] = states[from].clone();
+                copied += 1;
+            }
             for planned in &plan {
                 let (sequence, Range { start, end }) =
                     (queue.get(planned.id), planned.positions.clone());
@@ -202,6 +266,10 @@ fn every_token_reads_its_own_keys_and_no_block_is_lost() {
                 for at in first..start {
                     assert_eq!(cache[&place(at)].0, source(at), "seed {seed}");
                     skipped += usize::from(cache[&place(at)].1 != planned.id);
+                }
+                let state = states[sequence.slot].replace(source(end - 1));
+                if prompt_states.is_some() && start > 0 {
+                    assert_eq!(state, Some(source(start - 1)), "seed {seed}");
                 }
                 cache.extend((start..end).map(|at| (place(at), (source(at), planned.id))));
             }
@@ -224,7 +292,7 @@ fn every_token_reads_its_own_keys_and_no_block_is_lost() {
         assert_eq!((queue.pool.used(), queue.groups.len()), (0, 0), "seed {seed}");
         preemptions += queue.preemptions;
     }
-    assert!(preemptions > 0 && skipped > 0);
+    assert!(preemptions > 0 && skipped > 0 && copied > 0);
 }
 
 #[test]
@@ -238,7 +306,7 @@ fn a_server_on_24_gib_decodes_64_long_answers_at_once() {
         sizing.adapter_bytes = ByteSize(2 << 30);
         // The driver and the fleet's margin take the rest.
         let limits = sizing.on_gpu(&model, ByteSize(23 << 30));
-        let shape = Shape { recurrent: model.is_recurrent(), ..Shape::default() };
+        let shape = crate::decode::decoder::shape(&model, &limits);
         let (mut queue, mut passes, mut fullest) = (Queue::new(limits, shape), 0, 0);
         for token in 0..64 {
             queue.submit(vec![token; 768].into(), (0, 0), true, None);

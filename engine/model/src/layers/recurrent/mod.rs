@@ -1,16 +1,18 @@
 //! Recurrences, whose state starts anew with each example.
 
+mod shared_prefix;
+
 use std::ops::Range;
 
 use fleetune_compute::ops::Recurrent;
 use fleetune_compute::tensor::Tensor;
 use fleetune_spec::Recurrence;
 
+use crate::Result;
 use crate::base::ModuleId;
 use crate::batch::DecodeContext;
 use crate::context::ForwardContext;
 use crate::parameters::{ModuleMut, Parameters, Weights};
-use crate::{EngineError, Result};
 
 /// Returns the weights and biases of `modules`.
 fn tensors(weights: Weights<'_>, modules: &[ModuleId]) -> Vec<Tensor> {
@@ -19,14 +21,9 @@ fn tensors(weights: Weights<'_>, modules: &[ModuleId]) -> Vec<Tensor> {
     all.map(|parameter| parameter.value().clone()).collect()
 }
 
-/// Returns the rows of each example.
-pub(crate) fn sequences(pass: &ForwardContext<'_>) -> Result<Vec<Range<usize>>> {
-    if pass.spans.iter().any(|span| !span.prefix.is_empty()) {
-        return Err(EngineError::internal(
-            "examples share a prefix, which a recurrent layer cannot read",
-        ));
-    }
-    Ok(pass.spans.iter().map(|span| span.q.clone()).collect())
+/// Returns the rows of each example, unless some share a prefix.
+pub(crate) fn sequences(pass: &ForwardContext<'_>) -> Option<Vec<Range<usize>>> {
+    pass.spans.iter().map(|span| span.prefix.is_empty().then(|| span.q.clone())).collect()
 }
 
 /// Computes the output of `kind` with the tensors of `modules` as its parameters.
@@ -38,7 +35,10 @@ pub(crate) fn forward(
     inputs: &[Tensor],
 ) -> Result<Tensor> {
     let op = Recurrent { kind, inputs, parameters: &tensors(weights, modules) };
-    pass.ops.recurrent().forward(op, &sequences(pass)?)
+    match sequences(pass) {
+        Some(sequences) => pass.ops.recurrent().forward(op, &sequences),
+        None => shared_prefix::forward(pass.ops, op, &pass.spans),
+    }
 }
 
 /// Returns the gradients of the inputs, and adds to those of trainable parameters.
@@ -53,7 +53,10 @@ pub(crate) fn backward(
     let op = Recurrent { kind, inputs, parameters: &tensors(parameters.weights(), modules) };
     let (dy, trained) =
         (pass.ops.as_activation(dy)?, modules.iter().any(|id| parameters.trained(*id)));
-    let gradients = pass.ops.recurrent().backward(op, &sequences(pass)?, &dy, trained)?;
+    let gradients = match sequences(pass) {
+        Some(sequences) => pass.ops.recurrent().backward(op, &sequences, &dy, trained)?,
+        None => shared_prefix::backward(pass.ops, op, &pass.spans, &dy, trained)?,
+    };
     let mut of_parameters = gradients.parameters.into_iter();
     for id in modules {
         let ModuleMut { weight, bias, .. } = parameters.get_mut(*id);
