@@ -31,6 +31,7 @@ mod ending;
 mod estimate;
 mod event;
 mod expected_end;
+mod generation;
 mod gpu;
 mod gpu_family;
 mod gpu_time;

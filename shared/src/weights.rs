@@ -17,6 +17,7 @@ use std::fmt;
 use fleetune_spec::internal::{HasKeys, HasKind};
 use serde::{Deserialize, Serialize};
 
+use crate::generation::is_part_file;
 use crate::recipe::Method;
 use crate::{Artifact, ArtifactFile, ArtifactKind, FileName, Recipe};
 
@@ -133,7 +134,10 @@ impl Artifact {
                 if *best_step.get_or_insert(step) == step {
                     best.push((name, file));
                 }
-            } else if !TRAINING_STATE.contains(&name) && !file.name.is_session_state() {
+            } else if !TRAINING_STATE.contains(&name)
+                && !file.name.is_session_state()
+                && !is_part_file(&file.name)
+            {
                 common.push((name, file));
             }
         }

@@ -71,6 +71,12 @@ pub mod moves {
     pub use crate::state::moves::{Move, MoveCause};
 }
 
+/// Generation on several GPUs.
+pub mod workers {
+    pub use crate::placement::idle_gpus::{Paces, next_change};
+    pub use crate::state::workers::{WorkerChange, Workers};
+}
+
 /// Expected ends and durations.
 pub mod ends {
     pub use crate::ends::length::EpochRows;

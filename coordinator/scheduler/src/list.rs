@@ -123,7 +123,7 @@ fn matching(
     // A server is nobody's own, also where callers are not identified.
     let is_by_owner = filter.own || filter.user.is_some();
     let passes = |job: &Job| {
-        is_wanted(&job.phase.kind())
+        is_wanted(&job.shown_phase())
             && (job.has_result() || !filter.results)
             && filter.name.as_ref().is_none_or(|name| job.spec.name == *name)
             && filter.user.as_ref().is_none_or(|user| job.spec.user == *user)
@@ -150,7 +150,7 @@ fn matching(
                 .collect()
         }
         (None, None) => phases()
-            .map(|phase| if filter.results { state.results() } else { state.in_phase(phase) })
+            .map(|phase| if filter.results { state.results() } else { state.listed_in(phase) })
             .collect(),
     }
 }

@@ -28,6 +28,11 @@ fn own_end_ms(job: &Job, step: Option<u64>, now_ms: u64) -> Option<u64> {
     by_steps().or_else(|| job.ends_ms())
 }
 
+/// Returns the end of a job whose workers have answered `step` prompts, by their pace together.
+pub(crate) fn end_of_workers_ms(job: &Job, step: u64, now_ms: u64) -> Option<u64> {
+    extrapolate(job.progress?.began, (step, now_ms), job.steps_total?)
+}
+
 /// Returns the milliseconds for a step of a running job, if its own progress tells them.
 pub(crate) fn step_ms(job: &Job, step: Option<u64>, now_ms: u64) -> Option<f64> {
     if !job.is_running() {

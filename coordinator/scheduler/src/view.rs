@@ -8,7 +8,8 @@ use std::collections::BTreeMap;
 
 use fleetune_shared::internal::HasKind;
 use fleetune_shared::view::{
-    AgentHistory, AgentView, CalibrationView, FailureView, HistoryView, JobSummary, JobView,
+    AgentHistory, AgentView, CalibrationView, FailureView, HistoryView, JobPhase, JobSummary,
+    JobView,
 };
 use fleetune_shared::{AgentName, Artifact, AttemptStats, ByteSize, Estimate, Lineage, Offer};
 
@@ -16,6 +17,7 @@ use crate::Liveness;
 use crate::calibration::Kind;
 use crate::explain::ExplainContext;
 use crate::state::agents::temporary::TemporaryLookups;
+use crate::state::workers::Workers;
 use crate::state::{Agent, Failure, Job, Phase, State};
 
 pub use evaluated::Evaluated;
@@ -96,7 +98,7 @@ fn agent_at(state: &State, liveness: &Liveness, agent: &Agent, now_ms: u64) -> A
         telemetry: None,
         vram_bytes_reserved: ByteSize(state.vram_bytes_reserved(&agent.name)),
         vram_bytes_available: agent.vram_bytes_available(),
-        jobs: state.jobs_on(&agent.name).map(|j| j.id).collect(),
+        jobs: state.jobs_on(&agent.name).map(|job| state.whole_job(job.id)).collect(),
         accuracy: state.accuracy(&agent.name),
     }
 }
@@ -116,7 +118,8 @@ pub(crate) fn whole(context: &ExplainContext<'_>, job: &Job) -> JobView {
         _ => None,
     };
     let (artifact, lineage) = result(job);
-    let agent = placed_on(job).cloned();
+    let shown = context.state().workers_of(job.id).next().unwrap_or(job);
+    let agent = placed_on(shown).cloned();
     JobView {
         id: job.id,
         name: job.spec.name.clone(),
@@ -125,7 +128,7 @@ pub(crate) fn whole(context: &ExplainContext<'_>, job: &Job) -> JobView {
         priority: job.priority(),
         sweep: job.spec.sweep.clone(),
         sweep_keys: job.spec.sweep_keys.clone(),
-        phase: job.phase.kind(),
+        phase: job.shown_phase(),
         attempt: job.attempt,
         estimate: estimate(context, job, agent.as_ref()),
         agent,
@@ -151,8 +154,8 @@ pub(crate) fn whole(context: &ExplainContext<'_>, job: &Job) -> JobView {
         checkpoint: job.stored_checkpoint().cloned(),
         stop: job.stop_view(),
         resumed_from: job.resumed_from,
-        gpu_ms: job.gpu_ms(context.now_ms()),
-        device: job.device(),
+        gpu_ms: context.state().whole_gpu_ms(job, context.now_ms()),
+        device: shown.device(),
 
         evaluations: context.state().lists().evaluations_of(job.id).collect(),
         annotation: job.annotation.clone(),
@@ -170,7 +173,8 @@ pub(crate) fn listed(context: &ExplainContext<'_>, job: &Job) -> JobSummary {
 
 /// Returns a job summary without the reason it waits.
 pub(crate) fn summary(context: &ExplainContext<'_>, job: &Job) -> JobSummary {
-    let agent = placed_on(job).cloned();
+    let shown = context.state().workers_of(job.id).next().unwrap_or(job);
+    let agent = placed_on(shown).cloned();
     let recipe = job.spec.training();
     let mut summary = JobSummary {
         id: job.id,
@@ -180,7 +184,7 @@ pub(crate) fn summary(context: &ExplainContext<'_>, job: &Job) -> JobSummary {
         priority: job.priority(),
         sweep: job.spec.sweep.clone(),
         sweep_keys: job.spec.sweep_keys.clone(),
-        phase: job.phase.kind(),
+        phase: job.shown_phase(),
         attempt: job.attempt,
         vram_bytes_needed: estimate(context, job, agent.as_ref()).total(),
         agent,
@@ -206,8 +210,8 @@ pub(crate) fn summary(context: &ExplainContext<'_>, job: &Job) -> JobSummary {
         artifact: None,
         lineage: None,
         stopped: job.is_stopping() || job.was_stopped(),
-        device: job.device(),
-        gpu_ms: job.gpu_ms(context.now_ms()),
+        device: shown.device(),
+        gpu_ms: context.state().whole_gpu_ms(job, context.now_ms()),
         model_name: recipe.map(|recipe| recipe.model_name().to_owned()),
         data_names: recipe.map(|recipe| recipe.data_names().to_vec()).unwrap_or_default(),
         private: false,
@@ -248,7 +252,7 @@ pub(crate) fn result(job: &Job) -> (Option<Artifact>, Option<Lineage>) {
 
 /// Returns why a job waits; `None` if it does not.
 fn waiting(context: &ExplainContext<'_>, job: &Job) -> Option<String> {
-    (job.phase == Phase::Queued).then(|| context.short_reason(job))
+    (job.shown_phase() == JobPhase::Queued).then(|| context.short_reason(job))
 }
 
 /// Returns the agent of the current or last attempt.

@@ -1,6 +1,7 @@
 //! Conversion of effects to messages for agents.
 
 use fleetune_proto::v1;
+use fleetune_scheduler::internal::workers::Workers;
 use fleetune_scheduler::state::{Effect, Job, Phase, State, StopReason};
 use fleetune_scheduler::{Liveness, sources};
 use fleetune_shared::{AgentName, Attempt, JobId};
@@ -71,8 +72,8 @@ fn start(
     Some(v1::Start {
         job: id.0,
         attempt: attempt.0,
-        spec: Some(compat::readable(reader, job.attempt_spec()).into()),
-        checkpoint: job.checkpoint.clone().map(Into::into),
+        spec: Some(compat::readable(reader, state.spec_for_agent(job)).into()),
+        checkpoint: job.checkpoint.clone().filter(|_| state.whole_job(id) == id).map(Into::into),
         vram_bytes_limit: compat::memory_limit(reader, &job.spec, lease.vram_bytes).0,
         vram_bytes_budget: Some(lease.vram_bytes_budget().0),
         pause_at: job.pause_at(),

@@ -11,14 +11,17 @@
 mod bookings;
 mod effects;
 mod hours;
+mod job_files;
 mod moves;
 mod stages;
 mod stops;
+mod workers;
 
 use std::sync::Arc;
 use std::time::Instant;
 
 use fleetune_scheduler::internal::moves::Plan;
+use fleetune_scheduler::internal::workers::Paces;
 use fleetune_scheduler::internal::{Operation, RecordChange, ServerEnding, needs_records};
 use fleetune_scheduler::placement::Policy;
 use fleetune_scheduler::state::{Command, Effect, Job};
@@ -47,6 +50,7 @@ pub(crate) struct Leader {
     /// Time at which assignments were last sent again.
     repeated_at: Instant,
     notifier: Notifier,
+    paces: Paces,
 }
 
 impl Leader {
@@ -60,7 +64,15 @@ impl Leader {
         let mut notifier = Notifier::new(notify, &coordinator.folder);
         notifier.catch_up(&coordinator);
         let now = Instant::now();
-        Self { coordinator, replan: true, tend: true, awake_at: now, repeated_at: now, notifier }
+        Self {
+            coordinator,
+            replan: true,
+            tend: true,
+            awake_at: now,
+            repeated_at: now,
+            notifier,
+            paces: Paces::default(),
+        }
     }
 
     /// Ends a term. The agents keep training, and connect to the next leader.
@@ -126,6 +138,7 @@ impl Leader {
         }
         self.propose(&coordinator.state(|state| coordinator.gateways.stops(state, now_ms))).await;
         self.end_stopped_jobs(now_ms).await;
+        workers::join(&coordinator, now_ms).await;
         self.propose(&stages::advance(&coordinator, now_ms).await).await;
         self.propose(&coordinator.state(|state| sweep::decide(state, now_ms))).await;
         self.notifier.check_sweeps(&coordinator);
@@ -137,6 +150,7 @@ impl Leader {
         self.notifier.check_bookings(&coordinator);
         self.place(Policy { lease_ms }, now_ms).await;
         self.end_servers(Policy { lease_ms }, now_ms).await;
+        workers::advance(&coordinator, &mut self.paces, now_ms).await;
         if self.repeated_at.elapsed() >= coordinator.lease {
             self.repeated_at = Instant::now();
             effects::repeat_starts(&coordinator, now_ms.saturating_sub(lease_ms));

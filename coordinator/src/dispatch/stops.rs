@@ -1,24 +1,16 @@
 //! Results of stopped jobs. Their totals are in stored files, which the state cannot read.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use fleetune_blobs::{BlobError, BlobStore};
 use fleetune_scheduler::state::{Command, Job, StopResult};
-use fleetune_shared::internal::HasKind;
-use fleetune_shared::{Artifact, ArtifactFile, BlobHash, ByteSize, TrainSummary, Weights};
-use serde::de::DeserializeOwned;
-use tokio::runtime::Handle;
+use fleetune_shared::internal::{HasKind, UsesIdleGpus};
+use fleetune_shared::{Artifact, TrainSummary, Weights};
 
+use super::job_files::{log, read_json};
+use super::workers;
 use crate::compat::CheckpointState;
 use crate::coordinator::Coordinator;
 use crate::error::Error;
-use crate::journal::LogLine;
-
-/// Maximum size of a report or of `state.json`.
-const JSON_BYTES_MAX: ByteSize = ByteSize(16 << 20);
-/// Time that a planning round waits for such a file from another member.
-const FETCH_WAIT: Duration = Duration::from_millis(500);
 
 /// Returns the commands that end the stopped jobs without an attempt, and writes each end into the
 /// job's log. Blocks on the disk.
@@ -44,6 +36,10 @@ fn result(
     else {
         return Ok(None);
     };
+    if job.spec.recipe().is_some_and(UsesIdleGpus::uses_idle_gpus) {
+        let totals = workers::totals(coordinator, job, now_ms)?.summary;
+        return Ok(job.stop_result(totals.clone(), &totals));
+    }
     if let Err(error) = add_unreported_step(coordinator, job, latest.step) {
         if error.is_retryable() {
             return Err(error);
@@ -95,37 +91,4 @@ fn checkpoint_state(coordinator: &Arc<Coordinator>, job: &Job) -> Result<Checkpo
     let file = files.find(|file| file.name.as_str() == name);
     let file = file.ok_or_else(|| Error::Invalid(format!("the checkpoint lacks `{name}`")))?;
     read_json(coordinator, file)
-}
-
-fn read_json<T: DeserializeOwned>(
-    coordinator: &Arc<Coordinator>,
-    file: &ArtifactFile,
-) -> Result<T, Error> {
-    let ArtifactFile { name, blob, bytes } = file;
-    if *bytes > JSON_BYTES_MAX {
-        let message = format!("`{name}` has {bytes}, expected at most {JSON_BYTES_MAX}");
-        return Err(Error::LimitExceeded(message));
-    }
-    let json = match read(&coordinator.blobs, *blob) {
-        Err(BlobError::Missing(_) | BlobError::Damaged(_)) if !coordinator.is_alone() => {
-            Handle::current().block_on(coordinator.fetch(*blob, FETCH_WAIT))?;
-            read(&coordinator.blobs, *blob)?
-        }
-        json => json?,
-    };
-    serde_json::from_slice(&json).map_err(|error| Error::Invalid(format!("`{name}`: {error}")))
-}
-
-fn read(store: &BlobStore, blob: BlobHash) -> Result<Vec<u8>, BlobError> {
-    let unreadable = |error| store.read_error(blob, error);
-    let mut chunks = store.open_complete(blob)?.chunks(0, 0).map_err(unreadable)?;
-    let mut bytes = Vec::new();
-    while let Some(chunk) = chunks.next_chunk().map_err(unreadable)? {
-        bytes.extend(chunk);
-    }
-    Ok(bytes)
-}
-
-fn log(coordinator: &Coordinator, job: &Job, text: String, at_ms: u64) {
-    coordinator.journal.log(job.id, &LogLine { attempt: job.attempt, at_ms, text });
 }

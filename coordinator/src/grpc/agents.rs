@@ -13,6 +13,7 @@ use fleetune_proto::v1::{
 };
 use fleetune_scheduler::internal::TemporaryLookups;
 use fleetune_scheduler::internal::temporary::beside_join;
+use fleetune_scheduler::internal::workers::Workers;
 use fleetune_scheduler::state::{ActiveAttempt, Command, HistoryPoint, Refusal, State};
 use fleetune_shared::{AgentName, Attempt, JobId, Offer};
 use tonic::Streaming;
@@ -358,7 +359,8 @@ impl SessionTask {
                 if let Some(metrics) = metrics
                     && self.owns_attempt(JobId(job), Attempt(attempt))
                 {
-                    journal.metrics(JobId(job), &metrics.try_into()?);
+                    let state = self.coordinator.state(State::clone);
+                    journal.reported_metrics(&state, JobId(job), metrics.try_into()?);
                 }
                 Ok(())
             }
@@ -373,6 +375,7 @@ impl SessionTask {
             Incoming::Waiting(v1::Log { job, attempt, text, .. }) => {
                 let (job, attempt) = (JobId(job), Attempt(attempt));
                 if self.owns_attempt(job, attempt) {
+                    let job = self.coordinator.state(|state| state.whole_job(job));
                     self.coordinator.waits.record((job, attempt), &text, Instant::now());
                 }
                 Ok(())
@@ -390,6 +393,11 @@ impl SessionTask {
             && (!is_resent || self.resent.is_missing(&self.coordinator, job, &line).await?)
         {
             self.coordinator.journal.log(job, &line);
+            // A worker's own log only shows which lines have arrived.
+            let whole = self.coordinator.state(|state| state.whole_job(job));
+            if whole != job {
+                self.coordinator.journal.log(whole, &line);
+            }
         }
         Ok(())
     }

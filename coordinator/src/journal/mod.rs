@@ -16,6 +16,7 @@ mod server_end;
 mod stop_end;
 mod tail;
 mod timeline;
+mod workers;
 
 #[cfg(test)]
 mod tests;

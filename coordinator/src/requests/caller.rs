@@ -7,6 +7,7 @@ use axum::http::request::Parts;
 use fleetune_proto::client::{REQUEST_ID_HEADER, SKIP_PREFLIGHT_HEADER};
 use fleetune_proto::internal::RETRIED_HEADER;
 use fleetune_scheduler::internal::may_read;
+use fleetune_scheduler::internal::workers::Workers;
 use fleetune_scheduler::serving::{Reader, is_adapter_served_by};
 use fleetune_scheduler::state::{Job, Refusal, State};
 use fleetune_shared::{AgentName, BlobHash, JobId, RequestId, Role, UserName};
@@ -216,7 +217,7 @@ impl Caller {
         self.set_subject(id);
         self.notes.lock().job = Some(id);
         match state.job(id) {
-            Some(job) if self.can_read(job) => Ok(()),
+            Some(job) if self.can_read(job) && state.whole_job(id) == id => Ok(()),
             _ => self.require_job(state, id, action),
         }
     }
@@ -224,6 +225,12 @@ impl Caller {
     /// Returns an error unless the job exists and the caller may read and change it.
     pub(crate) fn require_job(&self, state: &State, id: JobId, action: &str) -> Result<(), Error> {
         let job = state.job(id).ok_or(Refusal::UnknownJob(id))?;
+        let whole = state.whole_job(id);
+        if whole != id {
+            return Err(Error::Invalid(format!(
+                "job {id} is an attempt of job {whole}; name that job"
+            )));
+        }
         self.require_own(&job.spec.user, &format!("job {id}"), action)
     }
 

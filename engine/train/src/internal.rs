@@ -32,6 +32,7 @@ pub use crate::trained_prompts::TrainedPrompts;
 
 /// Limits that users meet. The manual's page of limits must show each.
 pub mod limits {
-    pub use crate::generation::parts::PARTS_MAX as GENERATED_FILES_MAX;
+    pub use fleetune_shared::internal::PARTS_MAX as GENERATED_FILES_MAX;
+
     pub use crate::trained_prompts::PROMPTS_MAX as TRAINED_PROMPTS_MAX;
 }

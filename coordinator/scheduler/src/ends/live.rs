@@ -4,7 +4,7 @@ use fleetune_shared::JobId;
 use fleetune_shared::view::JobPhase;
 
 use crate::state::{Job, State};
-use crate::time_left::{last_step_ms, leaves_ms, shown};
+use crate::time_left::{end_of_workers_ms, last_step_ms, leaves_ms, shown};
 
 /// Returns whether a list of jobs can have an expected start.
 #[must_use]
@@ -15,6 +15,9 @@ pub fn has_queued_jobs(state: &State) -> bool {
 /// Returns the expected end of a job on a GPU, by its latest `step` or the current model of speed.
 #[must_use]
 pub fn live_end_ms(state: &State, job: &Job, step: Option<u64>, now_ms: u64) -> Option<u64> {
+    if job.uses_workers() {
+        return end_of_workers_ms(job, step?, now_ms);
+    }
     shown(job, last_step_ms(state, job, step, 1.0, now_ms)?, now_ms)
 }
 

@@ -33,6 +33,7 @@ const LATER_TRIALS_MAX: u64 = 10_000;
 const MARGIN_RUNNING: f64 = 0.1;
 
 const NO_GPU: &str = "no GPU is available";
+const ON_IDLE_GPUS: &str = "a job with `use_idle_gpus` has an unknown number of GPUs";
 const UNMEASURED: &str = "no comparable job has been measured yet";
 const UNCOUNTED: &str = "its steps are unknown until a trainer has read its data";
 const NO_TRAINING: &str = "only the duration of training is forecast";
@@ -191,6 +192,9 @@ impl<'a> WorkloadBuilder<'a> {
             job.trial.and(job.spec.sweep.as_deref()).and_then(|it| self.sweeps.get(it))
         {
             return work.clone();
+        }
+        if job.uses_workers() && !job.is_final() {
+            return Err(ON_IDLE_GPUS.into());
         }
         self.count_rows(job);
         let trials = vec![self.begun_trial(job)];

@@ -17,7 +17,7 @@ impl ExplainContext<'_> {
         let in_use = self.state.gpus_in_use(&job.spec.user);
         let gpus = limits.gpus_max.map(|max| JobLimit::Gpus { in_use, max });
         let time = limits.job_ms_max.map(|max_ms| JobLimit::Time {
-            used_ms: job.gpu_ms(self.now_ms()),
+            used_ms: self.state.whole_gpu_ms(job, self.now_ms()),
             expected_ms: self.whole_ms(job),
             max_ms,
         });

@@ -16,14 +16,14 @@ mod verdicts;
 use std::cell::{OnceCell, RefCell};
 use std::collections::{BTreeSet, HashMap};
 
-use fleetune_shared::view::{Explanation, GpuVerdict, Verdict};
+use fleetune_shared::view::{Explanation, GpuVerdict, JobPhase, Verdict};
 use fleetune_shared::{AgentName, Availability, Estimate, JobId, format_duration};
 
 use crate::Liveness;
 use crate::placement::Forecast;
 use crate::state::bookings::BookingLookups;
 use crate::state::queue::admission;
-use crate::state::{Failure, Job, Phase, QueueOrder, ResourceRequest, State, effective_priority};
+use crate::state::{Failure, Job, QueueOrder, ResourceRequest, State, effective_priority};
 
 pub use dry_run::{awaited_permission, dry_run, plan};
 
@@ -131,8 +131,8 @@ impl<'a> ExplainContext<'a> {
         if let Some(reason) = self.choice_reason(job, &gpus) {
             summary = format!("{summary}; {reason}");
         }
-        let hint = match job.phase {
-            Phase::Queued => self
+        let hint = match job.shown_phase() {
+            JobPhase::Queued => self
                 .gpu_limit_hint(job)
                 .or_else(|| autoscaling::hint(self.state, job, &gpus))
                 .or_else(|| admission::hint(self.state, &job.spec.to_spec(), &gpus))
@@ -155,8 +155,8 @@ impl<'a> ExplainContext<'a> {
 
     /// Returns the waiting jobs ahead of this one.
     fn ahead(&self, job: &Job) -> &[JobId] {
-        match job.phase {
-            Phase::Queued => &self.queue()[..self.rank(job.id)],
+        match job.shown_phase() {
+            JobPhase::Queued => &self.queue()[..self.rank(job.id)],
             _ => &[],
         }
     }

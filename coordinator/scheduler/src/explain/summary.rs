@@ -6,6 +6,7 @@ use fleetune_shared::view::GpuVerdict;
 
 use super::ExplainContext;
 use crate::state::jobs::ending::HasEnding;
+use crate::state::workers::{Role, Workers};
 use crate::state::{Job, Lease, Phase};
 
 impl ExplainContext<'_> {
@@ -20,6 +21,7 @@ impl ExplainContext<'_> {
             return format!("was {reason}{end}");
         }
         match &job.phase {
+            _ if matches!(job.caps.role, Role::Whole(_)) => self.workers_summary(job),
             Phase::Queued => self.waiting_reason(job, gpus, ahead),
             Phase::Assigned(lease) if job.spec.kind().serves() => {
                 format!("assigned to `{}`, which loads the model", lease.agent)
@@ -43,6 +45,15 @@ impl ExplainContext<'_> {
                 "ended; the next request for its model starts another server".into()
             }
             Phase::Cancelled => "cancelled by a user".into(),
+        }
+    }
+
+    /// Names the GPUs of a job with `use_idle_gpus`.
+    fn workers_summary(&self, job: &Job) -> String {
+        let agents = self.state.workers_of(job.id).filter_map(Job::agent);
+        match Vec::from_iter(agents.map(|agent| format!("`{agent}`"))).join(", ") {
+            agents if agents.is_empty() => "has all its rows, which become its result".into(),
+            agents => format!("running on {agents}, and on any other GPU that is idle and helps"),
         }
     }
 

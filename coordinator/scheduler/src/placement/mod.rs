@@ -28,6 +28,7 @@ mod capacity;
 mod downgrade;
 pub(crate) mod forecast;
 mod hosts;
+pub(crate) mod idle_gpus;
 pub(crate) mod moves;
 mod preemption;
 mod time_limit;

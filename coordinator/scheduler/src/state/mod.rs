@@ -30,6 +30,7 @@ pub(crate) mod speed;
 mod sweep;
 pub(crate) mod sweep_control;
 pub(crate) mod transitions;
+pub(crate) mod workers;
 
 use std::collections::BTreeMap;
 use std::io::BufWriter;
@@ -82,6 +83,7 @@ use log::uptime::Uptime;
 use moves::Move;
 use queue::index::{Index, JobClass};
 use sweep_control::SweepRepairs;
+use workers::Share;
 
 use crate::calibration::{EstimateCalibration, FittedTimings, ThroughputStats};
 
@@ -128,6 +130,9 @@ pub struct State {
     /// Moves of jobs between GPUs. Those of a job that has ended stay until the next move.
     #[serde(skip_serializing_if = "OrdMap::is_empty")]
     moves: OrdMap<JobId, Vec<Move>>,
+    /// Parts of the jobs that are workers of others.
+    #[serde(skip_serializing_if = "OrdMap::is_empty")]
+    workers: OrdMap<JobId, Share>,
     /// Pipelines by name.
     pipelines: OrdMap<String, CloneOnWrite<Pipeline>>,
     /// Sweeps and pipelines that begin nothing more.
@@ -204,6 +209,8 @@ struct Snapshot {
     #[serde(default)]
     moves: OrdMap<JobId, Vec<Move>>,
     #[serde(default)]
+    workers: OrdMap<JobId, Share>,
+    #[serde(default)]
     pipelines: BTreeMap<String, Pipeline>,
     #[serde(default)]
     stopped_groups: StoppedGroups,
@@ -249,6 +256,7 @@ impl From<Snapshot> for State {
             sweeps,
             repairs,
             moves,
+            workers,
             pipelines,
             stopped_groups,
             fenced,
@@ -297,6 +305,7 @@ impl From<Snapshot> for State {
                 .collect(),
             repairs,
             moves,
+            workers,
             pipelines: pipelines
                 .into_iter()
                 .map(|(name, it)| (name, CloneOnWrite::from(it)))
@@ -318,6 +327,7 @@ impl From<Snapshot> for State {
             index,
         }
         .with_indexed_groups()
+        .with_roles()
     }
 }
 
@@ -437,6 +447,11 @@ impl State {
     /// Returns the groups of equivalent waiting jobs.
     pub(crate) fn classes(&self) -> impl Iterator<Item = &JobClass> {
         self.index.classes.keys()
+    }
+
+    /// Returns the same groups, each with its number of jobs.
+    pub(crate) fn classes_with_counts(&self) -> impl Iterator<Item = (&JobClass, usize)> {
+        self.index.classes.iter().map(|(class, jobs)| (class, jobs.len()))
     }
 
     /// Returns the same groups, each with its oldest job.

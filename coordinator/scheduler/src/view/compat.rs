@@ -20,7 +20,11 @@ pub fn fleet(state: &State, liveness: &Liveness) -> FleetView {
     let count = |phase| state.in_phase(phase).len() as u64;
     FleetView {
         agents: agents(state, liveness),
-        jobs: state.jobs().map(|job| listed(&context, job)).collect(),
+        jobs: state
+            .jobs()
+            .filter(|job| !job.is_worker())
+            .map(|job| listed(&context, job))
+            .collect(),
         queued: count(JobPhase::Queued),
         succeeded: count(JobPhase::Succeeded),
         failed: count(JobPhase::Failed),

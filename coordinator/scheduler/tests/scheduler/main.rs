@@ -8,6 +8,7 @@ mod demand;
 mod forecast;
 mod hardware;
 mod host_memory;
+mod idle_gpus;
 mod invariants;
 mod lifecycle;
 mod moves;

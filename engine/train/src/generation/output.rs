@@ -7,16 +7,15 @@ use std::time::Instant;
 use fleetune_compute::memory;
 use fleetune_data::Prompt;
 use fleetune_model::generate::{End, Response};
-use fleetune_shared::internal::HasKeys;
+use fleetune_shared::internal::{HasKeys, PartSize, PartTotals, Tally};
 use fleetune_shared::{PeakSource, StepMetrics, TrainOrder, TrainSummary, TrainerEvent};
 use serde_json::json;
 
 use super::keep::kept;
-use super::pairing::{Candidate, PairCounts, Source, Unpaired, choose};
+use super::pairing::{self, Candidate, Source, Unpaired, choose};
 use super::pairs::{Expected, Pairs};
 use super::parts::Parts;
 use super::rows::Rows;
-use super::tally::Tally;
 use crate::checkpoint::state::State;
 use crate::checkpoint::{self, Inputs};
 use crate::scoring::Rewarded;
@@ -34,6 +33,8 @@ pub(super) struct Output<'a> {
     device: String,
     parts: Parts,
     tally: Tally,
+    /// Sums over the part in progress, if the run is one of several.
+    of_part: Option<Tally>,
     /// Time at which this process began to decode, and the tokens before that.
     begun: (Instant, u64),
     /// Time and step of the last checkpoint.
@@ -41,22 +42,36 @@ pub(super) struct Output<'a> {
 }
 
 impl<'a> Output<'a> {
-    /// Continues at the step of `state`, with the rows of the checkpoint `resumed`.
+    /// Continues at the step of `state` with the rows of the checkpoint `resumed`, or begins at `first_part`.
     pub(super) fn open(
         order: &'a TrainOrder,
         rows: &'a Rows,
-        (state, inputs): (State, Inputs),
+        (mut state, inputs): (State, Inputs),
         resumed: Option<&Path>,
         device: String,
     ) -> Result<Self> {
-        let (parts, mut tally) = (Parts::create(&order.out, state.steps_total)?, Tally::default());
+        let first_part = order.recipe.keys().first_part;
+        let size = match first_part {
+            Some(_) => PartSize::on_idle_gpus(state.steps_total, &order.recipe),
+            None => PartSize::on_one_gpu(state.steps_total),
+        };
+        let (parts, mut tally) = (Parts::create(&order.out, size)?, Tally::default());
+        if let Some(part) = first_part {
+            if resumed.is_some() {
+                return Err(EngineError::input(
+                    "a run with `first_part` cannot resume; remove the key",
+                ));
+            }
+            state.step = size.start(part);
+        }
         if let Some(folder) = resumed {
             parts.restore(folder, state.step)?;
             tally = checkpoint::read_json(&folder.join(TALLY))?;
         }
         checkpoint::remove_after(&order.out, state.step)?;
         let (begun, saved) = ((Instant::now(), tally.tokens), (Instant::now(), state.step));
-        Ok(Self { order, rows, state, inputs, device, parts, tally, begun, saved })
+        let of_part = first_part.map(|_| Tally::default());
+        Ok(Self { order, rows, state, inputs, device, parts, tally, of_part, begun, saved })
     }
 
     /// Returns the number of prompts that are done.
@@ -78,19 +93,22 @@ impl<'a> Output<'a> {
         let groups =
             answers.chunks(group).zip(scores.chunks(group)).zip(probabilities.chunks(group));
         for (((answers, scores), probabilities), expected) in groups.zip(expected) {
-            for ((_, response), scores) in answers.iter().zip(scores) {
-                batch.count(response, scores.total);
-                self.tally.count(response, scores.total);
+            for ((_, it), scores) in answers.iter().zip(scores) {
+                batch.count(&it.reply.raw, it.ids.len(), it.end == End::Length, scores.total);
             }
             if let Some(pairs) = &rows.pairs {
+                if let Some(Expected { response, reward }) = expected {
+                    batch.best.offer(*reward, &response.reply.raw);
+                }
                 let outcome = self.write_pair(pairs, answers, scores, expected.as_ref())?;
-                batch.pairs.get_or_insert_default().count(outcome);
-                self.tally.pairs.get_or_insert_default().count(outcome);
+                pairing::count(batch.pairs.get_or_insert_default(), outcome);
+                batch.kept += u64::from(outcome.is_ok());
             } else {
-                self.write_answers(answers, scores, probabilities)?;
+                batch.kept += self.write_answers(answers, scores, probabilities)?;
             }
             self.state.step += 1;
         }
+        std::iter::once(&mut self.tally).chain(&mut self.of_part).for_each(|it| it.add(&batch));
         let State { step, steps_total, .. } = self.state;
         observer.event(TrainerEvent::Step(StepMetrics {
             step,
@@ -104,36 +122,50 @@ impl<'a> Output<'a> {
         }));
         let (settings, unsaved) = (self.order.recipe.checkpointing, self.saved.0.elapsed());
         let mut steps = step + 1 - batch.answers / group as u64..=step;
-        if step < steps_total
-            && steps.any(|it| checkpoint::occasion(settings, it, false, unsaved).is_some())
-        {
+        let is_due = match self.of_part {
+            Some(_) => self.finish_part()?,
+            None => steps.any(|it| checkpoint::occasion(settings, it, false, unsaved).is_some()),
+        };
+        if is_due && step < steps_total {
             self.save(observer)?;
         }
         Ok(())
     }
 
-    /// Writes a row for each answer to the next prompt that is kept.
+    /// Writes the totals of a part if its last prompt is done, and returns whether it is.
+    fn finish_part(&mut self) -> Result<bool> {
+        let part = self.parts.size.part_of(self.state.step - 1);
+        if self.state.step < self.parts.size.start(part + 1) {
+            return Ok(false);
+        }
+        let tally = self.of_part.replace(Tally::default()).unwrap_or_default();
+        self.parts.finish(part, &PartTotals { tally, summary: self.summary() }).map(|()| true)
+    }
+
+    /// Writes a row for each answer to the next prompt that is kept, and returns their number.
     fn write_answers(
-        &mut self,
+        &self,
         answers: &[(Prompt, &Response)],
         scores: &[Rewarded],
         probabilities: &[Option<f64>],
-    ) -> Result<()> {
+    ) -> Result<u64> {
         let ranks =
             answers.iter().zip(scores).map(|((_, it), scores)| (scores.total, it.end == End::Stop));
         let min_reward = self.order.recipe.keys().min_reward;
+        let mut count = 0;
         for at in kept(&Vec::from_iter(ranks), self.rows.keep, min_reward) {
             let (prompt, response) = &answers[at];
             let answer = (&response.reply, response.end, probabilities[at]);
             let line = self.rows.line(self.done(), prompt, answer, &scores[at])?;
-            self.write(&line)?;
+            self.parts.append(self.state.step, &line)?;
+            count += 1;
         }
-        Ok(())
+        Ok(count)
     }
 
     /// Writes the pair of the next prompt. Returns the source of its chosen answer, or why it has none.
     fn write_pair(
-        &mut self,
+        &self,
         pairs: &Pairs,
         answers: &[(Prompt, &Response)],
         scores: &[Rewarded],
@@ -156,7 +188,6 @@ impl<'a> Output<'a> {
                 source: Source::Expected,
                 reward: *reward,
             });
-            self.tally.best.offer(*reward, &response.reply.raw);
         }
         let pair = match choose(&all, self.order.recipe.keys().min_reward) {
             Ok(indices) => indices.map(|at| all[at]),
@@ -165,13 +196,8 @@ impl<'a> Output<'a> {
         let prompt = &answers[0].0;
         let cells = pairs.cells(self.done(), prompt, pair)?;
         let line = self.rows.pair_line(self.done(), prompt, cells)?;
-        self.write(&line)?;
+        self.parts.append(self.state.step, &line)?;
         Ok(Ok(pair[0].source))
-    }
-
-    fn write(&mut self, line: &str) -> Result<()> {
-        self.tally.kept += 1;
-        self.parts.append(self.state.step, line)
     }
 
     /// Writes a checkpoint, unless the last one has all rows.
@@ -180,40 +206,34 @@ impl<'a> Output<'a> {
         if step == self.saved.1 {
             return Ok(());
         }
-        let folder = checkpoint::write_with(out, &self.state, &self.inputs, |folder| {
-            let path = folder.join(TALLY);
-            fs::write(&path, json!(self.tally).to_string())
-                .map_err(|e| EngineError::io(&path, e))?;
-            self.parts.save(folder, step)?;
-            report::save(folder, &self.summary())
-        })?;
-        observer.event(TrainerEvent::Checkpoint { step, folder });
+        observer.event(TrainerEvent::Checkpoint { step, folder: self.write_checkpoint()? });
         self.saved = (Instant::now(), step);
         checkpoint::prune(out, self.order.recipe.checkpointing.save_total_limit, None)
     }
 
-    /// Publishes the rows as the result.
+    /// Returns the name of the new checkpoint's folder.
+    fn write_checkpoint(&self) -> Result<String> {
+        checkpoint::write_with(&self.order.out, &self.state, &self.inputs, |folder| {
+            let path = folder.join(TALLY);
+            fs::write(&path, json!(self.tally).to_string())
+                .map_err(|e| EngineError::io(&path, e))?;
+            self.parts.save(folder, self.state.step)?;
+            report::save(folder, &self.summary())
+        })
+    }
+
+    /// Publishes the rows as the result, or pauses if the run is one of several.
     pub(super) fn finish(self, observer: &mut dyn Observer) -> Result<TrainSummary> {
-        let Tally { answers, kept, cut_off, .. } = self.tally;
-        if cut_off > 0 {
-            let limit = self.rows.online.generation.max_completion_length;
-            let message =
-                format!("answers that were cut off at {limit} tokens: {cut_off} of {answers}");
+        if self.of_part.is_some() {
+            let (folder, summary) = (self.write_checkpoint()?, self.summary());
+            observer.event(TrainerEvent::Paused { folder, summary: summary.clone() });
+            return Ok(summary);
+        }
+        for message in self.tally.remarks(self.rows.online.generation.max_completion_length) {
             observer.event(TrainerEvent::Log { message });
         }
-        let unpaired = self.tally.pairs.and_then(PairCounts::describe);
-        if kept == 0 {
-            let best = self.tally.best.describe();
-            return Err(EngineError::input(match unpaired {
-                Some(causes) => format!("no prompt gives a pair; {causes}; {best}"),
-                None => format!(
-                    "none of the {answers} answers reaches `min_reward`; lower it, or raise \
-                     `num_generations`; {best}"
-                ),
-            }));
-        }
-        if let Some(message) = unpaired {
-            observer.event(TrainerEvent::Log { message });
+        if self.tally.kept == 0 {
+            return Err(EngineError::input(self.tally.why_none_is_kept()));
         }
         let fill =
             |folder: &Path| self.parts.save(folder, self.state.step).map(|()| self.summary());

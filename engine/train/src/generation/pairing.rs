@@ -1,7 +1,7 @@
 //! Choice of a preference pair among the answers to one prompt.
 
 use fleetune_data::Reply;
-use serde::{Deserialize, Serialize};
+use fleetune_shared::internal::PairCounts;
 
 /// Source of an answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,53 +82,13 @@ pub(super) fn choose(
     Ok([best, worst.ok_or(Unpaired::EqualRewards)?])
 }
 
-/// Numbers of prompts by the outcome of their pairing.
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-pub(super) struct PairCounts {
-    equal_rewards: u64,
-    below_min_reward: u64,
-    unusable: u64,
-    expected_chosen: u64,
-}
-
-impl PairCounts {
-    /// Counts a prompt, by the source of its chosen answer.
-    pub(super) fn count(&mut self, outcome: Result<Source, Unpaired>) {
-        match outcome {
-            Ok(source) => self.expected_chosen += u64::from(source == Source::Expected),
-            Err(Unpaired::EqualRewards) => self.equal_rewards += 1,
-            Err(Unpaired::BelowMinReward) => self.below_min_reward += 1,
-            Err(Unpaired::Unusable) => self.unusable += 1,
-        }
-    }
-
-    pub(super) fn metrics(self) -> [(&'static str, u64); 4] {
-        [
-            ("pairs/equal_rewards", self.equal_rewards),
-            ("pairs/below_min_reward", self.below_min_reward),
-            ("pairs/unusable", self.unusable),
-            ("pairs/expected_chosen", self.expected_chosen),
-        ]
-    }
-
-    /// Says why prompts gave no pair, and what changes that. `None` if all gave one.
-    pub(super) fn describe(self) -> Option<String> {
-        let causes = [
-            (
-                self.equal_rewards,
-                "without a difference in reward (raise `num_generations` or `temperature`, or set \
-                 `include_expected: true`)",
-            ),
-            (self.below_min_reward, "below `min_reward`"),
-            (
-                self.unusable,
-                "whose answers are empty, cut off or without a reward (raise \
-                 `max_completion_length`, or check the rewards)",
-            ),
-        ];
-        let found = causes.iter().filter(|(count, _)| *count > 0);
-        let found = Vec::from_iter(found.map(|(count, cause)| format!("{count} {cause}")));
-        (!found.is_empty()).then(|| format!("prompts without a pair: {}", found.join(", ")))
+/// Counts a prompt, by the source of its chosen answer.
+pub(super) fn count(counts: &mut PairCounts, outcome: Result<Source, Unpaired>) {
+    match outcome {
+        Ok(source) => counts.expected_chosen += u64::from(source == Source::Expected),
+        Err(Unpaired::EqualRewards) => counts.equal_rewards += 1,
+        Err(Unpaired::BelowMinReward) => counts.below_min_reward += 1,
+        Err(Unpaired::Unusable) => counts.unusable += 1,
     }
 }
 

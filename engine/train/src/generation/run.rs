@@ -11,7 +11,7 @@ use fleetune_model::decode::{Request, ResidentAdapter};
 use fleetune_model::generate::{Response, TextCodec, weights_warning};
 use fleetune_model::internal::{Allocation, Decoded};
 use fleetune_model::{Model, ModelFingerprint, adapter};
-use fleetune_shared::internal::HasKeys;
+use fleetune_shared::internal::{HasKeys, UsesIdleGpus};
 use fleetune_shared::phase::Phase;
 use fleetune_shared::recipe::{DataSettings, Quantization};
 use fleetune_shared::{
@@ -78,8 +78,11 @@ pub(crate) fn generate(
     let limits = DecodeLimits::for_generation(&rows.online.generation, rows.tokens_max());
     let answering = Answering::new(&model, limits, Allocation::AtOnceOnGpu)?;
 
-    observer.event(TrainerEvent::Started { step: state.step, steps_total });
+    if recipe.uses_idle_gpus() && recipe.keys().first_part.is_none() {
+        observer.notice(Notice::note("`use_idle_gpus` has no effect outside a fleet"));
+    }
     let mut output = Output::open(order, rows, (state, inputs), resume.map(|it| it.0), device)?;
+    observer.event(TrainerEvent::Started { step: output.done() as u64, steps_total });
     match run.answer((&mut model, rewards.as_mut()), answering, &mut output, observer) {
         Ok(()) => output.finish(observer),
         Err(Halt::Error(error)) => Err(error),

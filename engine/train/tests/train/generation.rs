@@ -430,3 +430,21 @@ fn a_second_stage_resumes_with_the_prompts_that_it_began_with() {
     summary.unwrap();
     assert!(watch.logged("earlier version") && weights(&templated) == weights(&fresh));
 }
+
+#[test]
+fn a_run_from_a_later_part_writes_the_same_rows_and_the_totals_of_each_part() {
+    let rows = Vec::from_iter((0..11).map(|id| json!({"id": id, "prompt": id.to_string()})));
+    let mut keys = json!({"temperature": 1, "max_completion_length": 3, "generation_batch_size": 2, "dataset_format": "prompt_completion", "use_idle_gpus": true});
+    let whole = written(&scenario(&fixture("imports/model"), &rows, &keys));
+    keys["first_part"] = json!(1);
+    let run = scenario(&fixture("imports/model"), &rows, &keys);
+    run.run().0.unwrap();
+    assert!(!run.has("rows-00001.jsonl") && !run.has("checkpoint-11/rows-00000.jsonl"));
+    for (part, lines) in [(1, 4..8), (2, 8..11)] {
+        let found = run.bytes(&format!("checkpoint-11/rows-0000{part}.jsonl"));
+        let expected = whole.lines().skip(lines.start).take(lines.len());
+        assert!(String::from_utf8(found).unwrap().lines().eq(expected), "part {part}");
+        let totals = run.bytes(&format!("checkpoint-11/part-0000{part}.json"));
+        assert_eq!(serde_json::from_slice::<Value>(&totals).unwrap()["tally"]["kept"], lines.len());
+    }
+}

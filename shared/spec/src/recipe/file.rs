@@ -504,6 +504,16 @@ pub struct RecipeKeys {
     /// the value before `temperature`, penalties and `response_format`, and is not calibrated.
     #[since("0.7.0")]
     pub with_probability: Option<bool>,
+    /// `generate`: let a job also run on all idle GPUs that can hold it. Default: false.
+    ///
+    /// It stays one job, and [gives those GPUs back](job-rules.md#generation-on-several-gpus) to jobs
+    /// that wait.
+    #[since("0.7.0")]
+    pub use_idle_gpus: Option<bool>,
+    /// `generate`: the part of the prompts at which one GPU of such a job begins. Fleetune sets this
+    /// key, so leave it out.
+    #[since("0.7.0")]
+    pub first_part: Option<u64>,
     /// `generate`: JSON that every completion must be, as in [a request](serving.md).
     ///
     /// It is `{type: json_object}` or a JSON Schema, which is enforced as with `strict: true`. A

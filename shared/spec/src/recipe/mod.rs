@@ -18,6 +18,7 @@ mod enums;
 mod error;
 pub(crate) mod file;
 mod generate;
+pub(crate) mod idle_gpus;
 pub mod keys;
 mod kind;
 pub(crate) mod known_metrics;

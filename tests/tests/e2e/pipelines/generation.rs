@@ -270,3 +270,51 @@ fn an_adapter_answers_on_the_quantised_base_of_its_training() {
     let notes = String::from_utf8(notes).unwrap();
     assert!(notes.contains("`id` (first seen in job:rows/rows-00000.jsonl"), "{notes}");
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_job_on_idle_gpus_is_one_job_with_the_same_rows_after_a_loss_or_a_stop() {
+    let mut desk = Desk::new();
+    let id = |row: u32| if row == 4 { "gate".to_owned() } else { row.to_string() };
+    let rows = (0..30).map(|row| format!("{},Who is {row}?\n", id(row)));
+    desk.write("rows.csv", &format!("id,prompt\n{}", String::from_iter(rows)));
+    let alone = desk.run("generate --recipe best.yaml --out whole.jsonl");
+    let whole = desk.read("whole.jsonl");
+    let allowed = format!("sh {}", desk.0.folder().join("score.sh").display());
+    let join = |desk: &mut Desk, name: &str| {
+        desk.0.start_agent_with(name, &["--vram", "1GiB", "--allow-reward-command", &allowed], &[]);
+    };
+    // The first agent hangs in its second part, of four prompts.
+    let hang = |desk: &Desk| {
+        desk.write("fault", "exec sleep 3600");
+        desk.run("generate --recipe best.yaml --fleet --set use_idle_gpus=true");
+        let job = desk.run("job show last")["id"].as_u64().unwrap();
+        desk.0.job_when(job, "to save a part", |job| job.checkpoint_step == Some(4));
+        wait_until("the reward to hang", || !desk.0.folder().join("fault").exists());
+        job
+    };
+
+    let stopped = hang(&desk);
+    assert!(desk.rows_of(&stopped.to_string()).lines().eq(whole.lines().take(4)));
+    desk.run(&format!("job stop {stopped}"));
+    assert_eq!(desk.0.wait_job(stopped)["summary"]["rows"], 4);
+    desk.run(&format!("job resume {stopped} --wait"));
+    assert_eq!(desk.rows_of("last"), whole);
+
+    let job = hang(&desk);
+    join(&mut desk, "two");
+    desk.0.job_when(job, "to have rows of the other agent", |job| {
+        job.checkpoint.as_ref().is_some_and(|it| it.file("part-00007.json").is_some())
+    });
+    assert_eq!(desk.0.show(job)["phase"], "running");
+    desk.0.kill_coordinator();
+    desk.0.kill_agent("one");
+    desk.0.start_coordinator();
+    let ended = desk.0.wait_job(job);
+    assert_eq!(desk.rows_of(&job.to_string()), whole);
+    for key in ["steps", "rows", "tokens", "results"] {
+        assert_eq!(ended["summary"][key], alone["summary"][key], "{key}");
+    }
+    assert_eq!(desk.run("jobs").as_array().unwrap().len(), 3);
+    desk.says(&format!("job logs {job}"), true, "30 prompts");
+}

@@ -46,7 +46,7 @@ pub(crate) fn move_obstacle(
 /// Returns the rule that keeps a job from any move.
 fn job_obstacle(state: &State, job: &Job) -> Option<&'static str> {
     let user = &job.spec.user;
-    if !job.spec.kind().resumes() {
+    if !job.spec.kind().resumes() || job.is_worker() {
         Some("a job of this kind cannot move")
     } else if job.is_stopping() {
         Some("the job is being stopped")

@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::state::effect::{Outcome, done};
 use crate::state::jobs::list_index::remove_from_set;
+use crate::state::workers::Role;
 use crate::state::{Caps, Effect, Failure, Job, Phase, State, StoredSpec};
 
 /// Limits that admins have set.
@@ -52,11 +53,15 @@ impl FleetLimits {
     /// Returns the caps of a job in its current phase.
     pub(in crate::state) fn caps(&self, job: &Job) -> Caps {
         if job.is_final() {
-            return Caps::default();
+            return Caps {
+                role: if job.is_worker() { Role::Worker } else { Role::Alone },
+                ..Caps::default()
+            };
         }
         let limits = self.of_job(&job.spec);
         let ms_left = limits.job_ms_max.map(|max| max.saturating_sub(job.gpu_ms_ended()));
         Caps {
+            role: job.caps.role,
             priority: limits.priority_max.filter(|max| *max < job.spec.priority),
             deadline_ms: match job.lease() {
                 Some(lease) => ms_left.map(|ms| lease.since_ms.saturating_add(ms)),
@@ -170,7 +175,14 @@ impl State {
     /// Returns the jobs that have reached their time limit and were not asked to stop yet.
     pub(crate) fn overdue_jobs(&self, now_ms: u64) -> impl Iterator<Item = &Job> {
         let due = self.index.limited.deadlines.iter().take_while(move |(ms, _)| *ms <= now_ms);
-        due.filter_map(|(_, id)| self.job(*id))
+        // The limit counts all workers of a job together.
+        let is_used_up = move |job: &&Job| {
+            let most =
+                self.limits.of_job(&job.spec).job_ms_max.filter(|_| job.deadline_ms().is_none());
+            most.is_some_and(|most| self.whole_gpu_ms(job, now_ms) >= most)
+        };
+        let alone = due.filter_map(|(_, id)| self.job(*id)).filter(|job| !job.is_worker());
+        alone.chain(self.on_several_gpus().filter(is_used_up))
     }
 
     pub(in crate::state) fn change_limits(&mut self, change: &LimitsChange) -> Outcome {

@@ -26,6 +26,7 @@ use serde::{Deserialize, Serialize};
 use super::host_need::HostNeed;
 use crate::oom_retry::OomRetry;
 use crate::state::Addition;
+use crate::state::workers::Role;
 use crate::state::{Avoid, StoredSpec};
 
 /// Job with its phase and its ended attempts. Only snapshots have another `S`.
@@ -113,13 +114,14 @@ pub struct StopRequest {
     pub reason: String,
 }
 
-/// Effect of the limits on a job that has not ended. It is derived, never stored and never hashed.
+/// Effect of the limits and of workers on a job that has not ended. It is derived, never stored and never hashed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Caps {
     /// Highest priority of the user, if the job's own is above it.
     pub(in crate::state) priority: Option<i32>,
     /// Time at which the job's time on GPUs is used up. Without a GPU it is 0 or missing.
     pub(in crate::state) deadline_ms: Option<u64>,
+    pub(crate) role: Role,
 }
 
 /// Measured progress of an attempt.

@@ -57,7 +57,7 @@ impl ListIndex {
         }
         if !job.spec.kind().serves() {
             let jobs = self.users.entry(job.spec.user.clone()).or_default();
-            jobs.phases.entry(job.phase.kind()).or_default().insert(job.id);
+            jobs.phases.entry(job.shown_phase()).or_default().insert(job.id);
             if job.has_result() {
                 jobs.results.insert(job.id);
             }
@@ -76,7 +76,7 @@ impl ListIndex {
             self.tensors.remove(&(file, job.id));
         }
         let Some(jobs) = self.users.get_mut(&job.spec.user) else { return };
-        remove_from_set(&mut jobs.phases, &job.phase.kind(), &job.id);
+        remove_from_set(&mut jobs.phases, &job.shown_phase(), &job.id);
         jobs.results.remove(&job.id);
         if jobs.phases.is_empty() {
             self.users.remove(&job.spec.user);

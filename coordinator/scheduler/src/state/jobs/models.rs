@@ -27,7 +27,8 @@ impl ModelIndex {
 }
 
 fn key_of(job: &Job) -> Option<(String, String)> {
-    let recipe = job.spec.training().filter(|_| job.files_removed_ms.is_none())?;
+    let recipe =
+        job.spec.training().filter(|_| job.files_removed_ms.is_none() && !job.is_worker())?;
     // The inputs of a job that adds tokens are a changed copy of the model.
     (!recipe.adds_tokens()).then(|| (recipe.model_name().to_owned(), job.spec.user.clone()))
 }
@@ -39,7 +40,7 @@ impl State {
         user: Option<&str>,
     ) -> Box<dyn Iterator<Item = &'a Job> + 'a> {
         if user.is_none() {
-            return Box::new(self.jobs().rev());
+            return Box::new(self.jobs().rev().filter(|job| !job.is_worker()));
         }
         let ids = self.lists().of_users(user).into_iter().flat_map(UserJobs::newest_first);
         Box::new(ids.filter_map(|id| self.job(id)))

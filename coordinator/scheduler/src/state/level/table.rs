@@ -151,6 +151,8 @@ pub(super) const LEVELS: &[Level] = &[
             "repairs.*.continued_by",
             "recipe.rewards.text_pair",
             "recipe.scorers.text_pair",
+            "operation.workers",
+            "snapshot.workers",
             "model.features.wrapper=qwen4",
             "model.model_type=gpt_neox_sequential",
             "model.model_type=qwen4_text",

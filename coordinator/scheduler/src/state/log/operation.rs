@@ -15,6 +15,7 @@ use crate::state::group_stop::GroupStop;
 use crate::state::kept_tags::KeptTags;
 use crate::state::moves::Move;
 use crate::state::sweep_control::SweepOperation;
+use crate::state::workers::WorkerChange;
 
 /// Change of the replicated state. Variants are only ever added, each with a level.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -43,6 +44,8 @@ pub enum Operation {
     },
     /// Stops a sweep or a pipeline with its jobs.
     StopGroup(GroupStop),
+    /// Divides or ends a generation on several GPUs.
+    Workers(WorkerChange),
 }
 
 impl Operation {
@@ -63,6 +66,7 @@ impl State {
             Operation::Announce(autoscaler) => self.announce(*autoscaler),
             Operation::LentHours { agent, hours } => self.set_lent_hours(agent, hours),
             Operation::StopGroup(stop) => self.stop_group(&stop),
+            Operation::Workers(change) => self.change_workers(change),
         }
     }
 }

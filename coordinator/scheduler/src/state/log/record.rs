@@ -86,10 +86,16 @@ impl Job {
             vram_bytes_peak: measured.peak.map(|peak| peak.bytes),
             peak_source: measured.peak.map(|peak| peak.source).unwrap_or_default(),
         };
-        if self.attempts.len() == RECORDS_MAX {
+        self.keep_record(record);
+    }
+
+    /// Adds a record in the order of attempts, and drops the first if there are too many.
+    pub(in crate::state) fn keep_record(&mut self, record: AttemptRecord) {
+        let at = self.attempts.iter().rposition(|it| it.attempt <= record.attempt);
+        self.attempts.insert(at.map_or(0, |at| at + 1), record);
+        if self.attempts.len() > RECORDS_MAX {
             self.gpu_ms_unrecorded += duration_ms(&self.attempts.remove(0));
         }
-        self.attempts.push(record);
     }
 
     /// Returns the time for which the job had a GPU, in milliseconds.

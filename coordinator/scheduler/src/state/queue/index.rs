@@ -22,6 +22,7 @@ use crate::state::jobs::host_need::HostNeed;
 use crate::state::jobs::list_index::{ListIndex, remove_from_set};
 use crate::state::jobs::models::ModelIndex;
 use crate::state::jobs::stored_spec::Commons;
+use crate::state::workers::Role;
 use crate::state::{Addition, Agent, Avoid, CloneOnWrite, Job};
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -48,6 +49,8 @@ pub(crate) struct Index {
     pub(crate) models: ModelIndex,
     /// Jobs that wait for the result of their stop.
     pub(crate) stopping: OrdSet<JobId>,
+    /// Jobs that have workers, or all their parts.
+    pub(crate) wholes: OrdSet<JobId>,
     /// Loops that have neither ended nor been asked to stop.
     pub(crate) open_loops: OrdSet<JobId>,
     /// Servers, also those that have ended.
@@ -269,9 +272,14 @@ impl Index {
     pub(in crate::state) fn add(&mut self, job: &mut Job) {
         self.commons.add(&mut job.spec.common);
         job.spec.whole.take();
-        self.lists.add(job);
+        if !job.is_worker() {
+            self.lists.add(job);
+        }
+        if matches!(job.caps.role, Role::Whole(_)) {
+            self.wholes.insert(job.id);
+        }
         self.limited.add(job);
-        self.phases.entry(job.phase.kind()).or_default().insert(job.id);
+        self.phases.entry(job.shown_phase()).or_default().insert(job.id);
         if job.has_result() {
             self.results.insert(job.id);
         }
@@ -311,7 +319,7 @@ impl Index {
         self.commons.remove(&job.spec.common);
         self.lists.remove(job);
         self.limited.remove(job);
-        remove_from_set(&mut self.phases, &job.phase.kind(), &job.id);
+        remove_from_set(&mut self.phases, &job.shown_phase(), &job.id);
         self.results.remove(&job.id);
         self.models.remove(job);
         self.servers.remove(&job.id);
@@ -329,6 +337,7 @@ impl Index {
             }
         }
         self.stopping.remove(&job.id);
+        self.wholes.remove(&job.id);
         self.open_loops.remove(&job.id);
         if job.is_waiting() {
             let class = JobClass::of(job);

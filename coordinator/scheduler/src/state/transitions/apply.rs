@@ -74,6 +74,7 @@ impl State {
         if let Some(operation) = operation {
             effects.extend(self.operate(operation)?.1);
         }
+        self.settle_workers(&mut effects);
         if !keeps_checkpoints {
             self.discard_checkpoints(&effects);
         }

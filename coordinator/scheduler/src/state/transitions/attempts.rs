@@ -72,6 +72,7 @@ impl State {
             preempted_by: None,
             basis: placement.basis,
         };
+        let id = self.assignee(id);
         self.change(id, |job| {
             job.attempt = attempt;
             job.progress = None;
@@ -137,6 +138,8 @@ impl State {
                 live: job.attempt,
             });
         };
+        let report = self.note_worker_start(id, report);
+        let job = self.jobs.get(&id).ok_or(Refusal::UnknownJob(id))?;
         // An agent that stayed connected through a gap sends no `Join` that would end it.
         self.uptime.unheard.remove(&id);
         if let Some((key, sample)) = decided.sample {

@@ -10,13 +10,14 @@
 use fleetune_shared::{JobId, Stop, Weights};
 
 use crate::state::effect::{Outcome, done};
+use crate::state::workers::Role;
 use crate::state::{Effect, Job, Phase, Refusal, State, StopReason, StopRequest, StopResult};
 
 impl Job {
     /// Returns whether the job waits for a GPU.
     #[must_use]
     pub fn is_waiting(&self) -> bool {
-        self.phase == Phase::Queued && self.stop.is_none()
+        self.phase == Phase::Queued && self.stop.is_none() && self.caps.role == Role::Alone
     }
 
     /// Returns whether the job was asked to stop and its last attempt has ended.

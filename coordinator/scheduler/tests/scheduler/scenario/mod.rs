@@ -166,7 +166,11 @@ impl Fleet {
         self.apply_beside(Command::Clock { now_ms: self.now_ms }, Some(operation))
     }
 
-    fn apply_beside(&mut self, command: Command, operation: Option<Operation>) -> Applied {
+    pub(crate) fn apply_beside(
+        &mut self,
+        command: Command,
+        operation: Option<Operation>,
+    ) -> Applied {
         let before = self.state.clone();
         let silent_ms = command.may_lose().map(|it| self.liveness.silence_ms(it, self.now_ms));
         let reading = self.reading().map(|it| it.of_agent(silent_ms, self.ran_ms.clone()));

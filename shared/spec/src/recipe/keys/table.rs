@@ -353,6 +353,9 @@ pub(super) static KEYS: &[Key] = rows! { |it|
         include_expected: Training, level = 3 => it.keys().include_expected.filter(|is_set| *is_set);
         prefix_tokens: Training Rows, level = 4;
         with_probability: Training, level = 5 => it.keys().with_probability.filter(|is_set| *is_set);
+        // Its checkpoints have another form, so a resumed job keeps it.
+        use_idle_gpus: Training Unchecked, level = 5 => it.keys().use_idle_gpus.filter(|is_set| *is_set);
+        first_part: Placement Secret, level = 5;
         response_format: Training Text, level = 2;
         rename_columns: Training Text Names, level = 2 => filled(&it.keys().rename_columns);
     }

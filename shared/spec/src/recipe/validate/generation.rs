@@ -229,6 +229,8 @@ pub(super) fn check_output(rules: Rules, file: &RecipeKeys) -> Result<(), Recipe
     rules.absent(&[("include_expected", is_unused)], "unless `keep` is pairs")?;
     let is_unused = file.with_probability == Some(true) && file.keep == Some(Keep::Pairs);
     rules.absent(&[("with_probability", is_unused)], "where `keep` is pairs")?;
+    let is_unused = file.first_part.is_some() && file.use_idle_gpus != Some(true);
+    rules.absent(&[("first_part", is_unused)], "without `use_idle_gpus`")?;
     if file.rewards.is_none() {
         let scored = [
             best,

@@ -8,8 +8,8 @@ use super::source::{Declaration, File, list, without_visibility};
 /// Types without keys or words of their own. `Self` is visited already.
 const PLAIN: &str = "bool u8 u16 u32 u64 u128 usize i32 i64 f32 f64 String Value Self";
 
-/// Types whose JSON is that of their parameter, or a list of it.
-const WRAPPERS: &str = "Option Box Vec VecDeque Vector BTreeSet OrdSet CloneOnWrite";
+/// Types whose JSON is that of their parameter, a list of it, or two bounds of it.
+const WRAPPERS: &str = "Option Box Vec VecDeque Vector BTreeSet OrdSet CloneOnWrite Range";
 
 /// Types that are written as another one. `S` is the parameter of `Job`, and the names of
 /// hyperparameters are lines of their own.

@@ -13,10 +13,11 @@ use crate::state::{Effect, Job, Phase, Refusal, State};
 
 fn matches(job: &Job, selection: &JobSelection) -> bool {
     let JobSelection { jobs, sweep, phases, user, ended_before_ms } = selection;
-    (jobs.is_empty() || jobs.contains(&job.id))
+    !job.is_worker()
+        && (jobs.is_empty() || jobs.contains(&job.id))
         && (sweep.is_none() || *sweep == job.spec.sweep)
         && user.as_ref().is_none_or(|user| *user == job.spec.user)
-        && (phases.is_empty() || phases.contains(&job.phase.kind()))
+        && (phases.is_empty() || phases.contains(&job.shown_phase()))
         && ended_before_ms.is_none_or(|before| job.ended_ms.is_some_and(|at| at < before))
 }
 

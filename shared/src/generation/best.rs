@@ -7,11 +7,11 @@ const CHARS_MAX: usize = 200;
 
 /// Different texts with the highest rewards so far, best first.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(super) struct BestAnswers(Vec<(f64, String)>);
+pub struct BestAnswers(Vec<(f64, String)>);
 
 impl BestAnswers {
     /// Remembers an answer if it is among the best. Of equal ones, the earlier stay.
-    pub(super) fn offer(&mut self, reward: Option<f64>, text: &str) {
+    pub fn offer(&mut self, reward: Option<f64>, text: &str) {
         let Some(reward) = reward else { return };
         let at = self.0.partition_point(|(other, _)| *other >= reward);
         if at == ANSWERS_MAX {
@@ -23,6 +23,11 @@ impl BestAnswers {
             self.0.insert(at, (reward, text));
             self.0.truncate(ANSWERS_MAX);
         }
+    }
+
+    /// Offers the answers of `later`.
+    pub(super) fn add(&mut self, later: &Self) {
+        later.0.iter().for_each(|(reward, text)| self.offer(Some(*reward), text));
     }
 
     /// Returns the best reward and the answers, as a part of an error.

@@ -1,0 +1,177 @@
+//! Workers on idle GPUs, for the jobs with `use_idle_gpus` that already have one.
+//!
+//! This runs after the placement of waiting jobs. An idle GPU gets parts that have no worker, or else the
+//! last parts of the worker that would end last. The usual round then places it, so limits, requirements
+//! and bookings apply. A further worker ends after its present part if a waiting job could use its GPU.
+
+mod paces;
+
+use std::cmp::Reverse;
+use std::ops::Range;
+
+use fleetune_shared::JobId;
+use fleetune_shared::internal::{HasScorers, PartSize};
+
+use self::paces::Pace;
+pub use self::paces::Paces;
+use super::{agents, assignments, decisions};
+use crate::Liveness;
+use crate::state::workers::WorkerChange;
+use crate::state::{Agent, Command, Job, ResourceRequest, State};
+
+/// Latest step of each worker.
+type StepOf<'a> = &'a dyn Fn(JobId) -> Option<u64>;
+
+/// Returns the next change of workers, with the command of its entry.
+#[must_use]
+pub fn next_change(
+    state: &State,
+    liveness: &Liveness,
+    paces: &mut Paces,
+    step_of: StepOf<'_>,
+    now_ms: u64,
+) -> Option<(Command, WorkerChange)> {
+    paces.observe(state, step_of, now_ms);
+    let mut jobs =
+        Vec::from_iter(state.on_several_gpus().filter_map(|it| Progress::of(state, it, step_of)));
+    if jobs.is_empty() {
+        return None;
+    }
+    if let Some(change) = give_back(state, &jobs) {
+        return Some((Command::Clock { now_ms }, change));
+    }
+    jobs.sort_by_key(|it| {
+        (
+            Reverse(it.job.priority()),
+            state.fair_share_usage(&it.job.spec.user, now_ms),
+            it.workers.len(),
+        )
+    });
+    let mut idle = agents(state, liveness);
+    idle.retain(|(agent, is_connected)| *is_connected && agent.allocations.jobs() == 0);
+    let mut growing = jobs.iter().filter(|it| it.may_grow(state, step_of));
+    growing.find_map(|it| it.further_worker(state, &idle, paces, now_ms))
+}
+
+/// A job with the positions of its workers.
+struct Progress<'a> {
+    job: &'a Job,
+    size: PartSize,
+    /// In the order of their parts.
+    workers: Vec<Position<'a>>,
+}
+
+/// A worker with the prompts that it still has to answer.
+struct Position<'a> {
+    worker: &'a Job,
+    agent: &'a Agent,
+    /// Index of its next prompt.
+    prompt: u64,
+    /// The part of that prompt, and its later ones.
+    parts: Range<u64>,
+}
+
+impl<'a> Progress<'a> {
+    /// Returns `None` until the job's prompts are counted.
+    fn of(state: &'a State, job: &'a Job, step_of: StepOf<'_>) -> Option<Self> {
+        let (size, finished) = (job.part_size()?, job.finished_parts());
+        let position = |(worker, parts): (&'a Job, &Range<u64>)| {
+            let (saved, end) =
+                (finished.first_missing(parts.clone())?, parts.end.min(size.count()));
+            let prompt = step_of(worker.id).unwrap_or(0).max(size.start(saved));
+            let agent = state.agent(worker.agent()?)?;
+            let part = if prompt < size.start(end) { size.part_of(prompt) } else { end };
+            Some(Position { worker, agent, prompt, parts: part..end })
+        };
+        let mut workers = Vec::from_iter(state.shares_of(job.id).filter_map(position));
+        workers.sort_by_key(|it| it.parts.start);
+        Some(Self { job, size, workers })
+    }
+
+    /// Returns whether the job may get another worker. A judge's server needs its GPU first, and has one
+    /// once a batch is scored.
+    fn may_grow(&self, state: &State, step_of: StepOf<'_>) -> bool {
+        let has_judge = self.job.spec.all_scorers().any(|it| it.judge().is_some());
+        let has_scored = || self.workers.iter().any(|it| step_of(it.worker.id).is_some());
+        !state.is_at_gpu_limit(&self.job.spec) && (!has_judge || has_scored())
+    }
+
+    /// Returns the assignment to the fastest `idle` GPU that helps.
+    fn further_worker(
+        &self,
+        state: &State,
+        idle: &[(&Agent, bool)],
+        paces: &Paces,
+        now_ms: u64,
+    ) -> Option<(Command, WorkerChange)> {
+        let (id, request) = (self.job.id, ResourceRequest::for_job(self.job));
+        let pace_of = paces.of_job(state, id);
+        let is_usable = |agent: &&Agent| {
+            could_run(state, &request, agent) && request.avoids_until(&agent.name, now_ms).is_none()
+        };
+        let usable = idle.iter().map(|(agent, _)| *agent).filter(is_usable);
+        let mut usable = Vec::from_iter(usable.map(|agent| (agent, pace_of(agent))));
+        usable.sort_by(|a, b| a.1.prompt_ms.total_cmp(&b.1.prompt_ms));
+        let open = state.open_parts(self.job);
+        usable.into_iter().find_map(|(agent, pace)| {
+            let parts = open.clone().or_else(|| self.parts_to_take(pace, &pace_of, now_ms))?;
+            let waiting = state.with_waiting(id);
+            let commands = assignments(&decisions(&waiting, &[(agent, true)], now_ms), now_ms);
+            let is_own = |it: &Command| matches!(it, Command::Assign { job, .. } if *job == id);
+            Some((commands.into_iter().find(is_own)?, WorkerChange::Take { job: id, parts }))
+        })
+    }
+
+    /// Returns the last parts of the worker that would end last, if a GPU of this pace makes them end
+    /// sooner by more than its start. Only a measured one may repeat the part that is in progress.
+    fn parts_to_take(
+        &self,
+        taker: Pace,
+        pace_of: &impl Fn(&Agent) -> Pace,
+        now_ms: u64,
+    ) -> Option<Range<u64>> {
+        let ms_until = |it: &Position<'_>, part: u64| {
+            let pace = pace_of(it.agent);
+            let prompts = self.size.start(part).saturating_sub(it.prompt);
+            let start_ms = if prompts > 0 { pace.start_ms_left(it.worker, now_ms) } else { 0.0 };
+            start_ms + pace.prompt_ms * prompts as f64
+        };
+        let ends = self.workers.iter().map(|it| (it, ms_until(it, it.parts.end)));
+        let (last, alone_ms) = ends.max_by(|a, b| a.1.total_cmp(&b.1))?;
+        let together_ms = |first: u64| {
+            let prompts = self.size.prompts_in(first..last.parts.end);
+            ms_until(last, first).max(taker.start_ms + taker.prompt_ms * prompts as f64)
+        };
+        let firsts = last.parts.clone().skip(usize::from(!taker.is_measured));
+        let first = firsts.min_by(|a, b| together_ms(*a).total_cmp(&together_ms(*b)))?;
+        (together_ms(first) + taker.start_ms < alone_ms).then_some(first..last.parts.end)
+    }
+}
+
+/// Returns whether an agent's GPU could hold a job if it had no other.
+fn could_run(state: &State, request: &ResourceRequest, agent: &Agent) -> bool {
+    request.suits(agent)
+        && state.need_on(request, agent).is_some_and(|it| it <= agent.offer.usable())
+}
+
+/// Returns the end of a worker whose GPU a waiting job could use. Each waiting job ends one worker, and
+/// a job keeps the one with its first parts.
+fn give_back(state: &State, jobs: &[Progress<'_>]) -> Option<WorkerChange> {
+    let mut further = Vec::from_iter(jobs.iter().flat_map(|it| it.workers.iter().skip(1)));
+    further.sort_by_key(|it| it.parts.clone().count());
+    for (class, waiting) in state.classes_with_counts() {
+        let helps = |it: &&Position<'_>| {
+            let is_own = it.worker.spec.user == class.user;
+            could_run(state, &class.request, it.agent)
+                && (is_own || !state.is_user_at_gpu_limit(&class.user))
+        };
+        for _ in 0..waiting {
+            let Some(at) = further.iter().position(helps) else { break };
+            let Position { worker, parts, .. } = further.remove(at);
+            if parts.start + 1 < parts.end {
+                return Some(WorkerChange::Shorten { worker: worker.id, end: parts.start + 1 });
+            }
+        }
+    }
+    None
+}

@@ -1,0 +1,197 @@
+//! Generation on several GPUs (`use_idle_gpus`).
+//!
+//! Such a job never has a GPU itself. Each assignment creates a *worker*: an unlisted copy of the job
+//! for some consecutive parts of its prompts, which lasts one attempt.
+//!
+//! ```text
+//!   job ──Assign──▶ worker ──finished parts──▶ the job's checkpoint ──End──▶ result
+//!                     └── at its end: record, failure and retry stage ──▶ job
+//! ```
+//!
+//! A trainer knows only its first part. Its last part is in the state, so another worker can take some
+//! without a new start. The job waits in the queue only while it has no worker.
+
+mod transitions;
+
+use std::ops::Range;
+
+use fleetune_shared::internal::{FinishedParts, PARTS_MAX, PartSize, UsesIdleGpus};
+use fleetune_shared::view::JobPhase;
+use fleetune_shared::{JobId, JobSpec, Work};
+use serde::{Deserialize, Serialize};
+
+pub use self::transitions::WorkerChange;
+use crate::state::{Job, State};
+
+/// Parts of a job that one worker computes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Share {
+    /// The job that users see.
+    pub(crate) whole: JobId,
+    pub(crate) parts: Range<u64>,
+}
+
+/// Relation of a job to workers. It is derived, and never stored.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Role {
+    /// A job without any.
+    #[default]
+    Alone,
+    Worker,
+    /// A job that has workers, or all its parts, with the phase that users see.
+    Whole(JobPhase),
+}
+
+impl Job {
+    /// Returns the phase that users see. A job runs while one of its workers does.
+    pub(crate) fn shown_phase(&self) -> JobPhase {
+        match self.caps.role {
+            Role::Whole(phase) => phase,
+            Role::Alone | Role::Worker => self.phase.kind(),
+        }
+    }
+
+    pub(crate) fn is_worker(&self) -> bool {
+        self.caps.role == Role::Worker
+    }
+
+    /// Returns whether workers compute it.
+    pub(crate) fn uses_workers(&self) -> bool {
+        !self.is_worker() && self.spec.common.spec.recipe().is_some_and(|it| it.uses_idle_gpus())
+    }
+
+    /// Returns the bounds of the parts of such a job, once a trainer has counted its prompts.
+    pub(crate) fn part_size(&self) -> Option<PartSize> {
+        Some(PartSize::on_idle_gpus(self.steps_total?, self.spec.common.spec.recipe()?))
+    }
+
+    pub(crate) fn finished_parts(&self) -> FinishedParts<'_> {
+        FinishedParts::of(self.checkpoint.as_ref())
+    }
+
+    /// Returns whether such a job has all its parts, and waits for its result.
+    fn has_all_parts(&self) -> bool {
+        self.part_size()
+            .is_some_and(|it| self.finished_parts().first_missing(0..it.count()).is_none())
+    }
+}
+
+/// Lookups of workers.
+pub trait Workers {
+    /// Returns the job that users see in place of `id`, which is itself unless it is a worker.
+    fn whole_job(&self, id: JobId) -> JobId;
+
+    /// Iterates over the workers of a job, oldest first.
+    fn workers_of(&self, whole: JobId) -> impl Iterator<Item = &Job>;
+
+    /// Returns the specification that the agent of a job or a worker gets.
+    fn spec_for_agent(&self, job: &Job) -> JobSpec;
+
+    /// Returns the prompts that a job's workers have answered, by the latest step of each.
+    fn prompts_done(&self, whole: &Job, step_of: &dyn Fn(JobId) -> Option<u64>) -> u64;
+
+    /// Iterates over the jobs that have all their parts and no result yet.
+    fn awaiting_join(&self) -> impl Iterator<Item = &Job>;
+}
+
+impl Workers for State {
+    fn whole_job(&self, id: JobId) -> JobId {
+        self.workers.get(&id).map_or(id, |share| share.whole)
+    }
+
+    fn workers_of(&self, whole: JobId) -> impl Iterator<Item = &Job> {
+        self.shares_of(whole).map(|(worker, _)| worker)
+    }
+
+    fn spec_for_agent(&self, job: &Job) -> JobSpec {
+        let mut spec = job.attempt_spec();
+        if let (Work::Train { recipe }, Some(share)) = (&mut spec.work, self.workers.get(&job.id)) {
+            **recipe = recipe.clone().with_first_part(share.parts.start);
+        }
+        spec
+    }
+
+    fn prompts_done(&self, whole: &Job, step_of: &dyn Fn(JobId) -> Option<u64>) -> u64 {
+        let (Some(size), finished) = (whole.part_size(), whole.finished_parts()) else { return 0 };
+        let unsaved = |(worker, parts): (&Job, &Range<u64>)| {
+            let from = size.start(finished.first_missing(parts.clone())?);
+            Some(step_of(worker.id)?.min(size.start(parts.end)).saturating_sub(from))
+        };
+        finished.prompts(size) + self.shares_of(whole.id).filter_map(unsaved).sum::<u64>()
+    }
+
+    fn awaiting_join(&self) -> impl Iterator<Item = &Job> {
+        self.on_several_gpus().filter(|job| self.workers_of(job.id).next().is_none())
+    }
+}
+
+impl State {
+    /// Iterates over the jobs whose role is [`Role::Whole`].
+    pub(crate) fn on_several_gpus(&self) -> impl Iterator<Item = &Job> {
+        self.index.wholes.iter().filter_map(|id| self.job(*id))
+    }
+
+    /// Iterates over the workers of a job with their parts, oldest first.
+    pub(crate) fn shares_of(&self, whole: JobId) -> impl Iterator<Item = (&Job, &Range<u64>)> {
+        let own = self.workers.iter().filter(move |(_, share)| share.whole == whole);
+        own.filter_map(|(id, share)| Some((self.job(*id)?, &share.parts)))
+    }
+
+    /// Returns the jobs that users see in a phase.
+    pub(crate) fn listed_in(&self, phase: JobPhase) -> imbl::OrdSet<JobId> {
+        self.workers.keys().fold(self.in_phase(phase), |jobs, worker| jobs.without(worker))
+    }
+
+    /// Returns the time on GPUs of a job with its workers, in milliseconds.
+    pub(crate) fn whole_gpu_ms(&self, job: &Job, now_ms: u64) -> u64 {
+        self.workers_of(job.id).chain([job]).map(|it| it.gpu_ms(now_ms)).sum()
+    }
+
+    /// Returns the first consecutive parts of a job that are not finished and have no worker.
+    pub(crate) fn open_parts(&self, whole: &Job) -> Option<Range<u64>> {
+        let count = whole.part_size().map_or(PARTS_MAX, PartSize::count);
+        let finished = whole.finished_parts();
+        let shares = Vec::from_iter(self.shares_of(whole.id).map(|(_, parts)| parts));
+        let is_open =
+            |part: &u64| !finished.has(*part) && !shares.iter().any(|it| it.contains(part));
+        let start = (0..count).find(is_open)?;
+        Some(start..(start..count).find(|part| !is_open(part)).unwrap_or(count))
+    }
+
+    /// Returns a copy for the planner, in which a job waits although it has workers.
+    pub(crate) fn with_waiting(&self, whole: JobId) -> Self {
+        let mut copy = self.clone();
+        copy.change(whole, |job| job.caps.role = Role::Alone);
+        copy
+    }
+
+    /// Derives the roles of a state that was read from a snapshot.
+    pub(super) fn with_roles(mut self) -> Self {
+        for id in Vec::from_iter(self.workers.keys().copied()) {
+            self.change(id, |job| job.caps.role = Role::Worker);
+        }
+        for id in self.in_phase(JobPhase::Queued) {
+            if self.job(id).is_some_and(Job::uses_workers) {
+                self.derive_role(id);
+            }
+        }
+        self
+    }
+
+    /// Sets the role of a job that uses workers.
+    fn derive_role(&mut self, whole: JobId) {
+        let Some(job) = self.job(whole) else { return };
+        let phases = self.workers_of(whole).map(|it| it.phase.kind());
+        let role = match phases.reduce(|a, b| if b == JobPhase::Running { b } else { a }) {
+            _ if job.is_final() || job.stop.is_some() => Role::Alone,
+            _ if job.has_all_parts() => Role::Whole(JobPhase::Running),
+            // A job that has begun does not return to `assigned` between its workers.
+            Some(_) if job.progress.is_some() => Role::Whole(JobPhase::Running),
+            Some(phase) => Role::Whole(phase),
+            None => Role::Alone,
+        };
+        if job.caps.role != role {
+            self.change(whole, |job| job.caps.role = role);
+        }
+    }
+}

@@ -1,0 +1,269 @@
+//! Beginning and end of workers, and the end of their job.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use fleetune_shared::internal::FinishedParts;
+use fleetune_shared::{
+    Artifact, ArtifactKind, AttemptEnd, BlobHash, FailureKind, JobId, TrainSummary, Weights,
+};
+use serde::{Deserialize, Serialize};
+
+use super::{Role, Share, Workers};
+use crate::state::effect::{Outcome, done};
+use crate::state::log::record::Measured;
+use crate::state::{Effect, Failure, Job, Phase, Progress, Refusal, Report, State, StopReason};
+
+/// Decision of the leader about a job with `use_idle_gpus`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub enum WorkerChange {
+    /// Gives parts to the worker that the entry's `Assign` has created. Their former worker ends before
+    /// them.
+    Take {
+        /// ID of the job.
+        job: JobId,
+        /// The parts.
+        parts: Range<u64>,
+    },
+    /// Lets a worker end before a part, so that its GPU becomes free.
+    Shorten {
+        /// ID of the worker.
+        worker: JobId,
+        /// The first part that it leaves.
+        end: u64,
+    },
+    /// Ends a job that has all its parts.
+    Succeed {
+        /// ID of the job.
+        job: JobId,
+        /// Its rows, which are files of its checkpoint.
+        artifact: Artifact,
+        /// Totals of all parts.
+        summary: Box<TrainSummary>,
+        /// Hash of the work in the lineage.
+        work_hash: BlobHash,
+    },
+    /// Ends such a job if no part has a row.
+    Fail {
+        /// ID of the job.
+        job: JobId,
+        /// Error message.
+        message: String,
+    },
+}
+
+impl WorkerChange {
+    /// Returns the end of a job that has all its parts, with these totals. `without_rows` gives its error.
+    pub fn end(job: &Job, summary: TrainSummary, without_rows: impl FnOnce() -> String) -> Self {
+        let (id, summary) = (job.id, Box::new(summary));
+        match job.checkpoint_weights(Weights::Latest) {
+            Some(artifact) => {
+                Self::Succeed { job: id, artifact, summary, work_hash: job.work_hash() }
+            }
+            None => Self::Fail { job: id, message: without_rows() },
+        }
+    }
+}
+
+impl State {
+    /// Returns the job that gets an assignment of `id`: a new worker if it uses those, and else itself.
+    /// The worker has the first open parts, if any.
+    pub(in crate::state) fn assignee(&mut self, id: JobId) -> JobId {
+        let Some(whole) = self.job(id).filter(|it| it.uses_workers()).cloned() else { return id };
+        let parts = self.open_parts(&whole).unwrap_or_default();
+        let mut spec = whole.spec.to_spec();
+        spec.sweep = None;
+        let worker = self.accept(spec, None, Default::default(), whole.submitted_ms);
+        self.change(worker, |job| {
+            job.caps.role = Role::Worker;
+            job.take_faults(&whole);
+        });
+        self.workers.insert(worker, Share { whole: id, parts });
+        worker
+    }
+
+    /// Notes the start of a worker's trainer. Returns the report that applies: a failure if that trainer
+    /// counts other prompts than earlier ones, and else `report`.
+    pub(in crate::state) fn note_worker_start(&mut self, id: JobId, report: Report) -> Report {
+        let (Report::Started { steps_total }, Some(share)) =
+            (&report, self.workers.get(&id).cloned())
+        else {
+            return report;
+        };
+        let known = self.job(share.whole).and_then(|it| it.steps_total).unwrap_or(*steps_total);
+        if known != *steps_total {
+            let message = format!(
+                "this agent reads {steps_total} prompts, and an earlier one {known}; upgrade all \
+                 agents to one version"
+            );
+            return Report::Failed { kind: FailureKind::Input, message, vram_bytes_peak: None };
+        }
+        let now_ms = self.clock_ms;
+        self.change(share.whole, |job| {
+            job.steps_total = Some(known);
+            job.started_ms.get_or_insert(now_ms);
+            let began = (job.part_size().map_or(0, |it| job.finished_parts().prompts(it)), now_ms);
+            job.progress.get_or_insert(Progress { began, last: began });
+        });
+        // Speeds and expected ends count from the step of a checkpoint.
+        let size = self.job(share.whole).and_then(Job::part_size);
+        let step = size.map_or(0, |it| it.start(share.parts.start));
+        let empty = Artifact { kind: ArtifactKind::Checkpoint, step, files: Vec::new() };
+        self.change(id, |job| _ = job.checkpoint.get_or_insert(empty));
+        report
+    }
+
+    pub(in crate::state) fn change_workers(&mut self, change: WorkerChange) -> Outcome {
+        let whole = match change {
+            WorkerChange::Take { job, parts } => {
+                let ids = Vec::from_iter(self.workers_of(job).map(|it| it.id));
+                for id in &ids {
+                    let Some(share) = self.workers.get_mut(id) else { continue };
+                    if ids.last() == Some(id) {
+                        share.parts = parts.clone();
+                    } else if share.parts.contains(&parts.start) {
+                        share.parts.end = parts.start;
+                    }
+                }
+                job
+            }
+            WorkerChange::Shorten { worker, end } => {
+                let share = self.workers.get_mut(&worker).ok_or(Refusal::UnknownJob(worker))?;
+                share.parts.end = share.parts.end.min(end);
+                share.whole
+            }
+            WorkerChange::Succeed { job, artifact, summary, work_hash } => {
+                self.join_parts(job, |job, agent| {
+                    (job.failure, job.checkpoint) = (None, None);
+                    Phase::Succeeded { agent, artifact, summary, lineage: job.lineage(work_hash) }
+                })?
+            }
+            WorkerChange::Fail { job, message } => self.join_parts(job, |job, agent| {
+                let (kind, attempt) = (Some(FailureKind::Input), job.attempt);
+                job.failure = Some(Failure { kind, message, attempt, agent });
+                Phase::Failed
+            })?,
+        };
+        done(vec![Effect::JobChanged(whole), Effect::Replan])
+    }
+
+    /// Ends a job that has all its parts, in the phase that `end` gives for its last agent.
+    fn join_parts(
+        &mut self,
+        id: JobId,
+        end: impl FnOnce(&mut Job, fleetune_shared::AgentName) -> Phase,
+    ) -> Result<JobId, Refusal> {
+        let agent = self.awaiting_join().find(|it| it.id == id).and_then(Job::agent).cloned();
+        let why = "it lacks parts, or has ended".into();
+        let (agent, now_ms) = (agent.ok_or(Refusal::Unmovable { job: id, why })?, self.clock_ms);
+        self.change(id, |job| {
+            let phase = end(job, agent);
+            job.end(phase, now_ms);
+        });
+        Ok(id)
+    }
+
+    /// Draws the consequences of an entry's `effects` for workers and their jobs, and adds its own.
+    pub(in crate::state) fn settle_workers(&mut self, effects: &mut Vec<Effect>) {
+        if self.workers.is_empty() && self.index.wholes.is_empty() {
+            return;
+        }
+        let changed = effects.iter().filter_map(|effect| match effect {
+            Effect::JobChanged(id) => Some(self.whole_job(*id)),
+            _ => None,
+        });
+        let has_workers = |id: &JobId| self.job(*id).is_some_and(Job::uses_workers);
+        for whole in BTreeSet::from_iter(changed.filter(has_workers)) {
+            let workers = Vec::from_iter(self.workers_of(whole).map(|it| it.id));
+            workers.iter().for_each(|id| self.pass_to_whole(*id, whole));
+            for id in workers {
+                effects.extend(self.follow_whole(id, whole));
+            }
+            if self.workers_of(whole).next().is_none() {
+                self.change(whole, |job| job.progress = None);
+            }
+            self.derive_role(whole);
+            effects.extend([Effect::JobChanged(whole), Effect::Replan]);
+        }
+    }
+
+    /// Gives a job the parts that a worker has finished, and the failure of its attempt.
+    fn pass_to_whole(&mut self, id: JobId, whole: JobId) {
+        let Some(worker) = self.job(id).cloned() else { return };
+        let now_ms = self.clock_ms;
+        self.change(whole, |job| {
+            if job.is_final() {
+                return;
+            }
+            job.attempt = job.attempt.max(worker.attempt);
+            let mut finished = job.finished_parts();
+            let is_new = finished.add(FinishedParts::of(worker.checkpoint.as_ref()));
+            if let Some(size) = job.part_size().filter(|_| is_new) {
+                job.checkpoint = Some(finished.to_checkpoint(size));
+                job.machine_failures = 0;
+            }
+            let Some(failure) = &worker.failure else { return };
+            if failure.kind.is_some() {
+                job.take_faults(&worker);
+            }
+            job.avoids.extend(worker.avoids.clone());
+            job.failure = Some(failure.clone());
+            if worker.phase == Phase::Failed && job.stop.is_none() {
+                job.end(Phase::Failed, now_ms);
+            }
+        });
+    }
+
+    /// Gives a worker the priority of its job and the end of its parts. Removes it if it is done.
+    fn follow_whole(&mut self, id: JobId, whole: JobId) -> Vec<Effect> {
+        let (Some(job), Some(worker), Some(share)) =
+            (self.job(whole), self.job(id), self.workers.get(&id))
+        else {
+            return Vec::new();
+        };
+        let size = job.part_size();
+        let parts = share.parts.start..size.map_or(u64::MAX, |it| it.count()).min(share.parts.end);
+        let has_finished = job.finished_parts().first_missing(parts.clone()).is_none();
+        let priority = job.spec.priority;
+        if !has_finished && !job.is_final() && job.stop.is_none() && worker.lease().is_some() {
+            self.change(id, |worker| {
+                worker.spec.priority = priority;
+                worker.steps_total = size.map(|it| it.start(parts.end));
+            });
+            return vec![Effect::JobChanged(id)];
+        }
+        let mut effects = worker.stop(StopReason::Cancelled);
+        let is_whole = has_finished && !parts.is_empty();
+        let end = if is_whole { AttemptEnd::Finished } else { AttemptEnd::Released };
+        let now_ms = self.clock_ms;
+        self.change(id, |worker| {
+            worker.record(end, Measured::default(), now_ms);
+            worker.phase = Phase::Queued;
+        });
+        self.remove_worker(id, whole);
+        effects.extend([Effect::JobChanged(id), Effect::BlobsReleased(id)]);
+        effects
+    }
+
+    /// Removes a worker without a GPU. Its record goes to its job, but not into the ledger again.
+    fn remove_worker(&mut self, id: JobId, whole: JobId) {
+        self.workers.remove(&id);
+        let (Some(worker), Some(job)) = (self.jobs.remove(&id), self.jobs.get_mut(&whole)) else {
+            return;
+        };
+        self.index.remove(&worker);
+        self.index.remove(job);
+        worker.attempts.iter().for_each(|record| job.keep_record(record.clone()));
+        job.caps = self.limits.caps(job);
+        self.index.add(job);
+    }
+}
+
+impl Job {
+    /// Copies the retry stage, and the machine failures with their delay.
+    fn take_faults(&mut self, from: &Self) {
+        self.oom_retry = from.oom_retry.clone();
+        (self.machine_failures, self.retry_ms) = (from.machine_failures, from.retry_ms);
+    }
+}

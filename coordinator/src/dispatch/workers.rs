@@ -1,0 +1,101 @@
+//! Decisions of the leader about generation on several GPUs.
+
+use std::sync::Arc;
+
+use fleetune_scheduler::internal::Operation;
+use fleetune_scheduler::internal::workers::{Paces, WorkerChange, Workers, next_change};
+use fleetune_scheduler::state::{Command, Job, State};
+use fleetune_shared::internal::{FinishedParts, PartTotals, Tally};
+use fleetune_shared::{JobId, TrainSummary};
+
+use super::job_files::{log, read_json};
+use crate::coordinator::Coordinator;
+use crate::error::Error;
+use crate::tasks::spawn_blocking;
+
+/// Proposes the next change of workers, if one is due. Its effects cause another round.
+pub(super) async fn advance(coordinator: &Coordinator, paces: &mut Paces, now_ms: u64) {
+    // The journal may read a file, so the state is not locked meanwhile.
+    let (state, liveness) = (coordinator.state(State::clone), coordinator.sessions.liveness());
+    let step_of = |id: JobId| coordinator.journal.latest(id).map(|it| it.step);
+    let next = next_change(&state, &liveness, paces, &step_of, now_ms);
+    if let Some((command, change)) = next {
+        propose(coordinator, command, change).await;
+    }
+}
+
+/// Gives results to the jobs that have all their parts.
+pub(super) async fn join(coordinator: &Arc<Coordinator>, now_ms: u64) {
+    for job in coordinator.state(|state| Vec::from_iter(state.awaiting_join().cloned())) {
+        let (id, reader) = (job.id, Arc::clone(coordinator));
+        match spawn_blocking(move || end(&reader, &job, now_ms))
+            .await
+            .map_err(Error::from)
+            .flatten()
+        {
+            Ok(change) => propose(coordinator, Command::Clock { now_ms }, change).await,
+            // The next round tries again.
+            Err(error) => tracing::warn!(job = %id, %error, "no result yet"),
+        }
+    }
+}
+
+async fn propose(coordinator: &Coordinator, command: Command, change: WorkerChange) {
+    let entry = Operation::Workers(change).beside(coordinator.entry(command));
+    match coordinator.propose_entry(&entry).await {
+        Ok(_) => {}
+        Err(Error::Refused(refusal)) => {
+            tracing::debug!(%refusal, "a change of workers is obsolete")
+        }
+        Err(error) => tracing::warn!(%error, "a change of workers did not reach the log"),
+    }
+}
+
+/// Returns the end of a job that has all its parts, and logs its remarks. Blocks on the disk.
+fn end(coordinator: &Arc<Coordinator>, job: &Job, now_ms: u64) -> Result<WorkerChange, Error> {
+    let PartTotals { tally, summary } = totals(coordinator, job, now_ms)?;
+    let generation =
+        job.spec.recipe().and_then(|it| it.objective.online()).map(|it| &it.generation);
+    for remark in tally.remarks(generation.map_or(0, |it| it.max_completion_length)) {
+        log(coordinator, job, remark, now_ms);
+    }
+    Ok(WorkerChange::end(job, summary, || tally.why_none_is_kept()))
+}
+
+/// Returns the totals of a job's parts before the first gap. Blocks on the disk.
+pub(super) fn totals(
+    coordinator: &Arc<Coordinator>,
+    job: &Job,
+    now_ms: u64,
+) -> Result<PartTotals, Error> {
+    let (mut tally, mut last) = (Tally::default(), TrainSummary::default());
+    for file in FinishedParts::of(job.checkpoint.as_ref()).leading_totals() {
+        match read_json::<PartTotals>(coordinator, file) {
+            Ok(part) => {
+                tally.add(&part.tally);
+                last = part.summary;
+            }
+            Err(error) if error.is_retryable() => return Err(error),
+            // Damaged totals do not cost the rows.
+            Err(error) => {
+                log(
+                    coordinator,
+                    job,
+                    format!("the totals of the job are incomplete: {error}"),
+                    now_ms,
+                );
+            }
+        }
+    }
+    let seconds = now_ms.saturating_sub(job.started_ms.unwrap_or(now_ms)).max(1) as f64 / 1e3;
+    let summary = TrainSummary {
+        steps: job.checkpoint.as_ref().map_or(0, |it| it.step),
+        tokens: tally.tokens,
+        rows: tally.kept,
+        seconds,
+        tokens_per_second: tally.tokens as f64 / seconds,
+        results: tally.metrics(),
+        ..last
+    };
+    Ok(PartTotals { tally, summary })
+}
