@@ -10,7 +10,7 @@
 //! 4. Short prompts overtake long ones, and get up to half of the tokens for prompts. A long prompt is
 //!    at least twice as long, without counting its cached part.
 //! 5. A recurrent model continues only from saved states. A chunk ends, and saves them, at the last
-//!    block that its prompt has in common with the cache, or with the request whose turn is next.
+//!    block that its prompt has in common with the cache, or with the next request of an owner.
 
 mod owners;
 mod sequence;
@@ -214,7 +214,7 @@ impl Queue {
         let planned = |(id, sequence, count): (SequenceId, &Sequence, usize)| {
             let more = (sequence.pending() - count).min(budget);
             let positions = sequence.computed..sequence.end_of_pass(count + more);
-            budget = budget.saturating_sub(positions.len() - count);
+            budget = (budget + count).saturating_sub(positions.len());
             Planned { id, positions }
         };
         parts.into_iter().map(planned).filter(|it| !it.positions.is_empty()).collect()
@@ -381,13 +381,14 @@ impl Queue {
         true
     }
 
-    /// Lets running prompts save their states for the sequence that cannot enter yet.
+    /// Lets running prompts save their states for the sequences that are next for their owners.
     fn prepare_for_next(&mut self) {
         let reads_prompt = || self.running.iter().any(|id| self.get(*id).pending() > 1);
-        if self.shape.prompt_states.is_some()
-            && reads_prompt()
-            && let Some(id) = self.next(&BTreeSet::new())
-        {
+        if self.shape.prompt_states.is_none() || !reads_prompt() {
+            return;
+        }
+        let next = self.groups.values().filter_map(|group| group.waiting.front().copied());
+        for id in Vec::from_iter(next.take(self.limits.sequences)) {
             self.wait_for_prompt(id, self.find_cached(self.get(id)).0.end);
         }
     }

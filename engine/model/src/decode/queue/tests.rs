@@ -221,6 +221,19 @@ fn a_chat_with_a_recurrent_model_computes_its_last_two_turns() {
     assert_eq!([1, 2, 3, 4].map(&mut turn), [10, 20, 20, 20]);
 }
 
+#[test]
+fn a_prompt_that_overtakes_leaves_the_tokens_after_its_stop_to_others() {
+    let mut queue = queue(2000, 256, 4, RECURRENT);
+    let prompt = |own: u32| [vec![1; 2 * BLOCK], vec![own; 70]].concat();
+    queue.pool.grow(usize::MAX);
+    ask(&mut queue, prompt(2), [0, 0]);
+    drain(&mut queue, 1);
+    ask(&mut queue, vec![9; 2000], [1, 0]);
+    let short = ask(&mut queue, prompt(3), [0, 0]);
+    let plan = pass(&mut queue).0;
+    assert!(plan.contains(&Planned { id: short, positions: 0..2 * BLOCK }), "{plan:?}");
+}
+
 /// Drives random requests through a small cache that records what each place was computed from.
 #[test]
 #[ignore = "slow"]
