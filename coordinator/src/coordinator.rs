@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use fleetune_scheduler::internal::workers::Workers;
 use fleetune_scheduler::internal::{Operation, speed, stopped_trials};
 use fleetune_scheduler::state::{
     AccessChange, ClockReading, Command, Entry, Job, Phase, Reply, State, Submitted,
@@ -139,6 +140,15 @@ impl Coordinator {
             entry = self.state(|state| speed::with_timing(state, entry, &rates));
         }
         entry.timed(self.reading().map(|it| it.of_agent(silent_ms, BTreeMap::new())))
+    }
+
+    /// Notes why an attempt waits. The wait of a worker is shown as that of its job.
+    pub(crate) fn note_wait(&self, attempt: (JobId, fleetune_shared::Attempt), text: &str) {
+        let shown = self.state(|state| {
+            let whole = state.job(state.whole_job(attempt.0)).filter(|it| it.id != attempt.0);
+            whole.map_or(attempt, |it| (it.id, it.attempt))
+        });
+        self.waits.record(shown, text, std::time::Instant::now());
     }
 
     /// Returns the entry of an operation that stands alone.

@@ -45,7 +45,7 @@ async fn propose(coordinator: &Coordinator, command: Command, change: WorkerChan
     match coordinator.propose_entry(&entry).await {
         Ok(_) => {}
         Err(Error::Refused(refusal)) => {
-            tracing::debug!(%refusal, "a change of workers is obsolete")
+            tracing::debug!(%refusal, "a change of workers is obsolete");
         }
         Err(error) => tracing::warn!(%error, "a change of workers did not reach the log"),
     }

@@ -375,8 +375,7 @@ impl SessionTask {
             Incoming::Waiting(v1::Log { job, attempt, text, .. }) => {
                 let (job, attempt) = (JobId(job), Attempt(attempt));
                 if self.owns_attempt(job, attempt) {
-                    let job = self.coordinator.state(|state| state.whole_job(job));
-                    self.coordinator.waits.record((job, attempt), &text, Instant::now());
+                    self.coordinator.note_wait((job, attempt), &text);
                 }
                 Ok(())
             }

@@ -4,7 +4,7 @@
 use std::collections::{HashMap, HashSet};
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use fleetune_proto::peak;
 use fleetune_proto::v1::{self, coordinator_message::Message, report::Change};
@@ -97,7 +97,7 @@ impl Handler {
             if is_line {
                 tracing::warn!(%job, "{text}");
             }
-            coordinator.waits.record((job, attempt), &text, Instant::now());
+            coordinator.note_wait((job, attempt), &text);
         });
         let mut waiting = notices.waiting_for("other coordinators to copy the job's files");
         loop {

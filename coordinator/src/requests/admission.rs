@@ -8,11 +8,11 @@ use fleetune_scheduler::admit::{self, Admitted, Part};
 use fleetune_scheduler::internal::{HasEnding, jobs_to_run, judge_warning};
 use fleetune_scheduler::serving;
 use fleetune_scheduler::state::{Command, Job, Phase, Refusal, State};
-use fleetune_shared::Gpu;
-use fleetune_shared::internal::{Ending, HasKind, HasScorers, pinned_model};
-use fleetune_shared::internal::{HasKeys, StreamsBlocks};
+use fleetune_shared::internal::{
+    Ending, HasKeys, HasKind, HasScorers, StreamsBlocks, UsesIdleGpus, pinned_model,
+};
 use fleetune_shared::{
-    AnnotatedSubmission, Annotation, Artifact, ArtifactFile, Device, Input, JobId, JobSpec,
+    AnnotatedSubmission, Annotation, Artifact, ArtifactFile, Device, Gpu, Input, JobId, JobSpec,
     MergeSpec, PipelineSpec, RequestId, Role, SavedKind, SavedPath, StageSpec, StageWork,
     Submission, SweepSpec, Work,
 };
@@ -59,6 +59,7 @@ impl Valid {
                     }
                     None => continued(state, caller, earlier, priority)?,
                 });
+                check_same_parts(earlier, &spec)?;
                 if annotations.is_empty() {
                     annotations.push(earlier.annotation.clone());
                 }
@@ -205,6 +206,26 @@ fn check_annotations(submission: &Submission, annotations: &[Annotation]) -> Res
         .iter()
         .try_for_each(Annotation::check)
         .map_err(|why| Error::Invalid(why.to_string()))
+}
+
+/// Checks that `spec` gives the same rows as the job that it resumes, if either has `use_idle_gpus`. No
+/// trainer gets the checkpoint of such a job, so none compares the inputs.
+fn check_same_parts(earlier: &Job, spec: &JobSpec) -> Result<(), Error> {
+    let (id, then) = (earlier.id, earlier.attempt_spec());
+    let recipes = then.recipe().zip(spec.recipe());
+    let Some((before, now)) = recipes.filter(|(a, b)| a.uses_idle_gpus() || b.uses_idle_gpus())
+    else {
+        return Ok(());
+    };
+    let refuse = |why: String| Error::Invalid(format!("job {id} cannot be resumed: {why}"));
+    now.keys()
+        .check_resumes(before.keys(), Some(&spec.model))
+        .map_err(|it| refuse(it.to_string()))?;
+    let blobs = |it: &JobSpec| Vec::from_iter(it.inputs.iter().map(|it| (it.role, it.file.blob)));
+    if blobs(&then) != blobs(spec) {
+        return Err(refuse("its files were other ones; name the same, or submit a new job".into()));
+    }
+    Ok(())
 }
 
 /// Returns the job that continues `job` to its end, for the same owner. It is not admitted again:

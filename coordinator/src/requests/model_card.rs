@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use fleetune_card::internal::{JobSource, job_card};
+use fleetune_scheduler::internal::workers::Workers;
 use fleetune_scheduler::state::{Job, Phase};
 use fleetune_shared::internal::JobDetails;
 use fleetune_shared::{Artifact, ArtifactFile, BlobHash, JobId, Lineage, StepMetrics};
@@ -79,7 +80,12 @@ impl JobSource for Readable<'_> {
             let has_checkpoint = |job: &&Job| {
                 job.stored_checkpoint().is_some_and(has_all) && views.caller.can_read(job)
             };
-            let unfinished = views.state().jobs().rev().filter(has_checkpoint).map(|job| job.id);
+            let unfinished = views
+                .state()
+                .jobs()
+                .rev()
+                .filter(has_checkpoint)
+                .map(|job| views.state().whole_job(job.id));
             let finished = results(views, |result, _| has_all(result));
             finished.into_iter().chain(unfinished).find(|id| *id < before)
         })

@@ -5,11 +5,13 @@
 
 use std::collections::BTreeMap;
 
+use fleetune_scheduler::internal::workers::shown_phase;
 use fleetune_scheduler::state::{Job, Phase};
 use fleetune_shared::internal::{
     AgentDetails, AgentExtras, BookingView, HasScorers, JobExtras, JobLine, PipelineDetails,
     PipelineExtras, SweepDetails, SweepExtras, TrialLosses,
 };
+use fleetune_shared::view::JobPhase;
 use fleetune_shared::view::{Explanation, FailureView, GpuVerdict, JobSummary};
 use fleetune_shared::{Requirements, SweepView, TrialView};
 
@@ -136,7 +138,9 @@ pub(super) fn explanation(job: &Job, why: Explanation) -> Explanation {
     Explanation {
         summary: match job.phase {
             Phase::Failed => format!("failed; {PRIVATE_MESSAGE}"),
-            Phase::Queued if is_private => PRIVATE_REASON.into(),
+            Phase::Queued if is_private && shown_phase(job) == JobPhase::Queued => {
+                PRIVATE_REASON.into()
+            }
             _ => why.summary,
         },
         estimate: why.estimate,

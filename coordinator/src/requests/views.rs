@@ -13,6 +13,7 @@ use fleetune_scheduler::internal::ends::{
 use fleetune_scheduler::internal::speed::relative_speed;
 use fleetune_scheduler::internal::sweep::{idle_keys, ranked_sweep, trial_counts, view_with};
 use fleetune_scheduler::internal::sweep_control::{losses_and_retry, lost_in_pipeline};
+use fleetune_scheduler::internal::workers::shown_phase;
 use fleetune_scheduler::internal::{BookingLookups, Retention, TemporaryLookups};
 use fleetune_scheduler::internal::{
     evaluated_quantization, groups, main_score, max_new_tokens, stage_statuses,
@@ -106,7 +107,7 @@ impl<'a> Views<'a> {
     /// Returns the state for a view of these jobs. Only a queued one has a start.
     fn state_for_jobs(&self, ids: impl Iterator<Item = JobId>) -> &State {
         let mut jobs = ids.filter_map(|id| self.state.job(id));
-        self.state_for(jobs.any(|job| job.phase.kind() == JobPhase::Queued))
+        self.state_for(jobs.any(|job| shown_phase(job) == JobPhase::Queued))
     }
 
     /// Returns the ends of all sweeps and pipelines, which one forecast gives.
@@ -146,7 +147,7 @@ impl<'a> Views<'a> {
             view,
             JobExtras {
                 job_kind: job.spec.kind(),
-                status: Status::of_job(job.phase.kind(), stop_cause),
+                status: Status::of_job(shown_phase(job), stop_cause),
                 chosen_by,
                 script_failed: stop_cause == Some(StopCause::FailedScript),
                 max_new_tokens,
@@ -179,7 +180,7 @@ impl<'a> Views<'a> {
     pub(crate) fn job(&self, id: JobId) -> Option<JobDetails> {
         let job = self.state.job(id).filter(|job| self.caller.can_read(job))?;
         let mut view =
-            view::job(self.state_for(job.phase.kind() == JobPhase::Queued), &self.liveness, job);
+            view::job(self.state_for(shown_phase(job) == JobPhase::Queued), &self.liveness, job);
         self.coordinator.journal.add_progress(&mut view);
         if matches!(view.phase, JobPhase::Assigned | JobPhase::Running) {
             let waiting = self.coordinator.waits.of((id, view.attempt), Instant::now());
@@ -280,7 +281,7 @@ impl<'a> Views<'a> {
     pub(crate) fn explain(&self, id: JobId) -> Result<Explanation, Error> {
         let job = self.state.job(id).ok_or(Refusal::UnknownJob(id))?;
         let why =
-            explain::job(self.state_for(job.phase.kind() == JobPhase::Queued), &self.liveness, job);
+            explain::job(self.state_for(shown_phase(job) == JobPhase::Queued), &self.liveness, job);
         Ok(if self.caller.can_read(job) { why } else { public::explanation(job, why) })
     }
 

@@ -55,6 +55,11 @@ fn fitted(state: &State, subject: &str, spec: JobSpec) -> Result<JobSpec, AdmitE
         let message = "a server is not submitted; a request to /v1/chat/completions starts one";
         return Err(AdmitError::Invalid(message.into()));
     }
+    if spec.recipe().is_some_and(|recipe| recipe.keys().first_part.is_some()) {
+        let message =
+            format!("{subject}: the fleet sets `first_part` for each attempt; remove the key");
+        return Err(AdmitError::Invalid(message));
+    }
     check_names(subject, &spec.inputs)?;
     state.with_defaults(spec).map_err(|error| invalid(subject, &error))
 }

@@ -23,6 +23,7 @@ use crate::Liveness;
 use crate::placement::Forecast;
 use crate::state::bookings::BookingLookups;
 use crate::state::queue::admission;
+use crate::state::workers::Workers;
 use crate::state::{Failure, Job, QueueOrder, ResourceRequest, State, effective_priority};
 
 pub use dry_run::{awaited_permission, dry_run, plan};
@@ -176,7 +177,7 @@ impl<'a> ExplainContext<'a> {
                 self.state.agents().flat_map(|agent| &agent.allocations.reservations);
             let victims =
                 reservations.filter(|reservation| reservation.preempted_by == Some(job.id));
-            let victims: BTreeSet<JobId> = victims.map(|reservation| reservation.job).collect();
+            let victims: BTreeSet<JobId> = victims.map(|it| self.state.whole_job(it.job)).collect();
             let victims: Vec<_> = victims.iter().map(|other| format!("job {other}")).collect();
             return format!(
                 "{} was asked to write a checkpoint and free memory for it",

@@ -3,6 +3,7 @@
 use super::ExplainContext;
 use crate::placement::Start;
 use crate::state::Job;
+use crate::state::workers::Workers;
 
 impl ExplainContext<'_> {
     /// Returns the expected start of a job and a note: why it is unknown, or what it ignores.
@@ -28,6 +29,7 @@ impl ExplainContext<'_> {
                     Some(_) => "it is a server, which leaves after a pause of its requests",
                     None => "its recipe has no max_steps, or nothing was measured there",
                 };
+                let job = self.state.whole_job(job);
                 let note = format!(
                     "job {job} {why} on `{agent}` and it is not known yet when it ends: {cause}"
                 );

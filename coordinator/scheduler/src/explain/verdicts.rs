@@ -7,15 +7,18 @@ use super::ExplainContext;
 use crate::placement::Hosts;
 use crate::state::bookings::BookingLookups;
 use crate::state::queue::admission::{self, AgentStatus};
+use crate::state::workers::Workers;
 use crate::state::{Agent, Job, ResourceRequest};
 
 impl ExplainContext<'_> {
     /// Returns the verdict of each GPU for an existing job.
     pub(super) fn verdicts_of(&self, job: &Job) -> Vec<GpuVerdict> {
-        let (request, lease) = (ResourceRequest::for_job(job), job.lease());
+        let request = ResourceRequest::for_job(job);
         let elsewhere = request.awaits_other_machine || self.fits_elsewhere(&request);
         let hosts = Hosts::for_requests(self.state, [&request]);
         let verdict = |agent: &Agent| {
+            let mut workers = self.state.workers_of(job.id).filter_map(Job::lease);
+            let lease = job.lease().or_else(|| workers.find(|it| it.agent == agent.name));
             let runs_here = lease.is_some_and(|lease| lease.agent == agent.name);
             let other_jobs = agent.allocations.jobs() - u32::from(runs_here);
             let status = if self.liveness.is_online(agent) {

@@ -298,6 +298,13 @@ fn a_job_on_idle_gpus_is_one_job_with_the_same_rows_after_a_loss_or_a_stop() {
     assert!(desk.rows_of(&stopped.to_string()).lines().eq(whole.lines().take(4)));
     desk.run(&format!("job stop {stopped}"));
     assert_eq!(desk.0.wait_job(stopped)["summary"]["rows"], 4);
+    desk.write("other.csv", "id,prompt\n1,Who?\n");
+    desk.says(
+        &format!("job resume {stopped} --set dataset_name=other.csv"),
+        false,
+        "cannot be resumed",
+    );
+    desk.says("generate --recipe best.yaml --fleet --set first_part=1", false, "remove the key");
     desk.run(&format!("job resume {stopped} --wait"));
     assert_eq!(desk.rows_of("last"), whole);
 
@@ -306,7 +313,8 @@ fn a_job_on_idle_gpus_is_one_job_with_the_same_rows_after_a_loss_or_a_stop() {
     desk.0.job_when(job, "to have rows of the other agent", |job| {
         job.checkpoint.as_ref().is_some_and(|it| it.file("part-00007.json").is_some())
     });
-    assert_eq!(desk.0.show(job)["phase"], "running");
+    assert_eq!(["phase", "status"].map(|key| desk.0.show(job)[key].clone()), ["running"; 2]);
+    desk.says(&format!("job cancel {}", job + 1), false, &format!("an attempt of job {job}"));
     desk.0.kill_coordinator();
     desk.0.kill_agent("one");
     desk.0.start_coordinator();

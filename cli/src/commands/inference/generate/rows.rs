@@ -103,6 +103,11 @@ impl RowArgs {
 
     /// Returns the run of a recipe, unless its output would replace its rows.
     fn resolve(&self, disk: &RecipeOnDisk) -> Result<ResolvedRecipe, Failure> {
+        if disk.file.first_part.is_some() {
+            return Err(Failure::usage(
+                "the fleet sets `first_part` for each attempt; remove the key",
+            ));
+        }
         let run = ResolvedRecipe::new(disk, disk.recipe()?)?;
         // The rows of a slice are a copy.
         let sliced = run.recipe.data.paths.iter().filter_map(|name| name.rsplit_once('#'));

@@ -14,7 +14,7 @@ use fleetune_shared::internal::{HasScorers, PartSize};
 
 use self::paces::Pace;
 pub use self::paces::Paces;
-use super::{agents, assignments, decisions};
+use super::{agents, assignments, decisions, is_open};
 use crate::Liveness;
 use crate::state::workers::WorkerChange;
 use crate::state::{Agent, Command, Job, ResourceRequest, State};
@@ -37,7 +37,7 @@ pub fn next_change(
     if jobs.is_empty() {
         return None;
     }
-    if let Some(change) = give_back(state, &jobs) {
+    if let Some(change) = give_back(state, &jobs, now_ms) {
         return Some((Command::Clock { now_ms }, change));
     }
     jobs.sort_by_key(|it| {
@@ -106,10 +106,8 @@ impl<'a> Progress<'a> {
     ) -> Option<(Command, WorkerChange)> {
         let (id, request) = (self.job.id, ResourceRequest::for_job(self.job));
         let pace_of = paces.of_job(state, id);
-        let is_usable = |agent: &&Agent| {
-            could_run(state, &request, agent) && request.avoids_until(&agent.name, now_ms).is_none()
-        };
-        let usable = idle.iter().map(|(agent, _)| *agent).filter(is_usable);
+        let usable = idle.iter().map(|(agent, _)| *agent);
+        let usable = usable.filter(|agent| could_run(state, &request, agent, now_ms));
         let mut usable = Vec::from_iter(usable.map(|agent| (agent, pace_of(agent))));
         usable.sort_by(|a, b| a.1.prompt_ms.total_cmp(&b.1.prompt_ms));
         let open = state.open_parts(self.job);
@@ -148,28 +146,32 @@ impl<'a> Progress<'a> {
     }
 }
 
-/// Returns whether an agent's GPU could hold a job if it had no other.
-fn could_run(state: &State, request: &ResourceRequest, agent: &Agent) -> bool {
-    request.suits(agent)
+/// Returns whether an agent would take a job now if it had no other.
+fn could_run(state: &State, request: &ResourceRequest, agent: &Agent, now_ms: u64) -> bool {
+    is_open(state, agent, now_ms)
+        && request.suits(agent)
+        && request.avoids_until(&agent.name, now_ms).is_none()
         && state.need_on(request, agent).is_some_and(|it| it <= agent.offer.usable())
 }
 
 /// Returns the end of a worker whose GPU a waiting job could use. Each waiting job ends one worker, and
-/// a job keeps the one with its first parts.
-fn give_back(state: &State, jobs: &[Progress<'_>]) -> Option<WorkerChange> {
+/// a job keeps the one with its first parts. For a server, the worker ends at once: requests wait for it,
+/// and the worker's own part may need it as a judge.
+fn give_back(state: &State, jobs: &[Progress<'_>], now_ms: u64) -> Option<WorkerChange> {
     let mut further = Vec::from_iter(jobs.iter().flat_map(|it| it.workers.iter().skip(1)));
     further.sort_by_key(|it| it.parts.clone().count());
-    for (class, waiting) in state.classes_with_counts() {
+    for (class, waiting) in state.classes_with_counts().filter(|it| it.0.retry_ms <= now_ms) {
         let helps = |it: &&Position<'_>| {
             let is_own = it.worker.spec.user == class.user;
-            could_run(state, &class.request, it.agent)
+            could_run(state, &class.request, it.agent, now_ms)
                 && (is_own || !state.is_user_at_gpu_limit(&class.user))
         };
         for _ in 0..waiting {
             let Some(at) = further.iter().position(helps) else { break };
             let Position { worker, parts, .. } = further.remove(at);
-            if parts.start + 1 < parts.end {
-                return Some(WorkerChange::Shorten { worker: worker.id, end: parts.start + 1 });
+            let end = parts.start + u64::from(!class.request.is_server);
+            if end < parts.end {
+                return Some(WorkerChange::Shorten { worker: worker.id, end });
             }
         }
     }

@@ -4,6 +4,7 @@ use fleetune_shared::internal::{AgentIncident, IncidentKind};
 use fleetune_shared::{AgentName, Availability, FailureKind, JobId};
 
 use crate::state::jobs::faults::shorten_error;
+use crate::state::workers::Workers;
 use crate::state::{Agent, Command, Entry, Job, Report, State};
 
 /// Maximum number of incidents of an agent. The latest are kept.
@@ -67,7 +68,7 @@ impl Subject {
             silent_ms: entry.command.may_lose().and(silence),
             was_present: agent.present,
             gpu_error: gpu_error(agent),
-            jobs: state.jobs_on(name).map(|job| job.id).collect(),
+            jobs: state.jobs_on(name).map(|job| state.whole_job(job.id)).collect(),
             loss: loss.map(|(kind, message)| (kind, shorten_error(message))),
         })
     }
@@ -76,7 +77,8 @@ impl Subject {
     pub(super) fn incidents(&self, state: &State) -> Vec<AgentIncident> {
         let Some(agent) = state.agent(&self.name) else { return Vec::new() };
         let at_ms = state.clock_ms;
-        let has_left = |id: &JobId| state.jobs_on(&self.name).all(|job| job.id != *id);
+        let has_left =
+            |id: &JobId| state.jobs_on(&self.name).all(|job| state.whole_job(job.id) != *id);
         let jobs: Vec<_> = self.jobs.iter().copied().filter(has_left).collect();
         let has_disappeared = self.was_present && !agent.present && !was_stopped(agent);
         let mut incidents = Vec::new();

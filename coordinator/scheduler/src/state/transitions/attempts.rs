@@ -8,6 +8,7 @@ use crate::oom_retry::RetryDecision;
 use crate::state::bookings::BookingLookups;
 use crate::state::effect::{Outcome, done};
 use crate::state::log::entry::{Consequences, Placement};
+use crate::state::workers::Workers;
 use crate::state::{Avoid, Effect, Health, Lease, Phase, Refusal, Report, State, StopReason};
 
 impl State {
@@ -138,7 +139,7 @@ impl State {
                 live: job.attempt,
             });
         };
-        let report = self.note_worker_start(id, report);
+        let (report, whole) = (self.note_worker_start(id, report), self.whole_job(id));
         let job = self.jobs.get(&id).ok_or(Refusal::UnknownJob(id))?;
         // An agent that stayed connected through a gap sends no `Join` that would end it.
         self.uptime.unheard.remove(&id);
@@ -181,10 +182,10 @@ impl State {
             }
             Report::Failed { kind: FailureKind::Machine | FailureKind::Hung, message, .. } => {
                 if let Some(here) = here {
-                    here.health.record_failure(id, message, now_ms);
+                    here.health.record_failure(whole, message, now_ms);
                 }
                 let machines = &mut self.temporary_agents.machines;
-                machines.record_failure(agent, id, job.machine_failures, self.clock_ms);
+                machines.record_failure(agent, whole, job.machine_failures, self.clock_ms);
                 effects.push(Effect::Replan);
             }
             Report::Unreadable { .. } => {

@@ -12,6 +12,7 @@ use crate::state::agents::temporary::TemporaryLookups;
 use crate::state::jobs::faults::{
     AVOID_MS, LATE_RETRY_MS, OTHER_NODE_WITHIN_MS, OtherMachine, WITNESSES_MIN,
 };
+use crate::state::workers::Workers;
 use crate::state::{Agent, Avoid, Command, Effect, Job, Phase, Report, ResourceRequest, State};
 
 /// Identity of an agent's machine.
@@ -109,7 +110,7 @@ impl State {
             return None;
         };
         // Requests wait for a server, and should get its error soon.
-        let job = self.job(*job).filter(|job| !job.spec.kind().serves())?;
+        let job = self.job(self.whole_job(*job)).filter(|job| !job.spec.kind().serves())?;
         self.other_machine(job, agent).map(|_| LATE_RETRY_MS)
     }
 
@@ -175,7 +176,7 @@ impl State {
 
     /// Removes the failures of a job that has ended after failing on several machines: the job itself
     /// is the likely cause. Unless one of them is named, each agent is a machine, as in released logs.
-    pub(super) fn clear_machines_of(&mut self, id: JobId) {
+    pub(in crate::state) fn clear_machines_of(&mut self, id: JobId) {
         let Some(job) = self.job(id).filter(|job| job.phase == Phase::Failed) else { return };
         let agents: Vec<AgentName> = job.avoids.keys().cloned().collect();
         let machines = &self.temporary_agents.machines;

@@ -6,6 +6,7 @@ use fleetune_shared::{AgentName, GpuFamily, JobId, Offer};
 
 use crate::state::bookings::booking::BookingEnding;
 use crate::state::effect::{Outcome, done};
+use crate::state::workers::Workers;
 use crate::state::{
     ActiveAttempt, Agent, Allocations, Effect, Health, Job, Phase, Refusal, SecretHash, State,
     StopReason,
@@ -149,10 +150,10 @@ impl State {
     /// Records one machine failure for an agent that lost running jobs with its process or machine.
     fn record_agent_loss(&mut self, name: &AgentName, lost: &[JobId], how: &str, now_ms: u64) {
         let ran = |id: &&JobId| self.job(**id).is_some_and(Job::is_running);
-        if let Some(job) = lost.iter().find(ran)
+        if let Some(job) = lost.iter().find(ran).map(|id| self.whole_job(*id))
             && let Some(agent) = self.agents.get_mut(name)
         {
-            agent.health.record_failure(*job, &format!("agent `{name}` {how}"), now_ms);
+            agent.health.record_failure(job, &format!("agent `{name}` {how}"), now_ms);
         }
     }
 

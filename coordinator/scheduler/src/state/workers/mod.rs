@@ -76,6 +76,12 @@ impl Job {
     }
 }
 
+/// Returns the phase of a job that users see.
+#[must_use]
+pub fn shown_phase(job: &Job) -> JobPhase {
+    job.shown_phase()
+}
+
 /// Lookups of workers.
 pub trait Workers {
     /// Returns the job that users see in place of `id`, which is itself unless it is a worker.

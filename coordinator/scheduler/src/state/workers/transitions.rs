@@ -77,7 +77,8 @@ impl State {
         let worker = self.accept(spec, None, Default::default(), whole.submitted_ms);
         self.change(worker, |job| {
             job.caps.role = Role::Worker;
-            job.take_faults(&whole);
+            (job.oom_retry, job.avoids) = (whole.oom_retry, whole.avoids);
+            job.machine_failures = whole.machine_failures;
         });
         self.workers.insert(worker, Share { whole: id, parts });
         worker
@@ -184,6 +185,7 @@ impl State {
                 self.change(whole, |job| job.progress = None);
             }
             self.derive_role(whole);
+            self.clear_machines_of(whole);
             effects.extend([Effect::JobChanged(whole), Effect::Replan]);
         }
     }
@@ -202,12 +204,19 @@ impl State {
             if let Some(size) = job.part_size().filter(|_| is_new) {
                 job.checkpoint = Some(finished.to_checkpoint(size));
                 job.machine_failures = 0;
+                job.avoids.retain(|_, avoid| !avoid.is_over(now_ms));
             }
             let Some(failure) = &worker.failure else { return };
-            if failure.kind.is_some() {
-                job.take_faults(&worker);
+            match failure.kind {
+                Some(FailureKind::OutOfMemory) => job.oom_retry = worker.oom_retry.clone(),
+                Some(FailureKind::Machine) => {
+                    (job.machine_failures, job.retry_ms) =
+                        (job.machine_failures + 1, worker.retry_ms);
+                }
+                _ => {}
             }
-            job.avoids.extend(worker.avoids.clone());
+            job.avoids
+                .extend(worker.avoids.get_key_value(&failure.agent).map(|(a, b)| (a.clone(), *b)));
             job.failure = Some(failure.clone());
             if worker.phase == Phase::Failed && job.stop.is_none() {
                 job.end(Phase::Failed, now_ms);
@@ -224,7 +233,8 @@ impl State {
         };
         let size = job.part_size();
         let parts = share.parts.start..size.map_or(u64::MAX, |it| it.count()).min(share.parts.end);
-        let has_finished = job.finished_parts().first_missing(parts.clone()).is_none();
+        let has_finished =
+            size.is_some() && job.finished_parts().first_missing(parts.clone()).is_none();
         let priority = job.spec.priority;
         if !has_finished && !job.is_final() && job.stop.is_none() && worker.lease().is_some() {
             self.change(id, |worker| {
@@ -257,13 +267,5 @@ impl State {
         worker.attempts.iter().for_each(|record| job.keep_record(record.clone()));
         job.caps = self.limits.caps(job);
         self.index.add(job);
-    }
-}
-
-impl Job {
-    /// Copies the retry stage, and the machine failures with their delay.
-    fn take_faults(&mut self, from: &Self) {
-        self.oom_retry = from.oom_retry.clone();
-        (self.machine_failures, self.retry_ms) = (from.machine_failures, from.retry_ms);
     }
 }

@@ -24,6 +24,14 @@ fn begun() -> (Simulation, JobId) {
     (it, id)
 }
 
+fn resume(it: &mut Simulation, id: JobId) -> JobId {
+    let checkpoint = it.fleet.job(id).resumable_checkpoint().unwrap().clone();
+    let (request, spec, now_ms) =
+        (RequestId("again".into()), Box::new(generation()), it.fleet.now_ms);
+    it.fleet.apply(Command::Resume { request, spec, checkpoint, from: Some(id), now_ms });
+    it.fleet.state.last_job()
+}
+
 fn assert_has_rows(it: &Simulation, id: JobId, parts: u64) {
     let Phase::Succeeded { artifact, .. } = &it.fleet.job(id).phase else {
         panic!("{:?}", it.fleet.job(id).failure)
@@ -125,12 +133,8 @@ fn limits_count_all_workers_and_a_resumed_job_keeps_all_parts() {
     assert_has_rows(&it, id, 7);
 
     it.fleet.limit(None, Limits::default());
-    let checkpoint = it.fleet.job(id).resumable_checkpoint().unwrap().clone();
-    assert!(FinishedParts::of(Some(&checkpoint)).has(51));
-    let (request, spec, now_ms) =
-        (RequestId("again".into()), Box::new(generation()), it.fleet.now_ms);
-    it.fleet.apply(Command::Resume { request, spec, checkpoint, from: Some(id), now_ms });
-    let resumed = it.fleet.state.last_job();
+    assert!(FinishedParts::of(it.fleet.job(id).resumable_checkpoint()).has(51));
+    let resumed = resume(&mut it, id);
     it.run(15);
     assert_eq!(it.prompts_done(resumed), (7 + 5) * 128);
     it.run_to_end(resumed);
@@ -168,15 +172,31 @@ fn a_cancellation_or_a_mistake_in_one_part_frees_all_gpus() {
 }
 
 #[test]
-fn a_job_whose_machines_keep_failing_fails() {
-    let mut it = Simulation::new(12_800, &[10.0]);
-    let id = it.fleet.submit(generation());
-    for _ in 0..100 {
-        it.lead();
-        it.workers(id).into_iter().for_each(|worker| it.fleet.fault(worker, "no driver"));
-        it.fleet.wait(600_000);
+fn a_job_that_fails_on_every_machine_fails() {
+    for gpus in [1, 3] {
+        let mut it = Simulation::new(12_800, &vec![10.0; gpus]);
+        let id = it.fleet.submit(generation());
+        for _ in 0..40 {
+            it.lead();
+            it.workers(id).into_iter().for_each(|worker| it.fleet.fault(worker, "no driver"));
+            it.fleet.wait(600_000);
+        }
+        assert_eq!(it.fleet.job(id).phase, Phase::Failed, "{gpus} GPUs");
     }
-    assert_eq!(it.fleet.job(id).phase, Phase::Failed);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_job_that_resumes_with_all_128_parts_ends_after_one_start() {
+    let mut it = Simulation::new(8_192, &[4_000.0]);
+    let id = it.fleet.submit(generation());
+    while it.prompts_done(id) < 8_192 {
+        it.run(1);
+    }
+    it.fleet.apply(Command::Cancel { job: id, now_ms: it.fleet.now_ms }).reply.unwrap();
+    let resumed = resume(&mut it, id);
+    it.run_to_end(resumed);
+    assert_has_rows(&it, resumed, 128);
 }
 
 #[test]
