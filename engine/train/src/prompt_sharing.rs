@@ -3,8 +3,8 @@
 use fleetune_data::internal::TokenBatch;
 use fleetune_estimate::internal::is_bounded_by_tokens;
 use fleetune_model::Model;
+use fleetune_shared::Device;
 use fleetune_shared::internal::{COMPUTED_TOKENS, SHARED_TOKENS};
-use fleetune_shared::{Device, ModelSpec};
 
 use crate::checkpoint::{Inputs, SharedPrompts};
 use crate::setup::Setup;
@@ -33,13 +33,6 @@ impl PromptSharing {
         let needs_whole_rows = setup.has_terms_per_pass(spec);
         Self { training: (!needs_whole_rows).then_some(tokens), validation: Some(tokens) }
     }
-}
-
-/// Returns whether the rows of a data set may share a prefix in `model`. A run that resumes with `earlier`
-/// inputs keeps its passes.
-pub(crate) fn is_allowed(model: &ModelSpec, earlier: Option<&Inputs>) -> bool {
-    let kept_whole = model.is_recurrent() && earlier.is_some_and(|it| !it.recurrent_rows_share);
-    model.shares_prefixes() && !kept_whole
 }
 
 /// Returns the record of a new run, or that in the `earlier` inputs of a resumed one.

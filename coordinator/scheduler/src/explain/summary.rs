@@ -5,8 +5,9 @@ use fleetune_shared::internal::HasKind;
 use fleetune_shared::view::GpuVerdict;
 
 use super::ExplainContext;
+use crate::state::Role;
 use crate::state::jobs::ending::HasEnding;
-use crate::state::workers::{Role, Workers};
+use crate::state::workers::Workers;
 use crate::state::{Job, Lease, Phase};
 
 impl ExplainContext<'_> {

@@ -50,6 +50,7 @@ pub use effect::{Applied, Effect, Refusal, Reply, StopReason, Submitted};
 pub use history::{HistoryPoint, JOBS_SKIPPED_MIN, NewHistory};
 pub(crate) use jobs::defaults::{add_tower_of_merge, evaluated_as};
 pub use jobs::faults::{Avoid, Health};
+pub(crate) use jobs::job::Role;
 pub use jobs::job::{
     Caps, Failure, Job, Lease, Phase, Progress, ReservationBasis, StopRequest, TrialOf, TrialRung,
 };

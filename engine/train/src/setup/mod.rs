@@ -40,7 +40,7 @@ use crate::sample_answers::SampleAnswers;
 use crate::tasks::{TaskSizing, TrainingTasks, try_scorers};
 use crate::trained_prompts::TrainedPrompts;
 use crate::validation_rows::ValidationRows;
-use crate::{EngineError, Result, prompt_sharing};
+use crate::{EngineError, Result};
 
 /// Inputs of a training run, which its steps do not change.
 pub(super) struct Setup {
@@ -52,7 +52,7 @@ pub(super) struct Setup {
     pub(super) plan: RunPlan,
     pub(super) ops: Arc<dyn Backend>,
     pub(super) data: TrainingData,
-    /// See [`prompt_sharing::is_allowed`].
+    /// Whether the rows of a data set may share a prefix. A resumed run keeps its passes.
     pub(super) shares_prefixes: bool,
     /// Tasks that evaluations measure, if the recipe has any.
     pub(super) tasks: Option<TrainingTasks>,
@@ -107,7 +107,8 @@ impl Setup {
         let mut weights = base::read_ahead(order, &recipe, &spec, &ops, loaded)?;
         let tokenising = Phase::begin("tokenising rows", 0);
         let (format, mut data) = rows(order, (&recipe, &spec), earlier, observer)?;
-        let shares_prefixes = prompt_sharing::is_allowed(&spec, inputs);
+        let kept_whole = spec.is_recurrent() && inputs.is_some_and(|it| !it.recurrent_rows_share);
+        let shares_prefixes = spec.shares_prefixes() && !kept_whole;
         if !shares_prefixes {
             data.keep_pairs_whole();
         }

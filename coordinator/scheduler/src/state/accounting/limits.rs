@@ -17,8 +17,8 @@ use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
 use crate::state::effect::{Outcome, done};
+use crate::state::jobs::job::Role;
 use crate::state::jobs::list_index::remove_from_set;
-use crate::state::workers::Role;
 use crate::state::{Caps, Effect, Failure, Job, Phase, State, StoredSpec};
 
 /// Limits that admins have set.

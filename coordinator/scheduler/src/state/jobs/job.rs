@@ -16,6 +16,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use fleetune_shared::internal::HasKind;
+use fleetune_shared::view::JobPhase;
 use fleetune_shared::{
     AgentName, Annotation, Artifact, ArtifactFile, Attempt, AttemptRecord, ByteSize, Device,
     Estimate, FailureKind, GpuFamily, JobId, JobSpec, Lineage, Ratio, SavedCheckpoint,
@@ -26,7 +27,6 @@ use serde::{Deserialize, Serialize};
 use super::host_need::HostNeed;
 use crate::oom_retry::OomRetry;
 use crate::state::Addition;
-use crate::state::workers::Role;
 use crate::state::{Avoid, StoredSpec};
 
 /// Job with its phase and its ended attempts. Only snapshots have another `S`.
@@ -122,6 +122,17 @@ pub struct Caps {
     /// Time at which the job's time on GPUs is used up. Without a GPU it is 0 or missing.
     pub(in crate::state) deadline_ms: Option<u64>,
     pub(crate) role: Role,
+}
+
+/// Relation of a job to [workers](crate::state::workers). It is derived, and never stored.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Role {
+    /// A job without any.
+    #[default]
+    Alone,
+    Worker,
+    /// A job that has workers, or all its parts, with the phase that users see.
+    Whole(JobPhase),
 }
 
 /// Measured progress of an attempt.

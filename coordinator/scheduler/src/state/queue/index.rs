@@ -19,10 +19,10 @@ use crate::state::accounting::usage::CurrentUsage;
 use crate::state::group_index::{GroupIndex, StagePart};
 use crate::state::jobs::faults::RETRY_MS;
 use crate::state::jobs::host_need::HostNeed;
+use crate::state::jobs::job::Role;
 use crate::state::jobs::list_index::{ListIndex, remove_from_set};
 use crate::state::jobs::models::ModelIndex;
 use crate::state::jobs::stored_spec::Commons;
-use crate::state::workers::Role;
 use crate::state::{Addition, Agent, Avoid, CloneOnWrite, Job};
 
 #[derive(Clone, Debug, Default, PartialEq)]

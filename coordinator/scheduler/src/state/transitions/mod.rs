@@ -11,3 +11,4 @@ pub(crate) mod removal;
 pub(crate) mod siblings;
 pub(super) mod stop;
 pub(crate) mod temporary;
+mod workers;

@@ -10,7 +10,7 @@
 use fleetune_shared::{JobId, Stop, Weights};
 
 use crate::state::effect::{Outcome, done};
-use crate::state::workers::Role;
+use crate::state::jobs::job::Role;
 use crate::state::{Effect, Job, Phase, Refusal, State, StopReason, StopRequest, StopResult};
 
 impl Job {

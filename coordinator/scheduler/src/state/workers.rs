@@ -11,16 +11,14 @@
 //! A trainer knows only its first part. Its last part is in the state, so another worker can take some
 //! without a new start. The job waits in the queue only while it has no worker.
 
-mod transitions;
-
 use std::ops::Range;
 
 use fleetune_shared::internal::{FinishedParts, PARTS_MAX, PartSize, UsesIdleGpus};
 use fleetune_shared::view::JobPhase;
-use fleetune_shared::{JobId, JobSpec, Work};
+use fleetune_shared::{Artifact, BlobHash, JobId, JobSpec, TrainSummary, Weights, Work};
 use serde::{Deserialize, Serialize};
 
-pub use self::transitions::WorkerChange;
+use crate::state::jobs::job::Role;
 use crate::state::{Job, State};
 
 /// Parts of a job that one worker computes.
@@ -31,15 +29,56 @@ pub(crate) struct Share {
     pub(crate) parts: Range<u64>,
 }
 
-/// Relation of a job to workers. It is derived, and never stored.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Role {
-    /// A job without any.
-    #[default]
-    Alone,
-    Worker,
-    /// A job that has workers, or all its parts, with the phase that users see.
-    Whole(JobPhase),
+/// Decision of the leader about a job with `use_idle_gpus`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub enum WorkerChange {
+    /// Gives parts to the worker that the entry's `Assign` has created. Their former worker ends before
+    /// them.
+    Take {
+        /// ID of the job.
+        job: JobId,
+        /// The parts.
+        parts: Range<u64>,
+    },
+    /// Lets a worker end before a part, so that its GPU becomes free.
+    Shorten {
+        /// ID of the worker.
+        worker: JobId,
+        /// The first part that it leaves.
+        end: u64,
+    },
+    /// Ends a job that has all its parts.
+    Succeed {
+        /// ID of the job.
+        job: JobId,
+        /// Its rows, which are files of its checkpoint.
+        artifact: Artifact,
+        /// Totals of all parts.
+        summary: Box<TrainSummary>,
+        /// Hash of the work in the lineage.
+        work_hash: BlobHash,
+    },
+    /// Ends such a job if no part has a row.
+    Fail {
+        /// ID of the job.
+        job: JobId,
+        /// Error message.
+        message: String,
+    },
+}
+
+impl WorkerChange {
+    /// Returns the end of a job that has all its parts, with these totals. `without_rows` gives its error.
+    pub fn end(job: &Job, summary: TrainSummary, without_rows: impl FnOnce() -> String) -> Self {
+        let (id, summary) = (job.id, Box::new(summary));
+        match job.checkpoint_weights(Weights::Latest) {
+            Some(artifact) => {
+                Self::Succeed { job: id, artifact, summary, work_hash: job.work_hash() }
+            }
+            None => Self::Fail { job: id, message: without_rows() },
+        }
+    }
 }
 
 impl Job {
@@ -185,7 +224,7 @@ impl State {
     }
 
     /// Sets the role of a job that uses workers.
-    fn derive_role(&mut self, whole: JobId) {
+    pub(super) fn derive_role(&mut self, whole: JobId) {
         let Some(job) = self.job(whole) else { return };
         let phases = self.workers_of(whole).map(|it| it.phase.kind());
         let role = match phases.reduce(|a, b| if b == JobPhase::Running { b } else { a }) {

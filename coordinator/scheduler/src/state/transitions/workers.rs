@@ -1,70 +1,15 @@
 //! Beginning and end of workers, and the end of their job.
 
 use std::collections::BTreeSet;
-use std::ops::Range;
 
 use fleetune_shared::internal::FinishedParts;
-use fleetune_shared::{
-    Artifact, ArtifactKind, AttemptEnd, BlobHash, FailureKind, JobId, TrainSummary, Weights,
-};
-use serde::{Deserialize, Serialize};
+use fleetune_shared::{AgentName, Artifact, ArtifactKind, AttemptEnd, FailureKind, JobId};
 
-use super::{Role, Share, Workers};
 use crate::state::effect::{Outcome, done};
+use crate::state::jobs::job::Role;
 use crate::state::log::record::Measured;
+use crate::state::workers::{Share, WorkerChange, Workers};
 use crate::state::{Effect, Failure, Job, Phase, Progress, Refusal, Report, State, StopReason};
-
-/// Decision of the leader about a job with `use_idle_gpus`.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case", deny_unknown_fields)]
-pub enum WorkerChange {
-    /// Gives parts to the worker that the entry's `Assign` has created. Their former worker ends before
-    /// them.
-    Take {
-        /// ID of the job.
-        job: JobId,
-        /// The parts.
-        parts: Range<u64>,
-    },
-    /// Lets a worker end before a part, so that its GPU becomes free.
-    Shorten {
-        /// ID of the worker.
-        worker: JobId,
-        /// The first part that it leaves.
-        end: u64,
-    },
-    /// Ends a job that has all its parts.
-    Succeed {
-        /// ID of the job.
-        job: JobId,
-        /// Its rows, which are files of its checkpoint.
-        artifact: Artifact,
-        /// Totals of all parts.
-        summary: Box<TrainSummary>,
-        /// Hash of the work in the lineage.
-        work_hash: BlobHash,
-    },
-    /// Ends such a job if no part has a row.
-    Fail {
-        /// ID of the job.
-        job: JobId,
-        /// Error message.
-        message: String,
-    },
-}
-
-impl WorkerChange {
-    /// Returns the end of a job that has all its parts, with these totals. `without_rows` gives its error.
-    pub fn end(job: &Job, summary: TrainSummary, without_rows: impl FnOnce() -> String) -> Self {
-        let (id, summary) = (job.id, Box::new(summary));
-        match job.checkpoint_weights(Weights::Latest) {
-            Some(artifact) => {
-                Self::Succeed { job: id, artifact, summary, work_hash: job.work_hash() }
-            }
-            None => Self::Fail { job: id, message: without_rows() },
-        }
-    }
-}
 
 impl State {
     /// Returns the job that gets an assignment of `id`: a new worker if it uses those, and else itself.
@@ -153,7 +98,7 @@ impl State {
     fn join_parts(
         &mut self,
         id: JobId,
-        end: impl FnOnce(&mut Job, fleetune_shared::AgentName) -> Phase,
+        end: impl FnOnce(&mut Job, AgentName) -> Phase,
     ) -> Result<JobId, Refusal> {
         let agent = self.awaiting_join().find(|it| it.id == id).and_then(Job::agent).cloned();
         let why = "it lacks parts, or has ended".into();
