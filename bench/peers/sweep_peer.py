@@ -1,14 +1,18 @@
 """Optuna with TRL: `sweep_peer.py OUT` reads OUT/order.json, and writes OUT/adapter and OUT/found.json.
 
 The order has a `recipe`, the steps of the `rungs`, and either the `rates` of a successive halving or the number of
-`trials` of TPE. Trials report and are pruned as in `Trainer.hyperparameter_search`. That method needs `model_init`, which
-TRL's trainers do not take. One trainer serves all trials instead, so the model is loaded, the rows are tokenised and
-DPO's references are computed once. Only the best adapter is written.
+`trials` of TPE. Its `workers` share the cores and one study. Unless it asks for the `whole_head`, TRL computes logits
+only at labelled positions, as it does on a GPU.
+
+Trials report and are pruned as in `Trainer.hyperparameter_search`. That method needs `model_init`, which
+TRL's trainers do not take. One trainer serves all trials of a worker instead, so the model is loaded, the rows are tokenised and
+DPO's references are computed once. Each worker writes only its best adapter.
 """
 
 import argparse
 import json
 import math
+import multiprocessing
 import os
 import sys
 import time
@@ -23,6 +27,11 @@ import_module("peer")
 datasets, optuna, peft, pyarrow, smollm2, torch, trainers, transformers, trl = map(
     import_module, ("datasets", "optuna", "peft", "pyarrow", "smollm2", "torch", "trainers", "transformers", "trl")
 )
+
+# These would be imported on first use.
+for module in ("trl.trainer.sft_trainer", "trl.trainer.dpo_trainer", "transformers.models.llama.modeling_llama"):
+    import_module(module)
+IMPORTED = time.time()
 
 RANGE = (1e-5, 1e-2)
 SHARED_KEYS = ("per_device_eval_batch_size", "lr_scheduler_type", "seed")
@@ -85,29 +94,68 @@ class Objective(transformers.TrainerCallback):  # type: ignore[name-defined,misc
         return self.loss
 
 
-def main(out: Path) -> None:
-    order = json.loads((out / "order.json").read_text())
-    torch.set_num_threads(len(os.sched_getaffinity(0)))
-    trainer = trainer_of(order["recipe"], out)
-    objective = Objective(trainer, order["rungs"])
-    study = optuna.create_study(
-        sampler=optuna.samplers.TPESampler(seed=order["recipe"]["seed"]),
+def study_of(order: Json, out: Path, worker: int) -> Any:
+    journal = optuna.storages.journal.JournalFileBackend(str(out / "study.log"))
+    return optuna.create_study(
+        storage=optuna.storages.JournalStorage(journal),
+        study_name="search",
+        load_if_exists=True,
+        sampler=optuna.samplers.TPESampler(seed=order["recipe"]["seed"] + worker),
         pruner=optuna.pruners.SuccessiveHalvingPruner(min_resource=order["rungs"][0], reduction_factor=REDUCTION),
     )
+
+
+def work(order: Json, out: Path, worker: int, tickets: Any) -> None:
+    """Runs a trial for each ticket that it gets. Writes its best adapter and its totals to OUT/worker-N."""
+    cores = sorted(os.sched_getaffinity(0))[worker :: order["workers"]]
+    os.sched_setaffinity(0, cores)
+    torch.set_num_threads(len(cores))
+    folder = out / f"worker-{worker}"
+    trainer = trainer_of(order["recipe"], folder)
+    objective, study = Objective(trainer, order["rungs"]), study_of(order, out, worker)
+    while tickets.acquire(block=False):
+        study.optimize(objective, n_trials=1)
+    trainer.model.load_state_dict(objective.best, strict=False)
+    trainer.model.save_pretrained(folder / "adapter", selected_adapters=["default"])
+    # The first loss is the last trial's, so it also shows that trials begin anew.
+    totals = {"steps": objective.steps, "best_loss": objective.best_loss, "loss_first": trainer.state.log_history[0]["loss"]}
+    # Python's exit is not timed.
+    (folder / "totals.json").write_text(json.dumps(totals | {"phases": objective.phases, "ended": time.time()}))
+
+
+def main(out: Path) -> None:
+    order = json.loads((out / "order.json").read_text())
+    if not order["whole_head"]:
+        utilities: Any = import_module("trl.trainer.utils")
+        if not hasattr(utilities, "_use_triton"):
+            sys.exit("this version of TRL chooses the positions of its head in another way")
+        utilities._use_triton = lambda _device: True
+    study = study_of(order, out, 0)
     for rate in order.get("rates", []):
         study.enqueue_trial({"rate": rate})
-    study.optimize(objective, n_trials=order.get("trials") or len(order["rates"]))
-    trainer.model.load_state_dict(objective.best, strict=False)
-    trainer.model.save_pretrained(out / "adapter", selected_adapters=["default"])
+    # Forked workers share the imports.
+    processes = multiprocessing.get_context("fork")
+    tickets = processes.Semaphore(order.get("trials") or len(order["rates"]))
+    workers = [processes.Process(target=work, args=(order, out, it, tickets)) for it in range(order["workers"])]
+    for worker in workers:
+        worker.start()
+    for worker in workers:
+        worker.join()
+    if any(worker.exitcode for worker in workers):
+        sys.exit(1)
+    totals = {it.parent: json.loads(it.read_text()) for it in out.glob("worker-*/totals.json")}
+    best = min(totals, key=lambda it: totals[it]["best_loss"])
+    (best / "adapter").rename(out / "adapter")
+    begun = float(os.environ["BENCH_BEGUN"])
+    # These are the means of the workers, so that they add up to at most the whole time.
+    phases = {name: sum(it["phases"][name] for it in totals.values()) / len(totals) for name in totals[best]["phases"]}
     found = {
-        # Python's exit is not timed.
-        "seconds": time.time() - float(os.environ["BENCH_BEGUN"]),
-        "phases": objective.phases,
-        "steps": objective.steps,
+        "seconds": max(it["ended"] for it in totals.values()) - begun,
+        "phases": {"imports": IMPORTED - begun, **phases},
+        "steps": sum(it["steps"] for it in totals.values()),
         "best_rate": study.best_params["rate"],
         "best_loss": study.best_value,
-        # This is the last trial's, so it also shows that trials begin anew.
-        "loss_first": trainer.state.log_history[0]["loss"],
+        "loss_first": totals[best]["loss_first"],
         "trials": [{"rate": it.params["rate"], "losses": it.intermediate_values} for it in study.trials],
     }
     (out / "found.json").write_text(json.dumps(found))

@@ -5,7 +5,7 @@ import statistics
 from collections.abc import Iterator
 
 from sweep_phases import PHASES
-from sweep_work import PEER, Json
+from sweep_work import PEER, PEERS, Json
 
 # Relative difference of two first losses that rounding explains.
 LOSS_TOLERANCE = {"float32": 1e-3, "bfloat16": 2e-2}
@@ -22,8 +22,8 @@ def faults(runs: list[Json]) -> Iterator[str]:
         if peer := peer_of(run, runs):
             if not math.isclose(run["loss_first"], peer["loss_first"], rel_tol=LOSS_TOLERANCE[run["recipe"]["dtype"]]):
                 yield f"{run['task']}: the first loss of {run['name']} is {run['loss_first']}, of the peer {peer['loss_first']}"
-            own, other = (([it["rate"] for it in side], {step for it in side for step in it["losses"]}) for side in (run["trials"], peer["trials"]))
-            if run["mode"] == "time" and own != other:
+            own, other = ((sorted(it["rate"] for it in side), {step for it in side for step in it["losses"]}) for side in (run["trials"], peer["trials"]))
+            if run["mode"] != "trials" and own != other:
                 yield f"{run['task']}: the rates and rungs of {run['name']} are {own}, of the peer {other}"
             elif run["mode"] == "time" and "init_adapter" in run["recipe"]:
                 # DPO's first loss is always ln 2, but both sides begin with one adapter. The lowest rate amplifies rounding least.
@@ -36,30 +36,51 @@ def mean_and_error(values: list[float], digits: int = 3) -> str:
     return f"{statistics.mean(values):.{digits}f} ± {statistics.stdev(values) / math.sqrt(len(values)):.{digits}f}"
 
 
+def by_program(runs: list[Json]) -> dict[tuple[str, str], list[Json]]:
+    """Groups the runs that differ only in their seed, by task and program."""
+    groups: dict[tuple[str, str], list[Json]] = {}
+    for run in runs:
+        groups.setdefault((run["task"], run["name"]), []).append(run)
+    return groups
+
+
+def spread(values: list[float], digits: int) -> str:
+    """Returns the median, and the range of several values."""
+    low, middle, high = (f"{it:.{digits}f}" for it in (min(values), statistics.median(values), max(values)))
+    return middle if len(values) == 1 else f"{middle} ({low}–{high})"
+
+
+def ratio(run: Json, runs: list[Json]) -> float | None:
+    """Returns how many times as fast one of our runs is as the stronger peer, for equal steps and without imports."""
+    peers = [it for it in runs if it["name"] in PEERS and it["recipe"] == run["recipe"]]
+    equal = [it["seconds"] - it["phases"]["imports"] + it["phases"]["steps"] * (run["steps"] / it["steps"] - 1) for it in peers]
+    return min(equal) / run["seconds"] if equal and run["name"] not in PEERS else None
+
+
 def times(runs: list[Json]) -> Json:
     rows = []
-    ratios: dict[str, list[tuple[float, float]]] = {}
-    for run in runs:
-        cells = ["", ""]
-        if peer := peer_of(run, runs):
-            whole = peer["seconds"] / run["seconds"]
-            equal = (peer["seconds"] + peer["phases"]["steps"] * (run["steps"] / peer["steps"] - 1)) / run["seconds"]
-            ratios.setdefault(run["name"], []).append((whole, equal))
-            cells = [f"{whole:.2f}", f"**{equal:.2f}**"]
-        rows.append([run["task"], run["name"], f"{run['seconds']:.0f}", run["steps"], *cells])
-    notes = ["The last column gives the peer as many steps as Fleetune took, at the peer's mean time for a step."]
-    for name, found in ratios.items():
-        whole, equal = map(statistics.geometric_mean, zip(*found, strict=True))
-        notes.append(f"In the geometric mean, {name} is {whole:.2f} times as fast, or {equal:.2f} times with equal steps.")
-    notes.append(f"Other processes kept at most {max(0, *(run['cores_of_others'] for run in runs)):.2f} cores busy.")
-    return {"columns": ["task", "program", "seconds", "steps", "times as fast", "with equal steps"], "rows": rows, "notes": notes}
+    for (task, name), group in by_program(runs).items():
+        imports = [run["phases"].get("imports", 0) for run in group]
+        seconds = spread([run["seconds"] - own for run, own in zip(group, imports, strict=True)], 0)
+        steps, loss = (statistics.median(it) for it in zip(*((run["steps"], statistics.mean(run["scores"]["loss"])) for run in group), strict=True))
+        ratios = [it for run in group if (it := ratio(run, runs))]
+        cells = [f"{statistics.median(imports):.0f}" if any(imports) else "", f"{steps:.0f}", f"{loss:.3f}"]
+        rows.append([task, name, len(group), seconds, *cells, f"**{spread(ratios, 2)}**" if ratios else ""])
+    notes = [
+        "Figures are medians over the orders of the trials, with their range.",
+        "The last column compares each order with the faster peer, leaves out its imports, and gives it as many steps as Fleetune took.",
+        f"Other processes kept at most {max(0, *(run['cores_of_others'] for run in runs)):.2f} cores busy.",
+    ]
+    columns = ["task", "program", "orders", "seconds", "imports, seconds more", "steps", "winner's test loss", "times as fast"]
+    return {"columns": columns, "rows": rows, "notes": notes}
 
 
 def phases(runs: list[Json]) -> Json:
-    rows = [[phase, *(f"{run['phases'][phase]:.1f}" for run in runs)] for phase in PHASES]
-    shares = [(run["phases"]["steps"] + run["phases"]["evaluation"]) / run["seconds"] for run in runs]
-    rows.append(["share of steps and evaluation", *(f"{100 * share:.0f} %" for share in shares)])
-    return {"columns": ["seconds", *(f"{run['task']}, {run['name']}" for run in runs)], "rows": rows}
+    groups = by_program(runs)
+    rows = [[phase, *(f"{statistics.median(run['phases'][phase] for run in it):.1f}" for it in groups.values())] for phase in PHASES]
+    shares = [[(run["phases"]["steps"] + run["phases"]["evaluation"]) / run["seconds"] for run in it] for it in groups.values()]
+    rows.append(["share of steps and evaluation", *(f"{100 * statistics.median(it):.0f} %" for it in shares)])
+    return {"columns": ["seconds, median", *(f"{task}, {name}" for task, name in groups)], "rows": rows}
 
 
 def scores(runs: list[Json]) -> Json:
@@ -68,14 +89,14 @@ def scores(runs: list[Json]) -> Json:
 
     rows: list[list[object]] = []
     for run in runs:
-        if (before := [run["task"], "before the search", "", "", "", *tested(run["scores"]["before"]), ""]) not in rows:
+        if (before := [run["task"], run["recipe"]["seed"], "before the search", "", "", "", *tested(run["scores"]["before"]), ""]) not in rows:
             rows.append(before)
         gap = ""
         if peer := peer_of(run, runs):
             gap = mean_and_error([own - other for own, other in zip(run["scores"]["loss"], peer["scores"]["loss"], strict=True)])
         best = [f"{run['best_rate']:.1e}", f"{run['best_loss']:.3f}"]
-        rows.append([run["task"], run["name"], len(run["trials"]), *best, *tested(run["scores"]), gap])
-    columns = ["task", "program", "trials", "best rate", "validation loss", "test accuracy, %", "test loss", "less the peer's"]
+        rows.append([run["task"], run["recipe"]["seed"], run["name"], len(run["trials"]), *best, *tested(run["scores"]), gap])
+    columns = ["task", "seed", "program", "trials", "best rate", "validation loss", "test accuracy, %", "test loss", "less the peer's"]
     return {"columns": columns, "rows": rows}
 
 
@@ -84,8 +105,9 @@ def entries(runs: list[Json]) -> dict[str, Json]:
     timed = [run for run in runs if run["mode"] == "time"]
     tables = {
         "times": (times, timed),
+        "pool": (times, [run for run in runs if run["mode"] == "pool"]),
         "scores": (scores, timed),
-        "phases": (phases, [run for run in timed if run["name"] != PEER]),
+        "phases": (phases, [run for run in timed if run["name"] not in PEERS]),
         "trials": (scores, [run for run in runs if run["mode"] == "trials"]),
     }
     return {name: table(own) for name, (table, own) in tables.items() if own}

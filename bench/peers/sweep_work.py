@@ -11,13 +11,16 @@ Json = dict[str, Any]
 
 ROOT = Path(__file__).resolve().parents[2]
 TASKS = ("labels", "summaries", "dpo")
+# On a CPU, TRL computes the head at every position. The first peer does so only at labelled ones, as TRL does on a GPU.
 PEER = "Optuna with TRL"
+PLAIN_PEER = "Optuna with TRL, whole head"
+PEERS = (PEER, PLAIN_PEER)
 BATCH = 4
 RANK = 16
 TRIALS = 9
 REDUCTION = 3
-# Rows that only the SFT before DPO learns.
-SFT_ROWS = 28
+# Rows that only the SFT before DPO learns. They teach the form of a label, but hardly which one is right.
+SFT_ROWS = 12
 INSTRUCTION = """Sort this message to our shop. Answer with one label.
 address: change where it goes
 cancel: stop an order
@@ -95,20 +98,20 @@ class Work:
 
 def examples(task: str, split: str) -> list[Json]:
     """Returns prompts with completions, shuffled. They are plain text, as a chat template would add a common prompt."""
-    source = ROOT / "cli/assets/example" / ("intents" if task == "labels" else "summaries") / f"{split}.csv"
+    source = ROOT / "cli/assets/example" / ("summaries" if task == "summaries" else "intents") / f"{split}.csv"
     rows = list(csv.DictReader(source.read_text().splitlines()))
     random.Random(0).shuffle(rows)
-    if task == "labels":
-        return [{"prompt": f"{INSTRUCTION}\n\nMessage: {it['message']}\nLabel:", "completion": f" {it['intent']}"} for it in rows]
-    return [{"prompt": f"{it['text']}\nSummary:", "completion": f" {it['summary']}"} for it in rows]
+    if task == "summaries":
+        return [{"prompt": f"{it['text']}\nSummary:", "completion": f" {it['summary']}"} for it in rows]
+    start = f"{INSTRUCTION}\n\n" if task == "labels" else ""
+    return [{"prompt": f"{start}Message: {it['message']}\nLabel:", "completion": f" {it['intent']}"} for it in rows]
 
 
-def pairs(summaries: list[Json]) -> list[Json]:
-    """Returns pairs that prefer each summary to a copy with the request of another message."""
+def pairs(rows: list[Json]) -> list[Json]:
+    """Returns pairs that prefer the label of each message to the label of another."""
     chance = random.Random(0)
-    parts = [row["completion"].split(";", 1) for row in summaries]
-    wrong = [f"{fault};{chance.choice([other for _, other in parts if other != own])}" for fault, own in parts]
-    return [{"prompt": row["prompt"], "chosen": row["completion"], "rejected": it} for row, it in zip(summaries, wrong, strict=True)]
+    wrong = [chance.choice([it["completion"] for it in rows if it["completion"] != row["completion"]]) for row in rows]
+    return [{"prompt": row["prompt"], "chosen": row["completion"], "rejected": it} for row, it in zip(rows, wrong, strict=True)]
 
 
 def write_lines(path: Path, rows: list[Json]) -> None:
