@@ -118,12 +118,16 @@ fn thread_buffers(architecture: &str) -> u64 {
     }
 }
 
+/// Bytes in which the Mamba layers of 1,024 tokens repeat a common prompt. The rows here have none, and
+/// `shared_prompts` has rows that use them.
+const GATHERED_ROWS: u64 = 1024 * 4 * (2 * 1036 + 768);
+
 /// Bytes by which the estimate of a rollout may exceed [`APART`], since it allows for a copy of all logits and
 /// for gaps between tensors.
 const DECODER_BUFFERS: u64 = 8 << 20;
 
 /// Name, and the keys in which `config.json` differs from that of [`family`].
-const FAMILIES: &[(&str, &str)] = &[
+pub(crate) const FAMILIES: &[(&str, &str)] = &[
     (
         "delta rule",
         r#"{"model_type": "qwen3_5_text", "num_hidden_layers": 4, "linear_num_key_heads": 2,
@@ -256,7 +260,7 @@ fn few_layers(folder: &Path) -> PathBuf {
 }
 
 /// Creates a model of about 10 million parameters with random weights.
-fn family(path: PathBuf, keys: &str) -> PathBuf {
+pub(crate) fn family(path: PathBuf, keys: &str) -> PathBuf {
     let mut config = json!({
         "hidden_size": 384, "intermediate_size": 1024, "num_hidden_layers": 3, "num_attention_heads": 6,
         "num_key_value_heads": 2, "head_dim": 64, "vocab_size": 4096, "pad_token_id": 0,
@@ -352,6 +356,7 @@ fn check(selected: impl Iterator<Item = Measurement>) {
             Base::Family(architecture, keys) => family(folder.join(architecture), keys),
         });
         let spare = match base {
+            Base::Family("mamba", _) => thread_buffers("mamba") + GATHERED_ROWS,
             Base::Family(architecture, _) => thread_buffers(architecture),
             _ if name.ends_with("rollout") => DECODER_BUFFERS,
             _ => 0,

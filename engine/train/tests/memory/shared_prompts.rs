@@ -9,7 +9,7 @@ use fleetune_test_support::in_child_process;
 use fleetune_train::{Observer, train};
 use serde_json::json;
 
-use crate::estimate::device;
+use crate::estimate::{FAMILIES, device, family};
 use crate::llama::write_llama;
 
 const ROWS: usize = 64;
@@ -27,15 +27,17 @@ impl Observer for SavedTokens {
     }
 }
 
-/// Writes the model and `rows.jsonl`.
-fn write_inputs(folder: &Path) {
+fn llama(folder: &Path) {
     let config = json!({
         "model_type": "llama", "hidden_size": 256, "intermediate_size": 512, "num_hidden_layers": 2,
         "num_attention_heads": 4, "num_key_value_heads": 4, "vocab_size": 16384,
         "max_position_embeddings": 2048, "rms_norm_eps": 1e-5, "tie_word_embeddings": true,
     });
-    fs::create_dir(folder.join("model")).unwrap();
-    write_llama(&folder.join("model"), &config);
+    fs::create_dir(folder).unwrap();
+    write_llama(folder, &config);
+}
+
+fn write_rows(folder: &Path) {
     let row = |own: i64| {
         let ids = Vec::from_iter((3..).take(PROMPT).chain(own..own + 4));
         let mut labels = ids.clone();
@@ -46,10 +48,11 @@ fn write_inputs(folder: &Path) {
 }
 
 /// Trains one step on all rows, and validates on them.
-fn assert_within_estimate(dtype: &str, checkpointing: &str) {
+fn assert_within_estimate(write_model: impl Fn(&Path), dtype: &str, checkpointing: &str) {
     let folder = tempfile::tempdir().unwrap();
     let folder = folder.path();
-    write_inputs(folder);
+    write_model(&folder.join("model"));
+    write_rows(folder);
     let keys = json!({
         "model_name_or_path": "model", "dataset_name": "rows.jsonl", "dataset_format": "tokenized",
         "eval_dataset": "held.jsonl", "eval_strategy": "steps", "eval_steps": 1,
@@ -75,18 +78,32 @@ fn assert_within_estimate(dtype: &str, checkpointing: &str) {
     let summary = train(&order, &mut saved).unwrap();
     assert_eq!(saved.0, ((ROWS - 1) * PROMPT) as f64, "one pass holds all rows");
     let (peak, estimate) = (summary.memory_bytes_peak, summary.estimate.unwrap().total());
+    eprintln!("{dtype}: peak {peak}, estimate {estimate}");
     assert!(peak <= estimate, "peak {peak}, estimate {estimate}");
 }
 
 #[test]
 #[ignore = "slow"]
 fn short_tails_in_f32_stay_within_the_estimate() {
-    in_child_process(&[], || assert_within_estimate("float32", "block"));
+    in_child_process(&[], || assert_within_estimate(llama, "float32", "block"));
 }
 
 /// `.ci/run all` also runs it behind the stand-in for a GPU.
 #[test]
 #[ignore = "slow"]
 fn short_tails_in_bf16_stay_within_the_estimate() {
-    in_child_process(&[], || assert_within_estimate("bfloat16", "auto"));
+    in_child_process(&[], || assert_within_estimate(llama, "bfloat16", "auto"));
+}
+
+/// Each of the 64 rows repeats the prompt in a recurrence.
+#[test]
+#[ignore = "slow"]
+fn short_tails_of_hybrids_stay_within_the_estimate() {
+    in_child_process(&[], || {
+        for (_, keys) in &FAMILIES[..3] {
+            for (dtype, checkpointing) in [("float32", "block"), ("bfloat16", "none")] {
+                assert_within_estimate(|it| drop(family(it.into(), keys)), dtype, checkpointing);
+            }
+        }
+    });
 }

@@ -15,7 +15,7 @@ pub(super) const GENERATION: Case = [
 pub(super) const PREFIXES: Case = [
     "task=generate dataset_name=long.jsonl dataset_format=text dataset_text_field=question \
     max_completion_length=2 prefix_tokens=[1,2]",
-    "prefix_tokens=[5,6] with_probability=true",
+    "prefix_tokens=[5,6] with_probability=true use_idle_gpus=true",
 ];
 
 /// Each key that names files is added, replaced or removed on its own.

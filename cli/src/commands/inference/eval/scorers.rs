@@ -336,7 +336,7 @@ mod tests {
                 || key.has(Fact::Ranks)
                 || ["image_folder", "sample_by", "eval_do_sample", "prefix_tokens"]
                     .contains(&key.name())
-                || key.name() == "layer_offloading"
+                || ["layer_offloading", "use_idle_gpus", "first_part"].contains(&key.name())
                 || ["check_result", "fan_in_fan_out", "with_probability"].contains(&key.name());
             assert!(is_unread, "does an evaluation need `{}`?", key.name());
         }
