@@ -29,7 +29,7 @@ datasets, optuna, peft, pyarrow, smollm2, torch, trainers, transformers, trl = m
 )
 
 # These would be imported on first use.
-for module in ("trl.trainer.sft_trainer", "trl.trainer.dpo_trainer", "transformers.models.llama.modeling_llama"):
+for module in ("trl.trainer.sft_trainer", "trl.trainer.dpo_trainer", "transformers.models.llama.modeling_llama", "peft.tuners.lora.bnb"):
     import_module(module)
 IMPORTED = time.time()
 
