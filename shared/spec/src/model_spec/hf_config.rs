@@ -162,7 +162,7 @@ impl ModelSpec {
         only(windows == Windows::Upper, "use_sliding_window", json!(self.sliding_window.is_some()));
         only(matches!(windows, Windows::Upper | Windows::Pattern(_)), "layer_types", layer_types);
         only(
-            family.is_some_and(|it| it.variant_of.is_some()),
+            self.model_type == super::families::NEOX_SEQUENTIAL_TYPE,
             "use_parallel_residual",
             json!(false),
         );

@@ -206,11 +206,12 @@ pub(super) const FOR_AGENTS: &[AgentRule] = &[
     AgentRule {
         level: 4,
         name: "recipe.rewards=a GPT-2, GPT-NeoX, OLMo 2 or Phi-2 model",
-        applies: |job| {
-            let online = job.recipe().and_then(|recipe| recipe.objective.online());
-            let mut models = online.into_iter().flat_map(|it| it.whole_reward_models.values());
-            models.any(|it| matches!(it.model_type.as_str(), "gpt2" | "gpt_neox" | "olmo2" | "phi"))
-        },
+        applies: |job| has_reward_model(job, &["gpt2", "gpt_neox", "olmo2", "phi"]),
+    },
+    AgentRule {
+        level: 5,
+        name: "recipe.rewards=a sequential GPT-NeoX or dense Qwen4 model",
+        applies: |job| has_reward_model(job, &["gpt_neox_sequential", "qwen4_text"]),
     },
     // The scorers of an evaluation are in a file, where no pattern finds them.
     AgentRule {
@@ -235,3 +236,10 @@ pub(super) const FOR_AGENTS: &[AgentRule] = &[
         },
     },
 ];
+
+/// Returns whether a job has a whole reward model of one of these types.
+fn has_reward_model(job: &JobSpec, types: &[&str]) -> bool {
+    let online = job.recipe().and_then(|recipe| recipe.objective.online());
+    let mut models = online.into_iter().flat_map(|it| it.whole_reward_models.values());
+    models.any(|it| types.contains(&it.model_type.as_str()))
+}

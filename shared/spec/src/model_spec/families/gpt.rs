@@ -14,7 +14,7 @@ const PLAIN: GptForm = GptForm {
 };
 
 const NEOX: GptForm = GptForm { exact_gelu: true, qkv_by_head: true, ..PLAIN };
-const NEOX_SEQUENTIAL_TYPE: &str = "gpt_neox_sequential";
+pub(in crate::model_spec) const NEOX_SEQUENTIAL_TYPE: &str = "gpt_neox_sequential";
 
 pub(super) const GPT2: Family = Family {
     model_type: "gpt2",

@@ -16,6 +16,8 @@ use super::gpt_form::GptForm;
 use super::names::{LLAMA_NAMES, Names, SANDWICH_NAMES};
 use super::{ModelSpec, NormPlacement};
 
+pub(super) use gpt::NEOX_SEQUENTIAL_TYPE;
+
 const FAMILIES: &[Family] = &[
     Family::LLAMA,
     llama::IDEFICS3,

@@ -137,15 +137,15 @@ fn a_set_of_labels_needs_an_agent_that_has_the_filter() {
 }
 
 #[test]
-fn families_of_level_4_need_it_as_bases_and_as_reward_models() {
-    for (family, is_new) in
-        [("gpt2", true), ("gpt_neox", true), ("olmo2", true), ("phi", true), ("phi3", false)]
-    {
+fn new_families_need_their_level_as_bases_and_as_reward_models() {
+    let of_4 = ["gpt2", "gpt_neox", "olmo2", "phi"].map(|it| (it, 4));
+    let others = [("phi3", 1), ("gpt_neox_sequential", 5), ("qwen4_text", 5)];
+    for (family, level) in of_4.into_iter().chain(others) {
         let mut base = job("");
         base.model.model_type = family.into();
         let rewards = serde_json::json!([{"model": "r", "config": base.model}]);
         for spec in [base, job(&format!("task: grpo\nrewards: {rewards}"))] {
-            assert_eq!(Addition::level_of(Addition::in_job(&spec)) == 4, is_new, "{family}");
+            assert_eq!(Addition::level_of(Addition::in_job(&spec)), level, "{family}");
         }
     }
 }
