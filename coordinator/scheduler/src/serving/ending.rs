@@ -12,7 +12,6 @@ use super::sizing::is_oversized;
 use crate::Liveness;
 use crate::placement::{Hosts, Policy};
 use crate::state::bookings::booking::Booking;
-use crate::state::bookings::rules::has_free_memory;
 use crate::state::{Job, Lease, Phase, State};
 
 /// Pause of requests after which a server leaves its GPU to a waiting job.
@@ -181,12 +180,11 @@ fn blocked_jobs<'a>(state: &'a State, lease: &Lease, now_ms: u64) -> Vec<&'a Job
 fn blocked_bookings<'a>(state: &'a State, lease: &Lease, now_ms: u64) -> Vec<&'a Booking> {
     let Some(agent) = state.agent(&lease.agent) else { return Vec::new() };
     let has_only_servers = state.jobs_on(&agent.name).all(|job| job.spec.kind().serves());
-    if !has_only_servers || !agent.accepts_jobs(now_ms) {
+    if !has_only_servers {
         return Vec::new();
     }
     let waiting = state.waiting_bookings().filter(|booking| {
-        state.may_book(&booking.asked, agent)
-            && has_free_memory(&booking.asked, agent)
+        state.could_book(&booking.asked, agent, now_ms)
             && !state.is_user_at_gpu_limit(&booking.asked.user)
     });
     waiting.collect()

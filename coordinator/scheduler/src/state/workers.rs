@@ -126,6 +126,9 @@ pub trait Workers {
     /// Returns the job that users see in place of `id`, which is itself unless it is a worker.
     fn whole_job(&self, id: JobId) -> JobId;
 
+    /// Returns the job of a worker, and `None` for any other job.
+    fn job_of_worker(&self, id: JobId) -> Option<&Job>;
+
     /// Iterates over the workers of a job, oldest first.
     fn workers_of(&self, whole: JobId) -> impl Iterator<Item = &Job>;
 
@@ -142,6 +145,10 @@ pub trait Workers {
 impl Workers for State {
     fn whole_job(&self, id: JobId) -> JobId {
         self.workers.get(&id).map_or(id, |share| share.whole)
+    }
+
+    fn job_of_worker(&self, id: JobId) -> Option<&Job> {
+        self.job(self.workers.get(&id)?.whole)
     }
 
     fn workers_of(&self, whole: JobId) -> impl Iterator<Item = &Job> {

@@ -1,6 +1,6 @@
 //! Order of jobs, anti-affinity and preemption.
 
-mod bookings;
+pub(crate) mod bookings;
 mod limits;
 mod repos;
 mod servers;

@@ -2,10 +2,12 @@
 //!
 //! This runs after the placement of waiting jobs. An idle GPU gets parts that have no worker, or else the
 //! last parts of the worker that would end last. The usual round then places it, so limits, requirements
-//! and bookings apply. A further worker ends after its present part if a waiting job could use its GPU.
+//! and bookings apply. A further worker ends after its present part if a waiting job or booking could
+//! use its GPU.
 
 mod paces;
 
+use std::cell::LazyCell;
 use std::cmp::Reverse;
 use std::ops::Range;
 
@@ -14,9 +16,10 @@ use fleetune_shared::internal::{HasScorers, PartSize};
 
 use self::paces::Pace;
 pub use self::paces::Paces;
-use super::{agents, assignments, decisions, is_open};
+use super::{Hosts, agents, assignments, decisions, is_open};
 use crate::Liveness;
-use crate::state::workers::WorkerChange;
+use crate::state::bookings::booking::Booking;
+use crate::state::workers::{WorkerChange, Workers};
 use crate::state::{Agent, Command, Job, ResourceRequest, State};
 
 /// Latest step of each worker.
@@ -33,11 +36,13 @@ pub fn next_change(
 ) -> Option<(Command, WorkerChange)> {
     paces.observe(state, step_of, now_ms);
     let mut jobs =
-        Vec::from_iter(state.on_several_gpus().filter_map(|it| Progress::of(state, it, step_of)));
+        Vec::from_iter(state.on_several_gpus().filter_map(|it| Split::of(state, it, step_of)));
     if jobs.is_empty() {
         return None;
     }
-    if let Some(change) = give_back(state, &jobs, now_ms) {
+    let mut idle = agents(state, liveness);
+    idle.retain(|(agent, is_connected)| *is_connected && agent.allocations.jobs() == 0);
+    if let Some(change) = give_back(state, &jobs, &idle, now_ms) {
         return Some((Command::Clock { now_ms }, change));
     }
     jobs.sort_by_key(|it| {
@@ -47,14 +52,12 @@ pub fn next_change(
             it.workers.len(),
         )
     });
-    let mut idle = agents(state, liveness);
-    idle.retain(|(agent, is_connected)| *is_connected && agent.allocations.jobs() == 0);
     let mut growing = jobs.iter().filter(|it| it.may_grow(state, step_of));
     growing.find_map(|it| it.further_worker(state, &idle, paces, now_ms))
 }
 
 /// A job with the positions of its workers.
-struct Progress<'a> {
+struct Split<'a> {
     job: &'a Job,
     size: PartSize,
     /// In the order of their parts.
@@ -71,7 +74,7 @@ struct Position<'a> {
     parts: Range<u64>,
 }
 
-impl<'a> Progress<'a> {
+impl<'a> Split<'a> {
     /// Returns `None` until the job's prompts are counted.
     fn of(state: &'a State, job: &'a Job, step_of: StepOf<'_>) -> Option<Self> {
         let (size, finished) = (job.part_size()?, job.finished_parts());
@@ -110,10 +113,10 @@ impl<'a> Progress<'a> {
         let usable = usable.filter(|agent| could_run(state, &request, agent, now_ms));
         let mut usable = Vec::from_iter(usable.map(|agent| (agent, pace_of(agent))));
         usable.sort_by(|a, b| a.1.prompt_ms.total_cmp(&b.1.prompt_ms));
-        let open = state.open_parts(self.job);
+        let (open, waiting) =
+            (state.open_parts(self.job), LazyCell::new(|| state.with_waiting(id)));
         usable.into_iter().find_map(|(agent, pace)| {
             let parts = open.clone().or_else(|| self.parts_to_take(pace, &pace_of, now_ms))?;
-            let waiting = state.with_waiting(id);
             let commands = assignments(&decisions(&waiting, &[(agent, true)], now_ms), now_ms);
             let is_own = |it: &Command| matches!(it, Command::Assign { job, .. } if *job == id);
             Some((commands.into_iter().find(is_own)?, WorkerChange::Take { job: id, parts }))
@@ -154,26 +157,44 @@ fn could_run(state: &State, request: &ResourceRequest, agent: &Agent, now_ms: u6
         && state.need_on(request, agent).is_some_and(|it| it <= agent.offer.usable())
 }
 
-/// Returns the end of a worker whose GPU a waiting job could use. Each waiting job ends one worker, and
+/// Returns the end of a worker whose GPU a waiting job or booking could use. Each ends one worker, and
 /// a job keeps the one with its first parts. For a server, the worker ends at once: requests wait for it,
 /// and the worker's own part may need it as a judge.
-fn give_back(state: &State, jobs: &[Progress<'_>], now_ms: u64) -> Option<WorkerChange> {
+fn give_back<'a>(
+    state: &'a State,
+    jobs: &[Split<'a>],
+    idle: &[(&'a Agent, bool)],
+    now_ms: u64,
+) -> Option<WorkerChange> {
     let mut further = Vec::from_iter(jobs.iter().flat_map(|it| it.workers.iter().skip(1)));
     further.sort_by_key(|it| it.parts.clone().count());
-    for (class, waiting) in state.classes_with_counts().filter(|it| it.0.retry_ms <= now_ms) {
-        let helps = |it: &&Position<'_>| {
-            let is_own = it.worker.spec.user == class.user;
-            could_run(state, &class.request, it.agent, now_ms)
-                && (is_own || !state.is_user_at_gpu_limit(&class.user))
+    // Claims workers for `count` waiting requests of `user`, and returns the first that does not end yet.
+    let mut claim = |user: &str, count: usize, at_once: bool, suits: &dyn Fn(&'a Agent) -> bool| {
+        // If the planner has left a suitable GPU idle, a second one would not help either.
+        let (is_limited, lacks_gpu) =
+            (state.is_user_at_gpu_limit(user), !idle.iter().any(|it| suits(it.0)));
+        let helps = |it: &&Position<'a>| {
+            suits(it.agent) && if is_limited { it.worker.spec.user == user } else { lacks_gpu }
         };
-        for _ in 0..waiting {
-            let Some(at) = further.iter().position(helps) else { break };
-            let Position { worker, parts, .. } = further.remove(at);
-            let end = parts.start + u64::from(!class.request.is_server);
-            if end < parts.end {
-                return Some(WorkerChange::Shorten { worker: worker.id, end });
-            }
-        }
-    }
-    None
+        let claimed = |_| further.iter().position(helps).map(|at| further.remove(at));
+        (0..count).map_while(claimed).find_map(|Position { worker, parts, .. }| {
+            let end = parts.start + u64::from(!at_once);
+            (end < parts.end).then_some(WorkerChange::Shorten { worker: worker.id, end })
+        })
+    };
+    let mut classes = state.classes_with_counts().filter(|it| it.0.retry_ms <= now_ms);
+    let for_job = classes.find_map(|(class, count)| {
+        let hosts = Hosts::for_requests(state, [&class.request]);
+        let suits = |agent: &'a Agent| {
+            let leaves = |id| state.job_of_worker(id).is_some();
+            could_run(state, &class.request, agent, now_ms)
+                && hosts.in_the_way(agent, &class.request, leaves).is_none()
+        };
+        claim(&class.user, count, class.request.is_server, &suits)
+    });
+    for_job.or_else(|| {
+        state.waiting_bookings().find_map(|Booking { asked, .. }| {
+            claim(&asked.user, 1, false, &|agent| state.could_book(asked, agent, now_ms))
+        })
+    })
 }

@@ -106,6 +106,11 @@ impl State {
             && asked.requirements.unmet(&agent.offer).is_none()
     }
 
+    /// Returns whether a booking could start on an agent's GPU now if that had no jobs.
+    pub(crate) fn could_book(&self, asked: &BookingRequest, agent: &Agent, now_ms: u64) -> bool {
+        agent.accepts_jobs(now_ms) && self.may_book(asked, agent) && has_free_memory(asked, agent)
+    }
+
     /// Returns the priority that counts: the requested one, or its user's limit if that is lower.
     pub(crate) fn booking_priority(&self, booking: &Booking) -> i32 {
         let max = self.limits_of(&booking.asked.user).priority_max;

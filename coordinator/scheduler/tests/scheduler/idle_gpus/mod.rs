@@ -2,6 +2,7 @@
 
 mod simulation;
 
+use fleetune_scheduler::internal::bookings::{BookingChange, plan_bookings};
 use fleetune_scheduler::state::{Command, Phase, Report};
 use fleetune_scheduler::{list, view};
 use fleetune_shared::internal::FinishedParts;
@@ -9,7 +10,8 @@ use fleetune_shared::view::{JobFilter, JobPhase};
 use fleetune_shared::{FailureKind, FileName, JobId, Limits, RequestId, TrainSummary};
 
 use self::simulation::{Simulation, generation};
-use crate::scenario::{needs, of};
+use crate::policies::bookings::{book, bookable, hours};
+use crate::scenario::{gpu, needs, of};
 
 /// Prompts in a second of two RTX 4090, two RTX 4000 Ada and four RTX 3080, for answers of 300 tokens
 /// from 8B. One RTX 4090 takes 99 minutes for 100,000, and all together 21.
@@ -116,6 +118,18 @@ fn each_waiting_job_gets_a_gpu_after_one_part_but_never_the_last() {
     }
     it.run(1);
     assert_eq!(it.workers(id).len(), 4);
+}
+
+#[test]
+fn a_waiting_booking_gets_a_gpu_after_one_part() {
+    let (mut it, id) = begun();
+    let agent = it.fleet.job(it.workers(id)[2]).agent().unwrap().clone();
+    it.fleet.apply(Command::Offer { agent, offer: bookable(gpu(10.0)) }).reply.unwrap();
+    book(&mut it.fleet, hours("bob", 1));
+    it.run(20);
+    assert_eq!(it.workers(id).len(), 3);
+    let starts = plan_bookings(&it.fleet.state, &it.fleet.liveness, it.fleet.now_ms, |_| None);
+    assert!(matches!(starts[..], [BookingChange::Start { .. }]), "{starts:?}");
 }
 
 #[test]

@@ -22,11 +22,11 @@ use fleetune_shared::{
 use crate::policies::{DAY, HOUR, MINUTE, fleet};
 use crate::scenario::{Fleet, GIB, LEASE_MS, asks, finished, gpu, name, needs, of, offer};
 
-pub(super) fn bookable(offer: Offer) -> Offer {
+pub(crate) fn bookable(offer: Offer) -> Offer {
     Offer { labels: [BOOKABLE_LABEL.to_owned()].into(), ..offer }
 }
 
-pub(super) fn hours(user: &str, hours: u64) -> BookingRequest {
+pub(crate) fn hours(user: &str, hours: u64) -> BookingRequest {
     BookingRequest { user: user.into(), duration_ms: hours * HOUR, ..BookingRequest::default() }
 }
 
@@ -34,7 +34,7 @@ fn change(fleet: &mut Fleet, change: BookingChange) {
     fleet.apply_operation(Operation::Booking(change)).reply.unwrap();
 }
 
-pub(super) fn book(fleet: &mut Fleet, asked: BookingRequest) -> BookingId {
+pub(crate) fn book(fleet: &mut Fleet, asked: BookingRequest) -> BookingId {
     admit_booking(&fleet.state, &asked).unwrap();
     let last = fleet.state.all_bookings().map(|it| it.id).max();
     let request_id = RequestId(format!("after {last:?}"));
