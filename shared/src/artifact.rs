@@ -31,9 +31,13 @@ impl FileName {
     /// Returns whether its last component comes from [`Self::of_rows`].
     #[must_use]
     pub fn is_rows(&self) -> bool {
-        let name = self.0.rsplit('/').next().and_then(|it| it.strip_prefix("rows-"));
-        let part = name.and_then(|it| it.strip_suffix(".jsonl"));
-        part.is_some_and(|it| it.len() == 5 && it.bytes().all(|digit| digit.is_ascii_digit()))
+        self.part_of_rows().is_some()
+    }
+
+    /// Returns the part for which [`Self::of_rows`] gives its last component.
+    pub(crate) fn part_of_rows(&self) -> Option<u64> {
+        let part = self.0.rsplit('/').next()?.strip_prefix("rows-")?.strip_suffix(".jsonl")?;
+        part.parse().ok().filter(|_| part.len() == 5 && !part.starts_with('+'))
     }
 
     /// Returns the number in a name from [`loop_commands::state_file`].

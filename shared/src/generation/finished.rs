@@ -40,8 +40,8 @@ fn name(part: u64, extension: &str) -> FileName {
 }
 
 /// Returns the part that a file is named after.
-fn number_in(file: &ArtifactFile, prefix: &str, extension: &str) -> Option<u64> {
-    let (number, own) = file.name.as_str().strip_prefix(prefix)?.split_once('.')?;
+fn number_in(file: &ArtifactFile, extension: &str) -> Option<u64> {
+    let (number, own) = file.name.as_str().strip_prefix(PREFIX)?.split_once('.')?;
     number.parse().ok().filter(|part| own == extension && *part < PARTS_MAX)
 }
 
@@ -63,11 +63,10 @@ impl<'a> FinishedParts<'a> {
     #[must_use]
     pub fn of(checkpoint: Option<&'a Artifact>) -> Self {
         let files = || checkpoint.into_iter().flat_map(|it| &it.files);
-        let totals = files().filter_map(|it| Some((number_in(it, PREFIX, "json")?, (it, None))));
+        let totals = files().filter_map(|it| Some((number_in(it, "json")?, (it, None))));
         let mut parts = BTreeMap::from_iter(totals);
         for file in files() {
-            let part =
-                number_in(file, "rows-", "jsonl").or_else(|| number_in(file, PREFIX, "jsonl"));
+            let part = file.name.part_of_rows().or_else(|| number_in(file, "jsonl"));
             if let Some((_, rows)) = part.and_then(|part| parts.get_mut(&part)) {
                 *rows = Some(file);
             }

@@ -1,6 +1,6 @@
 //! Admission of one job, alone or as a stage.
 
-use fleetune_shared::internal::{HasKeys, HasKind, JobInputs};
+use fleetune_shared::internal::{HasKeys, HasKind, JobInputs, refuse_first_part};
 use fleetune_shared::recipe::RecipeError;
 use fleetune_shared::{InputSlot, JobSpec};
 
@@ -55,10 +55,8 @@ fn fitted(state: &State, subject: &str, spec: JobSpec) -> Result<JobSpec, AdmitE
         let message = "a server is not submitted; a request to /v1/chat/completions starts one";
         return Err(AdmitError::Invalid(message.into()));
     }
-    if spec.recipe().is_some_and(|recipe| recipe.keys().first_part.is_some()) {
-        let message =
-            format!("{subject}: the fleet sets `first_part` for each attempt; remove the key");
-        return Err(AdmitError::Invalid(message));
+    if let Some(Err(why)) = spec.recipe().map(|recipe| refuse_first_part(recipe.keys())) {
+        return Err(AdmitError::Invalid(format!("{subject}: {why}")));
     }
     check_names(subject, &spec.inputs)?;
     state.with_defaults(spec).map_err(|error| invalid(subject, &error))

@@ -1,6 +1,18 @@
 //! Rules of `use_idle_gpus`, which the engine and the scheduler share.
 
 use super::Recipe;
+use super::file::RecipeKeys;
+
+/// Checks the keys of a recipe that a user has written.
+///
+/// # Errors
+/// With a message if it has `first_part`.
+pub fn refuse_first_part(keys: &RecipeKeys) -> Result<(), &'static str> {
+    match keys.first_part {
+        Some(_) => Err("the fleet sets `first_part` for each attempt; remove the key"),
+        None => Ok(()),
+    }
+}
 
 /// A generation that several GPUs compute in parts.
 pub trait UsesIdleGpus {

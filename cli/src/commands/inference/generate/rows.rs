@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use clap::{ArgGroup, Args};
 use fleetune_proto::Client;
-use fleetune_shared::internal::RecipeKeys;
+use fleetune_shared::internal::{RecipeKeys, refuse_first_part};
 use fleetune_shared::{Device, JobId, JobSpec, Submission, TrainOrder, TrainSummary};
 use fleetune_train::internal::unlogged_warnings;
 use fleetune_train::preflight::Preflight;
@@ -103,11 +103,7 @@ impl RowArgs {
 
     /// Returns the run of a recipe, unless its output would replace its rows.
     fn resolve(&self, disk: &RecipeOnDisk) -> Result<ResolvedRecipe, Failure> {
-        if disk.file.first_part.is_some() {
-            return Err(Failure::usage(
-                "the fleet sets `first_part` for each attempt; remove the key",
-            ));
-        }
+        refuse_first_part(&disk.file).map_err(Failure::usage)?;
         let run = ResolvedRecipe::new(disk, disk.recipe()?)?;
         // The rows of a slice are a copy.
         let sliced = run.recipe.data.paths.iter().filter_map(|name| name.rsplit_once('#'));

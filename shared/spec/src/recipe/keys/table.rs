@@ -355,6 +355,7 @@ pub(super) static KEYS: &[Key] = rows! { |it|
         with_probability: Training, level = 5 => it.keys().with_probability.filter(|is_set| *is_set);
         // Its checkpoints have another form, so a resumed job keeps it.
         use_idle_gpus: Training Unchecked, level = 5 => it.keys().use_idle_gpus.filter(|is_set| *is_set);
+        // It differs between attempts, so neither a checkpoint nor a comparison of recipes may have it.
         first_part: Placement Secret, level = 5;
         response_format: Training Text, level = 2;
         rename_columns: Training Text Names, level = 2 => filled(&it.keys().rename_columns);
