@@ -144,11 +144,9 @@ impl Coordinator {
 
     /// Notes why an attempt waits. The wait of a worker is shown as that of its job.
     pub(crate) fn note_wait(&self, attempt: (JobId, fleetune_shared::Attempt), text: &str) {
-        let shown = self.state(|state| {
-            let whole = state.job(state.whole_job(attempt.0)).filter(|it| it.id != attempt.0);
-            whole.map_or(attempt, |it| (it.id, it.attempt))
-        });
-        self.waits.record(shown, text, std::time::Instant::now());
+        let whole =
+            self.state(|state| state.job_of_worker(attempt.0).map(|it| (it.id, it.attempt)));
+        self.waits.record(whole.unwrap_or(attempt), text, std::time::Instant::now());
     }
 
     /// Returns the entry of an operation that stands alone.

@@ -3,8 +3,8 @@
 use fleetune_scheduler::internal::Operation;
 use fleetune_scheduler::internal::bookings::plan_bookings;
 
+use super::planned::{Proposed, propose};
 use crate::coordinator::Coordinator;
-use crate::error::Error;
 
 /// Proposes the starts and ends that are due.
 pub(super) async fn advance(coordinator: &Coordinator, now_ms: u64) {
@@ -17,14 +17,8 @@ pub(super) async fn advance(coordinator: &Coordinator, now_ms: u64) {
     });
     for change in changes {
         let entry = coordinator.operation_entry(Operation::Booking(change));
-        match coordinator.propose_entry(&entry).await {
-            Ok(_) => {}
-            Err(Error::Refused(refusal)) => {
-                tracing::debug!(%refusal, "a planned start is obsolete");
-            }
-            Err(error) => {
-                return tracing::warn!(%error, "a change of a booking did not reach the log");
-            }
+        if propose(coordinator, "a change of a booking", &entry).await == Proposed::NotLogged {
+            return;
         }
     }
 }

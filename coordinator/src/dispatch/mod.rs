@@ -13,6 +13,7 @@ mod effects;
 mod hours;
 mod job_files;
 mod moves;
+mod planned;
 mod stages;
 mod stops;
 mod workers;

@@ -6,8 +6,8 @@ use fleetune_scheduler::placement::{self, Policy};
 use fleetune_scheduler::state::State;
 use fleetune_shared::JobId;
 
+use super::planned::{Proposed, propose};
 use crate::coordinator::Coordinator;
-use crate::error::Error;
 use crate::journal::LogLine;
 
 /// Returns the next plan. It has no move if the operator has turned them off, or a member is older.
@@ -27,12 +27,8 @@ pub(super) fn plan(coordinator: &Coordinator, policy: Policy, now_ms: u64) -> Pl
 pub(super) async fn begin(coordinator: &Coordinator, planned: Move, now_ms: u64) {
     let (job, attempt, text) = (planned.job, planned.attempt, format!("the job moves {planned}"));
     let entry = coordinator.operation_entry(Operation::Move(planned));
-    match coordinator.propose_entry(&entry).await {
-        Ok(_) => {
-            tracing::info!(%job, "{text}");
-            coordinator.journal.log(job, &LogLine { attempt, at_ms: now_ms, text });
-        }
-        Err(Error::Refused(refusal)) => tracing::debug!(%refusal, "a planned move is obsolete"),
-        Err(error) => tracing::warn!(%error, "a move did not reach the log"),
+    if propose(coordinator, "a planned move", &entry).await == Proposed::Applied {
+        tracing::info!(%job, "{text}");
+        coordinator.journal.log(job, &LogLine { attempt, at_ms: now_ms, text });
     }
 }

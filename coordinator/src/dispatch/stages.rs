@@ -4,8 +4,8 @@ use fleetune_scheduler::internal::sweep_control::continuation;
 use fleetune_scheduler::pipeline;
 use fleetune_scheduler::state::Command;
 
+use super::planned::propose;
 use crate::coordinator::Coordinator;
-use crate::error::Error;
 
 /// Decides about the running pipelines. Begins the stages that continue a stopped sweep, and returns
 /// the commands for all else.
@@ -16,13 +16,7 @@ pub(super) async fn advance(coordinator: &Coordinator, now_ms: u64) -> Vec<Comma
             commands.push(command);
             continue;
         };
-        match coordinator.propose_entry(&coordinator.operation_entry(operation)).await {
-            Ok(_) => {}
-            Err(Error::Refused(refusal)) => {
-                tracing::debug!(%refusal, "a planned stage is obsolete");
-            }
-            Err(error) => tracing::warn!(%error, "a planned stage did not reach the log"),
-        }
+        propose(coordinator, "a planned stage", &coordinator.operation_entry(operation)).await;
     }
     commands
 }

@@ -9,6 +9,7 @@ use fleetune_shared::internal::{FinishedParts, PartTotals, Tally};
 use fleetune_shared::{JobId, TrainSummary};
 
 use super::job_files::{log, read_json};
+use super::planned;
 use crate::coordinator::Coordinator;
 use crate::error::Error;
 use crate::tasks::spawn_blocking;
@@ -27,39 +28,31 @@ pub(super) async fn advance(coordinator: &Coordinator, paces: &mut Paces, now_ms
 /// Gives results to the jobs that have all their parts.
 pub(super) async fn join(coordinator: &Arc<Coordinator>, now_ms: u64) {
     for job in coordinator.state(|state| Vec::from_iter(state.awaiting_join().cloned())) {
-        let (id, reader) = (job.id, Arc::clone(coordinator));
-        match spawn_blocking(move || end(&reader, &job, now_ms))
-            .await
-            .map_err(Error::from)
-            .flatten()
-        {
-            Ok(change) => propose(coordinator, Command::Clock { now_ms }, change).await,
+        let (reader, own) = (Arc::clone(coordinator), job.clone());
+        let read = spawn_blocking(move || totals(&reader, &own, now_ms)).await;
+        match read.map_err(Error::from).flatten() {
+            Ok(totals) => end(coordinator, &job, totals, now_ms).await,
             // The next round tries again.
-            Err(error) => tracing::warn!(job = %id, %error, "no result yet"),
+            Err(error) => tracing::warn!(job = %job.id, %error, "no result yet"),
         }
     }
 }
 
 async fn propose(coordinator: &Coordinator, command: Command, change: WorkerChange) {
     let entry = Operation::Workers(change).beside(coordinator.entry(command));
-    match coordinator.propose_entry(&entry).await {
-        Ok(_) => {}
-        Err(Error::Refused(refusal)) => {
-            tracing::debug!(%refusal, "a change of workers is obsolete");
-        }
-        Err(error) => tracing::warn!(%error, "a change of workers did not reach the log"),
-    }
+    planned::propose(coordinator, "a change of workers", &entry).await;
 }
 
-/// Returns the end of a job that has all its parts, and logs its remarks. Blocks on the disk.
-fn end(coordinator: &Arc<Coordinator>, job: &Job, now_ms: u64) -> Result<WorkerChange, Error> {
-    let PartTotals { tally, summary } = totals(coordinator, job, now_ms)?;
+/// Ends a job that has all its parts. Its remarks are logged first, for those who follow it to its end.
+async fn end(coordinator: &Coordinator, job: &Job, totals: PartTotals, now_ms: u64) {
+    let PartTotals { tally, summary } = totals;
     let generation =
         job.spec.recipe().and_then(|it| it.objective.online()).map(|it| &it.generation);
     for remark in tally.remarks(generation.map_or(0, |it| it.max_completion_length)) {
         log(coordinator, job, remark, now_ms);
     }
-    Ok(WorkerChange::end(job, summary, || tally.why_none_is_kept()))
+    let change = WorkerChange::end(job, summary, || tally.why_none_is_kept());
+    propose(coordinator, Command::Clock { now_ms }, change).await;
 }
 
 /// Returns the totals of a job's parts before the first gap. Blocks on the disk.
@@ -69,11 +62,18 @@ pub(super) fn totals(
     now_ms: u64,
 ) -> Result<PartTotals, Error> {
     let (mut tally, mut last) = (Tally::default(), TrainSummary::default());
+    // The parts that a resumed job has taken over do not count for its speed.
+    let earlier = coordinator.state(|state| state.job(job.resumed_from?)?.checkpoint.clone());
+    let mut own_tokens = 0;
     for file in FinishedParts::of(job.checkpoint.as_ref()).leading_totals() {
         match read_json::<PartTotals>(coordinator, file) {
             Ok(part) => {
                 tally.add(&part.tally);
-                last = part.summary;
+                if earlier.as_ref().is_none_or(|it| !it.files.contains(file)) {
+                    own_tokens += part.tally.tokens;
+                }
+                let memory_bytes_peak = last.memory_bytes_peak.max(part.summary.memory_bytes_peak);
+                last = TrainSummary { memory_bytes_peak, ..part.summary };
             }
             Err(error) if error.is_retryable() => return Err(error),
             // Damaged totals do not cost the rows.
@@ -93,7 +93,7 @@ pub(super) fn totals(
         tokens: tally.tokens,
         rows: tally.kept,
         seconds,
-        tokens_per_second: tally.tokens as f64 / seconds,
+        tokens_per_second: own_tokens as f64 / seconds,
         results: tally.metrics(),
         ..last
     };

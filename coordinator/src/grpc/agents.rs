@@ -359,8 +359,13 @@ impl SessionTask {
                 if let Some(metrics) = metrics
                     && self.owns_attempt(JobId(job), Attempt(attempt))
                 {
-                    let state = self.coordinator.state(State::clone);
-                    journal.reported_metrics(&state, JobId(job), metrics.try_into()?);
+                    let (job, metrics) = (JobId(job), metrics.try_into()?);
+                    journal.metrics(job, &metrics);
+                    // The journal may read a file, so the state is not locked meanwhile.
+                    let of_worker = |state: &State| state.job_of_worker(job).map(|_| state.clone());
+                    if let Some(state) = self.coordinator.state(of_worker) {
+                        journal.add_worker_step(&state, job, metrics);
+                    }
                 }
                 Ok(())
             }

@@ -7,11 +7,10 @@ use fleetune_shared::{JobId, StepMetrics};
 use super::Journal;
 
 impl Journal {
-    /// Writes the step of a job. That of a worker also gives one for its whole job, with the prompts and
-    /// the speed of all workers.
-    pub(crate) fn reported_metrics(&self, state: &State, id: JobId, metrics: StepMetrics) {
-        self.metrics(id, &metrics);
-        let Some(whole) = state.job(state.whole_job(id)).filter(|it| it.id != id) else { return };
+    /// Writes the step of a whole job that follows from the latest one of its worker `id`, with the
+    /// prompts and the speed of all its workers.
+    pub(crate) fn add_worker_step(&self, state: &State, id: JobId, metrics: StepMetrics) {
+        let Some(whole) = state.job_of_worker(id) else { return };
         let step = state.prompts_done(whole, &|id| self.latest(id).map(|it| it.step));
         let latest = state.workers_of(whole.id).filter_map(|it| self.latest(it.id));
         let tokens_per_second = latest.map(|it| it.tokens_per_second).sum();

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use fleetune_estimate::internal::level_to_fit;
 use fleetune_estimate::{HostMemory, estimate_host};
 use fleetune_scheduler::admit::{self, Admitted, Part};
+use fleetune_scheduler::internal::workers::shown_phase;
 use fleetune_scheduler::internal::{HasEnding, jobs_to_run, judge_warning};
 use fleetune_scheduler::serving;
 use fleetune_scheduler::state::{Command, Job, Phase, Refusal, State};
@@ -12,8 +13,8 @@ use fleetune_shared::internal::{
     Ending, HasKeys, HasKind, HasScorers, StreamsBlocks, UsesIdleGpus, pinned_model,
 };
 use fleetune_shared::{
-    AnnotatedSubmission, Annotation, Artifact, ArtifactFile, Device, Gpu, Input, JobId, JobSpec,
-    MergeSpec, PipelineSpec, RequestId, Role, SavedKind, SavedPath, StageSpec, StageWork,
+    AnnotatedSubmission, Annotation, Artifact, ArtifactFile, Device, Gpu, Input, InputRole, JobId,
+    JobSpec, MergeSpec, PipelineSpec, RequestId, Role, SavedKind, SavedPath, StageSpec, StageWork,
     Submission, SweepSpec, Work,
 };
 
@@ -221,11 +222,20 @@ fn check_same_parts(earlier: &Job, spec: &JobSpec) -> Result<(), Error> {
     now.keys()
         .check_resumes(before.keys(), Some(&spec.model))
         .map_err(|it| refuse(it.to_string()))?;
-    let blobs = |it: &JobSpec| Vec::from_iter(it.inputs.iter().map(|it| (it.role, it.file.blob)));
-    if blobs(&then) != blobs(spec) {
-        return Err(refuse("its files were other ones; name the same, or submit a new job".into()));
-    }
-    Ok(())
+    // As for any job, a reward may have been mended.
+    let files = |it: &JobSpec| {
+        let compared = it.inputs.iter().filter(|it| it.role != InputRole::Reward);
+        Vec::from_iter(compared.map(|it| (it.role, it.file.clone())))
+    };
+    let (before, now) = (files(&then), files(spec));
+    let is_same = |at: usize| {
+        let [a, b] = [&before, &now].map(|it| it.get(at).map(|(role, file)| (*role, file.blob)));
+        a == b
+    };
+    let other = now.iter().enumerate().chain(before.iter().enumerate()).find(|it| !is_same(it.0));
+    other.map_or(Ok(()), |(_, (_, file))| {
+        Err(refuse(format!("`{}` differs; name the same files, or submit a new job", file.name)))
+    })
 }
 
 /// Returns the job that continues `job` to its end, for the same owner. It is not admitted again:
@@ -255,8 +265,9 @@ fn checkpoint_to_resume(job: &Job) -> Result<Artifact, Error> {
     }
     let why = match &job.phase {
         _ if !job.spec.kind().resumes() => format!("its kind is {}", job.spec.kind().name()),
-        phase if !job.is_final() => {
-            format!("it is still {}; `fleetune job stop {id}` ends it with one", phase.as_str())
+        _ if !job.is_final() => {
+            let phase = shown_phase(job).as_str();
+            format!("it is still {phase}; `fleetune job stop {id}` ends it with one")
         }
         _ if job.ending() == Some(Ending::Complete) => {
             format!("it has run to its end; `init_adapter: job:{id}` trains its adapter further")

@@ -25,8 +25,11 @@ impl ExplainContext<'_> {
     }
 
     /// Returns the expected time on GPUs over all attempts: on the job's GPU, or else on the fastest
-    /// one that can hold it.
+    /// one that can hold it. `None` while it has workers.
     fn whole_ms(&self, job: &Job) -> Option<u64> {
+        if self.state.shares_of(job.id).next().is_some() {
+            return None;
+        }
         if job.lease().is_some() {
             return Some(job.gpu_ms(job.ends_ms()?.max(self.now_ms())));
         }

@@ -223,7 +223,7 @@ pub(super) fn result(job: &Job) -> Result<Commit, RepoError> {
         return Ok(Commit::new(job.id, Source::Result, artifact.files.clone()));
     }
     let hint = job.stored_checkpoint().map_or("", |_| "; the revision `latest` is its checkpoint");
-    let (id, phase) = (job.id, job.phase.as_str());
+    let (id, phase) = (job.id, job.shown_phase().as_str());
     Err(RepoError::NoRepo(format!("job {id} has no result: its phase is {phase}{hint}")))
 }
 

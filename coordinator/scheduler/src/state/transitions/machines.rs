@@ -176,7 +176,7 @@ impl State {
 
     /// Removes the failures of a job that has ended after failing on several machines: the job itself
     /// is the likely cause. Unless one of them is named, each agent is a machine, as in released logs.
-    pub(in crate::state) fn clear_machines_of(&mut self, id: JobId) {
+    pub(super) fn clear_machines_of(&mut self, id: JobId) {
         let Some(job) = self.job(id).filter(|job| job.phase == Phase::Failed) else { return };
         let agents: Vec<AgentName> = job.avoids.keys().cloned().collect();
         let machines = &self.temporary_agents.machines;

@@ -1,4 +1,4 @@
-//! Beginning and end of workers, and the end of their job.
+//! Start and end of workers, and the end of their job.
 
 use std::collections::BTreeSet;
 
