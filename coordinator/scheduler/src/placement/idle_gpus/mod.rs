@@ -19,7 +19,7 @@ pub use self::paces::Paces;
 use super::{Hosts, agents, assignments, decisions, is_open};
 use crate::Liveness;
 use crate::state::bookings::booking::Booking;
-use crate::state::workers::{WorkerChange, Workers};
+use crate::state::workers::WorkerChange;
 use crate::state::{Agent, Command, Job, ResourceRequest, State};
 
 /// Latest step of each worker.
@@ -168,6 +168,7 @@ fn give_back<'a>(
 ) -> Option<WorkerChange> {
     let mut further = Vec::from_iter(jobs.iter().flat_map(|it| it.workers.iter().skip(1)));
     further.sort_by_key(|it| it.parts.clone().count());
+    let may_end = Vec::from_iter(further.iter().map(|it| it.worker.id));
     // Claims workers for `count` waiting requests of `user`, and returns the first that does not end yet.
     let mut claim = |user: &str, count: usize, at_once: bool, suits: &dyn Fn(&'a Agent) -> bool| {
         // If the planner has left a suitable GPU idle, a second one would not help either.
@@ -186,7 +187,8 @@ fn give_back<'a>(
     let for_job = classes.find_map(|(class, count)| {
         let hosts = Hosts::for_requests(state, [&class.request]);
         let suits = |agent: &'a Agent| {
-            let leaves = |id| state.job_of_worker(id).is_some();
+            // An idle GPU does not suit while workers hold the memory of its machine.
+            let leaves = |id| agent.allocations.jobs() > 0 && may_end.contains(&id);
             could_run(state, &class.request, agent, now_ms)
                 && hosts.in_the_way(agent, &class.request, leaves).is_none()
         };
