@@ -13,7 +13,7 @@ use crate::oom_retry::runs_out;
 use crate::scenario::{Fleet, GIB, gpu, needs, phase, recipe};
 
 /// Needs 6 GiB of a machine: 1 for the inputs of each row, and 2 beside them.
-const OFFLOADS: &str = "activation_offloading: true\nper_device_train_batch_size: 4";
+pub(crate) const OFFLOADS: &str = "activation_offloading: true\nper_device_train_batch_size: 4";
 /// Fits a GPU of 9 GiB only with offloading.
 const OPEN: &str = "per_device_train_batch_size: 4";
 
@@ -34,7 +34,7 @@ fn job(fleet: &Fleet, keys: &str) -> JobSpec {
     fleet.state.with_defaults(spec).unwrap()
 }
 
-fn submit(fleet: &mut Fleet, keys: &str) -> JobId {
+pub(crate) fn submit(fleet: &mut Fleet, keys: &str) -> JobId {
     let id = fleet.submit(job(fleet, keys));
     fleet.settle();
     id

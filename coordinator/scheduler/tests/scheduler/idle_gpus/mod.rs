@@ -7,11 +7,14 @@ use fleetune_scheduler::state::{Command, Phase, Report};
 use fleetune_scheduler::{list, view};
 use fleetune_shared::internal::FinishedParts;
 use fleetune_shared::view::{JobFilter, JobPhase};
-use fleetune_shared::{FailureKind, FileName, JobId, Limits, RequestId, TrainSummary};
+use fleetune_shared::{
+    ByteSize, FailureKind, FileName, JobId, Limits, Offer, RequestId, TrainSummary,
+};
 
 use self::simulation::{Simulation, generation};
+use crate::host_memory;
 use crate::policies::bookings::{book, bookable, hours};
-use crate::scenario::{gpu, needs, of};
+use crate::scenario::{GIB, gpu, needs, of};
 
 /// Prompts in a second of two RTX 4090, two RTX 4000 Ada and four RTX 3080, for answers of 300 tokens
 /// from 8B. One RTX 4090 takes 99 minutes for 100,000, and all together 21.
@@ -118,6 +121,23 @@ fn each_waiting_job_gets_a_gpu_after_one_part_but_never_the_last() {
     }
     it.run(1);
     assert_eq!(it.workers(id).len(), 4);
+}
+
+#[test]
+fn a_job_that_waits_for_host_memory_ends_no_worker() {
+    let mut it = Simulation::new(12_800, &[10.0; 4]);
+    let offer = Offer { host_id: Some(1), host_memory_bytes: Some(ByteSize(8 * GIB)), ..gpu(10.0) };
+    for agent in Vec::from_iter(it.fleet.state.agents().map(|it| it.name.clone())) {
+        it.fleet.apply(Command::Offer { agent, offer: offer.clone() }).reply.unwrap();
+    }
+    host_memory::submit(&mut it.fleet, host_memory::OFFLOADS);
+    let id = it.fleet.submit(generation());
+    it.run(60);
+    let (workers, waiting) =
+        (it.workers(id), host_memory::submit(&mut it.fleet, host_memory::OFFLOADS));
+    it.run(40);
+    assert_eq!((workers.len(), it.fleet.place(waiting)), (3, None));
+    assert_eq!(it.workers(id), workers);
 }
 
 #[test]
