@@ -62,7 +62,7 @@ fn row(
         name: job.name.clone(),
         user: job.user.clone(),
         phase: job.phase,
-        status: if is_stopped { "stopped" } else { job.shown_phase().as_str() }.to_owned(),
+        status: if is_stopped { "stopped" } else { job.phase.as_str() }.to_owned(),
         complete: job.ending() == Some(Ending::Complete),
         steps: run.steps(),
         steps_total: job.steps_total,
