@@ -14,13 +14,17 @@ use std::ops::Range;
 use fleetune_shared::JobId;
 use fleetune_shared::internal::{HasScorers, PartSize};
 
-use self::paces::Pace;
 pub use self::paces::Paces;
+use self::paces::{Pace, wave_of};
 use super::{Hosts, agents, assignments, decisions, is_open};
 use crate::Liveness;
 use crate::state::bookings::booking::Booking;
 use crate::state::workers::WorkerChange;
 use crate::state::{Agent, Command, Job, ResourceRequest, State};
+
+/// Least ratio of speeds at which a GPU repeats the part that another has begun. Paces are noisy, so
+/// with less, equal GPUs would take the last part from each other again and again.
+const REPEAT_SPEEDUP_MIN: f64 = 2.0;
 
 /// Latest step of each worker.
 type StepOf<'a> = &'a dyn Fn(JobId) -> Option<u64>;
@@ -124,7 +128,7 @@ impl<'a> Split<'a> {
     }
 
     /// Returns the last parts of the worker that would end last, if a GPU of this pace makes them end
-    /// sooner by more than its start. Only a measured one may repeat the part that is in progress.
+    /// sooner by more than its start. Only a much faster one may repeat the part that is in progress.
     fn parts_to_take(
         &self,
         taker: Pace,
@@ -133,7 +137,9 @@ impl<'a> Split<'a> {
     ) -> Option<Range<u64>> {
         let ms_until = |it: &Position<'_>, part: u64| {
             let pace = pace_of(it.agent);
-            let prompts = self.size.start(part).saturating_sub(it.prompt);
+            // The prompts in a decoder are half done on average.
+            let begun = if it.worker.is_running() { wave_of(self.job) / 2 } else { 0 };
+            let prompts = self.size.start(part).saturating_sub(it.prompt + begun);
             let start_ms = if prompts > 0 { pace.start_ms_left(it.worker, now_ms) } else { 0.0 };
             start_ms + pace.prompt_ms * prompts as f64
         };
@@ -143,7 +149,9 @@ impl<'a> Split<'a> {
             let prompts = self.size.prompts_in(first..last.parts.end);
             ms_until(last, first).max(taker.start_ms + taker.prompt_ms * prompts as f64)
         };
-        let firsts = last.parts.clone().skip(usize::from(!taker.is_measured));
+        let may_repeat = taker.is_measured
+            && REPEAT_SPEEDUP_MIN * taker.prompt_ms <= pace_of(last.agent).prompt_ms;
+        let firsts = last.parts.clone().skip(usize::from(!may_repeat));
         let first = firsts.min_by(|a, b| together_ms(*a).total_cmp(&together_ms(*b)))?;
         (together_ms(first) + taker.start_ms < alone_ms).then_some(first..last.parts.end)
     }

@@ -11,6 +11,12 @@ use crate::state::{Agent, Job, State};
 /// Times that a decoder is filled before its pace counts as measured. Its first answers end together.
 const WAVES_MIN: u64 = 2;
 
+/// Returns the number of prompts that the decoder of a job holds.
+pub(super) fn wave_of(job: &Job) -> u64 {
+    let online = job.spec.recipe().and_then(|it| it.objective.online());
+    online.map_or(1, |it| it.generation.wave.div_ceil(it.generation.group)) as u64
+}
+
 /// Times of one job on one GPU.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Pace {
@@ -39,9 +45,7 @@ impl Paces {
     pub(super) fn observe(&mut self, state: &State, step_of: StepOf<'_>, now_ms: u64) {
         self.0.retain(|id, _| state.job(*id).is_some_and(|job| !job.is_final()));
         for job in state.on_several_gpus() {
-            let recipe = job.spec.recipe().and_then(|it| it.objective.online());
-            let wave =
-                recipe.map_or(1, |it| it.generation.wave.div_ceil(it.generation.group)) as u64;
+            let wave = wave_of(job);
             for worker in state.workers_of(job.id) {
                 let Some((lease, progress)) = worker.lease().zip(worker.progress) else { continue };
                 let (first, began_ms) = progress.began;

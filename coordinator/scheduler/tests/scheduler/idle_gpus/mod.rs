@@ -8,7 +8,7 @@ use fleetune_scheduler::{list, view};
 use fleetune_shared::internal::FinishedParts;
 use fleetune_shared::view::{JobFilter, JobPhase};
 use fleetune_shared::{
-    ByteSize, FailureKind, FileName, JobId, Limits, Offer, RequestId, TrainSummary,
+    AttemptEnd, ByteSize, FailureKind, FileName, JobId, Limits, Offer, RequestId, TrainSummary,
 };
 
 use self::simulation::{Simulation, generation};
@@ -71,6 +71,20 @@ fn mixed_cards_reach_85_percent_of_their_summed_speeds_in_any_order() {
 fn a_card_that_is_a_hundred_times_as_slow_does_not_delay_the_end() {
     for speeds in [[0.17, 16.8, 16.8], [16.8, 16.8, 0.17]] {
         assert!(efficiency(&speeds) >= 0.85);
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn nearly_equal_cards_repeat_no_part_at_the_end() {
+    // A start is short beside a part, as on a CPU.
+    for second in [0.094, 0.097, 0.1, 0.103, 0.11] {
+        let mut it = Simulation::new(1_024, &[0.1, second]);
+        let id = it.fleet.submit(generation());
+        let share = 1_024.0 / (0.1 + second) / it.run_to_end(id);
+        let attempts = &it.fleet.job(id).attempts;
+        assert!(attempts.iter().all(|it| it.end == AttemptEnd::Finished), "{second}: {attempts:?}");
+        assert!(share >= 0.85, "{second}: {share}");
     }
 }
 
