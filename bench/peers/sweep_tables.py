@@ -50,11 +50,20 @@ def spread(values: list[float], digits: int) -> str:
     return middle if len(values) == 1 else f"{middle} ({low}–{high})"
 
 
+def work_of(run: Json) -> dict[str, int]:
+    """Returns the number of steps and of evaluations, by the name of their phase."""
+    return {"steps": run["steps"], "evaluation": sum(len(trial["losses"]) for trial in run["trials"])}
+
+
 def ratio(run: Json, runs: list[Json]) -> float | None:
-    """Returns how many times as fast one of our runs is as the stronger peer, for equal steps and without imports."""
+    """Returns how many times as fast one of our runs is as the stronger peer, for equal work and without imports."""
+
+    def seconds(peer: Json) -> float:
+        added = sum(peer["phases"][phase] * (count / work_of(peer)[phase] - 1) for phase, count in work_of(run).items())
+        return float(peer["seconds"] - peer["phases"]["imports"] + added)
+
     peers = [it for it in runs if it["name"] in PEERS and it["recipe"] == run["recipe"]]
-    equal = [it["seconds"] - it["phases"]["imports"] + it["phases"]["steps"] * (run["steps"] / it["steps"] - 1) for it in peers]
-    return min(equal) / run["seconds"] if equal and run["name"] not in PEERS else None
+    return min(map(seconds, peers)) / run["seconds"] if peers and run["name"] not in PEERS else None
 
 
 def times(runs: list[Json]) -> Json:
@@ -68,7 +77,7 @@ def times(runs: list[Json]) -> Json:
         rows.append([task, name, len(group), seconds, *cells, f"**{spread(ratios, 2)}**" if ratios else ""])
     notes = [
         "Figures are medians over the orders of the trials, with their range.",
-        "The last column compares each order with the faster peer, leaves out its imports, and gives it as many steps as Fleetune took.",
+        "The last column compares each order with the faster peer, leaves out its imports, and gives it as many steps and evaluations as Fleetune took.",
         f"Other processes kept at most {max(0, *(run['cores_of_others'] for run in runs)):.2f} cores busy.",
     ]
     columns = ["task", "program", "orders", "seconds", "imports, seconds more", "steps", "winner's test loss", "times as fast"]
@@ -89,7 +98,7 @@ def scores(runs: list[Json]) -> Json:
 
     rows: list[list[object]] = []
     for run in runs:
-        if (before := [run["task"], run["recipe"]["seed"], "before the search", "", "", "", *tested(run["scores"]["before"]), ""]) not in rows:
+        if (before := [run["task"], "", "before the search", "", "", "", *tested(run["scores"]["before"]), ""]) not in rows:
             rows.append(before)
         gap = ""
         if peer := peer_of(run, runs):
