@@ -5,7 +5,7 @@ use fleetune_scheduler::state::Entry;
 use crate::coordinator::Coordinator;
 use crate::error::Error;
 
-/// What became of a planned entry. A later round plans again unless it was applied.
+/// Outcome of a planned entry. A later round plans again unless it was applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Proposed {
     Applied,
