@@ -10,11 +10,11 @@ use fleetune_scheduler::internal::{HasEnding, jobs_to_run, judge_warning};
 use fleetune_scheduler::serving;
 use fleetune_scheduler::state::{Command, Job, Phase, Refusal, State};
 use fleetune_shared::internal::{
-    Ending, HasKeys, HasKind, HasScorers, StreamsBlocks, UsesIdleGpus, pinned_model,
+    Ending, HasKeys, HasKind, HasScorers, InputKind, StreamsBlocks, UsesIdleGpus, pinned_model,
 };
 use fleetune_shared::{
-    AnnotatedSubmission, Annotation, Artifact, ArtifactFile, Device, Gpu, Input, InputRole, JobId,
-    JobSpec, MergeSpec, PipelineSpec, RequestId, Role, SavedKind, SavedPath, StageSpec, StageWork,
+    AnnotatedSubmission, Annotation, Artifact, ArtifactFile, Device, Gpu, Input, JobId, JobSpec,
+    MergeSpec, PipelineSpec, RequestId, Role, SavedKind, SavedPath, StageSpec, StageWork,
     Submission, SweepSpec, Work,
 };
 
@@ -222,20 +222,23 @@ fn check_same_parts(earlier: &Job, spec: &JobSpec) -> Result<(), Error> {
     now.keys()
         .check_resumes(before.keys(), Some(&spec.model))
         .map_err(|it| refuse(it.to_string()))?;
-    // As for any job, a reward may have been mended.
-    let files = |it: &JobSpec| {
-        let compared = it.inputs.iter().filter(|it| it.role != InputRole::Reward);
-        Vec::from_iter(compared.map(|it| (it.role, it.file.clone())))
-    };
-    let (before, now) = (files(&then), files(spec));
-    let is_same = |at: usize| {
-        let [a, b] = [&before, &now].map(|it| it.get(at).map(|(role, file)| (*role, file.blob)));
-        a == b
-    };
-    let other = now.iter().enumerate().chain(before.iter().enumerate()).find(|it| !is_same(it.0));
-    other.map_or(Ok(()), |(_, (_, file))| {
+    other_input(&then.inputs, &spec.inputs).map_or(Ok(()), |Input { file, .. }| {
         Err(refuse(format!("`{}` differs; name the same files, or submit a new job", file.name)))
     })
+}
+
+/// Returns the first input in which two jobs differ. As for any resumed job, Python files do not
+/// count, so that a reward can be mended.
+fn other_input<'a>(before: &'a [Input], now: &'a [Input]) -> Option<&'a Input> {
+    use InputKind::{PythonFile, PythonPart, Record};
+    let counts = |it: &&Input| !matches!(InputKind::of(it), PythonFile | PythonPart(_) | Record);
+    let (mut before, mut now) = (before.iter().filter(counts), now.iter().filter(counts));
+    loop {
+        match (before.next(), now.next()) {
+            (Some(a), Some(b)) if (a.role, a.file.blob) == (b.role, b.file.blob) => {}
+            (a, b) => return b.or(a),
+        }
+    }
 }
 
 /// Returns the job that continues `job` to its end, for the same owner. It is not admitted again:
@@ -353,4 +356,32 @@ pub(crate) fn owner_of(caller: &Caller, user: String) -> Result<String, Error> {
         caller.require(Role::Admin, "submit jobs for another user")?;
     }
     Ok(user)
+}
+
+#[cfg(test)]
+mod tests {
+    use fleetune_shared::{BlobHash, ByteSize, InputRole};
+
+    use super::*;
+
+    #[test]
+    fn a_resumed_generation_may_have_other_python_files_but_no_other_reward_model() {
+        let input = |role, name: &str, content: u8| {
+            let (name, blob) = (name.to_owned().try_into().unwrap(), BlobHash([content; 32]));
+            Input { role, file: ArtifactFile { name, blob, bytes: ByteSize(1) } }
+        };
+        let inputs = |rows, python, model| {
+            [
+                input(InputRole::Data, "train.jsonl", rows),
+                input(InputRole::Reward, "python/score.py", python),
+                input(InputRole::Reward, "judge/model.safetensors", model),
+            ]
+        };
+        let before = inputs(1, 2, 3);
+        let other = |now: &[Input]| other_input(&before, now).map(|it| it.file.name.to_string());
+        assert_eq!(other(&inputs(1, 9, 3)), None);
+        assert_eq!(other(&inputs(9, 2, 3)).unwrap(), "train.jsonl");
+        assert_eq!(other(&inputs(1, 2, 9)).unwrap(), "judge/model.safetensors");
+        assert_eq!(other(&before[..2]).unwrap(), "judge/model.safetensors");
+    }
 }
