@@ -17,7 +17,9 @@ use crate::tasks::spawn_blocking;
 /// Proposes the next change of workers, if one is due. Its effects cause another round.
 pub(super) async fn advance(coordinator: &Coordinator, paces: &mut Paces, now_ms: u64) {
     // The journal may read a file, so the state is not locked meanwhile.
-    let (state, liveness) = (coordinator.state(State::clone), coordinator.sessions.liveness());
+    let copy = |state: &State| state.has_job_on_several_gpus().then(|| state.clone());
+    let Some(state) = coordinator.state(copy) else { return };
+    let liveness = coordinator.sessions.liveness();
     let step_of = |id: JobId| coordinator.journal.latest(id).map(|it| it.step);
     let next = next_change(&state, &liveness, paces, &step_of, now_ms);
     if let Some((command, change)) = next {

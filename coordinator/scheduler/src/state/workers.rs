@@ -129,6 +129,9 @@ pub trait Workers {
     /// Returns the job of a worker, and `None` for any other job.
     fn job_of_worker(&self, id: JobId) -> Option<&Job>;
 
+    /// Returns whether any job may need workers now.
+    fn has_job_on_several_gpus(&self) -> bool;
+
     /// Iterates over the workers of a job, oldest first.
     fn workers_of(&self, whole: JobId) -> impl Iterator<Item = &Job>;
 
@@ -145,6 +148,10 @@ pub trait Workers {
 impl Workers for State {
     fn whole_job(&self, id: JobId) -> JobId {
         self.workers.get(&id).map_or(id, |share| share.whole)
+    }
+
+    fn has_job_on_several_gpus(&self) -> bool {
+        self.on_several_gpus().next().is_some()
     }
 
     fn job_of_worker(&self, id: JobId) -> Option<&Job> {

@@ -165,9 +165,42 @@ fn could_run(state: &State, request: &ResourceRequest, agent: &Agent, now_ms: u6
         && state.need_on(request, agent).is_some_and(|it| it <= agent.offer.usable())
 }
 
+/// Waiting jobs of one class, or a waiting booking.
+struct Claim<'a> {
+    user: &'a str,
+    /// Number of GPUs that it waits for.
+    count: usize,
+    /// Whether a worker ends within its part. Requests wait for a server, and the worker's own part
+    /// may need it as a judge.
+    is_urgent: bool,
+    suits: Box<dyn Fn(&'a Agent) -> bool + 'a>,
+}
+
+/// Returns all that waits for a GPU, jobs first. The workers `may_end` give their host memory back.
+fn claims<'a>(
+    state: &'a State,
+    may_end: &'a [JobId],
+    now_ms: u64,
+) -> impl Iterator<Item = Claim<'a>> {
+    let classes = state.classes_with_counts().filter(move |it| it.0.retry_ms <= now_ms);
+    let jobs = classes.map(move |(class, count)| {
+        let (request, hosts) = (&class.request, Hosts::for_requests(state, [&class.request]));
+        let suits = Box::new(move |agent: &'a Agent| {
+            // An idle GPU does not suit while workers hold the memory of its machine.
+            let leaves = |id| agent.allocations.jobs() > 0 && may_end.contains(&id);
+            could_run(state, request, agent, now_ms)
+                && hosts.in_the_way(agent, request, leaves).is_none()
+        });
+        Claim { user: &class.user, count, is_urgent: request.is_server, suits }
+    });
+    jobs.chain(state.waiting_bookings().map(move |Booking { asked, .. }| {
+        let suits = Box::new(move |agent| state.could_book(asked, agent, now_ms));
+        Claim { user: &asked.user, count: 1, is_urgent: false, suits }
+    }))
+}
+
 /// Returns the end of a worker whose GPU a waiting job or booking could use. Each ends one worker, and
-/// a job keeps the one with its first parts. For a server, the worker ends at once: requests wait for it,
-/// and the worker's own part may need it as a judge.
+/// a job keeps the one with its first parts.
 fn give_back<'a>(
     state: &'a State,
     jobs: &[Split<'a>],
@@ -177,34 +210,21 @@ fn give_back<'a>(
     let mut further = Vec::from_iter(jobs.iter().flat_map(|it| it.workers.iter().skip(1)));
     further.sort_by_key(|it| it.parts.clone().count());
     let may_end = Vec::from_iter(further.iter().map(|it| it.worker.id));
-    // Claims workers for `count` waiting requests of `user`, and returns the first that does not end yet.
-    let mut claim = |user: &str, count: usize, at_once: bool, suits: &dyn Fn(&'a Agent) -> bool| {
+    for Claim { user, count, is_urgent, suits } in claims(state, &may_end, now_ms) {
         // If the planner has left a suitable GPU idle, a second one would not help either.
         let (is_limited, lacks_gpu) =
             (state.is_user_at_gpu_limit(user), !idle.iter().any(|it| suits(it.0)));
         let helps = |it: &&Position<'a>| {
             suits(it.agent) && if is_limited { it.worker.spec.user == user } else { lacks_gpu }
         };
-        let claimed = |_| further.iter().position(helps).map(|at| further.remove(at));
-        (0..count).map_while(claimed).find_map(|Position { worker, parts, .. }| {
-            let end = parts.start + u64::from(!at_once);
-            (end < parts.end).then_some(WorkerChange::Shorten { worker: worker.id, end })
-        })
-    };
-    let mut classes = state.classes_with_counts().filter(|it| it.0.retry_ms <= now_ms);
-    let for_job = classes.find_map(|(class, count)| {
-        let hosts = Hosts::for_requests(state, [&class.request]);
-        let suits = |agent: &'a Agent| {
-            // An idle GPU does not suit while workers hold the memory of its machine.
-            let leaves = |id| agent.allocations.jobs() > 0 && may_end.contains(&id);
-            could_run(state, &class.request, agent, now_ms)
-                && hosts.in_the_way(agent, &class.request, leaves).is_none()
-        };
-        claim(&class.user, count, class.request.is_server, &suits)
-    });
-    for_job.or_else(|| {
-        state.waiting_bookings().find_map(|Booking { asked, .. }| {
-            claim(&asked.user, 1, false, &|agent| state.could_book(asked, agent, now_ms))
-        })
-    })
+        for _ in 0..count {
+            let Some(at) = further.iter().position(helps) else { break };
+            let Position { worker, parts, .. } = further.remove(at);
+            let end = parts.start + u64::from(!is_urgent);
+            if end < parts.end {
+                return Some(WorkerChange::Shorten { worker: worker.id, end });
+            }
+        }
+    }
+    None
 }
