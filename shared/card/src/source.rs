@@ -1,6 +1,6 @@
 //! Names of models and datasets as a stranger may see them.
 
-use fleetune_hub::{Kind, Name, RepoId};
+use fleetune_hub::{Kind, Name};
 use fleetune_shared::internal::JobInputs;
 use fleetune_shared::{Input, InputSlot};
 use serde::{Deserialize, Serialize};
@@ -26,7 +26,7 @@ impl Source {
     pub fn path(path: &str) -> Self {
         let cached = || {
             let (repo, rest) = path.rsplit_once("/models--")?.1.split_once("/snapshots/")?;
-            let repo = RepoId::parse(Kind::Model, &repo.replacen("--", "/", 1))?.to_string();
+            let repo = Name::parse(Kind::Model, &repo.replacen("--", "/", 1))?.repo.to_string();
             let (commit, file) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
             let name = format!("{repo}{}@{commit}", file.trim_end_matches('/'));
             Some(Self { name, repo: Some(repo) })

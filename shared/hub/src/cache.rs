@@ -13,12 +13,12 @@ use std::fs::{self, File, TryLockError};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use fleetune_spec::internal::is_same_file;
+use fleetune_spec::internal::{is_same_file, model_with_owner};
 
 use crate::error::if_present;
 use crate::name::is_commit;
 use crate::tree::Tree;
-use crate::{Digest, HubError, Observer, RemoteFile, RepoId, Result};
+use crate::{Digest, HubError, Kind, Observer, RemoteFile, RepoId, Result};
 
 /// Minimum size of a file for which a wait or a missing lock is worth a note.
 const NOTED_BYTES_MIN: u64 = 8 << 20;
@@ -31,7 +31,14 @@ pub(crate) struct Cache {
 
 impl Cache {
     pub(crate) fn new(root: &Path, repo: &RepoId) -> Self {
-        let name = format!("{}--{}--{}", repo.kind.plural(), repo.owner, repo.name);
+        let mut name = format!("{}--{}--{}", repo.kind.plural(), repo.owner, repo.name);
+        // Python names the folder as the user did: `gpt2` goes into `models--gpt2`.
+        if repo.kind == Kind::Model && model_with_owner(&repo.name) == repo.to_string() {
+            let short = format!("models--{}", repo.name);
+            if !root.join(&name).exists() && root.join(&short).exists() {
+                name = short;
+            }
+        }
         Self { folder: root.join(&name), locks: root.join(".locks").join(name) }
     }
 

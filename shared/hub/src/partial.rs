@@ -83,7 +83,8 @@ pub(crate) fn space_for_downloads(blobs: &Path) -> Option<u64> {
     let entries = fs::read_dir(blobs).into_iter().flatten().flatten();
     let partial = entries.filter(|it| it.file_name().to_string_lossy().ends_with(SUFFIX));
     let taken: u64 = partial.filter_map(|it| Some(it.metadata().ok()?.len())).sum();
-    (disk.blocks() > 0).then(|| disk.blocks_available() * disk.fragment_size() + taken)
+    (disk.blocks() > 0)
+        .then(|| disk.blocks_available() as u64 * disk.fragment_size() as u64 + taken)
 }
 
 /// Makes the blob of `file` in the folder `blobs` whole, unless another download does it first.

@@ -7,6 +7,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use bytes::Bytes;
+use fleetune_spec::internal::abridged;
 use futures::stream::LocalBoxStream;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use reqwest::header::RANGE;
@@ -22,6 +23,8 @@ use crate::{Access, Digest, HubError, HubErrorKind, Kind, Observer, RepoId, Resu
 
 /// Pauses from this length on are announced.
 const PAUSE_NOTED_MIN: Duration = Duration::from_secs(2);
+/// Most characters that an error quotes from the hub's reason.
+const REASON_CHARS_MAX: usize = 300;
 /// Characters that are escaped in a revision: all but the unreserved ones of RFC 3986.
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
@@ -307,6 +310,17 @@ impl Remote {
             RequestError::Http(source) if is_json_error(&source) => {
                 self.no_hub(subject, "the answer is not the expected JSON").into()
             }
+            RequestError::Http(source) if is_certificate_error(&source) => {
+                let why = cause(&source.without_url());
+                let error = self.unreachable(subject, &why, Transient::NoConnection).error;
+                let place =
+                    if cfg!(target_os = "macos") { "the keychain" } else { "SSL_CERT_FILE" };
+                let hint = format!(
+                    "this machine does not trust the certificate of that host or of a proxy; add \
+                     the authority that signed it to {place}, and check the clock"
+                );
+                error.hint(hint).into()
+            }
             RequestError::Http(source) => {
                 let transient =
                     if source.is_connect() { Transient::NoConnection } else { Transient::Fault };
@@ -320,7 +334,10 @@ impl Remote {
     /// Returns the failure for the status of a response.
     fn refused(&self, repo: &RepoId, subject: &str, response: &Response) -> Failed {
         let status = response.status().as_u16();
-        let error = refusal(status, subject, repo, &self.host, self.access.token.is_some());
+        let mut error = refusal(status, subject, repo, &self.host, self.access.token.is_some());
+        if let Some(reason) = reason_of(response, self.access.token.as_deref()) {
+            error.message = format!("{}; it says: {reason}", error.message);
+        }
         let transient = pause_of(response).map_or(Transient::Fault, Transient::Limited);
         Failed { transient: (error.kind == HubErrorKind::Busy).then_some(transient), error }
     }
@@ -330,6 +347,16 @@ fn http_client() -> reqwest::ClientBuilder {
     reqwest::Client::builder()
         .user_agent(concat!("fleetune/", env!("CARGO_PKG_VERSION")))
         .connect_timeout(Duration::from_secs(10))
+}
+
+/// Returns the hub's own reason for a refusal, as one short line without the `token`.
+fn reason_of(response: &Response, token: Option<&str>) -> Option<String> {
+    let said = String::from_utf8_lossy(response.headers().get("x-error-message")?.as_bytes());
+    let mut line = said.replace(char::is_control, " ");
+    if let Some(token) = token.filter(|it| !it.is_empty()) {
+        line = line.replace(token, "…");
+    }
+    Some(abridged(line.trim(), REASON_CHARS_MAX)).filter(|it| !it.is_empty())
 }
 
 /// Returns the pause that an answer of 429 asks for.
@@ -397,6 +424,11 @@ fn innermost<'a>(error: &'a (dyn std::error::Error + 'a)) -> &'a (dyn std::error
 /// Returns the first cause of an error, which says the most.
 fn cause(error: &dyn std::error::Error) -> String {
     innermost(error).to_string()
+}
+
+/// Returns whether TLS refused the server's certificate. rustls's error is hidden in an `io::Error`.
+fn is_certificate_error(error: &reqwest::Error) -> bool {
+    error.is_connect() && cause(error).contains("invalid peer certificate")
 }
 
 fn is_json_error(error: &reqwest::Error) -> bool {

@@ -40,9 +40,9 @@ impl Hub {
         Ok(Self { remote: (!offline).then(|| Remote::new(access)).transpose()?, cache })
     }
 
-    /// Calls `read` with the current commit of `name`. If the hub or the cache fails for a passing
-    /// reason, it uses the commit that was downloaded last, provided that `read` finds all that it
-    /// asks for there. So `read` can be called twice.
+    /// Calls `read` with the current commit of `name`. If the hub fails or refuses, it says so and
+    /// uses the commit that was downloaded last, provided that `read` finds all that it asks for
+    /// there. So `read` can be called twice.
     ///
     /// # Errors
     /// Those of the hub and of `read`.
@@ -89,7 +89,7 @@ impl Hub {
             let listing = list(RetryPolicy::Short, observer);
             let is_listed = listing.is_ok();
             let error = match listing.and_then(|it| read_listed(it, observer, &mut read)) {
-                Err(error) if is_transient(&error) => error,
+                Err(error) if allows_older_files(&error, is_listed) => error,
                 result => return result,
             };
             if let Ok(value) = self.read_cached(repo, known.as_deref(), observer, &mut read) {
@@ -145,8 +145,17 @@ impl Hub {
     }
 }
 
-fn is_transient(error: &HubError) -> bool {
-    matches!(error.kind, HubErrorKind::Unreachable | HubErrorKind::Busy | HubErrorKind::ReadOnly)
+/// Returns whether the last download may serve after an error. Once the current commit `is_listed`, a
+/// fault of its content is the user's to see: a split that it no longer has, for example.
+fn allows_older_files(error: &HubError, is_listed: bool) -> bool {
+    use HubErrorKind::{
+        Busy, Denied, Invalid, Io, NotCached, NotFound, ReadOnly, Stopped, Unreachable,
+    };
+    match error.kind {
+        Unreachable | Busy | Denied | ReadOnly => true,
+        NotFound | Invalid => !is_listed,
+        NotCached | Io | Stopped => false,
+    }
 }
 
 /// A repository at one commit.

@@ -146,6 +146,12 @@ const TABLE: &[Row] = &[
         "Proxies for the hub, by scheme. SOCKS proxies work too.",
     ),
     Variables(
+        &["SSL_CERT_FILE", "SSL_CERT_DIR"],
+        "On Linux, the authorities that may sign the certificate of a mirror or a proxy, in place \
+         of the system's. macOS takes them from its keychain. A server's own certificate must not \
+         be an authority: `openssl req -x509` needs `-addext basicConstraints=CA:FALSE`.",
+    ),
+    Variables(
         &["HF_HUB_DOWNLOAD_TIMEOUT"],
         "Seconds without a byte after which a request to the hub is repeated, by default 20. A \
          value below 10 also shortens the wait for a stalled Xet transfer.",

@@ -233,16 +233,48 @@ fn a_busy_hub_costs_the_pause_that_it_asks_for() {
 }
 
 #[test]
-fn the_cache_serves_while_the_hub_fails_but_not_when_it_refuses() {
-    let (lab, mut notes) = (Lab::new(), Vec::new());
+fn the_cache_serves_while_the_hub_fails_or_refuses() {
+    let lab = Lab::new();
     lab.weights("lab/tiny");
-    lab.hub.fail(|_| Some(HubFault::Status(503, "")));
-    lab.noted("lab/tiny", ModelFiles::All, &mut notes).unwrap();
-    assert!(notes[0].ends_with("answers 503; using the downloaded files"), "{notes:?}");
-    lab.hub.fail(|_| Some(HubFault::Status(404, "")));
-    assert_eq!(lab.get("lab/tiny", ModelFiles::All).unwrap_err().kind, HubErrorKind::NotFound);
+    for (status, why) in
+        [(503, "503"), (401, "401"), (403, "403"), (404, "nor a model"), (200, "no commit")]
+    {
+        let mut notes = Vec::new();
+        lab.hub.fail(move |_| Some(HubFault::Status(status, "")));
+        lab.noted("lab/tiny", ModelFiles::All, &mut notes).unwrap();
+        let note = notes.last().unwrap();
+        assert!(note.contains(why) && note.ends_with("; using the downloaded files"), "{notes:?}");
+    }
     // A commit needs no request.
     lab.weights(&format!("lab/tiny@{}", lab.commit));
+}
+
+#[test]
+fn a_refusal_has_the_reason_of_the_hub_and_never_the_token() {
+    let mut lab = Lab::new();
+    lab.settings.access.token = Some("hf_secret".into());
+    let said = "x-error-message: The request of hf_secret is awaiting a review.\r\n";
+    for status in [402, 403] {
+        lab.hub.fail(move |_| Some(HubFault::Status(status, said)));
+        let error = lab.get("lab/tiny", ModelFiles::All).unwrap_err();
+        assert!(error.message.ends_with("says: The request of … is awaiting a review."), "{error}");
+    }
+}
+
+#[test]
+fn gpt2_is_found_in_the_folder_that_python_gives_it() {
+    let mut lab = Lab::new();
+    lab.hub.put("openai-community/gpt2", &model_files());
+    lab.weights("gpt2");
+    let [full, short] = ["models--openai-community--gpt2", "models--gpt2"];
+    fs::rename(lab.cache.path().join(full), lab.cache.path().join(short)).unwrap();
+    for offline in [true, false] {
+        lab.settings.offline = offline;
+        assert!(lab.weights("gpt2").starts_with(lab.cache.path().join(short)));
+    }
+    // Another owner's model of that name is not in this folder.
+    lab.settings.offline = true;
+    assert_eq!(lab.get("lab/gpt2", ModelFiles::All).unwrap_err().kind, HubErrorKind::NotCached);
 }
 
 #[test]

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use fleetune_hub::{Access, Digest, Kind, Remote, RemoteFile, RepoId};
+use fleetune_hub::{Access, Digest, HubError, Kind, Remote, RemoteFile, RepoId};
 use fleetune_test_support::{in_child_process, reserved_address};
 use serde_json::json;
 
@@ -34,34 +34,50 @@ fn publish(folder: &Path) -> RemoteFile {
     RemoteFile { repo, commit, name: "config.json".into(), bytes: 2, digest }
 }
 
+/// Asks a mirror for its file. The mirror signs its own certificate with these `options` of `openssl req`.
+fn ask_mirror(options: &str) -> Result<(), HubError> {
+    let folder = tempfile::tempdir().unwrap();
+    let folder = folder.path();
+    std::env::set_current_dir(folder).unwrap();
+    let file = publish(folder);
+    let request = format!(
+        "req -x509 -sha512 -nodes -keyout key.pem -out cert.pem -subj /CN=mirror \
+         -addext subjectAltName=IP:127.0.0.1 -newkey ec {options}"
+    );
+    assert!(openssl(folder, &request).status().unwrap().success());
+
+    let address = reserved_address();
+    let serve = format!("s_server -WWW -cert cert.pem -key key.pem -accept {address}");
+    let mut server = openssl(folder, &serve).spawn().unwrap();
+    while TcpStream::connect(&address).is_err() && server.try_wait().unwrap().is_none() {
+        std::thread::sleep(Duration::from_millis(20));
+    }
+    let remote = Remote::new(Access::anonymous(&format!("https://{address}")));
+    let offered = remote.and_then(|it| it.offers(&file, &mut Vec::<String>::new()));
+    server.kill().unwrap();
+    server.wait().unwrap();
+    offered
+}
+
 /// ring verifies neither certificate, which is why the client links aws-lc.
 #[test]
 #[ignore = "needs OpenSSL"]
 fn a_mirror_may_sign_with_p521_or_sha512() {
     in_child_process(&["SSL_CERT_FILE=cert.pem", "NO_PROXY=127.0.0.1"], || {
         for curve in ["P-521", "P-384"] {
-            let folder = tempfile::tempdir().unwrap();
-            let folder = folder.path();
-            std::env::set_current_dir(folder).unwrap();
-            let file = publish(folder);
-            let request = format!(
-                "req -x509 -sha512 -newkey ec -pkeyopt ec_paramgen_curve:{curve} -nodes \
-                 -keyout key.pem -out cert.pem -subj /CN=mirror \
-                 -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE"
-            );
-            assert!(openssl(folder, &request).status().unwrap().success());
-
-            let address = reserved_address();
-            let serve = format!("s_server -WWW -cert cert.pem -key key.pem -accept {address}");
-            let mut server = openssl(folder, &serve).spawn().unwrap();
-            while TcpStream::connect(&address).is_err() && server.try_wait().unwrap().is_none() {
-                std::thread::sleep(Duration::from_millis(20));
-            }
-            let remote = Remote::new(Access::anonymous(&format!("https://{address}")));
-            let offered = remote.and_then(|it| it.offers(&file, &mut Vec::<String>::new()));
-            server.kill().unwrap();
-            server.wait().unwrap();
-            offered.expect(curve);
+            let options =
+                format!("-pkeyopt ec_paramgen_curve:{curve} -addext basicConstraints=CA:FALSE");
+            ask_mirror(&options).expect(curve);
         }
+    });
+}
+
+#[test]
+#[ignore = "needs OpenSSL"]
+fn a_refused_certificate_is_no_missing_network() {
+    in_child_process(&["SSL_CERT_FILE=cert.pem", "NO_PROXY=127.0.0.1"], || {
+        let error = ask_mirror("-pkeyopt ec_paramgen_curve:P-256").unwrap_err();
+        assert!(error.message.contains("CaUsedAsEndEntity"), "{error}");
+        assert!(error.hint.unwrap().contains("SSL_CERT_FILE"));
     });
 }
