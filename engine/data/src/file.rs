@@ -58,3 +58,10 @@ pub(crate) fn text_if_any(path: &Path, bytes_max: u64) -> Result<Option<String>>
     let exists = path.try_exists().map_err(|e| BasicError::io(path, e))?;
     if exists { text(path, bytes_max).map(Some) } else { Ok(None) }
 }
+
+/// Returns whether macOS has put this file beside the user's: `._train.jsonl` has the attributes of
+/// `train.jsonl` on other file systems and in archives, and `.DS_Store` the view of a folder.
+pub(crate) fn is_of_finder(path: &Path) -> bool {
+    let name = path.file_name().unwrap_or_default();
+    name == ".DS_Store" || name.as_encoded_bytes().starts_with(b"._")
+}

@@ -17,6 +17,7 @@ use serde_json::{Map, Value, json};
 use tokenizers::NormalizedString;
 
 use super::image_columns::{FAULT, FOLDER, HASH, ImageColumns, image_of, source_of};
+use crate::file::is_of_finder;
 use crate::literal::parse_literal;
 use crate::values::{abbreviate, is_blank};
 
@@ -253,7 +254,7 @@ impl<'a> ImageReader<'a> {
             let entry = entry.map_err(failed)?;
             let name = entry.file_name().to_string_lossy().into_owned();
             let stem = name.split('.').next().unwrap_or_default();
-            if is_image_pack(&name) && own.starts_with(stem) {
+            if is_image_pack(&name) && own.starts_with(stem) && !is_of_finder(&entry.path()) {
                 known::add_pack(&entry.path())?;
             }
         }

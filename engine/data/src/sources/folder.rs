@@ -4,6 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use crate::file::is_of_finder;
 use crate::{BasicError, Result};
 
 /// Maximum depth and number of files of a data set's folder.
@@ -70,7 +71,8 @@ impl LocalFolder {
         } else {
             for found in glob::glob(&text).map_err(|e| refuse(format!("no pattern: {e}")))? {
                 let found = found.map_err(|error| refuse(error.to_string()))?;
-                names.extend(found.is_file().then(|| found.to_string_lossy().into_owned()));
+                let is_data = found.is_file() && !is_of_finder(&found);
+                names.extend(is_data.then(|| found.to_string_lossy().into_owned()));
             }
             if names.is_empty() {
                 return Err(refuse("the pattern finds no file".into()));

@@ -137,6 +137,19 @@ fn files_and_patterns_are_any_split_and_can_be_sliced() {
 }
 
 #[test]
+fn the_hidden_files_of_macos_are_no_data() {
+    let root = laid_out(&["a.jsonl"], &Value::Null);
+    let found = |path| selected(&root, path, None, &split("train")).unwrap().files;
+    let before = found("set/*");
+    for name in ["._a.jsonl", ".DS_Store"] {
+        fs::write(before[0].with_file_name(name), b"\0\x05\x16\x07").unwrap();
+    }
+    for path in ["set/*", "set/*.jsonl", "set/**/*", "set"] {
+        assert_eq!(found(path), before, "{path}");
+    }
+}
+
+#[test]
 fn a_card_with_several_configurations_needs_a_choice() {
     let card = json!([
         {"config_name": "a", "data_files": "a.jsonl", "field": "data"},
