@@ -20,6 +20,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use fleetune_blobs::{AtomicFile, create_private};
+use fleetune_system::internal::boot_id;
 use tracing::{info, warn};
 use uuid::Uuid;
 
@@ -93,8 +94,7 @@ impl DataFolder {
         let path = self.root.join("agent.lock");
         let lock = self.lock.metadata().map_err(AgentError::io(&path))?;
         // Without a boot ID, every start counts as a reboot.
-        let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id")
-            .unwrap_or_else(|_| Uuid::new_v4().to_string());
+        let boot = boot_id().unwrap_or_else(|_| Uuid::new_v4().to_string());
         let place = format!("{boot} {} {}", lock.dev(), lock.ino());
         let mut number = [0; 8];
         blake3::Hasher::new().update(place.as_bytes()).finalize_xof().fill(&mut number);

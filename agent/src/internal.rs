@@ -3,7 +3,7 @@
 pub use crate::allocation::Allocation;
 pub use crate::child_failure::failure_of;
 pub use crate::fleet_models::FleetModels;
-pub use crate::isolation::try_landlock;
+pub use crate::isolation::{require_sandbox, try_landlock};
 pub use crate::local::train_with_models;
 pub use crate::probe::answers::nvml_answers;
 pub use crate::probe::check::first_gpu;

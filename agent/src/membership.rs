@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use fleetune_blobs::AtomicFile;
 use fleetune_proto::client::{
-    AddressBook, AgentCertificate, Client, ClientError, ErrorCode, split_addresses,
+    AddressBook, AgentCertificate, Client, ClientError, ErrorCode, host_and_port, split_addresses,
 };
 use fleetune_proto::internal::enroll_in;
 use fleetune_proto::tls::{Credentials, Fingerprint, Proof, Token, hash_secret};
@@ -23,6 +23,7 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
+use crate::isolation::require_sandbox;
 use crate::runner::now_ms;
 use crate::{AgentError, Settings};
 
@@ -121,6 +122,11 @@ pub(crate) fn stored_credentials(
         .map(|stored| stored.credentials()))
 }
 
+/// Returns whether a list has a coordinator on another machine, also as `http://gpu-box:7070`.
+fn is_remote(list: &str) -> bool {
+    split_addresses(list).map(host_and_port).any(fleetune_proto::uses_tls)
+}
+
 /// Membership of this agent.
 pub(crate) struct Membership {
     folder: PathBuf,
@@ -136,7 +142,7 @@ impl Membership {
     /// coordinator without TLS. `has_joined` is the result of [`has_joined`] for this machine.
     ///
     /// # Errors
-    /// The token is missing or refused.
+    /// The token is missing or refused, or this system has no sandbox for trainers.
     pub(crate) async fn open(
         settings: &Settings,
         folder: &Path,
@@ -146,7 +152,12 @@ impl Membership {
     ) -> Result<Option<Self>, AgentError> {
         let path = folder.join(FILE);
         let stored = StoredCertificate::read(&path)?;
-        if settings.token.is_none() && !has_joined && !fleetune_proto::uses_tls(&settings.join) {
+        let needs_certificate =
+            settings.token.is_some() || has_joined || fleetune_proto::uses_tls(&settings.join);
+        if needs_certificate || is_remote(&settings.join) {
+            require_sandbox().map_err(AgentError::io(Path::new("--join")))?;
+        }
+        if !needs_certificate {
             return Ok(None);
         }
         // A token that was used before is ignored, so that a service can keep it in its command.
@@ -295,4 +306,15 @@ async fn join(
 
 fn save(path: &Path, stored: &StoredCertificate) -> io::Result<()> {
     AtomicFile::new(path).private().synced().write(serde_json::to_vec(stored)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_plain_address_of_another_machine_is_remote() {
+        let lists = ["127.0.0.1:1", "http://localhost:1/", "http://box:1", "[::1]:1,box:1"];
+        assert_eq!(lists.map(is_remote), [false, false, true, true]);
+    }
 }

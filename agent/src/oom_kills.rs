@@ -1,8 +1,8 @@
 //! Number of processes that the kernel has killed for lack of memory since its start.
 
-use std::fs;
 use std::time::{Duration, Instant};
 
+use fleetune_system::internal::oom_kills;
 use parking_lot::Mutex;
 
 /// Value of the counter at one time, or `None` if the kernel does not report it.
@@ -11,8 +11,7 @@ pub(crate) struct OomKills(Option<u64>);
 
 impl OomKills {
     pub(crate) fn now() -> Self {
-        let count = |line: &str| line.strip_prefix("oom_kill ")?.trim().parse().ok();
-        Self(fs::read_to_string("/proc/vmstat").ok().and_then(|text| text.lines().find_map(count)))
+        Self(oom_kills())
     }
 
     /// Returns a value that is at most a few seconds old. The kernel sums all its event counters

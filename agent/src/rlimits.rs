@@ -2,15 +2,12 @@
 //! writes no core dump, and cannot allocate more memory than valid files need.
 
 use std::sync::LazyLock;
-use std::{env, thread};
+use std::{env, io, thread};
 
 use fleetune_shared::ByteSize;
+use fleetune_system::internal::{DataLimit, disable_core_dumps, exit_with_parent, limit_data};
 use fleetune_train::host_memory;
-use nix::sys::prctl;
-use nix::sys::resource::{Resource, getrlimit, setrlimit};
-use nix::sys::signal::Signal;
 use nix::sys::stat::{Mode, umask};
-use nix::unistd::getppid;
 
 /// Memory allowed above the given limit, for threads, buffers and short excesses. The engine
 /// detects an excess itself and reports it.
@@ -40,17 +37,6 @@ fn cores(usable: usize, allocated: Option<&str>) -> usize {
     }
 }
 
-/// Makes the kernel end this process when its parent ends. Returns an error if the parent has
-/// already ended.
-pub(crate) fn exit_with_parent(parent: u32) -> Result<(), String> {
-    prctl::set_pdeathsig(Signal::SIGKILL).map_err(|error| format!("set_pdeathsig: {error}"))?;
-    if getppid().as_raw().unsigned_abs() == parent {
-        Ok(())
-    } else {
-        Err(format!("process {parent}, which started this one, is gone"))
-    }
-}
-
 /// Lets only this user read files that this process and its children create from now on.
 pub fn create_private_files() {
     umask(Mode::from_bits_truncate(0o077));
@@ -61,16 +47,14 @@ pub(crate) const fn with_slack(limit: ByteSize) -> ByteSize {
     ByteSize(limit.0.saturating_add(limit.0 / 4).saturating_add(SLACK))
 }
 
-/// Disables core dumps and limits the data memory of this process (`RLIMIT_DATA`) to `limit`
-/// [with slack](with_slack). The limit is at most the machine's memory and the current hard limit.
-/// Memory-mapped files do not count.
-pub(crate) fn set_limits(limit: ByteSize) -> Result<(), String> {
-    let fail = |error| format!("setrlimit: {error}");
-    setrlimit(Resource::RLIMIT_CORE, 0, 0).map_err(fail)?;
+/// Ends this process with `parent`, disables core dumps, and limits its data memory to `limit`
+/// [with slack](with_slack) and at most to the machine's memory.
+pub(crate) fn set_limits(parent: u32, limit: ByteSize) -> io::Result<DataLimit> {
+    exit_with_parent(parent)?;
     let asked = with_slack(limit).0;
-    let (_, allowed) = getrlimit(Resource::RLIMIT_DATA).map_err(fail)?;
-    let bytes = host_memory::total().map_or(asked, |host| asked.min(host.0)).min(allowed);
-    setrlimit(Resource::RLIMIT_DATA, bytes, bytes).map_err(fail)
+    let bytes = host_memory::total().map_or(asked, |host| asked.min(host.0));
+    let limited = disable_core_dumps().and_then(|()| limit_data(bytes));
+    limited.map_err(|error| io::Error::other(format!("setrlimit: {error}")))
 }
 
 #[cfg(test)]

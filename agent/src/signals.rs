@@ -1,8 +1,9 @@
 //! Signals that ask this process to end.
 
+use std::io;
 use std::sync::LazyLock;
-use std::{fs, io};
 
+use fleetune_system::internal::ignores_hangup;
 use nix::sys::signal::Signal;
 use tokio::signal::unix::{self, SignalKind, signal};
 
@@ -42,12 +43,6 @@ impl ShutdownSignals {
 /// stored, because a signal handler changes the process's state.
 #[must_use]
 pub fn outlives_terminal() -> bool {
-    static IGNORED: LazyLock<bool> = LazyLock::new(|| {
-        let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-        let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-        let mask = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
-        // SIGHUP is signal 1, the lowest bit.
-        mask.is_some_and(|mask| mask & 1 != 0)
-    });
+    static IGNORED: LazyLock<bool> = LazyLock::new(ignores_hangup);
     *IGNORED
 }

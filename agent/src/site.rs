@@ -1,9 +1,10 @@
 //! Machine and hours that an agent reports before each session.
 
-use std::{env, fs, io};
+use std::{env, io};
 
 use fleetune_shared::AgentName;
 use fleetune_shared::internal::AgentSite;
+use fleetune_system::internal::boot_id;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use tracing::warn;
@@ -22,11 +23,11 @@ pub(crate) fn site_of(agent: &AgentName, hours: Option<&Hours>, zone: &TimeZone)
     }
 }
 
-/// Returns Linux's boot ID, since each container has its own host name. Other systems and Slurm,
-/// which may reboot a node between allocations, give the host name.
+/// Returns the boot ID, since each container has its own host name. Slurm, which may reboot a node
+/// between allocations, gives the host name.
 fn machine() -> io::Result<String> {
-    if cfg!(target_os = "linux") && env::var_os("SLURM_JOB_ID").is_none() {
-        return Ok(fs::read_to_string("/proc/sys/kernel/random/boot_id")?.trim().to_owned());
+    if env::var_os("SLURM_JOB_ID").is_none() {
+        return Ok(boot_id()?.trim().to_owned());
     }
     Ok(hostname::get()?.to_string_lossy().into_owned())
 }

@@ -15,12 +15,13 @@ use std::process::ExitStatus;
 use std::{env, io, process};
 
 use fleetune_shared::ByteSize;
+use fleetune_system::internal::running_program;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tokio::process::Command;
 
 use crate::oom_kills::OomKills;
-use crate::rlimits::{exit_with_parent, set_limits, thread_limit};
+use crate::rlimits::{set_limits, thread_limit};
 use crate::signals::ShutdownSignals;
 
 /// Environment variable of the child that contains the process ID of its parent.
@@ -57,9 +58,7 @@ pub fn confine() -> io::Result<Confined> {
         let parent = parent.to_str().and_then(|text| text.parse().ok());
         let parent =
             parent.ok_or_else(|| io::Error::other(format!("{PARENT} is not a process ID")))?;
-        exit_with_parent(parent)
-            .and_then(|()| set_limits(ByteSize(u64::MAX)))
-            .map_err(io::Error::other)?;
+        set_limits(parent, ByteSize(u64::MAX))?;
         return Ok(Confined::Child);
     }
     // Uses a single thread, because the kernel ends the child together with the thread that started
@@ -101,7 +100,7 @@ async fn supervise() -> io::Result<ChildExit> {
 pub fn own_program() -> PathBuf {
     // The file is preferred, because a process that starts from the link is named `exe`.
     let file = env::current_exe().ok().filter(|file| file.exists());
-    file.unwrap_or_else(|| "/proc/self/exe".into())
+    file.unwrap_or_else(running_program)
 }
 
 /// Derives the result from the exit status. `memory_ran_out` is `true` if the kernel killed a

@@ -28,6 +28,7 @@ use fleetune_shared::internal::{HasKind, JobKind, ScorerRole};
 use fleetune_shared::phase::PhaseLog;
 use fleetune_shared::progress;
 use fleetune_shared::{ByteSize, FailureKind, RewardRequest, Scores, TrainSummary, TrainerEvent};
+use fleetune_system::internal::{DataLimit, prefer_for_oom_kill};
 use fleetune_train::Observer;
 use fleetune_train::internal::evaluate_with_cache;
 use fleetune_train::internal::set_streaming;
@@ -42,7 +43,7 @@ use crate::order::{
     BANNED, EventLine, Order, OrderedWork, REQUEST_BYTES_MAX, SCORE, STOP, STOPPED, Scored,
     ScoresReply, ScoresRequest,
 };
-use crate::rlimits::{exit_with_parent, set_limits};
+use crate::rlimits::set_limits;
 use crate::server::serve;
 use crate::{loop_socket, memory_advice};
 
@@ -72,14 +73,15 @@ pub fn run_child(order_file: &Path) -> ExitCode {
         Ok(order) => order,
         Err(message) => return observer.fail(FailureKind::Machine, message),
     };
-    if let Err(message) = exit_with_parent(order.agent_pid) {
-        return observer.fail(FailureKind::Machine, message);
-    }
-    if let Err(message) = set_limits(order.memory_bytes_limit) {
-        return observer.fail(FailureKind::Machine, message);
+    match set_limits(order.agent_pid, order.memory_bytes_limit) {
+        Ok(DataLimit::Enforced) => {}
+        Ok(DataLimit::Refused) => {
+            observer.log("this system sets no limit of memory: only the trainer checks its use");
+        }
+        Err(error) => return observer.fail(FailureKind::Machine, error.to_string()),
     }
     // If memory runs out, the kernel should kill the trainer and not its agent.
-    let _ = fs::write("/proc/self/oom_score_adj", "500");
+    prefer_for_oom_kill();
     if let Some(folders) = &order.folders {
         // Also without Landlock, the rows of a job reach only the images of its packs.
         known::confine();

@@ -9,8 +9,9 @@ use std::{io, thread};
 
 use fleetune_compute::internal::{CRASHED_KERNELS, crashed_kernels};
 use fleetune_shared::{FailureKind, TrainerEvent};
+use fleetune_system::internal::is_main_thread;
 use nix::sys::signal::{Signal, killpg};
-use nix::unistd::{Pid, gettid};
+use nix::unistd::Pid;
 use tokio::io::AsyncWriteExt;
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use tokio::runtime::Handle;
@@ -265,7 +266,7 @@ type Job = Box<dyn FnOnce() + Send>;
 /// end it with its parent, and for the kernel the parent is the *thread* that spawned it. Threads
 /// of the runtime may end earlier, except the main thread.
 async fn spawn(mut command: Command) -> io::Result<Child> {
-    if gettid() == Pid::this() {
+    if is_main_thread() {
         return command.spawn();
     }
     static SPAWNER: OnceLock<Option<std_mpsc::Sender<Job>>> = OnceLock::new();

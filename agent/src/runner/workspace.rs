@@ -15,15 +15,15 @@
 //!   result.json             written after the trainer has finished; `out` contains the result
 //! ```
 
-use std::fs::{self, File};
-use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::Duration;
+use std::{fs, io};
 
 use fleetune_blobs::AtomicFile;
 use fleetune_rewards::internal::remove_folder;
 use fleetune_shared::{ArtifactKind, FileName, TrainSummary};
+use fleetune_system::internal::start_time;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde::{Deserialize, Serialize};
@@ -216,19 +216,6 @@ pub(crate) fn files_of(folder: &Path, depth: FolderDepth) -> io::Result<Vec<File
     Ok(files)
 }
 
-/// Returns the start time of a process in clock ticks since boot, or `None` if it has ended.
-fn start_time(pid: u32) -> Option<u64> {
-    // The file has one line and no known size, so it is read with one call.
-    let mut line = [0; 1024];
-    let read = File::open(format!("/proc/{pid}/stat")).and_then(|mut file| file.read(&mut line));
-    let stat = String::from_utf8_lossy(&line[..read.ok()?]);
-    // The second field is the program's name in parentheses, which may contain any character.
-    let mut fields = stat.rsplit_once(") ")?.1.split(' ');
-    let state = fields.next()?;
-    let started = fields.nth(18)?.parse().ok()?;
-    (state != "Z").then_some(started)
-}
-
 #[cfg(test)]
 mod tests {
     use std::process::Command;
@@ -278,6 +265,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg(target_os = "linux")]
     fn the_output_reaches_another_disk() {
         let (scratch, home) =
             (tempfile::tempdir_in("/dev/shm").unwrap(), tempfile::tempdir().unwrap());

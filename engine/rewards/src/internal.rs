@@ -8,7 +8,7 @@ pub use crate::externals::project::PythonProject;
 pub use crate::externals::{job_externals, own_externals, with_models, with_shown_log};
 pub use crate::input::ScorerInput;
 pub use crate::sandbox::parts::Parts;
-pub use crate::sandbox::removal::remove_folder;
+pub use crate::sandbox::remove_folder;
 pub use crate::sandbox::warnings::sandbox_warning;
 pub use crate::text_scores::{References, references_of, text_scores};
 

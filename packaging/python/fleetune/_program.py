@@ -52,7 +52,7 @@ def find_program() -> Path:
             return candidate.resolve()
     on_path = shutil.which(NAME)
     if on_path is None:
-        raise Error("io", f"found no program `{NAME}` beside {packages} or on the PATH", "install the wheel again")
+        raise Error("io", f"found no program `{NAME}` beside {packages} or on the PATH", "install the wheel again, or put the program on the PATH")
     return Path(on_path).absolute()
 
 

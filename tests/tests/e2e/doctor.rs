@@ -1,15 +1,13 @@
 //! `fleetune doctor` with real processes.
 
+use std::fs;
 use std::net::TcpListener;
 use std::path::Path;
 use std::process::Command;
-use std::{fs, thread};
 
 use fleetune_stub_nvml::{ANSWERS, Answers, GpuAnswer, Stub};
 use fleetune_test_support::stand_in_driver;
 use fleetune_tests::{Process, command_at_home, reserved_address, unreachable_url};
-use nix::libc;
-use seccompiler::{BpfProgram, SeccompAction, SeccompFilter};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -162,7 +160,11 @@ fn a_machine_is_checked_without_a_coordinator() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
 fn a_trainer_that_cannot_store_its_files_is_an_error_and_leaves_nothing() {
+    use nix::libc;
+    use seccompiler::{BpfProgram, SeccompAction, SeccompFilter};
+
     let home = TempDir::new().unwrap();
     let mut doctor = command(home.path(), &unreachable_url(), "doctor --data-dir new/agent");
     // As on a broken network file system, no file can be flushed. Child processes inherit the filter.
@@ -176,7 +178,7 @@ fn a_trainer_that_cannot_store_its_files_is_an_error_and_leaves_nothing() {
         seccompiler::apply_filter(&BpfProgram::try_from(filter.unwrap()).unwrap()).unwrap();
         Diagnosis::of_json(&mut doctor)
     };
-    let found = thread::spawn(on_broken_disk).join().unwrap();
+    let found = std::thread::spawn(on_broken_disk).join().unwrap();
     found.has("sandbox", "error", "new/agent: a confined trainer fails");
     found.has("sandbox", "error", "Input/output error").has("sandbox", "error", "local disk");
     assert_eq!(fs::read_dir(home.path()).unwrap().count(), 0);

@@ -20,6 +20,7 @@ mod hub;
 mod imports;
 mod interop;
 mod loops;
+#[cfg(target_os = "linux")]
 mod machines;
 mod manual;
 mod method_pages;

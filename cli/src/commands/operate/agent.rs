@@ -281,7 +281,9 @@ fn host_and_port(text: &str) -> Result<String, String> {
 
 /// Returns this machine's host name without characters that are invalid in an agent name.
 fn own_name() -> AgentName {
-    let host = hostname::get().unwrap_or_default().to_string_lossy().into_owned();
+    // A Mac takes its host name from each network, and its agent serves no other machine.
+    let host = if cfg!(target_os = "macos") { Ok("mac".into()) } else { hostname::get() };
+    let host = host.unwrap_or_default().to_string_lossy().into_owned();
     let fits = |c: &char| c.is_ascii_alphanumeric() || "-_.".contains(*c);
     let name: String = host.chars().filter(fits).take(63).collect();
     let fallback = || AgentName::try_from("agent".to_owned());

@@ -229,6 +229,12 @@ impl CoordinatorArgs {
         let hub =
             self.hub.as_deref().map(|endpoint| Access { token, ..Access::anonymous(endpoint) });
         let (listen, tls) = (self.listen, self.tls()?);
+        if !listen.ip().is_loopback() {
+            fleetune_agent::internal::require_sandbox().map_err(|error| {
+                Failure::new("machine", format!("--listen {listen}: {error}"))
+                    .hint("`fleetune up` without --listen runs your own jobs here")
+            })?;
+        }
         let Self { server_idle, server_wait, .. } = *self;
         Ok(Settings {
             listen,

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::ops::Add;
 use std::time::Duration;
 
+use fleetune_system::internal::cpu_time;
+
 /// Work of kernels.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Work {
@@ -213,15 +215,6 @@ impl Account {
 /// Returns whether a kernel multiplies on tensor cores, by its name.
 pub(crate) fn uses_tensor_cores(kernel: &str) -> bool {
     ["cublas", "flash", "gemm_n", "gemm_t", "_bf16"].iter().any(|part| kernel.contains(part))
-}
-
-/// Returns the CPU time of this process.
-#[expect(unsafe_code, reason = "calls a C function")]
-fn cpu_time() -> Duration {
-    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
-    // SAFETY: the pointer is valid for the call, which cannot fail for this clock.
-    unsafe { libc::clock_gettime(libc::CLOCK_PROCESS_CPUTIME_ID, &raw mut time) };
-    Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
 }
 
 #[cfg(test)]

@@ -13,8 +13,8 @@
 use std::ptr::{self, NonNull};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// Blocks start and end at a multiple of this.
-pub(super) const PAGE: usize = 4096;
+use fleetune_system::internal::page_bytes;
+
 /// Blocks of at least this size use huge pages: they are soon written completely, and the system
 /// clears them in fewer steps.
 #[cfg(target_os = "linux")]
@@ -87,7 +87,7 @@ fn tune_malloc(retaining: bool) {
 /// Returns a block of at least `bytes`, filled with zeros if `zeroed` is set. Afterwards at most
 /// `spare` bytes are kept. Returns `None` if the system has no more memory.
 pub(super) fn allocate(bytes: usize, zeroed: bool, spare: usize) -> Option<NonNull<u8>> {
-    let bytes = bytes.checked_next_multiple_of(PAGE)?;
+    let bytes = bytes.checked_next_multiple_of(page_bytes())?;
     let mut kept = free_list();
     let found = kept.allocate(bytes);
     kept.shrink(spare);
@@ -106,7 +106,7 @@ pub(super) fn allocate(bytes: usize, zeroed: bool, spare: usize) -> Option<NonNu
 
 /// Frees a block of `bytes` that [`allocate`] returned.
 pub(super) fn release(block: NonNull<u8>, bytes: usize) {
-    let bytes = bytes.next_multiple_of(PAGE);
+    let bytes = bytes.next_multiple_of(page_bytes());
     let mut kept = free_list();
     if !kept.retaining {
         drop(kept);
@@ -117,7 +117,8 @@ pub(super) fn release(block: NonNull<u8>, bytes: usize) {
 
 /// Resizes a block that [`allocate`] returned, and moves it if necessary.
 pub(super) fn resize(block: NonNull<u8>, bytes: usize, wanted: usize) -> Option<NonNull<u8>> {
-    let (bytes, wanted) = (bytes.next_multiple_of(PAGE), wanted.checked_next_multiple_of(PAGE)?);
+    let (bytes, wanted) =
+        (bytes.next_multiple_of(page_bytes()), wanted.checked_next_multiple_of(page_bytes())?);
     if bytes == wanted {
         return Some(block);
     }
@@ -196,7 +197,7 @@ impl FreeList {
         while self.bytes > spare {
             let smallest = self.blocks[..self.count].iter().enumerate();
             let Some((at, block)) = smallest.min_by_key(|(_, block)| block.bytes) else { return };
-            let bytes = (self.bytes - spare).next_multiple_of(PAGE).min(block.bytes);
+            let bytes = (self.bytes - spare).next_multiple_of(page_bytes()).min(block.bytes);
             unmap(block.end() - bytes, bytes);
             self.blocks[at].bytes -= bytes;
             self.bytes -= bytes;
@@ -232,10 +233,10 @@ pub(super) fn map(bytes: usize) -> Option<NonNull<u8>> {
 /// each. It skips a first partial page and blocks as large as a huge page, and needs Linux 5.14.
 #[cfg(target_os = "linux")]
 pub(crate) fn prefault<T>(block: &mut [T]) {
-    let skipped = block.as_ptr().addr().wrapping_neg() % PAGE;
+    let skipped = block.as_ptr().addr().wrapping_neg() % page_bytes();
     let bytes = size_of_val(block).saturating_sub(skipped);
     let start = block.as_mut_ptr().wrapping_byte_add(skipped);
-    if (PAGE..HUGE_PAGE).contains(&bytes) {
+    if (page_bytes()..HUGE_PAGE).contains(&bytes) {
         #[expect(unsafe_code, reason = "a system call without a safe form")]
         // SAFETY: the pages are mapped, and the call leaves their content as it is.
         unsafe {
@@ -261,23 +262,25 @@ mod tests {
 
     #[test]
     fn prefaulting_keeps_the_content() {
-        let mut bytes = vec![7u8; 5 * PAGE];
-        let start = bytes.as_ptr().align_offset(PAGE);
-        for range in [start..start + 3 * PAGE + 1, start + 1..start + 2 * PAGE, start..start] {
+        let page = page_bytes();
+        let mut bytes = vec![7u8; 5 * page];
+        let start = bytes.as_ptr().align_offset(page);
+        for range in [start..start + 3 * page + 1, start + 1..start + 2 * page, start..start] {
             prefault(&mut bytes[range]);
         }
-        assert_eq!(bytes, [7; 5 * PAGE]);
+        assert_eq!(bytes, vec![7; 5 * page]);
     }
 
     /// A single test, because the kept blocks are global to the process.
     #[test]
     fn freed_blocks_are_merged_and_bounded() {
-        const BLOCK: usize = 40 * PAGE;
+        let page = page_bytes();
+        let size = 40 * page;
         let write = |block: NonNull<u8>, byte: u8| {
             #[expect(unsafe_code, reason = "memory without a type")]
             // SAFETY: a block of that size.
             unsafe {
-                block.write_bytes(byte, BLOCK);
+                block.write_bytes(byte, size);
             }
         };
         let read = |block: NonNull<u8>, at: usize| {
@@ -288,45 +291,45 @@ mod tests {
             }
         };
         set_retaining(true);
-        let first = allocate(BLOCK - 5, true, usize::MAX).unwrap();
-        assert_eq!(first.as_ptr().addr() % PAGE, 0);
+        let first = allocate(size - 5, true, usize::MAX).unwrap();
+        assert_eq!(first.as_ptr().addr() % page, 0);
         write(first, 7);
-        release(first, BLOCK - 5);
-        let again = allocate(BLOCK, false, usize::MAX).unwrap();
-        assert_eq!((again, read(again, BLOCK - 1)), (first, 7));
-        release(again, BLOCK);
-        let zeros = allocate(BLOCK - PAGE, true, usize::MAX).unwrap();
+        release(first, size - 5);
+        let again = allocate(size, false, usize::MAX).unwrap();
+        assert_eq!((again, read(again, size - 1)), (first, 7));
+        release(again, size);
+        let zeros = allocate(size - page, true, usize::MAX).unwrap();
         assert_eq!((zeros, read(zeros, 0)), (first, 0), "cut from what is larger");
-        assert_eq!(free_list().bytes, PAGE);
+        assert_eq!(free_list().bytes, page);
         // The rest of the first block follows it.
-        let last = allocate(PAGE, false, usize::MAX).unwrap();
-        assert_eq!(last.as_ptr().addr(), first.as_ptr().addr() + BLOCK - PAGE);
-        release(last, PAGE);
-        let larger = resize(zeros, BLOCK - PAGE, 10 * BLOCK).unwrap();
-        assert_eq!(read(larger, 9 * BLOCK), 0);
-        release(larger, 10 * BLOCK);
-        assert_eq!(free_list().bytes, 10 * BLOCK + PAGE);
+        let last = allocate(page, false, usize::MAX).unwrap();
+        assert_eq!(last.as_ptr().addr(), first.as_ptr().addr() + size - page);
+        release(last, page);
+        let larger = resize(zeros, size - page, 10 * size).unwrap();
+        assert_eq!(read(larger, 9 * size), 0);
+        release(larger, 10 * size);
+        assert_eq!(free_list().bytes, 10 * size + page);
         // Three adjacent blocks, freed in any order, become one.
-        let three = [0, 1, 2].map(|_| allocate(BLOCK, true, usize::MAX).unwrap());
+        let three = [0, 1, 2].map(|_| allocate(size, true, usize::MAX).unwrap());
         for i in [0, 2, 1] {
-            release(three[i], BLOCK);
+            release(three[i], size);
         }
         let largest = |kept: &FreeList| kept.blocks[..kept.count].iter().map(|b| b.bytes).max();
-        assert_eq!(largest(&free_list()), Some(10 * BLOCK));
+        assert_eq!(largest(&free_list()), Some(10 * size));
         // A block of several mappings is copied instead of remapped. Here one part has a different
-        // fork setting.
-        let seam = allocate(4 * BLOCK, true, usize::MAX).unwrap();
+        // advice.
+        let seam = allocate(4 * size, true, usize::MAX).unwrap();
         write(seam, 9);
         #[expect(unsafe_code, reason = "a system call without a safe form")]
         // SAFETY: the pages belong to a block of this test.
-        let advised = unsafe { libc::madvise(seam.as_ptr().cast(), BLOCK, libc::MADV_DONTFORK) };
+        let advised = unsafe { libc::madvise(seam.as_ptr().cast(), size, libc::MADV_RANDOM) };
         assert_eq!(advised, 0);
-        let moved = resize(seam, 4 * BLOCK, 6 * BLOCK).unwrap();
-        assert_eq!(read(moved, BLOCK - 1), 9);
-        release(moved, 6 * BLOCK);
-        let other = allocate(BLOCK, true, 4 * BLOCK).unwrap();
-        assert_eq!(free_list().bytes, 4 * BLOCK, "no more than there is to spare");
-        release(other, BLOCK);
+        let moved = resize(seam, 4 * size, 6 * size).unwrap();
+        assert_eq!(read(moved, size - 1), 9);
+        release(moved, 6 * size);
+        let other = allocate(size, true, 4 * size).unwrap();
+        assert_eq!(free_list().bytes, 4 * size, "no more than there is to spare");
+        release(other, size);
         set_retaining(false);
         assert_eq!(free_list().bytes, 0);
     }

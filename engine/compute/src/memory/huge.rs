@@ -7,10 +7,11 @@ use std::alloc::{Layout, handle_alloc_error};
 use std::ops::{Deref, DerefMut, Range};
 use std::{ptr, slice};
 
+use fleetune_system::internal::page_bytes;
 use parking_lot::Mutex;
 
 use super::TrackedBytes;
-use super::blocks::{PAGE, map, unmap};
+use super::blocks::{map, unmap};
 
 /// Smallest size of a mapping. Its pages take no memory before they are written.
 const MAPPING_BYTES: usize = 64 << 20;
@@ -26,7 +27,7 @@ pub(crate) struct HugeBytes {
 }
 
 fn whole_pages(count: usize) -> usize {
-    count.max(1).next_multiple_of(PAGE)
+    count.max(1).next_multiple_of(page_bytes())
 }
 
 impl HugeBytes {

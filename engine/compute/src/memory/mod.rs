@@ -75,7 +75,7 @@ fn record_allocation(bytes: usize) {
 
 /// Returns whether an allocation gets its own block if blocks are pooled.
 fn is_large(layout: Layout) -> bool {
-    layout.size() >= LARGE && layout.align() <= blocks::PAGE
+    layout.size() >= LARGE && layout.align() <= fleetune_system::internal::page_bytes()
 }
 
 /// Returns the layout that is requested from the system allocator.
@@ -220,10 +220,7 @@ pub fn peak() -> ByteSize {
 /// system reports it (`VmHWM` on Linux).
 #[must_use]
 pub fn resident_peak() -> Option<ByteSize> {
-    let status = std::fs::read_to_string("/proc/self/status").ok()?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"))?;
-    let kib: u64 = line.trim().strip_suffix("kB")?.trim_end().parse().ok()?;
-    Some(ByteSize(kib << 10))
+    fleetune_system::internal::resident_peak().map(ByteSize)
 }
 
 /// Resets the peak to the current use.

@@ -3,7 +3,6 @@
 use std::fmt;
 
 use fleetune_spec::ByteSize;
-use nix::sys::resource::Resource;
 
 /// Most open files of a process.
 pub const OPEN_FILES_MAX: u64 = 512;
@@ -29,20 +28,6 @@ pub(crate) struct Limits {
 impl Limits {
     pub(super) fn new(memory: ByteSize) -> Self {
         Self { memory, tasks: TASKS_MAX, file: FILE_BYTES_MAX, disk: DISK_BYTES_MAX }
-    }
-
-    /// Returns the limits that the kernel enforces for each process.
-    pub(super) fn rlimits(&self) -> [(Resource, u64); 6] {
-        [
-            (Resource::RLIMIT_DATA, self.memory.0),
-            (Resource::RLIMIT_FSIZE, self.file.0),
-            (Resource::RLIMIT_NOFILE, OPEN_FILES_MAX),
-            (Resource::RLIMIT_SIGPENDING, 1024),
-            // A process can lower its priority, but never raise it.
-            (Resource::RLIMIT_NICE, 0),
-            // With 0, the kernel would still pipe a dump to the system's crash reporter.
-            (Resource::RLIMIT_CORE, 1),
-        ]
     }
 }
 

@@ -5,8 +5,11 @@ mod builtins;
 mod command;
 mod http;
 mod judge;
+#[cfg(all(target_os = "linux", target_arch = "x86_64"))]
 mod project;
+#[cfg(all(target_os = "linux", target_arch = "x86_64"))]
 mod python;
+#[cfg(all(target_os = "linux", target_arch = "x86_64"))]
 mod sandbox;
 mod text_scores;
 

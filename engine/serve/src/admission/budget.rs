@@ -1,8 +1,7 @@
 //! Division of the host memory that a process has left after it has loaded its model.
 
-use std::path::Path;
-
 use fleetune_model::EngineError;
+use fleetune_system::internal::data_left;
 
 /// Memory that requests get at most, because the machine has other work too.
 pub const REQUEST_BYTES_MAX: u64 = 8 << 30;
@@ -31,16 +30,8 @@ impl Budget {
     /// Divides what `RLIMIT_DATA` leaves. `fleetune serve` and agents set that limit, at most to the
     /// memory of the machine and of the control group.
     pub(crate) fn of_process(adapters: u64, is_cpu: bool) -> Result<Self, EngineError> {
-        let number = |path: &str, key: &str| {
-            let text =
-                std::fs::read_to_string(path).map_err(|it| EngineError::io(Path::new(path), it))?;
-            let word = text.lines().find_map(|it| it.strip_prefix(key)?.split_whitespace().next());
-            Ok::<Option<u64>, EngineError>(word.and_then(|word| word.parse().ok()))
-        };
-        // The only other value is `unlimited`.
-        let limit = number("/proc/self/limits", "Max data size")?.unwrap_or(u64::MAX);
-        let used = number("/proc/self/status", "VmData:")?.unwrap_or(0) << 10;
-        Ok(Self::of(limit.saturating_sub(used), adapters, is_cpu))
+        let left = data_left().map_err(|it| EngineError::machine(format!("getrlimit: {it}")))?;
+        Ok(Self::of(left, adapters, is_cpu))
     }
 
     /// Returns how many tokenizers of adapters may be resident. They share an eighth of the memory

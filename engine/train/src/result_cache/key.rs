@@ -1,8 +1,7 @@
 //! Hashes that name cached results.
 
 use std::fmt::Debug;
-use std::fs::{self, File};
-use std::io::{self, BufRead, BufReader};
+use std::fs;
 use std::path::Path;
 
 use blake3::Hasher;
@@ -10,6 +9,7 @@ use fleetune_compute::internal::{describe_isa_limit, describe_products, visible_
 use fleetune_compute::ops::{Backend, has_amx};
 use fleetune_compute::tensor::{DType, Device};
 use fleetune_data::internal::{ImageRun, TokenBatch};
+use fleetune_system::internal::{processor, running_program};
 
 use super::known_hashes::KnownHashes;
 use crate::{EngineError, Result};
@@ -31,10 +31,12 @@ impl CacheKey {
     /// Hashes the program and the devices.
     pub(crate) fn of_machine(ops: &dyn Backend) -> Result<Self> {
         let mut key = Self::default();
-        let (program, cpu) = (Path::new("/proc/self/exe"), Path::new("/proc/cpuinfo"));
-        let build = fs::metadata(program).and_then(|it| Ok((it.len(), it.modified()?)));
-        key.add((env!("CARGO_PKG_VERSION"), build.map_err(|e| EngineError::io(program, e))?));
-        key.add((processor(cpu).map_err(|e| EngineError::io(cpu, e))?, describe_isa_limit()?));
+        let program = running_program();
+        let build = fs::metadata(&program).and_then(|it| Ok((it.len(), it.modified()?)));
+        key.add((env!("CARGO_PKG_VERSION"), build.map_err(|e| EngineError::io(&program, e))?));
+        // Machines may share a home folder.
+        let cpu = processor().map_err(|e| EngineError::machine(format!("the CPU's name: {e}")))?;
+        key.add((cpu, describe_isa_limit()?));
         // A run uses the first GPU. Its UUID keeps an undetected fault from reaching other cards.
         if !ops.device().is_cpu() {
             key.add(visible_gpus()?.into_iter().flatten().next().map(|gpu| gpu.uuid));
@@ -82,19 +84,4 @@ impl CacheKey {
     pub(crate) fn hash(&self) -> [u8; 32] {
         self.0.finalize().into()
     }
-}
-
-/// Returns the model and the instruction sets of the first processor. Machines may share a home folder.
-fn processor(cpuinfo: &Path) -> io::Result<Vec<String>> {
-    let mut found = Vec::new();
-    for line in BufReader::new(File::open(cpuinfo)?).lines() {
-        let line = line?;
-        if line.is_empty() {
-            break;
-        }
-        if ["model", "flags", "CPU part", "Features"].iter().any(|name| line.starts_with(*name)) {
-            found.push(line);
-        }
-    }
-    Ok(found)
 }

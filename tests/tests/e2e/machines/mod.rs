@@ -2,6 +2,7 @@
 
 mod folders;
 mod kernels;
+mod other_systems;
 
 use std::path::Path;
 use std::process::Command;

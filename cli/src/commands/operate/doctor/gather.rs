@@ -14,6 +14,7 @@ use fleetune_proto::internal::{DiskWarning, ReadsJobs, stored_bytes};
 use fleetune_proto::tls::Bundle;
 use fleetune_rewards::PythonSandbox;
 use fleetune_shared::{ByteSize, format_duration};
+use fleetune_system::internal::kernel_release;
 use nix::sys::statvfs::statvfs;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
@@ -36,10 +37,9 @@ pub(super) async fn machine(
     warning: DiskWarning,
 ) -> Machine {
     let broken = |why: String| Failure::new("machine", why);
-    let release = Path::new("/proc/sys/kernel/osrelease");
     let survey = move || DriverSurvey::take().map_err(|error| broken(error.to_string()));
     let mut machine = Machine {
-        kernel: fs::read_to_string(release).map_err(|error| Failure::io(release, &error)),
+        kernel: kernel_release().map_err(|error| broken(format!("uname: {error}"))),
         driver: on_thread(DRIVER_WITHIN.max(limit), survey).await,
         // It is opened last, because the agents decide which GPUs are meant.
         cuda: Ok(CudaDriver::Missing),

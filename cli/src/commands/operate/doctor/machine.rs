@@ -21,7 +21,8 @@ const READ_FOLDER: &str = "check the folder and its mount; that of a service nee
 
 pub(super) fn judge(machine: &Machine) -> Vec<Finding> {
     let kernel = machine.kernel.as_deref().map_or("of an unknown version", str::trim);
-    let program = Check::Program.ok(format!("fleetune {VERSION} on Linux {kernel}, {ARCH}"));
+    let system = if cfg!(target_os = "macos") { "Darwin" } else { "Linux" };
+    let program = Check::Program.ok(format!("fleetune {VERSION} on {system} {kernel}, {ARCH}"));
     let mut findings = vec![program, cuda(machine)];
     findings.extend(match &machine.driver {
         Ok(Some(survey)) => driver(survey),

@@ -6,7 +6,9 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use fleetune_agent::internal::{CudaDriver, Trial, TrialError, TrialGpu, try_landlock};
+use fleetune_agent::internal::{
+    CudaDriver, Trial, TrialError, TrialGpu, require_sandbox, try_landlock,
+};
 use fleetune_agent::{ShutdownSignals, own_program};
 use fleetune_compute::internal::{PLEASE_REPORT, capability_min};
 
@@ -90,6 +92,11 @@ pub(super) fn on_cpu(tried: &Result<Option<i32>, TrialError>, has_agent: bool) -
         Ok(Some(version)) => check.ok(format!(
             "a trainer under Landlock {version} and seccomp trained and published a result"
         )),
+        Ok(None) if require_sandbox().is_err() => check.found(
+            Warning,
+            "a trainer works, but only Linux has its sandbox, so this machine runs only your own jobs",
+            "see `fleetune docs install#platforms`",
+        ),
         Ok(None) => check.found(
             Warning,
             "a trainer works, but this kernel has no Landlock, so it can read all files of its user",

@@ -20,6 +20,7 @@ use std::fs;
 
 use clap::Subcommand;
 use fleetune_shared::AgentName;
+use fleetune_system::internal::require_linux;
 use serde_json::json;
 
 use crate::Failure;
@@ -61,6 +62,9 @@ const ALL_UNITS: &str = "fleetune-*";
 
 impl Service {
     pub(crate) fn run(self, context: &Context) -> Result<(), Failure> {
+        require_linux("a service", "systemd").map_err(|error| {
+            Failure::new("machine", error.to_string()).hint("run `fleetune up` in a terminal")
+        })?;
         match self {
             Self::Install(install) => install.run(context),
             Self::Uninstall { part, name, scope } => {

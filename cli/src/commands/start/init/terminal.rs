@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use dialoguer::console::Term;
 use dialoguer::{MultiSelect, Select};
+use fleetune_system::internal::foreground_group;
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::{SigSet, Signal};
@@ -63,11 +64,7 @@ impl Terminal {
 /// Returns whether the parent, which confines this process, leads the terminal's foreground process
 /// group. A typed command does; a command of a script or of `make` is only a member of that group.
 fn parent_leads_foreground() -> bool {
-    // `tpgid` is the sixth field after the program's name; see proc_pid_stat(5).
-    std::fs::read_to_string("/proc/self/stat").is_ok_and(|stat| {
-        let group = stat.rsplit_once(')').and_then(|(_, rest)| rest.split_whitespace().nth(5));
-        group.and_then(|it| it.parse::<i32>().ok()) == Some(Pid::parent().as_raw())
-    })
+    foreground_group() == Some(Pid::parent().as_raw())
 }
 
 /// Moves this confined process into its parent's group, since reading the terminal from any other

@@ -7,8 +7,9 @@ use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 
 use fleetune_agent::ShutdownSignals;
+use fleetune_system::internal::foreground_group;
 use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
+use nix::unistd::{Pid, getpgrp};
 use tokio::process::Command;
 
 use crate::Failure;
@@ -51,11 +52,5 @@ pub(super) async fn run(
 
 /// Returns whether a terminal sends Ctrl-C to our whole process group.
 fn is_in_foreground() -> bool {
-    // Without /proc, the script gets a signal twice rather than never.
-    let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
-    let after_name = stat.rsplit(')').next().unwrap_or_default();
-    match after_name.split_whitespace().collect::<Vec<_>>()[..] {
-        [_state, _parent, group, _session, _terminal, foreground, ..] => group == foreground,
-        _ => false,
-    }
+    foreground_group() == Some(getpgrp().as_raw())
 }

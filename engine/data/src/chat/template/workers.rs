@@ -2,17 +2,16 @@
 //! thread starts only when all others are busy.
 
 use std::ops::Deref;
-use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Sender, channel};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
-use std::{fs, io, thread};
+use std::{io, thread};
+
+use fleetune_system::internal::ThreadClock;
 
 /// Enough for every template within the limits of [`super::limits`]; a test in [`super::program`] tries the worst.
 const STACK_BYTES: usize = 16 << 20;
 const THREADS_MAX: usize = 16;
-/// Unit of CPU time in `/proc`.
-const TICK: Duration = Duration::from_millis(10);
 
 type Work = Box<dyn FnOnce() + Send>;
 
@@ -20,8 +19,7 @@ type Work = Box<dyn FnOnce() + Send>;
 #[derive(Debug)]
 pub(super) struct Worker {
     works: Sender<Work>,
-    /// The thread's `stat` file, if `/proc` is mounted.
-    stat: Option<PathBuf>,
+    clock: Option<ThreadClock>,
 }
 
 impl Worker {
@@ -31,12 +29,11 @@ impl Worker {
         thread::Builder::new().name("template".into()).stack_size(STACK_BYTES).spawn(
             move || {
                 // The receiver waits below.
-                let _ = identify.send(fs::read_link("/proc/thread-self"));
+                let _ = identify.send(ThreadClock::of_this_thread());
                 received.into_iter().for_each(|work| work());
             },
         )?;
-        let folder = identity.recv().map_err(io::Error::other)?;
-        Ok(Self { works, stat: folder.ok().map(|it| Path::new("/proc").join(it).join("stat")) })
+        Ok(Self { works, clock: identity.recv().map_err(io::Error::other)? })
     }
 
     /// Starts `work`, which must not panic.
@@ -46,10 +43,7 @@ impl Worker {
 
     /// Returns the CPU time that the thread has used, if the system reports it.
     pub(super) fn cpu_time(&self) -> Option<Duration> {
-        let stat = fs::read_to_string(self.stat.as_ref()?).ok()?;
-        // `utime` and `stime` are fields 14 and 15 in proc_pid_stat(5). Field 2 ends with a parenthesis.
-        let times = stat.rsplit_once(')')?.1.split_whitespace().skip(11).take(2);
-        times.map(|ticks| Some(TICK * ticks.parse().ok()?)).sum()
+        self.clock.as_ref()?.read()
     }
 }
 

@@ -110,7 +110,7 @@ pub(super) fn system() -> Value {
     };
     let variable = |name: &&str| Some(((*name).to_owned(), env::var(name).ok()?.into()));
     json!({
-        "linux": line("/proc/sys/kernel/osrelease", ""),
+        "linux": fleetune_system::internal::kernel_release().ok(),
         "driver": line("/proc/driver/nvidia/version", ""),
         "cpu": line("/proc/cpuinfo", "model name"),
         "threads": std::thread::available_parallelism().ok(),

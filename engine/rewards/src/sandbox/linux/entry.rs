@@ -11,12 +11,12 @@ use std::process::Command;
 use nix::errno::Errno;
 use nix::libc;
 use nix::sys::prctl;
-use nix::sys::resource::{getrlimit, setrlimit};
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::signal::Signal;
 use nix::unistd::{Pid, getppid, setsid};
 use seccompiler::BpfProgram;
 
-use super::limits::Limits;
+use super::limits::{Limits, OPEN_FILES_MAX};
 
 /// Header of `capset`: version 3, for the calling thread.
 const CAPABILITIES: [u32; 2] = [0x2008_0522, 0];
@@ -27,6 +27,22 @@ pub(super) fn drop_capabilities() -> nix::Result<()> {
     // SAFETY: the two pointers are to arrays of the sizes that `capset` expects.
     Errno::result(unsafe { libc::syscall(libc::SYS_capset, header.as_mut_ptr(), none.as_ptr()) })
         .map(drop)
+}
+
+impl Limits {
+    /// Returns the limits that the kernel enforces for each process.
+    pub(super) fn rlimits(&self) -> [(Resource, u64); 6] {
+        [
+            (Resource::RLIMIT_DATA, self.memory.0),
+            (Resource::RLIMIT_FSIZE, self.file.0),
+            (Resource::RLIMIT_NOFILE, OPEN_FILES_MAX),
+            (Resource::RLIMIT_SIGPENDING, 1024),
+            // A process can lower its priority, but never raise it.
+            (Resource::RLIMIT_NICE, 0),
+            // With 0, the kernel would still pipe a dump to the system's crash reporter.
+            (Resource::RLIMIT_CORE, 1),
+        ]
+    }
 }
 
 /// Texts with a list of their addresses that ends in null.

@@ -1,8 +1,6 @@
-//! Isolation of trainers: a trainer parses files of other people's jobs, and needs only its own
-//! folder and the GPU.
+//! Isolation on Linux: Landlock limits the files, and seccomp the sockets.
 //!
-//! Landlock limits the files and seccomp the sockets. A kernel without one of them runs trainers
-//! without that limit. `docs/reference/security-model.md` describes what is protected.
+//! A kernel without Landlock runs trainers without that limit, and one without seccomp runs none.
 //! Landlock's first version also refuses renames across folders; `transfer.rs` of the engine copies then.
 
 use std::env;
@@ -44,24 +42,6 @@ pub(crate) fn isolate(
         limit_files(inputs, folders, uses_gpu).map_err(|error| format!("Landlock: {error}"))?;
     deny_internet().map_err(|error| format!("seccomp: {error}"))?;
     Ok(landlock)
-}
-
-/// Isolates a new thread as a trainer is isolated, and returns whether the kernel limits its files.
-///
-/// # Errors
-/// The reason why every trainer would fail here.
-pub fn try_isolation() -> Result<bool, String> {
-    Ok(try_landlock()?.is_some())
-}
-
-/// Does as [`try_isolation`], and returns the kernel's version of Landlock.
-///
-/// # Errors
-/// As [`try_isolation`].
-pub fn try_landlock() -> Result<Option<i32>, String> {
-    let thread = std::thread::Builder::new().spawn(|| isolate(None, &[], true));
-    let ended = thread.map_err(|error| format!("starting a thread: {error}"))?.join();
-    ended.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
 fn limit_files(

@@ -74,7 +74,7 @@ mod tests {
     use std::os::unix::fs::symlink;
 
     use super::*;
-    use crate::sandbox::entry::drop_capabilities;
+    use crate::sandbox::confinement::entry::drop_capabilities;
 
     #[test]
     fn closed_and_deep_folders_are_removed_and_no_link_is_followed() {
