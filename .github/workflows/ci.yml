@@ -4,6 +4,10 @@ on:
   push:
     branches: [main]
   pull_request:
+  # The slow tier runs weekly.
+  schedule:
+    - cron: "0 3 * * 0"
+  workflow_call:
 
 permissions:
   contents: read
@@ -11,7 +15,7 @@ permissions:
 jobs:
   gate:
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: ${{ github.event_name == 'schedule' && 240 || 90 }}
     steps:
       - uses: actions/checkout@v5
       - uses: actions/setup-python@v6
@@ -26,4 +30,8 @@ jobs:
         with:
           path: ~/.cache/fleetune-ci
           key: dependencies-${{ hashFiles('Cargo.toml', 'Cargo.lock') }}
-      - run: .ci/run
+      - if: github.event_name != 'schedule'
+        run: .ci/run
+      # Root installs packages, and creates the namespaces of a fleet of several machines.
+      - if: github.event_name == 'schedule'
+        run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" .ci/run tests optimised

@@ -5,10 +5,16 @@ on:
     tags: ["v*"]
 
 permissions:
-  contents: write
+  contents: read
 
 jobs:
+  gate:
+    uses: ./.github/workflows/ci.yml
+
   packages:
+    needs: gate
+    permissions:
+      contents: write
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     steps:
