@@ -5,10 +5,9 @@ use std::sync::{Arc, Weak};
 use std::thread;
 use std::time::Duration;
 
-use nvml_wrapper::Nvml;
-use nvml_wrapper::bitmasks::event::EventTypes;
 use nvml_wrapper::enums::event::XidError;
 use nvml_wrapper::error::NvmlError;
+use nvml_wrapper::{EventSet, Nvml};
 use tracing::{debug, warn};
 
 /// Time limit of one wait. After it, the thread checks whether it is still needed.
@@ -53,12 +52,22 @@ impl XidMonitor {
     }
 }
 
+#[cfg(target_os = "linux")]
+fn subscribe<'a>(nvml: &'a Nvml, uuid: &str) -> Result<EventSet<'a>, NvmlError> {
+    let errors = nvml_wrapper::bitmasks::event::EventTypes::CRITICAL_XID_ERROR;
+    let device = nvml.device_by_uuid(uuid)?;
+    device.register_events(errors, nvml.create_event_set()?).map_err(|error| error.error)
+}
+
+/// NVML has events only on Linux.
+#[cfg(not(target_os = "linux"))]
+fn subscribe<'a>(_nvml: &'a Nvml, _uuid: &str) -> Result<EventSet<'a>, NvmlError> {
+    Err(NvmlError::NotSupported)
+}
+
 /// Records errors until [`XidMonitor`] is dropped or the driver fails.
 fn wait(nvml: &Nvml, uuid: &str, received: &Weak<AtomicU64>) -> Result<(), NvmlError> {
-    let device = nvml.device_by_uuid(uuid)?;
-    let set = nvml.create_event_set()?;
-    let set =
-        device.register_events(EventTypes::CRITICAL_XID_ERROR, set).map_err(|error| error.error)?;
+    let set = subscribe(nvml, uuid)?;
     while let Some(last) = received.upgrade() {
         let xid = match set.wait(WAIT_MS) {
             Ok(event) => match event.event_data {

@@ -7,7 +7,6 @@ use crate::tensor::simd::simd_dispatch;
 
 /// Does the same as [`scalar`], with results in bf16.
 pub(super) fn to_bf16(codebook: &[f32; 16], scale: f32, codes: &[u8], out: &mut [bf16]) {
-    let mut done = 0;
     #[cfg(target_arch = "x86_64")]
     if crate::isa::has_features!("avx512f") && scale.is_finite() {
         let whole = (out.len() / 32).min(codes.len() / 16);
@@ -16,9 +15,9 @@ pub(super) fn to_bf16(codebook: &[f32; 16], scale: f32, codes: &[u8], out: &mut 
         unsafe {
             vectorized(codebook, scale, &codes[..16 * whole], &mut out[..32 * whole]);
         }
-        done = whole;
+        return scalar(codebook, scale, &codes[16 * whole..], &mut out[32 * whole..]);
     }
-    scalar(codebook, scale, &codes[16 * done..], &mut out[32 * done..]);
+    scalar(codebook, scale, codes, out);
 }
 
 /// Does the same as [`scalar`] for whole blocks of `size` elements, each with the next of `scales`.

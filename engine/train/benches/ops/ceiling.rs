@@ -4,6 +4,7 @@
 use std::hint::black_box;
 use std::time::Instant;
 
+#[cfg(target_arch = "x86_64")]
 use fleetune_compute::ops;
 use rayon::prelude::*;
 

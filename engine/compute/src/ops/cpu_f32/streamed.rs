@@ -271,6 +271,7 @@ mod tests {
             |count: usize| (0..count).map(|i| (i * i % 11) as f32 - 5.0).collect::<Vec<_>>();
         let (rows, columns, depth) = (11, 99, 109);
         let (left, w) = (integers(rows * depth), integers(depth * columns));
+        #[cfg_attr(not(target_arch = "x86_64"), expect(unused_mut, reason = "no further sets"))]
         let mut sets: Vec<fn(Product<'_>, &[f32])> = vec![
             |product, w| product.run(w),
             // SAFETY: the slices below have the sizes of their matrices.

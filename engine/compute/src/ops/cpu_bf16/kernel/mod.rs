@@ -285,6 +285,10 @@ impl<'a> MicroKernel<'a> {
         let strips = &strips[..if second.is_some() { 2 } else { 1 }];
         let sums = &mut self.sums;
         #[expect(unsafe_code, reason = "instructions that not every machine has")]
+        #[cfg_attr(
+            not(target_arch = "x86_64"),
+            expect(unused_unsafe, reason = "only the reference")
+        )]
         // SAFETY: the CPU has the instructions of its unit, `with` configured the AMX tiles, and the
         // assertions above cover rows and registers.
         unsafe {
@@ -368,6 +372,7 @@ mod tests {
     }
 
     fn units() -> Vec<Isa> {
+        #[cfg_attr(not(target_arch = "x86_64"), expect(unused_mut, reason = "no further sets"))]
         let mut units = vec![Isa::Scalar];
         #[cfg(target_arch = "x86_64")]
         if dot::is_supported() {
