@@ -97,6 +97,7 @@ pub(super) fn totals(
         seconds,
         tokens_per_second: own_tokens as f64 / seconds,
         results: tally.metrics(),
+        rewards: coordinator.journal.evaluations(job.id).rewards,
         ..last
     };
     Ok(PartTotals { tally, summary })

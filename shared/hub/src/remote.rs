@@ -317,7 +317,8 @@ impl Remote {
                     if cfg!(target_os = "macos") { "the keychain" } else { "SSL_CERT_FILE" };
                 let hint = format!(
                     "this machine does not trust the certificate of that host or of a proxy; add \
-                     the authority that signed it to {place}, and check the clock"
+                     the authority that signed it to {place}, and check the clock; \
+                     a certificate that signs itself needs `basicConstraints=CA:FALSE`"
                 );
                 error.hint(hint).into()
             }

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use fleetune_spec::ByteSize;
+use fleetune_spec::{ByteSize, Notice};
 
 use crate::cache::{Cache, bytes_of};
 use crate::name::is_commit;
@@ -93,7 +93,8 @@ impl Hub {
                 result => return result,
             };
             if let Ok(value) = self.read_cached(repo, known.as_deref(), observer, &mut read) {
-                observer.note(&format!("{error}; using the downloaded files"));
+                let text = format!("using the downloaded files, which may be outdated: {error}");
+                observer.note(&Notice::warning(text).to_string());
                 return Ok(value);
             }
             // Downloads have had all their tries, the listing has not.

@@ -43,7 +43,7 @@ impl Up {
             let mut coordinator = LocalCoordinator::start_with(settings, rules).await?;
             let address = coordinator.address();
             context.output.note(&format!(
-                "coordinator at {address}, also for a browser, with this machine's GPU; Ctrl-C stops both"
+                "coordinator at {address}, also for a browser, with an agent of this machine; Ctrl-C stops both"
             ));
             let mut settings = gpu.settings(&address)?;
             settings.token = coordinator.join_token().await?;

@@ -243,7 +243,10 @@ fn the_cache_serves_while_the_hub_fails_or_refuses() {
         lab.hub.fail(move |_| Some(HubFault::Status(status, "")));
         lab.noted("lab/tiny", ModelFiles::All, &mut notes).unwrap();
         let note = notes.last().unwrap();
-        assert!(note.contains(why) && note.ends_with("; using the downloaded files"), "{notes:?}");
+        assert!(
+            note.contains(why) && note.starts_with("warning: using the downloaded files"),
+            "{notes:?}"
+        );
     }
     // A commit needs no request.
     lab.weights(&format!("lab/tiny@{}", lab.commit));
