@@ -22,5 +22,6 @@ jobs:
       - run: rustup toolchain install 1.95 --profile minimal && rustup default 1.95
       - run: cargo run -- demo
       - run: cargo test --workspace --no-fail-fast
+        timeout-minutes: 60
         # Some tests read /proc, or start a fleet of several machines.
         continue-on-error: ${{ runner.os == 'macOS' }}

@@ -12,7 +12,7 @@ use ratatui::widgets::{Axis, Chart, Dataset, GraphType, LegendPosition, Widget};
 use super::{WARNING, thousands};
 use crate::output::{Measure, charted_score, median, points, sanitize_line, score_curve};
 
-/// Returns the curve as lines of text without colours, or no line if there is no curve.
+/// Returns the curve as lines of text, without colours.
 pub(crate) fn lines(
     steps: &[StepMetrics],
     main: Option<&MainScore>,
@@ -24,8 +24,7 @@ pub(crate) fn lines(
     draw(steps, main, area, &mut buffer);
     let row = |row: &[ratatui::buffer::Cell]| row.iter().map(|cell| cell.symbol()).collect();
     let rows = buffer.content.chunks(usize::from(width)).map(row);
-    let rows = Vec::from_iter(rows.map(|row: String| row.trim_end().to_owned()));
-    if rows.iter().all(String::is_empty) { Vec::new() } else { rows }
+    rows.map(|row: String| row.trim_end().to_owned()).collect()
 }
 
 /// Draws the loss or the reward in training and on held-out rows, over the steps so far. Another
@@ -36,14 +35,13 @@ pub(crate) fn draw(
     area: Rect,
     buffer: &mut Buffer,
 ) {
-    let measure = Measure::of(steps);
-    // A generation has no loss, and reports 0.
-    if area.height < 6 || measure == Measure::Loss && steps.iter().all(|step| step.loss == 0.0) {
+    if area.height < 6 || steps.is_empty() {
         return;
     }
     // The median of the steps that share a column of dots. An odd number has a middle value.
     let columns = usize::from(area.width) * 2;
     let size = steps.len().div_ceil(columns) | 1;
+    let measure = Measure::of(steps);
     let score = charted_score(steps, main);
     let shown = score.unwrap_or(measure.name());
     let training = points(steps, |step| measure.training(step).filter(|_| score.is_none()));
@@ -137,11 +135,5 @@ mod tests {
             let tick = |line: &String| line.split_once('│')?.0.trim().parse::<f64>().ok();
             assert_eq!(Vec::from_iter(lines.iter().filter_map(tick)), expected);
         }
-    }
-
-    #[test]
-    fn a_generation_without_rewards_has_no_curve() {
-        let steps = |loss| [1, 2].map(|step| StepMetrics { step, loss, ..StepMetrics::default() });
-        assert_eq!([0.0, 0.5].map(|loss| lines(&steps(loss), None, 78, 12).len()), [0, 12]);
     }
 }

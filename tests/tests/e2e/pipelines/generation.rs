@@ -249,7 +249,9 @@ fn an_adapter_answers_on_the_quantised_base_of_its_training() {
     assert_eq!(answers("pulled", ""), quantised);
 
     // Stages take slices of the rows of a job that has ended.
-    desk.run("generate --model demo --data rows.csv --fleet --wait");
+    desk.run("generate --model demo --data rows.csv --fleet --wait --set generation_batch_size=1");
+    let shown = String::from_utf8(desk.0.cli(&["job", "show", "last"]).stdout).unwrap();
+    assert!(shown.contains("prompts") && !shown.contains("training loss"), "{shown}");
     let stages = format!(
         "stages:
   tuned: {{recipe: {{{tune}, dataset_name: 'job:3#train[:2]'}}}}

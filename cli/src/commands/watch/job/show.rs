@@ -64,7 +64,7 @@ impl Show {
                 card.add_listed(listed);
             }
             if output.mode == Mode::Table {
-                if metrics.len() > 1 {
+                if metrics.len() > 1 && (job.kind().trains() || job.rewards.is_some()) {
                     card.chart =
                         tui::curve::lines(&metrics, job.extras.main_score.as_ref(), 78, 12);
                 }
