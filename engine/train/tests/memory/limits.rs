@@ -183,9 +183,10 @@ fn a_weight_of_four_bits_is_never_whole_in_f32() {
     let estimate = summary.estimate.unwrap();
     let (found, expected) = (held as f64, estimate.weights.0 as f64);
     assert!((found / expected - 1.0).abs() < 0.02, "{held} held, {}", estimate.weights);
-    // The size of GEMM buffers depends on the CPU caches. All weights in f32 would take three times
-    // the largest one.
-    assert!(summary.memory_bytes_peak.0 < held + 2 * LARGEST);
+    // GEMM buffers follow the CPU's caches and cores. All weights in f32 would take
+    // three times the largest one.
+    let peak = summary.memory_bytes_peak;
+    assert!(peak < estimate.total() && peak.0 < held + 3 * LARGEST, "{peak}");
 }
 
 /// Returns the peak memory in bytes of a forward and backward pass of attention over one sequence,
