@@ -4,6 +4,7 @@ import json
 import os
 import socket
 import subprocess
+import traceback
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import IO
@@ -42,13 +43,13 @@ def only_loopback() -> Iterator[None]:
 
     def guarded(host: str | bytes, *arguments: object, **options: object) -> object:
         if host not in ("127.0.0.1", b"127.0.0.1"):
-            blocked.append(host)
+            blocked.append(f"{host!r}, from:\n{''.join(traceback.format_stack())}")
             raise OSError(f"the test must not reach {host!r}")
         return look_up(host, *arguments, **options)
 
     with patch.object(socket, "getaddrinfo", guarded):
         yield
-    assert not blocked, blocked
+    assert not blocked, "\n".join(blocked)
 
 
 @contextmanager

@@ -8,6 +8,7 @@ the scripts that need them run in forks of it.
 """
 
 import gc
+import importlib
 import multiprocessing
 import os
 import runpy
@@ -69,7 +70,18 @@ def run_part(part: str, e2e: Path, work: Path) -> None:
             sys.exit(subprocess.call([sys.executable, HERE / f"run_{part}.py", work / part]))
 
 
+def import_bitsandbytes() -> None:
+    """Imports it without the package `kernels`, with which it downloads code on a CPU that has AVX-512 for bf16."""
+    kernels = sys.modules.pop("kernels", None)
+    sys.modules["kernels"] = None
+    importlib.import_module("bitsandbytes")
+    del sys.modules["kernels"]
+    if kernels is not None:
+        sys.modules["kernels"] = kernels
+
+
 def main(e2e: Path, work: Path, waiting: list[str]) -> None:
+    import_bitsandbytes()
     # A fork's garbage collector would visit all imported objects, and so copy their pages.
     gc.freeze()
     run_in_fork("make_in_peft", TINY_LLAMA, work / "peft")
