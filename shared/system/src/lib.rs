@@ -9,12 +9,18 @@
 mod cgroups;
 #[doc(hidden)]
 pub mod internal;
+#[cfg(target_os = "linux")]
+mod linux;
 mod machine;
+#[cfg(target_os = "macos")]
+mod macos;
 mod memory;
-#[cfg_attr(target_os = "linux", path = "linux.rs")]
-#[cfg_attr(target_os = "macos", path = "macos.rs")]
-mod native;
 #[cfg(any(test, target_os = "macos"))]
 mod parent_watch;
 mod proc_files;
 mod process;
+
+#[cfg(target_os = "linux")]
+use self::linux as native;
+#[cfg(target_os = "macos")]
+use self::macos as native;

@@ -1,4 +1,4 @@
-//! Stand-in for `linux/` on systems and processors where no sandbox starts.
+//! Stand-in for `confinement/` on systems and processors where no sandbox starts.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, ExitStatus};

@@ -4,7 +4,6 @@
     expect(dead_code, reason = "no sandbox starts")
 )]
 
-#[cfg_attr(all(target_os = "linux", target_arch = "x86_64"), path = "linux/mod.rs")]
 #[cfg_attr(not(all(target_os = "linux", target_arch = "x86_64")), path = "absent.rs")]
 mod confinement;
 pub(crate) mod limits;
