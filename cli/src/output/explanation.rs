@@ -13,13 +13,16 @@ use super::{
 /// Explanation of one job by the scheduler.
 pub(crate) struct ExplanationReport<'a> {
     explanation: &'a Explanation,
-    /// Agent to which the job is assigned.
-    placed_on: Option<&'a AgentName>,
+    /// Agents whose GPUs the job has: several with `use_idle_gpus`.
+    placed_on: Vec<&'a AgentName>,
 }
 
 impl<'a> ExplanationReport<'a> {
-    pub(crate) fn new(explanation: &'a Explanation, placed_on: Option<&'a AgentName>) -> Self {
-        Self { explanation, placed_on }
+    pub(crate) fn new(
+        explanation: &'a Explanation,
+        placed_on: impl IntoIterator<Item = &'a AgentName>,
+    ) -> Self {
+        Self { explanation, placed_on: Vec::from_iter(placed_on) }
     }
 }
 
@@ -49,11 +52,10 @@ fn gpus(explained: &ExplanationReport<'_>, style: Style) -> String {
         "verdict",
     ];
     let mut table = Table::new(style, &columns);
+    let has_it = |gpu: &GpuVerdict| explained.placed_on.contains(&&gpu.agent);
     for gpu in &explained.explanation.gpus {
-        let (word, colour) = match explained.placed_on {
-            Some(agent) if *agent == gpu.agent => ("has it", Colour::Good),
-            _ => label(gpu.verdict),
-        };
+        let (word, colour) =
+            if has_it(gpu) { ("has it", Colour::Good) } else { label(gpu.verdict) };
         table.row([
             gpu.agent.as_str().into(),
             gpu_name(&gpu.gpu, 28).into(),
@@ -70,7 +72,7 @@ fn gpus(explained: &ExplanationReport<'_>, style: Style) -> String {
     let has_reason =
         |c: &&GpuVerdict| matches!(c.verdict, Verdict::Unavailable | Verdict::Unsuitable);
     let unavailable = explained.explanation.gpus.iter().filter(has_reason);
-    let unavailable = unavailable.filter(|c| explained.placed_on != Some(&c.agent));
+    let unavailable = unavailable.filter(|c| !has_it(c));
     let why =
         |c: &GpuVerdict| Some(format!("\n{}: {}", c.agent, sanitize_line(c.reason.as_ref()?)));
     let unavailable: String = unavailable.filter_map(why).collect();
@@ -134,7 +136,7 @@ impl Show for ExplanationReport<'_> {
 
     fn json(&self) -> Value {
         let mut value = serde_json::to_value(self.explanation).unwrap_or_default();
-        value["placed_on"] = json!(self.placed_on);
+        value["placed_on"] = json!(self.placed_on.first());
         value["vram_bytes_needed"] = json!(self.explanation.estimate.total());
         value
     }
@@ -189,7 +191,7 @@ pub(super) const JSON_KEYS: &str = "\
     sum.
 - `ahead`: The jobs that go first.
 - `expected_start_ms`, `start_note`: The expected start, and why it is unknown or what it ignores.
-- `placed_on`: The agent of a job that has one already.
+- `placed_on`: The agent of a job that has one already, or the first of several.
 - `oom_retry`: [How the job is tried since it ran out of memory](#retries-after-oom).
 - `gpus.agent`, `gpus.gpu`: Each agent with [its GPU](#agents).
 - `gpus.verdict`, `gpus.reason`: `fits`, `busy` (no memory now), `full` (no further job now),
@@ -213,6 +215,14 @@ mod tests {
 
     use super::*;
     use crate::output::tests::views::explanation;
+
+    #[test]
+    fn every_gpu_of_a_job_has_it() {
+        let why = explanation();
+        let report = ExplanationReport::new(&why, why.gpus[..2].iter().map(|gpu| &gpu.agent));
+        assert_eq!(report.numbers(Style::PLAIN).matches("has it").count(), 2);
+        assert_eq!(report.json()["placed_on"], json!(why.gpus[0].agent));
+    }
 
     #[test]
     fn a_merge_on_a_gpu_has_no_table_of_zeros() {

@@ -1,8 +1,6 @@
 //! `fleetune job explain`.
 
 use clap::Args;
-use fleetune_proto::ErrorCode;
-use fleetune_proto::internal::ReadsJobs;
 
 use crate::Failure;
 use crate::context::Context;
@@ -24,12 +22,8 @@ impl Explain {
         let client = context.client()?;
         let id = self.job.resolve_one(&client).await?;
         let why = client.explain(id).await?;
-        // Every user may ask why a job waits, but not read all of its details.
-        let job = match client.views().job(id).await {
-            Err(error) if error.code == ErrorCode::Denied => None,
-            job => Some(job?).filter(|job| !job.phase.is_final()),
-        };
-        let placed_on = job.as_ref().and_then(|job| job.agent.as_ref());
+        let agents = client.agents().await?;
+        let placed_on = agents.iter().filter(|it| it.jobs.contains(&id)).map(|it| &it.name);
         context.output.show(&ExplanationReport::new(&why, placed_on))
     }
 }
