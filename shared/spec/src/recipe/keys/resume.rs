@@ -5,15 +5,19 @@ use thiserror::Error;
 
 use super::key::{Fact, Key};
 use crate::ModelSpec;
+use crate::internal::HasKind;
 use crate::recipe::settings::encoder_score::EncoderMeasure;
 use crate::recipe::settings::scorer::{HasScorers, Scorer, ScorerKind};
 use crate::recipe::{Recipe, RecipeKeys, SweepStrategy};
 
+const FROM_THESE_WEIGHTS: &str = ", which can start from these weights as `init_adapter` (a whole \
+                                  model as `model_name_or_path`)";
+
 /// Key that a resumed run must not change, with its values as JSON or `absent`.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 #[error(
-    "`{key}` was {then}, now it is {now}; resume with what the run began with, or begin a new run, \
-     which can start from these weights as `init_adapter` (a whole model as `model_name_or_path`)"
+    "`{key}` was {then}, now it is {now}; resume with what the run began with, or begin a new run{}",
+    if *.has_weights { FROM_THESE_WEIGHTS } else { "" }
 )]
 #[non_exhaustive]
 pub struct ChangedKey {
@@ -23,6 +27,8 @@ pub struct ChangedKey {
     pub then: String,
     /// Value of the new run.
     pub now: String,
+    /// Whether the checkpoint has weights; that of a generation has rows.
+    has_weights: bool,
 }
 
 impl RecipeKeys {
@@ -63,7 +69,13 @@ impl RecipeKeys {
             value.as_ref().map_or("absent".into(), Value::to_string)
         };
         let (then, now) = runs.as_ref().map(|(then, now)| (then, now)).unzip();
-        Err(ChangedKey { key: key.name, then: show(earlier, then), now: show(self, now) })
+        let has_weights = !earlier.kind().makes_rows();
+        Err(ChangedKey {
+            key: key.name,
+            then: show(earlier, then),
+            now: show(self, now),
+            has_weights,
+        })
     }
 }
 
@@ -96,4 +108,23 @@ fn comparable(
             (it.name.as_str(), it.weight, it.is_builtin().then_some(&it.kind), measure)
         })
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_a_run_with_weights_is_told_to_start_from_them() {
+        for (task, has_weights) in [("sft", true), ("generate", false)] {
+            let keys = |seed: u64| -> RecipeKeys {
+                serde_json::from_value(json!({"task": task, "seed": seed})).unwrap()
+            };
+            let message = keys(2).check_resumes(&keys(1), None).unwrap_err().to_string();
+            assert!(message.starts_with("`seed` was 1, now it is 2"), "{message}");
+            assert_eq!(message.contains("init_adapter"), has_weights, "{message}");
+        }
+    }
 }
