@@ -6,7 +6,7 @@ use candle_core::Tensor;
 use fleetune_compute::open_backend;
 use fleetune_compute::tensor::Device;
 use fleetune_data::{IGNORED, MicroBatch, Row};
-use fleetune_model::{AdapterSlot, Model, adapter};
+use fleetune_model::{AdapterSlot, Model, PolicyGradient, adapter};
 use fleetune_shared::recipe::{Algorithm, Quantization};
 use fleetune_train::objective::{Answer, MetricAccumulator, grpo, ppo_policy, ppo_value};
 
@@ -152,6 +152,34 @@ fn grpo_has_the_gradients_of_trl_with_and_without_shared_prompts() {
             separate.iter().map(|(name, it)| (&name[..], &it[..])),
             1e-5,
         );
+    }
+}
+
+/// The tests of each family compare separate rows with transformers.
+#[test]
+#[ignore = "slow"]
+fn hybrids_have_equal_policy_gradients_with_and_without_shared_prompts() {
+    let tokens = |first: usize, count| {
+        Vec::from_iter((0..count).map(|at| (1 + (first + 7 * at) % 61) as f64))
+    };
+    let group = |prompt: Vec<f64>| [1, 9, 4].map(|length| row(&prompt, &tokens(length, length)));
+    let rows = Vec::from_iter([tokens(3, 70), tokens(5, 6)].into_iter().flat_map(group));
+    for name in ["qwen3_5-text", "lfm2-untied", "nemotron_h-dense"] {
+        let mut model = Model::load(&fixture(&format!("families/{name}/model"))).unwrap();
+        model.train_full();
+        let batches = layouts(&rows);
+        assert_eq!(batches[1].tokens_computed() - batches[0].tokens_computed(), 2 * (69 + 5));
+        let [shared, separate] = batches.map(|batch| {
+            let logps = model.forward_backward_policy(&batch, 0.7, |tokens| {
+                let pull = |at: usize| if at.is_multiple_of(3) { -0.5 } else { 0.2 };
+                let logps = Vec::from_iter((0..tokens.logps.len()).map(pull));
+                (tokens.logps, PolicyGradient { entropies: vec![0.1; logps.len()], logps })
+            });
+            (logps.unwrap(), take_gradients(&mut model))
+        });
+        assert_near(name, &shared.0, &separate.0, 1e-4);
+        let expected = separate.1.iter().map(|(name, it)| (&name[..], &it[..]));
+        assert_gradients(name, &shared.1, expected, 1e-4);
     }
 }
 
