@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use fleetune_data::internal::{hash_with_images, options_of_run};
 use fleetune_model::ModelFingerprint;
-use fleetune_shared::internal::{HasKeys, HasScorers, RecipeKeys, ScorerRole};
+use fleetune_shared::internal::{HasKeys, HasScorers, RESUME_REMEDY, RecipeKeys, ScorerRole};
 use fleetune_shared::recipe::keys::{Key, Topic};
 use fleetune_shared::{BlobHash, DecodeLimits, InputSlot, TrainOrder};
 use serde::de::DeserializeOwned;
@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::manifest;
-use super::state::{REMEDY, STATE, not_resumable, require_same};
+use super::state::{STATE, not_resumable, require_same};
 use crate::encoder_folders::{encoder_folders, reward_model_folders};
 use crate::{EngineError, Result};
 
@@ -109,7 +109,7 @@ impl Inputs {
     ) -> Result<()> {
         let then = Self::read(folder)?;
         if !then.base.as_ref().map_or(Ok(true), is_base)? {
-            let why = format!("the base model had other weights; {REMEDY}");
+            let why = format!("the base model had other weights; {RESUME_REMEDY}");
             return Err(not_resumable(folder, why));
         }
         for (key, now) in Key::all().filter_map(|key| Some((key, self.files.get(key.name())?))) {

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use fleetune_data::Cursor;
 use fleetune_data::internal::Split;
-use fleetune_shared::internal::RecipeKeys;
+use fleetune_shared::internal::{RESUME_REMEDY, RecipeKeys};
 use fleetune_shared::{BlobHash, ModelSpec, RewardProgress, StepMetrics};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -13,7 +13,6 @@ use super::best_metric::BestMetric;
 use crate::{EngineError, Result};
 
 pub(super) const STATE: &str = "state.json";
-pub(super) const REMEDY: &str = "resume with what the run began with, or begin a new run";
 
 /// Format version. It changes when older checkpoints cannot be resumed exactly.
 const FORMAT: u32 = 1;
@@ -186,7 +185,7 @@ pub(super) fn require_same(folder: &Path, what: &str, then: BlobHash, now: BlobH
         return Ok(());
     }
     let (then, now) = (then.short(), now.short());
-    Err(not_resumable(folder, format!("{what} was {then}, now it is {now}; {REMEDY}")))
+    Err(not_resumable(folder, format!("{what} was {then}, now it is {now}; {RESUME_REMEDY}")))
 }
 
 /// Returns a state at `step` for tests of this module.

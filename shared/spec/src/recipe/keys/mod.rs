@@ -13,7 +13,7 @@
 
 mod in_effect;
 mod key;
-mod resume;
+pub(crate) mod resume;
 mod table;
 #[cfg(test)]
 mod tests;

@@ -10,13 +10,15 @@ use crate::recipe::settings::encoder_score::EncoderMeasure;
 use crate::recipe::settings::scorer::{HasScorers, Scorer, ScorerKind};
 use crate::recipe::{Recipe, RecipeKeys, SweepStrategy};
 
+/// Advice in every error that refuses to resume a run because something has changed.
+pub const RESUME_REMEDY: &str = "resume with what the run began with, or begin a new run";
 const FROM_THESE_WEIGHTS: &str = ", which can start from these weights as `init_adapter` (a whole \
                                   model as `model_name_or_path`)";
 
 /// Key that a resumed run must not change, with its values as JSON or `absent`.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 #[error(
-    "`{key}` was {then}, now it is {now}; resume with what the run began with, or begin a new run{}",
+    "`{key}` was {then}, now it is {now}; {RESUME_REMEDY}{}",
     if *.has_weights { FROM_THESE_WEIGHTS } else { "" }
 )]
 #[non_exhaustive]
