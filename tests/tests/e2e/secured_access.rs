@@ -66,6 +66,15 @@ impl Home {
         self.command(line).output().unwrap()
     }
 
+    /// Runs a command as the user of `token`.
+    fn run_as(&self, token: &str, line: &str) -> Output {
+        self.command(line)
+            .env("FLEETUNE_COORDINATOR", format!("https://{}", self.address))
+            .env("FLEETUNE_TOKEN", token)
+            .output()
+            .unwrap()
+    }
+
     fn json(&self, line: &str) -> Value {
         let output = self.run(&format!("{line} --output json"));
         assert!(output.status.success(), "{line}: {output:?}");
@@ -150,12 +159,7 @@ fn a_viewer_plans_and_a_range_of_others_jobs_resumes_nothing() {
     fs::write(home.path("r.json"), recipe.to_string()).unwrap();
     fs::write(home.path("rows.jsonl"), "{\"text\": \"a row\"}\n".repeat(3)).unwrap();
     let says = |token: &str, line: &str, status, expected: &str| {
-        let output = home
-            .command(line)
-            .env("FLEETUNE_COORDINATOR", format!("https://{}", home.address))
-            .env("FLEETUNE_TOKEN", token)
-            .output()
-            .unwrap();
+        let output = home.run_as(token, line);
         let is_said = String::from_utf8_lossy(&output.stderr).contains(expected);
         assert!(output.status.code() == Some(status) && is_said, "{line}: {output:?}");
     };

@@ -12,6 +12,7 @@ use fleetune_shared::SavedPath;
 use fleetune_shared::loop_commands::{Command, Loss, Reply};
 use fleetune_shared::view::JobPhase;
 use fleetune_tests::{Sandbox, wait_until};
+use serde_json::Value;
 
 use crate::PROGRAM;
 use script::{STEP, Script, Transcript, answer, row, sample, weights};
@@ -67,6 +68,7 @@ fn an_idle_loop_leaves_its_gpu_until_the_next_command() {
     let script = begin(&sandbox, "idle_seconds: 1");
     sandbox.job_when(1, "to be idle", |job| job.phase == JobPhase::Paused);
     wait_until("the trainer to leave", || sandbox.trainers().is_empty());
+    assert_eq!(sandbox.json(&["job", "explain", "1"]).unwrap()["placed_on"], Value::Null);
     assert_undisturbed(&sandbox, script.end());
 }
 

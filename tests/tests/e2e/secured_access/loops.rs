@@ -4,6 +4,7 @@ use fleetune_gateway::driver::{Driver, DriverError};
 use fleetune_proto::tls::Token;
 use fleetune_proto::{Client, ErrorCode};
 use fleetune_shared::ScriptEnd;
+use serde_json::Value;
 
 use super::Home;
 use crate::loops::script::{Script, sample};
@@ -25,6 +26,11 @@ async fn no_user_reaches_the_loop_or_the_snapshots_of_another() {
     let file = files.find(|it| it.name.as_str().ends_with("adapter_model.safetensors")).unwrap();
     let download = bob.download(file.blob, file.bytes, &home.path("copy"), |_, _| {}).await;
     assert_eq!(download.err().map(|error| error.code), Some(ErrorCode::Denied));
+
+    // The agent of a job is public.
+    let explain = format!("job explain {job} --output json");
+    let why = home.run_as(&home.token("--user vic --role viewer"), &explain);
+    assert_eq!(serde_json::from_slice::<Value>(&why.stdout).unwrap()["placed_on"], "desk");
 
     // A reader sends no requests either.
     ann.share(job, &"bob".parse().unwrap(), false).await.unwrap();
