@@ -157,7 +157,6 @@ fn grpo_has_the_gradients_of_trl_with_and_without_shared_prompts() {
 
 /// The tests of each family compare separate rows with transformers.
 #[test]
-#[ignore = "slow"]
 fn hybrids_have_equal_policy_gradients_with_and_without_shared_prompts() {
     let tokens = |first: usize, count| {
         Vec::from_iter((0..count).map(|at| (1 + (first + 7 * at) % 61) as f64))
