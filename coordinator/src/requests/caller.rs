@@ -224,14 +224,7 @@ impl Caller {
 
     /// Returns an error unless the job exists and the caller may read and change it.
     pub(crate) fn require_job(&self, state: &State, id: JobId, action: &str) -> Result<(), Error> {
-        let job = state.job(id).ok_or(Refusal::UnknownJob(id))?;
-        let whole = state.whole_job(id);
-        if whole != id {
-            return Err(Error::Invalid(format!(
-                "job {id} is an attempt of job {whole}; name that job"
-            )));
-        }
-        self.require_own(&job.spec.user, &format!("job {id}"), action)
+        self.require_own(&named_job(state, id)?.spec.user, &format!("job {id}"), action)
     }
 
     /// Returns an error unless the caller is the owner of something, or an admin.
@@ -300,4 +293,17 @@ impl Caller {
             ))),
         }
     }
+}
+
+/// Returns the job that a request names. Users see a job on several GPUs as one, so the number of
+/// one of its workers is an error.
+pub(super) fn named_job(state: &State, id: JobId) -> Result<&Job, Error> {
+    let job = state.job(id).ok_or(Refusal::UnknownJob(id))?;
+    let whole = state.whole_job(id);
+    if whole != id {
+        return Err(Error::Invalid(format!(
+            "job {id} is an attempt of job {whole}; name that job"
+        )));
+    }
+    Ok(job)
 }

@@ -33,7 +33,7 @@ use fleetune_shared::view::{
 };
 use fleetune_shared::{DryRun, JobId, JobSpec, PipelinePhase, PipelineView, SweepView, TrialView};
 
-use super::caller::Caller;
+use super::caller::{Caller, named_job};
 use super::public;
 use crate::coordinator::Coordinator;
 use crate::error::Error;
@@ -279,7 +279,7 @@ impl<'a> Views<'a> {
 
     /// Explains the current phase of a job.
     pub(crate) fn explain(&self, id: JobId) -> Result<Explanation, Error> {
-        let job = self.state.job(id).ok_or(Refusal::UnknownJob(id))?;
+        let job = named_job(&self.state, id)?;
         let why =
             explain::job(self.state_for(shown_phase(job) == JobPhase::Queued), &self.liveness, job);
         Ok(if self.caller.can_read(job) { why } else { public::explanation(job, why) })

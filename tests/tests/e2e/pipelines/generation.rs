@@ -321,7 +321,13 @@ fn a_job_on_idle_gpus_is_one_job_with_the_same_rows_after_a_loss_or_a_stop() {
     });
     assert_eq!(["phase", "status"].map(|key| desk.0.show(job)[key].clone()), ["running"; 2]);
     assert_eq!(desk.run(&format!("job explain {job}"))["placed_on"], "one");
-    desk.says(&format!("job cancel {}", job + 1), false, &format!("an attempt of job {job}"));
+    for command in ["cancel", "explain"] {
+        desk.says(
+            &format!("job {command} {}", job + 1),
+            false,
+            &format!("an attempt of job {job}"),
+        );
+    }
     desk.0.kill_coordinator();
     desk.0.kill_agent("one");
     desk.0.start_coordinator();
