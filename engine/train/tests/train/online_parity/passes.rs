@@ -1,4 +1,4 @@
-//! Single passes through tiny Llama: log-probabilities, values, losses and gradients of parameters.
+//! Single passes through tiny models: log-probabilities, values, losses and gradients of parameters.
 
 use std::collections::BTreeMap;
 
@@ -16,9 +16,13 @@ use crate::{device, fixture};
 
 type Gradients = BTreeMap<String, Vec<f64>>;
 
-/// Returns tiny Llama on the device, after `prepare` has made it trainable.
 fn tiny(prepare: impl FnOnce(&mut Model)) -> Model {
-    let mut model = Model::load(&fixture("models/tiny-llama")).unwrap();
+    on_device("models/tiny-llama", prepare)
+}
+
+/// Returns the model of a fixture on the device, after `prepare` has made it trainable.
+fn on_device(path: &str, prepare: impl FnOnce(&mut Model)) -> Model {
+    let mut model = Model::load(&fixture(path)).unwrap();
     prepare(&mut model);
     let ops = open_backend(device(), 0, Quantization::Float32.activations()).unwrap();
     model.move_to_device(ops).unwrap();
@@ -164,8 +168,7 @@ fn hybrids_have_equal_policy_gradients_with_and_without_shared_prompts() {
     let group = |prompt: Vec<f64>| [1, 9, 4].map(|length| row(&prompt, &tokens(length, length)));
     let rows = Vec::from_iter([tokens(3, 70), tokens(5, 6)].into_iter().flat_map(group));
     for name in ["qwen3_5-text", "lfm2-untied", "nemotron_h-dense"] {
-        let mut model = Model::load(&fixture(&format!("families/{name}/model"))).unwrap();
-        model.train_full();
+        let mut model = on_device(&format!("families/{name}/model"), Model::train_full);
         let batches = layouts(&rows);
         assert_eq!(batches[1].tokens_computed() - batches[0].tokens_computed(), 2 * (69 + 5));
         let [shared, separate] = batches.map(|batch| {
@@ -177,6 +180,7 @@ fn hybrids_have_equal_policy_gradients_with_and_without_shared_prompts() {
             (logps.unwrap(), take_gradients(&mut model))
         });
         assert_near(name, &shared.0, &separate.0, 1e-4);
+        assert_eq!(separate.1.len(), model.trainables_mut().count(), "{name}");
         let expected = separate.1.iter().map(|(name, it)| (&name[..], &it[..]));
         assert_gradients(name, &shared.1, expected, 1e-4);
     }
