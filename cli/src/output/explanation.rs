@@ -191,7 +191,7 @@ pub(super) const JSON_KEYS: &str = "\
     sum.
 - `ahead`: The jobs that go first.
 - `expected_start_ms`, `start_note`: The expected start, and why it is unknown or what it ignores.
-- `placed_on`: The agent of a job that has one already, or the first of several.
+- `placed_on`: The agent of a job that has one already; of several, the first by name.
 - `oom_retry`: [How the job is tried since it ran out of memory](#retries-after-oom).
 - `gpus.agent`, `gpus.gpu`: Each agent with [its GPU](#agents).
 - `gpus.verdict`, `gpus.reason`: `fits`, `busy` (no memory now), `full` (no further job now),

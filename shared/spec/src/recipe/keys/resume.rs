@@ -10,7 +10,7 @@ use crate::recipe::settings::encoder_score::EncoderMeasure;
 use crate::recipe::settings::scorer::{HasScorers, Scorer, ScorerKind};
 use crate::recipe::{Recipe, RecipeKeys, SweepStrategy};
 
-/// Advice in every error that refuses to resume a run because something has changed.
+/// Advice for a run that cannot be resumed because its recipe, data or base has changed.
 pub const RESUME_REMEDY: &str = "resume with what the run began with, or begin a new run";
 const FROM_THESE_WEIGHTS: &str = ", which can start from these weights as `init_adapter` (a whole \
                                   model as `model_name_or_path`)";
