@@ -400,7 +400,9 @@ impl SessionTask {
             // A worker's own log only shows which lines have arrived.
             let whole = self.coordinator.state(|state| state.whole_job(job));
             if whole != job {
-                self.coordinator.journal.log(whole, &line);
+                // Readers know a warning or a phase by the start of its line.
+                let text = format!("{} (on `{}`)", line.text.trim_end(), self.session.agent);
+                self.coordinator.journal.log(whole, &LogLine { text, ..line });
             }
         }
         Ok(())

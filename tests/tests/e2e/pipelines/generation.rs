@@ -338,5 +338,7 @@ fn a_job_on_idle_gpus_is_one_job_with_the_same_rows_after_a_loss_or_a_stop() {
     }
     assert!(ended["summary"]["rewards"]["reward"].is_number(), "{ended:#}");
     assert_eq!(desk.run("jobs").as_array().unwrap().len(), 3);
-    desk.says(&format!("job logs {job}"), true, "30 prompts");
+    for part in ["30 prompts", "(on `one`)", "(on `two`)"] {
+        desk.says(&format!("job logs {job}"), true, part);
+    }
 }
