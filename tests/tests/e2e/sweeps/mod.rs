@@ -92,8 +92,10 @@ fn sweep_has_the_same_winner_despite_kills() {
     // Small trials ran everywhere, and each was paused with its checkpoint or ran to the end.
     let jobs = disturbed["jobs"].as_array().expect("jobs");
     assert!(jobs.iter().all(|job| job["phase"] == "pruned" || job["phase"] == "succeeded"));
-    let steps: u64 = jobs.iter().filter_map(|job| job["steps"].as_u64()).sum();
-    assert!(steps < 12 * 27 / 2, "{steps} steps");
+    // The order of results decides how many continue, but the two worst of a rung never do.
+    let steps = Vec::from_iter(jobs.iter().map(|job| job["steps"].as_u64().expect("steps")));
+    let [first, second, last] = [3, 9, 27].map(|end| steps.iter().filter(|it| **it == end).count());
+    assert!(first >= 2 && second >= 2 && first + second + last == 12, "{steps:?}");
 
     let pruned = || sandbox.json(&["adapters", "list", "--pruned"]).expect("a list");
     let (held, removed) =
