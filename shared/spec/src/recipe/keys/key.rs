@@ -148,7 +148,8 @@ impl Key {
     /// Returns whether a recipe for `task` may set the key.
     #[must_use]
     pub fn belongs_to(&self, task: FinetuningTask) -> bool {
-        let is_of_any_job = self.schedules() || self.topic == Topic::Checkpoints;
+        let is_of_any_job =
+            self.tasks.is_empty() && (self.schedules() || self.topic == Topic::Checkpoints);
         self.tasks.contains(&task)
             || match task {
                 FinetuningTask::Generate => is_of_any_job || self.has(Fact::Generation),

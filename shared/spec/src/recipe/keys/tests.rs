@@ -10,7 +10,7 @@ use crate::recipe::spelling::{forms_at, words};
 use crate::recipe::{Recipe, RecipeKeys, schema};
 
 /// Recipes such that each key has an effect in one of them.
-const BASES: [&str; 19] = [
+const BASES: [&str; 20] = [
     "",
     "dataset_probabilities: [1], over_length: truncate, packing: true, load_in_4bit: true",
     "eval_dataset: e, eval_tasks: t, early_stopping_patience: 9, optim: adamw_anyprecision",
@@ -28,6 +28,7 @@ const BASES: [&str; 19] = [
     "task: ppo, rewards: [json]",
     "task: generate, rewards: [json], num_generations: 2",
     "task: generate, rewards: [json], num_generations: 2, keep: pairs, dataset_format: text",
+    "task: generate, use_idle_gpus: true",
     "task: loop",
     "sweep: {parameters: {}}",
 ];
@@ -88,6 +89,14 @@ fn the_columns_of_a_row_agree() {
         assert!(key.slots().is_empty() || key.shapes_rows(), "{name}");
         assert!(!key.shapes_rows() || (key.affects_check() && !key.has(Fact::Live)), "{name}");
     }
+}
+
+#[test]
+fn a_key_for_the_placement_of_one_task_belongs_to_no_other() {
+    let key = Key::named("first_part").unwrap();
+    let accepting = bases().into_iter().filter(|base| with(base, key, &json!(1)).is_some());
+    let of_idle_gpus = Vec::from_iter(accepting.map(|base| base.keys().use_idle_gpus));
+    assert_eq!(of_idle_gpus, [Some(true)]);
 }
 
 #[test]
