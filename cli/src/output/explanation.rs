@@ -1,5 +1,7 @@
 //! Reason why a job waits or was refused, with the memory of every GPU.
 
+use std::collections::BTreeSet;
+
 use fleetune_shared::view::{Explanation, GpuVerdict, Verdict};
 use fleetune_shared::{AgentName, JobLimit};
 use serde_json::{Value, json};
@@ -14,7 +16,7 @@ use super::{
 pub(crate) struct ExplanationReport<'a> {
     explanation: &'a Explanation,
     /// Agents whose GPUs the job has: several with `use_idle_gpus`.
-    placed_on: Vec<&'a AgentName>,
+    placed_on: BTreeSet<&'a AgentName>,
 }
 
 impl<'a> ExplanationReport<'a> {
@@ -22,7 +24,7 @@ impl<'a> ExplanationReport<'a> {
         explanation: &'a Explanation,
         placed_on: impl IntoIterator<Item = &'a AgentName>,
     ) -> Self {
-        Self { explanation, placed_on: Vec::from_iter(placed_on) }
+        Self { explanation, placed_on: BTreeSet::from_iter(placed_on) }
     }
 }
 
@@ -52,7 +54,7 @@ fn gpus(explained: &ExplanationReport<'_>, style: Style) -> String {
         "verdict",
     ];
     let mut table = Table::new(style, &columns);
-    let has_it = |gpu: &GpuVerdict| explained.placed_on.contains(&&gpu.agent);
+    let has_it = |gpu: &GpuVerdict| explained.placed_on.contains(&gpu.agent);
     for gpu in &explained.explanation.gpus {
         let (word, colour) =
             if has_it(gpu) { ("has it", Colour::Good) } else { label(gpu.verdict) };
@@ -219,9 +221,11 @@ mod tests {
     #[test]
     fn every_gpu_of_a_job_has_it() {
         let why = explanation();
-        let report = ExplanationReport::new(&why, why.gpus[..2].iter().map(|gpu| &gpu.agent));
+        let mut agents = [&why.gpus[0].agent, &why.gpus[1].agent];
+        agents.sort_by(|a, b| b.cmp(a));
+        let report = ExplanationReport::new(&why, agents);
         assert_eq!(report.numbers(Style::PLAIN).matches("has it").count(), 2);
-        assert_eq!(report.json()["placed_on"], json!(why.gpus[0].agent));
+        assert_eq!(report.json()["placed_on"], json!(agents[1]), "the first by name");
     }
 
     #[test]
