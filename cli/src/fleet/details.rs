@@ -117,8 +117,9 @@ pub(crate) async fn repeat_warnings(client: &Client, id: JobId, output: &Output)
     }
 }
 
-/// Returns each warning of the sandbox in a job's log once. Reads no log of a job that cannot have a
-/// Python file. An error is only a note, so that it does not hide the job's result.
+/// Returns each warning of the sandbox in a job's log once, or once for each agent of a job on several
+/// GPUs. Reads no log of a job that cannot have a Python file. An error is only a note, so that it does
+/// not hide the job's result.
 pub(crate) async fn sandbox_warnings(
     client: &Client,
     job: &JobDetails,
