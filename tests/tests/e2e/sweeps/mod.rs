@@ -91,8 +91,18 @@ fn sweep_has_the_same_winner_despite_kills() {
 
     // Small trials ran everywhere, and each was paused with its checkpoint or ran to the end.
     let jobs = disturbed["jobs"].as_array().expect("jobs");
-    assert!(jobs.iter().all(|job| job["phase"] == "pruned" || job["phase"] == "succeeded"));
+    for job in jobs {
+        assert_eq!(job["phase"], if job["steps"] == 27 { "succeeded" } else { "pruned" });
+    }
     // The order of results decides how many continue, but the two worst of a rung never do.
+    for (sweep, rung) in [(&peace, 0), (&peace, 1), (&disturbed, 0), (&disturbed, 1)] {
+        let trials = sweep["trials"].as_array().expect("trials").iter();
+        let mut reached = Vec::from_iter(trials.filter_map(|trial| {
+            Some((trial["results"][rung]["value"].as_f64()?, &trial["results"][rung + 1]))
+        }));
+        reached.sort_by(|a, b| b.0.total_cmp(&a.0));
+        assert!(reached[..2].iter().all(|(_, next)| next.is_null()), "rung {rung}: {sweep:#}");
+    }
     let steps = Vec::from_iter(jobs.iter().map(|job| job["steps"].as_u64().expect("steps")));
     let [first, second, last] = [3, 9, 27].map(|end| steps.iter().filter(|it| **it == end).count());
     assert!(first >= 2 && second >= 2 && first + second + last == 12, "{steps:?}");
