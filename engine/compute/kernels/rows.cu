@@ -35,18 +35,20 @@ extern "C" __global__ void gather(Array table, Array ids, Array rows, unsigned w
     for (unsigned i = threadIdx.x; i < width; i += blockDim.x) rows.store(to + i, table.load(from + i));
 }
 
-// dtable[ids[i], :] += dy[i, :]. One thread block per row of dy. The first row with an id adds all rows with this id, in
-// order.
-extern "C" __global__ void scatter_add(Array dtable, Array ids, Array dy, unsigned rows, unsigned width) {
-    const unsigned* id = ids.as<unsigned>();
-    unsigned mine = id[blockIdx.x];
-    float earlier = 0;
-    for (unsigned i = threadIdx.x; i < blockIdx.x; i += blockDim.x) earlier = id[i] == mine ? 1.0f : earlier;
-    if (block_max(earlier) > 0) return;
-    size_t to = static_cast<size_t>(mine) * width;
-    for (unsigned row = blockIdx.x; row < rows; row++) {
-        if (id[row] != mine) continue;
-        size_t from = static_cast<size_t>(row) * width;
+// A row of dy, and the row of dtable that it is added to.
+struct Addend {
+    unsigned id, row;
+};
+
+// dtable[id, :] += dy[row, :] for each of `rows` addends, which are sorted by id. One thread block per addend. The first
+// with an id adds all with this id, in order.
+extern "C" __global__ void scatter_add(Array dtable, Array addends, Array dy, unsigned rows, unsigned width) {
+    const Addend* addend = addends.as<Addend>();
+    unsigned id = addend[blockIdx.x].id;
+    if (blockIdx.x > 0 && addend[blockIdx.x - 1].id == id) return;
+    size_t to = static_cast<size_t>(id) * width;
+    for (unsigned at = blockIdx.x; at < rows && addend[at].id == id; at++) {
+        size_t from = static_cast<size_t>(addend[at].row) * width;
         for (unsigned i = threadIdx.x; i < width; i += blockDim.x) {
             dtable.store(to + i, dtable.load(to + i) + dy.load(from + i));
         }

@@ -193,7 +193,6 @@ std::map<std::string, Compiled> kernels = {
     COOPERATING(rows, rms_norm),
     COOPERATING(rows, rms_norm_backward),
     COOPERATING(rows, rms_norm_backward_weight),
-    COOPERATING(rows, scatter_add),
     COOPERATING(rows, squares),
     COOPERATING(rows, sum_rows),
     INDEPENDENT(adapters, expand),
@@ -233,6 +232,7 @@ std::map<std::string, Compiled> kernels = {
     INDEPENDENT(recurrent, convolution_states),
     INDEPENDENT(rows, dora_norms),
     INDEPENDENT(rows, gather),
+    INDEPENDENT(rows, scatter_add),
 };
 
 }  // namespace

@@ -138,7 +138,10 @@ pub(super) fn scatter_add(
     require_tensor(dtable, &[rows, width], &[DType::F32])?;
     require_tensor(dy, &[ids.len(), width], &FLOATS)?;
     ids_within(ids, ids.len(), rows)?;
-    let uploaded = GpuTensor::upload(&cuda.gpu, ids, ids.len())?;
+    // The kernel's `Addend`s. Rows with one id stay in their order, so sums round as on the CPU.
+    let mut addends = Vec::from_iter(ids.iter().zip(0_u32..).map(|(id, row)| [*id, row]));
+    addends.sort_unstable();
+    let uploaded = GpuTensor::upload(&cuda.gpu, addends.as_flattened(), (ids.len(), 2))?;
     let args = [
         Arg::InOut(dtable),
         Arg::In(&uploaded),
