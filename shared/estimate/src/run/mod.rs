@@ -157,7 +157,12 @@ fn generation(
 ) -> Estimate {
     let device = policy.device();
     let limits = DecodeLimits::for_generation(&online.generation, recipe.data.max_length);
-    let mut all = others.beside(evaluation(base.model, Some(recipe.quantization), device, &limits));
+    let mut own = evaluation(base.model, Some(recipe.quantization), device, &limits);
+    // The allowance also covers a reward adapter whose rank is higher than assumed.
+    if recipe.init_adapter.is_none() && online.reward_adapters() == 0 {
+        own.adapter = ByteSize(0);
+    }
+    let mut all = others.beside(own);
     all.activations.0 += others.scoring.map_or(0, |it| it.activations.0 + it.workspace.0);
     if let Some(tower) = &policy.tower {
         all = tower.beside(all);

@@ -79,6 +79,18 @@ fn an_evaluation_takes_only_what_its_answers_can_use() {
 }
 
 #[test]
+fn a_generation_reserves_memory_for_an_adapter_only_if_it_has_one() {
+    let model = model("llama-3.1-8b");
+    let [without, with, scored] = ["", "init_adapter: a", "rewards: [{model: r}]"].map(|key| {
+        let text = format!("model_name_or_path: m\ndataset_name: d\ntask: generate\n{key}");
+        estimate_training(&model, &Recipe::read(&text).unwrap(), Device::Cuda)
+    });
+    assert_eq!([without.adapter, with.adapter], [ByteSize(0), ByteSize(896 << 20)]);
+    assert_eq!(with.total().0 - without.total().0, with.adapter.0);
+    assert!(scored.adapter > with.adapter);
+}
+
+#[test]
 fn the_decoders_of_a_run_depend_on_memory_only_below_its_estimate() {
     let text = "model_name_or_path: m\ndataset_name: d\ntask: grpo\nrewards: [{expression: '1'}]\n\
         dtype: bfloat16\nmax_prompt_length: 768\nmax_completion_length: 256\n\
