@@ -78,10 +78,13 @@ pub(crate) fn generate(
     let limits = DecodeLimits::for_generation(&rows.online.generation, rows.tokens_max());
     let answering = Answering::new(&model, limits, Allocation::AtOnceOnGpu)?;
 
-    if recipe.uses_idle_gpus() && recipe.keys().first_part.is_none() {
+    let mut output = Output::open(order, rows, (state, inputs), resume.map(|it| it.0), device)?;
+    if recipe.keys().first_part.is_some() {
+        let message = format!("starting at prompt {} of {steps_total}", output.done() + 1);
+        observer.event(TrainerEvent::Log { message });
+    } else if recipe.uses_idle_gpus() {
         observer.notice(Notice::note("`use_idle_gpus` has no effect outside a fleet"));
     }
-    let mut output = Output::open(order, rows, (state, inputs), resume.map(|it| it.0), device)?;
     observer.event(TrainerEvent::Started { step: output.done() as u64, steps_total });
     match run.answer((&mut model, rewards.as_mut()), answering, &mut output, observer) {
         Ok(()) => output.finish(observer),

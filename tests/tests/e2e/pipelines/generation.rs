@@ -309,6 +309,7 @@ fn a_job_on_idle_gpus_is_one_job_with_the_same_rows_after_a_loss_or_a_stop() {
     desk.says("generate --recipe best.yaml --fleet --set first_part=1", false, "remove the key");
     desk.run(&format!("job resume {stopped} --wait"));
     assert_eq!(desk.rows_of("last"), whole);
+    desk.says("job logs last", true, "starting at prompt 5 of 30 (on `one`)");
     let [first, all] = [&stopped.to_string(), "last"].map(|it| desk.run(&format!("job show {it}")));
     let of = |job: &serde_json::Value, key: &str| job["summary"][key].as_f64().unwrap();
     let timed = of(&all, "tokens_per_second") * of(&all, "seconds");
