@@ -23,7 +23,7 @@ pub(crate) async fn pin_judges(context: &Context, names: Vec<&mut String>) -> Re
     for name in names {
         let client = context.client()?;
         let job = Box::pin(job_of_model(&client, name)).await.map_err(|error| {
-            Failure::from(error).reworded(|why| format!("the judge `{name}`: {why}"))
+            Failure::from(error).reworded(|why| format!("cannot use a judge: {why}"))
         })?;
         let pinned = pinned_model(name, job);
         if pinned != *name {

@@ -101,7 +101,7 @@ impl Valid {
 
     /// Returns whether one of its recipes names a judge.
     pub(super) fn has_judges(&self) -> bool {
-        self.all_jobs().any(|spec| spec.all_scorers().any(|it| it.judge().is_some()))
+        self.all_jobs().any(|spec| spec.has_judge())
     }
 
     /// Returns an error unless those judges exist, and their users may ask them.

@@ -480,7 +480,7 @@ fn a_served_model_judges_here_and_in_jobs() {
         sandbox,
         &format!("eval --job 1 --wait {flags} {}", judge("job:99")),
         1,
-        "no model of yours",
+        "cannot use a judge: `job:99`: no model of yours",
     );
 
     let scorers = [judge("base:critic")];

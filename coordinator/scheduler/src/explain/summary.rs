@@ -1,7 +1,7 @@
 //! Phase of a job in one line.
 
 use fleetune_shared::JobId;
-use fleetune_shared::internal::HasKind;
+use fleetune_shared::internal::{HasKind, HasScorers};
 use fleetune_shared::view::GpuVerdict;
 
 use super::ExplainContext;
@@ -52,9 +52,16 @@ impl ExplainContext<'_> {
     /// Names the GPUs of a job with `use_idle_gpus`.
     fn workers_summary(&self, job: &Job) -> String {
         let agents = self.state.workers_of(job.id).filter_map(Job::agent);
+        let rule = if job.spec.has_judge() {
+            "; with a judge, other GPUs join only after its first grade"
+        } else {
+            ""
+        };
         match Vec::from_iter(agents.map(|agent| format!("`{agent}`"))).join(", ") {
             agents if agents.is_empty() => "has all its rows, which become its result".into(),
-            agents => format!("running on {agents}, and on any other GPU that is idle and helps"),
+            agents => {
+                format!("running on {agents}, and on any other GPU that is idle and helps{rule}")
+            }
         }
     }
 

@@ -39,7 +39,7 @@ pub(super) fn judges_running_job(state: &State, server: &Job) -> bool {
 /// trials of a `sweep`, it decides how many run at a time.
 #[must_use]
 pub fn judge_warning(state: &State, jobs: &[JobSpec], sweep: Option<&SweepSpec>) -> Option<String> {
-    if !jobs.iter().any(|job| job.all_scorers().any(|it| it.judge().is_some())) {
+    if !jobs.iter().any(JobSpec::has_judge) {
         return None;
     }
     let supply = state.supply();

@@ -178,7 +178,10 @@ pub(crate) fn makes_model(job: &Job) -> bool {
 /// Returns the reason why a job can give no model, whatever its phase.
 pub(crate) fn lack_of_model(job: &Job) -> Option<String> {
     if !makes_model(job) {
-        return Some(format!("its kind is {}", job.spec.kind().name()));
+        return Some(format!(
+            "its kind is {}, expected a job that trains or merges",
+            job.spec.kind().name()
+        ));
     }
     job.files_removed_ms.map(|_| "its files were removed".into())
 }

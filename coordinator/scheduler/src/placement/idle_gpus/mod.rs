@@ -98,9 +98,8 @@ impl<'a> Split<'a> {
     /// Returns whether the job may get another worker. A judge's server needs its GPU first, and has one
     /// once a batch is scored.
     fn may_grow(&self, state: &State, step_of: StepOf<'_>) -> bool {
-        let has_judge = self.job.spec.all_scorers().any(|it| it.judge().is_some());
         let has_scored = || self.workers.iter().any(|it| step_of(it.worker.id).is_some());
-        !state.is_at_gpu_limit(&self.job.spec) && (!has_judge || has_scored())
+        !state.is_at_gpu_limit(&self.job.spec) && (!self.job.spec.has_judge() || has_scored())
     }
 
     /// Returns the assignment to the fastest `idle` GPU that helps.

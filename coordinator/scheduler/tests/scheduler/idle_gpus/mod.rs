@@ -8,13 +8,14 @@ use fleetune_scheduler::{list, view};
 use fleetune_shared::internal::FinishedParts;
 use fleetune_shared::view::{JobFilter, JobPhase};
 use fleetune_shared::{
-    AttemptEnd, ByteSize, FailureKind, FileName, JobId, Limits, Offer, RequestId, TrainSummary,
+    AttemptEnd, ByteSize, FailureKind, FileName, JobId, JobSpec, Limits, Offer, RequestId,
+    TrainSummary, Work,
 };
 
 use self::simulation::{Simulation, generation};
 use crate::host_memory;
 use crate::policies::bookings::{book, bookable, hours};
-use crate::scenario::{GIB, gpu, needs, of};
+use crate::scenario::{GIB, gpu, needs, of, recipe};
 
 /// Prompts in a second of two RTX 4090, two RTX 4000 Ada and four RTX 3080, for answers of 300 tokens
 /// from 8B. One RTX 4090 takes 99 minutes for 100,000, and all together 21.
@@ -255,4 +256,19 @@ fn an_agent_that_counts_other_prompts_fails_the_job() {
     it.fleet.start(it.workers(id)[1]);
     let message = &it.fleet.job(id).failure.as_ref().unwrap().message;
     assert!(message.contains("reads 10 prompts, and an earlier one 12800"), "{message}");
+}
+
+#[test]
+fn a_job_with_a_judge_says_that_further_gpus_wait_for_it() {
+    let keys =
+        "task: generate\nuse_idle_gpus: true\nrewards: [{judge: {model: 'job:1', rubric: Good}}]";
+    let work = Work::Train { recipe: Box::new(recipe(keys)) };
+    let mut it = Simulation::new(12_800, &[1.0; 2]);
+    let id = it.fleet.submit(JobSpec { work, ..generation() });
+    it.run(20);
+    assert_eq!(it.workers(id).len(), 1);
+    let summary = it.fleet.explain(id).summary;
+    assert!(summary.contains("only after its first grade"), "{summary}");
+    it.run(70);
+    assert_eq!(it.workers(id).len(), 2);
 }

@@ -6,7 +6,7 @@ use fleetune_scheduler::internal::Operation;
 use fleetune_scheduler::internal::workers::{Paces, WorkerChange, Workers, next_change};
 use fleetune_scheduler::state::{Command, Report, State};
 use fleetune_shared::internal::{HasKeys, PartSize, PartTotals};
-use fleetune_shared::{FileName, JobId, JobSpec, TrainSummary, Work};
+use fleetune_shared::{FileName, JobId, JobSpec, Offer, TrainSummary, Work};
 
 use crate::scenario::{Fleet, checkpoint_with, gpu, name, needs, recipe};
 
@@ -39,7 +39,7 @@ impl Simulation {
         let speeds =
             BTreeMap::from_iter((0..).zip(speeds).map(|(at, it)| (format!("gpu{at}"), *it)));
         for agent in speeds.keys() {
-            fleet.join_with(agent, gpu(10.0), &[]);
+            fleet.join_with(agent, Offer { trains_online: true, ..gpu(10.0) }, &[]);
         }
         Self { fleet, prompts, speeds, paces: Paces::default(), steps: BTreeMap::new() }
     }

@@ -243,6 +243,11 @@ pub trait HasScorers {
     fn all_scorers(&self) -> impl Iterator<Item = &Scorer> {
         self.reward_scorers().iter().chain(self.eval_scorers())
     }
+
+    /// Returns whether either list has a judge.
+    fn has_judge(&self) -> bool {
+        self.all_scorers().any(|it| it.judge().is_some())
+    }
 }
 
 /// Returns the text encoders among `scorers`, as they are written.
