@@ -285,7 +285,7 @@ impl Show for Generated<'_> {
         let reward = all
             .results
             .get("reward")
-            .map(|it| format!(", mean reward {it:.4}"))
+            .map(|it| format!(", mean reward {it:.4} over all completions"))
             .unwrap_or_default();
         let (rows, prompts) = (quantity(*rows, "row"), quantity(*steps, "prompt"));
         let (took, out) = (seconds(all.seconds), self.quiet());
