@@ -20,7 +20,7 @@ use super::wait::{Awaited, wait};
 use crate::Failure;
 use crate::output::{
     JobHistory, Mode, Output, Progress, SamplePacer, estimated_for, iso, kl_and_length, sanitize,
-    sanitize_line,
+    sanitize_line, uses_idle_gpus,
 };
 
 /// Output while a job runs.
@@ -179,6 +179,9 @@ fn describe_change(before: Option<&JobDetails>, now: &JobDetails) -> Option<Stri
         JobPhase::Assigned | JobPhase::Running
             if before.is_none_or(|b| b.attempt != now.attempt) =>
         {
+            if now.attempt.0 > 1 && uses_idle_gpus(now) {
+                return Some(format!("job {id} has begun attempt {}", now.attempt));
+            }
             let agent = now.agent.as_ref().map_or("an agent", |a| a.as_str());
             let cpu = if now.device == Some(Device::Cpu) {
                 ", whose CPU stands in for a GPU"

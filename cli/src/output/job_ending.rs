@@ -4,7 +4,7 @@ use fleetune_shared::Weights;
 use fleetune_shared::internal::{Ending, JobDetails, Open};
 use fleetune_shared::view::JobPhase;
 
-use super::{quantity, sanitize_line};
+use super::{quantity, sanitize_line, uses_idle_gpus};
 
 /// Describes the weights that a cancelled training keeps; `None` for any other job, and for one that
 /// has no weights because it never started.
@@ -54,6 +54,7 @@ pub(super) fn stop_fact(job: &JobDetails) -> Option<String> {
 /// Describes what has become of a job that was asked to stop and keep `asked`.
 pub(crate) fn describe_stopped(job: &JobDetails, asked: Option<Weights>) -> String {
     let id = job.id;
+    let has_saved = has_saved_step(job) || (job.checkpoint.is_some() && uses_idle_gpus(job));
     match (job.phase, &job.stop, job.summary.as_ref().zip(job.artifact.as_ref())) {
         (JobPhase::Succeeded, Some(_), Some((summary, _))) if job.kind().makes_rows() => format!(
             "job {id} has stopped after {}; its result has {}",
@@ -70,7 +71,7 @@ pub(crate) fn describe_stopped(job: &JobDetails, asked: Option<Weights>) -> Stri
             )
         }
         (JobPhase::Succeeded, None, _) => format!("job {id} has already run to its end"),
-        (JobPhase::Cancelled, ..) if !has_saved_step(job) => {
+        (JobPhase::Cancelled, ..) if !has_saved => {
             format!("job {id} has no saved step, so it is cancelled and has no result")
         }
         (phase, ..) if phase.is_final() => {

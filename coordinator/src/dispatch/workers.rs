@@ -9,22 +9,39 @@ use fleetune_shared::internal::{FinishedParts, PartTotals, Tally};
 use fleetune_shared::{JobId, TrainSummary};
 
 use super::job_files::{log, read_json};
-use super::planned;
+use super::planned::{self, Proposed};
 use crate::coordinator::Coordinator;
 use crate::error::Error;
+use crate::journal::LogLine;
 use crate::tasks::spawn_blocking;
 
 /// Proposes the next change of workers, if one is due. Its effects cause another round.
 pub(super) async fn advance(coordinator: &Coordinator, paces: &mut Paces, now_ms: u64) {
-    // The journal may read a file, so the state is not locked meanwhile.
-    let copy = |state: &State| state.has_job_on_several_gpus().then(|| state.clone());
-    let Some(state) = coordinator.state(copy) else { return };
-    let liveness = coordinator.sessions.liveness();
     let step_of = |id: JobId| coordinator.journal.latest(id).map(|it| it.step);
-    let next = next_change(&state, &liveness, paces, &step_of, now_ms);
-    if let Some((command, change)) = next {
-        propose(coordinator, command, change).await;
+    let next = coordinator.state(|state| {
+        if !state.has_job_on_several_gpus() {
+            return None;
+        }
+        let liveness = coordinator.sessions.liveness();
+        let (command, change) = next_change(state, &liveness, paces, &step_of, now_ms)?;
+        // A worker may end with the change, so its line is made before.
+        Some((command, line_about(state, &change, now_ms), change))
+    });
+    let Some((command, line, change)) = next else { return };
+    if propose(coordinator, command, change).await == Proposed::Applied
+        && let Some((job, line)) = line
+    {
+        coordinator.journal.log(job, &line);
     }
+}
+
+/// Returns the job that a change takes a GPU from, with a line for its log.
+fn line_about(state: &State, change: &WorkerChange, at_ms: u64) -> Option<(JobId, LogLine)> {
+    let WorkerChange::Shorten { worker, .. } = change else { return None };
+    let worker = state.job(*worker)?;
+    let (attempt, agent) = (worker.attempt, worker.agent()?);
+    let text = format!("attempt {attempt} on `{agent}` ends early, because a job or booking waits");
+    Some((state.whole_job(worker.id), LogLine { attempt, at_ms, text }))
 }
 
 /// Gives results to the jobs that have all their parts.
@@ -40,9 +57,9 @@ pub(super) async fn join(coordinator: &Arc<Coordinator>, now_ms: u64) {
     }
 }
 
-async fn propose(coordinator: &Coordinator, command: Command, change: WorkerChange) {
+async fn propose(coordinator: &Coordinator, command: Command, change: WorkerChange) -> Proposed {
     let entry = Operation::Workers(change).beside(coordinator.entry(command));
-    planned::propose(coordinator, "a change of workers", &entry).await;
+    planned::propose(coordinator, "a change of workers", &entry).await
 }
 
 /// Ends a job that has all its parts. Its remarks are logged first, for those who follow it to its end.

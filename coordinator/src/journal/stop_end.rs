@@ -49,6 +49,9 @@ fn describe(job: &Job, result: Option<&StopResult>) -> String {
             "{AFTER_STEP}{}; its result is the {weights} weights, of step {}",
             summary.steps, artifact.step
         ),
+        None if job.checkpoint.is_some() && job.spec.kind().makes_rows() => {
+            "without a row to keep, and is cancelled".into()
+        }
         None if job.checkpoint.is_some() && job.checkpoint_weights(Weights::Latest).is_none() => {
             WITHOUT_RESULT.into()
         }

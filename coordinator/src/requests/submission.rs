@@ -172,11 +172,12 @@ async fn submit(
 
 /// Gives accepted jobs the metrics of the job that they resume up to its step, and logs warnings.
 fn begin_journals(
-    Coordinator { journal, clock, .. }: &Coordinator,
+    coordinator: &Coordinator,
     outcomes: &[Submitted],
     resumed: Option<(JobId, u64)>,
     warnings: &[String],
 ) {
+    let Coordinator { journal, clock, .. } = coordinator;
     let line = |it| LogLine {
         attempt: Attempt(0),
         at_ms: clock.now_ms(),
@@ -186,6 +187,7 @@ fn begin_journals(
         let Submitted::Accepted(id) = *outcome else { continue };
         if let Some((from, step)) = resumed {
             journal.inherit_steps(id, from, step);
+            coordinator.state(|state| journal.note_resumed_parts(state, id, from, clock.now_ms()));
         }
         warnings.iter().for_each(|warning| journal.log(id, &line(warning)));
     }

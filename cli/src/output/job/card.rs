@@ -22,6 +22,7 @@ use crate::output::text::counted;
 use crate::output::{
     Colour, SampleDetail, Show, Style, history, jobs, local_time, now_ms, oom_retry, phase_word,
     sample_lines, sanitize, sanitize_line, seconds, shown_answers, since, sparkline,
+    uses_idle_gpus,
 };
 
 /// Job with the curve of its loss or reward.
@@ -95,7 +96,12 @@ impl<'a> JobCard<'a> {
         let failure = job.failure.as_ref();
         let cpu =
             if job.device == Some(Device::Cpu) { "; a CPU stands in for its GPU" } else { "" };
-        let agent = job.agent.as_ref().map(|it| format!("{it}, attempt {}{cpu}", job.attempt));
+        let attempt = if job.attempt.0 > 1 && uses_idle_gpus(job) {
+            format!("; {} attempts on all agents", job.attempt)
+        } else {
+            format!(", attempt {}", job.attempt)
+        };
+        let agent = job.agent.as_ref().map(|it| format!("{it}{attempt}{cpu}"));
         let keys = sanitize_line(&jobs::keys(&self.summary));
         let serves = "all adapters of its base, from a request until it is idle";
         vec![

@@ -44,7 +44,10 @@ impl Desk {
             "rows.csv",
             "id,prompt\n1,Who?\n2,How?\n3,Why?\n4,When?\ngate,What?\n6,Where?\n",
         );
-        desk.write("best.yaml", &format!("{RECIPE}rewards: [{{command: [sh, {script}]}}]"));
+        desk.write(
+            "best.yaml",
+            &format!("{RECIPE}rewards: [{{command: [sh, {script}], timeout: 1h}}]"),
+        );
         let allowed = format!("sh {script}");
         desk.0.start_agent_with(
             "one",
@@ -309,7 +312,10 @@ fn a_job_on_idle_gpus_is_one_job_with_the_same_rows_after_a_loss_or_a_stop() {
     desk.says("generate --recipe best.yaml --fleet --set first_part=1", false, "remove the key");
     desk.run(&format!("job resume {stopped} --wait"));
     assert_eq!(desk.rows_of("last"), whole);
-    desk.says("job logs last", true, "starting at prompt 5 of 30 (on `one`)");
+    for line in ["resuming with the 4 prompts that job 1", "starting at prompt 5 of 30 (on `one`)"]
+    {
+        desk.says("job logs last", true, line);
+    }
     let [first, all] = [&stopped.to_string(), "last"].map(|it| desk.run(&format!("job show {it}")));
     let of = |job: &serde_json::Value, key: &str| job["summary"][key].as_f64().unwrap();
     let timed = of(&all, "tokens_per_second") * of(&all, "seconds");
@@ -342,4 +348,42 @@ fn a_job_on_idle_gpus_is_one_job_with_the_same_rows_after_a_loss_or_a_stop() {
     for part in ["30 prompts", "(on `one`)", "(on `two`)"] {
         desk.says(&format!("job logs {job}"), true, part);
     }
+}
+
+#[test]
+#[ignore = "slow"]
+fn the_log_of_a_job_on_idle_gpus_explains_a_returned_gpu_and_a_gap() {
+    let mut desk = Desk::new();
+    let id = |row: u32| if [4, 88].contains(&row) { "gate".to_owned() } else { row.to_string() };
+    let rows = (0..100).map(|row| format!("{},Who is {row}?\n", id(row)));
+    desk.write("rows.csv", &format!("id,prompt\n{}", String::from_iter(rows)));
+    desk.hang(1, "generate --recipe best.yaml --fleet --set use_idle_gpus=true");
+
+    // The second agent takes the later parts, and hangs at the second gate.
+    desk.write("fault", "exec sleep 3600");
+    let allowed = format!("sh {}", desk.0.folder().join("score.sh").display());
+    let flags = ["--vram", "1GiB", "--max-jobs-per-gpu", "1", "--allow-reward-command", &allowed];
+    desk.0.start_agent_with("two", &flags, &[]);
+    desk.0.job_when(1, "to have the part before that gate", |job| {
+        job.checkpoint.as_ref().is_some_and(|it| it.file("part-00021.json").is_some())
+    });
+    desk.says("job show 1", true, "one; 2 attempts on all agents");
+
+    desk.run("agent drain one");
+    desk.run("generate --recipe best.yaml --fleet");
+    wait_until("the GPU to be asked back", || {
+        let log = desk.0.cli(&["job", "logs", "1"]).stdout;
+        String::from_utf8_lossy(&log).contains("attempt 2 on `two` ends early")
+    });
+    desk.run("job stop 1");
+    assert_eq!(desk.0.wait_job(1)["summary"]["rows"], 4);
+    desk.says("job logs 1", true, "cannot skip the missing prompt 5");
+
+    // No agent is left, so this job has no row of its own.
+    desk.run("agent drain two");
+    desk.says("job resume 1", true, "continues job 1 with all its saved rows");
+    let resumed = desk.run("job show last")["id"].as_u64().unwrap();
+    desk.says(&format!("job stop {resumed}"), true, "continues from its checkpoint");
+    assert_eq!(desk.0.wait_job(resumed)["phase"], "cancelled");
+    desk.says(&format!("job logs {resumed}"), true, "without a row to keep");
 }

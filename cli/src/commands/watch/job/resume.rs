@@ -13,6 +13,7 @@ use crate::Failure;
 use crate::commands::submission::{Plans, Submitter, TrainingArgs};
 use crate::context::Context;
 use crate::fleet::{Submitted, note_repeated_trials};
+use crate::output::uses_idle_gpus;
 use crate::recipe::SetArgs;
 
 /// Continue stopped, cancelled, failed or pruned jobs from their checkpoints, as new jobs.
@@ -66,7 +67,12 @@ impl Resume {
             Box::pin(note_repeated_trials(&client, std::slice::from_ref(&job), &new, output))
                 .await?;
             if let Some(((new, _), step)) = submitted.accepted.last().zip(job.checkpoint_step) {
-                output.note(&format!("job {new} continues job {id} after step {step}"));
+                let from = if uses_idle_gpus(&job) {
+                    "with all its saved rows".into()
+                } else {
+                    format!("after step {step}")
+                };
+                output.note(&format!("job {new} continues job {id} {from}"));
             }
             Ok::<_, Failure>(job)
         };
