@@ -19,8 +19,8 @@ use super::long_phases::progress_note;
 use super::wait::{Awaited, wait};
 use crate::Failure;
 use crate::output::{
-    JobHistory, Mode, Output, Progress, SamplePacer, estimated_for, iso, kl_and_length, sanitize,
-    sanitize_line, uses_idle_gpus,
+    JobHistory, Mode, Output, Progress, SamplePacer, attempts_may_overlap, estimated_for, iso,
+    kl_and_length, sanitize, sanitize_line,
 };
 
 /// Output while a job runs.
@@ -179,7 +179,7 @@ fn describe_change(before: Option<&JobDetails>, now: &JobDetails) -> Option<Stri
         JobPhase::Assigned | JobPhase::Running
             if before.is_none_or(|b| b.attempt != now.attempt) =>
         {
-            if now.attempt.0 > 1 && uses_idle_gpus(now) {
+            if attempts_may_overlap(now) {
                 return Some(format!("job {id} has begun attempt {}", now.attempt));
             }
             let agent = now.agent.as_ref().map_or("an agent", |a| a.as_str());

@@ -82,7 +82,7 @@ pub(crate) use explanation::{ExplanationReport, Refusals};
 pub(crate) use fleetune_card::yaml_line;
 pub(crate) use history::CalibrationReport;
 pub(crate) use identity::{CredentialSource, Identity};
-pub(crate) use idle_gpus::uses_idle_gpus;
+pub(crate) use idle_gpus::{attempts_may_overlap, uses_idle_gpus};
 pub(crate) use images::{ImageSummary, LARGE_IMAGE_TOKENS};
 pub(crate) use job::{JobCard, JobHistory, add_details, shown_recipe};
 pub(crate) use job_ending::{describe_cancelled, describe_stopped, has_saved_step};

@@ -20,9 +20,9 @@ use crate::output::job_ending::stop_fact;
 use crate::output::phase::word_colour;
 use crate::output::text::counted;
 use crate::output::{
-    Colour, SampleDetail, Show, Style, history, jobs, local_time, now_ms, oom_retry, phase_word,
-    sample_lines, sanitize, sanitize_line, seconds, shown_answers, since, sparkline,
-    uses_idle_gpus,
+    Colour, SampleDetail, Show, Style, attempts_may_overlap, history, jobs, local_time, now_ms,
+    oom_retry, phase_word, sample_lines, sanitize, sanitize_line, seconds, shown_answers, since,
+    sparkline,
 };
 
 /// Job with the curve of its loss or reward.
@@ -96,7 +96,7 @@ impl<'a> JobCard<'a> {
         let failure = job.failure.as_ref();
         let cpu =
             if job.device == Some(Device::Cpu) { "; a CPU stands in for its GPU" } else { "" };
-        let attempt = if job.attempt.0 > 1 && uses_idle_gpus(job) {
+        let attempt = if attempts_may_overlap(job) {
             format!("; {} attempts on all agents", job.attempt)
         } else {
             format!(", attempt {}", job.attempt)
