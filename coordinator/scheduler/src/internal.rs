@@ -74,7 +74,7 @@ pub mod moves {
 /// Generation on several GPUs.
 pub mod workers {
     pub use crate::placement::idle_gpus::{Paces, next_change};
-    pub use crate::state::workers::{WorkerChange, Workers, shown_phase};
+    pub use crate::state::workers::{WorkerChange, Workers, saved_prompts, shown_phase};
 }
 
 /// Expected ends and durations.

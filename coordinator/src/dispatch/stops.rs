@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use fleetune_scheduler::state::{Command, Job, State, StopResult};
+use fleetune_scheduler::state::{Command, Job, StopResult};
 use fleetune_shared::internal::{HasKind, UsesIdleGpus};
 use fleetune_shared::{Artifact, TrainSummary, Weights};
 
@@ -15,16 +15,15 @@ use crate::error::Error;
 /// Returns the commands that end the stopped jobs without an attempt, and writes each end into the
 /// job's log. Blocks on the disk.
 pub(super) fn ends(coordinator: &Arc<Coordinator>, now_ms: u64) -> Vec<Command> {
-    let end = |state: &State, job: &Job| {
+    let end = |job: &Job| {
         // The next round tries again.
         let postpone = |error: &Error| tracing::warn!(job = %job.id, %error, "no result yet");
         let result = result(coordinator, job, now_ms).inspect_err(postpone).ok()?;
-        coordinator.journal.note_later_parts(state, job, now_ms);
+        coordinator.journal.note_later_parts(job, now_ms);
         coordinator.journal.stop_ends(job, result.as_ref(), now_ms);
         Some(Command::EndStop { job: job.id, result: result.map(Box::new), now_ms })
     };
-    coordinator
-        .state(|state| state.awaiting_stop_result().filter_map(|job| end(state, job)).collect())
+    coordinator.state(|state| state.awaiting_stop_result().filter_map(end).collect())
 }
 
 /// Returns the result of a stopped job; `None` if it has no weights to keep.

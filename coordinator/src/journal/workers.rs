@@ -1,8 +1,7 @@
 //! One log and one progress for a job on several GPUs.
 
-use fleetune_scheduler::internal::workers::Workers;
+use fleetune_scheduler::internal::workers::{Workers, saved_prompts};
 use fleetune_scheduler::state::{Job, State};
-use fleetune_shared::internal::UsesIdleGpus;
 use fleetune_shared::{Attempt, JobId, StepMetrics};
 
 use super::{Journal, LogLine};
@@ -22,9 +21,9 @@ impl Journal {
     }
 
     /// Logs that a stopped job has finished parts after a gap, which its result lacks.
-    pub(crate) fn note_later_parts(&self, state: &State, job: &Job, at_ms: u64) {
+    pub(crate) fn note_later_parts(&self, job: &Job, at_ms: u64) {
         let leading = job.checkpoint.as_ref().map_or(0, |it| it.step);
-        if let Some(saved) = saved_prompts(state, job).filter(|saved| *saved > leading) {
+        if let Some(saved) = saved_prompts(job).filter(|saved| *saved > leading) {
             let text = format!(
                 "{saved} prompts are answered, but a result cannot skip the missing prompt {}; \
                  `fleetune job resume {}` keeps them all",
@@ -37,16 +36,9 @@ impl Journal {
 
     /// Logs how many prompts the job `id` takes over from the job `from`, which no trainer knows.
     pub(crate) fn note_resumed_parts(&self, state: &State, id: JobId, from: JobId, at_ms: u64) {
-        if let Some(saved) = state.job(from).and_then(|job| saved_prompts(state, job)) {
+        if let Some(saved) = state.job(from).and_then(saved_prompts) {
             let text = format!("resuming with the {saved} prompts that job {from} has saved");
             self.log(id, &LogLine { attempt: Attempt(0), at_ms, text });
         }
     }
-}
-
-/// Returns the prompts in the finished parts of a job. `None` without `use_idle_gpus`, and until a
-/// trainer has counted the prompts.
-fn saved_prompts(state: &State, job: &Job) -> Option<u64> {
-    job.steps_total?;
-    job.spec.recipe()?.uses_idle_gpus().then(|| state.prompts_done(job, &|_| None))
 }

@@ -121,6 +121,16 @@ pub fn shown_phase(job: &Job) -> JobPhase {
     job.shown_phase()
 }
 
+/// Returns the prompts in the finished parts of a job. `None` without `use_idle_gpus`, and until a
+/// trainer has counted the prompts.
+#[must_use]
+pub fn saved_prompts(job: &Job) -> Option<u64> {
+    if !job.uses_workers() {
+        return None;
+    }
+    Some(job.finished_parts().prompts(job.part_size()?))
+}
+
 /// Lookups of workers.
 pub trait Workers {
     /// Returns the job that users see in place of `id`, which is itself unless it is a worker.

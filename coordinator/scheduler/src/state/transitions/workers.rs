@@ -8,7 +8,7 @@ use fleetune_shared::{AgentName, Artifact, ArtifactKind, AttemptEnd, FailureKind
 use crate::state::effect::{Outcome, done};
 use crate::state::jobs::job::Role;
 use crate::state::log::record::Measured;
-use crate::state::workers::{Share, WorkerChange, Workers};
+use crate::state::workers::{Share, WorkerChange, Workers, saved_prompts};
 use crate::state::{Effect, Failure, Job, Phase, Progress, Refusal, Report, State, StopReason};
 
 impl State {
@@ -49,7 +49,7 @@ impl State {
         self.change(share.whole, |job| {
             job.steps_total = Some(known);
             job.started_ms.get_or_insert(now_ms);
-            let began = (job.part_size().map_or(0, |it| job.finished_parts().prompts(it)), now_ms);
+            let began = (saved_prompts(job).unwrap_or(0), now_ms);
             job.progress.get_or_insert(Progress { began, last: began });
         });
         // Speeds and expected ends count from the step of a checkpoint.
