@@ -30,31 +30,40 @@ save_steps: 2
 ";
 
 /// Fleet of one agent, in a folder with two models and a recipe.
-struct Desk(Sandbox);
+struct Fleet(Sandbox);
 
-impl Desk {
+impl Fleet {
     fn new() -> Self {
-        let mut desk = Self(Sandbox::new(PROGRAM));
-        let folder = desk.0.folder().to_owned();
+        let mut fleet = Self(Sandbox::new(PROGRAM));
+        let folder = fleet.0.folder().to_owned();
         symlink(demo_asset("model"), folder.join("demo")).unwrap();
         symlink(small_model(), folder.join("small")).unwrap();
         let script = folder.join("score.sh").display().to_string();
-        desk.write("score.sh", SCORE);
-        desk.write(
+        fleet.write("score.sh", SCORE);
+        fleet.write(
             "rows.csv",
             "id,prompt\n1,Who?\n2,How?\n3,Why?\n4,When?\ngate,What?\n6,Where?\n",
         );
-        desk.write(
+        fleet.write(
             "best.yaml",
             &format!("{RECIPE}rewards: [{{command: [sh, {script}], timeout: 1h}}]"),
         );
-        let allowed = format!("sh {script}");
-        desk.0.start_agent_with(
-            "one",
-            &["--vram", "1GiB", "--allow-reward-command", &allowed],
-            &[],
-        );
-        desk
+        fleet.start_agent("one", &[]);
+        fleet
+    }
+
+    /// Starts an agent that may run the reward.
+    fn start_agent(&mut self, name: &str, flags: &[&str]) {
+        let allowed = format!("sh {}", self.0.folder().join("score.sh").display());
+        let common = ["--vram", "1GiB", "--allow-reward-command", &allowed];
+        self.0.start_agent_with(name, &[&common[..], flags].concat(), &[]);
+    }
+
+    /// Writes `count` rows. Those at `gates` have the id `gate`.
+    fn write_rows(&self, count: u32, gates: &[u32]) {
+        let id = |row: u32| if gates.contains(&row) { "gate".to_owned() } else { row.to_string() };
+        let rows = (0..count).map(|row| format!("{},Who is {row}?\n", id(row)));
+        self.write("rows.csv", &format!("id,prompt\n{}", String::from_iter(rows)));
     }
 
     fn write(&self, name: &str, text: &str) {
@@ -98,34 +107,34 @@ impl Desk {
 #[test]
 #[ignore = "slow"]
 fn generated_rows_are_the_same_here_and_in_a_killed_or_stopped_job() {
-    let desk = Desk::new();
-    desk.run("generate --recipe best.yaml --out whole.jsonl");
-    let whole = desk.read("whole.jsonl");
+    let fleet = Fleet::new();
+    fleet.run("generate --recipe best.yaml --out whole.jsonl");
+    let whole = fleet.read("whole.jsonl");
     assert_eq!(whole.lines().count(), 6);
 
     let local = "generate --recipe best.yaml --out out.jsonl";
-    desk.write("out.jsonl", "mine");
-    desk.write("fault", "echo nonsense");
-    desk.says(local, false, "nonsense");
-    assert_eq!(desk.read("out.jsonl"), "mine");
-    desk.says(&format!("{local} --seed 1"), false, "remove .out.jsonl.partial");
-    desk.says(&format!("{local} --set max_num_seqs=1"), true, "resuming after 4 of 6 prompts");
-    assert_eq!([desk.read("out.jsonl"), desk.read(".earlier/1/out.jsonl")], [&whole, "mine"]);
-    assert!(!desk.0.folder().join(".out.jsonl.partial").exists());
+    fleet.write("out.jsonl", "mine");
+    fleet.write("fault", "echo nonsense");
+    fleet.says(local, false, "nonsense");
+    assert_eq!(fleet.read("out.jsonl"), "mine");
+    fleet.says(&format!("{local} --seed 1"), false, "remove .out.jsonl.partial");
+    fleet.says(&format!("{local} --set max_num_seqs=1"), true, "resuming after 4 of 6 prompts");
+    assert_eq!([fleet.read("out.jsonl"), fleet.read(".earlier/1/out.jsonl")], [&whole, "mine"]);
+    assert!(!fleet.0.folder().join(".out.jsonl.partial").exists());
 
-    desk.hang(1, "generate --recipe best.yaml --fleet");
-    let first = desk.rows_of("1");
+    fleet.hang(1, "generate --recipe best.yaml --fleet");
+    let first = fleet.rows_of("1");
     assert!(first.lines().eq(whole.lines().take(4)));
-    desk.says("generate --model demo --data job:1 --fleet", false, "only some of its rows");
-    assert!(desk.0.kill_trainer());
-    assert_eq!(desk.0.wait_job(1)["attempt"], 2);
-    desk.says("job logs 1", true, "resuming after 4 of 6 prompts");
-    assert_eq!(desk.rows_of("last"), whole);
-    assert_eq!(desk.0.show(1)["main_score"], "reward");
-    assert_eq!(desk.run("job metrics 1 --format json")[0]["loss"], 0.0);
+    fleet.says("generate --model demo --data job:1 --fleet", false, "only some of its rows");
+    assert!(fleet.0.kill_trainer());
+    assert_eq!(fleet.0.wait_job(1)["attempt"], 2);
+    fleet.says("job logs 1", true, "resuming after 4 of 6 prompts");
+    assert_eq!(fleet.rows_of("last"), whole);
+    assert_eq!(fleet.0.show(1)["main_score"], "reward");
+    assert_eq!(fleet.run("job metrics 1 --format json")[0]["loss"], 0.0);
     for format in ["tensorboard", "wandb"] {
-        let run = desk.run(&format!("job metrics 1 --format {format}"));
-        let folder = desk.0.folder().join(run["path"].as_str().unwrap());
+        let run = fleet.run(&format!("job metrics 1 --format {format}"));
+        let folder = fleet.0.folder().join(run["path"].as_str().unwrap());
         let file = fs::read_dir(folder).unwrap().flatten().find(|it| it.path().is_file());
         let bytes = fs::read(file.unwrap().path()).unwrap();
         let text = String::from_utf8_lossy(&bytes);
@@ -135,16 +144,16 @@ fn generated_rows_are_the_same_here_and_in_a_killed_or_stopped_job() {
         }
     }
 
-    desk.hang(2, "job clone 1 --set max_num_seqs=3");
-    desk.run("job stop 2");
-    assert_eq!(desk.0.wait_job(2)["summary"]["rows"], 4);
-    assert_eq!(desk.rows_of("2"), first);
-    desk.run("job resume 2 --wait");
-    assert_eq!(desk.rows_of("3"), whole);
+    fleet.hang(2, "job clone 1 --set max_num_seqs=3");
+    fleet.run("job stop 2");
+    assert_eq!(fleet.0.wait_job(2)["summary"]["rows"], 4);
+    assert_eq!(fleet.rows_of("2"), first);
+    fleet.run("job resume 2 --wait");
+    assert_eq!(fleet.rows_of("3"), whole);
 
     let schema = json!({"type": "json_schema", "json_schema": {"schema": {"enum": ["up"], "uniqueItems": true}}});
-    desk.run(&format!("generate --model demo --data rows.csv --fleet --out up.jsonl --set response_format={schema}"));
-    assert_eq!(desk.read("up.jsonl").matches(r#""completion":"\"up\"""#).count(), 6);
+    fleet.run(&format!("generate --model demo --data rows.csv --fleet --out up.jsonl --set response_format={schema}"));
+    assert_eq!(fleet.read("up.jsonl").matches(r#""completion":"\"up\"""#).count(), 6);
     let mut strict = schema;
     strict["json_schema"]["strict"] = json!(true);
     for (line, why) in [
@@ -160,72 +169,73 @@ fn generated_rows_are_the_same_here_and_in_a_killed_or_stopped_job() {
         ("generate --recipe best.yaml --out -", "expected a regular file"),
         ("train best.yaml --out trained", "generate --recipe"),
     ] {
-        desk.says(line, false, why);
+        fleet.says(line, false, why);
     }
 }
 
 #[test]
 #[ignore = "slow"]
 fn the_examples_of_distillation_and_rejection_sampling_train_on_generated_rows() {
-    let desk = Desk::new();
-    desk.run("example --name distill");
-    desk.write("things.csv", "question\nWhat colour is snow?\nWhat is the capital of Italy?\nHi\n");
-    desk.write("things_test.csv", "question,pattern\nWhat colour is snow?,white\n");
+    let fleet = Fleet::new();
+    fleet.run("example --name distill");
+    fleet
+        .write("things.csv", "question\nWhat colour is snow?\nWhat is the capital of Italy?\nHi\n");
+    fleet.write("things_test.csv", "question,pattern\nWhat colour is snow?,white\n");
     let set = "--set model_name_or_path=demo --set student:max_steps=2";
     let distill = format!("pipeline distill.yaml {set} --set student:model_name_or_path=small");
-    desk.says(
+    fleet.says(
         &format!("{distill} --dry-run --set student:max_length=40"),
         true,
         "a generated row can have",
     );
-    desk.run(&format!("{distill} --dry-run --skip-check"));
+    fleet.run(&format!("{distill} --dry-run --skip-check"));
     for (key, why) in [
         ("init_adapter=job:teacher", "has rows and no weights"),
         ("task=dpo", "chosen"),
         ("dataset_name=job:teacher#train[:2]", "passes on all its rows"),
     ] {
-        desk.says(&format!("{distill} --set student:{key}"), false, why);
+        fleet.says(&format!("{distill} --set student:{key}"), false, why);
     }
-    assert_eq!(desk.run(&format!("{distill} --wait"))["phase"], "succeeded");
-    let student = desk.0.show(2);
+    assert_eq!(fleet.run(&format!("{distill} --wait"))["phase"], "succeeded");
+    let student = fleet.0.show(2);
     assert_eq!(student["summary"]["rows"], 3);
-    desk.says("adapters card 2", true, "dataset_name: \"job:generate-1\"");
+    fleet.says("adapters card 2", true, "dataset_name: \"job:generate-1\"");
 
     // The same recipe outside its pipeline.
-    let recipe = String::from_utf8(desk.0.cli(&["job", "clone", "2", "--print"]).stdout).unwrap();
+    let recipe = String::from_utf8(fleet.0.cli(&["job", "clone", "2", "--print"]).stdout).unwrap();
     assert!(recipe.contains("job:1"), "{recipe}");
-    desk.write("student.yaml", &recipe);
-    let alone = desk.run("submit student.yaml --wait");
+    fleet.write("student.yaml", &recipe);
+    let alone = fleet.run("submit student.yaml --wait");
     assert_eq!(alone["summary"]["loss_last"], student["summary"]["loss_last"]);
-    desk.says("submit student.yaml --set dataset_name=job:2", false, "has no rows");
+    fleet.says("submit student.yaml --set dataset_name=job:2", false, "has no rows");
 
-    desk.write("more.csv", "instruction,output\nHi,Hello\n");
+    fleet.write("more.csv", "instruction,output\nHi,Hello\n");
     let mixed = r#"--set student:dataset_name=[more.csv,"job:teacher"] --set student:eval_dataset=job:teacher"#;
-    let again = desk.run(&format!("{distill} {mixed} --wait"));
+    let again = fleet.run(&format!("{distill} {mixed} --wait"));
     assert_eq!(stage(&again, "teacher")["phase"], "reused");
-    assert_eq!(desk.0.show(5)["summary"]["rows"], 4);
+    assert_eq!(fleet.0.show(5)["summary"]["rows"], 4);
 
     let template = "--set student:prompt_template=Q:{{question}}";
-    desk.run(&format!("pipeline rejection.yaml {set} {template} --wait"));
-    let kept = desk.rows_of("last");
+    fleet.run(&format!("pipeline rejection.yaml {set} {template} --wait"));
+    let kept = fleet.rows_of("last");
     assert!(kept.lines().all(|line| line.contains(r#""reward":1.0"#)), "{kept}");
-    assert_eq!(desk.0.show(8)["summary"]["rows"], kept.lines().count());
+    assert_eq!(fleet.0.show(8)["summary"]["rows"], kept.lines().count());
 
     // A result is asked as it was trained.
     let asked = "generate --model job:last --max-new-tokens 8";
-    desk.run(&format!("{asked} --data things.csv#train[2:] --fleet --out own.jsonl"));
-    let row: Value = serde_json::from_str(&desk.read("own.jsonl")).unwrap();
+    fleet.run(&format!("{asked} --data things.csv#train[2:] --fleet --out own.jsonl"));
+    let row: Value = serde_json::from_str(&fleet.read("own.jsonl")).unwrap();
     assert_eq!(row["messages"][0]["content"], "Q:Hi");
-    assert_eq!(row["completion"], desk.run(&format!("{asked} --column question=Hi"))["answer"]);
-    desk.run("generate --job last --out own.csv");
-    let table = desk.read("own.csv");
+    assert_eq!(row["completion"], fleet.run(&format!("{asked} --column question=Hi"))["answer"]);
+    fleet.run("generate --job last --out own.csv");
+    let table = fleet.read("own.csv");
     assert!(table.starts_with("\u{FEFF}question,") && table.contains("Q:Hi"), "{table}");
 }
 
 #[test]
 fn an_adapter_answers_on_the_quantised_base_of_its_training() {
-    let desk = Desk::new();
-    desk.write("taught.csv", "instruction,output\nHi,Hello\n");
+    let fleet = Fleet::new();
+    fleet.write("taught.csv", "instruction,output\nHi,Hello\n");
     let keys = "model_name_or_path: demo, max_length: 64";
     // Greedy answers would be the same on both bases.
     let draw = format!("{keys}, task: generate, temperature: 4");
@@ -235,34 +245,34 @@ fn an_adapter_answers_on_the_quantised_base_of_its_training() {
   tuned: {{recipe: {{{tune}, dataset_name: taught.csv}}}}
   rows: {{recipe: {{{draw}, dataset_name: rows.csv, init_adapter: 'job:tuned'}}}}"
     );
-    desk.write("stages.yaml", &stages);
-    desk.run("pipeline stages.yaml --wait");
+    fleet.write("stages.yaml", &stages);
+    fleet.run("pipeline stages.yaml --wait");
     let answers = |model: &str, flags: &str| {
         let rows =
             "--data rows.csv --out own.jsonl --overwrite --temperature 4 --set max_length=64";
-        desk.run(&format!("generate --model {model} {rows}{flags}"));
-        desk.read("own.jsonl")
+        fleet.run(&format!("generate --model {model} {rows}{flags}"));
+        fleet.read("own.jsonl")
     };
     let local = |flags| answers("job:1", flags);
     let quantised = local(" --set load_in_4bit=true --set bnb_4bit_quant_type=fp4");
-    assert_eq!(desk.rows_of("2"), quantised);
+    assert_eq!(fleet.rows_of("2"), quantised);
     assert_eq!(local(""), quantised);
     assert_ne!(local(" --set load_in_4bit=false"), quantised);
-    desk.run("adapters pull 1 --out pulled");
+    fleet.run("adapters pull 1 --out pulled");
     assert_eq!(answers("pulled", ""), quantised);
 
     // Stages take slices of the rows of a job that has ended.
-    desk.run("generate --model demo --data rows.csv --fleet --wait --set generation_batch_size=1");
-    let shown = String::from_utf8(desk.0.cli(&["job", "show", "last"]).stdout).unwrap();
+    fleet.run("generate --model demo --data rows.csv --fleet --wait --set generation_batch_size=1");
+    let shown = String::from_utf8(fleet.0.cli(&["job", "show", "last"]).stdout).unwrap();
     assert!(shown.contains("prompts") && !shown.contains("training loss"), "{shown}");
     let stages = format!(
         "stages:
   tuned: {{recipe: {{{tune}, dataset_name: 'job:3#train[:2]'}}}}
   score: {{eval: 'job:3#train[2:]', of: tuned, max_new_tokens: 2}}"
     );
-    desk.write("stages.yaml", &stages);
-    assert_eq!(desk.run("pipeline stages.yaml --wait")["phase"], "succeeded");
-    assert_eq!(desk.0.show(4)["summary"]["rows"], 2);
+    fleet.write("stages.yaml", &stages);
+    assert_eq!(fleet.run("pipeline stages.yaml --wait")["phase"], "succeeded");
+    assert_eq!(fleet.0.show(4)["summary"]["rows"], 2);
 
     // A note about the rows of a stage names the stage.
     let stages = format!(
@@ -270,8 +280,8 @@ fn an_adapter_answers_on_the_quantised_base_of_its_training() {
   rows: {{recipe: {{{draw}, dataset_name: rows.csv}}}}
   tuned: {{recipe: {{{tune}, dataset_name: 'job:rows'}}}}"
     );
-    desk.write("stages.yaml", &stages);
-    let notes = desk.0.cli(&["pipeline", "stages.yaml", "--dry-run"]).stderr;
+    fleet.write("stages.yaml", &stages);
+    let notes = fleet.0.cli(&["pipeline", "stages.yaml", "--dry-run"]).stderr;
     let notes = String::from_utf8(notes).unwrap();
     assert!(notes.contains("`id` (first seen in job:rows/rows-00000.jsonl"), "{notes}");
 }
@@ -279,111 +289,102 @@ fn an_adapter_answers_on_the_quantised_base_of_its_training() {
 #[test]
 #[ignore = "slow"]
 fn a_job_on_idle_gpus_is_one_job_with_the_same_rows_after_a_loss_or_a_stop() {
-    let mut desk = Desk::new();
-    let id = |row: u32| if row == 4 { "gate".to_owned() } else { row.to_string() };
-    let rows = (0..30).map(|row| format!("{},Who is {row}?\n", id(row)));
-    desk.write("rows.csv", &format!("id,prompt\n{}", String::from_iter(rows)));
-    let alone = desk.run("generate --recipe best.yaml --out whole.jsonl");
-    let whole = desk.read("whole.jsonl");
-    let allowed = format!("sh {}", desk.0.folder().join("score.sh").display());
-    let join = |desk: &mut Desk, name: &str| {
-        desk.0.start_agent_with(name, &["--vram", "1GiB", "--allow-reward-command", &allowed], &[]);
-    };
+    let mut fleet = Fleet::new();
+    fleet.write_rows(30, &[4]);
+    let alone = fleet.run("generate --recipe best.yaml --out whole.jsonl");
+    let whole = fleet.read("whole.jsonl");
     // The first agent hangs in its second part, of four prompts.
-    let hang = |desk: &Desk| {
-        desk.write("fault", "exec sleep 3600");
-        desk.run("generate --recipe best.yaml --fleet --set use_idle_gpus=true");
-        let job = desk.run("job show last")["id"].as_u64().unwrap();
-        desk.0.job_when(job, "to save a part", |job| job.checkpoint_step == Some(4));
-        wait_until("the reward to hang", || !desk.0.folder().join("fault").exists());
+    let hang = |fleet: &Fleet| {
+        fleet.write("fault", "exec sleep 3600");
+        fleet.run("generate --recipe best.yaml --fleet --set use_idle_gpus=true");
+        let job = fleet.run("job show last")["id"].as_u64().unwrap();
+        fleet.0.job_when(job, "to save a part", |job| job.checkpoint_step == Some(4));
+        wait_until("the reward to hang", || !fleet.0.folder().join("fault").exists());
         job
     };
 
-    let stopped = hang(&desk);
-    assert!(desk.rows_of(&stopped.to_string()).lines().eq(whole.lines().take(4)));
-    desk.run(&format!("job stop {stopped}"));
-    assert_eq!(desk.0.wait_job(stopped)["summary"]["rows"], 4);
-    desk.write("other.csv", "id,prompt\n1,Who?\n");
-    desk.says(
+    let stopped = hang(&fleet);
+    assert!(fleet.rows_of(&stopped.to_string()).lines().eq(whole.lines().take(4)));
+    fleet.run(&format!("job stop {stopped}"));
+    assert_eq!(fleet.0.wait_job(stopped)["summary"]["rows"], 4);
+    fleet.write("other.csv", "id,prompt\n1,Who?\n");
+    fleet.says(
         &format!("job resume {stopped} --set dataset_name=other.csv"),
         false,
         "cannot be resumed",
     );
-    desk.says("generate --recipe best.yaml --fleet --set first_part=1", false, "remove the key");
-    desk.run(&format!("job resume {stopped} --wait"));
-    assert_eq!(desk.rows_of("last"), whole);
+    fleet.says("generate --recipe best.yaml --fleet --set first_part=1", false, "remove the key");
+    fleet.run(&format!("job resume {stopped} --wait"));
+    assert_eq!(fleet.rows_of("last"), whole);
     for line in ["resuming with the 4 prompts that job 1", "starting at prompt 5 of 30 (on `one`)"]
     {
-        desk.says("job logs last", true, line);
+        fleet.says("job logs last", true, line);
     }
-    let [first, all] = [&stopped.to_string(), "last"].map(|it| desk.run(&format!("job show {it}")));
+    let [first, all] =
+        [&stopped.to_string(), "last"].map(|it| fleet.run(&format!("job show {it}")));
     let of = |job: &serde_json::Value, key: &str| job["summary"][key].as_f64().unwrap();
     let timed = of(&all, "tokens_per_second") * of(&all, "seconds");
     assert_eq!(timed.round(), of(&all, "tokens") - of(&first, "tokens"));
 
-    let job = hang(&desk);
-    join(&mut desk, "two");
-    desk.0.job_when(job, "to have rows of the other agent", |job| {
+    let job = hang(&fleet);
+    fleet.start_agent("two", &[]);
+    fleet.0.job_when(job, "to have rows of the other agent", |job| {
         job.checkpoint.as_ref().is_some_and(|it| it.file("part-00007.json").is_some())
     });
-    assert_eq!(["phase", "status"].map(|key| desk.0.show(job)[key].clone()), ["running"; 2]);
-    assert_eq!(desk.run(&format!("job explain {job}"))["placed_on"], "one");
+    assert_eq!(["phase", "status"].map(|key| fleet.0.show(job)[key].clone()), ["running"; 2]);
+    assert_eq!(fleet.run(&format!("job explain {job}"))["placed_on"], "one");
     for command in ["cancel", "explain"] {
-        desk.says(
+        fleet.says(
             &format!("job {command} {}", job + 1),
             false,
             &format!("an attempt of job {job}"),
         );
     }
-    desk.0.kill_coordinator();
-    desk.0.kill_agent("one");
-    desk.0.start_coordinator();
-    let ended = desk.0.wait_job(job);
-    assert_eq!(desk.rows_of(&job.to_string()), whole);
+    fleet.0.kill_coordinator();
+    fleet.0.kill_agent("one");
+    fleet.0.start_coordinator();
+    let ended = fleet.0.wait_job(job);
+    assert_eq!(fleet.rows_of(&job.to_string()), whole);
     for key in ["steps", "rows", "tokens", "results"] {
         assert_eq!(ended["summary"][key], alone["summary"][key], "{key}");
     }
     assert!(ended["summary"]["rewards"]["reward"].is_number(), "{ended:#}");
-    assert_eq!(desk.run("jobs").as_array().unwrap().len(), 3);
+    assert_eq!(fleet.run("jobs").as_array().unwrap().len(), 3);
     for part in ["30 prompts", "(on `one`)", "(on `two`)"] {
-        desk.says(&format!("job logs {job}"), true, part);
+        fleet.says(&format!("job logs {job}"), true, part);
     }
 }
 
 #[test]
 #[ignore = "slow"]
 fn the_log_of_a_job_on_idle_gpus_explains_a_returned_gpu_and_a_gap() {
-    let mut desk = Desk::new();
-    let id = |row: u32| if [4, 88].contains(&row) { "gate".to_owned() } else { row.to_string() };
-    let rows = (0..100).map(|row| format!("{},Who is {row}?\n", id(row)));
-    desk.write("rows.csv", &format!("id,prompt\n{}", String::from_iter(rows)));
-    desk.hang(1, "generate --recipe best.yaml --fleet --set use_idle_gpus=true");
+    let mut fleet = Fleet::new();
+    fleet.write_rows(100, &[4, 88]);
+    fleet.hang(1, "generate --recipe best.yaml --fleet --set use_idle_gpus=true");
 
     // The second agent takes the later parts, and hangs at the second gate.
-    desk.write("fault", "exec sleep 3600");
-    let allowed = format!("sh {}", desk.0.folder().join("score.sh").display());
-    let flags = ["--vram", "1GiB", "--max-jobs-per-gpu", "1", "--allow-reward-command", &allowed];
-    desk.0.start_agent_with("two", &flags, &[]);
-    desk.0.job_when(1, "to have the part before that gate", |job| {
+    fleet.write("fault", "exec sleep 3600");
+    fleet.start_agent("two", &["--max-jobs-per-gpu", "1"]);
+    fleet.0.job_when(1, "to have the part before that gate", |job| {
         job.checkpoint.as_ref().is_some_and(|it| it.file("part-00021.json").is_some())
     });
-    desk.says("job show 1", true, "one; 2 attempts on all agents");
+    fleet.says("job show 1", true, "one; 2 attempts on all agents");
 
-    desk.run("agent drain one");
-    desk.run("generate --recipe best.yaml --fleet");
+    fleet.run("agent drain one");
+    fleet.run("generate --recipe best.yaml --fleet");
     wait_until("the GPU to be asked back", || {
-        let log = desk.0.cli(&["job", "logs", "1"]).stdout;
+        let log = fleet.0.cli(&["job", "logs", "1"]).stdout;
         String::from_utf8_lossy(&log).contains("attempt 2 on `two` ends early")
     });
-    desk.run("job stop 1");
-    assert_eq!(desk.0.wait_job(1)["summary"]["rows"], 4);
-    desk.says("job logs 1", true, "cannot skip the missing prompt 5");
+    fleet.run("job stop 1");
+    assert_eq!(fleet.0.wait_job(1)["summary"]["rows"], 4);
+    fleet.says("job logs 1", true, "cannot skip the missing prompt 5");
 
     // No agent is left, so this job has no row of its own.
-    desk.run("agent drain two");
-    desk.says("job resume 1", true, "continues job 1 with all its saved rows");
-    let resumed = desk.run("job show last")["id"].as_u64().unwrap();
-    desk.says(&format!("job stop {resumed}"), true, "continues from its checkpoint");
-    assert_eq!(desk.0.wait_job(resumed)["phase"], "cancelled");
-    desk.says(&format!("job logs {resumed}"), true, "without a row to keep");
+    fleet.run("agent drain two");
+    fleet.says("job resume 1", true, "continues job 1 with all its saved rows");
+    let resumed = fleet.run("job show last")["id"].as_u64().unwrap();
+    fleet.says(&format!("job stop {resumed}"), true, "continues from its checkpoint");
+    assert_eq!(fleet.0.wait_job(resumed)["phase"], "cancelled");
+    fleet.says(&format!("job logs {resumed}"), true, "without a row to keep");
 }

@@ -100,7 +100,7 @@ fn sweep_has_the_same_winner_despite_kills() {
         let mut reached = Vec::from_iter(trials.filter_map(|trial| {
             Some((trial["results"][rung]["value"].as_f64()?, &trial["results"][rung + 1]))
         }));
-        // Of trials with equal losses, any may have stopped.
+        // Any of the trials with equal losses may have stopped.
         reached.sort_by(|a, b| b.0.total_cmp(&a.0).then(b.1.is_null().cmp(&a.1.is_null())));
         assert!(reached[..2].iter().all(|(_, next)| next.is_null()), "rung {rung}: {sweep:#}");
     }
