@@ -25,6 +25,7 @@ macro_rules! item {
     };
 }
 
+include!("releases/f66e85e.rs");
 include!("releases/95830dd.rs");
 include!("releases/01853ca.rs");
 include!("releases/da1a9e7.rs");

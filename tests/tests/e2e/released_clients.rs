@@ -87,13 +87,14 @@ fn checkpoints_resume_to_the_losses_of_their_release() {
     }
 }
 
-/// 01853ca computed every row whole, and 95830dd shared prompts. Their bits depend on the CPU, so this
-/// compares their numbers, and the tokens that each step shares.
+/// 01853ca computed every row whole, and later releases shared prompts. Their bits depend on the CPU, so
+/// this compares their numbers, and the tokens that each step shares.
 #[test]
 #[ignore = "slow"]
 fn an_old_checkpoint_with_a_common_prompt_keeps_its_passes() {
     resumes_with_its_passes("01853ca", false);
     resumes_with_its_passes("95830dd", true);
+    resumes_with_its_passes("f66e85e", true);
 }
 
 fn resumes_with_its_passes(release: &str, has_shared: bool) {
@@ -122,6 +123,23 @@ fn resumes_with_its_passes(release: &str, has_shared: bool) {
         fs::read(sandbox.folder().join("old/adapter_model.safetensors")).unwrap()
     });
     assert!(once == twice, "the adapters differ");
+}
+
+#[test]
+#[ignore = "slow"]
+fn an_old_checkpoint_with_a_frequent_prompt_keeps_its_split() {
+    let sandbox = with_model("f66e85e/frequent-prompt.tar.gz");
+    assert_eq!(read(&sandbox, "checkpoint-2/state.json")[0]["format"], 3);
+    let (result, _) =
+        run(&sandbox, "train recipe.yaml --device cpu --out old --resume checkpoint-2");
+    assert_eq!(result["summary"]["steps"], 4, "{result}");
+    let [found, released] =
+        ["old", "resumed"].map(|run| read(&sandbox, &format!("{run}/metrics.jsonl")));
+    for pointer in ["/loss", "/eval_loss"] {
+        let [found, released] =
+            [&found, &released].map(|steps| steps[1].pointer(pointer).unwrap().as_f64().unwrap());
+        assert!((found / released - 1.0).abs() < 1e-4, "{pointer}: {found}, expected {released}");
+    }
 }
 
 #[test]
@@ -230,7 +248,7 @@ fn a_recipe_with_habitual_keys_announces_and_trains_its_adapter() {
 #[test]
 #[ignore = "slow"]
 fn adapters_get_the_scores_of_their_release() {
-    for release in ["da1a9e7", "01853ca", "95830dd"] {
+    for release in ["da1a9e7", "01853ca", "95830dd", "f66e85e"] {
         let sandbox = with_model(&format!("{release}/results.tar.gz"));
         for (name, rows) in
             [("chat", "chat"), ("chat", "plain"), ("mixed", "chat"), ("mixed", "plain")]

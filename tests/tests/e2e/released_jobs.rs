@@ -15,7 +15,8 @@ use crate::recordings::{differences, recordings};
 
 /// Fixtures that the commands read, besides those in the `inputs` of releases.
 const FIXTURES: &str = "models/tiny-llama adapters/rslora rl/reward_adapter vision/qwen3_vl \
-    families/gpt2/model encoders/distilbert encoders/sentence";
+    families/gpt2/model families/qwen4-text/model families/gpt_neox-sequential/model \
+    encoders/distilbert encoders/sentence";
 
 /// Name and command of each job, in the order of their ids.
 const JOBS: &[(&str, &str)] = &[
@@ -49,6 +50,21 @@ const JOBS: &[(&str, &str)] = &[
         "eval-encoders",
         "eval --job 1 --data held.jsonl --score '{similarity: encoders/sentence}' \
         --score '{model: encoders/distilbert, label: POSITIVE, with_prompt: true}'",
+    ),
+    // The keys and values of level 5.
+    ("train-document", "submit document.yaml"),
+    ("train-streamed", "submit streamed.yaml"),
+    ("generate-idle-gpus", "submit idle.yaml"),
+    (
+        "eval-baseline",
+        "eval models/tiny-llama --fleet --data moods-test.jsonl --recipe classes.yaml --stop . \
+        --num-fewshot 2 --fewshot-data moods.jsonl --likeliest-class --probability",
+    ),
+    // These models have fewer tokens than their tokenizer, which the check would refuse.
+    ("train-qwen4", "submit family.yaml --skip-check"),
+    (
+        "train-sequential-neox",
+        "submit family.yaml --skip-check --set model_name_or_path=families/gpt_neox-sequential/model",
     ),
 ];
 
@@ -141,7 +157,8 @@ fn commands_submit_the_recorded_jobs() {
     let folder = sandbox.folder().join("inputs");
     shell(&format!(
         "cd '{}' && mkdir '{1}' && cp -r releases/*/inputs/* '{1}' && \
-         cp -r --parents {FIXTURES} '{1}' && cp models/tiny-llama/tokenizer* '{1}/families/gpt2/model'",
+         cp -r --parents {FIXTURES} '{1}' && \
+         for model in '{1}'/families/*/model; do cp models/tiny-llama/tokenizer* \"$model\"; done",
         fixture("").display(),
         folder.display()
     ));
