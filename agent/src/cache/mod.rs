@@ -24,7 +24,7 @@ use std::time::Instant;
 
 use fleetune_blobs::{BlobFolder, Outboard, StoredBlob, StoredError};
 use fleetune_proto::client::{BlobSources, Client, ClientError};
-use fleetune_shared::{ArtifactFile, BlobHash, ByteSize};
+use fleetune_shared::{ArtifactFile, BlobHash, ByteSize, Notice};
 use nix::sys::statvfs::statvfs;
 use parking_lot::Mutex;
 use thiserror::Error;
@@ -174,28 +174,28 @@ impl Cache {
         }
     }
 
-    /// Returns an error if the disk could not hold `files` even without the rest of the
-    /// cache. Those that a coordinator on this machine lends take no space.
-    pub(crate) fn require_space(&self, files: &[&ArtifactFile]) -> Result<(), String> {
+    /// Returns a warning if the disk reports too little space for `files` even without the rest of
+    /// the cache. Some network and FUSE file systems report less than they have. Files that a
+    /// coordinator on this machine lends take no space.
+    pub(crate) fn space_warning(&self, files: &[&ArtifactFile]) -> Option<Notice> {
         let is_lent = |file: &ArtifactFile| self.borrowable(file).is_some_and(|it| it.exists());
         let own = files.iter().filter(|file| !is_lent(file));
         let needed: u64 = own.map(|file| file.bytes.0).sum();
         if needed < CHECKED_BYTES_MIN {
-            return Ok(());
+            return None;
         }
         let root = self.folder.root();
-        let free = free_bytes(root).map_err(|error| format!("{}: {error}", root.display()))?;
+        let free = free_bytes(root).ok()?;
         let held: u64 = fleetune_blobs::cached(&self.folder).iter().map(|blob| blob.bytes).sum();
-        if needed <= free + held {
-            return Ok(());
-        }
-        Err(format!(
-            "the job's files need {} of disk, and this agent has {} with all of its cache; free \
-             space at {}",
-            ByteSize(needed),
-            ByteSize(free + held),
-            root.display()
-        ))
+        (needed > free + held).then(|| {
+            Notice::warning(format!(
+                "the job's files need {} of disk, and this agent's disk reports only {} with all of \
+                 its cache; if the download fails, free space at {}",
+                ByteSize(needed),
+                ByteSize(free + held),
+                root.display()
+            ))
+        })
     }
 
     /// Returns where a coordinator on this machine would store a large file that the cache lacks.
@@ -515,13 +515,13 @@ mod tests {
     }
 
     #[test]
-    fn files_that_no_eviction_makes_space_for_are_refused() {
+    fn files_that_no_eviction_makes_space_for_get_a_warning() {
         let folder = tempfile::tempdir().unwrap();
         let small = put(folder.path(), "aaaa", 0);
         let huge = ArtifactFile { bytes: ByteSize(1 << 60), ..small.clone() };
         let cache = cache(folder.path(), 5);
-        assert_eq!(cache.require_space(&[&small]), Ok(()));
-        let why = cache.require_space(&[&small, &huge]).unwrap_err();
+        assert_eq!(cache.space_warning(&[&small]), None);
+        let why = cache.space_warning(&[&small, &huge]).unwrap().to_string();
         assert!(why.contains("of disk") && why.contains(folder.path().to_str().unwrap()), "{why}");
     }
 

@@ -141,7 +141,9 @@ pub(super) async fn fetch(
     }
     let files =
         Vec::from_iter(linked_inputs(&start.spec, fetcher.cached_base).iter().map(|it| &it.file));
-    cache.require_space(&files)?;
+    if let Some(warning) = cache.space_warning(&files) {
+        reporter.log(warning.to_string()).await;
+    }
     for input in linked_inputs(&start.spec, base.as_ref()) {
         fetcher.link(&input.file, &job.folder_of(input.role), CachePolicy::Keep).await?;
     }

@@ -125,7 +125,7 @@ impl Hub {
             }
             // A missing file is reported before the others are downloaded.
             let bytes = snapshot.bytes_to_download(&model.present)?;
-            snapshot.require_space(bytes)?;
+            snapshot.warn_of_little_space(bytes);
             announce(bytes);
             model.present.iter().try_for_each(|name| snapshot.file(name).map(drop))?;
             Ok(model)

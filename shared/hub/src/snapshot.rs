@@ -233,17 +233,21 @@ impl Snapshot<'_> {
         Ok(bytes)
     }
 
-    /// Fails if the disk of the cache cannot hold a download of `bytes`.
-    pub(crate) fn require_space(&self, bytes: u64) -> Result<()> {
+    /// Warns if the disk of the cache reports less free space than a download of `bytes` needs.
+    /// Some network and FUSE file systems report too little, so the download still begins.
+    pub(crate) fn warn_of_little_space(&mut self, bytes: u64) {
         let blobs = self.cache.blobs();
         let space = self.remote.filter(|_| bytes > 0).and_then(|_| space_for_downloads(&blobs));
-        let Some(space) = space.filter(|space| *space < bytes) else { return Ok(()) };
-        let (repo, bytes, space) = (self.repo, ByteSize(bytes), ByteSize(space));
-        let message =
-            format!("{repo}: the download has {bytes}, and its disk has only {space} free");
-        let hint =
-            format!("free space at {}, or name another folder as HF_HUB_CACHE", blobs.display());
-        Err(HubError::new(HubErrorKind::Io, message).hint(hint))
+        let Some(space) = space.filter(|space| *space < bytes) else { return };
+        let text = format!(
+            "{}: the download has {}, and its disk reports only {} free; if it fails, free space at \
+             {}, or name another folder as HF_HUB_CACHE",
+            self.repo,
+            ByteSize(bytes),
+            ByteSize(space),
+            blobs.display()
+        );
+        self.note(&Notice::warning(text).to_string());
     }
 
     /// Returns what the hub lists about a file; `None` if only the cached files are known.

@@ -5,12 +5,13 @@ mod without_locks;
 mod xet;
 
 use std::fs;
+use std::ops::ControlFlow;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use fleetune_hub::internal::download_model;
 use fleetune_hub::{
-    Access, Hub, HubError, HubErrorKind, HubModel, Kind, ModelFiles, Name, Settings,
+    Access, Hub, HubError, HubErrorKind, HubModel, Kind, ModelFiles, Name, Observer, Settings,
 };
 use fleetune_test_support::{FakeHub, HUB_TOKEN, HubFault, HubFiles, HubRequest};
 use tempfile::TempDir;
@@ -104,14 +105,32 @@ fn a_download_is_announced_before_it_begins() {
     assert_eq!(announced.into_inner(), [(BYTES as u64 + 7, false), (0, true)]);
 }
 
+/// Collects the notes, and ends the download of the weights as it begins.
+#[derive(Default)]
+struct UntilWeights(Vec<String>);
+
+impl Observer for UntilWeights {
+    fn note(&mut self, text: &str) {
+        self.0.push(text.to_owned());
+    }
+
+    fn progress(&mut self, file: &str, _: u64, _: u64) -> ControlFlow<()> {
+        if file.contains(WEIGHTS) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    }
+}
+
 #[test]
-fn a_model_that_the_disk_cannot_hold_is_refused_before_its_download() {
-    let lab = Lab::new();
+fn a_download_beyond_the_reported_free_space_begins_with_a_warning() {
+    let (lab, mut observer) = (Lab::new(), UntilWeights::default());
     lab.hub.list_with_size(1 << 50);
-    let error = lab.get("lab/tiny", ModelFiles::All).unwrap_err().to_string();
-    assert!(error.contains("its disk has only"), "{error}");
-    assert!(!lab.hub.requests().iter().any(is_weights));
-    lab.get("lab/tiny", ModelFiles::Tokenizer).unwrap();
+    let hub = Hub::new(lab.settings.clone()).unwrap();
+    let name = Name::parse(Kind::Model, "lab/tiny").unwrap();
+    hub.model(&name, ModelFiles::Tokenizer, &|_| Ok(()), &mut observer).unwrap();
+    assert!(observer.0.is_empty(), "{:?}", observer.0);
+    let ended = hub.model(&name, ModelFiles::All, &|_| Ok(()), &mut observer).unwrap_err();
+    assert_eq!(ended.kind, HubErrorKind::Stopped, "{ended}");
+    assert!(observer.0[0].contains("its disk reports only"), "{:?}", observer.0);
+    assert!(lab.hub.requests().iter().any(is_weights));
 }
 
 #[test]
