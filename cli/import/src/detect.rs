@@ -9,6 +9,7 @@ use fleetune_shared::internal::RecipeKeys;
 use fleetune_shared::recipe::keys::{Key, Topic};
 use serde_json::{Map, Value};
 
+use super::offloading::has_borrowed_value;
 use super::{Tool, online_keys};
 use crate::ImportError;
 
@@ -71,7 +72,8 @@ pub(super) fn is_recipe_key(config: &Map<String, Value>, key: &str) -> bool {
                 .get("task")
                 .is_some_and(|task| task == "generate" || online_keys::is_online_task(task))
     };
-    RecipeKeys::is_key(key) && (!online_keys::is_setting(key) || samples())
+    let is_borrowed = config.get(key).is_some_and(|value| has_borrowed_value(key, value));
+    RecipeKeys::is_key(key) && !is_borrowed && (!online_keys::is_setting(key) || samples())
 }
 
 /// Returns whether a key asks for an adapter.

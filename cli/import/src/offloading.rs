@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::{Translation, is_off};
+use super::{Tool, Translation, is_off};
 
 /// Switches of TRL and Axolotl, of torchtune, and of LLaMA-Factory.
 const SWITCHES: [&str; 3] =
@@ -15,9 +15,7 @@ pub(super) const LAYERS: &str = "layer_offloading";
 
 /// Translates these keys. A switch that is off is the tool's default, and leaves the choice to `auto`.
 pub(super) fn translate(t: &mut Translation<'_>) {
-    if t.take(LAYERS).is_some_and(|value| asks(t, LAYERS, &value)) {
-        t.set(LAYERS, true);
-    }
+    layers(t);
     let mut offloads = false;
     for key in SWITCHES {
         if let Some(value) = t.take(key) {
@@ -37,22 +35,49 @@ pub(super) fn translate(t: &mut Translation<'_>) {
     }
 }
 
-/// Returns whether a value asks for offloading. Warns of one that is unknown or means a disk.
+/// Returns whether a key of recipes has a value that only a translation reads. Up to 0.6.0,
+/// `layer_offloading` was a key of Axolotl alone, and a recipe could give it any value.
+pub fn has_borrowed_value(key: &str, value: &Value) -> bool {
+    key == LAYERS && !value.is_boolean() && !value.is_null()
+}
+
+/// Translates [`LAYERS`], which a recipe leaves to this function only with a borrowed value.
+fn layers(t: &mut Translation<'_>) {
+    let Some(value) = t.take(LAYERS) else { return };
+    if t.tool != Tool::Fleetune {
+        if asks(t, LAYERS, &value) {
+            t.set(LAYERS, true);
+        }
+    } else if let Some(is_on) = switch(t, LAYERS, &value) {
+        t.warn(format!("`{LAYERS}` is {value}, expected true or false; it is read as {is_on}"));
+        t.set(LAYERS, is_on);
+    }
+}
+
+/// Returns whether a value asks for offloading. A switch that is off counts as ignored.
 fn asks(t: &mut Translation<'_>, key: &str, value: &Value) -> bool {
+    let is_on = switch(t, key, value);
+    if is_on == Some(false) {
+        t.ignored.push(key.into());
+    }
+    is_on == Some(true)
+}
+
+/// Reads the value of a switch. Warns of one that means a disk, or is unknown and gives `None`.
+fn switch(t: &mut Translation<'_>, key: &str, value: &Value) -> Option<bool> {
     let word = value.as_str().map_or_else(|| value.to_string(), str::to_lowercase);
     match word.as_str() {
         "disk" | "offload_disk" => {
             t.warn(format!("`{key}: {word}` offloads to host memory here, not to a disk"));
-            true
+            Some(true)
         }
-        "true" | "yes" | "on" | "1" | "legacy" | "hidden_states" | "offload" | "unsloth" => true,
-        other if is_off(value) || matches!(other, "false" | "no" | "off") => {
-            t.ignored.push(key.into());
-            false
+        "true" | "yes" | "on" | "1" | "legacy" | "hidden_states" | "offload" | "unsloth" => {
+            Some(true)
         }
+        other if is_off(value) || matches!(other, "false" | "no" | "off") => Some(false),
         _ => {
             t.warn(format!("`{key}` is {value}, expected true or false; it is ignored"));
-            false
+            None
         }
     }
 }
@@ -76,6 +101,25 @@ mod tests {
             let text = format!("{axolotl}\nlayer_offloading: {value}");
             let imported = import(&text, &crate::tests::configs(), Expected::Config);
             assert_eq!(imported.unwrap().unwrap().recipe.layer_offloading, expected, "{value}");
+        }
+    }
+
+    #[test]
+    fn a_recipe_with_any_value_for_streamed_blocks_is_read_with_a_warning() {
+        for (value, expected) in [
+            ("'true'", Some(true)),
+            ("1", Some(true)),
+            ("'false'", Some(false)),
+            ("0", Some(false)),
+            ("auto", None),
+            ("[1, 2]", None),
+        ] {
+            let text =
+                format!("model_name_or_path: m\ndataset_name: d\nr: 4\nlayer_offloading: {value}");
+            let imported = import(&text, &crate::tests::configs(), Expected::Any).unwrap().unwrap();
+            assert_eq!(imported.recipe.layer_offloading, expected, "{value}");
+            let [warning] = &imported.warnings[..] else { panic!("{:?}", imported.warnings) };
+            assert!(warning.contains("expected true or false"), "{warning}");
         }
     }
 

@@ -128,4 +128,16 @@ fn only_a_base_learns_the_chosen_answers_of_pairs() {
     assert_eq!(keys(init(&lab, "pairs.jsonl")), json!([null, 5e-5]));
     lab.write("base/tokenizer_config.json", r#"{"eos_token": "<|endoftext|>"}"#);
     assert_eq!(keys(init(&lab, "pairs.jsonl")), json!([1.0, 1e-3]));
+
+    let recipe = read(&lab, "recipe.yaml");
+    lab.write("orpo.yaml", &recipe.replace("task: dpo", "task: orpo"));
+    lab.write("both.yaml", &format!("{recipe}sweep: {{parameters: {{task: [dpo, orpo]}}}}"));
+    for command in [
+        "submit orpo.yaml",
+        "estimate recipe.yaml --task orpo",
+        "eval base --recipe orpo.yaml --data pairs.jsonl --limit 1 --device cpu",
+        "sweep both.yaml",
+    ] {
+        lab.run(command, 0, "warning: `rpo_alpha` is left out");
+    }
 }

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use fleetune_import::internal::has_borrowed_value;
 use fleetune_import::{Borrowed, normalize_number};
 use fleetune_shared::internal::RecipeKeys;
 use fleetune_shared::recipe::keys::{Fact, Key};
@@ -82,6 +83,11 @@ impl Change {
             _ => {}
         }
         Ok(Self { origin, key, within, text, readings, folder: None })
+    }
+
+    /// Returns whether the key and its value are those of recipes, and need no translation.
+    pub(super) fn is_own(&self) -> bool {
+        RecipeKeys::is_key(&self.key) && !has_borrowed_value(&self.key, &self.readings[0])
     }
 
     /// Returns the changes of `keys` that a key of another tool stands for, and notes for the user.

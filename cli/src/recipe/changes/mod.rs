@@ -14,6 +14,7 @@ mod tests;
 use std::collections::BTreeMap;
 
 use clap::Args;
+use fleetune_shared::Notice;
 use fleetune_shared::internal::RecipeKeys;
 use fleetune_shared::recipe::keys::{Fact, Key, Topic};
 use serde_json::{Map, Value};
@@ -21,6 +22,7 @@ use serde_json::{Map, Value};
 use self::change::Change;
 pub(crate) use self::change::sets_text;
 pub(crate) use self::paths::make_absolute;
+use super::rpo_alpha::{drop_idle_rpo_alpha, is_dpo};
 use crate::Failure;
 use crate::output::Output;
 
@@ -64,7 +66,7 @@ pub(crate) struct Changed {
     pub(crate) file: RecipeKeys,
     /// Keys that the changes displaced.
     left_out: Vec<String>,
-    /// Notes on keys of other tools.
+    /// Notes on keys of other tools, and on an idle key.
     notes: Vec<String>,
 }
 
@@ -154,18 +156,22 @@ impl Changes {
 
     /// Applies the changes. Checks the types of their values, and leaves the rest to validation.
     pub(crate) fn apply(&self, file: &RecipeKeys) -> Result<Changed, Failure> {
-        if self.0.is_empty() {
-            return Ok(Changed { file: file.clone(), left_out: Vec::new(), notes: Vec::new() });
-        }
-        let mut keys = keys_of(file);
-        let (mut own, borrowed): (Vec<_>, Vec<_>) =
-            self.0.iter().cloned().partition(|change| RecipeKeys::is_key(&change.key));
-        own.iter().try_for_each(|change| change.apply(&mut keys))?;
+        let mut file = file.clone();
         let mut notes = Vec::new();
+        if !self.0.iter().any(|change| change.key == "task" && is_dpo(&change.readings[0])) {
+            notes.extend(drop_idle_rpo_alpha(&mut file).as_ref().map(Notice::to_string));
+        }
+        if self.0.is_empty() {
+            return Ok(Changed { file, left_out: Vec::new(), notes });
+        }
+        let mut keys = keys_of(&file);
+        let (mut own, borrowed): (Vec<_>, Vec<_>) =
+            self.0.iter().cloned().partition(Change::is_own);
+        own.iter().try_for_each(|change| change.apply(&mut keys))?;
         for change in borrowed {
             let (mut meant, its_notes) = change.borrowed(&keys)?;
             // As in a file, a key of recipes wins against that of another tool.
-            meant.retain(|change| !(RecipeKeys::is_key(&change.key) && self.touches(&change.key)));
+            meant.retain(|change| !self.0.iter().any(|it| it.is_own() && it.key == change.key));
             meant.iter().try_for_each(|change| change.apply(&mut keys))?;
             own.extend(meant);
             notes.extend(its_notes);
@@ -179,7 +185,8 @@ impl Changes {
                 return Err(change::refused(&origins.join(" "), error));
             }
         }
-        let left_out = displaced::remove(file, &mut keys, |key| own.iter().any(|it| it.key == key));
+        let left_out =
+            displaced::remove(&file, &mut keys, |key| own.iter().any(|it| it.key == key));
         Ok(Changed { file: RecipeKeys::from_value(Value::Object(keys))?, left_out, notes })
     }
 }

@@ -69,6 +69,9 @@ fn a_key_of_another_tool_means_what_it_means_in_a_file() {
         ("stage=dpo", false),
         ("batch_size=4", false),
         ("use_vllm=true", true),
+        ("layer_offloading='true'", true),
+        ("layer_offloading=0", true),
+        ("layer_offloading=auto", true),
     ] {
         let text = format!("{MINIMAL}r: 4\n{}", pair.replace('=', ": "));
         let in_file =
@@ -80,6 +83,26 @@ fn a_key_of_another_tool_means_what_it_means_in_a_file() {
     assert_eq!(changed("name: a", &["run_name=12"]).unwrap().file.name.unwrap(), "12");
     let swept = changed("sweep: {parameters: {lr: [1]}}", &["sweep.parameters.lr=[2]"]).unwrap();
     assert_eq!(json!(swept.file.sweep), json!({"parameters": {"learning_rate": [2]}}));
+}
+
+#[test]
+fn rpo_alpha_in_a_recipe_of_another_task_is_left_out_with_a_warning() {
+    for task in ["orpo", "cpo", "simpo", "kto", "reward", "sft"] {
+        let found = changed(&format!("task: {task}\nrpo_alpha: 1"), &[]).unwrap();
+        assert!(found.notes[0].contains("`rpo_alpha` is left out"), "{task}");
+        Recipe::try_from(found.file).expect(task);
+    }
+    // The key stays where it has an effect, or where it shows a mistake.
+    for (keys, pairs, is_valid) in [
+        ("task: dpo\nrpo_alpha: 1", &[][..], true),
+        ("task: orpo\nrpo_alpha: 1", &["task=dpo"], true),
+        ("rpo_alpha: 1", &[], false),
+        ("task: orpo", &["rpo_alpha=1"], false),
+    ] {
+        let found = changed(keys, pairs).unwrap();
+        assert_eq!((found.file.rpo_alpha, found.notes.len()), (Some(1.0), 0), "{keys}");
+        assert_eq!(Recipe::try_from(found.file).is_ok(), is_valid, "{keys}");
+    }
 }
 
 #[test]

@@ -50,8 +50,8 @@ use crate::fleet::{Selector, parse_weights};
 use crate::limits::NUM_FEWSHOT_MAX;
 use crate::output::{Output, sanitize_line};
 use crate::recipe::{
-    RecipeOnDisk, RewardModels, fetch_encoders, judges_of, names_adapter, pin_judges,
-    pinned_scorers,
+    RecipeOnDisk, RewardModels, drop_idle_rpo_alpha, fetch_encoders, judges_of, names_adapter,
+    pin_judges, pinned_scorers,
 };
 
 /// Flags that only an evaluation on this machine takes.
@@ -443,6 +443,9 @@ impl Eval {
         path: &Path,
     ) -> Result<(EvalOptions, Scoring, Option<TrainingSets>), Failure> {
         let mut disk = RecipeOnDisk::read(path)?;
+        if let Some(warning) = drop_idle_rpo_alpha(&mut disk.file) {
+            context.output.notice(&warning);
+        }
         // Its URL is a secret, which must not become an input of a job.
         disk.file.notify = None;
         block_on_to_the_end(pin_judges(context, judges_of(&mut disk.file)))?;

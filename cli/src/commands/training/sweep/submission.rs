@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use crate::Failure;
 use crate::commands::submission::Submitter;
 use crate::output::{Output, sanitize_line};
-use crate::recipe::{Changes, RecipeOnDisk, ResolvedRecipe};
+use crate::recipe::{Changes, RecipeOnDisk, ResolvedRecipe, confine_rpo_alpha};
 
 /// Takes the keys that `--set` gives one value out of the search.
 pub(crate) fn fix_changed_keys(file: &mut RecipeKeys, changes: &Changes, output: &Output) {
@@ -39,6 +39,9 @@ pub(crate) fn fix_changed_keys(file: &mut RecipeKeys, changes: &Changes, output:
 
 /// Checks a sweep, holds out rows for it if necessary, and prints its likely mistakes.
 pub(crate) fn prepare_recipe(file: &mut RecipeKeys, output: &Output) -> Result<(), SweepError> {
+    if let Some(warning) = confine_rpo_alpha(file) {
+        output.notice(&warning);
+    }
     if prepare(file)? {
         output.note(
             "5 % of the rows are held out to compare the trials; `test_split_size` or \
