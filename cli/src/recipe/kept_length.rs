@@ -1,15 +1,19 @@
 //! The length of training that a job's weights have, and the recipe that ends there.
 //!
 //! Validation or a stop can keep the weights of an early step. Say a run of 24 epochs and 96 steps
-//! keeps step 16. The shortened recipe has `max_steps: 16`, also if it gets more rows: 4 epochs of
-//! those would be more steps than validation has tried, and can overfit.
+//! keeps step 16. The shortened recipe has `max_steps: 16`, also if it gets the validation rows:
+//! 4 epochs would then be more steps than validation has tried, and can overfit.
 //!
-//! Its learning rate must not fall to 0 in those 16 steps, or it would learn about half as much. The
-//! rate of the run had only fallen to 5/6 of its peak by then, and the new schedule ends there too.
+//! With other data or batches, 16 steps may reach only a part of the rows. The recipe then has
+//! `num_train_epochs: 4`, unless the run counted its own length in steps.
+//!
+//! The learning rate must not fall to 0 in those 16 steps, or the job would learn about half as much.
+//! The rate of the run had only fallen to 5/6 of its peak by then, and the new schedule ends there too.
 
 use fleetune_scheduler::internal::sweep::LENGTH_KEYS;
 use fleetune_shared::internal::{JobDetails, RecipeKeys};
-use fleetune_shared::recipe::{Schedule, ScheduleArgs, ScheduleName, Warmup};
+use fleetune_shared::recipe::keys::{Fact, Key};
+use fleetune_shared::recipe::{Duration, Schedule, ScheduleArgs, ScheduleName, Warmup};
 
 use super::Changes;
 use crate::Failure;
@@ -17,6 +21,13 @@ use crate::output::Output;
 
 /// Keys that choose the course of the learning rate after its warm-up.
 const DECAY_KEYS: [&str; 2] = ["lr_scheduler_type", "lr_scheduler_kwargs"];
+
+/// Returns the keys that decide how many steps an epoch has, except the keys of the validation set.
+fn epoch_keys() -> Vec<&'static str> {
+    let keys = Key::all().filter(|key| key.has(Fact::Split) || key.has(Fact::Batch));
+    let names = keys.map(Key::name).filter(|name| *name != "seed");
+    names.chain(["packing", "max_length"]).collect()
+}
 
 /// Place of a job's weights in its run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,7 +64,7 @@ impl KeptLength {
         self.step as f64 / self.steps_total.max(1) as f64
     }
 
-    /// Lets `file`, the recipe of the run, end at the step of its weights, unless the user's
+    /// Lets `file`, the recipe of the run, end at the step or epoch of its weights, unless the user's
     /// `changes` set a length. A note says which, after `origin`, such as "job 3 has the weights of".
     pub(crate) fn apply_to(
         self,
@@ -85,19 +96,35 @@ impl KeptLength {
         let recipe = file.clone().into_accepted()?;
         // No recipe has less than one step.
         let end = Self { step: self.step.max(1), ..self };
+        let epochs = match recipe.duration {
+            Duration::Epochs(epochs) if sets_any(changes, file, &changed, &epoch_keys()) => {
+                Some(rounded(epochs * end.share()))
+            }
+            _ => None,
+        };
         *file = std::mem::take(file).without(|key| LENGTH_KEYS.contains(&key.name()));
-        file.max_steps = Some(end.step as i64);
-        let outcome = format!("the recipe ends there, with `max_steps: {}`", end.step);
-
-        // A warm-up that is given as a share would shrink with the run.
         let warmup = match recipe.schedule.warmup {
             Warmup::Steps(steps) => steps,
             Warmup::Ratio(ratio) => (self.steps_total as f64 * ratio).ceil() as u64,
         };
-        if file.warmup_ratio.take().is_some() {
-            file.warmup_steps = Some(warmup);
-        }
-        if !keeps_decay {
+        // In both units, a warm-up that is given as a share must not shrink with the run.
+        let outcome = if let Some(epochs) = epochs {
+            file.num_train_epochs = Some(epochs);
+            file.warmup_ratio = file.warmup_ratio.map(|it| rounded(it / end.share()).min(1.0));
+            format!(
+                "--set changes the data or its batches, so the recipe keeps the epochs of that step, \
+                 with `num_train_epochs: {epochs}`"
+            )
+        } else {
+            file.max_steps = Some(end.step as i64);
+            if file.warmup_ratio.take().is_some() {
+                file.warmup_steps = Some(warmup);
+            }
+            format!("the recipe ends there, with `max_steps: {}`", end.step)
+        };
+        // The phases of this schedule are numbers of steps, which are unknown for other data.
+        let has_phases = recipe.schedule.name == ScheduleName::WarmupStableDecay;
+        if !keeps_decay || (has_phases && epochs.is_some()) {
             return Ok(outcome);
         }
         let learning_rate = changed.learning_rate.unwrap_or(recipe.schedule.learning_rate);
@@ -216,6 +243,46 @@ mod tests {
             let length = file.values_of(|it| LENGTH_KEYS.contains(&it.name()));
             assert_eq!(json!(length), json!({"max_steps": expected}), "{keys}");
         }
+    }
+
+    #[test]
+    fn other_data_or_batches_keep_the_epochs() {
+        let (epochs, steps) = (json!({"num_train_epochs": 4.0}), json!({"max_steps": 16}));
+        let counted = "num_train_epochs: 24\nmax_samples: 8\ntest_split_size: 2";
+        for (keys, pair, expected) in [
+            (counted, "dataset_name=all", &epochs),
+            // The file may have grown.
+            (counted, "dataset_name=d", &epochs),
+            (counted, "dataset_split=all", &epochs),
+            (counted, "max_samples=null", &epochs),
+            (counted, "micro_batch_size=1", &epochs),
+            (counted, "packing=true", &epochs),
+            ("", "dataset_name=all", &json!({"num_train_epochs": 0.5})),
+            (counted, "seed=2", &steps),
+            (counted, "test_split_size=null", &steps),
+            ("max_steps: 96", "dataset_name=all", &steps),
+        ] {
+            let file = shortened(keys, 16, &[pair]);
+            let length = file.values_of(|it| LENGTH_KEYS.contains(&it.name()));
+            assert_eq!(json!(length), *expected, "{keys}\n{pair}");
+        }
+    }
+
+    #[test]
+    fn kept_epochs_have_the_rates_of_those_epochs_in_the_whole_run() {
+        for name in ["linear", "cosine", "constant_with_warmup"] {
+            let keys =
+                format!("num_train_epochs: 24\nlr_scheduler_type: {name}\nwarmup_ratio: 0.125");
+            // The other data has ten times the steps.
+            let whole = rates(read(&keys), 960);
+            let short = rates(shortened(&keys, 24, &["dataset_name=all"]), 240);
+            let is_near = short.iter().zip(&whole).all(|(a, b)| (a - b).abs() <= 1e-6);
+            assert!(is_near, "{name}: {short:?}");
+        }
+        let keys =
+            "lr_scheduler_type: warmup_stable_decay\nlr_scheduler_kwargs: {num_decay_steps: 40}";
+        let long = rates(shortened(keys, 24, &["dataset_name=all"]), 240);
+        assert!(long[150] > 0.009, "{long:?}");
     }
 
     #[test]

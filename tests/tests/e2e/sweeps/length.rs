@@ -44,6 +44,11 @@ fn a_winner_is_printed_and_trained_again_with_the_step_that_validation_chose() {
     assert_eq!(printed_length("job clone sweep:s --print", "the clone does not end"), whole);
     let unvalidated = "job clone sweep:s --print --set eval_dataset=null";
     assert_eq!(printed_length(unvalidated, "the recipe ends there"), short);
+    for command in ["sweep best s", unvalidated] {
+        let command = format!("{command} --set dataset_name=no.jsonl");
+        let epochs = (None, Some(step as f64 / 4.0));
+        assert_eq!(printed_length(&command, "--set changes the data"), epochs);
+    }
 
     lab.run("sweep best s --submit --wait", 0, &said);
     assert_eq!(kept_step(&lab, 2), step);

@@ -21,7 +21,8 @@ use crate::recipe::{KeptLength, SetArgs, pin_references, recipe_of};
 ///
 /// If validation or a stop has kept the weights of an early step, the recipe has that step as
 /// `max_steps`, and a schedule with the same learning rates up to there. A group of seeds gives its
-/// median step. A length or schedule from --set holds instead.
+/// median step. A length or schedule from --set holds instead. If --set changes the data or its
+/// batches, a recipe that counts epochs ends after the epochs of that step.
 ///
 /// A reference that can move, such as `job:last` or a stage, is replaced by the number of the job
 /// whose result was used. A warning says if no stored result has those files.
