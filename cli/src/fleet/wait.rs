@@ -17,8 +17,15 @@ use crate::Failure;
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 thread_local! {
-    /// Note of the wait that runs now. A command's own future never leaves its thread.
-    static CONTINUES: RefCell<Option<String>> = const { RefCell::new(None) };
+    /// Texts of the wait that runs now. A command's own future never leaves its thread.
+    static CURRENT: RefCell<Unfinished> = RefCell::default();
+}
+
+/// Texts for a wait that ends before its work.
+#[derive(Default)]
+struct Unfinished {
+    unmet: Option<String>,
+    continues: Option<String>,
 }
 
 /// Work that a command waits for.
@@ -42,8 +49,21 @@ pub(crate) enum Awaited<'a> {
 }
 
 impl Awaited<'_> {
+    /// Returns a clause on what has not happened while the wait runs.
+    fn unmet(self) -> Option<String> {
+        Some(match self {
+            Self::Job(id) => format!("job {id} has not ended"),
+            Self::Jobs => "not all jobs have ended".into(),
+            Self::Group { noun, .. } | Self::Stop { noun, .. } => {
+                format!("the {noun} has not ended")
+            }
+            Self::Booking(_) => "the booking has not started".into(),
+            Self::Nothing => return None,
+        })
+    }
+
     /// Returns the note that the work continues after its wait.
-    pub(crate) fn continues(self) -> Option<String> {
+    fn continues(self) -> Option<String> {
         Some(match self {
             Self::Job(id) => format!("job {id} continues, see `fleetune job show {id}`"),
             Self::Jobs => "the jobs continue, see `fleetune job list`".into(),
@@ -66,19 +86,32 @@ impl Awaited<'_> {
 ///
 /// The command must run in [`crate::context::block_on`], which listens for Ctrl-C from its start to
 /// its end. A second listener here would race with that one, so this only leaves it the note.
+/// The command must also flatten `Timeout`, and call this function within `Timeout::limit`.
 pub(crate) async fn wait<T>(
     client: &Client,
     awaited: Awaited<'_>,
     waiting: impl Future<Output = Result<T, Failure>>,
 ) -> Result<T, Failure> {
     extend_retries(client, RetryPeriod::Wait);
-    let outer = CONTINUES.replace(awaited.continues());
+    let outer =
+        CURRENT.replace(Unfinished { unmet: awaited.unmet(), continues: awaited.continues() });
     let outcome = waiting.await;
-    CONTINUES.set(outer);
+    CURRENT.set(outer);
     outcome
 }
 
 /// Returns the end of a command after Ctrl-C. During a wait, it says what continues.
 pub(crate) fn interrupted() -> Failure {
-    Failure::Interrupted(CONTINUES.take())
+    Failure::Interrupted(CURRENT.take().continues)
+}
+
+/// Returns the error of a command after `--timeout`. During a wait, it says what continues.
+pub(crate) fn timed_out() -> Failure {
+    let Unfinished { unmet, continues } = CURRENT.take();
+    let unmet = unmet.as_deref().unwrap_or("the command has not ended");
+    let failure = Failure::new("timeout", format!("{unmet} within --timeout"));
+    match continues {
+        Some(hint) => failure.hint(hint),
+        None => failure,
+    }
 }

@@ -85,6 +85,35 @@ fn waits_outlast_a_reboot_of_the_coordinator() {
 
 #[test]
 #[ignore = "slow"]
+fn waits_end_at_their_timeout_and_cancel_nothing() {
+    let lab = fleet_with_queued_work();
+    let (jobs, sweep) = ("not all jobs have ended", "the sweep has not ended");
+    let pipeline = "the pipeline has not ended";
+    for line in ["submit j.yaml", "job cancel 3"] {
+        lab.json(line);
+    }
+    for (line, unmet) in [
+        ("job wait 1", jobs),
+        ("job logs 1 --follow", "job 1 has not ended"),
+        ("job metrics 1 --format json --follow", jobs),
+        ("job list --watch", "the command has not ended"),
+        ("submit j.yaml --wait", "job 4 has not ended"),
+        ("job clone 1 --follow", "job 5 has not ended"),
+        ("job retry 3 --wait", jobs),
+        ("sweep s.yaml --wait", sweep),
+        ("sweep logs p-a --follow", sweep),
+        ("pipeline logs p --follow", pipeline),
+        ("pipeline p.yaml --name q --follow", pipeline),
+    ] {
+        lab.run(&format!("{line} --timeout 1s"), 124, &format!("{unmet} within --timeout"));
+    }
+    lab.run("loop --timeout 1s true", 2, "a loop takes no --timeout");
+    let listed = lab.json("job list --phase cancelled");
+    assert_eq!(listed.as_array().unwrap().len(), 1, "{listed}");
+}
+
+#[test]
+#[ignore = "slow"]
 fn ctrl_c_ends_a_wait_during_a_request() {
     let lab = fleet_with_queued_work();
     let commands = [

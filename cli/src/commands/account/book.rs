@@ -9,6 +9,7 @@ use fleetune_shared::internal::{BookingPhase, BookingRequest, BookingView};
 use fleetune_shared::{AgentName, ByteSize, Requirements};
 
 use crate::Failure;
+use crate::commands::options::timeout::{Timeout, needs};
 use crate::commands::remove::positive_duration;
 use crate::context::Context;
 use crate::fleet::{Awaited, POLL_INTERVAL, own_user, wait};
@@ -27,6 +28,7 @@ const SOON_MS: u64 = 5_000;
 /// Fleetune runs nothing for you and kills nothing. You need your own login on the machine, and you
 /// stop your programs when the booking ends. It ends early if the GPU's owner takes it back.
 #[derive(Debug, Args)]
+#[command(mut_arg("timeout", needs("wait")))]
 pub(crate) struct Book {
     /// Time from the start to the end, such as 90m or 4h
     #[arg(value_name = "DURATION", value_parser = positive_duration)]
@@ -55,11 +57,13 @@ pub(crate) struct Book {
     /// Wait until the booking starts; fail if it is ended before
     #[arg(long)]
     wait: bool,
+    #[command(flatten)]
+    timeout: Timeout,
 }
 
 impl Book {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Failure> {
-        let Self { duration, vram, agent, gpu, labels, priority, note, user, wait } = self;
+        let Self { duration, vram, agent, gpu, labels, priority, note, user, wait, timeout } = self;
         let client = context.client()?;
         let caller = if client.is_identified() { String::new() } else { own_user() };
         let labels = labels.into_iter().collect();
@@ -73,7 +77,8 @@ impl Book {
             note: note.unwrap_or_default(),
         };
         let booking = Bookings(&client).book(&request).await?;
-        show_when_started(&client, booking, wait, &context.output).await
+        let showing = Box::pin(show_when_started(&client, booking, wait, &context.output));
+        timeout.limit_if(wait, &client, showing).await
     }
 }
 

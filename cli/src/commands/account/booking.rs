@@ -52,8 +52,7 @@ impl Booking {
                     let booking = Bookings(&client).get(BookingId(id)).await?;
                     show_when_started(&client, booking, true, &context.output).await
                 });
-                let hint = format!("it still waits; `fleetune booking show {id}` says why");
-                return timeout.limit(&client, wait, "the booking has not started", &hint).await;
+                return timeout.limit(&client, wait).await;
             }
             Self::Show(BookingArg { id }) => {
                 Bookings(&context.client()?).get(BookingId(id)).await?

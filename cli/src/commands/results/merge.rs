@@ -231,13 +231,16 @@ async fn run_in_fleet(
         return Box::pin(submitter.finish(&client, submission)).await;
     }
     let submitted = Box::pin(submitter.send(&client, submission)).await?;
-    Box::pin(send.report(&client, &submitted, output)).await?;
-    for id in submitted.ids() {
-        if let Err(why) = Box::pin(repeat_report(&client, id, output)).await {
-            output.notice(&Notice::warning(format!("cannot read the log of job {id}: {why}")));
+    let waiting = Box::pin(async {
+        Box::pin(send.follow_each(&client, &submitted, output)).await?;
+        for id in submitted.ids() {
+            if let Err(why) = Box::pin(repeat_report(&client, id, output)).await {
+                output.notice(&Notice::warning(format!("cannot read the log of job {id}: {why}")));
+            }
         }
-    }
-    Ok(())
+        Ok(())
+    });
+    send.timeout.limit(&client, waiting).await
 }
 
 /// Prints the log of a merge job, which has the few lines that a local merge prints.

@@ -1,17 +1,23 @@
 //! Flags of the commands that submit.
 
-use clap::Args;
+use clap::{ArgGroup, Args};
 use fleetune_shared::internal::RecipeKeys;
 use fleetune_shared::{Annotation, AnnotationChange, JobSpec};
 
 use crate::Failure;
 use crate::commands::options::annotation::{parse_note, parse_tag};
+use crate::commands::options::timeout::{Timeout, needs};
 use crate::context::Context;
 use crate::output::Output;
 use crate::recipe::{Changes, RecipeOnDisk};
 
+/// Group of the flags with which a command that submits also waits.
+pub(crate) const WAITING: &str = "waiting";
+
 /// Flags for work of any kind.
 #[derive(Clone, Debug, Default, Args)]
+#[command(group(ArgGroup::new(WAITING).args(["wait", "follow"]).multiple(true)))]
+#[command(mut_arg("timeout", needs(WAITING)))]
 pub(crate) struct SendArgs {
     /// Wait until the work has ended; exit with an error unless it succeeded
     #[arg(long)]
@@ -22,6 +28,8 @@ pub(crate) struct SendArgs {
     /// pipeline, it prints the latest step of each job.
     #[arg(long)]
     pub(crate) follow: bool,
+    #[command(flatten)]
+    pub(crate) timeout: Timeout,
     /// Run all checks, and show where the fleet would place the work now; send nothing
     ///
     /// It shows the first rows, says which GPU would take the work and when, and fails if the
@@ -98,6 +106,7 @@ impl SendArgs {
     pub(crate) fn refuse_without(&self, needed: &str) -> Result<(), Failure> {
         let flags = [
             ("--follow", self.follow),
+            ("--timeout", self.timeout.is_given()),
             ("--dry-run", self.dry_run),
             ("--skip-check", self.skip_check),
             ("--name", self.name.is_some()),

@@ -14,7 +14,7 @@ mod report;
 mod storage;
 mod submitter;
 
-pub(crate) use args::{SendArgs, TrainingArgs};
+pub(crate) use args::{SendArgs, TrainingArgs, WAITING};
 pub(crate) use ending::{count_ended, require_all_succeeded, until_ended};
 pub(crate) use loop_job::{check_loop_changes, submit_loop};
 pub(crate) use report::{Plans, StepLines, require_success};

@@ -31,6 +31,16 @@ impl SendArgs {
         if !self.waits() {
             return output.show(submitted);
         }
+        self.timeout.limit(client, Box::pin(self.follow_each(client, submitted, output))).await
+    }
+
+    /// Does the waiting of [`Self::report`], without its time limit.
+    pub(crate) async fn follow_each(
+        &self,
+        client: &Client,
+        submitted: &Submitted,
+        output: &Output,
+    ) -> Result<(), Failure> {
         let mut outcome = Ok(());
         for id in submitted.ids() {
             let (job, history) = follow(client, id, self.follow_mode(), output).await?;

@@ -1,11 +1,8 @@
-//! Waits and refusals that sweeps and pipelines share.
+//! Names and refusals that sweeps and pipelines share.
 
 use std::path::Path;
 
-use fleetune_proto::Client;
-
 use crate::Failure;
-use crate::commands::options::timeout::Timeout;
 use crate::fleet::Awaited;
 use crate::output::sanitize_line;
 
@@ -23,17 +20,6 @@ impl<'a> Group<'a> {
 
     pub(super) fn pipeline(name: &'a str) -> Self {
         Self { noun: "pipeline", name }
-    }
-
-    /// Runs `wait` within the limit of `--timeout`.
-    pub(super) async fn wait_within(
-        self,
-        client: &Client,
-        timeout: Timeout,
-        wait: impl Future<Output = Result<(), Failure>>,
-    ) -> Result<(), Failure> {
-        let hint = self.awaited().continues().unwrap_or_default();
-        timeout.limit(client, wait, &format!("the {} has not ended", self.noun), &hint).await
     }
 
     pub(super) fn awaited(self) -> Awaited<'a> {

@@ -14,14 +14,18 @@ use futures::stream::FuturesUnordered;
 use super::group::Group;
 use crate::Failure;
 use crate::commands::job_log::{Headings, JobLog, LogArgs};
+use crate::commands::options::timeout::{Timeout, needs};
 use crate::fleet::{POLL_INTERVAL, wait};
 use crate::output::Output;
 
 #[derive(Clone, Copy, Debug, Args)]
+#[command(mut_arg("timeout", needs("follow")))]
 pub(super) struct GroupLogs {
     /// Print new lines, also of later jobs, until all have ended
     #[arg(long, short)]
     follow: bool,
+    #[command(flatten)]
+    timeout: Timeout,
     #[command(flatten)]
     log: LogArgs,
 }
@@ -36,6 +40,15 @@ pub(super) struct Members {
 }
 
 impl GroupLogs {
+    /// Runs `work`, which calls [`Self::print`], within the limit of `--timeout`.
+    pub(super) async fn limit(
+        self,
+        client: &Client,
+        work: impl Future<Output = Result<(), Failure>>,
+    ) -> Result<(), Failure> {
+        self.timeout.limit_if(self.follow, client, work).await
+    }
+
     /// Prints the logs of the jobs that `list` returns, each under its heading.
     pub(super) async fn print(
         self,

@@ -13,6 +13,7 @@ use fleetune_shared::view::{JobFilter, JobPhase};
 use crate::Failure;
 use crate::commands::options::annotation::parse_tag;
 use crate::commands::options::length::Length;
+use crate::commands::options::timeout::{Timeout, needs};
 use crate::commands::options::user::UserFilter;
 use crate::commands::remove::cutoff;
 use crate::context::Context;
@@ -25,6 +26,7 @@ use crate::output::{JobList, Mode, Output, now_ms};
 /// most 50 of each, unless you give --limit or --all. A narrow terminal gets fewer columns, and the
 /// reasons why jobs wait or failed stand below the table.
 #[derive(Debug, Default, Args)]
+#[command(mut_arg("timeout", needs("watch")))]
 pub(crate) struct Jobs {
     #[command(flatten)]
     length: Length,
@@ -52,6 +54,8 @@ pub(crate) struct Jobs {
     /// Show the list again after every change, until Ctrl-C
     #[arg(long, short)]
     watch: bool,
+    #[command(flatten)]
+    timeout: Timeout,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -149,7 +153,7 @@ impl Jobs {
                 }
             }
         });
-        wait(&client, Awaited::Nothing, watching).await
+        self.timeout.limit(&client, wait(&client, Awaited::Nothing, watching)).await
     }
 
     async fn show(

@@ -484,7 +484,7 @@ A command that fails prints one object.
 | `unavailable` | No coordinator answers. |
 | `out_of_memory`, `diverged`, `machine`, `hung` | A run on this machine ended in this way. |
 | `job_failed`, `cancelled` | The job that `--wait` waited for ended in this way. |
-| `timeout` | The jobs of `job wait --timeout` have not all ended. The exit status is 124. |
+| `timeout` | A command has waited for as long as `--timeout` allows. The exit status is 124. |
 | `exhausted` | A limit was reached, such as a full disk. |
 | `io`, `corrupt` | A local file cannot be used, or a file is damaged. |
 | `hub`, `hub_unreachable` | The Hugging Face hub gave an error, or does not answer. |

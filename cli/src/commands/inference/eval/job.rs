@@ -63,42 +63,46 @@ impl Eval {
             return submitter.finish(&client, submission).await;
         }
         let submitted = submitter.send(&client, submission).await?;
-        let (job, _) = follow(&client, submitted.ids()[0], self.send.follow_mode(), output).await?;
-        require_success(&job)?;
-        Box::pin(repeat_warnings(&client, job.id, output)).await;
-        let mut training = plan.training;
-        training.main = job.extras.main_score.clone().or(training.main);
-        let stored = |name| download(&client, job.artifact.as_ref(), name, scratch.path());
-        let lines = stored(Artifact::ANSWERS).await?.map_or_else(scratch_file, Ok)?;
-        if let Some(mut file) = plan.answers {
-            file.copy(&lines)?;
-            file.keep()?;
-        }
-        let (summary, mut evaluated) = (
-            job.summary.clone().unwrap_or_default(),
-            Evaluated::new(&tasks, &plan.options, training.clone()),
-        );
-        let measured = |name: &str, values: BTreeMap<String, f64>, lines: File| {
-            let values = values.into_iter().collect();
-            Measured::new(
-                name,
-                summary.rows as usize,
-                values,
-                lines,
-                &plan.directions,
-                training.main.as_ref(),
-            )
-        };
-        evaluated.quantization.clone_from(&job.extras.quantization);
-        let name = subject.reference();
-        evaluated.results.push(measured(&name, summary.results, lines)?);
-        if let Some(of_base) = stored(Artifact::BASE_RESULTS).await? {
-            let values = serde_json::from_reader(of_base)
-                .map_err(|error| Failure::io(Artifact::BASE_RESULTS.as_ref(), &error.into()))?;
-            let lines = stored(Artifact::BASE_ANSWERS).await?.map_or_else(scratch_file, Ok)?;
-            evaluated.base = Some(measured(BASE, values, lines)?);
-        }
-        evaluated.show(evaluated.results[0].has_answers().then(|| job.id.to_string()), output)
+        let waiting = Box::pin(async {
+            let (job, _) =
+                follow(&client, submitted.ids()[0], self.send.follow_mode(), output).await?;
+            require_success(&job)?;
+            Box::pin(repeat_warnings(&client, job.id, output)).await;
+            let mut training = plan.training;
+            training.main = job.extras.main_score.clone().or(training.main);
+            let stored = |name| download(&client, job.artifact.as_ref(), name, scratch.path());
+            let lines = stored(Artifact::ANSWERS).await?.map_or_else(scratch_file, Ok)?;
+            if let Some(mut file) = plan.answers {
+                file.copy(&lines)?;
+                file.keep()?;
+            }
+            let (summary, mut evaluated) = (
+                job.summary.clone().unwrap_or_default(),
+                Evaluated::new(&tasks, &plan.options, training.clone()),
+            );
+            let measured = |name: &str, values: BTreeMap<String, f64>, lines: File| {
+                let values = values.into_iter().collect();
+                Measured::new(
+                    name,
+                    summary.rows as usize,
+                    values,
+                    lines,
+                    &plan.directions,
+                    training.main.as_ref(),
+                )
+            };
+            evaluated.quantization.clone_from(&job.extras.quantization);
+            let name = subject.reference();
+            evaluated.results.push(measured(&name, summary.results, lines)?);
+            if let Some(of_base) = stored(Artifact::BASE_RESULTS).await? {
+                let values = serde_json::from_reader(of_base)
+                    .map_err(|error| Failure::io(Artifact::BASE_RESULTS.as_ref(), &error.into()))?;
+                let lines = stored(Artifact::BASE_ANSWERS).await?.map_or_else(scratch_file, Ok)?;
+                evaluated.base = Some(measured(BASE, values, lines)?);
+            }
+            evaluated.show(evaluated.results[0].has_answers().then(|| job.id.to_string()), output)
+        });
+        self.send.timeout.limit(&client, waiting).await
     }
 
     /// Returns the job that evaluates some weights, and a preview of its rows. Its files are in

@@ -106,23 +106,26 @@ impl Eval {
         let submitted = submitter.send(client, submission).await?;
         drop(folders);
         output.note(&format!("queued evaluation jobs: {}", job_ranges(&submitted.ids())));
-        let ended = until_ended(client, &submitted.ids(), output).await?;
-        let mut rows = Vec::new();
-        let mut evaluations = Vec::new();
-        for (weights, job) in evaluated.iter().zip(&ended) {
-            let evaluation = client.views().job(job.id).await?;
-            Box::pin(repeat_warnings(client, job.id, output)).await;
-            rows.push(JobScores::new(weights, &evaluation));
-            evaluations.push((weights.job.id, evaluation));
-        }
-        let main = evaluations.iter().find_map(|(_, job)| job.extras.main_score.clone());
-        let baselines = match output.mode {
-            Mode::Table => Box::pin(baselines_of(client, &evaluated, &ended, output)).await,
-            Mode::Json | Mode::Quiet => Vec::new(),
-        };
-        output.show(&ScoreTable { rows, baselines, main })?;
-        Box::pin(warn_of_incomparable(client, evaluations, output)).await;
-        require_all_succeeded(client, &ended).await
+        let waiting = Box::pin(async {
+            let ended = until_ended(client, &submitted.ids(), output).await?;
+            let mut rows = Vec::new();
+            let mut evaluations = Vec::new();
+            for (weights, job) in evaluated.iter().zip(&ended) {
+                let evaluation = client.views().job(job.id).await?;
+                Box::pin(repeat_warnings(client, job.id, output)).await;
+                rows.push(JobScores::new(weights, &evaluation));
+                evaluations.push((weights.job.id, evaluation));
+            }
+            let main = evaluations.iter().find_map(|(_, job)| job.extras.main_score.clone());
+            let baselines = match output.mode {
+                Mode::Table => Box::pin(baselines_of(client, &evaluated, &ended, output)).await,
+                Mode::Json | Mode::Quiet => Vec::new(),
+            };
+            output.show(&ScoreTable { rows, baselines, main })?;
+            Box::pin(warn_of_incomparable(client, evaluations, output)).await;
+            require_all_succeeded(client, &ended).await
+        });
+        self.send.timeout.limit(client, waiting).await
     }
 }
 

@@ -17,7 +17,7 @@ use crate::commands::local_run::Watcher;
 use crate::commands::options::device::DeviceArg;
 use crate::commands::options::earlier::EarlierArgs;
 use crate::commands::options::overwrite;
-use crate::commands::submission::{Submitter, TrainingArgs, require_success};
+use crate::commands::submission::{Submitter, TrainingArgs, WAITING, require_success};
 use crate::context::{Context, block_on, block_on_to_the_end};
 use crate::fleet::{JobWeights, Selector, follow, pull};
 use crate::hub::ModelFiles;
@@ -30,6 +30,7 @@ use crate::recipe::{Changes, RecipeOnDisk, ResolvedRecipe, SetArgs, names_adapte
     ArgGroup::new("rows").args(["data", "recipe", "job"]).multiple(true)
         .conflicts_with_all(["prompt", "columns"])
 ))]
+#[command(mut_group(WAITING, |flags| flags.arg("out")))]
 pub(super) struct RowArgs {
     /// The rows to complete: a file, a dataset of a folder or of the hub, or job:N
     ///
@@ -211,14 +212,17 @@ impl Generate {
         output.note(&format!(
             "queued as job {id}; `fleetune generate --job {id} --out FILE` also fetches its rows"
         ));
-        let (job, _) = follow(&client, id, send.follow_mode(), output).await?;
-        // A job that a limit has stopped is no success, but its rows are worth having.
-        if !job.was_stopped() {
-            require_success(&job)?;
-        }
-        let weights = JobWeights::of(&client, id, None).await?;
-        Box::pin(rows.fetch(&client, weights, &file, out, output)).await?;
-        require_success(&job)
+        let waiting = Box::pin(async {
+            let (job, _) = follow(&client, id, send.follow_mode(), output).await?;
+            // A job that a limit has stopped is no success, but its rows are worth having.
+            if !job.was_stopped() {
+                require_success(&job)?;
+            }
+            let weights = JobWeights::of(&client, id, None).await?;
+            Box::pin(rows.fetch(&client, weights, &file, out, output)).await?;
+            require_success(&job)
+        });
+        send.timeout.limit(&client, waiting).await
     }
 
     /// Returns the recipe with the flags as its keys, after downloading `files` of its model.

@@ -67,7 +67,7 @@ The script sets the base with `base_model`, and the learning rate with `AdamPara
 #[derive(Debug, Args)]
 #[allow(clippy::duplicated_attributes, reason = "each `mut_arg` names another argument")]
 #[command(mut_arg("wait", hidden), mut_arg("follow", hidden), mut_arg("dry_run", hidden))]
-#[command(mut_arg("set", with_loop_keys))]
+#[command(mut_arg("timeout", hidden_and_unbound), mut_arg("set", with_loop_keys))]
 pub(crate) struct Loop {
     /// The script, such as `python train.py`; without one, print the variables for a notebook and
     /// run until Ctrl-C
@@ -86,6 +86,11 @@ fn hidden(flag: clap::Arg) -> clap::Arg {
     flag.hide(true)
 }
 
+/// Lets the flag reach the refusal in [`Loop::run`], instead of demanding another refused one.
+fn hidden_and_unbound(flag: clap::Arg) -> clap::Arg {
+    hidden(flag).requires(clap::builder::Resettable::Reset)
+}
+
 fn with_loop_keys(flag: clap::Arg) -> clap::Arg {
     flag.help(SET_HELP).long_help(format!("{SET_HELP}\n\n{SET_DETAILS}"))
 }
@@ -100,6 +105,9 @@ impl Loop {
         if self.args.send.waits() || self.args.send.dry_run {
             return Err(Failure::usage("a loop takes no --wait, --follow or --dry-run")
                 .hint("`fleetune estimate` sizes a recipe with `task: loop`"));
+        }
+        if self.args.send.timeout.is_given() {
+            return Err(Failure::usage("a loop takes no --timeout; it ends with its script"));
         }
         let changes = self.set.changes()?;
         check_loop_changes(&changes)?;

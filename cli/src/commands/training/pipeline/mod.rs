@@ -119,6 +119,8 @@ enum PipelineAction {
     Stop {
         /// The pipeline's name, or last
         name: String,
+        #[command(flatten)]
+        timeout: Timeout,
     },
     /// Cancel a pipeline with its jobs and sweeps; stages that have ended keep their results
     Cancel {
@@ -156,22 +158,34 @@ impl PipelineAction {
             Self::Logs { name, logs } => {
                 let name = pipeline_name(&client, &name).await?;
                 let list = async || jobs::members(&client, &name).await;
-                logs.print(&client, Group::pipeline(&name), list, output).await?;
-                jobs::note_reused(&client.views().pipeline(&name).await?, output);
-                return Ok(());
+                let printing = Box::pin(async {
+                    logs.print(&client, Group::pipeline(&name), list, output).await?;
+                    jobs::note_reused(&client.views().pipeline(&name).await?, output);
+                    Ok(())
+                });
+                return logs.limit(&client, printing).await;
             }
             Self::Wait { name, follow, timeout } => {
                 let name = pipeline_name(&client, &name).await?;
                 let wait = Box::pin(wait_for(&client, &name, follow, output));
-                return Group::pipeline(&name).wait_within(&client, timeout, wait).await;
+                return timeout.limit(&client, wait).await;
             }
-            Self::Stop { name } => {
+            Self::Stop { name, timeout } => {
                 let name = pipeline_name(&client, &name).await?;
-                let by_client = Box::pin(compat::stop(&client, &name, output));
-                Box::pin(group_stop::stop(&client, GroupKind::Pipeline, &name, by_client, output))
+                let stopping = Box::pin(async {
+                    let by_client = Box::pin(compat::stop(&client, &name, output));
+                    Box::pin(group_stop::stop(
+                        &client,
+                        GroupKind::Pipeline,
+                        &name,
+                        by_client,
+                        output,
+                    ))
                     .await?;
-                output.note(RERUN);
-                name
+                    output.note(RERUN);
+                    show(&client, &name, output).await
+                });
+                return timeout.limit(&client, stopping).await;
             }
             Self::Cancel { name } => {
                 client.cancel_pipeline(&pipeline_name(&client, &name).await?).await?.name
@@ -181,9 +195,13 @@ impl PipelineAction {
                 return Box::pin(jobs::remove_ended(&client, &name, dry_run, output)).await;
             }
         };
-        let pipeline = client.views().pipeline(&name).await?;
-        PipelineCard::fetch(&client, pipeline).await?.show(&client, output).await
+        show(&client, &name, output).await
     }
+}
+
+async fn show(client: &Client, name: &str, output: &Output) -> Result<(), Failure> {
+    let pipeline = client.views().pipeline(name).await?;
+    PipelineCard::fetch(client, pipeline).await?.show(client, output).await
 }
 
 impl Pipeline {
@@ -209,7 +227,8 @@ impl Pipeline {
         let name = submitter.send(&client, submission).await?.group;
         drop(scratch);
         if send.waits() {
-            return wait_for(&client, &name, send.follow, output).await;
+            let wait = Box::pin(wait_for(&client, &name, send.follow, output));
+            return send.timeout.limit(&client, wait).await;
         }
         output.show(&PipelineCard::fetch(&client, client.views().pipeline(&name).await?).await?)?;
         output.note(&format!("`fleetune pipeline show {name}` shows its stages"));

@@ -31,7 +31,7 @@ use super::group_logs::GroupLogs;
 use super::group_stop;
 use crate::Failure;
 use crate::commands::options::length::Length;
-use crate::commands::options::timeout::Timeout;
+use crate::commands::options::timeout::{Timeout, needs};
 use crate::commands::options::user::UserFilter;
 use crate::commands::submission::{StepLines, Submitter, TrainingArgs, fit_storage_to_fleet};
 use crate::compat::require_version;
@@ -142,6 +142,8 @@ enum SweepAction {
     Stop {
         /// The sweep's name, or last
         name: String,
+        #[command(flatten)]
+        timeout: Timeout,
     },
     /// Cancel a sweep and all its trials
     Cancel {
@@ -169,6 +171,7 @@ enum SweepAction {
     /// trials, or its budget is spent. It is also refused if the sweep was stopped or cancelled,
     /// its first trials were invalid, or its model or data was removed. Nor can you extend a `pbt`
     /// population after its first generation, or a sweep whose result a running pipeline uses.
+    #[command(mut_arg("timeout", needs("wait")))]
     Extend {
         /// The sweep's name, or last
         name: String,
@@ -183,6 +186,8 @@ enum SweepAction {
         /// Wait until the sweep has ended, with the exit status of `sweep --wait`
         #[arg(long)]
         wait: bool,
+        #[command(flatten)]
+        timeout: Timeout,
     },
     /// Set the priority of the trials that have not ended, and of all later ones
     Priority {
@@ -209,12 +214,15 @@ enum SweepAction {
     /// The command is refused if the sweep was stopped or cancelled, its budget is spent, its model
     /// or data was removed, or a running pipeline uses its result. A pipeline that has ended keeps
     /// its results.
+    #[command(mut_arg("timeout", needs("wait")))]
     Retry {
         /// The sweep's name, or last
         name: String,
         /// Wait until the sweep has ended, with the exit status of `sweep --wait`
         #[arg(long)]
         wait: bool,
+        #[command(flatten)]
+        timeout: Timeout,
     },
     Best(Box<Best>),
     Plot(Plot),
@@ -262,7 +270,8 @@ impl Sweep {
             output.note(&format!("the name `{taken}` is taken; this sweep is `sweep:{name}`"));
         }
         if send.waits() {
-            return wait_for(&client, &name, send.follow, output).await;
+            let wait = Box::pin(wait_for(&client, &name, send.follow, output));
+            return send.timeout.limit(&client, wait).await;
         }
         let shown = sanitize_line(&name);
         output.result(&format!("sweep {shown} has started"), &shown, || json!({"sweep": name}))?;
@@ -320,7 +329,7 @@ impl SweepAction {
             Self::Show { name }
             | Self::Logs { name, .. }
             | Self::Wait { name, .. }
-            | Self::Stop { name }
+            | Self::Stop { name, .. }
             | Self::Remove { name, .. }
             | Self::Pause { name }
             | Self::Resume { name }
@@ -349,17 +358,21 @@ impl SweepAction {
             }
             Self::Logs { name, logs } => {
                 let list = async || control::members(&client, &name).await;
-                return logs.print(&client, Group::sweep(&name), list, output).await;
+                let printing = Box::pin(logs.print(&client, Group::sweep(&name), list, output));
+                return logs.limit(&client, printing).await;
             }
             Self::Wait { name, follow, timeout } => {
                 let wait = Box::pin(wait_for(&client, &name, follow, output));
-                return Group::sweep(&name).wait_within(&client, timeout, wait).await;
+                return timeout.limit(&client, wait).await;
             }
-            Self::Stop { name } => {
-                let by_client = Box::pin(compat::stop(&client, &name, output));
-                Box::pin(group_stop::stop(&client, GroupKind::Sweep, &name, by_client, output))
-                    .await?;
-                return show_sweep(&client, &table(&client, &name).await?, output).await;
+            Self::Stop { name, timeout } => {
+                let stopping = Box::pin(async {
+                    let by_client = Box::pin(compat::stop(&client, &name, output));
+                    Box::pin(group_stop::stop(&client, GroupKind::Sweep, &name, by_client, output))
+                        .await?;
+                    show_sweep(&client, &table(&client, &name).await?, output).await
+                });
+                return timeout.limit(&client, stopping).await;
             }
             Self::Remove { name, dry_run } => {
                 return Box::pin(control::remove_ended(&client, name, dry_run, output)).await;
@@ -373,18 +386,19 @@ impl SweepAction {
                 let adjustment = SweepAdjustment::Concurrency { trials };
                 return control::adjust_and_show(&client, &name, adjustment, output).await;
             }
-            Self::Retry { name, wait: false } => {
+            Self::Retry { name, wait: false, .. } => {
                 return control::adjust_and_show(&client, &name, SweepAdjustment::Retry, output)
                     .await;
             }
-            Self::Retry { name, wait: true } => {
+            Self::Retry { name, wait: true, timeout } => {
                 control::adjust(&client, &name, SweepAdjustment::Retry, output).await?;
-                return Box::pin(wait_for(&client, &name, false, output)).await;
+                let wait = Box::pin(wait_for(&client, &name, false, output));
+                return timeout.limit(&client, wait).await;
             }
             Self::Pause { name } => (name, SweepChange::Pause),
             Self::Resume { name } => (name, SweepChange::Resume),
             Self::Cancel { name } => (name, SweepChange::Cancel),
-            Self::Extend { name, recipe, set, trials, wait } => {
+            Self::Extend { name, recipe, set, trials, wait, timeout } => {
                 match (recipe, trials) {
                     (Some(recipe), _) => {
                         Box::pin(add_values(context, &name, &recipe, &set)).await?;
@@ -395,7 +409,8 @@ impl SweepAction {
                     }
                 }
                 if wait {
-                    return Box::pin(wait_for(&client, &name, false, output)).await;
+                    let wait = Box::pin(wait_for(&client, &name, false, output));
+                    return timeout.limit(&client, wait).await;
                 }
                 return show_sweeps(&client, vec![client.sweep(&name).await?], output).await;
             }

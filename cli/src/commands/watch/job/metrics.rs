@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 
 use super::selection::JobArgs;
 use crate::Failure;
+use crate::commands::options::timeout::{Timeout, needs};
 use crate::context::Context;
 use crate::fleet::{Awaited, MultiJobWatch, sweep_jobs, wait};
 use crate::metrics;
@@ -26,6 +27,7 @@ use crate::output::{Output, now_ms};
 /// runs in --out, also while TensorBoard reads them. If a job has gone back to a checkpoint and got
 /// other values, they replace the earlier ones.
 #[derive(Debug, Args)]
+#[command(mut_arg("timeout", needs("follow")))]
 pub(crate) struct Metrics {
     #[command(flatten)]
     jobs: JobArgs,
@@ -48,6 +50,8 @@ pub(crate) struct Metrics {
     /// interruption are shown once. `job resume` makes a new job, and so a new run.
     #[arg(long, short)]
     follow: bool,
+    #[command(flatten)]
+    timeout: Timeout,
     /// Python that has `wandb`, for `--format wandb` with --follow [default: python3]
     #[arg(long, value_name = "FILE", requires = "follow")]
     python: Option<PathBuf>,
@@ -73,7 +77,10 @@ impl Metrics {
         let (client, output) = (context.client()?, &context.output);
         self.check()?;
         let export = Box::pin(self.export(&client, output));
-        if self.follow { wait(&client, Awaited::Jobs, export).await } else { export.await }
+        if !self.follow {
+            return export.await;
+        }
+        self.timeout.limit(&client, wait(&client, Awaited::Jobs, export)).await
     }
 
     async fn export(&self, client: &Client, output: &Output) -> Result<(), Failure> {

@@ -80,7 +80,9 @@ impl Resume {
         match outcome {
             Ok(()) if send.dry_run => output.show(&plans),
             Ok(()) if send.waits() && !send.follow => {
-                wait_and_show(&client, &submitted.ids(), output).await
+                send.timeout
+                    .limit(&client, Box::pin(wait_and_show(&client, &submitted.ids(), output)))
+                    .await
             }
             Ok(()) => send.report(&client, &submitted, output).await,
             Err(_) if submitted.accepted.is_empty() => outcome,

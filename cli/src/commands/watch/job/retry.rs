@@ -80,7 +80,11 @@ impl Retry {
             ));
         }
         if send.waits() {
-            return wait_and_show(&client, &submitted.ids(), output).await;
+            let ids = submitted.ids();
+            return send
+                .timeout
+                .limit(&client, Box::pin(wait_and_show(&client, &ids, output)))
+                .await;
         }
         output.show(&Retried(earlier.into_iter().zip(submitted.accepted).collect()))
     }

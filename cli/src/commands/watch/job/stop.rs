@@ -1,6 +1,7 @@
 //! `fleetune job stop`.
 
 use clap::{Args, ValueEnum};
+use fleetune_proto::Client;
 use fleetune_proto::internal::ReadsJobs;
 use fleetune_shared::Weights;
 use fleetune_shared::internal::{JobLine, ReleasedView};
@@ -9,10 +10,11 @@ use fleetune_shared::view::JobPhase;
 use super::change::change_each;
 use super::selection::JobArgs;
 use crate::Failure;
+use crate::commands::options::timeout::{Timeout, needs};
 use crate::commands::submission::{count_ended, require_all_succeeded, until_ended};
 use crate::context::Context;
 use crate::fleet::show_jobs;
-use crate::output::describe_stopped;
+use crate::output::{Output, describe_stopped};
 
 /// End trainings early, with their best or latest weights as the result.
 ///
@@ -25,6 +27,7 @@ use crate::output::describe_stopped;
 /// over seeds it is lost instead, as is any trial that a limit stops. `job resume` completes it.
 /// The key `x` in `top` and "Stop and keep" in the web UI choose the weights in the same way.
 #[derive(Debug, Args)]
+#[command(mut_arg("timeout", needs("wait")))]
 pub(crate) struct Stop {
     #[command(flatten)]
     jobs: JobArgs,
@@ -37,6 +40,8 @@ pub(crate) struct Stop {
     /// Wait until the jobs have ended; exit with an error unless each has a result
     #[arg(long)]
     wait: bool,
+    #[command(flatten)]
+    timeout: Timeout,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -57,13 +62,25 @@ impl Stop {
         let ids = self.jobs.own(&client, output, |job| !job.phase.is_final()).await?;
         let stop = async |id| client.stop(id, keep).await.map(ReleasedView::with_derived_extras);
         let asked = change_each(&self.jobs, &ids, output, stop).await?;
+        let showing = Box::pin(self.show_stopped(&client, asked, keep, output));
+        self.timeout.limit_if(self.wait, &client, showing).await
+    }
+
+    /// Shows the jobs that were `asked` to stop, with --wait after their end.
+    async fn show_stopped(
+        &self,
+        client: &Client,
+        asked: Vec<JobLine>,
+        keep: Option<Weights>,
+        output: &Output,
+    ) -> Result<(), Failure> {
         // A job without a trainer ends at once.
         let awaited = asked.iter().filter(|job| self.wait || job.phase == JobPhase::Queued);
         let awaited: Vec<_> = awaited.map(|job| job.id).collect();
         if self.wait {
-            until_ended(&client, &awaited, output).await?;
+            until_ended(client, &awaited, output).await?;
         } else {
-            Box::pin(count_ended(&client, &awaited, output)).await?;
+            Box::pin(count_ended(client, &awaited, output)).await?;
         }
         let mut jobs = Vec::new();
         for job in asked {
@@ -74,7 +91,7 @@ impl Stop {
         if self.jobs.sweep.is_some() && !jobs.is_empty() {
             output.note("the sweep may begin further trials; `fleetune sweep stop` ends it");
         }
-        show_jobs(&client, &jobs, output).await?;
-        if self.wait { require_all_succeeded(&client, &jobs).await } else { Ok(()) }
+        show_jobs(client, &jobs, output).await?;
+        if self.wait { require_all_succeeded(client, &jobs).await } else { Ok(()) }
     }
 }

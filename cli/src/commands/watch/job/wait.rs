@@ -30,9 +30,7 @@ pub(crate) struct Wait {
 impl Wait {
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         let client = context.client()?;
-        let wait = Box::pin(self.wait(&client, &context.output));
-        let hint = "they continue; `fleetune job list` lists them";
-        self.timeout.limit(&client, wait, "not all jobs have ended", hint).await
+        self.timeout.limit(&client, Box::pin(self.wait(&client, &context.output))).await
     }
 
     async fn wait(&self, client: &Client, output: &Output) -> Result<(), Failure> {
