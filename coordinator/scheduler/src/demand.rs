@@ -12,7 +12,7 @@ use fleetune_shared::{AgentName, ByteSize, JobId, SweepPhase};
 use crate::Liveness;
 use crate::placement::assignments_now;
 use crate::placement::bookings::claiming_bookings;
-use crate::state::{Command, FairShareQueue, State, Sweep, TrialStart, Turn};
+use crate::state::{Command, FairShareQueue, Room, State, Sweep, TrialStart, Turn};
 use crate::sweep::startable_trials;
 
 /// Maximum number of GPUs in a demand.
@@ -52,17 +52,15 @@ pub fn demand(state: &State, liveness: &Liveness, kind: &GpuKind, now_ms: u64) -
                 continue;
             }
         };
-        let request = &queued.class.request;
-        let Some(need) = then.need_on(request, agent) else { continue };
-        if need > agent.offer.usable() || !request.suits(agent) {
-            // The queue then leaves out the other jobs of its class.
+        // Without a plan, the queue also leaves out the other jobs of the class.
+        let Ok(plan) = then.fit(&queued.class.request, &Room::without_jobs(agent)) else {
             continue;
-        }
+        };
         if demand.gpus == GPUS_MAX {
             demand.capped = true;
             break;
         }
-        queue.place(&queued, need.0);
+        queue.place(&queued, plan.vram_bytes.0);
         demand.gpus += 1;
         demand.jobs += u32::from(is_queued(queued.job));
     }

@@ -58,6 +58,13 @@ pub mod bookings {
     pub use crate::state::bookings::rules::admit_booking;
 }
 
+/// Whether a job fits a GPU.
+pub mod fit {
+    pub use crate::state::idle_fleet::{GpuAnswer, IdleFleet};
+    pub use crate::state::queue::fit::{GpuPlan, Obstacle};
+    pub use crate::state::queue::streamed::streaming_note;
+}
+
 /// The model of speed.
 pub mod speed {
     pub use crate::calibration::step_rates::StepRates;

@@ -10,10 +10,15 @@ use super::planned::{Proposed, propose};
 use crate::coordinator::Coordinator;
 use crate::journal::LogLine;
 
-/// Returns the next plan. It has no move if the operator has turned them off, or a member is older.
+/// Returns whether jobs move. They do not if the operator has turned that off, or a member is older.
+pub(super) fn are_on(coordinator: &Coordinator) -> bool {
+    coordinator.rules.moves_jobs && coordinator.logs_level(Move::LEVEL)
+}
+
+/// Returns the next plan.
 pub(super) fn plan(coordinator: &Coordinator, policy: Policy, now_ms: u64) -> Plan {
     let liveness = coordinator.sessions.liveness();
-    if !coordinator.rules.moves_jobs || !coordinator.logs_level(Move::LEVEL) {
+    if !are_on(coordinator) {
         let commands = coordinator.state(|state| placement::plan(state, &liveness, policy, now_ms));
         return Plan { commands, next_move: None };
     }

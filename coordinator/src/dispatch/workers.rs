@@ -9,6 +9,7 @@ use fleetune_shared::internal::{FinishedParts, PartTotals, Tally};
 use fleetune_shared::{JobId, TrainSummary};
 
 use super::job_files::{log, read_json};
+use super::moves;
 use super::planned::{self, Proposed};
 use crate::coordinator::Coordinator;
 use crate::error::Error;
@@ -18,12 +19,13 @@ use crate::tasks::spawn_blocking;
 /// Proposes the next change of workers, if one is due. Its effects cause another round.
 pub(super) async fn advance(coordinator: &Coordinator, paces: &mut Paces, now_ms: u64) {
     let step_of = |id: JobId| coordinator.journal.latest(id).map(|it| it.step);
+    let moves_jobs = moves::are_on(coordinator);
     let next = coordinator.state(|state| {
         if !state.has_job_on_several_gpus() {
             return None;
         }
         let liveness = coordinator.sessions.liveness();
-        let (command, change) = next_change(state, &liveness, paces, &step_of, now_ms)?;
+        let (command, change) = next_change(state, &liveness, paces, &step_of, moves_jobs, now_ms)?;
         // A worker may end with the change, so its line is made before.
         Some((command, line_about(state, &change, now_ms), change))
     });
@@ -40,7 +42,7 @@ fn line_about(state: &State, change: &WorkerChange, at_ms: u64) -> Option<(JobId
     let WorkerChange::Shorten { worker, .. } = change else { return None };
     let worker = state.job(*worker)?;
     let (attempt, agent) = (worker.attempt, worker.agent()?);
-    let text = format!("attempt {attempt} on `{agent}` ends early, because a job or booking waits");
+    let text = format!("attempt {attempt} on `{agent}` ends early, to leave the GPU to other work");
     Some((state.whole_job(worker.id), LogLine { attempt, at_ms, text }))
 }
 

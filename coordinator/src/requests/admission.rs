@@ -1,10 +1,10 @@
 //! The command for a submission, after the checks of its caller and those of the scheduler.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use fleetune_estimate::internal::level_to_fit;
 use fleetune_estimate::{HostMemory, estimate_host};
 use fleetune_scheduler::admit::{self, Admitted, Part};
+use fleetune_scheduler::internal::fit::streaming_note;
 use fleetune_scheduler::internal::workers::shown_phase;
 use fleetune_scheduler::internal::{HasEnding, jobs_to_run, judge_warning};
 use fleetune_scheduler::serving;
@@ -13,7 +13,7 @@ use fleetune_shared::internal::{
     Ending, HasKeys, HasKind, HasScorers, InputKind, StreamsBlocks, UsesIdleGpus, pinned_model,
 };
 use fleetune_shared::{
-    AnnotatedSubmission, Annotation, Artifact, ArtifactFile, Device, Gpu, Input, JobId, JobSpec,
+    AnnotatedSubmission, Annotation, Artifact, ArtifactFile, Device, Input, JobId, JobSpec,
     MergeSpec, PipelineSpec, RequestId, Role, SavedKind, SavedPath, StageSpec, StageWork,
     Submission, SweepSpec, Work,
 };
@@ -156,21 +156,12 @@ impl Valid {
     /// has no effect.
     pub(super) fn streaming_warning(&self, state: &State) -> Option<String> {
         let jobs = self.jobs().iter().chain(jobs_to_run(&self.parts));
-        let runs = jobs.filter_map(|spec| Some((&spec.model, spec.recipe()?)));
-        let (model, recipe) =
+        let runs = jobs.filter_map(|spec| Some((spec, spec.recipe()?)));
+        let (spec, recipe) =
             runs.filter(|(_, it)| it.keys().layer_offloading == Some(true)).last()?;
         let device = state.default_device(&recipe.requirements);
-        recipe.unused_streaming_note(model, device).or_else(|| {
-            let offers = state.agents().map(|agent| &agent.offer);
-            let suitable = offers.filter(|offer| recipe.requirements.unmet(*offer).is_none());
-            let gpus = BTreeMap::from_iter(suitable.map(|it| (it.gpu.vram_bytes_total, &it.gpu)));
-            let streams = |gpu: &&Gpu| {
-                let level = level_to_fit(model, recipe, gpu).filter(|level| level.blocks > 0)?;
-                let how = level.describe(model.num_hidden_layers);
-                Some(format!("layer_offloading: on {}, a run {how}", gpu.name))
-            };
-            gpus.values().find_map(streams)
-        })
+        let unused = recipe.unused_streaming_note(&spec.model, device);
+        unused.or_else(|| Some(format!("layer_offloading: {}", streaming_note(state, spec)?)))
     }
 
     /// Returns the job that is resumed, and its checkpoint.

@@ -46,10 +46,10 @@ pub struct StreamingLevel {
     pub host: HostMemory,
     /// Predicted time of the copies, in percent of that of the computation.
     pub added_percent: u32,
-    /// The same for generated tokens, each of which copies the blocks.
+    /// The same for generated tokens, each of which copies the blocks; 0 if the job generates none.
     answers_percent: u32,
     /// Whether activations go to host memory although the recipe does not say so.
-    offloads: bool,
+    pub offloads: bool,
 }
 
 impl Streaming {
@@ -96,7 +96,9 @@ impl Streaming {
         let timed = |(level, seconds): (StreamingLevel, f64)| {
             let inputs = if level.offloads { level.host.activations.0 } else { 0 };
             let added_percent = percent(2 * (level.host.layers.0 + inputs), seconds);
-            StreamingLevel { added_percent, ..level.answering(&sizes) }
+            let level =
+                if recipe.evaluation.tasks.is_some() { level.answering(&sizes) } else { level };
+            StreamingLevel { added_percent, ..level }
         };
         let resident = StreamingLevel::default();
         let offloaded = StreamingLevel { offloads, ..resident };
@@ -208,8 +210,16 @@ impl StreamingLevel {
             percent @ ..100 => format!("{percent} % longer"),
             _ => format!("{:.1} times as long", self.slowdown()),
         };
-        let (blocks, host) = (self.blocks, self.host);
-        format!("streams {blocks} of {all} blocks, locks {host}, and takes about {time} at 12 GB/s")
+        let what = match self.blocks {
+            0 => "offloads activations".into(),
+            blocks => format!("streams {blocks} of {all} blocks"),
+        };
+        let answers = if self.answers_percent > self.added_percent {
+            format!(" (generated answers: {:.0} times as long)", self.slowdown_of_answers())
+        } else {
+            String::new()
+        };
+        format!("{what}, locks {}, and takes about {time} at 12 GB/s{answers}", self.host)
     }
 
     /// Returns it with other streamed blocks, which have these sizes.

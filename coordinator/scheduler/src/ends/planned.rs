@@ -3,17 +3,15 @@
 use std::collections::BTreeMap;
 
 use fleetune_shared::internal::recipe_of_sweep;
-use fleetune_shared::view::AgentView;
-use fleetune_shared::{
-    AgentName, Availability, ByteSize, Gpu, GpuFamily, JobId, Offer, StageSpec, StageWork,
-};
+use fleetune_shared::{AgentName, Gpu, GpuFamily, JobId, StageSpec, StageWork};
 
 use super::length::EpochRows;
 use super::outcomes::EndForecast;
 use super::workload::WorkloadBuilder;
 use crate::Liveness;
 use crate::calibration::ThroughputStats;
-use crate::state::{Agent, Command, State, Values};
+use crate::state::idle_fleet::IdleFleet;
+use crate::state::{Agent, State, Values};
 use crate::sweep::trials::with_values;
 
 /// Duration on some GPUs.
@@ -33,13 +31,13 @@ pub struct GpuDuration {
 /// is empty if none does.
 #[must_use]
 pub fn durations(
-    agents: &[AgentView],
+    fleet: &IdleFleet,
     speeds: &ThroughputStats,
     relative_speeds: &BTreeMap<AgentName, f64>,
     stages: &[StageSpec],
     rows: &EpochRows,
 ) -> Vec<GpuDuration> {
-    let mut state = idle_fleet(agents);
+    let mut state = fleet.state().clone();
     state.set_speed_summary(speeds.clone());
     let stages: Vec<StageSpec> = stages.iter().map(|stage| with_defaults(&state, stage)).collect();
     let mut kinds: BTreeMap<_, Vec<&Agent>> = BTreeMap::new();
@@ -101,28 +99,6 @@ fn allowed<'a>(agents: &[&'a Agent], stages: &[StageSpec]) -> Vec<&'a Agent> {
 
 fn no_step(_: JobId) -> Option<u64> {
     None
-}
-
-fn idle_fleet(agents: &[AgentView]) -> State {
-    let mut state = State::default();
-    for agent in agents {
-        let offer = Offer {
-            vram_bytes_foreign: ByteSize(0),
-            max_jobs_per_gpu: Some(1),
-            availability: Availability::default(),
-            ..agent.offer.clone()
-        };
-        let _ = state.apply(Command::Join {
-            agent: agent.name.clone(),
-            key_hash: [0; 32],
-            instance: 0,
-            offer,
-            active: Vec::new(),
-            version: agent.version.clone(),
-            now_ms: 0,
-        });
-    }
-    state
 }
 
 /// Gives a stage the data type that the coordinator would choose. Admission reports invalid ones.

@@ -68,11 +68,9 @@ pub fn awaited_permission(state: &State, spec: &JobSpec) -> Option<String> {
     if spec.reward_targets().is_empty() || can_run(state, spec) {
         return None;
     }
-    let request = ResourceRequest::of(spec);
-    let mut verdicts = state.agents().zip(admission::verdicts(state, spec).gpus);
-    let (_, gpu) = verdicts
-        .find(|(agent, it)| request.is_capable(agent) && it.vram_bytes_needed <= it.gpu.usable())?;
-    Some(admission::large_enough(&gpu))
+    let gpus = admission::verdicts(state, spec).gpus;
+    admission::awaiting_permission(state, &ResourceRequest::of(spec), &gpus)
+        .map(admission::large_enough)
 }
 
 /// Returns one plan for each job of one submission.

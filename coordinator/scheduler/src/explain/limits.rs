@@ -3,7 +3,7 @@
 use fleetune_shared::JobLimit;
 
 use super::ExplainContext;
-use crate::state::{Agent, Job, ResourceRequest};
+use crate::state::{Job, ResourceRequest};
 
 impl ExplainContext<'_> {
     /// Returns the limits that concern a job which has not ended.
@@ -34,11 +34,8 @@ impl ExplainContext<'_> {
             return Some(job.gpu_ms(job.ends_ms()?.max(self.now_ms())));
         }
         let request = ResourceRequest::for_job(job);
-        let can_hold = |agent: &&Agent| {
-            let need = self.state.need_on(&request, agent);
-            need.is_some_and(|need| need <= agent.offer.gpu.usable()) && request.suits(agent)
-        };
-        let agents = self.state.agents().filter(can_hold);
+        let supply = self.state.supply();
+        let agents = self.state.agents().filter(|agent| supply.can_run(&request, agent));
         let fastest = agents.filter_map(|agent| self.state.ms_expected(job, agent)).min()?;
         Some(job.gpu_ms_ended().saturating_add(fastest))
     }

@@ -12,6 +12,7 @@ mod limits;
 mod start;
 mod summary;
 mod verdicts;
+mod workers;
 
 use std::cell::{OnceCell, RefCell};
 use std::collections::{BTreeSet, HashMap};
@@ -21,6 +22,7 @@ use fleetune_shared::{AgentName, Availability, Estimate, JobId, format_duration}
 
 use crate::Liveness;
 use crate::placement::Forecast;
+use crate::placement::outlook::Outlook;
 use crate::state::bookings::BookingLookups;
 use crate::state::queue::admission;
 use crate::state::workers::Workers;
@@ -45,6 +47,8 @@ pub struct ExplainContext<'a> {
     forecast: OnceCell<RefCell<Forecast<'a>>>,
     /// Agents that waiting jobs get in the next round.
     next_agents: OnceCell<HashMap<JobId, AgentName>>,
+    /// Plan in which the GPUs of workers count as free.
+    outlook: OnceCell<Outlook>,
 }
 
 /// Number of waiting jobs with a full reason in lists.
@@ -68,6 +72,7 @@ impl<'a> ExplainContext<'a> {
             ranks: OnceCell::new(),
             forecast: OnceCell::new(),
             next_agents: OnceCell::new(),
+            outlook: OnceCell::new(),
         }
     }
 
@@ -192,7 +197,7 @@ impl<'a> ExplainContext<'a> {
                 "attempt {attempt} failed on `{agent}`, tried again in {wait}: {error}"
             );
         }
-        if let Some(reason) = self.move_reason(job, gpus) {
+        if let Some(reason) = self.move_reason(job, gpus).or_else(|| self.worker_reason(job)) {
             return reason;
         }
         if let Some(reason) = faults::reason(self.state, job, gpus) {
@@ -263,15 +268,9 @@ impl<'a> ExplainContext<'a> {
         if let Some(gpu) = some(Verdict::Disconnected).next() {
             return format!("`{}` is large enough but is not connected", gpu.agent);
         }
-        let hindered = |gpu: &&GpuVerdict| {
-            let agent = self.state.agent(&gpu.agent);
-            let cannot = |agent| {
-                request.is_unreadable_for(agent) || request.lacks_host_memory(agent).is_some()
-            };
-            agent.is_some_and(cannot) && gpu.vram_bytes_needed <= gpu.gpu.usable()
-        };
         let forbidding = admission::awaiting_permission(self.state, &request, gpus);
-        if let Some(gpu) = forbidding.or_else(|| some(Verdict::Unsuitable).find(hindered)) {
+        let hindered = || admission::hindered_by_machine(self.state, &request, gpus);
+        if let Some(gpu) = forbidding.or_else(hindered) {
             return admission::large_enough(gpu);
         }
         admission::refusal(&job.spec.to_spec(), gpus)

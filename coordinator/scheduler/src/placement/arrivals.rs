@@ -3,14 +3,12 @@
 
 use std::collections::BTreeMap;
 
-use fleetune_shared::{AgentName, ByteSize};
+use fleetune_shared::AgentName;
 
-use super::capacity::{corrected, growth};
-use super::hosts::Hosts;
-use super::is_open;
+use super::capacity::reservation_alone;
 use crate::Liveness;
 use crate::state::moves::Move;
-use crate::state::{Agent, Command, Job, ResourceRequest, State};
+use crate::state::{Agent, Avoidance, Command, GpuPlan, Hosts, Job, ResourceRequest, Room, State};
 
 /// Time after the end of its attempt for which a job keeps its target.
 const ARRIVAL_MS_MAX: u64 = 60_000;
@@ -22,48 +20,40 @@ pub(crate) fn reserved(state: &State, now_ms: u64) -> BTreeMap<&AgentName, &Job>
         if job.is_waiting() && now_ms.abs_diff(left_ms) > ARRIVAL_MS_MAX {
             return false;
         }
-        let request = ResourceRequest::for_job(job);
-        let hosts = Hosts::for_requests(state, [&request]);
         let may_start = job.retry_ms <= now_ms && !state.is_at_gpu_limit(&job.spec);
         (job.is_running() || may_start)
-            && state.agent(&pending.to).is_some_and(|agent| {
-                agent.allocations.jobs() == 0
-                    && is_open(state, agent, now_ms)
-                    && takes(state, agent, &request, 0, now_ms)
-                    && hosts.in_the_way(agent, &request, |it| it == job.id).is_none()
-            })
+            && state
+                .agent(&pending.to)
+                .is_some_and(|it| plan_alone(state, job, it, now_ms).is_some())
     };
     state.pending_moves().filter(can_arrive).map(|(job, pending)| (&pending.to, job)).collect()
 }
 
-/// Returns whether a GPU suits a request, and has its memory once `freed` bytes are given back.
-pub(super) fn takes(
-    state: &State,
-    agent: &Agent,
-    request: &ResourceRequest,
-    freed: u64,
-    now_ms: u64,
-) -> bool {
-    let available = agent.offer.usable().0.saturating_sub(agent.allocations.vram_bytes - freed);
-    state.need_on(request, agent).is_some_and(|need| need.0 <= available)
-        && request.suits(agent)
-        && request.avoids_until(&agent.name, now_ms).is_none()
-        && request.anti_affinity().is_none_or(|label| !agent.allocations.has_label(label))
+/// Returns the plan of a job on the idle GPU of a connected agent; `None` if the GPU is not idle and open, or
+/// the job does not fit. The job has another place, so it avoids every agent on which it has failed.
+pub(super) fn plan_alone(state: &State, job: &Job, agent: &Agent, now_ms: u64) -> Option<GpuPlan> {
+    if agent.allocations.jobs() > 0 || !state.is_open(agent, now_ms) {
+        return None;
+    }
+    let request = ResourceRequest::for_job(job);
+    let (hosts, is_own) = (Hosts::for_requests(state, [&request]), |id| id == job.id);
+    let room = Room::now(agent, &hosts).without(&is_own).avoiding(Avoidance::At(now_ms));
+    state.fit(&request, &room).ok()
+}
+
+/// Returns the command that starts a job with the plan of [`plan_alone`].
+pub(super) fn assignment(state: &State, job: &Job, agent: &Agent, now_ms: u64) -> Option<Command> {
+    let plan = plan_alone(state, job, agent, now_ms)?;
+    let vram_bytes = reservation_alone(state, job, agent, &plan);
+    Some(Command::Assign { job: job.id, agent: agent.name.clone(), vram_bytes, now_ms })
 }
 
 /// Returns the assignment of one job that has left its GPU. A second one could exceed a limit of
 /// its user or its machine, so it waits for the next plan.
 pub(super) fn assignments(state: &State, liveness: &Liveness, now_ms: u64) -> Vec<Command> {
-    let assign = |(name, job): (&AgentName, &Job)| {
-        let agent =
-            state.agent(name).filter(|_| job.is_waiting() && liveness.is_connected(name))?;
-        let request = ResourceRequest::for_job(job);
-        let need = state.need_on(&request, agent)?.0;
-        let useful = job.vram_bytes_useful(agent.family.device);
-        let useful = corrected(state, &request, agent.family, useful);
-        let extra = growth(agent, useful.saturating_sub(need), agent.offer.usable().0 - need);
-        let vram_bytes = ByteSize(need + extra);
-        Some(Command::Assign { job: job.id, agent: name.clone(), vram_bytes, now_ms })
-    };
-    reserved(state, now_ms).into_iter().filter_map(assign).take(1).collect()
+    let arrived = reserved(state, now_ms)
+        .into_iter()
+        .filter(|(name, job)| job.is_waiting() && liveness.is_connected(name));
+    let assign = |(name, job)| assignment(state, job, state.agent(name)?, now_ms);
+    arrived.filter_map(assign).take(1).collect()
 }

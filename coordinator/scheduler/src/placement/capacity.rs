@@ -14,10 +14,11 @@ use fleetune_shared::internal::{HasKind, owner_room};
 use fleetune_shared::{AgentName, BlobHash, ByteSize, Device, GpuFamily, JobId};
 use imbl::OrdSet;
 
-use super::hosts::Hosts;
 use crate::calibration::JobKey;
 use crate::state::bookings::BookingLookups;
-use crate::state::{Agent, Allocations, Job, Reservation, ResourceRequest, State};
+use crate::state::{
+    Agent, Allocations, Avoidance, GpuPlan, Hosts, Job, Reservation, ResourceRequest, Room, State,
+};
 use best_fit::BestFitEntry;
 use earliest_end::SpeedIndex;
 
@@ -89,10 +90,19 @@ enum Backfill {
 pub(super) struct Placement {
     pub(super) capacity: usize,
     pub(super) vram_bytes: u64,
+    host_bytes: ByteSize,
     /// Memory the job can use there, at least `vram_bytes`.
     useful: u64,
     /// Whether the job fits only because it ends before the waiting jobs start.
     is_backfilled: bool,
+}
+
+impl Placement {
+    /// Returns the placement of a job that uses no more than its plan.
+    fn of(capacity: usize, plan: &GpuPlan, is_backfilled: bool) -> Self {
+        let (vram_bytes, host_bytes) = (plan.vram_bytes.0, plan.host_bytes);
+        Self { capacity, vram_bytes, host_bytes, useful: vram_bytes, is_backfilled }
+    }
 }
 
 impl<'a> PlacementState<'a> {
@@ -173,27 +183,32 @@ impl<'a> PlacementState<'a> {
         self.families.iter().map(need).collect()
     }
 
-    /// Returns the GPUs of agents where an attempt of this job failed, if another agent could run
-    /// it now or later, or the job waits for one to come.
-    pub(super) fn avoided(&self, request: &ResourceRequest) -> Vec<usize> {
-        if request.avoids.is_empty() {
-            return Vec::new();
-        }
-        let avoids = |capacity: &GpuCapacity<'_>| {
-            request.avoids_until(&capacity.agent.name, self.now_ms).is_some()
-        };
-        let could_run = |capacity: &GpuCapacity<'_>| {
-            let need = self.state.need(request, capacity.agent.family);
-            let fits = need.is_some_and(|need| need <= capacity.agent.offer.usable());
-            fits && capacity.available_at_ms.is_none() && request.suits(capacity.agent)
-        };
-        if !request.awaits_other_machine
-            && !self.capacities.iter().any(|capacity| !avoids(capacity) && could_run(capacity))
-        {
-            return Vec::new();
-        }
-        let capacities = self.capacities.iter().enumerate();
-        capacities.filter(|(_, capacity)| avoids(capacity)).map(|(number, _)| number).collect()
+    /// Returns whether a request keeps away from the agents on which its job has failed.
+    pub(super) fn avoidance(&self, request: &ResourceRequest) -> Avoidance {
+        let open = self.capacities.iter().filter(|capacity| capacity.available_at_ms.is_none());
+        self.state.avoidance(request, open.map(|capacity| capacity.agent), self.now_ms)
+    }
+
+    /// Returns a GPU with its jobs, and those that this round has placed there.
+    pub(super) fn room_now(&self, number: usize) -> Room<'_> {
+        let GpuCapacity { agent, allocations, .. } = &self.capacities[number];
+        let GpuCapacity { vram_bytes_usable: usable, vram_bytes_now, slots_now, .. } =
+            self.capacities[number];
+        // The memory and slots that are left stop at 0, although the jobs may have more than all.
+        let reserved = usable.saturating_sub(vram_bytes_now).max(allocations.vram_bytes);
+        let jobs = (agent.jobs_max() - slots_now).max(allocations.jobs());
+        let labels = self.anti_affinity_labels.get(&number).map_or(&[][..], Vec::as_slice);
+        Room::planned(agent, &self.hosts, ByteSize(usable), reserved, jobs)
+            .with_neighbours(&allocations.reservations, labels)
+    }
+
+    /// Returns a GPU with only the jobs that this round has placed there, or has reserved it for. The host
+    /// memory of its running jobs still counts.
+    fn room_later(&self, number: usize) -> Room<'_> {
+        let GpuCapacity { agent, vram_bytes_usable: usable, vram_bytes_later, slots_later, .. } =
+            self.capacities[number];
+        let (reserved, jobs) = (usable - vram_bytes_later, agent.jobs_max() - slots_later);
+        Room::planned(agent, &self.hosts, ByteSize(usable), reserved, jobs)
     }
 
     /// Returns the memory that a job can use on the GPUs of a family.
@@ -224,7 +239,7 @@ impl<'a> PlacementState<'a> {
             self.anti_affinity_labels.entry(placement.capacity).or_default().push(label);
         }
         let agent = self.capacities[placement.capacity].agent;
-        self.hosts.hold(agent, job, request.host_bytes(agent));
+        self.hosts.hold(agent, job, placement.host_bytes);
         agent.name.clone()
     }
 
@@ -282,8 +297,21 @@ impl<'a> PlacementState<'a> {
     }
 }
 
+/// Returns the reservation of a job that has an agent's GPU to itself.
+pub(super) fn reservation_alone(
+    state: &State,
+    job: &Job,
+    agent: &Agent,
+    plan: &GpuPlan,
+) -> ByteSize {
+    let (need, useful) = (plan.vram_bytes.0, job.vram_bytes_useful(agent.family.device));
+    let wanted =
+        corrected(state, &ResourceRequest::for_job(job), agent.family, useful).saturating_sub(need);
+    ByteSize(need + growth(agent, wanted, agent.offer.usable().0 - need))
+}
+
 /// Returns the memory that a job can use on the GPUs of a family, from [`Job::vram_bytes_useful`].
-pub(super) fn corrected(
+fn corrected(
     state: &State,
     request: &ResourceRequest,
     family: GpuFamily,
@@ -294,7 +322,7 @@ pub(super) fn corrected(
 
 /// Returns the bytes that a job gets beyond its minimum, if it can use `wanted` and `spare` are
 /// unreserved. The owner's program must still get enough memory to be noticed.
-pub(super) fn growth(agent: &Agent, wanted: u64, spare: u64) -> u64 {
+fn growth(agent: &Agent, wanted: u64, spare: u64) -> u64 {
     wanted.min(spare.saturating_sub(owner_room(&agent.offer.gpu).0))
 }
 

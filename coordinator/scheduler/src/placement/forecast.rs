@@ -25,7 +25,7 @@ use crate::Liveness;
 use crate::state::bookings::BookingLookups;
 use crate::state::bookings::booking::Booking;
 use crate::state::{
-    Agent, FairShareQueue, FairShareUsage, Job, Reservation, ResourceRequest, State,
+    Agent, FairShareQueue, FairShareUsage, Job, Reservation, ResourceRequest, Room, State,
 };
 use following::{Following, NextAttempt};
 
@@ -412,9 +412,7 @@ impl<'a> Forecast<'a> {
     fn unknown(&self, job: &Job) -> Start {
         let request = ResourceRequest::for_job(job);
         let would_do = |capacity: &&GpuCapacity<'_>| {
-            let need = self.state.need(&request, capacity.agent.family);
-            let fits = need.is_some_and(|need| need <= capacity.agent.offer.usable());
-            fits && request.suits(capacity.agent)
+            self.state.fit(&request, &Room::without_jobs(capacity.agent)).is_ok()
         };
         let behind = |capacity: &GpuCapacity<'_>| {
             let reservation = capacity

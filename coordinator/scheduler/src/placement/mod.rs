@@ -27,9 +27,9 @@ pub(crate) mod bookings;
 mod capacity;
 mod downgrade;
 pub(crate) mod forecast;
-mod hosts;
 pub(crate) mod idle_gpus;
 pub(crate) mod moves;
+pub(crate) mod outlook;
 mod preemption;
 mod time_limit;
 
@@ -37,14 +37,12 @@ use fleetune_shared::internal::BookingId;
 use fleetune_shared::{AgentName, ByteSize, JobId};
 
 use crate::Liveness;
-use crate::state::bookings::BookingLookups;
 use crate::state::{Agent, Command, FairShareQueue, State, Turn};
 use capacity::whole_gpus::Claim;
 use capacity::{Placement, PlacementState};
 use preemption::Preemptions;
 
 pub use forecast::{Forecast, Start};
-pub(crate) use hosts::Hosts;
 
 /// Ratio of two times up to which they count as equal, because measured speeds vary.
 pub(crate) const NEAR_TIE: f64 = 1.1;
@@ -90,7 +88,10 @@ fn plan_on(
     if first.is_empty() {
         first = arrivals::assignments(state, liveness, now_ms);
     }
-    let decided = first.is_empty().then(|| decisions(state, agents, now_ms));
+    let mut decided = first.is_empty().then(|| decisions(state, agents, now_ms));
+    if let Some(decisions) = &mut decided {
+        outlook::spare_victims(state, liveness, decisions, now_ms);
+    }
     commands.extend(decided.as_deref().map_or(first, |it| assignments(it, now_ms)));
     commands.extend(downgrade::releases(state, now_ms));
     (commands, decided)
@@ -101,9 +102,13 @@ pub(crate) fn assignments_now(state: &State, liveness: &Liveness, now_ms: u64) -
     assignments(&decisions(state, &agents(state, liveness), now_ms), now_ms)
 }
 
-/// Returns whether the GPU of a connected agent takes jobs now.
-fn is_open(state: &State, agent: &Agent, now_ms: u64) -> bool {
-    agent.accepts_jobs(now_ms) && state.booking_on(&agent.name).is_none()
+/// Iterates over the connected agents that take jobs now.
+pub(crate) fn open_agents<'a>(
+    state: &'a State,
+    liveness: &Liveness,
+    now_ms: u64,
+) -> impl Iterator<Item = &'a Agent> {
+    state.agents().filter(move |it| liveness.is_connected(&it.name) && state.is_open(it, now_ms))
 }
 
 /// Returns all agents and whether each is connected. Both lists are sorted, so no lookup is needed.
@@ -142,7 +147,7 @@ fn expired_agents(
 fn decisions(state: &State, agents: &[(&Agent, bool)], now_ms: u64) -> Vec<Decision> {
     let reserved = arrivals::reserved(state, now_ms);
     let offered = agents.iter().filter(|(agent, connected)| {
-        *connected && is_open(state, agent, now_ms) && !reserved.contains_key(&agent.name)
+        *connected && state.is_open(agent, now_ms) && !reserved.contains_key(&agent.name)
     });
     let mut fleet = PlacementState::new(state, offered.map(|(agent, _)| (*agent, None)), now_ms);
     let mut preemptions = Preemptions::new(state, now_ms);
@@ -233,10 +238,10 @@ fn round<'a>(
             }
             // A request that fits nowhere now fits nowhere later in this plan: its other jobs are
             // skipped.
-        } else if let Some(agent) = fleet.reserve_backfill(request, job) {
+        } else if let Some((agent, host_bytes)) = fleet.reserve_backfill(request, job) {
             backfill_reservations += 1;
             let victims = preemptions.preempt_for(fleet, request, job);
-            fleet.hosts.set_aside(agent, request);
+            fleet.hosts.set_aside(agent, host_bytes);
             decisions.push(Decision::Wait { job: job.id, victims });
             fair_share.skip(&queued);
         }

@@ -10,12 +10,11 @@ use std::collections::HashSet;
 
 use fleetune_shared::{AgentName, JobId};
 
-use super::arrivals::{reserved, takes};
-use super::hosts::Hosts;
-use super::{Decision, Policy, agents, is_open, plan_on};
+use super::arrivals::reserved;
+use super::{Decision, Policy, agents, plan_on};
 use crate::Liveness;
 use crate::state::moves::{Move, MoveCause};
-use crate::state::{Agent, Command, ResourceRequest, State};
+use crate::state::{Agent, Avoidance, Command, Hosts, ResourceRequest, Room, State};
 pub(crate) use candidate::move_obstacle;
 use candidate::{Candidate, Target, is_unreliable};
 
@@ -45,15 +44,24 @@ pub fn plan_with_moves(
 ) -> Plan {
     let agents = agents(state, liveness);
     let (mut commands, decisions) = plan_on(state, &agents, liveness, policy, now_ms);
-    let next_move = decisions.and_then(|decisions| {
-        let mut search = Search::new(state, &agents, &decisions, step_of, now_ms)?;
-        search.for_room(&decisions).or_else(|| search.for_speed())
-    });
+    let next_move = decisions.and_then(|it| next_move(state, &agents, &it, step_of, now_ms));
     if let Some(Move { to, .. }) = &next_move {
         // Room is made in the waiting job's turn, so later jobs do not get the target.
         commands.retain(|it| !matches!(it, Command::Assign { agent, .. } if agent == to));
     }
     Plan { commands, next_move }
+}
+
+/// Returns the move that follows the `decisions` of a round.
+pub(super) fn next_move(
+    state: &State,
+    agents: &[(&Agent, bool)],
+    decisions: &[Decision],
+    step_of: &dyn Fn(JobId) -> Option<u64>,
+    now_ms: u64,
+) -> Option<Move> {
+    let mut search = Search::new(state, agents, decisions, step_of, now_ms)?;
+    search.for_room(decisions).or_else(|| search.for_speed())
 }
 
 /// Jobs that may move after a round of placement, and the GPUs to which they may go.
@@ -103,7 +111,7 @@ impl<'a> Search<'a> {
             }
         }
         let (model, second) = (state.speed_model(), now_ms / 1000);
-        let is_free = |it: &&Agent| is_open(state, it, now_ms) && !promised.contains(&it.name);
+        let is_free = |it: &&Agent| state.is_open(it, now_ms) && !promised.contains(&it.name);
         let mut targets = Vec::new();
         for agent in window(&idle, second).into_iter().filter(is_free) {
             if !is_unreliable(state, agent) {
@@ -143,25 +151,20 @@ impl<'a> Search<'a> {
 
     /// Returns whether a job fits a target, and no limit of time would cut it short there.
     fn can_move(&self, candidate: &Candidate<'_>, target: &Target<'a>) -> bool {
-        self.fits(candidate.request(), target.agent, candidate.job.id, 0)
+        self.fits(candidate.request(), target.agent, candidate.job.id)
             && candidate.ends_in_time_on(target, self.state, self.now_ms)
     }
 
-    /// Returns whether a request fits an agent once the job `leaving` has left its place, which
-    /// frees `freed` bytes of this GPU.
-    fn fits(
-        &self,
-        request: &ResourceRequest,
-        agent: &'a Agent,
-        leaving: JobId,
-        freed: u64,
-    ) -> bool {
-        if !takes(self.state, agent, request, freed, self.now_ms) {
-            return false;
-        }
-        request.host.is_none() || {
-            let hosts = self.hosts.get_or_init(|| Hosts::for_requests(self.state, [request]));
-            hosts.in_the_way(agent, request, |it| it == leaving).is_none()
-        }
+    /// Returns whether a request fits an agent once the job `leaving` has left its place.
+    fn fits(&self, request: &ResourceRequest, agent: &'a Agent, leaving: JobId) -> bool {
+        let no_hosts = Hosts::default();
+        let hosts = if request.host.is_none() {
+            &no_hosts
+        } else {
+            self.hosts.get_or_init(|| Hosts::for_requests(self.state, [request]))
+        };
+        let leaves = |id| id == leaving;
+        let room = Room::now(agent, hosts).without(&leaves).avoiding(Avoidance::At(self.now_ms));
+        self.state.fit(request, &room).is_ok()
     }
 }

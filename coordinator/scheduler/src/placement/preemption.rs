@@ -8,8 +8,7 @@ use fleetune_shared::{AgentName, JobId};
 
 use super::Policy;
 use super::capacity::{GpuCapacity, PlacementState};
-use super::hosts::Hosts;
-use crate::state::{Job, Reservation, ResourceRequest, State, effective_priority};
+use crate::state::{Job, Reservation, ResourceRequest, Room, State, effective_priority};
 
 pub(super) struct Preemptions<'a> {
     state: &'a State,
@@ -57,17 +56,17 @@ impl<'a> Preemptions<'a> {
             return Vec::new();
         }
         self.searches -= 1;
-        let avoided = fleet.avoided(request);
+        let avoidance = fleet.avoidance(request);
         let candidates = fleet
             .capacities()
             .iter()
             .enumerate()
-            .filter(|(number, _)| !avoided.contains(number))
-            .map(|(_, capacity)| capacity)
-            .filter(|capacity| !capacity.is_held)
-            .filter(|capacity| !self.preempted_agents.contains(&capacity.agent.name))
-            .filter_map(|capacity| {
-                Some((capacity, self.victims(&fleet.hosts, capacity, request, job)?))
+            .filter(|(_, capacity)| !capacity.is_held)
+            .filter(|(_, capacity)| !self.preempted_agents.contains(&capacity.agent.name))
+            .filter_map(|(number, capacity)| {
+                let preemptible = self.preemptible(capacity, job)?;
+                let room = fleet.room_now(number).avoiding(avoidance);
+                Some((capacity, self.victims(preemptible, request, room)?))
             });
         let cost = |(capacity, victims): &(&GpuCapacity<'a>, Vec<&Reservation>)| {
             let priority_max = victims.iter().map(|v| v.priority).max();
@@ -81,46 +80,42 @@ impl<'a> Preemptions<'a> {
         victims.into_iter().map(|victim| victim.job).collect()
     }
 
-    /// Returns the jobs of a GPU to preempt; `None` if that would not free enough memory.
-    fn victims<'r>(
+    /// Returns the jobs of a GPU that may be preempted for `job`: the least urgent first, then those that
+    /// started last. `None` if there are none, or if a job is leaving the GPU already.
+    fn preemptible<'r>(
         &self,
-        hosts: &Hosts<'a>,
         capacity: &'r GpuCapacity<'a>,
-        request: &ResourceRequest,
         job: &Job,
     ) -> Option<Vec<&'r Reservation>> {
-        let offer = &capacity.agent.offer;
-        let need = self.state.need_on(request, capacity.agent)?.0;
-        if need > offer.usable().0 {
+        let reservations = &capacity.allocations.reservations;
+        if reservations.iter().any(|it| it.preempted_by.is_some()) {
             return None;
         }
-        let load = &*capacity.allocations;
         let urgency = effective_priority(job.priority(), job.submitted_ms, self.now_ms);
         let may_preempt = |p: &&Reservation| {
             p.running
-                && p.preempted_by.is_none()
                 && p.priority < job.priority()
                 && effective_priority(p.priority, p.submitted_ms, self.now_ms) < urgency
                 && p.since_ms + Policy::RUN_MS_MIN <= self.now_ms
         };
-        let mut victims: Vec<_> = load.reservations.iter().filter(may_preempt).collect();
-        let busy = load.reservations.iter().any(|p| p.preempted_by.is_some());
-        if victims.is_empty() || busy || !request.suits(capacity.agent) {
-            return None;
-        }
-        // The least urgent first, then those that started last.
-        victims.sort_by_key(|p| (p.priority, Reverse(p.since_ms), p.job));
-        let (mut open, mut slots) = (capacity.vram_bytes_now, capacity.slots_now);
-        let enough = victims.iter().enumerate().position(|(last, victim)| {
-            open += victim.vram_bytes;
-            slots += 1;
-            let leaves = |job| victims[..=last].iter().any(|victim| victim.job == job);
-            open >= need && slots > 0 && hosts.in_the_way(capacity.agent, request, leaves).is_none()
+        let mut found = Vec::from_iter(reservations.iter().filter(may_preempt));
+        found.sort_by_key(|p| (p.priority, Reverse(p.since_ms), p.job));
+        (!found.is_empty()).then_some(found)
+    }
+
+    /// Returns the first of the `preemptible` jobs, as few as let a request fit a room; `None` if all are not
+    /// enough.
+    fn victims<'r>(
+        &self,
+        mut preemptible: Vec<&'r Reservation>,
+        request: &ResourceRequest,
+        room: Room<'_>,
+    ) -> Option<Vec<&'r Reservation>> {
+        let enough = (1..=preemptible.len()).find(|count| {
+            let leaves = |job| preemptible[..*count].iter().any(|victim| victim.job == job);
+            self.state.fit(request, &room.without(&leaves)).is_ok()
         })?;
-        victims.truncate(enough + 1);
-        let stays = |p: &&Reservation| !victims.iter().any(|victim| victim.job == p.job);
-        let label = request.anti_affinity();
-        let clash = |p: &Reservation| label.is_some() && p.anti_affinity.as_deref() == label;
-        (!load.reservations.iter().filter(stays).any(clash)).then_some(victims)
+        preemptible.truncate(enough);
+        Some(preemptible)
     }
 }

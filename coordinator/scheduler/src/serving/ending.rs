@@ -10,9 +10,9 @@ use serde::{Deserialize, Serialize};
 use super::judges::judges_running_job;
 use super::sizing::is_oversized;
 use crate::Liveness;
-use crate::placement::{Hosts, Policy};
+use crate::placement::{Policy, open_agents};
 use crate::state::bookings::booking::Booking;
-use crate::state::{Job, Lease, Phase, State};
+use crate::state::{Hosts, Job, Lease, Phase, Room, State};
 
 /// Pause of requests after which a server leaves its GPU to a waiting job.
 const PAUSE_MS: u64 = 10_000;
@@ -93,7 +93,7 @@ pub fn ending(
             let tenure = Tenure::of(server, used, now_ms)?;
             let is_due = |job: &&Job| tenure.yields_to(job.priority(), job.submitted_ms);
             idle(tenure.idle_ms).or_else(|| {
-                let job = blocked_jobs(state, lease, now_ms).into_iter().find(is_due)?;
+                let job = blocked_jobs(state, liveness, lease, now_ms).into_iter().find(is_due)?;
                 (!judges_running_job(state, server)).then_some(Ending::Yield(job.id))
             })
         }
@@ -151,27 +151,29 @@ pub fn ended_before(state: &State, before_ms: u64) -> BTreeSet<JobId> {
     old.map(|job| job.id).collect()
 }
 
-/// Returns waiting jobs that could start on the GPU of `lease` if it had no servers, and not now.
-fn blocked_jobs<'a>(state: &'a State, lease: &Lease, now_ms: u64) -> Vec<&'a Job> {
-    let Some(agent) = state.agent(&lease.agent).filter(|agent| agent.accepts_jobs(now_ms)) else {
+/// Returns waiting jobs that could start on the GPU of `lease` if it had no servers, and not with them.
+fn blocked_jobs<'a>(
+    state: &'a State,
+    liveness: &Liveness,
+    lease: &Lease,
+    now_ms: u64,
+) -> Vec<&'a Job> {
+    let Some(agent) = state.agent(&lease.agent).filter(|agent| state.is_open(agent, now_ms)) else {
         return Vec::new();
     };
-    let others = state.jobs_on(&agent.name).filter(|job| !job.spec.kind().serves());
-    let others: Vec<u64> = others.filter_map(Job::lease).map(|it| it.vram_bytes.0).collect();
-    let fits_beside = |need: u64, bytes: u64, jobs: u32| {
-        need <= agent.offer.usable().0.saturating_sub(bytes) && jobs < agent.jobs_max()
-    };
-    let is_blocked = |need: u64| {
-        fits_beside(need, others.iter().sum(), others.len() as u32)
-            && !fits_beside(need, agent.allocations.vram_bytes, agent.allocations.jobs())
-    };
     let hosts = Hosts::for_requests(state, state.oldest_of_classes().map(|(it, _)| &it.request));
+    let is_here = |job: &Job| job.agent() == Some(&agent.name);
+    let is_worker = |id| state.job(id).is_some_and(|it| is_here(it) && state.is_spare_worker(it));
+    let is_server = |id| state.job(id).is_some_and(|it| is_here(it) && it.spec.kind().serves());
+    let leaves = |id| is_worker(id) || is_server(id);
     let waiting = state.oldest_of_classes().filter(|(class, job)| {
+        let request = &class.request;
+        let avoidance = state.avoidance(request, open_agents(state, liveness, now_ms), now_ms);
+        let room = Room::now(agent, &hosts).avoiding(avoidance);
         class.retry_ms <= now_ms
             && !state.is_at_gpu_limit(&job.spec)
-            && class.request.suits(agent)
-            && hosts.in_the_way(agent, &class.request, |_| false).is_none()
-            && state.need_on(&class.request, agent).is_some_and(|need| is_blocked(need.0))
+            && state.fit(request, &room.without(&leaves)).is_ok()
+            && state.fit(request, &room.without(&is_worker)).is_err()
     });
     waiting.map(|(_, job)| job).collect()
 }

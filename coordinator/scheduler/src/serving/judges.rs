@@ -4,7 +4,7 @@ use fleetune_shared::internal::{HasScorers, Scorer, recipe_of_sweep};
 use fleetune_shared::{JobId, JobSpec, SweepSpec};
 
 use super::reference::Reader;
-use super::sizing::{adapter_memory, fits_now, server_for, sized};
+use super::sizing::{adapter_memory, fits_now, least_roomy, server_for, sized};
 use super::target::{Base, Target, resolve};
 use crate::Liveness;
 use crate::state::{Agent, Job, ResourceRequest, State};
@@ -127,9 +127,12 @@ pub fn reason_not_to_wait(
         jobs.peek().is_some() && jobs.all(waits)
     };
     let request = ResourceRequest::of(&server);
+    let least =
+        ResourceRequest::of(&least_roomy(state, &target.base, adapter_memory(state, target)));
     let supply = state.supply();
+    let could_serve = |it: &&Agent| supply.can_run(&request, it) || supply.can_run(&least, it);
     if supply.autoscaler_for(&request).is_none_or(|it| it.is_failing)
-        && supply.machines().filter(|agent| request.suits(agent)).all(is_stuck)
+        && supply.machines().filter(could_serve).all(is_stuck)
     {
         return Some(
             "its server has no GPU, because each is held by a job that needs it; add a GPU, \

@@ -15,9 +15,9 @@ use fleetune_shared::{
 
 use super::target::{Base, Target};
 use crate::Liveness;
-use crate::state::bookings::BookingLookups;
-use crate::state::queue::admission::{self, AgentStatus};
-use crate::state::{Agent, Job, ResourceRequest, State};
+use crate::placement::open_agents;
+use crate::state::queue::admission;
+use crate::state::{Agent, Job, ResourceRequest, Room, State};
 
 /// Limits of the default memory for adapters, which is 4 bytes for each parameter of the base.
 const ADAPTER_BYTES_MIN: u64 = 16 << 20;
@@ -32,10 +32,10 @@ const CONTEXT_TOKENS_MIN: usize = 256;
 pub fn server_for<'a>(state: &'a State, target: &Target) -> Option<&'a Job> {
     let needed = adapter_memory(state, target);
     let has_memory = |server: &ServeSpec| server.adapter_bytes >= needed;
-    let suits = |job: &Job| {
+    let can_answer = |job: &Job| {
         job.spec.server().is_some_and(has_memory) && target.base.is_loaded_by(&job.spec)
     };
-    let live = state.servers().filter(|job| !job.is_final() && suits(job));
+    let live = state.servers().filter(|job| !job.is_final() && can_answer(job));
     live.min_by_key(|job| !job.is_running())
 }
 
@@ -94,7 +94,7 @@ pub(super) fn is_oversized(state: &State, liveness: &Liveness, job: &Job, now_ms
     };
     let new = sized(state, liveness, &base, server.adapter_bytes_min, now_ms);
     let chances = |spec: &JobSpec| {
-        let holders = open_gpus(state, liveness, spec, now_ms).into_iter().filter(can_hold).count();
+        let holders = open_gpus(state, liveness, spec, now_ms).len();
         (fits_now(state, liveness, spec, now_ms), holders, state.fits_any_gpu(spec))
     };
     let own = chances(&job.spec.to_spec());
@@ -109,21 +109,12 @@ pub(super) fn sized(
     now_ms: u64,
 ) -> JobSpec {
     let device = state.default_device(&Requirements::default());
-    let adapter_bytes =
-        base.model.parameters().saturating_mul(4).clamp(ADAPTER_BYTES_MIN, ADAPTER_BYTES_MAX);
-    let usual = ServeSpec {
-        quantization: base.quantization,
-        limits: DecodeLimits::for_serving(&base.model, device),
-        adapter_bytes: ByteSize(adapter_bytes).max(adapter_bytes_min),
-        adapter_bytes_min,
-    };
+    let usual = usual_size(base, device, adapter_bytes_min);
     if state.agents().next().is_none() {
         return job_of(base, usual);
     }
     let sizes = || successors(Some(usual), halved);
-    let context_soon = usual.limits.context_tokens.min(CONTEXT_TOKENS_SOON);
-    let roomy = sizes().take_while(|size| size.limits.context_tokens >= context_soon);
-    let mut roomy = roomy.map(|size| job_of(base, size));
+    let mut roomy = roomy_sizes(usual).map(|size| job_of(base, size));
     let spec = roomy
         .find(|spec| fits_now(state, liveness, spec, now_ms))
         .or_else(|| sizes().map(|size| job_of(base, size)).find(|spec| state.fits_any_gpu(spec)))
@@ -146,7 +137,30 @@ pub(super) fn sized(
     job_of(base, ServeSpec { limits: sizing.on_gpu(&base.model, memory), ..usual })
 }
 
-/// An agent that takes jobs, with its verdict on a server.
+/// Returns the job of the smallest server that [`sized`] makes for a GPU that is free.
+pub(super) fn least_roomy(state: &State, base: &Base, adapter_bytes_min: ByteSize) -> JobSpec {
+    let usual = usual_size(base, state.default_device(&Requirements::default()), adapter_bytes_min);
+    job_of(base, roomy_sizes(usual).last().unwrap_or(usual))
+}
+
+fn usual_size(base: &Base, device: Device, adapter_bytes_min: ByteSize) -> ServeSpec {
+    let adapter_bytes =
+        base.model.parameters().saturating_mul(4).clamp(ADAPTER_BYTES_MIN, ADAPTER_BYTES_MAX);
+    ServeSpec {
+        quantization: base.quantization,
+        limits: DecodeLimits::for_serving(&base.model, device),
+        adapter_bytes: ByteSize(adapter_bytes).max(adapter_bytes_min),
+        adapter_bytes_min,
+    }
+}
+
+/// Iterates over the sizes that a server takes in order to start sooner, largest first.
+fn roomy_sizes(usual: ServeSpec) -> impl Iterator<Item = ServeSpec> {
+    let context_soon = usual.limits.context_tokens.min(CONTEXT_TOKENS_SOON);
+    successors(Some(usual), halved).take_while(move |it| it.limits.context_tokens >= context_soon)
+}
+
+/// An agent that takes jobs and could run a server once its jobs have ended, with its verdict now.
 type OpenGpu<'a> = (&'a Agent, GpuVerdict);
 
 /// Returns the GPU for which a server grows: one that placement prefers for its usual sizes, or the one
@@ -155,7 +169,7 @@ type OpenGpu<'a> = (&'a Agent, GpuVerdict);
 fn deciding_gpu<'a>(state: &State, gpus: &'a [OpenGpu<'a>]) -> Option<&'a OpenGpu<'a>> {
     let free = gpus.iter().filter(|(_, it)| it.verdict == Verdict::Fits);
     free.min_by_key(|(_, it)| (it.jobs > 0, it.gpu.tier(), it.vram_bytes_available))
-        .or_else(|| gpus.iter().filter(|it| can_hold(it)).min_by_key(|it| share_of(state, it)))
+        .or_else(|| gpus.iter().min_by_key(|it| share_of(state, it)))
 }
 
 /// Returns the memory of a GPU into which a server may grow, if it may.
@@ -169,19 +183,13 @@ fn share_of(state: &State, (agent, gpu): &OpenGpu<'_>) -> Option<ByteSize> {
         return Some(ByteSize(usable.saturating_sub(room)).max(gpu.vram_bytes_needed));
     }
     // Each job that may still start here has an equal claim to the spare memory.
-    let is_wanted = state.oldest_of_classes().any(|(class, _)| {
-        let fits = |need| need <= agent.offer.usable();
-        class.request.suits(agent) && state.need_on(&class.request, agent).is_some_and(fits)
-    });
+    let emptied = Room::without_jobs(agent);
+    let is_wanted =
+        state.oldest_of_classes().any(|(it, _)| state.fit(&it.request, &emptied).is_ok());
     (gpu.verdict == Verdict::Fits && !is_wanted).then(|| {
         let spare = (gpu.vram_bytes_available.0 - gpu.vram_bytes_needed.0).saturating_sub(room);
         ByteSize(gpu.vram_bytes_needed.0 + spare / u64::from(gpu.jobs_max - gpu.jobs))
     })
-}
-
-/// Returns whether a GPU could run the server once its jobs have ended.
-fn can_hold((agent, gpu): &OpenGpu<'_>) -> bool {
-    gpu.verdict != Verdict::Unsuitable && gpu.vram_bytes_needed <= agent.offer.usable()
 }
 
 /// Returns the next smaller sizes; `None` after the smallest.
@@ -240,8 +248,9 @@ fn open_gpus<'a>(
     now_ms: u64,
 ) -> Vec<OpenGpu<'a>> {
     let request = ResourceRequest::of(spec);
-    let open = state.agents().filter(|it| liveness.is_online(it) && it.accepts_jobs(now_ms));
-    let open = open.filter(|it| state.booking_on(&it.name).is_none());
-    let verdict = |agent| admission::verdict(state, agent, &request, None, AgentStatus::Accepting);
-    open.map(|agent| (agent, verdict(agent))).collect()
+    let open = open_agents(state, liveness, now_ms);
+    let holders =
+        Vec::from_iter(open.filter(|it| state.fit(&request, &Room::without_jobs(it)).is_ok()));
+    let verdicts = admission::verdicts_of_new_job(state, &request, holders.iter().copied());
+    holders.into_iter().zip(verdicts).collect()
 }

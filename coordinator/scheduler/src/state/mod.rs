@@ -18,6 +18,7 @@ mod effect;
 mod group_index;
 pub(crate) mod group_stop;
 mod history;
+pub(crate) mod idle_fleet;
 pub(crate) mod jobs;
 pub(crate) mod kept_tags;
 pub(crate) mod lent_hours;
@@ -42,8 +43,8 @@ use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
 pub use access::{Access, AccessChange, Admission, SecretHash};
-pub(crate) use accounting::usage::FairShareUsage;
 pub use accounting::usage::Usage;
+pub(crate) use accounting::usage::{CurrentUsage, FairShareUsage};
 pub use agents::agent::Agent;
 pub use agents::allocations::{Allocations, Reservation};
 pub use effect::{Applied, Effect, Refusal, Reply, StopReason, Submitted};
@@ -64,6 +65,7 @@ pub use log::uptime::ClockReading;
 pub use pipeline::{Pipeline, Stage, StageStart};
 pub use queue::fair_share::effective_priority;
 pub(crate) use queue::fair_share::{FairShareQueue, QueueOrder, Turn};
+pub(crate) use queue::fit::{Avoidance, GpuPlan, Hosts, Obstacle, Room};
 pub(crate) use queue::index::ResourceRequest;
 pub use sweep::{Exclusion, Sweep, SweepTrial, TrialCopy, TrialStart, Values};
 
@@ -448,11 +450,6 @@ impl State {
     /// Returns the groups of equivalent waiting jobs.
     pub(crate) fn classes(&self) -> impl Iterator<Item = &JobClass> {
         self.index.classes.keys()
-    }
-
-    /// Returns the same groups, each with its number of jobs.
-    pub(crate) fn classes_with_counts(&self) -> impl Iterator<Item = (&JobClass, usize)> {
-        self.index.classes.iter().map(|(class, jobs)| (class, jobs.len()))
     }
 
     /// Returns the same groups, each with its oldest job.

@@ -227,11 +227,25 @@ impl State {
         Some(start..(start..count).find(|part| !is_open(part)).unwrap_or(count))
     }
 
-    /// Returns a copy for the planner, in which a job waits although it has workers.
-    pub(crate) fn with_waiting(&self, whole: JobId) -> Self {
-        let mut copy = self.clone();
-        copy.change(whole, |job| job.caps.role = Role::Alone);
-        copy
+    /// Iterates over the workers of a job that keep their GPU, as they are not preempted.
+    pub(crate) fn staying_workers(&self, whole: JobId) -> impl Iterator<Item = &Job> {
+        self.workers_of(whole).filter(|it| it.lease().is_some_and(|it| it.preempted_by.is_none()))
+    }
+
+    /// Returns the number of parts that a worker has not finished.
+    pub(crate) fn parts_left(&self, worker: JobId) -> usize {
+        let (Some(share), Some(whole)) = (self.workers.get(&worker), self.job_of_worker(worker))
+        else {
+            return 0;
+        };
+        let (count, finished) =
+            (whole.part_size().map_or(0, PartSize::count), whole.finished_parts());
+        (share.parts.start..share.parts.end.min(count)).filter(|part| !finished.has(*part)).count()
+    }
+
+    /// Returns whether a job is a worker without which its job would still have a GPU.
+    pub(crate) fn is_spare_worker(&self, job: &Job) -> bool {
+        job.is_worker() && self.staying_workers(self.whole_job(job.id)).any(|it| it.id != job.id)
     }
 
     /// Derives the roles of a state that was read from a snapshot.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use fleetune_scheduler::internal::demand;
 use fleetune_scheduler::internal::ends::{EpochRows, durations, measured_speeds};
+use fleetune_scheduler::internal::fit::IdleFleet;
 use fleetune_scheduler::placement::Policy;
 use fleetune_scheduler::state::Submitted;
 use fleetune_shared::internal::GpuKind;
@@ -80,7 +81,13 @@ fn a_job_that_fits_only_with_offloading_has_a_planned_duration() {
     let stages = [StageSpec { name: String::new(), needs: Vec::new(), work }];
     let agents = fleetune_scheduler::view::agents(&fleet.state, &fleet.liveness);
     let speeds = measured_speeds(&fleet.state);
-    let found = durations(&agents, &speeds, &BTreeMap::new(), &stages, &EpochRows::default());
+    let found = durations(
+        &IdleFleet::of_agents(&agents),
+        &speeds,
+        &BTreeMap::new(),
+        &stages,
+        &EpochRows::default(),
+    );
     assert!(found[0].forecast.end.is_some(), "{found:?}");
 }
 

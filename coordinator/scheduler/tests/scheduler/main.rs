@@ -5,6 +5,7 @@ mod calibration;
 mod clocks;
 mod compat;
 mod demand;
+mod fit;
 mod forecast;
 mod hardware;
 mod host_memory;

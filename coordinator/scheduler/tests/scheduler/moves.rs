@@ -16,14 +16,14 @@ const STEP_MS: u64 = 1_000;
 const BASE: BlobHash = BlobHash([7; 32]);
 
 /// Returns a job whose base takes 11 s to fetch.
-fn job(gib: f64, steps: u64) -> JobSpec {
+pub(crate) fn job(gib: f64, steps: u64) -> JobSpec {
     let name = "m".to_owned().try_into().unwrap();
     let file = ArtifactFile { name, blob: BASE, bytes: ByteSize(GIB) };
     let inputs = vec![Input { role: InputRole::Model, file }];
     JobSpec { inputs, ..asks(gib, &format!("max_steps: {steps}")) }
 }
 
-fn start(fleet: &mut Fleet, id: JobId) {
+pub(crate) fn start(fleet: &mut Fleet, id: JobId) {
     let (agent, attempt) = (fleet.place(id).unwrap().to_owned(), fleet.job(id).attempt.0);
     let steps_total = fleet.job(id).spec.steps().unwrap();
     fleet.report(id, attempt, &agent, Report::Started { steps_total }).reply.unwrap();
@@ -42,7 +42,7 @@ fn run_on(fleet: &mut Fleet, agent: &str, gib: u8, steps: u64) -> JobId {
     id
 }
 
-fn measure(fleet: &mut Fleet, agent: &str, start_ms: u64, step_ms: u64) {
+pub(crate) fn measure(fleet: &mut Fleet, agent: &str, start_ms: u64, step_ms: u64) {
     let id = assign(fleet, agent, 6, 100);
     fleet.wait(start_ms);
     start(fleet, id);

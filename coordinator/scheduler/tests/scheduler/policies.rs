@@ -3,7 +3,7 @@
 pub(crate) mod bookings;
 mod limits;
 mod repos;
-mod servers;
+pub(crate) mod servers;
 
 use crate::scenario::{Fleet, asks, finished, gpu, is_queued, name, needs, of, offer, urgent};
 use fleetune_scheduler::state::{Command, Effect, Refusal, State, StopReason, Submitted};

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use fleetune_scheduler::calibration::EstimateKey;
 use fleetune_scheduler::internal::ends::{EpochRows, durations, measured_speeds, with_live_steps};
+use fleetune_scheduler::internal::fit::IdleFleet;
 use fleetune_scheduler::internal::speed::{LEVEL, StepRates, relative_speed, with_timing};
 use fleetune_scheduler::state::{Command, Report, State};
 use fleetune_shared::{
@@ -541,7 +542,13 @@ fn planned_seconds(fleet: &Fleet, spec: JobSpec) -> u64 {
     let stages = [StageSpec { name: String::new(), needs: Vec::new(), work }];
     let agents = fleetune_scheduler::view::agents(&fleet.state, &fleet.liveness);
     let speeds = measured_speeds(&fleet.state);
-    let found = durations(&agents, &speeds, &BTreeMap::new(), &stages, &EpochRows::default());
+    let found = durations(
+        &IdleFleet::of_agents(&agents),
+        &speeds,
+        &BTreeMap::new(),
+        &stages,
+        &EpochRows::default(),
+    );
     (found[0].forecast.end.unwrap().at_ms + 500) / 1000
 }
 

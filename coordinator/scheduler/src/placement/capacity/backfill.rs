@@ -2,78 +2,79 @@
 
 use std::cmp::Reverse;
 
-use fleetune_shared::JobId;
+use fleetune_shared::{ByteSize, JobId};
 
 use super::{Backfill, GpuCapacity, PlacementState};
-use crate::state::{Agent, Job, Reservation, ResourceRequest};
+use crate::state::{Agent, GpuPlan, Job, Obstacle, Reservation, ResourceRequest};
 
 /// Sort key of a backfill reservation: expected start, memory available now and later, GPU index.
 type Start = (u64, Reverse<u64>, Reverse<u64>, usize);
 
 impl<'a> PlacementState<'a> {
     /// Adds a backfill reservation for a waiting job: on the GPU with the earliest expected start,
-    /// or else on the one with the most available memory. Returns its agent; `None` if no remaining GPU
-    /// could ever run the job.
+    /// or else on the one with the most available memory. Returns its agent and the job's host memory
+    /// there; `None` if no remaining GPU could ever run the job.
     pub(in crate::placement) fn reserve_backfill(
         &mut self,
         request: &'a ResourceRequest,
         job: &Job,
-    ) -> Option<&'a Agent> {
+    ) -> Option<(&'a Agent, ByteSize)> {
         if self.unreservable.contains(request) {
             return None;
         }
         let preemptor = self.state.has_pending_preemption(job.id).then_some(job.id);
-        let (needs, avoided) = (self.needs(request), self.avoided(request));
-        let mut best: Option<Start> = None;
+        let (needs, avoidance) = (self.needs(request), self.avoidance(request));
+        let mut best: Option<(Start, GpuPlan)> = None;
         let mut crowded = None;
         for (number, change_ms) in self.candidates() {
             let capacity = &self.capacities[number];
             // Candidates are sorted by their next change: the remaining ones cannot be available
             // sooner.
-            if best.as_ref().is_some_and(|(ms, ..)| *ms < change_ms) {
+            if best.as_ref().is_some_and(|((ms, ..), _)| *ms < change_ms) {
                 break;
             }
             let Some(need) = needs[capacity.family] else { continue };
-            let unavailable = capacity.slots_later == 0 || avoided.contains(&number);
             let GpuCapacity { vram_bytes_now, vram_bytes_later, .. } = *capacity;
             let order = |ms| (ms, Reverse(vram_bytes_now), Reverse(vram_bytes_later), number);
             let start_ms_min = capacity.start_ms_min(preemptor, self.now_ms);
             // Most GPUs lose by this bound alone. Reading their agents would miss the CPU's cache.
-            let loses = best.is_some_and(|best| best < order(start_ms_min.unwrap_or(u64::MAX)));
-            if need > vram_bytes_later || unavailable || loses || !request.suits(capacity.agent) {
-                continue;
-            }
-            let need = request.need_on(capacity.agent, need);
-            if need > vram_bytes_later || request.exceeds_host(capacity.agent) {
+            let earliest = order(start_ms_min.unwrap_or(u64::MAX));
+            let loses = best.as_ref().is_some_and(|(best, _)| *best < earliest);
+            if need > vram_bytes_later || capacity.slots_later == 0 || loses {
                 continue;
             }
             let runs_here = |job| capacity.allocations.reservations.iter().any(|it| it.job == job);
-            if self.hosts.in_the_way(capacity.agent, request, runs_here).is_some() {
+            let room = self.room_later(number).without(&runs_here).avoiding(avoidance);
+            let plan = match self.state.fit(request, &room) {
+                Ok(plan) => plan,
                 // The job waits for other GPUs' jobs to free host memory, so this GPU need not idle.
-                crowded = crowded.or(Some(capacity.agent));
-                continue;
-            }
+                Err(Obstacle::HostHeld { needed, .. }) => {
+                    crowded = crowded.or(Some((capacity.agent, needed)));
+                    continue;
+                }
+                Err(_) => continue,
+            };
+            let need = plan.vram_bytes.0;
             let start_ms =
                 start_ms_min.and_then(|_| capacity.start_ms(need, preemptor, self.now_ms));
             let order = order(start_ms.unwrap_or(u64::MAX));
-            if best.as_ref().is_none_or(|best| order < *best) {
-                best = Some(order);
+            if best.as_ref().is_none_or(|(best, _)| order < *best) {
+                best = Some((order, plan));
             }
         }
-        let Some((start_ms, .., number)) = best else {
+        let Some(((start_ms, .., number), plan)) = best else {
             self.unreservable.insert(request);
             return crowded;
         };
         let capacity = &mut self.capacities[number];
-        capacity.vram_bytes_later -=
-            request.need_on(capacity.agent, needs[capacity.family].unwrap_or(0));
+        capacity.vram_bytes_later -= plan.vram_bytes.0;
         capacity.slots_later -= 1;
         let start_ms = (start_ms < u64::MAX).then_some(start_ms);
         if capacity.backfill == Backfill::No {
             capacity.backfill = Backfill::Until(start_ms);
         }
         self.touched.push(number);
-        Some(capacity.agent)
+        Some((capacity.agent, plan.host_bytes))
     }
 
     /// Returns the GPUs with the time of their next change, sorted by it if it is tracked.
@@ -84,28 +85,21 @@ impl<'a> PlacementState<'a> {
     }
 
     /// Returns whether a job that fits a GPU now must end before the waiting jobs start; `None` if it
-    /// cannot run there.
+    /// would delay them. Its steps take `slowdown` times as long there because of streamed blocks.
     pub(super) fn backfill_fit(
         &self,
         number: usize,
         request: &ResourceRequest,
         need: u64,
+        slowdown: f64,
     ) -> Option<bool> {
         let capacity = &self.capacities[number];
-        let label_taken = |label: &str| {
-            let added = self.anti_affinity_labels.get(&number).map_or(&[][..], Vec::as_slice);
-            capacity.allocations.has_label(label) || added.contains(&label)
-        };
-        if !request.suits(capacity.agent) || request.anti_affinity().is_some_and(label_taken) {
-            return None;
-        }
         if need <= capacity.vram_bytes_later && capacity.slots_later > 0 {
             return Some(false);
         }
         let Backfill::Until(Some(start_ms)) = capacity.backfill else { return None };
         let ms = self.state.speed_model().ms_at_most(request.work, capacity.agent)?;
-        let ms =
-            request.level_on(capacity.agent).map_or(ms, |it| (ms as f64 * it.slowdown()) as u64);
+        let ms = (ms as f64 * slowdown) as u64;
         (self.now_ms.saturating_add(ms) <= start_ms).then_some(true)
     }
 }

@@ -4,7 +4,7 @@ use fleetune_shared::{AgentName, GpuTier};
 use imbl::OrdSet;
 
 use super::{GpuCapacity, Placement, PlacementState};
-use crate::state::{Job, ResourceRequest};
+use crate::state::{Avoidance, Job, ResourceRequest};
 
 /// Entry of the best-fit search: idle GPUs first, then the least available memory.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -42,11 +42,11 @@ impl<'a> PlacementState<'a> {
             return None;
         }
         let base = job.spec.base().and_then(|base| self.state.caching_agents(base));
-        let (needs, avoided) = (self.needs(request), self.avoided(request));
+        let (needs, avoidance) = (self.needs(request), self.avoidance(request));
         let needs =
             || needs.iter().enumerate().filter_map(|(family, need)| Some((family, (*need)?)));
         let placements = needs()
-            .filter_map(|(family, need)| self.tightest(request, family, need, base, &avoided));
+            .filter_map(|(family, need)| self.tightest(request, family, need, base, avoidance));
         let Some((fit, placement)) = placements.min_by_key(|(order, _)| *order) else {
             self.unplaceable.insert(request);
             return None;
@@ -56,9 +56,8 @@ impl<'a> PlacementState<'a> {
             let useful = self.useful_bytes(request, job, family);
             let adapts = useful > need;
             let (order, placement) =
-                adapts.then(|| self.tightest(request, family, useful, base, &avoided))??;
-            let need = request.need_on(self.capacities[placement.capacity].agent, need);
-            Some((order, Placement { vram_bytes: need, useful, ..placement }))
+                adapts.then(|| self.tightest(request, family, useful, base, avoidance))??;
+            Some((order, Placement { useful: useful.max(placement.vram_bytes), ..placement }))
         });
         let preferred = preferred
             .filter(|(order, _)| (order.0, order.1) <= (fit.0, fit.1))
@@ -71,38 +70,36 @@ impl<'a> PlacementState<'a> {
         Some(Placement { useful, ..placement })
     }
 
+    /// Returns the best GPU of a family that has `wanted` bytes available, and that the job fits.
     fn tightest(
         &self,
         request: &ResourceRequest,
         family: usize,
-        need: u64,
+        wanted: u64,
         holders: Option<&OrdSet<AgentName>>,
-        avoided: &[usize],
+        avoidance: Avoidance,
     ) -> Option<(Fit, Placement)> {
         let enough = [false, true].into_iter().flat_map(|shared| {
-            let first = BestFitEntry { family, shared, vram_bytes_now: need, capacity: 0 };
+            let first = BestFitEntry { family, shared, vram_bytes_now: wanted, capacity: 0 };
             let is_same =
                 move |entry: &&BestFitEntry| entry.family == family && entry.shared == shared;
             self.best_fit.range(first..).take_while(is_same)
         });
         let placed = |entry: &BestFitEntry| {
             let capacity = &self.capacities[entry.capacity];
-            let need = Some(request.need_on(capacity.agent, need));
-            let need = need.filter(|need| *need <= entry.vram_bytes_now)?;
-            let is_backfilled = self.backfill_fit(entry.capacity, request, need)?;
-            if self.hosts.in_the_way(capacity.agent, request, |_| false).is_some() {
-                return None;
-            }
+            let room = self.room_now(entry.capacity).avoiding(avoidance);
+            let plan = self.state.fit(request, &room).ok()?;
+            let need = plan.vram_bytes.0.max(wanted);
+            let is_backfilled =
+                self.backfill_fit(entry.capacity, request, need, plan.slowdown())?;
             let is_cached = holders.is_some_and(|agents| agents.contains(&capacity.agent.name));
             let BestFitEntry { shared, vram_bytes_now, capacity: number, .. } = *entry;
             let tier = capacity.agent.offer.gpu.tier();
-            let placement =
-                Placement { capacity: number, vram_bytes: need, useful: need, is_backfilled };
-            let copies = request.level_on(capacity.agent).map_or(0, |level| level.added_percent);
+            let placement = Placement::of(number, &plan, is_backfilled);
+            let copies = plan.level.map_or(0, |level| level.added_percent);
             Some(((shared, tier, copies, !is_cached, vram_bytes_now, number), placement))
         };
-        let mut fitting =
-            enough.filter(|entry| !avoided.contains(&entry.capacity)).filter_map(placed);
+        let mut fitting = enough.filter_map(placed);
         let first = fitting.next()?;
         let ((shared, _, _, is_missing, ..), _) = first;
         if holders.is_none() || !is_missing {

@@ -13,7 +13,7 @@ use super::{Backfill, GpuCapacity, Placement, PlacementState};
 use crate::placement::{NEAR_TIE, Policy};
 use crate::state::agents::temporary::TemporaryLookups;
 use crate::state::speed::{CardSpeed, Evidence};
-use crate::state::{Agent, Job, ResourceRequest, State};
+use crate::state::{Agent, GpuPlan, Job, ResourceRequest, State};
 
 /// Assumed time of a job of unknown length. It only weighs the fetch of the base against speed.
 const UNKNOWN_RUN_MS: u64 = 3_600_000;
@@ -103,7 +103,6 @@ struct Candidate {
     vram_bytes_now: u64,
     cost: u64,
     capacity: usize,
-    need: u64,
 }
 
 fn is_clearly_less(cost: u64, other: u64) -> bool {
@@ -124,11 +123,11 @@ impl<'a> PlacementState<'a> {
         if self.is_full() || stays || job.spec.kind().merges() {
             return None;
         }
-        let Candidate { capacity, need, .. } = self.cheapest(here, request, job)?;
+        let (capacity, plan) = self.cheapest(here, request, job)?;
         self.take_back(placement, request, job.id);
         let family = self.capacities[capacity].family;
-        let useful = self.useful_bytes(request, job, family).max(need);
-        *placement = Placement { capacity, vram_bytes: need, useful, is_backfilled: false };
+        let useful = self.useful_bytes(request, job, family).max(plan.vram_bytes.0);
+        *placement = Placement { useful, ..Placement::of(capacity, &plan, false) };
         Some(self.place(placement, request, job.id))
     }
 
@@ -138,7 +137,7 @@ impl<'a> PlacementState<'a> {
         here: &GpuCapacity<'a>,
         request: &ResourceRequest,
         job: &Job,
-    ) -> Option<Candidate> {
+    ) -> Option<(usize, GpuPlan)> {
         let holders = job.spec.base().and_then(|base| self.state.caching_agents(base));
         let card = self.card_for(job, here.agent);
         let own = Cohort::at_speed(card, here, here.jobs_now() - 1);
@@ -151,7 +150,7 @@ impl<'a> PlacementState<'a> {
             if is_free { 0 } else { scale.cost(scale.fetch_ms) }
         };
         let cost_here = own.cost().saturating_add(fetch_on(here.agent));
-        let avoided = self.avoided(request);
+        let (avoidance, is_own) = (self.avoidance(request), |id| id == job.id);
         let (mut least, mut candidates, mut busy_left) =
             (cost_here, Vec::new(), BUSY_CANDIDATES_MAX);
         for (cohort, gpus) in &self.by_speed.0 {
@@ -174,7 +173,7 @@ impl<'a> PlacementState<'a> {
             for &(vram_bytes_now, capacity) in gpus.range((need, 0)..).take(gpus_max) {
                 busy_left -= usize::from(loses_if_jobs_stay);
                 let there = &self.capacities[capacity];
-                let (need, fetch) = (request.need_on(there.agent, need), fetch_on(there.agent));
+                let fetch = fetch_on(there.agent);
                 let cohort = Cohort::at_speed(self.card_for(job, there.agent), there, jobs);
                 let cost = if weighs_jobs {
                     self.shared_cost(there, cohort, *scale)
@@ -183,31 +182,26 @@ impl<'a> PlacementState<'a> {
                 };
                 let cost = cost.saturating_add(fetch);
                 if is_clearly_less(cost, cost_here)
-                    && need <= vram_bytes_now
                     && there.backfill == Backfill::No
-                    && !avoided.contains(&capacity)
-                    && self.backfill_fit(capacity, request, need).is_some()
-                    && self.hosts.in_the_way(there.agent, request, |it| it == job.id).is_none()
+                    && let Ok(plan) = self
+                        .state
+                        .fit(request, &self.room_now(capacity).without(&is_own).avoiding(avoidance))
                     && !there.agent.health.is_on_probation()
                     && !self.rests_on_assumed_speed(job, here, there)
                     && !self.closes_early(job, here.agent, there.agent, || scale.ms(cost))
                 {
                     least = least.min(cost);
-                    candidates.push(Candidate {
-                        jobs,
-                        fetch,
-                        vram_bytes_now,
-                        cost,
-                        capacity,
-                        need,
-                    });
+                    candidates
+                        .push((Candidate { jobs, fetch, vram_bytes_now, cost, capacity }, plan));
                     if fetch == 0 {
                         break;
                     }
                 }
             }
         }
-        candidates.into_iter().filter(|it| !is_clearly_less(least, it.cost)).min()
+        candidates.retain(|(it, _)| !is_clearly_less(least, it.cost));
+        let (best, plan) = candidates.into_iter().min_by(|a, b| a.0.cmp(&b.0))?;
+        Some((best.capacity, plan))
     }
 
     /// Returns a card with the speed that counts for a job.

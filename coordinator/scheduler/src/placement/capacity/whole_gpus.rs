@@ -26,7 +26,7 @@ impl PlacementState<'_> {
     /// idle first; later jobs then use it only if they end before that. Returns `None` if each
     /// suitable GPU is unavailable or reserved.
     pub(in crate::placement) fn claim(&mut self, booking: &Booking) -> Option<Claim> {
-        let suits = |number: &usize| {
+        let may_book = |number: &usize| {
             let capacity = &self.capacities[*number];
             let free = capacity.vram_bytes_usable + capacity.agent.offer.gpu.margin().0;
             capacity.slots_later > 0
@@ -43,7 +43,7 @@ impl PlacementState<'_> {
             let lost_ms = until_ms.map_or(0, |ms| end_ms.saturating_sub(ms));
             (idle_ms, capacity.allocations.jobs(), lost_ms, gpu.tier(), gpu.vram_bytes_total)
         };
-        let number = self.bookable.iter().copied().filter(suits).min_by_key(order)?;
+        let number = self.bookable.iter().copied().filter(may_book).min_by_key(order)?;
         let idle_ms = self.capacities[number].idle_ms(self.now_ms);
         let starts = idle_ms.is_some() && self.capacities[number].allocations.jobs() == 0;
         // A job without an expected end may leave long before its time limit, and a booking cannot

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use fleetune_shared::{AgentName, JobId};
 
-use super::StepOf;
+use crate::placement::outlook::StepOf;
 use crate::state::workers::Workers;
 use crate::state::{Agent, Job, State};
 

@@ -8,10 +8,9 @@ use fleetune_shared::internal::HasKind;
 
 use super::Search;
 use super::candidate::{Candidate, SLOWDOWN_MAX, Target};
-use crate::placement::arrivals::takes;
-use crate::placement::{Decision, Policy, is_open};
+use crate::placement::{Decision, Policy};
 use crate::state::moves::{Move, MoveCause};
-use crate::state::{Agent, FairShareQueue, Job, ResourceRequest};
+use crate::state::{Agent, Avoidance, FairShareQueue, Job, ResourceRequest, Room};
 
 /// Maximum number of waiting jobs that a plan examines, with those that no GPU could hold.
 const WAITING_JOBS_MAX: usize = 256;
@@ -53,7 +52,7 @@ impl<'a> Search<'a> {
             }
             let found = self.candidates.iter().find_map(|it| {
                 let helps = it.job.priority() <= queued.class.priority
-                    && self.fits(request, it.agent, it.job.id, it.job.lease()?.vram_bytes.0)
+                    && self.fits(request, it.agent, it.job.id)
                     && tried.insert(it.job.id);
                 if helps { Some((it, self.smaller_target(it)?)) } else { None }
             });
@@ -75,8 +74,8 @@ impl<'a> Search<'a> {
 
     /// Returns whether a GPU takes a request once its jobs have ended.
     fn could_hold(&self, agent: &Agent, request: &ResourceRequest) -> bool {
-        takes(self.state, agent, request, agent.allocations.vram_bytes, self.now_ms)
-            && is_open(self.state, agent, self.now_ms)
+        let room = Room::without_jobs(agent).avoiding(Avoidance::At(self.now_ms));
+        self.state.fit(request, &room).is_ok() && self.state.is_open(agent, self.now_ms)
     }
 
     /// Returns whether all jobs of a GPU are expected to leave it within [`Policy::RUN_MS_MIN`]: by

@@ -22,9 +22,9 @@ impl HostNeed {
             Some(recipe) => estimate_host(&spec.model, recipe, device).needed(),
             None => spec.host_bytes_needed(),
         };
-        let encoders = encoder_memory(&spec.inputs);
-        let on = |device| ByteSize(own(device).0.saturating_add(encoders.0));
-        Self { cpu: on(Device::Cpu), cuda: on(Device::Cuda), streaming }
+        let mut need = Self { cpu: own(Device::Cpu), cuda: own(Device::Cuda), streaming };
+        need.add(encoder_memory(&spec.inputs));
+        need
     }
 
     /// Returns the level that the job gets on a GPU of which jobs can use `usable`; `None` if it cannot stream.
@@ -46,6 +46,13 @@ impl HostNeed {
         match device {
             Device::Cpu => self.cpu,
             Device::Cuda => ByteSize(self.cuda.0 + level.map_or(0, |it| it.host.needed().0)),
+        }
+    }
+
+    /// Adds memory that the job takes with any device.
+    pub(crate) fn add(&mut self, bytes: ByteSize) {
+        for own in [&mut self.cpu, &mut self.cuda] {
+            own.0 = own.0.saturating_add(bytes.0);
         }
     }
 

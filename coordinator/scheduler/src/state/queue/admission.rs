@@ -8,14 +8,14 @@ use fleetune_shared::{ByteSize, Device, GpuFamily, JobSpec, Recipe, Work};
 
 use super::offloading::{offloaded_by_auto, with_recipe};
 use crate::calibration::JobKey;
-use crate::state::{Agent, Lease, ResourceRequest, State};
+use crate::state::{Agent, Hosts, Obstacle, ResourceRequest, Room, State};
 
 /// Status of an agent that depends on its session and the time, which the state does not contain.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum AgentStatus {
     Accepting,
     Disconnected,
-    /// Connected, but does not accept the job now, for this reason.
+    /// Connected, but accepts no job now, for this reason.
     Unavailable(String),
 }
 
@@ -31,17 +31,12 @@ pub(crate) fn check(state: &State, spec: &JobSpec) -> Explanation {
 /// Checks a job as [`check`] does, without a hint and so without the estimator.
 pub(crate) fn verdicts(state: &State, spec: &JobSpec) -> Explanation {
     let request = ResourceRequest::of(spec);
-    let check_gpu = |agent| verdict(state, agent, &request, None, AgentStatus::Accepting);
-    let gpus: Vec<_> = state.agents().map(check_gpu).collect();
+    let gpus = verdicts_of_new_job(state, &request, state.agents());
     let never =
         !gpus.is_empty() && gpus.iter().all(never_fits) && !state.supply().has_gpu_for(&request);
-    let hindered = state.agents().zip(&gpus).find(|(agent, gpu)| {
-        (request.unknown_to(agent).is_some() || request.lacks_host_memory(agent).is_some())
-            && gpu.vram_bytes_needed <= gpu.gpu.usable()
-    });
-    let summary = match hindered {
+    let summary = match hindered_by_machine(state, &request, &gpus) {
         _ if !never => "fits".into(),
-        Some((_, gpu)) => format!("no agent can run `{}`: {}", spec.name, large_enough(gpu)),
+        Some(gpu) => format!("no agent can run `{}`: {}", spec.name, large_enough(gpu)),
         None => refusal(spec, &gpus) + &largest_announced(state).unwrap_or_default(),
     };
     let estimate = spec.estimates.get(&likely_device(state)).copied().unwrap_or_default();
@@ -66,72 +61,53 @@ fn largest_announced(state: &State) -> Option<String> {
     Some(format!("; the GPUs of {} ({size}) cannot run it either", largest.title()))
 }
 
-/// Checks a job against one GPU. The job's `own` reservation counts as available.
+/// Checks a job that has no attempt yet against the GPUs of `agents`, which all count as accepting.
+pub(crate) fn verdicts_of_new_job<'a>(
+    state: &State,
+    request: &ResourceRequest,
+    agents: impl Iterator<Item = &'a Agent>,
+) -> Vec<GpuVerdict> {
+    let hosts = Hosts::for_requests(state, [request]);
+    let rooms = agents.map(|agent| (agent, Room::now(agent, &hosts)));
+    rooms
+        .map(|(agent, room)| verdict(state, agent, request, &room, AgentStatus::Accepting))
+        .collect()
+}
+
+/// Returns the view of [`State::fit`] on an agent. The agent's status hides the obstacles that pass.
 pub(crate) fn verdict(
     state: &State,
     agent: &Agent,
     request: &ResourceRequest,
-    own: Option<&Lease>,
+    room: &Room<'_>,
     status: AgentStatus,
 ) -> GpuVerdict {
-    let own = own.filter(|lease| lease.agent == agent.name);
-    let jobs = agent.allocations.jobs() - u32::from(own.is_some());
-    let own = own.map_or(0, |lease| lease.vram_bytes.0);
-    let open = ByteSize(agent.vram_bytes_available().0 + own);
-    let gpu = &agent.offer.gpu;
-    let needed = state.need_on(request, agent).unwrap_or(ByteSize(u64::MAX));
-    let unmet = request.requirements.as_ref().and_then(|it| it.unmet(&agent.offer));
-    let unmet = unmet.or_else(|| {
-        request.is_unreadable_for(agent).then(|| agent.too_old(request.unknown_to(agent)))
-    });
-    let unmet = unmet.or_else(|| {
-        let (found, needed) = (request.lacks_host_memory(agent)?, request.host_bytes_min(agent));
-        Some(format!("has {found} of host memory, the job needs {needed}"))
-    });
-    // No flag helps a GPU that is too small.
-    let unmet = unmet.or_else(|| {
-        let flags = request.missing_flags(agent).filter(|_| needed <= gpu.usable())?;
-        Some(format!("does not allow the job's rewards; its owner can start it with {flags}"))
-    });
-    let unsuitable = unmet.is_some();
-    let conflict =
-        request.anti_affinity().filter(|label| own == 0 && agent.allocations.has_label(label));
-    let verdict = if unsuitable {
-        Verdict::Unsuitable
-    } else if needed > gpu.usable() {
-        Verdict::TooSmall
-    } else if status == AgentStatus::Disconnected {
-        Verdict::Disconnected
-    } else if agent.draining {
-        Verdict::Draining
-    } else if matches!(status, AgentStatus::Unavailable(_)) {
-        Verdict::Unavailable
-    } else if needed > open {
-        Verdict::Busy
-    } else if jobs >= agent.offer.jobs_max() || conflict.is_some() {
-        Verdict::Full
-    } else {
-        Verdict::Fits
-    };
     let connected = status != AgentStatus::Disconnected;
-    let unavailable = match status {
-        AgentStatus::Unavailable(reason) if verdict == Verdict::Unavailable => Some(reason),
-        _ => None,
+    let (fit, reason) = match state.fit(request, room) {
+        Ok(_) => (Verdict::Fits, None),
+        Err(obstacle) => (obstacle.verdict(), obstacle.reason(request, agent)),
     };
+    let (verdict, reason) = match status {
+        _ if matches!(fit, Verdict::TooSmall | Verdict::Unsuitable) => (fit, reason),
+        AgentStatus::Disconnected => (Verdict::Disconnected, None),
+        _ if agent.draining => (Verdict::Draining, None),
+        AgentStatus::Unavailable(reason) => (Verdict::Unavailable, Some(reason)),
+        AgentStatus::Accepting => (fit, reason),
+    };
+    let (gpu, plan) = (&agent.offer.gpu, state.plan_on(request, agent));
+    let (vram_bytes_reserved, jobs) = room.staying();
     GpuVerdict {
         agent: agent.name.clone(),
         gpu: gpu.clone(),
-        vram_bytes_needed: needed,
-        vram_bytes_reserved: ByteSize(agent.allocations.vram_bytes - own),
+        vram_bytes_needed: plan.map_or(ByteSize(u64::MAX), |plan| plan.vram_bytes),
+        vram_bytes_reserved,
         vram_bytes_foreign: agent.vram_bytes_foreign(connected),
         vram_bytes_margin: gpu.margin(),
-        vram_bytes_available: open,
+        vram_bytes_available: room.vram_bytes_available(),
         jobs,
         jobs_max: agent.offer.jobs_max(),
         verdict,
-        reason: unmet
-            .or(unavailable)
-            .or_else(|| conflict.map(|label| format!("runs another job of `{label}`"))),
+        reason,
     }
 }
 
@@ -161,10 +137,11 @@ pub(crate) fn hint(state: &State, spec: &JobSpec, gpus: &[GpuVerdict]) -> Option
             return state.correction(key, family).times(sizer.size(recipe).total());
         }
         let request = ResourceRequest::of(&with_recipe(spec, recipe.clone()));
-        state
-            .need(&request, family)
-            .filter(|_| request.is_capable(agent))
-            .unwrap_or(ByteSize(u64::MAX))
+        match state.fit(&request, &Room::empty(agent)) {
+            Ok(_) | Err(Obstacle::TooSmall | Obstacle::Rewards) => state.need(&request, family),
+            Err(_) => None,
+        }
+        .unwrap_or(ByteSize(u64::MAX))
     };
     let changes = changes_to_fit(&sizer, recipe, near.gpu.usable(), &need);
     let found = changes.and_then(|changes| {
@@ -205,9 +182,25 @@ pub(crate) fn awaiting_permission<'a>(
     request: &ResourceRequest,
     gpus: &'a [GpuVerdict],
 ) -> Option<&'a GpuVerdict> {
-    gpus.iter()
-        .filter(|gpu| gpu.verdict == Verdict::Unsuitable)
-        .find(|gpu| state.agent(&gpu.agent).is_some_and(|agent| request.is_capable(agent)))
+    gpus.iter().find(|gpu| lasting_obstacle(state, request, gpu) == Some(Obstacle::Rewards))
+}
+
+/// Returns a GPU that is large enough for a job, whose agent is too old or whose machine is too small.
+pub(crate) fn hindered_by_machine<'a>(
+    state: &State,
+    request: &ResourceRequest,
+    gpus: &'a [GpuVerdict],
+) -> Option<&'a GpuVerdict> {
+    let mut large = gpus.iter().filter(|gpu| gpu.vram_bytes_needed <= gpu.gpu.usable());
+    large.find(|gpu| lasting_obstacle(state, request, gpu).is_some_and(Obstacle::is_of_machine))
+}
+
+fn lasting_obstacle(
+    state: &State,
+    request: &ResourceRequest,
+    gpu: &GpuVerdict,
+) -> Option<Obstacle> {
+    state.fit(request, &Room::empty(state.agent(&gpu.agent)?)).err()
 }
 
 /// Describes a GPU that is unsuitable for another reason than its memory.

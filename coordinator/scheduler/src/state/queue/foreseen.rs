@@ -1,10 +1,10 @@
-//! Changes with which a forecast prepares its own copy of the state. They bypass the log and most
-//! indexes, so only the planner may read that copy.
+//! Changes with which a forecast or an outlook prepares its own copy of the state. They bypass the log
+//! and some indexes, so only the planner may read that copy.
 
 use fleetune_shared::{AgentName, JobId, JobSpec};
 
 use super::index::JobClass;
-use crate::state::{Job, Reservation, State};
+use crate::state::{Job, Phase, Reservation, State};
 
 impl State {
     /// Returns the job that a submission would create, without an ID.
@@ -19,6 +19,16 @@ impl State {
         self.next_job = self.next_job.max(job.id.0);
         self.index.classes.entry(JobClass::of(&job)).or_default();
         self.jobs.insert(job.id, job.into());
+    }
+
+    /// Takes a job from its GPU for good.
+    pub(crate) fn foresee_leaving(&mut self, job: JobId) {
+        self.change(job, |job| job.phase = Phase::Cancelled);
+    }
+
+    /// Undoes [`Self::foresee_leaving`] for a job as it was before. Its user's usage stays too high.
+    pub(crate) fn foresee_staying(&mut self, before: &Job) {
+        self.change(before.id, |job| job.phase = before.phase.clone());
     }
 
     /// Sets the time at which a job is expected to leave an agent's GPU.

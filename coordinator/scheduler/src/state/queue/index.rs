@@ -3,7 +3,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use fleetune_estimate::internal::StreamingLevel;
 use fleetune_shared::Estimate;
 use fleetune_shared::internal::{HasKind, HasScorers};
 use fleetune_shared::recipe::reward::Target;
@@ -166,10 +165,9 @@ impl ResourceRequest {
         self.needs.iter().find(|(d, _)| *d == device).map(|(_, bytes)| ByteSize(*bytes))
     }
 
-    /// Returns whether an agent is capable of the job and its owner allows the job's rewards.
-    pub(crate) fn suits(&self, agent: &Agent) -> bool {
-        self.is_capable(agent)
-            && self.reward_targets.iter().all(|target| agent.offer.allowed_rewards.allows(target))
+    /// Returns whether an agent's owner allows the job's rewards.
+    pub(super) fn has_permission_of(&self, agent: &Agent) -> bool {
+        self.reward_targets.iter().all(|target| agent.offer.allowed_rewards.allows(target))
     }
 
     /// Returns the flags that an agent's owner must add to allow the job's rewards, if any.
@@ -177,60 +175,19 @@ impl ResourceRequest {
         agent.offer.allowed_rewards.missing_flags(&self.reward_targets)
     }
 
-    /// Returns whether an agent's GPU meets the requirements, apart from its memory, its machine
-    /// has enough memory, and its version can read the job.
-    pub(crate) fn is_capable(&self, agent: &Agent) -> bool {
-        self.requirements
-            .as_ref()
-            .is_none_or(|requirements| requirements.unmet(&agent.offer).is_none())
-            && !self.is_unreadable_for(agent)
-            && self.lacks_host_memory(agent).is_none()
-    }
-
-    /// Returns the memory that the job needs on an agent's machine.
-    pub(crate) fn host_bytes(&self, agent: &Agent) -> ByteSize {
-        self.host.on(agent.family.device, self.level_on(agent))
-    }
-
-    /// Returns the level at which a job that may stream would run on an agent's GPU now.
-    pub(crate) fn level_on(&self, agent: &Agent) -> Option<StreamingLevel> {
-        self.host.streaming.as_ref()?;
-        self.host.level_on(&agent.offer.gpu, agent.offer.usable())
-    }
-
-    /// Returns the memory on an agent's GPU, from the `least` that its family requires. A job that may
-    /// stream takes all that it can use, so it waits for other jobs rather than stream beside them.
-    pub(crate) fn need_on(&self, agent: &Agent, least: u64) -> u64 {
-        self.level_on(agent).map_or(least, |level| level.need.0.max(least))
-    }
-
-    /// Returns the host memory that the job needs if no other program uses an agent's GPU.
-    pub(crate) fn host_bytes_min(&self, agent: &Agent) -> ByteSize {
-        let gpu = &agent.offer.gpu;
-        let level =
-            self.host.streaming.as_ref().and_then(|_| self.host.level_on(gpu, gpu.usable()));
-        self.host.on(agent.family.device, level)
-    }
-
-    /// Returns whether the job would stream more than an agent's machine holds, now that other programs use
-    /// a part of its GPU.
-    pub(crate) fn exceeds_host(&self, agent: &Agent) -> bool {
-        agent.offer.host_memory_bytes.is_some_and(|bytes| bytes < self.host_bytes(agent))
-    }
-
-    /// Returns the memory of an agent's machine if it is too little.
-    pub(crate) fn lacks_host_memory(&self, agent: &Agent) -> Option<ByteSize> {
-        agent.offer.host_memory_bytes.filter(|bytes| *bytes < self.host_bytes_min(agent))
+    /// Describes the first requirement of the job that an agent does not meet.
+    pub(super) fn unmet_by(&self, agent: &Agent) -> Option<String> {
+        self.requirements.as_ref()?.unmet(&agent.offer)
     }
 
     /// Returns the key or value of the job that an agent's version does not read.
-    pub(crate) fn unknown_to(&self, agent: &Agent) -> Option<Addition> {
+    pub(super) fn unknown_to(&self, agent: &Agent) -> Option<Addition> {
         agent.unknown(self.addition)
     }
 
     /// Returns whether an agent's version does not know the job's kind or level, or the agent could
     /// not read the job and has not joined again since.
-    pub(crate) fn is_unreadable_for(&self, agent: &Agent) -> bool {
+    pub(super) fn is_unreadable_for(&self, agent: &Agent) -> bool {
         (self.is_server && !agent.offer.serves)
             || (self.is_online && !agent.offer.trains_online)
             || self.unknown_to(agent).is_some()
@@ -239,7 +196,7 @@ impl ResourceRequest {
     }
 
     /// Returns until when other agents are preferred to this one, after a recent failed attempt.
-    pub(crate) fn avoids_until(&self, agent: &AgentName, now_ms: u64) -> Option<u64> {
+    pub(super) fn avoids_until(&self, agent: &AgentName, now_ms: u64) -> Option<u64> {
         match self.avoids.get(agent)? {
             Avoid::Fault { until_ms } => Some(*until_ms).filter(|until_ms| now_ms < *until_ms),
             Avoid::Unreadable { .. } => None,

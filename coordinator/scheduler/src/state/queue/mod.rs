@@ -2,10 +2,11 @@
 
 pub(crate) mod admission;
 pub(super) mod fair_share;
+pub(crate) mod fit;
 mod foreseen;
 pub(super) mod index;
 pub(super) mod offloading;
 pub(super) mod priority_limit;
 pub(super) mod sizing;
-mod streamed;
+pub(crate) mod streamed;
 pub(crate) mod supply;

@@ -4,7 +4,7 @@ use fleetune_shared::{ByteSize, GpuFamily, JobSpec, Ratio};
 
 use crate::calibration::JobKey;
 use crate::oom_retry::LargestGpu;
-use crate::state::{Agent, Job, ResourceRequest, State};
+use crate::state::{Agent, Job, Obstacle, ResourceRequest, Room, State};
 
 impl State {
     /// Returns the correction factor for jobs with this key on this GPU family. Without a key
@@ -24,26 +24,16 @@ impl State {
         Some(self.correction(request.estimate_key, family).times(estimated))
     }
 
-    /// Returns the same on an agent's GPU. It is more only for a job that may stream.
-    pub(crate) fn need_on(&self, request: &ResourceRequest, agent: &Agent) -> Option<ByteSize> {
-        Some(ByteSize(request.need_on(agent, self.need(request, agent.family)?.0)))
-    }
-
     /// Returns the memory need of a job on an agent's GPU.
     #[must_use]
     pub fn vram_bytes_needed(&self, job: &Job, agent: &Agent) -> Option<ByteSize> {
-        self.need_on(&ResourceRequest::for_job(job), agent)
-    }
-
-    /// Returns whether an agent's GPU has the memory for a request if it is otherwise empty.
-    pub(crate) fn can_hold(&self, request: &ResourceRequest, agent: &Agent) -> bool {
-        self.need(request, agent.family).is_some_and(|needed| needed <= agent.offer.gpu.usable())
+        Some(self.plan_on(&ResourceRequest::for_job(job), agent)?.vram_bytes)
     }
 
     /// Returns the GPU with the most usable memory among those that meet the job's requirements.
     pub(in crate::state) fn largest_gpu(&self, spec: &JobSpec) -> Option<LargestGpu<'_>> {
         let request = ResourceRequest::of(spec);
-        let agents = self.supply().gpus().filter(|agent| request.suits(agent));
+        let agents = self.supply().gpus().filter(|agent| self.suits(&request, agent));
         let largest = agents.max_by_key(|agent| agent.offer.gpu.usable())?;
         Some(LargestGpu { agent: &largest.name, gpu: &largest.offer.gpu })
     }
@@ -52,8 +42,7 @@ impl State {
     /// waits for an owner to allow its rewards, so they do not count.
     pub(crate) fn fits_any_gpu(&self, spec: &JobSpec) -> bool {
         let request = ResourceRequest::of(spec);
-        self.supply()
-            .gpus()
-            .any(|agent| self.can_hold(&request, agent) && request.is_capable(agent))
+        let mut fits = self.supply().gpus().map(|agent| self.fit(&request, &Room::empty(agent)));
+        fits.any(|fit| matches!(fit, Ok(_) | Err(Obstacle::Rewards)))
     }
 }

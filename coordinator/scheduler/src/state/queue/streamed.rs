@@ -1,13 +1,25 @@
 //! The level at which a job with `layer_offloading` runs on a GPU, and what that costs.
 
 use fleetune_estimate::internal::StreamingLevel;
-use fleetune_shared::{AttemptEnd, ByteSize, Device, Ratio};
+use fleetune_shared::{AttemptEnd, ByteSize, Device, JobSpec, Ratio};
 
 use crate::oom_retry::{AdjustedRun, OomRetry};
-use crate::state::{Agent, Job};
+use crate::state::{Agent, Job, ResourceRequest, Room, State};
 
 /// Most retries after running out of memory that stream more blocks. Each plans for an eighth less.
 const RETRIES_MAX: usize = 3;
+
+/// Describes how a job runs on the smallest GPU of the fleet on which it streams blocks.
+#[must_use]
+pub fn streaming_note(state: &State, spec: &JobSpec) -> Option<String> {
+    let request = ResourceRequest::of(spec);
+    let streams = state.agents().filter_map(|agent| {
+        let level = state.fit(&request, &Room::empty(agent)).ok()?.level?;
+        (level.blocks > 0).then_some((&agent.offer.gpu, level))
+    });
+    let (gpu, level) = streams.min_by_key(|(gpu, _)| gpu.vram_bytes_total)?;
+    Some(format!("on {}, a run {}", gpu.name, level.describe(spec.model.num_hidden_layers)))
+}
 
 impl Job {
     /// Returns the level of its attempt on an agent's GPU, or of one that would begin there now; `None`

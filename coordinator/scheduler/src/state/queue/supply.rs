@@ -12,7 +12,7 @@ use fleetune_shared::ByteSize;
 use fleetune_shared::internal::GpuKind;
 
 use crate::state::agents::autoscalers::Autoscaler;
-use crate::state::{Agent, ResourceRequest, State};
+use crate::state::{Agent, ResourceRequest, Room, State};
 
 /// GPUs that work may wait for, each as an agent.
 #[derive(Clone, Copy)]
@@ -110,7 +110,7 @@ impl<'a> GpuSupply<'a> {
 
     /// Returns whether an agent could run a request on its empty GPU.
     pub(crate) fn can_run(self, request: &ResourceRequest, agent: &Agent) -> bool {
-        self.0.can_hold(request, agent) && request.suits(agent)
+        self.0.fit(request, &Room::empty(agent)).is_ok()
     }
 
     /// Returns whether some GPU could run a request if it were empty.

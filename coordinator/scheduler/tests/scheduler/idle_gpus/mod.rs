@@ -1,6 +1,7 @@
 //! Generation with `use_idle_gpus`.
 
-mod simulation;
+mod other_work;
+pub(crate) mod simulation;
 
 use fleetune_scheduler::internal::bookings::{BookingChange, plan_bookings};
 use fleetune_scheduler::state::{Command, Phase, Report};

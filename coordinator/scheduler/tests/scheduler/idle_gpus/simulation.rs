@@ -16,44 +16,57 @@ const START_MS: u64 = 15_000;
 /// Prompts of a step, and half of those in a decoder.
 const BATCH: u64 = 32;
 
-pub(super) struct Simulation {
-    pub(super) fleet: Fleet,
+pub(crate) struct Simulation {
+    pub(crate) fleet: Fleet,
     prompts: u64,
     /// Prompts in a second, by agent.
     speeds: BTreeMap<String, f64>,
-    pub(super) paces: Paces,
+    pub(crate) paces: Paces,
     /// Latest step of each worker.
     steps: BTreeMap<JobId, u64>,
 }
 
-pub(super) fn generation() -> JobSpec {
+pub(crate) fn generation() -> JobSpec {
     let recipe = Box::new(recipe("task: generate\nuse_idle_gpus: true"));
     JobSpec { work: Work::Train { recipe }, user: "ann".into(), ..needs(6.0) }
 }
 
 impl Simulation {
     /// Creates a fleet with a GPU of each speed, named `gpu0` and so on.
-    pub(super) fn new(prompts: u64, speeds: &[f64]) -> Self {
+    pub(crate) fn new(prompts: u64, speeds: &[f64]) -> Self {
         let mut fleet = Fleet::new();
         (fleet.version, fleet.stopwatch) = (env!("CARGO_PKG_VERSION"), Some((1, 0)));
+        for at in 0..speeds.len() {
+            fleet.join_with(&format!("gpu{at}"), Offer { trains_online: true, ..gpu(10.0) }, &[]);
+        }
+        Self::on(fleet, prompts, speeds)
+    }
+
+    /// Takes a fleet whose agents are named `gpu0` and so on.
+    pub(crate) fn on(fleet: Fleet, prompts: u64, speeds: &[f64]) -> Self {
         let speeds =
             BTreeMap::from_iter((0..).zip(speeds).map(|(at, it)| (format!("gpu{at}"), *it)));
-        for agent in speeds.keys() {
-            fleet.join_with(agent, Offer { trains_online: true, ..gpu(10.0) }, &[]);
-        }
         Self { fleet, prompts, speeds, paces: Paces::default(), steps: BTreeMap::new() }
     }
 
-    pub(super) fn workers(&self, id: JobId) -> Vec<JobId> {
+    pub(crate) fn workers(&self, id: JobId) -> Vec<JobId> {
         self.fleet.state.workers_of(id).map(|it| it.id).collect()
     }
 
-    pub(super) fn prompts_done(&self, id: JobId) -> u64 {
+    /// Returns the agents of a job's workers, sorted.
+    pub(crate) fn agents(&self, id: JobId) -> Vec<&str> {
+        let mut agents =
+            Vec::from_iter(self.workers(id).into_iter().filter_map(|it| self.fleet.place(it)));
+        agents.sort_unstable();
+        agents
+    }
+
+    pub(crate) fn prompts_done(&self, id: JobId) -> u64 {
         self.fleet.state.prompts_done(self.fleet.job(id), &|id| self.steps.get(&id).copied())
     }
 
     /// Runs until a job has ended, and returns the seconds that this took.
-    pub(super) fn run_to_end(&mut self, id: JobId) -> f64 {
+    pub(crate) fn run_to_end(&mut self, id: JobId) -> f64 {
         let begun_ms = self.fleet.now_ms;
         while !self.fleet.job(id).is_final() {
             self.run(1);
@@ -62,7 +75,7 @@ impl Simulation {
         (self.fleet.now_ms - begun_ms) as f64 / 1e3
     }
 
-    pub(super) fn run(&mut self, seconds: u64) {
+    pub(crate) fn run(&mut self, seconds: u64) {
         for _ in 0..seconds {
             self.lead();
             self.fleet.wait(TICK_MS);
@@ -75,7 +88,7 @@ impl Simulation {
     }
 
     /// Does what the leader does.
-    pub(super) fn lead(&mut self) {
+    pub(crate) fn lead(&mut self) {
         let Self { fleet, paces, steps, .. } = self;
         for job in Vec::from_iter(fleet.state.awaiting_join().cloned()) {
             let end = WorkerChange::end(&job, TrainSummary::default(), String::new);
@@ -84,7 +97,8 @@ impl Simulation {
         for _ in 0..100 {
             fleet.settle();
             let step_of = |id| steps.get(&id).copied();
-            let next = next_change(&fleet.state, &fleet.liveness, paces, &step_of, fleet.now_ms);
+            let (state, liveness, moves) = (&fleet.state, &fleet.liveness, fleet.moves.is_some());
+            let next = next_change(state, liveness, paces, &step_of, moves, fleet.now_ms);
             let Some((command, change)) = next else { return };
             fleet.apply_beside(command, Some(Operation::Workers(change))).reply.unwrap();
         }
@@ -124,14 +138,14 @@ impl Simulation {
         self.steps.insert(id, step);
     }
 
-    pub(super) fn lose(&mut self, agent: &str) {
+    pub(crate) fn lose(&mut self, agent: &str) {
         self.fleet.disconnect(agent);
         let lost = Command::AgentLost { agent: name(agent), now_ms: self.fleet.now_ms };
         self.fleet.apply(lost).reply.unwrap();
     }
 
     /// Replaces the leader by one that has read a snapshot, and knows no pace.
-    pub(super) fn elect(&mut self) {
+    pub(crate) fn elect(&mut self) {
         let read: State =
             serde_json::from_str(&serde_json::to_string(&self.fleet.state).unwrap()).unwrap();
         assert!(read.jobs().eq(self.fleet.state.jobs()));

@@ -7,6 +7,7 @@ use fleetune_scheduler::internal::bookings::BookingChange;
 use fleetune_scheduler::internal::ends::{
     EndForecast, EpochRows, ExpectedEnds, durations, expected_ends, measured_speeds,
 };
+use fleetune_scheduler::internal::fit::IdleFleet;
 use fleetune_scheduler::placement::Forecast;
 use fleetune_scheduler::state::Job;
 use fleetune_scheduler::{Liveness, pipeline};
@@ -332,7 +333,7 @@ fn only_measured_gpus_have_a_duration() {
     let stages = [StageSpec { name: String::new(), needs: Vec::new(), work }];
     let agents = fleetune_scheduler::view::agents(&fleet.state, &fleet.liveness);
     let found = durations(
-        &agents,
+        &IdleFleet::of_agents(&agents),
         &measured_speeds(&fleet.state),
         &BTreeMap::new(),
         &stages,
@@ -355,7 +356,13 @@ fn a_duration_is_that_of_the_agents_with_the_jobs_label() {
         sweep.recipe.labels = labels;
         let work = StageWork::Sweep { spec: Box::new(sweep) };
         let stages = [StageSpec { name: String::new(), needs: Vec::new(), work }];
-        let found = durations(&agents, &speeds, &relative, &stages, &EpochRows::default());
+        let found = durations(
+            &IdleFleet::of_agents(&agents),
+            &speeds,
+            &relative,
+            &stages,
+            &EpochRows::default(),
+        );
         (found[0].count, found[0].forecast.end.unwrap().at_ms)
     });
     assert_eq!((any.0, slow.0), (2, 1));
@@ -383,7 +390,13 @@ fn excluded_kinds_have_no_row_and_slow_cards_are_slow_together() {
         sweep.recipe.labels = Some(vec![label.to_owned()]);
         let work = StageWork::Sweep { spec: Box::new(sweep) };
         let stages = [StageSpec { name: String::new(), needs: Vec::new(), work }];
-        durations(&agents, &speeds, &relative, &stages, &EpochRows::default())
+        durations(
+            &IdleFleet::of_agents(&agents),
+            &speeds,
+            &relative,
+            &stages,
+            &EpochRows::default(),
+        )
     };
     assert!(rows("absent", 1.0).is_empty());
     let (usual, slow) = (rows("slow", 1.0), rows("slow", 0.25));

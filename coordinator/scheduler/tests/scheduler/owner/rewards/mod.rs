@@ -61,6 +61,7 @@ fn a_job_that_no_permission_helps_is_refused() {
         Submitted::Accepted(_) => panic!("accepted"),
     };
     assert!(refusal(&mut fleet, "{expression: '1'}").contains("which cannot read this job"));
+    let mut fleet = Fleet::new();
     fleet.join_with("small", allowing(2.0, &[], &[]), &[]);
     assert!(refusal(&mut fleet, EXTERNAL).contains("too little"));
 }

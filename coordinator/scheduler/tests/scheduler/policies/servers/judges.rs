@@ -53,6 +53,15 @@ fn a_job_waits_for_its_judge_only_if_another_can_free_a_gpu() {
 }
 
 #[test]
+fn a_job_does_not_wait_for_an_idle_gpu_that_cannot_hold_its_judge() {
+    let mut fleet = Fleet::reading_judges();
+    let judge = fleet.target();
+    let job = fleet.place_now(asks(1.0, JUDGED));
+    fleet.join_with("tiny", serving_gpu(1.5), &[]);
+    assert!(fleet.lack(job, &judge).unwrap().contains("each is held"));
+}
+
+#[test]
 fn a_job_does_not_wait_for_one_that_waits_for_a_judge_too() {
     let mut fleet = Fleet::reading_judges();
     let judge = fleet.target();

@@ -63,12 +63,12 @@ impl Fleet {
         format!("job:{id}")
     }
 
-    fn target(&mut self) -> Target {
+    pub(crate) fn target(&mut self) -> Target {
         let name = self.train("ann", "", adapter(2, 1 << 20));
         serving::resolve(&self.state, &User("ann"), &name).unwrap()
     }
 
-    fn new_server(&self, target: &Target) -> Result<JobSpec, String> {
+    pub(crate) fn new_server(&self, target: &Target) -> Result<JobSpec, String> {
         serving::new_server(&self.state, &self.liveness, target, self.now_ms)
     }
 
@@ -79,7 +79,7 @@ impl Fleet {
         id
     }
 
-    fn ending(&self, id: JobId, idle_ms: u64) -> Option<Ending> {
+    pub(crate) fn ending(&self, id: JobId, idle_ms: u64) -> Option<Ending> {
         let used = ServerUse { idle_ms, idle_ms_max: IDLE_MS };
         serving::ending(&self.state, &self.liveness, self.job(id), used, self.now_ms)
     }
@@ -297,4 +297,17 @@ fn an_old_agent_serves_no_adapter_whose_format_it_would_ignore() {
         target.adapter.as_mut().unwrap().files.push(ArtifactFile { name, ..file(7, 1) });
         assert_eq!(target.is_too_new_for(&fleet.state, server), is_old);
     }
+}
+
+#[test]
+fn a_server_stays_for_a_job_that_could_not_start_in_its_place() {
+    let mut fleet = Fleet::of_one(Offer { max_jobs_per_gpu: Some(2), ..serving_gpu(24.0) });
+    let target = fleet.target();
+    fleet.submit(asks(1.0, "anti_affinity: x"));
+    let server = fleet.serve(&target);
+    fleet.submit(asks(1.0, "anti_affinity: x"));
+    fleet.wait(10_000);
+    assert_eq!(fleet.ending(server, 10_000), None);
+    let other = fleet.submit(asks(1.0, "anti_affinity: z"));
+    assert_eq!(fleet.ending(server, 10_000), Some(Ending::Yield(other)));
 }

@@ -46,41 +46,34 @@ impl<'a> Hosts<'a> {
         hosts
     }
 
-    /// Returns the memory that jobs take on an agent's machine, if it leaves too little for `request`. The
-    /// jobs that `leaves` accepts do not count.
-    pub(crate) fn in_the_way(
-        &self,
-        agent: &'a Agent,
-        request: &ResourceRequest,
-        leaves: impl Fn(JobId) -> bool,
-    ) -> Option<ByteSize> {
-        let (needed, machine) = (request.host_bytes(agent).0, Machine::of(agent));
-        let total = agent.offer.host_memory_bytes.filter(|_| needed > 0)?;
+    /// Returns the memory that jobs hold or wait for on an agent's machine, without the jobs that `leaves`
+    /// accepts.
+    pub(super) fn held(&self, agent: &'a Agent, leaves: impl Fn(JobId) -> bool) -> ByteSize {
+        let machine = Machine::of(agent);
         let staying =
             self.held.get(&machine).into_iter().flatten().filter(|(job, _)| !leaves(*job));
-        let taken = staying.map(|(_, bytes)| bytes).chain(self.awaited.get(&machine)).sum::<u64>();
-        (taken + needed > total.0).then_some(ByteSize(taken))
+        ByteSize(staying.map(|(_, bytes)| bytes).chain(self.awaited.get(&machine)).sum())
     }
 
-    pub(super) fn hold(&mut self, agent: &'a Agent, job: JobId, bytes: ByteSize) {
+    pub(crate) fn hold(&mut self, agent: &'a Agent, job: JobId, bytes: ByteSize) {
         if bytes.0 > 0 {
             self.held.entry(Machine::of(agent)).or_default().push((job, bytes.0));
         }
     }
 
-    pub(super) fn release(&mut self, agent: &'a Agent, job: JobId) {
+    pub(crate) fn release(&mut self, agent: &'a Agent, job: JobId) {
         if let Some(jobs) = self.held.get_mut(&Machine::of(agent)) {
             jobs.retain(|(other, _)| *other != job);
         }
     }
 
     /// Keeps later jobs from the memory that a waiting job needs on an agent's machine.
-    pub(super) fn set_aside(&mut self, agent: &'a Agent, request: &ResourceRequest) {
-        *self.awaited.entry(Machine::of(agent)).or_default() += request.host_bytes(agent).0;
+    pub(crate) fn set_aside(&mut self, agent: &'a Agent, bytes: ByteSize) {
+        *self.awaited.entry(Machine::of(agent)).or_default() += bytes.0;
     }
 
     /// Undoes all [`Self::set_aside`].
-    pub(super) fn start_round(&mut self) {
+    pub(crate) fn start_round(&mut self) {
         self.awaited.clear();
     }
 }

@@ -1,0 +1,158 @@
+//! The answers of placement for a client, which knows a fleet only by the views of its agents.
+
+use fleetune_shared::view::AgentView;
+use fleetune_shared::{
+    AgentName, Availability, ByteSize, Device, Gpu, JobSpec, ModelSpec, Offer, Recipe,
+    Requirements, Work,
+};
+
+use crate::calibration::EstimateCalibration;
+use crate::state::{Agent, Command, GpuPlan, Obstacle, ResourceRequest, Room, State};
+
+/// Agents without jobs and other programs: those of a fleet, this machine, or a card that a user names.
+#[derive(Clone, Debug)]
+pub struct IdleFleet {
+    state: State,
+    /// Whether a card stands for any agent with such a GPU, so that labels and permissions do not count.
+    is_any_agent: bool,
+}
+
+/// What placement would do with a job on one GPU of an [`IdleFleet`].
+#[derive(Clone, Debug, PartialEq)]
+pub struct GpuAnswer {
+    /// The GPU.
+    pub gpu: Gpu,
+    /// The job's plan there, or what keeps the job from it.
+    pub plan: Result<GpuPlan, Obstacle>,
+    /// Text of the obstacle, which continues the GPU's name; `None` if the GPU is only too small.
+    pub reason: Option<String>,
+    /// Whether the plan keeps activations in host memory although the recipe does not say so.
+    offloads: bool,
+}
+
+impl GpuAnswer {
+    /// Returns whether the plan offloads or streams, because the GPU cannot hold the job as its recipe stands.
+    #[must_use]
+    pub fn uses_host_memory(&self) -> bool {
+        self.offloads || self.streamed_blocks() > 0
+    }
+
+    /// Returns the number of blocks that the plan streams from host memory.
+    #[must_use]
+    pub fn streamed_blocks(&self) -> usize {
+        self.plan.ok().and_then(|plan| plan.level).map_or(0, |level| level.blocks)
+    }
+}
+
+impl IdleFleet {
+    /// Returns the agents of a fleet, each with one job at a time.
+    #[must_use]
+    pub fn of_agents(agents: &[AgentView]) -> Self {
+        let mut fleet = Self::without_agents(false);
+        for agent in agents {
+            fleet.join(agent.name.clone(), &agent.offer, &agent.version);
+        }
+        fleet
+    }
+
+    /// Returns the fleet with the corrections of estimates that its coordinator applies.
+    #[must_use]
+    pub fn corrected_by(mut self, corrections: EstimateCalibration) -> Self {
+        self.state.corrections = corrections.into();
+        self
+    }
+
+    /// Returns cards, each on a machine with this memory, or with enough if that is `None`.
+    #[must_use]
+    pub fn of_cards(cards: impl IntoIterator<Item = (Gpu, Option<ByteSize>)>) -> Self {
+        let mut fleet = Self::without_agents(true);
+        for (number, (gpu, host_memory_bytes)) in cards.into_iter().enumerate() {
+            let offer =
+                Offer { host_memory_bytes, serves: true, trains_online: true, ..Offer::of(gpu) };
+            let name = format!("card-{number}").parse().expect("a valid name");
+            fleet.join(name, &offer, env!("CARGO_PKG_VERSION"));
+        }
+        fleet
+    }
+
+    /// Returns the same GPUs and machines as cards, whatever the labels and versions of their agents.
+    #[must_use]
+    pub fn as_cards(&self) -> Self {
+        Self::of_cards(
+            self.state.agents().map(|it| (it.offer.gpu.clone(), it.offer.host_memory_bytes)),
+        )
+    }
+
+    /// Returns the GPUs, smallest first.
+    #[must_use]
+    pub fn gpus(&self) -> Vec<Gpu> {
+        self.agents().into_iter().map(|agent| agent.offer.gpu.clone()).collect()
+    }
+
+    /// Returns the answer of each GPU on a prepared recipe, in the order of [`Self::gpus`]. The job's text
+    /// `encoders` take that much host memory.
+    #[must_use]
+    pub fn answers(
+        &self,
+        model: &ModelSpec,
+        recipe: &Recipe,
+        encoders: ByteSize,
+    ) -> Vec<GpuAnswer> {
+        let mut asked = recipe.clone();
+        if self.is_any_agent {
+            asked.requirements = Requirements::default();
+        }
+        let work = Work::Train { recipe: Box::new(asked) };
+        let estimates = fleetune_estimate::estimate_work(&work, model);
+        let spec =
+            JobSpec { estimates, ..JobSpec::new(String::new(), work, Vec::new(), model.clone()) };
+        let spec = self.state.offloaded_if_needed(spec);
+        let is_offloaded = spec.recipe().is_some_and(|it| it.offloads(Device::Cuda))
+            && !recipe.offloads(Device::Cuda);
+        let mut request = ResourceRequest::of(&spec);
+        request.host.add(encoders);
+        if self.is_any_agent {
+            request.reward_targets.clear();
+        }
+        let answer = |agent: &Agent| {
+            let plan = self.state.fit(&request, &Room::empty(agent));
+            GpuAnswer {
+                gpu: agent.offer.gpu.clone(),
+                reason: plan.err().and_then(|obstacle| obstacle.reason(&request, agent)),
+                offloads: plan
+                    .is_ok_and(|it| is_offloaded || it.level.is_some_and(|level| level.offloads)),
+                plan,
+            }
+        };
+        self.agents().into_iter().map(answer).collect()
+    }
+
+    pub(crate) fn state(&self) -> &State {
+        &self.state
+    }
+
+    fn without_agents(is_any_agent: bool) -> Self {
+        Self { state: State { is_from_views: true, ..State::default() }, is_any_agent }
+    }
+
+    fn join(&mut self, agent: AgentName, offer: &Offer, version: &str) {
+        let offer = Offer {
+            vram_bytes_foreign: ByteSize(0),
+            max_jobs_per_gpu: Some(1),
+            availability: Availability::default(),
+            ..offer.clone()
+        };
+        let (key_hash, version) = ([0; 32], version.to_owned());
+        let active = Vec::new();
+        let join =
+            Command::Join { agent, key_hash, instance: 0, offer, active, version, now_ms: 0 };
+        // A fleet's agents have distinct names, so none is refused.
+        let _ = self.state.apply(join);
+    }
+
+    fn agents(&self) -> Vec<&Agent> {
+        let mut agents = Vec::from_iter(self.state.agents());
+        agents.sort_by_key(|it| (it.offer.gpu.vram_bytes_total, &it.offer.gpu.name));
+        agents
+    }
+}

@@ -1,0 +1,111 @@
+//! Reasons why a job does not fit a GPU.
+
+use fleetune_shared::view::Verdict;
+use fleetune_shared::{ByteSize, format_duration};
+
+use crate::state::{Agent, ResourceRequest};
+
+/// The first rule that keeps a job from a GPU, in the order of the checks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Obstacle {
+    /// The GPU lacks a label, the model or the compute capability that the job asks for.
+    Requirements,
+    /// The agent cannot read the job.
+    Version,
+    /// The machine has too little memory, even with the whole GPU for the job.
+    HostTooSmall {
+        /// Host memory of the job.
+        needed: ByteSize,
+        /// Memory of the machine.
+        total: ByteSize,
+    },
+    /// The empty GPU has too little memory.
+    TooSmall,
+    /// The agent's owner does not allow the job's rewards.
+    Rewards,
+    /// After machine faults, the agent gets one job at a time.
+    Probation,
+    /// An attempt of the job has failed on the agent.
+    Avoided {
+        /// Time for which other agents are still preferred.
+        for_ms: u64,
+    },
+    /// Beside the other programs on the GPU, the job would stream more than the machine holds.
+    HostBesidePrograms {
+        /// Host memory of the job.
+        needed: ByteSize,
+        /// Memory of the machine.
+        total: ByteSize,
+    },
+    /// Other jobs leave too little memory of the machine.
+    HostHeld {
+        /// Host memory of the job.
+        needed: ByteSize,
+        /// Host memory that other jobs hold or wait for.
+        held: ByteSize,
+        /// Memory of the machine.
+        total: ByteSize,
+    },
+    /// Other jobs or programs leave too little memory of the GPU.
+    Busy,
+    /// The GPU runs another job with the same anti-affinity label.
+    AntiAffinity,
+    /// The GPU has as many jobs as it takes.
+    Full,
+}
+
+impl Obstacle {
+    /// Returns the word of the released views.
+    pub(crate) fn verdict(self) -> Verdict {
+        match self {
+            Self::Requirements | Self::Version | Self::HostTooSmall { .. } | Self::Rewards => {
+                Verdict::Unsuitable
+            }
+            Self::TooSmall => Verdict::TooSmall,
+            Self::Probation
+            | Self::Avoided { .. }
+            | Self::HostBesidePrograms { .. }
+            | Self::HostHeld { .. } => Verdict::Unavailable,
+            Self::Busy => Verdict::Busy,
+            Self::AntiAffinity | Self::Full => Verdict::Full,
+        }
+    }
+
+    /// Returns whether the machine's memory or software is the cause, and not the job's own demands.
+    pub(crate) fn is_of_machine(self) -> bool {
+        matches!(self, Self::Version | Self::HostTooSmall { .. })
+    }
+
+    /// Describes the obstacle of a request on an agent; `None` where the GPU's numbers tell it. The text of
+    /// a lasting obstacle continues the agent's name, as in "`desk` lacks the label large".
+    pub(crate) fn reason(self, request: &ResourceRequest, agent: &Agent) -> Option<String> {
+        Some(match self {
+            Self::Requirements => request.unmet_by(agent)?,
+            Self::Version => agent.too_old(request.unknown_to(agent)),
+            Self::HostTooSmall { needed, total } => {
+                format!("has {total} of host memory, the job needs {needed}")
+            }
+            Self::Rewards => format!(
+                "does not allow the job's rewards; its owner can start it with {}",
+                request.missing_flags(agent)?
+            ),
+            Self::Probation => {
+                "after machine faults it gets one job at a time until one makes progress".into()
+            }
+            Self::Avoided { for_ms } => format!(
+                "an attempt at this job failed there: other agents are preferred for {}",
+                format_duration(for_ms)
+            ),
+            Self::HostBesidePrograms { needed, total } => format!(
+                "beside the other programs on its GPU the job needs {needed} of host memory, and the \
+                 machine has {total}"
+            ),
+            Self::HostHeld { needed, held, total } => format!(
+                "the job needs {needed} of host memory, and other jobs hold {held} of the machine's \
+                 {total}"
+            ),
+            Self::AntiAffinity => format!("runs another job of `{}`", request.anti_affinity()?),
+            Self::TooSmall | Self::Busy | Self::Full => return None,
+        })
+    }
+}

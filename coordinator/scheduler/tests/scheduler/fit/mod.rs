@@ -1,0 +1,213 @@
+//! One answer to whether a job fits a GPU, on seeded draws of fleets and jobs.
+
+mod draws;
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use fleetune_scheduler::internal::fit::IdleFleet;
+use fleetune_scheduler::internal::workers::Workers;
+use fleetune_scheduler::placement::{Policy, plan};
+use fleetune_scheduler::serving::Ending;
+use fleetune_scheduler::state::{Command, Job, Submitted};
+use fleetune_scheduler::{Liveness, explain, view};
+use fleetune_shared::view::{Explanation, Verdict};
+use fleetune_shared::{AgentName, ByteSize, JobId, Limits};
+
+use self::draws::Draws;
+use crate::idle_gpus::simulation::{Simulation, generation};
+use crate::oom_retry::runs_out;
+use crate::scenario::{Fleet, LEASE_MS, asks};
+
+/// Agents that take a job, each with the job's least memory there.
+type Takers = BTreeSet<(AgentName, ByteSize)>;
+
+fn takers(explained: &Explanation) -> Takers {
+    let fitting = explained.gpus.iter().filter(|it| it.verdict == Verdict::Fits);
+    fitting.map(|it| (it.agent.clone(), it.vram_bytes_needed)).collect()
+}
+
+/// Returns whether a waiting job is placed if only this agent is connected.
+fn is_placed_on(fleet: &Fleet, id: JobId, agent: &AgentName) -> bool {
+    let mut liveness = Liveness::default();
+    liveness.connected.insert(agent.clone());
+    liveness.last_contact_ms = fleet.liveness.last_contact_ms.clone();
+    let commands = plan(&fleet.state, &liveness, Policy { lease_ms: LEASE_MS }, fleet.now_ms);
+    commands.iter().any(|it| matches!(it, Command::Assign { job, .. } if *job == id))
+}
+
+/// Checks each draw, and returns what has occurred in them.
+fn check_agreement(seeds: Range<u64>) -> BTreeSet<String> {
+    let mut seen = BTreeSet::new();
+    for seed in seeds {
+        let mut draws = Draws::new(seed);
+        let mut fleet = draws.fleet();
+        let asked = draws.training();
+        let idle = IdleFleet::of_agents(&view::agents(&fleet.state, &fleet.liveness));
+        let answers = idle.answers(&asked.model, asked.recipe().unwrap(), ByteSize(0));
+        let mut of_client =
+            Vec::from_iter(answers.iter().filter_map(|it| Some(it.plan.ok()?.vram_bytes)));
+
+        let spec = fleet.state.with_defaults(asked).unwrap();
+        let dry_run =
+            takers(&explain::plan(&fleet.state, &fleet.liveness, spec.clone(), fleet.now_ms));
+        let mut needs = Vec::from_iter(dry_run.iter().map(|(_, bytes)| *bytes));
+        of_client.sort_unstable();
+        needs.sort_unstable();
+        assert_eq!(of_client, needs, "seed {seed}");
+        match fleet.try_submit(spec) {
+            Submitted::Refused(why) => assert_eq!(needs, [], "seed {seed}: {}", why.summary),
+            Submitted::Accepted(id) => {
+                assert_eq!(takers(&fleet.explain(id)), dry_run, "seed {seed}");
+                let agents = fleet.state.agents().map(|it| &it.name);
+                let placed = agents.filter(|it| is_placed_on(&fleet, id, it));
+                assert!(
+                    !needs.is_empty() && placed.eq(dry_run.iter().map(|it| &it.0)),
+                    "seed {seed}"
+                );
+            }
+        }
+        seen.extend(answers.iter().map(|it| match it.plan {
+            Ok(_) if it.streamed_blocks() > 0 => "streams".into(),
+            Ok(_) if it.uses_host_memory() => "offloads".into(),
+            Ok(_) => "fits".into(),
+            Err(obstacle) => format!("{obstacle:?}").split(' ').next().unwrap().to_owned(),
+        }));
+    }
+    seen
+}
+
+#[test]
+fn a_client_applies_the_corrections_of_its_fleet() {
+    let mut fleet = Fleet::with(&[("a", 24.0)]);
+    let spec = fleet.state.with_defaults(asks(0.0, "max_length: 256")).unwrap();
+    let id = fleet.submit(spec.clone());
+    fleet.settle();
+    runs_out(&mut fleet, id, 1);
+    let dry_run = explain::plan(&fleet.state, &fleet.liveness, spec.clone(), fleet.now_ms);
+    let corrected = dry_run.gpus[0].vram_bytes_needed;
+    let plain = IdleFleet::of_agents(&view::agents(&fleet.state, &fleet.liveness));
+    let informed = plain.clone().corrected_by(fleet.state.corrections().clone());
+    let [plain, informed] = [plain, informed].map(|it| {
+        it.answers(&spec.model, spec.recipe().unwrap(), ByteSize(0))[0].plan.unwrap().vram_bytes
+    });
+    assert!(plain < informed && informed == corrected, "{plain}, {informed}, {corrected}");
+}
+
+#[test]
+fn clients_dry_runs_explanations_and_placement_agree() {
+    assert!(check_agreement(0..4).contains("fits"));
+}
+
+#[test]
+#[ignore = "slow"]
+fn clients_dry_runs_explanations_and_placement_agree_on_every_kind_of_answer() {
+    let seen = check_agreement(0..100);
+    for kind in ["fits", "offloads", "streams", "TooSmall", "HostTooSmall", "Requirements"] {
+        assert!(seen.contains(kind), "{kind} is missing in {seen:?}");
+    }
+}
+
+/// Returns a fleet with running jobs, a server and a generation on its idle GPUs, as far as they fit.
+fn busy_fleet(draws: &mut Draws) -> (Simulation, Option<JobId>) {
+    let mut it = Simulation::on(draws.fleet(), 12_800, &[10.0; Draws::AGENTS]);
+    let fleet = &mut it.fleet;
+    let target = fleet.target();
+    let server = fleet.new_server(&target).ok().filter(|_| draws.one_in(2));
+    let server = server.map(|spec| fleet.submit(spec));
+    for _ in 0..draws.below(5) {
+        fleet.try_submit(fleet.state.with_defaults(draws.small_training("bob", 0)).unwrap());
+    }
+    fleet.settle();
+    for job in Vec::from_iter(fleet.state.jobs().filter(|it| !it.is_final()).map(|it| it.id)) {
+        match fleet.place(job) {
+            Some(_) => fleet.start(job),
+            None => _ = fleet.apply(Command::Cancel { job, now_ms: fleet.now_ms }),
+        }
+    }
+    fleet.wait(Policy::RUN_MS_MIN);
+    if draws.one_in(3) {
+        let limits = Limits { gpus_max: Some(1 + draws.below(3) as u32), ..Limits::default() };
+        fleet.limit(Some("ann"), limits);
+    }
+    if draws.one_in(2) && matches!(fleet.try_submit(generation()), Submitted::Accepted(_)) {
+        it.run(18);
+    }
+    for job in Vec::from_iter(it.fleet.state.jobs().filter(|it| it.is_waiting()).map(|it| it.id)) {
+        it.fleet.apply(Command::Cancel { job, now_ms: it.fleet.now_ms });
+    }
+    (it, server)
+}
+
+/// Checks that a job starts if a job, a server or a worker has left for it. Returns the kinds that have left.
+fn check_leaving(seeds: Range<u64>) -> BTreeSet<&'static str> {
+    let mut seen = BTreeSet::new();
+    for seed in seeds {
+        let mut draws = Draws::new(seed);
+        let (mut it, server) = busy_fleet(&mut draws);
+        let priority = draws.below(2) as i32;
+        let spec = it.fleet.state.with_defaults(draws.small_training("ann", priority)).unwrap();
+        let Submitted::Accepted(id) = it.fleet.try_submit(spec) else { continue };
+        it.fleet.settle();
+        if it.fleet.place(id).is_some() && draws.one_in(2) {
+            it.fleet.fault(id, "no driver");
+            it.fleet.wait(it.fleet.job(id).retry_ms.saturating_sub(it.fleet.now_ms));
+            it.fleet.settle();
+        }
+        if it.fleet.place(id).is_some() {
+            continue;
+        }
+        let Some((kind, agent)) = let_work_leave(&mut it, id, server) else { continue };
+        it.fleet.settle();
+        let why = it.fleet.explain(id).summary;
+        assert!(it.fleet.place(id).is_some(), "seed {seed}: a {kind} has left {agent}, but {why}");
+        assert!(kind == "worker" || it.fleet.place(id) == Some(agent.as_str()), "seed {seed}");
+        seen.insert(kind);
+    }
+    seen
+}
+
+/// Ends the first kind of work that has to leave for a waiting job. Returns that kind and its agent.
+fn let_work_leave(
+    it: &mut Simulation,
+    waiting: JobId,
+    server: Option<JobId>,
+) -> Option<(&'static str, String)> {
+    let jobs = it.fleet.state.jobs();
+    let preempted =
+        jobs.filter(|job| job.lease().is_some_and(|it| it.preempted_by == Some(waiting)));
+    let preempted = Vec::from_iter(preempted.map(|job| job.id));
+    if let Some(first) = preempted.first() {
+        let agent = it.fleet.place(*first)?.to_owned();
+        preempted.into_iter().for_each(|job| it.fleet.release(job));
+        return Some(("job", agent));
+    }
+    if let Some(job) =
+        server.filter(|id| it.fleet.ending(*id, 10_000) == Some(Ending::Yield(waiting)))
+    {
+        let agent = it.fleet.place(job)?.to_owned();
+        it.fleet.apply(Command::Cancel { job, now_ms: it.fleet.now_ms }).reply.unwrap();
+        it.run(35);
+        return Some(("server", agent));
+    }
+    let state = it.fleet.state.clone();
+    it.run(35);
+    // A worker that shares its GPU with a training leaves in any case.
+    let is_alone = |worker: &&Job| {
+        state.jobs_on(worker.agent().unwrap()).all(|it| it.id == worker.id || Some(it.id) == server)
+    };
+    let workers = state.jobs().filter(|job| state.job_of_worker(job.id).is_some());
+    let gone = workers.filter(is_alone).find(|worker| it.fleet.state.job(worker.id).is_none())?;
+    Some(("worker", gone.agent()?.to_string()))
+}
+
+#[test]
+fn a_job_starts_if_work_has_left_for_it() {
+    assert!(!check_leaving(0..6).is_empty());
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_job_starts_if_any_kind_of_work_has_left_for_it() {
+    assert_eq!(check_leaving(0..150), ["job", "server", "worker"].into());
+}
