@@ -27,6 +27,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "agents",
         "serving",
         "speeds",
+        "corrections",
         "sweep_control",
         "loops",
         "values",

@@ -1,7 +1,7 @@
 //! Commands, one file each.
 
 mod account;
-mod check;
+pub(crate) mod check;
 mod cli;
 mod help;
 mod inference;

@@ -2,15 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use fleetune_proto::internal::{ReadsJobs, speeds};
+use fleetune_proto::internal::{ReadsJobs, corrections, speeds};
 use fleetune_proto::{Client, ClientError};
-use fleetune_scheduler::calibration::ThroughputStats;
+use fleetune_scheduler::calibration::{EstimateCalibration, ThroughputStats};
 use fleetune_scheduler::internal::ends::{EpochRows, durations};
+use fleetune_scheduler::internal::fit::IdleFleet;
 use fleetune_scheduler::internal::sweep::with_values;
 use fleetune_scheduler::sweep::Values;
-use fleetune_shared::internal::{HasKind, Open, recipe_of_sweep};
+use fleetune_shared::internal::{AgentDetails, HasKind, Open, recipe_of_sweep};
 use fleetune_shared::view::AgentView;
-use fleetune_shared::{AgentName, StageSpec, StageWork, Submission};
+use fleetune_shared::{AgentName, Device, StageSpec, StageWork, Submission};
 
 use crate::output::Durations;
 
@@ -20,26 +21,50 @@ const ROWS_ASSUMED: u64 = 1_000;
 /// Connected agents, and the speeds of their GPUs.
 pub(crate) struct MeasuredFleet {
     pub(crate) agents: Vec<AgentView>,
+    /// Number of agents that are not connected.
+    pub(crate) away: usize,
     /// Speeds of those that were compared, as shares of the fastest.
     pub(crate) relative_speeds: BTreeMap<AgentName, f64>,
     /// The error says why the coordinator tells none.
     pub(crate) speeds: Result<ThroughputStats, String>,
+    /// Empty if the coordinator is too old to tell them.
+    corrections: EstimateCalibration,
 }
 
 impl MeasuredFleet {
     pub(crate) async fn ask(client: &Client) -> Result<Self, ClientError> {
-        let mut agents = client.views().agents().await?;
+        let agents = client.views().agents().await?;
+        let speeds = speeds(client).await.map_err(|error| error.message);
+        let corrections = corrections(client).await?.unwrap_or_default();
+        Ok(Self { corrections, ..Self::of(agents, speeds) })
+    }
+
+    pub(crate) fn of(
+        mut agents: Vec<AgentDetails>,
+        speeds: Result<ThroughputStats, String>,
+    ) -> Self {
+        let away = agents.iter().filter(|agent| !agent.connected).count();
         agents.retain(|agent| agent.connected);
         let relative_speeds = agents
             .iter()
             .filter_map(|it| Some((it.name.clone(), it.extras.relative_speed?)))
             .collect();
         let agents = agents.into_iter().map(Open::into_released).collect();
-        Ok(Self {
-            agents,
-            relative_speeds,
-            speeds: speeds(client).await.map_err(|error| error.message),
-        })
+        Self { agents, away, relative_speeds, speeds, corrections: EstimateCalibration::default() }
+    }
+
+    /// Returns the agents as placement sees them without jobs.
+    pub(crate) fn idle(&self) -> IdleFleet {
+        IdleFleet::of_agents(&self.agents).corrected_by(self.corrections.clone())
+    }
+
+    /// Keeps the agents with a device. The default is that of a recipe: CPUs that stand in for GPUs count only
+    /// if there is no other. Returns the device.
+    pub(crate) fn keep_device(&mut self, device: Option<Device>) -> Device {
+        let has_gpu = self.agents.iter().any(|agent| agent.offer.gpu.device == Device::Cuda);
+        let device = device.unwrap_or(if has_gpu { Device::Cuda } else { Device::Cpu });
+        self.agents.retain(|agent| agent.offer.gpu.device == device);
+        device
     }
 
     /// Returns the durations of one training job, a sweep or a pipeline.
@@ -75,10 +100,44 @@ impl MeasuredFleet {
         };
         let mut rows = rows.clone();
         rows.assumed = if is_counted { None } else { Some(ROWS_ASSUMED) };
-        let kinds = durations(&self.agents, measured, &self.relative_speeds, &stages, &rows);
+        let kinds = durations(&self.idle(), measured, &self.relative_speeds, &stages, &rows);
         if kinds.is_empty() {
             return Durations::Unknown("no connected GPU meets the recipe's requirements".into());
         }
         Durations::ByGpu { kinds, rows_assumed: rows.assumed }
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use fleetune_scheduler::state::{Command, State};
+    use fleetune_scheduler::{Liveness, view};
+    use fleetune_shared::Offer;
+
+    use super::*;
+
+    /// Returns a coordinator's state with these agents of the present version.
+    pub(crate) fn state_of(offers: impl IntoIterator<Item = Offer>) -> (State, Liveness) {
+        let (mut state, mut liveness) = (State::default(), Liveness::default());
+        for (number, offer) in offers.into_iter().enumerate() {
+            let agent: AgentName = format!("agent-{number}").parse().unwrap();
+            liveness.connected.insert(agent.clone());
+            let (key_hash, version) = ([0; 32], env!("CARGO_PKG_VERSION").into());
+            let active = Vec::new();
+            let join =
+                Command::Join { agent, key_hash, instance: 0, offer, active, version, now_ms: 0 };
+            state.apply(join).reply.unwrap();
+        }
+        (state, liveness)
+    }
+
+    /// Returns what a client learns of such a fleet.
+    pub(crate) fn fleet_of(offers: impl IntoIterator<Item = Offer>) -> MeasuredFleet {
+        let (state, liveness) = state_of(offers);
+        let agents = view::agents(&state, &liveness).into_iter();
+        MeasuredFleet::of(
+            agents.map(|it| Open::new(it, Default::default())).collect(),
+            Err(String::new()),
+        )
     }
 }

@@ -35,6 +35,8 @@ pub(crate) use details::{
     sandbox_warnings, show_jobs, show_sweep, show_sweeps, sweep_json,
 };
 pub(crate) use durations::MeasuredFleet;
+#[cfg(test)]
+pub(crate) use durations::tests::{fleet_of, state_of};
 pub(crate) use folders::{SERVICE_FOLDER, bytes_in, config_folder, data_folder};
 pub(crate) use follow::{
     FollowMode, MultiJobWatch, follow, format_evaluation, format_metrics, format_step,

@@ -77,7 +77,7 @@ pub(crate) use bookings::{BookingCard, BookingList, booking_line};
 pub(crate) use compare::ComparisonReport;
 pub(crate) use demand::{DemandTable, ScalingRound};
 pub(crate) use durations::Durations;
-pub(crate) use estimate::{EstimateReport, Estimates, Offloaded, Streamed};
+pub(crate) use estimate::{EstimateReport, Estimates, Offloaded, Placed};
 pub(crate) use explanation::{ExplanationReport, Refusals};
 pub(crate) use fleetune_card::yaml_line;
 pub(crate) use history::CalibrationReport;

@@ -146,6 +146,7 @@ pub(super) fn grpc(method: &str) -> Option<Rule> {
         "Autoscalers/Announce" => change(Submitter, "announce GPUs", "announce GPUs"),
         "Demands/Get" => read("see the demand"),
         "Speeds/Get" => read("see the speeds of GPUs"),
+        "Corrections/Get" => read("see the corrections of estimates"),
 
         "Hub/Check" | "Hub/Fetch" => allow(Open::Users(Submitter), "fetch models"),
 

@@ -13,6 +13,7 @@ mod blobs;
 mod bookings;
 mod cluster;
 mod compare;
+mod corrections;
 mod demand;
 mod disk_use;
 mod downloads;
@@ -51,6 +52,7 @@ use fleetune_proto::v1::backups_server::BackupsServer;
 use fleetune_proto::v1::blobs_server::BlobsServer;
 use fleetune_proto::v1::bookings_server::BookingsServer;
 use fleetune_proto::v1::cluster_server::ClusterServer;
+use fleetune_proto::v1::corrections_server::CorrectionsServer;
 use fleetune_proto::v1::demands_server::DemandsServer;
 use fleetune_proto::v1::disk_use_server::DiskUseServer;
 use fleetune_proto::v1::downloads_server::DownloadsServer;
@@ -137,6 +139,7 @@ pub(crate) async fn serve(
         .add_service(AutoscalersServer::new(autoscalers::Autoscalers(Arc::clone(&coordinator))))
         .add_service(DemandsServer::new(demand::Demands(Arc::clone(&coordinator))))
         .add_service(SpeedsServer::new(speeds::Speeds(Arc::clone(&coordinator))))
+        .add_service(CorrectionsServer::new(corrections::Corrections(Arc::clone(&coordinator))))
         .add_service(BackupTimesServer::new(backups::Backups(Arc::clone(&coordinator))))
         .add_service(BackupsServer::new(backups::Backups(Arc::clone(&coordinator))))
         .add_service(DiskUseServer::new(disk_use::DiskUse(Arc::clone(&coordinator))))

@@ -8,11 +8,11 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use fleetune_proto::internal::{
-    Bookings, ReadsJobs, adjust_sweep, agent_histories, announce, ask_for_turn, demand, from_json,
-    report_site, speeds, stop_group, stored_bytes, to_json,
+    Bookings, ReadsJobs, adjust_sweep, agent_histories, announce, ask_for_turn, corrections,
+    demand, from_json, report_site, speeds, stop_group, stored_bytes, to_json,
 };
 use fleetune_proto::{Client, v1};
-use fleetune_scheduler::calibration::ThroughputStats;
+use fleetune_scheduler::calibration::{EstimateCalibration, ThroughputStats};
 use fleetune_shared::internal::{
     AdjustmentRequest, BOOKABLE_LABEL, GroupKind, GroupStopRequest, LastQuery, PipelineQuery,
     SweepQuery,
@@ -93,6 +93,7 @@ async fn call(client: &Client, route: &str, request: &v1::Json) -> Result<Value,
             json!(stop_group(client, GroupKind::Pipeline, &request.name).await?)
         }
         "Speeds/Get" => json!(speeds::<ThroughputStats>(client).await?),
+        "Corrections/Get" => json!(corrections::<EstimateCalibration>(client).await?),
         "SweepControl/Adjust" => {
             let request: AdjustmentRequest = from_json(request)?;
             json!(adjust_sweep(client, &request.sweep, request.adjustment).await?)

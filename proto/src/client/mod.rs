@@ -27,6 +27,7 @@ mod compare;
 mod compat;
 mod connection;
 mod control;
+pub(crate) mod corrections;
 mod date;
 pub(crate) mod demand;
 mod directory;

@@ -1,7 +1,7 @@
 //! Commands that check data and memory before a job.
 
 pub(super) mod data;
-pub(super) mod estimate;
+pub(crate) mod estimate;
 pub(super) mod history;
 pub(super) mod preview;
 pub(super) mod reward_check;

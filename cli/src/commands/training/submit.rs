@@ -10,7 +10,7 @@ use fleetune_shared::{ByteSize, Device, Estimate, JobSpec, Submission};
 use serde_json::{Value, json};
 
 use crate::Failure;
-use crate::commands::check::estimate::{known_gpus, report_of};
+use crate::commands::check::estimate::{Targets, known_gpus, report_of};
 use crate::commands::submission::{Plans, Submitter, TrainingArgs, fit_storage_to_fleet};
 use crate::context::Context;
 use crate::fleet::{Selector, note_empty_fleet};
@@ -131,7 +131,8 @@ impl Show for Plan<'_> {
             ),
             None => {
                 let sizer = self.planned.sizer(Device::Cuda);
-                report_of(&sizer, None, TorchVariant::default(), recipe, known_gpus()).table(style)
+                let (variant, cards) = (TorchVariant::default(), Targets::Cards(known_gpus()));
+                report_of(&sizer, None, variant, recipe, &cards, ByteSize(0)).table(style)
             }
         };
         let (count, bytes) = (self.files.len(), self.bytes());

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use fleetune_analysis::internal::{Contrast, Summary};
 use fleetune_analysis::{Answers, Page};
-use fleetune_estimate::{Fit, Rollout, Sizer};
+use fleetune_estimate::{Rollout, Sizer};
 use fleetune_scheduler::compare::Comparison;
 use fleetune_scheduler::internal::study::Study;
 use fleetune_shared::internal::JobLine;
@@ -19,7 +19,7 @@ use crate::failure::Failure;
 use crate::output::{
     AdapterList, AgentList, CalibrationReport, ComparisonReport, CredentialSource, ErrorAnalysis,
     EstimateReport, ExplanationReport, Identity, JSON_SECTIONS, JobCard, JobHistory, LimitList,
-    Offloaded, Removed, Show, UsageTables, job_line,
+    Removed, Show, UsageTables, job_line,
 };
 
 /// Returns the keys that a section describes, with the objects that hold them.
@@ -167,19 +167,8 @@ fn estimates() {
     let recipe = Recipe::read(keys).unwrap();
     let need = sizer.size(&recipe);
     let rollout = Rollout { estimate: views::estimate(), cache: ByteSize(1), sequences: 1 };
-    let estimate = EstimateReport {
-        keys: fleetune_shared::internal::RecipeKeys::default(),
-        device: fleetune_shared::Device::Cuda,
-        name: String::new(),
-        about: String::new(),
-        need,
-        useful: need.total(),
-        phases: Some((rollout, need.total())),
-        host: sizer.host(&recipe),
-        offloaded: Offloaded::of(&sizer, &recipe, &[views::gpu(24), views::gpu(8)]),
-        streamed: crate::output::Streamed::of(&sizer, &recipe, &[views::gpu(24), views::gpu(8)]),
-        fits: [24, 8].map(|gib| Fit::of(&sizer, &recipe, &need, views::gpu(gib))).into(),
-    };
+    let phases = Some((rollout, need.total()));
+    let estimate = EstimateReport { phases, ..super::report_on(&sizer, &recipe, &[24, 8]) };
     let durations = crate::output::Durations::Absent;
     let estimates = crate::output::Estimates { report: estimate, fleet: None, durations };
     assert_describes(&["Memory estimates"], &estimates.json());

@@ -5,6 +5,7 @@ mod json_keys;
 pub(crate) mod rewards;
 pub(crate) mod views;
 
+use fleetune_estimate::compat::TorchVariant;
 use fleetune_estimate::{Change, EstimateInterval, Fit, Headroom};
 use fleetune_shared::internal::JobLine;
 use fleetune_shared::peft::{Lint, Reader};
@@ -16,6 +17,7 @@ use super::{
     AdapterCard, AdapterList, AgentList, CalibrationReport, Colour, EstimateReport,
     ExplanationReport, JobCard, JobList, Refusals, Show, Style, text,
 };
+use crate::commands::check::estimate::{Targets, report_of};
 use crate::failure::{Failure, Report};
 use views::{agents, closed_agents, estimate, explanation, gpu, history, jobs, lineage, summaries};
 
@@ -148,20 +150,8 @@ fn report_on(
     recipe: &fleetune_shared::Recipe,
     gib: &[u64],
 ) -> EstimateReport {
-    let (need, gpus) = (sizer.size(recipe), Vec::from_iter(gib.iter().copied().map(gpu)));
-    EstimateReport {
-        keys: fleetune_shared::internal::RecipeKeys::default(),
-        device: fleetune_shared::Device::Cuda,
-        name: String::new(),
-        about: String::new(),
-        need,
-        useful: need.total(),
-        phases: None,
-        host: sizer.host(recipe),
-        offloaded: super::Offloaded::of(sizer, recipe, &gpus),
-        streamed: super::Streamed::of(sizer, recipe, &gpus),
-        fits: gpus.into_iter().map(|gpu| Fit::of(sizer, recipe, &need, gpu)).collect(),
-    }
+    let cards = Targets::Cards(gib.iter().copied().map(gpu).collect());
+    report_of(sizer, None, TorchVariant::default(), recipe, &cards, ByteSize(0))
 }
 
 #[test]
@@ -234,7 +224,8 @@ fn estimate_report() {
         phases: None,
         host: fleetune_estimate::HostMemory::default(),
         offloaded: None,
-        streamed: None,
+        blocks: 28,
+        placed: vec![None; 4],
         fits: vec![
             fit(6, Headroom::No, None, None, None),
             fit(8, Headroom::No, None, Some(2), longest),

@@ -109,6 +109,7 @@ fn table(job: &JobSpec) -> Vec<Row> {
         ("Downloads/Turn", none(), "g", false),
         ("Demands/Get", none(), USERS, false),
         ("Speeds/Get", none(), USERS, false),
+        ("Corrections/Get", none(), USERS, false),
         ("Hub/Check", none(), "soac", false),
         ("Hub/Fetch", none(), "soac", false),
         ("JobViews/ListJobs", none(), USERS, false),

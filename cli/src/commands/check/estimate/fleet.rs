@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use fleetune_proto::ErrorCode;
 use fleetune_scheduler::internal::ends::EpochRows;
-use fleetune_shared::{Device, Gpu, JobSpec, ModelSpec, Recipe, Submission, Work};
+use fleetune_shared::{Device, JobSpec, ModelSpec, Recipe, Submission, Work};
 use tokio::runtime::Builder;
 use tokio::time::timeout;
 
@@ -21,8 +21,6 @@ const UNKNOWN_WITHIN: Duration = Duration::from_millis(500);
 /// Connected agents of one device.
 pub(super) struct Fleet {
     pub(super) device: Device,
-    /// Each kind once, smallest first.
-    pub(super) gpus: Vec<Gpu>,
     pub(super) measured: MeasuredFleet,
 }
 
@@ -35,18 +33,12 @@ impl Fleet {
     }
 
     fn of(mut measured: MeasuredFleet, device: Option<Device>) -> Result<Self, Failure> {
-        let agents = &mut measured.agents;
-        let has_gpu = agents.iter().any(|agent| agent.offer.gpu.device == Device::Cuda);
-        let device = device.unwrap_or(if has_gpu { Device::Cuda } else { Device::Cpu });
-        agents.retain(|agent| agent.offer.gpu.device == device);
-        let mut gpus: Vec<Gpu> = agents.iter().map(|agent| agent.offer.gpu.clone()).collect();
-        gpus.sort_by_key(|gpu| (gpu.vram_bytes_total, gpu.name.clone()));
-        gpus.dedup();
-        if gpus.is_empty() {
+        let device = measured.keep_device(device);
+        if measured.agents.is_empty() {
             let why = "the fleet has no connected GPU for this estimate";
             return Err(Failure::new("not_found", why));
         }
-        Ok(Self { device, gpus, measured })
+        Ok(Self { device, measured })
     }
 
     pub(super) fn durations(&self, recipe: &Recipe, model: &ModelSpec) -> Durations {

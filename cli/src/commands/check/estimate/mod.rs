@@ -5,6 +5,7 @@ mod gpus;
 mod images;
 mod keys;
 mod model;
+mod targets;
 #[cfg(test)]
 mod tests;
 
@@ -13,7 +14,7 @@ use std::path::{Path, PathBuf};
 use clap::{ArgGroup, Args, ValueEnum};
 use fleetune_estimate::compat::TorchVariant;
 use fleetune_estimate::internal::smaller_images;
-use fleetune_estimate::{Attention, Fit, GpuClass, Headroom, Sizer, TorchSetting};
+use fleetune_estimate::{Attention, Fit, GpuClass, Sizer, TorchSetting};
 use fleetune_scheduler::calibration::DtypeKind;
 use fleetune_shared::internal::StreamsBlocks;
 use fleetune_shared::internal::vision::first_image_key;
@@ -27,6 +28,7 @@ use self::fleet::{Fleet, note_absence};
 pub(crate) use self::gpus::{gpu, known_gpu, known_gpus, nominal_memory};
 use self::keys::Keys;
 use self::model::{Model, RuntimeArg};
+pub(crate) use self::targets::Targets;
 use super::history;
 use crate::Failure;
 use crate::commands::options::device::DeviceArg;
@@ -34,7 +36,7 @@ use crate::commands::options::method::complete_online;
 use crate::compat::{EstimateOptions, OldRuntime, RUNTIME_WARNING};
 use crate::context::{Context, block_on, block_on_to_the_end};
 use crate::hub::ModelFiles;
-use crate::output::{Durations, EstimateReport, Estimates, Mode, Offloaded, Output, Streamed};
+use crate::output::{Durations, EstimateReport, Estimates, Mode, Offloaded, Output};
 use crate::recipe::{
     QuantizedTraining, RecipeOnDisk, has_known_sizes, memory_of_encoders, named_path,
 };
@@ -47,7 +49,8 @@ use crate::recipe::{
 /// Without --gpu and --vram, the table lists the fleet's GPUs if a coordinator answers, and else
 /// common ones. JSON always lists common ones, and has the fleet under `fleet`. For each kind of the
 /// fleet's GPUs on which a similar job has succeeded, it gives a duration. It counts no rows, so for
-/// a recipe with epochs that is the duration for 1,000 rows.
+/// a recipe with epochs that is the duration for 1,000 rows. The fleet's rows give the answers of
+/// placement, so the labels, versions and host memory of agents count.
 ///
 /// With a recipe, the options override its keys: --rank is `r`, --target is `target_modules`, --seq
 /// is `max_length`, and --micro-batch is `per_device_train_batch_size`. A recipe without `dtype` is
@@ -156,7 +159,8 @@ impl Estimate {
         let device = chosen.unwrap_or(Device::Cuda);
         let (sizer, note) = self.sizer(&mut disk, model, device, self.setting(&gpus))?;
         let mut fallback = block_on_to_the_end(Box::pin(disk.fallback_storage(context)))?;
-        self.fit_storage(&mut disk, &sizer, &gpus, &mut fallback, &context.output)?;
+        let cards = Targets::Cards(gpus);
+        self.fit_storage(&mut disk, &sizer, &cards, &mut fallback, &context.output)?;
         let (recipe, of_adapter) = self.prepared(&mut disk, &sizer)?;
         let encoders = memory_of_encoders(&context.output, &disk.folder, &recipe)?;
         let of_encoders = (encoders.0 > 0)
@@ -179,14 +183,15 @@ impl Estimate {
         if self.old_runtime().is_some() {
             context.output.warn(RUNTIME_WARNING);
         }
-        let report = self.report(&sizer, &recipe, gpus);
+        let report = self.report(&sizer, &recipe, &cards, encoders);
         let mut estimates = Estimates { report, fleet: None, durations: Durations::Absent };
         if !self.gpu.is_empty() || self.vram.is_some() || context.output.mode == Mode::Quiet {
             return Ok(estimates);
         }
         let is_torch = matches!(sizer, Sizer::Torch { .. });
         if let Some(fleet) = find(if is_torch { Some(Device::Cuda) } else { chosen }) {
-            match self.on_fleet(&mut disk, sizer, &fleet, &mut fallback, &context.output) {
+            match self.on_fleet(&mut disk, sizer, &fleet, &mut fallback, encoders, &context.output)
+            {
                 Ok((report, durations)) => {
                     estimates.fleet = Some(report);
                     estimates.durations = durations;
@@ -236,40 +241,36 @@ impl Estimate {
         mut sizer: Sizer,
         fleet: &Fleet,
         fallback: &mut Option<QuantizedTraining>,
+        encoders: ByteSize,
         output: &Output,
     ) -> Result<(EstimateReport, Durations), Failure> {
+        let agents = Targets::Fleet(Box::new(fleet.measured.idle()));
         match &mut sizer {
             Sizer::Fleetune { device, .. } => *device = fleet.device,
-            Sizer::Torch { setting, .. } => *setting = self.setting(&fleet.gpus),
+            Sizer::Torch { setting, .. } => *setting = self.setting(&agents.gpus()),
         }
-        self.fit_storage(disk, &sizer, &fleet.gpus, fallback, output)?;
+        self.fit_storage(disk, &sizer, &agents, fallback, output)?;
         let (recipe, _) = self.prepared(disk, &sizer)?;
         let durations = match &sizer {
             Sizer::Fleetune { model, .. } => fleet.durations(&recipe, model),
             Sizer::Torch { .. } => Durations::Absent,
         };
-        Ok((self.report(&sizer, &recipe, fleet.gpus.clone()), durations))
+        Ok((self.report(&sizer, &recipe, &agents, encoders), durations))
     }
 
-    /// Takes the `fallback` if the run fits none of `gpus` without it, as a submission does.
+    /// Takes the `fallback` if the run fits none of the `targets` without it, as a submission does.
     fn fit_storage(
         &self,
         disk: &mut RecipeOnDisk,
         sizer: &Sizer,
-        gpus: &[Gpu],
+        targets: &Targets,
         fallback: &mut Option<QuantizedTraining>,
         output: &Output,
     ) -> Result<(), Failure> {
-        if fallback.is_none() || matches!(sizer, Sizer::Torch { .. }) {
+        let (Some(_), Sizer::Fleetune { model, device }) = (&fallback, sizer) else {
             return Ok(());
-        }
-        let (recipe, _) = self.prepared(disk, sizer)?;
-        let fits = |recipe: &Recipe| {
-            let need = sizer.size(recipe);
-            gpus.iter().any(|gpu| Headroom::of(&need, gpu) != Headroom::No)
         };
-        let is_placed =
-            fits(&recipe) || sizer.offloaded_by_auto(&recipe).as_ref().is_some_and(fits);
+        let is_placed = targets.accepts(model, *device, &self.prepared(disk, sizer)?.0);
         if let Some(trained) = fallback.take_if(|_| !is_placed) {
             let reason = "with its base as stored, the run fits none of these GPUs";
             trained.apply(&mut disk.file, reason, output);
@@ -284,9 +285,15 @@ impl Estimate {
         }
     }
 
-    fn report(&self, sizer: &Sizer, recipe: &Recipe, gpus: Vec<Gpu>) -> EstimateReport {
+    fn report(
+        &self,
+        sizer: &Sizer,
+        recipe: &Recipe,
+        targets: &Targets,
+        encoders: ByteSize,
+    ) -> EstimateReport {
         let old = self.old_runtime();
-        report_of(sizer, old, self.compat.variant(old), recipe, gpus)
+        report_of(sizer, old, self.compat.variant(old), recipe, targets, encoders)
     }
 
     /// Reads the recipe, applies the flags, and reads its model. For `--model`, creates a minimal recipe.
@@ -409,14 +416,17 @@ fn length_warning(sizer: &Sizer, recipe: &Recipe) -> Option<String> {
     })
 }
 
-/// Estimates a prepared recipe and compares it with `gpus`.
+/// Estimates a prepared recipe and compares it with `targets`. Its text `encoders` take that much host
+/// memory.
 pub(crate) fn report_of(
     sizer: &Sizer,
     old: Option<&OldRuntime>,
     variant: TorchVariant,
     recipe: &Recipe,
-    gpus: Vec<Gpu>,
+    targets: &Targets,
+    encoders: ByteSize,
 ) -> EstimateReport {
+    let (gpus, placed): (Vec<_>, _) = targets.placed(sizer, recipe, encoders).into_iter().unzip();
     let need = sizer.size_as(variant, recipe);
     let fit = |gpu| Fit::of_variant(sizer, variant, recipe, &need, gpu);
     let (device, useful) = match sizer {
@@ -433,7 +443,11 @@ pub(crate) fn report_of(
         phases: sizer.phases(recipe),
         host: sizer.host(recipe),
         offloaded: Offloaded::of(sizer, recipe, &gpus),
-        streamed: Streamed::of(sizer, recipe, &gpus),
+        blocks: match sizer {
+            Sizer::Fleetune { model, .. } => model.num_hidden_layers,
+            Sizer::Torch { .. } => 0,
+        },
+        placed,
         fits: gpus.into_iter().map(fit).collect(),
     }
 }

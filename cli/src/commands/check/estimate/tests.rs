@@ -1,14 +1,14 @@
 use clap::Parser;
 use fleetune_estimate::{Sizer, TorchSetting};
 use fleetune_shared::recipe::{Method, Quantization};
-use fleetune_shared::{Device, Recipe};
+use fleetune_shared::{ByteSize, Device, Gpu, Offer, Recipe};
 
 use super::fleet::Fleet;
 use super::model::{Model, RuntimeArg};
 use super::{Estimate, Path};
 use crate::Failure;
 use crate::context::Context;
-use crate::fleet::MeasuredFleet;
+use crate::fleet::fleet_of;
 use crate::output::{Mode, Show, Style};
 
 #[derive(Parser)]
@@ -40,15 +40,8 @@ fn a_fleet_changes_only_the_table_and_its_own_keys() {
     for (runtime, device) in [("fleetune", Device::Cpu), ("hf", Device::Cuda)] {
         let words = ["estimate", "--model", "llama-3.2-1b", "--runtime", runtime];
         let estimate = Line::try_parse_from(words).unwrap().estimate;
-        let fleet = Fleet {
-            device,
-            gpus: vec![super::gpu("A100 of the lab", fleetune_shared::ByteSize(40 << 30))],
-            measured: MeasuredFleet {
-                agents: Vec::new(),
-                relative_speeds: [].into(),
-                speeds: Err(String::new()),
-            },
-        };
+        let gpu = Gpu { device, ..super::gpu("A100 of the lab", ByteSize(40 << 30)) };
+        let fleet = Fleet { device, measured: fleet_of([Offer::of(gpu)]) };
         let alone = estimate.estimates(&context, |_| None).unwrap();
         let both = estimate.estimates(&context, |_| Some(fleet)).unwrap();
         assert!(both.table(Style::PLAIN).contains("A100 of the lab"));
@@ -59,6 +52,28 @@ fn a_fleet_changes_only_the_table_and_its_own_keys() {
         assert_eq!(fleet["device"], serde_json::json!(device));
         assert_eq!(fleet["gpus"][0]["name"], "A100 of the lab");
     }
+}
+
+#[test]
+fn a_machine_that_cannot_hold_the_streamed_blocks_is_named_with_its_memory() {
+    let words = "estimate --model qwen3-32b --method qlora --set layer_offloading=true".split(' ');
+    let estimate = Line::try_parse_from(words).unwrap().estimate;
+    let offer = |gib: u64| Offer {
+        host_memory_bytes: Some(ByteSize(gib << 30)),
+        ..Offer::of(super::known_gpu("RTX 3080").unwrap())
+    };
+    let fleet = Fleet { device: Device::Cuda, measured: fleet_of([12, 12, 64].map(offer)) };
+    let (mut disk, model) = estimate.source(&Context::local()).unwrap();
+    let (sizer, _) = estimate.sizer(&mut disk, model, Device::Cuda, estimate.setting(&[])).unwrap();
+    let output = Context::local().output;
+    let (report, _) =
+        estimate.on_fleet(&mut disk, sizer, &fleet, &mut None, ByteSize(0), &output).unwrap();
+    let json = report.json();
+    let [small, large] = &json["gpus"].as_array().unwrap()[..] else { panic!("{json:#}") };
+    assert_eq!([&small["fits"], &large["fits"], &large["streams"]], [false, true, true]);
+    let why = "has 12.00 GiB of host memory, the job needs";
+    assert!(small["obstacle"].as_str().unwrap().starts_with(why), "{small:#}");
+    assert!(report.table(Style::PLAIN).contains(why));
 }
 
 #[test]

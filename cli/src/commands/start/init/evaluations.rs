@@ -8,7 +8,8 @@ const ANSWERS_PER_PASS: f64 = 16.0;
 /// Part of the time of training that evaluations may add.
 const SHARE: f64 = 0.1;
 /// Fewest evaluations of a run that has that many steps, whatever they cost: one for each of the usual
-/// three epochs. With fewer, the best weights could hardly be chosen.
+/// three epochs. With fewer, the best weights could hardly be chosen. Streamed blocks are the exception:
+/// each decoding pass copies them, so that three evaluations could take longer than the training.
 const FEWEST: u64 = 3;
 /// Evaluations that make a good curve. Cheap ones are up to 2.5 times as many, for a round interval.
 const ENOUGH: u64 = 10;
@@ -27,7 +28,7 @@ pub(super) struct Validation {
 
 impl Validation {
     /// Returns the tokens of training that take as long as one evaluation of `recipe`.
-    fn cost(&self, recipe: &Recipe, device: Device) -> f64 {
+    fn cost(&self, recipe: &Recipe, device: Device, answer_factor: f64) -> f64 {
         let tokens = self.rows as f64 * self.row_tokens;
         let Some(tasks) = &recipe.evaluation.tasks else {
             return evaluation_cost(device, tokens, 0.0);
@@ -35,18 +36,31 @@ impl Validation {
         // The last passes wait for the longest answer.
         let passes =
             self.tasks as f64 * self.answer_tokens / ANSWERS_PER_PASS + tasks.max_new_tokens as f64;
-        evaluation_cost(device, tokens + self.tasks as f64 * self.row_tokens, passes)
+        evaluation_cost(
+            device,
+            tokens + self.tasks as f64 * self.row_tokens,
+            answer_factor * passes,
+        )
     }
 
-    /// Returns the steps between two evaluations of a run of `recipe` that has `steps` steps.
+    /// Returns the steps between two evaluations of a run of `recipe` that has `steps` steps. Streamed blocks
+    /// make a decoding pass cost `answer_factor` times as many tokens of training.
     ///
     /// For example, 900 rows of 200 tokens train 540,000 tokens in three epochs. The loss of 100 more rows
     /// costs 8,000, so the run gets six evaluations.
-    pub(super) fn interval(&self, recipe: &Recipe, device: Device, steps: u64) -> u64 {
+    pub(super) fn interval(
+        &self,
+        recipe: &Recipe,
+        device: Device,
+        answer_factor: f64,
+        steps: u64,
+    ) -> u64 {
         let step_rows = (recipe.batching.micro_batch * recipe.batching.accumulation) as f64;
         let training = steps as f64 * step_rows * self.row_tokens;
-        let affordable = (SHARE * training / self.cost(recipe, device).max(1.0)) as u64;
-        steps.div_ceil(affordable.max(FEWEST)).max(round_interval(steps))
+        let affordable =
+            (SHARE * training / self.cost(recipe, device, answer_factor).max(1.0)) as u64;
+        let fewest = if answer_factor > 1.0 { 1 } else { FEWEST };
+        steps.div_ceil(affordable.max(fewest)).max(round_interval(steps))
     }
 }
 
@@ -65,13 +79,23 @@ mod tests {
         let start = "model_name_or_path: m\ndataset_name: d\ntest_split_size: 1";
         let text = format!("{start}\nper_device_train_batch_size: 15\n{keys}");
         let validation = Validation { rows, tasks: rows, row_tokens: 200.0, answer_tokens: 140.0 };
-        validation.interval(&Recipe::read(&text).unwrap(), Device::Cuda, steps)
+        validation.interval(&Recipe::read(&text).unwrap(), Device::Cuda, 1.0, steps)
     }
 
     #[test]
     fn cheap_evaluations_give_a_curve() {
         let steps = [3, 63, 189, 640, 62_500];
         assert_eq!(steps.map(|steps| interval(1, "", steps)), [1, 5, 10, 50, 5000]);
+    }
+
+    #[test]
+    fn answers_of_streamed_blocks_may_leave_one_evaluation() {
+        let keys = "model_name_or_path: m\ndataset_name: d\ntest_split_size: 1\npredict_with_generate: true";
+        let validation =
+            Validation { rows: 100, tasks: 100, row_tokens: 200.0, answer_tokens: 140.0 };
+        let recipe = Recipe::read(keys).unwrap();
+        let interval = |factor| validation.interval(&recipe, Device::Cuda, factor, 180);
+        assert_eq!([1.0, 25.0].map(interval), [60, 180]);
     }
 
     #[test]

@@ -1,22 +1,23 @@
-//! Choice of the method, the row length and the micro-batch by the memory estimate.
+//! Choice of the method, the row length and the micro-batch among the answers of placement.
 
-use fleetune_estimate::internal::{level_to_fit, micro_batch_min};
+use fleetune_estimate::internal::micro_batch_min;
 use fleetune_estimate::{EstimateInterval, Headroom, Sizer};
-use fleetune_shared::internal::HasKeys;
+use fleetune_scheduler::internal::fit::{GpuAnswer, Obstacle};
 use fleetune_shared::internal::vision::{HasVision, Vision};
-use fleetune_shared::recipe::{HeldOut, Quantization};
-use fleetune_shared::{ByteSize, Device, Gpu, ModelSpec, Recipe};
+use fleetune_shared::internal::{HasKeys, StreamsBlocks};
+use fleetune_shared::recipe::HeldOut;
+use fleetune_shared::{ByteSize, Device, ModelSpec, Recipe};
 
 use super::draft::Draft;
 use super::rows::{Rows, length_for};
+use super::summary::{self, method_name};
 use super::target::Target;
 use crate::Failure;
-use crate::output::estimated_for;
 use crate::recipe::keys_of;
 
 /// Rank of the adapter.
 const RANK: usize = 16;
-/// Tokens below which rows are not shortened to fit.
+/// Tokens below which rows are not shortened to fit, and the step in which they are.
 const LENGTH_MIN: u64 = 256;
 
 /// Storage of the base model, from the most exact to the smallest.
@@ -36,19 +37,51 @@ enum Evaluations {
     AsTraining,
 }
 
+/// Key with which a recipe keeps a part of the run in host memory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum HostKey {
+    /// Without it, a job offloads only if it fits no GPU of the fleet otherwise.
+    ActivationOffloading,
+    LayerOffloading,
+}
+
+/// How well a GPU takes a candidate, best first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Ease {
+    Comfortable,
+    Tight,
+    /// Only by offloading or streaming more than the recipe demands.
+    WithHostMemory,
+}
+
 /// Result of the choice.
 #[derive(Debug)]
 pub(super) struct Fitted {
-    /// Method, memory and GPUs, in two lines.
+    /// Method, memory and GPUs, in a few lines.
     pub(super) summary: String,
+    /// Memory on the largest GPU that takes the recipe.
     pub(super) need: ByteSize,
+    /// Factor by which streamed blocks slow generated answers more than steps, on the slowest GPU.
+    pub(super) answer_factor: f64,
 }
 
-/// Candidate with its estimate.
+/// Keys that a candidate differs in.
+#[derive(Clone, Copy)]
+struct Shape {
+    storage: Storage,
+    length: u64,
+    batch: u64,
+    evaluations: Evaluations,
+    host_key: Option<HostKey>,
+}
+
+/// Recipe with its estimate, and with the answer of each GPU.
 struct Candidate {
+    shape: Shape,
     draft: Draft,
     recipe: Recipe,
     need: EstimateInterval,
+    answers: Vec<GpuAnswer>,
 }
 
 struct Search<'a> {
@@ -61,9 +94,9 @@ struct Search<'a> {
     batch_min: u64,
 }
 
-/// Adds the keys that decide the memory. Prefers whole rows to an exact base, and that to a large
-/// micro-batch. The base is quantised if the recipe then fits more than twice as many GPUs. No GPU is
-/// given up for a larger micro-batch. Blocks stream from host memory only if nothing else fits.
+/// Adds the keys that decide the memory. Prefers whole rows to all else, and an exact base to a large
+/// micro-batch. The base is quantised if the recipe then fits more than twice as many GPUs. No GPU is given up
+/// for a larger micro-batch, or to spare it offloading. Blocks stream only if nothing else fits.
 pub(super) fn choose(
     draft: &mut Draft,
     model: &ModelSpec,
@@ -79,114 +112,204 @@ pub(super) fn choose(
     draft.put("max_length", rows.max_length, "");
     let batch_min = micro_batch_min(&draft.recipe()?);
     let vision = rows.vision.as_ref();
-    let search = Search { draft, model, vision, target, rows_per_step, batch_min };
+    let mut search = Search { draft, model, vision, target, rows_per_step, batch_min };
     // No image is cut.
-    let length_min = LENGTH_MIN.max(length_for(rows.images));
-    let halved = |length: &u64| (*length > length_min).then(|| (length / 2).max(length_min));
-    let lengths: Vec<u64> = std::iter::successors(Some(rows.max_length), halved).collect();
-    for length in &lengths {
-        let Some(found) = search.best(*length)? else { continue };
-        let fitted = Fitted { summary: summary(&found, target), need: found.need.total() };
-        *draft = found.draft;
-        rows.describe_length(draft, found.recipe.data.max_length as u64);
-        return Ok(fitted);
+    let length_min = LENGTH_MIN.max(length_for(rows.images)).min(rows.max_length);
+    // An agent with the right label or version may still join, so the recipe is written for these GPUs.
+    let (excluded, any_agents) = (search.exclusion(length_min)?, target.with_any_agents());
+    if excluded.is_some() {
+        search.target = &any_agents;
     }
-    for length in &lengths {
-        let Some((found, fitted)) = search.streamed(*length)? else { continue };
-        *draft = found.draft;
-        rows.describe_length(draft, found.recipe.data.max_length as u64);
-        return Ok(fitted);
+    let Some(found) = search.longest(length_min, rows.max_length)? else {
+        return Err(search.refusal(length_min, rows)?);
+    };
+    let Candidate { recipe, need, answers, .. } = &found;
+    let mut summary = summary::describe(model, recipe, need.total(), answers, target);
+    if let Some(why) = excluded {
+        summary = format!("{summary}\nNo connected agent can run it yet. {why}");
     }
-    let smallest = search.smallest(Storage::FourBit, lengths[lengths.len() - 1])?;
-    let message = format!(
-        "the model does not fit {}: {} with rows of {} tokens needs {}",
-        target.title(&target.gpus[target.gpus.len() - 1]),
-        method_name(&smallest.recipe),
-        smallest.recipe.data.max_length,
-        smallest.need.total(),
-    );
-    let size_key = rows.images.and_then(|it| it.size_key);
-    let shrink =
-        size_key.map(|key| format!("shrink the images with `{key}`, ")).unwrap_or_default();
-    Err(Failure::new("refused", message)
-        .hint(format!("{shrink}choose a smaller model, or name a larger GPU with --vram")))
+    let plans = || answers.iter().filter_map(|it| it.plan.ok());
+    let factors =
+        plans().filter_map(|it| it.level).map(|it| it.slowdown_of_answers() / it.slowdown());
+    let fitted = Fitted {
+        summary,
+        need: plans().next_back().map_or(need.total(), |plan| plan.vram_bytes),
+        answer_factor: factors.fold(1.0, f64::max),
+    };
+    *draft = found.draft;
+    rows.describe_length(draft, found.recipe.data.max_length as u64);
+    Ok(fitted)
+}
+
+impl Candidate {
+    /// Returns the number of GPUs that take the candidate at least this well.
+    fn reach(&self, worst: Ease) -> usize {
+        self.answers.iter().filter_map(|it| self.ease(it)).filter(|ease| *ease <= worst).count()
+    }
+
+    fn ease(&self, answer: &GpuAnswer) -> Option<Ease> {
+        answer.plan.ok()?;
+        Some(match Headroom::of(&self.need, &answer.gpu) {
+            _ if answer.uses_host_memory() => Ease::WithHostMemory,
+            Headroom::Comfortable => Ease::Comfortable,
+            Headroom::Tight | Headroom::No => Ease::Tight,
+        })
+    }
 }
 
 impl Search<'_> {
+    /// Returns a sentence if the requirements or the level of the recipe exclude every agent.
+    fn exclusion(&self, length: u64) -> Result<Option<String>, Failure> {
+        let answers = self.sized(self.smallest(self.least_storage(), length))?.answers;
+        let excludes =
+            |it: &GpuAnswer| matches!(it.plan, Err(Obstacle::Requirements | Obstacle::Version));
+        let largest = answers.last().filter(|_| answers.iter().all(excludes));
+        Ok(largest.and_then(|it| summary::exclusion(it, self.target)))
+    }
+
+    /// Returns the best candidate with the longest rows that some GPU holds, from `least` to `most` tokens.
+    fn longest(&self, least: u64, most: u64) -> Result<Option<Candidate>, Failure> {
+        if let Some(whole) = self.best(most)? {
+            return Ok(Some(whole));
+        }
+        let lengths = Vec::from_iter((least..most).step_by(LENGTH_MIN as usize));
+        let (mut fitting, mut open) = (None, lengths.as_slice());
+        while let Some(middle) = open.get(open.len() / 2) {
+            let holds =
+                self.with_host_memory(self.least(self.least_storage(), *middle)?)?.is_some();
+            fitting = if holds { Some(*middle) } else { fitting };
+            open = if holds { &open[open.len() / 2 + 1..] } else { &open[..open.len() / 2] };
+        }
+        fitting.map_or(Ok(None), |length| self.best(length))
+    }
+
     /// Returns the best candidate with rows of `length` tokens; `None` if none fits any GPU.
     fn best(&self, length: u64) -> Result<Option<Candidate>, Failure> {
-        let Some((storage, least)) = self.storage(length)? else { return Ok(None) };
-        let gpus = self.reach(&least, Headroom::Tight);
+        let plain = match self.storage(length)? {
+            Some(smallest) => self.with_largest_batch(smallest)?,
+            None => self.least(self.least_storage(), length)?,
+        };
+        self.with_host_memory(plain)
+    }
+
+    /// Returns a candidate with the largest micro-batch that costs it no GPU and no margin.
+    fn with_largest_batch(&self, smallest: Candidate) -> Result<Candidate, Failure> {
+        let (gpus, evaluations) = (smallest.reach(Ease::Tight), Evaluations::Default);
         let mut batch = self.rows_per_step;
         while batch > self.batch_min {
-            let sized = self.sized(storage, length, batch, Evaluations::Default)?;
-            if self.reach(&sized, Headroom::Comfortable) >= gpus {
-                return Ok(Some(sized));
+            let sized = self.sized(Shape { batch, evaluations, ..smallest.shape })?;
+            if sized.reach(Ease::Comfortable) >= gpus {
+                return Ok(sized);
             }
             batch /= 2;
         }
-        let sized = self.sized(storage, length, self.batch_min, Evaluations::Default)?;
-        Ok(Some(if self.reach(&sized, Headroom::Tight) >= gpus { sized } else { least }))
+        self.with_default_evaluations(smallest)
     }
 
-    /// Returns the smallest candidate with `layer_offloading`, if that makes it fit the largest GPU.
-    fn streamed(&self, length: u64) -> Result<Option<(Candidate, Fitted)>, Failure> {
-        let storage = if self.model.stored.is_none() { Storage::FourBit } else { Storage::Default };
-        let mut found = self.smallest(storage, length)?;
-        let gpu = &self.target.gpus[self.target.gpus.len() - 1];
-        let is_allowed = found.recipe.keys().layer_offloading != Some(false);
-        let level = level_to_fit(self.model, &found.recipe, gpu).filter(|_| is_allowed);
-        let Some(level) = level else { return Ok(None) };
-        found.draft.put("layer_offloading", true, "what the GPU cannot hold stays in host memory");
-        let summary = format!(
-            "{} needs {}, which no GPU has.\nOn {} it {}.",
-            method_name(&found.recipe),
-            found.need.total(),
-            self.target.title(gpu),
-            level.describe(self.model.num_hidden_layers),
-        );
-        Ok(Some((found, Fitted { summary, need: level.need })))
-    }
-
-    /// Returns the most exact storage that fits half as many GPUs as any, with its smallest candidate. One
-    /// that leaves a margin on them comes first.
-    fn storage(&self, length: u64) -> Result<Option<(Storage, Candidate)>, Failure> {
-        let mut storages = vec![Storage::Default];
-        // A quantised file stays as it is.
-        if self.model.stored.is_none() {
-            storages.extend((self.target.device() == Device::Cpu).then_some(Storage::Bfloat16));
-            storages.push(Storage::FourBit);
+    /// Returns a candidate, or its twin with `activation_offloading` if more GPUs take that, or with
+    /// `layer_offloading` if only that fits. `None` if none fits.
+    fn with_host_memory(&self, plain: Candidate) -> Result<Option<Candidate>, Failure> {
+        let mut best = plain;
+        for key in [HostKey::ActivationOffloading, HostKey::LayerOffloading] {
+            let gpus = best.reach(Ease::WithHostMemory);
+            let enough = if key == HostKey::LayerOffloading { 1 } else { best.answers.len() };
+            if gpus >= enough || !self.is_open(key, &best.recipe) {
+                continue;
+            }
+            let smallest = self.smallest(best.shape.storage, best.shape.length);
+            let twin = self.sized(Shape { host_key: Some(key), ..smallest })?;
+            if twin.reach(Ease::WithHostMemory) > gpus {
+                best = self.with_default_evaluations(twin)?;
+            }
         }
+        Ok((best.reach(Ease::WithHostMemory) > 0).then_some(best))
+    }
+
+    /// Returns whether a recipe leaves a key open, and could use it.
+    fn is_open(&self, key: HostKey, recipe: &Recipe) -> bool {
+        let device = self.target.device();
+        match key {
+            HostKey::ActivationOffloading => recipe.offloaded_by_auto(device).is_some(),
+            HostKey::LayerOffloading => {
+                recipe.keys().layer_offloading.is_none()
+                    && recipe.clone().with_layer_offloading().may_stream(self.model, device)
+            }
+        }
+    }
+
+    /// Lets the run size the evaluations of a candidate, unless a GPU would then take it less well.
+    fn with_default_evaluations(&self, small: Candidate) -> Result<Candidate, Failure> {
+        let sized = self.sized(Shape { evaluations: Evaluations::Default, ..small.shape })?;
+        let eases = [Ease::Tight, Ease::WithHostMemory];
+        Ok(if eases.iter().all(|it| sized.reach(*it) >= small.reach(*it)) { sized } else { small })
+    }
+
+    /// Returns the smallest candidate of the most exact storage that half as many GPUs hold as any. One that
+    /// leaves a margin on them comes first.
+    fn storage(&self, length: u64) -> Result<Option<Candidate>, Failure> {
         let mut smallest = Vec::new();
-        for storage in storages {
-            smallest.push((storage, self.smallest(storage, length)?));
+        for storage in self.storages() {
+            smallest.push(self.sized(self.smallest(storage, length))?);
         }
-        let most = smallest.iter().map(|(_, it)| self.reach(it, Headroom::Tight)).max();
+        let most = smallest.iter().map(|it| it.reach(Ease::Tight)).max();
         let half = most.unwrap_or(0).div_ceil(2).max(1);
-        for headroom in [Headroom::Comfortable, Headroom::Tight] {
-            if let Some(at) = smallest.iter().position(|(_, it)| self.reach(it, headroom) >= half) {
+        for ease in [Ease::Comfortable, Ease::Tight] {
+            if let Some(at) = smallest.iter().position(|it| it.reach(ease) >= half) {
                 return Ok(Some(smallest.swap_remove(at)));
             }
         }
         Ok(None)
     }
 
-    /// Returns the number of GPUs that a candidate fits with at least this headroom.
-    fn reach(&self, sized: &Candidate, headroom: Headroom) -> usize {
-        fitting(sized, self.target, headroom).count()
+    fn storages(&self) -> Vec<Storage> {
+        match self.target.device() {
+            // A quantised file stays as it is.
+            _ if self.model.stored.is_some() => vec![Storage::Default],
+            Device::Cpu => vec![Storage::Default, Storage::Bfloat16, Storage::FourBit],
+            Device::Cuda => vec![Storage::Default, Storage::FourBit],
+        }
     }
 
-    fn smallest(&self, storage: Storage, length: u64) -> Result<Candidate, Failure> {
-        self.sized(storage, length, self.batch_min, Evaluations::AsTraining)
+    fn least_storage(&self) -> Storage {
+        self.storages().pop().unwrap_or(Storage::Default)
     }
 
-    fn sized(
-        &self,
-        storage: Storage,
-        length: u64,
-        batch: u64,
-        evaluations: Evaluations,
-    ) -> Result<Candidate, Failure> {
+    /// Returns the candidate with the smallest micro-batch.
+    fn least(&self, storage: Storage, length: u64) -> Result<Candidate, Failure> {
+        self.with_default_evaluations(self.sized(self.smallest(storage, length))?)
+    }
+
+    fn smallest(&self, storage: Storage, length: u64) -> Shape {
+        let evaluations = Evaluations::AsTraining;
+        Shape { storage, length, batch: self.batch_min, evaluations, host_key: None }
+    }
+
+    /// Returns the error for a model that fits no GPU, even with rows of `length` tokens.
+    fn refusal(&self, length: u64, rows: &Rows) -> Result<Failure, Failure> {
+        let plain = self.sized(self.smallest(self.least_storage(), length))?;
+        let host_key = Some(HostKey::LayerOffloading).filter(|it| self.is_open(*it, &plain.recipe));
+        let answers = self.sized(Shape { host_key, ..plain.shape })?.answers;
+        let largest = &answers[answers.len() - 1];
+        let host = match largest.reason.as_ref().filter(|_| host_key.is_some()) {
+            Some(reason) => format!("; for `layer_offloading`, its agent {reason}"),
+            None => largest.reason.iter().map(|reason| format!("; its agent {reason}")).collect(),
+        };
+        let message = format!(
+            "the model does not fit {}: {} with rows of {} tokens needs {}{host}",
+            self.target.title(&largest.gpu),
+            method_name(&plain.recipe),
+            plain.recipe.data.max_length,
+            plain.need.total(),
+        );
+        let size_key = rows.images.and_then(|it| it.size_key);
+        let shrink =
+            size_key.map(|key| format!("shrink the images with `{key}`, ")).unwrap_or_default();
+        Ok(Failure::new("refused", message)
+            .hint(format!("{shrink}choose a smaller model, or name a larger GPU with --vram")))
+    }
+
+    fn sized(&self, shape: Shape) -> Result<Candidate, Failure> {
+        let Shape { storage, length, batch, evaluations, host_key } = shape;
         let mut draft = self.draft.clone();
         draft.put("max_length", length, "");
         match storage {
@@ -213,6 +336,19 @@ impl Search<'_> {
         {
             draft.put("per_device_eval_batch_size", batch, "more could exceed the memory");
         }
+        match host_key {
+            Some(HostKey::ActivationOffloading) => {
+                draft.put("activation_offloading", true, "so that smaller GPUs take it too");
+            }
+            Some(HostKey::LayerOffloading) => {
+                draft.put(
+                    "layer_offloading",
+                    true,
+                    "what the GPU cannot hold stays in host memory",
+                );
+            }
+            None => {}
+        }
         let device = self.target.device();
         let recipe = draft.recipe()?.with_default_dtype(self.model, device)?;
         if !before.keys().names_dtype() {
@@ -225,36 +361,7 @@ impl Search<'_> {
         }
         let recipe = recipe.with_vision(self.vision.cloned());
         let need = Sizer::Fleetune { model: Box::new(self.model.clone()), device }.size(&recipe);
-        Ok(Candidate { draft, recipe, need })
+        let answers = self.target.agents.answers(self.model, &recipe, ByteSize(0));
+        Ok(Candidate { shape, draft, recipe, need, answers })
     }
-}
-
-/// Iterates over the GPUs that a candidate fits with at least this headroom, smallest first.
-fn fitting<'a>(
-    sized: &'a Candidate,
-    target: &'a Target,
-    headroom: Headroom,
-) -> impl Iterator<Item = &'a Gpu> {
-    target.gpus.iter().filter(move |gpu| Headroom::of(&sized.need, gpu) <= headroom)
-}
-
-fn method_name(recipe: &Recipe) -> &'static str {
-    match recipe.quantization {
-        _ if !recipe.method.makes_adapter() => "Fine-tuning without an adapter",
-        Quantization::FourBit(_) => "QLoRA",
-        _ if recipe.keys().peft_type.is_some() => "The adapter",
-        _ => "LoRA",
-    }
-}
-
-fn summary(found: &Candidate, target: &Target) -> String {
-    let gpus: Vec<&Gpu> = fitting(found, target, Headroom::Tight).collect();
-    let smallest = gpus.first().map(|gpu| target.title(gpu)).unwrap_or_default();
-    let place = match (target.is_fleet, gpus.len(), target.gpus.len()) {
-        (false, ..) => smallest,
-        (true, _, 1) => format!("the fleet's GPU, {smallest}"),
-        (true, some, all) => format!("{some} of the fleet's {all} GPUs, from {smallest} up"),
-    };
-    let (method, need) = (method_name(&found.recipe), found.need.total());
-    format!("{method} needs {need}, {}.\nIt fits {place}.", estimated_for(Some(target.device())))
 }

@@ -30,6 +30,7 @@ mod rows;
 mod running_text;
 mod schedule;
 mod score;
+mod summary;
 mod sweep;
 mod table;
 mod target;
@@ -83,9 +84,10 @@ use crate::recipe::{Changes, Listings, RecipeOnDisk, ResolvedRecipe, SetArgs, ab
 ///
 /// `max_length` is measured on the first 5,000 rows, and also covers the questions and answers of
 /// `--set eval_tasks=FILE`. `eval_steps` keeps evaluations near a tenth of the time of training, but
-/// gives at least three. LoRA is preferred, and QLoRA is chosen if it more than doubles the number of
+/// gives at least three, unless streamed blocks slow their answers. LoRA is preferred, and QLoRA is chosen if it more than doubles the number of
 /// GPUs that can run the job. A micro-batch has several rows only if it leaves a margin on every GPU
-/// that one row fits. Rows are shortened to save memory only if the job fits no GPU otherwise.
+/// that one row fits. The recipe gets `activation_offloading` if more GPUs then take it, and
+/// `layer_offloading` if none does otherwise. Rows are shortened only if no GPU holds them even so.
 ///
 /// Images need a model with a vision tower. If an image has more than 512 tokens, the recipe gets
 /// the key that shrinks them. See `fleetune docs images`.
@@ -202,7 +204,13 @@ impl Init {
         };
         let rows_per_step = schedule::rows_per_step(rows.trained / schedule::pace(&rows));
         let fitted = fit::choose(&mut draft, &planned.spec, &target, &rows, rows_per_step)?;
-        schedule::describe(&mut draft, &rows, &planned.spec, target.device())?;
+        schedule::describe(
+            &mut draft,
+            &rows,
+            &planned.spec,
+            target.device(),
+            fitted.answer_factor,
+        )?;
         held_out::split_once(&mut draft)?;
         if self.sweep {
             let rate = draft.recipe()?.schedule.learning_rate;

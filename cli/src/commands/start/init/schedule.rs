@@ -28,11 +28,14 @@ pub(super) fn rows_per_step(rows: u64) -> u64 {
     1 << (rows / 16).clamp(2, 16).ilog2()
 }
 
+/// Adds the length of the run, its learning rate and its evaluations. A decoding
+/// pass costs `answer_factor` times its usual share of the training.
 pub(super) fn describe(
     draft: &mut Draft,
     rows: &Rows,
     model: &ModelSpec,
     device: Device,
+    answer_factor: f64,
 ) -> Result<(), Failure> {
     let before = draft.recipe()?;
     let rows_per_step = (before.batching.micro_batch * before.batching.accumulation) as u64;
@@ -66,7 +69,7 @@ pub(super) fn describe(
         draft.put("num_train_epochs", epochs, &format!("{about} {}", quantity(steps, "step")));
     }
     if recipe.data.held_out != HeldOut::None {
-        let interval = rows.validation.interval(&recipe, device, steps);
+        let interval = rows.validation.interval(&recipe, device, answer_factor, steps);
         let evaluations = quantity(steps.div_ceil(interval), "evaluation");
         draft.put("eval_steps", interval, &format!("about {evaluations}"));
         draft.put("load_best_model_at_end", true, "keep the weights of the best evaluation");

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use fleetune_proto::ErrorCode;
+use fleetune_scheduler::internal::fit::IdleFleet;
 use fleetune_shared::{ByteSize, Device, Gpu, GpuTier};
 use tokio::time::timeout;
 
@@ -10,6 +11,7 @@ use crate::Failure;
 use crate::commands::check::estimate::{gpu, known_gpu};
 use crate::commands::options::device::usable_gpu;
 use crate::context::{Context, block_on_to_the_end};
+use crate::fleet::MeasuredFleet;
 use crate::output::sanitize_line;
 
 /// Time to wait for the list of a fleet's GPUs.
@@ -17,8 +19,9 @@ const LIST_WITHIN: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
 pub(super) struct Target {
-    /// GPUs of one device, smallest first. Never empty.
-    pub(super) gpus: Vec<Gpu>,
+    /// Agents of one device. Never empty.
+    pub(super) agents: IdleFleet,
+    device: Device,
     pub(super) is_fleet: bool,
 }
 
@@ -29,12 +32,12 @@ impl Target {
         name: Option<&str>,
         vram: Option<ByteSize>,
     ) -> Result<Self, Failure> {
-        let one = match (name, vram) {
-            (name, Some(vram)) => gpu(name.unwrap_or("a GPU"), vram),
-            (Some(name), None) => known_gpu(name)?,
-            (None, None) => match Self::of_fleet(block_on_to_the_end(offered(context))?) {
+        let (one, host_memory) = match (name, vram) {
+            (name, Some(vram)) => (gpu(name.unwrap_or("a GPU"), vram), None),
+            (Some(name), None) => (known_gpu(name)?, None),
+            (None, None) => match block_on_to_the_end(offered(context))? {
                 Some(fleet) => return Ok(fleet),
-                None => this_machine(context)?,
+                None => (this_machine(context)?, fleetune_agent::host_memory()),
             },
         };
         if one.tier() == GpuTier::Unusable {
@@ -43,20 +46,24 @@ impl Target {
                 format!("{} is too old, expected compute capability {least} or more", one.name);
             return Err(Failure::new("refused", message).hint("name another GPU"));
         }
-        Ok(Self { gpus: vec![one], is_fleet: false })
+        let device = one.device;
+        Ok(Self { agents: IdleFleet::of_cards([(one, host_memory)]), device, is_fleet: false })
     }
 
-    /// Takes a fleet's GPUs. CPUs that stand in for GPUs count only if there is no other.
-    pub(super) fn of_fleet(mut gpus: Vec<Gpu>) -> Option<Self> {
-        if gpus.iter().any(|gpu| gpu.device == Device::Cuda) {
-            gpus.retain(|gpu| gpu.device == Device::Cuda);
-        }
-        gpus.sort_by_key(|gpu| gpu.vram_bytes_total);
-        (!gpus.is_empty()).then_some(Self { gpus, is_fleet: true })
+    /// Takes a fleet's connected agents; `None` if it has none.
+    pub(super) fn of_fleet(mut fleet: MeasuredFleet) -> Option<Self> {
+        fleet.agents.retain(|agent| agent.offer.gpu.tier() != GpuTier::Unusable);
+        let device = fleet.keep_device(None);
+        (!fleet.agents.is_empty()).then(|| Self { agents: fleet.idle(), device, is_fleet: true })
+    }
+
+    /// Returns the same GPUs, whatever the labels and versions of their agents.
+    pub(super) fn with_any_agents(&self) -> Self {
+        Self { agents: self.agents.as_cards(), ..*self }
     }
 
     pub(super) fn device(&self) -> Device {
-        self.gpus[0].device
+        self.device
     }
 
     /// Names one of the GPUs with its memory.
@@ -67,36 +74,26 @@ impl Target {
     }
 }
 
-/// Returns the usable GPUs of the fleet, and says why if there are none.
-async fn offered(context: &Context) -> Result<Vec<Gpu>, Failure> {
+/// Returns the fleet, and says why if it has no usable GPU.
+async fn offered(context: &Context) -> Result<Option<Target>, Failure> {
     let (client, address) = (context.client()?, &context.coordinator);
-    let why = match timeout(LIST_WITHIN, client.agents()).await {
-        Ok(Ok(agents)) => {
-            let all = agents.into_iter().map(|agent| (agent.offer.gpu, agent.connected));
-            let (gpus, away) = present(all);
-            if gpus.is_empty() {
-                let state = if away > 0 { "that is not away" } else { "yet" };
-                format!("the fleet at {address} has no GPU {state}")
-            } else {
+    let why = match timeout(LIST_WITHIN, Box::pin(MeasuredFleet::ask(&client))).await {
+        Ok(Ok(fleet)) => {
+            let away = fleet.away;
+            if let Some(target) = Target::of_fleet(fleet) {
                 if away > 0 {
                     context.output.note(&format!("GPUs that are away do not count: {away}"));
                 }
-                return Ok(gpus);
+                return Ok(Some(target));
             }
+            let state = if away > 0 { "that is not away" } else { "yet" };
+            format!("the fleet at {address} has no GPU {state}")
         }
         Ok(Err(error)) if error.code != ErrorCode::Unavailable => return Err(error.into()),
         _ => format!("no coordinator answers at {address}"),
     };
     context.output.note(&format!("{why}, so the recipe is for this machine; --gpu names another"));
-    Ok(Vec::new())
-}
-
-/// Takes GPUs, each with whether its agent is connected. Returns the usable ones that are, and the
-/// number of those that are away.
-pub(super) fn present(gpus: impl Iterator<Item = (Gpu, bool)>) -> (Vec<Gpu>, usize) {
-    let usable = gpus.filter(|(gpu, _)| gpu.tier() != GpuTier::Unusable);
-    let (here, away): (Vec<_>, Vec<_>) = usable.partition(|(_, is_connected)| *is_connected);
-    (here.into_iter().map(|(gpu, _)| gpu).collect(), away.len())
+    Ok(None)
 }
 
 fn this_machine(context: &Context) -> Result<Gpu, Failure> {

@@ -1,15 +1,16 @@
+mod placement;
 mod questions;
 mod roles;
 
-use fleetune_estimate::internal::level_to_fit;
 use fleetune_estimate::known_config;
-use fleetune_shared::internal::StreamsBlocks;
-use fleetune_shared::{Device, Gpu, ModelSpec, Recipe};
+use fleetune_shared::internal::Open;
+use fleetune_shared::{Device, Gpu, ModelSpec, Offer, Recipe};
 
 use super::evaluations::Validation;
 use super::rows::{Rows, max_length};
 use super::*;
 use crate::commands::check::estimate::gpu;
+use crate::fleet::{MeasuredFleet, fleet_of};
 use crate::recipe::Changes;
 
 fn draft(pairs: &[&str]) -> Draft {
@@ -39,7 +40,16 @@ fn written_for(
     tokens: u64,
     pairs: &[&str],
 ) -> Result<String, Failure> {
-    let target = Target::of_fleet(gpus).unwrap();
+    written_on(model, fleet_of(gpus.into_iter().map(Offer::of)), tokens, pairs)
+}
+
+fn written_on(
+    model: &ModelSpec,
+    fleet: MeasuredFleet,
+    tokens: u64,
+    pairs: &[&str],
+) -> Result<String, Failure> {
+    let target = Target::of_fleet(fleet).unwrap();
     let rows = Rows {
         is_in_blocks: false,
         trained: 1000,
@@ -65,15 +75,15 @@ fn written_for(
     };
     let mut draft = draft(pairs);
     let fitted = fit::choose(&mut draft, model, &target, &rows, 16)?;
-    schedule::describe(&mut draft, &rows, model, target.device())?;
+    schedule::describe(&mut draft, &rows, model, target.device(), fitted.answer_factor)?;
     let text = draft.yaml(&fitted.summary)?;
     let recipe = Recipe::read(&text)?.fit_model(model)?;
-    let need = fleetune_estimate::estimate_training(model, &recipe, target.device()).total();
-    let streamed = level_to_fit(model, &recipe, target.gpus.last().unwrap())
-        .filter(|_| recipe.may_stream(model, target.device()));
-    let need = streamed.map_or(need, |level| level.need);
-    assert_eq!(need, fitted.need, "{text}");
-    assert!(target.gpus.iter().any(|gpu| need <= gpu.usable()), "{text}");
+    let asked = if text.contains("No connected agent") { target.with_any_agents() } else { target };
+    let answers = asked.agents.answers(model, &recipe, ByteSize(0));
+    assert!(
+        answers.iter().any(|it| it.plan.is_ok_and(|it| it.vram_bytes == fitted.need)),
+        "{text}"
+    );
     Ok(text)
 }
 
@@ -121,7 +131,7 @@ fn the_run_sizes_its_evaluations_unless_its_loss_compares_rows() {
 
 #[test]
 fn rows_are_shortened_last_and_a_model_that_cannot_fit_is_refused() {
-    let file = RecipeKeys::read(&written(gpus(&[10]), 32_768, &[]).unwrap()).unwrap();
+    let file = RecipeKeys::read(&written(gpus(&[8]), 32_768, &[]).unwrap()).unwrap();
     assert!(file.max_length < Some(32_768) && file.over_length.is_some(), "{file:?}");
     assert_eq!(file.shorten_prompts_to, file.max_length.map(|length| length - 8));
     for (gib, keys) in [(4, &["layer_offloading=false"][..]), (2, &[])] {
@@ -162,9 +172,12 @@ fn keys_that_the_user_sets_stay_and_the_others_follow_them() {
 
 #[test]
 fn a_gpu_that_is_away_does_not_count() {
-    let (here, away) = target::present(gpus(&[10, 24]).into_iter().zip([true, false]));
-    assert_eq!(away, 1);
-    let text = written(here, 1024, &[]).unwrap();
+    let mut agents = fleet_of(gpus(&[10, 24]).into_iter().map(Offer::of)).agents;
+    agents[1].connected = false;
+    let agents = agents.into_iter().map(|it| Open::new(it, Default::default()));
+    let fleet = MeasuredFleet::of(agents.collect(), Err(String::new()));
+    assert_eq!(fleet.away, 1);
+    let text = written_on(&qwen(), fleet, 1024, &[]).unwrap();
     assert!(text.contains("QLoRA") && text.contains("the fleet's GPU, GPU (10.00 GiB)"), "{text}");
 }
 

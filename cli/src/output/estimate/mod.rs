@@ -1,13 +1,16 @@
 //! `fleetune estimate`: memory of a job by category, and the GPUs on which it fits.
 
-use fleetune_estimate::internal::{StreamingLevel, advised_keys, level_to_fit};
+mod row;
+
 use fleetune_estimate::{
     EstimateInterval, Fit, Headroom, HostMemory, Rollout, Sizer, longest_length,
 };
-use fleetune_shared::internal::{HasKeys, RecipeKeys};
+use fleetune_shared::internal::RecipeKeys;
 use fleetune_shared::{ByteSize, Device, Estimate, Gpu, GpuTier, Recipe};
 use serde_json::{Value, json};
 
+pub(crate) use self::row::Placed;
+use self::row::{Row, Way};
 use super::bar::bar;
 use super::durations::Durations;
 use super::phase::estimated_for;
@@ -59,30 +62,10 @@ pub(crate) struct EstimateReport {
     /// Memory that the job locks on the GPU's machine.
     pub(crate) host: HostMemory,
     pub(crate) offloaded: Option<Offloaded>,
-    pub(crate) streamed: Option<Streamed>,
-}
-
-/// The job with `layer_offloading`.
-pub(crate) struct Streamed {
-    /// Whether the recipe has the key.
-    is_set: bool,
-    blocks: usize,
-    /// Level on each GPU of the report that needs one, and that it fits.
-    levels: Vec<Option<StreamingLevel>>,
-}
-
-impl Streamed {
-    /// Sizes it, unless the recipe forbids it.
-    pub(crate) fn of(sizer: &Sizer, recipe: &Recipe, gpus: &[Gpu]) -> Option<Self> {
-        let Sizer::Fleetune { model, device: Device::Cuda } = sizer else { return None };
-        let (key, need) = (recipe.keys().layer_offloading, sizer.size(recipe).total());
-        let level = |gpu: &Gpu| (need > gpu.usable()).then(|| level_to_fit(model, recipe, gpu))?;
-        (key != Some(false)).then(|| Self {
-            is_set: key.is_some(),
-            blocks: model.num_hidden_layers,
-            levels: gpus.iter().map(level).collect(),
-        })
-    }
+    /// Blocks of the model.
+    pub(crate) blocks: usize,
+    /// Answers of placement for each of `fits`.
+    pub(crate) placed: Vec<Option<Placed>>,
 }
 
 /// The job at the last level of `gradient_checkpointing: auto`.
@@ -108,53 +91,16 @@ impl Offloaded {
     }
 }
 
-/// A GPU with the job as it would run there.
-struct Row<'a> {
-    fit: Fit,
-    /// `None` unless the job fits only at that level.
-    offloaded: Option<&'a Offloaded>,
-    length_offloaded: Option<u64>,
-    /// Level of `layer_offloading`, if the job needs that or is refused without it.
-    streamed: Option<StreamingLevel>,
-    /// Whether the job runs at that level.
-    streams: bool,
-    /// Memory at the level that the job takes, even if that is not enough.
-    needed: ByteSize,
-}
-
 impl EstimateReport {
     fn rows(&self) -> Vec<Row<'_>> {
-        let row = |(index, fit): (usize, &Fit)| {
-            let headroom = |it: &Offloaded| Headroom::of(&it.need, &fit.gpu);
-            let level = self.offloaded.as_ref();
-            let offloaded =
-                level.filter(|it| fit.headroom == Headroom::No && headroom(it) != Headroom::No);
-            let fit = match offloaded {
-                Some(it) => Fit { headroom: headroom(it), changes: None, ..fit.clone() },
-                None => fit.clone(),
-            };
-            let plain = self.need.total();
-            let taken = level.filter(|_| plain > fit.gpu.usable());
-            let needed = taken.map_or(plain, |it| it.need.total().min(plain));
-            let length_offloaded = level.and_then(|it| it.lengths[index]);
-            let is_set = self.streamed.as_ref().is_some_and(|it| it.is_set);
-            let streamed = self.streamed.as_ref().and_then(|it| it.levels[index]);
-            // Where `auto` offloads, the key's level without blocks is the same.
-            let streamed =
-                streamed.filter(|it| fit.headroom == Headroom::No || (is_set && it.blocks > 0));
-            let row = Row { fit, offloaded, length_offloaded, streamed, streams: false, needed };
-            match streamed.filter(|_| is_set) {
-                Some(level) => Row {
-                    fit: Fit { headroom: Headroom::Tight, changes: None, ..row.fit },
-                    offloaded: None,
-                    streams: true,
-                    needed: level.need,
-                    ..row
-                },
-                None => row,
-            }
-        };
-        self.fits.iter().enumerate().map(row).collect()
+        let (plain, offloaded) = (self.need.total(), self.offloaded.as_ref());
+        let gpus = self.fits.iter().zip(&self.placed);
+        gpus.map(|(fit, placed)| Row::of(fit, placed.as_ref(), plain, offloaded)).collect()
+    }
+
+    /// Returns the longest row with offloading on the GPU at `index`.
+    fn length_offloaded(&self, index: usize) -> Option<u64> {
+        self.offloaded.as_ref()?.lengths[index]
     }
 
     /// Returns the table of categories and the lines below it.
@@ -174,7 +120,10 @@ impl EstimateReport {
             memory += &format!("\nthe job also locks {}", self.host);
         }
         if let Some(Offloaded { need, host, .. }) = &self.offloaded
-            && rows.iter().any(|row| !row.streams && row.needed < self.need.total())
+            && rows.iter().any(|row| {
+                row.way == Way::Offloads
+                    || (row.fit.headroom == Headroom::No && row.needed < self.need.total())
+            })
         {
             memory += &format!(
                 "\non a GPU with less than the total it offloads: it then needs {}, and locks {host}",
@@ -186,16 +135,15 @@ impl EstimateReport {
 
     /// Returns a paragraph about the GPUs that fit only with `layer_offloading`, if there are any.
     fn streaming(&self, rows: &[Row<'_>]) -> Option<String> {
-        let Streamed { is_set, blocks, .. } = self.streamed.as_ref()?;
         let line = |row: &Row<'_>| {
-            Some(format!(
-                "\n{}: {}",
-                sanitize_line(&row.fit.gpu.name),
-                row.streamed?.describe(*blocks)
-            ))
+            let text = match (row.streamed, row.streaming_obstacle) {
+                (Some(level), _) => level.describe(self.blocks),
+                (None, obstacle) => format!("not on this agent, which {}", obstacle?),
+            };
+            Some(format!("\n{}", sanitize_line(&format!("{}: {text}", row.fit.gpu.name))))
         };
         let lines: String = rows.iter().filter_map(line).collect();
-        let verb = if *is_set { "keeps" } else { "would keep" };
+        let verb = if self.keys.layer_offloading.is_some() { "keeps" } else { "would keep" };
         (!lines.is_empty()).then(|| {
             format!("\n\n`layer_offloading: true` {verb} frozen blocks in host memory, so that the job fits as it is:{lines}")
         })
@@ -239,42 +187,10 @@ fn phases(rollout: &Rollout, step: ByteSize) -> String {
     )
 }
 
-/// Returns the remaining memory of a GPU, or the missing memory as a negative number.
-fn left(fit: &Fit, needed: ByteSize) -> String {
-    let usable = fit.gpu.usable();
-    match usable.0.checked_sub(needed.0) {
-        Some(left) => ByteSize(left).to_string(),
-        None => format!("−{}", ByteSize(needed.0 - usable.0)),
-    }
-}
-
-fn verdict(Row { fit, offloaded, streams, .. }: &Row<'_>) -> String {
-    let is_slow = fit.headroom != Headroom::No && fit.gpu.tier() == GpuTier::Slow;
-    let how = if offloaded.is_some() { ", offloads" } else { "" };
-    let how = if *streams { ", streams" } else { how };
-    format!("{}{how}{}", fit.headroom.as_str(), if is_slow { ", slow" } else { "" })
-}
-
-/// Returns the changes of the recipe `keys` that make it fit.
-fn advice(fit: &Fit, keys: &RecipeKeys) -> Option<Vec<String>> {
-    Some(fit.changes.as_ref()?.iter().map(|change| advised_keys(*change, keys)).collect())
-}
-
-/// Returns the recipe keys to change, or what is left if none is sufficient.
-fn changes(Row { fit, streamed, .. }: &Row<'_>, keys: &RecipeKeys) -> String {
-    match (advice(fit, keys), fit.headroom) {
-        _ if fit.gpu.tier() == GpuTier::Unusable => "none: the GPU is too old".into(),
-        (_, Headroom::Comfortable | Headroom::Tight) => String::new(),
-        (None, Headroom::No) if streamed.is_some() => "layer_offloading: true".into(),
-        (None, Headroom::No) => "a smaller model or adapter".into(),
-        (Some(changes), Headroom::No) => changes.join(", "),
-    }
-}
-
 impl Show for EstimateReport {
     fn table(&self, style: Style) -> String {
         let rows = self.rows();
-        let any_longer = rows.iter().any(|row| row.length_offloaded > row.fit.length);
+        let any_longer = (0..rows.len()).any(|at| self.length_offloaded(at) > rows[at].fit.length);
         let any_too_small = rows.iter().any(|row| row.fit.headroom == Headroom::No);
         let mut columns =
             vec!["GPU", "?>memory", "?>usable", ">left", "verdict", "?>longest", "?>rows"];
@@ -286,7 +202,7 @@ impl Show for EstimateReport {
         }
         let mut gpus = Table::new(style, &columns);
         let most = |count: Option<u64>| count.map_or_else(|| "–".into(), |count| count.to_string());
-        for row @ Row { fit, .. } in &rows {
+        for (index, row @ Row { fit, .. }) in rows.iter().enumerate() {
             let colour = match fit.headroom {
                 Headroom::Comfortable => Colour::Good,
                 Headroom::Tight => Colour::Waiting,
@@ -296,16 +212,16 @@ impl Show for EstimateReport {
                 sanitize_line(&fit.gpu.name).into(),
                 fit.gpu.vram_bytes_total.to_string().into(),
                 fit.gpu.usable().to_string().into(),
-                left(fit, row.needed).into(),
-                Field::new(verdict(row), colour),
+                row.left().into(),
+                Field::new(row.verdict(), colour),
                 most(fit.length).into(),
                 most(fit.rows).into(),
             ];
             if any_longer {
-                fields.push(most(row.length_offloaded).into());
+                fields.push(most(self.length_offloaded(index)).into());
             }
             if any_too_small {
-                fields.push(changes(row, &self.keys).into());
+                fields.push(sanitize_line(&row.changes(&self.keys)).into());
             }
             gpus.row_of(fields);
         }
@@ -331,7 +247,7 @@ impl Show for EstimateReport {
     }
 
     fn json(&self) -> Value {
-        let gpu = |Row { fit, offloaded, length_offloaded, streamed, streams, .. }: &Row<'_>| {
+        let gpu = |(index, row @ Row { fit, way, streamed, .. }): (usize, &Row<'_>)| {
             json!({
                 "name": fit.gpu.name,
                 "vram_bytes_total": fit.gpu.vram_bytes_total,
@@ -340,9 +256,9 @@ impl Show for EstimateReport {
                 "verdict": fit.headroom,
                 "tier": fit.gpu.tier(),
                 "max_length_fits": fit.length,
-                "max_length_fits_offloaded": length_offloaded,
-                "offloads": offloaded.is_some(),
-                "streams": streams,
+                "max_length_fits_offloaded": self.length_offloaded(index),
+                "offloads": *way == Way::Offloads,
+                "streams": *way == Way::Streams,
                 "layer_offloading": streamed.map(|level| json!({
                     "blocks": level.blocks,
                     "vram_bytes_needed": level.need,
@@ -350,7 +266,8 @@ impl Show for EstimateReport {
                     "added_time_percent": level.added_percent,
                 })),
                 "micro_batch_fits": fit.rows,
-                "changes_to_fit": advice(fit, &self.keys),
+                "changes_to_fit": row.advice(&self.keys),
+                "obstacle": row.obstacle,
             })
         };
         let mut report = json!({
@@ -364,7 +281,7 @@ impl Show for EstimateReport {
             "host": self.host,
             "host_bytes_locked": self.host.locked(),
             "device": self.device,
-            "gpus": self.rows().iter().map(gpu).collect::<Vec<_>>(),
+            "gpus": self.rows().iter().enumerate().map(gpu).collect::<Vec<_>>(),
         });
         if let Some((rollout, step)) = &self.phases {
             report["vram_bytes_step"] = json!(step);
@@ -423,6 +340,8 @@ pub(super) const JSON_KEYS: &str = "\
 - `gpus.max_length_fits`, `gpus.max_length_fits_offloaded`, `gpus.micro_batch_fits`: The longest
     row that fits, the longest with offloading, and the most rows at a time.
 - `gpus.changes_to_fit`: The changes of the recipe that would make it fit.
+- `gpus.obstacle`: What keeps the job from an agent apart from its GPU's memory, such as a missing
+    label or too little host memory; else `null`.
 - `device`: `cuda` or `cpu`, for which the estimate holds.
 - `fleet`: The keys above for the fleet's own device and GPUs, or `null`. Only this key and the next
     depend on a fleet.

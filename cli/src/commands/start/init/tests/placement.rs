@@ -1,0 +1,131 @@
+//! `init` and `estimate` beside the scheduler, on real sizes.
+
+use fleetune_estimate::Sizer;
+use fleetune_estimate::compat::TorchVariant;
+use fleetune_scheduler::explain;
+use fleetune_scheduler::state::{ClockReading, Command};
+use fleetune_shared::view::Verdict;
+use fleetune_shared::{JobSpec, Work};
+use rand::{RngExt, SeedableRng};
+use rand_chacha::ChaCha8Rng;
+
+use super::*;
+use crate::commands::check::estimate::{Targets, known_gpu, report_of};
+use crate::fleet::state_of;
+
+fn model(name: &str) -> ModelSpec {
+    ModelSpec::from_hf_config(&known_config(name).unwrap()).unwrap()
+}
+
+fn agent(card: &str, host_gib: u64) -> Offer {
+    Offer {
+        host_memory_bytes: Some(ByteSize(host_gib << 30)),
+        ..Offer::of(known_gpu(card).unwrap())
+    }
+}
+
+/// Returns the keys and the text of a recipe for an RTX 3080 and an RTX 4000 Ada.
+fn for_two_cards(name: &str, tokens: u64, host_gib: u64, pairs: &[&str]) -> (RecipeKeys, String) {
+    let fleet = fleet_of(["RTX 3080", "RTX 4000 Ada"].map(|card| agent(card, host_gib)));
+    let text = written_on(&model(name), fleet, tokens, pairs).unwrap();
+    (RecipeKeys::read(&text).unwrap(), text)
+}
+
+#[test]
+fn rows_that_a_card_holds_by_offloading_are_not_cut() {
+    let (file, text) = for_two_cards("llama-3.1-8b", 32_000, 32, &[]);
+    assert_eq!((file.max_length, file.over_length), (Some(32_000), None), "{text}");
+    assert!(text.contains("On RTX 4000 Ada (19.52 GiB) it offloads activations"), "{text}");
+}
+
+#[test]
+fn no_gpu_is_given_up_to_spare_it_offloading() {
+    let (file, text) = for_two_cards("llama-3.1-8b", 15_000, 32, &[]);
+    assert_eq!(file.activation_offloading, Some(true), "{text}");
+    assert!(
+        text.contains("It fits 2 of the fleet's 2 GPUs") && !text.contains("streams"),
+        "{text}"
+    );
+}
+
+#[test]
+fn a_streamed_model_decodes_many_answers_at_a_time_and_names_a_machine_that_is_too_small() {
+    let (file, text) = for_two_cards("qwen3-32b", 1_024, 16, &["predict_with_generate=true"]);
+    assert_eq!(
+        (file.layer_offloading, file.per_device_eval_batch_size),
+        (Some(true), None),
+        "{text}"
+    );
+    for part in ["1 of the fleet's 2 GPUs", "has 16.00 GiB of host memory", "generated answers: "] {
+        assert!(text.contains(part), "{text}");
+    }
+}
+
+#[test]
+fn a_label_that_no_agent_has_yet_is_named() {
+    let (_, text) = for_two_cards("llama-3.2-1b", 512, 32, &["labels=[large]"]);
+    assert!(
+        text.contains("No connected agent can run it yet")
+            && text.contains("lacks the label large")
+    );
+}
+
+/// Returns the names of the GPUs on which a dry run would start a recipe.
+fn takers_in_dry_run(offers: &[Offer], model: &ModelSpec, recipe: &Recipe) -> Vec<String> {
+    let (mut state, liveness) = state_of(offers.iter().cloned());
+    // A leader of the present level times its entries.
+    let entry = state.decide(Command::Clock { now_ms: 0 }).timed(Some(ClockReading::new(1, 0, 0)));
+    state.apply_entry(entry).reply.unwrap();
+    let work = Work::Train { recipe: Box::new(recipe.clone()) };
+    let spec = state.with_defaults(JobSpec::new("job".into(), work, Vec::new(), model.clone()));
+    let gpus = explain::plan(&state, &liveness, spec.unwrap(), 0).gpus.into_iter();
+    let mut names =
+        Vec::from_iter(gpus.filter(|it| it.verdict == Verdict::Fits).map(|it| it.gpu.name));
+    names.sort();
+    names
+}
+
+fn takers_in_estimate(offers: &[Offer], model: &ModelSpec, recipe: &Recipe) -> Vec<String> {
+    let sizer = Sizer::Fleetune { model: Box::new(model.clone()), device: Device::Cuda };
+    let targets = Targets::Fleet(Box::new(fleet_of(offers.iter().cloned()).idle()));
+    let json =
+        report_of(&sizer, None, TorchVariant::default(), recipe, &targets, ByteSize(0)).json();
+    let fitting = json["gpus"].as_array().unwrap().iter().filter(|it| it["fits"] == true);
+    let mut names = Vec::from_iter(fitting.map(|it| it["name"].as_str().unwrap().to_owned()));
+    names.sort();
+    names
+}
+
+fn pick<T: Copy>(rng: &mut ChaCha8Rng, values: &[T]) -> T {
+    values[rng.random_range(0..values.len())]
+}
+
+#[test]
+#[ignore = "slow"]
+fn init_estimate_and_the_dry_run_name_the_same_gpus() {
+    let mut written = 0;
+    for seed in 0..60 {
+        let rng = &mut ChaCha8Rng::seed_from_u64(seed);
+        let mut offers =
+            ["RTX 4060", "RTX 3080", "RTX 4000 Ada"].map(|it| agent(it, pick(rng, &[12, 16, 32])));
+        offers[rng.random_range(0..3)].labels.insert("lab".into());
+        let model = model(pick(rng, &["llama-3.2-1b", "llama-3.1-8b", "qwen3-14b", "qwen3-32b"]));
+        let pairs = [
+            pick(rng, &["task=sft", "task=dpo", "predict_with_generate=true"]),
+            pick(rng, &["seed=1", "seed=1", "labels=[lab]", "layer_offloading=false"]),
+        ];
+        let tokens = pick(rng, &[512, 4_096, 15_000, 30_000]);
+        let Ok(text) = written_on(&model, fleet_of(offers.clone()), tokens, &pairs) else {
+            continue;
+        };
+        let recipe = Recipe::read(&text).unwrap().fit_model(&model).unwrap();
+        let takers = takers_in_dry_run(&offers, &model, &recipe);
+        assert!(
+            text.contains(&format!("It fits {} of", takers.len())),
+            "{seed}: {takers:?}\n{text}"
+        );
+        assert_eq!(takers_in_estimate(&offers, &model, &recipe), takers, "{seed}: {text}");
+        written += 1;
+    }
+    assert!(written >= 40, "{written}");
+}
