@@ -91,7 +91,12 @@ int cuMemcpyDtoH_v2(void* to, const void* from, std::size_t bytes) {
 
 int cuMemcpyDtoDAsync_v2(u64 to, u64 from, std::size_t bytes, void* stream) {
     if (!dry) return NEXT(cuMemcpyDtoDAsync_v2)(to, from, bytes, stream);
-    return locked([&] { log_call(memory::is_pinned(from) ? "queued-upload" : memory::is_pinned(to) ? "queued-download" : "copy", bytes); });
+    return locked([&] { log_call("copy", bytes); });
+}
+
+int cuMemcpyAsync(u64 to, u64 from, std::size_t bytes, void* stream) {
+    if (!dry) return NEXT(cuMemcpyAsync)(to, from, bytes, stream);
+    return locked([&] { log_call(memory::is_pinned(from) ? "queued-upload" : "queued-download", bytes); });
 }
 
 int cuMemsetD8Async(u64 to, unsigned char byte, std::size_t bytes, void* stream) {

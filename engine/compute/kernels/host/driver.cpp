@@ -3,6 +3,7 @@
 //
 // FLEETUNE_STAND_IN_MEMORY      memory of the GPU in bytes (10 GiB)
 // FLEETUNE_STAND_IN_LOCKABLE    bytes of host memory that a process can page-lock (no limit)
+// FLEETUNE_STAND_IN_BUS         bytes per second that events report for queued copies over the bus (12e9)
 // FLEETUNE_STAND_IN_CAPABILITY  its compute capability (8.6)
 // FLEETUNE_STAND_IN_NAME        its name
 // FLEETUNE_STAND_IN_USAGE_DIR   a folder where each process keeps its allocated bytes, in a file named by its id
@@ -177,11 +178,21 @@ std::vector<Device> visible_devices() {
 
 bool exists(int device) { return device >= 0 && static_cast<std::size_t>(device) < visible_devices().size(); }
 
+// Bytes of all copies over the bus that were queued without a wait.
+std::uint64_t bus_bytes = 0;
+
 // An event gets its time when the stream reaches it.
 struct Event {
     bool is_recorded = false;
     std::optional<std::chrono::steady_clock::time_point> time;
+    std::uint64_t bus_bytes = 0;
 };
+
+// Returns the time of a copy over the bus. That of the CPU would give an agent a bus that no machine has.
+float bus_ms(std::uint64_t bytes) {
+    const char* rate = std::getenv("FLEETUNE_STAND_IN_BUS");
+    return 1e3 * bytes / (rate == nullptr ? 12e9 : std::atof(rate));
+}
 
 // Returns the shared memory that a block can opt in to. From 8.0 on it is that of consumer GPUs, which have the least.
 int shared_bytes_limit() { return (capability() >= 80 ? 99 : capability() == 75 ? 64 : capability() >= 70 ? 96 : 48) << 10; }
@@ -216,6 +227,13 @@ void use_compile_cache() {
 }
 
 void* pointer(std::uint64_t address) { return reinterpret_cast<void*>(address); }
+
+int queue_copy(std::uint64_t to, std::uint64_t from, std::size_t bytes) {
+    return transfer(CONTINUES, {to, from}, bytes, [=] {
+        if (dry) invented::move(to, from, bytes);
+        else std::memmove(pointer(to), pointer(from), bytes);
+    });
+}
 
 int describe_error(int error, const char** text, bool name) {
     switch (error) {
@@ -363,11 +381,21 @@ int cuMemcpyDtoH_v2(void* to, std::uint64_t from, std::size_t bytes) {
     });
 }
 
+// cuda.h documents this copy only for memory of the GPU.
 int cuMemcpyDtoDAsync_v2(std::uint64_t to, std::uint64_t from, std::size_t bytes, void*) {
-    return transfer(CONTINUES, {to, from}, bytes, [=] {
-        if (dry) invented::move(to, from, bytes);
-        else std::memmove(pointer(to), pointer(from), bytes);
-    });
+    {
+        Guard guard(lock);
+        if (memory::is_pinned(to) || memory::is_pinned(from)) return INVALID_VALUE;
+    }
+    return queue_copy(to, from, bytes);
+}
+
+int cuMemcpyAsync(std::uint64_t to, std::uint64_t from, std::size_t bytes, void*) {
+    {
+        Guard guard(lock);
+        if (memory::is_pinned(to) != memory::is_pinned(from)) bus_bytes += bytes;
+    }
+    return queue_copy(to, from, bytes);
 }
 
 int cuMemsetD8Async(std::uint64_t to, unsigned char byte, std::size_t bytes, void*) {
@@ -417,6 +445,7 @@ int cuLaunchKernel(
     const Kernel& kernel = *function.kernel;
     if (blocks == 0 || blocks >> 31 != 0 || threads > 1024 || shared_bytes > function.shared_bytes_max) return INVALID_VALUE;
     if (const char* problem = kernel.check(arguments)) return current->fault = fault_of(function, problem);
+    if (function.name == "transfer") bus_bytes += *static_cast<std::uint64_t*>(arguments[2]);
     if (function.faults || trigger_bytes() != current->trigger_bytes) {
         stand_in::enqueue([] { return ILLEGAL_ADDRESS; });
     } else if (!dry && !function.idles) {
@@ -437,7 +466,7 @@ int cuEventCreate(Event** event, unsigned) {
 int cuEventRecord(Event* event, void*) {
     Guard guard(lock);
     if (int error = status()) return error;
-    *event = {true, std::nullopt};
+    *event = {true, std::nullopt, bus_bytes};
     stand_in::enqueue([event] { return event->time = std::chrono::steady_clock::now(), SUCCESS; });
     return SUCCESS;
 }
@@ -446,6 +475,7 @@ int cuEventElapsedTime(float* ms, Event* start, Event* end) {
     Guard guard(lock);
     if (!start->is_recorded || !end->is_recorded) return INVALID_HANDLE;
     if (!start->time || !end->time) return NOT_READY;
+    if (end->bus_bytes > start->bus_bytes) return *ms = bus_ms(end->bus_bytes - start->bus_bytes), SUCCESS;
     return *ms = std::chrono::duration<float, std::milli>(*end->time - *start->time).count(), SUCCESS;
 }
 

@@ -5,12 +5,14 @@
 //!   page-locked tensor ◀─▶ kernel `transfer` ◀─▶ GPU      no wait
 //!   large upload, download ◀─▶ the driver's copy          one wait
 //! ```
+//!
+//! If `transfer` is banned, the driver also copies page-locked tensors, likewise without a wait.
 
 use super::account::Traffic;
 use super::ring::{self, Ring};
 use super::spot_check::{SAMPLES, Site, spread};
 use super::twins::TRANSFER;
-use super::{ALL, Arg, DeviceArray, DriverError, Gpu, Launch};
+use super::{ALL, Arg, DeviceArray, DriverError, Gpu, Launch, Work};
 use crate::Result;
 
 /// Bytes that one thread of the kernel copies.
@@ -103,10 +105,34 @@ impl Gpu {
 
     fn queue_transfer(&self, to: &dyn DeviceArray, from: &dyn DeviceArray) -> Result<()> {
         if !self.allows(TRANSFER) {
-            return self.copy(to.address(), from.address(), from.bytes() as usize);
+            return self.transfer_by_driver(to, from);
         }
         let args = [Arg::Out(to), Arg::In(from), Arg::U64(from.bytes())];
         self.launch(&Launch::each(TRANSFER, (from.bytes() as usize).div_ceil(CHUNK), &args))
+    }
+
+    fn transfer_by_driver(&self, to: &dyn DeviceArray, from: &dyn DeviceArray) -> Result<()> {
+        let (target, source, bytes) = (to.address(), from.address(), from.bytes() as usize);
+        self.check_slots()?;
+        if let Some(account) = &mut *self.account.lock() {
+            let [up, down] = [from, to].map(|it| if it.is_pinned() { it.bytes() } else { 0 });
+            account.add("copy", Work::of_launch(bytes, bytes, 0), None, Traffic { up, down });
+        }
+        Ok(self.driver.transfer(target, source, bytes)?)
+    }
+
+    /// Runs [`Self::transfer`], and returns its seconds by the GPU's clock. No other thread may use the
+    /// GPU meanwhile.
+    pub(crate) fn time_transfer(
+        &self,
+        to: &dyn DeviceArray,
+        from: &dyn DeviceArray,
+    ) -> Result<f64> {
+        self.driver.start_timing();
+        let queued = self.transfer(to, from);
+        let seconds = self.driver.end_timing();
+        queued?;
+        Ok(seconds?.values().sum())
     }
 
     /// Copies memory at `address` to `bytes` on the CPU, after all earlier work.

@@ -67,6 +67,7 @@ functions! {
     upload(u64, *const c_void, usize) = "cuMemcpyHtoD_v2";
     download(*mut c_void, u64, usize) = "cuMemcpyDtoH_v2";
     copy(u64, u64, usize, Handle) = "cuMemcpyDtoDAsync_v2";
+    copy_anywhere(u64, u64, usize, Handle) = "cuMemcpyAsync";
     clear(u64, u8, usize, Handle) = "cuMemsetD8Async";
     load_module(*mut Handle, *const c_void) = "cuModuleLoadData";
     module_function(*mut Handle, Handle, *const c_char) = "cuModuleGetFunction";
@@ -470,11 +471,20 @@ impl Driver {
         self.check("cuMemcpyDtoH", status)
     }
 
+    /// Queues a copy within the GPU's memory.
     pub(super) fn copy(&self, to: u64, from: u64, bytes: usize) -> Result<(), DriverError> {
         let f = self.enter()?;
         // SAFETY: the caller allocated as many bytes at both addresses.
         let queue = || unsafe { (f.copy)(to, from, bytes, null_mut()) };
         self.timed("copy", || self.check("cuMemcpyDtoDAsync", queue()))
+    }
+
+    /// Queues a copy from or to page-locked memory. The addresses tell the driver the direction.
+    pub(super) fn transfer(&self, to: u64, from: u64, bytes: usize) -> Result<(), DriverError> {
+        let f = self.enter()?;
+        // SAFETY: the caller allocated as many bytes at both addresses.
+        let queue = || unsafe { (f.copy_anywhere)(to, from, bytes, null_mut()) };
+        self.timed("copy", || self.check("cuMemcpyAsync", queue()))
     }
 
     pub(super) fn clear(&self, address: u64, bytes: usize) -> Result<(), DriverError> {

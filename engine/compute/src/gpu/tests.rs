@@ -132,7 +132,10 @@ fn copies_through_page_locked_memory_do_not_wait() {
     let elements: Vec<u32> = (0..1001).collect();
     let x = GpuTensor::upload(&gpu, &elements, 1001).unwrap();
     let pinned = GpuTensor::pinned_zeros(&gpu, 2000, DType::U32).unwrap();
-    for start in [0, 3] {
+    for (start, is_banned) in [(0, false), (3, false), (5, true)] {
+        if is_banned {
+            gpu.ban(TRANSFER, "for this test");
+        }
         gpu.account(true);
         let part = pinned.narrow(0, start, 1001).unwrap();
         part.assign(&x, 1.0).unwrap();
@@ -142,6 +145,17 @@ fn copies_through_page_locked_memory_do_not_wait() {
         assert_eq!(back.to_vec1::<u32>().unwrap(), elements);
         let account = gpu.account(false).unwrap();
         assert_eq!((account.waits(), account.bytes_up(), account.bytes_down()), (1, 0, 4004));
+    }
+}
+
+#[test]
+#[ignore = "needs a C++ compiler"]
+fn a_copy_within_the_gpu_refuses_host_memory() {
+    let gpu = stand_in();
+    let (own, pinned) = (gpu.allocate(8).unwrap(), gpu.allocate_pinned(8).unwrap());
+    for (to, from) in [(&own, &pinned), (&pinned, &own)] {
+        let error = gpu.copy(to.address(), from.address(), 8).unwrap_err().to_string();
+        assert!(error.contains("cuMemcpyDtoDAsync: CUDA_ERROR_INVALID_VALUE"), "{error}");
     }
 }
 

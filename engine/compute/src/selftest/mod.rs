@@ -14,6 +14,7 @@ mod ban_tests;
 mod blame;
 mod case;
 pub(crate) mod cases;
+pub(crate) mod host;
 pub(crate) mod on_request;
 pub(crate) mod optimizer;
 mod random;
