@@ -49,11 +49,13 @@ pub fn declared() -> io::Result<Option<ByteSize>> {
     parsed.transpose().map_err(io::Error::other)
 }
 
-/// Returns the memory that can be locked now without swapping; `None` if that is unknown.
-pub(crate) fn available() -> Result<Option<ByteSize>> {
+/// Returns the memory that can be locked now without swapping, so that the `reserve` of the machine's owner
+/// stays available; `None` if that is unknown. A limit is already a share, so it loses nothing.
+pub(crate) fn available(reserve: ByteSize) -> Result<Option<ByteSize>> {
     let declared =
         declared().map_err(|error| EngineError::machine(format!("{VARIABLE}: {error}")))?;
-    Ok(lockable(declared, total(), available_memory().map(ByteSize)))
+    let spare = available_memory().map(|bytes| ByteSize(bytes.saturating_sub(reserve.0)));
+    Ok(lockable(declared, total(), spare))
 }
 
 /// Returns whether a control group or Slurm limits this process. [`available`] does not know how much of
@@ -62,14 +64,21 @@ pub(crate) fn is_limited() -> bool {
     ALLOCATED.is_some() || memory_limit().is_some_and(|limit| limit.group.is_some())
 }
 
-/// Returns the least of the sizes, so that an owner who offers a part keeps the memory in use. A size
-/// beyond the machine's overrules the system, as dry runs need.
+/// Returns whether a declared size is beyond the machine's. It then overrules the system, as dry runs need.
+pub(crate) fn overrules(declared: Option<ByteSize>, total: Option<ByteSize>) -> bool {
+    declared > total
+}
+
+/// Returns the least of the sizes, so that an owner who offers a part keeps the memory in use.
 fn lockable(
     declared: Option<ByteSize>,
     total: Option<ByteSize>,
     unused: Option<ByteSize>,
 ) -> Option<ByteSize> {
-    if declared > total { declared } else { [declared, total, unused].into_iter().flatten().min() }
+    if overrules(declared, total) {
+        return declared;
+    }
+    [declared, total, unused].into_iter().flatten().min()
 }
 
 /// Returns the bytes that Slurm has allocated on this node, from the output variables of sbatch(1).

@@ -1,12 +1,21 @@
-//! Page-locked memory that a run on a GPU takes from its machine.
+//! Page-locked memory that a run on a GPU takes from its machine, and the reserve that it leaves.
+//!
+//! ```text
+//!   placement   memory of the machine  ≥  peak + reserve + process
+//!   trainer     available memory       ≥  peak + reserve            before it locks anything
+//!   agent       available memory       ≥  reserve / 2               or the job leaves
+//! ```
 
 use std::fmt;
 
 use fleetune_shared::ByteSize;
 use serde::Serialize;
 
-/// Memory of a machine that is left to the trainer's process and the system, beside what a run locks.
-const UNLOCKED_BYTES: u64 = 2 << 30;
+/// Memory of the trainer's process, beside what it locks.
+const PROCESS_BYTES: u64 = 1 << 30;
+/// Reserve of a run that streams blocks, which may take most of a machine, and of other runs that lock.
+const STREAMING_RESERVE_BYTES: u64 = 4 << 30;
+const RESERVE_BYTES: u64 = 1 << 30;
 
 /// Page-locked memory of a run, by component. The system can neither swap it nor use it otherwise.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
@@ -32,10 +41,14 @@ impl HostMemory {
         ByteSize(self.activations.0 + self.embedding.0 + self.optimizer.0 + self.layers.0)
     }
 
-    /// Returns the memory of a machine that placement counts for the run; 0 if it locks none.
+    /// Returns the memory of a machine that placement counts for the run, with the reserve of the
+    /// machine's owner; 0 if it locks none.
     #[must_use]
     pub fn needed(&self) -> ByteSize {
-        ByteSize(if self.locked().0 == 0 { 0 } else { host_peak(self).0 + UNLOCKED_BYTES })
+        if self.locked().0 == 0 {
+            return ByteSize(0);
+        }
+        ByteSize(host_peak(self).0 + host_reserve(self).0 + PROCESS_BYTES)
     }
 }
 
@@ -43,6 +56,23 @@ impl HostMemory {
 #[must_use]
 pub fn host_peak(host: &HostMemory) -> ByteSize {
     ByteSize(host.locked().0 + host.loading.0)
+}
+
+/// Returns the memory that must still be available to the machine's owner when a run has its peak.
+#[must_use]
+pub fn host_reserve(host: &HostMemory) -> ByteSize {
+    match (host.locked().0, host.layers.0) {
+        (0, _) => ByteSize(0),
+        (_, 0) => ByteSize(RESERVE_BYTES),
+        _ => ByteSize(STREAMING_RESERVE_BYTES),
+    }
+}
+
+/// Returns the available memory below which a job gives way. The owner then has the other half of the
+/// reserve while the job writes its checkpoint.
+#[must_use]
+pub fn host_floor(host: &HostMemory) -> ByteSize {
+    ByteSize(host_reserve(host).0 / 2)
 }
 
 impl fmt::Display for HostMemory {
@@ -60,5 +90,21 @@ impl fmt::Display for HostMemory {
             write!(f, ", with {} more while it loads", self.loading)?;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_need_and_the_floor_follow_from_the_reserve() {
+        let in_mib = |host: HostMemory| {
+            [host.needed(), host_reserve(&host), host_floor(&host)].map(|it| it.0 >> 20)
+        };
+        let (none, gib) = (HostMemory::default(), ByteSize(1 << 30));
+        assert_eq!(in_mib(none), [0, 0, 0]);
+        assert_eq!(in_mib(HostMemory { optimizer: gib, ..none }), [3072, 1024, 512]);
+        assert_eq!(in_mib(HostMemory { layers: gib, loading: gib, ..none }), [7168, 4096, 2048]);
     }
 }

@@ -5,7 +5,7 @@ pub use crate::advice::{
     streaming_advice_within,
 };
 pub use crate::evaluation_cost::evaluation_cost;
-pub use crate::host::host_peak;
+pub use crate::host::{host_floor, host_peak, host_reserve};
 pub use crate::inference::with_least_decoder;
 pub use crate::model_shape::known_image_files;
 pub use crate::run_plan::{

@@ -128,7 +128,7 @@ fn spare_host_memory(order: &TrainOrder, host: HostMemory) -> Result<ByteSize> {
     if is_scarce {
         return Ok(ByteSize(0));
     }
-    let available = host_memory::available()?.unwrap_or_default();
+    let available = host_memory::available(ByteSize(0))?.unwrap_or_default();
     Ok(ByteSize(available.0.saturating_sub(host.locked().0) / SPARE_HOST_SHARE))
 }
 

@@ -316,7 +316,7 @@ fn streamed_fits(name: &str, is_4_bit: bool, cut: &Value) {
         Gpu { name: "RTX 3080".into(), vram_bytes_total, compute_capability: Some((8, 6)), device };
     let published = ModelSpec::from_hf_config(&whole.to_string()).unwrap();
     let on_gpu = level_to_fit(&published, recipe, &gpu).unwrap();
-    assert!(on_gpu.host.needed() <= ByteSize(20 << 30), "{on_gpu:?}");
+    assert!(on_gpu.host.needed() <= ByteSize(22 << 30), "{on_gpu:?}");
 
     let level = if is_whole {
         on_gpu
