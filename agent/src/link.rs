@@ -112,7 +112,7 @@ async fn run_connection(
     }
     match answered(events, Box::pin(report_site(client, site))).await {
         Err(status) if status.code() == Code::InvalidArgument => tracing::warn!(
-            "the coordinator plans without this machine's name and hours: {}",
+            "the coordinator plans without this machine's name, hours and bus: {}",
             status.message()
         ),
         reported => reported?,

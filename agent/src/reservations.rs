@@ -8,12 +8,14 @@ use fleetune_shared::ByteSize;
 use parking_lot::Mutex;
 
 /// Trainer that runs or is being started.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Trainer {
     /// Process ID in the agent's namespace; `None` while the process is being started.
     pub(crate) pid: Option<u32>,
     /// Reserved memory, context included; `None` for a trainer that does not open the GPU.
     pub(crate) vram_bytes: Option<ByteSize>,
+    /// Available host memory below which it must leave; 0 if it locks none.
+    pub(crate) host_floor: ByteSize,
 }
 
 /// Trainers by a number that is never used again.
@@ -39,11 +41,11 @@ pub(crate) struct Reservation {
 
 impl Reservations {
     /// Adds a trainer. Call this before its process starts, so that no measurement sees it earlier.
-    pub(crate) fn add(&self, vram_bytes: Option<ByteSize>) -> Reservation {
+    pub(crate) fn add(&self, vram_bytes: Option<ByteSize>, host_floor: ByteSize) -> Reservation {
         let mut table = self.0.lock();
         let key = table.next_key;
         table.next_key += 1;
-        table.trainers.insert(key, Trainer { pid: None, vram_bytes });
+        table.trainers.insert(key, Trainer { pid: None, vram_bytes, host_floor });
         Reservation { all: self.clone(), key }
     }
 

@@ -44,7 +44,7 @@ use crate::link::{self, LinkEvent};
 use crate::location::location_of;
 use crate::membership::{Membership, connect};
 use crate::outbox::Outbox;
-use crate::owner::{self, GpuStatus};
+use crate::owner::{self, GpuStatus, HostPressure};
 use crate::probe::Probe;
 use crate::reservations::Reservations;
 use crate::roster::Roster;
@@ -73,6 +73,7 @@ pub(crate) struct Member {
     /// Whether an agent of this machine has joined the coordinator with a token before.
     pub(crate) has_joined: bool,
     pub(crate) cache: Arc<Cache>,
+    pub(crate) host_pressure: HostPressure,
     /// Absent for a permanent agent.
     pub(crate) allocation: Option<Arc<Allocation>>,
 }
@@ -82,14 +83,16 @@ pub(crate) async fn run(
     member: Member,
     shutdown: impl Future<Output = ()> + Send,
 ) -> Result<(), AgentError> {
-    let Member { settings, folder, root, probe, key, has_joined, cache, allocation } = member;
+    let Member { settings, folder, root, probe, key, has_joined, cache, host_pressure, allocation } =
+        member;
     if let Some(allocation) = &allocation {
         // The check of the GPU can take minutes.
         allocation.restart(StdInstant::now());
     }
     // Checked first, because a join token works only once.
     let zone = owner::time_zone(&settings.owner)?;
-    let site = crate::site::site_of(&settings.name, settings.owner.hours.as_ref(), &zone);
+    let site =
+        crate::site::site_of(&settings.name, settings.owner.hours.as_ref(), &zone, probe.host_link);
     // Trainers inherit the environment, so an invalid setting of the kernels would fail every job.
     check_isa_limit()
         .map_err(io::Error::other)
@@ -153,7 +156,8 @@ pub(crate) async fn run(
     });
     let yield_within = settings.owner.yield_within;
     let location = location_of(&probe);
-    let (gpu, _watch) = owner::watch(probe, settings.owner, zone, reservations).await;
+    let (gpu, _watch) =
+        owner::watch(probe, settings.owner, zone, reservations, host_pressure, declared).await;
     let availability = gpu.borrow().offer.availability.clone();
     let (to_session, inbox) = mpsc::channel(1024);
     let mut session = Session {

@@ -1,9 +1,9 @@
-//! Machine and hours that an agent reports before each session.
+//! Machine, hours and link to host memory that an agent reports before each session.
 
 use std::{env, io};
 
 use fleetune_shared::AgentName;
-use fleetune_shared::internal::AgentSite;
+use fleetune_shared::internal::{AgentSite, HostLink};
 use fleetune_system::internal::boot_id;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
@@ -12,7 +12,12 @@ use tracing::warn;
 use crate::owner::Hours;
 
 /// Returns the site of an agent whose owner's `hours` are those of `zone`.
-pub(crate) fn site_of(agent: &AgentName, hours: Option<&Hours>, zone: &TimeZone) -> AgentSite {
+pub(crate) fn site_of(
+    agent: &AgentName,
+    hours: Option<&Hours>,
+    zone: &TimeZone,
+    host_link: HostLink,
+) -> AgentSite {
     let machine = machine().inspect_err(|error| {
         warn!(%error, "this machine has no name, so its faults end with this agent");
     });
@@ -20,6 +25,7 @@ pub(crate) fn site_of(agent: &AgentName, hours: Option<&Hours>, zone: &TimeZone)
         agent: agent.clone(),
         machine: machine.ok(),
         hours: hours.and_then(|it| it.lent(&Timestamp::now().to_zoned_datetime(zone.clone()))),
+        host_link,
     }
 }
 

@@ -16,6 +16,7 @@ use crate::compile_cache::CompileCache;
 use crate::folder::DataFolder;
 use crate::gpu_choice::{GpuChoice, GpuSelection, VISIBLE_DEVICES, as_cuda_counts, cuda_gpus};
 use crate::membership::has_joined;
+use crate::owner::HostPressure;
 use crate::probe::settings::device_of;
 use crate::probe::{GpuSettings, Probe, ProbeError, all_gpus};
 use crate::roster::Roster;
@@ -54,6 +55,7 @@ pub async fn run_in(
     let compiled = CompileCache::of(root.root());
     let kept = kept_numbering(&settings)?;
     let explain = |error| with_remedy(error, &settings);
+    let host_pressure = HostPressure::default();
     let Some(selection) = &settings.workstation else {
         let probe = Probe::open_caching(&settings.gpu, &settings.program, Some(&compiled))
             .map_err(explain)?;
@@ -65,6 +67,7 @@ pub async fn run_in(
             probe,
             key,
             has_joined,
+            host_pressure,
             cache,
             allocation,
         };
@@ -87,6 +90,7 @@ pub async fn run_in(
             root: root.root().into(),
             probe,
             key: key.clone(),
+            host_pressure: host_pressure.clone(),
             has_joined,
             cache: Arc::clone(&cache),
             allocation: allocation.clone(),

@@ -138,6 +138,9 @@ impl Coordinator {
         {
             let rates = self.journal.step_rates(*job);
             entry = self.state(|state| speed::with_timing(state, entry, &rates));
+            if !self.logs_level(speed::STREAMED_LEVEL) {
+                entry = speed::without_streamed_timing(entry);
+            }
         }
         entry.timed(self.reading().map(|it| it.of_agent(silent_ms, BTreeMap::new())))
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use fleetune_proto::v1;
 use fleetune_scheduler::Liveness;
-use fleetune_shared::internal::{AgentSite, GpuLocation, LentHours};
+use fleetune_shared::internal::{AgentSite, GpuLocation};
 use fleetune_shared::{AgentName, Telemetry};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::mpsc;
@@ -144,20 +144,17 @@ impl Sessions {
         self.lock().sessions.get(agent)?.site.as_ref()?.machine.clone()
     }
 
-    /// Returns the connected agents whose reported hours `is_new` accepts, with those hours.
-    /// A session without a site means none, unless its agent `reports` them: then they are unknown.
-    pub(crate) fn new_hours(
+    /// Returns the changes that `change_of` finds in the sites of the connected agents. A session without
+    /// a site has none, unless its agent `reports` one: then the site is unknown, and is left out.
+    pub(crate) fn changes_of_sites<T>(
         &self,
         reports: impl Fn(&AgentName) -> bool,
-        is_new: impl Fn(&AgentName, Option<&LentHours>) -> bool,
-    ) -> Vec<(AgentName, Option<LentHours>)> {
+        change_of: impl Fn(&AgentName, Option<&AgentSite>) -> Option<T>,
+    ) -> Vec<T> {
         let open = self.lock();
-        let news = |(agent, line): (&AgentName, &SessionHandle)| {
-            let hours = line.site.as_ref().and_then(|it| it.hours.as_ref());
-            let is_known = line.site.is_some() || !reports(agent);
-            (is_known && is_new(agent, hours)).then(|| (agent.clone(), hours.cloned()))
-        };
-        open.sessions.iter().filter_map(news).collect()
+        let known =
+            open.sessions.iter().filter(|(agent, line)| line.site.is_some() || !reports(agent));
+        known.filter_map(|(agent, line)| change_of(agent, line.site.as_ref())).collect()
     }
 
     /// Stores the telemetry of an agent's GPU.
@@ -269,16 +266,21 @@ impl Open {
 
 #[cfg(test)]
 mod tests {
+    use fleetune_shared::internal::HostLink;
+
     use super::*;
+
+    fn site(agent: &AgentName, machine: Option<String>) -> AgentSite {
+        AgentSite { agent: agent.clone(), machine, hours: None, host_link: HostLink::default() }
+    }
 
     #[test]
     fn a_lost_site_erases_no_hours() {
         for (has_site, reports, erased) in [(false, true, 0), (false, false, 1), (true, true, 1)] {
             let (sessions, agent) = (Sessions::default(), "desk".parse::<AgentName>().unwrap());
-            let site =
-                has_site.then(|| AgentSite { agent: agent.clone(), machine: None, hours: None });
+            let site = has_site.then(|| site(&agent, None));
             let _open = sessions.open(&agent, None, site, &Clock::start());
-            assert_eq!(sessions.new_hours(|_| reports, |_, hours| hours.is_none()).len(), erased);
+            assert_eq!(sessions.changes_of_sites(|_| reports, |_, _| Some(())).len(), erased);
         }
     }
 
@@ -287,7 +289,7 @@ mod tests {
         let (sessions, agent) = (Sessions::default(), "pod-1".parse::<AgentName>().unwrap());
         for machine in ["earlier", "node-7"] {
             let machine = Some(machine.to_owned());
-            sessions.expect_site(AgentSite { agent: agent.clone(), machine, hours: None });
+            sessions.expect_site(site(&agent, machine));
         }
         let location = GpuLocation { host: "pod-1".into(), device: None };
         let site = sessions.take_site(&agent);

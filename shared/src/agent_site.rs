@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::AgentName;
 use crate::booking::is_plain_name;
+use crate::host_link::HostLink;
 use crate::lent_hours::LentHours;
 
 /// Request of `AgentSites/Report`, which an agent sends before each session.
@@ -15,6 +16,9 @@ pub struct AgentSite {
     pub machine: Option<String>,
     /// Hours in which the GPU is lent; `None` if it always is.
     pub hours: Option<LentHours>,
+    /// Measurements by the check of the GPU; none before version 0.8.0.
+    #[serde(default)]
+    pub host_link: HostLink,
 }
 
 impl AgentSite {
@@ -26,6 +30,7 @@ impl AgentSite {
         if !self.machine.as_deref().is_none_or(is_plain_name) {
             return Err("machine: expected a host name of at most 255 bytes".into());
         }
+        self.host_link.check().map_err(|why| format!("host_link: {why}"))?;
         self.hours.iter().try_for_each(LentHours::check).map_err(|why| format!("hours: {why}"))
     }
 }
@@ -43,11 +48,15 @@ mod tests {
         let offset = json!({"from_ms": 0, "ahead_ms": -3_600_000});
         let hours =
             json!({"periods": [period(10, 5), period(604_799_999, 5)], "offsets": [offset]});
-        let valid = json!({"agent": "desk", "machine": "node-7", "hours": hours});
+        let link = json!({"bus_bytes_per_second": 12_000_000_000_u64, "lockable_bytes": 0});
+        let valid =
+            json!({"agent": "desk", "machine": "node-7", "hours": hours, "host_link": link});
         assert_eq!(check(valid.clone()), Ok(()));
         assert_eq!(check(json!({"agent": "desk"})), Ok(()));
         for (key, value, why) in [
             ("/machine", json!("a b"), "machine: "),
+            ("/host_link/bus_bytes_per_second", json!(0), "host_link: expected a bus"),
+            ("/host_link/bus_bytes_per_second", json!(u64::MAX), "host_link: expected a bus"),
             ("/hours/periods", json!([]), "hours: expected periods"),
             ("/hours/periods/1", period(12, 5), "hours: expected periods"),
             ("/hours/periods/1", period(20, u32::MAX), "hours: expected periods"),

@@ -181,6 +181,8 @@ impl OwnerActivity {
             Self::Programs { name, count, vram_bytes } => {
                 let name = name.as_deref().unwrap_or("a program that the driver does not name");
                 match count {
+                    // Programs that need host memory may have nothing on the GPU.
+                    0 | 1 if vram_bytes.0 == 0 => name.into(),
                     0 | 1 => format!("{name}, {vram_bytes}"),
                     more => format!("{name} and {} more, {vram_bytes}", more - 1),
                 }

@@ -37,6 +37,7 @@ mod gpu_family;
 mod gpu_time;
 mod group_stop;
 mod history;
+mod host_link;
 mod inputs;
 #[doc(hidden)]
 pub mod internal;

@@ -13,6 +13,7 @@ use serde_json::Value;
 use crate::booking::BookingView;
 use crate::ending::{Ending, Status};
 use crate::expected_end::ExpectedEnd;
+use crate::host_link::HostLink;
 use crate::main_score::MainScore;
 use crate::recipe::{SweepGoal, SweepStrategy, eval_metric_name};
 use crate::result_check::ResultCheck;
@@ -210,6 +211,8 @@ pub struct AgentExtras {
     pub booking: Option<BookingView>,
     /// Speed as a share of the fastest card's; `None` until it or its GPU model was compared.
     pub relative_speed: Option<f64>,
+    /// Bus and lockable memory, as its agent has measured them.
+    pub host_link: HostLink,
 }
 
 /// Fields of a pipeline that its released view lacks. An older coordinator leaves the defaults.

@@ -6,7 +6,8 @@
 //! after `idle_after` without activity. Memory that may still join the [baseline](super::baseline)
 //! keeps the GPU unavailable only until it has joined or is free. A program that came beside a job
 //! and ends before that may have lacked memory, so it counts as activity, as does
-//! [crowding](super::crowding).
+//! [crowding](super::crowding). The trigger `programs` also fires on a
+//! [lack of host memory](super::host_pressure).
 //!
 //! On a bookable GPU, programs and load may be those of the user who has booked it. Off hours and
 //! input end a booking, so they are reported in their place.
@@ -41,6 +42,8 @@ pub(super) struct Observation {
     pub(super) gpu: Result<Measurement, String>,
     /// Time since the last keyboard, mouse or terminal input, if it is monitored.
     pub(super) input_ago_ms: Option<u64>,
+    /// Programs that need the host memory which jobs have locked.
+    pub(super) host_pressure: Option<OwnerActivity>,
 }
 
 /// Time by both clocks of the machine. Durations are measured by the monotonic clock, because the
@@ -103,7 +106,7 @@ impl AvailabilityPolicy {
             Ok(measured) => {
                 let snapshot = &measured.snapshot;
                 self.xid = snapshot.xid.or(self.xid);
-                let provisional = self.record_activity(measured, seen.input_ago_ms, now);
+                let provisional = self.record_activity(measured, seen, now);
                 // Reasons for which jobs must leave come before those that let running jobs finish.
                 let reasons = [
                     self.check_temperature(snapshot, now_ms),
@@ -126,10 +129,10 @@ impl AvailabilityPolicy {
     fn record_activity(
         &mut self,
         measured: &Measurement,
-        input_ago_ms: Option<u64>,
+        seen: &Observation,
         now: &ClockReading,
     ) -> Option<Availability> {
-        let now_ms = now.uptime_ms;
+        let (now_ms, input_ago_ms) = (now.uptime_ms, seen.input_ago_ms);
         let load = self.load(&measured.snapshot, now_ms);
         let joining = self.joining.take();
         let (programs, provisional) = match self.excess(measured, load.is_some(), now_ms) {
@@ -146,7 +149,8 @@ impl AvailabilityPolicy {
         let allowed = self.policy.triggers.programs;
         let crowded = allowed.and_then(|allowed| self.crowding.activity(measured, allowed, now_ms));
         let load = self.policy.triggers.load.and(load);
-        if let Some(activity) = programs.or(crowded).or(load) {
+        let host_pressure = allowed.and(seen.host_pressure.clone());
+        if let Some(activity) = programs.or(crowded).or(host_pressure).or(load) {
             let is_at_desk = self.is_bookable
                 && self.policy.triggers.input
                 && input_ago_ms

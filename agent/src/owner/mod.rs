@@ -3,6 +3,7 @@
 //! ```text
 //!   probe ── processes, load and temperature ─────┐
 //!   presence ── time of the last input ───────────┼─▶ availability ─▶ Availability, within the offer
+//!   host_pressure ── memory of the machine ───────┤
 //!   policy, clocks ───────────────────────────────┘
 //! ```
 //!
@@ -12,11 +13,13 @@
 mod availability;
 mod baseline;
 mod crowding;
+mod host_pressure;
 mod hours;
 mod policy;
 mod presence;
 mod watch;
 
+pub(crate) use host_pressure::HostPressure;
 pub use hours::{Hours, HoursError, Opening};
 pub use policy::{ActivityTriggers, ActivityTriggersError, OwnerPolicy};
 pub use watch::TimeZoneError;

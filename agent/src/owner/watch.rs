@@ -3,7 +3,8 @@
 
 use std::time::{Duration, Instant};
 
-use fleetune_shared::{Availability, Offer, Telemetry};
+use fleetune_shared::{Availability, ByteSize, Offer, Telemetry};
+use fleetune_train::internal::unused_host_memory;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use thiserror::Error;
@@ -14,6 +15,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
 
 use super::availability::{AvailabilityPolicy, ClockReading, Observation};
+use super::host_pressure::HostPressure;
 use super::policy::{ActivityTriggers, OwnerPolicy};
 use super::presence::InputMonitor;
 use crate::probe::Probe;
@@ -45,6 +47,9 @@ struct GpuWatcher {
     presence: Option<InputMonitor>,
     monitor: AvailabilityPolicy,
     reservations: Reservations,
+    host_pressure: HostPressure,
+    /// Host memory that the owner has declared.
+    declared_host_memory: Option<ByteSize>,
     started: Instant,
     /// Time and free bytes of the last measurement, if glances follow it.
     glancing: Option<(u64, u64)>,
@@ -78,6 +83,8 @@ impl GpuWatcher {
             presence,
             monitor,
             reservations,
+            host_pressure: HostPressure::default(),
+            declared_host_memory: None,
             started: Instant::now(),
             glancing: None,
             watches_programs,
@@ -115,7 +122,11 @@ impl GpuWatcher {
         let telemetry = snapshot.and_then(|snapshot| snapshot.telemetry.clone());
         let idle = |presence: &mut InputMonitor| presence.idle_ms(now.uptime_ms, now_ms());
         let input_ago_ms = self.presence.as_mut().and_then(idle);
-        let availability = self.monitor.decide(&Observation { gpu, input_ago_ms }, now);
+        let host_pressure = self.host_pressure.activity(&self.reservations.trainers(), || {
+            unused_host_memory(self.declared_host_memory)
+        });
+        let seen = Observation { gpu, input_ago_ms, host_pressure };
+        let availability = self.monitor.decide(&seen, now);
         GpuStatus { offer: Offer { availability, ..offer }, telemetry }
     }
 
@@ -168,8 +179,11 @@ pub(crate) async fn watch(
     policy: OwnerPolicy,
     zone: TimeZone,
     reservations: Reservations,
+    host_pressure: HostPressure,
+    declared_host_memory: Option<ByteSize>,
 ) -> (Receiver<GpuStatus>, AbortOnDropHandle<()>) {
-    let mut watcher = GpuWatcher::new(probe, policy, zone, reservations);
+    let alone = GpuWatcher::new(probe, policy, zone, reservations);
+    let mut watcher = GpuWatcher { host_pressure, declared_host_memory, ..alone };
     let first = watcher.poll();
     log_change(&first.offer);
     let (sender, lent) = watch::channel(first);

@@ -257,7 +257,8 @@ mod tests {
             };
             Usage { processes: Some(processes.iter().map(listed).collect()), ..Usage::default() }
         };
-        let trainer = Trainer { pid: Some(50), vram_bytes: Some(ByteSize(4000 * MIB)) };
+        let trainer =
+            Trainer { pid: Some(50), vram_bytes: Some(ByteSize(4000 * MIB)), ..Trainer::default() };
         let mut attribution = Attribution::default();
         attribution.divide(usage(before), &Trainers::new(), 0);
         let measured = attribution.divide(usage(after), &[(0, trainer)].into(), 500);

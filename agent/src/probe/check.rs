@@ -8,6 +8,7 @@ use std::process::Command;
 use fleetune_blobs::create_private;
 use fleetune_compute::internal::{add_crashed_kernels, visible_gpus};
 use fleetune_compute::{EngineError, GpuInfo, open_gpu};
+use fleetune_shared::internal::HostLink;
 use serde::Deserialize;
 use serde_json::Value;
 use tracing::warn;
@@ -27,6 +28,10 @@ pub(super) struct Findings {
     pub(super) crashed_kernels: Vec<String>,
     /// Warning that the machine code did not load.
     pub(super) ptx_fallback: Option<String>,
+    #[serde(default)]
+    pub(super) host_link: HostLink,
+    /// Error that kept `host_link` from being measured.
+    pub(super) host_link_error: Option<String>,
 }
 
 /// Like [`GpuInfo::first`], also if kernels crash. This process and its trainers then ban those.
@@ -37,7 +42,9 @@ pub fn first_gpu() -> Result<Option<GpuInfo>, EngineError> {
     if visible_gpus()?.is_none_or(|gpus| gpus.is_empty()) {
         return Ok(None);
     }
-    add_crashed_kernels(check(&own_program(), None, None)?.crashed_kernels);
+    // A single command plans nothing by the bus, and would only start later.
+    let findings = findings_of(quick_test(&own_program()).arg("--only-kernels"))?;
+    add_crashed_kernels(findings.crashed_kernels);
     let gpu = open_gpu(0)?;
     Ok(Some(GpuInfo { name: gpu.name().to_owned(), free: gpu.free()? }))
 }
@@ -49,8 +56,7 @@ pub(super) fn check(
     uuid: Option<&str>,
     compiled: Option<&CompileCache>,
 ) -> Result<Findings, EngineError> {
-    let mut command = Command::new(program);
-    command.args(["selftest", "--device", "cuda", "--quick", "--output", "json"]);
+    let mut command = quick_test(program);
     command.envs(uuid.map(|uuid| (VISIBLE_DEVICES, uuid)));
     if let Some(folder) = compiled.map(CompileCache::path) {
         if let Err(error) = create_private(folder) {
@@ -59,7 +65,19 @@ pub(super) fn check(
         }
         command.env(CACHE_PATH, folder);
     }
-    let checked = command.output().map_err(|error| EngineError::io(program, error))?;
+    findings_of(&mut command)
+}
+
+fn quick_test(program: &Path) -> Command {
+    let mut command = Command::new(program);
+    command.args(["selftest", "--device", "cuda", "--quick", "--output", "json"]);
+    command
+}
+
+fn findings_of(command: &mut Command) -> Result<Findings, EngineError> {
+    let checked = command.output();
+    let checked =
+        checked.map_err(|error| EngineError::io(Path::new(command.get_program()), error))?;
     let printed: Value = serde_json::from_slice(&checked.stdout).unwrap_or_default();
     match Findings::deserialize(&printed) {
         Ok(findings) => Ok(findings),

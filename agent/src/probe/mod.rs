@@ -31,6 +31,7 @@ use std::ffi::OsStr;
 use std::path::Path;
 use std::time::Instant;
 
+use fleetune_shared::internal::HostLink;
 use fleetune_shared::{ByteSize, Device, Gpu, GpuTier, Offer};
 use nvml_wrapper::error::NvmlError;
 use thiserror::Error;
@@ -160,6 +161,8 @@ pub struct Probe {
     pub(crate) banned_kernels: Vec<String>,
     /// Those among them that crashed it, which trainers must not try.
     pub(crate) crashed_kernels: Vec<String>,
+    /// Bus and lockable memory, as the check has measured them.
+    pub(crate) host_link: HostLink,
 }
 
 impl Probe {
@@ -185,9 +188,24 @@ impl Probe {
             findings.set(check::check(program, uuid, compiled).map_err(|error| error.to_string())?);
             Ok(())
         })?;
-        let check::Findings { banned_kernels, crashed_kernels, ptx_fallback } = findings.take();
+        let check::Findings {
+            banned_kernels,
+            crashed_kernels,
+            ptx_fallback,
+            host_link,
+            host_link_error,
+        } = findings.take();
         probe.crashed_kernels = crashed_kernels;
+        probe.host_link = host_link;
         let name = &probe.gpu.name;
+        if let Some(measured) = host_link.describe() {
+            info!("GPU {name} and host memory: {measured}");
+        }
+        if let Some(error) = host_link_error {
+            warn!(
+                "GPU {name}: its bus and the memory that can be locked are not measured: {error}"
+            );
+        }
         if let Some(warning) = ptx_fallback {
             warn!("GPU {name}: {warning}");
         }
@@ -279,6 +297,7 @@ impl Probe {
             lost: false,
             banned_kernels: Vec::new(),
             crashed_kernels: Vec::new(),
+            host_link: HostLink::default(),
         }
     }
 
@@ -307,7 +326,9 @@ impl Probe {
     /// any amount of memory.
     pub fn measure(&mut self, trainers: &BTreeSet<u32>) -> GpuReading {
         let vram_bytes = Some(self.gpu.vram_bytes_total);
-        let trainer = |pid: &u32| (u64::from(*pid), Trainer { pid: Some(*pid), vram_bytes });
+        let trainer = |pid: &u32| {
+            (u64::from(*pid), Trainer { pid: Some(*pid), vram_bytes, ..Trainer::default() })
+        };
         let now_ms = self.opened.elapsed().as_millis() as u64;
         let (offer, measured) = self.measure_at(now_ms, || trainers.iter().map(trainer).collect());
         GpuReading { offer, snapshot: measured.map(|measured| measured.snapshot) }

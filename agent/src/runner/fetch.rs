@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use fleetune_blobs::create_private;
 use fleetune_estimate::internal::Streaming;
+use fleetune_estimate::{HostMemory, estimate_host};
 use fleetune_proto::client::{BlobSources, Peer};
 use fleetune_proto::internal::BaseFile;
 use fleetune_shared::internal::{HasKind, encoder_memory};
@@ -48,6 +49,21 @@ impl Start {
         if self.spec.kind().merges() { None } else { Some(self.vram_bytes_limit) }
     }
 
+    /// Returns the host memory that the trainer must lock on `device`.
+    pub(super) fn host_memory(&self, device: Device) -> HostMemory {
+        let levels = Streaming::of_job(&self.spec).filter(|_| device == Device::Cuda);
+        match (levels, self.spec.recipe()) {
+            (Some(levels), _) => levels.within(self.budget()).host,
+            (None, Some(recipe)) => estimate_host(&self.spec.model, recipe, device),
+            (None, None) => HostMemory::default(),
+        }
+    }
+
+    /// Returns the GPU memory for which the trainer plans.
+    fn budget(&self) -> ByteSize {
+        self.vram_bytes_budget.unwrap_or(self.vram_bytes_limit)
+    }
+
     /// Returns the kind of the job's result.
     pub(super) fn result_kind(&self) -> ArtifactKind {
         match &self.spec.work {
@@ -73,7 +89,7 @@ impl Start {
         let mut work = OrderedWork::of(&job, workspace.out(), device, Some(self.vram_bytes_limit));
         if let OrderedWork::Train(order) | OrderedWork::Loop(order) = &mut work {
             order.data.cache = Some(tokens.clone());
-            order.memory_bytes_budget = self.vram_bytes_budget.or(Some(self.vram_bytes_limit));
+            order.memory_bytes_budget = Some(self.budget());
             order.pause_at = self.pause_at;
         }
         if let OrderedWork::Eval { cache, .. } = &mut work {
@@ -210,7 +226,7 @@ fn process_limit(work: &Work, model: &ModelSpec, device: Device, reserved: ByteS
         }
         // Page-locked memory may count as the process's data.
         (Work::Train { recipe }, _) => {
-            let host = fleetune_estimate::estimate_host(model, recipe, device);
+            let host = estimate_host(model, recipe, device);
             ByteSize(reserved.0.saturating_add(host.locked().0))
         }
         _ => reserved,
@@ -364,6 +380,30 @@ mod tests {
         });
         let model = ModelSpec::from_hf_config(&config).unwrap();
         JobSpec::new("job".into(), work, Vec::from_iter(inputs), model)
+    }
+
+    #[test]
+    fn an_attempt_locks_what_its_recipe_and_its_reservation_require() {
+        let locked = |keys: &str, gib: u64, device| {
+            let mut spec = job_with(&[]);
+            let keys = format!("model_name_or_path: m\ndataset_name: d\nr: 16\n{keys}");
+            let recipe = Recipe::read(&keys).unwrap().fit_model(&spec.model).unwrap();
+            spec.work = Work::Train { recipe: Box::new(recipe) };
+            let start = Start {
+                spec,
+                checkpoint: None,
+                vram_bytes_limit: ByteSize(gib * GIB),
+                vram_bytes_budget: None,
+                pause_at: None,
+                sources: Vec::new(),
+            };
+            let host = start.host_memory(device);
+            (host.locked().0 > 0, host.layers.0 > 0)
+        };
+        assert_eq!(locked("layer_offloading: true", 9, Device::Cuda), (true, true));
+        assert_eq!(locked("layer_offloading: true", 80, Device::Cuda), (false, false));
+        assert_eq!(locked("layer_offloading: true", 9, Device::Cpu), (false, false));
+        assert_eq!(locked("optim: paged_adamw_8bit", 80, Device::Cuda), (true, false));
     }
 
     #[test]

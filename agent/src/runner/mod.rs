@@ -36,6 +36,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use fleetune_compute::internal::{CRASHED_KERNELS, EARLIER_BANS};
+use fleetune_estimate::internal::host_floor;
 use fleetune_proto::v1;
 use fleetune_proto::v1::report::Change;
 use fleetune_rewards::PythonSandbox;
@@ -295,7 +296,8 @@ impl Attempt {
                 );
             }
         };
-        let reservation = self.context.reservations.add(start.vram_bytes_on_gpu());
+        let floor = host_floor(&start.host_memory(self.context.device));
+        let reservation = self.context.reservations.add(start.vram_bytes_on_gpu(), floor);
         let variables = vec![
             (EARLIER_BANS, self.context.bans.list().into()),
             (CRASHED_KERNELS, self.context.crashed_kernels.join(",").into()),

@@ -83,6 +83,11 @@ fn speed(agent: &AgentDetails) -> Option<String> {
     Some(format!("{} {:.2}", agent.name, agent.extras.relative_speed?))
 }
 
+/// Returns what an agent has measured of its host memory, if anything: `desk (bus 12.0 GB/s)`.
+fn host_link(agent: &AgentDetails) -> Option<String> {
+    Some(format!("{} ({})", agent.name, agent.extras.host_link.describe()?))
+}
+
 /// Returns a line for each program and host that an agent allows as a reward.
 fn allowed_rewards(agent: &AgentDetails) -> Vec<String> {
     let (name, allowed) = (&agent.name, &agent.offer.allowed_rewards);
@@ -159,6 +164,10 @@ impl Show for AgentList<'_> {
         if !speeds.is_empty() {
             notes.push(format!("speed relative to the fastest GPU: {}", speeds.join(", ")));
         }
+        let links = Vec::from_iter(self.agents.iter().filter_map(host_link));
+        if !links.is_empty() {
+            notes.push(format!("host memory: {}", links.join(", ")));
+        }
         if notes.is_empty() { text } else { format!("{text}\n\n{}", notes.join("\n")) }
     }
 
@@ -205,14 +214,18 @@ pub(super) const JSON_KEYS: &str = "\
 ## Agents
 
 `agent list` prints a list of objects with these keys.
-`agent drain`, `agent pause` and `agent resume` leave out `temporary`, `booking` and
-`relative_speed`.
+`agent drain`, `agent pause` and `agent resume` leave out `temporary`, `booking`,
+`relative_speed` and `host_link`.
 
 - `name`, `version`: The agent and its version of Fleetune.
 - `connected`, `draining`: Whether it is connected, and whether it only finishes its jobs.
 - `temporary`: Whether it ends when it is idle, as in an allocation of a cluster.
 - `relative_speed`: Its measured speed, where the fastest GPU has 1. It is `null` until jobs have
     compared it or its GPU model with the others.
+- `host_link.bus_bytes_per_second`, `host_link.lockable_bytes`: The rate of copies from host memory
+    to its GPU, and the most host memory that its driver locks, as
+    [the self-test](../operate/gpus.md#the-bus-and-locked-memory) has measured them. Each is `null`
+    if it was not measured, and the second also if no limit was met.
 - `jobs`: The numbers of its jobs.
 - `booking`: The [booking](#bookings) that has its GPU, or `null`.
 - `vram_bytes_reserved`, `vram_bytes_available`: The memory that is reserved for jobs, and the
@@ -271,6 +284,18 @@ mod tests {
         assert!(table.ends_with(&format!("fastest GPU: {} 0.25", agents[1].name)), "{table}");
         assert_eq!(json[0]["relative_speed"], Value::Null);
         assert_eq!(json[1]["relative_speed"], 0.25);
+    }
+
+    #[test]
+    fn only_a_measured_host_link_is_shown() {
+        let mut agents = views::opened(views::agents());
+        let link = serde_json::json!({"bus_bytes_per_second": 3_200_000_000_u64, "lockable_bytes": 1 << 30});
+        agents[1].extras.host_link = serde_json::from_value(link.clone()).unwrap();
+        let list = AgentList::new(&agents);
+        let (table, name) = (list.table(Style::PLAIN), &agents[1].name);
+        let line = format!("\nhost memory: {name} (bus 3.2 GB/s, locks at most 1.00 GiB)");
+        assert!(table.ends_with(&line), "{table}");
+        assert_eq!(list.json()[1]["host_link"], link);
     }
 
     #[test]

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use fleetune_compute::gpu::Properties;
 use fleetune_compute::selftest::{Report, Unit};
+use fleetune_shared::internal::HostLink;
 use fleetune_shared::{ByteSize, Device, TrainSummary};
 use serde_json::{Value, json};
 
@@ -29,6 +30,27 @@ pub(crate) struct GpuFacts {
     /// Memory of this process's context and of all other processes.
     pub(crate) used: ByteSize,
     pub(crate) cublas: Option<PathBuf>,
+    pub(crate) host: HostFindings,
+}
+
+/// Result of measuring the bus and the lockable memory. By default, nothing is measured.
+#[derive(Default)]
+pub(crate) struct HostFindings {
+    pub(crate) link: HostLink,
+    /// Why the measurement failed.
+    pub(crate) error: Option<String>,
+}
+
+impl HostFindings {
+    pub(crate) fn line(&self) -> String {
+        let text = match (&self.error, self.link.describe()) {
+            (Some(error), _) => format!("not measured: {}", sanitize_line(error)),
+            (None, None) => "not measured".into(),
+            (None, Some(text)) if self.link.lockable_bytes.is_some() => text,
+            (None, Some(text)) => format!("{text}, met no limit of locked memory"),
+        };
+        format!("host memory: {text}")
+    }
 }
 
 impl GpuFacts {
@@ -38,13 +60,14 @@ impl GpuFacts {
         let version = |(major, minor): &(u32, u32)| format!("{major}.{minor}");
         format!(
             "{}, compute capability {}, driver for CUDA {}\n{} of memory, {} of it taken by the context and other \
-             processes\ncuBLAS: {}\n\n",
+             processes\ncuBLAS: {}\n{}\n\n",
             sanitize_line(name),
             version(capability),
             version(cuda_version),
             ByteSize(*memory_bytes_total),
             self.used,
             self.cublas.as_ref().map_or("not used".into(), |path| path.to_string_lossy()),
+            self.host.line(),
         )
     }
 
@@ -52,6 +75,8 @@ impl GpuFacts {
         let mut facts = json!(self.properties);
         facts["memory_bytes_used"] = self.used.0.into();
         facts["cublas"] = json!(self.cublas.as_ref().map(|path| path.to_string_lossy()));
+        facts["host_link"] = json!(self.host.link);
+        facts["host_link_error"] = json!(self.host.error);
         facts
     }
 }

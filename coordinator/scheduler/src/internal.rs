@@ -24,6 +24,7 @@ pub use crate::state::agents::autoscalers::Autoscaler;
 pub use crate::state::agents::temporary::TemporaryLookups;
 pub use crate::state::bookings::BookingLookups;
 pub use crate::state::group_stop::GroupStop;
+pub use crate::state::host_links::{HOST_LINK_LEVEL, logged_host_link};
 pub use crate::state::jobs::defaults::storage_after_merge;
 pub use crate::state::jobs::ending::HasEnding;
 pub use crate::state::kept_tags::KeptTags;
@@ -68,7 +69,9 @@ pub mod fit {
 /// The model of speed.
 pub mod speed {
     pub use crate::calibration::step_rates::StepRates;
-    pub use crate::state::log::timing::{LEVEL, with_timing};
+    pub use crate::state::log::timing::{
+        LEVEL, STREAMED_LEVEL, with_timing, without_streamed_timing,
+    };
     pub use crate::state::speed::{relative_speed, with_known_speeds};
 }
 

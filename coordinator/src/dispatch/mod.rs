@@ -10,10 +10,10 @@
 
 mod bookings;
 mod effects;
-mod hours;
 mod job_files;
 mod moves;
 mod planned;
+mod sites;
 mod stages;
 mod stops;
 mod workers;
@@ -146,7 +146,7 @@ impl Leader {
         if let Err(error) = self.watch_agents().await {
             tracing::warn!(%error, "the history of agents did not reach the log");
         }
-        hours::record(&coordinator).await;
+        sites::record(&coordinator).await;
         bookings::advance(&coordinator, now_ms).await;
         self.notifier.check_bookings(&coordinator);
         self.place(Policy { lease_ms }, now_ms).await;

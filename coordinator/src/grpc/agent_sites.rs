@@ -1,4 +1,4 @@
-//! Machines and hours that agents report before their sessions.
+//! Machines, hours and buses that agents report before their sessions.
 
 use std::sync::Arc;
 

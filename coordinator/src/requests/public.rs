@@ -157,7 +157,8 @@ pub(super) fn explanation(job: &Job, why: Explanation) -> Explanation {
 /// Returns an agent as users who are not admins see it.
 pub(super) fn agent(mut agent: AgentDetails) -> AgentDetails {
     // The booking is already as its reader may see it.
-    let AgentExtras { temporary: _, booking: _, relative_speed: _ } = &mut agent.extras;
+    let AgentExtras { temporary: _, booking: _, relative_speed: _, host_link: _ } =
+        &mut agent.extras;
     // Any user who knows the hash of a file can name it in a job.
     agent.offer.blobs_cached.clear();
     agent

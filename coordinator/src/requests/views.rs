@@ -10,6 +10,7 @@ use fleetune_scheduler::internal::ends::{
     EndForecast, ExpectedEnds, ForecastSubjects, expected_ends, has_queued_jobs, live_end_ms,
     with_live_steps,
 };
+use fleetune_scheduler::internal::logged_host_link;
 use fleetune_scheduler::internal::speed::relative_speed;
 use fleetune_scheduler::internal::sweep::{idle_keys, ranked_sweep, trial_counts, view_with};
 use fleetune_scheduler::internal::sweep_control::{losses_and_retry, lost_in_pipeline};
@@ -359,7 +360,8 @@ impl<'a> Views<'a> {
         let temporary = self.state.is_temporary(&view.name);
         let booking = self.bookings(self.state.booking_on(&view.name)).pop();
         let speed = self.state.agent(&view.name).and_then(|it| relative_speed(&self.state, it));
-        Open::new(view, AgentExtras { temporary, booking, relative_speed: speed })
+        let host_link = logged_host_link(&self.state, &view.name).unwrap_or_default();
+        Open::new(view, AgentExtras { temporary, booking, relative_speed: speed, host_link })
     }
 
     /// Returns the views of all agents.

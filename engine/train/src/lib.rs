@@ -27,6 +27,7 @@ mod ends;
 mod evaluate;
 mod filled_passes;
 mod generation;
+mod host_link;
 pub mod host_memory;
 mod image_references;
 mod initial_weights;

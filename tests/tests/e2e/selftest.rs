@@ -219,11 +219,31 @@ fn quick_check(broken: &str, capability: &str) -> Value {
 
 #[test]
 #[ignore = "needs a C++ compiler"]
+fn the_bus_and_a_small_limit_of_locked_memory_are_measured() {
+    let variables = [
+        ("FLEETUNE_STAND_IN_BUS", "3200000000"),
+        ("FLEETUNE_STAND_IN_LOCKABLE", "536870912"),
+        ("FLEETUNE_HOST_MEMORY", "1024GiB"),
+    ];
+    let expected =
+        serde_json::json!({"bus_bytes_per_second": 3_200_000_000_u64, "lockable_bytes": 480 << 20});
+    let quick =
+        selftest(&["--device", "cuda", "--dtype", "float32", "--output", "json"], &variables);
+    assert_eq!(serde_json::from_slice::<Value>(&quick.stdout).unwrap()["host_link"], expected);
+    let (output, report) = report(&["--dtype", "float32", "--only", "kernels"], &variables);
+    assert_eq!(report["kernels"]["gpu"]["host_link"], expected);
+    let table = String::from_utf8_lossy(&output.stdout);
+    assert!(table.contains("host memory: bus 3.2 GB/s, locks at most 480"), "{table}");
+}
+
+#[test]
+#[ignore = "needs a C++ compiler"]
 fn the_quick_check_goes_on_after_each_crash() {
     let report = quick_check("transfer!,lion!,sgd", "8.6");
     assert_eq!(report["crashed_kernels"], serde_json::json!(["lion", "transfer"]), "{report}");
     let banned = report["banned_kernels"].as_object().unwrap();
     assert_eq!(Vec::from_iter(banned.keys()), ["lion", "sgd", "transfer"]);
+    assert_eq!(report["host_link"]["bus_bytes_per_second"], 12_000_000_000_u64, "by the driver");
 }
 
 #[test]

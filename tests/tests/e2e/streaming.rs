@@ -2,6 +2,7 @@
 
 use fleetune_stub_nvml::GpuAnswer;
 use fleetune_tests::lab::{LLAMA_3_2_1B, Lab};
+use fleetune_tests::wait_for;
 use serde_json::{Value, json};
 
 use crate::PROGRAM;
@@ -80,4 +81,20 @@ fn a_job_goes_elsewhere_if_the_driver_cannot_lock_its_blocks() {
     assert_eq!(job["phase"], "succeeded", "{job:#}");
     let attempts = job["attempts"].as_array().unwrap();
     assert_eq!(attempts.last().unwrap()["agent"], "other");
+}
+
+#[test]
+#[ignore = "needs a C++ compiler"]
+fn an_agent_offers_its_bus_and_the_memory_that_it_can_lock() {
+    let mut lab = Lab::new(PROGRAM);
+    let variables =
+        [("FLEETUNE_STAND_IN_BUS", "3200000000"), ("FLEETUNE_STAND_IN_LOCKABLE", "100000000")];
+    lab.add_gpu_with("desk", small_gpu(), &variables);
+    let expected = json!({"bus_bytes_per_second": 3_200_000_000_u64, "lockable_bytes": 64 << 20});
+    wait_for("the bus", || {
+        let shown = lab.fleet.json(&["agent", "show", "desk"])?;
+        (shown["now"]["host_link"] == expected).then_some(())
+    });
+    let shown = run(&lab, SMALL, "agent show desk", true);
+    assert!(shown.contains("host memory: desk (bus 3.2 GB/s, locks at most 64"), "{shown}");
 }

@@ -48,7 +48,7 @@ impl Day {
         self.uptime_ms += seconds.unsigned_abs() * 1000;
         let now = ClockReading { wall: self.now.clone(), uptime_ms: self.uptime_ms };
         let gpu = gpu.map(|snapshot| Measurement { snapshot, ..Measurement::default() });
-        self.monitor.decide(&Observation { gpu, input_ago_ms }, &now)
+        self.monitor.decide(&Observation { gpu, input_ago_ms, host_pressure: None }, &now)
     }
 
     /// Changes the wall clock, but not the monotonic clock.

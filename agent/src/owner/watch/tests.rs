@@ -120,7 +120,7 @@ impl TestAgent {
     }
 
     fn reserve(&self, mib: u64) -> Reservation {
-        self.watcher.reservations.add(Some(ByteSize(mib * MIB)))
+        self.watcher.reservations.add(Some(ByteSize(mib * MIB)), ByteSize(0))
     }
 
     /// Starts a trainer that holds its reservation and keeps the GPU busy.
@@ -572,5 +572,27 @@ fn a_listed_program_is_noticed_while_another_job_starts_or_ends() {
             assert_eq!(agent.watcher.pause(), GLANCE_INTERVAL);
             assert!(!agent.after(GLANCE_INTERVAL));
         }
+    });
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn a_job_leaves_for_the_idle_time_if_its_machine_lacks_memory() {
+    in_child_process(&[], || {
+        let mut agent = TestAgent::new(GpuAnswer::rtx_3080());
+        // No machine has that much memory.
+        let job = agent.watcher.reservations.add(None, ByteSize(u64::MAX));
+        agent.watcher.declared_host_memory = Some(ByteSize(u64::MAX));
+        agent.stays(true, 2);
+        agent.watcher.declared_host_memory = None;
+        assert!(!agent.poll() && agent.offer.availability.evicts_jobs());
+        let reason = agent.offer.availability.reason(0).unwrap();
+        assert_eq!(reason, "its owner uses it: programs that need the host memory of jobs");
+        agent.leaves_for_the_idle_time(job);
+
+        let _job = agent.watcher.reservations.add(None, ByteSize(u64::MAX));
+        let policy = OwnerPolicy { triggers: ActivityTriggers::OFF, ..OwnerPolicy::default() };
+        agent.watcher.monitor = AvailabilityPolicy::new(policy);
+        agent.stays(true, 2);
     });
 }

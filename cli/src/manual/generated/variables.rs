@@ -32,7 +32,7 @@ const TABLE: &[Row] = &[
     Variables(
         &["FLEETUNE_HOST_MEMORY"],
         "The host memory that an agent offers and a run may lock, such as `24GiB`. A size \
-         beyond the machine's also skips the check for available memory. A job that waits for \
+         beyond the machine's also skips the checks for available memory. A job that waits for \
          host memory keeps later jobs from that memory, but not from an idle GPU. It preempts \
          only jobs of the GPU that it will take, and ends no server.",
     ),

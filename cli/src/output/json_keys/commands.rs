@@ -380,7 +380,8 @@ A part that did not run is `null`.
 - `nvml`: NVML's answers while the GPU is `idle` and after it is `opened`. Other programs appear
     by their process ids.
 - `nvml.job`: Its answers at several times during the job.
-- `kernels`: `gpu`, and in `ops` each operation's difference from the CPU.
+- `kernels`: `gpu`, and in `ops` each operation's difference from the CPU. `gpu` has the
+    `host_link` and `host_link_error` of [the quick self-test](#quick-self-test).
 - `training`: The job, with `passed`, `steps`, and its losses, memory and speed as in a case.
 - `cases`: A list of [cases](#cases-of-the-gpu-report).";
 
@@ -421,7 +422,9 @@ pub(super) const QUICK: &str = "\
 - `device`, `passed`: The tested device and the verdict.
 - `banned_kernels`: The kernels that failed a check, with the reason for each.
 - `crashed_kernels`: Those among them that are suspected of a crash.
-- `ptx_fallback`: The warning that the machine code did not load, or `null`.";
+- `ptx_fallback`: The warning that the machine code did not load, or `null`.
+- `host_link`: `bus_bytes_per_second` and `lockable_bytes`, as [an agent](#agents) has them.
+- `host_link_error`: Why their measurement failed, or `null`.";
 
 pub(super) const DOCS: &str = "\
 ## Pages of the manual

@@ -11,7 +11,7 @@ use super::timings::{TimedCard, WeightedTiming};
 
 /// Weight of a comparison between jobs whose data may differ.
 const OTHER_DATA_WEIGHT: f64 = 0.25;
-/// Weight of steps that also wait for rewards, or for the card's other jobs. It is so low that they
+/// Weight of steps that also wait for rewards, copies or the card's other jobs. It is so low that they
 /// decide only between cards that have had no better comparison for days.
 const WAITING_STEPS_WEIGHT: f64 = 0.001;
 /// Weight of the whole time of an attempt. It decides only until steps are reported.
@@ -102,7 +102,7 @@ fn compare(cards: usize, timings: &[WeightedTiming<'_>]) -> Comparison {
         let observed = |ln_time, weight: f64| Observation { card, ln_time, weight: weight * share };
         whole_times
             .push(((key, it.rewards), observed(it.ln_unit_ms(), it.weight * WHOLE_TIME_WEIGHT)));
-        if let Some(rate) = it.timing.token_rate {
+        if let Some(rate) = it.timing.resident_token_rate() {
             let ln_time = -(rate * it.timing.sharers()).ln();
             same_work.push(((key, it.rewards), observed(ln_time, it.weight)));
             let similar = observed(ln_time, it.weight * OTHER_DATA_WEIGHT);

@@ -18,7 +18,7 @@ impl RowLength {
     /// Returns the lengths in timings; `None` if no trainer has counted tokens.
     pub(super) fn of(timings: &[WeightedTiming<'_>]) -> Option<Self> {
         let real = timings.iter().filter_map(|it| {
-            let share = it.timing.token_rate? * it.steps_ms() / 1e3 / it.timing.units;
+            let share = it.timing.resident_token_rate()? * it.steps_ms() / 1e3 / it.timing.units;
             Some(((share.min(1.0) * limit_of(it.timing.key)).ln(), it.weight))
         });
         let limits = timings.iter().map(|it| (limit_of(it.timing.key).ln(), it.weight));

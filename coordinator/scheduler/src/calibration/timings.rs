@@ -32,6 +32,9 @@ pub(crate) struct AttemptTiming {
     pub(crate) others: u32,
     /// Date of the report.
     pub(crate) at_ms: u64,
+    /// If the attempt streams blocks: the predicted factor by which their copies lengthen `run_ms`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) slowdown: Option<f64>,
 }
 
 impl AttemptTiming {
@@ -40,9 +43,15 @@ impl AttemptTiming {
         f64::from(self.others) + 1.0
     }
 
-    /// Returns whether the steps include time that is not the card's: other jobs' turns, or rewards.
+    /// Returns the speed of the steps, unless it includes the copies of streamed blocks.
+    pub(super) fn resident_token_rate(&self) -> Option<f64> {
+        self.token_rate.filter(|_| self.slowdown.is_none())
+    }
+
+    /// Returns whether the steps include time that is not the card's: other jobs' turns, rewards, or
+    /// the copies of streamed blocks.
     pub(super) fn has_waiting_steps(&self) -> bool {
-        self.others > 0 || self.key.text.online.is_some()
+        self.others > 0 || self.key.text.online.is_some() || self.slowdown.is_some()
     }
 }
 
@@ -62,9 +71,10 @@ pub(super) struct WeightedTiming<'a> {
 }
 
 impl WeightedTiming<'_> {
-    /// Returns the time without the share of validation answers.
+    /// Returns the time without the share of validation answers and of streamed blocks.
     pub(super) fn steps_ms(&self) -> f64 {
-        self.timing.run_ms as f64 / self.validation_factor.unwrap_or(1.0)
+        let factor = self.validation_factor.unwrap_or(1.0) * self.timing.slowdown.unwrap_or(1.0);
+        self.timing.run_ms as f64 / factor
     }
 
     /// Returns the logarithm of the milliseconds for a unit of work, alone on the card.

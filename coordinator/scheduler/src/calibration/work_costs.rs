@@ -157,14 +157,16 @@ impl FittedCost {
     }
 }
 
-/// Keeps the timings of the largest group that has any, and those on a shared card only if there
-/// are no others. Returns whether they are shared, and their group.
+/// Keeps the timings of the largest group that has any, and those on a shared card or with streamed
+/// blocks only if there are no others. Returns whether they are shared, and their group.
 fn keep_comparable(
     timings: &mut Vec<WeightedTiming<'_>>,
     speeds: &[FittedSpeed],
 ) -> Option<(bool, usize)> {
-    let rank = |it: &WeightedTiming<'_>| (it.timing.others > 0, speeds[it.card].group);
-    let best = timings.iter().map(rank).min()?;
+    let rank = |it: &WeightedTiming<'_>| {
+        (it.timing.others > 0, it.timing.slowdown.is_some(), speeds[it.card].group)
+    };
+    let best @ (is_shared, _, group) = timings.iter().map(rank).min()?;
     timings.retain(|it| rank(it) == best);
-    Some(best)
+    Some((is_shared, group))
 }

@@ -19,6 +19,7 @@ mod group_index;
 pub(crate) mod group_stop;
 mod history;
 pub(crate) mod idle_fleet;
+pub(crate) mod host_links;
 pub(crate) mod jobs;
 pub(crate) mod kept_tags;
 pub(crate) mod lent_hours;
@@ -36,7 +37,7 @@ pub(crate) mod workers;
 use std::collections::BTreeMap;
 use std::io::BufWriter;
 
-use fleetune_shared::internal::LentHours;
+use fleetune_shared::internal::{HostLink, LentHours};
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{Accuracy, AgentName, AttemptStats, BlobHash, GpuFamily, JobId};
 use imbl::{OrdMap, OrdSet};
@@ -175,6 +176,9 @@ pub struct State {
     /// Hours of the GPUs that are not always lent.
     #[serde(skip_serializing_if = "OrdMap::is_empty")]
     lent_hours: OrdMap<AgentName, LentHours>,
+    /// Buses and lockable memory of the agents that have measured any.
+    #[serde(skip_serializing_if = "OrdMap::is_empty")]
+    host_links: OrdMap<AgentName, HostLink>,
     /// Whether a client has built it from views, without a log. `speeds` is then the summary that it got,
     /// and no average of whole jobs.
     #[serde(skip)]
@@ -240,6 +244,8 @@ struct Snapshot {
     autoscalers: Autoscalers,
     #[serde(default)]
     lent_hours: OrdMap<AgentName, LentHours>,
+    #[serde(default)]
+    host_links: OrdMap<AgentName, HostLink>,
 }
 
 impl From<Snapshot> for State {
@@ -274,6 +280,7 @@ impl From<Snapshot> for State {
             temporary_agents,
             autoscalers,
             lent_hours,
+            host_links,
         } = stored;
         let ledger = ledger.unwrap_or_else(|| Ledger::of(jobs.iter().map(|job| &**job)));
         let mut index = Index::default();
@@ -325,6 +332,7 @@ impl From<Snapshot> for State {
             timeline,
             temporary_agents: temporary_agents.restored().into(),
             lent_hours,
+            host_links,
             autoscalers: autoscalers.restored().into(),
             is_from_views: false,
             index,

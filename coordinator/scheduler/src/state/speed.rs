@@ -5,7 +5,7 @@
 //! ```
 //!
 //! A timing includes its job's validation answers. The fit takes their share out, and the cost of
-//! other work gets the share of its own.
+//! other work gets the share of its own. The same holds for the copies of streamed blocks.
 //!
 //! Without timings, as while a coordinator is older, the answers are those of version 0.5.0. The
 //! logs of the first releases need them to replay.

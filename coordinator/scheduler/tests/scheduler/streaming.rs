@@ -1,9 +1,13 @@
 //! Jobs with `layer_offloading` in a fleet.
 
 use fleetune_estimate::known_config;
-use fleetune_scheduler::internal::speed::relative_speed;
-use fleetune_scheduler::state::{Report, Submitted};
-use fleetune_shared::{ByteSize, JobId, JobSpec, ModelSpec, Offer, Work};
+use fleetune_scheduler::internal::speed::{
+    LEVEL, STREAMED_LEVEL, StepRates, relative_speed, with_timing, without_streamed_timing,
+};
+use fleetune_scheduler::internal::{Operation, logged_host_link};
+use fleetune_scheduler::state::{Command, Report, State, Submitted};
+use fleetune_shared::internal::HostLink;
+use fleetune_shared::{Artifact, ByteSize, JobId, JobSpec, ModelSpec, Offer, Work};
 
 use crate::oom_retry::runs_out;
 use crate::scenario::{Fleet, GIB, gpu, name, needs, phase, recipe};
@@ -14,12 +18,12 @@ const LARGE: f64 = 19.52;
 const KEY: &str = "layer_offloading: true";
 const STEPS: u64 = 1_000;
 
-/// Returns an upgraded fleet whose agents have these GiB on their GPU, and 20 GiB on a machine each.
+/// Returns an upgraded fleet whose agents have these GiB on their GPU, and 24 GiB on a machine each.
 fn fleet(agents: &[(&str, f64)]) -> Fleet {
     let mut fleet = Fleet::new();
     (fleet.version, fleet.stopwatch) = (env!("CARGO_PKG_VERSION"), Some((1, 0)));
     for ((name, gib), host) in agents.iter().zip(1..) {
-        join(&mut fleet, name, *gib, (host, 20));
+        join(&mut fleet, name, *gib, (host, 24));
     }
     fleet
 }
@@ -130,16 +134,66 @@ fn every_card_of_a_lab_takes_a_trial_of_14b() {
 fn streamed_blocks_take_the_memory_of_their_machine() {
     let mut fleet = fleet(&[]);
     for name in ["a", "b"] {
-        join(&mut fleet, name, SMALL, (1, 20));
+        join(&mut fleet, name, SMALL, (1, 24));
     }
     let jobs = [(); 2].map(|()| submit(&mut fleet, "qwen3-32b"));
     assert_eq!(jobs.map(|id| fleet.place(id)), [Some("a"), None]);
     let why = fleet.explain(jobs[1]).summary;
     assert!(why.contains("of host memory, and other jobs hold"), "{why}");
     // A card that holds the model needs none of it.
-    join(&mut fleet, "c", 48.0, (1, 20));
+    join(&mut fleet, "c", 48.0, (1, 24));
     fleet.settle();
     assert_eq!(fleet.place(jobs[1]), Some("c"));
+}
+
+#[test]
+fn a_machine_must_hold_the_blocks_and_its_owners_reserve() {
+    let mut fleet = fleet(&[]);
+    join(&mut fleet, "a", SMALL, (1, 20));
+    let why = refusal(fleet, "qwen3-32b", KEY);
+    assert!(why.contains("has 20.00 GiB of host memory, the job needs 20."), "{why}");
+}
+
+#[test]
+fn streamed_steps_time_the_next_job() {
+    let mut fleet = fleet(&[("a", SMALL)]);
+    let [first, next] = [(); 2].map(|()| submit(&mut fleet, "qwen3-32b"));
+    run(&mut fleet, first, STEPS / 2, 9_000);
+    let expected_ms = |fleet: &Fleet| {
+        fleet.state.ms_expected(fleet.job(next), fleet.state.agent(&name("a")).unwrap())
+    };
+    assert_eq!(expected_ms(&fleet), None);
+    fleet.checkpoint(first, STEPS / 2);
+    // The jobs would take turns. The copies count once, although both timing and prediction have them.
+    let ratio = expected_ms(&fleet).unwrap() as f64 / (2 * STEPS * 9_000) as f64;
+    assert!((0.99..1.01).contains(&ratio), "{ratio}");
+
+    fleet.wait(9_000);
+    let artifact = Artifact { step: STEPS / 2 + 1, ..fleet.job(first).checkpoint.clone().unwrap() };
+    let (agent, attempt, now_ms) = (name("a"), fleet.job(first).attempt, fleet.now_ms);
+    let report = Report::Checkpoint { artifact };
+    let entry = fleet.state.decide(Command::Report { agent, job: first, attempt, report, now_ms });
+    let timed = with_timing(&fleet.state, entry, &StepRates::default());
+    assert_eq!(timed.level(), STREAMED_LEVEL);
+    assert!(without_streamed_timing(timed).level() <= LEVEL);
+}
+
+#[test]
+fn a_host_link_is_stored_until_its_agent_has_none_or_is_removed() {
+    let mut fleet = fleet(&[("a", SMALL), ("b", SMALL)]);
+    let link =
+        HostLink { bus_bytes_per_second: Some(3_200_000_000), lockable_bytes: Some(ByteSize(GIB)) };
+    for agent in ["a", "b", "unknown"].map(name) {
+        fleet.apply_operation(Operation::HostLink { agent, link }).reply.unwrap();
+    }
+    let snapshot = serde_json::to_string(&fleet.state).unwrap();
+    let restored: State = serde_json::from_str(&snapshot).unwrap();
+    assert_eq!(logged_host_link(&restored, &name("a")), Some(link));
+
+    let link = HostLink::default();
+    fleet.apply_operation(Operation::HostLink { agent: name("a"), link }).reply.unwrap();
+    fleet.apply(Command::Forget { agent: name("b"), now_ms: fleet.now_ms }).reply.unwrap();
+    assert!(!serde_json::to_string(&fleet.state).unwrap().contains("host_links"));
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use fleetune_proto::internal::{report_site, stop_group};
+use fleetune_proto::internal::{ReadsJobs, report_site, stop_group};
 use fleetune_proto::members::MemberId;
 use fleetune_proto::v1::{self, agent_message::Message, peers_client::PeersClient};
 use fleetune_scheduler::state::LEVEL;
@@ -144,7 +144,7 @@ async fn the_leader_logs_pruning_by_loss_once_every_member_reads_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_leader_logs_machines_and_hours_once_every_member_reads_them() {
+async fn the_leader_logs_machines_hours_and_buses_once_every_member_reads_them() {
     let (cluster, third) = with_stopped_member().await;
     let rig = &cluster.members[cluster.leader().await];
     let (client, log) = (rig.client(), rig.settings().data_dir.join("raft/sled"));
@@ -152,6 +152,7 @@ async fn the_leader_logs_machines_and_hours_once_every_member_reads_them() {
         let site = serde_json::json!({
             "agent": name,
             "machine": format!("node-of-{name}"),
+            "host_link": {"bus_bytes_per_second": 3_200_000_000_u64, "lockable_bytes": 1 << 30},
             "hours": {
                 "periods": [{"begin_ms": 0, "length_ms": length_ms}],
                 "offsets": [{"from_ms": 0, "ahead_ms": 0}],
@@ -171,11 +172,20 @@ async fn the_leader_logs_machines_and_hours_once_every_member_reads_them() {
     early.started().await;
     assert!(!stores(&log, "node-of-early") && !stores(&log, ":46800001"));
 
-    announce(&cluster, third, LEVEL).await;
+    announce(&cluster, third, 5).await;
     let _late = join("late", 2, 46_800_002).await;
     for text in ["node-of-late", ":46800001", ":46800002"] {
         until(text, async || stores(&log, text).then_some(())).await;
     }
+    assert!(!stores(&log, "host_link"));
+
+    announce(&cluster, third, LEVEL).await;
+    let _last = join("last", 3, 46_800_003).await;
+    let link = until("the bus", async || {
+        let link = client.views().agents().await.unwrap()[0].extras.host_link;
+        link.bus_bytes_per_second.zip(link.lockable_bytes)
+    });
+    assert_eq!(link.await, (3_200_000_000, GIB));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -21,18 +21,19 @@ use fleetune_compute::tensor::DType;
 use fleetune_compute::{open_backend, open_gpu, selftest};
 use fleetune_shared::recipe::Dtype;
 use fleetune_shared::{ByteSize, Device};
+use fleetune_train::internal::measure_host_link;
 
 use self::model::ModelReport;
 use crate::Failure;
 use crate::commands::options::device::DeviceArg;
 use crate::context::Context;
 use crate::output::SelftestReport;
-use crate::output::selftest::{GpuFacts, Operations};
+use crate::output::selftest::{GpuFacts, HostFindings, Operations};
 
 /// Compare every operation of the engine with its reference, and time it.
 ///
 /// The inputs are fixed and have the size of a SmolLM2-135M block. The exit status is 1 if a result
-/// differs.
+/// differs. With a GPU, it also measures the bus and the host memory that can be locked.
 #[derive(Debug, Args)]
 pub(crate) struct Selftest {
     /// Device to compute on [default: cpu; with --report: cuda]
@@ -90,12 +91,15 @@ pub(crate) struct Selftest {
     /// lacks some variants of RoPE scaling, so a model with one can differ without a fault.
     #[arg(long, value_name = "PATH", conflicts_with_all = ["report", "quick"])]
     model: Option<PathBuf>,
-    /// Only check that the device computes correct results, in less than a second; with --report,
+    /// Only check that the device computes correct results, in about a second; with --report,
     /// use tiny sizes
     ///
     /// It finds only the kernels that fail on small tensors, not those that fail at a job's sizes.
     #[arg(long)]
     quick: bool,
+    /// Do not measure the bus and the memory that can be locked
+    #[arg(long, hide = true, requires = "quick", conflicts_with = "report")]
+    only_kernels: bool,
     /// Time for each operation in milliseconds
     #[arg(long, value_name = "MS", default_value_t = 200)]
     time: u64,
@@ -181,6 +185,8 @@ impl Selftest {
                 crashed.join(",")
             ));
         }
+        let host = gpu.filter(|_| !self.only_kernels).map(measure_host);
+        let host = host.inspect(|it| context.output.note(&it.line())).unwrap_or_default();
         let passed = bans.is_empty();
         let verdict = match passed {
             true => "all results are correct",
@@ -192,6 +198,8 @@ impl Selftest {
             "banned_kernels": bans,
             "crashed_kernels": crashed,
             "ptx_fallback": gpu.and_then(|gpu| describe_ptx_fallback(gpu)),
+            "host_link": host.link,
+            "host_link_error": host.error,
         });
         context.output.done(&format!("{name}: {verdict}"), json)?;
         status(passed)
@@ -228,6 +236,9 @@ impl Selftest {
             reports.extend(selftest::run_other_kernels(&*backend)?);
             operations.push(Operations { dtype: name, reports });
         }
+        // After the operations, which name a wrong kernel and end the GPU's idle power state.
+        let facts =
+            facts.zip(gpu).map(|(facts, gpu)| GpuFacts { host: measure_host(gpu), ..facts });
         Ok(SelftestReport { gpu: facts, operations })
     }
 }
@@ -253,7 +264,15 @@ fn facts(gpu: &Arc<Gpu>) -> Result<GpuFacts, Failure> {
     let properties = gpu.properties().clone();
     let used = ByteSize(properties.memory_bytes_total.saturating_sub(gpu.free()?.0));
     let cublas = Cuda::new(gpu.clone(), DType::BF16).cublas_path().map(PathBuf::from);
-    Ok(GpuFacts { properties, used, cublas })
+    Ok(GpuFacts { properties, used, cublas, host: HostFindings::default() })
+}
+
+/// Measures the bus and the memory that can be locked. A GPU computes without either, so an error is only shown.
+fn measure_host(gpu: &Arc<Gpu>) -> HostFindings {
+    match measure_host_link(gpu) {
+        Ok(link) => HostFindings { link, error: None },
+        Err(error) => HostFindings { error: Some(error.to_string()), ..HostFindings::default() },
+    }
 }
 
 fn status(passed: bool) -> Result<(), Failure> {

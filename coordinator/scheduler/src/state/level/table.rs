@@ -158,6 +158,15 @@ pub(super) const LEVELS: &[Level] = &[
             "model.model_type=qwen4_text",
         ],
     },
+    Level {
+        version: "0.8.0",
+        additions: &[
+            "operation.host_link",
+            "snapshot.host_links",
+            "timed.slowdown",
+            "latest.slowdown",
+        ],
+    },
 ];
 
 /// Inputs that give an evaluation a level, because older agents would take them for its rows.

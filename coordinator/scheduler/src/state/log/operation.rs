@@ -2,7 +2,7 @@
 //! is closed. An entry has one beside its command: beside `Clock` if it stands alone.
 
 use fleetune_shared::AgentName;
-use fleetune_shared::internal::LentHours;
+use fleetune_shared::internal::{HostLink, LentHours};
 use serde::{Deserialize, Serialize};
 
 use super::record_change::RecordChange;
@@ -46,6 +46,13 @@ pub enum Operation {
     StopGroup(GroupStop),
     /// Divides or ends a generation on several GPUs.
     Workers(WorkerChange),
+    /// Replaces what an agent has measured between its GPU and host memory.
+    HostLink {
+        /// Agent of the GPU.
+        agent: AgentName,
+        /// Its measurements.
+        link: HostLink,
+    },
 }
 
 impl Operation {
@@ -67,6 +74,7 @@ impl State {
             Operation::LentHours { agent, hours } => self.set_lent_hours(agent, hours),
             Operation::StopGroup(stop) => self.stop_group(&stop),
             Operation::Workers(change) => self.change_workers(change),
+            Operation::HostLink { agent, link } => self.set_host_link(agent, link),
         }
     }
 }

@@ -186,6 +186,7 @@ impl State {
         let left = self.leave(name, now_ms)?;
         self.store_faults(name);
         self.lent_hours.remove(name);
+        self.host_links.remove(name);
         self.fenced.remove(name);
         if let Some(agent) = self.agents.remove(name) {
             let nothing = Offer { blobs_cached: BTreeSet::new(), ..agent.offer.clone() };

@@ -1,0 +1,34 @@
+//! Buses and lockable memory that agents have measured, by which plans size and time streamed blocks.
+
+use fleetune_shared::AgentName;
+use fleetune_shared::internal::HostLink;
+
+use super::State;
+use super::effect::{Effect, Outcome, done};
+
+/// Lowest level at which members read the [`HostLink`] of an agent.
+pub const HOST_LINK_LEVEL: u32 = 6;
+
+/// Returns what the log has for an agent; `None` if it is not listed.
+#[must_use]
+pub fn logged_host_link(state: &State, agent: &AgentName) -> Option<HostLink> {
+    state.agent(agent).map(|_| state.host_link(agent))
+}
+
+impl State {
+    /// Returns what an agent has measured. That is nothing for an older agent, and while a coordinator
+    /// is older.
+    pub(crate) fn host_link(&self, agent: &AgentName) -> HostLink {
+        self.host_links.get(agent).copied().unwrap_or_default()
+    }
+
+    /// Stores the measurements of an agent. An agent that is not listed has none.
+    pub(super) fn set_host_link(&mut self, agent: AgentName, link: HostLink) -> Outcome {
+        if link == HostLink::default() || self.agent(&agent).is_none() {
+            self.host_links.remove(&agent);
+        } else {
+            self.host_links.insert(agent, link);
+        }
+        done(vec![Effect::Replan])
+    }
+}

@@ -1,0 +1,53 @@
+//! Owners' hours and measured buses on their way from the sessions to the log, from which all plans read them.
+
+use fleetune_scheduler::internal::{
+    HOST_LINK_LEVEL, HOURS_LEVEL, Operation, has_other_hours, logged_host_link, reports_hours,
+};
+use fleetune_scheduler::state::State;
+use fleetune_shared::AgentName;
+use fleetune_shared::internal::AgentSite;
+
+use crate::coordinator::Coordinator;
+
+/// Returns the operation that gives the log a fact of an agent's site, unless the log has it.
+type Change = fn(&State, &AgentName, Option<&AgentSite>) -> Option<Operation>;
+
+/// The facts of a site, each with the level at which members read it.
+const FACTS: [(u32, Change); 2] = [(HOURS_LEVEL, other_hours), (HOST_LINK_LEVEL, other_host_link)];
+
+/// Proposes the reported facts that the log lacks, once all members read them.
+pub(super) async fn record(coordinator: &Coordinator) {
+    for (level, change) in FACTS {
+        if !coordinator.logs_level(level) {
+            continue;
+        }
+        let operations = coordinator.state(|state| {
+            coordinator.sessions.changes_of_sites(
+                |agent| reports_hours(state, agent),
+                |agent, site| change(state, agent, site),
+            )
+        });
+        for operation in operations {
+            let entry = coordinator.operation_entry(operation);
+            if let Err(error) = coordinator.propose_entry(&entry).await {
+                return tracing::warn!(%error, "an agent's hours or bus did not reach the log");
+            }
+        }
+    }
+}
+
+fn other_hours(state: &State, agent: &AgentName, site: Option<&AgentSite>) -> Option<Operation> {
+    let hours = site.and_then(|it| it.hours.as_ref());
+    has_other_hours(state, agent, hours)
+        .then(|| Operation::LentHours { agent: agent.clone(), hours: hours.cloned() })
+}
+
+fn other_host_link(
+    state: &State,
+    agent: &AgentName,
+    site: Option<&AgentSite>,
+) -> Option<Operation> {
+    let link = site.map(|it| it.host_link).unwrap_or_default();
+    (logged_host_link(state, agent)? != link)
+        .then(|| Operation::HostLink { agent: agent.clone(), link })
+}
