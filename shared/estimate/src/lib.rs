@@ -44,7 +44,9 @@ use std::collections::BTreeMap;
 
 use fleetune_shared::internal::StreamsBlocks;
 use fleetune_shared::recipe::CheckpointingLevel;
-use fleetune_shared::{ByteSize, Device, Estimate, JobSpec, MemoryPlan, ModelSpec, Recipe, Work};
+use fleetune_shared::{
+    ByteSize, Device, Estimate, JobSpec, MemoryPlan, ModelSpec, Recipe, Work, sub_batch_tokens,
+};
 
 use self::run::Run;
 use self::stored::Base;
@@ -72,13 +74,17 @@ const TOKENIZER: u64 = 512;
 
 /// Estimates a training run of `recipe` on `model`: the peak of the run with the longest
 /// micro-batch or rollout that the recipe allows. For `gradient_checkpointing: auto`, this is the minimum that
-/// the run needs without [`Recipe::offloaded_by_auto`].
+/// the run needs without [`Recipe::offloaded_by_auto`]: online RL on a GPU then counts its smallest
+/// passes and its smallest rollout.
 #[must_use]
 pub fn estimate_training(model: &ModelSpec, recipe: &Recipe, device: Device) -> Estimate {
-    estimate_with_plan(model, recipe, device, &MemoryPlan::uniform(recipe.gradient_checkpointing))
+    let (base, division) = (Base::of(model), run_plan::finest_division(model, recipe, device));
+    Run::divided(&base, recipe, device, division)
+        .peak(&MemoryPlan::uniform(recipe.gradient_checkpointing))
 }
 
-/// Estimates a training run as [`estimate_training`], with the activations that `plan` keeps.
+/// Estimates a training run with the micro-batches and rollouts of its recipe, and with the activations
+/// that `plan` keeps.
 #[must_use]
 pub fn estimate_with_plan(
     model: &ModelSpec,
@@ -102,7 +108,7 @@ pub fn estimate_host(model: &ModelSpec, recipe: &Recipe, device: Device) -> Host
 /// Returns the most tokens that a pass of a training run computes.
 #[must_use]
 pub fn pass_tokens(model: &ModelSpec, recipe: &Recipe, device: Device) -> usize {
-    training::Batch::largest(model, recipe, device).tokens
+    training::Batch::largest(model, recipe, sub_batch_tokens(recipe, device)).tokens
 }
 
 /// Estimates `work` on `model` for every device.

@@ -20,14 +20,22 @@ pub fn plan_within(
     device: Device,
     budget: Option<ByteSize>,
 ) -> MemoryPlan {
+    plan_of_run(&Run::new(&Base::of(model), recipe, device), model, recipe, budget)
+}
+
+/// Computes [`plan_within`] for a `run` of `recipe`, whose passes may be divided.
+pub(crate) fn plan_of_run(
+    run: &Run<'_>,
+    model: &ModelSpec,
+    recipe: &Recipe,
+    budget: Option<ByteSize>,
+) -> MemoryPlan {
     let level = recipe.gradient_checkpointing;
     if level != CheckpointingLevel::Auto {
         return MemoryPlan::uniform(level);
     }
     let Some(budget) = budget else { return MemoryPlan::default() };
     let blocks = model.num_hidden_layers;
-    let base = Base::of(model);
-    let run = Run::new(&base, recipe, device);
     let fits = |plan: &MemoryPlan| run.peak(plan).total() <= budget;
     let fullest = |everything: usize| {
         let plan = |count: u64| MemoryPlan { everything, all_but_gates: count as usize - 1 };

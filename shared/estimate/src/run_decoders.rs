@@ -1,8 +1,8 @@
 //! Limits of the decoders of a training run.
 //!
-//! On a GPU they grow only into memory that the run's estimate holds anyway, however it keeps its
+//! On a GPU they grow only into memory that the undivided run needs anyway, however it keeps its
 //! activations. So wherever that estimate fits, they depend neither on the memory nor on checkpointing and
-//! offloading, and a resumed run has the same passes, which round alike.
+//! offloading, and a resumed run has the same passes, which round alike. With less memory they shrink.
 //!
 //! Tasks of a new run can use more, see [`crate::task_decoder`].
 
@@ -12,6 +12,7 @@ use fleetune_shared::{ByteSize, DecodeLimits, Device, Estimate, ModelSpec, Recip
 
 use crate::decoder_sizes::{DecoderSizes, whole_cache};
 use crate::run::{Run, wave_limits};
+use crate::run_plan::estimate_undivided;
 use crate::stored::Base;
 
 /// A run whose decoders are sized.
@@ -20,7 +21,7 @@ pub struct RunDecoders<'a> {
     model: &'a ModelSpec,
     recipe: &'a Recipe,
     device: Device,
-    /// Memory of the run, if that is less than its estimate.
+    /// Memory of the run, if that is less than its undivided estimate.
     scarce: Option<ByteSize>,
 }
 
@@ -33,7 +34,7 @@ impl<'a> RunDecoders<'a> {
         device: Device,
         memory: Option<ByteSize>,
     ) -> Self {
-        let estimate = crate::estimate_training(model, recipe, device).total();
+        let estimate = estimate_undivided(model, recipe, device).total();
         Self { model, recipe, device, scarce: memory.filter(|it| *it < estimate) }
     }
 
@@ -74,7 +75,7 @@ impl<'a> RunDecoders<'a> {
         };
         let steady = [false, true].map(|offloads| {
             let recipe = self.recipe.with_offloading(offloads);
-            within(&recipe, crate::estimate_training(self.model, &recipe, self.device).total())
+            within(&recipe, estimate_undivided(self.model, &recipe, self.device).total())
         });
         let shrunk = self.scarce.map(|memory| within(self.recipe, memory));
         let size = |it: &DecodeLimits| (it.cache_tokens, it.sequences);

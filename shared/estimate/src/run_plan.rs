@@ -1,27 +1,35 @@
-//! Use of the memory that a run gets beyond its estimate, under `gradient_checkpointing: auto`.
+//! Use of a run's memory under `gradient_checkpointing: auto`.
 //!
 //! On a GPU, smaller passes and an embedding in host memory leave more memory for activations, so that
-//! less is recomputed. A run never needs either to fit. Estimates and placement therefore do not know of
-//! them, and also hold for older trainers, which use neither.
+//! less is recomputed. A run on the rows of a data set never needs either to fit. Its estimate and its
+//! placement therefore do not know of them, and also hold for older trainers, which use neither.
+//!
+//! A micro-batch of online RL has whole groups of answers, and is often too large for any GPU. So the
+//! estimate of such a run counts its [`finest_division`], and older trainers need [`estimate_undivided`].
 
 use std::iter::successors;
 
 use fleetune_shared::internal::vision::HasVision;
 use fleetune_shared::internal::{HasKeys, HasKind, StreamsBlocks, answers_validation_rows};
-use fleetune_shared::recipe::{Batching, CheckpointingLevel, Method};
+use fleetune_shared::recipe::{CheckpointingLevel, Method};
 use fleetune_shared::{
-    ByteSize, Device, Estimate, MemoryPlan, ModelSpec, Recipe, sub_batch_tokens,
+    ByteSize, Device, Estimate, JobSpec, MemoryPlan, ModelSpec, Recipe, sub_batch_tokens,
 };
 
-use crate::run::Run;
+use crate::plan::plan_of_run;
+use crate::run::{Division, Run};
 use crate::stored::Base;
-use crate::{estimate_host, estimate_training, estimate_with_plan, pass_tokens, plan_within};
+use crate::training::Batch;
+use crate::{estimate_host, estimate_training, estimate_with_plan};
 
 /// Fewest tokens of a pass that is split off: enough for the products to fill a GPU.
 pub(crate) const LEAST_PASS_TOKENS: usize = 2048;
 /// Tokens that take as long as a further pass does with its launches and its reading of weights. The
 /// predictions for Llama-8B on an RTX 3080 give about half of this.
 const TOKENS_PER_PASS: f64 = 128.0;
+/// Answers that a rollout must be able to decode at a time, unless its recipe has `max_num_seqs`. Each
+/// decoding pass reads all weights, so fewer answers would take most of a run's time.
+const LEAST_ROLLOUT_ANSWERS: usize = 8;
 
 /// How a run uses its memory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -53,6 +61,28 @@ pub enum Passes {
     Open,
     /// A run that has begun with this value. It decides the order of sums, so it stays.
     Fixed(Option<usize>),
+    /// The same, but online RL takes smaller passes if the budget does not hold this value. Its
+    /// estimate promises no more.
+    AtMost(Option<usize>),
+}
+
+impl Passes {
+    /// Returns the values of [`RunPlan::pass_rows`] that a plan can have, from the largest passes.
+    fn choices(self, model: &ModelSpec, recipe: &Recipe, device: Device) -> Vec<Option<usize>> {
+        let (first, may_shrink) = match self {
+            Self::Open => (None, true),
+            Self::Fixed(rows) => (rows, false),
+            Self::AtMost(rows) => (rows, learns_online(recipe)),
+        };
+        let whole = recipe.batching.micro_batch;
+        let first = first.filter(|rows| device == Device::Cuda && (1..whole).contains(rows));
+        let mut choices = vec![first];
+        if may_shrink && splits_by_memory(model, recipe, device) {
+            let smaller = smaller_passes(model, recipe).into_iter();
+            choices.extend(smaller.filter(|rows| *rows < first.unwrap_or(whole)).map(Some));
+        }
+        choices
+    }
 }
 
 impl RunPlan {
@@ -61,60 +91,49 @@ impl RunPlan {
     #[must_use]
     pub fn fastest(model: &ModelSpec, recipe: &Recipe, device: Device, limits: PlanLimits) -> Self {
         let PlanLimits { budget, lockable, passes } = limits;
-        let is_auto = recipe.gradient_checkpointing == CheckpointingLevel::Auto;
-        let mut rows = vec![None];
-        match passes {
-            Passes::Fixed(fixed) if device == Device::Cuda => {
-                rows[0] = fixed.filter(|rows| (1..recipe.batching.micro_batch).contains(rows));
-            }
-            // Each further pass would copy the streamed blocks again.
-            Passes::Open if recipe.streamed_blocks() > 0 => {}
-            Passes::Open if is_auto && device == Device::Cuda && may_split(model, recipe) => {
-                rows.extend(smaller_passes(model, recipe).map(Some));
-            }
-            Passes::Fixed(_) | Passes::Open => {}
-        }
         let embedding = recipe
             .offloaded_by_auto(device)
             .map(|offloaded| estimate_host(model, &offloaded, device).embedding)
             .filter(|bytes| (1..=lockable.0).contains(&bytes.0));
-        let base = Base::of(model);
-        let timed = |pass_rows, host_embedding: ByteSize| {
-            let split = in_passes(recipe, pass_rows);
+        let (base, rows) = (Base::of(model), passes.choices(model, recipe, device));
+        let mut plans = Vec::new();
+        for host_embedding in [ByteSize(0)].into_iter().chain(embedding) {
             let budget = budget.map(|it| ByteSize(it.0.saturating_add(host_embedding.0)));
-            let activations = plan_within(model, &split, device, budget);
-            let run = Run::new(&base, &split, device).policy;
-            // The backward pass of an adapter has as much work as the forward pass.
-            let work = 2.0 + run.repeated_work(&activations) as f64 / run.work().max(1) as f64;
-            let time = work * (1.0 + TOKENS_PER_PASS / pass_tokens(model, &split, device) as f64);
-            let peak = || estimate_with_plan(model, &split, device, &activations).total();
-            let exceeds = budget.is_some_and(|budget| peak() > budget);
-            (exceeds, time, Self { activations, pass_rows, host_embedding })
-        };
-        let embeddings = [ByteSize(0)].into_iter().chain(embedding);
-        let plans = embeddings.flat_map(|bytes| rows.iter().map(move |rows| timed(*rows, bytes)));
-        let best = plans.min_by(|a, b| a.0.cmp(&b.0).then(a.1.total_cmp(&b.1)));
+            for &pass_rows in &rows {
+                let run = Run::divided(&base, recipe, device, division(recipe, device, pass_rows));
+                let activations = plan_of_run(&run, model, recipe, budget);
+                let peak = run.peak(&activations).total();
+                let exceeds = budget.is_some_and(|budget| peak > budget);
+                // With short prompts, online RL can fit although no plan does.
+                let has_fewest = !learns_online(recipe) || rows.last() == Some(&pass_rows);
+                let is_kept = passes == Passes::Open || pass_rows == rows[0];
+                let rank = (exceeds, if exceeds { !has_fewest } else { !is_kept });
+                let time = time_per_token(&run, model, recipe, &activations);
+                plans.push((rank, time, Self { activations, pass_rows, host_embedding }));
+            }
+        }
+        let best = plans.into_iter().min_by(|a, b| a.0.cmp(&b.0).then(a.1.total_cmp(&b.1)));
         best.map(|(.., plan)| plan).unwrap_or_default()
     }
 
     /// Returns the most tokens of a pass that has several rows; `None` if micro-batches pass whole.
     #[must_use]
     pub fn sub_batch_tokens(&self, recipe: &Recipe, device: Device) -> Option<usize> {
-        let row = recipe.objective.completions_per_row() * recipe.data.max_length;
-        self.pass_rows.map(|rows| rows * row).or(sub_batch_tokens(recipe, device))
+        self.pass_rows.map(|rows| rows * row_tokens(recipe)).or(sub_batch_tokens(recipe, device))
     }
 
     /// Returns the computed tokens of the largest pass that [`Self::estimate`] covers.
     #[must_use]
     pub fn pass_tokens(&self, model: &ModelSpec, recipe: &Recipe, device: Device) -> usize {
-        pass_tokens(model, &in_passes(recipe, self.pass_rows), device)
+        Batch::largest(model, recipe, self.sub_batch_tokens(recipe, device)).tokens
     }
 
-    /// Estimates the peak of a run of `recipe` under this plan.
+    /// Estimates the peak of a run of `recipe` under this plan. A rollout can grow beyond it into the
+    /// run's memory, see [`RunDecoders`](crate::RunDecoders).
     #[must_use]
     pub fn estimate(&self, model: &ModelSpec, recipe: &Recipe, device: Device) -> Estimate {
-        let split = in_passes(recipe, self.pass_rows);
-        let training = estimate_with_plan(model, &split, device, &self.activations);
+        let (base, division) = (Base::of(model), division(recipe, device, self.pass_rows));
+        let training = Run::divided(&base, recipe, device, division).peak(&self.activations);
         // The decoder of `eval_tasks` grows into the estimate of whole micro-batches.
         let answering = (self.pass_rows.is_some() && answers_validation_rows(recipe))
             .then(|| estimate_training(model, recipe, device));
@@ -126,6 +145,27 @@ impl RunPlan {
     pub fn on_device(&self, estimate: Estimate) -> Estimate {
         Estimate { weights: ByteSize(estimate.weights.0 - self.host_embedding.0), ..estimate }
     }
+}
+
+/// Estimates the minimum of a run that has the micro-batches and rollouts of its recipe.
+#[must_use]
+pub fn estimate_undivided(model: &ModelSpec, recipe: &Recipe, device: Device) -> Estimate {
+    estimate_with_plan(model, recipe, device, &MemoryPlan::uniform(recipe.gradient_checkpointing))
+}
+
+/// Returns a job with the estimate that trainers before 0.8.0 need on a GPU, where they do not divide
+/// online RL; `None` if its own estimate is enough for them.
+#[must_use]
+pub fn with_undivided_estimate(spec: &JobSpec) -> Option<JobSpec> {
+    let recipe = spec.recipe().filter(|recipe| learns_online(recipe))?;
+    let stated = spec.vram_bytes_needed(Device::Cuda)?;
+    let undivided = estimate_undivided(&spec.model, recipe, Device::Cuda);
+    let least = estimate_training(&spec.model, recipe, Device::Cuda).total();
+    (stated.max(least) < undivided.total()).then(|| {
+        let mut spec = spec.clone();
+        spec.estimates.insert(Device::Cuda, undivided);
+        spec
+    })
 }
 
 /// Returns whether the division of a step into passes may change more than the rounding.
@@ -155,34 +195,87 @@ pub fn is_bounded_by_tokens(recipe: &Recipe) -> bool {
 
 /// Returns whether smaller passes change nothing but the rounding, and their estimate is an upper bound.
 pub(crate) fn may_split(model: &ModelSpec, recipe: &Recipe) -> bool {
-    let reads_rows = recipe.objective.online().is_none() && !recipe.kind().is_scripted();
-    reads_rows
+    !recipe.kind().is_scripted()
+        && !recipe.kind().makes_rows()
         && is_bounded_by_tokens(recipe)
         && !depends_on_passes(model, recipe)
         && sub_batch_tokens(recipe, Device::Cpu).is_some()
 }
 
-/// Iterates over the halves of the micro-batch that fill a GPU, and that fit wherever the whole does. Not
-/// all do, because they keep all gradients beside the activations.
-fn smaller_passes(model: &ModelSpec, recipe: &Recipe) -> impl Iterator<Item = usize> {
-    let least = |recipe: &Recipe| estimate_training(model, recipe, Device::Cuda).total();
-    let whole = least(recipe);
-    let half = |rows: &usize| (*rows > 1).then(|| rows.div_ceil(2));
-    successors(half(&recipe.batching.micro_batch), half).filter(move |rows| {
-        let split = in_passes(recipe, Some(*rows));
-        pass_tokens(model, &split, Device::Cuda) >= LEAST_PASS_TOKENS && least(&split) <= whole
-    })
+/// Returns the smallest passes and rollouts that a run takes in order to fit.
+pub(crate) fn finest_division(model: &ModelSpec, recipe: &Recipe, device: Device) -> Division {
+    let splits = learns_online(recipe) && splits_by_memory(model, recipe, device);
+    // Whole rows would make the estimate rise and fall with `max_length`.
+    let pass_tokens = splits.then(|| LEAST_PASS_TOKENS.max(row_tokens(recipe)));
+    Division { pass_tokens, ..division(recipe, device, None) }
 }
 
-/// Returns a recipe whose micro-batches are the passes of `recipe`, for estimates.
-fn in_passes(recipe: &Recipe, pass_rows: Option<usize>) -> Recipe {
-    let mut split = recipe.clone();
-    if let Some(rows) = pass_rows {
-        let Batching { micro_batch, accumulation } = recipe.batching;
-        let accumulation = accumulation * micro_batch.div_ceil(rows);
-        split.batching = Batching { micro_batch: rows, accumulation };
+/// Returns the division with passes of `pass_rows`, and with the smallest rollout.
+fn division(recipe: &Recipe, device: Device, pass_rows: Option<usize>) -> Division {
+    let shrinks = follows_memory(recipe, device) && recipe.keys().max_num_seqs.is_none();
+    Division {
+        pass_tokens: pass_rows.map(|rows| rows * row_tokens(recipe)),
+        rollout_answers: shrinks.then_some(LEAST_ROLLOUT_ANSWERS),
     }
-    split
+}
+
+fn learns_online(recipe: &Recipe) -> bool {
+    recipe.objective.online().is_some() && !recipe.kind().makes_rows()
+}
+
+fn follows_memory(recipe: &Recipe, device: Device) -> bool {
+    device == Device::Cuda && recipe.gradient_checkpointing == CheckpointingLevel::Auto
+}
+
+/// Returns whether the memory of a run decides the size of its passes.
+fn splits_by_memory(model: &ModelSpec, recipe: &Recipe, device: Device) -> bool {
+    // Each further pass would copy the streamed blocks again.
+    follows_memory(recipe, device) && recipe.streamed_blocks() == 0 && may_split(model, recipe)
+}
+
+/// Returns the most tokens of a row that `per_device_train_batch_size` counts.
+fn row_tokens(recipe: &Recipe) -> usize {
+    recipe.objective.completions_per_row() * recipe.data.max_length
+}
+
+/// Returns the rows of the passes that a micro-batch can be split into, from the largest.
+fn smaller_passes(model: &ModelSpec, recipe: &Recipe) -> Vec<usize> {
+    let whole = recipe.batching.micro_batch;
+    let halves = successors(Some(whole), |rows| (*rows > 1).then(|| rows.div_ceil(2))).skip(1);
+    if learns_online(recipe) {
+        // The last size is within the finest division.
+        let fewest = (LEAST_PASS_TOKENS / row_tokens(recipe)).max(1);
+        return halves.filter(|rows| *rows > fewest).chain([fewest]).collect();
+    }
+    // Halves must fill a GPU, and fit wherever the whole does. Not all do, because they keep all
+    // gradients beside the activations.
+    let (base, plan) = (Base::of(model), MemoryPlan::uniform(recipe.gradient_checkpointing));
+    let estimate = estimate_undivided(model, recipe, Device::Cuda).total();
+    let useful = halves.filter(|rows| {
+        let division = division(recipe, Device::Cuda, Some(*rows));
+        let run = Run::divided(&base, recipe, Device::Cuda, division);
+        run.policy.pass_tokens() >= LEAST_PASS_TOKENS && run.peak(&plan).total() <= estimate
+    });
+    useful.collect()
+}
+
+/// Returns the time of training on a token, in forward passes over it.
+fn time_per_token(
+    run: &Run<'_>,
+    model: &ModelSpec,
+    recipe: &Recipe,
+    activations: &MemoryPlan,
+) -> f64 {
+    let policy = &run.policy;
+    // The backward pass of an adapter has as much work as the forward pass.
+    let work = 2.0 + policy.repeated_work(activations) as f64 / policy.work().max(1) as f64;
+    // Each pass over a part of a group computes the group's prompt again.
+    let online = recipe.objective.online().filter(|_| model.shares_prefixes());
+    let repeated = online.map_or(0, |online| {
+        recipe.data.max_length.saturating_sub(online.generation.max_completion_length)
+    });
+    let tokens = policy.pass_tokens();
+    work * (tokens as f64 + TOKENS_PER_PASS) / tokens.saturating_sub(repeated).max(1) as f64
 }
 
 #[cfg(test)]
@@ -232,7 +325,9 @@ mod tests {
     #[test]
     fn a_plan_that_fits_comes_before_a_faster_one() {
         let (model, recipe) = qlora(2, 2048, "");
-        let least = estimate_training(&model, &in_passes(&recipe, Some(1)), Device::Cuda).total();
+        let activations = MemoryPlan::uniform(CheckpointingLevel::Block);
+        let split = RunPlan { activations, pass_rows: Some(1), ..RunPlan::default() };
+        let least = split.estimate(&model, &recipe, Device::Cuda).total();
         let limits = PlanLimits { budget: Some(least), ..PlanLimits::default() };
         assert_eq!(planned("", limits).pass_rows, Some(1));
     }
@@ -245,7 +340,6 @@ mod tests {
             "init_adapter: a",
             "neftune_noise_alpha: 5",
             "task: kto",
-            "task: grpo\nnum_generations: 2\nrewards: [{expression: completion_ids | sum}]",
             "gradient_checkpointing: block",
         ] {
             assert!(!split(keys), "{keys}");
@@ -276,6 +370,91 @@ mod tests {
         assert!(!moves("", 1 << 29) && !moves("activation_offloading: false", 1 << 30));
         // The recipe's own estimate has moved it already.
         assert!(!moves("activation_offloading: true", 1 << 30));
+    }
+
+    /// Returns online RL on 32 rows of a micro-batch, as in the guide, with answers of 512 tokens.
+    fn online(length: usize, keys: &str) -> (ModelSpec, Recipe) {
+        let common = "rewards: [{expression: completion_ids | sum}]\nmax_completion_length: 512";
+        qlora(32, length, &format!("{common}\n{keys}"))
+    }
+
+    fn least_online(length: usize, keys: &str) -> ByteSize {
+        let (model, recipe) = online(length, keys);
+        estimate_training(&model, &recipe, Device::Cuda).total()
+    }
+
+    #[test]
+    fn online_rl_of_8b_fits_an_rtx_3080_if_it_may_be_divided() {
+        for keys in [
+            "task: grpo",
+            "task: grpo\nbeta: 0.04\ngradient_accumulation_steps: 8",
+            "task: rloo",
+            "task: online_dpo",
+        ] {
+            assert!(least_online(576, keys) <= RTX_3080, "{keys}");
+        }
+        for keys in [
+            "loss_type: bnpo",
+            "top_entropy_quantile: 0.2",
+            "lora_dropout: 0.05",
+            "gradient_checkpointing: block",
+            "max_num_seqs: 64\ngradient_accumulation_steps: 2",
+        ] {
+            assert!(least_online(576, &format!("task: grpo\n{keys}")) > RTX_3080, "{keys}");
+        }
+    }
+
+    #[test]
+    fn longer_prompts_never_need_less() {
+        let needs = [576, 682, 683, 1024, 1025, 2047, 2048, 3000];
+        assert!(needs.map(|length| least_online(length, "task: grpo")).is_sorted());
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn resumed_online_rl_keeps_its_passes_while_they_fit() {
+        let (model, recipe) = online(576, "task: grpo");
+        let least = least_online(576, "task: grpo");
+        for (passes, budget, expected) in [
+            (Passes::Open, ByteSize(0), Some(3)),
+            (Passes::AtMost(None), ByteSize(24 << 30), None),
+            (Passes::AtMost(Some(8)), ByteSize(12 << 30), Some(8)),
+            (Passes::AtMost(Some(3)), ByteSize(80 << 30), Some(3)),
+            (Passes::AtMost(Some(8)), least, Some(3)),
+            (Passes::AtMost(None), least, Some(3)),
+            (Passes::Fixed(None), least, None),
+        ] {
+            let limits = PlanLimits { budget: Some(budget), lockable: ByteSize(0), passes };
+            let plan = RunPlan::fastest(&model, &recipe, Device::Cuda, limits);
+            assert_eq!(plan.pass_rows, expected, "{passes:?} in {budget}");
+        }
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn passes_and_rollouts_of_online_rl_fit_wherever_its_estimate_does() {
+        for task in ["grpo", "rloo", "online_dpo", "ppo"] {
+            for (length, more) in [(576, 0), (576, 1 << 30), (1100, 0), (4096, 0), (4096, 3 << 30)]
+            {
+                let (model, recipe) = online(length, &format!("task: {task}"));
+                let least = estimate_training(&model, &recipe, Device::Cuda).total();
+                let budget = Some(ByteSize(least.0 + more));
+                let limits = PlanLimits { budget, ..PlanLimits::default() };
+                let plan = RunPlan::fastest(&model, &recipe, Device::Cuda, limits);
+                let decoders = crate::RunDecoders::new(&model, &recipe, Device::Cuda, budget);
+                let generation = recipe.objective.online().unwrap().generation;
+                let rollout = decoders.rollout(&generation, length - 512);
+                for phase in
+                    [plan.estimate(&model, &recipe, Device::Cuda), decoders.estimate(&rollout)]
+                {
+                    assert!(Some(phase.total()) <= budget, "{task}, {length}: {plan:?}");
+                }
+                assert!(
+                    rollout.sequences >= LEAST_ROLLOUT_ANSWERS,
+                    "{task}, {length}: {rollout:?}"
+                );
+            }
+        }
     }
 
     #[test]

@@ -10,6 +10,7 @@ use super::{EstimateInterval, HostMemory, TorchSetting};
 use crate::compat::TorchVariant;
 use crate::model_shape::SizingSpec;
 use crate::run::{Rollout, Run};
+use crate::run_plan::finest_division;
 use crate::stored::Base;
 
 /// Model and runtime for which recipes are estimated.
@@ -97,7 +98,7 @@ impl Sizer {
     pub fn phases(&self, recipe: &Recipe) -> Option<(Rollout, ByteSize)> {
         let Self::Fleetune { model, device } = self else { return None };
         let base = Base::of(model);
-        let run = Run::new(&base, recipe, *device);
+        let run = Run::divided(&base, recipe, *device, finest_division(model, recipe, *device));
         let plan = MemoryPlan::uniform(recipe.gradient_checkpointing);
         Some((run.rollout()?, run.without_rollout(&plan).total()))
     }

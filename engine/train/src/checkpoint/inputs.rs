@@ -44,6 +44,19 @@ pub(crate) struct Inputs {
     /// Limits of the decoder of the tasks, if they follow the memory. Before 0.7.0 they never do.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) task_decoder: Option<DecodeLimits>,
+    /// Sizes of online RL. Absent while a run keeps those with which a version before 0.8.0 has begun it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) rollouts: Option<RolloutSizes>,
+}
+
+/// Sizes that online RL has taken from its memory. They decide the rounding on a GPU.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct RolloutSizes {
+    /// As [`Inputs::pass_rows`]. With that key, older versions would plan their memory for passes that
+    /// they do not make.
+    pub(crate) pass_rows: Option<usize>,
+    /// Limits of the decoder for the longest prompt.
+    pub(crate) decoder: DecodeLimits,
 }
 
 /// Record of a run whose rows may compute a common prompt once.

@@ -30,7 +30,7 @@ pub(crate) use due::{Occasion, occasion};
 pub use folder::{latest, name_of, prune};
 pub(crate) use folder::{latest_by, remove_after, write_numbered, write_with};
 pub(crate) use inputs::{
-    Inputs, SharedPrompts, hash_of_adapter, hash_of_file, read_json, write_json,
+    Inputs, RolloutSizes, SharedPrompts, hash_of_adapter, hash_of_file, read_json, write_json,
 };
 pub use manifest::{exists, verify};
 pub(crate) use manifest::{file_names, verify_state};

@@ -1,12 +1,11 @@
 //! Settings and rewards that all parts of a rollout read.
 
 use fleetune_data::{ModelFormat, Prompt, Reply, ReplyReader, ScoredTexts};
-use fleetune_estimate::RunDecoders;
 use fleetune_model::Model;
 use fleetune_model::generate::TextCodec;
 use fleetune_shared::internal::{HasKeys, HasScorers};
 use fleetune_shared::recipe::{Algorithm, DataSettings, Online};
-use fleetune_shared::{DecodeLimits, Recipe, RewardInput, TrainOrder, sub_batch_tokens};
+use fleetune_shared::{DecodeLimits, Recipe, RewardInput, TrainOrder};
 use serde_json::Value;
 
 use super::passes::PassLimits;
@@ -53,12 +52,10 @@ impl<'a> Context<'a> {
         let data =
             format.map_or_else(|| recipe.data.clone(), |it| recipe.data.inheriting(it.prompting()));
         let texts = |_| ScoredTexts::new(&data, format.map(ModelFormat::tokenizer), spec);
-        let held_out = prompts.held_out.iter().map(|it| it.stats.longest);
-        let longest_prompt = held_out.fold(prompts.train.stats.longest, usize::max);
-        let decoders = RunDecoders::new(spec, &setup.sized, order.device, setup.memory);
+        let rollouts = setup.rollouts.expect("the set-up plans the rollouts of all prompts");
         Ok(Self {
-            longest_prompt,
-            decoder: decoders.rollout(&online.generation, longest_prompt),
+            longest_prompt: prompts.longest(),
+            decoder: rollouts.sizes.decoder,
             recipe,
             online,
             prompts,
@@ -69,7 +66,7 @@ impl<'a> Context<'a> {
             codec,
             limits: PassLimits {
                 answers: recipe.batching.micro_batch * online.algorithm.answers_per_row(),
-                tokens: sub_batch_tokens(recipe, order.device).unwrap_or(usize::MAX),
+                tokens: setup.plan.sub_batch_tokens(recipe, order.device).unwrap_or(usize::MAX),
                 unit: online.algorithm.answers_per_row(),
                 shares_prompts: spec.shares_prefixes(),
             },

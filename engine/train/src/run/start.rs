@@ -86,7 +86,8 @@ impl Start {
             State::new(setup.recipe.keys(), steps_total, setup.model_hash, setup.data.hash());
         new.format = format_for(setup.data.needed_split());
         let mut inputs = Inputs::of(order, model.fingerprint.clone())?;
-        inputs.pass_rows = setup.plan.pass_rows;
+        inputs.rollouts = setup.rollouts.map(|it| it.sizes);
+        inputs.pass_rows = setup.plan.pass_rows.filter(|_| inputs.rollouts.is_none());
         inputs.recurrent_rows_share = setup.shares_prefixes && model.spec().is_recurrent();
         inputs.fills_passes = order.device == Device::Cuda;
         inputs.task_decoder = setup.tasks.as_ref().and_then(|tasks| tasks.limits_by_memory());
@@ -96,6 +97,7 @@ impl Start {
         // The records outlast an attempt on the CPU, which uses neither.
         inputs.fills_passes = then.fills_passes;
         inputs.task_decoder = inputs.task_decoder.or(then.task_decoder);
+        inputs.rollouts.take_if(|now| then.rollouts.is_none() && now.pass_rows.is_none());
         new.check_resumes(earlier, folder, Some(model.spec()))?;
         inputs.check_resumes(order, (folder, &earlier.recipe), |then| {
             Ok(model.fingerprint.as_ref().is_some_and(|now| now.is_identical(then)))

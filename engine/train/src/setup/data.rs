@@ -30,6 +30,13 @@ pub(crate) struct PromptData {
     pub(crate) held_out: Option<Prompts>,
 }
 
+impl PromptData {
+    /// Returns the tokens of the longest prompt, held-out ones included.
+    pub(crate) fn longest(&self) -> usize {
+        self.held_out.iter().map(|it| it.stats.longest).fold(self.train.stats.longest, usize::max)
+    }
+}
+
 impl TrainingData {
     /// Reads and tokenises the data. `earlier` is the state of the checkpoint that the run resumes
     /// from.

@@ -3,7 +3,9 @@
 use fleetune_compute::internal::is_refused_lock;
 use fleetune_compute::ops::Backend;
 use fleetune_compute::tensor::{DType, Tensor};
-use fleetune_estimate::internal::{Passes, PlanLimits, RunPlan, streaming_advice_within};
+use fleetune_estimate::internal::{
+    Passes, PlanLimits, RunPlan, estimate_undivided, streaming_advice_within,
+};
 use fleetune_estimate::{HostMemory, Sizer, estimate_host, estimate_training};
 use fleetune_model::Model;
 use fleetune_shared::internal::answers_validation_rows;
@@ -11,8 +13,11 @@ use fleetune_shared::recipe::CheckpointingLevel;
 use fleetune_shared::{ByteSize, Device, ModelSpec, Recipe, TrainOrder, TrainerEvent};
 
 use super::data::TrainingData;
+use super::rollout_plan::largest_rollout;
+use crate::checkpoint::Inputs;
 use crate::continued_size::ContinuedSize;
 use crate::locked_memory::{explain_refused_lock, lack_of_host_memory, require_host_memory};
+use crate::tasks::TaskSizing;
 use crate::{Observer, Result, host_memory, streaming};
 
 /// The embedding may take one in so many bytes of the available host memory, if that only saves time.
@@ -38,6 +43,17 @@ pub(super) fn with_continued_size(
     recipe
 }
 
+/// Returns the passes of a new run, or of one that resumes with the `earlier` inputs.
+pub(super) fn passes(order: &TrainOrder, earlier: Option<&Inputs>) -> Passes {
+    let Some(then) = earlier else { return Passes::Open };
+    match then.rollouts {
+        Some(sizes) => Passes::AtMost(sizes.pass_rows),
+        // A job that continues online RL of an older version is placed by the estimate of this one.
+        None if order.memory_bytes_budget.is_some() => Passes::AtMost(then.pass_rows),
+        None => Passes::Fixed(then.pass_rows),
+    }
+}
+
 /// Plans activation checkpointing for the order's memory, or else for the free memory of the GPU.
 /// Logs the plan if the recipe leaves the choice open. Also returns the recipe as it is sized, which
 /// offloads if `auto` needs that, and that memory.
@@ -54,7 +70,10 @@ pub(super) fn plan(
     let limit = order.memory_bytes_budget.or(order.memory_bytes_limit).or(free);
     let (recipe, plan) = plan_under(limit, recipe, spec, order, passes, observer)?;
     if let Some(free) = free {
-        let estimate = plan.estimate(spec, &recipe, order.device).total();
+        let sizing =
+            TaskSizing { spec, recipe: &recipe, device: order.device, memory: limit, plan };
+        let sampling = largest_rollout(sizing).unwrap_or_default().total();
+        let estimate = plan.estimate(spec, &recipe, order.device).total().max(sampling);
         // With short rows a run can fit although its estimate does not.
         ops.preallocate(estimate.min(free).0)?;
     }
@@ -75,7 +94,8 @@ pub(super) fn plan_under(
     let (device, mut log) = (order.device, |message| observer.event(TrainerEvent::Log { message }));
     require_host_memory(&estimate_host(spec, &recipe, device))?;
     if order.memory_bytes_budget.is_none()
-        && let Some(offloaded) = limit.and_then(|it| offloaded_for(it, spec, &recipe, device))
+        && let Some(offloaded) =
+            limit.and_then(|it| offloaded_for(it, spec, &recipe, device, passes))
     {
         match lack_of_host_memory(&estimate_host(spec, &offloaded, device))? {
             None => recipe = offloaded,
@@ -149,7 +169,7 @@ pub(super) fn offload_embedding(
     let _held = needed.transpose().map_err(|error| explain_refused_lock(error, &host))?;
     match model.offload_embedding(&device) {
         Err(error) if is_refused_lock(&error) && is_optional => {
-            let passes = Passes::Fixed(plan.pass_rows);
+            let passes = Passes::AtMost(plan.pass_rows);
             let limits = PlanLimits { budget, lockable: ByteSize(0), passes };
             *plan = RunPlan::fastest(model.spec(), recipe, Device::Cuda, limits);
             let words = plan.activations.describe(model.spec().num_hidden_layers);
@@ -170,8 +190,11 @@ fn offloaded_for(
     spec: &ModelSpec,
     recipe: &Recipe,
     device: Device,
+    passes: Passes,
 ) -> Option<Recipe> {
-    let need = |recipe: &Recipe| estimate_training(spec, recipe, device).total();
+    let is_fixed = matches!(passes, Passes::Fixed(_));
+    let estimate = if is_fixed { estimate_undivided } else { estimate_training };
+    let need = |recipe: &Recipe| estimate(spec, recipe, device).total();
     recipe.offloaded_by_auto(device).filter(|offloaded| need(recipe) > limit.max(need(offloaded)))
 }
 
@@ -179,14 +202,15 @@ fn offloaded_for(
 pub(super) fn offload_activations(
     model: &mut Model,
     recipe: &Recipe,
+    plan: &RunPlan,
     data: &TrainingData,
 ) -> Result<()> {
     let mut longest = recipe.clone();
     if matches!(data, TrainingData::Rows(_)) && recipe.data.packing.0.is_none() {
         longest.data.max_length = data.stats().longest.clamp(1, recipe.data.max_length);
     }
-    let [of_rows, estimated] =
-        [&longest, recipe].map(|it| fleetune_estimate::pass_tokens(model.spec(), it, Device::Cuda));
+    let of_rows = fleetune_estimate::pass_tokens(model.spec(), &longest, Device::Cuda);
+    let estimated = plan.pass_tokens(model.spec(), recipe, Device::Cuda);
     // A pass can join the micro-batches of a step.
     let tokens = of_rows.saturating_mul(recipe.batching.accumulation).min(estimated);
     model.offload_activations(tokens).map_err(|error| {

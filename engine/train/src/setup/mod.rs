@@ -7,13 +7,14 @@ pub(crate) mod format;
 mod images;
 mod memory;
 pub(crate) mod method;
+mod rollout_plan;
 
 use std::sync::Arc;
 
 use fleetune_compute::ops::Backend;
 use fleetune_data::internal::{Overlap, RowIds, has_more_rows};
 use fleetune_data::{Dataset, Extent, FormatFiles, ModelFormat};
-use fleetune_estimate::internal::{Passes, RunPlan, has_terms_per_pass};
+use fleetune_estimate::internal::{RunPlan, has_terms_per_pass};
 use fleetune_estimate::{HostMemory, estimate_host};
 use fleetune_model::internal::train_tower;
 use fleetune_model::{Model, Trainable};
@@ -28,6 +29,7 @@ use fleetune_shared::{
 use tempfile::NamedTempFile;
 
 pub(crate) use self::data::{PromptData, TrainingData};
+use self::rollout_plan::RolloutPlan;
 use super::ends::Ends;
 use super::{Observer, compat, precision, unsupported, unused_rows};
 use crate::checkpoint::Inputs;
@@ -50,6 +52,8 @@ pub(super) struct Setup {
     pub(super) sized: Recipe,
     /// How that recipe uses its memory.
     pub(super) plan: RunPlan,
+    /// The same for the rollouts of a run on prompts.
+    pub(super) rollouts: Option<RolloutPlan>,
     pub(super) ops: Arc<dyn Backend>,
     pub(super) data: TrainingData,
     /// Whether the rows of a data set may share a prefix. A resumed run keeps its passes.
@@ -90,7 +94,7 @@ impl Setup {
         inputs: Option<&Inputs>,
         observer: &mut dyn Observer,
     ) -> Result<(Self, Model)> {
-        let passes = inputs.map_or(Passes::Open, |then| Passes::Fixed(then.pass_rows));
+        let passes = memory::passes(order, inputs);
         let spec = fleetune_model::spec_of(&order.model)?;
         let mut recipe = fitted_recipe(order, &spec, earlier, observer)?;
         let continued = memory::with_continued_size(&recipe, &spec, order, observer);
@@ -157,6 +161,12 @@ impl Setup {
         // Only now is it certain where the embedding is.
         let sizing = TaskSizing { spec: &spec, recipe: &sized, device: order.device, memory, plan };
         let tasks = tasks.map(|it| it.fitted(sizing, inputs, observer));
+        let rollouts = match &data {
+            TrainingData::Prompts(prompts) => {
+                Some(RolloutPlan::of(sizing, prompts, inputs, observer))
+            }
+            TrainingData::Rows(_) | TrainingData::Commands => None,
+        };
         let sample_answers = match (&data, format_of_samples) {
             (TrainingData::Rows(rows), Some(format)) => {
                 Some(SampleAnswers::new(rows, format, sizing)?)
@@ -172,7 +182,7 @@ impl Setup {
             train_tower(&mut model, &tower, recipe.seed)?;
         }
         if sized.offloads(order.device) {
-            memory::offload_activations(&mut model, &sized, &data)?;
+            memory::offload_activations(&mut model, &sized, &plan, &data)?;
         }
         let cannot_learn = |id, reserved: &[u32]| model.cannot_learn(id, reserved);
         ends.check_learnable(cannot_learn, &spec, &recipe.method, observer)?;
@@ -181,6 +191,7 @@ impl Setup {
                 recipe,
                 sized,
                 plan,
+                rollouts,
                 ops,
                 data,
                 shares_prefixes,
@@ -212,9 +223,11 @@ impl Setup {
         self.memory.is_none_or(|it| self.plan.estimate(spec, &self.sized, device).total() <= it)
     }
 
-    /// Returns the estimate while the run answers its tasks, if their decoder has grown beyond `estimate`.
+    /// Returns the estimate while the run answers its tasks or samples, if a decoder has grown beyond `estimate`.
     pub(super) fn answering_beyond(&self, estimate: Estimate) -> Option<Estimate> {
-        let answering = self.tasks.as_ref().and_then(|tasks| tasks.grown);
+        let of_tasks = self.tasks.as_ref().and_then(|tasks| tasks.grown);
+        let of_rollouts = self.rollouts.map(|rollouts| rollouts.estimate);
+        let answering = of_tasks.into_iter().chain(of_rollouts).max_by_key(Estimate::total);
         answering.filter(|it| it.total() > estimate.total())
     }
 

@@ -3,7 +3,7 @@
 use fleetune_compute::memory;
 use fleetune_data::internal::vision_in;
 use fleetune_estimate::internal::{
-    PlanLimits, RunPlan, Streaming, known_image_files, level_to_fit,
+    PlanLimits, RunPlan, Streaming, estimate_undivided, known_image_files, level_to_fit,
 };
 use fleetune_estimate::{Headroom, Sizer, estimate_training, known_config};
 use fleetune_shared::internal::vision::{HasVision, Vision, VisionSpec};
@@ -263,7 +263,12 @@ fn qlora_fits(name: &str, gib: u64, cut: Value, keys: Value) {
         assert_ne!(Headroom::of(&need, &gpu), Headroom::No, "{need:?}");
 
         let budget = if size.as_deref() == Some("useful") { gpu.usable() } else { ByteSize(0) };
-        let estimate = run.estimate(Some(budget));
+        let mut estimate = run.estimate(Some(budget));
+        if online.is_some() {
+            // The smallest passes have whole rows, and so fewer tokens than a job's estimate counts.
+            estimate = estimate
+                .max(estimate_training(&run.spec, &run.scenario.order.recipe, device).total());
+        }
         run.scenario.order.memory_bytes_limit = Some(estimate);
         let (summary, watch) = run.scenario.run();
         let summary = summary.unwrap();
@@ -532,6 +537,16 @@ fn grpo_on_7b_fits_an_rtx_3080() {
 
 #[test]
 #[ignore = "needs a C++ compiler"]
+fn the_recipe_of_the_guide_on_8b_fits_an_rtx_3080() {
+    let keys = json!({
+        "beta": 0, "per_device_train_batch_size": 32, "gradient_accumulation_steps": 1,
+        "max_length": 576, "max_steps": 1,
+    });
+    learns_from_rewards("qwen3-8b", with(grpo(8), keys));
+}
+
+#[test]
+#[ignore = "needs a C++ compiler"]
 fn a_large_cache_on_7b_fits_an_rtx_3080() {
     learns_from_rewards("llama-2-7b", grpo(1));
 }
@@ -555,11 +570,37 @@ fn a_rollout_shrinks_to_the_free_memory() {
             "max_length": 512, "max_steps": 1, "beta": 0,
         });
         let run = FullSize::new(&wide_cache(), with(grpo(1), keys));
-        assert!(run.estimate(Some(memory)) > memory);
+        let whole = estimate_undivided(&run.spec, &run.scenario.order.recipe, Device::Cuda).total();
+        assert!(run.estimate(Some(memory)) <= memory && memory < whole);
         let (summary, watch) = run.scenario.run();
-        let peak = summary.unwrap().memory_bytes_peak;
-        assert!(peak <= memory && peak.0 > memory.0 / 10 * 9, "{peak}");
+        let summary = summary.unwrap();
+        let (peak, estimate) = (summary.memory_bytes_peak, summary.estimate.unwrap().total());
+        assert!(peak <= estimate && estimate <= memory && peak.0 > memory.0 / 10 * 9, "{peak}");
         assert!(watch.logged("memory is short"));
+    });
+}
+
+#[test]
+#[ignore = "needs a C++ compiler"]
+fn a_resumed_rollout_keeps_its_decoder_while_that_fits() {
+    behind_stand_in(&[DRY], || {
+        let keys = json!({
+            "gradient_accumulation_steps": 16, "num_generations": 2, "max_completion_length": 4,
+            "max_length": 512, "max_steps": 3, "beta": 0, "save_steps": 1,
+        });
+        let mut run = FullSize::new(&wide_cache(), with(grpo(1), keys));
+        let least = run.estimate(Some(ByteSize(0))).0;
+        let attempts = [(1, 64 << 20), (2, 4 << 30), (3, 0)].map(|(step, more)| {
+            run.scenario.order.memory_bytes_budget = Some(ByteSize(least + more));
+            let (_, watch) = run.scenario.run_until(Some(step));
+            run.scenario.order.resume_from = Some(run.scenario.order.out.clone());
+            let state = run.scenario.bytes(&format!("checkpoint-{step}/state.json"));
+            let state: Value = serde_json::from_slice(&state).unwrap();
+            let cache = state["rollouts"]["decoder"]["cache_tokens"].as_u64().unwrap();
+            (cache, watch.logged("a smaller KV cache"))
+        });
+        let [(first, _), kept, (last, has_shrunk)] = attempts;
+        assert!(kept == (first, false) && last < first && has_shrunk, "{attempts:?}");
     });
 }
 

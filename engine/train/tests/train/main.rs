@@ -29,6 +29,7 @@ mod objective;
 mod offloading;
 mod online;
 mod online_parity;
+mod online_passes;
 mod precision;
 mod preference;
 mod preflight;
@@ -52,7 +53,8 @@ use fleetune_compute::{EngineError, Result};
 use fleetune_shared::internal::KnownMetric;
 use fleetune_shared::recipe::RecipeFile;
 use fleetune_shared::{
-    BasicError, Device, Recipe, StepMetrics, TrainOrder, TrainSummary, TrainerEvent,
+    Artifact, BasicError, BlobHash, ByteSize, Device, Recipe, StepMetrics, TrainOrder,
+    TrainSummary, TrainerEvent,
 };
 use fleetune_train::{Observer, train};
 use serde_json::{Value, json};
@@ -174,6 +176,23 @@ impl Scenario {
         let (max_steps, save_steps) = (Some(steps as i64), Some(steps));
         let file = RecipeFile { max_steps, save_steps, ..self.order.recipe.file().clone() };
         self.order.recipe = file.try_into().unwrap();
+    }
+
+    /// Removes `key` from the state of the first checkpoint, as if an older version had written it.
+    fn forget(&self, key: &str) {
+        let checkpoint = self.order.out.join("checkpoint-1");
+        let mut state: Value =
+            serde_json::from_slice(&self.bytes("checkpoint-1/state.json")).unwrap();
+        state.as_object_mut().unwrap().remove(key).unwrap();
+        let text = state.to_string();
+        std::fs::write(checkpoint.join("state.json"), &text).unwrap();
+        let mut manifest: Artifact =
+            serde_json::from_slice(&self.bytes("checkpoint-1/manifest.json")).unwrap();
+        for file in manifest.files.iter_mut().filter(|it| it.name.as_str() == "state.json") {
+            file.blob = BlobHash(*blake3::hash(text.as_bytes()).as_bytes());
+            file.bytes = ByteSize(text.len() as u64);
+        }
+        std::fs::write(checkpoint.join("manifest.json"), json!(manifest).to_string()).unwrap();
     }
 
     fn run(&self) -> (Result<TrainSummary>, Watch) {

@@ -3,7 +3,7 @@
 
 use std::fs;
 
-use fleetune_shared::{Artifact, BlobHash, ByteSize, StepMetrics};
+use fleetune_shared::StepMetrics;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -128,19 +128,7 @@ fn a_hybrid_shares_after_a_resume_only_if_its_checkpoint_says_so() {
         scenario.order.pause_at = Some(0.5);
         assert!(saved_tokens(&scenario.steps()[0]) > 0.0);
         if !is_recorded {
-            let checkpoint = scenario.order.out.join("checkpoint-1");
-            let mut state: Value =
-                serde_json::from_slice(&scenario.bytes("checkpoint-1/state.json")).unwrap();
-            state.as_object_mut().unwrap().remove("recurrent_rows_share").unwrap();
-            fs::write(checkpoint.join("state.json"), state.to_string()).unwrap();
-            let path = checkpoint.join("manifest.json");
-            let mut manifest: Artifact = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
-            let text = state.to_string();
-            for file in manifest.files.iter_mut().filter(|it| it.name.as_str() == "state.json") {
-                file.blob = BlobHash(*blake3::hash(text.as_bytes()).as_bytes());
-                file.bytes = ByteSize(text.len() as u64);
-            }
-            fs::write(path, json!(manifest).to_string()).unwrap();
+            scenario.forget("recurrent_rows_share");
         }
         scenario.order.pause_at = None;
         scenario.order.resume_from = Some(scenario.order.out.clone());

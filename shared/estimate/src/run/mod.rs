@@ -16,10 +16,13 @@ use std::borrow::Cow;
 
 use fleetune_shared::internal::{HasKind, answers_validation_rows, validation_limits};
 use fleetune_shared::recipe::Online;
-use fleetune_shared::{ByteSize, DecodeLimits, Device, Estimate, MemoryPlan, Recipe};
+use fleetune_shared::{
+    ByteSize, DecodeLimits, Device, Estimate, MemoryPlan, Recipe, sub_batch_tokens,
+};
 
 use self::others::OtherModels;
 pub use self::rollout::Rollout;
+use self::rollout::rollout_limits;
 pub(crate) use self::rollout::wave_limits;
 use crate::inference::evaluation;
 use crate::stored::Base;
@@ -28,6 +31,15 @@ use crate::{F32, HostMemory, TOKENIZER};
 
 /// Bytes for each token of a generation: its id, text, log-probabilities, value and advantage.
 const ANSWER_TOKEN: u64 = 64;
+
+/// Limits below those of a recipe, to which a run on a GPU divides its work.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Division {
+    /// Tokens of a pass with several rows.
+    pub(crate) pass_tokens: Option<usize>,
+    /// Answers that a rollout decodes at a time.
+    pub(crate) rollout_answers: Option<usize>,
+}
 
 /// Run to be estimated. It holds all that does not depend on the plan.
 pub(crate) struct Run<'a> {
@@ -50,8 +62,20 @@ struct OnlineRun<'a> {
 }
 
 impl<'a> Run<'a> {
+    /// Describes a run with the micro-batches and rollouts of its recipe.
     pub(crate) fn new(base: &'a Base<'a>, recipe: &'a Recipe, device: Device) -> Self {
-        let mut policy = Training::new(base, Cow::Borrowed(recipe), device);
+        Self::divided(base, recipe, device, Division::default())
+    }
+
+    /// Describes a run within the limits of `division`.
+    pub(crate) fn divided(
+        base: &'a Base<'a>,
+        recipe: &'a Recipe,
+        device: Device,
+        division: Division,
+    ) -> Self {
+        let most = division.pass_tokens.or(sub_batch_tokens(recipe, device));
+        let mut policy = Training::new(base, Cow::Borrowed(recipe), device, most);
         let answers = answers_validation_rows(recipe);
         let decodes = answers || recipe.kind().is_scripted();
         if decodes && device == Device::Cpu && recipe.objective.online().is_none() {
@@ -68,7 +92,8 @@ impl<'a> Run<'a> {
             if device == Device::Cpu {
                 always.runtime.0 += host_bytes(base, recipe, online);
             }
-            let rollout = Rollout::of(base, recipe, online, &policy, always);
+            let limits = rollout_limits(base.model, recipe, online, division.rollout_answers);
+            let rollout = Rollout::within(base, recipe, &limits, &policy, always);
             OnlineRun { always, others, rollout }
         });
         let generating = match (&online, recipe.objective.online()) {

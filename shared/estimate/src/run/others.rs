@@ -37,7 +37,8 @@ impl<'a> OtherModels<'a> {
         let adapter = |method: Method| {
             let mut recipe = recipe.clone();
             recipe.method = method;
-            Training::new(base, Cow::Owned(recipe), policy.device()).without_logits()
+            Training::new(base, Cow::Owned(recipe), policy.device(), policy.sub_batch_tokens)
+                .without_logits()
         };
         let of_rank = |r| adapter(Method::Lora(Lora { r, ..Lora::default() }));
         let rewards = online.reward_adapters() as u64;
@@ -71,7 +72,7 @@ impl<'a> OtherModels<'a> {
             tokenizers +=
                 u64::from(policy.device() == Device::Cpu) * TOKENIZER * model.vocab_size as u64;
             (recipe.method, recipe.batching.micro_batch) = (Method::Lora(Lora::default()), 1);
-            let pass = Training::new(&base, Cow::Owned(recipe), policy.device())
+            let pass = Training::new(&base, Cow::Owned(recipe), policy.device(), None)
                 .without_logits()
                 .scoring();
             scoring = scoring

@@ -27,6 +27,24 @@ pub(crate) fn wave_limits(
     }
 }
 
+/// Returns the limits for the longest answers to the longest prompts, of which at `most` so many are
+/// decoded at a time.
+pub(super) fn rollout_limits(
+    model: &ModelSpec,
+    recipe: &Recipe,
+    online: &Online,
+    most: Option<usize>,
+) -> DecodeLimits {
+    let generation = &online.generation;
+    let prompt = recipe.data.max_length.saturating_sub(generation.max_completion_length);
+    let wave = most.map_or(generation.wave, |most| most.min(generation.wave));
+    DecodeLimits {
+        // A decoder that shrinks to its memory keeps the size of its passes.
+        batch_tokens: wave_limits(model, generation, prompt).batch_tokens,
+        ..wave_limits(model, &Generation { wave, ..*generation }, prompt)
+    }
+}
+
 /// Memory of a run while it generates the longest answers to the longest prompts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rollout {
@@ -39,20 +57,6 @@ pub struct Rollout {
 }
 
 impl Rollout {
-    /// Adds a decoder with its whole cache to the parts that exist `always`.
-    pub(super) fn of(
-        base: &Base<'_>,
-        recipe: &Recipe,
-        online: &Online,
-        policy: &Training<'_>,
-        always: Estimate,
-    ) -> Self {
-        let generation = &online.generation;
-        let prompt = recipe.data.max_length.saturating_sub(generation.max_completion_length);
-        let limits = wave_limits(base.model, generation, prompt);
-        Self::within(base, recipe, &limits, policy, always)
-    }
-
     /// Estimates a loop that samples from its resident snapshots while it holds accumulated gradients.
     pub(super) fn of_loop(base: &Base<'_>, recipe: &Recipe, policy: &Training<'_>) -> Self {
         let snapshot = serving::number(recipe.quantization, policy.device()) * policy.parameters();

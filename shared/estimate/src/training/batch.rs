@@ -2,7 +2,7 @@
 
 use fleetune_shared::internal::HasKind;
 use fleetune_shared::recipe::{Objective, Online};
-use fleetune_shared::{Device, ModelSpec, Recipe, sub_batch_tokens};
+use fleetune_shared::{ModelSpec, Recipe};
 
 /// A micro-batch, or a sub-batch of one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,16 +19,17 @@ pub(crate) struct Batch {
 }
 
 impl Batch {
-    pub(crate) fn largest(model: &ModelSpec, recipe: &Recipe, device: Device) -> Self {
+    /// Returns the largest batch, if a pass with several rows has at `most` so many tokens.
+    pub(crate) fn largest(model: &ModelSpec, recipe: &Recipe, most: Option<usize>) -> Self {
         match recipe.objective.online() {
-            Some(online) => Self::of_answers(model, recipe, online, device),
-            None => Self::of_rows(recipe, recipe.objective.completions_per_row(), device),
+            Some(online) => Self::of_answers(model, recipe, online, most),
+            None => Self::of_rows(recipe, recipe.objective.completions_per_row(), most),
         }
     }
 
     /// Returns the batch of the longest rows with `answers` examples each, which share no tokens.
-    pub(super) fn of_rows(recipe: &Recipe, answers: usize, device: Device) -> Self {
-        let most = sub_batch_tokens(recipe, device).unwrap_or(usize::MAX);
+    pub(super) fn of_rows(recipe: &Recipe, answers: usize, most: Option<usize>) -> Self {
+        let most = most.unwrap_or(usize::MAX);
         let length = recipe.data.max_length;
         // Rows shorter than `max_length` can fill a sub-batch completely.
         let rows = recipe.batching.micro_batch * answers;
@@ -47,8 +48,13 @@ impl Batch {
     }
 
     /// Returns the batch of the longest answers to the longest prompts.
-    fn of_answers(model: &ModelSpec, recipe: &Recipe, online: &Online, device: Device) -> Self {
-        let most = sub_batch_tokens(recipe, device).unwrap_or(usize::MAX);
+    fn of_answers(
+        model: &ModelSpec,
+        recipe: &Recipe,
+        online: &Online,
+        most: Option<usize>,
+    ) -> Self {
+        let most = most.unwrap_or(usize::MAX);
         let completion = online.generation.max_completion_length;
         let prompt = recipe.data.max_length.saturating_sub(completion);
         let tokens_of = |answers| {
@@ -59,7 +65,8 @@ impl Batch {
         let together = online.algorithm.answers_per_row();
         let answers = recipe.batching.micro_batch * together;
         let tokens = tokens_of(answers).min(most.max(tokens_of(together)));
-        let sequences = answers.min(tokens.div_ceil(completion + 1));
+        let own = if model.shares_prefixes() { completion + 1 } else { tokens_of(1) };
+        let sequences = answers.min(tokens.div_ceil(own));
         let labelled = tokens.min(answers * completion);
         let neighbours = if model.shares_prefixes() { online.generation.group } else { together };
         let pictured = tokens.min(prompts_spanned(answers, neighbours) * prompt);

@@ -45,6 +45,8 @@ pub(crate) struct Training<'a> {
     trainable: Trainable,
     /// Its tokens are those processed at the same time: of a micro-batch or of a sub-batch.
     blocks: Blocks<'a>,
+    /// Most tokens of a pass with several rows; `None` if micro-batches pass whole.
+    pub(crate) sub_batch_tokens: Option<usize>,
     /// `None` without images.
     pub(crate) tower: Option<Tower>,
     /// Those of the tokens that can belong to different images.
@@ -64,8 +66,13 @@ pub(crate) struct Training<'a> {
 }
 
 impl<'a> Training<'a> {
-    pub(crate) fn new(base: &'a Base<'a>, recipe: Cow<'a, Recipe>, device: Device) -> Self {
-        let batch = Batch::largest(base.model, &recipe, device);
+    pub(crate) fn new(
+        base: &'a Base<'a>,
+        recipe: Cow<'a, Recipe>,
+        device: Device,
+        sub_batch_tokens: Option<usize>,
+    ) -> Self {
+        let batch = Batch::largest(base.model, &recipe, sub_batch_tokens);
         let (mut trainable, tunings) = Trainable::of(base, &recipe);
         let tower = Tower::of_run(base.model, &recipe, device);
         if let Some(tower) = &tower {
@@ -108,6 +115,7 @@ impl<'a> Training<'a> {
             buffers: pass.angles() + dequantizing(base, recipe.quantization, &pass),
             gaps_in_block: gaps_in_block(base, &pass),
             blocks: Blocks::new(pass, tower.as_ref().is_some_and(Tower::trains)),
+            sub_batch_tokens,
             tower,
             pictured: batch.pictured as u64,
             recipe,
@@ -121,6 +129,11 @@ impl<'a> Training<'a> {
 
     pub(crate) fn device(&self) -> Device {
         self.blocks.pass.device
+    }
+
+    /// Returns the computed tokens of the largest pass.
+    pub(crate) fn pass_tokens(&self) -> usize {
+        self.blocks.pass.tokens as usize
     }
 
     /// Returns the number of trained parameters.
@@ -163,7 +176,7 @@ impl<'a> Training<'a> {
 
     /// Returns the memory of a forward pass that keeps nothing, over full rows that share no prompt.
     pub(crate) fn scoring(&self) -> Estimate {
-        let batch = Batch::of_rows(&self.recipe, 1, self.device());
+        let batch = Batch::of_rows(&self.recipe, 1, self.sub_batch_tokens);
         let (tokens, sequences) = (batch.tokens as u64, batch.sequences as u64);
         let pass = Pass { tokens, sequences, shares_prefixes: false, ..self.blocks.pass.clone() };
         let buffers = pass.angles() + dequantizing(self.base, self.recipe.quantization, &pass);

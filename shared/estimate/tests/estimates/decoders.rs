@@ -1,6 +1,6 @@
 //! Sizes of decoders for the memory that they may use.
 
-use fleetune_estimate::internal::TaskDecoder;
+use fleetune_estimate::internal::{TaskDecoder, estimate_undivided};
 use fleetune_estimate::{EvalSizing, RunDecoders, ServerSizing, estimate_training, known_config};
 use fleetune_shared::{ByteSize, DecodeLimits, Device, ModelSpec, Recipe};
 
@@ -91,7 +91,7 @@ fn a_generation_reserves_memory_for_an_adapter_only_if_it_has_one() {
 }
 
 #[test]
-fn the_decoders_of_a_run_depend_on_memory_only_below_its_estimate() {
+fn the_decoders_of_a_run_depend_on_memory_only_below_its_undivided_estimate() {
     let text = "model_name_or_path: m\ndataset_name: d\ntask: grpo\nrewards: [{expression: '1'}]\n\
         dtype: bfloat16\nmax_prompt_length: 768\nmax_completion_length: 256\n\
         gradient_accumulation_steps: 64\nper_device_eval_batch_size: 32";
@@ -100,7 +100,7 @@ fn the_decoders_of_a_run_depend_on_memory_only_below_its_estimate() {
         let recipe = Recipe::read(text).unwrap().fit_model(&model).unwrap();
         let generation = recipe.objective.online().unwrap().generation;
         let whole = generation.cache_tokens(768, model.shares_prefixes());
-        let estimate = estimate_training(&model, &recipe, Device::Cuda).total();
+        let estimate = estimate_undivided(&model, &recipe, Device::Cuda).total();
         let run = |device, memory| RunDecoders::new(&model, &recipe, device, memory);
         let of = |memory| {
             let run = run(Device::Cuda, memory);
@@ -135,7 +135,7 @@ fn the_decoders_of_a_run_do_not_depend_on_where_it_keeps_activations() {
         .map(|keys| {
             let recipe = Recipe::read(&format!("{text}\n{keys}")).unwrap();
             let generation = recipe.objective.online().unwrap().generation;
-            let estimate = estimate_training(&model, &recipe, Device::Cuda).total();
+            let estimate = estimate_undivided(&model, &recipe, Device::Cuda).total();
             let run = RunDecoders::new(&model, &recipe, Device::Cuda, Some(estimate));
             let limits = [run.rollout(&generation, 3840), run.tasks(100, 4096)];
             assert!(limits.iter().all(|it| run.estimate(it).total() <= estimate), "{keys}");

@@ -336,10 +336,15 @@ fn online(keys: &str) -> (Sizer, Recipe) {
     (sizer, recipe)
 }
 
+/// Returns the same with whole micro-batches and rollouts.
+fn undivided(keys: &str) -> (Sizer, Recipe) {
+    online(&format!("gradient_checkpointing=true {keys}"))
+}
+
 #[test]
 fn the_larger_of_rollout_and_step_is_the_peak() {
     let of = |keys: &str| {
-        let (sizer, recipe) = online(keys);
+        let (sizer, recipe) = undivided(keys);
         let (rollout, step) = sizer.phases(&recipe).unwrap();
         assert_eq!(sizer.size(&recipe).total(), rollout.estimate.total().max(step), "{keys}");
         (rollout, step)
@@ -392,7 +397,7 @@ fn other_models_are_adapters_unless_the_policy_changes_its_base() {
 #[test]
 fn advice_shrinks_rollout_and_step() {
     let advice = |keys: &str, gib| {
-        let (sizer, recipe) = online(keys);
+        let (sizer, recipe) = undivided(keys);
         let fit = Fit::of(&sizer, &recipe, &sizer.size(&recipe), gpu("a GPU", gib));
         let changes = fit.changes.unwrap();
         let after = sizer.size(&changed(&sizer, &recipe, &changes).unwrap());
@@ -417,13 +422,13 @@ fn advice_shrinks_rollout_and_step() {
 #[test]
 fn limits_keep_groups_whole_and_answers_as_long() {
     let (sizer, recipe) =
-        online("per_device_train_batch_size=8 max_num_seqs=2 max_prompt_length=512");
+        undivided("per_device_train_batch_size=8 max_num_seqs=2 max_prompt_length=512");
     let rows = |gib| most_rows(&sizer, &recipe, gpu("a GPU", gib).usable());
     assert_eq!([rows(4), rows(7), rows(10)], [None, Some(4), Some(8)]);
     let space = gpu("a GPU", 10).usable();
     let length = longest_length(&sizer, &recipe, space).unwrap();
     let need = |length| {
-        let (sizer, recipe) = online(&format!("max_num_seqs=2 max_length={length}"));
+        let (sizer, recipe) = undivided(&format!("max_num_seqs=2 max_length={length}"));
         sizer.size(&recipe).total()
     };
     assert!(need(length) <= space && space < need(length + 64), "{length}");

@@ -122,7 +122,8 @@ fn a_continued_adapter_counts_with_its_own_rank_and_layers() {
 fn tasks_that_generate_answers_need_no_further_flags() {
     for (flags, answers) in [
         ("grpo", 8),
-        ("grpo --micro-batch 6", 24),
+        ("grpo --micro-batch 6", 8),
+        ("grpo --micro-batch 6 --set max_num_seqs=64", 24),
         ("rloo", 2),
         ("online_dpo", 2),
         ("ppo --micro-batch 4", 4),

@@ -244,6 +244,11 @@ pub(super) const FOR_AGENTS: &[AgentRule] = &[
             })
         },
     },
+    AgentRule {
+        level: 6,
+        name: "recipe.task=online RL in divided passes",
+        applies: |job| fleetune_estimate::internal::with_undivided_estimate(job).is_some(),
+    },
 ];
 
 /// Returns whether a job has a whole reward model of one of these types.

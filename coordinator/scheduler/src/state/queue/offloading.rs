@@ -1,5 +1,6 @@
 //! When the fleet switches `activation_offloading` on for a job that leaves it open.
 
+use fleetune_estimate::internal::with_undivided_estimate;
 use fleetune_shared::{Device, JobSpec, Recipe, Work};
 
 use crate::state::State;
@@ -7,9 +8,18 @@ use crate::state::State;
 impl State {
     /// Returns a new job at the last level of `gradient_checkpointing: auto` if only that lets it run, or
     /// else unchanged. So a job waits for a larger GPU before it locks an owner's memory.
+    ///
+    /// Online RL that only older agents can hold gets the larger estimate that their trainers need.
     pub(crate) fn offloaded_if_needed(&self, spec: JobSpec) -> JobSpec {
-        let offloaded = self.refuses_as_unfit(&spec).then(|| offloaded_by_auto(&spec)).flatten();
-        offloaded.filter(|offloaded| self.can_offload(offloaded)).unwrap_or(spec)
+        if !self.refuses_as_unfit(&spec) {
+            return spec;
+        }
+        if let Some(undivided) = with_undivided_estimate(&spec).filter(|it| self.fits_any_gpu(it)) {
+            return undivided;
+        }
+        let offloaded = offloaded_by_auto(&spec);
+        let undivided = offloaded.as_ref().and_then(with_undivided_estimate);
+        offloaded.into_iter().chain(undivided).find(|it| self.can_offload(it)).unwrap_or(spec)
     }
 
     /// Returns whether all coordinators read a job that offloads, and an agent could run it.

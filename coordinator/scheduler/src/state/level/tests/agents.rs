@@ -2,7 +2,7 @@
 
 use fleetune_shared::{
     AgentName, Artifact, ArtifactFile, ArtifactKind, BlobHash, ByteSize, Device, EvalSpec, Gpu,
-    Input, InputRole, JobId, JobSpec, Offer, Work,
+    Input, InputRole, JobId, JobSpec, ModelSpec, Offer, Work,
 };
 
 use super::{assume, job, submit};
@@ -23,13 +23,18 @@ impl Fleet {
     }
 
     fn join(&mut self, name: &str, version: &str, gib: u64) {
+        self.join_with(Device::Cpu, name, version, gib);
+    }
+
+    fn join_with(&mut self, device: Device, name: &str, version: &str, gib: u64) {
         let agent: AgentName = name.parse().unwrap();
-        let offer = Offer::of(Gpu {
+        let mut offer = Offer::of(Gpu {
             name: "GPU".into(),
             vram_bytes_total: ByteSize(gib << 30),
             compute_capability: None,
-            device: Device::Cpu,
+            device,
         });
+        offer.trains_online = true;
         self.1.connected.insert(agent.clone());
         let (active, version, now_ms) = (Vec::new(), version.into(), self.0.clock_ms() + 1);
         let key_hash = [1; 32];
@@ -124,6 +129,24 @@ fn layers_of_other_families_need_an_agent_that_passes_over_them() {
     assert_eq!(fleet.place(), [None, Some("old")]);
     fleet.join("new", "0.4.0", 6);
     assert_eq!(fleet.place(), [Some("new"), Some("old")]);
+}
+
+#[test]
+fn online_rl_gives_older_agents_only_the_estimate_of_whole_micro_batches() {
+    let config = fleetune_estimate::known_config("qwen3-8b").unwrap();
+    let keys = "task: grpo\nrewards: [{expression: '1'}]\nload_in_4bit: true\ndtype: bfloat16\n\
+        per_device_train_batch_size: 32\nmax_prompt_length: 64\nmax_completion_length: 512";
+    let grpo = JobSpec { model: ModelSpec::from_hf_config(&config).unwrap(), ..job(keys) };
+    let mut fleet = Fleet::new();
+    fleet.join_with(Device::Cuda, "old", "0.7.0", 24);
+    let undivided = fleet.0.with_defaults(grpo.clone()).unwrap();
+    fleet.join_with(Device::Cuda, "new", "0.8.0", 10);
+    let divided = fleet.0.with_defaults(grpo).unwrap();
+    let gib = |spec: &JobSpec| spec.vram_bytes_needed(Device::Cuda).unwrap().0 >> 30;
+    assert_eq!([&divided, &undivided].map(gib), [8, 18]);
+
+    fleet.0.apply(submit(vec![divided.clone(), divided, undivided])).reply.unwrap();
+    assert_eq!(fleet.place(), [Some("new"), None, Some("old")]);
 }
 
 #[test]
