@@ -9,7 +9,7 @@ use fleetune_scheduler::internal::ends::{EpochRows, durations};
 use fleetune_scheduler::internal::fit::IdleFleet;
 use fleetune_scheduler::internal::sweep::with_values;
 use fleetune_scheduler::sweep::Values;
-use fleetune_shared::internal::{AgentDetails, HasKind, Open, recipe_of_sweep};
+use fleetune_shared::internal::{AgentDetails, HasKind, HostLink, Open, recipe_of_sweep};
 use fleetune_shared::view::AgentView;
 use fleetune_shared::{AgentName, Device, StageSpec, StageWork, Submission};
 
@@ -29,6 +29,7 @@ pub(crate) struct MeasuredFleet {
     pub(crate) speeds: Result<ThroughputStats, String>,
     /// Empty if the coordinator is too old to tell them.
     corrections: EstimateCalibration,
+    host_links: BTreeMap<AgentName, HostLink>,
 }
 
 impl MeasuredFleet {
@@ -49,13 +50,23 @@ impl MeasuredFleet {
             .iter()
             .filter_map(|it| Some((it.name.clone(), it.extras.relative_speed?)))
             .collect();
+        let host_links = agents.iter().map(|it| (it.name.clone(), it.extras.host_link)).collect();
         let agents = agents.into_iter().map(Open::into_released).collect();
-        Self { agents, away, relative_speeds, speeds, corrections: EstimateCalibration::default() }
+        Self {
+            agents,
+            away,
+            relative_speeds,
+            speeds,
+            host_links,
+            corrections: EstimateCalibration::default(),
+        }
     }
 
     /// Returns the agents as placement sees them without jobs.
     pub(crate) fn idle(&self) -> IdleFleet {
-        IdleFleet::of_agents(&self.agents).corrected_by(self.corrections.clone())
+        IdleFleet::of_agents(&self.agents)
+            .with_host_links(&self.host_links)
+            .corrected_by(self.corrections.clone())
     }
 
     /// Keeps the agents with a device. The default is that of a recipe: CPUs that stand in for GPUs count only

@@ -21,7 +21,7 @@ use crate::run_plan::{LEAST_PASS_TOKENS, may_split};
 use crate::stored::{Base, Streamed};
 use crate::{EvalSizing, HostMemory, estimate_host, estimate_training, pass_tokens};
 
-/// Assumed rate of copies: a slot of 16 lanes of PCIe 3.0, or 8 of PCIe 4.0.
+/// Rate of copies where no agent has measured one: a slot of 16 lanes of PCIe 3.0, or 8 of PCIe 4.0.
 const BUS_BYTES_PER_SECOND: f64 = 12e9;
 /// Assumed rates of the GPU, which are those that `bench/gpu/predict` gives an RTX 3080.
 const FLOPS_PER_SECOND: f64 = 45e12;
@@ -50,6 +50,8 @@ pub struct StreamingLevel {
     answers_percent: u32,
     /// Whether activations go to host memory although the recipe does not say so.
     pub offloads: bool,
+    /// Measured rate of copies, for which the times hold.
+    bus_bytes_per_second: Option<u64>,
 }
 
 impl Streaming {
@@ -191,6 +193,19 @@ impl StreamingLevel {
         sized.with_streamed_blocks(self.blocks)
     }
 
+    /// Returns a level of [`Streaming`] with the times on a bus of this rate, if one was measured.
+    #[must_use]
+    pub fn on_bus(self, bytes_per_second: Option<u64>) -> Self {
+        let factor = bytes_per_second.map_or(1.0, |rate| BUS_BYTES_PER_SECOND / rate as f64);
+        let scaled = |percent: u32| (f64::from(percent) * factor).ceil() as u32;
+        Self {
+            added_percent: scaled(self.added_percent),
+            answers_percent: scaled(self.answers_percent),
+            bus_bytes_per_second: bytes_per_second,
+            ..self
+        }
+    }
+
     /// Returns how many times as long the work takes as with all on the GPU.
     #[must_use]
     pub fn slowdown(&self) -> f64 {
@@ -219,7 +234,11 @@ impl StreamingLevel {
         } else {
             String::new()
         };
-        format!("{what}, locks {}, and takes about {time} at 12 GB/s{answers}", self.host)
+        let bus = match self.bus_bytes_per_second {
+            Some(rate) => format!("the measured {:.1} GB/s", rate as f64 / 1e9),
+            None => format!("{:.0} GB/s", BUS_BYTES_PER_SECOND / 1e9),
+        };
+        format!("{what}, locks {}, and takes about {time} at {bus}{answers}", self.host)
     }
 
     /// Returns it with other streamed blocks, which have these sizes.

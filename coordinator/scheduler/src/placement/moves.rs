@@ -152,7 +152,7 @@ impl<'a> Search<'a> {
     /// Returns whether a job fits a target, and no limit of time would cut it short there.
     fn can_move(&self, candidate: &Candidate<'_>, target: &Target<'a>) -> bool {
         self.fits(candidate.request(), target.agent, candidate.job.id)
-            && candidate.ends_in_time_on(target, self.state, self.now_ms)
+            && candidate.ends_in_time_on(target, self.now_ms)
     }
 
     /// Returns whether a request fits an agent once the job `leaving` has left its place.

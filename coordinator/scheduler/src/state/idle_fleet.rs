@@ -1,5 +1,8 @@
 //! The answers of placement for a client, which knows a fleet only by the views of its agents.
 
+use std::collections::BTreeMap;
+
+use fleetune_shared::internal::HostLink;
 use fleetune_shared::view::AgentView;
 use fleetune_shared::{
     AgentName, Availability, ByteSize, Device, Gpu, JobSpec, ModelSpec, Offer, Recipe,
@@ -62,15 +65,20 @@ impl IdleFleet {
         self
     }
 
+    /// Returns the fleet with the buses and the lockable memory that its agents have measured.
+    #[must_use]
+    pub fn with_host_links(mut self, links: &BTreeMap<AgentName, HostLink>) -> Self {
+        self.state.host_links.extend(links.iter().map(|(agent, link)| (agent.clone(), *link)));
+        self
+    }
+
     /// Returns cards, each on a machine with this memory, or with enough if that is `None`.
     #[must_use]
     pub fn of_cards(cards: impl IntoIterator<Item = (Gpu, Option<ByteSize>)>) -> Self {
         let mut fleet = Self::without_agents(true);
         for (number, (gpu, host_memory_bytes)) in cards.into_iter().enumerate() {
-            let offer =
-                Offer { host_memory_bytes, serves: true, trains_online: true, ..Offer::of(gpu) };
             let name = format!("card-{number}").parse().expect("a valid name");
-            fleet.join(name, &offer, env!("CARGO_PKG_VERSION"));
+            fleet.join_as_card(name, Offer { host_memory_bytes, ..Offer::of(gpu) });
         }
         fleet
     }
@@ -78,9 +86,11 @@ impl IdleFleet {
     /// Returns the same GPUs and machines as cards, whatever the labels and versions of their agents.
     #[must_use]
     pub fn as_cards(&self) -> Self {
-        Self::of_cards(
-            self.state.agents().map(|it| (it.offer.gpu.clone(), it.offer.host_memory_bytes)),
-        )
+        let mut cards = Self { is_any_agent: true, ..self.clone() };
+        for agent in self.state.agents() {
+            cards.join_as_card(agent.name.clone(), agent.offer.clone());
+        }
+        cards
     }
 
     /// Returns the GPUs, smallest first.
@@ -135,6 +145,11 @@ impl IdleFleet {
         Self { state: State { is_from_views: true, ..State::default() }, is_any_agent }
     }
 
+    fn join_as_card(&mut self, agent: AgentName, offer: Offer) {
+        let offer = Offer { serves: true, trains_online: true, ..offer };
+        self.join(agent, &offer, env!("CARGO_PKG_VERSION"));
+    }
+
     fn join(&mut self, agent: AgentName, offer: &Offer, version: &str) {
         let offer = Offer {
             vram_bytes_foreign: ByteSize(0),
@@ -146,7 +161,7 @@ impl IdleFleet {
         let active = Vec::new();
         let join =
             Command::Join { agent, key_hash, instance: 0, offer, active, version, now_ms: 0 };
-        // A fleet's agents have distinct names, so none is refused.
+        // All agents have one key, so none is refused.
         let _ = self.state.apply(join);
     }
 

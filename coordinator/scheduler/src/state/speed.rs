@@ -223,7 +223,7 @@ impl<'a> SpeedModel<'a> {
 
     /// Returns a card with its speed for a job, which is less where the job streams blocks.
     pub(crate) fn card_for(self, job: &Job, agent: &Agent) -> CardSpeed {
-        self.card(agent).slowed(job.slowdown_on(agent))
+        self.card(agent).slowed(self.state.slowdown_on(job, agent))
     }
 
     pub(crate) fn cost(self, kind: WorkKind) -> WorkCost<'a> {

@@ -1,11 +1,13 @@
 //! Jobs with `layer_offloading` in a fleet.
 
 use fleetune_estimate::known_config;
+use fleetune_scheduler::internal::Operation;
 use fleetune_scheduler::internal::speed::{
     LEVEL, STREAMED_LEVEL, StepRates, relative_speed, with_timing, without_streamed_timing,
 };
 use fleetune_scheduler::internal::{Operation, logged_host_link};
 use fleetune_scheduler::state::{Command, Report, State, Submitted};
+use fleetune_shared::internal::HostLink;
 use fleetune_shared::internal::HostLink;
 use fleetune_shared::{Artifact, ByteSize, JobId, JobSpec, ModelSpec, Offer, Work};
 
@@ -194,6 +196,43 @@ fn a_host_link_is_stored_until_its_agent_has_none_or_is_removed() {
     fleet.apply_operation(Operation::HostLink { agent: name("a"), link }).reply.unwrap();
     fleet.apply(Command::Forget { agent: name("b"), now_ms: fleet.now_ms }).reply.unwrap();
     assert!(!serde_json::to_string(&fleet.state).unwrap().contains("host_links"));
+}
+
+fn report_link(fleet: &mut Fleet, agent: &str, link: HostLink) {
+    fleet.apply_operation(Operation::HostLink { agent: name(agent), link }).reply.unwrap();
+}
+
+#[test]
+fn a_driver_that_locks_too_little_gets_only_jobs_that_lock_nothing() {
+    let limited = || {
+        let mut fleet = fleet(&[("wsl", SMALL)]);
+        let link = HostLink { lockable_bytes: Some(ByteSize(GIB / 2)), ..HostLink::default() };
+        report_link(&mut fleet, "wsl", link);
+        fleet
+    };
+    for (model, keys) in [("qwen3-14b", KEY), ("llama-3.1-8b", "activation_offloading: true")] {
+        let why = refusal(limited(), model, keys);
+        assert!(why.contains("can lock only 512.0 MiB of host memory, the job locks"), "{why}");
+    }
+    let mut fleet = limited();
+    let resident = submit(&mut fleet, "llama-3.2-1b");
+    assert_eq!(fleet.place(resident), Some("wsl"));
+}
+
+#[test]
+fn a_job_streams_over_the_faster_bus() {
+    for (slow, fast) in [("a", "b"), ("b", "a")] {
+        let mut fleet = fleet(&[("a", SMALL), ("b", SMALL)]);
+        for (agent, rate) in [(slow, 3_000_000_000), (fast, 24_000_000_000)] {
+            report_link(
+                &mut fleet,
+                agent,
+                HostLink { bus_bytes_per_second: Some(rate), ..HostLink::default() },
+            );
+        }
+        let id = submit(&mut fleet, "qwen3-32b");
+        assert_eq!(fleet.place(id), Some(fast));
+    }
 }
 
 #[test]

@@ -32,7 +32,16 @@ const PARAGRAPHS: [&[&str]; 5] = [
         "packing",
         "packing_strategy",
     ],
-    &["r", "lora_alpha", "dtype", "compute_dtype", "load_in_4bit", "bnb_4bit_use_double_quant"],
+    &[
+        "r",
+        "lora_alpha",
+        "dtype",
+        "compute_dtype",
+        "load_in_4bit",
+        "bnb_4bit_use_double_quant",
+        "activation_offloading",
+        "layer_offloading",
+    ],
     &[
         "rpo_alpha",
         "learning_rate",

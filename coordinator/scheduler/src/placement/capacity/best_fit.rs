@@ -100,6 +100,10 @@ impl<'a> PlacementState<'a> {
             Some(((shared, tier, copies, !is_cached, vram_bytes_now, number), placement))
         };
         let mut fitting = enough.filter_map(placed);
+        // GPUs with equal memory may differ in their bus, so the order of the index is not enough.
+        if request.host.streaming.is_some() {
+            return fitting.min_by_key(|(order, _)| *order);
+        }
         let first = fitting.next()?;
         let ((shared, _, _, is_missing, ..), _) = first;
         if holders.is_none() || !is_missing {

@@ -73,6 +73,7 @@ pub(super) struct Target<'a> {
 
 /// Running job that can continue elsewhere from a checkpoint.
 pub(super) struct Candidate<'a> {
+    state: &'a State,
     pub(super) job: &'a Job,
     pub(super) agent: &'a Agent,
     card: CardSpeed,
@@ -118,6 +119,7 @@ impl<'a> Candidate<'a> {
             run_ms_min = run_ms_min.max(STEPS_MIN * work.step_ms(card).unwrap_or(0.0) as u64);
         }
         Some(Self {
+            state,
             job,
             agent,
             card,
@@ -155,7 +157,7 @@ impl<'a> Candidate<'a> {
         if [self.card, target.card].iter().any(|it| self.work.evidence(*it) == Evidence::Assumed) {
             return None;
         }
-        let there = target.card.slowed(self.job.slowdown_on(target.agent));
+        let there = target.card.slowed(self.state.slowdown_on(self.job, target.agent));
         Some(self.work.step_ms(there)? / self.work.step_ms(self.card)? / self.sharers)
     }
 
@@ -170,8 +172,8 @@ impl<'a> Candidate<'a> {
     }
 
     /// Returns whether it is expected to end on a target within that agent's hours and its own limit.
-    pub(super) fn ends_in_time_on(&self, target: &Target<'_>, state: &State, now_ms: u64) -> bool {
-        let closes_ms = state.lent_until_ms(&target.agent.name, now_ms);
+    pub(super) fn ends_in_time_on(&self, target: &Target<'_>, now_ms: u64) -> bool {
+        let closes_ms = self.state.lent_until_ms(&target.agent.name, now_ms);
         let lent_ms = closes_ms.map(|ms| ms.saturating_sub(now_ms));
         let Some(ms_max) = lent_ms.into_iter().chain(self.limit_ms).min() else { return true };
         // A mistake would cut the job short, so the start counts as it was timed, even with a download.

@@ -1,7 +1,7 @@
 //! Memory that a job takes from its agent's machine.
 
-use fleetune_estimate::estimate_host;
 use fleetune_estimate::internal::{Streaming, StreamingLevel};
+use fleetune_estimate::{HostMemory, estimate_host};
 use fleetune_shared::internal::{encoder_memory, owner_room};
 use fleetune_shared::{ByteSize, Device, Gpu, JobSpec};
 
@@ -11,18 +11,23 @@ pub(crate) struct HostNeed {
     cpu: ByteSize,
     /// Without that of a level of `streaming`.
     cuda: ByteSize,
+    /// Part of `cuda` that is page-locked.
+    locked: ByteSize,
     pub(crate) streaming: Option<Streaming>,
 }
 
 impl HostNeed {
     pub(crate) fn of(spec: &JobSpec) -> Self {
         let streaming = Streaming::of_job(spec);
-        let own = |device| match spec.recipe() {
-            Some(_) if device == Device::Cuda && streaming.is_some() => ByteSize(0),
-            Some(recipe) => estimate_host(&spec.model, recipe, device).needed(),
-            None => spec.host_bytes_needed(),
+        let host = |device| match spec.recipe() {
+            Some(_) if device == Device::Cuda && streaming.is_some() => Some(HostMemory::default()),
+            recipe => Some(estimate_host(&spec.model, recipe?, device)),
         };
-        let mut need = Self { cpu: own(Device::Cpu), cuda: own(Device::Cuda), streaming };
+        let hosts = [Device::Cpu, Device::Cuda].map(host);
+        let [cpu, cuda] =
+            hosts.map(|it| it.map_or_else(|| spec.host_bytes_needed(), |it| it.needed()));
+        let locked = hosts[1].map_or(ByteSize(0), |it| it.locked());
+        let mut need = Self { cpu, cuda, locked, streaming };
         need.add(encoder_memory(&spec.inputs));
         need
     }
@@ -46,6 +51,14 @@ impl HostNeed {
         match device {
             Device::Cpu => self.cpu,
             Device::Cuda => ByteSize(self.cuda.0 + level.map_or(0, |it| it.host.needed().0)),
+        }
+    }
+
+    /// Returns the part of [`Self::on`] that the GPU's driver has to lock.
+    pub(crate) fn locked_on(&self, device: Device, level: Option<StreamingLevel>) -> ByteSize {
+        match device {
+            Device::Cpu => ByteSize(0),
+            Device::Cuda => ByteSize(self.locked.0 + level.map_or(0, |it| it.host.locked().0)),
         }
     }
 

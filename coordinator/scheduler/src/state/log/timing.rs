@@ -147,7 +147,7 @@ impl State {
             token_rate: median.filter(|it| it.is_normal()).or(earlier_rate),
             others,
             at_ms: now_ms,
-            slowdown: streams.then(|| job.slowdown_on(agent)),
+            slowdown: streams.then(|| self.slowdown_on(job, agent)),
         };
         (timing.units > 0.0 && timing.run_ms >= run_ms_min).then_some(timing)
     }

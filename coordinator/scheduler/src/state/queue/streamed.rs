@@ -70,12 +70,20 @@ impl Job {
     pub(crate) fn host_bytes_on(&self, agent: &Agent) -> ByteSize {
         self.host_need().on(agent.family.device, self.level_on(agent))
     }
+}
 
-    /// Returns how many times as long its steps and its validation answers take there because of copies
-    /// from host memory.
-    pub(crate) fn slowdown_on(&self, agent: &Agent) -> f64 {
-        let Some(level) = self.level_on(agent) else { return 1.0 };
-        let all = self.work_kind().validation.factor(Device::Cuda);
+impl State {
+    /// Returns a level with the times on an agent's bus.
+    pub(super) fn on_bus_of(&self, agent: &Agent, level: StreamingLevel) -> StreamingLevel {
+        level.on_bus(self.host_link(&agent.name).bus_bytes_per_second)
+    }
+
+    /// Returns how many times as long the steps and the validation answers of a job take on an agent because
+    /// of copies from host memory.
+    pub(crate) fn slowdown_on(&self, job: &Job, agent: &Agent) -> f64 {
+        let Some(level) = job.level_on(agent) else { return 1.0 };
+        let (level, all) =
+            (self.on_bus_of(agent, level), job.work_kind().validation.factor(Device::Cuda));
         (level.slowdown() + (all - 1.0) * level.slowdown_of_answers()) / all
     }
 }

@@ -57,6 +57,9 @@ impl State {
             return Err(Obstacle::Rewards);
         }
         let plan = self.plan_within(request, agent, least, room.vram_bytes_usable);
+        if let Some((needed, lockable)) = self.lacks_lock(request, agent, &plan) {
+            return Err(Obstacle::LockBesidePrograms { needed, lockable });
+        }
         room.admit(request, &plan)?;
         Ok(plan)
     }
@@ -108,12 +111,23 @@ impl State {
             return Ok(());
         }
         let plan = self.plan_within(request, agent, ByteSize(0), agent.offer.gpu.usable());
-        match agent.offer.host_memory_bytes {
-            Some(total) if total < plan.host_bytes => {
-                Err(Obstacle::HostTooSmall { needed: plan.host_bytes, total })
-            }
-            _ => Ok(()),
+        if let Some(total) = agent.offer.host_memory_bytes.filter(|it| *it < plan.host_bytes) {
+            return Err(Obstacle::HostTooSmall { needed: plan.host_bytes, total });
         }
+        let lack = self.lacks_lock(request, agent, &plan);
+        lack.map_or(Ok(()), |(needed, lockable)| Err(Obstacle::CannotLock { needed, lockable }))
+    }
+
+    /// Returns the memory that a plan locks and the most that an agent's driver does, if that is less.
+    fn lacks_lock(
+        &self,
+        request: &ResourceRequest,
+        agent: &Agent,
+        plan: &GpuPlan,
+    ) -> Option<(ByteSize, ByteSize)> {
+        let needed =
+            Some(request.host.locked_on(agent.family.device, plan.level)).filter(|it| it.0 > 0)?;
+        Some((needed, self.host_link(&agent.name).lockable_bytes.filter(|it| *it < needed)?))
     }
 
     /// Returns the plan of a request that needs at least `least`, where jobs can use `usable` of the GPU.
@@ -127,6 +141,7 @@ impl State {
         usable: ByteSize,
     ) -> GpuPlan {
         let level = request.host.level_on(&agent.offer.gpu, usable);
+        let level = level.map(|level| self.on_bus_of(agent, level));
         GpuPlan {
             vram_bytes: level.map_or(least, |level| level.need.max(least)),
             host_bytes: request.host.on(agent.family.device, level),

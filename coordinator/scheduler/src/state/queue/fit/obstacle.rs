@@ -19,10 +19,24 @@ pub enum Obstacle {
         /// Memory of the machine.
         total: ByteSize,
     },
+    /// The driver locks too little host memory, as under WSL2.
+    CannotLock {
+        /// Page-locked memory of the job.
+        needed: ByteSize,
+        /// Limit that the agent has measured.
+        lockable: ByteSize,
+    },
     /// The empty GPU has too little memory.
     TooSmall,
     /// The agent's owner does not allow the job's rewards.
     Rewards,
+    /// Beside the other programs on the GPU, the job would stream more than the driver locks.
+    LockBesidePrograms {
+        /// Page-locked memory of the job.
+        needed: ByteSize,
+        /// Limit that the agent has measured.
+        lockable: ByteSize,
+    },
     /// After machine faults, the agent gets one job at a time.
     Probation,
     /// An attempt of the job has failed on the agent.
@@ -58,11 +72,14 @@ impl Obstacle {
     /// Returns the word of the released views.
     pub(crate) fn verdict(self) -> Verdict {
         match self {
-            Self::Requirements | Self::Version | Self::HostTooSmall { .. } | Self::Rewards => {
-                Verdict::Unsuitable
-            }
+            Self::Requirements
+            | Self::Version
+            | Self::HostTooSmall { .. }
+            | Self::CannotLock { .. }
+            | Self::Rewards => Verdict::Unsuitable,
             Self::TooSmall => Verdict::TooSmall,
-            Self::Probation
+            Self::LockBesidePrograms { .. }
+            | Self::Probation
             | Self::Avoided { .. }
             | Self::HostBesidePrograms { .. }
             | Self::HostHeld { .. } => Verdict::Unavailable,
@@ -73,7 +90,7 @@ impl Obstacle {
 
     /// Returns whether the machine's memory or software is the cause, and not the job's own demands.
     pub(crate) fn is_of_machine(self) -> bool {
-        matches!(self, Self::Version | Self::HostTooSmall { .. })
+        matches!(self, Self::Version | Self::HostTooSmall { .. } | Self::CannotLock { .. })
     }
 
     /// Describes the obstacle of a request on an agent; `None` where the GPU's numbers tell it. The text of
@@ -85,6 +102,13 @@ impl Obstacle {
             Self::HostTooSmall { needed, total } => {
                 format!("has {total} of host memory, the job needs {needed}")
             }
+            Self::CannotLock { needed, lockable } => {
+                format!("can lock only {lockable} of host memory, the job locks {needed}")
+            }
+            Self::LockBesidePrograms { needed, lockable } => format!(
+                "beside the other programs on its GPU the job locks {needed} of host memory, and the \
+                 driver allows {lockable}"
+            ),
             Self::Rewards => format!(
                 "does not allow the job's rewards; its owner can start it with {}",
                 request.missing_flags(agent)?
