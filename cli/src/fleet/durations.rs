@@ -11,9 +11,9 @@ use fleetune_scheduler::internal::sweep::with_values;
 use fleetune_scheduler::sweep::Values;
 use fleetune_shared::internal::{AgentDetails, HasKind, HostLink, Open, recipe_of_sweep};
 use fleetune_shared::view::AgentView;
-use fleetune_shared::{AgentName, Device, StageSpec, StageWork, Submission};
+use fleetune_shared::{AgentName, Device, Requirements, StageSpec, StageWork, Submission};
 
-use crate::output::Durations;
+use crate::output::{Durations, sanitize_line};
 
 /// Rows for which a duration is given if the recipe counts epochs and its data was not counted.
 const ROWS_ASSUMED: u64 = 1_000;
@@ -21,31 +21,32 @@ const ROWS_ASSUMED: u64 = 1_000;
 /// Connected agents, and the speeds of their GPUs.
 pub(crate) struct MeasuredFleet {
     pub(crate) agents: Vec<AgentView>,
-    /// Number of agents that are not connected.
-    pub(crate) away: usize,
+    /// Agents that are not connected.
+    pub(crate) away: Vec<AgentView>,
     /// Speeds of those that were compared, as shares of the fastest.
     pub(crate) relative_speeds: BTreeMap<AgentName, f64>,
     /// The error says why the coordinator tells none.
     pub(crate) speeds: Result<ThroughputStats, String>,
-    /// Empty if the coordinator is too old to tell them.
-    corrections: EstimateCalibration,
+    /// Empty if the coordinator is too old to tell them. The error says why they cannot be read.
+    corrections: Result<EstimateCalibration, String>,
     host_links: BTreeMap<AgentName, HostLink>,
 }
 
 impl MeasuredFleet {
     pub(crate) async fn ask(client: &Client) -> Result<Self, ClientError> {
-        let agents = client.views().agents().await?;
-        let speeds = speeds(client).await.map_err(|error| error.message);
-        let corrections = corrections(client).await?.unwrap_or_default();
-        Ok(Self { corrections, ..Self::of(agents, speeds) })
+        let views = client.views();
+        let (agents, speeds, corrections) =
+            tokio::join!(views.agents(), speeds(client), corrections(client));
+        let corrections = corrections.map(Option::unwrap_or_default).map_err(|it| it.message);
+        Ok(Self { corrections, ..Self::of(agents?, speeds.map_err(|it| it.message)) })
     }
 
     pub(crate) fn of(
         mut agents: Vec<AgentDetails>,
         speeds: Result<ThroughputStats, String>,
     ) -> Self {
-        let away = agents.iter().filter(|agent| !agent.connected).count();
-        agents.retain(|agent| agent.connected);
+        let away =
+            agents.extract_if(.., |agent| !agent.connected).map(Open::into_released).collect();
         let relative_speeds = agents
             .iter()
             .filter_map(|it| Some((it.name.clone(), it.extras.relative_speed?)))
@@ -58,22 +59,30 @@ impl MeasuredFleet {
             relative_speeds,
             speeds,
             host_links,
-            corrections: EstimateCalibration::default(),
+            corrections: Ok(EstimateCalibration::default()),
         }
     }
 
     /// Returns the agents as placement sees them without jobs.
     pub(crate) fn idle(&self) -> IdleFleet {
-        IdleFleet::of_agents(&self.agents)
-            .with_host_links(&self.host_links)
-            .corrected_by(self.corrections.clone())
+        let fleet = IdleFleet::of_agents(&[&self.agents[..], &self.away].concat());
+        let corrections = self.corrections.clone().unwrap_or_default();
+        fleet.with_host_links(&self.host_links).corrected_by(corrections)
     }
 
-    /// Keeps the agents with a device. The default is that of a recipe: CPUs that stand in for GPUs count only
-    /// if there is no other. Returns the device.
-    pub(crate) fn keep_device(&mut self, device: Option<Device>) -> Device {
-        let has_gpu = self.agents.iter().any(|agent| agent.offer.gpu.device == Device::Cuda);
-        let device = device.unwrap_or(if has_gpu { Device::Cuda } else { Device::Cpu });
+    /// Returns a note if [`Self::idle`] lacks the corrections that placement applies.
+    pub(crate) fn missing_corrections(&self) -> Option<String> {
+        let why = sanitize_line(self.corrections.as_ref().err()?);
+        Some(format!("the fleet's corrections of estimates do not count here: {why}"))
+    }
+
+    /// Keeps the agents with a device, and returns it. The default is the one that the fleet gives a job with
+    /// these requirements; if no agent meets them, they do not count.
+    pub(crate) fn keep_device(&mut self, device: Option<Device>, asked: &Requirements) -> Device {
+        let (offers, any) = (self.agents.iter().map(|it| &it.offer), Requirements::default());
+        let is_met = offers.clone().any(|offer| asked.unmet(offer).is_none());
+        let device =
+            device.unwrap_or_else(|| if is_met { asked } else { &any }.device_among(offers));
         self.agents.retain(|agent| agent.offer.gpu.device == device);
         device
     }

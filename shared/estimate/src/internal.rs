@@ -1,8 +1,7 @@
 //! Items that only Fleetune's own crates use. They are not offered, and may change in any version.
 
 pub use crate::advice::{
-    advised_keys, level_to_fit, micro_batch_min, smaller_images, streaming_advice,
-    streaming_advice_within,
+    advised_keys, micro_batch_min, smaller_images, streaming_advice, streaming_advice_within,
 };
 pub use crate::evaluation_cost::evaluation_cost;
 pub use crate::host::{host_floor, host_peak, host_reserve};

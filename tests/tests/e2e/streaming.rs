@@ -72,15 +72,17 @@ fn a_fleet_names_the_key_and_then_trains_and_evaluates_with_it() {
 fn a_job_goes_elsewhere_if_the_driver_cannot_lock_its_blocks() {
     let mut lab = Lab::new(PROGRAM);
     lab.add_gpu_with("stingy", small_gpu(), &[("FLEETUNE_STAND_IN_LOCKABLE", "100000000")]);
-    let id = lab.fleet.submit(&lab.recipe("sft", LLAMA_3_2_1B, 16, &keys()));
-    lab.fleet.job_when(id, "to fail once", |job| job.failure.is_some());
-    let log = run(&lab, SMALL, &format!("job logs {id}"), true);
-    assert!(log.contains("the driver cannot lock"), "{log}");
+    wait_for("the limit", || {
+        let shown = lab.fleet.json(&["agent", "show", "stingy"])?;
+        shown["now"]["host_link"]["lockable_bytes"].as_u64()
+    });
+    let recipe = lab.recipe("sft", LLAMA_3_2_1B, 16, &keys());
+    let why = run(&lab, SMALL, &format!("submit {}", recipe.display()), false);
+    assert!(why.contains("can lock only 64.0 MiB of host memory"), "{why}");
     lab.add_gpu("other", small_gpu());
-    let job = lab.fleet.wait_job(id);
-    assert_eq!(job["phase"], "succeeded", "{job:#}");
-    let attempts = job["attempts"].as_array().unwrap();
-    assert_eq!(attempts.last().unwrap()["agent"], "other");
+    let job = lab.fleet.wait_job(lab.fleet.submit(&recipe));
+    assert_eq!((&job["phase"], &job["attempt"]), (&json!("succeeded"), &json!(1)), "{job:#}");
+    assert_eq!(job["attempts"][0]["agent"], "other");
 }
 
 #[test]

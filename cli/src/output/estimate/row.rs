@@ -38,6 +38,8 @@ pub(super) struct Row<'a> {
     pub(super) streaming_obstacle: Option<&'a str>,
     /// Memory at the level that the job takes, even if that is not enough.
     pub(super) needed: ByteSize,
+    /// Whether the estimate fits, but not with the fleet's correction.
+    is_corrected: bool,
 }
 
 impl<'a> Row<'a> {
@@ -56,6 +58,7 @@ impl<'a> Row<'a> {
             streamed: None,
             obstacle: None,
             streaming_obstacle: None,
+            is_corrected: false,
             needed: least.map_or(plain, |least| least.min(plain)),
         };
         // No agent offers a GPU that is too old.
@@ -67,9 +70,14 @@ impl<'a> Row<'a> {
             Ok(plan) => plan,
             Err(obstacle) => {
                 let changes = fit.changes.clone().filter(|_| obstacle == Obstacle::TooSmall);
+                let corrected = answer.vram_bytes_needed.filter(|it| {
+                    obstacle == Obstacle::TooSmall && plain <= fit.gpu.usable() && *it > plain
+                });
                 return Self {
                     fit: Fit { headroom: Headroom::No, changes, ..row.fit },
                     streamed: with_streaming.as_ref().and_then(|it| it.plan.ok()?.level),
+                    needed: corrected.unwrap_or(row.needed),
+                    is_corrected: corrected.is_some(),
                     obstacle: answer.reason.as_deref(),
                     streaming_obstacle: with_streaming.as_ref().and_then(|it| it.reason.as_deref()),
                     ..row
@@ -123,6 +131,9 @@ impl<'a> Row<'a> {
             _ if self.fit.gpu.tier() == GpuTier::Unusable => "none: the GPU is too old".into(),
             _ if self.fit.headroom != Headroom::No => String::new(),
             (_, Some(obstacle)) => format!("another agent: this one {obstacle}"),
+            _ if self.is_corrected => {
+                "a smaller run: similar jobs have exceeded their estimates here".into()
+            }
             (Some(changes), None) => changes.join(", "),
             (None, None) if self.streamed.is_some() => "layer_offloading: true".into(),
             (None, None) => "a smaller model or adapter".into(),

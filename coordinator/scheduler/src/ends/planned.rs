@@ -41,7 +41,7 @@ pub fn durations(
     state.set_speed_summary(speeds.clone());
     let stages: Vec<StageSpec> = stages.iter().map(|stage| with_defaults(&state, stage)).collect();
     let mut kinds: BTreeMap<_, Vec<&Agent>> = BTreeMap::new();
-    let all: Vec<&Agent> = state.agents().collect();
+    let all = fleet.agents();
     for agent in allowed(&all, &stages) {
         kinds.entry((agent.offer.gpu.vram_bytes_total, agent.family)).or_default().push(agent);
     }

@@ -22,6 +22,9 @@ use crate::state::{
 use best_fit::BestFitEntry;
 use earliest_end::SpeedIndex;
 
+/// Maximum number of similar GPUs that a job compares.
+const CANDIDATES_MAX: usize = 32;
+
 pub(super) struct PlacementState<'a> {
     state: &'a State,
     now_ms: u64,

@@ -11,6 +11,7 @@ use std::collections::HashSet;
 use fleetune_shared::{AgentName, JobId};
 
 use super::arrivals::reserved;
+use super::outlook::gets_gpu_of_worker;
 use super::{Decision, Policy, agents, plan_on};
 use crate::Liveness;
 use crate::state::moves::{Move, MoveCause};
@@ -45,6 +46,10 @@ pub fn plan_with_moves(
     let agents = agents(state, liveness);
     let (mut commands, decisions) = plan_on(state, &agents, liveness, policy, now_ms);
     let next_move = decisions.and_then(|it| next_move(state, &agents, &it, step_of, now_ms));
+    let next_move = next_move.filter(|it| match it.cause {
+        MoveCause::Room { waiting } => !gets_gpu_of_worker(state, liveness, waiting, now_ms),
+        MoveCause::Speed { .. } => true,
+    });
     if let Some(Move { to, .. }) = &next_move {
         // Room is made in the waiting job's turn, so later jobs do not get the target.
         commands.retain(|it| !matches!(it, Command::Assign { agent, .. } if agent == to));

@@ -14,15 +14,14 @@ use fleetune_shared::internal::HasKind;
 use fleetune_shared::{AgentName, JobId};
 
 use super::arrivals::reserved;
-use super::moves::next_move;
 use super::{Decision, agents, decisions};
 use crate::Liveness;
 use crate::state::bookings::BookingLookups;
 use crate::state::workers::Workers;
-use crate::state::{Command, Hosts, Job, ResourceRequest, Room, State};
+use crate::state::{Agent, Command, Hosts, Job, ResourceRequest, Room, State};
 
-/// Latest step of each running job, if the leader knows it.
-pub(super) type StepOf<'a> = &'a dyn Fn(JobId) -> Option<u64>;
+/// Returns the target of the move that follows the decisions of a round, if there is one.
+pub(super) type MoveTarget<'a> = &'a dyn Fn(&State, &[Decision]) -> Option<AgentName>;
 
 /// When a worker leaves its GPU.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,7 +40,7 @@ pub(crate) struct Outlook {
     claimed: Vec<AgentName>,
     /// GPUs of each user's limit that this work takes.
     gpus_wanted: BTreeMap<String, u32>,
-    /// Users with a job that waits for a busy GPU.
+    /// Users with a job or booking that waits for a busy GPU.
     waiting_users: BTreeSet<String>,
     leaving: BTreeMap<JobId, Leave>,
 }
@@ -50,6 +49,19 @@ struct Start {
     job: JobId,
     agent: AgentName,
     request: ResourceRequest,
+    /// Machine of the agent, if the job needs host memory.
+    host_id: Option<u64>,
+}
+
+/// Returns whether a job that cannot start now does so once workers have left. No other work need leave for it.
+pub(crate) fn gets_gpu_of_worker(
+    state: &State,
+    liveness: &Liveness,
+    job: JobId,
+    now_ms: u64,
+) -> bool {
+    state.has_job_on_several_gpus()
+        && Outlook::of_queue(state, liveness, now_ms).agent_of(job).is_some()
 }
 
 /// Takes back the preemptions for jobs that get the GPU of a worker instead. A worker that is preempted
@@ -60,13 +72,10 @@ pub(super) fn spare_victims(
     decisions: &mut [Decision],
     now_ms: u64,
 ) {
-    if !state.has_job_on_several_gpus() {
-        return;
-    }
     for decision in decisions {
         if let Decision::Wait { job, victims } = decision
             && victims.iter().any(|victim| state.job_of_worker(*victim).is_none())
-            && Outlook::of_queue(state, liveness, now_ms).agent_of(*job).is_some()
+            && gets_gpu_of_worker(state, liveness, *job, now_ms)
         {
             victims.clear();
         }
@@ -76,14 +85,14 @@ pub(super) fn spare_victims(
 impl Outlook {
     /// Returns the outlook of waiting jobs and bookings, without moves.
     pub(crate) fn of_queue(state: &State, liveness: &Liveness, now_ms: u64) -> Self {
-        Self::of(state, liveness, None, now_ms)
+        Self::of(state, liveness, &|_, _| None, now_ms)
     }
 
-    /// Returns the outlook. `moves` is `None` if the leader makes none.
+    /// Returns the outlook of waiting jobs, bookings and the next move.
     pub(super) fn of(
         state: &State,
         liveness: &Liveness,
-        moves: Option<StepOf<'_>>,
+        move_target: MoveTarget<'_>,
         now_ms: u64,
     ) -> Self {
         let workers = state.on_several_gpus().flat_map(|whole| state.staying_workers(whole.id));
@@ -91,7 +100,7 @@ impl Outlook {
         // Under a limit of GPUs the first workers stay, and one that has been told to end comes last.
         spare.sort_by_cached_key(|worker| Reverse(state.parts_left(worker.id)));
         loop {
-            let outlook = Self::without(&spare, state, liveness, moves, now_ms);
+            let outlook = Self::without(&spare, state, liveness, move_target, now_ms);
             let mut wholes = state.on_several_gpus();
             let Some(kept) = wholes.find_map(|it| outlook.worker_to_keep(state, it)) else {
                 return outlook;
@@ -110,9 +119,12 @@ impl Outlook {
         self.leaving.iter().map(|(worker, leave)| (*worker, *leave))
     }
 
-    /// Returns whether other work gets an agent's GPU.
-    pub(super) fn wants(&self, agent: &AgentName) -> bool {
-        self.turn_of(agent).is_some()
+    /// Returns whether other work gets an agent's GPU, or the memory of its machine that `job` would need.
+    pub(super) fn wants(&self, agent: &Agent, job: &Job) -> bool {
+        let is_here =
+            |start: &Start| start.host_id.is_some() && start.host_id == agent.offer.host_id;
+        self.turn_of(&agent.name).is_some()
+            || (self.starts.iter().any(is_here) && job.host_bytes_on(agent).0 > 0)
     }
 
     /// Returns whether a user who has `in_use` GPUs may get another worker. A job of the user that waits for a
@@ -138,7 +150,7 @@ impl Outlook {
         spare: &[&Job],
         state: &State,
         liveness: &Liveness,
-        moves: Option<StepOf<'_>>,
+        move_target: MoveTarget<'_>,
         now_ms: u64,
     ) -> Self {
         let mut then = state.clone();
@@ -147,7 +159,7 @@ impl Outlook {
         for worker in spare {
             in_use.insert(&worker.spec.user, then.gpus_in_use(&worker.spec.user));
         }
-        let mut outlook = Self::of_round(&mut then, liveness, moves, now_ms);
+        let mut outlook = Self::of_round(&mut then, liveness, move_target, now_ms);
         for worker in spare {
             let in_use = in_use.entry(&worker.spec.user).or_default();
             then.foresee_staying(worker);
@@ -166,33 +178,31 @@ impl Outlook {
     fn of_round(
         then: &mut State,
         liveness: &Liveness,
-        moves: Option<StepOf<'_>>,
+        move_target: MoveTarget<'_>,
         now_ms: u64,
     ) -> Self {
-        let agents = agents(then, liveness);
-        let decided = decisions(then, &agents, now_ms);
-        let moved = moves.and_then(|step_of| next_move(then, &agents, &decided, step_of, now_ms));
-        let targets = reserved(then, now_ms).into_keys().cloned().chain(moved.map(|it| it.to));
+        let decided = decisions(then, &agents(then, liveness), now_ms);
+        let targets =
+            reserved(then, now_ms).into_keys().cloned().chain(move_target(then, &decided));
         let mut outlook = Self { claimed: targets.collect(), ..Self::default() };
         for decision in decided {
-            if let Some(user) = limited_user(then, &decision).cloned() {
-                match decision {
-                    Decision::Wait { .. } => _ = outlook.waiting_users.insert(user),
-                    _ => *outlook.gpus_wanted.entry(user).or_default() += 1,
-                }
-            }
-            match decision {
+            let user = limited_user(then, &decision).cloned();
+            let starts = match decision {
+                // Such a job gets the GPU of its victims.
+                Decision::Place { job, .. } if then.has_pending_preemption(job) => false,
                 Decision::Place { job, agent, vram_bytes } => {
-                    let Some(request) = then.job(job).map(ResourceRequest::for_job) else {
-                        continue;
-                    };
-                    let assign = Command::Assign { job, agent: agent.clone(), vram_bytes, now_ms };
-                    if then.apply(assign).reply.is_ok() {
-                        outlook.starts.push(Start { job, agent, request });
-                    }
+                    outlook.starts.extend(Start::of(then, job, &agent));
+                    then.apply(Command::Assign { job, agent, vram_bytes, now_ms }).reply.is_ok()
                 }
-                Decision::Book { agent, .. } => outlook.claimed.push(agent),
-                Decision::Wait { .. } => {}
+                Decision::Book { agent, claim, .. } => {
+                    outlook.claimed.push(agent);
+                    claim.starts
+                }
+                Decision::Wait { .. } => false,
+            };
+            match user {
+                Some(user) if starts => *outlook.gpus_wanted.entry(user).or_default() += 1,
+                user => outlook.waiting_users.extend(user),
             }
         }
         outlook
@@ -204,7 +214,8 @@ impl Outlook {
         let agent = then.agent(worker.agent()?)?;
         let affected =
             self.starts.iter().filter(|it| it.agent == agent.name || !it.request.host.is_none());
-        let mut blocked = affected.filter(|start| !start.fits(then)).peekable();
+        let hosts = Hosts::for_requests(then, self.starts.iter().map(|it| &it.request));
+        let mut blocked = affected.filter(|start| !start.fits(then, &hosts)).peekable();
         let is_in_the_way = blocked.peek().is_some()
             || self.claimed.contains(&agent.name)
             || then.sharers(agent).any(|job| job.id != worker.id)
@@ -227,12 +238,17 @@ impl Outlook {
 }
 
 impl Start {
+    fn of(state: &State, job: JobId, agent: &AgentName) -> Option<Self> {
+        let request = ResourceRequest::for_job(state.job(job)?);
+        let host_id = state.agent(agent)?.offer.host_id.filter(|_| !request.host.is_none());
+        Some(Self { job, agent: agent.clone(), request, host_id })
+    }
+
     /// Returns whether the job fits its agent in a state in which it has started there.
-    fn fits(&self, then: &State) -> bool {
-        let hosts = Hosts::for_requests(then, [&self.request]);
+    fn fits(&self, then: &State, hosts: &Hosts<'_>) -> bool {
         let is_own = |id| then.whole_job(id) == self.job;
         then.agent(&self.agent).is_some_and(|agent| {
-            then.fit(&self.request, &Room::now(agent, &hosts).without(&is_own)).is_ok()
+            then.fit(&self.request, &Room::now(agent, hosts).without(&is_own)).is_ok()
         })
     }
 }

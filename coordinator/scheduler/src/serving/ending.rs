@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::judges::judges_running_job;
 use super::sizing::is_oversized;
 use crate::Liveness;
+use crate::placement::outlook::gets_gpu_of_worker;
 use crate::placement::{Policy, open_agents};
 use crate::state::bookings::booking::Booking;
 use crate::state::{Hosts, Job, Lease, Phase, Room, State};
@@ -162,10 +163,9 @@ fn blocked_jobs<'a>(
         return Vec::new();
     };
     let hosts = Hosts::for_requests(state, state.oldest_of_classes().map(|(it, _)| &it.request));
-    let is_here = |job: &Job| job.agent() == Some(&agent.name);
-    let is_worker = |id| state.job(id).is_some_and(|it| is_here(it) && state.is_spare_worker(it));
-    let is_server = |id| state.job(id).is_some_and(|it| is_here(it) && it.spec.kind().serves());
-    let leaves = |id| is_worker(id) || is_server(id);
+    let can_leave = |job: &Job| job.spec.kind().serves() || state.is_spare_worker(job);
+    let leaves =
+        |id| state.job(id).is_some_and(|it| it.agent() == Some(&agent.name) && can_leave(it));
     let waiting = state.oldest_of_classes().filter(|(class, job)| {
         let request = &class.request;
         let avoidance = state.avoidance(request, open_agents(state, liveness, now_ms), now_ms);
@@ -173,7 +173,8 @@ fn blocked_jobs<'a>(
         class.retry_ms <= now_ms
             && !state.is_at_gpu_limit(&job.spec)
             && state.fit(request, &room.without(&leaves)).is_ok()
-            && state.fit(request, &room.without(&is_worker)).is_err()
+            && state.fit(request, &room).is_err()
+            && !gets_gpu_of_worker(state, liveness, job.id, now_ms)
     });
     waiting.map(|(_, job)| job).collect()
 }

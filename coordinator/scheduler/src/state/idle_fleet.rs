@@ -1,6 +1,6 @@
 //! The answers of placement for a client, which knows a fleet only by the views of its agents.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use fleetune_shared::internal::HostLink;
 use fleetune_shared::view::AgentView;
@@ -18,6 +18,8 @@ pub struct IdleFleet {
     state: State,
     /// Whether a card stands for any agent with such a GPU, so that labels and permissions do not count.
     is_any_agent: bool,
+    /// Agents that are not connected. They give no answer, but a job may wait for them rather than offload.
+    away: BTreeSet<AgentName>,
 }
 
 /// What placement would do with a job on one GPU of an [`IdleFleet`].
@@ -27,6 +29,8 @@ pub struct GpuAnswer {
     pub gpu: Gpu,
     /// The job's plan there, or what keeps the job from it.
     pub plan: Result<GpuPlan, Obstacle>,
+    /// Least memory of the job on the GPU, with the fleet's correction.
+    pub vram_bytes_needed: Option<ByteSize>,
     /// Text of the obstacle, which continues the GPU's name; `None` if the GPU is only too small.
     pub reason: Option<String>,
     /// Whether the plan keeps activations in host memory although the recipe does not say so.
@@ -54,6 +58,7 @@ impl IdleFleet {
         let mut fleet = Self::without_agents(false);
         for agent in agents {
             fleet.join(agent.name.clone(), &agent.offer, &agent.version);
+            fleet.away.extend((!agent.connected).then(|| agent.name.clone()));
         }
         fleet
     }
@@ -128,6 +133,7 @@ impl IdleFleet {
             let plan = self.state.fit(&request, &Room::empty(agent));
             GpuAnswer {
                 gpu: agent.offer.gpu.clone(),
+                vram_bytes_needed: self.state.need(&request, agent.family),
                 reason: plan.err().and_then(|obstacle| obstacle.reason(&request, agent)),
                 offloads: plan
                     .is_ok_and(|it| is_offloaded || it.level.is_some_and(|level| level.offloads)),
@@ -142,7 +148,11 @@ impl IdleFleet {
     }
 
     fn without_agents(is_any_agent: bool) -> Self {
-        Self { state: State { is_from_views: true, ..State::default() }, is_any_agent }
+        Self {
+            state: State { is_from_views: true, ..State::default() },
+            is_any_agent,
+            away: BTreeSet::new(),
+        }
     }
 
     fn join_as_card(&mut self, agent: AgentName, offer: Offer) {
@@ -165,8 +175,10 @@ impl IdleFleet {
         let _ = self.state.apply(join);
     }
 
-    fn agents(&self) -> Vec<&Agent> {
-        let mut agents = Vec::from_iter(self.state.agents());
+    /// Returns the connected agents, smallest GPU first.
+    pub(crate) fn agents(&self) -> Vec<&Agent> {
+        let mut agents =
+            Vec::from_iter(self.state.agents().filter(|it| !self.away.contains(&it.name)));
         agents.sort_by_key(|it| (it.offer.gpu.vram_bytes_total, &it.offer.gpu.name));
         agents
     }

@@ -14,7 +14,10 @@ use super::search::Search;
 use super::stopped::results_for_pruning;
 use super::tpe::Outcome;
 use super::trial_job::{spec, target_rung};
-use crate::state::{Command, Job, State, Sweep, SweepTrial, TrialRung, TrialStart, Values};
+use crate::state::{
+    Agent, Command, Job, ResourceRequest, Room, State, Sweep, SweepTrial, TrialRung, TrialStart,
+    Values,
+};
 
 /// Returns the commands that begin, continue and end trials, for all running sweeps.
 ///
@@ -122,23 +125,22 @@ fn is_active(job: &Job) -> bool {
     matches!(job.phase.kind(), JobPhase::Queued | JobPhase::Assigned | JobPhase::Running)
 }
 
+/// Returns whether one of the `agents` lends an idle GPU that none of the `waiting` trials fits.
+fn has_starved_gpu(state: &State, agents: &[&Agent], waiting: &[&Job]) -> bool {
+    let requests = Vec::from_iter(waiting.iter().map(|job| ResourceRequest::for_job(job)));
+    let mut idle = agents
+        .iter()
+        .filter(|it| it.allocations.jobs() == 0 && state.is_open(it, state.clock_ms()));
+    idle.any(|agent| requests.iter().all(|it| state.fit(it, &Room::without_jobs(agent)).is_err()))
+}
+
 /// Returns how many trials may be queued now: for `idle_gpus`, or else for the fleet's own GPUs.
 fn free_slots(state: &State, search: &Search, active: &[&Job], idle_gpus: Option<usize>) -> usize {
     let agents: Vec<_> = state.agents().filter(|agent| agent.is_schedulable()).collect();
-    let waiting: Vec<&&Job> =
-        active.iter().filter(|job| job.phase.kind() == JobPhase::Queued).collect();
+    let waiting: Vec<&Job> =
+        active.iter().copied().filter(|job| job.phase.kind() == JobPhase::Queued).collect();
     let ahead = if search.is_adaptive() && !waiting.is_empty() {
-        let is_starved = |agent: &&&crate::state::Agent| {
-            let fits = |job: &&&Job| {
-                state
-                    .vram_bytes_needed(job, agent)
-                    .is_some_and(|needed| needed <= agent.vram_bytes_available())
-            };
-            agent.allocations.jobs() == 0
-                && agent.owner_availability().is_available()
-                && !waiting.iter().any(fits)
-        };
-        usize::from(agents.iter().any(|agent| is_starved(&agent)))
+        usize::from(has_starved_gpu(state, &agents, &waiting))
     } else if search.is_adaptive() {
         1
     } else {

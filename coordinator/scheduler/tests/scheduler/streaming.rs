@@ -1,13 +1,13 @@
 //! Jobs with `layer_offloading` in a fleet.
 
 use fleetune_estimate::known_config;
-use fleetune_scheduler::internal::Operation;
+use fleetune_scheduler::internal::fit::IdleFleet;
 use fleetune_scheduler::internal::speed::{
     LEVEL, STREAMED_LEVEL, StepRates, relative_speed, with_timing, without_streamed_timing,
 };
 use fleetune_scheduler::internal::{Operation, logged_host_link};
 use fleetune_scheduler::state::{Command, Report, State, Submitted};
-use fleetune_shared::internal::HostLink;
+use fleetune_scheduler::view;
 use fleetune_shared::internal::HostLink;
 use fleetune_shared::{Artifact, ByteSize, JobId, JobSpec, ModelSpec, Offer, Work};
 
@@ -97,6 +97,10 @@ fn a_refusal_names_the_key_with_its_cost() {
     }
     let why = refusal(fleet(&[("a", SMALL)]), "qwen3-32b", "layer_offloading: false");
     assert!(!why.contains("layer_offloading"), "{why}");
+    let mut small_host = fleet(&[]);
+    join(&mut small_host, "a", SMALL, (1, 8));
+    let why = refusal(small_host, "qwen3-32b", "");
+    assert!(why.contains("for `layer_offloading`, `a` has 8.00 GiB of host memory"), "{why}");
 }
 
 #[test]
@@ -282,4 +286,20 @@ fn a_retry_streams_more_blocks_and_retries_end() {
     }
     assert!(budgets[..4].is_sorted_by(|a, b| a.0 > b.0 + GIB / 2), "{budgets:?}");
     assert_eq!(phase(fleet.job(id)), "failed", "{budgets:?}");
+}
+
+#[test]
+fn a_retry_that_streams_more_needs_the_host_memory_for_that() {
+    let mut fleet = fleet(&[]);
+    join(&mut fleet, "a", SMALL, (1, 64));
+    let id = submit(&mut fleet, "qwen3-32b");
+    let idle = IdleFleet::of_agents(&view::agents(&fleet.state, &fleet.liveness));
+    let spec = fleet.job(id).spec.to_spec();
+    let plan = idle.answers(&spec.model, spec.recipe().unwrap(), ByteSize(0))[0].plan.unwrap();
+    let offer = Offer { host_memory_bytes: Some(plan.host_bytes), ..gpu(SMALL) };
+    fleet.apply(Command::Offer { agent: name("a"), offer }).reply.unwrap();
+    runs_out(&mut fleet, id, 1);
+    assert_eq!(fleet.place(id), None);
+    let why = fleet.explain(id).summary;
+    assert!(why.contains("of host memory, the job needs"), "{why}");
 }

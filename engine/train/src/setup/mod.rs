@@ -223,7 +223,7 @@ impl Setup {
         self.memory.is_none_or(|it| self.plan.estimate(spec, &self.sized, device).total() <= it)
     }
 
-    /// Returns the estimate while the run answers its tasks or samples, if a decoder has grown beyond `estimate`.
+    /// Returns the estimate while a decoder answers tasks or samples, if that has grown beyond `estimate`.
     pub(super) fn answering_beyond(&self, estimate: Estimate) -> Option<Estimate> {
         let of_tasks = self.tasks.as_ref().and_then(|tasks| tasks.grown);
         let of_rollouts = self.rollouts.map(|rollouts| rollouts.estimate);

@@ -3,10 +3,11 @@
 use fleetune_compute::memory;
 use fleetune_data::internal::vision_in;
 use fleetune_estimate::internal::{
-    PlanLimits, RunPlan, Streaming, estimate_undivided, known_image_files, level_to_fit,
+    PlanLimits, RunPlan, Streaming, estimate_undivided, known_image_files,
 };
 use fleetune_estimate::{Headroom, Sizer, estimate_training, known_config};
 use fleetune_shared::internal::vision::{HasVision, Vision, VisionSpec};
+use fleetune_shared::internal::{StreamsBlocks, owner_room};
 use fleetune_shared::{ByteSize, Device, EvalOrder, FailureKind, Gpu, ModelSpec};
 use fleetune_test_support::sparse::{QWEN2_5_0_5B, SMOLLM2_135M};
 use fleetune_train::bench::{synthetic_size, write_rows};
@@ -320,7 +321,10 @@ fn streamed_fits(name: &str, is_4_bit: bool, cut: &Value) {
     let gpu =
         Gpu { name: "RTX 3080".into(), vram_bytes_total, compute_capability: Some((8, 6)), device };
     let published = ModelSpec::from_hf_config(&whole.to_string()).unwrap();
-    let on_gpu = level_to_fit(&published, recipe, &gpu).unwrap();
+    let on_gpu =
+        Streaming::of_run(&published, &recipe.clone().with_layer_offloading(), Device::Cuda)
+            .unwrap()
+            .on_gpu(gpu.usable(), owner_room(&gpu));
     assert!(on_gpu.host.needed() <= ByteSize(22 << 30), "{on_gpu:?}");
 
     let level = if is_whole {

@@ -27,7 +27,7 @@ pub(crate) fn wave_limits(
     }
 }
 
-/// Returns the limits for the longest answers to the longest prompts, of which at `most` so many are
+/// Returns the limits for the longest answers to the longest prompts. `most` caps the answers that are
 /// decoded at a time.
 pub(super) fn rollout_limits(
     model: &ModelSpec,

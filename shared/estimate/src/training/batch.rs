@@ -19,7 +19,7 @@ pub(crate) struct Batch {
 }
 
 impl Batch {
-    /// Returns the largest batch, if a pass with several rows has at `most` so many tokens.
+    /// Returns the largest batch. `most` caps the tokens of a pass with several rows.
     pub(crate) fn largest(model: &ModelSpec, recipe: &Recipe, most: Option<usize>) -> Self {
         match recipe.objective.online() {
             Some(online) => Self::of_answers(model, recipe, online, most),

@@ -336,7 +336,7 @@ fn online(keys: &str) -> (Sizer, Recipe) {
     (sizer, recipe)
 }
 
-/// Returns the same with whole micro-batches and rollouts.
+/// Returns the recipe of [`online`] with whole micro-batches and rollouts.
 fn undivided(keys: &str) -> (Sizer, Recipe) {
     online(&format!("gradient_checkpointing=true {keys}"))
 }

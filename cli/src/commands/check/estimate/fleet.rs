@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use fleetune_proto::ErrorCode;
 use fleetune_scheduler::internal::ends::EpochRows;
-use fleetune_shared::{Device, JobSpec, ModelSpec, Recipe, Submission, Work};
+use fleetune_shared::{Device, JobSpec, ModelSpec, Recipe, Requirements, Submission, Work};
 use tokio::runtime::Builder;
 use tokio::time::timeout;
 
@@ -25,15 +25,25 @@ pub(super) struct Fleet {
 }
 
 impl Fleet {
-    /// Asks for the agents with a device, or else with the one that the fleet gives a recipe by
-    /// default. Says why if there are none.
-    pub(super) fn find(context: &Context, device: Option<Device>) -> Option<Self> {
-        let found = ask(&context.observer()).and_then(|measured| Self::of(measured, device));
-        found.map_err(|failure| note_absence(context, &failure)).ok()
+    /// Asks for the agents with a device, or else with the one that the fleet gives a recipe with the
+    /// requirements `asked`. Says why if there are none.
+    pub(super) fn find(
+        context: &Context,
+        device: Option<Device>,
+        asked: &Requirements,
+    ) -> Option<Self> {
+        let found = ask(&context.observer()).and_then(|measured| Self::of(measured, device, asked));
+        let fleet = found.map_err(|failure| note_absence(context, &failure)).ok()?;
+        fleet.measured.missing_corrections().inspect(|note| context.output.note(note));
+        Some(fleet)
     }
 
-    fn of(mut measured: MeasuredFleet, device: Option<Device>) -> Result<Self, Failure> {
-        let device = measured.keep_device(device);
+    fn of(
+        mut measured: MeasuredFleet,
+        device: Option<Device>,
+        asked: &Requirements,
+    ) -> Result<Self, Failure> {
+        let device = measured.keep_device(device, asked);
         if measured.agents.is_empty() {
             let why = "the fleet has no connected GPU for this estimate";
             return Err(Failure::new("not_found", why));

@@ -21,7 +21,7 @@ use fleetune_shared::internal::vision::first_image_key;
 use fleetune_shared::internal::{HasKeys, HasKind, RecipeKeys};
 use fleetune_shared::recipe::keys::Key;
 use fleetune_shared::recipe::{Dtype, OneOrMany};
-use fleetune_shared::{ByteSize, Device, Gpu, Recipe};
+use fleetune_shared::{ByteSize, Device, Gpu, Recipe, Requirements};
 use fleetune_train::internal::ContinuedSize;
 
 use self::fleet::{Fleet, note_absence};
@@ -133,14 +133,16 @@ impl Estimate {
         if self.history {
             return block_on(history::show(context));
         }
-        context.output.show(&self.estimates(context, |device| Fleet::find(context, device))?)
+        context
+            .output
+            .show(&self.estimates(context, |device, asked| Fleet::find(context, device, asked))?)
     }
 
     /// Sizes the job by the flags alone, and again for the fleet that `find` gives for a device.
     fn estimates(
         &self,
         context: &Context,
-        find: impl FnOnce(Option<Device>) -> Option<Fleet>,
+        find: impl FnOnce(Option<Device>, &Requirements) -> Option<Fleet>,
     ) -> Result<Estimates, Failure> {
         let chosen = match self.device {
             DeviceArg::Cpu => Some(Device::Cpu),
@@ -189,7 +191,9 @@ impl Estimate {
             return Ok(estimates);
         }
         let is_torch = matches!(sizer, Sizer::Torch { .. });
-        if let Some(fleet) = find(if is_torch { Some(Device::Cuda) } else { chosen }) {
+        if let Some(fleet) =
+            find(if is_torch { Some(Device::Cuda) } else { chosen }, &recipe.requirements)
+        {
             match self.on_fleet(&mut disk, sizer, &fleet, &mut fallback, encoders, &context.output)
             {
                 Ok((report, durations)) => {

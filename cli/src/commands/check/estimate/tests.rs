@@ -42,8 +42,8 @@ fn a_fleet_changes_only_the_table_and_its_own_keys() {
         let estimate = Line::try_parse_from(words).unwrap().estimate;
         let gpu = Gpu { device, ..super::gpu("A100 of the lab", ByteSize(40 << 30)) };
         let fleet = Fleet { device, measured: fleet_of([Offer::of(gpu)]) };
-        let alone = estimate.estimates(&context, |_| None).unwrap();
-        let both = estimate.estimates(&context, |_| Some(fleet)).unwrap();
+        let alone = estimate.estimates(&context, |_, _| None).unwrap();
+        let both = estimate.estimates(&context, |_, _| Some(fleet)).unwrap();
         assert!(both.table(Style::PLAIN).contains("A100 of the lab"));
         assert_eq!(both.quiet(), alone.quiet());
         let mut json = both.json();
@@ -107,7 +107,7 @@ fn a_continued_adapter_counts_with_its_own_rank_and_layers() {
     let report = |flags: &str| {
         let line = format!("estimate --model llama-3.2-1b --gpu 3080 {flags}");
         let estimate = Line::try_parse_from(line.split_whitespace()).unwrap().estimate;
-        let report = estimate.estimates(&Context::local(), |_| None).unwrap().report;
+        let report = estimate.estimates(&Context::local(), |_, _| None).unwrap().report;
         (report.need.total(), report.about.contains("rank"))
     };
     let continued = format!("--set init_adapter={}", folder.path().display());

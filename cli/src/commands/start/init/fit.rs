@@ -59,7 +59,7 @@ enum Ease {
 pub(super) struct Fitted {
     /// Method, memory and GPUs, in a few lines.
     pub(super) summary: String,
-    /// Memory on the largest GPU that takes the recipe.
+    /// The estimate, or the memory on the largest GPU if even that streams blocks.
     pub(super) need: ByteSize,
     /// Factor by which streamed blocks slow generated answers more than steps, on the slowest GPU.
     pub(super) answer_factor: f64,
@@ -115,7 +115,7 @@ pub(super) fn choose(
     let mut search = Search { draft, model, vision, target, rows_per_step, batch_min };
     // No image is cut.
     let length_min = LENGTH_MIN.max(length_for(rows.images)).min(rows.max_length);
-    // An agent with the right label or version may still join, so the recipe is written for these GPUs.
+    // An agent with the right label, version or permission may still join, so the recipe is written for these GPUs.
     let (excluded, any_agents) = (search.exclusion(length_min)?, target.with_any_agents());
     if excluded.is_some() {
         search.target = &any_agents;
@@ -131,9 +131,10 @@ pub(super) fn choose(
     let plans = || answers.iter().filter_map(|it| it.plan.ok());
     let factors =
         plans().filter_map(|it| it.level).map(|it| it.slowdown_of_answers() / it.slowdown());
+    let streamed = plans().next_back().and_then(|it| it.level).filter(|it| it.blocks > 0);
     let fitted = Fitted {
         summary,
-        need: plans().next_back().map_or(need.total(), |plan| plan.vram_bytes),
+        need: streamed.map_or(need.total(), |level| level.need),
         answer_factor: factors.fold(1.0, f64::max),
     };
     *draft = found.draft;
@@ -158,13 +159,15 @@ impl Candidate {
 }
 
 impl Search<'_> {
-    /// Returns a sentence if the requirements or the level of the recipe exclude every agent.
+    /// Returns a sentence if no agent takes even the smallest recipe, and some for another reason than memory.
     fn exclusion(&self, length: u64) -> Result<Option<String>, Failure> {
-        let answers = self.sized(self.smallest(self.least_storage(), length))?.answers;
-        let excludes =
-            |it: &GpuAnswer| matches!(it.plan, Err(Obstacle::Requirements | Obstacle::Version));
-        let largest = answers.last().filter(|_| answers.iter().all(excludes));
-        Ok(largest.and_then(|it| summary::exclusion(it, self.target)))
+        let smallest = self.sized(self.smallest(self.least_storage(), length))?;
+        let is_excluded = |it: &&GpuAnswer| {
+            matches!(it.plan, Err(Obstacle::Requirements | Obstacle::Version | Obstacle::Rewards))
+        };
+        let Some(largest) = smallest.answers.iter().rfind(is_excluded) else { return Ok(None) };
+        let sentence = summary::exclusion(largest, self.target);
+        Ok(if self.with_host_memory(smallest)?.is_some() { None } else { sentence })
     }
 
     /// Returns the best candidate with the longest rows that some GPU holds, from `least` to `most` tokens.
@@ -206,19 +209,20 @@ impl Search<'_> {
         self.with_default_evaluations(smallest)
     }
 
-    /// Returns a candidate, or its twin with `activation_offloading` if more GPUs take that, or with
+    /// Returns a candidate, or its twin with `activation_offloading` if more GPUs hold that, or with
     /// `layer_offloading` if only that fits. `None` if none fits.
     fn with_host_memory(&self, plain: Candidate) -> Result<Option<Candidate>, Failure> {
         let mut best = plain;
-        for key in [HostKey::ActivationOffloading, HostKey::LayerOffloading] {
-            let gpus = best.reach(Ease::WithHostMemory);
-            let enough = if key == HostKey::LayerOffloading { 1 } else { best.answers.len() };
-            if gpus >= enough || !self.is_open(key, &best.recipe) {
+        for (key, ease, enough) in [
+            (HostKey::ActivationOffloading, Ease::Tight, best.answers.len()),
+            (HostKey::LayerOffloading, Ease::WithHostMemory, 1),
+        ] {
+            if best.reach(ease) >= enough || !self.is_open(key, &best.recipe) {
                 continue;
             }
             let smallest = self.smallest(best.shape.storage, best.shape.length);
             let twin = self.sized(Shape { host_key: Some(key), ..smallest })?;
-            if twin.reach(Ease::WithHostMemory) > gpus {
+            if twin.reach(ease) > best.reach(ease) {
                 best = self.with_default_evaluations(twin)?;
             }
         }
@@ -338,7 +342,7 @@ impl Search<'_> {
         }
         match host_key {
             Some(HostKey::ActivationOffloading) => {
-                draft.put("activation_offloading", true, "so that smaller GPUs take it too");
+                draft.put("activation_offloading", true, "lets smaller GPUs hold the rows");
             }
             Some(HostKey::LayerOffloading) => {
                 draft.put(

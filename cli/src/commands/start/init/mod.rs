@@ -155,7 +155,9 @@ impl Init {
             }
         }
         let mut draft = self.draft(out)?;
-        let target = Target::find(context, self.gpu.as_deref(), self.vram)?;
+        // An error of the unfinished draft is reported below, where its rows and its model are known.
+        let asked = draft.recipe().map(|it| it.requirements).unwrap_or_default();
+        let target = Target::find(context, self.gpu.as_deref(), self.vram, &asked)?;
         let mut terminal = Terminal::of(output);
         let mut answers = Vec::new();
         let listings = Listings::default();

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use fleetune_proto::ErrorCode;
 use fleetune_scheduler::internal::fit::IdleFleet;
-use fleetune_shared::{ByteSize, Device, Gpu, GpuTier};
+use fleetune_shared::{ByteSize, Device, Gpu, GpuTier, Requirements};
 use tokio::time::timeout;
 
 use crate::Failure;
@@ -31,11 +31,12 @@ impl Target {
         context: &Context,
         name: Option<&str>,
         vram: Option<ByteSize>,
+        asked: &Requirements,
     ) -> Result<Self, Failure> {
         let (one, host_memory) = match (name, vram) {
             (name, Some(vram)) => (gpu(name.unwrap_or("a GPU"), vram), None),
             (Some(name), None) => (known_gpu(name)?, None),
-            (None, None) => match block_on_to_the_end(offered(context))? {
+            (None, None) => match block_on_to_the_end(offered(context, asked))? {
                 Some(fleet) => return Ok(fleet),
                 None => (this_machine(context)?, fleetune_agent::host_memory()),
             },
@@ -51,9 +52,9 @@ impl Target {
     }
 
     /// Takes a fleet's connected agents; `None` if it has none.
-    pub(super) fn of_fleet(mut fleet: MeasuredFleet) -> Option<Self> {
+    pub(super) fn of_fleet(mut fleet: MeasuredFleet, asked: &Requirements) -> Option<Self> {
         fleet.agents.retain(|agent| agent.offer.gpu.tier() != GpuTier::Unusable);
-        let device = fleet.keep_device(None);
+        let device = fleet.keep_device(None, asked);
         (!fleet.agents.is_empty()).then(|| Self { agents: fleet.idle(), device, is_fleet: true })
     }
 
@@ -75,12 +76,13 @@ impl Target {
 }
 
 /// Returns the fleet, and says why if it has no usable GPU.
-async fn offered(context: &Context) -> Result<Option<Target>, Failure> {
+async fn offered(context: &Context, asked: &Requirements) -> Result<Option<Target>, Failure> {
     let (client, address) = (context.client()?, &context.coordinator);
     let why = match timeout(LIST_WITHIN, Box::pin(MeasuredFleet::ask(&client))).await {
         Ok(Ok(fleet)) => {
-            let away = fleet.away;
-            if let Some(target) = Target::of_fleet(fleet) {
+            let away = fleet.away.len();
+            fleet.missing_corrections().inspect(|note| context.output.note(note));
+            if let Some(target) = Target::of_fleet(fleet, asked) {
                 if away > 0 {
                     context.output.note(&format!("GPUs that are away do not count: {away}"));
                 }

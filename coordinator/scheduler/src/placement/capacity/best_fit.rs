@@ -3,7 +3,7 @@
 use fleetune_shared::{AgentName, GpuTier};
 use imbl::OrdSet;
 
-use super::{GpuCapacity, Placement, PlacementState};
+use super::{CANDIDATES_MAX, GpuCapacity, Placement, PlacementState};
 use crate::state::{Avoidance, Job, ResourceRequest};
 
 /// Entry of the best-fit search: idle GPUs first, then the least available memory.
@@ -102,7 +102,7 @@ impl<'a> PlacementState<'a> {
         let mut fitting = enough.filter_map(placed);
         // GPUs with equal memory may differ in their bus, so the order of the index is not enough.
         if request.host.streaming.is_some() {
-            return fitting.min_by_key(|(order, _)| *order);
+            return fitting.take(CANDIDATES_MAX).min_by_key(|(order, _)| *order);
         }
         let first = fitting.next()?;
         let ((shared, _, _, is_missing, ..), _) = first;

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use fleetune_shared::AgentName;
 use fleetune_shared::internal::HasKind;
 
-use super::{Backfill, GpuCapacity, Placement, PlacementState};
+use super::{Backfill, CANDIDATES_MAX, GpuCapacity, Placement, PlacementState};
 use crate::placement::{NEAR_TIE, Policy};
 use crate::state::agents::temporary::TemporaryLookups;
 use crate::state::speed::{CardSpeed, Evidence};
@@ -17,8 +17,6 @@ use crate::state::{Agent, GpuPlan, Job, ResourceRequest, State};
 
 /// Assumed time of a job of unknown length. It only weighs the fetch of the base against speed.
 const UNKNOWN_RUN_MS: u64 = 3_600_000;
-/// Maximum number of GPUs of one cohort that a job looks at.
-const CANDIDATES_MAX: usize = 32;
 /// Maximum number of faster GPUs that a job looks at only because their jobs may end soon.
 const BUSY_CANDIDATES_MAX: usize = 8;
 /// Leading bits of a card's rank that count, so that a large fleet has few cohorts.

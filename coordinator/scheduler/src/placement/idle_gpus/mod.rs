@@ -14,10 +14,12 @@ mod split;
 use std::cmp::Reverse;
 
 pub use self::paces::Paces;
+use self::paces::StepOf;
 use self::sharing::Shares;
 use self::split::{Position, Split};
-use super::outlook::{Leave, Outlook, StepOf};
-use super::{assignments_now, open_agents};
+use super::moves::next_move;
+use super::outlook::{Leave, Outlook};
+use super::{Decision, agents, assignments_now, open_agents};
 use crate::Liveness;
 use crate::state::workers::WorkerChange;
 use crate::state::{Command, State};
@@ -41,7 +43,11 @@ pub fn next_change(
     if jobs.is_empty() || assignments_now(state, liveness, now_ms).iter().any(is_start) {
         return None;
     }
-    let outlook = Outlook::of(state, liveness, moves_jobs.then_some(step_of), now_ms);
+    let move_target = |then: &State, decided: &[Decision]| {
+        let planned = || next_move(then, &agents(then, liveness), decided, step_of, now_ms);
+        Some(moves_jobs.then(planned)??.to)
+    };
+    let outlook = Outlook::of(state, liveness, &move_target, now_ms);
     let round = Round { state, liveness, paces, jobs, outlook, now_ms };
     let alone = |change| (Command::Clock { now_ms }, change);
     round
@@ -82,10 +88,10 @@ impl<'a> Round<'a> {
     fn further_worker(&self) -> Option<(Command, WorkerChange)> {
         let Self { state, outlook, now_ms, .. } = self;
         let open = open_agents(state, self.liveness, *now_ms);
-        let idle = Vec::from_iter(
-            open.filter(|it| it.allocations.jobs() == 0 && !outlook.wants(&it.name)),
-        );
+        let empty = Vec::from_iter(open.filter(|it| it.allocations.jobs() == 0));
         self.in_order(&Shares::of(state, *now_ms)).into_iter().find_map(|split| {
+            let idle =
+                Vec::from_iter(empty.iter().copied().filter(|it| !outlook.wants(it, split.job)));
             let user = &split.job.spec.user;
             let is_allowed = outlook.allows_worker(state, user, state.gpus_in_use(user));
             is_allowed.then(|| split.further_worker(state, &idle, self.paces, *now_ms))?

@@ -4,9 +4,11 @@ use std::collections::BTreeMap;
 
 use fleetune_shared::{AgentName, JobId};
 
-use crate::placement::outlook::StepOf;
 use crate::state::workers::Workers;
 use crate::state::{Agent, Job, State};
+
+/// Latest step of each running job, if the leader knows it.
+pub(super) type StepOf<'a> = &'a dyn Fn(JobId) -> Option<u64>;
 
 /// Times that a decoder is filled before its pace counts as measured. Its first answers end together.
 const WAVES_MIN: u64 = 2;

@@ -4,9 +4,9 @@ use std::ops::Range;
 
 use fleetune_shared::internal::{HasScorers, PartSize};
 
-use super::paces::{Pace, Paces, wave_of};
+use super::paces::{Pace, Paces, StepOf, wave_of};
 use crate::placement::arrivals::assignment;
-use crate::placement::outlook::{Leave, StepOf};
+use crate::placement::outlook::Leave;
 use crate::state::workers::WorkerChange;
 use crate::state::{Agent, Command, Job, State};
 

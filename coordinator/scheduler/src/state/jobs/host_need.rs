@@ -3,7 +3,7 @@
 use fleetune_estimate::internal::{Streaming, StreamingLevel};
 use fleetune_estimate::{HostMemory, estimate_host};
 use fleetune_shared::internal::{encoder_memory, owner_room};
-use fleetune_shared::{ByteSize, Device, Gpu, JobSpec};
+use fleetune_shared::{ByteSize, Device, Gpu, JobSpec, Ratio};
 
 /// Host memory of a job, by the device of its agent and by the blocks that it streams there.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -14,6 +14,8 @@ pub(crate) struct HostNeed {
     /// Part of `cuda` that is page-locked.
     locked: ByteSize,
     pub(crate) streaming: Option<Streaming>,
+    /// Factor by which a reservation exceeds what the attempt plans for, after it has run out of memory.
+    pub(crate) correction: Ratio,
 }
 
 impl HostNeed {
@@ -27,14 +29,21 @@ impl HostNeed {
         let [cpu, cuda] =
             hosts.map(|it| it.map_or_else(|| spec.host_bytes_needed(), |it| it.needed()));
         let locked = hosts[1].map_or(ByteSize(0), |it| it.locked());
-        let mut need = Self { cpu, cuda, locked, streaming };
+        let mut need = Self { cpu, cuda, locked, streaming, correction: Ratio::ONE };
         need.add(encoder_memory(&spec.inputs));
         need
     }
 
-    /// Returns the level that the job gets on a GPU of which jobs can use `usable`; `None` if it cannot stream.
-    pub(crate) fn level_on(&self, gpu: &Gpu, usable: ByteSize) -> Option<StreamingLevel> {
-        Some(self.levels(gpu.device)?.on_gpu(usable, owner_room(gpu)))
+    /// Returns the reservation and the level of the job on a GPU of which jobs can use `usable`; `None` if it
+    /// cannot stream.
+    pub(crate) fn level_on(
+        &self,
+        gpu: &Gpu,
+        usable: ByteSize,
+    ) -> Option<(ByteSize, StreamingLevel)> {
+        let levels = self.levels(gpu.device)?;
+        let reserved = levels.on_gpu(usable, owner_room(gpu)).need;
+        Some((reserved, levels.within(self.correction.divide(reserved))))
     }
 
     /// Returns the level of an attempt that has reserved this memory.

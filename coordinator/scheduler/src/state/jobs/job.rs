@@ -321,11 +321,15 @@ impl Job {
     pub(crate) fn host_need(&self) -> HostNeed {
         let submitted = self.spec.common.host();
         let may_shrink = !submitted.is_none() && self.oom_retry.adapted().is_some();
-        if may_shrink || self.offloads_in_retry() {
+        let mut need = if may_shrink || self.offloads_in_retry() {
             HostNeed::of(&self.attempt_spec())
         } else {
             submitted.clone()
+        };
+        if need.streaming.is_some() {
+            need.correction = self.streaming_correction();
         }
+        need
     }
 
     /// Returns whether it streams blocks on a GPU that cannot hold it.

@@ -158,9 +158,27 @@ pub(crate) fn hint(state: &State, spec: &JobSpec, gpus: &[GpuVerdict]) -> Option
         ),
     };
     let images = smaller_images(recipe).map(|text| format!("; {text}")).unwrap_or_default();
-    let streaming = streaming_advice(&spec.model, recipe, &near.gpu);
+    let streaming = streaming_hint(state, spec, agent);
     let streaming = streaming.map(|text| format!("; {text}")).unwrap_or_default();
     Some(advice + &images + &why_not_offloaded(state, spec).unwrap_or_default() + &streaming)
+}
+
+/// Says what `layer_offloading` would do for a job on an agent, or why the agent could not use it.
+fn streaming_hint(state: &State, spec: &JobSpec, agent: &Agent) -> Option<String> {
+    let recipe = spec.recipe().filter(|recipe| recipe.keys().layer_offloading.is_none())?;
+    let keyed = recipe.clone().with_layer_offloading();
+    let keyed = keyed.may_stream(&spec.model, agent.family.device).then_some(keyed)?;
+    let request = ResourceRequest::of(&with_recipe(spec, keyed));
+    match state.fit(&request, &Room::empty(agent)) {
+        Ok(plan) => streaming_advice(&spec.model, recipe, plan.level?),
+        Err(obstacle) => {
+            let plan = state.plan_on(&request, agent)?;
+            let would_stream =
+                plan.vram_bytes <= agent.offer.gpu.usable() && plan.level?.blocks > 0;
+            let reason = obstacle.reason(&request, agent).filter(|_| would_stream)?;
+            Some(format!("for `layer_offloading`, `{}` {reason}", agent.name))
+        }
+    }
 }
 
 /// Continues a hint with the reason why a job does not offload on a GPU that would then be large enough.

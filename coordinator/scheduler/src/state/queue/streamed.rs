@@ -28,14 +28,11 @@ impl Job {
         if !self.may_stream() {
             return None;
         }
-        let budget = match self.lease().filter(|lease| lease.agent == agent.name) {
-            Some(lease) => lease.vram_bytes_budget(),
-            None => {
-                let level = self.host_need().level_on(&agent.offer.gpu, agent.offer.usable())?;
-                self.streaming_correction().divide(level.need)
-            }
-        };
-        self.host_need().level_within(agent.family.device, budget)
+        let need = self.host_need();
+        match self.lease().filter(|lease| lease.agent == agent.name) {
+            Some(lease) => need.level_within(agent.family.device, lease.vram_bytes_budget()),
+            None => Some(need.level_on(&agent.offer.gpu, agent.offer.usable())?.1),
+        }
     }
 
     /// Returns the factor by which the reservation of a job that may stream exceeds what it plans for.

@@ -153,3 +153,33 @@ fn an_urgent_job_takes_the_gpu_of_a_worker_and_preempts_no_training() {
     assert_eq!((it.fleet.place(waiting).is_some(), it.workers(id).len()), (true, 1));
     assert_eq!(it.fleet.job(training).lease().unwrap().preempted_by, None);
 }
+
+#[test]
+fn an_urgent_job_that_preempts_a_worker_ends_no_second_one() {
+    let mut it = Simulation::new(128_000, &[10.0; 3]);
+    let id = it.fleet.submit(generation());
+    it.run(20);
+    it.fleet.wait(Policy::RUN_MS_MIN);
+    it.run(1);
+    let waiting = it.fleet.submit(of("eve", urgent(6.0, 5)));
+    it.lead();
+    let is_preempted = |id: &JobId| it.fleet.job(*id).lease().unwrap().preempted_by.is_some();
+    it.fleet.release(it.workers(id).into_iter().find(is_preempted).unwrap());
+    it.run(120);
+    assert_eq!((it.fleet.place(waiting).is_some(), it.workers(id).len()), (true, 2));
+    assert_eq!(attempts(&it, &[id]), 3);
+}
+
+#[test]
+fn a_server_stays_if_the_waiting_job_gets_the_gpu_of_a_worker() {
+    let mut it = Simulation::new(12_800, &[10.0; 3]);
+    offer(&mut it, "gpu0", Offer { serves: true, ..gpu(10.0) });
+    let target = it.fleet.target();
+    let server = it.fleet.submit(it.fleet.new_server(&target).unwrap());
+    it.fleet.settle();
+    it.fleet.start(server);
+    it.fleet.submit(generation());
+    it.run(20);
+    it.fleet.submit(of("bob", needs(6.0)));
+    assert_eq!(it.fleet.ending(server, 10_000), None);
+}

@@ -49,7 +49,7 @@ fn written_on(
     tokens: u64,
     pairs: &[&str],
 ) -> Result<String, Failure> {
-    let target = Target::of_fleet(fleet).unwrap();
+    let target = Target::of_fleet(fleet, &draft(pairs).recipe()?.requirements).unwrap();
     let rows = Rows {
         is_in_blocks: false,
         trained: 1000,
@@ -163,6 +163,14 @@ fn a_cpu_counts_only_in_a_fleet_without_gpus() {
 }
 
 #[test]
+fn a_label_of_a_cpu_chooses_that_device() {
+    let cpu = Offer::of(Gpu { device: Device::Cpu, ..gpu("CPU", ByteSize(64 << 30)) });
+    let offers = [Offer { labels: ["cpu".into()].into(), ..cpu }, Offer::of(gpus(&[10]).remove(0))];
+    let text = written_on(&qwen(), fleet_of(offers), 512, &["labels=[cpu]"]).unwrap();
+    assert!(text.contains("a CPU stands in") && !text.contains("No connected"), "{text}");
+}
+
+#[test]
 fn keys_that_the_user_sets_stay_and_the_others_follow_them() {
     let pairs = ["per_device_train_batch_size=2", "max_steps=500", "task=orpo", "seed=1"];
     let file = RecipeKeys::read(&written(gpus(&[24]), 512, &pairs).unwrap()).unwrap();
@@ -176,7 +184,7 @@ fn a_gpu_that_is_away_does_not_count() {
     agents[1].connected = false;
     let agents = agents.into_iter().map(|it| Open::new(it, Default::default()));
     let fleet = MeasuredFleet::of(agents.collect(), Err(String::new()));
-    assert_eq!(fleet.away, 1);
+    assert_eq!(fleet.away.len(), 1);
     let text = written_on(&qwen(), fleet, 1024, &[]).unwrap();
     assert!(text.contains("QLoRA") && text.contains("the fleet's GPU, GPU (10.00 GiB)"), "{text}");
 }

@@ -62,12 +62,14 @@ fn a_streamed_model_decodes_many_answers_at_a_time_and_names_a_machine_that_is_t
 }
 
 #[test]
-fn a_label_that_no_agent_has_yet_is_named() {
-    let (_, text) = for_two_cards("llama-3.2-1b", 512, 32, &["labels=[large]"]);
-    assert!(
-        text.contains("No connected agent can run it yet")
-            && text.contains("lacks the label large")
-    );
+fn a_label_or_a_permission_that_no_agent_has_yet_is_named() {
+    for (pair, why) in [
+        ("labels=[large]", "lacks the label large"),
+        ("scorers=[{command: [sh, score.sh]}]", "does not allow the job's rewards"),
+    ] {
+        let (_, text) = for_two_cards("llama-3.2-1b", 512, 32, &[pair]);
+        assert!(text.contains("No connected agent can run it yet") && text.contains(why), "{text}");
+    }
 }
 
 /// Returns the names of the GPUs on which a dry run would start a recipe.

@@ -140,10 +140,10 @@ impl State {
         least: ByteSize,
         usable: ByteSize,
     ) -> GpuPlan {
-        let level = request.host.level_on(&agent.offer.gpu, usable);
+        let (reserved, level) = request.host.level_on(&agent.offer.gpu, usable).unzip();
         let level = level.map(|level| self.on_bus_of(agent, level));
         GpuPlan {
-            vram_bytes: level.map_or(least, |level| level.need.max(least)),
+            vram_bytes: reserved.map_or(least, |reserved| reserved.max(least)),
             host_bytes: request.host.on(agent.family.device, level),
             level,
         }
