@@ -7,8 +7,8 @@ use fleetune_shared::ModelSpec;
 use fleetune_shared::internal::RecipeKeys;
 use fleetune_shared::recipe::RecipeFile;
 
+use crate::detect::LAYERS;
 use crate::imported::{self, ImportedAs};
-use crate::offloading::LAYERS;
 use crate::{Expected, ImportError};
 
 /// Translated config.

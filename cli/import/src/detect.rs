@@ -9,9 +9,17 @@ use fleetune_shared::internal::RecipeKeys;
 use fleetune_shared::recipe::keys::{Key, Topic};
 use serde_json::{Map, Value};
 
-use super::offloading::has_borrowed_value;
 use super::{Tool, online_keys};
 use crate::ImportError;
+
+/// Switch of Axolotl for frozen blocks.
+pub(super) const LAYERS: &str = "layer_offloading";
+
+/// Returns whether a key of recipes has a value that only a translation reads. Up to 0.6.0,
+/// `layer_offloading` was a key of Axolotl alone, and a recipe could give it any value.
+pub fn has_borrowed_value(key: &str, value: &Value) -> bool {
+    key == LAYERS && !value.is_boolean() && !value.is_null()
+}
 
 /// Kind of file that a command expects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

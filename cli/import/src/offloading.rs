@@ -2,6 +2,7 @@
 
 use serde_json::Value;
 
+use super::detect::LAYERS;
 use super::{Tool, Translation, is_off};
 
 /// Switches of TRL and Axolotl, of torchtune, and of LLaMA-Factory.
@@ -10,8 +11,6 @@ const SWITCHES: [&str; 3] =
 /// Keys of Axolotl and of Unsloth, which ask for it by one of [`LEVELS`].
 const CHECKPOINTING: [&str; 2] = ["gradient_checkpointing", "use_gradient_checkpointing"];
 const LEVELS: [&str; 3] = ["offload", "offload_disk", "unsloth"];
-/// Switch of Axolotl for frozen blocks.
-pub(super) const LAYERS: &str = "layer_offloading";
 
 /// Translates these keys. A switch that is off is the tool's default, and leaves the choice to `auto`.
 pub(super) fn translate(t: &mut Translation<'_>) {
@@ -33,12 +32,6 @@ pub(super) fn translate(t: &mut Translation<'_>) {
         }
         t.set("activation_offloading", true);
     }
-}
-
-/// Returns whether a key of recipes has a value that only a translation reads. Up to 0.6.0,
-/// `layer_offloading` was a key of Axolotl alone, and a recipe could give it any value.
-pub fn has_borrowed_value(key: &str, value: &Value) -> bool {
-    key == LAYERS && !value.is_boolean() && !value.is_null()
 }
 
 /// Translates [`LAYERS`], which a recipe leaves to this function only with a borrowed value.
