@@ -88,7 +88,7 @@ fn hidden(flag: clap::Arg) -> clap::Arg {
 
 /// Lets the flag reach the refusal in [`Loop::run`], instead of demanding another refused one.
 fn hidden_and_unbound(flag: clap::Arg) -> clap::Arg {
-    hidden(flag).requires(clap::builder::Resettable::Reset)
+    hidden(flag).requires(clap::builder::Resettable::<clap::Id>::Reset)
 }
 
 fn with_loop_keys(flag: clap::Arg) -> clap::Arg {
