@@ -26,7 +26,8 @@ const DECAY_KEYS: [&str; 2] = ["lr_scheduler_type", "lr_scheduler_kwargs"];
 fn epoch_keys() -> Vec<&'static str> {
     let keys = Key::all().filter(|key| key.has(Fact::Split) || key.has(Fact::Batch));
     let names = keys.map(Key::name).filter(|name| *name != "seed");
-    names.chain(["packing", "max_length"]).collect()
+    let online = ["num_generations", "num_iterations", "num_ppo_epochs", "num_mini_batches"];
+    names.chain(["packing", "max_length"]).chain(online).collect()
 }
 
 /// Place of a job's weights in its run.
@@ -128,13 +129,21 @@ impl KeptLength {
             return Ok(outcome);
         }
         let learning_rate = changed.learning_rate.unwrap_or(recipe.schedule.learning_rate);
+        // The share of `warmup_steps` in a run on other data is unknown, so the decay counts from the start.
+        let has_unknown_share =
+            epochs.is_some() && matches!(recipe.schedule.warmup, Warmup::Steps(1..));
+        let (warmup, effect) = match epochs {
+            _ if has_unknown_share => {
+                (0, "keep only the share of the decay that those epochs have")
+            }
+            Some(_) => (warmup, "give the same learning rates in those epochs"),
+            None => (warmup, "give the same learning rates up to that step"),
+        };
         if let Some((name, args)) = end.decay(Schedule { learning_rate, ..recipe.schedule }, warmup)
         {
             file.lr_scheduler_type = Some(name);
             file.lr_scheduler_kwargs = Some(args);
-            return Ok(format!(
-                "{outcome}, and its `lr_scheduler_kwargs` give the same learning rates up to that step"
-            ));
+            return Ok(format!("{outcome}, and its `lr_scheduler_kwargs` {effect}"));
         }
         Ok(outcome)
     }
@@ -249,6 +258,8 @@ mod tests {
     fn other_data_or_batches_keep_the_epochs() {
         let (epochs, steps) = (json!({"num_train_epochs": 4.0}), json!({"max_steps": 16}));
         let counted = "num_train_epochs: 24\nmax_samples: 8\ntest_split_size: 2";
+        let grpo = "task: grpo\nrewards: [json]\nnum_train_epochs: 24";
+        let ppo = "task: ppo\nrewards: [json]\nnum_train_epochs: 24";
         for (keys, pair, expected) in [
             (counted, "dataset_name=all", &epochs),
             // The file may have grown.
@@ -257,6 +268,9 @@ mod tests {
             (counted, "max_samples=null", &epochs),
             (counted, "micro_batch_size=1", &epochs),
             (counted, "packing=true", &epochs),
+            (grpo, "num_generations=2", &epochs),
+            (grpo, "num_iterations=2", &epochs),
+            (ppo, "num_ppo_epochs=2", &epochs),
             ("", "dataset_name=all", &json!({"num_train_epochs": 0.5})),
             (counted, "seed=2", &steps),
             (counted, "test_split_size=null", &steps),
@@ -283,6 +297,23 @@ mod tests {
             "lr_scheduler_type: warmup_stable_decay\nlr_scheduler_kwargs: {num_decay_steps: 40}";
         let long = rates(shortened(keys, 24, &["dataset_name=all"]), 240);
         assert!(long[150] > 0.009, "{long:?}");
+    }
+
+    #[test]
+    fn kept_epochs_with_a_warmup_in_steps_do_not_decay_to_zero() {
+        for (name, step) in [("linear", 16), ("cosine", 16), ("linear", 24)] {
+            let keys = format!("num_train_epochs: 24\nlr_scheduler_type: {name}\nwarmup_steps: 20");
+            // The other data has 25 times the steps.
+            let whole = rates(read(&keys), 25 * 96);
+            let short = rates(shortened(&keys, step, &["dataset_name=all"]), 25 * step);
+            let is_near = short.iter().zip(&whole).all(|(a, b)| (a - b).abs() <= 1e-4);
+            assert!(is_near, "{name} at {step}: {short:?}");
+
+            let changes = Changes::parse(["dataset_name=all"]).unwrap();
+            let kept = KeptLength { step, steps_total: 96 };
+            let note = kept.shorten(&mut read(&keys), &changes).unwrap();
+            assert!(note.contains("share of the decay") && !note.contains("the same"), "{note}");
+        }
     }
 
     #[test]
