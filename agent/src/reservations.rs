@@ -14,7 +14,7 @@ pub(crate) struct Trainer {
     pub(crate) pid: Option<u32>,
     /// Reserved memory, context included; `None` for a trainer that does not open the GPU.
     pub(crate) vram_bytes: Option<ByteSize>,
-    /// Available host memory below which it must leave; 0 if it locks none.
+    /// Available host memory below which it must leave for the owner; 0 if it locks none, or still starts.
     pub(crate) host_floor: ByteSize,
 }
 
@@ -41,11 +41,11 @@ pub(crate) struct Reservation {
 
 impl Reservations {
     /// Adds a trainer. Call this before its process starts, so that no measurement sees it earlier.
-    pub(crate) fn add(&self, vram_bytes: Option<ByteSize>, host_floor: ByteSize) -> Reservation {
+    pub(crate) fn add(&self, vram_bytes: Option<ByteSize>) -> Reservation {
         let mut table = self.0.lock();
         let key = table.next_key;
         table.next_key += 1;
-        table.trainers.insert(key, Trainer { pid: None, vram_bytes, host_floor });
+        table.trainers.insert(key, Trainer { pid: None, vram_bytes, ..Trainer::default() });
         Reservation { all: self.clone(), key }
     }
 
@@ -66,6 +66,10 @@ impl Reservations {
 impl Reservation {
     pub(crate) fn set_pid(&self, pid: u32) {
         self.all.0.lock().trainers.entry(self.key).and_modify(|trainer| trainer.pid = Some(pid));
+    }
+
+    pub(crate) fn set_host_floor(&self, floor: ByteSize) {
+        self.all.0.lock().trainers.entry(self.key).and_modify(|trainer| trainer.host_floor = floor);
     }
 
     /// Returns the trainer's peak of GPU memory, if the driver has reported any.

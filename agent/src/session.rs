@@ -25,9 +25,10 @@ use fleetune_proto::v1::coordinator_message::Message as Down;
 use fleetune_proto::v1::report::Change;
 use fleetune_proto::v1::{self, AckRefusal, AgentMessage, StopReason};
 use fleetune_proto::waiting::Waiting;
-use fleetune_shared::internal::HasKind;
-use fleetune_shared::{Availability, ByteSize, FailureKind, Offer, RewardPermissions};
+use fleetune_shared::internal::{HasKind, HostLink};
+use fleetune_shared::{Availability, ByteSize, Device, FailureKind, Offer, RewardPermissions};
 use fleetune_train::host_memory;
+use fleetune_train::internal::has_whole_machine;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::{self, JoinError, JoinSet};
 use tokio::time::{Instant, sleep_until};
@@ -91,8 +92,13 @@ pub(crate) async fn run(
     }
     // Checked first, because a join token works only once.
     let zone = owner::time_zone(&settings.owner)?;
+    let declared =
+        host_memory::declared().map_err(AgentError::io(host_memory::VARIABLE.as_ref()))?;
+    // Only a GPU streams blocks.
+    let whole_machine = probe.device() == Device::Cuda && has_whole_machine(declared);
+    let host_link = HostLink { whole_machine, ..probe.host_link };
     let site =
-        crate::site::site_of(&settings.name, settings.owner.hours.as_ref(), &zone, probe.host_link);
+        crate::site::site_of(&settings.name, settings.owner.hours.as_ref(), &zone, host_link);
     // Trainers inherit the environment, so an invalid setting of the kernels would fail every job.
     check_isa_limit()
         .map_err(io::Error::other)
@@ -122,8 +128,6 @@ pub(crate) async fn run(
         }))
     });
     let instance = folder.instance()?;
-    let declared =
-        host_memory::declared().map_err(AgentError::io(host_memory::VARIABLE.as_ref()))?;
     let leftovers = folder.sweep()?;
     let reservations = Reservations::default();
     let share = match &settings.share {
@@ -147,6 +151,7 @@ pub(crate) async fn run(
         bans: Bans::new(Arc::new(publish_bans)),
         crashed_kernels: probe.crashed_kernels.clone(),
         reservations: reservations.clone(),
+        declared_host_memory: declared,
         allowed_rewards: RewardPermissions {
             python: reward_python.is_some(),
             ..settings.allowed_rewards

@@ -18,6 +18,10 @@ pub struct HostLink {
     /// Most memory that the driver locks for a process; `None` if it was not measured, or no limit
     /// was met.
     pub lockable_bytes: Option<ByteSize>,
+    /// Whether the agent offers all memory of its machine, and leaves the owner's reserve of it. A limit of
+    /// Slurm, a control group or the owner is already a share. The self-test does not set it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub whole_machine: bool,
 }
 
 impl HostLink {

@@ -2,6 +2,9 @@
 //!
 //! The system can neither swap locked memory nor take it back, so the job must leave. The idle GPUs of the
 //! same workstation are withdrawn too, or the job would start on one of them.
+//!
+//! A trainer that still starts has no floor here, since it may have caused the lack itself. The runner ends it
+//! with a machine fault.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};

@@ -30,7 +30,7 @@ pub(super) struct Findings {
     pub(super) ptx_fallback: Option<String>,
     #[serde(default)]
     pub(super) host_link: HostLink,
-    /// Error that kept `host_link` from being measured.
+    /// Error that kept a part of `host_link` from being measured.
     pub(super) host_link_error: Option<String>,
 }
 

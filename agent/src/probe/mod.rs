@@ -202,9 +202,7 @@ impl Probe {
             info!("GPU {name} and host memory: {measured}");
         }
         if let Some(error) = host_link_error {
-            warn!(
-                "GPU {name}: its bus and the memory that can be locked are not measured: {error}"
-            );
+            warn!("GPU {name}: not measured: {error}");
         }
         if let Some(warning) = ptx_fallback {
             warn!("GPU {name}: {warning}");

@@ -17,6 +17,7 @@ mod adapter_folders;
 mod bans;
 mod fetch;
 mod finish;
+mod host_start;
 pub(crate) mod lines;
 mod outcome;
 mod process;
@@ -42,8 +43,8 @@ use fleetune_proto::v1::report::Change;
 use fleetune_rewards::PythonSandbox;
 use fleetune_shared::internal::{HasKind, HasScorers};
 use fleetune_shared::{
-    Artifact, ArtifactKind, Device, FailureKind, JobFolder, Peak, PeakSource, RewardPermissions,
-    TrainSummary, TrainerEvent,
+    Artifact, ArtifactKind, ByteSize, Device, FailureKind, JobFolder, Peak, PeakSource,
+    RewardPermissions, TrainSummary, TrainerEvent,
 };
 use tokio::sync::{mpsc, watch};
 use tracing::{info, warn};
@@ -55,6 +56,7 @@ use crate::compile_cache::{CACHE_PATH, CompileCache};
 use crate::fleet_models::FleetModels;
 use crate::reservations::Reservations;
 use adapter_folders::AdapterFolders;
+use host_start::{ends_start, lack_at_start};
 use lines::Throttle;
 use progress::{shows_progress, with_progress};
 use reporter::{AttemptReporter, DeliveryError};
@@ -87,6 +89,8 @@ pub(crate) struct RunnerContext {
     pub(crate) crashed_kernels: Vec<String>,
     pub(crate) compile_cache: CompileCache,
     pub(crate) reservations: Reservations,
+    /// Host memory that the owner has declared.
+    pub(crate) declared_host_memory: Option<ByteSize>,
     pub(crate) allowed_rewards: RewardPermissions,
     /// Working folder of the rewards' programs.
     pub(crate) reward_folder: PathBuf,
@@ -296,8 +300,7 @@ impl Attempt {
                 );
             }
         };
-        let floor = host_floor(&start.host_memory(self.context.device));
-        let reservation = self.context.reservations.add(start.vram_bytes_on_gpu(), floor);
+        let reservation = self.context.reservations.add(start.vram_bytes_on_gpu());
         let variables = vec![
             (EARLIER_BANS, self.context.bans.list().into()),
             (CRASHED_KERNELS, self.context.crashed_kernels.join(",").into()),
@@ -334,10 +337,17 @@ impl Attempt {
         let mut late = false;
         // A loop's script may be waiting for the checkpoint. Other jobs go on to their next one.
         let mut needs_checkpoints = start.spec.kind().is_scripted();
+        let floor = host_floor(&start.host_memory(self.context.device));
+        let mut host_lack = Box::pin(lack_at_start(floor, self.context.declared_host_memory));
+        let mut is_starting = true;
         let status = loop {
             tokio::select! {
                 next = process.next() => match next {
                     Ok(output) => {
+                        if is_starting && ends_start(&output, start.spec.kind()) {
+                            is_starting = false;
+                            reservation.set_host_floor(floor);
+                        }
                         let advanced = shows_progress(&output, &mut units);
                         listener.on_output(output).await;
                         // Reset after the event was handled, because it can take long to set a
@@ -370,6 +380,11 @@ impl Attempt {
                     process.kill().await;
                     listener.exit_context.failed = Some((FailureKind::Machine, why));
                     listener.exit_context.needs_banned_kernel = false;
+                }
+                why = &mut host_lack, if is_starting => {
+                    is_starting = false;
+                    process.kill().await;
+                    listener.exit_context.failed.get_or_insert((FailureKind::Machine, why));
                 }
                 release = release_changed(&mut self.control, released.as_ref()) => {
                     grace.as_mut().reset(release.deadline_after(Instant::now()).into());

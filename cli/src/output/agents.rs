@@ -226,6 +226,8 @@ pub(super) const JSON_KEYS: &str = "\
     to its GPU, and the most host memory that its driver locks, as
     [the self-test](../operate/gpus.md#the-bus-and-locked-memory) has measured them. Each is `null`
     if it was not measured, and the second also if no limit was met.
+- `host_link.whole_machine`: `true` if it offers all memory of its machine, so that
+    [the owner's reserve](fleet-rules.md#host-memory) counts. Otherwise the key is missing.
 - `jobs`: The numbers of its jobs.
 - `booking`: The [booking](#bookings) that has its GPU, or `null`.
 - `vram_bytes_reserved`, `vram_bytes_available`: The memory that is reserved for jobs, and the

@@ -37,14 +37,15 @@ pub(crate) struct GpuFacts {
 #[derive(Default)]
 pub(crate) struct HostFindings {
     pub(crate) link: HostLink,
-    /// Why the measurement failed.
+    /// Why a measurement failed.
     pub(crate) error: Option<String>,
 }
 
 impl HostFindings {
     pub(crate) fn line(&self) -> String {
         let text = match (&self.error, self.link.describe()) {
-            (Some(error), _) => format!("not measured: {}", sanitize_line(error)),
+            (Some(error), None) => format!("not measured: {}", sanitize_line(error)),
+            (Some(error), Some(text)) => format!("{text}; not measured: {}", sanitize_line(error)),
             (None, None) => "not measured".into(),
             (None, Some(text)) if self.link.lockable_bytes.is_some() => text,
             (None, Some(text)) => format!("{text}, met no limit of locked memory"),

@@ -15,20 +15,34 @@ const TRIED_BYTES_MAX: u64 = 1536 << 20;
 /// Divisor of the available memory: the search takes at most a quarter.
 const TRIED_SHARE: u64 = 4;
 
-/// Measures the bus of `gpu`, and looks for a small limit of locked memory.
-///
-/// # Errors
-/// If the GPU is full or fails, or its clock gives a rate that no bus has.
-pub fn measure_host_link(gpu: &Arc<Gpu>) -> Result<HostLink> {
-    let bus = measure_bus(gpu)?;
-    let available = host_memory::available(ByteSize(0))?;
-    let link = HostLink {
-        // Further digits are noise.
-        bus_bytes_per_second: bus.map(|rate| ((rate / 1e6).round() * 1e6) as u64),
-        lockable_bytes: measure_lockable(gpu, tried_bytes(available))?,
-    };
+/// Measures the bus of `gpu`, and looks for a small limit of locked memory. Returns what it has found, and why
+/// a measurement failed. Each stands alone, since only that of the bus needs free memory on the GPU.
+#[must_use]
+pub fn measure_host_link(gpu: &Arc<Gpu>) -> (HostLink, Option<String>) {
+    let mut errors = Vec::new();
+    let bus_bytes_per_second = bus_rate(gpu).unwrap_or_else(|error| {
+        errors.push(format!("the bus: {error}"));
+        None
+    });
+    let lockable_bytes = lockable(gpu).unwrap_or_else(|error| {
+        errors.push(format!("the memory that can be locked: {error}"));
+        None
+    });
+    let link = HostLink { bus_bytes_per_second, lockable_bytes, ..HostLink::default() };
+    (link, (!errors.is_empty()).then(|| errors.join("; ")))
+}
+
+/// Fails if the GPU is full or fails, or its clock gives a rate that no bus has.
+fn bus_rate(gpu: &Arc<Gpu>) -> Result<Option<u64>> {
+    // Further digits are noise.
+    let rate = measure_bus(gpu)?.map(|rate| ((rate / 1e6).round() * 1e6) as u64);
+    let link = HostLink { bus_bytes_per_second: rate, ..HostLink::default() };
     link.check().map_err(EngineError::machine)?;
-    Ok(link)
+    Ok(rate)
+}
+
+fn lockable(gpu: &Arc<Gpu>) -> Result<Option<ByteSize>> {
+    measure_lockable(gpu, tried_bytes(host_memory::available(ByteSize(0))?))
 }
 
 /// Returns the most memory that the search for a limit locks.

@@ -49,12 +49,12 @@ pub fn declared() -> io::Result<Option<ByteSize>> {
     parsed.transpose().map_err(io::Error::other)
 }
 
-/// Returns the memory that can be locked now without swapping, so that the `reserve` of the machine's owner
-/// stays available; `None` if that is unknown. A limit is already a share, so it loses nothing.
-pub(crate) fn available(reserve: ByteSize) -> Result<Option<ByteSize>> {
+/// Returns the memory that can be locked now without swapping, so that `headroom` of the machine stays
+/// available; `None` if that is unknown. A limit is already a share, so it loses nothing.
+pub(crate) fn available(headroom: ByteSize) -> Result<Option<ByteSize>> {
     let declared =
         declared().map_err(|error| EngineError::machine(format!("{VARIABLE}: {error}")))?;
-    let spare = available_memory().map(|bytes| ByteSize(bytes.saturating_sub(reserve.0)));
+    let spare = available_memory().map(|bytes| ByteSize(bytes.saturating_sub(headroom.0)));
     Ok(lockable(declared, total(), spare))
 }
 

@@ -5,7 +5,7 @@ pub use crate::checkpoint::state::State;
 pub use crate::continued_size::ContinuedSize;
 pub use crate::encoder_folders::EncoderFolders;
 pub use crate::host_link::measure_host_link;
-pub use crate::locked_memory::{require_host_memory, unused_host_memory};
+pub use crate::locked_memory::{has_whole_machine, require_host_memory, unused_host_memory};
 pub use crate::preflight::all_rows::{AllRows, read_all_rows};
 pub use crate::preflight::images::check_run_images;
 pub use crate::preflight::training::{checked_steps, unlogged_warnings};

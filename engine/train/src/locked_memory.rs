@@ -2,7 +2,7 @@
 
 use fleetune_compute::internal::is_refused_lock;
 use fleetune_estimate::HostMemory;
-use fleetune_estimate::internal::{host_peak, host_reserve};
+use fleetune_estimate::internal::{host_headroom, host_peak};
 use fleetune_shared::ByteSize;
 use fleetune_system::internal::available_memory;
 
@@ -20,7 +20,22 @@ pub fn unused_host_memory(declared: Option<ByteSize>) -> Option<ByteSize> {
     available_memory().map(ByteSize)
 }
 
-/// Checks that this machine has the memory that a run would lock, beside its owner's reserve.
+/// Returns whether neither the `declared` size, a control group nor Slurm limits the memory of this process.
+#[must_use]
+pub fn has_whole_machine(declared: Option<ByteSize>) -> bool {
+    declared.is_none() && !host_memory::is_limited()
+}
+
+/// Returns the memory that a run could lock beside `host`; 0 if that is unknown.
+pub(crate) fn lockable_beside(host: &HostMemory) -> Result<ByteSize> {
+    // A run that locked nothing so far then has a reserve to leave too.
+    let mut with_more = *host;
+    with_more.embedding.0 += 1;
+    let available = host_memory::available(host_headroom(&with_more))?.unwrap_or_default();
+    Ok(ByteSize(available.0.saturating_sub(host_peak(host).0)))
+}
+
+/// Checks that this machine has the memory that a run would lock, beside its process and its owner's reserve.
 ///
 /// # Errors
 /// [`EngineError::machine`] with the sizes and remedies, or if the memory cannot be read.
@@ -31,15 +46,18 @@ pub fn require_host_memory(host: &HostMemory) -> Result<()> {
 
 /// Describes `host`, if this machine does not have it.
 pub(crate) fn lack_of_host_memory(host: &HostMemory) -> Result<Option<String>> {
-    let reserve = host_reserve(host);
-    let found = host_memory::available(reserve)?.filter(|found| *found < host_peak(host));
+    let headroom = host_headroom(host);
+    let found = host_memory::available(headroom)?.filter(|found| *found < host_peak(host));
     Ok(found.map(|found| {
         let (beside, more) = match host_memory::declared() {
             Ok(Some(declared)) if declared == found => {
                 (String::new(), format!("raise {}", host_memory::VARIABLE))
             }
             _ if host_memory::total() == Some(found) => (String::new(), FREE_MEMORY.to_owned()),
-            _ => (format!(" beside the {reserve} for the machine's owner"), FREE_MEMORY.to_owned()),
+            _ => (
+                format!(" beside the {headroom} for its process and the machine's owner"),
+                FREE_MEMORY.to_owned(),
+            ),
         };
         format!("would lock {host}, but only {found} is available{beside}; {}", advice(host, &more))
     }))
@@ -73,13 +91,32 @@ mod tests {
     use super::*;
 
     #[test]
-    fn streamed_blocks_must_leave_the_reserve() {
+    fn streamed_blocks_must_leave_the_process_and_the_reserve() {
         // The margin is for other programs, which take and free memory meanwhile.
         let unused = available_memory().unwrap();
         let mut host = HostMemory::default();
         host.layers = ByteSize(unused.saturating_sub(2 << 30).max(1));
         let lack = lack_of_host_memory(&host).unwrap().unwrap();
-        let is_reserve_named = lack.contains("beside the 4.00 GiB for the machine's owner");
+        let is_reserve_named = lack.contains("beside the 5.00 GiB for its process and the machine");
         assert!(is_reserve_named || host_memory::is_limited(), "{lack}");
+    }
+
+    #[test]
+    fn optional_memory_leaves_the_process_and_the_reserve() {
+        let mut streaming = HostMemory::default();
+        streaming.layers = ByteSize(1);
+        for (host, headroom) in [(HostMemory::default(), 2 << 30), (streaming, 5 << 30)] {
+            let before = available_memory().unwrap();
+            let spare = lockable_beside(&host).unwrap().0;
+            // The margin is for other programs.
+            let unused = before.max(available_memory().unwrap()) + (1 << 30);
+            assert!(spare <= unused.saturating_sub(headroom), "{spare} of {unused}");
+        }
+    }
+
+    #[test]
+    fn a_declared_size_is_no_whole_machine() {
+        assert!(!has_whole_machine(Some(ByteSize(u64::MAX))));
+        assert_eq!(has_whole_machine(None), !host_memory::is_limited());
     }
 }

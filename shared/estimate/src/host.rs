@@ -1,8 +1,9 @@
 //! Page-locked memory that a run on a GPU takes from its machine, and the reserve that it leaves.
 //!
 //! ```text
-//!   placement   memory of the machine  ≥  peak + reserve + process
-//!   trainer     available memory       ≥  peak + reserve            before it locks anything
+//!   placement   memory of the machine  ≥  peak + process + reserve
+//!               or a limit             ≥  peak + process + 1 GiB
+//!   trainer     available memory       ≥  peak + process + reserve  before it locks anything
 //!   agent       available memory       ≥  reserve / 2               or the job leaves
 //! ```
 
@@ -41,14 +42,14 @@ impl HostMemory {
         ByteSize(self.activations.0 + self.embedding.0 + self.optimizer.0 + self.layers.0)
     }
 
-    /// Returns the memory of a machine that placement counts for the run, with the reserve of the
-    /// machine's owner; 0 if it locks none.
+    /// Returns the memory of a machine that placement counts for the run; 0 if it locks none. If the run
+    /// streams blocks, an agent that offers a whole machine also needs a reserve for its owner.
     #[must_use]
     pub fn needed(&self) -> ByteSize {
         if self.locked().0 == 0 {
             return ByteSize(0);
         }
-        ByteSize(host_peak(self).0 + host_reserve(self).0 + PROCESS_BYTES)
+        ByteSize(host_peak(self).0 + PROCESS_BYTES + RESERVE_BYTES)
     }
 }
 
@@ -59,13 +60,25 @@ pub fn host_peak(host: &HostMemory) -> ByteSize {
 }
 
 /// Returns the memory that must still be available to the machine's owner when a run has its peak.
-#[must_use]
-pub fn host_reserve(host: &HostMemory) -> ByteSize {
+fn host_reserve(host: &HostMemory) -> ByteSize {
     match (host.locked().0, host.layers.0) {
         (0, _) => ByteSize(0),
         (_, 0) => ByteSize(RESERVE_BYTES),
         _ => ByteSize(STREAMING_RESERVE_BYTES),
     }
+}
+
+/// Returns the part of the reserve that [`HostMemory::needed`] does not have. It counts once for a machine,
+/// and only against all of its memory.
+#[must_use]
+pub fn host_reserve_beyond_need(host: &HostMemory) -> ByteSize {
+    ByteSize(host_reserve(host).0.saturating_sub(RESERVE_BYTES))
+}
+
+/// Returns the memory that must be available beside the peak of a run: for its process and for the reserve.
+#[must_use]
+pub fn host_headroom(host: &HostMemory) -> ByteSize {
+    ByteSize(host.needed().0.saturating_sub(host_peak(host).0) + host_reserve_beyond_need(host).0)
 }
 
 /// Returns the available memory below which a job gives way. The owner then has the other half of the
@@ -100,11 +113,13 @@ mod tests {
     #[test]
     fn the_need_and_the_floor_follow_from_the_reserve() {
         let in_mib = |host: HostMemory| {
-            [host.needed(), host_reserve(&host), host_floor(&host)].map(|it| it.0 >> 20)
+            let parts = [HostMemory::needed, host_reserve_beyond_need, host_headroom, host_floor];
+            parts.map(|part| part(&host).0 >> 20)
         };
         let (none, gib) = (HostMemory::default(), ByteSize(1 << 30));
-        assert_eq!(in_mib(none), [0, 0, 0]);
-        assert_eq!(in_mib(HostMemory { optimizer: gib, ..none }), [3072, 1024, 512]);
-        assert_eq!(in_mib(HostMemory { layers: gib, loading: gib, ..none }), [7168, 4096, 2048]);
+        assert_eq!(in_mib(none), [0, 0, 0, 0]);
+        assert_eq!(in_mib(HostMemory { optimizer: gib, ..none }), [3072, 0, 2048, 512]);
+        let streaming = HostMemory { layers: gib, loading: gib, ..none };
+        assert_eq!(in_mib(streaming), [4096, 3072, 5120, 2048]);
     }
 }

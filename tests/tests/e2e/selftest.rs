@@ -238,6 +238,23 @@ fn the_bus_and_a_small_limit_of_locked_memory_are_measured() {
 
 #[test]
 #[ignore = "needs a C++ compiler"]
+fn the_limit_of_locked_memory_is_measured_although_the_bus_is_not() {
+    let variables = [
+        // No bus has this rate.
+        ("FLEETUNE_STAND_IN_BUS", "100000000000000"),
+        ("FLEETUNE_STAND_IN_LOCKABLE", "536870912"),
+        ("FLEETUNE_HOST_MEMORY", "1024GiB"),
+    ];
+    let quick =
+        selftest(&["--device", "cuda", "--dtype", "float32", "--output", "json"], &variables);
+    let found = serde_json::from_slice::<Value>(&quick.stdout).unwrap();
+    let expected = serde_json::json!({"bus_bytes_per_second": null, "lockable_bytes": 480 << 20});
+    assert_eq!(found["host_link"], expected);
+    assert!(found["host_link_error"].as_str().unwrap().starts_with("the bus: "), "{found}");
+}
+
+#[test]
+#[ignore = "needs a C++ compiler"]
 fn the_quick_check_goes_on_after_each_crash() {
     let report = quick_check("transfer!,lion!,sgd", "8.6");
     assert_eq!(report["crashed_kernels"], serde_json::json!(["lion", "transfer"]), "{report}");

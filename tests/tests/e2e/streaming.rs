@@ -92,7 +92,11 @@ fn an_agent_offers_its_bus_and_the_memory_that_it_can_lock() {
     let variables =
         [("FLEETUNE_STAND_IN_BUS", "3200000000"), ("FLEETUNE_STAND_IN_LOCKABLE", "100000000")];
     lab.add_gpu_with("desk", small_gpu(), &variables);
-    let expected = json!({"bus_bytes_per_second": 3_200_000_000_u64, "lockable_bytes": 64 << 20});
+    let mut expected =
+        json!({"bus_bytes_per_second": 3_200_000_000_u64, "lockable_bytes": 64 << 20});
+    if fleetune_train::internal::has_whole_machine(None) {
+        expected["whole_machine"] = true.into();
+    }
     wait_for("the bus", || {
         let shown = lab.fleet.json(&["agent", "show", "desk"])?;
         (shown["now"]["host_link"] == expected).then_some(())

@@ -120,7 +120,7 @@ impl TestAgent {
     }
 
     fn reserve(&self, mib: u64) -> Reservation {
-        self.watcher.reservations.add(Some(ByteSize(mib * MIB)), ByteSize(0))
+        self.watcher.reservations.add(Some(ByteSize(mib * MIB)))
     }
 
     /// Starts a trainer that holds its reservation and keeps the GPU busy.
@@ -581,7 +581,8 @@ fn a_job_leaves_for_the_idle_time_if_its_machine_lacks_memory() {
     in_child_process(&[], || {
         let mut agent = TestAgent::new(GpuAnswer::rtx_3080());
         // No machine has that much memory.
-        let job = agent.watcher.reservations.add(None, ByteSize(u64::MAX));
+        let job = agent.watcher.reservations.add(None);
+        job.set_host_floor(ByteSize(u64::MAX));
         agent.watcher.declared_host_memory = Some(ByteSize(u64::MAX));
         agent.stays(true, 2);
         agent.watcher.declared_host_memory = None;
@@ -590,7 +591,8 @@ fn a_job_leaves_for_the_idle_time_if_its_machine_lacks_memory() {
         assert_eq!(reason, "its owner uses it: programs that need the host memory of jobs");
         agent.leaves_for_the_idle_time(job);
 
-        let _job = agent.watcher.reservations.add(None, ByteSize(u64::MAX));
+        let job = agent.watcher.reservations.add(None);
+        job.set_host_floor(ByteSize(u64::MAX));
         let policy = OwnerPolicy { triggers: ActivityTriggers::OFF, ..OwnerPolicy::default() };
         agent.watcher.monitor = AvailabilityPolicy::new(policy);
         agent.stays(true, 2);

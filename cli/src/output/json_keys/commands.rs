@@ -424,7 +424,7 @@ pub(super) const QUICK: &str = "\
 - `crashed_kernels`: Those among them that are suspected of a crash.
 - `ptx_fallback`: The warning that the machine code did not load, or `null`.
 - `host_link`: `bus_bytes_per_second` and `lockable_bytes`, as [an agent](#agents) has them.
-- `host_link_error`: Why their measurement failed, or `null`.";
+- `host_link_error`: Why one of their measurements failed, or `null`.";
 
 pub(super) const DOCS: &str = "\
 ## Pages of the manual

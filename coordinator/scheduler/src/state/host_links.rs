@@ -1,7 +1,8 @@
 //! Buses and lockable memory that agents have measured, by which plans size and time streamed blocks.
 
-use fleetune_shared::AgentName;
+use fleetune_estimate::internal::{StreamingLevel, host_reserve_beyond_need};
 use fleetune_shared::internal::HostLink;
+use fleetune_shared::{AgentName, ByteSize};
 
 use super::State;
 use super::effect::{Effect, Outcome, done};
@@ -20,6 +21,17 @@ impl State {
     /// is older.
     pub(crate) fn host_link(&self, agent: &AgentName) -> HostLink {
         self.host_links.get(agent).copied().unwrap_or_default()
+    }
+
+    /// Returns the memory that must stay free for the owner of an agent's machine while a job runs there at
+    /// `level`, beyond the job's own need. Jobs of one machine have this reserve in common.
+    pub(crate) fn host_reserve(
+        &self,
+        agent: &AgentName,
+        level: Option<StreamingLevel>,
+    ) -> ByteSize {
+        let level = level.filter(|_| self.host_link(agent).whole_machine);
+        level.map_or(ByteSize(0), |it| host_reserve_beyond_need(&it.host))
     }
 
     /// Stores the measurements of an agent. An agent that is not listed has none.

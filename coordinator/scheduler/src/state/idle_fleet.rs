@@ -77,13 +77,15 @@ impl IdleFleet {
         self
     }
 
-    /// Returns cards, each on a machine with this memory, or with enough if that is `None`.
+    /// Returns cards, each on a whole machine with this memory, or with enough if that is `None`.
     #[must_use]
     pub fn of_cards(cards: impl IntoIterator<Item = (Gpu, Option<ByteSize>)>) -> Self {
         let mut fleet = Self::without_agents(true);
         for (number, (gpu, host_memory_bytes)) in cards.into_iter().enumerate() {
-            let name = format!("card-{number}").parse().expect("a valid name");
-            fleet.join_as_card(name, Offer { host_memory_bytes, ..Offer::of(gpu) });
+            let name: AgentName = format!("card-{number}").parse().expect("a valid name");
+            fleet.join_as_card(name.clone(), Offer { host_memory_bytes, ..Offer::of(gpu) });
+            let link = HostLink { whole_machine: true, ..HostLink::default() };
+            fleet.state.host_links.insert(name, link);
         }
         fleet
     }

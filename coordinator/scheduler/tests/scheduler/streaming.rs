@@ -11,6 +11,7 @@ use fleetune_scheduler::view;
 use fleetune_shared::internal::HostLink;
 use fleetune_shared::{Artifact, ByteSize, JobId, JobSpec, ModelSpec, Offer, Work};
 
+use crate::host_memory;
 use crate::oom_retry::runs_out;
 use crate::scenario::{Fleet, GIB, gpu, name, needs, phase, recipe};
 
@@ -154,10 +155,55 @@ fn streamed_blocks_take_the_memory_of_their_machine() {
 
 #[test]
 fn a_machine_must_hold_the_blocks_and_its_owners_reserve() {
-    let mut fleet = fleet(&[]);
-    join(&mut fleet, "a", SMALL, (1, 20));
-    let why = refusal(fleet, "qwen3-32b", KEY);
+    let why = refusal(whole_machine(&["a"], 20), "qwen3-32b", KEY);
     assert!(why.contains("has 20.00 GiB of host memory, the job needs 20."), "{why}");
+}
+
+/// Returns a fleet whose agents have a small GPU each, and offer all memory of one machine.
+fn whole_machine(agents: &[&str], host_gib: u64) -> Fleet {
+    let mut fleet = fleet(&[]);
+    for agent in agents {
+        join(&mut fleet, agent, SMALL, (1, host_gib));
+        report_link(&mut fleet, agent, HostLink { whole_machine: true, ..HostLink::default() });
+    }
+    fleet
+}
+
+#[test]
+fn a_limit_loses_no_reserve() {
+    let mut fleet = fleet(&[]);
+    join(&mut fleet, "a", SMALL, (1, 18));
+    let id = submit(&mut fleet, "qwen3-32b");
+    assert_eq!(fleet.place(id), Some("a"));
+}
+
+#[test]
+fn the_jobs_of_a_machine_leave_one_reserve() {
+    // Each job needs between 17 and 18 GiB, and the reserve 3 more.
+    for (host_gib, second) in [(39, Some("b")), (37, None)] {
+        for is_one_round in [false, true] {
+            let mut fleet = whole_machine(&["a", "b"], host_gib);
+            let jobs = [(); 2].map(|()| {
+                let id = fleet.submit(job(&fleet, "qwen3-32b", KEY));
+                if !is_one_round {
+                    fleet.settle();
+                }
+                id
+            });
+            fleet.settle();
+            assert_eq!(jobs.map(|id| fleet.place(id)), [Some("a"), second], "{host_gib}");
+        }
+    }
+}
+
+#[test]
+fn a_job_that_only_offloads_leaves_the_reserve_of_one_that_streams() {
+    for (host_gib, place) in [(28, Some("b")), (25, None)] {
+        let mut fleet = whole_machine(&["a", "b"], host_gib);
+        submit(&mut fleet, "qwen3-32b");
+        let offloading = host_memory::submit(&mut fleet, host_memory::OFFLOADS);
+        assert_eq!(fleet.place(offloading), place, "{host_gib}");
+    }
 }
 
 #[test]
@@ -187,8 +233,11 @@ fn streamed_steps_time_the_next_job() {
 #[test]
 fn a_host_link_is_stored_until_its_agent_has_none_or_is_removed() {
     let mut fleet = fleet(&[("a", SMALL), ("b", SMALL)]);
-    let link =
-        HostLink { bus_bytes_per_second: Some(3_200_000_000), lockable_bytes: Some(ByteSize(GIB)) };
+    let link = HostLink {
+        bus_bytes_per_second: Some(3_200_000_000),
+        lockable_bytes: Some(ByteSize(GIB)),
+        whole_machine: true,
+    };
     for agent in ["a", "b", "unknown"].map(name) {
         fleet.apply_operation(Operation::HostLink { agent, link }).reply.unwrap();
     }

@@ -148,8 +148,7 @@ fn spare_host_memory(order: &TrainOrder, host: HostMemory) -> Result<ByteSize> {
     if is_scarce {
         return Ok(ByteSize(0));
     }
-    let available = host_memory::available(ByteSize(0))?.unwrap_or_default();
-    Ok(ByteSize(available.0.saturating_sub(host.locked().0) / SPARE_HOST_SHARE))
+    Ok(ByteSize(crate::locked_memory::lockable_beside(&host)?.0 / SPARE_HOST_SHARE))
 }
 
 /// Moves the embedding to host memory. If the driver refuses, and the run only wanted to save time, changes

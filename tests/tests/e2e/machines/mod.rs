@@ -3,6 +3,7 @@
 mod folders;
 mod kernels;
 mod other_systems;
+mod scarce_memory;
 
 use std::path::Path;
 use std::process::Command;

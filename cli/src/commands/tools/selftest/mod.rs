@@ -269,10 +269,8 @@ fn facts(gpu: &Arc<Gpu>) -> Result<GpuFacts, Failure> {
 
 /// Measures the bus and the memory that can be locked. A GPU computes without either, so an error is only shown.
 fn measure_host(gpu: &Arc<Gpu>) -> HostFindings {
-    match measure_host_link(gpu) {
-        Ok(link) => HostFindings { link, error: None },
-        Err(error) => HostFindings { error: Some(error.to_string()), ..HostFindings::default() },
-    }
+    let (link, error) = measure_host_link(gpu);
+    HostFindings { link, error }
 }
 
 fn status(passed: bool) -> Result<(), Failure> {

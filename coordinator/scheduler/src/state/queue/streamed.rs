@@ -63,7 +63,7 @@ impl Job {
         self.attempts.iter().filter(|it| it.end == AttemptEnd::OutOfMemory).count()
     }
 
-    /// Returns the host memory of that attempt.
+    /// Returns the host memory of that attempt, without [`State::host_reserve`].
     pub(crate) fn host_bytes_on(&self, agent: &Agent) -> ByteSize {
         self.host_need().on(agent.family.device, self.level_on(agent))
     }

@@ -19,10 +19,20 @@ impl<'a> Machine<'a> {
     }
 }
 
+/// Host memory of one job.
+struct Holding {
+    job: JobId,
+    own_bytes: u64,
+    /// Reserve of the machine's owner, of which only the largest counts.
+    reserve_bytes: u64,
+}
+
 /// Host memory that jobs hold or wait for.
 #[derive(Default)]
 pub(crate) struct Hosts<'a> {
-    held: HashMap<Machine<'a>, Vec<(JobId, u64)>>,
+    /// `None` if no job is counted.
+    state: Option<&'a State>,
+    held: HashMap<Machine<'a>, Vec<Holding>>,
     /// Bytes that later jobs must leave to the waiting jobs of this round.
     awaited: HashMap<Machine<'a>, u64>,
 }
@@ -34,36 +44,54 @@ impl<'a> Hosts<'a> {
         state: &'a State,
         requests: impl IntoIterator<Item = &'r ResourceRequest>,
     ) -> Self {
-        let mut hosts = Self::default();
+        let mut hosts = Self { state: Some(state), ..Self::default() };
         if requests.into_iter().all(|request| request.host.is_none()) {
             return hosts;
         }
         for agent in state.agents() {
             for job in agent.allocations.reservations.iter().filter_map(|it| state.job(it.job)) {
-                hosts.hold(agent, job.id, job.host_bytes_on(agent));
+                let reserve = state.host_reserve(&agent.name, job.level_on(agent));
+                hosts.add(agent, job.id, job.host_bytes_on(agent).0, reserve.0);
             }
         }
         hosts
     }
 
     /// Returns the memory that jobs hold or wait for on an agent's machine, without the jobs that `leaves`
-    /// accepts.
-    pub(super) fn held(&self, agent: &'a Agent, leaves: impl Fn(JobId) -> bool) -> ByteSize {
+    /// accepts. It has only the part of their reserve that exceeds the `reserve` of a further job.
+    pub(super) fn held(
+        &self,
+        agent: &'a Agent,
+        reserve: ByteSize,
+        leaves: impl Fn(JobId) -> bool,
+    ) -> ByteSize {
         let machine = Machine::of(agent);
-        let staying =
-            self.held.get(&machine).into_iter().flatten().filter(|(job, _)| !leaves(*job));
-        ByteSize(staying.map(|(_, bytes)| bytes).chain(self.awaited.get(&machine)).sum())
+        let staying = self.held.get(&machine).into_iter().flatten().filter(|it| !leaves(it.job));
+        let (own, largest) = staying
+            .fold((0, 0), |(own, largest), it| (own + it.own_bytes, it.reserve_bytes.max(largest)));
+        let awaited = self.awaited.get(&machine).copied().unwrap_or(0);
+        ByteSize(own + largest.saturating_sub(reserve.0) + awaited)
     }
 
-    pub(crate) fn hold(&mut self, agent: &'a Agent, job: JobId, bytes: ByteSize) {
-        if bytes.0 > 0 {
-            self.held.entry(Machine::of(agent)).or_default().push((job, bytes.0));
+    /// Counts a job that is placed with the `host_bytes` of its plan.
+    pub(crate) fn hold(&mut self, agent: &'a Agent, job: JobId, host_bytes: ByteSize) {
+        let reserve = self.state.filter(|_| host_bytes.0 > 0).and_then(|state| {
+            Some(state.host_reserve(&agent.name, state.job(job)?.level_on(agent)))
+        });
+        let reserve = reserve.filter(|it| *it < host_bytes).unwrap_or_default();
+        self.add(agent, job, host_bytes.0 - reserve.0, reserve.0);
+    }
+
+    fn add(&mut self, agent: &'a Agent, job: JobId, own_bytes: u64, reserve_bytes: u64) {
+        if own_bytes > 0 {
+            let holding = Holding { job, own_bytes, reserve_bytes };
+            self.held.entry(Machine::of(agent)).or_default().push(holding);
         }
     }
 
     pub(crate) fn release(&mut self, agent: &'a Agent, job: JobId) {
         if let Some(jobs) = self.held.get_mut(&Machine::of(agent)) {
-            jobs.retain(|(other, _)| *other != job);
+            jobs.retain(|it| it.job != job);
         }
     }
 

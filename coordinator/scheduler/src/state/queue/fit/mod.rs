@@ -28,8 +28,10 @@ use crate::state::{Agent, ResourceRequest, State};
 pub struct GpuPlan {
     /// Least reservation on the GPU.
     pub vram_bytes: ByteSize,
-    /// Memory that the job takes from the GPU's machine.
+    /// Memory that the GPU's machine needs for the job alone.
     pub host_bytes: ByteSize,
+    /// Part of `host_bytes` that stays free for the machine's owner, and serves all jobs there.
+    host_reserve: ByteSize,
     /// Streamed blocks, and the time of their copies; `None` for a job that may not stream.
     pub level: Option<StreamingLevel>,
 }
@@ -142,9 +144,12 @@ impl State {
     ) -> GpuPlan {
         let (reserved, level) = request.host.level_on(&agent.offer.gpu, usable).unzip();
         let level = level.map(|level| self.on_bus_of(agent, level));
+        let host_reserve = self.host_reserve(&agent.name, level);
+        let own = request.host.on(agent.family.device, level);
         GpuPlan {
             vram_bytes: reserved.map_or(least, |reserved| reserved.max(least)),
-            host_bytes: request.host.on(agent.family.device, level),
+            host_bytes: ByteSize(own.0.saturating_add(host_reserve.0)),
+            host_reserve,
             level,
         }
     }

@@ -122,7 +122,7 @@ impl<'a> Room<'a> {
         {
             return Err(Obstacle::Avoided { for_ms: until_ms - now_ms });
         }
-        self.admit_to_host(plan.host_bytes)?;
+        self.admit_to_host(plan)?;
         if plan.vram_bytes.0 > self.vram_bytes_usable.0.saturating_sub(reserved.0) {
             return Err(Obstacle::Busy);
         }
@@ -132,14 +132,17 @@ impl<'a> Room<'a> {
         if is_full { Err(Obstacle::Full) } else { Ok(()) }
     }
 
-    fn admit_to_host(&self, needed: ByteSize) -> Result<(), Obstacle> {
+    fn admit_to_host(&self, plan: &GpuPlan) -> Result<(), Obstacle> {
+        let needed = plan.host_bytes;
         let Some(total) = self.agent.offer.host_memory_bytes.filter(|_| needed.0 > 0) else {
             return Ok(());
         };
         if needed > total {
             return Err(Obstacle::HostBesidePrograms { needed, total });
         }
-        let held = self.hosts.map_or(ByteSize(0), |hosts| hosts.held(self.agent, self.leaves));
+        let held = self
+            .hosts
+            .map_or(ByteSize(0), |hosts| hosts.held(self.agent, plan.host_reserve, self.leaves));
         if held.0 + needed.0 > total.0 {
             return Err(Obstacle::HostHeld { needed, held, total });
         }
