@@ -247,6 +247,7 @@ fn analyses() {
 #[test]
 fn agents() {
     let mut agents = views::opened(views::closed_agents());
+    agents[0].extras.host_link.whole_machine = true;
     let offer = &mut agents[0].offer;
     offer.host_memory_bytes = Some(ByteSize(1));
     offer.host_id = Some(1);
