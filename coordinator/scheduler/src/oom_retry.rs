@@ -12,6 +12,9 @@
 //!
 //! A run that generates answers also decodes fewer of them at a time, at any stage at which the rollout
 //! is its peak.
+//!
+//! A retry replaces `gradient_checkpointing: auto` by `block`, under which online RL no longer divides its
+//! work by memory. So every stage of such a run has micro-batches and rollouts that its reservation holds.
 
 use std::collections::BTreeMap;
 
@@ -149,14 +152,14 @@ pub(crate) fn next_with(
     tried: OomAttempt,
     largest: Option<LargestGpu<'_>>,
 ) -> RetryDecision {
-    let smaller = match &spec.work {
+    let runs = match &spec.work {
         Work::Train { recipe } => {
-            SmallerRuns { estimator, can_offload, model: &spec.model, recipe }
-                .smaller_than(oom_retry, tried)
+            Some(SmallerRuns { estimator, can_offload, model: &spec.model, recipe })
         }
         Work::Merge(_) | Work::Eval(_) | Work::Serve(_) => None,
     };
-    let larger_gpu = || request_larger_gpu(estimator, spec, oom_retry, tried, largest);
+    let smaller = runs.as_ref().and_then(|runs| runs.smaller_than(oom_retry, tried));
+    let larger_gpu = || request_larger_gpu(runs.as_ref(), spec, oom_retry, tried, largest);
     smaller.map_or_else(larger_gpu, RetryDecision::Try)
 }
 
@@ -195,6 +198,15 @@ impl SmallerRuns<'_> {
         } else {
             OomRetry::MoreCheckpointing(adapted)
         })
+    }
+
+    /// Returns the first pinned settings that need no more than the attempt did; `None` if all need more.
+    fn no_larger_than(&self, now: BatchChange, tried: OomAttempt) -> Option<BatchChange> {
+        let (.., before) = self.with_fewer_answers(now, tried.device).next()?;
+        let mut settings = std::iter::once(pinned(now))
+            .chain(self.changes(now, tried.device))
+            .flat_map(|it| self.with_fewer_answers(it, tried.device));
+        Some(settings.find(|(.., needed)| *needed <= before.max(tried.estimated))?.0)
     }
 
     /// Iterates over `change` and its halvings of the answers at a time, as long as they save memory. Each
@@ -253,24 +265,29 @@ fn pinned(now: BatchChange) -> BatchChange {
     }
 }
 
-/// Requests more memory than the last attempt had, if a GPU has it.
+/// Requests more memory than the last attempt had, if a GPU has it. Only a training has `runs`.
 fn request_larger_gpu(
-    estimator: Estimator<'_>,
+    runs: Option<&SmallerRuns<'_>>,
     spec: &JobSpec,
     oom_retry: &OomRetry,
     tried: OomAttempt,
     largest: Option<LargestGpu<'_>>,
 ) -> RetryDecision {
     let took = tried.peak.unwrap_or(tried.reserved).max(tried.reserved);
-    let raised = ByteSize(took.0.saturating_add(took.0 / INCREASE_DIVISOR));
-    let (change, estimates) = match &spec.work {
-        Work::Train { recipe } => {
-            let change = pinned(current(recipe, oom_retry));
-            let changed = change.of(recipe).unwrap_or_else(|_| (**recipe).clone());
-            let estimate = |device| (device, estimator(&spec.model, &changed, device));
-            (Some(change), [Device::Cpu, Device::Cuda].map(estimate).into())
+    let mut raised = ByteSize(took.0.saturating_add(took.0 / INCREASE_DIVISOR));
+    let (change, estimates) = match runs {
+        Some(runs) => {
+            let now = current(runs.recipe, oom_retry);
+            let no_larger = runs.no_larger_than(now, tried);
+            let change = no_larger.unwrap_or_else(|| pinned(now));
+            let changed = change.of(runs.recipe).unwrap_or_else(|_| runs.recipe.clone());
+            let estimate = |device| (runs.estimator)(runs.model, &changed, device);
+            if no_larger.is_none() {
+                raised = raised.max(estimate(tried.device).total());
+            }
+            (Some(change), [Device::Cpu, Device::Cuda].map(|it| (it, estimate(it))).into())
         }
-        Work::Merge(_) | Work::Eval(_) | Work::Serve(_) => (None, spec.estimates.clone()),
+        None => (None, spec.estimates.clone()),
     };
     if largest.is_some_and(|largest| raised <= largest.gpu.usable()) {
         let (vram_bytes_min, tried_on) = (raised, tried.device);

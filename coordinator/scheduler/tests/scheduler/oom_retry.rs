@@ -1,14 +1,14 @@
 //! Out-of-memory retries.
 
 use crate::scenario::{Fleet, GIB, is_queued, model, needs, offer, phase, recipe};
-use fleetune_scheduler::oom_retry::OomRetry;
+use fleetune_scheduler::oom_retry::{LargestGpu, OomAttempt, OomRetry, RetryDecision, next};
 use fleetune_scheduler::state::{Effect, Report, State};
 use fleetune_scheduler::view;
 use fleetune_shared::recipe::CheckpointingLevel;
 use fleetune_shared::view::OomRetryKind;
 use fleetune_shared::{
-    AttemptEnd, ByteSize, Device, FailureKind, JobId, JobSpec, MergeSpec, Offer, Peak, PeakSource,
-    Work,
+    AttemptEnd, ByteSize, Device, FailureKind, Gpu, JobId, JobSpec, MergeSpec, ModelSpec, Offer,
+    Peak, PeakSource, Work,
 };
 use proptest::prelude::*;
 
@@ -198,6 +198,43 @@ fn a_loss_that_couples_answers_keeps_its_micro_batch() {
         "per_device_train_batch_size: 2\ngradient_accumulation_steps: 32\nloss_type: bnpo",
     );
     assert!(!seen.is_empty() && seen.iter().all(|(rows, _)| *rows == 2), "{seen:?}");
+}
+
+#[test]
+#[ignore = "slow"]
+fn no_retry_of_divided_online_rl_needs_more_than_it_reserves() {
+    let config = fleetune_estimate::known_config("qwen3-8b").unwrap();
+    let (model, device) = (ModelSpec::from_hf_config(&config).unwrap(), Device::Cuda);
+    let vram_bytes_total = ByteSize(16 * GIB);
+    let gpu = Gpu { name: "GPU".into(), vram_bytes_total, compute_capability: None, device };
+    let agent = "one".parse().unwrap();
+    let largest = Some(LargestGpu { agent: &agent, gpu: &gpu });
+    let common = "rewards: [{expression: '1'}]\nload_in_4bit: true\ndtype: bfloat16\n\
+        max_length: 576\nmax_completion_length: 512\nper_device_train_batch_size";
+    for keys in [
+        "32\ntask: grpo",
+        "32\ntask: online_dpo",
+        "2\ntask: grpo\ngradient_accumulation_steps: 32\nloss_type: bnpo",
+    ] {
+        let work = Work::Train { recipe: Box::new(recipe(&format!("{common}: {keys}"))) };
+        let estimates = fleetune_estimate::estimate_work(&work, &model);
+        let spec = JobSpec { work, estimates, model: model.clone(), ..needs(0.0) };
+        for above in [1, 2 * GIB] {
+            let least = spec.vram_bytes_needed(device).unwrap();
+            let (mut stage, mut reserved, mut estimated) = (OomRetry::Original, least, least);
+            loop {
+                let peak = Some(ByteSize(reserved.0 + above));
+                let tried = OomAttempt { device, reserved, estimated, peak };
+                let RetryDecision::Try(retry) = next(&spec, &stage, tried, largest) else { break };
+                let adapted = retry.adapted().unwrap();
+                estimated = adapted.estimates[&device].total();
+                reserved = adapted.vram_bytes_needed(device).unwrap();
+                assert!(estimated <= least && least <= reserved, "{keys}: {retry:?}");
+                stage = retry;
+            }
+            assert!(matches!(stage, OomRetry::BiggerGpu(_)), "{keys}: {stage:?}");
+        }
+    }
 }
 
 #[test]
