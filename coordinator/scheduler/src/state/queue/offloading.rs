@@ -3,23 +3,30 @@
 use fleetune_estimate::internal::with_undivided_estimate;
 use fleetune_shared::{Device, JobSpec, Recipe, Work};
 
-use crate::state::State;
+use crate::state::{Obstacle, ResourceRequest, Room, State};
 
 impl State {
     /// Returns a new job at the last level of `gradient_checkpointing: auto` if only that lets it run, or
     /// else unchanged. So a job waits for a larger GPU before it locks an owner's memory.
     ///
-    /// Online RL that only older agents can hold gets the larger estimate that their trainers need.
+    /// Online RL that an older agent can hold gets the larger estimate that their trainers need.
     pub(crate) fn offloaded_if_needed(&self, spec: JobSpec) -> JobSpec {
-        if !self.refuses_as_unfit(&spec) {
-            return spec;
-        }
-        if let Some(undivided) = with_undivided_estimate(&spec).filter(|it| self.fits_any_gpu(it)) {
-            return undivided;
-        }
-        let offloaded = offloaded_by_auto(&spec);
-        let undivided = offloaded.as_ref().and_then(with_undivided_estimate);
-        offloaded.into_iter().chain(undivided).find(|it| self.can_offload(it)).unwrap_or(spec)
+        let spec = self.undivided_for_older_agents(spec);
+        let offloaded = self.refuses_as_unfit(&spec).then(|| offloaded_by_auto(&spec)).flatten();
+        let offloaded = offloaded.map(|it| self.undivided_for_older_agents(it));
+        offloaded.filter(|offloaded| self.can_offload(offloaded)).unwrap_or(spec)
+    }
+
+    /// Returns a job with the undivided estimate if an agent can run it only in that form, or else
+    /// unchanged. So the upgrade of one agent takes no work from the others.
+    fn undivided_for_older_agents(&self, spec: JobSpec) -> JobSpec {
+        let Some(undivided) = with_undivided_estimate(&spec) else { return spec };
+        let [own, whole] = [&spec, &undivided].map(ResourceRequest::of);
+        let is_needed = self.supply().gpus().map(Room::empty).any(|room| {
+            matches!(self.fit(&own, &room), Err(Obstacle::Version))
+                && matches!(self.fit(&whole, &room), Ok(_) | Err(Obstacle::Rewards))
+        });
+        if is_needed { undivided } else { spec }
     }
 
     /// Returns whether all coordinators read a job that offloads, and an agent could run it.
