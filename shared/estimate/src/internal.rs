@@ -9,7 +9,7 @@ pub use crate::inference::with_least_decoder;
 pub use crate::model_shape::known_image_files;
 pub use crate::run_plan::{
     Passes, PlanLimits, RunPlan, depends_on_passes, estimate_undivided, has_terms_per_pass,
-    is_bounded_by_tokens, with_undivided_estimate,
+    host_of_job, is_bounded_by_tokens, least_host, with_undivided_estimate,
 };
 pub use crate::streaming::{Streaming, StreamingLevel};
 pub use crate::task_decoder::TaskDecoder;

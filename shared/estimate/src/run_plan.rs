@@ -20,7 +20,7 @@ use crate::plan::plan_of_run;
 use crate::run::{Division, Run};
 use crate::stored::Base;
 use crate::training::Batch;
-use crate::{estimate_host, estimate_training, estimate_with_plan};
+use crate::{HostMemory, estimate_host, estimate_training, estimate_with_plan};
 
 /// Fewest tokens of a pass that is split off: enough for the products to fill a GPU.
 pub(crate) const LEAST_PASS_TOKENS: usize = 2048;
@@ -47,7 +47,7 @@ pub struct RunPlan {
 pub struct PlanLimits {
     /// Memory of the device; `None` for any amount.
     pub budget: Option<ByteSize>,
-    /// Host memory that the embedding may lock.
+    /// Host memory that the plan may lock beyond [`least_host`], for the embedding or for larger passes.
     pub lockable: ByteSize,
     /// Size of the passes.
     pub passes: Passes,
@@ -95,7 +95,13 @@ impl RunPlan {
             .offloaded_by_auto(device)
             .map(|offloaded| estimate_host(model, &offloaded, device).embedding)
             .filter(|bytes| (1..=lockable.0).contains(&bytes.0));
-        let (base, rows) = (Base::of(model), passes.choices(model, recipe, device));
+        let (base, mut rows) = (Base::of(model), passes.choices(model, recipe, device));
+        if passes == Passes::Open && learns_online(recipe) && recipe.offloads(device) {
+            let most = least_host(model, recipe, device).locked().0.saturating_add(lockable.0);
+            let host =
+                |pass_rows| Self { pass_rows, ..Self::default() }.host(model, recipe, device);
+            rows.retain(|rows| host(*rows).locked().0 <= most);
+        }
         let mut plans = Vec::new();
         for host_embedding in [ByteSize(0)].into_iter().chain(embedding) {
             let budget = budget.map(|it| ByteSize(it.0.saturating_add(host_embedding.0)));
@@ -140,6 +146,13 @@ impl RunPlan {
         self.on_device(answering.filter(|it| it.total() > training.total()).unwrap_or(training))
     }
 
+    /// Estimates the most host memory that the keys of `recipe` lock with the passes of this plan.
+    #[must_use]
+    pub fn host(&self, model: &ModelSpec, recipe: &Recipe, device: Device) -> HostMemory {
+        let rows = self.pass_rows.filter(|_| learns_online(recipe));
+        host_of_division(model, recipe, device, division(recipe, device, rows))
+    }
+
     /// Takes what this plan keeps in host memory out of an estimate that does not know the plan.
     #[must_use]
     pub fn on_device(&self, estimate: Estimate) -> Estimate {
@@ -154,18 +167,48 @@ pub fn estimate_undivided(model: &ModelSpec, recipe: &Recipe, device: Device) ->
 }
 
 /// Returns a job with the estimate that trainers before 0.8.0 need on a GPU, where they do not divide
-/// online RL; `None` if its own estimate is enough for them.
+/// online RL; `None` if the job has that estimate already.
 #[must_use]
 pub fn with_undivided_estimate(spec: &JobSpec) -> Option<JobSpec> {
     let recipe = spec.recipe().filter(|recipe| learns_online(recipe))?;
     let stated = spec.vram_bytes_needed(Device::Cuda)?;
     let undivided = estimate_undivided(&spec.model, recipe, Device::Cuda);
     let least = estimate_training(&spec.model, recipe, Device::Cuda).total();
-    (stated.max(least) < undivided.total()).then(|| {
+    // The estimate of an older version can differ a little from today's undivided one.
+    let is_divided = least < undivided.total() && stated.0 < least.0.midpoint(undivided.total().0);
+    is_divided.then(|| {
         let mut spec = spec.clone();
         spec.estimates.insert(Device::Cuda, undivided);
         spec
     })
+}
+
+/// Estimates the host memory without which a run cannot start. Online RL counts its smallest passes.
+#[must_use]
+pub fn least_host(model: &ModelSpec, recipe: &Recipe, device: Device) -> HostMemory {
+    host_of_division(model, recipe, device, finest_division(model, recipe, device))
+}
+
+/// Estimates the host memory that a job must be able to lock; `None` if it has no recipe. A job with the
+/// undivided estimate counts whole micro-batches, because an older trainer may run it.
+#[must_use]
+pub fn host_of_job(spec: &JobSpec, device: Device) -> Option<HostMemory> {
+    let recipe = spec.recipe()?;
+    let is_divided = recipe.offloads(device) && with_undivided_estimate(spec).is_some();
+    let estimate = if is_divided { least_host } else { estimate_host };
+    Some(estimate(&spec.model, recipe, device))
+}
+
+fn host_of_division(
+    model: &ModelSpec,
+    recipe: &Recipe,
+    device: Device,
+    division: Division,
+) -> HostMemory {
+    if division.pass_tokens.is_none() || !recipe.offloads(device) {
+        return estimate_host(model, recipe, device);
+    }
+    Run::divided(&Base::of(model), recipe, device, division).host()
 }
 
 /// Returns whether the division of a step into passes may change more than the rounding.
@@ -402,6 +445,50 @@ mod tests {
         ] {
             assert!(least_online(576, &format!("task: grpo\n{keys}")) > RTX_3080, "{keys}");
         }
+    }
+
+    fn job((model, recipe): (ModelSpec, Recipe)) -> JobSpec {
+        let work = fleetune_shared::Work::Train { recipe: Box::new(recipe) };
+        let estimates = crate::estimate_work(&work, &model);
+        JobSpec { estimates, ..JobSpec::new("job".into(), work, Vec::new(), model) }
+    }
+
+    #[test]
+    fn an_older_estimate_that_is_a_little_lower_counts_as_undivided() {
+        let mut stored = with_undivided_estimate(&job(online(576, "task: grpo"))).unwrap();
+        stored.estimates.get_mut(&Device::Cuda).unwrap().activations.0 -= 1;
+        assert!(with_undivided_estimate(&stored).is_none());
+    }
+
+    const OFFLOADING: &str = "task: grpo\nactivation_offloading: true";
+
+    #[test]
+    fn only_a_divided_job_counts_the_host_memory_of_its_smallest_passes() {
+        let (model, recipe) = online(4096, OFFLOADING);
+        let whole = estimate_host(&model, &recipe, Device::Cuda);
+        let divided = job((model, recipe));
+        let least = host_of_job(&divided, Device::Cuda).unwrap();
+        // Each of 32 blocks keeps one row of 4,096 tokens in f32.
+        assert_eq!(least.activations, ByteSize(2 << 30));
+        assert!(whole.activations > ByteSize(8 << 30));
+        let undivided = with_undivided_estimate(&divided).unwrap();
+        assert_eq!(host_of_job(&undivided, Device::Cuda), Some(whole));
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn larger_passes_lock_only_spare_host_memory() {
+        let (model, recipe) = online(4096, OFFLOADING);
+        let least = least_host(&model, &recipe, Device::Cuda).locked().0;
+        let rows = [0, 4 << 30, 64 << 30].map(|spare| {
+            let limits = PlanLimits { lockable: ByteSize(spare), ..PlanLimits::default() };
+            let plan = RunPlan::fastest(&model, &recipe, Device::Cuda, limits);
+            assert!(plan.host(&model, &recipe, Device::Cuda).locked().0 <= least + spare);
+            plan.pass_rows
+        });
+        assert_eq!(rows, [Some(1), Some(2), None]);
+        let resumed = PlanLimits { passes: Passes::AtMost(None), ..PlanLimits::default() };
+        assert_eq!(RunPlan::fastest(&model, &recipe, Device::Cuda, resumed).pass_rows, None);
     }
 
     #[test]

@@ -10,7 +10,7 @@ use super::{EstimateInterval, HostMemory, TorchSetting};
 use crate::compat::TorchVariant;
 use crate::model_shape::SizingSpec;
 use crate::run::{Rollout, Run};
-use crate::run_plan::finest_division;
+use crate::run_plan::{finest_division, least_host};
 use crate::stored::Base;
 
 /// Model and runtime for which recipes are estimated.
@@ -78,11 +78,11 @@ impl Sizer {
         }
     }
 
-    /// Returns the host memory that a prepared recipe locks. It is not estimated under PyTorch.
+    /// Returns the host memory that a prepared recipe must lock. It is not estimated under PyTorch.
     #[must_use]
     pub fn host(&self, recipe: &Recipe) -> HostMemory {
         let Self::Fleetune { model, device } = self else { return HostMemory::default() };
-        crate::estimate_host(model, recipe, *device)
+        least_host(model, recipe, *device)
     }
 
     /// Returns [`Recipe::offloaded_by_auto`] for this runtime.

@@ -4,9 +4,9 @@ use fleetune_compute::internal::is_refused_lock;
 use fleetune_compute::ops::Backend;
 use fleetune_compute::tensor::{DType, Tensor};
 use fleetune_estimate::internal::{
-    Passes, PlanLimits, RunPlan, estimate_undivided, streaming_advice_within,
+    Passes, PlanLimits, RunPlan, estimate_undivided, least_host, streaming_advice_within,
 };
-use fleetune_estimate::{HostMemory, Sizer, estimate_host, estimate_training};
+use fleetune_estimate::{HostMemory, Sizer, estimate_training};
 use fleetune_model::Model;
 use fleetune_shared::internal::answers_validation_rows;
 use fleetune_shared::recipe::CheckpointingLevel;
@@ -92,21 +92,31 @@ pub(super) fn plan_under(
     let level = streaming::level_of_run(spec, recipe, order.device, limit, observer);
     let mut recipe = level.applied_to(spec, recipe);
     let (device, mut log) = (order.device, |message| observer.event(TrainerEvent::Log { message }));
-    require_host_memory(&estimate_host(spec, &recipe, device))?;
+    require_host_memory(&least_host(spec, &recipe, device))?;
     if order.memory_bytes_budget.is_none()
         && let Some(offloaded) =
             limit.and_then(|it| offloaded_for(it, spec, &recipe, device, passes))
     {
-        match lack_of_host_memory(&estimate_host(spec, &offloaded, device))? {
+        match lack_of_host_memory(&least_host(spec, &offloaded, device))? {
             None => recipe = offloaded,
             Some(lack) => {
                 log(format!("rows of max_length do not fit the GPU; activation_offloading {lack}"));
             }
         }
     }
-    let lockable = spare_host_memory(order, estimate_host(spec, &recipe, device))?;
-    let plan =
-        RunPlan::fastest(spec, &recipe, device, PlanLimits { budget: limit, lockable, passes });
+    let least = least_host(spec, &recipe, device);
+    let limits = PlanLimits { budget: limit, lockable: spare_host_memory(order, least)?, passes };
+    let mut plan = RunPlan::fastest(spec, &recipe, device, limits);
+    // Resumed online RL can have larger passes than this machine can lock.
+    let host = plan.host(spec, &recipe, device);
+    if host.locked() > least.locked() {
+        if matches!(passes, Passes::Fixed(_)) {
+            require_host_memory(&host)?;
+        } else if lack_of_host_memory(&host)?.is_some() {
+            let limits = PlanLimits { passes: Passes::Open, ..limits };
+            plan = RunPlan::fastest(spec, &recipe, device, limits);
+        }
+    }
     let estimate = plan.estimate(spec, &recipe, device).total();
     if recipe.gradient_checkpointing == CheckpointingLevel::Auto {
         let mut words = plan.activations.describe(spec.num_hidden_layers).to_string();
@@ -133,7 +143,7 @@ pub(super) fn plan_under(
             ));
         }
     } else if recipe.offloads(device) {
-        log(format!("activation_offloading: locks up to {}", estimate_host(spec, &recipe, device)));
+        log(format!("activation_offloading: locks up to {}", plan.host(spec, &recipe, device)));
     }
     Ok((recipe, plan))
 }
@@ -161,7 +171,7 @@ pub(super) fn offload_embedding(
     observer: &mut dyn Observer,
 ) -> Result<()> {
     let (device, is_optional) = (ops.device(), plan.host_embedding.0 > 0);
-    let host = estimate_host(model.spec(), recipe, Device::Cuda);
+    let host = plan.host(model.spec(), recipe, Device::Cuda);
     // A driver does not tell its limit, so what the run must lock later is locked during an optional move.
     let needed = (is_optional && host.locked().0 > 0)
         .then(|| Tensor::pinned_zeros(host.locked().0.div_ceil(4) as usize, DType::F32, &device));
@@ -213,6 +223,6 @@ pub(super) fn offload_activations(
     // A pass can join the micro-batches of a step.
     let tokens = of_rows.saturating_mul(recipe.batching.accumulation).min(estimated);
     model.offload_activations(tokens).map_err(|error| {
-        explain_refused_lock(error, &estimate_host(model.spec(), &longest, Device::Cuda))
+        explain_refused_lock(error, &plan.host(model.spec(), &longest, Device::Cuda))
     })
 }

@@ -14,8 +14,8 @@ use std::sync::Arc;
 use fleetune_compute::ops::Backend;
 use fleetune_data::internal::{Overlap, RowIds, has_more_rows};
 use fleetune_data::{Dataset, Extent, FormatFiles, ModelFormat};
+use fleetune_estimate::HostMemory;
 use fleetune_estimate::internal::{RunPlan, has_terms_per_pass};
-use fleetune_estimate::{HostMemory, estimate_host};
 use fleetune_model::internal::train_tower;
 use fleetune_model::{Model, Trainable};
 use fleetune_shared::internal::StreamsBlocks;
@@ -147,7 +147,7 @@ impl Setup {
         if let Some(note) = dropout::dropout_note(&order.model, &recipe)? {
             observer.notice(note);
         }
-        let host = estimate_host(&spec, &sized, order.device);
+        let host = plan.host(&spec, &sized, order.device);
         let explain = |error| explain_refused_lock(error, &host);
         let mut model = base::base(order, &recipe, weights, observer).map_err(explain)?;
         model.neftune_noise_alpha = recipe.neftune_noise_alpha;
