@@ -94,9 +94,12 @@ impl Start {
         let Some(Resumed { folder, state: earlier, inputs: then }) = &self.resume else {
             return Ok((new, inputs));
         };
-        // The records outlast an attempt on the CPU, which uses neither.
+        // The records outlast an attempt on the CPU, which uses none of them.
         inputs.fills_passes = then.fills_passes;
         inputs.task_decoder = inputs.task_decoder.or(then.task_decoder);
+        if order.device == Device::Cpu {
+            inputs.rollouts = then.rollouts;
+        }
         inputs.rollouts.take_if(|now| then.rollouts.is_none() && now.pass_rows.is_none());
         new.check_resumes(earlier, folder, Some(model.spec()))?;
         inputs.check_resumes(order, (folder, &earlier.recipe), |then| {

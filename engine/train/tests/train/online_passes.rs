@@ -136,6 +136,25 @@ fn a_resumed_run_keeps_its_passes_unless_they_do_not_fit() {
 
 #[test]
 #[ignore = "needs a C++ compiler"]
+fn the_sizes_of_a_gpu_outlast_an_attempt_on_the_cpu() {
+    behind_stand_in(&[], || {
+        let mut scenario = long_prompts(&json!({"max_steps": 3}));
+        let small = Some(least(&scenario));
+        let attempts = [(1, Device::Cuda, small), (2, Device::Cpu, None), (3, Device::Cuda, None)];
+        let [first, on_cpu, last] = attempts.map(|(step, device, budget)| {
+            (scenario.order.device, scenario.order.memory_bytes_budget) = (device, budget);
+            assert!(!scenario.run_until(Some(step)).1.logged(SHRUNK));
+            scenario.order.resume_from = Some(scenario.order.out.clone());
+            let state = scenario.bytes(&format!("checkpoint-{step}/state.json"));
+            serde_json::from_slice::<Value>(&state).unwrap()["rollouts"].take()
+        });
+        assert!(first["pass_rows"].is_u64(), "{first}");
+        assert_eq!([&on_cpu, &last], [&first; 2]);
+    });
+}
+
+#[test]
+#[ignore = "needs a C++ compiler"]
 fn a_checkpoint_of_a_release_is_divided_only_in_a_job_that_needs_it() {
     behind_stand_in(&[], || {
         let mut scenario = paused(None);
