@@ -1,16 +1,26 @@
 //! The longest rows and the largest micro-batch that fit.
 
 use fleetune_shared::internal::{HasKeys, RecipeKeys};
-use fleetune_shared::{ByteSize, Recipe};
+use fleetune_shared::{ByteSize, MemoryPlan, Recipe};
 
 use super::change::prepared;
 use crate::Sizer;
 use crate::bisect::largest;
 use crate::compat::TorchVariant;
+use crate::run_plan::RunPlan;
 
 /// Returns the estimate of a recipe file in bytes, or `None` if the recipe is not valid.
 fn need(sizer: &Sizer, variant: TorchVariant, file: RecipeKeys) -> Option<ByteSize> {
     Some(sizer.size_as(variant, &prepared(sizer, file)?).total())
+}
+
+/// Returns the same as [`need`] for micro-batches that pass whole. In divided passes, any number of rows
+/// would fit.
+fn need_in_one_pass(sizer: &Sizer, variant: TorchVariant, file: RecipeKeys) -> Option<ByteSize> {
+    let Sizer::Fleetune { model, device } = sizer else { return need(sizer, variant, file) };
+    let recipe = prepared(sizer, file)?;
+    let activations = MemoryPlan::uniform(recipe.gradient_checkpointing);
+    Some(RunPlan { activations, ..RunPlan::default() }.estimate(model, &recipe, *device).total())
 }
 
 /// Upper limit of the search for a length, if the model has none.
@@ -48,7 +58,8 @@ pub(crate) fn longest_length_as(
     largest((most / LENGTH_STEP).saturating_sub(taken), |steps| fits(length(steps))).map(length)
 }
 
-/// Returns the most rows per micro-batch of a prepared recipe that fit `space`.
+/// Returns the most rows per micro-batch of a prepared recipe that fit `space`. Online RL on a GPU also
+/// runs with more rows, in several passes.
 #[must_use]
 pub fn most_rows(sizer: &Sizer, recipe: &Recipe, space: ByteSize) -> Option<u64> {
     most_rows_as(sizer, TorchVariant::default(), recipe, space)
@@ -74,7 +85,7 @@ pub(crate) fn most_rows_as(
             steps_per_generation: None,
             ..recipe.keys().clone()
         };
-        need(sizer, variant, file).is_some_and(|need| need <= space)
+        need_in_one_pass(sizer, variant, file).is_some_and(|need| need <= space)
     };
     let groups = largest(ROWS_MAX / group, |groups| fits(groups * group));
     let part = || (1..group).rev().find(|rows| group.is_multiple_of(*rows) && fits(*rows));

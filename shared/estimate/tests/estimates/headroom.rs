@@ -420,6 +420,15 @@ fn advice_shrinks_rollout_and_step() {
 }
 
 #[test]
+fn the_most_rows_of_a_divided_run_are_those_of_one_pass() {
+    let rows = |(sizer, recipe): (Sizer, Recipe)| {
+        most_rows(&sizer, &recipe, gpu("a GPU", 10).usable()).unwrap()
+    };
+    let keys = "per_device_train_batch_size=8 max_num_seqs=2 max_prompt_length=512";
+    assert_eq!(rows(online(keys)), rows(undivided(keys)));
+}
+
+#[test]
 fn limits_keep_groups_whole_and_answers_as_long() {
     let (sizer, recipe) =
         undivided("per_device_train_batch_size=8 max_num_seqs=2 max_prompt_length=512");
