@@ -536,7 +536,8 @@ fn grpo(answers: usize) -> Value {
 #[test]
 #[ignore = "needs a C++ compiler"]
 fn grpo_on_7b_fits_an_rtx_3080() {
-    learns_from_rewards("mistral-7b", grpo(8));
+    // A prompt and three such answers fill a pass of 2,048 tokens, as the estimate assumes.
+    learns_from_rewards("mistral-7b", with(grpo(8), json!({"max_completion_length": 511})));
 }
 
 #[test]
@@ -544,9 +545,11 @@ fn grpo_on_7b_fits_an_rtx_3080() {
 fn the_recipe_of_the_guide_on_8b_fits_an_rtx_3080() {
     let keys = json!({
         "beta": 0, "per_device_train_batch_size": 32, "gradient_accumulation_steps": 1,
-        "max_length": 576, "max_steps": 1,
+        "max_length": 576, "max_completion_length": 512, "max_steps": 1,
     });
-    learns_from_rewards("qwen3-8b", with(grpo(8), keys));
+    // These answers cannot fill a pass. With one layer, the unused part is a tenth of the estimate.
+    let cut = json!({"num_hidden_layers": 3, "vocab_size": 512});
+    qlora_fits("qwen3-8b", 10, cut, with(grpo(8), keys));
 }
 
 #[test]

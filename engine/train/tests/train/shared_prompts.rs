@@ -3,7 +3,7 @@
 
 use std::fs;
 
-use fleetune_shared::StepMetrics;
+use fleetune_shared::{ByteSize, StepMetrics};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
