@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use fleetune_blobs::create_private;
-use fleetune_estimate::internal::Streaming;
+use fleetune_estimate::internal::{Streaming, host_of_job};
 use fleetune_estimate::{HostMemory, estimate_host};
 use fleetune_proto::client::{BlobSources, Peer};
 use fleetune_proto::internal::BaseFile;
@@ -52,10 +52,9 @@ impl Start {
     /// Returns the host memory that the trainer must lock on `device`.
     pub(super) fn host_memory(&self, device: Device) -> HostMemory {
         let levels = Streaming::of_job(&self.spec).filter(|_| device == Device::Cuda);
-        match (levels, self.spec.recipe()) {
-            (Some(levels), _) => levels.within(self.budget()).host,
-            (None, Some(recipe)) => estimate_host(&self.spec.model, recipe, device),
-            (None, None) => HostMemory::default(),
+        match levels {
+            Some(levels) => levels.within(self.budget()).host,
+            None => host_of_job(&self.spec, device).unwrap_or_default(),
         }
     }
 

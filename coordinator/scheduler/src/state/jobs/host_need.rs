@@ -1,7 +1,7 @@
 //! Memory that a job takes from its agent's machine.
 
-use fleetune_estimate::internal::{Streaming, StreamingLevel};
-use fleetune_estimate::{HostMemory, estimate_host};
+use fleetune_estimate::HostMemory;
+use fleetune_estimate::internal::{Streaming, StreamingLevel, host_of_job};
 use fleetune_shared::internal::{encoder_memory, owner_room};
 use fleetune_shared::{ByteSize, Device, Gpu, JobSpec, Ratio};
 
@@ -23,7 +23,7 @@ impl HostNeed {
         let streaming = Streaming::of_job(spec);
         let host = |device| match spec.recipe() {
             Some(_) if device == Device::Cuda && streaming.is_some() => Some(HostMemory::default()),
-            recipe => Some(estimate_host(&spec.model, recipe?, device)),
+            _ => host_of_job(spec, device),
         };
         let hosts = [Device::Cpu, Device::Cuda].map(host);
         let [cpu, cuda] =
