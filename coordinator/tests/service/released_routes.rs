@@ -11,6 +11,7 @@ use fleetune_proto::internal::{
     Bookings, ReadsJobs, adjust_sweep, agent_histories, announce, ask_for_turn, corrections,
     demand, from_json, report_site, speeds, stop_group, stored_bytes, to_json,
 };
+use fleetune_proto::v1::report::Change;
 use fleetune_proto::{Client, v1};
 use fleetune_scheduler::calibration::{EstimateCalibration, ThroughputStats};
 use fleetune_shared::internal::{
@@ -19,6 +20,7 @@ use fleetune_shared::internal::{
 };
 use fleetune_shared::{
     ArtifactKind, ByteSize, JobId, PipelineSpec, RequestId, StageSpec, StageWork, SweepSpec,
+    TrainSummary,
 };
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -28,7 +30,7 @@ use tonic::transport::server::TcpIncoming;
 use tonic::{Request, Response, Status};
 use tonic_prost::ProstCodec;
 
-use crate::agent::{FakeAgent, finished, offer, started};
+use crate::agent::{FakeAgent, offer, started};
 use crate::recordings::{differences, recordings};
 use crate::rig::{Rig, artifact, spec, submit, sweep, variant};
 
@@ -155,7 +157,11 @@ async fn populate(rig: &Rig) -> FakeAgent {
     // A job that takes no time has no speed.
     tokio::time::sleep(Duration::from_millis(2)).await;
     let result = artifact(&client, folder, ArtifactKind::Adapter, 30).await;
-    agent.report(id.0, 1, finished(result)).await;
+    // A peak gives the fleet a correction of estimates.
+    let summary =
+        TrainSummary { steps: 30, memory_bytes_peak: ByteSize(1 << 30), ..TrainSummary::default() };
+    let finished = v1::Finished { artifact: Some(result.into()), summary: Some(summary.into()) };
+    agent.report(id.0, 1, Change::Finished(finished)).await;
 
     let grid = sweep(&job, "test_split_size: 0.1\nsweep: {parameters: {r: [2, 4]}}");
     let grid = SweepSpec { user: "ann".into(), ..grid };

@@ -77,17 +77,13 @@ impl IdleFleet {
         self
     }
 
-    /// Returns cards, each on a whole machine with this memory, or with enough if that is `None`.
+    /// Returns one card on a machine with this memory, or with enough if that is `None`.
     #[must_use]
-    pub fn of_cards(cards: impl IntoIterator<Item = (Gpu, Option<ByteSize>)>) -> Self {
-        let mut fleet = Self::without_agents(true);
-        for (number, (gpu, host_memory_bytes)) in cards.into_iter().enumerate() {
-            let name: AgentName = format!("card-{number}").parse().expect("a valid name");
-            fleet.join_as_card(name.clone(), Offer { host_memory_bytes, ..Offer::of(gpu) });
-            let link = HostLink { whole_machine: true, ..HostLink::default() };
-            fleet.state.host_links.insert(name, link);
-        }
-        fleet
+    pub fn of_card(gpu: Gpu, host_memory_bytes: Option<ByteSize>, link: HostLink) -> Self {
+        let (mut fleet, name) =
+            (Self::without_agents(true), "card".parse::<AgentName>().expect("a valid name"));
+        fleet.join_as_card(name.clone(), Offer { host_memory_bytes, ..Offer::of(gpu) });
+        fleet.with_host_links(&[(name, link)].into())
     }
 
     /// Returns the same GPUs and machines as cards, whatever the labels and versions of their agents.

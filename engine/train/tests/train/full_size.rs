@@ -325,7 +325,7 @@ fn streamed_fits(name: &str, is_4_bit: bool, cut: &Value) {
         Streaming::of_run(&published, &recipe.clone().with_layer_offloading(), Device::Cuda)
             .unwrap()
             .on_gpu(gpu.usable(), owner_room(&gpu));
-    assert!(on_gpu.host.needed() <= ByteSize(22 << 30), "{on_gpu:?}");
+    assert!(on_gpu.host.needed() <= ByteSize(20 << 30), "{on_gpu:?}");
 
     let level = if is_whole {
         on_gpu

@@ -2,7 +2,7 @@
 
 use fleetune_estimate::Sizer;
 use fleetune_scheduler::internal::fit::{GpuAnswer, IdleFleet, Obstacle};
-use fleetune_shared::internal::{HasKeys, StreamsBlocks};
+use fleetune_shared::internal::{HasKeys, HostLink, StreamsBlocks};
 use fleetune_shared::{ByteSize, Device, Gpu, ModelSpec, Recipe};
 
 use crate::output::Placed;
@@ -74,7 +74,7 @@ impl Targets {
         match self {
             Self::Cards(gpus) => {
                 let cards = gpus.iter().map(|gpu| Gpu { device, ..gpu.clone() });
-                let fleets = cards.map(|gpu| IdleFleet::of_cards([(gpu, None)]));
+                let fleets = cards.map(|gpu| IdleFleet::of_card(gpu, None, HostLink::default()));
                 fleets.flat_map(|fleet| fleet.answers(model, recipe, encoders)).collect()
             }
             Self::Fleet(fleet) => fleet.answers(model, recipe, encoders),

@@ -124,10 +124,7 @@ pub(super) fn choose(
         return Err(search.refusal(length_min, rows)?);
     };
     let Candidate { recipe, need, answers, .. } = &found;
-    let mut summary = summary::describe(model, recipe, need.total(), answers, target);
-    if let Some(why) = excluded {
-        summary = format!("{summary}\nNo connected agent can run it yet. {why}");
-    }
+    let summary = summary::describe(model, recipe, need.total(), answers, target, excluded);
     let plans = || answers.iter().filter_map(|it| it.plan.ok());
     let factors =
         plans().filter_map(|it| it.level).map(|it| it.slowdown_of_answers() / it.slowdown());

@@ -17,13 +17,15 @@ pub(super) fn method_name(recipe: &Recipe) -> &'static str {
     }
 }
 
-/// Describes a recipe that needs `need` with all on the GPU. Some of its `answers` has a plan.
+/// Describes a recipe that needs `need` with all on the GPU. Some of its `answers` has a plan. If they
+/// hold only once an agent has a label, version or permission, `excluded` says which.
 pub(super) fn describe(
     model: &ModelSpec,
     recipe: &Recipe,
     need: ByteSize,
     answers: &[GpuAnswer],
     target: &Target,
+    excluded: Option<String>,
 ) -> String {
     let fitting = Vec::from_iter(answers.iter().filter(|it| it.plan.is_ok()));
     let smallest = fitting.first().map(|it| target.title(&it.gpu)).unwrap_or_default();
@@ -37,9 +39,10 @@ pub(super) fn describe(
     } else {
         estimated_for(Some(target.device())).to_string()
     };
+    let verb = if excluded.is_some() { "would fit" } else { "fits" };
     let mut lines = vec![
         format!("{} needs {need}, {basis}.", method_name(recipe)),
-        format!("It fits {place}."),
+        format!("It {verb} {place}."),
     ];
     let remark = |it| exclusion(it, target).or_else(|| host_use(model, recipe, it, target));
     for line in answers.iter().filter_map(remark) {
@@ -47,6 +50,7 @@ pub(super) fn describe(
             lines.push(line);
         }
     }
+    lines.extend(excluded.map(|why| format!("No connected agent can run it yet. {why}")));
     lines.join("\n")
 }
 

@@ -4,7 +4,10 @@ use std::time::Duration;
 
 use fleetune_proto::ErrorCode;
 use fleetune_scheduler::internal::fit::IdleFleet;
+use fleetune_shared::internal::HostLink;
 use fleetune_shared::{ByteSize, Device, Gpu, GpuTier, Requirements};
+use fleetune_train::host_memory;
+use fleetune_train::internal::has_whole_machine;
 use tokio::time::timeout;
 
 use crate::Failure;
@@ -33,12 +36,12 @@ impl Target {
         vram: Option<ByteSize>,
         asked: &Requirements,
     ) -> Result<Self, Failure> {
-        let (one, host_memory) = match (name, vram) {
+        let (one, host) = match (name, vram) {
             (name, Some(vram)) => (gpu(name.unwrap_or("a GPU"), vram), None),
             (Some(name), None) => (known_gpu(name)?, None),
             (None, None) => match block_on_to_the_end(offered(context, asked))? {
                 Some(fleet) => return Ok(fleet),
-                None => (this_machine(context)?, fleetune_agent::host_memory()),
+                None => (this_machine(context)?, Some(this_host()?)),
             },
         };
         if one.tier() == GpuTier::Unusable {
@@ -47,8 +50,8 @@ impl Target {
                 format!("{} is too old, expected compute capability {least} or more", one.name);
             return Err(Failure::new("refused", message).hint("name another GPU"));
         }
-        let device = one.device;
-        Ok(Self { agents: IdleFleet::of_cards([(one, host_memory)]), device, is_fleet: false })
+        let (device, (memory, link)) = (one.device, host.unwrap_or_default());
+        Ok(Self { agents: IdleFleet::of_card(one, memory, link), device, is_fleet: false })
     }
 
     /// Takes a fleet's connected agents; `None` if it has none.
@@ -96,6 +99,14 @@ async fn offered(context: &Context, asked: &Requirements) -> Result<Option<Targe
     };
     context.output.note(&format!("{why}, so the recipe is for this machine; --gpu names another"));
     Ok(None)
+}
+
+/// Returns the memory of this machine, and whether that is all of it, as an agent would offer them.
+fn this_host() -> Result<(Option<ByteSize>, HostLink), Failure> {
+    let declared =
+        host_memory::declared().map_err(|it| Failure::io(host_memory::VARIABLE.as_ref(), &it))?;
+    let link = HostLink { whole_machine: has_whole_machine(declared), ..HostLink::default() };
+    Ok((declared.or_else(fleetune_agent::host_memory), link))
 }
 
 fn this_machine(context: &Context) -> Result<Gpu, Failure> {

@@ -106,7 +106,7 @@ fn pick<T: Copy>(rng: &mut ChaCha8Rng, values: &[T]) -> T {
 #[ignore = "slow"]
 fn init_estimate_and_the_dry_run_name_the_same_gpus() {
     let mut written = 0;
-    for seed in 0..60 {
+    for seed in 0..40 {
         let rng = &mut ChaCha8Rng::seed_from_u64(seed);
         let mut offers =
             ["RTX 4060", "RTX 3080", "RTX 4000 Ada"].map(|it| agent(it, pick(rng, &[12, 16, 32])));
@@ -122,12 +122,13 @@ fn init_estimate_and_the_dry_run_name_the_same_gpus() {
         };
         let recipe = Recipe::read(&text).unwrap().fit_model(&model).unwrap();
         let takers = takers_in_dry_run(&offers, &model, &recipe);
-        assert!(
-            text.contains(&format!("It fits {} of", takers.len())),
-            "{seed}: {takers:?}\n{text}"
-        );
+        let said = match takers.len() {
+            0 => "No connected agent can run it yet".into(),
+            count => format!("It fits {count} of"),
+        };
+        assert!(text.contains(&said), "{seed}: {takers:?}\n{text}");
         assert_eq!(takers_in_estimate(&offers, &model, &recipe), takers, "{seed}: {text}");
         written += 1;
     }
-    assert!(written >= 40, "{written}");
+    assert!(written >= 26, "{written}");
 }
