@@ -10,11 +10,13 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from gpus import CONTEXT_BYTES_PER_THREAD, RTX_3080, RTX_4000_ADA, Gpu
-from lab_tasks import Inputs, Task
+from lab_desktops import on_desktop
+from lab_tasks import GRPO_RECIPE, Inputs
 from program import Json, Program, ProgramError
 
 # Only catches a hang.
 WAIT_SECONDS = 1800
+HOST_KEYS: list[Json] = [{}, {"activation_offloading": True}, {"layer_offloading": True}]
 
 
 class Card(NamedTuple):
@@ -35,8 +37,23 @@ LARGE = Card(RTX_4000_ADA, "NVIDIA RTX 4000 Ada Generation", 20475 << 20, (8, 9)
 CARDS = [LARGE, SMALL, SMALL, SMALL] * 2
 
 
+class Host(NamedTuple):
+    """What `estimate` says of a recipe on one model of GPU."""
+
+    fits: bool
+    streamed_blocks: int
+    locked_bytes: int
+
+    @classmethod
+    def of(cls, estimate: Json, card: Card) -> "Host":
+        gpu = next(it for it in estimate["gpus"] if it["name"] == card.name)
+        # Earlier programs lack some of the keys.
+        plan = gpu.get("layer_offloading") or (estimate["offloaded"] if gpu.get("offloads") else estimate)
+        return cls(gpu["fits"], plan.get("blocks", 0), plan.get("host_bytes_locked", 0))
+
+
 class Placement(NamedTuple):
-    """What a fleet makes of the recipe of `init --sweep`."""
+    """What a fleet makes of a task's recipe."""
 
     recipe: Json
     path: Path
@@ -44,6 +61,14 @@ class Placement(NamedTuple):
     fit_one_row: int
     # The order that each agent with a trial gave its trainer, by the index of its card.
     orders: dict[int, Json]
+    # By the names of the GPUs.
+    hosts: dict[str, Host]
+    # Whether some card holds the task's longest row, with any key for host memory.
+    holds_rows: bool
+
+
+def as_flags(keys: Json) -> list[str]:
+    return [f"--set={key}={json.dumps(value)}" for key, value in keys.items()]
 
 
 def wait_until(what: str, holds: Callable[[], bool], pause_seconds: float) -> None:
@@ -74,12 +99,29 @@ class Fleet:
             return sum(agent["connected"] and not agent["jobs"] for agent in self.ask("agents")) >= agents
         return False
 
-    def place(self, task: Task, inputs: Inputs) -> Placement:
+    def write_recipe(self, inputs: Inputs, keys: Json, path: Path) -> Json:
+        if not inputs.task.is_grpo:
+            return dict(self.ask("init", inputs.base, inputs.data, "--sweep", "--out", path, *as_flags(keys))["recipe"])
+        recipe = {"model_name_or_path": str(inputs.base), "dataset_name": str(inputs.data)} | GRPO_RECIPE | keys
+        path.write_text(json.dumps(recipe, indent=2))
+        return recipe
+
+    def fitting(self, path: Path, keys: Json) -> int:
+        """Returns the number of cards that fit a recipe with these keys."""
+        names = {gpu["name"] for gpu in self.ask("estimate", path, *as_flags(keys))["fleet"]["gpus"] if gpu["fits"]}
+        return sum(card.name in names for card in CARDS)
+
+    def place(self, inputs: Inputs, keys: Json) -> Placement:
         """Writes the task's recipe and starts its sweep, which is cancelled once the agents have written their orders."""
+        task = inputs.task
         path = self.program.home / f"{task.name}.yaml"
-        recipe = self.ask("init", inputs.base, inputs.data(task), "--sweep", "--out", path)["recipe"]
-        one_row = self.ask("estimate", path, "--set", "per_device_train_batch_size=1")["fleet"]["gpus"]
-        fitting = {gpu["name"] for gpu in one_row if gpu["fits"]}
+        recipe = self.write_recipe(inputs, keys, path)
+        # GRPO divides its micro-batch by itself.
+        one_row = {} if task.is_grpo else {"per_device_train_batch_size": 1}
+        fit_one_row, estimate = self.fitting(path, one_row), self.ask("estimate", path)["fleet"]
+        hosts = {card.gpu.name: Host.of(estimate, card) for card in (SMALL, LARGE)}
+        whole = one_row | {"per_device_eval_batch_size": 1, "max_length": task.longest_row()}
+        holds_rows = task.is_grpo or any(self.fitting(path, whole | key) for key in HOST_KEYS)
         wait_until("idle agents", lambda: self.is_idle_with(len(CARDS)), 1)
         name = self.ask("sweep", path, "--set", f"model_name_or_path={inputs.outline}", "--skip-check")["sweep"]
         orders: dict[int, Json] = {}
@@ -98,7 +140,7 @@ class Fleet:
         takers = min(recipe["sweep"]["max_trials"], sum(verdict not in ("too_small", "unsuitable") for verdict in verdicts))
         wait_until(f"the orders of {takers} agents", lambda: has_orders(takers), 0.02)
         self.program.run("sweep", "cancel", name)
-        return Placement(recipe, path, sum(card.name in fitting for card in CARDS), orders)
+        return Placement(recipe, path, fit_one_row, orders, hosts, holds_rows)
 
 
 def write_nvml_answers(path: Path) -> None:
@@ -111,14 +153,14 @@ def write_nvml_answers(path: Path) -> None:
 
 
 @contextmanager
-def started(program: Program, nvml: Path) -> Iterator[Fleet]:
+def started(program: Program, nvml: Path, desktop_gb: int | None) -> Iterator[Fleet]:
     """Yields the fleet once all agents have joined. `program` has the mock driver that computes."""
     home, fleet = program.home, Fleet(program, {})
     write_nvml_answers(home / "nvml.json")
-    # The agents stand for eight machines, so their jobs must not compete for the memory of this one.
-    agent = program.using(
-        FLEETUNE_NVML=nvml, FLEETUNE_STUB_NVML=home / "nvml.json", FLEETUNE_STAND_IN_GPUS=",".join(card.name for card in CARDS),
-        FLEETUNE_HOST_MEMORY="1024GiB")
+    agent = program.using(FLEETUNE_NVML=nvml, FLEETUNE_STUB_NVML=home / "nvml.json", FLEETUNE_STAND_IN_GPUS=",".join(card.name for card in CARDS))
+    if desktop_gb is None:
+        # The agents stand for eight machines, so their jobs must not compete for the memory of this one.
+        agent = agent.using(FLEETUNE_HOST_MEMORY="1024GiB")
     with ExitStack() as stack:
 
         def start(name: str, role: Program, *arguments: str | Path) -> None:
@@ -131,7 +173,8 @@ def started(program: Program, nvml: Path) -> Iterator[Fleet]:
         address = program.environment["FLEETUNE_COORDINATOR"].removeprefix("http://")
         start("coordinator", program, "coordinator", "--listen", address, "--data-dir", home / "coordinator")
         for index, card in enumerate(CARDS):
-            on_card = agent.using(FLEETUNE_STAND_IN_MEMORY=card.gpu.free_bytes, FLEETUNE_STAND_IN_CAPABILITY="{}.{}".format(*card.capability))
+            machine = on_desktop(agent, desktop_gb, f"card-{index}")
+            on_card = machine.using(FLEETUNE_STAND_IN_MEMORY=card.gpu.free_bytes, FLEETUNE_STAND_IN_CAPABILITY="{}.{}".format(*card.capability))
             start(f"agent-{index}", on_card, "agent", "--name", f"card-{index}", "--device", "cuda", "--gpu", str(index),
                   "--data-dir", fleet.agent_folder(index))
         wait_until("the agents", lambda: fleet.is_idle_with(len(CARDS)), 2)

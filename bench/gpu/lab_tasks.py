@@ -1,4 +1,4 @@
-"""The model and the four tasks of default-sweep. Rows are seeded draws of invented words, each of which is one token."""
+"""The models and the tasks of default-sweep. Rows are seeded draws of invented words, each of which is one token."""
 
 import json
 import random
@@ -9,10 +9,18 @@ from itertools import product
 from pathlib import Path
 
 from program import Json
-from shapes import SHAPES, SparseTensors, Weights, tokenizer, write_model
+from shapes import (
+    QWEN3_32B,
+    SHAPES,
+    Shape,
+    SparseTensors,
+    Weights,
+    tokenizer,
+    write_model,
+)
 
-ROWS, TEST_ROWS = 1000, 100
-QUANTISED = SHAPES["llama-8b"]
+MODELS = {"llama-8b": SHAPES["llama-8b"], "qwen3-32b": QWEN3_32B}
+DESKTOPS_GB = (16, 32)
 SYLLABLES = [consonant + vowel for consonant, vowel in product("bdfgklmnprstvz", "aeiou")]
 WORDS = ["".join(pair) for pair in product(SYLLABLES, repeat=2)]
 CLASSES = ["billing", "delivery", "login", "refund", "repair", "other"]
@@ -22,9 +30,23 @@ TEMPLATE = (
     "{% for message in messages %}<start>{{ message.role }}\n{{ message.content }}<end>{% endfor %}"
     "{% if add_generation_prompt %}<start>assistant\n{% endif %}"
 )
+# What it adds to a question and its answer.
+TEMPLATE_TOKENS = 8
 # Tokens at each tenth of 999 rows of Alpaca, at 4.7 characters a token. The last but one is at 95 %.
 QUESTION_TOKENS = [3, 9, 10, 11, 13, 14, 16, 19, 23, 29, 40, 170]
 ANSWER_TOKENS = [1, 9, 16, 31, 56, 99, 148, 227, 295, 368, 416, 600]
+# The RL guide's cli/assets/example/json.yaml in 4 bits, with the default length of completions, one epoch and the sweep of `init`.
+# Its own reward would score all random completions alike.
+GRPO_RECIPE: Json = {
+    "task": "grpo", "rewards": [{"expression": "completion_ids | sum"}], "num_generations": 8, "per_device_train_batch_size": 32,
+    "max_prompt_length": 64, "max_completion_length": 512, "r": 16, "lora_alpha": 32, "load_in_4bit": True,
+    "bnb_4bit_use_double_quant": True, "learning_rate": 3e-4, "lr_scheduler_type": "constant", "num_train_epochs": 1,
+    "test_split_size": 50, "split_seed": 42, "num_generations_eval": 2, "eval_on_start": True,
+    "sweep": {
+        "strategy": "random", "stratified": True, "max_trials": 8,
+        "parameters": {"learning_rate": {"min": 3e-5, "max": 3e-3, "distribution": "log_uniform"}},
+    },
+}
 
 
 def text(draws: random.Random, tokens: int) -> str:
@@ -59,66 +81,110 @@ def compared(draws: random.Random) -> Json:
     }
 
 
+def long_summarised(draws: random.Random) -> Json:
+    return {"article": text(draws, draws.randint(29_000, 30_400)), "summary": text(draws, draws.randint(200, 400))}
+
+
+def prompted(draws: random.Random) -> Json:
+    """Returns a prompt that fits the guide's recipe. The answer only gives the length of completions."""
+    return {"prompt": [{"role": "user", "content": text(draws, draws.randint(10, 50))}], "answer": like_alpaca(draws, ANSWER_TOKENS)}
+
+
 @dataclass(frozen=True)
 class Task:
+    # Seeds the rows, and names their files.
     name: str
     row: Callable[[random.Random], Json]
     # The column that a generated answer is compared with.
     reference: str | None
+    model: str = "llama-8b"
+    # Of the sweep. The test has a tenth as many.
+    row_count: int = 1000
+    # The share of its steps after which a run pauses. It is before the first evaluation, if there are at most 25.
+    pause_at: float = 0.035
+    # Whether it trains with GRPO_RECIPE, and not with that of `init`.
+    is_grpo: bool = False
+    # The memory of each card's machine. With `None`, it has plenty.
+    desktop_gb: int | None = None
+
+    @property
+    def title(self) -> str:
+        return f"{self.name}, {self.desktop_gb} GB" if self.desktop_gb else self.name
+
+    @property
+    def test_count(self) -> int:
+        return self.row_count // 10
+
+    @property
+    def shape(self) -> Shape:
+        return MODELS[self.model]
 
     def rows(self) -> list[Json]:
         """Returns the rows of the sweep, followed by those of the test."""
         draws = random.Random(self.name)
-        return [self.row(draws) for _ in range(ROWS + TEST_ROWS)]
+        return [self.row(draws) for _ in range(self.row_count + self.test_count)]
 
-    def answer_lengths(self, count: int, most: int) -> list[int]:
-        """Returns the tokens of so many answers with their ends, at even quantiles of the references and in a fixed order."""
+    def longest_row(self) -> int:
+        """Returns the tokens of the longest row, if its columns are the texts of one question and its answer."""
+        return max(sum(len(str(cell).split()) for cell in row.values()) for row in self.rows()[: self.row_count]) + TEMPLATE_TOKENS
+
+    def answer_lengths(self, count: int, most: int, seed: int = 0) -> list[int]:
+        """Returns the tokens of so many answers with their ends, at even quantiles of the references and in a seeded order."""
         rows = self.rows()
         lengths = sorted(len(row[self.reference].split()) + 1 for row in rows) if self.reference else [most]
         chosen = [min(most, lengths[(2 * index + 1) * len(lengths) // (2 * count)]) for index in range(count)]
-        random.Random(0).shuffle(chosen)
+        random.Random(seed).shuffle(chosen)
         return chosen
 
 
+LARGE_TASKS = [
+    Task("32b-answers", answered, "answer", model="qwen3-32b"),
+    Task("long-rows", long_summarised, "summary", row_count=40, pause_at=0.05),
+    Task("grpo", prompted, "answer", pause_at=0.011, is_grpo=True),
+]
 TASKS = [
     Task("labels", labelled, "label"),
     Task("short-answers", answered, "answer"),
     Task("summaries", summarised, "summary"),
     Task("pairs", compared, None),
+    *(replace(task, desktop_gb=gb) for task in LARGE_TASKS for gb in DESKTOPS_GB),
 ]
 
 
 @dataclass(frozen=True)
 class Inputs:
-    """A folder with the rows, and with three forms of the model."""
+    """The rows of a task and three forms of its model, in a folder that tasks share."""
 
     folder: Path
+    task: Task
 
     @property
     def base(self) -> Path:
         """The weights in 16 bits, as a user has them."""
-        return self.folder / "llama-8b"
+        return self.folder / self.task.model
 
     @property
     def quantised(self) -> Path:
         """The weights in NF4, as an agent keeps them, with an adapter in `adapters/tuned`."""
-        return self.folder / "llama-8b-nf4"
+        return self.folder / f"{self.task.model}-nf4"
 
     @property
     def outline(self) -> Path:
         """Hardly any weights, so that a fleet can place a job without moving 16 GB."""
-        return self.folder / "llama-8b-outline"
+        return self.folder / f"{self.task.model}-outline"
 
-    def data(self, task: Task) -> Path:
-        return self.folder / f"{task.name}.jsonl"
+    @property
+    def data(self) -> Path:
+        return self.folder / f"{self.task.name}.jsonl"
 
-    def test_data(self, task: Task) -> Path:
-        return self.folder / f"{task.name}-test.jsonl"
+    @property
+    def test_data(self) -> Path:
+        return self.folder / f"{self.task.name}-test.jsonl"
 
     def write(self) -> None:
-        shutil.rmtree(self.folder, ignore_errors=True)
-        whole = replace(QUANTISED, quantization_config=None)
-        for shape, folder in ((whole, self.base), (whole, self.outline), (QUANTISED, self.quantised)):
+        whole = replace(self.task.shape, quantization_config=None)
+        for shape, folder in ((whole, self.base), (whole, self.outline), (self.task.shape, self.quantised)):
+            shutil.rmtree(folder, ignore_errors=True)
             write_model(shape, folder)
             (folder / "tokenizer.json").write_text(json.dumps(word_tokenizer()))
             (folder / "tokenizer_config.json").write_text(json.dumps({"eos_token": "<end>", "chat_template": TEMPLATE}))
@@ -128,10 +194,9 @@ class Inputs:
         norm = SparseTensors()
         norm.add("model.norm.weight", whole.hidden_size)
         norm.write(self.outline / "model.safetensors", {})
-        for task in TASKS:
-            lines = [json.dumps(row) + "\n" for row in task.rows()]
-            self.data(task).write_text("".join(lines[:ROWS]))
-            self.test_data(task).write_text("".join(lines[ROWS:]))
+        lines = [json.dumps(row) + "\n" for row in self.task.rows()]
+        self.data.write_text("".join(lines[: self.task.row_count]))
+        self.test_data.write_text("".join(lines[self.task.row_count :]))
 
 
 def word_tokenizer() -> Json:

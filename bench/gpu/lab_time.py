@@ -7,7 +7,7 @@ import tempfile
 from pathlib import Path
 from typing import NamedTuple
 
-from lab_fleet import CARDS
+from lab_fleet import CARDS, Host
 from lab_runs import TrialRun
 from program import Json
 from record import BenchmarkError
@@ -55,6 +55,8 @@ class Measured(NamedTuple):
     runs: dict[str, CardRuns]
     reuse: Reuse
     base_bytes: int
+    hosts: dict[str, Host] | None = None
+    holds_rows: bool = True
 
     def runs_on(self, card: int) -> CardRuns:
         return self.runs[CARDS[card].gpu.name]

@@ -59,6 +59,7 @@ SHAPES = {
         "qwen3_moe", 2048, 768, 8, 32, 4, 128, 25320, NF4, num_local_experts=128,
         other_keys={"num_experts_per_tok": 8, "moe_intermediate_size": 768, "norm_topk_prob": True}),
 }
+QWEN3_32B = Shape("qwen3", 5120, 25600, 64, 64, 8, 128, 151936, NF4)
 # These shapes have a sixth of the real model's blocks and vocabulary.
 SCALES = {"gpt-oss-20b": 6, "qwen3-30b": 6}
 

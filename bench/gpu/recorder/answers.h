@@ -1,6 +1,7 @@
 // Ends answers at given lengths, because random tokens would never end one.
 //
 // FLEETUNE_RECORD_ANSWERS  tokens of the answers in the order in which they begin, with spaces; further ones get one token
+// FLEETUNE_RECORD_WHOLE    if set, no answer ends early, because the run trains on them
 #pragma once
 
 #include <cstdlib>
@@ -39,7 +40,7 @@ public:
         row = 0, passes += !left.empty();
         // A decoder that is so narrow would need thousands of further passes like these.
         auto long_total = std::count_if(lengths.begin(), lengths.end(), [](unsigned length) { return length > 1; });
-        if (passes == PASSES_BEFORE_CUT && 5 * long_begun < long_total) is_cut = true;
+        if (passes == PASSES_BEFORE_CUT && 5 * long_begun < long_total && !std::getenv("FLEETUNE_RECORD_WHOLE")) is_cut = true;
     }
 
 private:
