@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import shutil
 import statistics
 import subprocess
@@ -19,6 +20,10 @@ from timing import replay
 SAMPLE_LENGTHS = [200] * 10
 # The steps of GRPO up to its task's pause.
 GRPO_STEPS = 3
+
+
+class Refused(BenchmarkError):
+    """An order that the fleet has placed, but for which its machine lacks memory."""
 
 
 class Decoding(NamedTuple):
@@ -129,6 +134,8 @@ def run_trainer(program: Program, order: Json) -> list[Json]:
         # It stops if its input is closed.
         status = trainer.wait()
     if status != 0:
+        if lack := re.search(r'"kind":"machine","message":"(the run would lock [^;"]*)', log.read_text()):
+            raise Refused(lack[1])
         raise failure(f"the trainer ended with status {status}", log.read_text())
     return [json.loads(line) for line in log.read_text().splitlines() if line.startswith("{")]
 
