@@ -32,9 +32,9 @@ pub(super) struct Row<'a> {
     pub(super) way: Way,
     /// Level of `layer_offloading`, if the job runs at that level or is refused without the key.
     pub(super) streamed: Option<StreamingLevel>,
-    /// What keeps the job from the GPU, apart from the GPU's memory.
+    /// Reason that keeps the job from the GPU, apart from the GPU's memory.
     pub(super) obstacle: Option<&'a str>,
-    /// The same for the job with `layer_offloading: true`.
+    /// That reason for the job with `layer_offloading: true`.
     pub(super) streaming_obstacle: Option<&'a str>,
     /// Memory at the level that the job takes, even if that is not enough.
     pub(super) needed: ByteSize,

@@ -31,7 +31,7 @@ pub(crate) enum Leave {
     AtOnce,
 }
 
-/// What waiting jobs, bookings and moves would get if no spare worker had a GPU.
+/// GPUs that waiting jobs, bookings and moves would get if no spare worker had one.
 #[derive(Default)]
 pub(crate) struct Outlook {
     /// Jobs that start, in the order of the round.

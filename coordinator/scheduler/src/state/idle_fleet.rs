@@ -22,7 +22,7 @@ pub struct IdleFleet {
     away: BTreeSet<AgentName>,
 }
 
-/// What placement would do with a job on one GPU of an [`IdleFleet`].
+/// Answer of placement on a job and one GPU of an [`IdleFleet`].
 #[derive(Clone, Debug, PartialEq)]
 pub struct GpuAnswer {
     /// The GPU.
@@ -31,6 +31,8 @@ pub struct GpuAnswer {
     pub plan: Result<GpuPlan, Obstacle>,
     /// Least memory of the job on the GPU, with the fleet's correction.
     pub vram_bytes_needed: Option<ByteSize>,
+    /// Memory that the plan leaves of its machine; `None` without a plan that takes any, or if the size is unknown.
+    pub host_bytes_left: Option<ByteSize>,
     /// Text of the obstacle, which continues the GPU's name; `None` if the GPU is only too small.
     pub reason: Option<String>,
     /// Whether the plan keeps activations in host memory although the recipe does not say so.
@@ -86,7 +88,7 @@ impl IdleFleet {
         fleet.with_host_links(&[(name, link)].into())
     }
 
-    /// Returns the same GPUs and machines as cards, whatever the labels and versions of their agents.
+    /// Returns the fleet's GPUs and machines as cards, whatever the labels and versions of their agents.
     #[must_use]
     pub fn as_cards(&self) -> Self {
         let mut cards = Self { is_any_agent: true, ..self.clone() };
@@ -129,7 +131,10 @@ impl IdleFleet {
         }
         let answer = |agent: &Agent| {
             let plan = self.state.fit(&request, &Room::empty(agent));
+            let host_bytes = plan.ok().map(|plan| plan.host_bytes.0).filter(|bytes| *bytes > 0);
+            let host = agent.offer.host_memory_bytes.zip(host_bytes);
             GpuAnswer {
+                host_bytes_left: host.map(|(total, bytes)| ByteSize(total.0 - bytes)),
                 gpu: agent.offer.gpu.clone(),
                 vram_bytes_needed: self.state.need(&request, agent.family),
                 reason: plan.err().and_then(|obstacle| obstacle.reason(&request, agent)),

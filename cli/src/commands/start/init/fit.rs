@@ -19,6 +19,9 @@ use crate::recipe::keys_of;
 const RANK: usize = 16;
 /// Tokens below which rows are not shortened to fit, and the step in which they are.
 const LENGTH_MIN: u64 = 256;
+/// Host memory that shortened rows leave to the programs of a desktop. Placement does not count those programs,
+/// and a trainer does not start beside them if the run fills the machine.
+const PROGRAMS_BYTES: ByteSize = ByteSize(4 << 30);
 
 /// Storage of the base model, from the most exact to the smallest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,7 +43,7 @@ enum Evaluations {
 /// Key with which a recipe keeps a part of the run in host memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum HostKey {
-    /// Without it, a job offloads only if it fits no GPU of the fleet otherwise.
+    /// Without this key, a job offloads only if it fits no GPU of the fleet otherwise.
     ActivationOffloading,
     LayerOffloading,
 }
@@ -173,14 +176,26 @@ impl Search<'_> {
             return Ok(Some(whole));
         }
         let lengths = Vec::from_iter((least..most).step_by(LENGTH_MIN as usize));
-        let (mut fitting, mut open) = (None, lengths.as_slice());
+        for spare in [PROGRAMS_BYTES, ByteSize(0)] {
+            if let Some(length) = self.longest_of(&lengths, spare)? {
+                return self.best(length);
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns the last of rising `lengths` that some GPU holds, and that leaves `spare` of its machine.
+    fn longest_of(&self, lengths: &[u64], spare: ByteSize) -> Result<Option<u64>, Failure> {
+        let is_roomy =
+            |it: &GpuAnswer| it.plan.is_ok() && it.host_bytes_left.is_none_or(|left| left >= spare);
+        let (mut fitting, mut open) = (None, lengths);
         while let Some(middle) = open.get(open.len() / 2) {
-            let holds =
-                self.with_host_memory(self.least(self.least_storage(), *middle)?)?.is_some();
+            let found = self.with_host_memory(self.least(self.least_storage(), *middle)?)?;
+            let holds = found.is_some_and(|it| it.answers.iter().any(is_roomy));
             fitting = if holds { Some(*middle) } else { fitting };
             open = if holds { &open[open.len() / 2 + 1..] } else { &open[..open.len() / 2] };
         }
-        fitting.map_or(Ok(None), |length| self.best(length))
+        Ok(fitting)
     }
 
     /// Returns the best candidate with rows of `length` tokens; `None` if none fits any GPU.
@@ -245,8 +260,8 @@ impl Search<'_> {
         Ok(if eases.iter().all(|it| sized.reach(*it) >= small.reach(*it)) { sized } else { small })
     }
 
-    /// Returns the smallest candidate of the most exact storage that half as many GPUs hold as any. One that
-    /// leaves a margin on them comes first.
+    /// Returns the smallest candidate of the most exact storage that half as many GPUs hold as any. A storage
+    /// that leaves a margin on those GPUs comes first.
     fn storage(&self, length: u64) -> Result<Option<Candidate>, Failure> {
         let mut smallest = Vec::new();
         for storage in self.storages() {

@@ -61,7 +61,7 @@ impl Target {
         (!fleet.agents.is_empty()).then(|| Self { agents: fleet.idle(), device, is_fleet: true })
     }
 
-    /// Returns the same GPUs, whatever the labels and versions of their agents.
+    /// Returns the target's GPUs, whatever the labels and versions of their agents.
     pub(super) fn with_any_agents(&self) -> Self {
         Self { agents: self.agents.as_cards(), ..*self }
     }

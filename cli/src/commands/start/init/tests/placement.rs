@@ -39,6 +39,16 @@ fn rows_that_a_card_holds_by_offloading_are_not_cut() {
 }
 
 #[test]
+#[ignore = "slow"]
+fn rows_that_are_cut_for_host_memory_leave_some_to_the_programs_of_a_desktop() {
+    let (file, text) = for_two_cards("llama-3.1-8b", 30_000, 16, &[]);
+    let model = model("llama-3.1-8b");
+    let recipe = Recipe::read(&text).unwrap().fit_model(&model).unwrap();
+    let needed = fleetune_estimate::estimate_host(&model, &recipe, Device::Cuda).needed();
+    assert!(needed <= ByteSize(12 << 30) && file.max_length > Some(16_000), "{needed}: {text}");
+}
+
+#[test]
 fn no_gpu_is_given_up_to_spare_it_offloading() {
     let (file, text) = for_two_cards("llama-3.1-8b", 15_000, 32, &[]);
     assert_eq!(file.activation_offloading, Some(true), "{text}");

@@ -20,7 +20,7 @@ impl<'a> Machine<'a> {
 }
 
 /// Host memory of one job.
-struct Holding {
+struct HostUsage {
     job: JobId,
     own_bytes: u64,
     /// Reserve of the machine's owner, of which only the largest counts.
@@ -32,7 +32,7 @@ struct Holding {
 pub(crate) struct Hosts<'a> {
     /// `None` if no job is counted.
     state: Option<&'a State>,
-    held: HashMap<Machine<'a>, Vec<Holding>>,
+    held: HashMap<Machine<'a>, Vec<HostUsage>>,
     /// Bytes that later jobs must leave to the waiting jobs of this round.
     awaited: HashMap<Machine<'a>, u64>,
 }
@@ -84,8 +84,8 @@ impl<'a> Hosts<'a> {
 
     fn add(&mut self, agent: &'a Agent, job: JobId, own_bytes: u64, reserve_bytes: u64) {
         if own_bytes > 0 {
-            let holding = Holding { job, own_bytes, reserve_bytes };
-            self.held.entry(Machine::of(agent)).or_default().push(holding);
+            let usage = HostUsage { job, own_bytes, reserve_bytes };
+            self.held.entry(Machine::of(agent)).or_default().push(usage);
         }
     }
 

@@ -30,7 +30,7 @@ pub enum Obstacle {
     TooSmall,
     /// The agent's owner does not allow the job's rewards.
     Rewards,
-    /// Beside the other programs on the GPU, the job would stream more than the driver locks.
+    /// Other programs on the GPU make the job stream more than the driver locks.
     LockBesidePrograms {
         /// Page-locked memory of the job.
         needed: ByteSize,
@@ -44,7 +44,7 @@ pub enum Obstacle {
         /// Time for which other agents are still preferred.
         for_ms: u64,
     },
-    /// Beside the other programs on the GPU, the job would stream more than the machine holds.
+    /// Other programs on the GPU make the job stream more than the machine holds.
     HostBesidePrograms {
         /// Host memory of the job.
         needed: ByteSize,

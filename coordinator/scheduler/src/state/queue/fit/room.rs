@@ -1,4 +1,4 @@
-//! What a job would share a GPU and its machine with.
+//! Programs and jobs with which a job would share a GPU and its machine.
 
 use fleetune_shared::{ByteSize, JobId};
 
@@ -19,7 +19,7 @@ pub(crate) struct Room<'a> {
     pub(super) agent: &'a Agent,
     /// Memory for all jobs, without that of other programs.
     pub(super) vram_bytes_usable: ByteSize,
-    /// Memory and number of the jobs on the GPU, with those that leave and those of `planned_labels`.
+    /// Memory and number of the jobs on the GPU, including leaving jobs and those that a round has placed.
     vram_bytes_reserved: u64,
     jobs: u32,
     reservations: &'a [Reservation],
