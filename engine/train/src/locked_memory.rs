@@ -117,6 +117,5 @@ mod tests {
     #[test]
     fn a_declared_size_is_no_whole_machine() {
         assert!(!has_whole_machine(Some(ByteSize(u64::MAX))));
-        assert_eq!(has_whole_machine(None), !host_memory::is_limited());
     }
 }

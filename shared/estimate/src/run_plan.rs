@@ -47,7 +47,7 @@ pub struct RunPlan {
 pub struct PlanLimits {
     /// Memory of the device; `None` for any amount.
     pub budget: Option<ByteSize>,
-    /// Host memory that the plan may lock beyond [`least_host`], for the embedding or for larger passes.
+    /// Host memory that the plan may lock beyond [`least_host`], for the embedding.
     pub lockable: ByteSize,
     /// Size of the passes.
     pub passes: Passes,
@@ -97,7 +97,8 @@ impl RunPlan {
             .filter(|bytes| (1..=lockable.0).contains(&bytes.0));
         let (base, mut rows) = (Base::of(model), passes.choices(model, recipe, device));
         if passes == Passes::Open && learns_online(recipe) && recipe.offloads(device) {
-            let most = least_host(model, recipe, device).locked().0.saturating_add(lockable.0);
+            // Larger passes would lock more than placement has counted and compared with the driver's limit.
+            let most = least_host(model, recipe, device).locked().0;
             let host =
                 |pass_rows| Self { pass_rows, ..Self::default() }.host(model, recipe, device);
             rows.retain(|rows| host(*rows).locked().0 <= most);
@@ -477,16 +478,13 @@ mod tests {
 
     #[test]
     #[ignore = "slow"]
-    fn larger_passes_lock_only_spare_host_memory() {
+    fn a_new_run_that_offloads_locks_what_placement_has_counted() {
         let (model, recipe) = online(4096, OFFLOADING);
         let least = least_host(&model, &recipe, Device::Cuda).locked().0;
-        let rows = [0, 4 << 30, 64 << 30].map(|spare| {
-            let limits = PlanLimits { lockable: ByteSize(spare), ..PlanLimits::default() };
-            let plan = RunPlan::fastest(&model, &recipe, Device::Cuda, limits);
-            assert!(plan.host(&model, &recipe, Device::Cuda).locked().0 <= least + spare);
-            plan.pass_rows
-        });
-        assert_eq!(rows, [Some(1), Some(2), None]);
+        let limits = PlanLimits { lockable: ByteSize(64 << 30), ..PlanLimits::default() };
+        let plan = RunPlan::fastest(&model, &recipe, Device::Cuda, limits);
+        assert_eq!(plan.host(&model, &recipe, Device::Cuda).locked().0, least);
+        assert_eq!(plan.pass_rows, Some(1));
         let resumed = PlanLimits { passes: Passes::AtMost(None), ..PlanLimits::default() };
         assert_eq!(RunPlan::fastest(&model, &recipe, Device::Cuda, resumed).pass_rows, None);
     }

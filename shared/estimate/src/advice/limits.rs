@@ -14,8 +14,8 @@ fn need(sizer: &Sizer, variant: TorchVariant, file: RecipeKeys) -> Option<ByteSi
     Some(sizer.size_as(variant, &prepared(sizer, file)?).total())
 }
 
-/// Returns the same as [`need`] for micro-batches that pass whole. In divided passes, any number of rows
-/// would fit.
+/// Returns the estimate of a recipe file whose micro-batches pass whole. In divided passes, any number of
+/// rows would fit.
 fn need_in_one_pass(sizer: &Sizer, variant: TorchVariant, file: RecipeKeys) -> Option<ByteSize> {
     let Sizer::Fleetune { model, device } = sizer else { return need(sizer, variant, file) };
     let recipe = prepared(sizer, file)?;
