@@ -47,7 +47,7 @@ pub fn plan_with_moves(
     let (mut commands, decisions) = plan_on(state, &agents, liveness, policy, now_ms);
     let next_move = decisions.and_then(|it| next_move(state, &agents, &it, step_of, now_ms));
     let next_move = next_move.filter(|it| match it.cause {
-        MoveCause::Room { waiting } => !gets_gpu_of_worker(state, liveness, waiting, now_ms),
+        MoveCause::Room { waiting } => !gets_gpu_of_worker(state, liveness, now_ms)(waiting),
         MoveCause::Speed { .. } => true,
     });
     if let Some(Move { to, .. }) = &next_move {

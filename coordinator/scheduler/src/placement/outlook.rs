@@ -7,6 +7,7 @@
 //! A job with `use_idle_gpus` keeps one worker, but not a particular one. If the round wants the GPUs of all,
 //! the worker whose GPU it wanted last stays, and the round is made again.
 
+use std::cell::LazyCell;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -53,15 +54,15 @@ struct Start {
     host_id: Option<u64>,
 }
 
-/// Returns whether a job that cannot start now does so once workers have left. No other work need leave for it.
-pub(crate) fn gets_gpu_of_worker(
-    state: &State,
-    liveness: &Liveness,
-    job: JobId,
+/// Returns a test of whether a job that cannot start now does so once workers have left. No other work need
+/// leave for such a job. The first test makes the outlook.
+pub(crate) fn gets_gpu_of_worker<'a>(
+    state: &'a State,
+    liveness: &'a Liveness,
     now_ms: u64,
-) -> bool {
-    state.has_job_on_several_gpus()
-        && Outlook::of_queue(state, liveness, now_ms).agent_of(job).is_some()
+) -> impl Fn(JobId) -> bool + 'a {
+    let outlook = LazyCell::new(move || Outlook::of_queue(state, liveness, now_ms));
+    move |job| state.has_job_on_several_gpus() && outlook.agent_of(job).is_some()
 }
 
 /// Takes back the preemptions for jobs that get the GPU of a worker instead. A worker that is preempted
@@ -72,10 +73,11 @@ pub(super) fn spare_victims(
     decisions: &mut [Decision],
     now_ms: u64,
 ) {
+    let gets_gpu = gets_gpu_of_worker(state, liveness, now_ms);
     for decision in decisions {
         if let Decision::Wait { job, victims } = decision
             && victims.iter().any(|victim| state.job_of_worker(*victim).is_none())
-            && gets_gpu_of_worker(state, liveness, *job, now_ms)
+            && gets_gpu(*job)
         {
             victims.clear();
         }

@@ -166,6 +166,7 @@ fn blocked_jobs<'a>(
     let can_leave = |job: &Job| job.spec.kind().serves() || state.is_spare_worker(job);
     let leaves =
         |id| state.job(id).is_some_and(|it| it.agent() == Some(&agent.name) && can_leave(it));
+    let gets_other_gpu = gets_gpu_of_worker(state, liveness, now_ms);
     let waiting = state.oldest_of_classes().filter(|(class, job)| {
         let request = &class.request;
         let avoidance = state.avoidance(request, open_agents(state, liveness, now_ms), now_ms);
@@ -174,7 +175,7 @@ fn blocked_jobs<'a>(
             && !state.is_at_gpu_limit(&job.spec)
             && state.fit(request, &room.without(&leaves)).is_ok()
             && state.fit(request, &room).is_err()
-            && !gets_gpu_of_worker(state, liveness, job.id, now_ms)
+            && !gets_other_gpu(job.id)
     });
     waiting.map(|(_, job)| job).collect()
 }

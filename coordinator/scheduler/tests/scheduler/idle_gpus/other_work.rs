@@ -172,14 +172,17 @@ fn an_urgent_job_that_preempts_a_worker_ends_no_second_one() {
 
 #[test]
 fn a_server_stays_if_the_waiting_job_gets_the_gpu_of_a_worker() {
-    let mut it = Simulation::new(12_800, &[10.0; 3]);
-    offer(&mut it, "gpu0", Offer { serves: true, ..gpu(10.0) });
-    let target = it.fleet.target();
-    let server = it.fleet.submit(it.fleet.new_server(&target).unwrap());
-    it.fleet.settle();
-    it.fleet.start(server);
-    it.fleet.submit(generation());
-    it.run(20);
-    it.fleet.submit(of("bob", needs(6.0)));
-    assert_eq!(it.fleet.ending(server, 10_000), None);
+    // With two GPUs, the generation has no worker to spare.
+    for gpus in [2, 3] {
+        let mut it = Simulation::new(12_800, &[10.0; 3][..gpus]);
+        offer(&mut it, "gpu0", Offer { serves: true, ..gpu(10.0) });
+        let target = it.fleet.target();
+        let server = it.fleet.submit(it.fleet.new_server(&target).unwrap());
+        it.fleet.settle();
+        it.fleet.start(server);
+        it.fleet.submit(generation());
+        it.run(20);
+        it.fleet.submit(of("bob", needs(6.0)));
+        assert_eq!(it.fleet.ending(server, 10_000).is_some(), gpus == 2);
+    }
 }
