@@ -15,7 +15,10 @@ use fleetune_shared::internal::{AgentSite, GpuLocation};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::task::AbortOnDropHandle;
 use tonic::{Code, Request, Status};
+
+use crate::site::{renew, with_used_memory};
 
 /// Event of the connection.
 #[derive(Debug)]
@@ -110,7 +113,8 @@ async fn run_connection(
     if events.send(LinkEvent::Opened(sender)).await.is_err() {
         return Ok(());
     }
-    match answered(events, Box::pin(report_site(client, site))).await {
+    let site = with_used_memory(site);
+    match answered(events, Box::pin(report_site(client, &site))).await {
         Err(status) if status.code() == Code::InvalidArgument => tracing::warn!(
             "the coordinator plans without this machine's name, hours and bus: {}",
             status.message()
@@ -129,6 +133,7 @@ async fn run_connection(
     let call = agents.session(request);
     let mut inbound = answered(events, call).await?.into_inner();
     let mut next = answered(events, inbound.message()).await?;
+    let _renewal = AbortOnDropHandle::new(tokio::spawn(renew(client.clone(), site)));
     loop {
         let Some(CoordinatorMessage { message }) = next else {
             return Err(Status::unavailable("the coordinator closed the session"));

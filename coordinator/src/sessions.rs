@@ -117,9 +117,14 @@ impl Sessions {
         Some(clock.now_ms().saturating_sub(*open.liveness.last_contact_ms.get(agent)?))
     }
 
-    /// Keeps a site for the next session of its agent.
+    /// Keeps a site for the next session of its agent. An open session on the same machine takes its memory
+    /// of other programs.
     pub(crate) fn expect_site(&self, site: AgentSite) {
         let mut open = self.lock();
+        let current = open.sessions.get_mut(&site.agent).and_then(|line| line.site.as_mut());
+        if let Some(current) = current.filter(|it| it.machine == site.machine) {
+            current.host_link.programs_bytes = site.host_link.programs_bytes;
+        }
         open.expected.retain(|it| it.agent != site.agent);
         if open.expected.len() >= EXPECTED_SITES_MAX {
             open.expected.pop_front();
@@ -271,7 +276,8 @@ mod tests {
     use super::*;
 
     fn site(agent: &AgentName, machine: Option<String>) -> AgentSite {
-        AgentSite { agent: agent.clone(), machine, hours: None, host_link: HostLink::default() }
+        let (agent, host_link) = (agent.clone(), HostLink::default());
+        AgentSite { agent, machine, hours: None, host_link, host_bytes_used: None }
     }
 
     #[test]

@@ -2,12 +2,13 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::AgentName;
 use crate::booking::is_plain_name;
 use crate::host_link::HostLink;
 use crate::lent_hours::LentHours;
+use crate::{AgentName, ByteSize};
 
-/// Request of `AgentSites/Report`, which an agent sends before each session.
+/// Request of `AgentSites/Report`, which an agent sends before each session, and again to renew
+/// `host_bytes_used`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AgentSite {
     /// The sender.
@@ -19,6 +20,9 @@ pub struct AgentSite {
     /// Measurements by the check of the GPU; none before version 0.8.0.
     #[serde(default)]
     pub host_link: HostLink,
+    /// Memory of a whole machine that is not available, with that of all jobs; `None` for a part of a machine.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host_bytes_used: Option<ByteSize>,
 }
 
 impl AgentSite {

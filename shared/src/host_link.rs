@@ -9,6 +9,9 @@ use crate::ByteSize;
 /// Rates that a bus can have, with a wide margin: 1 MB/s to 10 TB/s.
 const BUS_BYTES_PER_SECOND: RangeInclusive<u64> = 1_000_000..=10_000_000_000_000;
 
+/// Smallest change of a machine's used memory that an agent reports, and that the log records.
+pub const HOST_BYTES_CHANGE_MIN: u64 = 256 << 20;
+
 /// Speed and size of the host memory from which a GPU can stream. By default, nothing is measured.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -22,6 +25,10 @@ pub struct HostLink {
     /// Slurm, a control group or the owner is already a share. The self-test does not set it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub whole_machine: bool,
+    /// Memory of a whole machine that other programs than the fleet's jobs use. The coordinator derives it from
+    /// [`AgentSite::host_bytes_used`](crate::internal::AgentSite::host_bytes_used).
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub programs_bytes: Option<ByteSize>,
 }
 
 impl HostLink {

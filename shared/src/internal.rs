@@ -21,7 +21,7 @@ pub use crate::ending::{Ending, Status, StopCause};
 pub use crate::expected_end::ExpectedEnd;
 pub use crate::generation::{FinishedParts, PARTS_MAX, PairCounts, PartSize, PartTotals, Tally};
 pub use crate::group_stop::{GroupStopReply, GroupStopRequest};
-pub use crate::host_link::HostLink;
+pub use crate::host_link::{HOST_BYTES_CHANGE_MIN, HostLink};
 pub use crate::inputs::{
     InputKind, JobInputs, derive, name_of_python_part, python_parts, stored_form, written_recipe,
 };

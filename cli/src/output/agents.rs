@@ -228,6 +228,8 @@ pub(super) const JSON_KEYS: &str = "\
     if it was not measured, and the second also if no limit was met.
 - `host_link.whole_machine`: `true` if it offers all memory of its machine, so that
     [the owner's reserve](fleet-rules.md#host-memory) counts. Otherwise the key is missing.
+- `host_link.programs_bytes`: The memory of such a machine that other programs than the fleet's jobs
+    use. The key is missing for other agents.
 - `jobs`: The numbers of its jobs.
 - `booking`: The [booking](#bookings) that has its GPU, or `null`.
 - `vram_bytes_reserved`, `vram_bytes_available`: The memory that is reserved for jobs, and the

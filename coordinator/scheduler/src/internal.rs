@@ -24,7 +24,7 @@ pub use crate::state::agents::autoscalers::Autoscaler;
 pub use crate::state::agents::temporary::TemporaryLookups;
 pub use crate::state::bookings::BookingLookups;
 pub use crate::state::group_stop::GroupStop;
-pub use crate::state::host_links::{HOST_LINK_LEVEL, logged_host_link};
+pub use crate::state::host_links::{HOST_LINK_LEVEL, host_bytes_of_programs, logged_host_link};
 pub use crate::state::jobs::defaults::storage_after_merge;
 pub use crate::state::jobs::ending::HasEnding;
 pub use crate::state::kept_tags::KeptTags;
@@ -62,7 +62,7 @@ pub mod bookings {
 /// Whether a job fits a GPU.
 pub mod fit {
     pub use crate::state::idle_fleet::{GpuAnswer, IdleFleet};
-    pub use crate::state::queue::fit::{GpuPlan, Obstacle};
+    pub use crate::state::queue::fit::{GpuPlan, Obstacle, is_accepted};
     pub use crate::state::queue::streamed::streaming_note;
 }
 

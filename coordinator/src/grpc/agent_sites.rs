@@ -1,9 +1,10 @@
-//! Machines, hours and buses that agents report before their sessions.
+//! Machines, hours and host memory that agents report.
 
 use std::sync::Arc;
 
 use fleetune_proto::internal::{from_json, to_json};
 use fleetune_proto::v1::{self, agent_sites_server};
+use fleetune_scheduler::internal::host_bytes_of_programs;
 use fleetune_shared::internal::AgentSite;
 
 use super::service::{Call, Reply, service};
@@ -18,11 +19,13 @@ service!(agent_sites_server::AgentSites for AgentSites {
 
 impl AgentSites {
     async fn report(&self, call: Call<v1::Json>) -> Reply<v1::Json> {
-        let site: AgentSite = from_json(&call.request)?;
+        let mut site: AgentSite = from_json(&call.request)?;
         call.caller.require_name(&site.agent)?;
         site.check().map_err(Error::Invalid)?;
         // Only the leader will get the session.
         self.0.node.read_barrier().await?;
+        let of_programs = |used| self.0.state(|it| host_bytes_of_programs(it, &site.agent, used));
+        site.host_link.programs_bytes = site.host_bytes_used.map(of_programs);
         self.0.sessions.expect_site(site);
         Ok(to_json(&()))
     }

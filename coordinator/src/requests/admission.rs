@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use fleetune_estimate::{HostMemory, estimate_host};
+use fleetune_estimate::HostMemory;
+use fleetune_estimate::internal::host_of_job;
 use fleetune_scheduler::admit::{self, Admitted, Part};
 use fleetune_scheduler::internal::fit::streaming_note;
 use fleetune_scheduler::internal::workers::shown_phase;
@@ -145,8 +146,8 @@ impl Valid {
     /// switched that on by itself, so the client cannot know it.
     pub(super) fn offloading_warning(&self) -> Option<String> {
         let locked = self.jobs().iter().chain(jobs_to_run(&self.parts)).filter_map(|spec| {
-            let recipe = spec.recipe().filter(|recipe| recipe.offloads(Device::Cuda))?;
-            Some(estimate_host(&spec.model, recipe, Device::Cuda))
+            let offloads = spec.recipe()?.offloads(Device::Cuda);
+            host_of_job(spec, Device::Cuda).filter(|_| offloads)
         });
         let most = locked.max_by_key(HostMemory::locked)?;
         Some(format!("on a GPU, training uses `activation_offloading` and locks up to {most}"))

@@ -1,7 +1,7 @@
 //! Page-locked memory that a run on a GPU takes from its machine, and the reserve that it leaves.
 //!
 //! ```text
-//!   placement   memory of the machine  ≥  peak + process + reserve
+//!   placement   memory of the machine  ≥  peak + process + reserve + other programs
 //!               or a limit             ≥  peak + process + 1 GiB
 //!   trainer     available memory       ≥  peak + process + reserve  before it locks anything
 //!   agent       available memory       ≥  reserve / 2               or the job leaves
@@ -14,6 +14,8 @@ use serde::Serialize;
 
 /// Memory of the trainer's process, beside what it locks.
 const PROCESS_BYTES: u64 = 1 << 30;
+/// Least memory of a machine that placement counts for a run that locks any.
+pub const HOST_BYTES_MIN: u64 = PROCESS_BYTES + RESERVE_BYTES;
 /// Reserve of a run that streams blocks, which may take most of a machine, and of other runs that lock.
 const STREAMING_RESERVE_BYTES: u64 = 4 << 30;
 const RESERVE_BYTES: u64 = 1 << 30;
@@ -49,7 +51,7 @@ impl HostMemory {
         if self.locked().0 == 0 {
             return ByteSize(0);
         }
-        ByteSize(host_peak(self).0 + PROCESS_BYTES + RESERVE_BYTES)
+        ByteSize(host_peak(self).0 + HOST_BYTES_MIN)
     }
 }
 

@@ -4,7 +4,9 @@ pub use crate::advice::{
     advised_keys, micro_batch_min, smaller_images, streaming_advice, streaming_advice_within,
 };
 pub use crate::evaluation_cost::evaluation_cost;
-pub use crate::host::{host_floor, host_headroom, host_peak, host_reserve_beyond_need};
+pub use crate::host::{
+    HOST_BYTES_MIN, host_floor, host_headroom, host_peak, host_reserve_beyond_need,
+};
 pub use crate::inference::with_least_decoder;
 pub use crate::model_shape::known_image_files;
 pub use crate::run_plan::{

@@ -69,7 +69,7 @@ fn a_fleet_names_the_key_and_then_trains_and_evaluates_with_it() {
 
 #[test]
 #[ignore = "needs a C++ compiler"]
-fn a_job_goes_elsewhere_if_the_driver_cannot_lock_its_blocks() {
+fn an_agent_whose_driver_locks_too_little_gets_no_job_that_streams() {
     let mut lab = Lab::new(PROGRAM);
     lab.add_gpu_with("stingy", small_gpu(), &[("FLEETUNE_STAND_IN_LOCKABLE", "100000000")]);
     wait_for("the limit", || {
@@ -98,7 +98,9 @@ fn an_agent_offers_its_bus_and_the_memory_that_it_can_lock() {
         expected["whole_machine"] = true.into();
     }
     wait_for("the bus", || {
-        let shown = lab.fleet.json(&["agent", "show", "desk"])?;
+        let mut shown = lab.fleet.json(&["agent", "show", "desk"])?;
+        // Other tests change it.
+        shown["now"]["host_link"].as_object_mut()?.remove("programs_bytes");
         (shown["now"]["host_link"] == expected).then_some(())
     });
     let shown = run(&lab, SMALL, "agent show desk", true);

@@ -248,6 +248,7 @@ fn analyses() {
 fn agents() {
     let mut agents = views::opened(views::closed_agents());
     agents[0].extras.host_link.whole_machine = true;
+    agents[0].extras.host_link.programs_bytes = Some(ByteSize(1));
     let offer = &mut agents[0].offer;
     offer.host_memory_bytes = Some(ByteSize(1));
     offer.host_id = Some(1);

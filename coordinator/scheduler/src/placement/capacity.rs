@@ -16,6 +16,7 @@ use imbl::OrdSet;
 
 use crate::calibration::JobKey;
 use crate::state::bookings::BookingLookups;
+use crate::state::queue::fit::HostUsage;
 use crate::state::{
     Agent, Allocations, Avoidance, GpuPlan, Hosts, Job, Reservation, ResourceRequest, Room, State,
 };
@@ -93,7 +94,7 @@ enum Backfill {
 pub(super) struct Placement {
     pub(super) capacity: usize,
     pub(super) vram_bytes: u64,
-    host_bytes: ByteSize,
+    host: HostUsage,
     /// Memory the job can use there, at least `vram_bytes`.
     useful: u64,
     /// Whether the job fits only because it ends before the waiting jobs start.
@@ -103,8 +104,8 @@ pub(super) struct Placement {
 impl Placement {
     /// Returns the placement of a job that uses no more than its plan.
     fn of(capacity: usize, plan: &GpuPlan, is_backfilled: bool) -> Self {
-        let (vram_bytes, host_bytes) = (plan.vram_bytes.0, plan.host_bytes);
-        Self { capacity, vram_bytes, host_bytes, useful: vram_bytes, is_backfilled }
+        let (vram_bytes, host) = (plan.vram_bytes.0, plan.host_usage());
+        Self { capacity, vram_bytes, host, useful: vram_bytes, is_backfilled }
     }
 }
 
@@ -242,7 +243,7 @@ impl<'a> PlacementState<'a> {
             self.anti_affinity_labels.entry(placement.capacity).or_default().push(label);
         }
         let agent = self.capacities[placement.capacity].agent;
-        self.hosts.hold(agent, job, placement.host_bytes);
+        self.hosts.hold(agent, job, placement.host);
         agent.name.clone()
     }
 

@@ -238,10 +238,10 @@ fn round<'a>(
             }
             // A request that fits nowhere now fits nowhere later in this plan: its other jobs are
             // skipped.
-        } else if let Some((agent, host_bytes)) = fleet.reserve_backfill(request, job) {
+        } else if let Some((agent, host)) = fleet.reserve_backfill(request, job) {
             backfill_reservations += 1;
             let victims = preemptions.preempt_for(fleet, request, job);
-            fleet.hosts.set_aside(agent, host_bytes);
+            fleet.hosts.set_aside(agent, host);
             decisions.push(Decision::Wait { job: job.id, victims });
             fair_share.skip(&queued);
         }

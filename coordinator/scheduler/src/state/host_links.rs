@@ -1,11 +1,12 @@
-//! Buses and lockable memory that agents have measured, by which plans size and time streamed blocks.
+//! Buses and host memory that agents have measured, by which plans size and time streamed blocks.
 
 use fleetune_estimate::internal::{StreamingLevel, host_reserve_beyond_need};
-use fleetune_shared::internal::HostLink;
+use fleetune_shared::internal::{HOST_BYTES_CHANGE_MIN, HostLink};
 use fleetune_shared::{AgentName, ByteSize};
 
 use super::State;
 use super::effect::{Effect, Outcome, done};
+use super::queue::fit::host_bytes_of_jobs;
 
 /// Lowest level at which members read the [`HostLink`] of an agent.
 pub const HOST_LINK_LEVEL: u32 = 6;
@@ -14,6 +15,18 @@ pub const HOST_LINK_LEVEL: u32 = 6;
 #[must_use]
 pub fn logged_host_link(state: &State, agent: &AgentName) -> Option<HostLink> {
     state.agent(agent).map(|_| state.host_link(agent))
+}
+
+/// Returns the memory that other programs take on an agent's machine, of which `used` is not available.
+///
+/// A job may not have taken its share yet, so the logged value stays while the reading allows it. For example,
+/// beside a job of 17 GiB, 4 GiB of programs stay 4 GiB with any reading from 4 to 21 GiB.
+#[must_use]
+pub fn host_bytes_of_programs(state: &State, agent: &AgentName, used: ByteSize) -> ByteSize {
+    let of_jobs = state.agent(agent).map_or(0, |agent| host_bytes_of_jobs(state, agent).0);
+    let logged = state.host_link(agent).programs_bytes.unwrap_or_default().0;
+    let now = logged.clamp(used.0.saturating_sub(of_jobs), used.0);
+    ByteSize(if logged.abs_diff(now) < HOST_BYTES_CHANGE_MIN { logged } else { now })
 }
 
 impl State {

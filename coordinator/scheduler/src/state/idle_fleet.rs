@@ -31,8 +31,11 @@ pub struct GpuAnswer {
     pub plan: Result<GpuPlan, Obstacle>,
     /// Least memory of the job on the GPU, with the fleet's correction.
     pub vram_bytes_needed: Option<ByteSize>,
-    /// Memory that the plan leaves of its machine; `None` without a plan that takes any, or if the size is unknown.
+    /// Memory that the plan leaves to the other programs of its machine; `None` without a plan that takes any, or
+    /// if the agent offers only a part of its machine.
     pub host_bytes_left: Option<ByteSize>,
+    /// Host memory that other programs use now, if the job would wait for them to free some.
+    pub host_bytes_of_programs: Option<ByteSize>,
     /// Text of the obstacle, which continues the GPU's name; `None` if the GPU is only too small.
     pub reason: Option<String>,
     /// Whether the plan keeps activations in host memory although the recipe does not say so.
@@ -132,9 +135,15 @@ impl IdleFleet {
         let answer = |agent: &Agent| {
             let plan = self.state.fit(&request, &Room::empty(agent));
             let host_bytes = plan.ok().map(|plan| plan.host_bytes.0).filter(|bytes| *bytes > 0);
-            let host = agent.offer.host_memory_bytes.zip(host_bytes);
+            let is_whole = self.state.host_link(&agent.name).whole_machine;
+            let host = agent.offer.host_memory_bytes.zip(host_bytes).filter(|_| is_whole);
+            let beside_programs = self.state.fit(&request, &Room::without_jobs(agent));
             GpuAnswer {
                 host_bytes_left: host.map(|(total, bytes)| ByteSize(total.0 - bytes)),
+                host_bytes_of_programs: match beside_programs {
+                    Err(Obstacle::HostBesidePrograms { programs, .. }) => Some(programs),
+                    _ => None,
+                },
                 gpu: agent.offer.gpu.clone(),
                 vram_bytes_needed: self.state.need(&request, agent.family),
                 reason: plan.err().and_then(|obstacle| obstacle.reason(&request, agent)),

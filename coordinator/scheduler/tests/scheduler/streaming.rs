@@ -5,7 +5,8 @@ use fleetune_scheduler::internal::fit::IdleFleet;
 use fleetune_scheduler::internal::speed::{
     LEVEL, STREAMED_LEVEL, StepRates, relative_speed, with_timing, without_streamed_timing,
 };
-use fleetune_scheduler::internal::{Operation, logged_host_link};
+use fleetune_scheduler::internal::{Operation, host_bytes_of_programs, logged_host_link};
+use fleetune_scheduler::placement::Policy;
 use fleetune_scheduler::state::{Command, Report, State, Submitted};
 use fleetune_scheduler::view;
 use fleetune_shared::internal::HostLink;
@@ -169,6 +170,64 @@ fn whole_machine(agents: &[&str], host_gib: u64) -> Fleet {
     fleet
 }
 
+/// Logs that an agent has found these GiB of its machine in use. Returns those that count as other programs.
+fn report_used(fleet: &mut Fleet, agent: &str, gib: u64) -> u64 {
+    let programs = host_bytes_of_programs(&fleet.state, &name(agent), ByteSize(gib * GIB));
+    let link =
+        HostLink { whole_machine: true, programs_bytes: Some(programs), ..HostLink::default() };
+    report_link(fleet, agent, link);
+    fleet.settle();
+    programs.0 / GIB
+}
+
+#[test]
+fn a_job_that_locks_memory_waits_for_other_programs_and_preempts_nobody() {
+    let mut fleet = whole_machine(&["a"], 24);
+    report_used(&mut fleet, "a", 6);
+    let small = fleet.submit(job(&fleet, "llama-3.1-8b", ""));
+    fleet.settle();
+    start(&mut fleet, small);
+    fleet.wait(Policy::RUN_MS_MIN);
+    let id = fleet.submit(JobSpec { priority: 5, ..job(&fleet, "qwen3-32b", KEY) });
+    fleet.settle();
+    let preemptor = |fleet: &Fleet| fleet.job(small).lease().unwrap().preempted_by;
+    assert_eq!(preemptor(&fleet), None);
+    let why = fleet.explain(id).summary;
+    assert!(why.contains("other programs use 6.00 GiB of the machine's 24.00 GiB"), "{why}");
+
+    report_used(&mut fleet, "a", 3);
+    assert_eq!(preemptor(&fleet), Some(id));
+    fleet.release(small);
+    fleet.settle();
+    assert_eq!(fleet.place(id), Some("a"));
+}
+
+#[test]
+fn the_jobs_of_a_machine_do_not_count_as_its_programs() {
+    let mut fleet = whole_machine(&["a", "b"], 48);
+    assert_eq!(["a", "b"].map(|agent| report_used(&mut fleet, agent, 4)), [4, 4]);
+    let first = submit(&mut fleet, "qwen3-32b");
+    assert_eq!(fleet.place(first), Some("a"));
+    // The job has between 17 and 18 GiB: it starts, has loaded, and then the programs grow.
+    assert_eq!([5, 20, 32].map(|gib| report_used(&mut fleet, "b", gib)), [4, 4, 14]);
+    let second = submit(&mut fleet, "qwen3-32b");
+    let why = fleet.explain(second).gpus.into_iter().filter_map(|it| it.reason).collect::<String>();
+    assert!(fleet.place(second).is_none() && why.contains(", beside 14."), "{why}");
+}
+
+#[test]
+fn a_waiting_job_and_a_later_one_leave_one_reserve() {
+    let mut fleet = whole_machine(&["a", "b"], 39);
+    let offer = fleet.state.agent(&name("a")).unwrap().offer.clone();
+    let offer = Offer { labels: ["lab".to_owned()].into(), ..offer };
+    fleet.apply(Command::Offer { agent: name("a"), offer }).reply.unwrap();
+    let on_a = format!("{KEY}\nlabels: [lab]");
+    let jobs = [("llama-3.1-8b", "labels: [lab]"), ("qwen3-32b", &on_a), ("qwen3-32b", KEY)];
+    let jobs = jobs.map(|(model, keys)| fleet.submit(job(&fleet, model, keys)));
+    fleet.settle();
+    assert_eq!(jobs.map(|id| fleet.place(id)), [Some("a"), None, Some("b")]);
+}
+
 #[test]
 fn a_limit_loses_no_reserve() {
     let mut fleet = fleet(&[]);
@@ -237,6 +296,7 @@ fn a_host_link_is_stored_until_its_agent_has_none_or_is_removed() {
         bus_bytes_per_second: Some(3_200_000_000),
         lockable_bytes: Some(ByteSize(GIB)),
         whole_machine: true,
+        programs_bytes: Some(ByteSize(GIB)),
     };
     for agent in ["a", "b", "unknown"].map(name) {
         fleet.apply_operation(Operation::HostLink { agent, link }).reply.unwrap();

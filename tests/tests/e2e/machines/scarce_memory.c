@@ -1,5 +1,5 @@
 // Shows an agent the file that MEMINFO names in place of /proc/meminfo, while that file exists.
-// Its trainers see the real one, so they pass their own check.
+// Its trainers see the real one, so they pass their own check. With WHOLE_MACHINE, the agent has no control group.
 
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -9,10 +9,13 @@
 #include <string.h>
 #include <unistd.h>
 
-static const char *meminfo;
+static const char *meminfo, *whole_machine;
 
 __attribute__((constructor)) static void start(int count, char **words) {
-    if (count > 1 && strcmp(words[1], "agent") == 0) meminfo = getenv("MEMINFO");
+    if (count > 1 && strcmp(words[1], "agent") == 0) {
+        meminfo = getenv("MEMINFO");
+        whole_machine = getenv("WHOLE_MACHINE");
+    }
 }
 
 int open64(const char *path, int flags, ...) {
@@ -24,6 +27,7 @@ int open64(const char *path, int flags, ...) {
         va_end(more);
     }
     if (meminfo && strcmp(path, "/proc/meminfo") == 0 && access(meminfo, R_OK) == 0) path = meminfo;
+    if (whole_machine && strcmp(path, "/proc/self/cgroup") == 0) path = "/dev/null";
     int (*real)(const char *, int, ...) = dlsym(RTLD_NEXT, "open64");
     return real(path, flags, mode);
 }

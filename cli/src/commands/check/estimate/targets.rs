@@ -1,7 +1,7 @@
 //! GPUs with which an estimate is compared, and the answers of placement on them.
 
 use fleetune_estimate::Sizer;
-use fleetune_scheduler::internal::fit::{GpuAnswer, IdleFleet, Obstacle};
+use fleetune_scheduler::internal::fit::{GpuAnswer, IdleFleet, Obstacle, is_accepted};
 use fleetune_shared::internal::{HasKeys, HostLink, StreamsBlocks};
 use fleetune_shared::{ByteSize, Device, Gpu, ModelSpec, Recipe};
 
@@ -24,7 +24,7 @@ impl Targets {
     /// Returns whether a submission of a prepared recipe to these GPUs would be accepted.
     pub(super) fn accepts(&self, model: &ModelSpec, device: Device, recipe: &Recipe) -> bool {
         let answers = self.answers(model, device, recipe, ByteSize(0));
-        answers.iter().any(|it| matches!(it.plan, Ok(_) | Err(Obstacle::Rewards)))
+        answers.iter().any(|it| is_accepted(&it.plan))
     }
 
     /// Returns each GPU with the answers on a prepared recipe, whose text `encoders` take that much host

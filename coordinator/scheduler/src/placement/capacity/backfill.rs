@@ -2,9 +2,10 @@
 
 use std::cmp::Reverse;
 
-use fleetune_shared::{ByteSize, JobId};
+use fleetune_shared::JobId;
 
 use super::{Backfill, GpuCapacity, PlacementState};
+use crate::state::queue::fit::HostUsage;
 use crate::state::{Agent, GpuPlan, Job, Obstacle, Reservation, ResourceRequest};
 
 /// Sort key of a backfill reservation: expected start, memory available now and later, GPU index.
@@ -18,7 +19,7 @@ impl<'a> PlacementState<'a> {
         &mut self,
         request: &'a ResourceRequest,
         job: &Job,
-    ) -> Option<(&'a Agent, ByteSize)> {
+    ) -> Option<(&'a Agent, HostUsage)> {
         if self.unreservable.contains(request) {
             return None;
         }
@@ -48,8 +49,8 @@ impl<'a> PlacementState<'a> {
             let plan = match self.state.fit(request, &room) {
                 Ok(plan) => plan,
                 // The job waits for other GPUs' jobs to free host memory, so this GPU need not idle.
-                Err(Obstacle::HostHeld { needed, .. }) => {
-                    crowded = crowded.or(Some((capacity.agent, needed)));
+                Err(Obstacle::HostHeld { .. }) => {
+                    crowded = crowded.or(Some(capacity.agent));
                     continue;
                 }
                 Err(_) => continue,
@@ -64,7 +65,8 @@ impl<'a> PlacementState<'a> {
         }
         let Some(((start_ms, .., number), plan)) = best else {
             self.unreservable.insert(request);
-            return crowded;
+            let agent = crowded?;
+            return Some((agent, self.state.plan_on(request, agent)?.host_usage()));
         };
         let capacity = &mut self.capacities[number];
         capacity.vram_bytes_later -= plan.vram_bytes.0;
@@ -74,7 +76,7 @@ impl<'a> PlacementState<'a> {
             capacity.backfill = Backfill::Until(start_ms);
         }
         self.touched.push(number);
-        Some((capacity.agent, plan.host_bytes))
+        Some((capacity.agent, plan.host_usage()))
     }
 
     /// Returns the GPUs with the time of their next change, sorted by it if it is tracked.

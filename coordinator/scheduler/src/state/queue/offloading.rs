@@ -3,13 +3,14 @@
 use fleetune_estimate::internal::with_undivided_estimate;
 use fleetune_shared::{Device, JobSpec, Recipe, Work};
 
-use crate::state::{Obstacle, ResourceRequest, Room, State};
+use crate::state::queue::fit::is_accepted;
+use crate::state::{ResourceRequest, Room, State};
 
 impl State {
     /// Returns a new job at the last level of `gradient_checkpointing: auto` if only that lets it run, or
     /// else unchanged. So a job waits for a larger GPU before it locks an owner's memory.
     ///
-    /// Online RL that an older agent can hold gets the larger estimate that their trainers need.
+    /// Online RL gets the larger estimate that older agents need, if more GPUs then take it.
     pub(crate) fn offloaded_if_needed(&self, spec: JobSpec) -> JobSpec {
         let spec = self.undivided_for_older_agents(spec);
         let offloaded = self.refuses_as_unfit(&spec).then(|| offloaded_by_auto(&spec)).flatten();
@@ -17,16 +18,17 @@ impl State {
         offloaded.filter(|offloaded| self.can_offload(offloaded)).unwrap_or(spec)
     }
 
-    /// Returns a job with the undivided estimate if an agent can run it only in that form, or else
-    /// unchanged. So the upgrade of one agent takes no work from the others.
+    /// Returns a job with the undivided estimate if more GPUs can run it in that form, or else unchanged.
+    /// So neither one upgraded agent nor one older agent keeps the job from all others.
     fn undivided_for_older_agents(&self, spec: JobSpec) -> JobSpec {
         let Some(undivided) = with_undivided_estimate(&spec) else { return spec };
-        let [own, whole] = [&spec, &undivided].map(ResourceRequest::of);
-        let is_needed = self.supply().gpus().map(Room::empty).any(|room| {
-            matches!(self.fit(&own, &room), Err(Obstacle::Version))
-                && matches!(self.fit(&whole, &room), Ok(_) | Err(Obstacle::Rewards))
-        });
-        if is_needed { undivided } else { spec }
+        let reach = |spec| {
+            let request = ResourceRequest::of(spec);
+            let fit = |agent| self.fit(&request, &Room::empty(agent));
+            let answers = Vec::from_iter(self.supply().gpus().map(fit));
+            (answers.iter().flatten().count(), answers.iter().filter(|it| is_accepted(it)).count())
+        };
+        if reach(&undivided) > reach(&spec) { undivided } else { spec }
     }
 
     /// Returns whether all coordinators read a job that offloads, and an agent could run it.

@@ -4,7 +4,8 @@ use fleetune_shared::{ByteSize, GpuFamily, JobSpec, Ratio};
 
 use crate::calibration::JobKey;
 use crate::oom_retry::LargestGpu;
-use crate::state::{Agent, Job, Obstacle, ResourceRequest, Room, State};
+use crate::state::queue::fit::is_accepted;
+use crate::state::{Agent, Job, ResourceRequest, Room, State};
 
 impl State {
     /// Returns the correction factor for jobs with this key on this GPU family. Without a key
@@ -38,11 +39,10 @@ impl State {
         Some(LargestGpu { agent: &largest.name, gpu: &largest.offer.gpu })
     }
 
-    /// Returns whether some GPU of the fleet could run the job if it were otherwise empty. A job
-    /// waits for an owner to allow its rewards, so they do not count.
+    /// Returns whether some GPU of the fleet could run the job if it were otherwise empty, and its owner
+    /// allowed the job's rewards.
     pub(crate) fn fits_any_gpu(&self, spec: &JobSpec) -> bool {
         let request = ResourceRequest::of(spec);
-        let mut fits = self.supply().gpus().map(|agent| self.fit(&request, &Room::empty(agent)));
-        fits.any(|fit| matches!(fit, Ok(_) | Err(Obstacle::Rewards)))
+        self.supply().gpus().any(|agent| is_accepted(&self.fit(&request, &Room::empty(agent))))
     }
 }

@@ -1,11 +1,13 @@
 //! Seeded fleets and jobs.
 
 use fleetune_estimate::known_config;
+use fleetune_scheduler::internal::Operation;
+use fleetune_shared::internal::HostLink;
 use fleetune_shared::{ByteSize, JobSpec, ModelSpec, Offer, Work};
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
-use crate::scenario::{Fleet, GIB, gpu, model, needs, of, recipe};
+use crate::scenario::{Fleet, GIB, gpu, model, name, needs, of, recipe};
 
 pub(super) struct Draws(ChaCha8Rng);
 
@@ -33,6 +35,7 @@ impl Draws {
         let mut fleet = Fleet::new();
         (fleet.version, fleet.stopwatch) = (env!("CARGO_PKG_VERSION"), Some((1, 0)));
         let hosts = [(); 2].map(|()| self.pick(&[12, 16, 32, 64]));
+        let programs = [(); 2].map(|()| self.pick(&[None, Some(1), Some(9)]));
         for number in 0..Self::AGENTS {
             let host = self.below(hosts.len());
             let offer = Offer {
@@ -45,6 +48,11 @@ impl Draws {
                 ..gpu(self.pick(&[7.65, 9.64, 9.64, 19.52]))
             };
             fleet.join_with(&format!("gpu{number}"), offer, &[]);
+            let programs_bytes = programs[host].map(|gib| ByteSize(gib * GIB));
+            let whole_machine = programs_bytes.is_some();
+            let link = HostLink { whole_machine, programs_bytes, ..HostLink::default() };
+            let agent = name(&format!("gpu{number}"));
+            fleet.apply_operation(Operation::HostLink { agent, link }).reply.unwrap();
         }
         fleet
     }

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use fleetune_scheduler::internal::fit::IdleFleet;
+use fleetune_scheduler::internal::logged_host_link;
 use fleetune_scheduler::internal::workers::Workers;
 use fleetune_scheduler::placement::{Policy, plan};
 use fleetune_scheduler::serving::Ending;
@@ -17,7 +18,7 @@ use fleetune_shared::{AgentName, ByteSize, JobId, Limits};
 use self::draws::Draws;
 use crate::idle_gpus::simulation::{Simulation, generation};
 use crate::oom_retry::runs_out;
-use crate::scenario::{Fleet, LEASE_MS, asks};
+use crate::scenario::{Fleet, LEASE_MS, asks, of};
 
 /// Agents that take a job, each with the job's least memory there.
 type Takers = BTreeSet<(AgentName, ByteSize)>;
@@ -36,6 +37,13 @@ fn is_placed_on(fleet: &Fleet, id: JobId, agent: &AgentName) -> bool {
     commands.iter().any(|it| matches!(it, Command::Assign { job, .. } if *job == id))
 }
 
+/// Returns a fleet as a client knows it.
+fn idle(fleet: &Fleet) -> IdleFleet {
+    let agents = view::agents(&fleet.state, &fleet.liveness);
+    let link = |name: &AgentName| (name.clone(), logged_host_link(&fleet.state, name).unwrap());
+    IdleFleet::of_agents(&agents).with_host_links(&agents.iter().map(|it| link(&it.name)).collect())
+}
+
 /// Checks each draw, and returns what has occurred in them.
 fn check_agreement(seeds: Range<u64>) -> BTreeSet<String> {
     let mut seen = BTreeSet::new();
@@ -43,10 +51,11 @@ fn check_agreement(seeds: Range<u64>) -> BTreeSet<String> {
         let mut draws = Draws::new(seed);
         let mut fleet = draws.fleet();
         let asked = draws.training();
-        let idle = IdleFleet::of_agents(&view::agents(&fleet.state, &fleet.liveness));
-        let answers = idle.answers(&asked.model, asked.recipe().unwrap(), ByteSize(0));
+        let answers = idle(&fleet).answers(&asked.model, asked.recipe().unwrap(), ByteSize(0));
+        let is_runnable = answers.iter().any(|it| it.plan.is_ok());
+        let starting = answers.iter().filter(|it| it.host_bytes_of_programs.is_none());
         let mut of_client =
-            Vec::from_iter(answers.iter().filter_map(|it| Some(it.plan.ok()?.vram_bytes)));
+            Vec::from_iter(starting.filter_map(|it| Some(it.plan.ok()?.vram_bytes)));
 
         let spec = fleet.state.with_defaults(asked).unwrap();
         let dry_run =
@@ -56,18 +65,16 @@ fn check_agreement(seeds: Range<u64>) -> BTreeSet<String> {
         needs.sort_unstable();
         assert_eq!(of_client, needs, "seed {seed}");
         match fleet.try_submit(spec) {
-            Submitted::Refused(why) => assert_eq!(needs, [], "seed {seed}: {}", why.summary),
+            Submitted::Refused(why) => assert!(!is_runnable, "seed {seed}: {}", why.summary),
             Submitted::Accepted(id) => {
                 assert_eq!(takers(&fleet.explain(id)), dry_run, "seed {seed}");
                 let agents = fleet.state.agents().map(|it| &it.name);
                 let placed = agents.filter(|it| is_placed_on(&fleet, id, it));
-                assert!(
-                    !needs.is_empty() && placed.eq(dry_run.iter().map(|it| &it.0)),
-                    "seed {seed}"
-                );
+                assert!(is_runnable && placed.eq(dry_run.iter().map(|it| &it.0)), "seed {seed}");
             }
         }
         seen.extend(answers.iter().map(|it| match it.plan {
+            Ok(_) if it.host_bytes_of_programs.is_some() => "waits".into(),
             Ok(_) if it.streamed_blocks() > 0 => "streams".into(),
             Ok(_) if it.uses_host_memory() => "offloads".into(),
             Ok(_) => "fits".into(),
@@ -103,7 +110,8 @@ fn clients_dry_runs_explanations_and_placement_agree() {
 #[ignore = "slow"]
 fn clients_dry_runs_explanations_and_placement_agree_on_every_kind_of_answer() {
     let seen = check_agreement(0..100);
-    for kind in ["fits", "offloads", "streams", "TooSmall", "HostTooSmall", "Requirements"] {
+    for kind in ["fits", "offloads", "streams", "waits", "TooSmall", "HostTooSmall", "Requirements"]
+    {
         assert!(seen.contains(kind), "{kind} is missing in {seen:?}");
     }
 }
@@ -137,6 +145,61 @@ fn busy_fleet(draws: &mut Draws) -> (Simulation, Option<JobId>) {
         it.fleet.apply(Command::Cancel { job, now_ms: it.fleet.now_ms });
     }
     (it, server)
+}
+
+/// Checks that the dry run, the explanation and placement agree beside other work and under a quota, and that a
+/// client names every GPU that they do. Returns what has occurred.
+fn check_agreement_beside_work(seeds: Range<u64>) -> BTreeSet<&'static str> {
+    let mut seen = BTreeSet::new();
+    for seed in seeds {
+        let mut draws = Draws::new(seed);
+        let (Simulation { mut fleet, .. }, _) = busy_fleet(&mut draws);
+        let asked = if draws.one_in(2) {
+            of("ann", draws.training())
+        } else {
+            draws.small_training("ann", 0)
+        };
+        let answers = idle(&fleet).answers(&asked.model, asked.recipe().unwrap(), ByteSize(0));
+        let of_client =
+            Vec::from_iter(answers.iter().filter_map(|it| Some(it.plan.ok()?.vram_bytes)));
+        let spec = fleet.state.with_defaults(asked).unwrap();
+        let dry_run =
+            takers(&explain::plan(&fleet.state, &fleet.liveness, spec.clone(), fleet.now_ms));
+        assert!(dry_run.iter().all(|(_, bytes)| of_client.contains(bytes)), "seed {seed}");
+        let Submitted::Accepted(id) = fleet.try_submit(spec) else {
+            assert_eq!(of_client, [], "seed {seed}");
+            continue;
+        };
+        let explained = fleet.explain(id);
+        assert_eq!(takers(&explained), dry_run, "seed {seed}");
+        let gpus_max = fleet.state.limits_of("ann").gpus_max;
+        let is_limited = gpus_max.is_some_and(|most| fleet.state.gpus_in_use("ann") >= most);
+        let placed =
+            fleet.state.agents().map(|it| &it.name).filter(|it| is_placed_on(&fleet, id, it));
+        let expected = dry_run.iter().map(|it| &it.0).filter(|_| !is_limited);
+        assert!(placed.eq(expected), "seed {seed}: {}", explained.summary);
+        assert!(
+            !is_limited || explained.summary.contains("limit"),
+            "seed {seed}: {}",
+            explained.summary
+        );
+        let has_workers = fleet.state.jobs().any(|it| fleet.state.job_of_worker(it.id).is_some());
+        seen.insert(if is_limited {
+            "quota"
+        } else if dry_run.is_empty() {
+            "waits"
+        } else {
+            "starts"
+        });
+        seen.extend(has_workers.then_some("workers"));
+    }
+    seen
+}
+
+#[test]
+#[ignore = "slow"]
+fn all_agree_beside_jobs_workers_and_quotas() {
+    assert_eq!(check_agreement_beside_work(0..100), ["quota", "starts", "waits", "workers"].into());
 }
 
 /// Checks that a job starts if a job, a server or a worker has left for it. Returns the kinds that have left.

@@ -140,9 +140,10 @@ fn online_rl_gives_older_agents_only_the_estimate_of_whole_micro_batches() {
     let mut fleet = Fleet::new();
     fleet.join_with(Device::Cuda, "new", "0.8.0", 10);
     fleet.join_with(Device::Cuda, "small", "0.7.0", 12);
-    let divided = fleet.0.with_defaults(grpo.clone()).unwrap();
-    // An older agent that holds whole micro-batches keeps such jobs, although a newer one could run them.
     fleet.join_with(Device::Cuda, "old", "0.7.0", 24);
+    let divided = fleet.0.with_defaults(grpo.clone()).unwrap();
+    // Now more GPUs hold whole micro-batches than can divide them.
+    fleet.join_with(Device::Cuda, "old-too", "0.7.0", 32);
     let undivided = fleet.0.with_defaults(grpo).unwrap();
     let gib = |spec: &JobSpec| spec.vram_bytes_needed(Device::Cuda).unwrap().0 >> 30;
     assert_eq!([&divided, &undivided].map(gib), [8, 18]);

@@ -2,9 +2,10 @@
 
 use std::collections::HashMap;
 
+use fleetune_estimate::internal::HOST_BYTES_MIN;
 use fleetune_shared::{AgentName, ByteSize, JobId};
 
-use crate::state::{Agent, ResourceRequest, State};
+use crate::state::{Agent, Job, ResourceRequest, State};
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 enum Machine<'a> {
@@ -20,21 +21,31 @@ impl<'a> Machine<'a> {
 }
 
 /// Host memory of one job.
-struct HostUsage {
-    job: JobId,
-    own_bytes: u64,
+#[derive(Clone, Copy)]
+pub(crate) struct HostUsage {
+    pub(super) own_bytes: u64,
     /// Reserve of the machine's owner, of which only the largest counts.
-    reserve_bytes: u64,
+    pub(super) reserve_bytes: u64,
+}
+
+/// Returns the most memory that the jobs of an agent's machine use. Each has a process, also if it locks nothing.
+pub(crate) fn host_bytes_of_jobs(state: &State, agent: &Agent) -> ByteSize {
+    let of_agent =
+        |it| jobs_of(state, it).map(move |job| job.host_bytes_on(it).0.max(HOST_BYTES_MIN));
+    let agents = state.agents().filter(|it| Machine::of(it) == Machine::of(agent));
+    ByteSize(agents.flat_map(of_agent).sum())
+}
+
+fn jobs_of<'a>(state: &'a State, agent: &'a Agent) -> impl Iterator<Item = &'a Job> {
+    agent.allocations.reservations.iter().filter_map(|it| state.job(it.job))
 }
 
 /// Host memory that jobs hold or wait for.
 #[derive(Default)]
 pub(crate) struct Hosts<'a> {
-    /// `None` if no job is counted.
-    state: Option<&'a State>,
-    held: HashMap<Machine<'a>, Vec<HostUsage>>,
-    /// Bytes that later jobs must leave to the waiting jobs of this round.
-    awaited: HashMap<Machine<'a>, u64>,
+    held: HashMap<Machine<'a>, Vec<(JobId, HostUsage)>>,
+    /// Memory that later jobs must leave to the waiting jobs of this round.
+    awaited: HashMap<Machine<'a>, Vec<HostUsage>>,
 }
 
 impl<'a> Hosts<'a> {
@@ -44,14 +55,15 @@ impl<'a> Hosts<'a> {
         state: &'a State,
         requests: impl IntoIterator<Item = &'r ResourceRequest>,
     ) -> Self {
-        let mut hosts = Self { state: Some(state), ..Self::default() };
+        let mut hosts = Self::default();
         if requests.into_iter().all(|request| request.host.is_none()) {
             return hosts;
         }
         for agent in state.agents() {
-            for job in agent.allocations.reservations.iter().filter_map(|it| state.job(it.job)) {
-                let reserve = state.host_reserve(&agent.name, job.level_on(agent));
-                hosts.add(agent, job.id, job.host_bytes_on(agent).0, reserve.0);
+            for job in jobs_of(state, agent) {
+                let reserve_bytes = state.host_reserve(&agent.name, job.level_on(agent)).0;
+                let own_bytes = job.host_bytes_on(agent).0;
+                hosts.hold(agent, job.id, HostUsage { own_bytes, reserve_bytes });
             }
         }
         hosts
@@ -66,38 +78,33 @@ impl<'a> Hosts<'a> {
         leaves: impl Fn(JobId) -> bool,
     ) -> ByteSize {
         let machine = Machine::of(agent);
-        let staying = self.held.get(&machine).into_iter().flatten().filter(|it| !leaves(it.job));
-        let (own, largest) = staying
+        let staying =
+            self.held.get(&machine).into_iter().flatten().filter(|(job, _)| !leaves(*job));
+        let usages =
+            staying.map(|(_, it)| it).chain(self.awaited.get(&machine).into_iter().flatten());
+        let (own, largest) = usages
             .fold((0, 0), |(own, largest), it| (own + it.own_bytes, it.reserve_bytes.max(largest)));
-        let awaited = self.awaited.get(&machine).copied().unwrap_or(0);
-        ByteSize(own + largest.saturating_sub(reserve.0) + awaited)
+        ByteSize(own + largest.saturating_sub(reserve.0))
     }
 
-    /// Counts a job that is placed with the `host_bytes` of its plan.
-    pub(crate) fn hold(&mut self, agent: &'a Agent, job: JobId, host_bytes: ByteSize) {
-        let reserve = self.state.filter(|_| host_bytes.0 > 0).and_then(|state| {
-            Some(state.host_reserve(&agent.name, state.job(job)?.level_on(agent)))
-        });
-        let reserve = reserve.filter(|it| *it < host_bytes).unwrap_or_default();
-        self.add(agent, job, host_bytes.0 - reserve.0, reserve.0);
-    }
-
-    fn add(&mut self, agent: &'a Agent, job: JobId, own_bytes: u64, reserve_bytes: u64) {
-        if own_bytes > 0 {
-            let usage = HostUsage { job, own_bytes, reserve_bytes };
-            self.held.entry(Machine::of(agent)).or_default().push(usage);
+    /// Counts a job on an agent's machine.
+    pub(crate) fn hold(&mut self, agent: &'a Agent, job: JobId, usage: HostUsage) {
+        if usage.own_bytes > 0 {
+            self.held.entry(Machine::of(agent)).or_default().push((job, usage));
         }
     }
 
     pub(crate) fn release(&mut self, agent: &'a Agent, job: JobId) {
         if let Some(jobs) = self.held.get_mut(&Machine::of(agent)) {
-            jobs.retain(|it| it.job != job);
+            jobs.retain(|(it, _)| *it != job);
         }
     }
 
     /// Keeps later jobs from the memory that a waiting job needs on an agent's machine.
-    pub(crate) fn set_aside(&mut self, agent: &'a Agent, bytes: ByteSize) {
-        *self.awaited.entry(Machine::of(agent)).or_default() += bytes.0;
+    pub(crate) fn set_aside(&mut self, agent: &'a Agent, usage: HostUsage) {
+        if usage.own_bytes > 0 {
+            self.awaited.entry(Machine::of(agent)).or_default().push(usage);
+        }
     }
 
     /// Undoes all [`Self::set_aside`].

@@ -17,7 +17,7 @@ mod room;
 use fleetune_estimate::internal::StreamingLevel;
 use fleetune_shared::ByteSize;
 
-pub(crate) use self::hosts::Hosts;
+pub(crate) use self::hosts::{HostUsage, Hosts, host_bytes_of_jobs};
 pub use self::obstacle::Obstacle;
 pub(crate) use self::room::{Avoidance, Room};
 use crate::state::bookings::BookingLookups;
@@ -36,7 +36,20 @@ pub struct GpuPlan {
     pub level: Option<StreamingLevel>,
 }
 
+/// Returns whether a GPU with this answer lets the fleet accept the job. A job waits for an owner to allow its
+/// rewards, so they do not count.
+#[must_use]
+pub fn is_accepted(answer: &Result<GpuPlan, Obstacle>) -> bool {
+    matches!(answer, Ok(_) | Err(Obstacle::Rewards))
+}
+
 impl GpuPlan {
+    /// Returns what the job takes of its machine.
+    pub(crate) fn host_usage(&self) -> HostUsage {
+        let reserve_bytes = self.host_reserve.0;
+        HostUsage { own_bytes: self.host_bytes.0 - reserve_bytes, reserve_bytes }
+    }
+
     /// Returns how many times as long a step takes as with all weights on the GPU.
     pub(crate) fn slowdown(&self) -> f64 {
         self.level.map_or(1.0, |level| level.slowdown())
@@ -62,8 +75,21 @@ impl State {
         if let Some((needed, lockable)) = self.lacks_lock(request, agent, &plan) {
             return Err(Obstacle::LockBesidePrograms { needed, lockable });
         }
-        room.admit(request, &plan)?;
+        room.admit(request, &plan, self.programs_beside(request, room, &plan))?;
         Ok(plan)
+    }
+
+    /// Returns the host memory of other programs that a plan has to leave. Only a trainer that locks memory
+    /// refuses to start beside them, since the system can swap any other.
+    fn programs_beside(
+        &self,
+        request: &ResourceRequest,
+        room: &Room<'_>,
+        plan: &GpuPlan,
+    ) -> ByteSize {
+        let locks = request.host.locked_on(room.agent.family.device, plan.level).0 > 0;
+        let link = (locks && room.has_programs).then(|| self.host_link(&room.agent.name));
+        link.and_then(|it| it.programs_bytes).unwrap_or_default()
     }
 
     /// Returns whether an agent could run a request, if its GPU were large enough and empty.

@@ -44,10 +44,12 @@ pub enum Obstacle {
         /// Time for which other agents are still preferred.
         for_ms: u64,
     },
-    /// Other programs on the GPU make the job stream more than the machine holds.
+    /// Other programs use the machine's memory, or so much of the GPU's that the job would stream too much.
     HostBesidePrograms {
         /// Host memory of the job.
         needed: ByteSize,
+        /// Host memory of other programs.
+        programs: ByteSize,
         /// Memory of the machine.
         total: ByteSize,
     },
@@ -57,6 +59,8 @@ pub enum Obstacle {
         needed: ByteSize,
         /// Host memory that other jobs hold or wait for.
         held: ByteSize,
+        /// Host memory of other programs.
+        programs: ByteSize,
         /// Memory of the machine.
         total: ByteSize,
     },
@@ -120,14 +124,23 @@ impl Obstacle {
                 "an attempt at this job failed there: other agents are preferred for {}",
                 format_duration(for_ms)
             ),
-            Self::HostBesidePrograms { needed, total } => format!(
+            Self::HostBesidePrograms { needed, programs: ByteSize(0), total } => format!(
                 "beside the other programs on its GPU the job needs {needed} of host memory, and the \
                  machine has {total}"
             ),
-            Self::HostHeld { needed, held, total } => format!(
-                "the job needs {needed} of host memory, and other jobs hold {held} of the machine's \
-                 {total}"
+            Self::HostBesidePrograms { needed, programs, total } => format!(
+                "the job needs {needed} of host memory, and other programs use {programs} of the \
+                 machine's {total}"
             ),
+            Self::HostHeld { needed, held, programs, total } => {
+                let beside =
+                    (programs.0 > 0).then(|| format!(", beside {programs} of other programs"));
+                format!(
+                    "the job needs {needed} of host memory, and other jobs hold {held} of the machine's \
+                     {total}{}",
+                    beside.unwrap_or_default()
+                )
+            }
             Self::AntiAffinity => format!("runs another job of `{}`", request.anti_affinity()?),
             Self::TooSmall | Self::Busy | Self::Full => return None,
         })

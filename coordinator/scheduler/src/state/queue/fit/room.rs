@@ -19,6 +19,8 @@ pub(crate) struct Room<'a> {
     pub(super) agent: &'a Agent,
     /// Memory for all jobs, without that of other programs.
     pub(super) vram_bytes_usable: ByteSize,
+    /// Whether other programs use the machine's memory.
+    pub(super) has_programs: bool,
     /// Memory and number of the jobs on the GPU, including leaving jobs and those that a round has placed.
     vram_bytes_reserved: u64,
     jobs: u32,
@@ -37,6 +39,7 @@ impl<'a> Room<'a> {
         Self {
             agent,
             vram_bytes_usable: agent.offer.gpu.usable(),
+            has_programs: false,
             vram_bytes_reserved: 0,
             jobs: 0,
             reservations: &[],
@@ -49,7 +52,7 @@ impl<'a> Room<'a> {
 
     /// Returns the GPU once all jobs of its machine have ended. Other programs stay.
     pub(crate) fn without_jobs(agent: &'a Agent) -> Self {
-        Self { vram_bytes_usable: agent.offer.usable(), ..Self::empty(agent) }
+        Self { vram_bytes_usable: agent.offer.usable(), has_programs: true, ..Self::empty(agent) }
     }
 
     /// Returns the GPU as it is now.
@@ -73,8 +76,15 @@ impl<'a> Room<'a> {
         vram_bytes_reserved: u64,
         jobs: u32,
     ) -> Self {
-        let hosts = Some(hosts);
-        Self { vram_bytes_usable, vram_bytes_reserved, jobs, hosts, ..Self::empty(agent) }
+        let (hosts, has_programs) = (Some(hosts), true);
+        Self {
+            vram_bytes_usable,
+            has_programs,
+            vram_bytes_reserved,
+            jobs,
+            hosts,
+            ..Self::empty(agent)
+        }
     }
 
     /// Names the counted jobs: by their reservations, or else by their anti-affinity labels.
@@ -110,8 +120,14 @@ impl<'a> Room<'a> {
         ByteSize(self.vram_bytes_usable.0.saturating_sub(self.staying().0.0))
     }
 
-    /// Checks the obstacles that pass: with time, or when other jobs and programs end.
-    pub(super) fn admit(&self, request: &ResourceRequest, plan: &GpuPlan) -> Result<(), Obstacle> {
+    /// Checks the obstacles that pass: with time, or when other jobs and programs end. The plan has to
+    /// leave `programs` of the machine's memory.
+    pub(super) fn admit(
+        &self,
+        request: &ResourceRequest,
+        plan: &GpuPlan,
+        programs: ByteSize,
+    ) -> Result<(), Obstacle> {
         let (agent, (reserved, jobs)) = (self.agent, self.staying());
         let is_full = jobs >= agent.jobs_max();
         if is_full && jobs < agent.offer.jobs_max() {
@@ -122,7 +138,7 @@ impl<'a> Room<'a> {
         {
             return Err(Obstacle::Avoided { for_ms: until_ms - now_ms });
         }
-        self.admit_to_host(plan)?;
+        self.admit_to_host(plan, programs)?;
         if plan.vram_bytes.0 > self.vram_bytes_usable.0.saturating_sub(reserved.0) {
             return Err(Obstacle::Busy);
         }
@@ -132,19 +148,20 @@ impl<'a> Room<'a> {
         if is_full { Err(Obstacle::Full) } else { Ok(()) }
     }
 
-    fn admit_to_host(&self, plan: &GpuPlan) -> Result<(), Obstacle> {
+    fn admit_to_host(&self, plan: &GpuPlan, programs: ByteSize) -> Result<(), Obstacle> {
         let needed = plan.host_bytes;
         let Some(total) = self.agent.offer.host_memory_bytes.filter(|_| needed.0 > 0) else {
             return Ok(());
         };
-        if needed > total {
-            return Err(Obstacle::HostBesidePrograms { needed, total });
+        let left = total.0.saturating_sub(programs.0);
+        if needed.0 > left {
+            return Err(Obstacle::HostBesidePrograms { needed, programs, total });
         }
         let held = self
             .hosts
             .map_or(ByteSize(0), |hosts| hosts.held(self.agent, plan.host_reserve, self.leaves));
-        if held.0 + needed.0 > total.0 {
-            return Err(Obstacle::HostHeld { needed, held, total });
+        if held.0 + needed.0 > left {
+            return Err(Obstacle::HostHeld { needed, held, programs, total });
         }
         Ok(())
     }
