@@ -29,7 +29,7 @@ pub(crate) struct MeasuredFleet {
     pub(crate) speeds: Result<ThroughputStats, String>,
     /// Empty if the coordinator is too old to tell them. The error says why they cannot be read.
     corrections: Result<EstimateCalibration, String>,
-    host_links: BTreeMap<AgentName, HostLink>,
+    pub(crate) host_links: BTreeMap<AgentName, HostLink>,
 }
 
 impl MeasuredFleet {

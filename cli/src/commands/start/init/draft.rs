@@ -78,11 +78,13 @@ pub(super) struct Draft {
     comments: Map<String, Value>,
     /// Values of `--set`, which have the last word.
     changes: Changes,
+    /// Kind of the first scorer, if `init` has chosen the scorers.
+    pub(super) proposed_scorer: Option<String>,
 }
 
 impl Draft {
     pub(super) fn new(changes: Changes) -> Self {
-        Self { keys: Map::new(), comments: Map::new(), changes }
+        Self { keys: Map::new(), comments: Map::new(), changes, proposed_scorer: None }
     }
 
     /// Proposes a value. The comment may be empty.

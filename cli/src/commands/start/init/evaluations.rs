@@ -7,9 +7,13 @@ use fleetune_shared::{Device, Recipe};
 const ANSWERS_PER_PASS: f64 = 16.0;
 /// Part of the time of training that evaluations may add.
 const SHARE: f64 = 0.1;
+/// Part of the time of training above which one evaluation's answers are too slow. The base answers too.
+const ANSWERS_SHARE_MAX: f64 = 0.25;
+/// Decoding passes for the sample answers of one model, which a run without scored answers gives.
+const SAMPLE_PASSES: f64 = 200.0;
 /// Fewest evaluations of a run that has that many steps, whatever they cost: one for each of the usual
-/// three epochs. With fewer, the best weights could hardly be chosen. Streamed blocks are the exception:
-/// each decoding pass copies them, so that three evaluations could take longer than the training.
+/// three epochs. With fewer, the best weights could hardly be chosen. Answers with streamed blocks are
+/// the exception: each decoding pass copies the blocks, so that three evaluations could take longer than the training.
 const FEWEST: u64 = 3;
 /// Evaluations that make a good curve. Cheap ones are up to 2.5 times as many, for a round interval.
 const ENOUGH: u64 = 10;
@@ -43,6 +47,26 @@ impl Validation {
         )
     }
 
+    /// Returns the tokens that `steps` steps of `recipe` train.
+    fn trained_tokens(&self, recipe: &Recipe, steps: u64) -> f64 {
+        let step_rows = (recipe.batching.micro_batch * recipe.batching.accumulation) as f64;
+        steps as f64 * step_rows * self.row_tokens
+    }
+
+    /// Returns whether streamed blocks make one evaluation of `recipe` slow beside its `steps`, and slower than
+    /// the sample answers that the run would give instead.
+    pub(super) fn has_slow_answers(
+        &self,
+        recipe: &Recipe,
+        device: Device,
+        answer_factor: f64,
+        steps: u64,
+    ) -> bool {
+        let samples = evaluation_cost(device, 0.0, answer_factor * SAMPLE_PASSES);
+        let most = samples.max(ANSWERS_SHARE_MAX * self.trained_tokens(recipe, steps));
+        answer_factor > 1.0 && self.cost(recipe, device, answer_factor) > most
+    }
+
     /// Returns the steps between two evaluations of a run of `recipe` that has `steps` steps. Streamed blocks
     /// make a decoding pass cost `answer_factor` times as many tokens of training.
     ///
@@ -55,11 +79,14 @@ impl Validation {
         answer_factor: f64,
         steps: u64,
     ) -> u64 {
-        let step_rows = (recipe.batching.micro_batch * recipe.batching.accumulation) as f64;
-        let training = steps as f64 * step_rows * self.row_tokens;
-        let affordable =
-            (SHARE * training / self.cost(recipe, device, answer_factor).max(1.0)) as u64;
-        let fewest = if answer_factor > 1.0 { 1 } else { FEWEST };
+        let mut allowed = SHARE * self.trained_tokens(recipe, steps);
+        let generates = recipe.evaluation.tasks.is_some();
+        if !generates {
+            // The copies for the sample answers of the base and of the result.
+            allowed -= evaluation_cost(device, 0.0, (answer_factor - 1.0) * 2.0 * SAMPLE_PASSES);
+        }
+        let affordable = (allowed / self.cost(recipe, device, answer_factor).max(1.0)) as u64;
+        let fewest = if generates && answer_factor > 1.0 { 1 } else { FEWEST };
         steps.div_ceil(affordable.max(fewest)).max(round_interval(steps))
     }
 }

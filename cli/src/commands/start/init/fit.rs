@@ -19,8 +19,8 @@ use crate::recipe::keys_of;
 const RANK: usize = 16;
 /// Tokens below which rows are not shortened to fit, and the step in which they are.
 const LENGTH_MIN: u64 = 256;
-/// Host memory that shortened rows leave to the programs of a desktop. Placement does not count those programs,
-/// and a trainer does not start beside them if the run fills the machine.
+/// Host memory that shortened rows leave to the programs of a desktop. A job that fills its machine would wait
+/// until the owner closes them.
 const PROGRAMS_BYTES: ByteSize = ByteSize(4 << 30);
 
 /// Storage of the base model, from the most exact to the smallest.

@@ -29,14 +29,14 @@ pub(super) fn rows_per_step(rows: u64) -> u64 {
 }
 
 /// Adds the length of the run, its learning rate and its evaluations. A decoding
-/// pass costs `answer_factor` times its usual share of the training.
+/// pass costs `answer_factor` times its usual share of the training. Returns the number of steps.
 pub(super) fn describe(
     draft: &mut Draft,
     rows: &Rows,
     model: &ModelSpec,
     device: Device,
     answer_factor: f64,
-) -> Result<(), Failure> {
+) -> Result<u64, Failure> {
     let before = draft.recipe()?;
     let rows_per_step = (before.batching.micro_batch * before.batching.accumulation) as u64;
     let epoch_steps = rows.trained.div_ceil(rows_per_step).max(1);
@@ -74,5 +74,5 @@ pub(super) fn describe(
         draft.put("eval_steps", interval, &format!("about {evaluations}"));
         draft.put("load_best_model_at_end", true, "keep the weights of the best evaluation");
     }
-    Ok(())
+    Ok(steps)
 }

@@ -57,9 +57,22 @@ pub(super) fn describe(draft: &mut Draft, kind: &Kind) -> Result<(), Failure> {
         && is_open(draft)?
         && draft.recipe()?.data.held_out != HeldOut::None
     {
+        let of_options = || scorers[0].as_object()?.keys().next().map(String::as_str);
+        draft.proposed_scorer = scorers[0].as_str().or_else(of_options).map(str::to_owned);
         draft.put("scorers", scorers, comment);
     }
     Ok(())
+}
+
+/// Removes the scorers of [`describe`] and their limit, and returns the kind of the first. `None` if there are
+/// none, or if the user has chosen a key of generated answers.
+pub(super) fn withdraw(draft: &mut Draft) -> Option<String> {
+    let chosen =
+        ["scorers", "predict_with_generate", "eval_max_new_tokens", "metric_for_best_model"];
+    let kind = draft.proposed_scorer.take().filter(|_| !draft.is_given(&chosen))?;
+    draft.remove("scorers");
+    draft.remove("eval_max_new_tokens");
+    Some(kind)
 }
 
 /// Limits the answers that scorers read. Those of the rows have up to `tokens`, and the model has

@@ -49,8 +49,12 @@ fn written_on(
     tokens: u64,
     pairs: &[&str],
 ) -> Result<String, Failure> {
-    let target = Target::of_fleet(fleet, &draft(pairs).recipe()?.requirements).unwrap();
-    let rows = Rows {
+    written_from(draft(pairs), model, fleet, &rows_of(tokens))
+}
+
+/// Returns 1,000 rows with short answers.
+fn rows_of(tokens: u64) -> Rows {
+    Rows {
         is_in_blocks: false,
         trained: 1000,
         is_counted: true,
@@ -72,10 +76,17 @@ fn written_on(
         first: Vec::new(),
         images: None,
         vision: None,
-    };
-    let mut draft = draft(pairs);
-    let fitted = fit::choose(&mut draft, model, &target, &rows, 16)?;
-    schedule::describe(&mut draft, &rows, model, target.device(), fitted.answer_factor)?;
+    }
+}
+
+fn written_from(
+    mut draft: Draft,
+    model: &ModelSpec,
+    fleet: MeasuredFleet,
+    rows: &Rows,
+) -> Result<String, Failure> {
+    let target = Target::of_fleet(fleet, &draft.recipe()?.requirements).unwrap();
+    let fitted = run::describe(&mut draft, model, &target, rows, 16)?;
     let text = draft.yaml(&fitted.summary)?;
     let recipe = Recipe::read(&text)?.fit_model(model)?;
     let asked = if text.contains("No connected agent") { target.with_any_agents() } else { target };

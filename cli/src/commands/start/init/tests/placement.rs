@@ -4,6 +4,7 @@ use fleetune_estimate::Sizer;
 use fleetune_estimate::compat::TorchVariant;
 use fleetune_scheduler::explain;
 use fleetune_scheduler::state::{ClockReading, Command};
+use fleetune_shared::internal::HostLink;
 use fleetune_shared::view::Verdict;
 use fleetune_shared::{JobSpec, Work};
 use rand::{RngExt, SeedableRng};
@@ -24,6 +25,15 @@ fn agent(card: &str, host_gib: u64) -> Offer {
     }
 }
 
+/// Returns desktops with an RTX 3080 and an RTX 4000 Ada, whose other programs use some GiB.
+fn desktops(host_gib: u64, programs_gib: u64) -> MeasuredFleet {
+    let mut fleet = fleet_of(["RTX 3080", "RTX 4000 Ada"].map(|card| agent(card, host_gib)));
+    let programs_bytes = Some(ByteSize(programs_gib << 30));
+    let link = HostLink { whole_machine: true, programs_bytes, ..HostLink::default() };
+    fleet.host_links.values_mut().for_each(|it| *it = link);
+    fleet
+}
+
 /// Returns the keys and the text of a recipe for an RTX 3080 and an RTX 4000 Ada.
 fn for_two_cards(name: &str, tokens: u64, host_gib: u64, pairs: &[&str]) -> (RecipeKeys, String) {
     let fleet = fleet_of(["RTX 3080", "RTX 4000 Ada"].map(|card| agent(card, host_gib)));
@@ -41,11 +51,45 @@ fn rows_that_a_card_holds_by_offloading_are_not_cut() {
 #[test]
 #[ignore = "slow"]
 fn rows_that_are_cut_for_host_memory_leave_some_to_the_programs_of_a_desktop() {
-    let (file, text) = for_two_cards("llama-3.1-8b", 30_000, 16, &[]);
     let model = model("llama-3.1-8b");
-    let recipe = Recipe::read(&text).unwrap().fit_model(&model).unwrap();
-    let needed = fleetune_estimate::estimate_host(&model, &recipe, Device::Cuda).needed();
-    assert!(needed <= ByteSize(12 << 30) && file.max_length > Some(16_000), "{needed}: {text}");
+    let needed_gib = |text: &str| {
+        let recipe = Recipe::read(text).unwrap().fit_model(&model).unwrap();
+        fleetune_estimate::estimate_host(&model, &recipe, Device::Cuda).needed().0 >> 30
+    };
+    let on_desktops = written_on(&model, desktops(16, 2), 30_000, &[]).unwrap();
+    let (_, under_limits) = for_two_cards("llama-3.1-8b", 30_000, 16, &[]);
+    assert_eq!([&on_desktops, &under_limits].map(|it| needed_gib(it)), [11, 15], "{on_desktops}");
+}
+
+#[test]
+fn a_machine_whose_programs_leave_too_little_is_named() {
+    let text = written_on(&model("qwen3-32b"), desktops(24, 6), 1_024, &[]).unwrap();
+    let waits =
+        Vec::from_iter(text.lines().filter(|it| it.contains("Other programs use 6.00 GiB")));
+    assert!(matches!(waits[..], [line] if line.contains("RTX 3080")), "{text}");
+}
+
+#[test]
+#[ignore = "slow"]
+fn the_loss_ranks_if_streamed_blocks_make_the_proposed_score_slow() {
+    for (name, answer_tokens, pairs, is_scored) in [
+        ("qwen3-32b", 150, &[][..], false),
+        ("qwen3-32b", 150, &["metric_for_best_model=rougeL"], true),
+        ("qwen3-32b", 150, &["scorers=[rougeL]"], true),
+        ("qwen3-32b", 4, &[], true),
+        ("llama-3.1-8b", 150, &[], true),
+    ] {
+        let mut draft = draft(pairs);
+        score::describe(&mut draft, &answer::Kind::Long).unwrap();
+        score::limit_answers(&mut draft, 4 * answer_tokens, 8_192).unwrap();
+        let answer_tokens = answer_tokens as f64;
+        let validation = Validation { rows: 100, tasks: 100, row_tokens: 240.0, answer_tokens };
+        let rows = Rows { validation, ..rows_of(1_024) };
+        let text = written_from(draft, &model(name), desktops(32, 4), &rows).unwrap();
+        assert_eq!(RecipeKeys::read(&text).unwrap().has_scorers(), is_scored, "{text}");
+        assert_eq!(text.contains("`--score rougeL` scores them anyway"), !is_scored, "{text}");
+        assert!(is_scored || text.contains("about 3 evaluations"), "{text}");
+    }
 }
 
 #[test]
