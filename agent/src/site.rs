@@ -18,7 +18,7 @@ use tracing::{debug, warn};
 use crate::owner::Hours;
 
 /// Interval between readings of the machine's memory.
-const READ_INTERVAL: Duration = Duration::from_secs(2);
+const READ_INTERVAL: Duration = Duration::from_secs(5);
 /// Longest time between two reports. An unchanged reading means something else once a job has ended.
 const RENEW_WITHIN: Duration = Duration::from_mins(1);
 
@@ -48,20 +48,20 @@ pub(crate) fn with_used_memory(site: &AgentSite) -> AgentSite {
     AgentSite { host_bytes_used: site.host_link.whole_machine.then(used).flatten(), ..site.clone() }
 }
 
-/// Reports a site again whenever its used memory is due. Returns at once if the site has none.
-pub(crate) async fn renew(client: Client, mut reported: AgentSite) {
-    let mut reported_at = Instant::now();
-    while let Some(before) = reported.host_bytes_used {
+/// Reports a site once its agent has joined, and again whenever its used memory is due. Returns at once if the
+/// site has none.
+pub(crate) async fn renew(client: Client, mut site: AgentSite) {
+    let mut last: Option<(ByteSize, Instant)> = None;
+    while let Some(now) = site.host_bytes_used {
+        if last.is_none_or(|(before, at)| is_due(before, now, at.elapsed())) {
+            // The next reading repeats a failed report, and the session tells of a lost coordinator.
+            match timeout(RENEW_WITHIN, Box::pin(report_site(&client, &site))).await {
+                Ok(Ok(())) => last = Some((now, Instant::now())),
+                failure => debug!(?failure, "the used host memory was not reported"),
+            }
+        }
         sleep(READ_INTERVAL).await;
-        let site = with_used_memory(&reported);
-        if !site.host_bytes_used.is_some_and(|now| is_due(before, now, reported_at.elapsed())) {
-            continue;
-        }
-        // The next reading repeats a failed report, and the session tells of a lost coordinator.
-        match timeout(RENEW_WITHIN, Box::pin(report_site(&client, &site))).await {
-            Ok(Ok(())) => (reported, reported_at) = (site, Instant::now()),
-            failure => debug!(?failure, "the used host memory was not reported"),
-        }
+        site = with_used_memory(&site);
     }
 }
 
@@ -88,6 +88,6 @@ mod tests {
         let due = |mib: u64, seconds| {
             is_due(ByteSize(4096 << 20), ByteSize(mib << 20), Duration::from_secs(seconds))
         };
-        assert!(!due(4200, 59) && due(4200, 60) && due(4352, 2) && due(3840, 2));
+        assert!(!due(4200, 59) && due(4200, 60) && due(4608, 5) && due(3584, 5));
     }
 }

@@ -14,8 +14,8 @@ from record import BenchmarkError
 
 # Gigabit Ethernet, less its headers.
 LINK_BYTES_PER_SECOND = 117e6
-# Assumed: the start of a trainer with its checks, and quantising the base.
-START_SECONDS, QUANTISING_SECONDS = 15.0, 80.0
+# Assumed for a base of 8B in 16 bits, and in proportion for others: the start of a trainer with its checks, and quantising the base.
+START_SECONDS, QUANTISING_SECONDS, BASE_BYTES = 15.0, 80.0, 16.06e9
 
 STEPS, ANSWERS, LOSS, OTHER, TEST = USES = ("training steps", "validation answers", "validation loss", "starts and uploads", "test")
 
@@ -57,6 +57,11 @@ class Measured(NamedTuple):
     base_bytes: int
     hosts: dict[str, Host] | None = None
     holds_rows: bool = True
+
+    @property
+    def scale(self) -> float:
+        """The size of the base beside that of the assumed times."""
+        return self.base_bytes / BASE_BYTES
 
     def runs_on(self, card: int) -> CardRuns:
         return self.runs[CARDS[card].gpu.name]
@@ -102,14 +107,15 @@ def trial_on(measured: Measured, card: int, is_later: bool) -> Trial:
     steps[-1][OTHER] = run.adapter_bytes / LINK_BYTES_PER_SECOND
     steps[-1][ANSWERS] += run.samples_seconds
     of_base = (run.answers_seconds + run.samples_seconds) * opening.answers_base
-    start = {OTHER: START_SECONDS, ANSWERS: of_base, LOSS: 0 if is_later else reuse.saved_seconds}
-    return Trial(start, {OTHER: START_SECONDS + 2 * run.checkpoint_bytes / LINK_BYTES_PER_SECOND}, steps)
+    loading = START_SECONDS * measured.scale
+    start = {OTHER: loading, ANSWERS: of_base, LOSS: 0 if is_later else reuse.saved_seconds}
+    return Trial(start, {OTHER: loading + 2 * run.checkpoint_bytes / LINK_BYTES_PER_SECOND}, steps)
 
 
 def arrivals(measured: Measured, in_turn: bool) -> list[float]:
     """Returns when each card can load the base in a first sweep. They get it one after another, or all share the link to the end."""
     count = len(measured.cards)
-    return [(place + 1 if in_turn else count) * measured.base_bytes / LINK_BYTES_PER_SECOND + QUANTISING_SECONDS for place in range(count)]
+    return [(place + 1 if in_turn else count) * measured.base_bytes / LINK_BYTES_PER_SECOND + QUANTISING_SECONDS * measured.scale for place in range(count)]
 
 
 def simulate(simulator: list[str], measured: Measured, ready: list[float]) -> Outcome:
@@ -134,5 +140,5 @@ def simulate(simulator: list[str], measured: Measured, ready: list[float]) -> Ou
                 uses[use] += seconds
     last = max(attempts, key=lambda attempt: attempt["ended_ms"])
     # The base is tested too.
-    uses[TEST] = START_SECONDS + 2 * measured.runs_on(measured.cards[last["card"]]).test_seconds
+    uses[TEST] = START_SECONDS * measured.scale + 2 * measured.runs_on(measured.cards[last["card"]]).test_seconds
     return Outcome(last["ended_ms"] / 1e3 + uses[TEST], len({attempt["card"] for attempt in attempts}), uses)

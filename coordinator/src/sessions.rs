@@ -117,8 +117,8 @@ impl Sessions {
         Some(clock.now_ms().saturating_sub(*open.liveness.last_contact_ms.get(agent)?))
     }
 
-    /// Keeps a site for the next session of its agent. An open session on the same machine takes its memory
-    /// of other programs.
+    /// Keeps a site for the next session of its agent. An open session on the same machine gets the new
+    /// `programs_bytes`.
     pub(crate) fn expect_site(&self, site: AgentSite) {
         let mut open = self.lock();
         let current = open.sessions.get_mut(&site.agent).and_then(|line| line.site.as_mut());
@@ -288,6 +288,21 @@ mod tests {
             let _open = sessions.open(&agent, None, site, &Clock::start());
             assert_eq!(sessions.changes_of_sites(|_| reports, |_, _| Some(())).len(), erased);
         }
+    }
+
+    #[test]
+    fn only_its_own_machine_renews_the_programs_of_an_open_session() {
+        let (sessions, agent) = (Sessions::default(), "desk".parse::<AgentName>().unwrap());
+        let on = |machine: &str| site(&agent, Some(machine.into()));
+        let _open = sessions.open(&agent, None, Some(on("own")), &Clock::start());
+        for (machine, bytes) in [("own", 1), ("other", 2)] {
+            let mut renewed = on(machine);
+            renewed.host_link.programs_bytes = Some(fleetune_shared::ByteSize(bytes));
+            sessions.expect_site(renewed);
+        }
+        let programs =
+            sessions.changes_of_sites(|_| true, |_, site| site?.host_link.programs_bytes);
+        assert_eq!(programs, [fleetune_shared::ByteSize(1)]);
     }
 
     #[test]

@@ -10,7 +10,7 @@ use crate::ByteSize;
 const BUS_BYTES_PER_SECOND: RangeInclusive<u64> = 1_000_000..=10_000_000_000_000;
 
 /// Smallest change of a machine's used memory that an agent reports, and that the log records.
-pub const HOST_BYTES_CHANGE_MIN: u64 = 256 << 20;
+pub const HOST_BYTES_CHANGE_MIN: u64 = 512 << 20;
 
 /// Speed and size of the host memory from which a GPU can stream. By default, nothing is measured.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

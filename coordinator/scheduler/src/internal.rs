@@ -61,6 +61,7 @@ pub mod bookings {
 
 /// Whether a job fits a GPU.
 pub mod fit {
+    pub use crate::state::host_links::programs_note;
     pub use crate::state::idle_fleet::{GpuAnswer, IdleFleet};
     pub use crate::state::queue::fit::{GpuPlan, Obstacle, is_accepted};
     pub use crate::state::queue::streamed::streaming_note;

@@ -25,7 +25,7 @@ impl AgentSites {
         // Only the leader will get the session.
         self.0.node.read_barrier().await?;
         let of_programs = |used| self.0.state(|it| host_bytes_of_programs(it, &site.agent, used));
-        site.host_link.programs_bytes = site.host_bytes_used.map(of_programs);
+        site.host_link.programs_bytes = site.host_bytes_used.and_then(of_programs);
         self.0.sessions.expect_site(site);
         Ok(to_json(&()))
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use fleetune_estimate::HostMemory;
 use fleetune_estimate::internal::host_of_job;
 use fleetune_scheduler::admit::{self, Admitted, Part};
-use fleetune_scheduler::internal::fit::streaming_note;
+use fleetune_scheduler::internal::fit::{programs_note, streaming_note};
 use fleetune_scheduler::internal::workers::shown_phase;
 use fleetune_scheduler::internal::{HasEnding, jobs_to_run, judge_warning};
 use fleetune_scheduler::serving;
@@ -151,6 +151,11 @@ impl Valid {
         });
         let most = locked.max_by_key(HostMemory::locked)?;
         Some(format!("on a GPU, training uses `activation_offloading` and locks up to {most}"))
+    }
+
+    /// Says if the last of its jobs would wait for other programs to free host memory.
+    pub(super) fn programs_warning(&self, state: &State) -> Option<String> {
+        programs_note(state, self.jobs().iter().chain(jobs_to_run(&self.parts)).last()?)
     }
 
     /// Says what `layer_offloading` does on the smallest GPU that needs it for one of the jobs, or that it

@@ -67,6 +67,7 @@ async fn check(
                 warnings.extend(part.fit_warnings(state));
             }
             warnings.extend(valid.judge_warnings(state));
+            warnings.extend(valid.programs_warning(state));
             let of_job = |job| awaited_permission(state, job);
             let of_parts = valid.parts.iter().map(|part| part.jobs.iter().find_map(of_job));
             let awaited = valid.jobs().iter().map(of_job).chain(of_parts).collect();

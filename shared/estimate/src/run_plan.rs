@@ -97,7 +97,7 @@ impl RunPlan {
             .filter(|bytes| (1..=lockable.0).contains(&bytes.0));
         let (base, mut rows) = (Base::of(model), passes.choices(model, recipe, device));
         if passes == Passes::Open && learns_online(recipe) && recipe.offloads(device) {
-            // Larger passes would lock more than placement has counted and compared with the driver's limit.
+            // Larger passes lock more, which neither a fleet nor the driver may allow.
             let most = least_host(model, recipe, device).locked().0;
             let host =
                 |pass_rows| Self { pass_rows, ..Self::default() }.host(model, recipe, device);

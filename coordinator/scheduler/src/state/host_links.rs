@@ -2,11 +2,11 @@
 
 use fleetune_estimate::internal::{StreamingLevel, host_reserve_beyond_need};
 use fleetune_shared::internal::{HOST_BYTES_CHANGE_MIN, HostLink};
-use fleetune_shared::{AgentName, ByteSize};
+use fleetune_shared::{AgentName, ByteSize, JobSpec};
 
-use super::State;
 use super::effect::{Effect, Outcome, done};
 use super::queue::fit::host_bytes_of_jobs;
+use super::{Agent, Obstacle, ResourceRequest, Room, State};
 
 /// Lowest level at which members read the [`HostLink`] of an agent.
 pub const HOST_LINK_LEVEL: u32 = 6;
@@ -17,19 +17,54 @@ pub fn logged_host_link(state: &State, agent: &AgentName) -> Option<HostLink> {
     state.agent(agent).map(|_| state.host_link(agent))
 }
 
-/// Returns the memory that other programs take on an agent's machine, of which `used` is not available.
+/// Returns the least memory that other programs take on an agent's machine, of which `used` is not available.
+/// `None` if the agent is not listed, since the jobs of its machine are then unknown.
 ///
-/// A job may not have taken its share yet, so the logged value stays while the reading allows it. For example,
-/// beside a job of 17 GiB, 4 GiB of programs stay 4 GiB with any reading from 4 to 21 GiB.
+/// Each job counts with all that it may take, so no job waits for memory that is free. For example, 12 GiB in
+/// use beside a job of 17 GiB that still loads give 0. The trainer's own check covers the rest.
 #[must_use]
-pub fn host_bytes_of_programs(state: &State, agent: &AgentName, used: ByteSize) -> ByteSize {
-    let of_jobs = state.agent(agent).map_or(0, |agent| host_bytes_of_jobs(state, agent).0);
-    let logged = state.host_link(agent).programs_bytes.unwrap_or_default().0;
-    let now = logged.clamp(used.0.saturating_sub(of_jobs), used.0);
-    ByteSize(if logged.abs_diff(now) < HOST_BYTES_CHANGE_MIN { logged } else { now })
+pub fn host_bytes_of_programs(
+    state: &State,
+    agent: &AgentName,
+    used: ByteSize,
+) -> Option<ByteSize> {
+    let now = ByteSize(used.0.saturating_sub(host_bytes_of_jobs(state, state.agent(agent)?).0));
+    let logged = state.host_link(agent).programs_bytes;
+    logged.filter(|it| it.0.abs_diff(now.0) < HOST_BYTES_CHANGE_MIN).or(Some(now))
+}
+
+/// Says on how many GPUs a job would wait for the other programs of their machines; `None` for none.
+#[must_use]
+pub fn programs_note(state: &State, spec: &JobSpec) -> Option<String> {
+    let request = Some(ResourceRequest::of(spec)).filter(|it| !it.host.is_none())?;
+    state.programs_note(&request, state.agents().filter(|it| it.is_schedulable()))
 }
 
 impl State {
+    /// Returns whether a request fits an agent, but not beside the other programs of its machine.
+    pub(crate) fn waits_for_programs(&self, request: &ResourceRequest, agent: &Agent) -> bool {
+        let answer = self.fit(request, &Room::without_jobs(agent));
+        matches!(answer, Err(Obstacle::HostBesidePrograms { programs, .. }) if programs.0 > 0)
+    }
+
+    /// Returns [`programs_note`] for some agents.
+    pub(crate) fn programs_note<'a>(
+        &self,
+        request: &ResourceRequest,
+        agents: impl Iterator<Item = &'a Agent>,
+    ) -> Option<String> {
+        let fitting =
+            Vec::from_iter(agents.filter(|it| self.fit(request, &Room::empty(it)).is_ok()));
+        let waiting = fitting.iter().filter(|it| self.waits_for_programs(request, it)).count();
+        (waiting > 0).then(|| {
+            format!(
+                "other programs now use host memory that the job needs, so it cannot start yet on \
+                 {waiting} of the GPUs that fit ({} in all); a GPU's owner can free memory",
+                fitting.len()
+            )
+        })
+    }
+
     /// Returns what an agent has measured. That is nothing for an older agent, and while a coordinator
     /// is older.
     pub(crate) fn host_link(&self, agent: &AgentName) -> HostLink {

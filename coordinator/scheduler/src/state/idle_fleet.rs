@@ -34,8 +34,8 @@ pub struct GpuAnswer {
     /// Memory that the plan leaves to the other programs of its machine; `None` without a plan that takes any, or
     /// if the agent offers only a part of its machine.
     pub host_bytes_left: Option<ByteSize>,
-    /// Host memory that other programs use now, if the job would wait for them to free some.
-    pub host_bytes_of_programs: Option<ByteSize>,
+    /// Whether those programs now use more than that.
+    pub waits_for_programs: bool,
     /// Text of the obstacle, which continues the GPU's name; `None` if the GPU is only too small.
     pub reason: Option<String>,
     /// Whether the plan keeps activations in host memory although the recipe does not say so.
@@ -43,6 +43,12 @@ pub struct GpuAnswer {
 }
 
 impl GpuAnswer {
+    /// Returns the answer without the memory that is left on its machine, in which equal agents differ.
+    #[must_use]
+    pub fn without_memory_left(self) -> Self {
+        Self { host_bytes_left: None, waits_for_programs: false, ..self }
+    }
+
     /// Returns whether the plan offloads or streams, because the GPU cannot hold the job as its recipe stands.
     #[must_use]
     pub fn uses_host_memory(&self) -> bool {
@@ -116,6 +122,45 @@ impl IdleFleet {
         recipe: &Recipe,
         encoders: ByteSize,
     ) -> Vec<GpuAnswer> {
+        let (request, is_offloaded) = self.request(model, recipe, encoders);
+        let answer = |agent: &Agent| {
+            let plan = self.state.fit(&request, &Room::empty(agent));
+            let host_bytes = plan.ok().map(|plan| plan.host_bytes.0).filter(|bytes| *bytes > 0);
+            let is_whole = self.state.host_link(&agent.name).whole_machine;
+            let host = agent.offer.host_memory_bytes.zip(host_bytes).filter(|_| is_whole);
+            GpuAnswer {
+                host_bytes_left: host.map(|(total, bytes)| ByteSize(total.0 - bytes)),
+                waits_for_programs: self.state.waits_for_programs(&request, agent),
+                gpu: agent.offer.gpu.clone(),
+                vram_bytes_needed: self.state.need(&request, agent.family),
+                reason: plan.err().and_then(|obstacle| obstacle.reason(&request, agent)),
+                offloads: plan
+                    .is_ok_and(|it| is_offloaded || it.level.is_some_and(|level| level.offloads)),
+                plan,
+            }
+        };
+        self.agents().into_iter().map(answer).collect()
+    }
+
+    /// Says on how many GPUs a prepared recipe would wait for other programs, as its submission would.
+    #[must_use]
+    pub fn programs_note(
+        &self,
+        model: &ModelSpec,
+        recipe: &Recipe,
+        encoders: ByteSize,
+    ) -> Option<String> {
+        self.state
+            .programs_note(&self.request(model, recipe, encoders).0, self.agents().into_iter())
+    }
+
+    /// Returns the request of a job with a recipe, and whether the fleet switches its offloading on.
+    fn request(
+        &self,
+        model: &ModelSpec,
+        recipe: &Recipe,
+        encoders: ByteSize,
+    ) -> (ResourceRequest, bool) {
         let mut asked = recipe.clone();
         if self.is_any_agent {
             asked.requirements = Requirements::default();
@@ -132,27 +177,7 @@ impl IdleFleet {
         if self.is_any_agent {
             request.reward_targets.clear();
         }
-        let answer = |agent: &Agent| {
-            let plan = self.state.fit(&request, &Room::empty(agent));
-            let host_bytes = plan.ok().map(|plan| plan.host_bytes.0).filter(|bytes| *bytes > 0);
-            let is_whole = self.state.host_link(&agent.name).whole_machine;
-            let host = agent.offer.host_memory_bytes.zip(host_bytes).filter(|_| is_whole);
-            let beside_programs = self.state.fit(&request, &Room::without_jobs(agent));
-            GpuAnswer {
-                host_bytes_left: host.map(|(total, bytes)| ByteSize(total.0 - bytes)),
-                host_bytes_of_programs: match beside_programs {
-                    Err(Obstacle::HostBesidePrograms { programs, .. }) => Some(programs),
-                    _ => None,
-                },
-                gpu: agent.offer.gpu.clone(),
-                vram_bytes_needed: self.state.need(&request, agent.family),
-                reason: plan.err().and_then(|obstacle| obstacle.reason(&request, agent)),
-                offloads: plan
-                    .is_ok_and(|it| is_offloaded || it.level.is_some_and(|level| level.offloads)),
-                plan,
-            }
-        };
-        self.agents().into_iter().map(answer).collect()
+        (request, is_offloaded)
     }
 
     pub(crate) fn state(&self) -> &State {

@@ -1,7 +1,7 @@
 //! Jobs with `layer_offloading` in a fleet.
 
 use fleetune_estimate::known_config;
-use fleetune_scheduler::internal::fit::IdleFleet;
+use fleetune_scheduler::internal::fit::{IdleFleet, programs_note};
 use fleetune_scheduler::internal::speed::{
     LEVEL, STREAMED_LEVEL, StepRates, relative_speed, with_timing, without_streamed_timing,
 };
@@ -172,7 +172,7 @@ fn whole_machine(agents: &[&str], host_gib: u64) -> Fleet {
 
 /// Logs that an agent has found these GiB of its machine in use. Returns those that count as other programs.
 fn report_used(fleet: &mut Fleet, agent: &str, gib: u64) -> u64 {
-    let programs = host_bytes_of_programs(&fleet.state, &name(agent), ByteSize(gib * GIB));
+    let programs = host_bytes_of_programs(&fleet.state, &name(agent), ByteSize(gib * GIB)).unwrap();
     let link =
         HostLink { whole_machine: true, programs_bytes: Some(programs), ..HostLink::default() };
     report_link(fleet, agent, link);
@@ -192,6 +192,8 @@ fn a_job_that_locks_memory_waits_for_other_programs_and_preempts_nobody() {
     fleet.settle();
     let preemptor = |fleet: &Fleet| fleet.job(small).lease().unwrap().preempted_by;
     assert_eq!(preemptor(&fleet), None);
+    let note = programs_note(&fleet.state, &fleet.job(id).spec.to_spec()).unwrap();
+    assert!(note.contains("on 1 of the GPUs that fit (1 in all)"), "{note}");
     let why = fleet.explain(id).summary;
     assert!(why.contains("other programs use 6.00 GiB of the machine's 24.00 GiB"), "{why}");
 
@@ -208,8 +210,9 @@ fn the_jobs_of_a_machine_do_not_count_as_its_programs() {
     assert_eq!(["a", "b"].map(|agent| report_used(&mut fleet, agent, 4)), [4, 4]);
     let first = submit(&mut fleet, "qwen3-32b");
     assert_eq!(fleet.place(first), Some("a"));
-    // The job has between 17 and 18 GiB: it starts, has loaded, and then the programs grow.
-    assert_eq!([5, 20, 32].map(|gib| report_used(&mut fleet, "b", gib)), [4, 4, 14]);
+    // The job has between 17 and 18 GiB: it starts, has loaded, and then the programs grow, shrink and grow.
+    assert_eq!([5, 22, 32, 22, 32].map(|gib| report_used(&mut fleet, "b", gib)), [0, 4, 14, 4, 14]);
+    assert_eq!(host_bytes_of_programs(&fleet.state, &name("new"), ByteSize(32 * GIB)), None);
     let second = submit(&mut fleet, "qwen3-32b");
     let why = fleet.explain(second).gpus.into_iter().filter_map(|it| it.reason).collect::<String>();
     assert!(fleet.place(second).is_none() && why.contains(", beside 14."), "{why}");

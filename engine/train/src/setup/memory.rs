@@ -107,12 +107,12 @@ pub(super) fn plan_under(
     let least = least_host(spec, &recipe, device);
     let limits = PlanLimits { budget: limit, lockable: spare_host_memory(order, least)?, passes };
     let mut plan = RunPlan::fastest(spec, &recipe, device, limits);
-    // Resumed online RL can have larger passes than this machine can spare the memory for.
+    // Resumed online RL can have larger passes than this machine can lock.
     let host = plan.host(spec, &recipe, device);
     if host.locked() > least.locked() {
         if matches!(passes, Passes::Fixed(_)) {
             require_host_memory(&host)?;
-        } else if host.locked().0 - least.locked().0 > limits.lockable.0 {
+        } else if lack_of_host_memory(&host)?.is_some() {
             let limits = PlanLimits { passes: Passes::Open, ..limits };
             plan = RunPlan::fastest(spec, &recipe, device, limits);
         }

@@ -256,7 +256,11 @@ impl Estimate {
         self.fit_storage(disk, &sizer, &agents, fallback, output)?;
         let (recipe, _) = self.prepared(disk, &sizer)?;
         let durations = match &sizer {
-            Sizer::Fleetune { model, .. } => fleet.durations(&recipe, model),
+            Sizer::Fleetune { model, .. } => {
+                let waits = fleet.measured.idle().programs_note(model, &recipe, encoders);
+                waits.inspect(|note| output.note(note));
+                fleet.durations(&recipe, model)
+            }
             Sizer::Torch { .. } => Durations::Absent,
         };
         Ok((self.report(&sizer, &recipe, &agents, encoders), durations))

@@ -77,7 +77,10 @@ impl Targets {
                 let fleets = cards.map(|gpu| IdleFleet::of_card(gpu, None, HostLink::default()));
                 fleets.flat_map(|fleet| fleet.answers(model, recipe, encoders)).collect()
             }
-            Self::Fleet(fleet) => fleet.answers(model, recipe, encoders),
+            Self::Fleet(fleet) => {
+                let answers = fleet.answers(model, recipe, encoders).into_iter();
+                answers.map(GpuAnswer::without_memory_left).collect()
+            }
         }
     }
 }

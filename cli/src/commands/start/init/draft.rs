@@ -78,7 +78,7 @@ pub(super) struct Draft {
     comments: Map<String, Value>,
     /// Values of `--set`, which have the last word.
     changes: Changes,
-    /// Kind of the first scorer, if `init` has chosen the scorers.
+    /// The first scorer as a word of a command, if `init` has chosen the scorers.
     pub(super) proposed_scorer: Option<String>,
 }
 

@@ -66,6 +66,8 @@ pub(super) struct Fitted {
     pub(super) need: ByteSize,
     /// Factor by which streamed blocks slow generated answers more than steps, on the slowest GPU.
     pub(super) answer_factor: f64,
+    /// Note on the GPUs where the job would now wait for other programs.
+    pub(super) wait: Option<String>,
 }
 
 /// Keys that a candidate differs in.
@@ -136,6 +138,7 @@ pub(super) fn choose(
         summary,
         need: streamed.map_or(need.total(), |level| level.need),
         answer_factor: factors.fold(1.0, f64::max),
+        wait: target.agents.programs_note(model, recipe, ByteSize(0)),
     };
     *draft = found.draft;
     rows.describe_length(draft, found.recipe.data.max_length as u64);
@@ -185,9 +188,13 @@ impl Search<'_> {
     }
 
     /// Returns the last of rising `lengths` that some GPU holds, and that leaves `spare` of its machine.
+    /// Unless `spare` is 0, the length also leaves what other programs use now.
     fn longest_of(&self, lengths: &[u64], spare: ByteSize) -> Result<Option<u64>, Failure> {
-        let is_roomy =
-            |it: &GpuAnswer| it.plan.is_ok() && it.host_bytes_left.is_none_or(|left| left >= spare);
+        let is_roomy = |it: &GpuAnswer| {
+            let is_short =
+                it.waits_for_programs || it.host_bytes_left.is_some_and(|left| left < spare);
+            it.plan.is_ok() && (spare.0 == 0 || !is_short)
+        };
         let (mut fitting, mut open) = (None, lengths);
         while let Some(middle) = open.get(open.len() / 2) {
             let found = self.with_host_memory(self.least(self.least_storage(), *middle)?)?;

@@ -89,7 +89,7 @@ use crate::recipe::{Changes, Listings, RecipeOnDisk, ResolvedRecipe, SetArgs, ab
 /// GPUs that can run the job. A micro-batch has several rows only if it leaves a margin on every GPU
 /// that one row fits. The recipe gets `activation_offloading` if more GPUs then take it, and
 /// `layer_offloading` if none does otherwise. Rows are shortened only if no GPU holds them even so,
-/// and then leave 4 GiB of host memory to a desktop's programs.
+/// and then leave 4 GiB of a whole machine to its other programs if they can.
 ///
 /// Images need a model with a vision tower. If an image has more than 512 tokens, the recipe gets
 /// the key that shrinks them. See `fleetune docs images`.
@@ -131,8 +131,8 @@ pub(crate) struct Init {
     /// several labels, `json_fields` for JSON, `normalized_match` and `token_f1` for answers of up
     /// to five words, `chrf` and `bleu` for translations, `chrf` and `exact_match` for code, and
     /// `rougeL` for other text. Up to 200 rows are then held out. Conversations and instruction
-    /// rows get no score without this flag, nor does a model whose streamed blocks would make one
-    /// evaluation take over a quarter of the training. `--set scorers=null` leaves only the loss.
+    /// rows get no score without this flag, nor do long answers of a model whose streamed blocks would
+    /// make one evaluation take over a quarter of the training. `--set scorers=null` leaves only the loss.
     #[arg(long, value_name = "ENTRY")]
     score: Vec<String>,
     #[command(flatten)]
@@ -209,6 +209,7 @@ impl Init {
         };
         let rows_per_step = schedule::rows_per_step(rows.trained / schedule::pace(&rows));
         let fitted = run::describe(&mut draft, &planned.spec, &target, &rows, rows_per_step)?;
+        fitted.wait.iter().for_each(|note| output.note(note));
         held_out::split_once(&mut draft)?;
         if self.sweep {
             let rate = draft.recipe()?.schedule.learning_rate;

@@ -8,6 +8,7 @@ use super::rows::Rows;
 use super::target::Target;
 use super::{schedule, score};
 use crate::Failure;
+use crate::output::sanitize_line;
 
 /// Fits a draft to its GPUs and gives it a schedule. If streamed blocks make scored answers too slow, it
 /// withdraws the scorers that `init` has proposed, and the summary says so.
@@ -28,11 +29,13 @@ pub(super) fn describe(
     let Some(scorer) = score::withdraw(&mut by_loss) else { return Ok(fitted) };
     *draft = by_loss;
     let fitted = fit::choose(draft, model, target, rows, rows_per_step)?;
+    // Sample answers are as slow as scored ones, but only a plan with scorers has their factor.
     schedule::describe(draft, rows, model, device, factor)?;
     let summary = format!(
         "{}\nThe loss chooses the best weights, because streamed blocks make answers slow; `--score \
          {scorer}` scores them anyway, in `init` or `eval`.",
-        fitted.summary
+        fitted.summary,
+        scorer = sanitize_line(&scorer),
     );
     Ok(Fitted { summary, ..fitted })
 }

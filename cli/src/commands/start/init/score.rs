@@ -1,10 +1,13 @@
 //! Keys that score the answers to the held-out rows, for answers that are no single class.
 
+use std::path::Path;
+
 use fleetune_shared::recipe::HeldOut;
 use serde_json::{Value, json};
 
 use super::answer::Kind;
 use super::draft::Draft;
+use super::shell_word;
 use crate::Failure;
 
 /// Number of held-out rows above which their answers would take much of the run.
@@ -57,18 +60,25 @@ pub(super) fn describe(draft: &mut Draft, kind: &Kind) -> Result<(), Failure> {
         && is_open(draft)?
         && draft.recipe()?.data.held_out != HeldOut::None
     {
-        let of_options = || scorers[0].as_object()?.keys().next().map(String::as_str);
-        draft.proposed_scorer = scorers[0].as_str().or_else(of_options).map(str::to_owned);
+        let with_options = || shell_word(Path::new(&scorers[0].to_string()));
+        draft.proposed_scorer = Some(scorers[0].as_str().map_or_else(with_options, str::to_owned));
         draft.put("scorers", scorers, comment);
     }
     Ok(())
 }
 
-/// Removes the scorers of [`describe`] and their limit, and returns the kind of the first. `None` if there are
-/// none, or if the user has chosen a key of generated answers.
+/// Removes the scorers of [`describe`] and their limit, and returns the first as `--score` takes it. `None` if
+/// there are none, or if the user has chosen a key of generated answers or of the metric.
 pub(super) fn withdraw(draft: &mut Draft) -> Option<String> {
-    let chosen =
-        ["scorers", "predict_with_generate", "eval_max_new_tokens", "metric_for_best_model"];
+    let chosen = [
+        "scorers",
+        "predict_with_generate",
+        "eval_max_new_tokens",
+        "eval_do_sample",
+        "metric_for_best_model",
+        "greater_is_better",
+        "early_stopping_threshold",
+    ];
     let kind = draft.proposed_scorer.take().filter(|_| !draft.is_given(&chosen))?;
     draft.remove("scorers");
     draft.remove("eval_max_new_tokens");

@@ -75,13 +75,9 @@ fn host_use(
         }
         _ => return None,
     };
-    let wait = answer.host_bytes_of_programs.map(|bytes| {
-        format!(" Other programs use {bytes} there now, so the job would wait for them.")
-    });
     Some(format!(
-        "On {} it {how}; the machine needs {}.{}",
+        "On {} it {how}; the machine needs {}.",
         target.title(&answer.gpu),
-        plan.host_bytes,
-        wait.unwrap_or_default()
+        plan.host_bytes
     ))
 }

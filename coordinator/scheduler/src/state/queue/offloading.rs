@@ -19,14 +19,17 @@ impl State {
     }
 
     /// Returns a job with the undivided estimate if more GPUs can run it in that form, or else unchanged.
-    /// So neither one upgraded agent nor one older agent keeps the job from all others.
+    /// So neither one upgraded agent nor one older agent keeps the job from all others. GPUs that take
+    /// jobs now count first.
     fn undivided_for_older_agents(&self, spec: JobSpec) -> JobSpec {
         let Some(undivided) = with_undivided_estimate(&spec) else { return spec };
         let reach = |spec| {
             let request = ResourceRequest::of(spec);
             let fit = |agent| self.fit(&request, &Room::empty(agent));
+            let present = self.agents().filter(|it| it.is_schedulable() && fit(it).is_ok()).count();
             let answers = Vec::from_iter(self.supply().gpus().map(fit));
-            (answers.iter().flatten().count(), answers.iter().filter(|it| is_accepted(it)).count())
+            let accepting = answers.iter().filter(|it| is_accepted(it)).count();
+            (present, answers.iter().flatten().count(), accepting)
         };
         if reach(&undivided) > reach(&spec) { undivided } else { spec }
     }

@@ -5,7 +5,7 @@ mod draws;
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use fleetune_scheduler::internal::fit::IdleFleet;
+use fleetune_scheduler::internal::fit::{GpuAnswer, IdleFleet};
 use fleetune_scheduler::internal::logged_host_link;
 use fleetune_scheduler::internal::workers::Workers;
 use fleetune_scheduler::placement::{Policy, plan};
@@ -41,7 +41,9 @@ fn is_placed_on(fleet: &Fleet, id: JobId, agent: &AgentName) -> bool {
 fn idle(fleet: &Fleet) -> IdleFleet {
     let agents = view::agents(&fleet.state, &fleet.liveness);
     let link = |name: &AgentName| (name.clone(), logged_host_link(&fleet.state, name).unwrap());
-    IdleFleet::of_agents(&agents).with_host_links(&agents.iter().map(|it| link(&it.name)).collect())
+    IdleFleet::of_agents(&agents)
+        .corrected_by(fleet.state.corrections().clone())
+        .with_host_links(&agents.iter().map(|it| link(&it.name)).collect())
 }
 
 /// Checks each draw, and returns what has occurred in them.
@@ -53,7 +55,7 @@ fn check_agreement(seeds: Range<u64>) -> BTreeSet<String> {
         let asked = draws.training();
         let answers = idle(&fleet).answers(&asked.model, asked.recipe().unwrap(), ByteSize(0));
         let is_runnable = answers.iter().any(|it| it.plan.is_ok());
-        let starting = answers.iter().filter(|it| it.host_bytes_of_programs.is_none());
+        let starting = answers.iter().filter(|it| !it.waits_for_programs);
         let mut of_client =
             Vec::from_iter(starting.filter_map(|it| Some(it.plan.ok()?.vram_bytes)));
 
@@ -74,7 +76,7 @@ fn check_agreement(seeds: Range<u64>) -> BTreeSet<String> {
             }
         }
         seen.extend(answers.iter().map(|it| match it.plan {
-            Ok(_) if it.host_bytes_of_programs.is_some() => "waits".into(),
+            Ok(_) if it.waits_for_programs => "waits".into(),
             Ok(_) if it.streamed_blocks() > 0 => "streams".into(),
             Ok(_) if it.uses_host_memory() => "offloads".into(),
             Ok(_) => "fits".into(),
@@ -159,13 +161,20 @@ fn check_agreement_beside_work(seeds: Range<u64>) -> BTreeSet<&'static str> {
         } else {
             draws.small_training("ann", 0)
         };
-        let answers = idle(&fleet).answers(&asked.model, asked.recipe().unwrap(), ByteSize(0));
+        let spec = fleet.state.with_defaults(asked).unwrap();
+        let answers = idle(&fleet).answers(&spec.model, spec.recipe().unwrap(), ByteSize(0));
         let of_client =
             Vec::from_iter(answers.iter().filter_map(|it| Some(it.plan.ok()?.vram_bytes)));
-        let spec = fleet.state.with_defaults(asked).unwrap();
         let dry_run =
             takers(&explain::plan(&fleet.state, &fleet.liveness, spec.clone(), fleet.now_ms));
-        assert!(dry_run.iter().all(|(_, bytes)| of_client.contains(bytes)), "seed {seed}");
+        let mut unmatched = answers.clone();
+        for (agent, bytes) in &dry_run {
+            let gpu = &fleet.state.agent(agent).unwrap().offer.gpu;
+            let is_same =
+                |it: &GpuAnswer| it.gpu == *gpu && it.plan.is_ok_and(|it| it.vram_bytes == *bytes);
+            let at = unmatched.iter().position(is_same);
+            unmatched.remove(at.unwrap_or_else(|| panic!("seed {seed}: {agent}, {answers:?}")));
+        }
         let Submitted::Accepted(id) = fleet.try_submit(spec) else {
             assert_eq!(of_client, [], "seed {seed}");
             continue;

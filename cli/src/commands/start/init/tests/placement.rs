@@ -6,7 +6,7 @@ use fleetune_scheduler::explain;
 use fleetune_scheduler::state::{ClockReading, Command};
 use fleetune_shared::internal::HostLink;
 use fleetune_shared::view::Verdict;
-use fleetune_shared::{JobSpec, Work};
+use fleetune_shared::{JobSpec, Requirements, Work};
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
@@ -27,7 +27,13 @@ fn agent(card: &str, host_gib: u64) -> Offer {
 
 /// Returns desktops with an RTX 3080 and an RTX 4000 Ada, whose other programs use some GiB.
 fn desktops(host_gib: u64, programs_gib: u64) -> MeasuredFleet {
-    let mut fleet = fleet_of(["RTX 3080", "RTX 4000 Ada"].map(|card| agent(card, host_gib)));
+    on_whole_machines(
+        fleet_of(["RTX 3080", "RTX 4000 Ada"].map(|card| agent(card, host_gib))),
+        programs_gib,
+    )
+}
+
+fn on_whole_machines(mut fleet: MeasuredFleet, programs_gib: u64) -> MeasuredFleet {
     let programs_bytes = Some(ByteSize(programs_gib << 30));
     let link = HostLink { whole_machine: true, programs_bytes, ..HostLink::default() };
     fleet.host_links.values_mut().for_each(|it| *it = link);
@@ -58,15 +64,30 @@ fn rows_that_are_cut_for_host_memory_leave_some_to_the_programs_of_a_desktop() {
     };
     let on_desktops = written_on(&model, desktops(16, 2), 30_000, &[]).unwrap();
     let (_, under_limits) = for_two_cards("llama-3.1-8b", 30_000, 16, &[]);
-    assert_eq!([&on_desktops, &under_limits].map(|it| needed_gib(it)), [11, 15], "{on_desktops}");
+    assert!(
+        needed_gib(&on_desktops) < 12 && on_desktops.contains("max_length: 18"),
+        "{on_desktops}"
+    );
+    assert_eq!(needed_gib(&under_limits), 15, "{under_limits}");
 }
 
 #[test]
 fn a_machine_whose_programs_leave_too_little_is_named() {
-    let text = written_on(&model("qwen3-32b"), desktops(24, 6), 1_024, &[]).unwrap();
-    let waits =
-        Vec::from_iter(text.lines().filter(|it| it.contains("Other programs use 6.00 GiB")));
-    assert!(matches!(waits[..], [line] if line.contains("RTX 3080")), "{text}");
+    let target = Target::of_fleet(desktops(24, 6), &Requirements::default()).unwrap();
+    let fitted = fit::choose(&mut draft(&[]), &model("qwen3-32b"), &target, &rows_of(1_024), 16);
+    let wait = fitted.unwrap().wait.unwrap();
+    assert!(wait.contains("on 1 of the GPUs that fit (2 in all)"), "{wait}");
+}
+
+#[test]
+fn equal_desktops_have_one_row_in_an_estimate() {
+    let offers = [24, 32].map(|gib| agent("RTX 3080", gib));
+    let model = model("qwen3-32b");
+    let keys = "model_name_or_path: m\ndataset_name: d\nload_in_4bit: true\ndtype: bfloat16\n\
+        per_device_train_batch_size: 1\nlayer_offloading: true";
+    let recipe = Recipe::read(keys).unwrap().fit_model(&model).unwrap();
+    let fleet = on_whole_machines(fleet_of(offers), 6);
+    assert_eq!(takers_in_estimate(&fleet, &model, &recipe).len(), 1);
 }
 
 #[test]
@@ -74,8 +95,9 @@ fn a_machine_whose_programs_leave_too_little_is_named() {
 fn the_loss_ranks_if_streamed_blocks_make_the_proposed_score_slow() {
     for (name, answer_tokens, pairs, is_scored) in [
         ("qwen3-32b", 150, &[][..], false),
-        ("qwen3-32b", 150, &["metric_for_best_model=rougeL"], true),
+        ("qwen3-32b", 150, &["predict_with_generate=true"], true),
         ("qwen3-32b", 150, &["scorers=[rougeL]"], true),
+        ("qwen3-32b", 150, &["greater_is_better=true"], true),
         ("qwen3-32b", 4, &[], true),
         ("llama-3.1-8b", 150, &[], true),
     ] {
@@ -141,9 +163,9 @@ fn takers_in_dry_run(offers: &[Offer], model: &ModelSpec, recipe: &Recipe) -> Ve
     names
 }
 
-fn takers_in_estimate(offers: &[Offer], model: &ModelSpec, recipe: &Recipe) -> Vec<String> {
+fn takers_in_estimate(fleet: &MeasuredFleet, model: &ModelSpec, recipe: &Recipe) -> Vec<String> {
     let sizer = Sizer::Fleetune { model: Box::new(model.clone()), device: Device::Cuda };
-    let targets = Targets::Fleet(Box::new(fleet_of(offers.iter().cloned()).idle()));
+    let targets = Targets::Fleet(Box::new(fleet.idle()));
     let json =
         report_of(&sizer, None, TorchVariant::default(), recipe, &targets, ByteSize(0)).json();
     let fitting = json["gpus"].as_array().unwrap().iter().filter(|it| it["fits"] == true);
@@ -181,7 +203,11 @@ fn init_estimate_and_the_dry_run_name_the_same_gpus() {
             count => format!("It fits {count} of"),
         };
         assert!(text.contains(&said), "{seed}: {takers:?}\n{text}");
-        assert_eq!(takers_in_estimate(&offers, &model, &recipe), takers, "{seed}: {text}");
+        assert_eq!(
+            takers_in_estimate(&fleet_of(offers), &model, &recipe),
+            takers,
+            "{seed}: {text}"
+        );
         written += 1;
     }
     assert!(written >= 26, "{written}");
