@@ -11,6 +11,9 @@ pub(super) const SAME_CAUSE: &str = "that probably has the same cause";
 const TOO_LARGE: &str = "its steps are probably too large, so lower `learning_rate`";
 /// Multiple of SFT's default learning rate above which a higher one is never advised.
 const HIGH_RATE_FACTOR: f64 = 40.0;
+/// Rise of a step's loss over that of the first step, from which a run has diverged. Noise between batches is
+/// far smaller: the perplexity is then 150 times the base's.
+const DIVERGED_RISE: f64 = 5.0;
 /// Number of steps whose training metrics stand for the end of a run. One step is too noisy.
 const LAST_STEPS: usize = 10;
 /// Fewest steps from which the training accuracy of preferences is judged.
@@ -30,10 +33,13 @@ fn is_clearly_better(run: RunRecords<'_>, value: f64, other: f64) -> bool {
     gain(run, value, other) > CLEAR_AMOUNT.max(CLEAR_SHARE * value.abs())
 }
 
-/// Returns whether the learning rate is so high that a model collapses, which can still lower its loss.
+/// Returns whether the learning rate is so high that a model collapses, which can still lower its loss, or
+/// whether the loss has diverged at some step.
 pub(super) fn has_high_rate(run: RunRecords<'_>) -> bool {
     let usual = default_learning_rate(FinetuningTask::Sft, &run.recipe.method);
-    run.recipe.schedule.learning_rate > HIGH_RATE_FACTOR * usual
+    let has_diverged = training_losses(run)
+        .is_some_and(|(first, _)| run.steps.iter().any(|it| it.loss > first + DIVERGED_RISE));
+    has_diverged || run.recipe.schedule.learning_rate > HIGH_RATE_FACTOR * usual
 }
 
 /// Returns the likely reason why a result has not learned its rows, with the remedy.

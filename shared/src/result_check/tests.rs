@@ -145,3 +145,12 @@ fn more_than_one_faulty_answer_in_ten_gets_a_warning() {
     let damaged = check("", &steps, &[json!({"raw": 1})], &[]);
     assert_warns(&damaged, &["not checked: line 1"]);
 }
+
+#[test]
+fn a_run_that_has_diverged_and_recovered_is_not_told_to_raise_its_rate() {
+    let empty = vec![json!({"expected": "No", "raw": "", "ended": "stop"}); 10];
+    for (highest, advice) in [(14.0, "lower `learning_rate`"), (4.0, "raise `learning_rate`")] {
+        let steps = [2.4, 0.2, highest, 0.9].map(|loss| (loss, json!({})));
+        assert_warns(&check("", &steps, &empty, &empty), &["are empty", advice]);
+    }
+}
