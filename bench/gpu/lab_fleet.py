@@ -120,7 +120,7 @@ class Fleet:
         one_row = {} if task.is_grpo else {"per_device_train_batch_size": 1}
         fit_one_row, estimate = self.fitting(path, one_row), self.ask("estimate", path)["fleet"]
         hosts = {card.gpu.name: Host.of(estimate, card) for card in (SMALL, LARGE)}
-        whole = one_row | {"per_device_eval_batch_size": 1, "max_length": task.longest_row()}
+        whole = one_row | {"per_device_eval_batch_size": 1, "max_length": max(task.row_lengths())}
         holds_rows = task.is_grpo or any(self.fitting(path, whole | key) for key in HOST_KEYS)
         wait_until("idle agents", lambda: self.is_idle_with(len(CARDS)), 1)
         name = self.ask("sweep", path, "--set", f"model_name_or_path={inputs.outline}", "--skip-check")["sweep"]

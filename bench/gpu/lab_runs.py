@@ -54,7 +54,7 @@ class TrialRun(NamedTuple):
     samples_seconds: float = 0
     # The part of a step of GRPO in which it samples.
     sampling_seconds: float = 0
-    # Those of the training data that are truncated or dropped.
+    # Those that are truncated, shortened or dropped.
     rows_cut: int = 0
 
 

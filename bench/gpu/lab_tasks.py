@@ -124,9 +124,14 @@ class Task:
         draws = random.Random(self.name)
         return [self.row(draws) for _ in range(self.row_count + self.test_count)]
 
-    def longest_row(self) -> int:
-        """Returns the tokens of the longest row, if its columns are the texts of one question and its answer."""
-        return max(sum(len(str(cell).split()) for cell in row.values()) for row in self.rows()[: self.row_count]) + TEMPLATE_TOKENS
+    def row_lengths(self) -> list[int]:
+        """Returns the tokens of the sweep's rows, if their columns are the texts of one question and its answer."""
+        return [sum(len(str(cell).split()) for cell in row.values()) + TEMPLATE_TOKENS for row in self.rows()[: self.row_count]]
+
+    def rows_shortened(self, recipe: Json) -> int:
+        """Returns the number of rows whose prompts a recipe shortens. A trainer counts none of them as cut."""
+        most = recipe.get("shorten_prompts_to")
+        return 0 if most is None else sum(length > most for length in self.row_lengths())
 
     def answer_lengths(self, count: int, most: int, seed: int = 0) -> list[int]:
         """Returns the tokens of so many answers with their ends, at even quantiles of the references and in a seeded order."""
