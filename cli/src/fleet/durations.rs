@@ -122,7 +122,7 @@ impl MeasuredFleet {
         rows.assumed = if is_counted { None } else { Some(ROWS_ASSUMED) };
         let kinds = durations(&self.idle(), measured, &self.relative_speeds, &stages, &rows);
         if kinds.is_empty() {
-            return Durations::Unknown("no connected GPU meets the recipe's requirements".into());
+            return Durations::Unknown("no connected GPU can run the recipe".into());
         }
         Durations::ByGpu { kinds, rows_assumed: rows.assumed }
     }

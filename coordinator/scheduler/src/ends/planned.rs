@@ -3,16 +3,19 @@
 use std::collections::BTreeMap;
 
 use fleetune_shared::internal::recipe_of_sweep;
-use fleetune_shared::{AgentName, Gpu, GpuFamily, JobId, StageSpec, StageWork};
+use fleetune_shared::{AgentName, Gpu, GpuFamily, JobId, JobSpec, StageSpec, StageWork};
 
 use super::length::EpochRows;
 use super::outcomes::EndForecast;
-use super::workload::WorkloadBuilder;
+use super::workload::{BUILDS_MAX, WorkloadBuilder};
 use crate::Liveness;
 use crate::calibration::ThroughputStats;
 use crate::state::idle_fleet::IdleFleet;
-use crate::state::{Agent, State, Values};
+use crate::state::queue::fit::is_accepted;
+use crate::state::{Agent, ResourceRequest, Room, State, Values};
+use crate::sweep::Search;
 use crate::sweep::trials::with_values;
+use crate::sweep::upcoming::upcoming;
 
 /// Duration on some GPUs.
 #[derive(Clone, Debug, PartialEq)]
@@ -27,8 +30,8 @@ pub struct GpuDuration {
 
 /// Returns the duration of stages on each kind of GPU, with one job on a GPU at a time. It uses only
 /// speeds that similar jobs had on that kind. A job or a sweep is a single stage. It counts only
-/// the agents that meet the requirements of some stage, with their `relative_speeds`, so the list
-/// is empty if none does.
+/// the agents that could run some stage, with their `relative_speeds`, so the list
+/// is empty if none could.
 #[must_use]
 pub fn durations(
     fleet: &IdleFleet,
@@ -42,7 +45,7 @@ pub fn durations(
     let stages: Vec<StageSpec> = stages.iter().map(|stage| with_defaults(&state, stage)).collect();
     let mut kinds: BTreeMap<_, Vec<&Agent>> = BTreeMap::new();
     let all = fleet.agents();
-    for agent in allowed(&all, &stages) {
+    for agent in takers(&state, &all, &stages) {
         kinds.entry((agent.offer.gpu.vram_bytes_total, agent.family)).or_default().push(agent);
     }
     let median = |agents: &[&Agent], family: GpuFamily| {
@@ -82,19 +85,27 @@ pub fn durations(
     found
 }
 
-/// Returns the agents that meet the requirements of some training. Other stages have no duration,
-/// so without a training all agents count.
-fn allowed<'a>(agents: &[&'a Agent], stages: &[StageSpec]) -> Vec<&'a Agent> {
-    let recipe = |stage: &StageSpec| match &stage.work {
-        StageWork::Job { spec } => spec.recipe().cloned(),
-        StageWork::Sweep { spec } => with_values(&recipe_of_sweep(spec), &Values::new()).ok(),
+/// Returns the agents whose GPU would take some training. Other stages have no duration, so without a training
+/// all agents count.
+fn takers<'a>(state: &State, agents: &[&'a Agent], stages: &[StageSpec]) -> Vec<&'a Agent> {
+    let jobs = stages.iter().flat_map(|stage| first_jobs(state, &stage.work));
+    let trainings = jobs.filter(|spec| spec.recipe().is_some());
+    let requests = Vec::from_iter(trainings.map(|spec| ResourceRequest::of(&spec)));
+    let takes = |agent: &&Agent| {
+        let room = Room::empty(agent);
+        requests.is_empty() || requests.iter().any(|it| is_accepted(&state.fit(it, &room)))
     };
-    let recipes: Vec<_> = stages.iter().filter_map(recipe).collect();
-    let mut meeting = agents.to_vec();
-    meeting.retain(|agent| {
-        recipes.is_empty() || recipes.iter().any(|it| it.requirements.unmet(&agent.offer).is_none())
-    });
-    meeting
+    agents.iter().copied().filter(takes).collect()
+}
+
+/// Returns the job of a stage, or those of the first trials of its sweep; none if its search is invalid.
+fn first_jobs(state: &State, work: &StageWork) -> Vec<JobSpec> {
+    match work {
+        StageWork::Job { spec } => vec![(**spec).clone()],
+        StageWork::Sweep { spec } => Search::of_keys(&recipe_of_sweep(spec))
+            .map(|search| upcoming(state, spec, None, &search, search.trials_max, BUILDS_MAX).jobs)
+            .unwrap_or_default(),
+    }
 }
 
 fn no_step(_: JobId) -> Option<u64> {

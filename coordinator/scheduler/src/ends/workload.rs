@@ -23,7 +23,7 @@ use crate::sweep::upcoming::{UpcomingTrial, upcoming};
 use crate::time_left::{slowness, step_ms};
 
 /// Jobs that are built for the later trials of one sweep, and of all sweeps beyond their first.
-const BUILDS_MAX: usize = 12;
+pub(super) const BUILDS_MAX: usize = 12;
 const BUILDS_SHARED: usize = 48;
 /// Maximum number of sweeps that count in stages that have not begun.
 const PLANNED_SWEEPS_MAX: usize = 32;

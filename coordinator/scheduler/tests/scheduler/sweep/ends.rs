@@ -328,6 +328,7 @@ fn only_measured_gpus_have_a_duration() {
     let mut fleet = measured_lab().simulation.fleet;
     fleet.join_with("twin", gpu(12.0), &[]);
     fleet.join_with("unmeasured", gpu(24.0), &[]);
+    fleet.join_with("too-small", gpu(2.0), &[]);
     let sweep = measured_sweep(&format!("{{parameters: {{{}}}}}", rates(2)));
     let work = StageWork::Sweep { spec: Box::new(sweep) };
     let stages = [StageSpec { name: String::new(), needs: Vec::new(), work }];
