@@ -55,6 +55,7 @@ mod site;
 mod supervisor;
 mod trainer;
 mod trial_gpus;
+mod used_memory;
 mod workstation;
 
 pub use cache::free_bytes;

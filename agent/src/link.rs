@@ -18,7 +18,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::{Code, Request, Status};
 
-use crate::site::{renew, with_used_memory};
+use crate::used_memory::{renew, with_used_memory};
 
 /// Event of the connection.
 #[derive(Debug)]
