@@ -221,7 +221,9 @@ mod tests {
 
     #[test]
     fn a_pipeline_of_an_older_coordinator_has_an_ending() {
-        for (lost, expected) in [(0, Ending::Complete), (1, Ending::Failed)] {
+        for (lost, expected, word) in
+            [(0, Ending::Complete, "succeeded"), (1, Ending::Failed, "failed")]
+        {
             let pipeline = json!({"name": "p", "user": "", "phase": "succeeded", "submitted_ms": 0,
                 "lost_trials": lost, "stages": [{"name": "sft", "needs": [], "phase": "reused"}]});
             let pipeline: PipelineDetails = from_value(pipeline).unwrap();
@@ -229,6 +231,8 @@ mod tests {
                 (pipeline.extras.ending, pipeline.stage_status(0)),
                 (Some(expected), "reused")
             );
+            let json = json!(pipeline);
+            assert_eq!([&json["phase"], &json["status"]], ["succeeded", word]);
         }
     }
 }

@@ -170,7 +170,7 @@ impl Ending {
     }
 }
 
-/// Ending of a job or stage, and the word that every view has for it.
+/// Ending of a job, stage, sweep or pipeline, and the word that every view has for it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Status {
@@ -179,7 +179,7 @@ pub struct Status {
     /// Whether it was asked to stop and has not ended yet.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub stopping: bool,
-    /// Its phase, or `stopping`, `stopped` or `aborted`. Empty if the coordinator states none.
+    /// Its phase, unless the ending or a stop says more. Empty if the coordinator states none.
     #[serde(rename = "status")]
     pub word: String,
 }
@@ -221,6 +221,23 @@ impl Status {
             StagePhase::Failed => (stage, Some(work.or_failed())),
         };
         Self::new(phase.as_str(), ending, is_stopping && stage == StagePhase::Running)
+    }
+
+    /// Returns the status of a sweep or pipeline. Its phase hides a failure if it has some results.
+    pub(crate) fn of_group(phase: &str, ending: Option<Ending>, stopping: bool) -> Self {
+        let phase = if ending == Some(Ending::Failed) { "failed" } else { phase };
+        Self::new(phase, ending, stopping)
+    }
+
+    /// Returns the word with its verb, such as "has failed" or "was stopped".
+    #[must_use]
+    pub fn clause(&self) -> String {
+        let verb = match self.ending {
+            None => "is",
+            Some(Ending::Complete | Ending::Failed) => "has",
+            Some(Ending::Stopped(_) | Ending::Pruned | Ending::Cancelled) => "was",
+        };
+        format!("{verb} {}", self.word)
     }
 
     /// Returns the word for a trial: that of its job, if it has one.
@@ -277,6 +294,22 @@ mod tests {
             .map(|job| Status::of_stage(phase, StagePhase::Succeeded, Some(job), false));
         assert_eq!([&stages[0].word, &stages[1].word], ["stopped", "succeeded"]);
         assert_eq!(Ending::of_pipeline(phase, &stages), Some(Stopped(TimeLimit)));
+    }
+
+    #[test]
+    fn a_group_has_the_word_of_its_ending_or_else_its_phase() {
+        for (phase, ending, stopping, expected) in [
+            ("paused", None, false, "is paused"),
+            ("running", None, true, "is stopping"),
+            ("ended", Some(Complete), false, "has ended"),
+            ("ended", Some(Stopped(TimeLimit)), false, "was stopped"),
+            ("ended", Some(Failed), false, "has failed"),
+            ("failed", Some(Stopped(TimeLimit)), false, "was stopped"),
+            ("succeeded", Some(Failed), false, "has failed"),
+            ("cancelled", Some(Cancelled), false, "was cancelled"),
+        ] {
+            assert_eq!(Status::of_group(phase, ending, stopping).clause(), expected);
+        }
     }
 
     #[test]

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::ops::{Deref, DerefMut};
 
 use fleetune_spec::internal::JobKind;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 use serde_json::Value;
 
 use crate::booking::BookingView;
@@ -221,6 +221,9 @@ pub struct AgentExtras {
 pub struct PipelineExtras {
     /// `None` until it has ended.
     pub ending: Option<Ending>,
+    /// Whether it was stopped and waits for its last jobs.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub stopping: bool,
     /// Status of each stage, in the order of the stages.
     pub stage_statuses: Vec<Status>,
     /// Trials that its sweeps have lost. With any, its success is no plain one.
@@ -259,13 +262,24 @@ pub struct SweepSummary {
 }
 
 /// Released view with its extras. It dereferences to the view.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct Open<V, X = JobExtras> {
-    #[serde(flatten)]
     view: V,
     /// Fields that the view lacks.
-    #[serde(flatten)]
     pub extras: X,
+}
+
+/// JSON of an [`Open`] view.
+#[derive(Serialize)]
+struct Joined<'a, V, X> {
+    #[serde(flatten)]
+    view: &'a V,
+    #[serde(flatten)]
+    extras: &'a X,
+    /// Word of a sweep or pipeline. It is never read, because a client may correct the ending that
+    /// it follows from.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    status: Option<String>,
 }
 
 /// Job with all details.
@@ -290,6 +304,10 @@ impl<V, X> Open<V, X> {
     /// Drops the extras, for a released function, type or route.
     pub fn into_released(self) -> V {
         self.view
+    }
+
+    fn joined(&self, status: Option<Status>) -> Joined<'_, V, X> {
+        Joined { view: &self.view, extras: &self.extras, status: status.map(|it| it.word) }
     }
 }
 
@@ -320,12 +338,64 @@ impl<V> Open<V> {
     }
 }
 
+impl SweepDetails {
+    /// Returns the status of the sweep in every view.
+    #[must_use]
+    pub fn status(&self) -> Status {
+        Status::of_group(self.phase.as_str(), self.extras.ending, self.extras.stopping)
+    }
+}
+
+impl SweepLine {
+    /// Returns the status of the sweep in every view.
+    #[must_use]
+    pub fn status(&self) -> Status {
+        Status::of_group(self.phase.as_str(), self.extras.ending, self.extras.stopping)
+    }
+}
+
 impl PipelineDetails {
+    /// Returns the status of the pipeline in every view.
+    #[must_use]
+    pub fn status(&self) -> Status {
+        Status::of_group(self.phase.as_str(), self.extras.ending, self.extras.stopping)
+    }
+
     /// Returns the word for the stage with this index in every view.
     #[must_use]
     pub fn stage_status(&self, index: usize) -> &str {
         let stated = self.extras.stage_statuses.get(index);
         stated.map_or(self.stages[index].phase.as_str(), |status| &status.word)
+    }
+}
+
+impl<V: Serialize> Serialize for Open<V> {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        self.joined(None).serialize(to)
+    }
+}
+
+impl Serialize for AgentDetails {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        self.joined(None).serialize(to)
+    }
+}
+
+impl Serialize for SweepDetails {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        self.joined(Some(self.status())).serialize(to)
+    }
+}
+
+impl Serialize for SweepLine {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        self.joined(Some(self.status())).serialize(to)
+    }
+}
+
+impl Serialize for PipelineDetails {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        self.joined(Some(self.status())).serialize(to)
     }
 }
 

@@ -104,6 +104,7 @@ async function testStops(tools) {
   await press("#stop");
   await press(confirm);
   await shows("#stop", /^$/);
+  await shows("#progress dd", /\|cancelled\|/);
   const { phase, trials } = fleetune(["sweep", "show", sweep]);
   check("the page stops a sweep", phase === "cancelled" && trials.length === 1, `${phase}, ${trials.length} trials`);
 

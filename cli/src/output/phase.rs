@@ -1,6 +1,6 @@
-//! Phase and place of a job, in the same words for all views.
+//! Phase and place of a job, and the colour of an ending, which are the same in all views.
 
-use fleetune_shared::internal::JobLine;
+use fleetune_shared::internal::{Ending, JobLine};
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{Device, Gpu};
 
@@ -25,6 +25,16 @@ pub(super) fn phase_colour(phase: JobPhase) -> Colour {
 /// Returns the colour of [`phase_word`].
 pub(super) fn word_colour(job: &JobLine) -> Colour {
     if shortfall(job).is_some() { Colour::Bad } else { phase_colour(job.phase) }
+}
+
+/// Returns the colour for the word of a sweep or pipeline.
+pub(crate) fn ending_colour(ending: Option<Ending>) -> Colour {
+    match ending {
+        None => Colour::Active,
+        Some(Ending::Cancelled) => Colour::Quiet,
+        Some(ending) if ending.is_success() => Colour::Good,
+        Some(_) => Colour::Bad,
+    }
 }
 
 pub(super) fn phase_field(job: &JobLine) -> Field {

@@ -11,7 +11,7 @@ use fleetune_shared::view::JobPhase;
 use fleetune_shared::{Device, JobId, Notice, SweepPhase, SweepView, TrialView, job_ranges};
 use serde_json::{Value, json};
 
-use super::phase::phase_field;
+use super::phase::{ending_colour, phase_field};
 use super::table::Field;
 use super::time::{end_line, expected_end, now_ms};
 use super::{Colour, Show, Style, Table, jobs, placement, sanitize_line, seconds, typed_value};
@@ -200,7 +200,8 @@ impl SweepTable {
 
     /// Returns what is known of the whole sweep, in a few lines.
     fn summary(&self) -> Vec<String> {
-        let SweepView { name, user, phase, trials, trials_max, metric, goal, .. } = &*self.sweep;
+        let SweepView { name, user, trials, trials_max, metric, goal, .. } = &*self.sweep;
+        let word = self.sweep.status().word;
         let count = self.count_with_results();
         let better = match goal {
             SweepGoal::Minimize => "lower",
@@ -210,16 +211,12 @@ impl SweepTable {
             if user.is_empty() { String::new() } else { format!(" by {}", sanitize_line(user)) };
         let hours = self.sweep.gpu_ms as f64 / 3.6e6;
         let mut lines = vec![format!(
-            "{}{by}: {}, {count} of {trials_max} trials have results, {hours:.2} GPU-hours",
-            sanitize_line(name),
-            phase.as_str()
+            "{}{by}: {word}, {count} of {trials_max} trials have results, {hours:.2} GPU-hours",
+            sanitize_line(name)
         )];
         if self.sweep.is_private() {
             let (name, begun) = (sanitize_line(name), trials.len());
-            let first = format!(
-                "{name}{by}: {}, {begun} of {trials_max} trials have begun",
-                phase.as_str()
-            );
+            let first = format!("{name}{by}: {word}, {begun} of {trials_max} trials have begun");
             return [vec![first], self.progress(), vec![SweepView::PRIVATE_NOTE.into()]].concat();
         }
         if self.jobs.values().any(|job| job.device == Some(Device::Cpu)) {
@@ -409,16 +406,13 @@ impl Show for SweepList<'_> {
             let keys = sweep.extras.best_values.iter();
             let keys: Vec<String> = keys.map(|(k, v)| format!("{k}={v}")).collect();
             let end = sweep.extras.expected_end.map(|end| expected_end(&end, now_ms()));
-            let colour = match sweep.phase {
-                SweepPhase::Running => Colour::Active,
-                SweepPhase::Paused => Colour::Waiting,
-                SweepPhase::Ended => Colour::Good,
-                SweepPhase::Cancelled => Colour::Quiet,
-            };
+            let Status { ending, word, .. } = sweep.status();
+            let is_paused = sweep.phase == SweepPhase::Paused;
+            let colour = if is_paused { Colour::Waiting } else { ending_colour(ending) };
             table.row([
                 sanitize_line(&sweep.name).into(),
                 sanitize_line(&sweep.user).into(),
-                Field::new(sweep.phase.as_str(), colour),
+                Field::new(word, colour),
                 format!("{:?}", sweep.strategy).to_lowercase().into(),
                 format!("{}/{}", sweep.trials_begun, sweep.trials_max).into(),
                 count(|it| it.done),
@@ -456,6 +450,7 @@ A list of sweeps has no `best`, `typed_values`, `jobs` or `seed_groups`.
 - `ending`: How it has ended, as for [a job](#jobs). It is `stopped` if a stopped trial is ranked or
     a limit has cost it trials, and `failed` if it lacks results for another reason. After
     `sweep stop` it is `cancelled`.
+- `status`: The word in tables: the phase, or `stopping`, `stopped` or `failed`.
 - `submitted_ms`, `ended_ms`, `gpu_ms`: Its times, and the milliseconds for which its trials had a
     GPU.
 - `strategy`, `metric`, `goal`, `trials_max`: How it searches.
@@ -519,6 +514,33 @@ mod tests {
         let table = sweep.table(Style::PLAIN);
         assert_eq!(table.matches("waits for a retry").count(), 1, "{table}");
         assert!(table.contains("waits for a retry: rows.jsonl: line 3"), "{table}");
+    }
+
+    #[test]
+    fn a_sweep_that_was_cut_short_does_not_read_like_a_complete_one() {
+        use fleetune_shared::internal::{Ending, StopCause};
+
+        for (ending, word) in [
+            (Ending::Complete, "ended"),
+            (Ending::Stopped(StopCause::TimeLimit), "stopped"),
+            (Ending::Failed, "failed"),
+        ] {
+            let mut table = views::sweep();
+            table.sweep.phase = SweepPhase::Ended;
+            table.sweep.extras.ending = Some(ending);
+            let lines = [SweepLine::from(table.sweep.clone())];
+            let list = SweepList(&lines);
+            let row = list.table(Style::PLAIN).lines().nth(1).unwrap().to_owned();
+            assert_eq!(row.split_whitespace().nth(2), Some(word), "{row}");
+            for json in [&table.json(), &list.json()[0]] {
+                assert_eq!([&json["phase"], &json["status"]], ["ended", word]);
+            }
+            for note in [None, Some(SweepView::PRIVATE_NOTE.to_owned())] {
+                table.sweep.note = note;
+                let first = table.summary().remove(0);
+                assert!(first.starts_with(&format!("tone by ann: {word},")), "{first}");
+            }
+        }
     }
 
     #[test]

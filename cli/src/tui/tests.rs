@@ -236,6 +236,26 @@ fn gpus_pipelines_and_bookings_show_their_state() {
 }
 
 #[test]
+fn groups_show_a_stop_and_their_ending() {
+    use fleetune_shared::SweepPhase;
+    use fleetune_shared::internal::Ending;
+
+    let row_has = |top: &mut Top, name: &str, word: &str| {
+        let screen = drawn(top, 200, 50);
+        screen.lines().any(|line| line.contains(name) && line.contains(word))
+    };
+    let mut top = top();
+    top.fleet.pipelines[0].extras.stopping = true;
+    assert!(row_has(&mut top, "distil", "stopping"));
+    assert!(!row_has(&mut top, "r 32", "stopping"));
+    top.fleet.sweeps[0].extras.stopping = true;
+    assert!(row_has(&mut top, "r 32", "stopping"));
+    top.fleet.sweeps[0].phase = SweepPhase::Ended;
+    top.fleet.sweeps[0].extras.ending = Some(Ending::Failed);
+    assert!(row_has(&mut top, "r 32", "failed"));
+}
+
+#[test]
 fn a_pipeline_shows_its_lost_trials_and_what_its_end_leaves_out() {
     let mut top = top();
     let extras = &mut top.fleet.pipelines[0].extras;

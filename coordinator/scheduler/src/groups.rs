@@ -27,6 +27,12 @@ pub fn page(
     GroupPage { groups, total: matching.len() as u64, next }
 }
 
+/// Returns whether a pipeline was stopped and has not ended yet.
+#[must_use]
+pub fn is_stopping_pipeline(state: &State, name: &str) -> bool {
+    state.is_stopping_pipeline(name)
+}
+
 /// Returns the names of the sweeps that have not ended and of the last that has, newest first.
 #[must_use]
 pub fn recent_sweeps(state: &State) -> Vec<&str> {

@@ -39,7 +39,9 @@ pub use crate::view::main_score::main_score;
 
 /// Lists and names of sweeps and pipelines.
 pub mod groups {
-    pub use crate::groups::{find, last_job, page, recent_sweeps, sweeps_ended_since};
+    pub use crate::groups::{
+        find, is_stopping_pipeline, last_job, page, recent_sweeps, sweeps_ended_since,
+    };
 }
 
 /// Scores by configuration, beside their baselines.

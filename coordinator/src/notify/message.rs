@@ -147,13 +147,15 @@ pub(super) fn about_sweep(sweep: &SweepDetails) -> Message {
         format!(": best {} {value:.4}{std}{with}{values}{remark}", sweep.metric)
     });
     let (name, phase) = (&sweep.name, sweep.phase.as_str());
-    let ending = sweep.extras.ending;
-    let verb = if ending == Some(Ending::Cancelled) { "was" } else { "has" };
+    let status = sweep.status();
     let best = best.unwrap_or_else(|| format!(": no {} is complete", sweep.ranked_noun()));
     let lost =
         sweep.extras.losses.message.as_ref().map_or_else(String::new, |lost| format!("; {lost}"));
-    let text = format!("sweep {name} {verb} {phase}{best}{lost}");
-    Message { ending, ..message(Kind::Sweep, name.clone(), name, &sweep.user, phase, text) }
+    let text = format!("sweep {name} {}{best}{lost}", status.clause());
+    Message {
+        ending: status.ending,
+        ..message(Kind::Sweep, name.clone(), name, &sweep.user, phase, text)
+    }
 }
 
 /// Describes agents with the same standing. The message has all keys of one about a job, and a

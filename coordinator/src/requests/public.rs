@@ -169,6 +169,7 @@ pub(super) fn agent(mut agent: AgentDetails) -> AgentDetails {
 pub(super) fn pipeline(mut pipeline: PipelineDetails) -> PipelineDetails {
     let PipelineExtras {
         ending: _,
+        stopping: _,
         stage_statuses: _,
         lost_trials: _,
         expected_end: _,

@@ -487,10 +487,12 @@ impl<'a> Views<'a> {
         let EndForecast { end, note } = forecast.cloned().unwrap_or_default();
         let stage_statuses = stage_statuses(&self.state, &view);
         let ending = Ending::of_pipeline(view.phase, &stage_statuses);
+        let stopping = groups::is_stopping_pipeline(&self.state, &view.name);
         Open::new(
             view,
             PipelineExtras {
                 ending,
+                stopping,
                 stage_statuses,
                 lost_trials,
                 expected_end: end,

@@ -3,7 +3,7 @@
 
 use fleetune_proto::internal::{ReadsJobs, stop_group};
 use fleetune_proto::v1;
-use fleetune_shared::internal::GroupKind;
+use fleetune_shared::internal::{GroupKind, Importances};
 use fleetune_shared::view::{JobFilter, JobPhase};
 use fleetune_shared::{
     Artifact, ArtifactKind, JobId, PipelinePhase, PipelineSpec, RequestId, StageNeed, StageSpec,
@@ -60,6 +60,8 @@ async fn assert_stopped(rig: &Rig) {
     });
     let pipeline = pipeline.await;
     assert_eq!(pipeline.phase, PipelinePhase::Cancelled);
+    let status = client.views().pipeline("p").await.unwrap().status();
+    assert_eq!((status.word.as_str(), status.stopping), ("cancelled", false));
     let sweep = client.sweep(pipeline.stages[1].sweep.as_ref().unwrap()).await.unwrap();
     assert_eq!((sweep.phase, sweep.trials.len()), (SweepPhase::Cancelled, 1));
     let jobs = client.views().jobs(JobFilter::default()).await.unwrap().jobs;
@@ -95,6 +97,11 @@ async fn the_next_leader_completes_the_stop_of_a_pipeline() {
 async fn a_fleet_that_is_restored_from_a_backup_completes_the_stop_of_a_pipeline() {
     let (rig, backup) = (Rig::start().await, TempDir::new().unwrap());
     let agent = stop_two_branches(&rig).await;
+    let client = rig.client();
+    let pipeline = client.views().pipeline("p").await.unwrap();
+    let search = pipeline.stages[1].sweep.as_ref().unwrap();
+    let search = client.views().sweep(search, Importances::Omitted).await.unwrap();
+    assert_eq!([pipeline.status().word, search.status().word], ["stopping"; 2]);
     take(&rig, backup.path()).await;
     let (_, settings) = rig.stop().await;
     drop(agent);

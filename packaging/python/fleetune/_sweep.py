@@ -18,7 +18,7 @@ class Sweep:
     _program: Program = field(repr=False, compare=False)
 
     def show(self) -> Record:
-        """Returns the facts of `fleetune sweep show`, such as `phase`, `trials` and `best`."""
+        """Returns the facts of `fleetune sweep show`, such as `status`, `trials` and `best`."""
         facts: Record = self._program.value(["sweep", "show", "--", self.name])
         return facts
 

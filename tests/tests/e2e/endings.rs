@@ -49,7 +49,7 @@ const fn shown(
 }
 
 /// The fate of a job, and what is shown of that job, of a sweep with it as the only trial, and of a
-/// pipeline with it as the first of two stages. The word of a pipeline is that of this stage.
+/// pipeline with it as the first of two stages. That stage has the word of the job.
 #[rustfmt::skip]
 const TABLE: [(Fate, Shown, Option<Shown>, Option<Shown>); 7] = [
     (Fate::Finish,
@@ -58,20 +58,20 @@ const TABLE: [(Fate, Shown, Option<Shown>, Option<Shown>); 7] = [
         Some(shown("complete", ["succeeded", "succeeded"], 0, "second succeeded"))),
     (Fate::Stop,
         shown("stopped user", ["succeeded", "stopped"], 0, "was stopped by a user with the best"),
-        Some(shown("stopped user", ["ended", "ended"], 0, "has ended: best eval_loss")),
+        Some(shown("stopped user", ["ended", "stopped"], 0, "was stopped: best eval_loss")),
         Some(shown("stopped user", ["succeeded", "stopped"], 0, "second succeeded"))),
     (Fate::Limit,
         shown("stopped time_limit", ["succeeded", "stopped"], 1, "was stopped at its time limit"),
-        Some(shown("stopped time_limit", ["ended", "ended"], 1, "1 of 1 combinations stopped early")),
+        Some(shown("stopped time_limit", ["ended", "stopped"], 1, "1 of 1 combinations stopped early")),
         Some(shown("stopped time_limit", ["failed", "stopped"], 1, "`first` was stopped: it reached"))),
     (Fate::Diverge,
         shown("failed", ["failed", "failed"], 1, "has failed: "),
-        Some(shown("failed", ["ended", "ended"], 1, "no trial is complete")),
+        Some(shown("failed", ["ended", "failed"], 1, "has failed: no trial is complete")),
         Some(shown("failed", ["failed", "failed"], 1, "the pipeline has failed"))),
     (Fate::Cancel,
         shown("cancelled", ["cancelled", "cancelled"], 1, "was cancelled"),
-        Some(shown("failed", ["ended", "ended"], 1, "no trial is complete")),
-        Some(shown("failed", ["failed", "cancelled"], 1, "the pipeline has failed"))),
+        Some(shown("failed", ["ended", "failed"], 1, "has failed: no trial is complete")),
+        Some(shown("failed", ["failed", "failed"], 1, "the pipeline has failed"))),
     (Fate::Prune,
         shown("pruned", ["pruned", "pruned"], 1, ""),
         Some(shown("complete", ["ended", "ended"], 0, "has ended: best eval_loss")),
@@ -197,12 +197,18 @@ impl Fleet {
         self.start(&format!("sweep {name}.yaml"), fate);
         let table = self.lab.run(&format!("sweep wait {name}"), sweep.status, "");
         assert!(!table.contains("without an evaluation"), "{table}");
+        assert!(table.contains(&format!(": {}, ", sweep.word)), "{table}");
         assert_row(&self.lab.run("sweep list", 0, ""), name, sweep.word);
+        self.lab.run(
+            &format!("sweep logs {name} --follow"),
+            0,
+            &format!(" {}; `fleetune sweep show", sweep.word),
+        );
         let (json, page) =
             (self.lab.json(&format!("sweep show {name}")), self.page(&format!("sweeps/{name}")));
-        for found in [&json, &page["sweep"]] {
+        for found in [&json, &page["sweep"], &self.page("sweeps?limit=1")["sweeps"][0]] {
             assert_eq!(ending(found), sweep.ending, "{found}");
-            assert_eq!(found["phase"], sweep.phase, "{found}");
+            assert_eq!([&found["phase"], &found["status"]], [sweep.phase, sweep.word], "{found}");
         }
         self.assert_notified("sweep", name, sweep);
 
@@ -220,16 +226,26 @@ impl Fleet {
         self.lab.write("p.yaml", &json!({"name": name, "stages": stages}).to_string());
         let id = self.start("pipeline p.yaml", fate);
         let table = self.lab.run(&format!("pipeline wait {name}"), pipeline.status, pipeline.says);
-        assert_row(&table, "first", pipeline.word);
+        assert_row(&table, "first", job.word);
+        assert_row(&table, "pipeline", pipeline.word);
         assert_row(&table, "second", if pipeline.status == 0 { "succeeded" } else { "skipped" });
-        assert_row(&self.lab.run("pipeline list", 0, ""), name, pipeline.phase);
+        assert_row(&self.lab.run("pipeline list", 0, ""), name, pipeline.word);
+        self.lab.run(
+            &format!("pipeline logs {name} --follow"),
+            0,
+            &format!(" {}; `fleetune pipeline show", pipeline.word),
+        );
         let newest = self.page("pipelines")["pipelines"][0].clone();
         for found in [self.lab.json(&format!("pipeline show {name}")), newest] {
             assert_eq!(ending(&found), pipeline.ending, "{found}");
-            assert_eq!(found["phase"], pipeline.phase, "{found}");
+            assert_eq!(
+                [&found["phase"], &found["status"]],
+                [pipeline.phase, pipeline.word],
+                "{found}"
+            );
             let stage = &found["stage_statuses"][0];
             assert_eq!(ending(stage), job.ending, "{found}");
-            assert_eq!(stage["status"], pipeline.word, "{found}");
+            assert_eq!(stage["status"], job.word, "{found}");
         }
         self.assert_notified("job", &id.to_string(), job);
         self.assert_job(id, job);

@@ -2,6 +2,8 @@
 
 use std::path::Path;
 
+use fleetune_shared::internal::Status;
+
 use crate::Failure;
 use crate::fleet::Awaited;
 use crate::output::sanitize_line;
@@ -33,11 +35,12 @@ impl<'a> Group<'a> {
             .hint(format!("`fleetune {noun} cancel {name}` ends it"))
     }
 
-    /// Returns the note that the group has ended.
-    pub(super) fn ended(self) -> String {
+    /// Returns the note on how the group has ended. One that is not stored has no status.
+    pub(super) fn ended(self, status: Option<&Status>) -> String {
         let Self { noun, name } = self;
+        let clause = status.map_or_else(|| "has ended".into(), Status::clause);
         sanitize_line(&format!(
-            "the {noun} has ended; `fleetune {noun} show {name}` has its results"
+            "the {noun} {clause}; `fleetune {noun} show {name}` has its results"
         ))
     }
 }

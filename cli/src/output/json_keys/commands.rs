@@ -159,6 +159,8 @@ pub(super) const PIPELINE: &str = "\
 - `phase`: `running`, `succeeded`, `failed` or `cancelled`.
 - `ending`: How it has ended, as for [a job](#jobs). It is that of its worst stage, so a pipeline
     whose phase is `succeeded` has the kind `failed` if a failure has cost it trials.
+- `status`: The word in tables: the phase, or `stopping`, `stopped` or `failed`.
+- `stopping`: Only `true`, while a stopped pipeline waits for its last jobs.
 - `stage_statuses`: For each stage, an object with `ending`, `status` and `stopping` as for a job.
     A stage that never began has no ending.
 - `lost_trials`: The trials that its sweeps have lost. It can succeed with the others.

@@ -31,7 +31,11 @@ fn cells(top: &Top, pipeline: &PipelineDetails) -> [Line<'static>; 5] {
     let all = pipeline.stages.len();
     let mut bar = progress_bar(done as f64 / all.max(1) as f64, 6);
     bar.push(format!(" {done}/{all}").into());
-    let end = pipeline.extras.expected_end.map(|it| expected_end(&it, top.now_ms));
+    let end = if pipeline.extras.stopping {
+        Some(pipeline.status().word)
+    } else {
+        pipeline.extras.expected_end.map(|it| expected_end(&it, top.now_ms))
+    };
     let lost = losses(pipeline).map(|text| text.fg(BAD));
     [
         sanitize_line(&pipeline.name).into(),

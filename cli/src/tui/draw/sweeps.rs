@@ -53,12 +53,12 @@ fn cells(top: &Top, sweep: &SweepDetails) -> [Line<'static>; 10] {
     ]
 }
 
-/// Returns the expected end of a sweep that runs, and the phase of any other.
+/// Returns the expected end of a sweep that goes on, and the word for any other.
 fn end(top: &Top, sweep: &SweepDetails) -> Option<String> {
-    match sweep.phase {
-        SweepPhase::Running => sweep.extras.expected_end.map(|it| expected_end(&it, top.now_ms)),
-        phase => Some(phase.as_str().to_owned()),
+    if sweep.phase == SweepPhase::Running && !sweep.extras.stopping {
+        return sweep.extras.expected_end.map(|it| expected_end(&it, top.now_ms));
     }
+    Some(sweep.status().word)
 }
 
 /// Returns the best value with its metric and parameters; until a trial is complete, the leader's.

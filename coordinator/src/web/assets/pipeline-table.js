@@ -1,8 +1,8 @@
 // Pipelines with their stages, for the fleet's page and for their list.
-import { stackedTable } from "./tables.js";
+import { stackedTable, statusWord } from "./tables.js";
 import { ending } from "./times.js";
 
-const COLOURS = { running: "good", failed: "bad", waiting: "muted", skipped: "muted", cancelled: "muted" };
+const COLOURS = { running: "good", failed: "bad", waiting: "muted", skipped: "muted" };
 
 function stageItem(pipeline, { name, phase, needs, job, sweep, message, can_read }, { status }) {
   // The id keeps the focus on a link while the page is redrawn.
@@ -55,8 +55,8 @@ document.addEventListener("click", ({ target }) => {
 const COLUMNS = [
   {
     title: "Pipeline",
-    cell: ({ name, user, phase, lost_trials }) =>
-      html`<b>${name}</b><div class="muted small">${user && `${user}, `}<span class="${COLOURS[phase]}">${phase}</span></div>
+    cell: ({ name, user, phase, status, lost_trials }) =>
+      html`<b>${name}</b><div class="muted small">${user && `${user}, `}${statusWord({ phase, status })}</div>
         ${lost_trials > 0 && html`<div class="warn small">${many(lost_trials, "lost trial")}</div>`}`,
   },
   {

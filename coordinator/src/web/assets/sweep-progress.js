@@ -1,4 +1,5 @@
-// How far a sweep is: its trials by state, and its end.
+// How far a sweep is: its trials by state, its status and its end.
+import { statusWord } from "./tables.js";
 import { ending } from "./times.js";
 
 const STATES = ["done", "running", "waiting", "pruned", "lost"];
@@ -21,4 +22,5 @@ export const countColumns = STATES.map((state) => ({
 /** Shows the content of a list of figures. */
 export const progressFigures = (sweep) =>
   html`${countColumns.map(({ title, cell }) => html`<div><dt>${title}</dt><dd>${cell(sweep)}</dd></div>`)}
+    <div><dt>Phase</dt><dd>${statusWord(sweep)}</dd></div>
     <div><dt>${sweep.ended_ms ? "Ended" : "Expected end"}</dt><dd>${ending(sweep)}</dd></div>`;

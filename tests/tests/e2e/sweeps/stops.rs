@@ -34,7 +34,8 @@ fn no_job_follows_a_stop_whose_client_and_coordinator_are_killed() {
     let is_acknowledged = notes.any(|line| line.contains("begins nothing more"));
     stopping.kill().and_then(|()| stopping.wait()).unwrap();
     assert!(is_acknowledged);
-    lab.run("pipeline show p", 0, "it was stopped");
+    let card = lab.run("pipeline show p", 0, "it was stopped");
+    assert!(card.contains("pipeline p: stopping"), "{card}");
     lab.0.kill_coordinator();
     trainer.thaw();
     lab.0.start_coordinator();

@@ -74,7 +74,8 @@ pub(super) async fn members(client: &Client, name: &str) -> Result<Members, Fail
             obstacle = Some(pause_note(sweep, "is"));
         }
     }
-    let end = (pipeline.phase != PipelinePhase::Running).then(|| Group::pipeline(name).ended());
+    let has_ended = pipeline.phase != PipelinePhase::Running;
+    let end = has_ended.then(|| Group::pipeline(name).ended(Some(&pipeline.status())));
     Ok(Members { end, obstacle, jobs: started_by(client, &pipeline).await? })
 }
 

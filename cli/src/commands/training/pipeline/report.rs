@@ -13,7 +13,8 @@ use crate::Failure;
 use crate::fleet::{logged_warnings, warn_of_incomparable};
 use crate::output::time::{end_line, expected_end, now_ms};
 use crate::output::{
-    Colour, Field, Output, Show, Style, Table, describe_stopped, placement, sanitize_line, scores,
+    Colour, Field, Output, Show, Style, Table, describe_stopped, ending_colour, placement,
+    sanitize_line, scores,
 };
 
 /// Advice for a pipeline that was stopped or cancelled.
@@ -99,7 +100,7 @@ impl PipelineCard {
             )
             .hint(self.remedy(|ending| !ending.is_success()))),
             Some(ending @ Ending::Stopped(_)) => Err(self.cut_short(ending)),
-            _ => Err(failure(format!("the pipeline has {}", self.pipeline.phase.as_str()))),
+            _ => Err(failure(format!("the pipeline {}", self.pipeline.status().clause()))),
         }
     }
 
@@ -192,8 +193,8 @@ impl Show for PipelineCard {
                 sanitize_line(&remark.unwrap_or_default()).into(),
             ]);
         }
-        let (name, phase) = (sanitize_line(&self.pipeline.name), self.pipeline.phase.as_str());
-        let mut lines = vec![format!("{}\n\npipeline {name}: {phase}", table.text("no stages"))];
+        let (name, status) = (sanitize_line(&self.pipeline.name), status_text(&self.pipeline));
+        let mut lines = vec![format!("{}\n\npipeline {name}: {status}", table.text("no stages"))];
         if self.pipeline.phase == PipelinePhase::Running {
             let [done, running, waiting] = stage_counts(&self.pipeline);
             let extras = &self.pipeline.extras;
@@ -219,14 +220,14 @@ impl Show for PipelineCard {
     }
 }
 
-/// Returns the phase of a pipeline, with the number of its lost trials or else of its stopped stages.
-fn listed_phase(pipeline: &PipelineDetails) -> String {
-    let (phase, extras) = (pipeline.phase.as_str(), &pipeline.extras);
+/// Returns the word for a pipeline, with the number of its lost trials or else of its stopped stages.
+fn status_text(pipeline: &PipelineDetails) -> String {
+    let (word, extras) = (pipeline.status().word, &pipeline.extras);
     let endings = extras.stage_statuses.iter().filter_map(|status| status.ending);
     match (extras.lost_trials, endings.filter(|ending| ending.is_stop()).count()) {
-        (0, 0) => phase.into(),
-        (0, stopped) => format!("{phase}, {stopped} stopped"),
-        (lost, _) => format!("{phase}, {lost} lost"),
+        (0, stopped) if stopped == 0 || extras.ending.is_some_and(Ending::is_stop) => word,
+        (0, stopped) => format!("{word}, {stopped} stopped"),
+        (lost, _) => format!("{word}, {lost} lost"),
     }
 }
 
@@ -252,7 +253,7 @@ impl Show for PipelineList<'_> {
             table.row([
                 sanitize_line(&pipeline.name).into(),
                 sanitize_line(&pipeline.user).into(),
-                listed_phase(pipeline).into(),
+                Field::new(status_text(pipeline), ending_colour(pipeline.extras.ending)),
                 format!("{done}/{}", pipeline.stages.len()).into(),
                 begun.to_string().into(),
                 waiting.to_string().into(),
@@ -275,6 +276,30 @@ impl Show for PipelineList<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_card_and_the_list_name_the_ending_of_a_pipeline() {
+        let limit = json!({"kind": "stopped", "cause": "time_limit"});
+        for (phase, ending, lost, expected) in [
+            ("running", Value::Null, 0, "stopping, 1 stopped"),
+            ("failed", limit.clone(), 0, "stopped"),
+            ("succeeded", json!({"kind": "failed"}), 2, "failed, 2 lost"),
+        ] {
+            let pipeline = json!({
+                "name": "p", "user": "", "phase": phase, "submitted_ms": 0, "ending": ending,
+                "stopping": ending.is_null(), "lost_trials": lost,
+                "stages": [{"name": "sft", "needs": [], "phase": "failed"}],
+                "stage_statuses": [{"ending": limit, "status": "stopped"}],
+            });
+            let pipeline: PipelineDetails = serde_json::from_value(pipeline).unwrap();
+            let list = PipelineList(std::slice::from_ref(&pipeline)).table(Style::PLAIN);
+            assert!(list.contains(&format!("  {expected}  ")), "{list}");
+            let card = PipelineCard { pipeline, jobs: BTreeMap::new(), details: Vec::new() };
+            let text = card.table(Style::PLAIN);
+            assert!(text.lines().any(|line| line == format!("pipeline p: {expected}")), "{text}");
+            assert_eq!(card.json()["phase"], phase);
+        }
+    }
 
     #[test]
     fn no_stage_waits_in_a_cancelled_pipeline() {

@@ -2,7 +2,7 @@
 
 use fleetune_proto::internal::{ReadsJobs, adjust_sweep};
 use fleetune_proto::{Client, ErrorCode};
-use fleetune_shared::internal::{GroupKind, Importances, SweepAdjustment};
+use fleetune_shared::internal::{GroupKind, Importances, SweepAdjustment, SweepDetails};
 use fleetune_shared::{JobSelection, SweepChange, SweepPhase, SweepView};
 
 use crate::Failure;
@@ -90,20 +90,27 @@ pub(super) async fn adjust_and_show(
     show_sweeps(client, vec![sweep], output).await
 }
 
-/// Returns the phase of a sweep. One that was removed, or submitted as a list of jobs, begins no
-/// more trials, and so counts as ended.
-pub(crate) async fn phase_of(client: &Client, name: &str) -> Result<SweepPhase, Failure> {
+/// Returns a sweep; `None` if it was removed, or submitted as a list of jobs.
+async fn stored(client: &Client, name: &str) -> Result<Option<SweepDetails>, Failure> {
     match client.views().sweep(name, Importances::Omitted).await {
-        Err(error) if error.code == ErrorCode::NotFound => Ok(SweepPhase::Ended),
-        sweep => Ok(sweep?.phase),
+        Err(error) if error.code == ErrorCode::NotFound => Ok(None),
+        sweep => Ok(Some(sweep?)),
     }
+}
+
+/// Returns the phase of a sweep. One that is not stored begins no more trials, and so counts as ended.
+pub(crate) async fn phase_of(client: &Client, name: &str) -> Result<SweepPhase, Failure> {
+    Ok(stored(client, name).await?.map_or(SweepPhase::Ended, |sweep| sweep.phase))
 }
 
 /// Returns the jobs of a sweep.
 pub(super) async fn members(client: &Client, name: &str) -> Result<Members, Failure> {
-    let phase = phase_of(client, name).await?;
+    let (phase, status) = match stored(client, name).await? {
+        Some(sweep) => (sweep.phase, Some(sweep.status())),
+        None => (SweepPhase::Ended, None),
+    };
     let obstacle = (phase == SweepPhase::Paused).then(|| pause_note(name, "is"));
-    let end = phase.is_final().then(|| Group::sweep(name).ended());
+    let end = phase.is_final().then(|| Group::sweep(name).ended(status.as_ref()));
     Ok(Members { end, obstacle, jobs: sweep_jobs(client, name).await?.1 })
 }
 
