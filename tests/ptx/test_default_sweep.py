@@ -53,4 +53,4 @@ class Trials(unittest.TestCase):
 
     def test_the_last_card_gets_the_base_at_the_same_time_in_either_order(self) -> None:
         for in_turn, seconds in ((True, [60, 120]), (False, [120, 120])):
-            self.assertEqual([at - QUANTISING_SECONDS for at in arrivals(MEASURED, in_turn)], seconds)
+            self.assertEqual([round(at - QUANTISING_SECONDS * MEASURED.scale) for at in arrivals(MEASURED, in_turn)], seconds)
