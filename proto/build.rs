@@ -23,6 +23,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "json",
         "judges",
         "loop_jobs",
+        "pipelines",
         "replication",
         "agents",
         "serving",

@@ -54,13 +54,18 @@ pub(crate) async fn check_of(
     Ok(Some(Box::new(ResultCheck::of(run))))
 }
 
-/// Refuses `what`, which 0.7.0 added, if a coordinator is older.
-pub(crate) async fn require_version(client: &Client, what: &str) -> Result<(), Failure> {
+/// Refuses `what`, which `version` added, if a coordinator is older.
+pub(crate) async fn require_version(
+    client: &Client,
+    version: [u32; 3],
+    what: &str,
+) -> Result<(), Failure> {
     let members = client.health().await?.view.members;
-    let Some(old) = members.iter().find(|it| release_of(&it.version) < Some([0, 7, 0])) else {
+    let Some(old) = members.iter().find(|it| release_of(&it.version) < Some(version)) else {
         return Ok(());
     };
-    let message = format!("{what} needs version 0.7.0, but coordinator {} is older", old.id);
+    let version = version.map(|part| part.to_string()).join(".");
+    let message = format!("{what} needs version {version}, but coordinator {} is older", old.id);
     Err(Failure::new("refused", message)
         .hint("upgrade it; see `fleetune docs upgrade#upgrade-a-fleet`"))
 }

@@ -145,6 +145,12 @@ impl Coordinator {
         entry.timed(self.reading().map(|it| it.of_agent(silent_ms, BTreeMap::new())))
     }
 
+    /// Gives the job `id` the metrics of the job `from`, which it resumes, up to `step`. It reads files.
+    pub(crate) fn inherit_journal(&self, id: JobId, from: JobId, step: u64) {
+        self.journal.inherit_steps(id, from, step);
+        self.state(|state| self.journal.note_resumed_parts(state, id, from, self.clock.now_ms()));
+    }
+
     /// Notes why an attempt waits. The wait of a worker is shown as that of its job.
     pub(crate) fn note_wait(&self, attempt: (JobId, fleetune_shared::Attempt), text: &str) {
         let whole =
@@ -164,7 +170,16 @@ impl Coordinator {
 
     /// Returns whether every member reads entries of this level.
     pub(crate) fn logs_level(&self, level: u32) -> bool {
-        self.is_alone() || self.node.status().members.level() >= level
+        self.level() >= level
+    }
+
+    /// Returns the highest level that every member reads.
+    pub(crate) fn level(&self) -> u32 {
+        if self.is_alone() {
+            fleetune_scheduler::state::LEVEL
+        } else {
+            self.node.status().members.level()
+        }
     }
 
     /// Returns the refusal that a command would get, without writing to the log.
@@ -265,8 +280,9 @@ impl Coordinator {
         files: Vec<ArtifactFile>,
         command: Command,
         annotations: Vec<Annotation>,
+        operation: Option<Operation>,
     ) -> Result<(), Error> {
-        let (_, proposal) = self.prepare(files, command, annotations, None).await?;
+        let (_, proposal) = self.prepare(files, command, annotations, operation).await?;
         Ok(self.node.status().members.require_readable(self.node.id(), &proposal)?)
     }
 

@@ -14,6 +14,7 @@ pub use crate::client::group_stops::stop_group;
 pub use crate::client::job_views::{JobViews, ReadsJobs};
 pub use crate::client::judges::{grade_as_user, grade_for_job, job_of_model};
 pub use crate::client::loops::send_loop_frame;
+pub use crate::client::pipelines::{check_pipeline, submit_pipeline};
 pub use crate::client::retry::extend_retries;
 pub use crate::client::retry_period::RetryPeriod;
 pub use crate::client::speeds::speeds;

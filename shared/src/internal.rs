@@ -72,4 +72,6 @@ pub mod limits {
     pub use crate::job_ref::RANGE_JOBS_MAX;
     pub use crate::saved::NAME_CHARS_MAX as SAVED_NAME_CHARS_MAX;
 }
+pub use crate::eval_files::eval_setting_files;
 pub use crate::trial_label::{SEED, configuration, trial_label, trial_labels};
+pub use crate::trial_tests::{PipelineReply, PipelineRequest, TestTemplate, TrialTests};

@@ -1,6 +1,6 @@
 //! Work that a user submits, and what a coordinator would do with it.
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::view::Explanation;
 use crate::{Annotation, JobId, JobSpec, PipelineSpec, SavedPath, SweepSpec};
@@ -49,7 +49,7 @@ impl From<Submission> for AnnotatedSubmission {
 }
 
 /// Verdict on a valid submission that was only checked.
-#[derive(Clone, Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct DryRun {
     /// One plan for each job and each stage with a job, in their order. A sweep has one for its
@@ -60,7 +60,7 @@ pub struct DryRun {
 }
 
 /// What would become of a job, a trial or a stage if it were submitted now.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct JobPlan {
     /// Name of the job.
@@ -80,7 +80,7 @@ impl JobPlan {
 }
 
 /// Outcome of a valid job.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Prospect {
     /// Accepted. It starts now or waits for a GPU.

@@ -122,13 +122,24 @@ impl TrialLosses {
     /// Decides how many trials are lost, from the gap of each. A sweep with any is no success.
     #[must_use]
     pub fn of(sweep: &SweepView, gaps: &[Option<TrialGap>]) -> Self {
+        Self::with_checkpoints(sweep, gaps, |_| true)
+    }
+
+    /// Does the same, and proposes `job resume` only for a job that `has_checkpoint`.
+    #[must_use]
+    pub fn with_checkpoints(
+        sweep: &SweepView,
+        gaps: &[Option<TrialGap>],
+        has_checkpoint: impl Fn(JobId) -> bool,
+    ) -> Self {
         let failed = sweep.trials.iter().zip(gaps).filter(|it| *it.1 == Some(TrialGap::Failed));
         let (mut reasons, mut cut_short) = (Vec::new(), Vec::new());
         for (trial, _) in failed {
             let Some(message) = trial.excluded.as_deref() else { continue };
             let cause = cut_short_cause(message);
             reasons.push(cause.unwrap_or(message));
-            cut_short.extend(cause.and(trial.job).map(|job| job.to_string()));
+            let resumable = cause.and(trial.job).filter(|job| has_checkpoint(*job));
+            cut_short.extend(resumable.map(|job| job.to_string()));
         }
         let is_grid = sweep.strategy == SweepStrategy::Grid;
         // A sweep that has results ends early only if its budget is spent.

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use fleetune_proto::client::Outcome;
-use fleetune_proto::internal::ReadsJobs;
+use fleetune_proto::internal::{ReadsJobs, check_pipeline, submit_pipeline};
 use fleetune_proto::{Client, ClientError, ErrorCode};
-use fleetune_shared::internal::HasScorers;
+use fleetune_shared::internal::{HasScorers, PipelineRequest, TrialTests};
 use fleetune_shared::view::{AgentView, Explanation, Verdict};
 use fleetune_shared::{
     AnnotatedSubmission, Annotation, DryRun, JobId, JobLimit, JobPlan, JobSpec, Prospect,
@@ -59,11 +59,15 @@ pub(crate) async fn warn_of_drained_fleet(client: &Client, output: &Output) {
 /// Submits work whose files the coordinator has.
 pub(crate) async fn submit(
     client: &Client,
-    submission: Submission,
+    (submission, trial_tests): (Submission, &[TrialTests]),
     annotations: Vec<Annotation>,
 ) -> Result<Submitted, ClientError> {
     let request = RequestId(uuid::Uuid::new_v4().to_string());
     let mut submitted = Submitted::default();
+    if let Some(pipeline) = with_tests(&request.0, (&submission, trial_tests), &annotations) {
+        submitted.group = submit_pipeline(client, &pipeline).await?.pipeline;
+        return Ok(submitted);
+    }
     if !annotations.is_empty() {
         return submit_annotated(client, &request, submission, annotations).await;
     }
@@ -90,6 +94,21 @@ pub(crate) async fn submit(
         }
     }
     Ok(submitted)
+}
+
+/// Returns the request for a pipeline that has stages with `trials: all`; `None` for all other work.
+fn with_tests(
+    request_id: &str,
+    (submission, trial_tests): (&Submission, &[TrialTests]),
+    annotations: &[Annotation],
+) -> Option<PipelineRequest> {
+    let Submission::Pipeline(spec) = submission else { return None };
+    (!trial_tests.is_empty()).then(|| PipelineRequest {
+        request_id: request_id.into(),
+        spec: (**spec).clone(),
+        trial_tests: trial_tests.into(),
+        annotations: annotations.into(),
+    })
 }
 
 async fn submit_annotated(
@@ -119,14 +138,19 @@ async fn submit_annotated(
 /// release, it only places jobs.
 pub(crate) async fn dry_run(
     client: &Client,
-    submission: &Submission,
+    (submission, trial_tests): (&Submission, &[TrialTests]),
     annotations: Vec<Annotation>,
 ) -> Result<DryRun, ClientError> {
     let is_denied = |error: &ClientError| error.code == ErrorCode::Denied;
     let is_viewer =
         async || client.check(Submission::Jobs(Vec::new())).await.is_err_and(|it| is_denied(&it));
-    let annotated = AnnotatedSubmission { submission: submission.clone(), annotations };
-    let why = match client.check(annotated).await {
+    let checked = match with_tests("", (submission, trial_tests), &annotations) {
+        Some(pipeline) => check_pipeline(client, &pipeline).await,
+        None => {
+            client.check(AnnotatedSubmission { submission: submission.clone(), annotations }).await
+        }
+    };
+    let why = match checked {
         Ok(Some(verdict)) => return Ok(verdict),
         Ok(None) => "it is of an earlier release".into(),
         Err(error) if is_denied(&error) && is_viewer().await => error.message,

@@ -44,6 +44,25 @@ pub mod groups {
     };
 }
 
+/// Admission of pipelines with `trials: all`, and the leader's decisions about stages.
+pub mod pipelines {
+    pub use crate::admit::pipeline::pipeline_with_tests;
+    pub use crate::state::pipeline_control::{PipelineOperation, SweepTakeover};
+    pub use crate::state::trial_tests::AddedTests;
+    use crate::state::{Command, State};
+
+    /// Returns the entries that begin stages and end pipelines, in a fleet whose members all read `level`.
+    /// The command is `Clock` if its operation stands alone.
+    #[must_use]
+    pub fn steps(
+        state: &State,
+        level: u32,
+        now_ms: u64,
+    ) -> Vec<(Command, Option<super::Operation>)> {
+        crate::pipeline::steps(state, level, now_ms)
+    }
+}
+
 /// Scores by configuration, beside their baselines.
 pub mod study {
     pub use crate::compare::baselines::{BaselineFiles, baseline_files, is_baseline_job};
@@ -115,7 +134,7 @@ pub mod sweep {
     pub use crate::sweep::length::LENGTH_KEYS;
     pub use crate::sweep::progress::{trial_counts, view_with};
     pub use crate::sweep::to_check::trials_to_check;
-    pub use crate::sweep::trials::{expand, fixed_trials, prepare, with_values};
+    pub use crate::sweep::trials::{expand, prepare, with_values};
 }
 
 /// The leader's decisions about stopped trials.
@@ -133,7 +152,6 @@ pub mod temporary {
 
 /// Changes and repairs of a sweep, and its lost trials.
 pub mod sweep_control {
-    pub use crate::continuation::continuation;
     pub use crate::state::sweep_control::{
         SweepContinuation, SweepOperation, TrialFilling, count_repairs, repeated_trials,
     };

@@ -24,7 +24,6 @@ pub mod admit;
 pub mod calibration;
 pub mod compare;
 mod compat;
-mod continuation;
 mod demand;
 mod ends;
 pub mod explain;

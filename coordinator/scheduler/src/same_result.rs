@@ -1,7 +1,15 @@
-//! Recipe keys that decide whether two trainings give the same result.
+//! The rule by which earlier work counts: two trainings give the same result if their keys and the contents
+//! of their inputs are equal, however their recipes spell the paths.
 
+use fleetune_shared::internal::{HasKeys, JobInputs, RecipeKeys};
 use fleetune_shared::recipe::keys::{Fact, Key, Topic};
-use fleetune_shared::{ModelSpec, Recipe};
+use fleetune_shared::{EvalSpec, FailureKind, Input, InputSlot, JobSpec, Work};
+use serde_json::Value;
+
+use crate::state::{Job, Phase};
+
+/// Keys of a training, with the files that its paths stand for.
+pub(crate) type Written<'a> = (&'a RecipeKeys, &'a [Input]);
 
 /// Returns the keys that can change the weights, scores or files of a result.
 pub(crate) fn keys_of_result() -> impl Iterator<Item = &'static Key> {
@@ -10,18 +18,95 @@ pub(crate) fn keys_of_result() -> impl Iterator<Item = &'static Key> {
     })
 }
 
-/// Returns those of [`keys_of_result`] in which two recipes differ on a model.
-pub(crate) fn changed_keys(
-    a: &Recipe,
-    b: &Recipe,
-    model: &ModelSpec,
-) -> impl Iterator<Item = &'static Key> + use<> {
-    let [a, b] = [a, b].map(|recipe| recipe.clone().as_run_on(model));
-    keys_of_result().filter(move |key| key.differs(&a, &b))
+/// Returns whether two values of a key differ at most in how they name files, such as `job:sft` and `job:7`.
+/// The caller compares the inputs.
+pub(crate) fn is_respelled(key: &Key, a: Written<'_>, b: Written<'_>) -> bool {
+    let [a, b] = [a, b].map(|(recipe, inputs)| {
+        let mut value = recipe.written(key)?;
+        match key.name() {
+            _ if key.has(Fact::Path) => erase_paths(&mut value),
+            "rewards" => name_models_by_content(&mut value, JobInputs(inputs)),
+            _ => return None,
+        }
+        Some(value)
+    });
+    a.is_some() && a == b
+}
+
+/// Empties each path but those with a split or a slice, which choose among the rows of their files.
+fn erase_paths(value: &mut Value) {
+    match value {
+        Value::String(path) if !path.contains(['#', '[']) => path.clear(),
+        Value::Array(paths) => paths.iter_mut().for_each(erase_paths),
+        _ => {}
+    }
+}
+
+fn name_models_by_content(rewards: &mut Value, inputs: JobInputs<'_>) {
+    for entry in rewards.as_array_mut().into_iter().flatten() {
+        let Some(Value::String(name)) = entry.get_mut("model") else { continue };
+        let slot = InputSlot::RewardModel(name.clone());
+        if let Some(digest) = inputs.digest_of(|input| input.fills(&slot)) {
+            *name = digest;
+        }
+    }
+}
+
+/// Returns the [`keys_of_result`] in which two trainings differ on the model of `b`; `None` for other work.
+pub(crate) fn changed_keys<'a>(
+    a: &'a JobSpec,
+    b: &'a JobSpec,
+) -> Option<impl Iterator<Item = &'static Key> + use<'a>> {
+    let [then, now] = [a.recipe()?, b.recipe()?].map(|recipe| recipe.clone().as_run_on(&b.model));
+    Some(keys_of_result().filter(move |key| {
+        key.differs(&then, &now)
+            && !is_respelled(key, (then.keys(), &a.inputs), (now.keys(), &b.inputs))
+    }))
+}
+
+/// Returns whether `job` gives, or would have given, all that a job with `spec` gives.
+pub(crate) fn does_work_of(job: &Job, spec: &JobSpec) -> bool {
+    if job.spec.user != spec.user
+        || !JobInputs(job.spec.inputs()).counts_for(JobInputs(&spec.inputs))
+    {
+        return false;
+    }
+    let earlier = job.spec.to_spec();
+    match (&earlier.work, &spec.work) {
+        (Work::Train { .. }, _) => {
+            changed_keys(&earlier, spec).is_some_and(|mut keys| keys.next().is_none())
+        }
+        // The length of the tasks only sizes the job.
+        (Work::Eval(a), Work::Eval(b)) => EvalSpec { task_tokens: b.task_tokens, ..*a } == *b,
+        (a, b) => a == b,
+    }
+}
+
+/// Returns the step from which a new job continues `job` by itself. After a failure of its input or its
+/// memory, the checkpoint would lead to the same failure.
+pub(crate) fn resumable_step(job: &Job) -> Option<u64> {
+    use FailureKind::{Diverged, Input, OutOfMemory};
+    let kind = job.failure.as_ref().and_then(|failure| failure.kind);
+    let is_doomed =
+        job.phase == Phase::Failed && matches!(kind, Some(Diverged | Input | OutOfMemory));
+    job.resumable_checkpoint().filter(|_| !is_doomed).map(|checkpoint| checkpoint.step)
+}
+
+/// Returns `spec` as the job that continues `earlier`. It keeps what the earlier job has changed after it ran
+/// out of memory, if the checkpoint depends on that.
+pub(crate) fn resuming(earlier: &Job, spec: JobSpec) -> JobSpec {
+    let JobSpec { work, estimates, inputs, .. } = earlier.attempt_spec();
+    let Work::Train { recipe: then } = &work else { return spec };
+    match spec.recipe().map(|now| now.keys().check_resumes(then.keys(), Some(&spec.model))) {
+        Some(Ok(())) => spec,
+        _ => JobSpec { work, estimates, inputs, ..spec },
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use fleetune_shared::{ModelSpec, Recipe};
+
     use super::*;
 
     #[test]
@@ -30,14 +115,18 @@ mod tests {
             "num_hidden_layers":2,"num_attention_heads":4,"vocab_size":512,
             "max_position_embeddings":512,"rms_norm_eps":1e-5}"#;
         let model = ModelSpec::from_hf_config(config).unwrap();
-        let recipe = |keys: &str| {
-            let data = "model_name_or_path: m\ndataset_name: d\neval_dataset: e";
-            Recipe::read(&format!("{data}\n{keys}")).unwrap()
+        let job = |keys: &str| {
+            let data = if keys.contains("dataset_name") { "" } else { "dataset_name: d" };
+            let text = format!("model_name_or_path: m\neval_dataset: e\n{data}\n{keys}");
+            let work = Work::Train { recipe: Box::new(Recipe::read(&text).unwrap()) };
+            JobSpec::new(String::new(), work, Vec::new(), model.clone())
         };
-        let is_reused = |keys| changed_keys(&recipe(""), &recipe(keys), &model).next().is_none();
+        let is_reused = |keys| changed_keys(&job(""), &job(keys)).unwrap().next().is_none();
         let same = ["save_total_limit: 5", "anti_affinity: a", "seed: 42", "max_length: 512"];
         assert_eq!(same.map(is_reused), [true; 4]);
         let other = ["seed: 1", "max_length: 64", "eval_steps: 5", "add_tokens: [a]"];
         assert_eq!(other.map(is_reused), [false; 4]);
+        let paths = ["dataset_name: ./d", "dataset_name: 'd#train[:9]'", "init_adapter: a"];
+        assert_eq!(paths.map(is_reused), [true, false, false]);
     }
 }

@@ -12,7 +12,8 @@ use crate::sweep::ending::{ending_of_losses, sweep_ending};
 #[must_use]
 pub fn stage_statuses(state: &State, view: &PipelineView) -> Vec<Status> {
     let Some(pipeline) = state.pipeline(&view.name) else { return Vec::new() };
-    let stages = pipeline.stages.iter().zip(&view.stages);
+    let shown = state.shown_stages(pipeline).into_iter();
+    let stages = shown.map(|index| &pipeline.stages[index]).zip(&view.stages);
     stages
         .map(|(stored, stage)| status(state, view, stage, state.sweep_of_stage(pipeline, stored)))
         .collect()

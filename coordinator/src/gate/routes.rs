@@ -84,8 +84,8 @@ pub(super) fn grpc(method: &str) -> Option<Rule> {
         "Accounting/ChangeLimits" => change(Admin, "change limits", "change limits"),
         "Accounting/GetUsage" => read("see usage"),
 
-        "Admission/Check" => allow(Open::Users(Submitter), "check submissions"),
-        "Admission/Submit" => SUBMIT,
+        "Admission/Check" | "Pipelines/Check" => allow(Open::Users(Submitter), "check submissions"),
+        "Admission/Submit" | "Pipelines/Submit" => SUBMIT,
         "Annotations/Change" => ANNOTATE,
 
         "AgentHistories/Get" => read("see the history of agents"),

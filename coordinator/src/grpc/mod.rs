@@ -25,6 +25,7 @@ mod judges;
 mod loop_jobs;
 pub(crate) mod loops;
 mod peers;
+mod pipelines;
 mod removal;
 mod replication;
 mod reports;
@@ -65,6 +66,7 @@ use fleetune_proto::v1::judges_server::JudgesServer;
 use fleetune_proto::v1::loop_jobs_server::LoopJobsServer;
 use fleetune_proto::v1::loops_server::LoopsServer;
 use fleetune_proto::v1::peers_server::PeersServer;
+use fleetune_proto::v1::pipelines_server::PipelinesServer;
 use fleetune_proto::v1::replication_server::ReplicationServer;
 use fleetune_proto::v1::serving_server::ServingServer;
 use fleetune_proto::v1::speeds_server::SpeedsServer;
@@ -117,6 +119,8 @@ pub(crate) async fn serve(
         .max_decoding_message_size(FLEET_REQUEST_BYTES_MAX);
     let admission = AdmissionServer::new(admission::Admission(Arc::clone(&coordinator)))
         .max_decoding_message_size(FLEET_REQUEST_BYTES_MAX);
+    let pipelines = PipelinesServer::new(pipelines::Pipelines(Arc::clone(&coordinator)))
+        .max_decoding_message_size(FLEET_REQUEST_BYTES_MAX);
     let blobs = BlobsServer::new(blobs::Blobs::new(Arc::clone(&coordinator)))
         .max_decoding_message_size(BLOB_MESSAGE_BYTES_MAX);
     let agents = AgentsServer::new(agents::Agents(Arc::clone(&coordinator)))
@@ -150,6 +154,7 @@ pub(crate) async fn serve(
         .add_service(views)
         .add_service(FleetViewsServer::new(fleet_views::FleetViews(Arc::clone(&coordinator))))
         .add_service(admission)
+        .add_service(pipelines)
         .add_service(GroupStopsServer::new(group_stops::GroupStops(Arc::clone(&coordinator))))
         .add_service(SweepControlServer::new(sweep_control::SweepControl(Arc::clone(&coordinator))))
         .add_service(AgentHistoriesServer::new(agent_histories::AgentHistories(Arc::clone(

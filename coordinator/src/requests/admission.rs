@@ -6,12 +6,14 @@ use fleetune_estimate::HostMemory;
 use fleetune_estimate::internal::host_of_job;
 use fleetune_scheduler::admit::{self, Admitted, Part};
 use fleetune_scheduler::internal::fit::{programs_note, streaming_note};
+use fleetune_scheduler::internal::pipelines::pipeline_with_tests;
 use fleetune_scheduler::internal::workers::shown_phase;
 use fleetune_scheduler::internal::{HasEnding, jobs_to_run, judge_warning};
 use fleetune_scheduler::serving;
 use fleetune_scheduler::state::{Command, Job, Phase, Refusal, State};
 use fleetune_shared::internal::{
-    Ending, HasKeys, HasKind, HasScorers, InputKind, StreamsBlocks, UsesIdleGpus, pinned_model,
+    Ending, HasKeys, HasKind, HasScorers, InputKind, StreamsBlocks, TrialTests, UsesIdleGpus,
+    pinned_model,
 };
 use fleetune_shared::{
     AnnotatedSubmission, Annotation, Artifact, ArtifactFile, Device, Input, JobId, JobSpec,
@@ -35,9 +37,10 @@ impl Valid {
         state: &State,
         caller: &Caller,
         request: RequestId,
-        AnnotatedSubmission { submission, mut annotations }: AnnotatedSubmission,
+        (annotated, trial_tests): (AnnotatedSubmission, &[TrialTests]),
         now_ms: u64,
     ) -> Result<Self, Error> {
+        let AnnotatedSubmission { submission, mut annotations } = annotated;
         check_annotations(&submission, &annotations)?;
         let job = |spec: JobSpec| {
             let spec = JobSpec { user: owner_of(caller, spec.user)?, ..spec };
@@ -86,7 +89,7 @@ impl Valid {
                         require_named(state, caller, spec)?;
                     }
                 }
-                let Admitted { spec, parts, .. } = admit::pipeline(state, spec)?;
+                let Admitted { spec, parts, .. } = pipeline_with_tests(state, spec, trial_tests)?;
                 state.require_pipeline_priority(&spec)?;
                 (Command::StartPipeline { request, spec: Box::new(spec), now_ms }, parts)
             }

@@ -10,8 +10,10 @@ use std::sync::Arc;
 
 use fleetune_proto::client::Remarks;
 use fleetune_scheduler::explain::awaited_permission;
+use fleetune_scheduler::internal::pipelines::PipelineOperation;
 use fleetune_scheduler::internal::{GroupStop, Operation, pruning, stopped_trials, sweep_control};
 use fleetune_scheduler::state::{Command, Reply, Submitted};
+use fleetune_shared::internal::TrialTests;
 use fleetune_shared::{
     AnnotatedSubmission, Attempt, DryRun, JobId, Notice, RequestId, Submission, SweepSpec,
 };
@@ -28,6 +30,19 @@ const REQUEST_ID_BYTES_MAX: usize = 128;
 /// Number of jobs that are admitted without moving to a blocking thread.
 const INLINE_JOBS_MAX: usize = 8;
 
+/// Submission with what its released form cannot say.
+pub(crate) struct NewWork {
+    pub(crate) annotated: AnnotatedSubmission,
+    /// Stages of a pipeline with `trials: all`.
+    pub(crate) trial_tests: Vec<TrialTests>,
+}
+
+impl From<AnnotatedSubmission> for NewWork {
+    fn from(annotated: AnnotatedSubmission) -> Self {
+        Self { annotated, trial_tests: Vec::new() }
+    }
+}
+
 /// Submission that is ready for the log.
 struct Checked {
     valid: Valid,
@@ -39,15 +54,15 @@ struct Checked {
     of_trainer: BTreeSet<String>,
     /// Permission that each job, or else each part, waits for.
     awaited: Vec<Option<String>>,
-    /// Decision about the jobs that repeat trials.
-    filling: Option<Operation>,
+    /// Decision about the jobs that repeat trials, or the templates of a pipeline.
+    operation: Option<Operation>,
 }
 
 async fn check(
     coordinator: &Arc<Coordinator>,
     caller: &Caller,
     request: RequestId,
-    submission: AnnotatedSubmission,
+    NewWork { annotated: submission, trial_tests }: NewWork,
 ) -> Result<Checked, Error> {
     if matches!(submission.submission, Submission::Resume { .. } | Submission::ResumeSaved { .. }) {
         coordinator.node.read_barrier().await?;
@@ -57,7 +72,8 @@ async fn check(
     let (sender, now_ms) = (caller.clone(), coordinator.clock.now_ms());
     let admit = move |coordinator: &Coordinator| {
         coordinator.state(|state| {
-            let mut valid = Valid::new(state, &sender, request, submission, now_ms)?;
+            let mut valid =
+                Valid::new(state, &sender, request.clone(), (submission, &trial_tests), now_ms)?;
             if coordinator.logs_level(pruning::LEVEL) {
                 pruning::set_default(&mut valid.command)
                     .map_err(|why| Error::Invalid(why.to_string()))?;
@@ -80,10 +96,15 @@ async fn check(
             if coordinator.logs_level(GroupStop::LEVEL) {
                 filling = filling.map(|it| sweep_control::reopening_cancelled(state, it));
             }
+            let templates = (!trial_tests.is_empty()).then(|| {
+                let tests = trial_tests;
+                Operation::PipelineControl(PipelineOperation::Templates { request, tests })
+            });
+            let operation = filling.or(templates);
             let of_trainer =
                 valid.offloading_warning().into_iter().chain(valid.streaming_warning(state));
             let of_trainer = BTreeSet::from_iter(of_trainer);
-            Ok::<_, Error>(Checked { valid, earlier, warnings, of_trainer, awaited, filling })
+            Ok::<_, Error>(Checked { valid, earlier, warnings, of_trainer, awaited, operation })
         })
     };
     let mut checked =
@@ -105,14 +126,14 @@ async fn check(
 pub(crate) async fn dry_run(
     coordinator: &Arc<Coordinator>,
     caller: &Caller,
-    submission: AnnotatedSubmission,
+    work: impl Into<NewWork>,
 ) -> Result<DryRun, Error> {
     // No real request has an empty id.
-    let Checked { valid, warnings, of_trainer, .. } =
-        check(coordinator, caller, RequestId(String::new()), submission).await?;
+    let Checked { valid, warnings, of_trainer, operation, .. } =
+        check(coordinator, caller, RequestId(String::new()), work.into()).await?;
     let files = if caller.wants_preflight() { valid.files() } else { Vec::new() };
     let (jobs, Valid { command, parts, annotations }) = (valid.jobs().to_vec(), valid);
-    coordinator.require_submittable(files, command, annotations).await?;
+    coordinator.require_submittable(files, command, annotations, operation).await?;
     let mut run = views::read(coordinator, caller, |views| views.dry_run(jobs, parts)).await?;
     run.warnings.extend(warnings.into_iter().chain(of_trainer));
     Ok(run)
@@ -124,7 +145,7 @@ pub(super) async fn admitted_sweep(
     caller: &Caller,
     spec: SweepSpec,
 ) -> Result<(SweepSpec, Vec<String>), Error> {
-    let submission = Submission::Sweep(Box::new(spec)).into();
+    let submission = AnnotatedSubmission::from(Submission::Sweep(Box::new(spec))).into();
     let Checked { valid, mut warnings, of_trainer, .. } =
         check(coordinator, caller, RequestId(String::new()), submission).await?;
     let Command::StartSweep { spec, .. } = valid.command else { return Err(unexpected()) };
@@ -136,10 +157,10 @@ async fn submit(
     coordinator: &Arc<Coordinator>,
     caller: &Caller,
     request: RequestId,
-    submission: AnnotatedSubmission,
+    work: NewWork,
 ) -> Result<(Reply, Remarks), Error> {
-    let Checked { valid, earlier, warnings, of_trainer, awaited, filling } =
-        check(coordinator, caller, request, submission).await?;
+    let Checked { valid, earlier, warnings, of_trainer, awaited, operation } =
+        check(coordinator, caller, request, work).await?;
     let resumed = valid.resumed().map(|(from, checkpoint)| (from, checkpoint.step));
     let reply = if let Some(reply) = earlier {
         reply
@@ -148,7 +169,7 @@ async fn submit(
         let _turn =
             if valid.has_judges() { Some(coordinator.removal_turn.read().await) } else { None };
         coordinator.state(|state| valid.require_judges(state, caller))?;
-        coordinator.submit(valid.files(), valid.command, valid.annotations, filling).await?
+        coordinator.submit(valid.files(), valid.command, valid.annotations, operation).await?
     };
     let mut remarks = Remarks::default();
     remarks.warnings.extend(warnings.iter().cloned().chain(of_trainer));
@@ -187,8 +208,7 @@ fn begin_journals(
     for outcome in outcomes {
         let Submitted::Accepted(id) = *outcome else { continue };
         if let Some((from, step)) = resumed {
-            journal.inherit_steps(id, from, step);
-            coordinator.state(|state| journal.note_resumed_parts(state, id, from, clock.now_ms()));
+            coordinator.inherit_journal(id, from, step);
         }
         warnings.iter().for_each(|warning| journal.log(id, &line(warning)));
     }
@@ -209,7 +229,7 @@ pub(crate) async fn submit_jobs(
     };
     caller.set_subject(names.join(", "));
     let (Reply::Submitted(outcomes), remarks) =
-        submit(coordinator, caller, request, submission).await?
+        submit(coordinator, caller, request, submission.into()).await?
     else {
         return Err(unexpected());
     };
@@ -222,9 +242,9 @@ pub(crate) async fn start(
     coordinator: &Arc<Coordinator>,
     caller: &Caller,
     request: RequestId,
-    submission: AnnotatedSubmission,
+    work: impl Into<NewWork>,
 ) -> Result<(String, Remarks), Error> {
-    match submit(coordinator, caller, request, submission).await? {
+    match submit(coordinator, caller, request, work.into()).await? {
         (Reply::Sweep(name) | Reply::Pipeline(name), remarks) => Ok((name, remarks)),
         _ => Err(unexpected()),
     }

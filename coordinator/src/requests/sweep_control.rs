@@ -7,7 +7,7 @@ use fleetune_scheduler::internal::Operation;
 use fleetune_scheduler::internal::sweep_control::{self as control, RetryCandidates};
 use fleetune_scheduler::state::{Refusal, State, Sweep};
 use fleetune_shared::internal::{AdjustmentReply, SweepAdjustment};
-use fleetune_shared::{Submission, SweepSpec};
+use fleetune_shared::{AnnotatedSubmission, Submission, SweepSpec};
 
 use super::caller::Caller;
 use super::{once, submission, sweeps};
@@ -47,7 +47,7 @@ fn find<'a>(state: &'a State, name: &str) -> Result<&'a Sweep, Refusal> {
     state.sweep(name).ok_or_else(|| Refusal::UnknownSweep(name.to_owned()))
 }
 
-/// Gives a grid a specification with more values, after the checks of a submission.
+/// Gives a sweep a specification with more values or trials, after the checks of a submission.
 async fn add_values(
     coordinator: &Arc<Coordinator>,
     caller: &Caller,
@@ -104,7 +104,12 @@ async fn retry(
         Err(Error::Unready(_)) => return Err(refused("its model or data was removed")),
         found => found?,
     };
-    let verdict = submission::dry_run(coordinator, caller, Submission::Jobs(specs).into()).await?;
+    let verdict = submission::dry_run(
+        coordinator,
+        caller,
+        AnnotatedSubmission::from(Submission::Jobs(specs)),
+    )
+    .await?;
     let mut repeated = Vec::new();
     for (number, job) in numbers.into_iter().zip(verdict.jobs) {
         if job.prospect.is_refusal() {

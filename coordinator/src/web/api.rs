@@ -12,8 +12,8 @@ use fleetune_scheduler::internal::ends::live_end_ms;
 use fleetune_scheduler::sweep::idle_warning;
 use fleetune_scheduler::view::Evaluated;
 use fleetune_shared::internal::{
-    AgentDetails, EvalFile, GroupFilter, GroupKind, GroupPosition, HasKeys, Importances, JobLine,
-    PipelineDetails, RecipeKeys, Status, SweepAdjustment, SweepDetails, recipe_of_sweep,
+    AgentDetails, GroupFilter, GroupKind, GroupPosition, HasKeys, Importances, JobLine,
+    PipelineDetails, Status, SweepAdjustment, SweepDetails, eval_setting_files, recipe_of_sweep,
     written_recipe,
 };
 use fleetune_shared::view::{JobFilter, JobPhase};
@@ -269,35 +269,38 @@ pub(super) async fn file(
 pub(super) struct Question {
     jobs: Vec<u64>,
     question: String,
+    /// Options of the evaluations, by the keys of their file. The check of the jobs refuses unknown ones.
+    options: Option<serde_json::Map<String, Value>>,
+    max_new_tokens: Option<u32>,
 }
 
 /// Submits a job for each answer, which is its file `answers.jsonl`.
 pub(super) async fn ask(
     visit: Visit,
-    Json(Question { jobs, question }): Json<Question>,
+    Json(Question { jobs, question, options, max_new_tokens }): Json<Question>,
 ) -> JsonReply {
     if !(1..=COMPARED_RESULTS_MAX).contains(&jobs.len()) {
         let message = format!("{} results, expected 1 to {COMPARED_RESULTS_MAX}", jobs.len());
         return Err(Error::Invalid(message).into());
     }
     let row = format!("{}\n", json!({"question": question}));
-    let question = data_input(&visit, "question.jsonl", row).await?;
+    let mut data = Vec::new();
+    for (file, content) in eval_setting_files(options.map(Value::Object), &[], false) {
+        data.push(data_input(&visit, file.name(), content.to_string()).await?);
+    }
+    data.push(data_input(&visit, "question.jsonl", row).await?);
     let mut specs = Vec::new();
     for id in jobs.into_iter().map(JobId) {
         visit.require_read(id, "use its result")?;
         let job =
             Views::new(&visit.coordinator, &visit.caller).job(id).map(|job| job.into_released());
-        let keys = job.as_ref().and_then(|job| RecipeKeys::read(&job.recipe_json).ok());
         let result = job.and_then(|job| Some((job.artifact?, job.name, job.inputs, job.model)));
         let (artifact, name, inputs, model) =
             result.ok_or_else(|| Error::Invalid(format!("job {id} has no result")))?;
         let mut inputs = artifact.as_inputs(&inputs);
-        inputs.push(question.clone());
-        if keys.is_some_and(|keys| keys.layer_offloading == Some(true)) {
-            inputs.push(data_input(&visit, EvalFile::LayerOffloading.name(), "true".into()).await?);
-        }
+        inputs.extend(data.iter().cloned());
         let work = Work::Eval(EvalSpec {
-            max_new_tokens: ANSWER_TOKENS_MAX,
+            max_new_tokens: max_new_tokens.unwrap_or(ANSWER_TOKENS_MAX),
             result_of: Some(id),
             ..EvalSpec::default()
         });

@@ -8,8 +8,9 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use fleetune_proto::internal::{
-    Bookings, ReadsJobs, adjust_sweep, agent_histories, announce, ask_for_turn, corrections,
-    demand, from_json, report_site, speeds, stop_group, stored_bytes, to_json,
+    Bookings, ReadsJobs, adjust_sweep, agent_histories, announce, ask_for_turn, check_pipeline,
+    corrections, demand, from_json, report_site, speeds, stop_group, stored_bytes, submit_pipeline,
+    to_json,
 };
 use fleetune_proto::v1::report::Change;
 use fleetune_proto::{Client, v1};
@@ -94,6 +95,8 @@ async fn call(client: &Client, route: &str, request: &v1::Json) -> Result<Value,
             let request: GroupStopRequest = from_json(request)?;
             json!(stop_group(client, GroupKind::Pipeline, &request.name).await?)
         }
+        "Pipelines/Check" => json!(check_pipeline(client, &from_json(request)?).await?),
+        "Pipelines/Submit" => json!(submit_pipeline(client, &from_json(request)?).await?),
         "Speeds/Get" => json!(speeds::<ThroughputStats>(client).await?),
         "Corrections/Get" => json!(corrections::<EstimateCalibration>(client).await?),
         "SweepControl/Adjust" => {

@@ -14,13 +14,12 @@ pub use crate::resume::{Begun, begun_run};
 pub use crate::reward_check::outcomes::{add_check_warning, outcomes_of};
 pub use crate::run::train_with_hashes;
 pub use crate::streaming::{load_for_answers, slow_answers_note};
+pub use crate::tasks::asking::ask_base_like;
 pub use crate::tasks::fewshot_draw::draw_examples;
 pub use crate::tasks::first_rows::limit_notice;
 pub use crate::tasks::images::{task_tokens, tasks_have_images};
 pub use crate::tasks::job::evaluate_with_cache;
-pub use crate::tasks::job_files::{
-    write_layer_offloading_file, write_no_base_file, write_option_files,
-};
+pub use crate::tasks::job_files::{write_no_base_file, write_option_files};
 pub use crate::tasks::options::set_streaming;
 pub use crate::tasks::options::{encoders_of, set_encoders};
 pub use crate::tasks::options::{

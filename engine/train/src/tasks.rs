@@ -5,7 +5,7 @@
 //!              ▲ ModelFormat ▲         ▲ stored weights (Evaluator), or a run's (TrainingTasks)
 //! ```
 
-mod asking;
+pub(crate) mod asking;
 mod baselines;
 mod cells;
 mod classes;

@@ -48,6 +48,7 @@ mod last_change;
 mod line_position;
 mod loop_jobs;
 pub(crate) mod loops;
+pub(crate) mod pipelines;
 mod remarks;
 pub(crate) mod retry;
 pub(crate) mod retry_period;

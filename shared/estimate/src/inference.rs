@@ -134,8 +134,9 @@ pub fn with_least_decoder(spec: &JobSpec) -> Option<JobSpec> {
     let mut spec = spec.clone();
     for (device, estimate) in &mut spec.estimates {
         let sizing = EvalSizing::of_job(&spec.model, eval, *device);
-        // The workspace does not depend on the decoder, and holds the job's tower.
-        *estimate = Estimate { workspace: estimate.workspace, ..sizing.with(&sizing.sizes.least) };
+        // Neither depends on the decoder. They tell of the job's tower and of its streamed blocks.
+        let Estimate { workspace, weights, .. } = *estimate;
+        *estimate = Estimate { workspace, weights, ..sizing.with(&sizing.sizes.least) };
     }
     Some(spec)
 }

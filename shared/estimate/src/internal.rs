@@ -13,6 +13,8 @@ pub use crate::run_plan::{
     Passes, PlanLimits, RunPlan, depends_on_passes, estimate_undivided, has_terms_per_pass,
     host_of_job, is_bounded_by_tokens, least_host, with_undivided_estimate,
 };
-pub use crate::streaming::{Streaming, StreamingLevel};
+pub use crate::streaming::{
+    Streaming, StreamingLevel, has_streamed_estimate, with_streamed_estimate,
+};
 pub use crate::task_decoder::TaskDecoder;
 pub use crate::tower::{EvalTower, tower_inference_bytes};

@@ -54,19 +54,50 @@ pub struct StreamingLevel {
     bus_bytes_per_second: Option<u64>,
 }
 
+/// Returns an evaluation job that may stream blocks; `None` for other work, and for a base that cannot stream.
+/// No released message has a field for that, so its estimate counts only the weights that stay on the GPU.
+#[must_use]
+pub fn with_streamed_estimate(spec: &JobSpec) -> Option<JobSpec> {
+    let (levels, is_stated) = Streaming::of_evaluation(spec)?;
+    let mut spec = spec.clone();
+    if !is_stated {
+        let weights = &mut spec.estimates.get_mut(&Device::Cuda)?.weights;
+        weights.0 = weights.0.saturating_sub(levels.least().saved.0);
+    }
+    Some(spec)
+}
+
+/// Returns whether a job has the estimate of [`with_streamed_estimate`].
+#[must_use]
+pub fn has_streamed_estimate(spec: &JobSpec) -> bool {
+    Streaming::of_evaluation(spec).is_some_and(|(_, is_stated)| is_stated)
+}
+
 impl Streaming {
     /// Returns those of a job; `None` if it cannot stream.
     #[must_use]
     pub fn of_job(spec: &JobSpec) -> Option<Self> {
-        let marker = InputKind::Eval(EvalFile::LayerOffloading);
-        match &spec.work {
-            Work::Train { recipe } => Self::of_run(&spec.model, recipe, Device::Cuda),
-            Work::Eval(eval) if JobInputs(&spec.inputs).has(marker) => {
-                let need = spec.vram_bytes_needed(Device::Cuda)?;
-                Self::of_decoding(&spec.model, eval.storage(&spec.model, Device::Cuda)?, need)
-            }
-            Work::Eval(_) | Work::Merge(_) | Work::Serve(_) => None,
+        if let Work::Train { recipe } = &spec.work {
+            return Self::of_run(&spec.model, recipe, Device::Cuda);
         }
+        // Version 0.7.0 has a marker file in place of the estimate.
+        let has_marker = JobInputs(&spec.inputs).has(InputKind::Eval(EvalFile::LayerOffloading));
+        let (levels, is_stated) = Self::of_evaluation(spec)?;
+        (is_stated || has_marker).then_some(levels)
+    }
+
+    /// Returns the levels of an evaluation job, and whether its estimate is that of the last one.
+    fn of_evaluation(spec: &JobSpec) -> Option<(Self, bool)> {
+        let Work::Eval(eval) = &spec.work else { return None };
+        let (how, stated) =
+            (eval.storage(&spec.model, Device::Cuda)?, spec.estimates.get(&Device::Cuda)?);
+        let all = EvalSizing::of_job(&spec.model, eval, Device::Cuda).estimate().weights;
+        let most_saved = Streamed::of(&Base::of(&spec.model).streamable(how)).saved;
+        // Another version may estimate the weights a little differently.
+        let is_stated =
+            all.0.saturating_sub(stated.weights.0).abs_diff(most_saved) < most_saved / 16;
+        let need = stated.total().0.saturating_add(if is_stated { most_saved } else { 0 });
+        Some((Self::of_decoding(&spec.model, how, ByteSize(need))?, is_stated))
     }
 
     /// Returns those of a prepared recipe; `None` unless it [may stream](StreamsBlocks::may_stream).

@@ -19,7 +19,7 @@ pub enum EvalFile {
     Scorers,
     /// File of the adapter that makes the job skip the base.
     NoBase,
-    /// Data file that lets the job stream blocks, as `layer_offloading` did in the training.
+    /// Data file by which version 0.7.0 lets the job stream blocks. New jobs say so in their estimates.
     LayerOffloading,
 }
 

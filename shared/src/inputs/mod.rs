@@ -7,6 +7,7 @@
 //! ```
 
 mod commit;
+mod contents;
 mod derive;
 mod encoder;
 mod job_inputs;

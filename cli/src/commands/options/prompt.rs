@@ -2,9 +2,11 @@
 
 use clap::{Args, ValueEnum};
 use fleetune_shared::recipe::{PromptStyle, Prompting};
+use serde::Deserialize;
 use serde_json::{Map, Value};
 
-#[derive(Debug, Args)]
+#[derive(Clone, Debug, Default, Args, Deserialize)]
+#[serde(default)]
 pub(crate) struct PromptArgs {
     /// System message; an empty text for none [default: as in training]
     ///
@@ -23,7 +25,8 @@ pub(crate) struct PromptArgs {
     prompt_style: Option<StyleArg>,
 }
 
-#[derive(Clone, Copy, Debug, ValueEnum)]
+#[derive(Clone, Copy, Debug, ValueEnum, Deserialize)]
+#[serde(rename_all = "snake_case")]
 enum StyleArg {
     /// A user's message in the chat template
     Chat,

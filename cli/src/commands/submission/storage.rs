@@ -109,7 +109,7 @@ async fn are_too_large(context: &Context, runs: &[ResolvedRecipe]) -> Result<boo
     for run in runs {
         jobs.push(JobSpec { user: user.clone(), ..run.job_for_dry_run()? });
     }
-    let plans = dry_run(&client, &Submission::Jobs(jobs), Vec::new()).await?.jobs;
+    let plans = dry_run(&client, (&Submission::Jobs(jobs), &[]), Vec::new()).await?.jobs;
     let lacks_memory =
         |job: &JobPlan| job.plan.gpus.iter().any(|gpu| gpu.verdict == Verdict::TooSmall);
     Ok(plans.iter().all(|job| job.prospect == Prospect::FitsNoGpu)

@@ -9,7 +9,7 @@ use fleetune_proto::{Client, ErrorCode};
 use fleetune_rewards::internal::PythonProject;
 use fleetune_scheduler::internal::ends::EpochRows;
 use fleetune_shared::internal::{
-    HasKeys, HasScorers, JobDetails, RecipeKeys, SweepAdjustment, python_files,
+    HasKeys, HasScorers, JobDetails, RecipeKeys, SweepAdjustment, TrialTests, python_files,
 };
 use fleetune_shared::view::JobFilter;
 use fleetune_shared::{
@@ -63,6 +63,8 @@ pub(crate) struct Submitter {
     pub(crate) uploads: Uploads,
     /// Tags and note that each job has from an earlier one; empty for new work.
     pub(crate) inherited: Vec<Annotation>,
+    /// Stages of a pipeline with `trials: all`.
+    pub(crate) trial_tests: Vec<TrialTests>,
     /// Whether a [derived](Self::derived) run resumes a checkpoint, and so has its storage of the base.
     pub(crate) resumes: bool,
     args: SendArgs,
@@ -89,6 +91,7 @@ impl Submitter {
         Self {
             uploads: Uploads::default(),
             inherited: Vec::new(),
+            trial_tests: Vec::new(),
             resumes: false,
             args: args.clone(),
             output: *output,
@@ -308,7 +311,9 @@ impl Submitter {
             attempts_left -= 1;
             let outcome = match self.uploads.send(&client, draft.clone(), &self.output).await {
                 Ok(submission) => {
-                    submit(&client, submission, annotations.clone()).await.map_err(Failure::from)
+                    let submitting =
+                        submit(&client, (submission, &self.trial_tests), annotations.clone());
+                    Box::pin(submitting).await.map_err(Failure::from)
                 }
                 Err(failure) => Err(failure),
             };
@@ -348,7 +353,8 @@ impl Submitter {
         }
         let checks_there = self.leaves_check() && self.uploads.is_empty();
         let asked = if checks_there { client.clone() } else { client.without_preflight() };
-        let verdict = Box::pin(dry_run(&asked, &submission, annotations)).await;
+        let verdict =
+            Box::pin(dry_run(&asked, (&submission, &self.trial_tests), annotations)).await;
         let mut verdict = verdict.map_err(|error| self.explained(error.into()))?;
         if self.leaves_check() && !checks_there && self.unchecked == Unchecked::All {
             let checked = Box::pin(copy::check(client, &submission, &self.uploads)).await;
@@ -387,8 +393,12 @@ impl Submitter {
         let spec = PipelineSpec { name: "stages".into(), user: String::new(), stages };
         let submission = self.with_user(client, Submission::Pipeline(Box::new(spec)));
         let submission = Box::pin(self.uploads.hashed(submission, &self.output)).await?;
-        let verdict =
-            Box::pin(dry_run(&client.without_preflight(), &submission, Vec::new())).await?;
+        let verdict = Box::pin(dry_run(
+            &client.without_preflight(),
+            (&submission, &self.trial_tests),
+            Vec::new(),
+        ))
+        .await?;
         Ok(verdict.jobs.last().is_none_or(|job| job.prospect == Prospect::FitsNoGpu))
     }
 

@@ -39,7 +39,7 @@ pub struct Part {
     pub has_all_inputs: bool,
     /// Whether the stage takes the result of earlier work.
     pub(crate) is_reused: bool,
-    /// Clause that names the stopped sweep which the stage continues, if it does.
+    /// Clause that names the job or sweep which the stage continues, if it does.
     pub(crate) continuation: Option<String>,
     /// Whether one of the jobs fits a GPU, or the stage needs none.
     can_end: bool,

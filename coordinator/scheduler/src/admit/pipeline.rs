@@ -1,8 +1,8 @@
 //! Admission of a pipeline.
 
-use fleetune_estimate::internal::EvalTower;
-use fleetune_shared::internal::recipe_of_sweep;
+use fleetune_estimate::internal::{EvalTower, has_streamed_estimate};
 use fleetune_shared::internal::vision::{HasVision, Vision};
+use fleetune_shared::internal::{TrialTests, recipe_of_sweep};
 use fleetune_shared::recipe::Quantization;
 use fleetune_shared::{
     InputRole, InputSlot, JobSpec, MergeSpec, PipelineSpec, StageNeed, StageSpec, StageWork, Work,
@@ -11,9 +11,8 @@ use fleetune_shared::{
 use super::error::AdmitError;
 use super::part::{Admitted, KEPT_BYTES_MAX, Part};
 use super::{job, sweep};
-use crate::continuation::continuation_note;
-use crate::pipeline::planned_starts;
-use crate::state::{StageStart, State, add_tower_of_merge, evaluated_as};
+use crate::pipeline::{check_templates, planned_beginnings};
+use crate::state::{State, add_tower_of_merge, evaluated_as};
 use crate::sweep::why_unranked;
 
 /// Maximum number of stages.
@@ -24,6 +23,19 @@ pub const STAGES_MAX: usize = 100;
 /// # Errors
 /// Those of the first invalid stage.
 pub fn pipeline(state: &State, spec: PipelineSpec) -> Result<Admitted<PipelineSpec>, AdmitError> {
+    pipeline_with_tests(state, spec, &[])
+}
+
+/// Does the same for a pipeline that has the templates of `tests` among its stages.
+///
+/// # Errors
+/// Those of the first invalid stage or template.
+pub fn pipeline_with_tests(
+    state: &State,
+    spec: PipelineSpec,
+    tests: &[TrialTests],
+) -> Result<Admitted<PipelineSpec>, AdmitError> {
+    check_templates(&spec, tests).map_err(AdmitError::Invalid)?;
     let found = spec.stages.len();
     if !(1..=STAGES_MAX).contains(&found) {
         return Err(AdmitError::TooLarge(format!("{found} stages, expected 1 to {STAGES_MAX}")));
@@ -61,12 +73,12 @@ pub fn pipeline(state: &State, spec: PipelineSpec) -> Result<Admitted<PipelineSp
         stages.push(StageSpec { work, ..stage });
     }
     let spec = PipelineSpec { stages, ..spec };
-    for (part, start) in parts.iter_mut().zip(planned_starts(state, &spec)) {
-        match start {
-            Some(StageStart::Reuse { .. }) => part.reuse(),
-            Some(StageStart::Sweep { spec }) => part.continuation = continuation_note(state, &spec),
-            _ => {}
+    for (part, beginning) in parts.iter_mut().zip(planned_beginnings(state, &spec, tests)) {
+        let Some(beginning) = beginning else { continue };
+        if beginning.reused().is_some() {
+            part.reuse();
         }
+        part.continuation = beginning.continuation_note(state);
     }
     Ok(Admitted { spec, parts })
 }
@@ -115,12 +127,8 @@ impl Trained {
         let sized = |how: &Quantization| {
             let (eval, model) = evaluated_as(eval, job.model.clone(), Some(*how), self.is_merged);
             let estimates = EvalTower::estimates(tower.as_slice(), &eval, &model);
-            state.shrunk_if_needed(JobSpec {
-                work: Work::Eval(eval),
-                model,
-                estimates,
-                ..job.clone()
-            })
+            let spec = JobSpec { work: Work::Eval(eval), model, estimates, ..job.clone() };
+            state.shrunk_if_needed(state.streamed_if_useful(spec, has_streamed_estimate(job)))
         };
         let jobs = self.storages.iter().map(sized);
         jobs.min_by_key(|job| state.refuses_as_unfit(job)).unwrap_or_else(|| job.clone())

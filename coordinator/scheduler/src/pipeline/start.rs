@@ -1,272 +1,189 @@
-//! Decisions of the leader about pipelines, and views of them.
+//! The job or sweep of a stage, with the results of the stages that it needs.
 
 use std::collections::BTreeMap;
 
 use fleetune_shared::internal::vision::{HasVision, Vision};
 use fleetune_shared::internal::{
-    Ending, HasKeys, HasKind, InputKind, JobInputs, RecipeKeys, cut_short_message,
-    pack_beside_generated_rows, recipe_of_stage, recipe_of_sweep, weights_among,
+    Ending, HasKeys, HasKind, InputKind, JobInputs, TrialTests, pack_beside_generated_rows,
+    recipe_of_stage, recipe_of_sweep,
 };
 use fleetune_shared::{
     Artifact, ArtifactFile, DataFiles, EvalSpec, FileName, Input, InputRole, InputSlot, JobId,
-    JobSpec, MergeSpec, ModelSpec, PipelinePhase, PipelineSpec, PipelineView, RewardModelName,
-    StageNeed, StagePhase, StageSpec, StageView, StageWork, SweepInputs, SweepPhase, SweepSpec,
-    Work,
+    JobSpec, MergeSpec, ModelSpec, PipelineSpec, RewardModelName, StageNeed, StageSpec, StageWork,
+    SweepSpec, Work,
 };
 
-use crate::same_result::{changed_keys, keys_of_result};
+use super::earlier::{Beginning, job_beginning, sweep_beginning};
+use super::outcome::outcome;
+use super::tests_of_trials::{INCOMPLETE_TRIAL, tests_of};
 use crate::state::jobs::ending::HasEnding;
-use crate::state::{Command, Job, Phase, Pipeline, Stage, StageStart, State, Sweep};
-use crate::sweep::control::losses;
+use crate::state::trial_tests::{evaluated_need, tests_all_trials};
+use crate::state::{Job, LEVEL, Phase, Stage, StageStart, State};
 use crate::sweep::display_values;
 
-/// Returns the commands that begin stages and end pipelines.
-#[must_use]
-pub fn decide(state: &State, now_ms: u64) -> Vec<Command> {
-    state.running_pipelines().flat_map(|pipeline| decide_one(state, pipeline, now_ms)).collect()
-}
-
-fn decide_one(state: &State, pipeline: &Pipeline, now_ms: u64) -> Vec<Command> {
-    let name = || pipeline.spec.name.clone();
-    let phases: Vec<StagePhase> =
-        pipeline.stages.iter().map(|stage| outcome(state, stage).0).collect();
-    if state.is_stopping_pipeline(&pipeline.spec.name) {
-        if phases.contains(&StagePhase::Running) {
-            return Vec::new();
-        }
-        // If each stage has begun and has kept its work, the pipeline ends as usual.
-        if pipeline.stages.iter().any(|stage| is_left_undone(state, stage)) {
-            let phase = PipelinePhase::Cancelled;
-            return vec![Command::EndPipeline { pipeline: name(), phase, now_ms }];
-        }
-    }
-    let mut commands = Vec::new();
-    for (index, stage) in pipeline.spec.stages.iter().enumerate() {
-        if phases[index] != StagePhase::Waiting {
-            continue;
-        }
-        let needs = || stage.needs.iter().map(|need| need.stage as usize);
-        let failed =
-            needs().find(|need| matches!(phases[*need], StagePhase::Failed | StagePhase::Skipped));
-        let has_succeeded =
-            |need: usize| matches!(phases[need], StagePhase::Succeeded | StagePhase::Reused);
-        let start = match failed {
-            Some(failed) => {
-                let failed = &pipeline.spec.stages[failed].name;
-                StageStart::Skip { message: format!("it needs `{failed}`, which did not succeed") }
-            }
-            None if needs().all(has_succeeded) => {
-                start(state, &pipeline.spec, &pipeline.stages, index)
-            }
-            None => continue,
-        };
-        let stage = index as u32;
-        commands.push(Command::BeginStage { pipeline: name(), stage, start, now_ms });
-    }
-    let is_open = |phase: &StagePhase| matches!(phase, StagePhase::Waiting | StagePhase::Running);
-    if commands.is_empty() && !phases.iter().any(is_open) {
-        let failed = |phase: &StagePhase| matches!(phase, StagePhase::Failed | StagePhase::Skipped);
-        let phase = match phases.iter().any(failed) {
-            true => PipelinePhase::Failed,
-            false => PipelinePhase::Succeeded,
-        };
-        commands.push(Command::EndPipeline { pipeline: name(), phase, now_ms });
-    }
-    commands
-}
-
-/// Returns whether a stage of a stopped pipeline never began, or was cancelled.
-fn is_left_undone(state: &State, stage: &Stage) -> bool {
-    match stage {
-        Stage::Waiting => true,
-        Stage::Skipped { .. } => false,
-        Stage::Job { job, .. } => state.job(*job).is_some_and(|it| it.phase == Phase::Cancelled),
-        Stage::Sweep { sweep, .. } => {
-            state.sweep(sweep).is_some_and(|it| it.phase == SweepPhase::Cancelled)
-        }
-    }
-}
-
-/// Returns the phase of a stage, its job, and the reason for a failure.
-fn outcome(state: &State, stage: &Stage) -> (StagePhase, Option<JobId>, Option<String>) {
-    let of_job = |job: JobId, reused: bool| {
-        let failed = |why: &str| (StagePhase::Failed, Some(job), Some(why.to_owned()));
-        let Some(known) = state.job(job) else { return failed("its job was removed") };
-        let Some(ending) = known.ending() else { return (StagePhase::Running, Some(job), None) };
-        match ending {
-            Ending::Failed => failed(known.failure.as_ref().map_or("", |it| it.message.as_str())),
-            Ending::Cancelled | Ending::Pruned => failed("its job was cancelled"),
-            _ if !known.has_result() => failed("the files of its result were removed"),
-            _ if !ending.is_success() => failed(&cut_short(state, known)),
-            _ if reused => (StagePhase::Reused, Some(job), None),
-            _ => (StagePhase::Succeeded, Some(job), None),
-        }
-    };
-    match stage {
-        Stage::Waiting => (StagePhase::Waiting, None, None),
-        Stage::Skipped { message } => (StagePhase::Skipped, None, Some(message.clone())),
-        Stage::Job { job, reused } => of_job(*job, *reused),
-        Stage::Sweep { sweep, reused } => {
-            let Some(found) = state.sweep(sweep) else {
-                return (StagePhase::Failed, None, Some("its sweep was removed".into()));
-            };
-            if !found.phase.is_final() {
-                return (StagePhase::Running, None, None);
-            }
-            match state.best_trial(found) {
-                _ if found.phase == SweepPhase::Cancelled => {
-                    (StagePhase::Failed, None, Some("its sweep was cancelled".into()))
-                }
-                Some(job) => of_job(job, *reused),
-                None if !recipe_of_sweep(&found.spec).averaged_seeds().is_empty() => {
-                    let why = "no group of seeds of its sweep is complete";
-                    (StagePhase::Failed, None, Some(why.into()))
-                }
-                None => {
-                    (StagePhase::Failed, None, Some("no trial of its sweep is complete".into()))
-                }
-            }
-        }
-    }
-}
-
-/// Says why a stage does not pass on the result of its stopped job, in the words for a lost trial.
-fn cut_short(state: &State, job: &Job) -> String {
-    let steps = match &job.phase {
-        Phase::Succeeded { summary, .. } => summary.steps,
-        _ => 0,
-    };
-    let reason = job.stop_reason().unwrap_or_default();
-    let mut later = state.jobs().rev().take_while(|it| it.id > job.id);
-    match later.find(|it| it.resumed_from == Some(job.id)) {
-        Some(next) => format!("{reason} after step {steps}; job {} has resumed it", next.id),
-        None => cut_short_message(reason, steps, job.id),
-    }
-}
-
 /// Returns how each stage of a new pipeline would begin; `None` if it needs a result that does not
-/// exist yet.
-pub(crate) fn planned_starts(
-    state: &State,
+/// exist yet. A template counts as reused only if the tests of all trials are.
+pub(crate) fn planned_beginnings<'a>(
+    state: &'a State,
     pipeline: &PipelineSpec,
-) -> impl Iterator<Item = Option<StageStart>> {
-    let mut stages = Vec::new();
-    (0..pipeline.stages.len()).map(move |index| {
-        let has_inputs = pipeline.stages[index].needs.iter().all(|need| {
+    tests: &[TrialTests],
+) -> Vec<Option<Beginning<'a>>> {
+    let starter = Starter { state, pipeline, tests: tests.iter().collect(), level: LEVEL };
+    let (mut stages, mut planned) = (Vec::new(), Vec::new());
+    for (index, stage) in pipeline.stages.iter().enumerate() {
+        let has_inputs = stage.needs.iter().all(|need| {
             stages
                 .get(need.stage as usize)
                 .is_some_and(|it| need.role.is_none() || *it != Stage::Waiting)
         });
-        let planned = has_inputs.then(|| start(state, pipeline, &stages, index));
-        stages.push(match &planned {
-            Some(StageStart::Reuse { stage }) => stage.clone(),
-            _ => Stage::Waiting,
-        });
-        planned
-    })
+        let own = tests.iter().find(|it| it.templates.iter().any(|it| it.stage as usize == index));
+        let beginning = match own {
+            _ if !has_inputs => None,
+            Some(own) => starter.first_new_test(&stages, own),
+            None => Some(starter.begin(&stages, index)),
+        };
+        stages.push(beginning.as_ref().and_then(Beginning::reused).unwrap_or_default());
+        planned.push(beginning);
+    }
+    planned
 }
 
-/// Returns the beginning of a stage whose needs have succeeded.
-fn start(state: &State, pipeline: &PipelineSpec, stages: &[Stage], index: usize) -> StageStart {
-    let stage = &pipeline.stages[index];
-    let (mut inputs, mut merged, mut first) = (Vec::new(), None, None);
-    let mut generators = Vec::new();
-    for need in &stage.needs {
-        let begun = &stages[need.stage as usize];
-        let job = match (begun, evaluated_trial(stage, *need)) {
-            (Stage::Sweep { sweep, .. }, Some(values))
-                if sweeps_these_keys(state, sweep, values) =>
-            {
-                match complete_trial(state, sweep, values) {
-                    None => {
-                        return StageStart::Skip { message: "its trial is not complete".into() };
-                    }
-                    job => job,
-                }
+/// Maker of the jobs and sweeps of one pipeline.
+pub(super) struct Starter<'a, 'b> {
+    pub(super) state: &'a State,
+    pub(super) pipeline: &'b PipelineSpec,
+    pub(super) tests: Vec<&'b TrialTests>,
+    /// Level that all members read.
+    pub(super) level: u32,
+}
+
+/// Results that a stage gets from earlier ones.
+#[derive(Default)]
+struct Provided {
+    inputs: Vec<Input>,
+    /// Job whose adapter it gets.
+    adapter_of: Option<JobId>,
+    /// First job whose weights it gets.
+    weights_of: Option<JobId>,
+    /// Jobs whose rows it gets.
+    generators: Vec<JobSpec>,
+}
+
+impl<'a> Starter<'a, '_> {
+    /// Returns the beginning of a stage whose needs have succeeded.
+    pub(super) fn begin(&self, stages: &[Stage], index: usize) -> Beginning<'a> {
+        let stage = &self.pipeline.stages[index];
+        let beginning = self.provided(stages, stage).and_then(|provided| match &stage.work {
+            StageWork::Job { spec } => self.job(spec, provided),
+            StageWork::Sweep { spec } => {
+                let spec = self.sweep(spec, &provided)?;
+                let is_all_tested = tests_all_trials(self.pipeline, self.tests.clone(), index);
+                Ok(sweep_beginning(self.state, spec, is_all_tested, self.level))
             }
-            _ => outcome(state, begun).1,
-        };
-        let Some((job, role)) = job.and_then(|job| state.job(job)).zip(need.role) else { continue };
-        let source = &pipeline.stages[need.stage as usize];
-        if role == InputRole::Data
-            && recipe_of_stage(source).is_some_and(|it| it.kind().makes_rows())
-        {
-            let generator = job.spec.to_spec();
-            for slot in stage.slots_with_rows_of(source) {
-                inputs.extend(result_of(job).filter_map(|file| as_data(file, &slot, need.stage)));
-                inputs.extend(image_packs(&generator.inputs, &slot, need.stage));
-            }
-            generators.push(generator);
-            continue;
-        }
-        first.get_or_insert(job.id);
-        if role == InputRole::Adapter {
-            merged = Some(job.id);
-        }
-        let name = source.result_name();
-        inputs.extend(match role {
-            InputRole::Reward => RewardModelName(&name).inputs(&Vec::from_iter(result_of(job))),
-            _ => result_of(job).map(|file| Input { role, file: file.clone() }).collect(),
         });
+        beginning.unwrap_or_else(|message| Beginning::Plain(StageStart::Skip { message }))
     }
-    match &stage.work {
-        StageWork::Job { spec } => {
-            let mut spec = JobSpec { user: pipeline.user.clone(), ..(**spec).clone() };
-            if let Work::Merge(MergeSpec { adapter_of }) = &mut spec.work {
-                *adapter_of = adapter_of.or(merged);
+
+    /// Returns the beginning of the first test of a trial that is not reused, or else of the last.
+    fn first_new_test(&self, stages: &[Stage], tests: &TrialTests) -> Option<Beginning<'a>> {
+        let mut last = None;
+        for (stage, _) in tests_of(self.state, self.pipeline, stages, tests) {
+            let StageWork::Job { spec } = &stage.work else { continue };
+            let beginning = self.job(spec, Provided::default()).ok()?;
+            if beginning.reused().is_none() {
+                return Some(beginning);
             }
-            if let Work::Eval(eval) = spec.work {
-                spec.work = Work::Eval(EvalSpec { result_of: merged.or(first), ..eval });
-            }
-            // Their estimates depend on the job that they now name, such as on its tower.
-            let mut is_changed = matches!(spec.work, Work::Eval(_) | Work::Merge(_));
-            if let Work::Train { recipe } = &mut spec.work
-                && recipe.vision().is_none()
-                && let Some(vision) = tower_of(&generators, &spec.model)
+            last = Some(beginning);
+        }
+        last
+    }
+
+    /// Returns what a stage gets from the `stages` before it, or why it is skipped.
+    fn provided(&self, stages: &[Stage], stage: &StageSpec) -> Result<Provided, String> {
+        let (state, mut provided) = (self.state, Provided::default());
+        for need in &stage.needs {
+            let Some(role) = need.role else { continue };
+            let begun = &stages[need.stage as usize];
+            let job = match (begun, evaluated_trial(stage, *need)) {
+                (Stage::Sweep { sweep, .. }, Some(values))
+                    if sweeps_these_keys(state, sweep, values) =>
+                {
+                    Some(complete_trial(state, sweep, values).ok_or(INCOMPLETE_TRIAL)?)
+                }
+                _ => outcome(state, begun).1,
+            };
+            let Some(job) = job.and_then(|job| state.job(job)) else { continue };
+            let (source, inputs) =
+                (&self.pipeline.stages[need.stage as usize], &mut provided.inputs);
+            if role == InputRole::Data
+                && recipe_of_stage(source).is_some_and(|it| it.kind().makes_rows())
             {
-                **recipe = (**recipe).clone().with_vision(Some(vision));
-                is_changed = true;
+                let generator = job.spec.to_spec();
+                for slot in stage.slots_with_rows_of(source) {
+                    inputs.extend(result_of(job).filter_map(|it| as_data(it, &slot, need.stage)));
+                    inputs.extend(image_packs(&generator.inputs, &slot, need.stage));
+                }
+                provided.generators.push(generator);
+                continue;
             }
-            if is_changed {
-                spec = match state.with_defaults(spec) {
-                    Ok(spec) => spec,
-                    Err(error) => return StageStart::Skip { message: error.to_string() },
-                };
+            provided.weights_of.get_or_insert(job.id);
+            if role == InputRole::Adapter {
+                provided.adapter_of = Some(job.id);
             }
-            spec.inputs.extend(inputs);
-            match known_job(state, &spec) {
-                Some(job) => StageStart::Reuse { stage: Stage::Job { job, reused: true } },
-                None => StageStart::Job { spec: Box::new(spec) },
-            }
+            let name = source.result_name();
+            inputs.extend(match role {
+                InputRole::Reward => RewardModelName(&name).inputs(&Vec::from_iter(result_of(job))),
+                _ => result_of(job).map(|file| Input { role, file: file.clone() }).collect(),
+            });
         }
-        StageWork::Sweep { spec } => {
-            let mut spec = SweepSpec { user: pipeline.user.clone(), ..(**spec).clone() };
-            for one in &mut spec.inputs {
-                one.files.extend(inputs.iter().cloned());
-            }
-            let (keys, sets) = (recipe_of_sweep(&spec), spec.inputs.iter());
-            let visions = Vec::from_iter(sets.map(|one| tower_of(&generators, &one.model)));
-            if keys.vision.is_none() && visions.iter().any(Option::is_some) {
-                spec = match keys.with_visions(visions).to_released() {
-                    Ok(recipe) => SweepSpec { recipe, ..spec },
-                    Err(error) => return StageStart::Skip { message: error.to_string() },
-                };
-            }
-            match known_sweep(state, &spec) {
-                Some(sweep) => StageStart::Reuse { stage: Stage::Sweep { sweep, reused: true } },
-                None => StageStart::Sweep { spec: Box::new(spec) },
-            }
+        Ok(provided)
+    }
+
+    fn job(&self, spec: &JobSpec, provided: Provided) -> Result<Beginning<'a>, String> {
+        let mut spec = JobSpec { user: self.pipeline.user.clone(), ..spec.clone() };
+        if let Work::Merge(MergeSpec { adapter_of }) = &mut spec.work {
+            *adapter_of = adapter_of.or(provided.adapter_of);
         }
+        if let Work::Eval(eval) = spec.work {
+            let result_of = provided.adapter_of.or(provided.weights_of).or(eval.result_of);
+            spec.work = Work::Eval(EvalSpec { result_of, ..eval });
+        }
+        // Their estimates depend on the job that they now name, such as on its tower.
+        let mut is_changed = matches!(spec.work, Work::Eval(_) | Work::Merge(_));
+        if let Work::Train { recipe } = &mut spec.work
+            && recipe.vision().is_none()
+            && let Some(vision) = tower_of(&provided.generators, &spec.model)
+        {
+            **recipe = (**recipe).clone().with_vision(Some(vision));
+            is_changed = true;
+        }
+        if is_changed {
+            spec = self.state.with_defaults(spec).map_err(|error| error.to_string())?;
+        }
+        spec.inputs.extend(provided.inputs);
+        Ok(job_beginning(self.state, spec, self.level))
+    }
+
+    fn sweep(&self, spec: &SweepSpec, provided: &Provided) -> Result<SweepSpec, String> {
+        let mut spec = SweepSpec { user: self.pipeline.user.clone(), ..spec.clone() };
+        for one in &mut spec.inputs {
+            one.files.extend(provided.inputs.iter().cloned());
+        }
+        let (keys, sets) = (recipe_of_sweep(&spec), spec.inputs.iter());
+        let visions = Vec::from_iter(sets.map(|one| tower_of(&provided.generators, &one.model)));
+        if keys.vision.is_none() && visions.iter().any(Option::is_some) {
+            let recipe = keys.with_visions(visions).to_released().map_err(|it| it.to_string())?;
+            spec = SweepSpec { recipe, ..spec };
+        }
+        Ok(spec)
     }
 }
 
 /// Returns the values of the trial that a stage evaluates in place of the best one, if `need` gives it
-/// the evaluated weights.
+/// the evaluated weights. Clients of version 0.7.0 submit such a stage for each trial.
 fn evaluated_trial(stage: &StageSpec, need: StageNeed) -> Option<&BTreeMap<String, String>> {
     let StageWork::Job { spec } = &stage.work else { return None };
-    let is_evaluated = matches!(spec.work, Work::Eval(_))
-        && weights_among(&stage.needs, |it, role| it.role == Some(role)) == Some(&need);
-    (is_evaluated && !spec.sweep_keys.is_empty()).then_some(&spec.sweep_keys)
+    (evaluated_need(stage) == Some(need) && !spec.sweep_keys.is_empty()).then_some(&spec.sweep_keys)
 }
 
 /// Returns whether `values` can name a trial. A client may also label a stage with keys of its own.
@@ -318,144 +235,4 @@ fn result_of(job: &Job) -> impl Iterator<Item = &ArtifactFile> {
         _ => None,
     };
     artifact.into_iter().flat_map(Artifact::files_for_jobs)
-}
-
-/// Returns a job of the same user with the same work and inputs, whose complete result is stored.
-fn known_job(state: &State, spec: &JobSpec) -> Option<JobId> {
-    let is_same = |job: &&Job| {
-        job.ending() == Some(Ending::Complete)
-            && job.spec.user == spec.user
-            && JobInputs(job.spec.inputs()).files().eq(JobInputs(&spec.inputs).files())
-            && match (&job.spec.to_work(), &spec.work) {
-                (Work::Train { recipe: a }, Work::Train { recipe: b }) => {
-                    changed_keys(a, b, &spec.model).next().is_none()
-                }
-                // The inputs say what is evaluated.
-                (Work::Eval(a), Work::Eval(b)) => EvalSpec { result_of: b.result_of, ..*a } == *b,
-                (a, b) => a == b,
-            }
-    };
-    // The oldest stays the same when further equal jobs end, so later stages are reused too.
-    let jobs = state.results().into_iter();
-    jobs.filter_map(|id| state.job(id)).find(is_same).map(|job| job.id)
-}
-
-/// Returns a sweep of the same user with the same recipe and inputs that [is reusable](is_reusable).
-fn known_sweep(state: &State, spec: &SweepSpec) -> Option<String> {
-    let ended = equal_sweeps(state, spec, |known| known.phase == SweepPhase::Ended);
-    ended.into_iter().find(|it| is_reusable(state, it)).map(|sweep| sweep.spec.name.clone())
-}
-
-/// Returns whether a sweep has ended without a stopped trial, and its best result is stored.
-fn is_reusable(state: &State, sweep: &Sweep) -> bool {
-    let mut jobs = sweep.trials.iter().filter_map(|trial| state.job(trial.job?));
-    sweep.phase == SweepPhase::Ended
-        && !jobs.any(Job::was_stopped)
-        && state.best_trial(sweep).and_then(|job| state.job(job)).is_some_and(Job::has_result)
-}
-
-/// Returns the `wanted` sweeps of the same user with the same recipe and inputs, sorted by name.
-pub(crate) fn equal_sweeps<'a>(
-    state: &'a State,
-    spec: &SweepSpec,
-    wanted: impl Fn(&Sweep) -> bool,
-) -> Vec<&'a Sweep> {
-    let read = |it: &SweepInputs| SweepInputs {
-        files: JobInputs(&it.files).files().cloned().collect(),
-        ..it.clone()
-    };
-    // `sweep concurrency` changes the stored recipe.
-    let searched = |spec: &SweepSpec| {
-        let mut recipe = recipe_of_sweep(spec);
-        if let Some(section) = &mut recipe.sweep {
-            section.max_concurrent = None;
-        }
-        recipe
-    };
-    let recipe = searched(spec);
-    let has_same_keys = |mut known: RecipeKeys| {
-        // The leader fills in this key only in an upgraded fleet, and an upgrade repeats no stage.
-        if known.sweep_prune_by_loss.is_none() || recipe.sweep_prune_by_loss.is_none() {
-            known.sweep_prune_by_loss = recipe.sweep_prune_by_loss;
-        }
-        // A key without an effect in the recipe may have one in a trial.
-        !keys_of_result().any(|key| known.differs_in(&recipe, key))
-    };
-    let is_same = |known: &&Sweep| {
-        known.spec.user == spec.user
-            && wanted(known)
-            && known.spec.inputs.iter().map(read).eq(spec.inputs.iter().map(read))
-            && known.spec.dtype_for == spec.dtype_for
-            && has_same_keys(searched(&known.spec))
-    };
-    state.sweeps().filter(is_same).collect()
-}
-
-/// Returns the [`outcome`] of a stage as its pipeline found it, with the trials that a sweep has lost.
-fn shown_outcome(
-    state: &State,
-    pipeline: &Pipeline,
-    stage: &Stage,
-) -> (StagePhase, Option<JobId>, Option<String>) {
-    let Stage::Sweep { sweep: name, reused } = stage else { return outcome(state, stage) };
-    let Some(sweep) = state.sweep_of_stage(pipeline, stage) else {
-        return (StagePhase::Failed, None, Some("its sweep was removed".into()));
-    };
-    let used = state.best_before_repair(name, &pipeline.spec.name).copied();
-    if used.is_none() && state.was_cancelled_before_repair(name, &pipeline.spec.name) {
-        return (StagePhase::Failed, None, Some("its sweep was cancelled".into()));
-    }
-    let (phase, job, why) = match used {
-        None => outcome(state, stage),
-        Some(Some(job)) => outcome(state, &Stage::Job { job, reused: *reused }),
-        Some(None) => (StagePhase::Failed, None, Some("its sweep had no complete trial".into())),
-    };
-    let mut remarks = Vec::from_iter(why.into_iter().chain(losses(state, sweep).message));
-    if state.is_continued_by(name, &pipeline.spec.name) {
-        remarks.push("it continues a stopped sweep, whose finished trials count".into());
-    }
-    if let Some(used) = used.filter(|used| *used != state.best_trial(sweep)) {
-        remarks.push(match used {
-            Some(_) => "its sweep found a better trial after the pipeline's end".into(),
-            None => "a trial was completed after the pipeline's end".into(),
-        });
-        if is_reusable(state, sweep) {
-            remarks.push("submit the pipeline again to use it".into());
-        }
-    }
-    (phase, job, (!remarks.is_empty()).then(|| remarks.join("; ")))
-}
-
-/// Returns the view of a pipeline.
-#[must_use]
-pub fn view(state: &State, pipeline: &Pipeline, _now_ms: u64) -> PipelineView {
-    let stages = pipeline.spec.stages.iter().zip(&pipeline.stages).map(|(spec, stage)| {
-        let (mut phase, job, message) = shown_outcome(state, pipeline, stage);
-        // A later removal of its result does not undo the success of a stage.
-        if let Stage::Job { reused, .. } | Stage::Sweep { reused, .. } = stage
-            && pipeline.phase == PipelinePhase::Succeeded
-        {
-            phase = if *reused { StagePhase::Reused } else { StagePhase::Succeeded };
-        }
-        let needs = spec.needs.iter().map(|need| &pipeline.spec.stages[need.stage as usize].name);
-        StageView {
-            name: spec.name.clone(),
-            needs: needs.cloned().collect(),
-            phase,
-            job,
-            sweep: match stage {
-                Stage::Sweep { sweep, .. } => Some(sweep.clone()),
-                _ => None,
-            },
-            message,
-        }
-    });
-    PipelineView {
-        name: pipeline.spec.name.clone(),
-        user: pipeline.spec.user.clone(),
-        phase: pipeline.phase,
-        submitted_ms: pipeline.submitted_ms,
-        ended_ms: pipeline.ended_ms,
-        stages: stages.collect(),
-    }
 }

@@ -43,6 +43,17 @@ pub(crate) enum StagePart {
     Sweep(String),
 }
 
+impl StagePart {
+    fn of(stage: &Stage) -> Option<Self> {
+        match stage {
+            Stage::Job { job, reused: false } => Some(Self::Job(*job)),
+            Stage::Job { job, reused: true } => Some(Self::ReusedJob(*job)),
+            Stage::Sweep { sweep, .. } => Some(Self::Sweep(sweep.clone())),
+            Stage::Waiting | Stage::Skipped { .. } => None,
+        }
+    }
+}
+
 fn toggle<T: Ord + Clone>(set: &mut OrdSet<T>, value: T, is_member: bool) {
     if is_member {
         set.insert(value);
@@ -189,8 +200,12 @@ impl State {
 
     /// Returns a running pipeline that uses the best trial of a sweep that has ended.
     pub(crate) fn pipeline_that_uses(&self, sweep: &Sweep) -> Option<&Pipeline> {
-        let mut pipelines = self.pipelines_with_sweep(&sweep.spec.name);
-        pipelines.find(|it| sweep.phase.is_final() && it.phase == PipelinePhase::Running)
+        self.running_pipeline_with(sweep).filter(|_| sweep.phase.is_final())
+    }
+
+    /// Returns a running pipeline that has a sweep as a stage.
+    pub(crate) fn running_pipeline_with(&self, sweep: &Sweep) -> Option<&Pipeline> {
+        self.pipelines_with_sweep(&sweep.spec.name).find(|it| it.phase == PipelinePhase::Running)
     }
 
     /// Returns the time at which the pipeline of a job was submitted, or else its sweep.
@@ -242,18 +257,16 @@ impl State {
         })
     }
 
+    /// Adds the job or sweep of one stage of a pipeline to the index.
+    pub(super) fn index_stage(&mut self, pipeline: &str, stage: &Stage) {
+        self.index.stage_parts.extend(StagePart::of(stage).map(|part| (part, pipeline.to_owned())));
+    }
+
     /// Brings the index up to date with a pipeline. Pipelines are never removed.
     pub(super) fn index_pipeline(&mut self, name: &str) {
         let Some(pipeline) = self.pipelines.get(name) else { return };
-        for stage in &pipeline.stages {
-            let part = match stage {
-                Stage::Job { job, reused: false } => StagePart::Job(*job),
-                Stage::Job { job, reused: true } => StagePart::ReusedJob(*job),
-                Stage::Sweep { sweep, .. } => StagePart::Sweep(sweep.clone()),
-                _ => continue,
-            };
-            self.index.stage_parts.insert((part, name.to_owned()));
-        }
+        let parts = pipeline.stages.iter().filter_map(StagePart::of);
+        self.index.stage_parts.extend(parts.map(|part| (part, name.to_owned())));
         let group = Group {
             user: pipeline.spec.user.clone(),
             submitted_ms: pipeline.submitted_ms,

@@ -27,11 +27,13 @@ mod level;
 pub(crate) mod log;
 pub(crate) mod moves;
 mod pipeline;
+pub(crate) mod pipeline_control;
 pub(crate) mod queue;
 pub(crate) mod speed;
 mod sweep;
 pub(crate) mod sweep_control;
 pub(crate) mod transitions;
+pub(crate) mod trial_tests;
 pub(crate) mod workers;
 
 use std::collections::BTreeMap;
@@ -63,6 +65,7 @@ pub use log::command::{ActiveAttempt, Command, LoopChange, Report};
 pub use log::entry::Entry;
 pub use log::receipts::Receipt;
 pub use log::uptime::ClockReading;
+pub(crate) use pipeline::free_name;
 pub use pipeline::{Pipeline, Stage, StageStart};
 pub use queue::fair_share::effective_priority;
 pub(crate) use queue::fair_share::{FairShareQueue, QueueOrder, Turn};
@@ -87,6 +90,7 @@ use log::uptime::Uptime;
 use moves::Move;
 use queue::index::{Index, JobClass};
 use sweep_control::SweepRepairs;
+use trial_tests::TestStages;
 use workers::Share;
 
 use crate::calibration::{EstimateCalibration, FittedTimings, ThroughputStats};
@@ -139,6 +143,9 @@ pub struct State {
     workers: OrdMap<JobId, Share>,
     /// Pipelines by name.
     pipelines: OrdMap<String, CloneOnWrite<Pipeline>>,
+    /// Stages with `trials: all`, by pipeline.
+    #[serde(skip_serializing_if = "OrdMap::is_empty")]
+    trial_tests: OrdMap<String, Vec<TestStages>>,
     /// Sweeps and pipelines that begin nothing more.
     #[serde(skip_serializing_if = "StoppedGroups::is_empty")]
     stopped_groups: StoppedGroups,
@@ -220,6 +227,8 @@ struct Snapshot {
     #[serde(default)]
     pipelines: BTreeMap<String, Pipeline>,
     #[serde(default)]
+    trial_tests: OrdMap<String, Vec<TestStages>>,
+    #[serde(default)]
     stopped_groups: StoppedGroups,
     #[serde(default)]
     fenced: OrdMap<AgentName, Vec<ActiveAttempt>>,
@@ -267,6 +276,7 @@ impl From<Snapshot> for State {
             moves,
             workers,
             pipelines,
+            trial_tests,
             stopped_groups,
             fenced,
             limits,
@@ -320,6 +330,7 @@ impl From<Snapshot> for State {
                 .into_iter()
                 .map(|(name, it)| (name, CloneOnWrite::from(it)))
                 .collect(),
+            trial_tests,
             stopped_groups,
             fenced,
             limits,

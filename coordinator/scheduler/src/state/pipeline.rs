@@ -165,10 +165,10 @@ impl State {
     }
 
     pub(super) fn set_stage(&mut self, name: &str, index: u32, stage: Stage) {
+        self.index_stage(name, &stage);
         if let Some(pipeline) = self.pipelines.get_mut(name) {
             pipeline.stages[index as usize] = stage;
         }
-        self.index_pipeline(name);
     }
 
     pub(super) fn end_pipeline(
@@ -214,7 +214,7 @@ impl State {
 }
 
 /// Returns a name that is not taken: the given one, or that with the smallest number.
-pub(super) fn free_name(name: &str, is_taken: impl Fn(&String) -> bool) -> String {
+pub(crate) fn free_name(name: &str, is_taken: impl Fn(&String) -> bool) -> String {
     let numbered = (2_u64..).map(|number| format!("{name}-{number}"));
     let mut names = std::iter::once(name.to_owned()).chain(numbered);
     names.find(|name| !is_taken(name)).unwrap_or_default()

@@ -5,7 +5,7 @@
 //! ```text
 //!   job retry, job resume ─▶ a submitted job fills the trial, and runs to its end
 //!   sweep retry ─▶ the trial awaits a job ─▶ BeginTrial, in the sweep's own turns and rungs
-//!   a new pipeline continues a stopped sweep ─▶ the same
+//!   a stage takes the sweep over ─▶ the same, or a job with the checkpoint (`pipeline_control`)
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -69,9 +69,10 @@ pub enum SweepOperation {
         /// Reason and remedy, for users.
         message: String,
     },
-    /// Begins a stage with a stopped sweep, which runs again.
+    /// Begins a stage with a stopped sweep, which runs again. It resumes no trial, so the leader uses it
+    /// only while a member lacks [`TakeOver`](super::pipeline_control::PipelineOperation::TakeOver).
     Continue(Box<SweepContinuation>),
-    /// Replaces the specification of a grid by one with more values, and lets it run again.
+    /// Replaces the specification of a sweep by one with more values or trials, and lets it run again.
     AddValues {
         /// New specification, under the sweep's name.
         spec: Box<SweepSpec>,
@@ -130,7 +131,7 @@ pub(super) struct SweepRepairs {
     /// Pipelines that had ended before such a change, and found the sweep cancelled.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     cancelled_in: BTreeSet<String>,
-    /// Pipelines that have continued the sweep after a stop.
+    /// Pipelines that have taken the sweep over.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     continued_by: BTreeSet<String>,
 }
@@ -185,7 +186,7 @@ impl State {
         self.repairs.get(sweep).is_some_and(|it| it.cancelled_in.contains(pipeline))
     }
 
-    /// Returns whether a pipeline has continued a sweep after a stop.
+    /// Returns whether a pipeline has taken a sweep over.
     pub(crate) fn is_continued_by(&self, sweep: &str, pipeline: &str) -> bool {
         self.repairs.get(sweep).is_some_and(|it| it.continued_by.contains(pipeline))
     }
@@ -315,24 +316,36 @@ impl State {
     /// Gives a stopped sweep to a waiting stage, and lets it begin trials again.
     fn continue_sweep(&mut self, continuation: SweepContinuation) -> Result<(), Refusal> {
         let SweepContinuation { pipeline, stage, spec, trials } = continuation;
-        let annotation = self.pipeline_to_advance(&pipeline, stage)?.annotation.clone();
+        self.pipeline_to_advance(&pipeline, stage)?;
         let name = spec.name.clone();
         let sweep = self.sweep(&name).ok_or_else(|| Refusal::UnknownSweep(name.clone()))?;
         // Another stage or a resumed job may have taken it since the decision.
         if sweep.phase != SweepPhase::Cancelled || !self.is_stopped_sweep(&name) {
             return Err(Refusal::sweep(&name, "runs again already".into()));
         }
-        self.reopen(&name, None);
-        self.stopped_groups.sweeps.remove(&name);
-        if let Some(sweep) = self.sweeps.get_mut(&name) {
-            (sweep.spec, sweep.annotation) = (spec, annotation);
-        }
+        self.give_to_stage(spec, None, (&pipeline, stage));
         for number in trials {
             self.restart_trial(&name, number, None, 0);
         }
-        self.repairs.entry(name.clone()).or_default().continued_by.insert(pipeline.clone());
-        self.set_stage(&pipeline, stage, Stage::Sweep { sweep: name, reused: false });
         Ok(())
+    }
+
+    /// Lets the sweep with the name of `spec` run again with that specification, as a stage of a pipeline.
+    pub(super) fn give_to_stage(
+        &mut self,
+        spec: SweepSpec,
+        best: Option<JobId>,
+        (pipeline, stage): (&str, u32),
+    ) {
+        let name = spec.name.clone();
+        let annotation = self.pipeline(pipeline).map(|it| it.annotation.clone());
+        self.reopen(&name, best);
+        self.stopped_groups.sweeps.remove(&name);
+        if let Some(sweep) = self.sweeps.get_mut(&name) {
+            (sweep.spec, sweep.annotation) = (spec, annotation.unwrap_or_default());
+        }
+        self.repairs.entry(name.clone()).or_default().continued_by.insert(pipeline.to_owned());
+        self.set_stage(pipeline, stage, Stage::Sweep { sweep: name, reused: false });
     }
 
     /// Returns why these trials cannot run again, if so. Each must be excluded, or have the job
@@ -405,7 +418,7 @@ impl State {
         }
     }
 
-    fn restart_trial(&mut self, name: &str, number: u64, job: Option<JobId>, rung: u32) {
+    pub(super) fn restart_trial(&mut self, name: &str, number: u64, job: Option<JobId>, rung: u32) {
         let sweep = self.sweeps.get_mut(name);
         if let Some(trial) = sweep.and_then(|sweep| sweep.trials.get_mut(number as usize)) {
             trial.restart(job, rung);

@@ -1,10 +1,13 @@
 //! Decisions of the leader about requests that change or repair a sweep, and its lost trials.
 
+use std::collections::BTreeSet;
+
 use fleetune_shared::internal::{JobInputs, TrialGap, TrialLosses, recipe_of_sweep};
 use fleetune_shared::recipe::keys::Topic;
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{JobId, JobSpec, SweepPhase, SweepView, TrialView};
 
+use super::hints::{has_checkpoint, when_changeable};
 use super::limits::spent;
 use super::search::Search;
 use super::{display_values, trial_job, view};
@@ -58,6 +61,19 @@ fn gaps(state: &State, view: &SweepView) -> Vec<Option<TrialGap>> {
     trials.map(|(number, trial)| TrialGap::of(trial, phase(number, trial))).collect()
 }
 
+/// Iterates over the numbers of the trials with a gap, the failed ones first.
+fn with_gaps(gaps: &[Option<TrialGap>]) -> impl Iterator<Item = usize> + use<> {
+    let numbered = gaps.iter().enumerate().filter_map(|(number, gap)| Some(((*gap)?, number)));
+    BTreeSet::from_iter(numbered).into_iter().map(|(_, number)| number)
+}
+
+/// Returns the numbers of the failed and cancelled trials that no other trial has made up for.
+pub(crate) fn open_gaps(state: &State, sweep: &Sweep) -> BTreeSet<usize> {
+    let view = view::without_importances(state, sweep, state.clock_ms());
+    let gaps = gaps(state, &view);
+    with_gaps(&gaps).take(TrialGap::count_open(&view, &gaps)).collect()
+}
+
 /// Returns the trials that a sweep has lost, and the jobs that repeat trials.
 #[must_use]
 pub fn losses(state: &State, sweep: &Sweep) -> TrialLosses {
@@ -72,7 +88,13 @@ pub fn losses_in(state: &State, view: &SweepView) -> TrialLosses {
 
 fn losses_by(state: &State, view: &SweepView, gaps: &[Option<TrialGap>]) -> TrialLosses {
     let repeats = repeated_trials(state, &view.name).cloned().collect();
-    TrialLosses { repeats, ..TrialLosses::of(view, gaps) }
+    // A sweep that is being stopped takes no retry, and will end as a cancelled one.
+    if state.is_stopped_sweep(&view.name) {
+        return TrialLosses { repeats, ..TrialLosses::default() };
+    }
+    let losses = TrialLosses::with_checkpoints(view, gaps, |job| has_checkpoint(state, job));
+    let message = losses.message.map(|text| text + &when_changeable(state, &view.name));
+    TrialLosses { message, repeats, ..losses }
 }
 
 /// Returns the number of trials that the sweeps of a pipeline have lost.
@@ -148,14 +170,11 @@ pub fn retry_candidates(
     let view = view::without_importances(state, sweep, now_ms);
     let gaps = gaps(state, &view);
     let wanted = count_retries(state, sweep, &view, &gaps, now_ms)?;
-    let mut numbers: Vec<(TrialGap, usize)> =
-        gaps.iter().enumerate().filter_map(|(number, gap)| Some(((*gap)?, number))).collect();
-    numbers.sort_unstable();
-    let with_job = |(_, number): (TrialGap, usize)| {
+    let with_job = |number: usize| {
         let values = &sweep.trials[number].values;
         (number as u64, trial_job::spec(state, &sweep.spec, number as u64, values))
     };
-    Ok(RetryCandidates { wanted, trials: numbers.into_iter().map(with_job).collect() })
+    Ok(RetryCandidates { wanted, trials: with_gaps(&gaps).map(with_job).collect() })
 }
 
 /// Returns the operation that lets some of the [`retry_candidates`] begin again.
@@ -240,9 +259,8 @@ fn change_of(earlier: &Job, trial: &SweepTrial, spec: &JobSpec) -> Option<String
         return Some("the trial has had other values since".into());
     }
     let changed_key = |before: JobSpec| {
-        let (Some(then), Some(now)) = (before.recipe(), spec.recipe()) else { return Some("task") };
+        let Some(mut keys) = changed_keys(&before, spec) else { return Some("task") };
         // Only the trials of a population have the key `sweep`, and a retry drops it.
-        let mut keys = changed_keys(then, now, &spec.model);
         keys.find(|key| key.topic() != Topic::Sweep).map(|key| key.name())
     };
     // A resumed job keeps what the trial has changed after it ran out of memory.
@@ -251,7 +269,7 @@ fn change_of(earlier: &Job, trial: &SweepTrial, spec: &JobSpec) -> Option<String
     {
         return Some(format!("it has another `{key}`"));
     }
-    if !JobInputs(earlier.spec.inputs()).files().eq(JobInputs(&spec.inputs).files()) {
+    if !JobInputs(earlier.spec.inputs()).counts_for(JobInputs(&spec.inputs)) {
         return Some("it has other input files".into());
     }
     None

@@ -95,7 +95,7 @@ fn begin_again(
     now_ms: u64,
 ) -> Vec<Command> {
     let begin = |(number, trial): (u64, &SweepTrial)| {
-        let rung = rung_of_repeated(sweep, search, number);
+        let rung = rung_of_repeated(sweep, search, number).max(trial.rung as usize);
         let values = trial.values.clone();
         let start = start(state, sweep, number, &values, target_rung(search, rung));
         Command::BeginTrial { sweep: sweep.spec.name.clone(), number, values, start, now_ms }

@@ -8,6 +8,7 @@ use fleetune_shared::{Artifact, BlobHash, SweepView, job_ranges};
 
 use super::ending::sweep_ending;
 use super::growth::remaining_edges;
+use super::hints::{has_checkpoint, when_changeable};
 use super::length::length_warning;
 use super::pruning::rungs_by_loss;
 use super::search::Search;
@@ -28,7 +29,7 @@ pub fn ranked_sweep(state: &State, view: SweepView, mut extras: SweepExtras) -> 
     extras.stopping = !view.phase.is_final() && state.is_stopped_sweep(&view.name);
     extras.stopped_trials = sweep.map(|it| stopped_trials(state, it)).unwrap_or_default();
     let reasons = [
-        stop_warning(&extras.stopped_trials),
+        stop_warning(state, &view.name, &extras.stopped_trials),
         rows_warning(state, &view, seeds.unwrap_or(1)),
         sweep.and_then(|sweep| inputs_warning(state, sweep, &view.metric)),
         seeds.and(recipe.as_ref()).and_then(split_warning),
@@ -65,19 +66,19 @@ fn stopped_trials(state: &State, sweep: &Sweep) -> Vec<StoppedTrial> {
 }
 
 /// Returns a warning if stopped trials are ranked.
-fn stop_warning(stopped: &[StoppedTrial]) -> Option<String> {
-    let jobs = Vec::from_iter(stopped.iter().map(|trial| trial.job));
+fn stop_warning(state: &State, sweep: &str, stopped: &[StoppedTrial]) -> Option<String> {
+    let mut jobs = Vec::from_iter(stopped.iter().map(|trial| trial.job));
+    jobs.first()?;
+    let warning =
+        format!("{} stopped early, and the ranking uses the kept weights", name_jobs(&jobs));
+    jobs.retain(|job| has_checkpoint(state, *job));
     let trials = match jobs.len() {
-        0 => return None,
+        0 => return Some(warning),
         1 => "that trial",
         _ => "those trials",
     };
-    Some(format!(
-        "{} stopped early, and the ranking uses the kept weights; `fleetune job resume {}` \
-         completes {trials}",
-        name_jobs(&jobs),
-        job_ranges(&jobs)
-    ))
+    let (jobs, when) = (job_ranges(&jobs), when_changeable(state, sweep));
+    Some(format!("{warning}; `fleetune job resume {jobs}` completes {trials}{when}"))
 }
 
 /// Returns a warning if trials differ in their validation rows. In groups of `seeds` trials, each seed

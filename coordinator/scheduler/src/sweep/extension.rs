@@ -1,16 +1,16 @@
 //! Checks of a request for more trials or for more values, before the leader proposes it.
 
-use fleetune_shared::internal::{JobInputs, RecipeKeys, recipe_of_sweep};
+use fleetune_shared::internal::{RecipeKeys, recipe_of_sweep};
 use fleetune_shared::recipe::SweepStrategy;
 use fleetune_shared::recipe::keys::Key;
 use fleetune_shared::{SweepPhase, SweepSpec};
 
 use super::TRIALS_MAX;
+use super::coverage::{Difference, Searched};
 use super::growth::may_grow;
 use super::limits::{invalid, spent, trials_left};
 use super::population::has_evolved;
 use super::search::Search;
-use crate::same_result::keys_of_result;
 use crate::state::log::operation::Operation;
 use crate::state::sweep_control::SweepOperation;
 use crate::state::{Refusal, State, Sweep, Values};
@@ -94,11 +94,11 @@ fn check(state: &State, sweep: &Sweep, trials: u64, now_ms: u64) -> Result<(), S
     }
 }
 
-/// Returns the operation that gives a grid the admitted specification `wider`, and the number of
+/// Returns the operation that gives a sweep the admitted specification `wider`, and the number of
 /// trials that this adds.
 ///
 /// # Errors
-/// [`Refusal::Sweep`] unless `wider` only adds values, so that the earlier trials are part of it.
+/// [`Refusal::Sweep`] unless `wider` only adds values or trials, so that the earlier trials are part of it.
 pub fn add_values(
     state: &State,
     sweep: &Sweep,
@@ -123,56 +123,44 @@ fn count_added(
     wider: &SweepSpec,
     now_ms: u64,
 ) -> Result<u64, String> {
-    let mut before = open_search(state, sweep, now_ms)?;
-    let recipes = [&sweep.spec, wider].map(recipe_of_sweep);
-    let mut after = Search::of_keys(&recipes[1]).map_err(|error| error.to_string())?;
-    if before.grid_size().is_none() || after.grid_size().is_none() {
-        return Err(
-            "only a grid takes more values; `--trials` adds trials to another search".into()
-        );
-    }
-    let [earlier, later] = recipes.map(without_values);
-    if let Some(key) = keys_of_result().find(|key| earlier.differs_in(&later, key)) {
-        return never(&format!("`{}` differs from that of its trials", key.name()));
-    }
+    open_search(state, sweep, now_ms)?;
+    let (before, after) = (Searched::of(&sweep.spec)?, Searched::of(wider)?);
+    let covered = before.require_covered_by(&after);
+    covered.and_then(|()| before.require_same_trials(sweep, &after)).map_err(|it| advice(&it))?;
     // New trials get the earlier recipe, so such a change would have no effect.
-    let is_changed = |key: &&Key| later.written(key).is_some() && earlier.differs_in(&later, key);
-    if let Some(key) = Key::all().filter(|key| !key.schedules()).find(is_changed) {
+    let written = Key::all().filter(|key| !key.schedules() && after.recipe.written(key).is_some());
+    if let Some(key) = before.changed_keys(&after, written).first() {
         let name = key.name();
         return Err(format!("new trials keep the `{name}` of the sweep; remove that change"));
     }
-    if before.seeds != after.seeds {
-        return Err("the seeds of a mean cannot change; run the new seeds as another sweep, and \
-                    give `fleetune compare` both"
-            .into());
-    }
-    if !after.covers(&before) {
-        return never("its grid has other keys, or lacks earlier values");
-    }
-    for trial in &sweep.trials {
-        let [then, now] = [&sweep.spec, wider].map(|spec| {
-            let inputs = spec.inputs_of(&trial.values).map_or(&[][..], |it| &it.files);
-            Vec::from_iter(JobInputs(inputs).files())
-        });
-        let mut both = now.iter().chain(&then);
-        if let Some(input) = both.find(|it| !(then.contains(it) && now.contains(it))) {
-            let name = input.file.name.as_str().rsplit('/').next().unwrap_or_default();
-            return never(&format!("{name} has changed since its trials began"));
-        }
-    }
-    for search in [&mut before, &mut after] {
-        search.begin_grid_with(sweep.trials.iter().map(|trial| &trial.values));
-    }
-    let [before, after] = [before, after].map(|search| {
-        search.trials_wanted(sweep.trials_added).min(search.grid_size().unwrap_or_default())
-    });
+    let [before, after] = [before, after].map(|it| it.count_trials(sweep, sweep.trials_added));
     match after.saturating_sub(before) {
-        0 => {
-            Err("it adds no trial; add a value to `sweep.parameters`, or raise `sweep.max_trials`"
-                .into())
-        }
+        0 => Err(NO_TRIAL.into()),
         added => Ok(added),
     }
+}
+
+const NO_TRIAL: &str =
+    "it adds no trial; add a value to `sweep.parameters`, or raise `sweep.max_trials`";
+
+/// Says why a recipe cannot extend a sweep, and what can.
+fn advice(difference: &Difference) -> String {
+    let why = match difference {
+        Difference::Key(name) => format!("`{name}` differs from that of its trials"),
+        Difference::Grid => "its grid has other keys, or lacks earlier values".into(),
+        Difference::File(name) => format!("{name} has changed since its trials began"),
+        Difference::Size => return NO_TRIAL.into(),
+        Difference::Space => {
+            return "only a grid takes more values; `--trials` adds trials to another search"
+                .into();
+        }
+        Difference::Seeds => {
+            return "the seeds of a mean cannot change; run the new seeds as another sweep, and \
+                    give `fleetune compare` both"
+                .into();
+        }
+    };
+    format!("{why}; start a new sweep")
 }
 
 /// Gives the recipe of a sweep the values of `wider`. It keeps all else, such as a priority or a GPU that
@@ -182,14 +170,7 @@ fn with_values_of(mut recipe: RecipeKeys, wider: RecipeKeys) -> RecipeKeys {
         (own.parameters, own.max_trials) = (wider.parameters, wider.max_trials);
     }
     (recipe.vision, recipe.sweep_visions) = (wider.vision, wider.sweep_visions);
+    // The inputs of `wider` name a reward model as its recipe does.
+    recipe.rewards = wider.rewards;
     recipe
-}
-
-/// Removes all that more values may change from the recipe of a sweep.
-fn without_values(mut recipe: RecipeKeys) -> RecipeKeys {
-    if let Some(sweep) = &mut recipe.sweep {
-        sweep.parameters.clear();
-        (sweep.max_trials, sweep.max_concurrent) = (None, None);
-    }
-    recipe.with_visions(Vec::new())
 }

@@ -8,6 +8,7 @@ use fleetune_shared::recipe::SweepValues;
 use fleetune_shared::recipe::keys::Fact;
 
 use super::edge::{Edge, VALUES_MIN, edges};
+use super::hints::when_changeable;
 use super::search::Search;
 use crate::state::{Job, State, Sweep, SweepTrial, Values};
 
@@ -52,6 +53,7 @@ pub(super) fn remaining_edges(state: &State, sweep: &Sweep, search: &Search) -> 
     if sweep.phase != SweepPhase::Ended {
         return Vec::new();
     }
+    let when = when_changeable(state, &sweep.spec.name);
     let describe = |Edge { key, side, beyond, has_won }: Edge| {
         let next = beyond[&key].clone();
         let finding = match side {
@@ -62,11 +64,11 @@ pub(super) fn remaining_edges(state: &State, sweep: &Sweep, search: &Search) -> 
         // A sweep that ended early cannot be extended.
         let remedy = if grows(search, &key) && sweep.note.is_none() {
             let (name, trials) = (&sweep.spec.name, 3 * search.seeds.group_size());
-            format!("`fleetune sweep extend {name} --trials {trials}` searches further")
+            format!("`fleetune sweep extend {name} --trials {trials}` searches further{when}")
         } else if search.grid_size().is_some() && sweep.note.is_none() {
             let name = &sweep.spec.name;
             format!(
-                "add {next} to `sweep.parameters.{key}`, and run `fleetune sweep extend {name} RECIPE`"
+                "add {next} to `sweep.parameters.{key}`, and run `fleetune sweep extend {name} RECIPE`{when}"
             )
         } else {
             format!("extend `sweep.parameters.{key}` to {next} in a new sweep")

@@ -13,6 +13,7 @@
 pub(crate) mod check;
 mod compat;
 pub(crate) mod control;
+mod coverage;
 mod decide;
 pub(crate) mod details;
 mod edge;
@@ -21,6 +22,7 @@ pub(crate) mod ending;
 pub(crate) mod extension;
 pub(crate) mod growth;
 pub mod halving;
+mod hints;
 pub mod importance;
 pub(crate) mod length;
 pub(crate) mod limits;
@@ -35,6 +37,7 @@ mod seeds;
 pub mod space;
 pub(crate) mod stopped;
 mod stratified;
+pub(crate) mod takeover;
 #[cfg(test)]
 mod tests;
 mod tied_keys;

@@ -2,7 +2,7 @@
 
 use fleetune_shared::Recipe;
 use fleetune_shared::internal::{HasKind, RecipeKeys};
-use fleetune_shared::recipe::{EvalStrategy, SweepStrategy, SweepValues};
+use fleetune_shared::recipe::{EvalStrategy, SweepValues};
 use serde_json::{Value, json};
 
 use super::check::check;
@@ -51,20 +51,6 @@ pub fn expand(file: &RecipeKeys) -> Result<Vec<Trial>, SweepError> {
     let search = Search::of_keys(file)?;
     let values = search.next_values(&[], search.trials_max);
     (0..).zip(values).map(|(number, values)| trial(file, number, values)).collect()
-}
-
-/// Returns all trials of a sweep if it trains each of them to its end, and if no result decides which
-/// they are.
-///
-/// # Errors
-/// As [`expand`].
-pub fn fixed_trials(file: &RecipeKeys) -> Result<Option<Vec<Trial>>, SweepError> {
-    let search = Search::of_keys(file)?;
-    let is_fixed = matches!(search.strategy, SweepStrategy::Grid | SweepStrategy::Random)
-        && !search.is_adaptive()
-        && search.grown_max.is_none()
-        && search.budget.is_none();
-    is_fixed.then(|| expand(file)).transpose()
 }
 
 /// Returns the recipe with some values of its sweep, and otherwise those of the first trial.

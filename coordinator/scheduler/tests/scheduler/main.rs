@@ -3,6 +3,7 @@
 mod agent_history;
 mod calibration;
 mod clocks;
+mod combinations;
 mod compat;
 mod demand;
 mod fit;

@@ -50,6 +50,8 @@ fn table(job: &JobSpec) -> Vec<Row> {
         ("Accounting/GetUsage", none(), USERS, false),
         ("Admission/Check", none(), "soac", false),
         ("Admission/Submit", none(), "soac", true),
+        ("Pipelines/Check", none(), "soac", false),
+        ("Pipelines/Submit", none(), "soac", true),
         ("Annotations/Change", first(), "oa", true),
         ("AgentHistories/Get", none(), USERS, false),
         ("Agents/Session", none(), "g", false),

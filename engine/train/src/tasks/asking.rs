@@ -1,13 +1,16 @@
 //! The way in which a result is asked, so that its base can be asked alike.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use fleetune_data::ModelFormat;
-use fleetune_data::internal::{seeing_like, with_template};
+use fleetune_data::internal::{seeing_like, vision_of, with_template};
+use fleetune_shared::internal::RecipeKeys;
 use fleetune_shared::internal::vision::Vision;
-use fleetune_shared::recipe::{PromptStyle, Prompting};
+use fleetune_shared::recipe::{OneOrMany, PromptStyle, Prompting};
 
-use crate::Result;
+use super::options::EvalOptions;
+use super::read::TaskSet;
+use crate::{EngineError, Result};
 
 /// Parts of a result's format that its base takes over.
 #[derive(Clone, Debug, PartialEq)]
@@ -48,4 +51,57 @@ impl Asking {
             None => base.with(prompting),
         })
     }
+}
+
+/// Gives `options` what a job needs to ask `base` alone as it is asked beside `result`. `trained` has the
+/// keys of that result's training, and `requested` what the user says about prompts.
+///
+/// The options stay as they are if they give the same prompts for `rows` already, because jobs and scores are
+/// compared by the hash of their options.
+///
+/// # Errors
+/// If a row is invalid for the result's format.
+pub fn ask_base_like(
+    (result, trained): (&ModelFormat, &RecipeKeys),
+    base: &ModelFormat,
+    (rows, requested): (&Path, Prompting),
+    options: &mut EvalOptions,
+) -> Result<()> {
+    let asked =
+        Asking::of(result, vision_of(result).ok()).applied_to(base.clone())?.with(requested);
+    let wanted = digest_of_prompts(rows, &asked, options)?;
+    let plain = options.format(base.clone())?;
+    let sees_alike = vision_of(&asked).ok() == vision_of(&plain).ok();
+    // Rows that the base cannot read without the result's template are no error of the user.
+    if sees_alike && digest_of_prompts(rows, &plain, options).is_ok_and(|found| found == wanted) {
+        return Ok(());
+    }
+    let template = asked.tokenizer().chat_template().map(|(source, _)| source.to_owned());
+    let keys = RecipeKeys {
+        model_name_or_path: Some("model".into()),
+        dataset_name: Some(OneOrMany::One("rows".into())),
+        chat_template: template.filter(|_| base.tokenizer().chat_template().is_none()),
+        image_min_pixels: trained.image_min_pixels,
+        image_max_pixels: trained.image_max_pixels,
+        max_soft_tokens: trained.max_soft_tokens,
+        do_image_splitting: trained.do_image_splitting,
+        ..RecipeKeys::default()
+    };
+    options.recipe = Some(keys.into_accepted().map_err(|why| EngineError::input(why.to_string()))?);
+    options.prompting = asked.prompting().clone();
+    Ok(())
+}
+
+/// Returns a hash of what a model of this `format` is asked and should answer in each row.
+fn digest_of_prompts(
+    rows: &Path,
+    format: &ModelFormat,
+    options: &EvalOptions,
+) -> Result<blake3::Hash> {
+    let mut digest = blake3::Hasher::new();
+    TaskSet::read(rows, format, options)?.for_each(|item| {
+        digest.update(format!("{:?}", (item.texts, item.question, item.fewshot)).as_bytes());
+        Ok(())
+    })?;
+    Ok(digest.finalize())
 }

@@ -3,7 +3,9 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use fleetune_shared::internal::{EvalFile, HasScorers, ScorerList, encoder_beside, encoder_names};
+use fleetune_shared::internal::{
+    EvalFile, HasScorers, ScorerList, encoder_beside, encoder_names, eval_setting_files,
+};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
@@ -11,10 +13,7 @@ use super::options::EvalOptions;
 use crate::{EngineError, Result};
 
 /// Writes the data files of `options` into `folder`, and returns each path with its name among the
-/// inputs. `needs_level_3` says that an agent of version 0.4.0 cannot read the recipe or the rows.
-///
-/// They go before the rows. An older agent takes the first file that it does not know for the rows, so
-/// it fails rather than ignore that file.
+/// inputs. [`eval_setting_files`] explains `needs_level_3` and their order.
 ///
 /// # Errors
 /// If a file cannot be written.
@@ -23,14 +22,10 @@ pub fn write_option_files(
     needs_level_3: bool,
     folder: &Path,
 ) -> Result<Vec<(PathBuf, &'static str)>> {
+    let own = Some(json!(options)).filter(|it| *it != json!(EvalOptions::default()));
     let mut files = Vec::new();
-    let entries = options.scorers.entries();
-    let has_level_3 = needs_level_3 || options.quoting.is_some() || options.sample.is_some();
-    if has_level_3 || !entries.is_empty() {
-        files.push((write(folder, EvalFile::Scorers, &json!(entries))?, EvalFile::Scorers.name()));
-    }
-    if json!(options) != json!(EvalOptions::default()) {
-        files.push((write(folder, EvalFile::Options, &json!(options))?, EvalFile::Options.name()));
+    for (file, content) in eval_setting_files(own, options.scorers.entries(), needs_level_3) {
+        files.push((write(folder, file, &content)?, file.name()));
     }
     files.extend(options.template.clone().map(|path| (path, EvalFile::Template.name())));
     Ok(files)
@@ -42,14 +37,6 @@ pub fn write_option_files(
 /// If it cannot be written.
 pub fn write_no_base_file(folder: &Path) -> Result<PathBuf> {
     write(folder, EvalFile::NoBase, &json!(true))
-}
-
-/// Writes the file that lets a job stream blocks if it is among its data files.
-///
-/// # Errors
-/// If it cannot be written.
-pub fn write_layer_offloading_file(folder: &Path) -> Result<PathBuf> {
-    write(folder, EvalFile::LayerOffloading, &json!(true))
 }
 
 /// Returns whether a job also measures the base of the adapter in this folder.

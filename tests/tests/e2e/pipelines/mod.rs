@@ -1,7 +1,9 @@
 //! Pipelines of training runs, sweeps, merges and evaluations.
 
+mod asking;
 mod clones;
 mod generation;
+mod reruns;
 mod reward_models;
 mod sentiment;
 mod study;

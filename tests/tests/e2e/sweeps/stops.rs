@@ -66,7 +66,7 @@ fn a_stopped_sweep_is_continued_by_its_pipeline_and_completed_by_a_resumed_job()
     assert_eq!(sweep["stopped_trials"][0]["job"], 2);
     assert!(sweep["stopped_trials"][0]["seen"].as_f64().unwrap() < 0.5, "{sweep:#}");
 
-    lab.run("pipeline p.yaml --dry-run", 0, "continues the stopped sweep `p-a`");
+    lab.run("pipeline p.yaml --dry-run", 0, "continues the sweep `p-a`");
     lab.json("pipeline p.yaml --name q");
     stop_in_job(3, "pipeline stop q");
     assert_eq!(lab.json("pipeline remove q --dry-run")["jobs"], json!([3]));

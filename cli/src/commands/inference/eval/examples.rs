@@ -7,7 +7,7 @@ use fleetune_shared::Recipe;
 use fleetune_shared::internal::HasKeys;
 
 use crate::Failure;
-use crate::context::{Context, block_on_to_the_end};
+use crate::context::Context;
 use crate::recipe::DataSets;
 
 /// Data sets with their split, as a recipe or `--fewshot-data` names them.
@@ -17,13 +17,13 @@ pub(super) struct TrainingSets {
     names: Vec<String>,
     config: Option<String>,
     split: String,
-    pub(super) options: FileOptions,
+    options: FileOptions,
 }
 
 impl TrainingSets {
-    pub(super) fn named(name: &str, options: FileOptions) -> Self {
+    pub(super) fn named((folder, name): (&Path, &str), options: FileOptions) -> Self {
         Self {
-            folder: PathBuf::new(),
+            folder: folder.into(),
             names: vec![name.into()],
             config: None,
             split: "train".into(),
@@ -43,17 +43,20 @@ impl TrainingSets {
         }
     }
 
-    /// Returns their files, after downloading those of the hub.
-    pub(super) fn files(&self, context: &Context) -> Result<Vec<PathBuf>, Failure> {
+    /// Returns their files, after downloading those of the hub, and how they are read.
+    pub(super) async fn files(
+        self,
+        context: &Context,
+    ) -> Result<(Vec<PathBuf>, FileOptions), Failure> {
         let (mut sets, mut files) = (DataSets::new(&self.folder, context.output), Vec::new());
         for name in &self.names {
-            block_on_to_the_end(sets.fetch(context, name))?;
+            Box::pin(sets.fetch(context, name)).await?;
             files.extend(sets.training(
                 name,
                 (self.config.as_deref(), &self.split),
                 &self.options,
             )?);
         }
-        Ok(files)
+        Ok((files, self.options))
     }
 }

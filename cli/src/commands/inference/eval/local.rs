@@ -20,7 +20,7 @@ use super::answers::AnswersFile;
 use super::results::{Evaluated, Measured};
 use super::scorers::scoring_of;
 use super::stored::{BASE, scratch_file};
-use super::{Eval, Plan, Scoring, names_of};
+use super::{Eval, EvalRequest, Plan, Scoring, inherit_scorers, names_of};
 use crate::Failure;
 use crate::commands::inference::storage::{BaseStorage, LocalRun, results_among};
 use crate::context::{Context, block_on_to_the_end};
@@ -29,7 +29,11 @@ use crate::output::{Mode, Output, Progress, sanitize_line};
 use crate::recipe::{BaseModel, adapter_path, result_in, served_models};
 
 impl Eval {
-    pub(super) fn run_here(mut self, context: &Context, mut plan: Plan) -> Result<(), Failure> {
+    pub(super) fn run_here(
+        mut self,
+        context: &Context,
+        Plan { mut request, answers }: Plan,
+    ) -> Result<(), Failure> {
         let fleet_form = FleetForm::FLAG;
         let context = &context.offering(fleet_form);
         let first = self.adapters.iter().find(|name| *name != BASE).map(Path::new);
@@ -39,7 +43,7 @@ impl Eval {
         if let Some(name) = &first_name
             && !self.names_scorers()
         {
-            self.inherit_builtin_scorers(context, name, &mut plan)?;
+            self.inherit_builtin_scorers(context, name, &mut request)?;
         }
         let base_model = self.base_model(context, adapter.is_some())?;
         let is_alone = self.adapters.is_empty() && adapter.is_none() && base_model.is_none();
@@ -57,10 +61,11 @@ impl Eval {
             _ => self.adapters.clone(),
         };
         let first = adapters.iter().flatten().next().map(PathBuf::as_path);
-        let trained = prompting_over(requested_prompting(&plan.options), &model, first)?;
-        let data = self.fit_to_rows(&mut plan, &trained, &context.output)?;
-        let Plan { mut options, max_new_tokens, recipe_folder, answers, directions, .. } = plan;
-        let main = plan.training.main.as_ref();
+        let trained = prompting_over(requested_prompting(&request.options), &model, first)?;
+        let data =
+            request.fit_to_rows(&trained, |text| context.output.warn(&sanitize_line(text)))?;
+        let EvalRequest { mut options, max_new_tokens, directions, training, .. } = request;
+        let (main, recipe_folder) = (training.main.as_ref(), options.reward_folder.clone());
         let measured = |name: &str, report: &Report, lines: File| {
             Measured::new(name, report.rows, report.values.clone(), lines, &directions, main)
         };
@@ -90,7 +95,7 @@ impl Eval {
         if let Some(notice) = limit_notice(candidates[0].tasks())? {
             context.output.notice(&notice);
         }
-        let mut evaluated = Evaluated::new(candidates[0].tasks(), &options, plan.training.clone());
+        let mut evaluated = Evaluated::new(candidates[0].tasks(), &options, training.clone());
         evaluated.whole_model = whole_model;
         let output = context.output;
         let models = served_models(context, options.all_scorers())?;
@@ -141,7 +146,7 @@ impl Eval {
             evaluator =
                 load_evaluator(order, &options).map_err(|it| storage.explained(it.into()))?;
         }
-        if base_order.is_some() || !(self.no_base || adapters.contains(&None)) {
+        if base_order.is_some() || !(self.keys.no_base || adapters.contains(&None)) {
             let lines = scratch_file()?;
             let base = watched(&output, (BASE, String::new()), externals, |watcher, shown| {
                 evaluator.measure_base(&reports[0], &lines, watcher, shown)
@@ -169,7 +174,7 @@ impl Eval {
         &self,
         context: &Context,
         name: &Path,
-        plan: &mut Plan,
+        request: &mut EvalRequest,
     ) -> Result<(), Failure> {
         let output = &context.output;
         let (training, scoring) = match result_in(Path::new(""), &name.to_string_lossy())? {
@@ -199,7 +204,7 @@ impl Eval {
             }
         };
         let source = (training.as_str(), scoring);
-        let others = self.inherit_scorers(plan, source, Scorer::is_builtin, output);
+        let others = inherit_scorers(request, source, Scorer::is_builtin, output);
         if !others.is_empty() {
             let flag = |scorer: &Scorer| match scorer.python() {
                 Some(it) => {

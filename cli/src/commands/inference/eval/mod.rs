@@ -1,10 +1,13 @@
 //! `fleetune eval`.
 
 mod answers;
+mod earlier;
 mod examples;
 mod job;
+mod keys;
 mod list;
 mod local;
+mod request;
 mod results;
 mod rows;
 mod scorers;
@@ -14,40 +17,29 @@ mod subject;
 
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use clap::Args;
-use fleetune_data::internal::FileOptions;
 use fleetune_proto::ErrorCode;
-use fleetune_scheduler::internal::Directions;
-use fleetune_shared::internal::{EVAL_NEW_TOKENS, HasKind, HasScorers, Scorer};
-use fleetune_shared::recipe::{OneOrMany, Prompting};
+use fleetune_shared::internal::{HasKind, HasScorers, Scorer};
+use fleetune_shared::recipe::OneOrMany;
 use fleetune_shared::{JobLookup, JobRef, Weights};
-use fleetune_train::internal::{
-    draw_examples, file_options, requested_prompting, set_image_folder, set_likeliest_class,
-    set_probability, set_scorers, set_stop,
-};
+use fleetune_train::internal::{set_image_folder, set_stop};
 use fleetune_train::tasks::EvalOptions;
 
 use self::answers::AnswersFile;
 use self::examples::TrainingSets;
-pub(crate) use self::job::{data_files, layer_offloading_file};
+pub(crate) use self::keys::EvalKeys;
 pub(crate) use self::list::ListAnswers;
-use self::rows::Rows;
-use self::scorers::ScoredTraining;
-pub(crate) use self::scorers::{
-    Scoring, drop_unfit_scorers, names_of, of_flags as scorers_of_flags,
-};
+pub(crate) use self::request::{EvalRequest, EvalWeights};
+pub(crate) use self::scorers::{Scoring, names_of, of_flags as scorers_of_flags};
 use self::subject::Subject;
 use crate::Failure;
 use crate::commands::options::device::DeviceArg;
 use crate::commands::options::model::MODEL_HELP;
-use crate::commands::options::prompt::PromptArgs;
 use crate::commands::options::storage::{STORAGE_HELP, StorageArg};
 use crate::commands::submission::SendArgs;
 use crate::context::{Context, block_on, block_on_to_the_end};
 use crate::fleet::{Selector, parse_weights};
-use crate::limits::NUM_FEWSHOT_MAX;
 use crate::output::{Output, sanitize_line};
 use crate::recipe::{
     RecipeOnDisk, RewardModels, drop_idle_rpo_alpha, fetch_encoders, judges_of, names_adapter,
@@ -96,31 +88,17 @@ pub(crate) struct Eval {
     /// With --sweep or a range: best or latest [default: the result, or else the latest weights]
     #[arg(long, value_name = "WHICH", value_parser = parse_weights, conflicts_with_all = ["model", "adapters"])]
     weights: Option<Weights>,
+    /// With --sweep or a range: also evaluate the jobs that have an equal evaluation already
+    ///
+    /// Evaluations are equal if their weights, rows, options and scorers are.
+    #[arg(long)]
+    rerun: bool,
     #[arg(long = "adapter", hide = true, value_name = "NAME")]
     adapters: Vec<String>,
     /// The rows: a file, or a data set of a folder or of the hub; NAME#SPLIT names a split or a slice
     /// [default split: validation, or else test]
     #[arg(long, value_name = "NAME")]
     data: PathBuf,
-    /// Use only the first rows
-    ///
-    /// Those of a sorted file miss classes, which --sample avoids.
-    #[arg(long, value_name = "COUNT")]
-    limit: Option<usize>,
-    /// Use only a random sample of the rows, which is the same in every evaluation
-    #[arg(long, value_name = "COUNT", conflicts_with = "limit")]
-    sample: Option<NonZeroUsize>,
-    /// Encoding of a CSV file, such as shift_jis [default: the recipe's, or else detected]
-    #[arg(long, value_name = "NAME")]
-    encoding: Option<String>,
-    /// Whether quotation marks enclose the cells of a CSV file; false reads them as text [default:
-    /// the recipe's, or else detected]
-    #[arg(long, value_name = "BOOL")]
-    quoting: Option<bool>,
-    /// Folder of the images, absolute or relative to the file of the rows [default: the recipe's, or
-    /// else that file's]
-    #[arg(long, value_name = "FOLDER")]
-    image_folder: Option<String>,
     /// Score the completions: a kind such as rougeL, FILE.py:FUNCTION, or an entry of `scorers` in
     /// YAML or JSON; may be given several times [default: the scorers of the recipe, or else of the
     /// model's training]
@@ -136,44 +114,7 @@ pub(crate) struct Eval {
     #[arg(long, value_name = "FILE")]
     recipe: Option<PathBuf>,
     #[command(flatten)]
-    format: PromptArgs,
-    /// End a completion before this text, such as '\n'; may be given several times [default: the
-    /// recipe's `stop`]
-    ///
-    /// `\n`, `\t` and `\\` stand for a line break, a tab and a backslash.
-    #[arg(long, value_name = "TEXT", value_parser = parse_stop)]
-    stop: Vec<String>,
-    /// Put this many solved training rows before each question
-    ///
-    /// All rows and all models get the same examples, and none has the prompt of a row of --data.
-    /// Each class gets an example before any gets a second. Without a chat template and without
-    /// --stop, an empty line ends the completion.
-    #[arg(
-        long,
-        value_name = "COUNT",
-        default_value_t = 0,
-        hide_default_value = true,
-        alias = "num_fewshot"
-    )]
-    #[arg(value_parser = clap::value_parser!(u16).range(..=i64::from(NUM_FEWSHOT_MAX)))]
-    num_fewshot: u16,
-    /// The rows from which the examples are drawn [default: the `dataset_name` of --recipe]
-    #[arg(long, value_name = "NAME", requires = "num_fewshot")]
-    fewshot_data: Option<String>,
-    /// For rows that expect a label, also score the likeliest class, as `acc` and `acc_norm`
-    ///
-    /// The classes are those of the model's training and of --data. Each costs a pass for each row.
-    #[arg(long)]
-    likeliest_class: bool,
-    /// Save the probability of each completion, and show the accuracy of the surest rows
-    #[arg(long)]
-    probability: bool,
-    /// Maximum number of tokens in a completion [default: the recipe's, or else 64]
-    ///
-    /// The recipe's value is its `max_completion_length`, or else its `eval_max_new_tokens`. With
-    /// the scorers of a training, the default is its `eval_max_new_tokens`.
-    #[arg(long)]
-    max_new_tokens: Option<usize>,
+    keys: EvalKeys,
     /// Write each prompt, reply and verdict to this file, as lines of JSON [default without --fleet:
     /// a file in the cache folder]
     ///
@@ -186,11 +127,6 @@ pub(crate) struct Eval {
     /// one that the first adapter was trained on]
     #[arg(long, value_name = "MODEL", conflicts_with = "adapters")]
     base: Option<PathBuf>,
-    /// Do not measure the base beside an adapter, which halves the time
-    ///
-    /// Rewards and scorers are not called for the base either.
-    #[arg(long)]
-    no_base: bool,
     /// Device that computes
     #[arg(long, default_value = "cpu")]
     device: DeviceArg,
@@ -200,41 +136,10 @@ pub(crate) struct Eval {
     send: SendArgs,
 }
 
-/// Reads the escapes that a shell leaves in `--stop '\n'`.
-fn parse_stop(text: &str) -> Result<String, &'static str> {
-    let parts = text.split("\\\\").map(|part| part.replace("\\n", "\n").replace("\\t", "\t"));
-    let stop = Vec::from_iter(parts).join("\\");
-    if stop.is_empty() { Err("expected a text, such as '\\n'") } else { Ok(stop) }
-}
-
-/// Settings from the flags, for a local evaluation or a job.
+/// Request of the flags, with the file for its answers.
 struct Plan {
-    data: Arc<Rows>,
-    /// Files from which few-shot examples are drawn, and how they are read.
-    training_files: (Vec<PathBuf>, FileOptions),
-    options: EvalOptions,
-    max_new_tokens: usize,
-    /// Folder in which the programs of rewards and scorers run.
-    recipe_folder: PathBuf,
+    request: EvalRequest,
     answers: Option<AnswersFile>,
-    directions: Directions,
-    training: ScoredTraining,
-}
-
-impl Plan {
-    /// Returns a copy for one of several jobs, each of which may bring its own scorers.
-    fn without_answers(&self) -> Self {
-        Self {
-            data: Arc::clone(&self.data),
-            training_files: self.training_files.clone(),
-            options: self.options.clone(),
-            max_new_tokens: self.max_new_tokens,
-            recipe_folder: self.recipe_folder.clone(),
-            answers: None,
-            directions: self.directions.clone(),
-            training: self.training.clone(),
-        }
-    }
 }
 
 impl Eval {
@@ -256,7 +161,7 @@ impl Eval {
             (None, Some(name)) => {
                 let mut plan = plan;
                 if !self.names_scorers() {
-                    self.inherit_builtin_scorers(context, name, &mut plan)?;
+                    self.inherit_builtin_scorers(context, name, &mut plan.request)?;
                 }
                 let subject =
                     Subject::of_name(context, &name.to_string_lossy(), self.quantization)?;
@@ -299,7 +204,7 @@ impl Eval {
         if self.weights.is_some() && self.model.is_some() {
             return Err(Failure::usage("--weights needs a result of the fleet, such as 7"));
         }
-        if self.base.is_some() && self.no_base {
+        if self.base.is_some() && self.keys.no_base {
             return Err(Failure::usage("for a whole model, --base cannot be used with --no-base"));
         }
         Ok(())
@@ -310,73 +215,31 @@ impl Eval {
             return Err(Failure::usage("with --fleet, --answers needs --wait")
                 .hint("`fleetune answers JOB` shows the answers of an evaluation later"));
         }
-        let (
-            mut options,
-            Scoring {
-                mut scorers,
-                folder: recipe_folder,
-                max_new_tokens,
-                directions,
-                training,
-                ..
-            },
-            training_sets,
-        ) = match &self.recipe {
+        let (options, mut scoring, training_sets) = match &self.recipe {
             Some(path) => self.read_recipe(context, path)?,
             None => Default::default(),
         };
         if !self.score.is_empty() {
-            let named = scorers::of_flags(&self.score, &recipe_folder)?;
-            scorers = block_on_to_the_end(pinned_scorers(context, &named))?;
+            let named = scorers::of_flags(&self.score, &scoring.folder)?;
+            scoring.scorers = block_on_to_the_end(pinned_scorers(context, &named))?;
         }
-        set_scorers(&mut options, scorers);
+        let rows = (Path::new(""), self.data.as_path());
+        let mut request =
+            block_on_to_the_end(EvalRequest::new(context, &self.keys, rows, options))?;
+        request.score_with(scoring);
         if self.is_for_fleet() {
-            options.check_for_fleet()?;
+            request.options.check_for_fleet()?;
         }
-        fetch_encoders(&mut options, &context.output)?;
-        options.encoding = self.encoding.clone().or(options.encoding);
-        options.quoting = self.quoting.or(options.quoting);
-        set_image_folder(&mut options, self.image_folder.as_deref());
-        let data = Arc::new(Rows::find(context, &self.data, file_options(&options))?);
-        (options.prompting, options.limit) = (self.format.prompting(), self.limit);
-        options.sample = self.sample;
-        set_likeliest_class(&mut options, self.likeliest_class);
-        set_probability(&mut options, self.probability);
-        set_stop(&mut options, self.stop.clone());
-        let training_files = self.training_files(context, training_sets, &options)?;
-        let max_new_tokens = self.max_new_tokens.or(options.max_new_tokens()).or(max_new_tokens);
-        let max_new_tokens = max_new_tokens.unwrap_or(EVAL_NEW_TOKENS);
-        let answers =
-            self.answers.as_ref().map(|it| AnswersFile::begin(it, &data.file)).transpose()?;
-        Ok(Plan {
-            data,
-            training_files,
-            options,
-            max_new_tokens,
-            recipe_folder,
-            answers,
-            directions,
-            training,
-        })
-    }
-
-    /// Returns the files from which the examples are drawn; none without `--num-fewshot`.
-    fn training_files(
-        &self,
-        context: &Context,
-        of_recipe: Option<TrainingSets>,
-        options: &EvalOptions,
-    ) -> Result<(Vec<PathBuf>, FileOptions), Failure> {
-        if self.num_fewshot == 0 {
-            return Ok(Default::default());
+        fetch_encoders(&mut request.options, &context.output)?;
+        if self.keys.num_fewshot > 0 && request.examples.is_none() {
+            let sets = training_sets.ok_or_else(|| {
+                Failure::usage("--num-fewshot needs training rows to draw its examples from")
+                    .hint("name them with --fewshot-data FILE, or pass the --recipe of a training")
+            })?;
+            request.examples = Some(block_on_to_the_end(sets.files(context))?);
         }
-        let named = |name| TrainingSets::named(name, file_options(options));
-        let sets = self.fewshot_data.as_deref().map(named).or(of_recipe);
-        let sets = sets.ok_or_else(|| {
-            Failure::usage("--num-fewshot needs training rows to draw its examples from")
-                .hint("name them with --fewshot-data FILE, or pass the --recipe of a training")
-        })?;
-        Ok((sets.files(context)?, sets.options))
+        let answers = self.answers.as_ref().map(|it| AnswersFile::begin(it, &request.data.file));
+        Ok(Plan { answers: answers.transpose()?, request })
     }
 
     fn is_for_fleet(&self) -> bool {
@@ -386,54 +249,6 @@ impl Eval {
     /// Returns whether the command line says which scorers apply.
     fn names_scorers(&self) -> bool {
         !self.score.is_empty() || self.recipe.is_some()
-    }
-
-    /// Gives `plan` those scorers of a training for which `is_usable` holds, and returns the others.
-    /// `training` names it in a note, as in "job 7".
-    fn inherit_scorers(
-        &self,
-        plan: &mut Plan,
-        (training, scoring): (&str, Scoring),
-        is_usable: fn(&Scorer) -> bool,
-        output: &Output,
-    ) -> Vec<Scorer> {
-        if let Some(warning) = scoring.left_out_warning("--score or --recipe") {
-            output.warn(&sanitize_line(&warning));
-        }
-        let Scoring { mut scorers, max_new_tokens, directions, .. } = scoring;
-        let others = scorers.retain(is_usable);
-        if !scorers.scorers().is_empty() {
-            let names = names_of(scorers.scorers());
-            let text =
-                format!("scoring as {training} does, with {names}; --score names other scorers");
-            output.note(&sanitize_line(&text));
-        }
-        plan.max_new_tokens = self.max_new_tokens.or(max_new_tokens).unwrap_or(EVAL_NEW_TOKENS);
-        (plan.directions, plan.training) = (directions, scoring.training);
-        set_scorers(&mut plan.options, scorers);
-        others
-    }
-
-    /// Returns the file with the rows for weights that were asked as `trained`, and gives `plan` its
-    /// examples. Scorers of an earlier stage stay there only if they can score that file.
-    fn fit_to_rows(
-        &self,
-        plan: &mut Plan,
-        trained: &Prompting,
-        output: &Output,
-    ) -> Result<PathBuf, Failure> {
-        let rows = plan.data.file_for(&requested_prompting(&plan.options).over(trained).layout)?;
-        if plan.training.is_earlier
-            && let Some(warning) = drop_unfit_scorers(&mut plan.options, &rows, trained)
-        {
-            output.warn(&sanitize_line(&warning));
-            plan.max_new_tokens = self.max_new_tokens.unwrap_or(EVAL_NEW_TOKENS);
-        }
-        if self.num_fewshot > 0 {
-            let training = (&plan.training_files.0[..], &plan.training_files.1);
-            draw_examples(training, &rows, self.num_fewshot.into(), trained, &mut plan.options)?;
-        }
-        Ok(rows)
     }
 
     /// Returns the options that a recipe gives, its scorers, and its training data if it names any.
@@ -461,7 +276,6 @@ impl Eval {
         options.encoding.clone_from(&disk.file.dataset_encoding);
         options.quoting = disk.file.dataset_quoting;
         set_image_folder(&mut options, disk.file.image_folder.as_deref());
-        options.reward_folder.clone_from(&disk.folder);
         options.template = recipe.data.chat_template_path.as_ref().map(|path| disk.resolve(path));
         if is_an_option {
             options.recipe = Some(scorers::without_scorers(&recipe)?);
@@ -476,6 +290,27 @@ impl Eval {
         let training_sets = names_data.then(|| TrainingSets::of_recipe(&recipe, &disk.folder));
         Ok((options, Scoring::of(&recipe, &disk.folder), training_sets))
     }
+}
+
+/// Gives `request` those scorers of a training for which `is_usable` holds, and returns the others.
+/// `training` names it in a note, as in "job 7".
+fn inherit_scorers(
+    request: &mut EvalRequest,
+    (training, mut scoring): (&str, Scoring),
+    is_usable: fn(&Scorer) -> bool,
+    output: &Output,
+) -> Vec<Scorer> {
+    if let Some(warning) = scoring.left_out_warning("--score or --recipe") {
+        output.warn(&sanitize_line(&warning));
+    }
+    let others = scoring.scorers.retain(is_usable);
+    if !scoring.scorers.scorers().is_empty() {
+        let names = names_of(scoring.scorers.scorers());
+        let text = format!("scoring as {training} does, with {names}; --score names other scorers");
+        output.note(&sanitize_line(&text));
+    }
+    request.score_with(scoring);
+    others
 }
 
 /// Returns the results that MODEL names with `--fleet`; `None` for a folder or a name of the hub. A
@@ -496,17 +331,5 @@ async fn result_named(context: &Context, name: &str) -> Result<Option<Selector>,
     match selector.resolve_one(&context.client()?).await {
         Err(Failure::Error(why)) if why.code == ErrorCode::NotFound.as_str() => Ok(None),
         found => found.map(|_| Some(selector)),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_stop_text_takes_the_escapes_that_a_shell_leaves() {
-        let found = [r"\n", "\n", r"a\tb\\n", r"\d"].map(|text| parse_stop(text).unwrap());
-        assert_eq!(found, ["\n", "\n", "a\tb\\n", r"\d"]);
-        assert!(parse_stop("").is_err());
     }
 }

@@ -1,4 +1,4 @@
-//! The rows of `--data`. They are found before any model, so that a wrong name is reported first.
+//! The rows of `--data` or of a stage. They are found before any model, so that a wrong name is reported first.
 
 use std::path::{Path, PathBuf};
 
@@ -6,7 +6,7 @@ use fleetune_data::internal::FileOptions;
 use fleetune_shared::recipe::RowLayout;
 
 use crate::Failure;
-use crate::context::{Context, block_on_to_the_end};
+use crate::context::Context;
 use crate::recipe::{DataSets, slices_folder};
 
 pub(super) struct Rows {
@@ -18,13 +18,13 @@ pub(super) struct Rows {
 }
 
 impl Rows {
-    pub(super) fn find(
+    pub(super) async fn find(
         context: &Context,
-        name: &Path,
+        (folder, name): (&Path, &Path),
         options: FileOptions,
     ) -> Result<Self, Failure> {
-        let mut sets = DataSets::new(Path::new(""), context.output);
-        block_on_to_the_end(sets.fetch(context, &name.to_string_lossy()))?;
+        let mut sets = DataSets::new(folder, context.output);
+        Box::pin(sets.fetch(context, &name.to_string_lossy())).await?;
         let file = sets.held_out(name, &options)?;
         Ok(Self { name: name.to_owned(), sets, options, file })
     }

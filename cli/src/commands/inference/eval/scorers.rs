@@ -145,7 +145,7 @@ impl Scoring {
 
 /// Takes the scorers of an earlier stage out of `options` if `rows` lack their references, and then
 /// returns a warning. The later stage may have learned another task.
-pub(crate) fn drop_unfit_scorers(
+pub(super) fn drop_unfit_scorers(
     options: &mut EvalOptions,
     rows: &Path,
     trained: &Prompting,
@@ -331,7 +331,7 @@ mod tests {
         assert_eq!(sent.keys().split_seed, None);
         for key in Key::all().filter(|key| key.level() > 3) {
             // An evaluation gets its images in packs, reads text by lines, decodes greedily, and
-            // neither makes rows nor trains. A file of its own lets it stream.
+            // neither makes rows nor trains. Its estimate lets it stream.
             let is_unread = key.has(Fact::HoldsOut)
                 || key.has(Fact::Ranks)
                 || ["image_folder", "sample_by", "eval_do_sample", "prefix_tokens"]

@@ -10,17 +10,18 @@ use fleetune_scheduler::internal::study::{Baseline, Configuration, Study, TestSe
 use fleetune_shared::internal::{
     Importances, JobDetails, JobLine, MainScore, SweepDetails, configuration, final_result,
 };
-use fleetune_shared::{JobId, Submission, SweepView, job_ranges};
+use fleetune_shared::{JobId, JobSpec, Submission, SweepView, job_ranges};
 use serde_json::{Map, Value, json};
 
+use super::earlier::equal_evaluations;
 use super::stored::scratch;
 use super::subject::Subject;
 use super::{Eval, Plan};
 use crate::Failure;
-use crate::commands::submission::{Submitter, require_all_succeeded, until_ended};
+use crate::commands::submission::{Plans, Submitter, require_all_succeeded, until_ended};
 use crate::context::Context;
 use crate::fleet::{
-    Compared, JobWeights, Selector, no_complete_trial, repeat_warnings, sweep_name,
+    Compared, JobWeights, Selector, Submitted, no_complete_trial, repeat_warnings, sweep_name,
     warn_of_incomparable,
 };
 use crate::output::{Mode, Output, ShortTable, Show, Style, Table, sanitize_line};
@@ -82,12 +83,12 @@ impl Eval {
             let is_told = sweep.is_some() && evaluated.iter().any(|it| it.job.sweep == *sweep);
             let notes = if is_told { output.silent() } else { *output };
             let folder = scratch()?;
-            let mut plan = plan.without_answers();
+            let mut request = plan.request.clone();
             let subject = Subject::Stored(Box::new(weights.clone()));
             let job = self.evaluation(
                 context,
                 &subject,
-                &mut plan,
+                &mut request,
                 &mut submitter,
                 folder.path(),
                 &notes,
@@ -96,16 +97,31 @@ impl Eval {
             evaluated.push(weights);
             folders.push(folder);
         }
-        let submission = Submission::Jobs(specs);
-        if !self.send.waits() && !self.send.dry_run {
-            output.note("with --wait, the command prints a table of the scores");
+        let equal =
+            Box::pin(self.find_equal(client, &submitter, &evaluated, &specs, output)).await?;
+        let names = Vec::from_iter(specs.iter().map(|spec| spec.name.clone()));
+        let new = specs.into_iter().zip(&equal).filter(|(_, equal)| equal.is_none());
+        let new = Vec::from_iter(new.map(|(spec, _)| spec));
+        if self.send.dry_run && new.is_empty() {
+            return output.show(&Plans::default());
+        } else if self.send.dry_run {
+            return submitter.finish(client, Submission::Jobs(new)).await;
         }
-        if !self.send.waits() || self.send.dry_run {
-            return submitter.finish(client, submission).await;
+        let mut queued = Vec::new();
+        if !new.is_empty() {
+            queued = submitter.send(client, Submission::Jobs(new)).await?.ids();
         }
-        let submitted = submitter.send(client, submission).await?;
         drop(folders);
-        output.note(&format!("queued evaluation jobs: {}", job_ranges(&submitted.ids())));
+        let mut new_ids = queued.iter().copied();
+        let ids = equal.iter().filter_map(|equal| equal.or_else(|| new_ids.next()));
+        let submitted = Submitted { accepted: ids.zip(names).collect(), ..Submitted::default() };
+        if !self.send.waits() {
+            output.note("with --wait, the command prints a table of the scores");
+            return output.show(&submitted);
+        }
+        if !queued.is_empty() {
+            output.note(&format!("queued evaluation jobs: {}", job_ranges(&queued)));
+        }
         let waiting = Box::pin(async {
             let ended = until_ended(client, &submitted.ids(), output).await?;
             let mut rows = Vec::new();
@@ -126,6 +142,38 @@ impl Eval {
             require_all_succeeded(client, &ended).await
         });
         self.send.timeout.limit(client, waiting).await
+    }
+
+    /// Returns an earlier evaluation for each of the `specs` that has an equal one, and says how many have.
+    async fn find_equal(
+        &self,
+        client: &Client,
+        submitter: &Submitter,
+        evaluated: &[JobWeights],
+        specs: &[JobSpec],
+        output: &Output,
+    ) -> Result<Vec<Option<JobId>>, Failure> {
+        if self.rerun || evaluated.iter().all(|it| it.job.evaluations.is_empty()) {
+            return Ok(vec![None; specs.len()]);
+        }
+        let draft = Submission::Jobs(specs.to_vec());
+        let Submission::Jobs(wanted) = submitter.uploads.hashed(draft, output).await? else {
+            unreachable!("hashing keeps the kind of a submission")
+        };
+        let mut earlier = Vec::new();
+        for weights in evaluated {
+            earlier.push(client.views().readable_jobs(&weights.job.evaluations).await?);
+        }
+        let equal = equal_evaluations(&wanted, &earlier);
+        let reused = BTreeSet::from_iter(equal.iter().flatten());
+        if !reused.is_empty() {
+            let (count, all, ids) = (reused.len(), specs.len(), job_ranges(reused));
+            output.note(&format!(
+                "{count} of {all} jobs have an equal evaluation already ({ids}), and are not \
+                 evaluated again; --rerun repeats all"
+            ));
+        }
+        Ok(equal)
     }
 }
 

@@ -11,6 +11,7 @@ use fleetune_shared::recipe::{Prompting, Quantization};
 use fleetune_shared::{ArtifactKind, Device, Input, InputRole, ModelSpec, Recipe};
 use serde_json::json;
 
+use super::request::EvalWeights;
 use super::stored::{fetch, scratch};
 use crate::Failure;
 use crate::commands::options::storage::StorageArg;
@@ -56,14 +57,6 @@ impl Subject {
         Ok(Self::Named(Box::new(NamedModel { name, model, spec, quantization, may_stream })))
     }
 
-    /// Returns whether its training had `layer_offloading`, which its evaluation then has too.
-    pub(super) async fn may_stream(&self, client: &Client) -> Result<bool, Failure> {
-        Ok(match self {
-            Self::Stored(weights) => TrainedBase::of_job(client, &weights.job).await?.may_stream,
-            Self::Named(it) => it.may_stream,
-        })
-    }
-
     pub(super) fn stored(&self) -> Option<&JobWeights> {
         match self {
             Self::Stored(weights) => Some(weights),
@@ -90,40 +83,39 @@ impl Subject {
         }
     }
 
-    pub(super) fn is_adapter(&self) -> bool {
+    fn is_adapter(&self) -> bool {
         match self {
             Self::Stored(weights) => weights.artifact.kind == ArtifactKind::Adapter,
             Self::Named(it) => it.model.adapter.is_some(),
         }
     }
 
-    /// Returns the configuration of the model, or of an adapter's base.
-    pub(super) fn spec(&self) -> &ModelSpec {
-        match self {
-            Self::Stored(weights) => &weights.job.model,
-            Self::Named(it) => &it.spec,
-        }
-    }
-
-    /// Returns the storage that the job asks for. The coordinator knows that of its own results.
-    pub(super) fn quantization(&self) -> Option<Quantization> {
-        match self {
-            Self::Stored(_) => None,
-            Self::Named(it) => it.quantization,
-        }
-    }
-
-    /// Returns its inputs that the coordinator has, and the files that it may lack.
-    pub(super) fn inputs(&self) -> Result<(Vec<Input>, Vec<InputFile>), Failure> {
-        Ok(match self {
-            Self::Stored(weights) => (weights.files().as_inputs(&weights.job.inputs), Vec::new()),
+    /// Returns it as the weights of a job, without a tower.
+    pub(super) fn weights(&self) -> Result<EvalWeights, Failure> {
+        let (model, stored, files) = match self {
+            Self::Stored(it) => (&it.job.model, it.files().as_inputs(&it.job.inputs), Vec::new()),
             Self::Named(it) => {
                 let mut files = InputFile::of_model(&it.model.base)?;
                 if let Some(folder) = &it.model.adapter {
                     files.extend(InputFile::of_adapter(folder)?);
                 }
-                (Vec::new(), files)
+                (&it.spec, Vec::new(), files)
             }
+        };
+        let (quantization, may_stream) = match self {
+            Self::Stored(_) => (None, false),
+            Self::Named(it) => (it.quantization, it.may_stream),
+        };
+        Ok(EvalWeights {
+            model: model.clone(),
+            stored,
+            files,
+            is_adapter: self.is_adapter(),
+            result_of: self.stored().map(|it| it.job.id),
+            quantization,
+            may_stream,
+            visions: Vec::new(),
+            scorer_inputs: None,
         })
     }
 
@@ -166,7 +158,7 @@ impl Subject {
             return Ok(vision_in(&it.model.base.path, it.model.adapter.as_deref())?);
         }
         let (model, adapter) = (scratch()?, scratch()?);
-        for Input { role, file } in &self.inputs()?.0 {
+        for Input { role, file } in &self.weights()?.stored {
             let name = file.name.as_str();
             let folder = match role {
                 InputRole::Model => model.path(),

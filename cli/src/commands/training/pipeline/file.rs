@@ -7,7 +7,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value};
 
 use crate::Failure;
-use crate::limits::NUM_FEWSHOT_MAX;
+use crate::commands::inference::eval::EvalKeys;
 use crate::output::Output;
 use crate::recipe::{Changes, RecipeText, sets_text};
 
@@ -37,24 +37,11 @@ pub(super) struct StageFile {
     pub(super) of: Option<String>,
     /// Trials of that stage's sweep that are evaluated; `None` for the best.
     pub(super) trials: Option<Trials>,
-    /// Texts that end an answer of an evaluation.
-    pub(super) stop: Option<OneOrMany>,
-    /// Number of training rows that precede each of its questions.
-    pub(super) num_fewshot: Option<u16>,
-    /// Whether it also scores the likeliest class.
-    pub(super) likeliest_class: Option<bool>,
-    /// Whether it saves the probability of each answer.
-    pub(super) probability: Option<bool>,
-    /// Maximum number of tokens in a generated answer of an evaluation.
-    pub(super) max_new_tokens: Option<u32>,
+    /// Options of an evaluation, which stand among the other keys.
+    #[serde(skip)]
+    pub(super) options: EvalKeys,
     /// Scorers of an evaluation, in place of those of the training behind `of`.
     pub(super) scorers: Option<Vec<Value>>,
-    /// Encoding of the rows of an evaluation.
-    pub(super) encoding: Option<String>,
-    /// Whether quotation marks enclose the cells of those rows.
-    pub(super) quoting: Option<bool>,
-    /// Folder of their images, as in a recipe.
-    pub(super) image_folder: Option<String>,
     /// Recipe keys to set.
     pub(super) set: Map<String, Value>,
     /// Changes of the command line, which follow those of `set`.
@@ -105,7 +92,19 @@ impl StageFile {
         self.recipe.as_ref().or(self.sweep.as_ref())
     }
 
-    fn check(&self, name: &str) -> Result<(), Failure> {
+    fn read(name: &str, mut keys: Value) -> Result<Self, Failure> {
+        let invalid = |why: String| refused(format!("stage `{name}`: {why}"));
+        let options = keys.as_object_mut().map(EvalKeys::take_from).unwrap_or_default();
+        let stage: Self = serde_json::from_value(keys).map_err(|why| {
+            let is_unknown = why.to_string().starts_with("unknown field");
+            let others = ", or with `eval` an option of `fleetune eval`, such as `num_fewshot`";
+            invalid(format!("{why}{}", if is_unknown { others } else { "" }))
+        })?;
+        stage.check(name, &options)?;
+        Ok(Self { options: EvalKeys::read(options).map_err(invalid)?, ..stage })
+    }
+
+    fn check(&self, name: &str, options: &Map<String, Value>) -> Result<(), Failure> {
         let works = [
             self.recipe.is_some(),
             self.sweep.is_some(),
@@ -120,35 +119,18 @@ impl StageFile {
             let why = "`eval` names the rows, and `of` the stage whose result is evaluated";
             return Err(refused(format!("stage `{name}`: {why}")));
         }
-        let of_rows = [("encoding", self.encoding.is_some()), ("quoting", self.quoting.is_some())];
-        if let Some((key, _)) = of_rows.into_iter().find(|(_, is_set)| *is_set)
-            && self.eval.is_none()
-        {
-            let why = format!("`{key}` belongs to `eval`; a recipe has `dataset_{key}`");
-            return Err(refused(format!("stage `{name}`: {why}")));
-        }
-        if self.image_folder.is_some() && self.eval.is_none() {
-            let why = "`image_folder` belongs to `eval`; a recipe takes it under `set`";
-            return Err(refused(format!("stage `{name}`: {why}")));
-        }
-        let of_evaluations = [
-            ("trials", self.trials.is_some()),
-            ("stop", self.stop.is_some()),
-            ("num_fewshot", self.num_fewshot.is_some()),
-            ("likeliest_class", self.likeliest_class.is_some()),
-            ("probability", self.probability.is_some()),
-        ];
-        if let Some((key, _)) = of_evaluations.into_iter().find(|(_, is_set)| *is_set)
-            && self.eval.is_none()
-        {
-            return Err(refused(format!("stage `{name}`: `{key}` belongs to `eval`")));
+        let misplaced =
+            options.keys().map(String::as_str).chain(self.trials.map(|_| "trials")).next();
+        if let Some(key) = misplaced.filter(|_| self.eval.is_none()) {
+            let advice = match key {
+                "encoding" | "quoting" => format!("; a recipe has `dataset_{key}`"),
+                "image_folder" => "; a recipe takes it under `set`".into(),
+                _ => String::new(),
+            };
+            return Err(refused(format!("stage `{name}`: `{key}` belongs to `eval`{advice}")));
         }
         if self.trials.is_some() && self.is_of_bases() {
             let why = "`trials` does not apply to `base:`, which evaluates each base once";
-            return Err(refused(format!("stage `{name}`: {why}")));
-        }
-        if let Some(count) = self.num_fewshot.filter(|count| *count > NUM_FEWSHOT_MAX) {
-            let why = format!("`num_fewshot` is {count}, expected at most {NUM_FEWSHOT_MAX}");
             return Err(refused(format!("stage `{name}`: {why}")));
         }
         if self.scorers.is_some() && self.eval.is_none() {
@@ -175,6 +157,7 @@ fn is_text(path: &[&str], value: &Value) -> bool {
     match path {
         ["name"]
         | ["stages", _, "recipe" | "sweep" | "merge" | "eval" | "of" | "needs" | "stop"] => true,
+        ["stages", _, "system" | "fewshot_data"] => true,
         ["stages", _, "scorers", within @ ..] => sets_text("scorers", within, value),
         ["stages", _, "set" | "recipe" | "sweep", key, within @ ..] => {
             sets_text(key, within, value)
@@ -224,9 +207,7 @@ impl PipelineFile {
         }
         let mut read = Vec::new();
         for (name, stage) in stages {
-            let stage: StageFile = serde_json::from_value(stage)
-                .map_err(|error| refused(format!("stage `{name}`: {error}")))?;
-            stage.check(&name)?;
+            let stage = StageFile::read(&name, stage)?;
             read.push((name, stage));
         }
         if read.is_empty() {
@@ -343,6 +324,10 @@ mod tests {
             ("  a: {recipe: x, encoding: gbk}", "belongs to `eval`"),
             ("  a: {recipe: x, quoting: false}", "`dataset_quoting`"),
             ("  a: {recipe: x, scorers: [json]}", "`scorers` belongs to `eval`"),
+            ("  a: {recipe: x, limit: 9}", "`limit` belongs to `eval`"),
+            ("  a: {eval: x, of: b, sample: 0}", "`sample`: invalid value"),
+            ("  a: {eval: x, of: b, sample: 5, limit: 9}", "exclude each other"),
+            ("  a: {eval: x, of: b, fewshot_data: y}", "needs `num_fewshot`"),
             ("  a: {recipes: x}", "unknown field `recipes`"),
         ] {
             let found = message(read(stages).unwrap_err());

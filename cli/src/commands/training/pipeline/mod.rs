@@ -37,7 +37,7 @@ use report::{PipelineCard, PipelineList, RERUN};
 /// are unchanged is not computed again.
 ///
 /// With --wait, the exit status is 1 unless the pipeline succeeds and its sweeps lose no trial.
-/// A stage that a time limit stops fails; resume its job, and run the pipeline again.
+/// A stage that a time limit stops fails; if you run the pipeline again, its job continues.
 ///
 /// If the name is taken, the new pipeline becomes `NAME-2`. A later stage is checked against the
 /// configuration and format that its earlier stages will write. It gets a warning if it fits no
@@ -114,8 +114,8 @@ enum PipelineAction {
     ///
     /// If no stage is left to cancel, the pipeline ends as usual.
     ///
-    /// If you submit the file again, finished stages are reused, and a stopped sweep continues with
-    /// the trials that had not finished.
+    /// If you submit the file again, finished stages are reused, and each stopped job or trial continues
+    /// from its checkpoint.
     Stop {
         /// The pipeline's name, or last
         name: String,

@@ -6,9 +6,10 @@ mod evaluation;
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 
-use fleetune_scheduler::internal::sweep::fixed_trials;
 use fleetune_scheduler::sweep::Values;
-use fleetune_shared::internal::{HasKind, RecipeKeys, judge_names, recipe_of_stage};
+use fleetune_shared::internal::{
+    HasKind, RecipeKeys, TestTemplate, TrialTests, judge_names, recipe_of_stage,
+};
 use fleetune_shared::recipe::{Online, OverLength};
 use fleetune_shared::{
     ArtifactKind, FileName, InputRole, JobRef, JobSpec, MergeOnto, MergeOrder, MergeSpec, Notice,
@@ -18,7 +19,7 @@ use fleetune_train::preflight::Checked;
 
 use super::base::Base;
 use super::file::{PipelineFile, RecipeSource, StageFile, Trials, refused, sorted};
-use super::references::{references, stage_of_judge, stage_of_rows};
+use super::references::{references, stage_of_judge};
 use super::stage::{PlannedStage, StageResult};
 use crate::Failure;
 use crate::commands::submission::{Submitter, TrainingArgs, needed_storage};
@@ -27,9 +28,7 @@ use crate::compat::require_version;
 use crate::context::Context;
 use crate::hub::ModelFiles;
 use crate::output::Output;
-use crate::recipe::{
-    Changes, DataSets, ON_SAME_BASE, RecipeOnDisk, ResolvedRecipe, judges_of, pin_judges,
-};
+use crate::recipe::{Changes, ON_SAME_BASE, RecipeOnDisk, ResolvedRecipe, judges_of, pin_judges};
 
 /// Maximum number of a sweep's trials whose results later stages are checked against.
 const OUTLINES_MAX: usize = 16;
@@ -63,16 +62,15 @@ pub(super) async fn plan(
     }
     let recipes = Vec::from_iter(read.iter().filter_map(|(_, (_, recipe))| recipe.as_ref()));
     args.send.require_fleet(context, &recipes).await?;
-    // An earlier coordinator would accept it, and give each of these stages the best trial.
+    // The refusal comes before the checks and the upload.
     if !args.send.dry_run && file.stages.iter().any(|(_, it)| it.trials == Some(Trials::All)) {
-        require_version(&context.client()?, "`trials: all`").await?;
+        require_version(&context.client()?, [0, 8, 0], "`trials: all`").await?;
     }
     let needs = |(stage, recipe): &(StageFile, Option<RecipeOnDisk>)| {
         let used = recipe.iter().flat_map(|recipe| references(&recipe.file)).map(|(name, _)| name);
         let named = stage.subject().map(str::to_owned).into_iter();
         named.chain(used).chain(stage.needs()).collect::<Vec<_>>()
     };
-    let mut data = DataSets::new(&file.folder, context.output);
     let mut planned: Vec<PlannedStage> = Vec::new();
     for (name, (stage, recipe)) in sorted(read, needs)? {
         let mut planner = Planner {
@@ -88,18 +86,19 @@ pub(super) async fn plan(
         };
         let work = async {
             stage.needs().iter().try_for_each(|name| planner.wait_for(name))?;
-            let rows = stage.eval.as_deref().map(Path::to_string_lossy);
-            if let Some(rows) = rows.filter(|it| stage_of_rows(it).is_none()) {
-                Box::pin(data.fetch(context, &rows)).await?;
-            }
-            let Some(mut disk) = recipe else { return planner.merge_or_evaluations(&data) };
+            let Some(mut disk) = recipe else {
+                return Box::pin(planner.merge_or_evaluations(context)).await;
+            };
             args.apply(&mut disk.file);
             let (work, result) = Box::pin(planner.training(context, disk)).await?;
             planner.warn_of_other_base(&result.base)?;
             Ok(vec![planner.work(None, work, result)])
         };
-        let all = Box::pin(work).await;
-        for Planned { suffix, needs, mut work, result } in all.map_err(|it| planner.located(it))? {
+        let (all, mut templates) = (Box::pin(work).await, Vec::new());
+        for one in all.map_err(|it| planner.located(it))? {
+            let Planned { suffix, needs, mut work, result, trials } = one;
+            templates
+                .extend(trials.map(|trials| TestTemplate { stage: planned.len() as u32, trials }));
             let own = suffix.map_or_else(|| name.clone(), |suffix| format!("{name}-{suffix}"));
             if own != name && file.stages.iter().any(|(other, _)| *other == own) {
                 let why =
@@ -119,6 +118,9 @@ pub(super) async fn plan(
                 submitter.checker.add_outline(folder, spec.result_name());
             }
             planned.push(PlannedStage { written_name: name.clone(), spec, result });
+        }
+        if !templates.is_empty() {
+            submitter.trial_tests.push(TrialTests { templates, no_base: stage.options.no_base });
         }
     }
     let stages = planned.into_iter().map(|stage| stage.spec).collect();
@@ -163,6 +165,8 @@ struct Planned {
     needs: Vec<StageNeed>,
     work: StageWork,
     result: StageResult,
+    /// For a template of `trials: all`, the values of the trials that it is made for.
+    trials: Option<Vec<Values>>,
 }
 
 /// Planner of one stage of the file.
@@ -368,10 +372,8 @@ impl<'a> Planner<'a, '_> {
             first.get_or_insert(run);
             Ok(())
         };
-        let mut trials = None;
         let work = if self.stage.sweep.is_some() {
             let spec = Box::new(sweep::specify(self.submitter, disk, visit)?);
-            trials = fixed_trials(&disk.file).map_err(|why| refused(why.to_string()))?;
             StageWork::Sweep { spec }
         } else {
             let run = ResolvedRecipe::new(disk, disk.recipe()?)?;
@@ -388,7 +390,7 @@ impl<'a> Planner<'a, '_> {
             outlines.push(folder);
         }
         let of_first = by_values[0].1.clone();
-        Ok((work, StageResult { outlines, row_tokens, by_values, trials, ..of_first }))
+        Ok((work, StageResult { outlines, row_tokens, by_values, ..of_first }))
     }
 
     fn merge(&mut self, name: &str) -> Result<Planned, Failure> {
@@ -408,21 +410,21 @@ impl<'a> Planner<'a, '_> {
     }
 
     /// Returns the stages of a merge or an evaluation.
-    fn merge_or_evaluations(&mut self, data: &DataSets) -> Result<Vec<Planned>, Failure> {
+    async fn merge_or_evaluations(&mut self, context: &Context) -> Result<Vec<Planned>, Failure> {
         let name = self.stage.subject().unwrap_or_default();
         let parent = self.find(name)?.1;
         if parent.makes_rows() {
             return Err(refused(format!("`{name}` generates rows, and has no weights")));
         }
         match &self.stage.eval {
-            Some(rows) => self.evaluations(name, rows, data),
+            Some(rows) => self.evaluations(context, name, rows).await,
             None => Ok(vec![self.merge(name)?]),
         }
     }
 
     /// Returns a stage with the needs so far.
     fn work(&self, suffix: Option<String>, work: StageWork, result: StageResult) -> Planned {
-        Planned { suffix, needs: self.needs.clone(), work, result }
+        Planned { suffix, needs: self.needs.clone(), work, result, trials: None }
     }
 
     /// Checks the merge of an adapter, and returns the outlines of the merged model.

@@ -18,9 +18,12 @@ use crate::output::{
 };
 
 /// Advice for a pipeline that was stopped or cancelled.
-pub(super) const RERUN: &str = "if you submit its file again, finished stages are reused, a stopped \
-    sweep continues with the trials that had not finished, and a stopped job starts again unless \
-    `fleetune job resume` has completed it";
+pub(super) const RERUN: &str = "if you submit its file again, finished stages are reused, and each stopped \
+    job or trial continues from its checkpoint";
+
+/// Advice for a pipeline whose sweeps have lost trials.
+const RETRY_TRIALS: &str = "`fleetune sweep show` says why; if you submit the file again, only the \
+    trials that did not finish are trained";
 
 fn colour(phase: StagePhase) -> Colour {
     match phase {
@@ -98,7 +101,7 @@ impl PipelineCard {
             _ if self.pipeline.phase == PipelinePhase::Succeeded && lost > 0 => Err(failure(
                 format!("all stages have results, but {lost} of their trials did not finish"),
             )
-            .hint(self.remedy(|ending| !ending.is_success()))),
+            .hint(RETRY_TRIALS)),
             Some(ending @ Ending::Stopped(_)) => Err(self.cut_short(ending)),
             _ => Err(failure(format!("the pipeline {}", self.pipeline.status().clause()))),
         }
@@ -109,27 +112,12 @@ impl PipelineCard {
         let stage = self.first_stage(|it| it == ending);
         let name = stage.map_or_else(String::new, |stage| sanitize_line(&stage.name));
         let stop = ending.unwanted_stop().unwrap_or_default();
-        Failure::new("job_failed", format!("stage `{name}` {stop}"))
-            .hint(self.remedy(|it| it == ending))
+        Failure::new("job_failed", format!("stage `{name}` {stop}")).hint(RERUN)
     }
 
     fn first_stage(&self, has_ended_so: impl Fn(Ending) -> bool) -> Option<&StageView> {
         let mut stages = self.pipeline.stages.iter().zip(&self.pipeline.extras.stage_statuses);
         stages.find(|(_, status)| status.ending.is_some_and(&has_ended_so)).map(|it| it.0)
-    }
-
-    /// Says how to complete the first stage that has ended so.
-    fn remedy(&self, has_ended_so: impl Fn(Ending) -> bool) -> String {
-        let remedy = match self.first_stage(has_ended_so) {
-            Some(StageView { sweep: Some(name), .. }) => {
-                format!("complete its trials as `fleetune sweep show {}` says", sanitize_line(name))
-            }
-            Some(StageView { job: Some(id), .. }) => {
-                format!("`fleetune job resume {id}` continues it")
-            }
-            _ => "complete the trials as `fleetune sweep show` says for each sweep".into(),
-        };
-        format!("{remedy}; then run the pipeline again")
     }
 
     fn job(&self, stage: &StageView) -> Option<&JobLine> {

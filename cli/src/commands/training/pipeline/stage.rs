@@ -2,19 +2,20 @@
 
 use std::path::{Path, PathBuf};
 
+use fleetune_data::ModelFormat;
 use fleetune_data::internal::FileOptions;
-use fleetune_scheduler::sweep::{Trial, Values};
+use fleetune_scheduler::sweep::Values;
+use fleetune_shared::internal::vision::HasVision;
 use fleetune_shared::internal::{HasKeys, HasKind, RecipeKeys, recipe_of_stage};
 use fleetune_shared::recipe::keys::{Fact, Key};
-use fleetune_shared::recipe::{FinetuningTask, Prompting, Quantization};
-use fleetune_shared::{ArtifactKind, InputRole, InputSlot, JobRef, StageSpec};
+use fleetune_shared::recipe::{FinetuningTask, Prompting};
+use fleetune_shared::{ArtifactKind, Device, InputRole, InputSlot, JobRef, Recipe, StageSpec};
 
 use super::base::Base;
 use super::file::refused;
 use super::references::stage_of_rows;
 use crate::Failure;
 use crate::commands::inference::eval::Scoring;
-use crate::commands::training::sweep::checked_values;
 use crate::recipe::{ResolvedRecipe, WITH_TASK_REWARD};
 
 pub(super) struct PlannedStage {
@@ -41,14 +42,10 @@ pub(super) struct StageResult {
     /// Files of that training's rows; none if a stage generates them.
     pub(super) training_files: Vec<PathBuf>,
     pub(super) training_file_options: FileOptions,
-    /// Storage of the base in that training.
-    pub(super) quantization: Quantization,
-    /// Whether that training has `layer_offloading`.
-    pub(super) may_stream: bool,
+    /// Recipe of that training, with the path of its chat template on this machine.
+    pub(super) recipe: Recipe,
     /// For a sweep, the same for each trial that differs in a check, by the values that do.
     pub(super) by_values: Vec<(Values, Self)>,
-    /// All trials of a sweep, if they are known beforehand and each runs to its end.
-    pub(super) trials: Option<Vec<Trial>>,
 }
 
 impl StageResult {
@@ -71,35 +68,52 @@ impl StageResult {
             scoring: Scoring::of(&run.recipe, folder),
             training_files: existing.flat_map(|(_, files)| files.clone()).collect(),
             training_file_options: FileOptions::of(run.recipe.keys()),
-            quantization: run.recipe.quantization,
-            may_stream: run.recipe.keys().layer_offloading == Some(true),
+            recipe: run.order(PathBuf::new(), Device::Cpu)?.recipe,
             by_values: Vec::new(),
-            trials: None,
         })
     }
 
     /// Returns that of a merge or an evaluation of it.
     pub(super) fn followed_by(&self, kind: ArtifactKind, outlines: Vec<PathBuf>) -> Self {
-        Self {
-            kind,
-            outlines,
-            row_tokens: None,
-            by_values: Vec::new(),
-            trials: None,
-            ..self.clone()
-        }
-    }
-
-    /// Returns that of the trial with these values.
-    pub(super) fn of_trial(&self, values: &Values) -> &Self {
-        let checked = checked_values(values.clone());
-        self.by_values.iter().find(|(own, _)| *own == checked).map_or(self, |(_, result)| result)
+        Self { kind, outlines, row_tokens: None, by_values: Vec::new(), ..self.clone() }
     }
 
     /// Returns whether the bases of both answer alike.
     pub(super) fn has_base_of(&self, other: &Self) -> bool {
+        let templates = [self, other]
+            .map(|it| (&it.recipe.data.chat_template, &it.recipe.data.chat_template_path));
         self.base.model.path == other.base.model.path
-            && (&self.prompting, self.quantization) == (&other.prompting, other.quantization)
+            && self.prompting == other.prompting
+            && self.recipe.quantization == other.recipe.quantization
+            && templates[0] == templates[1]
+    }
+
+    /// Returns whether one evaluation job suits both, apart from their weights.
+    pub(super) fn is_evaluated_like(&self, other: &Self) -> bool {
+        let [own, others] = [self, other].map(|it| {
+            let Scoring { scorers, max_new_tokens, .. } = &it.scoring;
+            (
+                it.kind,
+                scorers.entries(),
+                max_new_tokens,
+                &it.training_files,
+                it.recipe.image_options(),
+            )
+        });
+        self.has_base_of(other) && own == others
+    }
+
+    /// Returns the format in which it is asked; with several outlines, that of the one with this `index`.
+    pub(super) fn format(&self, index: usize) -> Result<ModelFormat, Failure> {
+        let base = &self.base.model.path;
+        Ok(match self.outlines.get(index) {
+            Some(adapter) if self.kind == ArtifactKind::Adapter => {
+                ModelFormat::resolve(base, Some(adapter.as_path()), None)?
+            }
+            Some(model) => ModelFormat::resolve(model, None, None)?,
+            None => ModelFormat::resolve(base, None, Some(&self.recipe.data))?
+                .with(self.prompting.clone()),
+        })
     }
 
     /// Returns a folder that stands in for it.

@@ -4,6 +4,7 @@ mod best;
 mod compat;
 mod control;
 mod plot;
+mod stage_results;
 mod submission;
 
 use std::collections::BTreeMap;
@@ -50,7 +51,7 @@ use best::Best;
 pub(super) use compat::{pause_for_stop, stop_all};
 pub(super) use control::{pause_note, phase_of};
 use plot::Plot;
-pub(crate) use submission::{checked_values, fix_changed_keys, prepare_recipe, specify};
+pub(crate) use submission::{fix_changed_keys, prepare_recipe, specify};
 use submission::{listed, refused};
 
 /// Search for the best values of a recipe's `sweep`.
@@ -163,6 +164,9 @@ enum SweepAction {
     /// To add values to a grid, add them to `sweep.parameters` in its recipe and name that file. Only
     /// the new combinations are trained. All other keys, the files of the earlier trials, and the
     /// seeds of a mean must be as they were. The sweep keeps its priority, concurrency and choice of GPUs.
+    ///
+    /// Any other search takes a recipe with a larger `max_trials`. In the sweep of a pipeline, `job:STAGE` is
+    /// the result of that stage.
     ///
     /// A paused sweep stays paused until you resume it. With `sweep_grow`, the trials
     /// begin only while an outer value wins.
@@ -309,8 +313,9 @@ async fn add_values(
     set: &SetArgs,
 ) -> Result<(), Failure> {
     let (client, output) = (context.client()?, &context.output);
-    require_version(&client, "adding values to a sweep").await?;
+    require_version(&client, [0, 7, 0], "adding values to a sweep").await?;
     let (mut disk, args) = (RecipeOnDisk::read(recipe)?, TrainingArgs::default());
+    Box::pin(stage_results::name_by_jobs(&client, name, &mut disk.file)).await?;
     let (submitter, spec) = Box::pin(checked(context, &mut disk, set, &args)).await?;
     let (sender, adjustment) = submitter.as_added_values(&client, spec).await?;
     control::adjust(&sender, name, adjustment, output).await?;

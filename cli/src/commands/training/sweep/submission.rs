@@ -106,7 +106,7 @@ pub(crate) fn specify(
 }
 
 /// Returns those values of a trial on which the verdict of its check depends.
-pub(crate) fn checked_values(mut values: Values) -> Values {
+fn checked_values(mut values: Values) -> Values {
     values.retain(|key, _| Key::named(key).is_none_or(Key::affects_check));
     values
 }

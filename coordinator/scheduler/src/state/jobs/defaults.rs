@@ -3,9 +3,11 @@
 
 use std::collections::BTreeMap;
 
-use fleetune_estimate::internal::{EvalTower, tower_inference_bytes, with_least_decoder};
+use fleetune_estimate::internal::{
+    EvalTower, has_streamed_estimate, tower_inference_bytes, with_least_decoder,
+};
 use fleetune_shared::internal::vision::Vision;
-use fleetune_shared::internal::{InputKind, JobInputs};
+use fleetune_shared::internal::{HasKeys, InputKind, JobInputs};
 use fleetune_shared::recipe::{FourBit, Quantization, RecipeError};
 use fleetune_shared::{
     Device, Estimate, EvalSpec, JobId, JobSpec, MergeSpec, ModelSpec, Recent, Requirements,
@@ -66,6 +68,7 @@ impl State {
     pub fn with_defaults(&self, spec: JobSpec) -> Result<JobSpec, RecipeError> {
         let has_packs = JobInputs(&spec.inputs).has(InputKind::ImagePack);
         let stated = if has_packs { EvalTower::of_job(&spec) } else { None };
+        let may_stream = has_streamed_estimate(&spec) || self.was_trained_streaming(&spec.work);
         let JobSpec { work, model, .. } = spec;
         let (work, model) = match work {
             Work::Train { recipe } => {
@@ -94,7 +97,15 @@ impl State {
         {
             add_tower_of_merge(&mut estimates, &model, vision);
         }
-        Ok(self.shrunk_if_needed(JobSpec { work, model, estimates, ..spec }))
+        let spec = self.streamed_if_useful(JobSpec { work, model, estimates, ..spec }, may_stream);
+        Ok(self.shrunk_if_needed(spec))
+    }
+
+    /// Returns whether `work` evaluates the result of a training with `layer_offloading`.
+    fn was_trained_streaming(&self, work: &Work) -> bool {
+        let Work::Eval(eval) = work else { return false };
+        let recipe = self.training_behind(eval).0.and_then(StoredSpec::to_recipe);
+        recipe.is_some_and(|it| it.keys().layer_offloading == Some(true))
     }
 
     /// Returns a new job in the slower form that needs less memory, if only that lets it run. A training

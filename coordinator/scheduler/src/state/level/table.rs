@@ -165,6 +165,8 @@ pub(super) const LEVELS: &[Level] = &[
             "snapshot.host_links",
             "timed.slowdown",
             "latest.slowdown",
+            "operation.pipeline_control",
+            "snapshot.trial_tests",
         ],
     },
 ];
@@ -248,6 +250,11 @@ pub(super) const FOR_AGENTS: &[AgentRule] = &[
         level: 6,
         name: "recipe.task=online RL in divided passes",
         applies: |job| fleetune_estimate::internal::with_undivided_estimate(job).is_some(),
+    },
+    AgentRule {
+        level: 6,
+        name: "recipe.layer_offloading=in an evaluation",
+        applies: fleetune_estimate::internal::has_streamed_estimate,
     },
 ];
 

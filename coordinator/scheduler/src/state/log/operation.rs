@@ -14,6 +14,7 @@ use crate::state::effect::Outcome;
 use crate::state::group_stop::GroupStop;
 use crate::state::kept_tags::KeptTags;
 use crate::state::moves::Move;
+use crate::state::pipeline_control::PipelineOperation;
 use crate::state::sweep_control::SweepOperation;
 use crate::state::workers::WorkerChange;
 
@@ -53,6 +54,8 @@ pub enum Operation {
         /// Its measurements.
         link: HostLink,
     },
+    /// Adds the tests of trials to a pipeline, or lets a stage continue earlier work.
+    PipelineControl(PipelineOperation),
 }
 
 impl Operation {
@@ -75,6 +78,7 @@ impl State {
             Operation::StopGroup(stop) => self.stop_group(&stop),
             Operation::Workers(change) => self.change_workers(change),
             Operation::HostLink { agent, link } => self.set_host_link(agent, link),
+            Operation::PipelineControl(operation) => self.control_pipeline(operation),
         }
     }
 }

@@ -1,6 +1,6 @@
 //! When the fleet switches `activation_offloading` on for a job that leaves it open.
 
-use fleetune_estimate::internal::with_undivided_estimate;
+use fleetune_estimate::internal::{with_streamed_estimate, with_undivided_estimate};
 use fleetune_shared::{Device, JobSpec, Recipe, Work};
 
 use crate::state::queue::fit::is_accepted;
@@ -19,19 +19,29 @@ impl State {
     }
 
     /// Returns a job with the undivided estimate if more GPUs can run it in that form, or else unchanged.
-    /// So neither one upgraded agent nor one older agent keeps the job from all others. GPUs that take
-    /// jobs now count first.
+    /// So neither one upgraded agent nor one older agent keeps the job from all others.
     fn undivided_for_older_agents(&self, spec: JobSpec) -> JobSpec {
         let Some(undivided) = with_undivided_estimate(&spec) else { return spec };
-        let reach = |spec| {
-            let request = ResourceRequest::of(spec);
-            let fit = |agent| self.fit(&request, &Room::empty(agent));
-            let present = self.agents().filter(|it| it.is_schedulable() && fit(it).is_ok()).count();
-            let answers = Vec::from_iter(self.supply().gpus().map(fit));
-            let accepting = answers.iter().filter(|it| is_accepted(it)).count();
-            (present, answers.iter().flatten().count(), accepting)
-        };
-        if reach(&undivided) > reach(&spec) { undivided } else { spec }
+        if self.reach(&undivided) > self.reach(&spec) { undivided } else { spec }
+    }
+
+    /// Returns an evaluation that `may_stream` with the estimate that lets it, unless as many GPUs hold it
+    /// whole. Older agents take it only in that form.
+    pub(crate) fn streamed_if_useful(&self, spec: JobSpec, may_stream: bool) -> JobSpec {
+        let streamed = may_stream.then(|| with_streamed_estimate(&spec)).flatten();
+        let Some(streamed) = streamed else { return spec };
+        let whole = self.reach(&spec);
+        if whole != [0; 3] && whole >= self.reach(&streamed) { spec } else { streamed }
+    }
+
+    /// Counts the GPUs that can run a job: those that take jobs now, all, and those that may come to.
+    fn reach(&self, spec: &JobSpec) -> [usize; 3] {
+        let request = ResourceRequest::of(spec);
+        let fit = |agent| self.fit(&request, &Room::empty(agent));
+        let present = self.agents().filter(|it| it.is_schedulable() && fit(it).is_ok()).count();
+        let answers = Vec::from_iter(self.supply().gpus().map(fit));
+        let accepting = answers.iter().filter(|it| is_accepted(it)).count();
+        [present, answers.iter().flatten().count(), accepting]
     }
 
     /// Returns whether all coordinators read a job that offloads, and an agent could run it.

@@ -1,10 +1,10 @@
 //! Stops of whole sweeps and pipelines, and what may follow them.
 
+use fleetune_scheduler::internal::pipelines::steps;
 use fleetune_scheduler::internal::sweep::{ranked_sweep, trial_counts};
-use fleetune_scheduler::internal::sweep_control::{
-    continuation, fill, reopening_cancelled, retry_candidates,
-};
+use fleetune_scheduler::internal::sweep_control::{fill, reopening_cancelled, retry_candidates};
 use fleetune_scheduler::internal::{GroupStop, Operation, stage_statuses, stopped_trials};
+use fleetune_scheduler::state::LEVEL;
 use fleetune_scheduler::{pipeline, sweep};
 use fleetune_shared::internal::{Ending, GroupKind, SweepDetails, SweepExtras};
 use fleetune_shared::{
@@ -57,16 +57,12 @@ impl Simulation {
         loop {
             self.fleet.end_stops(&TrainSummary { eval_metric: Some(99.0), ..Default::default() });
             self.fleet.settle();
-            let commands = pipeline::decide(&self.fleet.state, self.fleet.now_ms);
-            if commands.is_empty() {
+            let planned = steps(&self.fleet.state, LEVEL, self.fleet.now_ms);
+            if planned.is_empty() {
                 return;
             }
-            for command in commands {
-                let applied = match continuation(&self.fleet.state, &command) {
-                    Some(operation) => self.fleet.apply_operation(operation),
-                    None => self.fleet.apply(command),
-                };
-                applied.reply.unwrap();
+            for (command, operation) in planned {
+                self.fleet.apply_beside(command, operation).reply.unwrap();
             }
         }
     }

@@ -1,22 +1,18 @@
 //! Stages that evaluate: the result of a stage, each trial of its sweep, or each of its bases.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use fleetune_data::ModelFormat;
-use fleetune_data::internal::{FileOptions, vision_in, vision_of};
-use fleetune_estimate::internal::EvalTower;
+use fleetune_data::internal::{vision_in, vision_of};
+use fleetune_scheduler::sweep::Values;
 use fleetune_shared::internal::vision::Vision;
-use fleetune_shared::internal::{EVAL_NEW_TOKENS, Scorer, ScorerList, trial_label, weights_among};
-use fleetune_shared::recipe::{OneOrMany, PromptStyle};
+use fleetune_shared::internal::{HasKeys, Scorer, ScorerList, trial_label, weights_among};
+use fleetune_shared::recipe::PromptStyle;
 use fleetune_shared::{
-    ArtifactKind, Device, EvalOrder, EvalSpec, InputRole, JobSpec, Notice, StageNeed, StageWork,
-    Work,
+    ArtifactKind, Device, EvalOrder, InputRole, JobSpec, Notice, StageNeed, StageWork,
 };
-use fleetune_train::internal::{
-    draw_examples, file_options_of, set_image_folder, set_likeliest_class, set_probability,
-    set_scorers, set_stop, task_tokens, tasks_have_images, write_no_base_file,
-};
+use fleetune_train::internal::{ask_base_like, tasks_have_images};
 use fleetune_train::tasks::{EvalOptions, TaskSet};
 
 use super::super::file::{Trials, refused};
@@ -24,39 +20,26 @@ use super::super::references::stage_of_rows;
 use super::super::stage::{PlannedStage, StageResult};
 use super::{Planned, Planner, new_folder};
 use crate::Failure;
-use crate::commands::inference::eval::{
-    Scoring, data_files, drop_unfit_scorers, layer_offloading_file, names_of,
-};
-use crate::recipe::{DataSets, InputFile, encoder_inputs, fetch_encoders};
-
-/// Weights that one job measures.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Measured {
-    /// A result, and the base of an adapter.
-    ResultAndBase,
-    /// Only the result, because another job measures that base.
-    Result,
-    /// Only the base, asked as the result is.
-    Base,
-}
+use crate::commands::inference::eval::{EvalRequest, EvalWeights, Scoring, names_of};
+use crate::context::Context;
+use crate::recipe::{InputFile, fetch_encoders};
 
 /// One job of an evaluation stage.
 struct Part<'a> {
     of: &'a StageResult,
-    measured: Measured,
     /// End of its stage's name, if there are several.
     suffix: Option<String>,
-    /// Values of its trial; none for the result of the stage.
-    trial: BTreeMap<String, String>,
+    /// For a template of `trials: all`, the values of the trials that it is made for.
+    trials: Option<Vec<Values>>,
 }
 
 impl<'a> Planner<'a, '_> {
     /// Returns the stages that evaluate the stage `name` on `rows`.
-    pub(super) fn evaluations(
+    pub(super) async fn evaluations(
         &mut self,
+        context: &Context,
         name: &str,
         rows: &Path,
-        data: &DataSets,
     ) -> Result<Vec<Planned>, Failure> {
         if stage_of_rows(&rows.to_string_lossy()).is_some() {
             return Err(refused(
@@ -68,44 +51,37 @@ impl<'a> Planner<'a, '_> {
         let (index, parent) = self.find(name)?;
         let parts = match self.stage.trials {
             _ if self.stage.is_of_bases() => bases(&parent.result),
-            Some(Trials::All) => trials(parent)?,
+            Some(Trials::All) => templates(parent)?,
             None | Some(Trials::Best) => {
                 parent.require_known_result()?;
-                let (measured, trial) = (Measured::ResultAndBase, BTreeMap::new());
-                vec![Part { of: &parent.result, measured, suffix: None, trial }]
+                vec![Part { of: &parent.result, suffix: None, trials: None }]
             }
         };
+        let (keys, rows) = (&self.stage.options, (self.folder, rows));
+        let request = EvalRequest::new(context, keys, rows, EvalOptions::default()).await?;
         let (waits_for, mut planned) = (self.needs.clone(), Vec::new());
-        for Part { of, measured, suffix, trial } in parts {
+        for Part { of, suffix, trials } in parts {
             self.needs.clone_from(&waits_for);
             let result = |role| StageNeed { stage: index, role: Some(role) };
             let mut files = of.base.files()?;
-            match (measured, of.kind) {
-                (Measured::Base, _) => self.needs.extend(of.base.need()),
-                (_, ArtifactKind::Adapter) => {
+            match of.kind {
+                _ if self.stage.is_of_bases() => self.needs.extend(of.base.need()),
+                ArtifactKind::Adapter => {
                     self.needs
                         .extend([result(InputRole::Adapter)].into_iter().chain(of.base.need()));
                 }
-                (_, ArtifactKind::Model) => {
+                ArtifactKind::Model => {
                     self.needs.push(result(InputRole::Model));
                     files.clear();
                 }
                 _ => return Err(refused(format!("`{name}` makes no weights to evaluate"))),
             }
-            let options = FileOptions {
-                encoding: self.stage.encoding.clone(),
-                quoting: self.stage.quoting,
-                image_folder: self.stage.image_folder.clone(),
-                ..FileOptions::default()
-            };
-            let rows = data.held_out(rows, &options.for_layout(&of.prompting.layout))?;
-            let (eval, towers) = self.evaluation((of, measured), &rows, &mut files)?;
-            let estimates = EvalTower::estimates(&towers, &eval, &of.base.spec);
-            let inputs = self.submitter.uploads.add(files);
-            let spec = JobSpec::new(String::new(), Work::Eval(eval), inputs, of.base.spec.clone());
-            let spec = Box::new(JobSpec { estimates, sweep_keys: trial, ..spec });
+            let mut request = request.clone();
+            // The coordinator lets the first test of each base measure it, unless the stage skips the base.
+            request.keys.no_base |= trials.is_some();
+            let spec = Box::new(self.evaluation(request, of, files)?);
             let result = of.followed_by(ArtifactKind::Report, Vec::new());
-            planned.push(self.work(suffix, StageWork::Job { spec }, result));
+            planned.push(Planned { trials, ..self.work(suffix, StageWork::Job { spec }, result) });
         }
         Ok(planned)
     }
@@ -154,86 +130,64 @@ impl<'a> Planner<'a, '_> {
         Ok(scoring)
     }
 
-    /// Returns the options that the stage's own keys give.
-    fn options(&self) -> EvalOptions {
-        let (stage, mut options) = (self.stage, EvalOptions::default());
-        options.encoding.clone_from(&stage.encoding);
-        options.quoting = stage.quoting;
-        set_stop(&mut options, stage.stop.as_ref().map(OneOrMany::to_vec).unwrap_or_default());
-        set_likeliest_class(&mut options, stage.likeliest_class == Some(true));
-        set_probability(&mut options, stage.probability == Some(true));
-        set_image_folder(&mut options, stage.image_folder.as_deref());
-        options
-    }
-
-    /// Checks one evaluation on `rows`, and adds its data to `files`. Rows with images also give the
-    /// towers that the result may have.
+    /// Checks the evaluation of a result or of its base, and returns its job. `files` are those of the base.
     fn evaluation(
         &mut self,
-        (of, measured): (&StageResult, Measured),
-        rows: &Path,
-        files: &mut Vec<InputFile>,
-    ) -> Result<(EvalSpec, Vec<EvalTower>), Failure> {
-        let (mut options, is_base) = (self.options(), measured == Measured::Base);
+        mut request: EvalRequest,
+        of: &StageResult,
+        files: Vec<InputFile>,
+    ) -> Result<JobSpec, Failure> {
+        let is_base = self.stage.is_of_bases();
+        request.score_with(self.scoring(&of.scoring)?);
+        let of_training = || (of.training_files.clone(), of.training_file_options.clone());
+        request.examples.get_or_insert_with(of_training);
+        let rows = request.fit_to_rows(&of.prompting, |warning| self.warn(warning))?;
         if is_base {
-            options.prompting = of.prompting.clone();
-            // A base has no chat template that its recipe brings, and then gets plain text.
-            options.prompting.style.take_if(|style| *style == PromptStyle::Chat);
+            ask_base(of, &rows, &mut request)?;
         }
-        let Scoring { scorers, folder, mut max_new_tokens, training, .. } =
-            self.scoring(&of.scoring)?;
-        set_scorers(&mut options, scorers);
-        options.reward_folder = folder;
-        if training.is_earlier
-            && let Some(warning) = drop_unfit_scorers(&mut options, rows, &of.prompting)
-        {
-            self.warn(&warning);
-            max_new_tokens = None;
-        }
-        if let Some(count @ 1..) = self.stage.num_fewshot {
-            let training = (&of.training_files[..], &of.training_file_options);
-            draw_examples(training, rows, count.into(), &of.prompting, &mut options)?;
-        }
-        let tasks = TaskSet::preview(rows, &of.prompting, &options)?;
-        let has_images = tasks_have_images(&tasks);
-        let mut visions = if has_images && !is_base { visions_of(of)? } else { Vec::new() };
-        let task_tokens = Some(longest_task(&tasks, &options, &visions)?);
-        if has_images && visions.is_empty() {
-            // Without an outline, the job itself reports a model that takes no images.
-            visions.extend(vision_in(&of.base.model.path, None).ok());
-        }
-        let default = max_new_tokens.unwrap_or(EVAL_NEW_TOKENS) as u32;
-        let max_new_tokens = self.stage.max_new_tokens.unwrap_or(default);
-        let out = new_folder(self.scratch)?;
-        if of.may_stream {
-            files.push(layer_offloading_file(&out)?);
-        }
-        files.extend(data_files(rows, file_options_of(&tasks), &options, &out)?);
-        files.extend(self.submitter.python_inputs(&options)?);
-        fetch_encoders(&mut options, &self.output)?;
-        files.extend(encoder_inputs(&options)?);
-        let is_adapter = of.kind == ArtifactKind::Adapter;
-        if is_adapter && measured == Measured::Result {
-            files.push(InputFile::new(InputRole::Adapter, write_no_base_file(&out)?, None)?);
-        }
-        let weights = |outline: &PathBuf| match (is_base, is_adapter) {
-            (true, _) => (of.base.model.path.clone(), None),
-            (false, true) => (of.base.model.path.clone(), Some(outline.clone())),
-            (false, false) => (outline.clone(), None),
+        fetch_encoders(&mut request.options, &self.output)?;
+        let tasks = TaskSet::preview(&rows, &of.prompting, &request.options)?;
+        let scratch = new_folder(self.scratch)?;
+        self.check_evaluation(&request, of, (&rows, &scratch))?;
+        let weights = EvalWeights {
+            model: of.base.spec.clone(),
+            stored: Vec::new(),
+            files,
+            is_adapter: !is_base && of.kind == ArtifactKind::Adapter,
+            result_of: None,
+            quantization: Some(of.recipe.quantization).filter(|it| is_base && it.quantizes()),
+            may_stream: of.recipe.keys().layer_offloading == Some(true),
+            visions: if tasks_have_images(&tasks) { visions_of(of)? } else { Vec::new() },
+            scorer_inputs: None,
+        };
+        request.job((&rows, &tasks), weights, self.submitter, &scratch)
+    }
+
+    /// Runs the preflight on each outline of a result, and gives each warning once.
+    fn check_evaluation(
+        &mut self,
+        request: &EvalRequest,
+        of: &StageResult,
+        (rows, scratch): (&Path, &Path),
+    ) -> Result<(), Failure> {
+        let weights = |outline: &PathBuf| match of.kind {
+            _ if self.stage.is_of_bases() => (of.base.model.path.clone(), None),
+            ArtifactKind::Adapter => (of.base.model.path.clone(), Some(outline.clone())),
+            _ => (outline.clone(), None),
         };
         let checks = Vec::from_iter(of.outlines.iter().map(weights).map(|(model, adapter)| {
             let order = EvalOrder {
                 model,
                 adapter,
                 data: rows.to_owned(),
-                max_new_tokens: max_new_tokens as usize,
-                out: out.clone(),
+                max_new_tokens: request.max_new_tokens,
+                out: scratch.to_owned(),
                 device: Device::Cpu,
                 quantization: None,
                 memory_bytes_limit: None,
             };
             let preflight = self.submitter.preflight();
-            Ok(preflight.map(|it| it.check_evaluation(&order, &options)).transpose()?)
+            Ok(preflight.map(|it| it.check_evaluation(&order, &request.options)).transpose()?)
         }));
         let notes: BTreeSet<_> = self.fitting(checks)?.into_iter().flatten().flatten().collect();
         for warning in notes.iter().filter_map(Notice::as_warning) {
@@ -241,35 +195,41 @@ impl<'a> Planner<'a, '_> {
                 self.warn(warning);
             }
         }
-        // The coordinator knows the storage of a result's training.
-        let quantization = Some(of.quantization).filter(|it| is_base && it.quantizes());
-        let eval = EvalSpec { max_new_tokens, task_tokens, quantization, result_of: None };
-        Ok((eval, visions.iter().map(|it| EvalTower::new(it, &eval, &of.base.spec)).collect()))
+        Ok(())
     }
 }
 
-/// Returns a job for each trial of a sweep. The first of each base measures that too.
-fn trials(stage: &PlannedStage) -> Result<Vec<Part<'_>>, Failure> {
-    let Some(trials) = &stage.result.trials else {
-        return Err(refused(format!(
-            "`trials: all` needs a grid or a random search without `budget` and `sweep_grow`, \
-             which `{}` is not; `fleetune eval --sweep NAME` evaluates any sweep afterwards",
-            stage.written_name
-        )));
-    };
-    let mut parts: Vec<Part<'_>> = Vec::new();
-    for (number, trial) in (1..).zip(trials) {
-        let of = stage.result.of_trial(&trial.values);
-        let is_measured = parts.iter().any(|earlier| earlier.of.has_base_of(of));
-        let measured = if is_measured { Measured::Result } else { Measured::ResultAndBase };
-        parts.push(Part {
-            of,
-            measured,
-            suffix: Some(format!("{number}")),
-            trial: trial.keys.clone(),
-        });
+/// Lets `request` ask the base of a result as it is asked beside that result.
+fn ask_base(of: &StageResult, rows: &Path, request: &mut EvalRequest) -> Result<(), Failure> {
+    // These keys of the recipe suffice for most bases, whose options then have no template.
+    let mut of_recipe = of.prompting.clone();
+    of_recipe.style.take_if(|style| *style == PromptStyle::Chat);
+    let requested = request.keys.prompting();
+    request.options.prompting = requested.clone().over(&of_recipe);
+    let (result, base) = (of.format(0)?, ModelFormat::resolve(&of.base.model.path, None, None)?);
+    Ok(ask_base_like((&result, of.recipe.keys()), &base, (rows, requested), &mut request.options)?)
+}
+
+/// Returns a template for each way in which the trials of a sweep are evaluated.
+fn templates(stage: &PlannedStage) -> Result<Vec<Part<'_>>, Failure> {
+    if !matches!(stage.spec.work, StageWork::Sweep { .. }) {
+        let name = &stage.written_name;
+        return Err(refused(format!("`trials: all` needs a sweep, which `{name}` is not")));
     }
-    Ok(parts)
+    let mut groups: Vec<(&StageResult, Vec<Values>)> = Vec::new();
+    for (values, of) in &stage.result.by_values {
+        match groups.iter_mut().find(|(first, _)| first.is_evaluated_like(of)) {
+            Some((_, trials)) => trials.push(values.clone()),
+            None => groups.push((of, vec![values.clone()])),
+        }
+    }
+    if let [(_, trials)] = &mut groups[..] {
+        trials.clear();
+    }
+    Ok(groups
+        .into_iter()
+        .map(|(of, trials)| Part { of, suffix: None, trials: Some(trials) })
+        .collect())
 }
 
 /// Returns a job for each base of a stage, and for each way in which it is asked.
@@ -288,34 +248,16 @@ fn bases(result: &StageResult) -> Vec<Part<'_>> {
     for (index, of) in all.iter().enumerate() {
         let suffix = if has_names { names[index].clone() } else { (index + 1).to_string() };
         let suffix = (all.len() > 1).then_some(suffix);
-        parts.push(Part { of, measured: Measured::Base, suffix, trial: BTreeMap::new() });
+        parts.push(Part { of, suffix, trials: None });
     }
     parts
 }
 
 /// Returns the tower of each outline of a result, with the sizes at which it sees images.
 fn visions_of(result: &StageResult) -> Result<Vec<Vision>, Failure> {
-    let mut visions = Vec::new();
-    for outline in &result.outlines {
-        let format = if result.kind == ArtifactKind::Adapter {
-            ModelFormat::resolve(&result.base.model.path, Some(outline.as_path()), None)?
-        } else {
-            ModelFormat::resolve(outline, None, None)?
-        };
-        visions.push(vision_of(&format)?);
+    if result.outlines.is_empty() {
+        // The job itself then reports a model that takes no images.
+        return Ok(Vec::from_iter(vision_in(&result.base.model.path, None).ok()));
     }
-    Ok(visions)
-}
-
-/// Returns the expected tokens of the longest task under any of `visions`, if those are known.
-fn longest_task(
-    tasks: &TaskSet,
-    options: &EvalOptions,
-    visions: &[Vision],
-) -> Result<u32, Failure> {
-    let mut most = task_tokens(tasks, options, visions.first())?;
-    for vision in visions.iter().skip(1) {
-        most = most.max(task_tokens(tasks, options, Some(vision))?);
-    }
-    Ok(most)
+    (0..result.outlines.len()).map(|index| Ok(vision_of(&result.format(index)?)?)).collect()
 }

@@ -7,6 +7,7 @@ use fleetune_shared::internal::{Standings, complete_result, recipe_of_sweep};
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{ArtifactFile, JobId, RungResult, StageSpec};
 
+use crate::state::trial_tests::tests_all_trials;
 use crate::state::{Job, Pipeline, Refusal, Stage, State, Sweep, SweepTrial};
 
 /// Work that needs the result of one of its jobs until it ends.
@@ -120,31 +121,52 @@ impl State {
 
     fn results_held_by(&self, holder: Holder<'_>) -> Vec<JobId> {
         match holder {
-            Holder::Sweep(sweep) => self.held_by_sweep(sweep),
+            Holder::Sweep(sweep) => self.held_by_sweep(sweep, false),
             Holder::Pipeline(pipeline) => self.held_by_pipeline(pipeline),
         }
     }
 
-    fn held_by_sweep(&self, sweep: &Sweep) -> Vec<JobId> {
-        let mut jobs = Vec::from_iter(self.best_trial(sweep));
-        if !sweep.phase.is_final() {
-            // Its later seeds may make a group the best, for which its first trial stands.
-            let open = self.standings(sweep).groups().into_iter().filter(|it| !it.is_complete);
-            jobs.extend(open.filter_map(|group| sweep.trials[group.trials.start].job));
+    /// Returns the numbers of the trials whose results a sweep passes on or may still pass on: the best, or
+    /// with `is_all_tested` each complete one. `results` has the result of each trial that counts.
+    pub(crate) fn needed_trials(
+        results: &Standings,
+        is_open: bool,
+        is_all_tested: bool,
+    ) -> Vec<usize> {
+        if is_all_tested {
+            return (0..results.results.len())
+                .filter(|it| results.results[*it].is_some())
+                .collect();
         }
-        jobs
+        // Later seeds may make a group the best, for which its first trial stands.
+        let open = results.groups().into_iter().filter(|group| is_open && !group.is_complete);
+        let best = results.contenders().first().map(|it| it.trial);
+        best.into_iter().chain(open.map(|group| group.trials.start)).collect()
+    }
+
+    fn held_by_sweep(&self, sweep: &Sweep, is_all_tested: bool) -> Vec<JobId> {
+        let needed =
+            Self::needed_trials(&self.standings(sweep), !sweep.phase.is_final(), is_all_tested);
+        needed.into_iter().filter_map(|number| sweep.trials[number].job).collect()
     }
 
     fn held_by_pipeline(&self, pipeline: &Pipeline) -> Vec<JobId> {
-        let name = &pipeline.spec.name;
-        let jobs = pipeline.stages.iter().filter_map(|stage| match stage {
-            Stage::Job { job, .. } => Some(*job),
-            Stage::Sweep { sweep, .. } => match self.best_before_repair(sweep, name) {
-                Some(best) => *best,
-                None => self.best_trial(self.sweep(sweep)?),
-            },
-            Stage::Waiting | Stage::Skipped { .. } => None,
-        });
-        jobs.collect()
+        let mut jobs = Vec::new();
+        for (index, stage) in pipeline.stages.iter().enumerate() {
+            match stage {
+                Stage::Job { job, .. } => jobs.push(*job),
+                Stage::Sweep { sweep: name, .. } => {
+                    let tests = self.trial_tests(pipeline).iter().map(|it| &it.tests);
+                    let is_all_tested = tests_all_trials(&pipeline.spec, tests, index);
+                    match (self.best_before_repair(name, &pipeline.spec.name), self.sweep(name)) {
+                        (Some(best), _) if !is_all_tested => jobs.extend(best),
+                        (_, Some(sweep)) => jobs.extend(self.held_by_sweep(sweep, is_all_tested)),
+                        (_, None) => {}
+                    }
+                }
+                Stage::Waiting | Stage::Skipped { .. } => {}
+            }
+        }
+        jobs
     }
 }

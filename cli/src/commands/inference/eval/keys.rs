@@ -1,0 +1,153 @@
+//! Options of an evaluation. Each is a flag of `fleetune eval`, and a key of a pipeline's `eval` stage.
+
+use std::num::NonZeroUsize;
+
+use clap::{Args, Command};
+use fleetune_shared::recipe::{OneOrMany, Prompting};
+use fleetune_train::internal::{set_image_folder, set_likeliest_class, set_probability, set_stop};
+use fleetune_train::tasks::EvalOptions;
+use serde::{Deserialize, Deserializer};
+use serde_json::{Map, Value};
+
+use crate::commands::options::prompt::PromptArgs;
+use crate::limits::NUM_FEWSHOT_MAX;
+
+// A doc comment here would replace the command's own help.
+#[derive(Clone, Debug, Default, Args, Deserialize)]
+#[serde(default)]
+pub(crate) struct EvalKeys {
+    /// Use only the first rows
+    ///
+    /// Those of a sorted file miss classes, which --sample avoids.
+    #[arg(long, value_name = "COUNT")]
+    limit: Option<usize>,
+    /// Use only a random sample of the rows, which is the same in every evaluation
+    #[arg(long, value_name = "COUNT", conflicts_with = "limit")]
+    sample: Option<NonZeroUsize>,
+    /// Encoding of a CSV file, such as shift_jis [default: the recipe's, or else detected]
+    #[arg(long, value_name = "NAME")]
+    encoding: Option<String>,
+    /// Whether quotation marks enclose the cells of a CSV file; false reads them as text [default:
+    /// the recipe's, or else detected]
+    #[arg(long, value_name = "BOOL")]
+    quoting: Option<bool>,
+    /// Folder of the images, absolute or relative to the file of the rows [default: the recipe's, or
+    /// else that file's]
+    #[arg(long, value_name = "FOLDER")]
+    image_folder: Option<String>,
+    #[command(flatten)]
+    #[serde(flatten)]
+    format: PromptArgs,
+    /// End a completion before this text, such as '\n'; may be given several times [default: the
+    /// recipe's `stop`]
+    ///
+    /// `\n`, `\t` and `\\` stand for a line break, a tab and a backslash.
+    #[arg(long, value_name = "TEXT", value_parser = parse_stop)]
+    #[serde(deserialize_with = "one_or_many")]
+    stop: Vec<String>,
+    /// Put this many solved training rows before each question
+    ///
+    /// All rows and all models get the same examples, and none has the prompt of a row of --data.
+    /// Each class gets an example before any gets a second. Without a chat template and without
+    /// --stop, an empty line ends the completion.
+    #[arg(
+        long,
+        value_name = "COUNT",
+        default_value_t = 0,
+        hide_default_value = true,
+        alias = "num_fewshot"
+    )]
+    #[arg(value_parser = clap::value_parser!(u16).range(..=i64::from(NUM_FEWSHOT_MAX)))]
+    pub(crate) num_fewshot: u16,
+    /// The rows from which the examples are drawn [default: the `dataset_name` of --recipe]
+    #[arg(long, value_name = "NAME", requires = "num_fewshot")]
+    pub(crate) fewshot_data: Option<String>,
+    /// For rows that expect a label, also score the likeliest class, as `acc` and `acc_norm`
+    ///
+    /// The classes are those of the model's training and of --data. Each costs a pass for each row.
+    #[arg(long)]
+    likeliest_class: bool,
+    /// Save the probability of each completion, and show the accuracy of the surest rows
+    #[arg(long)]
+    probability: bool,
+    /// Maximum number of tokens in a completion [default: the recipe's, or else 64]
+    ///
+    /// The recipe's value is its `max_completion_length`, or else its `eval_max_new_tokens`. With
+    /// the scorers of a training, the default is its `eval_max_new_tokens`.
+    #[arg(long)]
+    pub(crate) max_new_tokens: Option<usize>,
+    /// Do not measure the base beside an adapter, which halves the time
+    ///
+    /// Rewards and scorers are not called for the base either.
+    #[arg(long)]
+    pub(crate) no_base: bool,
+}
+
+/// Reads the escapes that a shell leaves in `--stop '\n'`.
+fn parse_stop(text: &str) -> Result<String, &'static str> {
+    let parts = text.split("\\\\").map(|part| part.replace("\\n", "\n").replace("\\t", "\t"));
+    let stop = Vec::from_iter(parts).join("\\");
+    if stop.is_empty() { Err("expected a text, such as '\\n'") } else { Ok(stop) }
+}
+
+fn one_or_many<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<String>, D::Error> {
+    Ok(OneOrMany::deserialize(from)?.to_vec())
+}
+
+impl EvalKeys {
+    /// Takes the options out of the keys of a stage. An empty key stands for the default.
+    pub(crate) fn take_from(stage: &mut Map<String, Value>) -> Map<String, Value> {
+        let flags = Self::augment_args(Command::new("eval"));
+        let names = flags.get_arguments().map(|flag| flag.get_id().as_str());
+        let taken = names.filter_map(|name| stage.shift_remove_entry(name));
+        taken.filter(|(_, value)| !value.is_null()).collect()
+    }
+
+    /// Reads the result of [`Self::take_from`], with the checks that the flags get from their parser.
+    pub(crate) fn read(keys: Map<String, Value>) -> Result<Self, String> {
+        for (name, value) in &keys {
+            let alone = Value::Object(Map::from_iter([(name.clone(), value.clone())]));
+            serde_json::from_value::<Self>(alone).map_err(|why| format!("`{name}`: {why}"))?;
+        }
+        let keys: Self = serde_json::from_value(keys.into()).map_err(|why| why.to_string())?;
+        if keys.num_fewshot > NUM_FEWSHOT_MAX {
+            let count = keys.num_fewshot;
+            Err(format!("`num_fewshot` is {count}, expected at most {NUM_FEWSHOT_MAX}"))
+        } else if keys.limit.is_some() && keys.sample.is_some() {
+            Err("`limit` and `sample` exclude each other; remove one".into())
+        } else if keys.fewshot_data.is_some() && keys.num_fewshot == 0 {
+            Err("`fewshot_data` needs `num_fewshot`".into())
+        } else {
+            Ok(keys)
+        }
+    }
+
+    /// Returns what the options say about prompts.
+    pub(crate) fn prompting(&self) -> Prompting {
+        self.format.prompting()
+    }
+
+    /// Sets the options, over those of a recipe.
+    pub(super) fn apply(&self, options: &mut EvalOptions) {
+        options.encoding = self.encoding.clone().or(options.encoding.take());
+        options.quoting = self.quoting.or(options.quoting);
+        (options.prompting, options.limit, options.sample) =
+            (self.prompting(), self.limit, self.sample);
+        set_image_folder(options, self.image_folder.as_deref());
+        set_likeliest_class(options, self.likeliest_class);
+        set_probability(options, self.probability);
+        set_stop(options, self.stop.clone());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stop_text_takes_the_escapes_that_a_shell_leaves() {
+        let found = [r"\n", "\n", r"a\tb\\n", r"\d"].map(|text| parse_stop(text).unwrap());
+        assert_eq!(found, ["\n", "\n", "a\tb\\n", r"\d"]);
+        assert!(parse_stop("").is_err());
+    }
+}

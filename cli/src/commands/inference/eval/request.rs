@@ -1,0 +1,216 @@
+//! The one request for an evaluation, and the job that it becomes.
+//!
+//! ```text
+//!   flags ──┐                        ┌─▶ this process
+//!           ├─▶ EvalRequest ─▶ rows ─┤
+//!   stage ──┘                        └─▶ job, with its EvalWeights
+//! ```
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use fleetune_data::internal::FileOptions;
+use fleetune_estimate::internal::{EvalTower, with_streamed_estimate};
+use fleetune_scheduler::internal::Directions;
+use fleetune_scheduler::state::Addition;
+use fleetune_shared::internal::vision::Vision;
+use fleetune_shared::internal::{EVAL_NEW_TOKENS, HasScorers, encoder_names, python_files};
+use fleetune_shared::recipe::{Prompting, Quantization};
+use fleetune_shared::{EvalSpec, Input, InputRole, InputSlot, JobId, JobSpec, ModelSpec, Work};
+use fleetune_train::internal::{
+    draw_examples, file_options, file_options_of, requested_prompting, set_scorers, task_tokens,
+    write_no_base_file, write_option_files,
+};
+use fleetune_train::tasks::{EvalOptions, TaskSet};
+use serde_json::json;
+
+use super::examples::TrainingSets;
+use super::keys::EvalKeys;
+use super::rows::Rows;
+use super::scorers::{ScoredTraining, Scoring, drop_unfit_scorers};
+use crate::Failure;
+use crate::commands::submission::Submitter;
+use crate::context::Context;
+use crate::recipe::{InputFile, encoder_inputs, packed_rows};
+
+/// Rows and options of an evaluation.
+#[derive(Clone)]
+pub(crate) struct EvalRequest {
+    pub(crate) keys: EvalKeys,
+    pub(super) data: Arc<Rows>,
+    /// Files from which few-shot examples are drawn, and how they are read; `None` until they are known.
+    pub(crate) examples: Option<(Vec<PathBuf>, FileOptions)>,
+    pub(crate) options: EvalOptions,
+    pub(crate) max_new_tokens: usize,
+    pub(super) directions: Directions,
+    pub(super) training: ScoredTraining,
+}
+
+/// Weights that an evaluation job measures. A stage gets those of its result when it begins.
+pub(crate) struct EvalWeights {
+    /// Configuration of the model, or of an adapter's base.
+    pub(crate) model: ModelSpec,
+    /// Inputs that the coordinator has.
+    pub(crate) stored: Vec<Input>,
+    /// Files that the coordinator may lack.
+    pub(crate) files: Vec<InputFile>,
+    pub(crate) is_adapter: bool,
+    pub(crate) result_of: Option<JobId>,
+    /// Storage of the base. The coordinator knows that of its own results.
+    pub(crate) quantization: Option<Quantization>,
+    /// Whether their training had `layer_offloading`. The coordinator knows that too.
+    pub(crate) may_stream: bool,
+    /// Towers that they may have, if the rows have images.
+    pub(crate) visions: Vec<Vision>,
+    /// Inputs of the training whose scorers apply; `None` if the scorers' files are on this machine.
+    pub(crate) scorer_inputs: Option<Vec<Input>>,
+}
+
+impl EvalRequest {
+    /// Finds the `rows` and any `fewshot_data`, whose names are relative to `folder`. `options` are those of a
+    /// recipe, or the defaults.
+    pub(crate) async fn new(
+        context: &Context,
+        keys: &EvalKeys,
+        (folder, rows): (&Path, &Path),
+        mut options: EvalOptions,
+    ) -> Result<Self, Failure> {
+        keys.apply(&mut options);
+        let data = Arc::new(Rows::find(context, (folder, rows), file_options(&options)).await?);
+        let mut examples = None;
+        if let Some(name) = &keys.fewshot_data {
+            let sets = TrainingSets::named((folder, name), file_options(&options));
+            examples = Some(sets.files(context).await?);
+        }
+        let max_new_tokens = keys.max_new_tokens.unwrap_or(EVAL_NEW_TOKENS);
+        let (keys, directions, training) =
+            (keys.clone(), Directions::default(), ScoredTraining::default());
+        Ok(Self { keys, data, examples, options, max_new_tokens, directions, training })
+    }
+
+    /// Takes the scorers of a recipe or a training, with their limit of tokens unless the request has one.
+    pub(crate) fn score_with(&mut self, scoring: Scoring) {
+        let Scoring { scorers, folder, max_new_tokens, directions, training, .. } = scoring;
+        set_scorers(&mut self.options, scorers);
+        let own = self.keys.max_new_tokens.or(self.options.max_new_tokens());
+        self.max_new_tokens = own.or(max_new_tokens).unwrap_or(EVAL_NEW_TOKENS);
+        (self.options.reward_folder, self.directions, self.training) =
+            (folder, directions, training);
+    }
+
+    /// Returns the file with the rows for weights that were asked as `trained`, and draws the examples.
+    /// Scorers of an earlier stage stay only if they can score that file; `warn` hears of the others.
+    pub(crate) fn fit_to_rows(
+        &mut self,
+        trained: &Prompting,
+        warn: impl FnOnce(&str),
+    ) -> Result<PathBuf, Failure> {
+        let rows = self.data.file_for(&requested_prompting(&self.options).over(trained).layout)?;
+        if self.training.is_earlier
+            && let Some(warning) = drop_unfit_scorers(&mut self.options, &rows, trained)
+        {
+            warn(&warning);
+            self.max_new_tokens = self.keys.max_new_tokens.unwrap_or(EVAL_NEW_TOKENS);
+        }
+        if let (count @ 1.., Some((files, of_file))) = (self.keys.num_fewshot, &self.examples) {
+            draw_examples((files, of_file), &rows, count.into(), trained, &mut self.options)?;
+        }
+        Ok(rows)
+    }
+
+    /// Returns the job, without a name, that measures `weights` on the result of [`Self::fit_to_rows`].
+    /// `tasks` is the preview of those `rows`. The job's files are in `scratch` until it is submitted.
+    pub(crate) fn job(
+        &self,
+        (rows, tasks): (&Path, &TaskSet),
+        weights: EvalWeights,
+        submitter: &mut Submitter,
+        scratch: &Path,
+    ) -> Result<JobSpec, Failure> {
+        let EvalWeights { model, stored: mut inputs, mut files, visions, .. } = weights;
+        files.extend(data_files(rows, file_options_of(tasks), &self.options, scratch)?);
+        if weights.is_adapter && self.keys.no_base {
+            files.push(InputFile::new(InputRole::Adapter, write_no_base_file(scratch)?, None)?);
+        }
+        if let Some(of_training) = &weights.scorer_inputs {
+            inputs.extend(self.inputs_of_scorers(of_training));
+        } else {
+            files.extend(submitter.python_inputs(&self.options)?);
+            files.extend(encoder_inputs(&self.options)?);
+        }
+        let mut longest = task_tokens(tasks, &self.options, visions.first())?;
+        for vision in visions.iter().skip(1) {
+            longest = longest.max(task_tokens(tasks, &self.options, Some(vision))?);
+        }
+        let eval = EvalSpec {
+            max_new_tokens: u32::try_from(self.max_new_tokens).unwrap_or(u32::MAX),
+            task_tokens: Some(longest),
+            result_of: weights.result_of,
+            quantization: weights.quantization,
+        };
+        let towers = Vec::from_iter(visions.iter().map(|it| EvalTower::new(it, &eval, &model)));
+        let estimates = EvalTower::estimates(&towers, &eval, &model);
+        inputs.extend(submitter.uploads.add(files));
+        let spec =
+            JobSpec { estimates, ..JobSpec::new(String::new(), Work::Eval(eval), inputs, model) };
+        Ok(weights.may_stream.then(|| with_streamed_estimate(&spec)).flatten().unwrap_or(spec))
+    }
+
+    /// Returns those inputs of a training that the scorers read: Python files and encoders.
+    fn inputs_of_scorers(&self, of_training: &[Input]) -> Vec<Input> {
+        let scorers = self.options.eval_scorers();
+        let python = python_files(scorers).into_iter().map(|it| InputSlot::RewardFile(it.into()));
+        let encoders =
+            encoder_names(scorers).into_iter().map(|it| InputSlot::RewardModel(it.into()));
+        let filling = |slot| of_training.iter().filter(move |input| input.fills(&slot)).cloned();
+        python.chain(encoders).flat_map(filling).collect()
+    }
+}
+
+/// Returns the scorers and the options, if there are any, and the rows with their packs of images.
+fn data_files(
+    data: &Path,
+    of_file: &FileOptions,
+    options: &EvalOptions,
+    scratch: &Path,
+) -> Result<Vec<InputFile>, Failure> {
+    let mut files = Vec::new();
+    let rows = packed_rows(data, of_file)?;
+    let has_packs = rows.len() > 1;
+    let of_recipe = Addition::in_entry(&json!({"recipe": options.recipe}).to_string());
+    let needs_level_3 = has_packs || Addition::level_of(of_recipe) >= 3;
+    for (path, name) in write_option_files(options, needs_level_3, scratch)? {
+        files.push(InputFile::new(InputRole::Data, path, Some(name.into()))?);
+    }
+    for path in rows {
+        files.push(InputFile::new(InputRole::Data, path, None)?);
+    }
+    Ok(files)
+}
+
+#[cfg(test)]
+mod tests {
+    use fleetune_shared::Recipe;
+
+    use super::*;
+
+    #[test]
+    fn new_options_come_with_the_file_that_keeps_older_agents_away() {
+        let folder = tempfile::tempdir().unwrap();
+        let rows = folder.path().join("rows.csv");
+        std::fs::write(&rows, "text\na").unwrap();
+        let count = |change: &dyn Fn(&mut EvalOptions)| {
+            let mut options = EvalOptions::default();
+            change(&mut options);
+            data_files(&rows, &FileOptions::default(), &options, folder.path()).unwrap().len()
+        };
+        let recipe = |key: &str| {
+            Recipe::read(&format!("model_name_or_path: m\ndataset_name: d\n{key}")).ok()
+        };
+        assert_eq!(count(&|it| it.limit = Some(1)), 2);
+        assert_eq!(count(&|it| it.recipe = recipe("system_prompt: Hi.")), 2);
+        assert_eq!(count(&|it| it.recipe = recipe("shorten_prompts_to: 99")), 3);
+        assert_eq!(count(&|it| it.quoting = Some(false)), 3);
+        assert_eq!(count(&|it| it.sample = std::num::NonZeroUsize::new(1)), 3);
+    }
+}

@@ -1,0 +1,50 @@
+//! Results of earlier stages in the recipe that extends the sweep of a pipeline.
+
+use fleetune_proto::Client;
+use fleetune_proto::internal::ReadsJobs;
+use fleetune_shared::internal::{GroupFilter, RecipeKeys};
+use fleetune_shared::recipe::keys::{Fact, Key};
+use fleetune_shared::{JobRef, StageView};
+use serde_json::{Value, json};
+
+use crate::Failure;
+
+/// Replaces each `job:STAGE` in `recipe` by the number of that stage's job, in the newest pipeline that has `sweep`.
+pub(super) async fn name_by_jobs(
+    client: &Client,
+    sweep: &str,
+    recipe: &mut RecipeKeys,
+) -> Result<(), Failure> {
+    let mut keys = json!(recipe);
+    let mut references = Vec::new();
+    for (name, value) in keys.as_object_mut().into_iter().flatten() {
+        if name == "rewards" || Key::named(name).is_some_and(|key| key.has(Fact::Path)) {
+            collect_references(value, &mut references);
+        }
+    }
+    if references.is_empty() {
+        return Ok(());
+    }
+    let pipelines = client.views().pipelines(&GroupFilter::default()).await?.groups;
+    let has_sweep = |stage: &StageView| stage.sweep.as_deref() == Some(sweep);
+    let Some(pipeline) = pipelines.iter().find(|it| it.stages.iter().any(has_sweep)) else {
+        return Ok(());
+    };
+    for reference in references {
+        let stage = pipeline.stages.iter().find(|it| JobRef::stage(reference) == Some(&it.name));
+        if let Some(job) = stage.and_then(|it| it.job) {
+            *reference = format!("job:{job}");
+        }
+    }
+    *recipe = RecipeKeys::from_value(keys)?;
+    Ok(())
+}
+
+fn collect_references<'a>(value: &'a mut Value, found: &mut Vec<&'a mut String>) {
+    match value {
+        Value::String(text) => found.extend(Some(text).filter(|it| JobRef::stage(it).is_some())),
+        Value::Array(items) => items.iter_mut().for_each(|it| collect_references(it, found)),
+        Value::Object(entry) => entry.values_mut().for_each(|it| collect_references(it, found)),
+        _ => {}
+    }
+}

@@ -1,0 +1,194 @@
+//! What a stage takes from earlier work: a whole result, a checkpoint, or the trials of a sweep.
+
+use fleetune_shared::internal::{Ending, HasKind};
+use fleetune_shared::view::JobPhase;
+use fleetune_shared::{EvalSpec, JobId, JobSpec, SweepSpec, Work};
+
+use crate::same_result::{does_work_of, resumable_step, resuming};
+use crate::state::group_stop::GroupStop;
+use crate::state::jobs::ending::HasEnding;
+use crate::state::log::operation::Operation;
+use crate::state::pipeline_control::{PipelineOperation, SweepTakeover};
+use crate::state::sweep_control::{SweepContinuation, SweepOperation, count_repairs};
+use crate::state::{Command, Job, Stage, StageStart, State};
+use crate::sweep::takeover::EarlierSweep;
+
+/// Way in which a stage begins.
+pub(crate) enum Beginning<'a> {
+    Plain(StageStart),
+    /// Its job continues from the checkpoint that the job `from` saved after `step`.
+    Resume {
+        spec: Box<JobSpec>,
+        from: JobId,
+        step: u64,
+    },
+    /// It takes a job that a user has resumed, and that has not ended.
+    Adopt(JobId),
+    /// An earlier sweep runs again for it.
+    TakeOver(Box<EarlierSweep<'a>>),
+    /// The same while a member is of version 0.7.0, where unfinished trials begin at their first step.
+    Continue(Box<EarlierSweep<'a>>),
+}
+
+impl Beginning<'_> {
+    /// Returns the stage, if it takes a result as it is.
+    pub(crate) fn reused(&self) -> Option<Stage> {
+        match self {
+            Self::Plain(StageStart::Reuse { stage }) => Some(stage.clone()),
+            _ => None,
+        }
+    }
+
+    /// Returns what a dry run says of a stage that continues earlier work.
+    pub(crate) fn continuation_note(&self, state: &State) -> Option<String> {
+        match self {
+            Self::Plain(_) => None,
+            Self::Adopt(job) => Some(format!("waits for job {job}, which does the same work")),
+            Self::Resume { from, step, .. } => {
+                Some(format!("continues job {from} after step {step}"))
+            }
+            Self::TakeOver(earlier) | Self::Continue(earlier) => {
+                let (name, kept) = (&earlier.spec.name, earlier.kept_steps(state).len());
+                Some(format!("continues the sweep `{name}`, and keeps {kept} of its trials"))
+            }
+        }
+    }
+
+    /// Returns the command and the operation that begin a stage in this way.
+    pub(super) fn into_step(
+        self,
+        state: &State,
+        pipeline: &str,
+        stage: u32,
+        now_ms: u64,
+    ) -> (Command, Option<Operation>) {
+        let pipeline = pipeline.to_owned();
+        let operation = match self {
+            Self::Plain(start) => {
+                return (Command::BeginStage { pipeline, stage, start, now_ms }, None);
+            }
+            Self::Adopt(job) => {
+                let start = StageStart::Reuse { stage: Stage::Job { job, reused: false } };
+                return (Command::BeginStage { pipeline, stage, start, now_ms }, None);
+            }
+            Self::Resume { spec, from, .. } => {
+                let resume = PipelineOperation::Resume { pipeline: pipeline.clone(), stage, from };
+                let start = StageStart::Job { spec };
+                let command = Command::BeginStage { pipeline, stage, start, now_ms };
+                return (command, Some(Operation::PipelineControl(resume)));
+            }
+            Self::TakeOver(earlier) => {
+                Operation::PipelineControl(PipelineOperation::TakeOver(Box::new(SweepTakeover {
+                    pipeline,
+                    stage,
+                    trials_added: earlier.trials_added,
+                    best: state.best_trial(earlier.sweep),
+                    repairs: count_repairs(state, &earlier.spec.name),
+                    trials: earlier.sweep.trials.len(),
+                    repeats: earlier.repeats(state),
+                    spec: earlier.spec,
+                })))
+            }
+            Self::Continue(earlier) => {
+                let trials = earlier.repeats(state).iter().map(|it| it.trial).collect();
+                let continuation =
+                    SweepContinuation { pipeline, stage, spec: earlier.spec, trials };
+                Operation::SweepControl(SweepOperation::Continue(Box::new(continuation)))
+            }
+        };
+        (Command::Clock { now_ms }, Some(operation))
+    }
+}
+
+/// Returns the beginning of a stage with this job, in a fleet whose members all read `level`.
+pub(super) fn job_beginning<'a>(state: &State, spec: JobSpec, level: u32) -> Beginning<'a> {
+    if let Some(job) = complete_job(state, &spec) {
+        return Beginning::Plain(StageStart::Reuse { stage: Stage::Job { job, reused: true } });
+    }
+    if let Some(job) = resumed_job(state, &spec) {
+        return Beginning::Adopt(job);
+    }
+    match furthest_job(state, &spec).filter(|_| level >= PipelineOperation::LEVEL) {
+        Some((step, job)) => {
+            Beginning::Resume { spec: Box::new(resuming(job, spec)), from: job.id, step }
+        }
+        None => Beginning::Plain(StageStart::Job { spec: Box::new(spec) }),
+    }
+}
+
+/// Returns a job that has done the work of `spec`, and whose result is stored. The oldest stays the same
+/// when further equal jobs end, so later stages are reused too.
+fn complete_job(state: &State, spec: &JobSpec) -> Option<JobId> {
+    let is_done = |id: &JobId| {
+        state.job(*id).is_some_and(|job| {
+            job.has_result() && job.ending() == Some(Ending::Complete) && does_work_of(job, spec)
+        })
+    };
+    match spec.work {
+        Work::Eval(EvalSpec { result_of: Some(evaluated), .. }) => {
+            state.lists().evaluations_of(evaluated).find(is_done)
+        }
+        _ => state.results().into_iter().find(is_done),
+    }
+}
+
+/// Returns a job of `job resume` that does the work of `spec` now, outside every sweep and pipeline.
+fn resumed_job(state: &State, spec: &JobSpec) -> Option<JobId> {
+    let phases = [JobPhase::Queued, JobPhase::Assigned, JobPhase::Running];
+    let unended = phases.into_iter().flat_map(|phase| state.in_phase(phase));
+    let mut resumed =
+        unended.filter_map(|id| state.job(id)).filter(|job| job.resumed_from.is_some());
+    let is_free = |job: &Job| {
+        job.trial.is_none()
+            && !job.is_stopping()
+            && state.pipelines_with_job(job.id).next().is_none()
+    };
+    resumed.find(|job| is_free(job) && does_work_of(job, spec)).map(|job| job.id)
+}
+
+/// Returns the job that has come furthest with the work of `spec` before it ended, and its saved step.
+fn furthest_job<'a>(state: &'a State, spec: &JobSpec) -> Option<(u64, &'a Job)> {
+    if !spec.kind().resumes() {
+        return None;
+    }
+    let saved = state.jobs().filter_map(|job| Some((resumable_step(job)?, job)));
+    let equal = saved.filter(|(_, job)| !job.is_worker() && does_work_of(job, spec));
+    equal.max_by_key(|(step, _)| *step)
+}
+
+/// Returns the beginning of a stage with this sweep. It prefers an earlier sweep that lacks nothing, then the
+/// one with the most steps that it can complete, and then one that has only lost trials.
+pub(super) fn sweep_beginning(
+    state: &State,
+    spec: SweepSpec,
+    is_all_tested: bool,
+    level: u32,
+) -> Beginning<'_> {
+    let reuse = |earlier: &EarlierSweep<'_>| {
+        let stage = Stage::Sweep { sweep: earlier.spec.name.clone(), reused: true };
+        Beginning::Plain(StageStart::Reuse { stage })
+    };
+    let (unfinished, finished): (Vec<_>, Vec<_>) = EarlierSweep::all(state, &spec, is_all_tested)
+        .into_iter()
+        .partition(EarlierSweep::has_work_left);
+    if let Some(whole) = finished.iter().find(|it| it.is_usable(state)) {
+        return reuse(whole);
+    }
+    let with_losses = unfinished.iter().find(|it| it.is_usable(state)).map(reuse);
+    let takes_over = level >= PipelineOperation::LEVEL;
+    let steps = |earlier: &EarlierSweep<'_>| earlier.kept_steps(state).iter().sum::<u64>();
+    let can_run_again = |earlier: &EarlierSweep<'_>| {
+        let is_stopped =
+            earlier.sweep.phase.is_final() && state.is_stopped_sweep(&earlier.spec.name);
+        let is_worth_it = !earlier.sweep.phase.is_final() || steps(earlier) > 0;
+        (takes_over || (is_stopped && level >= GroupStop::LEVEL))
+            && is_worth_it
+            && state.running_pipeline_with(earlier.sweep).is_none()
+    };
+    match unfinished.into_iter().filter(can_run_again).max_by_key(steps) {
+        Some(earlier) if takes_over => Beginning::TakeOver(Box::new(earlier)),
+        Some(earlier) => Beginning::Continue(Box::new(earlier)),
+        None => with_losses
+            .unwrap_or_else(|| Beginning::Plain(StageStart::Sweep { spec: Box::new(spec) })),
+    }
+}

@@ -1,0 +1,110 @@
+//! Decisions of the leader about pipelines, and views of them.
+//!
+//! ```text
+//!   steps ─▶ outcome of each stage ─▶ start: its job or sweep, with the results that it needs
+//!                                       ├─▶ earlier: reuse, resume or take over what counts
+//!                                       └─▶ tests: one stage for each trial
+//! ```
+
+mod earlier;
+mod outcome;
+mod start;
+mod tests_of_trials;
+mod view;
+
+use fleetune_shared::{PipelinePhase, StagePhase, SweepPhase};
+
+pub(crate) use earlier::Beginning;
+pub(crate) use start::planned_beginnings;
+pub(crate) use tests_of_trials::check_templates;
+pub use view::view;
+
+use self::outcome::outcome;
+use self::start::Starter;
+use crate::state::log::operation::Operation;
+use crate::state::pipeline_control::PipelineOperation;
+use crate::state::{Command, Phase, Pipeline, Stage, StageStart, State};
+
+/// Content of one entry of the log. The command is `Clock` if the operation stands alone.
+type Step = (Command, Option<Operation>);
+
+/// Returns the commands that begin stages and end pipelines.
+#[must_use]
+pub fn decide(state: &State, now_ms: u64) -> Vec<Command> {
+    let plain = steps(state, 0, now_ms).into_iter().filter(|(_, operation)| operation.is_none());
+    plain.map(|(command, _)| command).collect()
+}
+
+/// Returns the steps that begin stages and end pipelines, in a fleet whose members all read `level`.
+pub(crate) fn steps(state: &State, level: u32, now_ms: u64) -> Vec<Step> {
+    let of_pipeline = |pipeline| steps_of(state, pipeline, level, now_ms);
+    state.running_pipelines().flat_map(of_pipeline).collect()
+}
+
+fn has_failed(phase: StagePhase) -> bool {
+    matches!(phase, StagePhase::Failed | StagePhase::Skipped)
+}
+
+fn steps_of(state: &State, pipeline: &Pipeline, level: u32, now_ms: u64) -> Vec<Step> {
+    let name = &pipeline.spec.name;
+    let end = |phase| vec![(Command::EndPipeline { pipeline: name.clone(), phase, now_ms }, None)];
+    let phases = Vec::from_iter(pipeline.stages.iter().map(|stage| outcome(state, stage).0));
+    let shown = state.shown_stages(pipeline);
+    let has_phase = |phase: StagePhase| shown.iter().any(|index| phases[*index] == phase);
+    if state.is_stopping_pipeline(name) {
+        if has_phase(StagePhase::Running) {
+            return Vec::new();
+        }
+        // If each stage has begun and has kept its work, the pipeline ends as usual.
+        if shown.iter().any(|index| is_left_undone(state, &pipeline.stages[*index])) {
+            return end(PipelinePhase::Cancelled);
+        }
+    }
+    if !has_phase(StagePhase::Waiting) && !has_phase(StagePhase::Running) {
+        let is_failure = shown.iter().any(|index| has_failed(phases[*index]));
+        return end(if is_failure { PipelinePhase::Failed } else { PipelinePhase::Succeeded });
+    }
+    let waiting = shown.iter().copied().filter(|index| phases[*index] == StagePhase::Waiting);
+    waiting.filter_map(|index| begin(state, pipeline, (index, &phases), level, now_ms)).collect()
+}
+
+/// Returns the step that begins or skips a waiting stage; `None` until the stages that it needs have ended.
+fn begin(
+    state: &State,
+    pipeline: &Pipeline,
+    (index, phases): (usize, &[StagePhase]),
+    level: u32,
+    now_ms: u64,
+) -> Option<Step> {
+    let needs = pipeline.spec.stages[index].needs.iter();
+    let needs = Vec::from_iter(needs.flat_map(|it| state.stages_for(pipeline, it.stage as usize)));
+    let has_succeeded =
+        |need: &usize| matches!(phases[*need], StagePhase::Succeeded | StagePhase::Reused);
+    let beginning = if let Some(failed) = needs.iter().find(|need| has_failed(phases[**need])) {
+        let failed = &pipeline.spec.stages[*failed].name;
+        let message = format!("it needs `{failed}`, which did not succeed");
+        Beginning::Plain(StageStart::Skip { message })
+    } else if !needs.iter().all(has_succeeded) {
+        return None;
+    } else if let Some(tests) = state.tests_at(pipeline, index) {
+        let added = tests_of_trials::next_tests(state, pipeline, index, tests);
+        let operation = Operation::PipelineControl(PipelineOperation::AddTests(Box::new(added)));
+        return Some((Command::Clock { now_ms }, Some(operation)));
+    } else {
+        let tests = state.trial_tests(pipeline).iter().map(|it| &it.tests).collect();
+        Starter { state, pipeline: &pipeline.spec, tests, level }.begin(&pipeline.stages, index)
+    };
+    Some(beginning.into_step(state, &pipeline.spec.name, index as u32, now_ms))
+}
+
+/// Returns whether a stage of a stopped pipeline never began, or was cancelled.
+fn is_left_undone(state: &State, stage: &Stage) -> bool {
+    match stage {
+        Stage::Waiting => true,
+        Stage::Skipped { .. } => false,
+        Stage::Job { job, .. } => state.job(*job).is_some_and(|it| it.phase == Phase::Cancelled),
+        Stage::Sweep { sweep, .. } => {
+            state.sweep(sweep).is_some_and(|it| it.phase == SweepPhase::Cancelled)
+        }
+    }
+}

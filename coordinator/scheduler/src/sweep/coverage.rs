@@ -1,0 +1,121 @@
+//! Whether the trials of a sweep count for another specification. Reuse, continuation and extension ask here.
+
+use fleetune_shared::SweepSpec;
+use fleetune_shared::internal::{JobInputs, RecipeKeys, recipe_of_sweep};
+use fleetune_shared::recipe::keys::Key;
+
+use super::search::Search;
+use crate::same_result::{is_respelled, keys_of_result};
+use crate::state::Sweep;
+
+/// Reason why the trials of a sweep do not count.
+#[derive(Debug)]
+pub(super) enum Difference {
+    Key(&'static str),
+    /// The seeds of a mean differ.
+    Seeds,
+    /// The new grid has other keys, or lacks values.
+    Grid,
+    /// A search other than a grid has other parameters.
+    Space,
+    /// The new search has fewer trials.
+    Size,
+    /// Name of a file that differs.
+    File(String),
+}
+
+/// Specification of a sweep with its validated search.
+pub(super) struct Searched<'a> {
+    pub(super) spec: &'a SweepSpec,
+    pub(super) recipe: RecipeKeys,
+    pub(super) search: Search,
+}
+
+impl<'a> Searched<'a> {
+    pub(super) fn of(spec: &'a SweepSpec) -> Result<Self, String> {
+        let recipe = recipe_of_sweep(spec);
+        let search = Search::of_keys(&recipe).map_err(|error| error.to_string())?;
+        Ok(Self { spec, recipe, search })
+    }
+
+    /// Returns the `keys` whose values differ in `later`, apart from the searched values and the spelling of
+    /// paths. A key without an effect in the recipe may have one in a trial, so keys count as written.
+    pub(super) fn changed_keys(
+        &self,
+        later: &Self,
+        keys: impl Iterator<Item = &'static Key>,
+    ) -> Vec<&'static Key> {
+        let [mut then, now] = [self, later].map(|it| without_values(it.recipe.clone()));
+        // The leader fills in this key only in an upgraded fleet, and an upgrade repeats no work.
+        if then.sweep_prune_by_loss.is_none() || now.sweep_prune_by_loss.is_none() {
+            then.sweep_prune_by_loss = now.sweep_prune_by_loss;
+        }
+        let [before, after] =
+            [self, later].map(|it| it.spec.inputs.first().map_or(&[][..], |it| &it.files));
+        let is_changed = |key: &&Key| {
+            then.differs_in(&now, key) && !is_respelled(key, (&then, before), (&now, after))
+        };
+        keys.filter(is_changed).collect()
+    }
+
+    /// Checks that `later` would train the trials of `sweep`, which has this specification, in the same way.
+    pub(super) fn require_same_trials(
+        &self,
+        sweep: &Sweep,
+        later: &Self,
+    ) -> Result<(), Difference> {
+        if let Some(key) = self.changed_keys(later, keys_of_result()).first() {
+            return Err(Difference::Key(key.name()));
+        }
+        for trial in &sweep.trials {
+            let [then, now] = [self, later].map(|it| {
+                JobInputs(it.spec.inputs_of(&trial.values).map_or(&[][..], |it| &it.files))
+            });
+            if let Some(input) = then.difference(now) {
+                let name = input.file.name.as_str().rsplit('/').next().unwrap_or_default();
+                return Err(Difference::File(name.into()));
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that the search of `wider` has all of this one.
+    pub(super) fn require_covered_by(&self, wider: &Self) -> Result<(), Difference> {
+        let (before, after) = (&self.search, &wider.search);
+        let is_grid = before.grid_size().is_some() && after.grid_size().is_some();
+        let [then, now] = [self, wider].map(|it| it.recipe.sweep.as_ref().map(|it| &it.parameters));
+        if !is_grid && then != now {
+            Err(Difference::Space)
+        } else if before.seeds != after.seeds {
+            Err(Difference::Seeds)
+        } else if !after.covers(before) {
+            Err(Difference::Grid)
+        } else if after.trials_max < before.trials_max {
+            Err(Difference::Size)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Returns the search with the begun trials of `sweep` at the start of its grid.
+    pub(super) fn search_after(&self, sweep: &Sweep) -> Search {
+        let mut search = self.search.clone();
+        search.begin_grid_with(sweep.trials.iter().map(|trial| &trial.values));
+        search
+    }
+
+    /// Returns how many trials `sweep` has at its end with this specification and `added` further trials.
+    pub(super) fn count_trials(&self, sweep: &Sweep, added: u64) -> u64 {
+        let search = self.search_after(sweep);
+        search.trials_wanted(added).min(search.grid_size().unwrap_or(u64::MAX))
+    }
+}
+
+/// Removes all that more values or trials may change from the recipe of a sweep.
+fn without_values(mut recipe: RecipeKeys) -> RecipeKeys {
+    if let Some(sweep) = &mut recipe.sweep {
+        sweep.parameters.clear();
+        (sweep.max_trials, sweep.max_concurrent) = (None, None);
+    }
+    recipe.with_visions(Vec::new())
+}

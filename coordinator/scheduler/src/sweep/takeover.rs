@@ -1,0 +1,221 @@
+//! What the stage of a pipeline can use of an earlier sweep, and what that sweep still lacks.
+//!
+//! Take a grid whose pipeline was stopped in its second trial, and whose file has gained a third value
+//! since. The stage keeps the first trial, resumes the second and adds the third.
+
+use fleetune_shared::internal::Standings;
+use fleetune_shared::recipe::SweepStrategy;
+use fleetune_shared::{AgentName, StageWork, SweepPhase, SweepSpec, TrainSummary};
+
+use super::control::open_gaps;
+use super::coverage::Searched;
+use super::population::has_evolved;
+use super::search::Search;
+use super::trial_job;
+use crate::same_result::{resumable_step, resuming};
+use crate::state::pipeline_control::{ResumedTrial, TrialRepeat};
+use crate::state::{Job, Phase, Stage, State, Sweep, SweepTrial};
+
+/// Reason why a trial is trained again or further.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Lack {
+    /// It was stopped before its end.
+    Steps,
+    /// It has failed or was cancelled, and no other trial has made up for it.
+    Result,
+    /// It is complete, but later stages need its weights, which were removed.
+    Files,
+}
+
+/// Sweep whose trials count for a stage. It has ended, or a user has let it run again after its pipeline.
+pub(crate) struct EarlierSweep<'a> {
+    pub(crate) sweep: &'a Sweep,
+    /// Specification of the stage under the sweep's name.
+    pub(crate) spec: SweepSpec,
+    /// Trials beyond those of that specification, which extensions have added.
+    pub(crate) trials_added: u64,
+    search: Search,
+    /// Whether the stage has trials that the sweep never had.
+    is_wider: bool,
+    /// Lack of each trial.
+    lacks: Vec<Option<Lack>>,
+}
+
+impl<'a> EarlierSweep<'a> {
+    /// Returns the sweeps of the same user whose trials count for `spec`, sorted by name.
+    pub(crate) fn all(state: &'a State, spec: &SweepSpec, is_all_tested: bool) -> Vec<Self> {
+        let is_candidate = |sweep: &&Sweep| {
+            sweep.spec.user == spec.user
+                && (sweep.phase.is_final() || runs_again(state, sweep))
+                && sweep.spec.dtype_for == spec.dtype_for
+        };
+        let candidates = state.sweeps().filter(is_candidate);
+        candidates.filter_map(|sweep| Self::of(state, sweep, spec, is_all_tested)).collect()
+    }
+
+    fn of(state: &State, sweep: &'a Sweep, spec: &SweepSpec, is_all_tested: bool) -> Option<Self> {
+        let spec = with_files_of(sweep, spec);
+        let (before, after) = (Searched::of(&sweep.spec).ok()?, Searched::of(&spec).ok()?);
+        // A sweep that a user has extended still counts for the stage that it was begun for.
+        let covers = |earlier: &Searched<'_>| earlier.require_covered_by(&after).is_ok();
+        let of_stage = || Searched::of(spec_of_stage(state, sweep)?).ok();
+        if !covers(&before) && !of_stage().is_some_and(|it| covers(&it)) {
+            return None;
+        }
+        before.require_same_trials(sweep, &after).ok()?;
+        let trials_added = trials_beyond(sweep, &before, &after);
+        let is_wider = after.count_trials(sweep, trials_added)
+            > before.count_trials(sweep, sweep.trials_added);
+        let search = after.search;
+        if is_wider && search.strategy == SweepStrategy::Pbt && has_evolved(sweep) {
+            return None;
+        }
+        let lacks = lacks(state, sweep, &search, is_all_tested);
+        Some(Self { sweep, spec, trials_added, search, is_wider, lacks })
+    }
+
+    /// Returns whether the stage can pass on its results as they are. It may have lost trials.
+    pub(crate) fn is_usable(&self, state: &State) -> bool {
+        self.sweep.phase == SweepPhase::Ended
+            && !self.is_wider
+            && self.lacks.iter().flatten().all(|lack| *lack == Lack::Result)
+            && state
+                .best_trial(self.sweep)
+                .and_then(|it| state.job(it))
+                .is_some_and(Job::has_result)
+    }
+
+    /// Returns whether it would train anything if it ran again.
+    pub(crate) fn has_work_left(&self) -> bool {
+        self.sweep.phase != SweepPhase::Ended
+            || self.is_wider
+            || self.lacks.iter().any(Option::is_some)
+    }
+
+    /// Returns the steps of each trial that need not be trained again.
+    pub(crate) fn kept_steps(&self, state: &State) -> Vec<u64> {
+        let steps = |(trial, lack): (&SweepTrial, &Option<Lack>)| match lack {
+            None => trial.results.last().filter(|it| it.value.is_some()).map(|it| it.step),
+            Some(_) => resumable_step(state.job(trial.job?)?),
+        };
+        self.sweep.trials.iter().zip(&self.lacks).filter_map(steps).collect()
+    }
+
+    /// Returns the trials that are trained again or further.
+    pub(crate) fn repeats(&self, state: &State) -> Vec<TrialRepeat> {
+        let mut repeats = Vec::new();
+        for ((number, trial), lack) in (0..).zip(&self.sweep.trials).zip(&self.lacks) {
+            let Some(lack) = *lack else { continue };
+            let resumed = self.resumed(state, number, trial).map(Box::new);
+            // A complete trial has earned its place, so it is not pruned on its way.
+            let rung = if resumed.is_some() || lack == Lack::Files { trial.rung } else { 0 };
+            repeats.push(TrialRepeat { trial: number, rung, resumed });
+        }
+        repeats
+    }
+
+    fn resumed(&self, state: &State, number: u64, trial: &SweepTrial) -> Option<ResumedTrial> {
+        let earlier = state.job(trial.job?)?;
+        let step = resumable_step(earlier)?;
+        let spec =
+            resuming(earlier, trial_job::spec(state, &self.spec, number, &trial.values).ok()?);
+        // A trial that begins again is excluded with the reason, where a job would wait for ever.
+        if state.refuses_as_unfit(&spec) {
+            return None;
+        }
+        let pause_at = trial_job::target_rung(&self.search, trial.rung as usize).pause_at;
+        Some(ResumedTrial {
+            from: earlier.id,
+            spec,
+            pause_at,
+            pause: pause_of(earlier, trial, step),
+        })
+    }
+}
+
+/// Returns whether the sweep of an earlier pipeline runs again, such as after `sweep retry`. A trial that is
+/// being stopped would stay unfinished, so the sweep must have none.
+fn runs_again(state: &State, sweep: &Sweep) -> bool {
+    let mut jobs = sweep.trials.iter().filter_map(|trial| state.job(trial.job?));
+    state.pipelines_with_sweep(&sweep.spec.name).next().is_some() && !jobs.any(Job::is_stopping)
+}
+
+/// Returns the agent and the totals of a trial's pause, if its checkpoint at `step` is that of the pause.
+fn pause_of(job: &Job, trial: &SweepTrial, step: u64) -> Option<(AgentName, Box<TrainSummary>)> {
+    job.pause_at()?;
+    let result = trial.results.last().filter(|it| it.rung == trial.rung)?;
+    let summary = match &job.phase {
+        _ if step < job.steps_to_run(job.steps_total)? => return None,
+        Phase::Succeeded { summary, .. } => (**summary).clone(),
+        _ => TrainSummary { steps: step, ..TrainSummary::default() },
+    };
+    Some((job.agent()?.clone(), Box::new(TrainSummary { eval_metric: result.value, ..summary })))
+}
+
+/// Returns `spec` under the name of `sweep`, with the files of the trials that only an extension has brought.
+fn with_files_of(sweep: &Sweep, spec: &SweepSpec) -> SweepSpec {
+    let mut spec = SweepSpec { name: sweep.spec.name.clone(), ..spec.clone() };
+    for trial in &sweep.trials {
+        if spec.inputs_of(&trial.values).is_none() {
+            spec.inputs.extend(sweep.spec.inputs_of(&trial.values).cloned());
+        }
+    }
+    spec
+}
+
+/// Returns the specification with which the latest pipeline has begun a sweep or taken it over.
+fn spec_of_stage<'a>(state: &'a State, sweep: &Sweep) -> Option<&'a SweepSpec> {
+    let own = Stage::Sweep { sweep: sweep.spec.name.clone(), reused: false };
+    let pipelines = state.pipelines_with_sweep(&sweep.spec.name);
+    let owners = pipelines.filter(|it| state.sweep_of_stage(it, &own).is_some());
+    let stages = owners.filter_map(|it| Some((it, it.stages.iter().position(|it| *it == own)?)));
+    let (latest, stage) = stages.max_by_key(|(pipeline, _)| pipeline.submitted_ms)?;
+    match &latest.spec.stages[stage].work {
+        StageWork::Sweep { spec } => Some(spec),
+        StageWork::Job { .. } => None,
+    }
+}
+
+/// Returns the `trials_added` with which `sweep` keeps the trials of its extensions under `after`.
+fn trials_beyond(sweep: &Sweep, before: &Searched<'_>, after: &Searched<'_>) -> u64 {
+    if after.search.grown_max.is_some() {
+        return sweep.trials_added;
+    }
+    let sizes = after.search_after(sweep).grid_size().zip(after.search.grid_size());
+    let outside_grid = sizes.map_or(0, |(with_begun, own)| with_begun - own);
+    let wanted = before.count_trials(sweep, sweep.trials_added);
+    outside_grid.max(wanted.saturating_sub(after.search.trials_max))
+}
+
+fn lacks(state: &State, sweep: &Sweep, search: &Search, is_all_tested: bool) -> Vec<Option<Lack>> {
+    let gaps = open_gaps(state, sweep);
+    let lack = |(number, trial): (usize, &SweepTrial)| {
+        let was_stopped = match trial.job.map(|job| state.job(job)) {
+            Some(Some(job)) => job.was_stopped(),
+            // Only a job tells of its stop. Without the job, the phase of the sweep and the rung do.
+            Some(None) => state.final_result(trial).is_some_and(|result| {
+                sweep.phase == SweepPhase::Cancelled
+                    || result.rung as usize + 1 < search.rungs.len()
+            }),
+            None => false,
+        };
+        if was_stopped { Some(Lack::Steps) } else { gaps.contains(&number).then_some(Lack::Result) }
+    };
+    let mut lacks = Vec::from_iter(sweep.trials.iter().enumerate().map(lack));
+    let mut kept: Standings = state.standings(sweep);
+    let is_stored = |number: usize| {
+        sweep.trials[number].job.and_then(|job| state.job(job)).is_some_and(Job::has_result)
+    };
+    // A trial that is trained again may end worse, and the next best is then needed too.
+    loop {
+        for (result, lack) in kept.results.iter_mut().zip(&lacks) {
+            result.take_if(|_| lack.is_some());
+        }
+        let mut lost = State::needed_trials(&kept, true, is_all_tested);
+        lost.retain(|number| kept.results[*number].is_some() && !is_stored(*number));
+        if lost.is_empty() {
+            return lacks;
+        }
+        lost.into_iter().for_each(|number| lacks[number] = Some(Lack::Files));
+    }
+}

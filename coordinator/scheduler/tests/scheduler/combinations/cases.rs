@@ -1,0 +1,165 @@
+//! Single combinations, each with what exactly follows. The promises hold in each too.
+
+use std::collections::BTreeSet;
+
+use fleetune_scheduler::internal::pipelines::pipeline_with_tests;
+use fleetune_scheduler::state::{Job, Report};
+use fleetune_shared::internal::{Ending, GroupKind, HasKind};
+use fleetune_shared::{FailureKind, JobId, JobSelection, StagePhase};
+
+use super::lab::Lab;
+use super::promises::{measures_base, tests_of};
+use super::study::Study;
+
+fn begun(study: Study) -> Lab {
+    let mut lab = Lab::new(study, 0);
+    lab.submit();
+    lab.work_until(|lab| lab.sweep().is_some());
+    lab
+}
+
+fn names(lab: &Lab) -> Vec<String> {
+    lab.view().stages.into_iter().map(|stage| stage.name).collect()
+}
+
+fn trial_jobs(lab: &Lab) -> Vec<JobId> {
+    lab.sweep().unwrap().trials.iter().filter_map(|trial| trial.job).collect()
+}
+
+/// Submits the file again, and returns the trainings that this creates.
+fn submit_again(lab: &mut Lab) -> Vec<Job> {
+    let before = lab.state().last_job();
+    lab.submit();
+    lab.finish();
+    assert_eq!(lab.ending(), Some(Ending::Complete));
+    lab.state().jobs().filter(|job| job.id > before && job.spec.kind().trains()).cloned().collect()
+}
+
+#[test]
+fn a_value_that_is_added_during_the_run_is_tested_after_a_clean_up() {
+    let mut lab = begun(Study::new("grid", 3));
+    assert_eq!(names(&lab), ["sft", "search", "test"]);
+    lab.extend().unwrap();
+    lab.work_until(|lab| {
+        trial_jobs(lab).iter().any(|job| lab.state().job(*job).unwrap().has_result())
+    });
+    lab.clean_up().unwrap();
+    lab.finish();
+    assert_eq!(lab.ending(), Some(Ending::Complete));
+    assert_eq!(names(&lab), ["sft", "search", "test-1", "test-2", "test-3", "test-4"]);
+}
+
+#[test]
+fn the_base_has_its_row_although_the_first_trial_fails_and_only_that_trial_runs_again() {
+    let mut lab = begun(Study::new("grid", 3));
+    let (kind, message) = (FailureKind::Input, "bad".into());
+    lab.report(trial_jobs(&lab)[0], Report::Failed { kind, message, vram_bytes_peak: None });
+    lab.finish();
+    assert_eq!(
+        (lab.ending(), lab.view().stages[2].phase),
+        (Some(Ending::Failed), StagePhase::Skipped)
+    );
+    let with_base =
+        trial_jobs(&lab).into_iter().map(|job| tests_of(&lab, job).into_iter().any(measures_base));
+    assert_eq!(Vec::from_iter(with_base), [false, true, false]);
+    assert_eq!(submit_again(&mut lab).len(), 1);
+}
+
+#[test]
+fn a_removed_adapter_is_trained_again_only_if_a_stage_needs_it() {
+    for (tests_all, trained) in [(true, 1), (false, 0)] {
+        let mut lab = begun(Study { tests_all, ..Study::new("grid", 3) });
+        lab.finish();
+        let jobs = [trial_jobs(&lab)[2]].into();
+        lab.remove_files(&JobSelection { jobs, ..JobSelection::default() }).unwrap();
+        assert_eq!(submit_again(&mut lab).len(), trained);
+    }
+}
+
+#[test]
+fn a_file_with_one_more_trial_and_renamed_rows_trains_only_that_trial() {
+    for strategy in ["grid", "random", "asha"] {
+        let mut lab = begun(Study::new(strategy, 3));
+        lab.finish();
+        (lab.study.size, lab.study.rows) = (4, "other.jsonl".into());
+        let trained = submit_again(&mut lab);
+        assert_eq!(
+            Vec::from_iter(trained.iter().map(|job| job.trial.unwrap().number)),
+            [3],
+            "{strategy}"
+        );
+    }
+}
+
+#[test]
+fn a_stopped_search_resumes_each_trial_and_finds_the_winner_of_a_calm_run() {
+    for strategy in ["asha", "hyperband", "pbt"] {
+        let winner = |lab: &Lab| lab.details(lab.sweep().unwrap()).best().unwrap().values.clone();
+        let mut calm = begun(Study::new(strategy, 9));
+        calm.finish();
+        let mut lab = begun(Study::new(strategy, 9));
+        lab.work_until(|lab| {
+            lab.sweep().unwrap().trials.iter().filter(|it| !it.results.is_empty()).count() >= 5
+        });
+        lab.stop(GroupKind::Pipeline, lab.run.0.clone());
+        lab.finish();
+        let saved = trial_jobs(&lab)
+            .into_iter()
+            .filter(|job| lab.state().job(*job).unwrap().resumable_checkpoint().is_some());
+        let saved = BTreeSet::from_iter(saved);
+        assert!(saved.len() >= 3, "{strategy}");
+        let resumed = submit_again(&mut lab).into_iter().filter_map(|job| job.resumed_from);
+        assert_eq!(BTreeSet::from_iter(resumed), saved, "{strategy}");
+        assert_eq!(winner(&lab), winner(&calm), "{strategy}");
+    }
+}
+
+#[test]
+fn a_stopped_job_continues_or_is_awaited_if_its_user_has_resumed_it() {
+    for is_resumed in [false, true] {
+        let mut lab = Lab::new(Study::new("grid", 1), 0);
+        lab.submit();
+        lab.turn(|_| false);
+        lab.stop(GroupKind::Pipeline, lab.run.0.clone());
+        lab.finish();
+        if is_resumed {
+            lab.resume(JobId(1)).unwrap();
+        }
+        submit_again(&mut lab);
+        assert_eq!(lab.view().stages[0].job, Some(JobId(2)));
+        assert_eq!(lab.state().job(JobId(2)).unwrap().resumed_from, Some(JobId(1)));
+    }
+}
+
+#[test]
+fn a_fleet_with_an_older_member_keeps_the_finished_trials_of_a_stopped_sweep() {
+    let mut lab = begun(Study { tests_all: false, ..Study::new("grid", 4) });
+    lab.level = 5;
+    lab.work_until(|lab| {
+        trial_jobs(lab).iter().any(|job| lab.state().job(*job).unwrap().has_result())
+    });
+    lab.stop(GroupKind::Pipeline, lab.run.0.clone());
+    lab.finish();
+    let trained = submit_again(&mut lab);
+    assert_eq!(Vec::from_iter(trained.iter().map(|job| job.trial.unwrap().number)), [3]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn one_stage_tests_more_trials_than_a_file_may_have_stages() {
+    let mut lab = begun(Study::new("grid", 150));
+    lab.finish();
+    assert_eq!((lab.ending(), names(&lab).len()), (Some(Ending::Complete), 152));
+    assert_eq!(names(&lab)[151], "test-150");
+}
+
+#[test]
+fn a_template_must_evaluate_a_sweep() {
+    let lab = Lab::new(Study::new("grid", 3), 0);
+    for stage in [0, 1, 9] {
+        let (spec, mut tests) = lab.study.pipeline();
+        tests[0].templates[0].stage = stage;
+        let refusal = pipeline_with_tests(lab.state(), spec, &tests).unwrap_err().to_string();
+        assert!(refusal.contains("`trials: all`"), "{refusal}");
+    }
+}
