@@ -18,19 +18,25 @@ pub(crate) fn keys_of_result() -> impl Iterator<Item = &'static Key> {
     })
 }
 
-/// Returns whether two values of a key differ at most in how they name files, such as `job:sft` and `job:7`.
-/// The caller compares the inputs.
-pub(crate) fn is_respelled(key: &Key, a: Written<'_>, b: Written<'_>) -> bool {
+/// Returns whether a key makes two trainings differ, given whether its value `differs` as it is spelled. `job:sft`
+/// and `job:7` may name the same files, which the caller compares.
+pub(crate) fn is_changed(key: &Key, differs: bool, a: Written<'_>, b: Written<'_>) -> bool {
+    let is_rewards = key.name() == "rewards";
+    if !is_rewards && !key.has(Fact::Path) {
+        return differs;
+    }
+    // Two reward models may have exchanged their contents, which the list of all files does not show.
+    let may_differ = differs || (is_rewards && !a.0.differs_in(b.0, key));
     let [a, b] = [a, b].map(|(recipe, inputs)| {
         let mut value = recipe.written(key)?;
-        match key.name() {
-            _ if key.has(Fact::Path) => erase_paths(&mut value),
-            "rewards" => name_models_by_content(&mut value, JobInputs(inputs)),
-            _ => return None,
+        if is_rewards {
+            name_models_by_content(&mut value, JobInputs(inputs));
+        } else {
+            erase_paths(&mut value);
         }
         Some(value)
     });
-    a.is_some() && a == b
+    may_differ && a != b
 }
 
 /// Empties each path but those with a split or a slice, which choose among the rows of their files.
@@ -59,8 +65,7 @@ pub(crate) fn changed_keys<'a>(
 ) -> Option<impl Iterator<Item = &'static Key> + use<'a>> {
     let [then, now] = [a.recipe()?, b.recipe()?].map(|recipe| recipe.clone().as_run_on(&b.model));
     Some(keys_of_result().filter(move |key| {
-        key.differs(&then, &now)
-            && !is_respelled(key, (then.keys(), &a.inputs), (now.keys(), &b.inputs))
+        is_changed(key, key.differs(&then, &now), (then.keys(), &a.inputs), (now.keys(), &b.inputs))
     }))
 }
 
@@ -92,10 +97,10 @@ pub(crate) fn resumable_step(job: &Job) -> Option<u64> {
     job.resumable_checkpoint().filter(|_| !is_doomed).map(|checkpoint| checkpoint.step)
 }
 
-/// Returns `spec` as the job that continues `earlier`. It keeps what the earlier job has changed after it ran
-/// out of memory, if the checkpoint depends on that.
+/// Returns `spec` as the job that continues the trial of `earlier`. It keeps the earlier recipe if the checkpoint
+/// depends on that, as after `job resume` of a trial that had run out of memory.
 pub(crate) fn resuming(earlier: &Job, spec: JobSpec) -> JobSpec {
-    let JobSpec { work, estimates, inputs, .. } = earlier.attempt_spec();
+    let JobSpec { work, estimates, inputs, .. } = earlier.spec.to_spec();
     let Work::Train { recipe: then } = &work else { return spec };
     match spec.recipe().map(|now| now.keys().check_resumes(then.keys(), Some(&spec.model))) {
         Some(Ok(())) => spec,

@@ -140,8 +140,10 @@ impl Leader {
         self.propose(&coordinator.state(|state| coordinator.gateways.stops(state, now_ms))).await;
         self.end_stopped_jobs(now_ms).await;
         workers::join(&coordinator, now_ms).await;
+        let last_job = coordinator.state(fleetune_scheduler::state::State::last_job);
         self.propose(&stages::advance(&coordinator, now_ms).await).await;
         self.propose(&coordinator.state(|state| sweep::decide(state, now_ms))).await;
+        stages::inherit_journals(&coordinator, last_job).await;
         self.notifier.check_sweeps(&coordinator);
         if let Err(error) = self.watch_agents().await {
             tracing::warn!(%error, "the history of agents did not reach the log");

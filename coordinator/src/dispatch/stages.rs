@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use fleetune_scheduler::internal::pipelines::steps;
-use fleetune_scheduler::state::{Command, State};
+use fleetune_scheduler::internal::pipelines::{resumed_by_leader, steps};
+use fleetune_scheduler::state::Command;
 use fleetune_shared::JobId;
 
 use super::planned::{Proposed, propose};
@@ -12,11 +12,10 @@ use crate::tasks::spawn_blocking;
 
 /// Decides about the running pipelines. Proposes the steps with an operation, and returns the commands for all
 /// else.
-pub(super) async fn advance(coordinator: &Arc<Coordinator>, now_ms: u64) -> Vec<Command> {
+pub(super) async fn advance(coordinator: &Coordinator, now_ms: u64) -> Vec<Command> {
     let level = coordinator.level();
     let planned = coordinator.state(|state| steps(state, level, now_ms));
     let (mut commands, mut has_changed) = (Vec::new(), false);
-    let last_job = coordinator.state(State::last_job);
     for (command, operation) in planned {
         let Some(operation) = operation else {
             commands.push(command);
@@ -25,25 +24,21 @@ pub(super) async fn advance(coordinator: &Arc<Coordinator>, now_ms: u64) -> Vec<
         let entry = operation.beside(coordinator.entry(command));
         has_changed |= propose(coordinator, "a planned stage", &entry).await == Proposed::Applied;
     }
-    if !has_changed {
-        return commands;
-    }
-    let leader = Arc::clone(coordinator);
-    if let Err(error) = spawn_blocking(move || inherit_journals(&leader, last_job)).await {
-        tracing::warn!(%error, "a resumed stage lacks the metrics of its earlier steps");
-    }
     // A command may reuse a sweep that now runs again. The next round follows at once.
-    Vec::new()
+    if has_changed { Vec::new() } else { commands }
 }
 
 /// Gives the jobs of stages and trials after `last_job` the metrics of the jobs that they resume.
-fn inherit_journals(coordinator: &Coordinator, last_job: JobId) {
-    let resumed: Vec<_> = coordinator.state(|state| {
-        let new = state.jobs().rev().take_while(|job| job.id > last_job);
-        new.filter_map(|job| Some((job.id, job.resumed_from?, job.checkpoint.as_ref()?.step)))
-            .collect()
-    });
-    for (id, from, step) in resumed {
-        coordinator.inherit_journal(id, from, step);
+pub(super) async fn inherit_journals(coordinator: &Arc<Coordinator>, last_job: JobId) {
+    let resumed = coordinator.state(|state| resumed_by_leader(state, last_job));
+    if resumed.is_empty() {
+        return;
+    }
+    let leader = Arc::clone(coordinator);
+    let inherit = move || {
+        resumed.into_iter().for_each(|(id, from, step)| leader.inherit_journal(id, from, step));
+    };
+    if let Err(error) = spawn_blocking(inherit).await {
+        tracing::warn!(%error, "a resumed job lacks the metrics of its earlier steps");
     }
 }

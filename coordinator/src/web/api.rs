@@ -283,6 +283,12 @@ pub(super) async fn ask(
         let message = format!("{} results, expected 1 to {COMPARED_RESULTS_MAX}", jobs.len());
         return Err(Error::Invalid(message).into());
     }
+    let max_new_tokens = max_new_tokens.unwrap_or(ANSWER_TOKENS_MAX);
+    if !(1..=ANSWER_TOKENS_MAX).contains(&max_new_tokens) {
+        let message =
+            format!("`max_new_tokens` is {max_new_tokens}, expected 1 to {ANSWER_TOKENS_MAX}");
+        return Err(Error::Invalid(message).into());
+    }
     let row = format!("{}\n", json!({"question": question}));
     let mut data = Vec::new();
     for (file, content) in eval_setting_files(options.map(Value::Object), &[], false) {
@@ -299,11 +305,8 @@ pub(super) async fn ask(
             result.ok_or_else(|| Error::Invalid(format!("job {id} has no result")))?;
         let mut inputs = artifact.as_inputs(&inputs);
         inputs.extend(data.iter().cloned());
-        let work = Work::Eval(EvalSpec {
-            max_new_tokens: max_new_tokens.unwrap_or(ANSWER_TOKENS_MAX),
-            result_of: Some(id),
-            ..EvalSpec::default()
-        });
+        let work =
+            Work::Eval(EvalSpec { max_new_tokens, result_of: Some(id), ..EvalSpec::default() });
         let name = format!("answer of {name}").chars().take(100).collect();
         specs.push(JobSpec::new(name, work, inputs, model));
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use fleetune_spec::internal::EvalFile;
+use fleetune_spec::internal::vision::ImageProcessor;
 
 use super::job_inputs::JobInputs;
 use super::kind::InputKind;
@@ -43,13 +44,16 @@ impl<'a> JobInputs<'a> {
             && self.difference(wanted).is_none()
     }
 
-    /// Returns a hash that the evaluations of two adapters share if they ask their base alike.
+    /// Returns a hash that the evaluations of two adapters share if they measure the same base alike: it covers all
+    /// but the adapter's own weights and records.
     #[must_use]
     pub fn digest_of_base(self) -> Option<String> {
         self.digest_of(|input| {
             let name = input.file.name.as_str();
-            let shapes_prompts = name == model_files::PROMPTING || name.ends_with(".jinja");
-            input.role == InputRole::Model || (input.role == InputRole::Adapter && shapes_prompts)
+            let shapes_prompts = [model_files::PROMPTING, model_files::VOCABULARY].contains(&name)
+                || ImageProcessor::FILES.contains(&name)
+                || name.ends_with(".jinja");
+            input.role != InputRole::Adapter || shapes_prompts
         })
     }
 

@@ -147,6 +147,8 @@ impl<'a> WorkloadBuilder<'a> {
             goal.works.extend(work);
             awaited.push(work.map_or(after, |work| vec![work]));
         }
+        // The templates of `trials: all` share one name.
+        goal.left_out.dedup();
         match first_obstacle {
             Some(why) if goal.works.is_empty() => Err(why),
             _ => Ok(goal),

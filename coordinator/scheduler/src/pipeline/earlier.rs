@@ -4,7 +4,7 @@ use fleetune_shared::internal::{Ending, HasKind};
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{EvalSpec, JobId, JobSpec, SweepSpec, Work};
 
-use crate::same_result::{does_work_of, resumable_step, resuming};
+use crate::same_result::{does_work_of, resumable_step};
 use crate::state::group_stop::GroupStop;
 use crate::state::jobs::ending::HasEnding;
 use crate::state::log::operation::Operation;
@@ -105,13 +105,14 @@ pub(super) fn job_beginning<'a>(state: &State, spec: JobSpec, level: u32) -> Beg
     if let Some(job) = complete_job(state, &spec) {
         return Beginning::Plain(StageStart::Reuse { stage: Stage::Job { job, reused: true } });
     }
+    if !spec.kind().resumes() {
+        return Beginning::Plain(StageStart::Job { spec: Box::new(spec) });
+    }
     if let Some(job) = resumed_job(state, &spec) {
         return Beginning::Adopt(job);
     }
     match furthest_job(state, &spec).filter(|_| level >= PipelineOperation::LEVEL) {
-        Some((step, job)) => {
-            Beginning::Resume { spec: Box::new(resuming(job, spec)), from: job.id, step }
-        }
+        Some((step, job)) => Beginning::Resume { spec: Box::new(spec), from: job.id, step },
         None => Beginning::Plain(StageStart::Job { spec: Box::new(spec) }),
     }
 }
@@ -148,9 +149,6 @@ fn resumed_job(state: &State, spec: &JobSpec) -> Option<JobId> {
 
 /// Returns the job that has come furthest with the work of `spec` before it ended, and its saved step.
 fn furthest_job<'a>(state: &'a State, spec: &JobSpec) -> Option<(u64, &'a Job)> {
-    if !spec.kind().resumes() {
-        return None;
-    }
     let saved = state.jobs().filter_map(|job| Some((resumable_step(job)?, job)));
     let equal = saved.filter(|(_, job)| !job.is_worker() && does_work_of(job, spec));
     equal.max_by_key(|(step, _)| *step)

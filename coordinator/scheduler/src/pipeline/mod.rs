@@ -12,6 +12,8 @@ mod start;
 mod tests_of_trials;
 mod view;
 
+use std::collections::BTreeSet;
+
 use fleetune_shared::{PipelinePhase, StagePhase, SweepPhase};
 
 pub(crate) use earlier::Beginning;
@@ -38,7 +40,17 @@ pub fn decide(state: &State, now_ms: u64) -> Vec<Command> {
 /// Returns the steps that begin stages and end pipelines, in a fleet whose members all read `level`.
 pub(crate) fn steps(state: &State, level: u32, now_ms: u64) -> Vec<Step> {
     let of_pipeline = |pipeline| steps_of(state, pipeline, level, now_ms);
-    state.running_pipelines().flat_map(of_pipeline).collect()
+    let mut all = Vec::from_iter(state.running_pipelines().flat_map(of_pipeline));
+    // Only one stage may adopt a job. The others decide anew in the next round.
+    let mut adopted = BTreeSet::new();
+    all.retain(|(command, _)| match command {
+        Command::BeginStage {
+            start: StageStart::Reuse { stage: Stage::Job { job, reused: false } },
+            ..
+        } => adopted.insert(*job),
+        _ => true,
+    });
+    all
 }
 
 fn has_failed(phase: StagePhase) -> bool {
@@ -65,7 +77,10 @@ fn steps_of(state: &State, pipeline: &Pipeline, level: u32, now_ms: u64) -> Vec<
         return end(if is_failure { PipelinePhase::Failed } else { PipelinePhase::Succeeded });
     }
     let waiting = shown.iter().copied().filter(|index| phases[*index] == StagePhase::Waiting);
-    waiting.filter_map(|index| begin(state, pipeline, (index, &phases), level, now_ms)).collect()
+    let step = |index| begin(state, pipeline, (index, &phases), level, now_ms);
+    // All tests get their stages before any begins.
+    let mut templates = waiting.clone().filter(|index| state.tests_at(pipeline, *index).is_some());
+    templates.find_map(step).map_or_else(|| waiting.filter_map(step).collect(), |step| vec![step])
 }
 
 /// Returns the step that begins or skips a waiting stage; `None` until the stages that it needs have ended.

@@ -15,8 +15,8 @@ use crate::sweep::{display_values, job_name};
 
 /// Reason why the test of a failed or cancelled trial is skipped.
 pub(super) const INCOMPLETE_TRIAL: &str = "its trial is not complete";
-/// Number of stages in one entry of the log.
-const STAGES_AT_ONCE: usize = 100;
+/// Number of input files of the stages in one entry of the log, which is about 0.5 MB.
+const INPUTS_AT_ONCE: usize = 2_000;
 
 /// Checks that the templates of each of `tests` are stages that evaluate one sweep.
 pub(crate) fn check_templates(pipeline: &PipelineSpec, tests: &[TrialTests]) -> Result<(), String> {
@@ -45,12 +45,14 @@ pub(super) fn next_tests(
 ) -> AddedTests {
     let after = tests.stages.len();
     let all = tests_of(state, &pipeline.spec, &pipeline.stages, &tests.tests);
-    let is_last = all.len() <= after + STAGES_AT_ONCE;
+    let most_inputs = all.iter().map(|(spec, _)| spec.files().len()).fold(1, usize::max);
+    let count = INPUTS_AT_ONCE.div_ceil(most_inputs);
+    let is_last = all.len() <= after + count;
     let names = BTreeSet::from_iter(pipeline.spec.stages.iter().map(|stage| &stage.name));
     let named = |(spec, stage): (StageSpec, Stage)| {
         (StageSpec { name: free_name(&spec.name, |name| names.contains(name)), ..spec }, stage)
     };
-    let stages = all.into_iter().skip(after).take(STAGES_AT_ONCE).map(named).collect();
+    let stages = all.into_iter().skip(after).take(count).map(named).collect();
     AddedTests {
         pipeline: pipeline.spec.name.clone(),
         template: template as u32,
@@ -83,7 +85,7 @@ pub(super) fn tests_of(
         let (mut spec, stage) = match job.and_then(|job| Some((job, test_of(template, job)?))) {
             Some((job, mut spec)) => {
                 let storage = job.spec.training().map(|it| format!("{:?}", it.quantization()));
-                let base = (index, JobInputs(&spec.inputs).digest_of_base(), storage);
+                let base = (JobInputs(&spec.inputs).digest_of_base(), storage);
                 if !tests.no_base && measured_bases.insert(base) {
                     spec.inputs.retain(|input| !skips_base(input));
                 }

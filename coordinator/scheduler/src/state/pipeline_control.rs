@@ -3,13 +3,13 @@
 //! The leader decides (`crate::pipeline`), and the state only checks that the decision still holds.
 
 use fleetune_shared::internal::TrialTests;
-use fleetune_shared::{AgentName, JobId, JobSpec, RequestId, SweepSpec, TrainSummary};
+use fleetune_shared::{JobId, RequestId, RungResult, SweepSpec};
 use serde::{Deserialize, Serialize};
 
 use super::effect::{Outcome, done};
-use super::sweep_control::count_repairs;
+use super::sweep_control::{ResumedTrial, count_repairs, repeated_trials};
 use super::trial_tests::AddedTests;
-use super::{Effect, Job, Phase, Refusal, Stage, State, TrialOf, TrialRung};
+use super::{Effect, Job, Phase, Refusal, Stage, State};
 
 /// Change of a pipeline in the log.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -61,28 +61,16 @@ pub struct SweepTakeover {
     pub(crate) repeats: Vec<TrialRepeat>,
 }
 
-/// Trial that a sweep trains again or further.
+/// Trial that a sweep trains again or further, in its own turns.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct TrialRepeat {
     /// Number of the trial, from 0.
     pub(crate) trial: u64,
-    /// Lowest rung at which it pauses.
+    /// Lowest rung at which it pauses, if it begins at its first step.
     pub(crate) rung: u32,
-    /// `None` if it begins at its first step, in the sweep's own turns.
-    pub(crate) resumed: Option<Box<ResumedTrial>>,
-}
-
-/// Job that continues a trial from the checkpoint of its earlier job.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct ResumedTrial {
-    pub(crate) from: JobId,
-    pub(crate) spec: JobSpec,
-    /// Part of the run after which it pauses.
-    pub(crate) pause_at: Option<f64>,
-    /// Agent and totals of that pause, if the trial had reached it. The job then begins as a paused one.
-    pub(crate) pause: Option<(AgentName, Box<TrainSummary>)>,
+    /// `None` if it begins at its first step.
+    pub(crate) resumed: Option<ResumedTrial>,
 }
 
 impl State {
@@ -101,14 +89,15 @@ impl State {
         done(Vec::new())
     }
 
-    /// Lets a new job continue the job `from`, unless its checkpoint was removed.
+    /// Lets a new job continue the job `from`, unless its checkpoint was removed. The checkpoint may depend on
+    /// what that job has changed after it ran out of memory.
     fn inherit_checkpoint(&mut self, id: JobId, from: JobId) {
         let Some(earlier) = self.job(from) else { return };
         let Some(checkpoint) = earlier.resumable_checkpoint().cloned() else { return };
-        let steps_total = earlier.steps_total;
+        let (steps_total, oom_retry) = (earlier.steps_total, earlier.oom_retry.clone());
         self.change(id, |job| {
             (job.checkpoint, job.resumed_from) = (Some(checkpoint), Some(from));
-            job.steps_total = steps_total;
+            (job.steps_total, job.oom_retry) = (steps_total, oom_retry);
         });
     }
 
@@ -118,10 +107,8 @@ impl State {
         let name = spec.name.clone();
         self.pipeline_to_advance(&pipeline, stage)?;
         let sweep = self.sweep(&name).ok_or_else(|| Refusal::UnknownSweep(name.clone()))?;
-        let mut resumed = repeats.iter().filter_map(|it| it.resumed.as_ref());
         let is_unchanged = self.running_pipeline_with(sweep).is_none()
-            && (count_repairs(self, &name), sweep.trials.len()) == (repairs, trials)
-            && resumed.all(|it| self.job(it.from).and_then(Job::resumable_checkpoint).is_some());
+            && (count_repairs(self, &name), sweep.trials.len()) == (repairs, trials);
         if !is_unchanged {
             return Err(Refusal::sweep(&name, "has changed since the decision".into()));
         }
@@ -129,36 +116,58 @@ impl State {
         if let Some(sweep) = self.sweeps.get_mut(&name) {
             sweep.trials_added = trials_added;
         }
-        let mut effects = vec![Effect::Replan];
         for TrialRepeat { trial, rung, resumed } in repeats {
             match resumed {
                 None => self.restart_trial(&name, trial, None, rung),
-                Some(resumed) => {
-                    let job = self.resume_trial(&name, (trial, rung), *resumed);
-                    effects.extend(job.map(Effect::JobChanged));
-                }
+                Some(resumed) => self.await_resumption(&name, trial, resumed),
             }
         }
-        done(effects)
+        done(vec![Effect::Replan])
     }
 
-    /// Gives a trial a new job. The trial keeps the results of the rungs that it has reached.
-    fn resume_trial(
-        &mut self,
-        name: &str,
-        (number, rung): (u64, u32),
-        ResumedTrial { from, spec, pause_at, pause }: ResumedTrial,
-    ) -> Option<JobId> {
-        let annotation = self.sweep(name)?.annotation.clone();
-        let place = TrialOf { number, until: TrialRung { rung, pause_at } };
-        let id = self.accept(spec, Some(place), annotation, self.clock_ms);
-        let trial = self.sweeps.get_mut(name)?.trials.get_mut(number as usize)?;
-        trial.results.retain(|result| result.rung < rung || pause.is_some());
-        (trial.job, trial.rung, trial.excluded) = (Some(id), rung, None);
+    /// Lets a trial await a job that continues it. The trial keeps the results of the rungs that it has reached.
+    fn await_resumption(&mut self, name: &str, number: u64, resumed: ResumedTrial) {
+        let sweep = self.sweeps.get_mut(name);
+        let Some(trial) = sweep.and_then(|it| it.trials.get_mut(number as usize)) else { return };
+        let rung = trial.rung;
+        trial.results.retain(|result| result.rung < rung || resumed.pause.is_some());
+        (trial.job, trial.excluded) = (None, None);
+        self.repairs.entry(name.to_owned()).or_default().resumed.insert(number, resumed);
+    }
+
+    /// Returns the job whose checkpoint a trial that awaits a job will continue, if that checkpoint is still stored.
+    pub(crate) fn job_to_resume(&self, sweep: &str, number: u64) -> Option<&Job> {
+        let from = self.repairs.get(sweep)?.resumed.get(&number)?.from;
+        self.job(from).filter(|job| job.resumable_checkpoint().is_some())
+    }
+
+    /// Gives the new job of a trial its [checkpoint](Self::job_to_resume). Returns the results that the trial keeps.
+    pub(super) fn resume_trial(&mut self, name: &str, number: u64, id: JobId) -> Vec<RungResult> {
+        let is_stored = self.job_to_resume(name, number).is_some();
+        let resumed = self.repairs.get_mut(name).and_then(|it| it.resumed.remove(&number));
+        let Some(ResumedTrial { from, pause }) = resumed.filter(|_| is_stored) else {
+            return Vec::new();
+        };
         self.inherit_checkpoint(id, from);
         if let Some((agent, summary)) = pause {
             self.change(id, |job| job.phase = Phase::Paused { agent, summary });
         }
-        Some(id)
+        let trial = self.sweep(name).and_then(|it| it.trials.get(number as usize));
+        trial.map(|it| it.results.clone()).unwrap_or_default()
     }
+}
+
+/// Returns the jobs after `last_job` that the leader has created from a checkpoint, each with the job that it
+/// continues and the step of the checkpoint.
+#[must_use]
+pub fn resumed_by_leader(state: &State, last_job: JobId) -> Vec<(JobId, JobId, u64)> {
+    let is_of_leader = |job: &&Job| match &job.spec.sweep {
+        Some(sweep) => repeated_trials(state, sweep).all(|it| it.job != job.id),
+        None => state.pipelines_with_job(job.id).next().is_some(),
+    };
+    let new = state.jobs().rev().take_while(|job| job.id > last_job);
+    let resumed = new.filter(|job| job.resumed_from.is_some()).filter(is_of_leader);
+    resumed
+        .filter_map(|job| Some((job.id, job.resumed_from?, job.checkpoint.as_ref()?.step)))
+        .collect()
 }

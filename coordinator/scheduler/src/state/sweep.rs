@@ -240,7 +240,8 @@ impl State {
                 (Some(id), until.rung, None)
             }
         };
-        let trial = SweepTrial { values, job, rung, results: Vec::new(), excluded, pruned: false };
+        let results = job.map(|id| self.resume_trial(name, number, id)).unwrap_or_default();
+        let trial = SweepTrial { values, job, rung, results, excluded, pruned: false };
         if let Some(sweep) = self.sweeps.get_mut(name) {
             if is_repeated {
                 sweep.trials[number as usize] = trial;

@@ -5,13 +5,15 @@
 //! ```text
 //!   job retry, job resume ─▶ a submitted job fills the trial, and runs to its end
 //!   sweep retry ─▶ the trial awaits a job ─▶ BeginTrial, in the sweep's own turns and rungs
-//!   a stage takes the sweep over ─▶ the same, or a job with the checkpoint (`pipeline_control`)
+//!   a stage takes the sweep over ─▶ the same, from a checkpoint if there is one (`pipeline_control`)
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use fleetune_shared::internal::RepeatedTrial;
-use fleetune_shared::{FailureKind, JobId, RequestId, SweepPhase, SweepSpec};
+use fleetune_shared::{
+    AgentName, FailureKind, JobId, RequestId, SweepPhase, SweepSpec, TrainSummary,
+};
 use serde::{Deserialize, Serialize};
 
 use super::compat_schedule::{set_concurrency, set_priority};
@@ -119,6 +121,16 @@ pub struct TrialFilling {
     pub(crate) reopens_cancelled: bool,
 }
 
+/// Checkpoint from which a trial continues when the sweep gives it a new job.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct ResumedTrial {
+    /// Job that has the checkpoint.
+    pub(crate) from: JobId,
+    /// Agent and totals of the trial's pause, if it had reached its rung. The new job then begins as a paused one.
+    pub(crate) pause: Option<(AgentName, Box<TrainSummary>)>,
+}
+
 /// Record of the repeated trials of a sweep.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct SweepRepairs {
@@ -134,6 +146,9 @@ pub(super) struct SweepRepairs {
     /// Pipelines that have taken the sweep over.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     continued_by: BTreeSet<String>,
+    /// Trials that await a job which continues an earlier one, by their numbers.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) resumed: BTreeMap<u64, ResumedTrial>,
 }
 
 impl SweepTrial {
@@ -422,6 +437,9 @@ impl State {
         let sweep = self.sweeps.get_mut(name);
         if let Some(trial) = sweep.and_then(|sweep| sweep.trials.get_mut(number as usize)) {
             trial.restart(job, rung);
+        }
+        if let Some(repairs) = self.repairs.get_mut(name) {
+            repairs.resumed.remove(&number);
         }
     }
 }

@@ -98,6 +98,11 @@ impl State {
     /// Records the templates of the pipeline that a request has submitted. The entry may be in the log twice.
     pub(super) fn set_templates(&mut self, request: &RequestId, tests: Vec<TrialTests>) {
         let Some(name) = self.index.pipeline_groups.submitted_by(request) else { return };
+        // Another request with the same id may have brought other stages.
+        let count = self.pipeline(&name).map_or(0, |it| it.stages.len());
+        if tests.iter().flat_map(|it| &it.templates).any(|it| it.stage as usize >= count) {
+            return;
+        }
         let new = |tests| TestStages { tests, stages: Vec::new(), is_complete: false };
         self.trial_tests.entry(name).or_insert_with(|| tests.into_iter().map(new).collect());
     }

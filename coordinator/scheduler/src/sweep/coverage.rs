@@ -5,7 +5,7 @@ use fleetune_shared::internal::{JobInputs, RecipeKeys, recipe_of_sweep};
 use fleetune_shared::recipe::keys::Key;
 
 use super::search::Search;
-use crate::same_result::{is_respelled, keys_of_result};
+use crate::same_result::{is_changed, keys_of_result};
 use crate::state::Sweep;
 
 /// Reason why the trials of a sweep do not count.
@@ -52,10 +52,10 @@ impl<'a> Searched<'a> {
         }
         let [before, after] =
             [self, later].map(|it| it.spec.inputs.first().map_or(&[][..], |it| &it.files));
-        let is_changed = |key: &&Key| {
-            then.differs_in(&now, key) && !is_respelled(key, (&then, before), (&now, after))
-        };
-        keys.filter(is_changed).collect()
+        keys.filter(|key| {
+            is_changed(key, then.differs_in(&now, key), (&then, before), (&now, after))
+        })
+        .collect()
     }
 
     /// Checks that `later` would train the trials of `sweep`, which has this specification, in the same way.

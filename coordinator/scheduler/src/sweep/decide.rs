@@ -14,6 +14,7 @@ use super::search::Search;
 use super::stopped::results_for_pruning;
 use super::tpe::Outcome;
 use super::trial_job::{spec, target_rung};
+use crate::same_result::resuming;
 use crate::state::{
     Agent, Command, Job, ResourceRequest, Room, State, Sweep, SweepTrial, TrialRung, TrialStart,
     Values,
@@ -86,7 +87,7 @@ fn decide_one(state: &State, sweep: &Sweep, idle_gpus: Option<usize>, now_ms: u6
     if commands.is_empty() && active.is_empty() { end(plan.note) } else { commands }
 }
 
-/// Returns the commands that begin the trials of `sweep retry`, at most `limit`.
+/// Returns the commands that begin the trials of `sweep retry` or of a takeover, at most `limit`.
 fn begin_again(
     state: &State,
     sweep: &Sweep,
@@ -95,9 +96,14 @@ fn begin_again(
     now_ms: u64,
 ) -> Vec<Command> {
     let begin = |(number, trial): (u64, &SweepTrial)| {
-        let rung = rung_of_repeated(sweep, search, number).max(trial.rung as usize);
+        let earlier = state.job_to_resume(&sweep.spec.name, number);
+        let least = if earlier.is_some() { 0 } else { rung_of_repeated(sweep, search, number) };
+        let rung = least.max(trial.rung as usize);
         let values = trial.values.clone();
-        let start = start(state, sweep, number, &values, target_rung(search, rung));
+        let mut start = start(state, sweep, number, &values, target_rung(search, rung));
+        if let (TrialStart::Job { spec, .. }, Some(earlier)) = (&mut start, earlier) {
+            **spec = resuming(earlier, (**spec).clone());
+        }
         Command::BeginTrial { sweep: sweep.spec.name.clone(), number, values, start, now_ms }
     };
     (0..)

@@ -11,9 +11,9 @@ use super::control::open_gaps;
 use super::coverage::Searched;
 use super::population::has_evolved;
 use super::search::Search;
-use super::trial_job;
-use crate::same_result::{resumable_step, resuming};
-use crate::state::pipeline_control::{ResumedTrial, TrialRepeat};
+use crate::same_result::resumable_step;
+use crate::state::pipeline_control::TrialRepeat;
+use crate::state::sweep_control::ResumedTrial;
 use crate::state::{Job, Phase, Stage, State, Sweep, SweepTrial};
 
 /// Reason why a trial is trained again or further.
@@ -34,7 +34,6 @@ pub(crate) struct EarlierSweep<'a> {
     pub(crate) spec: SweepSpec,
     /// Trials beyond those of that specification, which extensions have added.
     pub(crate) trials_added: u64,
-    search: Search,
     /// Whether the stage has trials that the sweep never had.
     is_wider: bool,
     /// Lack of each trial.
@@ -71,7 +70,7 @@ impl<'a> EarlierSweep<'a> {
             return None;
         }
         let lacks = lacks(state, sweep, &search, is_all_tested);
-        Some(Self { sweep, spec, trials_added, search, is_wider, lacks })
+        Some(Self { sweep, spec, trials_added, is_wider, lacks })
     }
 
     /// Returns whether the stage can pass on its results as they are. It may have lost trials.
@@ -94,11 +93,14 @@ impl<'a> EarlierSweep<'a> {
 
     /// Returns the steps of each trial that need not be trained again.
     pub(crate) fn kept_steps(&self, state: &State) -> Vec<u64> {
-        let steps = |(trial, lack): (&SweepTrial, &Option<Lack>)| match lack {
+        let steps = |((number, trial), lack): ((u64, &SweepTrial), &Option<Lack>)| match lack {
+            None if trial.awaits_job() => {
+                resumable_step(state.job_to_resume(&self.spec.name, number)?)
+            }
             None => trial.results.last().filter(|it| it.value.is_some()).map(|it| it.step),
             Some(_) => resumable_step(state.job(trial.job?)?),
         };
-        self.sweep.trials.iter().zip(&self.lacks).filter_map(steps).collect()
+        (0..).zip(&self.sweep.trials).zip(&self.lacks).filter_map(steps).collect()
     }
 
     /// Returns the trials that are trained again or further.
@@ -106,30 +108,17 @@ impl<'a> EarlierSweep<'a> {
         let mut repeats = Vec::new();
         for ((number, trial), lack) in (0..).zip(&self.sweep.trials).zip(&self.lacks) {
             let Some(lack) = *lack else { continue };
-            let resumed = self.resumed(state, number, trial).map(Box::new);
+            let resumed = trial.job.and_then(|job| state.job(job)).and_then(|job| {
+                Some(ResumedTrial {
+                    from: job.id,
+                    pause: pause_of(job, trial, resumable_step(job)?),
+                })
+            });
             // A complete trial has earned its place, so it is not pruned on its way.
-            let rung = if resumed.is_some() || lack == Lack::Files { trial.rung } else { 0 };
+            let rung = if lack == Lack::Files { trial.rung } else { 0 };
             repeats.push(TrialRepeat { trial: number, rung, resumed });
         }
         repeats
-    }
-
-    fn resumed(&self, state: &State, number: u64, trial: &SweepTrial) -> Option<ResumedTrial> {
-        let earlier = state.job(trial.job?)?;
-        let step = resumable_step(earlier)?;
-        let spec =
-            resuming(earlier, trial_job::spec(state, &self.spec, number, &trial.values).ok()?);
-        // A trial that begins again is excluded with the reason, where a job would wait for ever.
-        if state.refuses_as_unfit(&spec) {
-            return None;
-        }
-        let pause_at = trial_job::target_rung(&self.search, trial.rung as usize).pause_at;
-        Some(ResumedTrial {
-            from: earlier.id,
-            spec,
-            pause_at,
-            pause: pause_of(earlier, trial, step),
-        })
     }
 }
 
@@ -202,6 +191,7 @@ fn lacks(state: &State, sweep: &Sweep, search: &Search, is_all_tested: bool) -> 
         if was_stopped { Some(Lack::Steps) } else { gaps.contains(&number).then_some(Lack::Result) }
     };
     let mut lacks = Vec::from_iter(sweep.trials.iter().enumerate().map(lack));
+    let is_open = sweep.phase != SweepPhase::Ended || lacks.iter().any(Option::is_some);
     let mut kept: Standings = state.standings(sweep);
     let is_stored = |number: usize| {
         sweep.trials[number].job.and_then(|job| state.job(job)).is_some_and(Job::has_result)
@@ -211,7 +201,7 @@ fn lacks(state: &State, sweep: &Sweep, search: &Search, is_all_tested: bool) -> 
         for (result, lack) in kept.results.iter_mut().zip(&lacks) {
             result.take_if(|_| lack.is_some());
         }
-        let mut lost = State::needed_trials(&kept, true, is_all_tested);
+        let mut lost = State::needed_trials(&kept, is_open, is_all_tested);
         lost.retain(|number| kept.results[*number].is_some() && !is_stored(*number));
         if lost.is_empty() {
             return lacks;

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use fleetune_data::ModelFormat;
 use fleetune_data::internal::{seeing_like, vision_of, with_template};
+use fleetune_shared::Recipe;
 use fleetune_shared::internal::RecipeKeys;
 use fleetune_shared::internal::vision::Vision;
 use fleetune_shared::recipe::{OneOrMany, PromptStyle, Prompting};
@@ -53,43 +54,60 @@ impl Asking {
     }
 }
 
-/// Gives `options` what a job needs to ask `base` alone as it is asked beside `result`. `trained` has the
-/// keys of that result's training, and `requested` what the user says about prompts.
+/// Gives `options` what a job needs to ask `base` alone as it is asked beside `result`, and returns whether
+/// they then do. `trained` has the keys of that result's training, and `requested` what the user says about
+/// prompts. A chat template is written into `scratch`.
 ///
 /// The options stay as they are if they give the same prompts for `rows` already, because jobs and scores are
 /// compared by the hash of their options.
 ///
 /// # Errors
-/// If a row is invalid for the result's format.
+/// If a row is invalid for the result's format, or the template cannot be written.
 pub fn ask_base_like(
     (result, trained): (&ModelFormat, &RecipeKeys),
-    base: &ModelFormat,
-    (rows, requested): (&Path, Prompting),
+    (base, requested): (&ModelFormat, Prompting),
+    (rows, scratch): (&Path, &Path),
     options: &mut EvalOptions,
-) -> Result<()> {
+) -> Result<bool> {
     let asked =
         Asking::of(result, vision_of(result).ok()).applied_to(base.clone())?.with(requested);
     let wanted = digest_of_prompts(rows, &asked, options)?;
-    let plain = options.format(base.clone())?;
-    let sees_alike = vision_of(&asked).ok() == vision_of(&plain).ok();
-    // Rows that the base cannot read without the result's template are no error of the user.
-    if sees_alike && digest_of_prompts(rows, &plain, options).is_ok_and(|found| found == wanted) {
-        return Ok(());
+    if asks_like((&asked, wanted), base, rows, options)? {
+        return Ok(true);
     }
-    let template = asked.tokenizer().chat_template().map(|(source, _)| source.to_owned());
+    let template = asked.tokenizer().chat_template();
+    if let Some((source, _)) = template.filter(|_| base.tokenizer().chat_template().is_none()) {
+        let path = scratch.join(EvalOptions::TEMPLATE_FILE);
+        std::fs::write(&path, source).map_err(|error| EngineError::io(&path, error))?;
+        options.template = Some(path);
+    }
     let keys = RecipeKeys {
         model_name_or_path: Some("model".into()),
         dataset_name: Some(OneOrMany::One("rows".into())),
-        chat_template: template.filter(|_| base.tokenizer().chat_template().is_none()),
+        chat_template_path: options.template.as_ref().map(|_| EvalOptions::TEMPLATE_FILE.into()),
         image_min_pixels: trained.image_min_pixels,
         image_max_pixels: trained.image_max_pixels,
         max_soft_tokens: trained.max_soft_tokens,
         do_image_splitting: trained.do_image_splitting,
         ..RecipeKeys::default()
     };
-    options.recipe = Some(keys.into_accepted().map_err(|why| EngineError::input(why.to_string()))?);
+    options.recipe =
+        Some(Recipe::try_from(keys).map_err(|why| EngineError::input(why.to_string()))?);
     options.prompting = asked.prompting().clone();
-    Ok(())
+    asks_like((&asked, wanted), base, rows, options)
+}
+
+/// Returns whether `options` give `base` the images of the format `asked`, and prompts with the hash `wanted`.
+fn asks_like(
+    (asked, wanted): (&ModelFormat, blake3::Hash),
+    base: &ModelFormat,
+    rows: &Path,
+    options: &EvalOptions,
+) -> Result<bool> {
+    let format = options.format(base.clone())?;
+    // Rows that the base cannot read without the result's template are no error of the user.
+    Ok(vision_of(asked).ok() == vision_of(&format).ok()
+        && digest_of_prompts(rows, &format, options).is_ok_and(|found| found == wanted))
 }
 
 /// Returns a hash of what a model of this `format` is asked and should answer in each row.

@@ -9,11 +9,12 @@ use fleetune_proto::v1::CompareRequest;
 use fleetune_scheduler::internal::study::{Baseline, Configuration, Study, TestSet};
 use fleetune_shared::internal::{
     Importances, JobDetails, JobLine, MainScore, SweepDetails, configuration, final_result,
+    quantization_name,
 };
 use fleetune_shared::{JobId, JobSpec, Submission, SweepView, job_ranges};
 use serde_json::{Map, Value, json};
 
-use super::earlier::equal_evaluations;
+use super::earlier::{Wanted, equal_evaluations};
 use super::stored::scratch;
 use super::subject::Subject;
 use super::{Eval, Plan};
@@ -25,6 +26,7 @@ use crate::fleet::{
     warn_of_incomparable,
 };
 use crate::output::{Mode, Output, ShortTable, Show, Style, Table, sanitize_line};
+use crate::recipe::TrainedBase;
 
 impl Eval {
     /// Evaluates the complete trials of a sweep, best first.
@@ -114,9 +116,12 @@ impl Eval {
         drop(folders);
         let mut new_ids = queued.iter().copied();
         let ids = equal.iter().filter_map(|equal| equal.or_else(|| new_ids.next()));
-        let submitted = Submitted { accepted: ids.zip(names).collect(), ..Submitted::default() };
+        let mut submitted =
+            Submitted { accepted: ids.zip(names).collect(), ..Submitted::default() };
         if !self.send.waits() {
             output.note("with --wait, the command prints a table of the scores");
+            // The table calls each of its jobs queued.
+            submitted.accepted.retain(|(id, _)| output.mode != Mode::Table || queued.contains(id));
             return output.show(&submitted);
         }
         if !queued.is_empty() {
@@ -157,14 +162,19 @@ impl Eval {
             return Ok(vec![None; specs.len()]);
         }
         let draft = Submission::Jobs(specs.to_vec());
-        let Submission::Jobs(wanted) = submitter.uploads.hashed(draft, output).await? else {
+        let Submission::Jobs(hashed) = submitter.uploads.hashed(draft, output).await? else {
             unreachable!("hashing keeps the kind of a submission")
         };
-        let mut earlier = Vec::new();
-        for weights in evaluated {
-            earlier.push(client.views().readable_jobs(&weights.job.evaluations).await?);
+        let mut wanted = Vec::new();
+        for (spec, JobWeights { job, .. }) in hashed.into_iter().zip(evaluated) {
+            let mut earlier = client.views().readable_jobs(&job.evaluations).await?;
+            // The command would wait for the place of another user's job in the queue.
+            earlier.retain(|it| it.phase.is_final() || it.user == job.user);
+            let storage =
+                TrainedBase::of_job(client, job).await?.storage.and_then(quantization_name);
+            wanted.push(Wanted { spec, storage, earlier });
         }
-        let equal = equal_evaluations(&wanted, &earlier);
+        let equal = equal_evaluations(&wanted);
         let reused = BTreeSet::from_iter(equal.iter().flatten());
         if !reused.is_empty() {
             let (count, all, ids) = (reused.len(), specs.len(), job_ranges(reused));

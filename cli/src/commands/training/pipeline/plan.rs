@@ -86,6 +86,9 @@ pub(super) async fn plan(
         };
         let work = async {
             stage.needs().iter().try_for_each(|name| planner.wait_for(name))?;
+            if stage.eval.is_none() && stage.options.max_new_tokens.is_some() {
+                planner.warn("`max_new_tokens` belongs to `eval`, and has no effect here");
+            }
             let Some(mut disk) = recipe else {
                 return Box::pin(planner.merge_or_evaluations(context)).await;
             };

@@ -86,19 +86,14 @@ impl StageResult {
             && self.prompting == other.prompting
             && self.recipe.quantization == other.recipe.quantization
             && templates[0] == templates[1]
+            && self.recipe.image_options() == other.recipe.image_options()
     }
 
     /// Returns whether one evaluation job suits both, apart from their weights.
     pub(super) fn is_evaluated_like(&self, other: &Self) -> bool {
         let [own, others] = [self, other].map(|it| {
             let Scoring { scorers, max_new_tokens, .. } = &it.scoring;
-            (
-                it.kind,
-                scorers.entries(),
-                max_new_tokens,
-                &it.training_files,
-                it.recipe.image_options(),
-            )
+            (it.kind, scorers.entries(), max_new_tokens, &it.training_files)
         });
         self.has_base_of(other) && own == others
     }

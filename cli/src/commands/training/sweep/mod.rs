@@ -248,7 +248,7 @@ impl Sweep {
             source.note.iter().chain(&notes).for_each(|note| output.note(note));
         }
         let (submitter, spec) =
-            Box::pin(checked(context, &mut disk, &self.set, &self.args)).await?;
+            Box::pin(checked(context, &mut disk, (&self.set, None), &self.args)).await?;
         let submission = Submission::Sweep(Box::new(spec.clone()));
         if send.dry_run {
             let mut durations = Durations::Absent;
@@ -285,14 +285,18 @@ impl Sweep {
 }
 
 /// Checks the sweep of a recipe after the changes of the command line, and returns it with its uploads.
+/// `extended` names the sweep that the recipe is to extend.
 async fn checked(
     context: &Context,
     disk: &mut RecipeOnDisk,
-    set: &SetArgs,
+    (set, extended): (&SetArgs, Option<&str>),
     args: &TrainingArgs,
 ) -> Result<(Submitter, SweepSpec), Failure> {
     let (output, changes) = (&context.output, set.changes()?);
     disk.change(&changes, output)?;
+    if let Some(sweep) = extended {
+        Box::pin(stage_results::name_by_jobs(&context.client()?, sweep, &mut disk.file)).await?;
+    }
     args.apply(&mut disk.file);
     fix_changed_keys(&mut disk.file, &changes, output);
     args.send.require_fleet(context, &[disk]).await?;
@@ -315,8 +319,7 @@ async fn add_values(
     let (client, output) = (context.client()?, &context.output);
     require_version(&client, [0, 7, 0], "adding values to a sweep").await?;
     let (mut disk, args) = (RecipeOnDisk::read(recipe)?, TrainingArgs::default());
-    Box::pin(stage_results::name_by_jobs(&client, name, &mut disk.file)).await?;
-    let (submitter, spec) = Box::pin(checked(context, &mut disk, set, &args)).await?;
+    let (submitter, spec) = Box::pin(checked(context, &mut disk, (set, Some(name)), &args)).await?;
     let (sender, adjustment) = submitter.as_added_values(&client, spec).await?;
     control::adjust(&sender, name, adjustment, output).await?;
     if phase_of(&client, name).await? == SweepPhase::Paused {

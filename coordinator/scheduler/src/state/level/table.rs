@@ -167,6 +167,7 @@ pub(super) const LEVELS: &[Level] = &[
             "latest.slowdown",
             "operation.pipeline_control",
             "snapshot.trial_tests",
+            "repairs.*.resumed",
         ],
     },
 ];

@@ -142,12 +142,15 @@ impl<'a> Planner<'a, '_> {
         let of_training = || (of.training_files.clone(), of.training_file_options.clone());
         request.examples.get_or_insert_with(of_training);
         let rows = request.fit_to_rows(&of.prompting, |warning| self.warn(warning))?;
-        if is_base {
-            ask_base(of, &rows, &mut request)?;
+        let scratch = new_folder(self.scratch)?;
+        if is_base && !ask_base(of, (&rows, &scratch), &mut request)? {
+            self.warn(
+                "the base cannot be asked exactly as it is beside the result; give that stage's recipe the keys \
+                 of prompts and images that it inherits",
+            );
         }
         fetch_encoders(&mut request.options, &self.output)?;
         let tasks = TaskSet::preview(&rows, &of.prompting, &request.options)?;
-        let scratch = new_folder(self.scratch)?;
         self.check_evaluation(&request, of, (&rows, &scratch))?;
         let weights = EvalWeights {
             model: of.base.spec.clone(),
@@ -199,15 +202,19 @@ impl<'a> Planner<'a, '_> {
     }
 }
 
-/// Lets `request` ask the base of a result as it is asked beside that result.
-fn ask_base(of: &StageResult, rows: &Path, request: &mut EvalRequest) -> Result<(), Failure> {
+/// Lets `request` ask the base of a result as it is asked beside that result. Returns whether it does.
+fn ask_base(
+    of: &StageResult,
+    files: (&Path, &Path),
+    request: &mut EvalRequest,
+) -> Result<bool, Failure> {
     // These keys of the recipe suffice for most bases, whose options then have no template.
     let mut of_recipe = of.prompting.clone();
     of_recipe.style.take_if(|style| *style == PromptStyle::Chat);
     let requested = request.keys.prompting();
     request.options.prompting = requested.clone().over(&of_recipe);
     let (result, base) = (of.format(0)?, ModelFormat::resolve(&of.base.model.path, None, None)?);
-    Ok(ask_base_like((&result, of.recipe.keys()), &base, (rows, requested), &mut request.options)?)
+    Ok(ask_base_like((&result, of.recipe.keys()), (&base, requested), files, &mut request.options)?)
 }
 
 /// Returns a template for each way in which the trials of a sweep are evaluated.

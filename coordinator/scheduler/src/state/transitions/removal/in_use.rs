@@ -147,7 +147,10 @@ impl State {
     fn held_by_sweep(&self, sweep: &Sweep, is_all_tested: bool) -> Vec<JobId> {
         let needed =
             Self::needed_trials(&self.standings(sweep), !sweep.phase.is_final(), is_all_tested);
-        needed.into_iter().filter_map(|number| sweep.trials[number].job).collect()
+        let numbers = (0..sweep.trials.len() as u64).filter(|_| !sweep.phase.is_final());
+        let resumed = numbers.filter_map(|number| self.job_to_resume(&sweep.spec.name, number));
+        let complete = needed.into_iter().filter_map(|number| sweep.trials[number].job);
+        complete.chain(resumed.map(|job| job.id)).collect()
     }
 
     fn held_by_pipeline(&self, pipeline: &Pipeline) -> Vec<JobId> {
