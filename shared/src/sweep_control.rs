@@ -163,7 +163,8 @@ impl TrialLosses {
         let resume = format!("`fleetune job resume {}` continues", cut_short.join(" "));
         let (end, remedy) = match cut_short.len() {
             0 => ("could not run", format!("{retry} them")),
-            count if count == reasons.len() => ("stopped early", format!("{resume} them")),
+            // Other draws may have replaced the failed ones.
+            count if count as u64 >= lost => ("stopped early", format!("{resume} them")),
             _ => ("did not finish", format!("{resume} the stopped ones, then {retry} the others")),
         };
         let message = format!("{lost} of {asked} {what} {end} ({which}{why}); {remedy}");

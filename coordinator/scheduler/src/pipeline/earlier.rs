@@ -24,6 +24,8 @@ pub(crate) enum Beginning<'a> {
     },
     /// It takes a job that a user has resumed, and that has not ended.
     Adopt(JobId),
+    /// It waits until the trials of an earlier sweep with this name have saved after a stop.
+    AfterStop(String),
     /// An earlier sweep runs again for it.
     TakeOver(Box<EarlierSweep<'a>>),
     /// The same while a member is of version 0.7.0, where unfinished trials begin at their first step.
@@ -43,6 +45,7 @@ impl Beginning<'_> {
     pub(crate) fn continuation_note(&self, state: &State) -> Option<String> {
         match self {
             Self::Plain(_) => None,
+            Self::AfterStop(name) => Some(format!("continues the sweep `{name}` after its stop")),
             Self::Adopt(job) => Some(format!("waits for job {job}, which does the same work")),
             Self::Resume { from, step, .. } => {
                 Some(format!("continues job {from} after step {step}"))
@@ -54,28 +57,28 @@ impl Beginning<'_> {
         }
     }
 
-    /// Returns the command and the operation that begin a stage in this way.
+    /// Returns the command and the operation that begin a stage in this way; `None` while it waits.
     pub(super) fn into_step(
         self,
         state: &State,
         pipeline: &str,
         stage: u32,
         now_ms: u64,
-    ) -> (Command, Option<Operation>) {
+    ) -> Option<(Command, Option<Operation>)> {
         let pipeline = pipeline.to_owned();
+        let begin =
+            |start| Command::BeginStage { pipeline: pipeline.clone(), stage, start, now_ms };
         let operation = match self {
-            Self::Plain(start) => {
-                return (Command::BeginStage { pipeline, stage, start, now_ms }, None);
-            }
+            Self::AfterStop(_) => return None,
+            Self::Plain(start) => return Some((begin(start), None)),
             Self::Adopt(job) => {
-                let start = StageStart::Reuse { stage: Stage::Job { job, reused: false } };
-                return (Command::BeginStage { pipeline, stage, start, now_ms }, None);
+                let stage = Stage::Job { job, reused: false };
+                return Some((begin(StageStart::Reuse { stage }), None));
             }
             Self::Resume { spec, from, .. } => {
-                let resume = PipelineOperation::Resume { pipeline: pipeline.clone(), stage, from };
-                let start = StageStart::Job { spec };
-                let command = Command::BeginStage { pipeline, stage, start, now_ms };
-                return (command, Some(Operation::PipelineControl(resume)));
+                let command = begin(StageStart::Job { spec });
+                let resume = PipelineOperation::Resume { pipeline, stage, from };
+                return Some((command, Some(Operation::PipelineControl(resume))));
             }
             Self::TakeOver(earlier) => {
                 Operation::PipelineControl(PipelineOperation::TakeOver(Box::new(SweepTakeover {
@@ -96,7 +99,7 @@ impl Beginning<'_> {
                 Operation::SweepControl(SweepOperation::Continue(Box::new(continuation)))
             }
         };
-        (Command::Clock { now_ms }, Some(operation))
+        Some((Command::Clock { now_ms }, Some(operation)))
     }
 }
 
@@ -184,6 +187,9 @@ pub(super) fn sweep_beginning(
             && state.running_pipeline_with(earlier.sweep).is_none()
     };
     match unfinished.into_iter().filter(can_run_again).max_by_key(steps) {
+        Some(earlier) if earlier.has_stopping_trial(state) => {
+            Beginning::AfterStop(earlier.spec.name)
+        }
         Some(earlier) if takes_over => Beginning::TakeOver(Box::new(earlier)),
         Some(earlier) => Beginning::Continue(Box::new(earlier)),
         None => with_losses

@@ -109,7 +109,7 @@ fn begin(
         let tests = state.trial_tests(pipeline).iter().map(|it| &it.tests).collect();
         Starter { state, pipeline: &pipeline.spec, tests, level }.begin(&pipeline.stages, index)
     };
-    Some(beginning.into_step(state, &pipeline.spec.name, index as u32, now_ms))
+    beginning.into_step(state, &pipeline.spec.name, index as u32, now_ms)
 }
 
 /// Returns whether a stage of a stopped pipeline never began, or was cancelled.

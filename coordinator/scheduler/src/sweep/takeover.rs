@@ -45,7 +45,8 @@ impl<'a> EarlierSweep<'a> {
     pub(crate) fn all(state: &'a State, spec: &SweepSpec, is_all_tested: bool) -> Vec<Self> {
         let is_candidate = |sweep: &&Sweep| {
             sweep.spec.user == spec.user
-                && (sweep.phase.is_final() || runs_again(state, sweep))
+                && (sweep.phase.is_final()
+                    || state.pipelines_with_sweep(&sweep.spec.name).next().is_some())
                 && sweep.spec.dtype_for == spec.dtype_for
         };
         let candidates = state.sweeps().filter(is_candidate);
@@ -84,6 +85,11 @@ impl<'a> EarlierSweep<'a> {
                 .is_some_and(Job::has_result)
     }
 
+    /// Returns whether a trial is being stopped. Only its end shows what the trial lacks.
+    pub(crate) fn has_stopping_trial(&self, state: &State) -> bool {
+        self.sweep.trials.iter().filter_map(|trial| state.job(trial.job?)).any(Job::is_stopping)
+    }
+
     /// Returns whether it would train anything if it ran again.
     pub(crate) fn has_work_left(&self) -> bool {
         self.sweep.phase != SweepPhase::Ended
@@ -120,13 +126,6 @@ impl<'a> EarlierSweep<'a> {
         }
         repeats
     }
-}
-
-/// Returns whether the sweep of an earlier pipeline runs again, such as after `sweep retry`. A trial that is
-/// being stopped would stay unfinished, so the sweep must have none.
-fn runs_again(state: &State, sweep: &Sweep) -> bool {
-    let mut jobs = sweep.trials.iter().filter_map(|trial| state.job(trial.job?));
-    state.pipelines_with_sweep(&sweep.spec.name).next().is_some() && !jobs.any(Job::is_stopping)
 }
 
 /// Returns the agent and the totals of a trial's pause, if its checkpoint at `step` is that of the pause.

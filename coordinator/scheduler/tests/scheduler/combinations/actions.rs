@@ -237,8 +237,9 @@ impl Lab {
         let sweep = state.sweep(name).ok_or("no such sweep")?;
         let found = retry_candidates(state, sweep, self.now_ms()).map_err(|why| why.to_string())?;
         let trials = Vec::from_iter(found.trials.iter().take(found.wanted).map(|it| it.0));
-        self.operate(retry(state, sweep, trials.clone()))?;
-        self.retried.extend(trials.into_iter().map(|number| (name.to_owned(), number)));
+        let jobs = Vec::from_iter(trials.iter().filter_map(|it| sweep.trials[*it as usize].job));
+        self.operate(retry(state, sweep, trials))?;
+        self.history.trials.retain(|_, job| !jobs.contains(job));
         Ok(())
     }
 
@@ -253,9 +254,9 @@ impl Lab {
             .map(|it| reopening_cancelled(state, stopped_trials::replacing(state, it)));
         let is_trial = operation.is_some();
         self.fleet().apply_beside(command, operation).reply.unwrap();
-        // The user has asked for this job, whatever else exists.
-        self.checked = self.state().last_job();
-        let fills = self.state().job(self.checked).unwrap().trial.is_some();
+        let new = self.state().last_job();
+        self.history.resumed.insert(new);
+        let fills = self.state().job(new).unwrap().trial.is_some();
         if is_trial && !fills { Err("the job is not ranked".into()) } else { Ok(()) }
     }
 }

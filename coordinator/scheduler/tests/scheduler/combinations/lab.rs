@@ -1,6 +1,6 @@
 //! A fleet with a leader, trainers that do as ordered, and a user with one study.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use fleetune_scheduler::internal::pipelines::{PipelineOperation, pipeline_with_tests, steps};
 use fleetune_scheduler::internal::sweep::ranked_sweep;
@@ -35,13 +35,21 @@ pub(super) struct Lab {
     pub(super) run: (String, Study),
     /// Level that all coordinators read.
     pub(super) level: u32,
-    /// Sweeps and numbers of the trials that the user has asked to train from their first step.
-    pub(super) retried: BTreeSet<(String, u64)>,
-    /// Latest job whose creation the promises have checked.
-    pub(super) checked: JobId,
+    pub(super) history: History,
     /// Seed, and the number of draws so far.
     random: (u64, u64),
     requests: u64,
+}
+
+/// What the promises remember of earlier jobs.
+#[derive(Clone, Default)]
+pub(super) struct History {
+    /// Number of the latest job whose creation they have checked.
+    pub(super) checked: u64,
+    /// Jobs that the user has created.
+    pub(super) resumed: BTreeSet<JobId>,
+    /// Latest job of each trial by its [`identity`], unless the user has asked to train it from its first step.
+    pub(super) trials: BTreeMap<String, JobId>,
 }
 
 /// Returns what decides the weights of a job.
@@ -74,8 +82,7 @@ impl Lab {
             run: (String::new(), study.clone()),
             study,
             level: LEVEL,
-            retried: BTreeSet::new(),
-            checked: JobId(0),
+            history: History::default(),
             random: (seed, 0),
             requests: 0,
         };

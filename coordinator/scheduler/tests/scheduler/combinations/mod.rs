@@ -30,8 +30,8 @@ fn simulate(seed: u64) -> Vec<Action> {
     let mut done = Vec::new();
     for _ in 0..20 + lab.draw(60) {
         let action = Action::drawn(&mut lab);
+        eprintln!("{action:?}");
         if action.play(&mut lab) {
-            eprintln!("{action:?}");
             done.push(action);
         }
         lab.lead();

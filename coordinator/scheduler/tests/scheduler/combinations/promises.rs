@@ -2,7 +2,7 @@
 
 use fleetune_scheduler::internal::HasEnding;
 use fleetune_scheduler::state::{Job, Phase};
-use fleetune_shared::internal::{Ending, EvalFile, GroupKind, HasKind, final_result};
+use fleetune_shared::internal::{Ending, EvalFile, GroupKind, final_result};
 use fleetune_shared::{EvalSpec, FailureKind, JobId, JobSelection, Limits, Work};
 
 use super::lab::{Lab, identity};
@@ -74,46 +74,37 @@ fn stored_progress(job: &Job) -> Option<u64> {
 
 /// Finished work is never done twice: no job that the fleet creates begins behind what an earlier one has stored.
 pub(super) fn no_work_is_done_twice(lab: &mut Lab) {
-    let checked = lab.checked;
-    lab.checked = lab.state().last_job();
-    let state = lab.state();
-    for new in
-        state.jobs().rev().take_while(|job| job.id > checked).filter(|job| !lab.is_worker(job))
-    {
+    let state = lab.state().clone();
+    let checked = std::mem::replace(&mut lab.history.checked, state.last_job().0);
+    let seen = Vec::from_iter(state.jobs().filter(|job| !lab.is_worker(job)));
+    for new in seen.iter().filter(|job| job.id.0 > checked) {
         if let Some(tested) = evaluated_by(new) {
-            let covers =
-                |test: &&Job| test.id < new.id && (measures_base(test) || !measures_base(new));
-            assert!(
-                !tests_of(lab, tested).iter().any(covers),
-                "job {} tests job {tested} again",
-                new.id
-            );
+            let covers = |test: &&Job| measures_base(test) || !measures_base(new);
+            assert!(!tests_of(lab, tested).iter().any(covers), "job {tested} is tested again");
             continue;
         }
-        let place = new.spec.sweep.clone().zip(new.trial.map(|it| it.number));
-        let was_asked_for = place.is_some_and(|it| lab.retried.contains(&it));
+        // A trial counts by the job that its sweep has ranked last.
+        let earlier = if new.trial.is_some() {
+            Vec::from_iter(
+                lab.history.trials.insert(identity(new), new.id).and_then(|it| state.job(it)),
+            )
+        } else {
+            let others = seen.iter().copied().filter(|job| job.id < new.id && job.trial.is_none());
+            others.filter(|job| identity(job) == identity(new)).collect()
+        };
         // The values of a trial in a population do not tell its past.
-        if was_asked_for || (lab.study.strategy == "pbt" && new.trial.is_some()) {
+        let is_in_population = lab.study.strategy == "pbt" && new.trial.is_some();
+        if is_in_population || lab.history.resumed.contains(&new.id) {
             continue;
-        }
-        // A trial counts only in its sweep, and only by the job that the sweep ranked last.
-        let equal = state
-            .jobs()
-            .filter(|job| job.id < new.id && !lab.is_worker(job) && identity(job) == identity(new));
-        let mut equal =
-            Vec::from_iter(equal.filter(|job| job.trial.is_some() == new.trial.is_some()));
-        if new.spec.kind().trains() && new.trial.is_some() {
-            equal = Vec::from_iter(equal.pop());
         }
         let begins_at = new.checkpoint.as_ref().map_or(0, |it| it.step);
-        for earlier in equal {
-            let progress = stored_progress(earlier).unwrap_or(0);
+        for job in earlier {
             assert!(
-                begins_at >= progress,
-                "job {} repeats job {}: {:#?}",
+                begins_at >= stored_progress(job).unwrap_or(0),
+                "job {} repeats job {}: {:?}",
                 new.id,
-                earlier.id,
-                lab.view()
+                job.id,
+                Vec::from_iter(seen.iter().map(|it| (it.id.0, &it.spec.name, it.ending())))
             );
         }
     }
@@ -126,16 +117,18 @@ pub(super) fn hints_work(lab: &mut Lab) {
     let results = lab.state().jobs().filter(|job| job.has_result());
     let removal =
         JobSelection { jobs: results.map(|job| job.id).collect(), ..JobSelection::default() };
-    messages.extend(lab.state().removal(&removal).err().map(|why| why.to_string()));
+    // An empty selection would match every job.
+    let refusal = lab.state().removal(&removal).err().filter(|_| !removal.jobs.is_empty());
+    messages.extend(refusal.map(|why| why.to_string()));
     // A hint that asks for patience is tried once the pipeline has ended.
     for message in messages.iter().filter(|it| !it.contains("after the end of pipeline")) {
-        let saved = (lab.state().clone(), lab.retried.clone(), lab.checked);
+        let saved = (lab.state().clone(), lab.history.clone());
         for line in message.split('`').filter_map(|part| part.strip_prefix("fleetune ")) {
             if let Err(why) = run(lab, &Vec::from_iter(line.split(' '))) {
                 panic!("`{line}` fails with: {why}; it was proposed in: {message}");
             }
         }
-        (lab.fleet().state, lab.retried, lab.checked) = saved;
+        (lab.fleet().state, lab.history) = saved;
     }
 }
 
@@ -167,9 +160,7 @@ pub(super) fn submitting_again_reaches_the_end(lab: &mut Lab) {
     lab.fleet().limit(None, Limits::default());
     // The agents rest after machine failures.
     lab.fleet().wait(3_600_000);
-    lab.work_until(|lab| {
-        !lab.is_running() && !lab.state().jobs().any(|job| job.stop.is_some() && !job.is_final())
-    });
+    lab.finish();
     lab.submit();
     lab.finish();
     assert_eq!(lab.ending(), Some(Ending::Complete), "{:#?}", lab.view());

@@ -370,7 +370,8 @@ fn a_continued_sweep_stops_with_its_new_pipeline() {
     assert_eq!(simulation.placed(), [JobId(3)], "the earlier pipeline has ended");
     simulation.stop_group(GroupKind::Pipeline, "q");
     simulation.lead();
-    assert_eq!(simulation.job_phases(), ["succeeded", "succeeded", "cancelled"]);
+    assert_eq!(simulation.job_phases(), ["succeeded"; 3]);
+    assert_eq!(simulation.fleet.job(JobId(3)).resumed_from, Some(JobId(2)));
     assert_eq!(simulation.pipeline("q").phase, PipelinePhase::Cancelled);
 }
 
@@ -408,7 +409,7 @@ fn a_stopped_sweep_is_not_continued_with_other_values_or_without_a_stored_result
         simulation.stop_in_second_trial(GroupKind::Pipeline, "p");
         let mut grid = GRID.to_owned();
         if is_removed {
-            let removal = Command::RemoveFiles { jobs: [JobId(1)].into(), now_ms: 0 };
+            let removal = Command::RemoveFiles { jobs: [1, 2].map(JobId).into(), now_ms: 0 };
             simulation.fleet.apply(removal).reply.unwrap();
         } else {
             grid = grid.replace("1e-2", "2e-2");
