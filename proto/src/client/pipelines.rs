@@ -10,7 +10,7 @@ use crate::v1::pipelines_client::PipelinesClient;
 /// Runs all checks of a pipeline without submitting it. `None` if the coordinator is older than version 0.8.0.
 ///
 /// # Errors
-/// Those of the real submission.
+/// The errors of the real submission.
 pub async fn check_pipeline(
     client: &Client,
     request: &PipelineRequest,

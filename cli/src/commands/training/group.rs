@@ -35,7 +35,7 @@ impl<'a> Group<'a> {
             .hint(format!("`fleetune {noun} cancel {name}` ends it"))
     }
 
-    /// Returns the note on how the group has ended. One that is not stored has no status.
+    /// Returns the note on how the group has ended. A group that is not stored has no status.
     pub(super) fn ended(self, status: Option<&Status>) -> String {
         let Self { noun, name } = self;
         let clause = status.map_or_else(|| "has ended".into(), Status::clause);

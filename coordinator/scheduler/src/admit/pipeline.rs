@@ -11,7 +11,7 @@ use fleetune_shared::{
 use super::error::AdmitError;
 use super::part::{Admitted, KEPT_BYTES_MAX, Part};
 use super::{job, sweep};
-use crate::pipeline::{check_templates, planned_beginnings};
+use crate::pipeline::{check_templates, planned_starts};
 use crate::state::{State, add_tower_of_merge, evaluated_as};
 use crate::sweep::why_unranked;
 
@@ -29,7 +29,7 @@ pub fn pipeline(state: &State, spec: PipelineSpec) -> Result<Admitted<PipelineSp
 /// Does the same for a pipeline that has the templates of `tests` among its stages.
 ///
 /// # Errors
-/// Those of the first invalid stage or template.
+/// The errors of the first invalid stage or template.
 pub fn pipeline_with_tests(
     state: &State,
     spec: PipelineSpec,
@@ -73,12 +73,12 @@ pub fn pipeline_with_tests(
         stages.push(StageSpec { work, ..stage });
     }
     let spec = PipelineSpec { stages, ..spec };
-    for (part, beginning) in parts.iter_mut().zip(planned_beginnings(state, &spec, tests)) {
-        let Some(beginning) = beginning else { continue };
-        if beginning.reused().is_some() {
+    for (part, start) in parts.iter_mut().zip(planned_starts(state, &spec, tests)) {
+        let Some(start) = start else { continue };
+        if start.reused().is_some() {
             part.reuse();
         }
-        part.continuation = beginning.continuation_note(state);
+        part.continuation = start.continuation_note(state);
     }
     Ok(Admitted { spec, parts })
 }

@@ -1,4 +1,4 @@
-//! What a stage takes from earlier work: a whole result, a checkpoint, or the trials of a sweep.
+//! Earlier work that a stage takes: a whole result, a checkpoint, or the trials of a sweep.
 
 use fleetune_shared::internal::{Ending, HasKind};
 use fleetune_shared::view::JobPhase;
@@ -14,7 +14,7 @@ use crate::state::{Command, Job, Stage, StageStart, State};
 use crate::sweep::takeover::EarlierSweep;
 
 /// Way in which a stage begins.
-pub(crate) enum Beginning<'a> {
+pub(crate) enum StartMode<'a> {
     Plain(StageStart),
     /// Its job continues from the checkpoint that the job `from` saved after `step`.
     Resume {
@@ -32,7 +32,7 @@ pub(crate) enum Beginning<'a> {
     Continue(Box<EarlierSweep<'a>>),
 }
 
-impl Beginning<'_> {
+impl StartMode<'_> {
     /// Returns the stage, if it takes a result as it is.
     pub(crate) fn reused(&self) -> Option<Stage> {
         match self {
@@ -103,20 +103,20 @@ impl Beginning<'_> {
     }
 }
 
-/// Returns the beginning of a stage with this job, in a fleet whose members all read `level`.
-pub(super) fn job_beginning<'a>(state: &State, spec: JobSpec, level: u32) -> Beginning<'a> {
+/// Returns the start of a stage with this job, in a fleet whose members all read `level`.
+pub(super) fn start_of_job<'a>(state: &State, spec: JobSpec, level: u32) -> StartMode<'a> {
     if let Some(job) = complete_job(state, &spec) {
-        return Beginning::Plain(StageStart::Reuse { stage: Stage::Job { job, reused: true } });
+        return StartMode::Plain(StageStart::Reuse { stage: Stage::Job { job, reused: true } });
     }
     if !spec.kind().resumes() {
-        return Beginning::Plain(StageStart::Job { spec: Box::new(spec) });
+        return StartMode::Plain(StageStart::Job { spec: Box::new(spec) });
     }
     if let Some(job) = resumed_job(state, &spec) {
-        return Beginning::Adopt(job);
+        return StartMode::Adopt(job);
     }
     match furthest_job(state, &spec).filter(|_| level >= PipelineOperation::LEVEL) {
-        Some((step, job)) => Beginning::Resume { spec: Box::new(spec), from: job.id, step },
-        None => Beginning::Plain(StageStart::Job { spec: Box::new(spec) }),
+        Some((step, job)) => StartMode::Resume { spec: Box::new(spec), from: job.id, step },
+        None => StartMode::Plain(StageStart::Job { spec: Box::new(spec) }),
     }
 }
 
@@ -157,17 +157,17 @@ fn furthest_job<'a>(state: &'a State, spec: &JobSpec) -> Option<(u64, &'a Job)> 
     equal.max_by_key(|(step, _)| *step)
 }
 
-/// Returns the beginning of a stage with this sweep. It prefers an earlier sweep that lacks nothing, then the
+/// Returns the start of a stage with this sweep. It prefers an earlier sweep that lacks nothing, then the
 /// one with the most steps that it can complete, and then one that has only lost trials.
-pub(super) fn sweep_beginning(
+pub(super) fn start_of_sweep(
     state: &State,
     spec: SweepSpec,
     is_all_tested: bool,
     level: u32,
-) -> Beginning<'_> {
+) -> StartMode<'_> {
     let reuse = |earlier: &EarlierSweep<'_>| {
         let stage = Stage::Sweep { sweep: earlier.spec.name.clone(), reused: true };
-        Beginning::Plain(StageStart::Reuse { stage })
+        StartMode::Plain(StageStart::Reuse { stage })
     };
     let (unfinished, finished): (Vec<_>, Vec<_>) = EarlierSweep::all(state, &spec, is_all_tested)
         .into_iter()
@@ -188,11 +188,11 @@ pub(super) fn sweep_beginning(
     };
     match unfinished.into_iter().filter(can_run_again).max_by_key(steps) {
         Some(earlier) if earlier.has_stopping_trial(state) => {
-            Beginning::AfterStop(earlier.spec.name)
+            StartMode::AfterStop(earlier.spec.name)
         }
-        Some(earlier) if takes_over => Beginning::TakeOver(Box::new(earlier)),
-        Some(earlier) => Beginning::Continue(Box::new(earlier)),
+        Some(earlier) if takes_over => StartMode::TakeOver(Box::new(earlier)),
+        Some(earlier) => StartMode::Continue(Box::new(earlier)),
         None => with_losses
-            .unwrap_or_else(|| Beginning::Plain(StageStart::Sweep { spec: Box::new(spec) })),
+            .unwrap_or_else(|| StartMode::Plain(StageStart::Sweep { spec: Box::new(spec) })),
     }
 }

@@ -16,8 +16,8 @@ use std::collections::BTreeSet;
 
 use fleetune_shared::{PipelinePhase, StagePhase, SweepPhase};
 
-pub(crate) use earlier::Beginning;
-pub(crate) use start::planned_beginnings;
+pub(crate) use earlier::StartMode;
+pub(crate) use start::planned_starts;
 pub(crate) use tests_of_trials::check_templates;
 pub use view::view;
 
@@ -95,10 +95,10 @@ fn begin(
     let needs = Vec::from_iter(needs.flat_map(|it| state.stages_for(pipeline, it.stage as usize)));
     let has_succeeded =
         |need: &usize| matches!(phases[*need], StagePhase::Succeeded | StagePhase::Reused);
-    let beginning = if let Some(failed) = needs.iter().find(|need| has_failed(phases[**need])) {
+    let start = if let Some(failed) = needs.iter().find(|need| has_failed(phases[**need])) {
         let failed = &pipeline.spec.stages[*failed].name;
         let message = format!("it needs `{failed}`, which did not succeed");
-        Beginning::Plain(StageStart::Skip { message })
+        StartMode::Plain(StageStart::Skip { message })
     } else if !needs.iter().all(has_succeeded) {
         return None;
     } else if let Some(tests) = state.tests_at(pipeline, index) {
@@ -109,7 +109,7 @@ fn begin(
         let tests = state.trial_tests(pipeline).iter().map(|it| &it.tests).collect();
         Starter { state, pipeline: &pipeline.spec, tests, level }.begin(&pipeline.stages, index)
     };
-    beginning.into_step(state, &pipeline.spec.name, index as u32, now_ms)
+    start.into_step(state, &pipeline.spec.name, index as u32, now_ms)
 }
 
 /// Returns whether a stage of a stopped pipeline never began, or was cancelled.

@@ -13,7 +13,7 @@ use fleetune_shared::{
     SweepSpec, Work,
 };
 
-use super::earlier::{Beginning, job_beginning, sweep_beginning};
+use super::earlier::{StartMode, start_of_job, start_of_sweep};
 use super::outcome::outcome;
 use super::tests_of_trials::{INCOMPLETE_TRIAL, tests_of};
 use crate::state::jobs::ending::HasEnding;
@@ -23,11 +23,11 @@ use crate::sweep::display_values;
 
 /// Returns how each stage of a new pipeline would begin; `None` if it needs a result that does not
 /// exist yet. A template counts as reused only if the tests of all trials are.
-pub(crate) fn planned_beginnings<'a>(
+pub(crate) fn planned_starts<'a>(
     state: &'a State,
     pipeline: &PipelineSpec,
     tests: &[TrialTests],
-) -> Vec<Option<Beginning<'a>>> {
+) -> Vec<Option<StartMode<'a>>> {
     let starter = Starter { state, pipeline, tests: tests.iter().collect(), level: LEVEL };
     let (mut stages, mut planned) = (Vec::new(), Vec::new());
     for (index, stage) in pipeline.stages.iter().enumerate() {
@@ -37,13 +37,13 @@ pub(crate) fn planned_beginnings<'a>(
                 .is_some_and(|it| need.role.is_none() || *it != Stage::Waiting)
         });
         let own = tests.iter().find(|it| it.templates.iter().any(|it| it.stage as usize == index));
-        let beginning = match own {
+        let start = match own {
             _ if !has_inputs => None,
             Some(own) => starter.first_new_test(&stages, own),
             None => Some(starter.begin(&stages, index)),
         };
-        stages.push(beginning.as_ref().and_then(Beginning::reused).unwrap_or_default());
-        planned.push(beginning);
+        stages.push(start.as_ref().and_then(StartMode::reused).unwrap_or_default());
+        planned.push(start);
     }
     planned
 }
@@ -70,30 +70,30 @@ struct Provided {
 }
 
 impl<'a> Starter<'a, '_> {
-    /// Returns the beginning of a stage whose needs have succeeded.
-    pub(super) fn begin(&self, stages: &[Stage], index: usize) -> Beginning<'a> {
+    /// Returns the start of a stage whose needs have succeeded.
+    pub(super) fn begin(&self, stages: &[Stage], index: usize) -> StartMode<'a> {
         let stage = &self.pipeline.stages[index];
-        let beginning = self.provided(stages, stage).and_then(|provided| match &stage.work {
+        let start = self.provided(stages, stage).and_then(|provided| match &stage.work {
             StageWork::Job { spec } => self.job(spec, provided),
             StageWork::Sweep { spec } => {
                 let spec = self.sweep(spec, &provided)?;
                 let is_all_tested = tests_all_trials(self.pipeline, self.tests.clone(), index);
-                Ok(sweep_beginning(self.state, spec, is_all_tested, self.level))
+                Ok(start_of_sweep(self.state, spec, is_all_tested, self.level))
             }
         });
-        beginning.unwrap_or_else(|message| Beginning::Plain(StageStart::Skip { message }))
+        start.unwrap_or_else(|message| StartMode::Plain(StageStart::Skip { message }))
     }
 
-    /// Returns the beginning of the first test of a trial that is not reused, or else of the last.
-    fn first_new_test(&self, stages: &[Stage], tests: &TrialTests) -> Option<Beginning<'a>> {
+    /// Returns the start of the first test of a trial that is not reused, or else of the last.
+    fn first_new_test(&self, stages: &[Stage], tests: &TrialTests) -> Option<StartMode<'a>> {
         let mut last = None;
         for (stage, _) in tests_of(self.state, self.pipeline, stages, tests) {
             let StageWork::Job { spec } = &stage.work else { continue };
-            let beginning = self.job(spec, Provided::default()).ok()?;
-            if beginning.reused().is_none() {
-                return Some(beginning);
+            let start = self.job(spec, Provided::default()).ok()?;
+            if start.reused().is_none() {
+                return Some(start);
             }
-            last = Some(beginning);
+            last = Some(start);
         }
         last
     }
@@ -139,7 +139,7 @@ impl<'a> Starter<'a, '_> {
         Ok(provided)
     }
 
-    fn job(&self, spec: &JobSpec, provided: Provided) -> Result<Beginning<'a>, String> {
+    fn job(&self, spec: &JobSpec, provided: Provided) -> Result<StartMode<'a>, String> {
         let mut spec = JobSpec { user: self.pipeline.user.clone(), ..spec.clone() };
         if let Work::Merge(MergeSpec { adapter_of }) = &mut spec.work {
             *adapter_of = adapter_of.or(provided.adapter_of);
@@ -161,7 +161,7 @@ impl<'a> Starter<'a, '_> {
             spec = self.state.with_defaults(spec).map_err(|error| error.to_string())?;
         }
         spec.inputs.extend(provided.inputs);
-        Ok(job_beginning(self.state, spec, self.level))
+        Ok(start_of_job(self.state, spec, self.level))
     }
 
     fn sweep(&self, spec: &SweepSpec, provided: &Provided) -> Result<SweepSpec, String> {

@@ -1,4 +1,4 @@
-//! What the stage of a pipeline can use of an earlier sweep, and what that sweep still lacks.
+//! Trials of an earlier sweep that the stage of a pipeline can use, and those that the sweep lacks.
 //!
 //! Take a grid whose pipeline was stopped in its second trial, and whose file has gained a third value
 //! since. The stage keeps the first trial, resumes the second and adds the third.
@@ -90,7 +90,7 @@ impl<'a> EarlierSweep<'a> {
         self.sweep.trials.iter().filter_map(|trial| state.job(trial.job?)).any(Job::is_stopping)
     }
 
-    /// Returns whether it would train anything if it ran again.
+    /// Returns whether the sweep would train anything if it ran again.
     pub(crate) fn has_work_left(&self) -> bool {
         self.sweep.phase != SweepPhase::Ended
             || self.is_wider

@@ -13,11 +13,11 @@ const PIPELINE: &str = "name: p
 stages:
   sft: {recipe: sft.yaml}
   merged: {merge: sft}
-  adapter: {eval: test.jsonl, of: sft, max_new_tokens: 2, limit: 2}
-  whole: {eval: test.jsonl, of: merged, max_new_tokens: 2, limit: 2}
-  base: {eval: test.jsonl, of: 'base:sft', max_new_tokens: 2, limit: 2}
+  adapter: {eval: test.jsonl, of: sft, max_new_tokens: 12, limit: 2}
+  whole: {eval: test.jsonl, of: merged, max_new_tokens: 12, limit: 2}
+  base: {eval: test.jsonl, of: 'base:sft', max_new_tokens: 12, limit: 2}
 ";
-const FLAGS: &str = "--data test.jsonl --max-new-tokens 2 --limit 2";
+const FLAGS: &str = "--data test.jsonl --max-new-tokens 12 --limit 2";
 
 /// Prompts and loss of one evaluation.
 #[derive(Debug)]
@@ -35,7 +35,7 @@ impl Asked {
         Self::read(lab, "said.jsonl", scores.get(0).unwrap_or(&scores))
     }
 
-    /// Returns that of a job; with the `prefix` "base_", that of the base beside its adapter.
+    /// Reads the result of a job; with the `prefix` "base_", that of the base beside its adapter.
     fn by_job(lab: &Lab, job: &Value, prefix: &str) -> Self {
         let folder = format!("pulled-{job}{prefix}");
         lab.run(&format!("adapters pull {job} --out {folder}"), 0, "");

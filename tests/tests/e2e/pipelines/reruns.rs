@@ -52,7 +52,7 @@ fn count_tested(lab: &Lab) -> usize {
 /// Returns the job that a job resumes, and the steps in its metrics.
 fn steps_of(lab: &Lab, job: u64) -> (Option<u64>, BTreeSet<u64>) {
     let resumed = lab.0.show(job)["resumed_from"].as_u64();
-    let metrics = lab.json(&format!("job metrics {job}"));
+    let metrics = lab.json(&format!("job metrics {job} --format json"));
     (resumed, metrics.as_array().unwrap().iter().filter_map(|it| it["step"].as_u64()).collect())
 }
 

@@ -43,7 +43,7 @@ impl TrainingSets {
         }
     }
 
-    /// Returns their files, after downloading those of the hub, and how they are read.
+    /// Returns the files of the sets and how they are read, after any download from the hub.
     pub(super) async fn files(
         self,
         context: &Context,

@@ -156,7 +156,7 @@ impl EvalRequest {
         Ok(weights.may_stream.then(|| with_streamed_estimate(&spec)).flatten().unwrap_or(spec))
     }
 
-    /// Returns those inputs of a training that the scorers read: Python files and encoders.
+    /// Returns the inputs of a training that the scorers read: Python files and encoders.
     fn inputs_of_scorers(&self, of_training: &[Input]) -> Vec<Input> {
         let scorers = self.options.eval_scorers();
         let python = python_files(scorers).into_iter().map(|it| InputSlot::RewardFile(it.into()));

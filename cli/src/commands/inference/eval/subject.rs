@@ -90,7 +90,7 @@ impl Subject {
         }
     }
 
-    /// Returns it as the weights of a job, without a tower.
+    /// Returns the subject as the weights of a job, without a tower.
     pub(super) fn weights(&self) -> Result<EvalWeights, Failure> {
         let (model, stored, files) = match self {
             Self::Stored(it) => (&it.job.model, it.files().as_inputs(&it.job.inputs), Vec::new()),

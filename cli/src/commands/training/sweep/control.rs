@@ -98,7 +98,7 @@ async fn stored(client: &Client, name: &str) -> Result<Option<SweepDetails>, Fai
     }
 }
 
-/// Returns the phase of a sweep. One that is not stored begins no more trials, and so counts as ended.
+/// Returns the phase of a sweep. A sweep that is not stored begins no more trials, and so counts as ended.
 pub(crate) async fn phase_of(client: &Client, name: &str) -> Result<SweepPhase, Failure> {
     Ok(stored(client, name).await?.map_or(SweepPhase::Ended, |sweep| sweep.phase))
 }

@@ -169,7 +169,10 @@ fn sweeps() -> Table {
         .row("trials of a sweep", count(scheduler::TRIALS_MAX))
         .row("first trials that end a sweep if all are invalid", count(scheduler::INVALID_MIN))
         .row("input files of a sweep", count(scheduler::INPUTS_PER_SWEEP_MAX))
-        .row("stages of a pipeline", count(scheduler::STAGES_MAX))
+        .row(
+            "stages of a pipeline, without the tests of `trials: all`",
+            count(scheduler::STAGES_MAX),
+        )
 }
 
 fn models() -> Table {

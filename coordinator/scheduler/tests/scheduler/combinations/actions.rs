@@ -1,4 +1,4 @@
-//! What people and machines do to a study. Each command takes the way that the coordinator takes for it.
+//! Actions of people and machines on a study. Each command takes the way that the coordinator takes for it.
 
 use fleetune_scheduler::internal::sweep_control::{
     add_values, fill, keep_pipelines, reopening_cancelled, retry, retry_candidates,

@@ -41,7 +41,7 @@ pub(super) struct Lab {
     requests: u64,
 }
 
-/// What the promises remember of earlier jobs.
+/// Earlier jobs, as far as the promises need them.
 #[derive(Clone, Default)]
 pub(super) struct History {
     /// Number of the latest job whose creation they have checked.
@@ -210,7 +210,7 @@ impl Lab {
         self.fleet().report(id, attempt, agent.as_str(), report).reply.unwrap();
     }
 
-    /// Lets the trainer of a job work until its next checkpoint or its end. One that is asked to stop saves a step
+    /// Lets the trainer of a job work until its next checkpoint or its end. A job that is asked to stop saves a step
     /// later and leaves.
     pub(super) fn train(&mut self, id: JobId) {
         let job = self.state().job(id).unwrap().clone();

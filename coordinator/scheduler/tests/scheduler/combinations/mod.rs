@@ -1,4 +1,4 @@
-//! What people do to a study, in drawn combinations, against what the manual promises them.
+//! Drawn combinations of what people do to a study, checked against the promises of the manual.
 //!
 //! A new feature of the fleet adds its actions to `actions.rs`. `FLEETUNE_STUDY_SEEDS=0..1000` chooses the seeds of
 //! the slow test.

@@ -1,4 +1,4 @@
-//! What the manual promises, checked by what users can see: jobs, their files, views and messages.
+//! Promises of the manual, checked by what users can see: jobs, their files, views and messages.
 
 use fleetune_scheduler::internal::HasEnding;
 use fleetune_scheduler::state::{Job, Phase};

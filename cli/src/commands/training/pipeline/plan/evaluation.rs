@@ -202,7 +202,7 @@ impl<'a> Planner<'a, '_> {
     }
 }
 
-/// Lets `request` ask the base of a result as it is asked beside that result. Returns whether it does.
+/// Lets `request` ask the base of a result as it is asked beside that result. Returns `false` if that fails.
 fn ask_base(
     of: &StageResult,
     files: (&Path, &Path),
