@@ -6,7 +6,7 @@ use fleetune_shared::internal::{
 use fleetune_shared::{JobId, JobRef};
 
 use crate::serving::{self, Reader};
-use crate::state::{State, Sweep};
+use crate::state::{Phase, State, Sweep};
 
 /// Returns the names on one page of a list, newest first: at most `page_max`.
 #[must_use]
@@ -69,4 +69,14 @@ pub fn find(state: &State, reader: &dyn Reader, query: &NameQuery) -> Option<Fou
 #[must_use]
 pub fn last_job(state: &State, reader: &dyn Reader, among: Candidates) -> Option<JobId> {
     serving::last_job(state, reader, |job| among.include(job.spec.kind())).map(|job| job.id)
+}
+
+/// Returns whether a job has trained a trial that a later job has resumed or trained again. A comparison of the
+/// sweep would count that trial twice. A failed job has no scores, and is never replaced in this sense.
+#[must_use]
+pub fn is_replaced_trial(state: &State, id: JobId) -> bool {
+    let Some(job) = state.job(id).filter(|job| job.phase != Phase::Failed) else { return false };
+    let sweep = job.spec.sweep.as_deref().and_then(|name| state.sweep(name));
+    let trial = sweep.zip(job.trial).and_then(|(sweep, it)| sweep.trials.get(it.number as usize));
+    trial.and_then(|trial| trial.job).is_some_and(|current| current != id)
 }

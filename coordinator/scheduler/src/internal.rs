@@ -40,7 +40,8 @@ pub use crate::view::main_score::main_score;
 /// Lists and names of sweeps and pipelines.
 pub mod groups {
     pub use crate::groups::{
-        find, is_stopping_pipeline, last_job, page, recent_sweeps, sweeps_ended_since,
+        find, is_replaced_trial, is_stopping_pipeline, last_job, page, recent_sweeps,
+        sweeps_ended_since,
     };
 }
 

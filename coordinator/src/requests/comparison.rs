@@ -142,7 +142,7 @@ fn select(views: &Views<'_>, request: &Request) -> Result<(BTreeSet<JobId>, Vec<
         if trials.is_empty() && state.sweep(name).is_none() {
             return Err(Refusal::UnknownSweep(name.clone()).into());
         }
-        ids.extend(trials);
+        ids.extend(trials.into_iter().filter(|id| !groups::is_replaced_trial(state, *id)));
         warnings.extend(views.sweep(name, Importances::Omitted)?.extras.losses.warnings(name));
         let query = NameQuery { kind: GroupKind::Sweep, name: name.clone(), user: None };
         if let Some(newest) = groups::find(state, views.caller, &query).and_then(|it| it.newer) {

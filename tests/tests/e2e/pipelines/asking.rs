@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::sweeps::commands::Lab;
 
-const TEMPLATE: &str = "{% for m in messages %}{{ m.role }}: {{ m.content }}\n{% endfor %}\
+const TEMPLATE: &str = "{% for m in messages %}{{ m.role }}: {{ m.content }}{{ eos_token }}{% endfor %}\
                         {% if add_generation_prompt %}assistant: {% endif %}";
 const PIPELINE: &str = "name: p
 stages:
@@ -79,7 +79,7 @@ fn every_way_to_an_evaluation_gives_the_same_prompts_and_loss() {
         let rows = [row("snow", "White."), row("grass", "Green."), row("coal", "Black.")];
         lab.write("test.jsonl", &rows.map(|row| format!("{row}\n")).concat());
         (keys["model_name_or_path"], keys["dataset_name"]) = (json!("model"), json!("test.jsonl"));
-        keys["system_prompt"] = json!("Be brief.");
+        (keys["system_prompt"], keys["max_length"]) = (json!("Be brief."), json!(160));
         lab.recipe("sft", &keys);
         lab.write("p.yaml", PIPELINE);
         let stages = lab.json("pipeline p.yaml --wait")["stages"].clone();

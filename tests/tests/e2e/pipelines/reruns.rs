@@ -85,6 +85,8 @@ fn a_stopped_search_that_has_lost_an_adapter_resumes_its_other_trials() {
         assert_eq!(steps.first().map(|first| *first <= 1), Some(true), "{trial}: {steps:?}");
     }
     assert_eq!(resumed, saved);
+    let compared = lab.json("compare --sweep p-search")["jobs"].as_array().unwrap().len();
+    assert_eq!(compared, trials(&lab).len(), "a replaced job is no further trial");
     let all = count_jobs(&lab);
     lab.run("pipeline p.yaml --wait", 0, "search reused");
     assert_eq!(count_jobs(&lab), all);

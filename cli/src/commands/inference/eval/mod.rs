@@ -91,7 +91,8 @@ pub(crate) struct Eval {
     /// With --sweep or a range: also evaluate the jobs that have an equal evaluation already
     ///
     /// Evaluations are equal if their weights, rows, options and scorers are. Without this flag, an equal one
-    /// keeps its name, tags and priority. A single job is always evaluated anew.
+    /// keeps its name, tags and priority. A test without the base is repeated if no other listed test has
+    /// measured that base. A single job is always evaluated anew.
     #[arg(long)]
     rerun: bool,
     #[arg(long = "adapter", hide = true, value_name = "NAME")]

@@ -11,6 +11,7 @@ use fleetune_shared::internal::{
     Importances, JobDetails, JobLine, MainScore, SweepDetails, configuration, final_result,
     quantization_name,
 };
+use fleetune_shared::view::JobFilter;
 use fleetune_shared::{JobId, JobSpec, Submission, SweepView, job_ranges};
 use serde_json::{Map, Value, json};
 
@@ -43,6 +44,7 @@ impl Eval {
             output.warn(&sanitize_line(&warning));
         }
         let ids = chosen_trials(&client, &sweep, self.best, output).await?;
+        require_stored(&client, &name, &ids).await?;
         Box::pin(self.run_on_jobs(context, &client, &ids, plan)).await
     }
 
@@ -250,6 +252,22 @@ async fn chosen_trials(
     }
     ids.truncate(wanted);
     Ok(ids)
+}
+
+/// Returns an error that names the `chosen` trials of a sweep whose results were removed, if there are any.
+async fn require_stored(client: &Client, sweep: &str, chosen: &[JobId]) -> Result<(), Failure> {
+    let filter = JobFilter { sweep: Some(sweep.into()), results: true, ..JobFilter::default() };
+    let stored =
+        BTreeSet::from_iter(client.views().jobs(filter).await?.jobs.iter().map(|it| it.id));
+    let removed = BTreeSet::from_iter(chosen.iter().filter(|id| !stored.contains(id)));
+    if removed.is_empty() {
+        return Ok(());
+    }
+    let message = format!("the results of these trials were removed: {}", job_ranges(removed));
+    let better = chosen.iter().take_while(|id| stored.contains(id)).count();
+    let others = if better > 0 { "a smaller --best leaves them out; " } else { "" };
+    Err(Failure::new("not_found", message)
+        .hint(format!("{others}a pipeline with this sweep and `trials: all` trains them again")))
 }
 
 /// Outcome of the evaluation of one job.

@@ -9,6 +9,7 @@ mod references;
 mod report;
 mod stage;
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
@@ -243,7 +244,8 @@ async fn poll_until_ended(
     follows: bool,
     output: &Output,
 ) -> Result<PipelineDetails, Failure> {
-    let mut phases: Vec<StagePhase> = Vec::new();
+    // The tests of `trials: all` appear between the other stages.
+    let mut phases: BTreeMap<String, StagePhase> = BTreeMap::new();
     let mut steps = StepLines::default();
     let mut long_phases = LongPhases::new(client, output);
     loop {
@@ -252,8 +254,8 @@ async fn poll_until_ended(
             let card = PipelineCard::fetch(client, found.clone()).await?;
             card.jobs.values().for_each(|job| steps.note(job, output));
         }
-        phases.resize(found.stages.len(), StagePhase::Waiting);
-        for (index, (stage, phase)) in found.stages.iter().zip(&mut phases).enumerate() {
+        for (index, stage) in found.stages.iter().enumerate() {
+            let phase = phases.entry(stage.name.clone()).or_insert(StagePhase::Waiting);
             if *phase != stage.phase {
                 *phase = stage.phase;
                 let job = stage.job.map_or_else(String::new, |job| format!(" as job {job}"));

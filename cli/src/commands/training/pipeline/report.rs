@@ -167,7 +167,11 @@ impl Show for PipelineCard {
                 (None, Some(sweep)) => format!("sweep {}", sanitize_line(sweep)),
                 (None, None) => "–".into(),
             };
-            let remark = stage.message.clone().or_else(|| self.details(stage).map(outcome));
+            let scores = self
+                .details(stage)
+                .filter(|_| stage.message.is_none() || stage.phase != StagePhase::Failed);
+            let remarks = scores.map(outcome).into_iter().chain(stage.message.clone());
+            let remark = Vec::from_iter(remarks.filter(|it| !it.is_empty())).join("; ");
             let never_starts =
                 stage.phase == StagePhase::Waiting && self.pipeline.phase != PipelinePhase::Running;
             let phase = if never_starts { StagePhase::Skipped } else { stage.phase };
@@ -178,7 +182,7 @@ impl Show for PipelineCard {
                 job.into(),
                 self.job(stage).and_then(placement).unwrap_or_else(|| "–".into()).into(),
                 sanitize_line(&stage.needs.join(", ")).into(),
-                sanitize_line(&remark.unwrap_or_default()).into(),
+                sanitize_line(&remark).into(),
             ]);
         }
         let (name, status) = (sanitize_line(&self.pipeline.name), status_text(&self.pipeline));

@@ -405,7 +405,8 @@ fn an_ended_pipeline_keeps_its_ending_while_its_trials_are_resumed() {
         view.stages[0].message.clone().unwrap()
     };
     for job in [JobId(1), JobId(2)] {
-        assert!(!stage(&lab).contains("submit the pipeline again"));
+        // A new submission would use the first complete trial, and resume the other.
+        assert_eq!(stage(&lab).contains("submit the pipeline again"), job == JobId(2));
         lab.simulation.fleet.wait(1);
         lab.repeat(job);
         stage(&lab);
