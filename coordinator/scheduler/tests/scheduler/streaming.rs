@@ -1,5 +1,6 @@
 //! Jobs with `layer_offloading` in a fleet.
 
+use fleetune_estimate::internal::has_streamed_estimate;
 use fleetune_estimate::known_config;
 use fleetune_scheduler::internal::fit::{IdleFleet, programs_note};
 use fleetune_scheduler::internal::speed::{
@@ -10,7 +11,7 @@ use fleetune_scheduler::placement::Policy;
 use fleetune_scheduler::state::{Command, Report, State, Submitted};
 use fleetune_scheduler::view;
 use fleetune_shared::internal::HostLink;
-use fleetune_shared::{Artifact, ByteSize, JobId, JobSpec, ModelSpec, Offer, Work};
+use fleetune_shared::{Artifact, ByteSize, EvalSpec, JobId, JobSpec, ModelSpec, Offer, Work};
 
 use crate::host_memory;
 use crate::oom_retry::runs_out;
@@ -414,4 +415,30 @@ fn a_retry_that_streams_more_needs_the_host_memory_for_that() {
     assert_eq!(fleet.place(id), None);
     let why = fleet.explain(id).summary;
     assert!(why.contains("of host memory, the job needs"), "{why}");
+}
+
+#[test]
+fn the_evaluation_of_a_result_streams_as_its_training_may_and_needs_no_file_for_that() {
+    for (gib, keys, streams) in [(SMALL, KEY, true), (48.0, KEY, false), (48.0, "", false)] {
+        let mut fleet = fleet(&[("desk", gib)]);
+        let training = job(&fleet, "qwen3-32b", keys);
+        let trained = fleet.submit(training.clone());
+        fleet.settle();
+        fleet.start(trained);
+        fleet.finish(trained);
+        let eval = EvalSpec { max_new_tokens: 8, task_tokens: Some(64), ..EvalSpec::default() };
+        let work = Work::Eval(EvalSpec { result_of: Some(trained), ..eval });
+        let spec = fleet.state.with_defaults(JobSpec { work, ..training }).unwrap();
+        assert_eq!((has_streamed_estimate(&spec), spec.inputs.len()), (streams, 0), "{gib} GiB");
+        let id = fleet.submit(spec);
+        // An older agent would hold all weights within the smaller estimate.
+        fleet.version = "0.7.0";
+        join(&mut fleet, "desk", gib, (1, 24));
+        fleet.settle();
+        assert_eq!(fleet.place(id).is_some(), !streams, "{gib} GiB");
+        fleet.version = env!("CARGO_PKG_VERSION");
+        join(&mut fleet, "desk", gib, (1, 24));
+        fleet.settle();
+        assert_eq!(fleet.place(id), Some("desk"), "{gib} GiB");
+    }
 }

@@ -4,7 +4,9 @@ use std::fs;
 
 use fleetune_tests::demo_asset;
 use serde_json::{Value, json};
+use ureq::tls::TlsConfig;
 
+use crate::serving::{Api, read};
 use crate::sweeps::commands::Lab;
 
 const TEMPLATE: &str = "{% for m in messages %}{{ m.role }}: {{ m.content }}{{ eos_token }}{% endfor %}\
@@ -100,5 +102,29 @@ fn every_way_to_an_evaluation_gives_the_same_prompts_and_loss() {
             let is_same = |other: &Asked| other.0 == *prompts && (other.1 - loss).abs() < 1e-4;
             assert!(all.iter().all(is_same), "{keys}, {model}: {all:#?}");
         }
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn the_page_asks_with_the_options_of_an_evaluation() {
+    let lab = &Lab::new();
+    lab.recipe("sft", &json!({}));
+    lab.run("submit sft.yaml --wait", 0, "");
+    let api = Api::new(format!("{}/api", lab.0.url()), "unused", TlsConfig::default());
+    let ask = |options: Value, tokens: u32| {
+        let body =
+            json!({"jobs": [1], "question": "Why?", "options": options, "max_new_tokens": tokens});
+        read(api.send("/answers", &body))
+    };
+    let (status, reply) = ask(json!({"probability": true}), 2);
+    assert_eq!((status, &reply["ids"]), (200, &json!([2])), "{reply}");
+    lab.run("job wait 2", 0, "");
+    lab.run("adapters pull 2 --out said", 0, "");
+    let answer = fs::read_to_string(lab.0.folder().join("said/answers.jsonl")).unwrap();
+    assert!(serde_json::from_str::<Value>(&answer).unwrap()["probability"].is_f64(), "{answer}");
+    for (options, tokens, key) in [(json!({"stops": []}), 2, "stops"), (json!({}), 0, "max_new")] {
+        let (status, reply) = ask(options, tokens);
+        assert!(status == 400 && reply.to_string().contains(key), "{status} {reply}");
     }
 }

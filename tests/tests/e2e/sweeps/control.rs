@@ -48,7 +48,8 @@ fn a_sweep_is_changed_repaired_and_tested() {
     let best = lab.json(&format!("eval --sweep s --best 1 {flags}"));
     assert_eq!(column(&best, "job"), json!([sweep["best"]]));
     let both = lab.json(&format!("eval --job 4-5 {flags}"));
-    assert_eq!(column(&both, "evaluation"), json!([7, 8]));
+    // The best trial has its evaluation already.
+    assert_eq!(column(&both, "evaluation"), json!([6, 7]));
     assert_eq!(both[1]["sweep_keys"], json!({"learning_rate": "0.0001"}));
     assert!(both[0]["loss"].is_number() && both[1]["loss"].is_number(), "{both:#}");
 }
