@@ -23,11 +23,12 @@ pub use crate::generation::{FinishedParts, PARTS_MAX, PairCounts, PartSize, Part
 pub use crate::group_stop::{GroupStopReply, GroupStopRequest};
 pub use crate::host_link::{HOST_BYTES_CHANGE_MIN, HostLink};
 pub use crate::inputs::{
-    InputKind, JobInputs, derive, name_of_python_part, python_parts, stored_form, written_recipe,
+    InputKind, JobInputs, MeasuredBases, derive, name_of_python_part, python_parts, stored_form,
+    written_recipe,
 };
 pub use crate::inputs::{encoder_folder, encoder_memory, memory_of_encoder_files};
 pub use crate::job::{EVAL_NEW_TOKENS, quantization_name, training_job};
-pub use crate::job_evaluation::JobEvaluation;
+pub use crate::job_evaluation::{JobEvaluation, has_only_likelihoods};
 pub use crate::job_folder::encoder_beside;
 pub use crate::lent_hours::{LentHours, LentPeriod, ZoneOffset};
 pub use crate::loss_scale::LossScale;

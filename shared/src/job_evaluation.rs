@@ -12,12 +12,22 @@ use crate::conditions::{Aspect, Condition, Conditions};
 use crate::inputs::{InputKind, JobInputs};
 use crate::open_view::JobDetails;
 use crate::recipe::eval_metric_name;
-use crate::{ArtifactFile, BlobHash, ByteSize, Input, InputRole, InputSlot, JobSpec, Work};
+use crate::{
+    ArtifactFile, BlobHash, ByteSize, Input, InputRole, InputSlot, JobSpec, TrainSummary, Work,
+};
 
 const MAX_NEW_TOKENS: &str = "max_new_tokens";
 /// Option that changes no score, so an evaluation with it counts as the one without it, once its
 /// options are read.
 const PROBABILITY: &str = "probability";
+
+/// Returns whether the scores of an evaluation show that it generated nothing, so that its token limit had no effect.
+#[must_use]
+pub fn has_only_likelihoods(summary: &TrainSummary) -> bool {
+    // The `macro_f1` of generated labels comes with `exact_match`.
+    let is_likelihood = |score: &String| is_likelihood_score(score) || score == "macro_f1";
+    !summary.results.is_empty() && summary.results.keys().all(is_likelihood)
+}
 
 /// Rows, options, scorers and token limit of an evaluation job.
 ///

@@ -71,9 +71,16 @@ async fn check(
         matches!(&submission.submission, Submission::Jobs(jobs) if jobs.len() <= INLINE_JOBS_MAX);
     let (sender, now_ms) = (caller.clone(), coordinator.clock.now_ms());
     let admit = move |coordinator: &Coordinator| {
+        let level = coordinator.level();
         coordinator.state(|state| {
-            let mut valid =
-                Valid::new(state, &sender, request.clone(), (submission, &trial_tests), now_ms)?;
+            let mut valid = Valid::new(
+                state,
+                &sender,
+                request.clone(),
+                (submission, &trial_tests),
+                level,
+                now_ms,
+            )?;
             if coordinator.logs_level(pruning::LEVEL) {
                 pruning::set_default(&mut valid.command)
                     .map_err(|why| Error::Invalid(why.to_string()))?;

@@ -3,13 +3,10 @@
 use std::collections::BTreeMap;
 
 use fleetune_spec::internal::EvalFile;
-use fleetune_spec::internal::vision::ImageProcessor;
 
 use super::job_inputs::JobInputs;
 use super::kind::InputKind;
-use crate::{BlobHash, Input, InputRole, InputSlot, model_files};
-
-const NO_BASE: InputKind = InputKind::Eval(EvalFile::NoBase);
+use crate::{BlobHash, Input, InputRole, InputSlot};
 
 /// Everything about an input that can change a result.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -40,21 +37,8 @@ impl<'a> JobInputs<'a> {
         // Most jobs have other rows, which shows without a look at their names.
         let is_read = |rows: &Input| self.0.iter().any(|it| it.file.blob == rows.file.blob);
         wanted.of_kind(InputKind::Rows).all(is_read)
-            && (wanted.has(NO_BASE) || !self.has(NO_BASE))
+            && (wanted.no_base_marker().is_some() || self.no_base_marker().is_none())
             && self.difference(wanted).is_none()
-    }
-
-    /// Returns a hash that the evaluations of two adapters share if they measure the same base alike: it covers all
-    /// but the adapter's own weights and records.
-    #[must_use]
-    pub fn digest_of_base(self) -> Option<String> {
-        self.digest_of(|input| {
-            let name = input.file.name.as_str();
-            let shapes_prompts = [model_files::PROMPTING, model_files::VOCABULARY].contains(&name)
-                || ImageProcessor::FILES.contains(&name)
-                || name.ends_with(".jinja");
-            input.role != InputRole::Adapter || shapes_prompts
-        })
     }
 
     fn contents(self) -> BTreeMap<Content<'a>, &'a Input> {

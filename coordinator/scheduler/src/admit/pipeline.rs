@@ -12,7 +12,7 @@ use super::error::AdmitError;
 use super::part::{Admitted, KEPT_BYTES_MAX, Part};
 use super::{job, sweep};
 use crate::pipeline::{check_templates, planned_starts};
-use crate::state::{State, add_tower_of_merge, evaluated_as};
+use crate::state::{LEVEL, State, add_tower_of_merge, evaluated_as};
 use crate::sweep::why_unranked;
 
 /// Maximum number of stages.
@@ -23,10 +23,11 @@ pub const STAGES_MAX: usize = 100;
 /// # Errors
 /// Those of the first invalid stage.
 pub fn pipeline(state: &State, spec: PipelineSpec) -> Result<Admitted<PipelineSpec>, AdmitError> {
-    pipeline_with_tests(state, spec, &[])
+    pipeline_with_tests(state, spec, &[], LEVEL)
 }
 
-/// Does the same for a pipeline that has the templates of `tests` among its stages.
+/// Does the same for a pipeline that has the templates of `tests` among its stages, in a fleet whose members
+/// all read `level`.
 ///
 /// # Errors
 /// The errors of the first invalid stage or template.
@@ -34,6 +35,7 @@ pub fn pipeline_with_tests(
     state: &State,
     spec: PipelineSpec,
     tests: &[TrialTests],
+    level: u32,
 ) -> Result<Admitted<PipelineSpec>, AdmitError> {
     check_templates(&spec, tests).map_err(AdmitError::Invalid)?;
     let found = spec.stages.len();
@@ -73,7 +75,7 @@ pub fn pipeline_with_tests(
         stages.push(StageSpec { work, ..stage });
     }
     let spec = PipelineSpec { stages, ..spec };
-    for (part, start) in parts.iter_mut().zip(planned_starts(state, &spec, tests)) {
+    for (part, start) in parts.iter_mut().zip(planned_starts(state, &spec, tests, level)) {
         let Some(start) = start else { continue };
         if start.reused().is_some() {
             part.reuse();

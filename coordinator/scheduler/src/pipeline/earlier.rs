@@ -114,7 +114,7 @@ pub(super) fn start_of_job<'a>(state: &State, spec: JobSpec, level: u32) -> Star
     if let Some(job) = resumed_job(state, &spec) {
         return StartMode::Adopt(job);
     }
-    match furthest_job(state, &spec).filter(|_| level >= PipelineOperation::LEVEL) {
+    match (level >= PipelineOperation::LEVEL).then(|| furthest_job(state, &spec)).flatten() {
         Some((step, job)) => StartMode::Resume { spec: Box::new(spec), from: job.id, step },
         None => StartMode::Plain(StageStart::Job { spec: Box::new(spec) }),
     }

@@ -34,7 +34,8 @@ pub(super) fn outcome(state: &State, stage: &Stage) -> (StagePhase, Option<JobId
             }
             match state.best_trial(found) {
                 _ if found.phase == SweepPhase::Cancelled => {
-                    (StagePhase::Failed, None, Some("its sweep was cancelled".into()))
+                    let how = if state.is_stopped_sweep(sweep) { "stopped" } else { "cancelled" };
+                    (StagePhase::Failed, None, Some(format!("its sweep was {how}")))
                 }
                 Some(job) => of_job(job, *reused),
                 None if !recipe_of_sweep(&found.spec).averaged_seeds().is_empty() => {

@@ -18,7 +18,7 @@ use super::outcome::outcome;
 use super::tests_of_trials::{INCOMPLETE_TRIAL, tests_of};
 use crate::state::jobs::ending::HasEnding;
 use crate::state::trial_tests::{evaluated_need, tests_all_trials};
-use crate::state::{Job, LEVEL, Phase, Stage, StageStart, State};
+use crate::state::{Job, Phase, Stage, StageStart, State};
 use crate::sweep::display_values;
 
 /// Returns how each stage of a new pipeline would begin; `None` if it needs a result that does not
@@ -27,8 +27,9 @@ pub(crate) fn planned_starts<'a>(
     state: &'a State,
     pipeline: &PipelineSpec,
     tests: &[TrialTests],
+    level: u32,
 ) -> Vec<Option<StartMode<'a>>> {
-    let starter = Starter { state, pipeline, tests: tests.iter().collect(), level: LEVEL };
+    let starter = Starter { state, pipeline, tests: tests.iter().collect(), level };
     let (mut stages, mut planned) = (Vec::new(), Vec::new());
     for (index, stage) in pipeline.stages.iter().enumerate() {
         let has_inputs = stage.needs.iter().all(|need| {

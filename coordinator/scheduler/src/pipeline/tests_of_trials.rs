@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use fleetune_shared::internal::{EvalFile, InputKind, JobInputs, TrialTests};
+use fleetune_shared::internal::{JobInputs, MeasuredBases, TrialTests};
 use fleetune_shared::{
     ArtifactKind, EvalSpec, Input, InputRole, JobSpec, PipelineSpec, StageNeed, StageSpec,
     StageWork, Work,
@@ -75,7 +75,7 @@ pub(super) fn tests_of(
     let Some(Stage::Sweep { sweep, .. }) = source else { return Vec::new() };
     let Some(sweep) = state.sweep(sweep) else { return Vec::new() };
     let complete = BTreeSet::from_iter(State::needed_trials(&state.standings(sweep), false, true));
-    let (mut all, mut measured_bases) = (Vec::new(), BTreeSet::new());
+    let (mut all, mut measured_bases) = (Vec::new(), MeasuredBases::default());
     for &number in complete.union(&open_gaps(state, sweep)) {
         let trial = &sweep.trials[number];
         let Some(index) = tests.template_for(&trial.values) else { continue };
@@ -84,10 +84,9 @@ pub(super) fn tests_of(
         let job = trial.job.and_then(|job| state.job(job)).filter(|_| complete.contains(&number));
         let (mut spec, stage) = match job.and_then(|job| Some((job, test_of(template, job)?))) {
             Some((job, mut spec)) => {
-                let storage = job.spec.training().map(|it| format!("{:?}", it.quantization()));
-                let base = (JobInputs(&spec.inputs).digest_of_base(), storage);
-                if !tests.no_base && measured_bases.insert(base) {
-                    spec.inputs.retain(|input| !skips_base(input));
+                let storage = job.spec.training().map(|it| it.quantization());
+                if !tests.no_base && measured_bases.insert(JobInputs(&spec.inputs), storage) {
+                    spec.inputs = JobInputs(&spec.inputs).measuring_base();
                 }
                 (spec, Stage::Waiting)
             }
@@ -108,10 +107,6 @@ pub(super) fn tests_of(
     all
 }
 
-fn skips_base(input: &Input) -> bool {
-    InputKind::of(input) == InputKind::Eval(EvalFile::NoBase)
-}
-
 /// Returns `template` with the weights and the base of a trial; `None` if its result is not stored.
 fn test_of(template: &JobSpec, trial: &Job) -> Option<JobSpec> {
     let (Work::Eval(eval), Phase::Succeeded { artifact, .. }) = (&template.work, &trial.phase)
@@ -119,9 +114,10 @@ fn test_of(template: &JobSpec, trial: &Job) -> Option<JobSpec> {
         return None;
     };
     let is_adapter = artifact.kind == ArtifactKind::Adapter;
+    let marker = JobInputs(&template.inputs).no_base_marker().filter(|_| is_adapter);
     let is_kept = |input: &&Input| match input.role {
         InputRole::Data | InputRole::Reward => true,
-        InputRole::Model | InputRole::Adapter => is_adapter && skips_base(input),
+        InputRole::Model | InputRole::Adapter => marker == Some(*input),
     };
     let trained = trial.has_result().then(|| trial.spec.to_spec())?;
     let mut inputs = artifact.clone().as_inputs(&trained.inputs);

@@ -1,9 +1,9 @@
 //! The view of a pipeline.
 
-use fleetune_shared::{JobId, PipelinePhase, PipelineView, StagePhase, StageView, SweepPhase};
+use fleetune_shared::{JobId, PipelinePhase, PipelineView, StagePhase, StageView};
 
 use super::outcome::outcome;
-use crate::state::{Job, Pipeline, Stage, State};
+use crate::state::{Pipeline, Stage, State};
 use crate::sweep::control::losses;
 
 /// Returns the [`outcome`] of a stage as its pipeline found it, with the trials that a sweep has lost.
@@ -18,7 +18,7 @@ fn shown_outcome(
     };
     let used = state.best_before_repair(name, &pipeline.spec.name).copied();
     if used.is_none() && state.was_cancelled_before_repair(name, &pipeline.spec.name) {
-        return (StagePhase::Failed, None, Some("its sweep was cancelled".into()));
+        return (StagePhase::Failed, None, Some("its sweep was cancelled or stopped".into()));
     }
     let (phase, job, why) = match used {
         None => outcome(state, stage),
@@ -34,8 +34,7 @@ fn shown_outcome(
             Some(_) => "its sweep found a better trial after the pipeline's end".into(),
             None => "a trial was completed after the pipeline's end".into(),
         });
-        let best = state.best_trial(sweep).and_then(|job| state.job(job));
-        if sweep.phase == SweepPhase::Ended && best.is_some_and(Job::has_result) {
+        if state.has_stored_winner(sweep) {
             remarks.push("submit the pipeline again to use it".into());
         }
     }

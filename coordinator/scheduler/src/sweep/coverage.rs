@@ -1,5 +1,7 @@
 //! Whether the trials of a sweep count for another specification. Reuse, continuation and extension ask here.
 
+use std::collections::BTreeSet;
+
 use fleetune_shared::SweepSpec;
 use fleetune_shared::internal::{JobInputs, RecipeKeys, recipe_of_sweep};
 use fleetune_shared::recipe::keys::Key;
@@ -67,11 +69,14 @@ impl<'a> Searched<'a> {
         if let Some(key) = self.changed_keys(later, keys_of_result()).first() {
             return Err(Difference::Key(key.name()));
         }
+        // Most trials share their files.
+        let mut compared = BTreeSet::new();
         for trial in &sweep.trials {
-            let [then, now] = [self, later].map(|it| {
-                JobInputs(it.spec.inputs_of(&trial.values).map_or(&[][..], |it| &it.files))
-            });
-            if let Some(input) = then.difference(now) {
+            let [then, now] = [self, later]
+                .map(|it| it.spec.inputs_of(&trial.values).map_or(&[][..], |it| &it.files));
+            if compared.insert([then, now].map(std::ptr::from_ref))
+                && let Some(input) = JobInputs(then).difference(JobInputs(now))
+            {
                 let name = input.file.name.as_str().rsplit('/').next().unwrap_or_default();
                 return Err(Difference::File(name.into()));
             }

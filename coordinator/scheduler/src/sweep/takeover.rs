@@ -76,13 +76,9 @@ impl<'a> EarlierSweep<'a> {
 
     /// Returns whether the stage can pass on its results as they are. It may have lost trials.
     pub(crate) fn is_usable(&self, state: &State) -> bool {
-        self.sweep.phase == SweepPhase::Ended
+        state.has_stored_winner(self.sweep)
             && !self.is_wider
             && self.lacks.iter().flatten().all(|lack| *lack == Lack::Result)
-            && state
-                .best_trial(self.sweep)
-                .and_then(|it| state.job(it))
-                .is_some_and(Job::has_result)
     }
 
     /// Returns whether a trial is being stopped. Only its end shows what the trial lacks.

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use fleetune_shared::internal::{InputKind, JobInputs, is_likelihood_score, quantization_name};
+use fleetune_shared::internal::{InputKind, JobInputs, has_only_likelihoods, quantization_name};
 use fleetune_shared::{JobId, JobSpec, Work};
 use serde::{Deserialize, Serialize};
 
@@ -48,8 +48,5 @@ pub fn evaluated_quantization(job: &Job) -> Option<&'static str> {
 pub fn max_new_tokens(job: &Job) -> Option<u32> {
     let Work::Eval(eval) = job.spec.other_work()? else { return None };
     let Phase::Succeeded { summary, .. } = &job.phase else { return Some(eval.max_new_tokens) };
-    // The `macro_f1` of generated labels comes with `exact_match`.
-    let is_generated = |score: &String| !is_likelihood_score(score) && score != "macro_f1";
-    (summary.results.is_empty() || summary.results.keys().any(is_generated))
-        .then_some(eval.max_new_tokens)
+    (!has_only_likelihoods(summary)).then_some(eval.max_new_tokens)
 }

@@ -171,7 +171,7 @@ fn whole_machine(agents: &[&str], host_gib: u64) -> Fleet {
     fleet
 }
 
-/// Logs that an agent has found these GiB of its machine in use. Returns those that count as other programs.
+/// Logs that an agent has found `gib` GiB of its machine in use. Returns the GiB that count as other programs.
 fn report_used(fleet: &mut Fleet, agent: &str, gib: u64) -> u64 {
     let programs = host_bytes_of_programs(&fleet.state, &name(agent), ByteSize(gib * GIB)).unwrap();
     let link =

@@ -18,7 +18,7 @@ use crate::limits::NUM_FEWSHOT_MAX;
 pub(crate) struct EvalKeys {
     /// Use only the first rows
     ///
-    /// Those of a sorted file miss classes, which --sample avoids.
+    /// The first rows of a sorted file may lack some classes; --sample avoids that.
     #[arg(long, value_name = "COUNT")]
     limit: Option<usize>,
     /// Use only a random sample of the rows, which is the same in every evaluation

@@ -9,7 +9,6 @@ use fleetune_proto::v1::CompareRequest;
 use fleetune_scheduler::internal::study::{Baseline, Configuration, Study, TestSet};
 use fleetune_shared::internal::{
     Importances, JobDetails, JobLine, MainScore, SweepDetails, configuration, final_result,
-    quantization_name,
 };
 use fleetune_shared::view::JobFilter;
 use fleetune_shared::{JobId, JobSpec, Submission, SweepView, job_ranges};
@@ -172,8 +171,7 @@ impl Eval {
             let mut earlier = client.views().readable_jobs(&job.evaluations).await?;
             // The command would wait for the place of another user's job in the queue.
             earlier.retain(|it| it.phase.is_final() || it.user == job.user);
-            let storage =
-                TrainedBase::of_job(client, job).await?.storage.and_then(quantization_name);
+            let storage = TrainedBase::of_job(client, job).await?.storage;
             wanted.push(Wanted { spec, storage, earlier });
         }
         let equal = equal_evaluations(&wanted);

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use fleetune_scheduler::Liveness;
+use fleetune_scheduler::explain::dry_run;
 use fleetune_scheduler::internal::pipelines::pipeline_with_tests;
 use fleetune_scheduler::state::{Job, Report};
 use fleetune_shared::internal::{Ending, GroupKind, HasKind};
@@ -103,6 +105,7 @@ fn a_stopped_search_resumes_each_trial_and_finds_the_winner_of_a_calm_run() {
         });
         lab.stop(GroupKind::Pipeline, lab.run.0.clone());
         lab.finish();
+        assert!(lab.view().stages[1].message.as_ref().unwrap().contains("its sweep was stopped"));
         let saved = trial_jobs(&lab)
             .into_iter()
             .filter(|job| lab.state().job(*job).unwrap().resumable_checkpoint().is_some());
@@ -129,6 +132,22 @@ fn a_stopped_job_continues_or_is_awaited_if_its_user_has_resumed_it() {
         assert_eq!(lab.view().stages[0].job, Some(JobId(2)));
         assert_eq!(lab.state().job(JobId(2)).unwrap().resumed_from, Some(JobId(1)));
     }
+}
+
+#[test]
+fn a_dry_run_promises_a_resume_only_if_every_member_can_log_it() {
+    let mut lab = Lab::new(Study { tests_all: false, ..Study::new("grid", 1) }, 0);
+    lab.submit();
+    lab.turn(|_| false);
+    lab.stop(GroupKind::Pipeline, lab.run.0.clone());
+    lab.finish();
+    let promises_resume = |level: u32| {
+        let (spec, tests) = lab.study.pipeline();
+        let parts = pipeline_with_tests(lab.state(), spec, &tests, level).unwrap().parts;
+        let run = dry_run(lab.state(), &Liveness::default(), Vec::new(), parts, lab.now_ms());
+        serde_json::to_string(&run).unwrap().contains("continues job 1")
+    };
+    assert_eq!([5, 6].map(promises_resume), [false, true]);
 }
 
 #[test]
@@ -159,7 +178,8 @@ fn a_template_must_evaluate_a_sweep() {
     for stage in [0, 1, 9] {
         let (spec, mut tests) = lab.study.pipeline();
         tests[0].templates[0].stage = stage;
-        let refusal = pipeline_with_tests(lab.state(), spec, &tests).unwrap_err().to_string();
+        let refusal =
+            pipeline_with_tests(lab.state(), spec, &tests, lab.level).unwrap_err().to_string();
         assert!(refusal.contains("`trials: all`"), "{refusal}");
     }
 }

@@ -131,7 +131,8 @@ impl Lab {
     /// Submits the study's file.
     pub(super) fn submit(&mut self) {
         let ((spec, tests), request) = (self.study.pipeline(), self.request());
-        let spec = Box::new(pipeline_with_tests(self.state(), spec, &tests).unwrap().spec);
+        let spec =
+            Box::new(pipeline_with_tests(self.state(), spec, &tests, self.level).unwrap().spec);
         let command =
             Command::StartPipeline { request: request.clone(), spec, now_ms: self.now_ms() };
         let templates =

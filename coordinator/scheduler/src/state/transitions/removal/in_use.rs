@@ -5,7 +5,7 @@ use std::fmt;
 
 use fleetune_shared::internal::{Standings, complete_result, recipe_of_sweep};
 use fleetune_shared::view::JobPhase;
-use fleetune_shared::{ArtifactFile, JobId, RungResult, StageSpec};
+use fleetune_shared::{ArtifactFile, JobId, RungResult, StageSpec, SweepPhase};
 
 use crate::state::trial_tests::tests_all_trials;
 use crate::state::{Job, Pipeline, Refusal, Stage, State, Sweep, SweepTrial};
@@ -91,6 +91,12 @@ impl State {
     /// Returns the job of the best complete trial, or the first of the best complete group of seeds.
     pub(crate) fn best_trial(&self, sweep: &Sweep) -> Option<JobId> {
         sweep.trials[self.standings(sweep).contenders().first()?.trial].job
+    }
+
+    /// Returns whether a sweep has ended with a best trial whose result is still stored.
+    pub(crate) fn has_stored_winner(&self, sweep: &Sweep) -> bool {
+        let best = self.best_trial(sweep).and_then(|job| self.job(job));
+        sweep.phase == SweepPhase::Ended && best.is_some_and(Job::has_result)
     }
 
     /// Returns the stored results of the pipelines and sweeps that `counts` accepts, each with those
