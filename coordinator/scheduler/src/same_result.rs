@@ -87,14 +87,16 @@ pub(crate) fn does_work_of(job: &Job, spec: &JobSpec) -> bool {
     }
 }
 
-/// Returns the step from which a new job continues `job` by itself. After a failure of its input or its
-/// memory, the checkpoint would lead to the same failure.
-pub(crate) fn resumable_step(job: &Job) -> Option<u64> {
+/// Returns whether a job has failed by its input or its memory, so that its checkpoint would lead to the same failure.
+pub(crate) fn is_doomed(job: &Job) -> bool {
     use FailureKind::{Diverged, Input, OutOfMemory};
     let kind = job.failure.as_ref().and_then(|failure| failure.kind);
-    let is_doomed =
-        job.phase == Phase::Failed && matches!(kind, Some(Diverged | Input | OutOfMemory));
-    job.resumable_checkpoint().filter(|_| !is_doomed).map(|checkpoint| checkpoint.step)
+    job.phase == Phase::Failed && matches!(kind, Some(Diverged | Input | OutOfMemory))
+}
+
+/// Returns the step from which a new job continues `job` by itself.
+pub(crate) fn resumable_step(job: &Job) -> Option<u64> {
+    job.resumable_checkpoint().filter(|_| !is_doomed(job)).map(|checkpoint| checkpoint.step)
 }
 
 /// Returns `spec` as the job that continues the trial of `earlier`. It keeps the earlier recipe if the checkpoint

@@ -407,6 +407,14 @@ impl Submitter {
         !self.args.skip_check && self.unchecked != Unchecked::Nothing
     }
 
+    /// Returns the user who will own what is submitted.
+    pub(crate) async fn owner(&self, client: &Client) -> Result<String, Failure> {
+        Ok(match &self.args.user {
+            Some(named) if !named.is_empty() => named.clone(),
+            _ => client.identity().await?.map_or_else(own_user, |(user, _)| user),
+        })
+    }
+
     /// Sets the user for fair share. A coordinator with logins knows the caller.
     fn with_user(&self, client: &Client, mut submission: Submission) -> Submission {
         let set = |user: &mut String| match &self.args.user {

@@ -1,10 +1,12 @@
 //! Earlier work that a stage takes: a whole result, a checkpoint, or the trials of a sweep.
 
+use std::collections::BTreeSet;
+
 use fleetune_shared::internal::{Ending, HasKind};
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{EvalSpec, JobId, JobSpec, SweepSpec, Work};
 
-use crate::same_result::{does_work_of, resumable_step};
+use crate::same_result::{does_work_of, is_doomed, resumable_step};
 use crate::state::group_stop::GroupStop;
 use crate::state::jobs::ending::HasEnding;
 use crate::state::log::operation::Operation;
@@ -24,7 +26,7 @@ pub(crate) enum StartMode<'a> {
     },
     /// It takes a job that a user has resumed, and that has not ended.
     Adopt(JobId),
-    /// It waits until the trials of an earlier sweep with this name have saved after a stop.
+    /// It waits until earlier work has saved after a stop. The text names that work, such as `job 7`.
     AfterStop(String),
     /// An earlier sweep runs again for it.
     TakeOver(Box<EarlierSweep<'a>>),
@@ -45,7 +47,7 @@ impl StartMode<'_> {
     pub(crate) fn continuation_note(&self, state: &State) -> Option<String> {
         match self {
             Self::Plain(_) => None,
-            Self::AfterStop(name) => Some(format!("continues the sweep `{name}` after its stop")),
+            Self::AfterStop(work) => Some(format!("continues {work} after its stop")),
             Self::Adopt(job) => Some(format!("waits for job {job}, which does the same work")),
             Self::Resume { from, step, .. } => {
                 Some(format!("continues job {from} after step {step}"))
@@ -114,7 +116,12 @@ pub(super) fn start_of_job<'a>(state: &State, spec: JobSpec, level: u32) -> Star
     if let Some(job) = resumed_job(state, &spec) {
         return StartMode::Adopt(job);
     }
-    match (level >= PipelineOperation::LEVEL).then(|| furthest_job(state, &spec)).flatten() {
+    let resumes = level >= PipelineOperation::LEVEL;
+    let mut stopping = unended_jobs(state).filter(|job| resumes && job.is_stopping());
+    if let Some(job) = stopping.find(|job| does_work_of(job, &spec)) {
+        return StartMode::AfterStop(format!("job {}", job.id));
+    }
+    match resumes.then(|| furthest_job(state, &spec)).flatten() {
         Some((step, job)) => StartMode::Resume { spec: Box::new(spec), from: job.id, step },
         None => StartMode::Plain(StageStart::Job { spec: Box::new(spec) }),
     }
@@ -136,12 +143,14 @@ fn complete_job(state: &State, spec: &JobSpec) -> Option<JobId> {
     }
 }
 
+fn unended_jobs(state: &State) -> impl Iterator<Item = &Job> {
+    let phases = [JobPhase::Queued, JobPhase::Assigned, JobPhase::Running];
+    phases.into_iter().flat_map(|phase| state.in_phase(phase)).filter_map(|id| state.job(id))
+}
+
 /// Returns a job of `job resume` that does the work of `spec` now, outside every sweep and pipeline.
 fn resumed_job(state: &State, spec: &JobSpec) -> Option<JobId> {
-    let phases = [JobPhase::Queued, JobPhase::Assigned, JobPhase::Running];
-    let unended = phases.into_iter().flat_map(|phase| state.in_phase(phase));
-    let mut resumed =
-        unended.filter_map(|id| state.job(id)).filter(|job| job.resumed_from.is_some());
+    let mut resumed = unended_jobs(state).filter(|job| job.resumed_from.is_some());
     let is_free = |job: &Job| {
         job.trial.is_none()
             && !job.is_stopping()
@@ -150,9 +159,14 @@ fn resumed_job(state: &State, spec: &JobSpec) -> Option<JobId> {
     resumed.find(|job| is_free(job) && does_work_of(job, spec)).map(|job| job.id)
 }
 
-/// Returns the job that has come furthest with the work of `spec` before it ended, and its saved step.
+/// Returns the job that has come furthest with the work of `spec` before it ended, and its saved step. A
+/// checkpoint from which a later job was doomed does not count.
 fn furthest_job<'a>(state: &'a State, spec: &JobSpec) -> Option<(u64, &'a Job)> {
-    let saved = state.jobs().filter_map(|job| Some((resumable_step(job)?, job)));
+    let tried = BTreeSet::from_iter(
+        state.jobs().filter(|it| is_doomed(it)).filter_map(|it| it.resumed_from),
+    );
+    let untried = state.jobs().filter(|job| !tried.contains(&job.id));
+    let saved = untried.filter_map(|job| Some((resumable_step(job)?, job)));
     let equal = saved.filter(|(_, job)| !job.is_worker() && does_work_of(job, spec));
     equal.max_by_key(|(step, _)| *step)
 }
@@ -175,6 +189,9 @@ pub(super) fn start_of_sweep(
     if let Some(whole) = finished.iter().find(|it| it.is_usable(state)) {
         return reuse(whole);
     }
+    if let Some(earlier) = unfinished.iter().find(|it| it.is_stopping(state)) {
+        return StartMode::AfterStop(format!("the sweep `{}`", earlier.spec.name));
+    }
     let with_losses = unfinished.iter().find(|it| it.is_usable(state)).map(reuse);
     let takes_over = level >= PipelineOperation::LEVEL;
     let steps = |earlier: &EarlierSweep<'_>| earlier.kept_steps(state).iter().sum::<u64>();
@@ -184,12 +201,10 @@ pub(super) fn start_of_sweep(
         let is_worth_it = !earlier.sweep.phase.is_final() || steps(earlier) > 0;
         (takes_over || (is_stopped && level >= GroupStop::LEVEL))
             && is_worth_it
+            && earlier.has_inputs(state)
             && state.running_pipeline_with(earlier.sweep).is_none()
     };
     match unfinished.into_iter().filter(can_run_again).max_by_key(steps) {
-        Some(earlier) if earlier.has_stopping_trial(state) => {
-            StartMode::AfterStop(earlier.spec.name)
-        }
         Some(earlier) if takes_over => StartMode::TakeOver(Box::new(earlier)),
         Some(earlier) => StartMode::Continue(Box::new(earlier)),
         None => with_losses

@@ -2,7 +2,7 @@
 
 use fleetune_shared::{JobId, PipelinePhase, PipelineView, StagePhase, StageView};
 
-use super::outcome::outcome;
+use super::outcome::{SWEEP_CUT_SHORT, outcome};
 use crate::state::{Pipeline, Stage, State};
 use crate::sweep::control::losses;
 
@@ -18,7 +18,7 @@ fn shown_outcome(
     };
     let used = state.best_before_repair(name, &pipeline.spec.name).copied();
     if used.is_none() && state.was_cancelled_before_repair(name, &pipeline.spec.name) {
-        return (StagePhase::Failed, None, Some("its sweep was cancelled or stopped".into()));
+        return (StagePhase::Failed, None, Some(SWEEP_CUT_SHORT.into()));
     }
     let (phase, job, why) = match used {
         None => outcome(state, stage),

@@ -3,7 +3,7 @@
 //! The leader decides (`crate::pipeline`), and the state only checks that the decision still holds.
 
 use fleetune_shared::internal::TrialTests;
-use fleetune_shared::{JobId, RequestId, RungResult, SweepSpec};
+use fleetune_shared::{JobId, RequestId, RungResult, SweepPhase, SweepSpec};
 use serde::{Deserialize, Serialize};
 
 use super::effect::{Outcome, done};
@@ -114,8 +114,10 @@ impl State {
         }
         self.give_to_stage(spec, best, (&pipeline, stage));
         if let Some(sweep) = self.sweeps.get_mut(&name) {
-            sweep.trials_added = trials_added;
+            // A pause would hold up the new pipeline.
+            (sweep.trials_added, sweep.phase) = (trials_added, SweepPhase::Running);
         }
+        self.index_sweep(&name);
         for TrialRepeat { trial, rung, resumed } in repeats {
             match resumed {
                 None => self.restart_trial(&name, trial, None, rung),

@@ -3,12 +3,15 @@
 //! Take a grid whose pipeline was stopped in its second trial, and whose file has gained a third value
 //! since. The stage keeps the first trial, resumes the second and adds the third.
 
-use fleetune_shared::internal::Standings;
+use std::collections::BTreeSet;
+
+use fleetune_shared::internal::{Standings, recipe_of_sweep};
 use fleetune_shared::recipe::SweepStrategy;
-use fleetune_shared::{AgentName, StageWork, SweepPhase, SweepSpec, TrainSummary};
+use fleetune_shared::{AgentName, StageWork, SweepInputs, SweepPhase, SweepSpec, TrainSummary};
 
 use super::control::open_gaps;
 use super::coverage::Searched;
+use super::extension::with_search_of;
 use super::population::has_evolved;
 use super::search::Search;
 use crate::same_result::resumable_step;
@@ -32,6 +35,8 @@ pub(crate) struct EarlierSweep<'a> {
     pub(crate) sweep: &'a Sweep,
     /// Specification of the stage under the sweep's name.
     pub(crate) spec: SweepSpec,
+    /// Number of the first inputs of `spec` that the stage has brought. The others are those of extensions.
+    own_inputs: usize,
     /// Trials beyond those of that specification, which extensions have added.
     pub(crate) trials_added: u64,
     /// Whether the stage has trials that the sweep never had.
@@ -54,7 +59,7 @@ impl<'a> EarlierSweep<'a> {
     }
 
     fn of(state: &State, sweep: &'a Sweep, spec: &SweepSpec, is_all_tested: bool) -> Option<Self> {
-        let spec = with_files_of(sweep, spec);
+        let (own_inputs, spec) = (spec.inputs.len(), with_files_of(sweep, spec));
         let (before, after) = (Searched::of(&sweep.spec).ok()?, Searched::of(&spec).ok()?);
         // A sweep that a user has extended still counts for the stage that it was begun for.
         let covers = |earlier: &Searched<'_>| earlier.require_covered_by(&after).is_ok();
@@ -63,6 +68,9 @@ impl<'a> EarlierSweep<'a> {
             return None;
         }
         before.require_same_trials(sweep, &after).ok()?;
+        let is_extended = !covers(&before) && after.require_covered_by(&before).is_ok();
+        let spec = if is_extended { with_values_of(sweep, spec)? } else { spec };
+        let after = Searched::of(&spec).ok()?;
         let trials_added = trials_beyond(sweep, &before, &after);
         let is_wider = after.count_trials(sweep, trials_added)
             > before.count_trials(sweep, sweep.trials_added);
@@ -71,7 +79,7 @@ impl<'a> EarlierSweep<'a> {
             return None;
         }
         let lacks = lacks(state, sweep, &search, is_all_tested);
-        Some(Self { sweep, spec, trials_added, is_wider, lacks })
+        Some(Self { sweep, spec, own_inputs, trials_added, is_wider, lacks })
     }
 
     /// Returns whether the stage can pass on its results as they are. It may have lost trials.
@@ -81,9 +89,29 @@ impl<'a> EarlierSweep<'a> {
             && self.lacks.iter().flatten().all(|lack| *lack == Lack::Result)
     }
 
-    /// Returns whether a trial is being stopped. Only its end shows what the trial lacks.
-    pub(crate) fn has_stopping_trial(&self, state: &State) -> bool {
-        self.sweep.trials.iter().filter_map(|trial| state.job(trial.job?)).any(Job::is_stopping)
+    /// Returns whether its pipeline or a trial is being stopped. Only the end shows what the trials lack.
+    pub(crate) fn is_stopping(&self, state: &State) -> bool {
+        let mut jobs = self.sweep.trials.iter().filter_map(|trial| state.job(trial.job?));
+        match state.running_pipeline_with(self.sweep) {
+            Some(pipeline) => state.is_stopping_pipeline(&pipeline.spec.name),
+            None => jobs.any(Job::is_stopping),
+        }
+    }
+
+    /// Returns whether the files that extensions have brought are still stored, as far as trials need them again.
+    pub(crate) fn has_inputs(&self, state: &State) -> bool {
+        let lacking = self.sweep.trials.iter().zip(&self.lacks).filter(|(_, lack)| lack.is_some());
+        let repeated =
+            Vec::from_iter(lacking.filter_map(|(it, _)| self.spec.inputs_of(&it.values)));
+        let may_begin_trials = self.is_wider || self.sweep.phase != SweepPhase::Ended;
+        let is_needed = |it: &&SweepInputs| may_begin_trials || repeated.contains(it);
+        let needed = self.spec.inputs[self.own_inputs..].iter().filter(is_needed);
+        let mut missing =
+            BTreeSet::from_iter(needed.flat_map(|it| &it.files).map(|it| it.file.blob));
+        if !missing.is_empty() {
+            state.files_needed(&BTreeSet::new()).for_each(|file| _ = missing.remove(&file.blob));
+        }
+        missing.is_empty()
     }
 
     /// Returns whether the sweep would train anything if it ran again.
@@ -145,6 +173,18 @@ fn with_files_of(sweep: &Sweep, spec: &SweepSpec) -> SweepSpec {
         }
     }
     spec
+}
+
+/// Returns `spec` with the values and the size that extensions have given to `sweep`, also those of trials that have
+/// not begun.
+fn with_values_of(sweep: &Sweep, mut spec: SweepSpec) -> Option<SweepSpec> {
+    for inputs in &sweep.spec.inputs {
+        if spec.inputs_of(&inputs.values).is_none() {
+            spec.inputs.push(inputs.clone());
+        }
+    }
+    let recipe = with_search_of(recipe_of_sweep(&spec), recipe_of_sweep(&sweep.spec));
+    Some(SweepSpec { recipe: recipe.to_released().ok()?, ..spec })
 }
 
 /// Returns the specification with which the latest pipeline has begun a sweep or taken it over.

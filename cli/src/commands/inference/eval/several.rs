@@ -166,11 +166,11 @@ impl Eval {
         let Submission::Jobs(hashed) = submitter.uploads.hashed(draft, output).await? else {
             unreachable!("hashing keeps the kind of a submission")
         };
-        let mut wanted = Vec::new();
+        let (owner, mut wanted) = (submitter.owner(client).await?, Vec::new());
         for (spec, JobWeights { job, .. }) in hashed.into_iter().zip(evaluated) {
             let mut earlier = client.views().readable_jobs(&job.evaluations).await?;
             // The command would wait for the place of another user's job in the queue.
-            earlier.retain(|it| it.phase.is_final() || it.user == job.user);
+            earlier.retain(|it| it.phase.is_final() || it.user == owner);
             let storage = TrainedBase::of_job(client, job).await?.storage;
             wanted.push(Wanted { spec, storage, earlier });
         }

@@ -207,7 +207,7 @@ impl Lab {
         let mut spec = wider.sweep(&format!("job:{}", sft.id));
         let adapter =
             artifact.files.iter().map(|it| Input { role: InputRole::Adapter, file: it.clone() });
-        spec.inputs[0].files.extend(adapter);
+        spec.inputs.iter_mut().for_each(|inputs| inputs.files.extend(adapter.clone()));
         let spec = admit::sweep(self.state(), spec).unwrap().spec;
         let (operation, _) = match add_values(self.state(), sweep, spec, self.now_ms()) {
             Err(why) if why.to_string().contains("differs") => panic!("only a value is new: {why}"),

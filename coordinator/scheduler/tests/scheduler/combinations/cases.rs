@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 use fleetune_scheduler::Liveness;
 use fleetune_scheduler::explain::dry_run;
 use fleetune_scheduler::internal::pipelines::pipeline_with_tests;
-use fleetune_scheduler::state::{Job, Report};
+use fleetune_scheduler::state::{Command, Job, Report};
 use fleetune_shared::internal::{Ending, GroupKind, HasKind};
-use fleetune_shared::{FailureKind, JobId, JobSelection, StagePhase};
+use fleetune_shared::{FailureKind, JobId, JobSelection, StagePhase, SweepChange};
 
-use super::lab::Lab;
+use super::lab::{AGENTS, Lab};
 use super::promises::{measures_base, tests_of};
 use super::study::Study;
 
@@ -105,7 +105,6 @@ fn a_stopped_search_resumes_each_trial_and_finds_the_winner_of_a_calm_run() {
         });
         lab.stop(GroupKind::Pipeline, lab.run.0.clone());
         lab.finish();
-        assert!(lab.view().stages[1].message.as_ref().unwrap().contains("its sweep was stopped"));
         let saved = trial_jobs(&lab)
             .into_iter()
             .filter(|job| lab.state().job(*job).unwrap().resumable_checkpoint().is_some());
@@ -132,6 +131,81 @@ fn a_stopped_job_continues_or_is_awaited_if_its_user_has_resumed_it() {
         assert_eq!(lab.view().stages[0].job, Some(JobId(2)));
         assert_eq!(lab.state().job(JobId(2)).unwrap().resumed_from, Some(JobId(1)));
     }
+}
+
+#[test]
+fn the_unchanged_file_keeps_added_values_that_have_not_begun_and_ends_a_pause() {
+    let mut lab = begun(Study::new("grid", 2));
+    lab.finish();
+    let file = lab.study.clone();
+    (0..5).for_each(|_| lab.extend().unwrap());
+    let (sweep, now_ms) = (lab.sweep().unwrap().spec.name.clone(), lab.now_ms());
+    let pause = Command::ChangeSweep { sweep, change: SweepChange::Pause, now_ms };
+    lab.fleet().apply(pause).reply.unwrap();
+    assert!(lab.sweep().unwrap().trials.len() < 7);
+    lab.study = file;
+    submit_again(&mut lab);
+    assert_eq!((trial_jobs(&lab).len(), names(&lab).len()), (7, 9));
+}
+
+#[test]
+fn a_new_sweep_begins_if_the_base_of_an_added_trial_is_gone() {
+    let mut lab = begun(Study { has_own_bases: true, ..Study::new("grid", 2) });
+    lab.finish();
+    let file = lab.study.clone();
+    lab.extend().unwrap();
+    lab.work_until(|lab| lab.sweep().unwrap().phase.is_final());
+    let added = lab.state().job(trial_jobs(&lab)[2]).unwrap().clone();
+    lab.remove_files(&JobSelection { jobs: [added.id].into(), ..JobSelection::default() }).unwrap();
+    lab.study = file;
+    // The earlier sweep can never be whole again, so its trials do not count.
+    lab.history.trials.clear();
+    let sweeps = submit_again(&mut lab).into_iter().map(|job| job.spec.sweep.clone().unwrap());
+    assert_eq!(Vec::from_iter(sweeps), ["search-2"; 2]);
+}
+
+#[test]
+fn a_submission_during_a_stop_waits_for_the_checkpoints() {
+    let mut in_first_stage = Lab::new(Study::new("grid", 2), 0);
+    in_first_stage.submit();
+    for mut lab in [in_first_stage, begun(Study::new("grid", 2))] {
+        lab.turn(|_| false);
+        let stopped = BTreeSet::from_iter(lab.placed());
+        lab.stop(GroupKind::Pipeline, lab.run.0.clone());
+        assert!(lab.is_running() && !stopped.is_empty());
+        let resumed = submit_again(&mut lab).into_iter().filter_map(|job| job.resumed_from);
+        assert_eq!(BTreeSet::from_iter(resumed), stopped);
+    }
+}
+
+#[test]
+fn a_clean_up_keeps_the_checkpoints_that_trials_wait_for() {
+    let mut lab = begun(Study::new("grid", 2));
+    lab.turn(|_| false);
+    let cancelled = BTreeSet::from_iter(lab.placed());
+    lab.cancel(GroupKind::Pipeline, &lab.run.0.clone()).unwrap();
+    AGENTS.into_iter().for_each(|agent| lab.gpus.lose(agent));
+    lab.submit();
+    assert!(lab.sweep().unwrap().trials.iter().any(|trial| trial.job.is_none()));
+    lab.clean_up().unwrap();
+    AGENTS.into_iter().for_each(|agent| lab.join(agent));
+    lab.finish();
+    let resumed = lab.state().jobs().filter_map(|job| job.resumed_from);
+    assert_eq!(BTreeSet::from_iter(resumed), cancelled);
+}
+
+#[test]
+fn a_checkpoint_that_cannot_be_resumed_is_tried_once() {
+    let mut lab = Lab::new(Study::new("grid", 1), 0);
+    lab.submit();
+    lab.turn(|_| false);
+    lab.stop(GroupKind::Pipeline, lab.run.0.clone());
+    lab.finish();
+    lab.submit();
+    let (kind, message) = (FailureKind::Input, "cannot be resumed".into());
+    lab.report(JobId(2), Report::Failed { kind, message, vram_bytes_peak: None });
+    lab.finish();
+    assert_eq!(submit_again(&mut lab)[0].resumed_from, None);
 }
 
 #[test]

@@ -62,14 +62,18 @@ pub(super) fn nothing_needed_was_removed(lab: &Lab) {
     }
 }
 
+fn has_bad_input(job: &Job) -> bool {
+    job.phase == Phase::Failed
+        && job.failure.as_ref().is_some_and(|it| it.kind == Some(FailureKind::Input))
+}
+
 /// Returns how far a job has got with its work, as far as the fleet still has that.
-fn stored_progress(job: &Job) -> Option<u64> {
-    let has_bad_input = job.failure.as_ref().is_some_and(|it| it.kind == Some(FailureKind::Input));
-    match &job.phase {
-        _ if job.has_result() && job.ending() == Some(Ending::Complete) => Some(u64::MAX),
-        Phase::Failed if has_bad_input => None,
-        _ => job.resumable_checkpoint().map(|it| it.step),
+fn stored_progress(job: &Job, all: &[&Job]) -> Option<u64> {
+    if job.has_result() && job.ending() == Some(Ending::Complete) {
+        return Some(u64::MAX);
     }
+    let mut tries = all.iter().filter(|it| it.id == job.id || it.resumed_from == Some(job.id));
+    job.resumable_checkpoint().filter(|_| !tries.any(|it| has_bad_input(it))).map(|it| it.step)
 }
 
 /// Finished work is never done twice: no job that the fleet creates begins behind what an earlier one has stored.
@@ -100,7 +104,7 @@ pub(super) fn no_work_is_done_twice(lab: &mut Lab) {
         let begins_at = new.checkpoint.as_ref().map_or(0, |it| it.step);
         for job in earlier {
             assert!(
-                begins_at >= stored_progress(job).unwrap_or(0),
+                begins_at >= stored_progress(job, &seen).unwrap_or(0),
                 "job {} repeats job {}: {:?}",
                 new.id,
                 job.id,

@@ -23,6 +23,8 @@ pub(super) struct Study {
     pub(super) size: usize,
     pub(super) tests_all: bool,
     pub(super) generates: bool,
+    /// Whether each value of its grid has a base of its own, as in a sweep over models.
+    pub(super) has_own_bases: bool,
     /// Name of the file with the training rows, whose content never changes.
     pub(super) rows: String,
 }
@@ -38,7 +40,8 @@ fn input(role: InputRole, name: &str, content: &str) -> Input {
 
 impl Study {
     pub(super) fn new(strategy: &'static str, size: usize) -> Self {
-        Self { strategy, size, tests_all: true, generates: false, rows: "train.jsonl".into() }
+        let rows = "train.jsonl".into();
+        Self { strategy, size, tests_all: true, generates: false, has_own_bases: false, rows }
     }
 
     pub(super) fn drawn(seed: u64) -> Self {
@@ -77,16 +80,21 @@ impl Study {
             "model_name_or_path: m\ninit_adapter: '{adapter}'\ndataset_name: {rows}\nmax_steps: {STEPS}\n\
              max_length: 64\ntest_split_size: 0.1\nsweep: {{strategy: {strategy}, {search}}}"
         );
-        let inputs =
+        let common =
             SweepInputs { values: Default::default(), files: self.inputs(), model: model() };
+        let of_rate = |rate: f64| {
+            let mut own = common.clone();
+            own.values.insert("learning_rate".into(), rate.into());
+            own.files[0] = input(InputRole::Model, "model.safetensors", &rate.to_string());
+            own
+        };
+        let inputs = if self.has_own_bases {
+            self.rates().into_iter().map(of_rate).collect()
+        } else {
+            vec![common]
+        };
         let recipe = RecipeFile::read(&text).unwrap();
-        SweepSpec {
-            name: "search".into(),
-            user: "ann".into(),
-            recipe,
-            inputs: vec![inputs],
-            dtype_for: None,
-        }
+        SweepSpec { name: "search".into(), user: "ann".into(), recipe, inputs, dtype_for: None }
     }
 
     pub(super) fn pipeline(&self) -> (PipelineSpec, Vec<TrialTests>) {

@@ -95,8 +95,8 @@ impl State {
 
     /// Returns whether a sweep has ended with a best trial whose result is still stored.
     pub(crate) fn has_stored_winner(&self, sweep: &Sweep) -> bool {
-        let best = self.best_trial(sweep).and_then(|job| self.job(job));
-        sweep.phase == SweepPhase::Ended && best.is_some_and(Job::has_result)
+        sweep.phase == SweepPhase::Ended
+            && self.best_trial(sweep).is_some_and(|it| self.is_stored(it))
     }
 
     /// Returns the stored results of the pipelines and sweeps that `counts` accepts, each with those
@@ -112,19 +112,24 @@ impl State {
                 held.entry(job).or_default().push(holder);
             }
         }
-        held.retain(|job, _| self.job(*job).is_some_and(Job::has_result));
         held
     }
 
     /// Returns the pipelines and the sweep that need or needed the stored result of one job.
     pub(crate) fn holders_of(&self, job: &Job) -> Vec<Holder<'_>> {
+        let has_files = job.has_result() || job.resumable_checkpoint().is_some();
         let name = job.spec.sweep.as_deref();
         let by_sweep = name.into_iter().flat_map(|name| self.pipelines_with_sweep(name));
         let pipelines = self.pipelines_with_job(job.id).chain(by_sweep).map(Holder::Pipeline);
         let all = pipelines.chain(name.and_then(|name| self.sweep(name)).map(Holder::Sweep));
-        all.filter(|it| job.has_result() && self.results_held_by(*it).contains(&job.id)).collect()
+        all.filter(|it| has_files && self.results_held_by(*it).contains(&job.id)).collect()
     }
 
+    fn is_stored(&self, job: JobId) -> bool {
+        self.job(job).is_some_and(Job::has_result)
+    }
+
+    /// Returns the jobs whose stored results `holder` needs, and those whose checkpoints its trials wait for.
     fn results_held_by(&self, holder: Holder<'_>) -> Vec<JobId> {
         match holder {
             Holder::Sweep(sweep) => self.held_by_sweep(sweep, false),
@@ -156,19 +161,20 @@ impl State {
         let numbers = (0..sweep.trials.len() as u64).filter(|_| !sweep.phase.is_final());
         let resumed = numbers.filter_map(|number| self.job_to_resume(&sweep.spec.name, number));
         let complete = needed.into_iter().filter_map(|number| sweep.trials[number].job);
-        complete.chain(resumed.map(|job| job.id)).collect()
+        complete.filter(|job| self.is_stored(*job)).chain(resumed.map(|job| job.id)).collect()
     }
 
     fn held_by_pipeline(&self, pipeline: &Pipeline) -> Vec<JobId> {
+        let stored = |job: Option<JobId>| job.filter(|it| self.is_stored(*it));
         let mut jobs = Vec::new();
         for (index, stage) in pipeline.stages.iter().enumerate() {
             match stage {
-                Stage::Job { job, .. } => jobs.push(*job),
+                Stage::Job { job, .. } => jobs.extend(stored(Some(*job))),
                 Stage::Sweep { sweep: name, .. } => {
                     let tests = self.trial_tests(pipeline).iter().map(|it| &it.tests);
                     let is_all_tested = tests_all_trials(&pipeline.spec, tests, index);
                     match (self.best_before_repair(name, &pipeline.spec.name), self.sweep(name)) {
-                        (Some(best), _) if !is_all_tested => jobs.extend(best),
+                        (Some(best), _) if !is_all_tested => jobs.extend(stored(*best)),
                         (_, Some(sweep)) => jobs.extend(self.held_by_sweep(sweep, is_all_tested)),
                         (_, None) => {}
                     }
