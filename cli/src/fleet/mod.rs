@@ -60,5 +60,5 @@ pub(crate) use resolver::Selected;
 pub(crate) use selector::Selector;
 pub(crate) use submission::{Submitted, dry_run, note_empty_fleet, submit, warn_of_drained_fleet};
 pub(crate) use sweep_name::{find_sweep, pipeline_name, sweep_jobs, sweep_name};
-pub(crate) use user::{is_foreign, own_user};
+pub(crate) use user::{fleet_user, is_foreign, own_user};
 pub(crate) use wait::{Awaited, POLL_INTERVAL, interrupted, timed_out, wait};

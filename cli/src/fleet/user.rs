@@ -2,12 +2,17 @@
 
 use std::env;
 
-use fleetune_proto::Client;
+use fleetune_proto::{Client, ClientError};
 
 /// Returns the user's name from the environment; empty if it is not set.
 pub(crate) fn own_user() -> String {
     let named = |key| env::var(key).ok().filter(|name| !name.is_empty());
     named("USER").or_else(|| named("LOGNAME")).unwrap_or_default()
+}
+
+/// Returns the name under which the fleet knows this client's user.
+pub(crate) async fn fleet_user(client: &Client) -> Result<String, ClientError> {
+    Ok(Box::pin(client.identity()).await?.map_or_else(own_user, |(user, _)| user))
 }
 
 /// Returns whether work of `owner` is another user's on a fleet without logins. With logins, the

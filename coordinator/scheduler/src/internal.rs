@@ -47,7 +47,7 @@ pub mod groups {
 
 /// Admission of pipelines with `trials: all`, and the leader's decisions about stages.
 pub mod pipelines {
-    pub use crate::admit::pipeline::pipeline_with_tests;
+    pub use crate::admit::pipeline::{duplicate_warning, pipeline_with_tests};
     pub use crate::state::pipeline_control::{PipelineOperation, SweepTakeover, resumed_by_leader};
     pub use crate::state::trial_tests::AddedTests;
     use crate::state::{Command, State};

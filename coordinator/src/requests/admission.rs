@@ -6,7 +6,7 @@ use fleetune_estimate::HostMemory;
 use fleetune_estimate::internal::host_of_job;
 use fleetune_scheduler::admit::{self, Admitted, Part};
 use fleetune_scheduler::internal::fit::{programs_note, streaming_note};
-use fleetune_scheduler::internal::pipelines::pipeline_with_tests;
+use fleetune_scheduler::internal::pipelines::{duplicate_warning, pipeline_with_tests};
 use fleetune_scheduler::internal::workers::shown_phase;
 use fleetune_scheduler::internal::{HasEnding, jobs_to_run, judge_warning};
 use fleetune_scheduler::serving;
@@ -156,6 +156,12 @@ impl Valid {
         });
         let most = locked.max_by_key(HostMemory::locked)?;
         Some(format!("on a GPU, training uses `activation_offloading` and locks up to {most}"))
+    }
+
+    /// Says if it is a pipeline that runs already.
+    pub(super) fn duplicate_warning(&self, state: &State) -> Option<String> {
+        let Command::StartPipeline { spec, .. } = &self.command else { return None };
+        duplicate_warning(state, spec)
     }
 
     /// Says if the last of its jobs would wait for other programs to free host memory.

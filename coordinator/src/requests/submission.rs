@@ -89,6 +89,7 @@ async fn check(
             for part in valid.parts.iter().filter(|_| earlier.is_none()) {
                 warnings.extend(part.fit_warnings(state));
             }
+            warnings.extend(valid.duplicate_warning(state).filter(|_| earlier.is_none()));
             warnings.extend(valid.judge_warnings(state));
             warnings.extend(valid.programs_warning(state));
             let of_job = |job| awaited_permission(state, job);

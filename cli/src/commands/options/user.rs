@@ -4,7 +4,7 @@ use clap::Args;
 use fleetune_proto::Client;
 
 use crate::Failure;
-use crate::fleet::own_user;
+use crate::fleet::fleet_user;
 
 #[derive(Debug, Default, Args)]
 pub(crate) struct UserFilter {
@@ -26,6 +26,6 @@ impl UserFilter {
         if !self.mine {
             return Ok(self.user.clone());
         }
-        Ok(Some(Box::pin(client.identity()).await?.map_or_else(own_user, |(user, _)| user)))
+        Ok(Some(fleet_user(client).await?))
     }
 }

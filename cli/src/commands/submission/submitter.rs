@@ -30,8 +30,8 @@ use crate::Failure;
 use crate::commands::check::data::Checker;
 use crate::context::Context;
 use crate::fleet::{
-    MeasuredFleet, Submitted, dry_run, note_empty_fleet, own_user, submit, warn_of_drained_fleet,
-    warn_of_limits,
+    MeasuredFleet, Submitted, dry_run, fleet_user, note_empty_fleet, own_user, submit,
+    warn_of_drained_fleet, warn_of_limits,
 };
 use crate::hub::ModelFiles;
 use crate::output::{Durations, Output, limit_warning, sanitize_line};
@@ -409,16 +409,20 @@ impl Submitter {
 
     /// Returns the user who will own what is submitted.
     pub(crate) async fn owner(&self, client: &Client) -> Result<String, Failure> {
-        Ok(match &self.args.user {
-            Some(named) if !named.is_empty() => named.clone(),
-            _ => client.identity().await?.map_or_else(own_user, |(user, _)| user),
-        })
+        match self.named_user() {
+            Some(named) => Ok(named.clone()),
+            None => Ok(fleet_user(client).await?),
+        }
+    }
+
+    fn named_user(&self) -> Option<&String> {
+        self.args.user.as_ref().filter(|named| !named.is_empty())
     }
 
     /// Sets the user for fair share. A coordinator with logins knows the caller.
     fn with_user(&self, client: &Client, mut submission: Submission) -> Submission {
-        let set = |user: &mut String| match &self.args.user {
-            Some(named) if !named.is_empty() => user.clone_from(named),
+        let set = |user: &mut String| match self.named_user() {
+            Some(named) => user.clone_from(named),
             _ if user.is_empty() && !client.is_identified() => *user = own_user(),
             _ => {}
         };

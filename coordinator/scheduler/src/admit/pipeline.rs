@@ -85,6 +85,21 @@ pub fn pipeline_with_tests(
     Ok(Admitted { spec, parts })
 }
 
+/// Returns a warning if the user's running pipelines have one with the stages of the admitted `spec`. A stage
+/// takes no work from a pipeline that still needs it.
+#[must_use]
+pub fn duplicate_warning(state: &State, spec: &PipelineSpec) -> Option<String> {
+    let mut running = state.running_pipelines().map(|it| &it.spec);
+    // The tests of `trials: all` are appended to the submitted stages.
+    let is_same =
+        |other: &PipelineSpec| other.user == spec.user && other.stages.starts_with(&spec.stages);
+    let name = &running.find(|it| is_same(it) && !state.is_stopping_pipeline(&it.name))?.name;
+    Some(format!(
+        "pipeline `{name}` has the same stages and still runs, so both train what it has not finished; \
+         cancel one of them"
+    ))
+}
+
 /// Properties of a stage's result that decide the memory of its evaluation or merge.
 #[derive(Clone, Default)]
 struct Trained {

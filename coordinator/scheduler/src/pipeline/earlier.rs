@@ -160,11 +160,15 @@ fn resumed_job(state: &State, spec: &JobSpec) -> Option<JobId> {
 }
 
 /// Returns the job that has come furthest with the work of `spec` before it ended, and its saved step. A
-/// checkpoint from which a later job was doomed does not count.
+/// checkpoint does not count once the job of a stage has resumed it and was doomed before it saved.
 fn furthest_job<'a>(state: &'a State, spec: &JobSpec) -> Option<(u64, &'a Job)> {
-    let tried = BTreeSet::from_iter(
-        state.jobs().filter(|it| is_doomed(it)).filter_map(|it| it.resumed_from),
-    );
+    let of_stages =
+        state.jobs().filter(|it| is_doomed(it) && state.pipelines_with_job(it.id).next().is_some());
+    let failed_at_start = |job: &Job| {
+        let from = state.job(job.resumed_from?)?;
+        (job.checkpoint.as_ref()?.step == from.checkpoint.as_ref()?.step).then_some(from.id)
+    };
+    let tried = BTreeSet::from_iter(of_stages.filter_map(failed_at_start));
     let untried = state.jobs().filter(|job| !tried.contains(&job.id));
     let saved = untried.filter_map(|job| Some((resumable_step(job)?, job)));
     let equal = saved.filter(|(_, job)| !job.is_worker() && does_work_of(job, spec));
@@ -189,7 +193,8 @@ pub(super) fn start_of_sweep(
     if let Some(whole) = finished.iter().find(|it| it.is_usable(state)) {
         return reuse(whole);
     }
-    if let Some(earlier) = unfinished.iter().find(|it| it.is_stopping(state)) {
+    let may_continue = |it: &&EarlierSweep<'_>| level >= GroupStop::LEVEL && it.has_inputs(state);
+    if let Some(earlier) = unfinished.iter().filter(|it| it.is_stopping(state)).find(may_continue) {
         return StartMode::AfterStop(format!("the sweep `{}`", earlier.spec.name));
     }
     let with_losses = unfinished.iter().find(|it| it.is_usable(state)).map(reuse);

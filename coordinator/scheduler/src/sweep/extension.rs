@@ -110,9 +110,11 @@ pub fn add_values(
         why: format!("cannot be extended by this recipe: {why}"),
     };
     let added = count_added(state, sweep, &wider, now_ms).map_err(refused)?;
-    let mut recipe = with_search_of(recipe_of_sweep(&sweep.spec), recipe_of_sweep(&wider));
-    // The inputs of `wider` name a reward model as its recipe does.
-    recipe.rewards = recipe_of_sweep(&wider).rewards;
+    let new = recipe_of_sweep(&wider);
+    let mut recipe = with_search_of(recipe_of_sweep(&sweep.spec), &new);
+    // These keys go with the inputs of `wider`, which name a reward model as its recipe does.
+    (recipe.vision, recipe.sweep_visions, recipe.rewards) =
+        (new.vision, new.sweep_visions, new.rewards);
     let recipe = recipe.to_released().map_err(|error| refused(error.to_string()))?;
     let spec = Box::new(SweepSpec { recipe, inputs: wider.inputs, ..sweep.spec.clone() });
     let operation = SweepOperation::AddValues { spec, best: state.best_trial(sweep) };
@@ -167,10 +169,9 @@ fn advice(difference: &Difference) -> String {
 
 /// Gives the recipe of a sweep the values of `wider`. It keeps all else, such as a priority or a GPU that
 /// flags have set.
-pub(super) fn with_search_of(mut recipe: RecipeKeys, wider: RecipeKeys) -> RecipeKeys {
-    if let Some((own, wider)) = recipe.sweep.as_mut().zip(wider.sweep) {
-        (own.parameters, own.max_trials) = (wider.parameters, wider.max_trials);
+pub(super) fn with_search_of(mut recipe: RecipeKeys, wider: &RecipeKeys) -> RecipeKeys {
+    if let Some((own, wider)) = recipe.sweep.as_mut().zip(wider.sweep.as_ref()) {
+        (own.parameters, own.max_trials) = (wider.parameters.clone(), wider.max_trials);
     }
-    (recipe.vision, recipe.sweep_visions) = (wider.vision, wider.sweep_visions);
     recipe
 }

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use fleetune_shared::internal::{Standings, recipe_of_sweep};
 use fleetune_shared::recipe::SweepStrategy;
-use fleetune_shared::{AgentName, StageWork, SweepInputs, SweepPhase, SweepSpec, TrainSummary};
+use fleetune_shared::{AgentName, StageWork, SweepPhase, SweepSpec, TrainSummary};
 
 use super::control::open_gaps;
 use super::coverage::Searched;
@@ -17,7 +17,7 @@ use super::search::Search;
 use crate::same_result::resumable_step;
 use crate::state::pipeline_control::TrialRepeat;
 use crate::state::sweep_control::ResumedTrial;
-use crate::state::{Job, Phase, Stage, State, Sweep, SweepTrial};
+use crate::state::{Job, Phase, Stage, State, Sweep, SweepTrial, Values};
 
 /// Reason why a trial is trained again or further.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,7 +59,8 @@ impl<'a> EarlierSweep<'a> {
     }
 
     fn of(state: &State, sweep: &'a Sweep, spec: &SweepSpec, is_all_tested: bool) -> Option<Self> {
-        let (own_inputs, spec) = (spec.inputs.len(), with_files_of(sweep, spec));
+        let own_inputs = spec.inputs.len();
+        let spec = with_files_of(sweep, spec, sweep.trials.iter().map(|it| &it.values))?;
         let (before, after) = (Searched::of(&sweep.spec).ok()?, Searched::of(&spec).ok()?);
         // A sweep that a user has extended still counts for the stage that it was begun for.
         let covers = |earlier: &Searched<'_>| earlier.require_covered_by(&after).is_ok();
@@ -69,7 +70,7 @@ impl<'a> EarlierSweep<'a> {
         }
         before.require_same_trials(sweep, &after).ok()?;
         let is_extended = !covers(&before) && after.require_covered_by(&before).is_ok();
-        let spec = if is_extended { with_values_of(sweep, spec)? } else { spec };
+        let spec = if is_extended { with_values_of(sweep, &spec)? } else { spec };
         let after = Searched::of(&spec).ok()?;
         let trials_added = trials_beyond(sweep, &before, &after);
         let is_wider = after.count_trials(sweep, trials_added)
@@ -100,12 +101,21 @@ impl<'a> EarlierSweep<'a> {
 
     /// Returns whether the files that extensions have brought are still stored, as far as trials need them again.
     pub(crate) fn has_inputs(&self, state: &State) -> bool {
-        let lacking = self.sweep.trials.iter().zip(&self.lacks).filter(|(_, lack)| lack.is_some());
-        let repeated =
-            Vec::from_iter(lacking.filter_map(|(it, _)| self.spec.inputs_of(&it.values)));
-        let may_begin_trials = self.is_wider || self.sweep.phase != SweepPhase::Ended;
-        let is_needed = |it: &&SweepInputs| may_begin_trials || repeated.contains(it);
-        let needed = self.spec.inputs[self.own_inputs..].iter().filter(is_needed);
+        let added = &self.spec.inputs[self.own_inputs..];
+        if added.is_empty() {
+            return true;
+        }
+        let Ok(searched) = Searched::of(&self.spec) else { return false };
+        let begun = Vec::from_iter(self.sweep.trials.iter().map(|it| &it.values));
+        let all = searched.count_trials(self.sweep, self.trials_added);
+        let new = searched
+            .search_after(self.sweep)
+            .next_values(&begun, all.saturating_sub(begun.len() as u64));
+        let trials = self.sweep.trials.iter().zip(&self.lacks);
+        let repeated = trials.filter(|(trial, lack)| lack.is_some() || trial.awaits_job());
+        let to_train = repeated.map(|(trial, _)| &trial.values).chain(&new);
+        let needed =
+            to_train.filter_map(|it| self.spec.inputs_of(it)).filter(|it| added.contains(it));
         let mut missing =
             BTreeSet::from_iter(needed.flat_map(|it| &it.files).map(|it| it.file.blob));
         if !missing.is_empty() {
@@ -164,26 +174,35 @@ fn pause_of(job: &Job, trial: &SweepTrial, step: u64) -> Option<(AgentName, Box<
     Some((job.agent()?.clone(), Box::new(TrainSummary { eval_metric: result.value, ..summary })))
 }
 
-/// Returns `spec` under the name of `sweep`, with the files of the trials that only an extension has brought.
-fn with_files_of(sweep: &Sweep, spec: &SweepSpec) -> SweepSpec {
+/// Returns `spec` under the name of `sweep`, with the files for these `values` that only an extension has brought.
+fn with_files_of<'a>(
+    sweep: &Sweep,
+    spec: &SweepSpec,
+    values: impl Iterator<Item = &'a Values>,
+) -> Option<SweepSpec> {
+    let own = spec.inputs.len();
     let mut spec = SweepSpec { name: sweep.spec.name.clone(), ..spec.clone() };
-    for trial in &sweep.trials {
-        if spec.inputs_of(&trial.values).is_none() {
-            spec.inputs.extend(sweep.spec.inputs_of(&trial.values).cloned());
+    let [recipe, earlier] = [&spec, &sweep.spec].map(recipe_of_sweep);
+    // The recipe lists the towers in the order of the inputs.
+    let mut visions = Vec::from_iter((0..own).map(|at| recipe.vision_of_inputs(at).cloned()));
+    for values in values {
+        if let (None, Some(inputs)) = (spec.inputs_of(values), sweep.spec.inputs_of(values)) {
+            let at = sweep.spec.inputs.iter().position(|it| it == inputs)?;
+            visions.push(earlier.vision_of_inputs(at).cloned());
+            spec.inputs.push(inputs.clone());
         }
     }
-    spec
+    if spec.inputs.len() == own {
+        return Some(spec);
+    }
+    Some(SweepSpec { recipe: recipe.with_visions(visions).to_released().ok()?, ..spec })
 }
 
 /// Returns `spec` with the values and the size that extensions have given to `sweep`, also those of trials that have
 /// not begun.
-fn with_values_of(sweep: &Sweep, mut spec: SweepSpec) -> Option<SweepSpec> {
-    for inputs in &sweep.spec.inputs {
-        if spec.inputs_of(&inputs.values).is_none() {
-            spec.inputs.push(inputs.clone());
-        }
-    }
-    let recipe = with_search_of(recipe_of_sweep(&spec), recipe_of_sweep(&sweep.spec));
+fn with_values_of(sweep: &Sweep, spec: &SweepSpec) -> Option<SweepSpec> {
+    let spec = with_files_of(sweep, spec, sweep.spec.inputs.iter().map(|it| &it.values))?;
+    let recipe = with_search_of(recipe_of_sweep(&spec), &recipe_of_sweep(&sweep.spec));
     Some(SweepSpec { recipe: recipe.to_released().ok()?, ..spec })
 }
 
@@ -228,9 +247,8 @@ fn lacks(state: &State, sweep: &Sweep, search: &Search, is_all_tested: bool) -> 
     let mut lacks = Vec::from_iter(sweep.trials.iter().enumerate().map(lack));
     let is_open = sweep.phase != SweepPhase::Ended || lacks.iter().any(Option::is_some);
     let mut kept: Standings = state.standings(sweep);
-    let is_stored = |number: usize| {
-        sweep.trials[number].job.and_then(|job| state.job(job)).is_some_and(Job::has_result)
-    };
+    let is_stored =
+        |number: usize| sweep.trials[number].job.is_some_and(|job| state.is_stored(job));
     // A trial that is trained again may end worse, and the next best is then needed too.
     loop {
         for (result, lack) in kept.results.iter_mut().zip(&lacks) {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use fleetune_scheduler::Liveness;
 use fleetune_scheduler::explain::dry_run;
-use fleetune_scheduler::internal::pipelines::pipeline_with_tests;
+use fleetune_scheduler::internal::pipelines::{duplicate_warning, pipeline_with_tests};
 use fleetune_scheduler::state::{Command, Job, Report};
 use fleetune_shared::internal::{Ending, GroupKind, HasKind};
 use fleetune_shared::{FailureKind, JobId, JobSelection, StagePhase, SweepChange};
@@ -160,8 +160,37 @@ fn a_new_sweep_begins_if_the_base_of_an_added_trial_is_gone() {
     lab.study = file;
     // The earlier sweep can never be whole again, so its trials do not count.
     lab.history.trials.clear();
-    let sweeps = submit_again(&mut lab).into_iter().map(|job| job.spec.sweep.clone().unwrap());
+    let sweeps = submit_again(&mut lab).into_iter().map(|job| job.spec.sweep.unwrap());
     assert_eq!(Vec::from_iter(sweeps), ["search-2"; 2]);
+}
+
+#[test]
+fn a_sweep_goes_on_if_no_trial_needs_the_base_that_is_gone() {
+    let mut lab = begun(Study { has_own_bases: true, tests_all: false, ..Study::new("grid", 2) });
+    lab.finish();
+    let (file, first) = (lab.study.clone(), trial_jobs(&lab));
+    lab.extend().unwrap();
+    lab.work_until(|lab| lab.sweep().unwrap().phase.is_final());
+    // The third value is the worst, so only the winner is trained again.
+    let jobs = [first[1], trial_jobs(&lab)[2]].into();
+    lab.remove_files(&JobSelection { jobs, ..JobSelection::default() }).unwrap();
+    lab.study = file;
+    let trained = submit_again(&mut lab);
+    assert_eq!(Vec::from_iter(trained.iter().map(|job| job.trial.unwrap().number)), [1]);
+}
+
+#[test]
+fn a_file_that_runs_already_gets_a_warning_until_it_is_stopped() {
+    let mut lab = begun(Study::new("grid", 2));
+    let warns = |lab: &Lab, size: usize| {
+        let (spec, tests) = Study::new("grid", size).pipeline();
+        let spec = pipeline_with_tests(lab.state(), spec, &tests, lab.level).unwrap().spec;
+        duplicate_warning(lab.state(), &spec).is_some_and(|it| it.contains("`study`"))
+    };
+    assert!(warns(&lab, 2) && !warns(&lab, 3));
+    lab.turn(|_| false);
+    lab.stop(GroupKind::Pipeline, lab.run.0.clone());
+    assert!(lab.is_running() && !warns(&lab, 2));
 }
 
 #[test]

@@ -125,7 +125,8 @@ impl State {
         all.filter(|it| has_files && self.results_held_by(*it).contains(&job.id)).collect()
     }
 
-    fn is_stored(&self, job: JobId) -> bool {
+    /// Returns whether a job has a result whose files are stored.
+    pub(crate) fn is_stored(&self, job: JobId) -> bool {
         self.job(job).is_some_and(Job::has_result)
     }
 
