@@ -305,6 +305,10 @@ fn preemptions(
             .collect();
         victims.sort_by_key(|(other, l)| (priority(state, other), Reverse(l.since_ms), other.id));
         let mut chosen = Vec::new();
+        // After a smaller offer, a GPU can have more jobs and reservations than it takes.
+        let taken: u64 = here.iter().map(|(_, lease)| lease.vram_bytes.0).sum();
+        let bytes = bytes + taken.saturating_sub(usable);
+        let excess = (here.len() as u32).saturating_sub(capacity.slots_max);
         let (mut open, mut slots, mut cost) =
             (capacity.now, capacity.slots_now, (i32::MIN, 0, 0, at));
         for (other, lease) in victims {
@@ -313,14 +317,14 @@ fn preemptions(
             chosen.push(other.id);
             cost =
                 (cost.0.max(priority(state, other)), chosen.len(), cost.2 + lease.vram_bytes.0, at);
-            if open >= bytes && slots > 0 {
+            if open >= bytes && slots > excess {
                 break;
             }
         }
         let clash = here.iter().any(|(other, _)| {
             word(job).is_some() && word(other) == word(job) && !chosen.contains(&other.id)
         });
-        let helps = !chosen.is_empty() && open >= bytes && slots > 0 && !clash;
+        let helps = !chosen.is_empty() && open >= bytes && slots > excess && !clash;
         if helps && best.as_ref().is_none_or(|(least, _)| cost < *least) {
             best = Some((cost, chosen));
         }
@@ -455,25 +459,53 @@ fn play(fleet: &mut Fleet, event: &Event) {
     }
 }
 
+fn compare_after_each(events: &[Event]) -> Result<(), TestCaseError> {
+    let mut fleet = Fleet::new();
+    for (number, agent) in AGENTS.iter().enumerate().take(3) {
+        fleet.join_with(agent, offered(number as u8), &[]);
+    }
+    for event in events {
+        play(&mut fleet, event);
+        let found =
+            plan(&fleet.state, &fleet.liveness, Policy { lease_ms: LEASE_MS }, fleet.now_ms);
+        let found: Vec<_> =
+            found.into_iter().filter(|c| !matches!(c, Command::AgentLost { .. })).collect();
+        prop_assert_eq!(&found, &assignments(&fleet, fleet.now_ms), "after {:?}", event);
+        // Derived indexes do not depend on the history of the state.
+        let bytes = serde_json::to_vec(&fleet.state).unwrap();
+        prop_assert_eq!(&serde_json::from_slice::<State>(&bytes).unwrap(), &fleet.state);
+        fleet.settle();
+    }
+    Ok(())
+}
+
+#[test]
+fn no_job_is_preempted_from_a_gpu_that_would_stay_full() {
+    let submit = |gib, user, priority, keys| Event::Submit { gib, user, priority, keys };
+    compare_after_each(&[
+        submit(1, 0, 0, 3),
+        submit(1, 0, 0, 0),
+        submit(11, 0, 0, 1),
+        submit(1, 0, 0, 3),
+        submit(2, 1, 0, 4),
+        Event::Step { job: 54, what: 5 },
+        Event::Offer { agent: 4, offer: 7 },
+        submit(12, 1, 1, 1),
+        submit(8, 2, -1, 1),
+        // The first agent now takes one job, and has more.
+        Event::Offer { agent: 0, offer: 7 },
+        Event::Wait(13_220_986),
+        Event::Step { job: 5, what: 1 },
+        submit(10, 2, 1, 7),
+    ])
+    .unwrap();
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(32))]
     #[test]
     #[ignore = "slow"]
     fn planner_matches_a_naive_implementation(events in prop::collection::vec(event(), 1..120)) {
-        let mut fleet = Fleet::new();
-        for (number, agent) in AGENTS.iter().enumerate().take(3) {
-            fleet.join_with(agent, offered(number as u8), &[]);
-        }
-        for event in events {
-            play(&mut fleet, &event);
-            let found = plan(&fleet.state, &fleet.liveness, Policy { lease_ms: LEASE_MS }, fleet.now_ms);
-            let found: Vec<_> =
-                found.into_iter().filter(|c| !matches!(c, Command::AgentLost { .. })).collect();
-            prop_assert_eq!(&found, &assignments(&fleet, fleet.now_ms), "after {:?}", event);
-            // Derived indexes do not depend on the history of the state.
-            let bytes = serde_json::to_vec(&fleet.state).unwrap();
-            prop_assert_eq!(&serde_json::from_slice::<State>(&bytes).unwrap(), &fleet.state);
-            fleet.settle();
-        }
+        compare_after_each(&events)?;
     }
 }
