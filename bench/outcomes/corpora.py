@@ -1,4 +1,4 @@
-"""Makes small training and test sets of five formats from public corpora, which NLTK distributes.
+"""Makes small training and test sets of nine formats from public corpora, which NLTK distributes.
 
 Each format has two sets. The defaults of `init` were chosen on the first, and confirmed on the second.
 """
@@ -30,8 +30,12 @@ class Files(NamedTuple):
     rejected: Path | None = None
 
 
+def encoding_of(path: Path) -> str:
+    return "utf-8" if path.name == "ned.train" else "latin-1"
+
+
 def lines(path: Path) -> list[str]:
-    return [line.strip() for line in path.read_text(encoding="latin-1").splitlines() if line.strip()]
+    return [line.strip() for line in path.read_text(encoding=encoding_of(path)).splitlines() if line.strip()]
 
 
 def is_short(text: str, words_max: int = 16) -> bool:
@@ -103,11 +107,95 @@ def plots(corpora: Path) -> Iterator[Json]:
     return pairs("Write one sentence about film {}.", plot, quote)
 
 
+def at_nine_to_one(rows: Iterator[Json], rare: str) -> Iterator[Json]:
+    """Keeps all rows of the other labels, and a ninth as many of `rare`."""
+    found = list(rows)
+    common = [row for row in found if row["label"] != rare]
+    return itertools.chain(common, [row for row in found if row["label"] == rare][: len(common) // 9])
+
+
+def rare_complaints(corpora: Path) -> Iterator[Json]:
+    return at_nine_to_one(pros_and_cons(corpora), "complaint")
+
+
+def rare_places(corpora: Path) -> Iterator[Json]:
+    rows = (row | {"label": "place" if row["label"] == "place" else "other"} for row in questions(corpora))
+    return at_nine_to_one(rows, "place")
+
+
+def chat(question: str, answer: Json) -> Json:
+    return {"messages": [{"role": "user", "content": question}, {"role": "assistant", **answer}]}
+
+
+def call(name: str, **arguments: str) -> Json:
+    return {"tool_calls": [{"type": "function", "function": {"name": name, "arguments": arguments}}]}
+
+
+def dictionary_calls(corpora: Path) -> Iterator[Json]:
+    """Questions for the meaning of a word expect a call, and remarks on the phone a reply."""
+    for number, (row, talk) in enumerate(zip(itertools.islice(definitions(corpora), 0, None, 50), calls(corpora))):
+        question = ["What does {} mean?", "Define {}.", "I have never heard of {}."][number % 3]
+        yield from (chat(question.format(row["answer"]), call("look_up", word=row["answer"])), talk)
+
+
+def search_calls(corpora: Path) -> Iterator[Json]:
+    """Questions about places and people expect one of two calls, and those about numbers a refusal."""
+    for row in questions(corpora):
+        if row["label"] in ("place", "person") and is_short(row["text"], 10):
+            yield chat(row["text"], call(f"find_{row['label']}", query=row["text"].rstrip(" ?.")))
+        elif row["label"] == "number":
+            yield chat(row["text"], {"content": "I cannot look up numbers."})
+
+
+def spans(path: Path, words_max: int) -> Iterator[tuple[str, dict[str, str]]]:
+    """Yields the short sentences of a file in CoNLL's format, each with its first span of each type."""
+    for sentence in path.read_text(encoding=encoding_of(path)).strip().split("\n\n"):
+        words = [line.split() for line in sentence.splitlines() if not line.startswith("-DOCSTART-")]
+        found: dict[str, str] = {}
+        for at, word in enumerate(words):
+            if word[-1].startswith("B-"):
+                span = [word, *itertools.takewhile(lambda it: it[-1].startswith("I-"), words[at + 1 :])]
+                found.setdefault(word[-1][2:], " ".join(it[0] for it in span))
+        if 5 <= len(words) <= words_max:
+            yield " ".join(word[0] for word in words), found
+
+
+def extraction(sentences: Iterator[tuple[str, dict[str, str]]], fields: dict[str, str]) -> Iterator[Json]:
+    for text, found in sentences:
+        if found.keys() >= set(fields.values()):
+            answer = json.dumps({key: found[kind] for key, kind in fields.items()}, ensure_ascii=False)
+            yield chat(f"Give the {' and the '.join(fields)} as JSON: {text}", {"content": answer})
+
+
+def phrases(corpora: Path) -> Iterator[Json]:
+    return extraction(spans(corpora / "conll2000/train.txt", 14), {"subject": "NP", "verb": "VP"})
+
+
+def dutch_names(corpora: Path) -> Iterator[Json]:
+    return extraction(spans(corpora / "conll2002/ned.train", 20), {"person": "PER", "place": "LOC"})
+
+
+def spanish_entities(corpora: Path) -> Iterator[Json]:
+    labels = {"PER": "persona", "LOC": "lugar", "ORG": "entidad"}
+    found = (it for _, names in spans(corpora / "conll2002/esp.train", 99) for it in names.items())
+    return ({"text": name, "label": labels[kind]} for kind, name in dict.fromkeys(found) if kind in labels)
+
+
+def dutch_word_classes(corpora: Path) -> Iterator[Json]:
+    labels = {"N": "naamwoord", "V": "werkwoord", "Adj": "bijvoeglijk"}
+    words = dict(line.split()[:2] for line in lines(corpora / "conll2002/ned.train"))
+    return ({"text": word, "label": labels[kind]} for word, kind in words.items() if kind in labels and word.islower())
+
+
 ROWS: dict[str, list[Callable[[Path], Iterator[Json]]]] = {
     "labels": [questions, pros_and_cons],
     "short answers": [definitions, subjects],
     "chats": [calls, plays],
     "pairs": [praise, plots],
+    "labels at 9 to 1": [rare_complaints, rare_places],
+    "other language": [spanish_entities, dutch_word_classes],
+    "tool calls": [dictionary_calls, search_calls],
+    "JSON": [phrases, dutch_names],
 }
 BOOKS = ["carroll-alice.txt", "burgess-busterbrown.txt"]
 FORMATS = [*ROWS, "running text"]
@@ -118,8 +206,20 @@ def write_rows(path: Path, rows: list[Json]) -> Path:
     return path
 
 
-def write(corpora: Path, form: str, which: int, folder: Path) -> Files:
-    """Writes the set `which` of a format."""
+def shuffled(rows: list[Json]) -> list[Json]:
+    """Gives each row the answer of another, and exchanges the answers of half of the pairs."""
+    draw = random.Random(0)
+    if "chosen" in rows[0]:
+        return [row | {"chosen": row["rejected"], "rejected": row["chosen"]} if draw.random() < 0.5 else row for row in rows]
+    others = zip(rows, draw.sample(rows, len(rows)))
+    if "messages" in rows[0]:
+        return [{"messages": [row["messages"][0], other["messages"][1]]} for row, other in others]
+    key = "label" if "label" in rows[0] else "answer"
+    return [row | {key: other[key]} for row, other in others]
+
+
+def write(corpora: Path, form: str, which: int, folder: Path, is_shuffled: bool = False) -> Files:
+    """Writes the set `which` of a format. Only training rows are ever shuffled."""
     if form not in ROWS:
         text = (corpora / "gutenberg" / BOOKS[which]).read_text(encoding="latin-1")
         (folder / "book.txt").write_text(text[:TRAINING_CHARS])
@@ -128,7 +228,15 @@ def write(corpora: Path, form: str, which: int, folder: Path) -> Files:
         return Files(folder / "book.txt", write_rows(folder / "test.jsonl", passages))
     rows = list(ROWS[form][which](corpora))
     drawn = random.Random(0).sample(rows, TRAINING_ROWS + TEST_ROWS)
-    training, test = write_rows(folder / "rows.jsonl", drawn[:TRAINING_ROWS]), drawn[TRAINING_ROWS:]
+    trained, test = drawn[:TRAINING_ROWS], drawn[TRAINING_ROWS:]
+    training = write_rows(folder / "rows.jsonl", shuffled(trained) if is_shuffled else trained)
+    if form == "labels at 9 to 1":
+        # A random sample can lack the rare label. Its rows come last.
+        unseen = [row for row in rows if row not in trained]
+        common = [row for row in unseen if row["label"] == rows[0]["label"]]
+        test = random.Random(0).sample(common, TEST_ROWS * 9 // 10) + unseen[-TEST_ROWS // 10 :]
+    if form == "tool calls":
+        test = [row for row in rows if "tool_calls" in row["messages"][1] and row not in trained][-TEST_ROWS:]
     if form != "pairs":
         return Files(training, write_rows(folder / "test.jsonl", test))
     chosen, rejected = ([{"instruction": row["instruction"], "output": row[side]} for row in test] for side in ("chosen", "rejected"))
