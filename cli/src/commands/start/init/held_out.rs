@@ -1,5 +1,7 @@
 //! Keys that choose the held-out rows: a sample of the validation split, or of the training rows.
 
+use fleetune_shared::recipe::FinetuningTask;
+
 use super::draft::Draft;
 use super::table::Column;
 use crate::Failure;
@@ -12,6 +14,10 @@ pub(super) const KEYS: [&str; 2] = ["test_split_size", "eval_dataset"];
 const ROWS_MAX: u64 = 500;
 /// Held-out rows for an average class, if the data can spare them.
 const CLASS_ROWS: u64 = 3;
+/// The same for all classes but the largest together. Only their rows tell a result from the trivial answer.
+const OTHER_ROWS: u64 = 4;
+/// The same for pairs. The check of a result then has no doubt whether it ranks better than chance.
+const PAIRS: u64 = 80;
 
 /// Returns the most rows that are held out.
 pub(super) fn rows_max(label: Option<&Column>) -> u64 {
@@ -37,19 +43,27 @@ pub(super) fn split_once(draft: &mut Draft) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Holds out a tenth of two or more `rows`, or more to cover all classes, but no more than `most`.
-/// Returns their number.
+/// Holds out a tenth of two or more `rows`, or more to cover all classes and to check the result, but no more than
+/// `most`. Returns their number.
 pub(super) fn of_training(
     draft: &mut Draft,
     rows: u64,
     is_counted: bool,
     label: Option<&Column>,
     most: u64,
-) -> u64 {
-    let classes = label.iter().flat_map(|it| it.sizes()).filter(|size| *size > 1).count() as u64;
-    let for_classes = (rows / 5).clamp(classes, CLASS_ROWS * classes);
+) -> Result<u64, Failure> {
+    use FinetuningTask::{Cpo, Dpo, Orpo, Reward, Simpo};
+    let sizes = label.map(Column::sizes).unwrap_or_default();
+    let classes = sizes.iter().filter(|size| **size > 1).count() as u64;
+    let others: u64 = sizes.iter().rev().skip(1).sum();
+    let for_check = match draft.written()?.task {
+        Some(Dpo | Orpo | Cpo | Simpo | Reward) => PAIRS,
+        _ if others > 0 => (OTHER_ROWS * rows).div_ceil(others),
+        _ => 0,
+    };
+    let for_classes = (rows / 5).clamp(classes, for_check.max(CLASS_ROWS * classes));
     let held_out = (rows / 10).max(for_classes).clamp(1, most.min(rows / 2));
     let of = if is_counted { format!(", of {}", thousands(rows)) } else { String::new() };
     draft.put("test_split_size", held_out, &format!("rows that are not trained on{of}"));
-    held_out
+    Ok(held_out)
 }

@@ -227,6 +227,7 @@ fn the_classes_decide_the_held_out_rows_and_the_metric() {
         (vec![20; 77], 231, "exact_match"),
         (vec![2; 77], 77, "exact_match"),
         (vec![900, 99, 1], 100, "macro_f1"),
+        (vec![144, 16], 32, "macro_f1"),
         (vec![1, 1], 1, "exact_match"),
     ] {
         let (mut table, mut draft) = (table::Table::default(), draft(&[]));
@@ -235,7 +236,10 @@ fn the_classes_decide_the_held_out_rows_and_the_metric() {
         }
         let label = &table.columns[0];
         let most = held_out::rows_max(Some(label));
-        assert_eq!(held_out::of_training(&mut draft, table.rows, true, Some(label), most), rows);
+        assert_eq!(
+            held_out::of_training(&mut draft, table.rows, true, Some(label), most).unwrap(),
+            rows
+        );
         labels::describe_metric(&mut draft, label, Some(rows)).unwrap();
         assert_eq!(draft.recipe().unwrap().evaluation.best.metric, metric);
     }
