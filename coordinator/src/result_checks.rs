@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use fleetune_blobs::BlobStore;
 use fleetune_scheduler::state::{Job, Phase};
-use fleetune_shared::internal::{ResultCheck, RunRecords};
+use fleetune_shared::internal::{ResultCheck, RunRecords, VALIDATION_ROWS_FILE};
 use fleetune_shared::{Artifact, ByteSize, JobId};
 use parking_lot::Mutex;
 
@@ -33,7 +33,8 @@ impl CheckCache {
         if let Some(known) = self.0.lock().get(&(job.id, has_files)) {
             return Some(known.clone());
         }
-        let [answers, base] = [Artifact::EVAL_ANSWERS, Artifact::BASE_ANSWERS].map(|name| {
+        let names = [Artifact::EVAL_ANSWERS, Artifact::BASE_ANSWERS, VALIDATION_ROWS_FILE];
+        let [answers, base, rows] = names.map(|name| {
             let file = artifact.file(name).filter(|_| has_files);
             file.map_or(Some(Vec::new()), |file| beginning_of(blobs, file.blob, ANSWERS_BYTES_MAX))
         });
@@ -44,8 +45,9 @@ impl CheckCache {
             steps: &steps,
             answers: answers.as_deref().unwrap_or_default(),
             base_answers: base.as_deref().unwrap_or_default(),
+            validation_rows: rows.as_deref().unwrap_or_default(),
         });
-        if answers.is_none() || base.is_none() {
+        if answers.is_none() || base.is_none() || rows.is_none() {
             // Its copy may still arrive from another member.
             check.warnings.push("this coordinator cannot read its answers to check them".into());
             return Some(check);

@@ -46,7 +46,7 @@ mod tests {
             base: Some(String::new()),
             answer: "Yes\n\u{1b}[2J".into(),
         };
-        let check = ResultCheck { warnings: Vec::new(), answers: vec![answer] };
+        let check = ResultCheck { answers: vec![answer], ..ResultCheck::default() };
         let text = shown_answers(&check, Style::PLAIN).unwrap();
         assert!(text.starts_with("SAMPLE ANSWERS\n▸ Is it?\n  base     (empty)\n  result   Yes"));
         assert!(text.lines().count() == 4 && !text.contains('\u{1b}'), "{text}");

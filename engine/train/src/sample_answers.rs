@@ -1,26 +1,31 @@
 //! Answers to a few prompts, for a run that has no tasks. The check of its result reads them, and
 //! they are kept like the answers to tasks.
 
+use std::ops::Range;
+
+use fleetune_analysis::are_labels;
 use fleetune_data::internal::{SamplePrompt, sample_prompts};
-use fleetune_data::{Datasets, ModelFormat, ReplyContext};
+use fleetune_data::{Datasets, ModelFormat, Reply, ReplyContext};
 use fleetune_estimate::RunDecoders;
 use fleetune_model::Model;
 use fleetune_model::decode::End;
 use fleetune_model::generate::{AdaptedModel, Response, Settings, TextCodec};
 use fleetune_model::internal::Allocation;
 use fleetune_shared::DecodeLimits;
-use fleetune_shared::internal::SAMPLE_ANSWER_TOKENS_MAX;
+use fleetune_shared::internal::{SAMPLE_ANSWER_TOKENS_MAX, is_json_answer};
 use fleetune_shared::phase::Phase;
+use fleetune_shared::recipe::Objective;
 use serde_json::json;
 
 use crate::answering::Answering;
 use crate::result_cache::{CacheKey, ResultCache};
 use crate::step_source::Halt;
-use crate::tasks::TaskSizing;
+use crate::tasks::{TaskSizing, is_right_reply};
 use crate::{Observer, Result};
 
-/// Number of prompts.
-const PROMPTS: usize = 10;
+/// Number of prompts that every run answers, and of those that a result answers if the first leave doubt.
+const FIRST_PROMPTS: usize = 10;
+const PROMPTS_MAX: usize = 30;
 /// An answer may have this many times the tokens of the expected one, and always the second number.
 const LENGTH_FACTOR: usize = 4;
 const TOKENS_MIN: usize = 64;
@@ -28,9 +33,40 @@ const TOKENS_MIN: usize = 64;
 /// Tokens of an answer, and whether it has ended by itself.
 type Answer = (Vec<u32>, bool);
 
+/// Prompt with what its row expects.
+struct Sample {
+    asked: SamplePrompt,
+    expected: Reply,
+    /// Context in which the expected calls are found; the default for a row without calls.
+    context: ReplyContext,
+    is_trained: bool,
+}
+
+impl Sample {
+    fn new(asked: SamplePrompt, is_trained: bool, codec: &TextCodec) -> Result<Self> {
+        let (expected, context) = expected_of(&asked, codec)?;
+        Ok(Self { asked, expected, context, is_trained })
+    }
+}
+
+fn expected_of(asked: &SamplePrompt, codec: &TextCodec) -> Result<(Reply, ReplyContext)> {
+    let read = |context: ReplyContext| -> Result<_> {
+        Ok((codec.reader(&asked.prompt, &context)?.read(&asked.expected)?, context))
+    };
+    let with_calls = read(SamplePrompt::context_of(&codec.tokenizer().decode(&asked.expected)?))?;
+    if asked.is_text || with_calls.0.calls.is_empty() {
+        read(ReplyContext::default())
+    } else {
+        Ok(with_calls)
+    }
+}
+
 /// Prompts of a run, with all that it needs to answer them.
 pub(crate) struct SampleAnswers {
-    prompts: Vec<SamplePrompt>,
+    samples: Vec<Sample>,
+    /// Whether the run teaches the expected answers, and does not only prefer them to others.
+    is_sft: bool,
+    are_labels: bool,
     codec: TextCodec,
     limits: DecodeLimits,
 }
@@ -43,20 +79,36 @@ impl SampleAnswers {
         sizing: TaskSizing<'_>,
     ) -> Result<Self> {
         let TaskSizing { spec, recipe, device, memory, .. } = sizing;
-        let mut prompts = Vec::new();
-        for rows in data.held_out.iter().chain([&data.train]) {
-            if prompts.len() < PROMPTS {
-                prompts.extend(sample_prompts(rows, PROMPTS - prompts.len())?);
+        let (codec, is_sft) =
+            (TextCodec::of(format, spec)?, matches!(recipe.objective, Objective::Sft(_)));
+        let is_call = |it: &SamplePrompt| -> Result<bool> {
+            Ok(is_sft && !expected_of(it, &codec)?.0.calls.is_empty())
+        };
+        let mut samples = Vec::new();
+        let held_out = data.held_out.iter().map(|rows| (rows, false));
+        for (rows, is_trained) in held_out.chain([(&data.train, true)]) {
+            if samples.len() < PROMPTS_MAX {
+                for asked in sample_prompts(rows, PROMPTS_MAX - samples.len(), is_call)? {
+                    samples.push(Sample::new(asked, is_trained, &codec)?);
+                }
             }
         }
-        let longest = prompts.iter().map(|it| it.prompt.ids().len() + wanted_tokens(it)).max();
+        let are_labels = is_sft
+            && samples.iter().all(|it| !it.asked.is_text && it.expected.calls.is_empty())
+            && are_labels(samples.iter().map(|it| it.expected.content.as_str()));
+        let tokens = |it: &Sample| it.asked.prompt.ids().len() + wanted_tokens(&it.asked);
         let decoders = RunDecoders::new(spec, recipe, device, memory);
-        let limits = decoders.tasks(prompts.len(), longest.unwrap_or(0));
-        Ok(Self { prompts, codec: TextCodec::of(format, spec)?, limits })
+        let longest = samples.iter().map(tokens).max().unwrap_or(0);
+        let limits = decoders.tasks(samples.len().min(FIRST_PROMPTS), longest);
+        Ok(Self { samples, is_sft, are_labels, codec, limits })
     }
 
-    /// Returns the answers of the model as JSON lines. `cache` is given if it has its initial weights.
-    pub(crate) fn answer(
+    fn first(&self) -> Range<usize> {
+        0..self.samples.len().min(FIRST_PROMPTS)
+    }
+
+    /// Returns the answers of the initial weights to the first prompts, as JSON lines.
+    pub(crate) fn of_base(
         &self,
         model: &Model,
         cache: Option<&ResultCache>,
@@ -66,15 +118,34 @@ impl SampleAnswers {
         let answers = if let Some(cached) = entry.as_ref().and_then(|it| it.read_answers()) {
             cached
         } else {
-            let answers = self.decode(model, observer)?;
+            let answers = self.decode(model, self.first(), observer)?;
             entry.inspect(|entry| entry.write_answers(&answers));
             answers
         };
         cache.inspect(|cache| cache.report(observer));
-        let lines = (1..).zip(&self.prompts).zip(answers);
-        Ok(lines
-            .map(|((row, asked), answer)| self.line(row, asked, answer))
-            .collect::<Result<_>>()?)
+        Ok(self.lines(self.first(), answers)?)
+    }
+
+    /// Puts the answers of the result into `lines`: those to the first prompts, and to the others too if the check
+    /// `needs_more` than these. Labels are short, and few of them do not show the classes.
+    pub(crate) fn of_result(
+        &self,
+        model: &Model,
+        lines: &mut String,
+        needs_more: impl FnOnce(&str) -> bool,
+        observer: &dyn Observer,
+    ) -> Result<(), Halt> {
+        let first = if self.are_labels { 0..self.samples.len() } else { self.first() };
+        let rest = first.end..self.samples.len();
+        *lines = self.lines(first.clone(), self.decode(model, first, observer)?)?;
+        if !rest.is_empty() && needs_more(lines) {
+            *lines += &self.lines(rest.clone(), self.decode(model, rest, observer)?)?;
+        }
+        Ok(())
+    }
+
+    fn lines(&self, rows: Range<usize>, answers: Vec<Answer>) -> Result<String> {
+        rows.zip(answers).map(|(row, answer)| self.line(row, answer)).collect()
     }
 
     /// Answers are greedy, as in `eval`. Text is sampled, since greedy decoding makes even a good
@@ -89,11 +160,18 @@ impl SampleAnswers {
         }
     }
 
-    fn decode(&self, model: &Model, observer: &dyn Observer) -> Result<Vec<Answer>, Halt> {
-        let phase = Phase::begin("answering sample prompts", self.prompts.len());
+    fn decode(
+        &self,
+        model: &Model,
+        rows: Range<usize>,
+        observer: &dyn Observer,
+    ) -> Result<Vec<Answer>, Halt> {
+        let phase = Phase::begin("answering sample prompts", rows.len());
         let weights = AdaptedModel { model, adapter: None };
         let mut answering = Answering::new(model, self.limits, Allocation::AtOnce)?;
-        for (choice, asked) in (0..).zip(&self.prompts) {
+        for (choice, Sample { asked, .. }) in
+            (0..).zip(&self.samples).take(rows.end).skip(rows.start)
+        {
             let request = asked.prompt.clone().map(|ids| {
                 let mut request = weights.request(ids, &self.settings(asked), &self.codec);
                 request.sampling.choice = choice;
@@ -112,7 +190,7 @@ impl SampleAnswers {
     fn key(&self) -> CacheKey {
         let mut key = CacheKey::default();
         key.add(self.codec.stop_ids());
-        for asked in &self.prompts {
+        for Sample { asked, .. } in &self.samples[self.first()] {
             key.add((&asked.prompt, self.settings(asked)));
             key.add_images(asked.prompt.image_runs());
         }
@@ -120,25 +198,37 @@ impl SampleAnswers {
     }
 
     /// Returns the record of an answer, with the keys that those of tasks have.
-    fn line(&self, row: usize, asked: &SamplePrompt, (ids, has_ended): Answer) -> Result<String> {
-        let read = |ids: &[u32]| -> Result<_> {
-            Ok(self.codec.reader(&asked.prompt, &ReplyContext::default())?.read(ids)?)
-        };
+    fn line(&self, index: usize, (ids, has_ended): Answer) -> Result<String> {
+        let Sample { asked, expected, context, is_trained } = &self.samples[index];
         let prompt = asked.prompt.ids();
         let shown = crate::tasks::with_short_runs(prompt, asked.prompt.image_runs());
         let shown = self.codec.tokenizer().decode(&shown)?;
-        let (reply, expected) = (read(&ids)?, read(&asked.expected)?);
+        let reply = self.codec.reader(&asked.prompt, context)?.read(&ids)?;
+        let has_calls = !expected.calls.is_empty();
+        let is_json = self.is_sft && !asked.is_text && is_json_answer(&expected.content);
+        // Free text has many right answers.
+        let is_judged = self.are_labels || is_json || self.is_sft && has_calls;
+        let correct =
+            is_judged.then(|| is_right_reply(expected, &reply, &self.codec)).transpose()?;
+        let wanted = if is_judged && !has_calls { expected.content.trim() } else { &expected.raw };
         let end = if has_ended { End::Stop } else { End::Length };
         let mut record = Response::new(prompt.to_vec(), ids, end, reply).json_after([
-            ("row", json!(row)),
+            ("row", json!(index + 1)),
             ("kind", json!(fleetune_analysis::Kind::Answer)),
             ("question", json!(shown)),
-            ("correct", json!(null)),
-            ("expected", json!(expected.raw)),
+            ("correct", json!(correct.filter(|_| !is_trained))),
+            ("expected", json!(wanted)),
         ]);
         record["prompt"] = json!(shown);
         record["row_hash"] =
             json!(blake3::hash(format!("{shown}{}", expected.raw).as_bytes()).to_string());
+        if has_calls {
+            record["expected_tool_calls"] = json!(expected.tool_calls());
+        }
+        if *is_trained {
+            // No score may count a row that the model can have memorised.
+            (record["trained"], record["trained_correct"]) = (json!(true), json!(correct));
+        }
         if asked.is_text {
             record["continues_text"] = json!(true);
         }

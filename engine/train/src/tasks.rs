@@ -50,3 +50,4 @@ pub(crate) use self::report::with_short_runs;
 pub(crate) use self::rewards::Rewards;
 pub(crate) use self::scorers::try_scorers;
 pub use self::scores::Scores;
+pub(crate) use self::verdict::is_right_reply;

@@ -12,5 +12,5 @@ pub use crate::scores::{
 };
 pub use crate::seeds::SeedContrast;
 pub use crate::selection::RowOrder;
-pub use crate::statistics::Estimate;
+pub use crate::statistics::{Estimate, chance_of_at_least, chance_of_at_most};
 pub use crate::surest::SurestRows;

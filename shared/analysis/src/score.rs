@@ -192,7 +192,8 @@ impl<'a> Score<'a> {
         }
     }
 
-    pub(crate) fn estimate(&self) -> Estimate {
+    /// Returns its value and interval.
+    pub fn estimate(&self) -> Estimate {
         *self.answers.estimates[self.index].get_or_init(|| {
             if let Some(Share { right, rows, value, low, high }) = self.share() {
                 let right = Some(right);

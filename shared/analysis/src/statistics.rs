@@ -1,6 +1,7 @@
 //! Confidence intervals and exact tests for counts of right answers.
 
 use serde::Serialize;
+use statrs::function::beta::beta_reg;
 
 use crate::prompts::Prompts;
 
@@ -75,6 +76,22 @@ pub(crate) fn fisher(first: Share, second: Share) -> f64 {
     let observed = ln_chance(first.right) + 1e-7;
     let tables = (right.saturating_sub(second.rows)..=right.min(first.rows)).map(ln_chance);
     tables.filter(|it| *it <= observed).map(f64::exp).sum::<f64>().min(1.0)
+}
+
+/// Returns the chance of `count` or more hits in `draws`, each a hit with the chance `share`. The regularised
+/// incomplete beta function extends this binomial tail to counts that are not whole.
+pub fn chance_of_at_least(count: f64, draws: f64, share: f64) -> f64 {
+    // Metrics of a diverged run can be NaN, which the function refuses.
+    if count > 0.0 && draws - count > -1.0 && !share.is_nan() {
+        beta_reg(count, draws - count + 1.0, share.clamp(0.0, 1.0))
+    } else {
+        1.0
+    }
+}
+
+/// Returns the same for `count` or fewer hits.
+pub fn chance_of_at_most(count: f64, draws: f64, share: f64) -> f64 {
+    chance_of_at_least(draws - count, draws, 1.0 - share)
 }
 
 fn ln_choose(all: usize, chosen: usize) -> f64 {

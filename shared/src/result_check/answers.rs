@@ -5,11 +5,12 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::RunRecords;
-use super::scores::{SAME_CAUSE, has_high_rate, why_unlearned};
+use super::causes::{SAME_CAUSE, has_high_rate, why_unlearned};
+use super::evidence::{Finding, of_faults};
+use super::records::{Record, RunAnswers};
+use crate::Recipe;
 use crate::recipe::{DpoLoss, Objective};
 
-/// One of this many answers may be faulty.
-const ANSWERS_PER_FAULT: usize = 10;
 /// An answer repeats itself if it ends with this many copies of some text, and these have so many bytes.
 const COPIES_MIN: usize = 3;
 const REPEATED_BYTES_MIN: usize = 60;
@@ -33,26 +34,7 @@ pub struct ShownAnswer {
     pub answer: String,
 }
 
-/// Line of a file of answers.
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct Record {
-    row: u64,
-    question: Option<String>,
-    expected: Option<String>,
-    /// All that the model has written, with its reasoning and calls.
-    raw: String,
-    /// `stop` or `length`. The line of a multiple-choice row has none.
-    ended: Option<String>,
-    correct: Option<bool>,
-    continues_text: bool,
-}
-
 impl Record {
-    fn expected(&self) -> &str {
-        self.expected.as_deref().unwrap_or_default()
-    }
-
     /// An answer such as `.` counts too, unless the expected one has no letter or digit either.
     fn is_empty(&self) -> bool {
         let is_blank = |text: &str| !text.contains(char::is_alphanumeric);
@@ -85,9 +67,10 @@ struct Judged<'a> {
 
 impl<'a> Judged<'a> {
     /// Only SFT teaches the length of an answer. After preferences, a long answer is no fault if the
-    /// base's was too long as well.
-    fn new(own: &'a Record, base: Option<&'a Record>, is_sft: bool) -> Self {
-        let is_unended = own.is_unended() && (is_sft || !base.is_some_and(Record::is_unended));
+    /// base's was too long as well. Where the base was not asked, `is_base_wordy` stands for that.
+    fn new(own: &'a Record, base: Option<&'a Record>, is_sft: bool, is_base_wordy: bool) -> Self {
+        let is_unended =
+            own.is_unended() && (is_sft || !base.map_or(is_base_wordy, Record::is_unended));
         Self { own, base, is_empty: own.is_empty(), repeats: own.repeats(), is_unended }
     }
 
@@ -117,22 +100,36 @@ impl<'a> Judged<'a> {
     }
 }
 
+/// Returns the answers of the result, faulty ones first, and the number of these.
+fn judged<'a>(recipe: &Recipe, answers: &'a RunAnswers) -> (Vec<Judged<'a>>, usize) {
+    // A run that an earlier version began has asked its base other prompts.
+    let key = |it: &'a Record| (it.row, &it.row_hash);
+    let base = BTreeMap::from_iter(answers.base.replies.iter().map(|it| (key(it), it)));
+    let is_sft = has_sft_loss(&recipe.objective);
+    let is_base_wordy = base.values().any(|it| it.is_unended());
+    let judge = |it| Judged::new(it, base.get(&key(it)).copied(), is_sft, is_base_wordy);
+    let mut all = Vec::from_iter(answers.own.replies.iter().map(judge));
+    all.sort_by_key(|it| !it.is_faulty());
+    let faulty = all.partition_point(Judged::is_faulty);
+    (all, faulty)
+}
+
+/// Returns whether the answers are too few to tell how often they are faulty.
+pub(super) fn is_open(recipe: &Recipe, answers: &RunAnswers) -> bool {
+    let (all, faulty) = judged(recipe, answers);
+    of_faults(faulty, all.len()) == Finding::Doubt
+}
+
 /// Returns a warning if too many answers are faulty, and those to show. `is_explained` says whether an
 /// earlier warning names a cause that would spoil answers too.
-pub(super) fn check(run: RunRecords<'_>, is_explained: bool) -> (Option<String>, Vec<ShownAnswer>) {
-    let (own, base) = match (read(run.answers), read(run.base_answers)) {
-        (Ok(own), Ok(base)) => (own, base),
-        (Err(why), _) | (_, Err(why)) => {
-            return (Some(format!("its answers are not checked: {why}")), Vec::new());
-        }
-    };
-    let base = BTreeMap::from_iter(base.iter().map(|it| (it.row, it)));
-    let is_sft = has_sft_loss(&run.recipe.objective);
-    let judge = |it| Judged::new(it, base.get(&it.row).copied(), is_sft);
-    let mut all = Vec::from_iter(own.iter().map(judge));
-    all.sort_by_key(|it| !it.is_faulty());
-    let faulty = &all[..all.partition_point(Judged::is_faulty)];
-    let warning = (faulty.len() * ANSWERS_PER_FAULT > all.len()).then(|| {
+pub(super) fn check(
+    run: RunRecords<'_>,
+    answers: &RunAnswers,
+    is_explained: bool,
+) -> (Option<String>, Vec<ShownAnswer>) {
+    let (all, count) = judged(run.recipe, answers);
+    let faulty = &all[..count];
+    let warning = (of_faults(count, all.len()) == Finding::Bad).then(|| {
         let is_limited = run.recipe.evaluation.tasks.is_some()
             && faulty.iter().any(|it| it.is_unended && !it.repeats);
         let limit = if is_limited {
@@ -143,18 +140,6 @@ pub(super) fn check(run: RunRecords<'_>, is_explained: bool) -> (Option<String>,
         format!("{}; {}{limit}", counts(faulty, all.len()), remedy(run, faulty, is_explained))
     });
     (warning, all.iter().take(SHOWN).map(Judged::shown).collect())
-}
-
-/// Reads the generated answers. A last line without its end is where the reading of a long file stopped.
-fn read(lines: &[u8]) -> Result<Vec<Record>, String> {
-    let mut records = Vec::new();
-    let whole = lines.split_inclusive(|byte| *byte == b'\n').filter(|line| line.ends_with(b"\n"));
-    for (number, line) in (1..).zip(whole) {
-        let record: Record =
-            serde_json::from_slice(line).map_err(|_| format!("line {number} is damaged"))?;
-        records.extend(record.ended.is_some().then_some(record));
-    }
-    Ok(records)
 }
 
 /// Returns whether the objective learns to write answers, and not only to rank them.
@@ -183,8 +168,10 @@ fn counts(faulty: &[Judged<'_>], all: usize) -> String {
 }
 
 fn remedy(run: RunRecords<'_>, faulty: &[Judged<'_>], is_explained: bool) -> String {
-    let is_inherited = 2 * faulty.iter().filter(|it| it.was_faulty()).count() >= faulty.len();
-    let has_base = faulty.iter().any(|it| it.base.is_some());
+    // The base answers only the first sample prompts.
+    let with_base = faulty.iter().filter(|it| it.base.is_some()).count();
+    let is_inherited = 2 * faulty.iter().filter(|it| it.was_faulty()).count() >= with_base.max(1);
+    let has_base = with_base > 0;
     match has_sft_loss(&run.recipe.objective) {
         _ if is_explained => SAME_CAUSE.into(),
         _ if has_high_rate(run) => why_unlearned(run),

@@ -4,7 +4,13 @@
 //! of earlier versions get it too. It changes no ending and no exit status.
 
 mod answers;
-mod scores;
+mod causes;
+mod comparison;
+mod evidence;
+mod learned;
+mod preferences;
+mod records;
+mod start;
 #[cfg(test)]
 mod tests;
 
@@ -13,6 +19,10 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 pub use self::answers::ShownAnswer;
+use self::comparison::Comparison;
+use self::evidence::Finding;
+pub use self::learned::is_json_answer;
+use self::records::RunAnswers;
 use crate::recipe::Quantization;
 use crate::{Recipe, ResultScores, StepMetrics};
 
@@ -27,6 +37,9 @@ const GRADIENT_ERROR_MAX: f64 = 0.3;
 pub struct ResultCheck {
     /// Each fault with its likely cause, and the key to change. They quote no row.
     pub warnings: Vec<String>,
+    /// Each question that the rows were too few to answer.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub notes: Vec<String>,
     /// A few answers beside those of the base, faulty ones first.
     pub answers: Vec<ShownAnswer>,
 }
@@ -44,6 +57,8 @@ pub struct RunRecords<'a> {
     pub answers: &'a [u8],
     /// The same for `base_answers.jsonl`.
     pub base_answers: &'a [u8],
+    /// The same for `validation_rows.json`.
+    pub validation_rows: &'a [u8],
 }
 
 impl ResultCheck {
@@ -54,11 +69,38 @@ impl ResultCheck {
         let run = RunRecords { result: &result, ..run };
         let of_precision =
             run.steps.first().and_then(|it| precision_warning(run.recipe, &it.extra));
-        let worse = scores::worse_than_start(run, of_precision.is_some());
-        let (of_answers, answers) = answers::check(run, of_precision.is_some() || worse.is_some());
-        let others = [scores::better_step_was_dropped(run), scores::no_better_than_chance(run)];
-        let all = [of_precision, worse].into_iter().chain(others).chain([of_answers]);
-        Self { warnings: all.flatten().collect(), answers }
+        let read = RunAnswers::read(run.answers, run.base_answers);
+        let kept = read.as_ref().ok();
+        let learned = kept.and_then(|it| learned::worst(run.recipe, it));
+        let is_better =
+            learned.as_ref().is_some_and(|it| it.finding == Finding::Good && it.is_ahead);
+        let of_start = start::no_gain(run, kept, is_better, of_precision.is_some());
+        // A result that has not beaten its start needs no second comparison.
+        let compared = learned.into_iter().chain(preferences::against_chance(run));
+        let compared = compared.max_by_key(|it| it.finding).filter(|_| of_start.is_none());
+        let of_baseline = compared.as_ref().and_then(Comparison::fault).map(|fault| {
+            let cause = if of_precision.is_some() {
+                causes::SAME_CAUSE.into()
+            } else {
+                causes::why_no_better(run)
+            };
+            format!("{fault}; {cause}")
+        });
+        let first = [of_precision, of_start, of_baseline];
+        let (of_answers, answers) = match &read {
+            Ok(kept) => answers::check(run, kept, first.iter().any(Option::is_some)),
+            Err(why) => (Some(format!("its answers are not checked: {why}")), Vec::new()),
+        };
+        let all = first.into_iter().chain([start::better_step_was_dropped(run), of_answers]);
+        let notes = Vec::from_iter(compared.as_ref().and_then(Comparison::doubt));
+        Self { warnings: all.flatten().collect(), notes, answers }
+    }
+
+    /// Returns whether more sample answers could change the findings about these.
+    #[must_use]
+    pub fn needs_more(recipe: &Recipe, answers: &[u8], base_answers: &[u8]) -> bool {
+        RunAnswers::read(answers, base_answers)
+            .is_ok_and(|kept| answers::is_open(recipe, &kept) || learned::is_open(recipe, &kept))
     }
 }
 

@@ -71,6 +71,62 @@ fn only_a_recipe_that_asks_for_them_gets_sample_answers_and_its_weights_stay() {
     assert_eq!(weights("checked").unwrap(), weights("plain").unwrap());
 }
 
+/// Trains on 40 chats for one step at a rate that changes nothing. Returns the check and the lines of the answers.
+fn untrained(answer: impl Fn(usize) -> Value) -> (Value, Vec<Value>) {
+    let lab = lab();
+    let row =
+        |n| json!({"messages": [{"role": "user", "content": format!("Port {n}?")}, answer(n)]});
+    lab.write("chats.jsonl", &(0..40).map(|n| format!("{}\n", row(n))).collect::<String>());
+    // Without a first evaluation, only the answers can show the fault.
+    let keys = json!({"dataset_name": "chats.jsonl", "check_result": true, "eval_on_start": false,
+        "test_split_size": 6, "max_steps": 1, "learning_rate": 1e-9, "max_length": 256});
+    lab.recipe("chats", &keys);
+    let check = lab.json("train chats.yaml --out out")["check"].clone();
+    let lines = read(&lab, "out/eval_answers.jsonl");
+    (check, lines.lines().map(|line| serde_json::from_str(line).unwrap()).collect())
+}
+
+#[test]
+#[ignore = "slow"]
+fn sample_answers_are_judged_where_rows_expect_a_call_a_label_or_json() {
+    let text = |text: String| json!({"role": "assistant", "content": text});
+    let call = |n: usize| {
+        let function = json!({"name": "tide.at", "arguments": {"port": n}});
+        json!({"role": "assistant", "tool_calls": [{"type": "function", "function": function}]})
+    };
+    for (score, judged, (check, lines)) in [
+        (
+            "right calls",
+            15,
+            untrained(|n| if n % 2 == 0 { call(n) } else { text(format!("No {n}.")) }),
+        ),
+        ("exact_match", 30, untrained(|n| text(["ebb", "flood"][n % 2].into()))),
+        ("JSON fields", 30, untrained(|n| text(json!({"port": n}).to_string()))),
+    ] {
+        let warning = check["warnings"][0].as_str().unwrap();
+        assert!(warning.contains("no better than") && warning.contains(score), "{check}");
+        let wrong = lines
+            .iter()
+            .filter(|it| it["correct"] == false || it["trained_correct"] == false)
+            .count();
+        // The first ten answers may settle it.
+        assert!((judged / 3 - 1..=judged + 1).contains(&wrong), "{score}: {wrong}");
+        assert!(
+            lines[5]["trained"].is_null()
+                && lines[6]["trained"] == true
+                && lines[6]["correct"].is_null()
+        );
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_run_that_changes_nothing_says_so() {
+    let lab = lab();
+    init(&lab, "rows.jsonl");
+    lab.run("train recipe.yaml --set learning_rate=1e-9 --out out", 0, "the result barely differs");
+}
+
 #[test]
 #[ignore = "slow"]
 fn a_base_without_a_template_learns_chats_and_is_compared_with_its_result() {

@@ -9,7 +9,7 @@ use fleetune_card::internal::{set_rows, set_warnings};
 use fleetune_convert::internal::SpareRows;
 use fleetune_estimate::estimate_training;
 use fleetune_estimate::internal::Streaming;
-use fleetune_shared::internal::{HasKeys, HasKind, ResultCheck, RunRecords};
+use fleetune_shared::internal::{HasKeys, HasKind, ResultCheck, RunRecords, VALIDATION_ROWS_FILE};
 use fleetune_shared::{
     Artifact, BestEvaluation, ByteSize, Device, ResultScores, StepMetrics, TrainOrder, TrainSummary,
 };
@@ -148,8 +148,9 @@ impl Train {
             recipe: &recipe,
             result: &scores,
             steps: &steps,
-            answers: &read_answers(&out, Artifact::EVAL_ANSWERS)?,
-            base_answers: &read_answers(&out, Artifact::BASE_ANSWERS)?,
+            answers: &read_if_kept(&out, Artifact::EVAL_ANSWERS)?,
+            base_answers: &read_if_kept(&out, Artifact::BASE_ANSWERS)?,
+            validation_rows: &read_if_kept(&out, VALIDATION_ROWS_FILE)?,
         });
         if let Some(hashing) = hashing {
             let inputs = hashing.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
@@ -166,6 +167,7 @@ impl Train {
         if let Some(answers) = shown_answers(&check, context.output.style_notes()) {
             context.output.note(&answers);
         }
+        check.notes.iter().for_each(|text| context.output.note(&sanitize_line(text)));
         check.warnings.iter().for_each(|text| context.output.warn(&sanitize_line(text)));
         let text = format!("{}\n{}", describe(&summary, &scores), out.display());
         context.output.wrote(&out, &text, || {
@@ -189,8 +191,8 @@ fn read_metrics(out: &Path) -> Result<String, Failure> {
         .map_err(|error| Failure::new("io", format!("{}: {error}", path.display())))
 }
 
-/// Returns the content of a file of answers in a result; nothing if the run has kept none.
-fn read_answers(out: &Path, name: &str) -> Result<Vec<u8>, Failure> {
+/// Returns the content of a file of the result in a result; nothing if the run has kept none.
+fn read_if_kept(out: &Path, name: &str) -> Result<Vec<u8>, Failure> {
     let path = out.join(name);
     match std::fs::read(&path) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),

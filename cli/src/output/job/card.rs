@@ -186,6 +186,8 @@ impl<'a> JobCard<'a> {
         facts.push(fact("warning", self.missing_signal()));
         let warnings = job.extras.check.iter().flat_map(|check| &check.warnings);
         facts.extend(warnings.map(|text| fact("warning", sanitize_line(text))));
+        let notes = job.extras.check.iter().flat_map(|check| &check.notes);
+        facts.extend(notes.map(|text| fact("check", sanitize_line(text))));
         facts.push(fact("at the start", self.history.map(|history| initial(&history.initial))));
         facts
     }

@@ -98,6 +98,7 @@ read have them too, except `losses`, `scores`, `eval_metrics`, `initial_eval_met
     job to which no time of retention applies.
 - `check.warnings`: The faults that [the check of its result](evaluation.md#the-check-of-a-result) has
     found. Only a training that has succeeded has `check`, and lists lack it.
+- `check.notes`: What the rows were too few to show; absent if there is no such doubt.
 - `check.answers`: Up to three answers, each with its `prompt`, and `answer`, `base` and `expected`.
 - `evaluations`: The jobs that have evaluated its weights, oldest first.
 - `evaluates.job`, `evaluates.data`: The evaluated job and the files of the data, only in

@@ -212,6 +212,8 @@ A line of `answers.jsonl` or of `eval --answers` has these keys.
 - `correct`: The verdict, or `null` if the row does not count for `exact_match`.
 - `probability`: With `--probability`, the product of the probabilities of the completion's tokens.
 - `continues_text`: Only `true`, for a sample answer that continues a text, and so need not end.
+- `trained`, `trained_correct`: For a sample answer to a row that the run has trained on, `true` and
+    the verdict, which no score counts.
 - `choices`, `log_likelihoods`, `correct_norm`: For a multiple-choice row, these replace the keys
     about tokens and parts. The last is the verdict of `acc_norm`.
 - `scores`: With scorers, the score of each by its name, or `null`.

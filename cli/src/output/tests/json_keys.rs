@@ -98,7 +98,7 @@ fn jobs() {
     let mut ended = views::jobs().remove(2);
     ended.stop = from_value(json!({"weights": "best", "reason": "stopped by ann"})).unwrap();
     ended.extras.retention = from_value(json!({"keep_tags": ["paper"]})).unwrap();
-    ended.extras.check = Some(Box::default());
+    ended.extras.check = from_value(json!({"notes": ["too few rows"]})).unwrap();
     let mut card = JobCard::new(&ended, &[]);
     card.evaluates = from_value(json!({"job": 1, "data": []})).unwrap();
     card.saves = Some(Vec::new());

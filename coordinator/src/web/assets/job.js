@@ -131,6 +131,7 @@ function page() {
     ${job.phase === "failed" && html`<div class="reason" role="region" aria-label="Why it failed"><h2 class="bad">Failed</h2><p>${prose(job.failure?.message)}</p></div>`}
     ${job.phase === "queued" && html`<div class="reason wait"><h2>${explanation?.expected_start_ms ? `Starts in about ${duration(explanation.expected_start_ms - now)}` : "Waiting"}</h2><p>${prose(explanation?.summary)}</p>${explanation?.hint && html`<p><b>${prose(explanation.hint)}</b></p>`}</div>`}
     ${job.check?.warnings.length > 0 && html`<div class="reason" id="check" role="region" aria-label="Warnings about the result"><h2 class="warn">Check of the result</h2>${job.check.warnings.map((text) => html`<p>${prose(text)}</p>`)}</div>`}
+    ${job.check?.notes && html`<div class="reason wait" role="region" aria-label="Doubts about the result">${job.check.notes.map((text) => html`<p>${prose(text)}</p>`)}</div>`}
     <dl class="figures" id="figures">${figures()}</dl>
     <div class="side"><div>
       ${job.phase === "queued" && explanation && html`<section aria-labelledby="why"><div class="title"><h2 id="why">Where it can run</h2>${fitsKey()}</div>${verdicts(explanation)}</section>`}

@@ -1,12 +1,14 @@
 //! A few prompts of tokenised rows, whose answers show what a model has learned.
 
 use super::dataset::Dataset;
-use crate::Result;
+use crate::ReplyContext;
 use crate::batch::{IGNORED, TokenRow};
 use crate::tokens::Tokens;
 
 /// Number of the first sequences among which prompts are chosen.
 const CANDIDATES_MAX: usize = 200;
+/// Number of the first answers of a chat among which a call is looked for.
+const TURNS_MAX: usize = 4;
 /// Answers of up to this many tokens are preferred, since a model then has time to end its own.
 const SHORT_TOKENS: usize = 128;
 /// Most tokens of a text that a model reads, and then continues.
@@ -17,44 +19,73 @@ const TEXT_REST_TOKENS: usize = 48;
 #[derive(Clone, Debug)]
 pub struct SamplePrompt {
     pub prompt: Tokens,
-    /// The first answer of the row, or the next tokens of its text.
+    /// An answer of the row, or the next tokens of its text.
     pub expected: Vec<u32>,
     /// Whether the row is learned whole, so that a model continues its text and need not end.
     pub is_text: bool,
 }
 
-/// Returns up to `count` different prompts of the first rows. A pair gives its chosen answer, and
-/// an undesirable row gives nothing.
-///
-/// # Errors
-/// If rows cannot be read back.
-pub fn sample_prompts(rows: &Dataset, count: usize) -> Result<Vec<SamplePrompt>> {
-    let mut found: Vec<SamplePrompt> = Vec::new();
-    for i in (0..rows.len().min(CANDIDATES_MAX)).filter(|i| !rows.is_undesirable(*i)) {
-        if let Some(new) = rows.rows(i)?.first().and_then(of_row)
-            && found.iter().all(|old| old.prompt != new.prompt)
-        {
-            found.push(new);
-        }
+impl SamplePrompt {
+    /// Returns the context in which a reader finds the calls that the answer expects; `text` is that answer.
+    #[must_use]
+    pub fn context_of(text: &str) -> ReplyContext {
+        ReplyContext::of_words(text)
     }
-    found.sort_by_key(|it| it.expected.len().max(SHORT_TOKENS));
-    found.truncate(count);
-    Ok(found)
 }
 
-fn of_row(row: &TokenRow) -> Option<SamplePrompt> {
-    let is_text = row.prompt_len() == 0;
-    let end =
-        if is_text { (row.input_ids.len() / 2).min(TEXT_PROMPT_TOKENS) } else { row.prompt_len() };
-    // The end of the prompt could lie within an image.
-    if end == 0 || is_text && !row.image_runs().is_empty() {
-        return None;
+/// Returns up to `count` different prompts of the first rows. A pair gives its chosen answer, and an undesirable
+/// row gives nothing. A chat gives its first answer that `is_call`, or else its first. Calls and other answers
+/// alternate, so that a few prompts have both.
+///
+/// # Errors
+/// If rows cannot be read back, and those of `is_call`.
+pub fn sample_prompts<E: From<crate::BasicError>>(
+    rows: &Dataset,
+    count: usize,
+    is_call: impl Fn(&SamplePrompt) -> Result<bool, E>,
+) -> Result<Vec<SamplePrompt>, E> {
+    let (mut calls, mut others) = (Vec::<SamplePrompt>::new(), Vec::new());
+    for i in (0..rows.len().min(CANDIDATES_MAX)).filter(|i| !rows.is_undesirable(*i)) {
+        let sequence = rows.rows(i)?;
+        let mut chosen = None;
+        for turn in sequence.first().into_iter().flat_map(turns) {
+            if !turn.is_text && is_call(&turn)? {
+                chosen = Some((turn, true));
+                break;
+            }
+            chosen.get_or_insert((turn, false));
+        }
+        let Some((new, has_call)) = chosen else { continue };
+        if calls.iter().chain(&others).all(|old| old.prompt != new.prompt) {
+            if has_call { &mut calls } else { &mut others }.push(new);
+        }
     }
-    let learned = row.labels[end..].iter().take_while(|label| **label != IGNORED).count();
-    let length = if is_text { learned.min(TEXT_REST_TOKENS) } else { learned };
-    let expected = row.input_ids[end..end + length].to_vec();
-    let prompt = row.view().part(0..end).map(<[u32]>::to_vec);
-    (!expected.is_empty()).then_some(SamplePrompt { prompt, expected, is_text })
+    let places = |mut kind: Vec<SamplePrompt>| {
+        kind.sort_by_key(|it| it.expected.len().max(SHORT_TOKENS));
+        kind.into_iter().enumerate()
+    };
+    let mut found = Vec::from_iter(places(calls).chain(places(others)));
+    found.sort_by_key(|(place, _)| *place);
+    Ok(found.into_iter().take(count).map(|(_, prompt)| prompt).collect())
+}
+
+/// Iterates over the first answers of a chat, or gives the beginning of a text.
+fn turns(row: &TokenRow) -> impl Iterator<Item = SamplePrompt> {
+    let is_text = row.prompt_len() == 0;
+    let is_start = move |at: &usize| match is_text {
+        // The end of the prompt could lie within an image.
+        true => {
+            *at == (row.input_ids.len() / 2).min(TEXT_PROMPT_TOKENS) && row.image_runs().is_empty()
+        }
+        false => row.labels[*at - 1] == IGNORED,
+    };
+    let starts = (1..row.labels.len()).filter(|at| row.labels[*at] != IGNORED).filter(is_start);
+    starts.take(TURNS_MAX).map(move |end| {
+        let learned = row.labels[end..].iter().take_while(|label| **label != IGNORED).count();
+        let length = if is_text { learned.min(TEXT_REST_TOKENS) } else { learned };
+        let prompt = row.view().part(0..end).map(<[u32]>::to_vec);
+        SamplePrompt { prompt, expected: row.input_ids[end..end + length].to_vec(), is_text }
+    })
 }
 
 #[cfg(test)]
@@ -68,9 +99,19 @@ mod tests {
         let long = Row::labelled((0..300).collect(), |at| at > 0);
         let text = Row::labelled((10..16).collect(), |_| true);
         let rows = Dataset::of(&[long, chat.clone(), chat, text]);
-        let found = sample_prompts(&rows, 2).unwrap();
+        let found = sample_prompts(&rows, 2, |_| Ok::<_, crate::BasicError>(false)).unwrap();
         let parts = found.iter().map(|it| (it.prompt.ids(), &it.expected[..], it.is_text));
         let expected = [(&[1, 2, 3][..], &[4, 5][..], false), (&[10, 11, 12], &[13, 14, 15], true)];
         assert_eq!(Vec::from_iter(parts), expected);
+    }
+
+    #[test]
+    fn calls_of_any_turn_alternate_with_other_answers() {
+        let chat = |first: u32, last: u32| Row::labelled(vec![first, 1, 2, last], |at| at % 2 == 1);
+        let rows = Dataset::of(&[chat(10, 3), chat(11, 3), chat(12, 3), chat(13, 9), chat(14, 9)]);
+        let found =
+            sample_prompts(&rows, 4, |it| Ok::<_, crate::BasicError>(it.expected == [9])).unwrap();
+        let prompts = Vec::from_iter(found.iter().map(|it| it.prompt.ids()));
+        assert_eq!(prompts, [&[13, 1, 2][..], &[10], &[14, 1, 2], &[11]]);
     }
 }

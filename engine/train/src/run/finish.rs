@@ -1,5 +1,6 @@
 //! End of a run: its summary, and its result or the checkpoint of its pause.
 
+use fleetune_shared::internal::ResultCheck;
 use fleetune_shared::phase::Phase;
 use fleetune_shared::recipe::eval_metric_name;
 use fleetune_shared::{Notice, TrainSummary, TrainerEvent};
@@ -82,13 +83,14 @@ impl Run<'_> {
     /// whose steps no checkpoint may have.
     fn answer_samples(&mut self, observer: &mut dyn Observer) {
         let Some(samples) = &self.setup.sample_answers else { return };
-        match samples.answer(&self.model, None, observer) {
-            Ok(lines) => self.answers.current = lines,
-            Err(halt) => {
-                let why = halt.into_error(self.state.step);
-                observer
-                    .notice(Notice::warning(format!("the result has no sample answers: {why}")));
-            }
+        let (recipe, base) = (&self.setup.recipe, self.answers.base.as_bytes());
+        let needs_more = |lines: &str| ResultCheck::needs_more(recipe, lines.as_bytes(), base);
+        let lines = &mut self.answers.current;
+        if let Err(halt) = samples.of_result(&self.model, lines, needs_more, observer) {
+            let why = halt.into_error(self.state.step);
+            let lack = if lines.is_empty() { "no" } else { "only its first" };
+            observer
+                .notice(Notice::warning(format!("the result has {lack} sample answers: {why}")));
         }
     }
 

@@ -24,7 +24,7 @@ impl Run<'_> {
         let initial = self.evaluate_first(observer)?;
         self.first_metrics.extend(initial);
         if let Some(samples) = self.setup.sample_answers.as_ref().filter(|_| self.state.step == 0) {
-            self.answers.base = samples.answer(&self.model, self.cache.as_deref(), observer)?;
+            self.answers.base = samples.of_base(&self.model, self.cache.as_deref(), observer)?;
         }
         let (first, steps_total) = (self.state.step, self.state.steps_total);
         let schedule = Schedule::new(&self.setup.recipe.schedule, steps_total);

@@ -1,8 +1,10 @@
 //! Comparison of a reply with what its row expects.
 
+use fleetune_data::internal::normalised;
 use fleetune_data::{Markup, Reply};
+use fleetune_model::generate::TextCodec;
 use fleetune_shared::internal::{Label, LabelSet};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::item::Expected;
 use crate::Result;
@@ -63,10 +65,15 @@ impl Verdict {
     }
 }
 
+/// Returns whether `reply` is right for a row whose answer was read back from its tokens as `expected`.
+pub(crate) fn is_right_reply(expected: &Reply, reply: &Reply, codec: &TextCodec) -> Result<bool> {
+    let message = json!({"content": expected.content, "tool_calls": expected.tool_calls()});
+    let learnable = |text: &str| Ok(normalised(codec.tokenizer(), text)?);
+    Ok(Verdict::of(&Expected::Message(message), reply, codec.markup(), &learnable)?.is_correct)
+}
+
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     #[test]

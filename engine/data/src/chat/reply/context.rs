@@ -1,5 +1,7 @@
 //! Context from a question that the parser of its answer needs.
 
+use std::collections::BTreeSet;
+
 use serde_json::{Map, Value, json};
 
 use super::function::{Function, type_of};
@@ -35,6 +37,17 @@ impl ReplyContext {
                 .collect(),
             continued: is_begun.then(|| conversation.last_text().to_owned()),
         }
+    }
+
+    /// Returns one in which each word of an `expected` answer names a function, for a row of which only the
+    /// tokens are left. A parser then finds the calls of that answer, whatever their syntax.
+    pub(crate) fn of_words(expected: &str) -> Self {
+        let words = expected.split(|it: char| !it.is_alphanumeric() && !"_-.".contains(it));
+        // Harmony writes `functions.NAME`.
+        let names =
+            BTreeSet::from_iter(words.map(|it| it.strip_prefix("functions.").unwrap_or(it)));
+        let function = |name: &str| Function::of(&json!({"name": name, "parameters": {}}));
+        Self { functions: names.into_iter().filter_map(function).collect(), continued: None }
     }
 
     /// Adds the functions that an expected message calls, for rows that do not list their tools.

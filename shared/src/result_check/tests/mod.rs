@@ -1,11 +1,25 @@
+mod baselines;
+mod error_rates;
+
 use serde_json::{Value, json};
 
 use super::*;
 use crate::TrainSummary;
 
+fn recipe(keys: &str) -> Recipe {
+    let held_out = if keys.contains("test_split_size") { "" } else { "test_split_size: 10" };
+    Recipe::read(&format!("model_name_or_path: m\ndataset_name: d\n{held_out}\n{keys}")).unwrap()
+}
+
+/// Returns an answer as a line, with the keys that every line has.
+fn with_keys(answer: &Value, row: u64) -> String {
+    let mut line = answer.clone();
+    (line["row"], line["answer"]) = (json!(row), answer["raw"].clone());
+    line.to_string() + "\n"
+}
+
 /// Checks a run whose result is its last step, or its first if it loads the best one. Each step is its loss and its other metrics.
 fn check(keys: &str, steps: &[(f64, Value)], answers: &[Value], base: &[Value]) -> ResultCheck {
-    let text = format!("model_name_or_path: m\ndataset_name: d\ntest_split_size: 10\n{keys}");
     let steps = Vec::from_iter((1..).zip(steps).map(|(step, (loss, extra))| {
         let mut all = json!({"step": step, "loss": loss, "grad_norm": 1, "learning_rate": 1,
             "supervised_tokens": 1, "tokens_per_second": 1, "epoch": 1});
@@ -18,19 +32,15 @@ fn check(keys: &str, steps: &[(f64, Value)], answers: &[Value], base: &[Value]) 
         result.step = 1;
     }
     let lines = |all: &[Value]| -> String {
-        let line = |(row, it): (u64, &Value)| {
-            let mut it = it.clone();
-            it["row"] = json!(row);
-            it.to_string() + "\n"
-        };
-        (1..).zip(all).map(line).collect()
+        all.iter().zip(1..).map(|(it, row)| with_keys(it, row)).collect()
     };
     ResultCheck::of(RunRecords {
-        recipe: &Recipe::read(&text).unwrap(),
+        recipe: &recipe(keys),
         result: &result,
         steps: &steps,
         answers: lines(answers).as_bytes(),
         base_answers: lines(base).as_bytes(),
+        validation_rows: &[],
     })
 }
 
@@ -58,6 +68,9 @@ fn a_result_is_compared_with_its_start() {
         (exact, start(), 2.0, scores("", 0.6, 3.5), &[]),
         (exact, start(), 2.0, scores("", 0.4, 2.0), &["eval_exact_match 0.4000"]),
         (exact, start(), 2.0, scores("", 0.5, 9.0), &["eval_loss 9.0000"]),
+        ("", start(), 3.0, scores("", 0.5, 2.99), &["barely differs", "raise `learning_rate`"]),
+        ("", start(), 3.0, scores("", 0.5, 3.01), &["barely differs", "raise `learning_rate`"]),
+        (exact, start(), 3.0, scores("", 0.6, 2.99), &[]),
         ("", json!({}), 110.0, json!({}), &["loss 110.0000, and 3.0000"]),
         ("", json!({}), 5.0, json!({}), &[]),
     ] {
@@ -75,18 +88,33 @@ fn only_a_clearly_better_step_is_missed() {
 
 #[test]
 fn preferences_must_beat_chance() {
-    for (task, metric, value, steps, warns) in [
-        ("dpo", "eval_rewards/accuracies", 0.5, 1, true),
-        ("dpo", "eval_rewards/accuracies", 0.6, 1, false),
-        ("dpo", "rewards/accuracies", 0.4, 20, true),
-        ("dpo", "rewards/accuracies", 0.4, 5, false),
-        ("reward", "eval_accuracy", 0.3, 1, true),
-        ("kto", "eval_rewards/margins", -0.1, 1, true),
-        ("kto", "eval_rewards/margins", 0.1, 1, false),
+    let (pairs, trained) = ("eval_rewards/accuracies", "rewards/accuracies");
+    for (task, rows, metric, value, steps, expected) in [
+        ("dpo", 10, pairs, 0.4, 1, "warning"),
+        ("dpo", 10, pairs, 0.6, 1, "note"),
+        ("dpo", 10, pairs, 0.8, 1, ""),
+        ("dpo", 100, pairs, 0.54, 1, "warning"),
+        ("dpo", 100, pairs, 0.6, 1, ""),
+        ("dpo", 10, trained, 0.4, 20, "warning"),
+        ("dpo", 10, trained, 0.4, 5, ""),
+        ("reward", 10, "eval_accuracy", 0.3, 1, "warning"),
+        ("kto", 10, "eval_rewards/margins", -0.1, 1, "warning"),
+        ("kto", 10, "eval_rewards/margins", 0.1, 1, ""),
     ] {
-        let found =
-            check(&format!("task: {task}"), &vec![(0.7, json!({metric: value})); steps], &[], &[]);
-        assert_warns(&found, if warns { &["no better than chance"] } else { &[] });
+        let keys = format!("task: {task}\ntest_split_size: {rows}");
+        let found = check(&keys, &vec![(0.7, json!({metric: value})); steps], &[], &[]);
+        assert_warns(&found, if expected == "warning" { &["better than chance"] } else { &[] });
+        assert_eq!(found.notes.len(), usize::from(expected == "note"), "{found:?}");
+    }
+}
+
+#[test]
+fn only_the_pairs_of_the_first_epoch_can_end_a_doubt_in_favour() {
+    for (epoch, accuracy, counts) in [(1.0, 0.8, (0, 0)), (2.0, 0.8, (0, 1)), (2.0, 0.5, (1, 0))] {
+        let metrics =
+            json!({"epoch": epoch, "rewards/accuracies": accuracy, "eval_rewards/accuracies": 0.6});
+        let found = check("task: dpo", &vec![(0.7, metrics); 20], &[], &[]);
+        assert_eq!((found.warnings.len(), found.notes.len()), counts, "{found:?}");
     }
 }
 
@@ -103,7 +131,7 @@ fn answer(raw: &str, ended: &str) -> Value {
 }
 
 #[test]
-fn more_than_one_faulty_answer_in_ten_gets_a_warning() {
+fn three_faulty_answers_in_ten_get_a_warning() {
     let (good, looping) =
         (answer("No", "stop"), answer(&"Yes, it is. ".repeat(9)[..100], "length"));
     let (long, short) =
@@ -112,8 +140,8 @@ fn more_than_one_faulty_answer_in_ten_gets_a_warning() {
     text["continues_text"] = json!(true);
     let steps = [(1.0, json!({}))];
     for (keys, own, count, base, parts) in [
-        ("", &long, 1, &long, &[][..]),
-        ("", &long, 2, &long, &["2 of 10 answers do not end;", "raise `learning_rate`"]),
+        ("", &long, 2, &long, &[][..]),
+        ("", &long, 3, &long, &["3 of 10 answers do not end;", "raise `learning_rate`"]),
         ("", &short, 9, &long, &[]),
         ("", &json!({"expected": "", "raw": "", "ended": "stop"}), 9, &good, &[]),
         ("predict_with_generate: true", &long, 9, &long, &["raise `eval_max_new_tokens`"]),

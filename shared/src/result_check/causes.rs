@@ -1,0 +1,96 @@
+//! Likely causes of a bad result, each with its remedy.
+
+use fleetune_spec::internal::{HasKind, default_learning_rate};
+
+use super::RunRecords;
+use crate::recipe::{Duration, FinetuningTask, eval_metric_name};
+use crate::{Recipe, StepMetrics};
+
+pub(super) const SAME_CAUSE: &str = "that probably has the same cause";
+pub(super) const TOO_LARGE: &str = "its steps are probably too large, so lower `learning_rate`";
+/// Multiple of SFT's default learning rate above which a higher one is never advised.
+const HIGH_RATE_FACTOR: f64 = 40.0;
+/// Rise of a step's loss over that of the first step, from which a run has diverged. Noise between batches is
+/// far smaller: the perplexity is then 150 times the base's.
+const DIVERGED_RISE: f64 = 5.0;
+/// Number of steps whose training metrics stand for the end of a run. One step is too noisy.
+const LAST_STEPS: usize = 10;
+/// Training loss below which a model knows its rows: it gives the right token or ranking a probability of 98 %.
+const LEARNED_LOSS: f64 = 0.02;
+/// A score is clearly worse than another if it differs by this share of it, and by this amount.
+const CLEAR_SHARE: f64 = 0.1;
+const CLEAR_AMOUNT: f64 = 0.05;
+
+/// Returns by how much `value` is better than `other` in the metric that selects the best model.
+pub(super) fn gain(recipe: &Recipe, value: f64, other: f64) -> f64 {
+    if recipe.evaluation.best.greater_is_better { value - other } else { other - value }
+}
+
+pub(super) fn is_clearly_better(recipe: &Recipe, value: f64, other: f64) -> bool {
+    gain(recipe, value, other) > CLEAR_AMOUNT.max(CLEAR_SHARE * value.abs())
+}
+
+/// Returns whether the learning rate is so high that a model collapses, which can still lower its loss, or
+/// whether the loss has diverged at some step.
+pub(super) fn has_high_rate(run: RunRecords<'_>) -> bool {
+    let usual = default_learning_rate(FinetuningTask::Sft, &run.recipe.method);
+    let has_diverged = training_losses(run)
+        .is_some_and(|(first, _)| run.steps.iter().any(|it| it.loss > first + DIVERGED_RISE));
+    has_diverged || run.recipe.schedule.learning_rate > HIGH_RATE_FACTOR * usual
+}
+
+/// Returns the likely reason why a result has not learned its rows, with the remedy.
+pub(super) fn why_unlearned(run: RunRecords<'_>) -> String {
+    let metric = eval_metric_name(&run.recipe.evaluation.best.metric);
+    let last = run.steps.iter().rev().find_map(|it| it.extra.get(&metric));
+    let kept_and_last = run.result.metrics.get(&metric).zip(last);
+    if has_high_rate(run) {
+        TOO_LARGE.into()
+    } else if kept_and_last.is_some_and(|(kept, last)| is_clearly_better(run.recipe, *kept, *last))
+    {
+        format!(
+            "the model overfitted after step {}, so it probably needs more rows",
+            run.result.step
+        )
+    } else {
+        let length = length_key(run.recipe);
+        format!("the model has probably learned too little, so raise `learning_rate` or `{length}`")
+    }
+}
+
+/// Returns the likely reason why a result does not beat a baseline. No key may help there, which it says.
+pub(super) fn why_no_better(run: RunRecords<'_>) -> String {
+    let last = run.steps.last_chunk::<LAST_STEPS>().filter(|_| training_losses(run).is_some());
+    let mean = last.map(|steps| steps.iter().map(|it| it.loss).sum::<f64>() / LAST_STEPS as f64);
+    if mean.is_some_and(|loss| (0.0..LEARNED_LOSS).contains(&loss)) {
+        return "it has learned its training rows but not others, so the data is too small, or its \
+                answers do not follow from the prompts"
+            .into();
+    }
+    format!(
+        "{}; if that does not help, the model or the data is too small, or the answers of the rows are wrong",
+        why_unlearned(run)
+    )
+}
+
+pub(super) fn steps_until_result(run: RunRecords<'_>) -> &[StepMetrics] {
+    &run.steps[..run.steps.partition_point(|it| it.step <= run.result.step)]
+}
+
+/// Returns the loss of the first step and the lowest of the result's last ones, if a loss tells the quality.
+pub(super) fn training_losses(run: RunRecords<'_>) -> Option<(f64, f64)> {
+    if run.recipe.objective.online().is_some() || run.recipe.kind().is_scripted() {
+        return None;
+    }
+    // The base has computed the first step.
+    let (first, later) = steps_until_result(run).split_first().filter(|(it, _)| it.step == 1)?;
+    Some((first.loss, later.iter().rev().take(LAST_STEPS).map(|it| it.loss).reduce(f64::min)?))
+}
+
+/// Returns the key that sets the length of a run.
+pub(super) fn length_key(recipe: &Recipe) -> &'static str {
+    match recipe.duration {
+        Duration::Steps(_) => "max_steps",
+        Duration::Epochs(_) => "num_train_epochs",
+    }
+}

@@ -1,0 +1,127 @@
+//! Answers beside those of the base, and beside trivial ones.
+
+use super::*;
+
+pub(super) fn judged(row: usize, expected: &str, raw: &str) -> Value {
+    let question = format!("Row {row}?");
+    json!({"question": question, "prompt": question, "expected": expected, "raw": raw, "ended": "stop", "correct": expected == raw})
+}
+
+pub(super) fn call(row: usize, is_right: bool) -> Value {
+    let mut line = judged(row, "call", if is_right { "call" } else { "Sorry" });
+    line["expected_tool_calls"] = json!([{}]);
+    line
+}
+
+pub(super) fn trained(mut line: Value) -> Value {
+    (line["trained"], line["trained_correct"]) = (json!(true), line["correct"].take());
+    line
+}
+
+pub(super) fn of_answers(keys: &str, answers: &[Value], base: &[Value]) -> ResultCheck {
+    check(keys, &[(1.0, json!({}))], answers, base)
+}
+
+#[test]
+fn a_classifier_must_find_the_small_class() {
+    // Rows 0 to 3 are late.
+    let rows = |late: std::ops::Range<usize>| {
+        let class = |is_late: bool| if is_late { "late" } else { "fine" };
+        Vec::from_iter((0..40).map(|row| judged(row, class(row < 4), class(late.contains(&row)))))
+    };
+    let one_class = [
+        "no better than always giving the commonest answer: exact_match 0.9000 on 40 rows",
+        "too small",
+    ];
+    assert_warns(&of_answers("", &rows(0..0), &[]), &one_class);
+    // This result is less accurate than the trivial answer.
+    let found = of_answers("", &rows(0..10), &[]);
+    assert_eq!((found.warnings.len(), found.notes.len()), (0, 0), "{found:?}");
+    assert_warns(
+        &of_answers("", &rows(0..20), &rows(0..4)),
+        &["than the weights that it began with"],
+    );
+    assert_eq!(of_answers("", &rows(0..4), &rows(0..4)).notes, [""; 0]);
+}
+
+#[test]
+fn training_rows_can_only_speak_against_a_result() {
+    let held_out = Vec::from_iter((0..3).map(|row| call(row, false)));
+    let lines: String = held_out.iter().map(|it| with_keys(it, 0)).collect();
+    assert!(ResultCheck::needs_more(&recipe(""), lines.as_bytes(), &[]));
+    for knows_its_rows in [false, true] {
+        let more = (3..15).map(|row| trained(call(row, knows_its_rows)));
+        let found = of_answers("", &Vec::from_iter(held_out.iter().cloned().chain(more)), &[]);
+        assert_warns(
+            &found,
+            if knows_its_rows { &[] } else { &["share of right calls 0.0000 on 15 rows"] },
+        );
+        assert_eq!(found.notes.iter().any(|it| it.contains("rows (3)")), knows_its_rows);
+    }
+}
+
+#[test]
+fn json_is_judged_by_its_fields() {
+    let object =
+        |city: usize, day: usize| json!({"kind": "trip", "city": city, "day": day}).to_string();
+    let rows = |answer: &dyn Fn(usize) -> String| {
+        Vec::from_iter((0..30).map(|row| judged(row, &object(row, row), &answer(row))))
+    };
+    let fault = ["no better than always giving the commonest answer: F1 of JSON fields"];
+    assert_warns(&of_answers("", &rows(&|_| object(99, 99)), &[]), &fault);
+    assert_warns(&of_answers("", &rows(&|_| "{\"kind".into()), &[]), &fault);
+    assert_warns(&of_answers("", &rows(&|row| object(row, 99)), &[]), &[]);
+}
+
+#[test]
+fn the_selecting_scorer_must_beat_a_copy_of_the_question() {
+    let keys = "scorers: [rougeL]\nmetric_for_best_model: rougeL";
+    for (score, parts) in
+        [(0.5, &["no better than a copy of the question: rougeL 0.5000"][..]), (0.9, &[])]
+    {
+        let line = |row: usize| {
+            let mut line = judged(row, &format!("Text {row}"), "Other");
+            line["scores"] = json!({"rougeL": score});
+            line["baselines"] = json!({"copied_question": {"scores": {"rougeL": 0.8}}});
+            line
+        };
+        assert_warns(&of_answers(keys, &Vec::from_iter((0..12).map(line)), &[]), parts);
+    }
+}
+
+#[test]
+fn tasks_that_a_run_only_watches_need_not_improve() {
+    let class = |is_even: bool| if is_even { "yes" } else { "no" };
+    let rows = Vec::from_iter(
+        (0..200).map(|row| judged(row, class(row % 2 == 0), class(row % 2 == 0 || row < 120))),
+    );
+    assert_warns(&of_answers("eval_tasks: quiz.jsonl", &rows, &rows), &[]);
+    let selecting = "eval_tasks: quiz.jsonl\nmetric_for_best_model: exact_match";
+    assert_warns(&of_answers(selecting, &rows, &rows), &["than the weights that it began with"]);
+}
+
+#[test]
+fn a_fall_within_the_noise_is_no_fault() {
+    let keys = "predict_with_generate: true\nmetric_for_best_model: exact_match";
+    let rows = |right: usize| {
+        let said = |row: usize| if row < right { row.to_string() } else { "no".into() };
+        Vec::from_iter((0..16).map(|row| judged(row, &row.to_string(), &said(row))))
+    };
+    for (right, parts) in [(11, &[][..]), (4, &["is worse than", "eval_exact_match 0.2500"])] {
+        let steps = [
+            (1.0, json!({"initial_eval_exact_match": 0.75, "initial_eval_loss": 2})),
+            (1.0, json!({"eval_exact_match": right as f64 / 16.0, "eval_loss": 1})),
+        ];
+        let found = check(keys, &steps, &rows(right), &rows(12));
+        assert_warns(&found, parts);
+        assert_eq!(found.notes.len(), usize::from(parts.is_empty()));
+    }
+}
+
+#[test]
+fn a_model_that_knows_its_training_rows_is_not_told_to_train_more() {
+    let calls = Vec::from_iter((0..10).map(|row| call(row, false)));
+    let found = check("", &vec![(0.001, json!({})); 12], &calls, &[]);
+    assert_warns(&found, &["the data is too small"]);
+    assert!(!found.warnings[0].contains("learning_rate"));
+}
