@@ -10,6 +10,12 @@ use crate::card::ModelCard;
 use crate::quoting::quoted;
 
 const QUESTION: &str = "Your question";
+/// Filters of training's templates that Jinja lacks or defines otherwise, in Python. Its own `tojson`
+/// sorts the keys and escapes for HTML.
+const FILTERS: [(&str, &str); 2] = [
+    ("tojson", r#"lambda cell, **options: json.dumps(cell, **{**options, "ensure_ascii": False})"#),
+    ("fromjson", "lambda cell: json.loads(cell) if isinstance(cell, str) else cell"),
+];
 
 /// The parts of a result's format that make the prompt of a single question.
 pub(crate) struct Asking<'a> {
@@ -55,22 +61,7 @@ impl<'a> Asking<'a> {
         let mut lines = vec![String::new()];
         match self.template {
             None => lines.push(format!("question = {}", quoted(QUESTION))),
-            Some(template) => {
-                let cell = |name| format!("{}: {}", quoted(name), quoted(&format!("Your {name}")));
-                let row = match plain_columns(template) {
-                    Some(names) => {
-                        format!("{{{}}}", Vec::from_iter(names.into_iter().map(cell)).join(", "))
-                    }
-                    None => "{}  # the columns of your row".into(),
-                };
-                lines.extend([
-                    "from jinja2.sandbox import SandboxedEnvironment\n".into(),
-                    format!("row = {row}"),
-                    format!("template = {}", quoted(template)),
-                    "jinja = SandboxedEnvironment(trim_blocks=True, lstrip_blocks=True)".into(),
-                    "question = jinja.from_string(template).render(row, row=row)".into(),
-                ]);
-            }
+            Some(template) => lines.extend(filling(template)),
         }
         match self.frame() {
             Some((before, after)) => {
@@ -103,6 +94,38 @@ impl<'a> Asking<'a> {
     }
 }
 
+/// Returns the lines that make `question` of a row, by the rules of training's templates.
+fn filling(template: &str) -> Vec<String> {
+    let columns = plain_columns(template);
+    let cell = |name| format!("{}: {}", quoted(name), quoted(&format!("Your {name}")));
+    let row = match &columns {
+        Some(names) => {
+            format!("{{{}}}", Vec::from_iter(names.iter().copied().map(cell)).join(", "))
+        }
+        None => "{}  # the columns of your row".into(),
+    };
+    let is_used = |name: &str| columns.is_none() && template.contains(name);
+    let filters = Vec::from_iter(FILTERS.into_iter().filter(|(name, _)| is_used(name)));
+    let mut lines = Vec::from_iter((!filters.is_empty()).then(|| "import json".to_owned()));
+    lines.extend([
+        "from jinja2.sandbox import SandboxedEnvironment\n".into(),
+        format!("row = {row}"),
+        format!("template = {}", quoted(template)),
+        "jinja = SandboxedEnvironment(trim_blocks=True, lstrip_blocks=True)".into(),
+    ]);
+    if is_used("break") || is_used("continue") {
+        lines.push(r#"jinja.add_extension("jinja2.ext.loopcontrols")"#.into());
+    }
+    lines.extend(
+        filters.iter().map(|(name, code)| format!("jinja.filters[{}] = {code}", quoted(name))),
+    );
+    lines.extend([
+        r#"cells = {name: "" if cell is None else cell for name, cell in row.items()}"#.into(),
+        "question = jinja.from_string(template).render(cells, row=cells)".into(),
+    ]);
+    lines
+}
+
 /// Returns the columns of a template whose tags all have the form `{{ name }}`. Any other would
 /// have to be compiled, which needs the engine's sandbox.
 pub(crate) fn plain_columns(template: &str) -> Option<BTreeSet<&str>> {
@@ -121,6 +144,15 @@ pub(crate) fn plain_columns(template: &str) -> Option<BTreeSet<&str>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_code_defines_the_filters_that_a_template_uses() {
+        let code = filling("Check {{ fields | fromjson | tojson }}").join("\n");
+        let (start, _) = code.split_once("question = ").unwrap();
+        assert!(start.starts_with("import json\n") && start.contains("json.loads(cell)"), "{code}");
+        assert!(start.contains(r#"jinja.filters["tojson"] = lambda cell, **options: json.dumps("#));
+        assert!(!filling("Write tojson: {{ text }}").concat().contains("import json"));
+    }
 
     #[test]
     fn a_plain_prompt_begins_with_the_system_prompt() {
