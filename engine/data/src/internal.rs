@@ -21,6 +21,7 @@ pub use crate::encoding::asked::{
     Grades, TaskRow, layout_of_reader, read_task, request_notices, use_class_names,
 };
 pub use crate::encoding::cache::{touch as touch_cached, trim as trim_cache};
+pub use crate::encoding::choices::AnswerForm;
 pub use crate::encoding::empty_prompts::EmptyPrompts;
 pub use crate::encoding::expected::expected_column;
 pub use crate::encoding::fewshot::Fewshot;

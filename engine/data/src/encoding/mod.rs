@@ -2,6 +2,7 @@
 
 pub(crate) mod asked;
 pub(crate) mod cache;
+pub(crate) mod choices;
 pub(crate) mod collect;
 pub(crate) mod empty_prompts;
 pub(crate) mod encode;

@@ -10,7 +10,7 @@ use crate::bench::{Bench, fixtures, rows, settings, spec};
 use crate::prompting::{CLASSIFIER, PLAIN, TURNS};
 use crate::prompts::{assistant, one, user};
 
-fn without_template() -> Bench {
+pub(crate) fn without_template() -> Bench {
     let bench = Bench::new();
     bench.file("tokenizer.json", std::fs::read(fixtures().join("smollm2/tokenizer.json")).unwrap());
     bench.file("tokenizer_config.json", r#"{"eos_token": "<|im_end|>"}"#);

@@ -7,6 +7,7 @@ mod bad_rows;
 mod bad_templates;
 mod bench;
 mod checks;
+mod choices;
 mod control_tokens;
 mod encodings;
 mod families;
