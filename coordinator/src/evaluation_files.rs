@@ -1,37 +1,72 @@
-//! Options and scorers of evaluation jobs, which are files in the store.
+//! Options, scorers and marks of evaluations, which are files in the store.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use fleetune_blobs::BlobStore;
-use fleetune_shared::internal::{JobEvaluation, ScorerList};
+use fleetune_scheduler::state::{Job, Phase};
+use fleetune_shared::internal::{JobEvaluation, ScoreMarks, ScorerList};
 use fleetune_shared::{BlobHash, ByteSize};
 use parking_lot::Mutex;
 
-/// Most lists of scorers that are kept.
-const LISTS_MAX: usize = 64;
+/// Most parsed files of one kind that are kept.
+const FILES_MAX: usize = 64;
 /// Most lists of judges that are kept.
 const JUDGE_LISTS_MAX: usize = 4096;
 
-/// Scorers by the hash of their file, so that a list of jobs does not read it for each job.
-#[derive(Default)]
-pub(crate) struct ScorerCache(Mutex<BTreeMap<BlobHash, Arc<ScorerList>>>);
+/// Parsed files by their hashes, so that a list of jobs does not read one for each job.
+struct ParsedFiles<T>(Mutex<BTreeMap<BlobHash, Arc<T>>>);
 
-impl ScorerCache {
-    /// Returns the scorers in a file; `None` if this member cannot read or understand it.
-    pub(crate) fn get(&self, blobs: &BlobStore, file: BlobHash) -> Option<Arc<ScorerList>> {
+impl<T> Default for ParsedFiles<T> {
+    fn default() -> Self {
+        Self(Mutex::default())
+    }
+}
+
+impl<T> ParsedFiles<T> {
+    /// Returns a file; `None` if this member cannot read or understand it.
+    fn get(
+        &self,
+        blobs: &BlobStore,
+        file: BlobHash,
+        parse: impl FnOnce(&[u8]) -> Option<T>,
+    ) -> Option<Arc<T>> {
         let known = self.0.lock().get(&file).cloned();
         if known.is_some() {
             return known;
         }
-        let entries = serde_json::from_slice(&content_of(blobs, file)?).ok()?;
-        let list = Arc::new(ScorerList::read(entries).ok()?);
-        let mut lists = self.0.lock();
-        if lists.len() >= LISTS_MAX {
-            lists.pop_first();
+        let parsed = Arc::new(parse(&content_of(blobs, file)?)?);
+        let mut all = self.0.lock();
+        if all.len() >= FILES_MAX {
+            all.pop_first();
         }
-        lists.insert(file, Arc::clone(&list));
-        Some(list)
+        all.insert(file, Arc::clone(&parsed));
+        Some(parsed)
+    }
+}
+
+/// Scorers of evaluations, and the marks of scores.
+#[derive(Default)]
+pub(crate) struct ScorerCache {
+    scorers: ParsedFiles<ScorerList>,
+    marks: ParsedFiles<ScoreMarks>,
+}
+
+impl ScorerCache {
+    /// Returns the scorers in a file; `None` if this member cannot read or understand it.
+    pub(crate) fn get(&self, blobs: &BlobStore, file: BlobHash) -> Option<Arc<ScorerList>> {
+        self.scorers.get(blobs, file, |it| ScorerList::read(serde_json::from_slice(it).ok()?).ok())
+    }
+
+    /// Returns the mark of the scores of a job's result, if a setting has spoiled some rows.
+    pub(crate) fn mark_of(&self, blobs: &BlobStore, job: &Job) -> Option<String> {
+        let Phase::Succeeded { artifact, .. } = &job.phase else { return None };
+        let file = artifact.file(ScoreMarks::FILE)?.blob;
+        let read = || self.marks.get(blobs, file, |it| serde_json::from_slice(it).ok());
+        match job.has_result().then(read).flatten() {
+            Some(marks) => marks.result.clone().or_else(|| marks.validation.clone()),
+            None => Some("its log warns of spoiled rows".into()),
+        }
     }
 }
 

@@ -6,6 +6,7 @@ use fleetune_spec::internal::{HasKind, VALIDATION_ROWS_FILE};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
+use crate::score_marks::ScoreMarks;
 use crate::{BlobHash, ByteSize, JobId, Recipe, loop_commands};
 
 /// File name inside an artifact: one to four components joined by `/`. It cannot point outside the
@@ -164,6 +165,8 @@ impl Artifact {
     pub const BASE_ANSWERS: &str = "base_answers.jsonl";
     /// File with the metrics of the base in an evaluation job.
     pub const BASE_RESULTS: &str = "base_results.json";
+    /// File with the corrections that have changed its scores.
+    pub(crate) const SCORE_RULES: &str = "score_rules.json";
 
     /// Returns the number of the last command in a loop's checkpoint; 0 for any other artifact.
     #[must_use]
@@ -184,10 +187,16 @@ impl Artifact {
     }
 
     /// Iterates over the files that a later job gets. Kept answers are not among them, since they
-    /// quote rows that the readers of that job may have no right to see. Nor is the record of the
-    /// validation rows, which describes the scores of this job.
+    /// quote rows that the readers of that job may have no right to see. Nor are the records that
+    /// describe the scores of this job.
     pub fn files_for_jobs(&self) -> impl Iterator<Item = &ArtifactFile> {
-        let own = [Self::EVAL_ANSWERS, Self::BASE_ANSWERS, VALIDATION_ROWS_FILE];
+        let own = [
+            Self::EVAL_ANSWERS,
+            Self::BASE_ANSWERS,
+            VALIDATION_ROWS_FILE,
+            ScoreMarks::FILE,
+            Self::SCORE_RULES,
+        ];
         self.files.iter().filter(move |file| !own.contains(&file.name.as_str()))
     }
 

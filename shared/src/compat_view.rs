@@ -44,6 +44,7 @@ pub trait ReleasedView: Sized {
             max_new_tokens: None,
             quantization: None,
             main_score: None,
+            score_mark: None,
             retention: None,
             check: None,
         };

@@ -1,4 +1,4 @@
-//! The rule for comparable scores: they have the same rows, the same scorer and the same settings.
+//! The rule for comparable scores: they have the same rows, scorer, settings and rules.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,6 +31,8 @@ pub enum Aspect {
     /// All options. Their exact value is an object without the defaults, and its keys differ as
     /// [`Self::Setting`]s.
     Options,
+    /// The [rules](crate::score_rules::ScoreRules) of the version that has measured it.
+    Rules,
     /// One setting by its name, such as `max_new_tokens`.
     Setting(String),
 }

@@ -45,6 +45,8 @@ pub use crate::result_check::{
     BF16_GRADIENT_ERROR, ResultCheck, RunRecords, ShownAnswer, is_json_answer, precision_warning,
 };
 pub use crate::reward_permissions::reward_script_command;
+pub use crate::score_marks::ScoreMarks;
+pub use crate::score_rules::{Correction, ScoreRules, rules_beside};
 pub use crate::seed_mean::{SeedMean, TrialGroup};
 pub use crate::shared_tokens::{
     COMPUTED_TOKENS, SHARED_TOKENS, SHARED_TOKENS_TOTAL, computed_tokens_per_second,

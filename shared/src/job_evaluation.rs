@@ -12,6 +12,7 @@ use crate::conditions::{Aspect, Condition, Conditions};
 use crate::inputs::{InputKind, JobInputs};
 use crate::open_view::JobDetails;
 use crate::recipe::eval_metric_name;
+use crate::score_rules::ScoreRules;
 use crate::{
     ArtifactFile, BlobHash, ByteSize, Input, InputRole, InputSlot, JobSpec, TrainSummary, Work,
 };
@@ -42,6 +43,7 @@ pub struct JobEvaluation {
     /// Options that differ from their defaults.
     options: Option<Map<String, Value>>,
     scorers: Option<ScorerList>,
+    rules: ScoreRules,
 }
 
 impl JobEvaluation {
@@ -58,7 +60,8 @@ impl JobEvaluation {
     /// Returns that of an evaluation job's view.
     #[must_use]
     pub fn of_view(job: &JobDetails) -> Self {
-        Self::new(&job.inputs, job.extras.max_new_tokens)
+        let rules = ScoreRules::of(job.artifact.as_ref());
+        Self { rules, ..Self::new(&job.inputs, job.extras.max_new_tokens) }
     }
 
     fn new(inputs: &[Input], max_new_tokens: Option<u32>) -> Self {
@@ -67,7 +70,8 @@ impl JobEvaluation {
         let own =
             inputs.files().filter(|it| matches!(it.role, InputRole::Data | InputRole::Reward));
         let options = if has_options { None } else { Some(Map::new()) };
-        Self { inputs: own.cloned().collect(), max_new_tokens, options, scorers: None }
+        let rules = ScoreRules::Unknown;
+        Self { inputs: own.cloned().collect(), max_new_tokens, options, scorers: None, rules }
     }
 
     /// Iterates over the files with the rows.
@@ -185,6 +189,7 @@ impl JobEvaluation {
             (Aspect::Rows, Condition::exactly(Some(json!(self.row_hashes())))),
             (Aspect::Scorer, self.scorer(score)),
             (Aspect::Options, options),
+            (Aspect::Rules, self.rules.condition(score)),
             (Aspect::Setting(MAX_NEW_TOKENS.into()), Condition::exactly(limit)),
         ])
     }

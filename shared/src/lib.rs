@@ -66,6 +66,8 @@ mod reward_model;
 mod reward_permissions;
 mod samples;
 mod saved;
+mod score_marks;
+mod score_rules;
 mod seed_mean;
 mod selection;
 mod shared_tokens;

@@ -46,6 +46,10 @@ pub struct JobExtras {
     /// Score that is shown first, for a training and for a succeeded evaluation or generation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub main_score: Option<MainScore>,
+    /// Clause about the rows that a stop text or the token limit has spoiled in the scores of its
+    /// result. The text is untrusted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub score_mark: Option<String>,
     /// Expiry of its files, only in the view of a single job.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retention: Option<Box<JobRetention>>,

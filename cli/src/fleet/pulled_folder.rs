@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use fleetune_data::FORMAT_FILES;
 use fleetune_shared::internal::{
-    MainScore, RESULTS_FILE, TRAINED_PROMPTS_FILE, VALIDATION_ROWS_FILE,
+    MainScore, RESULTS_FILE, ScoreMarks, ScoreRules, TRAINED_PROMPTS_FILE, VALIDATION_ROWS_FILE,
 };
 use fleetune_shared::{Artifact, ArtifactFile, ArtifactKind, BlobHash, JobId};
 use serde::{Deserialize, Serialize};
@@ -21,7 +21,7 @@ pub(crate) const CARD_RECORD: &str = ".fleetune-card.json";
 const STAGING: &str = ".fleetune-pull";
 const WEIGHTS: [&str; 2] = ["adapter_model.safetensors", "model.safetensors"];
 /// Files of results besides the weights and their format.
-const COMPANIONS: [&str; 11] = [
+const COMPANIONS: [&str; 13] = [
     "adapter_config.json",
     Artifact::ANSWERS,
     Artifact::BASE_ANSWERS,
@@ -31,6 +31,8 @@ const COMPANIONS: [&str; 11] = [
     "config.json",
     "origin.json",
     RESULTS_FILE,
+    ScoreMarks::FILE,
+    ScoreRules::FILE,
     TRAINED_PROMPTS_FILE,
     VALIDATION_ROWS_FILE,
 ];

@@ -77,6 +77,10 @@ impl ErrorAnalysis {
         let has_scorers = models.iter().flat_map(|(_, it)| &it.metrics).any(|it| !it.of_verdicts);
         let rows = if has_scorers { ">rows" } else { ">right" };
         let mut table = Table::new(style, &["model", "metric", ">score", rows, "95 % interval"]);
+        let mark = |(model, summary): &(&str, &Summary)| {
+            Some(format!("{}: {}", text(model), summary.mark.as_ref()?))
+        };
+        let marks = Vec::from_iter(models.iter().filter_map(mark));
         for (model, summary) in models {
             for Rating { name, estimate, of_verdicts, .. } in &summary.metrics {
                 let Estimate { value, rows, right, low, high } = *estimate;
@@ -98,6 +102,7 @@ impl ErrorAnalysis {
             }
         }
         let mut lines = vec![table.text("these answers have no verdicts")];
+        lines.extend(marks);
         if self.has_label_sets() && self.analysis.analysis.labels.is_some() {
             lines.push("macro_f1 takes each whole set of labels for one class".into());
         }
@@ -269,6 +274,7 @@ pub(super) const JSON_KEYS: &str = "\
 - `analysis.surest.percent`, `analysis.surest.rows`, `analysis.surest.probability_min`,
     `analysis.surest.accuracy`: If the completions have a `probability`, the surest 50, 80 and 95 %
     of them: their number with all ties, their lowest probability, and the share that is right.
+- `analysis.mark`: If a stop text or the token limit has spoiled some rows, a clause that counts them.
 - `base`: The `analysis` of the base.
 - `against`, `difference`: The model that it is compared with, and
     [the difference](#difference-between-two-models).

@@ -266,6 +266,7 @@ pub(super) const JSON_KEYS: &str = "\
 - `study.baselines.name`, `study.baselines.values`, `study.baselines.evaluation`,
     `study.baselines.scores`: Each base or trivial answer, with the model and prompt keys of a base,
     the job that measured it, and its scores.
+- `study.baselines.marks`: If there are any, the reasons not to take those scores as they are.
 - `study.tests.configurations`, `study.tests.column`, `study.tests.change`, `study.tests.p_value`,
     `study.tests.within_noise`, `study.tests.text`: Welch's t-test over seeds of the best
     configuration against another, both by their index.

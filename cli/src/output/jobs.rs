@@ -112,7 +112,12 @@ pub(crate) fn scores(job: &JobLine) -> String {
     scores.sort_by_key(|(name, _)| !is_pair_count(name));
     let scores = scores.into_iter().map(|(_, shown)| shown);
     let texts = scores.filter_map(|(name, value)| Some(format!("{name} {}", figure(name, value)?)));
-    Vec::from_iter(texts).join(", ")
+    Vec::from_iter(texts).join(", ") + &score_mark(job)
+}
+
+/// Returns what follows the scores of a job if a setting has spoiled some of their rows.
+pub(crate) fn score_mark(job: &JobLine) -> String {
+    job.extras.score_mark.as_ref().map(|it| format!(" ({})", sanitize_line(it))).unwrap_or_default()
 }
 
 /// Returns the last part of a path or of a name on the hub.
@@ -246,6 +251,8 @@ For [another user's job](../operate/security.md#what-others-see), `private` is t
     either with `-dq` for quantised scales, or `int8`.
 - `main_score`: The name of [the main score](evaluation.md#main-score), without `eval_`, for a
     training and for an evaluation or generation that has succeeded.
+- `score_mark`: If the scores of its result have [spoiled rows](evaluation.md#spoiled-rows), a clause
+    that counts them.
 - `private`: Whether you may not read the job.
 - `agent`, `attempt`: Where it runs or ran, and how often it was tried.
 - `tags`, `note`: [Its tags](../train/jobs.md#tags-and-notes) as a sorted list, and its

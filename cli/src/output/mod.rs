@@ -86,7 +86,9 @@ pub(crate) use idle_gpus::{attempts_may_overlap, uses_idle_gpus};
 pub(crate) use images::{ImageSummary, LARGE_IMAGE_TOKENS};
 pub(crate) use job::{JobCard, JobHistory, add_details, shown_recipe};
 pub(crate) use job_ending::{describe_cancelled, describe_stopped, has_saved_step};
-pub(crate) use jobs::{JobList, json as job_line, keys as sweep_keys, labelled_name, scores};
+pub(crate) use jobs::{
+    JobList, json as job_line, keys as sweep_keys, labelled_name, score_mark, scores,
+};
 pub(crate) use json_keys::JSON_SECTIONS;
 pub(crate) use limits::{LimitList, limit_warning, loop_limit_warning};
 pub(crate) use markdown::for_terminal;

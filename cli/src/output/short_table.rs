@@ -68,7 +68,7 @@ impl ShortTable {
         });
         let once = |mean: &f64| Spread { n: 1, mean: *mean, std: None };
         let baselines = study.baselines.iter().map(|it| Row {
-            names: names(&it.name, &it.values),
+            names: names(&sanitize_line(&it.label()), &it.values),
             seeds: None,
             scores: study.columns.iter().map(|name| it.scores.get(name).map(once)).collect(),
         });
@@ -218,7 +218,7 @@ mod tests {
         let scores = [0.5, 0.75].map(|value| [("acc@t.csv".to_owned(), value)].into());
         let trained = Configuration::of(values.clone(), scores.iter().map(|it| (JobId(1), it)));
         let (name, scores) = ("base, 0-shot".into(), scores[0].clone());
-        let base = Baseline { name, values, evaluation: JobId(2), scores };
+        let base = Baseline::new(name, values, JobId(2), scores);
         ShortTable::of(&Study::new(vec!["acc@t.csv".into()], vec![trained], vec![base]))
     }
 

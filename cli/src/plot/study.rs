@@ -168,7 +168,7 @@ fn draw_baselines(
         // Close values get their names one above the other, each with a line to its level.
         below = end.1.min(below - LABEL - 2.0);
         picture.line([end, (end.0 + 12.0, below)], Stroke::solid(colour, 1.0));
-        let name = format!("{name} {}", baseline.name);
+        let name = format!("{name} {}", baseline.label());
         picture.text((end.0 + 16.0, below), name.trim(), LABEL, HPos::Left);
         width = width.max(name.chars().count() as f64 * CHARACTER + 8.0);
     }
@@ -204,7 +204,7 @@ mod tests {
         }
         let values = Map::from_iter([("model_name_or_path".to_owned(), json!("org/b"))]);
         let (name, scores) = ("base, 6-shot".into(), [("acc@t".to_owned(), 0.25)].into());
-        let base = Baseline { name, values, evaluation: JobId(2), scores };
+        let base = Baseline::new(name, values, JobId(2), scores);
         Study::new(vec!["acc@t".into()], all, vec![base])
     }
 

@@ -66,7 +66,9 @@ pub mod pipelines {
 
 /// Scores by configuration, beside their baselines.
 pub mod study {
-    pub use crate::compare::baselines::{BaselineFiles, baseline_files, is_baseline_job};
+    pub use crate::compare::baselines::{
+        BaselineFiles, StoredBase, baseline_files, is_baseline_job,
+    };
     pub use crate::compare::study::{Baseline, Configuration, ConfigurationTest, Study, TestSet};
 }
 

@@ -4,7 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use fleetune_analysis::internal::Score;
-use fleetune_scheduler::internal::study::{Baseline, BaselineFiles, TestSet};
+use fleetune_scheduler::internal::study::{Baseline, BaselineFiles, StoredBase, TestSet};
+use fleetune_shared::ArtifactFile;
+use fleetune_shared::internal::ScoreMarks;
+use serde::de::DeserializeOwned;
 use serde_json::Map;
 
 use super::answers::{AnswerFiles, with_answers};
@@ -33,10 +36,15 @@ pub(crate) async fn test_sets(
 
 fn read(stored: &AnswerFiles, files: BaselineFiles) -> Result<Vec<Baseline>, Error> {
     let mut all = Vec::new();
-    for (baseline, file) in files.bases {
-        let scores = serde_json::from_reader(stored.open(&file)?)
-            .map_err(|why| Error::Invalid(format!("{}: {why}", file.name)))?;
-        all.push(Baseline { scores, ..baseline });
+    for StoredBase { mut baseline, scores, marks } in files.bases {
+        if let Some(file) = &scores {
+            baseline.scores = read_json(stored, file)?;
+        }
+        if let Some(file) = &marks {
+            let ScoreMarks { result, base, .. } = read_json(stored, file)?;
+            baseline.marks.extend(if scores.is_some() { base } else { result });
+        }
+        all.push(baseline);
     }
     let Some((evaluation, file)) = files.answers else { return Ok(all) };
     let answers = stored.index(&file)?;
@@ -50,7 +58,12 @@ fn read(stored: &AnswerFiles, files: BaselineFiles) -> Result<Vec<Baseline>, Err
             *best = best.max(it.value);
         }
     }
-    let row = |(name, scores)| Baseline { name, values: Map::new(), evaluation, scores };
+    let row = |(name, scores)| Baseline::new(name, Map::new(), evaluation, scores);
     all.extend(trivial.into_iter().map(row));
     Ok(all)
+}
+
+fn read_json<T: DeserializeOwned>(stored: &AnswerFiles, file: &ArtifactFile) -> Result<T, Error> {
+    serde_json::from_reader(stored.open(file)?)
+        .map_err(|why| Error::Invalid(format!("{}: {why}", file.name)))
 }

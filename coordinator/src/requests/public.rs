@@ -32,6 +32,7 @@ pub(super) fn summary(job: &Job, mut summary: JobLine) -> JobLine {
         max_new_tokens,
         quantization,
         main_score,
+        score_mark,
         retention,
         check,
     } = &mut summary.extras;
@@ -39,6 +40,7 @@ pub(super) fn summary(job: &Job, mut summary: JobLine) -> JobLine {
     *max_new_tokens = None;
     *quantization = None;
     *main_score = None;
+    *score_mark = None;
     *retention = None;
     *check = None;
     let JobSummary {

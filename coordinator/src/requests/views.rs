@@ -154,6 +154,7 @@ impl<'a> Views<'a> {
                 max_new_tokens,
                 quantization: evaluated_quantization(job).map(Into::into),
                 main_score,
+                score_mark: self.coordinator.scorers.mark_of(&self.coordinator.blobs, job),
                 retention: None,
                 check: None,
             },

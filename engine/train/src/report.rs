@@ -7,7 +7,9 @@ use std::path::Path;
 
 use fleetune_data::FORMAT_FILES;
 use fleetune_shared::compat;
-use fleetune_shared::internal::{TRAINED_PROMPTS_FILE, VALIDATION_ROWS_FILE};
+use fleetune_shared::internal::{
+    ScoreMarks, ScoreRules, TRAINED_PROMPTS_FILE, VALIDATION_ROWS_FILE,
+};
 use serde::Serialize;
 
 use crate::{EngineError, Result, transfer};
@@ -95,7 +97,12 @@ fn remove_replaced_format(out: &Path, new: &[OsString]) -> io::Result<()> {
         !new.contains(name)
             && FORMAT_FILES
                 .iter()
-                .chain(&[TRAINED_PROMPTS_FILE, VALIDATION_ROWS_FILE])
+                .chain(&[
+                    TRAINED_PROMPTS_FILE,
+                    VALIDATION_ROWS_FILE,
+                    ScoreMarks::FILE,
+                    ScoreRules::FILE,
+                ])
                 .any(|it| name == it)
     };
     old.iter().filter(is_stale).try_for_each(|name| fs::remove_file(out.join(name)))

@@ -72,12 +72,15 @@ pub(super) fn is_resumable(
 }
 
 /// Writes the format and the stop tokens of training next to the weights, so that inference uses
-/// the same ones, and the records of its training and validation rows.
+/// the same ones, and the records of its training rows, its validation rows and its scores.
 fn save_format(folder: &Path, setup: &Setup) -> Result<()> {
     setup.format_files.write(folder)?;
     setup.trained_prompts.write(folder)?;
     if let Some(rows) = &setup.validation_rows {
         rows.write(folder)?;
+    }
+    if let Some(tasks) = &setup.tasks {
+        tasks.write_records(folder)?;
     }
     if setup.adapter.is_none() {
         write_stop_tokens(folder, &setup.ends.ids())?;

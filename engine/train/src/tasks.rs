@@ -28,14 +28,18 @@ pub(crate) mod options;
 pub(crate) mod read;
 #[cfg(test)]
 mod recorded;
+mod records;
 pub(crate) mod references;
 mod repeats;
 mod report;
 mod rewards;
 mod scorers;
 mod scores;
+mod spoiled;
+mod stops;
 mod survey;
 mod verdict;
+mod workload;
 
 #[doc(hidden)]
 pub use self::compat::{Task, TaskFile, check_metric};

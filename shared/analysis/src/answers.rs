@@ -15,6 +15,7 @@ use crate::columns::{Column, Columns, LineScores, NamedCounts};
 use crate::labels::{Labels, TextId, Texts, hash, label_id};
 use crate::lines::Lines;
 use crate::prompts::Prompts;
+use crate::spoiled::{SpoiledRows, Spoiler};
 use crate::statistics::{Estimate, Share};
 use crate::surest::{SurestRows, surest};
 
@@ -110,6 +111,10 @@ struct Record {
     images: Value,
     #[serde(default)]
     joined_scores: Vec<String>,
+    #[serde(default)]
+    spoiled: Vec<Spoiler>,
+    /// Versions before 0.8.0 do not write it.
+    corrected: Option<bool>,
 }
 
 impl Record {
@@ -161,6 +166,8 @@ pub(crate) struct Row {
     pub(crate) reply: u64,
     pub(crate) correct: Option<bool>,
     correct_norm: Option<bool>,
+    /// Whether a correction of version 0.8.0 concerns its verdict; `None` from an earlier version.
+    pub(crate) is_corrected: Option<bool>,
     is_choice: bool,
     /// Whether it is the likeliest class of a row whose reply is on the line before.
     pub(crate) follows_reply: bool,
@@ -180,6 +187,7 @@ impl Row {
             reply: hash((Label::of(&record.answer), Vec::from_iter(calls))),
             correct: record.correct,
             correct_norm: record.correct_norm,
+            is_corrected: record.corrected,
             is_choice: record.kind == Kind::Choice,
             follows_reply: record.kind == Kind::Choice
                 && earlier.is_some_and(|it| it.key == key(Kind::Answer)),
@@ -208,6 +216,7 @@ pub struct Answers {
     pub(crate) baselines: BTreeMap<String, Vec<Baseline>>,
     /// Empty unless judged answers have a probability.
     pub(crate) surest: Vec<SurestRows>,
+    pub(crate) spoiled: SpoiledRows,
     /// Value and interval of each score, once they are asked for.
     pub(crate) estimates: Vec<OnceLock<Estimate>>,
 }
@@ -215,6 +224,11 @@ pub struct Answers {
 /// Returns about how much memory `answers` take.
 pub fn index_bytes(answers: &Answers) -> usize {
     size_of_val(&*answers.rows) + answers.columns.iter().map(Column::bytes).sum::<usize>()
+}
+
+/// Returns the numbers of the rows that a stop text or the token limit has spoiled.
+pub fn spoiled_rows(answers: &Answers) -> SpoiledRows {
+    answers.spoiled
 }
 
 /// Returns the metrics of the scorers and those of the rewards, without their intervals. One that
@@ -234,6 +248,7 @@ impl Answers {
         let (mut lines, mut rows, mut adapters) = (Lines::new(file), Vec::new(), Vec::new());
         let (mut of_replies, mut of_choices) = (Texts::default(), Texts::default());
         let (mut scored, mut probabilities) = (Scored::default(), Vec::new());
+        let mut spoiled = SpoiledRows::default();
         while lines.advance()? {
             let record: Record = lines.parse()?;
             if let Some(name) = &record.adapter {
@@ -246,6 +261,9 @@ impl Answers {
             }
             rows.push(Row::of(&record, lines.number, lines.text.len(), rows.last()));
             scored.add(&record, lines.number).map_err(|why| lines.error(why))?;
+            if record.kind != Kind::Choice {
+                spoiled.add(&record.spoiled);
+            }
             let Some(is_right) = record.correct else { continue };
             probabilities.extend(record.probability.map(|it| (it, is_right)));
             let texts = if record.kind == Kind::Choice { &mut of_choices } else { &mut of_replies };
@@ -269,7 +287,17 @@ impl Answers {
         let baselines =
             baselines.finish(classifier, [Metric::Acc, Metric::AccNorm].map(Metric::name));
         let surest = surest(probabilities);
-        Ok(Self { rows, analysis, adapters, columns, scorers, baselines, surest, estimates })
+        Ok(Self {
+            rows,
+            analysis,
+            adapters,
+            columns,
+            scorers,
+            baselines,
+            surest,
+            spoiled,
+            estimates,
+        })
     }
 
     /// Returns their summary.

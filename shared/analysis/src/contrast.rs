@@ -11,6 +11,8 @@ use crate::statistics::{Estimate, fisher, mcnemar};
 pub(crate) const SIGNIFICANCE: f64 = 0.05;
 const JOINED_ON_ONE_SIDE: &str = "only one side joins the references of a repeated prompt, as \
     versions from 0.6.0 do, so the values are not comparable; evaluate both again";
+const CORRECTED_ON_ONE_SIDE: &str = "only one side is scored by the corrected rules of version \
+    0.8.0, so the values are not comparable; evaluate both again";
 
 /// Difference between the scores of two models.
 #[derive(Clone, Debug, PartialEq, Serialize)]
@@ -87,6 +89,7 @@ impl Contrast {
 
         let mut change = first.value - second.value;
         let outcome = match (paired, own.share().zip(other.share())) {
+            _ if own.corrects(other) || other.corrects(own) => Err(CORRECTED_ON_ONE_SIDE),
             (Some(_), _) if own.is_joined() != other.is_joined() => Err(JOINED_ON_ONE_SIDE),
             (Some(_), Some(_)) if !prompts.have_repeats() => {
                 change = (higher as f64 - lower as f64) / rows as f64;

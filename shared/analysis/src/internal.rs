@@ -1,6 +1,6 @@
 //! Items that only Fleetune's own crates use. They are not offered, and may change in any version.
 
-pub use crate::answers::{index_bytes, scored_values};
+pub use crate::answers::{index_bytes, scored_values, spoiled_rows};
 pub use crate::baseline::{Baseline, COMMONEST_ANSWER, COPIED_QUESTION};
 pub use crate::contrast::{Contrast, PairedRows};
 pub use crate::labels::MACRO_F1;
@@ -12,5 +12,6 @@ pub use crate::scores::{
 };
 pub use crate::seeds::SeedContrast;
 pub use crate::selection::RowOrder;
+pub use crate::spoiled::{SpoiledRows, Spoiler};
 pub use crate::statistics::{Estimate, chance_of_at_least, chance_of_at_most};
 pub use crate::surest::SurestRows;

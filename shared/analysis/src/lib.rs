@@ -25,6 +25,7 @@ mod score;
 mod scores;
 mod seeds;
 mod selection;
+mod spoiled;
 mod statistics;
 mod surest;
 

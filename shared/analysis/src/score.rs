@@ -49,13 +49,17 @@ pub struct Summary {
     /// Accuracy by probability, if the answers have one.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub surest: Vec<SurestRows>,
+    /// Mark of the scores, if a stop text or the token limit has spoiled some rows.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub mark: Option<String>,
 }
 
 impl Summary {
     /// Sums up `answers`, which keep the intervals for later calls.
     pub fn of(answers: &Answers) -> Self {
         let metrics = Score::all(answers).iter().map(Score::rating).collect();
-        Self { analysis: answers.analysis().clone(), metrics, surest: answers.surest.clone() }
+        let (surest, mark) = (answers.surest.clone(), answers.spoiled.mark());
+        Self { analysis: answers.analysis().clone(), metrics, surest, mark }
     }
 }
 
@@ -170,6 +174,14 @@ impl<'a> Score<'a> {
     /// Returns whether it scores some prompt against the references of several rows.
     pub(crate) fn is_joined(&self) -> bool {
         matches!(self.source, Source::Column(column) if column.is_joined)
+    }
+
+    /// Returns whether a correction of version 0.8.0 concerns its verdicts, and `other` is from before.
+    pub(crate) fn corrects(&self, other: &Score<'_>) -> bool {
+        let has = |score: &Score<'_>, value: Option<bool>| {
+            score.scored_rows().iter().any(|row| row.is_corrected == value)
+        };
+        self.is_of_verdicts() && has(self, Some(true)) && has(other, None)
     }
 
     fn scored_rows(&self) -> Vec<&'a Row> {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use fleetune_shared::BlobHash;
 use fleetune_shared::internal::{
-    HasKind, MainScore, RecipeKeys, SavedPrompting, StopCause, TRAINED_PROMPTS_FILE,
+    HasKind, MainScore, RecipeKeys, SavedPrompting, ScoreMarks, StopCause, TRAINED_PROMPTS_FILE,
 };
 use fleetune_shared::model_files::PROMPTING;
 use fleetune_shared::recipe::FinetuningTask;
@@ -142,6 +142,11 @@ pub(crate) struct Evaluation {
     /// Main score of an evaluation job. That of a training follows from its recipe.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) main: Option<MainScore>,
+    /// Marks of `before` and of `result`, if a setting has spoiled some rows.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) before_mark: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) result_mark: Option<String>,
 }
 
 impl Evaluation {
@@ -172,6 +177,15 @@ impl Evaluation {
     }
 }
 
+/// Reads the marks of a result that may have none. A damaged file marks all scores as doubtful.
+pub(crate) fn marks_in(file: Option<&Vec<u8>>) -> ScoreMarks {
+    let damaged = |_| {
+        let mark = Some(format!("{} is damaged", ScoreMarks::FILE));
+        ScoreMarks { result: mark.clone(), base: mark.clone(), validation: mark }
+    };
+    file.map(|it| serde_json::from_slice(it).unwrap_or_else(damaged)).unwrap_or_default()
+}
+
 /// Properties of the files that decide how a program loads them.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -197,9 +211,10 @@ impl ResultFiles {
     ];
 }
 
-/// Iterates over [`ResultFiles::WANTED`], and the file that tells which release wrote the prompt format.
+/// Iterates over [`ResultFiles::WANTED`], the file that tells which release wrote the prompt format,
+/// and the marks of the validation scores.
 pub fn wanted_files() -> impl Iterator<Item = (&'static str, bool)> {
-    ResultFiles::WANTED.into_iter().chain([(TRAINED_PROMPTS_FILE, false)])
+    ResultFiles::WANTED.into_iter().chain([(TRAINED_PROMPTS_FILE, false), (ScoreMarks::FILE, true)])
 }
 
 impl ModelCard {
@@ -224,6 +239,12 @@ impl ModelCard {
                 SavedPrompting::of_json(saved, files.contains_key(TRAINED_PROMPTS_FILE))
         {
             self.prompting = saved.keys;
+        }
+        if let Some(mark) = marks_in(files.get(ScoreMarks::FILE)).validation {
+            for evaluation in self.evaluations.iter_mut().filter(|it| it.is_of_training()) {
+                evaluation.before_mark = Some(mark.clone());
+                evaluation.result_mark = Some(mark.clone());
+            }
         }
         self
     }

@@ -3,8 +3,8 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use fleetune_shared::internal::{
-    Conditions, Ending, InputKind, JobDetails, JobEvaluation, MainScore, Scorer, differences,
-    job_number_in, weights_among,
+    Conditions, Ending, InputKind, JobDetails, JobEvaluation, MainScore, ScoreMarks, Scorer,
+    differences, job_number_in, rules_beside, weights_among,
 };
 use fleetune_shared::{
     Artifact, ArtifactFile, ArtifactKind, BlobHash, InputRole, JobId, Recipe, ResultScores,
@@ -12,7 +12,7 @@ use fleetune_shared::{
 };
 
 use crate::card::{
-    Evaluation, HashedFile, ModelCard, ResultFiles, STAGES_MAX, Stage, Trial, set_rows,
+    Evaluation, HashedFile, ModelCard, ResultFiles, STAGES_MAX, Stage, Trial, marks_in, set_rows,
     wanted_files,
 };
 use crate::reference::{Link, references};
@@ -170,14 +170,19 @@ impl ModelCard {
             if scores.is_empty() {
                 continue;
             }
+            let rules = scores.iter().find_map(|(name, own)| {
+                shown.iter().filter(|it| it.0 == *name).find_map(|it| rules_beside(own, &it.1))
+            });
             shown.extend(scores);
-            let base = match &job.artifact {
-                Some(report) => read(jobs, report, Artifact::BASE_RESULTS).await?,
-                None => None,
-            };
+            let (mut base, mut marks) = (None, ScoreMarks::default());
+            if let Some(report) = &job.artifact {
+                base = read(jobs, report, Artifact::BASE_RESULTS).await?;
+                marks = marks_in(read(jobs, report, ScoreMarks::FILE).await?.as_ref());
+            }
             let plural = if summary.rows == 1 { "" } else { "s" };
             let mut facts = vec![format!("{} row{plural}", summary.rows)];
             facts.extend(measured.settings(summary.results.keys()));
+            facts.extend(rules.map(Into::into));
             let evaluation = Evaluation {
                 rows: format!("{} ({})", rows.name, facts.join(", ")),
                 result: summary.results.clone(),
@@ -185,6 +190,8 @@ impl ModelCard {
                 is_continued: false,
                 main: job.extras.main_score.clone(),
                 functions: measured.scorers().iter().filter_map(python_function).collect(),
+                before_mark: marks.base,
+                result_mark: marks.result,
             };
             self.evaluations.extend(evaluation.finite());
             self.add_inputs(vec![HashedFile { role: "evaluation".into(), ..rows }]);

@@ -20,6 +20,8 @@ pub const IGNORED: &str = "\
 /completions.jsonl
 /origin.json
 /report.json
+/score_marks.json
+/score_rules.json
 /trained_prompts.hashes
 /validation_rows.json
 /checkpoint-*/

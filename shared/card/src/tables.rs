@@ -22,8 +22,13 @@ pub(crate) fn scores(card: &ModelCard, evaluation: &Evaluation) -> String {
         format!("| {}{by} | {before} | {value:.4} |", code(name))
     };
     let start = if *is_continued { "initial adapter" } else { "base" };
+    let [start, result] = [(start, &evaluation.before_mark), ("result", &evaluation.result_mark)]
+        .map(|(name, mark)| match mark {
+            Some(mark) => format!("{name} ({})", code(mark)),
+            None => name.to_owned(),
+        });
     table(
-        &format!("| on {} | {start} | result |", code(rows)),
+        &format!("| on {} | {start} | {result} |", code(rows)),
         evaluation.sorted(card).into_iter().map(row),
     )
 }

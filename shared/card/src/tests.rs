@@ -37,6 +37,24 @@ fn a_recipe_names_the_step_that_validation_chose() {
 }
 
 #[test]
+fn spoiled_validation_scores_are_marked() {
+    let heading = |marks: &str| {
+        let totals = TrainSummary { eval_loss_last: Some(1.0), ..TrainSummary::default() };
+        let files = ResultFiles([("score_marks.json", marks.as_bytes().to_vec())].into());
+        let card = card("model_name_or_path: m\ndataset_name: d\neval_dataset: e", &[]);
+        let card = card.with_scores(ResultScores::of(&totals, false, None), &[]);
+        let text = card.with_files(true, &files).markdown();
+        text.lines().find(|line| line.starts_with("| on ")).unwrap().to_owned()
+    };
+    assert_eq!(heading("{}"), "| on `validation` | base | result |");
+    assert_eq!(
+        heading(r#"{"validation": "cut"}"#),
+        "| on `validation` | base (`cut`) | result (`cut`) |"
+    );
+    assert!(heading("{").contains("is damaged"));
+}
+
+#[test]
 fn nothing_private_is_left_and_the_recipe_is_valid() {
     let recipe = "
         model_name_or_path: /home/SECRET/base/

@@ -51,6 +51,8 @@ impl ModelCard {
             is_continued: self.recipe.contains_key("init_adapter"),
             functions: BTreeMap::new(),
             main: None,
+            before_mark: None,
+            result_mark: None,
         };
         self.evaluations.extend(evaluation.finite());
         self

@@ -288,6 +288,7 @@ impl<'a> JobCard<'a> {
         let results =
             MainScore::sorted(self.job.extras.main_score.as_ref(), &summary.results).into_iter();
         facts.extend(results.map(|(name, value)| fact(&sanitize_line(name), figure(name, *value))));
+        facts.push(fact("scores", self.job.extras.score_mark.as_deref().map(sanitize_line)));
         let difference = summary.merge_logit_difference;
         facts.push(fact(
             "verified",

@@ -210,6 +210,10 @@ A line of `answers.jsonl` or of `eval --answers` has these keys.
     has any.
 - `accepted`: All right answers, if the row has a list of them. `expected` is then the first.
 - `correct`: The verdict, or `null` if the row does not count for `exact_match`.
+- `corrected`: Whether [a correction of version 0.8.0](evaluation.md#comparable-scores) concerns the
+    verdict. Earlier versions do not write it.
+- `spoiled`: If a setting has [spoiled the row](evaluation.md#spoiled-rows), a list with
+    `emptied_by_stop`, `stop_in_expected` or `over_token_limit`.
 - `probability`: With `--probability`, the product of the probabilities of the completion's tokens.
 - `continues_text`: Only `true`, for a sample answer that continues a text, and so need not end.
 - `trained`, `trained_correct`: For a sample answer to a row that the run has trained on, `true` and

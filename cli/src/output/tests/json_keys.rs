@@ -88,6 +88,7 @@ fn jobs() {
     lines[0].extras.max_new_tokens = Some(64);
     lines[0].extras.quantization = Some("nf4".into());
     lines[0].extras.main_score = from_value(json!("acc")).unwrap();
+    lines[0].extras.score_mark = Some("spoiled".into());
     lines[0].results.insert("acc".into(), 1.0);
     lines[0].extras.chosen_by = from_value(json!({"metric": "eval_acc", "value": 1.0})).unwrap();
     lines.push(JobLine::from(&rewards::job()));
@@ -203,7 +204,7 @@ fn sweeps_and_comparisons() {
         "jobs": [job], "groups": [group, group]});
     let comparison = &from_value::<Comparison>(comparison).unwrap();
     let mut study = Study::of(comparison, &[], &[]);
-    let baseline = json!({"name": "", "values": {}, "evaluation": 2, "scores": {}});
+    let baseline = json!({"name": "", "values": {}, "evaluation": 2, "scores": {}, "marks": [""]});
     study.baselines.push(from_value(baseline).unwrap());
     assert_describes(&["Comparisons"], &ComparisonReport { comparison, study: &study }.json());
 }
@@ -213,7 +214,7 @@ fn analyses() {
     let read = |answers: &str| {
         let line = |(row, (expected, answer)): (usize, (char, char))| {
             let line = json!({"row_hash": row.to_string(), "expected": expected, "answer": answer,
-                "correct": expected == answer, "probability": 0.5});
+                "correct": expected == answer, "probability": 0.5, "spoiled": ["stop_in_expected"]});
             format!("{line}\n")
         };
         let file: String = "aabb".chars().zip(answers.chars()).enumerate().map(line).collect();
@@ -241,6 +242,7 @@ fn analyses() {
     let table = analysis.table(crate::output::Style::PLAIN);
     let baseline =
         "trivial answer, always the commonest answer: exact_match 0.5000, macro_f1 0.3333";
+    assert!(table.contains(": the stop text spoils 4 of 4 rows\n"), "{table}");
     assert!(table.contains(baseline) && table.contains("macro_f1 -0.4167 is within"), "{table}");
 }
 

@@ -6,7 +6,7 @@ use ratatui::text::{Line, Span};
 
 use super::WARNING;
 use super::text::UNKNOWN;
-use crate::output::sanitize_line;
+use crate::output::{sanitize_line, score_mark};
 
 /// Metrics whose values every listed job has in fields of their own.
 const LISTED: [&str; 4] = ["eval_reward", "eval_loss", "reward", "loss"];
@@ -80,7 +80,7 @@ pub(super) fn results(job: &JobLine) -> String {
     let scores = scores.into_iter().filter_map(|(name, value)| {
         Some(format!("{name} {}", fleetune_card::internal::figure(name, *value)?))
     });
-    sanitize_line(&scores.collect::<Vec<_>>().join(", "))
+    sanitize_line(&scores.collect::<Vec<_>>().join(", ")) + &score_mark(job)
 }
 
 /// Returns a number in at most seven characters, with up to four decimals. Scores have any scale.

@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use fleetune_shared::internal::{HasKeys, HasKind, JobInputs, prompting_of_recipe, written_recipe};
+use fleetune_shared::internal::{
+    HasKeys, HasKind, JobInputs, ScoreMarks, prompting_of_recipe, rules_beside, written_recipe,
+};
 use fleetune_shared::{Artifact, ArtifactFile, BlobHash, Input, InputRole, JobId};
 use serde_json::{Map, Value, json};
 
@@ -20,10 +22,21 @@ const MODEL: &str = "model_name_or_path";
 pub struct BaselineFiles {
     /// The set, with the baselines that a job of their own has measured.
     pub set: TestSet,
-    /// Bases that were measured beside an adapter, each with the file of its scores.
-    pub bases: Vec<(Baseline, ArtifactFile)>,
+    /// Bases whose scores or marks are in files.
+    pub bases: Vec<StoredBase>,
     /// An evaluation with its answers, which give the scores of trivial answers.
     pub answers: Option<(JobId, ArtifactFile)>,
+}
+
+/// A base, with the files of its evaluation that complete it.
+#[derive(Clone, Debug)]
+pub struct StoredBase {
+    /// All that the job tells without them.
+    pub baseline: Baseline,
+    /// File with its scores, if it was measured beside an adapter.
+    pub scores: Option<ArtifactFile>,
+    /// File with the [`ScoreMarks`] of the evaluation, if that has any.
+    pub marks: Option<ArtifactFile>,
 }
 
 /// Returns the hashes of a model's weights. Its other files can be those of a recipe's template.
@@ -74,26 +87,37 @@ pub fn baseline_files(
                     && other.evaluation.has_rows_of(&own.evaluation)
                 {
                     let scores = other.scores().map(|(name, value)| (name.clone(), *value));
-                    found.push((base(other, model.clone(), scores.collect()), other, None));
+                    let mut baseline = base(other, model.clone(), scores.collect());
+                    baseline.marks.extend(rules_mark(other, own));
+                    found.push((baseline, other, None));
                 }
             }
         }
         found.sort_by_key(|(it, ..)| it.evaluation);
-        let mut by_row: BTreeMap<_, BTreeMap<_, _>> = BTreeMap::new();
-        for (baseline, by, file) in found {
+        let mut by_row: BTreeMap<_, BTreeMap<_, StoredBase>> = BTreeMap::new();
+        for (baseline, by, scores) in found {
             let row = (baseline.name.clone(), json!(baseline.values).to_string());
-            by_row.entry(row).or_default().insert(settings(by), (baseline, file));
+            let marks = by.job.artifact.as_ref().and_then(|it| it.file(ScoreMarks::FILE)).cloned();
+            let mut stored = StoredBase { baseline, scores, marks };
+            let alike = by_row.entry(row).or_default();
+            // A job of its own stands here once for each result.
+            if let Some(earlier) = alike.remove(&settings(by))
+                && earlier.baseline.evaluation == stored.baseline.evaluation
+            {
+                stored.baseline.marks.extend(earlier.baseline.marks);
+            }
+            alike.insert(settings(by), stored);
         }
         let (mut baselines, mut bases) = (Vec::new(), Vec::new());
         for alike in by_row.into_values() {
             let is_ambiguous = alike.len() > 1;
-            for (mut baseline, file) in alike.into_values() {
+            for mut stored in alike.into_values() {
                 if is_ambiguous {
-                    baseline.name += &format!(" (job {})", baseline.evaluation);
+                    stored.baseline.name += &format!(" (job {})", stored.baseline.evaluation);
                 }
-                match file {
-                    Some(file) => bases.push((baseline, file)),
-                    None => baselines.push(baseline),
+                match stored {
+                    StoredBase { baseline, scores: None, marks: None } => baselines.push(baseline),
+                    stored => bases.push(stored),
                 }
             }
         }
@@ -110,6 +134,14 @@ pub fn baseline_files(
     names.values().map(of_set).collect()
 }
 
+/// Returns the mark of a base whose job has scored by other rules than that of a `result`.
+fn rules_mark(base: &EvaluationJob, result: &EvaluationJob) -> Option<String> {
+    let differs = |(score, _): (&String, &f64)| {
+        rules_beside(&base.evaluation.conditions(score), &result.evaluation.conditions(score))
+    };
+    base.scores().find_map(differs).map(Into::into)
+}
+
 /// Returns what identifies the way in which a job has asked its base.
 fn settings(by: &EvaluationJob) -> String {
     let files = Vec::from_iter(by.evaluation.setting_files().map(|it| it.file.blob));
@@ -121,7 +153,7 @@ fn base(by: &EvaluationJob, values: Map<String, Value>, scores: BTreeMap<String,
         Some(count) => format!("base, {count}-shot"),
         None => format!("base, in job {}", by.job.id),
     };
-    Baseline { name, values, evaluation: by.job.id, scores }
+    Baseline::new(name, values, by.job.id, scores)
 }
 
 /// Returns the model of a run, and those of the differing `keys` that make its prompts.

@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use fleetune_shared::internal::{
-    Aspect, Condition, Conditions, Difference, JobDetails, JobEvaluation, VALIDATION_ROWS_FILE,
-    differences, is_scorer_metric,
+    Aspect, Condition, Conditions, Difference, JobDetails, JobEvaluation, ScoreRules,
+    VALIDATION_ROWS_FILE, differences, is_scorer_metric,
 };
-use fleetune_shared::recipe::is_task_metric;
 use fleetune_shared::recipe::keys::SlotKind;
+use fleetune_shared::recipe::{is_task_metric, task_metrics};
 use fleetune_shared::{Artifact, BlobHash, Input, InputRole, JobId};
 use serde_json::{Value, json};
 
@@ -104,6 +104,7 @@ fn subject(difference: &Difference) -> String {
         Aspect::Rows => "their rows".into(),
         Aspect::Scorer => "their scorers or Python files".into(),
         Aspect::Options => "their options".into(),
+        Aspect::Rules => "their rules".into(),
         Aspect::Setting(name) if name == "fewshot_rows" => "their few-shot examples".into(),
         Aspect::Setting(name) => format!("`{name}`"),
     }
@@ -127,6 +128,24 @@ pub(crate) fn validation_warning(rows: Vec<(JobId, Condition)>) -> Option<String
     Some(format!(
         "the validation rows differ ({sets}), so their metrics are not comparable; `fleetune \
          eval JOB --fleet --data FILE` scores jobs on the same rows"
+    ))
+}
+
+/// Returns a warning if a correction has changed a `metric` of some trainings, and others have it from
+/// before that. Each comes with its result or else its checkpoint.
+pub(crate) fn rules_warning<'a>(
+    metric: &str,
+    jobs: impl Iterator<Item = (JobId, Option<&'a Artifact>)>,
+) -> Option<String> {
+    let (_, score) = task_metrics().find(|(name, _)| *name == metric)?;
+    let conditions = |(id, saved)| {
+        (id, Conditions::from([(Aspect::Rules, ScoreRules::of(saved).condition(score))]))
+    };
+    let (ids, all): (Vec<JobId>, Vec<Conditions>) = jobs.map(conditions).unzip();
+    let sets = sets_of(&differences(&Vec::from_iter(&all)).pop()?, &ids);
+    Some(format!(
+        "the rules of `{metric}` differ ({sets}), so its values are not comparable; `fleetune eval \
+         JOB --fleet --data FILE` scores jobs by the same rules"
     ))
 }
 
@@ -175,7 +194,11 @@ fn tokenizer(inputs: &[Input]) -> Option<BlobHash> {
 fn sets_of(difference: &Difference, ids: &[JobId]) -> String {
     let known = difference.values.iter().zip(ids).filter_map(|(value, id)| {
         let value = value.as_ref()?;
-        Some(((value.to_string(), JobEvaluation::shown(value)), *id))
+        let shown = match difference.aspect {
+            Aspect::Rules => value.as_bool().map(|it| ScoreRules::name(it).to_owned()),
+            _ => JobEvaluation::shown(value),
+        };
+        Some(((value.to_string(), shown), *id))
     });
     name_sets(known, |(_, shown)| shown.clone()).unwrap_or_default()
 }

@@ -43,6 +43,31 @@ pub struct Baseline {
     pub evaluation: JobId,
     /// Its scores by name.
     pub scores: BTreeMap<String, f64>,
+    /// Reasons not to take them as they are, such as `the stop text spoils 14 of 18 rows`.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub marks: BTreeSet<String>,
+}
+
+impl Baseline {
+    /// Returns one without marks.
+    #[must_use]
+    pub fn new(
+        name: String,
+        values: Map<String, Value>,
+        evaluation: JobId,
+        scores: BTreeMap<String, f64>,
+    ) -> Self {
+        Self { name, values, evaluation, scores, marks: BTreeSet::new() }
+    }
+
+    /// Returns its name with its marks, as tables and figures show it.
+    #[must_use]
+    pub fn label(&self) -> String {
+        if self.marks.is_empty() {
+            return self.name.clone();
+        }
+        format!("{} ({})", self.name, Vec::from_iter(self.marks.iter().cloned()).join("; "))
+    }
 }
 
 /// Jobs that differ only by `seed`, or a single job.
@@ -274,7 +299,10 @@ fn joined(test_sets: &[TestSet]) -> Vec<Baseline> {
             let scores =
                 own.scores.iter().map(|(score, it)| (format!("{score}@{}", set.name), *it));
             match all.iter_mut().find(|it| it.name == own.name && it.values == own.values) {
-                Some(known) => known.scores.extend(scores),
+                Some(known) => {
+                    known.scores.extend(scores);
+                    known.marks.extend(own.marks.iter().cloned());
+                }
                 None => all.push(Baseline { scores: scores.collect(), ..own.clone() }),
             }
         }
@@ -351,11 +379,12 @@ mod tests {
     fn a_baseline_has_one_row_for_all_test_sets() {
         let set = |name: &str, value: f64| {
             let scores = [("acc".to_owned(), value)].into();
-            let baseline =
-                Baseline { name: "a".into(), values: Map::new(), evaluation: JobId(1), scores };
+            let mut baseline = Baseline::new("a".into(), Map::new(), JobId(1), scores);
+            baseline.marks.extend((name == "u").then(|| "spoiled".into()));
             TestSet { name: name.into(), evaluations: Vec::new(), baselines: vec![baseline] }
         };
         let [only] = &joined(&[set("t", 0.25), set("u", 0.5)])[..] else { panic!("several rows") };
         assert_eq!(json!(only.scores), json!({"acc@t": 0.25, "acc@u": 0.5}));
+        assert_eq!(only.label(), "a (spoiled)");
     }
 }

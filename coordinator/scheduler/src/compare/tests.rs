@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use fleetune_shared::internal::HasKeys;
+use fleetune_shared::internal::{Correction, HasKeys, ScoreRules};
 use fleetune_shared::view::{JobPhase, JobView};
 use fleetune_shared::{
     ArtifactFile, BestEvaluation, BlobHash, ByteSize, Estimate, Input, InputRole, JobId, ModelSpec,
@@ -370,6 +370,46 @@ fn the_record_of_validation_rows_decides_where_all_runs_have_one() {
     let limited = || json!({"max_eval_samples": 1000});
     assert_eq!([Some(1), Some(2), None].map(|it| is_warned(json!({}), it)), [false, true, false]);
     assert_eq!([Some(1), Some(2), None].map(|it| is_warned(limited(), it)), [false, true, true]);
+}
+
+/// Returns a result with the record of these corrections; `None` for one of an earlier version.
+fn scored_by(corrections: Option<&[Correction]>) -> Option<fleetune_shared::Artifact> {
+    let file = |corrections: &[Correction]| {
+        let record = ScoreRules::record(&corrections.iter().copied().collect());
+        let blob = BlobHash(blake3::hash(record.as_bytes()).into());
+        ArtifactFile { blob, ..data(ScoreRules::FILE, 0).file }
+    };
+    let (kind, files) =
+        (fleetune_shared::ArtifactKind::Adapter, Vec::from_iter(corrections.map(file)));
+    Some(fleetune_shared::Artifact { kind, step: 10, files })
+}
+
+#[test]
+fn only_an_earlier_and_a_corrected_score_get_a_warning() {
+    let keys = json!({"predict_with_generate": true, "metric_for_best_model": "exact_match"});
+    let warnings = |rules: [Option<&[Correction]>; 2]| {
+        let runs = [0, 1].map(|at| {
+            let mut evaluation = run(at as u64 + 3, json!({}), &[]).job;
+            evaluation.inputs = vec![data("quiz", 5)];
+            evaluation.summary.as_mut().unwrap().results =
+                [("loss".into(), 1.0), ("exact_match".into(), 0.5)].into();
+            evaluation.artifact = scored_by(rules[at]);
+            let mut run = scored(at as u64 + 1, &keys, 0.5, 1.0);
+            (run.job.artifact, run.evaluations) = (scored_by(rules[at]), vec![evaluation]);
+            run
+        });
+        compared(&runs).warnings.join("\n")
+    };
+    let (long, classes) = (&[Correction::LongAnswers][..], &[Correction::RenderedChoices][..]);
+    let (found, sets) = (
+        warnings([None, Some(long)]),
+        "(scored before 0.8.0 in job 1; corrected by 0.8.0 in job 2)",
+    );
+    assert!(found.contains(&format!("the rules of `eval_exact_match` differ {sets}")), "{found}");
+    assert!(found.contains(&format!("rules {sets}, so `exact_match@quiz` is not")), "{found}");
+    for alike in [[None, None], [None, Some(classes)], [Some(&[][..]), Some(long)]] {
+        assert_eq!(warnings(alike), "", "{alike:?}");
+    }
 }
 
 #[test]

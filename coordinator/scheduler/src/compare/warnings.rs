@@ -1,11 +1,14 @@
 //! Reasons why the values of runs are not comparable.
 
+use fleetune_shared::Artifact;
 use fleetune_shared::internal::{Condition, HasKeys, HasKind, split_seed};
 use fleetune_shared::recipe::keys::{Fact, SlotKind};
-use fleetune_shared::recipe::{HeldOut, OverLength};
+use fleetune_shared::recipe::{HeldOut, OverLength, task_metrics};
 use serde_json::json;
 
-use super::comparable::{input_warnings, name_sets, validation_rows, validation_warning};
+use super::comparable::{
+    input_warnings, name_sets, rules_warning, validation_rows, validation_warning,
+};
 use super::files::contents;
 use super::keys::Settings;
 use super::report::{Metric, MetricSource};
@@ -45,7 +48,20 @@ pub(super) fn warnings(
     }
     let inputs = Vec::from_iter(runs.iter().map(|run| (run.job.id, &run.job.inputs[..])));
     warnings.extend(input_warnings(&inputs).into_iter().map(|(_, text)| text));
+    warnings.extend(task_metrics().filter_map(|(metric, _)| of_rules(runs, metric)));
     warnings
+}
+
+/// Returns a warning if the runs that have a metric of tasks differ in its rules.
+fn of_rules(runs: &[WholeRun], metric: &str) -> Option<String> {
+    let has_metric =
+        |run: &&WholeRun| run.evaluated_steps.iter().any(|it| it.extra.contains_key(metric));
+    rules_warning(metric, runs.iter().filter(has_metric).map(|run| (run.job.id, saved(run))))
+}
+
+/// Returns the result of a run, or else its checkpoint.
+fn saved(run: &WholeRun) -> Option<&Artifact> {
+    run.job.artifact.as_ref().or(run.job.checkpoint.as_ref())
 }
 
 /// Returns a warning for each kind of metric whose meaning differs between runs of one task.
@@ -86,9 +102,8 @@ fn of_held_out_rows(runs: &[WholeRun]) -> Option<String> {
         HeldOut::None | HeldOut::Sets(_) => None,
     };
     let rows = |run: &WholeRun| {
-        let saved = run.job.artifact.as_ref().or(run.job.checkpoint.as_ref());
         let rough = held_out(run).map(|rows| json!([rows, seed(run)]));
-        (run.job.id, Condition { exact: validation_rows(&run.job.inputs, saved), rough })
+        (run.job.id, Condition { exact: validation_rows(&run.job.inputs, saved(run)), rough })
     };
     let has_own_seed = |run: &WholeRun| run.recipe.keys().split_seed.is_some();
     let warning = validation_warning(runs.iter().map(rows).collect())?;

@@ -14,7 +14,9 @@ use super::pruning::rungs_by_loss;
 use super::search::Search;
 use super::seeds::split_warning;
 use super::stopped::ranked_job;
-use crate::compare::comparable::{input_warnings, name_jobs, validation_rows, validation_warning};
+use crate::compare::comparable::{
+    input_warnings, name_jobs, rules_warning, validation_rows, validation_warning,
+};
 use crate::state::{Job, Phase, State, Sweep};
 
 /// Joins a view with its extras, and adds those that rank its trials.
@@ -32,6 +34,7 @@ pub fn ranked_sweep(state: &State, view: SweepView, mut extras: SweepExtras) -> 
         stop_warning(state, &view.name, &extras.stopped_trials),
         rows_warning(state, &view, seeds.unwrap_or(1)),
         sweep.and_then(|sweep| inputs_warning(state, sweep, &view.metric)),
+        rules_warning(&view.metric, ranked_jobs(state, &view).map(|job| (job.id, saved(job)))),
         seeds.and(recipe.as_ref()).and_then(split_warning),
         recipe
             .as_ref()
@@ -112,6 +115,10 @@ fn inputs_warning(state: &State, sweep: &Sweep, metric: &str) -> Option<String> 
     let jobs = ranked.filter_map(|trial| state.job(trial.job?));
     let warnings = input_warnings(&Vec::from_iter(jobs.map(|job| (job.id, job.spec.inputs()))));
     warnings.into_iter().find(|(affected, _)| affected.includes(metric)).map(|(_, text)| text)
+}
+
+fn ranked_jobs<'a>(state: &'a State, view: &'a SweepView) -> impl Iterator<Item = &'a Job> {
+    view.trials.iter().filter(|it| it.excluded.is_none()).filter_map(|it| state.job(it.job?))
 }
 
 fn record_of_rows(job: &Job) -> Option<BlobHash> {

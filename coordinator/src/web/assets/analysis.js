@@ -72,7 +72,8 @@ async function drawAnalysis(section, job, main) {
   if (!analysis) return;
   const metrics = [...analysis.metrics].sort((a, b) => (b.name === main) - (a.name === main)), score = () => metrics.find(({ name }) => name === query.get("metric")) ?? metrics[0], isScored = () => score()?.of_verdicts === false;
   const inBase = (it) => base?.metrics.find(({ name }) => name === it.name);
-  const sides = (it) => [["Result", it], ["Base", inBase(it)], ...it.baselines.map((trivial) => [`Always the ${trivial.name.replace("_", " ")}`, trivial])].filter(([, score]) => score).map(([title, score]) => ({ title, score }));
+  const titled = (title, summary) => html`${title}${summary?.mark && html`<div class="warn small">${visible(summary.mark)}</div>`}`;
+  const sides = (it) => [[titled("Result", analysis), it], [titled("Base", base), inBase(it)], ...it.baselines.map((trivial) => [`Always the ${trivial.name.replace("_", " ")}`, trivial])].filter(([, score]) => score).map(([title, score]) => ({ title, score }));
   const verdict = () => query.get("verdict") ?? (score() ? "wrong" : "any"), against = () => base && query.has("against") ? "base" : null;
   // The verdicts of the main metric need no score. Any other one lists its worst or best rows, or its largest differences.
   const isRanked = () => score() && ![analysis.metric, "macro_f1"].includes(score().name) && (against() ? Boolean(inBase(score())) : verdict() !== "any");

@@ -41,6 +41,10 @@ function keysOf({ keys, baselines }) {
   return [...new Set([...keys, ...pairs.filter(differs).map(([key]) => key)])];
 }
 
+/** Shows the name of a row, with the reasons not to take its scores as they are. */
+const markedName = ({ name, marks = [] }) =>
+  html`${visible(name)}${marks.map((mark) => html`<div class="warn small">${visible(mark)}</div>`)}`;
+
 /** Returns the test scores in a reply of `/api/compare`, or `false` if it has none. An older leader sends no `study`. */
 export function testScores({ study, comparison }) {
   const metrics = (study?.columns ?? []).map((name) => comparison.metrics.find((it) => it.name === name));
@@ -54,7 +58,7 @@ export function testScores({ study, comparison }) {
     cell: ({ scores, seeds }) => (seeds ? spread(scores[name], seeds) : loss(scores[name])),
   });
   const parts = [
-    { columns: [{ title: "Answers by", classes: "nowrap", cell: ({ name }) => visible(name) }] },
+    { columns: [{ title: "Answers by", classes: "nowrap", cell: markedName }] },
     variedPart(keysOf(study), rows),
     { columns: [{ title: "Seeds", classes: "n", cell: ({ seeds }) => seeds }] },
     ...scoreParts(metrics, score),

@@ -1,4 +1,4 @@
-//! Solved examples before a question, formatted as in lm-evaluation-harness: paragraphs of a text, or
+//! Solved examples before a question, arranged as in lm-evaluation-harness: paragraphs of a text, or
 //! earlier turns of a conversation (its `fewshot_as_multiturn`). The system prompt stays first.
 
 use fleetune_spec::recipe::Prompting;
@@ -29,13 +29,14 @@ impl Fewshot {
         Self { system, ..Self::default() }
     }
 
-    /// Adds a question and the assistant's message that answers it. In a text, `gap` separates them.
+    /// Adds a question and the assistant's message that answers it. The answer keeps its white space,
+    /// as in training. In a text, `gap` precedes it.
     ///
     /// # Errors
     /// If `answer` is no message.
     pub fn push(&mut self, question: &Question, gap: &str, answer: &Value) -> Result<(), String> {
         let mut answer = answer.clone();
-        let content = answer["content"].as_str().unwrap_or_default().trim().to_owned();
+        let content = answer["content"].as_str().unwrap_or_default().to_owned();
         let asked = question.text().strip_prefix(&self.system).unwrap_or(question.text());
         self.text += &format!("{asked}{gap}{content}{}", Self::DELIMITER);
 
@@ -120,7 +121,7 @@ mod tests {
             let mut examples = Fewshot::new(&prompting);
             let example = Question::Chat(Conversation::question("Rain:"));
             let example = example.shaped(&prompting, has_template);
-            examples.push(&example, " ", &json!({"content": " wet"})).unwrap();
+            examples.push(&example, " ", &json!({"content": "wet"})).unwrap();
             examples.before(&question.shaped(&prompting, has_template))
         };
         assert_eq!(asked("Sand:", false).text(), "Sort.\n\nRain: wet\n\nSand:");

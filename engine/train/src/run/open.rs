@@ -157,6 +157,11 @@ fn restore(run: &mut Run<'_>, folder: &Path, observer: &mut dyn Observer) -> Res
         Some(best) => best::take_from(folder, &run.order.out, best.step)?,
         None => {}
     }
+    if let Some(tasks) = &run.setup.tasks
+        && let Some(warning) = tasks.rules_warning(folder)?
+    {
+        observer.notice(warning);
+    }
     let message = format!("resuming from the checkpoint of step {step} of {steps_total}");
     observer.event(TrainerEvent::Log { message });
     Ok(())

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::iter::repeat_n;
 
 use fleetune_analysis::are_labels;
+use fleetune_data::Question;
+use fleetune_data::internal::AnswerForm;
 use fleetune_shared::internal::{Classes, Label};
 
 use super::item::{ClassChoices, Expected, Item, Texts};
@@ -23,7 +25,11 @@ impl LabelCounts {
 
 /// Each class with its spelling. The order does not depend on that of the rows.
 #[derive(Debug)]
-pub(super) struct ClassList(BTreeMap<Label, String>);
+pub(super) struct ClassList {
+    spellings: BTreeMap<Label, String>,
+    /// Whether one class begins another, which can then win only if the ends count.
+    need_ends: bool,
+}
 
 impl ClassList {
     /// Returns the classes that training has `taught`, and those that any row of the file expects.
@@ -42,7 +48,8 @@ impl ClassList {
         }
         // The spelling of training comes last, and so stays.
         let all = counts.keys().chain(taught).map(|text| (Label::of(text), text.trim().to_owned()));
-        Ok(Self(all.collect()))
+        let spellings = BTreeMap::from_iter(all);
+        Ok(Self { need_ends: one_begins_another(spellings.values()), spellings })
     }
 
     /// Returns the classes as the choices of a row, if it expects one of them.
@@ -51,11 +58,21 @@ impl ClassList {
         let label = Label::of(expected);
         let texts = Texts::Choices {
             context: item.question.clone()?,
-            choices: self.0.values().cloned().collect(),
-            answer: self.0.keys().position(|class| *class == label)?,
+            choices: self.spellings.values().cloned().collect(),
+            answer: self.spellings.keys().position(|class| *class == label)?,
         };
-        Some(ClassChoices { texts, gap: item.gap_before(expected).to_owned() })
+        let is_chat = matches!(item.question, Some(Question::Chat(_)));
+        let gap = if is_chat { "" } else { item.gap_before(expected) };
+        let (before, after) = expected.split_once(expected.trim())?;
+        let (before, after) = ([gap, before].concat(), after.to_owned());
+        Some(ClassChoices { texts, form: AnswerForm { before, after, has_end: self.need_ends } })
     }
+}
+
+fn one_begins_another<'a>(texts: impl Iterator<Item = &'a String>) -> bool {
+    let mut texts = Vec::from_iter(texts);
+    texts.sort();
+    texts.windows(2).any(|pair| pair[1].starts_with(pair[0].as_str()))
 }
 
 fn expected_label(item: &Item) -> Option<&str> {

@@ -16,10 +16,11 @@ use super::cells::Row;
 use super::encode::Encoded;
 use super::in_training::check_items;
 use super::item::{Expected, Item, Scoring, Texts};
-use super::measure::{Measurement, SharedResponses, Stops};
+use super::measure::{Measurement, SharedResponses};
 use super::options::EvalOptions;
 use super::read::Source;
 use super::scores::Scores;
+use super::stops::Stops;
 use crate::Result;
 
 impl EvalOptions {

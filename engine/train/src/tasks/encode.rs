@@ -1,12 +1,14 @@
 //! Tasks as the tokens of one model.
 
+use std::collections::BTreeSet;
 use std::fmt::Display;
 
-use fleetune_data::internal::{TokenRow, Tokens, vision_of};
+use fleetune_data::internal::{AnswerForm, TokenRow, Tokens, vision_of};
 use fleetune_data::{IGNORED, ModelFormat, Question, Row};
 use fleetune_model::generate::{Likelihood, TextCodec};
 use fleetune_model::internal::{encoder_of, prompt_tokens};
-use fleetune_shared::{ModelSpec, Notice};
+use fleetune_shared::ModelSpec;
+use fleetune_shared::internal::Correction;
 
 use super::item::{ClassChoices, Item, Texts};
 use crate::{EngineError, Result};
@@ -21,83 +23,16 @@ pub(super) struct Encoded {
     /// Tokens that its generated answer follows, if it has one.
     pub(super) prompt: Option<Tokens>,
     /// Whether it measures nothing, because it exceeds the model's context.
-    is_beyond_context: bool,
-    /// Whether the expected answer has more tokens than a generated one may have.
-    is_too_long: bool,
-}
-
-/// Totals of tokenised tasks.
-#[derive(Default)]
-pub(super) struct Workload {
-    rows: usize,
-    /// Number of generated answers.
-    pub(super) answers: usize,
-    /// Number of these, of their prompts and of the tasks with likelihoods, in which progress is counted.
-    /// Prompts count because a batch can compute all of them before its first answer ends.
-    pub(super) units: usize,
-    /// Tokens of the longest task with its answer.
-    pub(super) tokens_max: usize,
-    /// Number of rows whose answer is too long to generate, and the place of the first.
-    too_long: Option<(usize, String)>,
-    /// The same for rows beyond the model's context.
-    beyond_context: Option<(usize, String)>,
-    /// Whether scorers get answers to these rows nevertheless.
-    is_scored: bool,
-}
-
-impl Workload {
-    pub(super) fn add(&mut self, task: &Encoded, max_new_tokens: usize) {
-        let answers = usize::from(task.prompt.is_some());
-        self.rows += 1;
-        self.answers += answers;
-        self.units += 2 * answers + task.measured().count();
-        self.tokens_max = self.tokens_max.max(task.tokens(max_new_tokens));
-        self.is_scored |= task.item.is_scored;
-        if task.is_too_long {
-            self.too_long.get_or_insert_with(|| (0, task.item.place.clone())).0 += 1;
-        }
-        if task.is_beyond_context {
-            self.beyond_context.get_or_insert_with(|| (0, task.item.place.clone())).0 += 1;
-        }
-    }
-
-    /// Returns notices about the rows that are not measured, or only in part.
-    pub(super) fn notices(&self, max_new_tokens: usize) -> Vec<Notice> {
-        // Without scorers, these rows drop out of a score.
-        let notice =
-            |text: String| if self.is_scored { Notice::note(text) } else { Notice::warning(text) };
-        let mut notices = Vec::from_iter(self.note(max_new_tokens).map(notice));
-        if let Some((count, first)) = &self.beyond_context {
-            notices.push(Notice::warning(format!(
-                "rows that exceed the model's context despite `shorten_prompts_to` are not \
-                 measured: {count} of {} (first: {first})",
-                self.rows
-            )));
-        }
-        notices
-    }
-
-    /// Returns a note about the answers that are not generated, or cannot be complete.
-    fn note(&self, max_new_tokens: usize) -> Option<String> {
-        let (count, first) = self.too_long.as_ref()?;
-        if self.is_scored {
-            return Some(format!(
-                "rows that expect more than {max_new_tokens} tokens are scored on a shorter \
-                 completion: {count} of {} (first: {first}); allow more new tokens",
-                self.rows
-            ));
-        }
-        Some(format!(
-            "training rows with an answer of more than {max_new_tokens} tokens give their loss, but \
-             no `exact_match`: {count} of {} (first: {first}); allow more new tokens to generate them",
-            self.rows
-        ))
-    }
+    pub(super) is_beyond_context: bool,
+    /// Tokens that its expected answer needs with its end, if it exceeds the limit even without that.
+    pub(super) tokens_needed: Option<usize>,
+    /// Rules by which it is scored otherwise than before version 0.8.0.
+    pub(super) corrections: BTreeSet<Correction>,
 }
 
 impl Encoded {
     pub(super) fn new(
-        mut item: Item,
+        item: Item,
         codec: &TextCodec,
         spec: &ModelSpec,
         max_new_tokens: usize,
@@ -107,9 +42,10 @@ impl Encoded {
             return Self::beyond_context(item, &why, codec);
         }
         let context = spec.max_position_embeddings;
-        let rows = item.texts.as_ref().map(|texts| rows_of(texts, " ", &item, codec, spec));
-        let rows = rows.transpose().map_err(at(&item))?.unwrap_or_default();
-        let of_classes = |ClassChoices { texts, gap }: &_| rows_of(texts, gap, &item, codec, spec);
+        let own = item.texts.as_ref().map(|texts| rows_of(texts, None, &item, codec, spec));
+        let rows = own.transpose().map_err(at(&item))?.unwrap_or_default();
+        let of_classes =
+            |ClassChoices { texts, form }: &_| rows_of(texts, Some(form), &item, codec, spec);
         let class_rows = item.classes.as_ref().map(of_classes);
         let class_rows = class_rows.transpose().map_err(at(&item))?.unwrap_or_default();
         for row in rows.iter().chain(&class_rows) {
@@ -121,22 +57,7 @@ impl Encoded {
             }
         }
         let prompt = item.question.as_ref().map(|it| prompt_tokens(codec, item.asked(it), None));
-        let mut prompt = prompt.transpose().map_err(at(&item))?;
-        let expected_tokens = match (&rows[..], &prompt, item.expected_reply()) {
-            ([row], Some(prompt), _) if item.is_training_row => {
-                let last = row.labels.iter().rposition(|label| *label != IGNORED);
-                last.map_or(0, |it| it + 1).saturating_sub(prompt.len())
-            }
-            (_, Some(_), Some(reply)) if item.is_scored => {
-                codec.tokenizer().encode(reply["content"].as_str().unwrap_or_default())?.len()
-            }
-            _ => 0,
-        };
-        let is_too_long = expected_tokens > max_new_tokens;
-        if is_too_long && item.is_training_row {
-            item.is_only_scored = item.is_scored;
-            prompt.take_if(|_| !item.is_scored);
-        }
+        let prompt = prompt.transpose().map_err(at(&item))?;
         if let Some(tokens) = prompt.as_ref().map(|prompt| prompt.len())
             && tokens + max_new_tokens.min(1) > context
         {
@@ -145,7 +66,79 @@ impl Encoded {
             );
             return Self::beyond_context(item, &why, codec);
         }
-        Ok(Self { item, rows, class_rows, prompt, is_too_long, is_beyond_context: false })
+        let mut task = Self { rows, class_rows, prompt, ..Self::without_tokens(item) };
+        let expected_tokens = task.expected_tokens(codec).map_err(at(&task.item))?;
+        // An answer that lacks only its end is right.
+        task.tokens_needed =
+            Some(expected_tokens).filter(|it| it.saturating_sub(1) > max_new_tokens);
+        let is_long = task.item.is_training_row && expected_tokens > max_new_tokens;
+        let corrections = [
+            (Correction::LongAnswers, is_long && task.item.is_judged()),
+            (Correction::RenderedChoices, task.has_rendered_choices(codec)?),
+            (Correction::RenderedExamples, task.item.has_corrected_examples),
+        ];
+        task.corrections = corrections.into_iter().filter(|it| it.1).map(|it| it.0).collect();
+        Ok(task)
+    }
+
+    fn without_tokens(item: Item) -> Self {
+        Self {
+            item,
+            rows: Vec::new(),
+            class_rows: Vec::new(),
+            prompt: None,
+            is_beyond_context: false,
+            tokens_needed: None,
+            corrections: BTreeSet::new(),
+        }
+    }
+
+    /// Returns the tokens of its shortest right answer with its end; 0 if it expects none.
+    fn expected_tokens(&self, codec: &TextCodec) -> Result<usize> {
+        let Some(prompt) = &self.prompt else { return Ok(0) };
+        if let ([row], true) = (&self.rows[..], self.item.is_training_row) {
+            let last = row.labels.iter().rposition(|label| *label != IGNORED);
+            return Ok(last.map_or(0, |it| it + 1).saturating_sub(prompt.len()));
+        }
+        let mut lengths = Vec::new();
+        for text in self.item.accepted_texts(codec.markup()) {
+            let text = text.trim();
+            // A word can have fewer tokens after a space.
+            for text in [text, &format!(" {text}")] {
+                lengths.push(codec.tokenizer().encode(text)?.len() + 1);
+            }
+        }
+        Ok(lengths.into_iter().min().unwrap_or(0))
+    }
+
+    /// Returns whether its right choice has other tokens than the prompt and the bare choice, which
+    /// versions before 0.8.0 joined.
+    fn has_rendered_choices(&self, codec: &TextCodec) -> Result<bool> {
+        let Some((Texts::Choices { context, choices, answer }, rows)) =
+            self.measured().find(|(texts, _)| matches!(texts, Texts::Choices { .. }))
+        else {
+            return Ok(false);
+        };
+        if !matches!(context, Question::Chat(_)) {
+            return Ok(self.item.classes.as_ref().is_some_and(|it| it.form.has_end));
+        }
+        let prompt = prompt_tokens(codec, self.item.asked(context), None)?;
+        let bare = codec.tokenizer().encode(&choices[*answer])?;
+        Ok(rows[*answer].input_ids != [prompt.ids(), &bare[..]].concat())
+    }
+
+    /// Returns whether it has a loss, and expects more tokens than the limit.
+    pub(super) fn is_long_training_row(&self) -> bool {
+        self.item.is_training_row && self.tokens_needed.is_some()
+    }
+
+    /// Takes such a row out of `exact_match`. Its answer is then generated only for scorers.
+    pub(super) fn leave_unjudged(&mut self) {
+        if self.is_long_training_row() {
+            self.corrections.remove(&Correction::LongAnswers);
+            self.item.is_only_scored = self.item.is_scored;
+            self.prompt.take_if(|_| !self.item.is_scored);
+        }
     }
 
     /// Refuses a task that is too long. A format that shortens prompts leaves it out instead.
@@ -161,14 +154,7 @@ impl Encoded {
             ))));
         }
         let item = Item { texts: None, classes: None, question: None, expected: None, ..item };
-        Ok(Self {
-            item,
-            rows: Vec::new(),
-            class_rows: Vec::new(),
-            prompt: None,
-            is_too_long: false,
-            is_beyond_context: true,
-        })
+        Ok(Self { is_beyond_context: true, ..Self::without_tokens(item) })
     }
 
     pub(super) fn longest_row(&self) -> usize {
@@ -183,7 +169,7 @@ impl Encoded {
     }
 
     /// Returns the tokens of its longest sequence.
-    fn tokens(&self, max_new_tokens: usize) -> usize {
+    pub(super) fn tokens(&self, max_new_tokens: usize) -> usize {
         let answered = self.prompt.as_ref().map(|it| it.len().saturating_add(max_new_tokens));
         self.longest_row().max(answered.unwrap_or(0))
     }
@@ -230,10 +216,10 @@ pub(super) fn completed(prompt: &Tokens, ids: &[u32]) -> TokenRow {
     tokens.map(|input_ids| Row { input_ids, labels })
 }
 
-/// Returns the rows of some `texts` of an item. `gap` separates a choice from a text prompt.
+/// Returns the rows of some `texts` of an item. Classes come with their `form`.
 fn rows_of(
     texts: &Texts,
-    gap: &str,
+    form: Option<&AnswerForm>,
     item: &Item,
     codec: &TextCodec,
     spec: &ModelSpec,
@@ -245,16 +231,10 @@ fn rows_of(
             vec![encoder.example(with_examples.as_ref().unwrap_or(example), spec)?]
         }
         Texts::Bare(text) => vec![encoder.bare_text(text, spec)?],
-        Texts::Choices { context: chat @ Question::Chat(_), choices, .. } => {
-            let prompt = prompt_tokens(codec, item.asked(chat), None)?;
-            let row =
-                |it: &String| codec.tokenizer().encode(it).map(|ids| completed(&prompt, &ids));
-            choices.iter().map(row).collect::<Result<Vec<_>, _>>()?
-        }
         Texts::Choices { context, choices, .. } => {
-            let context = item.asked(context);
-            let row = |choice: &String| encoder.continuation(&context, &format!("{gap}{choice}"));
-            choices.iter().map(row).collect::<Result<Vec<_>, _>>()?
+            let gap = if matches!(context, Question::Chat(_)) { "" } else { " " };
+            let usual = AnswerForm { before: gap.into(), ..AnswerForm::default() };
+            encoder.choices(&item.asked(context), choices, form.unwrap_or(&usual))?
         }
     })
 }

@@ -24,7 +24,7 @@ use fleetune_shared::{
 
 use super::asking::Asking;
 use super::baselines::Baselines;
-use super::encode::{Encoded, Workload, at};
+use super::encode::{Encoded, at};
 use super::images::check_measured_images;
 use super::measure::Measurement;
 use super::options::EvalOptions;
@@ -33,6 +33,8 @@ use super::references::check_references;
 use super::report::{Recorder, Report};
 use super::rewards::{Rewards, check_columns};
 use super::scorers::{Scorers, check_scorers, unmeasured_warning};
+use super::spoiled::stop_warnings;
+use super::workload::{TokenLimit, Workload, Workloads};
 use crate::result_cache::ResultCache;
 use crate::step_source::Halt;
 use crate::streaming::{load_for_answers, slow_answers_note};
@@ -42,6 +44,8 @@ use crate::{EngineError, Observer, Result};
 /// Tasks in memory for each sequence of the decoder. Its batch drains at the end of each chunk, so
 /// smaller chunks are slower.
 const CHUNK_TASKS_PER_SEQUENCE: usize = 16;
+/// Setting that limits the answers of `eval` and of its jobs.
+const LIMIT_KEY: &str = "`--max-new-tokens` (in a stage, `max_new_tokens`)";
 
 /// An adapter, or the base alone, with the tasks as it is asked them.
 #[derive(Debug)]
@@ -158,20 +162,22 @@ fn check_lengths(
     spec: &ModelSpec,
     max_new_tokens: usize,
 ) -> Result<(Workload, Vec<Notice>)> {
-    let mut workload = Workload::default();
+    let mut workloads = Workloads::default();
     tasks.for_each(|item| {
         let task = Encoded::new(item, codec, spec, max_new_tokens)?;
-        workload.add(&task, max_new_tokens);
-        let Some(prompt) = task.prompt else { return Ok(()) };
-        let request =
-            Request { prompt: prompt.into_holder(), max_new_tokens, ..Request::default() };
-        request
-            .check_prompt(spec.max_position_embeddings, spec.vocab_size)
-            .map_err(at(&task.item))?;
+        if let Some(prompt) = &task.prompt {
+            let request = Request { prompt: prompt.to_vec(), max_new_tokens, ..Request::default() };
+            request
+                .check_prompt(spec.max_position_embeddings, spec.vocab_size)
+                .map_err(at(&task.item))?;
+        }
+        workloads.add(task, max_new_tokens);
         Ok(())
     })?;
+    let (workload, limit) =
+        (workloads.finish(), TokenLimit { tokens: max_new_tokens, key: LIMIT_KEY });
     let notes = tasks.notes().iter().map(|line| Notice::from_line(line));
-    let notes = notes.chain(workload.notices(max_new_tokens)).collect();
+    let notes = notes.chain(workload.notices(limit)).collect();
     Ok((workload, notes))
 }
 
@@ -254,8 +260,7 @@ impl<'a> Evaluator<'a> {
             steps_total: prepared.tasks.survey.rows as u64,
         });
         let recorder = self.run(&prepared, lines, observer, on_progress)?;
-        self.note_cut_off("answers", &prepared, recorder.cut_off, observer);
-        let report = recorder.finish()?;
+        let report = self.finish("answers", &prepared, recorder, observer)?;
         for scorer in self.scorers.unmeasured(&report.values) {
             observer.notice(unmeasured_warning(scorer));
         }
@@ -289,8 +294,7 @@ impl<'a> Evaluator<'a> {
             .and_then(|base| self.prepare(base))
             .and_then(|base| {
                 let recorder = self.run(&base, lines, observer, on_progress)?;
-                self.note_cut_off("answers of the base", &base, recorder.cut_off, observer);
-                recorder.finish()
+                self.finish("answers of the base", &base, recorder, observer)
             });
         match report {
             Err(EngineError::Basic(BasicError::Input(why))) => {
@@ -301,17 +305,28 @@ impl<'a> Evaluator<'a> {
         }
     }
 
-    /// Says how many wrong answers did not end. A base often goes on after a right one.
-    fn note_cut_off(&self, what: &str, of: &Prepared, count: usize, observer: &mut dyn Observer) {
-        if count == 0 {
-            return;
+    /// Returns the report. Says how many wrong answers did not end, since a base often goes on after a
+    /// right one, and how many a stop text has spoiled. `what` names the answers.
+    fn finish(
+        &self,
+        what: &str,
+        of: &Prepared,
+        recorder: Recorder<'_, impl Read + Write + Seek>,
+        observer: &mut dyn Observer,
+    ) -> Result<Report> {
+        let (count, stops) = (recorder.cut_off, self.options.stops());
+        if count > 0 {
+            let (tokens, all) = (self.order.max_new_tokens, of.workload.answers);
+            let mut text = format!("{what} that were cut off at {tokens} tokens: {count} of {all}");
+            let first_lines_help = 2 * recorder.cut_off_without_first_line < count;
+            if of.adapter.is_none() && stops.texts.is_empty() && first_lines_help {
+                text += "; `--stop '\\n'` scores their first line";
+            }
+            observer.notice(Notice::note(text));
         }
-        let (tokens, all) = (self.order.max_new_tokens, of.workload.answers);
-        let mut text = format!("{what} that were cut off at {tokens} tokens: {count} of {all}");
-        if of.adapter.is_none() && self.options.stops().texts.is_empty() {
-            text += "; `--stop '\\n'` scores their first line";
-        }
-        observer.notice(Notice::note(text));
+        let report = recorder.finish()?;
+        stop_warnings(what, report.spoiled, stops).into_iter().for_each(|it| observer.notice(it));
+        Ok(report)
     }
 
     /// Loads a candidate's adapter, checks its tasks and sizes the decoder for them.
@@ -370,7 +385,9 @@ impl<'a> Evaluator<'a> {
         let mut recorder = Recorder::new(codec, &prepared.baselines, lines);
         let (mut chunk, mut read) = (Vec::new(), 0);
         tasks.for_each(|item| {
-            chunk.push(Encoded::new(item, codec, spec, self.order.max_new_tokens)?);
+            let mut task = Encoded::new(item, codec, spec, self.order.max_new_tokens)?;
+            workload.restrict(&mut task);
+            chunk.push(task);
             read += 1;
             if chunk.len() == chunk_tasks || read == tasks.survey.rows {
                 self.run_chunk(prepared, &chunk, &mut recorder, observer, &mut advance)

@@ -12,7 +12,7 @@ use crate::{EngineError, Result};
 /// A row with its answer.
 pub(super) struct Solved<'a> {
     question: &'a Question,
-    /// White space between them in a text.
+    /// Space that is added between them in a text.
     gap: &'a str,
     pub(super) answer: Value,
 }
@@ -27,32 +27,42 @@ impl<'a> Solved<'a> {
             let answer = json!({"content": choices[*answer]});
             return Some(Self { question: context, gap: " ", answer });
         }
-        let (gap, answer) = match item.expected.as_ref()? {
-            Expected::Message(it) => {
-                (item.gap_before(it["content"].as_str().unwrap_or_default()), it.clone())
-            }
-            Expected::AnyOf(texts) => (item.gap_before(&texts[0]), json!({"content": texts[0]})),
-            Expected::Set(set) => (item.gap_before(""), json!({"content": set.to_string()})),
+        let answer = match item.expected.as_ref()? {
+            Expected::Message(it) => it.clone(),
+            Expected::AnyOf(texts) => json!({"content": texts[0]}),
+            Expected::Set(_) => json!({"content": item.taught_text}),
             Expected::Pattern(_) => return None,
         };
+        let gap = item.gap_before(answer["content"].as_str().unwrap_or_default());
         Some(Self { question: item.question.as_ref()?, gap, answer })
+    }
+
+    /// Returns whether its answer has white space that versions before 0.8.0 removed. They kept only
+    /// that between a text prompt and an answer that is no set.
+    fn is_corrected(&self, item: &Item) -> bool {
+        let text = self.answer["content"].as_str().unwrap_or_default();
+        let lost_start = matches!(self.question, Question::Chat(_))
+            || matches!(item.expected, Some(Expected::Set(_)));
+        text != if lost_start { text.trim() } else { text.trim_end() }
     }
 }
 
 /// Reads the examples as a model with this `reader` and `prompting` gets them; `None` without rows.
+/// Also returns whether versions before 0.8.0 wrote them otherwise.
 pub(super) fn read_examples(
     rows: &[Row],
     reader: &RowReader,
     prompting: &Prompting,
-) -> Result<Option<Fewshot>> {
-    let mut examples = Fewshot::new(prompting);
+) -> Result<(Option<Fewshot>, bool)> {
+    let (mut examples, mut are_corrected) = (Fewshot::new(prompting), false);
     for (number, row) in (1..).zip(rows) {
         let refused = |why: String| EngineError::input(format!("few-shot example {number}: {why}"));
         let item = Item::read(reader, row, Scoring::default()).map_err(refused)?;
-        let Some(Solved { question, gap, answer }) = Solved::of(&item) else {
+        let Some(solved) = Solved::of(&item) else {
             return Err(refused("expected a question with its answer, without images".into()));
         };
-        examples.push(question, gap, &answer).map_err(refused)?;
+        examples.push(solved.question, solved.gap, &solved.answer).map_err(refused)?;
+        are_corrected |= solved.is_corrected(&item);
     }
-    Ok((!rows.is_empty()).then_some(examples))
+    Ok(((!rows.is_empty()).then_some(examples), are_corrected))
 }

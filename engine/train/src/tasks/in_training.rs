@@ -5,7 +5,7 @@ use std::io::Cursor;
 use std::path::Path;
 
 use fleetune_analysis::are_labels;
-use fleetune_analysis::internal::MACRO_F1;
+use fleetune_analysis::internal::{MACRO_F1, SpoiledRows, Spoiler};
 use fleetune_data::internal::RowIds;
 use fleetune_data::{Markup, ModelFormat, Reply};
 use fleetune_estimate::RunDecoders;
@@ -13,24 +13,29 @@ use fleetune_estimate::internal::{RunPlan, TaskDecoder};
 use fleetune_model::Model;
 use fleetune_model::generate::{AdaptedModel, Likelihood, Settings, TextCodec};
 use fleetune_model::internal::Allocation;
-use fleetune_shared::internal::{HasKeys, HasScorers};
+use fleetune_shared::internal::{HasKeys, HasScorers, ScoreMarks, ScoreRules};
 use fleetune_shared::phase::Phase;
 use fleetune_shared::recipe::{
     Objective, Prompting, eval_metric_name, is_task_metric, task_metrics,
 };
-use fleetune_shared::{ByteSize, DecodeLimits, Device, Estimate, ModelSpec, Recipe, TrainerEvent};
+use fleetune_shared::{
+    ByteSize, DecodeLimits, Device, Estimate, ModelSpec, Notice, Recipe, TrainerEvent,
+};
 
 use super::baselines::Baselines;
 use super::divergence::{EVAL_KL, kl_divergence};
-use super::encode::{Encoded, Workload, at, size_hint};
+use super::encode::{Encoded, at, size_hint};
 use super::item::{Expected, Item, Texts};
-use super::measure::{Measurement, PHASE, Stops};
+use super::measure::{Measurement, PHASE};
 use super::options::EvalOptions;
 use super::read::TaskSet;
+use super::records::write_records;
 use super::references::check_references;
 use super::report::Recorder;
 use super::scorers::{Scorers, unmeasured_warning};
 use super::scores::Scores;
+use super::stops::Stops;
+use super::workload::{TokenLimit, Workload};
 use crate::checkpoint::Inputs;
 use crate::encoder_folders::EncoderFolders;
 use crate::initial_weights::InitialWeights;
@@ -50,13 +55,14 @@ pub fn check_tasks(path: &Path, recipe: &Recipe, prompting: &Prompting) -> Resul
 
 pub(super) fn check_items(items: &[Item], recipe: &Recipe) -> Result<()> {
     items.iter().try_for_each(Item::check_graded).map_err(EngineError::input)?;
-    require_metric(items.iter().map(|item| (item, item.question.is_some())), recipe)
+    require_metric(items.iter().map(|item| (item, item.question.is_some())), None, recipe)
 }
 
 /// Checks that items give the recipe's `metric_for_best_model`, if that is a metric of tasks. Each
-/// comes with whether its answer is generated.
+/// comes with whether its answer is generated. `advice` makes their expected answers fit the limit.
 fn require_metric<'a>(
     items: impl Iterator<Item = (&'a Item, bool)>,
+    advice: Option<String>,
     recipe: &Recipe,
 ) -> Result<()> {
     let mut scores = Scores::default();
@@ -74,8 +80,9 @@ fn require_metric<'a>(
         return Err(EngineError::input(format!(
             "the rows of `eval_tasks` give `{}`, but not `{metric}`; choose one of these metrics, or add rows \
              with `choices` for accuracy, or with `answer` or `pattern` for exact match, which training rows give \
-             if their answers fit `eval_max_new_tokens`",
-            Vec::from_iter(measured.into_keys()).join("`, `")
+             if an answer fits `eval_max_new_tokens`{}",
+            Vec::from_iter(measured.into_keys()).join("`, `"),
+            advice.map(|it| format!("; {it}")).unwrap_or_default()
         )));
     }
     Ok(())
@@ -117,7 +124,7 @@ fn require_labels(tasks: &[Encoded], markup: Markup, recipe: &Recipe) -> Result<
         return Ok(());
     }
     Err(EngineError::input(format!(
-        "`eval_macro_f1` needs labels, which the {} expected answers that fit `eval_max_new_tokens` \
+        "`eval_macro_f1` needs labels, which the {} expected answers of generated replies or choices \
          are not: 2 to 1,000 different short lines, with two rows for each on average; evaluate on \
          more rows, or choose `eval_exact_match`",
         expected.len()
@@ -182,9 +189,13 @@ impl TrainingTasks {
         let (codec, limits) = (TextCodec::of(format, spec)?, DecodeLimits::for_tasks(recipe));
         let encode = |item| Encoded::new(item, &codec, spec, max_new_tokens);
         let mut tasks = set.items()?.into_iter().map(encode).collect::<Result<Vec<_>>>()?;
+        let token_limit = TokenLimit { tokens: max_new_tokens, key: "`eval_max_new_tokens`" };
+        let judged = Workload::of(&tasks, max_new_tokens);
+        tasks.iter_mut().for_each(|task| judged.restrict(task));
         // Rows beyond the limit can give the metric.
         if limit != Some(tasks.len()) {
-            require_metric(tasks.iter().map(|task| (&task.item, task.prompt.is_some())), recipe)?;
+            let items = tasks.iter().map(|task| (&task.item, task.prompt.is_some()));
+            require_metric(items, judged.limit_advice(token_limit), recipe)?;
             require_labels(&tasks, codec.markup(), recipe)?;
         }
         for task in &tasks {
@@ -194,15 +205,14 @@ impl TrainingTasks {
         if repeats_eval_loss(recipe) {
             tasks.iter_mut().filter(|it| it.item.has_loss()).for_each(|it| it.item.texts = None);
         }
-        let mut workload = Workload::default();
-        tasks.iter().for_each(|task| workload.add(task, max_new_tokens));
+        let workload = Workload::of(&tasks, max_new_tokens);
         let mut notes = set.notes().to_vec();
         if recipe.evaluation.tasks.as_ref().is_some_and(|tasks| tasks.file().is_none()) {
             // They are held-out rows, whose own notes say this already.
             let unread = set.survey.unread_note();
             notes.retain(|it| Some(it) != unread.as_ref() && !set.survey.warnings.contains(it));
         }
-        notes.extend(workload.notices(max_new_tokens).iter().map(ToString::to_string));
+        notes.extend(workload.notices(token_limit).iter().map(ToString::to_string));
         let is_whole = limit != Some(tasks.len());
         let of_references =
             check_references(&set, recipe.eval_scorers(), codec.markup(), is_whole)?;
@@ -232,6 +242,29 @@ impl TrainingTasks {
             },
             notes,
         ))
+    }
+
+    /// Writes the records of its scores beside some weights.
+    pub(crate) fn write_records(&self, folder: &Path) -> Result<()> {
+        let mut spoiled = SpoiledRows::default();
+        for task in self.tasks.iter().filter(|task| task.prompt.is_some()) {
+            spoiled.add(task.tokens_needed.map(|_| Spoiler::OverTokenLimit).as_slice());
+        }
+        let marks = ScoreMarks { validation: spoiled.mark(), ..ScoreMarks::default() };
+        write_records(folder, &self.workload.corrections, &marks)
+    }
+
+    /// Returns a warning if the scores up to a `checkpoint` were measured by other rules.
+    ///
+    /// # Errors
+    /// If the folder cannot be read.
+    pub(crate) fn rules_warning(&self, checkpoint: &Path) -> Result<Option<Notice>> {
+        let path = checkpoint.join(ScoreRules::FILE);
+        let has_record = path.try_exists().map_err(|error| EngineError::io(&path, error))?;
+        let warning = "the checkpoint's scores of tasks are from before the corrections of version \
+                       0.8.0, so later ones are not comparable with them; if they choose the best \
+                       weights, train again from the start";
+        Ok((!has_record && !self.workload.corrections.is_empty()).then(|| Notice::warning(warning)))
     }
 
     /// Returns whether the completions are sampled, and so give a KL divergence.

@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use fleetune_data::internal::{
-    Fewshot, Grades, PromptId, TaskRow, expected_column, images_of, layout_of_reader, read_task,
+    AnswerForm, Fewshot, Grades, PromptId, TaskRow, expected_column, images_of, layout_of_reader,
+    read_task,
 };
-use fleetune_data::{AskedRow, Example, Question, RowReader};
+use fleetune_data::{AskedRow, Example, Markup, Question, Reply, RowReader};
 use fleetune_images::internal::Image;
 use fleetune_shared::Notice;
 use fleetune_shared::internal::{LabelSet, SetFilter};
@@ -30,8 +31,7 @@ pub(super) enum Texts {
 pub(super) struct ClassChoices {
     /// Always [`Texts::Choices`].
     pub(super) texts: Texts,
-    /// White space between a text prompt and a class.
-    pub(super) gap: String,
+    pub(super) form: AnswerForm,
 }
 
 /// Reference that a reply is compared with.
@@ -96,12 +96,16 @@ pub(super) struct Item {
     pub(super) classes: Option<ClassChoices>,
     /// Examples that precede its question.
     pub(super) fewshot: Option<Arc<Fewshot>>,
+    /// Whether versions before 0.8.0 wrote these otherwise.
+    pub(super) has_corrected_examples: bool,
     /// Present if an answer is generated.
     pub(super) question: Option<Question>,
     /// Images of the prompt in their order, each with the reference that its saved answer gets.
     pub(super) images: Vec<(Image, Value)>,
     pub(super) expected: Option<Expected>,
-    /// Whether it is there for its loss, so that a long answer need not be generated.
+    /// Text of the answer as training renders it, with its white space.
+    pub(super) taught_text: Option<String>,
+    /// Whether it has a loss, and no cell that grades its answer.
     pub(super) is_training_row: bool,
     /// Whether scorers read its answer, which is then always generated.
     pub(super) is_scored: bool,
@@ -162,6 +166,7 @@ impl Item {
         let mut item = Self {
             is_training_row: is_learned && grades.is_none() && !has_rewards,
             texts: example.map(Texts::Example),
+            taught_text: answer.as_ref().and_then(|it| it["content"].as_str()).map(Into::into),
             expected: answer.map(|message| Expected::by_template(message, template)),
             by_layout,
             question,
@@ -212,13 +217,23 @@ impl Item {
         own.or(self.classes.as_ref().map(|it| &it.texts))
     }
 
-    /// Returns the white space between its question as a text and its `answer`. A training row has
-    /// that of training. In any other row, a space separates two words.
-    pub(super) fn gap_before<'a>(&self, answer: &'a str) -> &'a str {
-        let own = &answer[..answer.len() - answer.trim_start().len()];
+    /// Returns the space that is added between its question as a text and its `answer`. Training adds
+    /// none. In any other row, it separates two words.
+    pub(super) fn gap_before(&self, answer: &str) -> &'static str {
         let question = self.question.as_ref().map_or("", Question::text);
-        let is_separated = !own.is_empty() || question.ends_with(char::is_whitespace);
-        if self.is_training_row || is_separated { own } else { " " }
+        let is_separated =
+            answer.starts_with(char::is_whitespace) || question.ends_with(char::is_whitespace);
+        if self.is_training_row || is_separated { "" } else { " " }
+    }
+
+    /// Returns the texts of which a reply must have one, without reasoning and calls.
+    pub(super) fn accepted_texts(&self, markup: Markup) -> Vec<String> {
+        match &self.expected {
+            Some(Expected::Message(it)) => vec![Reply::of_message(it, markup).content],
+            Some(Expected::AnyOf(texts)) => texts.clone(),
+            Some(Expected::Set(set)) => vec![set.to_string()],
+            Some(Expected::Pattern(_)) | None => Vec::new(),
+        }
     }
 
     /// Returns the identity of its question, if other rows can share its answer. Choices make a task

@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use fleetune_compute::memory;
 use fleetune_compute::ops::Backend;
-use fleetune_shared::internal::RESULTS_FILE;
+use fleetune_shared::internal::{RESULTS_FILE, ScoreMarks};
 use fleetune_shared::phase::Phase;
 use fleetune_shared::{Artifact, EvalOrder, Notice, PeakSource, TrainSummary, TrainerEvent};
 use serde_json::json;
@@ -17,6 +17,7 @@ use super::evaluator::{Candidate, Evaluator};
 use super::job_files::measures_base;
 use super::measure::{BASE_PHASE, PHASE};
 use super::options::EvalOptions;
+use super::records::write_records;
 use crate::report::publish;
 use crate::result_cache::{CacheKey, KnownHashes, ResultCache, RunKeys};
 use crate::{EngineError, Observer, Result};
@@ -72,6 +73,8 @@ pub fn evaluate_with_cache(
         let report =
             evaluator.measure(candidate, create(&path)?, observer, &mut as_phase(PHASE))?;
         remove_unused(&path, true)?;
+        let mut corrections = report.corrections.clone();
+        let mut marks = ScoreMarks { result: report.spoiled.mark(), ..ScoreMarks::default() };
         if has_base {
             let path = folder.join(Artifact::BASE_ANSWERS);
             let base = evaluator.measure_base(
@@ -89,11 +92,14 @@ pub fn evaluate_with_cache(
                 }
             }
             if let Some(base) = base {
+                marks.base = base.spoiled.mark();
+                corrections.extend(base.corrections);
                 // JSON has no infinity.
                 let finite = base.values.into_iter().filter(|(_, value)| value.is_finite());
                 write_metrics(&folder.join(Artifact::BASE_RESULTS), &finite.collect())?;
             }
         }
+        write_records(folder, &corrections, &marks)?;
         let (rows, results) = (report.rows, BTreeMap::from_iter(report.values));
         write_metrics(&folder.join(RESULTS_FILE), &results)?;
         Ok(TrainSummary {

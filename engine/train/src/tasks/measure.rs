@@ -2,8 +2,9 @@
 
 use std::collections::{HashMap, HashSet};
 
+use fleetune_analysis::internal::Spoiler;
 use fleetune_compute::memory;
-use fleetune_data::internal::{Fewshot, PromptId, TokenRow, Tokens, normalised};
+use fleetune_data::internal::{PromptId, TokenRow, Tokens, normalised};
 use fleetune_data::{Question, ReplyContext, ReplyReader};
 use fleetune_model::decode::End;
 use fleetune_model::generate::{AdaptedModel, Response, Settings, TextCodec};
@@ -13,6 +14,8 @@ use fleetune_shared::DecodeLimits;
 use super::encode::{Encoded, at};
 use super::item::{Expected, Item};
 use super::scores::Scores;
+use super::spoiled::spoilers;
+use super::stops::Stops;
 use super::verdict::Verdict;
 use crate::Result;
 use crate::answering::Answering;
@@ -37,6 +40,7 @@ pub(super) struct Answered {
     pub(super) verdict: Option<Verdict>,
     /// Its result, if the answer counts for `exact_match`.
     pub(super) is_correct: Option<bool>,
+    pub(super) spoilers: Vec<Spoiler>,
 }
 
 /// Response with its probability, if that was asked for.
@@ -44,14 +48,6 @@ type Generated = (Response, Option<f64>);
 
 /// Responses of one model to the prompts that later rows repeat.
 pub(super) type SharedResponses = HashMap<PromptId, Generated>;
-
-/// Texts that end an answer.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Stops<'a> {
-    pub(super) texts: &'a [String],
-    /// Whether the answer includes the text that ended it.
-    pub(super) are_kept: bool,
-}
 
 /// A model, and the way in which it answers.
 pub(super) struct Measurement<'a> {
@@ -129,7 +125,7 @@ impl Measurement<'_> {
         let learnable =
             |text: &str| -> Result<String> { Ok(normalised(self.codec.tokenizer(), text)?) };
         let mut answers = Vec::new();
-        for (task, Encoded { item, prompt, .. }) in tasks.iter().enumerate() {
+        for (task, encoded @ Encoded { item, prompt, .. }) in tasks.iter().enumerate() {
             let mut response = generated.next_if(|it| it.0 == task).map(|it| it.1);
             let is_first = response.is_some();
             if let Some(repeat) = item.repeat {
@@ -154,7 +150,16 @@ impl Measurement<'_> {
                 Some(verdict) if item.is_judged() => Some(verdict.is_correct),
                 _ => None,
             };
-            answers.push(Answered { task, response, probability, is_first, verdict, is_correct });
+            let spoilers = spoilers(encoded, &response, self.stops, self.codec);
+            answers.push(Answered {
+                task,
+                response,
+                probability,
+                is_first,
+                verdict,
+                is_correct,
+                spoilers,
+            });
         }
         Ok(answers)
     }
@@ -243,15 +248,7 @@ impl Measurement<'_> {
             context = context.expecting(message);
         }
         let reader = self.codec.reader(asked.prompt, &context)?;
-        let continues_examples =
-            asked.item.fewshot.is_some() && !matches!(asked.question, Question::Chat(_));
-        Ok(match self.stops.texts {
-            // The model would go on to invent further examples.
-            [] if continues_examples => {
-                reader.with_stops([Fewshot::DELIMITER.into()].into(), false)
-            }
-            texts => reader.with_stops(texts.into(), self.stops.are_kept),
-        })
+        Ok(reader.with_stops(self.stops.texts_for(asked.item).into(), self.stops.are_kept))
     }
 
     /// Hashes all but the weights that decides the answers. The size of the decoder is left out: it changes

@@ -15,7 +15,7 @@ use fleetune_shared::recipe::{Online, Prompting};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use super::measure::Stops;
+use super::stops::Stops;
 use crate::encoder_folders::EncoderFolders;
 use crate::encoder_scorer::EncoderScorer;
 use crate::{EngineError, Result};
@@ -213,7 +213,8 @@ impl EvalOptions {
     pub(super) fn stops(&self) -> Stops<'_> {
         match &self.recipe {
             Some(recipe) if self.stop.is_empty() => {
-                Stops { texts: recipe.stop_strings(), are_kept: true }
+                let texts = recipe.stop_strings();
+                Stops { texts, are_kept: !texts.is_empty() }
             }
             _ => Stops { texts: &self.stop, are_kept: false },
         }

@@ -88,6 +88,7 @@ pub struct TaskSet {
     reader: RowReader,
     scoring: Scoring,
     fewshot: Option<Arc<Fewshot>>,
+    has_corrected_examples: bool,
     /// Present if the likeliest class is scored.
     classes: Option<ClassList>,
     pub(super) survey: Survey,
@@ -127,7 +128,9 @@ impl TaskSet {
         options: &EvalOptions,
     ) -> Result<Self> {
         // They are training rows, so the class names of the measured file do not apply to them.
-        let fewshot = read_examples(&options.fewshot_rows, &rows, prompting)?.map(Arc::new);
+        let (fewshot, has_corrected_examples) =
+            read_examples(&options.fewshot_rows, &rows, prompting)?;
+        let fewshot = fewshot.map(Arc::new);
         let has_rewards = !options.rewards_in_effect().is_empty();
         let scoring = Scoring { has_rewards, has_scorers: !options.eval_scorers().is_empty() };
         let mut reader = if has_rewards { rows.for_rewards() } else { rows };
@@ -183,8 +186,18 @@ impl TaskSet {
             );
         }
         let classes = None;
-        let mut tasks =
-            Self { source, reader, scoring, fewshot, classes, survey, row_ids, repeats, notes };
+        let mut tasks = Self {
+            source,
+            reader,
+            scoring,
+            fewshot,
+            has_corrected_examples,
+            classes,
+            survey,
+            row_ids,
+            repeats,
+            notes,
+        };
         if options.likeliest_class {
             let taught = prompting.layout.classes.as_deref().unwrap_or_default();
             let mut counts = LabelCounts::default();
@@ -231,6 +244,7 @@ impl TaskSet {
             digest.update(item.hash.as_bytes());
             let mut item = self.survey.restrict(item);
             item.fewshot.clone_from(&self.fewshot);
+            item.has_corrected_examples = self.has_corrected_examples;
             item.classes = self.classes.as_ref().and_then(|classes| classes.choices_of(&item));
             take(item)
         };

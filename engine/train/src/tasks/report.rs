@@ -1,12 +1,14 @@
 //! Result of an evaluation: its metrics, and a record of each answer.
 
+use std::collections::BTreeSet;
 use std::io::{self, BufReader, Read, Seek, Write};
 
-use fleetune_analysis::internal::{MACRO_F1, scored_values};
+use fleetune_analysis::internal::{MACRO_F1, SpoiledRows, scored_values, spoiled_rows};
 use fleetune_analysis::{Answers, Kind};
 use fleetune_data::Question;
 use fleetune_data::internal::{ImageRun, vision_of};
 use fleetune_model::generate::{End, TextCodec};
+use fleetune_shared::internal::Correction;
 use serde_json::{Map, Value, json};
 
 use super::asking::Asking;
@@ -31,6 +33,8 @@ pub struct Report {
     pub(super) asking: Asking,
     /// Hash of the measured rows.
     pub(super) digest: blake3::Hash,
+    pub(super) spoiled: SpoiledRows,
+    pub(super) corrections: BTreeSet<Correction>,
 }
 
 /// Builder of a report. It writes a JSON line for each answer and each choice to `lines`, and keeps
@@ -40,6 +44,9 @@ pub(super) struct Recorder<'a, F> {
     pub(super) shared: SharedResponses,
     /// Number of answers that did not end and are not right.
     pub(super) cut_off: usize,
+    /// Number of those whose first line is empty, or whose expected answer has several lines.
+    pub(super) cut_off_without_first_line: usize,
+    corrections: BTreeSet<Correction>,
     rows: usize,
     has_images: bool,
     digest: blake3::Hasher,
@@ -54,6 +61,8 @@ impl<'a, F: Read + Write + Seek> Recorder<'a, F> {
             scores: Scores::default(),
             shared: SharedResponses::new(),
             cut_off: 0,
+            cut_off_without_first_line: 0,
+            corrections: BTreeSet::new(),
             rows: 0,
             has_images: false,
             digest: blake3::Hasher::new(),
@@ -73,13 +82,14 @@ impl<'a, F: Read + Write + Seek> Recorder<'a, F> {
     ) -> Result<()> {
         let mut generated = answers.iter().enumerate().peekable();
         let mut chosen = std::mem::take(&mut self.scores.chosen).into_iter();
-        for (task, Encoded { item, prompt, .. }) in tasks.iter().enumerate() {
+        for (task, Encoded { item, prompt, corrections, .. }) in tasks.iter().enumerate() {
+            let is_corrected = |score: &str| corrections.iter().any(|it| it.changes(score));
+            self.corrections.extend(corrections);
             self.rows += 1;
             self.has_images |= !item.images.is_empty();
             self.digest.update(item.hash.as_bytes());
             if let Some((at, answer)) = generated.next_if(|(_, it)| it.task == task) {
-                let is_right = answer.verdict.as_ref().is_some_and(|it| it.is_correct);
-                self.cut_off += usize::from(!is_right && answer.response.end == End::Length);
+                self.count_cut_off(answer);
                 let runs = prompt.as_ref().map_or(&[][..], |prompt| prompt.image_runs());
                 let mut record = of_reply(self.rows, item, answer, runs, self.codec)?;
                 if let Some(RewardScores { totals, by_name, .. }) = rewards {
@@ -96,6 +106,7 @@ impl<'a, F: Read + Write + Seek> Recorder<'a, F> {
                 if !counts.is_empty() {
                     record["score_counts"] = counts.into();
                 }
+                record["corrected"] = json!(is_corrected("exact_match"));
                 self.baselines.add_to(&mut record, item, answer.is_first)?;
                 self.write(item, record)?;
             }
@@ -108,11 +119,23 @@ impl<'a, F: Read + Write + Seek> Recorder<'a, F> {
                     "correct": is_correct, "expected": choices[*answer], "answer": choices[index],
                     "prompt": item.asked(context).text(), "choices": choices,
                     "log_likelihoods": log_likelihoods, "correct_norm": is_correct_norm,
+                    "corrected": is_corrected("acc"),
                 });
                 self.write(item, record)?;
             }
         }
         Ok(())
+    }
+
+    fn count_cut_off(&mut self, Answered { response, verdict, .. }: &Answered) {
+        if response.end != End::Length || verdict.as_ref().is_some_and(|it| it.is_correct) {
+            return;
+        }
+        let first_line = response.reply.content.lines().next().unwrap_or_default();
+        let expects_lines = verdict.as_ref().is_some_and(|it| it.expected.contains('\n'));
+        self.cut_off += 1;
+        self.cut_off_without_first_line +=
+            usize::from(first_line.trim().is_empty() || expects_lines);
     }
 
     fn write(&mut self, item: &Item, mut record: Value) -> Result<()> {
@@ -143,6 +166,8 @@ impl<'a, F: Read + Write + Seek> Recorder<'a, F> {
             values,
             asking: Asking::of(self.codec.format(), vision),
             digest,
+            spoiled: spoiled_rows(&answers),
+            corrections: self.corrections,
         })
     }
 }
@@ -181,6 +206,9 @@ fn of_reply(
     ]);
     if let Some(probability) = answered.probability {
         record["probability"] = json!(probability);
+    }
+    if !answered.spoilers.is_empty() {
+        record["spoiled"] = json!(answered.spoilers);
     }
     if let Some(Expected::AnyOf(texts)) = &item.expected {
         record["accepted"] = json!(texts);

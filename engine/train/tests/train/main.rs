@@ -46,6 +46,7 @@ mod tasks;
 mod text_scores;
 mod text_tokens;
 mod weights;
+mod whole_scores;
 
 use std::path::{Path, PathBuf};
 

@@ -108,7 +108,7 @@ fn the_first_scorer_selects_the_weights_and_eval_gives_the_same_values() {
     let best = train(&run.order, &mut judge).unwrap().best.unwrap();
     assert_eq!((best.step, best.metric.as_str(), best.value), (2, "eval_liked", 1.0));
     assert_eq!(judge.steps[0].extra["initial_eval_columns"], 1.0);
-    assert!(judge.log.contains("shorter completion: 1 of 2"), "{}", judge.log);
+    assert!(judge.log.contains("count as wrong: 1 of 2"), "{}", judge.log);
 
     let (values, answers) = evaluated(&run, &rows, builtins);
     for (at, name) in ["tokenSum", "columns", "exact_match"].into_iter().enumerate() {

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::{Scenario, fixture};
 
-fn file(name: &str, text: &str) -> (tempfile::TempDir, std::path::PathBuf) {
+pub(crate) fn file(name: &str, text: &str) -> (tempfile::TempDir, std::path::PathBuf) {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join(name);
     std::fs::write(&path, text).unwrap();
@@ -117,7 +117,11 @@ fn a_check_reports_each_problem_once_and_goes_on() {
 }
 
 /// Returns a run that learns one answer, and measures the tasks in `path` after steps 20 and 40.
-fn learning_an_answer(rows: &std::path::Path, tasks: &std::path::Path, more: Value) -> Scenario {
+pub(crate) fn learning_an_answer(
+    rows: &std::path::Path,
+    tasks: &std::path::Path,
+    more: Value,
+) -> Scenario {
     let mut keys = json!({
         "dataset_format": "auto", "eval_dataset": "rows.jsonl", "eval_tasks": "tasks.jsonl",
         "eval_max_new_tokens": 12, "eval_steps": 20, "max_steps": 40, "max_length": 96,
@@ -281,7 +285,7 @@ fn unusable_tasks_are_refused_before_the_first_step() {
 }
 
 #[derive(Default)]
-struct Notes(String);
+pub(crate) struct Notes(pub(crate) String);
 
 impl Observer for Notes {
     fn event(&mut self, event: TrainerEvent) {
@@ -297,7 +301,7 @@ struct Report {
     lines: String,
 }
 
-fn eval_order(model: std::path::PathBuf, data: std::path::PathBuf) -> EvalOrder {
+pub(crate) fn eval_order(model: std::path::PathBuf, data: std::path::PathBuf) -> EvalOrder {
     EvalOrder {
         model,
         adapter: None,
@@ -384,11 +388,8 @@ fn a_classifier_is_measured_on_rows_like_those_of_its_training() {
 
     let long = json!({"text": "Calm?", "category": "No, ".repeat(12)});
     let (found, notes) = reports(&run, &format!("{long}\n{row}"));
-    assert_eq!((metric(&found[1], "exact_match"), found[1].lines.lines().count()), (Some(1.0), 1));
-    assert!(
-        answer(&found[1], 0)["row"] == 2 && notes.contains("no `exact_match`: 1 of 2"),
-        "{notes}"
-    );
+    assert_eq!((metric(&found[1], "exact_match"), found[1].lines.lines().count()), (Some(0.5), 2));
+    assert!(notes.contains("count as wrong: 1 of 2"), "{notes}");
 
     let question = json!({"question": "Calm?", "context": "At sea.", "answer": "No", "id": 7});
     let (found, notes) = reports(&run, &format!("{row}\n{question}"));

@@ -76,6 +76,25 @@ fn images_tell_equal_texts_apart() {
 }
 
 #[test]
+fn corrected_verdicts_are_not_tested_against_earlier_ones() {
+    let earlier = copies(&[0.25, 0.75], 1);
+    let [unchanged, corrected] = [false, true].map(|is_corrected| {
+        let mut all = earlier.clone();
+        all[0]["corrected"] = false.into();
+        all[1]["corrected"] = is_corrected.into();
+        all
+    });
+    for (first, second) in [(&corrected[..], &earlier[..1]), (&earlier[..], &corrected[..])] {
+        let found = contrast(first, second, "exact_match");
+        assert!(found.p_value.is_none() && found.text.contains("not comparable"), "{found:?}");
+    }
+    assert_eq!(contrast(&corrected, &earlier, "own").p_value, Some(1.0));
+    for other in [&earlier, &corrected] {
+        assert_eq!(contrast(&unchanged, other, "exact_match").p_value, Some(1.0));
+    }
+}
+
+#[test]
 fn joined_references_are_not_tested_against_single_ones() {
     let single = copies(&[0.25], 2);
     let mut joined = single.clone();

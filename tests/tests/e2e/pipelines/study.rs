@@ -103,6 +103,32 @@ fn a_pipeline_tests_all_trials_and_each_base_once() {
 
 #[test]
 #[ignore = "slow"]
+fn a_baseline_that_a_stop_text_spoils_is_marked_in_every_table() {
+    let sandbox = &fleet(&json!({"seed": [1]}));
+    text(sandbox, "sweep recipe.yaml --name grid --wait", 0);
+    let (flags, mark) = ("--data test.csv --stop we --fleet --wait", "the stop text spoils ");
+    let said = text(sandbox, &format!("eval 1 {flags}"), 0);
+    assert_has(&said, "the expected one contains the stop text: 3 of 4");
+    assert_has(&said, &format!("base ({mark}"));
+    assert_has(&text(sandbox, "answers 2", 0), &format!("base: {mark}"));
+
+    let examples = "--recipe recipe.yaml --num-fewshot 2";
+    text(sandbox, &format!("eval base:1 {examples} {flags}"), 0);
+    for line in ["job list --all", "job show 3"] {
+        assert_has(&text(sandbox, line, 0), mark);
+    }
+    for format in ["", " --markdown", " --latex"] {
+        let table = text(sandbox, &format!("compare 1{format}"), 0);
+        for shots in [0, 2] {
+            assert_has(&table, &format!("base, {shots}-shot ({mark}"));
+        }
+    }
+    text(sandbox, "adapters pull 1 --out pulled", 0);
+    assert_has(&read(sandbox, "pulled/README.md"), &format!("| base (`{mark}"));
+}
+
+#[test]
+#[ignore = "slow"]
 fn a_model_gets_the_same_examples_and_scores_here_and_in_the_fleet() {
     let sandbox = &fleet(&json!({"seed": [1]}));
     let line = format!(

@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Seek};
 
-use fleetune_analysis::internal::{Contrast, RowOrder, Score, Summary};
+use fleetune_analysis::internal::{Contrast, RowOrder, Score, Summary, spoiled_rows};
 use fleetune_analysis::{Answers, Filter, Page, Verdict};
 use fleetune_scheduler::internal::Directions;
 use fleetune_shared::internal::{HasScorers, MainScore, Scorer};
@@ -208,9 +208,9 @@ impl Show for Evaluated {
         for result in self.all() {
             let cell = |name| result.get(name).map_or_else(|| "–".into(), |it| format!("{it:.4}"));
             let cells = names.iter().map(|name| cell(name).into());
-            table.row_of(
-                std::iter::once(sanitize_line(self.name_of(result)).into()).chain(cells).collect(),
-            );
+            let mut name = sanitize_line(self.name_of(result));
+            name.extend(spoiled_rows(&result.answers).mark().map(|mark| format!(" ({mark})")));
+            table.row_of(std::iter::once(name.into()).chain(cells).collect());
         }
         let mut rows = Vec::from_iter(self.results.iter().map(|result| result.rows.to_string()));
         rows.dedup();

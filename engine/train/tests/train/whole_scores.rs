@@ -1,0 +1,185 @@
+//! Scores count every row, follow the model's own answers, and say what has spoiled them.
+
+use std::fs;
+use std::path::Path;
+
+use fleetune_shared::EvalOrder;
+use fleetune_train::tasks::evaluate_with;
+use fleetune_train::train;
+use serde_json::{Value, json};
+
+use crate::fixture;
+use crate::tasks::{Notes, eval_order, file, learning_an_answer};
+
+const NO_CORRECTIONS: &str = r#"{"corrections":[]}"#;
+
+fn lines(rows: &[Value]) -> String {
+    rows.iter().map(|row| format!("{row}\n")).collect()
+}
+
+fn taught(answer: &str) -> Value {
+    json!({"instruction": "Calm?", "output": answer})
+}
+
+/// Files and notices of an evaluation job.
+struct Evaluated {
+    out: tempfile::TempDir,
+    notes: String,
+}
+
+impl Evaluated {
+    fn of(adapter: Option<&Path>, rows: &[Value], options: Value) -> Self {
+        let (out, data) = file("rows.jsonl", &lines(rows));
+        let order = EvalOrder {
+            adapter: adapter.map(Into::into),
+            out: out.path().join("out"),
+            ..eval_order(fixture("models/tiny-llama"), data)
+        };
+        let mut notes = Notes::default();
+        evaluate_with(&order, &serde_json::from_value(options).unwrap(), &mut notes).unwrap();
+        Self { out, notes: notes.0 }
+    }
+
+    /// Returns the JSON values in a file; none if it is absent.
+    fn read(&self, name: &str) -> Vec<Value> {
+        let path = self.out.path().join("out").join(name);
+        let text = if path.exists() { fs::read_to_string(path).unwrap() } else { String::new() };
+        serde_json::Deserializer::from_str(&text).into_iter().map(Result::unwrap).collect()
+    }
+
+    fn score(&self, name: &str) -> Option<f64> {
+        self.read("results.json")[0][name].as_f64()
+    }
+
+    fn rules(&self) -> String {
+        self.read("score_rules.json")[0].to_string()
+    }
+
+    #[track_caller]
+    fn says(&self, part: &str) {
+        assert!(self.notes.contains(part), "no `{part}` in: {}", self.notes);
+    }
+}
+
+#[test]
+fn a_long_answer_counts_as_wrong_in_training_and_in_an_evaluation() {
+    let rows = [taught("Yes"), taught(&"No, ".repeat(12))];
+    let (_learned, learned) = file("rows.jsonl", &lines(&rows[..1]));
+    let (_tasks, tasks) = file("tasks.jsonl", &lines(&rows));
+    let (run, mut log) = (learning_an_answer(&learned, &tasks, json!({})), Notes::default());
+    train(&run.order, &mut log).unwrap();
+    let steps = String::from_utf8(run.bytes("metrics.jsonl")).unwrap();
+    let last: Value = steps.lines().last().unwrap().parse().unwrap();
+    assert_eq!(last["eval_exact_match"], 0.5);
+    let (warning, advice) = log.0.split_once("; raise `eval_max_new_tokens` to ").unwrap();
+    assert!(warning.contains("warning: rows that expect more than 12 tokens"), "{warning}");
+    let mark = "the token limit spoils 1 of 2 rows";
+    let marks: Value = serde_json::from_slice(&run.bytes("score_marks.json")).unwrap();
+    assert_eq!(marks, json!({"validation": mark}));
+
+    let found = Evaluated::of(Some(&run.order.out), &rows, json!({}));
+    assert_eq!(found.score("exact_match"), Some(0.5));
+    found.says("count as wrong: 1 of 2");
+    assert_eq!(found.read("score_marks.json"), [json!({"result": mark, "base": mark})]);
+    assert_eq!(found.rules(), r#"{"corrections":["long_answers"]}"#);
+    assert_eq!(run.bytes("score_rules.json"), format!("{}\n", found.rules()).as_bytes());
+    let answers = found.read("answers.jsonl");
+    assert_eq!(json!([answers[0]["corrected"], answers[1]["corrected"]]), json!([false, true]));
+
+    // The advised limit is enough.
+    let needed: usize =
+        advice.split(|c: char| !c.is_ascii_digit()).next().unwrap().parse().unwrap();
+    found.says(&format!("`--max-new-tokens` (in a stage, `max_new_tokens`) to {needed}"));
+    let keys = json!({"eval_max_new_tokens": needed, "max_steps": 1});
+    let run = learning_an_answer(&learned, &tasks, keys);
+    run.steps();
+    assert!(!run.has("score_marks.json"));
+    assert_eq!(run.bytes("score_rules.json"), format!("{NO_CORRECTIONS}\n").as_bytes());
+}
+
+#[test]
+fn rows_of_which_no_answer_fits_give_only_their_loss() {
+    let long = "No, ".repeat(12);
+    let essays = Evaluated::of(None, &[taught(&long)], json!({}));
+    assert!(essays.score("loss").is_some() && essays.read("answers.jsonl").is_empty());
+    essays.says("but no `exact_match`: 1 of 1");
+    assert_eq!(essays.rules(), NO_CORRECTIONS);
+
+    let question = Evaluated::of(None, &[json!({"question": "Calm?", "answer": long})], json!({}));
+    question.says("count as wrong: 1 of 1");
+    assert_eq!((question.score("exact_match"), &*question.rules()), (Some(0.0), NO_CORRECTIONS));
+}
+
+#[test]
+fn a_run_that_resumes_earlier_scores_says_so() {
+    let (_rows, rows) = file("rows.jsonl", &lines(&[taught("Yes"), taught(&"No, ".repeat(12))]));
+    let mut run = learning_an_answer(&rows, &rows, json!({"max_steps": 2, "eval_steps": 1}));
+    run.run_until(Some(1)).0.unwrap_err();
+    run.order.resume_from = Some(run.order.out.clone());
+    // A checkpoint of an earlier version lacks the record.
+    let folder = run.order.out.join("checkpoint-1");
+    let mut manifest: Value =
+        fs::read_to_string(folder.join("manifest.json")).unwrap().parse().unwrap();
+    manifest["files"].as_array_mut().unwrap().retain(|file| file["name"] != "score_rules.json");
+    fs::write(folder.join("manifest.json"), manifest.to_string()).unwrap();
+    fs::remove_file(folder.join("score_rules.json")).unwrap();
+    let mut log = Notes::default();
+    train(&run.order, &mut log).unwrap();
+    assert!(log.0.contains("from before the corrections of version 0.8.0"), "{}", log.0);
+}
+
+#[test]
+fn the_likeliest_class_can_be_one_that_another_begins() {
+    let (_learned, learned) = file("rows.jsonl", &lines(&[taught("Yes sir")]));
+    let run = learning_an_answer(&learned, &learned, json!({}));
+    run.steps();
+    for (other, rules) in
+        [("Yes", r#"{"corrections":["rendered_choices"]}"#), ("No", NO_CORRECTIONS)]
+    {
+        let rows = ["Yes sir", "Yes sir", "Yes sir", other].map(taught);
+        let found = Evaluated::of(Some(&run.order.out), &rows, json!({"likeliest_class": true}));
+        assert_eq!(["exact_match", "acc"].map(|it| found.score(it)), [Some(0.75); 2], "{other}");
+        assert_eq!(found.rules(), rules);
+    }
+}
+
+#[test]
+fn answers_that_a_stop_text_spoils_are_counted() {
+    let rows = ["a", "b;c"].map(|answer| json!({"question": "Calm?", "answer": answer}));
+    let whole = Evaluated::of(None, &rows, json!({}));
+    assert!(whole.read("score_marks.json").is_empty() && !whole.notes.contains("stop text"));
+    let said = whole.read("answers.jsonl")[0]["answer"].as_str().unwrap().to_owned();
+
+    let emptied = Evaluated::of(None, &rows, json!({"stop": [said.trim().chars().next()]}));
+    emptied.says("warning: answers that are empty, because they begin with the stop text: 2 of 2");
+    assert_eq!(emptied.read("answers.jsonl")[0]["spoiled"], json!(["emptied_by_stop"]));
+
+    let cut = Evaluated::of(None, &rows, json!({"stop": [";c"]}));
+    cut.says("because the expected one contains the stop text: 1 of 2");
+    assert_eq!(
+        cut.read("score_marks.json"),
+        [json!({"result": "the stop text spoils 1 of 2 rows"})]
+    );
+}
+
+#[test]
+fn examples_are_written_as_in_training_and_name_the_line_that_ends_an_answer() {
+    let options = |style: &str, template: &str| {
+        let prompting = json!({"style": style, "prompt_template": "{{ text }}:", "completion_template": template});
+        json!({"prompting": prompting, "fewshot_rows": [{"text": "Rain", "tags": "b,a"}]})
+    };
+    let rows = [json!({"text": "Sand", "tags": "c\n\nd"})];
+    for (style, template, example, is_corrected) in [
+        ("plain", " {{ tags | labels }}", "Rain: a, b\n\nSand:", true),
+        ("plain", "{{ tags }}", "Rain:b,a\n\nSand:", false),
+        ("chat", " {{ tags }}", "assistant\n b,a<|im_end|>", true),
+    ] {
+        let found = Evaluated::of(None, &rows, options(style, template));
+        let prompt = found.read("answers.jsonl")[0]["prompt"].as_str().unwrap().to_owned();
+        assert!(prompt.contains(example), "{prompt:?}");
+        assert_eq!(found.rules().contains("rendered_examples"), is_corrected, "{template}");
+        let is_named =
+            found.notes.contains("contains the empty line that ends an answer after few-shot");
+        assert_eq!(is_named, style == "plain", "{}", found.notes);
+    }
+}
