@@ -118,10 +118,10 @@ fn the_first_scorer_selects_the_weights_and_eval_gives_the_same_values() {
     let names = Vec::from_iter(kept[1]["scores"].as_object().unwrap().keys());
     assert_eq!(names, ["liked", "tokenSum", "columns", "exact_match"]);
     assert_eq!(kept[1]["scores"]["tokenSum"], answers[1]["scores"]["tokenSum"]);
-    // The long row is scored, and changes no other metric.
-    assert!(answers[0]["correct"].is_boolean() && answers[1]["correct"].is_null());
+    // The long row counts as wrong, and scorers change no other metric.
+    assert!(answers[0]["correct"].is_boolean() && answers[1]["correct"] == false);
     let (plain, plain_answers) = evaluated(&run, &rows, Vec::new());
-    assert!(plain_answers.len() == 1 && plain.iter().all(|it| values.contains(it)), "{plain:?}");
+    assert!(plain_answers.len() == 2 && plain.iter().all(|it| values.contains(it)), "{plain:?}");
 
     let run = scenario(&rows, keys);
     let mut judge = Judge { fails_at: Some(1), ..Judge::default() };
