@@ -87,6 +87,8 @@ pub(crate) const ANSWERS: [&str; 6] =
     ["output", "answer", "response", "completion", "solution", "target"];
 /// Column whose items can each have a user's turn and its answer.
 pub(crate) const EXCHANGES: &str = "texts";
+/// Names that OpenAI gives `chosen` and `rejected`.
+pub(crate) const OPENAI_OUTPUTS: [&str; 2] = ["preferred_output", "non_preferred_output"];
 /// Columns that show no format, and that often have the prompt.
 pub(crate) const USUAL_PROMPTS: [&str; 4] = ["problem", "query", "input", "task"];
 /// Name of the column that gets the last answer of a conversation, and its name if that is taken.
@@ -119,6 +121,9 @@ impl ExamplePart {
     /// Returns the part that a column holds by its standard name, in any spelling.
     #[must_use]
     pub fn of_column(name: &str) -> Option<Self> {
+        if OPENAI_OUTPUTS.iter().any(|known| is_spelling_of(name, known)) {
+            return Some(Self::Answer);
+        }
         let (_, traits) = COLUMNS.iter().find(|(known, _)| is_spelling_of(name, known))?;
         let has_any = |wanted: &[Trait]| wanted.iter().any(|it| traits.contains(it));
         if has_any(&[Answer, TaughtIds]) {
@@ -166,7 +171,10 @@ mod tests {
     #[test]
     fn standard_names_tell_the_part_of_an_example() {
         for (names, part) in [
-            ("Output label kto-tag rejected labels chosen_ids", Some(ExamplePart::Answer)),
+            (
+                "Output label kto-tag rejected labels chosen_ids preferred_output",
+                Some(ExamplePart::Answer),
+            ),
             ("messages conversations input_ids", Some(ExamplePart::Whole)),
             ("prompt question input prompt_ids system history tools", Some(ExamplePart::Prompt)),
             ("text choices attention_mask id", None),

@@ -6,7 +6,7 @@ use fleetune_spec::recipe::DataFormat::{
 use serde_json::{Map, Value};
 
 use super::columns::{Columns, names};
-use super::exchanges;
+use super::{exchanges, openai_pairs};
 use crate::column_names::{ANSWERS, QUESTIONS, Trait, is_spelling_of};
 use crate::values::truth_of;
 
@@ -62,7 +62,7 @@ fn first_fitting(
 #[must_use]
 pub fn format_with_preferences(row: &Map<String, Value>) -> Option<DataFormat> {
     let shown = format_of(row, "text").or_else(|| exchanges::of_row(row, "text").map(|_| Messages));
-    with_verdict(shown, row)
+    with_verdict(shown.or_else(|| openai_pairs::input_of(row, "text").map(|_| Preference)), row)
 }
 
 /// Returns the format `shown`, or that of preferences if the row has their further columns.

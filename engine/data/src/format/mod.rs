@@ -19,6 +19,7 @@ mod images;
 mod inherited;
 mod labels;
 mod names;
+mod openai_pairs;
 mod preferences;
 mod prefix;
 mod prompts;
@@ -253,9 +254,12 @@ impl Parser {
         if self.rules == RowRules::Current && !filled.images.has_any && filled.prompt.is_none() {
             missing = images::missing_image(&written, &self.image_columns, self.has_unasked_images);
         }
+        let is_unfolded = self.finds_prompt(&filled)
+            && openai_pairs::input_of(&written, &self.settings.text_field).is_some();
+        let names = if is_unfolded { openai_pairs::NAMES } else { "" };
         // The formats would ask for a column of prompts, which such a file need not have.
         self.read_filled(written, original, filled, purpose, unread)
-            .map_err(|why| missing.unwrap_or(why))
+            .map_err(|why| missing.unwrap_or(why + names))
     }
 
     /// Reads a row after [`Self::fill`]. `original` is the row before that, if a generation needs it.
@@ -399,6 +403,11 @@ impl Parser {
         RowLayout::ANSWERS.iter().any(|it| self.settings.names.columns.contains_key(*it))
     }
 
+    /// Returns whether a prompt is also looked for within the nested columns of other programs.
+    fn finds_prompt(&self, filled: &Filled) -> bool {
+        self.rules == RowRules::Current && filled.prompt.is_none()
+    }
+
     fn standard(
         &mut self,
         mut row: Map<String, Value>,
@@ -410,12 +419,12 @@ impl Parser {
             row.shift_remove(name);
         }
         names::rename_columns(&mut row, settings, self.rules)?;
-        if self.rules == RowRules::Current
-            && filled.prompt.is_none()
-            && let Some((name, list)) = exchanges::of_row(&row, &settings.text_field)
-        {
-            row.shift_remove(&name);
-            row.insert("messages".into(), list);
+        if self.finds_prompt(filled) {
+            if let Some((name, list)) = exchanges::of_row(&row, &settings.text_field) {
+                row.shift_remove(&name);
+                row.insert("messages".into(), list);
+            }
+            openai_pairs::unfold(&mut row, &settings.text_field)?;
         }
         if filled.images.has_any {
             names::fold_known(&mut row, &settings.text_field)?;

@@ -19,6 +19,7 @@ mod layouts;
 mod masks;
 mod model_format;
 mod multimodal;
+mod openai_pairs;
 mod preferences;
 mod prompting;
 mod prompts;
