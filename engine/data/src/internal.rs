@@ -23,13 +23,15 @@ pub use crate::encoding::asked::{
 pub use crate::encoding::cache::{touch as touch_cached, trim as trim_cache};
 pub use crate::encoding::choices::AnswerForm;
 pub use crate::encoding::empty_prompts::EmptyPrompts;
+pub use crate::encoding::example::text_of_example;
 pub use crate::encoding::expected::expected_column;
 pub use crate::encoding::fewshot::Fewshot;
 pub use crate::encoding::prompt_id::PromptId;
 pub use crate::encoding::text::TextEncoder;
 pub use crate::format::checks::pairs::question_of_pair;
 pub use crate::rows::image_columns::ImageColumns;
-pub use crate::rows::options::{FileOptions, has_running_text, unquoted_evidence};
+pub use crate::rows::options::{FileOptions, plain_text_in, plain_text_of, unquoted_evidence};
+pub use crate::rows::running_text::PlainText;
 pub use crate::rows::spellings::Spellings;
 pub use crate::sets::class_columns::ClassColumns;
 pub use crate::sets::dataset::{
@@ -50,6 +52,7 @@ pub use crate::sets::sample_prompts::{SamplePrompt, sample_prompts};
 pub use crate::sets::split::Split;
 pub use crate::sets::style::{style_of_prompts, style_of_rows};
 pub use crate::sources::class_folders::needs_image_folder;
+pub use crate::sources::formats::is_markdown;
 pub use crate::sources::image_check::{ImageCheck, check_images};
 pub use crate::sources::image_search::{image_folders, image_folders_of};
 pub use crate::sources::images::{

@@ -7,6 +7,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
+use fleetune_data::internal::is_markdown;
 use fleetune_data::{DataCheck, DataStats, is_data_file, list_problems};
 use fleetune_rewards::internal::{compare_with_sandbox, own_externals, with_models};
 use fleetune_shared::internal::vision::HasVision;
@@ -68,7 +69,7 @@ impl Check {
                 ..RecipeKeys::default()
             }),
             // A recipe can be JSON too.
-            None if is_data_file(&path) && !path.ends_with(".json") => {
+            None if is_data_file(&path) && !path.ends_with(".json") || is_markdown(&path) => {
                 return Err(Failure::usage("a data file needs --model, whose tokenizer is used")
                     .hint("or name a recipe, which contains both"));
             }

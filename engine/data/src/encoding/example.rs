@@ -8,7 +8,7 @@ use serde_json::{Map, Value};
 
 use super::encode::Encoder;
 use super::text::TextEncoder;
-use crate::batch::TokenRow;
+use crate::batch::{IGNORED, Row, TokenRow};
 use crate::chat::question::Question;
 use crate::compat::RowRules;
 use crate::format::{Kind, Line, Parser, Purpose, Sample, format_with_preferences};
@@ -80,6 +80,11 @@ impl Example {
         }
     }
 
+    fn of_text(text: &str) -> Self {
+        let line = Line { samples: vec![Sample::Plain(text.into())], kind: Kind::One };
+        Self::of(Some(line), &Map::new(), &RowLayout::default())
+    }
+
     /// Returns the example of a row that is left out because it asks nothing.
     pub(super) fn unasked() -> Self {
         Self {
@@ -115,7 +120,32 @@ impl Example {
     }
 }
 
+/// Returns the text of an example that is plain text.
+#[must_use]
+pub fn text_of_example(example: &Example) -> Option<&str> {
+    match example.sample()? {
+        Sample::Plain(text) => Some(text),
+        _ => None,
+    }
+}
+
 impl TextEncoder {
+    /// Returns the blocks that training makes of a plain text, with its BOS and EOS. Each has up to
+    /// `block_tokens` tokens, fits the model's context, and has a token to predict.
+    pub fn blocks(
+        &self,
+        text: &str,
+        spec: &ModelSpec,
+        block_tokens: usize,
+    ) -> Result<Vec<TokenRow>> {
+        let whole = self.example_within(&Example::of_text(text), spec, text.len().max(1))?;
+        let tokens = block_tokens.min(spec.max_position_embeddings).max(1);
+        let blocks = whole.input_ids.chunks(tokens).zip(whole.labels.chunks(tokens));
+        let blocks = blocks
+            .map(|(ids, labels)| Row::labelled(ids.to_vec(), |at| at > 0 && labels[at] != IGNORED));
+        Ok(blocks.filter(|it| it.supervised() > 0).map(TokenRow::from).collect())
+    }
+
     /// Returns the row on which the loss of a column `text` is measured. A text with special tokens
     /// is rendered, and gets the tokens of training, unless training could not use it. Any other text
     /// gets no EOS.
@@ -123,9 +153,7 @@ impl TextEncoder {
         // Corpora such as WikiText write `<unk>` for rare words, and no template does.
         let is_rendered = text.split("<unk>").any(|part| self.tokenizer.specials().occur_in(part));
         if is_rendered && self.eos_id().is_ok() {
-            let line = Line { samples: vec![Sample::Plain(text.into())], kind: Kind::One };
-            let example = Example::of(Some(line), &Map::new(), &RowLayout::default());
-            let row = self.example(&example, spec)?;
+            let row = self.example(&Example::of_text(text), spec)?;
             if row.supervised() > 0 {
                 return Ok(row);
             }
@@ -140,9 +168,19 @@ impl TextEncoder {
             let fitted = Example::by_default(columns, *format, has_template, spec.vocab_size);
             return self.example(&fitted.map_err(BasicError::Input)?, spec);
         }
+        // The caller refuses a text beyond the context.
+        self.example_within(example, spec, spec.max_position_embeddings)
+    }
+
+    /// Tokenises an example. A text far beyond `max_length` tokens is not tokenised to its end.
+    fn example_within(
+        &self,
+        example: &Example,
+        spec: &ModelSpec,
+        max_length: usize,
+    ) -> Result<TokenRow> {
         let settings = DataSettings {
-            // A text far beyond the context is then not tokenised to its end. The caller refuses it.
-            max_length: spec.max_position_embeddings,
+            max_length,
             over_length: OverLength::Drop,
             assistant_only_loss: example.assistant_only_loss,
             completion_only_loss: example.completion_only_loss,

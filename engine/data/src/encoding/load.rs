@@ -23,6 +23,7 @@ use crate::compat::{RowRules, own_prompting};
 use crate::format::checks::RowChecks;
 use crate::format::{AbsentColumns, Kind, Line, Parser, Taught};
 use crate::reading::splitting_remedy;
+use crate::rows::options::plain_text_of;
 use crate::rows::{self, FileRow, Next, at, bytes_of};
 use crate::{BasicError, Result};
 
@@ -283,6 +284,7 @@ fn tokenise(
     parser.warnings.extend(checks.iter().flat_map(RowChecks::warnings));
     let absent = sets.iter().flatten().next().into_iter().flat_map(|first| absent.warnings(first));
     let mut warnings = Vec::from_iter(absent.chain(std::mem::take(&mut parser.warnings)));
+    warnings.extend(plain_text_of(&reader).and_then(|it| it.warning("sample_by:")));
     if shortened > 0 {
         warnings.extend(lower_limit_warning(source));
     }

@@ -55,7 +55,7 @@ pub(super) fn rows(
             path,
             format!(
                 "line {} begins with no `{{` or `[`; expected one JSON object per line, an \
-                 array of objects, or a file that is named .csv, .tsv or .txt",
+                 array of objects, or a file that is named .csv, .tsv, .txt or .md",
                 lines.first
             ),
         )),

@@ -52,6 +52,7 @@ use self::image_cells::ImageReader;
 use self::image_columns::ImageColumns;
 use self::lines::Lines;
 use self::quoting::Finding;
+use self::running_text::PlainText;
 use self::spellings::Spellings;
 use crate::compat::RowRules;
 use crate::file::refusal;
@@ -117,10 +118,10 @@ pub struct RowFiles {
     quoting: Option<bool>,
     /// First clear evidence that a table quotes no cells.
     unquoted: Option<String>,
-    /// Part of a `.txt` file that is a row. `None` also looks for a table and for JSON.
+    /// Part of a file of plain text that is a row. `None` also looks for a table and for JSON.
     sample_by: Option<SampleBy>,
-    /// Whether the lines of a `.txt` file look like running text.
-    has_running_text: bool,
+    /// Present once a file was read as plain text.
+    plain_text: Option<PlainText>,
     /// Whether rows of JSON have their [`Spellings`] attached.
     keeps_spellings: bool,
     notes: Vec<String>,
@@ -186,7 +187,7 @@ impl RowFiles {
             return Ok(if applies { named } else { UTF_8 });
         }
         // JSON is UTF-8 by its standard.
-        if !matches!(extension(path).as_str(), "csv" | "tsv" | "txt") {
+        if !matches!(extension(path).as_str(), "csv" | "tsv" | "txt" | "md") {
             return Ok(UTF_8);
         }
         let Some(note) = survey(path)?.western_note() else { return Ok(UTF_8) };
@@ -297,7 +298,7 @@ fn text_rows(
         return coco.rows(path, images.map(|it| it.base.as_path()), take);
     }
     let reader = BufReader::with_capacity(HEAD_BYTES, Cursor::new(&head).chain(decoded));
-    let (mut header, mut doubt, mut is_running_text) = (None, None, false);
+    let (mut header, mut doubt, mut plain_text) = (None, None, None);
     let finding: OnceCell<Option<Finding>> = OnceCell::new();
     let mut table = |reader, dialect: csv::Dialect| {
         header = dialect.header_notice(path);
@@ -310,6 +311,13 @@ fn text_rows(
             take(row)
         })
     };
+    let mut text = |reader, take: &mut Take<'_>| {
+        plain_text = Some(PlainText::of(path, &head, sample_by));
+        match sample_by.unwrap_or(SampleBy::Line) {
+            SampleBy::Line => lines::plain_text(path, reader, Lines::of(&head), take),
+            unit => running_text::rows(path, reader, Lines::of(&head), unit, take),
+        }
+    };
     let next = match extension(path).as_str() {
         name @ ("csv" | "tsv") => {
             let delimiter = if name == "csv" { b',' } else { b'\t' };
@@ -319,21 +327,16 @@ fn text_rows(
                 released_csv::rows(path, reader, delimiter, take)
             }
         }
-        "txt" if let Some(unit) = sample_by => match unit {
-            SampleBy::Line => lines::plain_text(path, reader, Lines::of(&head), take),
-            _ => running_text::rows(path, reader, Lines::of(&head), unit, take),
-        },
+        "txt" if sample_by.is_some() => text(reader, take),
+        "md" if !json::begins(&head) => text(reader, take),
         "txt" if !json::begins(&head) => match csv::Dialect::of(&head, b'\t', is_unquoted) {
             // Excel saves tables as `.txt` too.
             dialect if dialect.is_table() => table(reader, dialect),
-            _ => {
-                is_running_text = running_text::is_likely(&String::from_utf8_lossy(&head));
-                lines::plain_text(path, reader, Lines::of(&head), take)
-            }
+            _ => text(reader, take),
         },
         _ => json::rows(path, reader, Lines::of(&head), keeps_spellings, take),
     };
-    files.has_running_text |= is_running_text;
+    files.plain_text = PlainText::of_both(files.plain_text.take(), plain_text);
     let finding = finding.into_inner().flatten();
     for notice in [header, finding.map(|it| it.notice(path)), doubt].into_iter().flatten() {
         files.note(notice.to_string());
@@ -368,6 +371,11 @@ fn why_no_text(head: &[u8]) -> Option<&'static str> {
         }
         _ => return None,
     })
+}
+
+/// Returns whether a file can be plain text by its name.
+pub(crate) fn may_be_plain_text(path: &Path) -> bool {
+    matches!(extension(path).as_str(), "txt" | "md")
 }
 
 /// Returns the extension of a file name in lower case, before any `.gz` or `.zst`.

@@ -6,8 +6,9 @@ use fleetune_spec::Recipe;
 use fleetune_spec::internal::{HasKeys, RecipeKeys, SampleBy};
 use fleetune_spec::recipe::{DataSettings, RowLayout};
 
-use super::RowFiles;
 use super::image_columns::ImageColumns;
+use super::running_text::PlainText;
+use super::{Next, RowFiles, may_be_plain_text};
 use crate::Result;
 
 /// Options for reading files. What they leave open is detected for each file.
@@ -17,7 +18,7 @@ pub struct FileOptions {
     pub encoding: Option<String>,
     /// Whether quotation marks enclose the cells of CSV files.
     pub quoting: Option<bool>,
-    /// Part of a `.txt` file that is a row.
+    /// Part of a file of plain text that is a row.
     pub sample_by: Option<SampleBy>,
     /// Columns with images.
     pub images: ImageColumns,
@@ -93,8 +94,20 @@ pub fn unquoted_evidence(reader: &RowFiles) -> Option<&str> {
     reader.unquoted.as_deref()
 }
 
-/// Returns whether `reader` has read the lines of a file as rows, although they look like running text.
+/// Returns how `reader` has read plain text, if it has met any.
 #[must_use]
-pub fn has_running_text(reader: &RowFiles) -> bool {
-    reader.has_running_text
+pub fn plain_text_of(reader: &RowFiles) -> Option<&PlainText> {
+    reader.plain_text.as_ref()
+}
+
+/// Returns how `options` read a file, if it is plain text.
+///
+/// # Errors
+/// If its first row cannot be read.
+pub fn plain_text_in(path: &Path, options: &FileOptions) -> Result<Option<PlainText>> {
+    let mut reader = options.reader()?;
+    if may_be_plain_text(path) {
+        reader.for_each_row(path, |_| Ok(Next::Stop))?;
+    }
+    Ok(reader.plain_text)
 }

@@ -1,13 +1,14 @@
 //! Paragraphs and whole documents of plain text, as `sample_by` of Hugging Face's `datasets` reads them.
 
 use std::io::{BufRead, Read};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
+use fleetune_spec::Notice;
 use fleetune_spec::internal::SampleBy;
 use serde_json::Map;
 
 use super::lines::{Lines, text_of};
-use super::{FileRow, Next, ROW_BYTES_MAX, Take, decode, refusal, unreadable};
+use super::{FileRow, Next, ROW_BYTES_MAX, Take, decode, extension, refusal, unreadable};
 use crate::Result;
 
 /// Size from which a paragraph or document ends with its current line, and the rest is another row.
@@ -17,6 +18,59 @@ pub const PASSAGE_BYTES: usize = 1 << 20;
 const ONLY_LINE_BYTES_MIN: usize = 2000;
 /// Fewest words of a line that was wrapped.
 const WRAPPED_WORDS_MIN: usize = 5;
+/// Most characters of a title.
+const TITLE_CHARS_MAX: usize = 80;
+/// Fewest bytes of an average paragraph that has a line of its own.
+const PARAGRAPH_BYTES_MIN: usize = 80;
+/// Characters at the end of a sentence.
+const SENTENCE_ENDS: &str = ".!?…:\"'”’»。！？：」』।؟";
+
+/// The way in which files of plain text were read.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PlainText {
+    /// Part of a file that is a row.
+    pub unit: SampleBy,
+    /// First file that looks like running text, if lines are the unit only by default.
+    pub running: Option<PathBuf>,
+}
+
+impl PlainText {
+    /// Describes a file that begins with `head`.
+    pub(super) fn of(path: &Path, head: &[u8], sample_by: Option<SampleBy>) -> Self {
+        let is_running = sample_by.is_none()
+            && (extension(path) == "md" || is_likely(&String::from_utf8_lossy(head)));
+        Self { unit: sample_by.unwrap_or(SampleBy::Line), running: is_running.then(|| path.into()) }
+    }
+
+    /// Describes earlier and later files of one reader.
+    #[must_use]
+    pub fn of_both(earlier: Option<Self>, later: Option<Self>) -> Option<Self> {
+        if earlier.as_ref().is_some_and(|it| it.running.is_some()) {
+            return earlier;
+        }
+        later.or(earlier)
+    }
+
+    /// Says what a row is.
+    #[must_use]
+    pub fn row(&self) -> &'static str {
+        match self.unit {
+            SampleBy::Line => "each line is a row",
+            SampleBy::Paragraph => "each paragraph is a row",
+            SampleBy::Document => "each file is a row",
+        }
+    }
+
+    /// Warns if running text was read by lines. `setting` is the key or the flag of the unit.
+    #[must_use]
+    pub fn warning(&self, setting: &str) -> Option<Notice> {
+        let path = self.running.as_ref()?.display();
+        Some(Notice::warning(format!(
+            "{path}: looks like running text, but each line is a row without the text before it; \
+             `{setting} document` reads it whole, and `{setting} line` confirms the lines"
+        )))
+    }
+}
 
 /// Reads each paragraph, or the whole file, as the column `text`. Lines end with LF there.
 pub(super) fn rows(
@@ -68,8 +122,9 @@ pub(super) fn rows(
 }
 
 /// Returns whether the beginning of a file looks like running text, and not like one example in each
-/// line: it is one long line, has paragraphs of several lines, or sentences that go on in the next line.
-pub(super) fn is_likely(head: &str) -> bool {
+/// line: it is one long line, has paragraphs of several lines, has a title above paragraphs of one line,
+/// or has sentences that go on in the next line.
+fn is_likely(head: &str) -> bool {
     let end = if head.contains('\n') { '\n' } else { '\r' };
     let lines = Vec::from_iter(head.trim().split(end).map(str::trim));
     if let [line] = lines[..] {
@@ -77,7 +132,7 @@ pub(super) fn is_likely(head: &str) -> bool {
     }
     let paragraphs = Vec::from_iter(lines.split(|it| it.is_empty()).filter(|it| !it.is_empty()));
     let longer = paragraphs.iter().filter(|lines| lines.len() > 1).count();
-    if longer > 2 && 2 * longer >= paragraphs.len() {
+    if longer > 2 && 2 * longer >= paragraphs.len() || is_titled_prose(&paragraphs.concat()) {
         return true;
     }
     let is_wrapped = |pair: &&[&str]| {
@@ -88,6 +143,21 @@ pub(super) fn is_likely(head: &str) -> bool {
     // Examples in lower case without punctuation look wrapped too, but no sentence ends within them.
     let has_sentences = 10 * head.matches(". ").count() >= lines.len();
     has_sentences && 3 * lines.windows(2).filter(is_wrapped).count() > lines.len()
+}
+
+/// Returns whether `lines`, of which none is blank, are a title and then mostly whole paragraphs.
+fn is_titled_prose(lines: &[&str]) -> bool {
+    let ends_sentence = |line: &str| line.ends_with(|it| SENTENCE_ENDS.contains(it));
+    let [title, rest @ ..] = lines else { return false };
+    let prose = Vec::from_iter(rest.iter().filter(|line| ends_sentence(line)));
+    // A single word is rather the header of a column.
+    let is_title = title.contains(|it: char| it == ' ' || !it.is_ascii())
+        && title.chars().count() <= TITLE_CHARS_MAX
+        && !ends_sentence(title);
+    is_title
+        && prose.len() > 2
+        && 2 * prose.len() > rest.len()
+        && prose.iter().map(|line| line.len()).sum::<usize>() >= PARAGRAPH_BYTES_MIN * prose.len()
 }
 
 #[cfg(test)]
@@ -133,6 +203,22 @@ mod tests {
         let long = ("a".repeat(999) + "\n").repeat(1100);
         let parts = read(long.as_bytes(), SampleBy::Document).unwrap();
         assert!(parts.len() == 2 && parts.concat() == long);
+    }
+
+    #[test]
+    fn paragraphs_of_one_line_are_running_text_below_a_title() {
+        let english = "The ship left the port. ".repeat(5);
+        let chinese = "船离开了港口，厨师去找船长。".repeat(3);
+        for (title, paragraph, gap) in [
+            ("Chapter 1", english.trim(), "\n\n"),
+            (" = Ships = ", english.as_str(), "\r\n"),
+            ("第一回", chinese.as_str(), "\n"),
+        ] {
+            let body = format!("{gap}{paragraph}").repeat(9);
+            assert!(is_likely(&format!("{title}{body}")), "{title}");
+            assert!(!is_likely(&body) && !is_likely(&format!("text{body}")), "{title}");
+        }
+        assert!(!is_likely(&format!("My jokes{}", "\nA joke. It ends.".repeat(9))));
     }
 
     #[test]

@@ -132,7 +132,7 @@ impl Datasets {
                 })
             }
             _ if held.sequences.is_empty() => None,
-            _ => Some(all.select(&held.sequences)?),
+            _ => Some(within_length(all.select(&held.sequences)?, settings)?),
         };
         if let Some(held_out) = &mut held_out {
             held_out.notes.extend(held.notes());
@@ -158,6 +158,17 @@ fn as_blocks((all, sizes): Sets, max_length: usize) -> Result<Sets> {
     let mut counts = counts.into_iter();
     let size_in_blocks = |documents: u32| counts.by_ref().take(documents as usize).sum();
     Ok((blocks, sizes.map(|sizes| sizes.into_iter().map(size_in_blocks).collect())))
+}
+
+/// Cuts held-out texts into blocks if some have kept more than `max_length` tokens for the packing.
+fn within_length(rows: Dataset, settings: &DataSettings) -> Result<Dataset> {
+    if settings.packing.splits()
+        && rows.style().is_none()
+        && rows.stats.longest > settings.max_length
+    {
+        return Ok(rows.in_blocks(settings.max_length)?.0);
+    }
+    Ok(rows)
 }
 
 /// Returns the files of `eval_dataset`, and notes. A file that numbers its classes differently from

@@ -4,7 +4,7 @@ use fleetune_spec::recipe::read_values;
 use serde_json::Value;
 
 use super::folder::{DataFolder, text};
-use super::formats::{is_data_file, of_one_format};
+use super::formats::{is_data_file, of_one_format, with_rows};
 use super::splits::{Splits, has_word, is_visible};
 use crate::BasicError;
 
@@ -184,10 +184,9 @@ pub(super) fn matching(names: &[String], pattern: &str) -> Result<Vec<String>, S
         .map_err(|error| format!("`{pattern}` is no pattern: {}", error.msg))?;
     let options =
         glob::MatchOptions { require_literal_separator: true, ..glob::MatchOptions::new() };
-    let matches = |name: &&String| {
-        is_data_file(name)
-            && (is_visible(name) || !is_visible(pattern))
-            && glob.matches_with(name, options)
+    let matches = |name: &&str| {
+        (is_visible(name) || !is_visible(pattern)) && glob.matches_with(name, options)
     };
-    Ok(names.iter().filter(matches).cloned().collect())
+    let found = with_rows(names.iter().map(String::as_str).filter(matches));
+    Ok(found.into_iter().map(str::to_owned).collect())
 }

@@ -10,7 +10,7 @@ mod card;
 pub(crate) mod class_folders;
 mod class_names;
 pub(crate) mod folder;
-mod formats;
+pub(crate) mod formats;
 pub(crate) mod image_check;
 mod image_listing;
 pub(crate) mod image_search;
@@ -32,6 +32,7 @@ use class_folders::{ClassFolders, Content, folder_of};
 pub use class_names::{ClassNames, class_names};
 pub use folder::{DataFolder, LocalFolder};
 pub use formats::is_data_file;
+use formats::is_markdown;
 pub use released::released_files;
 pub(crate) use slice::recoded;
 pub use slice::{joined, joined_with};
@@ -166,7 +167,8 @@ fn select_tables<F: DataFolder>(
         return Err(refuse(format!("the slice `{}` has no row", selection.split)).into());
     }
     let chosen: BTreeSet<&String> = selection.chosen.iter().collect();
-    let others = folder.names().iter().filter(|name| is_data_file(name) && !chosen.contains(name));
+    let others = folder.names().iter().filter(|name| is_data_file(name) || is_markdown(name));
+    let others = others.filter(|name| !chosen.contains(name));
     selection.left_out = others.cloned().collect();
     Ok(selection)
 }

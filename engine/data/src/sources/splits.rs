@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, HashSet};
 
-use super::formats::{endings, is_data_file, of_one_format};
+use super::formats::{endings, of_one_format, with_rows};
 use super::split_spec::SplitSpec;
 use crate::format::checks::splits::{KEYWORDS, joined_warning, split_named};
 
@@ -40,7 +40,7 @@ impl Splits {
     /// all files are `train`.
     pub(super) fn by_paths(names: &[String], prefix: &str) -> Result<Self, String> {
         let own = names.iter().filter_map(|name| name.strip_prefix(prefix));
-        let own: Vec<&str> = own.filter(|name| is_data_file(name) && is_visible(name)).collect();
+        let own = with_rows(own.filter(|name| is_visible(name)));
         if own.is_empty() {
             return Err(format!(
                 "a folder without a file of rows; expected names ending in {}; if prompts and \

@@ -20,6 +20,7 @@ mod masks;
 mod model_format;
 mod multimodal;
 mod openai_pairs;
+mod plain_text;
 mod preferences;
 mod prompting;
 mod prompts;

@@ -97,6 +97,23 @@ fn layouts_that_datasets_refuses_or_misreads_give_the_meant_files() {
 }
 
 #[test]
+fn markdown_gives_the_rows_only_of_a_folder_without_others() {
+    for (names, chosen, left_out) in [
+        (&["a.md", "b/c.md", "b/README.md", "LICENSE.md"][..], "a.md b/c.md", ""),
+        (&["train.md", "test.md"], "train.md", "test.md"),
+        (&["train.md", "a.md", "b.txt"], "b.txt", "a.md train.md"),
+    ] {
+        let found = selected(&laid_out(names, &Value::Null), "set", None, &split("train")).unwrap();
+        assert_eq!([found.chosen.join(" "), found.left_out.join(" ")], [chosen, left_out]);
+    }
+    let card = json!([{"config_name": "default", "data_files": "*"}]);
+    for (names, chosen) in [(&["a.md"][..], "a.md"), (&["a.md", "b.md", "c.txt"], "c.txt")] {
+        let found = selected(&laid_out(names, &card), "set", None, &split("train")).unwrap();
+        assert_eq!(found.chosen, [chosen]);
+    }
+}
+
+#[test]
 fn the_held_out_split_is_never_the_training_split_without_saying_so() {
     let sft =
         ["train_sft", "test_sft", "test_gen"].map(|it| format!("data/{it}-00000-of-00001.jsonl"));

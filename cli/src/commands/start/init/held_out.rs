@@ -34,6 +34,14 @@ pub(super) fn of_split(draft: &mut Draft, split: HeldOutSplit, rows: u64, most: 
     rows.min(most)
 }
 
+/// Replaces the proposed choice by the placeholder with which a draft begins.
+pub(super) fn withdraw(draft: &mut Draft) {
+    for key in ["eval_dataset", "eval_dataset_split", "max_eval_samples"] {
+        draft.remove(key);
+    }
+    draft.put("test_split_size", 1, "");
+}
+
 /// Fixes the rows that `test_split_size` draws, so that runs with other seeds are comparable.
 pub(super) fn split_once(draft: &mut Draft) -> Result<(), Failure> {
     if draft.written()?.test_split_size.is_some() {

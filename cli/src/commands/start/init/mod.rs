@@ -84,7 +84,8 @@ use crate::recipe::{Changes, Listings, RecipeOnDisk, ResolvedRecipe, SetArgs, ab
 /// nobody presses Enter within 30 seconds.
 ///
 /// `max_length` is measured on the first 5,000 rows, and also covers the questions and answers of
-/// `--set eval_tasks=FILE`. `eval_steps` keeps evaluations near a tenth of the time of training, but
+/// `--set eval_tasks=FILE`. Plain text that can be longer is cut into blocks.
+/// `eval_steps` keeps evaluations near a tenth of the time of training, but
 /// gives at least three, unless streamed blocks slow their answers. LoRA is preferred, and QLoRA is chosen if it more than doubles the number of
 /// GPUs that can run the job. A micro-batch has several rows only if it leaves a margin on every GPU
 /// that one row fits. The recipe gets `activation_offloading` if more GPUs then take it, and
@@ -166,7 +167,7 @@ impl Init {
         let listings = Listings::default();
         let continued = adapter::named_as_model(context, &draft)?;
         // Each answer starts over with its flags, so those flags alone give the same recipe.
-        let (mut disk, planned, rows) = loop {
+        let (mut disk, planned, mut rows) = loop {
             if let Some(name) = &continued {
                 adapter::continue_from(&mut draft, name);
             }
@@ -207,8 +208,19 @@ impl Init {
                 }
             }
         };
-        let rows_per_step = schedule::rows_per_step(rows.trained / schedule::pace(&rows));
-        let fitted = run::describe(&mut draft, &planned.spec, &target, &rows, rows_per_step)?;
+        let fit = |draft: &mut Draft, rows: &rows::Rows| {
+            let rows_per_step = schedule::rows_per_step(rows.trained / schedule::pace(rows));
+            run::describe(draft, &planned.spec, &target, rows, rows_per_step)
+        };
+        let unfitted = draft.clone();
+        let mut fitted = fit(&mut draft, &rows)?;
+        // Only now is it known how many tokens the GPUs hold.
+        let length = draft.recipe()?.data.max_length as u64;
+        if let Some(texts) = rows.texts.filter(|_| rows.may_exceed(length)) {
+            draft = unfitted;
+            rows = rows.into_blocks((&mut draft, &mut disk), texts, length, output)?;
+            fitted = fit(&mut draft, &rows)?;
+        }
         fitted.wait.iter().for_each(|note| output.note(note));
         held_out::split_once(&mut draft)?;
         if self.sweep {

@@ -4,7 +4,7 @@ use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 
 use fleetune_data::internal::{
-    FileOptions, ImageCounts, Measured, has_running_text, image_folders_of, unquoted_evidence,
+    FileOptions, ImageCounts, Measured, image_folders_of, plain_text_of, unquoted_evidence,
     vision_of,
 };
 use fleetune_data::{DataCheck, ModelFormat, Next, RowFiles, RowPreview, RowReader};
@@ -24,7 +24,7 @@ use super::evaluations::Validation;
 use super::first_rows::measure_first;
 use super::images::ImageUse;
 use super::question::{Flag, Question};
-use super::running_text::{self, Blocks, Documents};
+use super::running_text::{self, BLOCK_TOKENS_MAX, Blocks, Texts};
 use super::table::{COLUMNS_MAX, Table};
 use super::terminal::Terminal;
 use super::{base_model, held_out, labels, raw_data, score, tasks};
@@ -52,6 +52,8 @@ pub(super) struct Rows {
     pub(super) is_measured: bool,
     /// Whether they are blocks of running text, which have any length that the recipe names.
     pub(super) is_in_blocks: bool,
+    /// Present if they are plain text that becomes such blocks instead of being cut off.
+    pub(super) texts: Option<Texts>,
     /// Whether some have more tokens than the model has positions.
     pub(super) exceed_model: bool,
     /// Tokens of the longest measured row, up to the model's context.
@@ -95,6 +97,40 @@ impl Rows {
         }
     }
 
+    /// Returns whether a measured row has more than `length` tokens.
+    fn exceed(&self, length: u64) -> bool {
+        length < self.longest + self.reserve || self.exceed_model
+    }
+
+    /// Returns whether any row can have more.
+    pub(super) fn may_exceed(&self, length: u64) -> bool {
+        self.exceed(length) || !self.is_measured
+    }
+
+    /// Adds the keys that keep all of some `texts`, in blocks of at most `length` tokens.
+    pub(super) fn into_blocks(
+        self,
+        (draft, disk): (&mut Draft, &mut RecipeOnDisk),
+        texts: Texts,
+        length: u64,
+        output: &Output,
+    ) -> Result<Self, Failure> {
+        let mut verb = "can have";
+        if self.exceed(length) {
+            verb = "have";
+            if !texts.are_parts {
+                draft.put("sample_by", "document", "each block of a text counts as a row");
+            }
+        }
+        let blocks = running_text::describe(draft, disk, texts, length)?;
+        output.notice(&Notice::note(format!(
+            "some texts {verb} more than {length} tokens, so all text is learned in blocks of {}; \
+             `--set over_length=truncate` would keep only their beginnings",
+            blocks.length
+        )));
+        Ok(Self { is_counted: self.is_counted, ..Self::of_blocks(blocks, self.columns) })
+    }
+
     /// Adds `max_length`, and what becomes of longer rows if there may be any.
     pub(super) fn describe_length(&self, draft: &mut Draft, length: u64) {
         if self.is_in_blocks {
@@ -117,7 +153,7 @@ impl Rows {
             }
         };
         draft.put("max_length", length, &comment);
-        if length < longest + self.reserve || self.exceed_model || !self.is_measured {
+        if self.may_exceed(length) {
             draft.put("over_length", "truncate", "`drop` leaves longer rows out");
             // Where answers are long, the limit would shorten the prompts of many rows that fit.
             if let Some(answer) = self.answer_tokens
@@ -177,7 +213,7 @@ pub(super) fn describe(
         reader = FileOptions::of(recipe.keys()).for_layout(&prompting.layout).reader()?;
         table = survey(&mut reader, &files, most, output)?;
     }
-    let is_running_text = has_running_text(&reader)
+    let is_running_text = plain_text_of(&reader).is_some_and(|it| it.running.is_some())
         && !draft.is_given(&["sample_by"])
         && recipe.keys().packing != Some(false)
         && recipe.keys().task.unwrap_or_default() == FinetuningTask::Sft
@@ -190,6 +226,7 @@ pub(super) fn describe(
         reader = FileOptions::of(recipe.keys()).for_layout(&prompting.layout).reader()?;
         table = survey(&mut reader, &files, most, output)?;
     }
+    let plain_text = plain_text_of(&reader).cloned();
     let given = recipe.keys();
     let may_guess = given.dataset_columns.is_none()
         && given.prompt_template.is_none()
@@ -231,15 +268,21 @@ pub(super) fn describe(
     notes.extend(describe_layout(draft, disk, planned, &choice, output)?);
     notes.extend(base_model::describe(draft, planned, &table, &choice)?);
     let limit = planned.spec.max_position_embeddings as u64;
-    if given.sample_by == Some(SampleBy::Document)
-        && given.packing != Some(false)
-        && let [text] = table.those(|it| choice.role_of(&it.name) == Role::Text)[..]
-    {
+    if let Some(text) = &plain_text {
+        for it in choice.columns.iter_mut().filter(|it| it.name == "text") {
+            it.reason = format!("{}; {}", it.reason, text.row());
+        }
+        let is_default = given.sample_by.is_none() && text.running.is_none();
+        notes.extend(is_default.then(|| running_text::lines_note(text)));
+    }
+    let texts = match table.those(|it| choice.role_of(&it.name) == Role::Text)[..] {
+        [text] if given.packing != Some(false) => Some(Texts::of(text, plain_text.is_some())),
+        _ => None,
+    };
+    if let Some(texts) = texts.filter(|_| given.sample_by == Some(SampleBy::Document)) {
         notes.extend(reader.into_notes().iter().map(|line| Notice::from_line(line)));
         notes.iter().for_each(|notice| output.notice(notice));
-        let validation = disk.data.validation_split(&recipe)?;
-        let documents = Documents { text, validation, context: limit };
-        let blocks = running_text::describe(draft, disk, documents)?;
+        let blocks = running_text::describe(draft, disk, texts, BLOCK_TOKENS_MAX.min(limit))?;
         return Ok(ControlFlow::Continue(Rows::of_blocks(blocks, choice.columns)));
     }
     let label = choice.answer.as_ref().and_then(Answer::class);
@@ -333,11 +376,15 @@ pub(super) fn describe(
         }
         None => validation_rows,
     };
+    let may_split = images.is_none()
+        && draft.written()?.task.unwrap_or_default() == FinetuningTask::Sft
+        && !draft.is_given(&["over_length", "truncation_mode", "packing_strategy"]);
     Ok(ControlFlow::Continue(Rows {
         trained,
         is_counted: count < COUNTED_MAX,
         is_measured,
         is_in_blocks: false,
+        texts: texts.filter(|_| may_split),
         exceed_model,
         longest,
         // Shorter cells do not help a prompt that its images fill.

@@ -1,8 +1,10 @@
-//! Keys for a book or other running text, which is learned in blocks across the ends of its lines.
+//! Keys for plain text that is learned in blocks: a book across the ends of its lines, or long rows.
 
 use fleetune_data::RowPreview;
 use fleetune_data::internal::limits::PASSAGE_BYTES;
-use fleetune_shared::internal::RecipeKeys;
+use fleetune_data::internal::{FileOptions, PlainText};
+use fleetune_shared::Notice;
+use fleetune_shared::internal::{HasKeys, RecipeKeys};
 
 use super::draft::Draft;
 use super::first_rows::measure_first;
@@ -10,10 +12,10 @@ use super::held_out;
 use super::question::{Candidate, Flag, Question};
 use super::table::{Column, text_of};
 use crate::Failure;
-use crate::recipe::{HeldOutSplit, RecipeOnDisk};
+use crate::recipe::RecipeOnDisk;
 
-/// Tokens of a block. Little text gets shorter ones, so that it still has this many.
-const BLOCK_TOKENS_MAX: u64 = 512;
+/// Tokens of a block of a book. Little text gets shorter ones, so that it still has this many.
+pub(super) const BLOCK_TOKENS_MAX: u64 = 512;
 const BLOCK_TOKENS_MIN: u64 = 128;
 const BLOCKS_MIN: u64 = 200;
 /// Most blocks that are held out.
@@ -42,17 +44,33 @@ pub(super) fn question() -> Question {
     }
 }
 
-/// Documents, and the facts that decide their blocks.
-pub(super) struct Documents<'a> {
-    /// The column that has them.
-    pub(super) text: &'a Column,
-    /// Rows of the data set's own validation split, if it has one.
-    pub(super) validation: Option<HeldOutSplit>,
-    /// Positions of the model.
-    pub(super) context: u64,
+/// Returns the note about a text file whose lines are its rows by default.
+pub(super) fn lines_note(text: &PlainText) -> Notice {
+    Notice::note(format!(
+        "the data is plain text, and {}, so the model learns to stop at its end; for a book, `--set \
+         sample_by=document` learns across lines",
+        text.row()
+    ))
 }
 
-/// Blocks of the documents.
+/// Rows of plain text.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Texts {
+    rows: u64,
+    mean_bytes: usize,
+    /// Whether they are parts of text files, which `sample_by: document` would join.
+    pub(super) are_parts: bool,
+}
+
+impl Texts {
+    pub(super) fn of(column: &Column, are_parts: bool) -> Self {
+        let sampled_bytes: usize = column.filled().map(|cell| text_of(cell).len()).sum();
+        let mean_bytes = (sampled_bytes / column.filled().count().max(1)).max(1);
+        Self { rows: column.cells.max(1), mean_bytes, are_parts }
+    }
+}
+
+/// Blocks of the texts. Short texts share one.
 pub(super) struct Blocks {
     pub(super) trained: u64,
     pub(super) held: u64,
@@ -62,30 +80,42 @@ pub(super) struct Blocks {
     pub(super) first: Vec<RowPreview>,
 }
 
-/// Adds the keys that cut documents into blocks and hold some out.
+/// Adds the keys that cut texts into blocks of at most `longest` tokens, and that hold some out.
 pub(super) fn describe(
     draft: &mut Draft,
     disk: &mut RecipeOnDisk,
-    Documents { text, validation, context }: Documents<'_>,
+    texts: Texts,
+    longest: u64,
 ) -> Result<Blocks, Failure> {
     draft.put("packing", true, "");
     draft.put("packing_strategy", "bfd_split", "cut the text into blocks of max_length");
-    let longest = BLOCK_TOKENS_MAX.min(context);
-    let (tokens, first) = count_tokens(draft, disk, text, longest)?;
-    let mut length = longest;
-    while length / 2 >= BLOCK_TOKENS_MIN && tokens / length < BLOCKS_MIN {
-        length /= 2;
+    let holds_out = !draft.is_given(&held_out::KEYS);
+    if holds_out {
+        held_out::withdraw(draft);
     }
-    let length = draft.written()?.max_length.unwrap_or(length);
+    let recipe = draft.recipe()?;
+    let counts_blocks = FileOptions::of(recipe.keys()).reads_blocks(&recipe.data);
+    let validation = disk.data.validation_split(&recipe)?.filter(|_| holds_out);
+    if !counts_blocks && (validation.is_some() || recipe.keys().eval_dataset.is_some()) {
+        draft.put("over_length", "truncate", "only rows of `eval_dataset`, which are not split");
+    }
+    let (tokens, first) = count_tokens(draft, disk, texts, longest)?;
+    // Shorter blocks may not hold the tasks.
+    let own =
+        if recipe.keys().eval_tasks.is_some() { longest } else { block_tokens(tokens, longest) };
+    let length = draft.written()?.max_length.unwrap_or(own);
     let blocks = tokens.div_ceil(length).max(1);
-    let (mut trained, mut held) = (blocks, HELD_OUT_MAX.min(blocks / 10).max(1));
-    if !draft.is_given(&held_out::KEYS) {
+    let rows = if counts_blocks { blocks.max(texts.rows) } else { texts.rows };
+    let held_rows = HELD_OUT_MAX.min(rows / 10).max(1);
+    let (mut trained, mut held) = (blocks, (held_rows * blocks).div_ceil(rows));
+    if holds_out {
         draft.remove("test_split_size");
         if let Some(split) = validation {
             held_out::of_split(draft, split, u64::MAX, HELD_OUT_MAX);
-        } else if blocks > 2 {
-            draft.put("test_split_size", held, "blocks that are not trained on");
-            trained -= held;
+        } else if rows > 2 {
+            let what = if counts_blocks { "blocks" } else { "rows" };
+            draft.put("test_split_size", held_rows, &format!("{what} that are not trained on"));
+            trained = (blocks - held).max(1);
         } else {
             held = 0;
         }
@@ -93,18 +123,25 @@ pub(super) fn describe(
     Ok(Blocks { trained, held, length, first })
 }
 
-/// Returns the tokens of all documents, from those of the first ones, and the first block.
+/// Halves the `longest` block while a text of so many `tokens` has few.
+fn block_tokens(tokens: u64, longest: u64) -> u64 {
+    let mut length = longest;
+    while length / 2 >= BLOCK_TOKENS_MIN && tokens / length < BLOCKS_MIN {
+        length /= 2;
+    }
+    length
+}
+
+/// Returns the tokens of all texts, from those of the first ones, and the first block.
 fn count_tokens(
     draft: &Draft,
     disk: &mut RecipeOnDisk,
-    text: &Column,
+    Texts { rows, mean_bytes, .. }: Texts,
     block_tokens: u64,
 ) -> Result<(u64, Vec<RowPreview>), Failure> {
-    let sampled_bytes: usize = text.filled().map(|cell| text_of(cell).len()).sum();
-    let mean_bytes = (sampled_bytes / text.filled().count().max(1)).max(1);
-    let measured = ((MEASURED_BYTES / mean_bytes) as u64).clamp(1, text.cells.max(1));
+    let measured = ((MEASURED_BYTES / mean_bytes) as u64).clamp(1, rows);
     disk.file = RecipeKeys { max_length: Some(block_tokens), ..draft.written()? };
     let check = measure_first(disk, measured)?.check;
     let first = check.preview.sequences.into_iter().next().unwrap_or_default();
-    Ok((check.stats.tokens * text.cells / measured, first))
+    Ok((check.stats.tokens * rows / measured, first))
 }

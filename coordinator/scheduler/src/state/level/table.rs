@@ -257,6 +257,17 @@ pub(super) const FOR_AGENTS: &[AgentRule] = &[
         name: "recipe.layer_offloading=in an evaluation",
         applies: fleetune_estimate::internal::has_streamed_estimate,
     },
+    // Older agents would take it for JSON.
+    AgentRule {
+        level: 6,
+        name: "recipe.inputs=text in Markdown",
+        applies: |job| {
+            JobInputs(&job.inputs).of_kind(InputKind::Rows).any(|input| {
+                let name = input.file.name.as_str().to_ascii_lowercase();
+                [".md", ".md.gz", ".md.zst"].iter().any(|ending| name.ends_with(ending))
+            })
+        },
+    },
 ];
 
 /// Returns whether a job has a whole reward model of one of these types.

@@ -56,6 +56,7 @@ fn written_on(
 fn rows_of(tokens: u64) -> Rows {
     Rows {
         is_in_blocks: false,
+        texts: None,
         trained: 1000,
         is_counted: true,
         is_measured: true,

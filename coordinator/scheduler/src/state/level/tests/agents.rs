@@ -250,6 +250,18 @@ fn an_inherited_prompt_format_needs_an_agent_that_reads_it() {
 }
 
 #[test]
+fn rows_in_markdown_need_an_agent_of_level_6() {
+    let level = |(role, name): (InputRole, &str)| {
+        let name = name.to_owned().try_into().unwrap();
+        let file = ArtifactFile { name, blob: BlobHash([1; 32]), bytes: ByteSize(1) };
+        let spec = JobSpec { inputs: vec![Input { role, file }], ..job("") };
+        Addition::level_of(Addition::in_job(&spec))
+    };
+    let (data, model) = (InputRole::Data, InputRole::Model);
+    assert_eq!([(data, "0/0/a.MD"), (data, "0/0/a.txt"), (model, "a.md")].map(level), [6, 1, 1]);
+}
+
+#[test]
 fn the_format_of_a_newer_result_needs_an_agent_of_its_level() {
     let hashes = fleetune_shared::internal::TRAINED_PROMPTS_FILE;
     let level = |role: InputRole, names: &[&str]| {
