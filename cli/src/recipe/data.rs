@@ -5,7 +5,9 @@ use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
-use fleetune_data::internal::{FileOptions, layout_warning, needs_image_folder};
+use fleetune_data::internal::{
+    FileOptions, PlainText, layout_warning, needs_image_folder, plain_text_of,
+};
 use fleetune_data::{
     ClassNames, DataFolder, Request, RowFiles, Selection, Subset, Wanted, class_names,
     is_data_file, joined_with, released_files, select_with, temporary_slices,
@@ -39,6 +41,8 @@ pub(crate) struct DataSets {
     found: Mutex<HashMap<Key, Selection>>,
     /// Commits of the sets that were found on the hub.
     commits: Mutex<HashMap<String, String>>,
+    /// Plain text that was read for a slice or a joined file. Those copies do not show it.
+    copied_text: Mutex<Option<PlainText>>,
     /// Folders with the rows of jobs and stages, by the names in the recipe.
     pub(super) generated: HashMap<String, PathBuf>,
 }
@@ -80,6 +84,7 @@ impl DataSets {
             listings: Listings::default(),
             found: Mutex::default(),
             commits: Mutex::default(),
+            copied_text: Mutex::default(),
             generated: HashMap::new(),
         }
     }
@@ -200,7 +205,7 @@ impl DataSets {
         )?;
         let mut reader = options.reader()?;
         let file = joined_with(&mut reader, &found.files, &slices_folder())?;
-        self.show_notes(reader);
+        self.finish_reading(reader);
         Ok(file)
     }
 
@@ -215,7 +220,15 @@ impl DataSets {
         Ok(self.find(name, config, Wanted::Split(own.unwrap_or(split).to_owned()), options)?.files)
     }
 
-    fn show_notes(&self, reader: RowFiles) {
+    /// Returns how plain text was read for the copies of rows so far.
+    pub(crate) fn copied_text(&self) -> Option<PlainText> {
+        self.copied_text.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Shows the notes of a reader that has made copies, and remembers its plain text.
+    fn finish_reading(&self, reader: RowFiles) {
+        let mut text = self.copied_text.lock().unwrap_or_else(PoisonError::into_inner);
+        *text = PlainText::of_both(text.take(), plain_text_of(&reader).cloned());
         reader.into_notes().iter().for_each(|note| self.output.notice(&Notice::from_line(note)));
     }
 
@@ -401,7 +414,7 @@ impl DataSets {
             let notes = notes(name, &selection)
                 .skip(usize::from(is_named || is_listed || self.generated.contains_key(name)));
             notes.for_each(|notice| self.output.notice(&notice));
-            self.show_notes(reader);
+            self.finish_reading(reader);
         }
         found.insert(key, selection.clone());
         Ok(selection)

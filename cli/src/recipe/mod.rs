@@ -36,6 +36,7 @@ mod reward_models;
 mod rpo_alpha;
 mod stored;
 mod text;
+mod text_reading;
 mod trained_base;
 mod uploads;
 
@@ -65,5 +66,6 @@ pub(crate) use resolved::ResolvedRecipe;
 pub(crate) use reward_models::{ON_SAME_BASE, RewardModels, WITH_TASK_REWARD};
 pub(crate) use rpo_alpha::{confine_rpo_alpha, drop_idle_rpo_alpha};
 pub(crate) use text::RecipeText;
+pub(crate) use text_reading::TextReading;
 pub(crate) use trained_base::{TrainedBase, weights_of_training};
 pub(crate) use uploads::Uploads;

@@ -1,4 +1,4 @@
-//! How the training of an adapter held its base, for commands that use the adapter.
+//! How the training of an adapter held its base and read its text, for commands that use the adapter.
 
 use std::path::Path;
 
@@ -13,6 +13,7 @@ use super::adapter_origin::recipe_of_adapter;
 use super::folders::path_in;
 use super::names::result_in;
 use super::quantized_training::QuantizedTraining;
+use super::text_reading::TextReading;
 use crate::Failure;
 use crate::context::{Context, block_on_to_the_end};
 use crate::output::sanitize_line;
@@ -61,6 +62,7 @@ pub(crate) struct TrainedBase {
     pub(crate) storage: Option<Quantization>,
     /// Whether it had `layer_offloading`.
     pub(crate) may_stream: bool,
+    pub(crate) text: TextReading,
 }
 
 impl TrainedBase {
@@ -101,8 +103,8 @@ impl TrainedBase {
     }
 
     fn of(recipe: RecipeKeys) -> Self {
-        let may_stream = recipe.layer_offloading == Some(true);
-        Self { storage: QuantizedTraining::of(recipe).map(|it| it.storage), may_stream }
+        let (may_stream, text) = (recipe.layer_offloading == Some(true), TextReading::of(&recipe));
+        Self { storage: QuantizedTraining::of(recipe).map(|it| it.storage), may_stream, text }
     }
 }
 

@@ -20,12 +20,12 @@ pub use crate::tasks::first_rows::limit_notice;
 pub use crate::tasks::images::{task_tokens, tasks_have_images};
 pub use crate::tasks::job::evaluate_with_cache;
 pub use crate::tasks::job_files::{write_no_base_file, write_option_files};
-pub use crate::tasks::options::set_streaming;
 pub use crate::tasks::options::{encoders_of, set_encoders};
 pub use crate::tasks::options::{
     file_options, own_scorers, requested_prompting, set_image_folder, set_likeliest_class,
     set_probability, set_scorers, set_stop,
 };
+pub use crate::tasks::options::{set_streaming, set_text_reading};
 pub use crate::tasks::read::file_options_of;
 pub use crate::tasks::references::check_scorable;
 pub use crate::trained_prompts::TrainedPrompts;

@@ -29,6 +29,7 @@ mod monitoring;
 mod out_of_memory;
 mod owner;
 mod pipelines;
+mod plain_text;
 mod rate;
 mod real_model;
 mod recordings;

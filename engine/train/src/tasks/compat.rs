@@ -178,7 +178,7 @@ impl TaskFile {
     /// # Errors
     /// [`crate::EngineError::input`] with the line of an invalid row.
     pub fn read(path: &Path, limit: usize) -> Result<Self> {
-        let source = Source { path: path.into(), options: Default::default(), limit, drawn: None };
+        let source = Source::new(path, Default::default(), limit);
         let (mut places, mut tasks) = (Vec::new(), Vec::new());
         let notes = source.for_each(read_item, |item| {
             places.push(item.place.clone());

@@ -144,6 +144,11 @@ impl Encoded {
     /// Refuses a task that is too long. A format that shortens prompts leaves it out instead.
     fn beyond_context(item: Item, why: &dyn Display, codec: &TextCodec) -> Result<Self> {
         if codec.format().prompting().layout.shorten_prompts_to.unwrap_or(0) == 0 {
+            if item.plain_text().is_some() {
+                let why =
+                    format!("{why}, or measure it in blocks with `eval --block-tokens COUNT`");
+                return Err(at(&item)(EngineError::input(why)));
+            }
             let mut hint = size_hint(&item, codec.format()).map_err(at(&item))?;
             if item.fewshot.is_some() {
                 hint += "; fewer few-shot examples make it shorter too";
@@ -163,9 +168,11 @@ impl Encoded {
 
     /// Iterates over the texts whose likelihoods are measured, each with its rows.
     pub(super) fn measured(&self) -> impl Iterator<Item = (&Texts, &[TokenRow])> {
-        let own = self.item.texts.as_ref().map(|texts| (texts, &self.rows[..]));
+        // Each block of a long text is a step of the progress.
+        let count = if self.item.block_tokens.is_some() { 1 } else { self.rows.len().max(1) };
+        let own = self.item.texts.iter().cycle().zip(self.rows.chunks(count));
         let classes = self.item.classes.as_ref().map(|it| (&it.texts, &self.class_rows[..]));
-        own.into_iter().chain(classes)
+        own.chain(classes)
     }
 
     /// Returns the tokens of its longest sequence.
@@ -195,6 +202,7 @@ pub(super) fn size_hint(item: &Item, format: &ModelFormat) -> Result<String> {
 fn check_texts(item: &Item, codec: &TextCodec) -> Result<()> {
     match &item.texts {
         None | Some(Texts::Example(_)) => {}
+        Some(Texts::Bare(_)) if item.block_tokens.is_some() => {}
         Some(Texts::Bare(text)) => codec.check_length(text)?,
         Some(Texts::Choices { context, choices, .. }) => {
             for choice in choices {
@@ -225,6 +233,9 @@ fn rows_of(
     spec: &ModelSpec,
 ) -> Result<Vec<TokenRow>> {
     let encoder = encoder_of(codec);
+    if let Some((text, tokens)) = item.plain_text().zip(item.block_tokens) {
+        return Ok(encoder.blocks(text, spec, tokens)?);
+    }
     Ok(match texts {
         Texts::Example(example) => {
             let with_examples = item.fewshot.as_ref().map(|it| it.before_row(example));

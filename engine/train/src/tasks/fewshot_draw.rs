@@ -44,7 +44,7 @@ pub fn draw_examples(
     let (mut draw, latest) = (Draw::new(count), RefCell::new(Row::new()));
     for path in training {
         let options = of_file.clone();
-        let source = Source { path: path.clone(), options, limit: usize::MAX, drawn: None };
+        let source = Source::new(path, options, usize::MAX);
         let read = |row: &Row| {
             latest.replace(row.clone());
             Item::read(&reader, row, Scoring::default())

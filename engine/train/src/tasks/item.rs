@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use fleetune_data::internal::{
     AnswerForm, Fewshot, Grades, PromptId, TaskRow, expected_column, images_of, layout_of_reader,
-    read_task,
+    read_task, text_of_example,
 };
 use fleetune_data::{AskedRow, Example, Markup, Question, Reply, RowReader};
 use fleetune_images::internal::Image;
@@ -98,6 +98,8 @@ pub(super) struct Item {
     pub(super) fewshot: Option<Arc<Fewshot>>,
     /// Whether versions before 0.8.0 wrote these otherwise.
     pub(super) has_corrected_examples: bool,
+    /// Tokens of a block, if it is plain text that is measured in blocks.
+    pub(super) block_tokens: Option<usize>,
     /// Present if an answer is generated.
     pub(super) question: Option<Question>,
     /// Images of the prompt in their order, each with the reference that its saved answer gets.
@@ -275,6 +277,15 @@ impl Item {
         matches!(self.texts, Some(Texts::Bare(_) | Texts::Example(_)))
     }
 
+    /// Returns its text, if that is all that it measures.
+    pub(super) fn plain_text(&self) -> Option<&str> {
+        match self.texts.as_ref().filter(|_| self.question.is_none())? {
+            Texts::Bare(text) => Some(text),
+            Texts::Example(example) => text_of_example(example),
+            Texts::Choices { .. } => None,
+        }
+    }
+
     /// Returns its expected tokens without a tokenizer: one for every two bytes, and 64 for a chat
     /// template.
     pub(super) fn tokens(&self) -> u32 {
@@ -287,7 +298,8 @@ impl Item {
             }
         };
         let asked = self.question.as_ref().map_or(0, Question::text_bytes);
-        u32::try_from(measured.max(asked) / 2 + 64).unwrap_or(u32::MAX)
+        let whole = measured.max(asked) / 2 + 64;
+        u32::try_from(whole.min(self.block_tokens.unwrap_or(whole))).unwrap_or(u32::MAX)
     }
 
     /// Returns [`Self::tokens`] for a model that shortens prompts to `limit` tokens; 0 for none.

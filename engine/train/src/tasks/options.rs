@@ -9,7 +9,8 @@ use fleetune_estimate::internal::StreamingLevel;
 use fleetune_shared::Recipe;
 use fleetune_shared::internal::vision::HasVision;
 use fleetune_shared::internal::{
-    HasKeys, HasScorers, Scorer, ScorerList, ScorerRole, prompting_of_recipe, rewards_in_effect,
+    HasKeys, HasScorers, SampleBy, Scorer, ScorerList, ScorerRole, prompting_of_recipe,
+    rewards_in_effect,
 };
 use fleetune_shared::recipe::{Online, Prompting};
 use serde::{Deserialize, Serialize};
@@ -34,6 +35,12 @@ pub struct EvalOptions {
     /// Whether quotation marks enclose the cells of a CSV file. `None` detects it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub quoting: Option<bool>,
+    /// Part of a file of plain text that is a row. `None` is a line, unless it is a table or JSON.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) sample_by: Option<SampleBy>,
+    /// Tokens of the blocks in which plain text is measured; `None` keeps each row whole.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) block_tokens: Option<usize>,
     /// File of the recipe's `chat_template_path`.
     #[serde(skip)]
     pub template: Option<PathBuf>,
@@ -81,7 +88,17 @@ pub fn file_options(options: &EvalOptions) -> FileOptions {
     let own = options.recipe.as_ref().map(|it| FileOptions::of(it.keys())).unwrap_or_default();
     let image_folder = options.image_folder.clone().or(own.image_folder);
     let encoding = options.encoding.clone();
-    FileOptions { encoding, quoting: options.quoting, image_folder, ..own }
+    let sample_by = options.sample_by.or(own.sample_by);
+    FileOptions { encoding, quoting: options.quoting, sample_by, image_folder, ..own }
+}
+
+/// Sets the part of a text file that is a row, and the tokens of the blocks of plain text.
+pub fn set_text_reading(
+    options: &mut EvalOptions,
+    unit: Option<SampleBy>,
+    block_tokens: Option<usize>,
+) {
+    (options.sample_by, options.block_tokens) = (unit, block_tokens);
 }
 
 /// Gives an evaluation the texts that end its answers, if any are named.

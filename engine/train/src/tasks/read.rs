@@ -31,9 +31,16 @@ pub(super) struct Source {
     pub(super) limit: usize,
     /// Sorted indices of the tasks among them that are measured; `None` for all.
     pub(super) drawn: Option<Vec<u32>>,
+    /// Tokens of the blocks in which plain text is measured.
+    pub(super) block_tokens: Option<usize>,
 }
 
 impl Source {
+    /// Returns the first `limit` tasks of a file, each whole.
+    pub(super) fn new(path: &Path, options: FileOptions, limit: usize) -> Self {
+        Self { path: path.into(), options, limit, drawn: None, block_tokens: None }
+    }
+
     /// Reads each row with `read` and passes it to `take`. Returns notes about the rows that are
     /// left out.
     pub(super) fn for_each(
@@ -54,7 +61,9 @@ impl Source {
                 left_out.entry(why).or_insert((0, row.place)).0 += 1;
             } else if count < self.limit {
                 if self.drawn.as_ref().is_none_or(|it| it.binary_search(&(count as u32)).is_ok()) {
-                    taken = take(Item { place: row.place, hash: hash_of(&row.columns), ..item });
+                    let block_tokens = item.plain_text().and(self.block_tokens);
+                    let (place, hash) = (row.place, hash_of(&row.columns));
+                    taken = take(Item { place, hash, block_tokens, ..item });
                 }
                 count += 1;
             }
@@ -137,7 +146,8 @@ impl TaskSet {
         let of_classes = use_class_names(&mut reader, path)?;
         let limit = options.limit.unwrap_or(usize::MAX);
         let of_file = file_options(options).for_layout(layout_of_reader(&reader));
-        let mut source = Source { path: path.into(), options: of_file, limit, drawn: None };
+        let mut source =
+            Source { block_tokens: options.block_tokens, ..Source::new(path, of_file, limit) };
         if let Some(wanted) = options.sample {
             let mut all = 0;
             let count = |_: Item| {

@@ -134,6 +134,10 @@ impl Eval {
             }
         }
         let (trained, format) = subject.prompting(&client, scratch).await?;
+        if request.has_plain_text(&trained)? {
+            let of_training = Box::pin(subject.text_reading(&client)).await?;
+            request.read_text_like(of_training, &trained)?.iter().for_each(|it| output.notice(it));
+        }
         let rows = request.fit_to_rows(&trained, |text| output.warn(&sanitize_line(text)))?;
         let tasks = TaskSet::preview(&rows, &trained, &request.options)?;
         for note in tasks.notes() {

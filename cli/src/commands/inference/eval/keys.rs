@@ -3,14 +3,21 @@
 use std::num::NonZeroUsize;
 
 use clap::{Args, Command};
+use fleetune_shared::internal::SampleBy;
 use fleetune_shared::recipe::{OneOrMany, Prompting};
-use fleetune_train::internal::{set_image_folder, set_likeliest_class, set_probability, set_stop};
+use fleetune_train::internal::{
+    set_image_folder, set_likeliest_class, set_probability, set_stop, set_text_reading,
+};
 use fleetune_train::tasks::EvalOptions;
 use serde::{Deserialize, Deserializer};
 use serde_json::{Map, Value};
 
 use crate::commands::options::prompt::PromptArgs;
 use crate::limits::NUM_FEWSHOT_MAX;
+use crate::recipe::TextReading;
+
+/// The first token of a block is not predicted.
+const BLOCK_TOKENS_MIN: u32 = 2;
 
 // A doc comment here would replace the command's own help.
 #[derive(Clone, Debug, Default, Args, Deserialize)]
@@ -31,6 +38,15 @@ pub(crate) struct EvalKeys {
     /// the recipe's, or else detected]
     #[arg(long, value_name = "BOOL")]
     quoting: Option<bool>,
+    /// Part of a text file that is a row: line, paragraph or document [default: that of the recipe
+    /// or of the model's training, or else line]
+    #[arg(long, value_name = "UNIT", value_parser = parse_unit)]
+    sample_by: Option<SampleBy>,
+    /// Measure plain text in blocks of this many tokens [default: the `max_length` of a recipe or a
+    /// training that splits texts, or else whole]
+    #[arg(long, value_name = "COUNT")]
+    #[arg(value_parser = clap::value_parser!(u32).range(i64::from(BLOCK_TOKENS_MIN)..))]
+    block_tokens: Option<u32>,
     /// Folder of the images, absolute or relative to the file of the rows [default: the recipe's, or
     /// else that file's]
     #[arg(long, value_name = "FOLDER")]
@@ -90,6 +106,10 @@ fn parse_stop(text: &str) -> Result<String, &'static str> {
     if stop.is_empty() { Err("expected a text, such as '\\n'") } else { Ok(stop) }
 }
 
+fn parse_unit(text: &str) -> Result<SampleBy, &'static str> {
+    serde_json::from_value(text.into()).map_err(|_| "expected line, paragraph or document")
+}
+
 fn one_or_many<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<String>, D::Error> {
     Ok(OneOrMany::deserialize(from)?.to_vec())
 }
@@ -113,6 +133,8 @@ impl EvalKeys {
         if keys.num_fewshot > NUM_FEWSHOT_MAX {
             let count = keys.num_fewshot;
             Err(format!("`num_fewshot` is {count}, expected at most {NUM_FEWSHOT_MAX}"))
+        } else if let Some(count @ ..BLOCK_TOKENS_MIN) = keys.block_tokens {
+            Err(format!("`block_tokens` is {count}, expected at least {BLOCK_TOKENS_MIN}"))
         } else if keys.limit.is_some() && keys.sample.is_some() {
             Err("`limit` and `sample` exclude each other; remove one".into())
         } else if keys.fewshot_data.is_some() && keys.num_fewshot == 0 {
@@ -127,12 +149,19 @@ impl EvalKeys {
         self.format.prompting()
     }
 
+    /// Returns what they say about plain text.
+    pub(super) fn text_reading(&self) -> TextReading {
+        let block_tokens = self.block_tokens.map(|count| count as usize);
+        TextReading { sample_by: self.sample_by, block_tokens }
+    }
+
     /// Sets the options, over those of a recipe.
     pub(super) fn apply(&self, options: &mut EvalOptions) {
         options.encoding = self.encoding.clone().or(options.encoding.take());
         options.quoting = self.quoting.or(options.quoting);
         (options.prompting, options.limit, options.sample) =
             (self.prompting(), self.limit, self.sample);
+        set_text_reading(options, self.sample_by, self.text_reading().block_tokens);
         set_image_folder(options, self.image_folder.as_deref());
         set_likeliest_class(options, self.likeliest_class);
         set_probability(options, self.probability);

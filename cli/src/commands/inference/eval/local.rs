@@ -26,7 +26,7 @@ use crate::commands::inference::storage::{BaseStorage, LocalRun, results_among};
 use crate::context::{Context, block_on_to_the_end};
 use crate::large_model::FleetForm;
 use crate::output::{Mode, Output, Progress, sanitize_line};
-use crate::recipe::{BaseModel, adapter_path, result_in, served_models};
+use crate::recipe::{BaseModel, TextReading, TrainedBase, adapter_path, result_in, served_models};
 
 impl Eval {
     pub(super) fn run_here(
@@ -62,6 +62,11 @@ impl Eval {
         };
         let first = adapters.iter().flatten().next().map(PathBuf::as_path);
         let trained = prompting_over(requested_prompting(&request.options), &model, first)?;
+        if request.has_plain_text(&trained)? {
+            let of_training = first_name.map(|name| text_reading_of(context, &name)).transpose()?;
+            let notices = request.read_text_like(of_training.unwrap_or_default(), &trained)?;
+            notices.iter().for_each(|notice| context.output.notice(notice));
+        }
         let data =
             request.fit_to_rows(&trained, |text| context.output.warn(&sanitize_line(text)))?;
         let EvalRequest { mut options, max_new_tokens, directions, training, .. } = request;
@@ -234,6 +239,22 @@ impl Eval {
         }
         ModelFormat::resolve(&base.path, None, None)?;
         Ok(Some(base.path))
+    }
+}
+
+/// Returns how the training behind `name` has read plain text. The weights are usable without that.
+fn text_reading_of(context: &Context, name: &Path) -> Result<TextReading, Failure> {
+    match TrainedBase::of_name(context, name) {
+        Err(Failure::Error(why)) => {
+            context.output.warn(&sanitize_line(&format!(
+                "it is unknown how the training of {} has read text, which --sample-by and \
+                 --block-tokens can say: {}",
+                name.display(),
+                why.message
+            )));
+            Ok(TextReading::default())
+        }
+        trained => Ok(trained?.text),
     }
 }
 

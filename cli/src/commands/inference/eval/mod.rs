@@ -14,6 +14,7 @@ mod scorers;
 mod several;
 mod stored;
 mod subject;
+mod text;
 
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
@@ -42,8 +43,8 @@ use crate::context::{Context, block_on, block_on_to_the_end};
 use crate::fleet::{Selector, parse_weights};
 use crate::output::{Output, sanitize_line};
 use crate::recipe::{
-    RecipeOnDisk, RewardModels, drop_idle_rpo_alpha, fetch_encoders, judges_of, names_adapter,
-    pin_judges, pinned_scorers,
+    RecipeOnDisk, RewardModels, TextReading, drop_idle_rpo_alpha, fetch_encoders, judges_of,
+    names_adapter, pin_judges, pinned_scorers,
 };
 
 /// Flags that only an evaluation on this machine takes.
@@ -53,7 +54,7 @@ const LOCAL_FLAGS: [&str; 4] = ["model", "adapters", "base", "device"];
 ///
 /// The columns of a row select what is measured. Rows with the columns that the model was trained
 /// on, or with those of any training format, give loss, perplexity and exact match. Rows with
-/// `text` give loss and perplexity.
+/// `text` give loss and perplexity. Plain text is read as in the model's training.
 ///
 /// Rows with `question`, `choices` and `answer` give the share whose most likely choice is the
 /// answer. Rows with `question` and `answer` give the share of completions that equal the answer.
@@ -217,7 +218,7 @@ impl Eval {
             return Err(Failure::usage("with --fleet, --answers needs --wait")
                 .hint("`fleetune answers JOB` shows the answers of an evaluation later"));
         }
-        let (options, mut scoring, training_sets) = match &self.recipe {
+        let (options, mut scoring, training_sets, text) = match &self.recipe {
             Some(path) => self.read_recipe(context, path)?,
             None => Default::default(),
         };
@@ -229,6 +230,7 @@ impl Eval {
         let mut request =
             block_on_to_the_end(EvalRequest::new(context, &self.keys, rows, options))?;
         request.score_with(scoring);
+        request.text_of_recipe = text;
         if self.is_for_fleet() {
             request.options.check_for_fleet()?;
         }
@@ -253,12 +255,12 @@ impl Eval {
         !self.score.is_empty() || self.recipe.is_some()
     }
 
-    /// Returns the options that a recipe gives, its scorers, and its training data if it names any.
+    /// Returns the options that a recipe gives, its scorers, its training data if it names any, and its way with text.
     fn read_recipe(
         &self,
         context: &Context,
         path: &Path,
-    ) -> Result<(EvalOptions, Scoring, Option<TrainingSets>), Failure> {
+    ) -> Result<(EvalOptions, Scoring, Option<TrainingSets>, TextReading), Failure> {
         let mut disk = RecipeOnDisk::read(path)?;
         if let Some(warning) = drop_idle_rpo_alpha(&mut disk.file) {
             context.output.notice(&warning);
@@ -290,7 +292,12 @@ impl Eval {
         let folders = recipe.reward_scorers().iter().filter_map(Scorer::model).map(fetch);
         options.reward_models = folders.collect::<Result<_, _>>()?;
         let training_sets = names_data.then(|| TrainingSets::of_recipe(&recipe, &disk.folder));
-        Ok((options, Scoring::of(&recipe, &disk.folder), training_sets))
+        Ok((
+            options,
+            Scoring::of(&recipe, &disk.folder),
+            training_sets,
+            TextReading::of(&disk.file),
+        ))
     }
 }
 

@@ -31,7 +31,7 @@ use super::scorers::{ScoredTraining, Scoring, drop_unfit_scorers};
 use crate::Failure;
 use crate::commands::submission::Submitter;
 use crate::context::Context;
-use crate::recipe::{InputFile, encoder_inputs, packed_rows};
+use crate::recipe::{InputFile, TextReading, encoder_inputs, packed_rows};
 
 /// Rows and options of an evaluation.
 #[derive(Clone)]
@@ -44,6 +44,8 @@ pub(crate) struct EvalRequest {
     pub(crate) max_new_tokens: usize,
     pub(super) directions: Directions,
     pub(super) training: ScoredTraining,
+    /// What `--recipe` says about plain text.
+    pub(super) text_of_recipe: TextReading,
 }
 
 /// Weights that an evaluation job measures. A stage gets those of its result when it begins.
@@ -85,7 +87,17 @@ impl EvalRequest {
         let max_new_tokens = keys.max_new_tokens.unwrap_or(EVAL_NEW_TOKENS);
         let (keys, directions, training) =
             (keys.clone(), Directions::default(), ScoredTraining::default());
-        Ok(Self { keys, data, examples, options, max_new_tokens, directions, training })
+        let text_of_recipe = TextReading::default();
+        Ok(Self {
+            keys,
+            data,
+            examples,
+            options,
+            max_new_tokens,
+            directions,
+            training,
+            text_of_recipe,
+        })
     }
 
     /// Takes the scorers of a recipe or a training, with their limit of tokens unless the request has one.
@@ -98,14 +110,20 @@ impl EvalRequest {
             (folder, directions, training);
     }
 
-    /// Returns the file with the rows for weights that were asked as `trained`, and draws the examples.
+    /// Returns the file with the rows for weights that were asked as `trained`.
+    pub(super) fn rows_for(&self, trained: &Prompting) -> Result<PathBuf, Failure> {
+        let layout = requested_prompting(&self.options).over(trained).layout;
+        self.data.file_for(&file_options(&self.options).for_layout(&layout))
+    }
+
+    /// Returns the same, and draws the examples.
     /// Scorers of an earlier stage stay only if they can score that file; `warn` hears of the others.
     pub(crate) fn fit_to_rows(
         &mut self,
         trained: &Prompting,
         warn: impl FnOnce(&str),
     ) -> Result<PathBuf, Failure> {
-        let rows = self.data.file_for(&requested_prompting(&self.options).over(trained).layout)?;
+        let rows = self.rows_for(trained)?;
         if self.training.is_earlier
             && let Some(warning) = drop_unfit_scorers(&mut self.options, &rows, trained)
         {

@@ -2,8 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use fleetune_data::internal::FileOptions;
-use fleetune_shared::recipe::RowLayout;
+use fleetune_data::internal::{FileOptions, PlainText, plain_text_in};
 
 use crate::Failure;
 use crate::context::Context;
@@ -15,6 +14,8 @@ pub(super) struct Rows {
     options: FileOptions,
     /// File with the rows, as a model without a layout reads them.
     pub(super) file: PathBuf,
+    /// Present if they come from files of plain text.
+    pub(super) text: Option<PlainText>,
 }
 
 impl Rows {
@@ -26,15 +27,15 @@ impl Rows {
         let mut sets = DataSets::new(folder, context.output);
         Box::pin(sets.fetch(context, &name.to_string_lossy())).await?;
         let file = sets.held_out(name, &options)?;
-        Ok(Self { name: name.to_owned(), sets, options, file })
+        let text = sets.copied_text().or(plain_text_in(&file, &options)?);
+        Ok(Self { name: name.to_owned(), sets, options, file, text })
     }
 
-    /// Returns the file for a model with this layout, which decides what a slice has as images.
-    pub(super) fn file_for(&self, layout: &RowLayout) -> Result<PathBuf, Failure> {
-        let options = self.options.for_layout(layout);
-        if options == self.options || !self.file.starts_with(slices_folder()) {
+    /// Returns the file for the options of a model. They decide what a copy has as images and as rows of text.
+    pub(super) fn file_for(&self, options: &FileOptions) -> Result<PathBuf, Failure> {
+        if *options == self.options || !self.file.starts_with(slices_folder()) {
             return Ok(self.file.clone());
         }
-        self.sets.held_out(&self.name, &options)
+        self.sets.held_out(&self.name, options)
     }
 }

@@ -330,8 +330,8 @@ mod tests {
         let sent = without_scorers(&Recipe::read(keys).unwrap()).unwrap();
         assert_eq!(sent.keys().split_seed, None);
         for key in Key::all().filter(|key| key.level() > 3) {
-            // An evaluation gets its images in packs, reads text by lines, decodes greedily, and
-            // neither makes rows nor trains. Its estimate lets it stream.
+            // An evaluation gets its images in packs, has its own option for text, decodes greedily,
+            // and neither makes rows nor trains. Its estimate lets it stream.
             let is_unread = key.has(Fact::HoldsOut)
                 || key.has(Fact::Ranks)
                 || ["image_folder", "sample_by", "eval_do_sample", "prefix_tokens"]

@@ -17,7 +17,7 @@ use crate::Failure;
 use crate::commands::options::storage::StorageArg;
 use crate::context::{Context, block_on_to_the_end};
 use crate::fleet::JobWeights;
-use crate::recipe::{InputFile, ModelForJob, TrainedBase, recipe_of};
+use crate::recipe::{InputFile, ModelForJob, TextReading, TrainedBase, recipe_of};
 
 pub(super) enum Subject {
     /// A result or a checkpoint that the fleet stores.
@@ -33,6 +33,7 @@ pub(super) struct NamedModel {
     /// `None` for the usual storage of its files.
     quantization: Option<Quantization>,
     may_stream: bool,
+    text: TextReading,
 }
 
 impl Subject {
@@ -53,8 +54,8 @@ impl Subject {
         };
         let quantization =
             storage.unwrap_or(StorageArg::AsTrained).on(Device::Cuda, trained.storage);
-        let (name, may_stream) = (name.into(), trained.may_stream);
-        Ok(Self::Named(Box::new(NamedModel { name, model, spec, quantization, may_stream })))
+        let (name, TrainedBase { may_stream, text, .. }) = (name.into(), trained);
+        Ok(Self::Named(Box::new(NamedModel { name, model, spec, quantization, may_stream, text })))
     }
 
     pub(super) fn stored(&self) -> Option<&JobWeights> {
@@ -150,6 +151,14 @@ impl Subject {
         std::fs::write(&path, json!(prompting).to_string())
             .map_err(|it| Failure::io(&path, &it))?;
         Ok((prompting, Some(InputFile::new(role, path, None)?)))
+    }
+
+    /// Returns how its training has read plain text.
+    pub(super) async fn text_reading(&self, client: &Client) -> Result<TextReading, Failure> {
+        match self {
+            Self::Stored(weights) => Ok(TrainedBase::of_job(client, &weights.job).await?.text),
+            Self::Named(it) => Ok(it.text),
+        }
     }
 
     /// Returns its tower, with the settings for images that it has saved.

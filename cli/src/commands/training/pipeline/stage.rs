@@ -16,7 +16,7 @@ use super::file::refused;
 use super::references::stage_of_rows;
 use crate::Failure;
 use crate::commands::inference::eval::Scoring;
-use crate::recipe::{ResolvedRecipe, WITH_TASK_REWARD};
+use crate::recipe::{ResolvedRecipe, TextReading, WITH_TASK_REWARD};
 
 pub(super) struct PlannedStage {
     /// Its name in the file. An evaluation of several trials or bases makes a stage for each.
@@ -93,7 +93,8 @@ impl StageResult {
     pub(super) fn is_evaluated_like(&self, other: &Self) -> bool {
         let [own, others] = [self, other].map(|it| {
             let Scoring { scorers, max_new_tokens, .. } = &it.scoring;
-            (it.kind, scorers.entries(), max_new_tokens, &it.training_files)
+            let text = TextReading::of(it.recipe.keys());
+            (it.kind, scorers.entries(), max_new_tokens, &it.training_files, text)
         });
         self.has_base_of(other) && own == others
     }

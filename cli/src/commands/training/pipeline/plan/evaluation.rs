@@ -22,7 +22,7 @@ use super::{Planned, Planner, new_folder};
 use crate::Failure;
 use crate::commands::inference::eval::{EvalRequest, EvalWeights, Scoring, names_of};
 use crate::context::Context;
-use crate::recipe::{InputFile, fetch_encoders};
+use crate::recipe::{InputFile, TextReading, fetch_encoders};
 
 /// One job of an evaluation stage.
 struct Part<'a> {
@@ -141,6 +141,11 @@ impl<'a> Planner<'a, '_> {
         request.score_with(self.scoring(&of.scoring)?);
         let of_training = || (of.training_files.clone(), of.training_file_options.clone());
         request.examples.get_or_insert_with(of_training);
+        if request.has_plain_text(&of.prompting)? {
+            let notices =
+                request.read_text_like(TextReading::of(of.recipe.keys()), &of.prompting)?;
+            notices.iter().for_each(|notice| self.output.notice(notice));
+        }
         let rows = request.fit_to_rows(&of.prompting, |warning| self.warn(warning))?;
         let scratch = new_folder(self.scratch)?;
         if is_base && !ask_base(of, (&rows, &scratch), &mut request)? {

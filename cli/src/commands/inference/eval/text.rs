@@ -1,0 +1,101 @@
+//! Plain text among the rows, which is read as the training has read its own.
+//!
+//! Flags come first, then `--recipe`, then the training of the model. What the last two say becomes an
+//! option only where it changes the rows, so that other evaluations stay equal to earlier ones.
+
+use std::path::Path;
+
+use fleetune_data::internal::{PlainText, TaskRow, read_task, text_of_example};
+use fleetune_data::{Next, RowReader};
+use fleetune_shared::Notice;
+use fleetune_shared::internal::SampleBy;
+use fleetune_shared::recipe::Prompting;
+use fleetune_train::internal::{file_options, requested_prompting, set_text_reading};
+use serde_json::{Map, Value};
+
+use super::EvalRequest;
+use crate::Failure;
+use crate::recipe::TextReading;
+
+/// Tokens that a text can have beyond its bytes: BOS, EOS and a leading space.
+const ADDED_TOKENS_MAX: usize = 3;
+
+impl EvalRequest {
+    /// Returns whether the rows begin with plain text, for weights that were asked as `trained`.
+    pub(crate) fn has_plain_text(&self, trained: &Prompting) -> Result<bool, Failure> {
+        let is_text = |bytes: Option<usize>| Some(bytes.is_some());
+        Ok(self.data.text.is_some() || self.judge_texts(&self.data.file, trained, is_text)?)
+    }
+
+    /// Sets how plain text is read, and returns what the user must know of that.
+    pub(crate) fn read_text_like(
+        &mut self,
+        of_training: TextReading,
+        trained: &Prompting,
+    ) -> Result<Vec<Notice>, Failure> {
+        let (given, inherited) = (self.keys.text_reading(), self.text_of_recipe.over(of_training));
+        let mut notices = Vec::new();
+        let mut unit = given.sample_by;
+        if let Some(text) = self.data.text.as_ref().filter(|_| unit.is_none()) {
+            unit = inherited.sample_by.filter(|it| *it != SampleBy::Line);
+            notices.push(unit_notice(text, inherited.sample_by));
+        }
+        set_text_reading(&mut self.options, unit, given.block_tokens);
+        let (None, Some(tokens)) = (given.block_tokens, inherited.block_tokens) else {
+            return Ok(notices);
+        };
+        let may_exceed =
+            |bytes: Option<usize>| (bytes? + ADDED_TOKENS_MAX > tokens).then_some(true);
+        if self.judge_texts(&self.rows_for(trained)?, trained, may_exceed)? {
+            set_text_reading(&mut self.options, unit, Some(tokens));
+            notices.push(Notice::note(format!(
+                "plain text is measured in blocks of up to {tokens} tokens, as in training; \
+                 `--block-tokens` sets another size"
+            )));
+        }
+        Ok(notices)
+    }
+
+    /// Passes the bytes of each row's plain text to `judge` until that has a verdict; `false` without one.
+    fn judge_texts(
+        &self,
+        file: &Path,
+        trained: &Prompting,
+        judge: impl Fn(Option<usize>) -> Option<bool>,
+    ) -> Result<bool, Failure> {
+        let prompting = requested_prompting(&self.options).over(trained);
+        let reader = RowReader::new(&prompting, true)?;
+        let mut files = file_options(&self.options).for_layout(&prompting.layout).reader()?;
+        let mut verdict = None;
+        files.for_each_row(file, |row| {
+            verdict = judge(text_bytes(&reader, &row.columns));
+            Ok(if verdict.is_some() { Next::Stop } else { Next::Row })
+        })?;
+        Ok(verdict == Some(true))
+    }
+}
+
+/// Returns the length of a row that is plain text. The evaluation itself reports an invalid row.
+fn text_bytes(reader: &RowReader, row: &Map<String, Value>) -> Option<usize> {
+    match read_task(reader, row).ok()? {
+        TaskRow::Text(cell, _) => cell.as_str().map(str::len),
+        TaskRow::Asked(asked, _) => text_of_example(asked.example.as_ref()?).map(str::len),
+        TaskRow::Unasked => None,
+    }
+}
+
+/// Says what a row of a text file is if no flag names that.
+fn unit_notice(text: &PlainText, inherited: Option<SampleBy>) -> Notice {
+    match inherited {
+        Some(unit) => Notice::note(format!(
+            "the data is plain text, and {}, as in training; `--sample-by` sets another unit",
+            PlainText { unit, running: None }.row()
+        )),
+        None => text.warning("--sample-by").unwrap_or_else(|| {
+            let row = text.row();
+            Notice::note(format!(
+                "the data is plain text, and {row}; `--sample-by` sets another unit"
+            ))
+        }),
+    }
+}

@@ -1,0 +1,121 @@
+//! Plain text from `init` to `eval`, and OpenAI's pairs: nothing is cut off or misread.
+
+use std::fs;
+
+use fleetune_tests::Sandbox;
+use serde_json::{Value, json};
+
+use crate::PROGRAM;
+use crate::small_model::small_model;
+use crate::sweeps::commands::Lab;
+
+fn init_line(data: &str) -> String {
+    format!("init {} {data} --vram 8GiB --force --set dtype=float32", small_model().display())
+}
+
+fn init(lab: &Lab, data: &str) -> Value {
+    lab.json(&init_line(data))["recipe"].clone()
+}
+
+fn document(ship: usize) -> String {
+    (0..40).map(|day| format!("Ship {ship} left on day {day}. ")).collect::<String>() + "A zebra."
+}
+
+fn json_lines(rows: impl Iterator<Item = Value>) -> String {
+    rows.map(|row| format!("{row}\n")).collect()
+}
+
+#[test]
+#[ignore = "slow"]
+fn init_keeps_the_ends_of_long_texts() {
+    let lab = Lab(Sandbox::new(PROGRAM));
+    lab.write("ships.jsonl", &json_lines((0..4).map(|n| json!({"body": document(n)}))));
+    lab.write("ships.txt", &(0..4).map(|n| document(n) + "\n").collect::<String>());
+    for (data, unit) in [("ships.jsonl", json!("document")), ("ships.txt", Value::Null)] {
+        let recipe = init(&lab, &format!("{data} --set max_length=64"));
+        assert_eq!([&recipe["sample_by"], &recipe["over_length"]], [&unit, &Value::Null]);
+        lab.run("data check recipe.yaml --rows 99", 0, "zebra");
+        lab.run(&format!("train recipe.yaml --set max_steps=1 --out {data}.out"), 0, "eval_loss");
+    }
+    let cut = init(&lab, "ships.jsonl --set max_length=64 --set over_length=truncate");
+    assert_eq!(cut["packing"], Value::Null);
+
+    let short = |rows| (0..rows).map(|n| json!({"text": format!("Day {n}.")}));
+    lab.write("short.jsonl", &json_lines(short(9)));
+    assert_eq!(init(&lab, "short.jsonl")["packing"], Value::Null);
+    // The long text is beyond the rows that are measured.
+    lab.write("late.jsonl", &json_lines(short(5000).chain([json!({"text": document(0)})])));
+    assert_eq!(init(&lab, "late.jsonl")["packing_strategy"], "bfd_split");
+}
+
+#[test]
+#[ignore = "slow"]
+fn init_says_what_a_row_of_text_is_and_finds_pairs() {
+    let lab = Lab(Sandbox::new(PROGRAM));
+    lab.write("jokes.txt", &(0..9).map(|n| format!("It is joke {n}.\n")).collect::<String>());
+    lab.run(&init_line("jokes.txt"), 0, "each line is a row, so");
+    fs::create_dir(lab.0.folder().join("pages")).unwrap();
+    for name in ["README", "ships", "ports"] {
+        lab.write(&format!("pages/{name}.md"), &format!("# All {name}\n\n{}\n", document(1)));
+    }
+    lab.run(&init_line("pages"), 0, "each file is a row");
+    assert!(!lab.run("data check recipe.yaml --rows 99", 0, "All ships\n").contains("README"));
+
+    let turn = |role, text: String| json!([{"role": role, "content": text}]);
+    let pair = |n| {
+        json!({
+            "input": {"messages": turn("user", format!("Why {n}?"))},
+            "preferred_output": turn("assistant", "So.".into()),
+            "non_preferred_output": turn("assistant", "No.".into()),
+        })
+    };
+    lab.write("pairs.jsonl", &json_lines((0..9).map(pair)));
+    let written = lab.json(&init_line("pairs.jsonl"));
+    let roles = Vec::from_iter(written["columns"].as_array().unwrap().iter().map(|it| &it["role"]));
+    assert_eq!(
+        json!([written["recipe"]["task"], roles]),
+        json!(["dpo", ["prompt", "answer", "answer"]])
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn every_evaluation_of_a_chapter_gives_the_loss_of_training() {
+    let mut lab = Lab(Sandbox::new(PROGRAM));
+    lab.0.start_agent("desk", "1GiB");
+    let wrapped = |ship| document(ship).replace(" on ", "\non ");
+    lab.write("book.md", &wrapped(1));
+    fs::create_dir(lab.0.folder().join("chapters")).unwrap();
+    lab.write("chapters/1.txt", &wrapped(2));
+    lab.write("chapters/2.txt", &wrapped(3));
+    lab.write("rows.jsonl", &json_lines((2..4).map(|n| json!({"text": wrapped(n)}))));
+    let keys = json!({
+        "dataset_name": "book.md", "eval_dataset": "chapters", "sample_by": "document",
+        "packing": true, "packing_strategy": "bfd_split", "dtype": "float32",
+    });
+    lab.recipe("book", &keys);
+    let trained = lab.json("train book.yaml --out out")["scores"]["metrics"]["eval_loss"].clone();
+    let is_trained =
+        |loss: &Value| (loss.as_f64().unwrap() - trained.as_f64().unwrap()).abs() < 1e-4;
+    let loss = |line: &str| lab.json(&format!("eval {line}"))[0]["loss"].clone();
+    for data in ["chapters", "rows.jsonl"] {
+        assert!(is_trained(&loss(&format!("out --data {data}"))), "{data}");
+    }
+    assert!(!is_trained(&loss("out --data chapters --sample-by line")));
+
+    let base = format!("{} --data chapters/1.txt", small_model().display());
+    lab.run(&format!("eval {base}"), 0, "`--sample-by document` reads it whole");
+    let by_recipe = loss(&format!("{base} --recipe book.yaml"));
+    assert_eq!(by_recipe, loss(&format!("{base} --sample-by document --block-tokens 64")));
+    assert_ne!(by_recipe, loss(&base));
+    // A table stays one.
+    lab.write("asked.txt", "question\tanswer\nWho?\tWe\n");
+    lab.run("eval out --data asked.txt --max-new-tokens 1", 0, "exact_match");
+
+    let stages = "stages:\n  learn: {recipe: book.yaml}\n  test: {eval: chapters, of: learn}\n";
+    lab.write("both.yaml", stages);
+    lab.run("pipeline both.yaml --wait", 0, "blocks of up to 64 tokens");
+    assert!(is_trained(&lab.json("job show 2")["summary"]["results"]["loss"]));
+    assert!(is_trained(&loss("1 --fleet --wait --data chapters")));
+    assert_eq!(loss("1 --fleet --wait --data chapters/1.txt"), loss("job:1 --data chapters/1.txt"));
+}
