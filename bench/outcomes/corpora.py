@@ -28,6 +28,8 @@ class Files(NamedTuple):
     test: Path
     # The worse answers to the prompts of `test`, for pairs.
     rejected: Path | None = None
+    # Rows that all expect a call, for tool calls. `test` has replies too.
+    calls: Path | None = None
 
 
 def encoding_of(path: Path) -> str:
@@ -236,7 +238,8 @@ def write(corpora: Path, form: str, which: int, folder: Path, is_shuffled: bool 
         common = [row for row in unseen if row["label"] == rows[0]["label"]]
         test = random.Random(0).sample(common, TEST_ROWS * 9 // 10) + unseen[-TEST_ROWS // 10 :]
     if form == "tool calls":
-        test = [row for row in rows if "tool_calls" in row["messages"][1] and row not in trained][-TEST_ROWS:]
+        expected = [row for row in rows if "tool_calls" in row["messages"][1] and row not in trained][-TEST_ROWS:]
+        return Files(training, write_rows(folder / "test.jsonl", test), calls=write_rows(folder / "calls.jsonl", expected))
     if form != "pairs":
         return Files(training, write_rows(folder / "test.jsonl", test))
     chosen, rejected = ([{"instruction": row["instruction"], "output": row[side]} for row in test] for side in ("chosen", "rejected"))
