@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
 use fleetune_data::internal::{
-    FileOptions, PlainText, layout_warning, needs_image_folder, plain_text_of,
+    FileOptions, PlainText, is_markdown, layout_warning, needs_image_folder, plain_text_of,
 };
 use fleetune_data::{
     ClassNames, DataFolder, Request, RowFiles, Selection, Subset, Wanted, class_names,
@@ -266,7 +266,10 @@ impl DataSets {
             self.find(set, data.config.as_deref(), wanted, &FileOptions::of(recipe.keys()))?;
         let mut folder = self.listings.open(&path)?;
         let mut files = Vec::new();
-        for name in trained.left_out.into_iter().filter(|name| is_for_tests(name)) {
+        // Beside other data, a file such as `TESTING.md` describes it.
+        let has_markdown = trained.chosen.iter().any(|name| is_markdown(name));
+        let has_tests = |name: &String| is_for_tests(name) && (has_markdown || !is_markdown(name));
+        for name in trained.left_out.into_iter().filter(has_tests) {
             // The table of a folder of images is none of its files.
             if folder.names().contains(&name) {
                 let path = folder.path(&name)?;

@@ -268,7 +268,8 @@ impl Answers {
             probabilities.extend(record.probability.map(|it| (it, is_right)));
             let texts = if record.kind == Kind::Choice { &mut of_choices } else { &mut of_replies };
             let is_text = record.kind != Kind::Pattern && record.expected_tool_calls.is_none();
-            texts.expect(record.expected.as_deref().map(str::trim).filter(|_| is_text));
+            let is_long = record.spoiled.contains(&Spoiler::OverTokenLimit);
+            texts.expect(record.expected.as_deref().map(str::trim).filter(|_| is_text), is_long);
             if !is_right {
                 texts.add_wrong(record.answer.trim());
             }

@@ -3,7 +3,7 @@
 pub use crate::answers::{index_bytes, scored_values, spoiled_rows};
 pub use crate::baseline::{Baseline, COMMONEST_ANSWER, COPIED_QUESTION};
 pub use crate::contrast::{Contrast, PairedRows};
-pub use crate::labels::MACRO_F1;
+pub use crate::labels::{MACRO_F1, are_labels_beside_long};
 pub use crate::marks::{Marks, Span};
 pub use crate::score::{LabelTable, Rating, Score, Summary, UnknownScore};
 pub use crate::scores::{

@@ -71,8 +71,13 @@ pub struct StrayAnswer {
 /// Returns whether the expected answers of all rows are labels: 2 to 1,000 short lines, with two
 /// rows for each on average.
 pub fn are_labels<'a>(expected: impl IntoIterator<Item = &'a str>) -> bool {
+    are_labels_beside_long(expected.into_iter().map(|text| (text, false)))
+}
+
+/// Returns the same for expected answers, each with whether it exceeds the token limit.
+pub fn are_labels_beside_long<'a>(expected: impl IntoIterator<Item = (&'a str, bool)>) -> bool {
     let mut texts = Texts::default();
-    expected.into_iter().for_each(|text| texts.expect(Some(text.trim())));
+    expected.into_iter().for_each(|(text, is_long)| texts.expect(Some(text.trim()), is_long));
     texts.are_labels()
 }
 
@@ -103,8 +108,12 @@ pub(crate) struct Texts {
 }
 
 impl Texts {
-    /// Adds what a row expects; `None` for a pattern or calls of tools.
-    pub(crate) fn expect(&mut self, text: Option<&str>) {
+    /// Adds what a row expects; `None` for a pattern or calls of tools. A stray text that `is_long` for the token
+    /// limit belongs to no class, and leaves the other rows their labels.
+    pub(crate) fn expect(&mut self, text: Option<&str>, is_long: bool) {
+        if is_long && !text.is_some_and(Classes::can_have) {
+            return;
+        }
         self.rows += 1;
         let is_few = self.labels.len() <= Classes::COUNT_MAX;
         match text.filter(|it| is_few && Classes::can_have(it)) {
@@ -134,7 +143,7 @@ impl Texts {
         let mut counts = BTreeMap::<&String, Counts>::new();
         let (mut confused, mut strays, mut no_label) = (BTreeMap::new(), BTreeMap::new(), 0);
         for (expected, answer, is_right) in rows {
-            let label = &self.labels[&expected];
+            let Some(label) = self.labels.get(&expected) else { continue };
             let own = counts.entry(label).or_default();
             own.support += 1;
             // The expected text is wrong beside a call of a tool.

@@ -108,6 +108,10 @@ fn every_evaluation_of_a_chapter_gives_the_loss_of_training() {
     let by_recipe = loss(&format!("{base} --recipe book.yaml"));
     assert_eq!(by_recipe, loss(&format!("{base} --sample-by document --block-tokens 64")));
     assert_ne!(by_recipe, loss(&base));
+    assert_eq!(
+        loss(&format!("{base} --recipe book.yaml --sample-by line --block-tokens 0")),
+        loss(&base)
+    );
     // A table stays one.
     lab.write("asked.txt", "question\tanswer\nWho?\tWe\n");
     lab.run("eval out --data asked.txt --max-new-tokens 1", 0, "exact_match");

@@ -4,8 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::Cursor;
 use std::path::Path;
 
-use fleetune_analysis::are_labels;
-use fleetune_analysis::internal::{MACRO_F1, SpoiledRows, Spoiler};
+use fleetune_analysis::internal::{MACRO_F1, SpoiledRows, Spoiler, are_labels_beside_long};
 use fleetune_data::internal::RowIds;
 use fleetune_data::{Markup, ModelFormat, Reply};
 use fleetune_estimate::RunDecoders;
@@ -115,12 +114,15 @@ fn require_labels(tasks: &[Encoded], markup: Markup, recipe: &Recipe) -> Result<
         Texts::Choices { choices, answer, .. } => Some(choices[*answer].clone()),
         Texts::Bare(_) | Texts::Example(_) => None,
     };
+    let judged = tasks.iter().filter(|it| it.item.is_judged());
     let mut expected =
-        Vec::from_iter(tasks.iter().filter(|it| it.item.is_judged()).filter_map(of_reply));
+        Vec::from_iter(judged.filter_map(|it| Some((of_reply(it)?, it.tokens_needed.is_some()))));
     if expected.is_empty() {
-        expected.extend(tasks.iter().filter_map(of_choice));
+        expected.extend(tasks.iter().filter_map(of_choice).map(|it| (it, false)));
     }
-    if !selects_by_labels(recipe) || are_labels(expected.iter().map(String::as_str)) {
+    if !selects_by_labels(recipe)
+        || are_labels_beside_long(expected.iter().map(|it| (it.0.as_str(), it.1)))
+    {
         return Ok(());
     }
     Err(EngineError::input(format!(

@@ -92,13 +92,13 @@ pub fn file_options(options: &EvalOptions) -> FileOptions {
     FileOptions { encoding, quoting: options.quoting, sample_by, image_folder, ..own }
 }
 
-/// Sets the part of a text file that is a row, and the tokens of the blocks of plain text.
+/// Sets the part of a text file that is a row, and the tokens of the blocks of plain text; 0 keeps rows whole.
 pub fn set_text_reading(
     options: &mut EvalOptions,
     unit: Option<SampleBy>,
     block_tokens: Option<usize>,
 ) {
-    (options.sample_by, options.block_tokens) = (unit, block_tokens);
+    (options.sample_by, options.block_tokens) = (unit, block_tokens.filter(|it| *it > 0));
 }
 
 /// Gives an evaluation the texts that end its answers, if any are named.

@@ -62,6 +62,14 @@ impl Evaluated {
 }
 
 #[test]
+fn a_stray_long_answer_leaves_the_other_rows_their_labels() {
+    let rows = ["Yes", "No", "Yes", "No", &"It depends.\n".repeat(12)].map(taught);
+    let evaluated = Evaluated::of(None, &rows, json!({}));
+    assert_eq!(evaluated.score("macro_f1"), Some(0.0));
+    evaluated.says("rows that expect more than");
+}
+
+#[test]
 fn a_long_answer_counts_as_wrong_in_training_and_in_an_evaluation() {
     let rows = [taught("Yes"), taught(&"No, ".repeat(12))];
     let (_learned, learned) = file("rows.jsonl", &lines(&rows[..1]));

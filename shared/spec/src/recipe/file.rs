@@ -103,7 +103,7 @@ pub struct RecipeKeys {
     /// without quoting.
     #[since("0.5.0")]
     pub dataset_quoting: Option<bool>,
-    /// Part of a `.txt` file that is a row, as in `datasets`. [Running text](data-formats.md#running-text)
+    /// Part of a `.txt` or `.md` file that is a row, as in `datasets`. [Running text](data-formats.md#running-text)
     /// needs `document`. Default `line`, unless the file is a table or JSON.
     #[since("0.7.0")]
     pub sample_by: Option<SampleBy>,
@@ -645,8 +645,8 @@ pub struct RecipeKeys {
     /// `initial_eval_reward`. The best model is chosen among later evaluations.
     pub eval_on_start: Option<bool>,
     /// Measure all that [the check of the result](evaluation.md#the-check-of-a-result) reads. The run
-    /// evaluates before its first step, and answers ten prompts before that step and at its end,
-    /// unless it scores answers anyway. Default false; `init` sets it.
+    /// evaluates before its first step, and answers ten prompts before that step and up to thirty at its
+    /// end, unless it scores answers anyway. Default false; `init` sets it.
     #[since("0.7.0")]
     pub check_result: Option<bool>,
     /// Rows that each evaluation also measures as `fleetune eval` does, such as questions with

@@ -17,7 +17,7 @@ use crate::limits::NUM_FEWSHOT_MAX;
 use crate::recipe::TextReading;
 
 /// The first token of a block is not predicted.
-const BLOCK_TOKENS_MIN: u32 = 2;
+const BLOCK_OF_ONE: &str = "expected at least 2, or 0 for whole rows";
 
 // A doc comment here would replace the command's own help.
 #[derive(Clone, Debug, Default, Args, Deserialize)]
@@ -42,10 +42,9 @@ pub(crate) struct EvalKeys {
     /// or of the model's training, or else line]
     #[arg(long, value_name = "UNIT", value_parser = parse_unit)]
     sample_by: Option<SampleBy>,
-    /// Measure plain text in blocks of this many tokens [default: the `max_length` of a recipe or a
-    /// training that splits texts, or else whole]
-    #[arg(long, value_name = "COUNT")]
-    #[arg(value_parser = clap::value_parser!(u32).range(i64::from(BLOCK_TOKENS_MIN)..))]
+    /// Measure plain text in blocks of this many tokens, or with 0 whole [default: the `max_length` of
+    /// a recipe or a training that splits texts, or else 0]
+    #[arg(long, value_name = "COUNT", value_parser = parse_block_tokens)]
     block_tokens: Option<u32>,
     /// Folder of the images, absolute or relative to the file of the rows [default: the recipe's, or
     /// else that file's]
@@ -110,6 +109,10 @@ fn parse_unit(text: &str) -> Result<SampleBy, &'static str> {
     serde_json::from_value(text.into()).map_err(|_| "expected line, paragraph or document")
 }
 
+fn parse_block_tokens(text: &str) -> Result<u32, &'static str> {
+    text.parse().ok().filter(|count| *count != 1).ok_or(BLOCK_OF_ONE)
+}
+
 fn one_or_many<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<String>, D::Error> {
     Ok(OneOrMany::deserialize(from)?.to_vec())
 }
@@ -133,8 +136,8 @@ impl EvalKeys {
         if keys.num_fewshot > NUM_FEWSHOT_MAX {
             let count = keys.num_fewshot;
             Err(format!("`num_fewshot` is {count}, expected at most {NUM_FEWSHOT_MAX}"))
-        } else if let Some(count @ ..BLOCK_TOKENS_MIN) = keys.block_tokens {
-            Err(format!("`block_tokens` is {count}, expected at least {BLOCK_TOKENS_MIN}"))
+        } else if keys.block_tokens == Some(1) {
+            Err(format!("`block_tokens` is 1, {BLOCK_OF_ONE}"))
         } else if keys.limit.is_some() && keys.sample.is_some() {
             Err("`limit` and `sample` exclude each other; remove one".into())
         } else if keys.fewshot_data.is_some() && keys.num_fewshot == 0 {
