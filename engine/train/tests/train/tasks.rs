@@ -258,7 +258,9 @@ fn a_result_shortens_long_prompts_and_leaves_out_what_stays_too_long() {
         scores.add(&mut model, &task, &Settings::default()).unwrap();
     }
     assert!(scores.values().is_empty());
-    assert!(measure("tasks.jsonl", &text).unwrap_err().contains("set `shorten_prompts_to`"));
+    assert!(measure("tasks.jsonl", &text).unwrap_err().contains("`eval --block-tokens COUNT`"));
+    let asked = row(&long, "Yes").to_string();
+    assert!(measure("tasks.jsonl", &asked).unwrap_err().contains("set `shorten_prompts_to`"));
 }
 
 #[test]
