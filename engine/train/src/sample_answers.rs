@@ -216,7 +216,7 @@ impl SampleAnswers {
             ("row", json!(index + 1)),
             ("kind", json!(fleetune_analysis::Kind::Answer)),
             ("question", json!(shown)),
-            ("correct", json!(correct.filter(|_| !is_trained))),
+            ("correct", json!(null)),
             ("expected", json!(wanted)),
         ]);
         record["prompt"] = json!(shown);
@@ -225,9 +225,12 @@ impl SampleAnswers {
         if has_calls {
             record["expected_tool_calls"] = json!(expected.tool_calls());
         }
+        // With `correct`, `answers` would list only the wrong ones, and score rows that were trained on.
+        if let Some(correct) = correct {
+            record["sample_correct"] = json!(correct);
+        }
         if *is_trained {
-            // No score may count a row that the model can have memorised.
-            (record["trained"], record["trained_correct"]) = (json!(true), json!(correct));
+            record["trained"] = json!(true);
         }
         if asked.is_text {
             record["continues_text"] = json!(true);

@@ -24,8 +24,8 @@ pub(super) struct Record {
     pub(super) continues_text: bool,
     /// Whether the run has trained on the row.
     trained: bool,
-    /// The verdict of such a row, which no score counts.
-    trained_correct: Option<bool>,
+    /// The verdict of a sample answer, which only the check counts.
+    sample_correct: Option<bool>,
 }
 
 impl Record {
@@ -52,16 +52,16 @@ impl Kept {
         for (number, line) in (1..).zip(whole) {
             let damaged = |_| format!("line {number} is damaged");
             let mut record: Record = serde_json::from_slice(line).map_err(damaged)?;
-            if !record.trained {
-                lines.extend_from_slice(line);
-            } else if with_trained {
+            if record.trained && !with_trained {
+                continue;
+            } else if record.sample_correct.is_some() {
                 let mut judged: Map<String, Value> =
                     serde_json::from_slice(line).map_err(damaged)?;
-                record.correct = record.trained_correct;
+                record.correct = record.sample_correct;
                 judged.insert("correct".into(), record.correct.into());
                 lines.extend(format!("{}\n", Value::from(judged)).bytes());
             } else {
-                continue;
+                lines.extend_from_slice(line);
             }
             replies.extend(record.ended.is_some().then_some(record));
         }

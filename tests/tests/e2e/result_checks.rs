@@ -105,17 +105,11 @@ fn sample_answers_are_judged_where_rows_expect_a_call_a_label_or_json() {
     ] {
         let warning = check["warnings"][0].as_str().unwrap();
         assert!(warning.contains("no better than") && warning.contains(score), "{check}");
-        let wrong = lines
-            .iter()
-            .filter(|it| it["correct"] == false || it["trained_correct"] == false)
-            .count();
+        let wrong = lines.iter().filter(|it| it["sample_correct"] == false).count();
         // The first ten answers may settle it.
         assert!((judged / 3 - 1..=judged + 1).contains(&wrong), "{score}: {wrong}");
-        assert!(
-            lines[5]["trained"].is_null()
-                && lines[6]["trained"] == true
-                && lines[6]["correct"].is_null()
-        );
+        assert!(lines[5]["trained"].is_null() && lines[6]["trained"] == true);
+        assert!(lines.iter().all(|it| it["correct"].is_null()));
     }
 }
 

@@ -216,8 +216,8 @@ A line of `answers.jsonl` or of `eval --answers` has these keys.
     `emptied_by_stop`, `stop_in_expected` or `over_token_limit`.
 - `probability`: With `--probability`, the product of the probabilities of the completion's tokens.
 - `continues_text`: Only `true`, for a sample answer that continues a text, and so need not end.
-- `trained`, `trained_correct`: For a sample answer to a row that the run has trained on, `true` and
-    the verdict, which no score counts.
+- `sample_correct`: The verdict of a sample answer to a label, a call or JSON. No score counts it.
+- `trained`: Only `true`, for a sample answer to a row that the run has trained on.
 - `choices`, `log_likelihoods`, `correct_norm`: For a multiple-choice row, these replace the keys
     about tokens and parts. The last is the verdict of `acc_norm`.
 - `scores`: With scorers, the score of each by its name, or `null`.

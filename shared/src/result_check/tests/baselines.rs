@@ -14,7 +14,7 @@ pub(super) fn call(row: usize, is_right: bool) -> Value {
 }
 
 pub(super) fn trained(mut line: Value) -> Value {
-    (line["trained"], line["trained_correct"]) = (json!(true), line["correct"].take());
+    (line["trained"], line["sample_correct"]) = (json!(true), line["correct"].take());
     line
 }
 
