@@ -266,7 +266,7 @@ impl DataSets {
             self.find(set, data.config.as_deref(), wanted, &FileOptions::of(recipe.keys()))?;
         let mut folder = self.listings.open(&path)?;
         let mut files = Vec::new();
-        // Beside other data, a file such as `TESTING.md` describes it.
+        // If the rows have another format, a file such as `TESTING.md` is documentation.
         let has_markdown = trained.chosen.iter().any(|name| is_markdown(name));
         let has_tests = |name: &String| is_for_tests(name) && (has_markdown || !is_markdown(name));
         for name in trained.left_out.into_iter().filter(has_tests) {

@@ -6,7 +6,7 @@ use fleetune_shared::recipe::Packing;
 /// `max_length` of a recipe of SFT that names none.
 const LENGTH_DEFAULT: usize = 1024;
 
-/// What a recipe or flags say about plain text.
+/// Unit and block size of plain text, from a recipe or from flags.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct TextReading {
     /// Part of a text file that is a row.

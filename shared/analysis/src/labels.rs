@@ -74,7 +74,7 @@ pub fn are_labels<'a>(expected: impl IntoIterator<Item = &'a str>) -> bool {
     are_labels_beside_long(expected.into_iter().map(|text| (text, false)))
 }
 
-/// Returns the same for expected answers, each with whether it exceeds the token limit.
+/// Returns whether the expected answers are labels. Each answer comes with whether it exceeds the token limit.
 pub fn are_labels_beside_long<'a>(expected: impl IntoIterator<Item = (&'a str, bool)>) -> bool {
     let mut texts = Texts::default();
     expected.into_iter().for_each(|(text, is_long)| texts.expect(Some(text.trim()), is_long));

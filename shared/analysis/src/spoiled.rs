@@ -22,12 +22,12 @@ pub enum Spoiler {
 pub struct SpoiledRows {
     /// All generated answers.
     pub answers: usize,
-    /// Those with [`Spoiler::EmptiedByStop`].
+    /// Answers with [`Spoiler::EmptiedByStop`].
     pub emptied_by_stop: usize,
-    /// Those with [`Spoiler::StopInExpected`].
+    /// Answers with [`Spoiler::StopInExpected`].
     pub stop_in_expected: usize,
     over_token_limit: usize,
-    /// Those with any of the three.
+    /// Answers with any known [`Spoiler`].
     rows: usize,
 }
 

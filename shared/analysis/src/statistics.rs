@@ -89,7 +89,7 @@ pub fn chance_of_at_least(count: f64, draws: f64, share: f64) -> f64 {
     }
 }
 
-/// Returns the same for `count` or fewer hits.
+/// Returns the chance of `count` or fewer hits in `draws`, each a hit with the chance `share`.
 pub fn chance_of_at_most(count: f64, draws: f64, share: f64) -> f64 {
     chance_of_at_least(draws - count, draws, 1.0 - share)
 }

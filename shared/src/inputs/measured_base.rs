@@ -40,7 +40,7 @@ impl<'a> JobInputs<'a> {
 pub struct MeasuredBases(Vec<(Option<String>, Option<Quantization>)>);
 
 impl MeasuredBases {
-    /// Adds the base of an evaluation, with its `storage` in the training. Returns whether it is new.
+    /// Adds the base of an evaluation, with its `storage` in the training. Returns whether the base is new.
     pub fn insert(&mut self, inputs: JobInputs<'_>, storage: Option<Quantization>) -> bool {
         let base = (inputs.digest_of_base(), storage);
         let is_new = !self.0.contains(&base);

@@ -19,7 +19,7 @@ impl Baseline {
         Self { name, value, sure: value }
     }
 
-    /// Returns that of the first weights. Five right answers of five count as five of six.
+    /// Returns the baseline of the initial weights. Five right answers of five count as five of six.
     pub(super) fn of_start(tally: Tally) -> Self {
         Self { name: Self::START, value: tally.mean(), sure: tally.right / (tally.rows + 1.0) }
     }
@@ -41,7 +41,7 @@ pub(super) struct Comparison {
 }
 
 impl Comparison {
-    /// Compares a score from 0 to 1. One that is perfect cannot be better.
+    /// Compares a score from 0 to 1. A perfect score passes even if the baseline is perfect too.
     pub(super) fn of(score: &str, tally: Tally, baseline: Baseline) -> Self {
         let is_perfect = tally.mean() >= 1.0 && baseline.value >= 1.0;
         let finding = if is_perfect { Finding::Good } else { tally.against(baseline.sure) };
@@ -55,7 +55,7 @@ impl Comparison {
     }
 
     /// Returns the comparison on held-out rows. If these leave doubt, the one `with_trained` rows counts if it is
-    /// bad: a model that fails on its training rows fails on others, but one that has memorised them may too.
+    /// bad: a model that fails on its training rows fails on others, but success there may be memorisation.
     pub(super) fn or_if_bad(
         held_out: Option<Self>,
         with_trained: impl FnOnce() -> Option<Self>,

@@ -1,4 +1,4 @@
-//! What a few rows can show. Each rule errs for at most one in ten results of the quality that it names.
+//! Binomial tests of scores on few rows. Each test errs for at most one in ten results of the quality that it names.
 
 use std::ops::Add;
 
@@ -15,7 +15,7 @@ const BAD_FAULTS: f64 = 0.25;
 /// One of this many answers may be faulty, however many there are.
 const ANSWERS_PER_FAULT: usize = 10;
 
-/// What some rows show, from best to worst.
+/// Outcome of a test, from best to worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Finding {
     Good,

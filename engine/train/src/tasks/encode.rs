@@ -127,7 +127,7 @@ impl Encoded {
         Ok(rows[*answer].input_ids != [prompt.ids(), &bare[..]].concat())
     }
 
-    /// Returns whether it has a loss, and expects more tokens than the limit.
+    /// Returns whether the task is a training row whose expected answer exceeds the token limit.
     pub(super) fn is_long_training_row(&self) -> bool {
         self.item.is_training_row && self.tokens_needed.is_some()
     }

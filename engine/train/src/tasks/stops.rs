@@ -5,7 +5,7 @@ use fleetune_data::internal::Fewshot;
 
 use super::item::Item;
 
-/// Those that a user has named.
+/// Stop texts that a user has named.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Stops<'a> {
     pub(super) texts: &'a [String],

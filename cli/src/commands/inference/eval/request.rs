@@ -44,7 +44,7 @@ pub(crate) struct EvalRequest {
     pub(crate) max_new_tokens: usize,
     pub(super) directions: Directions,
     pub(super) training: ScoredTraining,
-    /// What `--recipe` says about plain text.
+    /// Unit and block size of plain text in `--recipe`.
     pub(super) text_of_recipe: TextReading,
 }
 
@@ -116,7 +116,7 @@ impl EvalRequest {
         self.data.file_for(&file_options(&self.options).for_layout(&layout))
     }
 
-    /// Returns the same, and draws the examples.
+    /// Returns the file of [`Self::rows_for`], and draws the few-shot examples.
     /// Scorers of an earlier stage stay only if they can score that file; `warn` hears of the others.
     pub(crate) fn fit_to_rows(
         &mut self,

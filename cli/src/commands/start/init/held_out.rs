@@ -52,7 +52,7 @@ pub(super) fn split_once(draft: &mut Draft) -> Result<(), Failure> {
 }
 
 /// Holds out a tenth of two or more `rows`, or more to cover all classes and to check the result, but no more than
-/// `most`. Returns their number.
+/// `most`. Returns the number of held-out rows.
 pub(super) fn of_training(
     draft: &mut Draft,
     rows: u64,

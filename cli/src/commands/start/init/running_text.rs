@@ -123,7 +123,7 @@ pub(super) fn describe(
     Ok(Blocks { trained, held, length, first })
 }
 
-/// Halves the `longest` block while a text of so many `tokens` has few.
+/// Returns the block size: `longest`, halved while a text of `tokens` tokens has fewer than `BLOCKS_MIN` blocks.
 fn block_tokens(tokens: u64, longest: u64) -> u64 {
     let mut length = longest;
     while length / 2 >= BLOCK_TOKENS_MIN && tokens / length < BLOCKS_MIN {
