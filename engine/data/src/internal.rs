@@ -9,6 +9,7 @@ pub use crate::chat::model_format::{
     keeping_image_settings, prompting_json, seeing_like, vision_of, with_image_options,
     with_template,
 };
+pub use crate::chat::reply::context_of_words;
 pub use crate::chat::tokenizer::files::json as json_if_any;
 pub use crate::chat::tokenizer::image_format::vision_in;
 pub use crate::chat::tokenizer::normalised;

@@ -4,7 +4,7 @@
 use std::ops::Range;
 
 use fleetune_analysis::are_labels;
-use fleetune_data::internal::{SamplePrompt, sample_prompts};
+use fleetune_data::internal::{SamplePrompt, context_of_words, sample_prompts};
 use fleetune_data::{Datasets, ModelFormat, Reply, ReplyContext};
 use fleetune_estimate::RunDecoders;
 use fleetune_model::Model;
@@ -42,23 +42,18 @@ struct Sample {
     is_trained: bool,
 }
 
-impl Sample {
-    fn new(asked: SamplePrompt, is_trained: bool, codec: &TextCodec) -> Result<Self> {
-        let (expected, context) = expected_of(&asked, codec)?;
-        Ok(Self { asked, expected, context, is_trained })
-    }
+/// Returns the expected reply with the context in which it was read; `None` if the reply has no calls.
+fn calls_of(asked: &SamplePrompt, codec: &TextCodec) -> Result<Option<(Reply, ReplyContext)>> {
+    let context = context_of_words(&codec.tokenizer().decode(&asked.expected)?);
+    Ok(Some(expected_in(context, asked, codec)?).filter(|(reply, _)| !reply.calls.is_empty()))
 }
 
-fn expected_of(asked: &SamplePrompt, codec: &TextCodec) -> Result<(Reply, ReplyContext)> {
-    let read = |context: ReplyContext| -> Result<_> {
-        Ok((codec.reader(&asked.prompt, &context)?.read(&asked.expected)?, context))
-    };
-    let with_calls = read(SamplePrompt::context_of(&codec.tokenizer().decode(&asked.expected)?))?;
-    if asked.is_text || with_calls.0.calls.is_empty() {
-        read(ReplyContext::default())
-    } else {
-        Ok(with_calls)
-    }
+fn expected_in(
+    context: ReplyContext,
+    asked: &SamplePrompt,
+    codec: &TextCodec,
+) -> Result<(Reply, ReplyContext)> {
+    Ok((codec.reader(&asked.prompt, &context)?.read(&asked.expected)?, context))
 }
 
 /// Prompts of a run, with all that it needs to answer them.
@@ -81,15 +76,15 @@ impl SampleAnswers {
         let TaskSizing { spec, recipe, device, memory, .. } = sizing;
         let (codec, is_sft) =
             (TextCodec::of(format, spec)?, matches!(recipe.objective, Objective::Sft(_)));
-        let is_call = |it: &SamplePrompt| -> Result<bool> {
-            Ok(is_sft && !expected_of(it, &codec)?.0.calls.is_empty())
-        };
         let mut samples = Vec::new();
         let held_out = data.held_out.iter().map(|rows| (rows, false));
         for (rows, is_trained) in held_out.chain([(&data.train, true)]) {
             if samples.len() < PROMPTS_MAX {
-                for asked in sample_prompts(rows, PROMPTS_MAX - samples.len(), is_call)? {
-                    samples.push(Sample::new(asked, is_trained, &codec)?);
+                let count = PROMPTS_MAX - samples.len();
+                for (asked, calls) in sample_prompts(rows, count, |it| calls_of(it, &codec))? {
+                    let plain = || expected_in(ReplyContext::default(), &asked, &codec);
+                    let (expected, context) = calls.map_or_else(plain, Ok)?;
+                    samples.push(Sample { asked, expected, context, is_trained });
                 }
             }
         }

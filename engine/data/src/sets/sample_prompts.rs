@@ -1,7 +1,6 @@
 //! A few prompts of tokenised rows, whose answers show what a model has learned.
 
 use super::dataset::Dataset;
-use crate::ReplyContext;
 use crate::batch::{IGNORED, TokenRow};
 use crate::tokens::Tokens;
 
@@ -25,43 +24,37 @@ pub struct SamplePrompt {
     pub is_text: bool,
 }
 
-impl SamplePrompt {
-    /// Returns the context in which a reader finds the calls that the answer expects; `text` is that answer.
-    #[must_use]
-    pub fn context_of(text: &str) -> ReplyContext {
-        ReplyContext::of_words(text)
-    }
-}
-
-/// Returns up to `count` different prompts of the first rows. A pair gives its chosen answer, and an undesirable
-/// row gives nothing. A chat gives its first answer that `is_call`, or else its first. Calls and other answers
-/// alternate, so that a few prompts have both.
+/// Returns up to `count` different prompts of the first rows, each with what `calls_of` has found in its answer.
+/// A pair gives its chosen answer, and an undesirable row gives nothing. A chat gives its first answer with calls, or
+/// else its first. Calls and other answers alternate, so that a few prompts have both.
 ///
 /// # Errors
-/// If rows cannot be read back, and those of `is_call`.
-pub fn sample_prompts<E: From<crate::BasicError>>(
+/// If rows cannot be read back, or if `calls_of` fails.
+pub fn sample_prompts<Calls, E: From<crate::BasicError>>(
     rows: &Dataset,
     count: usize,
-    is_call: impl Fn(&SamplePrompt) -> Result<bool, E>,
-) -> Result<Vec<SamplePrompt>, E> {
-    let (mut calls, mut others) = (Vec::<SamplePrompt>::new(), Vec::new());
+    calls_of: impl Fn(&SamplePrompt) -> Result<Option<Calls>, E>,
+) -> Result<Vec<(SamplePrompt, Option<Calls>)>, E> {
+    let (mut calls, mut others) = (Vec::<(SamplePrompt, _)>::new(), Vec::new());
     for i in (0..rows.len().min(CANDIDATES_MAX)).filter(|i| !rows.is_undesirable(*i)) {
         let sequence = rows.rows(i)?;
         let mut chosen = None;
         for turn in sequence.first().into_iter().flat_map(turns) {
-            if !turn.is_text && is_call(&turn)? {
-                chosen = Some((turn, true));
+            if !turn.is_text
+                && let Some(found) = calls_of(&turn)?
+            {
+                chosen = Some((turn, Some(found)));
                 break;
             }
-            chosen.get_or_insert((turn, false));
+            chosen.get_or_insert((turn, None));
         }
-        let Some((new, has_call)) = chosen else { continue };
-        if calls.iter().chain(&others).all(|old| old.prompt != new.prompt) {
-            if has_call { &mut calls } else { &mut others }.push(new);
+        let Some((new, found)) = chosen else { continue };
+        if calls.iter().chain(&others).all(|(old, _)| old.prompt != new.prompt) {
+            if found.is_some() { &mut calls } else { &mut others }.push((new, found));
         }
     }
-    let places = |mut kind: Vec<SamplePrompt>| {
-        kind.sort_by_key(|it| it.expected.len().max(SHORT_TOKENS));
+    let places = |mut kind: Vec<(SamplePrompt, _)>| {
+        kind.sort_by_key(|(it, _)| it.expected.len().max(SHORT_TOKENS));
         kind.into_iter().enumerate()
     };
     let mut found = Vec::from_iter(places(calls).chain(places(others)));
@@ -99,8 +92,8 @@ mod tests {
         let long = Row::labelled((0..300).collect(), |at| at > 0);
         let text = Row::labelled((10..16).collect(), |_| true);
         let rows = Dataset::of(&[long, chat.clone(), chat, text]);
-        let found = sample_prompts(&rows, 2, |_| Ok::<_, crate::BasicError>(false)).unwrap();
-        let parts = found.iter().map(|it| (it.prompt.ids(), &it.expected[..], it.is_text));
+        let found = sample_prompts(&rows, 2, |_| Ok::<_, crate::BasicError>(None::<()>)).unwrap();
+        let parts = found.iter().map(|(it, _)| (it.prompt.ids(), &it.expected[..], it.is_text));
         let expected = [(&[1, 2, 3][..], &[4, 5][..], false), (&[10, 11, 12], &[13, 14, 15], true)];
         assert_eq!(Vec::from_iter(parts), expected);
     }
@@ -109,9 +102,11 @@ mod tests {
     fn calls_of_any_turn_alternate_with_other_answers() {
         let chat = |first: u32, last: u32| Row::labelled(vec![first, 1, 2, last], |at| at % 2 == 1);
         let rows = Dataset::of(&[chat(10, 3), chat(11, 3), chat(12, 3), chat(13, 9), chat(14, 9)]);
-        let found =
-            sample_prompts(&rows, 4, |it| Ok::<_, crate::BasicError>(it.expected == [9])).unwrap();
-        let prompts = Vec::from_iter(found.iter().map(|it| it.prompt.ids()));
+        let found = sample_prompts(&rows, 4, |it| {
+            Ok::<_, crate::BasicError>((it.expected == [9]).then_some(()))
+        })
+        .unwrap();
+        let prompts = Vec::from_iter(found.iter().map(|(it, _)| it.prompt.ids()));
         assert_eq!(prompts, [&[13, 1, 2][..], &[10], &[14, 1, 2], &[11]]);
     }
 }

@@ -39,17 +39,6 @@ impl ReplyContext {
         }
     }
 
-    /// Returns one in which each word of an `expected` answer names a function, for a row of which only the
-    /// tokens are left. A parser then finds the calls of that answer, whatever their syntax.
-    pub(crate) fn of_words(expected: &str) -> Self {
-        let words = expected.split(|it: char| !it.is_alphanumeric() && !"_-.".contains(it));
-        // Harmony writes `functions.NAME`.
-        let names =
-            BTreeSet::from_iter(words.map(|it| it.strip_prefix("functions.").unwrap_or(it)));
-        let function = |name: &str| Function::of(&json!({"name": name, "parameters": {}}));
-        Self { functions: names.into_iter().filter_map(function).collect(), continued: None }
-    }
-
     /// Adds the functions that an expected message calls, for rows that do not list their tools.
     #[must_use]
     pub fn expecting(mut self, message: &Value) -> Self {
@@ -63,4 +52,15 @@ impl ReplyContext {
         }
         self
     }
+}
+
+/// Returns a context in which each word of an `expected` answer names a function, for a row of which only the
+/// tokens are left. A parser then finds the calls of that answer, whatever their syntax.
+#[must_use]
+pub fn context_of_words(expected: &str) -> ReplyContext {
+    let words = expected.split(|it: char| !it.is_alphanumeric() && !"_-.".contains(it));
+    // Harmony writes `functions.NAME`.
+    let names = BTreeSet::from_iter(words.map(|it| it.strip_prefix("functions.").unwrap_or(it)));
+    let function = |name: &str| Function::of(&json!({"name": name, "parameters": {}}));
+    ReplyContext { functions: names.into_iter().filter_map(function).collect(), continued: None }
 }
