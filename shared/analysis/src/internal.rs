@@ -2,6 +2,7 @@
 
 pub use crate::answers::{index_bytes, scored_values, spoiled_rows};
 pub use crate::baseline::{Baseline, COMMONEST_ANSWER, COPIED_QUESTION};
+pub use crate::commonest::Commonest;
 pub use crate::contrast::{Contrast, PairedRows};
 pub use crate::labels::{MACRO_F1, are_labels_beside_long};
 pub use crate::marks::{Marks, Span};

@@ -12,6 +12,7 @@
 mod answers;
 mod baseline;
 mod columns;
+mod commonest;
 mod contrast;
 mod difference;
 #[doc(hidden)]

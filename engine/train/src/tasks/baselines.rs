@@ -1,10 +1,6 @@
 //! Scores of trivial replies by the scorers that compare texts, for the saved completions.
 
-use std::cmp::Reverse;
-use std::collections::BTreeMap;
-use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
-
-use fleetune_analysis::internal::{COMMONEST_ANSWER, COPIED_QUESTION, RowScore};
+use fleetune_analysis::internal::{COMMONEST_ANSWER, COPIED_QUESTION, Commonest, RowScore};
 use fleetune_data::{Markup, Question};
 use fleetune_rewards::internal::References;
 use fleetune_shared::internal::{Scorer, TextMeasure};
@@ -16,27 +12,6 @@ use super::read::TaskSet;
 use super::references::{ScorerReferences, expected_of};
 use crate::scoring::without_reasoning;
 use crate::{EngineError, Result};
-
-/// Finds the commonest text, whatever their order. Of equally common ones it takes that which sorts first.
-#[derive(Default)]
-struct Commonest {
-    /// Counts by hash, so that only the leading text is in memory.
-    counts: BTreeMap<u64, u32>,
-    leader: Option<(u32, Reverse<String>)>,
-}
-
-impl Commonest {
-    fn add(&mut self, text: &str) {
-        let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(text);
-        let count = self.counts.entry(hash).or_default();
-        *count += 1;
-        self.leader = self.leader.take().max(Some((*count, Reverse(text.to_owned()))));
-    }
-
-    fn into_text(self) -> Option<String> {
-        self.leader.map(|(_, Reverse(text))| text)
-    }
-}
 
 /// The text scorers of an evaluation, with the reply that its rows expect most often.
 pub(super) struct Baselines {
@@ -53,9 +28,7 @@ impl Baselines {
             tasks.for_each(|item| {
                 let expected = without_reasoning(&expected_of(&item), markup);
                 let text = expected.get(0).unwrap_or(&expected).as_str().unwrap_or_default().trim();
-                if !text.is_empty() {
-                    commonest.add(text);
-                }
+                commonest.add(text);
                 Ok(())
             })?;
         }
@@ -101,24 +74,5 @@ impl Baselines {
             }
         }
         Ok(())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_commonest_text_does_not_depend_on_the_order() {
-        for (mut texts, expected) in [(["b", "a", "d", "c"], "a"), (["c", "a", "c", "b"], "c")] {
-            for _ in 0..4 {
-                texts.rotate_left(1);
-                let mut commonest = Commonest::default();
-                for text in texts {
-                    commonest.add(text);
-                }
-                assert_eq!(commonest.into_text().as_deref(), Some(expected), "{texts:?}");
-            }
-        }
     }
 }
