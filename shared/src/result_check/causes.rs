@@ -8,8 +8,11 @@ use crate::{Recipe, StepMetrics};
 
 pub(super) const SAME_CAUSE: &str = "that probably has the same cause";
 pub(super) const TOO_LARGE: &str = "its steps are probably too large, so lower `learning_rate`";
-/// Multiple of SFT's default learning rate above which a higher one is never advised.
+const TOO_SMALL: &str = "if that does not help, the model or the data is too small";
+/// Multiple of SFT's default learning rate above which a lower rate is advised.
 const HIGH_RATE_FACTOR: f64 = 40.0;
+/// Multiple above which a higher rate is never advised, since the usual rise of up to four times would be too high.
+const RAISED_RATE_FACTOR: f64 = HIGH_RATE_FACTOR / 4.0;
 /// Rise of a step's loss over that of the first step, from which a run has diverged. Noise between batches is
 /// far smaller: the perplexity is then 150 times the base's.
 const DIVERGED_RISE: f64 = 5.0;
@@ -30,47 +33,89 @@ pub(super) fn is_clearly_better(recipe: &Recipe, value: f64, other: f64) -> bool
     gain(recipe, value, other) > CLEAR_AMOUNT.max(CLEAR_SHARE * value.abs())
 }
 
-/// Returns whether the learning rate is so high that a model collapses, which can still lower its loss, or
-/// whether the loss has diverged at some step.
-pub(super) fn has_high_rate(run: RunRecords<'_>) -> bool {
-    let usual = default_learning_rate(FinetuningTask::Sft, &run.recipe.method);
-    let has_diverged = training_losses(run)
-        .is_some_and(|(first, _)| run.steps.iter().any(|it| it.loss > first + DIVERGED_RISE));
-    has_diverged || run.recipe.schedule.learning_rate > HIGH_RATE_FACTOR * usual
+/// Returns whether a training loss is so far above an earlier one that the noise between batches cannot explain it.
+pub(super) fn is_large_rise(before: f64, after: f64) -> bool {
+    after > 2.0 * before.abs() + 1.0
 }
 
-/// Returns the likely reason why a result has not learned its rows, with the remedy.
-pub(super) fn why_unlearned(run: RunRecords<'_>) -> String {
+fn mean_loss(steps: &[StepMetrics]) -> f64 {
+    steps.iter().map(|it| it.loss).sum::<f64>() / steps.len() as f64
+}
+
+/// Returns the learning rate as a multiple of SFT's default.
+fn rate_factor(recipe: &Recipe) -> f64 {
+    recipe.schedule.learning_rate / default_learning_rate(FinetuningTask::Sft, &recipe.method)
+}
+
+/// Returns whether the loss has exploded at some step, or has fallen and then risen again for many steps. The second
+/// rise can stay below the first loss, which is high if the base does not know the form of the answers.
+fn has_diverged(run: RunRecords<'_>) -> bool {
+    let Some((first, _)) = training_losses(run) else { return false };
+    let mut lowest = f64::INFINITY;
+    run.steps.iter().any(|it| it.loss > first + DIVERGED_RISE)
+        || run.steps.windows(LAST_STEPS).map(mean_loss).any(|mean| {
+            lowest = lowest.min(mean);
+            is_large_rise(lowest, mean)
+        })
+}
+
+/// Returns whether the learning rate is so high that a model collapses, which can still lower its loss, or
+/// whether the loss has diverged.
+pub(super) fn has_high_rate(run: RunRecords<'_>) -> bool {
+    has_diverged(run) || rate_factor(run.recipe) > HIGH_RATE_FACTOR
+}
+
+/// Returns the cause and the remedy if training has gone too far: by large steps, or by too many.
+fn why_overdone(run: RunRecords<'_>) -> Option<String> {
     let metric = eval_metric_name(&run.recipe.evaluation.best.metric);
     let last = run.steps.iter().rev().find_map(|it| it.extra.get(&metric));
     let kept_and_last = run.result.metrics.get(&metric).zip(last);
     if has_high_rate(run) {
-        TOO_LARGE.into()
+        Some(TOO_LARGE.into())
     } else if kept_and_last.is_some_and(|(kept, last)| is_clearly_better(run.recipe, *kept, *last))
     {
-        format!(
-            "the model overfitted after step {}, so it probably needs more rows",
-            run.result.step
-        )
+        let step = run.result.step;
+        Some(format!("the model overfitted after step {step}, so it probably needs more rows"))
     } else {
-        let length = length_key(run.recipe);
-        format!("the model has probably learned too little, so raise `learning_rate` or `{length}`")
+        None
     }
 }
 
+fn learned_too_little(recipe: &Recipe) -> String {
+    let rate = if rate_factor(recipe) > RAISED_RATE_FACTOR { "" } else { "`learning_rate` or " };
+    format!("the model has probably learned too little, so raise {rate}`{}`", length_key(recipe))
+}
+
+/// Returns the likely reason why a result has not learned its rows, with the remedy.
+pub(super) fn why_unlearned(run: RunRecords<'_>) -> String {
+    why_overdone(run).unwrap_or_else(|| {
+        let advice = learned_too_little(run.recipe);
+        if rate_factor(run.recipe) > RAISED_RATE_FACTOR {
+            format!("{advice}; {TOO_SMALL}")
+        } else {
+            advice
+        }
+    })
+}
+
 /// Returns the likely reason why a result does not beat a baseline. No key may help there, which it says.
-pub(super) fn why_no_better(run: RunRecords<'_>) -> String {
+/// A classifier that `finds_one_class` has learned the form of its answers, so its steps are large enough.
+pub(super) fn why_no_better(run: RunRecords<'_>, finds_one_class: bool) -> String {
     let last = run.steps.last_chunk::<LAST_STEPS>().filter(|_| training_losses(run).is_some());
-    let mean = last.map(|steps| steps.iter().map(|it| it.loss).sum::<f64>() / LAST_STEPS as f64);
-    if mean.is_some_and(|loss| (0.0..LEARNED_LOSS).contains(&loss)) {
+    if last.is_some_and(|steps| (0.0..LEARNED_LOSS).contains(&mean_loss(steps))) {
         return "it has learned its training rows but not others, so the data is too small, or its \
                 answers do not follow from the prompts"
             .into();
     }
-    format!(
-        "{}; if that does not help, the model or the data is too small, or the answers of the rows are wrong",
-        why_unlearned(run)
-    )
+    let cause = match why_overdone(run) {
+        Some(cause) => cause,
+        None if finds_one_class => format!(
+            "the model finds only one class, so raise `{}`, or add rows of the other classes",
+            length_key(run.recipe)
+        ),
+        None => learned_too_little(run.recipe),
+    };
+    format!("{cause}; {TOO_SMALL}, or the answers of the rows are wrong")
 }
 
 pub(super) fn steps_until_result(run: RunRecords<'_>) -> &[StepMetrics] {

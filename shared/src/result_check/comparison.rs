@@ -1,27 +1,65 @@
 //! A result's score beside one that needs no training.
 
+use std::fmt;
+
+use fleetune_analysis::internal::{COMMONEST_ANSWER, COPIED_QUESTION};
+
 use super::evidence::{Finding, Tally};
+
+/// Way to answer without training. It is displayed as the words after "better than".
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Untrained {
+    Start,
+    Chance,
+    CopiedQuestion,
+    CommonestAnswer,
+    CommonestChoice,
+}
+
+impl Untrained {
+    /// Returns the trivial answer that has this name in the analysis.
+    pub(super) fn trivial(name: &str) -> Self {
+        match name {
+            COPIED_QUESTION => Self::CopiedQuestion,
+            COMMONEST_ANSWER => Self::CommonestAnswer,
+            _ => Self::CommonestChoice,
+        }
+    }
+}
+
+impl fmt::Display for Untrained {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Start => "the weights that it began with",
+            Self::Chance => "chance",
+            Self::CopiedQuestion => "a copy of the question",
+            Self::CommonestAnswer => "always giving the commonest answer",
+            Self::CommonestChoice => "always taking the commonest choice",
+        })
+    }
+}
 
 /// Score that needs no training.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Baseline {
-    /// Words for it after "better than".
-    pub(super) name: &'static str,
+    pub(super) source: Untrained,
     pub(super) value: f64,
     /// The score that a result must beat. It is below `value` if that was measured on few rows.
     pub(super) sure: f64,
 }
 
 impl Baseline {
-    pub(super) const START: &str = "the weights that it began with";
-
-    pub(super) fn exact(name: &'static str, value: f64) -> Self {
-        Self { name, value, sure: value }
+    pub(super) fn exact(source: Untrained, value: f64) -> Self {
+        Self { source, value, sure: value }
     }
 
     /// Returns the baseline of the initial weights. Five right answers of five count as five of six.
     pub(super) fn of_start(tally: Tally) -> Self {
-        Self { name: Self::START, value: tally.mean(), sure: tally.right / (tally.rows + 1.0) }
+        Self {
+            source: Untrained::Start,
+            value: tally.mean(),
+            sure: tally.right / (tally.rows + 1.0),
+        }
     }
 
     pub(super) fn or_higher(self, other: Self) -> Self {
@@ -38,6 +76,8 @@ pub(super) struct Comparison {
     pub(super) baseline: Baseline,
     /// Whether it is a share, and above the baseline's. It can then still be too low for a good result.
     pub(super) is_ahead: bool,
+    /// Whether the result is a classifier whose right answers all have the same class.
+    pub(super) finds_one_class: bool,
 }
 
 impl Comparison {
@@ -46,12 +86,15 @@ impl Comparison {
         let is_perfect = tally.mean() >= 1.0 && baseline.value >= 1.0;
         let finding = if is_perfect { Finding::Good } else { tally.against(baseline.sure) };
         Self {
-            finding,
-            score: score.into(),
-            tally,
-            baseline,
             is_ahead: tally.mean() > baseline.value,
+            ..Self::found(finding, score, tally, baseline)
         }
+    }
+
+    /// Returns a comparison whose finding follows from another rule.
+    pub(super) fn found(finding: Finding, score: &str, tally: Tally, baseline: Baseline) -> Self {
+        let score = score.into();
+        Self { finding, score, tally, baseline, is_ahead: false, finds_one_class: false }
     }
 
     /// Returns the comparison on held-out rows. If these leave doubt, the one `with_trained` rows counts if it is
@@ -68,14 +111,14 @@ impl Comparison {
 
     /// Returns the first half of a warning; `None` unless the result is bad.
     pub(super) fn fault(&self) -> Option<String> {
-        let Self { score, tally, baseline: Baseline { name, value, .. }, .. } = self;
+        let Self { score, tally, baseline: Baseline { source, value, .. }, .. } = self;
         let how = if self.is_ahead { "hardly" } else { "no" };
         // A mean of an unknown number of rows counts as one.
         let rows =
             if tally.rows > 1.0 { format!(" on {:.0} rows", tally.rows) } else { String::new() };
         (self.finding == Finding::Bad).then(|| {
             format!(
-                "the result is {how} better than {name}: {score} {:.4}{rows}, against {value:.4}",
+                "the result is {how} better than {source}: {score} {:.4}{rows}, against {value:.4}",
                 tally.mean()
             )
         })
@@ -83,10 +126,10 @@ impl Comparison {
 
     /// Returns a note if the rows leave doubt.
     pub(super) fn doubt(&self) -> Option<String> {
-        let Self { score, tally, baseline: Baseline { name, value, .. }, .. } = self;
+        let Self { score, tally, baseline: Baseline { source, value, .. }, .. } = self;
         (self.finding == Finding::Doubt).then(|| {
             format!(
-                "too few held-out rows ({:.0}) to tell whether the result is better than {name}: \
+                "too few held-out rows ({:.0}) to tell whether the result is better than {source}: \
                  {score} {:.4}, against {value:.4}; test it on more rows",
                 tally.rows,
                 tally.mean()

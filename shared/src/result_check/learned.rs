@@ -1,10 +1,10 @@
 //! Whether the answers of a result beat those that need no training: the base's, and trivial ones.
 
-use fleetune_analysis::internal::{COMMONEST_ANSWER, COPIED_QUESTION, MACRO_F1, Score, TextMetric};
+use fleetune_analysis::internal::{Commonest, MACRO_F1, Score, TextMetric};
 use fleetune_analysis::{Class, Labels, Share};
 
 use super::causes::{gain, is_clearly_better};
-use super::comparison::{Baseline, Comparison};
+use super::comparison::{Baseline, Comparison, Untrained};
 use super::evidence::{Finding, Tally};
 use super::records::{Kept, Record, RunAnswers};
 use crate::Recipe;
@@ -13,6 +13,9 @@ use crate::recipe::{eval_metric_name, task_metrics};
 /// Fewest rows of other classes from which a classifier that gives one class to all rows is bad. A weak model can
 /// miss so few rows by chance, but with a rare class this is the likeliest fault, and a small data set has no more.
 const OTHER_ROWS_MIN: usize = 2;
+/// The same for a classifier that gives other classes too, but never rightly. A good model, which finds 65 % of the
+/// rows, misses three of three in 4 % of samples.
+const MISSED_ROWS_MIN: usize = 3;
 
 type Rule = fn(&Recipe, &Kept, &Kept) -> Option<Comparison>;
 const RULES: [Rule; 4] = [of_verdicts, of_calls, of_json, of_scorer];
@@ -21,7 +24,7 @@ const RULES: [Rule; 4] = [of_verdicts, of_calls, of_json, of_scorer];
 pub(super) fn worst(recipe: &Recipe, answers: &RunAnswers) -> Option<Comparison> {
     let compare = |rule: &Rule| {
         let of = |own: &Kept| rule(recipe, own, &answers.base);
-        Comparison::or_if_bad(of(answers.held_out()), || of(&answers.own))
+        Comparison::or_if_bad(of(answers.held_out()), || answers.with_trained().and_then(of))
     };
     // Of equal findings, this takes the first.
     RULES.iter().filter_map(compare).rev().max_by_key(|it| it.finding)
@@ -46,15 +49,7 @@ fn has_own_tasks(recipe: &Recipe) -> bool {
 }
 
 fn trivial(score: &Score<'_>) -> impl Iterator<Item = Baseline> {
-    score.baselines().iter().map(|it| Baseline::exact(words_for(it.name), it.value))
-}
-
-fn words_for(trivial: &str) -> &'static str {
-    match trivial {
-        COPIED_QUESTION => "a copy of the question",
-        COMMONEST_ANSWER => "always giving the commonest answer",
-        _ => "always taking the commonest choice",
-    }
+    score.baselines().iter().map(|it| Baseline::exact(Untrained::trivial(it.name), it.value))
 }
 
 /// Compares the share of right answers, if they are labels or that share selects the best model.
@@ -71,23 +66,32 @@ fn of_verdicts(recipe: &Recipe, own: &Kept, base: &Kept) -> Option<Comparison> {
     let score = Score::named(&own.scored, metric.name()).ok()?;
     let baseline = trivial(&score).fold(Baseline::of_start(start), Baseline::or_higher);
     let mut found = Comparison::of(metric.name(), tally(analysis.scores.get(&metric)?), baseline);
-    if let Some(labels) = analysis.labels.as_ref().filter(|_| baseline.name != Baseline::START) {
-        found.finding = by_classes(labels, found.finding);
+    if let Some(labels) = &analysis.labels {
+        found.finds_one_class = labels.classes.iter().filter(|it| it.recall > 0.0).count() == 1;
+        if found.finds_one_class && misses_enough_rows(labels) {
+            found.finding = Finding::Bad;
+        } else if baseline.source != Untrained::Start {
+            found.finding = by_classes(labels, found.finding);
+        }
     }
     Some(found)
 }
 
-/// Corrects a finding `by_accuracy`, which says little if one class is large. With labels at 9 to 1, a model that
-/// finds the small class can be less accurate than the trivial answer, and one that never does is as accurate.
-fn by_classes(labels: &Labels, by_accuracy: Finding) -> Finding {
+/// Returns whether the classes that a result never finds have enough rows to call the result bad.
+fn misses_enough_rows(labels: &Labels) -> bool {
     let classes = &labels.classes;
     let rows: usize = classes.iter().map(|it| it.support).sum();
+    let missed: usize = classes.iter().filter(|it| it.recall == 0.0).map(|it| it.support).sum();
     let is_given_to_all = |it: &Class| {
         it.recall == 1.0 && (it.support as f64 / it.precision).round() as usize == rows
     };
-    if classes.iter().any(|it| is_given_to_all(it) && rows >= it.support + OTHER_ROWS_MIN) {
-        return Finding::Bad;
-    }
+    missed >= if classes.iter().any(is_given_to_all) { OTHER_ROWS_MIN } else { MISSED_ROWS_MIN }
+}
+
+/// Corrects a finding `by_accuracy`, which says little if one class is large. With labels at 9 to 1, a model that
+/// finds the small class can be less accurate than the trivial answer.
+fn by_classes(labels: &Labels, by_accuracy: Finding) -> Finding {
+    let classes = &labels.classes;
     // Answers that ignore the question have a mean recall of 1 / classes. Small classes decide its noise.
     let count = classes.len() as f64;
     let recall = classes.iter().map(|it| it.recall).sum::<f64>() / count;
@@ -125,14 +129,14 @@ fn of_json(recipe: &Recipe, own: &Kept, base: &Kept) -> Option<Comparison> {
     if 2.0 * tally.rows <= own.replies.len() as f64 || has_own_tasks(recipe) {
         return None;
     }
-    let mut expected = Vec::from_iter(own.replies.iter().map(Record::expected));
-    expected.sort_unstable();
-    let commonest = expected.chunk_by(|a, b| a == b).rev().max_by_key(|it| it.len())?[0];
+    let mut commonest = Commonest::default();
+    own.replies.iter().for_each(|it| commonest.add(it.expected()));
+    let commonest = commonest.into_text()?;
     // The row that it is taken from would favour it.
     let source = own.replies.iter().position(|it| it.expected() == commonest);
     let others = own.replies.iter().enumerate().filter(|(at, _)| Some(*at) != source);
-    let always = Tally::of(others.filter_map(|(_, it)| json_score(it, commonest)));
-    let trivial = Baseline::exact(words_for(COMMONEST_ANSWER), always.mean());
+    let always = Tally::of(others.filter_map(|(_, it)| json_score(it, &commonest)));
+    let trivial = Baseline::exact(Untrained::CommonestAnswer, always.mean());
     Some(Comparison::of("F1 of JSON fields", tally, Baseline::of_start(start).or_higher(trivial)))
 }
 
@@ -142,7 +146,7 @@ fn of_scorer(recipe: &Recipe, own: &Kept, base: &Kept) -> Option<Comparison> {
     let name = selecting(recipe);
     let score = Score::named(&own.scored, &name).ok().filter(|it| !it.is_of_verdicts())?;
     let start = Score::named(&base.scored, &name).ok();
-    let start = start.map(|it| Baseline::exact(Baseline::START, it.estimate().value));
+    let start = start.map(|it| Baseline::exact(Untrained::Start, it.estimate().value));
     let best = |a: Baseline, b: Baseline| if gain(recipe, b.value, a.value) > 0.0 { b } else { a };
     let (baseline, own) =
         (start.into_iter().chain(trivial(&score)).reduce(best)?, score.estimate());
@@ -156,5 +160,5 @@ fn of_scorer(recipe: &Recipe, own: &Kept, base: &Kept) -> Option<Comparison> {
         Finding::Bad
     };
     let tally = Tally::with_mean(own.value, own.rows as f64);
-    Some(Comparison { finding, score: score.name().into(), tally, baseline, is_ahead: false })
+    Some(Comparison::found(finding, score.name(), tally, baseline))
 }

@@ -78,13 +78,14 @@ impl ResultCheck {
         // A result that has not beaten its start needs no second comparison.
         let compared = learned.into_iter().chain(preferences::against_chance(run));
         let compared = compared.max_by_key(|it| it.finding).filter(|_| of_start.is_none());
-        let of_baseline = compared.as_ref().and_then(Comparison::fault).map(|fault| {
+        let of_baseline = compared.as_ref().and_then(|it| {
+            let fault = it.fault()?;
             let cause = if of_precision.is_some() {
                 causes::SAME_CAUSE.into()
             } else {
-                causes::why_no_better(run)
+                causes::why_no_better(run, it.finds_one_class)
             };
-            format!("{fault}; {cause}")
+            Some(format!("{fault}; {cause}"))
         });
         let first = [of_precision, of_start, of_baseline];
         let (of_answers, answers) = match &read {

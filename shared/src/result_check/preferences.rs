@@ -4,7 +4,7 @@ use serde::Deserialize;
 
 use super::RunRecords;
 use super::causes::steps_until_result;
-use super::comparison::{Baseline, Comparison};
+use super::comparison::{Baseline, Comparison, Untrained};
 use super::evidence::{Finding, Tally};
 use crate::StepMetrics;
 use crate::recipe::{HeldOut, Objective, eval_metric_name};
@@ -30,7 +30,7 @@ pub(super) fn against_chance(run: RunRecords<'_>) -> Option<Comparison> {
 /// a step ranks pairs that the model has never seen.
 fn by_accuracy(run: RunRecords<'_>, metric: &str) -> Option<Comparison> {
     let compare = |tally: Tally| {
-        let chance = Baseline::exact("chance", 0.5);
+        let chance = Baseline::exact(Untrained::Chance, 0.5);
         (tally.rows > 0.0).then(|| Comparison::of(RIGHT_PAIRS, tally, chance))
     };
     let validation = of_validation(run, metric).unwrap_or_default();
@@ -56,8 +56,8 @@ fn by_margin(run: RunRecords<'_>, metric: &str) -> Option<Comparison> {
 /// Compares without regard to noise.
 fn by_mean(score: &str, tally: Tally, chance: f64) -> Option<Comparison> {
     let finding = if tally.mean() > chance { Finding::Good } else { Finding::Bad };
-    let (score, baseline) = (score.into(), Baseline::exact("chance", chance));
-    (tally.rows > 0.0).then_some(Comparison { finding, score, tally, baseline, is_ahead: false })
+    let baseline = Baseline::exact(Untrained::Chance, chance);
+    (tally.rows > 0.0).then(|| Comparison::found(finding, score, tally, baseline))
 }
 
 /// Returns `None` if the recipe does not state their number, and the run no longer has its record of them.

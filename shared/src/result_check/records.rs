@@ -91,4 +91,9 @@ impl RunAnswers {
     pub(super) fn held_out(&self) -> &Kept {
         self.held_out.as_ref().unwrap_or(&self.own)
     }
+
+    /// Returns all answers of the result; `None` if the run has trained on none of their rows.
+    pub(super) fn with_trained(&self) -> Option<&Kept> {
+        self.held_out.as_ref().map(|_| &self.own)
+    }
 }

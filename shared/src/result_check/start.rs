@@ -4,9 +4,10 @@ use fleetune_analysis::internal::Contrast;
 
 use super::RunRecords;
 use super::causes::{
-    SAME_CAUSE, TOO_LARGE, gain, is_clearly_better, length_key, training_losses, why_unlearned,
+    SAME_CAUSE, TOO_LARGE, gain, is_clearly_better, is_large_rise, length_key, training_losses,
+    why_unlearned,
 };
-use super::comparison::Baseline;
+use super::comparison::Untrained;
 use super::learned::selecting;
 use super::records::RunAnswers;
 use crate::recipe::eval_metric_name;
@@ -53,7 +54,7 @@ fn without_gain(run: RunRecords<'_>, answers: Option<&RunAnswers>) -> Option<Cha
     }
     // The batches differ, so only a large rise counts.
     let (before, after) = training_losses(run)?;
-    (after > 2.0 * before.abs() + 1.0).then(|| Change { metric: "loss".into(), before, after })
+    is_large_rise(before, after).then(|| Change { metric: "loss".into(), before, after })
 }
 
 /// Returns a warning if the result is worse than its start, or barely differs from it and `has_better_answers` is
@@ -79,7 +80,7 @@ pub(super) fn no_gain(
         TOO_LARGE.into()
     };
     let how = if change.is_slight() { "barely differs from" } else { "is worse than" };
-    let (Change { metric, before, after }, start) = (change, Baseline::START);
+    let (Change { metric, before, after }, start) = (change, Untrained::Start);
     Some(format!(
         "the result {how} {start}: {metric} {after:.4}, and {before:.4} before the first step; {cause}"
     ))

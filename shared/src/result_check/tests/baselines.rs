@@ -44,6 +44,34 @@ fn a_classifier_must_find_the_small_class() {
     assert_eq!(of_answers("", &rows(0..4), &rows(0..4)).notes, [""; 0]);
 }
 
+/// Returns the answers to 32 rows. The first `late` rows are late, and the rows in `said` get that class.
+fn classified(late: usize, said: std::ops::Range<usize>) -> Vec<Value> {
+    let class = |is_late: bool| if is_late { "late" } else { "fine" };
+    Vec::from_iter((0..32).map(|row| judged(row, class(row < late), class(said.contains(&row)))))
+}
+
+#[test]
+fn a_classifier_that_finds_one_class_gets_a_warning_and_keeps_its_rate() {
+    let advice = ["finds only one class, so raise `num_train_epochs`, or add rows", "too small"];
+    for (late, said, base, is_warned) in [
+        (3, 0..0, vec![], true),
+        (2, 0..0, vec![], true),
+        (1, 0..0, vec![], false),
+        // A false alarm makes the result worse than the trivial answer.
+        (3, 9..10, vec![], true),
+        (2, 9..10, vec![], false),
+        // The base is the best baseline.
+        (2, 0..0, classified(2, 0..2), true),
+    ] {
+        let found = of_answers("", &classified(late, said), &base);
+        assert_warns(&found, if is_warned { &advice } else { &[] });
+        assert_eq!(found.notes.len(), usize::from(!is_warned), "{found:?}");
+        assert!(found.warnings.iter().all(|it| !it.contains("learning_rate")), "{found:?}");
+    }
+    let collapsed = of_answers("learning_rate: 0.5", &classified(3, 0..0), &[]);
+    assert_warns(&collapsed, &["lower `learning_rate`"]);
+}
+
 #[test]
 fn training_rows_can_only_speak_against_a_result() {
     let held_out = Vec::from_iter((0..3).map(|row| call(row, false)));

@@ -182,3 +182,27 @@ fn a_run_that_has_diverged_and_recovered_is_not_told_to_raise_its_rate() {
         assert_warns(&check("", &steps, &empty, &empty), &["are empty", advice]);
     }
 }
+
+#[test]
+fn a_loss_that_rises_again_below_its_start_has_diverged() {
+    let empty = vec![json!({"expected": "No", "raw": "", "ended": "stop"}); 10];
+    for (length, advice) in [(10, "lower `learning_rate`"), (1, "raise `learning_rate`")] {
+        let losses = [vec![7.0], vec![0.2; 10], vec![5.0; length], vec![0.9]].concat();
+        let steps = Vec::from_iter(losses.into_iter().map(|loss| (loss, json!({}))));
+        assert_warns(&check("", &steps, &empty, &empty), &["are empty", advice]);
+    }
+}
+
+#[test]
+fn the_advice_to_raise_the_rate_ends_before_the_rate_is_too_high() {
+    let empty = vec![json!({"expected": "No", "raw": "", "ended": "stop"}); 10];
+    for (rate, parts) in [
+        (8e-4, &["so raise `learning_rate` or `num_train_epochs`"][..]),
+        (2.4e-3, &["so raise `num_train_epochs`;", "too small"]),
+        (7.2e-3, &["so raise `num_train_epochs`;", "too small"]),
+        (9e-3, &["lower `learning_rate`"]),
+    ] {
+        let keys = format!("r: 8\nlearning_rate: {rate}");
+        assert_warns(&check(&keys, &[(1.0, json!({}))], &empty, &empty), parts);
+    }
+}
