@@ -291,8 +291,8 @@ pub(super) async fn ask(
     }
     let row = format!("{}\n", json!({"question": question}));
     let mut data = Vec::new();
-    for (file, content) in eval_setting_files(options.map(Value::Object), &[], false) {
-        data.push(data_input(&visit, file.name(), content.to_string()).await?);
+    for (name, content) in eval_setting_files(options.map(Value::Object), &[], false) {
+        data.push(data_input(&visit, name, content.to_string()).await?);
     }
     data.push(data_input(&visit, "question.jsonl", row).await?);
     let mut specs = Vec::new();

@@ -10,7 +10,7 @@ const IMAGE_FOLDER_PREFIX: &str = "imagefolder-";
 /// File that carries settings of an evaluation job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum EvalFile {
-    /// Data file with the options, if any differs from its default.
+    /// Data file with the options, if any differs from its default. It can have [another name](Self::OPTIONS_OF_LEVEL_6).
     Options,
     /// Data file with the chat template of those options.
     Template,
@@ -24,6 +24,9 @@ pub enum EvalFile {
 }
 
 impl EvalFile {
+    /// Name of [`Self::Options`] that agents read from version 0.8.0 on. Placement sees only the name.
+    pub const OPTIONS_OF_LEVEL_6: &str = "eval_options_0.8.json";
+
     /// Returns its name among the inputs.
     #[must_use]
     pub const fn name(self) -> &'static str {
@@ -42,7 +45,21 @@ impl EvalFile {
         [Self::Options, Self::Template, Self::Scorers, Self::LayerOffloading]
             .into_iter()
             .find(|it| it.name() == name)
+            .or_else(|| (name == Self::OPTIONS_OF_LEVEL_6).then_some(Self::Options))
     }
+}
+
+/// Returns the name of a file of rows in lower case, without its folder and any `.gz` or `.zst`.
+#[must_use]
+pub fn bare_file_name(name: &str) -> String {
+    let name = name.rsplit('/').next().unwrap_or(name).to_ascii_lowercase();
+    name.strip_suffix(".gz").or_else(|| name.strip_suffix(".zst")).unwrap_or(&name).to_owned()
+}
+
+/// Returns the extension of the [`bare_file_name`], which tells the format of the rows.
+#[must_use]
+pub fn extension_of_rows(name: &str) -> String {
+    bare_file_name(name).rsplit_once('.').map_or("", |(_, extension)| extension).to_owned()
 }
 
 /// Returns whether a data file is a pack with the images of the rows beside it. A pack belongs to the

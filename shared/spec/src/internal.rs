@@ -5,8 +5,8 @@ pub use crate::decode_limits::prompt_states;
 pub use crate::file_identity::{is_gone, is_same_file};
 pub use crate::hub_id::model_with_owner;
 pub use crate::input_names::{
-    EvalFile, image_folder_rows, image_pack_extension, is_image_folder_rows, is_image_pack,
-    pack_beside_generated_rows,
+    EvalFile, bare_file_name, extension_of_rows, image_folder_rows, image_pack_extension,
+    is_image_folder_rows, is_image_pack, pack_beside_generated_rows,
 };
 pub use crate::job_kind::{HasKind, JobKind};
 pub use crate::labels::{Classes, Label, LabelSet, Naming, SetFilter};

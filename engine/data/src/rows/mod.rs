@@ -42,7 +42,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 
 use encoding_rs::{Encoding, UTF_8, WINDOWS_1252};
-use fleetune_spec::internal::SampleBy;
+use fleetune_spec::internal::{SampleBy, extension_of_rows};
 use serde_json::{Map, Value};
 
 use self::charset::Survey;
@@ -380,9 +380,7 @@ pub(crate) fn may_be_plain_text(path: &Path) -> bool {
 
 /// Returns the extension of a file name in lower case, before any `.gz` or `.zst`.
 fn extension(path: &Path) -> String {
-    let name = path.file_name().unwrap_or_default().to_string_lossy().to_ascii_lowercase();
-    let name = name.strip_suffix(".gz").or_else(|| name.strip_suffix(".zst")).unwrap_or(&name);
-    name.rsplit_once('.').map_or("", |(_, extension)| extension).to_owned()
+    extension_of_rows(&path.file_name().unwrap_or_default().to_string_lossy())
 }
 
 /// Returns the error of a row.

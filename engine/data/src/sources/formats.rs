@@ -1,5 +1,7 @@
 //! Formats of data files by their names.
 
+use fleetune_spec::internal::{bare_file_name, extension_of_rows};
+
 /// Endings of data files with their format. Of formats with equally many files, the first is read.
 const ENDINGS: [(&str, &str); 10] = [
     ("parquet", "parquet"),
@@ -22,30 +24,27 @@ const OTHER_JSON: [&str; 5] =
 /// Markdown files that describe a data set.
 const OTHER_MARKDOWN: [&str; 3] = ["readme.md", "license.md", "licence.md"];
 
-/// Returns the name of a file in lower case, without its folder and any `.gz` or `.zst`; `None` if it
-/// has no rows, whatever its ending is.
-fn bare_name(name: &str) -> Option<String> {
-    let name = name.rsplit('/').next().unwrap_or(name).to_ascii_lowercase();
-    let bare = name.strip_suffix(".gz").or_else(|| name.strip_suffix(".zst")).unwrap_or(&name);
+/// Returns the extension of a file; `None` if its name shows that it has no rows.
+fn extension(name: &str) -> Option<String> {
+    let bare = bare_file_name(name);
     // Excel keeps `~$NAME` beside a workbook that is open.
-    let is_other = OTHER_JSON.contains(&bare)
-        || OTHER_MARKDOWN.contains(&bare)
-        || name.starts_with('.')
-        || name.starts_with("~$");
-    (!is_other).then(|| bare.to_owned())
+    let is_other = OTHER_JSON.contains(&bare.as_str())
+        || OTHER_MARKDOWN.contains(&bare.as_str())
+        || bare.starts_with('.')
+        || bare.starts_with("~$");
+    (!is_other).then(|| extension_of_rows(name))
 }
 
 /// Returns the position of a file's ending in [`ENDINGS`].
 fn ending(name: &str) -> Option<usize> {
-    let name = bare_name(name)?;
-    let (_, ending) = name.rsplit_once('.')?;
+    let ending = extension(name)?;
     ENDINGS.iter().position(|(known, _)| *known == ending)
 }
 
 /// Returns whether a file with this name is a text in Markdown, other than a README or a licence.
 #[must_use]
 pub fn is_markdown(name: &str) -> bool {
-    bare_name(name).is_some_and(|name| name.rsplit_once('.').is_some_and(|(_, it)| it == "md"))
+    extension(name).is_some_and(|it| it == "md")
 }
 
 /// Returns the files of rows among `names`. Markdown counts only without any other, since it often

@@ -24,8 +24,8 @@ pub fn write_option_files(
 ) -> Result<Vec<(PathBuf, &'static str)>> {
     let own = Some(json!(options)).filter(|it| *it != json!(EvalOptions::default()));
     let mut files = Vec::new();
-    for (file, content) in eval_setting_files(own, options.scorers.entries(), needs_level_3) {
-        files.push((write(folder, file, &content)?, file.name()));
+    for (name, content) in eval_setting_files(own, options.scorers.entries(), needs_level_3) {
+        files.push((write(folder, name, &content)?, name));
     }
     files.extend(options.template.clone().map(|path| (path, EvalFile::Template.name())));
     Ok(files)
@@ -36,7 +36,7 @@ pub fn write_option_files(
 /// # Errors
 /// If it cannot be written.
 pub fn write_no_base_file(folder: &Path) -> Result<PathBuf> {
-    write(folder, EvalFile::NoBase, &json!(true))
+    write(folder, EvalFile::NoBase.name(), &json!(true))
 }
 
 /// Returns whether a job also measures the base of the adapter in this folder.
@@ -82,8 +82,8 @@ impl EvalOptions {
     }
 }
 
-fn write(folder: &Path, file: EvalFile, content: &Value) -> Result<PathBuf> {
-    let path = folder.join(file.name());
+fn write(folder: &Path, name: &str, content: &Value) -> Result<PathBuf> {
+    let path = folder.join(name);
     fs::write(&path, content.to_string()).map_err(|error| EngineError::io(&path, error))?;
     Ok(path)
 }

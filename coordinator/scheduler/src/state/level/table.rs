@@ -3,7 +3,9 @@
 use std::sync::LazyLock;
 
 use fleetune_shared::JobSpec;
-use fleetune_shared::internal::{EvalFile, HasKeys, InputKind, JobInputs, SetFilter};
+use fleetune_shared::internal::{
+    EvalFile, HasKeys, InputKind, JobInputs, SetFilter, extension_of_rows,
+};
 use fleetune_shared::recipe::keys::Key;
 
 /// Everything that a version reads beyond the previous level.
@@ -21,7 +23,7 @@ impl Level {
         static DERIVED: LazyLock<Vec<(u32, String)>> = LazyLock::new(|| {
             let added = Key::all().filter(|key| key.level() > 1);
             let keys = added.map(|key| (key.level(), format!("recipe.{}", key.name())));
-            let files = EVAL_FILES.map(|(level, it)| (level, format!("spec.inputs={}", it.name())));
+            let files = EVAL_FILES.map(|(level, name)| (level, format!("spec.inputs={name}")));
             keys.chain(files).collect()
         });
         let own =
@@ -173,8 +175,12 @@ pub(super) const LEVELS: &[Level] = &[
 ];
 
 /// Inputs that give an evaluation a level, because older agents would take them for its rows.
-const EVAL_FILES: [(u32, EvalFile); 3] =
-    [(2, EvalFile::Options), (3, EvalFile::Scorers), (5, EvalFile::LayerOffloading)];
+const EVAL_FILES: [(u32, &str); 4] = [
+    (2, EvalFile::Options.name()),
+    (3, EvalFile::Scorers.name()),
+    (5, EvalFile::LayerOffloading.name()),
+    (6, EvalFile::OPTIONS_OF_LEVEL_6),
+];
 
 /// Jobs that every coordinator reads, but that agents below a level refuse or run wrongly. No
 /// pattern describes them.
@@ -262,10 +268,8 @@ pub(super) const FOR_AGENTS: &[AgentRule] = &[
         level: 6,
         name: "recipe.inputs=text in Markdown",
         applies: |job| {
-            JobInputs(&job.inputs).of_kind(InputKind::Rows).any(|input| {
-                let name = input.file.name.as_str().to_ascii_lowercase();
-                [".md", ".md.gz", ".md.zst"].iter().any(|ending| name.ends_with(ending))
-            })
+            let mut rows = JobInputs(&job.inputs).of_kind(InputKind::Rows);
+            rows.any(|input| extension_of_rows(input.file.name.as_str()) == "md")
         },
     },
 ];

@@ -259,6 +259,27 @@ fn rows_in_markdown_need_an_agent_of_level_6() {
     };
     let (data, model) = (InputRole::Data, InputRole::Model);
     assert_eq!([(data, "0/0/a.MD"), (data, "0/0/a.txt"), (model, "a.md")].map(level), [6, 1, 1]);
+    assert_eq!([(data, "a.md.zst"), (data, "a.md/b.gz")].map(level), [6, 1]);
+}
+
+#[test]
+fn options_for_plain_text_need_an_agent_of_level_6() {
+    use serde_json::json;
+    let level = |options| {
+        let input = |(name, _): (&str, _)| {
+            let name = name.to_owned().try_into().unwrap();
+            let file = ArtifactFile { name, blob: BlobHash([1; 32]), bytes: ByteSize(1) };
+            Input { role: InputRole::Data, file }
+        };
+        let files = fleetune_shared::internal::eval_setting_files(Some(options), &[], false);
+        let inputs = files.into_iter().map(input).collect();
+        let spec = JobSpec { work: Work::Eval(EvalSpec::default()), inputs, ..job("") };
+        let evaluation = fleetune_shared::internal::JobEvaluation::of_spec(&spec).unwrap();
+        assert_eq!((evaluation.setting_files().count(), evaluation.rows().count()), (1, 0));
+        Addition::level_of(Addition::in_job(&spec))
+    };
+    let options = [json!({"limit": 1}), json!({"sample_by": "line"}), json!({"block_tokens": 9})];
+    assert_eq!(options.map(level), [2, 6, 6]);
 }
 
 #[test]
