@@ -7,7 +7,7 @@ use fleetune_shared::recipe::Packing;
 const LENGTH_DEFAULT: usize = 1024;
 
 /// Unit and block size of plain text, from a recipe or from flags.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct TextReading {
     /// Part of a text file that is a row.
     pub(crate) sample_by: Option<SampleBy>,

@@ -123,3 +123,29 @@ fn every_evaluation_of_a_chapter_gives_the_loss_of_training() {
     assert!(is_trained(&loss("1 --fleet --wait --data chapters")));
     assert_eq!(loss("1 --fleet --wait --data chapters/1.txt"), loss("job:1 --data chapters/1.txt"));
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_stage_says_that_it_cannot_know_the_blocks_of_the_best_trial() {
+    let lab = Lab::new();
+    lab.write("book.md", &document(1));
+    let keys = json!({
+        "dataset_name": "book.md", "eval_dataset": "book.md", "sample_by": "document",
+        "packing": true, "packing_strategy": "bfd_split", "max_length": null,
+        "sweep": {"parameters": {"max_length": [32, 64]}},
+    });
+    lab.recipe("search", &keys);
+    for (stage, is_warned) in [
+        ("of: search", true),
+        ("of: 'base:search'", true),
+        ("of: search, block_tokens: 32", false),
+        ("of: search, trials: all", false),
+    ] {
+        let stages = format!("search: {{sweep: search.yaml}}, test: {{eval: book.md, {stage}}}");
+        lab.write("p.yaml", &format!("stages: {{{stages}}}"));
+        let output = lab.0.cli(&["pipeline", "p.yaml", "--dry-run"]);
+        let notes = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "{stage}: {notes}");
+        assert_eq!(notes.contains("those of the first trial"), is_warned, "{stage}: {notes}");
+    }
+}

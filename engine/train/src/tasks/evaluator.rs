@@ -89,7 +89,7 @@ impl Candidate {
         let options =
             EvalOptions { limit: options.limit.into_iter().chain(sample).min(), ..options.clone() };
         let adapters = std::slice::from_ref(&order.adapter);
-        let candidate = Self::read_on(base, order, &options, adapters)?.remove(0);
+        let mut candidate = Self::read_on(base, order, &options, adapters)?.remove(0);
         // Rows beyond the sample can have the column.
         let is_whole = sample != Some(candidate.tasks.survey.rows);
         if is_whole {
@@ -102,6 +102,7 @@ impl Candidate {
             Vec::new()
         };
         let codec = TextCodec::of(candidate.format, spec)?;
+        candidate.tasks.drop_needless_blocks(&codec, spec)?;
         let (_, mut notes) = check_lengths(&candidate.tasks, &codec, spec, order.max_new_tokens)?;
         notes.extend(check_references(
             &candidate.tasks,
@@ -330,13 +331,14 @@ impl<'a> Evaluator<'a> {
     }
 
     /// Loads a candidate's adapter, checks its tasks and sizes the decoder for them.
-    fn prepare(&mut self, Candidate { adapter, format, tasks }: Candidate) -> Result<Prepared> {
+    fn prepare(&mut self, Candidate { adapter, format, mut tasks }: Candidate) -> Result<Prepared> {
         let (order, model) = (self.order, &self.model);
         let adapter = adapter.as_deref().map(adapter::load).transpose()?;
         let warning = weights_warning(&order.model, model.spec(), adapter.as_ref())?;
         let adapter = adapter.map(|adapter| LoadedAdapter::new(model, adapter)).transpose()?;
         let spec = AdaptedModel { model, adapter: adapter.as_ref() }.spec();
         let codec = TextCodec::of(format, &spec)?;
+        tasks.drop_needless_blocks(&codec, &spec)?;
         let (workload, mut notes) = check_lengths(&tasks, &codec, &spec, order.max_new_tokens)?;
         notes.extend(check_references(&tasks, self.options.all_scorers(), codec.markup(), true)?);
         notes.extend(warning.map(Notice::warning));

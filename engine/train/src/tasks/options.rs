@@ -38,7 +38,7 @@ pub struct EvalOptions {
     /// Part of a file of plain text that is a row. `None` is a line, unless it is a table or JSON.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) sample_by: Option<SampleBy>,
-    /// Tokens of the blocks in which plain text is measured; `None` keeps each row whole.
+    /// Tokens of the blocks in which plain text is measured if a text exceeds one; `None` keeps each row whole.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) block_tokens: Option<usize>,
     /// File of the recipe's `chat_template_path`.

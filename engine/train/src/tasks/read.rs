@@ -8,12 +8,15 @@ use fleetune_data::internal::{
     EmptyPrompts, Fewshot, FileOptions, PromptId, RowIds, layout_of_reader, sample, use_class_names,
 };
 use fleetune_data::{BasicError, ModelFormat, Next, RowReader};
-use fleetune_shared::Notice;
+use fleetune_model::generate::TextCodec;
+use fleetune_model::internal::encoder_of;
 use fleetune_shared::internal::HasScorers;
 use fleetune_shared::recipe::Prompting;
+use fleetune_shared::{ModelSpec, Notice};
 
 use super::cells::Row;
 use super::classes::{ClassList, LabelCounts};
+use super::encode::at;
 use super::fewshot::read_examples;
 use super::item::{Item, Scoring};
 use super::options::{EvalOptions, file_options};
@@ -218,6 +221,27 @@ impl TaskSet {
             tasks.classes = Some(ClassList::of(&counts, taught)?);
         }
         Ok(tasks)
+    }
+
+    /// Turns the blocks off if each text fits one. Blocks have the end token of training, which would change
+    /// the loss of such texts.
+    pub(super) fn drop_needless_blocks(
+        &mut self,
+        codec: &TextCodec,
+        spec: &ModelSpec,
+    ) -> Result<()> {
+        let Some(tokens) = self.source.block_tokens else { return Ok(()) };
+        let mut is_cut = false;
+        self.for_each(|item| {
+            if let Some(text) = item.plain_text().filter(|_| !is_cut) {
+                fleetune_shared::progress::advance();
+                let blocks = encoder_of(codec).blocks(text, spec, tokens);
+                is_cut = blocks.map_err(EngineError::from).map_err(at(&item))?.len() > 1;
+            }
+            Ok(())
+        })?;
+        self.source.block_tokens = is_cut.then_some(tokens);
+        Ok(())
     }
 
     /// Adds a warning if an adapter or its base was trained on the prompts or images of some rows.

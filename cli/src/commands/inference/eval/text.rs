@@ -1,7 +1,7 @@
 //! Plain text among the rows, which is read as the training has read its own.
 //!
 //! Flags come first, then `--recipe`, then the training of the model. What the last two say becomes an
-//! option only where it changes the rows, so that other evaluations stay equal to earlier ones.
+//! option only where it can change the rows, so that other evaluations stay equal to earlier ones.
 
 use std::path::Path;
 
@@ -44,16 +44,37 @@ impl EvalRequest {
         let (None, Some(tokens)) = (given.block_tokens, inherited.block_tokens) else {
             return Ok(notices);
         };
+        // The tokenizer may be on the coordinator, so the evaluator decides whether a text does exceed a block.
         let may_exceed =
             |bytes: Option<usize>| (bytes? + ADDED_TOKENS_MAX > tokens).then_some(true);
         if self.judge_texts(&self.rows_for(trained)?, trained, may_exceed)? {
             set_text_reading(&mut self.options, unit, Some(tokens));
             notices.push(Notice::note(format!(
-                "plain text is measured in blocks of up to {tokens} tokens, as in training; \
-                 `--block-tokens` sets another size"
+                "plain text is measured in blocks of up to {tokens} tokens if a text is longer, as \
+                 in training; `--block-tokens` sets another size"
             )));
         }
         Ok(notices)
+    }
+
+    /// Returns whether one way of reading plain text suits all these `trainings`.
+    pub(crate) fn reads_text_alike(
+        &self,
+        trainings: &[TextReading],
+        trained: &Prompting,
+    ) -> Result<bool, Failure> {
+        let [first, others @ ..] = trainings else { return Ok(true) };
+        let options_for = |training: &TextReading| -> Result<_, Failure> {
+            let mut request = self.clone();
+            request.read_text_like(*training, trained)?;
+            Ok(request.options)
+        };
+        for other in others.iter().filter(|it| *it != first) {
+            if options_for(other)? != options_for(first)? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     /// Passes the bytes of each row's plain text to `judge` until that has a verdict; `false` without one.

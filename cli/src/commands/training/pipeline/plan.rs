@@ -393,7 +393,10 @@ impl<'a> Planner<'a, '_> {
             outlines.push(folder);
         }
         let of_first = by_values[0].1.clone();
-        Ok((work, StageResult { outlines, row_tokens, by_values, ..of_first }))
+        let mut text_readings = Vec::from_iter(by_values.iter().map(|(_, it)| it.text_readings[0]));
+        let mut distinct = HashSet::new();
+        text_readings.retain(|it| distinct.insert(*it));
+        Ok((work, StageResult { outlines, row_tokens, text_readings, by_values, ..of_first }))
     }
 
     fn merge(&mut self, name: &str) -> Result<Planned, Failure> {

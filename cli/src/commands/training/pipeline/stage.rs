@@ -44,6 +44,8 @@ pub(super) struct StageResult {
     pub(super) training_file_options: FileOptions,
     /// Recipe of that training, with the path of its chat template on this machine.
     pub(super) recipe: Recipe,
+    /// Ways in which that training reads plain text; for a sweep, that of the first trial comes first.
+    pub(super) text_readings: Vec<TextReading>,
     /// For a sweep, the same for each trial that differs in a check, by the values that do.
     pub(super) by_values: Vec<(Values, Self)>,
 }
@@ -68,6 +70,7 @@ impl StageResult {
             scoring: Scoring::of(&run.recipe, folder),
             training_files: existing.flat_map(|(_, files)| files.clone()).collect(),
             training_file_options: FileOptions::of(run.recipe.keys()),
+            text_readings: vec![TextReading::of(run.recipe.keys())],
             recipe: run.order(PathBuf::new(), Device::Cpu)?.recipe,
             by_values: Vec::new(),
         })
@@ -93,8 +96,7 @@ impl StageResult {
     pub(super) fn is_evaluated_like(&self, other: &Self) -> bool {
         let [own, others] = [self, other].map(|it| {
             let Scoring { scorers, max_new_tokens, .. } = &it.scoring;
-            let text = TextReading::of(it.recipe.keys());
-            (it.kind, scorers.entries(), max_new_tokens, &it.training_files, text)
+            (it.kind, scorers.entries(), max_new_tokens, &it.training_files, &it.text_readings)
         });
         self.has_base_of(other) && own == others
     }

@@ -79,7 +79,8 @@ impl<'a> Planner<'a, '_> {
             let mut request = request.clone();
             // The coordinator lets the first test of each base measure it, unless the stage skips the base.
             request.keys.no_base |= trials.is_some();
-            let spec = Box::new(self.evaluation(request, of, files)?);
+            let text_readings = &if trials.is_some() { of } else { &parent.result }.text_readings;
+            let spec = Box::new(self.evaluation(request, of, text_readings, files)?);
             let result = of.followed_by(ArtifactKind::Report, Vec::new());
             planned.push(Planned { trials, ..self.work(suffix, StageWork::Job { spec }, result) });
         }
@@ -131,10 +132,12 @@ impl<'a> Planner<'a, '_> {
     }
 
     /// Checks the evaluation of a result or of its base, and returns its job. `files` are those of the base.
+    /// `text_readings` are those of all trials that the job may stand for.
     fn evaluation(
         &mut self,
         mut request: EvalRequest,
         of: &StageResult,
+        text_readings: &[TextReading],
         files: Vec<InputFile>,
     ) -> Result<JobSpec, Failure> {
         let is_base = self.stage.is_of_bases();
@@ -142,8 +145,14 @@ impl<'a> Planner<'a, '_> {
         let of_training = || (of.training_files.clone(), of.training_file_options.clone());
         request.examples.get_or_insert_with(of_training);
         if request.has_plain_text(&of.prompting)? {
-            let notices =
-                request.read_text_like(TextReading::of(of.recipe.keys()), &of.prompting)?;
+            if !request.reads_text_alike(text_readings, &of.prompting)? {
+                self.warn(
+                    "the trials differ in the unit or the blocks of plain text, and this stage takes those of the first \
+                     trial, whichever wins; set `sample_by` and `block_tokens` in the stage, or test each trial in its \
+                     own blocks with `trials: all`",
+                );
+            }
+            let notices = request.read_text_like(text_readings[0], &of.prompting)?;
             notices.iter().for_each(|notice| self.output.notice(notice));
         }
         let rows = request.fit_to_rows(&of.prompting, |warning| self.warn(warning))?;
