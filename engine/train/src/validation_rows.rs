@@ -26,8 +26,10 @@ impl ValidationRows {
         };
         let hash = blake3::hash(&bytes).to_string();
         let mut record = json!({"positions_hash": hash, "rows": positions.len(), "split": split});
-        // The blocks of a document have the same position.
-        if FileOptions::of(recipe.keys()).reads_blocks(&recipe.data) {
+        // The blocks of a document have the same position. Versions before 0.8.0 cut only documents, so their
+        // records differ from that of any other text in blocks, as their losses do.
+        let is_cut = recipe.data.packing.splits() && rows.len() > positions.len();
+        if is_cut || FileOptions::of(recipe.keys()).reads_blocks(&recipe.data) {
             record["blocks_hash"] = json!(rows.hash());
         }
         Self(format!("{record}\n"))

@@ -219,6 +219,24 @@ fn a_result_records_its_validation_rows_by_their_places_in_the_file() {
 }
 
 #[test]
+fn held_out_texts_in_blocks_are_other_validation_rows_than_whole_ones() {
+    let folder = tempfile::tempdir().unwrap();
+    let rows = folder.path().join("rows.jsonl");
+    let line = |n| format!("{}\n", json!({"text": format!("ship {n} ").repeat(4)}));
+    fs::write(&rows, (0..3).map(line).collect::<String>()).unwrap();
+    let names_blocks = |max_length: usize| {
+        let keys = json!({
+            "test_split_size": 1, "packing": true, "packing_strategy": "bfd_split",
+            "max_length": max_length, "max_steps": 1,
+        });
+        let run = scenario(&rows, &keys);
+        run.steps();
+        String::from_utf8(run.bytes("validation_rows.json")).unwrap().contains("blocks_hash")
+    };
+    assert_eq!([8, 64].map(names_blocks), [true, false]);
+}
+
+#[test]
 fn a_trained_image_counts_under_another_question() {
     let folder = tempfile::tempdir().unwrap();
     let file = |name: &str, rows: &[(&str, u8)]| {
