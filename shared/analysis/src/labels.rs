@@ -78,7 +78,7 @@ pub fn are_labels<'a>(expected: impl IntoIterator<Item = &'a str>) -> bool {
 pub fn are_labels_beside_long<'a>(expected: impl IntoIterator<Item = (&'a str, bool)>) -> bool {
     let mut texts = Texts::default();
     expected.into_iter().for_each(|(text, is_long)| texts.expect(Some(text.trim()), is_long));
-    texts.are_labels()
+    texts.classes().is_some()
 }
 
 /// Hash that stands for a text within this process.
@@ -104,6 +104,9 @@ pub(crate) struct Texts {
     rows: usize,
     has_free_text: bool,
     labels: BTreeMap<TextId, String>,
+    /// The same for rows whose label exceeds the token limit.
+    long_rows: usize,
+    long_labels: BTreeMap<TextId, String>,
     wrong: BTreeMap<TextId, String>,
 }
 
@@ -114,22 +117,36 @@ impl Texts {
         if is_long && !text.is_some_and(Classes::can_have) {
             return;
         }
-        self.rows += 1;
-        let is_few = self.labels.len() <= Classes::COUNT_MAX;
-        match text.filter(|it| is_few && Classes::can_have(it)) {
-            Some(text) => _ = self.labels.entry(label_id(text)).or_insert_with(|| text.into()),
+        let (rows, labels) = if is_long {
+            (&mut self.long_rows, &mut self.long_labels)
+        } else {
+            (&mut self.rows, &mut self.labels)
+        };
+        *rows += 1;
+        match text.filter(|it| Classes::can_have(it)) {
+            Some(_) if labels.len() > Classes::COUNT_MAX => {}
+            Some(text) => _ = labels.entry(label_id(text)).or_insert_with(|| text.into()),
             None => self.has_free_text = true,
         }
     }
 
     pub(crate) fn add_wrong(&mut self, answer: &str) {
-        if !self.has_free_text && self.wrong.len() < STRAYS_MAX {
+        let may_be_labels = !self.has_free_text && self.labels.len() <= Classes::COUNT_MAX;
+        if may_be_labels && self.wrong.len() < STRAYS_MAX {
             self.wrong.entry(label_id(answer)).or_insert_with(|| start_of(answer).into());
         }
     }
 
-    fn are_labels(&self) -> bool {
-        !self.has_free_text && Classes::are_few(self.labels.len(), self.rows)
+    /// Returns the classes, if the rows expect labels. Long lines are stray texts too if they would make too many.
+    fn classes(&self) -> Option<BTreeMap<TextId, &String>> {
+        let fitting = || self.labels.iter().map(|(id, text)| (*id, text));
+        let long = self.long_labels.iter().map(|(id, text)| (*id, text));
+        let candidates = [
+            (BTreeMap::from_iter(long.chain(fitting())), self.rows + self.long_rows),
+            (BTreeMap::from_iter(fitting()), self.rows),
+        ];
+        let found = candidates.into_iter().find(|(it, rows)| Classes::are_few(it.len(), *rows));
+        found.filter(|_| !self.has_free_text).map(|(classes, _)| classes)
     }
 
     /// Scores the rows that were added, each as its expected text, its answer and its verdict.
@@ -137,17 +154,15 @@ impl Texts {
         &self,
         rows: impl Iterator<Item = (TextId, TextId, bool)>,
     ) -> Option<Labels> {
-        if !self.are_labels() {
-            return None;
-        }
+        let labels = self.classes()?;
         let mut counts = BTreeMap::<&String, Counts>::new();
         let (mut confused, mut strays, mut no_label) = (BTreeMap::new(), BTreeMap::new(), 0);
         for (expected, answer, is_right) in rows {
-            let Some(label) = self.labels.get(&expected) else { continue };
+            let Some(&label) = labels.get(&expected) else { continue };
             let own = counts.entry(label).or_default();
             own.support += 1;
             // The expected text is wrong beside a call of a tool.
-            let other = self.labels.get(&answer).filter(|_| answer != expected);
+            let other = labels.get(&answer).copied().filter(|_| answer != expected);
             if is_right {
                 own.right += 1;
             } else if let Some(other) = other {

@@ -368,7 +368,7 @@ fn a_job_that_generates_nothing_says_why_and_shows_no_token_limit() {
     let mut sandbox = Sandbox::new(PROGRAM);
     sandbox.start_agent("desk", "1GiB");
     let sandbox = &sandbox;
-    write(sandbox, "rows.jsonl", r#"{"prompt": "calm", "completion": "the sea at night"}"#);
+    write(sandbox, "rows.jsonl", r#"{"prompt": "calm", "completion": "the sea\nat night"}"#);
     write_recipe(sandbox, "one.yaml", json!({}));
     run(sandbox, "submit one.yaml --wait");
     let line = "eval --job 1 --wait --data rows.jsonl --max-new-tokens";

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::iter::repeat_n;
 
 use fleetune_analysis::are_labels;
-use fleetune_data::Question;
 use fleetune_data::internal::AnswerForm;
 use fleetune_shared::internal::{Classes, Label};
 
@@ -56,13 +55,13 @@ impl ClassList {
     pub(super) fn choices_of(&self, item: &Item) -> Option<ClassChoices> {
         let expected = expected_label(item)?;
         let label = Label::of(expected);
+        let context = item.question.clone()?;
+        let gap = item.gap_before_choice(&context, Some(expected));
         let texts = Texts::Choices {
-            context: item.question.clone()?,
+            context,
             choices: self.spellings.values().cloned().collect(),
             answer: self.spellings.keys().position(|class| *class == label)?,
         };
-        let is_chat = matches!(item.question, Some(Question::Chat(_)));
-        let gap = if is_chat { "" } else { item.gap_before(expected) };
         let (before, after) = expected.split_once(expected.trim())?;
         let (before, after) = ([gap, before].concat(), after.to_owned());
         Some(ClassChoices { texts, form: AnswerForm { before, after, has_end: self.need_ends } })

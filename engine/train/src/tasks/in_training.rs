@@ -5,14 +5,14 @@ use std::io::Cursor;
 use std::path::Path;
 
 use fleetune_analysis::internal::{MACRO_F1, SpoiledRows, Spoiler, are_labels_beside_long};
-use fleetune_data::internal::RowIds;
+use fleetune_data::internal::{RowIds, plain_text_in};
 use fleetune_data::{Markup, ModelFormat, Reply};
 use fleetune_estimate::RunDecoders;
 use fleetune_estimate::internal::{RunPlan, TaskDecoder};
 use fleetune_model::Model;
 use fleetune_model::generate::{AdaptedModel, Likelihood, Settings, TextCodec};
 use fleetune_model::internal::Allocation;
-use fleetune_shared::internal::{HasKeys, HasScorers, ScoreMarks, ScoreRules};
+use fleetune_shared::internal::{HasKeys, HasScorers, SampleBy, ScoreMarks, ScoreRules};
 use fleetune_shared::phase::Phase;
 use fleetune_shared::recipe::{
     Objective, Prompting, eval_metric_name, is_task_metric, task_metrics,
@@ -27,7 +27,7 @@ use super::encode::{Encoded, at, size_hint};
 use super::item::{Expected, Item, Texts};
 use super::measure::{Measurement, PHASE};
 use super::options::EvalOptions;
-use super::read::TaskSet;
+use super::read::{TaskSet, file_options_of};
 use super::records::write_records;
 use super::references::check_references;
 use super::report::Recorder;
@@ -99,8 +99,14 @@ fn selects_by_labels(recipe: &Recipe) -> bool {
     eval_metric_name(&recipe.evaluation.best.metric) == eval_metric_name(MACRO_F1)
 }
 
-/// Checks that the tasks expect labels, if the recipe's `metric_for_best_model` needs them.
-fn require_labels(tasks: &[Encoded], markup: Markup, recipe: &Recipe) -> Result<()> {
+/// Checks that the tasks expect labels, if the recipe's `metric_for_best_model` needs them. `advice` makes their
+/// expected answers fit the limit.
+fn require_labels(
+    tasks: &[Encoded],
+    markup: Markup,
+    advice: Option<String>,
+    recipe: &Recipe,
+) -> Result<()> {
     let of_reply = |task: &Encoded| match task.prompt.as_ref().and(task.item.expected.as_ref())? {
         Expected::Message(message) => {
             let reply = Reply::of_message(message, markup);
@@ -114,15 +120,24 @@ fn require_labels(tasks: &[Encoded], markup: Markup, recipe: &Recipe) -> Result<
         Texts::Choices { choices, answer, .. } => Some(choices[*answer].clone()),
         Texts::Bare(_) | Texts::Example(_) => None,
     };
-    let judged = tasks.iter().filter(|it| it.item.is_judged());
-    let mut expected =
-        Vec::from_iter(judged.filter_map(|it| Some((of_reply(it)?, it.tokens_needed.is_some()))));
+    if !selects_by_labels(recipe) {
+        return Ok(());
+    }
+    let judged = Vec::from_iter(tasks.iter().filter(|it| it.item.is_judged()));
+    if let Some(advice) = advice.filter(|_| !judged.is_empty())
+        && judged.iter().all(|it| it.is_long_training_row())
+    {
+        return Err(EngineError::input(format!(
+            "`eval_macro_f1` needs labels, but no expected answer fits the token limit; {advice}"
+        )));
+    }
+    let mut expected = Vec::from_iter(
+        judged.iter().filter_map(|it| Some((of_reply(it)?, it.tokens_needed.is_some()))),
+    );
     if expected.is_empty() {
         expected.extend(tasks.iter().filter_map(of_choice).map(|it| (it, false)));
     }
-    if !selects_by_labels(recipe)
-        || are_labels_beside_long(expected.iter().map(|it| (it.0.as_str(), it.1)))
-    {
+    if are_labels_beside_long(expected.iter().map(|it| (it.0.as_str(), it.1))) {
         return Ok(());
     }
     Err(EngineError::input(format!(
@@ -131,6 +146,23 @@ fn require_labels(tasks: &[Encoded], markup: Markup, recipe: &Recipe) -> Result<
          more rows, or choose `eval_exact_match`",
         expected.len()
     )))
+}
+
+/// Returns a warning if the tasks at `path` are the lines of a text that should be read in larger parts. `sample_by`
+/// does not apply to tasks, because released recipes keep their rows.
+fn lines_warning(path: &Path, tasks: &TaskSet, recipe: &Recipe) -> Result<Option<Notice>> {
+    let Some(text) = plain_text_in(path, file_options_of(tasks))? else { return Ok(None) };
+    let is_running = recipe
+        .keys()
+        .sample_by
+        .map_or_else(|| text.running.is_some(), |unit| unit != SampleBy::Line);
+    Ok(is_running.then(|| {
+        Notice::warning(format!(
+            "{}: each line of `eval_tasks` is a row without the text before it; name the file in \
+             `eval_dataset`, which `sample_by` reads in larger parts",
+            path.display()
+        ))
+    }))
 }
 
 /// Returns scores by their names in a training run.
@@ -196,9 +228,12 @@ impl TrainingTasks {
         tasks.iter_mut().for_each(|task| judged.restrict(task));
         // Rows beyond the limit can give the metric.
         if limit != Some(tasks.len()) {
-            let items = tasks.iter().map(|task| (&task.item, task.prompt.is_some()));
+            // A score that is 0 for all weights selects nothing.
+            let can_be_right =
+                |task: &Encoded| task.prompt.is_some() && !task.is_long_training_row();
+            let items = tasks.iter().map(|task| (&task.item, can_be_right(task)));
             require_metric(items, judged.limit_advice(token_limit), recipe)?;
-            require_labels(&tasks, codec.markup(), recipe)?;
+            require_labels(&tasks, codec.markup(), judged.limit_advice(token_limit), recipe)?;
         }
         for task in &tasks {
             check_length(task, codec.format(), limits.context_tokens, max_new_tokens)
@@ -215,6 +250,7 @@ impl TrainingTasks {
             notes.retain(|it| Some(it) != unread.as_ref() && !set.survey.warnings.contains(it));
         }
         notes.extend(workload.notices(token_limit).iter().map(ToString::to_string));
+        notes.extend(lines_warning(path, &set, recipe)?.map(|it| it.to_string()));
         let is_whole = limit != Some(tasks.len());
         let of_references =
             check_references(&set, recipe.eval_scorers(), codec.markup(), is_whole)?;

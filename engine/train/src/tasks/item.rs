@@ -9,7 +9,7 @@ use fleetune_data::internal::{
 use fleetune_data::{AskedRow, Example, Markup, Question, Reply, RowReader};
 use fleetune_images::internal::Image;
 use fleetune_shared::Notice;
-use fleetune_shared::internal::{LabelSet, SetFilter};
+use fleetune_shared::internal::{Classes, LabelSet, SetFilter, is_json_answer};
 use fleetune_shared::recipe::{PromptStyle, Prompting};
 use regex::Regex;
 use serde_json::{Value, json};
@@ -228,6 +228,19 @@ impl Item {
         if self.is_training_row || is_separated { "" } else { " " }
     }
 
+    /// Returns the space before a choice that follows `context`. A class is written like the row's `expected`
+    /// answer, and the row's own choices always follow a space, as in lm-evaluation-harness.
+    pub(super) fn gap_before_choice(
+        &self,
+        context: &Question,
+        expected: Option<&str>,
+    ) -> &'static str {
+        match context {
+            Question::Chat(_) => "",
+            _ => expected.map_or(" ", |answer| self.gap_before(answer)),
+        }
+    }
+
     /// Returns the texts of which a reply must have one, without reasoning and calls.
     pub(super) fn accepted_texts(&self, markup: Markup) -> Vec<String> {
         match &self.expected {
@@ -251,6 +264,15 @@ impl Item {
     /// Returns whether its answer counts for `exact_match`.
     pub(super) fn is_judged(&self) -> bool {
         self.expected.is_some() && !self.is_only_scored
+    }
+
+    /// Returns whether it expects a text with many right wordings, and no short line, labels, call or JSON.
+    pub(super) fn expects_free_text(&self, markup: Markup) -> bool {
+        let Some(Expected::Message(message)) = &self.expected else { return false };
+        let reply = Reply::of_message(message, markup);
+        reply.tool_calls().is_empty()
+            && !Classes::can_have(reply.content.trim())
+            && !is_json_answer(&reply.content)
     }
 
     /// Returns why the row is not measured, such as `an empty answer`.

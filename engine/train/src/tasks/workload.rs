@@ -27,8 +27,8 @@ pub(super) struct Workload {
     pub(super) units: usize,
     /// Tokens of the longest task with its answer.
     pub(super) tokens_max: usize,
-    /// Whether `exact_match` has a row that is no long training row. Without any, as for essays, it is
-    /// not measured: it would be 0 for every model, and cost an answer to each row.
+    /// Whether `exact_match` has a row other than long free text. Without any, as for essays, it is not measured:
+    /// it would be 0 for every model and every limit, replace the loss as the main score, and cost an answer to each row.
     pub(super) has_exact_match: bool,
     pub(super) corrections: BTreeSet<Correction>,
     /// Rows that expect more tokens than the limit, and the most that one needs.
@@ -76,7 +76,7 @@ impl Workload {
         self.answers += answers;
         self.units += 2 * answers + task.measured().count();
         self.tokens_max = self.tokens_max.max(task.tokens(max_new_tokens));
-        self.has_exact_match |= is_judged && !task.is_long_training_row();
+        self.has_exact_match |= is_judged && !task.is_long_free_text;
         self.corrections.extend(&task.corrections);
         if let Some(tokens) = task.tokens_needed {
             count(&mut self.too_long);

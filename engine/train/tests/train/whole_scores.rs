@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use fleetune_shared::EvalOrder;
+use fleetune_train::preflight::Preflight;
 use fleetune_train::tasks::evaluate_with;
 use fleetune_train::train;
 use serde_json::{Value, json};
@@ -106,8 +107,8 @@ fn a_long_answer_counts_as_wrong_in_training_and_in_an_evaluation() {
 }
 
 #[test]
-fn rows_of_which_no_answer_fits_give_only_their_loss() {
-    let long = "No, ".repeat(12);
+fn only_free_text_of_which_no_answer_fits_gives_only_its_loss() {
+    let long = "No.\n".repeat(12);
     let essays = Evaluated::of(None, &[taught(&long)], json!({}));
     assert!(essays.score("loss").is_some() && essays.read("answers.jsonl").is_empty());
     essays.says("but no `exact_match`: 1 of 1");
@@ -116,6 +117,64 @@ fn rows_of_which_no_answer_fits_give_only_their_loss() {
     let question = Evaluated::of(None, &[json!({"question": "Calm?", "answer": long})], json!({}));
     question.says("count as wrong: 1 of 1");
     assert_eq!((question.score("exact_match"), &*question.rules()), (Some(0.0), NO_CORRECTIONS));
+
+    for answer in ["No, ".repeat(12), format!("{:#}", json!({"calm": long}))] {
+        let found = Evaluated::of(None, &[taught(&answer)], json!({}));
+        found.says("count as wrong: 1 of 1");
+        assert_eq!(found.score("exact_match"), Some(0.0), "{answer}");
+        assert_eq!(found.rules(), r#"{"corrections":["long_answers"]}"#);
+    }
+}
+
+/// Returns the notes of the preflight of a run with these tasks, or its refusal.
+fn preflight((name, tasks): (&str, &str), keys: Value) -> Result<String, String> {
+    let (_learned, learned) = file("rows.jsonl", &lines(&[taught("Yes")]));
+    let (_tasks, tasks) = file(name, tasks);
+    let run = learning_an_answer(&learned, &tasks, keys);
+    let checked = Preflight::default().training(&run.order).map_err(|error| error.to_string())?;
+    Ok(checked.notes().concat())
+}
+
+#[test]
+fn a_score_that_no_answer_can_raise_selects_no_weights() {
+    let [no, yes] = ["No, ", "Yes, "].map(|word| taught(&word.repeat(12)));
+    let rows = lines(&[no.clone(), yes.clone(), no, yes]);
+    for metric in ["exact_match", "macro_f1"] {
+        let keys = json!({"metric_for_best_model": metric});
+        let refusal = preflight(("tasks.jsonl", &rows), keys).unwrap_err();
+        assert!(refusal.contains("raise `eval_max_new_tokens` to"), "{refusal}");
+    }
+}
+
+#[test]
+fn many_long_lines_leave_the_other_rows_their_labels() {
+    let mut rows = Vec::from(["Yes", "No", "Yes", "No"].map(taught));
+    rows.extend((0..3).map(|n| taught(&format!("{n}{}", " No,".repeat(12)))));
+    let keys = json!({"metric_for_best_model": "macro_f1"});
+    assert!(preflight(("tasks.jsonl", &lines(&rows)), keys).unwrap().contains("wrong: 3 of 7"));
+    assert_eq!(Evaluated::of(None, &rows, json!({})).score("macro_f1"), Some(0.0));
+}
+
+#[test]
+fn tasks_that_are_the_lines_of_running_text_get_a_warning() {
+    for (name, unit, is_warned) in [
+        ("a.txt", None, false),
+        ("a.txt", Some("paragraph"), true),
+        ("a.md", None, true),
+        ("a.md", Some("line"), false),
+    ] {
+        let keys = json!({"sample_by": unit, "metric_for_best_model": "loss"});
+        let notes = preflight((name, "The sea is calm.\n"), keys).unwrap();
+        assert_eq!(notes.contains("each line of `eval_tasks`"), is_warned, "{name}: {notes}");
+    }
+}
+
+#[test]
+fn blocks_change_the_loss_only_if_a_text_has_more_tokens() {
+    let text = "the the the the the the the the the the";
+    let loss = |options| Evaluated::of(None, &[json!({"text": text})], options).score("loss");
+    assert_eq!(loss(json!({"block_tokens": text.len() - 1})), loss(json!({})));
+    assert_ne!(loss(json!({"block_tokens": 4})), loss(json!({})));
 }
 
 #[test]
