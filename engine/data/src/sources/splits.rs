@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, HashSet};
 
-use super::formats::{endings, of_one_format, with_rows};
+use super::formats::{endings, is_markdown, of_one_format, with_rows};
 use super::split_spec::SplitSpec;
 use crate::format::checks::splits::{KEYWORDS, joined_warning, split_named};
 
@@ -37,7 +37,8 @@ impl Splits {
 
     /// Detects the splits of the files whose paths begin with `prefix`. The first of these that
     /// finds any file decides: names of shards, words in folders, words in file names. Otherwise
-    /// all files are `train`.
+    /// all files are `train`. Pages of Markdown are named for their topics, such as `training.md`, so their
+    /// names count only if they give each page a split, and `train` is among these.
     pub(super) fn by_paths(names: &[String], prefix: &str) -> Result<Self, String> {
         let own = names.iter().filter_map(|name| name.strip_prefix(prefix));
         let own = with_rows(own.filter(|name| is_visible(name)));
@@ -60,7 +61,15 @@ impl Splits {
         let by_words = [(true, false), (false, false), (true, true), (false, true)]
             .into_iter()
             .map(|(in_folders, ignores_case)| by_words(&own, in_folders, ignores_case));
-        let found = [shards].into_iter().chain(by_words).find(|splits: &Vec<_>| !splits.is_empty());
+        let are_pages = own.iter().all(|name| is_markdown(name));
+        let decides = |splits: &Vec<(&str, Vec<&str>)>| {
+            if !are_pages {
+                return !splits.is_empty();
+            }
+            let named = HashSet::<_>::from_iter(splits.iter().flat_map(|(_, names)| names));
+            named.len() == own.len() && splits.iter().any(|(split, _)| *split == "train")
+        };
+        let found = [shards].into_iter().chain(by_words).find(decides);
         let splits = found.unwrap_or_else(|| vec![("train", own.clone())]).into_iter();
         let splits = splits.map(|(split, names)| (split.to_owned(), of_one_format(full(&names))));
         Ok(Self { splits: splits.collect(), origin })

@@ -101,6 +101,10 @@ fn markdown_gives_the_rows_only_of_a_folder_without_others() {
     for (names, chosen, left_out) in [
         (&["a.md", "b/c.md", "b/README.md", "LICENSE.md"][..], "a.md b/c.md", ""),
         (&["train.md", "test.md"], "train.md", "test.md"),
+        (&["train/a.md", "test/b.md"], "train/a.md", "test/b.md"),
+        (&["intro.md", "training.md"], "intro.md training.md", ""),
+        (&["dev/build.md", "faq.md"], "dev/build.md faq.md", ""),
+        (&["evaluation.md", "testing.md"], "evaluation.md testing.md", ""),
         (&["train.md", "a.md", "b.txt"], "b.txt", "a.md train.md"),
     ] {
         let found = selected(&laid_out(names, &Value::Null), "set", None, &split("train")).unwrap();
