@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use fleetune_shared::internal::{EVAL_NEW_TOKENS, text_in};
+use fleetune_shared::internal::{EVAL_NEW_TOKENS, SetFilter, text_in};
 use fleetune_shared::recipe::PromptStyle;
 use serde_json::Value;
 
@@ -16,6 +16,27 @@ const FILTERS: [(&str, &str); 2] = [
     ("tojson", r#"lambda cell, **options: json.dumps(cell, **{**options, "ensure_ascii": False})"#),
     ("fromjson", "lambda cell: json.loads(cell) if isinstance(cell, str) else cell"),
 ];
+
+/// The filter `labels` in Python, which writes a cell as `LabelSet` does.
+const LABELS: &str = r#"
+def labels(cell, separator=","):
+    if isinstance(cell, (list, tuple, set)):
+        items = [it for it in cell if it is not None and it == it]
+    elif (text := str(cell).strip()) in ("", "nan", "NaN"):
+        return ""
+    elif re.match(r"""\[|\(\)|[({]['"]""", text):
+        words = re.findall(r""" "(?:\\.|[^"\\])*" | '(?:\\.|[^'\\])*' | [^\s,\[\](){}]+ """, text, re.VERBOSE)
+        items = [ast.literal_eval(it) if it[0] in "'\"" else it for it in words if it not in ("None", "null", "nan", "NaN")]
+    else:
+        end = re.escape(separator or ",")
+        parts = re.findall(rf'\s*(?:("(?:\\.|[^"\\])*")\s*|(.*?))(?:{end}|$)', text, re.DOTALL)
+        items = [json.loads(quoted) if quoted else bare for quoted, bare in parts if text != "(none)"]
+    names = {unicodedata.normalize("NFC", str(it).strip()) for it in items} - {""}
+    names = {it.lower() if it.lower() in ("true", "false") else re.sub(r"^(-?[0-9]+)\.0+$", r"\1", it) for it in names}
+    names = sorted(names, key=lambda it: (int(it) if re.fullmatch(r"[-+]?[0-9]+", it) else float("inf"), it))
+    return ", ".join(json.dumps(it, ensure_ascii=False) if re.search(r'^["\[({]|,', it) else it for it in names) or "(none)"
+"#;
+const IMPORTS_OF_LABELS: &str = "import ast, json, re, unicodedata";
 
 /// The parts of a result's format that make the prompt of a single question.
 pub(crate) struct Asking<'a> {
@@ -105,10 +126,14 @@ fn filling(template: &str) -> Vec<String> {
         None => "{}  # the columns of your row".into(),
     };
     let is_used = |name: &str| columns.is_none() && template.contains(name);
-    let filters = Vec::from_iter(FILTERS.into_iter().filter(|(name, _)| is_used(name)));
-    let mut lines = Vec::from_iter((!filters.is_empty()).then(|| "import json".to_owned()));
+    let mut filters = Vec::from_iter(FILTERS.into_iter().filter(|(name, _)| is_used(name)));
+    let has_labels = uses_labels(template);
+    filters.extend(has_labels.then_some((SetFilter::NAME, "labels")));
+    let imports = if has_labels { IMPORTS_OF_LABELS } else { "import json" };
+    let mut lines = Vec::from_iter((!filters.is_empty()).then(|| imports.to_owned()));
+    let definition = if has_labels { LABELS } else { "" };
     lines.extend([
-        "from jinja2.sandbox import SandboxedEnvironment\n".into(),
+        format!("from jinja2.sandbox import SandboxedEnvironment\n{definition}"),
         format!("row = {row}"),
         format!("template = {}", quoted(template)),
         "jinja = SandboxedEnvironment(trim_blocks=True, lstrip_blocks=True)".into(),
@@ -124,6 +149,13 @@ fn filling(template: &str) -> Vec<String> {
         "question = jinja.from_string(template).render(cells, row=cells)".into(),
     ]);
     lines
+}
+
+/// Returns whether any tag of a template has the filter `labels`. A column often has that name too.
+fn uses_labels(template: &str) -> bool {
+    let before = |(at, _): (usize, _)| template[..at].trim_end();
+    let mut places = template.match_indices(SetFilter::NAME).map(before);
+    places.any(|text| text.ends_with('|') || text.ends_with("filter"))
 }
 
 /// Returns the columns of a template whose tags all have the form `{{ name }}`. Any other would
@@ -143,6 +175,8 @@ pub(crate) fn plain_columns(template: &str) -> Option<BTreeSet<&str>> {
 
 #[cfg(test)]
 mod tests {
+    use fleetune_shared::internal::LabelSet;
+
     use super::*;
 
     #[test]
@@ -152,6 +186,52 @@ mod tests {
         assert!(start.starts_with("import json\n") && start.contains("json.loads(cell)"), "{code}");
         assert!(start.contains(r#"jinja.filters["tojson"] = lambda cell, **options: json.dumps("#));
         assert!(!filling("Write tojson: {{ text }}").concat().contains("import json"));
+    }
+
+    #[test]
+    fn only_a_template_with_the_filter_labels_gets_its_definition() {
+        let defines = |template| {
+            let code = filling(template).join("\n");
+            code.contains("def labels(") && code.contains(r#"jinja.filters["labels"] = labels"#)
+        };
+        let templates = ["{{ a|labels }}", "{% set b = a | labels(';') %}", "{{ labels | upper }}"];
+        assert_eq!(templates.map(defines), [true, true, false]);
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn python_writes_labels_as_training_does() {
+        let cells = serde_json::json!([
+            "b, a,,b",
+            "17;3;x",
+            "",
+            " NaN ",
+            "(none)",
+            "[]",
+            [],
+            "['b' 'a c']",
+            "{'b', \"it's\"}",
+            "[2.0, 10, None]",
+            ["nan", null, "TRUE", false, 1.5, "a, b", "(c)"],
+            "\"a, b\", c",
+            7.0,
+            "e\u{301}, \u{e9}, -1, 01, 1",
+            "(\"b\", \"a\")",
+        ]);
+        let program = format!(
+            "{IMPORTS_OF_LABELS}, sys\n{LABELS}\n\
+             print(json.dumps([labels(cell, it) for cell in json.loads(sys.argv[1]) for it in ',;']))"
+        );
+        let python = std::env::var_os("FLEETUNE_PYTHON").unwrap_or_else(|| "python3".into());
+        let arguments = ["-X", "utf8", "-c", &program, &cells.to_string()];
+        let output = std::process::Command::new(python).args(arguments).output().unwrap();
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        let of_training = |cell| {
+            let sets = [",", ";"].map(|it| LabelSet::of_cell(cell, Some(it)).unwrap());
+            sets.map(|set| set.map(|it| it.to_string()).unwrap_or_default())
+        };
+        let expected = Vec::from_iter(cells.as_array().unwrap().iter().flat_map(of_training));
+        assert_eq!(serde_json::from_slice::<Vec<String>>(&output.stdout).unwrap(), expected);
     }
 
     #[test]
