@@ -46,7 +46,7 @@ pub use crate::result_check::{
 };
 pub use crate::reward_permissions::reward_script_command;
 pub use crate::score_marks::ScoreMarks;
-pub use crate::score_rules::{Correction, ScoreRules, rules_beside};
+pub use crate::score_rules::{Correction, ScoreRules, may_be_outdated, rules_beside};
 pub use crate::seed_mean::{SeedMean, TrialGroup};
 pub use crate::shared_tokens::{
     COMPUTED_TOKENS, SHARED_TOKENS, SHARED_TOKENS_TOTAL, computed_tokens_per_second,

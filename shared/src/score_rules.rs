@@ -7,11 +7,13 @@
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
+use fleetune_spec::internal::EvalFile;
 use serde::Serialize;
 use serde_json::json;
 
 use crate::conditions::{Aspect, Condition, Conditions, differences};
-use crate::{Artifact, BlobHash};
+use crate::inputs::{InputKind, JobInputs};
+use crate::{Artifact, BlobHash, TrainSummary};
 
 /// Rule of version 0.8.0 that gives other scores than earlier versions do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -37,6 +39,26 @@ impl Correction {
             Self::RenderedExamples => true,
         }
     }
+
+    /// Returns whether it can concern an evaluation with these inputs. Classes and examples are options.
+    fn may_concern(self, inputs: JobInputs<'_>) -> bool {
+        let has_options = inputs.has(InputKind::Eval(EvalFile::Options));
+        match self {
+            Self::LongAnswers => true,
+            Self::RenderedChoices => has_options || inputs.has(InputKind::ImagePack),
+            Self::RenderedExamples => has_options,
+        }
+    }
+}
+
+/// Returns whether an evaluation job is from before the corrections, and one of them may change a score in its
+/// `summary`. Only a new evaluation can tell, so such a job is not reused.
+#[must_use]
+pub fn may_be_outdated(inputs: JobInputs<'_>, result: &Artifact, summary: &TrainSummary) -> bool {
+    let may_change = |it: &Correction| {
+        it.may_concern(inputs) && summary.results.keys().any(|score| it.changes(score))
+    };
+    ScoreRules::of(Some(result)) == ScoreRules::Earlier && Correction::ALL.iter().any(may_change)
 }
 
 /// Rules of the scores of one result.
@@ -126,5 +148,31 @@ mod tests {
         assert_eq!(of_record(r#""rendered_examples""#), json!([true, true, true]));
         assert_eq!(of_record(""), json!([null, null, null]));
         assert_eq!(rules(ScoreRules::FILE, "later"), ScoreRules::Unknown);
+    }
+
+    #[test]
+    fn an_earlier_evaluation_is_outdated_only_if_a_correction_can_concern_it() {
+        let is_outdated = |input: &str, result: &str, score: &str| {
+            let file = |name| json!({"name": name, "blob": BlobHash([1; 32]), "bytes": 1});
+            let file_of_input = serde_json::from_value(file(input)).unwrap();
+            let inputs = [crate::Input { role: crate::InputRole::Data, file: file_of_input }];
+            let result = json!({"kind": "report", "step": 0, "files": [file(result)]});
+            let results = [(score.to_owned(), 0.5)].into();
+            let summary = TrainSummary { results, ..TrainSummary::default() };
+            may_be_outdated(JobInputs(&inputs), &serde_json::from_value(result).unwrap(), &summary)
+        };
+        for (input, expected) in [
+            ("a.csv", [true, false, false]),
+            ("a.0.imagepack", [true, true, false]),
+            ("eval_options.json", [true; 3]),
+        ] {
+            let of =
+                |result| ["exact_match", "acc", "loss"].map(|it| is_outdated(input, result, it));
+            assert_eq!(
+                [of("results.json"), of(ScoreRules::FILE)],
+                [expected, [false; 3]],
+                "{input}"
+            );
+        }
     }
 }

@@ -1,7 +1,7 @@
 //! The rule by which earlier work counts: two trainings give the same result if their keys and the contents
 //! of their inputs are equal, however their recipes spell the paths.
 
-use fleetune_shared::internal::{HasKeys, JobInputs, RecipeKeys};
+use fleetune_shared::internal::{HasKeys, JobInputs, RecipeKeys, may_be_outdated};
 use fleetune_shared::recipe::keys::{Fact, Key, Topic};
 use fleetune_shared::{EvalSpec, FailureKind, Input, InputSlot, JobSpec, Work};
 use serde_json::Value;
@@ -80,6 +80,12 @@ pub(crate) fn does_work_of(job: &Job, spec: &JobSpec) -> bool {
     match (&earlier.work, &spec.work) {
         (Work::Train { .. }, _) => {
             changed_keys(&earlier, spec).is_some_and(|mut keys| keys.next().is_none())
+        }
+        (Work::Eval(_), _)
+            if let Phase::Succeeded { artifact, summary, .. } = &job.phase
+                && may_be_outdated(JobInputs(&earlier.inputs), artifact, summary) =>
+        {
+            false
         }
         // The length of the tasks only sizes the job.
         (Work::Eval(a), Work::Eval(b)) => EvalSpec { task_tokens: b.task_tokens, ..*a } == *b,

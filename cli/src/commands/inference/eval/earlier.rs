@@ -1,7 +1,7 @@
 //! Evaluations that the fleet has already, so that `eval --sweep` repeats none.
 
 use fleetune_shared::internal::{
-    Ending, JobDetails, JobInputs, MeasuredBases, has_only_likelihoods,
+    Ending, JobDetails, JobInputs, MeasuredBases, has_only_likelihoods, may_be_outdated,
 };
 use fleetune_shared::recipe::Quantization;
 use fleetune_shared::{JobId, JobSpec, Work};
@@ -27,7 +27,13 @@ impl Wanted {
         let is_equal = |job: &&JobDetails| {
             let has_scores = match job.extras.status.ending {
                 None => !job.is_stopping(),
-                Some(ending) => ending == Ending::Complete && job.artifact.is_some(),
+                Some(ending) => {
+                    let is_current = |(result, summary)| {
+                        !may_be_outdated(JobInputs(&job.inputs), result, summary)
+                    };
+                    ending == Ending::Complete
+                        && job.artifact.as_ref().zip(job.summary.as_ref()).is_some_and(is_current)
+                }
             };
             // A job that has generated nothing states no limit, and neither does a coordinator before 0.6.0.
             let has_limit = job.extras.max_new_tokens.map_or_else(

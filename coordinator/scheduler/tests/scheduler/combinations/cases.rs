@@ -6,12 +6,14 @@ use fleetune_scheduler::Liveness;
 use fleetune_scheduler::explain::dry_run;
 use fleetune_scheduler::internal::pipelines::{duplicate_warning, pipeline_with_tests};
 use fleetune_scheduler::state::{Command, Job, Report};
-use fleetune_shared::internal::{Ending, GroupKind, HasKind};
-use fleetune_shared::{FailureKind, JobId, JobSelection, StagePhase, SweepChange};
+use fleetune_shared::internal::{Ending, GroupKind, HasKind, ScoreRules};
+use fleetune_shared::{
+    Artifact, ArtifactKind, FailureKind, JobId, JobSelection, StagePhase, SweepChange, TrainSummary,
+};
 
 use super::lab::{AGENTS, Lab};
 use super::promises::{measures_base, tests_of};
-use super::study::Study;
+use super::study::{Study, file};
 
 fn begun(study: Study) -> Lab {
     let mut lab = Lab::new(study, 0);
@@ -284,5 +286,30 @@ fn a_template_must_evaluate_a_sweep() {
         let refusal =
             pipeline_with_tests(lab.state(), spec, &tests, lab.level).unwrap_err().to_string();
         assert!(refusal.contains("`trials: all`"), "{refusal}");
+    }
+}
+
+#[test]
+fn a_test_runs_again_if_a_correction_may_change_its_scores() {
+    for (score, record, phase) in [
+        ("exact_match", "results.json", StagePhase::Running),
+        ("exact_match", ScoreRules::FILE, StagePhase::Reused),
+        ("loss", "results.json", StagePhase::Reused),
+    ] {
+        let mut lab = begun(Study { tests_all: false, ..Study::new("grid", 1) });
+        lab.work_until(|lab| lab.view().stages[2].job.is_some_and(|it| lab.placed().contains(&it)));
+        let test = lab.view().stages[2].job.unwrap();
+        let files = vec![file(record, &ScoreRules::record(&BTreeSet::new()))];
+        let artifact = Artifact { kind: ArtifactKind::Report, step: 0, files };
+        let summary =
+            TrainSummary { results: [(score.into(), 0.5)].into(), ..TrainSummary::default() };
+        lab.report(test, Report::Started { steps_total: 1 });
+        lab.report(test, Report::Finished { artifact, summary: Box::new(summary) });
+        lab.finish();
+        // The promises forbid any second test.
+        lab.history.checked = u64::MAX;
+        lab.submit();
+        let phases = Vec::from_iter(lab.view().stages.iter().map(|it| it.phase));
+        assert_eq!(phases, [StagePhase::Reused, StagePhase::Reused, phase], "{score} {record}");
     }
 }
