@@ -12,6 +12,7 @@ use fleetune_shared::{Artifact, BlobHash, Input, InputRole, JobId};
 use serde_json::{Value, json};
 
 use super::files::contents;
+use crate::state::{Job, Phase};
 
 /// Maximum number of jobs, and of sets of jobs, that a message names.
 const NAMED_MAX: usize = 4;
@@ -110,13 +111,46 @@ fn subject(difference: &Difference) -> String {
     }
 }
 
-/// Returns what identifies the validation rows of a training, from its result or else its checkpoint.
-/// Those of versions before 0.6.0 do not tell.
-pub(crate) fn validation_rows(inputs: &[Input], saved: Option<&Artifact>) -> Option<Value> {
-    let positions = saved?.file(VALIDATION_ROWS_FILE)?.blob;
-    let files =
-        contents(inputs, SlotKind::HeldOut).or_else(|| contents(inputs, SlotKind::Training));
-    Some(json!([files, positions]))
+/// Files that tell how the metrics of a training were measured.
+#[derive(Clone, Copy)]
+pub(crate) struct TrainingFiles<'a> {
+    pub(crate) id: JobId,
+    pub(crate) inputs: &'a [Input],
+    result: Option<&'a Artifact>,
+    checkpoint: Option<&'a Artifact>,
+}
+
+impl<'a> TrainingFiles<'a> {
+    pub(crate) fn of_job(job: &'a Job) -> Self {
+        let result = match &job.phase {
+            Phase::Succeeded { artifact, .. } => Some(artifact),
+            _ => None,
+        };
+        Self { id: job.id, inputs: job.spec.inputs(), result, checkpoint: job.checkpoint.as_ref() }
+    }
+
+    pub(super) fn of_view(job: &'a JobDetails) -> Self {
+        let (result, checkpoint) = (job.artifact.as_ref(), job.checkpoint.as_ref());
+        Self { id: job.id, inputs: &job.inputs, result, checkpoint }
+    }
+
+    /// Returns the result, or else the checkpoint.
+    fn saved(self) -> Option<&'a Artifact> {
+        self.result.or(self.checkpoint)
+    }
+
+    /// Returns the hash of the record of the validation rows. Versions before 0.6.0 wrote none.
+    pub(crate) fn record_of_rows(self) -> Option<BlobHash> {
+        Some(self.saved()?.file(VALIDATION_ROWS_FILE)?.blob)
+    }
+
+    /// Returns what identifies the validation rows.
+    pub(crate) fn validation_rows(self) -> Option<Value> {
+        let positions = self.record_of_rows()?;
+        let files = contents(self.inputs, SlotKind::HeldOut)
+            .or_else(|| contents(self.inputs, SlotKind::Training));
+        Some(json!([files, positions]))
+    }
 }
 
 /// Returns a warning if trainings differ in their validation rows.
@@ -132,14 +166,14 @@ pub(crate) fn validation_warning(rows: Vec<(JobId, Condition)>) -> Option<String
 }
 
 /// Returns a warning if a correction has changed a `metric` of some trainings, and others have it from
-/// before that. Each comes with its result or else its checkpoint.
+/// before that.
 pub(crate) fn rules_warning<'a>(
     metric: &str,
-    jobs: impl Iterator<Item = (JobId, Option<&'a Artifact>)>,
+    jobs: impl Iterator<Item = TrainingFiles<'a>>,
 ) -> Option<String> {
     let (_, score) = task_metrics().find(|(name, _)| *name == metric)?;
-    let conditions = |(id, saved)| {
-        (id, Conditions::from([(Aspect::Rules, ScoreRules::of(saved).condition(score))]))
+    let conditions = |job: TrainingFiles<'_>| {
+        (job.id, Conditions::from([(Aspect::Rules, ScoreRules::of(job.saved()).condition(score))]))
     };
     let (ids, all): (Vec<JobId>, Vec<Conditions>) = jobs.map(conditions).unzip();
     let sets = sets_of(&differences(&Vec::from_iter(&all)).pop()?, &ids);

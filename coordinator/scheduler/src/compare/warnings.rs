@@ -1,13 +1,12 @@
 //! Reasons why the values of runs are not comparable.
 
-use fleetune_shared::Artifact;
 use fleetune_shared::internal::{Condition, HasKeys, HasKind, split_seed};
 use fleetune_shared::recipe::keys::{Fact, SlotKind};
 use fleetune_shared::recipe::{HeldOut, OverLength, task_metrics};
 use serde_json::json;
 
 use super::comparable::{
-    input_warnings, name_sets, rules_warning, validation_rows, validation_warning,
+    TrainingFiles, input_warnings, name_sets, rules_warning, validation_warning,
 };
 use super::files::contents;
 use super::keys::Settings;
@@ -56,12 +55,10 @@ pub(super) fn warnings(
 fn of_rules(runs: &[WholeRun], metric: &str) -> Option<String> {
     let has_metric =
         |run: &&WholeRun| run.evaluated_steps.iter().any(|it| it.extra.contains_key(metric));
-    rules_warning(metric, runs.iter().filter(has_metric).map(|run| (run.job.id, saved(run))))
-}
-
-/// Returns the result of a run, or else its checkpoint.
-fn saved(run: &WholeRun) -> Option<&Artifact> {
-    run.job.artifact.as_ref().or(run.job.checkpoint.as_ref())
+    rules_warning(
+        metric,
+        runs.iter().filter(has_metric).map(|run| TrainingFiles::of_view(&run.job)),
+    )
 }
 
 /// Returns a warning for each kind of metric whose meaning differs between runs of one task.
@@ -103,7 +100,7 @@ fn of_held_out_rows(runs: &[WholeRun]) -> Option<String> {
     };
     let rows = |run: &WholeRun| {
         let rough = held_out(run).map(|rows| json!([rows, seed(run)]));
-        (run.job.id, Condition { exact: validation_rows(&run.job.inputs, saved(run)), rough })
+        (run.job.id, Condition { exact: TrainingFiles::of_view(&run.job).validation_rows(), rough })
     };
     let has_own_seed = |run: &WholeRun| run.recipe.keys().split_seed.is_some();
     let warning = validation_warning(runs.iter().map(rows).collect())?;

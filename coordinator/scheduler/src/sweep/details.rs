@@ -1,10 +1,9 @@
 //! The open view of a sweep, which orders its trials.
 
 use fleetune_shared::internal::{
-    Condition, DefaultExtras, StoppedTrial, SweepDetails, SweepExtras, VALIDATION_ROWS_FILE,
-    recipe_of_sweep,
+    Condition, DefaultExtras, StoppedTrial, SweepDetails, SweepExtras, recipe_of_sweep,
 };
-use fleetune_shared::{Artifact, BlobHash, SweepView, job_ranges};
+use fleetune_shared::{SweepView, job_ranges};
 
 use super::ending::sweep_ending;
 use super::growth::remaining_edges;
@@ -15,9 +14,9 @@ use super::search::Search;
 use super::seeds::split_warning;
 use super::stopped::ranked_job;
 use crate::compare::comparable::{
-    input_warnings, name_jobs, rules_warning, validation_rows, validation_warning,
+    TrainingFiles, input_warnings, name_jobs, rules_warning, validation_warning,
 };
-use crate::state::{Job, Phase, State, Sweep};
+use crate::state::{Job, State, Sweep};
 
 /// Joins a view with its extras, and adds those that rank its trials.
 #[must_use]
@@ -34,7 +33,7 @@ pub fn ranked_sweep(state: &State, view: SweepView, mut extras: SweepExtras) -> 
         stop_warning(state, &view.name, &extras.stopped_trials),
         rows_warning(state, &view, seeds.unwrap_or(1)),
         sweep.and_then(|sweep| inputs_warning(state, sweep, &view.metric)),
-        rules_warning(&view.metric, ranked_jobs(state, &view).map(|job| (job.id, saved(job)))),
+        rules_warning(&view.metric, ranked_jobs(state, &view).map(TrainingFiles::of_job)),
         seeds.and(recipe.as_ref()).and_then(split_warning),
         recipe
             .as_ref()
@@ -90,17 +89,14 @@ fn rows_warning(state: &State, view: &SweepView, seeds: usize) -> Option<String>
     (0..seeds).find_map(|seed| {
         let trials =
             view.trials.iter().skip(seed).step_by(seeds).filter(|it| it.excluded.is_none());
-        let jobs = trials.filter_map(|trial| state.job(trial.job?));
+        let jobs = trials.filter_map(|trial| state.job(trial.job?)).map(TrainingFiles::of_job);
         // `top` asks each second, and equal inputs need no hashes.
-        let mut known =
-            jobs.clone().filter_map(|job| Some((record_of_rows(job)?, job.spec.inputs())));
+        let mut known = jobs.clone().filter_map(|job| Some((job.record_of_rows()?, job.inputs)));
         let first = known.next()?;
         if known.all(|other| other == first) {
             return None;
         }
-        let rows = |job: &Job| {
-            (job.id, Condition::exactly(validation_rows(job.spec.inputs(), saved(job))))
-        };
+        let rows = |job: TrainingFiles<'_>| (job.id, Condition::exactly(job.validation_rows()));
         validation_warning(jobs.map(rows).collect())
     })
 }
@@ -119,16 +115,4 @@ fn inputs_warning(state: &State, sweep: &Sweep, metric: &str) -> Option<String> 
 
 fn ranked_jobs<'a>(state: &'a State, view: &'a SweepView) -> impl Iterator<Item = &'a Job> {
     view.trials.iter().filter(|it| it.excluded.is_none()).filter_map(|it| state.job(it.job?))
-}
-
-fn record_of_rows(job: &Job) -> Option<BlobHash> {
-    Some(saved(job)?.file(VALIDATION_ROWS_FILE)?.blob)
-}
-
-/// Returns the result of a job, or else its checkpoint.
-fn saved(job: &Job) -> Option<&Artifact> {
-    match &job.phase {
-        Phase::Succeeded { artifact, .. } => Some(artifact),
-        _ => job.checkpoint.as_ref(),
-    }
 }

@@ -65,13 +65,14 @@ impl<'a> EarlierSweep<'a> {
         // A sweep that a user has extended still counts for the stage that it was begun for.
         let covers = |earlier: &Searched<'_>| earlier.require_covered_by(&after).is_ok();
         let of_stage = || Searched::of(spec_of_stage(state, sweep)?).ok();
-        if !covers(&before) && !of_stage().is_some_and(|it| covers(&it)) {
+        let is_covered = covers(&before);
+        if !is_covered && !of_stage().is_some_and(|it| covers(&it)) {
             return None;
         }
         before.require_same_trials(sweep, &after).ok()?;
-        let is_extended = !covers(&before) && after.require_covered_by(&before).is_ok();
-        let spec = if is_extended { with_values_of(sweep, &spec)? } else { spec };
-        let after = Searched::of(&spec).ok()?;
+        let is_extended = !is_covered && after.require_covered_by(&before).is_ok();
+        let extended = if is_extended { Some(with_values_of(sweep, &spec)?) } else { None };
+        let after = extended.as_ref().map_or(Ok(after), Searched::of).ok()?;
         let trials_added = trials_beyond(sweep, &before, &after);
         let is_wider = after.count_trials(sweep, trials_added)
             > before.count_trials(sweep, sweep.trials_added);
@@ -80,7 +81,14 @@ impl<'a> EarlierSweep<'a> {
             return None;
         }
         let lacks = lacks(state, sweep, &search, is_all_tested);
-        Some(Self { sweep, spec, own_inputs, trials_added, is_wider, lacks })
+        Some(Self {
+            sweep,
+            spec: extended.unwrap_or(spec),
+            own_inputs,
+            trials_added,
+            is_wider,
+            lacks,
+        })
     }
 
     /// Returns whether the stage can pass on its results as they are. It may have lost trials.
