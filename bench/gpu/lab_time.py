@@ -92,8 +92,8 @@ class Outcome(NamedTuple):
     uses: Uses
 
 
-def trial_on(measured: Measured, card: int, is_later: bool) -> Trial:
-    """Returns the first trial of a card, or a later one.
+def trial_on(measured: Measured, card: int, is_later: bool, rounds: int = 1) -> Trial:
+    """Returns the first trial of a card, or a later one. Its result gives `rounds` of ten sample answers; with 0, the trial has no checks.
 
     Only the first epoch and the first evaluation of the first trial have their whole cost: a trial keeps what it has computed of a row,
     such as the reference of DPO, as the cache does for a later trial.
@@ -105,10 +105,10 @@ def trial_on(measured: Measured, card: int, is_later: bool) -> Trial:
     for count, step in enumerate(measured.evaluated_steps()):
         steps[step - 1] |= {LOSS: run.loss_seconds * (reuse if count else opening).loss_share, ANSWERS: run.answers_seconds}
     steps[-1][OTHER] = run.adapter_bytes / LINK_BYTES_PER_SECOND
-    steps[-1][ANSWERS] += run.samples_seconds
-    of_base = (run.answers_seconds + run.samples_seconds) * opening.answers_base
+    steps[-1][ANSWERS] += rounds * run.samples_seconds
+    of_base = (run.answers_seconds + min(rounds, 1) * run.samples_seconds) * opening.answers_base
     loading = START_SECONDS * measured.scale
-    start = {OTHER: loading, ANSWERS: of_base, LOSS: 0 if is_later else reuse.saved_seconds}
+    start = {OTHER: loading, ANSWERS: of_base, LOSS: 0 if is_later or not rounds else reuse.saved_seconds}
     return Trial(start, {OTHER: loading + 2 * run.checkpoint_bytes / LINK_BYTES_PER_SECOND}, steps)
 
 
@@ -118,12 +118,12 @@ def arrivals(measured: Measured, in_turn: bool) -> list[float]:
     return [(place + 1 if in_turn else count) * measured.base_bytes / LINK_BYTES_PER_SECOND + QUANTISING_SECONDS * measured.scale for place in range(count)]
 
 
-def simulate(simulator: list[str], measured: Measured, ready: list[float]) -> Outcome:
+def simulate(simulator: list[str], measured: Measured, ready: list[float], rounds: int = 1) -> Outcome:
     """Runs the sweep on cards that have the base at these times. The winner's test follows on the card that ends last."""
     sweep = measured.recipe["sweep"]
     if sweep.get("strategy") != "random":
         raise BenchmarkError(f"expected a random search, whose trials all run to their end; found {sweep}")
-    trials = [(trial_on(measured, card, False), trial_on(measured, card, True)) for card in measured.cards]
+    trials = [(trial_on(measured, card, False, rounds), trial_on(measured, card, True, rounds)) for card in measured.cards]
     cards = [
         {"vram_bytes": CARDS[card].total_bytes, "ready_ms": math.ceil(1e3 * at), "first": first.as_json(), "later": later.as_json()}
         for card, at, (first, later) in zip(measured.cards, ready, trials, strict=True)

@@ -51,6 +51,13 @@ class Trials(unittest.TestCase):
             self.assertEqual([step.get(LOSS) for step in trial.steps], [None, None, None, losses[0], None, losses[1]])
             self.assertEqual((trial.start[ANSWERS], sum(step.get(ANSWERS, 0) for step in trial.steps)), (base, 200))
 
+    def test_the_checks_are_the_opening_and_the_sample_answers(self) -> None:
+        runs = {RTX_3080.name: CardRuns(RUN._replace(answers_seconds=0, samples_seconds=10), 0)}
+        measured = MEASURED._replace(runs=runs, reuse=MEASURED.reuse._replace(saved_seconds=3))
+        for rounds, seconds in ((0, (0, 0, 0)), (1, (3, 10, 10)), (3, (3, 10, 30))):
+            trial = trial_on(measured, 1, False, rounds)
+            self.assertEqual((trial.start[LOSS], trial.start[ANSWERS], trial.steps[-1][ANSWERS]), seconds)
+
     def test_the_last_card_gets_the_base_at_the_same_time_in_either_order(self) -> None:
         for in_turn, seconds in ((True, [60, 120]), (False, [120, 120])):
             self.assertEqual([round(at - QUANTISING_SECONDS * MEASURED.scale) for at in arrivals(MEASURED, in_turn)], seconds)
