@@ -24,6 +24,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "judges",
         "loop_jobs",
         "pipelines",
+        "registry",
         "replication",
         "agents",
         "serving",

@@ -9,6 +9,7 @@ use fleetune_import::{Cause, ImportError};
 use fleetune_model::internal::without_training_advice;
 use fleetune_proto::ClientError;
 use fleetune_shared::BasicError;
+use fleetune_shared::internal::registry::ModelNameError;
 use fleetune_shared::recipe::RecipeError;
 use fleetune_shared::{FailureKind, JobRefError};
 use serde_json::{Value, json};
@@ -166,6 +167,12 @@ impl From<ClientError> for Failure {
 
 impl From<JobRefError> for Failure {
     fn from(error: JobRefError) -> Self {
+        Self::usage(&error.to_string())
+    }
+}
+
+impl From<ModelNameError> for Failure {
+    fn from(error: ModelNameError) -> Self {
         Self::usage(&error.to_string())
     }
 }

@@ -24,6 +24,7 @@ mod plot;
 mod recipe;
 mod remedy;
 mod secrets;
+mod terminal;
 mod tui;
 
 use std::ffi::OsString;
@@ -103,6 +104,7 @@ fn confined(command: &Command) -> Result<(), Failure> {
     match confine().map_err(|error| Failure::new("io", format!("the child process: {error}")))? {
         Confined::Child => {
             memory::pool_large_blocks();
+            terminal::mark_confined();
             Ok(())
         }
         Confined::Parent(exit) => Err(Failure::from_child(exit)),

@@ -31,16 +31,17 @@ pub mod limits {
     pub use crate::preflight::limiter::RUNNING_MAX as PREFLIGHTS_MAX;
     pub use crate::raft::members::MEMBERS_MAX;
     pub use crate::recent_checkpoints::COMMITS_MAX;
+    pub use crate::registry::CARD_BYTES_MAX;
     pub use crate::requests::answers::FILE_BYTES_MAX as ANSWERS_BYTES_MAX;
     pub use crate::requests::comparison::JOBS_MAX as COMPARED_JOBS_MAX;
     pub use crate::requests::preflight::CHECK_WITHIN as PREFLIGHT_WITHIN;
     pub use crate::requests::preflight::TURN_WITHIN as PREFLIGHT_WAIT;
     pub use crate::security::REQUESTS_BURST;
     pub use crate::security::REQUESTS_PER_SECOND;
+    pub use crate::serving::listing::LISTED_MODELS_MAX;
     pub use crate::serving::quota::BYTES_MAX as QUOTA_BYTES;
     pub use crate::serving::quota::CALLER_BYTES_MAX as CALLER_QUOTA_BYTES;
     pub use crate::serving::routes::BODY_WITHIN;
-    pub use crate::serving::routes::LISTED_MODELS_MAX;
     pub use crate::serving::suspects::FAILURES_MAX as ENDED_SERVERS_MAX;
     pub use crate::serving::suspects::REMEMBERED as ENDED_SERVERS_WITHIN;
     pub use crate::settings::BLOB_AGE_MIN;

@@ -46,6 +46,7 @@ mod preflight;
 mod raft;
 mod recent_checkpoints;
 mod recovery;
+mod registry;
 mod replica;
 mod replication;
 mod requests;

@@ -4,6 +4,7 @@
 //!   raft/                 the database: all jobs, and the blobs that they need
 //!   cluster.json          id of the database, and how far it had progressed
 //!   jobs/7.result.json    job 7 after its end, to find its result or checkpoint without the database
+//!   models/               registered models, for the same purpose
 //!   set-aside/<cluster>/  blobs and logs of a lost database that no result needs
 //! ```
 //!
@@ -22,6 +23,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::coordinator::Coordinator;
 use crate::error::Error;
+use crate::registry::records;
 use fleetune_blobs::{AtomicFile, BlobError};
 
 const FILE: &str = "cluster.json";
@@ -111,6 +113,7 @@ pub(crate) async fn take_over(coordinator: &Coordinator, mark: &Mark) -> Result<
     for commands in commands.chunks(JOBS_AT_ONCE) {
         coordinator.propose_all(commands).await.into_iter().try_for_each(|it| it.map(drop))?;
     }
+    records::import(coordinator).await?;
     let (aside, moved) = coordinator
         .blobs
         .archive_orphans(&coordinator.blobs_needed(&BTreeSet::new()), &mark.cluster)?;

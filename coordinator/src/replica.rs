@@ -14,6 +14,7 @@ use crate::coordinator::Coordinator;
 use crate::dispatch::Leader;
 use crate::raft::Event;
 use crate::recovery::Mark;
+use crate::registry::records::{Change, Records};
 use crate::tasks::{spawn, spawn_blocking};
 
 /// Maximum time between two sweeps for unreferenced blobs.
@@ -31,6 +32,7 @@ pub(crate) struct Replica {
     /// Mark that was written last.
     mark: Option<Mark>,
     unwritten: Waiting,
+    models: Records,
 }
 
 impl Replica {
@@ -43,8 +45,9 @@ impl Replica {
     ) -> Self {
         let (sweep_at, unwritten) =
             (Instant::now(), Waiting::logged("the disk to take cluster.json"));
+        let (leader, mark, models) = (None, None, Records::default());
         let mut replica =
-            Self { coordinator, events, notify, leader: None, sweep_at, mark: None, unwritten };
+            Self { coordinator, events, notify, leader, sweep_at, mark, unwritten, models };
         while let Ok(event) = replica.events.try_recv() {
             if !matches!(event, Event::Applied(_)) {
                 replica.on_event(event);
@@ -76,6 +79,9 @@ impl Replica {
             }
             if let Some(leader) = &mut self.leader {
                 leader.act().await;
+            }
+            if self.models.follow(&self.coordinator).await == Change::Removal {
+                self.sweep_at = Instant::now();
             }
             self.sweep();
         }

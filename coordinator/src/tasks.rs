@@ -34,6 +34,13 @@ pub(crate) struct BlockingTask<T> {
     output: PhantomData<fn() -> T>,
 }
 
+impl<T> BlockingTask<T> {
+    /// Returns whether awaiting the task would return at once.
+    pub(crate) fn is_finished(&self) -> bool {
+        self.handle.is_finished()
+    }
+}
+
 impl<T: 'static> Future for BlockingTask<T> {
     type Output = Result<T, JoinError>;
 

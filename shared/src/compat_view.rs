@@ -47,6 +47,7 @@ pub trait ReleasedView: Sized {
             score_mark: None,
             retention: None,
             check: None,
+            readers: Vec::new(),
         };
         Open::new(self, extras)
     }

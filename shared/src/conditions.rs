@@ -2,14 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 /// Known values of one condition. A score without any agrees with every other.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Condition {
     /// Value that is equal if, and only if, the condition is.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub exact: Option<Value>,
     /// Value that stands in for it while some score lacks it, such as the hash of a file that has it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rough: Option<Value>,
 }
 
@@ -22,7 +25,8 @@ impl Condition {
 }
 
 /// Subject of a condition.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum Aspect {
     /// The measured rows.
     Rows,

@@ -44,6 +44,7 @@ pub use crate::pipeline::recipe_of_stage;
 pub use crate::result_check::{
     BF16_GRADIENT_ERROR, ResultCheck, RunRecords, ShownAnswer, is_json_answer, precision_warning,
 };
+pub use crate::result_filter::{ResultFilter, ResultKind};
 pub use crate::reward_permissions::reward_script_command;
 pub use crate::score_marks::ScoreMarks;
 pub use crate::score_rules::{Correction, ScoreRules, rules_beside};
@@ -66,6 +67,11 @@ pub use crate::view_query::{
 };
 pub use crate::weights::PARTIAL_REFERENCE_FILE;
 
+/// Registered models.
+pub mod registry {
+    pub use crate::registry::*;
+}
+
 /// Limits that users meet. The manual's page of limits must show each.
 pub mod limits {
     pub use crate::annotation::NOTE_CHARS_MAX;
@@ -73,6 +79,9 @@ pub mod limits {
     pub use crate::annotation::TAG_SYMBOLS;
     pub use crate::annotation::TAGS_MAX;
     pub use crate::job_ref::RANGE_JOBS_MAX;
+    pub use crate::registry::ALIAS_CHARS_MAX;
+    pub use crate::registry::MODEL_NAME_CHARS_MAX;
+    pub use crate::registry::TESTS_PER_VERSION_MAX;
     pub use crate::saved::NAME_CHARS_MAX as SAVED_NAME_CHARS_MAX;
 }
 pub use crate::eval_files::eval_setting_files;

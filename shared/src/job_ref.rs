@@ -16,7 +16,7 @@ use crate::{JobId, SavedPath, SavedPathError, Weights};
 
 const JOB: &str = "job:";
 const SWEEP: &str = "sweep:";
-const BASE: &str = "base:";
+pub(crate) const BASE: &str = "base:";
 const NAME: &str = "name:";
 const NAME_CHARS_MAX: usize = 100;
 /// Most jobs of a range such as `3-5`.

@@ -56,6 +56,9 @@ pub struct JobExtras {
     /// Check of a training's result. Lists lack it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub check: Option<Box<ResultCheck>>,
+    /// Users with whom the job is shared, in order.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub readers: Vec<String>,
 }
 
 /// Expiry of the files of a job that has ended.

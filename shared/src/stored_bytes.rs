@@ -10,6 +10,8 @@ use crate::ByteSize;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum StoredKind {
+    /// Versions of registered models, with their bases.
+    Registered,
     /// Adapters, models, reports and rows that jobs have made.
     Results,
     /// Base models, adapters to start from, and reward models with the other files of rewards.
@@ -34,6 +36,7 @@ impl StoredKind {
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
+            Self::Registered => "registered",
             Self::Results => "results",
             Self::Models => "models",
             Self::Data => "data",

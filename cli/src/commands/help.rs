@@ -13,7 +13,7 @@ const GROUPS: [(&str, &[&str]); 9] = [
     ("Train", &["submit", "sweep", "pipeline", "loop", "train"]),
     ("Watch and compare", &["job", "compare", "top"]),
     ("Try and serve results", &["generate", "chat", "eval", "answers", "serve"]),
-    ("Fetch and convert results", &["adapters", "merge", "merge-models", "export"]),
+    ("Keep, fetch and convert results", &["model", "adapters", "merge", "merge-models", "export"]),
     ("Book a GPU for other work", &["book", "booking"]),
     ("Use a shared fleet", &["login", "logout", "whoami", "env", "usage"]),
     ("Run a fleet", &["coordinator", "agent", "service", "token", "limits", "demand", "autoscale"]),
@@ -40,8 +40,8 @@ const EVERYDAY: [(&str, &str, &str); 17] = [
     ("agent", "drain NAME", "Give a machine no new jobs, until drain --undo"),
 ];
 const SUMMARY_END: &str = "\
-sweep, pipeline, booking, agent and adapters take the verbs of job that apply.
-MODEL is a folder, a name of the hub, or a result: 7, last, sweep:NAME.
+sweep, pipeline, model, booking, agent and adapters take the verbs of job too.
+MODEL is a folder, a hub name, or a result: 7, last, sweep:NAME, model:NAME.
 --json prints JSON, --help lists all commands, `fleetune docs` is the manual.";
 const OTHER: &str = "Other";
 /// Width of the help, which `Cli` gives clap too.

@@ -66,6 +66,8 @@ pub(crate) enum Command {
     Data(check::data::Data),
     Estimate(check::estimate::Estimate),
     Adapters(results::adapters::Adapters),
+    #[command(subcommand)]
+    Model(results::model::Model),
     Merge(results::merge::Merge),
     MergeModels(results::merge_models::MergeModels),
     Export(results::export::Export),
@@ -117,6 +119,7 @@ impl Command {
                 | Self::Estimate(_)
                 | Self::Bench(_)
                 | Self::Adapters(_)
+                | Self::Model(results::model::Model::Register(_))
                 | Self::Merge(_)
                 | Self::MergeModels(_)
                 | Self::Export(_)
@@ -178,6 +181,7 @@ pub(crate) fn run(command: Command, context: &Context) -> Result<(), Failure> {
         Command::Data(check::data::Data::Check(verb)) => verb.run(context),
         Command::Estimate(verb) => verb.run(context),
         Command::Adapters(verb) => block_on(verb.run(context)),
+        Command::Model(verb) => verb.run(context),
         Command::Merge(verb) => verb.run(context),
         Command::MergeModels(verb) => verb.run(context),
         Command::Export(verb) => verb.run(context),

@@ -1,6 +1,7 @@
 //! Functions that several commands share: select, submit and follow jobs, download results, and run
 //! a coordinator or agents in this process.
 
+mod ambiguity;
 mod comparable;
 mod compared;
 mod details;
@@ -26,8 +27,10 @@ mod selector;
 mod submission;
 mod sweep_name;
 mod user;
+mod version;
 mod wait;
 
+pub(crate) use ambiguity::TypedName;
 pub(crate) use comparable::warn_of_incomparable;
 pub(crate) use compared::Compared;
 pub(crate) use details::{
@@ -61,4 +64,5 @@ pub(crate) use selector::Selector;
 pub(crate) use submission::{Submitted, dry_run, note_empty_fleet, submit, warn_of_drained_fleet};
 pub(crate) use sweep_name::{find_sweep, pipeline_name, sweep_jobs, sweep_name};
 pub(crate) use user::{fleet_user, is_foreign, own_user};
+pub(crate) use version::{Version, find_version, version_of_base, version_unless_job};
 pub(crate) use wait::{Awaited, POLL_INTERVAL, interrupted, timed_out, wait};

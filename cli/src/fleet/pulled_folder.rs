@@ -6,6 +6,7 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use fleetune_data::FORMAT_FILES;
+use fleetune_shared::internal::registry::VersionId;
 use fleetune_shared::internal::{
     MainScore, RESULTS_FILE, ScoreMarks, ScoreRules, TRAINED_PROMPTS_FILE, VALIDATION_ROWS_FILE,
 };
@@ -59,7 +60,11 @@ pub(crate) fn result_files(folder: &Path) -> Result<BTreeSet<PathBuf>, Failure> 
 /// Origin of the files in a folder.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct PullRecord {
-    pub(crate) job: JobId,
+    /// `None` for a registered version.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) job: Option<JobId>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) version: Option<VersionId>,
     pub(crate) result: Artifact,
     /// Files of the model that the job started from.
     pub(crate) base: Vec<ArtifactFile>,
@@ -69,6 +74,15 @@ pub(crate) struct PullRecord {
 }
 
 impl PullRecord {
+    /// Names the job or the version that the files came from.
+    pub(crate) fn origin(&self) -> String {
+        match (&self.version, self.job) {
+            (Some(version), _) => version.to_string(),
+            (None, Some(job)) => format!("job {job}"),
+            (None, None) => "the fleet".into(),
+        }
+    }
+
     /// Reads the record in `folder`, if it has one.
     fn read(folder: &Path) -> Result<Option<Self>, Failure> {
         let path = folder.join(RECORD);
@@ -230,7 +244,13 @@ mod tests {
         fs::create_dir_all(plan.staging()).unwrap();
         names.split(' ').for_each(|name| fs::write(plan.staging().join(name), content).unwrap());
         let main_score = Some(MainScore::of_training("macro_f1"));
-        plan.install(&PullRecord { job: JobId(1), result, base: Vec::new(), main_score })?;
+        plan.install(&PullRecord {
+            job: Some(JobId(1)),
+            version: None,
+            result,
+            base: Vec::new(),
+            main_score,
+        })?;
         let entries = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().file_name());
         let mut found: Vec<_> = entries.map(|name| name.into_string().unwrap()).collect();
         found.sort();

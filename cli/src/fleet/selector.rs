@@ -6,6 +6,7 @@ use std::str::FromStr;
 use fleetune_proto::Client;
 use fleetune_proto::internal::ReadsJobs;
 use fleetune_shared::internal::Candidates;
+use fleetune_shared::internal::registry::ModelRef;
 use fleetune_shared::{
     ArtifactKind, JobId, JobLookup, JobRef, JobRefError, RefPrecedence, Weights,
 };
@@ -61,6 +62,9 @@ impl Selector {
         Err(Failure::new("not_found", target.not_found()).hint(match target {
             _ if self.reference.saved().is_some() => {
                 "this names a checkpoint; name its job by number"
+            }
+            _ if ModelRef::prefixed(&text).is_some() => {
+                "this command takes a job; `fleetune model show NAME` shows a registered model, and the jobs of its versions"
             }
             JobLookup::Last => "`fleetune submit RECIPE` sends one",
             JobLookup::Sweep(_) => "`fleetune sweep list` lists them",

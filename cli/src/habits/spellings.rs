@@ -6,7 +6,7 @@ use std::path::Path;
 use clap::{Arg, Command};
 
 /// Words that stand for a command, in the order in which they are replaced.
-const SYNONYMS: [(&str, &str); 24] = [
+const SYNONYMS: [(&str, &str); 28] = [
     ("adapter", "adapters"),
     ("agents *", "agent"),
     ("gpus", "agent list"),
@@ -27,6 +27,10 @@ const SYNONYMS: [(&str, &str); 24] = [
     ("job ls", "job list"),
     ("job submit|create|run", "submit"),
     ("logs", "job logs"),
+    ("models *", "model"),
+    ("models", "model list"),
+    ("model ls", "model list"),
+    ("model create|add", "model register"),
     ("pipeline submit|create|run|start", "pipeline"),
     ("sweep submit|create|run|start", "sweep"),
     ("status *", "job show"),

@@ -8,4 +8,6 @@ mod sources;
 
 pub(crate) use folder::{add_card, read_card, rename_base, save_card, unedited_card};
 pub(crate) use public_folder::{PublicFolder, file_names};
-pub(crate) use sources::{card_of_folder, card_of_job, card_of_merge, scored_ancestor_of};
+pub(crate) use sources::{
+    card_of_folder, card_of_job, card_of_merge, card_of_version, scored_ancestor_of,
+};

@@ -8,8 +8,9 @@ use fleetune_card::internal::{
 };
 use fleetune_card::{ModelCard, ResultFiles};
 use fleetune_proto::Client;
-use fleetune_proto::internal::ReadsJobs;
+use fleetune_proto::internal::{Models, ReadsJobs};
 use fleetune_shared::internal::JobDetails;
+use fleetune_shared::internal::registry::VersionDetails;
 use fleetune_shared::{ArtifactFile, BlobHash, InputRole, JobId, StepMetrics};
 
 use super::folder::read_card;
@@ -43,6 +44,25 @@ impl JobSource for Fleet<'_> {
     async fn read(&self, file: &ArtifactFile) -> Result<Vec<u8>, Failure> {
         read_stored(self.0, file).await
     }
+
+    async fn registered(&self, files: Vec<BlobHash>) -> Result<Option<ModelCard>, Failure> {
+        match Models(self.0).with_files(files).await? {
+            Some(version) => card_of_version(self.0, &version).await,
+            None => Ok(None),
+        }
+    }
+}
+
+/// Returns the card that a version keeps; `None` if its weights had none.
+pub(crate) async fn card_of_version(
+    client: &Client,
+    version: &VersionDetails,
+) -> Result<Option<ModelCard>, Failure> {
+    let Some(file) = &version.version.card else { return Ok(None) };
+    serde_json::from_slice(&read_stored(client, file).await?).map_err(|why| {
+        Failure::new("input", format!("the card of {}: {why}", version.id))
+            .hint("upgrade this program")
+    })
 }
 
 pub(crate) async fn card_of_job(

@@ -1,12 +1,12 @@
 //! Adapters: the list of the fleet's results, and the details of one adapter.
 
-use fleetune_shared::internal::JobLine;
+use fleetune_shared::internal::{JobLine, ResultKind, trial_label};
 use fleetune_shared::peft::{Lint, Reader};
 use fleetune_shared::recipe::{PeftType, Prompting, TargetModules};
-use fleetune_shared::{AdapterConfig, ArtifactKind, ByteSize, Lineage};
+use fleetune_shared::{AdapterConfig, ByteSize, Lineage};
 use serde_json::{Value, json};
 
-use super::jobs::short_name;
+use super::jobs::{short_name, tags};
 use super::measure::MeasureColumns;
 use super::table::Field;
 use super::{Colour, Show, Style, Table, iso, local_time, sanitize_line, shortened, yaml_line};
@@ -25,20 +25,28 @@ const VISION_PARTS: [&str; 7] = [
 /// Results of succeeded jobs.
 pub(crate) struct AdapterList<'a>(pub(crate) &'a [JobLine]);
 
-fn kind(kind: ArtifactKind) -> &'static str {
-    match kind {
-        ArtifactKind::Checkpoint => "checkpoint",
-        ArtifactKind::Adapter => "adapter",
-        ArtifactKind::Report => "report",
-        ArtifactKind::Model => "model",
-    }
+fn kind(job: &JobLine) -> Option<&'static str> {
+    ResultKind::of(job).map(ResultKind::as_str)
+}
+
+/// Returns a cell with a user's text, or with a dash for none.
+fn text_cell(text: &str, width_max: usize) -> Field {
+    if text.is_empty() { "–".into() } else { shortened(&sanitize_line(text), width_max).into() }
 }
 
 impl Show for AdapterList<'_> {
     fn table(&self, style: Style) -> String {
         let measures = MeasureColumns::of(self.0);
-        let mut columns = vec!["job", "name", "kind", "?>step"];
-        columns.extend(measures.headings().chain(["??>size", "?base", "?data", "??ended"]));
+        let has_users = self.0.iter().any(|job| job.user != self.0[0].user);
+        let has_tags = self.0.iter().any(|job| !job.annotation.tags.is_empty());
+        let has_values = self.0.iter().any(|job| !job.sweep_keys.is_empty());
+        let mut columns = vec!["job"];
+        columns.extend(has_users.then_some("user"));
+        columns.extend(["name", "kind", "?>step"]);
+        columns.extend(measures.headings());
+        columns.extend(has_tags.then_some("?tags"));
+        columns.extend(has_values.then_some("?values"));
+        columns.extend(["??>size", "?base", "?data", "??ended"]);
         let mut table = Table::new(style, &columns);
         for job in self.0 {
             let Some(artifact) = &job.artifact else { continue };
@@ -47,16 +55,19 @@ impl Show for AdapterList<'_> {
             let base = job.model_name.as_deref().map(short_name);
             let base = base.or_else(|| parents.last().map(|parent| format!("of job {parent}")));
             let data: Vec<String> = job.data_names.iter().map(|name| short_name(name)).collect();
-            let mut row = vec![
-                job.id.to_string().into(),
+            let mut row: Vec<Field> = vec![job.id.to_string().into()];
+            row.extend(has_users.then(|| text_cell(&job.user, 20)));
+            row.extend([
                 shortened(&sanitize_line(&job.name), 28).into(),
-                if job.kind().makes_rows() { "rows" } else { kind(artifact.kind) }.into(),
+                kind(job).unwrap_or("–").into(),
                 artifact.step.to_string().into(),
-            ];
+            ]);
             // The training loss is that of the last step, which the result may precede.
             let mut kept = job.clone();
             kept.loss = job.loss.filter(|_| job.steps <= Some(artifact.step));
             row.extend(measures.cells(&kept).into_iter().map(Field::from));
+            row.extend(has_tags.then(|| text_cell(&tags(job), 30)));
+            row.extend(has_values.then(|| text_cell(&trial_label(&job.sweep_keys), 48)));
             row.extend([
                 artifact.bytes().to_string().into(),
                 base.unwrap_or_else(|| "–".into()).into(),
@@ -82,6 +93,12 @@ impl Show for AdapterList<'_> {
                 "stopped": job.was_stopped(),
                 "lineage": job.lineage,
                 "ended": job.ended_ms.map(iso),
+                "result_kind": kind(job),
+                "user": job.user,
+                "tags": job.annotation.tags,
+                "note": job.annotation.note,
+                "sweep": job.sweep,
+                "sweep_keys": job.sweep_keys,
             });
             if let Some(rewards) = job.rewards {
                 value["rewards"] = json!(rewards);
@@ -235,7 +252,9 @@ pub(super) const LIST_KEYS: &str = "\
     early.
 - `artifact`, `lineage`, `bytes`: [The files and what they were made from](#files-and-lineage),
     and their size.
-- `loss`, `eval_loss`, `rewards`, `model_name`, `data_names`: The same as in [the job](#jobs).";
+- `result_kind`: `adapter`, `model`, `report` or `rows`.
+- `user`, `tags`, `note`, `sweep`, `sweep_keys`, `loss`, `eval_loss`, `rewards`, `model_name`,
+    `data_names`: The same as in [the job](#jobs).";
 
 /// Section of [the JSON reference](super::json_keys).
 pub(super) const CARD_KEYS: &str = "\

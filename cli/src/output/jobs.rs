@@ -257,6 +257,8 @@ For [another user's job](../operate/security.md#what-others-see), `private` is t
 - `agent`, `attempt`: Where it runs or ran, and how often it was tried.
 - `tags`, `note`: [Its tags](../train/jobs.md#tags-and-notes) as a sorted list, and its
     note or `\"\"`.
+- `readers`: The users with whom the job is shared; absent if there are none, or if the job is
+    private.
 - `sweep`, `sweep_keys`: The sweep that it belongs to, and the values that it got, as texts.
     `sweep_keys` also has the keys of `--set`, with their values as written.
 - `model_name`, `data_names`: The model and the data, as the recipe names them.

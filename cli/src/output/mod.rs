@@ -26,6 +26,7 @@ mod json_keys;
 mod limits;
 mod markdown;
 mod measure;
+mod models;
 mod oom_retry;
 mod pager;
 mod phase;
@@ -95,10 +96,11 @@ pub(crate) use markdown::for_terminal;
 pub(crate) use measure::{
     Measure, charted_score, chosen_by, kl_and_length, median, points, score_curve, sweep_curve,
 };
+pub(crate) use models::{ModelList, ModelTables, version_json};
 pub(crate) use phase::{ending_colour, estimated_for, phase_word, placement};
 pub(crate) use plans::plan_summary;
 pub(crate) use recipe::JobRecipe;
-pub(crate) use removal::Removed;
+pub(crate) use removal::{JobGroups, JobMarks, Removed, removed_part};
 pub(crate) use samples::{SampleDetail, SamplePacer, sample_lines};
 pub(crate) use selftest::SelftestReport;
 pub(crate) use short_table::{ShortTable, value_text};

@@ -1,6 +1,6 @@
 //! Base model of an adapter, for commands and recipes that name only the adapter.
 //!
-//! A job knows the files of its base by their hashes, and `adapters pull` records them. Any other
+//! A job or a registered version knows the files of its base by their hashes, and `adapters pull` records them. Any other
 //! adapter has only the name in its configuration.
 
 use std::path::{Path, PathBuf};
@@ -9,16 +9,19 @@ use fleetune_hub::ModelFiles;
 use fleetune_model::adapter;
 use fleetune_proto::internal::ReadsJobs;
 use fleetune_shared::internal::RecipeKeys;
-use fleetune_shared::{ArtifactFile, ArtifactKind, JobRef};
+use fleetune_shared::internal::registry::{ModelRef, ModelVersion};
+use fleetune_shared::{ArtifactKind, JobRef};
 
-use super::base_files::{announce_download, fetch_base, local_copy};
+use super::base_files::{announce_download, local_copy, stored_base};
 use super::folders::{is_there, path_in};
 use super::hub_model::{ModelSource, require_weights_of_snapshot};
-use super::names::{fetch_weights, is_hub_adapter, path_of, result_in, source_of};
+use super::names::{
+    fetch_weights, is_hub_adapter, path_of, result_in, source_of, source_of_version, version_in,
+};
 use super::of_job::recipe_of;
 use crate::Failure;
 use crate::context::{Context, block_on_to_the_end};
-use crate::fleet::{JobWeights, PullRecord, Selector, base_files};
+use crate::fleet::{JobWeights, PullRecord, Selector, Version, base_files, version_of_base};
 use crate::output::sanitize_line;
 
 /// Base model of a command.
@@ -75,7 +78,7 @@ impl NamedWeights {
             let named = Named::find(context, Path::new(""), &name, ModelFiles::Either).await?;
             let path = match &named {
                 Named::Local(path) => path.clone(),
-                Named::Job(weights) => Named::Job(weights.clone()).into_path(context).await?,
+                stored => stored.clone().into_path(context).await?,
             };
             Ok((Self(named), path))
         })
@@ -124,7 +127,10 @@ impl ModelForJob {
             return Ok(Self { base: source_of(context, here, name, files).await?, adapter: None });
         }
         let folder = path_of(context, here, name, ModelFiles::Adapter).await?;
-        let (_, base) = base_of_folder(context, here, &folder, files).await?;
+        let (_, base) = match version_in(context, here, name).await? {
+            Some(version) => base_of_version(context, here, &version, files).await?,
+            None => base_of_folder(context, here, &folder, files).await?,
+        };
         Ok(Self { base, adapter: Some(folder) })
     }
 }
@@ -137,20 +143,43 @@ async fn base_of_job(
     name: &str,
     files: ModelFiles,
 ) -> Result<Option<ModelSource>, Failure> {
-    let Some(job) = JobRef::of_base(name).filter(|_| !is_there(&path_in(folder, name))) else {
+    let (job, of_model) = (JobRef::of_base(name), ModelRef::of_base(name));
+    if (job.is_none() && of_model.is_none()) || is_there(&path_in(folder, name)) {
         return Ok(None);
-    };
+    }
     let client = context.client()?;
+    if let Some(version) = Box::pin(version_of_base(&client, name)).await? {
+        return Ok(Some(base_of_version(context, folder, &version, files).await?.1));
+    }
+    let Some(job) = job else { return Ok(None) };
     let job = client.views().job(Selector::of_result(job).resolve_one(&client).await?).await?;
     let name = recipe_of(&job)?.model_name_or_path.unwrap_or_default();
     let places = [path_in(folder, &name)];
     stored_base(context, &base_files(&job), &name, &places, files).await.map(Some)
 }
 
+/// Returns the name and `files` of the base of a version's adapter.
+async fn base_of_version(
+    context: &Context,
+    folder: &Path,
+    version: &Version,
+    files: ModelFiles,
+) -> Result<(String, ModelSource), Failure> {
+    let ModelVersion { weights, base_name, .. } = &version.version;
+    if weights.kind() != ArtifactKind::Adapter {
+        let message = format!("{} is a whole model, and keeps no base", version.id);
+        return Err(Failure::new("refused", message).hint("name it as the model"));
+    }
+    let places = [path_in(folder, base_name)];
+    let base = stored_base(context, &weights.model_files, base_name, &places, files).await?;
+    Ok((base_name.clone(), base))
+}
+
 /// Returns whether a name on the command line is that of an adapter. Downloads no file.
 pub(crate) async fn names_adapter(context: &Context, name: &str) -> Result<bool, Failure> {
     let here = Path::new("");
-    if result_in(here, name)?.is_none() && !is_there(&path_in(here, name)) {
+    let is_stored = result_in(here, name)?.is_some() || ModelRef::prefixed(name).is_some();
+    if !is_stored && !is_there(&path_in(here, name)) {
         return is_hub_adapter(&context.output, here, name);
     }
     Ok(Named::find(context, here, name, ModelFiles::Either).await?.is_adapter())
@@ -180,9 +209,12 @@ pub(super) async fn inherit_base(
 }
 
 /// Model or adapter that a name refers to.
+#[derive(Clone)]
 enum Named {
     /// Weights of a job, which are not downloaded.
     Job(Box<JobWeights>),
+    /// A registered version, which is not downloaded.
+    Version(Version),
     Local(PathBuf),
 }
 
@@ -199,6 +231,9 @@ impl Named {
         {
             return Ok(Self::Local(base.path));
         }
+        if let Some(version) = version_in(context, folder, name).await? {
+            return Ok(Self::Version(version));
+        }
         Ok(match result_in(folder, name)? {
             Some(result) => Self::Job(Box::new(result.weights(&context.client()?, None).await?)),
             None => Self::Local(path_of(context, folder, name, files).await?),
@@ -208,19 +243,23 @@ impl Named {
     fn is_adapter(&self) -> bool {
         match self {
             Self::Job(weights) => weights.artifact.kind == ArtifactKind::Adapter,
+            Self::Version(it) => it.version.weights.kind() == ArtifactKind::Adapter,
             Self::Local(path) => {
                 path.join("adapter_config.json").exists() && !path.join("config.json").exists()
             }
         }
     }
 
-    /// Returns the local path of a whole model, or of any weights of a job.
+    /// Returns the local path of a whole model, or of any weights of the fleet.
     async fn into_path(self, context: &Context) -> Result<PathBuf, Failure> {
         match self {
             Self::Job(weights) => {
                 weights.announce(&context.output);
                 announce_download(context, &weights.files())?;
                 fetch_weights(&context.client()?, *weights, &context.output).await
+            }
+            Self::Version(version) => {
+                Ok(Box::pin(source_of_version(context, &version, ModelFiles::All)).await?.path)
             }
             Self::Local(path) => require_weights_of_snapshot(&path).map(|()| path),
         }
@@ -236,6 +275,7 @@ impl Named {
     ) -> Result<(String, ModelSource), Failure> {
         let (name, base) = match self {
             Self::Local(adapter) => base_of_folder(context, folder, adapter, files).await?,
+            Self::Version(version) => base_of_version(context, folder, version, files).await?,
             Self::Job(weights) if self.is_adapter() => {
                 let name = RecipeKeys::read(&weights.job.recipe_json)?.model_name_or_path;
                 let name = name.unwrap_or_default();
@@ -251,20 +291,6 @@ impl Named {
         };
         context.output.note(&sanitize_line(&format!("the adapter's base is {name}")));
         Ok((name, base))
-    }
-}
-
-/// Returns the model with the `known` files: a copy on this machine, or else a download.
-async fn stored_base(
-    context: &Context,
-    known: &[ArtifactFile],
-    name: &str,
-    places: &[PathBuf],
-    files: ModelFiles,
-) -> Result<ModelSource, Failure> {
-    match local_copy(known, name, places)? {
-        Some(path) => Ok(path.into()),
-        None => fetch_base(context, known, files).await,
     }
 }
 
@@ -292,7 +318,7 @@ async fn base_of_folder(
         match stored_base(context, &record.base, &name, &places, files).await {
             Ok(base) => return Ok((name, base)),
             Err(Failure::Error(why)) => {
-                reasons.push(format!("job {}: {}", record.job, why.message));
+                reasons.push(format!("{}: {}", record.origin(), why.message));
             }
             Err(other) => return Err(other),
         }

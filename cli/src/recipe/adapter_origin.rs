@@ -1,4 +1,4 @@
-//! The training that made an adapter, as its job or its folder records it.
+//! The training that made an adapter, as its job, its registered version or its folder records it.
 
 use std::path::Path;
 
@@ -8,11 +8,26 @@ use fleetune_train::checkpoint;
 use fleetune_train::internal::State;
 use serde_json::json;
 
-use super::names::result_in;
+use super::names::{result_in, version_in};
 use crate::Failure;
 use crate::context::Context;
 use crate::fleet::hash_of;
-use crate::model_card::{card_of_job, read_card};
+use crate::model_card::{card_of_job, card_of_version, read_card};
+
+/// Returns the card of the registered version `name`, or else the card in `folder`. The name is relative
+/// to `recipe_folder`.
+pub(crate) async fn saved_card(
+    context: &Context,
+    recipe_folder: &Path,
+    name: &str,
+    folder: &Path,
+) -> Result<Option<ModelCard>, Failure> {
+    match version_in(context, recipe_folder, name).await? {
+        Some(version) => Box::pin(card_of_version(&context.client()?, &version)).await,
+        None if folder.is_dir() => read_card(folder),
+        None => Ok(None),
+    }
+}
 
 /// Returns what is known of the adapter `name`, whose files are in `folder`.
 pub(crate) async fn card_of_adapter(
@@ -30,7 +45,9 @@ pub(crate) async fn card_of_adapter(
         if weights.artifact.files.iter().any(|file| Some(file.blob) == here) {
             return card_of_job(&client, &weights).await;
         }
-    } else if let Some(card) = read_card(folder)? {
+    } else if let Some(card) =
+        saved_card(context, Path::new(""), &name.to_string_lossy(), folder).await?
+    {
         return Ok(card);
     }
     Ok(match fleetune_model::adapter::config_of(folder)?.base_model_name_or_path {
@@ -54,7 +71,7 @@ pub(super) async fn recipe_of_adapter(
         let job = Box::pin(result.weights(&context.client()?, None)).await?.job;
         return Ok(Some(RecipeKeys::read(&job.recipe_json)?));
     }
-    if let Some(card) = read_card(folder)? {
+    if let Some(card) = saved_card(context, recipe_folder, name, folder).await? {
         return RecipeKeys::read(&json!(card.recipe()).to_string()).map(Some).map_err(|why| {
             Failure::new("input", format!("{name}: the recipe of its model card: {why}"))
                 .hint("set `load_in_4bit` to true or false, so that it is not needed")

@@ -15,6 +15,20 @@ use crate::context::Context;
 use crate::fleet::pull;
 use crate::output::Output;
 
+/// Returns the model with the `known` files: a copy on this machine, or else a download.
+pub(super) async fn stored_base(
+    context: &Context,
+    known: &[ArtifactFile],
+    name: &str,
+    places: &[PathBuf],
+    files: ModelFiles,
+) -> Result<ModelSource, Failure> {
+    match local_copy(known, name, places)? {
+        Some(path) => Ok(path.into()),
+        None => fetch_base(context, known, files).await,
+    }
+}
+
 /// Returns a copy of the model on this machine: an earlier download, one of `places`, or the model
 /// `name` in the hub's cache.
 pub(super) fn local_copy(
@@ -71,7 +85,7 @@ pub(crate) fn is_weights(file: &ArtifactFile) -> bool {
 }
 
 /// Downloads files to the cache folder, unless they are there.
-pub(super) async fn fetch_result(
+pub(crate) async fn fetch_result(
     client: &Client,
     artifact: &Artifact,
     output: &Output,

@@ -9,6 +9,7 @@ use fleetune_convert::internal::SpareRows;
 use fleetune_data::Tokenizer;
 use fleetune_import::internal::{Imported, import};
 use fleetune_import::{Expected, Tool};
+use fleetune_shared::internal::registry::weight_names;
 use fleetune_shared::internal::{HasKeys, RecipeKeys};
 use fleetune_shared::recipe::read_values;
 use fleetune_shared::{Derived, InputSlot, ModelSpec, Recipe};
@@ -19,7 +20,7 @@ use super::adapter_origin::recipe_of_adapter;
 use super::folders::{is_there, path_in};
 use super::judges::{judges_of, pin_judges};
 use super::known_images::KnownImages;
-use super::names::{has_known_sizes, name_on_hub, source_of, whole_model, with_tokens};
+use super::names::{has_known_sizes, name_on_hub, source_of, version_in, whole_model, with_tokens};
 use super::quantized_training::{QuantizedTraining, always_inherits, leaves_storage_open};
 use super::reward_commands::as_commands;
 use super::{Changes, DataSets, ModelSource, RecipeText, RewardModels, encoders};
@@ -232,6 +233,7 @@ impl RecipeOnDisk {
         if files != ModelFiles::Configuration {
             Box::pin(pin_judges(context, judges_of(&mut self.file))).await?;
         }
+        Box::pin(self.pin_versions(context)).await?;
         self.data = DataSets::new(&self.folder, context.output);
         (self.output, self.reward_models.output) = (context.output, context.output);
         self.data.generated.clone_from(&self.provided);
@@ -296,6 +298,22 @@ impl RecipeOnDisk {
             if filler != Filler::EarlierJob {
                 let folder = self.resolve(&name);
                 RewardModels::describe(&mut self.file, &name, &folder)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Gives each name of a registered version its number, so that the job records which one it has got.
+    /// The names of an earlier job stay as they are, like its files.
+    async fn pin_versions(&mut self, context: &Context) -> Result<(), Failure> {
+        let mut read = self.names(&InputSlot::Model, self.file.model_name_or_path.as_ref());
+        read.extend(self.names(&InputSlot::Adapter, self.file.init_adapter.as_ref()));
+        let is_read =
+            |name: &String| self.filler(&InputSlot::RewardModel(name.clone())) == Filler::Disk;
+        read.extend(RewardModels::names(&self.file).into_iter().filter(is_read));
+        for name in weight_names(&mut self.file).into_iter().filter(|it| read.contains(*it)) {
+            if let Some(version) = version_in(context, &self.folder, name).await? {
+                *name = version.id.to_string();
             }
         }
         Ok(())

@@ -6,11 +6,12 @@ use fleetune_card::ModelCard;
 use fleetune_card::internal::{Content, Reference, add_stage, references};
 use fleetune_shared::{Input, InputRole, JobRef, Recipe};
 
+use super::adapter_origin::saved_card;
 use super::folders::path_in;
 use super::names::result_in;
 use crate::Failure;
 use crate::context::Context;
-use crate::model_card::{card_of_job, read_card};
+use crate::model_card::card_of_job;
 use crate::output::sanitize_line;
 
 /// Cards in the order of a recipe's references.
@@ -69,8 +70,7 @@ async fn stage_of(
         return Ok(None);
     }
     let Some(job) = result_in(folder, name)? else {
-        let path = path_in(folder, name);
-        let card = if path.is_dir() { read_card(&path)? } else { None };
+        let card = saved_card(context, folder, name, &path_in(folder, name)).await?;
         return Ok(card.map(|card| EarlierStage { card, files: None }));
     };
     let client = context.client()?;

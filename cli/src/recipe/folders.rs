@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use fleetune_data::is_data_file;
 use fleetune_hub::{Kind, Name};
 use fleetune_shared::JobRef;
+use fleetune_shared::internal::registry::ModelRef;
 
 use crate::Failure;
 
@@ -50,6 +51,7 @@ pub(super) fn path_in(base: &Path, name: &str) -> PathBuf {
 pub(crate) fn absolute_name(base: &Path, name: &str) -> String {
     let set = name.rsplit_once('#').map_or(name, |(set, _split)| set);
     let is_remote = JobRef::unless_path(name, || false).is_some()
+        || ModelRef::prefixed(name).is_some()
         || name.contains("://")
         || (!name.contains('/') && Name::parse(Kind::Model, name).is_some())
         || (!is_data_file(set) && Name::parse(Kind::DataSet, set).is_some());

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use fleetune_agent::internal::FleetModels;
-use fleetune_proto::internal::job_of_model;
+use fleetune_proto::internal::pinned_name_of_model;
 use fleetune_rewards::internal::ServedModels;
 use fleetune_shared::JobRef;
-use fleetune_shared::internal::{RecipeKeys, Scorer, ScorerList, judge_names, pinned_model};
+use fleetune_shared::internal::{RecipeKeys, Scorer, ScorerList, judge_names};
 
 use crate::Failure;
 use crate::context::{Context, build};
@@ -18,17 +18,17 @@ pub(crate) fn judges_of(file: &mut RecipeKeys) -> Vec<&mut String> {
     judge_names(file.rewards.iter_mut().chain(&mut file.scorers).flatten()).collect()
 }
 
-/// Checks that the user may use each model, and gives its name the number of its job.
+/// Checks that the user may use each model, and gives its name the number of its job or version.
 pub(crate) async fn pin_judges(context: &Context, names: Vec<&mut String>) -> Result<(), Failure> {
     for name in names {
         let client = context.client()?;
-        let job = Box::pin(job_of_model(&client, name)).await.map_err(|error| {
-            Failure::from(error).reworded(|why| format!("cannot use a judge: {why}"))
-        })?;
-        let pinned = pinned_model(name, job);
+        let (pinned, job) =
+            Box::pin(pinned_name_of_model(&client, name)).await.map_err(|error| {
+                Failure::from(error).reworded(|why| format!("cannot use a judge: {why}"))
+            })?;
         if pinned != *name {
             context.output.note(&sanitize_line(&format!("the judge `{name}` is {pinned}")));
-            if let Some(reference) = JobRef::prefixed(name).transpose()? {
+            if let Some((reference, job)) = JobRef::prefixed(name).transpose()?.zip(job) {
                 Selector::of_result(reference).tell_others(&client, job).await?;
             }
             *name = pinned;

@@ -41,8 +41,8 @@ mod trained_base;
 mod uploads;
 
 pub(crate) use adapter_base::{BaseModel, ModelForJob, NamedWeights, base_path, names_adapter};
-pub(crate) use adapter_origin::card_of_adapter;
-pub(crate) use base_files::{is_fetched, is_weights, result_folder};
+pub(crate) use adapter_origin::{card_of_adapter, saved_card};
+pub(crate) use base_files::{fetch_result, is_fetched, is_weights, result_folder};
 pub(crate) use changes::{Changes, SetArgs, keys_of, make_absolute, sets_text};
 pub(crate) use data::{DataSets, HeldOutSplit, slices_folder};
 pub(crate) use disk::RecipeOnDisk;
@@ -56,7 +56,7 @@ pub(crate) use kept_length::KeptLength;
 pub(crate) use listings::Listings;
 pub(crate) use names::{
     adapter_path, fetch_adapter, fetch_weights, has_known_sizes, local_path, name_on_hub,
-    named_path, result_in,
+    named_path, result_in, result_named, version_in,
 };
 pub(crate) use of_job::{note_changed_data, recipe_of};
 pub(crate) use packed_rows::packed_rows;
@@ -68,4 +68,4 @@ pub(crate) use rpo_alpha::{confine_rpo_alpha, drop_idle_rpo_alpha};
 pub(crate) use text::RecipeText;
 pub(crate) use text_reading::TextReading;
 pub(crate) use trained_base::{TrainedBase, weights_of_training};
-pub(crate) use uploads::Uploads;
+pub(crate) use uploads::{Uploads, store_all};

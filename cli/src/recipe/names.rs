@@ -1,20 +1,24 @@
-//! Models and adapters by name: a path, a model of the Hugging Face hub, or a result in the fleet.
+//! Models and adapters by name: a path, a model of the Hugging Face hub, a result in the fleet, or a
+//! registered version.
 
 use std::path::{Path, PathBuf};
 
 use fleetune_convert::internal::{SpareRows, add_tokens_with};
 use fleetune_data::internal::has_prompt_hashes;
 use fleetune_hub::{Kind, ModelFiles, Name};
-use fleetune_proto::Client;
+use fleetune_proto::{Client, ErrorCode};
 use fleetune_shared::internal::RecipeKeys;
+use fleetune_shared::internal::registry::{ModelRef, ModelVersion, VersionDetails};
 use fleetune_shared::{ArtifactKind, JobRef};
 
-use super::base_files::{announce_download, fetch_base, fetch_result};
+use super::base_files::{announce_download, fetch_base, fetch_result, stored_base};
 use super::folders::{cache_folder, create_whole, is_there, path_in};
 use super::hub_model::{self, ModelSource};
 use crate::Failure;
 use crate::context::{Context, block_on_to_the_end};
-use crate::fleet::{JobWeights, Selector};
+use crate::fleet::{
+    JobWeights, Selector, Version, find_version, version_of_base, version_unless_job,
+};
 use crate::hub::with_hub;
 use crate::output::Output;
 
@@ -23,6 +27,54 @@ use crate::output::Output;
 pub(crate) fn result_in(folder: &Path, name: &str) -> Result<Option<Selector>, Failure> {
     let found = JobRef::unless_path(name, || is_there(&path_in(folder, name)));
     Ok(found.transpose()?.map(Selector::of_result))
+}
+
+/// Returns the registered version that a name such as `model:qtype@prod` stands for; `None` for a path
+/// from `folder` and for any other name.
+pub(crate) async fn version_in(
+    context: &Context,
+    folder: &Path,
+    name: &str,
+) -> Result<Option<Version>, Failure> {
+    match ModelRef::prefixed(name).filter(|_| !is_there(&path_in(folder, name))) {
+        Some(reference) => find_version(&context.client()?, &reference?).await.map(Some),
+        None => Ok(None),
+    }
+}
+
+/// Returns the results that an argument names where the fleet does the work, as with `--fleet`; `None`
+/// for a folder, a name of the hub or a registered version. A name without `job:` is a result if the user has one of that name, and else a model.
+pub(crate) async fn result_named(
+    context: &Context,
+    name: &str,
+) -> Result<Option<Selector>, Failure> {
+    let is_of_registry = ModelRef::prefixed(name).is_some() || ModelRef::of_base(name).is_some();
+    if is_of_registry && !Path::new(name).exists() {
+        let client = context.client()?;
+        if version_unless_job(&client, name)
+            .await?
+            .or(version_of_base(&client, name).await?)
+            .is_some()
+        {
+            return Ok(None);
+        }
+    }
+    let Ok(reference) = name.parse::<JobRef>() else {
+        return result_in(Path::new(""), name);
+    };
+    let is_plain = reference.plain_name().is_some()
+        && reference.weights().is_none()
+        && reference.saved().is_none();
+    let selector = Selector::of_result(reference);
+    let may_be_model =
+        name.contains('/') || Path::new(name).exists() || JobRef::of_base(name).is_some();
+    if !(is_plain && may_be_model) {
+        return Ok(Some(selector));
+    }
+    match selector.resolve_one(&context.client()?).await {
+        Err(Failure::Error(why)) if why.code == ErrorCode::NotFound.as_str() => Ok(None),
+        found => found.map(|_| Some(selector)),
+    }
 }
 
 /// Returns the repository that a name stands for, unless it is a path from `folder`.
@@ -41,13 +93,19 @@ pub(crate) fn has_known_sizes(name: &str) -> bool {
     !name.contains(['/', ':']) && fleetune_estimate::known_config(name).is_some()
 }
 
-/// Finds the model or adapter of a name in `folder`. Downloads one of the hub, or a job's result.
+/// Finds the model or adapter of a name in `folder`. Downloads one of the hub or of the fleet.
 pub(super) async fn source_of(
     context: &Context,
     folder: &Path,
     name: &str,
     files: ModelFiles,
 ) -> Result<ModelSource, Failure> {
+    if let Some(version) = version_in(context, folder, name).await? {
+        if files == ModelFiles::Adapter && version.version.weights.kind() == ArtifactKind::Model {
+            return Err(whole_model(name));
+        }
+        return Box::pin(source_of_version(context, &version, files)).await;
+    }
     if let Some(result) = result_in(folder, name)? {
         let client = context.client()?;
         let weights = result.weights(&client, None).await?;
@@ -77,6 +135,21 @@ pub(super) async fn source_of(
         hub_model::require_weights_of_snapshot(&path)?;
     }
     Ok(path.into())
+}
+
+/// Returns the adapter of a version, or `files` of its whole model.
+pub(crate) async fn source_of_version(
+    context: &Context,
+    version: &VersionDetails,
+    files: ModelFiles,
+) -> Result<ModelSource, Failure> {
+    let ModelVersion { weights, origin, .. } = &version.version;
+    if weights.kind() == ArtifactKind::Model {
+        return stored_base(context, &weights.model_files, &origin.name, &[], files).await;
+    }
+    let adapter = weights.artifact();
+    announce_download(context, &adapter)?;
+    Ok(fetch_result(&context.client()?, &adapter, &context.output).await?.into())
 }
 
 /// Returns the error for a model in the place of an adapter.

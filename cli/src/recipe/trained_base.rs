@@ -3,15 +3,16 @@
 use std::path::Path;
 
 use fleetune_proto::Client;
-use fleetune_proto::internal::ReadsJobs;
+use fleetune_proto::internal::{Models, ReadsJobs};
 use fleetune_scheduler::internal::storage_after_merge;
+use fleetune_shared::internal::registry::is_tensor_file;
 use fleetune_shared::internal::{HasKeys, JobDetails, JobKind, RecipeKeys};
 use fleetune_shared::recipe::{FourBit, FourBitType, Quantization};
-use fleetune_shared::{MergeOnto, Recipe};
+use fleetune_shared::{InputRole, MergeOnto, Recipe};
 
 use super::adapter_origin::recipe_of_adapter;
 use super::folders::path_in;
-use super::names::result_in;
+use super::names::{result_in, version_in};
 use super::quantized_training::QuantizedTraining;
 use super::text_reading::TextReading;
 use crate::Failure;
@@ -69,10 +70,15 @@ impl TrainedBase {
     /// Returns that of the training behind the adapter or merged model `name`; the default if nothing
     /// records it. A download from the hub has no record.
     pub(crate) fn of_name(context: &Context, name: &Path) -> Result<Self, Failure> {
-        let Some(result) = result_in(Path::new(""), &name.to_string_lossy())? else {
-            let folder = path_in(Path::new(""), &name.to_string_lossy());
-            let recipe = if folder.is_dir() { training(context, name, &folder)? } else { None };
-            return Ok(recipe.map(Self::of).unwrap_or_default());
+        let (here, text) = (Path::new(""), name.to_string_lossy());
+        let Some(result) = result_in(here, &text)? else {
+            let (folder, version) =
+                (path_in(here, &text), block_on_to_the_end(version_in(context, here, &text))?);
+            let is_recorded = folder.is_dir() || version.is_some();
+            let recipe = if is_recorded { training(context, name, &folder)? } else { None };
+            let trained = recipe.map(Self::of).unwrap_or_default();
+            let storage = version.map_or(trained.storage, |it| it.version.weights.quantization);
+            return Ok(Self { storage, ..trained });
         };
         block_on_to_the_end(Box::pin(async {
             let client = context.client()?;
@@ -89,11 +95,25 @@ impl TrainedBase {
         let parents = job.lineage.as_ref().map_or(&[][..], |it| &it.parents);
         let parents = client.views().readable_jobs(parents).await?;
         let trainings = parents.into_iter().filter(|it| !it.recipe_json.is_empty());
-        let Some(training) = trainings.max_by_key(|it| it.id) else { return Ok(Self::default()) };
+        let Some(training) = trainings.max_by_key(|it| it.id) else {
+            return Box::pin(Self::of_merged_version(client, job)).await;
+        };
         let recipe = Recipe::read(&training.recipe_json)?;
         let storage = storage_after_merge(recipe.quantization, &training.model);
         let of_keys = Self::of(recipe.keys().clone());
         Ok(Self { storage: Some(storage).filter(|it| it.quantizes()), ..of_keys })
+    }
+
+    /// Returns that of the registered adapter that a job has merged; the default if there is none.
+    async fn of_merged_version(client: &Client, merge: &JobDetails) -> Result<Self, Failure> {
+        let adapter = merge.inputs.iter().filter(|input| input.role == InputRole::Adapter);
+        let tensors = adapter.filter(|input| is_tensor_file(input.file.name.as_str()));
+        let found = Models(client).with_files(tensors.map(|it| it.file.blob).collect()).await?;
+        let how = found.and_then(|it| it.version.weights.quantization);
+        Ok(Self {
+            storage: how.map(|how| storage_after_merge(how, &merge.model)),
+            ..Self::default()
+        })
     }
 
     /// Says why the training behind `name` cannot be read, and returns the default.

@@ -117,6 +117,21 @@ fn inputs_of(submission: &mut Submission) -> Vec<&mut Vec<Input>> {
     }
 }
 
+/// Brings files to the coordinator, and returns them with their real hashes.
+pub(crate) async fn store_all(
+    client: &Client,
+    files: &[InputFile],
+    output: &Output,
+) -> Result<Vec<Input>, Failure> {
+    let mut inputs = Vec::new();
+    for file in files {
+        let mut input = file.input();
+        (input.file.blob, input.file.bytes) = store(client, file, output).await?;
+        inputs.push(input);
+    }
+    Ok(inputs)
+}
+
 /// Brings a file to the coordinator, from its hub or from this machine.
 async fn store(
     client: &Client,

@@ -14,6 +14,7 @@ pub use crate::retention::Retention;
 pub use crate::retention::judges::JudgesInUse;
 pub use crate::serving::ending::{ServerEnding, server_ending};
 pub use crate::serving::judges::{judge_warning, reason_not_to_wait};
+pub use crate::serving::model::{ModelOrigin, ServedModel, UnknownModel};
 pub use crate::serving::reference::may_read;
 pub use crate::serving::sizing::takes_body;
 pub use crate::stage_status::stage_statuses;
@@ -62,6 +63,17 @@ pub mod pipelines {
     ) -> Vec<(Command, Option<super::Operation>)> {
         crate::pipeline::steps(state, level, now_ms)
     }
+}
+
+/// Registered models.
+pub mod registry {
+    pub use crate::registry::evaluations::{Evaluations, has_test_scores};
+    pub use crate::registry::removal::{removal, selected};
+    pub use crate::registry::repo::ModelRepo;
+    pub use crate::registry::views::{lines, view};
+    pub use crate::state::registry::Registry;
+    pub use crate::state::registry::change::{Editor, RegistryChange};
+    pub use crate::state::registry::model::RegisteredModel;
 }
 
 /// Scores by configuration, beside their baselines.
@@ -199,6 +211,10 @@ pub mod limits {
     pub use crate::state::log::receipts::RECEIPTS_MAX;
     pub use crate::state::log::replies::JOBS_MAX as REPLY_JOBS_MAX;
     pub use crate::state::log::replies::REQUESTS_MAX as REPLIES_MAX;
+    pub use crate::state::registry::change::ALIASES_PER_MODEL_MAX;
+    pub use crate::state::registry::change::MODELS_MAX;
+    pub use crate::state::registry::change::VERSIONS_PER_MODEL_MAX;
+    pub use crate::state::registry::model::ALIAS_MOVES_MAX;
     pub use crate::state::transitions::announcements::ANNOUNCEMENT_KEPT_MS;
     pub use crate::state::transitions::announcements::AUTOSCALERS_PER_USER_MAX;
     pub use crate::state::transitions::loops::SAVES_MAX;

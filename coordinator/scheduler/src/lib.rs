@@ -11,6 +11,7 @@
 //!   State + Liveness ──▶ view, list, explain                  views for clients
 //!   State + Liveness + kind of GPU ──▶ demand                 work for further GPUs
 //!   State + Liveness + steps ──▶ ends                         ends of sweeps and pipelines
+//!   State + versions ──▶ registry                             removals, tests and views of models
 //!   State + ages, tags ──▶ retention                          dates at which files expire
 //!   views + metrics ──▶ compare                               tables of training jobs
 //!   State + Liveness + job ──▶ sources                        agents that share the job's inputs
@@ -35,6 +36,7 @@ mod liveness;
 pub mod oom_retry;
 pub mod pipeline;
 pub mod placement;
+mod registry;
 pub mod repos;
 mod retention;
 mod same_result;

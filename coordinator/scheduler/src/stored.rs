@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use fleetune_shared::internal::{StoredBytes, StoredKind};
 use fleetune_shared::{ArtifactFile, BlobHash, ByteSize, InputRole, StageSpec};
 
+use crate::state::registry::Registry;
 use crate::state::{Job, Phase, State};
 
 /// Returns the bytes of the users that `includes` selects, as if there were no others; without logs.
@@ -14,6 +15,10 @@ use crate::state::{Job, Phase, State};
 #[must_use]
 pub fn stored_bytes(state: &State, includes: impl Fn(&str) -> bool) -> StoredBytes {
     let mut uses: Vec<(&str, StoredKind, &ArtifactFile)> = Vec::new();
+    for (_, model) in Registry::of(state).models() {
+        let files = model.versions().flat_map(|(_, version)| version.files());
+        uses.extend(files.map(|file| (model.owner.as_str(), StoredKind::Registered, file)));
+    }
     for job in state.jobs() {
         let files = job.files().enumerate();
         uses.extend(files.map(|(at, file)| (job.spec.user.as_str(), kind(job, at, file), file)));

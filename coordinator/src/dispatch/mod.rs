@@ -22,18 +22,20 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use fleetune_scheduler::internal::moves::Plan;
+use fleetune_scheduler::internal::registry::has_test_scores;
 use fleetune_scheduler::internal::workers::Paces;
 use fleetune_scheduler::internal::{Operation, RecordChange, ServerEnding, needs_records};
 use fleetune_scheduler::placement::Policy;
 use fleetune_scheduler::state::{Command, Effect, Job};
 use fleetune_scheduler::sweep;
-use fleetune_shared::NotifyTarget;
+use fleetune_shared::{JobId, NotifyTarget};
 
 use crate::cluster;
 use crate::coordinator::Coordinator;
 use crate::error::Error;
 use crate::notify::Notifier;
 use crate::raft::ProposeError;
+use crate::registry::scores;
 use crate::tasks::spawn_blocking;
 
 /// Commands of a plan that are proposed together. Other commands can be proposed in between.
@@ -52,6 +54,8 @@ pub(crate) struct Leader {
     repeated_at: Instant,
     notifier: Notifier,
     paces: Paces,
+    /// Evaluations whose scores may belong to a version; `None` until all were looked at in this term.
+    tested: Option<Vec<JobId>>,
 }
 
 impl Leader {
@@ -73,6 +77,7 @@ impl Leader {
             repeated_at: now,
             notifier,
             paces: Paces::default(),
+            tested: None,
         }
     }
 
@@ -91,7 +96,12 @@ impl Leader {
     pub(crate) fn execute(&mut self, effect: Effect) {
         match effect {
             Effect::Replan => self.replan = true,
-            Effect::JobChanged(job) => self.notifier.job_changed(&self.coordinator, job),
+            Effect::JobChanged(job) => {
+                self.notifier.job_changed(&self.coordinator, job);
+                if self.coordinator.state(|state| state.job(job).is_some_and(has_test_scores)) {
+                    self.tested.iter_mut().for_each(|jobs| jobs.push(job));
+                }
+            }
             _ => {}
         }
         effects::execute(&self.coordinator, effect);
@@ -99,6 +109,7 @@ impl Leader {
 
     /// Does what the ticks and effects since the last call require.
     pub(crate) async fn act(&mut self) {
+        self.record_test_scores().await;
         if std::mem::take(&mut self.replan) {
             self.reconcile().await;
         }
@@ -110,6 +121,19 @@ impl Leader {
             && let Err(error) = cluster::tend(&self.coordinator).await
         {
             tracing::warn!(%error, "a change of the members is postponed");
+        }
+    }
+
+    /// Gives versions the scores of the evaluations that have ended. After a failure, the next tick does.
+    async fn record_test_scores(&mut self) {
+        if self.tested.as_ref().map_or(!self.tend, Vec::is_empty) {
+            return;
+        }
+        match scores::record(&self.coordinator, self.tested.take()).await {
+            Ok(()) => self.tested = Some(Vec::new()),
+            Err(error) => {
+                tracing::warn!(%error, "the test scores of a version did not reach the log")
+            }
         }
     }
 

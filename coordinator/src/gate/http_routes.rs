@@ -200,7 +200,15 @@ Times are in milliseconds, under keys that end with `_ms`, and `location` has `h
             routes: &["GET /api/results"],
             rule: read("list results"),
             text: "\
-The reply has the `jobs` with a stored result: yours, or all for an admin.",
+The reply has the `jobs` with a stored result, newest first: yours, or all for an admin.
+Each job has a `result_kind`, and `total` counts the jobs on all pages.
+The query takes these keys:
+
+- `shared`: with `true`, also the results that other users have shared with you.
+- `tag`: tags with commas, of which a result must have all.
+- `kind`: any of `adapter`, `model`, `report` and `rows`, with commas.
+- `days`: the greatest age of a result.
+- `limit`, `offset`: how many results to return, and how many to skip.",
         },
         RouteRow {
             heading: "List sweeps",

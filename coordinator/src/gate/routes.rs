@@ -66,6 +66,8 @@ pub(super) const ANNOTATE: Rule = change(Submitter, "annotate", "change tags and
 pub(super) const CHANGE_SWEEP: Rule = change(Submitter, "change sweep", "change sweeps").named();
 pub(super) const STOP_SWEEP: Rule = change(Submitter, "stop sweep", "stop sweeps");
 pub(super) const STOP_PIPELINE: Rule = change(Submitter, "stop pipeline", "stop pipelines");
+pub(super) const SET_ALIAS: Rule = change(Submitter, "set alias", "move aliases");
+pub(super) const READ_MODELS: Rule = read("see models");
 pub(super) const READ_JOB: Rule = Rule { verb: "read jobs", ..read("read job").named() };
 
 /// Returns the rule of a gRPC method, such as `Fleet/Submit`.
@@ -112,6 +114,11 @@ pub(super) fn grpc(method: &str) -> Option<Rule> {
         "Bookings/Book" => change(Submitter, "book", "book GPUs"),
         "Bookings/End" => change(Submitter, "end booking", "end bookings"),
         "Bookings/List" | "Bookings/Get" => read("see bookings"),
+
+        "Registry/Register" => change(Submitter, "register model", "register models"),
+        "Registry/SetAlias" => SET_ALIAS,
+        "Registry/Remove" => change(Submitter, "remove model", "remove models"),
+        "Registry/List" | "Registry/Get" | "Registry/GetVersion" => READ_MODELS,
 
         "Cluster/Members" => read("list coordinators").without_leader(),
         "Cluster/RemoveMember" => change(Admin, "remove coordinator", "remove coordinators"),

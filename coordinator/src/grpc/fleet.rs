@@ -323,13 +323,23 @@ impl Fleet {
         Ok(v1::CollectGarbageReply { removed })
     }
 
-    async fn share(&self, call: Call<v1::ShareRequest>) -> Reply<v1::Job> {
+    async fn share(&self, call: Call<v1::ShareRequest>) -> Reply<Response<v1::Job>> {
         let v1::ShareRequest { job, user, undo } = call.request;
         call.caller.set_subject(undoable(&format!("{job} with {user}"), undo));
         self.require_job(&call.caller, JobId(job), "share it").await?;
-        let command = Command::ShareJob { job: JobId(job), user: user_name(user)?, shared: !undo };
+        let user = user_name(user)?;
+        let is_known = self.coordinator.state(|it| it.access().users().any(|it| *it.0 == user));
+        let mut remarks = Remarks::default();
+        // A fleet without logins knows no users.
+        if !is_known && !undo && call.caller.user().is_some() {
+            remarks.warnings.push(format!(
+                "the fleet has no user `{user}`; whoever gets that name later can read what you \
+                 have shared, unless you repeat the command with --undo"
+            ));
+        }
+        let command = Command::ShareJob { job: JobId(job), user, shared: !undo };
         once::propose(&self.coordinator, &call.caller, command).await?;
-        self.job(&call.caller, JobId(job)).await
+        Ok(remarks.reply(self.job(&call.caller, JobId(job)).await?))
     }
 
     async fn start_sweep(

@@ -26,6 +26,7 @@ mod loop_jobs;
 pub(crate) mod loops;
 mod peers;
 mod pipelines;
+mod registry;
 mod removal;
 mod replication;
 mod reports;
@@ -67,6 +68,7 @@ use fleetune_proto::v1::loop_jobs_server::LoopJobsServer;
 use fleetune_proto::v1::loops_server::LoopsServer;
 use fleetune_proto::v1::peers_server::PeersServer;
 use fleetune_proto::v1::pipelines_server::PipelinesServer;
+use fleetune_proto::v1::registry_server::RegistryServer;
 use fleetune_proto::v1::replication_server::ReplicationServer;
 use fleetune_proto::v1::serving_server::ServingServer;
 use fleetune_proto::v1::speeds_server::SpeedsServer;
@@ -155,6 +157,7 @@ pub(crate) async fn serve(
         .add_service(FleetViewsServer::new(fleet_views::FleetViews(Arc::clone(&coordinator))))
         .add_service(admission)
         .add_service(pipelines)
+        .add_service(RegistryServer::new(registry::Registry(Arc::clone(&coordinator))))
         .add_service(GroupStopsServer::new(group_stops::GroupStops(Arc::clone(&coordinator))))
         .add_service(SweepControlServer::new(sweep_control::SweepControl(Arc::clone(&coordinator))))
         .add_service(AgentHistoriesServer::new(agent_histories::AgentHistories(Arc::clone(

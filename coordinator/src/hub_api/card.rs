@@ -32,7 +32,7 @@ impl Described {
         path: &str,
     ) -> Result<Self, Error> {
         let mut described = Self { commit: commit.clone(), texts: BTreeMap::new() };
-        if commit.source == Source::Base || !["", README, GITIGNORE].contains(&path) {
+        if !needs_card(commit, path) {
             return Ok(described);
         }
         let id = commit.job;
@@ -51,6 +51,20 @@ impl Described {
         Ok(described)
     }
 
+    /// Does the same for the files of a version, whose card is the file `card`.
+    pub(super) async fn of_version(
+        coordinator: &Arc<Coordinator>,
+        (commit, card): (Commit, Option<ArtifactFile>),
+        path: &str,
+    ) -> Result<Self, Error> {
+        let card = card.filter(|_| needs_card(&commit, path));
+        let mut described = Self { commit, texts: BTreeMap::new() };
+        if let Some(card) = model_card::card_of_version(coordinator, card.as_ref()).await? {
+            described.add(README, card.markdown());
+        }
+        Ok(described)
+    }
+
     fn add(&mut self, name: &'static str, text: String) {
         let files = &mut self.commit.files;
         let Err(at) = files.binary_search_by(|file| file.name.as_str().cmp(name)) else { return };
@@ -62,4 +76,8 @@ impl Described {
         files.insert(at, file);
         self.texts.insert(name, text);
     }
+}
+
+fn needs_card(commit: &Commit, path: &str) -> bool {
+    commit.source != Source::Base && ["", README, GITIGNORE].contains(&path)
 }

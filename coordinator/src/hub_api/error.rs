@@ -18,8 +18,10 @@ const MESSAGE: HeaderName = HeaderName::from_static("x-error-message");
 /// Maximum length of a message before it is escaped. It can quote a request.
 const MESSAGE_CHARS_MAX: usize = 500;
 
+const UNKNOWN_REPO: &str = "RepoNotFound";
+
 /// Error of a request to a route of the hub.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct HubApiError {
     status: StatusCode,
     message: String,
@@ -33,9 +35,14 @@ impl HubApiError {
 
     /// Returns the error for a file or folder that a commit lacks. Clients cache it.
     pub(super) fn no_entry(commit: &Commit, path: &str) -> Self {
-        let message = format!("the commit {} of job {} has no `{path}`", commit.sha, commit.job);
+        let message = format!("the commit {} has no `{path}`", commit.sha);
         let error = Self::new(StatusCode::NOT_FOUND, message);
         error.with(CODE, "EntryNotFound").with(COMMIT, commit.sha.to_string())
+    }
+
+    /// Returns whether the error says that the repository does not exist.
+    pub(super) fn is_unknown_repo(&self) -> bool {
+        self.headers.iter().any(|(name, code)| *name == CODE && code == UNKNOWN_REPO)
     }
 
     pub(super) fn with(mut self, name: HeaderName, value: impl Into<String>) -> Self {
@@ -52,7 +59,7 @@ impl From<Error> for HubApiError {
             }
             // Clients show a 403 without this code as a problem of the connection.
             Error::Denied(_) => (StatusCode::FORBIDDEN, Some((CODE, "GatedRepo"))),
-            Error::Refused(_) => (StatusCode::NOT_FOUND, Some((CODE, "RepoNotFound"))),
+            Error::Refused(_) => (StatusCode::NOT_FOUND, Some((CODE, UNKNOWN_REPO))),
             Error::Invalid(_) => (StatusCode::BAD_REQUEST, None),
             Error::Busy => (StatusCode::TOO_MANY_REQUESTS, Some((header::RETRY_AFTER, "1"))),
             Error::Propose(_) | Error::Stopping | Error::Unavailable(_) => {
@@ -69,7 +76,7 @@ impl From<RepoError> for HubApiError {
     fn from(error: RepoError) -> Self {
         let not_found = |code, message| Self::new(StatusCode::NOT_FOUND, message).with(CODE, code);
         match error {
-            RepoError::NoRepo(message) => not_found("RepoNotFound", message),
+            RepoError::NoRepo(message) => not_found(UNKNOWN_REPO, message),
             RepoError::NoRevision(message) => not_found("RevisionNotFound", message),
             RepoError::Private(message) => Error::Denied(message).into(),
         }

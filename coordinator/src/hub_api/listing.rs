@@ -3,6 +3,7 @@
 use axum::http::Uri;
 use fleetune_scheduler::repos::{Commit, Entry, Listing};
 use fleetune_scheduler::state::Job;
+use fleetune_shared::internal::registry::{ModelVersion, VersionId};
 use fleetune_shared::{ArtifactFile, JobId};
 use serde_json::{Value, json};
 
@@ -11,27 +12,49 @@ use crate::error::Error;
 /// Parameters of a list that change nothing here: it has one order and one set of fields.
 const IGNORED: [&str; 6] = ["cardData", "config", "direction", "expand", "full", "sort"];
 
+/// Job or version that the files of a repository come from.
+pub(super) struct Origin {
+    author: String,
+    created_ms: u64,
+    /// `None` for a version that no job made.
+    job: Option<JobId>,
+    /// Name of the job, or the reference of the version.
+    name: String,
+}
+
+impl Origin {
+    pub(super) fn of_job(job: &Job) -> Self {
+        let (author, name) = (job.spec.user.clone(), job.spec.name.clone());
+        Self { author, created_ms: job.submitted_ms, job: Some(job.id), name }
+    }
+
+    pub(super) fn of_version(id: &VersionId, version: &ModelVersion) -> Self {
+        let (author, name) = (version.author.clone(), id.to_string());
+        Self { author, created_ms: version.created_ms, job: version.origin.job, name }
+    }
+}
+
 /// Describes a repository without its files.
-pub(super) fn summary(id: &str, job: &Job, commit: &Commit) -> Value {
-    let submitted = i64::try_from(job.submitted_ms).ok();
-    let created = submitted.and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
+pub(super) fn summary(id: &str, origin: &Origin, commit: &Commit) -> Value {
+    let created = i64::try_from(origin.created_ms).ok();
+    let created = created.and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
     let is_adapter = commit.file("adapter_config.json").is_some();
     json!({
         "id": id,
         "sha": commit.sha.to_string(),
-        "author": job.spec.user,
+        "author": origin.author,
         "private": true,
         "createdAt": created.map(|time| time.to_string()),
         "library_name": if is_adapter { "peft" } else { "transformers" },
-        "job": job.id,
-        "job_name": job.spec.name,
+        "job": origin.job,
+        "job_name": origin.name,
     })
 }
 
 /// Describes a repository with its files.
-pub(super) fn info(id: &str, job: &Job, commit: &Commit) -> Value {
+pub(super) fn info(id: &str, origin: &Origin, commit: &Commit) -> Value {
     let sibling = |file: &ArtifactFile| json!({"rfilename": file.name, "size": file.bytes.0, "blobId": file.blob.to_string()});
-    let mut info = summary(id, job, commit);
+    let mut info = summary(id, origin, commit);
     info["siblings"] = commit.files.iter().map(sibling).collect();
     info
 }

@@ -7,8 +7,10 @@ use axum::http::{HeaderMap, Method, Uri, header};
 use axum::response::{AppendHeaders, IntoResponse, Response};
 use axum::routing::get;
 use axum::{Extension, Json, Router, middleware};
-use fleetune_scheduler::repos::{self, Commit, Revision, Source};
-use fleetune_scheduler::state::{Job, Refusal};
+use fleetune_scheduler::internal::registry::{ModelRepo, Registry};
+use fleetune_scheduler::repos::{self, Commit, RepoError, Revision, Source};
+use fleetune_scheduler::state::{self, Job, Refusal};
+use fleetune_shared::ArtifactFile;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -16,7 +18,7 @@ use super::card::Described;
 use super::commits::{Commits, keep_on_others, read};
 use super::download::Downloads;
 use super::error::HubApiError;
-use super::listing;
+use super::listing::{self, Origin};
 use crate::coordinator::Coordinator;
 use crate::error::Error;
 use crate::requests::Caller;
@@ -54,7 +56,7 @@ pub(crate) fn is_path(path: &str) -> bool {
 }
 
 /// Parameters in the path of a request about one repository.
-#[derive(Deserialize)]
+#[derive(Clone, Deserialize)]
 struct Place {
     owner: String,
     repo: String,
@@ -64,25 +66,62 @@ struct Place {
     path: String,
 }
 
+/// Files of a repository before their card is added.
+enum Found {
+    OfJob(Arc<Commit>),
+    /// The files, and the file of the version's card.
+    OfVersion(Box<(Commit, Option<ArtifactFile>)>),
+}
+
 impl Hub {
-    /// Finds the commit of a request, and its job.
-    async fn find(self: &Arc<Self>, caller: Caller, place: &Place) -> Reply<(Box<Job>, Described)> {
-        let Place { owner, repo, revision, .. } = place;
-        let (owner, name) = (owner.clone(), repo.clone());
-        let revision = revision.as_deref().map_or(Revision::Main, Revision::from);
-        let (hub, reader) = (Arc::clone(self), caller.clone());
-        let (job, commit) = read(&self.coordinator, move |coordinator, state| {
-            let repo = repos::resolve(state, &caller, (&owner, &name), &revision)?;
-            let commit = hub.commits.find(coordinator, state, &caller, (&repo, &revision))?;
-            if commit.source == Source::Checkpoint {
-                keep_on_others(&hub.coordinator, &commit);
-            }
-            let job =
-                state.job(commit.job).ok_or(Error::Refused(Refusal::UnknownJob(commit.job)))?;
-            Reply::Ok((Box::new(job.clone()), commit))
-        })
-        .await??;
-        Ok((job, Described::new(&self.coordinator, &reader, &commit, &place.path).await?))
+    /// Finds the commit of a request, and its origin.
+    async fn find(self: &Arc<Self>, caller: Caller, place: &Place) -> Reply<(Origin, Described)> {
+        let (hub, reader, asked) = (Arc::clone(self), caller.clone(), place.clone());
+        let find = move |_: &Coordinator, state: &state::State| hub.find_in(state, &reader, &asked);
+        let (origin, found) = read(&self.coordinator, find).await??;
+        let (coordinator, path) = (&self.coordinator, &place.path);
+        let described = match found {
+            Found::OfJob(commit) => Described::new(coordinator, &caller, &commit, path).await?,
+            Found::OfVersion(files) => Described::of_version(coordinator, *files, path).await?,
+        };
+        Ok((origin, described))
+    }
+
+    fn find_in(
+        &self,
+        state: &state::State,
+        caller: &Caller,
+        place: &Place,
+    ) -> Reply<(Origin, Found)> {
+        let revision = place.revision.as_deref().unwrap_or("main");
+        // A job whose `model_name_or_path` is the folder `models/NAME` keeps that name.
+        let of_job = self.find_job(state, caller, (place, &revision.into()));
+        let (Err(of_job), Some(repo)) = (&of_job, ModelRepo::parse(&place.owner, &place.repo))
+        else {
+            return of_job;
+        };
+        let (id, version, commit) = match repo.find(Registry::of(state), revision) {
+            Err(RepoError::NoRepo(_)) if !of_job.is_unknown_repo() => return Err(of_job.clone()),
+            found => found?,
+        };
+        caller.set_subject(&id);
+        let files = Box::new((commit, version.card.clone()));
+        Ok((Origin::of_version(&id, version), Found::OfVersion(files)))
+    }
+
+    fn find_job(
+        &self,
+        state: &state::State,
+        caller: &Caller,
+        (place, revision): (&Place, &Revision),
+    ) -> Reply<(Origin, Found)> {
+        let repo = repos::resolve(state, caller, (&place.owner, &place.repo), revision)?;
+        let commit = self.commits.find(&self.coordinator, state, caller, (&repo, revision))?;
+        if commit.source == Source::Checkpoint {
+            keep_on_others(&self.coordinator, &commit);
+        }
+        let job = state.job(commit.job).ok_or(Error::Refused(Refusal::UnknownJob(commit.job)))?;
+        Ok((Origin::of_job(job), Found::OfJob(commit)))
     }
 }
 
@@ -102,7 +141,7 @@ async fn list(
     let (models, next) = read(&hub.coordinator, move |_, state| {
         let page = repos::list(state, &caller, &asked);
         let model = |(job, commit): &(&Job, Commit)| {
-            listing::summary(&format!("jobs/{}", job.id), job, commit)
+            listing::summary(&format!("jobs/{}", job.id), &Origin::of_job(job), commit)
         };
         (page.results.iter().map(model).collect::<Value>(), page.next)
     })
@@ -122,8 +161,8 @@ async fn info(
     Path(place): Path<Place>,
 ) -> Reply {
     let id = format!("{}/{}", place.owner, place.repo);
-    let (job, Described { commit, .. }) = hub.find(caller, &place).await?;
-    Ok(Json(listing::info(&id, &job, &commit)))
+    let (origin, Described { commit, .. }) = hub.find(caller, &place).await?;
+    Ok(Json(listing::info(&id, &origin, &commit)))
 }
 
 #[derive(Deserialize)]

@@ -8,12 +8,10 @@ use fleetune_scheduler::admit::{self, Admitted, Part};
 use fleetune_scheduler::internal::fit::{programs_note, streaming_note};
 use fleetune_scheduler::internal::pipelines::{duplicate_warning, pipeline_with_tests};
 use fleetune_scheduler::internal::workers::shown_phase;
-use fleetune_scheduler::internal::{HasEnding, jobs_to_run, judge_warning};
-use fleetune_scheduler::serving;
+use fleetune_scheduler::internal::{HasEnding, ServedModel, jobs_to_run, judge_warning};
 use fleetune_scheduler::state::{Command, Job, Phase, Refusal, State};
 use fleetune_shared::internal::{
     Ending, HasKeys, HasKind, HasScorers, InputKind, StreamsBlocks, TrialTests, UsesIdleGpus,
-    pinned_model,
 };
 use fleetune_shared::{
     AnnotatedSubmission, Annotation, Artifact, ArtifactFile, Device, Input, JobId, JobSpec,
@@ -331,7 +329,7 @@ fn require_named(state: &State, caller: &Caller, spec: &JobSpec) -> Result<(), E
 }
 
 /// Returns an error unless `owner` may use each judge of a recipe, and its name cannot come to mean
-/// another job.
+/// other weights.
 fn require_judges(
     state: &State,
     caller: &Caller,
@@ -341,9 +339,8 @@ fn require_judges(
     for scorer in spec.all_scorers() {
         let Some(judge) = scorer.judge() else { continue };
         let refused = |why: String| Error::Invalid(format!("{}: {why}", scorer.title()));
-        let target = serving::resolve(state, &caller.for_owner(state, owner)?, &judge.model);
-        let job = target.map_err(|why| refused(why.to_string()))?.job;
-        let pinned = pinned_model(&judge.model, job);
+        let model = ServedModel::find(state, &caller.for_owner(state, owner)?, &judge.model);
+        let pinned = model.map_err(|why| refused(why.to_string()))?.pinned_name(&judge.model);
         if pinned != judge.model {
             return Err(refused(format!(
                 "its model may change while the job runs; write {pinned}"

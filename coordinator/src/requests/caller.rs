@@ -7,6 +7,7 @@ use axum::http::request::Parts;
 use fleetune_proto::client::{REQUEST_ID_HEADER, SKIP_PREFLIGHT_HEADER};
 use fleetune_proto::internal::RETRIED_HEADER;
 use fleetune_scheduler::internal::may_read;
+use fleetune_scheduler::internal::registry::Registry;
 use fleetune_scheduler::internal::workers::Workers;
 use fleetune_scheduler::serving::{Reader, is_adapter_served_by};
 use fleetune_scheduler::state::{Job, Refusal, State};
@@ -239,7 +240,8 @@ impl Caller {
     }
 
     /// Returns an error unless the caller may download a blob: an agent those of its attempts and
-    /// of the adapters of its servers, a user those of the jobs that the user may read.
+    /// of the adapters of its servers, a user those of the jobs that the user may read and of
+    /// registered versions.
     pub(crate) fn require_blob(&self, state: &State, blob: BlobHash) -> Result<(), Error> {
         self.set_subject(format!("blob {}", blob.short()));
         self.notes.lock().blob = Some(blob);
@@ -249,7 +251,11 @@ impl Caller {
             Identity::Agent(agent) => {
                 state.jobs_on(agent).any(has) || is_adapter_served_by(state, agent, blob)
             }
-            _ => state.jobs().rev().any(|job| self.can_read(job) && has(job)),
+            _ => {
+                state.jobs().rev().any(|job| self.can_read(job) && has(job))
+                    || (self.user().is_some()
+                        && Registry::of(state).files().any(|it| it.blob == blob))
+            }
         };
         if allowed {
             return Ok(());

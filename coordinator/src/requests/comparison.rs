@@ -105,11 +105,15 @@ pub(crate) fn baselines(
 }
 
 /// Files that have been read. The evaluations of a sweep usually share them.
-type Contents = BTreeMap<BlobHash, Option<Vec<u8>>>;
+pub(crate) type Contents = BTreeMap<BlobHash, Option<Vec<u8>>>;
 
 /// Reads the options and the scorers of an evaluation. A file that this member cannot read, such as a
 /// removed one, is compared by its hash, and a warning then says "may".
-fn with_settings(blobs: &BlobStore, contents: &mut Contents, job: JobDetails) -> EvaluationJob {
+pub(crate) fn with_settings(
+    blobs: &BlobStore,
+    contents: &mut Contents,
+    job: JobDetails,
+) -> EvaluationJob {
     let mut job = EvaluationJob::from(job);
     for file in job.evaluation.files_to_read() {
         if let Some(content) =

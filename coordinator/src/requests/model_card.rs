@@ -2,9 +2,11 @@
 
 use std::sync::Arc;
 
+use fleetune_card::ModelCard;
 use fleetune_card::internal::{JobSource, job_card};
+use fleetune_scheduler::internal::registry::Registry;
 use fleetune_scheduler::internal::workers::Workers;
-use fleetune_scheduler::state::{Job, Phase};
+use fleetune_scheduler::state::{Job, Phase, State};
 use fleetune_shared::internal::JobDetails;
 use fleetune_shared::{Artifact, ArtifactFile, BlobHash, JobId, Lineage, StepMetrics};
 use tokio_stream::StreamExt;
@@ -29,9 +31,41 @@ pub(crate) async fn readme(
     weights: &Artifact,
     scores: TestScores,
 ) -> Result<String, Error> {
-    let jobs = Readable { coordinator, caller, scores };
+    let jobs = Readable { coordinator, caller, scores, owner: None };
     let job = jobs.shown(job.clone());
     Ok(Box::pin(job_card(&jobs, &job, weights)).await?.markdown())
+}
+
+/// Returns the card of a job's weights for readers who may read none of the jobs, after a read barrier.
+/// Only jobs of the same owner are on it: an earlier stage may have been shared with that owner alone.
+pub(crate) async fn card_for_all(
+    coordinator: &Arc<Coordinator>,
+    caller: &Caller,
+    job: &JobDetails,
+    weights: &Artifact,
+) -> Result<ModelCard, Error> {
+    let jobs = Readable { coordinator, caller, scores: TestScores::Listed, owner: Some(&job.user) };
+    Box::pin(job_card(&jobs, job, weights)).await
+}
+
+/// Reads the card of a version, if it has one.
+pub(crate) async fn card_of_version(
+    coordinator: &Arc<Coordinator>,
+    card: Option<&ArtifactFile>,
+) -> Result<Option<ModelCard>, Error> {
+    let Some(file) = card else { return Ok(None) };
+    let card = serde_json::from_slice(&read(coordinator, file).await?);
+    card.map_err(|why| Error::Internal(format!("the card of a version: {why}")))
+}
+
+async fn read(coordinator: &Arc<Coordinator>, file: &ArtifactFile) -> Result<Vec<u8>, Error> {
+    let mut chunks = coordinator.read_blob(file.blob, (0, 0), ()).await?;
+    let mut content = Vec::new();
+    while let Some(chunk) = chunks.next().await {
+        let chunk = chunk.map_err(|why| Error::Internal(format!("{}: {why}", file.name)))?;
+        content.extend_from_slice(&chunk.bytes);
+    }
+    Ok(content)
 }
 
 /// Returns the readable jobs whose stored result is `wanted`, newest first.
@@ -51,6 +85,8 @@ struct Readable<'a> {
     coordinator: &'a Arc<Coordinator>,
     caller: &'a Caller,
     scores: TestScores,
+    /// User whose jobs alone count, if any.
+    owner: Option<&'a str>,
 }
 
 impl Readable<'_> {
@@ -69,7 +105,8 @@ impl JobSource for Readable<'_> {
         let jobs = read_again(self.coordinator, self.caller, |views| {
             views.whole_jobs(&mut ids.into_iter())
         });
-        Ok(jobs.await?.into_iter().map(|job| self.shown(job)).collect())
+        let counts = |job: &JobDetails| self.owner.is_none_or(|owner| job.user == owner);
+        Ok(jobs.await?.into_iter().filter(counts).map(|job| self.shown(job)).collect())
     }
 
     async fn maker(&self, files: Vec<BlobHash>, before: JobId) -> Result<Option<JobId>, Error> {
@@ -104,12 +141,11 @@ impl JobSource for Readable<'_> {
     }
 
     async fn read(&self, file: &ArtifactFile) -> Result<Vec<u8>, Error> {
-        let mut chunks = self.coordinator.read_blob(file.blob, (0, 0), ()).await?;
-        let mut content = Vec::new();
-        while let Some(chunk) = chunks.next().await {
-            let chunk = chunk.map_err(|why| Error::Internal(format!("{}: {why}", file.name)))?;
-            content.extend_from_slice(&chunk.bytes);
-        }
-        Ok(content)
+        read(self.coordinator, file).await
+    }
+
+    async fn registered(&self, files: Vec<BlobHash>) -> Result<Option<ModelCard>, Error> {
+        let card = |state: &State| Registry::of(state).with_files(&files)?.1.card.clone();
+        card_of_version(self.coordinator, self.coordinator.state(card).as_ref()).await
     }
 }

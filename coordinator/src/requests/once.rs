@@ -47,7 +47,8 @@ pub(crate) async fn operate(
     propose_entry(coordinator, caller, coordinator.operation_entry(operation), None).await
 }
 
-async fn propose_entry(
+/// Does the same for an entry that is decided already, with the reply to a removal if it is one.
+pub(crate) async fn propose_entry(
     coordinator: &Coordinator,
     caller: &Caller,
     entry: Entry,

@@ -35,6 +35,7 @@ pub(super) fn summary(job: &Job, mut summary: JobLine) -> JobLine {
         score_mark,
         retention,
         check,
+        readers,
     } = &mut summary.extras;
     *chosen_by = None;
     *max_new_tokens = None;
@@ -43,6 +44,7 @@ pub(super) fn summary(job: &Job, mut summary: JobLine) -> JobLine {
     *score_mark = None;
     *retention = None;
     *check = None;
+    readers.clear();
     let JobSummary {
         // Public.
         id: _,

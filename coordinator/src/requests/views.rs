@@ -157,6 +157,7 @@ impl<'a> Views<'a> {
                 score_mark: self.coordinator.scorers.mark_of(&self.coordinator.blobs, job),
                 retention: None,
                 check: None,
+                readers: job.readers.iter().map(ToString::to_string).collect(),
             },
         )
     }

@@ -1,5 +1,7 @@
 //! Errors in OpenAI's shape: `{"error": {"message", "type", "param", "code"}}`.
 
+use std::fmt;
+
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
@@ -46,9 +48,8 @@ impl ApiError {
 
     /// Returns the error of a name that stands for no model. It repeats nothing but the client's own text,
     /// so a private job still looks like a missing one.
-    pub(super) fn model_not_found(name: &str, why: NameError) -> Self {
-        let error = Self::from(why);
-        Self { message: format!("{}: {}", quoted(name), error.message), ..error }
+    pub(super) fn model_not_found(name: &str, why: impl fmt::Display) -> Self {
+        Self { message: format!("{}: {why}", quoted(name)), ..NameError::Unknown.into() }
     }
 
     /// Names the field of the request that is at fault.

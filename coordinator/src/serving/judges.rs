@@ -4,8 +4,7 @@ use axum::Extension;
 use axum::extract::{Path, State};
 use axum::response::IntoResponse;
 use fleetune_proto::v1::{GradeReply, GradeRequest};
-use fleetune_scheduler::internal::reason_not_to_wait;
-use fleetune_scheduler::serving;
+use fleetune_scheduler::internal::{ServedModel, reason_not_to_wait};
 use fleetune_scheduler::state::{self, Job};
 use fleetune_shared::internal::{HasKind, HasScorers, JobEvaluation, Scorer};
 use fleetune_shared::{ArtifactFile, Attempt, Endpoint, JobId};
@@ -78,7 +77,7 @@ impl Api {
             let job = live_job(state, agent, id)?;
             let user = agent.for_owner(state, &job.spec.user)?;
             // `complete` refuses a name that has no target.
-            let target = serving::resolve(state, &user, model).ok();
+            let target = ServedModel::find(state, &user, model).ok();
             let why = target
                 .and_then(|it| reason_not_to_wait(state, &liveness, job, &it, &asked, now_ms));
             why.map_or(Ok(user), |why| Err(Error::Invalid(why)))

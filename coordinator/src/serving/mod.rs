@@ -12,6 +12,7 @@
 mod api_error;
 mod asked;
 mod judges;
+pub(crate) mod listing;
 pub(crate) mod quota;
 mod reply;
 pub(crate) mod routes;

@@ -12,18 +12,19 @@ use axum::response::Response;
 use axum::routing::{get, post};
 use axum::{Extension, Json, Router};
 use fleetune_proto::v1;
-use fleetune_scheduler::internal::takes_body;
-use fleetune_scheduler::serving::{self, NameError, Target};
-use fleetune_scheduler::state::Job;
+use fleetune_scheduler::internal::{ModelOrigin, ServedModel, takes_body};
+use fleetune_scheduler::serving::NameError;
 use fleetune_shared::internal::{COORDINATOR_STORE_BYTES, REQUEST_BODY_BYTES_MAX, StoredResponses};
 use fleetune_shared::{ByteSize, Endpoint};
 use serde::Deserialize;
+use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 use tokio_stream::StreamExt as _;
 
 use super::api_error::ApiError;
 use super::asked::Asked;
+use super::listing;
 use super::quota::{Permit, Quota};
 use super::reply::reply;
 use super::suspects::{Suspects, TURN_WITHIN};
@@ -35,8 +36,6 @@ use crate::tunnel::Unanswered;
 pub const BODY_WITHIN: Duration = Duration::from_secs(60);
 /// Maximum number of servers that get one request. `suspects` lets fewer of them fail.
 const SERVERS_MAX: usize = 3;
-/// Most names in `/v1/models`.
-pub const LISTED_MODELS_MAX: usize = 10_000;
 
 /// State of all requests to servers, whichever route they came by.
 #[derive(Clone)]
@@ -99,11 +98,8 @@ async fn models(
     State(api): State<Api>,
     Extension(caller): Extension<Caller>,
 ) -> Result<Json<Value>, ApiError> {
-    let list = move |state: &fleetune_scheduler::state::State| -> Vec<_> {
-        let names = serving::names(state, &caller).take(LISTED_MODELS_MAX);
-        names.map(|(id, job)| card(&id, job)).collect()
-    };
-    let data = api.coordinator.read_consistent(|coordinator| coordinator.state(list)).await?;
+    let list = move |it: &Coordinator| it.state(|state| listing::all(state, &caller));
+    let data = api.coordinator.read_consistent(list).await?;
     Ok(Json(json!({"object": "list", "data": data})))
 }
 
@@ -113,19 +109,8 @@ async fn model(
     id: Result<Path<String>, PathRejection>,
 ) -> Result<Json<Value>, ApiError> {
     let Path(id) = id.map_err(|_| NameError::Unknown)?;
-    api.coordinator.state(|state| {
-        let target = serving::resolve(state, &caller, &id);
-        let job = target.and_then(|target| state.job(target.job).ok_or(NameError::Unknown));
-        Ok(Json(card(&id, job.map_err(|why| ApiError::model_not_found(&id, why))?)))
-    })
-}
-
-/// Returns OpenAI's description of a model, with the number and name of its job.
-fn card(id: &str, job: &Job) -> Value {
-    json!({
-        "id": id, "object": "model", "created": job.ended_ms.unwrap_or(job.submitted_ms) / 1000,
-        "owned_by": job.spec.user, "job": job.id, "name": job.spec.name,
-    })
+    let found = api.coordinator.state(|state| listing::one(state, &caller, &id));
+    found.map(Json).map_err(|why| ApiError::model_not_found(&id, why))
 }
 
 pub(super) async fn complete(
@@ -141,17 +126,14 @@ pub(super) async fn complete(
     let mut body = endpoint.body_for(addressed.as_deref(), body.into()).map_err(|why| {
         ApiError::new(StatusCode::BAD_REQUEST, "invalid_value", why).about("model")
     })?;
-    let name = addressed.map_or_else(|| model_of(&body), Ok)?;
-    let resolve = || {
-        coordinator.state(|state| -> Result<Target, ApiError> {
-            let target = serving::resolve(state, &caller, &name)
-                .map_err(|why| ApiError::model_not_found(&name, why))?;
-            // The gate then ends the answer with the permission to read this job.
-            caller.require_read(state, target.job, "use it")?;
-            Ok(target)
-        })
-    };
-    let mut target = resolve()?;
+    let mut name = addressed.map_or_else(|| model_of(&body), Ok)?;
+    let mut target = usable_model(coordinator, &caller, &name)?;
+    if matches!(target.origin, ModelOrigin::Version(_)) {
+        // An alias that moves from here on changes only later requests, and the reply names the version.
+        name = target.pinned_name(&name);
+        replace_model(&mut body, &name);
+    }
+    let resolve = || usable_model(coordinator, &caller, &name);
     let (owner, is_responses) = (caller.to_string(), endpoint == Endpoint::Responses);
     if is_responses && let Some(whole) = api.responses.resolve(&owner, &body)? {
         if !permit.grow_to(whole.len()) {
@@ -207,6 +189,37 @@ pub(super) async fn complete(
     Err(ApiError::unavailable(format!("{SERVERS_MAX} servers ended before they had answered")))
 }
 
+/// Returns the model that a name stands for now, if the caller may use it.
+fn usable_model(
+    coordinator: &Coordinator,
+    caller: &Caller,
+    name: &str,
+) -> Result<ServedModel, ApiError> {
+    coordinator.state(|state| {
+        let model = ServedModel::find(state, caller, name)
+            .map_err(|why| ApiError::model_not_found(name, why))?;
+        if let ModelOrigin::Job(job) = model.origin {
+            // The gate then ends the answer with the permission to read this job.
+            caller.require_read(state, job, "use it")?;
+        }
+        Ok(model)
+    })
+}
+
+/// Replaces the field `model` in the text of a body, whose parsed form can be 40 times as large. A body
+/// that is no JSON stays, and its server refuses it.
+fn replace_model(body: &mut Vec<u8>, name: &str) {
+    #[derive(Deserialize)]
+    struct Named<'a> {
+        #[serde(borrow)]
+        model: &'a RawValue,
+    }
+    let Ok(Named { model }) = serde_json::from_slice(body) else { return };
+    let start = model.get().as_ptr().addr() - body.as_ptr().addr();
+    let place = start..start + model.get().len();
+    body.splice(place, json!(name).to_string().into_bytes());
+}
+
 async fn read_body(
     quota: &Quota,
     caller: &Caller,
@@ -260,4 +273,21 @@ fn model_of(body: &[u8]) -> Result<String, ApiError> {
         let invalid = ApiError::new(StatusCode::BAD_REQUEST, "invalid_value", message);
         if error.is_data() { invalid.about("model") } else { invalid }
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_top_field_model_is_replaced() {
+        let replaced = |text: &str| {
+            let mut body = text.as_bytes().to_vec();
+            replace_model(&mut body, "model:q@2");
+            String::from_utf8(body).unwrap()
+        };
+        let body = r#"{"a": {"model": "é"}, "model" : "model:q@pro\u0064", "n": 1}"#;
+        assert_eq!(replaced(body), r#"{"a": {"model": "é"}, "model" : "model:q@2", "n": 1}"#);
+        assert_eq!(replaced("{"), "{");
+    }
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use axum::http::StatusCode;
-use fleetune_scheduler::serving::{self, Target};
+use fleetune_scheduler::internal::ServedModel;
 use fleetune_scheduler::state::{Command, Job, Phase, Reply, State, Submitted};
 use fleetune_shared::{FailureKind, JobId, RequestId};
 use tokio::time::{Instant, sleep_until};
@@ -24,12 +24,12 @@ impl Coordinator {
     pub(super) async fn reach_server(
         self: &Arc<Self>,
         caller: &Caller,
-        target: &Target,
+        target: &ServedModel,
     ) -> Result<(Arc<Tunnel>, Box<dyn Send>), ApiError> {
         let deadline = Instant::now() + self.servers.wait_max;
         let mut opened = self.servers.opened.subscribe();
         loop {
-            let job = match self.state(|state| Some(serving::server_for(state, target)?.id)) {
+            let job = match self.state(|state| Some(target.server(state)?.id)) {
                 Some(job) => job,
                 // The submission goes on if the client hangs up, or the next request would repeat it.
                 None => {
@@ -55,11 +55,11 @@ impl Coordinator {
     async fn start_server(
         self: Arc<Self>,
         caller: Caller,
-        target: Target,
+        target: ServedModel,
     ) -> Result<JobId, ApiError> {
         let _turn = self.servers.starts.lock().await;
         let (state, now_ms) = (self.state(State::clone), self.clock.now_ms());
-        if let Some(job) = serving::server_for(&state, &target) {
+        if let Some(job) = target.server(&state) {
             return Ok(job.id);
         }
         let last = state.servers().find(|job| target.base.is_loaded_by(&job.spec));
@@ -70,7 +70,7 @@ impl Coordinator {
         let fits_nowhere = |why: String| {
             ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, "no_suitable_gpu", why).about("model")
         };
-        let spec = serving::new_server(&state, &self.sessions.liveness(), &target, now_ms);
+        let spec = target.new_server(&state, &self.sessions.liveness(), now_ms);
         let spec = spec.map_err(fits_nowhere)?;
         let files = spec.inputs.iter().map(|input| input.file.clone()).collect();
         let request = RequestId(uuid::Uuid::new_v4().to_string());
@@ -82,7 +82,7 @@ impl Coordinator {
         match outcome {
             Some(Submitted::Accepted(job)) => {
                 caller.set_sender(caller.to_string(), Some("start server"));
-                caller.set_subject(format!("job {job} for job {}", target.job));
+                caller.set_subject(format!("job {job} for {}", target.origin));
                 Ok(job)
             }
             Some(Submitted::Refused(why)) => Err(fits_nowhere(why.summary)),

@@ -197,6 +197,15 @@ mod tests {
     }
 
     #[test]
+    fn the_file_of_a_registered_version_says_that_its_prompts_are_missing() {
+        let withheld = TrainedPrompts { stages: Vec::new(), is_partial: true };
+        let folder = tempfile::tempdir().unwrap();
+        let content = fleetune_shared::internal::registry::WITHHELD_PROMPTS;
+        fs::write(folder.path().join(TRAINED_PROMPTS_FILE), content).unwrap();
+        assert_eq!(TrainedPrompts::read([folder.path()]).unwrap(), withheld);
+    }
+
+    #[test]
     fn a_result_knows_the_prompts_of_all_its_stages_once() {
         let [base, adapter] = [(); 2].map(|()| tempfile::tempdir().unwrap());
         of(0..10).write(base.path()).unwrap();

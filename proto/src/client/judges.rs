@@ -1,6 +1,7 @@
 //! Requests to served models that judge: a user's over `/v1`, and an agent's for a job.
 
 use fleetune_shared::JobId;
+use fleetune_shared::internal::pinned_model;
 use serde_json::Value;
 use tonic::codegen::http::Method;
 
@@ -9,11 +10,15 @@ use super::{Client, ClientError, ErrorCode};
 use crate::v1::judges_client::JudgesClient;
 use crate::v1::{GradeReply, GradeRequest};
 
-/// Returns the job that the name of a served model means now.
+/// Returns the form of a served model's name that always means the same weights, and their job unless
+/// they are a registered version.
 ///
 /// # Errors
 /// [`ErrorCode::NotFound`] if the user has no such model, or any other [`ClientError`].
-pub async fn job_of_model(client: &Client, name: &str) -> Result<JobId, ClientError> {
+pub async fn pinned_name_of_model(
+    client: &Client,
+    name: &str,
+) -> Result<(String, Option<JobId>), ClientError> {
     let escaped = Vec::from_iter(name.bytes().map(|byte| format!("%{byte:02X}"))).concat();
     let path = format!("/v1/models/{escaped}");
     let (head, body) = client.send_http(Method::GET, &path, String::new()).await?.into_parts();
@@ -22,7 +27,11 @@ pub async fn job_of_model(client: &Client, name: &str) -> Result<JobId, ClientEr
     }
     let card: Value = serde_json::from_slice(&read_message(body).await?).unwrap_or_default();
     let unknown = || ClientError::new(ErrorCode::Internal, "the coordinator named no job for it");
-    card["job"].as_u64().map(JobId).ok_or_else(unknown)
+    if let Some(pinned) = card["version"].as_str() {
+        return Ok((pinned.to_owned(), None));
+    }
+    let job = card["job"].as_u64().map(JobId).ok_or_else(unknown)?;
+    Ok((pinned_model(name, job), Some(job)))
 }
 
 /// Sends the JSON `body` to `/v1/chat/completions`, and returns the reply whatever its status.

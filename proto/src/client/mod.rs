@@ -49,6 +49,7 @@ mod line_position;
 mod loop_jobs;
 pub(crate) mod loops;
 pub(crate) mod pipelines;
+pub(crate) mod registry;
 mod remarks;
 pub(crate) mod retry;
 pub(crate) mod retry_period;

@@ -122,11 +122,18 @@ pub(super) fn model_to_json(model: &ModelSpec) -> String {
     serde_json::to_string(model).unwrap_or_default()
 }
 
-/// Reads a model configuration and checks that its sizes are plausible, so that estimates cannot
-/// overflow.
+/// Reads a model configuration, and [checks](check_model) it.
 pub(super) fn model_from_json(json: &str) -> Result<ModelSpec, ConvertError> {
     let model: ModelSpec = serde_json::from_str(json)
         .map_err(|error| ConvertError::new(format!("is not a model configuration: {error}")))?;
+    check_model(&model).map(|()| model)
+}
+
+/// Checks that the sizes of a model are plausible, so that estimates cannot overflow.
+///
+/// # Errors
+/// For the first size that is not.
+pub fn check_model(model: &ModelSpec) -> Result<(), ConvertError> {
     printable("model_type", model.model_type.clone())?;
     let sizes = [
         ("hidden_size", model.hidden_size, 1 << 24),
@@ -141,9 +148,6 @@ pub(super) fn model_from_json(json: &str) -> Result<ModelSpec, ConvertError> {
         Some((key, size, most)) => {
             Err(ConvertError::new(format!("has {key} {size}, expected 1 to {most}")))
         }
-        None => match model.check() {
-            Ok(()) => Ok(model),
-            Err(why) => Err(ConvertError::new(format!("is contradictory: {why}"))),
-        },
+        None => model.check().map_err(|why| ConvertError::new(format!("is contradictory: {why}"))),
     }
 }

@@ -14,7 +14,7 @@ pub(crate) mod extended;
 mod gpu;
 pub(crate) mod gpu_location;
 mod history;
-mod job;
+pub(crate) mod job;
 mod job_list;
 pub(crate) mod json;
 mod loop_jobs;

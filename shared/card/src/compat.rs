@@ -87,4 +87,8 @@ impl<J: Jobs> JobSource for Released<'_, J> {
     async fn merges(&self, adapter: JobId) -> Result<Vec<JobId>, J::Error> {
         self.0.merges(adapter).await
     }
+
+    async fn registered(&self, _: Vec<BlobHash>) -> Result<Option<ModelCard>, J::Error> {
+        Ok(None)
+    }
 }

@@ -6,4 +6,7 @@ pub use crate::job::{JobSource, has_scorers, job_card, scored_ancestor};
 pub use crate::merge::parents;
 pub use crate::publishing::{ADAPTER_CONFIG, PublicFile, holds_rows, public_files};
 pub use crate::reference::{Content, Link, Reference, references};
+pub use crate::registered::{
+    base_names, has_images, is_kept_in_version, validation_scores, without_other_hashes,
+};
 pub use crate::stages::scored_stage;

@@ -12,8 +12,8 @@ use fleetune_shared::{
 };
 
 use crate::card::{
-    Evaluation, HashedFile, ModelCard, ResultFiles, STAGES_MAX, Stage, Trial, marks_in, set_rows,
-    wanted_files,
+    Evaluation, HashedFile, ModelCard, ResultFiles, STAGES_MAX, Stage, Trial, add_stage, marks_in,
+    set_rows, wanted_files,
 };
 use crate::reference::{Link, references};
 use crate::source::{is_weights, last_part};
@@ -57,6 +57,11 @@ pub trait JobSource: Sync {
         &self,
         adapter: JobId,
     ) -> impl Future<Output = Result<Vec<JobId>, Self::Error>> + Send;
+    /// Returns the card of a registered version whose weights have all these files.
+    fn registered(
+        &self,
+        files: Vec<BlobHash>,
+    ) -> impl Future<Output = Result<Option<ModelCard>, Self::Error>> + Send;
 }
 
 /// Result that a job has used, and whose own job is still to be found.
@@ -79,6 +84,18 @@ impl UsedResult {
         };
         let Some(id) = id.filter(|id| *id < self.user) else { return Ok(None) };
         Ok(jobs.readable(vec![id]).await?.pop())
+    }
+
+    /// Returns the stages on the card of a registered version with these weights, the earliest first.
+    async fn registered_stages<J: JobSource>(&self, jobs: &J) -> Result<Vec<Stage>, J::Error> {
+        let (content, mut chain) = (&self.link.content, ModelCard::default());
+        if self.link.role != InputRole::Data
+            && !content.is_empty()
+            && let Some(card) = jobs.registered(Vec::from_iter(content.clone())).await?
+        {
+            add_stage(&mut chain, content, card);
+        }
+        Ok(chain.stages)
     }
 }
 
@@ -334,13 +351,19 @@ async fn earlier_stages<J: JobSource>(
         if !seen.insert(result.link.content.clone()) {
             continue;
         }
-        let Some(job) = result.maker(jobs).await? else { continue };
+        let Some(job) = result.maker(jobs).await? else {
+            // No job has the number 0, so these stages come first.
+            found
+                .extend(result.registered_stages(jobs).await?.into_iter().map(|it| (JobId(0), it)));
+            continue;
+        };
         let (card, used) = of_stage(jobs, &job, &result.files).await?;
         if card.is_stage() {
             open.extend(used);
             found.push((job.id, Stage { content: result.link.content, card }));
         }
     }
+    found.truncate(STAGES_MAX);
     found.sort_by_key(|(id, _)| *id);
     Ok(found.into_iter().map(|(_, stage)| stage).collect())
 }

@@ -24,6 +24,7 @@ mod publishing;
 mod quoting;
 mod recipe;
 mod reference;
+mod registered;
 mod source;
 #[cfg(test)]
 mod stage_tests;

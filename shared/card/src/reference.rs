@@ -4,8 +4,9 @@
 
 use std::collections::BTreeSet;
 
+use fleetune_shared::internal::registry::names_stored_weights;
 use fleetune_shared::internal::{EncoderScore, HasKeys, InputKind, JobInputs};
-use fleetune_shared::{BlobHash, Input, InputRole, InputSlot, JobRef, Recipe};
+use fleetune_shared::{BlobHash, Input, InputRole, InputSlot, Recipe};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -47,8 +48,8 @@ pub fn references(recipe: &Recipe, inputs: &[Input]) -> Vec<Reference> {
         let files = files.filter(|input| is_rows || is_weights(input.file.name.as_str()));
         // The images of generated rows are no part of the result that has these rows.
         let files = files.filter(|input| InputKind::of(input) != InputKind::ImagePack);
-        let is_result = matches!(role, InputRole::Adapter | InputRole::Reward)
-            || JobRef::prefixed(name).is_some();
+        let is_result =
+            matches!(role, InputRole::Adapter | InputRole::Reward) || names_stored_weights(name);
         let name = match name.rsplit_once('#') {
             Some((set, _)) if is_rows => set,
             _ => name,

@@ -2,6 +2,7 @@
 
 use fleetune_hub::{Kind, Name};
 use fleetune_shared::internal::JobInputs;
+pub(crate) use fleetune_shared::internal::registry::is_tensor_file as is_weights;
 use fleetune_shared::{Input, InputSlot};
 use serde::{Deserialize, Serialize};
 
@@ -58,10 +59,6 @@ impl Source {
         let parts = self.name.split_once('@').filter(|_| self.repo.is_some());
         parts.map_or((&self.name, None), |(name, revision)| (name, Some(revision)))
     }
-}
-
-pub(crate) fn is_weights(name: &str) -> bool {
-    matches!(name.rsplit('.').next(), Some("safetensors" | "gguf"))
 }
 
 pub(crate) fn last_part(path: &str) -> &str {

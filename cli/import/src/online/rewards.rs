@@ -86,7 +86,7 @@ pub(crate) fn translate(t: &mut Translation<'_>, prefix: &str) {
 fn is_model(t: &Translation<'_>, name: &str) -> bool {
     let config = |file: &str| t.folder.join(t.path(name)).join(file).exists();
     name.contains('/')
-        || name.starts_with("job:")
+        || fleetune_shared::internal::registry::names_stored_weights(name)
         || ["adapter_config.json", "config.json"].into_iter().any(config)
 }
 

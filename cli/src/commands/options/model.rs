@@ -7,7 +7,7 @@ use crate::fleet::Selector;
 
 /// Help of the argument MODEL.
 pub(crate) const MODEL_HELP: &str = "A model or an adapter: a folder, a GGUF file, a name of the \
-    Hugging Face hub, or a result such as 7, last, 7@best, job:NAME or sweep:NAME";
+    Hugging Face hub, or a result such as 7, last, 7@best, job:NAME, sweep:NAME or model:NAME@ALIAS";
 /// Help of `--base`.
 pub(crate) const BASE_HELP: &str =
     "Base model of the adapter [default: the one that it was trained on]";
@@ -29,4 +29,9 @@ pub(crate) fn result_in_fleet(name: &str) -> Result<Selector, Failure> {
     name.parse().map(Selector::of_result).map_err(|why| {
         Failure::from(why).hint("with --fleet, the model is a result such as 7 or sweep:NAME")
     })
+}
+
+/// Returns the error for `--weights` with a registered version.
+pub(crate) fn weights_of_version() -> Failure {
+    Failure::usage("a registered version has one set of weights; leave out --weights")
 }

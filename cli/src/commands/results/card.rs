@@ -9,9 +9,9 @@ use serde_json::json;
 
 use crate::Failure;
 use crate::context::Context;
-use crate::model_card::{card_of_job, read_card, rename_base, save_card};
+use crate::model_card::{card_of_job, card_of_version, read_card, rename_base, save_card};
 use crate::output::sanitize;
-use crate::recipe::result_in;
+use crate::recipe::{result_in, version_in};
 
 /// Print the model card of a result, or give its base a public name.
 ///
@@ -36,7 +36,7 @@ use crate::recipe::result_in;
 /// files from the hub are appended once to an existing .gitignore.
 #[derive(Debug, Args)]
 pub(crate) struct Card {
-    /// A job (7, last, job:7@best), or the folder of a result
+    /// A job (7, last, job:7@best), a version (model:NAME@2), or the folder of a result
     #[arg(value_name = "JOB|DIR")]
     what: String,
     /// Write this name of the base into the folder's README.md and adapter_config.json, in place of
@@ -47,13 +47,24 @@ pub(crate) struct Card {
 
 impl Card {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Failure> {
-        let card = match result_in(Path::new(""), &self.what)? {
-            None => self.of_folder(context)?,
-            Some(_) if self.base_model.is_some() => {
+        let version = version_in(context, Path::new(""), &self.what).await?;
+        let card = match (result_in(Path::new(""), &self.what)?, version) {
+            (None, None) => self.of_folder(context)?,
+            _ if self.base_model.is_some() => {
                 return Err(Failure::usage("--base-model changes a folder, not a job")
                     .hint("`fleetune adapters pull JOB --out DIR` writes one"));
             }
-            Some(job) => {
+            (_, Some(version)) => {
+                card_of_version(&context.client()?, &version).await?.ok_or_else(|| {
+                    let message = format!(
+                        "{} has no card, since Fleetune has written none for its weights",
+                        version.id
+                    );
+                    Failure::new("not_found", message)
+                        .hint(format!("`fleetune model show {}` names its origin", version.id.name))
+                })?
+            }
+            (Some(job), _) => {
                 let client = context.client()?;
                 card_of_job(&client, &job.weights(&client, None).await?).await?
             }

@@ -6,6 +6,7 @@ use clap::{Args, ValueEnum};
 use fleetune_card::ModelCard;
 use fleetune_convert::internal::{MergeRounding, merge_with_rounding};
 use fleetune_proto::{Client, ClientError};
+use fleetune_shared::internal::registry::VersionDetails;
 use fleetune_shared::{
     ArtifactKind, JobId, JobSpec, MergeOnto, MergeOrder, MergeSpec, Notice, Submission,
     TrainerEvent, Weights, Work,
@@ -15,10 +16,10 @@ use serde_json::json;
 
 use crate::Failure;
 use crate::commands::options::earlier::EarlierArgs;
-use crate::commands::options::model::{BASE_HELP, result_in_fleet};
+use crate::commands::options::model::{BASE_HELP, result_in_fleet, weights_of_version};
 use crate::commands::submission::{SendArgs, Submitter};
 use crate::context::{Context, block_on, block_on_to_the_end};
-use crate::fleet::{FollowMode, JobWeights, Selector, parse_weights};
+use crate::fleet::{FollowMode, JobWeights, Selector, parse_weights, version_unless_job};
 use crate::model_card::{add_card, card_of_merge};
 use crate::output::{Output, sanitize, seconds};
 use crate::recipe::{adapter_path, base_path, card_of_adapter, local_path, weights_of_training};
@@ -46,7 +47,7 @@ const LOCAL_FLAGS: [&str; 8] = [
 #[derive(Debug, Args)]
 pub(crate) struct Merge {
     /// An adapter: a folder, a name of the Hugging Face hub, or a result such as 7, last, 7@best,
-    /// job:NAME or sweep:NAME
+    /// job:NAME, sweep:NAME or model:NAME@ALIAS
     #[arg(value_name = "MODEL", conflicts_with_all = ["adapter", "job"])]
     #[arg(required_unless_present_any = ["adapter", "job"])]
     named: Option<PathBuf>,
@@ -222,10 +223,17 @@ async fn run_in_fleet(
     send: &SendArgs,
 ) -> Result<(), Failure> {
     let client = context.client()?;
-    let weights = job.weights(&client, choice).await?;
-    weights.announce(&context.output);
-    let (mut submitter, id) = (Submitter::new(send, &context.output), weights.job.id);
-    let spec = submitter.stored_work(merge_of(weights)?, Some(id));
+    let mut submitter = Submitter::new(send, &context.output);
+    let spec = match version_unless_job(&client, &job.reference.to_string()).await? {
+        Some(_) if choice.is_some() => return Err(weights_of_version()),
+        Some(version) => submitter.stored_work(merge_of_version(&version)?, None),
+        None => {
+            let weights = job.weights(&client, choice).await?;
+            weights.announce(&context.output);
+            let id = weights.job.id;
+            submitter.stored_work(merge_of(weights)?, Some(id))
+        }
+    };
     let (submission, output) = (Submission::Jobs(vec![spec]), &context.output);
     if send.dry_run || !send.waits() || send.follow_mode() == FollowMode::Everything {
         return Box::pin(submitter.finish(&client, submission)).await;
@@ -264,6 +272,17 @@ pub(crate) fn merge_of(weights: JobWeights) -> Result<JobSpec, Failure> {
     let work = Work::Merge(MergeSpec { adapter_of: Some(id) });
     let spec = JobSpec::new(name, work, artifact.as_inputs(&job.inputs), job.model.clone());
     Ok(JobSpec { priority: job.priority, ..spec })
+}
+
+/// Builds the job that merges a registered adapter. The job's name records the version.
+fn merge_of_version(VersionDetails { id, version }: &VersionDetails) -> Result<JobSpec, Failure> {
+    if version.weights.kind() != ArtifactKind::Adapter {
+        let message = format!("{id} is a whole model, there is nothing to merge");
+        return Err(Failure::new("refused", message)
+            .hint(format!("`fleetune adapters pull {id} --out DIR` fetches it")));
+    }
+    let (work, weights) = (Work::Merge(MergeSpec { adapter_of: None }), &version.weights);
+    Ok(JobSpec::new(format!("merge of {id}"), work, weights.inputs(), weights.model.clone()))
 }
 
 #[cfg(test)]

@@ -5,15 +5,18 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use fleetune_card::{ModelCard, Source};
+use fleetune_proto::Client;
+use fleetune_shared::Artifact;
+use fleetune_shared::internal::registry::VersionDetails;
 use serde_json::json;
 
 use crate::Failure;
 use crate::commands::options::overwrite;
 use crate::context::Context;
 use crate::fleet::{JobWeights, Selector, pull};
-use crate::model_card::{PublicFolder, card_of_job, file_names, unedited_card};
-use crate::output::sanitize_line;
-use crate::recipe::result_in;
+use crate::model_card::{PublicFolder, card_of_job, card_of_version, file_names, unedited_card};
+use crate::output::{Output, sanitize_line};
+use crate::recipe::{result_in, version_in};
 
 /// Copy the files of a result that may be published, for `hf upload`.
 ///
@@ -27,7 +30,7 @@ use crate::recipe::result_in;
 /// at least 30 characters from the completions in a local folder. Weights are not inspected.
 #[derive(Debug, Args)]
 pub(crate) struct Publish {
-    /// A job (7, last, job:7@best), or the folder of a result or of GGUF files
+    /// A job (7, last, job:7@best), a version (model:NAME@2), or the folder of a result or of GGUF files
     #[arg(value_name = "JOB|DIR")]
     what: String,
     /// New or empty folder for the files; it may have `.git` and `.gitattributes`
@@ -46,9 +49,11 @@ pub(crate) struct Publish {
 impl Publish {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Failure> {
         let output = &context.output;
-        let (mut folder, card) = match result_in(Path::new(""), &self.what)? {
-            Some(job) => Box::pin(self.of_job(context, job)).await?,
-            None => self.of_folder()?,
+        let version = version_in(context, Path::new(""), &self.what).await?;
+        let (mut folder, card) = match (result_in(Path::new(""), &self.what)?, version) {
+            (Some(job), _) => Box::pin(self.of_job(context, job)).await?,
+            (_, Some(version)) => Box::pin(self.of_version(context, &version)).await?,
+            (None, None) => self.of_folder()?,
         };
         let base = self.base_model.as_deref().map(Source::model);
         folder.describe(card, base, output)?;
@@ -90,14 +95,35 @@ impl Publish {
         let mut weights = job.weights(&client, None).await?;
         weights.announce(output);
         let fetch = async |weights: JobWeights| {
-            let mut result = weights.files();
-            let names = result.files.iter().map(|file| file.name.to_string()).collect();
-            let folder = PublicFolder::begin(&self.what, names, &self.out, self.overwrite)?;
-            let public = folder.names();
-            result.files.retain(|file| public.iter().any(|name| name == file.name.as_str()));
-            pull(&client, &result, folder.staging(), output).await?;
+            let folder = self.fetched(&client, weights.files(), output).await?;
             Ok((folder, Some(card_of_job(&client, &weights).await?)))
         };
         weights.download(&client, output, fetch).await
+    }
+
+    async fn of_version(
+        &self,
+        context: &Context,
+        version: &VersionDetails,
+    ) -> Result<(PublicFolder, Option<ModelCard>), Failure> {
+        let client = context.client()?;
+        let folder =
+            self.fetched(&client, version.version.weights.artifact(), &context.output).await?;
+        Ok((folder, card_of_version(&client, version).await?))
+    }
+
+    /// Downloads the files of `result` that may be published.
+    async fn fetched(
+        &self,
+        client: &Client,
+        mut result: Artifact,
+        output: &Output,
+    ) -> Result<PublicFolder, Failure> {
+        let names = result.files.iter().map(|file| file.name.to_string()).collect();
+        let folder = PublicFolder::begin(&self.what, names, &self.out, self.overwrite)?;
+        let public = folder.names();
+        result.files.retain(|file| public.iter().any(|name| name == file.name.as_str()));
+        pull(client, &result, folder.staging(), output).await?;
+        Ok(folder)
     }
 }

@@ -6,17 +6,23 @@ use clap::Args;
 use fleetune_proto::Client;
 use fleetune_proto::internal::ReadsJobs;
 use fleetune_shared::internal::RESULTS_FILE;
+use fleetune_shared::internal::registry::VersionDetails;
 use fleetune_shared::{Artifact, ArtifactFile, ArtifactKind, JobId, JobRef, Weights};
 use serde_json::{Value, json};
 
 use crate::Failure;
 use crate::commands::options::earlier::EarlierArgs;
+use crate::commands::options::model::weights_of_version;
 use crate::context::Context;
 use crate::fleet::{
-    JobWeights, PullRecord, PulledFolder, Selector, base_files, parse_weights, pull,
+    CARD_RECORD, JobWeights, PullRecord, PulledFolder, Selector, base_files, parse_weights, pull,
+    version_unless_job,
 };
-use crate::model_card::{add_card, card_of_job};
+use crate::model_card::{add_card, card_of_job, card_of_version};
 use crate::output::{Output, Show, Style, sanitize_line};
+
+const METRICS: &str = "metrics.jsonl";
+const REPORT: &str = "report.json";
 
 /// Download a job's adapter or model.
 ///
@@ -32,7 +38,8 @@ use crate::output::{Output, Show, Style, sanitize_line};
 /// that were edited or were not pulled. Other files are left alone.
 #[derive(Debug, Args)]
 pub(crate) struct Pull {
-    /// A job (7, last, a name), a sweep for its best trial, or a loop's tinker:// path
+    /// A job (7, last, a name), a sweep for its best trial, a registered version (model:NAME@2), or a
+    /// loop's tinker:// path
     ///
     /// `7@best` and `7@latest` choose among the weights of a job.
     ///
@@ -52,6 +59,9 @@ pub(crate) struct Pull {
 impl Pull {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Failure> {
         let (client, output) = (context.client()?, &context.output);
+        if let Some(version) = version_unless_job(&client, &self.job.to_string()).await? {
+            return Box::pin(self.pull_version(&client, &version, output)).await;
+        }
         let job = Selector::of_result(self.job.clone());
         let mut weights = job.files(&client, self.weights).await?;
         let id = weights.job.id;
@@ -74,10 +84,11 @@ impl Pull {
         let (folder, result) = weights.download(&client, output, fetch).await?;
         let history = history(&client, &weights, &folder).await?;
         weights.warn_if_cut_short(output);
-        self.warn_of_changes(&weights, &folder, output);
+        self.warn_of_changes(&format!("job {id}"), &folder, output);
         self.earlier.write_folder(&self.out, output, || {
             folder.install(&PullRecord {
-                job: id,
+                job: Some(id),
+                version: None,
                 result,
                 base: base_files(&weights.job),
                 main_score: weights.job.extras.main_score.clone(),
@@ -90,7 +101,49 @@ impl Pull {
         output.show(&Pulled { out: self.out, weights, folder })
     }
 
-    fn warn_of_changes(&self, weights: &JobWeights, folder: &PulledFolder, output: &Output) {
+    async fn pull_version(
+        &self,
+        client: &Client,
+        found: &VersionDetails,
+        output: &Output,
+    ) -> Result<(), Failure> {
+        if self.weights.is_some() {
+            return Err(weights_of_version());
+        }
+        let VersionDetails { id, version } = found;
+        let (result, card) = (version.weights.artifact(), card_of_version(client, found).await?);
+        let folder = PulledFolder::plan(&self.out, &result)?;
+        pull(client, &result, &folder.staging(), output).await?;
+        self.warn_of_changes(&id.to_string(), &folder, output);
+        let is_adapter = result.kind == ArtifactKind::Adapter;
+        let record = PullRecord {
+            job: None,
+            version: Some(id.clone()),
+            base: if is_adapter { version.weights.model_files.clone() } else { Vec::new() },
+            main_score: version.main.clone(),
+            result,
+        };
+        self.earlier.write_folder(&self.out, output, || {
+            folder.install(&record)?;
+            // A version has neither, and the card of earlier weights must not describe these.
+            let stale = [METRICS, REPORT].into_iter().chain(card.is_none().then_some(CARD_RECORD));
+            stale.into_iter().try_for_each(|name| folder.describe(name, None))
+        })?;
+        if let Some(card) = card {
+            add_card(&self.out, Ok(card), output);
+        }
+        let (files, bytes) = (record.result.files.len(), record.result.bytes());
+        let text = format!("{id}: {bytes}, verified, in {}", self.out.display());
+        output.wrote(&self.out, &text, || {
+            json!({
+                "path": self.out, "files": files, "bytes": bytes, "replaced": folder.replaced,
+                "removed": folder.removed, "job": version.origin.job, "version": id.to_string(),
+            })
+        })
+    }
+
+    /// `origin` names the new weights, as in "job 7".
+    fn warn_of_changes(&self, origin: &str, folder: &PulledFolder, output: &Output) {
         let changes = [("replaces", &folder.replaced), ("removes", &folder.removed)];
         let changes = changes.into_iter().filter(|(_, names)| !names.is_empty());
         let changes: Vec<_> =
@@ -98,11 +151,12 @@ impl Pull {
         if changes.is_empty() {
             return;
         }
-        let origin = folder.earlier.as_ref().map_or_else(String::new, |earlier| {
-            format!(" (job {}, step {})", earlier.job, earlier.result.step)
+        let earlier = folder.earlier.as_ref().map_or_else(String::new, |it| match it.job {
+            Some(_) => format!(" ({}, step {})", it.origin(), it.result.step),
+            None => format!(" ({})", it.origin()),
         });
-        let (out, id, changes) = (self.out.display(), weights.job.id, changes.join(" and "));
-        output.warn(&format!("{out} holds another result{origin}; job {id} {changes}"));
+        let (out, changes) = (self.out.display(), changes.join(" and "));
+        output.warn(&format!("{out} holds another result{earlier}; {origin} {changes}"));
     }
 }
 
@@ -165,7 +219,7 @@ async fn history(
         }
         (None, None) => None,
     };
-    Ok([("metrics.jsonl", Some(lines).filter(|it| !it.is_empty())), ("report.json", report)])
+    Ok([(METRICS, Some(lines).filter(|it| !it.is_empty())), (REPORT, report)])
 }
 
 /// Result of a download.

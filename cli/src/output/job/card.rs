@@ -114,6 +114,7 @@ impl<'a> JobCard<'a> {
             fact("ended by", self.summary.end_reason.as_deref().map(sanitize_line)),
             fact("agent", agent),
             fact("user", sanitize_line(&job.user)),
+            fact("readers", sanitize_line(&job.extras.readers.join(", "))),
             fact("sweep", job.sweep.as_deref().map(sanitize_line)),
             fact("set", keys),
             fact("tags", sanitize_line(&jobs::tags(&self.summary))),

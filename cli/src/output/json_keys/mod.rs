@@ -9,7 +9,7 @@ mod values;
 
 use super::{
     adapter, agents, analysis, compare, durations, estimate, explanation, history, identity,
-    images, job, jobs, limits, removal, sweep, usage,
+    images, job, jobs, limits, models, removal, sweep, usage,
 };
 
 /// All sections, in the order of the page.
@@ -58,6 +58,10 @@ pub(crate) const JSON_SECTIONS: &[&str] = &[
     commands::PUBLISHED,
     commands::MERGED,
     removal::JSON_KEYS,
+    models::LIST_KEYS,
+    models::MODEL_KEYS,
+    models::VERSION_KEYS,
+    models::REMOVAL_KEYS,
     super::stored::BYTES_KEYS,
     super::stored::PRUNED_KEYS,
     agents::JSON_KEYS,

@@ -72,7 +72,7 @@ pub enum Entry<'a> {
 }
 
 impl Commit {
-    pub(super) fn new(job: JobId, source: Source, mut files: Vec<ArtifactFile>) -> Self {
+    pub(crate) fn new(job: JobId, source: Source, mut files: Vec<ArtifactFile>) -> Self {
         // It would be copied on with the weights, and confirms guesses of training rows.
         files.retain(|file| file.name.as_str() != TRAINED_PROMPTS_FILE);
         files.sort_by(|a, b| a.name.cmp(&b.name));

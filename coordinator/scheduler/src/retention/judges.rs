@@ -1,4 +1,4 @@
-//! Jobs that unfinished work names as judges.
+//! Jobs and registered versions that unfinished work names as judges.
 //!
 //! Any other name of an earlier result becomes input files at submission, which stay for that
 //! reason. A judge is looked up at each request.
@@ -15,16 +15,17 @@ use fleetune_shared::{
 };
 use serde_json::{Value, json};
 
+use crate::serving::model::{ModelOrigin, ServedModel};
 use crate::serving::reference::may_read;
-use crate::serving::{Reader, makes_model, resolve};
+use crate::serving::{Reader, makes_model};
 use crate::state::transitions::removal::in_use::Holder;
 use crate::state::{Job, Refusal, Stage, State};
 
-/// Jobs whose weights unfinished jobs, sweeps and pipelines will ask for grades.
+/// Models that unfinished jobs, sweeps and pipelines will ask for grades.
 #[derive(Debug, Default)]
 pub struct JudgesInUse {
     /// One piece of work for each judge, such as "job 7".
-    users: BTreeMap<JobId, String>,
+    users: BTreeMap<ModelOrigin, String>,
     /// Files whose judges are unknown, each with one piece of work that has it.
     unread: BTreeMap<BlobHash, (ArtifactFile, String)>,
 }
@@ -84,8 +85,8 @@ impl JudgesInUse {
         for name in names {
             let owner = Owner(state.access().users().find(|(it, _)| it.as_str() == user));
             // A name without a model has nothing to keep.
-            if let Ok(target) = resolve(state, &owner, &name) {
-                self.users.entry(target.job).or_insert_with(&work);
+            if let Ok(model) = ServedModel::find(state, &owner, &name) {
+                self.users.entry(model.origin).or_insert_with(&work);
             }
         }
     }
@@ -104,9 +105,13 @@ impl JudgesInUse {
 
     /// Returns work that needs a job as its judge, or may need it.
     pub(super) fn user_of(&self, job: &Job) -> Option<String> {
-        self.users.get(&job.id).cloned().or_else(|| {
-            let work = self.unread_work().filter(|_| makes_model(job))?;
-            Some(format!("{work} (its list of judges cannot be read)"))
+        makes_model(job).then(|| self.user_of_model(&ModelOrigin::Job(job.id)))?
+    }
+
+    /// Returns work that needs a model as its judge, or may need it.
+    pub(crate) fn user_of_model(&self, model: &ModelOrigin) -> Option<String> {
+        self.users.get(model).cloned().or_else(|| {
+            Some(format!("{} (its list of judges cannot be read)", self.unread_work()?))
         })
     }
 
@@ -122,7 +127,7 @@ impl JudgesInUse {
     ) -> Result<(Removal, BTreeSet<JobId>), Refusal> {
         let mut kept = BTreeSet::new();
         for id in &planned.jobs {
-            let Some(work) = self.users.get(id) else { continue };
+            let Some(work) = self.users.get(&ModelOrigin::Job(*id)) else { continue };
             if selection.jobs.contains(id) {
                 return Err(Refusal::Limit(format!(
                     "job {id} is kept as a judge for {work}, nothing was removed; wait for the end \

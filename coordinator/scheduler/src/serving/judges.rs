@@ -3,9 +3,10 @@
 use fleetune_shared::internal::{HasScorers, Scorer, recipe_of_sweep};
 use fleetune_shared::{JobId, JobSpec, SweepSpec};
 
+use super::model::ServedModel;
 use super::reference::Reader;
-use super::sizing::{adapter_memory, fits_now, least_roomy, server_for, sized};
-use super::target::{Base, Target, resolve};
+use super::sizing::{adapter_memory, fits_now, least_roomy, sized};
+use super::target::Base;
 use crate::Liveness;
 use crate::state::{Agent, Job, ResourceRequest, State};
 use crate::sweep::Search;
@@ -26,7 +27,9 @@ impl Reader for Scheduler {
 /// Returns whether the recipe of `job` names a judge whose base is wanted.
 fn has_judge(state: &State, job: &Job, is_wanted: impl Fn(&Base) -> bool) -> bool {
     let mut judges = job.spec.all_scorers().filter_map(Scorer::judge);
-    judges.any(|it| resolve(state, &Scheduler, &it.model).is_ok_and(|it| is_wanted(&it.base)))
+    judges.any(|it| {
+        ServedModel::find(state, &Scheduler, &it.model).is_ok_and(|it| is_wanted(&it.base))
+    })
 }
 
 /// Returns whether a job on a GPU names a judge that `server` serves.
@@ -97,11 +100,11 @@ pub fn reason_not_to_wait(
     state: &State,
     liveness: &Liveness,
     job: &Job,
-    target: &Target,
+    target: &ServedModel,
     asked: &[(JobId, String)],
     now_ms: u64,
 ) -> Option<String> {
-    let is_placed = |it: &Target| server_for(state, it).is_some_and(|it| it.lease().is_some());
+    let is_placed = |it: &ServedModel| it.server(state).is_some_and(|it| it.lease().is_some());
     if is_placed(target) {
         return None;
     }
@@ -116,7 +119,7 @@ pub fn reason_not_to_wait(
         return None;
     }
     let lacks_server =
-        |name: &str| resolve(state, &Scheduler, name).is_ok_and(|it| !is_placed(&it));
+        |name: &str| ServedModel::find(state, &Scheduler, name).is_ok_and(|it| !is_placed(&it));
     let waits = |it: &Job| {
         it.id == job.id
             || has_judge(state, it, |base| *base == target.base)

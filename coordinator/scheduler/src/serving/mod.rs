@@ -1,8 +1,8 @@
 //! Rules for servers: jobs that answer requests for one base model and all its adapters.
 //!
 //! ```text
-//!   name + reader ──resolve──▶ Target { base, adapter } ──▶ server_for ──▶ a job, or
-//!                                                       └─▶ new_server ──▶ a job to submit
+//!   name + reader ──find──▶ ServedModel { base, adapter } ──▶ server ──────▶ a job, or
+//!                                                         └─▶ new_server ──▶ a job to submit
 //!   use of each server + queue ──▶ ending ──▶ a reason to cancel it
 //! ```
 //!
@@ -11,6 +11,7 @@
 
 pub(crate) mod ending;
 pub(crate) mod judges;
+pub(crate) mod model;
 pub(crate) mod reference;
 pub(crate) mod sizing;
 mod target;

@@ -5,14 +5,14 @@ use std::iter::successors;
 
 use fleetune_estimate::ServerSizing;
 use fleetune_estimate::internal::tower_inference_bytes;
-use fleetune_shared::internal::vision::Vision;
 use fleetune_shared::internal::{REQUEST_IMAGES_MAX, REQUEST_TEXT_BYTES_MAX, owner_room};
 use fleetune_shared::recipe::Quantization;
 use fleetune_shared::view::{GpuVerdict, Verdict};
 use fleetune_shared::{
-    ByteSize, DecodeLimits, Device, JobId, JobSpec, MergeSpec, Requirements, ServeSpec, Work,
+    ByteSize, DecodeLimits, Device, JobId, JobSpec, Requirements, ServeSpec, Work,
 };
 
+use super::model::ServedModel;
 use super::target::{Base, Target};
 use crate::Liveness;
 use crate::placement::open_agents;
@@ -30,19 +30,44 @@ const CONTEXT_TOKENS_MIN: usize = 256;
 /// Returns a server that can answer for a target: one that runs, else the newest that has not ended.
 #[must_use]
 pub fn server_for<'a>(state: &'a State, target: &Target) -> Option<&'a Job> {
-    let needed = adapter_memory(state, target);
-    let has_memory = |server: &ServeSpec| server.adapter_bytes >= needed;
-    let can_answer = |job: &Job| {
-        job.spec.server().is_some_and(has_memory) && target.base.is_loaded_by(&job.spec)
-    };
-    let live = state.servers().filter(|job| !job.is_final() && can_answer(job));
-    live.min_by_key(|job| !job.is_running())
+    ServedModel::of_job(state, target.clone()).server(state)
+}
+
+impl ServedModel {
+    /// Does the same as [`server_for`].
+    #[must_use]
+    pub fn server<'a>(&self, state: &'a State) -> Option<&'a Job> {
+        let needed = adapter_memory(state, self);
+        let has_memory = |server: &ServeSpec| server.adapter_bytes >= needed;
+        let can_answer = |job: &Job| {
+            job.spec.server().is_some_and(has_memory) && self.base.is_loaded_by(&job.spec)
+        };
+        let live = state.servers().filter(|job| !job.is_final() && can_answer(job));
+        live.min_by_key(|job| !job.is_running())
+    }
+
+    /// Does the same as [`new_server`].
+    ///
+    /// # Errors
+    /// The numbers of the smallest server, if that fits no GPU.
+    pub fn new_server(
+        &self,
+        state: &State,
+        liveness: &Liveness,
+        now_ms: u64,
+    ) -> Result<JobSpec, String> {
+        let spec = sized(state, liveness, &self.base, adapter_memory(state, self), now_ms);
+        if state.agents().next().is_none() || state.fits_any_gpu(&spec) {
+            return Ok(spec);
+        }
+        Err(admission::check(state, &spec).summary)
+    }
 }
 
 /// Returns the memory for adapters that a target needs. A server loads the vision tower into that
 /// memory, so a job with images needs enough for a context full of them.
-pub(super) fn adapter_memory(state: &State, target: &Target) -> ByteSize {
-    let tower = vision_of(state, target).map_or(0, |vision| {
+pub(super) fn adapter_memory(state: &State, target: &ServedModel) -> ByteSize {
+    let tower = target.vision.as_deref().map_or(0, |vision| {
         let device = state.default_device(&Requirements::default());
         let context = DecodeLimits::for_serving(&target.base.model, device).context_tokens;
         let tokens = context.min(REQUEST_IMAGES_MAX * vision.processor.tokens_max());
@@ -50,15 +75,6 @@ pub(super) fn adapter_memory(state: &State, target: &Target) -> ByteSize {
             .0
     });
     ByteSize(target.adapter_bytes().0.saturating_add(tower))
-}
-
-/// Returns the tower of a target whose job had images, or that of the adapter which it merged.
-fn vision_of<'a>(state: &'a State, target: &Target) -> Option<&'a Vision> {
-    let spec = &state.job(target.job)?.spec;
-    match spec.other_work() {
-        Some(Work::Merge(MergeSpec { adapter_of })) => state.job((*adapter_of)?)?.spec.vision(),
-        _ => spec.vision(),
-    }
 }
 
 /// Returns whether the agent of a server takes a body of this size. A larger one would end its tunnel,
@@ -80,11 +96,7 @@ pub fn new_server(
     target: &Target,
     now_ms: u64,
 ) -> Result<JobSpec, String> {
-    let spec = sized(state, liveness, &target.base, adapter_memory(state, target), now_ms);
-    if state.agents().next().is_none() || state.fits_any_gpu(&spec) {
-        return Ok(spec);
-    }
-    Err(admission::check(state, &spec).summary)
+    ServedModel::of_job(state, target.clone()).new_server(state, liveness, now_ms)
 }
 
 /// Returns whether a waiting server would start sooner with the sizes that a new one would get.

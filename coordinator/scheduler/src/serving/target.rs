@@ -1,6 +1,7 @@
 //! Names of models in requests, and the base and adapter that each stands for.
 
 use fleetune_shared::internal::HasKind;
+use fleetune_shared::internal::registry::ModelFileSet;
 use fleetune_shared::recipe::Quantization;
 use fleetune_shared::{
     AgentName, Artifact, ArtifactKind, BlobHash, ByteSize, EvalSpec, Input, InputRole, JobId,
@@ -10,6 +11,7 @@ use fleetune_shared::{
 use thiserror::Error;
 
 use super::reference::{Reader, Referent, is_own, referent};
+use crate::state::registry::Registry;
 use crate::state::{Job, Phase, State, StoredSpec, Sweep};
 use crate::{Liveness, view};
 
@@ -40,7 +42,7 @@ pub struct Target {
 pub enum NameError {
     /// The name is malformed, or its job or sweep does not exist or is private.
     #[error(
-        "no model of yours has this name, expected job:NUMBER, job:NUMBER@best, job:NUMBER@latest, job:last, job:NAME, sweep:NAME or base:NUMBER; GET /v1/models lists them"
+        "no model of yours has this name, expected job:NUMBER, job:NUMBER@best, job:NUMBER@latest, job:last, job:NAME, sweep:NAME, base:NUMBER or model:NAME@ALIAS; GET /v1/models lists them"
     )]
     Unknown,
     /// The job has no stored adapter or model.
@@ -81,6 +83,13 @@ impl Base {
         Self { inputs, model, quantization: eval.quantization.filter(|how| how.quantizes()) }
     }
 
+    /// Returns the whole model of a version, or the base of its adapter.
+    pub(super) fn of_version(weights: &ModelFileSet) -> Self {
+        let mut inputs = weights.inputs();
+        inputs.retain(|input| input.role == InputRole::Model);
+        Self { inputs, model: weights.model.clone(), quantization: weights.quantization }
+    }
+
     /// Returns the model that a job started from.
     fn of_job(state: &State, job: &Job) -> Self {
         let trained = match job.spec.other_work() {
@@ -95,19 +104,25 @@ impl Target {
     /// Returns whether the agent of a server is too old to prompt the adapter as it was trained.
     #[must_use]
     pub fn is_too_new_for(&self, state: &State, server: JobId) -> bool {
-        let Some((server, adapter)) = state.job(server).zip(self.adapter.as_ref()) else {
-            return false;
-        };
-        let agent = server.lease().and_then(|lease| state.agent(&lease.agent));
-        agent.is_some_and(|agent| agent.ignores_format(server, adapter))
+        is_too_new(self.adapter.as_ref(), state, server)
     }
 
     /// Returns an upper bound of the adapter's memory in a server: its files in f32, if they are
     /// in bf16.
     #[must_use]
     pub fn adapter_bytes(&self) -> ByteSize {
-        ByteSize(self.adapter.as_ref().map_or(0, |adapter| adapter.bytes().0.saturating_mul(2)))
+        adapter_bytes(self.adapter.as_ref())
     }
+}
+
+pub(super) fn is_too_new(adapter: Option<&Artifact>, state: &State, server: JobId) -> bool {
+    let Some((server, adapter)) = state.job(server).zip(adapter) else { return false };
+    let agent = server.lease().and_then(|lease| state.agent(&lease.agent));
+    agent.is_some_and(|agent| agent.ignores_format(server, adapter))
+}
+
+pub(super) fn adapter_bytes(adapter: Option<&Artifact>) -> ByteSize {
+    ByteSize(adapter.map_or(0, |adapter| adapter.bytes().0.saturating_mul(2)))
 }
 
 /// Returns what a name such as `job:12`, `job:tone@best`, `sweep:NAME` or `base:12` stands for.
@@ -168,7 +183,12 @@ pub fn is_adapter_served_by(state: &State, agent: &AgentName, blob: BlobHash) ->
             && chosen.chain(job.saves.iter().filter_map(SavedCheckpoint::weights)).any(is_part)
             && servers.iter().any(|server| Base::of_job(state, job).is_loaded_by(&server.spec))
     };
-    !servers.is_empty() && state.jobs().rev().any(is_served)
+    let is_version_served = |weights: &ModelFileSet| {
+        weights.adapter_files.iter().any(|file| file.blob == blob)
+            && servers.iter().any(|server| Base::of_version(weights).is_loaded_by(&server.spec))
+    };
+    let mut versions = Registry::of(state).versions().map(|(.., version)| &version.weights);
+    !servers.is_empty() && (state.jobs().rev().any(is_served) || versions.any(is_version_served))
 }
 
 pub(crate) fn makes_model(job: &Job) -> bool {

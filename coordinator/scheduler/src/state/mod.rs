@@ -29,6 +29,7 @@ pub(crate) mod moves;
 mod pipeline;
 pub(crate) mod pipeline_control;
 pub(crate) mod queue;
+pub(crate) mod registry;
 pub(crate) mod speed;
 mod sweep;
 pub(crate) mod sweep_control;
@@ -89,6 +90,7 @@ use log::replies::Replies;
 use log::uptime::Uptime;
 use moves::Move;
 use queue::index::{Index, JobClass};
+use registry::Registry;
 use sweep_control::SweepRepairs;
 use trial_tests::TestStages;
 use workers::Share;
@@ -186,6 +188,9 @@ pub struct State {
     /// Buses and lockable memory of the agents that have measured any.
     #[serde(skip_serializing_if = "OrdMap::is_empty")]
     host_links: OrdMap<AgentName, HostLink>,
+    /// Registered models.
+    #[serde(skip_serializing_if = "Registry::is_empty")]
+    registry: Registry,
     /// Whether a client has built it from views, without a log. `speeds` is then the summary that it got,
     /// and no average of whole jobs.
     #[serde(skip)]
@@ -255,6 +260,8 @@ struct Snapshot {
     lent_hours: OrdMap<AgentName, LentHours>,
     #[serde(default)]
     host_links: OrdMap<AgentName, HostLink>,
+    #[serde(default)]
+    registry: Registry,
 }
 
 impl From<Snapshot> for State {
@@ -291,6 +298,7 @@ impl From<Snapshot> for State {
             autoscalers,
             lent_hours,
             host_links,
+            registry,
         } = stored;
         let ledger = ledger.unwrap_or_else(|| Ledger::of(jobs.iter().map(|job| &**job)));
         let mut index = Index::default();
@@ -344,6 +352,7 @@ impl From<Snapshot> for State {
             temporary_agents: temporary_agents.restored().into(),
             lent_hours,
             host_links,
+            registry,
             autoscalers: autoscalers.restored().into(),
             is_from_views: false,
             index,

@@ -29,6 +29,11 @@ pub trait AdapterSource: Send + Sync {
     fn default_adapter(&self) -> Option<Lookup> {
         None
     }
+
+    /// Returns whether an entry of the folder hides a name of this source.
+    fn is_hidden_by_folder(&self, _name: &str) -> bool {
+        false
+    }
 }
 
 /// Places where names are looked up: first the source, then the folder.
@@ -54,7 +59,14 @@ impl Catalog {
             }
         }
         let short = name.strip_prefix(base).and_then(|rest| rest.strip_prefix(':')).unwrap_or(name);
-        let source = self.source.as_ref().filter(|_| name.len() <= NAME_BYTES_MAX);
+        // With a base in the folder `model`, the adapter `tone` of the folder is `model:tone` too.
+        let has_entry = |folder: &PathBuf| is_entry(short) && folder.join(short).exists();
+        let is_hidden = |source: &dyn AdapterSource| {
+            (source.is_hidden_by_folder(name) || source.is_hidden_by_folder(short))
+                && self.folder.as_ref().is_some_and(has_entry)
+        };
+        let source = self.source.as_deref();
+        let source = source.filter(|it| name.len() <= NAME_BYTES_MAX && !is_hidden(*it));
         if let Some(lookup) = source.and_then(|it| it.find(name).or_else(|| it.find(short))) {
             return lookup.await.map(Some);
         }

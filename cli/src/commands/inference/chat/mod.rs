@@ -131,9 +131,9 @@ impl Chat {
         adapters: &[String],
     ) -> Result<Option<String>, Failure> {
         let first = adapters.iter().find(|name| is_adapter(name));
-        let job = first.map(|name| in_fleet(context, name)).transpose()?.map(|(job, _)| job);
+        let base = first.map(|name| in_fleet(context, name)).transpose()?.map(|(base, _)| base);
         let model = || self.model.as_ref().map(|name| name.display().to_string());
-        Ok(job.map(|job| format!("base:{job}")).or_else(model))
+        Ok(base.or_else(model))
     }
 
     pub(crate) fn run(mut self, context: &Context) -> Result<(), Failure> {

@@ -7,14 +7,14 @@ use fleetune_data::{Conversation, Question, Role};
 use fleetune_model::generate::{ConversationCache, Generator, Settings};
 use fleetune_proto::client::{ChatEvent, ClientError};
 use fleetune_proto::internal::ReadsJobs;
+use fleetune_shared::JobRef;
 use fleetune_shared::recipe::Prompting;
-use fleetune_shared::{JobId, JobRef};
 use serde_json::{Map, Value, json};
 
 use crate::Failure;
 use crate::commands::inference::printer::{ReplyPrinter, warn_of};
 use crate::context::{Context, block_on_one_thread};
-use crate::fleet::Selector;
+use crate::fleet::{Selector, version_of_base, version_unless_job};
 use crate::output::sanitize;
 
 /// Name of the model without an adapter.
@@ -66,18 +66,26 @@ impl Base {
     }
 }
 
-/// Returns the job that a name stands for, and the name by its number, which coordinators of every
-/// release know. Fails if the job has no such model.
-pub(super) fn in_fleet(context: &Context, name: &str) -> Result<(JobId, String), Failure> {
+/// Returns the names by number of a model's base and of the model. Coordinators of every release know
+/// those of a job. Fails if there is no such model.
+pub(super) fn in_fleet(context: &Context, name: &str) -> Result<(String, String), Failure> {
     let found = block_on_one_thread(async {
         let client = context.client()?;
+        if let Some(version) = version_unless_job(&client, name).await? {
+            return Ok((version.id.base_name(), version.id.to_string()));
+        }
+        if let Some(version) = version_of_base(&client, name).await? {
+            return Ok((version.id.base_name(), version.id.base_name()));
+        }
         if let Some(job) = JobRef::of_base(name) {
             let (id, _) = Selector::of_job(job).resolve_model(&client, None).await?;
-            return Ok((client.views().job(id).await?.id, format!("base:{id}")));
+            let base = format!("base:{}", client.views().job(id).await?.id);
+            return Ok((base.clone(), base));
         }
         let weights = Selector::of_result(name.parse()?).weights(&client, None).await?;
         let choice = weights.choice.map(|choice| format!("@{choice}")).unwrap_or_default();
-        Ok((weights.job.id, format!("job:{}{choice}", weights.job.id)))
+        let id = weights.job.id;
+        Ok((format!("base:{id}"), format!("job:{id}{choice}")))
     });
     found.map_err(|failure| failure.reworded(|message| format!("{name}: {message}")))
 }

@@ -191,7 +191,7 @@ impl Eval {
             })?,
             None => {
                 let training = format!("the training of {}", name.display());
-                let scoring = match Scoring::of_result(name) {
+                let scoring = match Scoring::of_result(context, name) {
                     // The weights are usable without their card.
                     Err(Failure::Error(why)) => {
                         let text =

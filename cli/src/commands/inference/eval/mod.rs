@@ -20,10 +20,9 @@ use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use fleetune_proto::ErrorCode;
 use fleetune_shared::internal::{HasKind, HasScorers, Scorer};
 use fleetune_shared::recipe::OneOrMany;
-use fleetune_shared::{JobLookup, JobRef, Weights};
+use fleetune_shared::{JobLookup, Weights};
 use fleetune_train::internal::{set_image_folder, set_stop};
 use fleetune_train::tasks::EvalOptions;
 
@@ -44,7 +43,7 @@ use crate::fleet::{Selector, parse_weights};
 use crate::output::{Output, sanitize_line};
 use crate::recipe::{
     RecipeOnDisk, RewardModels, TextReading, drop_idle_rpo_alpha, fetch_encoders, judges_of,
-    names_adapter, pin_judges, pinned_scorers,
+    names_adapter, pin_judges, pinned_scorers, result_named,
 };
 
 /// Flags that only an evaluation on this machine takes.
@@ -320,25 +319,4 @@ fn inherit_scorers(
     }
     request.score_with(scoring);
     others
-}
-
-/// Returns the results that MODEL names with `--fleet`; `None` for a folder or a name of the hub. A
-/// name without `job:` is a result if the user has one of that name, and else a model.
-async fn result_named(context: &Context, name: &str) -> Result<Option<Selector>, Failure> {
-    let Ok(reference) = name.parse::<JobRef>() else {
-        return crate::recipe::result_in(Path::new(""), name);
-    };
-    let is_plain = reference.plain_name().is_some()
-        && reference.weights().is_none()
-        && reference.saved().is_none();
-    let selector = Selector::of_result(reference);
-    let may_be_model =
-        name.contains('/') || Path::new(name).exists() || JobRef::of_base(name).is_some();
-    if !(is_plain && may_be_model) {
-        return Ok(Some(selector));
-    }
-    match selector.resolve_one(&context.client()?).await {
-        Err(Failure::Error(why)) if why.code == ErrorCode::NotFound.as_str() => Ok(None),
-        found => found.map(|_| Some(selector)),
-    }
 }

@@ -19,9 +19,10 @@ use fleetune_train::tasks::{EvalOptions, TaskSet};
 use serde_json::{Value, json};
 
 use crate::Failure;
-use crate::model_card::{read_card, scored_ancestor_of};
+use crate::context::{Context, block_on_to_the_end};
+use crate::model_card::scored_ancestor_of;
 use crate::output::{Output, sanitize_line};
-use crate::recipe::{make_absolute, recipe_of};
+use crate::recipe::{make_absolute, recipe_of, saved_card};
 
 /// Scorers of a recipe, with what they depend on.
 #[derive(Clone, Debug, Default)]
@@ -80,9 +81,10 @@ impl Scoring {
         Ok(Self::of(&recipe_of(job)?.into_accepted()?, Path::new("")))
     }
 
-    /// Returns that of the result in `folder`, by its model card.
-    pub(super) fn of_result(folder: &Path) -> Result<Self, Failure> {
-        let card = if folder.is_dir() { read_card(folder)? } else { None };
+    /// Returns that of a folder or a registered version, by its model card.
+    pub(super) fn of_result(context: &Context, name: &Path) -> Result<Self, Failure> {
+        let text = name.to_string_lossy();
+        let card = block_on_to_the_end(saved_card(context, Path::new(""), &text, name))?;
         let Some(card) = card else { return Ok(Self::default()) };
         match scored_stage(&card) {
             Some(earlier) => Self::of_card(earlier)?.for_later_stage(),

@@ -17,7 +17,7 @@ use crate::Failure;
 use crate::commands::options::storage::StorageArg;
 use crate::context::{Context, block_on_to_the_end};
 use crate::fleet::JobWeights;
-use crate::recipe::{InputFile, ModelForJob, TextReading, TrainedBase, recipe_of};
+use crate::recipe::{InputFile, ModelForJob, TextReading, TrainedBase, recipe_of, version_in};
 
 pub(super) enum Subject {
     /// A result or a checkpoint that the fleet stores.
@@ -37,12 +37,15 @@ pub(super) struct NamedModel {
 }
 
 impl Subject {
-    /// Finds a folder, a GGUF file, a name of the hub or `base:JOB`. It starts runtimes of its own.
+    /// Finds a folder, a GGUF file, a name of the hub, a registered version or `base:JOB`. It starts runtimes of its own.
     pub(super) fn of_name(
         context: &Context,
         name: &str,
         storage: Option<StorageArg>,
     ) -> Result<Self, Failure> {
+        let version = block_on_to_the_end(version_in(context, Path::new(""), name))?;
+        // The name of the job records the version.
+        let name = &version.map_or_else(|| name.to_owned(), |it| it.id.to_string());
         let model = block_on_to_the_end(Box::pin(ModelForJob::find(context, name)))?;
         let spec = fleetune_model::spec_of(&model.base.path)?;
         let is_needed = storage.is_none_or(|it| it == StorageArg::AsTrained);

@@ -1,11 +1,13 @@
-//! Results of the fleet as adapters of a server, read with the user's login.
+//! Results and registered versions of the fleet as adapters of a server, read with the user's login.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
 use fleetune_proto::Client;
+use fleetune_proto::internal::Models;
 use fleetune_serve::{AdapterFiles, AdapterSource, ApiError, Lookup};
+use fleetune_shared::internal::registry::ModelRef;
 use fleetune_shared::{ArtifactKind, JobRef};
 use tokio::sync::OnceCell;
 
@@ -13,7 +15,7 @@ use crate::Failure;
 use crate::context::Context;
 use crate::fleet::Selector;
 use crate::limits::ANSWER_LIFE;
-use crate::recipe::{fetch_weights, is_fetched, result_folder};
+use crate::recipe::{fetch_result, fetch_weights, is_fetched, result_folder};
 
 /// Result of a search, with the time at which it ended.
 type Found = (Result<AdapterFiles, ApiError>, Instant);
@@ -22,6 +24,12 @@ pub(super) struct FleetResults {
     fleet: Arc<Fleet>,
     /// Searches that run or have just ended. Requests for one name share a search.
     searches: Mutex<HashMap<String, Arc<OnceCell<Found>>>>,
+}
+
+/// Meaning of a request's `model`.
+enum Named {
+    Job(Selector),
+    Version(ModelRef),
 }
 
 struct Fleet {
@@ -51,11 +59,19 @@ impl FleetResults {
 
 impl AdapterSource for FleetResults {
     fn find(&self, name: &str) -> Option<Lookup> {
-        let result = JobRef::prefixed(name)?.map(Selector::of_result).map_err(Failure::from);
+        let result = match (JobRef::prefixed(name), ModelRef::prefixed(name)) {
+            (Some(job), _) => job.map(Selector::of_result).map(Named::Job).map_err(Failure::from),
+            // `model:job:7` is a job's adapter on a base that is named `model`.
+            (_, version) => Ok(Named::Version(version?.ok()?)),
+        };
         let (fleet, search, name) = (self.fleet.clone(), self.search(name), name.to_owned());
         // If this request hangs up, the next one for the name resumes the download.
         let run = Box::pin(async move { (fleet.files(&name, result).await, Instant::now()) });
         Some(Box::pin(async move { search.get_or_init(|| run).await.0.clone() }))
+    }
+
+    fn is_hidden_by_folder(&self, name: &str) -> bool {
+        ModelRef::prefixed(name).is_some()
     }
 }
 
@@ -63,21 +79,34 @@ impl Fleet {
     async fn files(
         &self,
         name: &str,
-        result: Result<Selector, Failure>,
+        result: Result<Named, Failure>,
     ) -> Result<AdapterFiles, ApiError> {
         let failed = |failure| to_api_error(name, failure);
         let result = result.map_err(failed)?;
         let client =
             self.client.get_or_try_init(async || self.context.client()).await.map_err(failed)?;
-        let weights = result.weights(client, None).await.map_err(failed)?;
-        let artifact = weights.files();
+        let (artifact, of_job) = match result {
+            Named::Job(job) => {
+                let weights = job.weights(client, None).await.map_err(failed)?;
+                (weights.files(), Some(weights))
+            }
+            // A server asks anew, since the alias may have moved.
+            Named::Version(reference) => {
+                let found = Models(client).version(&reference).await;
+                (found.map_err(|error| failed(error.into()))?.version.weights.artifact(), None)
+            }
+        };
         if artifact.kind != ArtifactKind::Adapter {
             return Err(ApiError::invalid_adapter(format!("the result of `{name}` is no adapter")));
         }
         let mut folder = result_folder(&artifact).map_err(failed)?;
         if !is_fetched(&artifact, &folder) {
             let _turn = self.download.lock().await;
-            folder = fetch_weights(client, weights, &self.context.output).await.map_err(failed)?;
+            let fetched = match of_job {
+                Some(weights) => fetch_weights(client, weights, &self.context.output).await,
+                None => fetch_result(client, &artifact, &self.context.output).await,
+            };
+            folder = fetched.map_err(failed)?;
         }
         // The folder is named for its content.
         Ok(AdapterFiles { key: folder.to_string_lossy().into_owned(), folder })

@@ -7,10 +7,11 @@ use fleetune_shared::view::{JobFilter, JobPhase};
 use fleetune_shared::{JobSelection, PipelinePhase, StagePhase, SweepPhase, job_ranges};
 
 use crate::Failure;
-use crate::commands::remove::remove;
+use crate::commands::remove::{RemovalArgs, RemovalRequest};
 use crate::commands::training::group::Group;
 use crate::commands::training::group_logs::Members;
 use crate::commands::training::sweep::{pause_note, phase_of};
+use crate::fleet::{TypedName, pipeline_name};
 use crate::output::{Output, sanitize_line};
 
 /// Returns the jobs and trials of the stages that were not reused, oldest first.
@@ -105,10 +106,12 @@ fn is_part_of(job: &JobLine, pipeline: &PipelineDetails) -> bool {
 /// runs, or that has none.
 pub(super) async fn remove_ended(
     client: &Client,
-    name: &str,
-    dry_run: bool,
+    typed: &str,
+    args: RemovalArgs,
     output: &Output,
 ) -> Result<(), Failure> {
+    let name = pipeline_name(client, typed).await?;
+    let name = name.as_str();
     let pipeline = client.views().pipeline(name).await?;
     if pipeline.phase == PipelinePhase::Running {
         return Err(Group::pipeline(name).not_ended());
@@ -131,5 +134,7 @@ pub(super) async fn remove_ended(
         return Err(Failure::new("not_found", format!("pipeline `{name}` has no job to remove"))
             .hint("its results were reused, are already removed, or belong to another user"));
     }
-    remove(client, &selection, false, dry_run, output).await
+    let names = vec![TypedName::Pipeline(typed)];
+    let request = RemovalRequest { selection, names, is_single: false, jobs_stay: false, args };
+    Box::pin(request.run(client, output)).await
 }

@@ -25,6 +25,7 @@ use crate::Failure;
 use crate::commands::options::length::Length;
 use crate::commands::options::timeout::Timeout;
 use crate::commands::options::user::UserFilter;
+use crate::commands::remove::RemovalArgs;
 use crate::commands::submission::{StepLines, Submitter, TrainingArgs};
 use crate::context::Context;
 use crate::fleet::{GroupQuery, LongPhases, POLL_INTERVAL, note_omitted, pipeline_name, wait};
@@ -135,9 +136,8 @@ enum PipelineAction {
     Remove {
         /// The pipeline's name, or last
         name: String,
-        /// Show what would be removed and how much space it would free; remove nothing
-        #[arg(long)]
-        dry_run: bool,
+        #[command(flatten)]
+        args: RemovalArgs,
     },
 }
 
@@ -191,9 +191,8 @@ impl PipelineAction {
             Self::Cancel { name } => {
                 client.cancel_pipeline(&pipeline_name(&client, &name).await?).await?.name
             }
-            Self::Remove { name, dry_run } => {
-                let name = pipeline_name(&client, &name).await?;
-                return Box::pin(jobs::remove_ended(&client, &name, dry_run, output)).await;
+            Self::Remove { name, args } => {
+                return Box::pin(jobs::remove_ended(&client, &name, args, output)).await;
             }
         };
         show(&client, &name, output).await

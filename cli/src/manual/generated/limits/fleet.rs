@@ -21,6 +21,7 @@ pub(super) fn tables() -> Vec<Table> {
         jobs(),
         results(),
         tags(),
+        models(),
         bookings(),
         retries(),
         notifications(),
@@ -86,6 +87,21 @@ fn jobs() -> Table {
         .row("scores of a sample", count(Samples::REWARDS_MAX))
         .row("the name of such a score", of(Samples::NAME_CHARS_MAX, "characters"))
         .note("What exceeds these limits is dropped, and the job continues.")
+}
+
+fn models() -> Table {
+    Table::new("Registered models")
+        .row("characters of a model's name", count(shared::MODEL_NAME_CHARS_MAX))
+        .row("characters of an alias", count(shared::ALIAS_CHARS_MAX))
+        .row("names in a fleet, with the names of removed models", count(scheduler::MODELS_MAX))
+        .row("versions of a model", count(scheduler::VERSIONS_PER_MODEL_MAX))
+        .row("aliases of a model", count(scheduler::ALIASES_PER_MODEL_MAX))
+        .row("latest changes of aliases that a model keeps", count(scheduler::ALIAS_MOVES_MAX))
+        .row(
+            "newest evaluations whose scores a version keeps",
+            count(shared::TESTS_PER_VERSION_MAX),
+        )
+        .row("the card of a version, as JSON", size(coordinator::CARD_BYTES_MAX))
 }
 
 fn bookings() -> Table {

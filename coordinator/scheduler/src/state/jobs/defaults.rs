@@ -6,11 +6,12 @@ use std::collections::BTreeMap;
 use fleetune_estimate::internal::{
     EvalTower, has_streamed_estimate, tower_inference_bytes, with_least_decoder,
 };
+use fleetune_shared::internal::registry::{ModelFileSet, WeightsKey};
 use fleetune_shared::internal::vision::Vision;
 use fleetune_shared::internal::{HasKeys, InputKind, JobInputs};
 use fleetune_shared::recipe::{FourBit, Quantization, RecipeError};
 use fleetune_shared::{
-    Device, Estimate, EvalSpec, JobId, JobSpec, MergeSpec, ModelSpec, Recent, Requirements,
+    Device, Estimate, EvalSpec, Input, JobId, JobSpec, MergeSpec, ModelSpec, Recent, Requirements,
     StoredWeights, Work,
 };
 
@@ -92,8 +93,8 @@ impl State {
             }
             _ => estimates(&work, &model),
         };
-        if let Work::Merge(MergeSpec { adapter_of: Some(id) }) = &work
-            && let Some(vision) = self.job(*id).and_then(|it| it.spec.vision())
+        if let Work::Merge(merge) = &work
+            && let Some(vision) = self.vision_of_merge(merge, &spec.inputs)
         {
             add_tower_of_merge(&mut estimates, &model, vision);
         }
@@ -123,8 +124,26 @@ impl State {
     pub(crate) fn as_trained(&self, eval: EvalSpec, model: ModelSpec) -> (EvalSpec, ModelSpec) {
         let (trained, is_merged) = self.training_behind(&eval);
         let recipe = trained.and_then(|it| it.training());
-        let how = recipe.map(|it| it.quantization()).or(eval.quantization);
+        let of_version = || {
+            let merge = &self.job(eval.result_of.filter(|_| is_merged)?)?.spec;
+            self.merged_version(merge.inputs())?.quantization
+        };
+        let how = recipe.map(|it| it.quantization()).or_else(of_version).or(eval.quantization);
         evaluated_as(eval, model, how, is_merged)
+    }
+
+    /// Returns the tower with which the adapter of a merge with these `inputs` was trained.
+    pub(crate) fn vision_of_merge(&self, merge: &MergeSpec, inputs: &[Input]) -> Option<&Vision> {
+        match merge.adapter_of.and_then(|id| self.job(id)) {
+            Some(training) => training.spec.vision(),
+            None => self.merged_version(inputs)?.vision.as_deref(),
+        }
+    }
+
+    /// Returns the registered adapter among the `inputs` of a merge. It stands in for a job that was
+    /// removed, or that the merge's user may not read.
+    fn merged_version(&self, inputs: &[Input]) -> Option<&ModelFileSet> {
+        Some(&self.registry.with_weights(&WeightsKey::of_inputs(inputs))?.weights)
     }
 
     /// Returns the job that led to an evaluated result, and whether its adapter was merged since.
@@ -172,7 +191,7 @@ pub fn storage_after_merge(how: Quantization, base: &ModelSpec) -> Quantization 
 mod tests {
     use fleetune_estimate::internal::known_image_files;
     use fleetune_shared::internal::vision::{ImageProcessor, VisionSpec};
-    use fleetune_shared::{ArtifactFile, BlobHash, ByteSize, Input, InputRole};
+    use fleetune_shared::{ArtifactFile, BlobHash, ByteSize, InputRole};
 
     use super::*;
 

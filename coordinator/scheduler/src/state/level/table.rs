@@ -168,6 +168,8 @@ pub(super) const LEVELS: &[Level] = &[
             "operation.pipeline_control",
             "snapshot.trial_tests",
             "repairs.*.resumed",
+            "operation.registry",
+            "snapshot.registry",
         ],
     },
 ];

@@ -15,6 +15,7 @@ use crate::state::group_stop::GroupStop;
 use crate::state::kept_tags::KeptTags;
 use crate::state::moves::Move;
 use crate::state::pipeline_control::PipelineOperation;
+use crate::state::registry::change::RegistryChange;
 use crate::state::sweep_control::SweepOperation;
 use crate::state::workers::WorkerChange;
 
@@ -56,6 +57,8 @@ pub enum Operation {
     },
     /// Adds the tests of trials to a pipeline, or lets a stage continue earlier work.
     PipelineControl(PipelineOperation),
+    /// Changes the registered models.
+    Registry(RegistryChange),
 }
 
 impl Operation {
@@ -79,6 +82,7 @@ impl State {
             Operation::Workers(change) => self.change_workers(change),
             Operation::HostLink { agent, link } => self.set_host_link(agent, link),
             Operation::PipelineControl(operation) => self.control_pipeline(operation),
+            Operation::Registry(change) => self.change_registry(change),
         }
     }
 }

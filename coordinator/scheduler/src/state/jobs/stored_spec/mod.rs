@@ -13,9 +13,10 @@ mod shared_values;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
+use fleetune_shared::internal::registry::names_stored_weights;
 use fleetune_shared::internal::{HasKeys, HasKind, MainScore};
 use fleetune_shared::recipe::Duration;
-use fleetune_shared::{InputRole, JobRef, JobSpec, Recipe, Work};
+use fleetune_shared::{InputRole, JobSpec, Recipe, Work};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 pub(in crate::state) use common::{Common, Commons};
@@ -109,9 +110,8 @@ impl StoredSpec {
         let recipe = self.common.spec.recipe()?;
         match &recipe.keys().init_adapter {
             Some(name) => Some((InputRole::Adapter, name.as_str())),
-            None => {
-                JobRef::prefixed(&recipe.model).map(|_| (InputRole::Model, recipe.model.as_str()))
-            }
+            None => names_stored_weights(&recipe.model)
+                .then_some((InputRole::Model, recipe.model.as_str())),
         }
     }
 

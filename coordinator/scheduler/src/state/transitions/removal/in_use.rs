@@ -1,4 +1,4 @@
-//! Results and files that sweeps and pipelines need.
+//! Results and files that sweeps, pipelines and registered versions need.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -60,6 +60,14 @@ impl State {
     /// Returns the files that must stay stored once the jobs in `removed` are gone. A shared file
     /// occurs once for each use.
     pub fn files_needed(&self, removed: &BTreeSet<JobId>) -> impl Iterator<Item = &ArtifactFile> {
+        self.files_of_work(removed).chain(self.registry.files())
+    }
+
+    /// Returns the files of [`Self::files_needed`] that are needed without any registered version.
+    pub(crate) fn files_of_work(
+        &self,
+        removed: &BTreeSet<JobId>,
+    ) -> impl Iterator<Item = &ArtifactFile> {
         let jobs = self.jobs().filter(|job| !removed.contains(&job.id));
         jobs.flat_map(Job::files).chain(self.files_of_unfinished_work())
     }

@@ -1,6 +1,8 @@
 //! A GPU for the server of a judge, beside the jobs that wait for it.
 
-use fleetune_scheduler::internal::{Operation, announced, judge_warning, reason_not_to_wait};
+use fleetune_scheduler::internal::{
+    Operation, ServedModel, announced, judge_warning, reason_not_to_wait,
+};
 use fleetune_scheduler::serving::{Ending, Target};
 use fleetune_scheduler::state::Command;
 use fleetune_shared::internal::Announcement;
@@ -30,7 +32,8 @@ impl Fleet {
     }
 
     fn lack(&self, id: JobId, judge: &Target) -> Option<String> {
-        reason_not_to_wait(&self.state, &self.liveness, self.job(id), judge, &[], self.now_ms)
+        let judge = ServedModel::of_job(&self.state, judge.clone());
+        reason_not_to_wait(&self.state, &self.liveness, self.job(id), &judge, &[], self.now_ms)
     }
 }
 
@@ -69,7 +72,7 @@ fn a_job_does_not_wait_for_one_that_waits_for_a_judge_too() {
     let [first, second] = ["", ""].map(|keys| fleet.place_now(asks(1.0, keys)));
     assert_eq!(fleet.lack(second, &judge), None);
     let asked = [(first, "job:1".to_owned())];
-    let job = fleet.job(second);
+    let (job, judge) = (fleet.job(second), ServedModel::of_job(&fleet.state, judge));
     let why = reason_not_to_wait(&fleet.state, &fleet.liveness, job, &judge, &asked, fleet.now_ms);
     assert!(why.unwrap().contains("each is held"));
 }

@@ -1,0 +1,237 @@
+//! Registered models, their versions and aliases.
+
+use fleetune_card::internal::figure;
+use fleetune_shared::internal::MainScore;
+use fleetune_shared::internal::registry::{
+    AliasMove, ModelLine, ModelName, ModelView, TestScores, VersionLine,
+};
+use serde_json::{Value, json};
+
+use super::jobs::short_name;
+use super::limits::user_label;
+use super::{Show, Style, Table, iso, local_time, sanitize_line};
+
+/// Table of models.
+pub(crate) struct ModelList<'a>(pub(crate) &'a [ModelLine]);
+
+/// One model: its versions, their test scores, and the changes of its aliases.
+pub(crate) struct ModelTables<'a>(pub(crate) &'a ModelView);
+
+fn or_dash(text: String) -> String {
+    if text.is_empty() { "–".into() } else { text }
+}
+
+fn joined(parts: impl Iterator<Item = String>) -> String {
+    or_dash(Vec::from_iter(parts).join(", "))
+}
+
+fn score_text((name, value): (&String, &f64)) -> Option<String> {
+    Some(sanitize_line(&format!("{name} {}", figure(name, *value)?)))
+}
+
+impl Show for ModelList<'_> {
+    fn table(&self, style: Style) -> String {
+        let columns = ["name", "?owner", ">latest", "??>versions", "?base", "??updated", "aliases"];
+        let mut table = Table::new(style, &columns);
+        for model in self.0 {
+            table.row([
+                model.name.as_str().into(),
+                user_label(&model.owner).into(),
+                model.latest.to_string().into(),
+                model.versions.to_string().into(),
+                or_dash(short_name(&model.base_name)).into(),
+                local_time(model.updated_ms).into(),
+                joined(model.aliases.iter().map(|(alias, number)| format!("{alias}={number}")))
+                    .into(),
+            ]);
+        }
+        table.text("no models; `fleetune model register JOB NAME` registers a result")
+    }
+
+    fn json(&self) -> Value {
+        let json = |it: &ModelLine| {
+            json!({
+                "name": it.name, "owner": it.owner, "latest": it.latest, "versions": it.versions,
+                "kind": it.kind, "base": it.base_name, "aliases": it.aliases,
+                "updated": iso(it.updated_ms),
+            })
+        };
+        self.0.iter().map(json).collect()
+    }
+
+    fn quiet(&self) -> String {
+        Vec::from_iter(self.0.iter().map(|model| model.name.as_str())).join("\n")
+    }
+}
+
+impl ModelTables<'_> {
+    pub(crate) fn to_json(&self) -> Value {
+        let ModelView { name, owner, aliases, versions, history, .. } = self.0;
+        let moved = |it: &AliasMove| json!({"alias": it.alias, "from": it.from, "to": it.to, "user": it.user, "time": iso(it.at_ms)});
+        json!({
+            "name": name, "owner": owner, "aliases": aliases,
+            "versions": Value::from_iter(versions.iter().map(|it| version_json(name, it))),
+            "history": Value::from_iter(history.iter().map(moved)),
+        })
+    }
+
+    fn versions(&self, style: Style) -> String {
+        let columns = [
+            ">version",
+            "aliases",
+            "from",
+            "?base",
+            "?validation",
+            "?author",
+            "??registered",
+            "note",
+        ];
+        let mut table = Table::new(style, &columns);
+        for version in &self.0.versions {
+            let validation = MainScore::sorted(version.main.as_ref(), &version.validation);
+            table.row([
+                version.number.to_string().into(),
+                joined(version.aliases.iter().map(ToString::to_string)).into(),
+                short_name(&version.origin.name).into(),
+                or_dash(short_name(&version.base_name)).into(),
+                joined(validation.into_iter().filter_map(score_text).take(1)).into(),
+                user_label(&version.author).into(),
+                local_time(version.created_ms).into(),
+                sanitize_line(&version.note).into(),
+            ]);
+        }
+        table.text("no versions")
+    }
+
+    fn tests(&self, style: Style) -> String {
+        let mut table = Table::new(style, &[">version", "test rows", "?settings", "scores"]);
+        for version in &self.0.versions {
+            for test in version.tests.iter().rev() {
+                let is_kept = !version.tests_not_kept.contains(&test.evaluation);
+                table.row([
+                    version.number.to_string().into(),
+                    format!("{} ({})", short_name(&test.rows_name), test.rows).into(),
+                    sanitize_line(&joined(test.settings.iter().cloned())).into(),
+                    test_text(test, is_kept).into(),
+                ]);
+            }
+        }
+        let newest = self.0.versions.first().map_or(1, |version| version.number);
+        let name = &self.0.name;
+        table.text(&format!(
+            "no test scores; `fleetune eval model:{name}@{newest} --fleet --data FILE` adds some"
+        ))
+    }
+
+    fn history(&self, style: Style) -> Option<String> {
+        let mut table = Table::new(style, &["alias", ">from", ">to", "user", "time"]);
+        let number = |it: Option<u64>| or_dash(it.map(|it| it.to_string()).unwrap_or_default());
+        for moved in &self.0.history {
+            table.row([
+                moved.alias.as_str().into(),
+                number(moved.from).into(),
+                number(moved.to).into(),
+                user_label(&moved.user).into(),
+                local_time(moved.at_ms).into(),
+            ]);
+        }
+        (!self.0.history.is_empty()).then(|| table.text(""))
+    }
+}
+
+/// Returns the scores of an evaluation, the first with that of the base.
+fn test_text(test: &TestScores, is_kept: bool) -> String {
+    let sorted = test.sorted();
+    let mut scores = Vec::from_iter(sorted.iter().copied().filter_map(score_text));
+    let of_base = sorted.first().and_then(|(name, _)| figure(name, *test.base_values.get(*name)?));
+    if let Some((first, of_base)) = scores.first_mut().zip(of_base) {
+        *first += &format!(" (base {of_base})");
+    }
+    let mark = test.mark.as_ref().map(|it| format!(" ({})", sanitize_line(it))).unwrap_or_default();
+    let private =
+        (!is_kept).then(|| format!("; only the readers of job {} see these", test.evaluation));
+    scores.join(", ") + &mark + &private.unwrap_or_default()
+}
+
+impl Show for ModelTables<'_> {
+    fn table(&self, style: Style) -> String {
+        let title = format!("model {}, owned by {}", self.0.name, user_label(&self.0.owner));
+        let parts = [title, self.versions(style), self.tests(style)];
+        Vec::from_iter(parts.into_iter().chain(self.history(style))).join("\n\n")
+    }
+
+    fn json(&self) -> Value {
+        self.to_json()
+    }
+
+    fn quiet(&self) -> String {
+        let reference = |it: &VersionLine| format!("model:{}@{}", self.0.name, it.number);
+        Vec::from_iter(self.0.versions.iter().map(reference)).join("\n")
+    }
+}
+
+/// Returns the JSON of a version of the model `name`.
+pub(crate) fn version_json(name: &ModelName, it: &VersionLine) -> Value {
+    let test = |test: &TestScores| {
+        json!({
+            "job": test.evaluation, "data": test.rows_name, "rows": test.rows, "settings": test.settings,
+            "scores": test.values, "base": test.base_values, "main_score": test.main, "mark": test.mark,
+            "kept": !it.tests_not_kept.contains(&test.evaluation),
+        })
+    };
+    json!({
+        "name": name, "version": it.number, "reference": format!("model:{name}@{}", it.number),
+        "aliases": it.aliases, "author": it.author, "registered": iso(it.created_ms), "note": it.note,
+        "from": it.origin.name, "job": it.origin.job, "kind": it.kind, "base": it.base_name,
+        "bytes": it.bytes, "validation": it.validation, "main_score": it.main,
+        "tests": Value::from_iter(it.tests.iter().map(test)),
+    })
+}
+
+/// Sections of [the JSON reference](super::json_keys).
+pub(super) const LIST_KEYS: &str = "\
+## Registered models
+
+`model list` prints a list of these objects.
+
+- `name`, `owner`: The model, and the user who may change it.
+- `latest`, `versions`: Number of the newest version, and how many versions there are.
+- `kind`, `base`: Whether the newest version is an `adapter` or a `model`, and what it was trained from.
+- `aliases.NAME`: Number of the version of each alias.
+- `updated`: Time of the last registration or change of an alias.";
+
+pub(super) const MODEL_KEYS: &str = "\
+### One model
+
+`model show` and `model alias` print this object.
+
+- `name`, `owner`: The model, and the user who may change it.
+- `aliases.NAME`: Number of the version of each alias.
+- `versions`: Its [versions](#a-version), newest first.
+- `history.alias`, `history.user`, `history.time`: Each change of an alias, newest first.
+- `history.from`, `history.to`: Its version before and after; `null` if the alias was new or was removed.";
+
+pub(super) const VERSION_KEYS: &str = "\
+### A version
+
+`model register` prints this object.
+
+- `name`, `version`, `reference`: The model, the number, and both as `model:NAME@2`.
+- `aliases`: Aliases that stand for the version now.
+- `author`, `registered`, `note`: Who registered the version, when, and with which note.
+- `from`, `job`: Origin of the weights, and the job that made them, if any.
+- `kind`, `base`, `bytes`: `adapter` or `model`, what it was trained from, and its size without a base.
+- `validation`, `main_score`: Validation scores by name, and the name of the one that chose the weights.
+- `tests.job`, `tests.data`, `tests.rows`, `tests.settings`: Each evaluation, its file, its number of rows, and its options.
+- `tests.scores`, `tests.base`, `tests.main_score`: Scores of the version and of its base by name, and the name of the main one.
+- `tests.mark`: Clause about rows that a stop text or the token limit has spoiled, or `null`.
+- `tests.kept`: Whether the version keeps these scores. Otherwise only the readers of that job see them.";
+
+pub(super) const REMOVAL_KEYS: &str = "\
+### Removed versions
+
+`model remove` prints this object.
+
+- `versions`: Their references.
+- `bytes_freed`: Size of the files that nothing else needs.
+- `dry_run`: Whether nothing was removed.";

@@ -1,0 +1,15 @@
+//! The leader's decisions about registered models, and views of them.
+//!
+//! ```text
+//!   State + versions ──▶ removal       what a removal frees, or the work that forbids it
+//!   State + weights ───▶ evaluations   jobs whose scores belong to a version
+//!   Registry ──────────▶ views         lists, and one model with its versions
+//!   Registry + name, revision ──▶ repo files for the hub's clients
+//! ```
+//!
+//! `crate::state::registry` stores the models.
+
+pub(crate) mod evaluations;
+pub(crate) mod removal;
+pub(crate) mod repo;
+pub(crate) mod views;

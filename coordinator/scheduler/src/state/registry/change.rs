@@ -1,0 +1,235 @@
+//! Changes of the registry in the log.
+//!
+//! The owner of a name is checked here as well as by the leader, because two users can register a new
+//! name at the same time.
+
+use fleetune_shared::RequestId;
+use fleetune_shared::internal::registry::{
+    Alias, ModelName, ModelRef, ModelVersion, TestScores, VersionChoice, VersionId,
+};
+use serde::{Deserialize, Serialize};
+
+use super::Registry;
+use super::model::{RegisteredModel, StoredVersion};
+use crate::state::effect::{Outcome, done};
+use crate::state::{Refusal, State};
+
+// Members apply these limits to entries of the log, so other values need a new level.
+/// Most names of models, with the names whose versions were all removed.
+pub const MODELS_MAX: usize = 10_000;
+/// Most versions of one model.
+pub const VERSIONS_PER_MODEL_MAX: usize = 1_000;
+/// Most aliases of one model.
+pub const ALIASES_PER_MODEL_MAX: usize = 50;
+
+/// User who changes the registry.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Editor {
+    /// Name; empty if unknown.
+    pub user: String,
+    /// Whether the user may change the models of others.
+    pub is_admin: bool,
+}
+
+/// Change of the registry.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub enum RegistryChange {
+    /// Adds the next version of a model, unless the same request has done so.
+    Register {
+        /// The request.
+        request: RequestId,
+        /// Name of the model.
+        name: ModelName,
+        /// The version. Its time becomes that of the state.
+        version: Box<ModelVersion>,
+        /// Aliases that move to the version.
+        aliases: Vec<Alias>,
+        /// Sender of the request.
+        editor: Editor,
+    },
+    /// Moves or removes an alias.
+    SetAlias {
+        /// Name of the model.
+        name: ModelName,
+        /// The alias.
+        alias: Alias,
+        /// Number of its new version; `None` removes the alias.
+        number: Option<u64>,
+        /// Sender of the request.
+        editor: Editor,
+    },
+    /// Removes all these versions, or none.
+    Remove {
+        /// The versions.
+        versions: Vec<VersionId>,
+        /// Sender of the request.
+        editor: Editor,
+    },
+    /// Adds the scores of evaluation jobs to a version.
+    AddTests {
+        /// The version.
+        to: VersionId,
+        /// The scores.
+        tests: Vec<TestScores>,
+    },
+    /// Takes a model from the files of a lost database, unless the state has a later copy.
+    Recover {
+        /// Name of the model.
+        name: ModelName,
+        /// The model.
+        record: Box<RegisteredModel>,
+    },
+}
+
+impl Editor {
+    /// Returns whether the editor may change a model.
+    #[must_use]
+    pub fn may_change(&self, model: &RegisteredModel) -> bool {
+        self.is_admin || model.is_free() || model.owner == self.user
+    }
+
+    /// Returns an error unless the editor may change a model.
+    ///
+    /// # Errors
+    /// A message for users that names the owner.
+    pub fn require_own(&self, name: &ModelName, model: &RegisteredModel) -> Result<(), String> {
+        match model.owner.as_str() {
+            _ if self.may_change(model) => Ok(()),
+            "" => Err(format!("model `{name}` belongs to no user; only admins can change it")),
+            owner => Err(format!(
+                "model `{name}` belongs to `{owner}`; only `{owner}` and admins can change it"
+            )),
+        }
+    }
+}
+
+impl State {
+    pub(in crate::state) fn change_registry(&mut self, change: RegistryChange) -> Outcome {
+        self.registry = self.registry.changed(change, self.clock_ms).map_err(Refusal::Limit)?;
+        done(Vec::new())
+    }
+}
+
+impl Registry {
+    /// Returns the registry after a change at the time `now_ms`.
+    ///
+    /// # Errors
+    /// A message for users if the change is refused.
+    pub fn changed(&self, change: RegistryChange, now_ms: u64) -> Result<Self, String> {
+        let mut next = self.clone();
+        match change {
+            RegistryChange::Register { request, name, version, aliases, editor } => {
+                let version = ModelVersion { created_ms: now_ms, ..*version };
+                next.register(&name, StoredVersion { request, version }, aliases, &editor)?;
+            }
+            RegistryChange::SetAlias { name, alias, number, editor } => {
+                next.set_alias(&name, (alias, number), &editor, now_ms)?;
+            }
+            RegistryChange::Remove { versions, editor } => {
+                versions.iter().try_for_each(|id| next.remove(id, &editor))?;
+            }
+            RegistryChange::AddTests { to, tests } => next.add_tests(&to, tests)?,
+            RegistryChange::Recover { name, record } => {
+                if self.models.get(&name).is_none_or(|known| known.changes < record.changes) {
+                    next.models.insert(name, *record);
+                }
+            }
+        }
+        Ok(next)
+    }
+
+    /// Returns a model for a change, which is counted.
+    fn edit(&mut self, name: &ModelName) -> &mut RegisteredModel {
+        let model = self.models.entry(name.clone()).or_default();
+        model.changes += 1;
+        model
+    }
+
+    fn register(
+        &mut self,
+        name: &ModelName,
+        stored: StoredVersion,
+        aliases: Vec<Alias>,
+        editor: &Editor,
+    ) -> Result<(), String> {
+        match self.models.get(name) {
+            Some(model) if model.registered_by(&stored.request).is_some() => return Ok(()),
+            Some(model) => {
+                editor.require_own(name, model).map_err(|why| why + ", so choose another name")?;
+            }
+            None if self.models.len() >= MODELS_MAX => {
+                return Err(format!(
+                    "the fleet has used {MODELS_MAX} names of models, which is the limit; add a \
+                     version to one of your models, or take the name of a removed one"
+                ));
+            }
+            None => {}
+        }
+        let model = self.edit(name);
+        if model.count() >= VERSIONS_PER_MODEL_MAX {
+            return Err(format!(
+                "model `{name}` has {VERSIONS_PER_MODEL_MAX} versions, which is the limit; `fleetune \
+                 model remove {name}@NUMBER` removes one"
+            ));
+        }
+        if model.is_free() {
+            model.owner.clone_from(&editor.user);
+        }
+        model.last_number += 1;
+        let (number, now_ms) = (model.last_number, stored.version.created_ms);
+        model.versions.insert(number, stored.into());
+        let mut moves = aliases.into_iter().map(|alias| (alias, Some(number)));
+        moves.try_for_each(|moved| self.set_alias(name, moved, editor, now_ms))
+    }
+
+    fn set_alias(
+        &mut self,
+        name: &ModelName,
+        (alias, number): (Alias, Option<u64>),
+        editor: &Editor,
+        now_ms: u64,
+    ) -> Result<(), String> {
+        editor.require_own(name, self.model(name)?)?;
+        // A removal needs the alias, and a move needs the version.
+        let choice =
+            number.map_or_else(|| VersionChoice::Alias(alias.clone()), VersionChoice::Number);
+        self.find(&ModelRef { name: name.clone(), choice: Some(choice) })?;
+        let model = self.edit(name);
+        model.move_alias(alias, number, &editor.user, now_ms);
+        if model.aliases.len() > ALIASES_PER_MODEL_MAX {
+            return Err(format!(
+                "a model has at most {ALIASES_PER_MODEL_MAX} aliases; `fleetune model alias {name} \
+                 ALIAS --remove` removes one"
+            ));
+        }
+        Ok(())
+    }
+
+    fn remove(&mut self, id: &VersionId, editor: &Editor) -> Result<(), String> {
+        let VersionId { name, number } = id;
+        editor.require_own(name, self.model(name)?)?;
+        self.find(&id.clone().into())?;
+        let model = self.edit(name);
+        if let Some(alias) = model.aliases_of(*number).first() {
+            return Err(format!(
+                "{id} has the alias `{alias}`, nothing was removed; move the alias to another \
+                 version, or remove it with `fleetune model alias {name} {alias} --remove`"
+            ));
+        }
+        model.versions.remove(number);
+        if model.is_free() {
+            model.history.clear();
+        }
+        Ok(())
+    }
+
+    fn add_tests(&mut self, to: &VersionId, tests: Vec<TestScores>) -> Result<(), String> {
+        let kept = TestScores::kept(&self.find(&to.clone().into())?.1.tests, tests);
+        if let Some(stored) = self.edit(&to.name).versions.get_mut(&to.number) {
+            stored.version.tests = kept;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,84 @@
+//! Moves of aliases, and removal of versions.
+
+use std::sync::Arc;
+
+use fleetune_scheduler::internal::Operation;
+use fleetune_scheduler::internal::registry::{Editor, Registry, RegistryChange, removal, selected};
+use fleetune_scheduler::state::{Refusal, State};
+use fleetune_shared::Removal;
+use fleetune_shared::internal::registry::{
+    AliasRequest, ModelName, ModelRef, ModelView, RemoveModelReply, RemoveModelRequest,
+};
+
+use super::views::{editor, model};
+use crate::coordinator::Coordinator;
+use crate::error::Error;
+use crate::requests::{Caller, once};
+
+/// Returns an error unless a model exists, and the editor may change it.
+fn require_own(state: &State, name: &ModelName, editor: &Editor) -> Result<(), Error> {
+    let model = Registry::of(state).model(name).map_err(Error::Unready)?;
+    editor.require_own(name, model).map_err(Error::Denied)
+}
+
+/// Moves or removes an alias, and returns its model.
+pub(crate) async fn set_alias(
+    coordinator: &Arc<Coordinator>,
+    caller: &Caller,
+    AliasRequest { version, alias, remove, user }: AliasRequest,
+) -> Result<ModelView, Error> {
+    let (name, editor) = (version.name.clone(), editor(caller, user)?);
+    caller.set_subject(format!("{name}@{alias}"));
+    coordinator.node.read_barrier().await?;
+    if once::receipt(coordinator, caller).is_none() {
+        let number = coordinator.state(|state| {
+            require_own(state, &name, &editor)?;
+            let found = (!remove).then(|| Registry::of(state).find(&version)).transpose();
+            Ok::<_, Error>(found.map_err(Error::Unready)?.map(|(id, _)| id.number))
+        })?;
+        let target = number.map_or_else(|| "removed".into(), |it| format!("to version {it}"));
+        caller.set_subject(format!("{name}@{alias} {target}"));
+        let change = RegistryChange::SetAlias { name: name.clone(), alias, number, editor };
+        once::operate(coordinator, caller, Operation::Registry(change)).await?;
+    }
+    model(coordinator, caller, name).await
+}
+
+/// Removes all versions that a request selects, or none.
+pub(crate) async fn remove(
+    coordinator: &Arc<Coordinator>,
+    caller: &Caller,
+    RemoveModelRequest { versions: references, dry_run }: RemoveModelRequest,
+) -> Result<RemoveModelReply, Error> {
+    let names = Vec::from_iter(references.iter().map(ToString::to_string)).join(", ");
+    caller.set_subject(names + if dry_run { " (dry run)" } else { "" });
+    let editor = editor(caller, String::new())?;
+    coordinator.fetch_judge_lists().await?;
+    let _turn = coordinator.removal_turn.write().await;
+    coordinator.node.read_barrier().await?;
+    if let Some(earlier) = once::receipt(coordinator, caller).and_then(|it| it.removal()) {
+        let versions = references.iter().filter_map(ModelRef::fixed).collect();
+        return Ok(RemoveModelReply { versions, bytes_freed: earlier.bytes_freed });
+    }
+    let sender = editor.clone();
+    let planned = coordinator.read_local(move |it| plan(it, &references, &sender)).await??;
+    if !dry_run && !planned.versions.is_empty() {
+        let change = RegistryChange::Remove { versions: planned.versions.clone(), editor };
+        let receipt = Removal { bytes_freed: planned.bytes_freed, ..Removal::default() };
+        let entry = coordinator.operation_entry(Operation::Registry(change));
+        once::propose_entry(coordinator, caller, entry, Some(receipt)).await?;
+    }
+    Ok(planned)
+}
+
+fn plan(
+    coordinator: &Coordinator,
+    references: &[ModelRef],
+    editor: &Editor,
+) -> Result<RemoveModelReply, Error> {
+    let state = coordinator.state(State::clone);
+    references.iter().try_for_each(|it| require_own(&state, &it.name, editor))?;
+    let versions = selected(Registry::of(&state), references).map_err(Error::Unready)?;
+    let judges = coordinator.judges_in_use(&state);
+    Ok(removal(&state, &judges, versions, editor).map_err(Refusal::Limit)?)
+}

@@ -1,0 +1,21 @@
+//! Requests about registered models, for gRPC and the page, and the leader's own changes of them.
+//!
+//! ```text
+//!   source ──draft──▶ version, its card as a blob ──register──▶ copies on a majority ──▶ the log
+//!   evaluation job ends ──▶ scores ──▶ the log
+//!   the log ──▶ records: one file for each model, in case the database is lost
+//! ```
+//!
+//! `fleetune_scheduler::internal::registry` has the rules.
+
+mod changes;
+mod draft;
+pub(crate) mod records;
+mod register;
+pub(crate) mod scores;
+mod views;
+
+pub(crate) use changes::{remove, set_alias};
+pub use draft::CARD_BYTES_MAX;
+pub(crate) use register::register;
+pub(crate) use views::{list, model, version};

@@ -1,0 +1,100 @@
+//! Registration of a version.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use fleetune_scheduler::internal::Operation;
+use fleetune_scheduler::internal::registry::{Editor, Evaluations, Registry, RegistryChange};
+use fleetune_scheduler::state::{Refusal, State};
+use fleetune_shared::internal::registry::{
+    ModelName, ModelVersion, RegisterReply, RegisterRequest, TestScores, VersionLine,
+};
+use fleetune_shared::{Annotation, BlobHash, RequestId};
+
+use super::draft::Draft;
+use super::scores::missing_tests;
+use super::views::editor;
+use crate::coordinator::Coordinator;
+use crate::error::Error;
+use crate::requests::{Caller, Views, once, views};
+
+/// Adds the next version of a model, unless an earlier attempt of the request has done so.
+pub(crate) async fn register(
+    coordinator: &Arc<Coordinator>,
+    caller: &Caller,
+    request: RegisterRequest,
+) -> Result<RegisterReply, Error> {
+    let RegisterRequest { name, source, aliases, note, user, dry_run } = request;
+    caller.set_subject(&name);
+    Annotation::new([], note.clone()).check().map_err(|why| Error::Invalid(why.to_string()))?;
+    let (editor, request) = (editor(caller, user)?, caller.request_id());
+    coordinator.node.read_barrier().await?;
+    let registered = || coordinator.state(|state| reply(Registry::of(state), &name, &request));
+    if let Some(earlier) = registered() {
+        return Ok(earlier);
+    }
+    let owner = coordinator.state(|state| owner_after(state, &name, &editor))?;
+    let Draft { version, new_blobs } = Draft::of(coordinator, caller, source).await?;
+    let version = ModelVersion { author: editor.user.clone(), note, ..version };
+    let version =
+        views::read_again(coordinator, caller, move |it| with_tests(it, version, &owner)).await?;
+    let files = Vec::from_iter(version.files().cloned());
+    let (request_id, version) = (request.clone(), Box::new(version));
+    let change = RegistryChange::Register {
+        request: request_id,
+        name: name.clone(),
+        version,
+        aliases,
+        editor,
+    };
+    let now_ms = coordinator.clock.now_ms();
+    let planned = coordinator.state(|state| Registry::of(state).changed(change.clone(), now_ms));
+    let planned = planned.map_err(Refusal::Limit)?;
+    let done = if dry_run {
+        reply(&planned, &name, &request)
+    } else {
+        coordinator.read_local(|it| store(it, new_blobs)).await??;
+        let blobs = HashSet::from_iter(files.iter().map(|file| file.blob));
+        let _pinned = coordinator.require_copies(files).await?;
+        once::operate(coordinator, caller, Operation::Registry(change)).await?;
+        coordinator.blobs.mark_referenced(&blobs);
+        registered()
+    };
+    let done =
+        done.ok_or_else(|| Error::Unready("this request's version was removed since".into()))?;
+    let (number, origin) = (done.version.number, &done.version.origin.name);
+    let aliases = String::from_iter(done.version.aliases.iter().map(|it| format!(" as {it}")));
+    let kind = if dry_run { " (dry run)" } else { "" };
+    caller.set_subject(format!("{name}@{number}{aliases} from {origin}{kind}"));
+    Ok(done)
+}
+
+/// Returns the owner that a name has after `editor` has registered a version, if the editor may do so.
+fn owner_after(state: &State, name: &ModelName, editor: &Editor) -> Result<String, Error> {
+    let Ok(model) = Registry::of(state).model(name) else { return Ok(editor.user.clone()) };
+    let denied = |why: String| Error::Denied(format!("{why}, so choose another name"));
+    editor.require_own(name, model).map(|()| model.owner.clone()).map_err(denied)
+}
+
+/// Adds the scores of the evaluations that have measured the weights so far.
+fn with_tests(views: &Views<'_>, version: ModelVersion, owner: &str) -> ModelVersion {
+    let found = missing_tests(views, &Evaluations::all(views.state()), (&version, owner));
+    ModelVersion { tests: TestScores::kept(&version.tests, found), ..version }
+}
+
+fn store(coordinator: &Coordinator, blobs: Vec<(BlobHash, Vec<u8>)>) -> Result<(), Error> {
+    coordinator.require_disk_space(0)?;
+    blobs.into_iter().try_for_each(|(hash, content)| Ok(coordinator.blobs.put(hash, &content)?))
+}
+
+/// Describes the version that a request has registered, if `registry` has it.
+fn reply(registry: &Registry, name: &ModelName, request: &RequestId) -> Option<RegisterReply> {
+    let model = registry.model(name).ok()?;
+    let number = model.registered_by(request)?;
+    let version = model.version(number)?;
+    Some(RegisterReply {
+        name: name.clone(),
+        version: VersionLine::new(number, version, model.aliases_of(number)),
+        equal_to: model.equal_version(&version.weights, number),
+    })
+}

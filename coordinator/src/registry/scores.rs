@@ -1,0 +1,108 @@
+//! Test scores of versions, from the evaluation jobs that have measured their weights.
+
+use std::sync::Arc;
+
+use fleetune_scheduler::internal::Operation;
+use fleetune_scheduler::internal::registry::{Evaluations, Registry, RegistryChange};
+use fleetune_scheduler::state::Job;
+use fleetune_shared::internal::registry::{ModelVersion, TestScores, VersionId, VersionLine};
+use fleetune_shared::{Artifact, JobId};
+
+use crate::coordinator::Coordinator;
+use crate::error::Error;
+use crate::evaluation_files::content_of;
+use crate::requests::comparison::{Contents, with_settings};
+use crate::requests::{Caller, Identity, Views};
+
+/// Returns the scores of the `jobs` that the caller may read.
+pub(crate) fn tests_of<'a>(
+    views: &Views<'_>,
+    jobs: impl Iterator<Item = &'a Job>,
+) -> Vec<TestScores> {
+    let (blobs, mut contents) = (&views.coordinator.blobs, Contents::new());
+    let scores = |job| {
+        let read = with_settings(blobs, &mut contents, job);
+        // The scores of the weights count without those of their base.
+        let of_base = read.job.artifact.as_ref().and_then(|it| it.file(Artifact::BASE_RESULTS));
+        let of_base =
+            of_base.and_then(|it| serde_json::from_slice(&content_of(blobs, it.blob)?).ok());
+        TestScores::of(&read.job, &read.evaluation, of_base.unwrap_or_default())
+    };
+    jobs.filter_map(|job| views.job(job.id)).filter_map(scores).collect()
+}
+
+/// Returns the scores of `evaluations` that a version of a model with this `owner` should keep, and lacks.
+pub(super) fn missing_tests(
+    views: &Views<'_>,
+    evaluations: &Evaluations<'_>,
+    (version, owner): (&ModelVersion, &str),
+) -> Vec<TestScores> {
+    let is_new = |id: JobId| version.tests.iter().all(|it| it.evaluation != id);
+    let jobs = evaluations.of(&version.weights).iter().copied();
+    let jobs = jobs.filter(|job| is_new(job.id) && version.keeps_tests_of(&job.spec.user, owner));
+    let found = tests_of(views, jobs);
+    if found.is_empty() {
+        return found;
+    }
+    let mut kept = TestScores::kept(&version.tests, found);
+    kept.retain(|it| is_new(it.evaluation));
+    kept
+}
+
+/// Adds the scores of all evaluations that the caller may read to the view of a version.
+pub(super) fn add_readable_tests(
+    views: &Views<'_>,
+    evaluations: &Evaluations<'_>,
+    (version, owner): (&ModelVersion, &str),
+    line: &mut VersionLine,
+) {
+    let jobs = evaluations.of(&version.weights).iter().copied();
+    let jobs = jobs.filter(|job| version.tests.iter().all(|it| it.evaluation != job.id));
+    line.tests = TestScores::kept(&version.tests, tests_of(views, jobs.clone()));
+    let others = jobs.filter(|job| !version.keeps_tests_of(&job.spec.user, owner));
+    let is_shown = |id: &JobId| line.tests.iter().any(|it| it.evaluation == *id);
+    line.tests_not_kept = others.map(|job| job.id).filter(is_shown).collect();
+}
+
+/// Writes the scores of evaluation jobs into the versions whose weights they have measured. `jobs` is
+/// `None` for all evaluations of the fleet.
+pub(crate) async fn record(
+    coordinator: &Arc<Coordinator>,
+    jobs: Option<Vec<JobId>>,
+) -> Result<(), Error> {
+    if coordinator.state(|state| Registry::of(state).is_empty()) {
+        return Ok(());
+    }
+    for change in coordinator.read_local(move |it| changes(it, jobs.as_deref())).await? {
+        match coordinator
+            .propose_entry(&coordinator.operation_entry(Operation::Registry(change)))
+            .await
+        {
+            // The version was removed meanwhile.
+            Ok(_) | Err(Error::Refused(_)) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
+}
+
+fn changes(coordinator: &Coordinator, jobs: Option<&[JobId]>) -> Vec<RegistryChange> {
+    let leader = Caller::new(Identity::Local);
+    let views = Views::new(coordinator, &leader);
+    let state = views.state();
+    let evaluations =
+        jobs.map_or_else(|| Evaluations::all(state), |it| Evaluations::among(state, it));
+    let mut changes = Vec::new();
+    for (name, model) in Registry::of(state).models() {
+        for (number, version) in model.versions() {
+            let tests = missing_tests(&views, &evaluations, (version, &model.owner));
+            if !tests.is_empty() {
+                changes.push(RegistryChange::AddTests {
+                    to: VersionId { name: name.clone(), number },
+                    tests,
+                });
+            }
+        }
+    }
+    changes
+}

@@ -1,0 +1,59 @@
+//! Reads of the registry. Every user may read all of it.
+
+use std::sync::Arc;
+
+use fleetune_scheduler::internal::registry::{Editor, Evaluations, Registry, lines, view};
+use fleetune_scheduler::state::State;
+use fleetune_shared::internal::registry::{
+    ModelLine, ModelName, ModelView, VersionDetails, VersionQuery,
+};
+
+use super::scores::add_readable_tests;
+use crate::coordinator::Coordinator;
+use crate::error::Error;
+use crate::requests::{Caller, Views, owner_of, views};
+
+/// Returns the caller as an editor. `user` is the name that the request gives, if any.
+pub(super) fn editor(caller: &Caller, user: String) -> Result<Editor, Error> {
+    Ok(Editor { user: owner_of(caller, user)?, is_admin: caller.is_admin() })
+}
+
+/// Returns all models, by name.
+pub(crate) async fn list(coordinator: &Arc<Coordinator>) -> Result<Vec<ModelLine>, Error> {
+    coordinator.read_consistent(|it| it.state(|state| lines(Registry::of(state)))).await
+}
+
+/// Returns a model with its versions.
+pub(crate) async fn model(
+    coordinator: &Arc<Coordinator>,
+    caller: &Caller,
+    name: ModelName,
+) -> Result<ModelView, Error> {
+    views::read(coordinator, caller, move |views| model_in(views, &name)).await?
+}
+
+fn model_in(views: &Views<'_>, name: &ModelName) -> Result<ModelView, Error> {
+    let model = Registry::of(views.state()).model(name).map_err(Error::Unready)?;
+    let mut shown = view(name, model, &editor(views.caller, String::new())?);
+    let evaluations = Evaluations::all(views.state());
+    for (line, (_, version)) in shown.versions.iter_mut().zip(model.versions().rev()) {
+        add_readable_tests(views, &evaluations, (version, &model.owner), line);
+    }
+    Ok(shown)
+}
+
+/// Returns the version that a query asks for.
+pub(crate) async fn version(
+    coordinator: &Arc<Coordinator>,
+    query: VersionQuery,
+) -> Result<Option<VersionDetails>, Error> {
+    let find = move |state: &State| {
+        let registry = Registry::of(state);
+        let found = match &query {
+            VersionQuery::Reference(it) => Some(registry.find(it).map_err(Error::Unready)?),
+            VersionQuery::WithFiles(files) => registry.with_files(files),
+        };
+        Ok(found.map(|(id, version)| VersionDetails { id, version: version.clone() }))
+    };
+    coordinator.read_consistent(|it| it.state(find)).await?
+}

@@ -1,0 +1,93 @@
+//! A version as the log stores it. Every user of the fleet may read all of it.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::files::ModelFileSet;
+use super::names::Alias;
+use super::reference::VersionId;
+use super::scores::TestScores;
+use crate::main_score::MainScore;
+use crate::{ArtifactFile, JobId};
+
+/// Weights with their description. After the registration, only `tests` changes.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct ModelVersion {
+    /// User who has registered the version; empty if unknown.
+    pub author: String,
+    /// Time of the registration, in milliseconds since the Unix epoch.
+    pub created_ms: u64,
+    /// The author's note; empty for none.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub note: String,
+    /// Place that the weights came from.
+    pub origin: VersionOrigin,
+    /// Public name of the model that the weights were trained from; empty if unknown.
+    pub base_name: String,
+    /// The weights.
+    pub weights: ModelFileSet,
+    /// JSON of the model card; `None` if the weights had none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub card: Option<ArtifactFile>,
+    /// Validation scores of the training, by their names without `eval_`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub validation: BTreeMap<String, f64>,
+    /// Score by which the training chose its weights.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub main: Option<MainScore>,
+    /// Scores of evaluation jobs, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub tests: Vec<TestScores>,
+}
+
+/// Place that the weights of a version came from.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VersionOrigin {
+    /// Public name, such as `job:7@best`, `ORG/NAME@COMMIT` or the last part of a path.
+    pub name: String,
+    /// Job that made the weights. It may have been removed since.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub job: Option<JobId>,
+    /// Owner of that job.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub user: Option<String>,
+}
+
+impl ModelVersion {
+    /// Iterates over all files that the version keeps stored.
+    pub fn files(&self) -> impl Iterator<Item = &ArtifactFile> {
+        self.weights.files().chain(&self.card)
+    }
+
+    /// Returns whether the version keeps, and so shows to all, the test scores of `user`'s jobs.
+    /// `owner` has the model's name.
+    #[must_use]
+    pub fn keeps_tests_of(&self, user: &str, owner: &str) -> bool {
+        user == owner || user == self.author || self.origin.user.as_deref() == Some(user)
+    }
+}
+
+/// A version with its name and number.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct VersionDetails {
+    /// Name and number.
+    pub id: VersionId,
+    /// The version.
+    pub version: ModelVersion,
+}
+
+/// One change in the history of an alias.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AliasMove {
+    /// The alias.
+    pub alias: Alias,
+    /// Number of its version before; `None` if the alias was new.
+    pub from: Option<u64>,
+    /// Number of its version after; `None` if the alias was removed.
+    pub to: Option<u64>,
+    /// User who made the change; empty if unknown.
+    pub user: String,
+    /// Time of the change, in milliseconds since the Unix epoch.
+    pub at_ms: u64,
+}
