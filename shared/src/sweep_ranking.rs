@@ -2,6 +2,7 @@
 
 use std::cmp::Ordering;
 
+use crate::JobId;
 use crate::loss_scale::LossScale;
 use crate::open_view::{SweepDetails, SweepExtras};
 use crate::recipe::SweepGoal;
@@ -111,6 +112,16 @@ impl SweepDetails {
     #[must_use]
     pub fn best(&self) -> Option<&TrialView> {
         self.contenders().first().map(|it| &self.trials[it.trial])
+    }
+
+    /// Returns the job of each complete trial, or the jobs of each complete group of seeds, best first.
+    #[must_use]
+    pub fn ranked_jobs(&self) -> Vec<Vec<JobId>> {
+        let seeds = self.extras.mean_over_seeds.unwrap_or(1);
+        let jobs = |it: Contender| {
+            self.trials.iter().skip(it.trial).take(seeds).filter_map(|trial| trial.job).collect()
+        };
+        self.contenders().into_iter().map(jobs).collect()
     }
 
     /// Returns the share of its run that a trial has seen at its last result, from 0 to 1.
@@ -252,6 +263,7 @@ mod tests {
         let sweep = sweep(Some(2), &Vec::from_iter(values.map(|value| (value, 1.0))));
         assert_eq!(sweep.ranked(), [2, 3, 0, 1, 4, 5, 6]);
         assert_eq!(sweep.best(), Some(&sweep.trials[2]));
+        assert_eq!(sweep.ranked_jobs(), [[3, 4].map(JobId), [1, 2].map(JobId)]);
         assert_eq!(sweep.extras.best_value, Some(0.625));
         assert_eq!(sweep.extras.best_std, Some(0.03125_f64.sqrt()));
         assert_eq!(json!(sweep.extras.best_values), json!({"r": "1"}));

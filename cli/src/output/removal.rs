@@ -1,9 +1,84 @@
 //! Removed jobs and the disk space that this frees.
 
-use fleetune_shared::{Removal, job_ranges};
+use std::collections::{BTreeMap, BTreeSet};
+
+use fleetune_shared::{JobId, Removal, job_ranges};
 use serde_json::{Value, json};
 
-use super::{Show, Style, shortened};
+use super::{Field, Show, Style, Table, sanitize_line, shortened};
+
+/// Owner of a job, and the signs that somebody values its result.
+#[derive(Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct JobMarks {
+    pub(crate) user: String,
+    pub(crate) tags: Vec<String>,
+    pub(crate) readers: Vec<String>,
+    /// Sweep whose best trial, or a seed of whose best group, the job is.
+    pub(crate) best_of: Option<String>,
+}
+
+/// Jobs in groups with equal marks, in the order of their first jobs.
+#[derive(Debug, Default)]
+pub(crate) struct JobGroups(Vec<(JobMarks, BTreeSet<JobId>)>);
+
+impl FromIterator<(JobId, JobMarks)> for JobGroups {
+    fn from_iter<I: IntoIterator<Item = (JobId, JobMarks)>>(jobs: I) -> Self {
+        let mut groups: BTreeMap<JobMarks, BTreeSet<JobId>> = BTreeMap::new();
+        for (id, marks) in jobs {
+            groups.entry(marks).or_default().insert(id);
+        }
+        let mut groups = Vec::from_iter(groups);
+        groups.sort_by_key(|(_, jobs)| jobs.first().copied());
+        Self(groups)
+    }
+}
+
+impl JobGroups {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(crate) fn has_best(&self) -> bool {
+        self.0.iter().any(|(marks, _)| marks.best_of.is_some())
+    }
+
+    #[cfg(test)]
+    pub(crate) fn jobs(&self) -> BTreeSet<JobId> {
+        self.0.iter().flat_map(|(_, jobs)| jobs).copied().collect()
+    }
+
+    /// Returns a row for each group. Every column stays on a narrow terminal.
+    pub(crate) fn table(&self, style: Style) -> String {
+        let cell = |text: &str| if text.is_empty() { "–".into() } else { sanitize_line(text) };
+        let mut table = Table::new(style, &["jobs", "user", "best of", "readers", "tags"]);
+        for (marks, jobs) in &self.0 {
+            let row = [
+                shortened(&job_ranges(jobs), 40),
+                cell(&marks.user),
+                cell(marks.best_of.as_deref().unwrap_or_default()),
+                cell(&marks.readers.join(", ")),
+                cell(&marks.tags.join(", ")),
+            ];
+            table.row(row.map(Field::from));
+        }
+        table.text("")
+    }
+
+    fn json(&self) -> Value {
+        let group = |(marks, jobs): &(JobMarks, BTreeSet<JobId>)| {
+            let JobMarks { user, tags, readers, best_of } = marks;
+            json!({"jobs": jobs, "user": user, "tags": tags, "readers": readers, "best_of": best_of})
+        };
+        self.0.iter().map(group).collect()
+    }
+}
+
+/// Names what a removal takes, such as "the files of jobs 3-5".
+pub(crate) fn removed_part(jobs: &BTreeSet<JobId>, jobs_stay: bool) -> String {
+    let files = if jobs_stay { "the files of " } else { "" };
+    let noun = if jobs.len() == 1 { "job" } else { "jobs" };
+    format!("{files}{noun} {}", shortened(&job_ranges(jobs), 60))
+}
 
 /// Removed jobs, or jobs whose files were removed.
 pub(crate) struct Removed {
@@ -11,24 +86,25 @@ pub(crate) struct Removed {
     pub(crate) dry_run: bool,
     /// `true` if only the files were removed.
     pub(crate) jobs_stay: bool,
+    /// Owners and marks of the jobs of a dry run.
+    pub(crate) groups: Option<JobGroups>,
 }
 
 impl Show for Removed {
-    fn table(&self, _style: Style) -> String {
+    fn table(&self, style: Style) -> String {
         let Removal { jobs, bytes_freed } = &self.removal;
         if jobs.is_empty() {
             return "nothing to remove".into();
         }
-        let one = jobs.len() == 1;
-        let named = shortened(&job_ranges(jobs), 60);
-        let mut what = format!("{} {named}", if one { "job" } else { "jobs" });
-        if self.jobs_stay {
-            what = format!("the files of {what}");
-        }
+        let what = removed_part(jobs, self.jobs_stay);
         if self.dry_run {
-            return format!("would remove {what} and free {bytes_freed}; nothing was removed");
+            let groups = self.groups.iter().filter(|it| !it.is_empty());
+            let table: String = groups.map(|it| format!("\n\n{}", it.table(style))).collect();
+            return format!(
+                "would remove {what} and free {bytes_freed}; nothing was removed{table}"
+            );
         }
-        let stays = match (self.jobs_stay, one) {
+        let stays = match (self.jobs_stay, jobs.len() == 1) {
             (false, _) => "",
             (true, true) => "; the job and its log stay",
             (true, false) => "; the jobs and their logs stay",
@@ -38,7 +114,11 @@ impl Show for Removed {
 
     fn json(&self) -> Value {
         let Removal { jobs, bytes_freed } = &self.removal;
-        json!({"jobs": jobs, "bytes_freed": bytes_freed, "dry_run": self.dry_run})
+        let mut value = json!({"jobs": jobs, "bytes_freed": bytes_freed, "dry_run": self.dry_run});
+        if let Some(groups) = &self.groups {
+            value["groups"] = groups.json();
+        }
+        value
     }
 
     fn quiet(&self) -> String {
@@ -53,11 +133,13 @@ pub(super) const JSON_KEYS: &str = "\
 The commands that remove jobs or their files print one object.
 
 - `jobs`, `bytes_freed`: The jobs, and the disk space that this frees.
-- `dry_run`: True if nothing was really removed.";
+- `dry_run`: True if nothing was really removed.
+- `groups`: Only in a dry run, the jobs in groups. Each has its `jobs`, their owner as `user`, their
+    `tags` and `readers`, and as `best_of` the sweep whose best trial they are, or `null`.";
 
 #[cfg(test)]
 mod tests {
-    use fleetune_shared::{ByteSize, JobId};
+    use fleetune_shared::ByteSize;
 
     use super::*;
 
@@ -66,7 +148,8 @@ mod tests {
         let removal =
             Removal { jobs: [3, 4, 5, 8].map(JobId).into(), bytes_freed: ByteSize(3 << 30) };
         let formatted = |dry_run, jobs_stay| {
-            Removed { removal: removal.clone(), dry_run, jobs_stay }.table(Style::PLAIN)
+            Removed { removal: removal.clone(), dry_run, jobs_stay, groups: None }
+                .table(Style::PLAIN)
         };
         assert_eq!(formatted(false, false), "removed jobs 3-5 8, which frees 3.00 GiB");
         assert_eq!(
@@ -77,5 +160,22 @@ mod tests {
             formatted(true, false),
             "would remove jobs 3-5 8 and free 3.00 GiB; nothing was removed"
         );
+    }
+
+    #[test]
+    fn a_dry_run_names_owners_and_tags_once_for_equal_jobs() {
+        let plain = |user: &str| JobMarks { user: user.into(), ..JobMarks::default() };
+        let (tags, readers) = (vec!["prod".into()], vec!["ann".into()]);
+        let best = JobMarks { tags, readers, best_of: Some("lr".into()), ..plain("bob") };
+        let jobs = [(3, plain("bob")), (4, best), (5, plain("bob")), (6, plain("a\u{1b}"))];
+        let groups = JobGroups::from_iter(jobs.map(|(id, marks)| (JobId(id), marks)));
+        let removal = Removal { jobs: groups.jobs(), bytes_freed: ByteSize(3 << 30) };
+        let removed = Removed { removal, dry_run: true, jobs_stay: false, groups: Some(groups) };
+        let table = removed.table(Style::PLAIN);
+        let words = |line: &str| Vec::from_iter(line.split_whitespace()).join(" ");
+        let rows = Vec::from_iter(table.lines().skip(3).map(words));
+        assert_eq!(rows, ["3 5 bob – – –", "4 bob lr ann prod", r"6 a\u{1b} – – –"]);
+        let group = json!({"jobs": [4], "user": "bob", "tags": ["prod"], "readers": ["ann"], "best_of": "lr"});
+        assert_eq!(removed.json()["groups"][1], group);
     }
 }

@@ -36,6 +36,7 @@ mod recordings;
 mod released_clients;
 mod released_folders;
 mod released_jobs;
+mod removals;
 mod result_checks;
 mod secured_access;
 mod secured_fleet;

@@ -76,7 +76,10 @@ fn assert_describes(headings: &[&str], samples: &Value) {
 #[test]
 #[should_panic(expected = r#"the manual lacks ["more"], and the output lacks ["dry_run"]"#)]
 fn a_difference_in_either_direction_fails() {
-    assert_describes(&["Removals"], &json!({"jobs": [], "bytes_freed": 0, "more": 1}));
+    assert_describes(
+        &["Removals"],
+        &json!({"jobs": [], "bytes_freed": 0, "groups": [], "more": 1}),
+    );
 }
 
 #[test]
@@ -89,6 +92,7 @@ fn jobs() {
     lines[0].extras.quantization = Some("nf4".into());
     lines[0].extras.main_score = from_value(json!("acc")).unwrap();
     lines[0].extras.score_mark = Some("spoiled".into());
+    lines[0].extras.readers = vec!["ann".into()];
     lines[0].results.insert("acc".into(), 1.0);
     lines[0].extras.chosen_by = from_value(json!({"metric": "eval_acc", "value": 1.0})).unwrap();
     lines.push(JobLine::from(&rewards::job()));
@@ -308,7 +312,8 @@ fn users_and_their_limits() {
 
 #[test]
 fn removals_and_errors() {
-    let removed = Removed { removal: Removal::default(), dry_run: true, jobs_stay: false };
+    let groups = Some(crate::output::JobGroups::default());
+    let removed = Removed { removal: Removal::default(), dry_run: true, jobs_stay: false, groups };
     assert_describes(&["Removals"], &removed.json());
     let failure = Failure::new("refused", "no").detail(String::new(), "refused", json!([]));
     assert_describes(&["Errors"], &report(failure).json());

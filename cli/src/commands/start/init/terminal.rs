@@ -1,20 +1,16 @@
-//! Menus for open questions, and the rule that keeps scripts from waiting for them.
+//! Menus for open questions.
 
-use std::io::{self, IsTerminal};
-use std::os::fd::AsFd;
-use std::time::{Duration, Instant};
+use std::io;
+use std::time::Duration;
 
 use dialoguer::console::Term;
 use dialoguer::{MultiSelect, Select};
-use fleetune_system::internal::foreground_group;
-use nix::errno::Errno;
-use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::{SigSet, Signal};
-use nix::unistd::{Pid, setpgid};
 
 use super::question::{Flag, Question};
 use crate::Failure;
-use crate::output::{Mode, Output, sanitize_line, shortened};
+use crate::output::{Output, sanitize_line, shortened};
+use crate::terminal::{has_input, is_typed, joins_foreground};
 
 /// Time after which a terminal counts as unattended.
 const WAIT: Duration = Duration::from_secs(30);
@@ -31,12 +27,7 @@ pub(super) enum Terminal {
 
 impl Terminal {
     pub(super) fn of(output: &Output) -> Self {
-        let may_ask = output.mode == Mode::Table
-            && io::stdin().is_terminal()
-            && io::stdout().is_terminal()
-            && io::stderr().is_terminal()
-            && parent_leads_foreground();
-        if may_ask { Self::Untried } else { Self::Unattended }
+        if is_typed(output) { Self::Untried } else { Self::Unattended }
     }
 
     /// Asks the first question that offers a choice, and returns the flags of its answer, which can
@@ -61,18 +52,6 @@ impl Terminal {
     }
 }
 
-/// Returns whether the parent, which confines this process, leads the terminal's foreground process
-/// group. A typed command does; a command of a script or of `make` is only a member of that group.
-fn parent_leads_foreground() -> bool {
-    foreground_group() == Some(Pid::parent().as_raw())
-}
-
-/// Moves this confined process into its parent's group, since reading the terminal from any other
-/// group would stop it. Returns whether that succeeded.
-fn joins_foreground() -> bool {
-    setpgid(Pid::this(), Pid::parent()).is_ok()
-}
-
 /// Returns whether Enter is pressed in time. A menu has no time limit, and `ssh -t` or
 /// `docker run -t` in a script looks like a typed command.
 ///
@@ -88,19 +67,6 @@ fn waits_for_enter(output: &Output) -> bool {
         && rustix::io::ioctl_fionread(io::stdin()) == Ok(1)
         && nix::unistd::read(io::stdin(), &mut byte) == Ok(1)
         && byte == *b"\n"
-}
-
-/// Returns whether the terminal has a line, or its end, within some time.
-fn has_input(within: Duration) -> bool {
-    let (stdin, end) = (io::stdin(), Instant::now() + within);
-    loop {
-        let left = end.saturating_duration_since(Instant::now());
-        let mut watched = [PollFd::new(stdin.as_fd(), PollFlags::POLLIN)];
-        match poll(&mut watched, PollTimeout::try_from(left).unwrap_or(PollTimeout::ZERO)) {
-            Err(Errno::EINTR) => {}
-            ready => return ready.is_ok_and(|count| count > 0),
-        }
-    }
 }
 
 /// Returns the positions of the chosen candidates, or `None` after Esc.

@@ -6,11 +6,11 @@ use fleetune_shared::internal::{GroupKind, Importances, SweepAdjustment, SweepDe
 use fleetune_shared::{JobSelection, SweepChange, SweepPhase, SweepView};
 
 use crate::Failure;
-use crate::commands::remove::remove;
+use crate::commands::remove::{RemovalArgs, RemovalRequest};
 use crate::commands::training::group::Group;
 use crate::commands::training::group_logs::Members;
 use crate::commands::training::group_stop::has_ended;
-use crate::fleet::{show_sweeps, sweep_jobs};
+use crate::fleet::{TypedName, show_sweeps, sweep_jobs, sweep_name};
 use crate::output::{Output, quantity, sanitize_line};
 
 /// Makes one of the released changes of a sweep, and says what follows from that.
@@ -122,13 +122,16 @@ pub(crate) fn pause_note(name: &str, verb: &str) -> String {
 /// Removes all jobs of a sweep, which goes with the last of them. Refuses one that has not ended.
 pub(super) async fn remove_ended(
     client: &Client,
-    name: String,
-    dry_run: bool,
+    typed: &str,
+    args: RemovalArgs,
     output: &Output,
 ) -> Result<(), Failure> {
+    let name = sweep_name(client, typed).await?;
     if !has_ended(client, GroupKind::Sweep, &name).await? {
         return Err(Group::sweep(&name).not_ended());
     }
     let selection = JobSelection { sweep: Some(name), ..JobSelection::default() };
-    remove(client, &selection, false, dry_run, output).await
+    let names = vec![TypedName::Sweep(typed)];
+    let request = RemovalRequest { selection, names, is_single: false, jobs_stay: false, args };
+    Box::pin(request.run(client, output)).await
 }

@@ -34,6 +34,7 @@ use crate::Failure;
 use crate::commands::options::length::Length;
 use crate::commands::options::timeout::{Timeout, needs};
 use crate::commands::options::user::UserFilter;
+use crate::commands::remove::RemovalArgs;
 use crate::commands::submission::{StepLines, Submitter, TrainingArgs, fit_storage_to_fleet};
 use crate::compat::require_version;
 use crate::context::Context;
@@ -155,9 +156,8 @@ enum SweepAction {
     Remove {
         /// The sweep's name, or last
         name: String,
-        /// Show what would be removed and how much space it would free; remove nothing
-        #[arg(long)]
-        dry_run: bool,
+        #[command(flatten)]
+        args: RemovalArgs,
     },
     /// Add values or trials to a sweep, also after it has ended
     ///
@@ -332,13 +332,13 @@ impl SweepAction {
     async fn run(mut self, context: &Context) -> Result<(), Failure> {
         let (client, output) = (context.client()?, &context.output);
         match &mut self {
-            Self::List { .. } => {}
+            // A removal needs the name as it was typed.
+            Self::List { .. } | Self::Remove { .. } => {}
             Self::Best(best) => best.sweep = sweep_name(&client, &best.sweep).await?,
             Self::Show { name }
             | Self::Logs { name, .. }
             | Self::Wait { name, .. }
             | Self::Stop { name, .. }
-            | Self::Remove { name, .. }
             | Self::Pause { name }
             | Self::Resume { name }
             | Self::Cancel { name }
@@ -382,8 +382,8 @@ impl SweepAction {
                 });
                 return timeout.limit(&client, stopping).await;
             }
-            Self::Remove { name, dry_run } => {
-                return Box::pin(control::remove_ended(&client, name, dry_run, output)).await;
+            Self::Remove { name, args } => {
+                return Box::pin(control::remove_ended(&client, &name, args, output)).await;
             }
             Self::Plot(plot) => return Box::pin(plot.run(&client, output)).await,
             Self::Priority { name, priority } => {

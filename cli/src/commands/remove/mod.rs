@@ -1,21 +1,25 @@
 //! Removal of jobs, and the options of `fleetune job remove` and `fleetune adapters remove`.
 
+mod plan;
+mod request;
+
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use clap::Args;
 use fleetune_proto::Client;
-use fleetune_proto::client::Remarks;
 use fleetune_proto::internal::ReadsJobs;
+use fleetune_shared::JobSelection;
 use fleetune_shared::internal::GroupFilter;
 use fleetune_shared::view::JobPhase;
-use fleetune_shared::{JobSelection, job_ranges};
 use jiff::{Span, SpanRelativeTo, Timestamp};
 
 use crate::Failure;
 use crate::context::Context;
-use crate::fleet::{Selector, sweep_jobs};
-use crate::output::{Output, Removed, now_ms, own_clock_ms, sanitize_line};
+use crate::fleet::{Selector, TypedName, sweep_jobs};
+use crate::output::{Output, now_ms, own_clock_ms, sanitize_line};
+
+pub(crate) use request::{RemovalArgs, RemovalRequest};
 
 /// Ended jobs to remove. A job must match all given options.
 #[derive(Debug, Args)]
@@ -38,9 +42,8 @@ pub(crate) struct Remove {
     /// `job resume` cannot continue them afterwards.
     #[arg(long)]
     pruned: bool,
-    /// Show what would be removed and how much space it would free; remove nothing
-    #[arg(long)]
-    dry_run: bool,
+    #[command(flatten)]
+    args: RemovalArgs,
 }
 
 impl Remove {
@@ -55,7 +58,7 @@ impl Remove {
     }
 
     async fn run(self, context: &Context, jobs_stay: bool) -> Result<(), Failure> {
-        let (client, output, dry_run) = (context.client()?, &context.output, self.dry_run);
+        let (client, output) = (context.client()?, &context.output);
         let mut selection = self.selection(&client).await?;
         if let Some(time) = &self.ended_before {
             note_unfinished(&client, output).await?;
@@ -64,7 +67,11 @@ impl Remove {
             selection.ended_before_ms =
                 Some(cutoff(time, now_ms).map_err(|why| Failure::usage(&why))?);
         }
-        remove(&client, &selection, jobs_stay, dry_run, output).await
+        let jobs = self.jobs.iter().map(TypedName::Job);
+        let names = jobs.chain(self.sweep.as_deref().map(TypedName::Sweep)).collect();
+        let is_single = selection.jobs.len() == 1;
+        let request = RemovalRequest { selection, names, is_single, jobs_stay, args: self.args };
+        Box::pin(request.run(&client, output)).await
     }
 
     async fn selection(&self, client: &Client) -> Result<JobSelection, Failure> {
@@ -82,33 +89,6 @@ impl Remove {
         }
         Ok(JobSelection { jobs, sweep, phases, ..JobSelection::default() })
     }
-}
-
-/// Removes the selected jobs, or only their files if `jobs_stay`, and reports that. An empty
-/// selection matches every job.
-pub(super) async fn remove(
-    client: &Client,
-    selection: &JobSelection,
-    jobs_stay: bool,
-    dry_run: bool,
-    output: &Output,
-) -> Result<(), Failure> {
-    let request = async {
-        match jobs_stay {
-            true => client.remove_files(selection, dry_run).await,
-            false => client.remove_jobs(selection, dry_run).await,
-        }
-    };
-    let (removal, remarks) = Remarks::collect(Box::pin(request)).await;
-    let removal = removal?;
-    for remark in &remarks.warnings {
-        output.note(&sanitize_line(remark));
-    }
-    let skipped = job_ranges(selection.jobs.difference(&removal.jobs));
-    if !skipped.is_empty() {
-        output.note(&format!("skipped {skipped}: already removed, or not matched by the options"));
-    }
-    output.show(&Removed { removal, dry_run, jobs_stay })
 }
 
 /// Names the sweeps and pipelines whose results a selection by age leaves out.

@@ -1,0 +1,160 @@
+//! Decisions about the jobs that a removal would take: which stay, and which need a question.
+//! Nothing here asks or prints.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use fleetune_shared::internal::JobDetails;
+use fleetune_shared::{JobId, job_ranges};
+
+use crate::output::{JobGroups, JobMarks, sanitize_line};
+
+/// Jobs that a removal would take.
+#[derive(Default)]
+pub(super) struct Plan {
+    pub(super) jobs: Vec<JobDetails>,
+    /// Sweeps of the jobs, by name.
+    pub(super) sweeps: BTreeMap<String, Ranking>,
+}
+
+/// Order of a sweep's results.
+#[derive(Default)]
+pub(super) struct Ranking {
+    /// Job of each complete trial, or the jobs of each complete group of seeds, best first.
+    pub(super) places: Vec<Vec<JobId>>,
+    /// Jobs of the sweep that still have a result.
+    pub(super) stored: BTreeSet<JobId>,
+}
+
+impl Ranking {
+    /// Returns the jobs of the first `count` places that still have a result.
+    fn best_stored(&self, count: usize) -> BTreeSet<JobId> {
+        let has_result = |jobs: &&Vec<JobId>| jobs.iter().any(|id| self.stored.contains(id));
+        self.places.iter().filter(has_result).take(count).flatten().copied().collect()
+    }
+}
+
+impl Plan {
+    /// Takes the `count` best of each sweep out of the plan. Returns their jobs, and notes for the user.
+    pub(super) fn spare_best(&mut self, count: usize) -> (BTreeSet<JobId>, Vec<String>) {
+        let planned = BTreeSet::from_iter(self.jobs.iter().map(|job| job.id));
+        let (mut spared, mut notes) = (BTreeSet::new(), Vec::new());
+        for (name, ranking) in &self.sweeps {
+            let best = ranking.best_stored(count);
+            let (name, kept) = (sanitize_line(name), &best & &planned);
+            if best.is_empty() {
+                notes.push(format!(
+                    "sweep `{name}` has no ranked result, so --keep-best keeps none"
+                ));
+            } else if !kept.is_empty() {
+                notes.push(format!("the best of sweep `{name}` stay: {}", job_ranges(&kept)));
+            }
+            spared.extend(kept);
+        }
+        if self.sweeps.is_empty() && !planned.is_empty() {
+            notes.push("no selected job is a trial of a sweep, so --keep-best keeps none".into());
+        }
+        self.jobs.retain(|job| !spared.contains(&job.id));
+        (spared, notes)
+    }
+
+    /// Returns all jobs with their marks.
+    pub(super) fn groups(&self) -> JobGroups {
+        self.marked().map(|(job, marks)| (job.id, marks)).collect()
+    }
+
+    /// Returns the jobs whose stored result or checkpoint is a sweep's best, tagged or shared.
+    pub(super) fn valued(&self) -> JobGroups {
+        let is_valued = |(job, marks): &(&JobDetails, JobMarks)| {
+            (job.artifact.is_some() || job.checkpoint.is_some())
+                && (marks.best_of.is_some() || !marks.tags.is_empty() || !marks.readers.is_empty())
+        };
+        self.marked().filter(is_valued).map(|(job, marks)| (job.id, marks)).collect()
+    }
+
+    fn marked(&self) -> impl Iterator<Item = (&JobDetails, JobMarks)> {
+        let winners = self.sweeps.values().filter_map(|ranking| ranking.places.first());
+        let best = BTreeSet::from_iter(winners.flatten().copied());
+        self.jobs.iter().map(move |job| {
+            let marks = JobMarks {
+                user: job.user.clone(),
+                tags: job.annotation.tags.iter().cloned().collect(),
+                readers: job.extras.readers.clone(),
+                best_of: job.sweep.clone().filter(|_| best.contains(&job.id)),
+            };
+            (job, marks)
+        })
+    }
+}
+
+/// Returns the reasons to ask before a removal, as sentences; none if no question is needed.
+pub(super) fn doubts(valued: &JobGroups, ambiguous_names: &[String]) -> Vec<String> {
+    let ambiguous = |name: &String| format!("`{}` has several meanings", sanitize_line(name));
+    let mut doubts = Vec::from_iter(ambiguous_names.iter().map(ambiguous));
+    if !valued.is_empty() {
+        doubts.push("the removal takes results that are a sweep's best, tagged or shared:".into());
+    }
+    doubts
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::output::tests::views;
+
+    /// Returns the plan for the trials 1 to 4 of a sweep, of which job 3 is the best and job 1 the next.
+    fn plan() -> Plan {
+        let job = |id| {
+            let mut job = views::jobs().remove(2);
+            job.id = JobId(id);
+            job.sweep = Some("lr".into());
+            job
+        };
+        let places = [3, 1, 2, 4].map(|id| vec![JobId(id)]).into();
+        let ranking = Ranking { places, stored: (1..=4).map(JobId).collect() };
+        let sweeps = [("lr".into(), ranking)].into();
+        Plan { jobs: (1..=4).map(job).collect(), sweeps }
+    }
+
+    #[test]
+    fn best_tagged_and_shared_results_need_a_question() {
+        let mut plan = plan();
+        let valued = |plan: &Plan| job_ranges(&plan.valued().jobs());
+        assert_eq!(valued(&plan), "3");
+        plan.jobs[0].annotation.tags.insert("prod".into());
+        assert_eq!(valued(&plan), "1 3");
+        plan.jobs[3].extras.readers.push("ann".into());
+        assert_eq!(valued(&plan), "1 3-4");
+        // A job without stored weights loses no result.
+        plan.jobs[0].artifact = None;
+        plan.jobs[0].checkpoint = None;
+        assert_eq!(valued(&plan), "3-4");
+        assert_eq!(job_ranges(&plan.groups().jobs()), "1-4");
+        assert_eq!(doubts(&plan.valued(), &[]).len(), 1);
+    }
+
+    #[test]
+    fn spared_trials_need_no_question_but_an_ambiguous_name_does() {
+        let mut plan = plan();
+        let (spared, notes) = plan.spare_best(2);
+        assert_eq!(job_ranges(&spared), "1 3");
+        assert_eq!(notes, ["the best of sweep `lr` stay: 1 3"]);
+        assert_eq!(doubts(&plan.valued(), &[]), [""; 0]);
+        assert_eq!(doubts(&plan.valued(), &["lr".into()]), ["`lr` has several meanings"]);
+    }
+
+    #[test]
+    fn a_group_of_seeds_stays_whole_and_a_removed_result_takes_no_place() {
+        let places = [[5, 6], [1, 2], [3, 4]].map(|ids| ids.map(JobId).into()).into();
+        let ranking = Ranking { places, stored: (2..=4).map(JobId).collect() };
+        assert_eq!(job_ranges(&ranking.best_stored(1)), "1-2");
+    }
+
+    #[test]
+    fn a_removal_that_spares_nothing_says_why() {
+        let mut unranked = Plan { sweeps: [("lr".into(), Ranking::default())].into(), ..plan() };
+        let (spared, notes) = unranked.spare_best(1);
+        assert!(spared.is_empty() && notes[0].contains("`lr` has no ranked result"), "{notes:?}");
+        let (_, notes) = Plan { sweeps: BTreeMap::new(), ..plan() }.spare_best(1);
+        assert!(notes[0].contains("no selected job is a trial"), "{notes:?}");
+    }
+}
