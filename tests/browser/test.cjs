@@ -291,6 +291,13 @@ async function main() {
   await page.evaluate(() => { Object.assign(samples.answers[0], { completion: "<img src=x>\u202e\x1b\n", rewards: { "<img>": 1 } }); drawSamples(); });
   check("sample answers stay text", await page.$("#samples img") === null && await text(page, "#samples td .said") === "<img src=x>\\u{202e}\\u{1b}\n");
 
+  // The filters of the results stay in the address.
+  await page.goto(`${base}/results`);
+  await page.waitForSelector("#list [data-id]");
+  await page.select("#kind", "rows");
+  await page.waitForSelector("#list .empty");
+  check("results are filtered by kind", page.url().endsWith("?kind=rows") && await text(page, "#count") === "0 results", page.url());
+
   // Two results and their base answer a question side by side.
   expected = "503";
   await page.goto(`${base}/results`);

@@ -99,28 +99,6 @@ pub(super) async fn fleet(visit: Visit) -> JsonReply {
     Ok(Json(fleet))
 }
 
-/// Returns the adapters and models of the visitor's jobs, and what their recipes call their inputs.
-pub(super) async fn results(visit: Visit) -> JsonReply {
-    let user =
-        if visit.caller.is_admin() { None } else { visit.caller.user().map(ToString::to_string) };
-    let filter = JobFilter { results: true, user, ..JobFilter::default() };
-    let mut found = visit.read(move |views| {
-        let page = views.page(&filter);
-        let names = |job: &JobLine| match &job.model_name {
-            Some(model) => json!({"model": model, "data": job.data_names}),
-            None => Value::Null,
-        };
-        let names: BTreeMap<String, Value> =
-            page.jobs.iter().map(|job| (job.id.to_string(), names(job))).collect();
-        let parents = page.jobs.iter().flat_map(|job| &job.lineage).flat_map(|it| &it.parents);
-        let readable: Vec<_> = parents.filter(|parent| views.can_read(**parent)).collect();
-        json!({"jobs": page.jobs, "total": page.total, "names": names, "readable_parents": readable})
-    })
-    .await?;
-    found["visitor"] = visitor(&visit.caller);
-    Ok(Json(found))
-}
-
 /// Returns at most [`POINTS_MAX`] steps. Evaluations are kept. Losses and the metrics of answers
 /// are the mean of the steps between two points. Released programs read them; the page draws [`curves`].
 pub(super) fn downsample(steps: &[StepMetrics]) -> Vec<Value> {

@@ -22,6 +22,7 @@ pub(crate) mod job_list;
 mod metrics;
 mod new_job;
 mod pages;
+mod results;
 mod sign_in;
 mod thumbnails;
 
@@ -131,7 +132,7 @@ pub(crate) fn router(coordinator: Arc<Coordinator>) -> Router {
         .route("/api/sweeps", get(api::sweeps))
         .route("/api/sweeps/{name}", get(api::sweep).post(api::change_sweep))
         .route("/api/sweeps/{name}/stop", post(control::stop_sweep))
-        .route("/api/results", get(api::results))
+        .route("/api/results", get(results::results))
         .route("/api/answers", post(api::ask))
         .route("/events/fleet", get(events::fleet))
         .route("/events/jobs/{id}", get(events::job))

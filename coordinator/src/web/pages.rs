@@ -26,8 +26,8 @@ const PAGES: [(&str, &str, &str); 11] = [
 ];
 
 /// Scripts of pages that import other files. Like all scripts, they see the names of `common.js`.
-const MODULES: [&str; 6] =
-    ["compare.js", "fleet.js", "machine.js", "sweeps.js", "sweep.js", "pipelines.js"];
+const MODULES: [&str; 7] =
+    ["compare.js", "fleet.js", "machine.js", "sweeps.js", "sweep.js", "pipelines.js", "results.js"];
 
 macro_rules! assets {
     ($($name:literal),+) => {

@@ -2,6 +2,7 @@
 
 mod loops;
 mod python_rewards;
+mod sharing;
 
 use std::fs;
 use std::path::PathBuf;

@@ -4,24 +4,21 @@ use std::path::Path;
 
 use clap::{Args, Subcommand};
 use fleetune_proto::Client;
-use fleetune_proto::internal::ReadsJobs;
 use fleetune_shared::peft::{Lint, Reader};
 use fleetune_shared::recipe::TargetModules;
-use fleetune_shared::view::{JobFilter, JobPhase};
 use fleetune_shared::{AdapterConfig, ArtifactKind, ByteSize, JobRef};
 
 use super::card::Card;
 use super::combine::Combine;
+use super::list::List;
 use super::publish::Publish;
 use super::pull::Pull;
 use crate::Failure;
-use crate::commands::options::length::Length;
-use crate::commands::options::user::UserFilter;
 use crate::commands::remove::Remove;
 use crate::context::Context;
-use crate::fleet::{Selector, matching_jobs};
+use crate::fleet::Selector;
 use crate::model_card::card_of_job;
-use crate::output::{AdapterCard, AdapterList, Output, PrunedList, names_vision, sanitize_line};
+use crate::output::{AdapterCard, Output, names_vision, sanitize_line};
 use crate::recipe::{fetch_adapter, result_in};
 
 /// List, download, inspect, combine and remove adapters.
@@ -33,18 +30,7 @@ pub(crate) struct Adapters {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// List the results of jobs that succeeded, newest first
-    ///
-    /// The result of a `generate` job is listed as `rows`, and `adapters remove` removes it.
-    List {
-        #[command(flatten)]
-        length: Length,
-        #[command(flatten)]
-        user: UserFilter,
-        /// List the checkpoints that pruned trials hold instead
-        #[arg(long)]
-        pruned: bool,
-    },
+    List(List),
     Pull(Pull),
     /// Show an adapter's rank, modules, size, prompt and origin, and its compatibility with PEFT,
     /// vLLM and llama.cpp
@@ -71,32 +57,8 @@ const CONFIG: &str = "adapter_config.json";
 
 impl Adapters {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Failure> {
-        let list =
-            Action::List { length: Length::default(), user: UserFilter::default(), pruned: false };
-        match self.what.unwrap_or(list) {
-            Action::List { length, user, pruned: true } => {
-                Box::pin(list_pruned(context, length, &user)).await
-            }
-            Action::List { length, user, pruned: false } => {
-                let client = context.client()?;
-                let stored = JobFilter {
-                    limit: length.limit(context.output.mode),
-                    user: user.name(&client).await?,
-                    results: true,
-                    ..JobFilter::default()
-                };
-                let is_filtered = stored.user.is_some();
-                let page = Box::pin(matching_jobs(&client, stored)).await?;
-                context
-                    .output
-                    .show_list(&AdapterList(&page.jobs), is_filtered && page.total == 0)?;
-                let more = page.total.saturating_sub(page.jobs.len() as u64);
-                if more > 0 {
-                    let how = "`fleetune adapters list --limit N` lists more, `--all` all";
-                    context.output.note(&format!("{more} more; {how}"));
-                }
-                Ok(())
-            }
+        match self.what.unwrap_or_else(|| Action::List(List::default())) {
+            Action::List(list) => Box::pin(list.run(context)).await,
             Action::Pull(pull) => pull.run(context).await,
             Action::Card(card) => card.run(context).await,
             Action::Publish(publish) => Box::pin(publish.run(context)).await,
@@ -115,24 +77,6 @@ impl Adapters {
             }
         }
     }
-}
-
-/// Lists the stored checkpoints of the newest pruned trials that the user may read.
-async fn list_pruned(context: &Context, length: Length, user: &UserFilter) -> Result<(), Failure> {
-    let (client, output) = (context.client()?, &context.output);
-    let limit = length.limit(output.mode);
-    let user = user.name(&client).await?;
-    let is_filtered = user.is_some();
-    let filter = JobFilter { phases: vec![JobPhase::Pruned], limit, user, ..JobFilter::default() };
-    let page = matching_jobs(&client, filter).await?;
-    let ids: Vec<_> = page.jobs.iter().map(|job| job.id).collect();
-    let list = PrunedList(client.views().readable_jobs(&ids).await?);
-    output.show_list(&list, is_filtered && page.total == 0)?;
-    let more = page.total.saturating_sub(ids.len() as u64);
-    if more > 0 {
-        output.note(&format!("{more} older pruned trials may hold more; `--all` lists them"));
-    }
-    Ok(())
 }
 
 fn parse(place: &str, text: &str) -> Result<AdapterConfig, Failure> {

@@ -11,6 +11,7 @@ mod judges;
 mod limits;
 mod new_job;
 mod nginx;
+mod results;
 mod routes;
 mod visibility;
 

@@ -1,8 +1,9 @@
 //! `fleetune job share`.
 
 use clap::Args;
-use fleetune_shared::UserName;
+use fleetune_proto::client::Remarks;
 use fleetune_shared::internal::ReleasedView;
+use fleetune_shared::{Notice, UserName};
 
 use super::change::change_each;
 use super::selection::JobArgs;
@@ -12,13 +13,15 @@ use crate::fleet::{Selected, Selector};
 use crate::output::JobList;
 
 /// Let another user read a job with its log and files
+///
+/// `job show` names the readers of a job.
 #[derive(Debug, Args)]
 pub(crate) struct Share {
     #[command(flatten)]
     jobs: JobArgs,
     /// The other user
     ///
-    /// The name is not checked, so the share also holds for a user who gets that name later.
+    /// An unknown name gets a warning. The share then holds for a user who gets that name later.
     #[arg(long, value_name = "USER")]
     with: UserName,
     /// End the user's access
@@ -38,7 +41,12 @@ impl Share {
         let change = async |id| {
             client.share(id, &self.with, self.undo).await.map(ReleasedView::with_derived_extras)
         };
-        let shared = change_each(&self.jobs, &ids, &context.output, change).await?;
+        let sharing = Box::pin(change_each(&self.jobs, &ids, &context.output, change));
+        let (shared, remarks) = Remarks::collect(sharing).await;
+        for warning in &remarks.warnings {
+            context.output.notice(&Notice::warning(warning.as_str()));
+        }
+        let shared = shared?;
         if !client.is_identified() {
             context.output.note("this coordinator has no logins: all users can read all jobs");
         }

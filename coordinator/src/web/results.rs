@@ -1,0 +1,109 @@
+//! List of the results that a visitor may read.
+
+use std::collections::BTreeMap;
+
+use axum::Json;
+use axum::extract::Query;
+use fleetune_shared::internal::{JobLine, LinePage, ResultFilter, ResultKind};
+use fleetune_shared::view::JobFilter;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::api::visitor;
+use super::job_list::FOUND_MAX;
+use super::{JsonReply, Visit};
+use crate::error::Error;
+use crate::requests::Views;
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(super) struct ResultsQuery {
+    /// Whether the list has the results that other users have shared with the visitor.
+    shared: bool,
+    /// Tags, separated by commas.
+    tag: String,
+    /// Kinds, separated by commas.
+    kind: String,
+    /// Most days since the end of a job.
+    days: Option<u32>,
+    limit: Option<u32>,
+    offset: usize,
+}
+
+const DAY_MS: u64 = 86_400_000;
+
+fn words(list: &str) -> impl Iterator<Item = &str> {
+    list.split(',').filter(|word| !word.is_empty())
+}
+
+impl ResultsQuery {
+    fn wanted(&self, now_ms: u64) -> Result<ResultFilter, Error> {
+        let kind = |word: &str| {
+            let invalid = |why| Error::Invalid(format!("`kind` has `{word:.40}`, {why}"));
+            word.parse::<ResultKind>().map_err(invalid)
+        };
+        Ok(ResultFilter {
+            kinds: words(&self.kind).map(kind).collect::<Result<_, _>>()?,
+            since_ms: self.days.map(|days| now_ms.saturating_sub(u64::from(days) * DAY_MS)),
+            before_ms: None,
+        })
+    }
+}
+
+/// Returns the results on the page of a query, and the number of those on all pages.
+fn page(views: &Views<'_>, query: &ResultsQuery, wanted: &ResultFilter) -> (Vec<JobLine>, u64) {
+    let caller = views.caller;
+    let is_own_only = !caller.is_admin() && !query.shared;
+    let mut filter = JobFilter {
+        results: true,
+        user: caller.user().filter(|_| is_own_only).map(ToString::to_string),
+        tags: words(&query.tag).map(Into::into).collect(),
+        ..JobFilter::default()
+    };
+    let keeps_all = wanted.is_empty() && (is_own_only || caller.is_admin());
+    let limit = query.limit.unwrap_or(FOUND_MAX).min(FOUND_MAX) as usize;
+    let (mut shown, mut found) = (Vec::new(), 0);
+    loop {
+        let LinePage { jobs, total, next } = views.page(&filter);
+        // The line of a job that the visitor may not read has no result, and so never passes.
+        for job in jobs.into_iter().filter(|job| wanted.passes(job)) {
+            if found >= query.offset && shown.len() < limit {
+                shown.push(job);
+            }
+            found += 1;
+        }
+        if keeps_all && shown.len() == limit {
+            return (shown, total);
+        }
+        if next.is_none() {
+            return (shown, found as u64);
+        }
+        filter.after = next;
+    }
+}
+
+/// Returns results, and what their recipes call their inputs.
+pub(super) async fn results(visit: Visit, Query(query): Query<ResultsQuery>) -> JsonReply {
+    let read = move |views: &Views<'_>| -> Result<Value, Error> {
+        let now_ms = views.coordinator.clock.now_ms();
+        let (jobs, total) = page(views, &query, &query.wanted(now_ms)?);
+        let names = |job: &JobLine| match &job.model_name {
+            Some(model) => json!({"model": model, "data": job.data_names}),
+            None => Value::Null,
+        };
+        let names = BTreeMap::from_iter(jobs.iter().map(|job| (job.id.to_string(), names(job))));
+        let parents = jobs.iter().flat_map(|job| &job.lineage).flat_map(|it| &it.parents);
+        let readable = Vec::from_iter(parents.filter(|parent| views.can_read(**parent)));
+        let line = |job: &JobLine| {
+            let mut line = json!(job);
+            line["result_kind"] = ResultKind::of(job).map(ResultKind::as_str).into();
+            line
+        };
+        Ok(json!({
+            "jobs": Vec::from_iter(jobs.iter().map(line)), "total": total, "names": names,
+            "readable_parents": readable, "tags": views.tags(),
+            "visitor": visitor(views.caller), "now_ms": now_ms,
+        }))
+    };
+    Ok(Json(visit.read(read).await??))
+}

@@ -1,0 +1,77 @@
+//! Lists of results have what is shared with the visitor, and a job names its readers.
+
+use fleetune_proto::client::Remarks;
+use fleetune_proto::internal::ReadsJobs;
+use fleetune_proto::v1::{self, report::Change};
+use fleetune_shared::{ArtifactKind, JobId, Role, TrainSummary};
+
+use super::new_job::send;
+use super::{KEY, Sender};
+use crate::agent::{FakeAgent, offer, started};
+use crate::rig::{GIB, Rig, artifact, spec, submit};
+
+#[tokio::test]
+async fn the_list_of_results_has_shared_ones_on_request() {
+    let rig = Rig::start_secured().await;
+    let ann = Sender::user(&rig, "ann", Role::Submitter).await;
+    let bob = Sender::user(&rig, "bob", Role::Submitter).await;
+    let admin = Sender::user(&rig, "root", Role::Admin).await;
+    let desk = Sender::agent(&rig, "desk", KEY).await;
+    let mut agent =
+        FakeAgent::join_by(&desk.client, "desk", (KEY, 0), offer(GIB), &[]).await.unwrap();
+    for (job, user) in [(1, &ann), (2, &bob), (3, &bob)] {
+        let spec = spec(&user.client, rig.folder.path(), "job").await;
+        submit(&user.client, &job.to_string(), spec).await.unwrap();
+        agent.started().await;
+        agent.report(job, 1, started(30)).await;
+        let result = artifact(&desk.client, rig.folder.path(), ArtifactKind::Adapter, 30).await;
+        let summary = Some(TrainSummary::default().into());
+        let finished = v1::Finished { artifact: Some(result.into()), summary };
+        agent.report(job, 1, Change::Finished(finished)).await;
+        send(user, &format!("POST /api/jobs/{job}/annotation"), r#"{"add": ["x"]}"#).await;
+    }
+    send(&bob, "POST /api/jobs/2/annotation", r#"{"add": ["prod"]}"#).await;
+    bob.client.share(JobId(2), &"ann".parse().unwrap(), false).await.unwrap();
+
+    let list = async |user, query| send(user, &format!("GET /api/results?{query}"), "").await;
+    for (user, query, ids, total) in [
+        (&ann, "", "1", 1),
+        (&ann, "shared=true", "21", 2),
+        (&ann, "shared=true&tag=x", "21", 2),
+        (&ann, "shared=true&tag=x,prod", "2", 1),
+        (&ann, "shared=true&limit=1", "2", 2),
+        (&ann, "shared=true&offset=1", "1", 2),
+        (&ann, "shared=true&kind=adapter,rows&days=1", "21", 2),
+        (&ann, "shared=true&kind=report", "", 0),
+        (&ann, "shared=true&days=0", "", 0),
+        (&admin, "", "321", 3),
+        (&admin, "limit=1&offset=1", "2", 3),
+    ] {
+        let page = list(user, query).await;
+        let jobs = page["jobs"].as_array().unwrap();
+        let found: String = jobs.iter().map(|job| job["id"].to_string()).collect();
+        assert_eq!((found.as_str(), page["total"].as_u64()), (ids, Some(total)), "{query}");
+        assert!(jobs.iter().all(|job| job["result_kind"] == "adapter"), "{page}");
+    }
+    assert!(list(&ann, "kind=lora").await["error"].to_string().contains("expected one of adapter"));
+}
+
+#[tokio::test]
+async fn a_share_warns_of_an_unknown_user_and_only_readers_see_the_readers() {
+    let rig = Rig::start_secured().await;
+    let ann = Sender::user(&rig, "ann", Role::Submitter).await.client;
+    let bob = Sender::user(&rig, "bob", Role::Submitter).await.client;
+    let vic = Sender::user(&rig, "vic", Role::Viewer).await.client;
+    submit(&bob, "job", spec(&bob, rig.folder.path(), "job").await).await.unwrap();
+    for (user, undo, warns) in [("ann", false, false), ("anne", false, true), ("eve", true, false)]
+    {
+        let name = user.parse().unwrap();
+        let (shared, remarks) = Remarks::collect(bob.share(JobId(1), &name, undo)).await;
+        shared.unwrap();
+        let warned = remarks.warnings.iter().any(|it| it.contains(&format!("no user `{user}`")));
+        assert_eq!(warned, warns, "{user}: {remarks:?}");
+    }
+    assert_eq!(ann.views().job(JobId(1)).await.unwrap().extras.readers, ["ann", "anne"]);
+    let listed = vic.views().jobs(Default::default()).await.unwrap().jobs;
+    assert_eq!(listed[0].extras.readers, [""; 0]);
+}

@@ -1,0 +1,128 @@
+//! Kinds of results, and the filter of their lists on the command line and in the web UI.
+
+use std::str::FromStr;
+
+use crate::ArtifactKind;
+use crate::open_view::JobLine;
+
+/// Kind of a job's result, as lists name it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ResultKind {
+    /// Adapter for a base model.
+    Adapter,
+    /// Whole model.
+    Model,
+    /// Scores of an evaluation.
+    Report,
+    /// Generated rows.
+    Rows,
+}
+
+impl ResultKind {
+    const ALL: [Self; 4] = [Self::Adapter, Self::Model, Self::Report, Self::Rows];
+
+    /// Returns the kind of a listed job's result; `None` if the line has no result.
+    #[must_use]
+    pub fn of(job: &JobLine) -> Option<Self> {
+        match job.artifact.as_ref()?.kind {
+            _ if job.kind().makes_rows() => Some(Self::Rows),
+            ArtifactKind::Adapter => Some(Self::Adapter),
+            ArtifactKind::Model => Some(Self::Model),
+            ArtifactKind::Report => Some(Self::Report),
+            ArtifactKind::Checkpoint => None,
+        }
+    }
+
+    /// Returns the word in lists and filters.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Adapter => "adapter",
+            Self::Model => "model",
+            Self::Report => "report",
+            Self::Rows => "rows",
+        }
+    }
+}
+
+impl FromStr for ResultKind {
+    type Err = String;
+
+    fn from_str(word: &str) -> Result<Self, String> {
+        let found = Self::ALL.into_iter().find(|kind| kind.as_str() == word);
+        found.ok_or_else(|| format!("expected one of {}", Self::ALL.map(Self::as_str).join(", ")))
+    }
+}
+
+/// Conditions on results that a `JobFilter` lacks. The default accepts all results.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ResultFilter {
+    /// Accepted kinds; all kinds if the list is empty.
+    pub kinds: Vec<ResultKind>,
+    /// Earliest end of the job.
+    pub since_ms: Option<u64>,
+    /// Time before which the job has ended.
+    pub before_ms: Option<u64>,
+}
+
+impl ResultFilter {
+    /// Returns whether the filter has no condition.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// Returns whether a listed job has a result that meets all conditions.
+    #[must_use]
+    pub fn passes(&self, job: &JobLine) -> bool {
+        ResultKind::of(job).is_some_and(|it| self.kinds.is_empty() || self.kinds.contains(&it))
+            && self.since_ms.is_none_or(|since| job.ended_ms.is_some_and(|end| end >= since))
+            && self.before_ms.is_none_or(|before| job.ended_ms.is_some_and(|end| end < before))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::Artifact;
+
+    fn line(job_kind: &str, kind: Option<ArtifactKind>) -> JobLine {
+        let job = json!({"id": 1, "name": "", "kind": job_kind, "priority": 0, "sweep_keys": {},
+            "phase": "succeeded", "attempt": 1, "vram_bytes_needed": 0, "submitted_ms": 0,
+            "ended_ms": 50});
+        let mut job: JobLine = serde_json::from_value(job).unwrap();
+        job.artifact = kind.map(|kind| Artifact { kind, step: 1, files: Vec::new() });
+        job
+    }
+
+    #[test]
+    fn results_are_filtered_by_kind() {
+        let jobs = [
+            line("train", Some(ArtifactKind::Adapter)),
+            line("eval", Some(ArtifactKind::Report)),
+            line("generate", Some(ArtifactKind::Report)),
+            line("train", None),
+        ];
+        let passing = |words: &[&str]| {
+            let kinds = words.iter().map(|word| word.parse().unwrap()).collect();
+            let filter = ResultFilter { kinds, ..ResultFilter::default() };
+            jobs.each_ref().map(|job| filter.passes(job))
+        };
+        assert_eq!(passing(&[]), [true, true, true, false]);
+        assert_eq!(passing(&["report"]), [false, true, false, false]);
+        assert_eq!(passing(&["adapter", "rows"]), [true, false, true, false]);
+        assert!("lora".parse::<ResultKind>().unwrap_err().contains("adapter, model, report, rows"));
+    }
+
+    #[test]
+    fn a_result_is_either_before_or_since_a_time() {
+        let job = line("train", Some(ArtifactKind::Adapter));
+        let passes = |since_ms, before_ms| {
+            ResultFilter { kinds: Vec::new(), since_ms, before_ms }.passes(&job)
+        };
+        assert_eq!([passes(Some(50), None), passes(None, Some(50))], [true, false]);
+        assert_eq!([passes(Some(51), None), passes(None, Some(51))], [false, true]);
+    }
+}
