@@ -9,6 +9,7 @@ mod adapter_notes;
 mod args;
 mod copy;
 mod ending;
+mod inherited_tags;
 mod loop_job;
 mod report;
 mod storage;
@@ -16,6 +17,7 @@ mod submitter;
 
 pub(crate) use args::{SendArgs, TrainingArgs, WAITING};
 pub(crate) use ending::{count_ended, require_all_succeeded, until_ended};
+pub(crate) use inherited_tags::note_inherited_tags;
 pub(crate) use loop_job::{check_loop_changes, submit_loop};
 pub(crate) use report::{Plans, StepLines, require_success};
 pub(crate) use storage::{fit_storage_to_fleet, needed_storage};

@@ -11,7 +11,7 @@ use fleetune_shared::{DataFiles, Input, InputSlot, Submission};
 use serde_json::json;
 
 use crate::Failure;
-use crate::commands::submission::{Submitter, TrainingArgs};
+use crate::commands::submission::{Submitter, TrainingArgs, note_inherited_tags};
 use crate::context::Context;
 use crate::fleet::best_job;
 use crate::output::{JobRecipe, Output, sanitize_line};
@@ -99,6 +99,7 @@ impl Best {
         job.sweep_keys.clear();
         let mut submitter = Submitter::new(&self.args.send, output);
         submitter.inherited.push(job.annotation.for_clone());
+        note_inherited_tags(&job, "`fleetune job tag JOB --remove TAG` takes one off", output);
         let (spec, _) = submitter.derived(context, &job, &file, &changes, &self.args).await?;
         submitter.finish(&client, Submission::Jobs(vec![spec])).await
     }

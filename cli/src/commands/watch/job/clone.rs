@@ -7,7 +7,7 @@ use fleetune_shared::internal::{HasKeys, JobDetails, RecipeKeys};
 use serde_json::{Value, json};
 
 use crate::Failure;
-use crate::commands::submission::{Plans, Submitter, TrainingArgs};
+use crate::commands::submission::{Plans, Submitter, TrainingArgs, note_inherited_tags};
 use crate::context::Context;
 use crate::fleet::Selector;
 use crate::output::{JobRecipe, Output, Show, Style, sanitize_line};
@@ -36,6 +36,11 @@ pub(crate) struct CloneJob {
     set: SetArgs,
     #[command(flatten)]
     args: TrainingArgs,
+    /// Inherit no tags from the job
+    ///
+    /// Without this flag, the clone has the job's tags, and a note names them if --set changes the recipe.
+    #[arg(long, conflicts_with = "print")]
+    no_tags: bool,
     /// Print the recipe as YAML; send nothing
     ///
     /// A reference that can move, such as `job:last` or a stage, is replaced by the number of the
@@ -59,7 +64,12 @@ impl CloneJob {
         }
         let mut submitter = Submitter::new(&self.args.send, output);
         let (spec, run) = submitter.derived(context, &job, &earlier, &changes, &self.args).await?;
-        submitter.inherited.push(job.annotation.for_clone());
+        if !self.no_tags {
+            submitter.inherited.push(job.annotation.for_clone());
+            if !changes.is_empty() {
+                note_inherited_tags(&job, "--no-tags leaves them out", output);
+            }
+        }
         let submission = Submission::Jobs(vec![spec]);
         if !self.args.send.dry_run {
             return submitter.finish(&client, submission).await;
