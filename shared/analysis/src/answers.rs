@@ -284,7 +284,8 @@ impl Answers {
         columns.extend(of_rewards.into_scored().map(as_metric));
         // The last is for macro F1.
         let estimates = vec![OnceLock::new(); columns.len() + analysis.scores.len() + 1];
-        let classifier = analysis.labels.as_ref().zip(analysis.metric.map(Metric::name));
+        let accuracy = analysis.metric.map(|it| (it.name(), analysis.scores[&it].rows));
+        let classifier = analysis.labels.as_ref().zip(accuracy);
         let baselines =
             baselines.finish(classifier, [Metric::Acc, Metric::AccNorm].map(Metric::name));
         let surest = surest(probabilities);

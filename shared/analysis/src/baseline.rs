@@ -54,10 +54,10 @@ impl Baselines {
     }
 
     /// Returns the baselines by the name of their score. `classifier` has the classes with the name
-    /// of their accuracy, and `of_choices` has the names of the scores of choices.
+    /// of their accuracy and its number of rows, and `of_choices` has the names of the scores of choices.
     pub(crate) fn finish(
         self,
-        classifier: Option<(&Labels, &str)>,
+        classifier: Option<(&Labels, (&str, usize))>,
         of_choices: [&str; 2],
     ) -> BTreeMap<String, Vec<Baseline>> {
         let mut all = BTreeMap::<String, Vec<Baseline>>::new();
@@ -69,10 +69,12 @@ impl Baselines {
                 column.value().into_iter().for_each(|value| add(&column.name, name, value));
             }
         }
-        if let Some((labels, accuracy)) = classifier {
+        if let Some((labels, (accuracy, rows))) = classifier {
             let supports = labels.classes.iter().map(|it| it.support);
+            // The accuracy also counts the rows without a class, and macro F1 does not.
+            let right = supports.clone().max().unwrap_or_default();
+            add(accuracy, COMMONEST_ANSWER, right as f64 / rows as f64);
             let share = largest_share(supports).unwrap_or_default();
-            add(accuracy, COMMONEST_ANSWER, share);
             // That class has the precision `share` and the recall 1. All others have an F1 of 0.
             let f1 = 2.0 * share / (1.0 + share);
             add(MACRO_F1, COMMONEST_ANSWER, f1 / labels.classes.len() as f64);

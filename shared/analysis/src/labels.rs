@@ -107,6 +107,8 @@ pub(crate) struct Texts {
     /// The same for rows whose label exceeds the token limit.
     long_rows: usize,
     long_labels: BTreeMap<TextId, String>,
+    /// Number of rows that exceed the token limit and can be no label.
+    stray_rows: usize,
     wrong: BTreeMap<TextId, String>,
 }
 
@@ -115,6 +117,7 @@ impl Texts {
     /// limit belongs to no class, and leaves the other rows their labels.
     pub(crate) fn expect(&mut self, text: Option<&str>, is_long: bool) {
         if is_long && !text.is_some_and(Classes::can_have) {
+            self.stray_rows += 1;
             return;
         }
         let (rows, labels) = if is_long {
@@ -138,6 +141,7 @@ impl Texts {
     }
 
     /// Returns the classes, if the rows expect labels. Long lines are stray texts too if they would make too many.
+    /// Most rows must have a class, or macro F1 would stand for a small part of the file.
     fn classes(&self) -> Option<BTreeMap<TextId, &String>> {
         let fitting = || self.labels.iter().map(|(id, text)| (*id, text));
         let long = self.long_labels.iter().map(|(id, text)| (*id, text));
@@ -145,7 +149,9 @@ impl Texts {
             (BTreeMap::from_iter(long.chain(fitting())), self.rows + self.long_rows),
             (BTreeMap::from_iter(fitting()), self.rows),
         ];
-        let found = candidates.into_iter().find(|(it, rows)| Classes::are_few(it.len(), *rows));
+        let all = self.rows + self.long_rows + self.stray_rows;
+        let are_classes = |count, rows| Classes::are_few(count, rows) && 2 * rows > all;
+        let found = candidates.into_iter().find(|(it, rows)| are_classes(it.len(), *rows));
         found.filter(|_| !self.has_free_text).map(|(classes, _)| classes)
     }
 
@@ -214,4 +220,17 @@ fn commonest<K>(counts: BTreeMap<K, usize>) -> impl Iterator<Item = (K, usize)> 
     let mut counts = Vec::from_iter(counts);
     counts.sort_by_key(|(_, count)| Reverse(*count));
     counts.into_iter().take(COMMONEST)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_few_labels_among_many_long_answers_make_no_classifier() {
+        let labels = ["yes", "no", "yes", "no"].map(|text| (text, false));
+        let with_essays = |count| labels.into_iter().chain(vec![("A long\nessay", true); count]);
+        assert!(are_labels_beside_long(with_essays(3)));
+        assert!(!are_labels_beside_long(with_essays(4)));
+    }
 }

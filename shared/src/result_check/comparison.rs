@@ -76,7 +76,7 @@ pub(super) struct Comparison {
     pub(super) baseline: Baseline,
     /// Whether it is a share, and above the baseline's. It can then still be too low for a good result.
     pub(super) is_ahead: bool,
-    /// Whether the result is a classifier whose right answers all have the same class.
+    /// Whether the result is a classifier that mostly answers with labels, and is right in only one class.
     pub(super) finds_one_class: bool,
 }
 

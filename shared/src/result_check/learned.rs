@@ -67,8 +67,10 @@ fn of_verdicts(recipe: &Recipe, own: &Kept, base: &Kept) -> Option<Comparison> {
     let baseline = trivial(&score).fold(Baseline::of_start(start), Baseline::or_higher);
     let mut found = Comparison::of(metric.name(), tally(analysis.scores.get(&metric)?), baseline);
     if let Some(labels) = &analysis.labels {
-        found.finds_one_class = labels.classes.iter().filter(|it| it.recall > 0.0).count() == 1;
-        if found.finds_one_class && misses_enough_rows(labels) {
+        let finds_one = labels.classes.iter().filter(|it| it.recall > 0.0).count() == 1;
+        let rows: usize = labels.classes.iter().map(|it| it.support).sum();
+        found.finds_one_class = finds_one && 2 * labels.no_label < rows;
+        if finds_one && misses_enough_rows(labels) {
             found.finding = Finding::Bad;
         } else if baseline.source != Untrained::Start {
             found.finding = by_classes(labels, found.finding);

@@ -73,6 +73,27 @@ fn a_classifier_that_finds_one_class_gets_a_warning_and_keeps_its_rate() {
 }
 
 #[test]
+fn a_model_that_rarely_answers_with_a_label_is_not_said_to_find_one_class() {
+    let answer =
+        |row| judged(row, ["fine", "late"][row % 2], if row == 0 { "fine" } else { "Well" });
+    let found = of_answers("", &Vec::from_iter((0..40).map(answer)), &[]);
+    assert_warns(&found, &["exact_match 0.0250"]);
+    assert!(!found.warnings[0].contains("one class"), "{found:?}");
+}
+
+#[test]
+fn rows_without_a_class_lower_the_trivial_accuracy_too() {
+    let mut rows = classified(4, 0..0);
+    rows.extend((32..40).map(|row| {
+        let mut line = judged(row, "A long\nessay", "A");
+        line["spoiled"] = json!(["over_token_limit"]);
+        line
+    }));
+    let same = ["no better than always giving the commonest answer: exact_match 0.7000 on 40 rows"];
+    assert_warns(&of_answers("", &rows, &[]), &same);
+}
+
+#[test]
 fn training_rows_can_only_speak_against_a_result() {
     let held_out = Vec::from_iter((0..3).map(|row| call(row, false)));
     let lines: String = held_out.iter().map(|it| with_keys(it, 0)).collect();
