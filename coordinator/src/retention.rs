@@ -12,6 +12,7 @@ use fleetune_shared::{BlobHash, JobId};
 
 use crate::coordinator::Coordinator;
 use crate::error::Error;
+use crate::replication::Removed;
 use crate::rules::MemberRules;
 
 /// Time for which a server is listed after its end.
@@ -73,7 +74,7 @@ impl Coordinator {
     /// Removes this member's files that no job needs. After a failure, the next call does.
     pub(crate) async fn collect_garbage(self: &Arc<Self>) {
         let journals = self.read_local(Self::sweep_journals).await;
-        match self.sweep_blobs(BTreeSet::new()).await.and(journals) {
+        match self.sweep_blobs(Removed::Nothing).await.and(journals) {
             Ok(()) => {}
             Err(error @ (Error::Propose(_) | Error::Unavailable(_))) => {
                 tracing::debug!(%error, "no leader has decided which blobs to remove");

@@ -166,10 +166,8 @@ async fn base_of_version(
     files: ModelFiles,
 ) -> Result<(String, ModelSource), Failure> {
     let ModelVersion { weights, base_name, .. } = &version.version;
-    if weights.kind() != ArtifactKind::Adapter {
-        let message = format!("{} is a whole model, and keeps no base", version.id);
-        return Err(Failure::new("refused", message).hint("name it as the model"));
-    }
+    let refused = |why| Failure::new("refused", why).hint("name it as the model");
+    version.version.require_base(&version.id).map_err(refused)?;
     let places = [path_in(folder, base_name)];
     let base = stored_base(context, &weights.model_files, base_name, &places, files).await?;
     Ok((base_name.clone(), base))

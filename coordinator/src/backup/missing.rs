@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::{fmt, io};
 
+use fleetune_scheduler::internal::registry::Registry;
 use fleetune_scheduler::state::{Job, State};
 use fleetune_shared::{BlobHash, JobId, job_ranges};
 
@@ -45,8 +46,16 @@ pub(crate) fn absent_from(folder: &Path, state: &State) -> io::Result<MissingFil
             absent.insert(blob);
         }
     }
-    let files = absent.iter().map(|blob| format!("blob {}", blob.short())).collect();
+    let describe = |blob: &BlobHash| format!("blob {}{}", blob.short(), of_version(state, *blob));
+    let files = absent.iter().map(describe).collect();
     Ok(MissingFiles { files, jobs: jobs_with(state, &absent) })
+}
+
+/// Returns a text such as " (of model:tone@2)" for the first version that needs a blob; empty for none.
+pub(super) fn of_version(state: &State, blob: BlobHash) -> String {
+    let mut versions = Registry::of(state).versions();
+    let found = versions.find(|(.., version)| version.files().any(|file| file.blob == blob));
+    found.map(|(name, number, _)| format!(" (of model:{name}@{number})")).unwrap_or_default()
 }
 
 /// Returns the jobs that need one of these blobs.

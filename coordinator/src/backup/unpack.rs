@@ -15,7 +15,7 @@ use super::disk::{create_file, sync_paths};
 use super::format::{
     AUTHORITY, Index, LOCK, MANIFEST, Manifest, RESTORED, STATE, blobs_in, damaged, too_new,
 };
-use super::missing::jobs_with;
+use super::missing::{jobs_with, of_version};
 use super::snapshot::blobs_of;
 use super::store::check_lock;
 use super::{BackupError, MissingFiles};
@@ -205,7 +205,9 @@ impl Backup {
         for &blob in self.blobs.keys() {
             let path = from.path(blob);
             if !is_whole(blob, &path, None)? {
-                missing.files.push(path.display().to_string());
+                missing
+                    .files
+                    .push(path.display().to_string() + &of_version(&self.fleet.state, blob));
                 lacked.insert(blob);
             }
         }
@@ -217,7 +219,10 @@ impl Backup {
     fn with_lost(&self, mut missing: MissingFiles) -> MissingFiles {
         let lost = BTreeSet::from_iter(self.index.lost.iter().copied());
         missing.jobs.extend(jobs_with(&self.fleet.state, &lost));
-        let describe = |blob: &BlobHash| format!("blob {}: lost before the backup", blob.short());
+        let describe = |blob: &BlobHash| {
+            let version = of_version(&self.fleet.state, *blob);
+            format!("blob {}{version}: lost before the backup", blob.short())
+        };
         missing.files.extend(lost.iter().map(describe));
         missing
     }

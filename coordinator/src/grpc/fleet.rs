@@ -23,6 +23,7 @@ use super::{ANSWERS_WAITING_MAX, Stream, admission, removal, watch};
 use crate::compat;
 use crate::coordinator::Coordinator;
 use crate::error::Error;
+use crate::replication::Removed;
 use crate::requests::control::{annotate, cancel, set_priority, stop, unless_ended};
 use crate::requests::{Caller, Identity, Views, once, owner_of, pipelines, sweeps, views};
 use crate::tasks::spawn;
@@ -318,7 +319,7 @@ impl Fleet {
         &self,
         _: Call<v1::CollectGarbageRequest>,
     ) -> Reply<v1::CollectGarbageReply> {
-        let removed = self.coordinator.sweep_blobs(BTreeSet::new()).await? as u64;
+        let removed = self.coordinator.sweep_blobs(Removed::Nothing).await? as u64;
         self.coordinator.start_sweeps();
         Ok(v1::CollectGarbageReply { removed })
     }

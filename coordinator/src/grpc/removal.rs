@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use fleetune_proto::client::Remarks;
 use fleetune_proto::v1;
@@ -13,11 +12,8 @@ use tonic::Response;
 use super::service::Call;
 use crate::coordinator::Coordinator;
 use crate::error::Error;
-use crate::raft::ProposeError;
+use crate::replication::Removed;
 use crate::requests::{Caller, once};
-
-/// Time that a removal waits for space in the log after files were deleted from a full disk.
-const SPACE_WITHIN: Duration = Duration::from_secs(5);
 
 /// Proposes `command` for the jobs that `plan` selects, unless the request is a dry run. A remark
 /// names the jobs that stay because of a tag, or as judges.
@@ -70,38 +66,12 @@ pub(super) async fn remove(
     caller.set_subject(job_ranges(&removal.jobs) + if dry_run { " (dry run)" } else { "" });
     if !dry_run && !removal.jobs.is_empty() {
         let command = command(removal.jobs.clone());
-        // The log needs space for the command. On a full disk, deleting the files frees it.
-        if coordinator.require_disk_space(0).is_err() {
-            // Other members keep their copies until the command is applied.
-            if let Err(error) = coordinator.sweep_blobs(removal.jobs.clone()).await {
-                tracing::warn!(%error, "cannot free the space of the files");
-            }
-        }
-        propose_once_there_is_space(coordinator, caller, &command, &removal).await?;
+        let entry = || coordinator.entry(command.clone());
+        let removed = Removed::Jobs(removal.jobs.clone());
+        once::propose_removal(coordinator, caller, entry, (removed, &removal)).await?;
     }
     // Another attempt of this request may have been first.
     Ok(remarks.reply(earlier().unwrap_or(removal).into()))
-}
-
-/// Proposes a command, with retries on a full disk, because the log detects free space only after a
-/// delay.
-async fn propose_once_there_is_space(
-    coordinator: &Coordinator,
-    caller: &Caller,
-    command: &Command,
-    removal: &Removal,
-) -> Result<(), Error> {
-    let give_up_at = Instant::now() + SPACE_WITHIN;
-    loop {
-        match once::propose_removal(coordinator, caller, command.clone(), Some(removal.clone()))
-            .await
-        {
-            Err(Error::Propose(ProposeError::DiskFull)) if Instant::now() < give_up_at => {
-                tokio::time::sleep(Duration::from_millis(200)).await;
-            }
-            outcome => return outcome,
-        }
-    }
 }
 
 /// Removes an agent. Returns an error if it is connected.

@@ -1,6 +1,5 @@
 //! Requests of other members for blobs and files, and the admin's request for a scrub.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use fleetune_proto::blob::{ChunkStream, read_hash};
@@ -12,6 +11,7 @@ use super::service::{Call, Reply, service};
 use super::{ANSWERS_WAITING_MAX, Stream};
 use crate::coordinator::Coordinator;
 use crate::error::Error;
+use crate::replication::Removed;
 use crate::replication::{blob_list, merge_file, read_files, read_hashes, watch_files};
 use crate::tasks::spawn;
 
@@ -96,7 +96,7 @@ impl Replication {
     async fn sweep(&self, _: Call<v1::SweepBlobsRequest>) -> Reply<v1::SweepBlobsReply> {
         let coordinator = Arc::clone(&self.0);
         // The sweep outlives the request.
-        let sweep = spawn(async move { coordinator.sweep_blobs(BTreeSet::new()).await });
+        let sweep = spawn(async move { coordinator.sweep_blobs(Removed::Nothing).await });
         sweep.await??;
         Ok(v1::SweepBlobsReply {})
     }

@@ -13,6 +13,7 @@ use fleetune_shared::internal::registry::{
 use super::views::{editor, model};
 use crate::coordinator::Coordinator;
 use crate::error::Error;
+use crate::replication::Removed;
 use crate::requests::{Caller, once};
 
 /// Returns an error unless a model exists, and the editor may change it.
@@ -29,6 +30,8 @@ pub(crate) async fn set_alias(
 ) -> Result<ModelView, Error> {
     let (name, editor) = (version.name.clone(), editor(caller, user)?);
     caller.set_subject(format!("{name}@{alias}"));
+    // On a full disk, a removal deletes the files of a version before the log has that removal.
+    let _turn = coordinator.removal_turn.read().await;
     coordinator.node.read_barrier().await?;
     if once::receipt(coordinator, caller).is_none() {
         let number = coordinator.state(|state| {
@@ -65,8 +68,9 @@ pub(crate) async fn remove(
     if !dry_run && !planned.versions.is_empty() {
         let change = RegistryChange::Remove { versions: planned.versions.clone(), editor };
         let receipt = Removal { bytes_freed: planned.bytes_freed, ..Removal::default() };
-        let entry = coordinator.operation_entry(Operation::Registry(change));
-        once::propose_entry(coordinator, caller, entry, Some(receipt)).await?;
+        let entry = || coordinator.operation_entry(Operation::Registry(change.clone()));
+        let removed = Removed::Versions(planned.versions.clone());
+        once::propose_removal(coordinator, caller, entry, (removed, &receipt)).await?;
     }
     Ok(planned)
 }

@@ -9,14 +9,20 @@ use fleetune_card::internal::{
 };
 use fleetune_proto::internal::check_model;
 use fleetune_scheduler::internal::limits::INPUTS_PER_JOB_MAX;
-use fleetune_scheduler::internal::registry::Registry;
+use fleetune_scheduler::internal::registry::{Registry, private_base};
 use fleetune_scheduler::internal::{ModelOrigin, ServedModel};
 use fleetune_shared::internal::registry::{
     ModelFileSet, ModelRef, ModelVersion, UploadedModel, VersionOrigin, VersionSource,
     WITHHELD_PROMPTS, is_tensor_file,
 };
-use fleetune_shared::internal::{MainScore, TRAINED_PROMPTS_FILE, abridged, quoted};
-use fleetune_shared::{ArtifactFile, ArtifactKind, BlobHash, ByteSize, InputRole, JobId, JobRef};
+use fleetune_shared::internal::{
+    JobDetails, MainScore, TRAINED_PROMPTS_FILE, abridged, prompting_of_recipe, quoted,
+};
+use fleetune_shared::model_files::PROMPTING;
+use fleetune_shared::recipe::Prompting;
+use fleetune_shared::{
+    ArtifactFile, ArtifactKind, BlobHash, ByteSize, InputRole, JobId, JobRef, Recipe,
+};
 
 use crate::coordinator::Coordinator;
 use crate::error::Error;
@@ -67,7 +73,17 @@ impl Draft {
         match model.origin.clone() {
             ModelOrigin::Job(id) => {
                 caller.require_job(&state, id, "register its weights")?;
-                Self::of_job(coordinator, caller, (id, name), model.into_files()).await
+                let weights = model.into_files();
+                if let Some(of_base) =
+                    private_base(&state, id, &weights).filter(|_| !caller.is_admin())
+                {
+                    let (other, user) = (of_base.id, &of_base.spec.user);
+                    return Err(Error::Denied(format!(
+                        "the base of job {id} is the result of job {other}, and every user could load \
+                         it; ask `{user}` to register job {other} first"
+                    )));
+                }
+                Self::of_job(coordinator, caller, (id, name), weights).await
             }
             ModelOrigin::Version(id) => {
                 let (_, copied) = Registry::of(&state).find(&id.into()).map_err(Error::Unready)?;
@@ -84,7 +100,7 @@ impl Draft {
         coordinator: &Arc<Coordinator>,
         caller: &Caller,
         (id, name): (JobId, String),
-        weights: ModelFileSet,
+        mut weights: ModelFileSet,
     ) -> Result<Self, Error> {
         let job = views::read_again(coordinator, caller, move |views| views.job(id)).await?;
         let job = job.ok_or(fleetune_scheduler::state::Refusal::UnknownJob(id))?;
@@ -94,7 +110,16 @@ impl Draft {
         let artifact = of_model.unwrap_or_else(|| weights.artifact());
         let card = model_card::card_for_all(coordinator, caller, &job, &artifact).await?;
         let origin = VersionOrigin { name, job: Some(id), user: Some(job.user.clone()) };
-        Self::new(weights, origin, base_names(&card), Some(card))
+        let mut new_blobs = Vec::new();
+        if let Some(format) = unsaved_prompting(&job, &weights)? {
+            let is_adapter = weights.kind() == ArtifactKind::Adapter;
+            let own =
+                if is_adapter { &mut weights.adapter_files } else { &mut weights.model_files };
+            own.push(new_file(PROMPTING, format.into_bytes(), &mut new_blobs));
+        }
+        let mut draft = Self::new(weights, origin, base_names(&card), Some(card))?;
+        draft.new_blobs.append(&mut new_blobs);
+        Ok(draft)
     }
 
     fn of_upload(model: UploadedModel) -> Result<Self, Error> {
@@ -154,6 +179,18 @@ impl Draft {
     }
 }
 
+/// Returns the prompt format of a job's recipe as JSON, if its weights are from version 0.3 or earlier,
+/// which saved none.
+fn unsaved_prompting(job: &JobDetails, weights: &ModelFileSet) -> Result<Option<String>, Error> {
+    let is_saved = weights.own_files().iter().any(|file| file.name.as_str() == PROMPTING);
+    if is_saved || job.recipe_json.is_empty() {
+        return Ok(None);
+    }
+    let unread = |why| Error::Internal(format!("the recipe of job {}: {why}", job.id));
+    let prompting = prompting_of_recipe(&Recipe::read(&job.recipe_json).map_err(unread)?);
+    Ok((prompting != Prompting::default()).then(|| serde_json::json!(prompting).to_string()))
+}
+
 /// Returns the files that a version keeps of its model or its adapter, sorted by name.
 fn kept_files(
     role: InputRole,
@@ -189,7 +226,7 @@ fn new_file(
     new_blobs: &mut Vec<(BlobHash, Vec<u8>)>,
 ) -> ArtifactFile {
     let file = ArtifactFile {
-        name: name.to_owned().try_into().expect("both names are valid"),
+        name: name.to_owned().try_into().expect("the callers' names are valid"),
         blob: BlobHash(blake3::hash(&content).into()),
         bytes: ByteSize(content.len() as u64),
     };

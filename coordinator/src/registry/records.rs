@@ -52,7 +52,13 @@ impl Records {
         if let Some(ended) = self.writing.take_if(|task| task.is_finished()) {
             self.written = ended.await.unwrap_or_default();
         }
-        if self.writing.is_none() && now.changed_since(&self.written).next().is_some() {
+        if self.writing.is_some() {
+            return change;
+        }
+        if now.changed_since(&self.written).next().is_none() {
+            // After a snapshot the two are equal but share nothing, so each call would read them whole.
+            self.written = now;
+        } else {
             let (folder, earlier) = (coordinator.folder.clone(), self.written.clone());
             self.writing = Some(spawn_blocking(move || match write(&folder, &now, &earlier) {
                 Ok(()) => now,
@@ -93,33 +99,29 @@ fn paths(folder: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(paths)
 }
 
-fn read(path: &Path) -> io::Result<(ModelName, Box<RegisteredModel>)> {
-    Ok(serde_json::from_slice(&fs::read(path)?)?)
+/// Reads a file. A damaged one gives `None`, and gets another name, so that no new model replaces it.
+fn read(path: &Path) -> io::Result<Option<(ModelName, RegisteredModel)>> {
+    serde_json::from_slice(&fs::read(path)?).map(Some).or_else(|error| {
+        let kept = path.with_extension("damaged");
+        tracing::warn!(path = %kept.display(), %error, "the record of a model is unreadable");
+        fs::rename(path, kept).map(|()| None)
+    })
 }
 
-/// Gives a new or outdated database the models of the files. A file that cannot be imported gets a
-/// warning, and the recovery then sets the blobs of its versions aside.
+/// Gives a new or outdated database the models of the files. A damaged file gets a warning, and the
+/// recovery then sets the blobs of its versions aside.
 pub(crate) async fn import(coordinator: &Coordinator) -> Result<(), Error> {
     let folder = coordinator.folder.join(FOLDER);
-    let unlisted =
-        |source| fleetune_blobs::BlobError::Io { action: "list", path: folder.clone(), source };
-    for path in paths(&folder).map_err(unlisted)? {
-        let (name, record) = match read(&path) {
-            Ok(record) => record,
-            Err(error) => {
-                tracing::warn!(path = %path.display(), %error, "the record of a model is unreadable");
-                continue;
-            }
-        };
-        let change = RegistryChange::Recover { name: name.clone(), record };
-        match coordinator
-            .propose_entry(&coordinator.operation_entry(Operation::Registry(change)))
-            .await
-        {
-            Err(error @ Error::LimitExceeded(_)) => {
-                tracing::warn!(%name, %error, "the record of a model is too large to import");
-            }
-            outcome => _ = outcome?,
+    let failed = |action, path: &Path| {
+        let path = path.to_owned();
+        move |source| fleetune_blobs::BlobError::Io { action, path, source }
+    };
+    for path in paths(&folder).map_err(failed("list", &folder))? {
+        let Some((name, model)) = read(&path).map_err(failed("read", &path))? else { continue };
+        for part in model.parts() {
+            let change = RegistryChange::Recover { name: name.clone(), record: Box::new(part) };
+            let entry = coordinator.operation_entry(Operation::Registry(change));
+            coordinator.propose_entry(&entry).await?;
         }
     }
     Ok(())

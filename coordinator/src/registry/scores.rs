@@ -1,10 +1,12 @@
 //! Test scores of versions, from the evaluation jobs that have measured their weights.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use fleetune_scheduler::internal::Operation;
 use fleetune_scheduler::internal::registry::{Evaluations, Registry, RegistryChange};
 use fleetune_scheduler::state::Job;
+use fleetune_shared::internal::JobEvaluation;
 use fleetune_shared::internal::registry::{ModelVersion, TestScores, VersionId, VersionLine};
 use fleetune_shared::{Artifact, JobId};
 
@@ -40,13 +42,20 @@ pub(super) fn missing_tests(
     let is_new = |id: JobId| version.tests.iter().all(|it| it.evaluation != id);
     let jobs = evaluations.of(&version.weights).iter().copied();
     let jobs = jobs.filter(|job| is_new(job.id) && version.keeps_tests_of(&job.spec.user, owner));
-    let found = tests_of(views, jobs);
+    let found = tests_of(views, jobs.filter(|job| has_small_files(views.coordinator, job)));
     if found.is_empty() {
         return found;
     }
     let mut kept = TestScores::kept(&version.tests, found);
     kept.retain(|it| is_new(it.evaluation));
     kept
+}
+
+/// Returns whether this member has the options and the base's scores of an evaluation. A new leader may
+/// still lack them, and a version would then keep incomplete scores.
+fn has_small_files(coordinator: &Coordinator, job: &Job) -> bool {
+    let mut small = job.files().filter(|file| file.bytes <= JobEvaluation::FILE_BYTES_MAX);
+    small.all(|file| coordinator.blobs.open_complete(file.blob).is_ok())
 }
 
 /// Adds the scores of all evaluations that the caller may read to the view of a version.
@@ -65,15 +74,17 @@ pub(super) fn add_readable_tests(
 }
 
 /// Writes the scores of evaluation jobs into the versions whose weights they have measured. `jobs` is
-/// `None` for all evaluations of the fleet.
+/// `None` for all evaluations of the fleet. Returns the evaluations whose files this member still lacks.
 pub(crate) async fn record(
     coordinator: &Arc<Coordinator>,
     jobs: Option<Vec<JobId>>,
-) -> Result<(), Error> {
+) -> Result<Vec<JobId>, Error> {
     if coordinator.state(|state| Registry::of(state).is_empty()) {
-        return Ok(());
+        return Ok(Vec::new());
     }
-    for change in coordinator.read_local(move |it| changes(it, jobs.as_deref())).await? {
+    let (changes, postponed) =
+        coordinator.read_local(move |it| changes(it, jobs.as_deref())).await?;
+    for change in changes {
         match coordinator
             .propose_entry(&coordinator.operation_entry(Operation::Registry(change)))
             .await
@@ -83,26 +94,29 @@ pub(crate) async fn record(
             Err(error) => return Err(error),
         }
     }
-    Ok(())
+    Ok(postponed)
 }
 
-fn changes(coordinator: &Coordinator, jobs: Option<&[JobId]>) -> Vec<RegistryChange> {
+fn changes(coordinator: &Coordinator, jobs: Option<&[JobId]>) -> (Vec<RegistryChange>, Vec<JobId>) {
     let leader = Caller::new(Identity::Local);
     let views = Views::new(coordinator, &leader);
     let state = views.state();
     let evaluations =
         jobs.map_or_else(|| Evaluations::all(state), |it| Evaluations::among(state, it));
-    let mut changes = Vec::new();
+    let (mut changes, mut postponed) = (Vec::new(), BTreeSet::new());
     for (name, model) in Registry::of(state).models() {
         for (number, version) in model.versions() {
+            let of_version = evaluations.of(&version.weights).iter();
+            let lacking = of_version.filter(|job| !has_small_files(coordinator, job));
+            postponed.extend(lacking.map(|job| job.id));
             let tests = missing_tests(&views, &evaluations, (version, &model.owner));
             if !tests.is_empty() {
-                changes.push(RegistryChange::AddTests {
+                changes.push(RegistryChange::SetTests {
                     to: VersionId { name: name.clone(), number },
-                    tests,
+                    tests: TestScores::kept(&version.tests, tests),
                 });
             }
         }
     }
-    changes
+    (changes, Vec::from_iter(postponed))
 }

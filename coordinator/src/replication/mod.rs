@@ -26,6 +26,7 @@ use std::sync::Arc;
 use crate::coordinator::Coordinator;
 pub(crate) use files::{list_files, merge_file, read_files, watch_files};
 pub(crate) use member::{MESSAGE_BYTES_MAX, blob_list, read_hashes};
+pub(crate) use release::Removed;
 
 /// Runs the background work of a member until it stops.
 pub(crate) async fn run(coordinator: Arc<Coordinator>) {

@@ -8,6 +8,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use fleetune_proto::v1;
+use fleetune_scheduler::internal::registry::freed_blobs;
+use fleetune_shared::internal::registry::VersionId;
 use fleetune_shared::{BlobHash, JobId};
 use tonic::Status;
 
@@ -20,14 +22,32 @@ use crate::tasks::{spawn, spawn_blocking};
 /// Time for the leader to decide.
 const RELEASE_WITHIN: Duration = Duration::from_secs(30);
 
+/// Subject of a removal that is not in the log yet.
+pub(crate) enum Removed {
+    Nothing,
+    Jobs(BTreeSet<JobId>),
+    Versions(Vec<VersionId>),
+}
+
+impl Removed {
+    fn blobs_left(&self, coordinator: &Coordinator) -> HashSet<BlobHash> {
+        match self {
+            Self::Nothing => coordinator.blobs_needed(&BTreeSet::new()),
+            Self::Jobs(jobs) => coordinator.blobs_needed(jobs),
+            Self::Versions(versions) => coordinator.state(|state| {
+                let (freed, no_jobs) = (freed_blobs(state, versions), BTreeSet::new());
+                let needed = state.files_needed(&no_jobs).map(|file| file.blob);
+                needed.filter(|blob| !freed.contains_key(blob)).collect()
+            }),
+        }
+    }
+}
+
 impl Coordinator {
-    /// Removes this member's blobs that no job refers to, and returns their number. The leader
-    /// ignores the jobs in `removed`: on a full disk, their files must be deleted before their
+    /// Removes this member's blobs that nothing refers to, and returns their number. The leader
+    /// ignores what is `removed`: on a full disk, those files must be deleted before their
     /// removal can be written to the log.
-    pub(crate) async fn sweep_blobs(
-        self: &Arc<Self>,
-        removed: BTreeSet<JobId>,
-    ) -> Result<usize, Error> {
+    pub(crate) async fn sweep_blobs(self: &Arc<Self>, removed: Removed) -> Result<usize, Error> {
         let (now, status, keep_for) = (Instant::now(), self.node.status(), self.blob_age_min);
         let count = match status.leader.filter(|leader| *leader != self.node.id()) {
             None => {
@@ -73,7 +93,7 @@ impl Coordinator {
         mut blobs: Vec<BlobHash>,
     ) -> Result<Vec<BlobHash>, Error> {
         let now = Instant::now();
-        let (kept, coordinator) = (self.blobs_in_use(BTreeSet::new()).await?, Arc::clone(self));
+        let (kept, coordinator) = (self.blobs_in_use(Removed::Nothing).await?, Arc::clone(self));
         let decide = move || {
             let Self { blobs: store, copies, blob_age_min, .. } = &*coordinator;
             let is_unused =
@@ -99,16 +119,13 @@ impl Coordinator {
     }
 
     /// Returns the blobs of requests under way, and those of the fleet's latest state.
-    async fn blobs_in_use(
-        self: &Arc<Self>,
-        removed: BTreeSet<JobId>,
-    ) -> Result<HashSet<BlobHash>, Error> {
+    async fn blobs_in_use(self: &Arc<Self>, removed: Removed) -> Result<HashSet<BlobHash>, Error> {
         if !self.is_alone() && !self.node.status().is_leading {
             return Err(ProposeError::NotLeader.into());
         }
         // A request that ends after this line has put its blobs into the state, or is among these.
         let pinned = self.copies.confirmations.pinned();
-        let mut kept = self.read_consistent(move |it| it.blobs_needed(&removed)).await?;
+        let mut kept = self.read_consistent(move |it| removed.blobs_left(it)).await?;
         kept.extend(pinned);
         Ok(kept)
     }

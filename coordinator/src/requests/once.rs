@@ -3,6 +3,9 @@
 //! A client that gets no reply cannot know whether its change is in the log, so it sends the request
 //! again with the same id. The log records the id with the change, and so every later leader knows it.
 
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
 use fleetune_proto::tls::{Token, TokenKind};
 use fleetune_scheduler::internal::Operation;
 use fleetune_scheduler::state::{Command, Entry, Receipt};
@@ -11,6 +14,8 @@ use fleetune_shared::Removal;
 use super::caller::Caller;
 use crate::coordinator::Coordinator;
 use crate::error::Error;
+use crate::raft::ProposeError;
+use crate::replication::Removed;
 use crate::security::Security;
 
 /// Returns the receipt if an earlier attempt of the caller's request was applied.
@@ -25,17 +30,35 @@ pub(crate) async fn propose(
     caller: &Caller,
     command: Command,
 ) -> Result<(), Error> {
-    propose_removal(coordinator, caller, command, None).await
+    propose_entry(coordinator, caller, coordinator.entry(command), None).await
 }
 
-/// Does the same, and keeps the reply to a removal for later attempts.
+/// Time that a removal waits for space in the log after files were deleted from a full disk.
+const SPACE_WITHIN: Duration = Duration::from_secs(5);
+
+/// Replicates the `entry` of a removal, also on a full disk, and keeps the `reply` for later attempts.
 pub(crate) async fn propose_removal(
-    coordinator: &Coordinator,
+    coordinator: &Arc<Coordinator>,
     caller: &Caller,
-    command: Command,
-    removal: Option<Removal>,
+    entry: impl Fn() -> Entry,
+    (removed, reply): (Removed, &Removal),
 ) -> Result<(), Error> {
-    propose_entry(coordinator, caller, coordinator.entry(command), removal).await
+    // The log needs space for the entry. Other members keep their copies until it is applied.
+    if coordinator.require_disk_space(0).is_err()
+        && let Err(error) = coordinator.sweep_blobs(removed).await
+    {
+        tracing::warn!(%error, "cannot free the space of the files");
+    }
+    let give_up_at = Instant::now() + SPACE_WITHIN;
+    loop {
+        match propose_entry(coordinator, caller, entry(), Some(reply.clone())).await {
+            // The log detects free space only after a delay.
+            Err(Error::Propose(ProposeError::DiskFull)) if Instant::now() < give_up_at => {
+                tokio::time::sleep(Duration::from_millis(200)).await;
+            }
+            outcome => return outcome,
+        }
+    }
 }
 
 /// Replicates the operation of a request, as [`propose`] does a command.
@@ -48,7 +71,7 @@ pub(crate) async fn operate(
 }
 
 /// Does the same for an entry that is decided already, with the reply to a removal if it is one.
-pub(crate) async fn propose_entry(
+async fn propose_entry(
     coordinator: &Coordinator,
     caller: &Caller,
     entry: Entry,

@@ -9,7 +9,7 @@ use super::names::Alias;
 use super::reference::VersionId;
 use super::scores::TestScores;
 use crate::main_score::MainScore;
-use crate::{ArtifactFile, JobId};
+use crate::{ArtifactFile, ArtifactKind, JobId};
 
 /// Weights with their description. After the registration, only `tests` changes.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -58,6 +58,17 @@ impl ModelVersion {
     /// Iterates over all files that the version keeps stored.
     pub fn files(&self) -> impl Iterator<Item = &ArtifactFile> {
         self.weights.files().chain(&self.card)
+    }
+
+    /// Returns an error unless the version `id` is an adapter. Only an adapter keeps its base.
+    ///
+    /// # Errors
+    /// A message for users.
+    pub fn require_base(&self, id: &VersionId) -> Result<(), String> {
+        match self.weights.kind() {
+            ArtifactKind::Adapter => Ok(()),
+            _ => Err(format!("{id} is a whole model, and keeps no base")),
+        }
     }
 
     /// Returns whether the version keeps, and so shows to all, the test scores of `user`'s jobs.

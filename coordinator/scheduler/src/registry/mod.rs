@@ -9,6 +9,7 @@
 //!
 //! `crate::state::registry` stores the models.
 
+pub(crate) mod disclosure;
 pub(crate) mod evaluations;
 pub(crate) mod removal;
 pub(crate) mod repo;

@@ -7,7 +7,7 @@ use fleetune_shared::internal::registry::{
 };
 use fleetune_shared::internal::{HasKeys, HasKind, RecipeKeys, recipe_of_stage, recipe_of_sweep};
 use fleetune_shared::view::JobPhase;
-use fleetune_shared::{BlobHash, ByteSize};
+use fleetune_shared::{BlobHash, ByteSize, Input, StageWork};
 
 use crate::retention::judges::JudgesInUse;
 use crate::serving::model::ModelOrigin;
@@ -45,8 +45,7 @@ pub fn removal(
 ) -> Result<RemoveModelReply, String> {
     let change = RegistryChange::Remove { versions: versions.clone(), editor: editor.clone() };
     let (before, uses) = (Registry::of(state), Uses::of(state));
-    let after = before.changed(change, state.clock_ms())?;
-    let mut blobs: BTreeMap<BlobHash, u64> = BTreeMap::new();
+    before.changed(change, state.clock_ms())?;
     for id in &versions {
         let (_, version) = before.find(&id.clone().into())?;
         let as_judge = || judges.user_of_model(&ModelOrigin::Version(id.clone()));
@@ -56,12 +55,25 @@ pub fn removal(
                  cancel it"
             ));
         }
-        blobs.extend(version.files().map(|file| (file.blob, file.bytes.0)));
     }
-    for file in state.files_of_work(&BTreeSet::new()).chain(after.files()) {
+    let bytes_freed = ByteSize(freed_blobs(state, &versions).values().sum());
+    Ok(RemoveModelReply { versions, bytes_freed })
+}
+
+/// Returns the blobs that only `versions` need, with their sizes in bytes.
+#[must_use]
+pub fn freed_blobs(state: &State, versions: &[VersionId]) -> BTreeMap<BlobHash, u64> {
+    let chosen = BTreeSet::from_iter(versions.iter().map(|id| (&id.name, id.number)));
+    let files = |are_chosen: bool| {
+        let (all, chosen) = (Registry::of(state).versions(), &chosen);
+        all.filter(move |(name, number, _)| chosen.contains(&(*name, *number)) == are_chosen)
+            .flat_map(|(.., version)| version.files())
+    };
+    let mut blobs = BTreeMap::from_iter(files(true).map(|file| (file.blob, file.bytes.0)));
+    for file in state.files_of_work(&BTreeSet::new()).chain(files(false)) {
         blobs.remove(&file.blob);
     }
-    Ok(RemoveModelReply { versions, bytes_freed: ByteSize(blobs.values().sum()) })
+    blobs
 }
 
 /// Weights that unfinished work has as inputs, each with one piece of that work, such as "job 7".
@@ -82,8 +94,13 @@ impl Uses {
         for pipeline in state.running_pipelines() {
             let stages = pipeline.spec.stages.iter().zip(&pipeline.stages);
             let waiting = stages.filter(|(_, stage)| matches!(stage, Stage::Waiting));
-            for recipe in waiting.filter_map(|(stage, _)| recipe_of_stage(stage)) {
-                uses.add_recipe(recipe, &Holder::Pipeline(pipeline).to_string());
+            let work = Holder::Pipeline(pipeline).to_string();
+            for (stage, _) in waiting {
+                match (recipe_of_stage(stage), &stage.work) {
+                    (Some(recipe), _) => uses.add_recipe(recipe, &work),
+                    (None, StageWork::Job { spec }) => uses.add_inputs(&spec.inputs, &work),
+                    (None, StageWork::Sweep { .. }) => {}
+                }
             }
         }
         let phases = JobPhase::ALL.into_iter().filter(|phase| !phase.is_final());
@@ -93,9 +110,7 @@ impl Uses {
             let work = format!("job {}", job.id);
             match job.spec.to_recipe() {
                 Some(recipe) => uses.add_recipe(recipe.keys().clone(), &work),
-                None => {
-                    _ = uses.read.entry(WeightsKey::of_inputs(job.spec.inputs())).or_insert(work)
-                }
+                None => uses.add_inputs(job.spec.inputs(), &work),
             }
         }
         uses
@@ -107,6 +122,10 @@ impl Uses {
                 self.named.entry(id).or_insert_with(|| work.to_owned());
             }
         }
+    }
+
+    fn add_inputs(&mut self, inputs: &[Input], work: &str) {
+        self.read.entry(WeightsKey::of_inputs(inputs)).or_insert_with(|| work.to_owned());
     }
 
     fn user_of(&self, id: &VersionId, version: &ModelVersion) -> Option<String> {

@@ -38,7 +38,10 @@ impl ModelRepo {
         let name = self.name.clone();
         let model = registry.model(&name).map_err(RepoError::NoRepo)?;
         if let Revision::Commit(sha) = Revision::from(revision) {
-            let mut commits = model.versions().rev().map(|it| (it, self.commit(it.1)));
+            let has_files =
+                |it: &(u64, &ModelVersion)| !self.is_base || !it.1.weights.adapter_files.is_empty();
+            let mut commits =
+                model.versions().rev().filter(has_files).map(|it| (it, self.commit(it.1)));
             let ((number, version), commit) =
                 commits.find(|it| it.1.sha == sha).ok_or_else(|| {
                     RepoError::NoRevision(format!(
@@ -50,6 +53,9 @@ impl ModelRepo {
         let choice = revision.parse().map_err(|why| RepoError::NoRevision(format!("{why}")))?;
         let found = registry.find(&ModelRef { name, choice: Some(choice) });
         let (id, version) = found.map_err(RepoError::NoRevision)?;
+        if self.is_base {
+            version.require_base(&id).map_err(RepoError::NoRevision)?;
+        }
         Ok((id, version, self.commit(version)))
     }
 

@@ -57,6 +57,9 @@ impl ServedModel {
         match (resolve(state, reader, name), ModelRef::of_base(name)) {
             // A job that is named `model:NAME` comes first.
             (Err(NameError::Unknown), Some(reference)) => {
+                let found = Registry::of(state).find(&reference);
+                let kept = found.and_then(|(id, version)| version.require_base(&id));
+                kept.map_err(UnknownModel::OfRegistry)?;
                 Ok(Self { adapter: None, ..Self::of_version(state, &reference)? })
             }
             (target, _) => Ok(Self::of_job(state, target?)),

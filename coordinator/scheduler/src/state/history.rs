@@ -124,6 +124,7 @@ impl State {
     pub fn begin_history(&mut self, new: NewHistory) {
         self.timeline.record(new.epoch, self.last_job(), None);
         self.next_job = self.next_job.max(new.next_job.0.saturating_sub(1));
+        self.registry.skip_numbers();
         let timeline = &mut self.timeline;
         timeline.backup_ms = None;
         match new.recovered_from {

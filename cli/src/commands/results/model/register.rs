@@ -26,7 +26,7 @@ use crate::recipe::result_named;
 /// happens to its job. The first user of a name owns it, and only that user and admins add versions.
 ///
 /// Every user of the fleet can load the version and its base, and read its prompt format, its card
-/// with the recipe, and its scores. Scores of your later `eval --fleet` of these weights are added.
+/// with the recipe, its scores, and any paths in its configuration files. Scores of your later `eval --fleet` of these weights are added.
 /// Rows, sample answers, logs and secrets stay private. Only the owner of a job, or an admin, can
 /// register its weights.
 #[derive(Debug, Args)]
@@ -125,8 +125,8 @@ impl Register {
         let weights =
             if version.kind == ArtifactKind::Adapter { "adapter and its base" } else { "model" };
         output.note(&format!(
-            "every user of the fleet {can} load this {weights}, and read its prompt format, recipe and \
-             scores; rows, sample answers, logs and secrets stay private"
+            "every user of the fleet {can} load this {weights}, and read its prompt format, recipe, \
+             configuration and scores; rows, sample answers, logs and secrets stay private"
         ));
         Ok(())
     }

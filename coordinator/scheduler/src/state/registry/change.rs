@@ -67,14 +67,15 @@ pub enum RegistryChange {
         /// Sender of the request.
         editor: Editor,
     },
-    /// Adds the scores of evaluation jobs to a version.
-    AddTests {
+    /// Replaces the test scores of a version. The leader chooses them, since that rule may change.
+    SetTests {
         /// The version.
         to: VersionId,
         /// The scores.
         tests: Vec<TestScores>,
     },
-    /// Takes a model from the files of a lost database, unless the state has a later copy.
+    /// Takes a model from the files of a lost database, unless the state has a later copy. A large
+    /// model comes in [parts](RegisteredModel::parts).
     Recover {
         /// Name of the model.
         name: ModelName,
@@ -130,11 +131,9 @@ impl Registry {
             RegistryChange::Remove { versions, editor } => {
                 versions.iter().try_for_each(|id| next.remove(id, &editor))?;
             }
-            RegistryChange::AddTests { to, tests } => next.add_tests(&to, tests)?,
+            RegistryChange::SetTests { to, tests } => next.set_tests(&to, tests)?,
             RegistryChange::Recover { name, record } => {
-                if self.models.get(&name).is_none_or(|known| known.changes < record.changes) {
-                    next.models.insert(name, *record);
-                }
+                next.models.entry(name).or_default().recover(*record);
             }
         }
         Ok(next)
@@ -225,10 +224,10 @@ impl Registry {
         Ok(())
     }
 
-    fn add_tests(&mut self, to: &VersionId, tests: Vec<TestScores>) -> Result<(), String> {
-        let kept = TestScores::kept(&self.find(&to.clone().into())?.1.tests, tests);
+    fn set_tests(&mut self, to: &VersionId, tests: Vec<TestScores>) -> Result<(), String> {
+        self.find(&to.clone().into())?;
         if let Some(stored) = self.edit(&to.name).versions.get_mut(&to.number) {
-            stored.version.tests = kept;
+            stored.version.tests = tests;
         }
         Ok(())
     }

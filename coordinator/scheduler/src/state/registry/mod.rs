@@ -11,6 +11,7 @@ use fleetune_shared::internal::registry::{
 };
 use fleetune_shared::{ArtifactFile, BlobHash};
 use imbl::OrdMap;
+use imbl::ordmap::DiffItem;
 use serde::{Deserialize, Serialize};
 
 use super::State;
@@ -40,20 +41,30 @@ impl Registry {
         self.models.is_empty()
     }
 
+    /// Keeps each model from the numbers that it may have used since a backup, or on a lost member.
+    pub(in crate::state) fn skip_numbers(&mut self) {
+        for name in Vec::from_iter(self.models.keys().cloned()) {
+            self.models.entry(name).or_default().skip_numbers();
+        }
+    }
+
     /// Iterates over the models that have versions, by name.
     pub fn models(&self) -> impl Iterator<Item = (&ModelName, &RegisteredModel)> {
         self.models.iter().filter(|(_, model)| !model.is_free())
     }
 
     /// Iterates over the models that have changed since the registry was `earlier`, also the removed ones.
+    /// It skips what the two share, so it is quick if this one was made from `earlier`.
     pub fn changed_since<'a>(
         &'a self,
         earlier: &'a Self,
     ) -> impl Iterator<Item = (&'a ModelName, &'a RegisteredModel)> {
-        let count = if self.models.ptr_eq(&earlier.models) { 0 } else { usize::MAX };
-        let changes_of = |name| earlier.models.get(name).map(|it: &RegisteredModel| it.changes);
-        let all = self.models.iter().take(count);
-        all.filter(move |(name, model)| changes_of(*name) != Some(model.changes))
+        earlier.models.diff(&self.models).filter_map(|difference| match difference {
+            DiffItem::Add(name, model) | DiffItem::Update { new: (name, model), .. } => {
+                Some((name, model))
+            }
+            DiffItem::Remove(..) => None,
+        })
     }
 
     /// Returns whether a version was removed since the registry was `earlier`.
@@ -112,7 +123,8 @@ impl Registry {
         self.versions().flat_map(|(.., version)| version.files())
     }
 
-    /// Returns the oldest version whose adapter or whole model has all these `blobs`; `None` for no blobs.
+    /// Returns the most original version whose adapter or whole model has all these `blobs`; `None`
+    /// for no blobs.
     #[must_use]
     pub fn with_files(&self, blobs: &[BlobHash]) -> Option<(VersionId, &ModelVersion)> {
         let has_all = |version: &ModelVersion| {
@@ -120,13 +132,19 @@ impl Registry {
             !blobs.is_empty() && blobs.iter().all(|blob| own.iter().any(|it| it.blob == *blob))
         };
         let found = self.versions().filter(|(.., version)| has_all(version));
-        let (name, number, version) = found.min_by_key(|(.., version)| version.created_ms)?;
+        let (name, number, version) = found.min_by_key(|(.., version)| originality(version))?;
         Some((VersionId { name: name.clone(), number }, version))
     }
 
-    /// Returns the oldest version with exactly these weights.
+    /// Returns the most original version with exactly these weights.
     pub(crate) fn with_weights(&self, key: &WeightsKey) -> Option<&ModelVersion> {
         let versions = self.versions().map(|(.., version)| version);
-        versions.filter(|it| it.weights.has_key(key)).min_by_key(|it| it.created_ms)
+        versions.filter(|it| it.weights.has_key(key)).min_by_key(|it| originality(it))
     }
+}
+
+/// Returns a key that is least for the version that knows best how equal weights were made: the oldest
+/// from a job, or else the oldest upload, whose card is only its author's claim.
+fn originality(version: &ModelVersion) -> (bool, u64) {
+    (version.origin.job.is_none(), version.created_ms)
 }

@@ -1,5 +1,6 @@
 //! One registered model: its owner, versions and aliases.
 
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 use fleetune_shared::RequestId;
@@ -12,6 +13,11 @@ use crate::state::clone_on_write::CloneOnWrite;
 /// Number of a model's latest changes of aliases that are kept. Members apply this limit to entries of
 /// the log, so another value needs a new level.
 pub const ALIAS_MOVES_MAX: usize = 500;
+
+/// Numbers that a model skips in a new history, since the lost part of the old one may have used them.
+const NUMBERS_SKIPPED: u64 = 1_000;
+/// Versions in one entry of a recovery.
+const PART_VERSIONS: usize = 20;
 
 /// Model with all that the log knows of it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -42,6 +48,37 @@ impl RegisteredModel {
     /// Returns whether the model has no version, so that any user may take its name.
     pub(super) fn is_free(&self) -> bool {
         self.versions.is_empty()
+    }
+
+    /// Gives the next version a number that no lost one had: 1001 after 2, and 2001 after 1003.
+    pub(super) fn skip_numbers(&mut self) {
+        let at_least = self.last_number + NUMBERS_SKIPPED / 2;
+        self.last_number = at_least.next_multiple_of(NUMBERS_SKIPPED);
+    }
+
+    /// Splits the model into copies with a few of its versions each, which fit an entry of the log.
+    #[must_use]
+    pub fn parts(&self) -> Vec<Self> {
+        let versions = Vec::from_iter(self.versions.clone());
+        let part = |some: &[(u64, CloneOnWrite<StoredVersion>)]| Self {
+            versions: some.iter().cloned().collect(),
+            ..self.clone()
+        };
+        if versions.is_empty() {
+            return vec![self.clone()];
+        }
+        versions.chunks(PART_VERSIONS).map(part).collect()
+    }
+
+    /// Takes a `part` of a recovered copy, unless this copy is later.
+    pub(super) fn recover(&mut self, part: Self) {
+        let last_number = self.last_number.max(part.last_number);
+        match self.changes.cmp(&part.changes) {
+            Ordering::Less => *self = part,
+            Ordering::Equal => self.versions.extend(part.versions),
+            Ordering::Greater => {}
+        }
+        self.last_number = last_number;
     }
 
     /// Iterates over the versions with their numbers, oldest first.
