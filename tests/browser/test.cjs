@@ -8,6 +8,7 @@ const path = require("node:path");
 const analysis = require("./analysis.cjs");
 const chromium = require("./chromium.cjs");
 const fleet = require("./fleet.cjs");
+const models = require("./models.cjs");
 const seeds = require("./seeds.cjs");
 
 const root = path.resolve(__dirname, "../..");
@@ -165,7 +166,7 @@ async function main() {
   const stranger = await open();
   await stranger.goto(`${base}/jobs/${long}`);
   await wait("the sign-in page", () => stranger.url().endsWith("/sign-in"));
-  const asked = ["/api/fleet", "/api/jobs", `/api/jobs/${long}`, "/api/pipelines", "/api/results", "/api/sweeps", "/events/fleet", "/metrics"];
+  const asked = ["/api/fleet", "/api/jobs", `/api/jobs/${long}`, "/api/pipelines", "/api/registry", "/api/results", "/api/sweeps", "/events/fleet", "/metrics"];
   const answers = await stranger.evaluate((paths) => Promise.all(paths.map(async (path) => (await fetch(path)).status)), asked);
   check("a stranger sees nothing", answers.every((status) => status === 401), answers.join(" "));
   await stranger.type("#token", "fleetune-user-0-0");
@@ -214,6 +215,8 @@ async function main() {
   const seeded = await seeds.prepare({ fleetune, recipe, wait }, study);
   Object.assign(pages, { "sweep-seeds": `/sweeps/${seeded}`, "compare-seeds": `/compare?sweep=${seeded}` });
   Object.assign(lastParts, { "sweep-seeds": "#study table", "compare-seeds": "#rows .difference" });
+  const registered = models.prepare({ fleetune }, study);
+  Object.assign(pages, { models: "/models", model: `/models/${registered}` });
   // Only the endless job trains now. It would take a core until it is cancelled.
   await wait("a long curve", () => fleetune(["job", "show", String(long)]).steps > 400, 120);
   signalTrainers("SIGSTOP");
@@ -248,6 +251,7 @@ async function main() {
   await signIn(viewer, tokens.viewer);
   await analysis.test({ page, viewer, base, fleetune, check, wait, expectErrors: (text) => { expected = text; } }, { ...study, long });
   await seeds.test({ page, base, fleetune, check, wait }, seeded);
+  await models.test({ page, viewer, base, fleetune, check, wait, expectErrors: (text) => { expected = text; } }, registered);
   await fleet.test({ page, viewer, base, fleetune, recipe, folder, check, wait });
 
   // Three jobs are chosen and compared, and one of them is stopped meanwhile.

@@ -7,8 +7,8 @@ use fleetune_shared::Endpoint;
 use fleetune_shared::Role::{self, Submitter};
 
 use super::routes::{
-    ANNOTATE, CANCEL, CHANGE_SWEEP, Open, READ_JOB, RESUME, Rule, STOP, STOP_PIPELINE, STOP_SWEEP,
-    SUBMIT, allow, read,
+    ANNOTATE, CANCEL, CHANGE_SWEEP, Open, READ_JOB, READ_MODELS, RESUME, Rule, SET_ALIAS, STOP,
+    STOP_PIPELINE, STOP_SWEEP, SUBMIT, allow, read,
 };
 
 /// Routes for one kind of client or task.
@@ -65,7 +65,7 @@ const USE_MODELS: Rule = allow(Open::Users(Submitter), "use models");
 const DOWNLOAD: Rule = read("download models");
 
 /// All HTTP routes, in the order of the manual.
-pub const HTTP_ROUTES: &[RouteGroup] = &[READING, CHANGES, INFERENCE, HUB, WEB_UI];
+pub const HTTP_ROUTES: &[RouteGroup] = &[READING, CHANGES, REGISTRY, INFERENCE, HUB, WEB_UI];
 
 const READING: RouteGroup = RouteGroup {
     heading: "Read the fleet and its jobs",
@@ -369,6 +369,55 @@ The reply has the `ids` of new jobs that write `answers.jsonl`, and `warnings`."
     ],
 };
 
+const REGISTRY: RouteGroup = RouteGroup {
+    heading: "Registered models",
+    text: "\
+Every user reads all [registered models](../train/models.md), and only a model's owner and admins
+change it.
+`{name}` is a model's name without `model:`.",
+    rows: &[
+        RouteRow {
+            heading: "List registered models",
+            routes: &["GET /api/registry"],
+            rule: READ_MODELS,
+            text: "\
+The reply has [`models`](json.md#registered-models) by name, with `updated_ms` in place of `updated`.
+`total` counts the models on all pages.
+The query takes these keys:
+
+- `find`: words that must all be in the name, the owner, the base or the aliases.
+- `limit`, `offset`: how many models to return, and how many to skip.",
+        },
+        RouteRow {
+            heading: "Read a registered model",
+            routes: &["GET /api/registry/{name}"],
+            rule: READ_MODELS,
+            text: "\
+The reply has `name`, `owner`, `aliases` and these keys; lists have the newest first:
+
+- `versions`: each has `version`, `aliases`, `author`, `registered_ms`, `note`, `from`, `job`, `kind`,
+    `base`, `bytes`, `validation` and `tests`.
+- `history`: each change of an alias, with `alias`, `from`, `to`, `user` and `at_ms`.
+- `can_change`: whether the model is yours, or you are an admin.
+- `readable_jobs`: those of the named jobs that still exist and that you may read, in ascending order.
+
+A test has `job`, `data`, `rows`, `settings`, `scores`, `base_scores`, `mark` and `kept`.
+`validation` and `scores` are lists of `name` and `value`, with the main score first, and
+`base_scores` has values by name.
+The other keys mean what they do [in the output of `model show`](json.md#a-version).",
+        },
+        RouteRow {
+            heading: "Move an alias",
+            routes: &["POST /api/registry/{name}/aliases"],
+            rule: SET_ALIAS,
+            text: "\
+The body has `alias`, and either the number of a `version` or `remove: true`.
+An alias that does not exist is created.
+The reply is the model after the change.",
+        },
+    ],
+};
+
 const INFERENCE: RouteGroup = RouteGroup {
     heading: "Inference",
     text: "\
@@ -429,6 +478,8 @@ The repository `{owner}/{repo}` has one of these forms:
 - `sweeps/` with a name or `last`, for the best complete trial so far.
 - `ORG/NAME`, for the base of your newest job that has this `model_name_or_path` and adds no
     tokens.
+- `models/` with the name of [a registered model](../train/models.md), and `model-bases/` for its
+    base. A job whose `model_name_or_path` has such a name comes first.
 
 Clients accept only letters, digits, `-`, `_` and `.` in a name, so load anything else by its job
 number.
@@ -439,8 +490,9 @@ The `{revision}` has one of these forms:
 - `latest` or `best`, which come from the checkpoint while there is no result.
 - A commit of 40 hexadecimal digits.
 - For `ORG/NAME`, the tag that a job named as `ORG/NAME@TAG`.
+- For a registered model, a version's number or an alias; `main` and `latest` are the newest version.
 
-A base has the same files at `main`, `latest` and `best`.
+The base of a job has the same files at `main`, `latest` and `best`.
 A commit is a hash of the names and contents of the files, and never gives other bytes.
 A result also has a `.gitignore` and a model card without later evaluations, which are written on
 request and are not part of that hash.
@@ -522,6 +574,8 @@ const WEB_UI: RouteGroup = RouteGroup {
                 "GET /pipelines",
                 "GET /agents/{agent}",
                 "GET /results",
+                "GET /models",
+                "GET /models/{name}",
                 "GET /new",
                 "GET /sign-in",
                 "GET /assets/{version}/{name}",

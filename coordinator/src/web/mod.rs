@@ -20,6 +20,7 @@ mod demand;
 mod events;
 pub(crate) mod job_list;
 mod metrics;
+mod models;
 mod new_job;
 mod pages;
 mod results;
@@ -129,6 +130,9 @@ pub(crate) fn router(coordinator: Arc<Coordinator>) -> Router {
         .route("/api/pipelines", get(api::pipelines))
         .route("/api/pipelines/{name}/stop", post(control::stop_pipeline))
         .route("/api/plan", post(new_job::plan))
+        .route("/api/registry", get(models::list))
+        .route("/api/registry/{name}", get(models::model))
+        .route("/api/registry/{name}/aliases", post(models::set_alias))
         .route("/api/sweeps", get(api::sweeps))
         .route("/api/sweeps/{name}", get(api::sweep).post(api::change_sweep))
         .route("/api/sweeps/{name}/stop", post(control::stop_sweep))

@@ -11,7 +11,7 @@ use axum::routing::get;
 use super::Web;
 
 /// Paths of the pages, with their titles and scripts.
-const PAGES: [(&str, &str, &str); 11] = [
+const PAGES: [(&str, &str, &str); 13] = [
     ("/", "Fleet", "fleet.js"),
     ("/agents/{agent}", "Machine", "machine.js"),
     ("/jobs", "Jobs", "jobs.js"),
@@ -21,13 +21,24 @@ const PAGES: [(&str, &str, &str); 11] = [
     ("/pipelines", "Pipelines", "pipelines.js"),
     ("/compare", "Compare", "compare.js"),
     ("/results", "Adapters", "results.js"),
+    ("/models", "Models", "models.js"),
+    ("/models/{name}", "Model", "model.js"),
     ("/new", "New job", "new.js"),
     ("/sign-in", "Sign in", "sign-in.js"),
 ];
 
 /// Scripts of pages that import other files. Like all scripts, they see the names of `common.js`.
-const MODULES: [&str; 7] =
-    ["compare.js", "fleet.js", "machine.js", "sweeps.js", "sweep.js", "pipelines.js", "results.js"];
+const MODULES: [&str; 9] = [
+    "compare.js",
+    "fleet.js",
+    "machine.js",
+    "sweeps.js",
+    "sweep.js",
+    "pipelines.js",
+    "results.js",
+    "models.js",
+    "model.js",
+];
 
 macro_rules! assets {
     ($($name:literal),+) => {
@@ -35,7 +46,7 @@ macro_rules! assets {
     };
 }
 
-const ASSETS: [(&str, &str); 29] = assets![
+const ASSETS: [(&str, &str); 32] = assets![
     "style.css",
     "icon.svg",
     "common.js",
@@ -63,6 +74,9 @@ const ASSETS: [(&str, &str); 29] = assets![
     "choice.js",
     "compare.js",
     "results.js",
+    "models.js",
+    "model.js",
+    "model-aliases.js",
     "new.js",
     "sign-in.js"
 ];

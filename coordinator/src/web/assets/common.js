@@ -204,7 +204,7 @@ function shell(here, who) {
   document.body.insertAdjacentHTML("afterbegin", shown(html`<a class="skip" href="#main">Skip to content</a>
     <svg width="0" height="0" aria-hidden="true" class="hidden"><pattern id="hatch" width="5" height="5" patternUnits="userSpaceOnUse" patternTransform="rotate(45)"><rect width="5" height="5"/><path d="M0 0V5"/></pattern></svg>
     <header class="bar"><a class="brand" href="/">Fleetune</a>
-      <nav aria-label="Pages">${link("/", "Fleet")}${link("/jobs", "Jobs")}${link("/sweeps", "Sweeps")}${link("/pipelines", "Pipelines")}${link("/results", "Adapters")}</nav><span class="grow"></span>
+      <nav aria-label="Pages">${link("/", "Fleet")}${link("/jobs", "Jobs")}${link("/sweeps", "Sweeps")}${link("/pipelines", "Pipelines")}${link("/results", "Adapters")}${link("/models", "Models")}</nav><span class="grow"></span>
       ${may() && html`<a class="button ${here !== "New job" && "primary"}" href="/new">New job</a>`}
       <button class="icon plain" id="theme" aria-label="Switch between light and dark" title="Light or dark"><svg width="16" height="16" aria-hidden="true"><circle cx="8" cy="8" r="6.25" fill="none" stroke="currentColor" stroke-width="1.5"/><path d="M8 2a6 6 0 0 1 0 12z" fill="currentColor"/></svg></button>
     </header><p class="lost" id="lost" role="alert" hidden></p>`));

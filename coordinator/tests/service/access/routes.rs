@@ -71,6 +71,17 @@ fn table(job: &JobSpec) -> Vec<Row> {
         ("Bookings/List", none(), USERS, false),
         ("Bookings/Get", none(), USERS, false),
         ("Bookings/End", none(), "soac", true),
+        (
+            "Registry/Register",
+            in_json(r#"{"name": "qtype", "source": {"stored": "model:qtype@1"}}"#),
+            "oa",
+            true,
+        ),
+        ("Registry/List", none(), USERS, false),
+        ("Registry/Get", in_json(r#""qtype""#), USERS, false),
+        ("Registry/GetVersion", in_json(r#"{"reference": "qtype@prod"}"#), USERS, false),
+        ("Registry/SetAlias", in_json(r#"{"version": "qtype@1", "alias": "old"}"#), "oa", true),
+        ("Registry/Remove", in_json(r#"{"versions": ["qtype@2"], "dry_run": true}"#), "oa", true),
         ("Cluster/Members", none(), USERS, false),
         ("Cluster/RemoveMember", none(), "a", true),
         ("Cluster/TransferLeadership", none(), "a", true),
@@ -174,6 +185,8 @@ fn table(job: &JobSpec) -> Vec<Row> {
         ("GET /agents/{agent}", none(), ALL, false),
         ("GET /compare", none(), ALL, false),
         ("GET /results", none(), ALL, false),
+        ("GET /models", none(), ALL, false),
+        ("GET /models/{name}", none(), ALL, false),
         ("GET /new", none(), ALL, false),
         ("GET /sign-in", none(), ALL, false),
         ("GET /assets/{version}/{name}", none(), ALL, false),
@@ -189,6 +202,8 @@ fn table(job: &JobSpec) -> Vec<Row> {
         ("GET /api/compare.csv", none(), READERS, false),
         ("GET /api/demand", none(), USERS, false),
         ("GET /api/pipelines", none(), USERS, false),
+        ("GET /api/registry", none(), USERS, false),
+        ("GET /api/registry/{name}", none(), USERS, false),
         ("GET /api/results", none(), USERS, false),
         ("GET /api/sweeps", none(), USERS, false),
         ("GET /api/sweeps/{name}", none(), USERS, false),
@@ -218,8 +233,19 @@ fn table(job: &JobSpec) -> Vec<Row> {
         ("POST /api/sweeps/{name}", json(r#"{"change": "pause"}"#), "oa", true),
         ("POST /api/sweeps/{name}/stop", none(), "oa", true),
         ("POST /api/pipelines/{name}/stop", none(), "oa", true),
+        ("POST /api/registry/{name}/aliases", json(r#"{"alias": "a", "version": 1}"#), "oa", true),
     ]
 }
+
+/// Routes of the table that let in every user if they name a registered model instead of a job.
+const OF_VERSIONS: [&str; 6] = [
+    "GET /api/models/models/qtype",
+    "GET /api/models/models/qtype/revision/prod",
+    "GET /api/models/model-bases/qtype/tree/1",
+    "GET /models/qtype/resolve/prod/adapter_model.safetensors",
+    "GET /model-bases/qtype/resolve/1/model.safetensors",
+    "GET /v1/models/model:qtype@prod",
+];
 
 /// Returns the routes in the `.proto` files and in the source of the page.
 fn declared() -> BTreeSet<String> {
@@ -295,14 +321,17 @@ async fn every_route_lets_in_only_its_roles_and_is_audited() {
     }
     let pipeline = super::visibility::pipeline(&job);
     owner.start_pipeline(&RequestId("pipeline".into()), pipeline).await.unwrap();
+    super::models::register_upload(&rig, owner, "qtype").await;
 
     let of_models = Vec::from_iter(model_routes());
     let mut table: Vec<(&str, _, _, _)> = table(&job);
     table.extend(of_models.iter().map(|route| (route.as_str(), Vec::new(), "soac", false)));
     assert_eq!(table.iter().map(|row| row.0.to_owned()).collect::<BTreeSet<_>>(), declared());
+    table.extend(OF_VERSIONS.map(|route| (route, Vec::new(), USERS, false)));
     for (pattern, body, allowed, is_change) in table {
         let route = pattern.replace("{version}/{name}", "1/style.css").replace("{id}", "1");
         let route = route.replace("pipelines/{name}", "pipelines/pipeline");
+        let route = route.replace("registry/{name}", "registry/qtype");
         let route =
             route.replace("{name}", "sweep").replace("{*name}", "file").replace("{*id}", "base:1");
         let route = route.replace("{owner}/{repo}", "jobs/1").replace("{revision}", "main");
