@@ -8,13 +8,14 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use fleetune_proto::internal::{
-    Bookings, ReadsJobs, adjust_sweep, agent_histories, announce, ask_for_turn, check_pipeline,
-    corrections, demand, from_json, report_site, speeds, stop_group, stored_bytes, submit_pipeline,
-    to_json,
+    Bookings, Models, ReadsJobs, adjust_sweep, agent_histories, announce, ask_for_turn,
+    check_pipeline, corrections, demand, from_json, report_site, speeds, stop_group, stored_bytes,
+    submit_pipeline, to_json,
 };
 use fleetune_proto::v1::report::Change;
 use fleetune_proto::{Client, v1};
 use fleetune_scheduler::calibration::{EstimateCalibration, ThroughputStats};
+use fleetune_shared::internal::registry::VersionQuery;
 use fleetune_shared::internal::{
     AdjustmentRequest, BOOKABLE_LABEL, GroupKind, GroupStopRequest, LastQuery, PipelineQuery,
     SweepQuery,
@@ -55,7 +56,7 @@ fn releases() -> impl Iterator<Item = Vec<Exchange>> {
 
 /// Calls the client's function for a route, and returns the reply as the client has read it.
 async fn call(client: &Client, route: &str, request: &v1::Json) -> Result<Value, Box<dyn Error>> {
-    let (views, bookings) = (client.views(), Bookings(client));
+    let (views, bookings, models) = (client.views(), Bookings(client), Models(client));
     Ok(match route {
         "AgentHistories/Get" => json!(agent_histories(client, &from_json(request)?).await?),
         "AgentSites/Report" => {
@@ -97,6 +98,15 @@ async fn call(client: &Client, route: &str, request: &v1::Json) -> Result<Value,
         }
         "Pipelines/Check" => json!(check_pipeline(client, &from_json(request)?).await?),
         "Pipelines/Submit" => json!(submit_pipeline(client, &from_json(request)?).await?),
+        "Registry/Register" => json!(models.register(&from_json(request)?).await?),
+        "Registry/List" => json!(models.list().await?),
+        "Registry/Get" => json!(models.get(&from_json(request)?).await?),
+        "Registry/GetVersion" => match from_json(request)? {
+            VersionQuery::Reference(reference) => json!(models.version(&reference).await?),
+            VersionQuery::WithFiles(files) => json!(models.with_files(files).await?),
+        },
+        "Registry/SetAlias" => json!(models.set_alias(&from_json(request)?).await?),
+        "Registry/Remove" => json!(models.remove(&from_json(request)?).await?),
         "Speeds/Get" => json!(speeds::<ThroughputStats>(client).await?),
         "Corrections/Get" => json!(corrections::<EstimateCalibration>(client).await?),
         "SweepControl/Adjust" => {
