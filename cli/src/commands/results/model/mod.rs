@@ -51,7 +51,7 @@ pub(crate) enum Model {
 pub(crate) struct SetAlias {
     /// The version, such as qtype@2; with --remove, the model
     #[arg(value_name = "NAME@VERSION")]
-    version: ModelRef,
+    target: ModelRef,
     /// The alias, such as prod
     alias: Alias,
     /// Remove the alias
@@ -110,7 +110,7 @@ async fn show(context: &Context, model: &ModelRef, length: Length) -> Result<(),
 
 impl SetAlias {
     async fn run(self, context: &Context) -> Result<(), Failure> {
-        let Self { version, alias, remove } = self;
+        let Self { target: version, alias, remove } = self;
         let name = version.name.clone();
         if version.choice.is_none() && !remove {
             return Err(Failure::usage(&format!("`{name}` names no version"))
