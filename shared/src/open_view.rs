@@ -239,6 +239,9 @@ pub struct PipelineExtras {
     pub expected_end: Option<ExpectedEnd>,
     /// Why a running pipeline has no expected end, or the stages that it leaves out, as a clause.
     pub end_note: Option<String>,
+    /// Version that its last stage has registered or found, as `model:NAME@2`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub registered: Option<String>,
 }
 
 /// Fields of a [`SweepView`] that lists show. Its size does not grow with the trials.

@@ -20,15 +20,20 @@ pub(crate) async fn warn_of_incomparable(
         return;
     }
     for (_, EvaluationJob { evaluation, .. }) in &mut all {
-        for file in evaluation.files_to_read() {
-            // Otherwise its hash decides, and the warning says "may".
-            if let Ok(content) = read_stored(client, &file).await {
-                evaluation.read(&file, &content);
-            }
-        }
+        read_settings(client, evaluation).await;
     }
     for warning in warnings(&all) {
         output.warn(&sanitize_line(&warning));
+    }
+}
+
+/// Downloads the options and the scorers of an evaluation.
+pub(super) async fn read_settings(client: &Client, evaluation: &mut JobEvaluation) {
+    for file in evaluation.files_to_read() {
+        // Otherwise its hash decides, and the warning says "may".
+        if let Ok(content) = read_stored(client, &file).await {
+            evaluation.read(&file, &content);
+        }
     }
 }
 

@@ -23,6 +23,7 @@ mod pull;
 mod pulled_folder;
 mod repeated_trials;
 mod resolver;
+mod scored;
 mod selector;
 mod submission;
 mod sweep_name;
@@ -60,9 +61,14 @@ pub(crate) use pulled_folder::{
 };
 pub(crate) use repeated_trials::{add_losses, note_repeated_trials};
 pub(crate) use resolver::Selected;
+pub(crate) use scored::{scored_jobs, scored_versions};
 pub(crate) use selector::Selector;
-pub(crate) use submission::{Submitted, dry_run, note_empty_fleet, submit, warn_of_drained_fleet};
+pub(crate) use submission::{
+    FurtherStages, Submitted, dry_run, note_empty_fleet, submit, warn_of_drained_fleet,
+};
 pub(crate) use sweep_name::{find_sweep, pipeline_name, sweep_jobs, sweep_name};
 pub(crate) use user::{fleet_user, is_foreign, own_user};
-pub(crate) use version::{Version, find_version, version_of_base, version_unless_job};
+pub(crate) use version::{
+    Version, find_version, reference_unless_job, version_of_base, version_unless_job,
+};
 pub(crate) use wait::{Awaited, POLL_INTERVAL, interrupted, timed_out, wait};

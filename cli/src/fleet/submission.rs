@@ -5,6 +5,7 @@ use std::time::Duration;
 use fleetune_proto::client::Outcome;
 use fleetune_proto::internal::{ReadsJobs, check_pipeline, submit_pipeline};
 use fleetune_proto::{Client, ClientError, ErrorCode};
+use fleetune_shared::internal::registry::RegisterStage;
 use fleetune_shared::internal::{HasScorers, PipelineRequest, TrialTests};
 use fleetune_shared::view::{AgentView, Explanation, Verdict};
 use fleetune_shared::{
@@ -24,6 +25,15 @@ pub(crate) struct Submitted {
     pub(crate) refused: Vec<(String, Explanation)>,
     /// Name of the sweep or pipeline; empty for jobs.
     pub(crate) group: String,
+}
+
+/// Stages of a pipeline that its released specification cannot express.
+#[derive(Default)]
+pub(crate) struct FurtherStages {
+    /// Those with `trials: all`.
+    pub(crate) trial_tests: Vec<TrialTests>,
+    /// The last one, if it registers a result.
+    pub(crate) register: Option<RegisterStage>,
 }
 
 /// Time to wait for the list of a fleet's GPUs, which only decides about a note.
@@ -59,12 +69,12 @@ pub(crate) async fn warn_of_drained_fleet(client: &Client, output: &Output) {
 /// Submits work whose files the coordinator has.
 pub(crate) async fn submit(
     client: &Client,
-    (submission, trial_tests): (Submission, &[TrialTests]),
+    (submission, further): (Submission, &FurtherStages),
     annotations: Vec<Annotation>,
 ) -> Result<Submitted, ClientError> {
     let request = RequestId(uuid::Uuid::new_v4().to_string());
     let mut submitted = Submitted::default();
-    if let Some(pipeline) = with_tests(&request.0, (&submission, trial_tests), &annotations) {
+    if let Some(pipeline) = with_further_stages(&request.0, (&submission, further), &annotations) {
         submitted.group = submit_pipeline(client, &pipeline).await?.pipeline;
         return Ok(submitted);
     }
@@ -96,17 +106,19 @@ pub(crate) async fn submit(
     Ok(submitted)
 }
 
-/// Returns the request for a pipeline that has stages with `trials: all`; `None` for all other work.
-fn with_tests(
+/// Returns the request for a pipeline that has [`FurtherStages`]; `None` for all other work.
+fn with_further_stages(
     request_id: &str,
-    (submission, trial_tests): (&Submission, &[TrialTests]),
+    (submission, further): (&Submission, &FurtherStages),
     annotations: &[Annotation],
 ) -> Option<PipelineRequest> {
     let Submission::Pipeline(spec) = submission else { return None };
-    (!trial_tests.is_empty()).then(|| PipelineRequest {
+    let FurtherStages { trial_tests, register } = further;
+    (!trial_tests.is_empty() || register.is_some()).then(|| PipelineRequest {
         request_id: request_id.into(),
         spec: (**spec).clone(),
-        trial_tests: trial_tests.into(),
+        trial_tests: trial_tests.clone(),
+        register: register.clone(),
         annotations: annotations.into(),
     })
 }
@@ -138,13 +150,13 @@ async fn submit_annotated(
 /// release, it only places jobs.
 pub(crate) async fn dry_run(
     client: &Client,
-    (submission, trial_tests): (&Submission, &[TrialTests]),
+    (submission, further): (&Submission, &FurtherStages),
     annotations: Vec<Annotation>,
 ) -> Result<DryRun, ClientError> {
     let is_denied = |error: &ClientError| error.code == ErrorCode::Denied;
     let is_viewer =
         async || client.check(Submission::Jobs(Vec::new())).await.is_err_and(|it| is_denied(&it));
-    let checked = match with_tests("", (submission, trial_tests), &annotations) {
+    let checked = match with_further_stages("", (submission, further), &annotations) {
         Some(pipeline) => check_pipeline(client, &pipeline).await,
         None => {
             client.check(AnnotatedSubmission { submission: submission.clone(), annotations }).await

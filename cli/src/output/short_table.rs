@@ -3,6 +3,7 @@
 use std::fmt::Write;
 
 use fleetune_scheduler::compare::Spread;
+use fleetune_scheduler::internal::registry::{ScoredRow, VersionComparison};
 use fleetune_scheduler::internal::study::Study;
 use serde_json::{Map, Value};
 
@@ -18,6 +19,8 @@ pub(crate) struct ShortTable {
     scores: Vec<String>,
     /// Rows of the configurations, and of the baselines.
     sections: [Vec<Row>; 2],
+    /// Whether a column with the number of seeds precedes the scores.
+    has_seeds: bool,
 }
 
 struct Row {
@@ -78,6 +81,24 @@ impl ShortTable {
             names: headings.map(sanitize_line).collect(),
             scores: headings_of(&study.columns),
             sections,
+            has_seeds: true,
+        }
+    }
+
+    /// Returns the table with a row for each version or job, and all their scores.
+    pub(crate) fn of_versions(comparison: &VersionComparison) -> Self {
+        let columns = Vec::from_iter(comparison.metrics.iter().map(|it| it.name.clone()));
+        let once = |mean: &f64| Spread { n: 1, mean: *mean, std: None };
+        let row = |it: &ScoredRow| Row {
+            names: vec![it.reference.to_string()],
+            seeds: None,
+            scores: columns.iter().map(|name| it.scores.get(name).map(once)).collect(),
+        };
+        Self {
+            names: vec!["model".into()],
+            scores: headings_of(&columns),
+            sections: [comparison.models.iter().map(row).collect(), Vec::new()],
+            has_seeds: false,
         }
     }
 
@@ -88,7 +109,8 @@ impl ShortTable {
         text: fn(&str) -> String,
         number: fn(f64, Option<f64>) -> String,
     ) -> (Vec<String>, [Vec<Vec<String>>; 2]) {
-        let headings = self.names.iter().map(String::as_str).chain(["seeds"]);
+        let headings =
+            self.names.iter().map(String::as_str).chain(self.has_seeds.then_some("seeds"));
         let headings = headings.chain(self.scores.iter().map(String::as_str)).map(text).collect();
         let cells = |row: &Row| {
             let score = |spread: &Option<Spread>| match *spread {
@@ -101,7 +123,10 @@ impl ShortTable {
             };
             let seeds = row.seeds.map(|count| count.to_string()).unwrap_or_default();
             let names = row.names.iter().map(|name| text(name));
-            names.chain([seeds]).chain(row.scores.iter().map(score)).collect()
+            names
+                .chain(self.has_seeds.then_some(seeds))
+                .chain(row.scores.iter().map(score))
+                .collect()
         };
         (headings, self.sections.each_ref().map(|rows| rows.iter().map(cells).collect()))
     }
@@ -132,7 +157,7 @@ impl ShortTable {
     /// Returns a `tabular` that needs no package.
     pub(crate) fn latex(&self) -> String {
         let (headings, sections) = self.cells(latex_text, latex_number);
-        let columns = "l".repeat(self.names.len()) + &"r".repeat(1 + self.scores.len());
+        let columns = "l".repeat(self.names.len()) + &"r".repeat(headings.len() - self.names.len());
         let mut text = format!("\\begin{{tabular}}{{{columns}}}\n\\hline\n");
         for rows in [vec![headings]].into_iter().chain(sections).filter(|rows| !rows.is_empty()) {
             for cells in rows {

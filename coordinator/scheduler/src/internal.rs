@@ -48,8 +48,14 @@ pub mod groups {
 
 /// Admission of pipelines with `trials: all`, and the leader's decisions about stages.
 pub mod pipelines {
-    pub use crate::admit::pipeline::{duplicate_warning, pipeline_with_tests};
+    pub use crate::admit::pipeline::{
+        check_register_stage, duplicate_warning, pipeline_with_tests,
+    };
+    pub use crate::pipeline::registration::{
+        DueRegistration, due_registrations, registered_version,
+    };
     pub use crate::state::pipeline_control::{PipelineOperation, SweepTakeover, resumed_by_leader};
+    pub use crate::state::register_stage::StageVersion;
     pub use crate::state::trial_tests::AddedTests;
     use crate::state::{Command, State};
 
@@ -67,8 +73,10 @@ pub mod pipelines {
 
 /// Registered models.
 pub mod registry {
+    pub use crate::compare::versions::{Contestant, Scored, ScoredRow, VersionComparison};
+    pub use crate::registry::disclosure::private_base;
     pub use crate::registry::evaluations::{Evaluations, has_test_scores};
-    pub use crate::registry::removal::{removal, selected};
+    pub use crate::registry::removal::{freed_blobs, removal, selected};
     pub use crate::registry::repo::ModelRepo;
     pub use crate::registry::views::{lines, view};
     pub use crate::state::registry::Registry;

@@ -13,10 +13,9 @@ use crate::sweep::ending::{ending_of_losses, sweep_ending};
 pub fn stage_statuses(state: &State, view: &PipelineView) -> Vec<Status> {
     let Some(pipeline) = state.pipeline(&view.name) else { return Vec::new() };
     let shown = state.shown_stages(pipeline).into_iter();
-    let stages = shown.map(|index| &pipeline.stages[index]).zip(&view.stages);
-    stages
-        .map(|(stored, stage)| status(state, view, stage, state.sweep_of_stage(pipeline, stored)))
-        .collect()
+    let mut sweeps = shown.map(|index| state.sweep_of_stage(pipeline, &pipeline.stages[index]));
+    // A stage that registers a result follows the stored ones.
+    view.stages.iter().map(|stage| status(state, view, stage, sweeps.next().flatten())).collect()
 }
 
 /// A stage ends as its job or its sweep. The best trial plays no part, since other users may not

@@ -35,6 +35,7 @@ use crate::coordinator::Coordinator;
 use crate::error::Error;
 use crate::notify::Notifier;
 use crate::raft::ProposeError;
+use crate::registry::pipelines::Registrar;
 use crate::registry::scores;
 use crate::tasks::spawn_blocking;
 
@@ -54,8 +55,11 @@ pub(crate) struct Leader {
     repeated_at: Instant,
     notifier: Notifier,
     paces: Paces,
+    registrar: Registrar,
     /// Evaluations whose scores may belong to a version; `None` until all were looked at in this term.
     tested: Option<Vec<JobId>>,
+    /// Evaluations whose files this member lacked. Each tick tries them again.
+    postponed_tests: Vec<JobId>,
 }
 
 impl Leader {
@@ -77,7 +81,9 @@ impl Leader {
             repeated_at: now,
             notifier,
             paces: Paces::default(),
+            registrar: Registrar::default(),
             tested: None,
+            postponed_tests: Vec::new(),
         }
     }
 
@@ -126,11 +132,17 @@ impl Leader {
 
     /// Gives versions the scores of the evaluations that have ended. After a failure, the next tick does.
     async fn record_test_scores(&mut self) {
+        if let Some(tested) = self.tested.as_mut().filter(|_| self.tend) {
+            tested.append(&mut self.postponed_tests);
+        }
         if self.tested.as_ref().map_or(!self.tend, Vec::is_empty) {
             return;
         }
         match scores::record(&self.coordinator, self.tested.take()).await {
-            Ok(()) => self.tested = Some(Vec::new()),
+            Ok(postponed) => {
+                self.tested = Some(Vec::new());
+                self.postponed_tests.extend(postponed);
+            }
             Err(error) => {
                 tracing::warn!(%error, "the test scores of a version did not reach the log")
             }
@@ -168,6 +180,7 @@ impl Leader {
         self.propose(&stages::advance(&coordinator, now_ms).await).await;
         self.propose(&coordinator.state(|state| sweep::decide(state, now_ms))).await;
         stages::inherit_journals(&coordinator, last_job).await;
+        self.registrar.advance(&coordinator);
         self.notifier.check_sweeps(&coordinator);
         if let Err(error) = self.watch_agents().await {
             tracing::warn!(%error, "the history of agents did not reach the log");

@@ -1,4 +1,5 @@
-//! Service that checks and submits pipelines with stages that test every trial of a sweep.
+//! Service that checks and submits pipelines with stages that test every trial of a sweep, or
+//! register a result.
 
 use std::sync::Arc;
 
@@ -37,9 +38,13 @@ impl Pipelines {
 }
 
 fn new_work(request: PipelineRequest) -> Result<NewWork, Error> {
-    let PipelineRequest { spec, trial_tests, annotations, .. } = request;
+    let PipelineRequest { spec, trial_tests, register, annotations, .. } = request;
     // The conversion of the message checks names, texts and the order of the stages.
     let spec = PipelineSpec::try_from(v1::PipelineSpec::from(spec))?;
     let submission = Submission::Pipeline(Box::new(spec));
-    Ok(NewWork { annotated: AnnotatedSubmission { submission, annotations }, trial_tests })
+    Ok(NewWork {
+        annotated: AnnotatedSubmission { submission, annotations },
+        trial_tests,
+        register,
+    })
 }

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!   source ──draft──▶ version, its card as a blob ──register──▶ copies on a majority ──▶ the log
+//!   all other stages of a pipeline succeed ──▶ pipelines ──▶ the same way
 //!   evaluation job ends ──▶ scores ──▶ the log
 //!   the log ──▶ records: one file for each model, in case the database is lost
 //! ```
@@ -10,6 +11,7 @@
 
 mod changes;
 mod draft;
+pub(crate) mod pipelines;
 pub(crate) mod records;
 mod register;
 pub(crate) mod scores;

@@ -7,7 +7,7 @@ use fleetune_scheduler::internal::Operation;
 use fleetune_scheduler::internal::registry::{Editor, Evaluations, Registry, RegistryChange};
 use fleetune_scheduler::state::{Refusal, State};
 use fleetune_shared::internal::registry::{
-    ModelName, ModelVersion, RegisterReply, RegisterRequest, TestScores, VersionLine,
+    ModelName, ModelVersion, RegisterReply, RegisterRequest, TestScores, VersionLine, VersionSource,
 };
 use fleetune_shared::{Annotation, BlobHash, RequestId};
 
@@ -33,13 +33,8 @@ pub(crate) async fn register(
     if let Some(earlier) = registered() {
         return Ok(earlier);
     }
-    let owner = coordinator.state(|state| owner_after(state, &name, &editor))?;
-    let Draft { version, new_blobs } = Draft::of(coordinator, caller, source).await?;
-    let version = ModelVersion { author: editor.user.clone(), note, ..version };
-    let version =
-        views::read_again(coordinator, caller, move |it| with_tests(it, version, &owner)).await?;
-    let files = Vec::from_iter(version.files().cloned());
-    let (request_id, version) = (request.clone(), Box::new(version));
+    let draft = drafted(coordinator, caller, (&name, &editor), source, note).await?;
+    let (request_id, version) = (request.clone(), Box::new(draft.version.clone()));
     let change = RegistryChange::Register {
         request: request_id,
         name: name.clone(),
@@ -53,11 +48,7 @@ pub(crate) async fn register(
     let done = if dry_run {
         reply(&planned, &name, &request)
     } else {
-        coordinator.read_local(|it| store(it, new_blobs)).await??;
-        let blobs = HashSet::from_iter(files.iter().map(|file| file.blob));
-        let _pinned = coordinator.require_copies(files).await?;
-        once::operate(coordinator, caller, Operation::Registry(change)).await?;
-        coordinator.blobs.mark_referenced(&blobs);
+        commit(coordinator, caller, draft, Operation::Registry(change)).await?;
         registered()
     };
     let done =
@@ -69,8 +60,44 @@ pub(crate) async fn register(
     Ok(done)
 }
 
+/// Returns the version that `editor` would add to a model, with its author, note and test scores.
+pub(super) async fn drafted(
+    coordinator: &Arc<Coordinator>,
+    caller: &Caller,
+    (name, editor): (&ModelName, &Editor),
+    source: VersionSource,
+    note: String,
+) -> Result<Draft, Error> {
+    let owner = coordinator.state(|state| owner_after(state, name, editor))?;
+    let Draft { version, new_blobs } = Draft::of(coordinator, caller, source).await?;
+    let version = ModelVersion { author: editor.user.clone(), note, ..version };
+    let version =
+        views::read_again(coordinator, caller, move |it| with_tests(it, version, &owner)).await?;
+    Ok(Draft { version, new_blobs })
+}
+
+/// Brings the files of a version to a majority, and then replicates the operation that registers it.
+pub(super) async fn commit(
+    coordinator: &Arc<Coordinator>,
+    caller: &Caller,
+    Draft { version, new_blobs }: Draft,
+    operation: Operation,
+) -> Result<(), Error> {
+    coordinator.read_local(|it| store(it, new_blobs)).await??;
+    let files = Vec::from_iter(version.files().cloned());
+    let blobs = HashSet::from_iter(files.iter().map(|file| file.blob));
+    let _pinned = coordinator.require_copies(files).await?;
+    once::operate(coordinator, caller, operation).await?;
+    coordinator.blobs.mark_referenced(&blobs);
+    Ok(())
+}
+
 /// Returns the owner that a name has after `editor` has registered a version, if the editor may do so.
-fn owner_after(state: &State, name: &ModelName, editor: &Editor) -> Result<String, Error> {
+pub(super) fn owner_after(
+    state: &State,
+    name: &ModelName,
+    editor: &Editor,
+) -> Result<String, Error> {
     let Ok(model) = Registry::of(state).model(name) else { return Ok(editor.user.clone()) };
     let denied = |why: String| Error::Denied(format!("{why}, so choose another name"));
     editor.require_own(name, model).map(|()| model.owner.clone()).map_err(denied)

@@ -160,19 +160,23 @@ impl Caller {
         }
     }
 
+    /// Returns a user with the role that they have now; `None` if they have no token.
+    pub(crate) fn of_user(state: &State, user: &str) -> Option<Self> {
+        let (name, role) = state.access().users().find(|(name, _)| name.as_str() == user)?;
+        Some(Self::new(Identity::User { name: name.clone(), role }))
+    }
+
     /// Returns the `owner` of a job as the caller of its judges, with the rights that they have now.
     pub(crate) fn for_owner(&self, state: &State, owner: &str) -> Result<Self, Error> {
         if self.identity == Identity::Local {
             return Ok(Self::new(Identity::Local));
         }
-        let Some((name, role)) = state.access().users().find(|(name, _)| name.as_str() == owner)
-        else {
+        let Some(user) = Self::of_user(state, owner) else {
             return Err(Error::Denied(format!(
                 "a judge is asked with the rights of the job's user, and `{owner}` has no token, \
                  or it was revoked"
             )));
         };
-        let user = Self::new(Identity::User { name: name.clone(), role });
         user.require(Role::Submitter, "use models")?;
         Ok(user)
     }

@@ -178,6 +178,8 @@ pub(super) fn pipeline(mut pipeline: PipelineDetails) -> PipelineDetails {
         lost_trials: _,
         expected_end: _,
         end_note: _,
+        // Every user may read the registry.
+        registered: _,
     } = &mut pipeline.extras;
     for stage in &mut pipeline.stages {
         stage.message = stage.message.take().map(|_| PRIVATE_MESSAGE.into());

@@ -14,6 +14,7 @@ use fleetune_scheduler::internal::pipelines::PipelineOperation;
 use fleetune_scheduler::internal::{GroupStop, Operation, pruning, stopped_trials, sweep_control};
 use fleetune_scheduler::state::{Command, Reply, Submitted};
 use fleetune_shared::internal::TrialTests;
+use fleetune_shared::internal::registry::RegisterStage;
 use fleetune_shared::{
     AnnotatedSubmission, Attempt, DryRun, JobId, Notice, RequestId, Submission, SweepSpec,
 };
@@ -24,6 +25,7 @@ use super::{preflight, views};
 use crate::coordinator::Coordinator;
 use crate::error::Error;
 use crate::journal::LogLine;
+use crate::registry::pipelines::require_registrable;
 use crate::tasks::spawn_blocking;
 
 const REQUEST_ID_BYTES_MAX: usize = 128;
@@ -35,11 +37,13 @@ pub(crate) struct NewWork {
     pub(crate) annotated: AnnotatedSubmission,
     /// Stages of a pipeline with `trials: all`.
     pub(crate) trial_tests: Vec<TrialTests>,
+    /// Last stage of a pipeline that registers a result.
+    pub(crate) register: Option<RegisterStage>,
 }
 
 impl From<AnnotatedSubmission> for NewWork {
     fn from(annotated: AnnotatedSubmission) -> Self {
-        Self { annotated, trial_tests: Vec::new() }
+        Self { annotated, trial_tests: Vec::new(), register: None }
     }
 }
 
@@ -54,7 +58,7 @@ struct Checked {
     of_trainer: BTreeSet<String>,
     /// Permission that each job, or else each part, waits for.
     awaited: Vec<Option<String>>,
-    /// Decision about the jobs that repeat trials, or the templates of a pipeline.
+    /// Decision about the jobs that repeat trials, or the further stages of a pipeline.
     operation: Option<Operation>,
 }
 
@@ -62,7 +66,7 @@ async fn check(
     coordinator: &Arc<Coordinator>,
     caller: &Caller,
     request: RequestId,
-    NewWork { annotated: submission, trial_tests }: NewWork,
+    NewWork { annotated: submission, trial_tests, register }: NewWork,
 ) -> Result<Checked, Error> {
     if matches!(submission.submission, Submission::Resume { .. } | Submission::ResumeSaved { .. }) {
         coordinator.node.read_barrier().await?;
@@ -86,6 +90,11 @@ async fn check(
                     .map_err(|why| Error::Invalid(why.to_string()))?;
             }
             let (earlier, mut warnings) = (state.earlier_reply(&valid.command), Vec::new());
+            if let (Command::StartPipeline { spec, .. }, Some(stage), None) =
+                (&valid.command, &register, &earlier)
+            {
+                require_registrable(coordinator, state, (spec, stage))?;
+            }
             for part in valid.parts.iter().filter(|_| earlier.is_none()) {
                 warnings.extend(part.fit_warnings(state));
             }
@@ -104,11 +113,7 @@ async fn check(
             if coordinator.logs_level(GroupStop::LEVEL) {
                 filling = filling.map(|it| sweep_control::reopening_cancelled(state, it));
             }
-            let templates = (!trial_tests.is_empty()).then(|| {
-                let tests = trial_tests;
-                Operation::PipelineControl(PipelineOperation::Templates { request, tests })
-            });
-            let operation = filling.or(templates);
+            let operation = filling.or_else(|| further_stages(request, trial_tests, register));
             let of_trainer =
                 valid.offloading_warning().into_iter().chain(valid.streaming_warning(state));
             let of_trainer = BTreeSet::from_iter(of_trainer);
@@ -127,6 +132,19 @@ async fn check(
         checked.warnings.insert(0, format!("no job runs here: {why}"));
     }
     Ok(checked)
+}
+
+/// Returns the operation for those stages of a pipeline that its command cannot express.
+fn further_stages(
+    request: RequestId,
+    tests: Vec<TrialTests>,
+    register: Option<RegisterStage>,
+) -> Option<Operation> {
+    Some(Operation::PipelineControl(match register {
+        Some(stage) => PipelineOperation::WithRegisterStage { request, tests, stage },
+        None if tests.is_empty() => return None,
+        None => PipelineOperation::Templates { request, tests },
+    }))
 }
 
 /// Returns the verdict that a submission would get now. Its files need not be stored if the caller

@@ -11,6 +11,7 @@ use fleetune_scheduler::internal::ends::{
     with_live_steps,
 };
 use fleetune_scheduler::internal::logged_host_link;
+use fleetune_scheduler::internal::pipelines::registered_version;
 use fleetune_scheduler::internal::speed::relative_speed;
 use fleetune_scheduler::internal::sweep::{idle_keys, ranked_sweep, trial_counts, view_with};
 use fleetune_scheduler::internal::sweep_control::{losses_and_retry, lost_in_pipeline};
@@ -490,6 +491,7 @@ impl<'a> Views<'a> {
         let stage_statuses = stage_statuses(&self.state, &view);
         let ending = Ending::of_pipeline(view.phase, &stage_statuses);
         let stopping = groups::is_stopping_pipeline(&self.state, &view.name);
+        let registered = stored.and_then(|it| registered_version(&self.state, it));
         Open::new(
             view,
             PipelineExtras {
@@ -499,6 +501,7 @@ impl<'a> Views<'a> {
                 lost_trials,
                 expected_end: end,
                 end_note: note,
+                registered: registered.map(|it| it.to_string()),
             },
         )
     }

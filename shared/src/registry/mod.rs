@@ -11,6 +11,7 @@ mod names;
 mod reference;
 mod requests;
 mod scores;
+mod stage;
 mod version;
 mod views;
 
@@ -22,5 +23,6 @@ pub use requests::{
     UploadedModel, VersionQuery, VersionSource,
 };
 pub use scores::{TESTS_PER_VERSION_MAX, TestScores};
+pub use stage::RegisterStage;
 pub use version::{AliasMove, ModelVersion, VersionDetails, VersionOrigin};
 pub use views::{ModelLine, ModelView, VersionLine};

@@ -2,6 +2,7 @@
 
 mod loops;
 mod python_rewards;
+mod registration;
 mod sharing;
 
 use std::fs;

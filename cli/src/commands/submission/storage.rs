@@ -14,7 +14,7 @@ use tokio::time::timeout;
 
 use crate::Failure;
 use crate::context::Context;
-use crate::fleet::{dry_run, own_user};
+use crate::fleet::{FurtherStages, dry_run, own_user};
 use crate::output::{Output, sanitize_line};
 use crate::recipe::{QuantizedTraining, RecipeOnDisk, ResolvedRecipe};
 
@@ -109,7 +109,9 @@ async fn are_too_large(context: &Context, runs: &[ResolvedRecipe]) -> Result<boo
     for run in runs {
         jobs.push(JobSpec { user: user.clone(), ..run.job_for_dry_run()? });
     }
-    let plans = dry_run(&client, (&Submission::Jobs(jobs), &[]), Vec::new()).await?.jobs;
+    let plans = dry_run(&client, (&Submission::Jobs(jobs), &FurtherStages::default()), Vec::new())
+        .await?
+        .jobs;
     let lacks_memory =
         |job: &JobPlan| job.plan.gpus.iter().any(|gpu| gpu.verdict == Verdict::TooSmall);
     Ok(plans.iter().all(|job| job.prospect == Prospect::FitsNoGpu)

@@ -9,7 +9,7 @@ use fleetune_proto::{Client, ErrorCode};
 use fleetune_rewards::internal::PythonProject;
 use fleetune_scheduler::internal::ends::EpochRows;
 use fleetune_shared::internal::{
-    HasKeys, HasScorers, JobDetails, RecipeKeys, SweepAdjustment, TrialTests, python_files,
+    HasKeys, HasScorers, JobDetails, RecipeKeys, SweepAdjustment, python_files,
 };
 use fleetune_shared::view::JobFilter;
 use fleetune_shared::{
@@ -30,8 +30,8 @@ use crate::Failure;
 use crate::commands::check::data::Checker;
 use crate::context::Context;
 use crate::fleet::{
-    MeasuredFleet, Submitted, dry_run, fleet_user, note_empty_fleet, own_user, submit,
-    warn_of_drained_fleet, warn_of_limits,
+    FurtherStages, MeasuredFleet, Submitted, dry_run, fleet_user, note_empty_fleet, own_user,
+    submit, warn_of_drained_fleet, warn_of_limits,
 };
 use crate::hub::ModelFiles;
 use crate::output::{Durations, Output, limit_warning, sanitize_line};
@@ -63,8 +63,7 @@ pub(crate) struct Submitter {
     pub(crate) uploads: Uploads,
     /// Tags and note that each job has from an earlier one; empty for new work.
     pub(crate) inherited: Vec<Annotation>,
-    /// Stages of a pipeline with `trials: all`.
-    pub(crate) trial_tests: Vec<TrialTests>,
+    pub(crate) further_stages: FurtherStages,
     /// Whether a [derived](Self::derived) run resumes a checkpoint, and so has its storage of the base.
     pub(crate) resumes: bool,
     args: SendArgs,
@@ -91,7 +90,7 @@ impl Submitter {
         Self {
             uploads: Uploads::default(),
             inherited: Vec::new(),
-            trial_tests: Vec::new(),
+            further_stages: FurtherStages::default(),
             resumes: false,
             args: args.clone(),
             output: *output,
@@ -312,7 +311,7 @@ impl Submitter {
             let outcome = match self.uploads.send(&client, draft.clone(), &self.output).await {
                 Ok(submission) => {
                     let submitting =
-                        submit(&client, (submission, &self.trial_tests), annotations.clone());
+                        submit(&client, (submission, &self.further_stages), annotations.clone());
                     Box::pin(submitting).await.map_err(Failure::from)
                 }
                 Err(failure) => Err(failure),
@@ -354,7 +353,7 @@ impl Submitter {
         let checks_there = self.leaves_check() && self.uploads.is_empty();
         let asked = if checks_there { client.clone() } else { client.without_preflight() };
         let verdict =
-            Box::pin(dry_run(&asked, (&submission, &self.trial_tests), annotations)).await;
+            Box::pin(dry_run(&asked, (&submission, &self.further_stages), annotations)).await;
         let mut verdict = verdict.map_err(|error| self.explained(error.into()))?;
         if self.leaves_check() && !checks_there && self.unchecked == Unchecked::All {
             let checked = Box::pin(copy::check(client, &submission, &self.uploads)).await;
@@ -395,7 +394,7 @@ impl Submitter {
         let submission = Box::pin(self.uploads.hashed(submission, &self.output)).await?;
         let verdict = Box::pin(dry_run(
             &client.without_preflight(),
-            (&submission, &self.trial_tests),
+            (&submission, &self.further_stages),
             Vec::new(),
         ))
         .await?;

@@ -5,14 +5,20 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use fleetune_proto::Client;
 use fleetune_proto::v1::CompareRequest;
-use fleetune_scheduler::compare::to_csv;
-use fleetune_shared::{JobLookup, JobRef};
+use fleetune_scheduler::compare::{Order, name_jobs, to_csv};
+use fleetune_scheduler::internal::registry::VersionComparison;
+use fleetune_shared::internal::registry::ModelRef;
+use fleetune_shared::{JobId, JobLookup, JobRef};
 
 use crate::Failure;
 use crate::commands::options::length::Length;
 use crate::context::Context;
-use crate::fleet::{Compared, Selected, Selector, find_sweep};
-use crate::output::{ComparisonReport, Mode, Output, ShortTable, sanitize, sanitize_line};
+use crate::fleet::{
+    Compared, Selected, Selector, find_sweep, reference_unless_job, scored_jobs, scored_versions,
+};
+use crate::output::{
+    ComparedVersions, ComparisonReport, Mode, Output, ShortTable, sanitize, sanitize_line,
+};
 
 /// Compare jobs or the trials of a sweep: keys that differ, validation metrics, GPU-hours.
 ///
@@ -41,10 +47,16 @@ use crate::output::{ComparisonReport, Mode, Output, ShortTable, sanitize, saniti
 /// is no difference and an edited file appears as `rows.jsonl#3f2a1c`. `name`, `priority`, `notify`
 /// and the keys that choose a GPU are not compared. With `--output quiet`, the first line is the
 /// number of the best job.
+///
+/// `model:NAME@2` or `model:NAME@ALIAS` is a registered version, and `model:NAME` all versions of that
+/// name. The table then has the test and validation scores of each version and job, without recipe
+/// keys, seeds and significance tests. It needs neither the jobs of the versions nor the right to read
+/// them. The main score that most rows have ranks them, `--sort` takes a metric or `name`, and
+/// `--output quiet` prints references such as `model:NAME@2` and `job:7`.
 #[derive(Debug, Args)]
 pub(crate) struct Compare {
     /// Jobs such as 7, 3-5, last or a name, which means all your jobs of that name; a single name is
-    /// a sweep, if there is one
+    /// a sweep, if there is one; or versions such as model:NAME@2
     #[arg(value_name = "JOB", required_unless_present = "sweep")]
     jobs: Vec<JobRef>,
     /// The trials of this sweep, or of the `last` one; may be given several times
@@ -103,10 +115,29 @@ impl Compare {
         if let Some((format, file)) = export {
             refuse_job_as_file(format, file)?;
         }
+        let client = context.client()?;
+        let (mut versions, mut jobs) = (Vec::new(), Vec::new());
+        for job in &self.jobs {
+            match Box::pin(reference_unless_job(&client, &job.to_string())).await? {
+                Some(reference) => versions.push(reference),
+                None => jobs.push(job),
+            }
+        }
+        if !versions.is_empty() {
+            if export.is_some_and(|(_, file)| ModelRef::prefixed(&file.to_string_lossy()).is_some())
+            {
+                return Err(Failure::usage("expected a file, found a model")
+                    .hint("write the option for the file after the models"));
+            }
+            let comparison = Box::pin(self.with_versions(&client, &versions, &jobs)).await?;
+            return self.show_versions(comparison, export, output);
+        }
         // The short table has no order of jobs, and needs no warning about it.
         let is_short = matches!(export, Some((Export::Markdown | Export::Latex, file)) if file == Path::new("-"));
         let sort = self.sort.clone().or_else(|| is_short.then(|| "job".into()));
-        let compared = self.fetch(&context.client()?, sort).await?;
+        let request = self.request(&client, &jobs).await?;
+        let request = CompareRequest { metric: self.metric.clone(), sort, ..request };
+        let compared: Compared = client.compare(&request).await?;
         let study = compared.study();
         let omissions = study.omissions(&compared.comparison);
         let Compared { mut comparison, columns, warnings_brief, .. } = compared;
@@ -124,33 +155,20 @@ impl Compare {
             Export::Markdown => Ok(ShortTable::of(&study).markdown().into_bytes()),
             Export::Latex => Ok(ShortTable::of(&study).latex().into_bytes()),
         };
-        match export {
-            Some((format, file)) if file == Path::new("-") => {
-                let text = String::from_utf8_lossy(&content(format)?).into_owned();
-                let is_terminal = output.style().width.is_some();
-                output.raw(&if is_terminal {
-                    sanitize(&text.replace("\r\n", "\n"))
-                } else {
-                    text
-                })?;
+        if let Some((format, file)) = export {
+            write_export(file, &content(format)?, output)?;
+        }
+        if export.is_none_or(|(_, file)| file != Path::new("-")) {
+            comparison.jobs.truncate(rows(output.mode));
+            if output.mode == Mode::Table {
+                comparison
+                    .metrics
+                    .sort_by_key(|it| columns.iter().position(|name| *name == it.name));
             }
-            export => {
-                if let Some((format, file)) = export {
-                    std::fs::write(file, content(format)?)
-                        .map_err(|error| Failure::io(file, &error))?;
-                    output.note(&sanitize_line(&format!("wrote {}", file.display())));
-                }
-                comparison.jobs.truncate(rows(output.mode));
-                if output.mode == Mode::Table {
-                    comparison
-                        .metrics
-                        .sort_by_key(|it| columns.iter().position(|name| *name == it.name));
-                }
-                output.show(&ComparisonReport { comparison: &comparison, study: &study })?;
-                if rows(output.mode) < all {
-                    let more = all - rows(output.mode);
-                    output.note(&format!("{more} more; `--all` lists every job"));
-                }
+            output.show(&ComparisonReport { comparison: &comparison, study: &study })?;
+            if rows(output.mode) < all {
+                let more = all - rows(output.mode);
+                output.note(&format!("{more} more; `--all` lists every job"));
             }
         }
         // A script that takes the first id must also learn that jobs are missing from the ranking.
@@ -166,15 +184,72 @@ impl Compare {
         Ok(())
     }
 
-    async fn fetch(&self, client: &Client, sort: Option<String>) -> Result<Compared, Failure> {
-        let metric = self.metric.clone();
-        let mut request = CompareRequest { metric, sort, ..CompareRequest::default() };
+    /// Compares `versions` with each other, and with `jobs` and the sweeps.
+    async fn with_versions(
+        &self,
+        client: &Client,
+        versions: &[ModelRef],
+        jobs: &[&JobRef],
+    ) -> Result<VersionComparison, Failure> {
+        let mut all = scored_versions(client, versions).await?;
+        let (mut known, mut left_out) = (Vec::new(), Vec::new());
+        if !jobs.is_empty() || !self.sweep.is_empty() {
+            let request = self.request(client, jobs).await?;
+            let compared: Compared = client.compare(&request).await?;
+            all.extend(scored_jobs(client, &compared).await?);
+            left_out.extend(request.jobs.into_iter().map(JobId));
+            left_out.retain(|id| compared.comparison.jobs.iter().all(|row| row.id != *id));
+            known = compared.comparison.metrics;
+        }
+        let order = Order { metric: self.metric.clone(), sort: self.sort.clone() };
+        let mut comparison = VersionComparison::of(&all, &known, &order)
+            .map_err(|why| Failure::usage(&sanitize_line(&why.to_string())))?;
+        if !left_out.is_empty() {
+            let why = "only training jobs that you may read are compared";
+            comparison.warnings.insert(0, format!("left out {}: {why}", name_jobs(&left_out)));
+        }
+        Ok(comparison)
+    }
+
+    fn show_versions(
+        &self,
+        mut comparison: VersionComparison,
+        export: Option<(Export, &Path)>,
+        output: &Output,
+    ) -> Result<(), Failure> {
+        let all = comparison.models.len();
+        let rows = |mode| self.length.limit(mode).map_or(all, |limit| all.min(limit as usize));
+        comparison.models.truncate(rows(Mode::Json));
+        if let Some((format, file)) = export {
+            let content = match format {
+                Export::Csv => ComparedVersions(&comparison).csv()?,
+                Export::Markdown => ShortTable::of_versions(&comparison).markdown().into_bytes(),
+                Export::Latex => ShortTable::of_versions(&comparison).latex().into_bytes(),
+            };
+            write_export(file, &content, output)?;
+        }
+        if export.is_none_or(|(_, file)| file != Path::new("-")) {
+            comparison.models.truncate(rows(output.mode));
+            output.show(&ComparedVersions(&comparison))?;
+            if rows(output.mode) < all {
+                output.note(&format!("{} more; `--all` lists them", all - rows(output.mode)));
+            }
+        }
+        // A script that takes the first line must also learn that the ranking is in doubt.
+        let notes = Output::new(Mode::Table);
+        comparison.warnings.iter().for_each(|warning| notes.warn(&sanitize_line(warning)));
+        Ok(())
+    }
+
+    /// Returns the request for `jobs` and the sweeps, in the default order.
+    async fn request(&self, client: &Client, jobs: &[&JobRef]) -> Result<CompareRequest, Failure> {
+        let mut request = CompareRequest::default();
         // The comparison warns of a later sweep with the same name.
         for name in &self.sweep {
             request.sweeps.push(find_sweep(client, name).await?.name);
         }
-        let is_single = self.jobs.len() == 1 && self.sweep.is_empty();
-        for job in &self.jobs {
+        let is_single = jobs.len() == 1 && self.sweep.is_empty();
+        for &job in jobs {
             let is_name = job.plain_name().is_some() && job.weights().is_none();
             let read = if is_single && is_name { Selector::of_result } else { Selector::of_job };
             match read(job.clone()).compared(client).await? {
@@ -185,8 +260,20 @@ impl Compare {
                 Selected::Sweep(sweep) => request.sweeps.push(sweep.name.clone()),
             }
         }
-        Ok(client.compare(&request).await?)
+        Ok(request)
     }
+}
+
+/// Writes an export to a file, or for `-` to stdout.
+fn write_export(file: &Path, content: &[u8], output: &Output) -> Result<(), Failure> {
+    if file == Path::new("-") {
+        let text = String::from_utf8_lossy(content).into_owned();
+        let is_terminal = output.style().width.is_some();
+        return output.raw(&if is_terminal { sanitize(&text.replace("\r\n", "\n")) } else { text });
+    }
+    std::fs::write(file, content).map_err(|error| Failure::io(file, &error))?;
+    output.note(&sanitize_line(&format!("wrote {}", file.display())));
+    Ok(())
 }
 
 /// Refuses `--csv 3 4 5`, which would write jobs 4 and 5 to the file `3`.

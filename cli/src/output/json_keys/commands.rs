@@ -167,6 +167,8 @@ pub(super) const PIPELINE: &str = "\
 - `expected_end`: When it should end, or `null`. `at_ms` is the best guess, and `earliest_ms` and
     `latest_ms` are the likely range.
 - `end_note`: Why a running pipeline has no expected end, or the stages that it leaves out.
+- `registered`: Only after a stage with `register`: its version, as `model:NAME@2`. That stage is
+    the last, has no job, and is `reused` if the version existed.
 - `stages.name`, `stages.needs`: Each stage, and the stages that it waits for.
 - `stages.phase`, `stages.message`: `waiting`, `running`, `succeeded`, `reused`, `failed` or
     `skipped`, and why it failed, was skipped or lacks trials.

@@ -45,6 +45,7 @@ pub(crate) const JSON_SECTIONS: &[&str] = &[
     sweep::JSON_KEYS,
     commands::PIPELINE,
     compare::JSON_KEYS,
+    super::compared_versions::JSON_KEYS,
     commands::EVAL,
     analysis::JSON_KEYS,
     values::DIFFERENCE,

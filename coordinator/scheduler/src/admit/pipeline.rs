@@ -1,22 +1,27 @@
 //! Admission of a pipeline.
 
 use fleetune_estimate::internal::{EvalTower, has_streamed_estimate};
+use fleetune_shared::internal::registry::RegisterStage;
 use fleetune_shared::internal::vision::{HasVision, Vision};
-use fleetune_shared::internal::{TrialTests, recipe_of_sweep};
+use fleetune_shared::internal::{HasKind, TrialTests, recipe_of_stage, recipe_of_sweep};
 use fleetune_shared::recipe::Quantization;
 use fleetune_shared::{
-    InputRole, InputSlot, JobSpec, MergeSpec, PipelineSpec, StageNeed, StageSpec, StageWork, Work,
+    Annotation, InputRole, InputSlot, JobSpec, MergeSpec, PipelineSpec, StageNeed, StageSpec,
+    StageWork, Work,
 };
 
 use super::error::AdmitError;
 use super::part::{Admitted, KEPT_BYTES_MAX, Part};
 use super::{job, sweep};
 use crate::pipeline::{check_templates, planned_starts};
+use crate::state::registry::change::ALIASES_PER_MODEL_MAX;
 use crate::state::{LEVEL, State, add_tower_of_merge, evaluated_as};
 use crate::sweep::why_unranked;
 
 /// Maximum number of stages.
 pub const STAGES_MAX: usize = 100;
+/// Maximum length of the name of a stage that registers a result.
+const REGISTER_NAME_BYTES_MAX: usize = 200;
 
 /// Checks each stage of a new pipeline as a job or a sweep, and decides its defaults.
 ///
@@ -83,6 +88,36 @@ pub fn pipeline_with_tests(
         part.continuation = start.continuation_note(state);
     }
     Ok(Admitted { spec, parts })
+}
+
+/// Checks the stage that registers a result of `pipeline`, apart from the rights of its user.
+///
+/// # Errors
+/// If the stage is invalid, or that result will have no weights.
+pub fn check_register_stage(
+    pipeline: &PipelineSpec,
+    stage: &RegisterStage,
+) -> Result<(), AdmitError> {
+    let subject = format!("stage `{:.100}`", stage.name);
+    let has_weights = |source: &StageSpec| match &source.work {
+        StageWork::Job { spec } if matches!(spec.work, Work::Merge(_)) => true,
+        _ => recipe_of_stage(source).is_some_and(|recipe| recipe.kind().trains()),
+    };
+    let why = if !(1..=REGISTER_NAME_BYTES_MAX).contains(&stage.name.len()) {
+        format!("expected a name of 1 to {REGISTER_NAME_BYTES_MAX} bytes")
+    } else if pipeline.stages.iter().any(|other| other.name == stage.name) {
+        "another stage has this name".into()
+    } else if !pipeline.stages.get(stage.of as usize).is_some_and(has_weights) {
+        "`of` has no weights to register, expected a training, a sweep or a merge".into()
+    } else if stage.aliases.len() > ALIASES_PER_MODEL_MAX {
+        format!("{} aliases, expected at most {ALIASES_PER_MODEL_MAX}", stage.aliases.len())
+    } else if let Err(why) = Annotation::new([], stage.note.clone()).check() {
+        why.to_string()
+    } else {
+        let need = StageNeed { stage: stage.of, role: None };
+        return require_result(&subject, need, &pipeline.stages);
+    };
+    Err(AdmitError::Invalid(format!("{subject}: {why}")))
 }
 
 /// Returns a warning if the user's running pipelines have one with the stages of the admitted `spec`. A stage

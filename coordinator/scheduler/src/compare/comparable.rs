@@ -15,7 +15,7 @@ use super::files::contents;
 use crate::state::{Job, Phase};
 
 /// Maximum number of jobs, and of sets of jobs, that a message names.
-const NAMED_MAX: usize = 4;
+pub(super) const NAMED_MAX: usize = 4;
 
 /// Evaluation job with its settings.
 #[derive(Clone, Debug)]
@@ -38,8 +38,31 @@ impl EvaluationJob {
     }
 }
 
-/// Evaluations whose values of one score stand side by side, by the jobs that a table shows.
-type Column<'a> = BTreeMap<JobId, &'a JobEvaluation>;
+/// What a table has a row for: a job, or a version of a model.
+pub(super) trait Subject: Ord + Clone {
+    /// Names some in a message.
+    fn name(all: &[Self]) -> String;
+}
+
+impl Subject for JobId {
+    fn name(all: &[Self]) -> String {
+        name_jobs(all)
+    }
+}
+
+/// One score of one evaluation.
+pub(super) struct Score<'a, S> {
+    /// Row that shows it.
+    pub(super) of: S,
+    pub(super) name: &'a str,
+    /// Name of the measured rows, and the same as the heading of its column has it.
+    pub(super) rows_name: String,
+    pub(super) column: String,
+    pub(super) conditions: Conditions,
+}
+
+/// Conditions of the values of one score that stand side by side.
+type Column<'a, S> = BTreeMap<&'a S, &'a Conditions>;
 
 /// Returns a warning for each condition in which the scores of one column differ.
 ///
@@ -50,21 +73,30 @@ pub fn evaluation_warnings(
     evaluations: &[(JobId, &EvaluationJob)],
     name_of: impl Fn(&JobEvaluation) -> String,
 ) -> Vec<String> {
-    let mut by_rows: BTreeMap<(Vec<BlobHash>, &String), Vec<_>> = BTreeMap::new();
+    let mut scores = Vec::new();
     for (id, job) in evaluations {
-        for (score, _) in job.scores() {
-            by_rows
-                .entry((job.evaluation.row_hashes(), score))
-                .or_default()
-                .push((*id, &job.evaluation));
+        let evaluation = &job.evaluation;
+        for (name, _) in job.scores() {
+            let (rows_name, column) = (evaluation.rows_name(), name_of(evaluation));
+            let conditions = evaluation.conditions(name);
+            let score = Score { of: *id, name, rows_name, column, conditions };
+            scores.push((evaluation.row_hashes(), score));
         }
+    }
+    score_warnings(scores)
+}
+
+/// Does the same for single scores, each after a value that identifies its rows.
+pub(super) fn score_warnings<R: Ord, S: Subject>(scores: Vec<(R, Score<'_, S>)>) -> Vec<String> {
+    let mut by_rows: BTreeMap<(R, &str), Vec<_>> = BTreeMap::new();
+    for (rows, score) in scores {
+        by_rows.entry((rows, score.name)).or_default().push(score);
     }
     let mut affected: BTreeMap<(String, bool), BTreeSet<String>> = BTreeMap::new();
     for ((_, score), measured) in by_rows {
-        for (rows, column) in columns(&measured, &name_of) {
-            let ids = Vec::from_iter(column.keys().copied());
-            let conditions = Vec::from_iter(column.values().map(|it| it.conditions(score)));
-            for difference in differences(&Vec::from_iter(&conditions)) {
+        for (rows, column) in columns(&measured) {
+            let ids = Vec::from_iter(column.keys().copied().cloned());
+            for difference in differences(&Vec::from_iter(column.into_values())) {
                 let cause = format!("{} ({})", subject(&difference), sets_of(&difference, &ids));
                 let scores = affected.entry((cause, difference.is_exact)).or_default();
                 scores.insert(format!("{score}@{rows}"));
@@ -85,17 +117,14 @@ pub fn evaluation_warnings(
 
 /// Divides the evaluations of one score on the same rows into named columns. If none has all jobs,
 /// a reader compares across them, so the last evaluations of the jobs make one more.
-fn columns<'a>(
-    measured: &[(JobId, &'a JobEvaluation)],
-    name_of: &impl Fn(&JobEvaluation) -> String,
-) -> BTreeMap<String, Column<'a>> {
-    let mut columns: BTreeMap<String, Column<'a>> = BTreeMap::new();
-    for &(id, evaluation) in measured {
-        columns.entry(name_of(evaluation)).or_default().insert(id, evaluation);
+fn columns<'a, S: Subject>(measured: &'a [Score<'_, S>]) -> BTreeMap<&'a str, Column<'a, S>> {
+    let mut columns: BTreeMap<&str, Column<'a, S>> = BTreeMap::new();
+    for score in measured {
+        columns.entry(&score.column).or_default().insert(&score.of, &score.conditions);
     }
-    let last: Column<'a> = measured.iter().copied().collect();
+    let last: Column<'a, S> = measured.iter().map(|it| (&it.of, &it.conditions)).collect();
     if columns.values().all(|column| column.len() < last.len()) {
-        columns.insert(measured[0].1.rows_name(), last);
+        columns.insert(&measured[0].rows_name, last);
     }
     columns
 }
@@ -225,32 +254,32 @@ fn tokenizer(inputs: &[Input]) -> Option<BlobHash> {
 }
 
 /// Names the jobs of each value, as in `64 in job 1; 4 in jobs 2, 3`.
-fn sets_of(difference: &Difference, ids: &[JobId]) -> String {
+fn sets_of<S: Subject>(difference: &Difference, ids: &[S]) -> String {
     let known = difference.values.iter().zip(ids).filter_map(|(value, id)| {
         let value = value.as_ref()?;
         let shown = match difference.aspect {
             Aspect::Rules => value.as_bool().map(|it| ScoreRules::name(it).to_owned()),
             _ => JobEvaluation::shown(value),
         };
-        Some(((value.to_string(), shown), *id))
+        Some(((value.to_string(), shown), id.clone()))
     });
     name_sets(known, |(_, shown)| shown.clone()).unwrap_or_default()
 }
 
 /// Divides jobs by a value, and names the sets if there are several.
-pub(super) fn name_sets<T: Ord>(
-    jobs: impl Iterator<Item = (T, JobId)>,
+pub(super) fn name_sets<T: Ord, S: Subject>(
+    jobs: impl Iterator<Item = (T, S)>,
     shown: impl Fn(&T) -> Option<String>,
 ) -> Option<String> {
-    let mut sets: BTreeMap<T, Vec<JobId>> = BTreeMap::new();
+    let mut sets: BTreeMap<T, Vec<S>> = BTreeMap::new();
     for (value, id) in jobs {
         sets.entry(value).or_default().push(id);
     }
     let mut sets = Vec::from_iter(sets.into_iter().map(|(value, ids)| (ids, shown(&value))));
     sets.sort();
-    let name = |(ids, value): &(Vec<JobId>, Option<String>)| match value {
-        Some(value) => format!("{value} in {}", name_jobs(ids)),
-        None => name_jobs(ids),
+    let name = |(ids, value): &(Vec<S>, Option<String>)| match value {
+        Some(value) => format!("{value} in {}", S::name(ids)),
+        None => S::name(ids),
     };
     let mut named: Vec<String> = sets.iter().take(NAMED_MAX).map(name).collect();
     named.extend((sets.len() > NAMED_MAX).then(|| "…".to_owned()));

@@ -157,12 +157,21 @@ pub(super) fn data_names(runs: &[WholeRun]) -> DataNames {
     for EvaluationJob { evaluation, .. } in runs.iter().flat_map(scoring) {
         names.entry(evaluation.column_hashes()).or_insert_with(|| evaluation.rows_name());
     }
-    let unique = |(blobs, name): (&Vec<BlobHash>, &String)| {
-        let is_shared = names.values().filter(|other| *other == name).count() > 1;
+    distinct(&names, |blobs| {
         let hash: String = blobs.iter().map(ToString::to_string).collect();
         // Options, such as `--limit`, are files too, and may be the same for other rows.
-        let hash = if blobs.len() > 1 { blake3::hash(hash.as_bytes()).to_string() } else { hash };
-        (blobs.clone(), if is_shared { tagged(name, &hash) } else { name.clone() })
+        if blobs.len() > 1 { blake3::hash(hash.as_bytes()).to_string() } else { hash }
+    })
+}
+
+/// Adds the `hash` of its content to each name that several contents have.
+pub(super) fn distinct<C: Ord + Clone>(
+    names: &BTreeMap<C, String>,
+    hash: impl Fn(&C) -> String,
+) -> BTreeMap<C, String> {
+    let unique = |(content, name): (&C, &String)| {
+        let is_shared = names.values().filter(|other| *other == name).count() > 1;
+        (content.clone(), if is_shared { tagged(name, &hash(content)) } else { name.clone() })
     };
     names.iter().map(unique).collect()
 }

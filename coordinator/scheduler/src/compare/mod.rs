@@ -5,6 +5,8 @@
 //!   evaluations, scores ─▶ metrics ┼─▶ rows, best first ─▶ seeds ─▶ Comparison ─▶ csv
 //!   held-out rows, tasks ─▶ warnings                               └─▶ Study ◀─ baselines
 //! ```
+//!
+//! `versions` compares registered versions, which have scores but no job, by the same rules.
 
 pub(crate) mod baselines;
 pub(crate) mod columns;
@@ -23,6 +25,7 @@ pub(crate) mod run;
 mod seeds;
 pub(crate) mod study;
 pub(crate) mod table;
+pub(crate) mod versions;
 mod warnings;
 
 #[cfg(test)]

@@ -25,6 +25,14 @@ pub struct UnknownColumn {
     known: Vec<String>,
 }
 
+impl UnknownColumn {
+    /// Returns the error for a `name` that none of the `known` metrics has.
+    pub(super) fn of_metric(name: &str, known: &[Metric]) -> Self {
+        let known = known.iter().map(|metric| metric.name.clone()).collect();
+        Self { what: "metric", name: name.to_owned(), known }
+    }
+}
+
 /// Returns the metric of this name, or else the one by which most runs select their best weights.
 pub(super) fn ranking(
     runs: &[WholeRun],
@@ -38,11 +46,7 @@ pub(super) fn ranking(
     if known.iter().all(|metric| metric.name != usual.name) {
         known.push(usual);
     }
-    find(&known, name).cloned().ok_or_else(|| UnknownColumn {
-        what: "metric",
-        name: name.to_owned(),
-        known: known.into_iter().map(|metric| metric.name).collect(),
-    })
+    find(&known, name).cloned().ok_or_else(|| UnknownColumn::of_metric(name, &known))
 }
 
 fn usual(runs: &[WholeRun]) -> Metric {
@@ -63,7 +67,7 @@ fn usual(runs: &[WholeRun]) -> Metric {
 }
 
 /// Finds a metric by its name, also without `eval_`, and a score of one file without that file.
-fn find<'a>(metrics: &'a [Metric], name: &str) -> Option<&'a Metric> {
+pub(super) fn find<'a>(metrics: &'a [Metric], name: &str) -> Option<&'a Metric> {
     let exact = |name: &str| metrics.iter().find(|metric| metric.name == name);
     let score = || {
         let start = format!("{name}@");
@@ -158,7 +162,7 @@ fn sort_by_metric(jobs: &mut [Row], metric: &Metric) {
     jobs.sort_by(|a, b| by_number(value(a), value(b)));
 }
 
-fn by_number(a: Option<f64>, b: Option<f64>) -> Ordering {
+pub(super) fn by_number(a: Option<f64>, b: Option<f64>) -> Ordering {
     a.unwrap_or(f64::INFINITY).total_cmp(&b.unwrap_or(f64::INFINITY))
 }
 

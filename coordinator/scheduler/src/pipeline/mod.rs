@@ -4,10 +4,12 @@
 //!   steps ─▶ outcome of each stage ─▶ start: its job or sweep, with the results that it needs
 //!                                       ├─▶ earlier: reuse, resume or take over what counts
 //!                                       └─▶ tests: one stage for each trial
+//!   all have succeeded ─▶ registration: the result becomes a version ─▶ the pipeline ends
 //! ```
 
 mod earlier;
 mod outcome;
+pub(crate) mod registration;
 mod start;
 mod tests_of_trials;
 mod view;
@@ -73,8 +75,10 @@ fn steps_of(state: &State, pipeline: &Pipeline, level: u32, now_ms: u64) -> Vec<
         }
     }
     if !has_phase(StagePhase::Waiting) && !has_phase(StagePhase::Running) {
-        let is_failure = shown.iter().any(|index| has_failed(phases[*index]));
-        return end(if is_failure { PipelinePhase::Failed } else { PipelinePhase::Succeeded });
+        if shown.iter().any(|index| has_failed(phases[*index])) {
+            return end(PipelinePhase::Failed);
+        }
+        return registration::end_after_success(state, pipeline).map_or_else(Vec::new, end);
     }
     let waiting = shown.iter().copied().filter(|index| phases[*index] == StagePhase::Waiting);
     let step = |index| begin(state, pipeline, (index, &phases), level, now_ms);

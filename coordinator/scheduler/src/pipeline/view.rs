@@ -3,6 +3,7 @@
 use fleetune_shared::{JobId, PipelinePhase, PipelineView, StagePhase, StageView};
 
 use super::outcome::{SWEEP_CUT_SHORT, outcome};
+use super::registration;
 use crate::state::{Pipeline, Stage, State};
 use crate::sweep::control::losses;
 
@@ -73,6 +74,6 @@ pub fn view(state: &State, pipeline: &Pipeline, _now_ms: u64) -> PipelineView {
         phase: pipeline.phase,
         submitted_ms: pipeline.submitted_ms,
         ended_ms: pipeline.ended_ms,
-        stages: stages.collect(),
+        stages: stages.chain(registration::stage_view(state, pipeline)).collect(),
     }
 }

@@ -29,6 +29,7 @@ pub(crate) mod moves;
 mod pipeline;
 pub(crate) mod pipeline_control;
 pub(crate) mod queue;
+pub(crate) mod register_stage;
 pub(crate) mod registry;
 pub(crate) mod speed;
 mod sweep;
@@ -90,6 +91,7 @@ use log::replies::Replies;
 use log::uptime::Uptime;
 use moves::Move;
 use queue::index::{Index, JobClass};
+use register_stage::StoredRegisterStage;
 use registry::Registry;
 use sweep_control::SweepRepairs;
 use trial_tests::TestStages;
@@ -148,6 +150,9 @@ pub struct State {
     /// Stages with `trials: all`, by pipeline.
     #[serde(skip_serializing_if = "OrdMap::is_empty")]
     trial_tests: OrdMap<String, Vec<TestStages>>,
+    /// Stages that register a result, by pipeline.
+    #[serde(skip_serializing_if = "OrdMap::is_empty")]
+    register_stages: OrdMap<String, StoredRegisterStage>,
     /// Sweeps and pipelines that begin nothing more.
     #[serde(skip_serializing_if = "StoppedGroups::is_empty")]
     stopped_groups: StoppedGroups,
@@ -234,6 +239,8 @@ struct Snapshot {
     #[serde(default)]
     trial_tests: OrdMap<String, Vec<TestStages>>,
     #[serde(default)]
+    register_stages: OrdMap<String, StoredRegisterStage>,
+    #[serde(default)]
     stopped_groups: StoppedGroups,
     #[serde(default)]
     fenced: OrdMap<AgentName, Vec<ActiveAttempt>>,
@@ -284,6 +291,7 @@ impl From<Snapshot> for State {
             workers,
             pipelines,
             trial_tests,
+            register_stages,
             stopped_groups,
             fenced,
             limits,
@@ -339,6 +347,7 @@ impl From<Snapshot> for State {
                 .map(|(name, it)| (name, CloneOnWrite::from(it)))
                 .collect(),
             trial_tests,
+            register_stages,
             stopped_groups,
             fenced,
             limits,

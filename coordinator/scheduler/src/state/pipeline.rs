@@ -154,12 +154,18 @@ impl State {
 
     /// Returns a pipeline whose stage with this index may begin.
     pub(super) fn pipeline_to_advance(&self, name: &str, index: u32) -> Result<&Pipeline, Refusal> {
+        let pipeline = self.unstopped_pipeline(name)?;
+        if pipeline.stages.get(index as usize) != Some(&Stage::Waiting) {
+            return Err(Refusal::pipeline(name, format!("has no waiting stage {}", index + 1)));
+        }
+        Ok(pipeline)
+    }
+
+    /// Returns a pipeline that runs and was not stopped.
+    pub(super) fn unstopped_pipeline(&self, name: &str) -> Result<&Pipeline, Refusal> {
         let pipeline = self.running_pipeline(name)?;
         if self.is_stopping_pipeline(name) {
             return Err(Refusal::pipeline(name, "was stopped".into()));
-        }
-        if pipeline.stages.get(index as usize) != Some(&Stage::Waiting) {
-            return Err(Refusal::pipeline(name, format!("has no waiting stage {}", index + 1)));
         }
         Ok(pipeline)
     }

@@ -3,10 +3,12 @@
 //! The leader decides (`crate::pipeline`), and the state only checks that the decision still holds.
 
 use fleetune_shared::internal::TrialTests;
+use fleetune_shared::internal::registry::RegisterStage;
 use fleetune_shared::{JobId, RequestId, RungResult, SweepPhase, SweepSpec};
 use serde::{Deserialize, Serialize};
 
 use super::effect::{Outcome, done};
+use super::register_stage::StageVersion;
 use super::sweep_control::{ResumedTrial, count_repairs, repeated_trials};
 use super::trial_tests::AddedTests;
 use super::{Effect, Job, Phase, Refusal, Stage, State};
@@ -35,6 +37,22 @@ pub enum PipelineOperation {
     },
     /// Begins a stage with an earlier sweep, which runs again or goes on.
     TakeOver(Box<SweepTakeover>),
+    /// Stands for [`Self::Templates`] if the pipeline also registers a result. It is never refused.
+    WithRegisterStage {
+        /// The submission.
+        request: RequestId,
+        /// Its stages with `trials: all`, if any.
+        tests: Vec<TrialTests>,
+        /// Its last stage.
+        stage: RegisterStage,
+    },
+    /// Registers the result of a pipeline unless an equal version exists, and ends that stage.
+    EndRegisterStage {
+        /// Name of the pipeline.
+        pipeline: String,
+        /// The version, or the reason why there is none.
+        result: StageVersion,
+    },
 }
 
 impl PipelineOperation {
@@ -85,6 +103,15 @@ impl State {
                 }
             }
             PipelineOperation::TakeOver(takeover) => return self.take_over(*takeover),
+            PipelineOperation::WithRegisterStage { request, tests, stage } => {
+                if !tests.is_empty() {
+                    self.set_templates(&request, tests);
+                }
+                self.set_register_stage(&request, stage);
+            }
+            PipelineOperation::EndRegisterStage { pipeline, result } => {
+                return self.end_register_stage(&pipeline, result);
+            }
         }
         done(Vec::new())
     }

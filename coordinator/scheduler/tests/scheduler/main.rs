@@ -20,6 +20,8 @@ mod owner;
 mod placement;
 mod policies;
 mod published;
+mod register_stage;
+mod registry;
 mod scenario;
 mod sources;
 mod speed;

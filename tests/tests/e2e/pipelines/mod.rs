@@ -3,6 +3,7 @@
 mod asking;
 mod clones;
 mod generation;
+mod registration;
 mod reruns;
 mod reward_models;
 mod sentiment;

@@ -6,6 +6,7 @@ use fleetune_shared::recipe::{OneOrMany, read_values_with};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
+use super::register::RegisterFile;
 use crate::Failure;
 use crate::commands::inference::eval::EvalKeys;
 use crate::output::Output;
@@ -19,6 +20,8 @@ pub(super) struct PipelineFile {
     pub(super) name: String,
     /// Stages in an order in which each needs only earlier ones.
     pub(super) stages: Vec<(String, StageFile)>,
+    /// Stage that follows them all, and registers a result.
+    pub(super) register: Option<RegisterFile>,
 }
 
 /// Stage as written by a user. Exactly one of the first four keys is set.
@@ -112,7 +115,7 @@ impl StageFile {
             self.eval.is_some(),
         ];
         if works.iter().filter(|is_set| **is_set).count() != 1 {
-            let expected = "expected one of `recipe`, `sweep`, `merge` and `eval`";
+            let expected = "expected one of `recipe`, `sweep`, `merge`, `eval` and `register`";
             return Err(refused(format!("stage `{name}`: {expected}")));
         }
         if self.eval.is_some() != self.of.is_some() {
@@ -158,7 +161,8 @@ fn is_text(path: &[&str], value: &Value) -> bool {
     match path {
         ["name"]
         | ["stages", _, "recipe" | "sweep" | "merge" | "eval" | "of" | "needs" | "stop"] => true,
-        ["stages", _, "system" | "fewshot_data"] => true,
+        ["stages", _, "system" | "fewshot_data" | "register" | "note"]
+        | ["stages", _, "alias", ..] => true,
         ["stages", _, "scorers", within @ ..] => sets_text("scorers", within, value),
         ["stages", _, "set" | "recipe" | "sweep", key, within @ ..] => {
             sets_text(key, within, value)
@@ -206,15 +210,22 @@ impl PipelineFile {
         if let Some(key) = file.keys().next() {
             return Err(refused(format!("unknown key `{key}`, expected `name` or `stages`")));
         }
-        let mut read = Vec::new();
+        let (mut read, mut register) = (Vec::new(), None);
         for (name, stage) in stages {
-            let stage = StageFile::read(&name, stage)?;
-            read.push((name, stage));
+            if stage.get(RegisterFile::KEY).is_none() {
+                let stage = StageFile::read(&name, stage)?;
+                read.push((name, stage));
+            } else if let Some(first) = register.replace(RegisterFile::read(&name, stage)?) {
+                return Err(refused(format!(
+                    "stages `{}` and `{name}` both have `register`, expected at most one",
+                    first.name
+                )));
+            }
         }
-        if read.is_empty() {
+        if read.is_empty() && register.is_none() {
             return Err(refused("`stages` is empty".into()));
         }
-        Ok(Self { folder, name, stages: read })
+        Ok(Self { folder, name, stages: read, register })
     }
 }
 
@@ -330,6 +341,23 @@ mod tests {
             ("  a: {eval: x, of: b, sample: 5, limit: 9}", "exclude each other"),
             ("  a: {eval: x, of: b, fewshot_data: y}", "needs `num_fewshot`"),
             ("  a: {recipes: x}", "unknown field `recipes`"),
+        ] {
+            let found = message(read(stages).unwrap_err());
+            assert!(found.contains(part), "{found}");
+        }
+    }
+
+    #[test]
+    fn one_stage_may_register_a_result() {
+        let last = "  7: {recipe: x}\n  b: {register: 2024, of: 7, alias: [prod, 1.10], note: 3}";
+        let file = read(last).unwrap();
+        assert_eq!((file.stages.len(), file.register.unwrap().name.as_str()), (1, "b"));
+        for (stages, part) in [
+            ("  a: {register: m}", "missing field `of`"),
+            ("  a: {register: m, of: b, merge: b}", "unknown field `merge`"),
+            ("  a: {register: a/b, of: b}", "is not the name of a model"),
+            ("  a: {register: m, of: b, alias: latest}", "always means the newest"),
+            ("  a: {register: m, of: c}\n  b: {register: n, of: c}", "expected at most one"),
         ] {
             let found = message(read(stages).unwrap_err());
             assert!(found.contains(part), "{found}");

@@ -6,6 +6,7 @@ mod file;
 mod jobs;
 mod plan;
 mod references;
+mod register;
 mod report;
 mod stage;
 
@@ -36,7 +37,7 @@ use report::{PipelineCard, PipelineList, RERUN};
 /// Run stages that use the results of each other, from one file.
 ///
 /// The stages are training runs, sweeps, merges and evaluations. A stage whose recipe and inputs
-/// are unchanged is not computed again.
+/// are unchanged is not computed again. A last stage can register a result as a version of a model.
 ///
 /// With --wait, the exit status is 1 unless the pipeline succeeds and its sweeps lose no trial.
 /// A stage that a time limit stops fails; if you run the pipeline again, its job continues.

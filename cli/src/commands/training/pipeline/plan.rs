@@ -27,7 +27,7 @@ use crate::commands::training::sweep;
 use crate::compat::require_version;
 use crate::context::Context;
 use crate::hub::ModelFiles;
-use crate::output::Output;
+use crate::output::{Output, sanitize_line};
 use crate::recipe::{Changes, ON_SAME_BASE, RecipeOnDisk, ResolvedRecipe, judges_of, pin_judges};
 
 /// Maximum number of a sweep's trials whose results later stages are checked against.
@@ -66,11 +66,21 @@ pub(super) async fn plan(
     if !args.send.dry_run && file.stages.iter().any(|(_, it)| it.trials == Some(Trials::All)) {
         require_version(&context.client()?, [0, 8, 0], "`trials: all`").await?;
     }
+    if !args.send.dry_run && file.register.is_some() {
+        require_version(&context.client()?, [0, 8, 0], "a stage with `register`").await?;
+    }
     let needs = |(stage, recipe): &(StageFile, Option<RecipeOnDisk>)| {
         let used = recipe.iter().flat_map(|recipe| references(&recipe.file)).map(|(name, _)| name);
         let named = stage.subject().map(str::to_owned).into_iter();
         named.chain(used).chain(stage.needs()).collect::<Vec<_>>()
     };
+    if let Some(last) = &file.register
+        && let Some((name, _)) = read.iter().find(|(_, stage)| needs(stage).contains(&last.name))
+    {
+        let why =
+            format!("it needs `{}`, which registers a result after all other stages", last.name);
+        return Err(of_stage(name, refused(why)));
+    }
     let mut planned: Vec<PlannedStage> = Vec::new();
     for (name, (stage, recipe)) in sorted(read, needs)? {
         let mut planner = Planner {
@@ -123,8 +133,13 @@ pub(super) async fn plan(
             planned.push(PlannedStage { written_name: name.clone(), spec, result });
         }
         if !templates.is_empty() {
-            submitter.trial_tests.push(TrialTests { templates, no_base: stage.options.no_base });
+            let tests = TrialTests { templates, no_base: stage.options.no_base };
+            submitter.further_stages.trial_tests.push(tests);
         }
+    }
+    if let Some(last) = &file.register {
+        submitter.further_stages.register = Some(last.after(&planned)?);
+        context.output.note(&sanitize_line(&last.disclosure()));
     }
     let stages = planned.into_iter().map(|stage| stage.spec).collect();
     Ok(PipelineSpec { name: file.name.clone(), user: String::new(), stages })

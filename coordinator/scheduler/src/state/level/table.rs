@@ -172,6 +172,7 @@ pub(super) const LEVELS: &[Level] = &[
             "repairs.*.resumed",
             "operation.registry",
             "snapshot.registry",
+            "snapshot.register_stages",
         ],
     },
 ];

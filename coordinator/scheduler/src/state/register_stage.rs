@@ -1,0 +1,108 @@
+//! The stage with which a pipeline registers its result.
+//!
+//! One entry changes the registry and ends the stage. A new leader therefore finds both or neither,
+//! and a stop that reaches the log first prevents both. `crate::pipeline::registration` says when the
+//! stage is due.
+
+use fleetune_shared::RequestId;
+use fleetune_shared::internal::registry::{ModelVersion, RegisterStage};
+use serde::{Deserialize, Serialize};
+
+use super::effect::{Outcome, done};
+use super::registry::change::{Editor, RegistryChange};
+use super::{Effect, Pipeline, Refusal, State};
+
+/// The stage, and what became of it.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct StoredRegisterStage {
+    pub(crate) spec: RegisterStage,
+    /// `None` until it has run.
+    pub(crate) end: Option<RegisterEnd>,
+}
+
+/// End of the stage.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub(crate) enum RegisterEnd {
+    /// It has added the version with this number.
+    Added(u64),
+    /// The version with this number had the same files.
+    Equal(u64),
+    /// Reason for users.
+    Refused(String),
+}
+
+/// What the leader has made of the result of a pipeline.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub enum StageVersion {
+    /// A version whose files are on a majority.
+    Ready {
+        /// The version.
+        version: Box<ModelVersion>,
+        /// The pipeline's user.
+        editor: Editor,
+    },
+    /// Reason why there is none, for users.
+    Refused(String),
+}
+
+impl State {
+    /// Returns the stage that registers the result of a pipeline, if it has one.
+    pub(crate) fn register_stage(&self, pipeline: &Pipeline) -> Option<&StoredRegisterStage> {
+        self.register_stages.get(&pipeline.spec.name)
+    }
+
+    /// Records the stage for the pipeline that a request has submitted. The entry may be in the log twice.
+    pub(super) fn set_register_stage(&mut self, request: &RequestId, spec: RegisterStage) {
+        let Some(name) = self.index.pipeline_groups.submitted_by(request) else { return };
+        // Another request with the same id may have brought other stages.
+        if self.pipeline(&name).is_some_and(|it| (spec.of as usize) < it.stages.len()) {
+            self.register_stages.entry(name).or_insert(StoredRegisterStage { spec, end: None });
+        }
+    }
+
+    pub(super) fn end_register_stage(&mut self, name: &str, result: StageVersion) -> Outcome {
+        let pipeline = self.unstopped_pipeline(name)?;
+        let Some(StoredRegisterStage { spec, end: None }) = self.register_stage(pipeline).cloned()
+        else {
+            return Err(Refusal::pipeline(name, "has nothing left to register".into()));
+        };
+        let request = RequestId(format!("pipeline/{name}/{}", pipeline.request.0));
+        let end = match result {
+            StageVersion::Ready { version, editor } => self
+                .register_unless_equal(request, &spec, version, editor)
+                .unwrap_or_else(RegisterEnd::Refused),
+            StageVersion::Refused(why) => RegisterEnd::Refused(why),
+        };
+        self.register_stages.insert(name.to_owned(), StoredRegisterStage { spec, end: Some(end) });
+        done(vec![Effect::Replan])
+    }
+
+    /// Adds a version, or moves the aliases to an equal one. The state compares them, and not the
+    /// leader, because the same weights may be registered between a decision and its entry.
+    fn register_unless_equal(
+        &mut self,
+        request: RequestId,
+        stage: &RegisterStage,
+        version: Box<ModelVersion>,
+        editor: Editor,
+    ) -> Result<RegisterEnd, String> {
+        let (name, aliases, now_ms) = (stage.model.clone(), stage.aliases.clone(), self.clock_ms);
+        if let Ok(model) = self.registry.model(&name)
+            && let Some(number) = model.equal_version(&version.weights, u64::MAX)
+        {
+            editor.require_own(&name, model)?;
+            self.registry =
+                aliases.into_iter().try_fold(self.registry.clone(), |next, alias| {
+                    let (name, number, editor) = (name.clone(), Some(number), editor.clone());
+                    next.changed(RegistryChange::SetAlias { name, alias, number, editor }, now_ms)
+                })?;
+            return Ok(RegisterEnd::Equal(number));
+        }
+        let change = RegistryChange::Register { request, name, version, aliases, editor };
+        self.registry = self.registry.changed(change, now_ms)?;
+        Ok(RegisterEnd::Added(self.registry.model(&stage.model)?.newest_number()))
+    }
+}

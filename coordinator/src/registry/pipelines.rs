@@ -1,0 +1,142 @@
+//! Registration of the results of pipelines. The leader makes it with the rights of their users.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use fleetune_scheduler::internal::Operation;
+use fleetune_scheduler::internal::pipelines::{
+    DueRegistration, PipelineOperation, StageVersion, check_register_stage, due_registrations,
+    registered_version,
+};
+use fleetune_scheduler::state::State;
+use fleetune_shared::internal::registry::{RegisterStage, VersionSource};
+use fleetune_shared::{PipelineSpec, Role};
+use tokio::task::JoinHandle;
+
+use super::register::{commit, drafted, owner_after};
+use super::views::editor;
+use crate::audit::AuditLine;
+use crate::coordinator::Coordinator;
+use crate::error::Error;
+use crate::requests::{Caller, Identity};
+use crate::tasks::spawn;
+
+/// Time before the next attempt after a passing fault, such as a full disk.
+const RETRY_AFTER: Duration = Duration::from_secs(2);
+
+/// The leader's registrations. They have a task of their own, because copies of a model can take longer
+/// than a planning round may. It ends with the term.
+#[derive(Default)]
+pub(crate) struct Registrar(Option<JoinHandle<()>>);
+
+impl Registrar {
+    /// Begins the registrations that are due, unless earlier ones are under way.
+    pub(crate) fn advance(&mut self, coordinator: &Arc<Coordinator>) {
+        if self.0.as_ref().is_some_and(|task| !task.is_finished()) {
+            return;
+        }
+        let due = coordinator.state(due_registrations);
+        self.0 = (!due.is_empty()).then(|| spawn(end_stages(Arc::clone(coordinator), due)));
+    }
+}
+
+impl Drop for Registrar {
+    fn drop(&mut self) {
+        self.0.iter().for_each(JoinHandle::abort);
+    }
+}
+
+/// Returns an error unless a new pipeline could register its result now.
+pub(crate) fn require_registrable(
+    coordinator: &Coordinator,
+    state: &State,
+    (pipeline, stage): (&PipelineSpec, &RegisterStage),
+) -> Result<(), Error> {
+    check_register_stage(pipeline, stage)?;
+    let owner = caller_of(coordinator, state, &pipeline.user).and_then(|caller| {
+        owner_after(state, &stage.model, &editor(&caller, pipeline.user.clone())?)
+    });
+    owner.map(drop).map_err(|why| Error::Denied(format!("stage `{}`: {why}", stage.name)))
+}
+
+/// Returns the user of a pipeline with the rights that they have now.
+fn caller_of(coordinator: &Coordinator, state: &State, user: &str) -> Result<Caller, Error> {
+    if coordinator.security.is_none() {
+        return Ok(Caller::new(Identity::Local));
+    }
+    let caller = Caller::of_user(state, user).ok_or_else(|| {
+        Error::Denied(format!(
+            "a result is registered with the rights of the pipeline's user, and `{user}` has no \
+             token, or it was revoked"
+        ))
+    })?;
+    caller.require(Role::Submitter, "register models")?;
+    Ok(caller)
+}
+
+async fn end_stages(coordinator: Arc<Coordinator>, all: Vec<DueRegistration>) {
+    let mut is_postponed = false;
+    for due in all {
+        match end_stage(&coordinator, &due).await {
+            Ok(()) => audit(&coordinator, &due),
+            // The pipeline was stopped meanwhile, or an earlier leader has ended the stage.
+            Err(Error::Refused(refusal)) => tracing::debug!(%refusal, "a registration is obsolete"),
+            Err(error) => {
+                tracing::warn!(%error, pipeline = due.pipeline, "a registration is postponed");
+                is_postponed = true;
+            }
+        }
+    }
+    if is_postponed {
+        tokio::time::sleep(RETRY_AFTER).await;
+    }
+}
+
+/// Registers a result, or fails the stage if no later attempt would do better.
+async fn end_stage(coordinator: &Arc<Coordinator>, due: &DueRegistration) -> Result<(), Error> {
+    match Box::pin(register_result(coordinator, due)).await {
+        Err(error) if !error.is_retryable() => {
+            let refusal = ending(due, StageVersion::Refused(error.to_string()));
+            coordinator.propose_entry(&coordinator.operation_entry(refusal)).await.map(drop)
+        }
+        outcome => outcome,
+    }
+}
+
+async fn register_result(
+    coordinator: &Arc<Coordinator>,
+    due: &DueRegistration,
+) -> Result<(), Error> {
+    let DueRegistration { user, stage, job, .. } = due;
+    coordinator.node.read_barrier().await?;
+    let caller = coordinator.state(|state| caller_of(coordinator, state, user))?;
+    let editor = editor(&caller, user.clone())?;
+    let (source, note) = (VersionSource::Stored(format!("job:{job}")), stage.note.clone());
+    let draft = drafted(coordinator, &caller, (&stage.model, &editor), source, note).await?;
+    let result = StageVersion::Ready { version: Box::new(draft.version.clone()), editor };
+    commit(coordinator, &caller, draft, ending(due, result)).await
+}
+
+fn ending(due: &DueRegistration, result: StageVersion) -> Operation {
+    let pipeline = due.pipeline.clone();
+    Operation::PipelineControl(PipelineOperation::EndRegisterStage { pipeline, result })
+}
+
+/// Writes an ended stage to the audit log. No request has passed the gate for it.
+fn audit(coordinator: &Coordinator, due: &DueRegistration) {
+    let Some(security) = &coordinator.security else { return };
+    let DueRegistration { pipeline, user, stage, job } = due;
+    let version = coordinator.state(|state| registered_version(state, state.pipeline(pipeline)?));
+    let number = version.as_ref().map(|it| format!("@{}", it.number)).unwrap_or_default();
+    let aliases = String::from_iter(stage.aliases.iter().map(|it| format!(" as {it}")));
+    let who = format!("user {user}");
+    let line = AuditLine {
+        at_ms: coordinator.clock.now_ms(),
+        who: who.clone(),
+        action: "register model",
+        subject: format!("{}{number}{aliases} from job:{job} by pipeline {pipeline}", stage.model),
+        error: version.is_none().then(|| "refused; `fleetune pipeline show` says why".into()),
+        from: None,
+    };
+    security.record(&who, line, Instant::now());
+}
