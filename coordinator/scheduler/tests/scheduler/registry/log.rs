@@ -1,0 +1,122 @@
+//! The registry in entries, snapshots and the records for a lost database.
+
+use fleetune_scheduler::internal::registry::{Registry, RegistryChange};
+use fleetune_scheduler::state::{Addition, NewHistory, State};
+use fleetune_shared::JobId;
+use fleetune_shared::internal::registry::VersionId;
+use serde_json::json;
+
+use super::{adapter, file};
+use crate::scenario::Fleet;
+
+/// Returns a fleet that has logged each kind of change. All versions of `gone` are removed.
+fn busy_fleet() -> Fleet {
+    let mut fleet = Fleet::new();
+    fleet.log = Some(Vec::new());
+    let mut version = adapter(1);
+    version.note = "<b>\"é\"\n".into();
+    version.card = Some(file("card.json", 9, 1));
+    version.validation.insert("loss".into(), 0.25);
+    fleet.register_as("ann", "first", "q", &version, &["prod"]).unwrap();
+    fleet.register("ann", "q", 2).unwrap();
+    fleet.set_alias("ann", "q", "prod", Some(2)).unwrap();
+    fleet.register("bob", "gone", 3).unwrap();
+    fleet.remove_models("bob", &["gone"]).unwrap();
+    let scores = json!({
+        "evaluation": 7, "rows_name": "test.jsonl", "rows": 3, "settings": [],
+        "values": {"accuracy": 0.5}, "conditions": {},
+    });
+    let to = VersionId { name: "q".parse().unwrap(), number: 1 };
+    let tests = vec![serde_json::from_value(scores).unwrap()];
+    fleet.change_registry(RegistryChange::SetTests { to, tests }).unwrap();
+    for change in records(fleet.registry()) {
+        fleet.change_registry(change).unwrap();
+    }
+    fleet
+}
+
+fn records(registry: &Registry) -> Vec<RegistryChange> {
+    let none = Registry::default();
+    let parts = registry.changed_since(&none).flat_map(|(name, model)| {
+        model.parts().into_iter().map(move |part| (name.clone(), Box::new(part)))
+    });
+    parts.map(|(name, record)| RegistryChange::Recover { name, record }).collect()
+}
+
+#[test]
+fn a_snapshot_and_the_log_give_the_same_models_and_the_same_next_numbers() {
+    let mut fleet = busy_fleet();
+    let mut replayed = State::default();
+    for entry in fleet.log.take().unwrap() {
+        replayed.apply_entry(serde_json::from_str(&json!(entry).to_string()).unwrap());
+    }
+    let restored: State = serde_json::from_str(&json!(fleet.state).to_string()).unwrap();
+    assert_eq!((&replayed, &restored), (&fleet.state, &fleet.state));
+    fleet.state = restored;
+    assert_eq!(fleet.registry().find(&"q@1".parse().unwrap()).unwrap().1.tests.len(), 1);
+    assert_eq!(fleet.register("ann", "q", 2), Ok(2), "a retry");
+    assert_eq!((fleet.register("ann", "q", 4), fleet.register("ann", "gone", 4)), (Ok(3), Ok(2)));
+}
+
+#[test]
+fn each_change_needs_level_6_and_an_unused_registry_is_in_no_snapshot() {
+    for entry in busy_fleet().log.unwrap() {
+        let json = json!(entry).to_string();
+        assert_eq!(Addition::level_of(Addition::in_entry(&json)), 6, "{json}");
+    }
+    assert_eq!(Registry::LEVEL, 6);
+    assert_eq!(json!(State::default()).get("registry"), None);
+}
+
+#[test]
+fn a_recovery_takes_the_later_copy_of_a_model() {
+    let mut fleet = busy_fleet();
+    for blob in 10..60 {
+        fleet.register("ann", "q", blob).unwrap();
+    }
+    let earlier = records(fleet.registry());
+    assert!(earlier.len() > 2, "`q` comes in parts");
+    fleet.remove_models("ann", &["q@1"]).unwrap();
+    let later = records(fleet.registry());
+    for order in [[&earlier, &later], [&later, &earlier]] {
+        let mut recovered = Fleet::new();
+        for change in order.into_iter().flatten() {
+            recovered.change_registry(change.clone()).unwrap();
+        }
+        assert_eq!(recovered.registry(), fleet.registry());
+    }
+}
+
+#[test]
+fn a_restored_fleet_skips_the_numbers_that_were_used_since_its_backup() {
+    let mut fleet = busy_fleet();
+    fleet.state.begin_history(NewHistory { epoch: 1, next_job: JobId(1), recovered_from: None });
+    assert_eq!(
+        ["q", "gone", "new"].map(|it| fleet.register("ann", it, 4)),
+        [1001, 1001, 1].map(Ok)
+    );
+    assert_eq!(fleet.number_of("q@prod"), Ok(2));
+}
+
+#[test]
+fn exactly_the_changed_ones_of_many_models_are_found() {
+    let mut fleet = Fleet::new();
+    let changed = |fleet: &Fleet, earlier: &Registry| {
+        let now = fleet.registry();
+        let names = now.changed_since(earlier).map(|(name, _)| name.to_string());
+        (Vec::from_iter(names), now.lacks_a_version_of(earlier))
+    };
+    // 37 is prime to 300, so each name comes up once in each round, in no order.
+    for (turn, name) in (0..900).map(|turn| (turn, format!("m{}", turn * 37 % 300))) {
+        let earlier = fleet.registry().clone();
+        match turn / 300 {
+            0 => _ = fleet.register("ann", &name, 1).unwrap(),
+            1 => _ = fleet.register("ann", &name, 2).unwrap(),
+            _ => _ = fleet.remove_models("ann", &[&format!("{name}@1")]).unwrap(),
+        }
+        assert_eq!(changed(&fleet, &earlier), (vec![name], turn >= 600));
+    }
+    let copy = serde_json::from_value(json!(fleet.registry())).unwrap();
+    fleet.remove_models("ann", &["m7"]).unwrap();
+    assert_eq!(changed(&fleet, &copy), (vec!["m7".to_owned()], true));
+}
