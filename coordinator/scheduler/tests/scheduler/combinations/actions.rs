@@ -6,6 +6,7 @@ use fleetune_scheduler::internal::sweep_control::{
 use fleetune_scheduler::internal::{GroupStop, Operation, stopped_trials};
 use fleetune_scheduler::state::{Command, Job, Phase, Report};
 use fleetune_scheduler::{admit, sweep};
+use fleetune_shared::internal::registry::ModelRef;
 use fleetune_shared::internal::{GroupKind, HasKind};
 use fleetune_shared::{
     FailureKind, Input, InputRole, JobId, JobSelection, JobSpec, Limits, PipelinePhase, SweepChange,
@@ -40,10 +41,18 @@ pub(super) enum Action {
     Fail,
     LoseAgent,
     Elect,
+    /// `model register` with a job's result or a folder.
+    Register,
+    /// `model alias`, also with `--remove`.
+    Alias,
+    /// A training or an evaluation of a version.
+    UseVersion,
+    RemoveVersion,
+    RemoveModel,
 }
 
 /// Each action with its weight.
-pub(super) const ACTIONS: [(Action, usize); 20] = {
+pub(super) const ACTIONS: [(Action, usize); 25] = {
     use Action::*;
     [
         (Work, 50),
@@ -66,6 +75,11 @@ pub(super) const ACTIONS: [(Action, usize); 20] = {
         (Fail, 2),
         (LoseAgent, 2),
         (Elect, 2),
+        (Register, 10),
+        (Alias, 4),
+        (UseVersion, 5),
+        (RemoveVersion, 7),
+        (RemoveModel, 3),
     ]
 };
 
@@ -155,13 +169,24 @@ impl Action {
                 lab.join(agent);
             }
             Self::Elect => lab.gpus.elect(),
+            Self::Register => lab.register(),
+            Self::Alias => lab.change_alias()?,
+            Self::UseVersion => lab.use_version()?,
+            Self::RemoveVersion => {
+                let version = lab.draw_version()?;
+                lab.remove_versions(&version.into())?;
+            }
+            Self::RemoveModel => {
+                let name = lab.draw_version()?.name;
+                lab.remove_versions(&ModelRef { name, choice: None })?;
+            }
         }
         Some(())
     }
 }
 
 impl Lab {
-    fn command(&mut self, command: Command) -> Result<(), String> {
+    pub(super) fn command(&mut self, command: Command) -> Result<(), String> {
         self.fleet().apply(command).reply.map(drop).map_err(|why| why.to_string())
     }
 

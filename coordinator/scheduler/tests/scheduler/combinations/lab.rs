@@ -15,6 +15,7 @@ use fleetune_shared::{
     TrainSummary,
 };
 
+use super::models::Models;
 use super::promises;
 use super::study::{STEPS, Study, file};
 use crate::idle_gpus::simulation::Simulation;
@@ -36,6 +37,7 @@ pub(super) struct Lab {
     /// Level that all coordinators read.
     pub(super) level: u32,
     pub(super) history: History,
+    pub(super) models: Models,
     /// Seed, and the number of draws so far.
     random: (u64, u64),
     requests: u64,
@@ -83,6 +85,7 @@ impl Lab {
             study,
             level: LEVEL,
             history: History::default(),
+            models: Models::default(),
             random: (seed, 0),
             requests: 0,
         };

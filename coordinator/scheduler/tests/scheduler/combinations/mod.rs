@@ -12,6 +12,7 @@
 mod actions;
 mod cases;
 mod lab;
+mod models;
 mod promises;
 mod study;
 
@@ -20,15 +21,16 @@ use std::ops::Range;
 
 use actions::{ACTIONS, Action};
 use lab::Lab;
+use models::{CASES, Case};
 use study::Study;
 
-/// Runs one drawn history, and returns the actions that had an effect.
-fn simulate(seed: u64) -> Vec<Action> {
+/// Runs one drawn history, and returns the actions that had an effect, and the cases of the registry that it met.
+fn simulate(seed: u64) -> (Vec<Action>, BTreeSet<Case>) {
     eprintln!("seed {seed}");
     let mut lab = Lab::new(Study::drawn(seed), seed);
     lab.submit();
     let mut done = Vec::new();
-    for _ in 0..20 + lab.draw(60) {
+    for _ in 0..25 + lab.draw(80) {
         let action = Action::drawn(&mut lab);
         eprintln!("{action:?}");
         if action.play(&mut lab) {
@@ -36,18 +38,23 @@ fn simulate(seed: u64) -> Vec<Action> {
         }
         lab.lead();
         promises::hints_work(&mut lab);
+        models::no_version_loses_a_file(&mut lab);
     }
     promises::submitting_again_reaches_the_end(&mut lab);
-    done
+    models::the_last_removal_frees_everything(&mut lab);
+    (done, lab.models.met)
 }
 
-fn simulate_all(seeds: Range<u64>) -> BTreeSet<Action> {
-    seeds.flat_map(simulate).collect()
+fn simulate_all(seeds: Range<u64>) -> (BTreeSet<Action>, BTreeSet<Case>) {
+    let (done, met): (Vec<_>, Vec<_>) = seeds.map(simulate).unzip();
+    (done.into_iter().flatten().collect(), met.into_iter().flatten().collect())
 }
 
 #[test]
 fn a_study_keeps_its_promises_in_a_few_drawn_histories() {
-    assert!(simulate_all(0..4).len() > ACTIONS.len() / 2);
+    let (done, met) = simulate_all(0..4);
+    assert!(done.len() > ACTIONS.len() / 2, "{done:?}");
+    assert!(met.len() >= CASES.len() / 2, "{met:?}");
 }
 
 #[test]
@@ -57,8 +64,11 @@ fn a_study_keeps_its_promises_in_many_drawn_histories() {
         let (first, end) = text.split_once("..").expect("a range such as 0..1000");
         first.parse().unwrap()..end.parse().unwrap()
     });
-    let done = simulate_all(chosen.clone().unwrap_or(4..64));
+    let (done, met) = simulate_all(chosen.clone().unwrap_or(4..64));
     for (action, _) in ACTIONS.iter().filter(|_| chosen.is_none()) {
         assert!(done.contains(action), "no seed has {action:?}");
+    }
+    for case in CASES.iter().filter(|_| chosen.is_none()) {
+        assert!(met.contains(case), "no seed has {case:?}");
     }
 }

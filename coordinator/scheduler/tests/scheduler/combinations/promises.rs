@@ -87,6 +87,13 @@ pub(super) fn no_work_is_done_twice(lab: &mut Lab) {
             assert!(!tests_of(lab, tested).iter().any(covers), "job {tested} is tested again");
             continue;
         }
+        // A trial that the user resumes in one sweep does not count for the equal trial of another.
+        let ranked = lab.history.trials.get(&identity(new)).and_then(|it| state.job(*it));
+        if lab.history.resumed.contains(&new.id)
+            && ranked.is_some_and(|it| it.spec.sweep != new.spec.sweep)
+        {
+            continue;
+        }
         // A trial counts by the job that its sweep has ranked last.
         let earlier = if new.trial.is_some() {
             Vec::from_iter(
