@@ -8,6 +8,7 @@ mod etcd;
 mod fleet;
 mod load;
 mod options;
+mod registry;
 mod report;
 mod server;
 mod throughput;
@@ -46,6 +47,7 @@ async fn measure(args: &[String]) -> Result<()> {
             Part::Elections => elections::measure(&options).await?,
             Part::Etcd => throughput::beside_etcd(&options).await?,
             Part::Single => throughput::of_one_node(&options).await?,
+            Part::Registry => registry::measure(&options).await?,
         };
         report::record(&options, *part, table)?;
     }

@@ -12,16 +12,18 @@ pub(crate) enum Part {
     Elections,
     Etcd,
     Single,
+    Registry,
 }
 
 impl Part {
-    pub(crate) const ALL: [Self; 3] = [Self::Elections, Self::Etcd, Self::Single];
+    pub(crate) const ALL: [Self; 4] = [Self::Elections, Self::Etcd, Self::Single, Self::Registry];
 
     pub(crate) fn as_str(self) -> &'static str {
         match self {
             Self::Elections => "elections",
             Self::Etcd => "etcd",
             Self::Single => "single",
+            Self::Registry => "registry",
         }
     }
 }
@@ -33,6 +35,8 @@ pub(crate) struct Options {
     /// Earlier coordinator, which runs as one node.
     pub(crate) before: Option<PathBuf>,
     pub(crate) etcd: PathBuf,
+    /// Whole program, as the agent and the command line of `registry`.
+    pub(crate) fleetune: PathBuf,
     /// Parent of all data folders.
     pub(crate) folder: PathBuf,
     /// File of the results.
@@ -55,6 +59,7 @@ impl Options {
             program: std::env::current_exe()?,
             before: None,
             etcd: "etcd".into(),
+            fleetune: "fleetune".into(),
             folder: env!("CARGO_TARGET_TMPDIR").into(),
             out: concat!(env!("CARGO_MANIFEST_DIR"), "/../bench/results/cluster.json").into(),
             elections: 100,
@@ -88,6 +93,7 @@ impl Options {
             "--program" => self.program = path()?,
             "--before" => self.before = Some(path()?),
             "--etcd" => self.etcd = path()?,
+            "--fleetune" => self.fleetune = path()?,
             "--folder" => self.folder = path()?,
             "--out" => self.out = path()?,
             "--elections" => self.elections = number(value)?,

@@ -15,7 +15,7 @@ use tonic::transport::Channel;
 
 use crate::Result;
 
-const DEMO: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../cli/assets/demo");
+pub(crate) const DEMO: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../cli/assets/demo");
 /// Seed in the recipe, which each job replaces with its own.
 const SEED: &str = "1999999999";
 
