@@ -160,6 +160,44 @@ class Module(unittest.TestCase):
             self.assertEqual(recipe["system_prompt"], "Answer with one of: no, yes.")
             self.assertLessEqual((held_out | {"stratify_by_column": "label", "metric_for_best_model": "macro_f1"}).items(), recipe.items())
 
+    def test_a_version_stays_while_its_alias_moves(self) -> None:
+        note = "--help <b>é</b>"
+        first = FLEET.register(DEMO / "model", "moved", aliases=["prod", "old"], note=note)
+        second = FLEET.register("model:moved@prod", "moved")
+        model, prod = FLEET.model("model:moved"), FLEET.version("model:moved@prod")
+        self.assertEqual((str(first), first.show()["note"], model.versions()), ("model:moved@1", note, [second, first]))
+        self.assertEqual(model.set_alias("prod", "latest"), second)
+        self.assertEqual([prod, model.version("prod"), model.version(), FLEET.version("moved")], [first, second, second, second])
+        self.assertIn(("moved", {"old": 1, "prod": 2}), [(it["name"], it["aliases"]) for it in FLEET.models()])
+        self.assertEqual(FLEET.models(user="nobody"), [])
+
+        self.assertIn("has the alias `old`", self.error(first.remove).message)
+        model.remove_alias("old")
+        self.assertEqual(first.remove(dry_run=True)["versions"], first.remove()["versions"])
+        self.assertEqual(self.error(first.show).code, "not_found")
+        model.remove_alias("prod")
+        self.assertEqual(model.remove()["versions"], ["model:moved@2"])
+        self.assertEqual(self.error(FLEET.model, "moved").code, "not_found")
+
+    def test_a_version_is_not_taken_for_its_model_or_for_another(self) -> None:
+        version = FLEET.register(DEMO / "model", "one")
+        FLEET.register(version, "other")
+        self.assertRaises(ValueError, FLEET.model, "one@1")
+        self.assertRaises(ValueError, FLEET.model("other").set_alias, "prod", version)
+        self.assertIn("is not the name of a model", self.error(FLEET.register, version, "--help").message)
+        self.assertIn("is not an alias", self.error(FLEET.model("one").set_alias, "--remove", 1).message)
+
+    def test_a_version_stands_for_a_model(self) -> None:
+        version = FLEET.register(DEMO / "model", "snow", aliases="prod")
+        keys = {"prompt_template": "What colour is {{ thing }}?", "stop": [" is"]}
+        for model in version, "model:snow@prod":
+            self.assertEqual(FLEET.generate(model, [{"thing": "snow"}], keys)[0]["completion"], "Snow is")
+            for job in FLEET.submit(RECIPE | {"model_name_or_path": model}), FLEET.submit(RECIPE, {"model_name_or_path": model}):
+                job.cancel()
+                self.assertEqual(job.show()["recipe"]["model_name_or_path"], "model:snow@1")
+        weights = "model.safetensors"
+        self.assertEqual((version.pull("-snow") / weights).read_bytes(), (DEMO / "model" / weights).read_bytes())
+
     def test_a_crash_is_an_error(self) -> None:
         with tempfile.TemporaryDirectory(dir=".") as folder:
             program = Path(folder, "crash")

@@ -11,7 +11,8 @@ Each call runs the `fleetune` program, with the same login and the same errors a
 
 from ._fleet import Fleet
 from ._job import Job
+from ._model import Model, ModelVersion
 from ._program import Error, find_program
 from ._sweep import Sweep
 
-__all__ = ["Error", "Fleet", "Job", "Sweep", "find_program"]
+__all__ = ["Error", "Fleet", "Job", "Model", "ModelVersion", "Sweep", "find_program"]

@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Literal, Union
 
-from ._tables import Tables
+from ._tables import Tables, cell_text
 
 # The keys of a recipe, or the path of a file with them.
 Recipe = Union[Mapping[str, Any], str, "os.PathLike[str]"]
@@ -64,6 +64,13 @@ def recipe_input(recipe: Recipe, tables: Tables) -> tuple[str, bytes]:
     return str(absolute(recipe)), b""
 
 
+def prompt_words(prompt: str | Mapping[str, object]) -> list[str]:
+    """Returns the last words of `fleetune generate` for a prompt, or for the columns of a row."""
+    if isinstance(prompt, str):
+        return ["--", prompt]
+    return [f"--column={name}=" + cell_text(value, f"column `{name}`") for name, value in prompt.items()]
+
+
 def absolute(path: str | os.PathLike[str]) -> Path:
     """Returns a path that the program cannot take for a flag or a subcommand."""
     return Path(path).expanduser().absolute()
@@ -75,7 +82,7 @@ def to_json(value: object) -> str:
 
 
 def plain(value: object) -> object:
-    """Converts a value that `json` does not know: a path, a mapping, a range, or an array or scalar of NumPy or PyTorch."""
+    """Converts a value that `json` does not know: a path, a mapping, a range, a model's version, or a value of NumPy or PyTorch."""
     if isinstance(value, os.PathLike):
         return os.fspath(value)
     if isinstance(value, Mapping):
@@ -84,4 +91,6 @@ def plain(value: object) -> object:
         return list(value)
     if hasattr(value, "tolist"):
         return value.tolist()
+    if hasattr(value, "reference"):
+        return value.reference
     raise TypeError(f"a recipe cannot hold {value!r}; expected a string, number, bool, path, list or dict")

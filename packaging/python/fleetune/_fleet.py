@@ -16,6 +16,7 @@ from ._arguments import (
     set_options,
 )
 from ._job import Job, job_of
+from ._model import Model, ModelVersion, shown_version, version_of
 from ._program import Error, Program, find_program
 from ._records import Record, comparison_rows
 from ._sweep import Sweep
@@ -89,10 +90,45 @@ class Fleet:
         # The program applies the limit to each group of phases, and lists running jobs first.
         return sorted(jobs, key=lambda job: -job["id"])[:limit]
 
-    def compare(self, jobs: Iterable[Job | int] | Sweep, metric: str | None = None) -> list[Record]:
+    def register(
+        self,
+        source: Job | ModelVersion | str | os.PathLike[str],
+        name: str,
+        *,
+        aliases: str | list[str] | None = None,
+        note: str | None = None,
+        base: str | os.PathLike[str] | None = None,
+    ) -> ModelVersion:
+        """Makes a result, a folder or a model of the hub the next version of the model `name`, and moves `aliases` to it.
+
+        A text is read as `fleetune model register` reads it, such as `7@best`. `base` is for an adapter in a folder or on the hub.
+        Every user of the fleet can then load the version and its base, and read its prompt format, recipe and scores.
+        """
+        word = str(absolute(source)) if isinstance(source, os.PathLike) else model_word(source)
+        flags = options(alias=aliases, note=note, base=absolute(base) if isinstance(base, os.PathLike) else base)
+        return version_of(self._program.value(["model", "register", *flags, "--", word, name]), self._program)
+
+    def model(self, name: str) -> Model:
+        """Returns a registered model by its name."""
+        # `Model.remove` takes all versions, which a text that names one does not ask for.
+        if "@" in name:
+            raise ValueError(f"{name!r} names a version, expected a model; `Fleet.version` finds a version")
+        return Model(shown_version(name, self._program)["name"], self._program)
+
+    def version(self, reference: str) -> ModelVersion:
+        """Returns the version that `model:NAME@2`, `model:NAME@prod` or `model:NAME` means now. `model:` may be left out."""
+        return version_of(shown_version(reference, self._program), self._program)
+
+    def models(self, *, user: str | None = None, limit: int | None = None) -> list[Record]:
+        """Returns one record for each registered model, by name. `user` keeps the models of one owner."""
+        models: list[Record] = self._program.value(["model", "list", *options(user=user, limit=limit)])
+        return models
+
+    def compare(self, jobs: Iterable[Job | ModelVersion | int | str] | Sweep, metric: str | None = None) -> list[Record]:
         """Returns one record for each job, best first by `metric`: the recipe keys that differ, metrics and GPU-hours.
 
         `NAME_best` is the best value of the validation metric NAME.
+        With a registered version among `jobs`, the records have only `model`, `aliases`, `from` and the scores.
         """
         if isinstance(jobs, str):
             raise TypeError("expected a list of jobs, or a sweep; `Fleet.sweep` finds one by its name")
@@ -103,7 +139,11 @@ class Fleet:
         return comparison_rows(self._program.value(["compare", *options(metric=metric), *chosen]))
 
     def generate(
-        self, model: Job | str | os.PathLike[str], data: Data, overrides: Mapping[str, Any] | None = None, **flags: object
+        self,
+        model: Job | ModelVersion | str | os.PathLike[str],
+        data: Data,
+        overrides: Mapping[str, Any] | None = None,
+        **flags: object,
     ) -> list[Record]:
         """Returns the rows of `data` with the model's answers.
 
@@ -111,10 +151,9 @@ class Fleet:
         `flags` are those of `fleetune generate`, such as `fleet=True`.
         It computes on this machine unless `fleet=True`.
         """
-        name = f"job:{model.id}" if isinstance(model, Job) else os.fspath(model)
         with temporary_tables() as tables:
             out = tables.folder / "answers.jsonl"
-            words = options(model=name, data=tables.name(data, "`data`"), out=out, **flags)
+            words = options(model=model_word(model), data=tables.name(data, "`data`"), out=out, **flags)
             self._program.values(["generate", *words, *set_options(overrides)])
             return [json.loads(line) for line in out.read_bytes().splitlines()]
 
@@ -131,3 +170,10 @@ class Fleet:
         with temporary_tables() as tables:
             word, stdin = recipe_input(recipe, tables)
             return self._program.value([command, *more, *job_options(overrides, flags, tables), word], stdin)
+
+
+def model_word(model: Job | ModelVersion | str | os.PathLike[str]) -> str:
+    """Returns the name by which commands take a model."""
+    if isinstance(model, Job):
+        return f"job:{model.id}"
+    return model.reference if isinstance(model, ModelVersion) else os.fspath(model)

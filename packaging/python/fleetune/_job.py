@@ -15,12 +15,13 @@ from ._arguments import (
     absolute,
     job_options,
     options,
+    prompt_words,
     recipe_input,
     timeout_option,
 )
 from ._program import Program
 from ._records import Record, with_nan
-from ._tables import Data, cell_text, temporary_tables
+from ._tables import Data, temporary_tables
 
 
 @dataclass(frozen=True)
@@ -127,11 +128,7 @@ class Job:
 
     def generate(self, prompt: str | Mapping[str, object], **flags: object) -> Record:
         """Answers a prompt, or a row's columns, on this machine. `flags` are those of `fleetune generate`."""
-        if isinstance(prompt, str):
-            asked = ["--", prompt]
-        else:
-            asked = [f"--column={name}=" + cell_text(value, f"column `{name}`") for name, value in prompt.items()]
-        answer: Record = self._program.value(["generate", *options(model=f"job:{self.id}", **flags), *asked])
+        answer: Record = self._program.value(["generate", *options(model=f"job:{self.id}", **flags), *prompt_words(prompt)])
         return answer
 
     def _derive(self, command: str, overrides: Mapping[str, Any] | None, flags: Mapping[str, object]) -> Any:

@@ -18,6 +18,8 @@ def with_nan(steps: Sequence[Record]) -> list[Record]:
 
 def comparison_rows(comparison: Record) -> list[Record]:
     """Flattens the output of `fleetune compare`. A validation metric NAME has its best value in NAME_best."""
+    if "models" in comparison:
+        return [scored_row(model, comparison["metrics"]) for model in comparison["models"]]
     rows = []
     for job in comparison["jobs"]:
         row = {"job": job["id"], "name": job["name"], "status": job["status"], **job["values"]}
@@ -28,6 +30,12 @@ def comparison_rows(comparison: Record) -> list[Record]:
                 row[metric["name"] + "_best"] = number(measured.get("best"))
         rows.append(row | {key: job[key] for key in ("steps", "gpu_hours", "device", "user")})
     return rows
+
+
+def scored_row(model: Record, metrics: Sequence[Record]) -> Record:
+    """Flattens a row of a comparison with registered versions, which has no recipe keys."""
+    scores = {metric["name"]: number(model["scores"].get(metric["name"])) for metric in metrics}
+    return {"model": model["reference"], "aliases": model["aliases"], "from": model["from"], **scores}
 
 
 def number(value: float | None) -> float:
