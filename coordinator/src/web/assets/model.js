@@ -20,7 +20,7 @@ function testLines({ job, data, rows, settings, scores, base_scores, mark, kept 
   const ofBase = Object.hasOwn(base_scores, main.name) && ` (base ${loss(base_scores[main.name])})`;
   const remarks = [mark, !kept && `only the readers of job ${job} see these`].filter(Boolean);
   return html`<div class="test"><b>${score(main)}</b>${ofBase}${others.map((other) => `, ${score(other)}`)}
-    <div class="muted small">on ${jobOrText(job, data)}, ${visible([many(rows, "row"), ...settings].join(", "))}</div>
+    <p class="muted small">on ${jobOrText(job, data)}, ${visible([many(rows, "row"), ...settings].join(", "))}</p>
     ${remarks.map((remark) => html`<div class="warn small">${visible(remark)}</div>`)}</div>`;
 }
 
