@@ -176,7 +176,8 @@ impl TrainedPrompts {
             all.add(Stage { salt: *salt, hashes });
             rest = after_hashes;
         }
-        (!all.stages.is_empty()).then_some(all)
+        // The file of a registered version has only the flag.
+        (all.is_partial || !all.stages.is_empty()).then_some(all)
     }
 }
 
