@@ -38,7 +38,7 @@ assert fleet.sweep("last") == sweep and job.logs()
 assert (folder / "adapter_model.safetensors").is_file()
 assert job.pull(folder, overwrite=True) == folder and not (folder / ".earlier").exists()
 assert (first.number, prod, captain.versions()) == (1, second, [first]) and list(versions["aliases"]) == [["prod"], []], versions
-assert tested["loss"] > 0 and reply["text"] == best.generate("Name a colour.", max_new_tokens=16)["text"], (tested, reply)
+assert tested["loss"] > 0 and reply["answer"] == best.generate("Name a colour.", max_new_tokens=16)["answer"], (tested, reply)
 assert open(f"{prod_adapter}/adapter_model.safetensors", "rb").read() == open("prod-adapter/adapter_model.safetensors", "rb").read()
 assert further.show()["recipe"]["init_adapter"] == "model:captain@1" and os.path.isfile(f"{prod_base}/config.json")
 assert set(ranked["model"]) == {"model:captain@1", "model:captain@2", f"job:{further.id}"} and ranked["eval_loss"].count() == 3, ranked
