@@ -43,9 +43,10 @@ fn versions_are_compared_beside_jobs_and_after_their_removal() {
     assert_eq!(lab.json("compare model:old")["jobs"][0]["id"], 3, "a job keeps its name");
 
     let before = lab.json("compare model:m --sort name");
+    assert_eq!(references(&before), ["model:m@1", "model:m@2"]);
     assert_eq!(
-        (references(&before), &before["warnings"]),
-        (vec!["model:m@1", "model:m@2"], &json!([]))
+        before["warnings"][0],
+        "model:m@1 on `rows.jsonl`: the token limit spoils 1 of 1 rows"
     );
     lab.run("job remove 1-6", 0, "");
     assert_eq!(lab.json("compare model:m@2 model:m@1 --sort name"), before);
