@@ -77,8 +77,8 @@ impl RegisterFile {
     pub(super) fn disclosure(&self) -> String {
         format!(
             "every user of the fleet will be able to load the result of `{}` and its base as model:{}, \
-             and to read its prompt format, recipe and scores; rows, sample answers, logs and secrets \
-             stay private",
+             and to read its prompt format, recipe, configuration and scores; rows, sample answers, \
+             logs and secrets stay private",
             self.of, self.model
         )
     }
