@@ -44,6 +44,8 @@ pub(crate) struct RecipeOnDisk {
     note: Option<String>,
     /// Models and adapters that were downloaded, by the names in the recipe.
     fetched: HashMap<String, ModelSource>,
+    /// Name by number of each version, by the name as written, which a caller may put back into `file`.
+    versions: HashMap<String, String>,
     pub(crate) data: DataSets,
     pub(crate) reward_models: RewardModels,
     /// Whether the run continues from a checkpoint, which a release may have written.
@@ -107,6 +109,7 @@ impl RecipeOnDisk {
             imported,
             note: None,
             fetched: HashMap::new(),
+            versions: HashMap::new(),
             data,
             reward_models,
             resumes: false,
@@ -313,7 +316,8 @@ impl RecipeOnDisk {
         read.extend(RewardModels::names(&self.file).into_iter().filter(is_read));
         for name in weight_names(&mut self.file).into_iter().filter(|it| read.contains(*it)) {
             if let Some(version) = version_in(context, &self.folder, name).await? {
-                *name = version.id.to_string();
+                let written = std::mem::replace(name, version.id.to_string());
+                self.versions.insert(written, name.clone());
             }
         }
         Ok(())
@@ -384,7 +388,8 @@ impl RecipeOnDisk {
     pub(super) fn source(&self, name: &str) -> ModelSource {
         let path =
             || self.provided.get(name).cloned().unwrap_or_else(|| path_in(&self.folder, name));
-        self.fetched.get(name).cloned().unwrap_or_else(|| path().into())
+        let pinned = self.versions.get(name).map_or(name, String::as_str);
+        self.fetched.get(pinned).cloned().unwrap_or_else(|| path().into())
     }
 
     /// Resolves a path of the recipe.

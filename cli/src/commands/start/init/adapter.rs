@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use fleetune_shared::Device;
+use fleetune_shared::internal::registry::ModelRef;
 use fleetune_shared::recipe::PeftType;
 use fleetune_train::internal::ContinuedSize;
 
@@ -48,8 +49,13 @@ pub(super) fn describe(
 }
 
 /// Makes a local base's path absolute, since its name is relative to the adapter's recipe. Leaves the
-/// key out if the base is not at that path; `init_adapter` then provides it.
+/// key out if the base is not at that path, or is a version's; `init_adapter` then provides it.
 pub(super) fn locate_base(draft: &mut Draft, disk: &RecipeOnDisk) -> Result<(), Failure> {
+    // A version names its base without a revision, so only its files identify that.
+    if disk.file.init_adapter.as_deref().and_then(ModelRef::prefixed).is_some() {
+        draft.remove(MODEL);
+        return Ok(());
+    }
     let name = disk.file.model_name_or_path.as_deref().unwrap_or_default();
     let here = std::env::current_dir().map_err(|it| Failure::io(Path::new("."), &it))?;
     let absolute = absolute_name(&here, name);

@@ -235,6 +235,8 @@ impl Init {
         if let Some(notice) = test_files::leak_notice(&disk)? {
             output.notice(&notice);
         }
+        // The draft is no whole recipe once it leaves the base to its adapter.
+        let recipe = draft.recipe()?;
         if continued.is_some() {
             adapter::locate_base(&mut draft, &disk)?;
             disk.file = draft.written()?;
@@ -261,7 +263,7 @@ impl Init {
         output.show(&Written {
             out,
             text,
-            recipe: crate::compat::with_eval_batch_size(disk.file, &draft.recipe()?),
+            recipe: crate::compat::with_eval_batch_size(disk.file, &recipe),
             columns,
             first,
             images,
