@@ -26,11 +26,11 @@ use crate::commands::operate::coordinator::listen_address;
 use crate::commands::options::device::DeviceArg;
 use crate::commands::options::model::MODEL_HELP;
 use crate::commands::options::storage::{STORAGE_HELP, StorageArg};
-use crate::context::{Context, block_on_one_thread};
+use crate::context::{Context, block_on_one_thread, block_on_to_the_end};
 use crate::fleet::{init_logging, shutdown_signal};
 use crate::large_model::FleetForm;
 use crate::output::{Mode, Output, sanitize_line};
-use crate::recipe::{BaseModel, adapter_path};
+use crate::recipe::{BaseModel, adapter_path, version_in};
 
 /// Serve a model and its adapters behind OpenAI's API.
 ///
@@ -133,7 +133,14 @@ impl Serve {
         let (mut catalog, key) = (self.catalog(context)?, self.key()?);
         let fleet_form = FleetForm::CHAT;
         let base = BaseModel::of(&context.offering(fleet_form), Some(&self.model), None)?;
+        let mut default_name = name_of(&self.model);
         if let Some(name) = &base.adapter {
+            // Under the name of its alias, this version would hide the one that the alias moves to.
+            let text = name.to_string_lossy();
+            let version = block_on_to_the_end(version_in(context, Path::new(""), &text))?;
+            if let Some(version) = version.filter(|_| !self.no_fleet) {
+                default_name = version.id.to_string();
+            }
             let adapter = ServedAdapter::new(adapter_path(context, name)?, catalog.source.take());
             catalog.source = Some(Arc::new(adapter));
         }
@@ -145,7 +152,7 @@ impl Serve {
             LocalRun { model: &base.path, results, device, flag: self.quantization, fleet_form };
         let storage = BaseStorage::choose(context, &run)?.resident();
         let loader = Loader {
-            name: self.served_model_name.clone().unwrap_or_else(|| name_of(&self.model)),
+            name: self.served_model_name.clone().unwrap_or(default_name),
             model: base.path,
             spec,
             device,
