@@ -22,6 +22,7 @@ use super::of_job::recipe_of;
 use crate::Failure;
 use crate::context::{Context, block_on_to_the_end};
 use crate::fleet::{JobWeights, PullRecord, Selector, Version, base_files, version_of_base};
+use crate::model_card::read_card;
 use crate::output::sanitize_line;
 
 /// Base model of a command.
@@ -333,12 +334,25 @@ async fn base_of_folder(
         Err(Failure::Error(why)) => why.message,
         Err(other) => return Err(other),
     };
+    if let Some(version) = Box::pin(continued_version(context, folder, adapter)).await {
+        match base_of_version(context, folder, &version, files).await {
+            Ok(base) => return Ok(base),
+            Err(Failure::Error(why)) => reasons.push(format!("{}: {}", version.id, why.message)),
+            Err(other) => return Err(other),
+        }
+    }
     reasons.insert(0, found);
     Err(unknown(&format!(
         "its base `{}` was not found: {}",
         name.escape_debug(),
         reasons.join("; ")
     )))
+}
+
+/// Returns the registered version that the training of a local adapter began from, if the fleet has it.
+async fn continued_version(context: &Context, folder: &Path, adapter: &Path) -> Option<Version> {
+    let card = read_card(adapter).ok()??;
+    version_in(context, folder, card.recipe().get("init_adapter")?.as_str()?).await.ok()?
 }
 
 /// Returns the reason why `base` is not the adapter's. A model whose weights are not on this machine
