@@ -48,8 +48,12 @@ impl Api {
     }
 
     pub(crate) fn get(&self, path: &str) -> (u16, Value) {
+        read(self.fetch(path))
+    }
+
+    pub(crate) fn fetch(&self, path: &str) -> Response<Body> {
         let request = self.agent.get(format!("{}{path}", self.url));
-        read(request.header("authorization", &self.authorization).call().unwrap())
+        request.header("authorization", &self.authorization).call().unwrap()
     }
 
     pub(crate) fn send(&self, path: &str, body: &Value) -> Response<Body> {

@@ -6,7 +6,7 @@ mod length;
 mod references;
 mod requests;
 mod rewards;
-mod served;
+pub(crate) mod served;
 mod stops;
 mod weights;
 mod winner;
