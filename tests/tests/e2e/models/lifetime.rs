@@ -162,7 +162,7 @@ fn two_versions_outlast_their_jobs_the_leader_and_the_fleet() {
     assert_eq!(Seen::by(&eve, &lab), seen, "without the leader");
 
     remove_all_jobs(&lab);
-    let restored = lab.restored_elsewhere();
+    let mut restored = lab.restored_elsewhere();
     drop((agent, lab));
     let (lab, agent) = (&restored, restored.agent());
     assert_eq!(Seen::by(&eve, lab), seen, "from the backup");
@@ -179,6 +179,10 @@ fn two_versions_outlast_their_jobs_the_leader_and_the_fleet() {
         eve.json(&format!("job cancel {job}"));
     }
     remove_all_jobs(lab);
+    // A coordinator keeps the files of Eve's uploads for a while, unless it restarts.
+    restored.start(0, "");
+    let lab = &restored;
+    lab.admin.json("coordinator gc");
     ann.json("model remove tone@2");
     eve.refused("adapters pull model:tone@2 --out v2", "was removed");
     ann.json("model alias tone prod --remove");
@@ -192,7 +196,9 @@ fn two_versions_outlast_their_jobs_the_leader_and_the_fleet() {
 
     let stored = lab.admin.json("coordinator du --by-user");
     assert_eq!(ann.json("model remove tone")["bytes_freed"], stored["bytes"]);
-    wait_until("the files to go", || lab.blobs(0).is_empty());
     let base = crate::small_model::small_model();
+    let of_base = hashes_in(&base);
+    let files = Vec::from_iter(seen.files.iter().chain([&of_base]).flat_map(BTreeMap::values));
+    wait_until("the files to go", || lab.blobs(0).iter().all(|it| !files.contains(&it)));
     assert_eq!(eve.json(&format!("model register {} tone", base.display()))["version"], copy + 1);
 }
