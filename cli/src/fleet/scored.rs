@@ -37,6 +37,7 @@ pub(crate) async fn scored_versions(
             aliases: it.aliases,
             from: it.origin.name,
             main: it.main,
+            goal: it.goal,
             validation: it.validation,
             tests: it.tests,
         }));
@@ -69,6 +70,7 @@ pub(crate) async fn scored_jobs(
             aliases: Vec::new(),
             from: row.name.clone(),
             main: Some(MainScore::of_training(&comparison.metric)),
+            goal: None,
             validation: validation.collect(),
             tests: own.filter_map(|id| tests.get(id).cloned()).collect(),
         }

@@ -68,7 +68,7 @@ impl Selector {
             }
             JobLookup::Last => "`fleetune submit RECIPE` sends one",
             JobLookup::Sweep(_) => "`fleetune sweep list` lists them",
-            JobLookup::Named(name) if name.contains('@') => "weights are @best or @latest",
+            JobLookup::Named(name) if name.contains('@') => "weights are @best or @latest, and a registered model begins with `model:`",
             JobLookup::Named(_) => {
                 "`fleetune job list --all` lists jobs; name one of another user by its number"
             }

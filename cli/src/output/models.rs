@@ -11,6 +11,14 @@ use super::jobs::short_name;
 use super::limits::user_label;
 use super::{Show, Style, Table, iso, local_time, sanitize_line};
 
+/// Returns the note on what a registration discloses. `access` is a text such as "can load this model".
+pub(crate) fn disclosure(access: &str) -> String {
+    format!(
+        "every user of the fleet {access}, and read its prompt format, recipe, configuration and \
+         scores; rows, sample answers, logs and secrets stay private"
+    )
+}
+
 /// Table of models.
 pub(crate) struct ModelList<'a>(pub(crate) &'a [ModelLine]);
 

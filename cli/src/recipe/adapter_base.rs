@@ -334,12 +334,11 @@ async fn base_of_folder(
         Err(Failure::Error(why)) => why.message,
         Err(other) => return Err(other),
     };
-    if let Some(version) = Box::pin(continued_version(context, folder, adapter)).await {
-        match base_of_version(context, folder, &version, files).await {
-            Ok(base) => return Ok(base),
-            Err(Failure::Error(why)) => reasons.push(format!("{}: {}", version.id, why.message)),
-            Err(other) => return Err(other),
-        }
+    match Box::pin(base_of_continued(context, folder, adapter, files)).await {
+        Ok(Some(base)) => return Ok(base),
+        Ok(None) => {}
+        Err(Failure::Error(why)) => reasons.push(format!("its `init_adapter`: {}", why.message)),
+        Err(other) => return Err(other),
     }
     reasons.insert(0, found);
     Err(unknown(&format!(
@@ -349,10 +348,23 @@ async fn base_of_folder(
     )))
 }
 
-/// Returns the registered version that the training of a local adapter began from, if the fleet has it.
-async fn continued_version(context: &Context, folder: &Path, adapter: &Path) -> Option<Version> {
-    let card = read_card(adapter).ok()??;
-    version_in(context, folder, card.recipe().get("init_adapter")?.as_str()?).await.ok()?
+/// Returns the base of the registered version that the training of a local adapter began from, if any.
+async fn base_of_continued(
+    context: &Context,
+    folder: &Path,
+    adapter: &Path,
+    files: ModelFiles,
+) -> Result<Option<(String, ModelSource)>, Failure> {
+    let card = read_card(adapter)?;
+    let name = card.as_ref().and_then(|card| card.recipe().get("init_adapter")?.as_str());
+    let Some(name) = name else { return Ok(None) };
+    let Some(version) = version_in(context, folder, name).await? else { return Ok(None) };
+    let (name, base) = base_of_version(context, folder, &version, files).await?;
+    // A version of that name in another fleet can have another base.
+    match mismatch(adapter, &base.path)? {
+        None => Ok(Some((name, base))),
+        Some(why) => Err(Failure::new("refused", format!("{}: {why}", version.id))),
+    }
 }
 
 /// Returns the reason why `base` is not the adapter's. A model whose weights are not on this machine

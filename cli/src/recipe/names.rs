@@ -170,7 +170,7 @@ pub(super) async fn path_of(
         matches!(files, ModelFiles::Adapter | ModelFiles::Either) && !name.contains('/');
     match path.metadata() {
         Err(error) if may_be_result && !is_there(&path) => Err(Failure::io(&path, &error).hint(
-            format!("check the path; a result in the fleet is `job:{name}` or `sweep:{name}`"),
+            format!("check the path; a result in the fleet is `job:{name}` or `sweep:{name}`, and a registered one `model:{name}`"),
         )),
         _ => Ok(path),
     }

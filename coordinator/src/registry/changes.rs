@@ -7,7 +7,7 @@ use fleetune_scheduler::internal::registry::{Editor, Registry, RegistryChange, r
 use fleetune_scheduler::state::{Refusal, State};
 use fleetune_shared::Removal;
 use fleetune_shared::internal::registry::{
-    AliasRequest, ModelName, ModelRef, ModelView, RemoveModelReply, RemoveModelRequest,
+    Alias, AliasRequest, ModelName, ModelRef, ModelView, RemoveModelReply, RemoveModelRequest,
 };
 
 use super::views::{editor, model};
@@ -36,8 +36,7 @@ pub(crate) async fn set_alias(
     if once::receipt(coordinator, caller).is_none() {
         let number = coordinator.state(|state| {
             require_own(state, &name, &editor)?;
-            let found = (!remove).then(|| Registry::of(state).find(&version)).transpose();
-            Ok::<_, Error>(found.map_err(Error::Unready)?.map(|(id, _)| id.number))
+            target_of(Registry::of(state), &version, (&alias, remove)).map_err(Error::Unready)
         })?;
         let target = number.map_or_else(|| "removed".into(), |it| format!("to version {it}"));
         caller.set_subject(format!("{name}@{alias} {target}"));
@@ -45,6 +44,23 @@ pub(crate) async fn set_alias(
         once::operate(coordinator, caller, Operation::Registry(change)).await?;
     }
     model(coordinator, caller, name).await
+}
+
+/// Returns the number to which an alias moves, or `None` to remove it. A removal that names a version,
+/// as in `qtype@2`, must name that of the alias.
+fn target_of(
+    registry: &Registry,
+    version: &ModelRef,
+    (alias, remove): (&Alias, bool),
+) -> Result<Option<u64>, String> {
+    let (id, _) = registry.find(version)?;
+    match registry.model(&id.name)?.aliases.get(alias) {
+        Some(&number) if remove && version.choice.is_some() && number != id.number => Err(format!(
+            "the alias `{alias}` stands for version {number}, not {}; name the model alone to remove it",
+            id.number
+        )),
+        _ => Ok((!remove).then_some(id.number)),
+    }
 }
 
 /// Removes all versions that a request selects, or none.

@@ -155,8 +155,8 @@ impl Draft {
         let validation = card.as_ref().map(validation_scores).unwrap_or_default();
         // The recipe of a later version ranks by a metric that this one cannot tell.
         let ranking = card.as_ref().and_then(|card| ranking_on(card).ok());
-        let main =
-            ranking.filter(|_| !validation.is_empty()).map(|it| MainScore::of_training(&it.metric));
+        let ranking = ranking.filter(|_| !validation.is_empty());
+        let (main, goal) = ranking.map(|it| (MainScore::of_training(&it.metric), it.goal)).unzip();
         let text = card.map(|card| serde_json::json!(card).to_string());
         if let Some(bytes) = text.as_ref().map(String::len).filter(|it| *it > CARD_BYTES_MAX) {
             let why =
@@ -173,6 +173,7 @@ impl Draft {
             card: text.map(|text| new_file(CARD_FILE, text.into_bytes(), &mut new_blobs)),
             validation,
             main,
+            goal,
             tests: Vec::new(),
         };
         Ok(Self { version, new_blobs })
@@ -186,7 +187,7 @@ fn unsaved_prompting(job: &JobDetails, weights: &ModelFileSet) -> Result<Option<
     if is_saved || job.recipe_json.is_empty() {
         return Ok(None);
     }
-    let unread = |why| Error::Internal(format!("the recipe of job {}: {why}", job.id));
+    let unread = |why| Error::Invalid(format!("the recipe of job {}: {why}", job.id));
     let prompting = prompting_of_recipe(&Recipe::read(&job.recipe_json).map_err(unread)?);
     Ok((prompting != Prompting::default()).then(|| serde_json::json!(prompting).to_string()))
 }

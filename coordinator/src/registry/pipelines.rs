@@ -21,7 +21,7 @@ use crate::error::Error;
 use crate::requests::{Caller, Identity};
 use crate::tasks::spawn;
 
-/// Time before the next attempt after a passing fault, such as a full disk.
+/// Time before the next attempt after a passing fault, such as an unreachable member.
 const RETRY_AFTER: Duration = Duration::from_secs(2);
 
 /// The leader's registrations. They have a task of their own, because copies of a model can take longer

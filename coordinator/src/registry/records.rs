@@ -117,7 +117,9 @@ pub(crate) async fn import(coordinator: &Coordinator) -> Result<(), Error> {
         move |source| fleetune_blobs::BlobError::Io { action, path, source }
     };
     for path in paths(&folder).map_err(failed("list", &folder))? {
-        let Some((name, model)) = read(&path).map_err(failed("read", &path))? else { continue };
+        let Some((name, mut model)) = read(&path).map_err(failed("read", &path))? else { continue };
+        // A file is written after its change was acknowledged, so it may lack the newest versions.
+        model.skip_numbers();
         for part in model.parts() {
             let change = RegistryChange::Recover { name: name.clone(), record: Box::new(part) };
             let entry = coordinator.operation_entry(Operation::Registry(change));

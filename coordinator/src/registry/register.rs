@@ -12,7 +12,7 @@ use fleetune_shared::internal::registry::{
 use fleetune_shared::{Annotation, BlobHash, RequestId};
 
 use super::draft::Draft;
-use super::scores::missing_tests;
+use super::scores::{missing_tests, postponed};
 use super::views::editor;
 use crate::coordinator::Coordinator;
 use crate::error::Error;
@@ -72,7 +72,7 @@ pub(super) async fn drafted(
     let Draft { version, new_blobs } = Draft::of(coordinator, caller, source).await?;
     let version = ModelVersion { author: editor.user.clone(), note, ..version };
     let version =
-        views::read_again(coordinator, caller, move |it| with_tests(it, version, &owner)).await?;
+        views::read_again(coordinator, caller, move |it| with_tests(it, version, &owner)).await??;
     Ok(Draft { version, new_blobs })
 }
 
@@ -104,9 +104,20 @@ pub(super) fn owner_after(
 }
 
 /// Adds the scores of the evaluations that have measured the weights so far.
-fn with_tests(views: &Views<'_>, version: ModelVersion, owner: &str) -> ModelVersion {
-    let found = missing_tests(views, &Evaluations::all(views.state()), (&version, owner));
-    ModelVersion { tests: TestScores::kept(&version.tests, found), ..version }
+fn with_tests(
+    views: &Views<'_>,
+    version: ModelVersion,
+    owner: &str,
+) -> Result<ModelVersion, Error> {
+    let evaluations = Evaluations::all(views.state());
+    if let Some(job) = postponed(views.coordinator, &evaluations, (&version, owner)).first() {
+        return Err(Error::Unavailable(format!(
+            "the leader still lacks files of job {job}, which has evaluated these weights; try again, \
+             or remove that job if `fleetune coordinator scrub` cannot repair them"
+        )));
+    }
+    let found = missing_tests(views, &evaluations, (&version, owner));
+    Ok(ModelVersion { tests: TestScores::kept(&version.tests, found), ..version })
 }
 
 fn store(coordinator: &Coordinator, blobs: Vec<(BlobHash, Vec<u8>)>) -> Result<(), Error> {

@@ -51,6 +51,17 @@ pub(super) fn missing_tests(
     kept
 }
 
+/// Returns the evaluations whose scores a version should keep, and whose files this member lacks.
+pub(super) fn postponed(
+    coordinator: &Coordinator,
+    evaluations: &Evaluations<'_>,
+    (version, owner): (&ModelVersion, &str),
+) -> Vec<JobId> {
+    let jobs = evaluations.of(&version.weights).iter();
+    let jobs = jobs.filter(|job| version.keeps_tests_of(&job.spec.user, owner));
+    jobs.filter(|job| !has_small_files(coordinator, job)).map(|job| job.id).collect()
+}
+
 /// Returns whether this member has the options and the base's scores of an evaluation. A new leader may
 /// still lack them, and a version would then keep incomplete scores.
 fn has_small_files(coordinator: &Coordinator, job: &Job) -> bool {
@@ -103,12 +114,10 @@ fn changes(coordinator: &Coordinator, jobs: Option<&[JobId]>) -> (Vec<RegistryCh
     let state = views.state();
     let evaluations =
         jobs.map_or_else(|| Evaluations::all(state), |it| Evaluations::among(state, it));
-    let (mut changes, mut postponed) = (Vec::new(), BTreeSet::new());
+    let (mut changes, mut later) = (Vec::new(), BTreeSet::new());
     for (name, model) in Registry::of(state).models() {
         for (number, version) in model.versions() {
-            let of_version = evaluations.of(&version.weights).iter();
-            let lacking = of_version.filter(|job| !has_small_files(coordinator, job));
-            postponed.extend(lacking.map(|job| job.id));
+            later.extend(postponed(coordinator, &evaluations, (version, &model.owner)));
             let tests = missing_tests(&views, &evaluations, (version, &model.owner));
             if !tests.is_empty() {
                 changes.push(RegistryChange::SetTests {
@@ -118,5 +127,5 @@ fn changes(coordinator: &Coordinator, jobs: Option<&[JobId]>) -> (Vec<RegistryCh
             }
         }
     }
-    (changes, Vec::from_iter(postponed))
+    (changes, Vec::from_iter(later))
 }

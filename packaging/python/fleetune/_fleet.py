@@ -102,7 +102,8 @@ class Fleet:
         """Makes a result, a folder or a model of the hub the next version of the model `name`, and moves `aliases` to it.
 
         A text is read as `fleetune model register` reads it, such as `7@best`. `base` is for an adapter in a folder or on the hub.
-        Every user of the fleet can then load the version and its base, and read its prompt format, recipe and scores.
+        Every user of the fleet can then load the version and its base, and read its prompt format, recipe,
+        configuration and scores.
         """
         word = str(absolute(source)) if isinstance(source, os.PathLike) else model_word(source)
         flags = options(alias=aliases, note=note, base=absolute(base) if isinstance(base, os.PathLike) else base)

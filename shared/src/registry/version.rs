@@ -9,6 +9,7 @@ use super::names::Alias;
 use super::reference::VersionId;
 use super::scores::TestScores;
 use crate::main_score::MainScore;
+use crate::recipe::SweepGoal;
 use crate::{ArtifactFile, ArtifactKind, JobId};
 
 /// Weights with their description. After the registration, only `tests` changes.
@@ -36,6 +37,9 @@ pub struct ModelVersion {
     /// Score by which the training chose its weights.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub main: Option<MainScore>,
+    /// Direction in which that score improves.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub goal: Option<SweepGoal>,
     /// Scores of evaluation jobs, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tests: Vec<TestScores>,

@@ -8,6 +8,7 @@ use super::names::{Alias, ModelName};
 use super::scores::TestScores;
 use super::version::{AliasMove, ModelVersion, VersionOrigin};
 use crate::main_score::MainScore;
+use crate::recipe::SweepGoal;
 use crate::{ArtifactKind, ByteSize, JobId};
 
 /// A model as lists have it. Its size does not grow with the versions.
@@ -73,6 +74,8 @@ pub struct VersionLine {
     pub validation: BTreeMap<String, f64>,
     /// See [`ModelVersion::main`].
     pub main: Option<MainScore>,
+    /// See [`ModelVersion::goal`].
+    pub goal: Option<SweepGoal>,
     /// Scores that the version keeps, and those of other evaluations that the caller may read; oldest first.
     pub tests: Vec<TestScores>,
     /// Evaluations among `tests` that the version does not keep. Their scores go with their jobs.
@@ -95,6 +98,7 @@ impl VersionLine {
             bytes: version.weights.bytes(),
             validation: version.validation.clone(),
             main: version.main.clone(),
+            goal: version.goal,
             tests: version.tests.clone(),
             tests_not_kept: Vec::new(),
         }

@@ -39,14 +39,17 @@ impl Plan {
         let planned = BTreeSet::from_iter(self.jobs.iter().map(|job| job.id));
         let (mut spared, mut notes) = (BTreeSet::new(), Vec::new());
         for (name, ranking) in &self.sweeps {
-            let best = ranking.best_stored(count);
-            let (name, kept) = (sanitize_line(name), &best & &planned);
-            if best.is_empty() {
-                notes.push(format!(
-                    "sweep `{name}` has no ranked result, so --keep-best keeps none"
-                ));
-            } else if !kept.is_empty() {
-                notes.push(format!("the best of sweep `{name}` stay: {}", job_ranges(&kept)));
+            let (name, best) = (sanitize_line(name), ranking.best_stored(count));
+            // Without a ranking, any result may be the best.
+            let (kept, which) = match best.is_empty() {
+                true => (
+                    &ranking.stored & &planned,
+                    format!("sweep `{name}` has no ranking, so its results"),
+                ),
+                false => (&best & &planned, format!("the best of sweep `{name}`")),
+            };
+            if !kept.is_empty() {
+                notes.push(format!("{which} stay: {}", job_ranges(&kept)));
             }
             spared.extend(kept);
         }
@@ -72,8 +75,7 @@ impl Plan {
     }
 
     fn marked(&self) -> impl Iterator<Item = (&JobDetails, JobMarks)> {
-        let winners = self.sweeps.values().filter_map(|ranking| ranking.places.first());
-        let best = BTreeSet::from_iter(winners.flatten().copied());
+        let best = BTreeSet::from_iter(self.sweeps.values().flat_map(|it| it.best_stored(1)));
         self.jobs.iter().map(move |job| {
             let marks = JobMarks {
                 user: job.user.clone(),
@@ -150,10 +152,23 @@ mod tests {
     }
 
     #[test]
+    fn a_sweep_without_a_ranking_keeps_all_its_results() {
+        let ranking = Ranking { places: Vec::new(), stored: (1..=2).map(JobId).collect() };
+        let (spared, notes) =
+            Plan { sweeps: [("lr".into(), ranking)].into(), ..plan() }.spare_best(1);
+        assert_eq!(job_ranges(&spared), "1-2");
+        assert_eq!(notes, ["sweep `lr` has no ranking, so its results stay: 1-2"]);
+    }
+
+    #[test]
+    fn the_runner_up_needs_a_question_once_the_winner_is_gone() {
+        let mut plan = plan();
+        plan.sweeps.get_mut("lr").unwrap().stored.remove(&JobId(3));
+        assert_eq!(job_ranges(&plan.valued().jobs()), "1");
+    }
+
+    #[test]
     fn a_removal_that_spares_nothing_says_why() {
-        let mut unranked = Plan { sweeps: [("lr".into(), Ranking::default())].into(), ..plan() };
-        let (spared, notes) = unranked.spare_best(1);
-        assert!(spared.is_empty() && notes[0].contains("`lr` has no ranked result"), "{notes:?}");
         let (_, notes) = Plan { sweeps: BTreeMap::new(), ..plan() }.spare_best(1);
         assert!(notes[0].contains("no selected job is a trial"), "{notes:?}");
     }

@@ -68,6 +68,12 @@ impl RemovalRequest<'_> {
         }
         let mut jobs = removal.jobs.clone();
         if let Some(count) = keep_best {
+            if plan.jobs.len() < jobs.len() {
+                let why = "--keep-best cannot read all selected jobs; nothing was removed";
+                return Err(
+                    Failure::new("refused", why).hint("try again, or upgrade an old coordinator")
+                );
+            }
             let (spared, notes) = plan.spare_best(count.get());
             notes.iter().for_each(|note| output.note(note));
             jobs.retain(|id| !spared.contains(id));

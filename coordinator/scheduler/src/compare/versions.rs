@@ -43,6 +43,8 @@ pub struct Scored {
     pub from: String,
     /// Score by which the training chose the weights.
     pub main: Option<MainScore>,
+    /// Direction in which that score improves; `None` for a job, whose comparison states it.
+    pub goal: Option<SweepGoal>,
     /// Validation scores, with or without `eval_` in their names.
     pub validation: BTreeMap<String, f64>,
     /// Scores of evaluations, oldest first.
@@ -81,7 +83,7 @@ pub struct ScoredRow {
 type DataNames = BTreeMap<String, String>;
 
 impl VersionComparison {
-    /// Compares weights. `known` are metrics whose direction a recipe states, which no version keeps.
+    /// Compares weights. `known` are metrics whose direction the recipe of a job states.
     ///
     /// # Errors
     /// If `order` names a metric that the comparison lacks.
@@ -173,7 +175,10 @@ fn metrics(all: &[Scored], rows: &[ScoredRow], known: &[Metric]) -> Vec<Metric> 
         let score = score_in(name);
         let stated = known.iter().find(|it| score_in(&it.name) == score);
         let source = if score == name { MetricSource::HeldOut } else { MetricSource::EvalJob };
-        let goal = stated.map_or_else(|| usual_goal(score), |it| it.goal);
+        let of_version =
+            |it: &Scored| it.goal.filter(|_| it.main.as_ref().is_some_and(|it| it.is(score)));
+        let goal = stated.map(|it| it.goal).or_else(|| all.iter().find_map(of_version));
+        let goal = goal.unwrap_or_else(|| usual_goal(score));
         Metric { name: name.clone(), goal, source }
     };
     let mut metrics = Vec::from_iter(names.into_iter().map(metric));
@@ -283,6 +288,7 @@ mod tests {
             aliases: Vec::new(),
             from: String::new(),
             main: Some(MainScore::of_training("eval_loss")),
+            goal: None,
             validation: [("loss".to_owned(), loss)].into(),
             tests: tests.into(),
         }
@@ -312,6 +318,18 @@ mod tests {
         let (order, found) = compared(&all, Some("exact_match"));
         assert_eq!(order, "job:7 model:m@1 model:m@2");
         assert!(found.warnings[0].contains("was not measured for model:m@2;"), "{found:?}");
+    }
+
+    #[test]
+    fn a_score_has_the_direction_that_its_training_gave_it() {
+        let with_errors = |number, errors| Scored {
+            main: Some(MainScore::of_training("eval_errors")),
+            goal: Some(SweepGoal::Minimize),
+            validation: [("errors".to_owned(), errors)].into(),
+            ..version(number, 0.0, &[])
+        };
+        let all = [with_errors(1, 5.0), with_errors(2, 3.0)];
+        assert_eq!(compared(&all, None).0, "model:m@2 model:m@1");
     }
 
     #[test]

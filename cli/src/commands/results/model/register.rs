@@ -17,7 +17,7 @@ use crate::commands::options::annotation::parse_note;
 use crate::commands::options::model::MODEL_HELP;
 use crate::context::{Context, block_on, block_on_to_the_end};
 use crate::fleet::version_unless_job;
-use crate::output::{Output, sanitize_line, version_json};
+use crate::output::{Output, disclosure, sanitize_line, version_json};
 use crate::recipe::result_named;
 
 /// Make a result, a folder or a model of the hub the next version of a name.
@@ -124,10 +124,7 @@ impl Register {
         }
         let weights =
             if version.kind == ArtifactKind::Adapter { "adapter and its base" } else { "model" };
-        output.note(&format!(
-            "every user of the fleet {can} load this {weights}, and read its prompt format, recipe, \
-             configuration and scores; rows, sample answers, logs and secrets stay private"
-        ));
+        output.note(&disclosure(&format!("{can} load this {weights}")));
         Ok(())
     }
 }

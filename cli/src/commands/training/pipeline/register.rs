@@ -10,6 +10,7 @@ use super::file::refused;
 use super::stage::PlannedStage;
 use crate::Failure;
 use crate::commands::options::annotation::parse_note;
+use crate::output::disclosure;
 
 /// Keys of the stage as written by a user.
 #[derive(Deserialize)]
@@ -75,11 +76,9 @@ impl RegisterFile {
 
     /// Says what the stage discloses, as `model register` does.
     pub(super) fn disclosure(&self) -> String {
-        format!(
-            "every user of the fleet will be able to load the result of `{}` and its base as model:{}, \
-             and to read its prompt format, recipe, configuration and scores; rows, sample answers, \
-             logs and secrets stay private",
-            self.of, self.model
-        )
+        let Self { of, model, .. } = self;
+        disclosure(&format!(
+            "will be able to load the result of `{of}` and its base as model:{model}"
+        ))
     }
 }

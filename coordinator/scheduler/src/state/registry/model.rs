@@ -51,7 +51,7 @@ impl RegisteredModel {
     }
 
     /// Gives the next version a number that no lost one had: 1001 after 2, and 2001 after 1003.
-    pub(super) fn skip_numbers(&mut self) {
+    pub fn skip_numbers(&mut self) {
         let at_least = self.last_number + NUMBERS_SKIPPED / 2;
         self.last_number = at_least.next_multiple_of(NUMBERS_SKIPPED);
     }

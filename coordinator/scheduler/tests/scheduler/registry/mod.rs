@@ -45,6 +45,7 @@ pub(crate) fn version_of(base: ArtifactFile, adapter_files: Vec<ArtifactFile>) -
         card: None,
         validation: Default::default(),
         main: None,
+        goal: None,
         tests: Vec::new(),
     }
 }
