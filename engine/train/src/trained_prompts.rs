@@ -176,8 +176,7 @@ impl TrainedPrompts {
             all.add(Stage { salt: *salt, hashes });
             rest = after_hashes;
         }
-        // The file of a registered version has only the flag.
-        (all.is_partial || !all.stages.is_empty()).then_some(all)
+        (!all.stages.is_empty()).then_some(all)
     }
 }
 
@@ -199,7 +198,8 @@ mod tests {
 
     #[test]
     fn the_file_of_a_registered_version_says_that_its_prompts_are_missing() {
-        let withheld = TrainedPrompts { stages: Vec::new(), is_partial: true };
+        let stages = vec![Stage { salt: [0; 32], hashes: vec![[0; HASH_BYTES]] }];
+        let withheld = TrainedPrompts { stages, is_partial: true };
         let folder = tempfile::tempdir().unwrap();
         let content = fleetune_shared::internal::registry::WITHHELD_PROMPTS;
         fs::write(folder.path().join(TRAINED_PROMPTS_FILE), content).unwrap();

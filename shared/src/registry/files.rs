@@ -8,11 +8,15 @@ use crate::{
     Artifact, ArtifactFile, ArtifactKind, BlobHash, ByteSize, Input, InputRole, ModelSpec,
 };
 
-/// Content of a version's `trained_prompts.hashes`: no hashes, and the mark that prompts are missing.
+/// Content of a version's `trained_prompts.hashes`: the mark that prompts are missing, and one stage whose
+/// salt and only hash are zeros, since every release refuses a file without a hash.
 ///
 /// The real file confirms guessed training rows. A version keeps a file of that name, because its
 /// presence tells which release wrote the prompt format.
-pub const WITHHELD_PROMPTS: &[u8] = b"flprompt\x01";
+pub const WITHHELD_PROMPTS: &[u8] = b"flprompt\x01\
+    \0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\
+    \x01\0\0\0\
+    \0\0\0\0\0\0";
 
 /// Returns whether a file has the tensors of a model or an adapter.
 #[must_use]
