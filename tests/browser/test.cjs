@@ -8,6 +8,7 @@ const path = require("node:path");
 const analysis = require("./analysis.cjs");
 const chromium = require("./chromium.cjs");
 const fleet = require("./fleet.cjs");
+const models = require("./models.cjs");
 const seeds = require("./seeds.cjs");
 
 const root = path.resolve(__dirname, "../..");
@@ -165,7 +166,7 @@ async function main() {
   const stranger = await open();
   await stranger.goto(`${base}/jobs/${long}`);
   await wait("the sign-in page", () => stranger.url().endsWith("/sign-in"));
-  const asked = ["/api/fleet", "/api/jobs", `/api/jobs/${long}`, "/api/pipelines", "/api/results", "/api/sweeps", "/events/fleet", "/metrics"];
+  const asked = ["/api/fleet", "/api/jobs", `/api/jobs/${long}`, "/api/pipelines", "/api/registry", "/api/results", "/api/sweeps", "/events/fleet", "/metrics"];
   const answers = await stranger.evaluate((paths) => Promise.all(paths.map(async (path) => (await fetch(path)).status)), asked);
   check("a stranger sees nothing", answers.every((status) => status === 401), answers.join(" "));
   await stranger.type("#token", "fleetune-user-0-0");
@@ -214,6 +215,8 @@ async function main() {
   const seeded = await seeds.prepare({ fleetune, recipe, wait }, study);
   Object.assign(pages, { "sweep-seeds": `/sweeps/${seeded}`, "compare-seeds": `/compare?sweep=${seeded}` });
   Object.assign(lastParts, { "sweep-seeds": "#study table", "compare-seeds": "#rows .difference" });
+  const registered = models.prepare({ fleetune }, study);
+  Object.assign(pages, { models: "/models", model: `/models/${registered}` });
   // Only the endless job trains now. It would take a core until it is cancelled.
   await wait("a long curve", () => fleetune(["job", "show", String(long)]).steps > 400, 120);
   signalTrainers("SIGSTOP");
@@ -248,6 +251,7 @@ async function main() {
   await signIn(viewer, tokens.viewer);
   await analysis.test({ page, viewer, base, fleetune, check, wait, expectErrors: (text) => { expected = text; } }, { ...study, long });
   await seeds.test({ page, base, fleetune, check, wait }, seeded);
+  await models.test({ page, viewer, base, fleetune, check, wait, expectErrors: (text) => { expected = text; } }, registered);
   await fleet.test({ page, viewer, base, fleetune, recipe, folder, check, wait });
 
   // Three jobs are chosen and compared, and one of them is stopped meanwhile.
@@ -290,6 +294,13 @@ async function main() {
   check("sample answers have their rewards", sent.length === 4 && rewards.join() === sent.map((it) => it.reward).join() && await text(page, "#samples tbody th") === sent[0].prompt, rewards.join());
   await page.evaluate(() => { Object.assign(samples.answers[0], { completion: "<img src=x>\u202e\x1b\n", rewards: { "<img>": 1 } }); drawSamples(); });
   check("sample answers stay text", await page.$("#samples img") === null && await text(page, "#samples td .said") === "<img src=x>\\u{202e}\\u{1b}\n");
+
+  // The filters of the results stay in the address.
+  await page.goto(`${base}/results`);
+  await page.waitForSelector("#list [data-id]");
+  await page.select("#kind", "rows");
+  await page.waitForSelector("#list .empty");
+  check("results are filtered by kind", page.url().endsWith("?kind=rows") && await text(page, "#count") === "0 results", page.url());
 
   // Two results and their base answer a question side by side.
   expected = "503";

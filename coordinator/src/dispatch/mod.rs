@@ -22,18 +22,21 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use fleetune_scheduler::internal::moves::Plan;
+use fleetune_scheduler::internal::registry::has_test_scores;
 use fleetune_scheduler::internal::workers::Paces;
 use fleetune_scheduler::internal::{Operation, RecordChange, ServerEnding, needs_records};
 use fleetune_scheduler::placement::Policy;
 use fleetune_scheduler::state::{Command, Effect, Job};
 use fleetune_scheduler::sweep;
-use fleetune_shared::NotifyTarget;
+use fleetune_shared::{JobId, NotifyTarget};
 
 use crate::cluster;
 use crate::coordinator::Coordinator;
 use crate::error::Error;
 use crate::notify::Notifier;
 use crate::raft::ProposeError;
+use crate::registry::pipelines::Registrar;
+use crate::registry::scores;
 use crate::tasks::spawn_blocking;
 
 /// Commands of a plan that are proposed together. Other commands can be proposed in between.
@@ -52,6 +55,11 @@ pub(crate) struct Leader {
     repeated_at: Instant,
     notifier: Notifier,
     paces: Paces,
+    registrar: Registrar,
+    /// Evaluations whose scores may belong to a version; `None` until all were looked at in this term.
+    tested: Option<Vec<JobId>>,
+    /// Evaluations whose files this member lacked. Each tick tries them again.
+    postponed_tests: Vec<JobId>,
 }
 
 impl Leader {
@@ -73,6 +81,9 @@ impl Leader {
             repeated_at: now,
             notifier,
             paces: Paces::default(),
+            registrar: Registrar::default(),
+            tested: None,
+            postponed_tests: Vec::new(),
         }
     }
 
@@ -91,7 +102,12 @@ impl Leader {
     pub(crate) fn execute(&mut self, effect: Effect) {
         match effect {
             Effect::Replan => self.replan = true,
-            Effect::JobChanged(job) => self.notifier.job_changed(&self.coordinator, job),
+            Effect::JobChanged(job) => {
+                self.notifier.job_changed(&self.coordinator, job);
+                if self.coordinator.state(|state| state.job(job).is_some_and(has_test_scores)) {
+                    self.tested.iter_mut().for_each(|jobs| jobs.push(job));
+                }
+            }
             _ => {}
         }
         effects::execute(&self.coordinator, effect);
@@ -99,6 +115,7 @@ impl Leader {
 
     /// Does what the ticks and effects since the last call require.
     pub(crate) async fn act(&mut self) {
+        self.record_test_scores().await;
         if std::mem::take(&mut self.replan) {
             self.reconcile().await;
         }
@@ -110,6 +127,25 @@ impl Leader {
             && let Err(error) = cluster::tend(&self.coordinator).await
         {
             tracing::warn!(%error, "a change of the members is postponed");
+        }
+    }
+
+    /// Gives versions the scores of the evaluations that have ended. After a failure, the next tick does.
+    async fn record_test_scores(&mut self) {
+        if let Some(tested) = self.tested.as_mut().filter(|_| self.tend) {
+            tested.append(&mut self.postponed_tests);
+        }
+        if self.tested.as_ref().map_or(!self.tend, Vec::is_empty) {
+            return;
+        }
+        match scores::record(&self.coordinator, self.tested.take()).await {
+            Ok(postponed) => {
+                self.tested = Some(Vec::new());
+                self.postponed_tests.extend(postponed);
+            }
+            Err(error) => {
+                tracing::warn!(%error, "the test scores of a version did not reach the log")
+            }
         }
     }
 
@@ -144,6 +180,7 @@ impl Leader {
         self.propose(&stages::advance(&coordinator, now_ms).await).await;
         self.propose(&coordinator.state(|state| sweep::decide(state, now_ms))).await;
         stages::inherit_journals(&coordinator, last_job).await;
+        self.registrar.advance(&coordinator);
         self.notifier.check_sweeps(&coordinator);
         if let Err(error) = self.watch_agents().await {
             tracing::warn!(%error, "the history of agents did not reach the log");

@@ -23,6 +23,7 @@ use super::{ANSWERS_WAITING_MAX, Stream, admission, removal, watch};
 use crate::compat;
 use crate::coordinator::Coordinator;
 use crate::error::Error;
+use crate::replication::Removed;
 use crate::requests::control::{annotate, cancel, set_priority, stop, unless_ended};
 use crate::requests::{Caller, Identity, Views, once, owner_of, pipelines, sweeps, views};
 use crate::tasks::spawn;
@@ -318,18 +319,28 @@ impl Fleet {
         &self,
         _: Call<v1::CollectGarbageRequest>,
     ) -> Reply<v1::CollectGarbageReply> {
-        let removed = self.coordinator.sweep_blobs(BTreeSet::new()).await? as u64;
+        let removed = self.coordinator.sweep_blobs(Removed::Nothing).await? as u64;
         self.coordinator.start_sweeps();
         Ok(v1::CollectGarbageReply { removed })
     }
 
-    async fn share(&self, call: Call<v1::ShareRequest>) -> Reply<v1::Job> {
+    async fn share(&self, call: Call<v1::ShareRequest>) -> Reply<Response<v1::Job>> {
         let v1::ShareRequest { job, user, undo } = call.request;
         call.caller.set_subject(undoable(&format!("{job} with {user}"), undo));
         self.require_job(&call.caller, JobId(job), "share it").await?;
-        let command = Command::ShareJob { job: JobId(job), user: user_name(user)?, shared: !undo };
+        let user = user_name(user)?;
+        let is_known = self.coordinator.state(|it| it.access().users().any(|it| *it.0 == user));
+        let mut remarks = Remarks::default();
+        // A fleet without logins knows no users.
+        if !is_known && !undo && call.caller.user().is_some() {
+            remarks.warnings.push(format!(
+                "the fleet has no user `{user}`; whoever gets that name later can read what you \
+                 have shared, unless you repeat the command with --undo"
+            ));
+        }
+        let command = Command::ShareJob { job: JobId(job), user, shared: !undo };
         once::propose(&self.coordinator, &call.caller, command).await?;
-        self.job(&call.caller, JobId(job)).await
+        Ok(remarks.reply(self.job(&call.caller, JobId(job)).await?))
     }
 
     async fn start_sweep(

@@ -35,6 +35,7 @@ pub(super) fn summary(job: &Job, mut summary: JobLine) -> JobLine {
         score_mark,
         retention,
         check,
+        readers,
     } = &mut summary.extras;
     *chosen_by = None;
     *max_new_tokens = None;
@@ -43,6 +44,7 @@ pub(super) fn summary(job: &Job, mut summary: JobLine) -> JobLine {
     *score_mark = None;
     *retention = None;
     *check = None;
+    readers.clear();
     let JobSummary {
         // Public.
         id: _,
@@ -176,6 +178,8 @@ pub(super) fn pipeline(mut pipeline: PipelineDetails) -> PipelineDetails {
         lost_trials: _,
         expected_end: _,
         end_note: _,
+        // Every user may read the registry.
+        registered: _,
     } = &mut pipeline.extras;
     for stage in &mut pipeline.stages {
         stage.message = stage.message.take().map(|_| PRIVATE_MESSAGE.into());

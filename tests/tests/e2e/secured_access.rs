@@ -2,6 +2,8 @@
 
 mod loops;
 mod python_rewards;
+mod registration;
+mod sharing;
 
 use std::fs;
 use std::path::PathBuf;

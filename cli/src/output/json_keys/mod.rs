@@ -9,7 +9,7 @@ mod values;
 
 use super::{
     adapter, agents, analysis, compare, durations, estimate, explanation, history, identity,
-    images, job, jobs, limits, removal, sweep, usage,
+    images, job, jobs, limits, models, removal, sweep, usage,
 };
 
 /// All sections, in the order of the page.
@@ -45,6 +45,7 @@ pub(crate) const JSON_SECTIONS: &[&str] = &[
     sweep::JSON_KEYS,
     commands::PIPELINE,
     compare::JSON_KEYS,
+    super::compared_versions::JSON_KEYS,
     commands::EVAL,
     analysis::JSON_KEYS,
     values::DIFFERENCE,
@@ -58,6 +59,10 @@ pub(crate) const JSON_SECTIONS: &[&str] = &[
     commands::PUBLISHED,
     commands::MERGED,
     removal::JSON_KEYS,
+    models::LIST_KEYS,
+    models::MODEL_KEYS,
+    models::VERSION_KEYS,
+    models::REMOVAL_KEYS,
     super::stored::BYTES_KEYS,
     super::stored::PRUNED_KEYS,
     agents::JSON_KEYS,

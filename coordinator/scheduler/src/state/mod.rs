@@ -29,6 +29,8 @@ pub(crate) mod moves;
 mod pipeline;
 pub(crate) mod pipeline_control;
 pub(crate) mod queue;
+pub(crate) mod register_stage;
+pub(crate) mod registry;
 pub(crate) mod speed;
 mod sweep;
 pub(crate) mod sweep_control;
@@ -89,6 +91,8 @@ use log::replies::Replies;
 use log::uptime::Uptime;
 use moves::Move;
 use queue::index::{Index, JobClass};
+use register_stage::StoredRegisterStage;
+use registry::Registry;
 use sweep_control::SweepRepairs;
 use trial_tests::TestStages;
 use workers::Share;
@@ -146,6 +150,9 @@ pub struct State {
     /// Stages with `trials: all`, by pipeline.
     #[serde(skip_serializing_if = "OrdMap::is_empty")]
     trial_tests: OrdMap<String, Vec<TestStages>>,
+    /// Stages that register a result, by pipeline.
+    #[serde(skip_serializing_if = "OrdMap::is_empty")]
+    register_stages: OrdMap<String, StoredRegisterStage>,
     /// Sweeps and pipelines that begin nothing more.
     #[serde(skip_serializing_if = "StoppedGroups::is_empty")]
     stopped_groups: StoppedGroups,
@@ -186,6 +193,9 @@ pub struct State {
     /// Buses and lockable memory of the agents that have measured any.
     #[serde(skip_serializing_if = "OrdMap::is_empty")]
     host_links: OrdMap<AgentName, HostLink>,
+    /// Registered models.
+    #[serde(skip_serializing_if = "Registry::is_empty")]
+    registry: Registry,
     /// Whether a client has built it from views, without a log. `speeds` is then the summary that it got,
     /// and no average of whole jobs.
     #[serde(skip)]
@@ -229,6 +239,8 @@ struct Snapshot {
     #[serde(default)]
     trial_tests: OrdMap<String, Vec<TestStages>>,
     #[serde(default)]
+    register_stages: OrdMap<String, StoredRegisterStage>,
+    #[serde(default)]
     stopped_groups: StoppedGroups,
     #[serde(default)]
     fenced: OrdMap<AgentName, Vec<ActiveAttempt>>,
@@ -255,6 +267,8 @@ struct Snapshot {
     lent_hours: OrdMap<AgentName, LentHours>,
     #[serde(default)]
     host_links: OrdMap<AgentName, HostLink>,
+    #[serde(default)]
+    registry: Registry,
 }
 
 impl From<Snapshot> for State {
@@ -277,6 +291,7 @@ impl From<Snapshot> for State {
             workers,
             pipelines,
             trial_tests,
+            register_stages,
             stopped_groups,
             fenced,
             limits,
@@ -291,6 +306,7 @@ impl From<Snapshot> for State {
             autoscalers,
             lent_hours,
             host_links,
+            registry,
         } = stored;
         let ledger = ledger.unwrap_or_else(|| Ledger::of(jobs.iter().map(|job| &**job)));
         let mut index = Index::default();
@@ -331,6 +347,7 @@ impl From<Snapshot> for State {
                 .map(|(name, it)| (name, CloneOnWrite::from(it)))
                 .collect(),
             trial_tests,
+            register_stages,
             stopped_groups,
             fenced,
             limits,
@@ -344,6 +361,7 @@ impl From<Snapshot> for State {
             temporary_agents: temporary_agents.restored().into(),
             lent_hours,
             host_links,
+            registry,
             autoscalers: autoscalers.restored().into(),
             is_from_views: false,
             index,

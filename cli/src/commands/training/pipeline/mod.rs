@@ -6,6 +6,7 @@ mod file;
 mod jobs;
 mod plan;
 mod references;
+mod register;
 mod report;
 mod stage;
 
@@ -25,6 +26,7 @@ use crate::Failure;
 use crate::commands::options::length::Length;
 use crate::commands::options::timeout::Timeout;
 use crate::commands::options::user::UserFilter;
+use crate::commands::remove::RemovalArgs;
 use crate::commands::submission::{StepLines, Submitter, TrainingArgs};
 use crate::context::Context;
 use crate::fleet::{GroupQuery, LongPhases, POLL_INTERVAL, note_omitted, pipeline_name, wait};
@@ -35,7 +37,7 @@ use report::{PipelineCard, PipelineList, RERUN};
 /// Run stages that use the results of each other, from one file.
 ///
 /// The stages are training runs, sweeps, merges and evaluations. A stage whose recipe and inputs
-/// are unchanged is not computed again.
+/// are unchanged is not computed again. A last stage can register a result as a version of a model.
 ///
 /// With --wait, the exit status is 1 unless the pipeline succeeds and its sweeps lose no trial.
 /// A stage that a time limit stops fails; if you run the pipeline again, its job continues.
@@ -135,9 +137,8 @@ enum PipelineAction {
     Remove {
         /// The pipeline's name, or last
         name: String,
-        /// Show what would be removed and how much space it would free; remove nothing
-        #[arg(long)]
-        dry_run: bool,
+        #[command(flatten)]
+        args: RemovalArgs,
     },
 }
 
@@ -191,9 +192,8 @@ impl PipelineAction {
             Self::Cancel { name } => {
                 client.cancel_pipeline(&pipeline_name(&client, &name).await?).await?.name
             }
-            Self::Remove { name, dry_run } => {
-                let name = pipeline_name(&client, &name).await?;
-                return Box::pin(jobs::remove_ended(&client, &name, dry_run, output)).await;
+            Self::Remove { name, args } => {
+                return Box::pin(jobs::remove_ended(&client, &name, args, output)).await;
             }
         };
         show(&client, &name, output).await

@@ -170,6 +170,9 @@ pub(super) const LEVELS: &[Level] = &[
             "operation.pipeline_control",
             "snapshot.trial_tests",
             "repairs.*.resumed",
+            "operation.registry",
+            "snapshot.registry",
+            "snapshot.register_stages",
         ],
     },
 ];
