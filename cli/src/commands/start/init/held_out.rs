@@ -1,7 +1,5 @@
 //! Keys that choose the held-out rows: a sample of the validation split, or of the training rows.
 
-use fleetune_shared::recipe::FinetuningTask;
-
 use super::draft::Draft;
 use super::table::Column;
 use crate::Failure;
@@ -16,8 +14,6 @@ const ROWS_MAX: u64 = 500;
 const CLASS_ROWS: u64 = 3;
 /// The same for all classes but the largest together. Only their rows tell a result from the trivial answer.
 const OTHER_ROWS: u64 = 4;
-/// The same for pairs. The check of a result then has no doubt whether it ranks better than chance.
-const PAIRS: u64 = 80;
 
 /// Returns the most rows that are held out.
 pub(super) fn rows_max(label: Option<&Column>) -> u64 {
@@ -59,19 +55,14 @@ pub(super) fn of_training(
     is_counted: bool,
     label: Option<&Column>,
     most: u64,
-) -> Result<u64, Failure> {
-    use FinetuningTask::{Cpo, Dpo, Orpo, Reward, Simpo};
+) -> u64 {
     let sizes = label.map(Column::sizes).unwrap_or_default();
     let classes = sizes.iter().filter(|size| **size > 1).count() as u64;
     let others: u64 = sizes.iter().rev().skip(1).sum();
-    let for_check = match draft.written()?.task {
-        Some(Dpo | Orpo | Cpo | Simpo | Reward) => PAIRS,
-        _ if others > 0 => (OTHER_ROWS * rows).div_ceil(others),
-        _ => 0,
-    };
+    let for_check = if others > 0 { (OTHER_ROWS * rows).div_ceil(others) } else { 0 };
     let for_classes = (rows / 5).clamp(classes, for_check.max(CLASS_ROWS * classes));
     let held_out = (rows / 10).max(for_classes).clamp(1, most.min(rows / 2));
     let of = if is_counted { format!(", of {}", thousands(rows)) } else { String::new() };
     draft.put("test_split_size", held_out, &format!("rows that are not trained on{of}"));
-    Ok(held_out)
+    held_out
 }

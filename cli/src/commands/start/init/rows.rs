@@ -312,7 +312,7 @@ pub(super) fn describe(
                 count < COUNTED_MAX,
                 label,
                 most,
-            )?);
+            ));
         } else if usable == 1 {
             notes.push(Notice::warning("the data has one row, so none is held out"));
         }

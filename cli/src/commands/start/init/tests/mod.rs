@@ -222,6 +222,12 @@ fn a_path_is_one_word_of_the_next_commands() {
 }
 
 #[test]
+fn a_small_set_of_pairs_keeps_nine_tenths_for_training() {
+    let most = held_out::rows_max(None);
+    assert_eq!(held_out::of_training(&mut draft(&["task=dpo"]), 160, true, None, most), 16);
+}
+
+#[test]
 fn the_classes_decide_the_held_out_rows_and_the_metric() {
     for (sizes, rows, metric) in [
         (vec![130; 77], 500, "exact_match"),
@@ -237,10 +243,7 @@ fn the_classes_decide_the_held_out_rows_and_the_metric() {
         }
         let label = &table.columns[0];
         let most = held_out::rows_max(Some(label));
-        assert_eq!(
-            held_out::of_training(&mut draft, table.rows, true, Some(label), most).unwrap(),
-            rows
-        );
+        assert_eq!(held_out::of_training(&mut draft, table.rows, true, Some(label), most), rows);
         labels::describe_metric(&mut draft, label, Some(rows)).unwrap();
         assert_eq!(draft.recipe().unwrap().evaluation.best.metric, metric);
     }
