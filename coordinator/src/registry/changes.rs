@@ -10,10 +10,11 @@ use fleetune_shared::internal::registry::{
     Alias, AliasRequest, ModelName, ModelRef, ModelView, RemoveModelReply, RemoveModelRequest,
 };
 
-use super::views::{editor, model};
+use super::views::model;
 use crate::coordinator::Coordinator;
 use crate::error::Error;
 use crate::replication::Removed;
+use crate::requests::model_owners::editor;
 use crate::requests::{Caller, once};
 
 /// Returns an error unless a model exists, and the editor may change it.

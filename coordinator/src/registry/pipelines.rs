@@ -5,20 +5,16 @@ use std::time::{Duration, Instant};
 
 use fleetune_scheduler::internal::Operation;
 use fleetune_scheduler::internal::pipelines::{
-    DueRegistration, PipelineOperation, StageVersion, check_register_stage, due_registrations,
-    registered_version,
+    DueRegistration, PipelineOperation, StageVersion, due_registrations, registered_version,
 };
-use fleetune_scheduler::state::State;
-use fleetune_shared::internal::registry::{RegisterStage, VersionSource};
-use fleetune_shared::{PipelineSpec, Role};
+use fleetune_shared::internal::registry::VersionSource;
 use tokio::task::JoinHandle;
 
-use super::register::{commit, drafted, owner_after};
-use super::views::editor;
+use super::register::{commit, drafted};
 use crate::audit::AuditLine;
 use crate::coordinator::Coordinator;
 use crate::error::Error;
-use crate::requests::{Caller, Identity};
+use crate::requests::model_owners::{caller_of, editor};
 use crate::tasks::spawn;
 
 /// Time before the next attempt after a passing fault, such as an unreachable member.
@@ -44,34 +40,6 @@ impl Drop for Registrar {
     fn drop(&mut self) {
         self.0.iter().for_each(JoinHandle::abort);
     }
-}
-
-/// Returns an error unless a new pipeline could register its result now.
-pub(crate) fn require_registrable(
-    coordinator: &Coordinator,
-    state: &State,
-    (pipeline, stage): (&PipelineSpec, &RegisterStage),
-) -> Result<(), Error> {
-    check_register_stage(pipeline, stage)?;
-    let owner = caller_of(coordinator, state, &pipeline.user).and_then(|caller| {
-        owner_after(state, &stage.model, &editor(&caller, pipeline.user.clone())?)
-    });
-    owner.map(drop).map_err(|why| Error::Denied(format!("stage `{}`: {why}", stage.name)))
-}
-
-/// Returns the user of a pipeline with the rights that they have now.
-fn caller_of(coordinator: &Coordinator, state: &State, user: &str) -> Result<Caller, Error> {
-    if coordinator.security.is_none() {
-        return Ok(Caller::new(Identity::Local));
-    }
-    let caller = Caller::of_user(state, user).ok_or_else(|| {
-        Error::Denied(format!(
-            "a result is registered with the rights of the pipeline's user, and `{user}` has no \
-             token, or it was revoked"
-        ))
-    })?;
-    caller.require(Role::Submitter, "register models")?;
-    Ok(caller)
 }
 
 async fn end_stages(coordinator: Arc<Coordinator>, all: Vec<DueRegistration>) {

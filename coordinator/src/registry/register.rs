@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use fleetune_scheduler::internal::Operation;
 use fleetune_scheduler::internal::registry::{Editor, Evaluations, Registry, RegistryChange};
-use fleetune_scheduler::state::{Refusal, State};
+use fleetune_scheduler::state::Refusal;
 use fleetune_shared::internal::registry::{
     ModelName, ModelVersion, RegisterReply, RegisterRequest, TestScores, VersionLine, VersionSource,
 };
@@ -13,9 +13,9 @@ use fleetune_shared::{Annotation, BlobHash, RequestId};
 
 use super::draft::Draft;
 use super::scores::{missing_tests, postponed};
-use super::views::editor;
 use crate::coordinator::Coordinator;
 use crate::error::Error;
+use crate::requests::model_owners::{editor, owner_after};
 use crate::requests::{Caller, Views, once, views};
 
 /// Adds the next version of a model, unless an earlier attempt of the request has done so.
@@ -90,17 +90,6 @@ pub(super) async fn commit(
     once::operate(coordinator, caller, operation).await?;
     coordinator.blobs.mark_referenced(&blobs);
     Ok(())
-}
-
-/// Returns the owner that a name has after `editor` has registered a version, if the editor may do so.
-pub(super) fn owner_after(
-    state: &State,
-    name: &ModelName,
-    editor: &Editor,
-) -> Result<String, Error> {
-    let Ok(model) = Registry::of(state).model(name) else { return Ok(editor.user.clone()) };
-    let denied = |why: String| Error::Denied(format!("{why}, so choose another name"));
-    editor.require_own(name, model).map(|()| model.owner.clone()).map_err(denied)
 }
 
 /// Adds the scores of the evaluations that have measured the weights so far.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use fleetune_scheduler::internal::registry::{Editor, Evaluations, Registry, lines, view};
+use fleetune_scheduler::internal::registry::{Evaluations, Registry, lines, view};
 use fleetune_scheduler::state::State;
 use fleetune_shared::internal::registry::{
     ModelLine, ModelName, ModelView, VersionDetails, VersionQuery,
@@ -11,12 +11,8 @@ use fleetune_shared::internal::registry::{
 use super::scores::add_readable_tests;
 use crate::coordinator::Coordinator;
 use crate::error::Error;
-use crate::requests::{Caller, Views, owner_of, views};
-
-/// Returns the caller as an editor. `user` is the name that the request gives, if any.
-pub(super) fn editor(caller: &Caller, user: String) -> Result<Editor, Error> {
-    Ok(Editor { user: owner_of(caller, user)?, is_admin: caller.is_admin() })
-}
+use crate::requests::model_owners::editor;
+use crate::requests::{Caller, Views, views};
 
 /// Returns all models, by name.
 pub(crate) async fn list(coordinator: &Arc<Coordinator>) -> Result<Vec<ModelLine>, Error> {

@@ -13,6 +13,7 @@ mod demand;
 pub(crate) mod group_stops;
 mod identity;
 pub(crate) mod model_card;
+pub(crate) mod model_owners;
 pub(crate) mod once;
 pub(crate) mod pipelines;
 pub(crate) mod preflight;

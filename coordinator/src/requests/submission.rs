@@ -21,11 +21,11 @@ use fleetune_shared::{
 
 use super::admission::Valid;
 use super::caller::Caller;
+use super::model_owners::require_registrable;
 use super::{preflight, views};
 use crate::coordinator::Coordinator;
 use crate::error::Error;
 use crate::journal::LogLine;
-use crate::registry::pipelines::require_registrable;
 use crate::tasks::spawn_blocking;
 
 const REQUEST_ID_BYTES_MAX: usize = 128;

@@ -215,7 +215,10 @@ impl PipelineFile {
             if stage.get(RegisterFile::KEY).is_none() {
                 let stage = StageFile::read(&name, stage)?;
                 read.push((name, stage));
-            } else if let Some(first) = register.replace(RegisterFile::read(&name, stage)?) {
+            } else if let Some(first) = register.replace(
+                RegisterFile::read(&name, stage)
+                    .map_err(|why| refused(why).hint(RegisterFile::FORM))?,
+            ) {
                 return Err(refused(format!(
                     "stages `{}` and `{name}` both have `register`, expected at most one",
                     first.name

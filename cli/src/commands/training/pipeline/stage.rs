@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use fleetune_data::ModelFormat;
 use fleetune_data::internal::FileOptions;
 use fleetune_scheduler::sweep::Values;
+use fleetune_shared::internal::registry::RegisterStage;
 use fleetune_shared::internal::vision::HasVision;
 use fleetune_shared::internal::{HasKeys, HasKind, RecipeKeys, recipe_of_stage};
 use fleetune_shared::recipe::keys::{Fact, Key};
@@ -14,6 +15,7 @@ use fleetune_shared::{ArtifactKind, Device, InputRole, InputSlot, JobRef, Recipe
 use super::base::Base;
 use super::file::refused;
 use super::references::stage_of_rows;
+use super::register::RegisterFile;
 use crate::Failure;
 use crate::commands::inference::eval::Scoring;
 use crate::recipe::{ResolvedRecipe, TextReading, WITH_TASK_REWARD};
@@ -193,5 +195,25 @@ impl PlannedStage {
 
     pub(super) fn refused_as_reward_model(&self, why: &str) -> Failure {
         refused(format!("reward model `{}` {why}", self.spec.result_name()))
+    }
+}
+
+impl RegisterFile {
+    /// Returns the stage as it follows all `others`.
+    pub(super) fn after(&self, others: &[PlannedStage]) -> Result<RegisterStage, Failure> {
+        let Self { name, of, model, aliases, note } = self;
+        let invalid = |why: String| refused(format!("stage `{name}`: {why}"));
+        let found = (0..).zip(others).find(|(_, stage)| stage.written_name == *of);
+        let (index, source) =
+            found.ok_or_else(|| invalid(format!("no other stage is named `{of}`")))?;
+        if source.makes_rows()
+            || !matches!(source.result.kind, ArtifactKind::Adapter | ArtifactKind::Model)
+        {
+            return Err(invalid(format!(
+                "`{of}` has no weights to register, expected a training, a sweep or a merge"
+            )));
+        }
+        let (name, model) = (name.clone(), model.clone());
+        Ok(RegisterStage { name, of: index, model, aliases: aliases.clone(), note: note.clone() })
     }
 }

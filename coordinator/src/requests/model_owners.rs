@@ -1,0 +1,61 @@
+//! Who changes a registered model, and whether they may.
+
+use fleetune_scheduler::internal::pipelines::check_register_stage;
+use fleetune_scheduler::internal::registry::{Editor, Registry};
+use fleetune_scheduler::state::State;
+use fleetune_shared::internal::registry::{ModelName, RegisterStage};
+use fleetune_shared::{PipelineSpec, Role};
+
+use super::admission::owner_of;
+use super::caller::Caller;
+use super::identity::Identity;
+use crate::coordinator::Coordinator;
+use crate::error::Error;
+
+/// Returns the caller as an editor. `user` is the name that the request gives, if any.
+pub(crate) fn editor(caller: &Caller, user: String) -> Result<Editor, Error> {
+    Ok(Editor { user: owner_of(caller, user)?, is_admin: caller.is_admin() })
+}
+
+/// Returns the owner that a name has after `editor` has registered a version, if the editor may do so.
+pub(crate) fn owner_after(
+    state: &State,
+    name: &ModelName,
+    editor: &Editor,
+) -> Result<String, Error> {
+    let Ok(model) = Registry::of(state).model(name) else { return Ok(editor.user.clone()) };
+    let denied = |why: String| Error::Denied(format!("{why}, so choose another name"));
+    editor.require_own(name, model).map(|()| model.owner.clone()).map_err(denied)
+}
+
+/// Returns an error unless a new pipeline could register its result now.
+pub(super) fn require_registrable(
+    coordinator: &Coordinator,
+    state: &State,
+    (pipeline, stage): (&PipelineSpec, &RegisterStage),
+) -> Result<(), Error> {
+    check_register_stage(pipeline, stage)?;
+    let owner = caller_of(coordinator, state, &pipeline.user).and_then(|caller| {
+        owner_after(state, &stage.model, &editor(&caller, pipeline.user.clone())?)
+    });
+    owner.map(drop).map_err(|why| Error::Denied(format!("stage `{}`: {why}", stage.name)))
+}
+
+/// Returns the user of a pipeline with the rights that they have now.
+pub(crate) fn caller_of(
+    coordinator: &Coordinator,
+    state: &State,
+    user: &str,
+) -> Result<Caller, Error> {
+    if coordinator.security.is_none() {
+        return Ok(Caller::new(Identity::Local));
+    }
+    let caller = Caller::of_user(state, user).ok_or_else(|| {
+        Error::Denied(format!(
+            "a result is registered with the rights of the pipeline's user, and `{user}` has no \
+             token, or it was revoked"
+        ))
+    })?;
+    caller.require(Role::Submitter, "register models")?;
+    Ok(caller)
+}
