@@ -113,7 +113,7 @@ fn thread_buffers(architecture: &str) -> u64 {
     match architecture {
         // A thread has 2.6 MiB for the weights and the sums of one expert.
         "clamped experts" => 20 << 20,
-        "experts" | "mamba" => 12 << 20,
+        "experts" | "mamba" | "delta rule" => 12 << 20,
         _ => 8 << 20,
     }
 }
