@@ -144,7 +144,7 @@ impl Leader {
                 self.postponed_tests.extend(postponed);
             }
             Err(error) => {
-                tracing::warn!(%error, "the test scores of a version did not reach the log")
+                tracing::warn!(%error, "the test scores of a version did not reach the log");
             }
         }
     }

@@ -198,5 +198,6 @@ fn versions_outlast_a_lost_database() {
     assert_eq!(ann.json("model show tone"), shown);
     assert_eq!(ann.says("adapters card model:tone@1"), card);
     assert_eq!(generated(&ann, "model:tone@prod"), answer);
-    assert_eq!(ann.json("model register model:tone@1 tone")["version"], 3);
+    // The record may have lacked later versions.
+    assert_eq!(ann.json("model register model:tone@1 tone")["version"], 1001);
 }
