@@ -26,8 +26,9 @@ pub(super) struct Encoded {
     pub(super) is_beyond_context: bool,
     /// Tokens that its expected answer needs with its end, if it exceeds the limit even without that.
     pub(super) tokens_needed: Option<usize>,
-    /// Whether it is a training row whose expected answer is free text and exceeds the limit, such as an essay.
-    pub(super) is_long_free_text: bool,
+    /// Whether it is a training row whose expected answer exceeds the limit, and is free text such as an essay or
+    /// has scorers. If no answer fits, such rows get no `exact_match`, which would be 0 for every model.
+    pub(super) may_stay_unjudged: bool,
     /// Rules by which it is scored otherwise than before version 0.8.0.
     pub(super) corrections: BTreeSet<Correction>,
 }
@@ -73,8 +74,8 @@ impl Encoded {
         // An answer that lacks only its end is right.
         task.tokens_needed =
             Some(expected_tokens).filter(|it| it.saturating_sub(1) > max_new_tokens);
-        task.is_long_free_text =
-            task.is_long_training_row() && task.item.expects_free_text(codec.markup());
+        task.may_stay_unjudged = task.is_long_training_row()
+            && (task.item.is_scored || task.item.expects_free_text(codec.markup()));
         let is_long = task.item.is_training_row && expected_tokens > max_new_tokens;
         let corrections = [
             (Correction::LongAnswers, is_long && task.item.is_judged()),
@@ -93,7 +94,7 @@ impl Encoded {
             prompt: None,
             is_beyond_context: false,
             tokens_needed: None,
-            is_long_free_text: false,
+            may_stay_unjudged: false,
             corrections: BTreeSet::new(),
         }
     }
@@ -137,9 +138,9 @@ impl Encoded {
         self.item.is_training_row && self.tokens_needed.is_some()
     }
 
-    /// Takes a row with long free text out of `exact_match`. Its answer is then generated only for scorers.
+    /// Takes a row that may stay unjudged out of `exact_match`. Its answer is then generated only for scorers.
     pub(super) fn leave_unjudged(&mut self) {
-        if self.is_long_free_text {
+        if self.may_stay_unjudged {
             self.corrections.remove(&Correction::LongAnswers);
             self.item.is_only_scored = self.item.is_scored;
             self.prompt.take_if(|_| !self.item.is_scored);

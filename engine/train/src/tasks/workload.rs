@@ -76,7 +76,7 @@ impl Workload {
         self.answers += answers;
         self.units += 2 * answers + task.measured().count();
         self.tokens_max = self.tokens_max.max(task.tokens(max_new_tokens));
-        self.has_exact_match |= is_judged && !task.is_long_free_text;
+        self.has_exact_match |= is_judged && !task.may_stay_unjudged;
         self.corrections.extend(&task.corrections);
         if let Some(tokens) = task.tokens_needed {
             count(&mut self.too_long);

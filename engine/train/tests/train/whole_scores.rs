@@ -126,6 +126,13 @@ fn only_free_text_of_which_no_answer_fits_gives_only_its_loss() {
     }
 }
 
+#[test]
+fn rows_with_scorers_of_which_no_answer_fits_get_no_exact_match() {
+    let rows = lines(&[taught(&"No, ".repeat(12))]);
+    let notes = preflight(("tasks.jsonl", &rows), json!({"scorers": ["json"]})).unwrap();
+    assert!(notes.contains("are scored on a shorter completion: 1 of 1"), "{notes}");
+}
+
 /// Returns the notes of the preflight of a run with these tasks, or its refusal.
 fn preflight((name, tasks): (&str, &str), keys: Value) -> Result<String, String> {
     let (_learned, learned) = file("rows.jsonl", &lines(&[taught("Yes")]));
