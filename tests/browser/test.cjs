@@ -299,8 +299,9 @@ async function main() {
   await page.goto(`${base}/results`);
   await page.waitForSelector("#list [data-id]");
   await page.select("#kind", "rows");
-  await page.waitForSelector("#list .empty");
-  check("results are filtered by kind", page.url().endsWith("?kind=rows") && await text(page, "#count") === "0 results", page.url());
+  await page.waitForFunction(() => !$("#list .pick"));
+  const kinds = await page.$$eval("#list [data-id]", (rows) => rows.map((row) => [...row.cells].some((cell) => cell.textContent === "rows")));
+  check("results are filtered by kind", page.url().endsWith("?kind=rows") && kinds.length > 0 && kinds.every(Boolean), `${page.url()} ${kinds}`);
 
   // Two results and their base answer a question side by side.
   expected = "503";
