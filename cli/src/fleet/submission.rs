@@ -30,9 +30,9 @@ pub(crate) struct Submitted {
 /// Stages of a pipeline that its released specification cannot express.
 #[derive(Default)]
 pub(crate) struct FurtherStages {
-    /// Those with `trials: all`.
+    /// Stages with `trials: all`.
     pub(crate) trial_tests: Vec<TrialTests>,
-    /// The last one, if it registers a result.
+    /// Last stage, if it registers a result.
     pub(crate) register: Option<RegisterStage>,
 }
 

@@ -104,7 +104,7 @@ impl TrainedBase {
         Ok(Self { storage: Some(storage).filter(|it| it.quantizes()), ..of_keys })
     }
 
-    /// Returns that of the registered adapter that a job has merged; the default if there is none.
+    /// Returns the trained base of the registered adapter that a job has merged; the default if there is none.
     async fn of_merged_version(client: &Client, merge: &JobDetails) -> Result<Self, Failure> {
         let adapter = merge.inputs.iter().filter(|input| input.role == InputRole::Adapter);
         let tensors = adapter.filter(|input| is_tensor_file(input.file.name.as_str()));

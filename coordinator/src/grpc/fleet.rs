@@ -334,7 +334,7 @@ impl Fleet {
         // A fleet without logins knows no users.
         if !is_known && !undo && call.caller.user().is_some() {
             remarks.warnings.push(format!(
-                "the fleet has no user `{user}`; whoever gets that name later can read what you \
+                "the fleet has no user `{user}`; a later user of that name can read what you \
                  have shared, unless you repeat the command with --undo"
             ));
         }

@@ -33,7 +33,7 @@ pub(crate) struct Records {
     writing: Option<BlockingTask<Registry>>,
 }
 
-/// What has happened to the registry.
+/// Kind of a change of the registry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Change {
     /// A version was removed, so a user may be waiting for its space.

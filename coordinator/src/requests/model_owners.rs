@@ -1,4 +1,4 @@
-//! Who changes a registered model, and whether they may.
+//! Editors of registered models, and their rights.
 
 use fleetune_scheduler::internal::pipelines::check_register_stage;
 use fleetune_scheduler::internal::registry::{Editor, Registry};

@@ -101,7 +101,7 @@ fn model_json(visit: &Visit, view: &ModelView) -> Value {
     })
 }
 
-/// Returns those of the jobs behind a model's versions that still exist, and that the visitor may read.
+/// Returns the jobs behind a model's versions that still exist, and that the visitor may read.
 fn readable_jobs(visit: &Visit, view: &ModelView) -> Vec<JobId> {
     let named = view.versions.iter().flat_map(|version| {
         version.tests.iter().map(|test| test.evaluation).chain(version.origin.job)

@@ -1,5 +1,4 @@
 //! Decisions about the jobs that a removal would take: which stay, and which need a question.
-//! Nothing here asks or prints.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,7 +33,7 @@ impl Ranking {
 }
 
 impl Plan {
-    /// Takes the `count` best of each sweep out of the plan. Returns their jobs, and notes for the user.
+    /// Takes the `count` best trials of each sweep out of the plan. Returns the spared jobs, and notes for the user.
     pub(super) fn spare_best(&mut self, count: usize) -> (BTreeSet<JobId>, Vec<String>) {
         let planned = BTreeSet::from_iter(self.jobs.iter().map(|job| job.id));
         let (mut spared, mut notes) = (BTreeSet::new(), Vec::new());

@@ -38,7 +38,7 @@ impl EvaluationJob {
     }
 }
 
-/// What a table has a row for: a job, or a version of a model.
+/// Subject of a row in a table: a job, or a version of a model.
 pub(super) trait Subject: Ord + Clone {
     /// Names some in a message.
     fn name(all: &[Self]) -> String;

@@ -154,7 +154,7 @@ fn rows_key(test: &TestScores, score: &str) -> String {
     json!(test.conditions(score).get(&Aspect::Rows)).to_string()
 }
 
-/// Returns that with the files of its options, as `JobEvaluation::column_hashes` does for a job.
+/// Returns the key of the rows and the option files of a score, as `JobEvaluation::column_hashes` does for a job.
 fn column_key(test: &TestScores, score: &str) -> String {
     let options = test.conditions(score).remove(&Aspect::Options).and_then(|it| it.rough);
     format!("{}{}", rows_key(test, score), json!(options))

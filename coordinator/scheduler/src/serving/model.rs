@@ -48,7 +48,7 @@ impl ServedModel {
     /// Returns what a name stands for: any that [`resolve`] takes, `model:NAME@2` or `base:model:NAME@2`.
     ///
     /// # Errors
-    /// Those of [`resolve`], or the reason why there is no such version.
+    /// The errors of [`resolve`], or the reason why there is no such version.
     pub fn find(state: &State, reader: &dyn Reader, name: &str) -> Result<Self, UnknownModel> {
         if let Some(reference) = ModelRef::prefixed(name) {
             let reference = reference.map_err(|why| UnknownModel::OfRegistry(why.to_string()))?;

@@ -33,7 +33,7 @@ pub(crate) enum RegisterEnd {
     Refused(String),
 }
 
-/// What the leader has made of the result of a pipeline.
+/// Outcome of the leader's attempt to register the result of a pipeline.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum StageVersion {

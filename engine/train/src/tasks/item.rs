@@ -266,7 +266,7 @@ impl Item {
         self.expected.is_some() && !self.is_only_scored
     }
 
-    /// Returns whether it expects a text with many right wordings, and no short line, labels, call or JSON.
+    /// Returns whether the row expects a text with many right wordings, and no short line, labels, call or JSON.
     pub(super) fn expects_free_text(&self, markup: Markup) -> bool {
         let Some(Expected::Message(message)) = &self.expected else { return false };
         let reply = Reply::of_message(message, markup);

@@ -223,7 +223,7 @@ impl TaskSet {
         Ok(tasks)
     }
 
-    /// Turns the blocks off if each text fits one. Blocks have the end token of training, which would change
+    /// Disables blocks if each text fits one. Blocks have the end token of training, which would change
     /// the loss of such texts.
     pub(super) fn drop_needless_blocks(
         &mut self,

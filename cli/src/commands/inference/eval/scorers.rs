@@ -81,7 +81,7 @@ impl Scoring {
         Ok(Self::of(&recipe_of(job)?.into_accepted()?, Path::new("")))
     }
 
-    /// Returns that of a folder or a registered version, by its model card.
+    /// Returns the scoring of a folder or a registered version, by its model card.
     pub(super) fn of_result(context: &Context, name: &Path) -> Result<Self, Failure> {
         let text = name.to_string_lossy();
         let card = block_on_to_the_end(saved_card(context, Path::new(""), &text, name))?;

@@ -20,7 +20,7 @@ use crate::scenario::{asks, of};
 const NAMES: [&str; 2] = ["tone", "qtype"];
 const ALIASES: [&str; 2] = ["prod", "next"];
 
-/// What the user has been told about the registry.
+/// Expected registry, from the replies to the user.
 #[derive(Default)]
 pub(super) struct Models {
     versions: BTreeMap<VersionId, ModelVersion>,

@@ -1,4 +1,4 @@
-//! What keeps a version, and which files a version keeps.
+//! Removal of versions, and the files that a version keeps.
 #![allow(clippy::disallowed_fields, clippy::disallowed_types, reason = "tests")]
 
 use std::collections::BTreeSet;
@@ -23,9 +23,9 @@ const USES: [&str; 2] = [
 ];
 
 /// User who may read no job.
-struct Stranger;
+struct OtherUser;
 
-impl Reader for Stranger {
+impl Reader for OtherUser {
     fn name(&self) -> Option<&str> {
         Some("bob")
     }
@@ -138,7 +138,7 @@ fn a_pipeline_keeps_the_versions_of_stages_that_wait() {
 fn a_server_keeps_the_files_of_its_base_and_no_version() {
     let mut fleet = two_versions();
     fleet.join_with("one", Offer { serves: true, ..gpu(24.0) }, &[]);
-    let find = |fleet: &Fleet, name| ServedModel::find(&fleet.state, &Stranger, name);
+    let find = |fleet: &Fleet, name| ServedModel::find(&fleet.state, &OtherUser, name);
     let served = find(&fleet, "model:q@1").unwrap();
     assert_eq!(served.adapter, Some(adapter(1).weights.artifact()));
     let server = fleet.submit(served.new_server(&fleet.state, &fleet.liveness, 1_000).unwrap());
