@@ -50,6 +50,7 @@ pub(crate) async fn check_of(
         steps: &steps,
         answers: &[],
         base_answers: &[],
+        training_answers: &[],
         validation_rows: &[],
     };
     Ok(Some(Box::new(ResultCheck::of(run))))

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 
 use fleetune_blobs::BlobStore;
 use fleetune_scheduler::state::{Job, Phase};
-use fleetune_shared::internal::{ResultCheck, RunRecords, VALIDATION_ROWS_FILE};
+use fleetune_shared::internal::{
+    ResultCheck, RunRecords, TRAINING_ANSWERS_FILE, VALIDATION_ROWS_FILE,
+};
 use fleetune_shared::{Artifact, ByteSize, JobId};
 use parking_lot::Mutex;
 
@@ -33,23 +35,33 @@ impl CheckCache {
         if let Some(known) = self.0.lock().get(&(job.id, has_files)) {
             return Some(known.clone());
         }
-        let names = [Artifact::EVAL_ANSWERS, Artifact::BASE_ANSWERS, VALIDATION_ROWS_FILE];
-        let [answers, base, rows] = names.map(|name| {
+        let names = [
+            Artifact::EVAL_ANSWERS,
+            Artifact::BASE_ANSWERS,
+            TRAINING_ANSWERS_FILE,
+            VALIDATION_ROWS_FILE,
+        ];
+        let files = names.map(|name| {
             let file = artifact.file(name).filter(|_| has_files);
             file.map_or(Some(Vec::new()), |file| beginning_of(blobs, file.blob, ANSWERS_BYTES_MAX))
         });
+        let [answers, base_answers, training_answers, validation_rows] =
+            files.each_ref().map(|it| it.as_deref().unwrap_or_default());
         let steps = journal.steps(job.id);
         let mut check = ResultCheck::of(RunRecords {
             recipe: job.spec.to_spec().recipe()?,
             result: &result,
             steps: &steps,
-            answers: answers.as_deref().unwrap_or_default(),
-            base_answers: base.as_deref().unwrap_or_default(),
-            validation_rows: rows.as_deref().unwrap_or_default(),
+            answers,
+            base_answers,
+            training_answers,
+            validation_rows,
         });
-        if answers.is_none() || base.is_none() || rows.is_none() {
+        if files.iter().any(Option::is_none) {
             // Its copy may still arrive from another member.
-            check.warnings.push("this coordinator cannot read its answers to check them".into());
+            check
+                .warnings
+                .push("this coordinator cannot read the job's answers to check them".into());
             return Some(check);
         }
         // So may its last steps.

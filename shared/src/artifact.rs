@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use fleetune_spec::internal::{HasKind, VALIDATION_ROWS_FILE};
+use fleetune_spec::internal::{HasKind, TRAINING_ANSWERS_FILE, VALIDATION_ROWS_FILE};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
@@ -193,6 +193,7 @@ impl Artifact {
         let own = [
             Self::EVAL_ANSWERS,
             Self::BASE_ANSWERS,
+            TRAINING_ANSWERS_FILE,
             VALIDATION_ROWS_FILE,
             ScoreMarks::FILE,
             Self::SCORE_RULES,

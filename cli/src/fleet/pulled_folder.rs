@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 use fleetune_data::FORMAT_FILES;
 use fleetune_shared::internal::registry::VersionId;
 use fleetune_shared::internal::{
-    MainScore, RESULTS_FILE, ScoreMarks, ScoreRules, TRAINED_PROMPTS_FILE, VALIDATION_ROWS_FILE,
+    MainScore, RESULTS_FILE, ScoreMarks, ScoreRules, TRAINED_PROMPTS_FILE, TRAINING_ANSWERS_FILE,
+    VALIDATION_ROWS_FILE,
 };
 use fleetune_shared::{Artifact, ArtifactFile, ArtifactKind, BlobHash, JobId};
 use serde::{Deserialize, Serialize};
@@ -22,7 +23,7 @@ pub(crate) const CARD_RECORD: &str = ".fleetune-card.json";
 const STAGING: &str = ".fleetune-pull";
 const WEIGHTS: [&str; 2] = ["adapter_model.safetensors", "model.safetensors"];
 /// Files of results besides the weights and their format.
-const COMPANIONS: [&str; 13] = [
+const COMPANIONS: [&str; 14] = [
     "adapter_config.json",
     Artifact::ANSWERS,
     Artifact::BASE_ANSWERS,
@@ -35,6 +36,7 @@ const COMPANIONS: [&str; 13] = [
     ScoreMarks::FILE,
     ScoreRules::FILE,
     TRAINED_PROMPTS_FILE,
+    TRAINING_ANSWERS_FILE,
     VALIDATION_ROWS_FILE,
 ];
 

@@ -65,6 +65,7 @@ mod text_tokens;
 mod trained;
 mod trained_prompts;
 mod trained_values;
+mod training_labels;
 mod transfer;
 mod trial_pass;
 pub mod unsupported;

@@ -8,7 +8,7 @@ use std::path::Path;
 use fleetune_data::FORMAT_FILES;
 use fleetune_shared::compat;
 use fleetune_shared::internal::{
-    ScoreMarks, ScoreRules, TRAINED_PROMPTS_FILE, VALIDATION_ROWS_FILE,
+    ScoreMarks, ScoreRules, TRAINED_PROMPTS_FILE, TRAINING_ANSWERS_FILE, VALIDATION_ROWS_FILE,
 };
 use serde::Serialize;
 
@@ -99,6 +99,7 @@ fn remove_replaced_format(out: &Path, new: &[OsString]) -> io::Result<()> {
                 .iter()
                 .chain(&[
                     TRAINED_PROMPTS_FILE,
+                    TRAINING_ANSWERS_FILE,
                     VALIDATION_ROWS_FILE,
                     ScoreMarks::FILE,
                     ScoreRules::FILE,

@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use fleetune_analysis::are_labels;
 use fleetune_data::internal::{SamplePrompt, context_of_words, sample_prompts};
-use fleetune_data::{Datasets, ModelFormat, Reply, ReplyContext};
+use fleetune_data::{Dataset, Datasets, ModelFormat, Reply, ReplyContext};
 use fleetune_estimate::RunDecoders;
 use fleetune_model::Model;
 use fleetune_model::decode::End;
@@ -15,7 +15,7 @@ use fleetune_shared::DecodeLimits;
 use fleetune_shared::internal::{SAMPLE_ANSWER_TOKENS_MAX, is_json_answer};
 use fleetune_shared::phase::Phase;
 use fleetune_shared::recipe::Objective;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::answering::Answering;
 use crate::result_cache::{CacheKey, ResultCache};
@@ -73,14 +73,24 @@ impl SampleAnswers {
         format: ModelFormat,
         sizing: TaskSizing<'_>,
     ) -> Result<Self> {
+        let held_out = data.held_out.iter().map(|rows| (rows, false));
+        Self::of_rows(held_out.chain([(&data.train, true)]), PROMPTS_MAX, format, sizing)
+    }
+
+    /// Takes up to `prompts_max` prompts of `sets`, in their order. Each set comes with whether the run trains on it.
+    pub(crate) fn of_rows<'a>(
+        sets: impl IntoIterator<Item = (&'a Dataset, bool)>,
+        prompts_max: usize,
+        format: ModelFormat,
+        sizing: TaskSizing<'_>,
+    ) -> Result<Self> {
         let TaskSizing { spec, recipe, device, memory, .. } = sizing;
         let (codec, is_sft) =
             (TextCodec::of(format, spec)?, matches!(recipe.objective, Objective::Sft(_)));
         let mut samples = Vec::new();
-        let held_out = data.held_out.iter().map(|rows| (rows, false));
-        for (rows, is_trained) in held_out.chain([(&data.train, true)]) {
-            if samples.len() < PROMPTS_MAX {
-                let count = PROMPTS_MAX - samples.len();
+        for (rows, is_trained) in sets {
+            if samples.len() < prompts_max {
+                let count = prompts_max - samples.len();
                 for (asked, calls) in sample_prompts(rows, count, |it| calls_of(it, &codec))? {
                     let plain = || expected_in(ReplyContext::default(), &asked, &codec);
                     let (expected, context) = calls.map_or_else(plain, Ok)?;
@@ -96,6 +106,26 @@ impl SampleAnswers {
         let longest = samples.iter().map(tokens).max().unwrap_or(0);
         let limits = decoders.tasks(samples.len().min(FIRST_PROMPTS), longest);
         Ok(Self { samples, is_sft, are_labels, codec, limits })
+    }
+
+    /// Returns whether the rows expect labels.
+    pub(crate) fn are_labels(&self) -> bool {
+        self.are_labels
+    }
+
+    /// Replaces the limits of the decoder.
+    pub(crate) fn within(self, limits: DecodeLimits) -> Self {
+        Self { limits, ..self }
+    }
+
+    /// Returns the records of the model's answers to all prompts.
+    pub(crate) fn records(
+        &self,
+        model: &Model,
+        observer: &dyn Observer,
+    ) -> Result<Vec<Value>, Halt> {
+        let answers = self.decode(model, 0..self.samples.len(), observer)?.into_iter().enumerate();
+        Ok(answers.map(|(row, answer)| self.record(row, answer)).collect::<Result<_>>()?)
     }
 
     fn first(&self) -> Range<usize> {
@@ -140,7 +170,9 @@ impl SampleAnswers {
     }
 
     fn lines(&self, rows: Range<usize>, answers: Vec<Answer>) -> Result<String> {
-        rows.zip(answers).map(|(row, answer)| self.line(row, answer)).collect()
+        rows.zip(answers)
+            .map(|(row, answer)| Ok(format!("{}\n", self.record(row, answer)?)))
+            .collect()
     }
 
     /// Answers are greedy, as in `eval`. Text is sampled, since greedy decoding makes even a good
@@ -193,7 +225,7 @@ impl SampleAnswers {
     }
 
     /// Returns the record of an answer, with the keys that those of tasks have.
-    fn line(&self, index: usize, (ids, has_ended): Answer) -> Result<String> {
+    fn record(&self, index: usize, (ids, has_ended): Answer) -> Result<Value> {
         let Sample { asked, expected, context, is_trained } = &self.samples[index];
         let prompt = asked.prompt.ids();
         let shown = crate::tasks::with_short_runs(prompt, asked.prompt.image_runs());
@@ -230,7 +262,7 @@ impl SampleAnswers {
         if asked.is_text {
             record["continues_text"] = json!(true);
         }
-        Ok(format!("{record}\n"))
+        Ok(record)
     }
 }
 

@@ -42,7 +42,9 @@ pub use crate::recipe::sweep_keys::TiedKey;
 pub use crate::recipe::validate::scorers::ScorerList;
 pub use crate::recipe::validate::training::default_learning_rate;
 pub use crate::release::release_of;
-pub use crate::result_files::{RESULTS_FILE, TRAINED_PROMPTS_FILE, VALIDATION_ROWS_FILE};
+pub use crate::result_files::{
+    RESULTS_FILE, TRAINED_PROMPTS_FILE, TRAINING_ANSWERS_FILE, VALIDATION_ROWS_FILE,
+};
 pub use crate::sample_answers::{
     SAMPLE_ANSWER_TOKENS_MAX, answers_validation_rows, has_sample_answers, validation_limits,
 };

@@ -7,3 +7,6 @@ pub const RESULTS_FILE: &str = "results.json";
 pub const TRAINED_PROMPTS_FILE: &str = "trained_prompts.hashes";
 /// File that tells which rows of its data a training has held out.
 pub const VALIDATION_ROWS_FILE: &str = "validation_rows.json";
+/// File with the labels that a classifier gave to some training rows, if its validation rows left the check of the
+/// result in doubt. The file quotes no question.
+pub const TRAINING_ANSWERS_FILE: &str = "training_answers.jsonl";

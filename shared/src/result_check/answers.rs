@@ -179,10 +179,13 @@ fn remedy(run: RunRecords<'_>, faulty: &[Judged<'_>], is_explained: bool) -> Str
             why_unlearned(run)
         }
         true => "see with `fleetune data check` whether the rows end too early".into(),
-        _ if is_inherited => "so do those of the base, and only SFT teaches how an answer ends; \
-                              train with `task: sft` first, and name its result as `init_adapter`"
-            .into(),
-        _ => "it has probably moved too far from its base, so lower `learning_rate`".into(),
+        _ if is_inherited => {
+            "the base's answers have the same faults, and only SFT teaches how an \
+                              answer ends; train with `task: sft` first, and name that result as \
+                              `init_adapter`"
+                .into()
+        }
+        _ => "the model has probably moved too far from its base, so lower `learning_rate`".into(),
     }
 }
 

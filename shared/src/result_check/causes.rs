@@ -6,8 +6,8 @@ use super::RunRecords;
 use crate::recipe::{Duration, FinetuningTask, eval_metric_name};
 use crate::{Recipe, StepMetrics};
 
-pub(super) const SAME_CAUSE: &str = "that probably has the same cause";
-pub(super) const TOO_LARGE: &str = "its steps are probably too large, so lower `learning_rate`";
+pub(super) const SAME_CAUSE: &str = "this fault probably has the same cause";
+pub(super) const TOO_LARGE: &str = "the steps are probably too large, so lower `learning_rate`";
 const TOO_SMALL: &str = "if that does not help, the model or the data is too small";
 /// Multiple of SFT's default learning rate above which a lower rate is advised.
 const HIGH_RATE_FACTOR: f64 = 40.0;
@@ -103,8 +103,8 @@ pub(super) fn why_unlearned(run: RunRecords<'_>) -> String {
 pub(super) fn why_no_better(run: RunRecords<'_>, finds_one_class: bool) -> String {
     let last = run.steps.last_chunk::<LAST_STEPS>().filter(|_| training_losses(run).is_some());
     if last.is_some_and(|steps| (0.0..LEARNED_LOSS).contains(&mean_loss(steps))) {
-        return "it has learned its training rows but not others, so the data is too small, or its \
-                answers do not follow from the prompts"
+        return "the model has learned its training rows but not others, so the data is too small, or \
+                the answers do not follow from the prompts"
             .into();
     }
     let cause = match why_overdone(run) {

@@ -57,6 +57,8 @@ pub struct RunRecords<'a> {
     pub answers: &'a [u8],
     /// The same for `base_answers.jsonl`.
     pub base_answers: &'a [u8],
+    /// The same for `training_answers.jsonl`.
+    pub training_answers: &'a [u8],
     /// The same for `validation_rows.json`.
     pub validation_rows: &'a [u8],
 }
@@ -69,7 +71,7 @@ impl ResultCheck {
         let run = RunRecords { result: &result, ..run };
         let of_precision =
             run.steps.first().and_then(|it| precision_warning(run.recipe, &it.extra));
-        let read = RunAnswers::read(run.answers, run.base_answers);
+        let read = RunAnswers::read(run.answers, run.base_answers, run.training_answers);
         let kept = read.as_ref().ok();
         let learned = kept.and_then(|it| learned::worst(run.recipe, it));
         let is_better =
@@ -90,7 +92,7 @@ impl ResultCheck {
         let first = [of_precision, of_start, of_baseline];
         let (of_answers, answers) = match &read {
             Ok(kept) => answers::check(run, kept, first.iter().any(Option::is_some)),
-            Err(why) => (Some(format!("its answers are not checked: {why}")), Vec::new()),
+            Err(why) => (Some(format!("the result's answers are not checked: {why}")), Vec::new()),
         };
         let all = first.into_iter().chain([start::better_step_was_dropped(run), of_answers]);
         let notes = Vec::from_iter(compared.as_ref().and_then(Comparison::doubt));
@@ -100,8 +102,15 @@ impl ResultCheck {
     /// Returns whether more sample answers could change the findings about these.
     #[must_use]
     pub fn needs_more(recipe: &Recipe, answers: &[u8], base_answers: &[u8]) -> bool {
-        RunAnswers::read(answers, base_answers)
+        RunAnswers::read(answers, base_answers, &[])
             .is_ok_and(|kept| answers::is_open(recipe, &kept) || learned::is_open(recipe, &kept))
+    }
+
+    /// Returns whether the answers are too few to tell if the result beats the base and the trivial answers.
+    #[must_use]
+    pub fn doubts_learning(recipe: &Recipe, answers: &[u8], base_answers: &[u8]) -> bool {
+        RunAnswers::read(answers, base_answers, &[])
+            .is_ok_and(|kept| learned::is_open(recipe, &kept))
     }
 }
 
@@ -114,8 +123,8 @@ pub fn precision_warning(recipe: &Recipe, metrics: &BTreeMap<String, f64>) -> Op
         _ => "dtype",
     };
     Some(format!(
-        "in bfloat16, the gradient of this base is {:.0} % off that in float32, so it learns \
-         badly; set `{key}: float32`",
+        "in bfloat16, the gradient of this base is {:.0} % off that in float32, so the model \
+         learns badly; set `{key}: float32`",
         100.0 * error
     ))
 }

@@ -76,16 +76,26 @@ pub(super) struct RunAnswers {
     pub(super) own: Kept,
     /// The part of `own` on held-out rows, unless that is all.
     held_out: Option<Kept>,
+    /// `own` and the lines of `training_answers.jsonl`, if the run has written that file.
+    extended: Option<Kept>,
     /// Answers of the weights before the first step.
     pub(super) base: Kept,
 }
 
 impl RunAnswers {
-    pub(super) fn read(own_file: &[u8], base_file: &[u8]) -> Result<Self, String> {
+    pub(super) fn read(
+        own_file: &[u8],
+        base_file: &[u8],
+        training_file: &[u8],
+    ) -> Result<Self, String> {
         let own = Kept::read(own_file, true)?;
         let has_trained = own.replies.iter().any(|it| it.trained);
         let held_out = has_trained.then(|| Kept::read(own_file, false)).transpose()?;
-        Ok(Self { own, held_out, base: Kept::read(base_file, true)? })
+        let is_extended = !training_file.is_empty() && own_file.ends_with(b"\n");
+        let extended = is_extended
+            .then(|| Kept::read(&[own_file, training_file].concat(), true))
+            .transpose()?;
+        Ok(Self { own, held_out, extended, base: Kept::read(base_file, true)? })
     }
 
     pub(super) fn held_out(&self) -> &Kept {
@@ -94,6 +104,6 @@ impl RunAnswers {
 
     /// Returns all answers of the result; `None` if the run has trained on none of their rows.
     pub(super) fn with_trained(&self) -> Option<&Kept> {
-        self.held_out.as_ref().map(|_| &self.own)
+        self.extended.as_ref().or(self.held_out.as_ref().map(|_| &self.own))
     }
 }

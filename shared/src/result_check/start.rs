@@ -72,8 +72,8 @@ pub(super) fn no_gain(
         why_unlearned(run)
     } else if training_losses(run).is_some_and(|(first, last)| last < first / 2.0) {
         format!(
-            "its training loss fell, so it has probably overfitted; lower `{}` or `learning_rate`, \
-             or add rows",
+            "the training loss fell, so the model has probably overfitted; lower `{}` or \
+             `learning_rate`, or add rows",
             length_key(run.recipe)
         )
     } else {
@@ -95,12 +95,12 @@ pub(super) fn better_step_was_dropped(run: RunRecords<'_>) -> Option<String> {
         return None;
     }
     let remedy = if recipe.evaluation.best.load_at_end {
-        "use the weights that `@best` names after its id"
+        "add `@best` to the job's id, as in `7@best`, to use the best weights"
     } else {
-        "set `load_best_model_at_end: true`"
+        "set `load_best_model_at_end: true` to keep the best step"
     };
     Some(format!(
-        "the result is clearly worse than step {step}, which was not kept: {metric} {kept:.4}, and \
-         {best:.4} then; later steps have probably overfitted, so {remedy}"
+        "the model was better at step {step} ({metric} {best:.4}) than the result is ({kept:.4}); \
+         later steps have probably overfitted, so {remedy}"
     ))
 }

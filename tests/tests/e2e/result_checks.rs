@@ -115,6 +115,34 @@ fn sample_answers_are_judged_where_rows_expect_a_call_a_label_or_json() {
 
 #[test]
 #[ignore = "slow"]
+fn a_classifier_in_doubt_answers_training_rows_and_keeps_no_question() {
+    let mut lab = lab();
+    lab.0.start_agent("desk", "1GiB");
+    let row = |n: usize| {
+        let label = ["ebb", "flood"][n % 2];
+        format!("{}\n", json!({"prompt": format!("Port {n}?"), "completion": label}))
+    };
+    lab.write("labels.jsonl", &(0..80).map(row).collect::<String>());
+    // One wrong answer to a held-out row proves nothing, and the rate changes nothing.
+    let keys = json!({"dataset_name": "labels.jsonl", "check_result": true, "eval_on_start": false,
+        "predict_with_generate": true, "metric_for_best_model": "exact_match", "eval_max_new_tokens": 8,
+        "test_split_size": 1, "max_steps": 1, "learning_rate": 1e-9, "max_length": 32});
+    lab.recipe("labels", &keys);
+    let fault = "exact_match 0.0000 on 65 rows";
+    lab.run("train labels.yaml --out out", 0, fault);
+    let lines = read(&lab, "out/training_answers.jsonl");
+    assert_eq!((lines.lines().count(), lines.contains("Port")), (64, false), "{lines}");
+    assert_eq!(read(&lab, "out/eval_answers.jsonl").lines().count(), 1);
+
+    lab.run("submit labels.yaml --wait", 0, fault);
+
+    // Twenty wrong answers leave no doubt.
+    lab.run("train labels.yaml --set test_split_size=20 --out sure", 0, "0.0000 on 20 rows");
+    assert!(!lab.0.folder().join("sure/training_answers.jsonl").exists());
+}
+
+#[test]
+#[ignore = "slow"]
 fn a_run_that_changes_nothing_says_so() {
     let lab = lab();
     init(&lab, "rows.jsonl");

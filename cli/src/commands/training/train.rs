@@ -9,7 +9,9 @@ use fleetune_card::internal::{set_rows, set_warnings};
 use fleetune_convert::internal::SpareRows;
 use fleetune_estimate::estimate_training;
 use fleetune_estimate::internal::Streaming;
-use fleetune_shared::internal::{HasKeys, HasKind, ResultCheck, RunRecords, VALIDATION_ROWS_FILE};
+use fleetune_shared::internal::{
+    HasKeys, HasKind, ResultCheck, RunRecords, TRAINING_ANSWERS_FILE, VALIDATION_ROWS_FILE,
+};
 use fleetune_shared::{
     Artifact, BestEvaluation, ByteSize, Device, ResultScores, StepMetrics, TrainOrder, TrainSummary,
 };
@@ -150,6 +152,7 @@ impl Train {
             steps: &steps,
             answers: &read_if_kept(&out, Artifact::EVAL_ANSWERS)?,
             base_answers: &read_if_kept(&out, Artifact::BASE_ANSWERS)?,
+            training_answers: &read_if_kept(&out, TRAINING_ANSWERS_FILE)?,
             validation_rows: &read_if_kept(&out, VALIDATION_ROWS_FILE)?,
         });
         if let Some(hashing) = hashing {

@@ -9,6 +9,7 @@ use serde::Serialize;
 use super::progress::Run;
 use super::summary::summary;
 use crate::checkpoint::state::State;
+use crate::training_labels::TrainingLabels;
 use crate::{Observer, Result, best, checkpoint, report, result};
 
 /// Content of a result's `report.json`.
@@ -37,6 +38,7 @@ impl Run<'_> {
         }
         self.choose_result(observer)?;
         self.answer_samples(observer);
+        let training_answers = self.answer_training_rows(observer);
         let summary = self.summary();
         let Self { order, setup, model, .. } = &self;
         let shared_tokens = self.inputs.shared_prompts.map(|it| it.tokens).filter(|it| *it > 0);
@@ -48,6 +50,7 @@ impl Run<'_> {
             let _phase = Phase::begin("writing the result", 0);
             result::save(folder, order, setup, model)?;
             self.answers.write(folder)?;
+            TrainingLabels::write(&training_answers, folder)?;
             Ok(Report { summary, shared_tokens })
         })?;
         best::remove(&order.out)?;
@@ -92,6 +95,25 @@ impl Run<'_> {
             observer
                 .notice(Notice::warning(format!("the result has {lack} sample answers: {why}")));
         }
+    }
+
+    /// Returns a classifier's answers to training rows if the check of its result is in doubt, and else nothing.
+    /// A stop or a failure costs only these answers.
+    fn answer_training_rows(&self, observer: &mut dyn Observer) -> String {
+        let (own, base) = (self.answers.current.as_bytes(), self.answers.base.as_bytes());
+        let labels = self.setup.training_labels.as_ref();
+        let Some(labels) =
+            labels.filter(|_| ResultCheck::doubts_learning(&self.setup.recipe, own, base))
+        else {
+            return String::new();
+        };
+        labels.answer(&self.model, observer).unwrap_or_else(|halt| {
+            let why = halt.into_error(self.state.step);
+            observer.notice(Notice::warning(format!(
+                "the check of the result has no answers to training rows: {why}"
+            )));
+            String::new()
+        })
     }
 
     /// Returns the summary for the current weights. It has the values of the last evaluation only if

@@ -41,6 +41,7 @@ use crate::reward_check::RewardCheck;
 use crate::sample_answers::SampleAnswers;
 use crate::tasks::{TaskSizing, TrainingTasks, try_scorers};
 use crate::trained_prompts::TrainedPrompts;
+use crate::training_labels::{TrainingLabels, may_ask_training_rows};
 use crate::validation_rows::ValidationRows;
 use crate::{EngineError, Result};
 
@@ -62,6 +63,8 @@ pub(super) struct Setup {
     pub(super) tasks: Option<TrainingTasks>,
     /// Prompts that show the result of a run without tasks, if the recipe asks for that.
     pub(super) sample_answers: Option<SampleAnswers>,
+    /// Training rows that a classifier with tasks answers in doubt.
+    pub(super) training_labels: Option<TrainingLabels>,
     /// Row on which bf16 is compared with f32; empty for a run in f32.
     pub(super) precision_row: Vec<u32>,
     /// Format of sampled answers, if the run has any and the model has a tokenizer.
@@ -139,6 +142,7 @@ impl Setup {
         let precision_row = precision::row(&recipe, &spec, format.as_ref())?;
         // Rows are tokenised for good, and a tokenizer takes much memory.
         let format_of_samples = format.clone().filter(|_| has_sample_answers(&recipe));
+        let format_of_labels = format.clone().filter(|_| may_ask_training_rows(&recipe));
         let format = format.filter(|_| recipe.samples_answers());
         data.describe(&recipe, observer);
         if let Some(message) = fleetune_model::head_warning(&order.model, &spec)? {
@@ -173,6 +177,12 @@ impl Setup {
             }
             _ => None,
         };
+        let training_labels = match (&data, format_of_labels, &tasks) {
+            (TrainingData::Rows(rows), Some(format), Some(tasks)) => {
+                TrainingLabels::new(rows, format, sizing, tasks)?
+            }
+            _ => None,
+        };
         if sample_answers.is_none() && has_sample_answers(&recipe) {
             observer.notice(Notice::note("without a tokenizer, the run gives no sample answers"));
         }
@@ -197,6 +207,7 @@ impl Setup {
                 shares_prefixes,
                 tasks,
                 sample_answers,
+                training_labels,
                 precision_row,
                 format,
                 adapter,

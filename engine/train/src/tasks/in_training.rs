@@ -356,6 +356,11 @@ impl TrainingTasks {
         Self { limits, follows_memory: open.is_some(), grown, ..self }
     }
 
+    /// Returns the limits of the decoder.
+    pub(crate) fn limits(&self) -> DecodeLimits {
+        self.limits
+    }
+
     /// Returns the limits of the decoder if the memory has decided them. Checkpoints keep them.
     pub(crate) fn limits_by_memory(&self) -> Option<DecodeLimits> {
         self.follows_memory.then_some(self.limits)

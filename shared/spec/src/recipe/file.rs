@@ -646,7 +646,8 @@ pub struct RecipeKeys {
     pub eval_on_start: Option<bool>,
     /// Measure all that [the check of the result](evaluation.md#the-check-of-a-result) reads. The run
     /// evaluates before its first step, and answers ten prompts before that step and up to thirty at its
-    /// end, unless it scores answers anyway. Default false; `init` sets it.
+    /// end, unless it scores answers anyway. A classifier whose validation rows leave doubt also answers up
+    /// to 64 training rows at its end. Default false; `init` sets it.
     #[since("0.7.0")]
     pub check_result: Option<bool>,
     /// Rows that each evaluation also measures as `fleetune eval` does, such as questions with

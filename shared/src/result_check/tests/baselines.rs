@@ -18,6 +18,11 @@ pub(super) fn trained(mut line: Value) -> Value {
     line
 }
 
+/// Returns a line of `training_answers.jsonl`.
+pub(super) fn training_label(expected: &str, raw: &str) -> Value {
+    json!({"expected": expected, "raw": raw, "ended": "stop", "trained": true, "sample_correct": expected == raw})
+}
+
 pub(super) fn of_answers(keys: &str, answers: &[Value], base: &[Value]) -> ResultCheck {
     check(keys, &[(1.0, json!({}))], answers, base)
 }
@@ -106,6 +111,25 @@ fn training_rows_can_only_speak_against_a_result() {
             if knows_its_rows { &[] } else { &["share of right calls 0.0000 on 15 rows"] },
         );
         assert_eq!(found.notes.iter().any(|it| it.contains("rows (3)")), knows_its_rows);
+    }
+}
+
+#[test]
+fn the_labels_of_training_rows_settle_a_doubt_only_against_a_classifier() {
+    // Three rows in eight are late. A guess is right for a third of the late rows and for four fifths of the others.
+    let class = |row: usize| if row % 8 < 3 { "late" } else { "fine" };
+    let guess = |row: usize| if row % 8 == 0 || row % 8 == 3 { "late" } else { "fine" };
+    let held_out = Vec::from_iter((0..16).map(|row| judged(row, class(row), guess(row))));
+    let lines: String = held_out.iter().map(|it| with_keys(it, 0)).collect();
+    assert!(ResultCheck::doubts_learning(&recipe(""), lines.as_bytes(), &[]));
+    for knows_its_rows in [false, true] {
+        let said = if knows_its_rows { class } else { guess };
+        let more = (0..64).map(|row| training_label(class(row), said(row)));
+        let found = of_answers("", &Vec::from_iter(held_out.iter().cloned().chain(more)), &[]);
+        let fault = ["commonest answer: exact_match 0.6250 on 80 rows"];
+        assert_warns(&found, if knows_its_rows { &[] } else { &fault });
+        assert_eq!(found.notes.iter().any(|it| it.contains("rows (16)")), knows_its_rows);
+        assert!(found.answers.iter().all(|it| it.prompt.starts_with("Row")), "{found:?}");
     }
 }
 

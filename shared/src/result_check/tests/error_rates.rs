@@ -1,7 +1,7 @@
 //! How often the check errs on drawn results of a known quality. With `--nocapture`, the test prints the table that
 //! `bench/reports/outcomes.md` has.
 
-use super::baselines::{call, judged, of_answers};
+use super::baselines::{call, judged, of_answers, training_label};
 use super::*;
 
 const DRAWS: u32 = 1_000;
@@ -54,15 +54,24 @@ fn fields(dice: &mut Dice, share: f64) -> ResultCheck {
     })
 }
 
-/// A model knows a row with the chance `share`, and else takes the class of any row.
+/// A model knows a row with the chance `share`, and else takes the class of any row. In doubt, the run also asks 64
+/// training rows, which this model knows no better than others.
 fn labels(dice: &mut Dice, sizes: &[usize], share: f64) -> ResultCheck {
     let classes =
         Vec::from_iter(sizes.iter().zip('a'..).flat_map(|(size, it)| vec![it.to_string(); *size]));
-    let line = |(row, class): (usize, &String)| {
-        let guess = &classes[(dice.share() * classes.len() as f64) as usize];
-        judged(row, class, if dice.hits(share) { class } else { guess })
-    };
-    of_answers("", &Vec::from_iter(classes.iter().enumerate().map(line)), &[])
+    let any = |dice: &mut Dice| classes[(dice.share() * classes.len() as f64) as usize].clone();
+    let said =
+        |dice: &mut Dice, class: &str| if dice.hits(share) { class.into() } else { any(dice) };
+    let numbered = classes.iter().enumerate();
+    let mut lines = Vec::from_iter(numbered.map(|(row, it)| judged(row, it, &said(dice, it))));
+    let file: String = lines.iter().map(|it| with_keys(it, 0)).collect();
+    if ResultCheck::doubts_learning(&recipe(""), file.as_bytes(), &[]) {
+        for _ in 0..64 {
+            let class = any(dice);
+            lines.push(training_label(&class, &said(dice, &class)));
+        }
+    }
+    of_answers("", &lines, &[])
 }
 
 fn pairs(dice: &mut Dice, rows: u32, share: f64) -> ResultCheck {

@@ -19,6 +19,7 @@ fn with_keys(answer: &Value, row: u64) -> String {
 }
 
 /// Checks a run whose result is its last step, or its first if it loads the best one. Each step is its loss and its other metrics.
+/// Answers to training rows without a question are the lines of `training_answers.jsonl`.
 fn check(keys: &str, steps: &[(f64, Value)], answers: &[Value], base: &[Value]) -> ResultCheck {
     let steps = Vec::from_iter((1..).zip(steps).map(|(step, (loss, extra))| {
         let mut all = json!({"step": step, "loss": loss, "grad_norm": 1, "learning_rate": 1,
@@ -27,6 +28,8 @@ fn check(keys: &str, steps: &[(f64, Value)], answers: &[Value], base: &[Value]) 
         serde_json::from_value::<StepMetrics>(all).unwrap()
     }));
     let totals = TrainSummary { steps: steps.len() as u64, ..TrainSummary::default() };
+    let (of_labels, answers): (Vec<_>, Vec<_>) =
+        answers.iter().cloned().partition(|it| it["trained"] == true && it["question"].is_null());
     let mut result = ResultScores::of(&totals, false, None);
     if keys.contains("load_best_model_at_end") {
         result.step = 1;
@@ -38,8 +41,9 @@ fn check(keys: &str, steps: &[(f64, Value)], answers: &[Value], base: &[Value]) 
         recipe: &recipe(keys),
         result: &result,
         steps: &steps,
-        answers: lines(answers).as_bytes(),
+        answers: lines(&answers).as_bytes(),
         base_answers: lines(base).as_bytes(),
+        training_answers: lines(&of_labels).as_bytes(),
         validation_rows: &[],
     })
 }
