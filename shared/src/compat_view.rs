@@ -42,6 +42,7 @@ pub trait ReleasedView: Sized {
             chosen_by: None,
             script_failed: stop == Some(StopCause::FailedScript),
             max_new_tokens: None,
+            unused_max_new_tokens: None,
             quantization: None,
             main_score: None,
             score_mark: None,

@@ -40,6 +40,9 @@ pub struct JobExtras {
     /// Most tokens of an answer that an evaluation job generates.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_new_tokens: Option<u32>,
+    /// The same limit, for an evaluation that has generated no answer under it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unused_max_new_tokens: Option<u32>,
     /// Format in which an evaluation job quantises its base, such as `nf4`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub quantization: Option<String>,

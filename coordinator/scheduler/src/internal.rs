@@ -35,7 +35,7 @@ pub use crate::state::log::record_change::{AgentStanding, RecordChange};
 pub use crate::state::queue::supply::failing_autoscalers;
 pub use crate::state::transitions::announcements::announced;
 pub use crate::stored::stored_bytes;
-pub use crate::view::evaluated::{evaluated_quantization, max_new_tokens};
+pub use crate::view::evaluated::{evaluated_quantization, max_new_tokens, unused_max_new_tokens};
 pub use crate::view::main_score::main_score;
 
 /// Lists and names of sweeps and pipelines.

@@ -30,6 +30,7 @@ pub(super) fn summary(job: &Job, mut summary: JobLine) -> JobLine {
         // Private.
         chosen_by,
         max_new_tokens,
+        unused_max_new_tokens,
         quantization,
         main_score,
         score_mark,
@@ -39,6 +40,7 @@ pub(super) fn summary(job: &Job, mut summary: JobLine) -> JobLine {
     } = &mut summary.extras;
     *chosen_by = None;
     *max_new_tokens = None;
+    *unused_max_new_tokens = None;
     *quantization = None;
     *main_score = None;
     *score_mark = None;

@@ -19,6 +19,7 @@ use fleetune_scheduler::internal::workers::shown_phase;
 use fleetune_scheduler::internal::{BookingLookups, Retention, TemporaryLookups};
 use fleetune_scheduler::internal::{
     evaluated_quantization, groups, main_score, max_new_tokens, stage_statuses,
+    unused_max_new_tokens,
 };
 use fleetune_scheduler::state::{Job, Phase, Refusal, State};
 use fleetune_scheduler::{Liveness, explain, list, pipeline, view};
@@ -153,6 +154,7 @@ impl<'a> Views<'a> {
                 chosen_by,
                 script_failed: stop_cause == Some(StopCause::FailedScript),
                 max_new_tokens,
+                unused_max_new_tokens: unused_max_new_tokens(job),
                 quantization: evaluated_quantization(job).map(Into::into),
                 main_score,
                 score_mark: self.coordinator.scorers.mark_of(&self.coordinator.blobs, job),

@@ -50,3 +50,10 @@ pub fn max_new_tokens(job: &Job) -> Option<u32> {
     let Phase::Succeeded { summary, .. } = &job.phase else { return Some(eval.max_new_tokens) };
     (!has_only_likelihoods(summary)).then_some(eval.max_new_tokens)
 }
+
+/// Returns the token limit of an evaluation job whose scores show that it generated nothing.
+#[must_use]
+pub fn unused_max_new_tokens(job: &Job) -> Option<u32> {
+    let Work::Eval(eval) = job.spec.other_work()? else { return None };
+    max_new_tokens(job).is_none().then_some(eval.max_new_tokens)
+}

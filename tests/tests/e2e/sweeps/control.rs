@@ -177,6 +177,21 @@ fn commands_say_that_their_work_is_queued() {
 
 #[test]
 #[ignore = "slow"]
+fn an_evaluation_without_answers_is_repeated_only_under_a_higher_limit() {
+    let lab = Lab::new();
+    lab.recipe("s", &json!({"sweep": {"parameters": {"r": [2]}}}));
+    lab.json("sweep s.yaml --wait");
+    let row =
+        json!({"prompt": "Tide?", "completion": "The tide is low,\nand we wait for the flood."});
+    lab.write("test.jsonl", &format!("{row}\n"));
+    for (limit, jobs) in [(2, 2), (2, 2), (1, 2), (40, 3)] {
+        lab.json(&format!("eval --sweep s --data test.jsonl --max-new-tokens {limit} --wait"));
+        assert_eq!(lab.json("jobs --all").as_array().unwrap().len(), jobs, "{limit}");
+    }
+}
+
+#[test]
+#[ignore = "slow"]
 fn a_pipeline_removes_only_the_jobs_that_it_does_not_share() {
     let lab = Lab::new();
     lab.recipe("one", &json!({}));

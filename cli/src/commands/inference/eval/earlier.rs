@@ -1,8 +1,6 @@
 //! Evaluations that the fleet has already, so that `eval --sweep` repeats none.
 
-use fleetune_shared::internal::{
-    Ending, JobDetails, JobInputs, MeasuredBases, has_only_likelihoods, may_be_outdated,
-};
+use fleetune_shared::internal::{Ending, JobDetails, JobInputs, MeasuredBases, may_be_outdated};
 use fleetune_shared::recipe::Quantization;
 use fleetune_shared::{JobId, JobSpec, Work};
 
@@ -35,11 +33,9 @@ impl Wanted {
                         && job.artifact.as_ref().zip(job.summary.as_ref()).is_some_and(is_current)
                 }
             };
-            // A job that has generated nothing states no limit, and neither does a coordinator before 0.6.0.
-            let has_limit = job.extras.max_new_tokens.map_or_else(
-                || job.summary.as_ref().is_some_and(has_only_likelihoods),
-                |limit| limit == eval.max_new_tokens,
-            );
+            // If no expected answer fitted 8 tokens, none fits 4 either, but some may fit 64.
+            let has_limit = job.extras.max_new_tokens == Some(eval.max_new_tokens)
+                || job.extras.unused_max_new_tokens >= Some(eval.max_new_tokens);
             has_scores && has_limit && counts(JobInputs(&job.inputs))
         };
         self.earlier.iter().find(is_equal).map(|job| job.id)
