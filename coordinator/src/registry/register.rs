@@ -7,12 +7,12 @@ use fleetune_scheduler::internal::Operation;
 use fleetune_scheduler::internal::registry::{Editor, Evaluations, Registry, RegistryChange};
 use fleetune_scheduler::state::Refusal;
 use fleetune_shared::internal::registry::{
-    ModelName, ModelVersion, RegisterReply, RegisterRequest, TestScores, VersionLine, VersionSource,
+    ModelName, ModelVersion, RegisterReply, RegisterRequest, VersionLine, VersionSource,
 };
 use fleetune_shared::{Annotation, BlobHash, RequestId};
 
 use super::draft::Draft;
-use super::scores::{missing_tests, postponed};
+use super::scores::due_tests;
 use crate::coordinator::Coordinator;
 use crate::error::Error;
 use crate::requests::model_owners::{editor, owner_after};
@@ -99,14 +99,14 @@ fn with_tests(
     owner: &str,
 ) -> Result<ModelVersion, Error> {
     let evaluations = Evaluations::all(views.state());
-    if let Some(job) = postponed(views.coordinator, &evaluations, (&version, owner)).first() {
+    let due = due_tests(views, &evaluations, (&version, owner));
+    if let Some(job) = due.postponed.first() {
         return Err(Error::Unavailable(format!(
             "the leader still lacks files of job {job}, which has evaluated these weights; try again, \
              or remove that job if `fleetune coordinator scrub` cannot repair them"
         )));
     }
-    let found = missing_tests(views, &evaluations, (&version, owner));
-    Ok(ModelVersion { tests: TestScores::kept(&version.tests, found), ..version })
+    Ok(ModelVersion { tests: due.changed.unwrap_or(version.tests), ..version })
 }
 
 fn store(coordinator: &Coordinator, blobs: Vec<(BlobHash, Vec<u8>)>) -> Result<(), Error> {

@@ -33,33 +33,31 @@ pub(crate) fn tests_of<'a>(
     jobs.filter_map(|job| views.job(job.id)).filter_map(scores).collect()
 }
 
-/// Returns the scores of `evaluations` that a version of a model with this `owner` should keep, and lacks.
-pub(super) fn missing_tests(
+/// Test scores that a version should have.
+pub(super) struct DueTests {
+    /// All scores that the version should keep; `None` if these are the scores that it has.
+    pub(super) changed: Option<Vec<TestScores>>,
+    /// Evaluations whose scores the version lacks, and whose files this member lacks.
+    pub(super) postponed: Vec<JobId>,
+}
+
+/// Returns the scores that a version of a model with this `owner` should keep, given these `evaluations`.
+pub(super) fn due_tests(
     views: &Views<'_>,
     evaluations: &Evaluations<'_>,
     (version, owner): (&ModelVersion, &str),
-) -> Vec<TestScores> {
+) -> DueTests {
     let is_new = |id: JobId| version.tests.iter().all(|it| it.evaluation != id);
     let jobs = evaluations.of(&version.weights).iter().copied();
     let jobs = jobs.filter(|job| is_new(job.id) && version.keeps_tests_of(&job.spec.user, owner));
-    let found = tests_of(views, jobs.filter(|job| has_small_files(views.coordinator, job)));
-    if found.is_empty() {
-        return found;
+    let (ready, postponed): (Vec<_>, Vec<_>) =
+        jobs.partition(|job| has_small_files(views.coordinator, job));
+    let found = Some(tests_of(views, ready.into_iter())).filter(|it| !it.is_empty());
+    let kept = found.map(|it| TestScores::kept(&version.tests, it));
+    DueTests {
+        changed: kept.filter(|all| all.iter().any(|it| is_new(it.evaluation))),
+        postponed: postponed.iter().map(|job| job.id).collect(),
     }
-    let mut kept = TestScores::kept(&version.tests, found);
-    kept.retain(|it| is_new(it.evaluation));
-    kept
-}
-
-/// Returns the evaluations whose scores a version should keep, and whose files this member lacks.
-pub(super) fn postponed(
-    coordinator: &Coordinator,
-    evaluations: &Evaluations<'_>,
-    (version, owner): (&ModelVersion, &str),
-) -> Vec<JobId> {
-    let jobs = evaluations.of(&version.weights).iter();
-    let jobs = jobs.filter(|job| version.keeps_tests_of(&job.spec.user, owner));
-    jobs.filter(|job| !has_small_files(coordinator, job)).map(|job| job.id).collect()
 }
 
 /// Returns whether this member has the options and the base's scores of an evaluation. A new leader may
@@ -117,13 +115,11 @@ fn changes(coordinator: &Coordinator, jobs: Option<&[JobId]>) -> (Vec<RegistryCh
     let (mut changes, mut later) = (Vec::new(), BTreeSet::new());
     for (name, model) in Registry::of(state).models() {
         for (number, version) in model.versions() {
-            later.extend(postponed(coordinator, &evaluations, (version, &model.owner)));
-            let tests = missing_tests(&views, &evaluations, (version, &model.owner));
-            if !tests.is_empty() {
-                changes.push(RegistryChange::SetTests {
-                    to: VersionId { name: name.clone(), number },
-                    tests: TestScores::kept(&version.tests, tests),
-                });
+            let due = due_tests(&views, &evaluations, (version, &model.owner));
+            later.extend(due.postponed);
+            if let Some(tests) = due.changed {
+                let to = VersionId { name: name.clone(), number };
+                changes.push(RegistryChange::SetTests { to, tests });
             }
         }
     }

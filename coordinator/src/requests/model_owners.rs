@@ -24,8 +24,8 @@ pub(crate) fn owner_after(
     editor: &Editor,
 ) -> Result<String, Error> {
     let Ok(model) = Registry::of(state).model(name) else { return Ok(editor.user.clone()) };
-    let denied = |why: String| Error::Denied(format!("{why}, so choose another name"));
-    editor.require_own(name, model).map(|()| model.owner.clone()).map_err(denied)
+    editor.require_own_to_register(name, model).map_err(Error::Denied)?;
+    Ok(model.owner.clone())
 }
 
 /// Returns an error unless a new pipeline could register its result now.

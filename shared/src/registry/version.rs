@@ -69,10 +69,15 @@ impl ModelVersion {
     /// # Errors
     /// A message for users.
     pub fn require_base(&self, id: &VersionId) -> Result<(), String> {
-        match self.weights.kind() {
-            ArtifactKind::Adapter => Ok(()),
-            _ => Err(format!("{id} is a whole model, and keeps no base")),
-        }
+        self.has_base()
+            .then_some(())
+            .ok_or_else(|| format!("{id} is a whole model, and keeps no base"))
+    }
+
+    /// Returns whether the version is an adapter, which keeps the files of its base.
+    #[must_use]
+    pub fn has_base(&self) -> bool {
+        self.weights.kind() == ArtifactKind::Adapter
     }
 
     /// Returns whether the version keeps, and so shows to all, the test scores of `user`'s jobs.

@@ -38,8 +38,7 @@ impl ModelRepo {
         let name = self.name.clone();
         let model = registry.model(&name).map_err(RepoError::NoRepo)?;
         if let Revision::Commit(sha) = Revision::from(revision) {
-            let has_files =
-                |it: &(u64, &ModelVersion)| !self.is_base || !it.1.weights.adapter_files.is_empty();
+            let has_files = |it: &(u64, &ModelVersion)| !self.is_base || it.1.has_base();
             let mut commits =
                 model.versions().rev().filter(has_files).map(|it| (it, self.commit(it.1)));
             let ((number, version), commit) =

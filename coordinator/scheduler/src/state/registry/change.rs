@@ -104,6 +104,18 @@ impl Editor {
             )),
         }
     }
+
+    /// Checks that the editor may add a version to a model.
+    ///
+    /// # Errors
+    /// As [`Self::require_own`], with the advice for a name that is taken.
+    pub fn require_own_to_register(
+        &self,
+        name: &ModelName,
+        model: &RegisteredModel,
+    ) -> Result<(), String> {
+        self.require_own(name, model).map_err(|why| why + ", so choose another name")
+    }
 }
 
 impl State {
@@ -155,9 +167,7 @@ impl Registry {
     ) -> Result<(), String> {
         match self.models.get(name) {
             Some(model) if model.registered_by(&stored.request).is_some() => return Ok(()),
-            Some(model) => {
-                editor.require_own(name, model).map_err(|why| why + ", so choose another name")?;
-            }
+            Some(model) => editor.require_own_to_register(name, model)?,
             None if self.models.len() >= MODELS_MAX => {
                 return Err(format!(
                     "the fleet has used {MODELS_MAX} names of models, which is the limit; add a \
