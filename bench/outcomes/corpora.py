@@ -16,6 +16,9 @@ Json = dict[str, Any]
 
 TRAINING_ROWS = 160
 TEST_ROWS = 40
+# Labels are short and cheap to test. With 40 rows at 9 to 1, a model that finds a third of the rare rows would seem no
+# better than the trivial answer in one sample of five.
+LABEL_TEST_ROWS = 200
 TRAINING_CHARS = 24_000
 TEST_CHARS = 300
 QUESTION_CLASSES = {
@@ -232,11 +235,13 @@ def write(corpora: Path, form: str, which: int, folder: Path, is_shuffled: bool 
     drawn = random.Random(0).sample(rows, TRAINING_ROWS + TEST_ROWS)
     trained, test = drawn[:TRAINING_ROWS], drawn[TRAINING_ROWS:]
     training = write_rows(folder / "rows.jsonl", shuffled(trained) if is_shuffled else trained)
-    if form == "labels at 9 to 1":
-        # A random sample can lack the rare label. Its rows come last.
+    if "label" in rows[0]:
         unseen = [row for row in rows if row not in trained]
+        test = random.Random(0).sample(unseen, LABEL_TEST_ROWS)
+    if form == "labels at 9 to 1":
+        # A random sample can have too few rows of the rare label. Its rows come last.
         common = [row for row in unseen if row["label"] == rows[0]["label"]]
-        test = random.Random(0).sample(common, TEST_ROWS * 9 // 10) + unseen[-TEST_ROWS // 10 :]
+        test = random.Random(0).sample(common, LABEL_TEST_ROWS * 9 // 10) + unseen[-LABEL_TEST_ROWS // 10 :]
     if form == "tool calls":
         expected = [row for row in rows if "tool_calls" in row["messages"][1] and row not in trained][-TEST_ROWS:]
         return Files(training, write_rows(folder / "test.jsonl", test), calls=write_rows(folder / "calls.jsonl", expected))
