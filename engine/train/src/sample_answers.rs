@@ -128,8 +128,10 @@ impl SampleAnswers {
         Ok(answers.map(|(row, answer)| self.record(row, answer)).collect::<Result<_>>()?)
     }
 
+    /// Returns the prompts that both the base and the result answer. Labels are short, and few of them do not show
+    /// the classes.
     fn first(&self) -> Range<usize> {
-        0..self.samples.len().min(FIRST_PROMPTS)
+        0..if self.are_labels { self.samples.len() } else { self.samples.len().min(FIRST_PROMPTS) }
     }
 
     /// Returns the answers of the initial weights to the first prompts, as JSON lines.
@@ -152,7 +154,7 @@ impl SampleAnswers {
     }
 
     /// Puts the answers of the result into `lines`: those to the first prompts, and to the others too if the check
-    /// `needs_more` than these. Labels are short, and few of them do not show the classes.
+    /// `needs_more` than these.
     pub(crate) fn of_result(
         &self,
         model: &Model,
@@ -160,7 +162,7 @@ impl SampleAnswers {
         needs_more: impl FnOnce(&str) -> bool,
         observer: &dyn Observer,
     ) -> Result<(), Halt> {
-        let first = if self.are_labels { 0..self.samples.len() } else { self.first() };
+        let first = self.first();
         let rest = first.end..self.samples.len();
         *lines = self.lines(first.clone(), self.decode(model, first, observer)?)?;
         if !rest.is_empty() && needs_more(lines) {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::RunRecords;
-use super::causes::{SAME_CAUSE, has_high_rate, why_unlearned};
+use super::causes::{SAME_CAUSE, has_high_rate, why_unlearned, why_unwritten};
 use super::evidence::{Finding, of_faults};
 use super::records::{Record, RunAnswers};
 use crate::Recipe;
@@ -176,7 +176,7 @@ fn remedy(run: RunRecords<'_>, faulty: &[Judged<'_>], is_explained: bool) -> Str
         _ if is_explained => SAME_CAUSE.into(),
         _ if has_high_rate(run) => why_unlearned(run),
         true if is_inherited || !has_base || !faulty.iter().all(|it| it.is_empty) => {
-            why_unlearned(run)
+            why_unwritten(run)
         }
         true => "see with `fleetune data check` whether the rows end too early".into(),
         _ if is_inherited => {

@@ -3,7 +3,7 @@
 use fleetune_spec::internal::{HasKind, default_learning_rate};
 
 use super::RunRecords;
-use crate::recipe::{Duration, FinetuningTask, eval_metric_name};
+use crate::recipe::{Duration, FinetuningTask, Objective, eval_metric_name};
 use crate::{Recipe, StepMetrics};
 
 pub(super) const SAME_CAUSE: &str = "this fault probably has the same cause";
@@ -95,6 +95,22 @@ pub(super) fn why_unlearned(run: RunRecords<'_>) -> String {
         } else {
             advice
         }
+    })
+}
+
+/// Returns the likely reason why a result writes faulty answers although its loss teaches writing. With pairs, a higher
+/// rate or more steps also push the rejected answers further down, and with them the end of any answer.
+pub(super) fn why_unwritten(run: RunRecords<'_>) -> String {
+    let key = match &run.recipe.objective {
+        Objective::Dpo(dpo) if dpo.rpo_alpha.is_some_and(|alpha| alpha > 0.0) => "rpo_alpha",
+        Objective::Cpo(_) => "cpo_alpha",
+        _ => return why_unlearned(run),
+    };
+    why_overdone(run).unwrap_or_else(|| {
+        format!(
+            "the model has learned to rank answers more than to write them, so raise `{key}`, the \
+             weight of the chosen answers' loss; {TOO_SMALL}"
+        )
     })
 }
 

@@ -46,11 +46,13 @@ pub(super) struct Baseline {
     pub(super) value: f64,
     /// The score that a result must beat. It is below `value` if that was measured on few rows.
     pub(super) sure: f64,
+    /// Number of the rows on which it was measured, unless these are the rows of the result.
+    rows: Option<f64>,
 }
 
 impl Baseline {
     pub(super) fn exact(source: Untrained, value: f64) -> Self {
-        Self { source, value, sure: value }
+        Self { source, value, sure: value, rows: None }
     }
 
     /// Returns the baseline of the initial weights. Five right answers of five count as five of six.
@@ -59,6 +61,7 @@ impl Baseline {
             source: Untrained::Start,
             value: tally.mean(),
             sure: tally.right / (tally.rows + 1.0),
+            rows: Some(tally.rows).filter(|rows| *rows > 0.0),
         }
     }
 
@@ -78,6 +81,8 @@ pub(super) struct Comparison {
     pub(super) is_ahead: bool,
     /// Whether the result is a classifier that mostly answers with labels, and is right in only one class.
     pub(super) finds_one_class: bool,
+    /// Whether the run has trained on some of the rows of `tally`.
+    has_training_rows: bool,
 }
 
 impl Comparison {
@@ -93,8 +98,15 @@ impl Comparison {
 
     /// Returns a comparison whose finding follows from another rule.
     pub(super) fn found(finding: Finding, score: &str, tally: Tally, baseline: Baseline) -> Self {
-        let score = score.into();
-        Self { finding, score, tally, baseline, is_ahead: false, finds_one_class: false }
+        Self {
+            finding,
+            score: score.into(),
+            tally,
+            baseline,
+            is_ahead: false,
+            finds_one_class: false,
+            has_training_rows: false,
+        }
     }
 
     /// Returns the comparison on held-out rows. If these leave doubt, the one `with_trained` rows counts if it is
@@ -105,7 +117,10 @@ impl Comparison {
     ) -> Option<Self> {
         match held_out {
             Some(sure) if sure.finding != Finding::Doubt => Some(sure),
-            doubt => with_trained().filter(|it| it.finding == Finding::Bad).or(doubt),
+            doubt => {
+                let bad = with_trained().filter(|it| it.finding == Finding::Bad);
+                bad.map(|it| Self { has_training_rows: true, ..it }).or(doubt)
+            }
         }
     }
 
@@ -116,9 +131,13 @@ impl Comparison {
         // A mean of an unknown number of rows counts as one.
         let rows =
             if tally.rows > 1.0 { format!(" on {:.0} rows", tally.rows) } else { String::new() };
+        let which = if self.has_training_rows { " that include training rows" } else { "" };
+        let other_rows = self.baseline.rows.filter(|rows| *rows != tally.rows);
+        let other_rows = other_rows.map(|rows| format!(" on {rows:.0} rows")).unwrap_or_default();
         (self.finding == Finding::Bad).then(|| {
             format!(
-                "the result is {how} better than {source}: {score} {:.4}{rows}, against {value:.4}",
+                "the result is {how} better than {source}: {score} {:.4}{rows}{which}, against \
+                 {value:.4}{other_rows}",
                 tally.mean()
             )
         })

@@ -126,11 +126,20 @@ fn the_labels_of_training_rows_settle_a_doubt_only_against_a_classifier() {
         let said = if knows_its_rows { class } else { guess };
         let more = (0..64).map(|row| training_label(class(row), said(row)));
         let found = of_answers("", &Vec::from_iter(held_out.iter().cloned().chain(more)), &[]);
-        let fault = ["commonest answer: exact_match 0.6250 on 80 rows"];
+        let fault = ["commonest answer: exact_match 0.6250 on 80 rows that include training"];
         assert_warns(&found, if knows_its_rows { &[] } else { &fault });
         assert_eq!(found.notes.iter().any(|it| it.contains("rows (16)")), knows_its_rows);
         assert!(found.answers.iter().all(|it| it.prompt.starts_with("Row")), "{found:?}");
     }
+}
+
+#[test]
+fn a_warning_says_that_the_base_has_answered_other_rows() {
+    let calls =
+        |rows: usize, right: usize| Vec::from_iter((0..rows).map(|it| call(it, it < right)));
+    let found = of_answers("", &calls(30, 3), &calls(10, 3));
+    assert_warns(&found, &["0.1000 on 30 rows, against 0.3000 on 10 rows;"]);
+    assert_warns(&of_answers("", &calls(30, 3), &calls(30, 9)), &["on 30 rows, against 0.3000;"]);
 }
 
 #[test]

@@ -160,7 +160,8 @@ fn three_faulty_answers_in_ten_get_a_warning() {
         ("", &looping, 3, &long, &["3 of 10 answers repeat themselves"]),
         ("", &answer(" ", "stop"), 9, &good, &["9 of 10 answers are empty", "end too early"]),
         ("task: dpo", &long, 9, &long, &[]),
-        ("task: dpo\nrpo_alpha: 1", &looping, 9, &looping, &["raise `learning_rate`"]),
+        ("task: dpo\nrpo_alpha: 1", &looping, 9, &looping, &["raise `rpo_alpha`"]),
+        ("task: cpo", &looping, 9, &looping, &["raise `cpo_alpha`"]),
         ("task: dpo", &long, 9, &good, &["do not end", "lower `learning_rate`"]),
         ("task: dpo", &looping, 9, &looping, &["repeat themselves", "`task: sft` first"]),
     ] {
