@@ -56,20 +56,28 @@ pub(super) fn choice<'a>(
     for it in choice.columns.iter_mut().filter(|it| it.role == Role::Text && !answers.is_empty()) {
         it.role = Role::Prompt;
     }
-    let is_own = given.init_adapter.is_none() || given.completion_template.is_some();
     if let [column] = answers[..]
-        && is_own
         && given.task.unwrap_or_default() == FinetuningTask::Sft
         && choice.keys.is_empty()
     {
         let answer = Answer::of(column, false);
         let is_scored = match &given.completion_template {
             Some(template) => answer.is_written_by(template),
+            None if given.init_adapter.is_some() => is_inherited_class(&answer, &layout),
             None => answer.kind == Kind::Class,
         };
         choice.answer = is_scored.then_some(answer);
     }
     choice
+}
+
+/// Returns whether an adapter's `layout` writes a class just as the rows spell it. Codes and other spellings would need
+/// keys that change the adapter's format.
+fn is_inherited_class(answer: &Answer<'_>, layout: &RowLayout) -> bool {
+    answer.kind == Kind::Class
+        && !answer.has_codes()
+        && !answer.columns[0].is_irregular
+        && layout.completion_template.as_ref().is_some_and(|it| answer.is_written_by(it))
 }
 
 /// Gives preference rows the prompt that flags have `asked` for, or else a question that their format
