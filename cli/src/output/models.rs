@@ -192,6 +192,7 @@ pub(crate) fn version_json(name: &ModelName, it: &VersionLine) -> Value {
         "aliases": it.aliases, "author": it.author, "registered": iso(it.created_ms), "note": it.note,
         "from": it.origin.name, "job": it.origin.job, "kind": it.kind, "base": it.base_name,
         "bytes": it.bytes, "validation": it.validation, "main_score": it.main,
+        "warnings": it.warnings,
         "tests": Value::from_iter(it.tests.iter().map(test)),
     })
 }
@@ -230,6 +231,7 @@ pub(super) const VERSION_KEYS: &str = "\
 - `from`, `job`: Origin of the weights, and the job that made them, if any.
 - `kind`, `base`, `bytes`: `adapter` or `model`, what it was trained from, and its size without a base.
 - `validation`, `main_score`: Validation scores by name, and the name of the one that chose the weights.
+- `warnings`: Faults that [the check of the result](evaluation.md#the-check-of-a-result) found in the training.
 - `tests.job`, `tests.data`, `tests.rows`, `tests.settings`: Each evaluation, its file, its number of rows, and its options.
 - `tests.scores`, `tests.base`, `tests.main_score`: Scores of the version and of its base by name, and the name of the main one.
 - `tests.mark`: Clause about rows that a stop text or the token limit has spoiled, or `null`.

@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use fleetune_card::ModelCard;
 use fleetune_card::internal::{
-    base_names, is_kept_in_version, ranking_on, validation_scores, without_other_hashes,
+    base_names, is_kept_in_version, ranking_on, validation_scores, warnings_on,
+    without_other_hashes,
 };
 use fleetune_proto::internal::check_model;
 use fleetune_scheduler::internal::limits::INPUTS_PER_JOB_MAX;
@@ -32,6 +33,9 @@ use crate::requests::{Caller, model_card, views};
 pub const CARD_BYTES_MAX: usize = 2 << 20;
 /// Characters that a version keeps of the names of its origin and its base.
 const NAME_CHARS_MAX: usize = 200;
+/// Most warnings of a card that the log stores, and the most characters of each. A check gives at most five.
+const WARNINGS_MAX: usize = 5;
+const WARNING_CHARS_MAX: usize = 500;
 const CARD_FILE: &str = "card.json";
 
 /// Version without its author, note and time.
@@ -157,6 +161,8 @@ impl Draft {
         let ranking = card.as_ref().and_then(|card| ranking_on(card).ok());
         let ranking = ranking.filter(|_| !validation.is_empty());
         let (main, goal) = ranking.map(|it| (MainScore::of_training(&it.metric), it.goal)).unzip();
+        let warnings = card.iter().flat_map(warnings_on).take(WARNINGS_MAX);
+        let warnings = warnings.map(|it| abridged(it, WARNING_CHARS_MAX)).collect();
         let text = card.map(|card| serde_json::json!(card).to_string());
         if let Some(bytes) = text.as_ref().map(String::len).filter(|it| *it > CARD_BYTES_MAX) {
             let why =
@@ -174,6 +180,7 @@ impl Draft {
             validation,
             main,
             goal,
+            warnings,
             tests: Vec::new(),
         };
         Ok(Self { version, new_blobs })

@@ -99,6 +99,12 @@ impl TrainedPrompts {
         earlier.stages.into_iter().for_each(|stage| self.add(stage));
     }
 
+    /// Returns whether a registered version is among the trainings. A version keeps one stage without a salt in place
+    /// of its prompts.
+    pub(crate) fn are_withheld(&self) -> bool {
+        self.stages.iter().any(|stage| stage.salt == [0; 32])
+    }
+
     /// Counts the `rows` whose prompt or image is among them.
     pub(crate) fn overlap(&self, rows: &RowIds) -> Overlap {
         let is_trained = |prompt: PromptId| {
@@ -204,6 +210,10 @@ mod tests {
         let content = fleetune_shared::internal::registry::WITHHELD_PROMPTS;
         fs::write(folder.path().join(TRAINED_PROMPTS_FILE), content).unwrap();
         assert_eq!(TrainedPrompts::read([folder.path()]).unwrap(), withheld);
+        let mut continued = of(0..3);
+        assert!(!continued.are_withheld());
+        continued.append(withheld);
+        assert!(continued.are_withheld());
     }
 
     #[test]

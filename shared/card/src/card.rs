@@ -100,6 +100,12 @@ pub fn bases_of(card: &ModelCard) -> &[Source] {
     &card.bases
 }
 
+/// Returns the warnings of the check of a result.
+#[must_use]
+pub fn warnings_on(card: &ModelCard) -> &[String] {
+    &card.warnings
+}
+
 /// Records the warnings of the check of a result.
 pub fn set_warnings(card: &mut ModelCard, warnings: Vec<String>) {
     card.warnings = warnings;

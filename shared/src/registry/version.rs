@@ -40,6 +40,9 @@ pub struct ModelVersion {
     /// Direction in which that score improves.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub goal: Option<SweepGoal>,
+    /// Warnings of the check of the training's result, as the card has them. They quote no row.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
     /// Scores of evaluation jobs, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tests: Vec<TestScores>,

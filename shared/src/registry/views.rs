@@ -76,6 +76,9 @@ pub struct VersionLine {
     pub main: Option<MainScore>,
     /// See [`ModelVersion::goal`].
     pub goal: Option<SweepGoal>,
+    /// See [`ModelVersion::warnings`].
+    #[serde(default)]
+    pub warnings: Vec<String>,
     /// Scores that the version keeps, and those of other evaluations that the caller may read; oldest first.
     pub tests: Vec<TestScores>,
     /// Evaluations among `tests` that the version does not keep. Their scores go with their jobs.
@@ -99,6 +102,7 @@ impl VersionLine {
             validation: version.validation.clone(),
             main: version.main.clone(),
             goal: version.goal,
+            warnings: version.warnings.clone(),
             tests: version.tests.clone(),
             tests_not_kept: Vec::new(),
         }

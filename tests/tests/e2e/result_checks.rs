@@ -53,6 +53,26 @@ fn a_bad_result_gets_its_warning_in_every_view_and_succeeds() {
         .into_body()
         .read_to_string();
     assert!(page.unwrap().contains(WORSE));
+
+    lab.run("model register 1 bad", 0, WORSE);
+    lab.run("model show bad", 0, &format!("version 1: {WORSE}"));
+    let eval = "eval model:bad --data rows.jsonl --limit 1 --max-new-tokens 1";
+    lab.run(eval, 0, "test rows are not compared with them");
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_classifier_that_is_trained_further_keeps_its_score() {
+    let lab = lab();
+    let rows = (0..60).map(|n| format!("Is port {n} open?,{}\n", ["ebb", "flood"][n % 2]));
+    lab.write("tides.csv", &format!("question,label\n{}", rows.collect::<String>()));
+    init(&lab, "tides.csv");
+    lab.run("train recipe.yaml --out first", 0, "");
+    let recipe = lab.json("init first tides.csv --vram 8GiB --force")["recipe"].clone();
+    assert_eq!(recipe["metric_for_best_model"], "exact_match", "{recipe}");
+    assert_eq!(recipe["stratify_by_column"], "label");
+    assert!(recipe["completion_template"].is_null() && recipe["system_prompt"].is_null());
+    lab.run("train recipe.yaml --set max_steps=1 --out second", 0, "exact_match");
 }
 
 #[test]

@@ -249,6 +249,11 @@ impl TaskSet {
         let (trained, warning) = TrainedPrompts::read_or_warn(adapter, base);
         let found = trained.overlap(&self.row_ids).text("evaluated rows", "the scores");
         self.notes.extend(warning.or(found.map(Notice::warning)).map(|it| it.to_string()));
+        if trained.are_withheld() {
+            let note = "a registered model keeps its training rows private, so test rows are not \
+                        compared with them; make sure that the model was not trained on these rows";
+            self.notes.push(Notice::note(note).to_string());
+        }
     }
 
     /// Returns the limit of its rows, if it has that many.

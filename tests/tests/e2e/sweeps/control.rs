@@ -39,7 +39,7 @@ fn a_sweep_is_changed_repaired_and_tested() {
     assert_eq!(sweep["lost_trials"], 0);
     assert_eq!(column(&sweep["repeated_trials"], "job"), json!([3, 4]));
     assert!(sweep["repeated_trials"][0]["obstacle"].is_string(), "{sweep:#}");
-    lab.run("sweep retry s", 1, "lacks no result");
+    lab.run("sweep retry s", 1, "has no failed or cancelled trial");
     lab.run("compare s", 0, "job 3 repeats trial 1");
 
     let rows = std::fs::read_to_string(demo_asset("held_out.jsonl")).unwrap();

@@ -46,6 +46,7 @@ pub(crate) fn version_of(base: ArtifactFile, adapter_files: Vec<ArtifactFile>) -
         validation: Default::default(),
         main: None,
         goal: None,
+        warnings: Vec::new(),
         tests: Vec::new(),
     }
 }
