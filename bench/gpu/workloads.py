@@ -84,7 +84,7 @@ def train(stage: Stage, title: str, rows: list[Json], recipe: Json, batches: tup
         raise OutOfMemory(f"needs {least / 2**30:.2f} GiB, and {stage.free_bytes / 2**30:.2f} GiB of the GPU are free")
     path = program.write_recipe(stage.model, rows, recipe)
     output, log = program.outputs("train", path, "--out", path.parent / "run", "--device", "cuda", "--output", "json")
-    plan = re.search(r"gradient_checkpointing: (.*?), by an estimate", log)
+    plan = re.search(r"gradient_checkpointing: (.*?), (?:chosen automatically|by an estimate)", log)
     count = batch * recipe.get("gradient_accumulation_steps", 1)
     # The plan of `auto` does not say that it offloads.
     offloading = ", offloaded" * ("activation_offloading: locks" in log)

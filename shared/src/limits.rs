@@ -160,7 +160,10 @@ impl fmt::Display for JobLimit {
             }
             Self::Time { used_ms, expected_ms, max_ms } => {
                 let [used, max] = [used_ms, max_ms].map(format_duration);
-                write!(f, "the job is stopped after {max} on GPUs, and has had {used}")?;
+                write!(
+                    f,
+                    "the job is stopped at its user's limit of {max} on GPUs, and has used {used}"
+                )?;
                 match expected_ms.map(format_duration) {
                     Some(expected) => write!(f, "; it is expected to need {expected} in all"),
                     None => Ok(()),

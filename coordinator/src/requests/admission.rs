@@ -276,7 +276,7 @@ fn checkpoint_to_resume(job: &Job) -> Result<Artifact, Error> {
         _ if !job.spec.kind().resumes() => format!("its kind is {}", job.spec.kind().name()),
         _ if !job.is_final() => {
             let phase = shown_phase(job).as_str();
-            format!("it is still {phase}; `fleetune job stop {id}` ends it with one")
+            format!("it is still {phase}; `fleetune job stop {id}` ends it with a checkpoint")
         }
         _ if job.ending() == Some(Ending::Complete) => {
             format!("it has run to its end; `init_adapter: job:{id}` trains its adapter further")
@@ -343,7 +343,8 @@ fn require_judges(
         let pinned = model.map_err(|why| refused(why.to_string()))?.pinned_name(&judge.model);
         if pinned != judge.model {
             return Err(refused(format!(
-                "its model may change while the job runs; write {pinned}"
+                "that name may point to other weights while the job runs; write {pinned} as its \
+                 `model`"
             )));
         }
     }

@@ -154,7 +154,7 @@ pub(crate) struct TestedDifferences {
 
 /// Returns the warning about answers that cannot be read.
 pub(crate) fn untested_warning(error: &Error) -> String {
-    format!("differences are not tested against the noise: {error}")
+    format!("the differences between the jobs are not tested for significance: {error}")
 }
 
 /// Tests the best job against the next ones, and warns of each difference that is within the noise
@@ -187,7 +187,8 @@ pub(crate) async fn test_differences(
     comparison.warnings.extend(close.iter().map(|it| it.warning()));
     // With seeds on both sides, the study tests the recipes, which is what people want to know.
     if comparison.groups.len() < 2 {
-        let about = "that tests these weights, and other seeds give others";
+        let about = "another seed may reverse the order, so train each recipe with several seeds \
+            before you choose";
         warnings_brief.extend(summed_up(&close).map(|finding| format!("{finding}; {about}")));
     }
     TestedDifferences { contrasts, warnings_brief }

@@ -76,7 +76,7 @@ fn require_stoppable(job: &Job, keep: Option<Weights>) -> Result<(), Error> {
     let evaluates = recipe.evaluation.strategy != EvalStrategy::No || recipe.evaluation.on_start;
     if keep == Some(Weights::Best) && !evaluates {
         return Err(Error::Invalid(format!(
-            "job {id} is never evaluated, so it has no best weights; keep the latest ones"
+            "job {id} is never evaluated, so it has no best weights; use `--keep latest`"
         )));
     }
     Ok(())

@@ -54,8 +54,8 @@ impl Ends {
             .partition(|(id, _)| dataset.teaches(*id));
         if let ([], Some((_, name))) = (&*taught, others.first()) {
             observer.notice(Notice::warning(format!(
-                "no row is trained on {name}, so the model does not learn to stop; \
-                 end answers with it, and make `max_length` large enough for them"
+                "no row is trained on {name}, so the model does not learn to stop; end the \
+                 answers with that token, and raise `max_length` if it cuts them off"
             )));
         }
         for (id, name) in taught.iter().filter(|_| recipe.method.makes_adapter()) {

@@ -28,8 +28,8 @@ pub(crate) fn frozen_note(name: &str, method: &Method) -> Option<Notice> {
         Method::Ia3(ia3) => of_adapter(&ia3.modules_to_save),
     }?;
     Some(Notice::note(format!(
-        "the rows teach special tokens such as {name}, whose embeddings stay frozen unless `{key}` has \
-         embed_tokens; that suits tokens which the base already knows"
+        "the rows teach special tokens such as {name}, whose embeddings stay frozen; if the base \
+         model does not know these tokens yet, add embed_tokens to `{key}`"
     )))
 }
 

@@ -386,7 +386,7 @@ pub(crate) fn retried<T>(
 fn unknown_name(subject: &str, kind: Kind, host: &str) -> HubError {
     let revision = if subject.contains('@') { "revision of a " } else { "" };
     let message =
-        format!("{subject}: neither a path here nor a {revision}{} on {host}", kind.noun());
+        format!("{subject}: neither a local path nor a {revision}{} on {host}", kind.noun());
     HubError::new(HubErrorKind::NotFound, message)
         .hint("a path is relative to its recipe's folder, or else to the current one; a name on the hub is org/name")
 }
@@ -398,7 +398,7 @@ fn refusal(status: u16, subject: &str, repo: &RepoId, host: &str, has_token: boo
     let denied = |message| HubError::new(HubErrorKind::Denied, message);
     match status {
         401 | 403 if !has_token => denied(format!(
-            "{subject}: neither a path here nor a public {noun} ({host} answers {status})"
+            "{subject}: neither a local path nor a public {noun} ({host} answers {status})"
         ))
         .hint("check the name; for a gated or private one, set HF_TOKEN or run `hf auth login`"),
         401 => denied(format!("{answers} to the token"))

@@ -114,7 +114,7 @@ impl Hub {
     ) -> Result<T> {
         let cache = Cache::new(&self.cache, repo);
         let absent = || {
-            let message = format!("{repo}: neither a path here nor in {}", self.cache.display());
+            let message = format!("{repo}: neither a local path nor in {}", self.cache.display());
             HubError::new(HubErrorKind::NotCached, message)
         };
         let commit = commit.ok_or_else(absent)?.to_owned();

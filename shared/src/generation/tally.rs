@@ -71,7 +71,10 @@ impl Tally {
     #[must_use]
     pub fn remarks(&self, limit: usize) -> Vec<String> {
         let Self { answers, cut_off, .. } = self;
-        let cut = format!("answers that were cut off at {limit} tokens: {cut_off} of {answers}");
+        let cut = format!(
+            "answers that were cut off at {limit} tokens: {cut_off} of {answers}; \
+             `max_completion_length` or --max-new-tokens raises the limit"
+        );
         let unpaired = self.pairs.and_then(PairCounts::describe).filter(|_| self.kept > 0);
         (*cut_off > 0).then_some(cut).into_iter().chain(unpaired).collect()
     }

@@ -130,8 +130,8 @@ pub fn duplicate_warning(state: &State, spec: &PipelineSpec) -> Option<String> {
         |other: &PipelineSpec| other.user == spec.user && other.stages.starts_with(&spec.stages);
     let name = &running.find(|it| is_same(it) && !state.is_stopping_pipeline(&it.name))?.name;
     Some(format!(
-        "pipeline `{name}` has the same stages and still runs, so both train what it has not finished; \
-         cancel one of them"
+        "pipeline `{name}` has the same stages and still runs, so the unfinished stages would be \
+         trained twice; end one of the two with `fleetune pipeline cancel NAME`"
     ))
 }
 

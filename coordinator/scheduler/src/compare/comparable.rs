@@ -207,8 +207,9 @@ pub(crate) fn rules_warning<'a>(
     let (ids, all): (Vec<JobId>, Vec<Conditions>) = jobs.map(conditions).unzip();
     let sets = sets_of(&differences(&Vec::from_iter(&all)).pop()?, &ids);
     Some(format!(
-        "the rules of `{metric}` differ ({sets}), so its values are not comparable; `fleetune eval \
-         JOB --fleet --data FILE` scores jobs by the same rules"
+        "the rules of `{metric}` differ ({sets}) because a release corrected that score, so its \
+         values are not comparable; `fleetune eval JOB --fleet --data FILE` scores jobs by the \
+         same rules"
     ))
 }
 
@@ -217,8 +218,10 @@ pub(crate) fn rules_warning<'a>(
 pub(crate) fn input_warnings(jobs: &[(JobId, &[Input])]) -> Vec<(Affected, String)> {
     let tokenizers = jobs.iter().filter_map(|(id, inputs)| Some((tokenizer(inputs)?, *id)));
     let of_tokenizers = name_sets(tokenizers, |_| None).map(|sets| {
-        let text =
-            format!("the tokenizers differ ({sets}), so losses per token are not comparable");
+        let text = format!(
+            "the tokenizers differ ({sets}), so losses per token are not comparable; rank by a \
+             score of the answers with --metric"
+        );
         (Affected::Losses, text)
     });
     let tasks =

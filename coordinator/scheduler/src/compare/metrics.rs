@@ -53,7 +53,8 @@ pub(super) fn warnings(runs: &[WholeRun], ranking: &Metric) -> Vec<String> {
     if KnownMetric::named(&ranking.name).is_some_and(|metric| metric.goal.is_none()) {
         let first = if ranking.goal == SweepGoal::Maximize { "highest" } else { "lowest" };
         warnings.push(format!(
-            "no value of `{}` is better than another; the {first} comes first",
+            "`{}` does not measure quality, so the order is no ranking; the {first} comes first, \
+             and --metric ranks by another metric",
             ranking.name
         ));
     }

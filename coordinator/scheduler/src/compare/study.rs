@@ -206,14 +206,18 @@ impl Study {
             comparison.jobs.iter().filter(|it| it.complete && !it.metrics.contains_key(main));
         let lacking = Vec::from_iter(lacking.map(|row| row.id));
         if !lacking.is_empty() {
-            warnings
-                .push(format!("`{main}` leaves out {}, for lack of a value", name_jobs(&lacking)));
+            warnings.push(format!(
+                "`{main}` leaves out {}, for lack of a value; `fleetune eval JOB --fleet --data \
+                 FILE` scores a job",
+                name_jobs(&lacking)
+            ));
         }
         let names = comparison.metrics.iter().map(|it| &it.name);
         let mut others = names.filter(|it| are_variants(it, main) && !self.columns.contains(it));
         if let Some(other) = others.find(|it| score_in(it) == score_in(main)) {
             warnings.push(format!(
-                "`{other}` is left out, since few jobs had that test; --metric shows it"
+                "the score `{other}` is left out, since few jobs were evaluated on that data; \
+                 `--metric {other}` shows it"
             ));
         }
         warnings
@@ -367,11 +371,12 @@ mod tests {
         comparison.jobs[0].metrics.insert("acc@t#2".into(), value);
         let study = Study::of(&comparison, &[], &[]);
         assert_eq!(study.columns, ["acc@t"]);
-        assert!(study.omissions(&comparison)[0].starts_with("`acc@t#2` is left out"));
+        assert!(study.omissions(&comparison)[0].contains("`acc@t#2` is left out"));
         comparison.jobs[1].metrics.clear();
         assert_eq!(
             study.omissions(&comparison)[0],
-            "`acc@t` leaves out job 20, for lack of a value"
+            "`acc@t` leaves out job 20, for lack of a value; `fleetune eval JOB --fleet --data \
+             FILE` scores a job"
         );
     }
 

@@ -41,7 +41,10 @@ pub(super) fn warnings(
         split(runs, |run| Some(format!("{:?}", run.recipe.keys().task.unwrap_or_default())));
     match tasks {
         Some(sets) => {
-            warnings.push(format!("the tasks differ ({sets}), so losses are not comparable"));
+            warnings.push(format!(
+                "the tasks differ ({sets}), so losses are not comparable; `fleetune eval JOB \
+                 --fleet --data FILE` scores jobs on the same rows"
+            ));
         }
         None => warnings.extend(of_keys(runs, keys, settings)),
     }
@@ -110,9 +113,9 @@ fn of_held_out_rows(runs: &[WholeRun]) -> Option<String> {
     {
         return Some(warning);
     }
-    let of_seeds = "the validation rows differ, because `test_split_size` draws its rows by `seed`; \
-                    a spread includes that of the split, unless the recipe has `split_seed` or \
-                    `eval_dataset`";
+    let of_seeds = "the validation rows differ, because `test_split_size` draws its rows by \
+        `seed`; the spread over seeds therefore includes the noise of the split; set \
+        `split_seed` or `eval_dataset` to score all seeds on the same rows";
     Some(of_seeds.to_owned())
 }
 

@@ -107,7 +107,11 @@ pub fn expected_ends(
     now_ms: u64,
 ) -> ExpectedEnds {
     let mut builder = WorkloadBuilder::new(state, liveness, step_of, now_ms);
-    let too_many = || Err(format!("only {FORECASTS_MAX} at a time get a forecast"));
+    let too_many = || {
+        Err(format!(
+            "only {FORECASTS_MAX} sweeps and {FORECASTS_MAX} pipelines at a time get a forecast"
+        ))
+    };
     let mut sweeps = Vec::new();
     let mut running = 0;
     for sweep in state.unfinished_sweeps() {

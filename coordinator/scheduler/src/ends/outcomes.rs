@@ -18,7 +18,7 @@ const COST_MAX: usize = 4_000_000;
 /// Further margin for each thing that is only guessed.
 pub(super) const MARGIN_GUESS: f64 = 0.2;
 
-pub(super) const TOO_LARGE: &str = "too much work is ahead of it to simulate";
+pub(super) const TOO_LARGE: &str = "too much work is ahead in the queue to simulate";
 
 /// Expected end of a sweep or a pipeline.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

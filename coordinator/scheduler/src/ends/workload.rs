@@ -35,7 +35,7 @@ const MARGIN_RUNNING: f64 = 0.1;
 const NO_GPU: &str = "no GPU is available";
 const ON_IDLE_GPUS: &str = "a job with `use_idle_gpus` has an unknown number of GPUs";
 const UNMEASURED: &str = "no comparable job has been measured yet";
-const UNCOUNTED: &str = "its steps are unknown until a trainer has read its data";
+const UNCOUNTED: &str = "the number of steps is unknown until a job has read the data";
 const NO_TRAINING: &str = "only the duration of training is forecast";
 
 pub(super) struct WorkloadBuilder<'a> {
@@ -179,9 +179,10 @@ impl<'a> WorkloadBuilder<'a> {
             forecast
         };
         let stuck = if self.guesses_speeds {
-            "no GPU that fits it is free or has a known end of its work, or its user may have none"
+            "a job has no expected start, because the GPUs that fit are away or busy for an \
+             unknown time, or the user is at the GPU limit; `fleetune job explain JOB` says which"
         } else {
-            "it does not fit, at least in part"
+            "some of the jobs would get no GPU"
         };
         Outcomes::of(works, start, state.last_job(), now_ms, stuck)
     }

@@ -15,7 +15,8 @@ impl ExplainContext<'_> {
         }
         if let Some(gpu) = some(Verdict::Full).filter(|gpu| gpu.reason.is_none()) {
             return Some(format!(
-                "`{}` has {} available: with --max-jobs-per-gpu {} it would start there now",
+                "`{}` has {} available but runs its maximum of jobs; the job starts there if \
+                 that agent's owner restarts the agent with --max-jobs-per-gpu {}",
                 gpu.agent,
                 gpu.vram_bytes_available,
                 gpu.jobs + 1
@@ -27,7 +28,7 @@ impl ExplainContext<'_> {
         };
         if let Some(gpu) = gpus.iter().find(foreign) {
             return Some(format!(
-                "others use {} on `{}`: without them it would start there now",
+                "programs outside the fleet use {} on `{}`; the job starts there once they end",
                 gpu.vram_bytes_foreign, gpu.agent
             ));
         }
@@ -37,14 +38,14 @@ impl ExplainContext<'_> {
                 Availability::Backoff { .. } => "once the fault is repaired, ",
                 _ => return None,
             };
-            Some(format!("{when}`fleetune agent resume {}` lets it start there", gpu.agent))
+            Some(format!("{when}`fleetune agent resume {}` lets the job start there", gpu.agent))
         });
         if resumed.is_some() {
             return resumed;
         }
         if let Some(gpu) = some(Verdict::Draining) {
             return Some(format!(
-                "`fleetune agent drain {} --undo` lets it start there",
+                "`fleetune agent drain {} --undo` lets the job start there",
                 gpu.agent
             ));
         }

@@ -67,8 +67,10 @@ impl ExplainContext<'_> {
         self.at_gpu_limit(job)?;
         let raise = "an admin raises the limit with `fleetune limits set`";
         Some(match self.state.limits_of_job(&job.spec).gpus_max {
-            Some(0) => format!("it waits until {raise}"),
-            _ => format!("it waits until other jobs of its user end or are stopped, or {raise}"),
+            Some(0) => format!("the job waits until {raise}"),
+            _ => {
+                format!("the job waits until other jobs of its user end or are stopped, or {raise}")
+            }
         })
     }
 }

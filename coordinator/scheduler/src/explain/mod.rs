@@ -185,7 +185,7 @@ impl<'a> ExplainContext<'a> {
             let victims: BTreeSet<JobId> = victims.map(|it| self.state.whole_job(it.job)).collect();
             let victims: Vec<_> = victims.iter().map(|other| format!("job {other}")).collect();
             return format!(
-                "{} was asked to write a checkpoint and free memory for it",
+                "{} was asked to write a checkpoint and free memory for this job",
                 victims.join(", ")
             );
         }
@@ -194,7 +194,8 @@ impl<'a> ExplainContext<'a> {
             let wait = format_duration(job.retry_ms - self.now_ms());
             let error = message.lines().next().unwrap_or_default();
             return format!(
-                "attempt {attempt} failed on `{agent}`, tried again in {wait}: {error}"
+                "attempt {attempt} failed on `{agent}`, and the job is tried again in {wait}: \
+                 {error}"
             );
         }
         if let Some(reason) = self.move_reason(job, gpus).or_else(|| self.worker_reason(job)) {

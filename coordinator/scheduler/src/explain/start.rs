@@ -26,8 +26,10 @@ impl ExplainContext<'_> {
                 let placed = self.state.job(job).is_some_and(|job| job.lease().is_some());
                 let why = if placed { "runs" } else { "goes first" };
                 let cause = match self.state.job(job).and_then(|job| job.spec.server()) {
-                    Some(_) => "it is a server, which leaves after a pause of its requests",
-                    None => "its recipe has no max_steps, or nothing was measured there",
+                    Some(_) => {
+                        "that job serves a model, and ends once no requests come for a while"
+                    }
+                    None => "its recipe has no max_steps, or no speed was measured on that GPU yet",
                 };
                 let job = self.state.whole_job(job);
                 let note = format!(

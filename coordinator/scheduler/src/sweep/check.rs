@@ -191,7 +191,7 @@ pub fn scaling_hint(file: &RecipeKeys) -> Option<&'static str> {
     let is_fixed = !file.varies("lora_alpha") && file.use_rslora != Some(true);
     (has_several(file, "r") && is_fixed).then_some(
         "`lora_alpha` is fixed, so `r` also changes the scaling `lora_alpha / r`; \
-         `sweep_tied_keys: {lora_alpha: {follows: r, factor: 2}}` keeps it at 2",
+         `sweep_tied_keys: {lora_alpha: {follows: r, factor: 2}}` keeps the scaling at 2",
     )
 }
 
@@ -226,22 +226,28 @@ pub fn warnings(file: &RecipeKeys) -> Vec<String> {
     let ranking = file.ranking();
     if ranking != Ranking::by(&ranking.metric) {
         warnings.push(format!(
-            "`goal` or `greater_is_better` reverses the usual direction of `{}`",
+            "`goal` or `greater_is_better` reverses the usual direction of `{}`, so the worst \
+             trial may rank first; remove that key unless you mean this",
             ranking.metric
         ));
     }
     if let Some(key) = loss_key(file) {
-        warnings
-            .push(format!("`{key}` changes what `eval_loss` measures, so the ranking may mislead"));
+        warnings.push(format!(
+            "the swept `{key}` changes what `eval_loss` measures, so the ranking may mislead; \
+             set `sweep.metric` to a metric that all trials share"
+        ));
     }
     if let Some(key) = reward_key(file) {
         warnings.push(format!(
-            "`{key}` changes what `eval_reward` measures, so the ranking may mislead"
+            "the swept `{key}` changes what `eval_reward` measures, so the ranking may mislead; \
+             set `sweep.metric` to a metric that all trials share"
         ));
     }
     if let Some(key) = first_swept(file, Fact::Sampling) {
         warnings.push(format!(
-            "`{key}` also changes the answers to validation prompts, so a trial can win without learning more"
+            "`{key}` also changes the answers to validation prompts, so a trial can win without \
+             learning more; compare the trials on equal terms with `fleetune eval --sweep NAME \
+             --data FILE`"
         ));
     }
     if let Ok(search) = Search::of_keys(file) {
@@ -266,8 +272,10 @@ pub fn warnings(file: &RecipeKeys) -> Vec<String> {
         ));
     }
     if let Some(key) = first_swept(file, Fact::TaskScores) {
-        warnings
-            .push(format!("`{key}` changes what the tasks measure, so the ranking may mislead"));
+        warnings.push(format!(
+            "the swept `{key}` changes what the tasks measure, so the ranking may mislead; \
+             compare the trials on equal terms with `fleetune eval --sweep NAME --data FILE`"
+        ));
     }
     warnings.extend(idle_keys(file).into_iter().map(idle_warning));
     if file.swept("notify").is_some() {

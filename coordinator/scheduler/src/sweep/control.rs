@@ -27,7 +27,8 @@ fn refused(sweep: &Sweep, why: String) -> Refusal {
 pub fn set_priority(state: &State, sweep: &Sweep, priority: i32) -> Result<Operation, Refusal> {
     let name = sweep.spec.name.clone();
     if recipe_of_sweep(&sweep.spec).swept("priority").is_some() {
-        let why = "has `priority` among its parameters; `fleetune job priority` changes trials";
+        let why = "has `priority` among its parameters; `fleetune job priority` changes the \
+            priority of single trials";
         return Err(refused(sweep, why.into()));
     }
     state.require_priority(&sweep.spec.user, priority, &format!("sweep `{name}`"))?;
@@ -40,7 +41,8 @@ pub fn set_priority(state: &State, sweep: &Sweep, priority: i32) -> Result<Opera
 /// If it is 0.
 pub fn set_concurrency(sweep: &Sweep, trials: u64) -> Result<Operation, Refusal> {
     if trials == 0 {
-        let why = "must run 1 or more trials at once; `fleetune sweep pause` begins none";
+        let why = "must run 1 or more trials at once; to start no further trials, use `fleetune \
+            sweep pause`";
         return Err(refused(sweep, why.into()));
     }
     let sweep = sweep.spec.name.clone();
@@ -138,11 +140,11 @@ fn count_retries(
         return Err(cannot(why));
     }
     if let Some(why) = budget.and_then(|budget| spent(state, sweep, budget, now_ms)) {
-        return Err(cannot(format!("{why}; `fleetune job retry` repeats single ones")));
+        return Err(cannot(format!("{why}; `fleetune job retry` repeats single trials")));
     }
     let wanted = TrialGap::count_open(view, gaps);
     if wanted == 0 {
-        return Err(refused(sweep, "lacks no result of a failed or cancelled trial".into()));
+        return Err(refused(sweep, "has no failed or cancelled trial to repeat".into()));
     }
     Ok(wanted)
 }

@@ -71,8 +71,10 @@ fn stopped_trials(state: &State, sweep: &Sweep) -> Vec<StoppedTrial> {
 fn stop_warning(state: &State, sweep: &str, stopped: &[StoppedTrial]) -> Option<String> {
     let mut jobs = Vec::from_iter(stopped.iter().map(|trial| trial.job));
     jobs.first()?;
-    let warning =
-        format!("{} stopped early, and the ranking uses the kept weights", name_jobs(&jobs));
+    let warning = format!(
+        "{} stopped early, and the ranking uses the partly trained weights",
+        name_jobs(&jobs)
+    );
     jobs.retain(|job| has_checkpoint(state, *job));
     let trials = match jobs.len() {
         0 => return Some(warning),

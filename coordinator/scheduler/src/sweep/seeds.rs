@@ -12,8 +12,8 @@ pub(super) fn split_warning(file: &RecipeKeys) -> Option<String> {
     let splits = file.test_split_size.is_some() || file.swept("test_split_size").is_some();
     let has_own_seed = file.split_seed.is_some() || file.swept("split_seed").is_some();
     (splits && !has_own_seed && file.varies(SEED)).then(|| {
-        "`seed` changes the validation rows, so the spread over seeds includes that of the split; \
-         `split_seed: 42` or one `eval_dataset` measures all seeds on the same rows"
+        "`seed` changes the validation rows, so the spread over seeds includes the noise of the \
+         split; `split_seed: 42` or one `eval_dataset` measures all seeds on the same rows"
             .to_owned()
     })
 }

@@ -273,7 +273,7 @@ fn backoff_and_retry_show_duration_and_reason() {
     fleet.settle();
     let why = "uploading adapter: No space left on device";
     fleet.fault(jobs[0], why);
-    let expected = format!("attempt 1 failed on `one`, tried again in 2 s: {why}");
+    let expected = format!("attempt 1 failed on `one`, and the job is tried again in 2 s: {why}");
     assert_eq!(fleet.explain(jobs[0]).summary, expected);
     fleet.fault(jobs[1], why);
     fleet.wait(10 * SECOND);
@@ -282,7 +282,7 @@ fn backoff_and_retry_show_duration_and_reason() {
     let explained = fleet.explain(jobs[0]);
     assert_eq!(explained.summary, format!("`one` is large enough but is unavailable ({backoff})"));
     assert_eq!(explained.expected_start_ms, Some(fleet.now_ms + 20 * SECOND));
-    let hint = "once the fault is repaired, `fleetune agent resume one` lets it start there";
+    let hint = "once the fault is repaired, `fleetune agent resume one` lets the job start there";
     assert_eq!(explained.hint.as_deref(), Some(hint));
     let listed = &view::agents(&fleet.state, &fleet.liveness)[0];
     assert_eq!(listed.offer.availability.reason(fleet.now_ms), Some(backoff));

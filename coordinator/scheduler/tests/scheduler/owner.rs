@@ -113,7 +113,7 @@ fn paused_agent_releases_jobs_and_gets_none_until_resumed() {
     assert!(is_queued(fleet.job(job)));
     let explained = fleet.explain(job);
     assert_eq!(explained.summary, "`one` is large enough but is unavailable (paused by a user)");
-    assert_eq!(explained.hint.unwrap(), "`fleetune agent resume one` lets it start there");
+    assert_eq!(explained.hint.unwrap(), "`fleetune agent resume one` lets the job start there");
 
     // Offers of the agent do not end the pause.
     offers(&mut fleet, "one", Availability::Available);

@@ -36,7 +36,7 @@ fn gpu_runs_one_job_by_default() {
     let why = fleet.explain(second);
     assert_eq!(why.summary, "all GPUs are busy");
     assert_eq!(why.gpus[0].verdict, Verdict::Full);
-    assert!(why.hint.unwrap().contains("with --max-jobs-per-gpu 2 it would start there now"));
+    assert!(why.hint.unwrap().contains("owner restarts the agent with --max-jobs-per-gpu 2"));
 
     let shared = Offer { max_jobs_per_gpu: Some(2), ..gpu(24.0) };
     fleet.apply(Command::Offer { agent: name("one"), offer: shared });
@@ -192,7 +192,8 @@ fn preempted_job_resumes_from_its_checkpoint() {
     assert_eq!(effects.iter().filter(|e| **e == asked).count(), 1, "asked once: {effects:?}");
     assert_eq!(fleet.place(humble), Some("one"), "until it has written its checkpoint");
     let why = fleet.explain(pressing);
-    let humbly = format!("job {humble} was asked to write a checkpoint and free memory for it");
+    let humbly =
+        format!("job {humble} was asked to write a checkpoint and free memory for this job");
     assert_eq!(why.summary, humbly);
     assert_eq!(why.expected_start_ms, Some(fleet.state.clock_ms()));
     assert!(fleet.explain(humble).summary.contains(&format!("free memory for job {pressing}")));

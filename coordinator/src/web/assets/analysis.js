@@ -111,7 +111,7 @@ function drawDifferences(section, differences, nameOf) {
   // A scorer orders the rows by their difference, and verdicts can be filtered.
   const isScored = !of_verdicts;
   const title = (id, verdict) => html`<a href="/jobs/${id}">${nameOf(id)}</a> ${verdict}`;
-  fill(section, html`<div class="title"><h2>Differences from job ${best}</h2><span class="muted small">${column}; tests these weights, and other seeds give others</span></div>
+  fill(section, html`<div class="title"><h2>Differences from job ${best}</h2><span class="muted small">${column}; one run of each job, so another seed may change the outcome</span></div>
     ${scoreTable(metric, of_verdicts, [{ title: title(best), score: first }, ...differences.map((it) => ({ title: title(it.jobs[1], noiseVerdict(it)), score: it.second }))])}
     <div class="filters more"><h3>Rows on which ${best} disagrees with</h3><select id="against" aria-label="Other job">${options(differences.map(({ jobs }) => [jobs[1], nameOf(jobs[1])]), pair().jobs[1])}</select>
       ${!isScored && html`<select id="verdict" aria-label="Rows to list">${options([["any", "All"], ["right", `${best} is right`], ["wrong", `${best} is wrong`]], query.get("verdict"))}</select>`}<span class="muted" id="row-count" role="status"></span></div><div id="rows"></div>`);

@@ -103,7 +103,10 @@ impl Unread {
     pub(crate) fn note(&self) -> Option<String> {
         let (_, place) = self.0.first_key_value()?;
         let names: Vec<&str> = self.0.keys().map(String::as_str).collect();
-        Some(format!("not in any prompt: {} (first seen in {place})", names.join(", ")))
+        Some(format!(
+            "not in any prompt: {} (first seen in {place}), so the model never sees that text",
+            names.join(", ")
+        ))
     }
 }
 

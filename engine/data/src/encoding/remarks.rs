@@ -74,8 +74,8 @@ impl Remarks {
                     format!("the chat template leaves out `{token}`, which begins the tokenizer's texts"),
                     "llama.cpp adds it to every prompt, so use a template that writes it if the result is to run there",
                 ),
-                Remark::AnswerCut => ("a preference is learned without the end of an answer".into(), LONGER),
-                Remark::PromptCut => ("a preference is learned without the beginning of its prompt".into(), LONGER),
+                Remark::AnswerCut => ("`max_length` cuts off the end of an answer".into(), LONGER),
+                Remark::PromptCut => ("`max_length` cuts off the beginning of the prompt".into(), LONGER),
                 Remark::Shortened(tokens) => (
                     format!("the prompt is shortened to {tokens} tokens"),
                     "its longest texts lose their middle",
@@ -89,24 +89,27 @@ impl Remarks {
                     "`shorten_prompts_to` shortens only the text, and no truncation cuts or drops an image",
                 ),
                 Remark::AnswerLeftOut(column) => (
-                    format!("the prompt leaves out the row's answer, which any rewards get in the column `{column}`"),
-                    "the model writes its own",
+                    format!("the row's answer is kept out of the prompt, and rewards can read it \
+                        in the column `{column}`"),
+                    "the model generates its own answer",
                 ),
                 Remark::WithoutEnd => (
                     "the conversation ends without a special token, so the model does not learn to stop there".into(),
                     "end the last turn with {{ eos_token }} in the chat template",
                 ),
                 Remark::Unended => (
-                    "`finish_reason` is length, so the answer is learned without an end".into(),
+                    "`finish_reason` is length, so the cut-off answer is learned without an end \
+                     token".into(),
                     "generate with a higher `max_completion_length` for whole answers",
                 ),
                 Remark::Seam => (
-                    "the prompt ends in other tokens before its answer than when it is asked".into(),
-                    "end it without white space, and begin the answer with that",
+                    "the end of the prompt is tokenised differently in training than at inference".into(),
+                    "move the white space from the end of the prompt to the start of the answer",
                 ),
                 Remark::WithoutTemplate => (
                     "the prompt is plain text, to which the model's chat template is not applied".into(),
-                    "to ask it as a user, set `prompt_style: chat`, give messages, or name its column in `dataset_columns: {instruction: NAME}`",
+                    "to apply the template, set `prompt_style: chat`, give messages, or name its \
+                     column in `dataset_columns: {instruction: NAME}`",
                 ),
             };
             let rows = if rows == 1 { "1 row".to_owned() } else { format!("{rows} rows") };

@@ -32,9 +32,10 @@ impl UnmaskedRows {
         };
         let rows = if self.rows == 1 { "1 row".to_owned() } else { format!("{} rows", self.rows) };
         let warning = Notice::warning(format!(
-            "{subject} no effect on {rows} of those read, which have no masked token (first: {first}); \
-             `assistant_only_loss` masks rows of `messages`, and `completion_only_loss` those of `prompt` \
-             and `completion`; see `fleetune docs faq#how-do-i-train-only-on-the-responses`"
+            "{subject} no effect on {rows} of those read, so their whole text is learned (first: \
+             {first}); `assistant_only_loss` masks rows of `messages`, and \
+             `completion_only_loss` those of `prompt` and `completion`; see `fleetune docs \
+             faq#how-do-i-train-only-on-the-responses`"
         ));
         Some(warning.to_string())
     }

@@ -78,8 +78,9 @@ impl Parser {
         fitted.prompt_template.is_none().then(|| {
             let name = self.missing_column(row).map(|name| format!("`{name}`"));
             Notice::warning(format!(
-                "rows without the column {} are read without the model's `prompt_template` \
-                 and names of labels; rename their columns to ask as in training",
+                "rows without the column {} are not formatted as in the model's training, \
+                 because its `prompt_template` and `id2label` cannot be applied; give the \
+                 columns the names that the training data had",
                 name.as_deref().unwrap_or("of the label or answer")
             ))
         })

@@ -143,8 +143,9 @@ impl Parser {
         };
         if !has_it {
             self.warnings.insert(Notice::note(
-                "generated pairs keep the system prompt that they were sampled with, and some \
-                 have another than the result gets; set `system_prompt` alike in both stages",
+                "generated pairs keep the system prompt that they were sampled with, and in some \
+                 it differs from this training's; set the same `system_prompt` for the \
+                 generation and the training",
             ));
         }
     }

@@ -80,7 +80,7 @@ impl Styles {
              or pairs of texts without `prompt`",
         );
         let variables = (self.chat == 0 && !prompting.chat_template_kwargs.is_empty())
-            .then_some("not in any prompt: `chat_template_kwargs`, since no row is a conversation");
+            .then_some("`chat_template_kwargs` has no effect, since no row is a conversation");
         let restyled = (self.restyled > 0).then_some(
             "text prompts go through the chat template, since the prompt style is chat; \
              `prompt_style: plain` leaves them as they are",
@@ -88,7 +88,8 @@ impl Styles {
         let unstyled = (self.unstyled > 0).then(|| {
             Notice::warning(
                 "pairs of texts without `prompt` get no chat template, although the prompt style \
-                 is chat; give their question the column `prompt`, or set `prompt_style: plain`",
+                 is chat; put their question into the column `prompt`, or set `prompt_style: \
+                 plain`",
             )
         });
         let notes = system.into_iter().chain(variables).chain(restyled).map(str::to_owned);

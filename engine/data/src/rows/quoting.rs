@@ -91,9 +91,9 @@ impl Finding {
                 "{evidence}, so all quotation marks are read as text; `dataset_quoting: true` \
                  refuses such a file"
             )),
-            Self::Joined { .. } => {
-                Notice::warning(format!("{evidence}; {NO_QUOTING}, and else set it to true"))
-            }
+            Self::Joined { .. } => Notice::warning(format!(
+                "{evidence}; {NO_QUOTING}, or else set `dataset_quoting: true`"
+            )),
         }
     }
 }

@@ -88,8 +88,8 @@ impl Overlap {
             _ => format!("{found} by their prompts and {by_image} by an image"),
         };
         Some(format!(
-            "{bound}{} of {rows} {kind} also occur in the training rows, {by}, so {measure} may be \
-             too good; remove them from one side",
+            "{bound}{} of {rows} {kind} also occur in the training rows, {by}, so {measure} may \
+             be too good; remove these rows from one of the two sets",
             found + by_image
         ))
     }

@@ -52,8 +52,8 @@ impl Regrouping {
             Self::TooCoarse => vec![Notice::warning(TOO_COARSE)],
             Self::Done { wanted, held } if wanted == held => Vec::new(),
             Self::Done { wanted, held } => vec![Notice::note(format!(
-                "rows that share a prompt stay on one side: `test_split_size` asks for {wanted} \
-                 rows, and holds out {held}"
+                "rows that share a prompt stay together in training or in validation: \
+                 `test_split_size` asks for {wanted} rows, and holds out {held}"
             ))],
             Self::Tasks { shares, .. } => notices_of_tasks(shares),
         }
@@ -86,7 +86,7 @@ fn notices_of_tasks(shares: TaskShares) -> Vec<Notice> {
         notices.push(Notice::warning(TOO_COARSE));
     } else if task_rows > 0 {
         notices.push(Notice::note(format!(
-            "a very frequent prompt counts as a task, and has rows on both sides: such prompts \
+            "very frequent prompts have rows both in training and in validation: such prompts \
              have {task_rows} of the {} rows that `test_split_size` holds out",
             task_rows + other_rows
         )));

@@ -36,7 +36,7 @@ pub(super) fn notice(recipe: &Recipe, format: &ModelFormat, found: PromptStyle) 
             _ if has_template => "generated pairs keep the prompt that they were sampled with",
             _ => "the model has no chat template; name one as `chat_template`",
         };
-        return Some(Notice::warning(format!("`prompt_style` is not followed, since {why}")));
+        return Some(Notice::warning(format!("`prompt_style` is ignored, since {why}")));
     }
     if found != PromptStyle::Plain || recipe.data.style.is_some() {
         return None;

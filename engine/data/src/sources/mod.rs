@@ -131,9 +131,10 @@ fn select_tables<F: DataFolder>(
     let splits = if let Some(fixed) = fixed {
         // Held-out rows are often a file beside a data set with configurations.
         if request.config.is_some() && matches!(request.wanted, Wanted::Split(_)) {
-            selection
-                .notes
-                .push("it has no configurations, so `dataset_config` has no effect on it".into());
+            selection.notes.push(
+                "this data set has no configurations, so `dataset_config` has no effect on it"
+                    .into(),
+            );
         }
         fixed
     } else {

@@ -197,7 +197,7 @@ fn line_breaks_before_an_answer_are_trained_as_they_are_asked_or_get_a_note() {
     assert_eq!(chat.sequence(0).unwrap()[0].input_ids[..asked.len()], asked);
 
     let notes = |prompt: &str| load(json!({"prompt": prompt, "completion": "Yo"})).notes.join(" ");
-    assert!(notes("Hi\n\n").contains("ends in other tokens"));
+    assert!(notes("Hi\n\n").contains("is tokenised differently"));
     assert_eq!(notes("Hi\n"), "");
 }
 

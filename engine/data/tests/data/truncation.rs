@@ -24,7 +24,7 @@ fn both_answers_of_a_pair_keep_the_same_prompt() {
         (1, 1),
         "the second answer leaves no token for a prompt"
     );
-    assert!(cut.notes[0].contains("without the beginning of its prompt"), "{:?}", cut.notes);
+    assert!(cut.notes[0].contains("cuts off the beginning of the prompt"), "{:?}", cut.notes);
     // The releases cut each row by itself.
     for rules in [RowRules::Previous, RowRules::Legacy] {
         let expected: [&[u32]; 4] =
@@ -42,7 +42,7 @@ fn a_labelled_answer_keeps_its_beginning() {
     assert_eq!(ids(&bench.load(text, &keys).unwrap()), [[12, 50, 51]]);
     assert_eq!(ids(&bench.load_by(RowRules::Previous, text, &keys)), [[12, 50, 51], [61, 62, 63]]);
     let start = bench.load(text, "task: kto\nmax_length: 4\nover_length: truncate").unwrap();
-    let note = "in 2 rows, a preference is learned without the end of an answer";
+    let note = "in 2 rows, `max_length` cuts off the end of an answer";
     assert!(start.notes[0].starts_with(note), "{:?}", start.notes);
 }
 

@@ -99,7 +99,7 @@ impl RowChecks {
         notes.0.extend(rows.report.preview.notes.iter().map(|line| Notice::from_line(line)));
         notes.0.extend(doubt.map(|why| Notice::warning(format!("in the first rows: {why}"))));
         if rows.is_partial {
-            let text = "only the first rows were checked; `fleetune data check` reads all";
+            let text = "only the first rows were checked; `fleetune data check` reads all rows";
             notes.0.push(Notice::note(text));
         }
         let Ok(loaded) = &rows.loaded else { return Ok(rows) };

@@ -206,8 +206,8 @@ impl RewardCheck {
                 ScorerRole::Metric => "measure",
             };
             format!(
-                "{} gave none for every answer that was tried, so it would {verb} nothing; does it \
-                 read the right column?",
+                "{} gave no score for any answer that was tried, so it would {verb} nothing; \
+                 does it read the right column?",
                 scorer.title()
             )
         });

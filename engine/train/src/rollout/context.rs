@@ -91,7 +91,8 @@ impl<'a> Context<'a> {
     pub(super) fn remarks(&self) -> Vec<String> {
         let (Online { algorithm, generation, .. }, file) = (self.online, self.recipe.keys());
         let mut remarks = vec![format!(
-            "a generation has {} answers to {} prompts, of at most {} tokens, and serves {} of the steps",
+            "each generation samples {} answers to {} prompts, of at most {} tokens; optimizer \
+             steps for each generation: {}",
             generation.batch,
             generation.prompts(),
             generation.max_completion_length,
@@ -112,7 +113,7 @@ impl<'a> Context<'a> {
             }
             if grpo.beta == 0.0 {
                 remarks.push(
-                    "`beta` is 0, so no reference model holds the model near its start".into(),
+                    "`beta` is 0, so there is no KL penalty against a reference model".into(),
                 );
             }
         }

@@ -63,7 +63,9 @@ impl Obstacle {
                 "the answers did not end, and `mask_truncated_completions` left them out; raise \
                  `max_completion_length`, or set `stop`"
             }
-            Self::Unscored => "no reward scored an answer; try them with `fleetune data check`",
+            Self::Unscored => {
+                "no reward scored an answer; try the rewards with `fleetune data check`"
+            }
             Self::Equal => {
                 "the compared answers had equal rewards; read the samples to see whether the task \
                  is too hard or solved"
@@ -122,7 +124,10 @@ impl Signal {
         let flat = rewards.iter().zip(&self.has_varied);
         let flat = flat.filter(|(reward, has_varied)| reward.weight != 0.0 && !**has_varied);
         let flat = flat.map(|(Scorer { name, .. }, _)| {
-            format!("reward `{name}` has told no two answers apart, so it has taught nothing")
+            format!(
+                "reward `{name}` gave equal scores to all answers to each prompt, so it has \
+                 taught nothing; check it with `fleetune data check`"
+            )
         });
         (self.idle >= STRETCH).then(stretch).into_iter().chain(flat).collect()
     }

@@ -126,8 +126,11 @@ pub(super) fn plan_under(
         if plan.host_embedding.0 > 0 {
             words.push_str(", with the embedding in host memory");
         }
-        let bound = limit.map_or_else(|| "no limit".into(), |limit| format!("a limit of {limit}"));
-        log(format!("gradient_checkpointing: {words}, by an estimate of {estimate} under {bound}"));
+        let bound = limit.map(|limit| format!(", and may use {limit}")).unwrap_or_default();
+        log(format!(
+            "gradient_checkpointing: {words}, chosen automatically; the run needs about \
+             {estimate} of memory{bound}"
+        ));
     }
     if let Some(limit) = limit.filter(|limit| estimate > *limit)
         && let Some(advice) = streaming_advice_within(spec, &recipe, device, limit)

@@ -151,7 +151,8 @@ fn adapter(
             false => "the result keeps them unchanged",
         };
         observer.notice(Notice::note(format!(
-            "init_adapter has tensors that are neither used nor trained, as for {example}; {fate}"
+            "init_adapter has tensors that are neither used nor trained, such as those of \
+             {example}; {fate}"
         )));
     }
     let score = match &recipe.objective {

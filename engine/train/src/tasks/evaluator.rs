@@ -322,6 +322,8 @@ impl<'a> Evaluator<'a> {
             let first_lines_help = 2 * recorder.cut_off_without_first_line < count;
             if of.adapter.is_none() && stops.texts.is_empty() && first_lines_help {
                 text += "; `--stop '\\n'` scores their first line";
+            } else {
+                text = format!("{text}; {LIMIT_KEY} raises the limit");
             }
             observer.notice(Notice::note(text));
         }

@@ -58,8 +58,8 @@ pub fn limit_notice(tasks: &TaskSet) -> Result<Option<Notice>> {
         None if limit == 1 => Notice::note(format!("only the first row is measured; {remedy}")),
         None => Notice::note(format!("only the first {limit} rows are measured; {remedy}")),
         Some((answer, Count { first, all })) => Notice::warning(format!(
-            "the first {limit} rows are no sample of the file, which may be sorted: {first} of them \
-             expect `{answer}`, against {all} of the first {}; {remedy}",
+            "the first {limit} rows are not typical of the file, which may be sorted: {first} of \
+             them expect `{answer}`, against {all} of the first {}; {remedy}",
             rows.all
         )),
     }))

@@ -89,8 +89,8 @@ fn a_row_without_the_column_of_the_label_gets_a_warning_beside_labelled_ones() {
     let saved = json!({"prompt_template": "{{ text }}", "completion_template": "{{ label }}"});
     let rows = [json!({"text": "x", "label": "ok"}), json!({"text": "y"})];
     let notes = read(&saved, &rows).1;
-    assert!(notes.contains("to that of the labels: 1 of 2"), "{notes}");
-    assert!(!read(&saved, &rows[1..]).1.contains("of the labels"));
+    assert!(notes.contains("distorts the loss: 1 of 2"), "{notes}");
+    assert!(!read(&saved, &rows[1..]).1.contains("distorts the loss"));
 }
 
 #[test]

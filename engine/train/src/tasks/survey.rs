@@ -132,7 +132,8 @@ impl Survey {
             format!("{}{more}", Vec::from_iter(shown).join(", "))
         };
         Notice::warning(format!(
-            "rows that expect a label that training never had: {} of {} ({}); its classes are {}",
+            "rows that expect a label that training never had: {} of {} ({}); the trained \
+             classes are {}",
             self.untaught_rows,
             self.rows,
             list(&self.untaught),
@@ -162,7 +163,7 @@ impl Survey {
     pub(super) fn unread_note(&self) -> Option<String> {
         let names = Vec::from_iter(self.unread_columns.iter().map(String::as_str)).join("`, `");
         (!names.is_empty())
-            .then(|| format!("columns of the tasks that are not in any prompt: `{names}`"))
+            .then(|| format!("columns of the evaluated rows that are not in any prompt: `{names}`"))
     }
 
     /// Returns notes about columns and answers that an evaluation without rewards does not use.
@@ -180,8 +181,8 @@ impl Survey {
             && let Some((count, first)) = &self.bare_texts
         {
             let text = format!(
-                "rows that lack the column of the label add the loss of their whole `text` to that \
-                 of the labels: {count} of {} (first: {first}); remove them, or give them an empty label",
+                "rows without the label column are scored as plain `text`, which distorts the \
+                 loss: {count} of {} (first: {first}); remove them, or give them an empty label",
                 self.rows
             );
             notes.push(Notice::warning(text).to_string());
@@ -191,8 +192,8 @@ impl Survey {
         }
         if self.has_graded_questions && self.training_answers > 0 {
             notes.push(format!(
-                "training rows that give only their loss: {}; `exact_match` is that of the rows \
-                 with `answer` or `pattern`",
+                "rows in a training format that count only for the loss: {}; `exact_match` \
+                 covers only the rows with a column `answer` or `pattern`",
                 self.training_answers
             ));
         }

@@ -127,9 +127,9 @@ impl Workload {
         Some(if self.judges_too_long {
             Notice::warning(text("are cut off, and count as wrong"))
         } else if self.scores_too_long {
-            Notice::note(text("are scored on a shorter completion"))
+            Notice::note(text("are cut off, which lowers their scores"))
         } else {
-            Notice::warning(text("give their loss, but no `exact_match`"))
+            Notice::warning(text("count for the loss, but get no `exact_match`"))
         })
     }
 }

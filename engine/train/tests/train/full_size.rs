@@ -88,7 +88,7 @@ fn a_run_without_a_limit_plans_for_the_free_memory() {
         assert!(least < fitting && fitting <= memory && memory < useful);
         let (summary, watch) = run.scenario.run();
         assert_eq!(summary.unwrap().estimate.unwrap().total(), fitting);
-        assert!(watch.logged(&format!("under a limit of {memory}")));
+        assert!(watch.logged(&format!("and may use {memory}")));
     });
 }
 

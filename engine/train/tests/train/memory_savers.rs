@@ -110,9 +110,14 @@ fn auto_checkpointing_fits_the_budget_and_is_logged() {
     let kept = scenario();
     let (result, watch) = kept.run();
     result.unwrap();
-    assert!(watch.logged("gradient_checkpointing: none, by an estimate of"));
+    assert!(
+        watch.logged("gradient_checkpointing: none, chosen automatically; the run needs about")
+    );
     // A GPU limits the run by its free memory.
-    assert_eq!(watch.logged("under no limit"), crate::device() == fleetune_shared::Device::Cpu);
+    assert_eq!(
+        watch.logged("of memory, and may use"),
+        crate::device() != fleetune_shared::Device::Cpu
+    );
 
     let (spec, recipe) = (spec_of(&kept.order.model).unwrap(), &kept.order.recipe);
     let total = |plan| {

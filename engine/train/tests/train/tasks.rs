@@ -397,7 +397,10 @@ fn a_classifier_is_measured_on_rows_like_those_of_its_training() {
     let (found, notes) = reports(&run, &format!("{row}\n{question}"));
     assert_eq!(metric(&found[1], "exact_match"), Some(0.0));
     assert_eq!(answer(&found[1], 0)["question"], "Calm?\nAt sea.");
-    assert!(notes.contains("only their loss: 1") && notes.contains("any prompt: `id`"), "{notes}");
+    assert!(
+        notes.contains("only for the loss: 1") && notes.contains("any prompt: `id`"),
+        "{notes}"
+    );
 
     // More questions than a batch holds get the answers that they get alone.
     let ask = |at: usize| format!("{}\n", json!({"question": format!("{at}?").repeat(1 + at % 5)}));

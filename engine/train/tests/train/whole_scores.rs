@@ -111,7 +111,7 @@ fn only_free_text_of_which_no_answer_fits_gives_only_its_loss() {
     let long = "No.\n".repeat(12);
     let essays = Evaluated::of(None, &[taught(&long)], json!({}));
     assert!(essays.score("loss").is_some() && essays.read("answers.jsonl").is_empty());
-    essays.says("but no `exact_match`: 1 of 1");
+    essays.says("but get no `exact_match`: 1 of 1");
     assert_eq!(essays.rules(), NO_CORRECTIONS);
 
     let question = Evaluated::of(None, &[json!({"question": "Calm?", "answer": long})], json!({}));
@@ -130,7 +130,7 @@ fn only_free_text_of_which_no_answer_fits_gives_only_its_loss() {
 fn rows_with_scorers_of_which_no_answer_fits_get_no_exact_match() {
     let rows = lines(&[taught(&"No, ".repeat(12))]);
     let notes = preflight(("tasks.jsonl", &rows), json!({"scorers": ["json"]})).unwrap();
-    assert!(notes.contains("are scored on a shorter completion: 1 of 1"), "{notes}");
+    assert!(notes.contains("are cut off, which lowers their scores: 1 of 1"), "{notes}");
 }
 
 /// Returns the notes of the preflight of a run with these tasks, or its refusal.

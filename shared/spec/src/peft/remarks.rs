@@ -66,8 +66,9 @@ impl AdapterConfig {
         }
         if adapts_experts && self.target_parameters.is_none() {
             remarks.push(Notice::note(
-                "every expert gets a pair of its own, as in PEFT; `target_modules: [q_proj, k_proj, v_proj, \
-                 o_proj]` needs less memory, and allows `lora_dropout`, DoRA, PiSSA and OLoRA",
+                "every expert gets its own LoRA matrices, as in PEFT; `target_modules: [q_proj, \
+                 k_proj, v_proj, o_proj]` needs less memory, and allows `lora_dropout`, DoRA, \
+                 PiSSA and OLoRA",
             ));
         }
         if layout.modules.iter().any(|it| ends_with(&it.name, "per_layer_model_projection")) {

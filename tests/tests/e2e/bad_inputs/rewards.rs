@@ -66,7 +66,7 @@ fn data_check_scores_made_up_answers() {
     let said = says(&folder, CHECK, true);
     assert!(said.contains("2 prompts") && said.contains("4 (column `answer`)"), "{said}");
     assert_eq!(said.matches("warning: ").count(), 1, "{said}");
-    assert!(said.contains("warning: reward `idle` gave none"), "{said}");
+    assert!(said.contains("warning: reward `idle` gave no score"), "{said}");
 }
 
 #[test]

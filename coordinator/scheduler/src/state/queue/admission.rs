@@ -154,7 +154,8 @@ pub(crate) fn hint(state: &State, spec: &JobSpec, gpus: &[GpuVerdict]) -> Option
             format!("set {keys}: it would need {needed} and fit {gpu} on `{}`", near.agent)
         }
         None => format!(
-            "no change was found that makes it fit {gpu}: choose a smaller model or adapter, or add a larger GPU"
+            "no change was found that makes the job fit {gpu}: choose a smaller model or \
+             adapter, or add a larger GPU"
         ),
     };
     let images = smaller_images(recipe).map(|text| format!("; {text}")).unwrap_or_default();

@@ -88,19 +88,19 @@ impl Finding {
                 "write them in its place".into(),
             ),
             Self::RowFlag(flag) => (
-                format!("`{flag}` on a row is not followed, so the row is learned"),
+                format!("`{flag}` on a row is ignored, so the row is learned"),
                 "remove such rows from the file".into(),
             ),
             Self::PartFlag(flag) => (
-                format!("`{flag}` on a part of a message is not followed, so the part is learned"),
+                format!("`{flag}` on a part of a message is ignored, so the part is learned"),
                 "set it on the whole message, or move the part into the prompt".into(),
             ),
             Self::TurnFlag(key) => (
-                "a turn's `train: false` or like key is not followed, so it is learned".into(),
+                "a turn's `train: false` or similar key is ignored, so the turn is learned".into(),
                 format!("set `{key}: true`"),
             ),
             Self::TurnFlagInPreference => (
-                "a turn's `train: false` or like key is not followed inside a completion".into(),
+                "a turn's `train: false` or similar key is ignored inside a completion".into(),
                 "end the completion before that turn, or move the turn into the prompt".into(),
             ),
         }
@@ -178,7 +178,8 @@ impl RowChecks {
         warnings.extend(self.leaks.example().map(|place| {
             Notice::warning(format!(
                 "in most rows, the prompt contains the answer (such as {place}); unless the task \
-                 is to copy it, remove it there, or choose other columns in `prompt_template`"
+                 is to copy it, remove the answer from the prompt, or choose other columns in \
+                 `prompt_template`"
             ))
         }));
         warnings
