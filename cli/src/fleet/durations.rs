@@ -73,7 +73,7 @@ impl MeasuredFleet {
     /// Returns a note if [`Self::idle`] lacks the corrections that placement applies.
     pub(crate) fn missing_corrections(&self) -> Option<String> {
         let why = sanitize_line(self.corrections.as_ref().err()?);
-        Some(format!("the fleet's corrections of estimates do not count here: {why}"))
+        Some(format!("the memory estimate is not corrected by what the fleet has measured: {why}"))
     }
 
     /// Keeps the agents with a device, and returns it. The default is the one that the fleet gives a job with

@@ -184,16 +184,16 @@ fn missing(job: &JobDetails, choice: Option<Weights>) -> Failure {
             format!("job {id} has ended, and kept no {choice} weights beside its result"),
             match choice {
                 Weights::Best if result.step > 0 => {
-                    "name the job without `best`; with `load_best_model_at_end: true`, the result \
-                     is the best model"
+                    "leave out `@best` or `--weights best`; with `load_best_model_at_end: true`, \
+                     the result is the best model"
                 }
-                _ => "name the job alone, which gives its result",
+                _ => "name the job without `@…` or --weights to get its result",
             },
         ),
         (_, Some(checkpoint), _) if job.weights(None).is_some() => lacks(
             format!("job {id}: its checkpoint of step {} has no best weights", checkpoint.step),
-            "a checkpoint has them after an evaluation on validation rows, and those of a whole \
-             model only with `load_best_model_at_end: true`; `latest` gives the last weights",
+            "best weights need an evaluation on validation rows, and for a whole model also \
+             `load_best_model_at_end: true`; `@latest` gives the last weights",
         ),
         (_, Some(_), _) => lacks(
             format!("job {id}: an older agent wrote its checkpoint, which lacks files of a result"),

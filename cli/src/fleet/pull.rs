@@ -6,7 +6,7 @@ use fleetune_proto::internal::ReadsJobs;
 use fleetune_proto::{Client, ErrorCode};
 use fleetune_shared::internal::{JobDetails, SweepDetails};
 use fleetune_shared::view::JobFilter;
-use fleetune_shared::{Artifact, ArtifactFile, SweepView};
+use fleetune_shared::{Artifact, ArtifactFile};
 
 use crate::Failure;
 use crate::output::{Output, Progress, SweepTable};
@@ -36,9 +36,12 @@ pub(crate) async fn best_job(client: &Client, sweep: &SweepDetails) -> Result<Jo
     let name = &sweep.name;
     // Trials that were shared are not all trials.
     if sweep.is_private() {
-        let message =
-            format!("sweep `{name}` belongs to `{}`; {}", sweep.user, SweepView::PRIVATE_NOTE);
-        return Err(Failure::new("denied", message));
+        let message = format!(
+            "sweep `{name}` belongs to `{}`; only its owner and admins can use its best trial",
+            sweep.user
+        );
+        let hint = "name a trial that is shared with you by its job number";
+        return Err(Failure::new("denied", message).hint(hint));
     }
     let Some(best) = sweep.best().and_then(|best| best.job) else {
         return Err(Box::pin(no_complete_trial(client, sweep, sweep.ranked_noun())).await);

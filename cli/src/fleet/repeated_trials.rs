@@ -42,14 +42,15 @@ pub(crate) async fn note_repeated_trials(
             match repeat.warning(sweep) {
                 Some(warning) => output.warn(&sanitize_line(&warning)),
                 None => output.note(&sanitize_line(&format!(
-                    "job {id} fills trial {trial} of `{sweep}`, and runs to its end"
+                    "job {id} fills trial {trial} of `{sweep}`: the sweep ranks this job in that \
+                     trial's place, and does not prune it"
                 ))),
             }
         }
         if !ids.is_empty() {
             output.warn(&sanitize_line(&format!(
-                "`{sweep}` does not rank job {}: only its owner fills its trials, and only if all \
-                 coordinators are newer than version 0.4.0",
+                "`{sweep}` does not rank job {}: a retry replaces a trial only if the sweep's \
+                 owner submits it, and all coordinators are newer than version 0.4.0",
                 job_ranges(&ids)
             )));
         }

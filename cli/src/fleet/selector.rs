@@ -202,7 +202,9 @@ impl Selector {
                 "not_found",
                 format!("job {id} is of kind {}, and has no rows", job.kind),
             )
-            .hint(format!("`fleetune generate job:{id} --data ROWS` lets a result answer some")));
+            .hint(format!(
+                "`fleetune generate job:{id} --data ROWS` generates rows with a trained model"
+            )));
         }
         JobWeights::of(client, id, None).await
     }
@@ -237,12 +239,15 @@ impl Selector {
         if weights.job.kind().makes_rows() {
             let message = format!("job {id} generates rows, and has no model or adapter");
             return Err(Failure::new("not_found", message).hint(format!(
-                "`dataset_name: job:{id}` trains on them, and `fleetune generate --job {id} --out FILE` fetches them"
+                "`dataset_name: job:{id}` trains on these rows, and `fleetune generate --job \
+                 {id} --out FILE` fetches them"
             )));
         }
         if weights.artifact.kind == ArtifactKind::Report {
             let message = format!("job {id} is an evaluation, and has no model or adapter");
-            return Err(Failure::new("not_found", message).hint("name the job that it evaluated"));
+            return Err(
+                Failure::new("not_found", message).hint("name the training job that was evaluated")
+            );
         }
         Ok(weights)
     }
@@ -253,8 +258,12 @@ impl Selected {
     pub(crate) fn refuse_sweep(&self) -> Result<(), Failure> {
         let Self::Sweep(sweep) = self else { return Ok(()) };
         let name = &sweep.name;
-        Err(Failure::new("not_found", format!("`{name}` is a sweep, expected a job"))
-            .hint(format!("`fleetune sweep VERB {name}` or `--sweep {name}` takes its trials; name a single one by its number")))
+        Err(Failure::new("not_found", format!("`{name}` is a sweep, expected a job")).hint(
+            format!(
+                "`fleetune sweep VERB {name}` or `--sweep {name}` takes its trials; name a \
+                 single trial by its job number"
+            ),
+        ))
     }
 
     /// Returns the jobs: of a name the newest, and of a sweep the best.

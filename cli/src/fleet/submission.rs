@@ -60,8 +60,8 @@ pub(crate) async fn warn_of_drained_fleet(client: &Client, output: &Output) {
         && agents.iter().all(|agent| agent.draining)
     {
         output.warn(&format!(
-            "every connected agent is draining, so new jobs wait; \
-             `fleetune agent drain {name} --undo` gives that one jobs again"
+            "every connected agent is draining, so new jobs wait; `fleetune agent drain {name} \
+             --undo` gives that agent jobs again"
         ));
     }
 }

@@ -15,8 +15,8 @@ use super::{Field, Show, Style, Table, sanitize_line, shortened};
 
 /// Characters of a name or a label in a table.
 const ANSWER_CHARS: usize = 40;
-const ABOUT_THESE_WEIGHTS: &str = "this tests two sets of weights, and another seed gives others; \
-    `fleetune compare` tests recipes that ran with several seeds";
+const ABOUT_THESE_WEIGHTS: &str = "this test compares one run of each recipe, and another seed \
+    may change the outcome; `fleetune compare` tests recipes that ran with several seeds";
 
 #[derive(Serialize)]
 pub(crate) struct ErrorAnalysis {
@@ -69,7 +69,7 @@ impl ErrorAnalysis {
         format!("{heading}, taking {better} as better")
     }
 
-    fn scores(&self, style: Style) -> String {
+    pub(crate) fn scores(&self, style: Style) -> String {
         let base = self.base.iter().map(|base| ("base", base));
         let other = self.other.iter().map(|other| (&*self.against, other));
         let models = Vec::from_iter(base.chain(other).chain([(&*self.name, &self.analysis)]));

@@ -74,7 +74,7 @@ pub(super) async fn recipe_of_adapter(
     if let Some(card) = saved_card(context, recipe_folder, name, folder).await? {
         return RecipeKeys::read(&json!(card.recipe()).to_string()).map(Some).map_err(|why| {
             Failure::new("input", format!("{name}: the recipe of its model card: {why}"))
-                .hint("set `load_in_4bit` to true or false, so that it is not needed")
+                .hint("set `load_in_4bit` to true or false, so that the model card is not needed")
         });
     }
     let state = checkpoint::exists(folder).then(|| State::read(folder)).transpose()?;

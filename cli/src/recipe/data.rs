@@ -102,7 +102,8 @@ impl DataSets {
                 format!("job {id} has answered only some of its rows"),
             )
             .hint(format!(
-                "wait for it, or fetch those with `fleetune generate --job {id} --out FILE`"
+                "wait for the job, or fetch the finished rows with `fleetune generate --job {id} \
+                 --out FILE`"
             )));
         }
         let packs = JobInputs(&rows.job.inputs).of_kind(InputKind::ImagePack);
@@ -468,7 +469,8 @@ pub(crate) fn slices_folder() -> PathBuf {
 fn require_file(path: &Path) -> Result<(), Failure> {
     let meta = std::fs::metadata(path).map_err(|error| {
         Failure::io(path, &error).hint(
-            "a path in a recipe is relative to the recipe's folder, an argument to the current one",
+            "a path in a recipe is relative to the recipe's folder, and a path on the command \
+             line to the current folder",
         )
     })?;
     if meta.is_file() {

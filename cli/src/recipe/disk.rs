@@ -202,8 +202,8 @@ impl RecipeOnDisk {
         let Ok(client) = context.client() else { return };
         let Ok(Ok(agents)) = timeout(PERMISSIONS_WITHIN, client.agents()).await else {
             return context.output.note(
-                "the fleet did not list its agents, so the config's functions need one with \
-                 --allow-reward-python",
+                "the fleet did not list its agents, so the config's reward functions need an \
+                 agent with --allow-reward-python",
             );
         };
         let allowed = Vec::from_iter(agents.into_iter().map(|agent| agent.offer.allowed_rewards));
@@ -376,8 +376,11 @@ impl RecipeOnDisk {
             _ => model.path = with_tokens(&model.path, file, self.spare_rows, &self.output)?,
         }
         let spec = fleetune_model::spec_of(&model.path).map_err(|error| {
-            let (failure, hint) =
-                (Failure::from(error), "`model_name_or_path` is relative to the recipe's folder, an argument to the current one");
+            let (failure, hint) = (
+                Failure::from(error),
+                "`model_name_or_path` is relative to the recipe's folder, and a path on the \
+                 command line to the current folder",
+            );
             let is_relative = Path::new(&recipe.model).is_relative();
             if is_relative && !model.path.exists() { failure.hint(hint) } else { failure }
         })?;

@@ -199,8 +199,10 @@ pub(crate) fn python_project(
     folder: &Path,
 ) -> Result<PythonProject, Failure> {
     let project = PythonProject::find(name, work.all_scorers(), folder).map_err(|error| {
-        Failure::from(error)
-            .hint("a path in a recipe is relative to its folder, one in --set to the current one")
+        Failure::from(error).hint(
+            "a path in a recipe is relative to its folder, and a path in --set to the current \
+             folder",
+        )
     })?;
     project.check_functions()?;
     Ok(project)

@@ -81,7 +81,8 @@ impl KeptLength {
         output.note(&format!("{origin} {self}; {outcome}"));
         if self.step == 0 {
             output.warn(
-                "the kept weights are those before any training; try a lower `learning_rate`",
+                "training never beat the untrained model, so the kept weights are from step 0; \
+                 try a lower `learning_rate`",
             );
         }
         Ok(())

@@ -128,8 +128,8 @@ pub(super) async fn source_of(
         return hub_model::download(context, &name, files).await;
     }
     if name.starts_with("https://") || name.starts_with("http://") {
-        return Err(Failure::new("input", "a model or adapter is named by an address")
-            .hint("name one of the hub as ORG/NAME, and another hub as HF_ENDPOINT"));
+        return Err(Failure::new("input", "a model or adapter cannot be named by a URL")
+            .hint("name a model of the hub as ORG/NAME; HF_ENDPOINT selects another hub"));
     }
     if matches!(files, ModelFiles::All | ModelFiles::ListedWeights) {
         hub_model::require_weights_of_snapshot(&path)?;
@@ -169,11 +169,20 @@ pub(super) async fn path_of(
     let may_be_result =
         matches!(files, ModelFiles::Adapter | ModelFiles::Either) && !name.contains('/');
     match path.metadata() {
-        Err(error) if may_be_result && !is_there(&path) => Err(Failure::io(&path, &error).hint(
-            format!("check the path; a result in the fleet is `job:{name}` or `sweep:{name}`, and a registered one `model:{name}`"),
-        )),
+        Err(error) if may_be_result && !is_there(&path) => {
+            Err(Failure::io(&path, &error).hint(missing_path_hint(name)))
+        }
         _ => Ok(path),
     }
+}
+
+/// Returns how to name a result of the fleet. A `name` with a prefix of its own takes no second one.
+fn missing_path_hint(name: &str) -> String {
+    let name = if name.contains(':') { "NAME" } else { name };
+    format!(
+        "check the path; if you mean a result in the fleet, write `job:{name}`, `sweep:{name}` or \
+         `model:{name}`"
+    )
 }
 
 /// Returns the local path of a model or adapter whose name is relative to `folder`, after
@@ -250,4 +259,17 @@ pub(super) fn with_tokens(
         Ok(())
     })?;
     Ok(folder)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_hint_puts_no_prefix_before_an_unknown_prefix() {
+        assert!(missing_path_hint("tone").ends_with("`job:tone`, `sweep:tone` or `model:tone`"));
+        assert!(
+            missing_path_hint("tag:prod").ends_with("`job:NAME`, `sweep:NAME` or `model:NAME`")
+        );
+    }
 }

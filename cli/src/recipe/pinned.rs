@@ -40,8 +40,8 @@ pub(crate) async fn pin_references(
         match source(client, job, &slot).await? {
             Some(id) => *name = format!("job:{id}"),
             None => output.warn(&sanitize_line(&format!(
-                "`{name}` may now mean other weights than job {0} used, and no stored \
-                 result has those; `fleetune job clone {0}` keeps them",
+                "`{name}` may now mean other weights than job {0} used, and no stored result has \
+                 the old weights; `fleetune job clone {0}` trains with the old weights",
                 job.id
             ))),
         }

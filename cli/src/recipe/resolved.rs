@@ -128,8 +128,9 @@ impl ResolvedRecipe {
         }
         (!names.is_empty()).then(|| {
             format!(
-                "a `command` runs the agent's own files, not your {}; the job's log has the \
-                 hashes of its Python files. `python: FILE.py:FUNCTION` sends yours with the job",
+                "a `command` runs the agent's own files, not your {}; to send your file with the \
+                 job, write `python: FILE.py:FUNCTION`. The job's log has the hashes of the \
+                 Python files that ran",
                 Vec::from_iter(names).join(", ")
             )
         })

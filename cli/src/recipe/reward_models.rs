@@ -119,14 +119,14 @@ impl RewardModels {
             && base != policy.name
         {
             self.output.warn(&sanitize_line(&format!(
-                "reward model `{name}` was trained on `{base}`; the weights to compare it \
-                 with are not on this machine, and the job fails if they differ"
+                "reward model `{name}` was trained on `{base}`; this machine cannot check that \
+                 against the recipe's model, and the job fails if the weights differ"
             )));
         }
         if let Some(part) = other_format(folder, policy)? {
             self.output.warn(&sanitize_line(&format!(
-                "reward model `{name}` was trained with another {part} than this run, in \
-                 whose format it scores; train both with the same"
+                "reward model `{name}` was trained with another {part} than this run, but gets \
+                 this run's format, so its scores may be off; train both with the same {part}"
             )));
         }
         checked.insert(pair);

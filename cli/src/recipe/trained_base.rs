@@ -35,9 +35,11 @@ pub(crate) fn weights_of_training(
 ) -> Result<MergeOnto, Failure> {
     let refused = |why: &str| Failure::new("input", format!("{}: {why}", name.display()));
     let recipe = training(context, name, folder)?.ok_or_else(|| {
-        refused("no job, model card or checkpoint records its recipe").hint(
-            "for QLoRA, give `--onto dequantized-4bit` and the --bnb-4bit flags of its training",
+        refused(
+            "cannot tell how its training quantised the base, because no job, model card or \
+             checkpoint records its recipe",
         )
+        .hint("for QLoRA, give `--onto dequantized-4bit` and the --bnb-4bit flags of its training")
     })?;
     merge_target(recipe).ok_or_else(|| {
         refused("it was trained on 8-bit weights, which a merge cannot reproduce")

@@ -161,6 +161,6 @@ fn merge_and_export_say_what_they_keep_of_an_adapter() {
     says(&format!("{export} --base tied"), 0, "has other weights");
     says(&format!("{export} --base moved"), 0, all);
     folder.write("merged/origin.json", "cut");
-    says(export, 0, "warning: what the file keeps of the adapter is unknown");
+    says(export, 0, "warning: cannot measure how much of the adapter's change");
     says("export tied --gguf tied.gguf --base moved", 2, "--base has no effect");
 }

@@ -178,7 +178,7 @@ fn a_model_on_the_hub_works_in_every_command() {
     }
     assert_eq!(user.hub.bytes_sent(WEIGHTS) - user.hub.bytes_sent("adapter_model"), size);
     let text = user.says("export out --base tiny.gguf --gguf ./tiny.gguf", false);
-    assert!(text.contains("needs that file as it is"), "{text}");
+    assert!(text.contains("also reads that file"), "{text}");
     let gguf = fs::read(user.home.path().join("tiny.gguf")).expect("the export");
     user.hub.put("lab/quants", &HubFiles::from([("tiny.gguf".into(), gguf)]));
     user.says("generate --model lab/quants/tiny.gguf --max-new-tokens 4 Hello", true);
@@ -304,7 +304,7 @@ fn an_imported_recipe_finds_its_files_from_another_folder() {
     user.write("theirs/config.yml", format!("base_model: lab/tiny\nadapter: lora\n{sets}"));
     user.write("theirs/rows.jsonl", rows("a b c"));
     let text = user.says("import theirs/config.yml --out theirs/config.yml", false);
-    assert!(text.contains("needs that file as it is"), "{text}");
+    assert!(text.contains("also reads that file"), "{text}");
     user.says("import theirs/config.yml --out recipe.yaml", true);
     assert_eq!(user.json("data check recipe.yaml")["stats"]["rows"], 2);
 }

@@ -162,5 +162,5 @@ fn no_recipe_is_written_that_would_not_start() {
     write("elsewhere", "");
     let output = import();
     let said = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success() && said.contains("not checked whether the model"), "{said}");
+    assert!(output.status.success() && said.contains("cannot check whether the model"), "{said}");
 }

@@ -16,7 +16,7 @@ const BELOW_WEIGHTS: u64 = 250;
 const JUST_ABOVE_WEIGHTS: u64 = 258;
 const AMPLE: u64 = 4096;
 
-const TAKEN: &str = "so it is quantised to nf4-dq as in the training of";
+const TAKEN: &str = "so the base is quantised to nf4-dq as in the training of";
 const CONTINUED: &str = "so the base is quantised as in the adapter's training";
 
 /// Returns a command on a machine whose GPU has this many MiB.

@@ -51,7 +51,8 @@ pub(super) fn table(check: &RewardCheck, style: Style) -> String {
 fn untried<'a>(outcomes: impl Iterator<Item = (&'a str, &'a Outcome)>) -> Option<String> {
     let names = outcomes.map(|(name, it)| matches!(it, Outcome::NotTried).then_some(name));
     let names = names.collect::<Option<Vec<_>>>().filter(|it| !it.is_empty())?;
-    Some(format!("not tried on made-up answers: `{}`", sanitize_line(&names.join("`, `"))))
+    let names = sanitize_line(&names.join("`, `"));
+    Some(format!("rewards that this check does not try on made-up answers: `{names}`"))
 }
 
 /// Returns the rewards, the answers with their scores, and the warnings.
@@ -108,7 +109,10 @@ mod tests {
     #[test]
     fn a_table_without_scores_is_one_line() {
         let line = |other: Outcome| untried([("a", &Outcome::NotTried), ("b", &other)].into_iter());
-        assert_eq!(line(Outcome::NotTried).unwrap(), "not tried on made-up answers: `a`, `b`");
+        assert_eq!(
+            line(Outcome::NotTried).unwrap(),
+            "rewards that this check does not try on made-up answers: `a`, `b`"
+        );
         assert_eq!(line(Outcome::Failed(String::new())), None);
     }
 }

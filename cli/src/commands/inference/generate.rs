@@ -195,7 +195,10 @@ impl Generate {
             ));
         }
         for name in reader.unasked_columns(&row).map_err(refused)? {
-            output.warn(&sanitize(&format!("the column `{name}` is not in the prompt")));
+            output.warn(&sanitize(&format!(
+                "the column `{name}` is not in the prompt, so the model does not see it; check \
+                 the name in --column"
+            )));
         }
         request_notices(&reader, &row).map_err(refused)?.iter().for_each(|it| output.notice(it));
         Ok(question)

@@ -78,7 +78,10 @@ fn bypass_note(template: &str, prompt: &str) -> Option<String> {
         return None;
     }
     if !template.contains("{{") && !template.contains("{%") {
-        return Some(format!("this model was trained on only one question, {template:?}"));
+        return Some(format!(
+            "this model was trained on only one question, {template:?}, and may answer other \
+             prompts badly"
+        ));
     }
     Some(format!(
         "this model was trained with the `prompt_template` {template:?}, and gets your text \

@@ -85,7 +85,10 @@ impl BaseStorage {
             output,
         };
         if flag == Some(StorageArg::AsTrained) && trained.is_none() {
-            output.note("no training is known to have quantised the base, so it stays as stored");
+            output.note(
+                "`--quantization as-trained` has no effect: no training is known to have \
+                 quantised the base, so it stays as stored",
+            );
         }
         match flag {
             Some(flag) => storage.current = flag.on(device, trained.map(|(how, _)| how)),
@@ -201,8 +204,8 @@ impl BaseStorage {
         self.current = Some(how);
         let format = quantization_name(how).unwrap_or_default();
         self.output.note(&sanitize_line(&format!(
-            "{reason}, so it is quantised to {format} as in the training of {result}; \
-             --quantization chooses the storage"
+            "{reason}, so the base is quantised to {format} as in the training of {result}; \
+             --quantization chooses another format"
         )));
         true
     }

@@ -362,9 +362,8 @@ fn explain_drain(
             "`{name}` belongs to the fleet at {address}, where draining needs an admin's login; \
              `fleetune agent pause {name}` needs none"
         )),
-        Some(address) if address != context.coordinator => {
-            failure.hint(format!("`{name}` has joined {address}; name that with --coordinator"))
-        }
+        Some(address) if address != context.coordinator => failure
+            .hint(format!("`{name}` has joined {address}; name that address with --coordinator")),
         _ => failure,
     })
 }

@@ -409,8 +409,9 @@ fn show_disk_use(folder: &Path, output: &Output) -> Result<(), Failure> {
         total += bytes.0;
     }
     let text = format!(
-        "{}\n\n{}\n`fleetune adapters remove --ended-before 30d` removes old results; \
-         --keep-results does it by itself\n--by-user shows the bytes of each user and kind",
+        "{}\n\n{}\n`fleetune adapters remove --ended-before 30d` removes old results; the \
+         coordinator's --keep-results does that regularly\n--by-user shows the bytes of each \
+         user and kind",
         folder.display(),
         table.text("")
     );

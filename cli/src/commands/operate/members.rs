@@ -75,9 +75,11 @@ pub(super) fn resilience(fleet: &FleetHealth) -> String {
         _ if fleet.is_out_of_space() => {
             "the fleet accepts no jobs and stores no results until there is disk space".into()
         }
-        (None, _) => "the voters are electing a leader".into(),
+        (None, _) => "the coordinators are electing a leader; try again in a moment".into(),
         (_, Some(0)) if view.voters().count() < 3 => {
-            "the fleet stops with any voter; three voters survive the loss of one".into()
+            "the fleet works, and would stop if a coordinator failed; three coordinators survive \
+             the loss of one"
+                .into()
         }
         (_, Some(0)) => "the fleet stops if one more voter fails".into(),
         (_, Some(count)) => {

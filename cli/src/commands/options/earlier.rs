@@ -107,7 +107,7 @@ fn note_kept(copy: &Path, parent: &Path, output: &Output) {
     let bytes = ByteSize(bytes_in(parent));
     let output = if bytes.0 < REPORTED_BYTES_MIN { *output } else { Output::new(Mode::Table) };
     output.note(&sanitize_line(&format!(
-        "the earlier result is kept in {} ({EARLIER} has {bytes}); --overwrite keeps none",
+        "the earlier result is kept in {} ({EARLIER} has {bytes}); --overwrite keeps no such copy",
         copy.display()
     )));
 }

@@ -14,7 +14,10 @@ pub(crate) fn refuse<'a>(
     let id = |path: &Path| std::fs::metadata(path).ok().map(|meta| (meta.dev(), meta.ino()));
     let own = id(out);
     if inputs.into_iter().any(|input| input == out || (own.is_some() && id(input) == own)) {
-        let message = format!("{option} {}: the command needs that file as it is", out.display());
+        let message = format!(
+            "{option} {}: the command also reads that file, and would overwrite it",
+            out.display()
+        );
         return Err(Failure::usage(&message).hint("name another file"));
     }
     Ok(())

@@ -92,7 +92,7 @@ pub(super) fn doubts(valued: &JobGroups, ambiguous_names: &[String]) -> Vec<Stri
     let ambiguous = |name: &String| format!("`{}` has several meanings", sanitize_line(name));
     let mut doubts = Vec::from_iter(ambiguous_names.iter().map(ambiguous));
     if !valued.is_empty() {
-        doubts.push("the removal takes results that are a sweep's best, tagged or shared:".into());
+        doubts.push("this would remove results that are a sweep's best, tagged or shared:".into());
     }
     doubts
 }

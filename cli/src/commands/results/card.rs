@@ -52,7 +52,7 @@ impl Card {
             (None, None) => self.of_folder(context)?,
             _ if self.base_model.is_some() => {
                 return Err(Failure::usage("--base-model changes a folder, not a job")
-                    .hint("`fleetune adapters pull JOB --out DIR` writes one"));
+                    .hint("`fleetune adapters pull JOB --out DIR` writes the job's folder"));
             }
             (_, Some(version)) => {
                 card_of_version(&context.client()?, &version).await?.ok_or_else(|| {
@@ -79,7 +79,7 @@ impl Card {
         let card = read_card(folder)?.ok_or_else(|| {
             Failure::new(
                 "not_found",
-                format!("{}: has no weights with a card of Fleetune", self.what),
+                format!("{}: has no model card that Fleetune wrote for these weights", self.what),
             )
             .hint("name a job, or a folder that `train`, `merge` or `adapters pull` has written")
         })?;

@@ -109,9 +109,10 @@ impl Export {
             }
             Err(Failure::Error(report)) => {
                 let why = report.message;
-                summary
-                    .warnings
-                    .push(format!("what the file keeps of the adapter is unknown: {why}"));
+                summary.warnings.push(format!(
+                    "cannot measure how much of the adapter's change survives the quantisation: \
+                     {why}"
+                ));
                 Change::NotMeasured(why)
             }
             Err(other) => return Err(other),
@@ -141,7 +142,8 @@ impl Export {
             (Ok(None), _) => return Ok(Tower::Absent),
             (Err(error), _) => return left_out(error.to_string()),
             (Ok(Some(_)), Some(_)) => {
-                let why = "an adapter has none; use that of its base, or merge it and export that";
+                let why = "an adapter has no vision tower; use the mmproj of its base, or merge \
+                    the adapter and export the merged model";
                 return left_out(why.to_owned());
             }
             (Ok(Some(mmproj)), None) => mmproj,
@@ -229,7 +231,8 @@ impl Show for Exported {
         match &self.change {
             Change::Absent | Change::NotMeasured(_) => {}
             Change::Measured(change) => lines.push(format!(
-                "it keeps {change} of the adapter's change, with noise of {:.1} times that change",
+                "the file keeps {change} of the adapter's change, with noise of {:.1} times that \
+                 change",
                 change.noise
             )),
         }

@@ -190,7 +190,7 @@ async fn scores_of(
         files.extend(report.file(name).cloned());
     }
     output.note(&format!(
-        "job {later} has evaluated these weights; its {RESULTS_FILE} comes with them"
+        "job {later} has evaluated these weights; its {RESULTS_FILE} is downloaded too"
     ));
     Ok(files)
 }

@@ -123,8 +123,10 @@ impl Import {
             imported.require_all()?;
         }
         let invalid = |error| {
-            Failure::from(error)
-                .hint("that is a key of the recipe which this config becomes; change the config")
+            Failure::from(error).hint(
+                "the error names a key of the converted recipe; change the matching key in your \
+                 config",
+            )
         };
         imported.validate(None).map_err(invalid)?;
         let Some(model) = model_of(context, folder, imported)? else { return Ok(()) };
@@ -188,7 +190,7 @@ fn model_of(
         Err(Failure::Error(report)) => report.message,
         Err(other) => return Err(other),
     };
-    imported.warnings.push(format!("it is not checked whether the model is supported: {why}"));
+    imported.warnings.push(format!("cannot check whether the model is supported: {why}"));
     Ok(None)
 }
 

@@ -164,7 +164,7 @@ fn generated_rows_are_the_same_here_and_in_a_killed_or_stopped_job() {
         ("chat --fleet --model 1", "generate"),
         ("adapters pull last --out pulled", "fleetune submit"),
         ("generate --model demo --data job:1 --fleet", "would overwrite the column `completion`"),
-        ("generate --model demo --data whole.jsonl --out whole.jsonl", "needs that file"),
+        ("generate --model demo --data whole.jsonl --out whole.jsonl", "also reads that file"),
         (&format!("submit best.yaml --set response_format={strict}"), "cannot be enforced"),
         ("generate --recipe best.yaml --out -", "expected a regular file"),
         ("train best.yaml --out trained", "generate --recipe"),

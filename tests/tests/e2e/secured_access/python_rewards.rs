@@ -191,7 +191,7 @@ fn a_python_scorer_measures_an_sft_job_and_its_later_evaluations() {
     });
     write("more.yaml", json!({"stages": stages}).to_string());
     let said = String::from_utf8(home.run("pipeline more.yaml --dry-run").stderr).unwrap();
-    assert!(said.contains("`size`, `json`, which later ones do not inherit"), "{said}");
+    assert!(said.contains("`size`, `json`, which later stages do not inherit"), "{said}");
     assert!(said.contains("`scorers` in this stage"), "{said}");
 
     let sweep = home.json("sweep r.json --wait --set sweep.parameters.r=[2]");

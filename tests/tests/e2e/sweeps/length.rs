@@ -41,7 +41,7 @@ fn a_winner_is_printed_and_trained_again_with_the_step_that_validation_chose() {
     let (short, whole) = ((Some(step), None), (None, Some(6.0)));
     assert_eq!(printed_length("sweep best s", "the recipe ends there"), short);
     assert_eq!(printed_length("sweep best s --set epochs=6", "--set gives"), whole);
-    assert_eq!(printed_length("job clone sweep:s --print", "the clone does not end"), whole);
+    assert_eq!(printed_length("job clone sweep:s --print", "the clone does not stop"), whole);
     let unvalidated = "job clone sweep:s --print --set eval_dataset=null";
     assert_eq!(printed_length(unvalidated, "the recipe ends there"), short);
     for command in ["sweep best s", unvalidated] {

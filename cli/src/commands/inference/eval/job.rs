@@ -127,8 +127,8 @@ impl Eval {
             set_scorers(&mut request.options, usable);
             if !others.is_empty() {
                 output.note(&sanitize_line(&format!(
-                    "an evaluation job runs no `command` and asks no `http`, so it leaves out {}; \
-                     `fleetune eval job:{id} --recipe FILE` uses them on this machine",
+                    "an evaluation job cannot run `command` or `http` scorers, so it leaves out \
+                     {}; `fleetune eval job:{id} --recipe FILE` runs them on this machine",
                     names_of(&others)
                 )));
             }

@@ -70,8 +70,9 @@ impl ListAnswers {
         let (against, compared) =
             named.as_ref().map_or((BASE, base.as_ref()), |it| (&it.0, Some(&it.1)));
         let no_base = || {
-            Failure::new("not_found", format!("{name} has no answers of its base"))
-                .hint("`fleetune eval base NAME` writes those of both")
+            Failure::new("not_found", format!("{name} has no answers of its base")).hint(
+                "`fleetune eval base NAME` writes the answers of both the base and the adapter",
+            )
         };
         let other = self.against.as_ref().map(|_| compared.ok_or_else(no_base)).transpose()?;
 

@@ -132,8 +132,9 @@ impl Eval {
         };
         if let Some(name) = storage.unlike_training() {
             output.note(&sanitize_line(&format!(
-                "{name}: its training quantised the base, which is measured here as stored; \
-                 `--quantization as-trained` measures it as trained, as does `--fleet`"
+                "{name}: its training quantised the base, but this evaluation does not, so the \
+                 scores may differ; `--quantization as-trained` or `--fleet` quantises the base \
+                 as in training"
             )));
         }
         let (reports, files): (Vec<_>, Vec<_>) = reports.into_iter().unzip();
@@ -235,7 +236,7 @@ impl Eval {
         let base = BaseModel::of(context, Some(name), None)?;
         if has_adapter || base.adapter.is_some() {
             return Err(Failure::usage("--base compares two whole models, but one is an adapter")
-                .hint("an adapter is compared with its own base without this flag"));
+                .hint("leave out --base; an adapter is always compared with its own base"));
         }
         ModelFormat::resolve(&base.path, None, None)?;
         Ok(Some(base.path))
@@ -247,8 +248,8 @@ fn text_reading_of(context: &Context, name: &Path) -> Result<TextReading, Failur
     match TrainedBase::of_name(context, name) {
         Err(Failure::Error(why)) => {
             context.output.warn(&sanitize_line(&format!(
-                "it is unknown how the training of {} has read text, which --sample-by and \
-                 --block-tokens can say: {}",
+                "cannot tell how the training of {} split plain text into rows, so give \
+                 --sample-by and --block-tokens if it did: {}",
                 name.display(),
                 why.message
             )));

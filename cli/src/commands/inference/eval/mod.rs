@@ -236,8 +236,9 @@ impl Eval {
         fetch_encoders(&mut request.options, &context.output)?;
         if self.keys.num_fewshot > 0 && request.examples.is_none() {
             let sets = training_sets.ok_or_else(|| {
-                Failure::usage("--num-fewshot needs training rows to draw its examples from")
-                    .hint("name them with --fewshot-data FILE, or pass the --recipe of a training")
+                Failure::usage("--num-fewshot needs training rows to draw its examples from").hint(
+                    "name these rows with --fewshot-data FILE, or pass the --recipe of a training",
+                )
             })?;
             request.examples = Some(block_on_to_the_end(sets.files(context))?);
         }

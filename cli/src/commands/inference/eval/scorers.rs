@@ -138,7 +138,7 @@ impl Scoring {
         (!self.left_out.is_empty()).then(|| {
             let names = names_of(&self.left_out);
             format!(
-                "an earlier stage also scores with {names}, which later ones do not inherit; \
+                "an earlier stage also scores with {names}, which later stages do not inherit; \
                  name all the scorers that you want with {asks}"
             )
         })

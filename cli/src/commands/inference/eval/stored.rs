@@ -214,9 +214,15 @@ fn missing(JobWeights { job, artifact, .. }: &JobWeights) -> Failure {
         .map(|_| format!(": its weights of step {} were not evaluated", artifact.step));
     let has_best = job.weights(Some(Weights::Best)).is_some_and(|it| it.answers().is_some());
     let hint = match job.evaluations.last() {
-        Some(last) => format!("`fleetune answers {last}` shows those of its last evaluation job"),
-        None if has_best => format!("`fleetune answers {id}@best` shows those of its best weights"),
-        None if why.is_some() => format!("`fleetune eval {id} --fleet --data FILE` evaluates them"),
+        Some(last) => {
+            format!("`fleetune answers {last}` shows the answers of its last evaluation job")
+        }
+        None if has_best => {
+            format!("`fleetune answers {id}@best` shows the answers of its best weights")
+        }
+        None if why.is_some() => {
+            format!("`fleetune eval {id} --fleet --data FILE` evaluates these weights")
+        }
         None => NO_ANSWERS_HINT.into(),
     };
     Failure::new("not_found", format!("job {id} has no answers{}", why.unwrap_or_default()))

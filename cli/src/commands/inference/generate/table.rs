@@ -28,9 +28,9 @@ impl ChangedCells {
     pub(super) fn warning(&self, path: &Path) -> Option<Notice> {
         let (row, column) = self.first.as_ref()?;
         Some(Notice::warning(format!(
-            "{}: cells that got `'` before what a spreadsheet would run as a formula, or `�` for a \
-             NUL character: {} (first: row {row}, column `{column}`); a .jsonl file keeps all \
-             texts exactly, as for training",
+            "{}: cells changed to be safe in a spreadsheet (`'` before a formula, `�` for NUL): \
+             {} (first: row {row}, column `{column}`); a .jsonl file keeps all texts exactly, as \
+             for training",
             path.display(),
             self.count
         )))

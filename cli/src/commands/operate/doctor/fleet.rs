@@ -250,8 +250,8 @@ fn agents(agents: &[AgentDetails], now_ms: u64) -> Vec<Finding> {
 }
 
 fn autoscalers(failing: &Fact<Vec<String>>) -> Vec<Finding> {
-    let remedy = "its output has the cause; it tries again while work waits, and its --reset \
-                  forgets the failures";
+    let remedy = "the output of `fleetune autoscale` has the cause; the autoscaler tries again \
+        while work waits, and --reset forgets the failures";
     match failing {
         Ok(titles) => titles
             .iter()

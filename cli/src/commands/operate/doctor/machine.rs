@@ -17,7 +17,7 @@ const REPAIR_DRIVER: &str =
     "make `nvidia-smi` list the GPU; after an upgrade of the driver, reboot";
 const OPEN_CUDA: &str =
     "if the message names no remedy, reboot; see `fleetune docs gpus#if-the-gpu-is-not-used`";
-const READ_FOLDER: &str = "check the folder and its mount; that of a service needs sudo";
+const READ_FOLDER: &str = "check the folder and its mount; reading a service's folder needs sudo";
 
 pub(super) fn judge(machine: &Machine) -> Vec<Finding> {
     let kernel = machine.kernel.as_deref().map_or("of an unknown version", str::trim);
@@ -46,7 +46,11 @@ fn driver(DriverSurvey { version, flaw, blind_spot, gpus, .. }: &DriverSurvey) -
     let broken = gpus.iter().filter_map(|gpu| gpu.as_ref().err());
     findings.extend(broken.map(|error| check.found(Error, error.to_string(), REPAIR_DRIVER)));
     if gpus.is_empty() {
-        findings.push(check.found(Warning, "it reports no GPU that can be lent", REPAIR_DRIVER));
+        findings.push(check.found(
+            Warning,
+            "the driver reports no GPU that can be lent",
+            REPAIR_DRIVER,
+        ));
     }
     findings.into_iter().map(|finding| finding.about(format!("NVIDIA {version}"))).collect()
 }
@@ -126,12 +130,13 @@ fn set_aside((folder, bytes): (&PathBuf, &ByteSize)) -> Finding {
 
 fn agent(LocalAgent { name, address, admitted, .. }: &LocalAgent) -> Finding {
     let finding = match admitted {
-        Ok(()) => Check::Agents.ok(format!("the fleet at {address} admits it")),
+        Ok(()) => Check::Agents.ok(format!("the fleet at {address} admits this agent")),
         // The folder may be left from an agent that is no longer meant to run.
         Err(failure) => Check::Agents.failed(
             Warning,
             failure,
-            "check that it and its fleet run, and read its log; a revoked agent needs a new token",
+            "check that the agent and its coordinator run, and read the agent's log; a revoked \
+             agent needs a new token",
         ),
     };
     finding.about(format!("{name} on this machine"))

@@ -58,7 +58,11 @@ async fn run_all(trial: &Trial<'_>, machine: &Machine, output: &Output) -> Vec<F
     }
     if findings.is_empty() {
         let why = "no trainer was tried, because no data folder can be read";
-        findings.push(Check::Sandbox.found(Unchecked, why, "name a readable one with --data-dir"));
+        findings.push(Check::Sandbox.found(
+            Unchecked,
+            why,
+            "name a readable folder with --data-dir",
+        ));
     }
     let Ok(CudaDriver::Open(gpus)) = &machine.cuda else { return findings };
     for gpu in gpus {
@@ -112,8 +116,8 @@ pub(super) fn on_cpu(tried: &Result<Option<i32>, TrialError>, has_agent: bool) -
         Err(TrialError::Trainer(why)) => check.found(
             Error,
             format!("a confined trainer fails: {why}"),
-            "if that names a file, try --data-dir on a local disk; in a container or service, allow \
-             seccomp and Landlock; else please report it",
+            "if the error names a file, try --data-dir on a local disk; in a container or \
+             service, allow seccomp and Landlock; else please report it",
         ),
     }
 }
@@ -139,11 +143,11 @@ async fn on_gpu(
     };
     output.note(&format!("trying {}", gpu.name));
     match trial.run(folder, Some(gpu)).await {
-        Ok(()) => check.ok("a trainer computed on it and published a result"),
+        Ok(()) => check.ok("a trainer computed on this GPU and published a result"),
         Err(error) => check.found(
             Error,
             format!("a trainer works on the CPU, but fails on this GPU: {error}"),
-            &format!("if that names no remedy, {PLEASE_REPORT}"),
+            &format!("if the error names no remedy, {PLEASE_REPORT}"),
         ),
     }
 }

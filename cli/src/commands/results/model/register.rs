@@ -54,7 +54,7 @@ impl Register {
         let output = &context.output;
         match block_on_to_the_end(Box::pin(self.stored_name(context)))? {
             Some(_) if self.base.is_some() => {
-                Err(Failure::usage("a result of the fleet has its base; leave out --base"))
+                Err(Failure::usage("a result of the fleet records its own base; leave out --base"))
             }
             Some(name) => block_on(async {
                 let source = VersionSource::Stored(name);

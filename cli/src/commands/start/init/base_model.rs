@@ -53,8 +53,8 @@ pub(super) fn describe(
         let rate = default_learning_rate(FinetuningTask::Sft, &draft.recipe()?.method);
         draft.put("learning_rate", rate, "");
         notes.push(Notice::note(
-            "the model has no chat template, so it counts as a base that has not learned to answer; \
-             the recipe adds the loss of SFT to DPO, and has its learning rate",
+            "the model has no chat template, so it is probably not instruction-tuned; the recipe \
+             adds the loss of SFT to DPO (`rpo_alpha: 1`), and uses SFT's learning rate",
         ));
     }
     Ok(notes)

@@ -66,7 +66,10 @@ pub(super) fn describe(
     let has_names = !answer.has_codes() || is_named;
     let mut notes = Vec::new();
     if !has_names {
-        notes.push(Notice::note("names are learned faster than codes; give them with --set 'id2label={0: NAME, 1: NAME}'"));
+        notes.push(Notice::note(
+            "the labels are codes, and names are learned faster than codes; name the classes \
+             with --set 'id2label={0: NAME, 1: NAME}'",
+        ));
     }
     notes.extend(answer.class().and_then(rare_warning));
     notes.extend(spelling_warning(&classes));

@@ -70,11 +70,11 @@ impl<'a> Task<'a> {
             let is_needed = column.is_among(&only) || role == Role::Prompt && self.is_sure(column);
             if is_judged && let Some(evidence) = self.evidence(column) {
                 let fate = if is_needed {
-                    "validation scores will be too high unless new rows have it too"
+                    "validation scores will be too high unless new rows have this column too"
                 } else {
                     role = Role::LeftOut;
                     reason = format!("gives the label away: {evidence}");
-                    "it is left out, unless --prompt-column names it"
+                    "the column is left out, unless --prompt-column names it"
                 };
                 choice.notices.push(Notice::warning(format!(
                     "the column `{}` may give the label away: {evidence}; {fate}",

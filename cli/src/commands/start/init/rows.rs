@@ -511,14 +511,20 @@ pub(super) fn confirm(disk: &RecipeOnDisk, rows: &Rows, output: &Output) -> Resu
     let (longer, read) = (stats.truncated + stats.dropped, stats.rows + stats.dropped);
     if shortened > 0 {
         let tokens = prompt_tokens.map(|it| format!(" to {it} tokens")).unwrap_or_default();
-        output.warn(&format!("the prompts of {shortened} of {read} rows are shortened{tokens}"));
+        output.warn(&format!(
+            "the prompts of {shortened} of {read} rows are shortened{tokens}; a higher \
+             `shorten_prompts_to` and `max_length` keep them whole"
+        ));
     }
     if longer > 0 {
         let fate = match stats.dropped {
             0 => String::new(),
             dropped => format!(", and {dropped} of them would be left out"),
         };
-        output.warn(&format!("{longer} of {read} rows have more than {length} tokens{fate}"));
+        output.warn(&format!(
+            "{longer} of {read} rows have more than {length} tokens{fate}; a higher `max_length` \
+             keeps them whole"
+        ));
     }
     Ok(())
 }

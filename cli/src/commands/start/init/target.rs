@@ -87,7 +87,10 @@ async fn offered(context: &Context, asked: &Requirements) -> Result<Option<Targe
             fleet.missing_corrections().inspect(|note| context.output.note(note));
             if let Some(target) = Target::of_fleet(fleet, asked) {
                 if away > 0 {
-                    context.output.note(&format!("GPUs that are away do not count: {away}"));
+                    context.output.note(&format!(
+                        "GPUs that are away do not count: {away}; the recipe is sized for the \
+                         connected GPUs"
+                    ));
                 }
                 return Ok(Some(target));
             }
@@ -97,7 +100,9 @@ async fn offered(context: &Context, asked: &Requirements) -> Result<Option<Targe
         Ok(Err(error)) if error.code != ErrorCode::Unavailable => return Err(error.into()),
         _ => format!("no coordinator answers at {address}"),
     };
-    context.output.note(&format!("{why}, so the recipe is for this machine; --gpu names another"));
+    context
+        .output
+        .note(&format!("{why}, so the recipe is for this machine; --gpu sizes it for another GPU"));
     Ok(None)
 }
 

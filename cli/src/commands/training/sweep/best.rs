@@ -53,14 +53,19 @@ impl Best {
         }
         if let Some(seeds) = sweep.extras.mean_over_seeds {
             let id = job.id;
-            output.note(&format!("job {id} has the first seed of the best mean of {seeds} seeds"));
+            output.note(&format!(
+                "the best values have the best mean of {seeds} seeds; the recipe is from job \
+                 {id}, which has the first seed"
+            ));
         }
         if let Some(why) = &sweep.extras.tie_break {
             output.note(&sanitize_line(&format!("the best is {why}")));
         }
         if sweep.strategy == SweepStrategy::Pbt {
-            output
-                .note("these are the trial's last values; earlier generations may have had others");
+            output.note(
+                "the recipe has the trial's last values; `pbt` may have trained its earlier \
+                 steps with other values",
+            );
         }
         let mut file = RecipeKeys { name: Some(job_name(&sweep.name, "best")), ..recipe_of(&job)? };
         let is_chosen = self.args.send.priority.is_some() || changes.touches("priority");
@@ -77,7 +82,8 @@ impl Best {
         if joins {
             output.note(match join_eval_dataset(&mut file, &mut job.inputs)? {
                 true => {
-                    "the job also trains on the rows of `eval_dataset`; test its result on others"
+                    "the job also trains on the rows of `eval_dataset`; test its result on other \
+                     rows"
                 }
                 false => {
                     "`eval_dataset` is part of the training data, so the job repeats the trial"
@@ -120,7 +126,9 @@ async fn winning_length(
         match client.views().job(id).await {
             Ok(job) => lengths.extend(KeptLength::of(&job)),
             Err(error) if error.code == ErrorCode::NotFound => {
-                output.note(&format!("job {id} was removed, so its seed's step does not count"));
+                output.note(&format!(
+                    "job {id} was removed, so the recipe's length comes from the other seeds"
+                ));
             }
             Err(error) => return Err(error.into()),
         }

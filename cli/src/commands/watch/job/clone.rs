@@ -100,8 +100,8 @@ fn keep_length(
     }
     let kept = if changed.load_best_model_at_end == Some(true) { "best" } else { "last" };
     output.note(&format!(
-        "{origin} {length}; the clone does not end there, and keeps its own {kept} weights; \
-         `fleetune sweep best` gives the best trial's recipe with its length"
+        "{origin} {length}; the clone does not stop at that step, and keeps its own {kept} \
+         weights; `fleetune sweep best` gives the best trial's recipe with its length"
     ));
     Ok(())
 }

@@ -114,9 +114,8 @@ impl Retry {
             if self.failed || self.jobs.sweep.is_some() { "failed" } else { "failed or cancelled" };
         if jobs.is_empty() {
             let message = format!("no selected job is a {wanted} training, merge or evaluation");
-            return Err(
-                Failure::new("refused", message).hint("`fleetune job clone JOB` trains again")
-            );
+            return Err(Failure::new("refused", message)
+                .hint("`fleetune job clone JOB` trains a job again that has succeeded"));
         }
         if !others.is_empty() {
             output.note(&format!(
