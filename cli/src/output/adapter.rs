@@ -1,15 +1,18 @@
 //! Adapters: the list of the fleet's results, and the details of one adapter.
 
-use fleetune_shared::internal::{JobLine, ResultKind, trial_label};
+use fleetune_shared::internal::{JobLine, ResultKind};
 use fleetune_shared::peft::{Lint, Reader};
 use fleetune_shared::recipe::{PeftType, Prompting, TargetModules};
 use fleetune_shared::{AdapterConfig, ByteSize, Lineage};
 use serde_json::{Value, json};
 
 use super::jobs::{short_name, tags};
+use super::labels::Labels;
 use super::measure::MeasureColumns;
 use super::table::Field;
-use super::{Colour, Show, Style, Table, iso, local_time, sanitize_line, shortened, yaml_line};
+use super::{
+    Colour, Show, Style, Table, Wording, iso, local_time, sanitize_line, shortened, yaml_line,
+};
 
 /// Parts of the names of the modules that only images reach.
 const VISION_PARTS: [&str; 7] = [
@@ -32,6 +35,20 @@ fn kind(job: &JobLine) -> Option<&'static str> {
 /// Returns a cell with a user's text, or with a dash for none.
 fn text_cell(text: &str, width_max: usize) -> Field {
     if text.is_empty() { "–".into() } else { shortened(&sanitize_line(text), width_max).into() }
+}
+
+/// Most characters of the values that a sweep or `--set` gave a job.
+const VALUES_CHARS_MAX: usize = 48;
+/// Most other trials from which the values of a trial are told apart.
+const OTHER_TRIALS_MAX: usize = 100;
+
+impl AdapterList<'_> {
+    /// Returns the values of a job, in a form that differs from that of the other trials of its sweep.
+    fn values(&self, job: &JobLine) -> String {
+        let trials = self.0.iter().filter(|other| job.sweep.is_some() && other.sweep == job.sweep);
+        let rows = [job].into_iter().chain(trials.take(OTHER_TRIALS_MAX)).map(|it| &it.sweep_keys);
+        Labels::new(rows, &Wording::default()).fitted(VALUES_CHARS_MAX).swap_remove(0)
+    }
 }
 
 impl Show for AdapterList<'_> {
@@ -67,7 +84,7 @@ impl Show for AdapterList<'_> {
             kept.loss = job.loss.filter(|_| job.steps <= Some(artifact.step));
             row.extend(measures.cells(&kept).into_iter().map(Field::from));
             row.extend(has_tags.then(|| text_cell(&tags(job), 30)));
-            row.extend(has_values.then(|| text_cell(&trial_label(&job.sweep_keys), 48)));
+            row.extend(has_values.then(|| text_cell(&self.values(job), VALUES_CHARS_MAX)));
             row.extend([
                 artifact.bytes().to_string().into(),
                 base.unwrap_or_else(|| "–".into()).into(),

@@ -26,27 +26,54 @@ pub(crate) struct ComparisonReport<'a> {
     pub(crate) study: &'a Study,
 }
 
+impl ComparisonReport<'_> {
+    fn has_tests(&self) -> bool {
+        self.comparison.metrics.iter().any(|it| it.source == MetricSource::EvalJob)
+    }
+
+    /// Returns whether each job is in the mean of a group of seeds.
+    fn has_only_means(&self) -> bool {
+        let Comparison { jobs, groups, .. } = self.comparison;
+        let is_in_mean = |row: &Row| groups.iter().any(|group| group.jobs.contains(&row.id));
+        (1..=GROUPS_MAX).contains(&groups.len()) && jobs.iter().all(is_in_mean)
+    }
+
+    /// Joins tables, the outcomes of the significance tests, and notes.
+    fn page(&self, mut parts: Vec<String>, notes: &[String], style: Style) -> String {
+        let width = style.width.map_or(usize::MAX, usize::from);
+        let lines = |text: &String| wrapped(&sanitize_line(text), width);
+        let findings = self.study.tests.iter().flat_map(|test| lines(&test.contrast.text));
+        let notes = notes.iter().flat_map(lines).map(|line| style.paint(Colour::Quiet, &line));
+        parts.extend([Vec::from_iter(findings).join("\n"), Vec::from_iter(notes).join("\n")]);
+        parts.retain(|part| !part.is_empty());
+        parts.join("\n\n")
+    }
+}
+
 impl Show for ComparisonReport<'_> {
     fn table(&self, style: Style) -> String {
         let Self { comparison, study } = *self;
-        let (mut text, omitted) = jobs(comparison, style);
+        let (text, omitted) = jobs(comparison, style);
+        let mut tables = vec![text];
         if !comparison.groups.is_empty() {
-            text = format!("{text}\n\n{}", groups(comparison, style));
+            tables.push(groups(comparison, style));
         }
-        let has_tests = comparison.metrics.iter().any(|it| it.source == MetricSource::EvalJob);
-        if has_tests && (study.has_seeds() || !study.baselines.is_empty()) {
-            text = format!("{text}\n\n{}", ShortTable::of(study).text(style));
+        if self.has_tests() && (study.has_seeds() || !study.baselines.is_empty()) {
+            tables.push(ShortTable::of(study).text(style));
         }
-        let width = style.width.map_or(usize::MAX, usize::from);
-        let findings = study.tests.iter().map(|test| sanitize_line(&test.contrast.text));
-        let findings = Vec::from_iter(findings.flat_map(|finding| wrapped(&finding, width)));
-        if !findings.is_empty() {
-            text = format!("{text}\n\n{}", findings.join("\n"));
+        self.page(tables, &notes(comparison, &omitted), style)
+    }
+
+    fn brief(&self, style: Style) -> String {
+        if !self.has_only_means() {
+            return self.table(style);
         }
-        let notes = notes(comparison, &omitted);
-        let lines = notes.iter().flat_map(|note| wrapped(&sanitize_line(note), width));
-        let lines: Vec<String> = lines.map(|line| style.paint(Colour::Quiet, &line)).collect();
-        format!("{text}\n\n{}", lines.join("\n"))
+        let (table, direction) = match self.has_tests() {
+            true => (ShortTable::of(self.study).text(style), None),
+            false => (groups(self.comparison, style), Some(direction(self.comparison))),
+        };
+        let notes = direction.into_iter().chain(["--verbose lists each job".to_owned()]);
+        self.page(vec![table], &Vec::from_iter(notes), style)
     }
 
     fn json(&self) -> Value {
@@ -137,7 +164,7 @@ fn groups(comparison: &Comparison, style: Style) -> String {
 }
 
 /// Returns a table with a column for each key between `first` and `rest`, and the omitted columns.
-/// If `first` and the keys do not fit, all keys share the last column, which wraps.
+/// If even short keys do not fit, all keys share the last column, which wraps.
 fn fitted(
     style: Style,
     first: &[Column],
@@ -146,12 +173,12 @@ fn fitted(
 ) -> (String, Vec<String>) {
     let key_column = |key: &String| -> Column {
         let cells = values.iter().map(|row| row.get(key).map(text).unwrap_or_default().into());
-        (format!("?{}", sanitize_line(key)), cells.collect())
+        (format!("={}", sanitize_line(key)), cells.collect())
     };
     let keys: Vec<Column> =
         values.iter().take(1).flat_map(|row| row.keys()).map(key_column).collect();
     let mut table = table_of(style, &[first, &keys, rest].concat());
-    if table.omitted().len() > rest.len() && !keys.is_empty() {
+    if !table.fits() && !keys.is_empty() {
         let pairs = |row: &&Map<String, Value>| {
             let pair =
                 |(key, value): (&String, &Value)| format!("{}={}", sanitize_line(key), text(value));
@@ -212,10 +239,13 @@ fn is_on_cpus(comparison: &Comparison) -> bool {
     devices.peek().is_some() && devices.all(|device| device == Device::Cpu)
 }
 
+fn direction(Comparison { metric, goal, .. }: &Comparison) -> String {
+    format!("{metric}: {} is better", if *goal == SweepGoal::Maximize { "higher" } else { "lower" })
+}
+
 fn notes(comparison: &Comparison, omitted: &[String]) -> Vec<String> {
-    let Comparison { metric, goal, metrics, jobs, groups, keys, .. } = comparison;
-    let better = if *goal == SweepGoal::Maximize { "higher" } else { "lower" };
-    let mut notes = vec![format!("{metric}: {better} is better")];
+    let Comparison { metrics, jobs, groups, keys, .. } = comparison;
+    let mut notes = vec![direction(comparison)];
     let mut note = |applies: bool, text: &str| notes.extend(applies.then(|| text.to_owned()));
     note(jobs.len() > 1 && keys.is_empty(), "the recipes and their files do not differ");
     note(
@@ -298,6 +328,20 @@ mod tests {
     }
 
     #[test]
+    fn a_terminal_gets_only_the_means_if_they_have_all_jobs() {
+        let mut comparison = comparison(&json!({"seed": 1}));
+        for (jobs, first_word, lines) in [(json!([1, 2]), "SEEDS", 5), (json!([1]), "JOB", 10)] {
+            let metrics = json!({"eval_loss": {"n": 2, "mean": 1.375, "std": 0.25}});
+            let group = json!({"values": {}, "jobs": jobs, "left_out": [], "metrics": metrics});
+            comparison.groups = vec![serde_json::from_value(group).unwrap()];
+            let study = &Study::of(&comparison, &[], &[]);
+            let text = ComparisonReport { comparison: &comparison, study }.brief(Style::PLAIN);
+            assert!(text.starts_with(first_word) && text.contains("1.3750 ± 0.2500"), "{text}");
+            assert_eq!(text.lines().count(), lines, "{text}");
+        }
+    }
+
+    #[test]
     fn every_key_is_visible_at_80_columns() {
         let style = Style { colour: false, width: Some(80) };
         let few = table(&json!({"learning_rate": 0.000_316_227, "r": 8}), style);
@@ -311,9 +355,13 @@ mod tests {
 
         let many = json!({"learning_rate": 0.01, "lr_scheduler_type": "cosine", "optim": "\u{1b}"});
         let many = table(&many, style);
-        for pair in ["learning_rate=0.01", "lr_scheduler_type=cosine", "optim=\\u{1b}"] {
-            assert!(many.contains(pair), "{many}");
-        }
+        let words = Vec::from_iter(many.lines().nth(1).unwrap().split_whitespace());
+        assert!(words.ends_with(&["0.01", "cosine", "\\u{1b}"]), "{many}");
         assert!(many.lines().all(|line| line.chars().count() <= 80), "{many}");
+
+        let keys = (0..12).map(|n| (format!("key{n}"), json!(n)));
+        let too_many = table(&Value::Object(keys.collect()), style);
+        assert!((0..12).all(|n| too_many.contains(&format!("key{n}={n}"))), "{too_many}");
+        assert!(too_many.lines().all(|line| line.chars().count() <= 80), "{too_many}");
     }
 }

@@ -10,11 +10,13 @@ use fleetune_shared::{JobId, job_ranges};
 use serde_json::Value;
 
 use super::job_ending::shortfall;
+use super::labels::{Labels, cut_apart, widest};
 use super::measure::MeasureColumns;
 use super::phase::phase_field;
 use super::table::Field;
 use super::{
-    Colour, Show, Style, Table, placement, sanitize, sanitize_line, shortened, since, text, time,
+    Colour, Show, Style, Table, Wording, placement, sanitize, sanitize_line, shortened, since,
+    text, time,
 };
 
 /// List of jobs.
@@ -25,6 +27,8 @@ pub(crate) struct JobList<'a> {
 
 /// Width of a terminal below which names are shortened more.
 const NARROW: u16 = 100;
+/// Length below which the name beside a job's values is left out.
+const NAME_CHARS_MIN: usize = 8;
 
 impl<'a> JobList<'a> {
     pub(crate) fn new(jobs: &'a [JobLine]) -> Self {
@@ -76,10 +80,57 @@ pub(super) fn gpu_hours(gpu_ms: u64) -> String {
 /// Returns the name of a job with the values that a sweep or `--set` gave it. A trial's come first,
 /// because its name is only a number.
 pub(crate) fn labelled_name(job: &JobLine) -> String {
-    let (name, values) = (&job.name, trial_label(&job.sweep_keys));
-    let text =
-        if job.sweep.is_some() { format!("{values} {name}") } else { format!("{name} {values}") };
-    sanitize_line(text.trim())
+    labelled(job, &sanitize_line(&job.name), &sanitize_line(&trial_label(&job.sweep_keys)))
+}
+
+fn labelled(job: &JobLine, name: &str, values: &str) -> String {
+    let parts = if job.sweep.is_some() { [values, name] } else { [name, values] };
+    parts.join(" ").trim().to_owned()
+}
+
+/// Returns [`labelled_name`] in at most `width` characters for jobs that stand side by side.
+pub(crate) fn job_labels(jobs: &[&JobLine], width: usize, wording: &Wording) -> Vec<String> {
+    let mut labels = cut_apart(&names(jobs.iter().copied()), width);
+    let mut relatives: BTreeMap<(bool, &str), Vec<usize>> = BTreeMap::new();
+    for (index, job) in jobs.iter().enumerate().filter(|(_, job)| !job.sweep_keys.is_empty()) {
+        let family = job.sweep.as_deref().unwrap_or(&job.name);
+        relatives.entry((job.sweep.is_some(), family)).or_default().push(index);
+    }
+    for indices in relatives.into_values() {
+        let members = Vec::from_iter(indices.iter().map(|index| jobs[*index]));
+        for (index, label) in indices.into_iter().zip(labels_of_relatives(&members, width, wording))
+        {
+            labels[index] = label;
+        }
+    }
+    labels
+}
+
+fn names<'a>(jobs: impl IntoIterator<Item = &'a JobLine>) -> Vec<String> {
+    jobs.into_iter().map(|job| sanitize_line(&job.name)).collect()
+}
+
+/// Labels the trials of one sweep, or the jobs of one name. A trial gives up its name before its keys, and any
+/// other job keeps up to half of the width for its name.
+fn labels_of_relatives(jobs: &[&JobLine], width: usize, wording: &Wording) -> Vec<String> {
+    let names = names(jobs.iter().copied());
+    let values = Labels::new(jobs.iter().map(|job| &job.sweep_keys), wording);
+    let beside = |taken: usize| width.saturating_sub(taken + 1);
+    let most = match jobs[0].sweep {
+        Some(_) => width,
+        None => beside(widest(&names).min(NAME_CHARS_MIN.max(width / 2))),
+    };
+    let room = values.width_with_keys().min(most).max(beside(widest(&names)));
+    let values = values.fitted(room);
+    let cut_names = match beside(widest(&values)) {
+        room if room >= widest(&names).min(NAME_CHARS_MIN) => cut_apart(&names, room),
+        _ => vec![String::new(); jobs.len()],
+    };
+    let label = |at: usize| {
+        let is_whole = text::width_of(&names[at]) <= beside(text::width_of(&values[at]));
+        labelled(jobs[at], if is_whole { &names[at] } else { &cut_names[at] }, &values[at])
+    };
+    (0..jobs.len()).map(label).collect()
 }
 
 /// Returns the keys that a sweep or `--set` gave a job, such as `r=8 seed=1`.
@@ -182,7 +233,7 @@ impl Show for JobList<'_> {
         let mut table = Table::new(style, &columns);
         let name_width = if style.width.is_some_and(|width| width < NARROW) { 16 } else { 28 };
         let or_dash = |text: Option<String>| Field::from(text.unwrap_or_else(|| "–".into()));
-        for job in self.jobs {
+        for (job, name) in self.jobs.iter().zip(cut_apart(&names(self.jobs), name_width)) {
             let measured = matches!(job.phase, JobPhase::Running | JobPhase::Succeeded);
             let speed = job.tokens_per_second.filter(|speed| measured && *speed > 0.0);
             let from = job.started_ms.unwrap_or(job.submitted_ms);
@@ -190,12 +241,7 @@ impl Show for JobList<'_> {
             let remark = shortened(&sanitize_line(&remark(job, self.now_ms)), 100);
             let mut row: Vec<Field> = vec![job.id.to_string().into()];
             row.extend(several_users.then(|| shortened(&sanitize_line(&job.user), 20).into()));
-            row.extend([
-                shortened(&sanitize_line(&job.name), name_width).into(),
-                phase_field(job),
-                or_dash(placement(job)),
-                steps(job).into(),
-            ]);
+            row.extend([name.into(), phase_field(job), or_dash(placement(job)), steps(job).into()]);
             row.extend(measures.cells(job).into_iter().map(Field::from));
             row.extend(has_end.then(|| or_dash(left)));
             row.extend([
@@ -247,6 +293,7 @@ For [another user's job](../operate/security.md#what-others-see), `private` is t
 - `script_failed`: `true` if an error or a signal in its script has ended a loop; absent otherwise.
 - `max_new_tokens`: The most tokens of an answer, only for an evaluation. It is absent once the
     scores show that nothing was generated.
+- `unused_max_new_tokens`: The same limit, once the scores show that nothing was generated.
 - `quantization`: For an evaluation that quantises its base as the training did: `nf4`, `fp4`,
     either with `-dq` for quantised scales, or `int8`.
 - `main_score`: The name of [the main score](evaluation.md#main-score), without `eval_`, for a
@@ -285,3 +332,46 @@ For [another user's job](../operate/security.md#what-others-see), `private` is t
 - `end_reason`: Why the coordinator has ended a server; absent otherwise.
 - `vram_bytes_needed`, `vram_bytes_peak`: The estimated memory and the measured peak.
 - `artifact`, `lineage`: [The files of the result, and what it was made from](#files-and-lineage).";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::output::tests::views;
+
+    fn job(name: &str, sweep: Option<&str>, rate: &str) -> JobLine {
+        let mut job = views::summaries().remove(0);
+        job.name = name.into();
+        job.sweep = sweep.map(String::from);
+        job.sweep_keys = [("learning_rate".into(), rate.into()), ("r".into(), "8".into())].into();
+        job
+    }
+
+    #[test]
+    fn a_trial_gives_up_its_name_before_its_values() {
+        let jobs =
+            [job("rates-1", Some("rates"), "0.0001"), job("rates-2", Some("rates"), "0.0003")];
+        for (width, expected) in [
+            (32, "learning_rate=0.0003 r=8 rates-2"),
+            (19, "lr=3e-4 r=8 rates-2"),
+            (18, "lr=3e-4 r=8"),
+            (6, "3e-4"),
+        ] {
+            assert_eq!(job_labels(&jobs.each_ref(), width, &Wording::default())[1], expected);
+        }
+    }
+
+    #[test]
+    fn other_jobs_keep_a_part_of_their_name() {
+        let jobs = ["0.0001", "0.0003"].map(|rate| job("captain-of-the-ship", None, rate));
+        let labels = job_labels(&jobs.each_ref(), 16, &Wording::default());
+        assert_eq!(labels, ["captain… lr=1e-4", "captain… lr=3e-4"]);
+    }
+
+    #[test]
+    fn a_narrow_list_keeps_the_ends_of_names_that_differ_there() {
+        let jobs = ["a-long-name-of-a-sweep-1", "a-long-name-of-a-sweep-2"]
+            .map(|it| job(it, Some("a"), "1"));
+        let table = JobList::new(&jobs).table(Style { width: Some(80), ..Style::PLAIN });
+        assert!(table.contains("a-long-…-sweep-2"), "{table}");
+    }
+}

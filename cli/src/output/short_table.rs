@@ -7,9 +7,11 @@ use fleetune_scheduler::internal::registry::{ScoredRow, VersionComparison};
 use fleetune_scheduler::internal::study::Study;
 use serde_json::{Map, Value};
 
-use super::{Style, Table, sanitize_line};
+use super::{Style, Table, Wording, sanitize_line};
 
 pub(super) const MISSING: &str = "–";
+/// Decimals of a score, unless the user asks for others.
+const DIGITS: usize = 4;
 
 /// Cells of a [`Study`], before any markup.
 pub(crate) struct ShortTable {
@@ -19,8 +21,9 @@ pub(crate) struct ShortTable {
     scores: Vec<String>,
     /// Rows of the configurations, and of the baselines.
     sections: [Vec<Row>; 2],
-    /// Whether a column with the number of seeds precedes the scores.
-    has_seeds: bool,
+    /// Heading of the column with the number of seeds, which precedes the scores.
+    seeds: Option<String>,
+    digits: usize,
 }
 
 struct Row {
@@ -47,6 +50,11 @@ pub(crate) fn value_text(value: &Value) -> String {
 
 impl ShortTable {
     pub(crate) fn of(study: &Study) -> Self {
+        Self::worded(study, &Wording::default())
+    }
+
+    /// Returns the table with the user's labels and digits.
+    pub(crate) fn worded(study: &Study, wording: &Wording) -> Self {
         let mut keys = study.keys.clone();
         // Without configurations, only the baselines tell the models apart.
         for key in study.baselines.iter().flat_map(|it| it.values.keys()) {
@@ -61,44 +69,49 @@ impl ShortTable {
             }
         }
         let names = |name: &str, values: &Map<String, Value>| {
-            let cells = keys.iter().map(|key| values.get(key).map(value_text).unwrap_or_default());
-            Vec::from_iter([name.to_owned()].into_iter().chain(cells))
+            let cell = |key: &String| {
+                let text = values.get(key).map(value_text).unwrap_or_default();
+                wording.label_of_value(key, &text).unwrap_or(text)
+            };
+            Vec::from_iter([name.to_owned()].into_iter().chain(keys.iter().map(cell)))
         };
         let trained = study.configurations.iter().map(|it| Row {
-            names: names("fine-tuned", &it.values),
+            names: names(&wording.name("fine-tuned"), &it.values),
             seeds: it.scores.values().map(|spread| spread.n).max(),
             scores: study.columns.iter().map(|name| it.scores.get(name).copied()).collect(),
         });
         let once = |mean: &f64| Spread { n: 1, mean: *mean, std: None };
         let baselines = study.baselines.iter().map(|it| Row {
-            names: names(&sanitize_line(&it.label()), &it.values),
+            names: names(&wording.baseline(it), &it.values),
             seeds: None,
             scores: study.columns.iter().map(|name| it.scores.get(name).map(once)).collect(),
         });
         let sections = [trained.collect(), baselines.collect()];
         let headings = ["answers by"].into_iter().chain(keys.iter().map(String::as_str));
         Self {
-            names: headings.map(sanitize_line).collect(),
-            scores: headings_of(&study.columns),
+            names: headings.map(|it| wording.name(it)).collect(),
+            scores: headings_of(&study.columns, wording),
             sections,
-            has_seeds: true,
+            seeds: Some(wording.name("seeds")),
+            digits: wording.digits.unwrap_or(DIGITS),
         }
     }
 
     /// Returns the table with a row for each version or job, and all their scores.
-    pub(crate) fn of_versions(comparison: &VersionComparison) -> Self {
+    pub(crate) fn of_versions(comparison: &VersionComparison, wording: &Wording) -> Self {
         let columns = Vec::from_iter(comparison.metrics.iter().map(|it| it.name.clone()));
         let once = |mean: &f64| Spread { n: 1, mean: *mean, std: None };
         let row = |it: &ScoredRow| Row {
-            names: vec![it.reference.to_string()],
+            names: vec![wording.name(&it.reference.to_string())],
             seeds: None,
             scores: columns.iter().map(|name| it.scores.get(name).map(once)).collect(),
         };
         Self {
-            names: vec!["model".into()],
-            scores: headings_of(&columns),
+            names: vec![wording.name("model")],
+            scores: headings_of(&columns, wording),
             sections: [comparison.models.iter().map(row).collect(), Vec::new()],
-            has_seeds: false,
+            seeds: None,
+            digits: wording.digits.unwrap_or(DIGITS),
         }
     }
 
@@ -107,11 +120,11 @@ impl ShortTable {
     fn cells(
         &self,
         text: fn(&str) -> String,
-        number: fn(f64, Option<f64>) -> String,
+        number: fn(f64, Option<f64>, usize) -> String,
     ) -> (Vec<String>, [Vec<Vec<String>>; 2]) {
-        let headings =
-            self.names.iter().map(String::as_str).chain(self.has_seeds.then_some("seeds"));
-        let headings = headings.chain(self.scores.iter().map(String::as_str)).map(text).collect();
+        let headings = self.names.iter().chain(&self.seeds).chain(&self.scores);
+        let headings = headings.map(|heading| text(heading)).collect();
+        let number = |mean, std| number(mean, std, self.digits);
         let cells = |row: &Row| {
             let score = |spread: &Option<Spread>| match *spread {
                 None => text(MISSING),
@@ -124,7 +137,7 @@ impl ShortTable {
             let seeds = row.seeds.map(|count| count.to_string()).unwrap_or_default();
             let names = row.names.iter().map(|name| text(name));
             names
-                .chain(self.has_seeds.then_some(seeds))
+                .chain(self.seeds.is_some().then_some(seeds))
                 .chain(row.scores.iter().map(score))
                 .collect()
         };
@@ -136,6 +149,9 @@ impl ShortTable {
         // A narrow terminal keeps the main score.
         for heading in headings.iter_mut().skip(self.names.len() + 2) {
             heading.insert(0, '?');
+        }
+        for key in &mut headings[1..self.names.len()] {
+            key.insert(0, '=');
         }
         headings[self.names.len()].insert(0, '>');
         let mut table = Table::new(style, &Vec::from_iter(headings.iter().map(String::as_str)));
@@ -170,22 +186,19 @@ impl ShortTable {
 }
 
 /// Leaves the name of the test set out of columns such as `acc@test.csv`, if all have the same.
-fn headings_of(columns: &[String]) -> Vec<String> {
+fn headings_of(columns: &[String], wording: &Wording) -> Vec<String> {
     let set = |column: &String| column.split_once('@').map(|(_, set)| set.to_owned());
     let is_one_set = columns.iter().all(|column| set(column) == set(&columns[0]));
-    let heading = |column: &String| match column.split_once('@') {
-        Some((score, _)) if is_one_set => format!("test {}", sanitize_line(score)),
-        _ => sanitize_line(column),
-    };
-    columns.iter().map(heading).collect()
+    columns.iter().map(|column| wording.score(column, is_one_set)).collect()
 }
 
-fn plain_number(mean: f64, std: Option<f64>) -> String {
-    std.map_or_else(|| format!("{mean:.4}"), |std| format!("{mean:.4} ± {std:.4}"))
+fn plain_number(mean: f64, std: Option<f64>, digits: usize) -> String {
+    let deviation = std.map(|std| format!(" ± {std:.digits$}")).unwrap_or_default();
+    format!("{mean:.digits$}{deviation}")
 }
 
-fn latex_number(mean: f64, std: Option<f64>) -> String {
-    format!("${}$", plain_number(mean, std).replace('±', "\\pm"))
+fn latex_number(mean: f64, std: Option<f64>, digits: usize) -> String {
+    format!("${}$", plain_number(mean, std, digits).replace('±', "\\pm"))
 }
 
 /// Escapes all that could begin markup or HTML, or end a cell. `_` within a word begins nothing.
@@ -220,6 +233,8 @@ fn latex_text(text: &str) -> String {
             '|' => escaped += "\\textbar{}",
             '"' => escaped += "\\texttt{\\char34}",
             '–' => escaped += "--",
+            // After the `\\` of the row above, they would be read as its options.
+            '[' | '*' if escaped.is_empty() => escaped.extend(['{', letter, '}']),
             // Two of them would become one sign.
             '-' | '`' | '\'' if escaped.ends_with([letter, '!', '?']) => {
                 escaped.extend(['{', '}', letter]);
@@ -239,12 +254,16 @@ mod tests {
     use super::*;
 
     fn table(model: &str) -> ShortTable {
+        ShortTable::of(&study(model))
+    }
+
+    fn study(model: &str) -> Study {
         let values = Map::from_iter([("model_name_or_path".to_owned(), json!(model))]);
         let scores = [0.5, 0.75].map(|value| [("acc@t.csv".to_owned(), value)].into());
         let trained = Configuration::of(values.clone(), scores.iter().map(|it| (JobId(1), it)));
         let (name, scores) = ("base, 0-shot".into(), scores[0].clone());
         let base = Baseline::new(name, values, JobId(2), scores);
-        ShortTable::of(&Study::new(vec!["acc@t.csv".into()], vec![trained], vec![base]))
+        Study::new(vec!["acc@t.csv".into()], vec![trained], vec![base])
     }
 
     #[test]
@@ -262,6 +281,24 @@ mod tests {
              answers by & model\\_name\\_or\\_path & seeds & test acc \\\\\n\\hline\n\
              fine-tuned & org/m & 2 & $0.6250 \\pm 0.1768$ \\\\\n\\hline\n\
              base, 0-shot & org/m &  & $0.5000$ \\\\\n\\hline\n\\end{tabular}\n"
+        );
+    }
+
+    #[test]
+    fn a_paper_gets_its_own_labels_and_digits() {
+        let labels = [
+            ("answers by", "Method"),
+            ("model_name_or_path", "Model"),
+            ("m", "M & M"),
+            ("acc", "Accuracy (%)"),
+            ("base, 0-shot", "[zero-shot]"),
+        ];
+        assert_eq!(
+            ShortTable::worded(&study("org/m"), &Wording::of(&labels, Some(1))).latex(),
+            "\\begin{tabular}{llrr}\n\\hline\n\
+             Method & Model & seeds & Accuracy (\\%) \\\\\n\\hline\n\
+             fine-tuned & M \\& M & 2 & $0.6 \\pm 0.2$ \\\\\n\\hline\n\
+             {[}zero-shot] & M \\& M &  & $0.5$ \\\\\n\\hline\n\\end{tabular}\n"
         );
     }
 

@@ -1,6 +1,7 @@
 //! `fleetune sweep`: the trials of a sweep, best first.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use fleetune_scheduler::sweep::idle_warning;
 use fleetune_shared::internal::{
@@ -12,9 +13,15 @@ use fleetune_shared::{Device, JobId, Notice, SweepPhase, SweepView, TrialView, j
 use serde_json::{Value, json};
 
 use super::phase::{ending_colour, phase_field};
-use super::table::Field;
+use super::table::{Field, Rendered};
 use super::time::{end_line, expected_end, now_ms};
-use super::{Colour, Show, Style, Table, jobs, placement, sanitize_line, seconds, typed_value};
+use super::{
+    Colour, Show, Style, Table, Verbosity, jobs, placement, quantity, sanitize_line, seconds,
+    typed_value,
+};
+
+/// Most trials of an ended sweep that a terminal lists without `--verbose`.
+const BRIEF_TRIALS_MAX: usize = 10;
 
 /// Sweep with the jobs of its trials.
 pub(crate) struct SweepTable {
@@ -95,7 +102,7 @@ impl SweepTable {
         let keys = Vec::from_iter(keys.iter().copied().filter(|key| *key != "seed"));
         let loss_decides = self.loss_decides();
         let mut columns = vec!["jobs".to_owned()];
-        columns.extend(keys.iter().map(|key| sanitize_line(key)));
+        columns.extend(keys.iter().map(|key| format!("={}", sanitize_line(key))));
         columns.extend([">mean", ">sd", ">n"].map(String::from));
         if loss_decides {
             columns.push(">val loss".into());
@@ -192,14 +199,32 @@ impl SweepTable {
         let parts = rungs.filter_map(|rung| self.sweep.rungs.get(*rung as usize));
         let parts = parts.map(|part| format!("{:.0} %", part * 100.0));
         Some(format!(
-            "pruned by validation loss at {} of the run, where {} did not yet improve with it",
+            "pruned by validation loss at {} of the run, where {} did not yet improve with the loss",
             parts.reduce(|a, b| format!("{a} and {b}"))?,
             sanitize_line(&self.sweep.metric)
         ))
     }
 
-    /// Returns what is known of the whole sweep, in a few lines.
-    fn summary(&self) -> Vec<String> {
+    /// Says what the reader of another user's sweep may do.
+    fn access_line(&self) -> String {
+        if self
+            .sweep
+            .trials
+            .iter()
+            .any(|trial| !trial.values.is_empty() || !trial.results.is_empty())
+        {
+            return "all trials are shared with you; `fleetune adapters pull JOB --out DIR` downloads one".into();
+        }
+        format!(
+            "only the sweep's owner and admins see its values and results; the owner can share them with \
+             `fleetune job share --sweep {} --with NAME`",
+            sanitize_line(&self.sweep.name)
+        )
+    }
+
+    /// Returns what is known of the whole sweep, in a few lines. A brief one leaves out how it searched.
+    fn summary(&self, verbosity: Verbosity) -> Vec<String> {
+        let is_full = verbosity == Verbosity::Full;
         let SweepView { name, user, trials, trials_max, metric, goal, .. } = &*self.sweep;
         let word = self.sweep.status().word;
         let count = self.count_with_results();
@@ -217,7 +242,7 @@ impl SweepTable {
         if self.sweep.is_private() {
             let (name, begun) = (sanitize_line(name), trials.len());
             let first = format!("{name}{by}: {word}, {begun} of {trials_max} trials have begun");
-            return [vec![first], self.progress(), vec![SweepView::PRIVATE_NOTE.into()]].concat();
+            return [vec![first], self.progress(), vec![self.access_line()]].concat();
         }
         if self.jobs.values().any(|job| job.device == Some(Device::Cpu)) {
             lines[0] += "; a CPU stands in for a GPU";
@@ -244,13 +269,16 @@ impl SweepTable {
             ranking += "; groups that lack a seed come last";
         }
         lines.push(ranking);
-        lines.extend(self.pruning_line());
-        if !self.sweep.importance.is_empty() {
+        lines.extend(self.pruning_line().filter(|_| is_full));
+        if is_full && !self.sweep.importance.is_empty() {
             let one = |(key, part): &(String, f64)| {
                 format!("{} {:.0} %", sanitize_line(key), part * 100.0)
             };
             let parts: Vec<String> = self.sweep.importance.iter().map(one).collect();
-            lines.push(format!("importance for the best tenth: {}", parts.join(", ")));
+            lines.push(format!(
+                "importance of keys (for the best tenth of trials): {}",
+                parts.join(", ")
+            ));
         }
         if let Some(job) = self.sweep.best().and_then(|best| best.job) {
             let values = self.sweep.extras.best_values.iter();
@@ -266,7 +294,7 @@ impl SweepTable {
             let remark = sanitize_line(self.sweep.extras.best_remark().trim_start());
             let best = format!("{} {remark}", values.join(", "));
             lines.push(format!("best: {}; {result}", best.trim_end()));
-            if self.sweep.extras.mean_over_seeds.is_some() {
+            if is_full && self.sweep.extras.mean_over_seeds.is_some() {
                 let name = sanitize_line(name);
                 lines.push(format!("`sweep:{name}` is job {job}, which has the first listed seed"));
             }
@@ -290,13 +318,24 @@ fn failure_remark(job: &JobLine) -> Option<String> {
     }
 }
 
-impl Show for SweepTable {
-    fn table(&self, style: Style) -> String {
-        let trials = &self.sweep.trials;
-        let keys: BTreeSet<&String> = trials.iter().flat_map(|it| it.values.keys()).collect();
+impl SweepTable {
+    fn keys(&self) -> BTreeSet<&String> {
+        self.sweep.trials.iter().flat_map(|it| it.values.keys()).collect()
+    }
+
+    /// Returns the lines that the trial of `job` has in [`Show::table`].
+    pub(crate) fn lines_of(&self, job: JobId, style: Style) -> Option<Range<usize>> {
+        let is_it = |index: usize| self.sweep.trials[index].job == Some(job);
+        let rank = self.sweep.ranked().into_iter().position(is_it)?;
+        self.trials(style, usize::MAX).rows.into_iter().nth(rank)
+    }
+
+    /// Returns the table of the best trials, of which it has at most `most`.
+    fn trials(&self, style: Style, most: usize) -> Rendered {
+        let (trials, keys) = (&self.sweep.trials, self.keys());
         let has_rungs = self.sweep.rungs.len() > 1;
         let mut columns = vec!["job".to_owned()];
-        columns.extend(keys.iter().map(|key| sanitize_line(key)));
+        columns.extend(keys.iter().map(|key| format!("={}", sanitize_line(key))));
         if has_rungs {
             columns.push("?>seen".into());
         }
@@ -312,7 +351,7 @@ impl Show for SweepTable {
         let columns: Vec<&str> = columns.iter().map(String::as_str).collect();
         let mut table = Table::new(style, &columns);
         let best = self.sweep.best().and_then(|best| best.job);
-        for trial in self.sweep.ranked().into_iter().map(|index| &trials[index]) {
+        for trial in self.sweep.ranked().into_iter().take(most).map(|index| &trials[index]) {
             let job = trial.job.map_or_else(|| "–".to_owned(), |job| job.to_string());
             let mut row: Vec<Field> = vec![job.into()];
             row.extend(keys.iter().map(|key| {
@@ -339,8 +378,31 @@ impl Show for SweepTable {
             row.extend(self.row(trial, has_rewards));
             table.row_of(row);
         }
-        let groups = self.seed_groups(style, &keys);
-        format!("{}\n\n{groups}{}", table.text("no trial has begun"), self.summary().join("\n"))
+        table.rendered("no trial has begun")
+    }
+}
+
+impl Show for SweepTable {
+    fn table(&self, style: Style) -> String {
+        let groups = self.seed_groups(style, &self.keys());
+        let summary = self.summary(Verbosity::Full).join("\n");
+        format!("{}\n\n{groups}{summary}", self.trials(style, usize::MAX).text)
+    }
+
+    fn brief(&self, style: Style) -> String {
+        let groups = self.seed_groups(style, &self.keys());
+        let summary = self.summary(Verbosity::Brief).join("\n");
+        let has_ended = self.sweep.phase.is_final();
+        let is_complete = self.sweep.seed_groups().iter().all(|group| group.is_complete);
+        if has_ended && !groups.is_empty() && is_complete {
+            return groups + &summary;
+        }
+        let most = if has_ended { BRIEF_TRIALS_MAX } else { usize::MAX };
+        let more = match self.sweep.trials.len().saturating_sub(most) {
+            0 => String::new(),
+            count => format!("\n{}; --verbose lists all", quantity(count as u64, "more trial")),
+        };
+        format!("{}{more}\n\n{groups}{summary}", self.trials(style, most).text)
     }
 
     fn json(&self) -> Value {
@@ -508,6 +570,58 @@ mod tests {
     use crate::output::tests::views;
 
     #[test]
+    fn a_study_of_many_keys_keeps_its_values_and_its_words_at_80_columns() {
+        let mut table = views::sweep();
+        for (trial, rate) in table.sweep.trials.iter_mut().zip(1..) {
+            trial.values.extend([
+                ("learning_rate".into(), format!("0.000{rate}")),
+                ("model_name_or_path".into(), "EleutherAI/pythia-70m".into()),
+                ("per_device_train_batch_size".into(), "16".into()),
+            ]);
+        }
+        let style = Style { width: Some(80), ..Style::PLAIN };
+        let text = table.table(style);
+        let row = text.lines().nth(table.lines_of(JobId(3), style).unwrap().start).unwrap();
+        let words = Vec::from_iter(row.split_whitespace());
+        assert_eq!(words[..5], ["3", "0.0003", "EleutherAI/pythia-70m", "16", "32"], "{text}");
+        assert!(words.contains(&"succeeded"), "{text}");
+        let table_lines = text.lines().take_while(|line| !line.is_empty());
+        assert!(table_lines.map(|line| line.chars().count()).all(|width| width <= 80), "{text}");
+        assert!(text.contains("LR=learning_rate"), "{text}");
+    }
+
+    #[test]
+    fn another_users_sweep_says_whether_it_is_shared() {
+        let mut table = views::sweep();
+        table.sweep.note = Some(SweepView::PRIVATE_NOTE.into());
+        assert!(table.table(Style::PLAIN).contains("all trials are shared with you"));
+        for trial in &mut table.sweep.trials {
+            (trial.values, trial.results) = (BTreeMap::new(), Vec::new());
+        }
+        assert!(
+            table.table(Style::PLAIN).contains("`fleetune job share --sweep tone --with NAME`")
+        );
+    }
+
+    #[test]
+    fn a_terminal_gets_the_best_trials_of_an_ended_sweep_or_its_means() {
+        let style = Style { width: Some(120), ..Style::PLAIN };
+        let mut table = views::sweep();
+        table.sweep.trials = vec![table.sweep.trials[2].clone(); 12];
+        let rows = |table: &SweepTable| table.brief(style).matches("succeeded").count();
+        assert_eq!(rows(&table), 12);
+        table.sweep.phase = SweepPhase::Ended;
+        assert_eq!(rows(&table), 10);
+        assert!(table.brief(style).contains("\n2 more trials; --verbose lists all\n"));
+
+        table.sweep.trials.truncate(4);
+        let text = table.brief(style);
+        assert!(text.lines().count() <= 10 && !text.contains("importance"), "{text}");
+        table.sweep.extras.mean_over_seeds = Some(2);
+        assert!(table.brief(style).starts_with("JOBS ") && rows(&table) == 0);
+    }
+
+    #[test]
     fn a_trial_that_waits_for_a_retry_shows_its_failure() {
         let mut sweep = views::sweep();
         sweep.jobs.get_mut(&JobId(4)).unwrap().phase = JobPhase::Queued;
@@ -537,7 +651,7 @@ mod tests {
             }
             for note in [None, Some(SweepView::PRIVATE_NOTE.to_owned())] {
                 table.sweep.note = note;
-                let first = table.summary().remove(0);
+                let first = table.summary(Verbosity::Full).remove(0);
                 assert!(first.starts_with(&format!("tone by ann: {word},")), "{first}");
             }
         }

@@ -39,14 +39,18 @@ pub(crate) fn shortened(text: &str, most: usize) -> String {
     format!("{}…", kept.trim_end())
 }
 
+/// Returns the columns that a line of text takes on a screen.
+pub(super) fn width_of(text: &str) -> usize {
+    Span::raw(text).width()
+}
+
 /// Wraps text to lines of at most `width` columns, at spaces if possible. Keeps indentation.
 pub(crate) fn wrapped(text: &str, width: usize) -> Vec<String> {
-    let columns = |text: &str| Span::raw(text).width();
     let mut lines = Vec::new();
     for paragraph in text.split('\n') {
         let (mut line, mut used) = (String::new(), 0);
         for (index, word) in paragraph.split(' ').enumerate() {
-            if index > 0 && used + 1 + columns(word) > width {
+            if index > 0 && used + 1 + width_of(word) > width {
                 lines.push(std::mem::take(&mut line));
                 used = 0;
             } else if index > 0 {
@@ -54,12 +58,12 @@ pub(crate) fn wrapped(text: &str, width: usize) -> Vec<String> {
                 used += 1;
             }
             for letter in word.split_inclusive(|_| true) {
-                if used > 0 && used + columns(letter) > width {
+                if used > 0 && used + width_of(letter) > width {
                     lines.push(std::mem::take(&mut line));
                     used = 0;
                 }
                 line.push_str(letter);
-                used += columns(letter);
+                used += width_of(letter);
             }
         }
         lines.push(line);

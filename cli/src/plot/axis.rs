@@ -1,5 +1,9 @@
 //! Axes with ticks at round values.
 
+use fleetune_shared::recipe::keys::Key;
+
+use crate::output::{cut_apart, short_key, shortened};
+
 /// Mapping of values to places from 0 to 1.
 #[derive(Clone, Debug)]
 pub(super) struct Axis {
@@ -87,15 +91,39 @@ impl Axis {
         Self { low, high, is_logarithmic: true, ticks }
     }
 
+    /// Writes the ticks with `digits` decimals, and drops those that would be rounded. If none would remain,
+    /// the ticks stay as they are.
+    pub(super) fn with_digits(mut self, digits: Option<usize>) -> Self {
+        let Some(digits) = digits else { return self };
+        let exact = |(value, _): &(f64, String)| {
+            let label = format!("{value:.digits$}");
+            let error = (label.parse::<f64>().ok()? - value).abs();
+            (error <= value.abs() * 1e-9).then_some((*value, label))
+        };
+        let ticks = Vec::from_iter(self.ticks.iter().filter_map(exact));
+        if !ticks.is_empty() {
+            self.ticks = ticks;
+        }
+        self
+    }
+
+    /// Returns the labels of the ticks in at most `most` characters, with the parts in which they differ.
+    pub(super) fn labels(&self, most: usize) -> Vec<String> {
+        cut_apart(&Vec::from_iter(self.ticks.iter().map(|(_, label)| label.clone())), most)
+    }
+
     /// Returns the place of a value, from 0 to 1.
     pub(super) fn place(&self, value: f64) -> f64 {
         let value = if self.is_logarithmic { value.log10() } else { value };
         ((value - self.low) / (self.high - self.low)).clamp(0.0, 1.0)
     }
 
-    /// Returns the title of the axis, which says if it is logarithmic.
-    pub(super) fn title(&self, name: &str) -> String {
-        if self.is_logarithmic { format!("{name} (log scale)") } else { name.to_owned() }
+    /// Returns the title of the axis in at most `most` characters. It says if the axis is logarithmic.
+    pub(super) fn title(&self, name: &str, most: usize) -> String {
+        let scale = if self.is_logarithmic { " (log scale)" } else { "" };
+        let is_long_key = name.len() + scale.len() > most && Key::named(name).is_some();
+        let name = if is_long_key { short_key(name) } else { name.to_owned() };
+        shortened(&(name + scale), most)
     }
 }
 
@@ -118,6 +146,21 @@ mod tests {
         assert_eq!(labels(&of([0.2, 6.0])), ["0.2", "0.5", "1", "2", "5"]);
         assert_eq!(labels(&of([1.1e-5, 4.9e-5])), ["1e-5", "2e-5", "3e-5", "4e-5", "5e-5"]);
         assert_eq!(labels(&Axis::counting(3.0, 8)), ["0", "1", "2", "3"]);
+    }
+
+    #[test]
+    fn chosen_digits_never_misstate_a_tick() {
+        let of = |digits| Axis::of([0.42, 0.63].into_iter(), 7, 20.0).with_digits(Some(digits));
+        assert_eq!(labels(&of(3)), ["0.450", "0.500", "0.550", "0.600"]);
+        assert_eq!(labels(&of(1)), ["0.5", "0.6"]);
+        assert_eq!(labels(&of(0)), ["0.45", "0.50", "0.55", "0.60"]);
+    }
+
+    #[test]
+    fn narrow_axes_keep_their_key_and_their_values_apart() {
+        let axis = Axis::named(&["org/pythia-70m".into(), "org/pythia-410m".into()]);
+        assert_eq!(axis.labels(9), ["org/…-70m", "org/…410m"]);
+        assert_eq!(axis.title("model_name_or_path", 12), "model");
     }
 
     #[test]

@@ -10,7 +10,7 @@ use super::axis::Axis;
 use super::legend::{ENTRY_HEIGHT, Entry};
 use super::panel::{Panel, Region};
 use super::picture::{GREY, Marker, Picture, Point, Stroke, colour};
-use crate::output::{Measure, charted_score, median, points, score_curve, shortened};
+use crate::output::{Measure, Wording, charted_score, median, points, score_curve};
 
 /// Steps of a job.
 pub(crate) struct JobCurves {
@@ -53,7 +53,7 @@ struct Chart {
 }
 
 /// Returns the picture of jobs, each in one colour. Rewards and losses never share an axis.
-pub(crate) fn jobs(jobs: &[JobCurves]) -> Picture {
+pub(crate) fn jobs(jobs: &[JobCurves], wording: &Wording) -> Picture {
     let (mut large, small) = charts(jobs);
     large.splice(..0, score_charts(jobs));
     large.splice(1..1, kl_charts(jobs));
@@ -64,10 +64,15 @@ pub(crate) fn jobs(jobs: &[JobCurves]) -> Picture {
     let mut picture = Picture::new(width, height.max(ENTRY_HEIGHT * (legend.len() + 3) as f64));
     let row = |top, height| Region { left: 0.0, top, width: CHARTS_WIDTH, height };
     for (index, chart) in large.iter().enumerate() {
-        chart.draw(&mut picture, row(LARGE_HEIGHT * index as f64, LARGE_HEIGHT), 10);
+        chart.draw(&mut picture, row(LARGE_HEIGHT * index as f64, LARGE_HEIGHT), 10, wording);
     }
     for (index, chart) in small.iter().enumerate() {
-        chart.draw(&mut picture, row(small_top, SMALL_HEIGHT).column(index, small.len()), 5);
+        chart.draw(
+            &mut picture,
+            row(small_top, SMALL_HEIGHT).column(index, small.len()),
+            5,
+            wording,
+        );
     }
     for (index, entry) in legend.iter().enumerate() {
         entry.draw(&mut picture, (CHARTS_WIDTH, ENTRY_HEIGHT * (index + 2) as f64));
@@ -149,7 +154,7 @@ fn legend<'a, I: Iterator<Item = &'a Curve>>(
     curves: impl Fn() -> I,
 ) -> Vec<Entry> {
     let job = |(index, job): (usize, &JobCurves)| {
-        Entry::line(&shortened(&job.label, 48), Stroke::solid(colour(index, jobs.len()), 4.0))
+        Entry::line(&job.label, Stroke::solid(colour(index, jobs.len()), 4.0))
     };
     let mut entries: Vec<_> = jobs.iter().enumerate().take(LEGEND_JOBS_MAX).map(job).collect();
     let plain = |text: String| Entry { text, line: None, marker: None };
@@ -182,7 +187,18 @@ fn held_out(colour: RGBColor) -> Stroke {
 }
 
 impl Chart {
-    fn draw(&self, picture: &mut Picture, region: Region, ticks: usize) {
+    /// Returns its name, or the user's label for it. A label of `loss` also changes `validation loss`.
+    fn title(&self, wording: &Wording) -> String {
+        let by_parts = match self.name.split_once(' ') {
+            Some((rows @ ("training" | "validation"), score)) => {
+                format!("{rows} {}", wording.name(score))
+            }
+            _ => self.name.clone(),
+        };
+        wording.label(&[&self.name]).unwrap_or(by_parts)
+    }
+
+    fn draw(&self, picture: &mut Picture, region: Region, ticks: usize, wording: &Wording) {
         let points = || self.curves.iter().flat_map(|curve| &curve.points);
         let ratio = if self.name.ends_with("loss") { LOGARITHMIC_FROM } else { f64::INFINITY };
         let values = points().map(|point| point.0);
@@ -193,8 +209,9 @@ impl Chart {
                 Axis::of(values, ticks, f64::INFINITY),
             ),
         };
-        let y = Axis::of(points().map(|point| point.1), ticks, ratio);
-        let panel = Panel::draw(picture, region, (x_name, &x), (&self.name, &y));
+        let y = Axis::of(points().map(|point| point.1), ticks, ratio).with_digits(wording.digits);
+        let panel =
+            Panel::draw(picture, region, (&wording.name(x_name), &x), (&self.title(wording), &y));
         let radius_max = radius_max(self.curves.iter());
         for curve in self.curves.iter().filter(|it| !it.is_held_out && radius_max > 0) {
             picture.line(panel.all(&curve.points), faint(curve.colour));
@@ -265,9 +282,14 @@ mod tests {
         for step in [29, 59] {
             job.steps[step].extra.insert("eval_rougeL".into(), 0.5);
         }
-        let picture = jobs(&[job]);
+        let picture = jobs(std::slice::from_ref(&job), &Wording::default());
         let place = |title| picture.texts().iter().position(|it| *it == title).unwrap();
         assert!(place("validation rougeL") < place("loss"));
+        let picture =
+            jobs(&[job], &Wording::of(&[("rougeL", "ROUGE-L"), ("step", "Updates")], Some(3)));
+        for text in ["validation ROUGE-L", "Updates", "2.000"] {
+            assert!(picture.texts().contains(&text), "{text}: {:?}", picture.texts());
+        }
     }
 
     #[test]
@@ -289,7 +311,7 @@ mod tests {
             [losses(2), JobCurves { label: "5 json".into(), steps: rewards::steps(), main: None }];
         let (large, _) = charts(&both);
         assert_eq!((&*large[0].name, large[0].curves[0].points[39]), ("reward", (40.0, 0.8)));
-        let picture = jobs(&both);
+        let picture = jobs(&both, &Wording::default());
         for text in ["KL", "completion length", "2 tone", "5 json", "validation"] {
             assert!(picture.texts().contains(&text), "{text}");
         }

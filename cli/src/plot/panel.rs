@@ -5,7 +5,6 @@ use plotters::style::text_anchor::HPos;
 
 use super::axis::Axis;
 use super::picture::{CHARACTER, GREY, LABEL, Picture, Point, Stroke};
-use crate::output::shortened;
 
 /// Rectangle in pixels.
 #[derive(Clone, Copy, Debug)]
@@ -46,21 +45,21 @@ impl<'a> Panel<'a> {
         let (left, top) = (region.left + labels, region.top + 32.0);
         let (width, height) = (region.width - labels - 20.0, region.height - 84.0);
         let (right, bottom) = (left + width, top + height);
-        let fitted =
-            |text: &str, width: f64| shortened(text, (width / CHARACTER).max(4.0) as usize);
+        let characters = |width: f64| (width / CHARACTER).max(4.0) as usize;
         for (value, label) in &y.ticks {
             let at = bottom - y.place(*value) * height;
             picture.line([(left, at), (right, at)], Stroke::solid(GRID, 1.0));
             picture.text((left - 8.0, at), label, LABEL, HPos::Right);
         }
-        for (value, label) in &x.ticks {
+        let x_labels = x.labels(characters(width / x.ticks.len() as f64));
+        for ((value, _), label) in x.ticks.iter().zip(x_labels) {
             let at = left + x.place(*value) * width;
-            let label = fitted(label, width / x.ticks.len() as f64);
             picture.line([(at, top), (at, bottom)], Stroke::solid(GRID, 1.0));
             picture.text((at, bottom + 14.0), &label, LABEL, HPos::Center);
         }
         picture.line([(left, top), (left, bottom), (right, bottom)], Stroke::solid(GREY, 1.0));
-        let (x_title, y_title) = (fitted(&x.title(x_name), width), fitted(&y.title(y_name), width));
+        let (x_title, y_title) =
+            (x.title(x_name, characters(width)), y.title(y_name, characters(width)));
         picture.text((left + width / 2.0, bottom + 34.0), &x_title, LABEL, HPos::Center);
         picture.text((left, top - 14.0), &y_title, LABEL + 1.0, HPos::Left);
         Self { area: Region { left, top, width, height }, x, y }

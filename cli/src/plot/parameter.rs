@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use fleetune_shared::SweepView;
 
 use super::axis::Axis;
+use crate::output::Wording;
 
 /// Number of different numbers from which an axis is continuous.
 const NUMBERS_MIN: usize = 6;
@@ -23,6 +24,16 @@ impl Parameter {
     pub(super) fn new(key: &str, view: &SweepView) -> Self {
         let trials = view.trials.iter().enumerate();
         Self::of(key, trials.filter_map(|(index, it)| Some((index, it.values.get(key)?))).collect())
+    }
+
+    /// Gives the key and its values the user's labels.
+    pub(super) fn worded(mut self, wording: &Wording) -> Self {
+        for (_, text) in &mut self.axis.ticks {
+            if let Some(label) = wording.label_of_value(&self.key, text) {
+                *text = label;
+            }
+        }
+        Self { key: wording.name(&self.key), ..self }
     }
 
     /// Places the `texts` of a key, by the index of their trial or configuration.

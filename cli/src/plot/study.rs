@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 
 use fleetune_scheduler::compare::Spread;
 use fleetune_scheduler::internal::study::{Baseline, Configuration, Study};
-use fleetune_shared::internal::trial_labels;
 use plotters::style::RGBColor;
 use plotters::style::text_anchor::HPos;
 use serde_json::{Map, Value};
@@ -15,7 +14,7 @@ use super::legend::{ENTRY_HEIGHT, Entry};
 use super::panel::{Panel, Region};
 use super::parameter::Parameter;
 use super::picture::{CHARACTER, GREY, LABEL, Marker, Picture, Stroke, colour};
-use crate::output::{shortened, value_text};
+use crate::output::{Labels, Wording, value_text};
 
 /// Sizes in pixels.
 const CHART: Region = Region { left: 0.0, top: 0.0, width: 560.0, height: 420.0 };
@@ -39,7 +38,7 @@ struct Line {
 ///
 /// # Errors
 /// A message if the configurations do not differ in `key`, or would make too many lines.
-pub(crate) fn study(study: &Study, key: &str) -> Result<Picture, String> {
+pub(crate) fn study(study: &Study, key: &str, wording: &Wording) -> Result<Picture, String> {
     if !study.keys.iter().any(|own| own == key) {
         let known = study.keys.join("`, `");
         return Err(match study.keys.len() {
@@ -57,17 +56,18 @@ pub(crate) fn study(study: &Study, key: &str) -> Result<Picture, String> {
     }
     let texts = configurations.iter().map(|it| value_text(it.values.get(key).unwrap_or_default()));
     let texts = Vec::from_iter(texts);
-    let x = Parameter::of(key, texts.iter().enumerate().collect());
+    let x = Parameter::of(key, texts.iter().enumerate().collect()).worded(wording);
     let spreads = Vec::from_iter(configurations.iter().map(|it| it.scores[score]));
     let baselines = study.baselines.iter().filter_map(|it| Some((it, *it.scores.get(score)?)));
     let baselines = Vec::from_iter(baselines);
     let ends = spreads.iter().flat_map(bar).chain(baselines.iter().map(|it| it.1));
-    let y = Axis::of(ends, 7, f64::INFINITY);
+    let y = Axis::of(ends, 7, f64::INFINITY).with_digits(wording.digits);
 
     let mut picture = Picture::new(CHART.width, CHART.height);
-    let panel = Panel::draw(&mut picture, CHART, (key, &x.axis), (&title(score, &spreads), &y));
-    let labels = draw_baselines(&mut picture, &panel, &baselines, &lines);
-    let (mut legend, names) = (Vec::new(), labels_of(lines.iter().map(|it| &it.values)));
+    let title = title(wording.score(score, true), &spreads);
+    let panel = Panel::draw(&mut picture, CHART, (&x.key, &x.axis), (&title, &y));
+    let labels = draw_baselines(&mut picture, &panel, &baselines, &lines, wording);
+    let (mut legend, names) = (Vec::new(), labels_of(lines.iter().map(|it| &it.values), wording));
     for (index, line) in lines.iter().enumerate() {
         let (colour, marker) = (colour(index, lines.len()), MARKERS[index % MARKERS.len()]);
         let shift = (index as f64 - (lines.len() - 1) as f64 / 2.0) * DODGE;
@@ -85,8 +85,9 @@ pub(crate) fn study(study: &Study, key: &str) -> Result<Picture, String> {
             }
             picture.marker(at(member, spreads[member].mean), marker, colour);
         }
-        let name = if names[index].is_empty() { "fine-tuned" } else { &names[index] };
-        legend.push(Entry { marker: Some((marker, colour)), ..Entry::line(name, stroke) });
+        let name =
+            if names[index].is_empty() { wording.name("fine-tuned") } else { names[index].clone() };
+        legend.push(Entry { marker: Some((marker, colour)), ..Entry::line(&name, stroke) });
     }
     picture.width =
         (CHART.width + labels).max(legend.iter().map(Entry::width).fold(0.0, f64::max) + 70.0);
@@ -130,8 +131,7 @@ fn bar(spread: &Spread) -> [f64; 2] {
     [-1.0, 1.0].map(|side| spread.mean + side * spread.std.unwrap_or_default())
 }
 
-fn title(score: &str, spreads: &[Spread]) -> String {
-    let score = score.split_once('@').map_or(score.to_owned(), |(name, _)| format!("test {name}"));
+fn title(score: String, spreads: &[Spread]) -> String {
     let seeds = spreads.iter().map(|it| it.n);
     match (seeds.clone().min(), seeds.max()) {
         (_, None | Some(1)) => score,
@@ -143,10 +143,13 @@ fn title(score: &str, spreads: &[Spread]) -> String {
 }
 
 /// Names each set of values; an empty one gets an empty name.
-fn labels_of<'a>(all: impl Iterator<Item = &'a Map<String, Value>>) -> Vec<String> {
+fn labels_of<'a>(
+    all: impl Iterator<Item = &'a Map<String, Value>>,
+    wording: &Wording,
+) -> Vec<String> {
     let pairs =
         all.map(|it| it.iter().map(|(key, value)| (key.clone(), value_text(value))).collect());
-    trial_labels(&Vec::from_iter(pairs)).iter().map(|it| shortened(it, LABEL_CHARS_MAX)).collect()
+    Labels::new(&Vec::from_iter(pairs), wording).fitted(LABEL_CHARS_MAX)
 }
 
 /// Draws a dashed line for each baseline, in the colour of the only line that began with that base.
@@ -156,11 +159,12 @@ fn draw_baselines(
     panel: &Panel<'_>,
     baselines: &[(&Baseline, f64)],
     lines: &[Line],
+    wording: &Wording,
 ) -> f64 {
     let mut baselines = baselines.to_vec();
     baselines.sort_by(|a, b| a.1.total_cmp(&b.1));
     let (mut below, mut width) = (f64::INFINITY, 0.0_f64);
-    let names = labels_of(baselines.iter().map(|it| &it.0.values));
+    let names = labels_of(baselines.iter().map(|it| &it.0.values), wording);
     for ((baseline, value), name) in baselines.into_iter().zip(names) {
         let colour = colour_of_base(baseline, lines);
         let [start, end] = panel.level(value);
@@ -168,7 +172,7 @@ fn draw_baselines(
         // Close values get their names one above the other, each with a line to its level.
         below = end.1.min(below - LABEL - 2.0);
         picture.line([end, (end.0 + 12.0, below)], Stroke::solid(colour, 1.0));
-        let name = format!("{name} {}", baseline.label());
+        let name = format!("{name} {}", wording.baseline(baseline));
         picture.text((end.0 + 16.0, below), name.trim(), LABEL, HPos::Left);
         width = width.max(name.chars().count() as f64 * CHARACTER + 8.0);
     }
@@ -209,14 +213,31 @@ mod tests {
     }
 
     #[test]
+    fn a_figure_takes_labels_and_digits() {
+        let labels = [
+            ("r", "Rank"),
+            ("acc", "Accuracy"),
+            ("b", "Big"),
+            ("base, 6-shot", "6-shot"),
+            ("r:4", "low"),
+        ];
+        let picture = study(&models_by_ranks(), "r", &Wording::of(&labels, Some(2))).unwrap();
+        let texts = picture.texts();
+        for text in ["Rank", "low", "Accuracy, mean and SD of 2 seeds", "Big", "Big 6-shot", "0.50"]
+        {
+            assert!(texts.contains(&text), "{text}: {texts:?}");
+        }
+    }
+
+    #[test]
     fn each_model_has_a_line_and_a_tied_key_has_none() {
-        let picture = study(&models_by_ranks(), "r").unwrap();
+        let picture = study(&models_by_ranks(), "r", &Wording::default()).unwrap();
         let texts = picture.texts();
         for text in ["a", "b", "b base, 6-shot", "test acc, mean and SD of 2 seeds"] {
             assert!(texts.contains(&text), "{texts:?}");
         }
         assert!(texts.iter().all(|text| !text.contains("lora_alpha")), "{texts:?}");
-        let refusal = study(&models_by_ranks(), "seed").err().unwrap();
+        let refusal = study(&models_by_ranks(), "seed", &Wording::default()).err().unwrap();
         assert!(refusal.ends_with("`model_name_or_path`, `lora_alpha`, `r`"), "{refusal}");
     }
 }

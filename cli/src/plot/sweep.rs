@@ -1,6 +1,6 @@
 //! Plots of a sweep: learning curves, the best value so far, the value over each parameter, and
 //! parallel coordinates. Trials that differ only by `seed` are drawn as their mean, with one standard
-//! deviation on each side.
+//! deviation on each side. A best trial that was ranked alone is also drawn alone.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +15,7 @@ use super::legend::Entry;
 use super::panel::{Panel, Region};
 use super::parameter::Parameter;
 use super::picture::{CHARACTER, GREY, INK, LABEL, Marker, Picture, Point, Stroke, TITLE};
-use crate::output::shortened;
+use crate::output::{Wording, shortened};
 
 /// Evaluations of a trial.
 pub(crate) struct TrialCurve {
@@ -53,8 +53,9 @@ impl Trial {
     }
 }
 
-/// Divides the trials into those that differ only by `seed` and have ended alike, best last.
-fn configurations<'a>(view: &SweepView, trials: &'a [Trial]) -> Vec<Vec<&'a Trial>> {
+/// Divides the trials into those that differ only by `seed` and have ended alike, best last. If the sweep
+/// ranks single trials, the best also gets a group of its own, because the mean of its seeds is not the best.
+fn configurations<'a>(view: &SweepDetails, trials: &'a [Trial]) -> Vec<Vec<&'a Trial>> {
     let values = |trial: &Trial| configuration(&view.trials[trial.index].values);
     let mut groups: Vec<Vec<&Trial>> = Vec::new();
     for trial in trials.iter().rev() {
@@ -66,6 +67,15 @@ fn configurations<'a>(view: &SweepView, trials: &'a [Trial]) -> Vec<Vec<&'a Tria
         }
     }
     groups.reverse();
+    if let Some(seeds) = groups.last_mut()
+        && let [best, _, ..] = seeds[..]
+        && best.colour == BEST
+        && view.extras.mean_over_seeds.is_none()
+    {
+        // The first trial gives a group its colour.
+        seeds.rotate_left(1);
+        groups.push(vec![best]);
+    }
     groups
 }
 
@@ -140,16 +150,19 @@ pub(crate) fn sweep(
     view: &SweepDetails,
     learning: &[TrialCurve],
     is_pruned: impl Fn(&TrialView) -> bool,
+    wording: &Wording,
 ) -> Picture {
     let trials = trials(view, is_pruned);
     let groups = configurations(view, &trials);
     let keys = view.trials.iter().flat_map(|it| configuration(&it.values)).map(|(key, _)| key);
     let keys: BTreeSet<&String> = keys.collect();
     let bars = groups.iter().flat_map(|group| values_of(group));
-    let parameters: Vec<_> = keys.into_iter().map(|key| Parameter::new(key, view)).collect();
+    let parameters: Vec<_> =
+        keys.into_iter().map(|key| Parameter::new(key, view).worded(wording)).collect();
     let metric = Parameter {
-        key: view.metric.clone(),
-        axis: Axis::of(trials.iter().map(|it| it.value).chain(bars), 7, LOGARITHMIC_FROM),
+        key: wording.score(&view.metric, true),
+        axis: Axis::of(trials.iter().map(|it| it.value).chain(bars), 7, LOGARITHMIC_FROM)
+            .with_digits(wording.digits),
         values: trials.iter().map(|it| (it.index, it.value)).collect(),
     };
     let rows = 2 + parameters.len().div_ceil(SLICES_PER_ROW);
@@ -160,7 +173,8 @@ pub(crate) fn sweep(
         height: ROW,
     };
     let picture = Picture::new(WIDTH, HEADING + ROW * rows as f64);
-    let mut plot = SweepPlot { picture, view, trials: &trials, groups: &groups, metric: &metric };
+    let mut plot =
+        SweepPlot { picture, view, trials: &trials, groups: &groups, metric: &metric, wording };
     plot.heading();
     plot.learning(row(0).column(0, 2), learning);
     plot.best_so_far(row(0).column(1, 2));
@@ -179,14 +193,16 @@ struct SweepPlot<'a> {
     /// The same by configuration. The first trial of each stands for it.
     groups: &'a [Vec<&'a Trial>],
     metric: &'a Parameter,
+    wording: &'a Wording,
 }
 
 impl SweepPlot<'_> {
     /// Draws the title and the legend.
     fn heading(&mut self) {
-        let SweepView { name, metric, goal, trials, .. } = &**self.view;
+        let SweepView { name, goal, trials, .. } = &**self.view;
         let better = if *goal == SweepGoal::Maximize { "higher" } else { "lower" };
-        let (name, count) = (shortened(name, 40), trials.len());
+        let (name, count) = (shortened(&self.wording.name(name), 40), trials.len());
+        let metric = &self.metric.key;
         let title = format!("{name}: {count} trials by {metric}, {better} is better");
         self.picture.text((WIDTH / 2.0, 22.0), &title, TITLE, HPos::Center);
         let used = MARKERS.iter().filter(|(it, _)| self.trials.iter().any(|t| t.marker == *it));
@@ -220,12 +236,14 @@ impl SweepPlot<'_> {
         let means = Vec::from_iter(means);
         let points = || means.iter().flatten().flatten();
         let x = Axis::counting(points().map(|point| point.0).fold(0.0, f64::max), 7);
-        let y = Axis::of(points().map(|point| point.1), 7, LOGARITHMIC_FROM);
+        let y = Axis::of(points().map(|point| point.1), 7, LOGARITHMIC_FROM)
+            .with_digits(self.wording.digits);
         let mut name = self.metric.key.clone();
-        if self.groups.len() < self.trials.len() {
+        if self.groups.iter().any(|group| group.len() > 1) {
             name += ", mean and SD over seeds";
         }
-        let panel = Panel::draw(&mut self.picture, region, ("step", &x), (&name, &y));
+        let panel =
+            Panel::draw(&mut self.picture, region, (&self.wording.name("step"), &x), (&name, &y));
         for (group, [mean, low, high]) in self.groups.iter().zip(&means) {
             let trial = group[0];
             if group.len() > 1 {
@@ -244,8 +262,12 @@ impl SweepPlot<'_> {
         let x = Axis::counting(count, 7);
         let best = if self.view.extras.mean_over_seeds.is_some() { "best mean" } else { "best" };
         let name = format!("{}, and {best} so far", self.metric.key);
-        let panel =
-            Panel::draw(&mut self.picture, region, ("trial", &x), (&name, &self.metric.axis));
+        let panel = Panel::draw(
+            &mut self.picture,
+            region,
+            (&self.wording.name("trial"), &x),
+            (&name, &self.metric.axis),
+        );
         let better = if self.view.goal == SweepGoal::Maximize { f64::max } else { f64::min };
         let mut line: Vec<Point> = Vec::new();
         for (number, value) in ranked_values(self.view) {
@@ -289,18 +311,18 @@ impl SweepPlot<'_> {
             });
             self.picture.line(line, group[0].stroke());
         }
-        let fitted = |text: &str, width: f64| shortened(text, (width / CHARACTER) as usize);
+        let characters = |width: f64| (width / CHARACTER) as usize;
         for (index, Parameter { key, axis, .. }) in axes.iter().enumerate() {
             let x = x(index);
             self.picture.line([(x, y(0.0)), (x, y(1.0))], Stroke::solid(INK, 1.0));
-            let title = fitted(&axis.title(key), gap.min(220.0));
+            let title = axis.title(key, characters(gap.min(220.0)));
             self.picture.text((x, y(1.0) - 18.0), &title, LABEL + 1.0, HPos::Center);
             // The labels of the outer axes stand where no line is.
             let (side, align) = if index == 0 { (-1.0, HPos::Right) } else { (1.0, HPos::Left) };
-            for (value, label) in &axis.ticks {
+            for ((value, _), label) in axis.ticks.iter().zip(axis.labels(characters(100.0))) {
                 let y = y(axis.place(*value));
                 self.picture.line([(x, y), (x + 4.0 * side, y)], Stroke::solid(INK, 1.0));
-                self.picture.text((x + 8.0 * side, y), &fitted(label, 100.0), LABEL, align);
+                self.picture.text((x + 8.0 * side, y), &label, LABEL, align);
             }
         }
     }
@@ -330,7 +352,7 @@ mod tests {
         let (view, is_pruned) = (halved([1.0, 2.0, 3.0]), |it: &TrialView| it.values["r"] == "0");
         let markers: Vec<_> = trials(&view, is_pruned).iter().map(|it| it.marker).collect();
         assert_eq!(markers, [Marker::Cross, Marker::Ring, Marker::Disc]);
-        let picture = sweep(&view, &[], is_pruned);
+        let picture = sweep(&view, &[], is_pruned, &Wording::default());
         assert!(MARKERS.iter().all(|(_, text)| picture.texts().contains(text)));
     }
 
@@ -355,7 +377,7 @@ mod tests {
         let [mean, _, high] = mean_curve(&curves.each_ref());
         assert_eq!((mean, high), (vec![(5.0, 2.0)], vec![(5.0, 2.0 + 2_f64.sqrt())]));
 
-        let picture = sweep(&view, &curves, |_| false);
+        let picture = sweep(&view, &curves, |_| false, &Wording::default());
         let bands =
             picture.shapes.iter().filter(|it| matches!(it, super::super::picture::Shape::Band(..)));
         assert_eq!(bands.count(), 1);
@@ -363,8 +385,44 @@ mod tests {
     }
 
     #[test]
+    fn the_best_trial_is_drawn_at_its_own_value_and_the_best_mean_at_the_mean() {
+        let mut view = halved([0.0; 3]);
+        view.rungs = vec![1.0];
+        let trial = |(r, seed, value): (&str, &str, f64)| TrialView {
+            job: None,
+            values: [("r".into(), r.into()), ("seed".into(), seed.into())].into(),
+            results: vec![RungResult { rung: 0, step: 10, value: Some(value), eval_loss: None }],
+            excluded: None,
+        };
+        view.trials =
+            [("4", "1", 1.0), ("4", "2", 5.0), ("8", "1", 2.0), ("8", "2", 2.5)].map(trial).into();
+        let drawn = |view: &SweepDetails| {
+            let trials = trials(view, |_| false);
+            let point = |group: &Vec<&Trial>| (values_of(group)[0], group[0].colour == BEST);
+            Vec::from_iter(configurations(view, &trials).iter().map(point))
+        };
+        assert_eq!(drawn(&view), [(2.25, false), (3.0, false), (1.0, true)]);
+        view.extras.mean_over_seeds = Some(2);
+        assert_eq!(drawn(&view), [(3.0, false), (2.25, true)]);
+    }
+
+    #[test]
+    fn the_overview_takes_labels_and_digits() {
+        let wording = Wording::of(&[("r", "Rank"), ("loss", "NLL")], Some(2));
+        let picture = sweep(&halved([1.0, 2.0, 3.0]), &[], |_| true, &wording);
+        for text in ["Rank", "NLL", "1.50", "tone: 3 trials by NLL, lower is better"] {
+            assert!(picture.texts().contains(&text), "{text}: {:?}", picture.texts());
+        }
+    }
+
+    #[test]
     fn results_that_are_nearly_equal_are_told_apart() {
-        let picture = sweep(&halved([9.714_464_37, 9.714_464_5, 9.714_464_75]), &[], |_| true);
+        let picture = sweep(
+            &halved([9.714_464_37, 9.714_464_5, 9.714_464_75]),
+            &[],
+            |_| true,
+            &Wording::default(),
+        );
         assert!(picture.texts().contains(&"9.7144645"), "{:?}", picture.texts());
     }
 }

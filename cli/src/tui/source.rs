@@ -20,7 +20,7 @@ use super::messages::{Action, Subscriptions, Update};
 use super::{Feed, members};
 use crate::Failure;
 use crate::fleet::evaluated;
-use crate::output::{describe_cancelled, describe_stopped, now_ms, sanitize_line};
+use crate::output::{Wording, describe_cancelled, describe_stopped, now_ms, sanitize_line};
 use crate::plot::{self, JobCurves};
 
 /// Polling interval for the fleet.
@@ -106,8 +106,8 @@ impl Source {
                 Action::Pause(name) => change(&client, &name, Change::Pause).await,
                 Action::Plot(id, steps, main) => {
                     let path = PathBuf::from(format!("job-{id}.svg"));
-                    let chart =
-                        plot::jobs(&[JobCurves { label: format!("job {id}"), steps, main }]);
+                    let curves = JobCurves { label: format!("job {id}"), steps, main };
+                    let chart = plot::jobs(&[curves], &Wording::default());
                     let written = plot::write(&chart, &path);
                     Ok(match written {
                         Ok(()) => format!("wrote {}", path.display()),

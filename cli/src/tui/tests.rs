@@ -247,12 +247,12 @@ fn groups_show_a_stop_and_their_ending() {
     let mut top = top();
     top.fleet.pipelines[0].extras.stopping = true;
     assert!(row_has(&mut top, "distil", "stopping"));
-    assert!(!row_has(&mut top, "r 32", "stopping"));
+    assert!(!row_has(&mut top, "loss  r=32", "stopping"));
     top.fleet.sweeps[0].extras.stopping = true;
-    assert!(row_has(&mut top, "r 32", "stopping"));
+    assert!(row_has(&mut top, "loss  r=32", "stopping"));
     top.fleet.sweeps[0].phase = SweepPhase::Ended;
     top.fleet.sweeps[0].extras.ending = Some(Ending::Failed);
-    assert!(row_has(&mut top, "r 32", "failed"));
+    assert!(row_has(&mut top, "loss  r=32", "failed"));
 }
 
 #[test]
@@ -350,7 +350,11 @@ fn an_opened_sweep_has_curves_and_trials_to_select() {
     top.key(KeyCode::Enter);
     let trials = top.ranked_trials();
     for job in &trials {
-        steps(&mut top, *job, 30);
+        steps(&mut top, *job, 40);
+    }
+    assert!(drawn(&mut top, 80, 24).contains("training loss  • r=32"), "four values are no curve");
+    for job in &trials {
+        steps(&mut top, *job, 50);
     }
     top.key(KeyCode::Down);
     assert_snapshot!("top_sweep", drawn(&mut top, 80, 24));
@@ -359,6 +363,46 @@ fn an_opened_sweep_has_curves_and_trials_to_select() {
     assert_eq!(top.item(), Some(Item::Job(trials[1])));
     top.key(KeyCode::Esc);
     assert_eq!((top.item(), top.selected_trial()), (Some(sweep), Some(trials[1])));
+}
+
+#[test]
+fn every_trial_of_two_keys_differs_from_the_others() {
+    let mut top = top();
+    let (running, done) = (summaries().remove(1), summaries().remove(2));
+    (top.fleet.jobs, top.fleet.ended) = (Vec::new(), Vec::new());
+    (top.fleet.pipelines, top.fleet.bookings) = (Vec::new(), Vec::new());
+    let rates = ["0.0001", "0.0003", "0.0005"];
+    for (number, (rate, r)) in (1..).zip(rates.into_iter().flat_map(|it| [(it, "8"), (it, "16")])) {
+        let mut job = if number > 4 { running.clone() } else { done.clone() };
+        job.id = JobId(number);
+        job.name = format!("tone-{number}");
+        job.sweep_keys = [("learning_rate".into(), rate.into()), ("r".into(), r.into())].into();
+        if number > 4 { top.fleet.jobs.push(job) } else { top.fleet.ended.push(job) }
+    }
+    let pair = regex::Regex::new(r"(?:lr|learning_rate)=(\S+) r=(\d+)").unwrap();
+    for (width, height) in [(80, 24), (160, 50)] {
+        let screen = drawn(&mut top, width, height);
+        let values = |found: regex::Captures<'_>| {
+            (found[1].parse::<f64>().unwrap().to_bits(), found[2].to_owned())
+        };
+        let shown = std::collections::BTreeSet::from_iter(pair.captures_iter(&screen).map(values));
+        assert_eq!(shown.len(), 6, "{screen}");
+    }
+}
+
+#[test]
+fn a_small_job_needs_more_than_no_memory() {
+    let mut top = top();
+    top.fleet.jobs[0].vram_bytes_needed = fleetune_shared::ByteSize(40 << 20);
+    assert!(drawn(&mut top, 80, 24).contains(" 0.04 "));
+}
+
+#[test]
+fn a_generation_counts_its_gpus() {
+    let mut top = top();
+    top.fleet.agents[1].jobs.push(JobId(2));
+    let screen = drawn(&mut top, 120, 30);
+    assert!(screen.lines().any(|line| line.contains("33%") && line.contains("2 GPUs")), "{screen}");
 }
 
 #[test]
@@ -391,7 +435,7 @@ fn a_job_that_does_not_train_shows_its_own_work() {
 fn a_key_without_an_effect_is_not_among_a_sweeps_best_values() {
     let mut top = top();
     let sweep = top.fleet.sweeps[0].clone();
-    let best = format!("  r {}", sweep.best().unwrap().values["r"]);
+    let best = format!("loss  r={}", sweep.best().unwrap().values["r"]);
     assert!(drawn(&mut top, 120, 30).contains(&best));
     top.apply_update(Update::IdleKeys(sweep.into_released().name, vec!["r".into()]));
     assert!(!drawn(&mut top, 120, 30).contains(&best));
@@ -420,7 +464,7 @@ fn a_recording_keeps_the_extras_and_one_without_them_plays() {
     let mut top = top();
     top.apply_update(Update::Fleet(Box::new(older)));
     let screen = drawn(&mut top, 120, 30);
-    assert!(screen.contains("5/24") && screen.contains("1.5000 val loss  r 32"), "{screen}");
+    assert!(screen.contains("5/24") && screen.contains("1.5000 val loss  r=32"), "{screen}");
 }
 
 /// Returns a view whose first running job learns from rewards.

@@ -12,3 +12,4 @@ pub(super) mod prompt;
 pub(super) mod storage;
 pub(super) mod timeout;
 pub(super) mod user;
+pub(super) mod wording;

@@ -6,12 +6,14 @@ use clap::Args;
 use fleetune_proto::Client;
 use fleetune_proto::v1::CompareRequest;
 use fleetune_scheduler::compare::{Order, name_jobs, to_csv};
+use fleetune_scheduler::internal::group_order_note;
 use fleetune_scheduler::internal::registry::VersionComparison;
 use fleetune_shared::internal::registry::ModelRef;
 use fleetune_shared::{JobId, JobLookup, JobRef};
 
 use crate::Failure;
 use crate::commands::options::length::Length;
+use crate::commands::options::wording::WordingArgs;
 use crate::context::Context;
 use crate::fleet::{
     Compared, Selected, Selector, find_sweep, reference_unless_job, scored_jobs, scored_versions,
@@ -91,6 +93,8 @@ pub(crate) struct Compare {
     #[arg(long, value_name = "FILE", num_args = 0..=1, default_missing_value = "-", group = "format")]
     latex: Option<PathBuf>,
     #[command(flatten)]
+    wording: WordingArgs,
+    #[command(flatten)]
     length: Length,
 }
 
@@ -115,6 +119,10 @@ impl Compare {
         if let Some((format, file)) = export {
             refuse_job_as_file(format, file)?;
         }
+        if self.wording.is_given() && self.markdown.is_none() && self.latex.is_none() {
+            return Err(Failure::usage("--label and --digits change only the table for a paper")
+                .hint("add `--latex` or `--markdown`"));
+        }
         let client = context.client()?;
         let (mut versions, mut jobs) = (Vec::new(), Vec::new());
         for job in &self.jobs {
@@ -127,7 +135,7 @@ impl Compare {
             if export.is_some_and(|(_, file)| ModelRef::prefixed(&file.to_string_lossy()).is_some())
             {
                 return Err(Failure::usage("expected a file, found a model")
-                    .hint("write the option for the file after the models"));
+                    .hint("name the models first, and then the file, as in `--csv FILE`"));
             }
             let comparison = Box::pin(self.with_versions(&client, &versions, &jobs)).await?;
             return self.show_versions(comparison, export, output);
@@ -144,6 +152,7 @@ impl Compare {
         let all = comparison.jobs.len();
         let rows = |mode| self.length.limit(mode).map_or(all, |limit| all.min(limit as usize));
         comparison.jobs.truncate(rows(Mode::Json));
+        let wording = self.wording.wording();
         let content = |format| match format {
             Export::Csv => {
                 to_csv(&comparison).map_err(|error| Failure::new("io", error.to_string()))
@@ -152,11 +161,12 @@ impl Compare {
                 "not_found",
                 format!("no complete job has a value of `{}` yet", study.columns[0]),
             )),
-            Export::Markdown => Ok(ShortTable::of(&study).markdown().into_bytes()),
-            Export::Latex => Ok(ShortTable::of(&study).latex().into_bytes()),
+            Export::Markdown => Ok(ShortTable::worded(&study, &wording).markdown().into_bytes()),
+            Export::Latex => Ok(ShortTable::worded(&study, &wording).latex().into_bytes()),
         };
         if let Some((format, file)) = export {
             write_export(file, &content(format)?, output)?;
+            wording.warn_of_unused(output);
         }
         if export.is_none_or(|(_, file)| file != Path::new("-")) {
             comparison.jobs.truncate(rows(output.mode));
@@ -165,6 +175,8 @@ impl Compare {
                     .metrics
                     .sort_by_key(|it| columns.iter().position(|name| *name == it.name));
             }
+            // An order is that of the jobs, which the brief form leaves out.
+            let output = output.verbose_if(self.sort.is_some() || self.metric.is_some());
             output.show(&ComparisonReport { comparison: &comparison, study: &study })?;
             if rows(output.mode) < all {
                 let more = all - rows(output.mode);
@@ -176,10 +188,15 @@ impl Compare {
         let warnings = warnings_brief.as_ref().unwrap_or(&comparison.warnings);
         let is_short_table = matches!(export, Some((Export::Markdown | Export::Latex, _)));
         for warning in warnings.iter().chain(omissions.iter().filter(|_| is_short_table)) {
-            notes.warn(&sanitize_line(warning));
+            let is_about = |sweep: &String| *warning == group_order_note(sweep, &comparison.metric);
+            if request.sweeps.iter().any(is_about) {
+                output.aside(&sanitize_line(warning));
+            } else {
+                notes.warn(&sanitize_line(warning));
+            }
         }
         if warnings.len() < comparison.warnings.len() && output.mode == Mode::Table {
-            output.note("`--json` has the test of the best job against each of the next ones");
+            output.aside("`--json` has the test of the best job against each of the next ones");
         }
         Ok(())
     }
@@ -221,12 +238,15 @@ impl Compare {
         let rows = |mode| self.length.limit(mode).map_or(all, |limit| all.min(limit as usize));
         comparison.models.truncate(rows(Mode::Json));
         if let Some((format, file)) = export {
+            let wording = self.wording.wording();
+            let table = ShortTable::of_versions(&comparison, &wording);
             let content = match format {
                 Export::Csv => ComparedVersions(&comparison).csv()?,
-                Export::Markdown => ShortTable::of_versions(&comparison).markdown().into_bytes(),
-                Export::Latex => ShortTable::of_versions(&comparison).latex().into_bytes(),
+                Export::Markdown => table.markdown().into_bytes(),
+                Export::Latex => table.latex().into_bytes(),
             };
             write_export(file, &content, output)?;
+            wording.warn_of_unused(output);
         }
         if export.is_none_or(|(_, file)| file != Path::new("-")) {
             comparison.models.truncate(rows(output.mode));

@@ -89,6 +89,7 @@ fn jobs() {
     lines[0].extras.script_failed = true;
     lines[0].extras.status.stopping = true;
     lines[0].extras.max_new_tokens = Some(64);
+    lines[0].extras.unused_max_new_tokens = Some(64);
     lines[0].extras.quantization = Some("nf4".into());
     lines[0].extras.main_score = from_value(json!("acc")).unwrap();
     lines[0].extras.score_mark = Some("spoiled".into());

@@ -12,6 +12,9 @@ use ratatui::widgets::{Axis, Chart, Dataset, GraphType, LegendPosition, Widget};
 use super::{WARNING, thousands};
 use crate::output::{Measure, charted_score, median, points, sanitize_line, score_curve};
 
+/// Fewest values of a score that make a curve. Until then, the loss or the reward says more about a run.
+pub(super) const SCORE_POINTS_MIN: usize = 5;
+
 /// Returns the curve as lines of text, without colours.
 pub(crate) fn lines(
     steps: &[StepMetrics],
@@ -28,7 +31,7 @@ pub(crate) fn lines(
 }
 
 /// Draws the loss or the reward in training and on held-out rows, over the steps so far. Another
-/// `main` score takes their place once it has two values.
+/// `main` score takes their place once it has [`SCORE_POINTS_MIN`] values.
 pub(crate) fn draw(
     steps: &[StepMetrics],
     main: Option<&MainScore>,
@@ -38,14 +41,11 @@ pub(crate) fn draw(
     if area.height < 6 || steps.is_empty() {
         return;
     }
-    // The median of the steps that share a column of dots. An odd number has a middle value.
-    let columns = usize::from(area.width) * 2;
-    let size = steps.len().div_ceil(columns) | 1;
     let measure = Measure::of(steps);
-    let score = charted_score(steps, main);
+    let score = charted_score(steps, main)
+        .filter(|name| score_curve(steps, name).len() >= SCORE_POINTS_MIN);
     let shown = score.unwrap_or(measure.name());
-    let training = points(steps, |step| measure.training(step).filter(|_| score.is_none()));
-    let training: Vec<(f64, f64)> = training.chunks(size).map(median).collect();
+    let training = if score.is_none() { training_curve(steps, area.width) } else { Vec::new() };
     let held_out = score_curve(steps, shown);
     // The first losses would press the rest of the curve flat.
     let (skipped, corner) = match measure {
@@ -77,6 +77,14 @@ pub(crate) fn draw(
     if let Some(chart) = with_axes(chart, settled, steps[steps.len() - 1].step) {
         chart.render(area, buffer);
     }
+}
+
+/// Returns the loss or the reward of training, as the median of the steps that share a column of dots.
+pub(super) fn training_curve(steps: &[StepMetrics], width: u16) -> Vec<(f64, f64)> {
+    // An odd number of steps has a middle value.
+    let size = steps.len().div_ceil(usize::from(width).max(1) * 2) | 1;
+    let measure = Measure::of(steps);
+    points(steps, |step| measure.training(step)).chunks(size).map(median).collect()
 }
 
 /// Gives a chart axes for these `values` and for the steps up to `last`; `None` if no value is finite.
@@ -114,9 +122,10 @@ mod tests {
 
     #[test]
     fn the_main_score_replaces_the_loss_once_it_has_a_curve() {
-        let mut steps = [1, 2].map(|step| crate::output::tests::views::metrics(step, 5.0));
+        let mut steps = [1, 2, 3, 4, 5].map(|step| crate::output::tests::views::metrics(step, 5.0));
         let main = MainScore::of_training("rougeL");
-        for (at, legend) in [(0, "training loss"), (1, "validation rougeL")] {
+        for at in 0..steps.len() {
+            let legend = if at < 4 { "training loss" } else { "validation rougeL" };
             steps[at].extra.insert("eval_rougeL".into(), 0.5);
             let text = lines(&steps, Some(&main), 78, 12).join("\n");
             assert!(text.contains(legend), "{text}");

@@ -7,7 +7,7 @@ use ratatui::text::{Line, Span};
 
 use super::table::{Column, Table};
 use super::text::{UNKNOWN, listed, or_dash};
-use super::{ACTIVE, BAD, GOOD, OTHERS, WARNING, gib, time_of};
+use super::{ACTIVE, BAD, GOOD, OTHERS, WARNING, gib, gib_text, time_of};
 use crate::output::{sanitize_line, unavailable_reason};
 use crate::tui::top::{Rows, Top};
 
@@ -45,11 +45,12 @@ fn cells(top: &Top, agent: &AgentDetails) -> [Line<'static>; 9] {
     let heat = telemetry.and_then(|it| it.celsius);
     let heat = heat.map(|celsius| format!("{}{celsius}°C", if is_hot { "!" } else { "" }));
     let power = telemetry.and_then(|it| it.milliwatts);
-    let used = gib(agent.vram_bytes_reserved.0 + agent.offer.vram_bytes_foreign.0);
-    let total = gib(agent.offer.gpu.vram_bytes_total.0);
+    let used = agent.vram_bytes_reserved.0 + agent.offer.vram_bytes_foreign.0;
+    let total = agent.offer.gpu.vram_bytes_total.0;
     let name = sanitize_line(&agent.offer.gpu.name);
     let model = name.trim_start_matches("NVIDIA GeForce ");
-    let size = |gib: f64| if gib < 10.0 { format!("{gib:.1}") } else { format!("{gib:.0}") };
+    let size =
+        |bytes: u64| if gib(bytes) < 10.0 { gib_text(bytes) } else { format!("{:.0}", gib(bytes)) };
     [
         agent.name.to_string().into(),
         match agent.offer.gpu.device {
@@ -61,7 +62,7 @@ fn cells(top: &Top, agent: &AgentDetails) -> [Line<'static>; 9] {
         or_dash(power.map(|milliwatts| format!("{}W", milliwatts.div_ceil(1000)))),
         memory(agent, bar_width),
         format!("{}/{}", size(used), size(total)).into(),
-        or_dash(agent.free_memory().map(|free| format!("{:.1}", gib(free.0)))),
+        or_dash(agent.free_memory().map(|free| gib_text(free.0))),
         state(top, agent),
     ]
 }

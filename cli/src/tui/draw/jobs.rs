@@ -9,12 +9,15 @@ use super::job_status::{completed_fraction, failure_kind, progress_bar};
 use super::scores::{best_held_out, decline, figure, has_separate_score, score};
 use super::table::{Column, Table};
 use super::text::or_dash;
-use super::{ACTIVE, BAD, WARNING, at, gib, short_time, time_of};
-use crate::output::labelled_name;
+use super::{ACTIVE, BAD, WARNING, at, gib_text, short_time, time_of};
 use crate::output::{
-    Measure, estimated_for, phase_word, placement, quantity, sanitize_line, sparkline, thousands,
+    Measure, Wording, estimated_for, job_labels, labelled_name, phase_word, placement, quantity,
+    sanitize_line, shortened, sparkline, thousands,
 };
 use crate::tui::top::{Top, Waiting};
+
+/// Most jobs outside a table from which the labels of its trials must differ.
+const OTHER_TRIALS_MAX: usize = 100;
 
 const NAME: Column = Column::text("NAME", 16, 0);
 const USER: Column = Column::text("USER", 8, 3);
@@ -65,18 +68,55 @@ pub(super) fn running<'a>(top: &'a Top, jobs: &'a [&'a JobLine]) -> Table<'a> {
     // Until a job is evaluated, LOSS and REWARD would only repeat SCORE.
     let shows_training = jobs.iter().any(|job| has_separate_score(&top.fleet, job));
     Table::new(&RUNNING, jobs.len(), move |row| running_job(top, jobs[row], shows_training))
+        .fitting("NAME", move |rows, width| names(top, &jobs[rows], width))
 }
 
 pub(super) fn queued<'a>(top: &'a Top, jobs: &'a [Waiting<'a>]) -> Table<'a> {
     Table::new(&QUEUED, jobs.len(), move |row| waiting_job(top, &jobs[row]))
+        .fitting("NAME", move |rows, width| waiting_names(top, &jobs[rows], width))
 }
 
 pub(super) fn failed<'a>(top: &'a Top, jobs: &'a [&'a JobLine]) -> Table<'a> {
     Table::new(&FAILED, jobs.len(), move |row| failed_job(top, jobs[row]))
+        .fitting("NAME", move |rows, width| names(top, &jobs[rows], width))
 }
 
 pub(super) fn done<'a>(top: &'a Top, jobs: &'a [&'a JobLine]) -> Table<'a> {
     Table::new(&DONE, jobs.len(), move |row| done_job(top, jobs[row]))
+        .fitting("NAME", move |rows, width| names(top, &jobs[rows], width))
+}
+
+/// Returns the names of jobs with their values. A trial also differs from those of its sweep in other tables.
+fn names(top: &Top, jobs: &[&JobLine], width: usize) -> Vec<Line<'static>> {
+    let is_related =
+        |other: &&JobLine| other.sweep.is_some() && jobs.iter().any(|job| job.sweep == other.sweep);
+    let others = top.fleet.ended.iter().chain(&top.fleet.jobs).filter(is_related);
+    let all = Vec::from_iter(jobs.iter().copied().chain(others.take(OTHER_TRIALS_MAX)));
+    let labels = job_labels(&all, width, &Wording::default());
+    jobs.iter().zip(labels).map(|(job, label)| own(top, job, label)).collect()
+}
+
+fn waiting_names(top: &Top, rows: &[Waiting<'_>], width: usize) -> Vec<Line<'static>> {
+    let jobs = Vec::from_iter(rows.iter().map(|row| row.first));
+    let name = |(row, single): (&Waiting<'_>, Line<'static>)| {
+        trials_name(row, width).map_or(single, |name| own(top, row.first, name))
+    };
+    rows.iter().zip(names(top, &jobs, width)).map(name).collect()
+}
+
+/// Returns the name of a row that has several trials, such as `rates ×5`.
+fn trials_name(row: &Waiting<'_>, width: usize) -> Option<String> {
+    let sweep = row.first.sweep.as_deref().filter(|_| row.count > 1)?;
+    let count = format!(" ×{}", row.count);
+    Some(shortened(&sanitize_line(sweep), width.saturating_sub(count.chars().count())) + &count)
+}
+
+/// Returns the GPU of a running job, or the number of GPUs that a generation has.
+fn gpus(top: &Top, job: &JobLine) -> Option<String> {
+    match top.fleet.agents.iter().filter(|agent| agent.jobs.contains(&job.id)).count() {
+        0 | 1 => placement(job),
+        count => Some(quantity(count as u64, "GPU")),
+    }
 }
 
 /// Makes the text of own jobs bold.
@@ -121,7 +161,7 @@ fn running_job(top: &Top, job: &JobLine, shows_training: bool) -> [Line<'static>
         own(top, job, job.id.to_string()),
         own(top, job, labelled_name(job)),
         own(top, job, sanitize_line(&job.user)),
-        or_dash(placement(job)),
+        or_dash(gpus(top, job)),
         progress(job, if top.is_wide { 16 } else { 8 }),
         or_dash(if job.kind().serves() || job.kind().makes_scores() { None } else { Some(steps) }),
         or_dash(left.map(short_time)),
@@ -137,15 +177,12 @@ fn running_job(top: &Top, job: &JobLine, shows_training: bool) -> [Line<'static>
 
 fn waiting_job(top: &Top, row: &Waiting<'_>) -> [Line<'static>; 6] {
     let job = row.first;
-    let name = match (&job.sweep, row.count) {
-        (Some(sweep), 2..) => format!("{} ×{}", sanitize_line(sweep), row.count),
-        _ => labelled_name(job),
-    };
+    let name = trials_name(row, usize::MAX).unwrap_or_else(|| labelled_name(job));
     [
         own(top, job, job.id.to_string()),
         own(top, job, name),
         own(top, job, sanitize_line(&job.user)),
-        format!("{:.1}", gib(job.vram_bytes_needed.0)).into(),
+        gib_text(job.vram_bytes_needed.0).into(),
         or_dash(job.expected_start_ms.map(|start| at(start, top.now_ms))),
         description(job).into(),
     ]

@@ -118,6 +118,12 @@ fn gib(bytes: u64) -> f64 {
     bytes as f64 / (1u64 << 30) as f64
 }
 
+/// Returns a size in GiB with one decimal, or with two if one would hardly tell it from nothing.
+fn gib_text(bytes: u64) -> String {
+    let gib = gib(bytes);
+    if (0.005..0.15).contains(&gib) { format!("{gib:.2}") } else { format!("{gib:.1}") }
+}
+
 /// Returns a duration in at most five characters: `42s`, `42m`, `3h48`, `2d4h`.
 fn short_time(ms: u64) -> String {
     if ms < 60_000 {

@@ -8,10 +8,10 @@ use ratatui::text::Line;
 
 use super::scores::{figure, metric_name};
 use super::table::{Column, Table};
-use super::text::{UNKNOWN, or_dash};
+use super::text::{UNKNOWN, or_dash, width_of};
 use super::{BAD, GOOD};
-use crate::output::sanitize_line;
 use crate::output::time::expected_end;
+use crate::output::{Labels, Wording, sanitize_line};
 use crate::tui::top::Top;
 
 const COLUMNS: [Column; 10] = [
@@ -29,6 +29,9 @@ const COLUMNS: [Column; 10] = [
 
 pub(super) fn table<'a>(top: &'a Top, sweeps: &'a [&'a SweepDetails]) -> Table<'a> {
     Table::new(&COLUMNS, sweeps.len(), move |row| cells(top, sweeps[row]))
+        .fitting("BEST", move |rows, width| {
+            sweeps[rows].iter().map(|sweep| best_cell(top, sweep, width)).collect()
+        })
 }
 
 fn cells(top: &Top, sweep: &SweepDetails) -> [Line<'static>; 10] {
@@ -49,7 +52,7 @@ fn cells(top: &Top, sweep: &SweepDetails) -> [Line<'static>; 10] {
         if_any(|it| it.pruned),
         if has_lost { if_any(|it| it.lost).fg(BAD) } else { Line::from(UNKNOWN) },
         or_dash(end(top, sweep)),
-        best(top, sweep).unwrap_or_else(|| Line::from(UNKNOWN)),
+        best_cell(top, sweep, usize::MAX),
     ]
 }
 
@@ -61,8 +64,13 @@ fn end(top: &Top, sweep: &SweepDetails) -> Option<String> {
     Some(sweep.status().word)
 }
 
-/// Returns the best value with its metric and parameters; until a trial is complete, the leader's.
-fn best(top: &Top, sweep: &SweepDetails) -> Option<Line<'static>> {
+fn best_cell(top: &Top, sweep: &SweepDetails, width: usize) -> Line<'static> {
+    best(top, sweep, width).unwrap_or_else(|| Line::from(UNKNOWN))
+}
+
+/// Returns the best value with its metric and parameters; until a trial is complete, the leader's. The
+/// parameters are left out if `width` has no room for their keys.
+fn best(top: &Top, sweep: &SweepDetails, width: usize) -> Option<Line<'static>> {
     let idle_keys = top.idle_keys(sweep);
     let is_mean = sweep.extras.mean_over_seeds.is_some();
     let (value, mut values) = match sweep.extras.best_value {
@@ -75,18 +83,22 @@ fn best(top: &Top, sweep: &SweepDetails) -> Option<Line<'static>> {
         }
     };
     values.retain(|key, _| !idle_keys.contains(key));
-    let values = values.iter().map(|(key, value)| sanitize_line(&format!("{key} {value}")));
-    Some(Line::from(vec![
+    let mut line = Line::from(vec![
         figure(value).fg(GOOD),
         format!(" {}{}", if is_mean { "mean " } else { "" }, metric_name(&sweep.metric)).dim(),
-        format!("  {}", values.collect::<Vec<_>>().join(", ")).into(),
-    ]))
+    ]);
+    let labels = Labels::new([&values], &Wording::default());
+    let room = width.saturating_sub(width_of(&line) + 2);
+    if !values.is_empty() && labels.width_with_keys() <= room {
+        line.push_span(format!("  {}", labels.fitted(room).concat()));
+    }
+    Some(line)
 }
 
 /// Gives the end and the best trial of a sweep in full.
 pub(super) fn description(top: &Top, sweep: &SweepDetails) -> String {
     let remark = sanitize_line(&sweep.extras.best_remark());
-    let best = best(top, sweep).map(|best| format!("best {best}{remark}"));
+    let best = best(top, sweep, usize::MAX).map(|best| format!("best {best}{remark}"));
     let parts = end(top, sweep).into_iter().chain(best).chain(["Enter shows trials".to_owned()]);
     parts.collect::<Vec<_>>().join("; ")
 }

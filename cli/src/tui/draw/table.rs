@@ -1,5 +1,7 @@
 //! Tables in panels. The first heading names the panel.
 
+use std::ops::Range;
+
 use ratatui::buffer::Buffer;
 use ratatui::layout::Rect;
 use ratatui::style::{Style, Stylize};
@@ -86,11 +88,16 @@ fn slots(columns: &[Column], rows: &[Vec<Line<'static>>], available: usize) -> V
     slots
 }
 
+/// Returns the cells of a column for some rows, within a width.
+type Fitted<'a> = Box<dyn Fn(Range<usize>, usize) -> Vec<Line<'static>> + 'a>;
+
 /// Rows with their columns. Only the cells of visible rows are created.
 pub(super) struct Table<'a> {
     columns: &'static [Column],
     pub(super) rows: usize,
     cells: Box<dyn Fn(usize) -> Vec<Line<'static>> + 'a>,
+    /// Column whose cells are not cut at their end, with their shorter forms.
+    fitted: Option<(usize, Fitted<'a>)>,
 }
 
 impl<'a> Table<'a> {
@@ -99,7 +106,18 @@ impl<'a> Table<'a> {
         rows: usize,
         cells: impl Fn(usize) -> [Line<'static>; N] + 'a,
     ) -> Self {
-        Self { columns, rows, cells: Box::new(move |row| Vec::from(cells(row))) }
+        Self { columns, rows, cells: Box::new(move |row| Vec::from(cells(row))), fitted: None }
+    }
+
+    /// Lets `cells` make the cells of the column `name` again, once its width is known.
+    pub(super) fn fitting(
+        self,
+        name: &str,
+        cells: impl Fn(Range<usize>, usize) -> Vec<Line<'static>> + 'a,
+    ) -> Self {
+        let column = self.columns.iter().position(|column| column.name == name);
+        let cells: Fitted<'a> = Box::new(cells);
+        Self { fitted: column.map(|column| (column, cells)), ..self }
     }
 
     /// Draws the table as a panel, scrolled so that the chosen row is visible.
@@ -116,8 +134,15 @@ impl<'a> Table<'a> {
             return;
         }
         let first = chosen.map_or(0, |row| (row + 1).saturating_sub(visible));
-        let rows: Vec<_> = (first..first + visible).map(|row| (self.cells)(row)).collect();
+        let mut rows: Vec<_> = (first..first + visible).map(|row| (self.cells)(row)).collect();
         let slots = slots(self.columns, &rows, usize::from(inner.width));
+        if let Some((column, cells)) = &self.fitted
+            && let Some(slot) = slots.iter().find(|slot| slot.column == *column)
+        {
+            for (row, cell) in rows.iter_mut().zip(cells(first..first + visible, slot.width)) {
+                row[*column] = cell;
+            }
+        }
         let placed = |line: Line<'static>, slot: &Slot| {
             let line = shortened(line, slot.width);
             let is_right_aligned = self.columns[slot.column].is_right_aligned;

@@ -93,6 +93,13 @@ fn a_pipeline_tests_all_trials_and_each_base_once() {
     assert_has(&text(sandbox, "compare --sweep study-grid --latex", 0), "\\pm");
     text(sandbox, "sweep plot study-grid --against model_name_or_path --out figure.svg", 0);
     assert_has(&read(sandbox, "figure.svg"), "2-shot");
+    let wording = "--label exact_match=Accuracy --digits 2";
+    let latex = text(sandbox, &format!("compare study-grid --latex {wording}"), 0);
+    assert!(latex.contains(" & Accuracy ") && latex.contains("$0.75$"), "{latex}");
+    assert_has(&text(sandbox, &format!("compare study-grid {wording}"), 2), "add `--latex`");
+    let plot = "sweep plot study-grid --against model_name_or_path --out figure.svg";
+    assert_has(&text(sandbox, &format!("{plot} {wording} --label x=y"), 0), "nothing named `x`");
+    assert_has(&read(sandbox, "figure.svg"), "Accuracy, mean and SD");
 
     // A base that is asked in another way does not replace a baseline.
     let other = "--data test.csv --recipe recipe.yaml --max-new-tokens 9 --fleet --wait";

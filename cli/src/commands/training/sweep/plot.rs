@@ -11,6 +11,7 @@ use fleetune_shared::view::JobPhase;
 
 use super::table_with;
 use crate::Failure;
+use crate::commands::options::wording::WordingArgs;
 use crate::fleet::Compared;
 use crate::output::{Output, sanitize_line, sweep_curve};
 use crate::plot::{self, Picture, TrialCurve};
@@ -18,7 +19,7 @@ use crate::plot::{self, Picture, TrialCurve};
 /// Plot learning curves, parameters and results, or one score over one key
 ///
 /// Trials that differ only by `seed` are drawn as their mean, with one standard deviation on each
-/// side. An existing file is replaced.
+/// side. A best trial that was ranked alone is also drawn at its own value. An existing file is replaced.
 #[derive(Debug, Args)]
 pub(super) struct Plot {
     /// The sweep's name, or last
@@ -34,13 +35,15 @@ pub(super) struct Plot {
     /// any the sweep's metric]
     #[arg(long, value_name = "NAME", requires = "against")]
     metric: Option<String>,
+    #[command(flatten)]
+    wording: WordingArgs,
 }
 
 impl Plot {
     pub(super) async fn run(self, client: &Client, output: &Output) -> Result<(), Failure> {
         let picture = match &self.against {
             Some(key) => self.figure(client, key, output).await?,
-            None => overview(client, &self.name, output).await?,
+            None => overview(client, &self.name, &self.wording, output).await?,
         };
         plot::write(&picture, &self.out)?;
         output.note(&format!("wrote {}", self.out.display()));
@@ -67,8 +70,10 @@ impl Plot {
             compared.comparison.metrics.truncate(1);
         }
         let study = compared.study();
-        let picture = plot::study(&study, key)
+        let wording = self.wording.wording();
+        let picture = plot::study(&study, key, &wording)
             .map_err(|why| Failure::usage(&sanitize_line(&format!("--against: {why}"))))?;
+        wording.warn_of_unused(output);
         let omissions = study.omissions(&compared.comparison);
         for warning in compared.warnings_brief.iter().flatten().chain(&omissions) {
             output.warn(&sanitize_line(warning));
@@ -83,7 +88,12 @@ impl Plot {
 const CURVES_MAX: usize = 100;
 
 /// Returns the overview of a sweep.
-async fn overview(client: &Client, name: &str, output: &Output) -> Result<Picture, Failure> {
+async fn overview(
+    client: &Client,
+    name: &str,
+    wording: &WordingArgs,
+    output: &Output,
+) -> Result<Picture, Failure> {
     let table = table_with(client, name, Importances::Omitted).await?;
     let sweep = &table.sweep;
     let mut curves = Vec::new();
@@ -104,5 +114,8 @@ async fn overview(client: &Client, name: &str, output: &Output) -> Result<Pictur
     }
     let is_pruned =
         |trial: &TrialView| table.job(trial).is_some_and(|it| it.phase == JobPhase::Pruned);
-    Ok(plot::sweep(sweep, &curves, is_pruned))
+    let wording = wording.wording();
+    let picture = plot::sweep(sweep, &curves, is_pruned, &wording);
+    wording.warn_of_unused(output);
+    Ok(picture)
 }

@@ -4,17 +4,22 @@ use std::path::PathBuf;
 
 use clap::Args;
 use fleetune_proto::internal::ReadsJobs;
+use fleetune_shared::internal::JobLine;
 
 use super::selection::JobArgs;
 use crate::Failure;
+use crate::commands::options::wording::WordingArgs;
 use crate::context::Context;
-use crate::output::labelled_name;
+use crate::output::job_labels;
 use crate::plot::{self, JobCurves};
+
+/// Most characters of a job's name and values in the legend.
+const LABEL_CHARS_MAX: usize = 44;
 
 /// Plot the main scores of jobs, and their losses or rewards.
 ///
 /// If evaluations measure the KL divergence from the reference, one chart has the main score against
-/// it. An existing file is replaced.
+/// it. An existing file is replaced. `--label 7=Baseline` names job 7 in the legend.
 #[derive(Debug, Args)]
 pub(crate) struct Plot {
     #[command(flatten)]
@@ -22,12 +27,14 @@ pub(crate) struct Plot {
     /// File to write; its name ends with .svg or .png
     #[arg(long, short)]
     out: PathBuf,
+    #[command(flatten)]
+    wording: WordingArgs,
 }
 
 impl Plot {
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         let client = context.client()?;
-        let mut jobs = Vec::new();
+        let (mut jobs, mut histories) = (Vec::new(), Vec::new());
         for id in self.jobs.all(&client, &context.output).await? {
             let job = client.views().job(id).await?;
             let steps = client.metrics(id).await?;
@@ -35,10 +42,20 @@ impl Plot {
                 context.output.note(&format!("job {id} has no steps to plot"));
                 continue;
             }
-            let label = format!("{id} {}", labelled_name(&(&job).into()));
-            jobs.push(JobCurves { label, steps, main: job.extras.main_score });
+            jobs.push(JobLine::from(&job));
+            histories.push(steps);
         }
-        plot::write(&plot::jobs(&jobs), &self.out)?;
+        let wording = self.wording.wording();
+        let labels = job_labels(&Vec::from_iter(&jobs), LABEL_CHARS_MAX, &wording);
+        let mut curves = Vec::new();
+        for ((job, steps), label) in jobs.into_iter().zip(histories).zip(labels) {
+            let label = wording
+                .label(&[&job.name, &job.id.to_string()])
+                .unwrap_or(format!("{} {label}", job.id));
+            curves.push(JobCurves { label, steps, main: job.extras.main_score });
+        }
+        plot::write(&plot::jobs(&curves, &wording), &self.out)?;
+        wording.warn_of_unused(&context.output);
         context.output.note(&format!("wrote {}", self.out.display()));
         Ok(())
     }
