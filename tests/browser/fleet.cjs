@@ -2,14 +2,26 @@
 const fs = require("node:fs");
 const path = require("node:path");
 
+/**
+ * What test.cjs gives to each part of the test.
+ * @typedef {object} Tools
+ * @property {import("puppeteer-core").Page} page The page of an admin.
+ * @property {string} base Address of the coordinator.
+ * @property {string} folder Folder for the test's files.
+ * @property {(args: string[], variables?: Record<string, string>) => any} fleetune Returns a command's JSON.
+ * @property {(name: string, keys: object) => string} recipe Writes a recipe, and returns its path.
+ * @property {(name: string, passed: unknown, found?: string) => void} check
+ * @property {(what: string, ask: () => unknown, seconds?: number) => Promise<unknown>} wait
+ */
+
 const NOTE = "<img src=x>";
 /** Keys of a job that waits, because its only GPU is drained. */
 const WAITING = { max_steps: 2, gpu: "1080" };
 
 /** Books `desk` twice, lets `node-8` leave, and submits a pipeline. Then other jobs get neither agent. */
-async function prepare({ fleetune, recipe, folder, wait, isPlain }) {
+async function prepare({ fleetune, recipe, folder, wait }) {
   fleetune(["agent", "drain", "node-8"]);
-  fleetune(["book", "4h", "--user", "ann", "--note", isPlain ? "notebook" : NOTE, "--wait"]);
+  fleetune(["book", "4h", "--user", "ann", "--note", NOTE, "--wait"]);
   fleetune(["book", "90m", "--user", "bob"]);
   await wait("the end of node-8", () => !fleetune(["agents"]).find(({ name }) => name === "node-8").connected);
   const file = path.join(folder, "pipeline.yaml");

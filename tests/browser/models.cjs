@@ -51,7 +51,25 @@ async function testAliases(tools, name) {
   check("an alias is set and removed", stored() === '{"prod":2}', stored());
 }
 
-async function test(tools, name) {
+/**
+ * Tests the first version on the rows of the second, but with shorter answers.
+ * @param {import("./fleet.cjs").Tools} tools
+ * @param {string} name
+ * @param {string} data
+ */
+async function testWarning(tools, name, data) {
+  const { page, fleetune, check, wait } = tools;
+  const { text, visit } = userOf(page, tools);
+  fleetune(["eval", `model:${name}@1`, "--fleet", "--data", data, "--max-new-tokens", "7", "--wait"]);
+  const warning = await wait("a warning", async () => {
+    await visit(`/models/${name}`, "#versions table");
+    return text("#warnings p");
+  });
+  const isNamed = warning.includes(`max_new_tokens (7 in model:${name}@1`) && warning.includes("not comparable");
+  check("a model warns of scores that are not comparable", isNamed, warning);
+}
+
+async function test(tools, name, data) {
   const { page, viewer, fleetune, check } = tools;
   const { text } = userOf(page, tools);
   await testList(tools, name);
@@ -61,6 +79,7 @@ async function test(tools, name) {
   check("a version has the scores of the command", found.startsWith(`${main} ${scores[main].toFixed(4)}`), found);
   check("the page says how to use it", (await text("#usage pre")).includes(`fleetune chat model:${name}@prod`));
   await testAliases(tools, name);
+  await testWarning(tools, name, data);
 
   await userOf(viewer, tools).visit(`/models/${name}`, "#versions table");
   check("a viewer moves no alias and gets no link to a job", !(await viewer.$("#aliases button, #versions a")));

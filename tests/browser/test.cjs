@@ -8,7 +8,9 @@ const path = require("node:path");
 const analysis = require("./analysis.cjs");
 const chromium = require("./chromium.cjs");
 const fleet = require("./fleet.cjs");
+const groups = require("./groups.cjs");
 const models = require("./models.cjs");
+const manual = require("./pictures.cjs");
 const seeds = require("./seeds.cjs");
 
 const root = path.resolve(__dirname, "../..");
@@ -47,8 +49,8 @@ const environment = (user) => {
   // The models are so small that further threads would only spin.
   return { ...others, HOME: home, RAYON_NUM_THREADS: "1", FLEETUNE_COORDINATOR: `https://127.0.0.1:${port}` };
 };
-const fleetune = (args) =>
-  JSON.parse(execFileSync(program, ["--output", "json", ...args], { env: environment("admin"), encoding: "utf8", stdio: ["ignore", "pipe", "ignore"] }) || "null");
+const fleetune = (args, variables) =>
+  JSON.parse(execFileSync(program, ["--output", "json", ...args], { env: { ...environment("admin"), ...variables }, encoding: "utf8", stdio: ["ignore", "pipe", "ignore"] }) || "null");
 function start(name, args) {
   const log = fs.openSync(path.join(folder, `${name}.log`), "a");
   const child = spawn(program, args, { env: environment(name), stdio: ["ignore", log, log] });
@@ -81,47 +83,12 @@ function recipe(name, keys) {
   return file;
 }
 
-/** Takes a picture of `fleetune top` in a terminal of this size. */
-async function terminal(browser, name, columns, rows) {
-  const tmux = (...args) => execFileSync("tmux", ["-L", path.basename(folder), ...args], { env: environment("admin"), encoding: "utf8" });
-  tmux("-f", "/dev/null", "new-session", "-d", "-s", name, "-x", columns, "-y", rows, `${program} top`);
-  await pause(6000);
-  const text = tmux("capture-pane", "-p", "-e", "-t", name);
-  tmux("kill-session", "-t", name);
-  const colours = ["#3b4252", "#e06c75", "#98c379", "#e5c07b", "#61afef", "#c678dd", "#56b6c2", "#d7dae0"];
-  let style = {};
-  const html = text.trimEnd().split(/\x1b\[([\d;]*)m/).map((part, i) => {
-    if (i % 2) {
-      // `38;5;N` selects colour N of the palette, whose first 8 colours are repeated brighter.
-      const [mode, , index] = part.split(";").map(Number);
-      if (mode === 38) style.colour = colours[index % 8];
-      else for (const code of part.split(";").map(Number)) {
-        if (code === 0) style = {};
-        else if (code === 1) style.bold = true;
-        else if (code === 2) style.dim = true;
-        else if (code === 7) style.reverse = true;
-        else if (code >= 30 && code <= 37) style.colour = colours[code - 30];
-        else if (code === 39) delete style.colour;
-      }
-      return "";
-    }
-    const colour = style.colour || "#d7dae0";
-    const css = `${style.reverse ? `background:${colour};color:#1e2127` : `color:${colour}`};font-weight:${style.bold ? 700 : 400};opacity:${style.dim ? .65 : 1}`;
-    // The dots of curves come from another font, whose characters are wider.
-    const cell = '<span style="display:inline-block;width:1ch">$&</span>';
-    return `<span style="${css}">${part.replaceAll("&", "&amp;").replaceAll("<", "&lt;").replace(/[\u2800-\u28ff]/g, cell)}</span>`;
-  }).join("");
-  const page = await browser.newPage();
-  await page.setContent(`<pre style="display:inline-block;margin:0;padding:14px;background:#1e2127;font:13px/17px 'DejaVu Sans Mono',monospace">${html}</pre>`);
-  await (await page.$("pre")).screenshot({ path: path.join(pictures, `${name}.webp`), type: "webp", quality: 80 });
-}
-
 async function main() {
   port = await freePort();
   const coordinator = start("admin", ["coordinator", "--listen", `0.0.0.0:${port}`]);
   const tries = () => { try { return fleetune(["agents"]); } catch { return null; } };
   await wait("the coordinator", tries);
-  const agents = { attic: ["24GiB", "NVIDIA GeForce RTX 3090"], bench: ["12GiB", "NVIDIA GeForce RTX 3060", "--exit-after-idle", "never"], corner: ["8GiB", "NVIDIA GeForce GTX 1080"],
+  const agents = pictures ? manual.AGENTS : { attic: ["24GiB", "NVIDIA GeForce RTX 3090"], bench: ["12GiB", "NVIDIA GeForce RTX 3060", "--exit-after-idle", "never"], corner: ["8GiB", "NVIDIA GeForce GTX 1080"],
     desk: ["16GiB", "NVIDIA GeForce RTX 4080", "--label", "bookable"], "node-8": ["12GiB", "NVIDIA GeForce RTX 3060", "--exit-after-idle", "never"] };
   for (const [name, [memory, gpu, ...flags]] of Object.entries(agents)) {
     const { token } = fleetune(["token", "create", "--agent"]);
@@ -129,17 +96,6 @@ async function main() {
   }
   const tokens = Object.fromEntries(["admin", "viewer"].map((role) => [role, fleetune(["token", "create", "--user", role === "admin" ? "ann" : "vic", "--role", role]).token]));
   await wait("the agents", () => fleetune(["agents"]).filter((agent) => agent.connected).length === Object.keys(agents).length);
-  fleetune(["agent", "drain", "corner"]);
-  await fleet.prepare({ fleetune, recipe, folder, wait, isPlain: Boolean(pictures) });
-  const submit = (name, keys) => fleetune(["submit", recipe(name, keys)]).id;
-  const done = submit(pictures ? "captain-short" : "<b>first</b>", { max_steps: 60, eval_steps: 10 });
-  const study = analysis.submit({ fleetune, recipe, folder, isPlain: Boolean(pictures) });
-  const long = submit("captain", { max_steps: pictures ? 12000 : 200000, eval_steps: 100 });
-  const waiting = submit("captain-rank-64", { max_steps: 60, r: 64, gpu: "1080" });
-  const prompts = path.join(folder, "prompts.jsonl");
-  fs.writeFileSync(prompts, Array.from({ length: 12 }, (_, i) => `${JSON.stringify({ prompt: `<img src=x> ${i}` })}\n`).join(""));
-  const rewarded = submit("short-answers", { task: "grpo", dataset_name: prompts, test_split_size: 2, max_steps: 8, eval_steps: 4, beta: 0.04, num_generations: 4, per_device_train_batch_size: 4, max_completion_length: 8, rewards: [{ expression: "-(completion | length)", name: "brevity" }] });
-  const { sweep } = fleetune(["sweep", recipe("captain-rate", { max_steps: 30, eval_steps: 5, sweep: { max_trials: pictures ? 24 : 12, parameters: { learning_rate: { min: 1e-4, max: 1e-1, distribution: "log_uniform" }, r: [4, 16, 64] } } })]);
 
   const browser = await chromium.launch();
   running.push(browser.process());
@@ -160,6 +116,25 @@ async function main() {
     await Promise.all([page.waitForNavigation(), page.click("form button")]);
     await page.waitForSelector("h1");
   };
+
+  if (pictures) {
+    const page = await open();
+    await signIn(page, tokens.admin);
+    await manual.take({ page, base, fleetune, recipe, folder, wait }, pictures);
+    return browser.close();
+  }
+
+  fleetune(["agent", "drain", "corner"]);
+  await fleet.prepare({ fleetune, recipe, folder, wait });
+  const submit = (name, keys) => fleetune(["submit", recipe(name, keys)]).id;
+  const done = submit("<b>first</b>", { max_steps: 60, eval_steps: 10 });
+  const study = analysis.submit({ fleetune, recipe, folder });
+  const long = submit("captain", { max_steps: 200000, eval_steps: 100 });
+  const waiting = submit("captain-rank-64", { max_steps: 60, r: 64, gpu: "1080" });
+  const prompts = path.join(folder, "prompts.jsonl");
+  fs.writeFileSync(prompts, Array.from({ length: 12 }, (_, i) => `${JSON.stringify({ prompt: `<img src=x> ${i}` })}\n`).join(""));
+  const rewarded = submit("short-answers", { task: "grpo", dataset_name: prompts, test_split_size: 2, max_steps: 8, eval_steps: 4, beta: 0.04, num_generations: 4, per_device_train_batch_size: 4, max_completion_length: 8, rewards: [{ expression: "-(completion | length)", name: "brevity" }] });
+  const { sweep } = fleetune(["sweep", recipe("captain-rate", { max_steps: 30, eval_steps: 5, sweep: { max_trials: 12, parameters: { learning_rate: { min: 1e-4, max: 1e-1, distribution: "log_uniform" }, r: [4, 16, 64] } } })]);
 
   // A stranger sees nothing.
   expected = "401";
@@ -200,18 +175,6 @@ async function main() {
     await page.waitForSelector(lastParts[name] ?? "h1");
     await pause(150);
   };
-  if (pictures) {
-    await page.emulateMediaFeatures([{ name: "prefers-color-scheme", value: "light" }]);
-    for (const [name, height] of [["fleet", 1200], ["job", 1700]]) {
-      await page.setViewport({ width: 1440, height });
-      await visit(name);
-      await page.evaluate(() => $("details[open]")?.removeAttribute("open"));
-      await page.screenshot({ path: path.join(pictures, `web/${name}-light.webp`), type: "webp", quality: 80 });
-    }
-    await terminal(browser, "top", 160, 50);
-    fleetune(["sweep", "plot", sweep, "--out", path.join(pictures, "sweep.png")]);
-    return browser.close();
-  }
   const seeded = await seeds.prepare({ fleetune, recipe, wait }, study);
   Object.assign(pages, { "sweep-seeds": `/sweeps/${seeded}`, "compare-seeds": `/compare?sweep=${seeded}` });
   Object.assign(lastParts, { "sweep-seeds": "#study table", "compare-seeds": "#rows .difference" });
@@ -251,8 +214,11 @@ async function main() {
   await signIn(viewer, tokens.viewer);
   await analysis.test({ page, viewer, base, fleetune, check, wait, expectErrors: (text) => { expected = text; } }, { ...study, long });
   await seeds.test({ page, base, fleetune, check, wait }, seeded);
-  await models.test({ page, viewer, base, fleetune, check, wait, expectErrors: (text) => { expected = text; } }, registered);
-  await fleet.test({ page, viewer, base, fleetune, recipe, folder, check, wait });
+  await models.test({ page, viewer, base, fleetune, check, wait, expectErrors: (text) => { expected = text; } }, registered, study.data);
+  const tools = { page, viewer, base, fleetune, recipe, folder, check, wait };
+  await fleet.test(tools);
+  await groups.testList(tools, seeded);
+  await groups.testReaders(tools, done);
 
   // Three jobs are chosen and compared, and one of them is stopped meanwhile.
   const day = [["=1+1", 3e-3, 40], ["<i>fast</i>", 1e-2, 40], ["endless", 1e-3, 200000]].map(([name, learning_rate, max_steps]) => submit(name, { learning_rate, max_steps, eval_steps: 10, save_steps: 10 }));
@@ -382,6 +348,8 @@ async function main() {
   await page.click('dialog [value="yes"]');
   await wait("the end of the job", async () => (await text(page, ".head p")).includes("cancelled"));
   check("cancel works", fleetune(["job", "show", String(long)]).phase === "cancelled");
+
+  await groups.testGeneration(tools);
 
   // The page says that the coordinator is gone, and recovers.
   expected = "ERR_";

@@ -7,7 +7,7 @@ use fleetune_proto::internal::{Models, ReadsJobs};
 use fleetune_scheduler::compare::{MetricSource, Row};
 use fleetune_scheduler::internal::registry::{Contestant, Scored};
 use fleetune_shared::JobId;
-use fleetune_shared::internal::registry::{ModelName, ModelRef, TestScores, VersionId};
+use fleetune_shared::internal::registry::{ModelName, ModelRef, TestScores};
 use fleetune_shared::internal::{JobEvaluation, MainScore};
 
 use super::comparable::read_settings;
@@ -32,15 +32,7 @@ pub(crate) async fn scored_versions(
     for (name, numbers) in asked {
         let mut versions = Box::pin(Models(client).get(name)).await?.versions;
         versions.retain(|it| numbers.contains(&None) || numbers.contains(&Some(it.number)));
-        all.extend(versions.into_iter().map(|it| Scored {
-            of: Contestant::Version(VersionId { name: name.clone(), number: it.number }),
-            aliases: it.aliases,
-            from: it.origin.name,
-            main: it.main,
-            goal: it.goal,
-            validation: it.validation,
-            tests: it.tests,
-        }));
+        all.extend(versions.into_iter().map(|it| Scored::of_version(name, it)));
     }
     Ok(all)
 }

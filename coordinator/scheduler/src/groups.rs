@@ -33,6 +33,12 @@ pub fn is_stopping_pipeline(state: &State, name: &str) -> bool {
     state.is_stopping_pipeline(name)
 }
 
+/// Returns the name of the pipeline that has started a job. A pipeline that reuses the job does not count.
+#[must_use]
+pub fn pipeline_of(state: &State, job: JobId) -> Option<&str> {
+    Some(&state.pipeline_of(state.job(job)?)?.spec.name)
+}
+
 /// Returns the names of the sweeps that have not ended and of the last that has, newest first.
 #[must_use]
 pub fn recent_sweeps(state: &State) -> Vec<&str> {

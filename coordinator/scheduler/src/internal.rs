@@ -6,7 +6,7 @@ pub use crate::compare::comparable::{EvaluationJob, evaluation_warnings};
 pub use crate::compare::contest::{ScoreContest, score_contest, verdict_contest};
 pub use crate::compare::csv::inert;
 pub use crate::compare::direction::Directions;
-pub use crate::compare::order::follow_sweep;
+pub use crate::compare::order::{follow_sweep, group_order_note};
 pub use crate::compare::run::WholeRun;
 pub use crate::compare::table::compare_runs;
 pub use crate::demand::demand;
@@ -41,7 +41,7 @@ pub use crate::view::main_score::main_score;
 /// Lists and names of sweeps and pipelines.
 pub mod groups {
     pub use crate::groups::{
-        find, is_replaced_trial, is_stopping_pipeline, last_job, page, recent_sweeps,
+        find, is_replaced_trial, is_stopping_pipeline, last_job, page, pipeline_of, recent_sweeps,
         sweeps_ended_since,
     };
 }
@@ -73,7 +73,9 @@ pub mod pipelines {
 
 /// Registered models.
 pub mod registry {
-    pub use crate::compare::versions::{Contestant, Scored, ScoredRow, VersionComparison};
+    pub use crate::compare::versions::{
+        Contestant, Scored, ScoredRow, VersionComparison, model_warnings,
+    };
     pub use crate::registry::disclosure::private_base;
     pub use crate::registry::evaluations::{Evaluations, has_test_scores};
     pub use crate::registry::removal::{freed_blobs, removal, selected};
@@ -129,7 +131,9 @@ pub mod moves {
 /// Generation on several GPUs.
 pub mod workers {
     pub use crate::placement::idle_gpus::{Paces, next_change};
-    pub use crate::state::workers::{WorkerChange, Workers, saved_prompts, shown_phase};
+    pub use crate::state::workers::{
+        WorkerChange, Workers, agents_of_workers, saved_prompts, shown_phase,
+    };
 }
 
 /// Expected ends and durations.

@@ -101,11 +101,13 @@ An [incident](json.md#history-of-agents) has `at_ms`, `kind`, `message` and `job
             text: "\
 The reply has `jobs`, each with its `metrics`; `total`; `next`; all `tags`; and in `metrics` the
 goal of each metric.
+Each job has the name of the `pipeline` that has started it, or `null`.
+A generation with `use_idle_gpus` has `agents`: those that work on it, or after its end those that did.
 The query takes these keys:
 
 - `phase`: one phase.
 - `tag`: tags with commas, which must all match.
-- `find`: words in the number, name, user, agent, sweep, tags, note or `--set` values.
+- `find`: words in the number, name, user, agent, sweep, pipeline, tags, note or `--set` values.
 - `sort`: `id`, `name`, `phase`, `user`, `agent`, `steps`, `ended_ms` or an `eval_*` metric, after
     `-` for descending order. Jobs without the value come last. The default is `-id`.
 - `limit`, `offset`: how many jobs to return, and how many to skip.
@@ -120,6 +122,7 @@ The query takes these keys:
             text: "\
 The reply has `job`, `scores`, `curves`, `log`, `samples`, `weights`, `explanation`, `evaluates`,
 `evaluated_by` and `written_recipe_json`.
+`job` has `pipeline` and `agents`, as in the list of jobs.
 
 In `curves`, each metric has a list of `[step, value]`.
 It has a limited number of points between the steps `from` and `to` of the query, and as many on
@@ -400,6 +403,7 @@ The reply has `name`, `owner`, `aliases` and these keys; lists have the newest f
 - `history`: each change of an alias, with `alias`, `from`, `to`, `user` and `at_ms`.
 - `can_change`: whether the model is yours, or you are an admin.
 - `readable_jobs`: those of the named jobs that still exist and that you may read, in ascending order.
+- `warnings`: those about the versions' trainings, and the reasons why their test scores are not comparable.
 
 A test has `job`, `data`, `rows`, `settings`, `scores`, `base_scores`, `mark` and `kept`.
 `validation` and `scores` are lists of `name` and `value`, with the main score first, and

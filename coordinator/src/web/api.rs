@@ -9,6 +9,8 @@ use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use fleetune_card::README;
 use fleetune_scheduler::internal::ends::live_end_ms;
+use fleetune_scheduler::internal::groups::pipeline_of;
+use fleetune_scheduler::internal::workers::agents_of_workers;
 use fleetune_scheduler::sweep::idle_warning;
 use fleetune_scheduler::view::Evaluated;
 use fleetune_shared::internal::{
@@ -21,7 +23,7 @@ use fleetune_shared::{
     ArtifactFile, ArtifactKind, BlobHash, ByteSize, EvalSpec, FileName, Input, InputRole, JobId,
     JobSpec, Role, StepMetrics, Submission, SweepChange, Weights, Work,
 };
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio_stream::StreamExt;
 
@@ -133,6 +135,16 @@ pub(super) fn downsample(steps: &[StepMetrics]) -> Vec<Value> {
     steps.chunks(size).map(point).collect()
 }
 
+/// Returns a view of the job `id` with its pipeline, and with its agents if it may have several.
+pub(super) fn job_json(views: &Views<'_>, id: JobId, view: &impl Serialize) -> Value {
+    let mut value = json!(view);
+    value["pipeline"] = json!(pipeline_of(views.state(), id));
+    if let Some(agents) = agents_of_workers(views.state(), id) {
+        value["agents"] = json!(agents);
+    }
+    value
+}
+
 /// Returns a job with the scores of its result, its latest evaluation and its expected end.
 pub(super) fn progress(views: &Views<'_>, id: JobId) -> Value {
     let coordinator = views.coordinator;
@@ -148,7 +160,7 @@ pub(super) fn progress(views: &Views<'_>, id: JobId) -> Value {
     let saves = job.as_ref().and(views.state().job(id)).into_iter().flat_map(|job| &job.saves);
     let saves = saves.map(|saved| json!({"path": saved.path, "step": saved.artifact.step}));
     json!({
-        "job": job,
+        "job": job.as_ref().map(|job| job_json(views, id, job)),
         "saves": saves.collect::<Vec<_>>(),
         "evaluated_by": evaluators.collect::<Vec<_>>(),
         "scores": scores.map(|scores| coordinator.journal.complete_scores(id, scores)),

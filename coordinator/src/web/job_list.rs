@@ -8,13 +8,14 @@ use std::collections::BTreeMap;
 use axum::Json;
 use axum::extract::Query;
 use fleetune_scheduler::compare::usual_goal;
+use fleetune_scheduler::internal::groups::pipeline_of;
 use fleetune_shared::JobId;
 use fleetune_shared::internal::{JobLine, LinePage};
 use fleetune_shared::view::{JobFilter, JobPhase};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::api::visitor;
+use super::api::{job_json, visitor};
 use super::{JsonReply, Visit};
 use crate::error::Error;
 use crate::requests::Views;
@@ -97,9 +98,10 @@ impl<'a> Order<'a> {
 }
 
 /// Returns whether a job's texts have all of some words in lower case.
-fn has_words(job: &JobLine, words: &str) -> bool {
+fn has_words(views: &Views<'_>, job: &JobLine, words: &str) -> bool {
     let mut texts = vec![job.id.to_string(), job.name.clone(), job.user.clone()];
     texts.extend(job.agent.iter().map(ToString::to_string));
+    texts.extend(pipeline_of(views.state(), job.id).map(String::from));
     let own = job.annotation.tags.iter().chain([&job.annotation.note]);
     texts.extend(own.chain(&job.sweep).cloned());
     texts.extend(job.sweep_keys.iter().map(|(key, value)| format!("{key}={value}")));
@@ -120,7 +122,7 @@ fn page(views: &Views<'_>, query: &JobsQuery, order: &Order<'_>) -> LinePage {
     let (words, mut found) = (query.find.to_lowercase(), Vec::new());
     loop {
         let LinePage { jobs, next, .. } = views.page(&filter);
-        let matching = jobs.iter().filter(|job| words.is_empty() || has_words(job, &words));
+        let matching = jobs.iter().filter(|job| words.is_empty() || has_words(views, job, &words));
         found.extend(matching.map(|job| (order.key(views, job), job.id)));
         let Some(last) = next else { break };
         filter.after = Some(last);
@@ -142,7 +144,7 @@ pub(super) async fn jobs(visit: Visit, Query(query): Query<JobsQuery>) -> JsonRe
         let with_goal = |name: &str| (name.to_owned(), usual_goal(name));
         let mut goals = BTreeMap::from_iter(order.field.is_none().then(|| with_goal(order.name)));
         let line = |job: &JobLine| {
-            let (mut line, metrics) = (json!(job), views.held_out(job));
+            let (mut line, metrics) = (job_json(views, job.id, job), views.held_out(job));
             goals.extend(metrics.keys().map(|name| with_goal(name)));
             line["metrics"] = json!(metrics);
             line

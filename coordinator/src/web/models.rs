@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use axum::Json;
 use axum::body::Bytes;
 use axum::extract::{Path, Query};
+use fleetune_scheduler::internal::registry::model_warnings;
 use fleetune_shared::JobId;
 use fleetune_shared::internal::MainScore;
 use fleetune_shared::internal::registry::{
@@ -96,7 +97,7 @@ fn model_json(visit: &Visit, view: &ModelView) -> Value {
         "name": view.name, "owner": view.owner, "can_change": view.can_change, "aliases": view.aliases,
         "versions": Value::from_iter(view.versions.iter().map(version_json)),
         "history": Value::from_iter(view.history.iter().map(moved)),
-        "readable_jobs": readable_jobs(visit, view),
+        "readable_jobs": readable_jobs(visit, view), "warnings": model_warnings(view),
         "visitor": visitor(&visit.caller), "now_ms": visit.coordinator.clock.now_ms(),
     })
 }

@@ -28,9 +28,10 @@ const PAGES: [(&str, &str, &str); 13] = [
 ];
 
 /// Scripts of pages that import other files. Like all scripts, they see the names of `common.js`.
-const MODULES: [&str; 9] = [
+const MODULES: [&str; 10] = [
     "compare.js",
     "fleet.js",
+    "jobs.js",
     "machine.js",
     "sweeps.js",
     "sweep.js",
@@ -46,7 +47,7 @@ macro_rules! assets {
     };
 }
 
-const ASSETS: [(&str, &str); 32] = assets![
+const ASSETS: [(&str, &str); 33] = assets![
     "style.css",
     "icon.svg",
     "common.js",
@@ -64,6 +65,7 @@ const ASSETS: [(&str, &str); 32] = assets![
     "fleet-parts.js",
     "machine.js",
     "jobs.js",
+    "job-groups.js",
     "job.js",
     "sweeps.js",
     "sweep.js",

@@ -7,7 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use fleetune_shared::JobId;
-use fleetune_shared::internal::registry::{Alias, TestScores, VersionId};
+use fleetune_shared::internal::registry::{
+    Alias, ModelName, ModelView, TestScores, VersionId, VersionLine,
+};
 use fleetune_shared::internal::{Aspect, MainScore};
 use fleetune_shared::recipe::{SweepGoal, eval_metric_name};
 use serde::{Serialize, Serializer};
@@ -113,13 +115,40 @@ impl VersionComparison {
         });
         metrics.sort_by_key(|it| Some(it) != ranking.as_ref());
         let mut warnings = Vec::from_iter(ranking_warning(&models, ranking.as_ref()));
-        warnings.extend(test_warnings(all, &names));
+        warnings.extend(condition_warnings(all, &names));
+        warnings.extend(mark_warnings(all, &names));
         let (metric, goal) = ranking.map(|it| (it.name, it.goal)).unzip();
         Ok(Self { metric, goal, metrics, models, warnings })
     }
 }
 
+/// Returns the warnings about the trainings of a model's versions, and the reasons why their test scores are
+/// not comparable.
+#[must_use]
+pub fn model_warnings(model: &ModelView) -> Vec<String> {
+    let oldest_first = model.versions.iter().rev();
+    let all = Vec::from_iter(oldest_first.map(|it| Scored::of_version(&model.name, it.clone())));
+    let of_trainings = model.versions.iter().flat_map(|version| {
+        version.warnings.iter().map(|warning| format!("version {}: {warning}", version.number))
+    });
+    of_trainings.chain(condition_warnings(&all, &data_names(&all))).collect()
+}
+
 impl Scored {
+    /// Returns what a version of the model `name` keeps.
+    #[must_use]
+    pub fn of_version(name: &ModelName, version: VersionLine) -> Self {
+        Self {
+            of: Contestant::Version(VersionId { name: name.clone(), number: version.number }),
+            aliases: version.aliases,
+            from: version.origin.name,
+            main: version.main,
+            goal: version.goal,
+            validation: version.validation,
+            tests: version.tests,
+        }
+    }
+
     /// Iterates over the test scores, oldest first, so that a repeated evaluation replaces them.
     fn test_scores(&self) -> impl Iterator<Item = (&TestScores, &String, f64)> {
         let tests = self.tests.iter();
@@ -220,27 +249,38 @@ fn ranking_warning(rows: &[ScoredRow], ranking: Option<&Metric>) -> Option<Strin
     (!faults.is_empty()).then(|| format!("{}; {advice}", faults.join("; ")))
 }
 
-/// Returns the warnings about the conditions of test scores, and the marks of those in the table.
-fn test_warnings(all: &[Scored], names: &DataNames) -> Vec<String> {
-    let (mut scores, mut marks) = (Vec::new(), BTreeMap::new());
+/// Returns the warnings about the conditions of test scores.
+fn condition_warnings(all: &[Scored], names: &DataNames) -> Vec<String> {
+    let mut scores = Vec::new();
     for scored in all {
         for (test, name, _) in scored.test_scores() {
-            let column = &names[&column_key(test, name)];
-            marks.insert((&scored.of, column, name), &test.mark);
             let score = Score {
                 of: scored.of.clone(),
                 name,
                 rows_name: test.rows_name.clone(),
-                column: column.clone(),
+                column: names[&column_key(test, name)].clone(),
                 conditions: test.conditions(name),
             };
             scores.push((rows_key(test, name), score));
         }
     }
-    let marks = marks.into_iter().filter_map(|((of, column, _), mark)| {
-        Some(format!("{of} on `{column}`: {}", mark.as_ref()?))
-    });
-    score_warnings(scores).into_iter().chain(BTreeSet::from_iter(marks)).collect()
+    score_warnings(scores)
+}
+
+/// Returns the marks of the test scores that the table has.
+fn mark_warnings(all: &[Scored], names: &DataNames) -> BTreeSet<String> {
+    let mut marks = BTreeMap::new();
+    for scored in all {
+        for (test, name, _) in scored.test_scores() {
+            marks.insert((&scored.of, &names[&column_key(test, name)], name), &test.mark);
+        }
+    }
+    let marks = marks.into_iter();
+    marks
+        .filter_map(|((of, column, _), mark)| {
+            Some(format!("{of} on `{column}`: {}", mark.as_ref()?))
+        })
+        .collect()
 }
 
 impl Subject for Contestant {

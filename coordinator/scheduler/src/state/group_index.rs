@@ -208,10 +208,10 @@ impl State {
         self.pipelines_with_sweep(&sweep.spec.name).find(|it| it.phase == PipelinePhase::Running)
     }
 
-    /// Returns the time at which the pipeline of a job was submitted, or else its sweep.
-    pub(crate) fn group_submitted_ms(&self, job: &Job) -> Option<u64> {
+    /// Returns the pipeline that has started a job, or the sweep of a trial.
+    pub(crate) fn pipeline_of(&self, job: &Job) -> Option<&Pipeline> {
         if let Some(name) = names_of(&self.index.stage_parts, StagePart::Job(job.id)).next() {
-            return self.index.pipeline_groups.submitted_ms(name);
+            return self.pipeline(name);
         }
         let name = job.spec.sweep.as_ref()?;
         let sweep = self.sweep(name);
@@ -221,8 +221,15 @@ impl State {
                 || (self.is_continued_by(name, &pipeline.spec.name)
                     && pipeline.submitted_ms <= job.submitted_ms)
         });
-        let newest_ms = owners.map(|pipeline| pipeline.submitted_ms).max();
-        newest_ms.or_else(|| self.index.sweep_groups.submitted_ms(name))
+        owners.max_by_key(|pipeline| pipeline.submitted_ms)
+    }
+
+    /// Returns the time at which the pipeline of a job was submitted, or else its sweep.
+    pub(crate) fn group_submitted_ms(&self, job: &Job) -> Option<u64> {
+        match self.pipeline_of(job) {
+            Some(pipeline) => Some(pipeline.submitted_ms),
+            None => self.index.sweep_groups.submitted_ms(job.spec.sweep.as_ref()?),
+        }
     }
 
     /// Brings the index up to date with the sweep of this name, which need not exist.

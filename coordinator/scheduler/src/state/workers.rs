@@ -15,7 +15,7 @@ use std::ops::Range;
 
 use fleetune_shared::internal::{FinishedParts, PARTS_MAX, PartSize, UsesIdleGpus};
 use fleetune_shared::view::JobPhase;
-use fleetune_shared::{Artifact, BlobHash, JobId, JobSpec, TrainSummary, Weights, Work};
+use fleetune_shared::{AgentName, Artifact, BlobHash, JobId, JobSpec, TrainSummary, Weights, Work};
 use serde::{Deserialize, Serialize};
 
 use crate::state::jobs::job::Role;
@@ -129,6 +129,21 @@ pub fn saved_prompts(job: &Job) -> Option<u64> {
         return None;
     }
     Some(job.finished_parts().prompts(job.part_size()?))
+}
+
+/// Returns the agents on which a job has workers, or after its end those of its recorded attempts.
+/// It is `None` for a job that uses no workers.
+#[must_use]
+pub fn agents_of_workers(state: &State, id: JobId) -> Option<Vec<&AgentName>> {
+    let job = state.job(id).filter(|job| job.uses_workers())?;
+    let mut agents = if job.is_final() {
+        Vec::from_iter(job.attempts.iter().map(|attempt| &attempt.agent))
+    } else {
+        Vec::from_iter(state.workers_of(id).filter_map(|worker| Some(&worker.lease()?.agent)))
+    };
+    agents.sort_unstable();
+    agents.dedup();
+    Some(agents)
 }
 
 /// Lookups of workers.

@@ -52,10 +52,11 @@ function figures() {
   const peak = job.summary?.memory_bytes_peak;
   return html`${scoreFigures()}
     ${job.phase === "running" ? !kindOf(job).serves && html`<div><dt>Time left</dt><dd>${left === null ? "–" : duration(left)}<small>${left !== null && `ends at ${clock(now + left)}`}</small></dd></div>` : job.ended_ms && job.started_ms && html`<div><dt>Took</dt><dd>${duration(job.ended_ms - job.started_ms)}<small>ended ${ago(job.ended_ms)}</small></dd></div>`}
+    ${job.agents?.length > 0 && html`<div id="gpus"><dt>GPUs</dt><dd>${job.agents.length}<small>${ENDED.includes(job.phase) ? "have answered its prompts" : "answer its prompts now"}</small></dd></div>`}
     ${generates() && job.summary && html`<div><dt>Rows written</dt><dd>${number(job.summary.rows)}</dd></div>`}
     ${step !== undefined && kindOf(job).step && html`<div><dt>${kindOf(job).step}</dt><dd>${number(step)}<small>${job.steps_total && `of ${number(job.steps_total)}, ${percent(step / job.steps_total)}`}${job.checkpoint_step && job.phase === "running" && `; checkpoint ${number(job.checkpoint_step)}`}</small></dd></div>`}
     ${curves.loss && trains() && !hasRewards() && html`<div><dt>Training loss</dt><dd>${loss(lastPoint("loss")[1])}<small>at step ${number(lastPoint("loss")[0])}</small></dd></div>`}
-    ${curves.tokens_per_second && html`<div><dt>Tokens/s</dt><dd>${number(job.summary?.tokens_per_second || lastPoint("tokens_per_second")[1])}<small>${job.agent && `on ${placement(job)}`}</small></dd></div>`}
+    ${curves.tokens_per_second && html`<div><dt>Tokens/s</dt><dd>${number(job.summary?.tokens_per_second || lastPoint("tokens_per_second")[1])}<small>${job.agent && !(job.agents?.length > 1) && `on ${placement(job)}`}</small></dd></div>`}
     <div><dt>${peak ? "Measured peak" : "Memory"}</dt><dd>${size(peak || sum(job.estimate))}<small>${peak > 0 && `${size(sum(job.estimate))} `}${estimatedFor(job.device)}</small></dd></div>
     ${job.gpu_ms > 0 && html`<div><dt>GPU-hours</dt><dd>${number(job.gpu_ms / 3.6e6, 3)}<small>${job.device === "cpu" && "on a CPU"}</small></dd></div>`}`;
 }
@@ -123,7 +124,8 @@ async function drawResult(section) {
 function page() {
   const { job, explanation } = data, ended = ENDED.includes(job.phase), owner = may() && data.is_owner;
   fill("#main", html`<div class="head"><div><h1>${job.name}</h1>
-      <p class="muted">Job ${job.id}, ${job.status}${job.agent && html` on ${job.agent}`}${job.device === "cpu" && html`, <span class="warn">with a CPU in place of a GPU</span>`}. Submitted${job.user && ` by ${job.user}`} ${ago(job.submitted_ms)}${job.attempt > 1 && html`, attempt ${job.attempt}`}${job.sweep && html`, <a href="/sweeps/${encodeURIComponent(job.sweep)}">sweep ${job.sweep}</a>`}${job.resumed_from && html`, resumes ${otherJob(job.resumed_from, data.can_read_resumed)}`}</p>
+      <p class="muted">Job ${job.id}, ${job.status}${agentNames(job) && html` on ${agentNames(job)}`}${job.device === "cpu" && html`, <span class="warn">with a CPU in place of a GPU</span>`}. Submitted${job.user && ` by ${job.user}`} ${ago(job.submitted_ms)}${job.attempt > 1 && html`, attempt ${job.attempt}`}${job.sweep && html`, <a href="/sweeps/${encodeURIComponent(job.sweep)}">sweep ${job.sweep}</a>`}${job.resumed_from && html`, resumes ${otherJob(job.resumed_from, data.can_read_resumed)}`}</p>
+      ${job.readers?.length > 0 && html`<p class="muted" id="readers">Shared with ${visible(job.readers.join(", "))}</p>`}
       ${setKeys(job) && html`<p><code>${setKeys(job)}</code></p>`}
       <p id="origin">${origin()}</p><div id="annotation"></div>
       ${trains() && job.stop && job.artifact && html`<p>The result has the ${job.stop.weights} weights, of step ${number(job.artifact.step)}: ${job.stop.reason}.</p>`}</div>
@@ -203,10 +205,11 @@ start("Jobs", request(), (first) => {
       box.scrollTop = box.scrollHeight;
     },
     job: async (update) => {
-      const before = data.job.status, checkpoint = data.job.checkpoint_step, { tags, note } = data.job;
+      const heading = ({ status, agents, readers }) => JSON.stringify([status, agents, readers]);
+      const before = heading(data.job), checkpoint = data.job.checkpoint_step, { tags, note } = data.job;
       data = { ...data, ...update };
       // The reason why it waits changes with other jobs.
-      const moved = data.job.phase === "queued" || data.job.status !== before;
+      const moved = data.job.phase === "queued" || heading(data.job) !== before;
       if (moved) data = { ...data, explanation: (await api(`/api/jobs/${id}`)).explanation };
       if (moved) page(); else fill("#figures", figures());
       if (data.job.note !== note || data.job.tags.join() !== tags.join()) drawAnnotation();

@@ -1,5 +1,5 @@
 // Every job. The coordinator filters and sorts all of them, and sends one page.
-"use strict";
+import { groupedBodies, setOpen } from "./job-groups.js";
 const PHASES = ["queued", "running", "paused", "succeeded", "failed", "cancelled", "pruned"];
 const PAGE = 100, colours = { failed: "bad", aborted: "bad", succeeded: "muted", cancelled: "muted", pruned: "muted", running: "good" };
 // Metrics that have a column until the visitor chooses others, after the main scores of the jobs.
@@ -39,11 +39,13 @@ function draw() {
   // Here a trial shows its values, as a job outside a sweep does.
   const row = (job) => html`<tr role="row" data-id="${job.id}"><td role="cell"><div class="labelled"><span class="chooses">${choiceBox(job)}${jobLink({ ...job, sweep: null })}</span>${job.tags.map((tag) => tagButton(tag, job.id))}</div>${job.note && html`<p class="brief muted small" title="${visible(job.note)}">${visible(job.note)}</p>`}</td>
     ${all.map(({ isNumber, label, cell }) => html`<td role="cell" class="inline ${isNumber ? "n" : "nowrap"}" ${label && html`data-label="${label}"`}>${cell(job)}</td>`)}</tr>`;
+  // Any other order ranks the jobs across their groups.
+  const bodies = sortKey() === "id" ? groupedBodies(page.jobs, { columns: all.length + 1, isFiltered, hasPages: page.total > PAGE, row }) : html`<tbody>${page.jobs.map(row)}</tbody>`;
   $("#count").textContent = many(page.total, "job");
   fill("#tags", [...new Set([...page.tags, ...listed("tag")])].sort().map((tag) => tagButton(tag, "all")));
   fill("#metrics", [...new Set([...Object.keys(page.metrics), ...listed("columns")])].map((name) => html`<label class="pick"><input type="checkbox" id="column-${name}" value="${name}" ${all.some(({ key }) => key === name) && html`checked`} ${name === sortKey() && html`disabled`}> ${name}</label>`));
   $("#columns").hidden = !$("#metrics input");
-  fill("#list", html`<div class="scroll"><table role="table" class="stack dense sortable"><thead><tr role="row">${heading(...NAMES)}${all.map((column) => heading(column))}</tr></thead><tbody>${page.jobs.map(row)}</tbody></table></div>
+  fill("#list", html`<div class="scroll"><table role="table" class="stack dense sortable"><thead><tr role="row">${heading(...NAMES)}${all.map((column) => heading(column))}</tr></thead>${bodies}</table></div>
     ${!page.total && html`<p class="empty">${isFiltered ? "No job matches." : "No job yet."}</p>`}${pager("jobs", wholeNumber("offset") ?? 0, PAGE, page.total)}`);
 }
 const reload = reloader(async () => {
@@ -69,7 +71,8 @@ start("Jobs", request(), (first) => {
   $("#columns").onclick = () => $("#columns").setAttribute("aria-expanded", !$("#metrics").toggleAttribute("hidden"));
   $("#metrics").onchange = () => { remember({ columns: $$("#metrics :checked").map((box) => box.value).join() }); draw(); };
   $("#main").onclick = ({ target }) => {
-    const { sort, tag, offset } = target.closest("button")?.dataset ?? {};
+    const button = target.closest("button"), { sort, tag, offset, group } = button?.dataset ?? {};
+    if (group) { setOpen(group, button.ariaExpanded !== "true"); draw(); }
     if (sort) change({ sort });
     if (tag) change({ tag: toggled(listed("tag"), tag).join() || null });
     if (offset) { change({ offset }); scrollTo(0, 0); }

@@ -87,6 +87,10 @@ function draw(reply) {
   model = reply;
   const owner = model.owner && `, owned by ${visible(model.owner)}`;
   fill("#facts", `${many(model.versions.length, "version")}${owner}`);
+  fill(
+    "#warnings",
+    model.warnings.map((text) => html`<p class="warn">${prose(visible(text))}</p>`),
+  );
   drawAliases(model, async (change) => draw(await api(`${ROUTE}/aliases`, change)));
   drawPage("versions", VERSION_COLUMNS, "No versions.");
   drawPage("history", HISTORY_COLUMNS, "No alias has been set.");
@@ -99,7 +103,7 @@ start("Models", ROUTE, (first) => {
   document.title = `${first.name} · Fleetune`;
   fill(
     "#main",
-    html`<div class="head"><div><h1>${first.name}</h1><p class="muted" id="facts"></p></div></div>
+    html`<div class="head"><div><h1>${first.name}</h1><p class="muted" id="facts"></p><div id="warnings"></div></div></div>
       ${section("aliases", "Aliases")}${section("versions", "Versions")}
       <div class="side even">${section("history", "History of the aliases")}${section("usage", "Use it")}</div>`,
   );

@@ -7,6 +7,7 @@ mod upload;
 use clap::{Args, Subcommand};
 use fleetune_proto::Client;
 use fleetune_proto::internal::Models;
+use fleetune_scheduler::internal::registry::model_warnings;
 use fleetune_shared::internal::registry::{Alias, AliasRequest, ModelRef, ModelView};
 
 use crate::Failure;
@@ -14,7 +15,7 @@ use crate::commands::options::length::Length;
 use crate::commands::options::user::UserFilter;
 use crate::context::{Context, block_on};
 use crate::fleet::own_user;
-use crate::output::{ModelList, ModelTables};
+use crate::output::{ModelList, ModelTables, sanitize_line};
 
 /// Name, version and keep the models that the lab uses.
 ///
@@ -102,6 +103,9 @@ async fn show(context: &Context, model: &ModelRef, length: Length) -> Result<(),
     view.versions.truncate(limit);
     view.history.truncate(limit);
     output.show(&ModelTables(&view))?;
+    for warning in model_warnings(&view) {
+        output.warn(&sanitize_line(&warning));
+    }
     if is_cut {
         output.note("older rows are left out; `--all` lists every version and change");
     }
