@@ -1,15 +1,16 @@
 //! Training rows that a classifier answers at the end of its run, if its validation rows leave doubt whether it has
 //! learned. A model that fails on its own training rows fails on others too.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
 use fleetune_data::{Datasets, ModelFormat};
 use fleetune_model::Model;
 use fleetune_shared::Recipe;
-use fleetune_shared::internal::{HasKeys, TRAINING_ANSWERS_FILE};
+use fleetune_shared::internal::{HasKeys, Label, TRAINING_ANSWERS_FILE};
 use fleetune_shared::recipe::Objective;
-use serde_json::{Map, Value};
+use serde_json::{Value, json};
 
 use crate::sample_answers::SampleAnswers;
 use crate::step_source::Halt;
@@ -18,10 +19,6 @@ use crate::{EngineError, Observer, Result};
 
 /// Most rows. With labels at 9 to 1, six of them have the rare label.
 const ROWS_MAX: usize = 64;
-/// Keys of an answer that are kept. The question is left out, because a coordinator before 0.8.0 does not know the
-/// file and passes it on to later jobs.
-const KEPT_KEYS: [&str; 7] =
-    ["row", "expected", "answer", "raw", "ended", "trained", "sample_correct"];
 
 /// Returns whether a run may ask training rows: the recipe wants the check, and the run answers its held-out rows
 /// greedily, so that the answers to both kinds of rows can be counted together.
@@ -49,7 +46,9 @@ impl TrainingLabels {
 
     /// Returns the answers of the model as JSON lines.
     pub(crate) fn answer(&self, model: &Model, observer: &dyn Observer) -> Result<String, Halt> {
-        Ok(self.0.records(model, observer)?.iter().map(line_without_question).collect())
+        let records = self.0.records(model, observer)?;
+        let labels = BTreeSet::from_iter(records.iter().map(|it| label_in(it, "expected")));
+        Ok(records.iter().map(|record| line_of(record, &labels)).collect())
     }
 
     /// Writes the lines of [`Self::answer`] into a result, unless there are none.
@@ -62,7 +61,21 @@ impl TrainingLabels {
     }
 }
 
-fn line_without_question(record: &Value) -> String {
-    let kept = Map::from_iter(KEPT_KEYS.map(|key| (key.to_owned(), record[key].clone())));
-    format!("{}\n", Value::from(kept))
+fn label_in(record: &Value, key: &str) -> Label {
+    Label::of(record[key].as_str().unwrap_or_default())
+}
+
+/// Returns the line of an answer, which has no other text than `labels`. A coordinator before 0.8.0 does not know the
+/// file and passes it on to later jobs, and an answer that is no label may repeat its question.
+fn line_of(record: &Value, labels: &BTreeSet<Label>) -> String {
+    let is_label = labels.contains(&label_in(record, "answer"));
+    let line = json!({
+        "row": record["row"],
+        "expected": record["expected"],
+        "answer": if is_label { record["answer"].clone() } else { json!("") },
+        "ended": record["ended"],
+        "trained": true,
+        "sample_correct": record["sample_correct"],
+    });
+    format!("{line}\n")
 }

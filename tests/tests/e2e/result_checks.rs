@@ -152,6 +152,7 @@ fn a_classifier_in_doubt_answers_training_rows_and_keeps_no_question() {
     lab.run("train labels.yaml --out out", 0, fault);
     let lines = read(&lab, "out/training_answers.jsonl");
     assert_eq!((lines.lines().count(), lines.contains("Port")), (64, false), "{lines}");
+    assert_eq!(lines.matches(r#""answer":"""#).count(), 64, "{lines}");
     assert_eq!(read(&lab, "out/eval_answers.jsonl").lines().count(), 1);
 
     lab.run("submit labels.yaml --wait", 0, fault);

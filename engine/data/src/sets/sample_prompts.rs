@@ -4,7 +4,7 @@ use super::dataset::Dataset;
 use crate::batch::{IGNORED, TokenRow};
 use crate::tokens::Tokens;
 
-/// Number of the first sequences among which prompts are chosen.
+/// Number of the sequences among which prompts are chosen.
 const CANDIDATES_MAX: usize = 200;
 /// Number of the first answers of a chat among which a call is looked for.
 const TURNS_MAX: usize = 4;
@@ -24,7 +24,7 @@ pub struct SamplePrompt {
     pub is_text: bool,
 }
 
-/// Returns up to `count` different prompts of the first rows, each with what `calls_of` has found in its answer.
+/// Returns up to `count` different prompts from all parts of the rows, each with what `calls_of` has found in its answer.
 /// A pair gives its chosen answer, and an undesirable row gives nothing. A chat gives its first answer with calls, or
 /// else its first. Calls and other answers alternate, so that a few prompts have both.
 ///
@@ -36,7 +36,7 @@ pub fn sample_prompts<Calls, E: From<crate::BasicError>>(
     calls_of: impl Fn(&SamplePrompt) -> Result<Option<Calls>, E>,
 ) -> Result<Vec<(SamplePrompt, Option<Calls>)>, E> {
     let (mut calls, mut others) = (Vec::<(SamplePrompt, _)>::new(), Vec::new());
-    for i in (0..rows.len().min(CANDIDATES_MAX)).filter(|i| !rows.is_undesirable(*i)) {
+    for i in candidates(rows.len(), count).filter(|i| !rows.is_undesirable(*i)) {
         let sequence = rows.rows(i)?;
         let mut chosen = None;
         for turn in sequence.first().into_iter().flat_map(turns) {
@@ -60,6 +60,19 @@ pub fn sample_prompts<Calls, E: From<crate::BasicError>>(
     let mut found = Vec::from_iter(places(calls).chain(places(others)));
     found.sort_by_key(|(place, _)| *place);
     Ok(found.into_iter().take(count).map(|(_, prompt)| prompt).collect())
+}
+
+/// Iterates over the sequences among which `count` prompts are chosen. If not all `len` are needed, each beginning of
+/// the order is spread evenly, since a file may be sorted by class. Of ten sequences, it takes 0, 7, 4, 1, 8 and so on.
+fn candidates(len: usize, count: usize) -> impl Iterator<Item = usize> {
+    // Steps of the golden ratio leave the smallest gaps. A step without a common divisor visits no sequence twice.
+    let golden = if len > count { (0.618 * len as f64) as usize } else { 1 };
+    let step = (golden..len).find(|step| are_coprime(*step, len)).unwrap_or(1);
+    (0..len.min(CANDIDATES_MAX)).map(move |at| at * step % len)
+}
+
+fn are_coprime(a: usize, b: usize) -> bool {
+    if b == 0 { a == 1 } else { are_coprime(b, a % b) }
 }
 
 /// Iterates over the first answers of a chat, or gives the beginning of a text.
@@ -94,8 +107,22 @@ mod tests {
         let rows = Dataset::of(&[long, chat.clone(), chat, text]);
         let found = sample_prompts(&rows, 2, |_| Ok::<_, crate::BasicError>(None::<()>)).unwrap();
         let parts = found.iter().map(|(it, _)| (it.prompt.ids(), &it.expected[..], it.is_text));
-        let expected = [(&[1, 2, 3][..], &[4, 5][..], false), (&[10, 11, 12], &[13, 14, 15], true)];
+        let expected = [(&[10, 11, 12][..], &[13, 14, 15][..], true), (&[1, 2, 3], &[4, 5], false)];
         assert_eq!(Vec::from_iter(parts), expected);
+    }
+
+    #[test]
+    fn candidates_cover_sorted_and_alternating_classes() {
+        assert_eq!(Vec::from_iter(candidates(10, 5)), [0, 7, 4, 1, 8, 5, 2, 9, 6, 3]);
+        assert_eq!(Vec::from_iter(candidates(3, 5)), [0, 1, 2]);
+        assert_eq!(candidates(0, 5).count(), 0);
+        for len in [124, 160, 1000, 1 << 20] {
+            let taken = std::collections::BTreeSet::from_iter(candidates(len, 64).take(64));
+            let early = taken.iter().filter(|it| **it < len / 2).count();
+            let even = taken.iter().filter(|it| **it % 2 == 0).count();
+            assert_eq!((taken.len(), even), (64, 32));
+            assert!((28..=36).contains(&early), "{len}: {early}");
+        }
     }
 
     #[test]
