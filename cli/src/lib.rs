@@ -41,7 +41,7 @@ use commands::{Cli, Command, command_line, with_summary};
 use context::Context;
 use failure::Failure;
 use fleet::Logins;
-use output::{Mode, Output};
+use output::{Mode, Output, Topic};
 
 /// Runs the program with the arguments of the process.
 #[must_use]
@@ -53,7 +53,8 @@ pub fn run() -> ExitCode {
         Ok(cli) => cli,
         Err(error) => return usage(&readings[0], &error),
     };
-    let output = Output::new(if cli.global.json { Mode::Json } else { cli.global.output });
+    let mode = if cli.global.json { Mode::Json } else { cli.global.output };
+    let output = Output::new(mode).verbose_if(cli.global.verbose);
     let logins = match Logins::read() {
         Ok(logins) => logins,
         // It reports the error among its findings.
@@ -68,11 +69,14 @@ pub fn run() -> ExitCode {
     let confinement = confined(&cli.command);
     let run = |()| {
         if cli.command.computes() {
-            show_phases(output);
+            // The stderr of a server is its log.
+            show_phases(output.verbose_if(matches!(cli.command, Command::Serve(_))));
         }
         commands::run(cli.command, &context)
     };
-    match confinement.and_then(run) {
+    let outcome = confinement.and_then(run);
+    output.end_long_phase();
+    match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => context.output.fail(&remedy::added_to(context.explain(failure))),
     }
@@ -111,13 +115,15 @@ fn confined(command: &Command) -> Result<(), Failure> {
     }
 }
 
-/// Prints the progress of the engine's long phases until the process ends.
+/// Shows the progress of the engine's long phases until the process ends.
 fn show_phases(output: Output) {
     thread::spawn(move || {
         let (begun, mut phases) = (Instant::now(), PhaseLog::default());
         loop {
             thread::sleep(Duration::from_millis(500));
-            phases.lines(begun.elapsed()).iter().for_each(|line| output.note(line));
+            for line in phases.lines(begun.elapsed()) {
+                output.progress(Topic::LongPhase, &line);
+            }
         }
     });
 }

@@ -34,6 +34,9 @@ pub(crate) struct Global {
     /// Short for `--output json`
     #[arg(long, global = true, help_heading = "Global options")]
     pub(crate) json: bool,
+    /// Print all details of a result, and every line of progress
+    #[arg(long, global = true, help_heading = "Global options")]
+    pub(crate) verbose: bool,
     /// Address of the coordinator, or several with commas [default: that of the login, or http://127.0.0.1:7070]
     #[arg(
         long,
@@ -57,7 +60,7 @@ mod tests {
     fn no_command_redefines_a_global_option() {
         let root = Cli::command();
         let globals: Vec<_> = root.get_arguments().filter(|it| it.is_global_set()).collect();
-        assert_eq!(globals.len(), 3);
+        assert_eq!(globals.len(), 4);
         let mut commands: Vec<_> = root.get_subcommands().collect();
         while let Some(command) = commands.pop() {
             for own in command.get_arguments() {
@@ -111,6 +114,8 @@ mod tests {
             "eval --job last --data rows.jsonl --wait",
             "job list --all --phase queued --phase running",
             "job show 3-5 last",
+            "job show 3 --verbose",
+            "--verbose sweep show tone",
             "job logs last -f",
             "job remove 3-5 last --dry-run",
             "job remove --sweep tone --ended-before 30d --failed",

@@ -1,6 +1,6 @@
 //! The list of commands in `--help`, grouped by purpose, and its summary in `-h`.
 
-use clap::{Command, CommandFactory};
+use clap::{Arg, Command, CommandFactory};
 
 use super::Cli;
 use super::lessons::with_lessons;
@@ -42,7 +42,7 @@ const EVERYDAY: [(&str, &str, &str); 17] = [
 const SUMMARY_END: &str = "\
 sweep, pipeline, model, booking, agent and adapters take the verbs of job too.
 MODEL is a folder, a hub name, or a result: 7, last, sweep:NAME, model:NAME.
---json prints JSON, --help lists all commands, `fleetune docs` is the manual.";
+--json prints JSON, --verbose more, --help all commands; manual: `fleetune docs`";
 const OTHER: &str = "Other";
 /// Width of the help, which `Cli` gives clap too.
 const COLUMNS_MAX: usize = 100;
@@ -66,13 +66,47 @@ pub(crate) fn command_line() -> Command {
     let sections: Vec<String> = grouped(&line).into_iter().map(section).collect();
     let template = format!(
         "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{{before-help}}\
-         {heading}Global options:{heading:#}\n{{options}}{{after-help}}"
+         {heading}Global options:{heading:#}\n{}{{after-help}}",
+        global_rows(&line, columns.min(COLUMNS_MAX))
     );
-    line.before_help(sections.join("\n\n"))
+    with_global_line(line)
+        .before_help(sections.join("\n\n"))
         .after_help(
             "`fleetune help COMMAND` describes a command, and `fleetune docs` is the manual.",
         )
         .help_template(template)
+}
+
+fn global_options(line: &Command) -> impl Iterator<Item = &Arg> {
+    line.get_arguments().filter(|arg| arg.is_global_set())
+}
+
+/// Returns the global options in the layout of `-h`, where each has its text beside its name.
+fn global_rows(line: &Command, columns: usize) -> String {
+    let options = Command::new("fleetune").args(global_options(line).cloned()).version("");
+    let rows = options.help_template("{options}").term_width(columns).render_help();
+    rows.ansi().to_string().trim_end().to_owned()
+}
+
+/// Replaces the global options in the help of each command by one line with their names.
+fn with_global_line(line: Command) -> Command {
+    let heading = *line.get_styles().get_header();
+    let names = global_options(&line).filter_map(Arg::get_long).map(|long| format!("--{long}"));
+    let template = format!(
+        "{{before-help}}{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{{all-args}}\n\n\
+         {heading}Global options:{heading:#} {}; see `fleetune --help`{{after-help}}",
+        Vec::from_iter(names).join(" ")
+    );
+    let line = line.mut_args(|arg| {
+        let is_global = arg.is_global_set();
+        arg.hide_short_help(is_global).hide_long_help(is_global)
+    });
+    with_template(line, &template)
+}
+
+/// Gives all commands below `parent` a template for their help.
+fn with_template(parent: Command, template: &str) -> Command {
+    parent.mut_subcommands(|it| with_template(it, template).help_template(template.to_owned()))
 }
 
 /// Replaces the program's own help by one that fits a screen of 80 × 24.
@@ -121,6 +155,26 @@ mod tests {
         for (name, ..) in EVERYDAY {
             assert!(line.find_subcommand(name).is_some() && help.contains(name), "{name}");
         }
+    }
+
+    #[test]
+    fn global_options_take_one_line_of_a_command_and_few_of_the_program() {
+        let help = |words: &str| {
+            let line = command_line().term_width(100);
+            line.try_get_matches_from(words.split(' ')).unwrap_err().to_string()
+        };
+        let expected =
+            "Global options: --output --json --verbose --coordinator; see `fleetune --help`";
+        for words in ["fleetune submit -h", "fleetune job show --help", "fleetune help sweep list"]
+        {
+            let help = help(words);
+            let lines = Vec::from_iter(help.lines().filter(|it| it.contains("--coordinator")));
+            assert_eq!(lines, [expected], "{help}");
+        }
+        let help = help("fleetune --help");
+        let rows = help.split_once("Global options:\n").unwrap().1.split("\n\n").next().unwrap();
+        assert!(rows.contains("[env: FLEETUNE_OUTPUT]") && rows.contains("--verbose"), "{rows}");
+        assert!(rows.lines().count() <= 12, "{rows}");
     }
 
     #[test]

@@ -19,8 +19,8 @@ use super::long_phases::progress_note;
 use super::wait::{Awaited, wait};
 use crate::Failure;
 use crate::output::{
-    JobHistory, Mode, Output, Progress, SamplePacer, attempts_may_overlap, estimated_for, iso,
-    kl_and_length, sanitize, sanitize_line,
+    JobHistory, Mode, Output, Progress, SamplePacer, Topic, attempts_may_overlap, estimated_for,
+    iso, kl_and_length, sanitize, sanitize_line,
 };
 
 /// Output while a job runs.
@@ -48,6 +48,7 @@ async fn print_events(
     how: FollowMode,
     output: &Output,
 ) -> Result<(JobDetails, JobHistory), Failure> {
+    let output = &output.verbose_if(how == FollowMode::Everything);
     let mut watch = client.views().watch(id, true);
     let mut progress = Progress::steps(output, &format!("job {id}"));
     // Without a terminal, progress is printed as lines, which would repeat the steps.
@@ -58,7 +59,9 @@ async fn print_events(
         match event {
             JobEvent::Job(now) => {
                 if let Some(text) = describe_change(job.as_ref(), &now) {
-                    progress.note(&text);
+                    let is_queued = now.phase == JobPhase::Queued;
+                    progress
+                        .event(if is_queued { Topic::Wait(id) } else { Topic::Attempt(id) }, &text);
                 }
                 // An evaluation reports no steps, and its log has the progress of each model.
                 if let Some(total) = now.steps_total
@@ -79,9 +82,10 @@ async fn print_events(
                 if how == FollowMode::Everything {
                     let line = format_step(&metrics, job.as_ref().and_then(|j| j.steps_total));
                     let json = json!({"event": "step", "job": id, "metrics": metrics});
-                    progress.suspend(|| output.event(&line, &json))?;
+                    output.event(&line, &json)?;
                 } else if let Some(text) = format_evaluation(&metrics) {
-                    progress.note(&format!("job {id} after step {}: {text}", metrics.step));
+                    let step = metrics.step;
+                    progress.evaluated(step, &format!("job {id} after step {step}: {text}"));
                 }
                 if let Some(total) =
                     job.as_ref().and_then(|j| j.steps_total).filter(|_| shows_progress)
@@ -94,7 +98,7 @@ async fn print_events(
                     let text = pacer.text(&samples, output.style(), Instant::now());
                     if text.is_some() || output.mode == Mode::Json {
                         let json = json!({"event": "samples", "job": id, "samples": samples});
-                        progress.suspend(|| output.event(&text.unwrap_or_default(), &json))?;
+                        output.event(&text.unwrap_or_default(), &json)?;
                     }
                 }
                 history.samples = Some(samples);
@@ -102,7 +106,7 @@ async fn print_events(
             JobEvent::Log(line) if how == FollowMode::Progress => {
                 let has_ended = job.as_ref().is_some_and(|job| job.phase.is_final());
                 if let Some(note) = progress_note(id, &line).filter(|_| !has_ended) {
-                    progress.note(&note);
+                    output.progress(Topic::LongPhase, &note);
                 }
             }
             JobEvent::Log(line) => {
@@ -110,7 +114,7 @@ async fn print_events(
                     "event": "log", "job": id, "attempt": line.attempt, "at": iso(line.at_ms),
                     "text": line.text,
                 });
-                progress.suspend(|| output.event(&sanitize(&line.text), &json))?;
+                output.event(&sanitize(&line.text), &json)?;
             }
         }
     }

@@ -11,7 +11,7 @@ use fleetune_shared::{JobId, phase};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::limits::PROGRESS_JOBS_MAX;
-use crate::output::{Mode, Output, sanitize_line};
+use crate::output::{Mode, Output, Topic, sanitize_line};
 
 /// Returns the note for a line of a job's log, if the line shows the progress of a long phase.
 pub(super) fn progress_note(id: JobId, line: &LogLine) -> Option<String> {
@@ -79,7 +79,11 @@ async fn print_progress(client: &Client, id: JobId, output: &Output) -> Result<(
     // The coordinator sends the lines and steps so far, and then the job. Only the last of them
     // can still be true.
     let (mut is_current, mut latest) = (false, None);
+    let mut is_shown = false;
     while let Some(event) = Box::pin(watch.next()).await? {
+        if matches!(event, JobEvent::Metrics(_)) && std::mem::take(&mut is_shown) {
+            output.end_long_phase();
+        }
         match event {
             JobEvent::Log(line) => latest = progress_note(id, &line),
             JobEvent::Metrics(_) => latest = None,
@@ -87,7 +91,8 @@ async fn print_progress(client: &Client, id: JobId, output: &Output) -> Result<(
             JobEvent::Samples(_) => {}
         }
         if let Some(note) = latest.take_if(|_| is_current) {
-            output.interject(&note);
+            output.progress(Topic::LongPhase, &note);
+            is_shown = true;
         }
     }
     Ok(())

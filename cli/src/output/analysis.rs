@@ -69,7 +69,13 @@ impl ErrorAnalysis {
         format!("{heading}, taking {better} as better")
     }
 
-    pub(crate) fn scores(&self, style: Style) -> String {
+    /// Returns the scores, with the accuracy by probability if the answers have one.
+    pub(crate) fn totals(&self, style: Style) -> String {
+        let surest = (!self.analysis.surest.is_empty()).then(|| self.surest(style));
+        Vec::from_iter(std::iter::once(self.scores(style)).chain(surest)).join("\n\n")
+    }
+
+    fn scores(&self, style: Style) -> String {
         let base = self.base.iter().map(|base| ("base", base));
         let other = self.other.iter().map(|other| (&*self.against, other));
         let models = Vec::from_iter(base.chain(other).chain([(&*self.name, &self.analysis)]));

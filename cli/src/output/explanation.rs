@@ -1,9 +1,12 @@
 //! Reason why a job waits or was refused, with the memory of every GPU.
 
-use std::collections::BTreeSet;
+mod brief;
 
-use fleetune_shared::view::{Explanation, GpuVerdict, Verdict};
-use fleetune_shared::{AgentName, JobLimit};
+use std::collections::{BTreeMap, BTreeSet};
+
+use fleetune_shared::internal::JobLine;
+use fleetune_shared::view::{Explanation, GpuVerdict, JobPhase, Verdict};
+use fleetune_shared::{AgentName, JobId, JobLimit};
 use serde_json::{Value, json};
 
 use super::phase::gpu_name;
@@ -17,6 +20,10 @@ pub(crate) struct ExplanationReport<'a> {
     explanation: &'a Explanation,
     /// Agents whose GPUs the job has: several with `use_idle_gpus`.
     placed_on: BTreeSet<&'a AgentName>,
+    /// The explained job; absent for a job that was not submitted.
+    job: Option<(JobId, JobPhase)>,
+    /// Jobs on the GPU of each agent.
+    holders: BTreeMap<AgentName, Vec<JobLine>>,
 }
 
 impl<'a> ExplanationReport<'a> {
@@ -24,7 +31,13 @@ impl<'a> ExplanationReport<'a> {
         explanation: &'a Explanation,
         placed_on: impl IntoIterator<Item = &'a AgentName>,
     ) -> Self {
-        Self { explanation, placed_on: BTreeSet::from_iter(placed_on) }
+        let placed_on = BTreeSet::from_iter(placed_on);
+        Self { explanation, placed_on, job: None, holders: BTreeMap::new() }
+    }
+
+    /// Adds the explained job, and the jobs that hold each agent's GPU.
+    pub(crate) fn about(self, job: &JobLine, holders: BTreeMap<AgentName, Vec<JobLine>>) -> Self {
+        Self { job: Some((job.id, job.phase)), holders, ..self }
     }
 }
 
@@ -77,8 +90,10 @@ fn gpus(explained: &ExplanationReport<'_>, style: Style) -> String {
     let unavailable = unavailable.filter(|c| !has_it(c));
     let why =
         |c: &GpuVerdict| Some(format!("\n{}: {}", c.agent, sanitize_line(c.reason.as_ref()?)));
-    let unavailable: String = unavailable.filter_map(why).collect();
-    if unavailable.is_empty() { text } else { format!("{text}\n{unavailable}") }
+    let held = |c: &GpuVerdict| Some(format!("\n{}: {}", c.agent, explained.holders_of(c)?));
+    let held = explained.explanation.gpus.iter().filter(|c| !has_it(c)).filter_map(held);
+    let remarks: String = unavailable.filter_map(why).chain(held).collect();
+    if remarks.is_empty() { text } else { format!("{text}\n{remarks}") }
 }
 
 impl ExplanationReport<'_> {
@@ -134,6 +149,14 @@ impl Show for ExplanationReport<'_> {
                 &format!("\n\n{} {}", style.paint(Colour::Active, "hint:"), sanitize_line(hint));
         }
         text
+    }
+
+    fn brief(&self, style: Style) -> String {
+        match self.job {
+            Some((id, JobPhase::Queued)) => self.of_waiting(&format!("job {id} waits"), style),
+            Some((id, _)) => format!("job {id}: {}", sanitize_line(&self.explanation.summary)),
+            None => self.table(style),
+        }
     }
 
     fn json(&self) -> Value {

@@ -1,5 +1,5 @@
 //! Output of the program. No other module prints. Results are written to stdout as a table, JSON or
-//! bare ids; everything else is written to stderr.
+//! bare ids; everything else is written to stderr. [`verbosity`] decides how much of both is shown.
 
 mod adapter;
 mod agent_history;
@@ -24,7 +24,9 @@ mod job;
 mod job_ending;
 mod jobs;
 mod json_keys;
+mod labels;
 mod limits;
+mod live;
 mod markdown;
 mod measure;
 mod models;
@@ -32,6 +34,7 @@ mod oom_retry;
 mod pager;
 mod phase;
 mod plans;
+mod progress;
 mod recipe;
 mod removal;
 mod samples;
@@ -49,6 +52,8 @@ pub(crate) mod time;
 mod trained;
 mod typed_value;
 mod usage;
+mod verbosity;
+mod wording;
 
 #[cfg(test)]
 pub(crate) mod tests;
@@ -73,7 +78,7 @@ pub(crate) use agent_history::{AgentCard, AgentHours};
 pub(crate) use agents::{AgentList, ChangedAgents, unavailable_reason};
 pub(crate) use analysis::ErrorAnalysis;
 pub(crate) use answers::{Answer, Answers};
-pub(crate) use bar::{Bars, Progress, bar};
+pub(crate) use bar::{Bars, bar};
 pub(crate) use bench::BenchResult;
 pub(crate) use bookings::{BookingCard, BookingList, booking_line};
 pub(crate) use compare::ComparisonReport;
@@ -87,12 +92,15 @@ pub(crate) use history::CalibrationReport;
 pub(crate) use identity::{CredentialSource, Identity};
 pub(crate) use idle_gpus::{attempts_may_overlap, uses_idle_gpus};
 pub(crate) use images::{ImageSummary, LARGE_IMAGE_TOKENS};
-pub(crate) use job::{JobCard, JobHistory, add_details, shown_recipe};
+pub(crate) use job::{
+    JobCard, JobHistory, add_details, first_answer, first_samples, local_run_card, shown_recipe,
+};
 pub(crate) use job_ending::{describe_cancelled, describe_stopped, has_saved_step};
 pub(crate) use jobs::{
-    JobList, json as job_line, keys as sweep_keys, labelled_name, score_mark, scores,
+    JobList, job_labels, json as job_line, keys as sweep_keys, labelled_name, score_mark, scores,
 };
 pub(crate) use json_keys::JSON_SECTIONS;
+pub(crate) use labels::{Labels, cut_apart, short_key};
 pub(crate) use limits::{LimitList, limit_warning, loop_limit_warning};
 pub(crate) use markdown::for_terminal;
 pub(crate) use measure::{
@@ -101,6 +109,7 @@ pub(crate) use measure::{
 pub(crate) use models::{ModelList, ModelTables, disclosure, version_json};
 pub(crate) use phase::{ending_colour, estimated_for, phase_word, placement};
 pub(crate) use plans::plan_summary;
+pub(crate) use progress::Progress;
 pub(crate) use recipe::JobRecipe;
 pub(crate) use removal::{JobGroups, JobMarks, Removed, removed_part};
 pub(crate) use samples::{SampleDetail, SamplePacer, sample_lines};
@@ -117,6 +126,14 @@ pub(crate) use time::{iso, local_time, now_ms, own_clock_ms, seconds, since};
 pub(crate) use trained::trained_part;
 pub(crate) use typed_value::typed_value;
 pub(crate) use usage::{UsageGroup, UsageTables};
+pub(crate) use verbosity::Topic;
+use verbosity::{TopicLines, Verbosity};
+pub(crate) use wording::Wording;
+
+/// Rows that one text of progress may take at a terminal.
+const LIVE_ROWS_MAX: usize = 3;
+/// Columns that progress leaves free, so that a typed `^C` begins no new row.
+const LIVE_MARGIN: u16 = 3;
 
 /// Output format of results.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -150,6 +167,10 @@ impl Mode {
 pub(crate) trait Show {
     /// Returns text for people, without a newline at the end.
     fn table(&self, style: Style) -> String;
+    /// Returns the part of [`Self::table`] that answers the command, with at most one next step.
+    fn brief(&self, style: Style) -> String {
+        self.table(style)
+    }
     /// Returns JSON for scripts.
     fn json(&self) -> Value;
     /// Returns ids or paths, one per line.
@@ -164,7 +185,12 @@ fn is_repeated_warning(notice: &Notice) -> bool {
     notice.as_warning().is_some_and(|text| !printed.insert(text.to_owned()))
 }
 
-/// Output mode and styles.
+fn write_to_stderr(text: &str) {
+    // There is no place left to report this error.
+    let _ = live::above(text, || std::io::stderr().write_all(text.as_bytes()));
+}
+
+/// Output mode, styles and verbosity.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Output {
     pub(crate) mode: Mode,
@@ -172,15 +198,49 @@ pub(crate) struct Output {
     style: Style,
     /// Style of stderr.
     style_notes: Style,
+    /// Verbosity of stdout.
+    verbosity: Verbosity,
+    /// Verbosity of stderr.
+    verbosity_notes: Verbosity,
+    /// Whether stderr is a terminal that can erase a line.
+    can_redraw: bool,
 }
 
 impl Output {
     pub(crate) fn new(mode: Mode) -> Self {
+        let is_dumb = std::env::var_os("TERM").is_some_and(|term| term == "dumb");
+        let can_redraw = std::io::stderr().is_terminal() && !is_dumb;
         Self {
             mode,
             style: Style::of(&std::io::stdout()),
             style_notes: Style::of(&std::io::stderr()),
+            verbosity: Verbosity::of_stream(std::io::stdout().is_terminal()),
+            verbosity_notes: Verbosity::of_stream(can_redraw),
+            can_redraw,
         }
+    }
+
+    /// Returns an output that prints everything, as `--verbose` asks.
+    pub(crate) fn verbose(self) -> Self {
+        Self { verbosity: Verbosity::Full, verbosity_notes: Verbosity::Full, ..self }
+    }
+
+    pub(crate) fn verbose_if(self, is_verbose: bool) -> Self {
+        if is_verbose { self.verbose() } else { self }
+    }
+
+    pub(crate) fn is_verbose(&self) -> bool {
+        self.verbosity_notes == Verbosity::Full
+    }
+
+    /// Returns whether stdout gets only the answer of a command.
+    pub(crate) fn has_brief_result(&self) -> bool {
+        self.verbosity == Verbosity::Brief
+    }
+
+    /// Returns whether stderr gets only what a person at a terminal needs.
+    pub(crate) fn has_brief_notes(&self) -> bool {
+        self.verbosity_notes == Verbosity::Brief
     }
 
     /// Returns an output that prints no notes.
@@ -199,12 +259,13 @@ impl Output {
 
     /// Returns whether progress bars are shown.
     pub(crate) fn is_watched(&self) -> bool {
-        self.mode != Mode::Quiet && std::io::stderr().is_terminal()
+        self.mode != Mode::Quiet && self.can_redraw
     }
 
     /// Prints a result.
     pub(crate) fn show(&self, what: &impl Show) -> Result<(), Failure> {
         match self.mode {
+            Mode::Table if self.has_brief_result() => self.line(&what.brief(self.style)),
             Mode::Table => self.line(&what.table(self.style)),
             Mode::Json => self.json(what.json()),
             Mode::Quiet => match what.quiet() {
@@ -276,14 +337,16 @@ impl Output {
 
     /// Prints data unchanged, with a newline.
     pub(crate) fn line(&self, text: &str) -> Result<(), Failure> {
-        self.raw(text)?;
-        self.raw("\n")
+        self.raw(&format!("{text}\n"))
     }
 
     /// Prints data unchanged.
     pub(crate) fn raw(&self, text: &str) -> Result<(), Failure> {
-        let mut stdout = std::io::stdout().lock();
-        stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush()).map_err(|error| {
+        let write = || {
+            let mut stdout = std::io::stdout().lock();
+            stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush())
+        };
+        live::above(text, write).map_err(|error| {
             if error.kind() == std::io::ErrorKind::BrokenPipe {
                 Failure::PipeClosed
             } else {
@@ -302,15 +365,52 @@ impl Output {
     /// Prints a part of a line to stderr.
     pub(crate) fn raw_note(&self, text: &str) {
         if self.mode != Mode::Quiet {
-            let _ = std::io::stderr().write_all(text.as_bytes());
+            write_to_stderr(text);
         }
     }
 
     /// Prints a note to stderr.
     pub(crate) fn note(&self, text: &str) {
-        if self.mode != Mode::Quiet {
-            let _ = writeln!(std::io::stderr().lock(), "{text}");
+        self.raw_note(&format!("{text}\n"));
+    }
+
+    /// Prints a note that belongs into a log, but is no part of the answer at a terminal.
+    pub(crate) fn aside(&self, text: &str) {
+        if !self.has_brief_notes() {
+            self.note(text);
         }
+    }
+
+    /// Shows a line of progress. At a terminal, it lasts until the next output.
+    pub(crate) fn progress(&self, topic: Topic, text: &str) {
+        static LINES: Mutex<TopicLines> = Mutex::new(TopicLines::new());
+        if self.mode == Mode::Quiet {
+            return;
+        }
+        if self.has_brief_notes() {
+            live::set_status(self.live_rows(text));
+        } else if LINES
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .admits(self.verbosity_notes, topic)
+        {
+            self.note(text);
+        }
+    }
+
+    /// Removes the last line of [`Self::progress`] from a terminal.
+    pub(crate) fn end_long_phase(&self) {
+        if self.is_watched() {
+            live::set_status(Vec::new());
+        }
+    }
+
+    /// Returns the rows that a text of progress gets at a terminal; at least one.
+    fn live_rows(&self, text: &str) -> Vec<String> {
+        let width = self.style_notes.width.unwrap_or(80) - LIVE_MARGIN;
+        let mut rows = wrapped(&sanitize_line(text), width.into());
+        rows.truncate(LIVE_ROWS_MAX);
+        rows
     }
 
     /// Prints a warning to stderr.
@@ -326,10 +426,9 @@ impl Output {
         }
     }
 
-    /// Prints a note from a task that cannot hide a progress bar. The bar continues below it.
+    /// Prints a note of a client or another task, on one line and with control characters escaped.
     pub(crate) fn interject(&self, text: &str) {
-        let erase_line = if self.is_watched() { "\r\x1b[2K" } else { "" };
-        self.note(&format!("{erase_line}{}", sanitize_line(text)));
+        self.note(&sanitize_line(text));
     }
 
     /// Ends a command that has no table: prints a note for people, or `json` for scripts.
@@ -353,8 +452,7 @@ impl Output {
                 if self.mode == Mode::Json {
                     let _ = self.json(report.json());
                 } else {
-                    let _ =
-                        writeln!(std::io::stderr(), "{}", text::error(report, self.style_notes));
+                    write_to_stderr(&(text::error(report, self.style_notes) + "\n"));
                 }
                 ExitCode::from(report.status)
             }

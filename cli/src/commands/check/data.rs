@@ -28,7 +28,7 @@ use crate::Failure;
 use crate::context::{Context, block_on_to_the_end};
 use crate::hub::ModelFiles;
 use crate::output::{
-    Colour, ImageSummary, Mode, Output, Show, Style, sanitize, sanitize_line, shortened,
+    Colour, ImageSummary, Mode, Output, Show, Style, Topic, sanitize, sanitize_line, shortened,
 };
 use crate::recipe::{RecipeOnDisk, ResolvedRecipe, SetArgs, served_models};
 
@@ -202,7 +202,9 @@ impl Checker {
         thread::spawn(move || {
             let (begun, mut phases) = (Instant::now(), PhaseLog::default());
             while ended.recv_timeout(Duration::from_millis(500)) == Err(RecvTimeoutError::Timeout) {
-                phases.lines(begun.elapsed()).iter().for_each(|line| output.note(line));
+                for line in phases.lines(begun.elapsed()) {
+                    output.progress(Topic::LongPhase, &line);
+                }
             }
         });
         let (preflight, said, folder_names) = Default::default();
@@ -258,7 +260,7 @@ impl Checker {
                 let text: String = row.segments.iter().map(|it| it.text.as_str()).collect();
                 let text = shortened(&sanitize_line(&text), CHARS_SHOWN);
                 let text = output.style_notes().paint(Colour::Quiet, &text);
-                output.note(&format!("{name}, {} tokens: {text}", row.tokens));
+                output.aside(&format!("{name}, {} tokens: {text}", row.tokens));
             }
         }
         Ok(checked)
@@ -273,11 +275,11 @@ pub(crate) fn check_local_run(planned: &ResolvedRecipe, output: &Output) -> Resu
     if planned.recipe.all_scorers().next().is_some() {
         let checked =
             Preflight::default().training(&planned.order(PathBuf::new(), Device::Cpu)?)?;
-        unlogged_warnings(&checked).iter().for_each(|it| output.note(&sanitize_line(it)));
+        unlogged_warnings(&checked).iter().for_each(|it| output.notice(&Notice::from_line(it)));
     } else if has_images {
         let order = planned.order(PathBuf::new(), Device::Cpu)?;
         for warning in check_run_images(&order, &planned.spec)? {
-            output.warn(&sanitize_line(&warning));
+            output.notice(&Notice::warning(warning));
         }
     }
     Ok(())

@@ -11,7 +11,7 @@ use crate::recipe::ResolvedRecipe;
 
 /// The trainer refuses keys of another adapter, so no keys suit all of them.
 const OF_SEVERAL: &str = "init_adapter depends on a sweep, and with some trials it needs more memory \
-    than a fleet reserves at first";
+    than a fleet reserves at first; such a trial may run out of memory once, and is then retried with more";
 
 /// Sizes by the name of the recipe and the folder of each adapter that it may continue.
 #[derive(Default)]

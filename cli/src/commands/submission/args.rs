@@ -32,9 +32,10 @@ pub(crate) struct SendArgs {
     pub(crate) timeout: Timeout,
     /// Run all checks, and show where the fleet would place the work now; send nothing
     ///
-    /// It shows the first rows, says which GPU would take the work and when, and fails if the
-    /// submission would. A dry run of an earlier job with new files downloads the job's other files,
-    /// except base weights in safetensors, and checks them on your machine.
+    /// It says which GPU would take the work and when, and fails if the submission would. With
+    /// --verbose or in a pipe, it also shows the first rows. A dry run of an earlier job with new files
+    /// downloads the job's other files, except base weights in safetensors, and checks them on your
+    /// machine.
     ///
     /// If no coordinator answers within 2 seconds, or `sweep` has no login, a note says that
     /// admission and placement were left out. A viewer gets a warning, and none of the

@@ -36,7 +36,7 @@ pub(crate) async fn count_ended(
         if let Some(id) = watch.removed().first() {
             let failure =
                 Failure::new("not_found", format!("job {id} does not exist or was removed"));
-            return Err(failure.hint("`fleetune job list --all` lists those that do"));
+            return Err(failure.hint("`fleetune job list --all` lists the jobs that exist"));
         }
         jobs.extend(changed.into_iter().map(|job| (job.id, job)));
         long_phases.show(jobs.values());

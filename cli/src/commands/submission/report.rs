@@ -102,9 +102,9 @@ fn cut_short(job: &JobDetails, message: String) -> Failure {
         return Failure::new("cancelled", message);
     }
     Failure::new("job_failed", message).hint(if job.kind().resumes() {
-        format!("it keeps what it had reached, and `fleetune job resume {id}` continues it")
+        format!("the job keeps its progress, and `fleetune job resume {id}` continues it")
     } else {
-        format!("`fleetune adapters pull {id} --out DIR` fetches the weights that it had reached")
+        format!("`fleetune adapters pull {id} --out DIR` fetches the weights so far")
     })
 }
 
@@ -151,6 +151,14 @@ impl Show for Plans {
             format!("{name}: {}\n\n", ExplanationReport::new(&job.plan, None).table(style))
         };
         self.0.iter().map(one).collect::<String>() + &self.1.paragraph() + "nothing was sent"
+    }
+
+    fn brief(&self, style: Style) -> String {
+        let [job] = &self.0[..] else { return self.table(style) };
+        let plan =
+            ExplanationReport::new(&job.plan, None).of_plan(&sanitize_line(&job.name), style);
+        let durations = self.1.text().map(|text| text + "\n").unwrap_or_default();
+        format!("{plan}\n{durations}nothing was sent")
     }
 
     fn json(&self) -> Value {

@@ -115,6 +115,11 @@ impl Submitter {
         (!self.args.skip_check).then_some(&mut self.checker.preflight)
     }
 
+    /// Leaves the preflight to the coordinator, which has the files.
+    pub(crate) fn leave_check_to_coordinator(&mut self) {
+        self.unchecked = Unchecked::All;
+    }
+
     /// Checks a run. Returns `None` if that is skipped, or left to the coordinator.
     pub(crate) fn check(&mut self, run: &ResolvedRecipe) -> Result<Option<Checked>, Failure> {
         if !self.has_script {

@@ -15,7 +15,7 @@ use crate::commands::submission::{Plans, Submitter, TrainingArgs, fit_storage_to
 use crate::context::Context;
 use crate::fleet::{Selector, note_empty_fleet};
 use crate::hub::ModelFiles;
-use crate::output::{Colour, Show, Style, Table, sanitize_line};
+use crate::output::{Colour, Show, Style, Table, estimated_for, sanitize_line};
 use crate::recipe::{InputFile, RecipeOnDisk, ResolvedRecipe, SetArgs, recipe_of};
 
 /// Send a recipe to the fleet.
@@ -55,7 +55,7 @@ impl Submit {
             let job = resumed.insert(client.views().job(job.resolve_one(&client).await?).await?);
             planned = planned.resuming(&recipe_of(job)?)?;
         }
-        let expected = announce(context, &planned).await?;
+        let expected = announce(context, &planned, self.args.send.dry_run).await?;
         let mut submitter = Submitter::new(&self.args.send, output);
         let spec = JobSpec { sweep_keys: changes.listed(), ..submitter.training(&planned)? };
         // A template of the recipe has displaced those of the model.
@@ -79,7 +79,11 @@ impl Submit {
 
 /// Prints what a run will train. Returns it with the data type that the coordinator is expected to
 /// give it, or with that of a GPU if none answers.
-async fn announce(context: &Context, run: &ResolvedRecipe) -> Result<ResolvedRecipe, Failure> {
+async fn announce(
+    context: &Context,
+    run: &ResolvedRecipe,
+    is_dry_run: bool,
+) -> Result<ResolvedRecipe, Failure> {
     let output = &context.output;
     let names_dtype = run.recipe.keys().names_dtype();
     let agents = match context.client() {
@@ -90,7 +94,12 @@ async fn announce(context: &Context, run: &ResolvedRecipe) -> Result<ResolvedRec
     let requirements = &run.recipe.requirements;
     let device = agents.map(|all| requirements.device_among(all.iter().map(|it| &it.offer)));
     let expected = run.clone().for_device(device.unwrap_or(Device::Cuda))?;
-    expected.describe(names_dtype || device.is_some()).iter().for_each(|text| output.note(text));
+    match expected.describe(names_dtype || device.is_some()) {
+        // It is a part of the answer of a dry run.
+        Some(text) if is_dry_run => output.note(&text),
+        Some(text) => output.aside(&text),
+        None => {}
+    }
     Ok(expected)
 }
 
@@ -102,8 +111,9 @@ struct Plan<'a> {
 }
 
 impl Plan<'_> {
-    fn bytes(&self) -> ByteSize {
-        ByteSize(self.files.iter().map(|file| file.bytes.0).sum())
+    fn last_line(&self) -> String {
+        let bytes = ByteSize(self.files.iter().map(|file| file.bytes.0).sum());
+        format!("{} files, {bytes}; nothing was sent", self.files.len())
     }
 
     fn estimate(&self) -> Estimate {
@@ -135,10 +145,23 @@ impl Show for Plan<'_> {
                 report_of(&sizer, None, variant, recipe, &cards, ByteSize(0)).table(style)
             }
         };
-        let (count, bytes) = (self.files.len(), self.bytes());
         let files = files.text("no files");
         let durations = self.fleet.1.paragraph();
-        format!("{sizing}\n\n{durations}{files}\n\n{count} files, {bytes}; nothing was sent")
+        format!("{sizing}\n\n{durations}{files}\n\n{}", self.last_line())
+    }
+
+    fn brief(&self, style: Style) -> String {
+        let name = sanitize_line(&self.planned.recipe.name);
+        let placement = match self.fleet.first() {
+            Some(fleet) => fleet.of_plan(&name, style),
+            None => format!(
+                "{name}: needs {} {}; `fleetune estimate` lists the GPUs that it fits",
+                self.estimate().total(),
+                estimated_for(Some(Device::Cuda))
+            ),
+        };
+        let lines = [Some(placement), self.fleet.1.text(), Some(self.last_line())];
+        Vec::from_iter(lines.into_iter().flatten()).join("\n")
     }
 
     fn json(&self) -> Value {

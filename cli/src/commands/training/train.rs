@@ -19,13 +19,16 @@ use fleetune_train::internal::require_host_memory;
 use serde_json::json;
 
 use crate::Failure;
+use crate::commands::check::data::{Checker, check_local_run};
 use crate::commands::local_run::Watcher;
 use crate::commands::options::device::{DeviceArg, memory_for_weights};
 use crate::commands::options::earlier::EarlierArgs;
 use crate::context::{Context, block_on_to_the_end};
 use crate::hub::ModelFiles;
 use crate::model_card::{add_card, card_of_folder};
-use crate::output::{quantity, sanitize_line, seconds, shown_answers};
+use crate::output::{
+    first_answer, local_run_card, quantity, sanitize_line, seconds, shown_answers,
+};
 use crate::recipe::{
     EarlierStages, QuantizedTraining, RecipeOnDisk, ResolvedRecipe, SetArgs, name_on_hub,
     named_path, size_of_model,
@@ -101,8 +104,9 @@ impl Train {
             );
         }
         // The rows of a resumed run may follow the rules of an earlier version.
-        if begun.is_none() {
-            crate::commands::check::data::check_local_run(&planned, &context.output)?;
+        let is_new = begun.is_none();
+        if is_new {
+            check_local_run(&planned, &context.output)?;
         }
         let device = self.device.resolve(&context.output);
         let (written, mut fallback) = (planned.clone(), None);
@@ -124,9 +128,18 @@ impl Train {
         {
             planned = quantized(trained, "as stored, the weights exceed the memory")?;
         }
-        planned.announce(&context.output);
+        planned.describe(true).iter().for_each(|text| context.output.aside(text));
         let order = TrainOrder { resume_from, ..planned.order(out.clone(), device)? };
         let mut watcher = Watcher::new(&context.output, &order.recipe.name);
+        // If the preflight refuses a run, the trainer has the last word, and explains itself in full.
+        if is_new
+            && context.output.has_brief_notes()
+            && Checker::new(&context.output)
+                .training(&planned.order(PathBuf::new(), Device::Cpu)?)
+                .is_ok()
+        {
+            watcher.hold_notes();
+        }
         let loads_best = order.recipe.evaluation.best.load_at_end;
         // The files are hashed while the trainer starts, since they may change during a long run.
         let mut recipe = planned.recipe.clone();
@@ -167,12 +180,17 @@ impl Train {
             });
             add_card(&out, card, &context.output);
         }
-        if let Some(answers) = shown_answers(&check, context.output.style_notes()) {
+        let answers = if context.output.has_brief_notes() { first_answer } else { shown_answers };
+        if let Some(answers) = answers(&check, context.output.style_notes()) {
             context.output.note(&answers);
         }
-        check.notes.iter().for_each(|text| context.output.note(&sanitize_line(text)));
+        check.notes.iter().for_each(|text| context.output.aside(&sanitize_line(text)));
         check.warnings.iter().for_each(|text| context.output.warn(&sanitize_line(text)));
-        let text = format!("{}\n{}", describe(&summary, &scores), out.display());
+        let text = if context.output.has_brief_result() {
+            local_run_card(&summary, &scores, &out, context.output.style())
+        } else {
+            format!("{}\n{}", describe(&summary, &scores), out.display())
+        };
         context.output.wrote(&out, &text, || {
             let mut value =
                 json!({"path": out, "summary": summary, "scores": scores, "check": check});

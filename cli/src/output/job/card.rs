@@ -15,7 +15,8 @@ use fleetune_shared::{
 };
 use serde_json::{Value, json};
 
-use super::{JobHistory, json, memory};
+use super::fact::{Fact, detail, fact};
+use super::{JobHistory, brief, json, memory};
 use crate::output::job_ending::stop_fact;
 use crate::output::phase::word_colour;
 use crate::output::text::counted;
@@ -41,12 +42,7 @@ pub(crate) struct JobCard<'a> {
     pub(crate) chart: Vec<String>,
 }
 
-/// Names and texts of a card's lines. A line without text is left out.
-type Facts = Vec<(String, String)>;
-
-fn fact(name: &str, text: impl Into<Option<String>>) -> (String, String) {
-    (name.to_owned(), text.into().unwrap_or_default())
-}
+type Facts = Vec<Fact>;
 
 impl<'a> JobCard<'a> {
     pub(crate) fn new(job: &'a JobDetails, losses: &'a [f64]) -> Self {
@@ -170,10 +166,10 @@ impl<'a> JobCard<'a> {
             .map(|end| format!("about {}, until {}", since(now_ms(), end), local_time(end)));
         let mut facts = vec![
             fact("model", summary.model_name.as_deref().map(sanitize_line)),
-            fact("data type", dtype),
+            detail("data type", dtype),
             fact("data", sanitize_line(&summary.data_names.join(", "))),
-            fact("learning rate", rate),
-            fact("steps", jobs::steps(summary)),
+            detail("learning rate", rate),
+            fact("steps", jobs::steps(summary)).brief_if(summary.steps.is_some()),
             fact("time left", left),
             fact("speed", running.map(|step| format!("{:.0} tokens/s", step.tokens_per_second))),
         ];
@@ -183,13 +179,17 @@ impl<'a> JobCard<'a> {
         });
         let shared = self.job.latest.as_ref().and_then(|it| it.extra.get(SHARED_TOKENS_TOTAL));
         let shared = shared.map(|tokens| counted(*tokens as u64, "token"));
-        facts.push(fact("saved", shared.map(|tokens| format!("{tokens} by common prompts"))));
+        let why = "were not computed again, because rows begin with the same prompt";
+        facts.push(detail("shared", shared.map(|tokens| format!("{tokens} {why}"))));
         facts.push(fact("warning", self.missing_signal()));
         let warnings = job.extras.check.iter().flat_map(|check| &check.warnings);
         facts.extend(warnings.map(|text| fact("warning", sanitize_line(text))));
         let notes = job.extras.check.iter().flat_map(|check| &check.notes);
-        facts.extend(notes.map(|text| fact("check", sanitize_line(text))));
-        facts.push(fact("at the start", self.history.map(|history| initial(&history.initial))));
+        facts.extend(notes.map(|text| detail("check", sanitize_line(text))));
+        if let Some(metrics) = self.history.map(|history| at_start(&history.initial)) {
+            let line = brief::metrics_line(job.extras.main_score.as_ref(), &metrics);
+            facts.push(fact("at the start", initial(&metrics)).briefly(line));
+        }
         facts
     }
 
@@ -211,21 +211,32 @@ impl<'a> JobCard<'a> {
             format!("{first}{loss:.4}  {curve}")
         });
         let last = self.history.and_then(|history| history.evaluation.as_ref());
-        let lines = |(step, metrics): &(u64, _)| self.evaluation(*step, metrics);
         let Some(scores) = &self.scores else {
             let total = self.summary.eval_loss.map(|loss| format!("loss {loss:.4}"));
-            return vec![fact("loss", loss), fact("validation", last.map(lines).or(total))];
+            let held_out = match last {
+                Some((step, metrics)) => self.evaluation("validation", *step, metrics),
+                None => fact("validation", total),
+            };
+            return vec![fact("loss", loss), held_out];
         };
         let held_out = match last {
-            Some(_) if scores.metrics.is_empty() => "the result was not evaluated".into(),
-            _ => self.evaluation(scores.step, &scores.metrics),
+            Some(_) if scores.metrics.is_empty() => {
+                fact("validation", "the result was not evaluated".to_owned())
+            }
+            _ => self.evaluation("validation", scores.step, &scores.metrics),
         };
-        let other = last.filter(|(step, _)| *step != scores.step).map(lines);
-        vec![fact("loss", loss), fact("validation", held_out), fact("last measured", other)]
+        let mut facts = vec![fact("loss", loss), held_out];
+        if let Some((step, metrics)) = last.filter(|(step, _)| *step != scores.step) {
+            let other = self.evaluation("last measured", *step, metrics);
+            facts.push(other.brief_if(scores.metrics.is_empty()));
+        }
+        facts
     }
 
-    /// Returns a line for each metric of the evaluation after `step`.
-    fn evaluation(&self, step: u64, metrics: &BTreeMap<String, f64>) -> String {
+    /// Returns the evaluation after `step`, with a line for each metric.
+    fn evaluation(&self, title: &str, step: u64, metrics: &BTreeMap<String, f64>) -> Fact {
+        let brief = brief::metrics_line(self.job.extras.main_score.as_ref(), metrics)
+            .map(|line| format!("{line} at step {step}"));
         let kept = self.scores.as_ref().map(|scores| scores.step);
         let best = self.history.and_then(|it| it.best).filter(|(step, _)| Some(*step) != kept);
         let line = |(name, value): (&String, &f64)| {
@@ -235,7 +246,7 @@ impl<'a> JobCard<'a> {
             format!("{name} {value:.4} at step {step}{}", best.unwrap_or_default())
         };
         let metrics = MainScore::sorted(self.job.extras.main_score.as_ref(), metrics);
-        metrics.into_iter().map(line).collect::<Vec<_>>().join("\n")
+        fact(title, metrics.into_iter().map(line).collect::<Vec<_>>().join("\n")).briefly(brief)
     }
 
     fn rewards(&self, progress: RewardProgress, style: Style) -> Facts {
@@ -260,7 +271,7 @@ impl<'a> JobCard<'a> {
 
     /// Returns the totals of a run that has ended or paused.
     fn totals(&self, summary: &TrainSummary) -> Facts {
-        let mut facts = vec![fact("computed on", sanitize_line(&summary.device))];
+        let mut facts = vec![detail("computed on", sanitize_line(&summary.device))];
         if self.job.kind().trains() {
             let TrainSummary { tokens_per_second, rows, rows_dropped, rows_truncated, .. } =
                 summary;
@@ -271,7 +282,7 @@ impl<'a> JobCard<'a> {
             let link = if is_part { "; the last attempt ran" } else { " in" };
             let first = seconds(summary.seconds_to_first_step);
             facts.extend([
-                fact(
+                detail(
                     "training",
                     format!("{tokens}{link} {took} at {tokens_per_second:.0} tokens/s"),
                 ),
@@ -280,10 +291,11 @@ impl<'a> JobCard<'a> {
                     (!self.job.kind().is_scripted()).then(|| {
                         format!("{rows} ({rows_dropped} dropped, {rows_truncated} truncated)")
                     }),
-                ),
+                )
+                .brief_if(rows_dropped + rows_truncated > 0),
                 // The trainer's clock begins before `started`, which follows the loading.
-                fact("first step", format!("took {first}, including the loading")),
-                fact("trained", counted(summary.trainable_parameters, "parameter")),
+                detail("first step", format!("took {first}, including the loading")),
+                detail("trained", counted(summary.trainable_parameters, "parameter")),
             ]);
         }
         let results =
@@ -302,21 +314,24 @@ impl<'a> JobCard<'a> {
     fn costs(&self) -> Facts {
         let job = self.job;
         let mut facts = vec![
-            fact("memory", memory::lines(job).join("\n")),
+            detail("memory", memory::lines(job).join("\n")),
             fact("retry", job.oom_retry.as_ref().map(oom_retry::oom_retry)),
         ];
         // The lines above say all about an only attempt.
         let attempts = job.attempts.iter().filter(|_| job.attempt.0 > 1 || !job.phase.is_final());
-        facts.extend(attempts.map(|it| (format!("attempt {}", it.attempt), history::attempt(it))));
+        facts.extend(
+            attempts.map(|it| detail(&format!("attempt {}", it.attempt), history::attempt(it))),
+        );
         let ended = job.ended_ms.map(|ms| match job.started_ms {
             Some(started) => format!("{}, {} after loading", local_time(ms), since(started, ms)),
             None => format!("{}, {} after submission", local_time(ms), since(job.submitted_ms, ms)),
         });
         let hours = if job.device == Some(Device::Cpu) { ", on a CPU" } else { "" };
         facts.extend([
-            fact("GPU-hours", (job.gpu_ms > 0).then(|| jobs::gpu_hours(job.gpu_ms) + hours)),
-            fact("submitted", local_time(job.submitted_ms)),
-            fact("started", job.started_ms.map(local_time)),
+            detail("GPU-hours", (job.gpu_ms > 0).then(|| jobs::gpu_hours(job.gpu_ms) + hours)),
+            fact("submitted", local_time(job.submitted_ms))
+                .brief_if(job.started_ms.or(job.ended_ms).is_none()),
+            fact("started", job.started_ms.map(local_time)).brief_if(job.ended_ms.is_none()),
             fact("ended", ended),
         ]);
         facts
@@ -343,15 +358,38 @@ impl<'a> JobCard<'a> {
         let best = best.map(|it| format!("step {}; {}", it.step, pull("@best")));
         let saves = Vec::from_iter(self.saves.iter().flatten().map(saved_line));
         let evaluations = job_ranges(&job.evaluations);
+        let retention = job.extras.retention.as_deref();
+        let expires_ms = retention.filter(|it| it.kept_by.is_none()).and_then(|it| it.expires_ms);
+        let expiry = expires_ms.map(|ms| format!("expire {}", local_time(ms)));
         vec![
             fact("checkpoint", checkpoint),
-            fact("best weights", best),
-            fact("saved", saves.join("\n")),
+            detail("best weights", best),
+            fact("saved", saves.join("\n")).briefly(brief::last_saves(&saves)),
             fact("result", result),
             fact("evaluated by", (!evaluations.is_empty()).then(|| format!("job {evaluations}"))),
-            fact("files", job.extras.retention.as_deref().map(|it| retention_line(job.id, it))),
+            fact("files", retention.map(|it| retention_line(job.id, it))).briefly(expiry),
             fact("files", job.files_removed_ms.map(|ms| format!("removed {}", local_time(ms)))),
         ]
+    }
+
+    fn title(&self, style: Style) -> String {
+        let title = style.paint(Colour::Strong, &format!("job {}", self.job.id));
+        let phase = style.paint(word_colour(&self.summary), &phase_word(&self.summary));
+        format!("{title} {}  {phase}", sanitize_line(&self.job.name))
+    }
+
+    fn facts(&self, style: Style) -> Facts {
+        let mut facts = self.state();
+        match self.job.kind() {
+            JobKind::Train | JobKind::Loop => facts.extend(self.training(style)),
+            JobKind::Generate => facts.extend(self.generation()),
+            JobKind::Evaluate | JobKind::Merge | JobKind::Serve | JobKind::Unknown => {}
+        }
+        facts.extend(self.sandbox_warnings.iter().map(|it| fact("warning", sanitize_line(it))));
+        facts.extend(self.job.summary.iter().flat_map(|summary| self.totals(summary)));
+        facts.extend(self.costs());
+        facts.extend(self.files());
+        facts
     }
 }
 
@@ -373,47 +411,28 @@ fn saved_line(SavedCheckpoint { path, artifact, ttl_ms, .. }: &SavedCheckpoint) 
     sanitize_line(&format!("{path}  step {}, {}{expiry}", artifact.step, artifact.bytes()))
 }
 
-/// Describes the results of `eval_on_start`; of the many of sampled answers, only the reward.
+/// Returns the results of `eval_on_start`; of the many of sampled answers, only the reward.
+fn at_start(metrics: &BTreeMap<String, f64>) -> BTreeMap<String, f64> {
+    let mut shown = metrics.clone();
+    if metrics.contains_key("eval_reward") {
+        shown.retain(|name, _| name == "eval_reward");
+    }
+    shown
+}
+
+/// Returns a line for each metric of [`at_start`].
 fn initial(metrics: &BTreeMap<String, f64>) -> String {
-    let has_reward = metrics.contains_key("eval_reward");
-    let shown = metrics.iter().filter(|(name, _)| !has_reward || *name == "eval_reward");
     let line = |(name, value): (&String, &f64)| {
         format!("validation {} {value:.4}", sanitize_line(name.trim_start_matches("eval_")))
     };
-    shown.map(line).collect::<Vec<_>>().join("\n")
+    metrics.iter().map(line).collect::<Vec<_>>().join("\n")
 }
-
-/// Width of the names of facts.
-const NAME_WIDTH: usize = 13;
 
 impl Show for JobCard<'_> {
     fn table(&self, style: Style) -> String {
         let job = self.job;
-        let title = style.paint(Colour::Strong, &format!("job {}", job.id));
-        let phase = style.paint(word_colour(&self.summary), &phase_word(&self.summary));
-        let mut lines = vec![format!("{title} {}  {phase}", sanitize_line(&job.name))];
-        let training = match job.kind() {
-            JobKind::Train | JobKind::Loop => Some(self.training(style)),
-            JobKind::Generate => Some(self.generation()),
-            JobKind::Evaluate | JobKind::Merge | JobKind::Serve | JobKind::Unknown => None,
-        };
-        let totals = job.summary.as_ref().map(|summary| self.totals(summary));
-        let refused = self.sandbox_warnings.iter().map(|it| fact("warning", sanitize_line(it)));
-        let facts = [
-            Some(self.state()),
-            training,
-            Some(refused.collect()),
-            totals,
-            Some(self.costs()),
-            Some(self.files()),
-        ];
-        for (name, text) in facts.into_iter().flatten().flatten() {
-            let names = std::iter::once(name.as_str()).chain(std::iter::repeat(""));
-            for (name, text) in names.zip(text.lines()) {
-                let name = style.paint(Colour::Quiet, &format!("{name:<NAME_WIDTH$}"));
-                lines.push(format!("  {name} {text}"));
-            }
-        }
+        let mut lines = vec![self.title(style)];
+        lines.extend(self.facts(style).iter().flat_map(|fact| fact.lines(&fact.whole, style)));
         if !self.chart.is_empty() {
             lines.push(String::new());
             lines.extend(self.chart.iter().cloned());
@@ -427,6 +446,15 @@ impl Show for JobCard<'_> {
             lines.extend(sample_lines(samples, SampleDetail::Whole, style));
         }
         lines.join("\n")
+    }
+
+    fn brief(&self, style: Style) -> String {
+        let more = style.paint(Colour::Quiet, "(--verbose shows more)");
+        let mut lines = vec![format!("{}  {more}", self.title(style))];
+        lines.extend(brief::fact_lines(&self.facts(Style { colour: false, ..style }), style));
+        let answer = self.job.extras.check.as_ref().and_then(|it| brief::first_answer(it, style));
+        let samples = self.history.and_then(|history| history.samples.as_ref());
+        brief::with_sample(&lines, answer.or_else(|| brief::first_samples(samples?, style)))
     }
 
     fn json(&self) -> Value {

@@ -50,7 +50,7 @@ fn a_job_shows_the_tokens_that_common_prompts_saved() {
     let extra = [("shared_tokens_total".into(), 2380.0)].into();
     job.latest = Some(StepMetrics { extra, ..views::metrics(40, 1.0) });
     let card = JobCard::new(&job, &[]);
-    assert!(card.table(Style::PLAIN).contains("2380 tokens by common prompts"));
+    assert!(card.table(Style::PLAIN).contains("2380 tokens were not computed again"));
     assert_eq!(card.json()["latest"]["shared_tokens_total"], 2380.0);
 }
 

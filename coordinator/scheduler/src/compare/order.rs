@@ -149,12 +149,17 @@ pub fn follow_sweep(comparison: &mut Comparison, sweep: &SweepDetails) {
     comparison.jobs.sort_by_key(|row| place(&row.id));
     if sweep.extras.mean_over_seeds.is_some() && !places.is_empty() {
         comparison.groups.sort_by_key(|it| it.jobs.iter().map(place).min().unwrap_or(usize::MAX));
-        comparison.warnings.push(format!(
-            "`{}` ranks by the mean over seeds, so its jobs are in the order of their groups; \
-             `--sort {}` orders single jobs",
-            sweep.name, sweep.metric
-        ));
+        comparison.warnings.push(group_order_note(&sweep.name, &sweep.metric));
     }
+}
+
+/// Returns the entry of a comparison's warnings that only explains the order of its jobs.
+#[must_use]
+pub fn group_order_note(sweep: &str, metric: &str) -> String {
+    format!(
+        "`{sweep}` ranks by the mean over seeds, so its jobs are in the order of their groups; \
+         `--sort {metric}` orders single jobs"
+    )
 }
 
 fn sort_by_metric(jobs: &mut [Row], metric: &Metric) {

@@ -196,8 +196,9 @@ impl Evaluated {
     }
 }
 
-impl Show for Evaluated {
-    fn table(&self, style: Style) -> String {
+impl Evaluated {
+    /// Returns the table of all metrics, and the text that `describe` makes of each model's answers.
+    fn text(&self, style: Style, describe: fn(&ErrorAnalysis, Style) -> String) -> String {
         let mut names = self.metrics(&self.scorers);
         let main = MainScore::of_evaluation(self.training.main.as_ref(), &self.scorers, &names);
         names.sort_by_key(|name| MainScore::place(main.as_ref(), name));
@@ -221,8 +222,20 @@ impl Show for Evaluated {
         let metrics = format!("{}\n{rows} {noun}{storage}", table.text("nothing measured"));
         let is_shown =
             |it: &&Measured| it.has_scores() && (it.adapter != BASE || self.results.len() == 1);
-        let errors = self.results.iter().filter(is_shown).map(|it| self.errors_of(it).table(style));
+        let errors =
+            self.results.iter().filter(is_shown).map(|it| describe(&self.errors_of(it), style));
         Vec::from_iter(std::iter::once(metrics).chain(errors)).join("\n\n")
+    }
+}
+
+impl Show for Evaluated {
+    fn table(&self, style: Style) -> String {
+        self.text(style, ErrorAnalysis::table)
+    }
+
+    /// Leaves the classes and the wrong answers to `fleetune answers`.
+    fn brief(&self, style: Style) -> String {
+        self.text(style, ErrorAnalysis::totals)
     }
 
     fn json(&self) -> Value {

@@ -126,7 +126,7 @@ impl Eval {
             return output.show(&submitted);
         }
         if !queued.is_empty() {
-            output.note(&format!("queued evaluation jobs: {}", job_ranges(&queued)));
+            output.aside(&format!("queued evaluation jobs: {}", job_ranges(&queued)));
         }
         let waiting = Box::pin(async {
             let ended = until_ended(client, &submitted.ids(), output).await?;
@@ -306,6 +306,14 @@ struct ScoreTable {
 }
 
 impl ScoreTable {
+    /// Returns the names of all scores, the main one first.
+    fn metrics(&self) -> Vec<&String> {
+        let metrics: BTreeSet<&String> = self.rows.iter().flat_map(|it| it.scores.keys()).collect();
+        let mut metrics = Vec::from_iter(metrics);
+        metrics.sort_by_key(|name| MainScore::place(self.main.as_ref(), name));
+        metrics
+    }
+
     /// Returns the means of the trials that differ only in their seed, with the baselines.
     fn study(&self, metrics: &[&String]) -> Study {
         let mut groups: Vec<(Map<String, Value>, Vec<&JobScores>)> = Vec::new();
@@ -331,11 +339,9 @@ impl ScoreTable {
 impl Show for ScoreTable {
     fn table(&self, style: Style) -> String {
         let keys: BTreeSet<&String> = self.rows.iter().flat_map(|it| it.values.keys()).collect();
-        let metrics: BTreeSet<&String> = self.rows.iter().flat_map(|it| it.scores.keys()).collect();
-        let mut metrics = Vec::from_iter(metrics);
-        metrics.sort_by_key(|name| MainScore::place(self.main.as_ref(), name));
+        let metrics = self.metrics();
         let mut columns = vec!["job".to_owned()];
-        columns.extend(keys.iter().map(|key| sanitize_line(key)));
+        columns.extend(keys.iter().map(|key| format!("={}", sanitize_line(key))));
         columns.extend(metrics.iter().map(|name| format!(">{}", sanitize_line(name))));
         columns.push("evaluation".into());
         let mut table = Table::new(style, &Vec::from_iter(columns.iter().map(String::as_str)));
@@ -362,6 +368,16 @@ impl Show for ScoreTable {
             parts.push(ShortTable::of(&study).text(style));
         }
         parts.join("\n\n")
+    }
+
+    /// Has only the means over seeds, unless they lack a job.
+    fn brief(&self, style: Style) -> String {
+        let study = self.study(&self.metrics());
+        if study.has_seeds() && self.rows.iter().all(|row| !row.scores.is_empty()) {
+            ShortTable::of(&study).text(style)
+        } else {
+            self.table(style)
+        }
     }
 
     fn json(&self) -> Value {
@@ -411,6 +427,9 @@ mod tests {
         let cells = |line: &str| Vec::from_iter(line.split_whitespace()).join(" ");
         let lines = Vec::from_iter(means.lines().skip(1).map(cells));
         assert_eq!(lines, ["fine-tuned 4 1 3.0000", "fine-tuned 8 2 1.5000 ± 0.7071"]);
+        assert_eq!(table.brief(Style::PLAIN), text, "the failed evaluation stays visible");
+        table.rows.pop();
+        assert_eq!(table.brief(Style::PLAIN), means);
         table.rows.remove(0);
         assert!(!table.table(Style::PLAIN).contains("\n\n"));
     }

@@ -146,6 +146,8 @@ pub(crate) struct Init {
 const OUT_DEFAULT: &str = "recipe.yaml";
 /// Characters that are shown of each end of a long prompt or answer.
 const END_CHARS: usize = 300;
+/// The same at a terminal.
+const BRIEF_END_CHARS: usize = 60;
 
 impl Init {
     pub(crate) fn run(mut self, context: &Context) -> Result<(), Failure> {
@@ -253,7 +255,7 @@ impl Init {
         } else {
             output.note(&choice::listing(&rows.columns, output.style_notes()));
         }
-        let first = abridged(rows.first);
+        let first = abridged(rows.first, END_CHARS);
         if out.is_none() || output.mode == Mode::Json {
             output.note(&first.table(output.style_notes()));
         }
@@ -348,11 +350,11 @@ fn exists(out: &Path) -> Failure {
 }
 
 /// Returns a row or a pair without the middle of its long texts.
-fn abridged(mut rows: Vec<RowPreview>) -> Shown {
+fn abridged(mut rows: Vec<RowPreview>, end_chars: usize) -> Shown {
     for text in rows.iter_mut().flat_map(|row| &mut row.segments).map(|it| &mut it.text) {
         let starts = Vec::from_iter(text.char_indices().map(|(at, _)| at));
-        if starts.len() > 3 * END_CHARS {
-            text.replace_range(starts[END_CHARS]..starts[starts.len() - END_CHARS], " […] ");
+        if starts.len() > 3 * end_chars {
+            text.replace_range(starts[end_chars]..starts[starts.len() - end_chars], " […] ");
         }
     }
     Shown { preview: Preview { sequences: vec![rows], notes: Vec::new() }, may_pack: false }
@@ -380,20 +382,46 @@ fn shell_word(path: &Path) -> String {
     format!("'{}'", text.replace('\'', r"'\''"))
 }
 
-impl Show for Written<'_> {
-    fn table(&self, style: Style) -> String {
-        let Some(file) = self.out.map(shell_word) else { return self.text.clone() };
-        let (start, train) = match self.is_for_fleet {
+impl Written<'_> {
+    /// Returns the command that runs the recipe in `file`, and its effect.
+    fn start(&self, file: &str) -> (String, &'static str) {
+        match self.is_for_fleet {
             _ if self.recipe.sweep.is_some() => {
                 (format!("sweep {file} --wait"), "runs its trials in the fleet")
             }
             true => (format!("submit {file} --wait"), "trains it in the fleet"),
             false => (format!("train {file} --out adapter"), "trains it on this machine"),
-        };
+        }
+    }
+
+    /// Returns the first row with shorter texts, whose line breaks are written as `\n`.
+    fn brief_first(&self) -> Shown {
+        let mut rows = self.first.preview.sequences.concat();
+        for segment in rows.iter_mut().flat_map(|row| &mut row.segments) {
+            segment.text = segment.text.replace('\n', "\\n");
+        }
+        abridged(rows, BRIEF_END_CHARS)
+    }
+}
+
+impl Show for Written<'_> {
+    fn brief(&self, style: Style) -> String {
+        let Some(file) = self.out.map(shell_word) else { return self.text.clone() };
+        let (start, effect) = self.start(&file);
+        format!(
+            "wrote {file}\n{}\n\n{}\n\n{}\n\nNext: `fleetune {start}` {effect}",
+            self.fitted.summary,
+            choice::listing(&self.columns, style),
+            self.brief_first().table(style)
+        )
+    }
+
+    fn table(&self, style: Style) -> String {
+        let Some(file) = self.out.map(shell_word) else { return self.text.clone() };
         let next = [
             (format!("data check {file}"), "shows the rows as the model sees them"),
             (format!("estimate {file}"), "lists the parts of its memory"),
-            (start, train),
+            self.start(&file),
         ];
         let width = next.iter().map(|(line, _)| line.chars().count()).max().unwrap_or(0);
         let next = next.map(|(line, effect)| format!("  fleetune {line:width$}  # {effect}"));

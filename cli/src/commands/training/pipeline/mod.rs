@@ -5,19 +5,19 @@ mod compat;
 mod file;
 mod jobs;
 mod plan;
+mod progress;
 mod references;
 mod register;
 mod report;
 mod stage;
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use fleetune_proto::Client;
 use fleetune_proto::internal::ReadsJobs;
-use fleetune_shared::internal::{GroupKind, PipelineDetails};
-use fleetune_shared::{PipelinePhase, StagePhase, Submission};
+use fleetune_shared::internal::GroupKind;
+use fleetune_shared::{PipelinePhase, Submission};
 
 use super::group::{Group, with_verb_hint};
 use super::group_logs::GroupLogs;
@@ -27,10 +27,10 @@ use crate::commands::options::length::Length;
 use crate::commands::options::timeout::Timeout;
 use crate::commands::options::user::UserFilter;
 use crate::commands::remove::RemovalArgs;
-use crate::commands::submission::{StepLines, Submitter, TrainingArgs};
+use crate::commands::submission::{Submitter, TrainingArgs};
 use crate::context::Context;
-use crate::fleet::{GroupQuery, LongPhases, POLL_INTERVAL, note_omitted, pipeline_name, wait};
-use crate::output::{Output, sanitize_line};
+use crate::fleet::{GroupQuery, note_omitted, pipeline_name, wait};
+use crate::output::Output;
 use file::PipelineFile;
 use report::{PipelineCard, PipelineList, RERUN};
 
@@ -184,7 +184,10 @@ impl PipelineAction {
                         output,
                     ))
                     .await?;
-                    output.note(RERUN);
+                    // Only a pipeline with unfinished stages gains from another submission.
+                    if client.views().pipeline(&name).await?.phase != PipelinePhase::Succeeded {
+                        output.note(RERUN);
+                    }
                     show(&client, &name, output).await
                 });
                 return timeout.limit(&client, stopping).await;
@@ -237,47 +240,6 @@ impl Pipeline {
     }
 }
 
-/// Prints the progress of a pipeline until it has ended, and returns it.
-async fn poll_until_ended(
-    client: &Client,
-    name: &str,
-    follows: bool,
-    output: &Output,
-) -> Result<PipelineDetails, Failure> {
-    // The tests of `trials: all` appear between the other stages.
-    let mut phases: BTreeMap<String, StagePhase> = BTreeMap::new();
-    let mut steps = StepLines::default();
-    let mut long_phases = LongPhases::new(client, output);
-    loop {
-        let found = client.views().pipeline(name).await?;
-        if follows {
-            let card = PipelineCard::fetch(client, found.clone()).await?;
-            card.jobs.values().for_each(|job| steps.note(job, output));
-        }
-        for (index, stage) in found.stages.iter().enumerate() {
-            let phase = phases.entry(stage.name.clone()).or_insert(StagePhase::Waiting);
-            if *phase != stage.phase {
-                *phase = stage.phase;
-                let job = stage.job.map_or_else(String::new, |job| format!(" as job {job}"));
-                // A stage counts as running while its job is still queued.
-                let word = if *phase == StagePhase::Running {
-                    "submitted"
-                } else {
-                    found.stage_status(index)
-                };
-                output.note(&sanitize_line(&format!("{} {word}{job}", stage.name)));
-            }
-        }
-        if found.phase != PipelinePhase::Running {
-            return Ok(found);
-        }
-        if long_phases.is_shown() {
-            long_phases.show(&jobs::on_agents(client, &found).await?);
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-}
-
 /// Waits until a pipeline has ended. Returns an error unless it succeeded.
 async fn wait_for(
     client: &Client,
@@ -285,7 +247,7 @@ async fn wait_for(
     follows: bool,
     output: &Output,
 ) -> Result<(), Failure> {
-    let polling = Box::pin(poll_until_ended(client, name, follows, output));
+    let polling = Box::pin(progress::poll_until_ended(client, name, follows, output));
     let found = wait(client, Group::pipeline(name).awaited(), polling).await?;
     let card = PipelineCard::fetch(client, found).await?;
     card.show(client, output).await?;

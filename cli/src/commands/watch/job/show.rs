@@ -14,12 +14,13 @@ use crate::fleet::{Selector, evaluated, listed_job, sandbox_warnings};
 use crate::output::{JobCard, JobHistory, Mode, Show as _};
 use crate::tui;
 
-/// Show all details of a job.
+/// Show a job's state, scores and result.
 ///
-/// It has the curve of the job's main score, and its sample completions. It lists the job's
-/// attempts and the step of its last checkpoint. The scores are those of the weights in the result,
-/// or of the last evaluation if there is no result. With `load_best_model_at_end`, the last
-/// evaluation is listed as `last measured`.
+/// The scores are those of the weights in the result, or of the last evaluation if there is no result.
+///
+/// With --verbose or in a pipe, it also has the curve of the job's main score, all sample
+/// completions, the memory and the attempts. With `load_best_model_at_end`, the last evaluation is
+/// then listed as `last measured`.
 #[derive(Debug, Args)]
 pub(crate) struct Show {
     #[command(flatten)]
