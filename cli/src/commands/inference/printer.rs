@@ -85,7 +85,7 @@ fn bypass_note(template: &str, prompt: &str) -> Option<String> {
     }
     Some(format!(
         "this model was trained with the `prompt_template` {template:?}, and gets your text \
-         without it; `fleetune generate --column NAME=VALUE` fills the template"
+         without it; `fleetune generate MODEL --column NAME=VALUE` fills the template"
     ))
 }
 

@@ -174,7 +174,9 @@ async fn scores_of(
         return Ok(Vec::new());
     };
     let leave_out = |why: &str| {
-        output.note(&format!("{why}; `fleetune adapters pull {later}` fetches the evaluation"));
+        output.note(&format!(
+            "{why}; `fleetune adapters pull {later} --out DIR` fetches the evaluation"
+        ));
         Ok(Vec::new())
     };
     let is_tensors = |file: &&ArtifactFile| file.name.as_str().ends_with(".safetensors");

@@ -127,11 +127,11 @@ fn auto_checkpointing_fits_the_budget_and_is_logged() {
     let selective = total(MemoryPlan::uniform(CheckpointingLevel::Selective));
     let most = total(MemoryPlan::default());
     for (limit, words) in [
-        (most, ": none, by"),
+        (most, ": none, chosen"),
         ((most + selective) / 2, ": none for the upper"),
-        ((selective + least) / 2, "block for the rest, by"),
+        ((selective + least) / 2, "block for the rest, chosen"),
         // No plan fits, so the run uses the one that needs the least memory.
-        (least - 1, ": block, by"),
+        (least - 1, ": block, chosen"),
     ] {
         let mut scenario = scenario();
         scenario.order.memory_bytes_limit = Some(ByteSize(limit));

@@ -128,7 +128,8 @@ impl Eval {
             if !others.is_empty() {
                 output.note(&sanitize_line(&format!(
                     "an evaluation job cannot run `command` or `http` scorers, so it leaves out \
-                     {}; `fleetune eval job:{id} --recipe FILE` runs them on this machine",
+                     {}; `fleetune eval job:{id} --data FILE --recipe RECIPE` runs them on this \
+                     machine",
                     names_of(&others)
                 )));
             }
@@ -150,8 +151,8 @@ impl Eval {
         weights.files.extend(format);
         if let Some(id) = weights.result_of.filter(|_| !weights.is_adapter && !self.keys.no_base) {
             output.note(&format!(
-                "job {id} made a whole model, so its base is not measured; \
-                 `fleetune eval job:{id} --base NAME` measures both on this machine"
+                "job {id} made a whole model, so its base is not measured; `fleetune eval \
+                 job:{id} --data FILE --base NAME` measures both on this machine"
             ));
         }
         if tasks_have_images(&tasks) {

@@ -71,7 +71,8 @@ impl ListAnswers {
             named.as_ref().map_or((BASE, base.as_ref()), |it| (&it.0, Some(&it.1)));
         let no_base = || {
             Failure::new("not_found", format!("{name} has no answers of its base")).hint(
-                "`fleetune eval base NAME` writes the answers of both the base and the adapter",
+                "`fleetune eval ADAPTER --data FILE` keeps the answers of the base too, unless \
+                 you give --no-base",
             )
         };
         let other = self.against.as_ref().map(|_| compared.ok_or_else(no_base)).transpose()?;
