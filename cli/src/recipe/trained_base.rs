@@ -120,7 +120,10 @@ impl TrainedBase {
 
     /// Says why the training behind `name` cannot be read, and returns the default.
     pub(crate) fn unknown(context: &Context, name: &str, why: &str) -> Self {
-        context.output.note(&sanitize_line(&format!("{name}: its quantisation is unknown: {why}")));
+        context.output.note(&sanitize_line(&format!(
+            "{name}: cannot tell whether its training quantised the base, and assumes that it \
+             did not: {why}"
+        )));
         Self::default()
     }
 

@@ -11,7 +11,7 @@ use fleetune_shared::internal::{
     Importances, JobDetails, JobLine, MainScore, SweepDetails, configuration, final_result,
 };
 use fleetune_shared::view::JobFilter;
-use fleetune_shared::{JobId, JobSpec, Submission, SweepView, job_ranges};
+use fleetune_shared::{JobId, JobSpec, Submission, job_ranges};
 use serde_json::{Map, Value, json};
 
 use super::earlier::{Wanted, equal_evaluations};
@@ -222,8 +222,12 @@ async fn chosen_trials(
 ) -> Result<Vec<JobId>, Failure> {
     let name = &sweep.name;
     if sweep.is_private() {
-        let message = format!("sweep `{name}`: {}", SweepView::PRIVATE_NOTE);
-        return Err(Failure::new("denied", message));
+        let message = format!(
+            "sweep `{name}` belongs to `{}`; only its owner and admins can evaluate all its trials",
+            sweep.user
+        );
+        let hint = "name the trials that are shared with you by their job numbers";
+        return Err(Failure::new("denied", message).hint(hint));
     }
     let mut ranked = sweep.ranked();
     let mut noun = "trial";
