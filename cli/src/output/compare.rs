@@ -10,7 +10,7 @@ use super::phase::phase_colour;
 use super::short_table::{MISSING, ShortTable, value_text};
 use super::table::Field;
 use super::text::wrapped;
-use super::{Colour, Show, Style, Table, sanitize_line, shortened};
+use super::{Colour, Show, Style, Table, cut_apart, sanitize_line, shortened};
 
 /// Maximum length of a recipe's value in a cell.
 const VALUE_CHARS_MAX: usize = 28;
@@ -171,20 +171,22 @@ fn fitted(
     values: &[&Map<String, Value>],
     rest: &[Column],
 ) -> (String, Vec<String>) {
-    let key_column = |key: &String| -> Column {
-        let cells = values.iter().map(|row| row.get(key).map(text).unwrap_or_default().into());
-        (format!("={}", sanitize_line(key)), cells.collect())
+    let texts = |key: &String| {
+        let whole = values.iter().map(|row| row.get(key).map(value_text).unwrap_or_default());
+        (sanitize_line(key), cut_apart(&Vec::from_iter(whole), VALUE_CHARS_MAX))
     };
-    let keys: Vec<Column> =
-        values.iter().take(1).flat_map(|row| row.keys()).map(key_column).collect();
-    let mut table = table_of(style, &[first, &keys, rest].concat());
+    let keys = Vec::from_iter(values.iter().take(1).flat_map(|row| row.keys()).map(texts));
+    let column = |(key, texts): &(String, Vec<String>)| -> Column {
+        (format!("={key}"), texts.iter().map(Field::from).collect())
+    };
+    let mut table =
+        table_of(style, &[first, &Vec::from_iter(keys.iter().map(column)), rest].concat());
     if !table.fits() && !keys.is_empty() {
-        let pairs = |row: &&Map<String, Value>| {
-            let pair =
-                |(key, value): (&String, &Value)| format!("{}={}", sanitize_line(key), text(value));
-            Field::from(row.iter().map(pair).collect::<Vec<_>>().join(" "))
+        let pairs = |row: usize| {
+            let pairs = keys.iter().map(|(key, texts)| format!("{key}={}", texts[row]));
+            Field::from(Vec::from_iter(pairs).join(" "))
         };
-        let keys = [("keys".to_owned(), values.iter().map(pairs).collect())];
+        let keys = [("keys".to_owned(), (0..values.len()).map(pairs).collect())];
         table = table_of(style, &[first, rest, &keys].concat());
     }
     (table.text("no jobs"), table.omitted())
@@ -197,15 +199,6 @@ fn table_of(style: Style, columns: &[Column]) -> Table {
         table.row_of(columns.iter().map(|(_, cells)| cells[index].clone()).collect());
     }
     table
-}
-
-/// Formats a recipe's value. A long text keeps its end, where paths differ.
-fn text(value: &Value) -> String {
-    let text = value_text(value);
-    match text.chars().count().saturating_sub(VALUE_CHARS_MAX) {
-        0 => text,
-        excess => format!("…{}", text.chars().skip(excess + 1).collect::<String>()),
-    }
 }
 
 /// Returns whether a held-out value was measured before the step of the job's weights.
@@ -339,6 +332,17 @@ mod tests {
             assert!(text.starts_with(first_word) && text.contains("1.3750 ± 0.2500"), "{text}");
             assert_eq!(text.lines().count(), lines, "{text}");
         }
+    }
+
+    #[test]
+    fn long_values_keep_the_part_that_differs() {
+        let mut comparison = comparison(&json!({"system_prompt": ""}));
+        for (row, mood) in comparison.jobs.iter_mut().zip(["kind", "rude"]) {
+            row.values["system_prompt"] =
+                json!(format!("Be a {mood} helper, and answer in very few words."));
+        }
+        let (text, _) = jobs(&comparison, Style::PLAIN);
+        assert!(text.contains("Be a kind") && text.contains("Be a rude"), "{text}");
     }
 
     #[test]

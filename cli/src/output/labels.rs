@@ -191,7 +191,7 @@ fn drop_keys(mut columns: Vec<KeyColumn>) -> Vec<KeyColumn> {
 }
 
 /// Cuts texts to `most` characters: at their end, in their middle, or around the place where they begin to
-/// differ, whichever tells most of them apart.
+/// differ, whichever tells most of them apart. Paths keep their end if that is enough.
 pub(crate) fn cut_apart(texts: &[String], most: usize) -> Vec<String> {
     let letters = Vec::from_iter(texts.iter().map(|text| Vec::from_iter(text.chars())));
     let long = Vec::from_iter(letters.iter().filter(|it| it.len() > most));
@@ -209,9 +209,10 @@ pub(crate) fn cut_apart(texts: &[String], most: usize) -> Vec<String> {
         };
         Vec::from_iter(letters.iter().map(one))
     };
+    let mut cuts = vec![Cut::Before(shared), Cut::Middle, Cut::End];
+    cuts.extend(long.iter().all(|it| it.contains(&'/')).then_some(Cut::Before(usize::MAX)));
     // Of equally good cuts, `max_by_key` takes the last.
-    let cuts = [Cut::Before(shared), Cut::Middle, Cut::End].map(cut);
-    cuts.into_iter().max_by_key(|it| count_different(it)).unwrap_or_default()
+    cuts.into_iter().map(cut).max_by_key(|it| count_different(it)).unwrap_or_default()
 }
 
 /// Part of a text that an ellipsis replaces.
@@ -358,6 +359,8 @@ mod tests {
         let cut = |texts: [&str; 2]| cut_apart(&texts.map(String::from), 9);
         assert_eq!(cut(["cosine_with_restarts", "linear"]), ["cosine_w…", "linear"]);
         assert_eq!(cut(["captain-rank-32", "captain-rank-64"]), ["capt…k-32", "capt…k-64"]);
+        assert_eq!(cut(["first/a/rows.csv", "second/test.csv"]), ["…rows.csv", "…test.csv"]);
+        assert_eq!(cut(["first/rows.csv", "second/rows.csv"]), ["first/ro…", "second/r…"]);
         let prompts = ["You are a kind helper. Be brief.", "You are a rude helper. Be brief."];
         assert_eq!(cut(prompts), ["…kind he…", "…rude he…"]);
     }

@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 
 use super::phase::{ending_colour, phase_field};
 use super::table::{Field, Rendered};
+use super::text::wrapped_around_commands;
 use super::time::{end_line, expected_end, now_ms};
 use super::{
     Colour, Show, Style, Table, Verbosity, jobs, placement, quantity, sanitize_line, seconds,
@@ -319,6 +320,12 @@ fn failure_remark(job: &JobLine) -> Option<String> {
 }
 
 impl SweepTable {
+    fn wrapped_summary(&self, verbosity: Verbosity, style: Style) -> String {
+        let width = style.width.map_or(usize::MAX, usize::from);
+        let summary = self.summary(verbosity);
+        Vec::from_iter(summary.iter().flat_map(|it| wrapped_around_commands(it, width))).join("\n")
+    }
+
     fn keys(&self) -> BTreeSet<&String> {
         self.sweep.trials.iter().flat_map(|it| it.values.keys()).collect()
     }
@@ -385,13 +392,13 @@ impl SweepTable {
 impl Show for SweepTable {
     fn table(&self, style: Style) -> String {
         let groups = self.seed_groups(style, &self.keys());
-        let summary = self.summary(Verbosity::Full).join("\n");
+        let summary = self.wrapped_summary(Verbosity::Full, style);
         format!("{}\n\n{groups}{summary}", self.trials(style, usize::MAX).text)
     }
 
     fn brief(&self, style: Style) -> String {
         let groups = self.seed_groups(style, &self.keys());
-        let summary = self.summary(Verbosity::Brief).join("\n");
+        let summary = self.wrapped_summary(Verbosity::Brief, style);
         let has_ended = self.sweep.phase.is_final();
         let is_complete = self.sweep.seed_groups().iter().all(|group| group.is_complete);
         if has_ended && !groups.is_empty() && is_complete {
@@ -585,8 +592,7 @@ mod tests {
         let words = Vec::from_iter(row.split_whitespace());
         assert_eq!(words[..5], ["3", "0.0003", "EleutherAI/pythia-70m", "16", "32"], "{text}");
         assert!(words.contains(&"succeeded"), "{text}");
-        let table_lines = text.lines().take_while(|line| !line.is_empty());
-        assert!(table_lines.map(|line| line.chars().count()).all(|width| width <= 80), "{text}");
+        assert!(text.lines().all(|line| line.chars().count() <= 80), "{text}");
         assert!(text.contains("LR=learning_rate"), "{text}");
     }
 

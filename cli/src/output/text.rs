@@ -71,6 +71,23 @@ pub(crate) fn wrapped(text: &str, width: usize) -> Vec<String> {
     lines
 }
 
+/// Wraps text like [`wrapped`], but never within a command in backticks, which a user may copy.
+pub(super) fn wrapped_around_commands(text: &str, width: usize) -> Vec<String> {
+    let mut is_command = false;
+    let is_break = |letter: char| {
+        is_command ^= letter == '`';
+        letter == ' ' && !is_command
+    };
+    let mut lines: Vec<String> = Vec::new();
+    for word in text.split(is_break) {
+        match lines.last_mut().filter(|line| width_of(line) + width_of(word) < width) {
+            Some(line) => line.extend([" ", word]),
+            None => lines.push(word.to_owned()),
+        }
+    }
+    lines
+}
+
 /// Formats an error as `error: …`, its details and `hint: …`.
 pub(super) fn error(report: &Report, style: Style) -> String {
     let mut text = format!("{} {}", style.paint(Colour::Bad, "error:"), sanitize(&report.message));
@@ -130,6 +147,12 @@ mod tests {
         assert_eq!(wrapped("one two three", 7), ["one two", "three"]);
         assert_eq!(wrapped("abcdefgh", 3), ["abc", "def", "gh"]);
         assert_eq!(wrapped("漢字漢字\n  a", 5), ["漢字", "漢字", "  a"]);
+    }
+
+    #[test]
+    fn a_command_stays_on_one_line() {
+        let lines = wrapped_around_commands("it is done; `job show 7` says more", 16);
+        assert_eq!(lines, ["it is done;", "`job show 7`", "says more"]);
     }
 
     #[test]

@@ -159,7 +159,7 @@ mod tests {
     #[test]
     fn narrow_axes_keep_their_key_and_their_values_apart() {
         let axis = Axis::named(&["org/pythia-70m".into(), "org/pythia-410m".into()]);
-        assert_eq!(axis.labels(9), ["org/…-70m", "org/…410m"]);
+        assert_eq!(axis.labels(9), ["…thia-70m", "…hia-410m"]);
         assert_eq!(axis.title("model_name_or_path", 12), "model");
     }
 

@@ -14,7 +14,6 @@ use super::text::width_of;
 use super::{ACTIVE, WARNING};
 use crate::output::{
     Labels, Measure, Show, Style as TextStyle, SweepTable, Wording, sanitize_line, sweep_curve,
-    wrapped,
 };
 use crate::tui::top::Top;
 
@@ -31,15 +30,9 @@ pub(super) fn draw(frame: &mut Frame<'_>, top: &Top, name: &str, area: Rect, is_
     let style = TextStyle { width: Some(area.width), ..TextStyle::PLAIN };
     let text = table.table(style);
     let row = top.selected_trial().and_then(|job| table.lines_of(job, style)).unwrap_or_default();
-    let mut lines = Vec::new();
-    let mut end_of_row = 0;
-    for (index, line) in text.lines().enumerate() {
-        let look = if row.contains(&index) { Style::new().reversed() } else { Style::new() };
-        let parts = wrapped(line, usize::from(area.width));
-        lines.extend(parts.into_iter().map(|part| Line::styled(part, look)));
-        if row.contains(&index) {
-            end_of_row = lines.len();
-        }
+    let mut lines = Vec::from_iter(text.lines().map(Line::from));
+    for line in &mut lines[row.clone()] {
+        line.style = Style::new().reversed();
     }
     let Some(selected) = top.selected_trial().filter(|_| is_page) else {
         return frame.render_widget(Paragraph::new(lines), area);
@@ -53,7 +46,7 @@ pub(super) fn draw(frame: &mut Frame<'_>, top: &Top, name: &str, area: Rect, is_
     // Beyond the last trial, the keys scroll on to the summary.
     let beyond = (top.scroll + 1).saturating_sub(top.ranked_trials().len());
     let last = lines.len().saturating_sub(usize::from(above.height));
-    let first = (end_of_row + beyond + 1).saturating_sub(usize::from(above.height)).min(last);
+    let first = (row.end + beyond + 1).saturating_sub(usize::from(above.height)).min(last);
     frame.render_widget(Paragraph::new(lines).scroll((first as u16, 0)), above);
     if has_curves {
         draw_curves(frame, &subject, &curves, below);
