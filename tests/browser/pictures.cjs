@@ -6,10 +6,10 @@ const { userOf } = require("./fleet.cjs");
 
 /** The declared GPUs are as small as the models, so that the memory bars mean something. */
 const AGENTS = {
-  attic: ["64MiB", "Demo GPU", "--max-jobs-per-gpu", "2"],
-  bench: ["32MiB", "Demo GPU", "--max-jobs-per-gpu", "1"],
-  corner: ["32MiB", "Demo GPU", "--max-jobs-per-gpu", "1"],
-  desk: ["32MiB", "Demo GPU", "--label", "bookable"],
+  attic: ["48MiB", "Demo GPU", "--max-jobs-per-gpu", "2"],
+  bench: ["24MiB", "Demo GPU", "--max-jobs-per-gpu", "1"],
+  corner: ["24MiB", "Demo GPU", "--max-jobs-per-gpu", "1"],
+  desk: ["24MiB", "Demo GPU", "--label", "bookable"],
 };
 
 /**
@@ -36,17 +36,17 @@ async function fillFleet({ fleetune, recipe, folder, wait }) {
     const { token } = fleetune(["token", "create", "--user", user]);
     return (args) => fleetune(args, { FLEETUNE_TOKEN: token });
   };
-  const [ann, bob, cleo] = ["ann", "bob", "cleo"].map(as);
-  const long = { max_steps: 6000, eval_steps: 100 };
+  const [bob, cleo] = ["bob", "cleo"].map(as);
+  const long = { max_steps: 5000, eval_steps: 100 };
   cleo(["book", "4h", "--note", "notebook", "--wait"]);
   const pipeline = path.join(folder, "release.json");
   const stages = { sft: { recipe: recipe("captain-sft", long) }, merged: { merge: "sft" } };
   fs.writeFileSync(pipeline, JSON.stringify({ name: "release", stages }));
   bob(["pipeline", pipeline]);
   const grid = { strategy: "grid", parameters: { learning_rate: [1e-3, 3e-3], r: [8, 16] } };
-  ann(["sweep", recipe("ranks", { ...long, max_steps: 4000, sweep: grid })]);
+  fleetune(["sweep", recipe("ranks", { ...long, max_steps: 3000, sweep: grid })]);
   /** @param {{ eval_loss: number | null, expected_end_ms: number | null, steps: number }} job */
-  const isUnderWay = (job) => job.eval_loss !== null && job.expected_end_ms !== null && job.steps > 1200;
+  const isUnderWay = (job) => job.eval_loss !== null && job.expected_end_ms !== null && job.steps > 800;
   await wait("four jobs under way", () => fleetune(["job", "list"]).filter(isUnderWay).length === 4, 600);
 }
 

@@ -120,7 +120,8 @@ async function main() {
   if (pictures) {
     const page = await open();
     await signIn(page, tokens.admin);
-    await manual.take({ page, base, fleetune, recipe, folder, wait }, pictures);
+    const asAnn = (args, variables) => fleetune(args, { FLEETUNE_TOKEN: tokens.admin, ...variables });
+    await manual.take({ page, base, fleetune: asAnn, recipe, folder, wait }, pictures);
     return browser.close();
   }
 
