@@ -40,6 +40,9 @@ fn versions_are_compared_beside_jobs_and_after_their_removal() {
         }
     }
     lab.run("compare model:m 3", 0, "`max_new_tokens` (2 in model:m@1, model:m@2; 3 in job:3)");
+    lab.run("model register 2 both", 0, "");
+    lab.run("model register 3 both", 0, "");
+    lab.run("model show both", 0, "`max_new_tokens` (2 in model:both@1; 3 in model:both@2)");
     assert_eq!(lab.json("compare model:old")["jobs"][0]["id"], 3, "a job keeps its name");
 
     let before = lab.json("compare model:m --sort name");
