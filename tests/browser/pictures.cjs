@@ -4,12 +4,12 @@ const path = require("node:path");
 const analysis = require("./analysis.cjs");
 const { userOf } = require("./fleet.cjs");
 
-/** The declared GPUs are as small as the models, so that the memory bars mean something. */
+/** Declared GPUs, for which the CPU computes. */
 const AGENTS = {
-  attic: ["48MiB", "Demo GPU", "--max-jobs-per-gpu", "2"],
-  bench: ["24MiB", "Demo GPU", "--max-jobs-per-gpu", "1"],
-  corner: ["24MiB", "Demo GPU", "--max-jobs-per-gpu", "1"],
-  desk: ["24MiB", "Demo GPU", "--label", "bookable"],
+  attic: ["24GiB", "NVIDIA GeForce RTX 3090", "--max-jobs-per-gpu", "2"],
+  bench: ["12GiB", "NVIDIA GeForce RTX 3060", "--max-jobs-per-gpu", "1"],
+  corner: ["10GiB", "NVIDIA GeForce RTX 3080", "--max-jobs-per-gpu", "1"],
+  desk: ["16GiB", "NVIDIA GeForce RTX 4080", "--label", "bookable"],
 };
 
 /**
