@@ -31,6 +31,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "speeds",
         "corrections",
         "sweep_control",
+        "sweep_specs",
         "loops",
         "values",
     ]

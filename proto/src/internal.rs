@@ -19,7 +19,7 @@ pub use crate::client::registry::Models;
 pub use crate::client::retry::extend_retries;
 pub use crate::client::retry_period::RetryPeriod;
 pub use crate::client::speeds::speeds;
-pub use crate::client::sweep_control::{adjust_sweep, as_retries};
+pub use crate::client::sweep_control::{adjust_sweep, as_retries, sweep_spec};
 pub use crate::client::transport::RETRIED_HEADER;
 pub use crate::client::unreachable::OTHER_PROTOCOL;
 pub use crate::client::watch::{JobEvent, JobWatch};

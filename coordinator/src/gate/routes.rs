@@ -147,6 +147,7 @@ pub(super) fn grpc(method: &str) -> Option<Rule> {
         }
 
         "SweepControl/Adjust" => Rule { is_named: false, ..CHANGE_SWEEP },
+        "SweepSpecs/Get" => allow(Open::Users(Submitter), "read the recipes of sweeps"),
         "GroupStops/StopSweep" => STOP_SWEEP,
         "GroupStops/StopPipeline" => STOP_PIPELINE,
 

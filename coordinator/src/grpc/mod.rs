@@ -35,6 +35,7 @@ mod service;
 mod serving;
 mod speeds;
 mod sweep_control;
+mod sweep_specs;
 mod watch;
 
 use std::sync::Arc;
@@ -74,6 +75,7 @@ use fleetune_proto::v1::serving_server::ServingServer;
 use fleetune_proto::v1::speeds_server::SpeedsServer;
 use fleetune_proto::v1::storage_server::StorageServer;
 use fleetune_proto::v1::sweep_control_server::SweepControlServer;
+use fleetune_proto::v1::sweep_specs_server::SweepSpecsServer;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use tonic::service::Routes;
@@ -160,6 +162,7 @@ pub(crate) async fn serve(
         .add_service(RegistryServer::new(registry::Registry(Arc::clone(&coordinator))))
         .add_service(GroupStopsServer::new(group_stops::GroupStops(Arc::clone(&coordinator))))
         .add_service(SweepControlServer::new(sweep_control::SweepControl(Arc::clone(&coordinator))))
+        .add_service(SweepSpecsServer::new(sweep_specs::SweepSpecs(Arc::clone(&coordinator))))
         .add_service(AgentHistoriesServer::new(agent_histories::AgentHistories(Arc::clone(
             &coordinator,
         ))))

@@ -43,6 +43,16 @@ pub(crate) async fn adjust(
     Ok(AdjustmentReply::default())
 }
 
+/// Returns the specification of a sweep, if the caller may change the sweep.
+pub(crate) async fn spec(
+    coordinator: &Arc<Coordinator>,
+    caller: &Caller,
+    name: &str,
+) -> Result<SweepSpec, Error> {
+    sweeps::require_changeable(coordinator, caller, name).await?;
+    Ok(coordinator.state(|state| find(state, name).map(|sweep| sweep.spec.clone()))?)
+}
+
 fn find<'a>(state: &'a State, name: &str) -> Result<&'a Sweep, Refusal> {
     state.sweep(name).ok_or_else(|| Refusal::UnknownSweep(name.to_owned()))
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use fleetune_proto::internal::{
     Bookings, Models, ReadsJobs, adjust_sweep, agent_histories, announce, ask_for_turn,
     check_pipeline, corrections, demand, from_json, report_site, speeds, stop_group, stored_bytes,
-    submit_pipeline, to_json,
+    submit_pipeline, sweep_spec, to_json,
 };
 use fleetune_proto::v1::report::Change;
 use fleetune_proto::{Client, v1};
@@ -113,6 +113,7 @@ async fn call(client: &Client, route: &str, request: &v1::Json) -> Result<Value,
             let request: AdjustmentRequest = from_json(request)?;
             json!(adjust_sweep(client, &request.sweep, request.adjustment).await?)
         }
+        "SweepSpecs/Get" => json!(sweep_spec(client, &from_json::<String>(request)?).await?),
         _ => return Err("`call` has no arm for this route".into()),
     })
 }

@@ -1,12 +1,24 @@
 //! Requests that change or repair a sweep.
 
-use fleetune_shared::JobId;
 use fleetune_shared::internal::{AdjustmentReply, AdjustmentRequest, SweepAdjustment};
+use fleetune_shared::{JobId, SweepSpec};
 
 use super::transport::RETRIED;
 use super::{Client, ClientError, ErrorCode};
 use crate::convert::json::{from_json, to_json};
 use crate::v1::sweep_control_client::SweepControlClient;
+use crate::v1::sweep_specs_client::SweepSpecsClient;
+
+/// Returns the stored recipe and inputs of a sweep that the caller may change.
+///
+/// # Errors
+/// [`ErrorCode::Refused`] up to version 0.7.0, and any other [`ClientError`].
+pub async fn sweep_spec(client: &Client, sweep: &str) -> Result<SweepSpec, ClientError> {
+    let request = to_json(&sweep);
+    let ask = || async { SweepSpecsClient::new(client.transport()).get(request.clone()).await };
+    let reply = client.call_if_known(ask).await?;
+    Ok(from_json(&reply.ok_or_else(|| client.lacks("extension of a sweep without its recipe"))?)?)
+}
 
 /// Sets the priority or the concurrency of a sweep, or repeats its lost trials.
 ///

@@ -115,6 +115,7 @@ fn table(job: &JobSpec) -> Vec<Row> {
             "oa",
             true,
         ),
+        ("SweepSpecs/Get", in_json(r#""sweep""#), "oa", false),
         ("GroupStops/StopSweep", in_json(r#"{"name": "sweep"}"#), "oa", true),
         ("GroupStops/StopPipeline", in_json(r#"{"name": "pipeline"}"#), "oa", true),
         ("Autoscalers/Announce", none(), "soac", true),
