@@ -43,7 +43,9 @@ mod uploads;
 pub(crate) use adapter_base::{BaseModel, ModelForJob, NamedWeights, base_path, names_adapter};
 pub(crate) use adapter_origin::{card_of_adapter, saved_card};
 pub(crate) use base_files::{fetch_result, is_fetched, is_weights, result_folder};
-pub(crate) use changes::{Changes, SetArgs, keys_of, make_absolute, sets_text};
+pub(crate) use changes::{
+    Changes, SetArgs, SetFlag, ValuesByKey, keys_of, make_absolute, search_hint, sets_text,
+};
 pub(crate) use data::{DataSets, HeldOutSplit, slices_folder};
 pub(crate) use disk::RecipeOnDisk;
 pub(crate) use earlier_stages::EarlierStages;
@@ -65,6 +67,7 @@ pub(crate) use quantized_training::QuantizedTraining;
 pub(crate) use resolved::ResolvedRecipe;
 pub(crate) use reward_models::{ON_SAME_BASE, RewardModels, WITH_TASK_REWARD};
 pub(crate) use rpo_alpha::{confine_rpo_alpha, drop_idle_rpo_alpha};
+pub(crate) use stored::StoredFiles;
 pub(crate) use text::RecipeText;
 pub(crate) use text_reading::TextReading;
 pub(crate) use trained_base::{TrainedBase, weights_of_training};

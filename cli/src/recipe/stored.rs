@@ -1,11 +1,19 @@
 //! Recipes of earlier jobs, which keep the files that the coordinator stores.
 
-use fleetune_shared::InputSlot;
+use fleetune_shared::internal::vision::Vision;
 use fleetune_shared::internal::{JobDetails, RecipeKeys, derive};
+use fleetune_shared::{Input, InputSlot, ModelSpec};
 
 use super::{Changes, RecipeOnDisk};
 use crate::Failure;
 use crate::output::{Output, sanitize_line};
+
+/// Files that the coordinator stores for a job or for trials of a sweep.
+pub(crate) struct StoredFiles<'a> {
+    pub(crate) inputs: &'a [Input],
+    pub(crate) model: &'a ModelSpec,
+    pub(crate) vision: Option<&'a Vision>,
+}
 
 impl RecipeOnDisk {
     /// Keeps the inputs of `job` that `changes` of its recipe `earlier` have not replaced.
@@ -16,11 +24,25 @@ impl RecipeOnDisk {
         changes: &Changes,
         output: &Output,
     ) -> Result<(), Failure> {
+        let vision = RecipeKeys::read(&job.recipe_json)?.vision;
+        let files =
+            StoredFiles { inputs: &job.inputs, model: &job.model, vision: vision.as_deref() };
+        self.keep_files(&files, earlier, |key| changes.touches(key), output)
+    }
+
+    /// Keeps the `files` of the recipe `earlier`, except those of a key that `is_named_anew`.
+    pub(crate) fn keep_files(
+        &mut self,
+        files: &StoredFiles,
+        earlier: &RecipeKeys,
+        is_named_anew: impl Fn(&str) -> bool,
+        output: &Output,
+    ) -> Result<(), Failure> {
         let recipe = self.recipe()?;
-        let derived = derive(earlier, &job.inputs, &recipe, |key| changes.touches(key));
+        let derived = derive(earlier, files.inputs, &recipe, &is_named_anew);
         // A name of the earlier job may mean another file here.
         let is_implied = |slot: &&InputSlot| {
-            !changes.touches(slot.key()) || matches!(slot, InputSlot::RewardFile(_))
+            !is_named_anew(slot.key()) || matches!(slot, InputSlot::RewardFile(_))
         };
         for slot in derived.missing.iter().filter(is_implied) {
             let what = match slot {
@@ -36,8 +58,8 @@ impl RecipeOnDisk {
             };
             output.note(&sanitize_line(&format!("reading {what} again, on this machine")));
         }
-        self.images.earlier = RecipeKeys::read(&job.recipe_json)?.vision;
-        self.earlier = Some((derived, job.model.clone()));
+        self.images.earlier = files.vision.cloned().map(Box::new);
+        self.earlier = Some((derived, files.model.clone()));
         Ok(())
     }
 }

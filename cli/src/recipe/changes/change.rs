@@ -31,6 +31,8 @@ pub(super) struct Change {
     pub(super) readings: Vec<Value>,
     /// Folder that paths in the value are relative to, if it is not the recipe's.
     pub(super) folder: Option<PathBuf>,
+    /// Key that was given a list, if the change puts that list into `sweep.parameters`.
+    pub(super) searched: Option<String>,
 }
 
 impl Change {
@@ -82,7 +84,7 @@ impl Change {
             }
             _ => {}
         }
-        Ok(Self { origin, key, within, text, readings, folder: None })
+        Ok(Self { origin, key, within, text, readings, folder: None, searched: None })
     }
 
     /// Returns whether the key and its value are those of recipes, and need no translation.
@@ -136,6 +138,16 @@ impl Change {
     /// Returns an error if the value that `keys` has for this key is of a wrong type.
     pub(super) fn check(&self, keys: &Map<String, Value>) -> Result<(), RecipeError> {
         keys.get(&self.key).map_or(Ok(()), |value| self.read(value))
+    }
+
+    /// Returns the first reading that the key takes as its whole value.
+    pub(super) fn taken(&self) -> Option<&Value> {
+        self.readings.iter().find(|value| self.takes(value))
+    }
+
+    /// Returns whether `value` has the type of the key.
+    pub(super) fn takes(&self, value: &Value) -> bool {
+        self.read(value).is_ok()
     }
 
     fn read(&self, value: &Value) -> Result<(), RecipeError> {

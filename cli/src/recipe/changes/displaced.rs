@@ -5,12 +5,16 @@ use fleetune_shared::recipe::keys::{Fact, Key};
 use serde_json::{Map, Value};
 
 /// Removes from `keys`, the changed form of `before`, what the changes displace. Returns those keys.
+/// A key that `is_searched` has got a list of values, and counts as set.
 pub(super) fn remove(
     before: &RecipeKeys,
     keys: &mut Map<String, Value>,
-    is_changed: impl Fn(&str) -> bool,
+    is_replaced: impl Fn(&str) -> bool,
+    is_searched: impl Fn(&str) -> bool,
 ) -> Vec<String> {
-    let is_set = |key: &str| is_changed(key) && keys.get(key).is_some_and(|value| value != false);
+    let is_changed = |key: &str| is_replaced(key) || is_searched(key);
+    let is_on = |key: &str| keys.get(key).is_some_and(|value| value != false);
+    let is_set = |key: &str| is_searched(key) || (is_replaced(key) && is_on(key));
     let rivals = Key::all().filter(|key| is_set(key.name())).flat_map(Key::rivals);
     let mut rivals: Vec<&str> = rivals.copied().collect();
     if is_set("eval_steps") && keys.get("eval_strategy").is_some_and(|it| it != "steps") {

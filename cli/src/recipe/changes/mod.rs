@@ -7,6 +7,7 @@
 mod change;
 mod completion_length;
 mod displaced;
+mod lists;
 mod paths;
 #[cfg(test)]
 mod tests;
@@ -21,6 +22,7 @@ use serde_json::{Map, Value};
 
 use self::change::Change;
 pub(crate) use self::change::sets_text;
+pub(crate) use self::lists::{SetFlag, ValuesByKey, search_hint};
 pub(crate) use self::paths::make_absolute;
 use super::rpo_alpha::{drop_idle_rpo_alpha, is_dpo};
 use crate::Failure;
@@ -36,6 +38,10 @@ pub(crate) struct SetArgs {
     /// of a value, and lists count from 0. A path, as in `dataset_name=rows.jsonl`, is relative to
     /// the current folder.
     ///
+    /// `fleetune sweep` searches a list for a key that takes one value, as in
+    /// `'learning_rate=[1e-4, 3e-4]'`. For a key that takes a list or any text itself, write
+    /// `sweep.parameters.KEY=[…]`.
+    ///
     /// Short names such as `lr`, `epochs` and `rank` work too, and so do the keys of other tools
     /// that take the same values, such as `lora_r`. They also work as parameters of a sweep. A
     /// config of another tool is translated first, so this flag takes the keys of a recipe. A key
@@ -44,8 +50,8 @@ pub(crate) struct SetArgs {
     /// Keys of the recipe that would override or contradict a change are left out, and a note names
     /// them. For example, `num_train_epochs` displaces `max_steps`, `eval_dataset` displaces
     /// `test_split_size`, and `use_peft=false` displaces `r`. `init_adapter` and
-    /// `gradient_accumulation_steps` are never left out. A sweep no longer varies a key that this
-    /// flag sets.
+    /// `gradient_accumulation_steps` are never left out. A sweep no longer varies a key to which
+    /// this flag gives one value.
     #[arg(long, value_name = "KEY=VALUE")]
     set: Vec<String>,
 }
@@ -76,7 +82,9 @@ impl Changed {
         self.notes.iter().for_each(|note| output.note(note));
         if !self.left_out.is_empty() {
             let keys = self.left_out.join("`, `");
-            output.note(&format!("left out in favour of the keys that are set: `{keys}`"));
+            output.note(&format!(
+                "these keys of the recipe are left out, because they conflict with the keys that you set: `{keys}`"
+            ));
         }
         completion_length::rename_alias(&mut self.file);
         if let Some(steps) = self.file.fill_group() {
@@ -140,6 +148,11 @@ impl Changes {
         self.0.iter().any(|change| change.key == key)
     }
 
+    /// Returns whether a change gives `key` a list to search. See [`Self::with_searched_lists`].
+    pub(crate) fn searches(&self, key: &str) -> bool {
+        self.0.iter().any(|change| change.searched.as_deref() == Some(key))
+    }
+
     /// Returns the changes with absolute paths in place of those relative to the current folder.
     pub(crate) fn with_absolute_paths(&self) -> Result<Self, Failure> {
         let here = std::env::current_dir()
@@ -176,17 +189,23 @@ impl Changes {
             own.extend(meant);
             notes.extend(its_notes);
         }
+        let last_of_keys = BTreeMap::from_iter(own.iter().map(|change| (&change.key, change)));
+        last_of_keys.into_values().try_for_each(Change::require_one_value)?;
         // A section may be incomplete until its last change.
         for change in &own {
             if let Err(error) = change.check(&keys) {
                 let same = own.iter().filter(|other| other.key == change.key);
                 let mut origins: Vec<&str> = same.map(|other| other.origin.as_str()).collect();
                 origins.dedup();
-                return Err(change::refused(&origins.join(" "), error));
+                let failure = change::refused(&origins.join(" "), error);
+                return Err(match change.search_flag() {
+                    Some(flag) => failure.hint(search_hint(&flag)),
+                    None => failure,
+                });
             }
         }
-        let left_out =
-            displaced::remove(&file, &mut keys, |key| own.iter().any(|it| it.key == key));
+        let is_replaced = |key: &str| own.iter().any(|it| it.key == key);
+        let left_out = displaced::remove(&file, &mut keys, is_replaced, |key| self.searches(key));
         Ok(Changed { file: RecipeKeys::from_value(Value::Object(keys))?, left_out, notes })
     }
 }

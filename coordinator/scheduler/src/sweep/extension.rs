@@ -84,8 +84,8 @@ fn check(state: &State, sweep: &Sweep, trials: u64, now_ms: u64) -> Result<(), S
     let untried = search.next_values(&taken, planned + trials).len() as u64;
     match untried.saturating_sub(planned) {
         0 if search.grid_size().is_some() => Err(format!(
-            "it already covers all combinations of its values; add values to its recipe, and run \
-             `fleetune sweep extend {} RECIPE`",
+            "it already covers all combinations of its values; \
+             `fleetune sweep extend {} --set KEY=VALUE` adds a value",
             sweep.spec.name
         )),
         0 => never("it already covers all combinations of its values"),
@@ -107,7 +107,7 @@ pub fn add_values(
 ) -> Result<(Operation, u64), Refusal> {
     let refused = |why: String| Refusal::Sweep {
         sweep: sweep.spec.name.clone(),
-        why: format!("cannot be extended by this recipe: {why}"),
+        why: format!("cannot be extended: {why}"),
     };
     let added = count_added(state, sweep, &wider, now_ms).map_err(refused)?;
     let new = recipe_of_sweep(&wider);
@@ -145,7 +145,7 @@ fn count_added(
 }
 
 const NO_TRIAL: &str =
-    "it adds no trial; add a value to `sweep.parameters`, or raise `sweep.max_trials`";
+    "the change adds no trial; give the grid a new value, or raise `sweep.max_trials`";
 
 /// Says why a recipe cannot extend a sweep, and what can.
 fn advice(difference: &Difference) -> String {

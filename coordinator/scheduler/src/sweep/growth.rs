@@ -67,9 +67,7 @@ pub(super) fn remaining_edges(state: &State, sweep: &Sweep, search: &Search) -> 
             format!("`fleetune sweep extend {name} --trials {trials}` searches further{when}")
         } else if search.grid_size().is_some() && sweep.note.is_none() {
             let name = &sweep.spec.name;
-            format!(
-                "add {next} to `sweep.parameters.{key}`, and run `fleetune sweep extend {name} RECIPE`{when}"
-            )
+            format!("`fleetune sweep extend {name} --set {key}={next}` searches further{when}")
         } else {
             format!("extend `sweep.parameters.{key}` to {next} in a new sweep")
         };
@@ -93,7 +91,7 @@ pub fn growth_hint(file: &RecipeKeys) -> Option<String> {
     let most = search.grown_max.filter(|_| search.keys().any(can_grow));
     Some(match most {
         Some(most) if most > first => format!(
-            "the sweep begins with {first} trials, and grows to at most {most} while an outer value wins"
+            "the sweep begins with {first} trials, and grows to at most {most} while the lowest or highest value wins"
         ),
         Some(_) => "`sweep.max_trials` keeps the grid from growing".into(),
         None => format!(

@@ -3,6 +3,7 @@
 pub(crate) mod commands;
 mod control;
 mod length;
+mod lists;
 mod references;
 mod requests;
 mod rewards;

@@ -1,13 +1,15 @@
 //! `fleetune sweep`.
 
+mod added_files;
+mod added_values;
 mod best;
 mod compat;
 mod control;
 mod plot;
+mod progress;
 mod stage_results;
 mod submission;
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
@@ -19,12 +21,10 @@ use fleetune_proto::{Client, ErrorCode};
 use fleetune_scheduler::internal::sweep::expand;
 use fleetune_scheduler::sweep::Trial;
 use fleetune_shared::internal::{
-    Ending, GroupFilter, GroupKind, Importances, JobLine, SweepAdjustment, recipe_of_sweep,
+    Ending, GroupFilter, GroupKind, Importances, SweepAdjustment, recipe_of_sweep,
 };
-use fleetune_shared::view::{JobFilter, JobPhase};
-use fleetune_shared::{
-    Device, JobId, ModelSpec, Submission, SweepChange, SweepPhase, SweepSpec, SweepView,
-};
+use fleetune_shared::view::JobFilter;
+use fleetune_shared::{Device, JobId, ModelSpec, Submission, SweepChange, SweepPhase, SweepSpec};
 use serde_json::{Value, json};
 
 use super::group::{Group, with_verb_hint};
@@ -35,17 +35,15 @@ use crate::commands::options::length::Length;
 use crate::commands::options::timeout::{Timeout, needs};
 use crate::commands::options::user::UserFilter;
 use crate::commands::remove::RemovalArgs;
-use crate::commands::submission::{StepLines, Submitter, TrainingArgs, fit_storage_to_fleet};
+use crate::commands::submission::{Submitter, TrainingArgs, fit_storage_to_fleet};
 use crate::compat::require_version;
 use crate::context::Context;
 use crate::fleet::{
-    GroupQuery, LongPhases, POLL_INTERVAL, add_losses, is_foreign, list_sweeps, show_sweep,
-    show_sweeps, sweep_name, wait,
+    GroupQuery, add_losses, is_foreign, list_sweeps, show_sweep, show_sweeps, sweep_name, wait,
 };
 use crate::hub::ModelFiles;
 use crate::output::{
-    Durations, Mode, Output, Progress, Show, Style, SweepTable, Table, phase_word, placement,
-    sanitize_line, sweep_keys,
+    Durations, Mode, Output, Show, Style, SweepTable, Table, quantity, sanitize_line,
 };
 use crate::recipe::{RecipeOnDisk, RecipeText, SetArgs};
 use best::Best;
@@ -55,8 +53,9 @@ use plot::Plot;
 pub(crate) use submission::{fix_changed_keys, prepare_recipe, specify};
 use submission::{listed, refused};
 
-/// Search for the best values of a recipe's `sweep`.
+/// Search for the best values of a recipe's keys.
 ///
+/// List the values under `sweep` in the recipe, or as in `--set 'learning_rate=[1e-4, 3e-4]'`.
 /// The coordinator chooses the trials, sizes each on its own, and compares them on the validation
 /// set.
 ///
@@ -161,11 +160,16 @@ enum SweepAction {
     },
     /// Add values or trials to a sweep, also after it has ended
     ///
-    /// To add values to a grid, add them to `sweep.parameters` in its recipe and name that file. Only
-    /// the new combinations are trained. All other keys, the files of the earlier trials, and the
+    /// `--set learning_rate=1e-3` or `--set 'r=[4, 32]'` adds values to a key of a grid, and only the new
+    /// combinations are trained. The coordinator has the sweep's recipe and files, so the command
+    /// reads only the files that a new value names. A `max_trials` that allowed the whole grid grows
+    /// with the grid.
+    ///
+    /// You can also name the recipe, with the earlier and the new values and with the earlier --set
+    /// flags. All other keys, the files of the earlier trials, and the
     /// seeds of a mean must be as they were. The sweep keeps its priority, concurrency and choice of GPUs.
     ///
-    /// Any other search takes a recipe with a larger `max_trials`. In the sweep of a pipeline, `job:STAGE` is
+    /// Any other search takes --trials, or a larger `sweep.max_trials`. In the sweep of a pipeline, `job:STAGE` is
     /// the result of that stage.
     ///
     /// A paused sweep stays paused until you resume it. With `sweep_grow`, the trials
@@ -176,11 +180,14 @@ enum SweepAction {
     /// its first trials were invalid, or its model or data was removed. Nor can you extend a `pbt`
     /// population after its first generation, or a sweep whose result a running pipeline uses.
     #[command(mut_arg("timeout", needs("wait")))]
+    #[command(
+        override_usage = "fleetune sweep extend [OPTIONS] <NAME> <--set KEY=VALUE|--trials N|RECIPE>"
+    )]
     Extend {
         /// The sweep's name, or last
         name: String,
         /// The sweep's recipe with more values
-        #[arg(required_unless_present = "trials", conflicts_with = "trials")]
+        #[arg(required_unless_present_any = ["trials", "set"], conflicts_with = "trials")]
         recipe: Option<PathBuf>,
         #[command(flatten)]
         set: SetArgs,
@@ -292,7 +299,8 @@ async fn checked(
     (set, extended): (&SetArgs, Option<&str>),
     args: &TrainingArgs,
 ) -> Result<(Submitter, SweepSpec), Failure> {
-    let (output, changes) = (&context.output, set.changes()?);
+    let output = &context.output;
+    let changes = set.changes()?.with_searched_lists(output);
     disk.change(&changes, output)?;
     if let Some(sweep) = extended {
         Box::pin(stage_results::name_by_jobs(&context.client()?, sweep, &mut disk.file)).await?;
@@ -309,17 +317,22 @@ async fn checked(
     Ok((submitter, spec))
 }
 
-/// Lets the sweep `name` train the combinations that its changed `recipe` adds.
+/// Lets the sweep `name` train the combinations that `set` or its changed `recipe` adds.
 async fn add_values(
     context: &Context,
     name: &str,
-    recipe: &Path,
+    recipe: Option<&Path>,
     set: &SetArgs,
 ) -> Result<(), Failure> {
     let (client, output) = (context.client()?, &context.output);
     require_version(&client, [0, 7, 0], "adding values to a sweep").await?;
-    let (mut disk, args) = (RecipeOnDisk::read(recipe)?, TrainingArgs::default());
-    let (submitter, spec) = Box::pin(checked(context, &mut disk, (set, Some(name)), &args)).await?;
+    let (submitter, spec) = match recipe {
+        Some(recipe) => {
+            let (mut disk, args) = (RecipeOnDisk::read(recipe)?, TrainingArgs::default());
+            Box::pin(checked(context, &mut disk, (set, Some(name)), &args)).await?
+        }
+        None => Box::pin(added_values::widened(context, name, set.changes()?)).await?,
+    };
     let (sender, adjustment) = submitter.as_added_values(&client, spec).await?;
     control::adjust(&sender, name, adjustment, output).await?;
     if phase_of(&client, name).await? == SweepPhase::Paused {
@@ -407,14 +420,10 @@ impl SweepAction {
             Self::Resume { name } => (name, SweepChange::Resume),
             Self::Cancel { name } => (name, SweepChange::Cancel),
             Self::Extend { name, recipe, set, trials, wait, timeout } => {
-                match (recipe, trials) {
-                    (Some(recipe), _) => {
-                        Box::pin(add_values(context, &name, &recipe, &set)).await?;
-                    }
-                    (None, trials) => {
-                        let change = SweepChange::Extend { trials: trials.unwrap_or_default() };
-                        control::change(&client, &name, change, output).await?;
-                    }
+                if let Some(trials) = trials {
+                    control::change(&client, &name, SweepChange::Extend { trials }, output).await?;
+                } else {
+                    Box::pin(add_values(context, &name, recipe.as_deref(), &set)).await?;
                 }
                 if wait {
                     let wait = Box::pin(wait_for(&client, &name, false, output));
@@ -482,7 +491,7 @@ pub(crate) async fn resume_if_extended(
     };
     if remarks.awaits_resume && !is_foreign(client, &owner) {
         client.change_sweep(name, SweepChange::Resume).await?;
-        output.note("the sweep was extended during its pause; this wait has resumed it");
+        output.note("the sweep was extended during its pause; this wait has resumed the sweep");
     }
     Ok(())
 }
@@ -494,7 +503,7 @@ pub(crate) async fn wait_for(
     follows: bool,
     output: &Output,
 ) -> Result<(), Failure> {
-    let polling = Box::pin(poll_until_ended(client, name, follows, output));
+    let polling = Box::pin(progress::poll_until_ended(client, name, follows, output));
     let mut found = wait(client, Group::sweep(name).awaited(), polling).await?;
     let verdict = require_success(&found);
     if output.mode == Mode::Table {
@@ -503,47 +512,6 @@ pub(crate) async fn wait_for(
     }
     show_sweep(client, &found, output).await?;
     verdict
-}
-
-/// Prints the progress of a sweep until it has ended, and returns it.
-async fn poll_until_ended(
-    client: &Client,
-    name: &str,
-    follows: bool,
-    output: &Output,
-) -> Result<SweepTable, Failure> {
-    let mut progress = Progress::steps(output, "sweep");
-    let mut long_phases = LongPhases::new(client, output);
-    let mut phases: BTreeMap<JobId, JobPhase> = BTreeMap::new();
-    let mut steps = StepLines::default();
-    let mut was_paused = false;
-    loop {
-        let found = table_with(client, name, Importances::Omitted).await?;
-        for job in found.jobs() {
-            if follows {
-                progress.suspend(|| steps.note(job, output));
-            }
-            if phases.insert(job.id, job.phase) != Some(job.phase) {
-                progress.suspend(|| output.note(&format_progress(job)));
-            }
-        }
-        let SweepView { trials_max, phase, .. } = &*found.sweep;
-        if phase.is_final() {
-            progress.clear();
-            return table(client, name).await;
-        }
-        long_phases.show(found.jobs());
-        let is_paused = *phase == SweepPhase::Paused;
-        if is_paused && !was_paused {
-            progress.suspend(|| output.note(&pause_note(name, "is")));
-        }
-        was_paused = is_paused;
-        let mut parts = vec!["trials with results".to_owned()];
-        parts.extend(found.progress());
-        let message = parts.join("; ");
-        progress.at(found.count_with_results() as u64, *trials_max, &message);
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
 }
 
 /// Returns an error unless the ending of a sweep [is a success](Ending::is_success).
@@ -563,12 +531,6 @@ fn require_success(SweepTable { sweep, .. }: &SweepTable) -> Result<(), Failure>
         },
     };
     Err(Failure::new("job_failed", message))
-}
-
-fn format_progress(job: &JobLine) -> String {
-    let place = if job.agent.is_some() { placement(job) } else { None };
-    let agent = place.map_or_else(String::new, |place| format!(" on {place}"));
-    format!("job {} ({}) {}{agent}", job.id, sanitize_line(&sweep_keys(job)), phase_word(job))
 }
 
 /// Maximum number of trials in the table of a dry run.
@@ -615,7 +577,7 @@ impl Show for Trials<'_> {
             text +=
                 &format!("\n{more} more, with at most {most} of GPU memory; `--json` lists all");
         }
-        format!("{text}\n\n{} trials; nothing was sent", self.0.len())
+        format!("{text}\n\n{}; nothing was sent", quantity(self.0.len() as u64, "trial"))
     }
 
     fn json(&self) -> Value {
@@ -640,6 +602,8 @@ impl Show for Trials<'_> {
 
 #[cfg(test)]
 mod tests {
+    use fleetune_shared::SweepView;
+
     use super::*;
     use crate::output::tests::views;
 

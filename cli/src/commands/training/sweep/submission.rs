@@ -8,7 +8,7 @@ use fleetune_scheduler::internal::sweep::{
 use fleetune_scheduler::sweep::{SweepError, Trial, Values};
 use fleetune_shared::internal::{HasKeys, RecipeKeys};
 use fleetune_shared::recipe::keys::Key;
-use fleetune_shared::{SweepInputs, SweepSpec};
+use fleetune_shared::{Recipe, SweepInputs, SweepSpec};
 use fleetune_train::preflight::Checked;
 use serde_json::{Value, json};
 
@@ -17,7 +17,7 @@ use crate::commands::submission::Submitter;
 use crate::output::{Output, sanitize_line};
 use crate::recipe::{Changes, RecipeOnDisk, ResolvedRecipe, confine_rpo_alpha};
 
-/// Takes the keys that `--set` gives one value out of the search.
+/// Takes the keys that `--set` gives one value out of the search, and unties those that it gives a list.
 pub(crate) fn fix_changed_keys(file: &mut RecipeKeys, changes: &Changes, output: &Output) {
     let Some(sweep) = &mut file.sweep else { return };
     let (fixed, swept): (BTreeMap<_, _>, _) = std::mem::take(&mut sweep.parameters)
@@ -30,7 +30,10 @@ pub(crate) fn fix_changed_keys(file: &mut RecipeKeys, changes: &Changes, output:
     }
     if let Some(tied) = &mut file.sweep_tied_keys {
         fixed.extend(tied.keys().filter(|key| changes.touches(key)).cloned());
-        tied.retain(|key, _| !changes.touches(key));
+        for key in tied.keys().filter(|key| changes.searches(key)) {
+            output.note(&format!("`{key}` follows no other key, because --set lists its values"));
+        }
+        tied.retain(|key, _| !changes.touches(key) && !changes.searches(key));
     }
     for key in fixed {
         output.note(&format!("`{key}` is not swept, because --set gives it one value"));
@@ -59,7 +62,11 @@ pub(crate) fn prepare_recipe(file: &mut RecipeKeys, output: &Output) -> Result<(
 }
 
 pub(super) fn refused(error: SweepError) -> Failure {
-    Failure::new("recipe", error.to_string())
+    let failure = Failure::new("recipe", error.to_string());
+    match error {
+        SweepError::Missing => failure.hint("`--set 'learning_rate=[1e-4, 3e-4]'` searches a key"),
+        _ => failure,
+    }
 }
 
 /// Checks the trials of a sweep, and returns its specification. `visit` gets the values, the run and
@@ -91,11 +98,7 @@ pub(crate) fn specify(
     let mut inputs = Vec::new();
     let mut visions = Vec::new();
     for values in file_values(&disk.file)? {
-        // A key whose condition does not hold has the value of the recipe.
-        let written = |key: &Key| (key.name().to_owned(), disk.file.written(key).into());
-        let all = Key::all().filter(|key| names_files(key)).map(written).chain(values.clone());
-        let recipe = with_values(&disk.file, &all.collect()).map_err(refused)?;
-        let run = ResolvedRecipe::new(disk, recipe)?;
+        let run = ResolvedRecipe::new(disk, with_files(&disk.file, &values)?)?;
         let job = run.job(&mut submitter.uploads)?;
         visions.push(run.recipe.keys().vision.as_deref().cloned());
         inputs.push(SweepInputs { values, files: job.inputs, model: job.model });
@@ -103,6 +106,14 @@ pub(crate) fn specify(
     let name = disk.file.name.clone().unwrap_or_else(|| "sweep".into());
     let recipe = disk.file.clone().with_visions(visions).into_stored().to_released()?;
     Ok(SweepSpec { name, user: String::new(), recipe, inputs, dtype_for: None })
+}
+
+/// Returns the recipe of a trial with one combination of [`file_values`].
+pub(super) fn with_files(file: &RecipeKeys, values: &Values) -> Result<Recipe, Failure> {
+    // A key whose condition does not hold has the value of the recipe.
+    let written = |key: &Key| (key.name().to_owned(), file.written(key).into());
+    let all = Key::all().filter(|key| names_files(key)).map(written).chain(values.clone());
+    with_values(file, &all.collect()).map_err(refused)
 }
 
 /// Returns those values of a trial on which the verdict of its check depends.
@@ -123,7 +134,7 @@ fn names_files(key: &Key) -> bool {
 
 /// Returns every combination of the swept keys that name files. One that lacks a conditional key
 /// follows those that have it, because a trial takes the first that fits.
-fn file_values(file: &RecipeKeys) -> Result<Vec<Values>, Failure> {
+pub(super) fn file_values(file: &RecipeKeys) -> Result<Vec<Values>, Failure> {
     let parameters = file.sweep.iter().flat_map(|sweep| &sweep.parameters);
     let mut combinations = vec![Values::new()];
     for (key, values) in parameters.filter(|(key, _)| Key::named(key).is_some_and(names_files)) {

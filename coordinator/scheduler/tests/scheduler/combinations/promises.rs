@@ -154,8 +154,8 @@ fn run(lab: &mut Lab, words: &[&str]) -> Result<(), String> {
         }
         ["sweep", "retry", name] => lab.retry(name),
         ["sweep", "extend", name, "--trials", count] => lab.extend_by(name, count.parse().unwrap()),
-        // A recipe with more values is refused for the same reasons as more trials, and for those of its own.
-        ["sweep", "extend", name, "RECIPE"] => match lab.extend_by(name, 1) {
+        // A new value is refused for the same reasons as more trials, apart from a full grid.
+        ["sweep", "extend", name, "--set", _] => match lab.extend_by(name, 1) {
             Err(why) if why.contains("covers all combinations") => Ok(()),
             outcome => outcome,
         },

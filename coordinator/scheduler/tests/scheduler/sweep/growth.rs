@@ -238,7 +238,7 @@ fn other_sweeps_keep_their_trials_and_name_their_edge() {
         let advice = if sweep == range {
             "extend `sweep.parameters.learning_rate` to "
         } else {
-            " to `sweep.parameters.learning_rate`, and run `fleetune sweep extend "
+            "`fleetune sweep extend s --set learning_rate=0.0027`"
         };
         let sweep = run(&mut started(sweep), valley(optimum));
         let edge = &sweep.extras.edges[0];
