@@ -36,19 +36,23 @@ impl Durations {
     fn text_under(&self, title: &str) -> Option<String> {
         let (kinds, rows_assumed) = match self {
             Self::Absent => return None,
-            Self::Unknown(why) => return Some(format!("no duration: {}", sanitize_line(why))),
+            Self::Unknown(why) => return Some(no_duration(why)),
             Self::ByGpu { kinds, rows_assumed } => (kinds, rows_assumed),
         };
+        if kinds.iter().all(|kind| kind.forecast.end.is_none()) {
+            let mut notes =
+                Vec::from_iter(kinds.iter().filter_map(|it| it.forecast.note.as_deref()));
+            notes.dedup();
+            return (!notes.is_empty()).then(|| no_duration(&notes.join("; ")));
+        }
         let rows =
             rows_assumed.map_or_else(String::new, |it| format!(" for each {it} rows of data"));
         let mut lines = vec![format!("{title}{rows} on the fleet's GPUs:")];
         lines.extend(kinds.iter().map(line));
-        if kinds.iter().any(|kind| kind.forecast.end.is_some()) {
-            lines.push(
-                "if rows are as long as in similar jobs on these GPUs; without waiting and loading"
-                    .into(),
-            );
-        }
+        lines.push(
+            "if rows are as long as in similar jobs on these GPUs; without waiting and loading"
+                .into(),
+        );
         Some(lines.join("\n"))
     }
 
@@ -72,6 +76,10 @@ impl Durations {
         };
         kinds.iter().map(one).collect()
     }
+}
+
+fn no_duration(why: &str) -> String {
+    format!("no duration: {}", sanitize_line(why))
 }
 
 fn line(GpuDuration { gpu, count, forecast }: &GpuDuration) -> String {
@@ -127,5 +135,9 @@ mod tests {
         assert!(text.contains(expected), "{text}");
         assert!(durations.text_of_sweep().unwrap().starts_with("duration of the whole sweep on"));
         assert_eq!(durations.json()[1]["duration_ms"], Value::Null);
+
+        let kinds = ["A", "B"].map(|name| kind(name, None, Some("not measured"))).into();
+        let unknown = Durations::ByGpu { kinds, rows_assumed: None };
+        assert_eq!(unknown.text().unwrap(), "no duration: not measured");
     }
 }

@@ -27,6 +27,7 @@ pub use crate::recipe::keys::resume::RESUME_REMEDY;
 pub use crate::recipe::known_metrics::{KnownMetric, METRIC_GROUPS, MetricGroup};
 pub use crate::recipe::layer_offloading::StreamsBlocks;
 pub use crate::recipe::metric::{is_likelihood_score, is_scorer_metric, selects_by_tasks};
+pub use crate::recipe::read::type_mistake;
 pub use crate::recipe::sample_by::SampleBy;
 pub use crate::recipe::settings::encoder_score::{
     ClassifiedText, ENCODER_FILES, EncoderMeasure, EncoderScore,

@@ -5,9 +5,10 @@ use fleetune_proto::internal::{ReadsJobs, stop_group};
 use fleetune_shared::PipelinePhase;
 use fleetune_shared::internal::{GroupKind, Importances};
 
+use super::sweep::phase_of;
 use crate::Failure;
 use crate::fleet::{Awaited, POLL_INTERVAL, wait};
-use crate::output::Output;
+use crate::output::{Output, sanitize_line};
 
 /// Stops a sweep or a pipeline, and waits until it has ended.
 ///
@@ -22,7 +23,12 @@ pub(super) async fn stop(
 ) -> Result<(), Failure> {
     let noun = kind.as_str();
     if has_ended(client, kind, name).await? {
-        output.note(&format!("the {noun} has already ended"));
+        output.note(&sanitize_line(&format!(
+            "{noun} `{name}` has already ended, so nothing was stopped"
+        )));
+        if kind == GroupKind::Pipeline {
+            note_reopened_sweeps(client, name, output).await?;
+        }
         return Ok(());
     }
     if !stop_group(client, kind, name).await?.is_accepted {
@@ -34,6 +40,19 @@ pub(super) async fn stop(
     }
     output.note(&format!("the {noun} begins nothing more, and ends when its jobs have saved"));
     wait(client, Awaited::Stop { noun, name }, Box::pin(poll_until_ended(client, kind, name))).await
+}
+
+/// Names the sweeps of an ended pipeline that run again, after an extension or a retry.
+async fn note_reopened_sweeps(client: &Client, name: &str, output: &Output) -> Result<(), Failure> {
+    let pipeline = client.views().pipeline(name).await?;
+    for sweep in pipeline.stages.iter().filter_map(|stage| stage.sweep.as_deref()) {
+        if !phase_of(client, sweep).await?.is_final() {
+            output.note(&sanitize_line(&format!(
+                "sweep `{sweep}` runs again on its own; `fleetune sweep stop {sweep}` ends the sweep"
+            )));
+        }
+    }
+    Ok(())
 }
 
 async fn poll_until_ended(client: &Client, kind: GroupKind, name: &str) -> Result<(), Failure> {

@@ -6,9 +6,6 @@ use fleetune_shared::{JobId, StagePhase, SweepPhase};
 use crate::state::jobs::ending::HasEnding;
 use crate::state::{Job, Phase, Stage, State};
 
-/// Once a sweep runs again, the state no longer tells a stop from a cancellation.
-pub(super) const SWEEP_CUT_SHORT: &str = "its sweep was cancelled or stopped";
-
 /// Returns the phase of a stage, its job, and the reason for a failure.
 pub(super) fn outcome(state: &State, stage: &Stage) -> (StagePhase, Option<JobId>, Option<String>) {
     let of_job = |job: JobId, reused: bool| {
@@ -37,7 +34,8 @@ pub(super) fn outcome(state: &State, stage: &Stage) -> (StagePhase, Option<JobId
             }
             match state.best_trial(found) {
                 _ if found.phase == SweepPhase::Cancelled => {
-                    (StagePhase::Failed, None, Some(SWEEP_CUT_SHORT.into()))
+                    let end = if state.is_stopped_sweep(sweep) { "stopped" } else { "cancelled" };
+                    (StagePhase::Failed, None, Some(format!("its sweep was {end}")))
                 }
                 Some(job) => of_job(job, *reused),
                 None if !recipe_of_sweep(&found.spec).averaged_seeds().is_empty() => {

@@ -2,7 +2,7 @@
 
 use fleetune_shared::{JobId, PipelinePhase, PipelineView, StagePhase, StageView};
 
-use super::outcome::{SWEEP_CUT_SHORT, outcome};
+use super::outcome::outcome;
 use super::registration;
 use crate::state::{Pipeline, Stage, State};
 use crate::sweep::control::losses;
@@ -19,7 +19,8 @@ fn shown_outcome(
     };
     let used = state.best_before_repair(name, &pipeline.spec.name).copied();
     if used.is_none() && state.was_cancelled_before_repair(name, &pipeline.spec.name) {
-        return (StagePhase::Failed, None, Some(SWEEP_CUT_SHORT.into()));
+        // Once a sweep runs again, the state no longer tells a stop from a cancellation.
+        return (StagePhase::Failed, None, Some("its sweep was cancelled or stopped".into()));
     }
     let (phase, job, why) = match used {
         None => outcome(state, stage),
@@ -28,7 +29,7 @@ fn shown_outcome(
     };
     let mut remarks = Vec::from_iter(why.into_iter().chain(losses(state, sweep).message));
     if state.is_continued_by(name, &pipeline.spec.name) {
-        remarks.push("it continues an earlier sweep, whose trials count".into());
+        remarks.push("this stage continues an earlier sweep, whose trials count".into());
     }
     if let Some(used) = used.filter(|used| *used != state.best_trial(sweep)) {
         remarks.push(match used {
@@ -36,7 +37,7 @@ fn shown_outcome(
             None => "a trial was completed after the pipeline's end".into(),
         });
         if state.has_stored_winner(sweep) {
-            remarks.push("submit the pipeline again to use it".into());
+            remarks.push("submit the pipeline again to use that trial".into());
         }
     }
     (phase, job, (!remarks.is_empty()).then(|| remarks.join("; ")))

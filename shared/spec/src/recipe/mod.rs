@@ -26,7 +26,7 @@ pub(crate) mod layer_offloading;
 pub(crate) mod metric;
 mod offloading;
 mod policy_enums;
-mod read;
+pub(crate) mod read;
 mod received;
 mod renamed;
 pub(crate) mod sample_by;

@@ -161,11 +161,20 @@ fn mistyped(map: &Map<String, Value>, whole: &serde_json::Error) -> RecipeError 
             read_warmup_fraction(&mut one);
             RecipeKeys::deserialize(&Value::Object(one))
         };
-        let error = read(value.clone()).err()?;
-        let why = wording::mistyped(value, &error, |other| read(other).is_ok());
-        Some(format!("`{key}` is {}: {why}", abridged(&value.to_string(), 60)))
+        type_mistake(key, value, read)
     };
     RecipeError::Type(map.iter().find_map(alone).unwrap_or_else(|| whole.to_string()))
+}
+
+/// Says what `key` expects instead of `value`; `None` if `read` takes the value.
+pub fn type_mistake<T>(
+    key: &str,
+    value: &Value,
+    read: impl Fn(Value) -> serde_json::Result<T>,
+) -> Option<String> {
+    let error = read(value.clone()).err()?;
+    let why = wording::mistyped(value, &error, |other| read(other).is_ok());
+    Some(format!("`{key}` is {}: {why}", abridged(&value.to_string(), 60)))
 }
 
 impl Recipe {

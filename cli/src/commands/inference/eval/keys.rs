@@ -3,14 +3,14 @@
 use std::num::NonZeroUsize;
 
 use clap::{Args, Command};
-use fleetune_shared::internal::SampleBy;
+use fleetune_shared::internal::{SampleBy, type_mistake};
 use fleetune_shared::recipe::{OneOrMany, Prompting};
 use fleetune_train::internal::{
     set_image_folder, set_likeliest_class, set_probability, set_stop, set_text_reading,
 };
 use fleetune_train::tasks::EvalOptions;
 use serde::{Deserialize, Deserializer};
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 
 use crate::commands::options::prompt::PromptArgs;
 use crate::limits::NUM_FEWSHOT_MAX;
@@ -18,6 +18,7 @@ use crate::recipe::TextReading;
 
 /// The first token of a block is not predicted.
 const BLOCK_OF_ONE: &str = "expected at least 2, or 0 for whole rows";
+const NO_ROW: &str = "expected at least 1 row; leave the option out to use all rows";
 
 // A doc comment here would replace the command's own help.
 #[derive(Clone, Debug, Default, Args, Deserialize)]
@@ -26,11 +27,11 @@ pub(crate) struct EvalKeys {
     /// Use only the first rows
     ///
     /// The first rows of a sorted file may lack some classes; --sample avoids that.
-    #[arg(long, value_name = "COUNT")]
+    #[arg(long, value_name = "COUNT", value_parser = parse_rows)]
     limit: Option<usize>,
     /// Use only a random sample of the rows, which is the same in every evaluation
-    #[arg(long, value_name = "COUNT", conflicts_with = "limit")]
-    sample: Option<NonZeroUsize>,
+    #[arg(long, value_name = "COUNT", value_parser = parse_rows, conflicts_with = "limit")]
+    sample: Option<usize>,
     /// Encoding of a CSV file, such as shift_jis [default: the recipe's, or else detected]
     #[arg(long, value_name = "NAME")]
     encoding: Option<String>,
@@ -105,6 +106,10 @@ fn parse_stop(text: &str) -> Result<String, &'static str> {
     if stop.is_empty() { Err("expected a text, such as '\\n'") } else { Ok(stop) }
 }
 
+fn parse_rows(text: &str) -> Result<usize, &'static str> {
+    text.parse().ok().filter(|count| *count > 0).ok_or(NO_ROW)
+}
+
 fn parse_unit(text: &str) -> Result<SampleBy, &'static str> {
     serde_json::from_value(text.into()).map_err(|_| "expected line, paragraph or document")
 }
@@ -129,8 +134,13 @@ impl EvalKeys {
     /// Reads the result of [`Self::take_from`], with the checks that the flags get from their parser.
     pub(crate) fn read(keys: Map<String, Value>) -> Result<Self, String> {
         for (name, value) in &keys {
-            let alone = Value::Object(Map::from_iter([(name.clone(), value.clone())]));
-            serde_json::from_value::<Self>(alone).map_err(|why| format!("`{name}`: {why}"))?;
+            let read = |value| Self::deserialize(json!({name: value}));
+            if let Some(mistake) = type_mistake(name, value, read) {
+                return Err(mistake);
+            }
+            if ["limit", "sample"].contains(&name.as_str()) && *value == 0 {
+                return Err(format!("`{name}` is 0, {NO_ROW}"));
+            }
         }
         let keys: Self = serde_json::from_value(keys.into()).map_err(|why| why.to_string())?;
         if keys.num_fewshot > NUM_FEWSHOT_MAX {
@@ -145,6 +155,11 @@ impl EvalKeys {
         } else {
             Ok(keys)
         }
+    }
+
+    /// Returns whether `stop` has a text that never matches.
+    pub(crate) fn has_empty_stop(&self) -> bool {
+        self.stop.iter().any(String::is_empty)
     }
 
     /// Returns what the options say about prompts.
@@ -163,7 +178,7 @@ impl EvalKeys {
         options.encoding = self.encoding.clone().or(options.encoding.take());
         options.quoting = self.quoting.or(options.quoting);
         (options.prompting, options.limit, options.sample) =
-            (self.prompting(), self.limit, self.sample);
+            (self.prompting(), self.limit, self.sample.and_then(NonZeroUsize::new));
         set_text_reading(options, self.sample_by, self.text_reading().block_tokens);
         set_image_folder(options, self.image_folder.as_deref());
         set_likeliest_class(options, self.likeliest_class);

@@ -2,9 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
+use fleetune_shared::internal::type_mistake;
 use fleetune_shared::recipe::{OneOrMany, read_values_with};
 use serde::Deserialize;
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 
 use super::register::RegisterFile;
 use crate::Failure;
@@ -98,13 +99,24 @@ impl StageFile {
     fn read(name: &str, mut keys: Value) -> Result<Self, Failure> {
         let invalid = |why: String| refused(format!("stage `{name}`: {why}"));
         let options = keys.as_object_mut().map(EvalKeys::take_from).unwrap_or_default();
-        let stage: Self = serde_json::from_value(keys).map_err(|why| {
-            let is_unknown = why.to_string().starts_with("unknown field");
-            let others = ", or with `eval` an option of `fleetune eval`, such as `num_fewshot`";
-            invalid(format!("{why}{}", if is_unknown { others } else { "" }))
-        })?;
+        let stage = Self::deserialize(&keys).map_err(|why| invalid(Self::mistake(&keys, &why)))?;
         stage.check(name, &options)?;
         Ok(Self { options: EvalKeys::read(options).map_err(invalid)?, ..stage })
+    }
+
+    /// Words the `error` of reading the `keys` of a stage.
+    fn mistake(keys: &Value, error: &serde_json::Error) -> String {
+        let error = error.to_string();
+        if error.starts_with("unknown field") {
+            return error + ", or with `eval` an option of `fleetune eval`, such as `num_fewshot`";
+        }
+        let Some(keys) = keys.as_object() else {
+            return "expected keys and values, such as `recipe: FILE`".into();
+        };
+        let of_key = |(key, value): (&String, &Value)| {
+            type_mistake(key, value, |value| Self::deserialize(json!({key: value})))
+        };
+        keys.iter().find_map(of_key).unwrap_or(error)
     }
 
     fn check(&self, name: &str, options: &Map<String, Value>) -> Result<(), Failure> {
@@ -340,7 +352,13 @@ mod tests {
             ("  a: {recipe: x, quoting: false}", "`dataset_quoting`"),
             ("  a: {recipe: x, scorers: [json]}", "`scorers` belongs to `eval`"),
             ("  a: {recipe: x, limit: 9}", "`limit` belongs to `eval`"),
-            ("  a: {eval: x, of: b, sample: 0}", "`sample`: invalid value"),
+            ("  a: {eval: x, of: b, sample: 0}", "`sample` is 0, expected at least 1 row"),
+            ("  a: {eval: x, of: b, limit: 0}", "`limit` is 0, expected at least 1 row"),
+            ("  a: {eval: x, of: b, limit: '10'}", "is \"10\": a number in quotation marks"),
+            ("  a: {eval: x, of: b, limit: -1}", "`limit` is -1: expected a whole number"),
+            ("  a: {eval: x, of: b, sample: few}", "is \"few\": expected a whole number"),
+            ("  a: {recipe: x, set: 3}", "`set` is 3: expected keys and values"),
+            ("  a: x.yaml", "expected keys and values, such as `recipe: FILE`"),
             ("  a: {eval: x, of: b, sample: 5, limit: 9}", "exclude each other"),
             ("  a: {eval: x, of: b, fewshot_data: y}", "needs `num_fewshot`"),
             ("  a: {recipes: x}", "unknown field `recipes`"),

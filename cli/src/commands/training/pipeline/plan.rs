@@ -99,6 +99,10 @@ pub(super) async fn plan(
             if stage.eval.is_none() && stage.options.max_new_tokens.is_some() {
                 planner.warn("`max_new_tokens` belongs to `eval`, and has no effect here");
             }
+            // Version 0.7.0 has taken such a text, so it only gets a warning.
+            if stage.options.has_empty_stop() {
+                planner.warn("an empty `stop` ends no completion; write a text, such as \"\\n\"");
+            }
             let Some(mut disk) = recipe else {
                 return Box::pin(planner.merge_or_evaluations(context)).await;
             };
@@ -168,10 +172,14 @@ fn read_recipe(
         }
     };
     let set = Changes::of_keys(&format!("`set` of stage `{name}`"), &stage.set)?;
+    let [set, flags] = [set, stage.changes.clone()].map(|changes| match stage.sweep {
+        Some(_) => changes.with_searched_lists(output),
+        None => changes,
+    });
     disk.file = set.apply(&disk.file)?.announced(output);
-    disk.change(&stage.changes, output)?;
+    disk.change(&flags, output)?;
     if stage.sweep.is_some() {
-        sweep::fix_changed_keys(&mut disk.file, &stage.changes, output);
+        sweep::fix_changed_keys(&mut disk.file, &flags, output);
     }
     Ok(disk)
 }
@@ -307,8 +315,9 @@ impl<'a> Planner<'a, '_> {
             && parent.result.base.differs_from(base)?
         {
             self.warn(&format!(
-                "`init_adapter: {}` is trained on another base; on its own merged model it counts \
-                 twice, so remove `init_adapter` or name its base",
+                "`init_adapter: {}` is trained on another base; a model that already has this \
+                 adapter merged in would apply it twice, so remove `init_adapter` or name the \
+                 adapter's base",
                 parent.spec.result_name()
             ));
         }

@@ -107,6 +107,9 @@ fn a_stopped_search_resumes_each_trial_and_finds_the_winner_of_a_calm_run() {
         });
         lab.stop(GroupKind::Pipeline, lab.run.0.clone());
         lab.finish();
+        assert!(
+            lab.view().stages[1].message.as_ref().unwrap().starts_with("its sweep was stopped")
+        );
         let saved = trial_jobs(&lab)
             .into_iter()
             .filter(|job| lab.state().job(*job).unwrap().resumable_checkpoint().is_some());

@@ -336,7 +336,10 @@ fn a_new_pipeline_trains_only_the_trials_that_a_stop_has_left_unfinished() {
     let mut simulation = Simulation::current(1);
     simulation.start_pipeline("p", search_then_train());
     simulation.stop_in_second_trial(GroupKind::Pipeline, "p");
-    let stopped = simulation.pipeline("p");
+    let mut stopped = simulation.pipeline("p");
+    // The state forgets the kind of the end once the sweep runs again.
+    let said = stopped.stages[0].message.replace("its sweep was cancelled or stopped".into());
+    assert_eq!(said.as_deref(), Some("its sweep was stopped"));
 
     // The priority changes no result, and holds from now on.
     let mut stages = search_then_train();

@@ -412,7 +412,11 @@ fn an_ended_pipeline_keeps_its_ending_while_its_trials_are_resumed() {
         stage(&lab);
         lab.run(&[(End::Finish, 1.0)]);
     }
-    assert!(stage(&lab).ends_with("submit the pipeline again to use it"), "{}", stage(&lab));
+    assert!(
+        stage(&lab).ends_with("submit the pipeline again to use that trial"),
+        "{}",
+        stage(&lab)
+    );
 }
 
 #[test]
