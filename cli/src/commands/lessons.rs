@@ -127,10 +127,12 @@ const LESSONS: &[Lesson] = &[
         flags: "wait follow set sweep-file dry-run name",
         examples: &[
             "# Try two LoRA ranks; `sweep` in the recipe can list the values too",
-            "fleetune sweep captain.yaml --set 'sweep.parameters.r=[4, 16]' --name ranks --wait",
+            "fleetune sweep captain.yaml --set 'r=[4, 16]' --name ranks --wait",
             "# Show the trials, and the recipe with the best values",
             "fleetune sweep show ranks",
             "fleetune sweep best ranks",
+            "# Add a third rank",
+            "fleetune sweep extend ranks --set r=8 --wait",
         ],
         topic: "sweeps",
     },
@@ -213,8 +215,13 @@ const LESSONS: &[Lesson] = &[
     },
     Lesson {
         command: "job cancel",
-        flags: "sweep",
-        examples: &["# Cancel your newest job", "fleetune job cancel last"],
+        flags: "mine phase sweep yes",
+        examples: &[
+            "# Cancel your newest job",
+            "fleetune job cancel last",
+            "# Cancel all your jobs that wait",
+            "fleetune job cancel --mine --phase queued",
+        ],
         topic: "jobs",
     },
     Lesson {

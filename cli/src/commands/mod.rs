@@ -10,6 +10,7 @@ mod lessons;
 mod local_run;
 mod operate;
 mod options;
+mod question;
 mod remove;
 mod results;
 mod start;

@@ -19,7 +19,7 @@ fn swept() -> Lab {
 
 /// Runs a line of the shell in a pseudo-terminal, in which `$0` is the program. Each step waits for
 /// a text and presses keys. Returns whether the line succeeded, and the screen with single spaces.
-fn in_terminal(lab: &Lab, line: &str, steps: &[(&str, &str)]) -> (bool, String) {
+pub(crate) fn in_terminal(lab: &Lab, line: &str, steps: &[(&str, &str)]) -> (bool, String) {
     let output = command("python3")
         .args(["-c", include_str!("submission/terminal.py"), json!(steps).to_string().as_str()])
         .args(["sh", "-c", line, PROGRAM])
@@ -34,7 +34,7 @@ fn in_terminal(lab: &Lab, line: &str, steps: &[(&str, &str)]) -> (bool, String) 
 }
 
 /// Types a command, and gives this answer to its question.
-fn typed(lab: &Lab, command: &str, answer: &str) -> (bool, String) {
+pub(crate) fn typed(lab: &Lab, command: &str, answer: &str) -> (bool, String) {
     in_terminal(lab, &format!("exec \"$0\" {command}"), &[(QUESTION, answer)])
 }
 

@@ -1,5 +1,6 @@
 //! Access to a coordinator with TLS, through real processes on this machine.
 
+mod cancellations;
 mod loops;
 mod python_rewards;
 mod registration;

@@ -13,9 +13,10 @@ use fleetune_shared::{JobId, JobSelection, Removal, job_ranges};
 
 use super::plan::{Plan, Ranking, doubts};
 use crate::Failure;
+use crate::commands::question::Question;
 use crate::fleet::TypedName;
 use crate::output::{JobGroups, Mode, Output, Removed, removed_part, sanitize_line};
-use crate::terminal::{self, CONFIRMATION_WAIT};
+use crate::terminal;
 
 /// Options of all commands that remove jobs or their files.
 #[derive(Clone, Copy, Debug, Args)]
@@ -135,24 +136,15 @@ impl RemovalRequest<'_> {
         if !valued.is_empty() {
             output.note(&valued.table(output.style_notes()));
         }
-        let question = format!("Remove {}?", removed_part(jobs, self.jobs_stay));
-        match terminal::confirm(&question, output).await {
-            Some(true) => Ok(()),
-            Some(false) => {
-                let failure = Failure::new("refused", "nothing was removed");
-                if valued.has_best() {
-                    return Err(failure.hint("--keep-best 1 keeps the best trial of each sweep"));
-                }
-                Err(failure)
-            }
-            None => {
-                let seconds = CONFIRMATION_WAIT.as_secs();
-                Err(Failure::new("refused", "the removal was not confirmed; nothing was removed")
-                    .hint(format!(
-                        "type the command alone and answer within {seconds} seconds, or add --yes"
-                    )))
-            }
-        }
+        let question = Question {
+            text: format!("Remove {}?", removed_part(jobs, self.jobs_stay)),
+            action: "removal",
+            done: "removed",
+            alternative: valued
+                .has_best()
+                .then_some("--keep-best 1 keeps the best trial of each sweep"),
+        };
+        question.require_yes(output).await
     }
 }
 

@@ -2,6 +2,7 @@
 
 mod annotate;
 mod cancel;
+mod cancellation;
 mod change;
 mod clone;
 mod explain;
