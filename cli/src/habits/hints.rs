@@ -8,11 +8,11 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use fleetune_shared::internal::RecipeKeys;
 use fleetune_shared::recipe::keys::Key;
 
-use super::choices;
 use super::spellings::{OUT_NAMES, after_global_options, command_at, is_flag};
+use super::{choices, other_tools};
 use crate::Failure;
 use crate::output::{Mode, Output};
-use crate::recipe::{Changes, keys_of};
+use crate::recipe::{Changes, SetFlag, keys_of, search_hint};
 
 /// Returns the error for a habit; `None` if the parser's own is right.
 pub(crate) fn explain(line: &Command, args: &[OsString], error: &clap::Error) -> Option<Failure> {
@@ -30,8 +30,13 @@ pub(crate) fn explain(line: &Command, args: &[OsString], error: &clap::Error) ->
     };
     let stray = text(ContextKind::InvalidArg).or_else(|| text(ContextKind::InvalidSubcommand));
     let set = |key: &str, value: &str| {
-        (has("set") && has_effect(key, value))
-            .then(|| format!("`--set {key}={value}` changes this key of the recipe"))
+        (has("set") && has_effect(key, value)).then(|| set_hint(&path, SetFlag::of(key, value)))
+    };
+    let unknown = |word: &str| {
+        let has_all = args.iter().any(|arg| arg == "--all");
+        let hint = other_tools::command(&path, word, has_all).map(str::to_owned);
+        let hint = hint.unwrap_or_else(|| choices_of(line, command, &path, word));
+        (format!("`{path}` has no command `{word}`"), hint)
     };
     if let Some((key, value)) = stray.and_then(|word| word.split_once('='))
         && let Some(hint) = set(key, value)
@@ -41,13 +46,11 @@ pub(crate) fn explain(line: &Command, args: &[OsString], error: &clap::Error) ->
         );
     }
     let (message, hint) = match error.kind() {
-        ErrorKind::InvalidSubcommand => {
-            unknown_command(line, command, &path, text(ContextKind::InvalidSubcommand)?)
-        }
+        ErrorKind::InvalidSubcommand => unknown(text(ContextKind::InvalidSubcommand)?),
         // `sweep` and `pipeline` have taken a mistyped verb for their file.
         ErrorKind::ArgumentConflict if text(ContextKind::InvalidSubcommand).is_some() => {
             let word = next.filter(|word| !is_flag(word) && !Path::new(word).is_file())?;
-            unknown_command(line, command, &path, word.to_str()?)
+            unknown(word.to_str()?)
         }
         ErrorKind::InvalidValue
             if text(ContextKind::InvalidArg)?.starts_with("--output ") && has("out") =>
@@ -69,6 +72,12 @@ pub(crate) fn explain(line: &Command, args: &[OsString], error: &clap::Error) ->
             let (key, dashed) = (name.replace('-', "_"), name.replace('_', "-"));
             let hint = if has(&dashed) {
                 format!("write it as --{dashed}")
+            } else if let Some(hint) = other_tools::flag(&path, name) {
+                hint.into()
+            } else if let Some(key) = other_tools::input_key(&dashed).filter(|_| takes_recipe(command))
+                && let Some(hint) = set(key, &value_of(flag, args))
+            {
+                format!("`fleetune init MODEL DATA` writes the recipe that the command needs; {hint}")
             } else if name == "out" || OUT_NAMES.contains(&name) {
                 out()
             } else if key == "resume_from_checkpoint" && has("resume") {
@@ -88,7 +97,7 @@ pub(crate) fn explain(line: &Command, args: &[OsString], error: &clap::Error) ->
             } else if ["recipe", "config"].contains(&name) && command.get_name() == "show" {
                 "`fleetune job clone JOB --print` prints a job's recipe".into()
             } else {
-                set(&key, value_of(flag, args))
+                set(&key, &value_of(flag, args))
                     .unwrap_or_else(|| choices::flags(command, &path, name))
             };
             (format!("`{path}` has no option {flag}"), hint)
@@ -102,14 +111,29 @@ fn takes_model(command: &Command) -> bool {
     command.get_positionals().any(|it| it.get_value_names().is_some_and(|names| names == ["MODEL"]))
 }
 
-/// Returns the message and the hint for a word that is no subcommand of `command`.
-fn unknown_command(line: &Command, command: &Command, path: &str, word: &str) -> (String, String) {
-    let hint = if path == line.get_name() {
+fn takes_recipe(command: &Command) -> bool {
+    command.get_positionals().any(|it| it.get_id() == "recipe" && it.is_required_set())
+}
+
+/// Returns the hint that proposes `flag` to a user of the command `path`.
+fn set_hint(path: &str, flag: SetFlag) -> String {
+    match (path, flag) {
+        ("fleetune sweep extend", SetFlag::Value(flag) | SetFlag::Search(flag)) => {
+            format!("`{flag}` adds to the values of this key")
+        }
+        ("fleetune sweep", SetFlag::Search(flag)) => format!("`{flag}` searches these values"),
+        (_, SetFlag::Search(flag)) => search_hint(&flag),
+        (_, SetFlag::Value(flag)) => format!("`{flag}` changes this key of the recipe"),
+    }
+}
+
+/// Returns the hint for a word that is no subcommand of `command`.
+fn choices_of(line: &Command, command: &Command, path: &str, word: &str) -> String {
+    if path == line.get_name() {
         choices::commands(line, word)
     } else {
         choices::verbs(line, command, path, word)
-    };
-    (format!("`{path}` has no command `{word}`"), hint)
+    }
 }
 
 /// Returns the innermost command that the arguments name, its words, and the argument after them.
@@ -133,10 +157,16 @@ fn has_effect(key: &str, value: &str) -> bool {
         || changed().is_ok_and(|it| !keys_of(&it.announced(&Output::new(Mode::Quiet))).is_empty())
 }
 
-/// Returns the value that the arguments give a flag; `true` if it has none.
-fn value_of<'a>(flag: &str, args: &'a [OsString]) -> &'a str {
+/// Returns the value that the arguments give a flag; `true` if it has none. Several numbers after the
+/// flag are joined by commas.
+fn value_of(flag: &str, args: &[OsString]) -> String {
     let words = || args.iter().filter_map(|arg| arg.to_str());
     let joined = words().find_map(|word| word.strip_prefix(flag)?.strip_prefix('='));
-    let next = words().skip_while(|word| *word != flag).nth(1).filter(|it| !it.starts_with("--"));
-    joined.or(next).unwrap_or("true")
+    let following = || words().skip_while(|word| *word != flag).skip(1);
+    let numbers = Vec::from_iter(following().take_while(|word| word.parse::<f64>().is_ok()));
+    if numbers.len() > 1 {
+        return numbers.join(",");
+    }
+    let next = following().next().filter(|it| !it.starts_with("--"));
+    joined.or(next).unwrap_or("true").to_owned()
 }

@@ -2,6 +2,9 @@
 
 mod choices;
 mod hints;
+mod other_tools;
+#[cfg(test)]
+mod proposals;
 mod spellings;
 #[cfg(test)]
 mod tests;

@@ -6,13 +6,14 @@ use std::path::Path;
 use clap::{Arg, Command};
 
 /// Words that stand for a command, in the order in which they are replaced.
-const SYNONYMS: [(&str, &str); 28] = [
+const SYNONYMS: [(&str, &str); 29] = [
     ("adapter", "adapters"),
     ("agents *", "agent"),
-    ("gpus", "agent list"),
+    ("node|nodes *", "agent"),
+    ("gpus|node|nodes|sinfo", "agent list"),
     ("bookings *", "booking"),
     ("jobs *", "job"),
-    ("queue", "job list"),
+    ("queue|squeue|ps", "job list"),
     ("pipelines *", "pipeline"),
     ("pipelines", "pipeline list"),
     ("sweeps *", "sweep"),
@@ -45,6 +46,18 @@ const VERB_NAMES: [(&str, &[&str]); 6] = [
     ("remove", &["rm", "delete"]),
     ("show", &["status", "info", "describe"]),
 ];
+/// Kinds of things that kubectl's `get` can name here, each with its command.
+const KINDS: [(&str, &str); 9] = [
+    ("adapter", "adapters"),
+    ("agent", "agent"),
+    ("booking", "booking"),
+    ("gpu", "agent"),
+    ("job", "job"),
+    ("model", "model"),
+    ("node", "agent"),
+    ("pipeline", "pipeline"),
+    ("sweep", "sweep"),
+];
 /// Names of `--out` in other tools.
 pub(super) const OUT_NAMES: [&str; 3] = ["output-dir", "output_dir", "out-dir"];
 
@@ -61,8 +74,23 @@ pub(super) fn is_flag(arg: &OsString) -> bool {
     arg.as_encoded_bytes().starts_with(b"-")
 }
 
+/// Rewrites `get jobs` as `job list`, and `get job 7` as `job show 7`.
+fn with_noun_first(mut args: Vec<OsString>) -> Vec<OsString> {
+    let at = command_at(&args);
+    let [verb, kind, rest @ ..] = &args[at..] else { return args };
+    let kind = kind.to_str().map(|kind| kind.strip_suffix('s').unwrap_or(kind));
+    if ["get", "describe", "list", "show"].iter().any(|it| verb == it)
+        && let Some((_, noun)) = KINDS.into_iter().find(|(name, _)| Some(*name) == kind)
+    {
+        let verb = if rest.first().is_none_or(is_flag) { "list" } else { "show" };
+        args.splice(at..at + 2, [noun, verb].map(OsString::from));
+    }
+    args
+}
+
 /// Replaces the [`SYNONYMS`], in which `*` is an argument that stays and `|` means "or".
-fn without_synonym(mut args: Vec<OsString>) -> Vec<OsString> {
+fn without_synonym(args: Vec<OsString>) -> Vec<OsString> {
+    let mut args = with_noun_first(args);
     let at = command_at(&args);
     for (words, command) in SYNONYMS {
         let is_there = |(word, at): (&str, usize)| {
@@ -95,7 +123,7 @@ pub(super) fn after_global_options(args: &[OsString], mut at: usize) -> usize {
     while let Some(arg) = args.get(at).and_then(|arg| arg.to_str()) {
         let (flag, words) = arg.split_once('=').map_or((arg, 2), |(flag, _)| (flag, 1));
         at += match flag {
-            "--json" => 1,
+            "--json" | "--verbose" => 1,
             "--output" | "--coordinator" => words,
             _ => break,
         };
@@ -153,7 +181,7 @@ pub(crate) fn with_aliases(command: Command) -> Command {
 fn flag_names(command: &str, arg: &Arg) -> &'static [&'static str] {
     match (command, arg.get_long().unwrap_or_default()) {
         (_, "out") if arg.get_value_names().is_some_and(|names| names == ["DIR"]) => &OUT_NAMES,
-        ("list" | "jobs", "phase") => &["state", "status"],
+        ("list" | "jobs" | "cancel", "phase") => &["state", "status"],
         ("export", "type") => &["quantize", "quantization", "quant", "outtype"],
         ("serve", "quantization") => &["quantize", "quant"],
         ("chat" | "eval" | "generate", "max-new-tokens") => &["max-tokens"],

@@ -240,6 +240,30 @@ fn a_habit_works_or_gets_its_hint() {
         ("submit r --learning_rate 1e-4", "`--set learning_rate=1e-4`"),
         ("job clone 1 --lora-alpha=8", "`--set lora_alpha=8`"),
         ("sweep r --lr 0.1", "`--set lr=0.1`"),
+        ("sweep r --lr 1e-4,3e-4", "`--set 'learning_rate=[1e-4, 3e-4]'` searches"),
+        ("sweep r --r 4 8 --wait", "`--set 'r=[4, 8]'` searches"),
+        ("sweep extend s --lr 0.1", "`--set lr=0.1` adds"),
+        ("submit r --lr=1e-4,3e-4", "`fleetune sweep RECIPE --set 'learning_rate=[1e-4, 3e-4]'`"),
+        ("submit r --lr --wait", "`--set lr=VALUE`"),
+        ("submit r --target_modules q,v", "`--set 'target_modules=[q, v]'` changes"),
+        ("submit r --system_prompt Hi,$USER", "`--set 'system_prompt=Hi,$USER'` changes"),
+        ("nodes", "agent list"),
+        ("node drain a", "agent drain"),
+        ("squeue --me", "job list"),
+        ("get jobs", "job list"),
+        ("--json get nodes", "agent list"),
+        ("describe job 7", "job show"),
+        ("get adapters --mine", "adapters list"),
+        ("get pods", "`fleetune job list` lists"),
+        ("run r", "`fleetune submit RECIPE` trains"),
+        ("dashboard", "`fleetune top`"),
+        ("hold 7", "a job cannot be held; `fleetune job priority JOB -1`"),
+        ("job hold 7", "a job cannot be held"),
+        ("cancel --all", "`fleetune job cancel --mine`"),
+        ("job cancel --all", "`fleetune job cancel --mine`"),
+        ("job cancel --me --state pending", "job cancel"),
+        ("train --model m", "`fleetune init MODEL DATA` writes"),
+        ("submit r --dependency afterok:7", "`fleetune pipeline FILE`"),
         ("train r --packing --out o", "`--set packing=true`"),
         ("train r --resume_from_checkpoint x", "--resume continues"),
         ("submit --config r", "the file is an argument"),
@@ -263,6 +287,6 @@ fn a_habit_works_or_gets_its_hint() {
     }
     for key in Key::all() {
         let found = outcome(&mut line, &format!("train r --out o --{} 1", key.name()));
-        assert!(found.starts_with(&format!("`--set {}=1`", key.name())), "{found}");
+        assert!(found.starts_with(&format!("`--set {}=", key.name())), "{found}");
     }
 }

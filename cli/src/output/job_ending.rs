@@ -13,12 +13,12 @@ pub(crate) fn describe_cancelled(job: &JobDetails) -> Option<String> {
     match &job.checkpoint {
         _ if job.phase != JobPhase::Cancelled || !job.kind().trains() => None,
         Some(checkpoint) if !job.kind().resumes() => Some(format!(
-            "job {id} keeps its checkpoint of step {}, for `fleetune adapters pull {id}`",
+            "job {id} keeps its checkpoint of step {}, for `fleetune adapters pull {id} --out DIR`",
             checkpoint.step
         )),
         Some(checkpoint) => Some(format!(
             "job {id} keeps its checkpoint of step {}, for `fleetune job resume {id}` and \
-             `fleetune adapters pull {id}`",
+             `fleetune adapters pull {id} --out DIR`",
             checkpoint.step
         )),
         None => {

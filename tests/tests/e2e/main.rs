@@ -4,7 +4,9 @@
 mod backups;
 mod bad_inputs;
 mod bookings;
+mod brevity;
 mod cache;
+mod cancellations;
 mod chaos;
 mod compared_versions;
 mod demo;
@@ -17,6 +19,7 @@ mod full_size;
 mod gpu_faults;
 mod gpu_opening;
 mod help_examples;
+mod hints;
 mod hub;
 mod imports;
 mod interop;

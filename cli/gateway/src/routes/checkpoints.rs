@@ -32,7 +32,7 @@ pub(super) struct SaveRequest {
 impl SaveRequest {
     fn path(&self, job: JobId, kind: SavedKind) -> Result<SavedPath> {
         if self.age_encryption_recipients.as_ref().is_some_and(|all| !all.is_empty()) {
-            let advice = "download weights with `fleetune adapters pull tinker://…`";
+            let advice = "download weights with `fleetune adapters pull tinker://… --out DIR`";
             return Err(Error::unsupported("`age_encryption_recipients`", advice));
         }
         if self.user_metadata.as_ref().is_some_and(|all| !all.is_empty()) {

@@ -198,8 +198,9 @@ fn describe_end(job: &JobDetails) -> Result<String, String> {
             let unwanted = job.ending().and_then(|ending| ending.unwanted_stop());
             let usual = if job.was_stopped() { "was stopped" } else { "has ended" };
             let ended = unwanted.as_deref().unwrap_or(usual);
-            let text =
-                format!("job {id} {ended}; `fleetune adapters pull {id}` fetches its weights");
+            let text = format!(
+                "job {id} {ended}; `fleetune adapters pull {id} --out DIR` fetches its weights"
+            );
             // A script that has failed gives the command its own exit status.
             if unwanted.is_some() && !job.extras.script_failed { Err(text) } else { Ok(text) }
         }
