@@ -6,13 +6,10 @@ use fleetune_shared::recipe::{PeftType, Prompting, TargetModules};
 use fleetune_shared::{AdapterConfig, ByteSize, Lineage};
 use serde_json::{Value, json};
 
-use super::jobs::{short_name, tags};
-use super::labels::Labels;
+use super::jobs::{listed_names, listed_values, short_name, tags};
 use super::measure::MeasureColumns;
 use super::table::Field;
-use super::{
-    Colour, Show, Style, Table, Wording, iso, local_time, sanitize_line, shortened, yaml_line,
-};
+use super::{Colour, Show, Style, Table, iso, local_time, sanitize_line, shortened, yaml_line};
 
 /// Parts of the names of the modules that only images reach.
 const VISION_PARTS: [&str; 7] = [
@@ -37,20 +34,6 @@ fn text_cell(text: &str, width_max: usize) -> Field {
     if text.is_empty() { "–".into() } else { shortened(&sanitize_line(text), width_max).into() }
 }
 
-/// Most characters of the values that a sweep or `--set` gave a job.
-const VALUES_CHARS_MAX: usize = 48;
-/// Most other trials from which the values of a trial are told apart.
-const OTHER_TRIALS_MAX: usize = 100;
-
-impl AdapterList<'_> {
-    /// Returns the values of a job, in a form that differs from that of the other trials of its sweep.
-    fn values(&self, job: &JobLine) -> String {
-        let trials = self.0.iter().filter(|other| job.sweep.is_some() && other.sweep == job.sweep);
-        let rows = [job].into_iter().chain(trials.take(OTHER_TRIALS_MAX)).map(|it| &it.sweep_keys);
-        Labels::new(rows, &Wording::default()).fitted(VALUES_CHARS_MAX).swap_remove(0)
-    }
-}
-
 impl Show for AdapterList<'_> {
     fn table(&self, style: Style) -> String {
         let measures = MeasureColumns::of(self.0);
@@ -65,7 +48,8 @@ impl Show for AdapterList<'_> {
         columns.extend(has_values.then_some("?values"));
         columns.extend(["??>size", "?base", "?data", "??ended"]);
         let mut table = Table::new(style, &columns);
-        for job in self.0 {
+        let labels = listed_names(self.0, style).into_iter().zip(listed_values(self.0, style));
+        for (job, (name, values)) in self.0.iter().zip(labels) {
             let Some(artifact) = &job.artifact else { continue };
             // A merge has no recipe that names its inputs.
             let parents = job.lineage.iter().flat_map(|lineage| &lineage.parents);
@@ -75,7 +59,7 @@ impl Show for AdapterList<'_> {
             let mut row: Vec<Field> = vec![job.id.to_string().into()];
             row.extend(has_users.then(|| text_cell(&job.user, 20)));
             row.extend([
-                shortened(&sanitize_line(&job.name), 28).into(),
+                name.into(),
                 kind(job).unwrap_or("–").into(),
                 artifact.step.to_string().into(),
             ]);
@@ -84,7 +68,7 @@ impl Show for AdapterList<'_> {
             kept.loss = job.loss.filter(|_| job.steps <= Some(artifact.step));
             row.extend(measures.cells(&kept).into_iter().map(Field::from));
             row.extend(has_tags.then(|| text_cell(&tags(job), 30)));
-            row.extend(has_values.then(|| text_cell(&self.values(job), VALUES_CHARS_MAX)));
+            row.extend(has_values.then(|| text_cell(&values, usize::MAX)));
             row.extend([
                 artifact.bytes().to_string().into(),
                 base.unwrap_or_else(|| "–".into()).into(),

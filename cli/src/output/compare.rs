@@ -6,11 +6,12 @@ use fleetune_shared::recipe::SweepGoal;
 use fleetune_shared::{Device, JobId};
 use serde_json::{Map, Value, json};
 
+use super::labels::ends_apart;
 use super::phase::phase_colour;
 use super::short_table::{MISSING, ShortTable, value_text};
 use super::table::Field;
 use super::text::wrapped;
-use super::{Colour, Show, Style, Table, cut_apart, sanitize_line, shortened};
+use super::{Colour, Show, Style, Table, sanitize_line, shortened};
 
 /// Maximum length of a recipe's value in a cell.
 const VALUE_CHARS_MAX: usize = 28;
@@ -173,7 +174,7 @@ fn fitted(
 ) -> (String, Vec<String>) {
     let texts = |key: &String| {
         let whole = values.iter().map(|row| row.get(key).map(value_text).unwrap_or_default());
-        (sanitize_line(key), cut_apart(&Vec::from_iter(whole), VALUE_CHARS_MAX))
+        (sanitize_line(key), ends_apart(&Vec::from_iter(whole), VALUE_CHARS_MAX))
     };
     let keys = Vec::from_iter(values.iter().take(1).flat_map(|row| row.keys()).map(texts));
     let column = |(key, texts): &(String, Vec<String>)| -> Column {
@@ -343,6 +344,17 @@ mod tests {
         }
         let (text, _) = jobs(&comparison, Style::PLAIN);
         assert!(text.contains("Be a kind") && text.contains("Be a rude"), "{text}");
+    }
+
+    #[test]
+    fn long_values_keep_their_end_if_they_differ_there() {
+        let mut comparison = comparison(&json!({"system_prompt": ""}));
+        for (row, word) in comparison.jobs.iter_mut().zip(["Yes", "No!"]) {
+            row.values["system_prompt"] =
+                json!(format!("{word} is all that you ever answer: {word}"));
+        }
+        let (text, _) = jobs(&comparison, Style::PLAIN);
+        assert!(text.contains("…l that you ever answer: Yes"), "{text}");
     }
 
     #[test]

@@ -10,7 +10,7 @@ use fleetune_shared::{JobId, job_ranges};
 use serde_json::Value;
 
 use super::job_ending::shortfall;
-use super::labels::{Labels, cut_apart, widest};
+use super::labels::{Labels, clashes, cut_apart, numbered_apart, widest};
 use super::measure::MeasureColumns;
 use super::phase::phase_field;
 use super::table::Field;
@@ -27,6 +27,9 @@ pub(crate) struct JobList<'a> {
 
 /// Width of a terminal below which names are shortened more.
 const NARROW: u16 = 100;
+const VALUES_CHARS_MAX: usize = 48;
+const NAME_CHARS_MAX: usize = 28;
+const NARROW_NAME_CHARS_MAX: usize = 16;
 /// Length below which the name beside a job's values is left out.
 const NAME_CHARS_MIN: usize = 8;
 
@@ -88,26 +91,67 @@ fn labelled(job: &JobLine, name: &str, values: &str) -> String {
     parts.join(" ").trim().to_owned()
 }
 
-/// Returns [`labelled_name`] in at most `width` characters for jobs that stand side by side.
+/// Returns [`labelled_name`] in at most `width` columns for jobs that stand side by side. Jobs that would
+/// have one label, such as the trials of two like sweeps, get their names.
 pub(crate) fn job_labels(jobs: &[&JobLine], width: usize, wording: &Wording) -> Vec<String> {
     let mut labels = cut_apart(&names(jobs.iter().copied()), width);
-    let mut relatives: BTreeMap<(bool, &str), Vec<usize>> = BTreeMap::new();
-    for (index, job) in jobs.iter().enumerate().filter(|(_, job)| !job.sweep_keys.is_empty()) {
-        let family = job.sweep.as_deref().unwrap_or(&job.name);
-        relatives.entry((job.sweep.is_some(), family)).or_default().push(index);
-    }
-    for indices in relatives.into_values() {
+    for indices in relatives(jobs) {
         let members = Vec::from_iter(indices.iter().map(|index| jobs[*index]));
         for (index, label) in indices.into_iter().zip(labels_of_relatives(&members, width, wording))
         {
             labels[index] = label;
         }
     }
-    labels
+    let whole = Vec::from_iter(jobs.iter().copied().map(labelled_name));
+    for indices in clashes(&whole, &labels) {
+        let names = cut_apart(&names(indices.iter().map(|index| jobs[*index])), width);
+        for (index, name) in indices.into_iter().zip(names) {
+            labels[index] = name;
+        }
+    }
+    numbered_apart(&whole, labels, width)
+}
+
+/// Returns the indices of the jobs with values: those of each sweep, and those of each other name.
+fn relatives(jobs: &[&JobLine]) -> Vec<Vec<usize>> {
+    let mut relatives: BTreeMap<(bool, &str), Vec<usize>> = BTreeMap::new();
+    for (index, job) in jobs.iter().enumerate().filter(|(_, job)| !job.sweep_keys.is_empty()) {
+        let family = job.sweep.as_deref().unwrap_or(&job.name);
+        relatives.entry((job.sweep.is_some(), family)).or_default().push(index);
+    }
+    relatives.into_values().collect()
+}
+
+/// Returns the values for a list of jobs. In a pipe, they keep their keys and do not depend on the other rows.
+pub(super) fn listed_values(jobs: &[JobLine], style: Style) -> Vec<String> {
+    let cut =
+        |job: &JobLine| shortened(&sanitize_line(&trial_label(&job.sweep_keys)), VALUES_CHARS_MAX);
+    let mut values = Vec::from_iter(jobs.iter().map(cut));
+    if style.width.is_none() {
+        return values;
+    }
+    for indices in relatives(&Vec::from_iter(jobs)) {
+        let labels =
+            Labels::new(indices.iter().map(|index| &jobs[*index].sweep_keys), &Wording::default());
+        for (index, label) in indices.into_iter().zip(labels.fitted(VALUES_CHARS_MAX)) {
+            values[index] = label;
+        }
+    }
+    values
 }
 
 fn names<'a>(jobs: impl IntoIterator<Item = &'a JobLine>) -> Vec<String> {
     jobs.into_iter().map(|job| sanitize_line(&job.name)).collect()
+}
+
+/// Returns the names for a list of jobs. In a pipe, a name does not depend on the other rows.
+pub(super) fn listed_names(jobs: &[JobLine], style: Style) -> Vec<String> {
+    let names = names(jobs);
+    match style.width {
+        None => names.iter().map(|name| shortened(name, NAME_CHARS_MAX)).collect(),
+        Some(..NARROW) => cut_apart(&names, NARROW_NAME_CHARS_MAX),
+        Some(_) => cut_apart(&names, NAME_CHARS_MAX),
+    }
 }
 
 /// Labels the trials of one sweep, or the jobs of one name. A trial gives up its name before its keys, and any
@@ -231,9 +275,8 @@ impl Show for JobList<'_> {
         columns.extend(measures.headings().chain(has_end.then_some("?>left")));
         columns.extend(["?>time", "??model", "??>tok/s", "??>est. memory", "??>GPU-hours", "?"]);
         let mut table = Table::new(style, &columns);
-        let name_width = if style.width.is_some_and(|width| width < NARROW) { 16 } else { 28 };
         let or_dash = |text: Option<String>| Field::from(text.unwrap_or_else(|| "–".into()));
-        for (job, name) in self.jobs.iter().zip(cut_apart(&names(self.jobs), name_width)) {
+        for (job, name) in self.jobs.iter().zip(listed_names(self.jobs, style)) {
             let measured = matches!(job.phase, JobPhase::Running | JobPhase::Succeeded);
             let speed = job.tokens_per_second.filter(|speed| measured && *speed > 0.0);
             let from = job.started_ms.unwrap_or(job.submitted_ms);
@@ -358,6 +401,35 @@ mod tests {
         ] {
             assert_eq!(job_labels(&jobs.each_ref(), width, &Wording::default())[1], expected);
         }
+    }
+
+    #[test]
+    fn trials_of_two_sweeps_with_the_same_values_get_their_names() {
+        let jobs = ["rates", "again"].map(|it| job(&format!("{it}-1"), Some(it), "0.0001"));
+        assert_eq!(job_labels(&jobs.each_ref(), 16, &Wording::default()), ["rates-1", "again-1"]);
+    }
+
+    #[test]
+    fn in_a_pipe_a_long_name_keeps_its_beginning() {
+        let jobs = [1, 2].map(|n| job(&format!("a-very-long-name-of-a-long-sweep-{n}"), None, "1"));
+        assert_eq!(listed_names(&jobs, Style::PLAIN), ["a-very-long-name-of-a-long-…"; 2]);
+    }
+
+    #[test]
+    fn long_values_are_told_apart_only_at_a_terminal() {
+        let mut jobs = ["0.1", "0.2"].map(|rate| job("rates-1", Some("rates"), rate));
+        for job in &mut jobs {
+            job.sweep_keys.insert("gradient_accumulation_steps".into(), "128".into());
+        }
+        let terminal = Style { width: Some(120), ..Style::PLAIN };
+        assert_eq!(
+            listed_values(&jobs, terminal),
+            ["accum=128 lr=0.1 r=8", "accum=128 lr=0.2 r=8"]
+        );
+        assert_eq!(
+            listed_values(&jobs, Style::PLAIN),
+            ["gradient_accumulation_steps=128 learning_rate=0…"; 2]
+        );
     }
 
     #[test]

@@ -9,7 +9,7 @@ use fleetune_shared::internal::{SEED, trial_labels};
 use fleetune_shared::recipe::keys::{Fact, Key};
 use serde_json::Value;
 
-use super::text::{shortened, width_of};
+use super::text::width_of;
 use super::{Wording, sanitize_line, value_text};
 
 /// Customary short forms of keys. Any other long key gets its initials.
@@ -100,7 +100,7 @@ pub(super) fn shorten(columns: &mut Vec<KeyColumn>, layout: Layout, width: usize
         for (column, values) in columns.iter_mut().zip(&whole) {
             // A part of a number would read as another number.
             if !values.iter().all(|it| it.is_empty() || it.parse::<f64>().is_ok()) {
-                column.replace_values(cut_apart(values, limit));
+                column.replace_values(best_cut(values, limit, usual_cut(values, limit)));
             }
         }
     }
@@ -169,9 +169,24 @@ fn compact_values(mut columns: Vec<KeyColumn>) -> Vec<KeyColumn> {
         _ => text,
     };
     for column in &mut columns {
-        column.replace_values(column.without_folders().into_iter().map(compact).collect());
+        let values = column.without_folders();
+        let short = in_one_notation(values.iter().cloned().map(compact).collect());
+        column.replace_values(std::cmp::min_by_key(short, values, |it| widest(it)));
     }
     columns
+}
+
+/// Writes all numbers between -1 and 1 with an exponent if one has it, so that `1e-3` stands beside `1e-4`.
+pub(super) fn in_one_notation(texts: Vec<String>) -> Vec<String> {
+    let fraction =
+        |text: &String| text.parse::<f64>().ok().filter(|it| *it != 0.0 && it.abs() < 1.0);
+    let written =
+        |text: &String| fraction(text).map_or_else(|| text.clone(), |it| format!("{it:e}"));
+    if !texts.iter().any(|text| text.contains('e') && fraction(text).is_some()) {
+        return texts;
+    }
+    let even = Vec::from_iter(texts.iter().map(written));
+    if count_different(&even) == count_different(&texts) { even } else { texts }
 }
 
 fn drop_shared_values(mut columns: Vec<KeyColumn>) -> Vec<KeyColumn> {
@@ -190,50 +205,109 @@ fn drop_keys(mut columns: Vec<KeyColumn>) -> Vec<KeyColumn> {
     columns
 }
 
-/// Cuts texts to `most` characters: at their end, in their middle, or around the place where they begin to
-/// differ, whichever tells most of them apart. Paths keep their end if that is enough.
+/// Cuts texts to `most` columns, so that different texts stay different. Paths keep their end if that is enough,
+/// and other texts their beginning.
 pub(crate) fn cut_apart(texts: &[String], most: usize) -> Vec<String> {
-    let letters = Vec::from_iter(texts.iter().map(|text| Vec::from_iter(text.chars())));
-    let long = Vec::from_iter(letters.iter().filter(|it| it.len() > most));
+    cut_apart_with(texts, most, usual_cut(texts, most))
+}
+
+/// Cuts texts like [`cut_apart`], but all keep their end if that is enough.
+pub(super) fn ends_apart(texts: &[String], most: usize) -> Vec<String> {
+    cut_apart_with(texts, most, Cut::Start)
+}
+
+fn cut_apart_with(texts: &[String], most: usize, preferred: Cut) -> Vec<String> {
+    let mut short = best_cut(texts, most, preferred);
+    for rows in clashes(texts, &short) {
+        let alike = Vec::from_iter(rows.iter().map(|row| texts[*row].clone()));
+        for (row, text) in rows.into_iter().zip(best_cut(&alike, most, preferred)) {
+            short[row] = text;
+        }
+    }
+    numbered_apart(texts, short, most)
+}
+
+fn usual_cut(texts: &[String], most: usize) -> Cut {
+    let mut long = texts.iter().filter(|text| width_of(text) > most);
+    if long.all(|text| text.contains('/')) { Cut::Start } else { Cut::End }
+}
+
+/// Gives all long texts the one cut that tells most of them apart.
+fn best_cut(texts: &[String], most: usize, preferred: Cut) -> Vec<String> {
+    let long = Vec::from_iter(texts.iter().filter(|text| width_of(text) > most));
     let Some(first) = long.first() else { return texts.to_vec() };
-    let is_shared = |at: &usize| long.iter().all(|other| other.get(*at) == Some(&first[*at]));
-    let shared = (0..first.len()).take_while(is_shared).count();
-    let kept = most.saturating_sub(1);
-    let cut = |cut: Cut| {
-        let one = |it: &Vec<char>| {
-            if it.len() > most {
-                shortened(&cut.apply(it, kept), most)
-            } else {
-                String::from_iter(it)
-            }
-        };
-        Vec::from_iter(letters.iter().map(one))
-    };
-    let mut cuts = vec![Cut::Before(shared), Cut::Middle, Cut::End];
-    cuts.extend(long.iter().all(|it| it.contains(&'/')).then_some(Cut::Before(usize::MAX)));
+    let differs =
+        |(at, letter): &(usize, char)| long.iter().any(|it| !it[*at..].starts_with(*letter));
+    let shared = first.char_indices().find(differs).map_or(first.len(), |(at, _)| at);
+    let cut = |cut: Cut| Vec::from_iter(texts.iter().map(|text| cut.apply(text, most)));
     // Of equally good cuts, `max_by_key` takes the last.
+    let cuts = [Cut::Before(shared), Cut::Middle, Cut::End, preferred];
     cuts.into_iter().map(cut).max_by_key(|it| count_different(it)).unwrap_or_default()
+}
+
+/// Returns each group of rows that have one `short` text, although their `whole` texts differ.
+pub(super) fn clashes(whole: &[String], short: &[String]) -> Vec<Vec<usize>> {
+    let mut groups: BTreeMap<&String, Vec<usize>> = BTreeMap::new();
+    for (row, text) in short.iter().enumerate() {
+        groups.entry(text).or_default().push(row);
+    }
+    let differs = |rows: &Vec<usize>| rows.iter().any(|row| whole[*row] != whole[rows[0]]);
+    groups.into_values().filter(differs).collect()
+}
+
+/// Ends the `short` texts that still clash with `~1`, `~2` and so on, if `most` columns have room for that.
+pub(super) fn numbered_apart(whole: &[String], mut short: Vec<String>, most: usize) -> Vec<String> {
+    let mut numbers = BTreeMap::new();
+    for row in clashes(whole, &short).concat() {
+        let next = numbers.len() + 1;
+        let mark = format!("~{}", numbers.entry(&whole[row]).or_insert(next));
+        if mark.len() < most {
+            short[row] = Cut::End.apply(&short[row], most - mark.len()) + &mark;
+        }
+    }
+    short
 }
 
 /// Part of a text that an ellipsis replaces.
 #[derive(Clone, Copy)]
 enum Cut {
-    End,
+    Start,
     Middle,
-    /// The letters before this index, and the end if the rest is still too long.
+    End,
+    /// The bytes before this index, and the end if the rest is still too long.
     Before(usize),
 }
 
 impl Cut {
-    /// Returns the text with at least `kept` letters. [`shortened`] cuts its end.
-    fn apply(self, letters: &[char], kept: usize) -> String {
-        let (head, from) = match self {
-            Self::End => return String::from_iter(letters),
-            Self::Middle => (kept / 2, letters.len() - kept.div_ceil(2)),
-            Self::Before(index) => (0, index.min(letters.len() - kept)),
-        };
-        letters[..head].iter().chain(&['…']).chain(&letters[from..]).collect()
+    /// Returns the text in at most `most` columns.
+    fn apply(self, text: &str, most: usize) -> String {
+        if width_of(text) <= most {
+            return text.to_owned();
+        }
+        let kept = most.saturating_sub(1);
+        match self {
+            Self::Before(at) if width_of(&text[at..]) > kept => {
+                Self::End.apply(&format!("…{}", &text[at..]), most)
+            }
+            Self::Start | Self::Before(_) => format!("…{}", end_of(text, kept)),
+            Self::Middle => {
+                format!("{}…{}", start_of(text, kept / 2), end_of(text, kept.div_ceil(2)))
+            }
+            Self::End => format!("{}…", start_of(text, kept).trim_end()),
+        }
     }
+}
+
+/// Returns the longest beginning of a text that fits `width` columns.
+fn start_of(text: &str, width: usize) -> &str {
+    let starts = text.char_indices().map(|(at, letter)| &text[..at + letter.len_utf8()]);
+    starts.take_while(|start| width_of(start) <= width).last().unwrap_or_default()
+}
+
+/// Returns the longest end of a text that fits `width` columns.
+fn end_of(text: &str, width: usize) -> &str {
+    let ends = text.char_indices().rev().map(|(at, _)| &text[at..]);
+    ends.take_while(|end| width_of(end) <= width).last().unwrap_or_default()
 }
 
 /// Returns each row as a text such as `lr=1e-4 r=8`.
@@ -282,10 +356,12 @@ impl Labels {
         Layout::Pairs.width(&compact_values(shorten_keys(self.columns.clone())))
     }
 
-    /// Returns a label of at most `width` characters for each row.
+    /// Returns a label of at most `width` columns for each row.
     pub(crate) fn fitted(mut self, width: usize) -> Vec<String> {
+        let whole = pairs(&self.columns);
         shorten(&mut self.columns, Layout::Pairs, width);
-        let mut labels = cut_apart(&pairs(&self.columns), width);
+        // Without their keys, the values `a b` and `c` read like `a` and `b c`.
+        let mut labels = numbered_apart(&whole, cut_apart(&pairs(&self.columns), width), width);
         labels.resize(self.rows, String::new());
         labels
     }
@@ -297,7 +373,7 @@ fn worded(column: KeyColumn, wording: &Wording) -> KeyColumn {
     let labels = Vec::from_iter(column.values.iter().map(label));
     let name = wording.name(&column.key);
     let stands_alone = column.has_paths() || labels.iter().all(Option::is_some);
-    let values = labels.into_iter().zip(column.without_folders());
+    let values = labels.into_iter().zip(in_one_notation(column.without_folders()));
     KeyColumn {
         // A label is no path, even if it has a slash.
         key: if stands_alone { String::new() } else { column.key },
@@ -366,6 +442,28 @@ mod tests {
     }
 
     #[test]
+    fn wide_letters_count_as_two_columns() {
+        let prompts = ["あなたは親切な助手です", "あなたは無礼な助手です"].map(String::from);
+        assert_eq!(cut_apart(&prompts, 8), ["…親切な…", "…無礼な…"]);
+    }
+
+    #[test]
+    fn texts_that_differ_in_several_places_stay_apart() {
+        let texts =
+            ["a: the first row of all", "a: the other row of all", "b: the first row of all"];
+        assert_eq!(cut_apart(&texts.map(String::from), 7), ["…first…", "…other…", "b: the…"]);
+        assert_eq!(labels(&["x=a b,y=c", "x=a,y=b c"], 7), ["a b c~1", "a b c~2"]);
+    }
+
+    #[test]
+    fn the_numbers_of_a_key_have_one_notation() {
+        let rates = ["learning_rate=0.0001", "learning_rate=0.001", "learning_rate=0"];
+        assert_eq!(labels(&rates, 7), ["lr=1e-4", "lr=1e-3", "lr=0"]);
+        assert_eq!(labels(&["beta=1e-6", "beta=0.01"], 40), ["beta=1e-6", "beta=1e-2"]);
+        assert_eq!(labels(&["beta=0.0001", "beta=0.1234"], 6), ["0.0001", "0.1234"]);
+    }
+
+    #[test]
     fn the_users_labels_are_never_abbreviated() {
         let chosen = [("max_samples", "training_rows"), ("a", "A/1"), ("use_dora:true", "DoRA")];
         let wording = Wording::of(&chosen, None);
@@ -399,7 +497,15 @@ mod tests {
             texts in prop::collection::vec("[ab漢 ]{0,20}", 0..5),
             most in 1..24usize,
         ) {
-            prop_assert!(cut_apart(&texts, most).iter().all(|it| it.chars().count() <= most));
+            prop_assert!(widest(&cut_apart(&texts, most)) <= most);
+        }
+
+        #[test]
+        fn different_texts_stay_different(
+            texts in prop::collection::vec("[a漢]?x{8}[ab]x{8}[a漢]x{8}[ab]?", 0..12),
+            most in 4..24usize,
+        ) {
+            prop_assert_eq!(count_different(&cut_apart(&texts, most)), count_different(&texts));
         }
     }
 }

@@ -7,7 +7,7 @@ use std::ops::Range;
 
 use comfy_table::{Attribute, Cell, CellAlignment, presets};
 
-use super::labels::{KeyColumn, Layout, shorten, widest};
+use super::labels::{KeyColumn, Layout, in_one_notation, shorten, widest};
 use super::text::{width_of, wrapped};
 use super::{Colour, Style};
 
@@ -121,7 +121,7 @@ impl Table {
         if self.rows.is_empty() {
             return Rendered { text: self.style.paint(Colour::Quiet, empty), rows: Vec::new() };
         }
-        let Some(short) = self.with_short_keys() else { return self.drawn() };
+        let Some(short) = self.for_terminal() else { return self.drawn() };
         let mut rendered = short.drawn();
         for line in short.key_legend() {
             rendered.text += &format!("\n{}", self.style.paint(Colour::Quiet, &line));
@@ -142,11 +142,11 @@ impl Table {
 
     /// Returns whether the columns that are always shown fit the width, if need be with short keys.
     pub(crate) fn fits(&self) -> bool {
-        self.with_short_keys().as_ref().unwrap_or(self).excess() == 0
+        self.for_terminal().as_ref().unwrap_or(self).excess() == 0
     }
 
     fn shown_when_fitted(&self) -> Vec<usize> {
-        self.with_short_keys().as_ref().unwrap_or(self).shown()
+        self.for_terminal().as_ref().unwrap_or(self).shown()
     }
 
     fn drawn(&self) -> Rendered {
@@ -267,17 +267,37 @@ impl Table {
         widths
     }
 
-    /// Returns the table with shorter keys and values; `None` if it fits without, or has no keys.
-    fn with_short_keys(&self) -> Option<Self> {
+    /// Returns the table with one notation for each key, and shortened if need be; `None` in a pipe, or if it
+    /// has no keys.
+    fn for_terminal(&self) -> Option<Self> {
+        if self.style.width.is_none() || self.columns.iter().all(|column| column.key.is_none()) {
+            return None;
+        }
+        let mut even = self.clone();
+        for place in (0..self.columns.len()).filter(|place| self.columns[*place].key.is_some()) {
+            even.set_texts(place, in_one_notation(self.texts(place)));
+        }
+        Some(if even.excess() == 0 { even } else { even.with_short_keys() })
+    }
+
+    fn texts(&self, column: usize) -> Vec<String> {
+        self.rows.iter().map(|row| row[column].text.clone()).collect()
+    }
+
+    fn set_texts(&mut self, column: usize, texts: Vec<String>) {
+        for (row, text) in self.rows.iter_mut().zip(texts) {
+            row[column].text = text;
+        }
+    }
+
+    /// Returns the table with shorter keys and values.
+    fn with_short_keys(&self) -> Self {
         let (mut places, mut keys) = (Vec::new(), Vec::new());
         for (place, column) in self.columns.iter().enumerate() {
             let Some(key) = &column.key else { continue };
-            let values = self.rows.iter().map(|row| row[place].text.clone()).collect();
+            let values = self.texts(place);
             places.push(place);
             keys.push(KeyColumn { key: key.clone(), name: key.clone(), values });
-        }
-        if keys.is_empty() || self.excess() == 0 {
-            return None;
         }
         let shown = self.shown();
         let claim =
@@ -289,11 +309,9 @@ impl Table {
             if width_of(&key) > widest(&values) {
                 short.columns[place].name = name.to_uppercase();
             }
-            for (row, value) in short.rows.iter_mut().zip(values) {
-                row[place].text = value;
-            }
+            short.set_texts(place, values);
         }
-        Some(short)
+        short
     }
 
     /// Returns the lines that spell out the short keys.
@@ -364,6 +382,13 @@ mod tests {
              (MODEL=model_name_or_path,\nLR=learning_rate)"
         );
         assert_eq!(text(27).lines().nth(1), Some("small  1e-4  succeeded"));
+    }
+
+    #[test]
+    fn a_terminal_has_one_notation_for_a_key_and_a_pipe_has_the_values_as_given() {
+        let table = narrow(80, &["=beta"], &[&["1e-4"], &["0.001"]]);
+        assert_eq!(table.text(""), "BETA\n1e-4\n1e-3");
+        assert_eq!(Table { style: Style::PLAIN, ..table }.text(""), "BETA\n1e-4\n0.001");
     }
 
     #[test]

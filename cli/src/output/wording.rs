@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use fleetune_scheduler::internal::study::Baseline;
 
+use super::labels::in_one_notation;
 use super::{Output, sanitize_line, shortened};
 
 /// Most names that the warning about a label lists.
@@ -47,6 +48,12 @@ impl Wording {
     pub(crate) fn label_of_value(&self, key: &str, value: &str) -> Option<String> {
         let file = value.rsplit('/').find(|part| !part.is_empty())?;
         self.label(&[file, value, &format!("{key}:{value}")])
+    }
+
+    /// Returns the label of each value of a key, or else that value in the notation of the others.
+    pub(crate) fn values(&self, key: &str, values: &[String]) -> Vec<String> {
+        let pairs = values.iter().zip(in_one_notation(values.to_vec()));
+        pairs.map(|(value, even)| self.label_of_value(key, value).unwrap_or(even)).collect()
     }
 
     /// Returns the heading of a score such as `acc@test.csv`. If it `is_only_set`, the test set has no name.
@@ -108,6 +115,13 @@ mod tests {
         assert_eq!(wording.score("f1@a.csv", true), "test f1");
         assert_eq!(wording.score("eval_loss", true), "NLL");
         assert_eq!(wording.unused_warning(), None);
+    }
+
+    #[test]
+    fn values_without_a_label_have_one_notation() {
+        let values = ["1e-4", "0.001", "0.01"].map(String::from);
+        let wording = Wording::of(&[("0.01", "high")], None);
+        assert_eq!(wording.values("learning_rate", &values), ["1e-4", "1e-3", "high"]);
     }
 
     #[test]

@@ -28,10 +28,9 @@ impl Parameter {
 
     /// Gives the key and its values the user's labels.
     pub(super) fn worded(mut self, wording: &Wording) -> Self {
-        for (_, text) in &mut self.axis.ticks {
-            if let Some(label) = wording.label_of_value(&self.key, text) {
-                *text = label;
-            }
+        let texts = Vec::from_iter(self.axis.ticks.iter().map(|(_, text)| text.clone()));
+        for (tick, text) in self.axis.ticks.iter_mut().zip(wording.values(&self.key, &texts)) {
+            tick.1 = text;
         }
         Self { key: wording.name(&self.key), ..self }
     }

@@ -1,7 +1,7 @@
 //! Figure for a paper: the mean score over one key, with a line for each value of the others, error
 //! bars, and the baselines.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use fleetune_scheduler::compare::Spread;
 use fleetune_scheduler::internal::study::{Baseline, Configuration, Study};
@@ -142,14 +142,23 @@ fn title(score: String, spreads: &[Spread]) -> String {
     }
 }
 
-/// Names each set of values; an empty one gets an empty name.
+/// Names each set of values; an empty one gets an empty name. Numbers are rounded unless two sets would then
+/// look the same.
 fn labels_of<'a>(
     all: impl Iterator<Item = &'a Map<String, Value>>,
     wording: &Wording,
 ) -> Vec<String> {
-    let pairs =
-        all.map(|it| it.iter().map(|(key, value)| (key.clone(), value_text(value))).collect());
-    Labels::new(&Vec::from_iter(pairs), wording).fitted(LABEL_CHARS_MAX)
+    let exact =
+        |value: &Value| if value.is_number() { value.to_string() } else { value_text(value) };
+    let (mut rounded, mut whole) = (Vec::new(), Vec::new());
+    for values in all {
+        rounded.push(BTreeMap::from_iter(
+            values.iter().map(|(key, it)| (key.clone(), value_text(it))),
+        ));
+        whole.push(BTreeMap::from_iter(values.iter().map(|(key, it)| (key.clone(), exact(it)))));
+    }
+    let stay_apart = BTreeSet::from_iter(&rounded).len() == BTreeSet::from_iter(&whole).len();
+    Labels::new(if stay_apart { &rounded } else { &whole }, wording).fitted(LABEL_CHARS_MAX)
 }
 
 /// Draws a dashed line for each baseline, in the colour of the only line that began with that base.
@@ -197,6 +206,16 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn lines_whose_numbers_round_alike_have_different_names() {
+        let values =
+            [0.123_451, 0.123_452].map(|it| Map::from_iter([("beta".to_owned(), json!(it))]));
+        assert_eq!(
+            labels_of(values.iter(), &Wording::default()),
+            ["beta=0.123451", "beta=0.123452"]
+        );
+    }
 
     fn models_by_ranks() -> Study {
         let mut all = Vec::new();

@@ -11,8 +11,8 @@ use super::table::{Column, Table};
 use super::text::or_dash;
 use super::{ACTIVE, BAD, WARNING, at, gib_text, short_time, time_of};
 use crate::output::{
-    Measure, Wording, estimated_for, job_labels, labelled_name, phase_word, placement, quantity,
-    sanitize_line, shortened, sparkline, thousands,
+    Measure, Wording, cut_apart, estimated_for, job_labels, labelled_name, phase_word, placement,
+    quantity, sanitize_line, sparkline, thousands,
 };
 use crate::tui::top::{Top, Waiting};
 
@@ -108,7 +108,8 @@ fn waiting_names(top: &Top, rows: &[Waiting<'_>], width: usize) -> Vec<Line<'sta
 fn trials_name(row: &Waiting<'_>, width: usize) -> Option<String> {
     let sweep = row.first.sweep.as_deref().filter(|_| row.count > 1)?;
     let count = format!(" ×{}", row.count);
-    Some(shortened(&sanitize_line(sweep), width.saturating_sub(count.chars().count())) + &count)
+    let room = width.saturating_sub(count.chars().count());
+    Some(cut_apart(&[sanitize_line(sweep)], room).concat() + &count)
 }
 
 /// Returns the GPU of a running job, or the number of GPUs that a generation has.
