@@ -1,6 +1,5 @@
 //! Runs of a recipe on this machine, for `train` and `generate`.
 
-use std::collections::VecDeque;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,17 +8,13 @@ use std::time::Instant;
 use fleetune_agent::TrainerOutcome;
 use fleetune_agent::internal::train_with_models;
 use fleetune_shared::internal::{HasKind, HasScorers};
-use fleetune_shared::phase::LINE_PREFIX;
-use fleetune_shared::{Notice, Samples, TrainOrder, TrainSummary, TrainerEvent};
+use fleetune_shared::{Samples, TrainOrder, TrainSummary, TrainerEvent};
 
 use crate::Failure;
 use crate::context::{Context, block_on_to_the_end};
 use crate::fleet::{format_evaluation, format_metrics, shutdown_signal};
-use crate::output::{Mode, Output, Progress, SamplePacer, Topic, first_samples, sanitize};
+use crate::output::{Mode, Output, Progress, SamplePacer, first_samples};
 use crate::recipe::served_models;
-
-/// Number of the trainer's last notes that a failure prints, if they were held back.
-const HELD_NOTES_MAX: usize = 20;
 
 /// Shows the progress of a run and stops it on Ctrl-C.
 pub(super) struct Watcher {
@@ -31,28 +26,12 @@ pub(super) struct Watcher {
     pub(super) samples: Option<Samples>,
     /// Whether the run has completed a step.
     pub(super) has_trained: bool,
-    /// Notes of the trainer that were only shown as progress; absent if all are printed.
-    held_notes: Option<VecDeque<String>>,
 }
 
 impl Watcher {
     pub(super) fn new(output: &Output, name: &str) -> Self {
         let (progress, pacer) = (Progress::steps(output, name), SamplePacer::default());
-        Self {
-            progress,
-            output: *output,
-            total: 0,
-            pacer,
-            samples: None,
-            has_trained: false,
-            held_notes: None,
-        }
-    }
-
-    /// Prints the trainer's notes only if the run fails, and its warnings at once. The caller has
-    /// printed the notes of the preflight, which are those that the user may have to act on.
-    pub(super) fn hold_notes(&mut self) {
-        self.held_notes = Some(VecDeque::new());
+        Self { progress, output: *output, total: 0, pacer, samples: None, has_trained: false }
     }
 
     /// Trains in a child process, because input files may be untrusted and a crash must not end
@@ -107,29 +86,7 @@ impl Watcher {
             TrainerOutcome::Stopped => Err(Failure::Interrupted(Some(format!(
                 "stopped after a checkpoint; {resumed_by} continues"
             )))),
-            TrainerOutcome::Failed { kind, message } => {
-                for note in self.held_notes.iter_mut().flat_map(std::mem::take) {
-                    self.output.note(&note);
-                }
-                Err(Failure::from_trainer(kind, message))
-            }
-        }
-    }
-
-    fn log(&mut self, line: &str) {
-        let notice = Notice::from_line(line);
-        match &mut self.held_notes {
-            _ if line.starts_with(LINE_PREFIX) => self.output.progress(Topic::LongPhase, line),
-            None => self.output.note(line),
-            // The preflight may have given the same warning.
-            Some(_) if notice.as_warning().is_some() => self.output.notice(&notice),
-            Some(held) => {
-                if held.len() == HELD_NOTES_MAX {
-                    held.pop_front();
-                }
-                held.push_back(line.to_owned());
-                self.output.progress(Topic::LongPhase, line);
-            }
+            TrainerOutcome::Failed { kind, message } => Err(Failure::from_trainer(kind, message)),
         }
     }
 
@@ -143,7 +100,7 @@ impl Watcher {
 
     fn event(&mut self, event: TrainerEvent) {
         match event {
-            TrainerEvent::Log { message } => self.log(&sanitize(&message)),
+            TrainerEvent::Log { message } => self.output.log_line(&message),
             TrainerEvent::Started { step, steps_total } => {
                 self.total = steps_total;
                 self.progress.at(step, steps_total, "");

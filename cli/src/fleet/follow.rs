@@ -58,10 +58,8 @@ async fn print_events(
     while let Some(event) = watch.next().await? {
         match event {
             JobEvent::Job(now) => {
-                if let Some(text) = describe_change(job.as_ref(), &now) {
-                    let is_queued = now.phase == JobPhase::Queued;
-                    progress
-                        .event(if is_queued { Topic::Wait(id) } else { Topic::Attempt(id) }, &text);
+                if let Some((topic, text)) = describe_change(job.as_ref(), &now) {
+                    progress.event(topic, &text);
                 }
                 // An evaluation reports no steps, and its log has the progress of each model.
                 if let Some(total) = now.steps_total
@@ -165,7 +163,7 @@ pub(crate) fn format_evaluation(metrics: &StepMetrics) -> Option<String> {
 }
 
 /// Describes a change of a job. Returns `None` if the change needs no message.
-fn describe_change(before: Option<&JobDetails>, now: &JobDetails) -> Option<String> {
+fn describe_change(before: Option<&JobDetails>, now: &JobDetails) -> Option<(Topic, String)> {
     let id = now.id;
     let moved = before.is_none_or(|b| b.phase != now.phase || b.attempt != now.attempt);
     match now.phase {
@@ -177,14 +175,18 @@ fn describe_change(before: Option<&JobDetails>, now: &JobDetails) -> Option<Stri
                 format!("attempt {} ended ({}); ", f.attempt, sanitize_line(&f.message))
             });
             let same = before.is_some_and(|b| !moved && without_seconds(b) == without_seconds(now));
-            (!same).then(|| format!("job {id} {again}waits{why}"))
+            // The card of a stopped job has the reason of the stop.
+            let is_setback = failed.is_some() && now.stop.is_none();
+            let topic = if is_setback { Topic::Requeued(id) } else { Topic::Wait(id) };
+            (!same).then(|| (topic, format!("job {id} {again}waits{why}")))
         }
         // A small job can be running before its assignment is seen.
         JobPhase::Assigned | JobPhase::Running
             if before.is_none_or(|b| b.attempt != now.attempt) =>
         {
             if attempts_may_overlap(now) {
-                return Some(format!("job {id} has begun attempt {}", now.attempt));
+                let text = format!("job {id} has begun attempt {}", now.attempt);
+                return Some((Topic::Attempt(id), text));
             }
             let agent = now.agent.as_ref().map_or("an agent", |a| a.as_str());
             let cpu = if now.device == Some(Device::Cpu) {
@@ -193,7 +195,10 @@ fn describe_change(before: Option<&JobDetails>, now: &JobDetails) -> Option<Stri
                 ""
             };
             let (bytes, label) = (now.estimate.total(), estimated_for(now.device));
-            Some(format!("job {id} was given to {agent}{cpu}; {bytes} {label}"))
+            Some((
+                Topic::Attempt(id),
+                format!("job {id} was given to {agent}{cpu}; {bytes} {label}"),
+            ))
         }
         _ => None,
     }
@@ -250,6 +255,16 @@ mod tests {
     use crate::output::tests::views;
 
     #[test]
+    fn the_end_of_an_attempt_is_no_ordinary_wait() {
+        let jobs = views::jobs();
+        let mut again = jobs[0].clone();
+        again.failure.clone_from(&jobs[3].failure);
+        let (topic, text) = describe_change(Some(&jobs[1]), &again).unwrap();
+        assert_eq!(topic, Topic::Requeued(again.id));
+        assert!(text.starts_with("job 1 attempt 1 ended (rows.jsonl: line 3"), "{text}");
+    }
+
+    #[test]
     fn a_countdown_is_said_once() {
         let waiting = |why: &str| {
             let mut job = views::jobs().remove(0);
@@ -257,7 +272,8 @@ mod tests {
             job
         };
         let first = waiting("available in 17 s");
-        assert_eq!(describe_change(None, &first).unwrap(), "job 1 waits: available in 17 s");
+        let line = "job 1 waits: available in 17 s".to_owned();
+        assert_eq!(describe_change(None, &first), Some((Topic::Wait(first.id), line)));
         assert_eq!(describe_change(Some(&first), &waiting("available in 9 s")), None);
         assert!(describe_change(Some(&first), &waiting("available in 10 min")).is_some());
     }

@@ -27,6 +27,7 @@ mod json_keys;
 mod labels;
 mod limits;
 mod live;
+mod log_line;
 mod markdown;
 mod measure;
 mod models;
@@ -383,19 +384,18 @@ impl Output {
 
     /// Shows a line of progress. At a terminal, it lasts until the next output.
     pub(crate) fn progress(&self, topic: Topic, text: &str) {
-        static LINES: Mutex<TopicLines> = Mutex::new(TopicLines::new());
-        if self.mode == Mode::Quiet {
-            return;
-        }
-        if self.has_brief_notes() {
-            live::set_status(self.live_rows(text));
-        } else if LINES
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .admits(self.verbosity_notes, topic)
-        {
+        if self.admits_line(topic) {
             self.note(text);
+        } else if self.has_brief_notes() && self.is_watched() {
+            live::set_status(self.live_rows(text));
         }
+    }
+
+    /// Returns whether a further line of progress on `topic` stays, and counts the line if so.
+    fn admits_line(&self, topic: Topic) -> bool {
+        static LINES: Mutex<TopicLines> = Mutex::new(TopicLines::new());
+        let mut lines = LINES.lock().unwrap_or_else(PoisonError::into_inner);
+        self.mode != Mode::Quiet && lines.admits(self.verbosity_notes, topic)
     }
 
     /// Removes the last line of [`Self::progress`] from a terminal.

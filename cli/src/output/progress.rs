@@ -97,19 +97,21 @@ impl Progress {
         }
     }
 
-    /// Reports an event of the task. At a terminal, `text` stays below the bar until the next one.
+    /// Reports an event of the task. At a terminal, a `text` that gets no line of its own stays below
+    /// the bar until the next one.
     pub(crate) fn event(&mut self, topic: Topic, text: &str) {
-        if self.output.has_brief_notes() {
-            self.set_remark(text);
-        } else {
-            self.output.progress(topic, text);
+        if self.output.admits_line(topic) {
+            self.set_remark(None);
+            self.output.note(text);
+        } else if self.output.has_brief_notes() {
+            self.set_remark(Some(text));
         }
     }
 
     /// Reports the evaluation after `step`. A pipe gets the latest one with the counter's next line.
     pub(crate) fn evaluated(&mut self, step: u64, text: &str) {
         match self.output.verbosity_notes {
-            Verbosity::Brief => self.set_remark(text),
+            Verbosity::Brief => self.set_remark(Some(text)),
             Verbosity::Piped => self.evaluation = Some((step, text.to_owned())),
             Verbosity::Full => self.output.note(text),
         }
@@ -128,8 +130,8 @@ impl Progress {
         }
     }
 
-    fn set_remark(&mut self, text: &str) {
-        self.remark = Some(text.to_owned());
+    fn set_remark(&mut self, text: Option<&str>) {
+        self.remark = text.map(str::to_owned);
         if self.output.is_watched() {
             self.output.end_long_phase();
             self.draw();

@@ -36,8 +36,8 @@ impl Verbosity {
     /// Returns whether a line of progress on `topic` stays, after `printed` earlier ones.
     fn keeps_line(self, topic: Topic, printed: u32) -> bool {
         match self {
-            Self::Brief => false,
-            Self::Piped => printed < topic.piped_lines_max(),
+            Self::Brief => matches!(topic, Topic::Requeued(_)) && printed < topic.lines_max(),
+            Self::Piped => printed < topic.lines_max(),
             Self::Full => true,
         }
     }
@@ -60,6 +60,8 @@ pub(crate) enum Topic {
     Wait(JobId),
     /// Agent that the job of a command was given to.
     Attempt(JobId),
+    /// Reason why an attempt ended. A terminal keeps it too, because a job that succeeds forgets it.
+    Requeued(JobId),
     /// Long part of any work, such as the loading of weights.
     LongPhase,
     /// A trial is queued or paused.
@@ -69,9 +71,9 @@ pub(crate) enum Topic {
 }
 
 impl Topic {
-    fn piped_lines_max(self) -> u32 {
+    fn lines_max(self) -> u32 {
         match self {
-            Self::Wait(_) | Self::Attempt(_) => 3,
+            Self::Wait(_) | Self::Attempt(_) | Self::Requeued(_) => 3,
             // With the sweep's counter, which has at most one line for each trial, even a sweep of
             // one trial has five lines.
             Self::LongPhase | Self::TrialWaits(_) | Self::TrialRuns(_) | Self::TrialEnded(_) => 1,
@@ -124,6 +126,16 @@ mod tests {
         );
         assert_eq!(counted(Full, [0, 0, 1, 2, 2].into_iter(), 2), [0, 1, 2]);
         assert!(counted(Brief, 0..=100, 100).is_empty());
+    }
+
+    #[test]
+    fn the_first_ends_of_attempts_stay_however_often_the_job_has_waited() {
+        for verbosity in [Brief, Piped] {
+            let mut topics = TopicLines::new();
+            let mut kept = |topic| (0..10).filter(|_| topics.admits(verbosity, topic)).count();
+            assert_eq!(kept(Topic::Wait(JobId(1))), if verbosity == Brief { 0 } else { 3 });
+            assert_eq!(kept(Topic::Requeued(JobId(1))), 3);
+        }
     }
 
     #[test]

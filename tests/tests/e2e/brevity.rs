@@ -131,8 +131,20 @@ fn a_job_leaves_its_answer_and_verbose_has_the_rest() {
     assert!(evaluations("--verbose") >= 30);
 
     let local = on_screen(&lab, "train recipe.yaml --out out", 24);
-    assert!(local.contains("trained 30 steps") && !local.contains("supervised"), "{local}");
+    let (card, _) = local.split_once("SAMPLE ANSWERS").expect(&local);
+    assert!(card.contains("trained 30 steps") && card.contains("at the start"), "{local}");
+    for routine in ["supervised", "gradient_checkpointing", "before the first step"] {
+        assert!(!local.contains(routine), "{local}");
+    }
     assert!(piped(&lab, "train recipe.yaml --out piped")[1].contains("supervised"));
+    let flat = "--set early_stopping_patience=1 --set learning_rate=1e-12";
+    let early = on_screen(&lab, &format!("train recipe.yaml --out early {flat}"), 24);
+    assert!(early.contains("ended early after step "), "{early}");
+    for line in ["merge 1 --out merged", "merge 1 --fleet --wait"] {
+        let merged = on_screen(&lab, line, 24);
+        assert!(merged.contains("of the adapter's change"), "{merged}");
+        assert_eq!(merged.matches("logit").count(), 1, "{merged}");
+    }
 }
 
 #[test]

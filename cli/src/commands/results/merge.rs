@@ -21,7 +21,7 @@ use crate::commands::submission::{SendArgs, Submitter};
 use crate::context::{Context, block_on, block_on_to_the_end};
 use crate::fleet::{FollowMode, JobWeights, Selector, parse_weights, version_unless_job};
 use crate::model_card::{add_card, card_of_merge};
-use crate::output::{Output, sanitize, seconds};
+use crate::output::{Output, seconds};
 use crate::recipe::{adapter_path, base_path, card_of_adapter, local_path, weights_of_training};
 
 /// Flags that only a merge on this machine takes.
@@ -211,7 +211,7 @@ pub(crate) struct LogObserver<'a>(pub(crate) &'a Output);
 impl Observer for LogObserver<'_> {
     fn event(&mut self, event: TrainerEvent) {
         if let TrainerEvent::Log { message } = event {
-            self.0.note(&sanitize(&message));
+            self.0.log_line(&message);
         }
     }
 }
@@ -255,7 +255,7 @@ async fn run_in_fleet(
 async fn repeat_report(client: &Client, id: JobId, output: &Output) -> Result<(), ClientError> {
     let mut log = client.logs(id, false);
     while let Some(line) = log.next().await? {
-        output.notice(&Notice::from_line(&line.text));
+        output.log_line(&line.text);
     }
     Ok(())
 }

@@ -19,7 +19,7 @@ use fleetune_train::internal::require_host_memory;
 use serde_json::json;
 
 use crate::Failure;
-use crate::commands::check::data::{Checker, check_local_run};
+use crate::commands::check::data::check_local_run;
 use crate::commands::local_run::Watcher;
 use crate::commands::options::device::{DeviceArg, memory_for_weights};
 use crate::commands::options::earlier::EarlierArgs;
@@ -27,7 +27,8 @@ use crate::context::{Context, block_on_to_the_end};
 use crate::hub::ModelFiles;
 use crate::model_card::{add_card, card_of_folder};
 use crate::output::{
-    first_answer, local_run_card, quantity, sanitize_line, seconds, shown_answers,
+    JobHistory, Output, first_answer, local_run_card, quantity, sanitize_line, seconds,
+    shown_answers,
 };
 use crate::recipe::{
     EarlierStages, QuantizedTraining, RecipeOnDisk, ResolvedRecipe, SetArgs, name_on_hub,
@@ -104,8 +105,7 @@ impl Train {
             );
         }
         // The rows of a resumed run may follow the rules of an earlier version.
-        let is_new = begun.is_none();
-        if is_new {
+        if begun.is_none() {
             check_local_run(&planned, &context.output)?;
         }
         let device = self.device.resolve(&context.output);
@@ -131,15 +131,6 @@ impl Train {
         planned.describe(true).iter().for_each(|text| context.output.aside(text));
         let order = TrainOrder { resume_from, ..planned.order(out.clone(), device)? };
         let mut watcher = Watcher::new(&context.output, &order.recipe.name);
-        // If the preflight refuses a run, the trainer has the last word, and explains itself in full.
-        if is_new
-            && context.output.has_brief_notes()
-            && Checker::new(&context.output)
-                .training(&planned.order(PathBuf::new(), Device::Cpu)?)
-                .is_ok()
-        {
-            watcher.hold_notes();
-        }
         let loads_best = order.recipe.evaluation.best.load_at_end;
         // The files are hashed while the trainer starts, since they may change during a long run.
         let mut recipe = planned.recipe.clone();
@@ -180,15 +171,13 @@ impl Train {
             });
             add_card(&out, card, &context.output);
         }
-        let answers = if context.output.has_brief_notes() { first_answer } else { shown_answers };
-        if let Some(answers) = answers(&check, context.output.style_notes()) {
-            context.output.note(&answers);
-        }
-        check.notes.iter().for_each(|text| context.output.aside(&sanitize_line(text)));
-        check.warnings.iter().for_each(|text| context.output.warn(&sanitize_line(text)));
-        let text = if context.output.has_brief_result() {
-            local_run_card(&summary, &scores, &out, context.output.style())
+        // A script that joins both streams finds the path in the last line.
+        let leads_with_result = context.output.has_brief_result();
+        let text = if leads_with_result {
+            let history = JobHistory::new(&steps, None);
+            local_run_card(&summary, &scores, &history, &out, context.output.style())
         } else {
+            show_check(&check, &context.output);
             format!("{}\n{}", describe(&summary, &scores), out.display())
         };
         context.output.wrote(&out, &text, || {
@@ -201,8 +190,22 @@ impl Train {
                 value["samples"] = json!(samples);
             }
             value
-        })
+        })?;
+        if leads_with_result {
+            show_check(&check, &context.output);
+        }
+        Ok(())
     }
+}
+
+/// Prints the sample answers of a result, and the findings about it.
+fn show_check(check: &ResultCheck, output: &Output) {
+    let answers = if output.has_brief_notes() { first_answer } else { shown_answers };
+    if let Some(answers) = answers(check, output.style_notes()) {
+        output.note(&answers);
+    }
+    check.notes.iter().for_each(|text| output.note(&sanitize_line(text)));
+    check.warnings.iter().for_each(|text| output.warn(&sanitize_line(text)));
 }
 
 /// Reads the lines of all steps of a finished run, also those from before it was resumed.

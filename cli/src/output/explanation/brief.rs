@@ -8,9 +8,9 @@ use fleetune_shared::{ByteSize, job_ranges};
 
 use super::{ExplanationReport, label};
 use crate::output::phase::gpu_name;
+use crate::output::text::wrapped_around_commands;
 use crate::output::{
     Colour, Style, estimated_for, local_time, now_ms, quantity, sanitize_line, shortened, since,
-    wrapped,
 };
 
 /// Lines that the GPUs may fill an explanation up to.
@@ -105,7 +105,7 @@ impl ExplanationReport<'_> {
 /// Wraps texts to the terminal.
 fn fitted(texts: impl IntoIterator<Item = String>, style: Style) -> Vec<String> {
     let width = style.width.map_or(usize::MAX, usize::from);
-    texts.into_iter().flat_map(|text| wrapped(&text, width)).collect()
+    texts.into_iter().flat_map(|text| wrapped_around_commands(&text, width)).collect()
 }
 
 /// Returns how far a GPU is from taking a job.

@@ -6,7 +6,8 @@ use fleetune_shared::Samples;
 use fleetune_shared::internal::{MainScore, ResultCheck};
 
 use super::fact::{Fact, NAME_WIDTH};
-use crate::output::{SampleDetail, Style, sample_lines, sanitize_line, shown_answers, wrapped};
+use crate::output::text::wrapped_around_commands;
+use crate::output::{SampleDetail, Style, sample_lines, sanitize_line, shown_answers};
 
 /// Lines up to which a card gets a sample. The rest of a screen of 24 lines is left for the notes of a
 /// submission.
@@ -23,7 +24,8 @@ pub(super) fn fact_lines(facts: &[Fact], style: Style) -> Vec<String> {
     let width = style.width.map_or(usize::MAX, |width| usize::from(width) - INDENT);
     let mut lines = Vec::new();
     for fact in facts.iter().filter(|fact| !fact.brief.is_empty()) {
-        lines.extend(fact.lines(&wrapped(&fact.brief, width).join("\n"), style));
+        let rows = fact.brief.lines().flat_map(|line| wrapped_around_commands(line, width));
+        lines.extend(fact.lines(&Vec::from_iter(rows).join("\n"), style));
     }
     lines
 }
@@ -124,6 +126,13 @@ mod tests {
         let others = views::jobs();
         cards.extend(others.iter().map(|job| JobCard::new(job, &[4.0, 2.0]).brief(TERMINAL)));
         insta::assert_snapshot!(cards.join("\n\n"));
+    }
+
+    #[test]
+    fn a_narrow_card_breaks_no_command() {
+        let (job, history) = trained(120, 0);
+        let text = JobCard::of(&job, &history).brief(Style { width: Some(60), ..TERMINAL });
+        assert!(text.contains("`fleetune adapters pull 3 --out DIR`"), "{text}");
     }
 
     #[test]

@@ -185,8 +185,8 @@ impl<'a> JobCard<'a> {
         let warnings = job.extras.check.iter().flat_map(|check| &check.warnings);
         facts.extend(warnings.map(|text| fact("warning", sanitize_line(text))));
         let notes = job.extras.check.iter().flat_map(|check| &check.notes);
-        facts.extend(notes.map(|text| detail("check", sanitize_line(text))));
-        if let Some(metrics) = self.history.map(|history| at_start(&history.initial)) {
+        facts.extend(notes.map(|text| fact("check", sanitize_line(text))));
+        if let Some(metrics) = self.history.map(JobHistory::at_start) {
             let line = brief::metrics_line(job.extras.main_score.as_ref(), &metrics);
             facts.push(fact("at the start", initial(&metrics)).briefly(line));
         }
@@ -411,16 +411,7 @@ fn saved_line(SavedCheckpoint { path, artifact, ttl_ms, .. }: &SavedCheckpoint) 
     sanitize_line(&format!("{path}  step {}, {}{expiry}", artifact.step, artifact.bytes()))
 }
 
-/// Returns the results of `eval_on_start`; of the many of sampled answers, only the reward.
-fn at_start(metrics: &BTreeMap<String, f64>) -> BTreeMap<String, f64> {
-    let mut shown = metrics.clone();
-    if metrics.contains_key("eval_reward") {
-        shown.retain(|name, _| name == "eval_reward");
-    }
-    shown
-}
-
-/// Returns a line for each metric of [`at_start`].
+/// Returns a line for each metric of [`JobHistory::at_start`].
 fn initial(metrics: &BTreeMap<String, f64>) -> String {
     let line = |(name, value): (&String, &f64)| {
         format!("validation {} {value:.4}", sanitize_line(name.trim_start_matches("eval_")))

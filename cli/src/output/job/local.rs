@@ -5,6 +5,7 @@ use std::path::Path;
 use fleetune_shared::internal::MainScore;
 use fleetune_shared::{ResultScores, TrainSummary};
 
+use super::JobHistory;
 use super::brief::{fact_lines, metrics_line};
 use super::fact::fact;
 use crate::output::{Colour, Style, quantity, sanitize_line, seconds};
@@ -13,6 +14,7 @@ use crate::output::{Colour, Style, quantity, sanitize_line, seconds};
 pub(crate) fn local_run_card(
     summary: &TrainSummary,
     scores: &ResultScores,
+    history: &JobHistory,
     out: &Path,
     style: Style,
 ) -> String {
@@ -26,6 +28,7 @@ pub(crate) fn local_run_card(
     let facts = [
         fact(name, format!("{first:.4} → {last:.4}")),
         fact("validation", validation.map(|line| format!("{line} at step {}", scores.step))),
+        fact("at the start", metrics_line(main.as_ref(), &history.at_start())),
         fact("rows", format!("{rows} ({rows_dropped} dropped, {rows_truncated} truncated)"))
             .brief_if(rows_dropped + rows_truncated > 0),
         fact("result", sanitize_line(&out.to_string_lossy())),
@@ -51,11 +54,14 @@ mod tests {
         let metrics = [("eval_loss".into(), 1.25), ("eval_macro_f1".into(), 0.5)].into();
         let mut scores = ResultScores::of(&summary, true, None);
         scores.metrics = metrics;
-        let text = local_run_card(&summary, &scores, Path::new("adapter"), Style::PLAIN);
+        let initial = [("eval_loss".into(), 3.0)].into();
+        let history = JobHistory { initial, ..JobHistory::default() };
+        let text = local_run_card(&summary, &scores, &history, Path::new("adapter"), Style::PLAIN);
         let expected = [
             "trained 120 steps in 6m 20s  (--verbose shows the trainer's log)",
             "  loss          4.0000 → 0.5000",
             "  validation    macro_f1 0.5000, loss 1.2500 at step 80",
+            "  at the start  loss 3.0000",
             "  rows          200 (1 dropped, 2 truncated)",
             "  result        adapter",
         ];

@@ -48,6 +48,15 @@ impl JobHistory {
         }
     }
 
+    /// Returns the results of `eval_on_start`; of the many of sampled answers, only the reward.
+    pub(super) fn at_start(&self) -> BTreeMap<String, f64> {
+        let mut shown = self.initial.clone();
+        if shown.contains_key("eval_reward") {
+            shown.retain(|name, _| name == "eval_reward");
+        }
+        shown
+    }
+
     /// Adds the losses on held-out rows to a job. Its totals, if it has them, describe its result.
     pub(super) fn complete(&self, job: &mut JobLine, has_totals: bool) {
         let last = self.evaluation.as_ref().and_then(|(_, it)| it.get("eval_loss").copied());

@@ -126,7 +126,7 @@ impl Eval {
             return output.show(&submitted);
         }
         if !queued.is_empty() {
-            output.aside(&format!("queued evaluation jobs: {}", job_ranges(&queued)));
+            output.note(&format!("queued evaluation jobs: {}", job_ranges(&queued)));
         }
         let waiting = Box::pin(async {
             let ended = until_ended(client, &submitted.ids(), output).await?;

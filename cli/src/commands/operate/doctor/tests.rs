@@ -13,9 +13,11 @@ use proptest::test_runner::RngSeed;
 
 use super::facts::{Fleet, LocalAgent, Machine, NoFleet, VERSION};
 use super::finding::{Check, Finding, Status, merged};
+use super::report::Report;
 use super::{fleet, machine, trials};
 use crate::Failure;
 use crate::output::tests::views;
+use crate::output::{Show, Style};
 use crate::secrets::Secrets;
 
 const DAY_MS: u64 = 86_400_000;
@@ -292,6 +294,20 @@ fn only_a_trial_that_has_succeeded_is_ok() {
     assert_eq!(status(Err(TrialError::Trainer("bad".into())), false), Status::Error);
     assert_eq!(status(Err(TrialError::Folder("bad".into())), false), Status::Unchecked);
     assert_eq!(status(Err(TrialError::Folder("bad".into())), true), Status::Error);
+}
+
+#[test]
+fn a_terminal_gets_the_counts_and_then_the_worst_findings() {
+    let brief = |findings| Report::new(findings, &Secrets::default()).brief(Style::PLAIN);
+    let passed = Check::Program.ok("0.8.0");
+    assert_eq!(
+        brief(vec![passed.clone()]),
+        "errors: 0, warnings: 0, unchecked: 0, ok: 1  (--verbose lists all)"
+    );
+    let full = Check::Disks.found(Status::Error, "full", "free some space");
+    let text = brief(vec![passed, Check::Driver.blocked("no driver"), full]);
+    let words = Vec::from_iter(text.lines().filter_map(|line| line.split_whitespace().next()));
+    assert_eq!(words, ["errors:", "CHECK", "disks", "→", "driver"], "{text}");
 }
 
 #[test]
