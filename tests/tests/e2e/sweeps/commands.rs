@@ -273,7 +273,7 @@ fn a_wait_resumes_only_a_sweep_that_was_extended_during_its_pause() {
 
     lab.run("sweep extend s --trials 1", 0, "stays paused");
     lab.json("agent resume desk");
-    lab.run("job wait --sweep s --timeout 5m", 0, "this wait has resumed it");
+    lab.run("job wait --sweep s --timeout 5m", 0, "has resumed the sweep");
     assert_eq!(lab.json("sweep show s")["jobs"].as_array().unwrap().len(), 3);
 }
 
