@@ -6,7 +6,8 @@ use super::RunRecords;
 use crate::recipe::{Duration, FinetuningTask, Objective, eval_metric_name};
 use crate::{Recipe, StepMetrics};
 
-pub(super) const SAME_CAUSE: &str = "this fault probably has the same cause";
+pub(super) const SAME_CAUSE: &str =
+    "follow the previous warning, which probably has the same cause";
 pub(super) const TOO_LARGE: &str = "the steps are probably too large, so lower `learning_rate`";
 const TOO_SMALL: &str = "if that does not help, the model or the data is too small";
 /// Multiple of SFT's default learning rate above which a lower rate is advised.
@@ -47,12 +48,21 @@ fn rate_factor(recipe: &Recipe) -> f64 {
     recipe.schedule.learning_rate / default_learning_rate(FinetuningTask::Sft, &recipe.method)
 }
 
+/// Returns the factor by which the objective multiplies the loss of a token, and so the noise between batches.
+fn loss_scale(recipe: &Recipe) -> f64 {
+    match &recipe.objective {
+        Objective::Dpo(dpo) => dpo.rpo_alpha.map_or(1.0, |alpha| alpha.max(1.0)),
+        Objective::Cpo(cpo) => cpo.alpha.max(1.0),
+        _ => 1.0,
+    }
+}
+
 /// Returns whether the loss has exploded at some step, or has fallen and then risen again for many steps. The second
 /// rise can stay below the first loss, which is high if the base does not know the form of the answers.
 fn has_diverged(run: RunRecords<'_>) -> bool {
     let Some((first, _)) = training_losses(run) else { return false };
     let mut lowest = f64::INFINITY;
-    run.steps.iter().any(|it| it.loss > first + DIVERGED_RISE)
+    run.steps.iter().any(|it| it.loss > first + DIVERGED_RISE * loss_scale(run.recipe))
         || run.steps.windows(LAST_STEPS).map(mean_loss).any(|mean| {
             lowest = lowest.min(mean);
             is_large_rise(lowest, mean)
@@ -102,14 +112,16 @@ pub(super) fn why_unlearned(run: RunRecords<'_>) -> String {
 /// rate or more steps also push the rejected answers further down, and with them the end of any answer.
 pub(super) fn why_unwritten(run: RunRecords<'_>) -> String {
     let key = match &run.recipe.objective {
+        // No weight makes up for a rate at which SFT itself would learn too little.
+        _ if rate_factor(run.recipe) < 1.0 => return why_unlearned(run),
         Objective::Dpo(dpo) if dpo.rpo_alpha.is_some_and(|alpha| alpha > 0.0) => "rpo_alpha",
         Objective::Cpo(_) => "cpo_alpha",
         _ => return why_unlearned(run),
     };
     why_overdone(run).unwrap_or_else(|| {
         format!(
-            "the model has learned to rank answers more than to write them, so raise `{key}`, the \
-             weight of the chosen answers' loss; {TOO_SMALL}"
+            "the model has probably learned too little from the chosen answers, so raise `{key}`, \
+             the weight of their loss; {TOO_SMALL}"
         )
     })
 }

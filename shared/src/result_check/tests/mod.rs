@@ -160,8 +160,15 @@ fn three_faulty_answers_in_ten_get_a_warning() {
         ("", &looping, 3, &long, &["3 of 10 answers repeat themselves"]),
         ("", &answer(" ", "stop"), 9, &good, &["9 of 10 answers are empty", "end too early"]),
         ("task: dpo", &long, 9, &long, &[]),
-        ("task: dpo\nrpo_alpha: 1", &looping, 9, &looping, &["raise `rpo_alpha`"]),
-        ("task: cpo", &looping, 9, &looping, &["raise `cpo_alpha`"]),
+        ("task: dpo\nrpo_alpha: 1", &looping, 9, &looping, &["raise `learning_rate`"]),
+        (
+            "task: dpo\nrpo_alpha: 1\nlearning_rate: 4e-4",
+            &looping,
+            9,
+            &looping,
+            &["raise `rpo_alpha`"],
+        ),
+        ("task: cpo\nlearning_rate: 4e-4", &looping, 9, &looping, &["raise `cpo_alpha`"]),
         ("task: dpo", &long, 9, &good, &["do not end", "lower `learning_rate`"]),
         ("task: dpo", &looping, 9, &looping, &["repeat themselves", "`task: sft` first"]),
     ] {
@@ -185,6 +192,16 @@ fn a_run_that_has_diverged_and_recovered_is_not_told_to_raise_its_rate() {
     for (highest, advice) in [(14.0, "lower `learning_rate`"), (4.0, "raise `learning_rate`")] {
         let steps = [2.4, 0.2, highest, 0.9].map(|loss| (loss, json!({})));
         assert_warns(&check("", &steps, &empty, &empty), &["are empty", advice]);
+    }
+}
+
+#[test]
+fn a_weight_of_the_chosen_answers_scales_the_noise_between_batches() {
+    let empty = vec![json!({"expected": "No", "raw": "", "ended": "stop"}); 10];
+    for (highest, advice) in [(40.0, "lower `learning_rate`"), (24.0, "raise `learning_rate`")] {
+        let steps = [17.0, highest, 18.0].map(|loss| (loss, json!({})));
+        let found = check("task: dpo\nrpo_alpha: 3", &steps, &empty, &empty);
+        assert_warns(&found, &["are empty", advice]);
     }
 }
 
