@@ -120,8 +120,8 @@ pub enum ProbeError {
     },
     /// The GPU failed its check.
     #[error(
-        "GPU {name} is not offered: {why}; with --device cpu the CPU computes within the memory of this GPU; \
-         see `fleetune docs gpus#if-the-gpu-is-not-used`"
+        "GPU {name} is not offered: {why}; to try the fleet without this GPU, \
+         start the agent with --device cpu; see `fleetune docs gpus#if-the-gpu-is-not-used`"
     )]
     Unusable {
         name: String,

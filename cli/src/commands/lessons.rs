@@ -233,7 +233,7 @@ const LESSONS: &[Lesson] = &[
             "# Save the trials of a sweep as a table",
             "fleetune compare --sweep ranks --csv ranks.csv",
         ],
-        topic: "evaluate",
+        topic: "compare",
     },
     Lesson {
         command: "generate",

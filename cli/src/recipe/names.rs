@@ -253,7 +253,10 @@ pub(super) fn with_tokens(
         return Ok(folder);
     }
     let count = plain.len() + special.len();
-    output.note(&format!("adding {count} tokens to a copy of the model, {}", folder.display()));
+    output.note(&format!(
+        "adding the new tokens ({count}) to a copy of the model in {}",
+        folder.display()
+    ));
     create_whole(&folder, |new| {
         add_tokens_with(model, (plain, special), spare, new)?;
         Ok(())

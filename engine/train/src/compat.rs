@@ -22,7 +22,8 @@ pub(crate) fn recipe(
     if !ranks && !alphas {
         return Ok(recipe.clone());
     }
-    let message = "`rank_pattern` and `alpha_pattern` apply in sorted order, as in the checkpoint";
+    let message = "this run resumes a checkpoint of an earlier version, so the first match in the \
+                   alphabetical order of `rank_pattern` and `alpha_pattern` applies, as it did then";
     observer.event(TrainerEvent::Log { message: message.into() });
     Recipe::try_from(file).map_err(|error| EngineError::input(error.to_string()))
 }

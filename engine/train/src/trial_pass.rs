@@ -50,7 +50,8 @@ pub(crate) fn report(model: &Model, mut tried: String, observer: &mut dyn Observ
 fn verdict(model: &Model) -> Option<String> {
     let gpu = checked_gpu(model)?;
     Some(format!(
-        "checked {} at these sizes: the CPU agrees on {} samples, and a repeated pass gave equal bits",
+        "checked {} with this job's tensor sizes, and the GPU computes correctly: the CPU agrees on {} \
+         sampled results, and a repeated pass gave equal bits",
         gpu.name(),
         spot_checks_passed(&gpu)?
     ))

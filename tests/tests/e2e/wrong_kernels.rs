@@ -219,7 +219,7 @@ fn one_switch_selects_all_twins() {
     let variables = [("FLEETUNE_BANNED_KERNELS", "fast"), ("FLEETUNE_STAND_IN_BROKEN", crashing)];
     let End { printed, loss } = job.train("cuda", &variables);
     assert_eq!(printed.matches("listed in FLEETUNE_BANNED_KERNELS").count(), 1, "{printed}");
-    assert!(printed.contains("checked NVIDIA GeForce RTX 3080 at these sizes"), "{printed}");
+    assert!(printed.contains("checked NVIDIA GeForce RTX 3080 with this job's"), "{printed}");
     job.assert_loss_of_cpu(loss.expect(&printed));
 }
 

@@ -48,7 +48,7 @@ impl Plan {
                 false => (&best & &planned, format!("the best of sweep `{name}`")),
             };
             if !kept.is_empty() {
-                notes.push(format!("{which} stay: {}", job_ranges(&kept)));
+                notes.push(format!("{which} stay: {}", numbered_jobs(&kept)));
             }
             spared.extend(kept);
         }
@@ -97,6 +97,11 @@ pub(super) fn doubts(valued: &JobGroups, ambiguous_names: &[String]) -> Vec<Stri
     doubts
 }
 
+/// Returns `job 2` or `jobs 1-3`, since a bare number could be a count.
+fn numbered_jobs(jobs: &BTreeSet<JobId>) -> String {
+    format!("job{} {}", if jobs.len() == 1 { "" } else { "s" }, job_ranges(jobs))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -138,7 +143,7 @@ mod tests {
         let mut plan = plan();
         let (spared, notes) = plan.spare_best(2);
         assert_eq!(job_ranges(&spared), "1 3");
-        assert_eq!(notes, ["the best of sweep `lr` stay: 1 3"]);
+        assert_eq!(notes, ["the best of sweep `lr` stay: jobs 1 3"]);
         assert_eq!(doubts(&plan.valued(), &[]), [""; 0]);
         assert_eq!(doubts(&plan.valued(), &["lr".into()]), ["`lr` has several meanings"]);
     }
@@ -156,7 +161,7 @@ mod tests {
         let (spared, notes) =
             Plan { sweeps: [("lr".into(), ranking)].into(), ..plan() }.spare_best(1);
         assert_eq!(job_ranges(&spared), "1-2");
-        assert_eq!(notes, ["sweep `lr` has no ranking, so its results stay: 1-2"]);
+        assert_eq!(notes, ["sweep `lr` has no ranking, so its results stay: jobs 1-2"]);
     }
 
     #[test]

@@ -81,8 +81,8 @@ pub fn compare_with_sandbox(
                 notices.push(verdict(&title, &request.answers, shown, inside, [outside, again]));
             }
             notices.push(Notice::note(format!(
-                "both runs of {file} used {}, and an agent's Python may have other packages; \
-                 FLEETUNE_PYTHON chooses the one here",
+                "this check ran {file} with {}; on the machine that runs the job, an agent's Python may \
+                 have other packages; FLEETUNE_PYTHON chooses the Python of this check",
                 sandbox.interpreter().display()
             )));
         }

@@ -201,7 +201,8 @@ impl Externals {
         if let Some(key) = key
             && !self.sources.is_empty()
         {
-            log(format!("{key} use {}", Vec::from_iter(self.sources.clone()).join(", ")));
+            let files = Vec::from_iter(self.sources.clone()).join(", ");
+            log(format!("{key} use {files} (the hash of the content follows the #)"));
         }
         let log = Arc::new(log);
         for External { receiver, module, .. } in &mut self.all {

@@ -43,7 +43,11 @@ impl Run<'_> {
         let Self { order, setup, model, .. } = &self;
         let shared_tokens = self.inputs.shared_prompts.map(|it| it.tokens).filter(|it| *it > 0);
         if let Some(saved) = shared_tokens {
-            let message = format!("common prompts saved {saved} of {} tokens", summary.tokens);
+            let message = format!(
+                "common prompts saved {saved} of {} tokens, because rows that begin alike compute that \
+                 beginning once",
+                summary.tokens
+            );
             observer.event(TrainerEvent::Log { message });
         }
         let Report { summary, .. } = report::publish(&order.out, |folder| {

@@ -368,7 +368,9 @@ pub(crate) fn tasks(
         let Some(rows) = data.held_out_rows() else { return Ok(None) };
         let (copied, cut) = copy_whole_rows(order, recipe, rows)?;
         if cut > 0 {
-            let message = format!("validation rows that `max_length` cuts are not answered: {cut}");
+            let message = format!(
+                "validation rows that `max_length` cuts are not answered: {cut}; raise `max_length` to score them"
+            );
             observer.event(TrainerEvent::Log { message });
         }
         copy = copied;

@@ -341,8 +341,8 @@ impl TrainingTasks {
         let estimate = plan.on_device(decoders.estimate(&limits));
         if open.is_some() && answers > 0 {
             let message = format!(
-                "evaluations decode up to {} answers at a time in a KV cache of {} tokens, by an \
-                 estimate of {}; `per_device_eval_batch_size` sets another number",
+                "evaluations decode up to {} answers at a time in a KV cache of {} tokens, and the \
+                 run needs about {}; `per_device_eval_batch_size` sets another number",
                 limits.sequences,
                 limits.cache_tokens,
                 estimate.total()

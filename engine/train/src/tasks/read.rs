@@ -195,7 +195,8 @@ impl TaskSet {
         }
         if fewshot.is_some() && !survey.has_questions {
             notes.push(
-                Notice::warning("no row has a question, so the examples are not used").to_string(),
+                Notice::warning("no row has a question, so the few-shot examples are not used")
+                    .to_string(),
             );
         }
         let classes = None;

@@ -137,7 +137,8 @@ impl AdapterConfig {
             let expected = "only some of `target_modules`, so that others are left";
             return TargetError::new("exclude_modules", shown(excluded), expected);
         }
-        let expected = format!("{}, of which some are left", self.known_modules(model));
+        let expected =
+            format!("{}, so that at least one gets an adapter", self.known_modules(model));
         TargetError::new("target_modules", shown(&self.target_modules), expected)
     }
 

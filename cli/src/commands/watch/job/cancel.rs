@@ -171,6 +171,10 @@ fn list_jobs(plan: &Cancellation, output: &Output) {
 }
 
 fn nothing_selected(filter: &Filter) -> String {
-    let whose = filter.user.as_ref().map_or_else(String::new, |user| format!(" of `{user}`"));
+    let whose = match filter.user.as_deref() {
+        None => String::new(),
+        Some("") => " without a user".into(),
+        Some(user) => format!(" of `{user}`"),
+    };
     sanitize_line(&format!("no unfinished job{whose} matches the options; nothing was cancelled"))
 }

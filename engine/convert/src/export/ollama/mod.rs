@@ -163,9 +163,10 @@ fn check_base(order: &ModelfileOrder, spec: &ModelSpec) -> Result<()> {
         return Ok(());
     }
     Err(EngineError::input(format!(
-        "{}: is not a GGUF file of {}; export that model",
+        "{}: is not a GGUF file of {model}, because its architecture or its tensors differ; export the \
+         model `{model}` as GGUF, and name the new file",
         file.display(),
-        order.model.display()
+        model = order.model.display()
     )))
 }
 
