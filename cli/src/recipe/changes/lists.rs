@@ -76,6 +76,16 @@ impl Change {
         })
     }
 
+    /// Returns a note if the key takes a list itself, so that several values in brackets make one trial.
+    fn list_note(&self) -> Option<String> {
+        let items = self.taken()?.as_array().filter(|_| self.is_of_trials())?;
+        let Self { key, text, .. } = self;
+        (items.len() > 1).then(|| {
+            let flag = flag(&format!("sweep.parameters.{key}"), text);
+            format!("`{key}` takes the whole list as one value; `{flag}` adds each item on its own")
+        })
+    }
+
     /// Returns the change with `a,b` written as the list `[a, b]`; `None` without such commas.
     fn with_brackets(&self) -> Option<Self> {
         let items = Vec::from_iter(self.text.split(',').map(str::trim));
@@ -83,6 +93,11 @@ impl Change {
             return None;
         }
         Self::parse(&format!("{}=[{}]", self.key, items.join(", "))).ok()
+    }
+
+    /// Returns whether the change has values between commas, such as `1e-3,2e-3`, which the key cannot take as one.
+    fn is_bare_list(&self) -> bool {
+        self.taken().is_none() && self.with_brackets().is_some()
     }
 
     /// Refuses a list that only a sweep can take.
@@ -125,7 +140,11 @@ impl Changes {
     }
 
     /// Divides the changes into values for the keys that the sweep of `file` searches, and the others.
-    pub(crate) fn split_searched(self, file: &RecipeKeys) -> Result<(ValuesByKey, Self), Failure> {
+    pub(crate) fn split_searched(
+        self,
+        file: &RecipeKeys,
+        output: &Output,
+    ) -> Result<(ValuesByKey, Self), Failure> {
         let (mut values, mut others) = (ValuesByKey::new(), Vec::new());
         for change in self.0 {
             let key = match change.within.as_slice() {
@@ -138,6 +157,11 @@ impl Changes {
                 continue;
             }
             let origin = change.origin.clone();
+            if let Some(flag) = change.search_flag().filter(|_| change.is_bare_list()) {
+                let why = format!("{origin}: several values need brackets, as in `{flag}`");
+                return Err(Failure::new("recipe", why));
+            }
+            change.text_note().or_else(|| change.list_note()).iter().for_each(|it| output.note(it));
             let single = || change.taken().map(|value| vec![value.clone()]);
             let listed = change.alternatives().or_else(single).filter(|_| change.is_of_trials());
             let change = listed.map_or_else(|| change.clone(), |it| change.searching(it));
@@ -277,11 +301,18 @@ mod tests {
         let file = recipe("sweep: {parameters: {r: [4], dataset_name: [d]}}");
         let pairs =
             ["rank=8", "r=[16, 32]", "sweep.parameters.r=[2]", "dataset_name=[a, b]", "seed=1"];
-        let (values, others) = changes(&pairs).split_searched(&file).unwrap();
+        let (values, others) = changes(&pairs)
+            .split_searched(&file, &Output::new(crate::output::Mode::Quiet))
+            .unwrap();
         assert_eq!(json!(values), json!({"r": [8, 16, 32, 2], "dataset_name": [["a", "b"]]}));
         assert!(others.touches("seed") && !others.touches("r") && !others.touches("sweep"));
         for pair in ["r=many", "r=4,8", "sweep.parameters.r={min: 1, max: 9}"] {
-            assert!(changes(&[pair]).split_searched(&file).is_err(), "{pair}");
+            assert!(
+                changes(&[pair])
+                    .split_searched(&file, &Output::new(crate::output::Mode::Quiet))
+                    .is_err(),
+                "{pair}"
+            );
         }
     }
 }

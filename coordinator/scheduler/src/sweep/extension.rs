@@ -144,8 +144,8 @@ fn count_added(
     }
 }
 
-const NO_TRIAL: &str =
-    "the change adds no trial; give the grid a new value, or raise `sweep.max_trials`";
+const NO_TRIAL: &str = "the change adds no trial, because the grid has these values or has reached `sweep.max_trials`; \
+     give other values, or raise that limit";
 
 /// Says why a recipe cannot extend a sweep, and what can.
 fn advice(difference: &Difference) -> String {

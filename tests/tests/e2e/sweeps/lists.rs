@@ -94,3 +94,25 @@ fn the_sweep_of_a_pipeline_takes_a_list_and_more_values() {
     let inputs = |job| lab.json(&format!("job show {job}"))["inputs"].clone();
     assert_eq!(inputs(5), inputs(2));
 }
+
+#[test]
+#[ignore = "slow"]
+fn an_added_value_names_a_stage_and_a_stage_warns_of_one_in_its_list() {
+    let lab = Lab::new();
+    lab.recipe("r", &json!({"max_steps": 1, "test_split_size": 2}));
+    lab.json("submit r.yaml --name two --wait");
+    let pipeline = |adapter: &str| {
+        let grid = json!({"sweep": "r.yaml", "set": {"init_adapter": [adapter]}});
+        json!({"stages": {"two": {"recipe": "r.yaml", "set": {"seed": 7}}, "grid": grid}})
+            .to_string()
+    };
+    lab.write("p.yaml", &pipeline("job:two"));
+    lab.run("pipeline p.yaml --dry-run", 0, "`job:two` means your job of that name");
+
+    lab.write("p.yaml", &pipeline("job:1"));
+    let stages = lab.json("pipeline p.yaml --wait")["stages"].clone();
+    let of_stage = stages.as_array().unwrap().iter().find(|it| it["name"] == "two").unwrap();
+    let sweep = lab.json("sweep extend p-grid --set init_adapter=job:two --wait");
+    let expected = json!(["job:1", format!("job:{}", of_stage["job"])]);
+    assert_eq!(values(&sweep, "init_adapter"), expected);
+}

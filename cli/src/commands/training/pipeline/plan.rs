@@ -19,7 +19,7 @@ use fleetune_train::preflight::Checked;
 
 use super::base::Base;
 use super::file::{PipelineFile, RecipeSource, StageFile, Trials, refused, sorted};
-use super::references::{references, stage_of_judge};
+use super::references::{references, stage_of_judge, swept_job_names};
 use super::stage::{PlannedStage, StageResult};
 use crate::Failure;
 use crate::commands::submission::{Submitter, TrainingArgs, needed_storage};
@@ -80,6 +80,15 @@ pub(super) async fn plan(
         let why =
             format!("it needs `{}`, which registers a result after all other stages", last.name);
         return Err(of_stage(name, refused(why)));
+    }
+    for (name, (_, recipe)) in &read {
+        let swept = recipe.iter().flat_map(|recipe| swept_job_names(&recipe.file));
+        for job in swept.filter(|job| read.iter().any(|(stage, _)| stage == job)) {
+            context.output.warn(&format!(
+                "stage `{name}`: in the values of a sweep, `job:{job}` means your job of that name, \
+                 and not the stage `{job}`; to use the stage's result, set the key without a list"
+            ));
+        }
     }
     let mut planned: Vec<PlannedStage> = Vec::new();
     for (name, (stage, recipe)) in sorted(read, needs)? {

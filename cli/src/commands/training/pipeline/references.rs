@@ -19,6 +19,14 @@ pub(super) fn references(recipe: &RecipeKeys) -> Vec<(String, InputRole)> {
     model.chain(adapter).chain(rewards).filter_map(stage).chain(sets).collect()
 }
 
+/// Iterates over the names in a sweep's lists of models, adapters and data sets that look like stages. Such a name means
+/// a job of the user, since a stage cannot wait for another in only some of its trials.
+pub(super) fn swept_job_names(recipe: &RecipeKeys) -> impl Iterator<Item = &str> {
+    let keys = ["model_name_or_path", "init_adapter", "dataset_name"].into_iter();
+    let values = keys.filter_map(|key| recipe.swept(key)?.choices()).flatten();
+    values.filter_map(|value| JobRef::stage(value.as_str()?))
+}
+
 /// Returns the stage that the name of a data set refers to, with any `#SPLIT`. `job:7#SPLIT` is a
 /// job that exists.
 pub(super) fn stage_of_rows(name: &str) -> Option<&str> {

@@ -9,6 +9,7 @@ use fleetune_shared::recipe::{SweepOptions, SweepStrategy, SweepValues};
 use serde_json::Value;
 
 use super::added_files::with_inputs;
+use super::stage_results::name_values_by_jobs;
 use super::submission::refused;
 use crate::Failure;
 use crate::commands::submission::{Submitter, TrainingArgs};
@@ -22,22 +23,25 @@ pub(super) async fn widened(
     name: &str,
     changes: Changes,
 ) -> Result<(Submitter, SweepSpec), Failure> {
-    let stored = sweep_spec(&context.client()?, name).await?;
-    let recipe = wider_recipe(name, recipe_of_sweep(&stored), changes, &context.output)?;
+    let client = context.client()?;
+    let stored = sweep_spec(&client, name).await?;
+    let earlier = recipe_of_sweep(&stored);
+    let (mut values, others) = changes.split_searched(&earlier, &context.output)?;
+    Box::pin(name_values_by_jobs(&client, name, &mut values)).await?;
+    let recipe = wider_recipe(name, earlier, (values, others), &context.output)?;
     let mut submitter = Submitter::new(&TrainingArgs::default().send, &context.output);
     submitter.leave_check_to_coordinator();
     let spec = Box::pin(with_inputs(context, &mut submitter, &stored, recipe)).await?;
     Ok((submitter, spec))
 }
 
-/// Returns the `stored` recipe of the sweep `name` with the values and the `max_trials` of `changes`.
+/// Returns the `stored` recipe of the sweep `name` with more `values`, and the `max_trials` of the `others` changes.
 fn wider_recipe(
     name: &str,
     stored: RecipeKeys,
-    changes: Changes,
+    (values, others): (ValuesByKey, Changes),
     output: &Output,
 ) -> Result<RecipeKeys, Failure> {
-    let (values, others) = changes.split_searched(&stored)?;
     if let Some(key) = others.first_listed_key() {
         return Err(not_searched(name, &stored, key));
     }
@@ -49,7 +53,7 @@ fn wider_recipe(
         return Err(not_searched(name, &stored, key.name()));
     }
     add_values(name, &mut wider, values, output)?;
-    if limit == max_trials(&stored) {
+    if !others.touches("sweep") {
         let raised = limit_with_added(&stored, &wider)?;
         wider = with_max_trials(wider, raised);
     }
@@ -149,7 +153,9 @@ mod tests {
         let text = format!("model_name_or_path: m\ndataset_name: d\nmax_steps: 4\nsweep: {sweep}");
         let changes = Changes::parse(pairs.iter().copied()).unwrap();
         let output = Output::new(Mode::Quiet);
-        match wider_recipe("s", RecipeKeys::read(&text).unwrap(), changes, &output) {
+        let stored = RecipeKeys::read(&text).unwrap();
+        let split = changes.split_searched(&stored, &output);
+        match split.and_then(|split| wider_recipe("s", stored, split, &output)) {
             Ok(recipe) => Ok(json!(recipe.sweep)),
             Err(Failure::Error(report)) => Err(report.message),
             Err(other) => panic!("{other:?}"),
@@ -174,6 +180,7 @@ mod tests {
             ("max_trials: 9", &["r=2"], 11),
             ("max_trials: 3", &["r=2"], 3),
             ("max_trials: 4", &["r=2", "sweep.max_trials=5"], 5),
+            ("max_trials: 4", &["r=2", "sweep.max_trials=4"], 4),
             ("max_trials: 4, strategy: random", &["r=2"], 4),
         ] {
             let sweep = format!("{{{settings}, parameters: {{r: [4, 8], seed: [1, 2]}}}}");
@@ -189,6 +196,7 @@ mod tests {
             ("dataset_name=e", "another `dataset_name`"),
             ("seed=[1, 2]", "another `seed`"),
             ("sweep.max_concurrent=2", "another `sweep`"),
+            ("r=2,16", "need brackets, as in `--set 'r=[2, 16]'`"),
             ("lr=0.3", "draws `learning_rate` from a range"),
         ] {
             let message = extended(sweep, &[pair]).unwrap_err();

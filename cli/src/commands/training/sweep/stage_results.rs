@@ -8,6 +8,7 @@ use fleetune_shared::{JobRef, StageView};
 use serde_json::{Value, json};
 
 use crate::Failure;
+use crate::recipe::ValuesByKey;
 
 /// Replaces each `job:STAGE` in `recipe` by the number of that stage's job, in the newest pipeline that has `sweep`.
 pub(super) async fn name_by_jobs(
@@ -18,13 +19,33 @@ pub(super) async fn name_by_jobs(
     let mut keys = json!(recipe);
     let mut references = Vec::new();
     for (name, value) in keys.as_object_mut().into_iter().flatten() {
-        if name == "rewards" || Key::named(name).is_some_and(|key| key.has(Fact::Path)) {
-            collect_references(value, &mut references);
-        }
+        collect_of_key(name, value, &mut references);
     }
-    if references.is_empty() {
-        return Ok(());
+    if !references.is_empty() {
+        replace(client, sweep, references).await?;
+        *recipe = RecipeKeys::from_value(keys)?;
     }
+    Ok(())
+}
+
+/// Does the same for the values that are added to the search of `sweep`.
+pub(super) async fn name_values_by_jobs(
+    client: &Client,
+    sweep: &str,
+    values: &mut ValuesByKey,
+) -> Result<(), Failure> {
+    let mut references = Vec::new();
+    for (name, listed) in values {
+        listed.iter_mut().for_each(|value| collect_of_key(name, value, &mut references));
+    }
+    if references.is_empty() { Ok(()) } else { replace(client, sweep, references).await }
+}
+
+async fn replace(
+    client: &Client,
+    sweep: &str,
+    references: Vec<&mut String>,
+) -> Result<(), Failure> {
     let pipelines = client.views().pipelines(&GroupFilter::default()).await?.groups;
     let has_sweep = |stage: &StageView| stage.sweep.as_deref() == Some(sweep);
     let Some(pipeline) = pipelines.iter().find(|it| it.stages.iter().any(has_sweep)) else {
@@ -36,8 +57,13 @@ pub(super) async fn name_by_jobs(
             *reference = format!("job:{job}");
         }
     }
-    *recipe = RecipeKeys::from_value(keys)?;
     Ok(())
+}
+
+fn collect_of_key<'a>(name: &str, value: &'a mut Value, found: &mut Vec<&'a mut String>) {
+    if name == "rewards" || Key::named(name).is_some_and(|key| key.has(Fact::Path)) {
+        collect_references(value, found);
+    }
 }
 
 fn collect_references<'a>(value: &'a mut Value, found: &mut Vec<&'a mut String>) {
