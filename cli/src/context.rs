@@ -189,7 +189,7 @@ fn way_in((login, origin): &(Login, Origin), all: &[(Login, Origin)]) -> Option<
     if let Origin::Coordinator(folder) = origin {
         return Some(format!(
             "this is the admin's login in {}; restart the coordinator, which writes a new one, or \
-             if it was removed from the fleet, run `fleetune login`",
+             if that coordinator was removed from the fleet, run `fleetune login`",
             folder.display()
         ));
     }

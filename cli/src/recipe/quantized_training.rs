@@ -52,7 +52,7 @@ impl QuantizedTraining {
     /// Quantises the base of a recipe that [`always_inherits`].
     pub(crate) fn pass_to_generation(&self, recipe: &mut RecipeKeys, output: &Output) {
         if always_inherits(recipe) {
-            self.apply(recipe, "the recipe sets no storage", output);
+            self.apply(recipe, "the recipe sets neither `load_in_4bit` nor `load_in_8bit`", output);
         }
     }
 }

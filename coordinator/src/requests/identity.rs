@@ -75,8 +75,9 @@ impl Proof {
             Self::Token(hash) => match access.user_of(hash) {
                 Some((name, role)) => Ok(Identity::User { name: name.clone(), role }),
                 None => Err(Error::Unauthenticated(
-                    "the token was revoked or replaced, or is not one of this fleet; `fleetune env` \
-                     prints yours, or ask an admin for a new one and run `fleetune login`"
+                    "the token was revoked or replaced, or is not one of this fleet; ask an admin for a \
+                     new token and run `fleetune login`; for a script, `fleetune env` prints the token of \
+                     your current login"
                         .into(),
                 )),
             },

@@ -124,7 +124,9 @@ pub enum DriverError {
     /// A function of the driver failed.
     #[error("{call}: {name} ({text})")]
     Failed { call: &'static str, name: String, text: String },
-    #[error("GPU {ordinal}: the driver has {count}, counted from 0")]
+    #[error(
+        "GPU {ordinal} does not exist: the driver has {count} GPUs, and the first has the index 0"
+    )]
     NoSuchGpu { ordinal: usize, count: usize },
     #[error(
         "{name} has compute capability {major}.{minor}, expected at least {}",

@@ -86,7 +86,12 @@ pub(crate) fn require_success(job: &JobDetails) -> Result<(), Failure> {
         Some(Ending::Cancelled) => {
             Err(Failure::new("cancelled", format!("job {id} was cancelled")))
         }
-        Some(Ending::Pruned) => Err(Failure::new("cancelled", format!("job {id} was pruned"))),
+        Some(Ending::Pruned) => Err(Failure::new(
+            "cancelled",
+            format!(
+                "job {id} was pruned: its sweep stopped it early, because other trials scored better"
+            ),
+        )),
         Some(Ending::Failed) | None => {
             let why = job.failure.as_ref().map_or("it did not succeed", |f| f.message.as_str());
             Err(Failure::new("job_failed", format!("job {id} failed: {}", sanitize(why)))

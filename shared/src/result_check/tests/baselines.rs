@@ -118,7 +118,7 @@ fn training_rows_can_only_speak_against_a_result() {
 fn the_labels_of_training_rows_settle_a_doubt_only_against_a_classifier() {
     // Three rows in eight are late. A guess is right for a third of the late rows and for four fifths of the others.
     let class = |row: usize| if row % 8 < 3 { "late" } else { "fine" };
-    let guess = |row: usize| if row % 8 == 0 || row % 8 == 3 { "late" } else { "fine" };
+    let guess = |row: usize| if [0, 3].contains(&(row % 8)) { "late" } else { "fine" };
     let held_out = Vec::from_iter((0..16).map(|row| judged(row, class(row), guess(row))));
     let lines: String = held_out.iter().map(|it| with_keys(it, 0)).collect();
     assert!(ResultCheck::doubts_learning(&recipe(""), lines.as_bytes(), &[]));

@@ -345,8 +345,8 @@ impl Doubts<'_> {
         let flag = |it: &Column| Flag::Set(format!("dataset_columns.{side}={}", it.name));
         let candidates = free.into_iter().map(|it| candidate(it, vec![flag(it)], false)).collect();
         let doubt = format!(
-            "the pairs have no column `{side}` (if the better side differs by row, write `chosen` \
-             and `rejected` into the rows)"
+            "the pairs have no column `{side}` (name the column that always has this answer; if that \
+             column differs by row, write `chosen` and `rejected` into the rows)"
         );
         Some(Question { text, doubt, candidates, takes_several: false })
     }

@@ -190,7 +190,10 @@ impl Selftest {
         let passed = bans.is_empty();
         let verdict = match passed {
             true => "all results are correct",
-            false => "work that needs a banned kernel uses a slower one, or is refused",
+            false => {
+                "some kernels gave wrong results and are banned on this GPU; work that needs one uses \
+                 a slower kernel, or is refused"
+            }
         };
         let json = serde_json::json!({
             "device": name,
