@@ -8,9 +8,10 @@ use serde_json::{Map, Value, json};
 
 use super::labels::ends_apart;
 use super::phase::phase_colour;
-use super::short_table::{MISSING, ShortTable, value_text};
+use super::short_table::ShortTable;
 use super::table::Field;
 use super::text::wrapped;
+use super::value_texts::{MISSING, value_text};
 use super::{Colour, Show, Style, Table, sanitize_line, shortened};
 
 /// Maximum length of a recipe's value in a cell.

@@ -6,7 +6,7 @@ use fleetune_shared::recipe::SweepGoal;
 use serde_json::{Value, json};
 
 use super::jobs::short_name;
-use super::short_table::MISSING;
+use super::value_texts::MISSING;
 use super::{Colour, Show, Style, Table, sanitize_line};
 use crate::Failure;
 

@@ -10,7 +10,8 @@ use fleetune_shared::recipe::keys::{Fact, Key};
 use serde_json::Value;
 
 use super::text::width_of;
-use super::{Wording, sanitize_line, value_text};
+use super::value_texts::{count_different, in_one_notation, value_text};
+use super::{Wording, sanitize_line};
 
 /// Customary short forms of keys. Any other long key gets its initials.
 const SHORT_KEYS: [(&str, &str); 16] = [
@@ -134,10 +135,6 @@ pub(super) fn widest(texts: &[String]) -> usize {
     texts.iter().map(|text| width_of(text)).max().unwrap_or(0)
 }
 
-fn count_different(texts: &[String]) -> usize {
-    BTreeSet::from_iter(texts).len()
-}
-
 /// Returns the short form of a key, such as `lr`.
 pub(crate) fn short_key(key: &str) -> String {
     if let Some((_, short)) = SHORT_KEYS.iter().find(|(long, _)| *long == key) {
@@ -174,19 +171,6 @@ fn compact_values(mut columns: Vec<KeyColumn>) -> Vec<KeyColumn> {
         column.replace_values(std::cmp::min_by_key(short, values, |it| widest(it)));
     }
     columns
-}
-
-/// Writes all numbers between -1 and 1 with an exponent if one has it, so that `1e-3` stands beside `1e-4`.
-pub(super) fn in_one_notation(texts: Vec<String>) -> Vec<String> {
-    let fraction =
-        |text: &String| text.parse::<f64>().ok().filter(|it| *it != 0.0 && it.abs() < 1.0);
-    let written =
-        |text: &String| fraction(text).map_or_else(|| text.clone(), |it| format!("{it:e}"));
-    if !texts.iter().any(|text| text.contains('e') && fraction(text).is_some()) {
-        return texts;
-    }
-    let even = Vec::from_iter(texts.iter().map(written));
-    if count_different(&even) == count_different(&texts) { even } else { texts }
 }
 
 fn drop_shared_values(mut columns: Vec<KeyColumn>) -> Vec<KeyColumn> {

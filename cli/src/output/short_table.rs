@@ -7,9 +7,9 @@ use fleetune_scheduler::internal::registry::{ScoredRow, VersionComparison};
 use fleetune_scheduler::internal::study::Study;
 use serde_json::{Map, Value};
 
-use super::{Style, Table, Wording, sanitize_line};
+use super::value_texts::{MISSING, value_text};
+use super::{Style, Table, Wording};
 
-pub(super) const MISSING: &str = "–";
 /// Decimals of a score, unless the user asks for others.
 const DIGITS: usize = 4;
 
@@ -31,21 +31,6 @@ struct Row {
     /// Number of seeds; `None` for a baseline.
     seeds: Option<usize>,
     scores: Vec<Option<Spread>>,
-}
-
-/// Formats a recipe's value. A number has at most four significant digits.
-pub(crate) fn value_text(value: &Value) -> String {
-    match value {
-        Value::Null => MISSING.to_owned(),
-        Value::String(text) => sanitize_line(text),
-        Value::Number(number) if number.is_f64() => {
-            let number = number.as_f64().unwrap_or_default();
-            let rounded: f64 = format!("{number:.3e}").parse().unwrap_or(number);
-            let is_tiny = rounded != 0.0 && rounded.abs() < 0.001;
-            if is_tiny { format!("{rounded:e}") } else { rounded.to_string() }
-        }
-        other => sanitize_line(&other.to_string()),
-    }
 }
 
 impl ShortTable {

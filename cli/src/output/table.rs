@@ -7,8 +7,9 @@ use std::ops::Range;
 
 use comfy_table::{Attribute, Cell, CellAlignment, presets};
 
-use super::labels::{KeyColumn, Layout, in_one_notation, shorten, widest};
+use super::labels::{KeyColumn, Layout, shorten, widest};
 use super::text::{width_of, wrapped};
+use super::value_texts::in_one_notation;
 use super::{Colour, Style};
 
 /// Table with rows of equal length.

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use fleetune_scheduler::internal::study::Baseline;
 
-use super::labels::in_one_notation;
+use super::value_texts::in_one_notation;
 use super::{Output, sanitize_line, shortened};
 
 /// Most names that the warning about a label lists.

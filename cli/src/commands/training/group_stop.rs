@@ -5,7 +5,7 @@ use fleetune_proto::internal::{ReadsJobs, stop_group};
 use fleetune_shared::PipelinePhase;
 use fleetune_shared::internal::{GroupKind, Importances};
 
-use super::sweep::phase_of;
+use super::stored_sweep::phase_of;
 use crate::Failure;
 use crate::fleet::{Awaited, POLL_INTERVAL, wait};
 use crate::output::{Output, sanitize_line};

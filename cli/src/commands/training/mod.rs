@@ -5,6 +5,7 @@ mod group;
 mod group_logs;
 mod group_stop;
 pub(super) mod pipeline;
+mod stored_sweep;
 pub(super) mod submit;
 pub(super) mod sweep;
 pub(super) mod train;

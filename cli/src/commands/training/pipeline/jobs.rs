@@ -10,7 +10,8 @@ use crate::Failure;
 use crate::commands::remove::{RemovalArgs, RemovalRequest};
 use crate::commands::training::group::Group;
 use crate::commands::training::group_logs::Members;
-use crate::commands::training::sweep::{pause_note, phase_of};
+use crate::commands::training::stored_sweep::phase_of;
+use crate::commands::training::sweep::pause_note;
 use crate::fleet::{TypedName, pipeline_name};
 use crate::output::{Output, sanitize_line};
 

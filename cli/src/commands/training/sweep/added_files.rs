@@ -7,16 +7,26 @@ use fleetune_scheduler::sweep::Values;
 use fleetune_shared::internal::vision::Vision;
 use fleetune_shared::internal::{HasKeys, RecipeKeys, recipe_of_sweep, written_recipe};
 use fleetune_shared::recipe::keys::Key;
+use fleetune_shared::recipe::{SweepOptions, SweepValues};
 use fleetune_shared::{SweepInputs, SweepSpec};
 use serde_json::Value;
 
-use super::added_values::choices_mut;
 use super::submission::{file_values, with_files};
 use crate::Failure;
 use crate::commands::submission::Submitter;
 use crate::context::Context;
 use crate::hub::ModelFiles;
 use crate::recipe::{RecipeOnDisk, ResolvedRecipe, StoredFiles};
+
+/// Returns the values that a sweep lists for a key; `None` for a range.
+pub(super) fn choices_mut<'a>(recipe: &'a mut RecipeKeys, key: &str) -> Option<&'a mut Vec<Value>> {
+    match recipe.sweep.as_mut()?.parameters.get_mut(key)? {
+        SweepValues::Choice(values) | SweepValues::Options(SweepOptions { values, .. }) => {
+            Some(values)
+        }
+        SweepValues::Range(_) => None,
+    }
+}
 
 /// Files of the trials with one combination of [`file_values`].
 #[derive(Clone)]

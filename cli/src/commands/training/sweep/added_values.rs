@@ -4,11 +4,11 @@ use fleetune_proto::internal::sweep_spec;
 use fleetune_scheduler::internal::sweep::expand;
 use fleetune_shared::SweepSpec;
 use fleetune_shared::internal::{RecipeKeys, recipe_of_sweep};
+use fleetune_shared::recipe::SweepStrategy;
 use fleetune_shared::recipe::keys::Key;
-use fleetune_shared::recipe::{SweepOptions, SweepStrategy, SweepValues};
 use serde_json::Value;
 
-use super::added_files::with_inputs;
+use super::added_files::{choices_mut, with_inputs};
 use super::stage_results::name_values_by_jobs;
 use super::submission::refused;
 use crate::Failure;
@@ -93,16 +93,6 @@ fn add_values(
         }
     }
     Ok(())
-}
-
-/// Returns the values that a sweep lists for a key; `None` for a range.
-pub(super) fn choices_mut<'a>(recipe: &'a mut RecipeKeys, key: &str) -> Option<&'a mut Vec<Value>> {
-    match recipe.sweep.as_mut()?.parameters.get_mut(key)? {
-        SweepValues::Choice(values) | SweepValues::Options(SweepOptions { values, .. }) => {
-            Some(values)
-        }
-        SweepValues::Range(_) => None,
-    }
 }
 
 /// Returns whether two values are equal, as 1 and 1.0 are.

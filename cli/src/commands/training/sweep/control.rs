@@ -1,8 +1,8 @@
 //! Changes of a sweep that exists, and its removal.
 
+use fleetune_proto::Client;
 use fleetune_proto::internal::{ReadsJobs, adjust_sweep};
-use fleetune_proto::{Client, ErrorCode};
-use fleetune_shared::internal::{GroupKind, Importances, SweepAdjustment, SweepDetails};
+use fleetune_shared::internal::{GroupKind, Importances, SweepAdjustment};
 use fleetune_shared::{JobSelection, SweepChange, SweepPhase, SweepView};
 
 use crate::Failure;
@@ -10,6 +10,7 @@ use crate::commands::remove::{RemovalArgs, RemovalRequest};
 use crate::commands::training::group::Group;
 use crate::commands::training::group_logs::Members;
 use crate::commands::training::group_stop::has_ended;
+use crate::commands::training::stored_sweep::stored;
 use crate::fleet::{TypedName, show_sweeps, sweep_jobs, sweep_name};
 use crate::output::{Output, quantity, sanitize_line};
 
@@ -88,19 +89,6 @@ pub(super) async fn adjust_and_show(
         output.note(&pause_note(name, "stays"));
     }
     show_sweeps(client, vec![sweep], output).await
-}
-
-/// Returns a sweep; `None` if it was removed, or submitted as a list of jobs.
-async fn stored(client: &Client, name: &str) -> Result<Option<SweepDetails>, Failure> {
-    match client.views().sweep(name, Importances::Omitted).await {
-        Err(error) if error.code == ErrorCode::NotFound => Ok(None),
-        sweep => Ok(Some(sweep?)),
-    }
-}
-
-/// Returns the phase of a sweep. A sweep that is not stored begins no more trials, and so counts as ended.
-pub(crate) async fn phase_of(client: &Client, name: &str) -> Result<SweepPhase, Failure> {
-    Ok(stored(client, name).await?.map_or(SweepPhase::Ended, |sweep| sweep.phase))
 }
 
 /// Returns the jobs of a sweep.

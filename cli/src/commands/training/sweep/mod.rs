@@ -30,6 +30,7 @@ use serde_json::{Value, json};
 use super::group::{Group, with_verb_hint};
 use super::group_logs::GroupLogs;
 use super::group_stop;
+use super::stored_sweep::phase_of;
 use crate::Failure;
 use crate::commands::options::length::Length;
 use crate::commands::options::timeout::{Timeout, needs};
@@ -48,7 +49,7 @@ use crate::output::{
 use crate::recipe::{RecipeOnDisk, RecipeText, SetArgs};
 use best::Best;
 pub(super) use compat::{pause_for_stop, stop_all};
-pub(super) use control::{pause_note, phase_of};
+pub(super) use control::pause_note;
 use plot::Plot;
 pub(crate) use submission::{fix_changed_keys, prepare_recipe, specify};
 use submission::{listed, refused};

@@ -1,0 +1,21 @@
+//! A sweep that may have been removed, for the commands of sweeps and of pipelines.
+
+use fleetune_proto::internal::ReadsJobs;
+use fleetune_proto::{Client, ErrorCode};
+use fleetune_shared::SweepPhase;
+use fleetune_shared::internal::{Importances, SweepDetails};
+
+use crate::Failure;
+
+/// Returns a sweep; `None` if it was removed, or submitted as a list of jobs.
+pub(super) async fn stored(client: &Client, name: &str) -> Result<Option<SweepDetails>, Failure> {
+    match client.views().sweep(name, Importances::Omitted).await {
+        Err(error) if error.code == ErrorCode::NotFound => Ok(None),
+        sweep => Ok(Some(sweep?)),
+    }
+}
+
+/// Returns the phase of a sweep. A sweep that is not stored begins no more trials, and so counts as ended.
+pub(super) async fn phase_of(client: &Client, name: &str) -> Result<SweepPhase, Failure> {
+    Ok(stored(client, name).await?.map_or(SweepPhase::Ended, |sweep| sweep.phase))
+}
