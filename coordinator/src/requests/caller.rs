@@ -312,7 +312,7 @@ pub(super) fn named_job(state: &State, id: JobId) -> Result<&Job, Error> {
     let whole = state.whole_job(id);
     if whole != id {
         return Err(Error::Invalid(format!(
-            "job {id} is a worker that computes a part of job {whole} on another GPU; name job {whole}"
+            "job {id} is an attempt of job {whole} that computes some of its rows on another GPU; name job {whole}"
         )));
     }
     Ok(job)

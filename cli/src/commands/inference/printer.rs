@@ -105,7 +105,7 @@ mod tests {
         assert!(bypass_note("{{ a }} {{ b }}", "Hue?").is_some());
         assert_eq!(bypass_note("", "Hue?"), None);
         assert_eq!(bypass_note("Hue?", "Hue?"), None);
-        assert!(bypass_note("Hue?", "Size?").unwrap().ends_with(r#"one question, "Hue?""#));
+        assert!(bypass_note("Hue?", "Size?").unwrap().contains(r#"one question, "Hue?","#));
         assert!(bypass_note("{{ text }}?", "Size?").unwrap().contains("--column"));
     }
 }
