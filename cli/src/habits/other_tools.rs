@@ -3,7 +3,7 @@
 const CANCEL_ALL: &str = "`fleetune job cancel --mine` cancels all your jobs, sweeps and pipelines";
 
 /// Commands, with `|` for "or", and what to run instead.
-const COMMANDS: [(&str, &str); 6] = [
+const COMMANDS: [(&str, &str); 8] = [
     (
         "run|sbatch|srun|apply|launch|finetune",
         "`fleetune submit RECIPE` trains on the fleet, `fleetune train RECIPE --out DIR` trains on \
@@ -19,6 +19,15 @@ const COMMANDS: [(&str, &str); 6] = [
     (
         "scancel|kill",
         "`fleetune job cancel JOB` cancels a job, and `fleetune job cancel --mine` all your jobs",
+    ),
+    (
+        "cordon|uncordon",
+        "`fleetune agent drain AGENT` gives an agent no new jobs, until you add --undo",
+    ),
+    (
+        "scontrol",
+        "`fleetune job show JOB` shows a job, `fleetune job priority JOB 1` changes its place in the \
+         queue, and `fleetune agent drain AGENT` gives an agent no new jobs",
     ),
     (HOLDING, HOLD),
 ];
@@ -52,6 +61,10 @@ pub(super) fn flag(path: &str, flag: &str) -> Option<&'static str> {
              describes; in a script, run `fleetune job wait JOB` before you submit",
         ),
         ("submit", "hold") => Some(HOLD),
+        ("submit" | "sweep", "time" | "time-limit" | "t") => Some(
+            "a job needs no time limit; the recipe's `max_steps` or `num_train_epochs` sets its length, \
+             and `fleetune job stop JOB` ends it early with a result",
+        ),
         _ => None,
     }
 }
