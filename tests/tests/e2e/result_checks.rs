@@ -190,6 +190,7 @@ fn a_book_is_learned_in_blocks_of_which_some_are_held_out() {
     lab.write("book.txt", &speeches.collect::<String>());
     let recipe = init(&lab, "book.txt");
     assert_eq!(recipe["sample_by"], "document");
+    lab.run("init base book.txt --vram 8GiB --out other.yaml", 0, "row 1: 128 tokens");
     assert!(!lab.run("data check recipe.yaml", 0, "longest 128").contains("Sailor 199"));
     let trained = lab.json("train recipe.yaml --out out");
     assert!(trained["scores"]["metrics"]["eval_loss"].is_number(), "{trained}");

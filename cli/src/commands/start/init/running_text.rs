@@ -99,11 +99,14 @@ pub(super) fn describe(
     if !counts_blocks && (validation.is_some() || recipe.keys().eval_dataset.is_some()) {
         draft.put("over_length", "truncate", "only rows of `eval_dataset`, which are not split");
     }
-    let (tokens, first) = count_tokens(draft, disk, texts, longest)?;
+    let (tokens, mut first) = count_tokens(draft, disk, texts, longest)?;
     // Shorter blocks may not hold the tasks.
     let own =
         if recipe.keys().eval_tasks.is_some() { longest } else { block_tokens(tokens, longest) };
     let length = draft.written()?.max_length.unwrap_or(own);
+    if length != longest {
+        (_, first) = count_tokens(draft, disk, texts, length)?;
+    }
     let blocks = tokens.div_ceil(length).max(1);
     let rows = if counts_blocks { blocks.max(texts.rows) } else { texts.rows };
     let held_rows = HELD_OUT_MAX.min(rows / 10).max(1);

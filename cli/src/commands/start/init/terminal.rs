@@ -61,7 +61,9 @@ fn waits_for_enter(output: &Output) -> bool {
         return false;
     }
     let seconds = WAIT.as_secs();
-    output.note(&format!("Press Enter to choose. In {seconds} seconds, init goes on by itself."));
+    output.note(&format!(
+        "Press Enter to see the choices. In {seconds} seconds, init goes on by itself."
+    ));
     let mut byte = [0];
     has_input(WAIT)
         && rustix::io::ioctl_fionread(io::stdin()) == Ok(1)
