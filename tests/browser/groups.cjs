@@ -58,7 +58,7 @@ async function testReaders(tools, job) {
 }
 
 /**
- * Needs the agents `attic` and `bench` without work.
+ * Needs the agents `attic` and `bench`, and ends their work.
  * @param {import("./fleet.cjs").Tools} tools
  */
 async function testGeneration(tools) {
@@ -68,6 +68,8 @@ async function testGeneration(tools) {
   fs.writeFileSync(prompts, Array.from({ length: 40_000 }, (_, row) => `{"prompt": "Row ${row}"}\n`).join(""));
   const unset = { test_split_size: undefined, learning_rate: undefined };
   const keys = { task: "generate", dataset_name: prompts, use_idle_gpus: true, max_completion_length: 48, ...unset };
+  // The server of an earlier question may still hold a GPU.
+  for (const job of fleetune(["job", "list", "--phase", "running"])) fleetune(["job", "cancel", String(job.id)]);
   const { id } = fleetune(["submit", recipe("replies-on-idle-gpus", keys)]);
   await visit(`/jobs/${id}`, "#figures");
   await shows(".head p", / on attic, bench/);
