@@ -6,8 +6,7 @@ use super::RunRecords;
 use crate::recipe::{Duration, FinetuningTask, Objective, eval_metric_name};
 use crate::{Recipe, StepMetrics};
 
-pub(super) const SAME_CAUSE: &str =
-    "follow the previous warning, which probably has the same cause";
+pub(super) const SAME_CAUSE: &str = "follow the first warning, which probably has the same cause";
 pub(super) const TOO_LARGE: &str = "the steps are probably too large, so lower `learning_rate`";
 const TOO_SMALL: &str = "if that does not help, the model or the data is too small";
 /// Multiple of SFT's default learning rate above which a lower rate is advised.

@@ -191,7 +191,7 @@ impl Selftest {
         let verdict = match passed {
             true => "all results are correct",
             false => {
-                "some kernels gave wrong results and are banned on this GPU; work that needs one uses \
+                "some kernels have failed their check and are banned on this GPU; work that needs one uses \
                  a slower kernel, or is refused"
             }
         };

@@ -164,7 +164,7 @@ enum SweepAction {
     /// `--set learning_rate=1e-3` or `--set 'r=[4, 32]'` adds values to a key of a grid, and only the new
     /// combinations are trained. The coordinator has the sweep's recipe and files, so the command
     /// reads only the files that a new value names. A `max_trials` that allowed the whole grid grows
-    /// with the grid.
+    /// with the grid, unless you set that key too.
     ///
     /// You can also name the recipe, with the earlier and the new values and with the earlier --set
     /// flags. All other keys, the files of the earlier trials, and the

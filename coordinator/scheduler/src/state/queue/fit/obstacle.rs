@@ -107,9 +107,7 @@ impl Obstacle {
                 format!("has {total} of host memory, the job needs {needed}")
             }
             Self::CannotLock { needed, lockable } => {
-                format!(
-                    "can lock only {lockable} of host memory, the job locks {needed} (the agent's `ulimit -l` sets the limit)"
-                )
+                format!("can lock only {lockable} of host memory, the job locks {needed}")
             }
             Self::LockBesidePrograms { needed, lockable } => format!(
                 "beside the other programs on its GPU the job locks {needed} of host memory, and the \
