@@ -151,7 +151,7 @@ fn text_lines(spans: &[Span], emphasis: Emphasis, style: Style) -> Vec<String> {
         };
         runs.into_iter().map(paint).collect::<String>()
     };
-    let width = style.width.map_or(usize::MAX, usize::from);
+    let width = style.columns();
     let mut lines = Vec::from_iter(wrapped(&text, width).iter().map(painted));
     let length: usize = spans.iter().map(|it| it.text.chars().count()).sum();
     if length > TEXT_CHARS {

@@ -42,7 +42,7 @@ impl ComparisonReport<'_> {
 
     /// Joins tables, the outcomes of the significance tests, and notes.
     fn page(&self, mut parts: Vec<String>, notes: &[String], style: Style) -> String {
-        let width = style.width.map_or(usize::MAX, usize::from);
+        let width = style.columns();
         let lines = |text: &String| wrapped(&sanitize_line(text), width);
         let findings = self.study.tests.iter().flat_map(|test| lines(&test.contrast.text));
         let notes = notes.iter().flat_map(lines).map(|line| style.paint(Colour::Quiet, &line));

@@ -123,7 +123,9 @@ pub(crate) use stored::{PrunedList, StoredTable};
 pub(crate) use style::{Colour, Style};
 pub(crate) use sweep::{SweepList, SweepTable};
 pub(crate) use table::{Field, Table};
-pub(crate) use text::{quantity, sanitize, sanitize_line, shortened, thousands, wrapped};
+pub(crate) use text::{
+    numbered_jobs, quantity, sanitize, sanitize_line, shortened, thousands, wrapped,
+};
 pub(crate) use time::{iso, local_time, now_ms, own_clock_ms, seconds, since};
 pub(crate) use trained::trained_part;
 pub(crate) use typed_value::typed_value;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use fleetune_shared::{JobId, Removal, job_ranges};
 use serde_json::{Value, json};
 
-use super::{Field, Show, Style, Table, sanitize_line, shortened};
+use super::{Field, Show, Style, Table, numbered_jobs, sanitize_line, shortened};
 
 /// Owner of a job, and the signs that somebody values its result.
 #[derive(Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -76,8 +76,7 @@ impl JobGroups {
 /// Names what a removal takes, such as "the files of jobs 3-5".
 pub(crate) fn removed_part(jobs: &BTreeSet<JobId>, jobs_stay: bool) -> String {
     let files = if jobs_stay { "the files of " } else { "" };
-    let noun = if jobs.len() == 1 { "job" } else { "jobs" };
-    format!("{files}{noun} {}", shortened(&job_ranges(jobs), 60))
+    format!("{files}{}", numbered_jobs(jobs.len(), &shortened(&job_ranges(jobs), 60)))
 }
 
 /// Removed jobs, or jobs whose files were removed.

@@ -48,6 +48,11 @@ impl Style {
         Self { colour: !unwanted, width }
     }
 
+    /// Returns the most columns of a line; `usize::MAX` if the stream is not a terminal.
+    pub(super) fn columns(self) -> usize {
+        self.width.map_or(usize::MAX, usize::from)
+    }
+
     /// Returns a style for text that is indented by `columns`.
     pub(crate) fn narrower(self, columns: u16) -> Self {
         Self { width: self.width.map(|width| width.saturating_sub(columns)), ..self }

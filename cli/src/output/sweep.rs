@@ -321,7 +321,7 @@ fn failure_remark(job: &JobLine) -> Option<String> {
 
 impl SweepTable {
     fn wrapped_summary(&self, verbosity: Verbosity, style: Style) -> String {
-        let width = style.width.map_or(usize::MAX, usize::from);
+        let width = style.columns();
         let summary = self.summary(verbosity);
         Vec::from_iter(summary.iter().flat_map(|it| wrapped_around_commands(it, width))).join("\n")
     }

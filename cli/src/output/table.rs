@@ -236,7 +236,7 @@ impl Table {
 
     /// Returns by how much the columns that are always shown are too wide.
     fn excess(&self) -> usize {
-        let space = self.style.width.map_or(usize::MAX, usize::from);
+        let space = self.style.columns();
         self.needed(&self.shown()).saturating_sub(space)
     }
 
@@ -326,10 +326,7 @@ impl Table {
         if meanings.is_empty() {
             return Vec::new();
         }
-        wrapped(
-            &format!("({})", meanings.join(", ")),
-            self.style.width.map_or(usize::MAX, usize::from),
-        )
+        wrapped(&format!("({})", meanings.join(", ")), self.style.columns())
     }
 }
 

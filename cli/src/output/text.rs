@@ -120,6 +120,11 @@ pub(crate) fn quantity(n: u64, noun: &str) -> String {
     format!("{} {noun}{}", thousands(n), if n == 1 { "" } else { "s" })
 }
 
+/// Puts the noun before the `ranges` of `count` jobs, since a bare number could be a count: `job 2`, `jobs 1-3`.
+pub(crate) fn numbered_jobs(count: usize, ranges: &str) -> String {
+    format!("job{} {ranges}", if count == 1 { "" } else { "s" })
+}
+
 /// Returns a rounded number with its noun: `1 file`, `98.3 k tokens`.
 pub(super) fn counted(n: u64, what: &str) -> String {
     let n_text = match n {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use fleetune_shared::internal::JobDetails;
 use fleetune_shared::{JobId, job_ranges};
 
-use crate::output::{JobGroups, JobMarks, sanitize_line};
+use crate::output::{JobGroups, JobMarks, numbered_jobs, sanitize_line};
 
 /// Jobs that a removal would take.
 #[derive(Default)]
@@ -48,7 +48,8 @@ impl Plan {
                 false => (&best & &planned, format!("the best of sweep `{name}`")),
             };
             if !kept.is_empty() {
-                notes.push(format!("{which} stay: {}", numbered_jobs(&kept)));
+                let jobs = numbered_jobs(kept.len(), &job_ranges(&kept));
+                notes.push(format!("{which} stay: {jobs}"));
             }
             spared.extend(kept);
         }
@@ -95,11 +96,6 @@ pub(super) fn doubts(valued: &JobGroups, ambiguous_names: &[String]) -> Vec<Stri
         doubts.push("this would remove results that are a sweep's best, tagged or shared:".into());
     }
     doubts
-}
-
-/// Returns `job 2` or `jobs 1-3`, since a bare number could be a count.
-fn numbered_jobs(jobs: &BTreeSet<JobId>) -> String {
-    format!("job{} {}", if jobs.len() == 1 { "" } else { "s" }, job_ranges(jobs))
 }
 
 #[cfg(test)]

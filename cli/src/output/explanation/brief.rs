@@ -104,7 +104,7 @@ impl ExplanationReport<'_> {
 
 /// Wraps texts to the terminal.
 fn fitted(texts: impl IntoIterator<Item = String>, style: Style) -> Vec<String> {
-    let width = style.width.map_or(usize::MAX, usize::from);
+    let width = style.columns();
     texts.into_iter().flat_map(|text| wrapped_around_commands(&text, width)).collect()
 }
 

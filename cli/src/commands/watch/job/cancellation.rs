@@ -10,7 +10,7 @@ use fleetune_shared::{JobId, PipelineView, SweepChange, job_ranges};
 
 use crate::Failure;
 use crate::fleet::matching_jobs;
-use crate::output::{Output, sanitize_line};
+use crate::output::{Output, numbered_jobs, sanitize_line};
 
 /// Phases of the jobs that have not ended.
 const UNENDED: [JobPhase; 4] =
@@ -116,8 +116,7 @@ impl Cancellation {
 
     /// Names the work, as in "jobs 1-3 and sweep `lr`".
     pub(super) fn summary(&self) -> String {
-        let noun = if self.jobs.len() == 1 { "job" } else { "jobs" };
-        let jobs = format!("{noun} {}", job_ranges(&self.ids()));
+        let jobs = numbered_jobs(self.jobs.len(), &job_ranges(&self.ids()));
         let mut parts = Vec::from_iter((!self.jobs.is_empty()).then_some(jobs));
         parts.extend(self.sweeps.iter().map(|name| format!("sweep `{name}`")));
         parts.extend(self.pipelines.iter().map(|name| format!("pipeline `{name}`")));
