@@ -39,7 +39,7 @@ const KEY_CHARS_MAX: usize = 8;
 #[derive(Clone, Debug)]
 pub(super) struct KeyColumn {
     pub(super) key: String,
-    /// What is shown for the key; empty if the values stand alone.
+    /// Heading or prefix that stands for the key; empty if the values stand alone.
     pub(super) name: String,
     /// A row that lacks the key has an empty text.
     pub(super) values: Vec<String>,
@@ -344,7 +344,7 @@ impl Labels {
     pub(crate) fn fitted(mut self, width: usize) -> Vec<String> {
         let whole = pairs(&self.columns);
         shorten(&mut self.columns, Layout::Pairs, width);
-        // Without their keys, the values `a b` and `c` read like `a` and `b c`.
+        // Once the keys are dropped, `x=a b y=c` and `x=a y=b c` both become `a b c`.
         let mut labels = numbered_apart(&whole, cut_apart(&pairs(&self.columns), width), width);
         labels.resize(self.rows, String::new());
         labels

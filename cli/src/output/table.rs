@@ -117,7 +117,7 @@ impl Table {
         self.rendered(empty).text
     }
 
-    /// Returns the same with the places of its rows.
+    /// Returns the text of the table, and the lines that each row has.
     pub(crate) fn rendered(&self, empty: &str) -> Rendered {
         if self.rows.is_empty() {
             return Rendered { text: self.style.paint(Colour::Quiet, empty), rows: Vec::new() };

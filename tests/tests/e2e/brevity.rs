@@ -58,7 +58,7 @@ impl Screen {
 }
 
 /// Runs a command in a pseudo-terminal, and asserts that it succeeds and leaves at most `lines_max`
-/// lines without a progress bar. Returns them.
+/// lines without a progress bar. Returns the lines.
 #[track_caller]
 fn on_screen(lab: &Lab, line: &str, lines_max: usize) -> String {
     let script = format!("set -f; stty cols {COLUMNS} rows 50; \"$0\" {line}; exit $?");

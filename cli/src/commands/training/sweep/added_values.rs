@@ -18,7 +18,7 @@ use crate::output::{Output, sanitize_line};
 use crate::recipe::{Changes, ValuesByKey};
 
 /// Returns the stored sweep `name` with the values that `changes` add, and the uploads of those values.
-pub(super) async fn widened(
+pub(super) async fn with_added_values(
     context: &Context,
     name: &str,
     changes: Changes,

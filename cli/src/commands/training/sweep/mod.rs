@@ -332,7 +332,7 @@ async fn add_values(
             let (mut disk, args) = (RecipeOnDisk::read(recipe)?, TrainingArgs::default());
             Box::pin(checked(context, &mut disk, (set, Some(name)), &args)).await?
         }
-        None => Box::pin(added_values::widened(context, name, set.changes()?)).await?,
+        None => Box::pin(added_values::with_added_values(context, name, set.changes()?)).await?,
     };
     let (sender, adjustment) = submitter.as_added_values(&client, spec).await?;
     control::adjust(&sender, name, adjustment, output).await?;

@@ -28,7 +28,7 @@ pub(super) async fn name_by_jobs(
     Ok(())
 }
 
-/// Does the same for the values that are added to the search of `sweep`.
+/// Replaces each `job:STAGE` in the `values` that are added to `sweep`, as [`name_by_jobs`] does in a recipe.
 pub(super) async fn name_values_by_jobs(
     client: &Client,
     sweep: &str,
