@@ -4,7 +4,7 @@ use std::pin::Pin;
 use std::time::{Duration, Instant};
 
 use fleetune_proto::client::{AddressBook, host_and_port, split_addresses};
-use fleetune_proto::internal::OTHER_PROTOCOL;
+use fleetune_proto::internal::{OTHER_PROTOCOL, has_authority};
 use fleetune_proto::tls::{Credentials, Proof, Token, TokenKind};
 use fleetune_proto::waiting::Notices;
 use fleetune_proto::{Client, Login, uses_tls};
@@ -38,7 +38,7 @@ pub(crate) struct Context {
     fleet_form: Option<FleetForm>,
 }
 
-/// Address of a coordinator that accepts connections from this machine only.
+/// Address of a coordinator that listens on loopback.
 const ADDRESS_DEFAULT: &str = "http://127.0.0.1:7070";
 
 const LOGIN_HINT: &str = "ask an admin to run `fleetune token create --user NAME --role submitter`, \
@@ -59,6 +59,7 @@ impl Context {
         address: Option<String>,
         logins: Logins,
     ) -> Self {
+        let address = address_of_token(address.as_deref(), &logins).or(address);
         let Logins { token, logins, book } = logins;
         let is_for_address = |login: &Login| {
             let learned = book.iter().flat_map(|book| book.members_of(login.token.authority));
@@ -182,6 +183,28 @@ impl Context {
             None => Ok(self.remembering(Client::connect(address)?)),
         }
     }
+}
+
+/// Returns the address with TLS of a coordinator on loopback, if the user has a token of it. A token
+/// of another fleet, as in a shell's profile, leaves the user their own `fleetune up`.
+fn address_of_token(address: Option<&str>, logins: &Logins) -> Option<String> {
+    let plain = address.or(logins.logins.is_empty().then_some(ADDRESS_DEFAULT));
+    let plain = split_addresses(plain.filter(|plain| !uses_tls(plain))?);
+    let urls = Vec::from_iter(plain.map(|it| format!("https://{}", host_and_port(it))));
+    let secured = urls.join(",");
+    let login = logins.logins.iter().find(|(login, _)| same_server(&login.address, &secured));
+    let token = logins.token.as_ref().or(login.map(|(login, _)| &login.token));
+    let authority = token.filter(|token| token.kind == TokenKind::User)?.authority;
+    let find = async {
+        for url in &urls {
+            if has_authority(url, authority).await {
+                return Ok(Some(secured));
+            }
+        }
+        Ok(None)
+    };
+    // Without a runtime, the command's own start fails with the cause.
+    block_on_one_thread(find).ok()?
 }
 
 /// Returns how the owner of a coordinator's data folder becomes its admin again.

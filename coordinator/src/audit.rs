@@ -1,4 +1,4 @@
-//! Audit log of a fleet that is reachable from other machines: who did what, one JSON line each.
+//! Audit log of a fleet: who did what, one JSON line each.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufRead, BufReader, Write};

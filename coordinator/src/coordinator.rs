@@ -73,8 +73,7 @@ pub(crate) struct Coordinator {
     pub(crate) hub: Option<Arc<HubFiles>>,
     /// Absent if the program that runs this coordinator has no engine.
     pub(crate) preflights: Option<Preflights>,
-    /// Absent if only this machine can connect.
-    pub(crate) security: Option<Security>,
+    pub(crate) security: Security,
     /// Id of the cluster.
     pub(crate) cluster: String,
     /// Whether this is a copy for testing a backup, which must not act for the real fleet.

@@ -12,7 +12,7 @@ use std::time::Instant;
 use fleetune_proto::Login;
 use fleetune_proto::members::MemberId;
 use fleetune_proto::tls::{Token, TokenKind, hash_secret};
-use fleetune_scheduler::state::{AccessChange, Command, SecretHash};
+use fleetune_scheduler::state::{AccessChange, Command, SecretHash, State};
 use fleetune_shared::{Role, UserName};
 
 use crate::audit::AuditLine;
@@ -27,10 +27,8 @@ const LOCAL_ADMIN: &str = "local-admin";
 
 /// Records the certificate authority. A new one ends all access: tokens name the old one, but their
 /// secrets and the keys of agents would still be accepted.
-pub(crate) async fn record_authority(
-    coordinator: &Coordinator,
-    security: &Security,
-) -> Result<(), Error> {
+pub(crate) async fn record_authority(coordinator: &Coordinator) -> Result<(), Error> {
+    let security = &coordinator.security;
     let fingerprint = security.authority.fingerprint().to_string();
     let replaces = match coordinator.state(|state| state.access().authority().map(str::to_owned)) {
         Some(known) if known == fingerprint => return Ok(()),
@@ -47,6 +45,29 @@ pub(crate) async fn record_authority(
     }
     let change = AccessChange::SetAuthority { fingerprint, replaces };
     coordinator.propose(&Command::Access { change, now_ms }).await.map(drop)
+}
+
+/// Why a member cannot serve the fleet's tokens.
+pub(crate) const OTHER_AUTHORITY: &str = "the certificate authority is not the fleet's; copy \
+    authority.pem and authority.key from another coordinator";
+
+/// Records the certificate authority of a fleet on loopback, before its first token.
+pub(crate) async fn begin_logins(coordinator: &Coordinator) -> Result<(), Error> {
+    let fingerprint = coordinator.security.authority.fingerprint().to_string();
+    match coordinator.state(|state| state.access().authority().map(|it| it == fingerprint)) {
+        Some(true) => Ok(()),
+        Some(false) => Err(Error::Invalid(OTHER_AUTHORITY.into())),
+        None => {
+            let change = AccessChange::SetAuthority { fingerprint, replaces: false };
+            coordinator.change_access(change).await
+        }
+    }
+}
+
+/// Returns whether a fleet has run with a token for the owner of a data folder, as it does if other
+/// machines can reach it.
+pub(crate) fn has_local_admin(state: &State) -> bool {
+    state.access().users().any(|(name, _)| name.as_str().starts_with(LOCAL_ADMIN))
 }
 
 /// Returns the name of the admin on a member's machine.

@@ -1,5 +1,4 @@
-//! Security of a coordinator that other machines can reach: its certificate authority, its audit log
-//! and limits for each caller.
+//! Security of a coordinator: its certificate authority, its audit log and limits for each caller.
 
 use std::collections::HashMap;
 use std::io;
@@ -7,6 +6,7 @@ use std::path::Path;
 use std::time::Instant;
 
 use fleetune_proto::tls::Authority;
+use fleetune_scheduler::state::State;
 use parking_lot::Mutex;
 
 use crate::audit::{AuditLine, AuditLog};
@@ -20,9 +20,18 @@ const REQUESTS: Rate = Rate { per_second: REQUESTS_PER_SECOND, burst: REQUESTS_B
 /// Refusals of one caller in the audit log. Without a limit, they could push the changes out of it.
 const REFUSALS: Rate = Rate { per_second: 0.2, burst: 1000.0 };
 
-/// Parts of a coordinator that exist only if other machines can reach it.
+/// Returns whether a fleet has ever given out a token. On loopback, the first token records the
+/// authority.
+pub(crate) fn has_logins(state: &State) -> bool {
+    state.access().authority().is_some() || state.access().users().next().is_some()
+}
+
+/// Parts of a coordinator that admit callers and record what they do.
 #[derive(Debug)]
 pub(crate) struct Security {
+    /// Whether the coordinator's account needs no token, which holds on loopback if the system tells
+    /// who has connected. Members then use no TLS.
+    pub(crate) admits_own_account: bool,
     pub(crate) authority: Authority,
     pub(crate) audit: AuditLog,
     requests: Mutex<HashMap<String, TokenBucket>>,
@@ -68,9 +77,14 @@ impl Rate {
 }
 
 impl Security {
-    pub(crate) fn new(authority: Authority, folder: &Path) -> io::Result<Self> {
-        let audit = AuditLog::open(folder)?;
-        Ok(Self { authority, audit, requests: Mutex::default(), refusals: Mutex::default() })
+    pub(crate) fn new(
+        authority: Authority,
+        folder: &Path,
+        admits_own_account: bool,
+    ) -> io::Result<Self> {
+        let (audit, requests, refusals) =
+            (AuditLog::open(folder)?, Mutex::default(), Mutex::default());
+        Ok(Self { admits_own_account, authority, audit, requests, refusals })
     }
 
     /// Counts a request. Returns an error if the caller sends too many.
@@ -101,7 +115,7 @@ mod tests {
     fn a_caller_that_sends_too_much_waits_and_others_do_not() {
         let folder = tempfile::tempdir().unwrap();
         let authority = Authority::open(folder.path()).unwrap();
-        let security = Security::new(authority, folder.path()).unwrap();
+        let security = Security::new(authority, folder.path(), false).unwrap();
         let now = Instant::now();
         let count = |caller, now| security.count_request(caller, now).is_ok();
         let accepted = (0..3000).filter(|_| count("ann", now)).count();
@@ -114,7 +128,7 @@ mod tests {
     fn a_flood_of_refusals_is_counted_and_displaces_no_change() {
         let folder = tempfile::tempdir().unwrap();
         let authority = Authority::open(folder.path()).unwrap();
-        let security = Security::new(authority, folder.path()).unwrap();
+        let security = Security::new(authority, folder.path(), false).unwrap();
         let record = |error: Option<&str>, now| {
             let (who, subject, error) = ("x".into(), "é".repeat(9000), error.map(Into::into));
             let line = AuditLine { at_ms: 0, who, action: "a", subject, error, from: None };

@@ -31,6 +31,8 @@ pub const SILENCE_MAX: Duration = Duration::from_secs(60);
 pub const PEER_DIVISOR: usize = 2;
 /// Length of the connection preface that an HTTP/2 client sends first.
 const PREFACE_BYTES: usize = 24;
+/// First byte of a TLS handshake (RFC 8446 5.1). No HTTP request begins with it.
+const TLS_HANDSHAKE_RECORD: u8 = 22;
 /// File descriptors reserved for other purposes, if the process may open enough.
 const OTHER_FILES: usize = 1024;
 /// Pause after a failed accept. Without free descriptors, an immediate retry would fail again.
@@ -104,6 +106,10 @@ impl Incoming {
     pub fn redirecting_to_https(mut self, redirects: bool) -> Self {
         self.redirects = redirects;
         self
+    }
+
+    pub(crate) fn is_on_loopback(&self) -> bool {
+        self.listener.local_addr().is_ok_and(|address| address.ip().is_loopback())
     }
 
     fn warn(&mut self, text: &str) {
@@ -304,6 +310,17 @@ impl Connection {
         }
     }
 
+    /// Waits for the client's first byte, and returns whether it begins a TLS handshake.
+    pub(crate) async fn begins_tls(&mut self) -> io::Result<bool> {
+        let mut first = [0];
+        let peek = |cx: &mut Context<'_>| {
+            self.check(cx)?;
+            self.stream.poll_peek(cx, &mut ReadBuf::new(&mut first))
+        };
+        std::future::poll_fn(peek).await?;
+        Ok(first[0] == TLS_HANDSHAKE_RECORD)
+    }
+
     pub(crate) fn pending_answers(&self) -> PendingAnswers {
         self.pending.clone()
     }
@@ -343,6 +360,14 @@ impl Connection {
             self.active = Instant::now();
         }
     }
+}
+
+/// Returns whether a connection comes from this process's account or from root.
+///
+/// # Errors
+/// As [`fleetune_loopback::is_own_account`].
+pub fn is_of_own_account(connection: &Connection) -> io::Result<bool> {
+    fleetune_loopback::is_own_account(&connection.stream)
 }
 
 /// Returns the answer to a browser's plain HTTP request: the same address with TLS. Returns `None`

@@ -25,11 +25,14 @@ pub use crate::client::transport::RETRIED_HEADER;
 pub use crate::client::unreachable::OTHER_PROTOCOL;
 pub use crate::client::watch::{JobEvent, JobWatch};
 pub use crate::client::watch_jobs::LineWatch;
+pub use crate::connections::is_of_own_account;
 pub use crate::convert::extended::Extended;
 pub use crate::convert::gpu_location::{gpu_location_of, set_gpu_location};
 pub use crate::convert::job::check_model;
 pub use crate::convert::json::{from_json, to_json};
 pub use crate::disk_warning::DiskWarning;
+pub use crate::tls::acceptor::{Channel, channel_of};
+pub use crate::tls::bundle::has_authority;
 
 /// Limits that users meet. The manual's page of limits must show each.
 pub mod limits {

@@ -18,6 +18,7 @@ use std::time::Duration;
 use fleetune_blobs::{StoredBlob, StoredError};
 use fleetune_proto::blob::{read_hash, stream_blob};
 use fleetune_proto::client::host_and_port;
+use fleetune_proto::internal::is_of_own_account;
 use fleetune_proto::tls::{Credentials, Proof, agent_server_config};
 use fleetune_proto::v1;
 use fleetune_proto::v1::blobs_server::{Blobs, BlobsServer};
@@ -51,7 +52,8 @@ pub(crate) struct Share {
 }
 
 impl Share {
-    /// Starts the server. With `credentials`, it serves only agents that the coordinator admits.
+    /// Starts the server. With `credentials`, it serves only agents that the coordinator admits,
+    /// and without them only programs of its own account on this machine.
     pub(crate) async fn open(
         settings: &ShareSettings,
         coordinator: &Client,
@@ -66,9 +68,6 @@ impl Share {
             Some(address) => address.clone(),
             None => advertised_to_any(bound, coordinator).await.map_err(AgentError::ShareAs)?,
         };
-        if !bound.ip().is_loopback() && credentials.is_none() {
-            warn!("any client of {bound} that knows a blob's hash can fetch it from the cache");
-        }
         info!("models and data are shared at {address}");
         let files = getrlimit(Resource::RLIMIT_NOFILE).map_or(1024, |(now, _)| now);
         let limits = ConnectionLimits::for_file_limit(files);
@@ -99,11 +98,11 @@ async fn serve(
 ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
     loop {
         let proof = credentials.as_mut().map(|credentials| credentials.borrow_and_update().clone());
-        let server = match proof.map(|credentials| credentials.proof) {
+        let (server, has_tls) = match proof.map(|credentials| credentials.proof) {
             Some(Proof::Certificate { chain, key }) => {
-                Server::builder().tls_config(agent_server_config(&chain, &key))?
+                (Server::builder().tls_config(agent_server_config(&chain, &key))?, true)
             }
-            _ => Server::builder(),
+            _ => (Server::builder(), false),
         };
         let renewed = async {
             let changed = match &mut credentials {
@@ -115,6 +114,10 @@ async fn serve(
             }
         };
         let incoming = Incoming::new(TcpListener::from_std(listener.try_clone()?)?, limits);
+        // A connection whose account is unknown is closed too, and its agent asks the coordinator.
+        let incoming = incoming.filter(move |accepted| {
+            has_tls || accepted.as_ref().is_ok_and(|it| is_of_own_account(it).is_ok_and(|own| own))
+        });
         let served: Result<(), transport::Error> = server
             .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
             .http2_keepalive_interval(Some(Duration::from_secs(10)))

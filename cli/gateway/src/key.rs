@@ -1,4 +1,4 @@
-//! API key, which keeps other users of the machine out.
+//! API key, which only the script of a gateway gets.
 
 /// Random secret of one gateway. Comparisons of BLAKE3 hashes take constant time.
 pub(crate) struct Key([u8; 32]);

@@ -1,13 +1,14 @@
 //! Start and end of a gateway.
 
 use std::io;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
-use axum::serve::ListenerExt;
+use axum::serve::Listener;
+use fleetune_loopback::{can_tell_accounts, is_own_account};
 use fleetune_proto::Client;
 use fleetune_shared::ScriptEnd;
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpStream};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::jobs::{Ending, Host, Jobs};
@@ -17,6 +18,30 @@ use crate::routes::{Service, router};
 pub struct Gateway {
     service: Arc<Service>,
     _server: AbortOnDropHandle<io::Result<()>>,
+}
+
+/// Listener that closes the connections of other accounts, because a gateway acts with its owner's
+/// login. If the system cannot tell accounts, the key alone protects that login.
+struct OwnConnections(TcpListener);
+
+impl Listener for OwnConnections {
+    type Io = TcpStream;
+    type Addr = SocketAddr;
+
+    async fn accept(&mut self) -> (TcpStream, SocketAddr) {
+        loop {
+            let (stream, address) = Listener::accept(&mut self.0).await;
+            if !can_tell_accounts() || is_own_account(&stream).is_ok_and(|is_own| is_own) {
+                // It fails only if the connection has ended, which the first read shows.
+                let _ = stream.set_nodelay(true);
+                return (stream, address);
+            }
+        }
+    }
+
+    fn local_addr(&self) -> io::Result<SocketAddr> {
+        self.0.local_addr()
+    }
 }
 
 /// Does the same as [`Gateway::start`] for a host that submits as `user`, whose runs it then lists.
@@ -31,9 +56,7 @@ pub async fn start_gateway(
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
     let url = format!("http://{}", listener.local_addr()?);
     let service = Arc::new(Service::new(url, Jobs::new(client, Box::new(host)), user));
-    // It fails only if the connection has ended, which the first read shows.
-    let listener = listener.tap_io(|stream| drop(stream.set_nodelay(true)));
-    let server = axum::serve(listener, router(Arc::clone(&service))).into_future();
+    let server = axum::serve(OwnConnections(listener), router(Arc::clone(&service))).into_future();
     Ok(Gateway { service, _server: AbortOnDropHandle::new(tokio::spawn(server)) })
 }
 

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 
 use fleetune_agent::{Roster, create_private};
 use fleetune_coordinator::{Settings, is_isolated};
+use fleetune_loopback::admits_own_account;
 use fleetune_proto::client::split_addresses;
 use fleetune_shared::AgentName;
 
@@ -51,7 +52,7 @@ impl FolderLink {
             file.lock()?;
             file.write_all(link.target.as_os_str().as_bytes()).map(|()| (path, file))
         };
-        link.note = if listen.ip().is_loopback() { None } else { write().ok() };
+        link.note = if admits_own_account(listen.ip()) { None } else { write().ok() };
         Some(link)
     }
 

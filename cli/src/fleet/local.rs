@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use fleetune_agent::{AgentError, ShutdownSignals, create_private_files};
 use fleetune_coordinator::internal::{CoordinatorRules, serve_with_rules};
 use fleetune_coordinator::{ServeError, Settings};
+use fleetune_loopback::admits_own_account;
 use fleetune_proto::Client;
 use fleetune_proto::tls::Token;
 use tokio::sync::oneshot;
@@ -93,18 +94,25 @@ impl LocalCoordinator {
         if address.ip().is_unspecified() {
             address.set_ip(IpAddr::V4(Ipv4Addr::LOCALHOST));
         }
-        let scheme = if self.address.ip().is_loopback() { "http" } else { "https" };
+        let scheme = if admits_own_account(self.address.ip()) { "http" } else { "https" };
         format!("{scheme}://{address}")
     }
 
-    /// Returns a token for an agent on this machine. Not needed if only this machine can connect.
+    /// Returns a token for an agent on this machine. Not needed if its account admits it.
     pub(crate) async fn join_token(&self) -> Result<Option<Token>, Failure> {
-        if self.address.ip().is_loopback() {
+        if admits_own_account(self.address.ip()) {
             return Ok(None);
         }
+        Ok(Some(self.client()?.create_join_token(1, None).await?.0))
+    }
+
+    /// Returns a client with the rights of the coordinator's owner.
+    pub(crate) fn client(&self) -> Result<Client, Failure> {
+        if admits_own_account(self.address.ip()) {
+            return Ok(Client::connect(&self.address())?);
+        }
         let login = login_of(&self.folder)?;
-        let client = Client::connect_with(&login.address, login.credentials())?;
-        Ok(Some(client.create_join_token(1, None).await?.0))
+        Ok(Client::connect_with(&login.address, login.credentials())?)
     }
 
     pub(crate) async fn ended(&mut self) -> Result<(), Failure> {

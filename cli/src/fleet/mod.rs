@@ -67,7 +67,9 @@ pub(crate) use submission::{
     FurtherStages, Submitted, dry_run, note_empty_fleet, submit, warn_of_drained_fleet,
 };
 pub(crate) use sweep_name::{find_sweep, pipeline_name, sweep_jobs, sweep_name};
-pub(crate) use user::{fleet_user, is_foreign, own_user};
+pub(crate) use user::{fleet_user, is_foreign};
+
+pub(crate) use fleetune_loopback::own_user;
 pub(crate) use version::{
     Version, find_version, reference_unless_job, version_of_base, version_unless_job,
 };

@@ -15,7 +15,7 @@ use fleetune_shared::{JobId, JobLookup, JobRef, RefPrecedence, Weights};
 
 use super::listing::matching_jobs;
 use super::meaning::Meaning;
-use super::user::{is_foreign, own_user};
+use super::{is_foreign, own_user};
 use crate::Failure;
 use crate::output::{Mode, Output, sanitize_line};
 

@@ -1,14 +1,7 @@
 //! Name of the user, for fair-share accounting.
 
-use std::env;
-
+use fleetune_loopback::own_user;
 use fleetune_proto::{Client, ClientError};
-
-/// Returns the user's name from the environment; empty if it is not set.
-pub(crate) fn own_user() -> String {
-    let named = |key| env::var(key).ok().filter(|name| !name.is_empty());
-    named("USER").or_else(|| named("LOGNAME")).unwrap_or_default()
-}
 
 /// Returns the name under which the fleet knows this client's user.
 pub(crate) async fn fleet_user(client: &Client) -> Result<String, ClientError> {

@@ -26,6 +26,7 @@ use crate::history;
 use crate::missing::found;
 use crate::raft::{Machine as _, ProposeError};
 use crate::replication::list_files;
+use crate::security::has_logins;
 use crate::tasks::{spawn, spawn_blocking};
 
 /// Maximum number of parts that wait for a slow client.
@@ -169,8 +170,10 @@ impl Transfer {
         let hasher = hashing.into_inner().map_err(io::Error::from)?;
         self.send_content(STATE, (hash_of(&hasher), hasher.count()), 0, |to| fleet.write(to))?;
 
-        let Some(security) = &self.coordinator.security else { return Ok(()) };
-        let texts: [String; 2] = security.authority.export().into();
+        if !has_logins(&fleet.state) {
+            return Ok(());
+        }
+        let texts: [String; 2] = self.coordinator.security.authority.export().into();
         AUTHORITY.into_iter().zip(texts).try_for_each(|(name, text)| {
             let content = (BlobHash(blake3::hash(text.as_bytes()).into()), text.len() as u64);
             self.send_content(name, content, 0, |to| to.write_all(text.as_bytes()))
@@ -222,9 +225,9 @@ fn entry(name: &str, (hash, bytes): (BlobHash, u64), offset: Option<u64>, stamp:
 
 /// Opens a file. Returns `None` if it was removed.
 fn open(coordinator: &Coordinator, file: &CopiedFile) -> io::Result<Option<File>> {
-    if let (CopiedFile::Audit { member, began_ms }, Some(security)) = (file, &coordinator.security)
+    if let CopiedFile::Audit { member, began_ms } = file
         && member.0 == coordinator.node.id()
-        && let Some(own) = security.audit.edit(*began_ms, |path| File::open(path))?
+        && let Some(own) = coordinator.security.audit.edit(*began_ms, |path| File::open(path))?
     {
         return Ok(Some(own));
     }

@@ -1,7 +1,7 @@
 //! Forwarding of requests to the leader, so that any member's address works for any client.
 //!
 //! The follower passes on the client's own credentials, and the leader's gate decides. A
-//! certificate cannot be passed on, so the follower vouches for its content.
+//! certificate or an account cannot be passed on, so the follower vouches for those.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -12,12 +12,14 @@ use axum::extract::Request;
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, Uri, Version, header};
 use axum::response::Response;
+use fleetune_loopback::{PROXY_HEADERS, host_of};
+use fleetune_proto::internal::Channel;
 use fleetune_shared::AgentName;
 use serde::{Deserialize, Serialize};
 use tonic::codegen::Service as _;
 
-use super::headers;
 use super::until::unanswered;
+use super::{channel, headers};
 use crate::cluster;
 use crate::coordinator::Coordinator;
 use crate::error::Error;
@@ -49,6 +51,8 @@ pub(super) struct Forwarded {
     /// Name and port that the client used.
     host: Option<String>,
     pub(super) address: Option<IpAddr>,
+    #[serde(default)]
+    pub(super) channel: Channel,
     /// Agent and admission in its verified certificate.
     certificate: Option<(AgentName, Option<String>)>,
 }
@@ -60,8 +64,8 @@ impl Forwarded {
         client.transpose().map_err(|error| Error::Invalid(format!("{FORWARDED}: {error}")))
     }
 
-    /// Returns the client's proof on a fleet with TLS.
-    pub(super) fn proof(&self, parts: &Parts) -> Proof {
+    /// Returns the client's certificate, or else its token.
+    pub(super) fn credentials(&self, parts: &Parts) -> Proof {
         match self.certificate.clone() {
             Some((agent, admission)) => Proof::Certificate { agent, admission },
             None => headers::token(parts),
@@ -155,15 +159,16 @@ pub(super) async fn forward(
     mut parts: Parts,
     body: Body,
 ) -> Result<Response, Error> {
-    let certificate = match headers::proof(&parts) {
+    let certificate = match headers::credentials(&parts) {
         Proof::Certificate { agent, admission } => Some((agent, admission)),
         _ => None,
     };
-    let host = headers::host_of(&parts).map(str::to_owned);
-    let client = Forwarded { host, address: headers::address(&parts), certificate };
+    let host = host_of(&parts).map(str::to_owned);
+    let address = headers::address(&parts);
+    let client = Forwarded { host, address, channel: channel::of_client(&parts), certificate };
     let client = serde_json::to_vec(&client).ok().and_then(|it| HeaderValue::from_bytes(&it).ok());
     let client = client.ok_or_else(|| Error::Invalid("the request's host is invalid".into()))?;
-    NOT_FORWARDED.into_iter().for_each(|name| _ = parts.headers.remove(name));
+    NOT_FORWARDED.into_iter().chain(PROXY_HEADERS).for_each(|name| _ = parts.headers.remove(name));
     parts.headers.insert(FORWARDED, client);
     (parts.uri, parts.version) = (path_of(&parts.uri), Version::HTTP_2);
     parts.extensions.clear();

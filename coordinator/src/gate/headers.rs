@@ -2,9 +2,12 @@
 
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, header};
+use fleetune_loopback::host_of;
+use fleetune_proto::internal::Channel;
 use fleetune_proto::members::MemberId;
-use fleetune_proto::tls::{Remote, admission_of, agent_of, hash_secret, member_of};
+use fleetune_proto::tls::{Remote, Token, admission_of, agent_of, hash_secret, member_of};
 
+use super::channel;
 use crate::error::Error;
 use crate::peers::SENDER;
 use crate::requests::Proof;
@@ -33,8 +36,8 @@ pub(super) fn require_small(parts: &Parts) -> Result<(), Error> {
     )))
 }
 
-/// Returns the proof of a request to a coordinator with TLS.
-pub(super) fn proof(parts: &Parts) -> Proof {
+/// Returns the certificate of a request's connection, or else its token.
+pub(super) fn credentials(parts: &Parts) -> Proof {
     match parts.extensions.get::<Remote>().and_then(|remote| remote.certificate.as_ref()) {
         Some(certificate) => agent_of(certificate).map_or(Proof::None, |agent| {
             Proof::Certificate { agent, admission: admission_of(certificate) }
@@ -48,11 +51,18 @@ pub(super) fn token(parts: &Parts) -> Proof {
     secret(&parts.headers).map_or(Proof::None, |it| Proof::Token(hash_secret(it)))
 }
 
-/// Returns the coordinator that a request claims to come from. With TLS, the claim is verified.
-pub(super) fn member(parts: &Parts, has_tls: bool) -> Option<MemberId> {
-    match has_tls {
-        true => member_of(parts.extensions.get::<Remote>()?.certificate.as_ref()?),
-        false => parts.headers.get(SENDER)?.to_str().ok()?.parse().ok(),
+/// Returns whether a request has a whole token as its key.
+pub(super) fn has_whole_token(parts: &Parts) -> bool {
+    bearer(&parts.headers).is_some_and(|key| key.parse::<Token>().is_ok())
+}
+
+/// Returns the coordinator that a request comes from. Its certificate proves that, or on loopback
+/// its account.
+pub(super) fn member(parts: &Parts) -> Option<MemberId> {
+    match channel::of_connection(parts) {
+        Channel::Tls => member_of(parts.extensions.get::<Remote>()?.certificate.as_ref()?),
+        Channel::OwnAccount => parts.headers.get(SENDER)?.to_str().ok()?.parse().ok(),
+        Channel::Plain => None,
     }
 }
 
@@ -77,36 +87,18 @@ pub(super) fn require_own_origin(parts: &Parts) -> Result<(), Error> {
     )))
 }
 
-/// Returns an error unless the request names this machine. Another page could use a name of its
-/// own that leads here (DNS rebinding).
-pub(super) fn require_local_host(parts: &Parts) -> Result<(), Error> {
-    if host_of(parts).is_some_and(is_loopback) {
-        return Ok(());
-    }
-    Err(Error::Denied("this coordinator answers only to localhost".into()))
-}
-
 fn text<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Option<&'a str> {
     headers.get(name).and_then(|value| value.to_str().ok())
 }
 
-/// Returns the name and port that the client used.
-pub(super) fn host_of(parts: &Parts) -> Option<&str> {
-    let authority = parts.uri.authority().map(|authority| authority.as_str());
-    authority.or_else(|| text(&parts.headers, &header::HOST))
-}
-
-fn is_loopback(host: &str) -> bool {
-    let name = host.rsplit_once(':').filter(|(_, port)| port.bytes().all(|it| it.is_ascii_digit()));
-    let name = name.map_or(host, |(name, _)| name).trim_matches(['[', ']']);
-    name == "localhost" || name.parse::<std::net::IpAddr>().is_ok_and(|ip| ip.is_loopback())
+fn bearer(headers: &HeaderMap) -> Option<&str> {
+    text(headers, &header::AUTHORIZATION)?.strip_prefix("Bearer ")
 }
 
 /// Returns the secret from the header of a program, or from the cookie of a browser. Programs may
 /// send the whole token, which ends with the secret.
 fn secret(headers: &HeaderMap) -> Option<&str> {
-    let bearer = text(headers, &header::AUTHORIZATION).and_then(|it| it.strip_prefix("Bearer "));
-    let bearer = bearer.map(|token| token.rsplit_once('-').map_or(token, |(_, secret)| secret));
+    let bearer = bearer(headers).map(|it| it.rsplit_once('-').map_or(it, |(_, secret)| secret));
     // Over HTTP/2, a browser may send each cookie as a header of its own.
     let cookies = headers.get_all(header::COOKIE).into_iter().filter_map(|it| it.to_str().ok());
     let cookies = cookies.flat_map(|it| it.split("; ")).filter_map(|it| it.split_once('='));
@@ -116,16 +108,6 @@ fn secret(headers: &HeaderMap) -> Option<&str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn only_names_of_this_machine_are_local() {
-        for host in ["localhost:7070", "127.0.0.1:7070", "[::1]:7070", "localhost"] {
-            assert!(is_loopback(host), "{host}");
-        }
-        for host in ["evil.example:7070", "10.0.0.5", "localhost.evil.example", ""] {
-            assert!(!is_loopback(host), "{host}");
-        }
-    }
 
     #[test]
     fn a_secret_is_found_in_both_places() {

@@ -8,6 +8,7 @@
 //!   bodies of request and reply ─▶ guard: end when the identity or a used permission does
 //! ```
 
+mod channel;
 mod cut;
 mod forward;
 pub(crate) mod headers;
@@ -84,8 +85,7 @@ async fn pass(
     let remote = parts.extensions.get::<Remote>().filter(|_| rule.open != Open::All);
     let _pending = remote.map(Remote::await_answer);
     // A member that has forwarded a request repeats it by itself.
-    if !parts.method.is_safe() || headers::member(&parts, coordinator.security.is_some()).is_some()
-    {
+    if !parts.method.is_safe() || headers::member(&parts).is_some() {
         return answer(&coordinator, rule, protocol, parts, body, next).await.0;
     }
     // A read whose leader is lost goes to the next one. After a 503, the hub's clients would use
@@ -113,7 +113,7 @@ async fn answer(
     body: Body,
     next: Next,
 ) -> (Response, Option<impl Future<Output = Error> + use<>>) {
-    let (sender, checked) = Sender::of(coordinator, rule, protocol, &parts);
+    let (sender, checked) = Sender::of(coordinator, &parts);
     if sender.forwarded.is_none()
         && let Err(error) = headers::require_small(&parts)
     {

@@ -3,13 +3,11 @@
 use std::net::IpAddr;
 
 use axum::http::request::Parts;
-use axum::http::{Method, header};
+use fleetune_proto::internal::Channel;
 use fleetune_proto::members::MemberId;
 
 use super::forward::Forwarded;
-use super::headers;
-use super::protocol::Protocol;
-use super::routes::{Open, Rule};
+use super::{channel, headers};
 use crate::coordinator::Coordinator;
 use crate::error::Error;
 use crate::peers::RECEIVER;
@@ -17,6 +15,7 @@ use crate::requests::Proof;
 
 pub(super) struct Sender {
     pub(super) proof: Proof,
+    pub(super) channel: Channel,
     pub(super) address: Option<IpAddr>,
     /// Present if another member has forwarded the request. The other fields are its client's.
     pub(super) forwarded: Option<Forwarded>,
@@ -24,42 +23,38 @@ pub(super) struct Sender {
 
 impl Sender {
     /// Returns the sender, and an error if the request is refused regardless of the leader.
-    pub(super) fn of(
-        coordinator: &Coordinator,
-        rule: Rule,
-        protocol: Protocol,
-        parts: &Parts,
-    ) -> (Self, Result<(), Error>) {
-        let has_tls = coordinator.security.is_some();
-        let proof = if has_tls { headers::proof(parts) } else { Proof::Local };
-        let mut sender = Self { proof, address: headers::address(parts), forwarded: None };
-        let checked = check_origin(has_tls, rule, protocol, parts).and_then(|()| {
-            let Some(member) = headers::member(parts, has_tls) else { return Ok(()) };
+    pub(super) fn of(coordinator: &Coordinator, parts: &Parts) -> (Self, Result<(), Error>) {
+        let channel = channel::of_client(parts);
+        let proof = proof(channel, headers::credentials(parts));
+        let mut sender = Self { proof, channel, address: headers::address(parts), forwarded: None };
+        let checked = headers::require_own_origin(parts).and_then(|()| {
+            let Some(member) = headers::member(parts) else { return Ok(()) };
             check_member(coordinator, member, parts)?;
-            sender.forwarded = Forwarded::of(parts)?;
-            match &sender.forwarded {
-                Some(client) if has_tls => {
-                    (sender.proof, sender.address) = (client.proof(parts), client.address);
-                }
-                Some(_) => {}
-                None => sender.proof = Proof::Member(member),
-            }
-            Ok(())
+            sender.take_from_member(member, parts)
         });
         (sender, checked)
     }
+
+    /// Makes the client of a member's request the sender, or the member if the request is its own.
+    fn take_from_member(&mut self, member: MemberId, parts: &Parts) -> Result<(), Error> {
+        self.forwarded = Forwarded::of(parts)?;
+        let Some(client) = &self.forwarded else {
+            self.proof = Proof::Member(member);
+            return Ok(());
+        };
+        self.proof = proof(client.channel, client.credentials(parts));
+        (self.channel, self.address) = (client.channel, client.address);
+        Ok(())
+    }
 }
 
-/// Returns an error if a browser may have sent the request for another page.
-fn check_origin(has_tls: bool, rule: Rule, protocol: Protocol, parts: &Parts) -> Result<(), Error> {
-    headers::require_own_origin(parts)?;
-    // Programs may reach a loopback port through a tunnel with any name. Browsers use gRPC's method
-    // POST only with an origin.
-    let is_grpc = protocol == Protocol::Grpc;
-    let is_program = is_grpc && !parts.headers.contains_key(header::ORIGIN);
-    let is_program = is_program && parts.method == Method::POST;
-    let is_open = has_tls || is_program || (rule.open == Open::All && !is_grpc);
-    if is_open { Ok(()) } else { headers::require_local_host(parts) }
+/// Returns the proof of a client that has come by `channel`.
+fn proof(channel: Channel, credentials: Proof) -> Proof {
+    match (channel, credentials) {
+        (Channel::OwnAccount, _) => Proof::Local,
+        (Channel::Plain, Proof::None) => Proof::NoneOnLoopback,
+        (_, credentials) => credentials,
+    }
 }
 
 /// Returns an error unless a coordinator means this member of this cluster, and still belongs to

@@ -14,8 +14,8 @@ use fleetune_shared::{AgentName, Role, UserName};
 use super::service::{Call, Reply, service};
 use crate::coordinator::Coordinator;
 use crate::error::Error;
+use crate::local_admin::begin_logins;
 use crate::requests::{Caller, Identity, Proof, admission_id, once};
-use crate::security::Security;
 
 /// Longest time for which a join token can be valid.
 pub const JOIN_WITHIN_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
@@ -33,16 +33,6 @@ impl Access {
         Self { coordinator }
     }
 
-    fn security(&self) -> Result<&Security, Error> {
-        self.coordinator.security.as_ref().ok_or_else(|| {
-            Error::Invalid(
-                "this coordinator accepts connections from its own machine only and needs no \
-                 tokens; to admit other machines, start it with --listen 0.0.0.0:7070"
-                    .into(),
-            )
-        })
-    }
-
     async fn change_once(&self, caller: &Caller, change: AccessChange) -> Result<(), Error> {
         let now_ms = self.coordinator.clock.now_ms();
         once::propose(&self.coordinator, caller, Command::Access { change, now_ms }).await
@@ -55,7 +45,8 @@ impl Access {
         valid: Duration,
         change: impl FnOnce([u8; 32]) -> AccessChange,
     ) -> Result<v1::TokenReply, Error> {
-        let token = once::token(self.security()?, caller, kind);
+        begin_logins(&self.coordinator).await?;
+        let token = once::token(&self.coordinator.security, caller, kind);
         self.change_once(caller, change(hash_secret(&token.secret))).await?;
         Ok(v1::TokenReply { token: token.to_string(), valid_ms: valid.as_millis() as u64 })
     }
@@ -171,7 +162,6 @@ service!(access_server::Access for Access {
 
 impl Access {
     async fn enroll(&self, call: Call<v1::EnrollRequest>) -> Reply<v1::EnrollReply> {
-        let security = self.security()?;
         let v1::EnrollRequest { agent, key, token, public_key, token_hash: named_token } =
             call.request;
         let agent = agent_name(agent)?;
@@ -195,7 +185,7 @@ impl Access {
                 && access.admission_of(&agent).is_none_or(is_named);
             is_admitted.then(|| admission_id(access, &agent)).ok_or_else(|| Error::revoked(&agent))
         })?;
-        let authority = &security.authority;
+        let authority = &self.coordinator.security.authority;
         let now = SystemTime::now();
         let chain = authority.certify_admission(&agent, admission.as_deref(), &public_key, now);
         let chain = chain.map_err(|error| Error::Internal(error.to_string()))?;
@@ -249,7 +239,6 @@ impl Access {
         &self,
         _: Call<v1::ListIdentitiesRequest>,
     ) -> Reply<v1::ListIdentitiesReply> {
-        self.security()?;
         Ok(self.coordinator.state(|state| {
             let user = |(name, role): (&UserName, Role)| v1::User {
                 name: name.to_string(),
@@ -263,7 +252,6 @@ impl Access {
     }
 
     async fn revoke(&self, call: Call<v1::RevokeRequest>) -> Reply<v1::RevokeReply> {
-        self.security()?;
         let Call { caller, request, .. } = call;
         match request.who.ok_or_else(|| Error::Invalid("no user or agent is named".into()))? {
             Who::User(name) => {

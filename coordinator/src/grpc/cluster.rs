@@ -13,6 +13,7 @@ use crate::cluster;
 use crate::coordinator::Coordinator;
 use crate::error::Error;
 use crate::history;
+use crate::requests::Identity;
 
 pub(super) struct Cluster(pub(super) Arc<Coordinator>);
 
@@ -50,6 +51,11 @@ impl Cluster {
         &self,
         call: Call<v1::CreateJoinTokenRequest>,
     ) -> Reply<v1::TokenReply> {
+        if self.0.security.admits_own_account {
+            let why = "this coordinator listens on loopback, where others of its account join without a \
+                token; to admit other machines, start it with --listen 0.0.0.0:7070";
+            return Err(Error::Invalid(why.into()));
+        }
         let valid = validity(call.request.valid_ms);
         call.caller.set_subject(format!("within {} s", valid.as_secs()));
         let expires_ms = self.0.clock.now_ms() + valid.as_millis() as u64;
@@ -66,7 +72,7 @@ impl Cluster {
         let v1::JoinClusterRequest { id, profile, token, reached_at, cluster, point } = request;
         coordinator.refuse_if_isolated()?;
         coordinator.node.read_barrier().await?;
-        let admission = coordinator.security.as_ref().map(|_| {
+        let admission = (*caller.identity() != Identity::Local).then(|| {
             let change = AccessChange::AdmitMember { token_hash: hash_secret(&token), member: id };
             Command::Access { change, now_ms: coordinator.clock.now_ms() }
         });
@@ -98,8 +104,7 @@ impl Cluster {
         };
         let member = (id, cluster::profile_of(profile));
         cluster::add_learner(coordinator, member, reached_at, admit).await?;
-        let authority = coordinator.security.as_ref().map(|it| it.authority.export());
-        let (authority_certificate, authority_key) = authority.unwrap_or_default();
+        let (authority_certificate, authority_key) = coordinator.security.authority.export();
         let cluster = coordinator.cluster.clone();
         Ok(v1::JoinClusterReply { cluster, authority_certificate, authority_key })
     }

@@ -7,6 +7,8 @@ use axum::http::{HeaderMap, Method, Uri, header};
 use axum::response::{AppendHeaders, IntoResponse, Response};
 use axum::routing::get;
 use axum::{Extension, Json, Router, middleware};
+use fleetune_loopback::names_loopback;
+use fleetune_proto::internal::Channel;
 use fleetune_scheduler::internal::registry::{ModelRepo, Registry};
 use fleetune_scheduler::repos::{self, Commit, RepoError, Revision, Source};
 use fleetune_scheduler::state::{self, Job, Refusal};
@@ -133,6 +135,7 @@ async fn whoami(Extension(caller): Extension<Caller>) -> Json<Value> {
 async fn list(
     State(hub): State<Arc<Hub>>,
     Extension(caller): Extension<Caller>,
+    Extension(channel): Extension<Channel>,
     Query(query): Query<Vec<(String, String)>>,
     uri: Uri,
     headers: HeaderMap,
@@ -146,10 +149,11 @@ async fn list(
         (page.results.iter().map(model).collect::<Value>(), page.next)
     })
     .await?;
-    let scheme = if hub.coordinator.security.is_some() { "https" } else { "http" };
     let host = uri.authority().map(|authority| authority.as_str());
     let host = host.or_else(|| headers.get(header::HOST)?.to_str().ok());
     let host = host.ok_or_else(|| Error::Invalid("the request lacks the header Host".into()))?;
+    // Under any other name, a proxy has taken the request by TLS.
+    let scheme = if channel != Channel::Tls && names_loopback(host) { "http" } else { "https" };
     let link =
         |cursor| (header::LINK, listing::next_link(&format!("{scheme}://{host}"), &uri, cursor));
     Ok((AppendHeaders(next.map(link)), Json(models)).into_response())

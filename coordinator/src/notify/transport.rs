@@ -56,11 +56,13 @@ pub(super) fn send(
     message: &Message,
 ) -> Result<(), SendError> {
     let json = serde_json::to_vec(message).map_err(io::Error::from)?;
+    // A user chooses the URL, so a listener on loopback must not take the request as its owner's.
+    let post = |url| agent.post(url).header("via", "1.1 fleetune");
     let answer = match target {
         NotifyTarget::Webhook(url) => {
-            agent.post(url).header("content-type", "application/json").send(&json)?
+            post(url).header("content-type", "application/json").send(&json)?
         }
-        NotifyTarget::Ntfy(url) => agent.post(url).send(&message.content)?,
+        NotifyTarget::Ntfy(url) => post(url).send(&message.content)?,
         NotifyTarget::Program(path) => return Ok(run(path, &json)?),
     };
     let retry_after = answer.headers().get("retry-after").and_then(|value| value.to_str().ok());

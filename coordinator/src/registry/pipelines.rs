@@ -92,7 +92,6 @@ fn ending(due: &DueRegistration, result: StageVersion) -> Operation {
 
 /// Writes an ended stage to the audit log. No request has passed the gate for it.
 fn audit(coordinator: &Coordinator, due: &DueRegistration) {
-    let Some(security) = &coordinator.security else { return };
     let DueRegistration { pipeline, user, stage, job } = due;
     let version = coordinator.state(|state| registered_version(state, state.pipeline(pipeline)?));
     let number = version.as_ref().map(|it| format!("@{}", it.number)).unwrap_or_default();
@@ -106,5 +105,5 @@ fn audit(coordinator: &Coordinator, due: &DueRegistration) {
         error: version.is_none().then(|| "refused; `fleetune pipeline show` says why".into()),
         from: None,
     };
-    security.record(&who, line, Instant::now());
+    coordinator.security.record(&who, line, Instant::now());
 }

@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use axum::http::request::Parts;
+use fleetune_loopback::own_user;
 use fleetune_proto::client::{REQUEST_ID_HEADER, SKIP_PREFLIGHT_HEADER};
 use fleetune_proto::internal::RETRIED_HEADER;
 use fleetune_scheduler::internal::may_read;
@@ -16,6 +17,7 @@ use parking_lot::Mutex;
 
 use super::identity::Identity;
 use crate::error::Error;
+use crate::security::has_logins;
 
 /// Sender of one request. Clones share what the handler tells the gate.
 #[derive(Clone, Debug)]
@@ -29,6 +31,8 @@ pub(crate) struct Caller {
     retried: String,
     /// Whether the sender has made a change that the fleet has lost.
     pub(crate) knows_lost_change: bool,
+    /// Whether the coordinator serves its own account without a token.
+    pub(crate) admits_own_account: bool,
 }
 
 /// Details of a request that its handler reports to the gate.
@@ -72,6 +76,7 @@ impl Caller {
             wants_preflight: true,
             retried: String::new(),
             knows_lost_change: false,
+            admits_own_account: false,
         }
     }
 
@@ -166,12 +171,20 @@ impl Caller {
         Some(Self::new(Identity::User { name: name.clone(), role }))
     }
 
+    /// Returns the `owner` of a job or pipeline with the rights that they have now; `None` if they
+    /// have none.
+    ///
+    /// The coordinator's account can submit under any name. Once the fleet has had tokens, a name
+    /// without one may also be that of a revoked user, so only the account's own names keep its rights.
+    pub(crate) fn of_owner(state: &State, owner: &str, admits_own_account: bool) -> Option<Self> {
+        let is_own = || !has_logins(state) || ["", "root", &own_user()].contains(&owner);
+        let local = || (admits_own_account && is_own()).then(|| Self::new(Identity::Local));
+        Self::of_user(state, owner).or_else(local)
+    }
+
     /// Returns the `owner` of a job as the caller of its judges, with the rights that they have now.
     pub(crate) fn for_owner(&self, state: &State, owner: &str) -> Result<Self, Error> {
-        if self.identity == Identity::Local {
-            return Ok(Self::new(Identity::Local));
-        }
-        let Some(user) = Self::of_user(state, owner) else {
+        let Some(user) = Self::of_owner(state, owner, self.admits_own_account) else {
             return Err(Error::Denied(format!(
                 "a judge is asked with the rights of the job's user, and `{owner}` has no token, \
                  or it was revoked"

@@ -1,7 +1,7 @@
 //! Identification of the sender of a request.
 //!
 //! ```text
-//!   coordinator on a loopback address ─────────────▶ Local: may do everything
+//!   the coordinator's account or root, on loopback ─▶ Local: may do everything
 //!   certificate of an agent's current admission ───▶ Agent
 //!   certificate of a coordinator (on loopback, a header) ──▶ Member
 //!   token in a header or a cookie ─────────────────▶ User with a role
@@ -10,6 +10,7 @@
 
 use std::fmt;
 
+use fleetune_loopback::can_tell_accounts;
 use fleetune_proto::members::MemberId;
 use fleetune_scheduler::state::{Access, SecretHash, State};
 use fleetune_shared::{AgentName, Role, UserName};
@@ -19,9 +20,11 @@ use crate::error::Error;
 /// Credentials of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Proof {
-    /// None is needed, because no other machine can connect.
+    /// The system names the coordinator's account or root as the owner of the connection.
     Local,
     None,
+    /// None, in a request without TLS.
+    NoneOnLoopback,
     /// Hash of a token's secret.
     Token(SecretHash),
     /// Verified certificate of this fleet, with the id of the admission that it was issued for.
@@ -36,7 +39,7 @@ pub(crate) enum Proof {
 /// Sender of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Identity {
-    /// A program on the coordinator's machine. No other machine can connect.
+    /// A program of the coordinator's own account or of root, on loopback.
     Local,
     /// A user with a token.
     User { name: UserName, role: Role },
@@ -72,6 +75,7 @@ impl Proof {
                  --user NAME --role submitter`), then run `fleetune login`"
                     .into(),
             )),
+            Self::NoneOnLoopback => Err(Error::Unauthenticated(token_demand(can_tell_accounts()))),
             Self::Token(hash) => match access.user_of(hash) {
                 Some((name, role)) => Ok(Identity::User { name: name.clone(), role }),
                 None => Err(Error::Unauthenticated(
@@ -89,6 +93,21 @@ impl Proof {
             }
         }
     }
+}
+
+/// Returns the refusal of a request on loopback that has no token.
+fn token_demand(can_tell_accounts: bool) -> String {
+    let why = match can_tell_accounts {
+        true => "this coordinator serves only the account that started it, and only as localhost",
+        false => {
+            "this system cannot tell which account has connected; for the account that started this \
+             coordinator, `fleetune env` prints a token"
+        }
+    };
+    format!(
+        "{why}; other accounts and proxies need a token: ask its owner to run `fleetune token create \
+         --user NAME`, and run the line that it prints"
+    )
 }
 
 /// Returns the id that certificates of an agent's current admission contain. It reveals neither

@@ -8,7 +8,6 @@ use fleetune_shared::{PipelineSpec, Role};
 
 use super::admission::owner_of;
 use super::caller::Caller;
-use super::identity::Identity;
 use crate::coordinator::Coordinator;
 use crate::error::Error;
 
@@ -47,10 +46,8 @@ pub(crate) fn caller_of(
     state: &State,
     user: &str,
 ) -> Result<Caller, Error> {
-    if coordinator.security.is_none() {
-        return Ok(Caller::new(Identity::Local));
-    }
-    let caller = Caller::of_user(state, user).ok_or_else(|| {
+    let caller = Caller::of_owner(state, user, coordinator.security.admits_own_account);
+    let caller = caller.ok_or_else(|| {
         Error::Denied(format!(
             "a result is registered with the rights of the pipeline's user, and `{user}` has no \
              token, or it was revoked"

@@ -3,6 +3,7 @@
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
+use fleetune_loopback::admits_own_account;
 use fleetune_proto::client::host_and_port;
 use fleetune_proto::tls::HostName;
 use tokio::net::{UdpSocket, lookup_host};
@@ -24,7 +25,7 @@ pub(super) async fn own_address(
     bound: SocketAddr,
     recorded: Option<&str>,
 ) -> Result<String, Fault> {
-    let scheme = if bound.ip().is_loopback() { "http://" } else { "https://" };
+    let scheme = if admits_own_account(bound.ip()) { "http://" } else { "https://" };
     let recorded = recorded.and_then(|url| url.strip_prefix(scheme)?.rsplit_once(':'));
     let address = match (&settings.advertise, recorded, &settings.join) {
         (Some(advertised), ..) => {

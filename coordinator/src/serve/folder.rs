@@ -12,6 +12,7 @@ use crate::backup::is_backup;
 use crate::clock::wall_ms;
 use crate::coordinator::Coordinator;
 use crate::fleet_state::{FleetState, own_profile};
+use crate::local_admin::OTHER_AUTHORITY;
 use crate::raft::Members;
 use crate::raft::storage::{DATABASE, Database, Identity, Log, create_log};
 use crate::recovery::Mark;
@@ -129,19 +130,19 @@ pub(super) fn check_place(
         return Ok(());
     }
     if members.iter().any(|(_, member)| !member.profile.address.starts_with(peers.scheme())) {
-        return refuse(match security {
-            Some(_) => "the other coordinators listen on loopback; give --listen 127.0.0.1:PORT",
-            None => {
+        return refuse(match security.admits_own_account {
+            false => "the other coordinators listen on loopback; give --listen 127.0.0.1:PORT",
+            true => {
                 "the other coordinators use TLS and must reach this one; give --listen 0.0.0.0:PORT"
             }
         });
     }
-    let own = security.as_ref().map(|security| security.authority.fingerprint().to_string());
-    let recorded = coordinator.state(|state| state.access().authority().map(str::to_owned));
-    if own.zip(recorded).is_some_and(|(own, recorded)| own != recorded) {
-        return refuse(
-            "the certificate authority is not the fleet's; copy authority.pem and authority.key from another coordinator",
-        );
+    let own = security.authority.fingerprint().to_string();
+    let is_other =
+        coordinator.state(|state| state.access().authority().is_some_and(|it| it != own));
+    // Members on loopback do not verify each other by the authority.
+    if is_other && !security.admits_own_account {
+        return refuse(OTHER_AUTHORITY);
     }
     Ok(())
 }

@@ -13,6 +13,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use fleetune_loopback::admits_own_account;
 use fleetune_proto::client::host_and_port;
 use fleetune_proto::members::MemberId;
 use fleetune_proto::tls::{Authority, Credentials, Proof, TokenKind};
@@ -45,7 +46,7 @@ pub(super) async fn join(
     let id = pending_id(&pending).map_err(Fault::io("write", &pending))?;
     let cluster = files.map(|mark| mark.cluster).unwrap_or_default();
     let reply = request(settings, join, bound, Identity { cluster, node: id }).await?;
-    if join.token.is_some() {
+    if !reply.authority_key.is_empty() {
         Authority::install(folder, &reply.authority_certificate, &reply.authority_key)?;
     }
     Mark::of_newcomer(reply.cluster.clone())
@@ -102,7 +103,7 @@ async fn request(
 
 /// Returns why the token does not fit the addresses, if it does not.
 fn check_token(join: &Join, bound: SocketAddr) -> Result<(), &'static str> {
-    match (join.token.as_ref().map(|token| token.kind), bound.ip().is_loopback()) {
+    match (join.token.as_ref().map(|token| token.kind), admits_own_account(bound.ip())) {
         (Some(TokenKind::Coordinator), false) => Ok(()),
         (None, true) if !uses_tls(&join.address) => Ok(()),
         (Some(TokenKind::Coordinator), true) => {

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use fleetune_blobs::BlobStore;
+use fleetune_loopback::admits_own_account;
 use fleetune_proto::members::MemberId;
 use fleetune_proto::tls::{Acceptor, Authority, ServerTls};
 use fleetune_proto::{ConnectionLimits, Incoming};
@@ -43,7 +44,7 @@ use crate::recent_checkpoints::RecentCheckpoints;
 use crate::recovery::Mark;
 use crate::replica::Replica;
 use crate::rules::CoordinatorRules;
-use crate::security::Security;
+use crate::security::{Security, has_logins};
 use crate::servers::Servers;
 use crate::sessions::Sessions;
 use crate::tasks::spawn;
@@ -147,15 +148,14 @@ async fn run(
             return Err(ended.wait().await.map_or_else(Fault::from, |()| error));
         }
     };
-    let tls = coordinator.security.as_ref().map(|security| {
-        let mut names = settings.tls.all_names(address.ip());
-        names.extend(address::advertised_name(&settings).filter(|name| !names.contains(name)));
-        ServerTls::new(&security.authority, &names, settings.tls.certificate.clone())
-    });
+    let mut names = settings.tls.all_names(address.ip());
+    names.extend(address::advertised_name(&settings).filter(|name| !names.contains(name)));
+    let authority = &coordinator.security.authority;
+    let tls = ServerTls::new(authority, &names, settings.tls.certificate.clone())?;
     let closing = CancellationToken::new();
     let _close_on_return = closing.clone().drop_guard();
     let incoming = Incoming::new(listener, connections).closed_by(closing);
-    let incoming = Acceptor::new(incoming, tls.transpose()?);
+    let incoming = Acceptor::new(incoming, Some(tls));
     let replica = Replica::new(Arc::clone(&coordinator), events, settings.notify.clone());
     let (mut replica, mut server) = spawn_tasks(&coordinator, &settings, replica, incoming);
 
@@ -245,13 +245,11 @@ async fn start(
     log: Log<Database>,
 ) -> Result<(Arc<Coordinator>, Ended, UnboundedReceiver<Event<Effect>>), Fault> {
     let (folder, identity) = (&settings.data_dir, log.identity().clone());
-    let security = (!address.ip().is_loopback()).then(|| {
-        let audit = Fault::io("write to", &folder.join("audit.jsonl"));
-        Security::new(Authority::open(folder)?, folder).map_err(audit)
-    });
-    let security = security.transpose()?;
-    let credentials =
-        security.as_ref().map(|it| it.authority.certify_member(MemberId(identity.node)));
+    let security =
+        Security::new(Authority::open(folder)?, folder, admits_own_account(address.ip()));
+    let security = security.map_err(Fault::io("write to", &folder.join("audit.jsonl")))?;
+    let credentials = (!security.admits_own_account)
+        .then(|| security.authority.certify_member(MemberId(identity.node)));
     let hub = settings.hub.clone().map(|access| HubFiles::new(access, folder).map(Arc::new));
     let (hub, credentials, blobs) =
         (hub.transpose()?, credentials.transpose()?, BlobStore::open(folder)?);
@@ -321,14 +319,14 @@ async fn prepare(
     let Coordinator { node, security, folder, .. } = coordinator;
     folder::check_place(coordinator, settings, lost.as_ref())?;
     let is_alone = coordinator.is_alone();
-    let admin = match security {
-        None => {
-            remove_local_admin(folder);
-            None
-        }
+    let admin = if security.admits_own_account {
+        remove_local_admin(folder);
+        None
+    } else if !is_alone && has_login(coordinator, address)? {
         // Without a majority, a new token would lock the admin out.
-        Some(_) if !is_alone && has_login(coordinator, address)? => None,
-        Some(security) => Some(write_login(folder, security, address)?),
+        None
+    } else {
+        Some(write_login(folder, security, address)?)
     };
     if !is_alone {
         return Ok(admin);
@@ -337,8 +335,8 @@ async fn prepare(
     if let Some(mark) = lost {
         recovery::take_over(coordinator, &mark).await?;
     }
-    if let Some(security) = security {
-        record_authority(coordinator, security).await?;
+    if !security.admits_own_account || coordinator.state(has_logins) {
+        record_authority(coordinator).await?;
     }
     cluster::accept_announcement(coordinator, node.id(), own_profile(String::new()), admin).await?;
     Ok(None)

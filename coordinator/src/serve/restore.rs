@@ -8,6 +8,7 @@ use fleetune_shared::{ByteSize, JobId};
 use super::error::Fault;
 use super::folder::{ISOLATED, RESTORING, begin_history, found_with, lock};
 use crate::backup::{Backup, BackupError, MissingFiles, has_only, make_private, sync_paths};
+use crate::local_admin::has_local_admin;
 use crate::missing::found;
 use crate::raft::storage::{DATABASE, Database, Disk, DiskSpace};
 
@@ -79,7 +80,7 @@ fn create(
 ) -> Result<RestoreReport, BackupError> {
     require_empty(folder)?;
     let mut backup = Backup::open(source)?;
-    let is_secured = backup.has_authority();
+    let is_secured = backup.has_authority() && has_local_admin(&backup.fleet.state);
     if purpose == Purpose::IsolatedCopy {
         backup.omit_authority();
     }

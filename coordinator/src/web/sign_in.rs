@@ -2,7 +2,7 @@
 
 use axum::Json;
 use axum::extract::State;
-use axum::http::header;
+use axum::http::{HeaderMap, header};
 use axum::response::IntoResponse;
 use fleetune_proto::tls::{Token, hash_secret};
 use serde::Deserialize;
@@ -22,22 +22,25 @@ pub(super) struct Login {
 /// Checks a token, and stores its secret in a cookie that scripts cannot read.
 pub(super) async fn login(
     State(web): State<Web>,
+    headers: HeaderMap,
     Json(login): Json<Login>,
 ) -> Result<impl IntoResponse, WebError> {
     let token: Token = login.token.trim().parse().map_err(|_| {
         Error::Unauthenticated("this is not a token; it begins with `fleetune-user-`".into())
     })?;
-    if web.coordinator.security.is_some() {
-        web.coordinator.state(|state| Proof::Token(hash_secret(&token.secret)).identify(state))?;
-    }
-    Ok([(header::SET_COOKIE, cookie(&token.secret, 30 * 24 * 3600))])
+    web.coordinator.state(|state| Proof::Token(hash_secret(&token.secret)).identify(state))?;
+    Ok([(header::SET_COOKIE, cookie(&token.secret, 30 * 24 * 3600, &headers))])
 }
 
 /// Removes the cookie.
-pub(super) async fn logout() -> impl IntoResponse {
-    [(header::SET_COOKIE, cookie("", 0))]
+pub(super) async fn logout(headers: HeaderMap) -> impl IntoResponse {
+    [(header::SET_COOKIE, cookie("", 0, &headers))]
 }
 
-fn cookie(secret: &str, seconds: u32) -> String {
-    format!("{COOKIE}={secret}; Max-Age={seconds}; Path=/; HttpOnly; Secure; SameSite=Strict")
+fn cookie(secret: &str, seconds: u32, request: &HeaderMap) -> String {
+    // Safari keeps no `Secure` cookie of a page without TLS, even on loopback.
+    let origin = request.get(header::ORIGIN);
+    let is_plain = origin.is_some_and(|origin| origin.as_bytes().starts_with(b"http://"));
+    let secure = if is_plain { "" } else { " Secure;" };
+    format!("{COOKIE}={secret}; Max-Age={seconds}; Path=/; HttpOnly;{secure} SameSite=Strict")
 }

@@ -3,6 +3,8 @@
 //! ```text
 //!   Incoming ──▶ handshake, each in its own task ──▶ Accepted ──▶ server; requests carry a Remote
 //! ```
+//!
+//! On loopback, one port takes connections with and without TLS.
 
 use std::io::{self, IoSlice};
 use std::net::IpAddr;
@@ -15,6 +17,7 @@ use rustls::pki_types::CertificateDer;
 use rustls::server::{ClientHello, ResolvesServerCert, WebPkiClientVerifier};
 use rustls::sign::CertifiedKey;
 use rustls::{RootCertStore, ServerConfig};
+use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
@@ -23,7 +26,7 @@ use tonic::transport::server::Connected;
 
 use super::authority::HANDSHAKE;
 use super::{Authority, HostCertificate, HostName, TlsError};
-use crate::connections::{Connection, Incoming, PendingAnswer, PendingAnswers};
+use crate::connections::{Connection, Incoming, PendingAnswer, PendingAnswers, is_of_own_account};
 
 /// TLS settings of a coordinator.
 #[derive(Clone, Debug)]
@@ -78,21 +81,39 @@ impl ResolvesServerCert for Certificates {
 pub struct Acceptor {
     incoming: Incoming,
     tls: Option<ServerTls>,
+    is_on_loopback: bool,
     /// Each holds a connection, so the limits of `incoming` bound their number.
     handshakes: JoinSet<io::Result<Accepted>>,
 }
 
 impl Acceptor {
-    /// Accepts the connections of `incoming`. With `tls`, plain HTTP requests get a redirect.
+    /// Accepts the connections of `incoming`. With `tls`, plain HTTP requests get a redirect,
+    /// except on loopback.
     #[must_use]
     pub fn new(incoming: Incoming, tls: Option<ServerTls>) -> Self {
-        let incoming = incoming.redirecting_to_https(tls.is_some());
-        Self { incoming, tls, handshakes: JoinSet::new() }
+        let is_on_loopback = incoming.is_on_loopback();
+        let incoming = incoming.redirecting_to_https(tls.is_some() && !is_on_loopback);
+        Self { incoming, tls, is_on_loopback, handshakes: JoinSet::new() }
     }
 }
 
+async fn accept(
+    tls: Option<ServerTls>,
+    is_on_loopback: bool,
+    mut connection: Connection,
+) -> io::Result<Accepted> {
+    if let Some(tls) = tls
+        && (!is_on_loopback || connection.begins_tls().await?)
+    {
+        return shake_hands(tls, connection).await;
+    }
+    let is_own = is_on_loopback && is_of_own_account(&connection)?;
+    let remote = Remote::of(&connection, if is_own { Channel::OwnAccount } else { Channel::Plain });
+    Ok(Accepted { stream: Box::new(connection), remote })
+}
+
 async fn shake_hands(tls: ServerTls, connection: Connection) -> io::Result<Accepted> {
-    let mut remote = Remote::of(&connection);
+    let mut remote = Remote::of(&connection, Channel::Tls);
     let handshake = TlsAcceptor::from(tls.0).accept(connection);
     let stream = tokio::time::timeout(HANDSHAKE, handshake).await??;
     remote.certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first).cloned();
@@ -109,20 +130,34 @@ impl Stream for Acceptor {
             while let Poll::Ready(Some(joined)) = this.handshakes.poll_join_next(cx) {
                 match joined.map_err(io::Error::from).flatten() {
                     Ok(accepted) => return Poll::Ready(Some(Ok(accepted))),
-                    Err(error) => tracing::debug!(%error, "a TLS handshake failed"),
+                    Err(error) => tracing::debug!(%error, "a connection failed at its start"),
                 }
             }
             let connection = match std::task::ready!(Pin::new(&mut this.incoming).poll_next(cx)) {
                 Some(connection) => connection?,
                 None => return Poll::Ready(None),
             };
-            let Some(tls) = this.tls.clone() else {
-                let remote = Remote::of(&connection);
-                return Poll::Ready(Some(Ok(Accepted { stream: Box::new(connection), remote })));
-            };
-            this.handshakes.spawn(shake_hands(tls, connection));
+            this.handshakes.spawn(accept(this.tls.clone(), this.is_on_loopback, connection));
         }
     }
+}
+
+/// Kind of a connection.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Channel {
+    #[default]
+    Tls,
+    /// Without TLS, from a program that the system does not vouch for.
+    Plain,
+    /// Without TLS on loopback, from the server's own account or from root.
+    OwnAccount,
+}
+
+/// Returns the kind of the connection with `remote`.
+#[must_use]
+pub fn channel_of(remote: &Remote) -> Channel {
+    remote.channel
 }
 
 /// Other end of a connection. Each request has it among its extensions.
@@ -132,13 +167,14 @@ pub struct Remote {
     pub address: Option<IpAddr>,
     /// Client certificate, verified against the fleet's authority.
     pub certificate: Option<CertificateDer<'static>>,
+    channel: Channel,
     pending: PendingAnswers,
 }
 
 impl Remote {
-    fn of(connection: &Connection) -> Self {
+    fn of(connection: &Connection, channel: Channel) -> Self {
         let address = connection.connect_info().remote_addr().map(|address| address.ip());
-        Self { address, certificate: None, pending: connection.pending_answers() }
+        Self { address, certificate: None, channel, pending: connection.pending_answers() }
     }
 
     /// Keeps the connection open, however silent, until the returned value is dropped. HTTP/1.1

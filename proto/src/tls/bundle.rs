@@ -80,6 +80,11 @@ impl Bundle {
     }
 }
 
+/// Returns whether a coordinator with this authority answers at `url` now. It gets no secret.
+pub async fn has_authority(url: &str, fingerprint: Fingerprint) -> bool {
+    handshake(url, Some(COORDINATOR), Arc::new(PinnedAuthority::new(fingerprint))).await.is_ok()
+}
+
 /// Returns the verified certificate chain of the server at `url`. Asks for `name`, or else for the
 /// URL's host.
 async fn handshake(

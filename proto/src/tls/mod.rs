@@ -1,4 +1,4 @@
-//! TLS of a fleet that is reachable from other machines.
+//! TLS of a fleet.
 //!
 //! ```text
 //!   coordinator ── Authority ──▶ its own certificates, those of agents (24 hours)
@@ -10,9 +10,9 @@
 //! therefore change, and port forwarding works. Other programs do compare them: they get a [`Bundle`],
 //! or the lab brings a [`HostCertificate`].
 
-mod acceptor;
+pub(crate) mod acceptor;
 pub(crate) mod authority;
-mod bundle;
+pub(crate) mod bundle;
 mod compat;
 mod fingerprint;
 pub(crate) mod host_certificate;

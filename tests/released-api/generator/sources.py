@@ -120,7 +120,7 @@ def code_of(file: Path) -> str:
 
 @dataclass
 class Workspace:
-    """Modules of all libraries outside `tests`."""
+    """Modules of all libraries outside `tests`, but for `shared/loopback`, which is wholly internal."""
 
     modules: dict[Segments, list[Binding]] = field(default_factory=dict)
     members: dict[Definition, list[str]] = field(default_factory=lambda: defaultdict(list))
@@ -131,7 +131,8 @@ class Workspace:
     def read(cls, root: Path) -> "Workspace":
         workspace = cls()
         for library in sorted([*root.glob("*/src/lib.rs"), *root.glob("*/*/src/lib.rs")]):
-            if library.relative_to(root).parts[0] not in ("tests", "target"):
+            parts = library.relative_to(root).parts
+            if parts[0] not in ("tests", "target") and parts[:2] != ("shared", "loopback"):
                 manifest = tomllib.loads((library.parent.parent / "Cargo.toml").read_text())
                 name = manifest.get("lib", {}).get("name", manifest["package"]["name"])
                 workspace.add_module((name.replace("-", "_"),), code_of(library), library.parent)

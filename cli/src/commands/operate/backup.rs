@@ -221,7 +221,7 @@ impl Restore {
         let (listen, then) = match (isolated, report.is_secured) {
             (true, _) => (
                 " --listen 127.0.0.1:7171",
-                "give commands `--coordinator 127.0.0.1:7171`; every user of this machine can then read it\n\
+                "give commands `--coordinator 127.0.0.1:7171`\n\
                  it takes no agents, so jobs that you submit to it never run",
             ),
             (false, true) => (" --listen 0.0.0.0:7070", "its earlier options"),

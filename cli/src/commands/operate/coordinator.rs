@@ -8,6 +8,7 @@ use clap::{Args, Subcommand};
 use fleetune_coordinator::internal::{CoordinatorRules, serve_with_rules};
 use fleetune_coordinator::{Join, LISTEN_DEFAULT, ServeError, Settings, TlsSettings};
 use fleetune_hub::Access;
+use fleetune_loopback::can_tell_accounts;
 use fleetune_proto::internal::stored_bytes;
 use fleetune_proto::tls::{HostCertificate, HostName, Token, TokenKind};
 use fleetune_proto::uses_tls;
@@ -353,22 +354,32 @@ impl Coordinator {
         let _link = FolderLink::of_coordinator(&settings);
         let output = &context.output;
         let ready = |address: SocketAddr| {
-            if address.ip().is_loopback() {
-                output.note(&format!(
-                    "coordinator at http://{address}, also for a browser; Ctrl-C stops it"
-                ));
-            } else {
-                output.note(&format!(
-                    "coordinator at https://{address}, also for a browser; Ctrl-C stops it. `fleetune token create \
-                     --agent` admits a machine, `--user NAME` a user"
-                ));
-            }
+            let (url, access) = (browser_url(address), access_note(address).unwrap_or_default());
+            output.note(&format!(
+                "coordinator at {url}, also for a browser; Ctrl-C stops it{access}"
+            ));
         };
         block_on_to_the_end(async {
             serve_with_rules(settings, rules, PREFLIGHT, ready, shutdown_signal())
                 .await
                 .map_err(to_failure)
         })
+    }
+}
+
+fn browser_url(address: SocketAddr) -> String {
+    format!("{}://{address}", if address.ip().is_loopback() { "http" } else { "https" })
+}
+
+/// Returns the way to a token as the end of the first note, unless the own account needs none.
+pub(super) fn access_note(address: SocketAddr) -> Option<&'static str> {
+    match address.ip().is_loopback() {
+        true if can_tell_accounts() => None,
+        true => Some(
+            ". This system cannot tell which account connects, so browsers and other programs need \
+             the token that `fleetune env` prints",
+        ),
+        false => Some(". `fleetune token create --agent` admits a machine, `--user NAME` a user"),
     }
 }
 

@@ -174,11 +174,7 @@ async fn note_reach(
     user: Option<&UserName>,
     output: &Output,
 ) -> Result<(), Failure> {
-    if !client.is_identified() {
-        output.note(
-            "this fleet has no logins: anybody on this machine can name another user or change limits",
-        );
-    } else if let Some(user) = user
+    if let Some(user) = user
         && client.identities().await?.users.iter().all(|(name, _)| name != user)
     {
         output.note(&format!("`{user}` has no token; `fleetune token list` shows who has"));

@@ -4,8 +4,9 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
 use clap::{ArgGroup, Args, Subcommand};
+use fleetune_loopback::{can_tell_accounts, names_loopback};
 use fleetune_proto::Client;
-use fleetune_proto::client::Identities;
+use fleetune_proto::client::{Identities, host_and_port};
 use fleetune_proto::tls::Token as Secret;
 use fleetune_shared::{AgentName, Role, UserName};
 use nix::ifaddrs::getifaddrs;
@@ -18,7 +19,8 @@ use crate::output::{Show, Style, Table, seconds};
 
 /// Admit users and agents to a fleet, or revoke their access.
 ///
-/// Only a fleet that other machines can reach needs tokens.
+/// On loopback, the account that started the coordinator needs no token, and nor does root. Other
+/// accounts and proxies do.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Token {
     /// Print the line with which an agent or a coordinator joins, or with which a user logs in
@@ -76,7 +78,7 @@ impl Token {
                 context.output.note(&format!(
                     "{name} ({role}) runs this line once on each of their machines:"
                 ));
-                show_token(context, &client, "login", &token, None)
+                show_token(context, &client, "login", &token, None).await
             }
             Self::Create(Create { member: true, valid, .. }) => {
                 let (token, valid) = client.create_member_token(valid).await?;
@@ -85,7 +87,7 @@ impl Token {
                     seconds(valid.as_secs_f64())
                 ));
                 let command = "coordinator --listen 0.0.0.0:7070 --join";
-                show_token(context, &client, command, &token, Some(valid))
+                show_token(context, &client, command, &token, Some(valid)).await
             }
             Self::Create(Create { valid, uses, .. }) => {
                 let (token, valid) = client.create_join_token(uses, Some(valid)).await?;
@@ -94,7 +96,7 @@ impl Token {
                     "run this line on the machine with the GPU; it works {count}, within {}:",
                     seconds(valid.as_secs_f64())
                 ));
-                show_token(context, &client, "agent --join", &token, Some(valid))
+                show_token(context, &client, "agent --join", &token, Some(valid)).await
             }
             Self::List => context.output.show(&IdentityList(client.identities().await?)),
             Self::Revoke(Revoke { agent, user }) => {
@@ -115,14 +117,24 @@ impl Token {
     }
 }
 
-/// Returns the addresses of all coordinators for other machines, with commas. The client must have
-/// had a reply.
-fn addresses_for_others(client: &Client) -> String {
+/// Returns the addresses of all coordinators for the holder of a token, with commas.
+async fn addresses_for_others(client: &Client) -> Result<String, Failure> {
+    let view = client.members().await?;
+    if view.members.iter().all(|member| listens_on_loopback(&member.address)) {
+        let addresses = view.members.iter().map(|member| host_and_port(&member.address));
+        return Ok(addresses.collect::<Vec<_>>().join(","));
+    }
     let mut members = client.member_addresses();
     if members.is_empty() {
         members.push(client.address().into());
     }
-    members.iter().map(|address| address_for_others(address)).collect::<Vec<_>>().join(",")
+    Ok(members.iter().map(|address| address_for_others(address)).collect::<Vec<_>>().join(","))
+}
+
+/// Returns whether a member with this URL listens on loopback alone. It uses TLS there only if the
+/// system cannot tell accounts.
+fn listens_on_loopback(url: &str) -> bool {
+    url.starts_with("http://") || (names_loopback(host_and_port(url)) && !can_tell_accounts())
 }
 
 /// Returns a coordinator's address for other machines. An admin on the coordinator's machine
@@ -156,7 +168,7 @@ fn own_address() -> Option<IpAddr> {
 }
 
 /// Prints a new token in the line that its receiver runs: `command`, the fleet's addresses and the token.
-fn show_token(
+async fn show_token(
     context: &Context,
     client: &Client,
     command: &str,
@@ -164,7 +176,8 @@ fn show_token(
     valid: Option<Duration>,
 ) -> Result<(), Failure> {
     let token = token.to_string();
-    let line = format!("fleetune {command} {} --token {token}", addresses_for_others(client));
+    let line =
+        format!("fleetune {command} {} --token {token}", addresses_for_others(client).await?);
     let seconds = valid.map(|valid| valid.as_secs());
     let json = || json!({"token": token, "command": line, "valid_seconds": seconds});
     context.output.result(&line, &token, json)

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 
 use super::agent::GpuArgs;
-use super::coordinator::CoordinatorArgs;
+use super::coordinator::{CoordinatorArgs, access_note};
 use crate::Failure;
 use crate::context::{Context, block_on_to_the_end};
 use crate::fleet::{
@@ -37,13 +37,19 @@ impl Up {
         }
         let settings = self.coordinator.settings(of("coordinator")?)?;
         let rules = self.coordinator.rules();
-        let folder = settings.data_dir.clone();
+        let (folder, listen) = (settings.data_dir.clone(), settings.listen);
         let _link = FolderLink::of_coordinator(&settings);
         block_on_to_the_end(async {
             let mut coordinator = LocalCoordinator::start_with(settings, rules).await?;
             let address = coordinator.address();
+            let url = if listen.ip().is_loopback() {
+                address.replace("https", "http")
+            } else {
+                address.clone()
+            };
+            let access = access_note(listen).unwrap_or_default();
             context.output.note(&format!(
-                "coordinator at {address}, also for a browser, with an agent of this machine; Ctrl-C stops both"
+                "coordinator at {url}, also for a browser, with an agent of this machine; Ctrl-C stops both{access}"
             ));
             let mut settings = gpu.settings(&address)?;
             settings.token = coordinator.join_token().await?;

@@ -12,6 +12,7 @@ use axum::extract::Request;
 use axum::http::request::Parts;
 use axum::middleware::Next;
 use axum::response::Response;
+use fleetune_proto::internal::Channel;
 use fleetune_proto::v1;
 use prost::Message as _;
 use tonic::{Code, Status};
@@ -24,7 +25,6 @@ use crate::audit::AuditLine;
 use crate::coordinator::Coordinator;
 use crate::error::Error;
 use crate::requests::{Caller, Identity, Proof};
-use crate::security::Security;
 use crate::tasks::spawn;
 use guard::guard;
 
@@ -41,6 +41,7 @@ pub(super) struct Passage {
     pub(super) rule: Rule,
     pub(super) protocol: Protocol,
     proof: Proof,
+    channel: Channel,
     pub(super) caller: Caller,
     address: Option<IpAddr>,
     pub(super) forwarded: Option<Forwarded>,
@@ -75,6 +76,7 @@ pub(super) async fn handle(
     let mut caller = passage.caller.with_request(&parts);
     caller.knows_lost_change = is_lost == Some(true);
     parts.extensions.insert(caller);
+    parts.extensions.insert(passage.channel);
     let can_end = matches!(passage.proof, Proof::Token(_) | Proof::Certificate { .. });
     let is_guarded = can_end && rule.open != Open::All;
     let passage = Arc::new(passage);
@@ -104,7 +106,7 @@ impl Passage {
         coordinator: Arc<Coordinator>,
         rule: Rule,
         protocol: Protocol,
-        Sender { proof, address, forwarded }: Sender,
+        Sender { proof, channel, address, forwarded }: Sender,
     ) -> (Self, Result<(), Error>) {
         let fleet = coordinator.node.state();
         let (identity, identified) = match proof.identify(&fleet.state) {
@@ -112,12 +114,15 @@ impl Passage {
             Err(_) if rule.open == Open::All => (Identity::Anonymous, Ok(())),
             Err(error) => (Identity::Anonymous, Err(error)),
         };
+        let mut caller = Caller::new(identity);
+        caller.admits_own_account = coordinator.security.admits_own_account;
         let passage = Self {
             coordinator,
             rule,
             protocol,
             proof,
-            caller: Caller::new(identity),
+            channel,
+            caller,
             address,
             forwarded,
             access_changes: fleet.access_changes,
@@ -129,12 +134,11 @@ impl Passage {
     /// Returns an error unless the request may reach its handler.
     async fn admit(&self, identified: Result<(), Error>) -> Result<(), Error> {
         identified?;
-        let security = match (self.rule.open, &self.coordinator.security) {
+        match (self.rule.open, self.caller.identity()) {
             (Open::Members, _) => return self.caller.member().map(drop),
-            (Open::All, _) | (_, None) => return Ok(()),
-            (_, Some(security)) => security,
-        };
-        self.count_request(security).await?;
+            (Open::All, _) | (_, Identity::Local) => return Ok(()),
+            _ => self.count_request().await?,
+        }
         match (self.rule.open, self.caller.identity()) {
             (Open::All, _) | (Open::Agents | Open::AgentsAnd(_), Identity::Agent(_)) => Ok(()),
             (Open::Users(role) | Open::AgentsAnd(role), _) => {
@@ -148,7 +152,8 @@ impl Passage {
     }
 
     /// Returns an error if the caller sends too many requests.
-    async fn count_request(&self, security: &Security) -> Result<(), Error> {
+    async fn count_request(&self) -> Result<(), Error> {
+        let security = &self.coordinator.security;
         if self.protocol != Protocol::Hub {
             return security.count_request(&self.caller.to_string(), Instant::now());
         }
@@ -207,7 +212,6 @@ impl Passage {
     }
 
     fn record(&self, failure: Option<&Status>) {
-        let Some(security) = &self.coordinator.security else { return };
         let notes = self.caller.notes();
         let line = AuditLine {
             at_ms: self.coordinator.clock.now_ms(),
@@ -217,7 +221,7 @@ impl Passage {
             error: failure.map(|status| status.message().to_owned()).or(notes.error),
             from: self.address,
         };
-        security.record(&self.caller.to_string(), line, Instant::now());
+        self.coordinator.security.record(&self.caller.to_string(), line, Instant::now());
     }
 }
 

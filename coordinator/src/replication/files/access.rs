@@ -45,8 +45,8 @@ pub(super) fn edit<T>(
         CopiedFile::Audit { member, began_ms } => {
             let _turn = coordinator.copies.editing.lock();
             let own = own_audit_files(coordinator)?;
-            if let Some(security) = coordinator.security.as_ref().filter(|_| own.contains(file)) {
-                return security.audit.edit(began_ms, change);
+            if own.contains(file) {
+                return coordinator.security.audit.edit(began_ms, change);
             }
             let mut files = files_in(coordinator, "audit")?;
             files.extend(own.into_iter().chain([file.clone()]));
@@ -75,10 +75,9 @@ pub(crate) fn list(coordinator: &Coordinator) -> io::Result<BTreeSet<CopiedFile>
 
 /// Returns the names under which other members keep the audit log of this one.
 pub(super) fn own_audit_files(coordinator: &Coordinator) -> io::Result<BTreeSet<CopiedFile>> {
-    let Some(security) = &coordinator.security else { return Ok(BTreeSet::new()) };
     let member = MemberId(coordinator.node.id());
     let file = |(began_ms, _)| CopiedFile::Audit { member, began_ms };
-    Ok(security.audit.files()?.into_iter().map(file).collect())
+    Ok(coordinator.security.audit.files()?.into_iter().map(file).collect())
 }
 
 fn files_in(coordinator: &Coordinator, folder: &str) -> io::Result<BTreeSet<CopiedFile>> {

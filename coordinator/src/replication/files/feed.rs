@@ -47,8 +47,7 @@ impl Feed {
 }
 
 fn counts(coordinator: &Coordinator) -> (u64, u64) {
-    let audited = coordinator.security.as_ref().map_or(0, |it| it.audit.lines_written());
-    (audited, crate::notify::records_written())
+    (coordinator.security.audit.lines_written(), crate::notify::records_written())
 }
 
 fn unlisted(error: std::io::Error) -> Error {

@@ -1,10 +1,11 @@
-//! Who may send requests: holders of the key, or without one, programs on this machine.
+//! Who may send requests: holders of the key, or without one, programs of the server's account.
 
-use std::net::IpAddr;
-
+use axum::extract::ConnectInfo;
 use axum::http::request::Parts;
 use axum::http::{StatusCode, header};
+use fleetune_loopback::{host_of, is_proxied, names_loopback};
 
+use super::connections::Peer;
 use crate::error::ApiError;
 
 const OPEN: [&str; 5] = ["/health", "/ping", "/version", "/load", "/metrics"];
@@ -23,12 +24,15 @@ impl ApiKey {
     }
 }
 
-/// Checks a request. With a key, only the routes for monitoring stay open.
+/// Checks a request. With a key, the routes for monitoring stay open, but on loopback only for the
+/// server's account.
 pub(super) fn check(key: Option<ApiKey>, request: &Parts) -> Result<(), ApiError> {
+    // A request without a connection comes from this process.
+    let peer = request.extensions.get().map_or(Peer::OwnAccount, |ConnectInfo(peer)| *peer);
     match key {
-        Some(_) if OPEN.contains(&request.uri.path()) => Ok(()),
+        Some(_) if OPEN.contains(&request.uri.path()) && peer != Peer::OtherAccount => Ok(()),
         Some(key) => require_key(key, request),
-        None => require_local(request),
+        None => require_own(peer, request),
     }
 }
 
@@ -43,13 +47,15 @@ fn require_key(key: ApiKey, request: &Parts) -> Result<(), ApiError> {
     Err(ApiError::new(StatusCode::UNAUTHORIZED, "invalid_api_key", why))
 }
 
-/// Refuses what a browser sends for a foreign page: under a name of that page which leads here (DNS
-/// rebinding), or with that page as its origin. Programs send no origin.
-fn require_local(request: &Parts) -> Result<(), ApiError> {
-    let authority = request.uri.authority().map(|authority| authority.as_str());
-    let host = authority.or_else(|| text(request, &header::HOST));
+/// Refuses other accounts, and what the server's own account sends for somebody else: as a proxy, or
+/// as a browser for a foreign page. Programs send no origin.
+fn require_own(peer: Peer, request: &Parts) -> Result<(), ApiError> {
+    let host = host_of(request);
     let origin = text(request, &header::ORIGIN).and_then(|origin| origin.split_once("://"));
-    let why = if !host.is_some_and(is_loopback) {
+    let why = if peer != Peer::OwnAccount || is_proxied(request) {
+        "without a key, this server answers only the account that started it; for other accounts and \
+         proxies, its owner starts it with a key in FLEETUNE_API_KEY"
+    } else if !host.is_some_and(names_loopback) {
         "without a key, this server answers only to localhost"
     } else if request.headers.contains_key(header::ORIGIN) && origin.map(|it| it.1) != host {
         "the request comes from another page"
@@ -61,10 +67,4 @@ fn require_local(request: &Parts) -> Result<(), ApiError> {
 
 fn text<'a>(request: &'a Parts, name: &header::HeaderName) -> Option<&'a str> {
     request.headers.get(name)?.to_str().ok()
-}
-
-fn is_loopback(host: &str) -> bool {
-    let split = host.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok());
-    let name = split.map_or(host, |(name, _)| name).trim_matches(['[', ']']);
-    name == "localhost" || name.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }

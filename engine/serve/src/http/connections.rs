@@ -1,12 +1,13 @@
 //! TCP connections that send each token at once, and close if the client stops reading.
 
 use std::io::{self, IoSlice};
-use std::net::SocketAddr;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use axum::serve::Listener;
+use axum::extract::connect_info::Connected;
+use axum::serve::{IncomingStream, Listener};
+use fleetune_loopback::is_own_account;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{Sleep, sleep};
@@ -16,19 +17,50 @@ pub const STALL_MAX: Duration = Duration::from_secs(60);
 
 pub(super) struct Connections(pub(super) TcpListener);
 
+/// Client of a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Peer {
+    /// On loopback, the server's account or root.
+    OwnAccount,
+    /// On loopback, any other account, or one that the system does not name.
+    OtherAccount,
+    /// Any client of a server that other machines can reach.
+    Network,
+}
+
+impl Connected<IncomingStream<'_, Connections>> for Peer {
+    fn connect_info(stream: IncomingStream<'_, Connections>) -> Self {
+        *stream.remote_addr()
+    }
+}
+
+impl Connections {
+    fn peer_of(&self, stream: &TcpStream) -> io::Result<Peer> {
+        if !self.0.local_addr()?.ip().is_loopback() {
+            return Ok(Peer::Network);
+        }
+        Ok(if is_own_account(stream)? { Peer::OwnAccount } else { Peer::OtherAccount })
+    }
+}
+
 impl Listener for Connections {
     type Io = Connection;
-    type Addr = SocketAddr;
+    type Addr = Peer;
 
-    async fn accept(&mut self) -> (Connection, SocketAddr) {
-        let (stream, address) = Listener::accept(&mut self.0).await;
-        // It fails only if the connection has ended, which the first read shows.
-        let _ = stream.set_nodelay(true);
-        (Connection { stream, stall: None }, address)
+    async fn accept(&mut self) -> (Connection, Peer) {
+        loop {
+            let (stream, _) = Listener::accept(&mut self.0).await;
+            // It fails only if the connection has ended, which the first read shows.
+            let _ = stream.set_nodelay(true);
+            match self.peer_of(&stream) {
+                Ok(peer) => return (Connection { stream, stall: None }, peer),
+                Err(error) => tracing::debug!(%error, "closed a connection of an unknown account"),
+            }
+        }
     }
 
-    fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.0.local_addr()
+    fn local_addr(&self) -> io::Result<Peer> {
+        Ok(Peer::OwnAccount)
     }
 }
 

@@ -10,6 +10,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use axum::Router;
+use fleetune_loopback::admits_own_account;
 use fleetune_spec::internal::{SERVER_STORE_BYTES, StoredResponses};
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
@@ -17,7 +18,7 @@ use tokio::time::timeout;
 
 pub use access::ApiKey;
 
-use self::connections::Connections;
+use self::connections::{Connections, Peer};
 use crate::adapters::Catalog;
 use crate::error::ApiError;
 use crate::server::Server;
@@ -58,18 +59,19 @@ impl Site {
     /// Answers on a socket until `shutdown` resolves. Answers under way then get a few seconds to end.
     ///
     /// # Errors
-    /// If other machines can reach the socket and there is no key.
+    /// If there is no key, and other machines can reach the socket or the system cannot tell accounts.
     pub async fn serve(
         &self,
         listener: TcpListener,
         shutdown: impl Future<Output = ()>,
     ) -> io::Result<()> {
         let address = listener.local_addr()?;
-        if self.0.key.is_none() && !address.ip().is_loopback() {
+        if self.0.key.is_none() && !admits_own_account(address.ip()) {
             return Err(io::Error::other(format!("listening on {address} needs a key")));
         }
         let (close, closed) = oneshot::channel::<()>();
-        let serving = axum::serve(Connections(listener), self.router());
+        let routes = self.router().into_make_service_with_connect_info::<Peer>();
+        let serving = axum::serve(Connections(listener), routes);
         let mut serving =
             pin!(serving.with_graceful_shutdown(async { _ = closed.await }).into_future());
         tokio::select! {

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use clap::Args;
 use clap::builder::RangedU64ValueParser;
 use fleetune_estimate::ServerSizing;
+use fleetune_loopback::admits_own_account;
 use fleetune_model::generate::decoding_backend;
 use fleetune_serve::{ApiKey, Catalog, QUEUE_DEFAULT, Server, ServerOptions, Site};
 use fleetune_shared::recipe::Quantization;
@@ -48,6 +49,8 @@ pub(crate) struct Serve {
     adapters: Option<PathBuf>,
     /// Address to listen on; port 0 selects a free port. Any but a loopback address needs a key
     ///
+    /// Without a key, the server answers only your own account and root.
+    ///
     /// With `--output json`, the first line has the address as `url`.
     #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:8000", value_parser = listen_address)]
     listen: SocketAddr,
@@ -63,7 +66,7 @@ pub(crate) struct Serve {
     /// File with the key; takes the place of --api-key
     #[arg(long, value_name = "FILE")]
     api_key_file: Option<PathBuf>,
-    /// Serve no results of the fleet. Otherwise clients reach all that your login may read
+    /// Serve no results of the fleet. Otherwise whoever has the key reaches all that your login may read
     #[arg(long)]
     no_fleet: bool,
     /// Name of the base in requests [default: that of MODEL]
@@ -186,9 +189,12 @@ impl Serve {
             Some(None) => {
                 Err(Failure::usage("the key is empty, or has characters other than visible ASCII"))
             }
-            None if !self.listen.ip().is_loopback() => {
-                let message =
-                    format!("other machines can reach {}, so the server needs a key", self.listen);
+            None if !admits_own_account(self.listen.ip()) => {
+                let why = match self.listen.ip().is_loopback() {
+                    true => "this system cannot tell which account connects to",
+                    false => "other machines can reach",
+                };
+                let message = format!("{why} {}, so the server needs a key", self.listen);
                 Err(Failure::usage(&message).hint("set FLEETUNE_API_KEY, or give --api-key-file"))
             }
             key => Ok(key.flatten()),

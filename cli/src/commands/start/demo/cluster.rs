@@ -42,7 +42,7 @@ impl LocalCluster {
         };
         let coordinator = LocalCoordinator::start(settings).await?;
         let address = coordinator.address();
-        let client = Client::connect(&address)?;
+        let client = coordinator.client()?;
         let mut cluster = Self { coordinator, agents: Vec::new(), client };
         for (name, gpu, bytes) in GPUS {
             let declared = GpuSettings {
@@ -52,7 +52,9 @@ impl LocalCluster {
                 ..GpuSettings::default()
             };
             let gpu = real.take_if(|_| name == "large").unwrap_or(declared);
-            cluster.agents.push(LocalAgent::start(agent(name, gpu, &address, folder)?));
+            let mut settings = agent(name, gpu, &address, folder)?;
+            settings.token = cluster.coordinator.join_token().await?;
+            cluster.agents.push(LocalAgent::start(settings));
         }
         match cluster.joined().await {
             Ok(()) => Ok(cluster),

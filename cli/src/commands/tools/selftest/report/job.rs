@@ -41,7 +41,7 @@ impl Job<'_> {
         let settings = fleetune_coordinator::Settings::new(folder.join("coordinator"));
         let coordinator =
             LocalCoordinator::start(fleetune_coordinator::Settings { listen, ..settings }).await?;
-        let client = Client::connect(&coordinator.address())?;
+        let (client, token) = (coordinator.client()?, coordinator.join_token().await?);
         let name = AgentName::try_from("selftest".to_owned())
             .map_err(|error| Failure::new("internal", error.to_string()))?;
         let settings =
@@ -50,7 +50,8 @@ impl Job<'_> {
         let gpu = self.machine.agent_gpu();
         // The owner has asked for this job.
         let owner = OwnerPolicy { triggers: ActivityTriggers::OFF, ..OwnerPolicy::default() };
-        let mut agent = LocalAgent::start(fleetune_agent::Settings { gpu, owner, ..settings });
+        let mut agent =
+            LocalAgent::start(fleetune_agent::Settings { gpu, owner, token, ..settings });
         let unavailable = |text| Failure::new("unavailable", text);
         let training = tokio::select! {
             training = Box::pin(self.follow(&client, output)) => training,

@@ -1,0 +1,117 @@
+//! Account of this process, and that at the other end of a connection.
+
+use std::net::{IpAddr, Ipv4Addr, TcpListener};
+use std::sync::OnceLock;
+use std::{env, io};
+
+use tokio::net::TcpStream;
+
+use crate::socket_owner::socket_owner;
+
+const ROOT: u32 = 0;
+
+/// Returns the name of this process's user from the environment; empty if it is not set.
+#[must_use]
+pub fn own_user() -> String {
+    let named = |key| env::var(key).ok().filter(|name| !name.is_empty());
+    named("USER").or_else(|| named("LOGNAME")).unwrap_or_default()
+}
+
+/// Returns the account that the system names for a connection of this process, if it names one.
+/// The answer is kept, so that all parts of a process agree.
+fn own_account() -> Option<u32> {
+    static ACCOUNT: OnceLock<Option<u32>> = OnceLock::new();
+    let ask = || {
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
+        let stream = std::net::TcpStream::connect(listener.local_addr()?)?;
+        socket_owner(stream.local_addr()?, stream.peer_addr()?)
+    };
+    // A system that lacks or forbids the query answers with an error. Listeners then demand tokens.
+    *ACCOUNT.get_or_init(|| ask().ok().flatten())
+}
+
+/// Returns whether this system tells who owns a connection.
+#[must_use]
+pub fn can_tell_accounts() -> bool {
+    own_account().is_some()
+}
+
+/// Returns whether a listener on this address serves its own account without a token.
+#[must_use]
+pub fn admits_own_account(address: IpAddr) -> bool {
+    address.is_loopback() && can_tell_accounts()
+}
+
+/// Returns whether the other end of a connection belongs to this process's account or to root. It
+/// does not if it is on another machine, if its program has closed it, or if the system cannot tell.
+///
+/// # Errors
+/// The connection has ended, or the query has failed, as it does without a free file descriptor.
+/// Close the connection then, so that its client tries again.
+pub fn is_own_account(stream: &TcpStream) -> io::Result<bool> {
+    let Some(own) = own_account() else { return Ok(false) };
+    let owner = socket_owner(stream.peer_addr()?, stream.local_addr()?)?;
+    // After a reset, a socket of another program could have taken the same two addresses.
+    stream.peer_addr()?;
+    Ok(owner.is_some_and(|owner| owner == own || owner == ROOT))
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use std::io::Write;
+    use std::net::Shutdown;
+
+    use super::*;
+
+    /// Returns the client's and the server's end of a connection to `host`.
+    async fn connection(listen: &str, host: &str) -> (std::net::TcpStream, TcpStream) {
+        let listener = tokio::net::TcpListener::bind((listen, 0)).await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let client = std::net::TcpStream::connect((host, port)).unwrap();
+        (client, listener.accept().await.unwrap().0)
+    }
+
+    #[tokio::test]
+    async fn a_connection_of_this_process_is_its_own() {
+        for (listen, host) in [("127.0.0.1", "127.0.0.1"), ("0.0.0.0", "127.0.0.2")] {
+            let (client, server) = connection(listen, host).await;
+            assert!(is_own_account(&server).unwrap(), "{host}");
+            // `nc` ends its request so.
+            client.shutdown(Shutdown::Write).unwrap();
+            assert!(is_own_account(&server).unwrap(), "{host}");
+        }
+    }
+
+    #[tokio::test]
+    #[ignore = "needs IPv6"]
+    async fn a_connection_of_ipv6_is_its_own_too() {
+        // Java connects to an IPv4 address by the second kind.
+        for (listen, host) in [("::1", "::1"), ("127.0.0.1", "::ffff:127.0.0.1")] {
+            let (_client, server) = connection(listen, host).await;
+            assert!(is_own_account(&server).unwrap(), "{host}");
+        }
+    }
+
+    /// The kernel names root as the owner of a closed socket, whose request can still be read.
+    #[tokio::test]
+    async fn a_closed_connection_belongs_to_nobody() {
+        let (mut client, server) = connection("127.0.0.1", "127.0.0.1").await;
+        client.write_all(b"POST /api/jobs/1/cancel HTTP/1.1\r\n\r\n").unwrap();
+        drop(client);
+        assert!(!is_own_account(&server).unwrap());
+    }
+
+    /// The kernel answers with a listener of the port if it has no connection of these addresses.
+    #[test]
+    fn a_listener_does_not_stand_in_for_a_connection() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let owner = socket_owner(listener.local_addr().unwrap(), "127.0.0.1:9".parse().unwrap());
+        assert_eq!(owner.unwrap(), None);
+    }
+
+    #[test]
+    fn only_loopback_admits_its_own_account() {
+        assert!(admits_own_account(Ipv4Addr::LOCALHOST.into()));
+        assert!(!admits_own_account(Ipv4Addr::UNSPECIFIED.into()));
+    }
+}

@@ -1,0 +1,8 @@
+//! Owner of a TCP socket, on a system that Fleetune cannot ask.
+
+use std::io;
+use std::net::SocketAddr;
+
+pub(crate) fn socket_owner(_local: SocketAddr, _remote: SocketAddr) -> io::Result<Option<u32>> {
+    Err(io::ErrorKind::Unsupported.into())
+}
