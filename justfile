@@ -41,6 +41,10 @@ bench-fleet *ARGS:
 bench-cluster *ARGS:
     cargo bench -p fleetune-coordinator --bench cluster -- {{ARGS}}
 
+# Time that the check of the account adds to a connection on loopback.
+bench-account:
+    cargo bench -p fleetune-loopback --bench account
+
 # Models of 1B to 13B parameters through a fleet of GPUs that allocate but do not compute; needs a C++ compiler.
 bench-full-size *PARTS:
     cargo bench --workspace --bench full_size -- {{PARTS}}
