@@ -25,9 +25,10 @@ def reap(child: int) -> None:
 
 
 # A signal to the whole group is the child's to handle.
-blocked = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
+signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
 if first := os.fork():
     reap(first)
-signal.pthread_sigmask(signal.SIG_SETMASK, blocked)
+# This also clears the mask with which the process was started.
+signal.pthread_sigmask(signal.SIG_SETMASK, [])
 del sys.argv[0]
 runpy.run_path(sys.argv[0], run_name="__main__")

@@ -20,7 +20,6 @@ import math
 import os
 import statistics
 import sys
-import time
 import traceback
 import urllib.parse
 from collections.abc import Callable, Iterator
@@ -65,44 +64,31 @@ def is_installed(path: str) -> bool:
     return path.startswith(LIBRARIES) or "site-packages" in path or "dist-packages" in path
 
 
-class FileWatch:
-    """Audit hook that warns of the user's files which do not travel with a job."""
+class DatabaseWatch:
+    """Audit hook that warns of a missing database, for which sqlite3 would create an empty one."""
 
-    def __init__(self, main: str, travelling: list[str]) -> None:
+    def __init__(self, main: str) -> None:
         self.roots = [Path.cwd(), Path(main).resolve().parent]
-        self.seen = {os.path.realpath(path) for path in [main, *travelling]}
-        self.started = time.time()
+        self.seen: set[Path] = set()
 
     def __call__(self, event: str, args: tuple[Any, ...]) -> None:
+        if event != "sqlite3.connect":
+            return
         # An error here would become that of the user's call.
-        if event == "open":
-            with contextlib.suppress(OSError, TypeError, ValueError):
-                name = os.fsdecode(args[0])
-                if name.endswith(".pyc"):
-                    name = importlib.util.source_from_cache(name)
-                self.notice(name, reads=not args[2] & (os.O_WRONLY | os.O_TRUNC))
-        elif event == "sqlite3.connect":
-            with contextlib.suppress(OSError, TypeError, ValueError):
-                name = os.fsdecode(args[0])
-                if name.startswith("file:") and "mode=memory" not in name:
-                    name = urllib.parse.unquote(urllib.parse.urlsplit(name).path)
-                if name not in ("", ":memory:") and "mode=memory" not in name:
-                    self.notice(name, reads=True, is_database=True)
+        with contextlib.suppress(OSError, TypeError, ValueError):
+            name = os.fsdecode(args[0])
+            if name.startswith("file:") and "mode=memory" not in name:
+                name = urllib.parse.unquote(urllib.parse.urlsplit(name).path)
+            if name not in ("", ":memory:") and "mode=memory" not in name:
+                self.notice(Path(os.path.abspath(name)))
 
-    def notice(self, name: str, *, reads: bool, is_database: bool = False) -> None:
-        path = Path(os.path.abspath(name))
+    def notice(self, path: Path) -> None:
         place = next((path.relative_to(root) for root in self.roots if path.is_relative_to(root)), None)
-        if place is None or is_installed(str(path)) or any(part.startswith(".") for part in place.parts):
+        if place is None or path in self.seen or any(part.startswith(".") for part in place.parts):
             return
-        real = os.path.realpath(path)
-        if real in self.seen:
-            return
-        self.seen.add(real)
-        if is_database and not path.exists():
-            warn(f"there is no `{place}`, so sqlite3 finds no tables; a job has only what `files` names")
-        # A file that is newer than this process is the function's own.
-        elif reads and path.is_file() and path.stat().st_ctime < self.started:
-            warn(f"it reads `{place}`, which a job would lack; add it to `files` beside `python`")
+        self.seen.add(path)
+        if not path.exists():
+            warn(f"there is no `{place}`, so sqlite3 finds no tables; the working folder has only what `files` names")
 
 
 def origin(frames: TracebackType | None) -> str:
@@ -321,20 +307,19 @@ def private_pipes() -> tuple[int, int]:
 
 
 def main() -> None:
-    target, *travelling = sys.argv[1:] or [""]
-    # A `python` reward names only its file, and then the files that travel with it.
+    target = sys.argv[1] if len(sys.argv) == 2 else ""
+    # A `python` reward names only its file.
     is_file = target.endswith(".py")
-    if not is_file and (travelling or ":" not in target):
+    if not is_file and ":" not in target:
         sys.exit(__doc__)
     place, name = (target, "") if is_file else target.rsplit(":", 1)
-    del sys.argv[2:]
     incoming, outgoing = private_pipes()
     requests, replies = os.fdopen(incoming, encoding="utf-8"), os.fdopen(outgoing, "w", encoding="utf-8")
     # Asynchronous clients stay bound to their first loop, so all calls share one.
     loop = asyncio.new_event_loop()
     asyncio.set_event_loop(loop)
     if is_file:
-        sys.addaudithook(FileWatch(place, travelling))
+        sys.addaudithook(DatabaseWatch(place))
     with Call("", replies).blamed():
         module = load(place)
     for count, line in enumerate(requests):

@@ -33,7 +33,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from reward import FileWatch, end_line, load, private_pipes, warn
+from reward import DatabaseWatch, end_line, load, private_pipes, warn
 from tool_worker import Worker, failure
 
 CHUNK_BYTES = 1 << 16
@@ -166,9 +166,8 @@ class Host:
 
     def load_file(self, settings: dict[str, Any]) -> None:
         self.settings = settings
-        place, *travelling = sys.argv[1:]
-        del sys.argv[2:]
-        sys.addaudithook(FileWatch(place, travelling))
+        place = sys.argv[1]
+        sys.addaudithook(DatabaseWatch(place))
         random.seed(0)
         try:
             self.worker = Worker(load(place), settings)

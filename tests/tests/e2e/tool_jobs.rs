@@ -215,6 +215,6 @@ fn every_check_warns_of_a_data_file_that_a_job_would_lack() {
         "data check rl/bare.yaml",
         "init model questions.jsonl --set task=grpo --tools rl/shop.py:lookup --vram 8GiB --out -",
     ] {
-        lab.run(command, 0, "offset.txt`, which a job would lack");
+        lab.run(command, 0, "offset.txt`, which its working folder lacks");
     }
 }

@@ -4,9 +4,9 @@
 
 use std::env;
 use std::ffi::OsStr;
-use std::io::{self, BufRead, BufReader, Read, Write};
+use std::io::{self, BufRead, BufReader, PipeReader, Read, Write};
 use std::path::{Path, PathBuf};
-use std::process::{Child, ChildStdout, Command, ExitStatus, Stdio};
+use std::process::{Command, ExitStatus, Stdio};
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender, TrySendError};
 use std::thread::{self, JoinHandle};
@@ -15,7 +15,9 @@ use std::time::{Duration, Instant};
 use fleetune_spec::Notice;
 use parking_lot::Mutex;
 
+use super::copies::Copies;
 use super::group::Group;
+use super::project::PythonProject;
 use super::protocol::{Call, POLL, REPLY_BYTES_MAX};
 use super::python::{self, PythonFile};
 use super::stderr::{self, Log, Stderr};
@@ -43,7 +45,11 @@ pub(crate) struct Program {
     purpose: Purpose,
     /// Requests that the program may leave unread.
     unread_max: usize,
+    /// Warnings that the log has yet to get.
+    warnings: Vec<String>,
     process: Option<Process>,
+    /// Files of the user's own Python. Last field, so that they outlast the process.
+    _copies: Option<Copies>,
 }
 
 enum Launch {
@@ -70,6 +76,29 @@ impl Program {
         Ok(Self::of(path.display().to_string(), Launch::Plain(command)))
     }
 
+    /// Prepares `script` to run the user's own `project` among copies of its files, without a sandbox.
+    /// `python` starts in the recipe's `folder`, by which a shim such as pyenv's chooses the interpreter.
+    pub(super) fn on_copies(
+        python: &Path,
+        script: &str,
+        project: &PythonProject,
+        folder: &Path,
+    ) -> Result<Self, String> {
+        // With `-c`, a file such as `math.py` in the folder would hide the script's own imports.
+        let start = "import sys; sys.path[:] = filter(None, sys.path); import os; \
+                     os.environ['PWD'] = sys.argv.pop(1); os.chdir(os.environ['PWD']); \
+                     exec(sys.argv.pop(1))";
+        let (copies, main) = Copies::of(project)?;
+        let [option, start, script] = ["-c", start, script].map(Path::new);
+        let args = [python, option, start, &copies.working_folder(), script, &main];
+        Ok(Self {
+            hint: python::own_hint,
+            warnings: Vec::from_iter(project.forgotten_files()),
+            _copies: Some(copies),
+            ..Self::new(&args, folder)?
+        })
+    }
+
     fn of(name: String, launch: Launch) -> Self {
         Self {
             name,
@@ -79,7 +108,9 @@ impl Program {
             hint: |_| None,
             purpose: Purpose::Rewards,
             unread_max: 2,
+            warnings: Vec::new(),
             process: None,
+            _copies: None,
         }
     }
 
@@ -162,10 +193,12 @@ impl Program {
         }
     }
 
-    fn log_warnings(&self) {
-        if let (Launch::Sandboxed { warnings, .. }, Some(log)) = (&self.launch, &self.log) {
-            warnings.take_new().iter().for_each(|it| log(Notice::warning(it).to_string()));
+    fn log_warnings(&mut self) {
+        let Some(log) = &self.log else { return };
+        if let Launch::Sandboxed { warnings, .. } = &self.launch {
+            self.warnings.extend(warnings.take_new());
         }
+        self.warnings.drain(..).for_each(|it| log(Notice::warning(it).to_string()));
     }
 
     /// Ends a process, and returns the message of its failure.
@@ -239,20 +272,16 @@ struct Process {
 impl Process {
     fn start(program: &mut Program) -> io::Result<Self> {
         let log = program.log.clone();
-        let pipes = |it: &mut Child| (it.stdin.take(), it.stdout.take(), it.stderr.take());
-        let (pipes, running) = match &mut program.launch {
+        let ((mut stdin, stdout, printed), running) = match &mut program.launch {
             Launch::Plain(command) => {
                 let mut group = Group::spawn(command)?;
-                (pipes(&mut group.program), Running::Plain(group))
+                (group.take_pipes().ok_or(io::ErrorKind::BrokenPipe)?, Running::Plain(group))
             }
             Launch::Sandboxed { script, sandbox, parent, file, parts, warnings } => {
-                let (sandboxed, mut child) =
+                let (sandboxed, pipes) =
                     sandbox.start(parent, script, (&file.name, &file.content), parts, warnings)?;
-                (pipes(&mut child), Running::Sandboxed(sandboxed))
+                (pipes, Running::Sandboxed(sandboxed))
             }
-        };
-        let (Some(mut stdin), Some(stdout), Some(printed)) = pipes else {
-            return Err(io::ErrorKind::BrokenPipe.into());
         };
         let (requests, lines) = mpsc::sync_channel::<Arc<[u8]>>(program.unread_max);
         // A failed write shows as the program's end or as a timeout.
@@ -341,7 +370,7 @@ fn spawn(work: impl FnOnce() + Send + 'static) -> io::Result<JoinHandle<()>> {
 }
 
 /// Sends each line that is not blank, until the output ends or nobody receives.
-fn read_lines(stdout: ChildStdout, lines: &SyncSender<Result<String, String>>) {
+fn read_lines(stdout: PipeReader, lines: &SyncSender<Result<String, String>>) {
     let mut stdout = BufReader::new(stdout);
     loop {
         let mut bytes = Vec::new();

@@ -57,7 +57,6 @@ pub fn compare_with_sandbox(
     let job =
         job_externals(scorers, folder, &path_of, &|_| parts.clone(), Some(&sandbox), &scratch)?;
     let (log, lines) = mpsc::channel::<String>();
-    // The sandbox comes first, because a run without it may change the files that it copies.
     let inside = score(job.logging(move |line| _ = log.send(line)));
     let refusals = lines.try_iter().filter_map(|line| sandbox_warning(&line));
     let mut notices = Vec::from_iter(refusals.map(Notice::warning));

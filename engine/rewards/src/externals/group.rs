@@ -1,11 +1,14 @@
 //! Process groups that do not outlive this process.
 
 use std::io;
+use std::os::fd::OwnedFd;
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
 
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
+
+use crate::sandbox::Pipes;
 
 /// Script of the group's leader. It kills the group when its stdin closes, which the kernel does
 /// when this process dies. `PR_SET_PDEATHSIG` would miss the program's children, and fire when the
@@ -33,6 +36,14 @@ impl Group {
                 Err(error)
             }
         }
+    }
+
+    /// Takes the program's pipes; `None` unless it has all three.
+    pub(super) fn take_pipes(&mut self) -> Option<Pipes> {
+        let stdin = OwnedFd::from(self.program.stdin.take()?);
+        let stdout = OwnedFd::from(self.program.stdout.take()?);
+        let stderr = OwnedFd::from(self.program.stderr.take()?);
+        Some((stdin.into(), stdout.into(), stderr.into()))
     }
 
     /// Kills all processes. Errors only say that one has ended already.

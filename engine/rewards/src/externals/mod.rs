@@ -3,6 +3,7 @@
 
 pub(crate) mod command;
 pub(crate) mod comparison;
+mod copies;
 mod group;
 mod http;
 pub(crate) mod judge;
@@ -123,7 +124,8 @@ impl Externals {
     /// Prepares the external ones among all `rewards` of the user's own recipe, without a sandbox.
     ///
     /// Programs run in `working_folder`, with this process's environment except `FLEETUNE_*` and
-    /// the tokens of the Hugging Face hub. So do Python files, in `FLEETUNE_PYTHON` or `python3`.
+    /// the tokens of the Hugging Face hub. Python files get that environment too, and run among copies
+    /// of their modules and `files`, in `FLEETUNE_PYTHON` or `python3`.
     ///
     /// # Errors
     /// [`BasicError::Input`] for an invalid URL or a missing Python file; [`BasicError::Io`] for an
@@ -163,6 +165,10 @@ impl Externals {
                 externals.all.push(External { receiver, module: None, members: vec![member] });
             }
             let Some(external) = reward.external() else { continue };
+            let member = |function| {
+                let (name, role, timeout) = (reward.name.clone(), reward.role, external.timeout);
+                Member { index, name, role, function, timeout }
+            };
             let (receiver, function) = match &external.target {
                 Target::Http(url) => (Server::new(url).map(Receiver::Server), None),
                 Target::Command(words) => {
@@ -177,20 +183,29 @@ impl Externals {
                     let path = path_of(&function.file);
                     let file = PythonFile::read(&function.file, &path)?;
                     externals.sources.insert(format!("the recipe's {}", file.tag()));
+                    let module = Module::File(file.clone(), path);
+                    if let Some(shared) = externals.running(&module) {
+                        shared.members.push(member(Some(function.name.clone())));
+                        continue;
+                    }
                     let program = program_of(&function.file, &file).map(Receiver::Program);
-                    (program, Some((Module::File(file, path), function.name.clone())))
+                    (program, Some((module, function.name.clone())))
                 }
             };
             let receiver = receiver.map_err(|cause| failure(&reward.title(), cause))?;
-            let (name, (module, function)) = (reward.name.clone(), function.unzip());
-            let member =
-                Member { index, name, role: reward.role, function, timeout: external.timeout };
-            match externals.all.iter_mut().find(|it| module.is_some() && it.module == module) {
+            let (module, function) = function.unzip();
+            let member = member(function);
+            match module.as_ref().and_then(|module| externals.running(module)) {
                 Some(shared) => shared.members.push(member),
                 None => externals.all.push(External { receiver, module, members: vec![member] }),
             }
         }
         Ok(externals.without_variables(is_secret))
+    }
+
+    /// Returns the receiver that runs the functions of a module.
+    fn running(&mut self, module: &Module) -> Option<&mut External> {
+        self.all.iter_mut().find(|it| it.module.as_ref() == Some(module))
     }
 
     /// Sends `log` the hashes of the Python files now, and later what their functions print. The
@@ -321,8 +336,8 @@ pub fn own_externals(scorers: &[Scorer], working_folder: &Path) -> Result<Extern
     })
 }
 
-/// Prepares `script` to run the user's own Python `file` in the absolute path `folder`. The file has
-/// some of the `functions`, whose `files` it may read without a warning.
+/// Prepares `script` to run the user's own Python `file`, whose recipe is in the absolute path `folder`.
+/// The file has some of the `functions`, and gets copies of their `files`.
 pub(crate) fn own_program<'a>(
     script: &str,
     file: &str,
@@ -331,14 +346,7 @@ pub(crate) fn own_program<'a>(
 ) -> Result<Program, String> {
     let python = own_python().map_err(|error| error.to_string())?;
     let project = PythonProject::find(file, functions, folder).map_err(|it| it.to_string())?;
-    // With `-c`, a file such as `math.py` in the folder would hide the script's own imports.
-    let start = "import sys; sys.path[:] = filter(None, sys.path); exec(sys.argv.pop(1))";
-    let [option, start, script] = ["-c", start, script].map(Path::new);
-    let path = folder.join(file);
-    let mut args = vec![python.as_path(), option, start, script, path.as_path()];
-    args.extend(project.paths().map(PathBuf::as_path));
-    let mut program = Program::new(&args, folder)?;
-    program.hint = python::import_hint;
+    let mut program = Program::on_copies(&python, script, &project, folder)?;
     program.hide_variables(&is_secret);
     Ok(program)
 }

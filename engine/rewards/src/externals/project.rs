@@ -1,12 +1,13 @@
 //! A user's Python file with all that travels with it: the modules that it imports, and its `files`.
 //!
-//! In a job, the working folder stands for the recipe's folder, and each file keeps its path from
-//! there. A Python file outside the recipe's folder brings its own folder to the same place.
+//! In a job and in a local run, the working folder stands for the recipe's folder, and each file keeps
+//! its path from there. A Python file outside the recipe's folder brings its own folder to the same place.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::fmt::Display;
 use std::fs;
+use std::io::ErrorKind::{InvalidFilename, NotFound};
 use std::path::{Component, Path, PathBuf};
 
 use fleetune_spec::internal::{PythonPart, abridged, named_files};
@@ -18,6 +19,8 @@ use super::source::{Import, Source};
 use crate::sandbox::parts::{Parts, excess};
 
 const PACKAGE_FILE: &str = "__init__.py";
+/// Ends of the names of the files in which SQLite keeps a part of a database's state.
+const JOURNALS: [&str; 2] = ["-wal", "-journal"];
 
 /// Python file of rewards, scorers or tools, as this machine has it. Its paths are absolute.
 #[derive(Clone, Debug)]
@@ -32,6 +35,15 @@ pub struct PythonProject {
     modules: BTreeMap<PathBuf, Source>,
     /// Files that `files` names.
     data: BTreeSet<PathBuf>,
+}
+
+/// String in a module that names a file.
+struct Mention {
+    module: String,
+    /// Path that the file would have in the working folder.
+    place: String,
+    is_absolute: bool,
+    travels: bool,
 }
 
 impl PythonProject {
@@ -79,7 +91,7 @@ impl PythonProject {
     }
 
     /// Iterates over all its files on this machine.
-    pub(super) fn paths(&self) -> impl Iterator<Item = &PathBuf> {
+    fn paths(&self) -> impl Iterator<Item = &PathBuf> {
         self.data.iter().chain(self.modules.keys().filter(|it| !self.data.contains(*it)))
     }
 
@@ -97,7 +109,8 @@ impl PythonProject {
     /// Returns the working folder of a job in the order of its paths; nothing if the file is alone.
     ///
     /// # Errors
-    /// [`BasicError::Input`] if two files would have the same path there.
+    /// [`BasicError::Input`] if two files would have the same path there; [`BasicError::Io`] if one
+    /// cannot be read.
     pub fn parts(&self) -> Result<Parts, BasicError> {
         if self.data.is_empty() && self.modules.len() == 1 {
             return Ok(Parts::new());
@@ -106,14 +119,22 @@ impl PythonProject {
         for path in self.paths() {
             for place in self.places(path) {
                 let place = place.to_string_lossy().into_owned();
-                if let Some(other) = by_place.insert(place, path) {
+                if let Some(other) = by_place.insert(place, path.clone()) {
                     let why = format!("and {} have one path in a job; rename one", other.display());
                     return Err(self.refusal(path, why));
                 }
             }
         }
-        let part = |(place, path): (String, &PathBuf)| {
-            (PythonPart { place, is_main: *path == self.main }, path.clone())
+        for path in &self.data {
+            for (end, journal) in journals_of(path)? {
+                for place in self.places(path) {
+                    let place = format!("{}{end}", place.display());
+                    by_place.entry(place).or_insert_with(|| journal.clone());
+                }
+            }
+        }
+        let part = |(place, path): (String, PathBuf)| {
+            (PythonPart { place, is_main: path == self.main }, path)
         };
         Ok(by_place.into_iter().map(part).collect())
     }
@@ -141,13 +162,37 @@ impl PythonProject {
             let size = format!("{} files, {}", parts.len(), ByteSize(bytes));
             notices.push(Notice::note(format!("{} travels with {list} ({size})", self.file)));
         }
-        notices.extend(self.doubts().into_iter().map(Notice::warning));
+        let doubts = self.absolute_paths().into_iter().chain(self.forgotten_files());
+        notices.extend(doubts.map(Notice::warning));
         Ok(notices)
     }
 
-    /// Describes the files that the code seems to read, and that a job would not find.
-    fn doubts(&self) -> BTreeSet<String> {
-        let mut doubts = BTreeSet::new();
+    /// Describes the files that the code seems to read, and that its working folder lacks.
+    pub(super) fn forgotten_files(&self) -> BTreeSet<String> {
+        let is_forgotten = |it: &Mention| !it.is_absolute && !it.travels;
+        let text = |Mention { module, place, .. }| {
+            format!(
+                "{module} names `{place}`, which its working folder lacks; if it reads that file, \
+                 add it to `files` beside `python`"
+            )
+        };
+        self.mentions().into_iter().filter(is_forgotten).map(text).collect()
+    }
+
+    /// Describes the files that the code finds only on this machine.
+    fn absolute_paths(&self) -> BTreeSet<String> {
+        let text = |Mention { module, place, .. }| {
+            format!(
+                "{module} has an absolute path to `{place}`, which is wrong in a job; write a \
+                 relative one"
+            )
+        };
+        self.mentions().into_iter().filter(|it| it.is_absolute).map(text).collect()
+    }
+
+    /// Returns the strings of the code that name a file in the project's folders.
+    fn mentions(&self) -> Vec<Mention> {
+        let mut mentions = Vec::new();
         for (module, source) in &self.modules {
             let name = module.file_name().unwrap_or_default().to_string_lossy();
             for text in &source.texts {
@@ -160,32 +205,16 @@ impl PythonProject {
                     if place.iter().any(is_left_out) || !path.is_file() {
                         continue;
                     }
-                    let place = place.display();
-                    if written.is_absolute() {
-                        doubts.insert(format!(
-                            "{name} has an absolute path to `{place}`, which is wrong in a job; \
-                             write a relative one"
-                        ));
-                    } else if !self.data.contains(&path) && !self.modules.contains_key(&path) {
-                        doubts.insert(format!(
-                            "{name} names `{place}`, which a job would lack; if it reads that \
-                             file, add it to `files` beside `python`"
-                        ));
-                    }
+                    mentions.push(Mention {
+                        module: name.to_string(),
+                        place: place.display().to_string(),
+                        is_absolute: written.is_absolute(),
+                        travels: self.data.contains(&path) || self.modules.contains_key(&path),
+                    });
                 }
             }
         }
-        for path in &self.data {
-            let log = PathBuf::from(format!("{}-wal", path.display()));
-            if !self.data.contains(&log) && fs::metadata(&log).is_ok_and(|it| it.len() > 0) {
-                doubts.insert(format!(
-                    "{} may have changes that its database lacks; close the programs that use \
-                     it, or add it to `files`",
-                    log.display()
-                ));
-            }
-        }
-        doubts
+        mentions
     }
 
     /// Iterates over the paths that a file has in the working folder of a job.
@@ -282,6 +311,25 @@ impl PythonProject {
         }
         Ok(())
     }
+}
+
+/// Returns the journals of a database, each with the end of its name. Without them, a copy would lack
+/// committed rows or have half a transaction. SQLite puts them beside the target of a link.
+fn journals_of(database: &Path) -> Result<Vec<(&'static str, PathBuf)>, BasicError> {
+    let target = database.canonicalize().map_err(|error| BasicError::io(database, error))?;
+    let mut journals = Vec::new();
+    for end in JOURNALS {
+        let mut journal = target.clone();
+        journal.as_mut_os_string().push(end);
+        match fs::metadata(&journal) {
+            Ok(meta) if meta.is_file() && meta.len() > 0 => journals.push((end, journal)),
+            Err(error) if !matches!(error.kind(), NotFound | InvalidFilename) => {
+                return Err(BasicError::io(&journal, error));
+            }
+            _ => {}
+        }
+    }
+    Ok(journals)
 }
 
 /// Adds the files below `start` that an import runs.

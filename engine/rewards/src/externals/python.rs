@@ -16,6 +16,8 @@ pub const PYTHON_SCRIPT: &str = include_str!("../../python/reward.py");
 /// Line of that script which its copies from versions up to 0.3 lack.
 const MARK: &str = "TAKES_SEVERAL_FUNCTIONS = True";
 const METRIC_CHARS_MAX: usize = 64;
+/// Advice for a file that is missing.
+const DATA: &str = "its working folder has only the data files that `files` names beside `python`";
 
 /// Python file as it was read.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -109,16 +111,22 @@ pub(super) fn decode(
     (0..functions.len()).map(outcome).collect()
 }
 
-/// Returns advice for a failed import in the user's own interpreter.
-pub(super) fn import_hint(cause: &str) -> Option<&'static str> {
-    let is_import = cause.contains("ModuleNotFoundError") || cause.contains("ImportError");
-    is_import.then_some("install the package, or set FLEETUNE_PYTHON to a Python that has it")
+/// Returns advice for an error in the user's own interpreter.
+pub(super) fn own_hint(cause: &str) -> Option<&'static str> {
+    const IMPORT: &str = "install the package, set FLEETUNE_PYTHON to a Python that has it, or name \
+                          a module of your own in `files`";
+    let hints = [
+        ("ModuleNotFoundError", IMPORT),
+        ("ImportError", IMPORT),
+        ("FileNotFoundError", DATA),
+        ("unable to open database file", DATA),
+    ];
+    hints.into_iter().find(|(sign, _)| cause.contains(sign)).map(|(_, hint)| hint)
 }
 
 /// Returns what the sandbox may have to do with an error.
 pub(super) fn sandbox_hint(cause: &str) -> Option<&'static str> {
     const WALLS: &str = "in an agent's sandbox, it has no network and only its own temporary files";
-    const DATA: &str = "a job has only the data files that `files` names beside `python`";
     let hints = [
         (
             "ModuleNotFoundError",

@@ -1,13 +1,13 @@
 //! Stand-in for `confinement/` on systems and processors where no sandbox starts.
 
 use std::path::{Path, PathBuf};
-use std::process::{Child, ExitStatus};
+use std::process::ExitStatus;
 use std::{env, fs, io};
 
 use fleetune_spec::internal::PythonPart;
 
-use super::PythonSandbox;
 use super::warnings::Warnings;
+use super::{Pipes, PythonSandbox};
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Landlock;
@@ -22,7 +22,7 @@ impl PythonSandbox {
         _file: (&str, &[u8]),
         _parts: &[(PythonPart, PathBuf)],
         _warnings: &Warnings,
-    ) -> io::Result<(Sandboxed, Child)> {
+    ) -> io::Result<(Sandboxed, Pipes)> {
         let (system, processor) = (env::consts::OS, env::consts::ARCH);
         Err(io::Error::other(format!(
             "the sandbox needs Linux on x86-64; this machine runs {system} on {processor}"
@@ -38,7 +38,7 @@ impl Sandboxed {
     }
 }
 
-/// Removes a job's folder, in which no code of the job has written.
+/// Removes a folder in which no code of other people has written.
 ///
 /// # Errors
 /// Those of [`fs::remove_dir_all`].

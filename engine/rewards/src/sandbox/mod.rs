@@ -6,10 +6,12 @@
 
 #[cfg_attr(not(all(target_os = "linux", target_arch = "x86_64")), path = "absent.rs")]
 mod confinement;
+pub(crate) mod folder;
 pub(crate) mod limits;
 pub(crate) mod parts;
 pub(crate) mod warnings;
 
+use std::io::{PipeReader, PipeWriter};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -23,6 +25,9 @@ use self::limits::Limits;
 /// Prints the version, the program, the prefixes and the search path of an interpreter.
 const DESCRIBE: &str = "import json, sys; print(json.dumps([sys.version_info[:2], sys.executable, \
     [sys.prefix, sys.exec_prefix, sys.base_prefix, sys.base_exec_prefix], sys.path]))";
+
+/// This process's ends of a program's stdin, stdout and stderr.
+pub(crate) type Pipes = (PipeWriter, PipeReader, PipeReader);
 
 /// Interpreter that an agent's owner lends to `python` rewards, with its limits.
 #[derive(Clone, Debug)]

@@ -1,8 +1,7 @@
-//! Modules and data files of a job's Python file, as copies in its sandbox.
+//! Modules and data files of a job's Python file, and their limits.
 
-use std::fs::{self, File};
-use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
+use std::{fs, io};
 
 use fleetune_spec::ByteSize;
 use fleetune_spec::internal::PythonPart;
@@ -23,20 +22,11 @@ pub(crate) fn excess(count: usize, bytes: u64) -> Option<String> {
     (bytes > PARTS_BYTES_MAX.0).then(|| format!("more than {PARTS_BYTES_MAX}"))
 }
 
-/// Copies the parts into `folder`. A job's inputs are hard links into the agent's cache, so the
-/// sandbox must never get those themselves.
-pub(super) fn copy(parts: &[(PythonPart, PathBuf)], folder: &Path) -> io::Result<()> {
-    let mut bytes = 0;
-    for (part, source) in parts {
-        let mut source = File::open(source)?;
-        bytes += source.metadata()?.len();
-        if let Some(excess) = excess(parts.len(), bytes) {
-            return Err(io::Error::other(format!("its modules and `files` have {excess}")));
-        }
-        let path = folder.join(&part.place);
-        fs::create_dir_all(path.parent().unwrap_or(folder))?;
-        // `fs::copy` would keep the mode of a read-only input.
-        io::copy(&mut source, &mut File::create_new(path)?)?;
+/// Refuses parts that exceed a limit.
+pub(super) fn require_small(parts: &[(PythonPart, PathBuf)]) -> io::Result<()> {
+    let bytes = parts.iter().map(|(_, source)| fs::metadata(source).map(|it| it.len()));
+    match excess(parts.len(), bytes.sum::<io::Result<u64>>()?) {
+        Some(excess) => Err(io::Error::other(format!("its modules and `files` have {excess}"))),
+        None => Ok(()),
     }
-    Ok(())
 }

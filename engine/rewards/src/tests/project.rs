@@ -1,12 +1,14 @@
 //! Modules and data files of a Python file: which travel, and that they work in the sandbox.
 
-use std::os::unix::fs::symlink;
+use std::os::unix::fs::{MetadataExt, symlink};
 use std::path::Path;
 use std::process::Command;
 use std::sync::mpsc;
-use std::{fs, iter};
+use std::time::{Duration, Instant};
+use std::{env, fs, iter, mem, thread};
 
 use fleetune_spec::internal::Scorer;
+use fleetune_test_support::in_child_process;
 use serde_json::{Value, json};
 use tempfile::{TempDir, tempdir};
 
@@ -123,11 +125,20 @@ fn a_submission_warns_of_files_that_the_code_names() {
     assert!(first.starts_with("m.py names `p/b.csv`"), "{first}");
     assert!(second.starts_with("main.py names `a.db`"), "{second}");
     assert!(with(&["a.db", "p"]).is_empty());
-    fs::write(folder.path().join("a.db-wal"), "x").unwrap();
-    assert!(with(&["a.db", "p"])[0].contains("a.db-wal may have changes"));
     let root = folder.path().canonicalize().unwrap();
     fs::write(root.join("main.py"), format!("open('{}/p/b.csv')", root.display())).unwrap();
     assert!(with(&["p"])[0].contains("an absolute path to `p/b.csv`"));
+}
+
+#[test]
+fn the_journals_of_a_database_travel_with_it() {
+    let names = ["main.py", "a.db", "a.db-wal", "a.db-shm", "far/b", "far/b-journal"];
+    let folder = folder(&names.map(|name| (name, "x")));
+    symlink("far/b", folder.path().join("b.db")).unwrap();
+    let parts = find(folder.path(), "main.py", &["a.db", "b.db"]).unwrap().parts().unwrap();
+    let places = Vec::from_iter(parts.iter().map(|(part, _)| part.place.as_str()));
+    assert_eq!(places, ["a.db", "a.db-wal", "b.db", "b.db-journal", "main.py"]);
+    assert!(parts[3].1.ends_with("far/b-journal"));
 }
 
 const DATABASES: &str = r#"
@@ -167,7 +178,7 @@ fn outcome(externals: Externals) -> (Result<Value, String>, String) {
 
 #[test]
 #[ignore = "needs Python"]
-fn a_job_changes_only_its_own_copy_of_a_database() {
+fn a_job_and_a_local_run_change_only_their_copy_of_a_database() {
     let folder = folder(&[
         ("main.py", MAIN),
         ("sql/__init__.py", "from .runner import run"),
@@ -195,10 +206,83 @@ fn a_job_changes_only_its_own_copy_of_a_database() {
     assert!(error.contains("runner.py, line 5: OperationalError: no such table"), "{error}");
     assert!(log.contains("warning: there is no `shop.sqlite`"), "{log}");
 
-    let (scores, log) = outcome(own_externals(&scorers("main.py", &["tables"]), root).unwrap());
-    assert_eq!(scores, Ok(json!([[4.0, 2.0]])));
-    assert_eq!(log.matches("warning").count(), 1, "{log}");
-    assert!(log.contains("it reads `shop.sqlite`, which a job would lack"), "{log}");
+    let local = |files: &[&str]| outcome(own_externals(&scorers("main.py", files), root).unwrap());
+    for _ in 0..2 {
+        let (scores, log) = local(&["shop.sqlite", "tables/"]);
+        assert_eq!(scores, Ok(json!([[4.0, 2.0]])));
+        assert!(!log.contains("warning"), "{log}");
+    }
+    let (scores, log) = local(&["tables"]);
+    assert!(scores.unwrap_err().contains("no such table"));
+    assert!(log.contains("names `shop.sqlite`, which its working folder lacks"), "{log}");
+}
+
+/// Leaves its committed rows in the `-wal` file, as a program does that still has the database open.
+const OPEN_DATABASE: &str = r#"
+import os, sqlite3
+db = sqlite3.connect("far/live.sqlite")
+db.executescript("pragma journal_mode=wal; create table t(n); insert into t values (1), (2)")
+os._exit(0)
+"#;
+
+#[test]
+#[ignore = "needs Python"]
+fn a_local_run_copies_the_target_of_a_link_with_its_latest_rows() {
+    let main = format!("{RUN}def f(completions): return [run('a.db', it) for it in completions]");
+    let folder = folder(&[("main.py", &main), ("far/notes.txt", "")]);
+    let root = folder.path();
+    let mut python = Command::new(SANDBOX.interpreter());
+    assert!(python.args(["-c", OPEN_DATABASE]).current_dir(root).status().unwrap().success());
+    symlink("far/live.sqlite", root.join("a.db")).unwrap();
+    let originals =
+        || ["", "-wal"].map(|end| fs::read(root.join(format!("far/live.sqlite{end}"))).unwrap());
+    let before = originals();
+    let (scores, _) = outcome(own_externals(&scorers("main.py", &["a.db"]), root).unwrap());
+    assert_eq!(scores, Ok(json!([[2.0, 1.0]])));
+    assert!(originals() == before);
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn a_file_without_parts_reaches_the_recipes_folder_only_by_an_absolute_path() {
+    let folder = folder(&[]);
+    let root = folder.path();
+    let main = format!(
+        "import os, pathlib\n\
+         for place in ['.', os.environ['PWD'], pathlib.Path(__file__).parent]:\n    \
+             pathlib.Path(place, 'relative').touch()\n\
+         pathlib.Path({root:?}, 'absolute').touch()\n\
+         def f(): return [0, 0]\n"
+    );
+    fs::write(root.join("main.py"), main).unwrap();
+    outcome(own_externals(&scorers("main.py", &[]), root).unwrap()).0.unwrap();
+    assert!(root.join("absolute").exists() && !root.join("relative").exists());
+}
+
+#[test]
+fn local_copies_are_private_made_once_and_never_left_behind() {
+    let (project, temporary) = (folder(&[("main.py", ""), ("a.db", "rows")]), tempdir().unwrap());
+    in_child_process(&[&format!("TMPDIR={}", temporary.path().display()), "IS_COMMAND=1"], || {
+        let copies = || {
+            let all = fs::read_dir(env::temp_dir()).unwrap().map(|it| it.unwrap().path());
+            Vec::from_iter(all.filter(|it| it.join("tmp/a.db").exists()))
+        };
+        let entries = json!([{"python": "main.py:f", "files": ["a.db"]}, {"python": "main.py:g"}]);
+        let prepare = || Externals::new(&rewards(&entries), project.path()).unwrap();
+        let externals = prepare();
+        let [copy] = <[_; 1]>::try_from(copies()).unwrap();
+        assert_eq!(fs::metadata(&copy).unwrap().mode() & 0o777, 0o700);
+        drop(externals);
+        assert!(!copy.exists());
+        // As when the command is killed.
+        mem::forget(prepare());
+    });
+    let started = Instant::now();
+    while env::var_os("IS_COMMAND").is_none() && fs::read_dir(temporary.path()).unwrap().count() > 0
+    {
+        assert!(started.elapsed() < Duration::from_secs(60), "the copies remain");
+        thread::sleep(Duration::from_millis(10));
+    }
 }
 
 #[test]

@@ -463,6 +463,12 @@ fn memory_processes_and_files_have_limits() {
     );
 }
 
+#[test]
+#[ignore = "needs Python"]
+fn the_code_starts_with_no_signal_blocked() {
+    assert_ordinary(&["assert not signal.pthread_sigmask(signal.SIG_BLOCK, [])"]);
+}
+
 /// Starts a process in a session of its own, and returns the path of its state.
 fn start_daemon(externals: &mut Externals) -> String {
     let start = "raise OSError(subprocess.Popen(['sleep', '120'], start_new_session=True).pid, '')";

@@ -28,8 +28,8 @@ use crate::{PythonFile, PythonSandbox};
 /// Commands that a host may leave unread. A running call has at most two: its task and its end.
 const UNREAD_COMMANDS_MAX: usize = 4 * RUNNING_CALLS_MAX;
 
-/// Starts the tools of the user's own recipe, without a sandbox, in `working_folder` and with the
-/// interpreter and the variables of the user's own rewards. `log` gets what the tools print.
+/// Starts the tools of the user's own recipe, without a sandbox and as the user's own rewards start. The
+/// recipe is in `working_folder`. `log` gets what the tools print.
 ///
 /// # Errors
 /// [`BasicError::Input`] if a file is missing or fails, or a tool has no schema.

@@ -9,8 +9,8 @@ use landlock::{
     path_beneath_rules,
 };
 
-use super::folder::Folder;
 use super::programs;
+use crate::sandbox::folder::Folder;
 
 /// Installed programs and libraries, and what they read at their start.
 const SYSTEM: [&str; 22] = [

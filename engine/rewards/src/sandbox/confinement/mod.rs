@@ -14,7 +14,6 @@
 mod calls;
 mod entry;
 mod files;
-mod folder;
 mod programs;
 mod removal;
 mod request;
@@ -23,20 +22,21 @@ mod tracer;
 mod usage;
 
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Command, ExitStatus};
 use std::{env, fs, io};
 
 use fleetune_spec::internal::PythonPart;
 pub(super) use landlock::ABI as Landlock;
 
-use self::folder::Folder;
+use self::entry::Entry;
 pub use self::removal::remove_folder;
 use self::scratch::Scratch;
 use self::tracer::Tracer;
 use self::usage::Watch;
-use super::parts::copy;
+use super::folder::Folder;
+use super::parts::require_small;
 use super::warnings::Warnings;
-use super::{PythonSandbox, limits, warnings};
+use super::{Pipes, PythonSandbox, limits, warnings};
 
 pub(super) const LANDLOCK: Landlock = Landlock::V6;
 
@@ -71,58 +71,48 @@ const VARIABLES: [(&str, &str); 11] = [
 ];
 
 impl PythonSandbox {
-    /// Starts `script` with a copy of a file as its argument, in a new folder below `parent`. The
-    /// child is only for its pipes.
+    /// Starts `script` with a copy of a file as its argument, in a new folder below `parent`.
     ///
-    /// A file with `parts` runs among copies of them in the working folder, and their places are
-    /// further arguments.
+    /// It returns before the interpreter runs, so the time limit and the stop of the first call also
+    /// cover the start. [`Sandboxed::status`] tells why a start has failed.
     pub(crate) fn start(
         &self,
         parent: &Path,
         script: &str,
-        (name, content): (&str, &[u8]),
+        file: (&str, &[u8]),
         parts: &[(PythonPart, PathBuf)],
         warnings: &Warnings,
-    ) -> io::Result<(Sandboxed, Child)> {
-        let folder = Folder::new(parent)?;
+    ) -> io::Result<(Sandboxed, Pipes)> {
+        require_small(parts)?;
+        let folder = Folder::new(parent, "sandbox-")?;
         let (code, scratch) = (folder.code(), folder.scratch());
         let mut command = Command::new(&self.interpreter);
-        let write = |name: &str, content: &[u8]| {
-            let path = code.join(name);
-            fs::create_dir_all(path.parent().unwrap_or(&code))?;
-            fs::write(&path, content).map(|()| path)
-        };
         // Without an extension, the scripts hide no module, and no file replaces them.
-        command.arg(write("reaper", REAPER.as_bytes())?).arg(write("script", script.as_bytes())?);
+        command.arg(folder.write_code("reaper", REAPER.as_bytes())?);
+        command.arg(folder.write_code("script", script.as_bytes())?);
         for (name, content) in SITE {
-            write(&format!("site/{name}"), content.as_bytes())?;
+            folder.write_code(&format!("site/{name}"), content.as_bytes())?;
         }
         // Temporary files are hidden, so they never count as a data file that is missing.
         let temporary = scratch.join(".tmp");
         fs::create_dir(&temporary)?;
-        copy(parts, &scratch)?;
-        command.arg(match parts.iter().find(|(part, _)| part.is_main) {
-            Some((main, _)) => scratch.join(&main.place),
-            None => write(&format!("job/{name}"), content)?,
-        });
-        command.args(parts.iter().map(|(part, _)| &part.place));
+        command.arg(folder.lay_out(file, parts)?);
         let path = self.interpreter.parent().into_iter().chain(PATH.map(Path::new));
         let path = env::join_paths(path).map_err(io::Error::other)?;
         command.env_clear().envs(VARIABLES).env("PATH", path);
         let site = code.join("site");
         command.env("PYTHONPATH", &site).env("GIT_CONFIG_SYSTEM", site.join("gitconfig"));
         command.env("HOME", &scratch).env("TMPDIR", &temporary).current_dir(&scratch);
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let readable = files::readable(&self.interpreter, &self.prefixes);
         let ruleset = files::ruleset(self.landlock, readable, &folder)?;
-        entry::confine(&mut command, ruleset, calls::filters()?, self.limits)?;
+        let (entry, pipes) = Entry::new(&command, ruleset, calls::filters()?, self.limits)?;
         // Python looks for a script's modules beside it first.
         let searched = [self.search_path.clone(), programs::folders(&self.prefixes)].concat();
         let scratch = Scratch::new(scratch, searched);
-        let (tracer, child) =
-            Tracer::start(command, scratch.clone(), self.limits, warnings.clone())?;
+        let tracer =
+            Tracer::start(move || entry.enter(), scratch.clone(), self.limits, warnings.clone())?;
         let watch = Watch::start(&tracer.tasks, scratch, self.limits, warnings.clone())?;
-        Ok((Sandboxed { tracer, _watch: watch, _folder: folder }, child))
+        Ok((Sandboxed { tracer, _watch: watch, _folder: folder }, pipes))
     }
 }
 
@@ -134,7 +124,7 @@ pub(crate) struct Sandboxed {
 }
 
 impl Sandboxed {
-    /// Returns how the first process has ended, or the limit for which it was killed.
+    /// Returns how the first process has ended, or why it could not start or was killed.
     pub(crate) fn status(&self) -> Result<Option<ExitStatus>, String> {
         self.tracer.tasks.lock().end.clone().transpose()
     }

@@ -6,16 +6,19 @@
 #![expect(unsafe_code, reason = "system calls without a safe form")]
 
 use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::os::fd::OwnedFd;
 use std::os::unix::process::ExitStatusExt;
-use std::process::{Child, Command, ExitStatus};
+use std::process::ExitStatus;
 use std::sync::{Arc, mpsc};
 use std::thread::{self, JoinHandle};
 use std::{fs, io, mem};
 
 use nix::errno::Errno;
+use nix::fcntl::OFlag;
 use nix::libc::{self as c, c_int, c_long};
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::{Pid, getpgid};
+use nix::sys::signal::{SigSet, SigmaskHow, Signal, kill};
+use nix::unistd::{ForkResult, Pid, fork, getpgid, pipe2, read, write};
 use parking_lot::Mutex;
 
 use super::calls::{self, ALLOWED, ARGUMENTS, REGISTERS};
@@ -32,8 +35,9 @@ const OPTIONS: c_int = c::PTRACE_O_EXITKILL
     | c::PTRACE_O_TRACEFORK
     | c::PTRACE_O_TRACEVFORK
     | c::PTRACE_O_TRACEEXEC;
-/// Flags that wait for all tasks of this thread, and for no child of another one.
-const OWN: c_int = c::__WALL | c::__WNOTHREAD;
+/// Flags that wait for all tasks of this thread, also for the stop of one that is not traced yet, and
+/// for no child of another thread.
+const OWN: c_int = c::__WALL | c::WSTOPPED | c::__WNOTHREAD;
 /// Signal of a stop at the end of a call.
 const CALL_ENDED: c_int = c::SIGTRAP | 0x80;
 
@@ -43,11 +47,13 @@ pub(super) struct Tasks {
     pub(super) living: BTreeSet<Pid>,
     /// First process, which waits for the others and ends with its child.
     reaper: Option<Pid>,
+    /// Pipe with the number of the error, if that process has failed before its `exec`.
+    start_error: Option<OwnedFd>,
     /// Tasks that have ended, and keep their id until their parent waits for them.
     zombies: BTreeSet<Pid>,
     /// Tasks that may start another one, and have not done so yet.
     starting: BTreeSet<Pid>,
-    /// Status of the first process, or the reason why it was killed.
+    /// Status of the first process, or the reason why it could not start or was killed.
     pub(super) end: Option<Result<ExitStatus, String>>,
 }
 
@@ -58,27 +64,33 @@ pub(super) struct Tracer {
 }
 
 impl Tracer {
-    /// Spawns a command that asks to be traced. Nobody else may wait for the child.
+    /// Forks a process that runs `enter`, and returns without waiting for its `exec`. `enter` must ask
+    /// to be traced, and may only make system calls.
+    ///
+    /// `Command::spawn` would wait for the `exec`, while a signal makes the child wait for its tracer.
     pub(super) fn start(
-        mut command: Command,
+        enter: impl Fn() -> nix::Result<Infallible> + Send + 'static,
         scratch: Scratch,
         limits: Limits,
         warnings: Warnings,
-    ) -> io::Result<(Self, Child)> {
+    ) -> io::Result<Self> {
         let tasks = Arc::<Mutex<Tasks>>::default();
-        let (own, (sender, spawned)) = (Arc::clone(&tasks), mpsc::channel());
+        let (own, (sender, forked)) = (Arc::clone(&tasks), mpsc::channel());
         let thread = thread::Builder::new().name("sandbox".into()).spawn(move || {
             // What this thread does for a task needs no right that the task lacks.
-            let child = drop_capabilities().map_err(io::Error::from);
-            let child = child.and_then(|()| command.spawn()).map_err(explained);
-            let first = child.as_ref().ok().map(|it| Pid::from_raw(it.id().cast_signed()));
-            _ = sender.send(child);
-            if let Some(first) = first {
-                Server { tasks: own, scratch, limits, warnings }.trace(first);
+            match drop_capabilities().and_then(|()| fork_first(enter)) {
+                Ok((reaper, start_error)) => {
+                    let (reaper, start_error) = (Some(reaper), Some(start_error));
+                    *own.lock() = Tasks { reaper, start_error, ..Tasks::default() };
+                    _ = sender.send(Ok(()));
+                    Server { tasks: own, scratch, limits, warnings }.trace();
+                }
+                Err(error) => _ = sender.send(Err(error)),
             }
         })?;
         let tracer = Self { tasks, thread: Some(thread) };
-        Ok((tracer, spawned.recv().map_err(io::Error::other)??))
+        forked.recv().map_err(io::Error::other)??;
+        Ok(tracer)
     }
 }
 
@@ -90,18 +102,39 @@ impl Drop for Tracer {
     }
 }
 
-/// Adds the likely cause to an error of the child, which can only report a number.
-fn explained(error: io::Error) -> io::Error {
-    let cause = match error.raw_os_error() {
-        Some(c::EPERM) => {
+/// Forks the first process. Returns it with the pipe to which it writes an error of `enter`.
+fn fork_first(enter: impl Fn() -> nix::Result<Infallible>) -> nix::Result<(Pid, OwnedFd)> {
+    // The child inherits the mask, so it runs no handler of this process, and `reaper.py` clears it.
+    // SIGTRAP must stop the child after its `exec`.
+    let mut blocked = SigSet::all();
+    blocked.remove(Signal::SIGTRAP);
+    blocked.thread_swap_mask(SigmaskHow::SIG_SETMASK)?;
+    let (reader, writer) = pipe2(OFlag::O_CLOEXEC | OFlag::O_NONBLOCK)?;
+    // SAFETY: the child only makes system calls; it neither allocates nor locks.
+    match unsafe { fork() }? {
+        ForkResult::Parent { child } => Ok((child, reader)),
+        ForkResult::Child => {
+            let Err(error) = enter();
+            _ = write(writer, &(error as c_int).to_ne_bytes());
+            // SAFETY: the call takes only a number.
+            unsafe { c::_exit(1) }
+        }
+    }
+}
+
+/// Describes an error of the first process, which can only report a number, with its likely cause.
+fn start_failure(number: c_int) -> String {
+    let failure = format!("cannot start in the sandbox: {}", io::Error::from_raw_os_error(number));
+    let cause = match number {
+        c::EPERM => {
             "the agent must be able to trace its children, which kernel.yama.ptrace_scope above 1, a \
              debugger or a filter of system calls prevents"
         }
-        Some(c::EINVAL | c::ENOSYS) => "it needs a kernel with seccomp filters and `close_range`",
-        Some(c::EACCES) => "the interpreter must be readable without the privileges of root",
-        _ => return error,
+        c::EINVAL | c::ENOSYS => "it needs a kernel with seccomp filters and `close_range`",
+        c::EACCES => "the interpreter must be readable without the privileges of root",
+        _ => return failure,
     };
-    io::Error::other(format!("{error}; {cause}"))
+    format!("{failure}; {cause}")
 }
 
 /// Way in which a stopped task continues.
@@ -121,15 +154,21 @@ struct Server {
 
 impl Server {
     /// Serves the stops of all tasks until none is left.
-    fn trace(&self, first: Pid) {
-        self.tasks.lock().reaper = Some(first);
+    fn trace(&self) {
         let mut is_attached = false;
         while let Some(task) = peek(c::P_ALL, 0, 0) {
             // The lock is free meanwhile, so a slow disk does not delay the limits.
             let Some(status) = self.tasks.lock().take_event(task) else { continue };
-            let resume = match mem::replace(&mut is_attached, true) {
-                true => self.serve(task, status),
-                false => attach(task).map(|()| Resume::With(0)),
+            let resume = if is_attached {
+                self.serve(task, status)
+            } else {
+                let attached = attach(task);
+                is_attached = attached.is_ok();
+                // SIGSTOP has come before the process asked to be traced.
+                if attached == Err(Errno::ESRCH) {
+                    _ = kill(task, Signal::SIGCONT);
+                }
+                attached.map(|()| Resume::With(0))
             };
             let resumed = resume.and_then(|resume| match resume {
                 Resume::With(signal) => tell(c::PTRACE_CONT.into(), task, 0, signal.into()),
@@ -271,7 +310,8 @@ fn call_of(task: Pid) -> nix::Result<(c_long, [u64; 5])> {
     Ok(((register(REGISTERS[0])? as c_int).into(), arguments))
 }
 
-/// Prepares the first process, which has stopped before its first instruction.
+/// Prepares the first process, which has stopped at a signal, or else before the first instruction of
+/// its program.
 fn attach(task: Pid) -> nix::Result<()> {
     // If memory runs out between two looks, the kernel should kill these processes first.
     _ = fs::write(format!("/proc/{task}/oom_score_adj"), "1000");
@@ -285,6 +325,12 @@ impl Tasks {
             return;
         }
         self.end = Some(end);
+        // It may hang before its first stop.
+        if self.living.is_empty()
+            && let Some(reaper) = self.reaper.filter(|it| !self.zombies.contains(it))
+        {
+            _ = kill(reaper, Signal::SIGKILL);
+        }
         // The reaper ends by itself after its child, which would otherwise remain as a zombie.
         let spared = self.reaper.filter(|_| self.living.len() > 1);
         for task in self.living.iter().filter(|it| Some(**it) != spared) {
@@ -304,7 +350,8 @@ impl Tasks {
             self.living.remove(&task);
             self.zombies.insert(task);
             if Some(task) == self.reaper {
-                self.finish(Ok(ExitStatus::from_raw(status)));
+                let failure = self.read_start_error().map(start_failure);
+                self.finish(failure.map_or(Ok(ExitStatus::from_raw(status)), Err));
             }
             return None;
         }
@@ -314,6 +361,13 @@ impl Tasks {
             return None;
         }
         Some(status)
+    }
+
+    fn read_start_error(&self) -> Option<c_int> {
+        let mut bytes = [0; size_of::<c_int>()];
+        // An empty pipe gives 0, or `EAGAIN` while another new process still has its other end.
+        let count = read(self.start_error.as_ref()?, &mut bytes);
+        (count == Ok(bytes.len())).then(|| c_int::from_ne_bytes(bytes))
     }
 
     fn forget_reaped(&mut self) {
@@ -383,4 +437,77 @@ fn ask(request: c_long, task: Pid, offset: usize) -> nix::Result<c_long> {
     // SAFETY: these requests write one word.
     Errno::result(unsafe { c::syscall(c::SYS_ptrace, request, task, offset, &raw mut value) })?;
     Ok(value)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::{Duration, Instant};
+
+    use fleetune_spec::ByteSize;
+    use nix::unistd::pause;
+
+    use super::*;
+    use crate::sandbox::confinement::entry::ask_to_be_traced;
+
+    fn start(enter: impl Fn() -> nix::Result<Infallible> + Send + 'static) -> Tracer {
+        let scratch = Scratch::new("/nonexistent".into(), Vec::new());
+        Tracer::start(enter, scratch, Limits::new(ByteSize(1 << 30)), Warnings::default()).unwrap()
+    }
+
+    fn end_of(tracer: &Tracer) -> Result<ExitStatus, String> {
+        let started = Instant::now();
+        loop {
+            if let Some(end) = &tracer.tasks.lock().end {
+                return end.clone();
+            }
+            assert!(started.elapsed() < Duration::from_secs(60), "the start hangs");
+            thread::sleep(Duration::from_millis(1));
+        }
+    }
+
+    fn signal_itself(signals: &[Signal]) -> nix::Result<()> {
+        signals.iter().try_for_each(|signal| kill(Pid::this(), *signal))
+    }
+
+    #[test]
+    fn no_signal_before_the_exec_keeps_the_program_from_running() {
+        use Signal::{SIGCONT, SIGSTOP, SIGTERM, SIGTRAP, SIGTSTP};
+        let cases: [(&[Signal], &[Signal]); 5] = [
+            (&[], &[SIGCONT]),
+            (&[], &[SIGTRAP]),
+            (&[SIGSTOP], &[]),
+            (&[SIGSTOP, SIGSTOP], &[SIGSTOP, SIGCONT, SIGSTOP]),
+            (&[SIGTERM, SIGTSTP], &[SIGTERM]),
+        ];
+        for (untraced, traced) in cases {
+            let tracer = start(move || {
+                signal_itself(untraced)?;
+                ask_to_be_traced()?;
+                signal_itself(traced)?;
+                let args = [c"/bin/true".as_ptr(), std::ptr::null()];
+                // SAFETY: the list ends in null, and its text is static.
+                unsafe { c::execv(args[0], args.as_ptr()) };
+                Err(Errno::last())
+            });
+            assert_eq!(end_of(&tracer), Ok(ExitStatus::default()), "{untraced:?} {traced:?}");
+        }
+    }
+
+    #[test]
+    fn a_start_that_hangs_keeps_nobody_waiting_and_leaves_no_process() {
+        let tracer = start(|| {
+            loop {
+                pause();
+            }
+        });
+        let first = tracer.tasks.lock().reaper.unwrap();
+        drop(tracer);
+        assert_eq!(kill(first, None), Err(Errno::ESRCH));
+    }
+
+    #[test]
+    fn a_start_that_fails_names_its_cause() {
+        let why = end_of(&start(|| Err(Errno::EPERM))).unwrap_err();
+        assert!(why.starts_with("cannot start") && why.contains("ptrace_scope"), "{why}");
+    }
 }
