@@ -57,7 +57,7 @@ pub(crate) use makers::{checkpoint_maker_of, maker_of, merges_of};
 pub(crate) use preflight::PREFLIGHT;
 pub(crate) use pull::{best_job, no_complete_trial, pull, read_stored};
 pub(crate) use pulled_folder::{
-    CARD_RECORD, PullRecord, PulledFolder, hash_of, if_present, result_files,
+    CARD_RECORD, PULL_RECORD, PullRecord, PulledFolder, companion_files, hash_of, if_present,
 };
 pub(crate) use repeated_trials::{add_losses, note_repeated_trials};
 pub(crate) use resolver::Selected;

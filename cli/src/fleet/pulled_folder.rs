@@ -1,6 +1,5 @@
 //! Folder that receives the weights of a job, and the record of their origin in it.
 
-use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -16,7 +15,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::Failure;
 
-const RECORD: &str = ".fleetune.json";
+/// File with the [`PullRecord`].
+pub(crate) const PULL_RECORD: &str = ".fleetune.json";
 /// File with the facts of the model card.
 pub(crate) const CARD_RECORD: &str = ".fleetune-card.json";
 /// Subfolder of a download, so that a failed one leaves the earlier result whole.
@@ -40,23 +40,9 @@ const COMPANIONS: [&str; 14] = [
     VALIDATION_ROWS_FILE,
 ];
 
-/// Returns the names of the files in `folder` that belong to a result; none if it holds no result.
-pub(crate) fn result_files(folder: &Path) -> Result<BTreeSet<PathBuf>, Failure> {
-    let mut names = BTreeSet::new();
-    for entry in if_present(folder, fs::read_dir(folder))?.into_iter().flatten() {
-        let name = entry.map_err(|error| Failure::io(folder, &error))?.file_name();
-        let text = name.to_string_lossy();
-        if WEIGHTS.contains(&&*text) || (text.starts_with("model") && text.contains(".safetensors"))
-        {
-            names.insert(PathBuf::from(name));
-        }
-    }
-    if !names.is_empty() || folder.join(RECORD).exists() {
-        let others = COMPANIONS.iter().chain(FORMAT_FILES).chain(&PulledFolder::RUN_FILES);
-        names.extend(others.map(PathBuf::from));
-    }
-    names.retain(|name| folder.join(name).is_file());
-    Ok(names)
+/// Returns the names that the files of a result can have, besides those of its weights.
+pub(crate) fn companion_files() -> impl Iterator<Item = &'static str> {
+    COMPANIONS.into_iter().chain(FORMAT_FILES.iter().copied()).chain(PulledFolder::RUN_FILES)
 }
 
 /// Origin of the files in a folder.
@@ -87,7 +73,7 @@ impl PullRecord {
 
     /// Reads the record in `folder`, if it has one.
     fn read(folder: &Path) -> Result<Option<Self>, Failure> {
-        let path = folder.join(RECORD);
+        let path = folder.join(PULL_RECORD);
         let Some(text) = if_present(&path, fs::read(&path))? else { return Ok(None) };
         serde_json::from_slice(&text).map(Some).map_err(|error| {
             Failure::new("input", format!("{}: {error}", path.display()))
@@ -134,7 +120,7 @@ pub(crate) struct PulledFolder {
 impl PulledFolder {
     /// Files that describe a run, and differ between runs with equal results.
     pub(crate) const RUN_FILES: [&str; 5] =
-        [RECORD, CARD_RECORD, fleetune_card::README, "metrics.jsonl", "report.json"];
+        [PULL_RECORD, CARD_RECORD, fleetune_card::README, "metrics.jsonl", "report.json"];
 
     /// Compares `folder` with the files of `result`. Changes nothing.
     ///
@@ -191,8 +177,10 @@ impl PulledFolder {
         let (folder, staging) = (&self.folder, self.staging());
         let install = || -> io::Result<()> {
             self.removed.iter().try_for_each(|name| fs::remove_file(folder.join(name)))?;
-            fs::write(staging.join(RECORD), serde_json::to_vec_pretty(record)?)?;
-            for name in record.result.files.iter().map(|file| file.name.as_str()).chain([RECORD]) {
+            fs::write(staging.join(PULL_RECORD), serde_json::to_vec_pretty(record)?)?;
+            for name in
+                record.result.files.iter().map(|file| file.name.as_str()).chain([PULL_RECORD])
+            {
                 let path = folder.join(name);
                 fs::create_dir_all(path.parent().unwrap_or(folder))?;
                 fs::rename(staging.join(name), path)?;
@@ -288,7 +276,7 @@ mod tests {
             pull(folder.path(), "adapter_model.safetensors chat_template.jinja", "one").unwrap();
             match has_record {
                 true => fs::write(folder.path().join("chat_template.jinja"), "edited").unwrap(),
-                false => fs::remove_file(folder.path().join(RECORD)).unwrap(),
+                false => fs::remove_file(folder.path().join(PULL_RECORD)).unwrap(),
             }
             let refused = pull(folder.path(), "adapter_model.safetensors", "two");
             let Err(Failure::Error(report)) = refused else { panic!("{refused:?}") };

@@ -242,6 +242,14 @@ impl ResolvedRecipe {
         })
     }
 
+    /// Returns the files and folders of its models, rows and template.
+    pub(crate) fn local_paths(&self) -> impl Iterator<Item = &PathBuf> {
+        let rewards = self.reward_models.iter().map(|(_, folder)| folder);
+        let models = [&self.model.path].into_iter().chain(&self.init_adapter).chain(rewards);
+        let rows = self.data.iter().chain(&self.data.tasks);
+        models.chain(self.encoders.values()).chain(rows).chain(&self.template)
+    }
+
     /// Returns the files that the run reads as a job, without those that stages will provide.
     pub(crate) fn inputs(&self) -> Result<Vec<InputFile>, Failure> {
         // Without the key `vision`, the rows were searched in vain or the model has no tower.

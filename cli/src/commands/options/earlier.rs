@@ -1,7 +1,7 @@
-//! The rule for a command that writes where a result is: the earlier one is kept aside.
+//! Copies of the files that an output replaces. [`super::overwrite`] decides when one is made.
 //!
-//! It is copied before the command writes, and not moved, because it may be an input too. So a
-//! command that fails or is killed loses nothing either.
+//! They are copied before the command writes, and not moved. So a command that fails or is killed
+//! loses nothing either.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -9,107 +9,81 @@ use std::io::{self, BufRead, BufReader, Read};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use clap::Args;
 use fleetune_shared::ByteSize;
 
 use crate::Failure;
-use crate::fleet::{PulledFolder, bytes_in, result_files};
+use crate::fleet::bytes_in;
 use crate::output::{Mode, Output, sanitize_line};
 
 /// Folder with a numbered folder for each earlier result. It is hidden, so that `OUT/*` and lists of
 /// adapters stay the same.
-const EARLIER: &str = ".earlier";
+pub(super) const EARLIER: &str = ".earlier";
 /// Size from which a file is linked in place of copied. Commands replace such files by renaming,
-/// except for logs.
-const LINKED_BYTES_MIN: u64 = 1 << 20;
+/// or [`unshare`] them first.
+pub(super) const LINKED_BYTES_MIN: u64 = 1 << 20;
 /// Size of [`EARLIER`] from which a quiet command reports it too.
 const REPORTED_BYTES_MIN: u64 = 1 << 30;
 
-#[derive(Clone, Copy, Debug, Default, Args)]
-pub(crate) struct EarlierArgs {
-    /// Replace an earlier result without keeping it in .earlier
-    ///
-    /// Without this flag, a command that changes a result keeps the earlier one in `.earlier/1`,
-    /// `.earlier/2` and so on, and says so. It keeps nothing if the new result is equal. Only you
-    /// remove these folders, so give this flag in a script that writes large models in a loop. The
-    /// note gives the size of `.earlier`, and from 1 GiB on it is printed with `--output quiet`
-    /// too.
-    ///
-    /// `train`, `merge`, `merge-models`, `adapters combine` and `adapters pull` keep the weights,
-    /// configuration, tokenizer, model card, metrics and report in `.earlier` within --out.
-    /// `export`, `import` and `generate` keep their file in `.earlier` beside it.
-    ///
-    /// The copy is made before the command writes, so --out may be an input too, and a killed
-    /// command loses nothing. A folder `.earlier/partial-…` is an interrupted copy, which you can
-    /// remove.
-    #[arg(long, aliases = ["force", "overwrite-output-dir", "overwrite_output_dir"])]
-    pub(crate) overwrite: bool,
+/// Copy of some files of a folder.
+pub(super) struct Earlier<'a> {
+    folder: &'a Path,
+    copy: PathBuf,
+    /// Whether this command has made it.
+    is_new: bool,
 }
 
-impl EarlierArgs {
-    /// Calls `write`, and keeps the result in the folder `out` if that changes it.
-    pub(crate) fn write_folder<T, E: Into<Failure>>(
-        self,
-        out: &Path,
-        output: &Output,
-        write: impl FnOnce() -> Result<T, E>,
-    ) -> Result<T, Failure> {
-        self.keeping(out, || result_files(out), output, || write().map_err(Into::into))
-    }
-
-    /// Calls `write`, and keeps the file `out` if that changes it.
-    pub(crate) fn write_file<T, E: Into<Failure>>(
-        self,
-        out: &Path,
-        output: &Output,
-        write: impl FnOnce() -> Result<T, E>,
-    ) -> Result<T, Failure> {
-        // A link such as /dev/stdout and an empty file of mktemp are no results.
-        let is_result = out.symlink_metadata().is_ok_and(|it| it.is_file() && it.len() > 0);
-        let names =
-            || Ok(out.file_name().filter(|_| is_result).map(PathBuf::from).into_iter().collect());
-        self.keeping(out.parent().unwrap_or(out), names, output, || write().map_err(Into::into))
-    }
-
-    fn keeping<T>(
-        self,
-        folder: &Path,
-        list: impl Fn() -> Result<BTreeSet<PathBuf>, Failure>,
-        output: &Output,
-        write: impl FnOnce() -> Result<T, Failure>,
-    ) -> Result<T, Failure> {
-        let names = if self.overwrite { BTreeSet::new() } else { list()? };
+impl<'a> Earlier<'a> {
+    /// Copies the files `names` of `folder`, unless the last copy has those for which `counts` holds.
+    pub(super) fn copy(
+        folder: &'a Path,
+        names: &BTreeSet<PathBuf>,
+        counts: impl Fn(&Path) -> bool,
+    ) -> Result<Option<Self>, Failure> {
         if names.is_empty() {
-            return write();
+            return Ok(None);
         }
         let parent = folder.join(EARLIER);
-        let (copy, is_new) = copy_aside(folder, &names, &parent).map_err(|error| {
+        let (copy, is_new) = copy_aside(folder, names, counts, &parent).map_err(|error| {
             Failure::io(&parent, &error)
                 .hint("--overwrite replaces the earlier result without a copy")
         })?;
-        let written = write();
-        let counts = |name: &&PathBuf| written.is_err() || !describes_run(name);
-        if !list().is_ok_and(|now| has_same(&copy, folder, now.union(&names).filter(counts))) {
-            note_kept(&copy, &parent, output);
-        } else if is_new {
+        Ok(Some(Self { folder, copy, is_new }))
+    }
+
+    /// Removes a new copy if the files `names` are as before, and else reports it.
+    pub(super) fn settle<'n>(&self, names: impl Iterator<Item = &'n PathBuf>, output: &Output) {
+        if !has_same(&self.copy, self.folder, names) {
+            self.report(output);
+        } else if self.is_new {
             // The second fails if there are other results.
-            let _ = fs::remove_dir_all(&copy).and_then(|()| fs::remove_dir(&parent));
+            let parent = self.folder.join(EARLIER);
+            let _ = fs::remove_dir_all(&self.copy).and_then(|()| fs::remove_dir(parent));
         }
-        written
+    }
+
+    pub(super) fn report(&self, output: &Output) {
+        let bytes = ByteSize(bytes_in(&self.folder.join(EARLIER)));
+        let output = if bytes.0 < REPORTED_BYTES_MIN { *output } else { Output::new(Mode::Table) };
+        output.note(&sanitize_line(&format!(
+            "the earlier result is kept in {} ({EARLIER} has {bytes}); --overwrite keeps no such copy",
+            self.copy.display()
+        )));
     }
 }
 
-fn describes_run(name: &Path) -> bool {
-    PulledFolder::RUN_FILES.iter().any(|it| name == Path::new(it))
-}
-
-fn note_kept(copy: &Path, parent: &Path, output: &Output) {
-    let bytes = ByteSize(bytes_in(parent));
-    let output = if bytes.0 < REPORTED_BYTES_MIN { *output } else { Output::new(Mode::Table) };
-    output.note(&sanitize_line(&format!(
-        "the earlier result is kept in {} ({EARLIER} has {bytes}); --overwrite keeps no such copy",
-        copy.display()
-    )));
+/// Gives a file with several hard links a content of its own, so that a write changes no other name.
+pub(super) fn unshare(file: &Path) -> Result<(), Failure> {
+    let unshare = || -> io::Result<()> {
+        if !file.is_file() || file.metadata()?.nlink() == 1 {
+            return Ok(());
+        }
+        let file = file.canonicalize()?;
+        let own = tempfile::NamedTempFile::new_in(file.parent().unwrap_or(&file))?;
+        fs::copy(&file, &own)?;
+        own.persist(&file)?;
+        Ok(())
+    };
+    unshare().map_err(|error| Failure::io(file, &error))
 }
 
 /// Returns a numbered folder in `parent` with these files of `folder`, and whether it is new. After
@@ -117,6 +91,7 @@ fn note_kept(copy: &Path, parent: &Path, output: &Output) {
 fn copy_aside(
     folder: &Path,
     names: &BTreeSet<PathBuf>,
+    counts: impl Fn(&Path) -> bool,
     parent: &Path,
 ) -> io::Result<(PathBuf, bool)> {
     fs::create_dir_all(parent)?;
@@ -126,7 +101,7 @@ fn copy_aside(
             number.max(entry?.file_name().to_string_lossy().parse::<u32>().map_or(0, u64::from));
     }
     let last = parent.join(number.to_string());
-    let result = || names.iter().filter(|name| !describes_run(name));
+    let result = || names.iter().filter(|name| counts(name));
     if result().next().is_some() && has_same(&last, folder, result()) {
         return Ok((last, false));
     }
@@ -173,36 +148,5 @@ fn is_same(a: &Path, b: &Path) -> io::Result<bool> {
             return Ok(part.is_empty());
         }
         a.consume(other.len());
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_result_is_kept_if_a_command_changes_it_or_fails_halfway() {
-        let folder = tempfile::tempdir().unwrap();
-        let (out, output) = (folder.path(), Output::new(Mode::Quiet));
-        let content = |byte| vec![byte; LINKED_BYTES_MIN as usize];
-        let run = |overwrite, log: u8, weights: Option<u8>| {
-            let written = EarlierArgs { overwrite }.write_folder(out, &output, || {
-                fs::write(out.join("metrics.jsonl"), content(log)).unwrap();
-                fs::write(out.join("new"), content(weights.ok_or(Failure::PipeClosed)?)).unwrap();
-                fs::rename(out.join("new"), out.join("model.safetensors")).unwrap();
-                Ok::<_, Failure>(())
-            });
-            assert_eq!(written.is_ok(), weights.is_some());
-            fs::read_dir(out.join(EARLIER)).map(Iterator::count).ok()
-        };
-        let kept = |name| fs::read(out.join(EARLIER).join(name)).unwrap()[0];
-        assert_eq!([run(false, 1, Some(1)), run(false, 2, Some(1))], [None, None]);
-        assert_eq!([run(false, 3, Some(3)), run(true, 4, Some(4))], [Some(1), Some(1)]);
-        assert_eq!([kept("1/model.safetensors"), kept("1/metrics.jsonl")], [1, 2]);
-        assert_eq!((run(false, 5, None), kept("2/metrics.jsonl")), (Some(2), 4));
-        // A run that is interrupted again and again keeps one copy, with the log of its weights.
-        assert_eq!([run(false, 6, None), run(false, 7, Some(4))], [Some(2), Some(2)]);
-        assert_eq!(run(false, 8, Some(8)), Some(2));
-        assert_eq!([kept("2/model.safetensors"), kept("2/metrics.jsonl")], [4, 4]);
     }
 }

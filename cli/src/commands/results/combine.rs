@@ -9,7 +9,7 @@ use fleetune_convert::merge::{
 use serde_json::json;
 
 use crate::Failure;
-use crate::commands::options::earlier::EarlierArgs;
+use crate::commands::options::overwrite::OverwriteArgs;
 use crate::context::Context;
 use crate::model_card::{add_card, card_of_merge};
 use crate::output::seconds;
@@ -47,7 +47,7 @@ pub(crate) struct Combine {
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
     #[command(flatten)]
-    earlier: EarlierArgs,
+    overwrite: OverwriteArgs,
 }
 
 fn method(name: &str) -> Result<CombineMethod, String> {
@@ -71,6 +71,7 @@ impl Combine {
         for name in &self.adapters {
             adapters.push(fetch_adapter(context, name).await?);
         }
+        let out = self.overwrite.folder(&self.out, &adapters)?;
         let mut cards = Vec::new();
         for (name, folder) in self.adapters.iter().zip(&adapters) {
             cards.push(card_of_adapter(context, name, folder).await);
@@ -88,8 +89,7 @@ impl Combine {
             other_base: self.allow_other_base,
             out: self.out,
         };
-        let summary =
-            self.earlier.write_folder(&order.out, &context.output, || combine_adapters(&order))?;
+        let summary = out.write(&context.output, || combine_adapters(&order))?;
         let cards: Result<Vec<_>, Failure> = cards.into_iter().collect();
         let card = cards.and_then(|cards| card_of_merge(&order.out, cards, true));
         add_card(&order.out, card, &context.output);

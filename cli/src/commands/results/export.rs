@@ -10,9 +10,8 @@ use fleetune_convert::internal::{ExportedChange, KeptChange, Mmproj, is_merged_a
 use serde_json::{Value, json};
 
 use crate::Failure;
-use crate::commands::options::earlier::EarlierArgs;
 use crate::commands::options::model::MODEL_HELP;
-use crate::commands::options::overwrite;
+use crate::commands::options::overwrite::{FileOutput, OverwriteArgs};
 use crate::context::Context;
 use crate::output::{Show, Style, sanitize_line};
 use crate::recipe::{NamedWeights, local_path};
@@ -30,7 +29,7 @@ pub(crate) struct Export {
     #[arg(long = "out", alias = "gguf", value_name = "FILE")]
     gguf: PathBuf,
     #[command(flatten)]
-    earlier: EarlierArgs,
+    overwrite: OverwriteArgs,
     /// Data type of matrices: f32, f16, bf16, q8_0, q6_k, q5_k_m, q4_k_m, q4_0 or q4_1
     #[arg(long = "type", value_name = "TYPE", default_value = "f16", value_parser = number_type)]
     kind: FileType,
@@ -75,18 +74,22 @@ impl Export {
             (false, None) => None,
         };
         let inputs = [Some(&what), base.as_ref(), self.base_gguf.as_ref()].into_iter().flatten();
-        overwrite::refuse("--out", &self.gguf, inputs.map(PathBuf::as_path))?;
+        let gguf = self.overwrite.file("--out", &self.gguf, inputs.clone())?;
+        let mmproj = Mmproj::path_beside(&self.gguf);
+        let mmproj =
+            (!self.no_mmproj).then(|| self.overwrite.file("--out", &mmproj, inputs.clone()));
+        let mmproj = mmproj.transpose()?;
+        let file = |path| self.overwrite.file("--modelfile", path, inputs.chain([&self.gguf]));
+        let modelfile_out = self.modelfile.as_deref().map(file).transpose()?;
         let (base, base_of_merge) = if is_adapter { (base, None) } else { (None, base) };
         // What is wrong with a Modelfile shows before the weights are converted.
         let modelfile = self.modelfile(context, &what, base.as_deref())?;
-        let mut summary = self.earlier.write_file(&self.gguf, &context.output, || match &base {
+        let mut summary = gguf.write_by_rename(&context.output, || match &base {
             Some(base) => export_adapter(&what, base, &self.gguf, self.kind),
             None => export_model(&what, &self.gguf, self.kind),
         })?;
-        if let Some((modelfile, out)) = modelfile.zip(self.modelfile.as_ref()) {
-            summary
-                .warnings
-                .extend(self.earlier.write_file(out, &context.output, || modelfile.write())?);
+        if let Some((modelfile, out)) = modelfile.zip(modelfile_out) {
+            summary.warnings.extend(out.write_in_place(&context.output, || modelfile.write())?);
         }
         let measured = match &base {
             Some(base) => {
@@ -120,7 +123,7 @@ impl Export {
         for warning in &summary.warnings {
             context.output.warn(&sanitize_line(warning));
         }
-        let tower = self.export_tower(context, &what, base.as_deref())?;
+        let tower = self.export_tower(context, &what, base.as_deref(), mmproj)?;
         context.output.show(&Exported { summary, modelfile: self.modelfile, tower, change })
     }
 
@@ -130,10 +133,9 @@ impl Export {
         context: &Context,
         what: &Path,
         base: Option<&Path>,
+        file: Option<FileOutput>,
     ) -> Result<Tower, Failure> {
-        if self.no_mmproj {
-            return Ok(Tower::Absent);
-        }
+        let Some(file) = file else { return Ok(Tower::Absent) };
         let left_out = |why: String| {
             context.output.warn(&sanitize_line(&format!("no mmproj is written for images: {why}")));
             Ok(Tower::LeftOut(why))
@@ -150,7 +152,7 @@ impl Export {
         };
         let out = Mmproj::path_beside(&self.gguf);
         let mut summary =
-            self.earlier.write_file(&out, &context.output, || mmproj.write(&out, self.kind))?;
+            file.write_by_rename(&context.output, || mmproj.write(&out, self.kind))?;
         if self.modelfile.is_some() {
             let text = "the Modelfile has only the text part, so Ollama takes no images";
             summary.warnings.push(text.to_owned());

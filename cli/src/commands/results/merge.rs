@@ -15,8 +15,8 @@ use fleetune_train::Observer;
 use serde_json::json;
 
 use crate::Failure;
-use crate::commands::options::earlier::EarlierArgs;
 use crate::commands::options::model::{BASE_HELP, result_in_fleet, weights_of_version};
+use crate::commands::options::overwrite::OverwriteArgs;
 use crate::commands::submission::{SendArgs, Submitter};
 use crate::context::{Context, block_on, block_on_to_the_end};
 use crate::fleet::{FollowMode, JobWeights, Selector, parse_weights, version_unless_job};
@@ -59,7 +59,7 @@ pub(crate) struct Merge {
     #[arg(long, value_name = "DIR", conflicts_with_all = ["wait", "priority", "weights"])]
     out: Option<PathBuf>,
     #[command(flatten)]
-    earlier: EarlierArgs,
+    overwrite: OverwriteArgs,
     /// Base weights that the adapter is added to, and the data type of the result
     #[arg(long, value_name = "HOW", default_value = "as-stored")]
     onto: MergeTarget,
@@ -164,7 +164,7 @@ impl Merge {
                 let other_base = self.allow_other_base;
                 run_locally(
                     context,
-                    self.earlier,
+                    self.overwrite,
                     &name,
                     MergeOrder { model, adapter, out, onto, other_base },
                     rounding,
@@ -178,18 +178,19 @@ impl Merge {
 
 fn run_locally(
     context: &Context,
-    earlier: EarlierArgs,
+    overwrite: OverwriteArgs,
     name: &Path,
     order: MergeOrder,
     rounding: Option<MergeRounding>,
 ) -> Result<(), Failure> {
+    let folder = overwrite.folder(&order.out, [&order.model, &order.adapter])?;
     // The adapter's recipe and scores say nothing of another base.
     let adapter = match order.other_base {
         true => Ok(ModelCard::default()),
         false => block_on_to_the_end(card_of_adapter(context, name, &order.adapter)),
     };
     let write = || merge_with_rounding(&order, rounding, &mut LogObserver(&context.output));
-    let (summary, change) = earlier.write_folder(&order.out, &context.output, write)?;
+    let (summary, change) = folder.write(&context.output, write)?;
     let card = adapter.and_then(|adapter| card_of_merge(&order.out, vec![adapter], false));
     add_card(&order.out, card, &context.output);
     let checked = summary.merge_logit_difference.map_or_else(String::new, |difference| {

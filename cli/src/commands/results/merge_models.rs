@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::merge::LogObserver;
 use crate::Failure;
-use crate::commands::options::earlier::EarlierArgs;
+use crate::commands::options::overwrite::OverwriteArgs;
 use crate::context::Context;
 use crate::hub::ModelFiles;
 use crate::model_card::{add_card, card_of_merge};
@@ -31,7 +31,7 @@ pub(crate) struct MergeModels {
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
     #[command(flatten)]
-    earlier: EarlierArgs,
+    overwrite: OverwriteArgs,
     /// Random seed; for dare
     #[arg(long, default_value_t = 42)]
     seed: u64,
@@ -52,10 +52,12 @@ impl MergeModels {
             *path =
                 named_path(context, folder, path.as_ref(), ModelFiles::All)?.display().to_string();
         }
+        let models = merge.models.iter().map(|model| &model.path).chain(&merge.base);
+        let out = self.overwrite.folder(&self.out, models.map(Path::new).chain([&*self.config]))?;
         let order =
             ModelMergeOrder { merge, seed: self.seed, out: self.out, compare: !self.no_compare };
         let write = || merge_models(&order, &mut LogObserver(&context.output));
-        let summary = self.earlier.write_folder(&order.out, &context.output, write)?;
+        let summary = out.write(&context.output, write)?;
         add_card(&order.out, card_of_merge(&order.out, Vec::new(), false), &context.output);
         let mut text = format!(
             "merged {} tensors by {} into {} in {}, {} at its peak",

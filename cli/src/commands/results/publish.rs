@@ -11,7 +11,7 @@ use fleetune_shared::internal::registry::VersionDetails;
 use serde_json::json;
 
 use crate::Failure;
-use crate::commands::options::overwrite;
+use crate::commands::options::overwrite::OverwriteArgs;
 use crate::context::Context;
 use crate::fleet::{JobWeights, Selector, pull};
 use crate::model_card::{PublicFolder, card_of_job, card_of_version, file_names, unedited_card};
@@ -78,8 +78,8 @@ impl Publish {
             return Err(Failure::usage(&format!("{}: is a file", self.what))
                 .hint("name the folder that it is in"));
         }
-        overwrite::refuse("--out", &self.out, [source])
-            .map_err(|failure| failure.hint("name another folder"))?;
+        // Its --overwrite empties the folder, so not even that may name the source.
+        OverwriteArgs::default().file("--out", &self.out, [source])?;
         let names = file_names(source)?;
         let mut folder = PublicFolder::begin(&self.what, names, &self.out, self.overwrite)?;
         folder.copy_from(source)?;

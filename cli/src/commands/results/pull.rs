@@ -11,8 +11,8 @@ use fleetune_shared::{Artifact, ArtifactFile, ArtifactKind, JobId, JobRef, Weigh
 use serde_json::{Value, json};
 
 use crate::Failure;
-use crate::commands::options::earlier::EarlierArgs;
 use crate::commands::options::model::weights_of_version;
+use crate::commands::options::overwrite::{FolderOutput, NO_INPUTS, OverwriteArgs};
 use crate::context::Context;
 use crate::fleet::{
     CARD_RECORD, JobWeights, PullRecord, PulledFolder, Selector, base_files, parse_weights, pull,
@@ -51,7 +51,7 @@ pub(crate) struct Pull {
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
     #[command(flatten)]
-    earlier: EarlierArgs,
+    overwrite: OverwriteArgs,
     #[arg(long, hide = true, value_parser = parse_weights)]
     weights: Option<Weights>,
 }
@@ -59,8 +59,9 @@ pub(crate) struct Pull {
 impl Pull {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Failure> {
         let (client, output) = (context.client()?, &context.output);
+        let out = self.overwrite.folder(&self.out, NO_INPUTS)?;
         if let Some(version) = version_unless_job(&client, &self.job.to_string()).await? {
-            return Box::pin(self.pull_version(&client, &version, output)).await;
+            return Box::pin(self.pull_version(&client, &version, &out, output)).await;
         }
         let job = Selector::of_result(self.job.clone());
         let mut weights = job.files(&client, self.weights).await?;
@@ -85,7 +86,7 @@ impl Pull {
         let history = history(&client, &weights, &folder).await?;
         weights.warn_if_cut_short(output);
         self.warn_of_changes(&format!("job {id}"), &folder, output);
-        self.earlier.write_folder(&self.out, output, || {
+        out.write_over(&folder.replaced, output, || {
             folder.install(&PullRecord {
                 job: Some(id),
                 version: None,
@@ -105,6 +106,7 @@ impl Pull {
         &self,
         client: &Client,
         found: &VersionDetails,
+        out: &FolderOutput,
         output: &Output,
     ) -> Result<(), Failure> {
         if self.weights.is_some() {
@@ -123,7 +125,7 @@ impl Pull {
             main_score: version.main.clone(),
             result,
         };
-        self.earlier.write_folder(&self.out, output, || {
+        out.write_over(&folder.replaced, output, || {
             folder.install(&record)?;
             // A version has neither, and the card of earlier weights must not describe these.
             let stale = [METRICS, REPORT].into_iter().chain(card.is_none().then_some(CARD_RECORD));

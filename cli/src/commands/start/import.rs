@@ -13,8 +13,7 @@ use fleetune_shared::recipe::{OneOrMany, read_values};
 use serde_json::{Value, json};
 
 use crate::Failure;
-use crate::commands::options::earlier::EarlierArgs;
-use crate::commands::options::overwrite;
+use crate::commands::options::overwrite::OverwriteArgs;
 use crate::context::Context;
 use crate::hub::ModelFiles;
 use crate::output::{Show, Style};
@@ -59,7 +58,7 @@ pub(crate) struct Import {
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
     #[command(flatten)]
-    earlier: EarlierArgs,
+    overwrite: OverwriteArgs,
     /// Leave out keys without a counterpart, although the result will differ
     #[arg(long)]
     allow_differences: bool,
@@ -97,7 +96,6 @@ impl Import {
         }
         checked?;
         if let Some(out) = &self.out {
-            overwrite::refuse("--out", out, [self.config.as_path()])?;
             let (from, to) = (folder_of(&self.config)?, folder_of(out)?);
             if from != to {
                 make_paths_absolute(&mut imported.recipe, &from);
@@ -107,7 +105,8 @@ impl Import {
         if let Some(out) = &self.out {
             let text = result.table(Style::PLAIN) + "\n";
             let write = || fs::write(out, text).map_err(|error| Failure::io(out, &error));
-            return self.earlier.write_file(out, &context.output, write);
+            let file = self.overwrite.file("--out", out, [&self.config])?;
+            return file.write_in_place(&context.output, write);
         }
         context.output.show(&result)
     }

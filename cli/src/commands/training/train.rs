@@ -22,7 +22,7 @@ use crate::Failure;
 use crate::commands::check::data::check_local_run;
 use crate::commands::local_run::Watcher;
 use crate::commands::options::device::{DeviceArg, memory_for_weights};
-use crate::commands::options::earlier::EarlierArgs;
+use crate::commands::options::overwrite::OverwriteArgs;
 use crate::context::{Context, block_on_to_the_end};
 use crate::hub::ModelFiles;
 use crate::model_card::{add_card, card_of_folder};
@@ -51,7 +51,7 @@ pub(crate) struct Train {
     #[arg(long, value_name = "DIR", required_unless_present = "preview")]
     out: Option<PathBuf>,
     #[command(flatten)]
-    earlier: EarlierArgs,
+    overwrite: OverwriteArgs,
     /// Continue from a checkpoint's folder, or with `latest` from the newest one in --out, if there
     /// is one
     ///
@@ -97,13 +97,8 @@ impl Train {
             return crate::commands::check::preview::preview(&planned, rows, context);
         }
         let Some(out) = self.out else { return Err(Failure::usage("--out is missing")) };
-        if matches!((out.canonicalize(), planned.model.path.canonicalize()), (Ok(out), Ok(base)) if out == base)
-        {
-            context.output.warn(
-                "--out is the base's own folder, so the result replaces files of the base, \
-                 such as its chat template; name another folder to keep the base as it is",
-            );
-        }
+        let inputs = planned.local_paths().chain([&self.recipe]);
+        let folder = self.overwrite.folder_of_run(&out, inputs)?;
         // The rows of a resumed run may follow the rules of an earlier version.
         if begun.is_none() {
             check_local_run(&planned, &context.output)?;
@@ -138,7 +133,7 @@ impl Train {
         let stages = block_on_to_the_end(EarlierStages::read(context, &disk.folder, &recipe))?;
         let hashing =
             recipe.kind().trains().then(|| std::thread::spawn(move || planned.hashed_inputs()));
-        let summary = self.earlier.write_folder(&out, &context.output, || {
+        let summary = folder.write(&context.output, || {
             // With short rows a run can fit although its estimate does not, so only a try tells.
             let ending = watcher.follow(context, order, &disk.folder);
             let is_too_large =

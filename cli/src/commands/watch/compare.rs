@@ -13,6 +13,7 @@ use fleetune_shared::{JobId, JobLookup, JobRef};
 
 use crate::Failure;
 use crate::commands::options::length::Length;
+use crate::commands::options::overwrite::{NO_INPUTS, OverwriteArgs};
 use crate::commands::options::wording::WordingArgs;
 use crate::context::Context;
 use crate::fleet::{
@@ -77,7 +78,7 @@ pub(crate) struct Compare {
     sort: Option<String>,
     /// Write all columns as CSV: to FILE, or else to stdout
     ///
-    /// An existing file is replaced. The file has all digits, and ends with `tags` and `note`. A
+    /// The file has all digits, and ends with `tags` and `note`. A
     /// metric has NAME_step, NAME_best and NAME_best_step beside it, and with several seeds NAME_n,
     /// NAME_mean and NAME_std. Text that a spreadsheet would run as a formula gets a leading `'`;
     /// JSON output has it unchanged.
@@ -86,12 +87,14 @@ pub(crate) struct Compare {
     /// Write the short table of means and deviations as Markdown: to FILE, or else to stdout
     ///
     /// It has a row for each configuration and each baseline, and the test scores, or without any
-    /// the ranking metric. An existing file is replaced.
+    /// the ranking metric.
     #[arg(long, value_name = "FILE", num_args = 0..=1, default_missing_value = "-", group = "format")]
     markdown: Option<PathBuf>,
     /// Write that table as LaTeX, as a `tabular` that needs no package
     #[arg(long, value_name = "FILE", num_args = 0..=1, default_missing_value = "-", group = "format")]
     latex: Option<PathBuf>,
+    #[command(flatten)]
+    overwrite: OverwriteArgs,
     #[command(flatten)]
     wording: WordingArgs,
     #[command(flatten)]
@@ -104,6 +107,12 @@ enum Export {
     Csv,
     Markdown,
     Latex,
+}
+
+impl Export {
+    fn flag(self) -> String {
+        format!("--{self:?}").to_lowercase()
+    }
 }
 
 impl Compare {
@@ -165,7 +174,7 @@ impl Compare {
             Export::Latex => Ok(ShortTable::worded(&study, &wording).latex().into_bytes()),
         };
         if let Some((format, file)) = export {
-            write_export(file, &content(format)?, output)?;
+            write_export((format, file), self.overwrite, &content(format)?, output)?;
             wording.warn_of_unused(output);
         }
         if export.is_none_or(|(_, file)| file != Path::new("-")) {
@@ -245,7 +254,7 @@ impl Compare {
                 Export::Markdown => table.markdown().into_bytes(),
                 Export::Latex => table.latex().into_bytes(),
             };
-            write_export(file, &content, output)?;
+            write_export((format, file), self.overwrite, &content, output)?;
             wording.warn_of_unused(output);
         }
         if export.is_none_or(|(_, file)| file != Path::new("-")) {
@@ -285,20 +294,26 @@ impl Compare {
 }
 
 /// Writes an export to a file, or for `-` to stdout.
-fn write_export(file: &Path, content: &[u8], output: &Output) -> Result<(), Failure> {
+fn write_export(
+    (format, file): (Export, &Path),
+    overwrite: OverwriteArgs,
+    content: &[u8],
+    output: &Output,
+) -> Result<(), Failure> {
     if file == Path::new("-") {
         let text = String::from_utf8_lossy(content).into_owned();
         let is_terminal = output.style().width.is_some();
         return output.raw(&if is_terminal { sanitize(&text.replace("\r\n", "\n")) } else { text });
     }
-    std::fs::write(file, content).map_err(|error| Failure::io(file, &error))?;
+    let write = || std::fs::write(file, content).map_err(|error| Failure::io(file, &error));
+    overwrite.file(&format.flag(), file, NO_INPUTS)?.write_in_place(output, write)?;
     output.note(&sanitize_line(&format!("wrote {}", file.display())));
     Ok(())
 }
 
 /// Refuses `--csv 3 4 5`, which would write jobs 4 and 5 to the file `3`.
 fn refuse_job_as_file(format: Export, file: &Path) -> Result<(), Failure> {
-    let (flag, name) = (format!("--{format:?}").to_lowercase(), file.to_string_lossy());
+    let (flag, name) = (format.flag(), file.to_string_lossy());
     if name.parse::<JobRef>().is_ok_and(|job| !matches!(job.target(), JobLookup::Named(_))) {
         let message = format!("{flag} {name}: expected a file, found a job");
         return Err(Failure::usage(&message).hint(format!("write `{flag}` after the jobs")));

@@ -7,6 +7,7 @@ use clap::Args;
 use fleetune_proto::waiting::Notices;
 
 use crate::Failure;
+use crate::commands::options::overwrite::{NO_INPUTS, OverwriteArgs};
 use crate::context::Context;
 use crate::fleet::own_user;
 use crate::tui::{self, Feed};
@@ -23,10 +24,10 @@ use crate::tui::{self, Feed};
 #[derive(Debug, Args)]
 pub(crate) struct Top {
     /// Also write all data to this file
-    ///
-    /// An existing file is replaced.
     #[arg(long, value_name = "FILE")]
     record: Option<PathBuf>,
+    #[command(flatten)]
+    overwrite: OverwriteArgs,
     /// Show a recording instead of the fleet
     #[arg(long, value_name = "FILE", conflicts_with = "record")]
     replay: Option<PathBuf>,
@@ -46,6 +47,9 @@ impl Top {
                     true => client.who_am_i().await?.0,
                     false => own_user(),
                 };
+                if let Some(path) = &self.record {
+                    self.overwrite.file("--record", path, NO_INPUTS)?.release(&context.output)?;
+                }
                 // The screen shows a lost connection by itself.
                 (Feed::Live(client.telling(Notices::new(drop)), self.record), user)
             }

@@ -160,5 +160,5 @@ fn local_mistakes_get_their_remedy() {
     std::fs::remove_file(lab.path("recipe.yaml")).unwrap();
     let notes = notes(&lab, &format!("{init} --set completion_template={{{{label}}}}"));
     assert!(!notes.contains(warning), "{notes}");
-    says_once(&lab, "train run.json --out base", "the base's own folder");
+    refuses(&lab, "train run.json --out base", "that the command also reads");
 }

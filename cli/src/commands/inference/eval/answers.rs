@@ -10,6 +10,8 @@ use tempfile::NamedTempFile;
 
 use super::results::Measured;
 use crate::Failure;
+use crate::commands::options::overwrite::{FileOutput, OverwriteArgs};
+use crate::output::Output;
 use crate::recipe::cache_folder;
 
 /// Number of files in the cache folder, and the size of those before the newest.
@@ -19,25 +21,30 @@ const CACHED_BYTES: u64 = 256 << 20;
 pub(super) struct AnswersFile {
     path: PathBuf,
     partial: NamedTempFile,
+    /// `None` for a new file in the cache folder.
+    target: Option<(FileOutput, Output)>,
 }
 
 impl AnswersFile {
-    /// Begins the file at `path`, which must not be that of the `rows`.
-    pub(super) fn begin(path: &Path, rows: &Path) -> Result<Self, Failure> {
+    /// Begins the file at `path`, for an evaluation that reads `inputs`.
+    pub(super) fn begin(
+        path: &Path,
+        overwrite: OverwriteArgs,
+        inputs: Vec<&Path>,
+        output: Output,
+    ) -> Result<Self, Failure> {
         let existing = fs::canonicalize(path).ok();
-        if let Some(found) = &existing
-            && (!found.is_file() || fs::canonicalize(rows).is_ok_and(|rows| rows == *found))
-        {
-            let path = path.display();
-            let message = format!("--answers is {path}, expected a regular file other than --data");
+        if existing.as_ref().is_some_and(|found| !found.is_file()) {
+            let message = format!("--answers is {}, expected a regular file", path.display());
             return Err(Failure::usage(&message));
         }
+        let target = Some((overwrite.file("--answers", path, inputs)?, output));
         let path = existing.unwrap_or_else(|| path.to_owned());
         // The user's umask applies, as for any new file.
         let partial = tempfile::Builder::new()
             .permissions(Permissions::from_mode(0o666))
             .tempfile_in(path.parent().unwrap_or(&path));
-        Ok(Self { partial: partial.map_err(|error| Failure::io(&path, &error))?, path })
+        Ok(Self { partial: partial.map_err(|error| Failure::io(&path, &error))?, path, target })
     }
 
     /// Adds the JSON lines of one model, each with its name and any `quantization` of its base.
@@ -68,8 +75,13 @@ impl AnswersFile {
 
     /// Completes the file, and returns its path.
     pub(super) fn keep(self) -> Result<PathBuf, Failure> {
-        self.partial.persist(&self.path).map_err(|it| Failure::io(&self.path, &it.error))?;
-        Ok(self.path)
+        let Self { path, partial, target } = self;
+        let write = || partial.persist(&path).map_err(|it| Failure::io(&path, &it.error));
+        match target {
+            Some((target, output)) => target.write_by_rename(&output, write)?,
+            None => write()?,
+        };
+        Ok(path)
     }
 
     /// Begins a file in the cache folder that only this user reads, and removes the oldest there.
@@ -78,7 +90,8 @@ impl AnswersFile {
         let partial = prune(&folder).and_then(|()| NamedTempFile::new_in(&folder));
         let partial = partial.map_err(|error| Failure::io(&folder, &error))?;
         let time = jiff::Timestamp::now().strftime("%Y%m%d-%H%M%S");
-        Ok(Self { path: folder.join(format!("{time}-{}.jsonl", std::process::id())), partial })
+        let path = folder.join(format!("{time}-{}.jsonl", std::process::id()));
+        Ok(Self { path, partial, target: None })
     }
 }
 

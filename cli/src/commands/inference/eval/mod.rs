@@ -41,6 +41,7 @@ pub(crate) use self::tools::DefaultTools;
 use crate::Failure;
 use crate::commands::options::device::DeviceArg;
 use crate::commands::options::model::MODEL_HELP;
+use crate::commands::options::overwrite::OverwriteArgs;
 use crate::commands::options::storage::{STORAGE_HELP, StorageArg};
 use crate::commands::submission::SendArgs;
 use crate::context::{Context, block_on, block_on_to_the_end};
@@ -128,11 +129,12 @@ pub(crate) struct Eval {
     /// Write each prompt, reply and verdict to this file, as lines of JSON [default without --fleet:
     /// a file in the cache folder]
     ///
-    /// An existing file is replaced. The file has the completions of the base only if you
-    /// name `base`. The default folder, `~/.cache/fleetune/answers`, keeps up to 20 files and
-    /// 256 MiB besides the newest.
+    /// The file has the completions of the base only if you name `base`. The default folder,
+    /// `~/.cache/fleetune/answers`, keeps up to 20 files and 256 MiB besides the newest.
     #[arg(long, value_name = "FILE")]
     answers: Option<PathBuf>,
+    #[command(flatten)]
+    overwrite: OverwriteArgs,
     /// Base of the adapters, or of a merged or fully tuned model; it is measured too [default: the
     /// one that the first adapter was trained on]
     #[arg(long, value_name = "MODEL", conflicts_with = "adapters")]
@@ -261,8 +263,18 @@ impl Eval {
             })?;
             request.examples = Some(block_on_to_the_end(sets.files(context))?);
         }
-        let answers = self.answers.as_ref().map(|it| AnswersFile::begin(it, &request.data.file));
+        let begin =
+            |path| AnswersFile::begin(path, self.overwrite, self.inputs(&request), context.output);
+        let answers = self.answers.as_deref().map(begin);
         Ok(Plan { answers: answers.transpose()?, request })
+    }
+
+    /// Returns the files with the rows, the examples, the keys and the weights of an evaluation.
+    fn inputs<'a>(&'a self, request: &'a EvalRequest) -> Vec<&'a Path> {
+        let examples = request.examples.iter().flat_map(|(files, _)| files);
+        let rows = [&self.data, &request.data.file].into_iter().chain(examples);
+        let others = [&self.recipe, &request.options.template, &self.model, &self.base];
+        rows.chain(others.into_iter().flatten()).map(PathBuf::as_path).collect()
     }
 
     fn is_for_fleet(&self) -> bool {

@@ -8,12 +8,13 @@ use fleetune_shared::FileName;
 
 use super::table;
 use crate::Failure;
-use crate::commands::options::earlier::EarlierArgs;
+use crate::commands::options::overwrite::{FileOutput, NO_INPUTS, OverwriteArgs, is_stream};
 use crate::output::Output;
 
 /// Output file, and a hidden folder beside it that only this command uses.
 pub(super) struct OutFile {
     path: PathBuf,
+    target: FileOutput,
     /// Delimiter of a table; `None` for JSON Lines.
     delimiter: Option<u8>,
     /// Holds the parts and the checkpoints.
@@ -23,12 +24,10 @@ pub(super) struct OutFile {
 
 impl OutFile {
     /// Checks that `named` can be written, and locks its folder for work.
-    pub(super) fn open(named: &Path) -> Result<Self, Failure> {
+    pub(super) fn open(named: &Path, overwrite: OverwriteArgs) -> Result<Self, Failure> {
         let refuse = |why: &str| Failure::usage(&format!("--out {}: {why}", named.display()));
         let io = |error| Failure::io(named, &error);
-        let is_file = named.is_file()
-            && !named.starts_with("/dev/fd")
-            && named.parent() != Some("/dev".as_ref());
+        let is_file = named.is_file() && !is_stream(named);
         // A link stays one.
         let path = if is_file && named.is_symlink() {
             named.canonicalize().map_err(io)?
@@ -51,22 +50,18 @@ impl OutFile {
             Some("tsv") => Some(b'\t'),
             _ => None,
         };
+        let target = overwrite.file("--out", named, NO_INPUTS)?;
         let work = path.with_file_name(format!(".{}.partial", name.display()));
         let lock = fs::create_dir_all(&work).and_then(|()| File::open(&work)).map_err(io)?;
         // Some network file systems have no locks.
         if matches!(lock.try_lock(), Err(TryLockError::WouldBlock)) {
             return Err(refuse("another command is writing it"));
         }
-        Ok(Self { path, delimiter, work, _lock: lock })
+        Ok(Self { path, target, delimiter, work, _lock: lock })
     }
 
     /// Joins the parts in `folder` into the file.
-    pub(super) fn write(
-        &self,
-        folder: &Path,
-        earlier: EarlierArgs,
-        output: &Output,
-    ) -> Result<(), Failure> {
+    pub(super) fn write(&self, folder: &Path, output: &Output) -> Result<(), Failure> {
         let (whole, io) = (self.work.join("whole"), |error| Failure::io(&self.path, &error));
         let parts = parts_in(folder).map_err(io)?;
         let mut file = File::create(&whole).map_err(io)?;
@@ -79,7 +74,7 @@ impl OutFile {
             }
         }
         file.sync_all().map_err(io)?;
-        earlier.write_file(&self.path, output, || fs::rename(&whole, &self.path).map_err(io))
+        self.target.write_by_rename(output, || fs::rename(&whole, &self.path).map_err(io))
     }
 
     /// Removes the folder for work.

@@ -15,8 +15,7 @@ use super::out_file::OutFile;
 use crate::Failure;
 use crate::commands::local_run::Watcher;
 use crate::commands::options::device::DeviceArg;
-use crate::commands::options::earlier::EarlierArgs;
-use crate::commands::options::overwrite;
+use crate::commands::options::overwrite::OverwriteArgs;
 use crate::commands::submission::{Submitter, TrainingArgs, WAITING, require_success};
 use crate::context::{Context, block_on, block_on_to_the_end};
 use crate::fleet::{JobWeights, Selector, follow, pull};
@@ -51,7 +50,7 @@ pub(super) struct RowArgs {
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
     #[command(flatten)]
-    earlier: EarlierArgs,
+    overwrite: OverwriteArgs,
     /// Take the keys of this recipe, such as its rewards; flags replace them
     #[arg(long, value_name = "FILE")]
     recipe: Option<PathBuf>,
@@ -110,9 +109,8 @@ impl RowArgs {
         let sliced = run.recipe.data.paths.iter().filter_map(|name| name.rsplit_once('#'));
         let sliced = Vec::from_iter(sliced.map(|(name, _)| disk.resolve(name)));
         if let Some(out) = &self.out {
-            let inputs =
-                run.data.iter().chain(&sliced).chain(&self.recipe).chain([&run.model.path]);
-            overwrite::refuse("--out", out, inputs.map(PathBuf::as_path))?;
+            let inputs = run.local_paths().chain(&sliced).chain(&self.recipe);
+            self.overwrite.file("--out", out, inputs)?;
         }
         Ok(run)
     }
@@ -139,7 +137,7 @@ impl RowArgs {
             Ok(parts)
         };
         let parts = rows.download(client, output, fetch).await?;
-        file.write(parts.path(), self.earlier, output)?;
+        file.write(parts.path(), output)?;
         output.show(&Generated { out, job: Some(id), summary })
     }
 }
@@ -152,7 +150,7 @@ impl Generate {
         }
         rows.refuse_without_fleet()?;
         let out = rows.out.as_deref().ok_or_else(|| Failure::usage("--out is missing"))?;
-        let file = OutFile::open(out)?;
+        let file = OutFile::open(out, rows.overwrite)?;
         let Some(job) = &rows.job else { return self.run_here(context, file, out) };
         block_on_to_the_end(Box::pin(async {
             let client = context.client()?;
@@ -190,7 +188,7 @@ impl Generate {
                 Some(_) => failure.hint(format!("to begin anew, remove {}", file.work.display())),
                 None => failure,
             })?;
-        file.write(&file.work, self.rows.earlier, output)?;
+        file.write(&file.work, output)?;
         file.discard_work()?;
         output.show(&Generated { out, job: None, summary: Some(summary) })
     }
@@ -208,7 +206,7 @@ impl Generate {
         let Some(out) = rows.out.as_deref().filter(|_| !send.dry_run) else {
             return submitter.finish(&client, submission).await;
         };
-        let file = OutFile::open(out)?;
+        let file = OutFile::open(out, rows.overwrite)?;
         let id = submitter.send(&client, submission).await?.ids()[0];
         output.note(&format!(
             "queued as job {id}; `fleetune generate --job {id} --out FILE` also fetches its rows"

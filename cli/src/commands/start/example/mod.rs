@@ -10,6 +10,7 @@ use fleetune_data::is_data_file;
 use serde_json::{Value, json};
 
 use crate::Failure;
+use crate::commands::options::overwrite::{NO_INPUTS, OverwriteArgs};
 use crate::context::Context;
 use crate::fleet::if_present;
 use crate::output::{Show, Style};
@@ -136,11 +137,10 @@ impl Example {
 fn write(name: Name, folder: &Path) -> Result<Written, Failure> {
     let files = Vec::from_iter(name.files()?.into_iter().map(|(name, it)| (folder.join(name), it)));
     for (path, content) in &files {
-        if if_present(path, fs::read(path))?.is_some_and(|found| found != *content) {
-            let why = format!("{} exists and differs from the example", path.display());
-            return Err(
-                Failure::new("refused", why).hint("name another folder: `fleetune example DIR`")
-            );
+        if if_present(path, fs::read(path))?.is_none_or(|found| found != *content) {
+            let hint = "it differs from the example; name another folder: `fleetune example DIR`";
+            let file = OverwriteArgs::default().new_file("DIR", path, NO_INPUTS);
+            file.map_err(|failure| failure.hint(hint))?;
         }
     }
     for (path, content) in &files {

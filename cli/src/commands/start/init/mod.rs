@@ -45,8 +45,7 @@ mod tests;
 mod turns;
 mod words;
 
-use std::fs::OpenOptions;
-use std::io::Write;
+use std::fs;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 
@@ -66,7 +65,7 @@ use self::terminal::Terminal;
 use crate::Failure;
 use crate::commands::check::preview::Shown;
 use crate::commands::inference::eval::scorers_of_flags;
-use crate::commands::options::overwrite;
+use crate::commands::options::overwrite::OverwriteArgs;
 use crate::commands::options::tools::{ToolArgs, tools_of_flags};
 use crate::context::{Context, block_on_to_the_end};
 use crate::hub::ModelFiles;
@@ -163,12 +162,9 @@ impl Init {
         let output = &context.output;
         let path = self.out.clone();
         let out = Some(path.as_path()).filter(|out| *out != Path::new("-"));
-        if let Some(out) = out {
-            overwrite::refuse("--out", out, [&self.model, &self.data].map(Path::new))?;
-            if !self.force && out.symlink_metadata().is_ok() {
-                return Err(exists(out));
-            }
-        }
+        let overwrite = OverwriteArgs { overwrite: self.force };
+        let file = out.map(|out| overwrite.new_file("--out", out, [&self.model, &self.data]));
+        let file = file.transpose()?;
         let mut draft = self.draft(out)?;
         // An error of the unfinished draft is reported below, where its rows and its model are known.
         let asked = draft.recipe().map(|it| it.requirements).unwrap_or_default();
@@ -256,8 +252,9 @@ impl Init {
         lines.extend(rows.sampling.and_then(|it| it.summary));
         let summary = lines.join("\n");
         let text = draft.yaml(&summary)?;
-        if let Some(out) = out {
-            self.write(out, &text)?;
+        if let Some((out, file)) = out.zip(file) {
+            let write = || fs::write(out, format!("{text}\n")).map_err(|it| Failure::io(out, &it));
+            file.write_in_place(output, write)?;
         } else {
             output.note(&choice::listing(&rows.columns, output.style_notes()));
         }
@@ -341,21 +338,6 @@ impl Init {
         }
         Ok(draft)
     }
-
-    fn write(&self, out: &Path, text: &str) -> Result<(), Failure> {
-        let mut options = OpenOptions::new();
-        options.write(true).create(true).truncate(true).create_new(!self.force);
-        let written = options.open(out).and_then(|mut file| writeln!(file, "{text}"));
-        written.map_err(|error| match error.kind() {
-            std::io::ErrorKind::AlreadyExists => exists(out),
-            _ => Failure::io(out, &error),
-        })
-    }
-}
-
-fn exists(out: &Path) -> Failure {
-    Failure::new("refused", format!("{} exists", out.display()))
-        .hint("name another file with --out, or replace it with --overwrite")
 }
 
 /// Returns a row or a pair without the middle of its long texts.

@@ -26,6 +26,7 @@ use fleetune_train::internal::measure_host_link;
 use self::model::ModelReport;
 use crate::Failure;
 use crate::commands::options::device::DeviceArg;
+use crate::commands::options::overwrite::OverwriteArgs;
 use crate::context::Context;
 use crate::output::SelftestReport;
 use crate::output::selftest::{GpuFacts, HostFindings, Operations};
@@ -47,8 +48,7 @@ pub(crate) struct Selftest {
     gpu: Option<usize>,
     /// Also measure training and serving at real shapes, and write a file that can be published
     ///
-    /// It takes about ten minutes, and replaces an existing file. With --quick, tensors and model
-    /// are tiny.
+    /// It takes about ten minutes. With --quick, tensors and model are tiny.
     ///
     /// It runs on random weights with the shapes of the predicted benchmarks, and writes one model
     /// at a time to TMPDIR or /var/tmp. A case that does not fit the GPU, host memory or the disk
@@ -57,6 +57,8 @@ pub(crate) struct Selftest {
     /// skipped, or nothing ran. Without this flag, `--device cuda` only compares the kernels.
     #[arg(long, value_name = "FILE")]
     report: Option<PathBuf>,
+    #[command(flatten)]
+    overwrite: OverwriteArgs,
     /// Python with TRL, and perhaps Unsloth, which then train on the same rows for the report
     ///
     /// It trains the 0.5B and the 8B model, and needs `pip install trl peft bitsandbytes`.

@@ -11,6 +11,7 @@ use fleetune_shared::view::JobPhase;
 
 use super::table_with;
 use crate::Failure;
+use crate::commands::options::overwrite::{NO_INPUTS, OverwriteArgs};
 use crate::commands::options::wording::WordingArgs;
 use crate::fleet::Compared;
 use crate::output::{Output, sanitize_line, sweep_curve};
@@ -19,7 +20,7 @@ use crate::plot::{self, Picture, TrialCurve};
 /// Plot learning curves, parameters and results, or one score over one key
 ///
 /// Trials that differ only by `seed` are drawn as their mean, with one standard deviation on each
-/// side. A best trial that was ranked alone is also drawn at its own value. An existing file is replaced.
+/// side. A best trial that was ranked alone is also drawn at its own value.
 #[derive(Debug, Args)]
 pub(super) struct Plot {
     /// The sweep's name, or last
@@ -27,6 +28,8 @@ pub(super) struct Plot {
     /// File to write; its name ends with .svg or .png
     #[arg(long, short)]
     out: PathBuf,
+    #[command(flatten)]
+    overwrite: OverwriteArgs,
     /// Draw only a score over this key, with a line for each value of the other keys, and the
     /// baselines of a test score
     #[arg(long, value_name = "KEY", alias = "x")]
@@ -41,11 +44,12 @@ pub(super) struct Plot {
 
 impl Plot {
     pub(super) async fn run(self, client: &Client, output: &Output) -> Result<(), Failure> {
+        let file = self.overwrite.file("--out", &self.out, NO_INPUTS)?;
         let picture = match &self.against {
             Some(key) => self.figure(client, key, output).await?,
             None => overview(client, &self.name, &self.wording, output).await?,
         };
-        plot::write(&picture, &self.out)?;
+        file.write_in_place(output, || plot::write(&picture, &self.out))?;
         output.note(&format!("wrote {}", self.out.display()));
         Ok(())
     }

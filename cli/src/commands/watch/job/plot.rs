@@ -8,6 +8,7 @@ use fleetune_shared::internal::JobLine;
 
 use super::selection::JobArgs;
 use crate::Failure;
+use crate::commands::options::overwrite::{NO_INPUTS, OverwriteArgs};
 use crate::commands::options::wording::WordingArgs;
 use crate::context::Context;
 use crate::output::job_labels;
@@ -19,7 +20,7 @@ const LABEL_CHARS_MAX: usize = 44;
 /// Plot the main scores of jobs, and their losses or rewards.
 ///
 /// If evaluations measure the KL divergence from the reference, one chart has the main score against
-/// it. An existing file is replaced. `--label 7=Baseline` names job 7 in the legend.
+/// it. `--label 7=Baseline` names job 7 in the legend.
 #[derive(Debug, Args)]
 pub(crate) struct Plot {
     #[command(flatten)]
@@ -28,12 +29,15 @@ pub(crate) struct Plot {
     #[arg(long, short)]
     out: PathBuf,
     #[command(flatten)]
+    overwrite: OverwriteArgs,
+    #[command(flatten)]
     wording: WordingArgs,
 }
 
 impl Plot {
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         let client = context.client()?;
+        let file = self.overwrite.file("--out", &self.out, NO_INPUTS)?;
         let (mut jobs, mut histories) = (Vec::new(), Vec::new());
         for id in self.jobs.all(&client, &context.output).await? {
             let job = client.views().job(id).await?;
@@ -54,7 +58,8 @@ impl Plot {
                 .unwrap_or(format!("{} {label}", job.id));
             curves.push(JobCurves { label, steps, main: job.extras.main_score });
         }
-        plot::write(&plot::jobs(&curves, &wording), &self.out)?;
+        let picture = plot::jobs(&curves, &wording);
+        file.write_in_place(&context.output, || plot::write(&picture, &self.out))?;
         wording.warn_of_unused(&context.output);
         context.output.note(&format!("wrote {}", self.out.display()));
         Ok(())

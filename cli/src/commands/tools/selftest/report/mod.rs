@@ -66,6 +66,7 @@ pub(super) fn write(selftest: &Selftest, path: &Path, context: &Context) -> Resu
     let output = &context.output;
     let mut subjects = if selftest.quick { cases::tiny() } else { cases::real() };
     select(&mut subjects, &selftest.only)?;
+    selftest.overwrite.file("--report", path, &selftest.python)?.release(output)?;
     let mut report = Report {
         selftest,
         context,

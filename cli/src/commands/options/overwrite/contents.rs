@@ -1,0 +1,112 @@
+//! What a folder holds before a command writes a result into it.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io::{BufRead, BufReader};
+use std::path::{Path, PathBuf};
+
+use fleetune_card::README;
+use fleetune_data::FORMAT_FILES;
+use fleetune_shared::StepMetrics;
+
+use crate::Failure;
+use crate::fleet::{CARD_RECORD, PULL_RECORD, companion_files, if_present};
+
+const METRICS: &str = "metrics.jsonl";
+/// Files that a training extends while it runs.
+pub(super) const LOGS: [&str; 2] = [METRICS, "completions.jsonl"];
+/// Files of which every result of Fleetune has one.
+const MARKS: [&str; 4] = [PULL_RECORD, CARD_RECORD, "report.json", "origin.json"];
+const CONFIGS: [&str; 2] = ["config.json", "adapter_config.json"];
+
+pub(super) struct Contents<'a> {
+    folder: &'a Path,
+    names: BTreeSet<String>,
+    /// Whether a training of Fleetune has run in it. It may have no result yet.
+    has_own_log: bool,
+}
+
+impl<'a> Contents<'a> {
+    /// Lists a folder. One that does not exist is empty.
+    pub(super) fn read(folder: &'a Path) -> Result<Self, Failure> {
+        let mut names = BTreeSet::new();
+        for entry in
+            if_present(folder, fs::read_dir(Path::new(".").join(folder)))?.into_iter().flatten()
+        {
+            let name = entry.map_err(|error| Failure::io(folder, &error))?.file_name();
+            names.insert(name.to_string_lossy().into_owned());
+        }
+        Ok(Self { folder, names, has_own_log: is_own_log(&folder.join(METRICS))? })
+    }
+
+    /// Returns whether it has the weights of a model or an adapter, in any common format.
+    fn has_model(&self) -> bool {
+        self.names.iter().any(|name| is_weights(name))
+    }
+
+    /// Returns whether `name` is one of the files that make up its model.
+    pub(super) fn is_part_of_model(&self, name: &str) -> bool {
+        self.has_model()
+            && (is_weights(name) || CONFIGS.contains(&name) || FORMAT_FILES.contains(&name))
+    }
+
+    /// Returns whether it has a model that Fleetune did not write.
+    pub(super) fn has_foreign_model(&self) -> bool {
+        self.has_model() && !self.has_own_log && !MARKS.iter().any(|it| self.names.contains(*it))
+    }
+
+    pub(super) fn has_result(&self) -> bool {
+        self.has_model() || self.names.contains(PULL_RECORD)
+    }
+
+    /// Returns the folders that a training takes for its checkpoints, and removes in time.
+    pub(super) fn checkpoints(&self) -> impl Iterator<Item = PathBuf> {
+        let has_step = |name: &&String| {
+            name.strip_prefix("checkpoint-").is_some_and(|step| step.parse::<u64>().is_ok())
+        };
+        self.names.iter().filter(has_step).map(|name| self.folder.join(name))
+    }
+
+    /// Returns whether one of those is another program's. A killed run may leave a part of its own.
+    pub(super) fn has_foreign_checkpoint(&self) -> bool {
+        self.checkpoints().any(|folder| {
+            folder.join("trainer_state.json").exists()
+                || !(self.has_own_log || folder.join("state.json").exists())
+        })
+    }
+
+    /// Returns the files that a new result may replace.
+    pub(super) fn replaceable(&self) -> BTreeSet<PathBuf> {
+        let weights = self.names.iter().map(String::as_str).filter(|name| is_safetensors(name));
+        let mut names = BTreeSet::from_iter(weights.map(PathBuf::from));
+        // No command replaces a README.md of the user's, and a run continues its own logs.
+        let stays = |name: &str| name == README || (self.has_own_log && LOGS.contains(&name));
+        let has_result = self.has_result();
+        names
+            .extend(companion_files().filter(|name| has_result || !stays(name)).map(PathBuf::from));
+        names.retain(|name| self.folder.join(name).is_file());
+        names
+    }
+}
+
+/// Returns whether a name is that of weights, or of their index, as Fleetune writes them.
+fn is_safetensors(name: &str) -> bool {
+    (name.starts_with("model") || name.starts_with("adapter_model"))
+        && name.contains(".safetensors")
+}
+
+fn is_weights(name: &str) -> bool {
+    let stems = ["pytorch_model", "adapter_model", "consolidated"];
+    is_safetensors(name) || stems.iter().any(|stem| name.starts_with(stem))
+}
+
+/// Returns whether a file is a training's log of steps. It is empty before the first step.
+fn is_own_log(path: &Path) -> Result<bool, Failure> {
+    if !path.is_file() {
+        return Ok(false);
+    }
+    let mut line = Vec::new();
+    let read = File::open(path).and_then(|file| BufReader::new(file).read_until(b'\n', &mut line));
+    read.map_err(|error| Failure::io(path, &error))?;
+    Ok(line.is_empty() || serde_json::from_slice::<StepMetrics>(&line).is_ok())
+}
