@@ -43,7 +43,7 @@ bench-cluster *ARGS:
 
 # Time that the check of the account adds to a connection on loopback.
 bench-account:
-    cargo bench -p fleetune-loopback --bench account
+    cargo bench --profile dev -p fleetune-loopback --bench account
 
 # Models of 1B to 13B parameters through a fleet of GPUs that allocate but do not compute; needs a C++ compiler.
 bench-full-size *PARTS:

@@ -19,6 +19,7 @@ pub mod internal;
 mod login;
 pub mod loop_frames;
 pub mod members;
+mod own_server;
 pub mod serving;
 pub mod tls;
 pub mod v1;

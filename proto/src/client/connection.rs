@@ -11,6 +11,7 @@ use tonic::codegen::http::{self, HeaderMap, HeaderValue, header};
 use tonic::transport::{Channel, Endpoint};
 
 use super::error::{ClientError, ErrorCode};
+use crate::own_server::lazy_channel;
 use crate::tls::{Credentials, Proof, ServerKind};
 
 /// Settings that all connections of a client share.
@@ -64,14 +65,12 @@ impl Connector {
                 authorization.iter_mut().for_each(|value| value.set_sensitive(true));
             }
         }
-        let channel = endpoint
-            // Long enough for one lost packet, and short enough that a wrong address is reported soon.
-            .connect_timeout(Duration::from_millis(2500))
-            .tcp_nodelay(true)
+        let endpoint = endpoint
             .http2_keep_alive_interval(Duration::from_secs(10))
             .keep_alive_timeout(Duration::from_secs(20))
-            .keep_alive_while_idle(true)
-            .connect_lazy();
+            .keep_alive_while_idle(true);
+        // Long enough for one lost packet, and short enough that a wrong address is reported soon.
+        let channel = lazy_channel(&endpoint, Duration::from_millis(2500));
         Ok(Connection { url: url.into(), channel, authorization })
     }
 }

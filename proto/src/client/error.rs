@@ -5,7 +5,9 @@ use std::path::Path;
 use thiserror::Error;
 use tonic::{Code, Status};
 
-use super::unreachable::{is_other_protocol, is_tls_failure, is_transport, why_unreachable};
+use super::unreachable::{
+    is_other_account, is_other_protocol, is_tls_failure, is_transport, why_unreachable,
+};
 use crate::ConvertError;
 
 /// Category of an error, for scripts.
@@ -77,6 +79,13 @@ impl ClientError {
     fn no_coordinator(address: &str, status: &Status) -> Self {
         let why = why_unreachable(status).unwrap_or_default();
         let message = |what: &str| format!("{what} at {address}: {why}");
+        if is_other_account(status) {
+            return Self::new(ErrorCode::Denied, message("you have no login for the server")).with_hint(
+                "if it is a colleague's coordinator, ask them to run `fleetune token create --user NAME`, and \
+                 run the line that it prints; for one of your own, choose another port, as in `fleetune up \
+                 --listen 127.0.0.1:7171`, and set FLEETUNE_COORDINATOR to it",
+            );
+        }
         if is_tls_failure(status) {
             return Self::new(
                 ErrorCode::Unavailable,

@@ -5,6 +5,8 @@ use std::io;
 
 use tonic::{Code, Status};
 
+use crate::own_server::{OTHER_ACCOUNT, OtherAccount};
+
 /// Returns why no coordinator answers, from the status of a failed request. `None` if a coordinator
 /// did answer.
 #[must_use]
@@ -36,6 +38,7 @@ fn known_cause(status: &Status) -> Option<&'static str> {
         Some(io::ErrorKind::HostUnreachable | io::ErrorKind::NetworkUnreachable) => {
             Some("there is no route to that address")
         }
+        _ if error.is::<OtherAccount>() => Some(OTHER_ACCOUNT),
         _ => {
             let text = error.to_string();
             let has = |signs: [&str; 2]| signs.iter().any(|sign| text.contains(sign));
@@ -44,6 +47,11 @@ fn known_cause(status: &Status) -> Option<&'static str> {
                 .or(has(["deadline", "timed out"]).then_some(NO_ANSWER))
         }
     })
+}
+
+/// Returns whether the port on loopback belongs to another account.
+pub(super) fn is_other_account(status: &Status) -> bool {
+    known_cause(status) == Some(OTHER_ACCOUNT)
 }
 
 /// Returns whether a TLS handshake failed.

@@ -5,6 +5,7 @@ use std::time::Duration;
 use tonic::transport::{Channel, Endpoint, Error};
 
 use super::{Credentials, ServerKind};
+use crate::own_server::lazy_channel;
 
 /// Bytes of one reply that may wait for their reader.
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
@@ -22,12 +23,10 @@ pub fn member_channel(url: &str, credentials: Option<&Credentials>) -> Result<Ch
         let (config, verifier) = credentials.client_config(ServerKind::Coordinator);
         endpoint = endpoint.tls_config_with_verifier(config, verifier)?;
     }
-    Ok(endpoint
-        .connect_timeout(Duration::from_millis(1500))
-        .tcp_nodelay(true)
+    let endpoint = endpoint
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .http2_keep_alive_interval(Duration::from_secs(10))
-        .keep_alive_timeout(Duration::from_secs(20))
-        .connect_lazy())
+        .keep_alive_timeout(Duration::from_secs(20));
+    Ok(lazy_channel(&endpoint, Duration::from_millis(1500)))
 }

@@ -1,7 +1,7 @@
 //! Time that the check of the account adds to a connection, with few and with many open sockets.
 //!
 //! ```sh
-//! cargo bench -p fleetune-loopback
+//! just bench-account
 //! ```
 
 #![expect(clippy::print_stdout, reason = "a benchmark prints its figures")]

@@ -6,7 +6,7 @@ use std::{env, io};
 
 use tokio::net::TcpStream;
 
-use crate::socket_owner::socket_owner;
+use crate::socket_owner::{listener_owner, socket_owner};
 
 const ROOT: u32 = 0;
 
@@ -53,7 +53,29 @@ pub fn is_own_account(stream: &TcpStream) -> io::Result<bool> {
     let owner = socket_owner(stream.peer_addr()?, stream.local_addr()?)?;
     // After a reset, a socket of another program could have taken the same two addresses.
     stream.peer_addr()?;
-    Ok(owner.is_some_and(|owner| owner == own || owner == ROOT))
+    Ok(owner.is_some_and(|owner| is_trusted(owner, own)))
+}
+
+/// Returns whether a client may send its data without TLS to the server that it has connected to.
+/// On loopback, the server must be of the client's account or of root. Root may use any, such as
+/// that of a service.
+///
+/// # Errors
+/// As [`is_own_account`].
+pub fn may_trust_server(stream: &TcpStream) -> io::Result<bool> {
+    let server = stream.peer_addr()?;
+    let is_checked = |own: &u32| *own != ROOT && server.ip().to_canonical().is_loopback();
+    let Some(own) = own_account().filter(is_checked) else { return Ok(true) };
+    // A connection has no owner until it is accepted, and its listener may have closed since.
+    let owner = match listener_owner(server)? {
+        Some(owner) => Some(owner),
+        None => socket_owner(server, stream.local_addr()?)?,
+    };
+    Ok(is_trusted(owner.ok_or(io::ErrorKind::ConnectionRefused)?, own))
+}
+
+fn is_trusted(account: u32, own: u32) -> bool {
+    account == own || account == ROOT
 }
 
 #[cfg(all(test, target_os = "linux"))]
@@ -107,6 +129,15 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let owner = socket_owner(listener.local_addr().unwrap(), "127.0.0.1:9".parse().unwrap());
         assert_eq!(owner.unwrap(), None);
+    }
+
+    #[test]
+    fn a_listener_is_found_by_any_of_its_addresses_until_it_closes() {
+        let listener = TcpListener::bind("0.0.0.0:0").unwrap();
+        let address = (Ipv4Addr::new(127, 0, 0, 77), listener.local_addr().unwrap().port()).into();
+        assert_eq!(listener_owner(address).unwrap(), own_account());
+        drop(listener);
+        assert_eq!(listener_owner(address).unwrap(), None);
     }
 
     #[test]

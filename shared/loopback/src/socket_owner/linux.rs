@@ -20,6 +20,18 @@ const ANY_COOKIE: [u8; 8] = [0xff; 8];
 /// Returns the account that has opened the connected socket with these addresses. `None` if no
 /// program on this machine has it open.
 pub(crate) fn socket_owner(local: SocketAddr, remote: SocketAddr) -> io::Result<Option<u32>> {
+    Ok(find(local, remote)?.filter(is_held).map(|socket| socket.uid))
+}
+
+/// Returns the account that listens on an address, if one does.
+pub(crate) fn listener_owner(address: SocketAddr) -> io::Result<Option<u32>> {
+    // No connection comes from port 0.
+    let found = find(address, SocketAddr::new(address.ip(), 0))?;
+    Ok(found.filter(|socket| socket.state == TCP_LISTEN).map(|socket| socket.uid))
+}
+
+/// Returns the socket that gets the packets from `remote` to `local`: a connection, or else a listener.
+fn find(local: SocketAddr, remote: SocketAddr) -> io::Result<Option<InetResponseHeader>> {
     let socket = Socket::new(libc::NETLINK_SOCK_DIAG)?;
     // A connected socket gets messages only from the kernel.
     socket.connect(&netlink_sys::SocketAddr::new(0, 0))?;
@@ -28,7 +40,7 @@ pub(crate) fn socket_owner(local: SocketAddr, remote: SocketAddr) -> io::Result<
     let reply = NetlinkMessage::<SockDiagMessage>::deserialize(&reply).map_err(io::Error::other)?;
     match reply.payload {
         NetlinkPayload::InnerMessage(SockDiagMessage::InetResponse(found)) => {
-            Ok(is_held(&found.header).then_some(found.header.uid))
+            Ok(Some(found.header))
         }
         NetlinkPayload::Error(error) => match error.to_io() {
             error if error.kind() == io::ErrorKind::NotFound => Ok(None),
