@@ -20,7 +20,7 @@ pub(crate) struct Identity {
 
 /// Place of the user's token.
 pub(crate) enum CredentialSource {
-    /// The fleet has no logins.
+    /// The coordinator on loopback knows the caller's account.
     None,
     Environment,
     /// File that `fleetune login` wrote.
@@ -32,9 +32,7 @@ pub(crate) enum CredentialSource {
 impl CredentialSource {
     fn text(&self) -> String {
         match self {
-            Self::None => {
-                "none; the fleet has no logins, and trusts every program on its machine".into()
-            }
+            Self::None => "none; the coordinator on this machine trusts your account".into(),
             Self::Environment => "the environment variable FLEETUNE_TOKEN".into(),
             Self::Login(path) => format!("{}, from `fleetune login`", path.display()),
             Self::Coordinator(path) => format!("{}, the coordinator's own login", path.display()),

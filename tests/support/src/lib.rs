@@ -6,6 +6,8 @@
 mod address;
 mod child;
 mod hub;
+#[cfg(target_os = "linux")]
+mod other_account;
 mod prerequisites;
 mod recorded;
 pub mod sparse;
@@ -14,6 +16,8 @@ mod templates;
 pub use address::{reserved_address, unreachable_url};
 pub use child::in_child_process;
 pub use hub::{FakeHub, HUB_TOKEN, HubFault, HubFiles, HubRequest, XORB_BYTES, hub_files};
+#[cfg(target_os = "linux")]
+pub use other_account::{OTHER_ACCOUNT, as_other_account};
 pub use prerequisites::{ggml_vocabularies, smollm2, stand_in_driver};
 pub use recorded::{RecordedTokens, token_models};
 pub use templates::FamilyTemplate;

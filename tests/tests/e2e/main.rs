@@ -1,6 +1,8 @@
 //! End-to-end tests: the real program, in processes of its own.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests")]
 
+#[cfg(target_os = "linux")]
+mod accounts;
 mod backups;
 mod bad_inputs;
 mod bookings;
@@ -32,6 +34,7 @@ mod model_cards;
 mod models;
 mod monitoring;
 mod out_of_memory;
+mod outputs;
 mod owner;
 mod pipelines;
 mod plain_text;

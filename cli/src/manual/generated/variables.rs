@@ -25,7 +25,7 @@ const TABLE: &[Row] = &[
     Variables(&["FLEETUNE_LOG"], "How much coordinators and agents log, such as `debug`."),
     Variables(
         &["USER", "LOGNAME"],
-        "The user to whom new jobs belong in a fleet without tokens, unless you give `--user`.",
+        "The user to whom new jobs belong if you have no token, unless you give `--user`.",
     ),
     Variables(&["TZ"], "The time zone of an agent's `--available`."),
     Heading("CPU and host memory"),

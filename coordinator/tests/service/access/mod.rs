@@ -9,6 +9,7 @@ mod hub_api;
 mod job_list;
 mod judges;
 mod limits;
+mod loopback;
 mod models;
 mod new_job;
 mod nginx;

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use fleetune_coordinator::internal::HTTP_ROUTES;
 use fleetune_proto::tls::Proof;
-use fleetune_proto::v1;
-use fleetune_shared::{Endpoint, JobSpec, RequestId, Role};
+use fleetune_proto::{Client, v1};
+use fleetune_shared::{Endpoint, JobId, JobSpec, RequestId, Role};
 use prost::Message as _;
 
 use super::{KEY, Sender};
@@ -15,12 +15,12 @@ use crate::rig::{Rig, spec, submit};
 /// Senders by letter: a stranger, a revoked admin, a viewer, a viewer whom the job is shared with,
 /// a submitter, the job's owner, an admin, an agent that does not run the job, and a collaborator:
 /// a submitter whom the job is shared with.
-const ALL: &str = "xzvrsoagc";
+pub(super) const ALL: &str = "xzvrsoagc";
 const USERS: &str = "vrsoac";
 const READERS: &str = "roac";
 
 /// Route, request, the senders that are let in, and whether the audit log has their requests.
-type Row = (&'static str, Vec<u8>, &'static str, bool);
+pub(super) type Row = (&'static str, Vec<u8>, &'static str, bool);
 
 fn table(job: &JobSpec) -> Vec<Row> {
     let none = Vec::new;
@@ -286,6 +286,38 @@ fn model_routes() -> impl Iterator<Item = String> {
     Endpoint::ALL.iter().flat_map(|it| it.patterns().map(|path| format!("{} {path}", it.method())))
 }
 
+/// Returns a request for the fleet of [`with_work`] with each row, and a row for every route.
+pub(super) fn requests(job: &JobSpec) -> Vec<(String, Row)> {
+    let mut table = table(job);
+    table.extend(model_routes().map(|route| (&*route.leak(), Vec::new(), "soac", false)));
+    assert_eq!(table.iter().map(|row| row.0.to_owned()).collect::<BTreeSet<_>>(), declared());
+    table.extend(OF_VERSIONS.map(|route| (route, Vec::new(), USERS, false)));
+    table.into_iter().map(|row| (filled(row.0), row)).collect()
+}
+
+fn filled(pattern: &str) -> String {
+    let route = pattern.replace("{version}/{name}", "1/style.css").replace("{id}", "1");
+    let route = route.replace("pipelines/{name}", "pipelines/pipeline");
+    let route = route.replace("registry/{name}", "registry/qtype");
+    let route =
+        route.replace("{name}", "sweep").replace("{*name}", "file").replace("{*id}", "base:1");
+    let route = route.replace("{owner}/{repo}", "jobs/1").replace("{revision}", "main");
+    let route = route.replace("{*path}", "file").replace("{model}", "job:1");
+    let route = route.replace("{agent}", "desk").replace("{hash}", &"0".repeat(64));
+    let route = if route.contains("/events/") { route + "?step=0&lines=0" } else { route };
+    if route.contains("/api/compare") { route + "?jobs=1" } else { route }
+}
+
+/// Has `owner` submit job 1 of a sweep, start a pipeline and register a model.
+pub(super) async fn with_work(rig: &Rig, owner: &Client) -> JobSpec {
+    let job = spec(owner, rig.folder.path(), "job").await;
+    submit(owner, "job", JobSpec { sweep: Some("sweep".into()), ..job.clone() }).await.unwrap();
+    let pipeline = super::visibility::pipeline(&job);
+    owner.start_pipeline(&RequestId("pipeline".into()), pipeline).await.unwrap();
+    super::models::register_upload(rig, owner, "qtype").await;
+    job
+}
+
 #[test]
 fn every_http_route_is_described_once_and_no_other() {
     let rows = Vec::from_iter(HTTP_ROUTES.iter().flat_map(|group| group.rows));
@@ -314,32 +346,12 @@ async fn every_route_lets_in_only_its_roles_and_is_audited() {
     ];
     rig.client().revoke_user(&"revoked".parse().unwrap()).await.unwrap();
     let owner = &senders[5].client;
-    let job = spec(owner, rig.folder.path(), "job").await;
-    let id =
-        submit(owner, "job", JobSpec { sweep: Some("sweep".into()), ..job.clone() }).await.unwrap();
+    let job = with_work(&rig, owner).await;
     for user in ["reader", "collaborator"] {
-        owner.share(id, &user.parse().unwrap(), false).await.unwrap();
+        owner.share(JobId(1), &user.parse().unwrap(), false).await.unwrap();
     }
-    let pipeline = super::visibility::pipeline(&job);
-    owner.start_pipeline(&RequestId("pipeline".into()), pipeline).await.unwrap();
-    super::models::register_upload(&rig, owner, "qtype").await;
 
-    let of_models = Vec::from_iter(model_routes());
-    let mut table: Vec<(&str, _, _, _)> = table(&job);
-    table.extend(of_models.iter().map(|route| (route.as_str(), Vec::new(), "soac", false)));
-    assert_eq!(table.iter().map(|row| row.0.to_owned()).collect::<BTreeSet<_>>(), declared());
-    table.extend(OF_VERSIONS.map(|route| (route, Vec::new(), USERS, false)));
-    for (pattern, body, allowed, is_change) in table {
-        let route = pattern.replace("{version}/{name}", "1/style.css").replace("{id}", "1");
-        let route = route.replace("pipelines/{name}", "pipelines/pipeline");
-        let route = route.replace("registry/{name}", "registry/qtype");
-        let route =
-            route.replace("{name}", "sweep").replace("{*name}", "file").replace("{*id}", "base:1");
-        let route = route.replace("{owner}/{repo}", "jobs/1").replace("{revision}", "main");
-        let route = route.replace("{*path}", "file").replace("{model}", "job:1");
-        let route = route.replace("{agent}", "desk").replace("{hash}", &"0".repeat(64));
-        let route = if route.contains("/events/") { route + "?step=0&lines=0" } else { route };
-        let route = if route.contains("/api/compare") { route + "?jobs=1" } else { route };
+    for (route, (pattern, body, allowed, is_change)) in requests(&job) {
         for (letter, sender) in ALL.chars().zip(&senders) {
             let before = rig.audit_end();
             let reply = sender.send(&route, &body, &[]).await;
@@ -376,7 +388,7 @@ async fn the_audit_log_names_who_did_what_to_which_jobs() {
         ann.client.cancel(id).await.unwrap();
     }
     let before = rig.audit_end();
-    vic.client.cancel(fleetune_shared::JobId(2)).await.unwrap_err();
+    vic.client.cancel(JobId(2)).await.unwrap_err();
     let all = v1::RemoveRequest { ended_before_ms: Some(u64::MAX), ..Default::default() };
     ann.send("Fleet/RemoveJobs", &all.encode_to_vec(), &[]).await;
     let line = |line: &serde_json::Value| ["who", "action", "subject"].map(|key| line[key].clone());

@@ -334,7 +334,7 @@ async fn a_follower_serves_the_page_and_its_streams_end_with_the_leader() {
         stream.write_all(request.as_bytes()).await.unwrap();
         stream
     };
-    for (host, expected) in [("localhost", r#""name":"listed""#), ("evil.example", "403")] {
+    for (host, expected) in [("localhost", r#""name":"listed""#), ("evil.example", "401")] {
         let mut reply = String::new();
         open("/api/jobs", host).await.read_to_string(&mut reply).await.unwrap();
         assert!(reply.contains(expected), "{reply}");

@@ -28,7 +28,10 @@ impl ApiKey {
 /// server's account.
 pub(super) fn check(key: Option<ApiKey>, request: &Parts) -> Result<(), ApiError> {
     // A request without a connection comes from this process.
-    let peer = request.extensions.get().map_or(Peer::OwnAccount, |ConnectInfo(peer)| *peer);
+    let peer = match request.extensions.get().map_or(Peer::OwnAccount, |ConnectInfo(peer)| *peer) {
+        Peer::OwnAccount if is_proxied(request) => Peer::OtherAccount,
+        peer => peer,
+    };
     match key {
         Some(_) if OPEN.contains(&request.uri.path()) && peer != Peer::OtherAccount => Ok(()),
         Some(key) => require_key(key, request),
@@ -47,12 +50,12 @@ fn require_key(key: ApiKey, request: &Parts) -> Result<(), ApiError> {
     Err(ApiError::new(StatusCode::UNAUTHORIZED, "invalid_api_key", why))
 }
 
-/// Refuses other accounts, and what the server's own account sends for somebody else: as a proxy, or
-/// as a browser for a foreign page. Programs send no origin.
+/// Refuses other accounts, and what a browser sends for a foreign page: under a name of that page, or
+/// with that page as its origin. Programs send no origin.
 fn require_own(peer: Peer, request: &Parts) -> Result<(), ApiError> {
     let host = host_of(request);
     let origin = text(request, &header::ORIGIN).and_then(|origin| origin.split_once("://"));
-    let why = if peer != Peer::OwnAccount || is_proxied(request) {
+    let why = if peer != Peer::OwnAccount {
         "without a key, this server answers only the account that started it; for other accounts and \
          proxies, its owner starts it with a key in FLEETUNE_API_KEY"
     } else if !host.is_some_and(names_loopback) {

@@ -22,7 +22,7 @@ pub(super) struct Connections(pub(super) TcpListener);
 pub(super) enum Peer {
     /// On loopback, the server's account or root.
     OwnAccount,
-    /// On loopback, any other account, or one that the system does not name.
+    /// On loopback, a proxy, any other account, or one that the system does not name.
     OtherAccount,
     /// Any client of a server that other machines can reach.
     Network,

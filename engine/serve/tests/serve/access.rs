@@ -37,13 +37,14 @@ async fn the_key_closes_everything_but_monitoring() {
     send(&lab, TEXT, &[("authorization", "Bearer secret"), ("host", "gpu-box:8000")]).await.json();
     for path in ["/health", "/ping", "/load", "/metrics"] {
         assert_eq!(lab.get(path).await.status, 200, "{path}");
+        send(&lab, path, &[("via", "1.1 proxy")]).await.error(401, "invalid_api_key");
     }
     assert_eq!(lab.get("/version").await.json(), json!({"version": "1.2.3"}));
     assert!(["", "two words", "schlüssel"].iter().all(|key| ApiKey::new(key).is_none()));
 }
 
 #[tokio::test]
-async fn without_a_key_foreign_pages_are_refused() {
+async fn without_a_key_foreign_pages_and_proxies_are_refused() {
     let lab = Lab::new();
     for header in [
         ("host", "page.example:8000"),
@@ -51,6 +52,7 @@ async fn without_a_key_foreign_pages_are_refused() {
         ("origin", "https://page.example"),
         ("origin", "http://localhost:3000"),
         ("origin", "null"),
+        ("x-forwarded-for", "192.0.2.7"),
     ] {
         send(&lab, TEXT, &[header]).await.error(403, "forbidden");
         send(&lab, "/metrics", &[header]).await.error(403, "forbidden");

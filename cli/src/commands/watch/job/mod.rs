@@ -31,7 +31,7 @@ use crate::context::Context;
 /// that looks like a number, a range or `last`.
 ///
 /// `last` is the newest job of your last submission, even if an earlier sweep or pipeline has
-/// started jobs since. In a fleet without logins, it is the last submission of any user, and
+/// started jobs since. Without a token, it is the last submission of any user, and
 /// commands that change or remove a job refuse it if it is not yours. There, a name finds the jobs
 /// of the user in `USER`.
 ///
