@@ -19,6 +19,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use fleetune_blobs::internal::create_data_folder;
 use fleetune_blobs::{AtomicFile, create_private};
 use fleetune_system::internal::boot_id;
 use tracing::{info, warn};
@@ -47,10 +48,9 @@ impl Drop for DataFolder {
 impl DataFolder {
     /// Creates the folder if it is missing, and locks it.
     pub(crate) fn open(root: &Path) -> Result<Self, AgentError> {
-        for folder in ["", "attempts"] {
-            let folder = root.join(folder);
-            create_private(&folder).map_err(AgentError::io(&folder))?;
-        }
+        create_data_folder(root).map_err(AgentError::io(root))?;
+        let attempts = root.join("attempts");
+        create_private(&attempts).map_err(AgentError::io(&attempts))?;
         // Trainers have another working directory, so paths must be absolute.
         let root = root.canonicalize().map_err(AgentError::io(root))?;
         let path = root.join("agent.lock");

@@ -1,5 +1,7 @@
 //! Items that only Fleetune's own crates use. They are not offered, and may change in any version.
 
+pub use fleetune_blobs::internal::private_tempdir;
+
 pub use crate::allocation::Allocation;
 pub use crate::child_failure::failure_of;
 pub use crate::fleet_models::FleetModels;

@@ -9,7 +9,7 @@ use nix::libc::{EACCES, EDQUOT, ENOENT, ENOLCK, ENOSPC, ENOSYS, ENOTDIR, EOPNOTS
 
 use crate::Failure;
 use crate::fleet::{config_folder, data_folder};
-use crate::recipe::cache_folder;
+use crate::recipe::cache_root;
 
 const NO_LOCKS: &str = "this file system has no locks, as NFS without its lock service; use a local \
                         disk, with --data-dir or for downloads with HF_HUB_CACHE";
@@ -28,7 +28,7 @@ pub(crate) fn added_to(failure: Failure) -> Failure {
         return failure;
     }
     let of_user = [
-        (cache_folder(""), "XDG_CACHE_HOME"),
+        (cache_root(), "XDG_CACHE_HOME"),
         (config_folder(), "XDG_CONFIG_HOME"),
         (data_folder(""), "XDG_DATA_HOME"),
     ];

@@ -7,6 +7,7 @@ use std::time::Duration;
 use std::{fs, io};
 
 use fleetune_blobs::create_private;
+use fleetune_blobs::internal::private_tempdir;
 use fleetune_estimate::estimate_work;
 use fleetune_shared::{
     ArtifactFile, BlobHash, ByteSize, DataFiles, Device, Input, InputRole, JobSpec, ModelSpec,
@@ -61,7 +62,7 @@ impl Scratch {
         // Trainers have another working directory.
         let folder = std::path::absolute(folder)?;
         let parent = folder.ancestors().find(|it| it.exists()).unwrap_or(&folder);
-        let scratch = tempfile::Builder::new().prefix(".fleetune-trial-").tempdir_in(parent)?;
+        let scratch = private_tempdir(parent, ".fleetune-trial-")?;
         Ok(Self(Workspace::at(scratch.keep())))
     }
 }

@@ -10,6 +10,7 @@ use fleetune_shared::{Artifact, ArtifactFile};
 
 use crate::Failure;
 use crate::output::{Output, Progress, SweepTable};
+use crate::recipe::scratch_folder;
 
 fn not_found(sweep: &str, message: String) -> Failure {
     Failure::new("not_found", message)
@@ -81,7 +82,7 @@ pub(crate) async fn pull(
 
 /// Returns the content of a small file of a job.
 pub(crate) async fn read_stored(client: &Client, file: &ArtifactFile) -> Result<Vec<u8>, Failure> {
-    let folder = tempfile::tempdir().map_err(|it| Failure::io(&std::env::temp_dir(), &it))?;
+    let folder = scratch_folder()?;
     let path = folder.path().join("file");
     client.download(file.blob, file.bytes, &path, |_, _| {}).await?;
     std::fs::read(&path).map_err(|error| Failure::io(&path, &error))

@@ -17,7 +17,7 @@ use fleetune_shared::internal::{HasKeys, InputKind, JobInputs, pack_beside_gener
 use fleetune_shared::recipe::{EvalTasks, HeldOut};
 use fleetune_shared::{DataFiles, Notice, Recipe};
 
-use super::folders::{cache_folder, is_there, path_in};
+use super::folders::{cache_folder, cache_root, is_there, path_in};
 use super::listings::Listings;
 use super::names::{fetch_weights, result_in};
 use crate::Failure;
@@ -436,7 +436,9 @@ impl DataSets {
                 }
                 // The releases kept the data sets that they had read here.
                 Place::Hub(id, _)
-                    if is_there(&cache_folder("hub/datasets")?.join(name.replace('/', "--"))) =>
+                    if is_there(
+                        &cache_root()?.join("hub/datasets").join(name.replace('/', "--")),
+                    ) =>
                 {
                     let read = |it: &mut Snapshot<'_>| {
                         released_files(&mut HubFolder(it), true, config, split)

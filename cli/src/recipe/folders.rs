@@ -2,6 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use fleetune_agent::create_private;
+use fleetune_agent::internal::private_tempdir;
 use fleetune_data::is_data_file;
 use fleetune_hub::{Kind, Name};
 use fleetune_shared::JobRef;
@@ -13,13 +15,29 @@ fn folder(variable: &str) -> Option<PathBuf> {
     std::env::var_os(variable).filter(|value| !value.is_empty()).map(PathBuf::from)
 }
 
-/// Returns a folder for files that can be made or downloaded again, in `fleetune` below
-/// `XDG_CACHE_HOME` or `~/.cache`.
-pub(crate) fn cache_folder(name: &str) -> Result<PathBuf, Failure> {
+/// Returns the path of all caches: `fleetune` below `XDG_CACHE_HOME` or `~/.cache`.
+pub(crate) fn cache_root() -> Result<PathBuf, Failure> {
     let base = folder("XDG_CACHE_HOME").or_else(|| Some(folder("HOME")?.join(".cache")));
-    base.map(|base| base.join("fleetune").join(name)).ok_or_else(|| {
+    base.map(|base| base.join("fleetune")).ok_or_else(|| {
         Failure::new("io", "neither XDG_CACHE_HOME nor HOME is set").hint("set XDG_CACHE_HOME")
     })
+}
+
+/// Returns a folder for files that can be made or downloaded again. First closes all caches to other
+/// accounts, since they hold rows, answers and weights.
+pub(crate) fn cache_folder(name: &str) -> Result<PathBuf, Failure> {
+    let root = cache_root()?;
+    match create_private(&root) {
+        Err(error) if root.is_dir() => Err(Failure::io(&root, &error)),
+        // A cache that cannot be created holds nothing, and fails only the commands that write to it.
+        _ => Ok(root.join(name)),
+    }
+}
+
+/// Creates a temporary folder that other accounts cannot enter.
+pub(crate) fn scratch_folder() -> Result<tempfile::TempDir, Failure> {
+    let parent = std::env::temp_dir();
+    private_tempdir(&parent, ".tmp").map_err(|error| Failure::io(&parent, &error))
 }
 
 /// Creates a folder of a cache, which appears only after `fill` has written its files. If another

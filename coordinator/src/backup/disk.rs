@@ -2,7 +2,7 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::OpenOptionsExt;
 use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};
 use std::thread;
@@ -28,9 +28,7 @@ pub(super) fn create_file(path: &Path) -> Result<File, BackupError> {
 
 /// Creates a folder if it is missing, and closes it to other users.
 pub(crate) fn make_private(folder: &Path) -> Result<(), BackupError> {
-    create_private(folder).map_err(BackupError::io("create", folder))?;
-    fs::set_permissions(folder, fs::Permissions::from_mode(0o700))
-        .map_err(BackupError::io("keep other users out of", folder))
+    create_private(folder).map_err(BackupError::io("create", folder))
 }
 
 /// Returns whether a folder is missing, or has no entries but these and that of a file system.

@@ -10,7 +10,6 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use fleetune_scheduler::state::compat::{ReplayError, replay, upgraded};
@@ -56,11 +55,6 @@ pub(crate) fn finish_migration(folder: &Path) -> Result<(), MigrationError> {
 pub(crate) fn migrate(folder: &Path, log: Log<Database>) -> Result<Log<Database>, MigrationError> {
     let Some(format) = log.old_format() else { return Ok(log) };
     tracing::info!("migrates the database from format {format}");
-    if format == 1 {
-        // That release let every user of the machine read the folder.
-        let private = fs::set_permissions(folder, fs::Permissions::from_mode(0o700));
-        private.map_err(|source| MigrationError::Io { path: folder.to_owned(), source })?;
-    }
     // The node was the only voter, so its next term would have committed every entry.
     let fleet = old_state(&log, format)?;
     let members = Members::founded_by(log.identity().node, own_profile(String::new()));

@@ -3,7 +3,7 @@
 use std::fs::{File, TryLockError};
 use std::path::Path;
 
-use fleetune_blobs::create_private;
+use fleetune_blobs::internal::create_data_folder;
 use fleetune_scheduler::state::{JOBS_SKIPPED_MIN, NewHistory, State};
 use fleetune_shared::JobId;
 
@@ -49,7 +49,7 @@ pub(crate) fn lock(folder: &Path) -> Result<FolderLock, Fault> {
             "this is a backup; create a data folder from it with `fleetune coordinator restore`";
         return Err(Fault::folder(folder, why));
     }
-    create_private(folder).map_err(Fault::io("create", folder))?;
+    create_data_folder(folder).map_err(Fault::io("create", folder))?;
     let path = folder.join("lock");
     let file = File::create(&path).map_err(Fault::io("create", &path))?;
     match file.try_lock() {
@@ -131,6 +131,11 @@ pub(super) fn check_place(
     }
     if members.iter().any(|(_, member)| !member.profile.address.starts_with(peers.scheme())) {
         return refuse(match security.admits_own_account {
+            false if settings.listen.ip().is_loopback() => {
+                "the other coordinators use no TLS, which this system cannot allow, because it does not \
+                 tell which account connects; stop them all, run `fleetune coordinator recover` on this \
+                 folder, and join the others again"
+            }
             false => "the other coordinators listen on loopback; give --listen 127.0.0.1:PORT",
             true => {
                 "the other coordinators use TLS and must reach this one; give --listen 0.0.0.0:PORT"

@@ -1,6 +1,5 @@
 //! Folder of blobs, in subfolders named by the first two digits of their hashes.
 
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
@@ -52,14 +51,6 @@ impl BlobFolder {
         }
         Ok(files)
     }
-}
-
-/// Creates a folder and its parents if it is missing. A new folder can only be read by this user.
-///
-/// # Errors
-/// I/O errors.
-pub fn create_private(folder: &Path) -> io::Result<()> {
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(folder)
 }
 
 /// Parses the hash in a blob's file name. Returns `None` for outboards and other files.

@@ -19,6 +19,7 @@ mod folder;
 #[doc(hidden)]
 pub mod internal;
 mod outboard;
+mod private_folder;
 mod retention;
 mod store;
 mod stored;
@@ -28,8 +29,9 @@ mod tests;
 pub use atomic_file::AtomicFile;
 pub use error::BlobError;
 pub use eviction::{CachedBlob, abandoned, blobs_to_evict, cached, touch};
-pub use folder::{BlobFolder, create_private};
+pub use folder::BlobFolder;
 pub use outboard::{CHUNK_BYTES, Outboard, OutboardError, OutboardHasher};
+pub use private_folder::create_private;
 pub use store::{BlobStore, Presence, Scrub, Upload};
 pub use stored::{Chunks, StoredBlob, StoredError, outboard_of};
 

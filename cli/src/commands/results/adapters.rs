@@ -19,7 +19,7 @@ use crate::context::Context;
 use crate::fleet::Selector;
 use crate::model_card::card_of_job;
 use crate::output::{AdapterCard, Output, names_vision, sanitize_line};
-use crate::recipe::{fetch_adapter, result_in};
+use crate::recipe::{fetch_adapter, result_in, scratch_folder};
 
 /// List, download, inspect, combine and remove adapters.
 #[derive(Debug, Args)]
@@ -148,7 +148,7 @@ async fn from_fleet(
     let Some(file) = artifact.files.iter().find(|file| file.name.as_str() == CONFIG) else {
         return Err(Failure::new("input", format!("job {id}: its adapter has no {CONFIG}")));
     };
-    let folder = tempfile::tempdir().map_err(|error| Failure::io(&std::env::temp_dir(), &error))?;
+    let folder = scratch_folder()?;
     let path = folder.path().join(CONFIG);
     client.download(file.blob, file.bytes, &path, |_, _| {}).await?;
     let text = std::fs::read_to_string(&path).map_err(|error| Failure::io(&path, &error))?;

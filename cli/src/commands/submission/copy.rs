@@ -11,7 +11,7 @@ use fleetune_shared::{Artifact, InputRole, JobFolder, JobSpec, Submission};
 use fleetune_train::preflight::Preflight;
 
 use crate::Failure;
-use crate::recipe::{InputFile, Origin, Uploads, is_weights};
+use crate::recipe::{InputFile, Origin, Uploads, is_weights, scratch_folder};
 
 /// Outcome of a check that has passed.
 #[derive(Default)]
@@ -49,7 +49,7 @@ async fn check_job(
     uploads: &Uploads,
     found: &mut Findings,
 ) -> Result<(), Failure> {
-    let root = tempfile::tempdir().map_err(|it| Failure::io(&std::env::temp_dir(), &it))?;
+    let root = scratch_folder()?;
     let job = JobFolder::new(root.path().to_owned(), spec.clone(), checkpoint.is_some());
     let (mut preflight, mut files) = (Preflight::default(), Vec::new());
     for input in &spec.inputs {

@@ -16,7 +16,7 @@ use crate::commands::options::device::DeviceArg;
 use crate::commands::options::method::{Method, TASKS, complete_online};
 use crate::context::Context;
 use crate::output::{BenchResult, Output, Progress, sanitize};
-use crate::recipe::{RecipeOnDisk, ResolvedRecipe, SetArgs, local_path};
+use crate::recipe::{RecipeOnDisk, ResolvedRecipe, SetArgs, local_path, scratch_folder};
 
 /// Measure the speed of whole training steps.
 ///
@@ -72,8 +72,7 @@ impl Bench {
         let name = self.named.as_ref().or(self.model.as_ref());
         let model = local_path(context, name.ok_or_else(|| Failure::usage("a model is missing"))?)?;
         self.model = Some(model.clone());
-        let work = tempfile::tempdir()
-            .map_err(|error| Failure::new("io", format!("a temporary folder: {error}")))?;
+        let work = scratch_folder()?;
         let synthetic = work.path().join("rows.jsonl");
         let data = match &self.data {
             Some(data) => data.clone(),

@@ -15,7 +15,7 @@ use super::code::CodeSource;
 use super::request::{EvalRequest, EvalWeights};
 use super::results::{Evaluated, Measured};
 use super::scorers::{scoring_of, training_of};
-use super::stored::{BASE, fetch, scratch, scratch_file};
+use super::stored::{BASE, fetch, scratch_file};
 use super::subject::Subject;
 use super::tools::recipe_with_tools;
 use super::{DefaultTools, Eval, NAME_TOOLS, Plan, inherit_scorers, names_of};
@@ -24,7 +24,7 @@ use crate::commands::submission::{Submitter, require_success};
 use crate::context::Context;
 use crate::fleet::{Selector, follow, repeat_warnings};
 use crate::output::{Output, sanitize_line};
-use crate::recipe::pinned_scorers;
+use crate::recipe::{pinned_scorers, scratch_folder};
 
 impl Eval {
     /// Submits the evaluation of a job's weights.
@@ -47,7 +47,7 @@ impl Eval {
         Plan { mut request, answers }: Plan,
     ) -> Result<(), Failure> {
         let (client, output) = (context.client()?, &context.output);
-        let scratch = scratch()?;
+        let scratch = scratch_folder()?;
         let mut submitter = Submitter::new(&self.send, output);
         let job = self.evaluation(
             context,

@@ -7,12 +7,13 @@ use fleetune_analysis::internal::{Contrast, RowOrder, Score, UnknownScore};
 use fleetune_analysis::{Answers, Filter, Verdict};
 use fleetune_shared::internal::MainScore;
 
-use super::stored::{BASE, Source, Stored, leading_score, scratch, summary_led_by};
+use super::stored::{BASE, Source, Stored, leading_score, summary_led_by};
 use crate::Failure;
 use crate::commands::options::length::Length;
 use crate::context::Context;
 use crate::fleet::warn_of_incomparable;
 use crate::output::{ErrorAnalysis, Mode, sanitize_line};
+use crate::recipe::scratch_folder;
 
 /// Number of classes in a table without `--all`.
 const CLASSES: usize = 20;
@@ -62,7 +63,7 @@ fn parse_verdict(word: &str) -> Result<Verdict, &'static str> {
 
 impl ListAnswers {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Failure> {
-        let (output, folders) = (&context.output, [scratch()?, scratch()?]);
+        let (output, folders) = (&context.output, [scratch_folder()?, scratch_folder()?]);
         let source = Box::pin(Source::find(context, &self.source, folders[0].path())).await?;
         let Source { name, own, base, directions, main } =
             source.with_adapter(self.adapter.as_deref())?;

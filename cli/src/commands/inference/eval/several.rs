@@ -16,7 +16,6 @@ use fleetune_shared::{JobId, JobSpec, Submission, job_ranges};
 use serde_json::{Map, Value, json};
 
 use super::earlier::{Wanted, equal_evaluations};
-use super::stored::scratch;
 use super::subject::Subject;
 use super::{Eval, Plan};
 use crate::Failure;
@@ -27,7 +26,7 @@ use crate::fleet::{
     warn_of_incomparable,
 };
 use crate::output::{Mode, Output, ShortTable, Show, Style, Table, sanitize_line};
-use crate::recipe::TrainedBase;
+use crate::recipe::{TrainedBase, scratch_folder};
 
 impl Eval {
     /// Evaluates the complete trials of a sweep, best first.
@@ -86,7 +85,7 @@ impl Eval {
             let sweep = &weights.job.sweep;
             let is_told = sweep.is_some() && evaluated.iter().any(|it| it.job.sweep == *sweep);
             let notes = if is_told { output.silent() } else { *output };
-            let folder = scratch()?;
+            let folder = scratch_folder()?;
             let mut request = plan.request.clone();
             let subject = Subject::Stored(Box::new(weights.clone()));
             let job = self.evaluation(

@@ -245,10 +245,6 @@ pub(super) async fn fetch(
     Ok(Some(path))
 }
 
-pub(super) fn scratch() -> Result<tempfile::TempDir, Failure> {
-    tempfile::tempdir().map_err(|error| Failure::io(&std::env::temp_dir(), &error))
-}
-
 /// Creates a file that the system removes when it is closed.
 pub(super) fn scratch_file() -> Result<File, Failure> {
     tempfile::tempfile().map_err(|error| Failure::io(&std::env::temp_dir(), &error))

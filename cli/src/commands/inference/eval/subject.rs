@@ -13,13 +13,15 @@ use fleetune_shared::{ArtifactKind, Device, Input, InputRole, ModelSpec, Recipe}
 use serde_json::json;
 
 use super::request::EvalWeights;
-use super::stored::{fetch, scratch};
+use super::stored::fetch;
 use crate::Failure;
 use crate::commands::inference::storage::unless_packed;
 use crate::commands::options::storage::StorageArg;
 use crate::context::{Context, block_on_to_the_end};
 use crate::fleet::JobWeights;
-use crate::recipe::{InputFile, ModelForJob, TextReading, TrainedBase, recipe_of, version_in};
+use crate::recipe::{
+    InputFile, ModelForJob, TextReading, TrainedBase, recipe_of, scratch_folder, version_in,
+};
 
 pub(super) enum Subject {
     /// A result or a checkpoint that the fleet stores.
@@ -182,7 +184,7 @@ impl Subject {
         if let Self::Named(it) = self {
             return Ok(vision_in(&it.model.base.path, it.model.adapter.as_deref())?);
         }
-        let (model, adapter) = (scratch()?, scratch()?);
+        let (model, adapter) = (scratch_folder()?, scratch_folder()?);
         for Input { role, file } in &self.weights()?.stored {
             let name = file.name.as_str();
             let folder = match role {

@@ -4,7 +4,7 @@ use std::fs::{self, File, TryLockError};
 use std::io::ErrorKind;
 use std::path::PathBuf;
 
-use fleetune_agent::AtomicFile;
+use fleetune_agent::{AtomicFile, create_private};
 
 use super::policy::Memory;
 use crate::Failure;
@@ -28,7 +28,9 @@ impl Folder {
     /// Keeps other copies of the autoscaler out until the file is dropped.
     pub(super) fn lock(&self) -> Result<File, Failure> {
         let path = self.0.join("lock");
-        let opened = fs::create_dir_all(self.programs()).and_then(|()| File::create(&path));
+        let opened = create_private(&self.0)
+            .and_then(|()| fs::create_dir_all(self.programs()))
+            .and_then(|()| File::create(&path));
         let file = opened.map_err(|error| Failure::io(&path, &error))?;
         match file.try_lock() {
             Ok(()) => Ok(file),

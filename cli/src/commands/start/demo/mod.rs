@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use clap::Args;
+use fleetune_agent::internal::private_tempdir;
 use fleetune_compute::GpuInfo;
 use fleetune_model::generate::Generator;
 use fleetune_proto::internal::{JobEvent, ReadsJobs};
@@ -54,9 +55,7 @@ pub(crate) struct Demo {
 impl Demo {
     pub(crate) fn run(self, context: &Context) -> Result<(), Failure> {
         init_logging("error");
-        let folder = tempfile::Builder::new()
-            .prefix("fleetune-demo-")
-            .tempdir()
+        let folder = private_tempdir(&std::env::temp_dir(), "fleetune-demo-")
             .map_err(|error| Failure::new("io", format!("a temporary folder: {error}")))?;
         // Dropping `folder` removes it, also after an error.
         let path = folder.path().to_owned();

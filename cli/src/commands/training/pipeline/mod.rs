@@ -31,6 +31,7 @@ use crate::commands::submission::{Submitter, TrainingArgs};
 use crate::context::Context;
 use crate::fleet::{GroupQuery, note_omitted, pipeline_name, wait};
 use crate::output::Output;
+use crate::recipe::scratch_folder;
 use file::PipelineFile;
 use report::{PipelineCard, PipelineList, RERUN};
 
@@ -221,7 +222,7 @@ impl Pipeline {
         file.name = self.args.send.name.take().unwrap_or(file.name);
         let send = &self.args.send;
         let mut submitter = Submitter::new(send, output);
-        let scratch = tempfile::tempdir().map_err(|it| Failure::io(&std::env::temp_dir(), &it))?;
+        let scratch = scratch_folder()?;
         let planned = plan::plan(context, &file, &self.args, &mut submitter, scratch.path());
         let submission = Submission::Pipeline(Box::new(Box::pin(planned).await?));
         let client = context.client()?;
