@@ -15,7 +15,7 @@ use super::service::{Call, Reply, service};
 use crate::coordinator::Coordinator;
 use crate::error::Error;
 use crate::local_admin::begin_logins;
-use crate::requests::{Caller, Identity, Proof, admission_id, once};
+use crate::requests::{Caller, Identity, Proof, admission_id, once, shares};
 
 /// Longest time for which a join token can be valid.
 pub const JOIN_WITHIN_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
@@ -231,6 +231,8 @@ impl Access {
         let name = user_name(name)?;
         let role = Role::try_from(role)?;
         call.caller.set_subject(format!("{name} as {role}"));
+        self.coordinator.security.require_free_name(name.as_str())?;
+        shares::end_void(&self.coordinator, &name).await?;
         let set = |token_hash| AccessChange::SetUser { name, role, token_hash };
         self.create_token(&call.caller, TokenKind::User, Duration::ZERO, set).await
     }
@@ -256,8 +258,9 @@ impl Access {
         match request.who.ok_or_else(|| Error::Invalid("no user or agent is named".into()))? {
             Who::User(name) => {
                 caller.set_subject(format!("user {name}"));
-                self.change_once(&caller, AccessChange::RevokeUser { name: user_name(name)? })
-                    .await?;
+                let name = user_name(name)?;
+                self.change_once(&caller, AccessChange::RevokeUser { name: name.clone() }).await?;
+                shares::end_void(&self.coordinator, &name).await?;
             }
             Who::Agent(name) => {
                 caller.set_subject(format!("agent {name}"));

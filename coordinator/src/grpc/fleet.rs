@@ -25,7 +25,7 @@ use crate::coordinator::Coordinator;
 use crate::error::Error;
 use crate::replication::Removed;
 use crate::requests::control::{annotate, cancel, set_priority, stop, unless_ended};
-use crate::requests::{Caller, Identity, Views, once, owner_of, pipelines, sweeps, views};
+use crate::requests::{Caller, Identity, Views, once, owner_of, pipelines, shares, sweeps, views};
 use crate::tasks::spawn;
 
 const WATCHERS_MAX: usize = 4096;
@@ -59,12 +59,6 @@ impl Fleet {
     /// Returns the reply to a change of a job, which has no extras.
     async fn job(&self, caller: &Caller, id: JobId) -> Reply<v1::Job> {
         Ok(self.details(caller, id).await?.into_released().into())
-    }
-
-    /// Returns an error unless the job exists and the caller may read and change it.
-    async fn require_job(&self, caller: &Caller, id: JobId, action: &str) -> Result<(), Error> {
-        self.coordinator.node.read_barrier().await?;
-        self.coordinator.state(|state| caller.require_job(state, id, action))
     }
 
     /// Returns an error unless the job exists and the caller may read it.
@@ -324,23 +318,11 @@ impl Fleet {
         Ok(v1::CollectGarbageReply { removed })
     }
 
-    async fn share(&self, call: Call<v1::ShareRequest>) -> Reply<Response<v1::Job>> {
+    async fn share(&self, call: Call<v1::ShareRequest>) -> Reply<v1::Job> {
         let v1::ShareRequest { job, user, undo } = call.request;
         call.caller.set_subject(undoable(&format!("{job} with {user}"), undo));
-        self.require_job(&call.caller, JobId(job), "share it").await?;
-        let user = user_name(user)?;
-        let is_known = self.coordinator.state(|it| it.access().users().any(|it| *it.0 == user));
-        let mut remarks = Remarks::default();
-        // A fleet without logins knows no users.
-        if !is_known && !undo && call.caller.user().is_some() {
-            remarks.warnings.push(format!(
-                "the fleet has no user `{user}`; a later user of that name can read what you \
-                 have shared, unless you repeat the command with --undo"
-            ));
-        }
-        let command = Command::ShareJob { job: JobId(job), user, shared: !undo };
-        once::propose(&self.coordinator, &call.caller, command).await?;
-        Ok(remarks.reply(self.job(&call.caller, JobId(job)).await?))
+        shares::share(&self.coordinator, &call.caller, JobId(job), user_name(user)?, !undo).await?;
+        self.job(&call.caller, JobId(job)).await
     }
 
     async fn start_sweep(

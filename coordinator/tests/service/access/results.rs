@@ -1,6 +1,5 @@
 //! Lists of results have what is shared with the visitor, and a job names its readers.
 
-use fleetune_proto::client::Remarks;
 use fleetune_proto::internal::ReadsJobs;
 use fleetune_proto::v1::{self, report::Change};
 use fleetune_shared::{ArtifactKind, JobId, Role, TrainSummary};
@@ -57,21 +56,50 @@ async fn the_list_of_results_has_shared_ones_on_request() {
 }
 
 #[tokio::test]
-async fn a_share_warns_of_an_unknown_user_and_only_readers_see_the_readers() {
+async fn a_share_needs_a_user_and_only_readers_see_the_readers() {
     let rig = Rig::start_secured().await;
     let ann = Sender::user(&rig, "ann", Role::Submitter).await.client;
     let bob = Sender::user(&rig, "bob", Role::Submitter).await.client;
     let vic = Sender::user(&rig, "vic", Role::Viewer).await.client;
     submit(&bob, "job", spec(&bob, rig.folder.path(), "job").await).await.unwrap();
-    for (user, undo, warns) in [("ann", false, false), ("anne", false, true), ("eve", true, false)]
-    {
-        let name = user.parse().unwrap();
-        let (shared, remarks) = Remarks::collect(bob.share(JobId(1), &name, undo)).await;
-        shared.unwrap();
-        let warned = remarks.warnings.iter().any(|it| it.contains(&format!("no user `{user}`")));
-        assert_eq!(warned, warns, "{user}: {remarks:?}");
-    }
-    assert_eq!(ann.views().job(JobId(1)).await.unwrap().extras.readers, ["ann", "anne"]);
+    let share = async |user: &str, undo| bob.share(JobId(1), &user.parse().unwrap(), undo).await;
+    share("ann", false).await.unwrap();
+    share("eve", true).await.unwrap();
+    let refusal = share("anne", false).await.unwrap_err().to_string();
+    assert!(refusal.contains("the fleet has no user `anne`"), "{refusal}");
+    assert_eq!(ann.views().job(JobId(1)).await.unwrap().extras.readers, ["ann"]);
     let listed = vic.views().jobs(Default::default()).await.unwrap().jobs;
     assert_eq!(listed[0].extras.readers, [""; 0]);
+}
+
+#[tokio::test]
+async fn a_share_outlasts_a_new_token_and_ends_with_its_user() {
+    let rig = Rig::start_secured().await;
+    let bob = Sender::user(&rig, "bob", Role::Submitter).await.client;
+    let (ann, vic) = ("ann".parse().unwrap(), "vic".parse().unwrap());
+    for user in ["ann", "vic"] {
+        Sender::user(&rig, user, Role::Viewer).await;
+    }
+    let id = submit(&bob, "job", spec(&bob, rig.folder.path(), "job").await).await.unwrap();
+    for user in [&ann, &vic] {
+        bob.share(id, user, false).await.unwrap();
+    }
+    let renewed = Sender::user(&rig, "ann", Role::Viewer).await.client;
+    renewed.views().job(id).await.unwrap();
+
+    rig.client().revoke_user(&ann).await.unwrap();
+    assert_eq!(bob.views().job(id).await.unwrap().extras.readers, ["vic"]);
+    bob.share(id, &ann, false).await.unwrap_err();
+    let next = Sender::user(&rig, "ann", Role::Viewer).await.client;
+    next.views().job(id).await.unwrap_err();
+
+    // A new certificate authority removes the users and leaves their shares, as earlier releases did.
+    let (folder, settings) = rig.stop().await;
+    for name in ["authority.key", "authority.pem"] {
+        std::fs::remove_file(settings.data_dir.join(name)).unwrap();
+    }
+    let rig = Rig::start_in(folder, settings).await;
+    assert_eq!(rig.client().views().job(id).await.unwrap().extras.readers, ["vic"]);
+    let next = Sender::user(&rig, "vic", Role::Viewer).await.client;
+    next.views().job(id).await.unwrap_err();
 }

@@ -20,10 +20,10 @@ fn shared_results_are_listed_on_request() {
         says(user, "submit r.json --wait");
     }
     assert!(!says(&bob, "job share 1 3 --with ann").contains("warning"));
-    let warned = says(&bob, "job share 1 4 --with anne");
-    assert_eq!(warned.matches("warning: the fleet has no user `anne`").count(), 1, "{warned}");
+    let refused = home.run_as(&bob, "job share 1 4 --with anne");
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("no user `anne`"), "{refused:?}");
     let card = says(&bob, "job show 1");
-    assert!(card.lines().any(|it| it.contains("readers") && it.ends_with("ann, anne")), "{card}");
+    assert!(card.lines().any(|it| it.contains("readers") && it.ends_with("ann")), "{card}");
     says(&bob, "job tag 1 prod");
     for (options, ids) in [
         ("", "2"),
@@ -41,7 +41,7 @@ fn shared_results_are_listed_on_request() {
     assert!(table.lines().any(|it| it.contains("bob") && it.contains("prod")), "{table}");
     assert_eq!(home.json("adapters list --shared").as_array().unwrap().len(), 4);
     let plan = home.json("adapters remove --ended-before 0s --dry-run");
-    let first = json!({"jobs": [1], "user": "bob", "tags": ["prod"], "readers": ["ann", "anne"],
+    let first = json!({"jobs": [1], "user": "bob", "tags": ["prod"], "readers": ["ann"],
         "best_of": null});
     assert_eq!(plan["groups"][0], first);
 }

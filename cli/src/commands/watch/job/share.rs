@@ -1,9 +1,8 @@
 //! `fleetune job share`.
 
 use clap::Args;
-use fleetune_proto::client::Remarks;
+use fleetune_shared::UserName;
 use fleetune_shared::internal::ReleasedView;
-use fleetune_shared::{Notice, UserName};
 
 use super::change::change_each;
 use super::selection::JobArgs;
@@ -21,7 +20,7 @@ pub(crate) struct Share {
     jobs: JobArgs,
     /// The other user
     ///
-    /// An unknown name gets a warning. The share then holds for a user who gets that name later.
+    /// The user must exist. The share ends when that user is revoked.
     #[arg(long, value_name = "USER")]
     with: UserName,
     /// End the user's access
@@ -41,15 +40,7 @@ impl Share {
         let change = async |id| {
             client.share(id, &self.with, self.undo).await.map(ReleasedView::with_derived_extras)
         };
-        let sharing = Box::pin(change_each(&self.jobs, &ids, &context.output, change));
-        let (shared, remarks) = Remarks::collect(sharing).await;
-        for warning in &remarks.warnings {
-            context.output.notice(&Notice::warning(warning.as_str()));
-        }
-        let shared = shared?;
-        if !client.is_identified() {
-            context.output.note("this coordinator has no logins: all users can read all jobs");
-        }
+        let shared = Box::pin(change_each(&self.jobs, &ids, &context.output, change)).await?;
         context.output.show(&JobList::new(&shared))
     }
 }
