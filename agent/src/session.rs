@@ -25,7 +25,7 @@ use fleetune_proto::v1::coordinator_message::Message as Down;
 use fleetune_proto::v1::report::Change;
 use fleetune_proto::v1::{self, AckRefusal, AgentMessage, StopReason};
 use fleetune_proto::waiting::Waiting;
-use fleetune_shared::internal::{HasKind, HostLink};
+use fleetune_shared::internal::{HasKind, HostLink, without_commands};
 use fleetune_shared::{Availability, ByteSize, Device, FailureKind, Offer, RewardPermissions};
 use fleetune_train::host_memory;
 use fleetune_train::internal::has_whole_machine;
@@ -473,6 +473,7 @@ impl Session {
                         self.spawn_attempt(id, StartMode::Start(Box::new(start)));
                     }
                     Some(flags) => {
+                        let flags = without_commands(&flags);
                         let why = format!("the job's rewards need {flags} on the agent");
                         warn!("attempt {id}: {why}");
                         self.report(id, released(&why));

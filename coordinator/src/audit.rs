@@ -7,6 +7,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use fleetune_shared::internal::{with_bare_urls, without_commands};
 use parking_lot::Mutex;
 use serde::Serialize;
 
@@ -48,6 +49,8 @@ impl AuditLog {
     /// Writes one line, with the number of the caller's refusals that were left out before it. An
     /// error is logged, and does not stop the request.
     pub(crate) fn record(&self, mut line: AuditLine, omitted: u64) {
+        // An error is for the sender of a request, and may quote its recipe.
+        line.error = line.error.map(|error| with_bare_urls(&without_commands(&error)));
         for text in std::iter::once(&mut line.subject).chain(&mut line.error) {
             if let Some((end, _)) = text.char_indices().find(|(at, _)| *at >= TEXT_BYTES_MAX) {
                 text.replace_range(end.., "…");

@@ -134,6 +134,7 @@ impl ResolvedRecipe {
         let mut names = BTreeSet::new();
         for target in scorer_targets(self.recipe.all_scorers()) {
             let Target::Command(words) = target else { continue };
+            let words = words.expose();
             for (at, word) in words.iter().enumerate() {
                 let is_installed = at == 0 && (word.starts_with('/') || !word.contains('/'));
                 let python = PythonFile::all_in(&words[at..=at], &self.folder).pop();

@@ -16,7 +16,7 @@ pub(super) fn as_commands(rewards: &[Value], agents: &[RewardPermissions]) -> Op
         let Some(function) = entry.shift_remove("python") else { continue };
         let words = reward_script_command(function.as_str()?);
         entry.insert("command".into(), json!(words));
-        commands.push(Target::Command(words.into()));
+        commands.push(Target::Command(words.to_vec().into()));
     }
     let runs_all = |agent: &RewardPermissions| commands.iter().all(|it| agent.allows(it));
     let takes_files = agents.iter().any(|agent| agent.python);

@@ -4,7 +4,8 @@ use fleetune_proto::v1;
 use fleetune_scheduler::internal::workers::Workers;
 use fleetune_scheduler::state::{Effect, Job, Phase, State, StopReason};
 use fleetune_scheduler::{Liveness, sources};
-use fleetune_shared::{AgentName, Attempt, JobId};
+use fleetune_shared::internal::without_notify;
+use fleetune_shared::{AgentName, Attempt, JobId, Work};
 use v1::coordinator_message::Message;
 
 use crate::coordinator::Coordinator;
@@ -69,10 +70,14 @@ fn start(
     let job = state.job(id).filter(|job| job.attempt == attempt)?;
     let lease = job.lease().filter(|lease| lease.agent == *agent)?;
     let reader = state.agent(agent).filter(|agent| agent.reads(job))?;
+    let mut spec = compat::readable(reader, state.spec_for_agent(job));
+    if let Work::Train { recipe } = spec.work {
+        spec.work = Work::Train { recipe: Box::new(without_notify(*recipe)) };
+    }
     Some(v1::Start {
         job: id.0,
         attempt: attempt.0,
-        spec: Some(compat::readable(reader, state.spec_for_agent(job)).into()),
+        spec: Some(spec.into()),
         checkpoint: job.checkpoint.clone().filter(|_| state.whole_job(id) == id).map(Into::into),
         vram_bytes_limit: compat::memory_limit(reader, &job.spec, lease.vram_bytes).0,
         vram_bytes_budget: Some(lease.vram_bytes_budget().0),

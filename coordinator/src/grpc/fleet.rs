@@ -259,8 +259,7 @@ impl Fleet {
     async fn get_job_spec(&self, call: Call<v1::JobRequest>) -> Reply<v1::JobSpec> {
         let id = JobId(call.request.job);
         self.require_read(&call.caller, id, "submit it again").await?;
-        let spec = self.coordinator.state(|state| state.job(id).map(|job| job.spec.clone()));
-        Ok(spec.ok_or(Error::Refused(Refusal::UnknownJob(id)))?.into())
+        Ok(self.read(&call.caller, move |views| views.job_spec(id)).await??.into())
     }
 
     async fn get_samples(&self, call: Call<v1::JobRequest>) -> Reply<v1::GetSamplesReply> {

@@ -3,8 +3,7 @@
 use fleetune_proto::health::Problem;
 use fleetune_proto::members::MemberView;
 use fleetune_scheduler::internal::{AgentNews, AgentStanding};
-use fleetune_shared::internal::{Ending, SweepDetails};
-use fleetune_shared::recipe::remove_secrets;
+use fleetune_shared::internal::{Ending, SweepDetails, public_text, without_commands};
 use fleetune_shared::view::{JobSummary, JobView};
 use fleetune_shared::{Device, NotifyTarget, RewardProgress};
 use serde::Serialize;
@@ -58,8 +57,9 @@ pub(super) fn message(
     name: &str,
     user: &str,
     phase: &str,
-    mut content: String,
+    content: String,
 ) -> Message {
+    let mut content = without_commands(&content);
     let (name, user, phase) = (name.to_owned(), user.to_owned(), phase.to_owned());
     if content.len() > TEXT_BYTES_MAX {
         let fits = |end: &usize| content.is_char_boundary(*end);
@@ -125,21 +125,10 @@ fn rewards(progress: RewardProgress) -> String {
     format!(": reward {reward_first:.4} → {reward:.4}{}", held_out.unwrap_or_default())
 }
 
-/// Returns a key and its value without secrets. A trial has lists as JSON text.
-fn public_setting(key: &str, text: &str) -> Option<String> {
-    let value = serde_json::from_str(text).map_or_else(|_| text.into(), Value::Array);
-    let mut keys = serde_json::Map::from_iter([(key.to_owned(), value)]);
-    remove_secrets(&mut keys);
-    Some(match keys.get(key)? {
-        Value::String(text) => format!("{key} {text}"),
-        list => format!("{key} {list}"),
-    })
-}
-
 pub(super) fn about_sweep(sweep: &SweepDetails) -> Message {
     let best = sweep.extras.best_value.map(|value| {
         let values = sweep.extras.best_values.iter();
-        let values = values.filter_map(|(key, value)| public_setting(key, value));
+        let values = values.map(|(key, value)| format!("{key} {}", public_text(key, value)));
         let values = values.collect::<Vec<_>>().join(", ");
         let with = if values.is_empty() { "" } else { " with " };
         let std = sweep.extras.best_std.map_or_else(String::new, |std| format!(" ± {std:.4}"));
@@ -188,14 +177,6 @@ mod tests {
 
     fn saying(text: &str) -> Value {
         json!(message(Kind::Job, "1".into(), "a", "ada", "failed", text.into()))
-    }
-
-    #[test]
-    fn the_values_of_a_trial_have_no_secrets() {
-        assert_eq!(public_setting("r", "8").unwrap(), "r 8");
-        assert_eq!(public_setting("notify", "https://a.example"), None);
-        let rewards = public_setting("rewards", r#"[{"command":["judge","--key=1"]}]"#);
-        assert_eq!(rewards.unwrap(), r#"rewards [{"command":["YOUR_COMMAND"]}]"#);
     }
 
     #[test]

@@ -24,7 +24,7 @@ use fleetune_scheduler::internal::sweep::{idle_keys, ranked_sweep, view_with};
 use fleetune_scheduler::internal::sweep_control::{count_repairs, losses_in};
 use fleetune_scheduler::internal::{Operation, RecordChange, agent_news};
 use fleetune_scheduler::state::{Job, State, Sweep};
-use fleetune_shared::internal::{Ending, Importances, SweepExtras, recipe_of_sweep};
+use fleetune_shared::internal::{Ending, Importances, Secret, SweepExtras, recipe_of_sweep};
 use fleetune_shared::view::JobSummary;
 use fleetune_shared::{JobId, NotifyTarget, NotifyUrl, Work};
 
@@ -179,13 +179,23 @@ impl Notifier {
         let own = own.map(|url| (Some(message.user.clone()), NotifyTarget::from(url)));
         let targets = self.targets.iter().filter(|it| message.kind.reaches(it));
         for (user, target) in targets.map(|it| (None, it.clone())).chain(own) {
-            let address = target.to_string();
-            let record = format!("{key} to {:.16}", blake3::hash(address.as_bytes()).to_hex());
+            let address = address_of(&target);
+            let hash = blake3::hash(address.expose().as_bytes());
+            let record = format!("{key} to {:.16}", hash.to_hex());
             if self.done.insert(record.clone()) {
                 let delivery = Delivery { record, job, target, message: message.clone() };
                 self.deliveries.push(Receiver { user, address }, delivery);
             }
         }
+    }
+}
+
+/// Returns the text whose hash stands for a receiver in the stored records of deliveries.
+fn address_of(target: &NotifyTarget) -> Secret<String> {
+    match target {
+        NotifyTarget::Webhook(url) => url.clone(),
+        NotifyTarget::Ntfy(url) => format!("ntfy:{}", url.expose()).into(),
+        NotifyTarget::Program(path) => path.display().to_string().into(),
     }
 }
 

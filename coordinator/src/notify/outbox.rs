@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
+use fleetune_shared::internal::Secret;
+
 /// Pauses before further attempts.
 pub const RETRY_DELAYS: [Duration; 3] =
     [Duration::from_secs(2), Duration::from_secs(15), Duration::from_secs(60)];
@@ -20,7 +22,7 @@ pub const ATTEMPTS_PER_USER_MAX: usize = 8;
 pub(super) struct Receiver {
     /// User whose recipe names it; `None` for a receiver of the whole fleet.
     pub(super) user: Option<String>,
-    pub(super) address: String,
+    pub(super) address: Secret<String>,
 }
 
 struct Queue<T> {
@@ -92,7 +94,7 @@ mod tests {
     use super::*;
 
     fn receiver(user: usize, address: usize) -> Receiver {
-        Receiver { user: Some(user.to_string()), address: address.to_string() }
+        Receiver { user: Some(user.to_string()), address: address.to_string().into() }
     }
 
     #[test]

@@ -7,6 +7,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use fleetune_shared::NotifyTarget;
+use fleetune_shared::internal::Secret;
 use jiff::Timestamp;
 use ureq::tls::{RootCerts, TlsConfig};
 
@@ -57,7 +58,7 @@ pub(super) fn send(
 ) -> Result<(), SendError> {
     let json = serde_json::to_vec(message).map_err(io::Error::from)?;
     // A user chooses the URL, so a listener on loopback must not take the request as its owner's.
-    let post = |url| agent.post(url).header("via", "1.1 fleetune");
+    let post = |url: &Secret<String>| agent.post(url.expose()).header("via", "1.1 fleetune");
     let answer = match target {
         NotifyTarget::Webhook(url) => {
             post(url).header("content-type", "application/json").send(&json)?

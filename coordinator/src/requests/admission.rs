@@ -12,7 +12,7 @@ use fleetune_scheduler::internal::{HasEnding, ServedModel, jobs_to_run, judge_wa
 use fleetune_scheduler::state::{Command, Job, Phase, Refusal, State};
 use fleetune_shared::internal::{
     Ending, HasKeys, HasKind, HasScorers, InputKind, MultipliesInInt8, StreamsBlocks, TrialTests,
-    UsesIdleGpus,
+    UsesIdleGpus, recipe_of_stage, recipe_of_sweep,
 };
 use fleetune_shared::{
     AnnotatedSubmission, Annotation, Artifact, ArtifactFile, Device, Input, JobId, JobSpec,
@@ -21,6 +21,7 @@ use fleetune_shared::{
 };
 
 use super::caller::Caller;
+use super::secrets;
 use crate::error::Error;
 
 /// Submission that has passed all checks that read no file.
@@ -42,21 +43,25 @@ impl Valid {
     ) -> Result<Self, Error> {
         let AnnotatedSubmission { submission, mut annotations } = annotated;
         check_annotations(&submission, &annotations)?;
-        let job = |spec: JobSpec| {
+        let job = |spec: JobSpec, earlier: Option<JobId>| {
             let spec = JobSpec { user: owner_of(caller, spec.user)?, ..spec };
+            let spec = secrets::restored_job(spec, earlier.and_then(|id| state.job(id)))?;
+            secrets::require_own(spec.recipe().map(HasKeys::keys))?;
             require_named(state, caller, &spec)?;
             Ok::<_, Error>(admit::job(state, spec)?)
         };
         let (command, parts) = match submission {
             Submission::Jobs(specs) => {
-                let specs = specs.into_iter().map(job).collect::<Result<_, _>>()?;
+                let mut retried = caller.retried_jobs()?.into_iter();
+                let specs = specs.into_iter().map(|spec| job(spec, retried.next()));
+                let specs = specs.collect::<Result<_, _>>()?;
                 (Command::Submit { request, specs, now_ms }, Vec::new())
             }
             Submission::Resume { from, spec, priority } => {
                 caller.require_read(state, from, "resume it")?;
                 let earlier = state.job(from).ok_or(Refusal::UnknownJob(from))?;
                 let spec = Box::new(match spec {
-                    Some(spec) if spec.recipe().is_some() => job(*spec)?,
+                    Some(spec) if spec.recipe().is_some() => job(*spec, Some(from))?,
                     Some(_) => {
                         return Err(Error::Invalid(format!(
                             "only a training can resume job {from}"
@@ -73,11 +78,12 @@ impl Valid {
             }
             Submission::ResumeSaved { path, spec } => {
                 let checkpoint = saved_to_resume(state, caller, &path, &spec)?;
-                let (spec, from) = (Box::new(job(*spec)?), Some(path.job));
+                let (spec, from) = (Box::new(job(*spec, Some(path.job))?), Some(path.job));
                 (Command::Resume { request, spec, checkpoint, from, now_ms }, Vec::new())
             }
             Submission::Sweep(spec) => {
                 let spec = SweepSpec { user: owner_of(caller, spec.user)?, ..*spec };
+                secrets::require_own(Some(&recipe_of_sweep(&spec)))?;
                 let Admitted { spec, parts, .. } = admit::sweep(state, spec)?;
                 state.require_sweep_priority(&spec)?;
                 (Command::StartSweep { request, spec: Box::new(spec), now_ms }, parts)
@@ -85,6 +91,7 @@ impl Valid {
             Submission::Pipeline(spec) => {
                 let spec = PipelineSpec { user: owner_of(caller, spec.user)?, ..*spec };
                 for stage in &spec.stages {
+                    secrets::require_own(recipe_of_stage(stage).as_ref())?;
                     if let StageWork::Job { spec } = &stage.work {
                         require_named(state, caller, spec)?;
                     }

@@ -19,6 +19,7 @@ pub(crate) mod pipelines;
 pub(crate) mod preflight;
 mod public;
 pub(crate) mod reference;
+mod secrets;
 pub(crate) mod shares;
 pub(crate) mod submission;
 pub(crate) mod sweep_control;

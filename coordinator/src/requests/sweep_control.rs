@@ -10,7 +10,7 @@ use fleetune_shared::internal::{AdjustmentReply, SweepAdjustment};
 use fleetune_shared::{AnnotatedSubmission, Submission, SweepSpec};
 
 use super::caller::Caller;
-use super::{once, submission, sweeps};
+use super::{once, secrets, submission, sweeps};
 use crate::coordinator::Coordinator;
 use crate::error::Error;
 
@@ -50,7 +50,11 @@ pub(crate) async fn spec(
     name: &str,
 ) -> Result<SweepSpec, Error> {
     sweeps::require_changeable(coordinator, caller, name).await?;
-    Ok(coordinator.state(|state| find(state, name).map(|sweep| sweep.spec.clone()))?)
+    coordinator.state(|state| {
+        let spec = find(state, name)?.spec.clone();
+        let is_shown = secrets::are_shown(state, caller, &spec.user);
+        if is_shown { Ok(spec) } else { secrets::hidden_sweep_spec(spec) }
+    })
 }
 
 fn find<'a>(state: &'a State, name: &str) -> Result<&'a Sweep, Refusal> {
@@ -64,8 +68,9 @@ async fn add_values(
     name: &str,
     spec: SweepSpec,
 ) -> Result<AdjustmentReply, Error> {
-    let user = coordinator.state(|state| find(state, name).map(|sweep| sweep.spec.user.clone()))?;
-    let spec = SweepSpec { name: name.to_owned(), user, ..spec };
+    let stored = coordinator.state(|state| find(state, name).map(|sweep| sweep.spec.clone()))?;
+    let spec = secrets::restored_sweep(spec, &stored)?;
+    let spec = SweepSpec { name: name.to_owned(), user: stored.user, ..spec };
     let (spec, warnings) = submission::admitted_sweep(coordinator, caller, spec).await?;
     let files = spec.inputs.iter().flat_map(|inputs| &inputs.files).map(|it| it.file.clone());
     let files = Vec::from_iter(files);

@@ -37,7 +37,7 @@ use fleetune_shared::view::{
 use fleetune_shared::{DryRun, JobId, JobSpec, PipelinePhase, PipelineView, SweepView, TrialView};
 
 use super::caller::{Caller, named_job};
-use super::public;
+use super::{public, secrets};
 use crate::coordinator::Coordinator;
 use crate::error::Error;
 
@@ -133,6 +133,18 @@ impl<'a> Views<'a> {
         self.state.job(id).is_some_and(|job| self.caller.can_read(job))
     }
 
+    /// Returns whether the caller gets placeholders for the secrets of this owner.
+    fn hides_secrets_of(&self, owner: &str) -> bool {
+        !secrets::are_shown(&self.state, self.caller, owner)
+    }
+
+    /// Returns the specification of a job that the caller may read.
+    pub(crate) fn job_spec(&self, id: JobId) -> Result<JobSpec, Error> {
+        let job = self.state.job(id).filter(|job| self.caller.can_read(job));
+        let spec = job.ok_or(Refusal::UnknownJob(id))?.spec.to_spec();
+        if self.hides_secrets_of(&spec.user) { secrets::hidden_job_spec(spec) } else { Ok(spec) }
+    }
+
     /// Adds to a view of a job the fields that it lacks.
     fn open<V>(&self, job: &Job, view: V) -> Open<V> {
         let chosen_by = match &job.phase {
@@ -170,7 +182,10 @@ impl<'a> Views<'a> {
     }
 
     /// Opens a job's view, and adds the check of the job's result.
-    fn open_whole(&self, job: &Job, view: JobView) -> JobDetails {
+    fn open_whole(&self, job: &Job, mut view: JobView) -> JobDetails {
+        if self.hides_secrets_of(&job.spec.user) {
+            secrets::hide_in_job(job, &mut view);
+        }
         let mut details = self.open(job, view);
         details.extras.check = self.check_of(job).map(Box::new);
         details
@@ -249,8 +264,11 @@ impl<'a> Views<'a> {
     /// Adds the progress that is not replicated, and reduces the jobs of others to their public part.
     fn listed(&self, jobs: Vec<JobSummary>) -> Vec<JobLine> {
         let now_ms = self.coordinator.clock.now_ms();
-        let visible = |summary: JobSummary| {
+        let visible = |mut summary: JobSummary| {
             let job = self.state.job(summary.id)?;
+            if self.hides_secrets_of(&job.spec.user) {
+                secrets::hide_in_summary(&mut summary);
+            }
             let mut summary = self.open(job, summary);
             self.coordinator.journal.add_listed_progress(&mut summary);
             if let Some(scores) = job.result_scores() {
@@ -286,8 +304,11 @@ impl<'a> Views<'a> {
     /// Explains the current phase of a job.
     pub(crate) fn explain(&self, id: JobId) -> Result<Explanation, Error> {
         let job = named_job(&self.state, id)?;
-        let why =
+        let mut why =
             explain::job(self.state_for(shown_phase(job) == JobPhase::Queued), &self.liveness, job);
+        if self.hides_secrets_of(&job.spec.user) {
+            secrets::hide_in_explanation(&mut why);
+        }
         Ok(if self.caller.can_read(job) { why } else { public::explanation(job, why) })
     }
 
@@ -476,7 +497,10 @@ impl<'a> Views<'a> {
         Ok(found.ok_or_else(|| Refusal::UnknownSweep(name.to_owned()))?)
     }
 
-    fn visible_sweep(&self, sweep: SweepDetails) -> SweepDetails {
+    fn visible_sweep(&self, mut sweep: SweepDetails) -> SweepDetails {
+        if self.hides_secrets_of(&sweep.user) {
+            secrets::hide_in_sweep(&mut sweep);
+        }
         if self.caller.owns(&sweep.user) {
             return sweep;
         }
@@ -521,7 +545,10 @@ impl<'a> Views<'a> {
         let found =
             self.state.pipeline(name).ok_or_else(|| Refusal::UnknownPipeline(name.into()))?;
         let view = pipeline::view(&self.state, found, self.coordinator.clock.now_ms());
-        let view = self.open_pipeline(view);
+        let mut view = self.open_pipeline(view);
+        if self.hides_secrets_of(&view.user) {
+            secrets::hide_in_pipeline(&mut view);
+        }
         Ok(if self.caller.owns(&view.user) { view } else { public::pipeline(view) })
     }
 }

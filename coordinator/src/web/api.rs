@@ -188,7 +188,7 @@ pub(super) async fn job(
         let steps = coordinator.journal.steps(id);
         let mut found = progress(views, id);
         found["explanation"] = json!(why);
-        let spec = coordinator.state(|state| state.job(id).map(|job| job.spec.to_spec()));
+        let spec = views.job_spec(id).ok();
         if let Some(evaluated) = spec.as_ref().and_then(Evaluated::of) {
             found["evaluates"] = json!(evaluated);
             found["evaluates"]["can_read"] =

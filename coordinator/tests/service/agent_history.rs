@@ -33,7 +33,7 @@ fn webhook() -> (NotifyTarget, oneshot::Receiver<Value>) {
         stream.get_mut().write_all(b"HTTP/1.1 204 No Content\r\n\r\n").unwrap();
         sender.send(serde_json::from_slice::<Value>(&body).unwrap()).unwrap();
     });
-    (NotifyTarget::Webhook(url), receiver)
+    (NotifyTarget::Webhook(url.into()), receiver)
 }
 
 #[tokio::test]

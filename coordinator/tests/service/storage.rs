@@ -102,7 +102,7 @@ async fn a_webhook_hears_of_a_filling_disk() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let (folder, mut settings) = Rig::start().await.stop().await;
     let url = format!("http://{}/hook", listener.local_addr().unwrap());
-    settings.notify = vec![NotifyTarget::Webhook(url)];
+    settings.notify = vec![NotifyTarget::Webhook(url.into())];
     let disk_warning = DiskWarning::Below(ByteSize(u64::MAX));
     let rig =
         start(folder, settings, CoordinatorRules { disk_warning, ..CoordinatorRules::default() })

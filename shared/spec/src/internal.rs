@@ -41,6 +41,9 @@ pub use crate::recipe::layer_offloading::StreamsBlocks;
 pub use crate::recipe::metric::{is_likelihood_score, is_scorer_metric, selects_by_tasks};
 pub use crate::recipe::read::type_mistake;
 pub use crate::recipe::sample_by::SampleBy;
+pub use crate::recipe::secrets::{
+    has_placeholder, hide_value, public_text, public_values, without_notify,
+};
 pub use crate::recipe::settings::encoder_score::{
     ClassifiedText, ENCODER_FILES, EncoderMeasure, EncoderScore,
 };
@@ -65,6 +68,7 @@ pub use crate::sample_answers::{
     SAMPLE_ANSWER_TOKENS_MAX, answers_validation_rows, has_sample_answers, validation_limits,
 };
 pub use crate::saved_prompting::SavedPrompting;
+pub use crate::secret::{Secret, with_bare_urls};
 
 /// Lists and objects that are written as text.
 pub mod literal {

@@ -44,6 +44,7 @@ mod result_files;
 mod sample_answers;
 mod saved_activations;
 mod saved_prompting;
+mod secret;
 mod stored_responses;
 mod vision;
 

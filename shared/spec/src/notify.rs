@@ -1,20 +1,18 @@
 //! Receivers of notifications about jobs.
 
-use std::fmt;
 use std::path::PathBuf;
 use std::str::FromStr;
 
-use serde::{Deserialize, Serialize};
+use crate::secret::Secret;
 
 /// Receiver of notifications.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(try_from = "String", into = "String")]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NotifyTarget {
     /// URL that gets a POST request with JSON, such as an incoming webhook of Slack, Mattermost or
     /// Discord.
-    Webhook(String),
+    Webhook(Secret<String>),
     /// URL of a topic of an ntfy server, which gets a POST request with plain text.
-    Ntfy(String),
+    Ntfy(Secret<String>),
     /// Absolute path of a program that gets JSON on stdin.
     Program(PathBuf),
 }
@@ -24,9 +22,9 @@ pub enum NotifyTarget {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NotifyUrl {
     /// See [`NotifyTarget::Webhook`].
-    Webhook(String),
+    Webhook(Secret<String>),
     /// See [`NotifyTarget::Ntfy`].
-    Ntfy(String),
+    Ntfy(Secret<String>),
 }
 
 impl NotifyUrl {
@@ -63,37 +61,13 @@ impl FromStr for NotifyTarget {
                 && !url.contains(|letter: char| letter.is_whitespace() || letter.is_control())
         };
         match text.strip_prefix("ntfy:") {
-            Some(url) if is_url(url) => Ok(Self::Ntfy(url.to_owned())),
+            Some(url) if is_url(url) => Ok(Self::Ntfy(url.into())),
             None if text.starts_with("https://ntfy.sh/") && is_url(text) => {
-                Ok(Self::Ntfy(text.to_owned()))
+                Ok(Self::Ntfy(text.into()))
             }
-            None if is_url(text) => Ok(Self::Webhook(text.to_owned())),
+            None if is_url(text) => Ok(Self::Webhook(text.into())),
             None if text.starts_with('/') => Ok(Self::Program(text.into())),
             _ => Err(NotifyTargetError(text.to_owned())),
-        }
-    }
-}
-
-impl TryFrom<String> for NotifyTarget {
-    type Error = NotifyTargetError;
-
-    fn try_from(text: String) -> Result<Self, Self::Error> {
-        text.parse()
-    }
-}
-
-impl From<NotifyTarget> for String {
-    fn from(target: NotifyTarget) -> Self {
-        target.to_string()
-    }
-}
-
-impl fmt::Display for NotifyTarget {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Webhook(url) => f.write_str(url),
-            Self::Ntfy(url) => write!(f, "ntfy:{url}"),
-            Self::Program(path) => path.display().fmt(f),
         }
     }
 }
@@ -103,21 +77,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_and_writes_every_kind() {
+    fn reads_every_kind() {
         let read = |text: &str| text.parse::<NotifyTarget>().ok();
-        let topic = "https://ntfy.sh/lab".to_owned();
-        assert_eq!(read(&topic), Some(NotifyTarget::Ntfy(topic.clone())));
+        let topic = "https://ntfy.sh/lab";
+        assert_eq!(read(topic), Some(NotifyTarget::Ntfy(topic.into())));
         assert_eq!(
             read("ntfy:http://10.0.0.1/x"),
             Some(NotifyTarget::Ntfy("http://10.0.0.1/x".into()))
         );
-        let hook = "https://hooks.slack.com/services/1".to_owned();
-        assert_eq!(read(&hook), Some(NotifyTarget::Webhook(hook)));
+        let hook = "https://hooks.slack.com/services/1";
+        assert_eq!(read(hook), Some(NotifyTarget::Webhook(hook.into())));
         assert_eq!(read("/usr/bin/wall"), Some(NotifyTarget::Program("/usr/bin/wall".into())));
         for text in ["", "ntfy.sh/lab", "https://", "https:///x", "file:///x", "http://a b"] {
             assert_eq!(read(text), None, "{text}");
         }
-        let target = NotifyTarget::Ntfy(topic);
-        assert_eq!(read(&target.to_string()), Some(target));
     }
 }

@@ -19,6 +19,9 @@ use crate::{Input, InputSlot, JobSpec};
 /// Last word of a command that stands for any further arguments.
 const WILDCARD: &str = "*";
 
+/// Start of the flag that allows a command.
+const COMMAND_FLAG: &str = "--allow-reward-command ";
+
 /// Maximum length of a permission as text.
 const TEXT_BYTES_MAX: usize = 4096;
 
@@ -52,15 +55,17 @@ impl RewardPermissions {
     #[must_use]
     pub fn allows(&self, target: &Target) -> bool {
         match target {
-            Target::Command(words) => self.commands.iter().any(|command| command.allows(words)),
+            Target::Command(words) => {
+                self.commands.iter().any(|command| command.allows(words.expose()))
+            }
             Target::Python(_) => self.python,
-            Target::Http(url) => AllowedHost::of_url(url)
+            Target::Http(url) => AllowedHost::of_url(url.expose())
                 .is_some_and(|asked| self.hosts.iter().any(|host| host.allows(&asked))),
         }
     }
 
     /// Returns the flags that the agent lacks for `targets`, as a shell reads them; `None` if it
-    /// allows them all.
+    /// allows them all. Other users than the job's owner get them only [`without_commands`].
     #[must_use]
     pub fn missing_flags(&self, targets: &BTreeSet<Target>) -> Option<String> {
         let missing = targets.iter().filter(|target| !self.allows(target));
@@ -99,16 +104,38 @@ impl JobSpec {
 fn flag_for(target: &Target) -> String {
     match target {
         Target::Command(words) => {
-            let command = AllowedCommand(words.clone()).to_string();
-            format!("--allow-reward-command {}", quoted(&command))
+            let command = AllowedCommand(words.expose().clone()).to_string();
+            format!("{COMMAND_FLAG}{}", quoted(&command))
         }
         Target::Python(_) => "--allow-reward-python python3".into(),
         // The rest of a URL may hold a secret.
-        Target::Http(url) => match AllowedHost::of_url(url) {
+        Target::Http(url) => match AllowedHost::of_url(url.expose()) {
             Some(host) => format!("--allow-reward-host {}", quoted(&host.to_string())),
             None => "--allow-reward-host (but the reward's URL has no valid host)".into(),
         },
     }
+}
+
+/// Returns a text with a placeholder for each command of [`RewardPermissions::missing_flags`] in it.
+#[must_use]
+pub fn without_commands(text: &str) -> String {
+    let (mut public, mut rest) = (String::new(), text);
+    while let Some((before, after)) = rest.split_once(COMMAND_FLAG) {
+        public.extend([before, COMMAND_FLAG, "COMMAND"]);
+        rest = &after[end_of_word(after)..];
+    }
+    public + rest
+}
+
+/// Returns the length of the [`quoted`] word with which a text begins.
+fn end_of_word(text: &str) -> usize {
+    let (mut is_quoted, mut is_escaped) = (false, false);
+    let ends = |c: char| {
+        is_quoted ^= c == '\'' && !is_escaped;
+        is_escaped = c == '\\' && !is_quoted && !is_escaped;
+        c.is_whitespace() && !is_quoted
+    };
+    text.find(ends).unwrap_or(text.len())
 }
 
 /// Quotes a word for a shell. Control characters are shown as escapes.

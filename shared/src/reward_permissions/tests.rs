@@ -9,7 +9,7 @@ fn allowing(commands: &[&str], hosts: &[&str]) -> RewardPermissions {
 }
 
 fn command(words: &[&str]) -> Target {
-    Target::Command(words.iter().map(ToString::to_string).collect())
+    Target::Command(words.iter().map(ToString::to_string).collect::<Vec<_>>().into())
 }
 
 #[test]
@@ -100,13 +100,16 @@ fn the_suggested_flag_allows_any_words_and_survives_storage() {
         for _ in 0..below(4) {
             words.push((0..below(5)).map(|_| pieces[below(pieces.len())]).collect());
         }
-        let typed = shell_words::split(&flag_for(&Target::Command(words.clone()))).unwrap();
+        let flag = flag_for(&Target::Command(words.clone().into()));
+        let public = without_commands(&format!("needs {flag} too"));
+        assert_eq!(public, "needs --allow-reward-command COMMAND too", "{flag}");
+        let typed = shell_words::split(&flag).unwrap();
         assert_eq!(typed.len(), 2, "{words:?}");
         let allowed = allowing(&[&typed[1]], &[]);
         let stored = serde_json::to_string(&allowed).unwrap();
         assert_eq!(serde_json::from_str::<RewardPermissions>(&stored).unwrap(), allowed);
-        assert!(allowed.allows(&Target::Command(words.clone())), "{words:?}");
+        assert!(allowed.allows(&Target::Command(words.clone().into())), "{words:?}");
         words.push("more".into());
-        assert!(!allowed.allows(&Target::Command(words)));
+        assert!(!allowed.allows(&Target::Command(words.into())));
     }
 }

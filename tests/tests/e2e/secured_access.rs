@@ -4,6 +4,7 @@ mod cancellations;
 mod loops;
 mod python_rewards;
 mod registration;
+mod secrets;
 mod sharing;
 
 use std::fs;

@@ -1,6 +1,7 @@
 //! The jobs of a sweep or a stage before it begins, and whether they fit the fleet.
 
 use fleetune_shared::JobSpec;
+use fleetune_shared::internal::public_text;
 
 use crate::state::State;
 use crate::state::queue::admission;
@@ -84,7 +85,8 @@ impl Part {
 
     /// Returns the name of one of its jobs in messages.
     pub(crate) fn name_of(&self, job: &JobSpec) -> String {
-        let keys = job.sweep_keys.iter().map(|(key, value)| format!(", {key}: {value:.40}"));
+        let keys = job.sweep_keys.iter();
+        let keys = keys.map(|(key, value)| format!(", {key}: {:.40}", public_text(key, value)));
         self.subject.clone() + &keys.collect::<String>()
     }
 

@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use fleetune_shared::internal::{HasKeys, JobInputs, RecipeKeys, ToolKeys, written_recipe};
+use fleetune_shared::internal::{
+    HasKeys, JobInputs, RecipeKeys, ToolKeys, has_placeholder, hide_value, written_recipe,
+};
 use fleetune_shared::recipe::keys::{Fact, Key, SlotKind};
 use fleetune_shared::{Input, Recipe};
 use serde_json::Value;
@@ -27,6 +29,8 @@ struct Side {
     written: RecipeKeys,
     recipe: Recipe,
     inputs: Vec<Input>,
+    /// Whether the view of the job hides the recipe's secrets. They still tell runs apart.
+    hides_secrets: bool,
 }
 
 /// Returns the keys that some run writes and that differ in effect, and the values of each run.
@@ -39,6 +43,7 @@ pub(super) fn differences(runs: &[WholeRun]) -> (Vec<String>, Vec<Settings>) {
         written: written_recipe(recipe.keys(), &job.inputs),
         recipe: recipe.clone().as_run_on(&job.model),
         inputs: job.inputs.iter().filter(is_compared).cloned().collect(),
+        hides_secrets: has_placeholder(&job.recipe_json),
     };
     let sides: Vec<Side> = runs.iter().map(side).collect();
     let is_written = |key: &&Key| sides.iter().any(|side| side.written.written(key).is_some());
@@ -58,10 +63,13 @@ pub(super) fn differences(runs: &[WholeRun]) -> (Vec<String>, Vec<Settings>) {
     (keys, settings)
 }
 
-fn setting(Side { written, recipe, inputs }: &Side, key: &Key) -> Setting {
+fn setting(Side { written, recipe, inputs, hides_secrets }: &Side, key: &Key) -> Setting {
     let is_path = key.has(Fact::Path);
     let mut value = if is_path { written.written(key) } else { key.effective(recipe) };
-    let shown = value.clone().unwrap_or_default();
+    let mut shown = value.clone().unwrap_or_default();
+    if *hides_secrets {
+        hide_value(key.name(), &mut shown);
+    }
     let contents = match (key.slots(), &mut value) {
         _ if ToolKeys::NAMES.contains(&key.name()) => files::tools(inputs, recipe, key.name()),
         ([SlotKind::RewardModel], Some(Value::Array(rewards))) => {

@@ -51,7 +51,7 @@ pub mod view;
 use std::collections::BTreeMap;
 
 use fleetune_shared::Recipe;
-use fleetune_shared::internal::RecipeKeys;
+use fleetune_shared::internal::{RecipeKeys, public_text};
 use fleetune_shared::recipe::{RecipeError, SweepFile, SweepStrategy, SweepValues};
 use serde_json::Value;
 use thiserror::Error;
@@ -222,8 +222,9 @@ pub(crate) fn display_values(values: &Values) -> BTreeMap<String, String> {
     values.iter().map(|(key, value)| (key.clone(), plain(value))).collect()
 }
 
-/// Returns values as `key=value, key=value`.
+/// Returns values as `key=value, key=value`, without their secrets.
 fn listed(values: &Values) -> String {
-    let pairs = display_values(values).into_iter().map(|(key, value)| format!("{key}={value}"));
+    let pair = |(key, value): (String, String)| format!("{key}={}", public_text(&key, &value));
+    let pairs = display_values(values).into_iter().map(pair);
     pairs.collect::<Vec<_>>().join(", ")
 }

@@ -13,6 +13,7 @@ use ureq::http::Uri;
 use ureq::tls::{RootCerts, TlsConfig};
 
 use super::protocol::{Call, POLL, REPLY_BYTES_MAX, decode};
+use super::secret_words::SecretWords;
 use crate::score::excerpt;
 
 /// First and longest pause between attempts. It doubles each time.
@@ -129,15 +130,9 @@ impl Server {
         }
     }
 
-    /// Hides the user, the password and the query of the URL where a server repeats them.
+    /// Hides the secrets of the URL where a server repeats them.
     fn redact(&self, text: &str) -> String {
-        let user = self.url.authority().and_then(|authority| authority.as_str().rsplit_once('@'));
-        let user = user.into_iter().flat_map(|(user, _)| user.split(':'));
-        let query = self.url.query().into_iter().flat_map(|query| query.split('&'));
-        let query = query.map(|pair| pair.split_once('=').map_or(pair, |(_, value)| value));
-        // Shorter texts are no secrets, and occur everywhere.
-        let secrets = user.chain(query).filter(|secret| secret.len() >= 4);
-        secrets.fold(text.to_owned(), |text, secret| text.replace(secret, "…"))
+        SecretWords::of_url(&self.url).hide(text)
     }
 }
 

@@ -11,6 +11,7 @@ pub(crate) mod judge_prompt;
 pub(crate) mod project;
 pub(crate) mod protocol;
 mod python;
+mod secret_words;
 mod source;
 pub(crate) mod stderr;
 
@@ -34,6 +35,7 @@ use self::project::PythonProject;
 use self::protocol::Call;
 use self::python::Outcome;
 pub use self::python::{PYTHON_SCRIPT, PythonFile};
+use self::secret_words::SecretWords;
 use crate::input::ScorerInput;
 use crate::sandbox::PythonSandbox;
 use crate::sandbox::parts::Parts;
@@ -76,6 +78,8 @@ struct Member {
 struct External {
     receiver: Receiver,
     module: Option<Module>,
+    /// Arguments of a command that its errors and its log must not show.
+    secrets: SecretWords,
     members: Vec<Member>,
 }
 
@@ -104,7 +108,7 @@ impl External {
         let blamed = culprit.map_or(&self.members[..], |at| &self.members[at..=at]);
         let names = Vec::from_iter(blamed.iter().map(|it| it.name.as_str()));
         let title = format!("{} `{}`", self.members[0].role.noun(), names.join("`, `"));
-        outcomes.map_err(|cause| failure(&title, cause))
+        outcomes.map_err(|cause| failure(&title, self.secrets.hide(&cause)))
     }
 }
 
@@ -162,16 +166,20 @@ impl Externals {
                 let receiver = Receiver::Judge(Box::new(Grader::new(judge.clone())));
                 let (name, timeout) = (reward.name.clone(), judge.timeout);
                 let member = Member { index, name, role: reward.role, function: None, timeout };
-                externals.all.push(External { receiver, module: None, members: vec![member] });
+                let (secrets, members) = (SecretWords::default(), vec![member]);
+                externals.all.push(External { receiver, module: None, secrets, members });
             }
             let Some(external) = reward.external() else { continue };
             let member = |function| {
                 let (name, role, timeout) = (reward.name.clone(), reward.role, external.timeout);
                 Member { index, name, role, function, timeout }
             };
+            let mut secrets = SecretWords::default();
             let (receiver, function) = match &external.target {
-                Target::Http(url) => (Server::new(url).map(Receiver::Server), None),
+                Target::Http(url) => (Server::new(url.expose()).map(Receiver::Server), None),
                 Target::Command(words) => {
+                    let words = words.expose();
+                    secrets = SecretWords::of_command(words, folder);
                     for tag in PythonFile::all_in(words, folder).iter().map(PythonFile::tag) {
                         externals.sources.insert(format!("this machine's {tag}"));
                     }
@@ -197,7 +205,12 @@ impl Externals {
             let member = member(function);
             match module.as_ref().and_then(|module| externals.running(module)) {
                 Some(shared) => shared.members.push(member),
-                None => externals.all.push(External { receiver, module, members: vec![member] }),
+                None => externals.all.push(External {
+                    receiver,
+                    module,
+                    secrets,
+                    members: vec![member],
+                }),
             }
         }
         Ok(externals.without_variables(is_secret))
@@ -220,7 +233,7 @@ impl Externals {
             log(format!("{key} use {files} (the hash of the content follows the #)"));
         }
         let log = Arc::new(log);
-        for External { receiver, module, .. } in &mut self.all {
+        for External { receiver, module, secrets, .. } in &mut self.all {
             if let Receiver::Judge(grader) = receiver {
                 let log = Arc::clone(&log);
                 grader.log = Box::new(move |line| log(line));
@@ -230,8 +243,8 @@ impl Externals {
                 Module::File(file, _) => file.name.clone(),
                 Module::Command(words) => words.last().cloned().unwrap_or_default(),
             };
-            let log = Arc::clone(&log);
-            program.log = Some(Arc::new(move |line| log(format!("{name}: {line}"))));
+            let (log, secrets) = (Arc::clone(&log), secrets.clone());
+            program.log = Some(Arc::new(move |line| log(secrets.hide(&format!("{name}: {line}")))));
         }
         self
     }

@@ -26,7 +26,7 @@ use crate::vision::Vision;
 with_released_type! {
 /// Recipe file with one field per key. Unknown keys are refused.
 #[serde_with::skip_serializing_none]
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 #[schemars(title = "Fleetune recipe")]
 pub struct RecipeKeys {

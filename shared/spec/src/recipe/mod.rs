@@ -31,7 +31,7 @@ pub(crate) mod read;
 mod received;
 mod renamed;
 pub(crate) mod sample_by;
-mod secrets;
+pub(crate) mod secrets;
 pub(crate) mod settings;
 pub(crate) mod slots;
 mod spelling;

@@ -4,6 +4,7 @@
 use serde_json::Value;
 
 use super::keys::Fact;
+use super::secrets::hide_value;
 use super::{Recipe, RecipeError, RecipeKeys};
 use crate::ModelSpec;
 
@@ -34,7 +35,9 @@ impl RecipeKeys {
     pub fn check_received(&self) -> Result<(), RecipeError> {
         let refuse = |key: &str, value: &Value, expected: &str| {
             let (key, expected) = (key.to_owned(), expected.to_owned());
-            Err(RecipeError::Value { key, found: value.to_string(), expected })
+            let mut found = value.clone();
+            hide_value(&key, &mut found);
+            Err(RecipeError::Value { key, found: found.to_string(), expected })
         };
         self.notify_url()?;
         let Ok(Value::Object(keys)) = serde_json::to_value(self) else { return Ok(()) };

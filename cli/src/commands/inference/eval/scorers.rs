@@ -256,7 +256,9 @@ pub(super) fn complete(file: &mut RecipeKeys) {
 /// It also lacks the keys above level 3, since no level keeps the file of options from an agent that
 /// would refuse them. Tools have an option of their own, and no evaluation reads the others.
 pub(super) fn without_scorers(recipe: &Recipe) -> Result<Recipe, Failure> {
-    let keys = RecipeKeys { scorers: None, ..recipe.keys().clone() };
+    // The recipe becomes an input of the job, which its readers can download.
+    let sweep = recipe.keys().clone().without_secrets().sweep;
+    let keys = RecipeKeys { scorers: None, notify: None, sweep, ..recipe.keys().clone() };
     Ok(keys.without(|key| key.level() > 3).into_accepted()?)
 }
 

@@ -3,6 +3,8 @@
 
 mod convert;
 
+use std::fmt;
+
 use serde::{Deserializer, de};
 use serde_json::{Map, Value};
 
@@ -21,6 +23,12 @@ macro_rules! readers {
             RecipeKeys::from_released(self).$name($($argument),*)
         }
     )*};
+}
+
+impl fmt::Debug for RecipeFile {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        RecipeKeys::from_released(self).fmt(f)
+    }
 }
 
 impl RecipeFile {

@@ -6,6 +6,7 @@ use thiserror::Error;
 use super::key::{Fact, Key};
 use crate::ModelSpec;
 use crate::internal::HasKind;
+use crate::recipe::secrets::hide_value;
 use crate::recipe::settings::encoder_score::EncoderMeasure;
 use crate::recipe::settings::scorer::{HasScorers, Scorer, ScorerKind};
 use crate::recipe::settings::tools::{HasTools, ToolSettings};
@@ -68,7 +69,8 @@ impl RecipeKeys {
         };
         let Some(key) = Key::all().find(|key| !is_free(key)) else { return Ok(()) };
         let show = |file: &Self, run: Option<&Recipe>| {
-            let value = file.written(key).or_else(|| key.effective(run?));
+            let mut value = file.written(key).or_else(|| key.effective(run?));
+            value.iter_mut().for_each(|value| hide_value(key.name, value));
             value.as_ref().map_or("absent".into(), Value::to_string)
         };
         let (then, now) = runs.as_ref().map(|(then, now)| (then, now)).unzip();

@@ -35,3 +35,54 @@ fn a_sweep_keeps_its_other_parameters() {
         assert!(public.sweep.unwrap().parameters.keys().eq(["rewards", "seed"]));
     }
 }
+
+#[test]
+fn other_users_get_placeholders_that_no_submission_may_have() {
+    let sweep = format!("sweep: {{parameters: {{notify: [SECRET], rewards: [{REWARDS}]}}}}");
+    let (file, _) = cleaned(&format!("rewards: {REWARDS}\n{sweep}"));
+    let mut hidden = file.clone().with_placeholders();
+    assert!(!json!(hidden).to_string().contains("SECRET"), "{}", json!(hidden));
+    assert_eq!(file.check_own_secrets(), Ok(()));
+    let restored = hidden.clone().with_secrets_of(&file);
+    assert_eq!(RecipeKeys { sweep: file.sweep.clone(), ..restored }, file);
+    for name in ["notify", "rewards", "sweep"] {
+        let refusal = hidden.check_own_secrets().unwrap_err().to_string();
+        assert!(refusal.contains(&format!("`{name}` is a placeholder")), "{refusal}");
+        hidden = hidden.without(|key| key.name() == name);
+    }
+    assert_eq!(hidden.check_own_secrets(), Ok(()));
+}
+
+#[test]
+fn neither_debug_output_nor_an_error_has_a_secret() {
+    let (file, _) = cleaned(&format!("rewards: {REWARDS}"));
+    let (other, _) = cleaned("rewards: [json]");
+    let (control, _) = cleaned(r#"rewards: [{http: "http://a/SECRET\e"}]"#);
+    let invalid = RecipeKeys { notify: Some("a.example/SECRET".into()), ..file.clone() };
+    for text in [
+        format!("{:?}", file.clone().into_accepted().unwrap()),
+        other.check_resumes(&file, None).unwrap_err().to_string(),
+        control.check_received().unwrap_err().to_string(),
+        invalid.check_received().unwrap_err().to_string(),
+    ] {
+        assert!(!text.contains("SECRET"), "{text}");
+    }
+}
+
+#[test]
+fn hidden_values_of_trials_stay_distinct() {
+    let shown =
+        |key: &str, text: &str| public_values(&[(key.into(), text.into())].into())[key].clone();
+    for (key, text) in [
+        ("notify", "https://a/SECRET"),
+        ("rewards", r#"[{"command":["a","SECRET"]}]"#),
+        ("rewards", "[{command: [a, SECRET]}]"),
+        ("scorers.0.command.1", "SECRET"),
+    ] {
+        assert!(!shown(key, text).contains("SECRET"), "{key}");
+        assert_ne!(shown(key, text), shown(key, &text.replace("SECRET", "OTHER")));
+    }
+    for (key, text) in [("r", "8"), ("rewards", r#"["json"]"#), ("rewards.0.weight", "2")] {
+        assert_eq!(shown(key, text), text);
+    }
+}

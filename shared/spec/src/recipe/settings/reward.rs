@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use serde_json::Value;
 
+use crate::secret::Secret;
+
 /// Entry of `rewards`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Reward {
@@ -134,9 +136,9 @@ impl External {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Target {
     /// Program and its arguments; not empty.
-    Command(Vec<String>),
+    Command(Secret<Vec<String>>),
     /// URL that takes POST requests.
-    Http(String),
+    Http(Secret<String>),
     /// Function in a file that travels with the job.
     Python(PythonFunction),
 }

@@ -17,6 +17,7 @@ pub(crate) mod training;
 
 use range::Rules;
 pub(crate) use range::refuse;
+pub(super) use rewards::{PROGRAM, URL};
 pub(super) use rewards::{hide_reward_target, is_extract_word, is_reward_text, usual_kind};
 use serde::{Deserialize, Deserializer, de};
 
@@ -162,7 +163,7 @@ impl RecipeKeys {
     pub fn notify_url(&self) -> Result<Option<NotifyUrl>, RecipeError> {
         let Some(text) = &self.notify else { return Ok(None) };
         match NotifyUrl::parse(text) {
-            None => refuse("notify", format!("`{text}`"), "a URL, or `ntfy:` and a URL"),
+            None => refuse("notify", "invalid", "a URL, or `ntfy:` and a URL"),
             url => Ok(url),
         }
     }

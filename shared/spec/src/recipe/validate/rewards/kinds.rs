@@ -174,7 +174,7 @@ pub(super) fn python_function(kind: &ScorerKind) -> Option<&str> {
     let ScorerKind::External(External { target, .. }) = kind else { return None };
     match target {
         Target::Python(function) => Some(&function.name),
-        Target::Command(args) => function_in(args.last()?),
+        Target::Command(args) => function_in(args.expose().last()?),
         Target::Http(_) => None,
     }
 }
@@ -327,7 +327,7 @@ fn http(options: &mut Options<'_>) -> Read {
     if !is_url(&url) {
         options.break_rule("url", "invalid", expected)?;
     }
-    external(options, Target::Http(url))
+    external(options, Target::Http(url.into()))
 }
 
 /// Returns whether a text is an HTTP URL whose host all parsers read alike.
@@ -349,7 +349,7 @@ fn command(options: &mut Options<'_>) -> Read {
         let expected = "words without line breaks or control characters; put a script into a file";
         options.break_rule("args", "invalid", expected)?;
     }
-    external(options, Target::Command(args))
+    external(options, Target::Command(args.into()))
 }
 
 fn external(options: &mut Options<'_>, target: Target) -> Read {

@@ -15,7 +15,7 @@ use serde_json::Value;
 use self::kinds::MAGNITUDE_MAX;
 pub(super) use self::kinds::python_with_files;
 pub(in crate::recipe) use self::kinds::{is_extract_word, is_reward_text, usual_kind};
-pub(in crate::recipe) use self::placeholders::hide_reward_target;
+pub(in crate::recipe) use self::placeholders::{PROGRAM, URL, hide_reward_target};
 use super::range::Rules;
 use crate::ModelSpec;
 use crate::recipe::settings::scorer::{Scorer, ScorerRole};

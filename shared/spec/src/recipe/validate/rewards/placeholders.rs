@@ -5,8 +5,10 @@ use serde_json::{Map, Value, json};
 use super::is_name;
 use super::kinds::function_in;
 
-const URL: &str = "https://your-server.invalid/";
-const PROGRAM: &str = "YOUR_COMMAND";
+/// Placeholder of a URL.
+pub(in crate::recipe) const URL: &str = "https://your-server.invalid/";
+/// Placeholder of a program.
+pub(in crate::recipe) const PROGRAM: &str = "YOUR_COMMAND";
 
 /// Replaces the URL or the command in an entry of `rewards`. The reward keeps its name and options.
 pub(in crate::recipe) fn hide_reward_target(entry: &mut Map<String, Value>) {

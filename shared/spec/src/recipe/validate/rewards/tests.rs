@@ -53,7 +53,7 @@ fn a_label_or_a_similarity_names_an_encoder() {
 #[test]
 fn programs_and_servers_have_a_timeout() {
     let external = |list| read(list)[0].external().unwrap().clone();
-    let target = Target::Command(vec!["a".into(), "b".into()]);
+    let target = Target::Command(vec!["a".to_owned(), "b".to_owned()].into());
     assert_eq!(
         external("[{command: [a, b]}]"),
         External { target, timeout: Duration::from_secs(60) }
