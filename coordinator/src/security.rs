@@ -5,6 +5,7 @@ use std::io;
 use std::path::Path;
 use std::time::Instant;
 
+use fleetune_loopback::own_user;
 use fleetune_proto::tls::Authority;
 use fleetune_scheduler::state::State;
 use parking_lot::Mutex;
@@ -24,6 +25,11 @@ const REFUSALS: Rate = Rate { per_second: 0.2, burst: 1000.0 };
 /// authority.
 pub(crate) fn has_logins(state: &State) -> bool {
     state.access().authority().is_some() || state.access().users().next().is_some()
+}
+
+/// Returns whether the coordinator's account or root submits under this name by default.
+pub(crate) fn is_own_name(name: &str) -> bool {
+    ["", "root", &own_user()].contains(&name)
 }
 
 /// Parts of a coordinator that admit callers and record what they do.
@@ -85,6 +91,17 @@ impl Security {
         let (audit, requests, refusals) =
             (AuditLog::open(folder)?, Mutex::default(), Mutex::default());
         Ok(Self { admits_own_account, authority, audit, requests, refusals })
+    }
+
+    /// Returns an error if a token of this name would own the work of the coordinator's account.
+    pub(crate) fn require_free_name(&self, name: &str) -> Result<(), Error> {
+        if self.admits_own_account && is_own_name(name) {
+            return Err(Error::Invalid(format!(
+                "the account `{name}` needs no token on this machine, and a user of that name would own \
+                 its jobs; choose another name, with --role admin to see all jobs"
+            )));
+        }
+        Ok(())
     }
 
     /// Counts a request. Returns an error if the caller sends too many.

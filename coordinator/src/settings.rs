@@ -37,7 +37,7 @@ pub struct Settings {
     /// `HOST:PORT` at which other coordinators and clients reach this one. By default, it follows
     /// from `listen`, or from the route of the first join.
     pub advertise: Option<String>,
-    /// Names and certificates, unless `listen` is a loopback address.
+    /// Names and certificates for clients on other machines.
     pub tls: TlsSettings,
     /// Time between two heartbeats of an agent.
     pub heartbeat: Duration,

@@ -14,6 +14,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use fleetune_loopback::{Account, account_of};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
@@ -321,6 +322,10 @@ impl Connection {
         Ok(first[0] == TLS_HANDSHAKE_RECORD)
     }
 
+    pub(crate) fn account(&self) -> io::Result<Account> {
+        account_of(&self.stream)
+    }
+
     pub(crate) fn pending_answers(&self) -> PendingAnswers {
         self.pending.clone()
     }
@@ -365,9 +370,9 @@ impl Connection {
 /// Returns whether a connection comes from this process's account or from root.
 ///
 /// # Errors
-/// As [`fleetune_loopback::is_own_account`].
+/// As [`account_of`].
 pub fn is_of_own_account(connection: &Connection) -> io::Result<bool> {
-    fleetune_loopback::is_own_account(&connection.stream)
+    Ok(connection.account()? == Account::Own)
 }
 
 /// Returns the answer to a browser's plain HTTP request: the same address with TLS. Returns `None`

@@ -88,6 +88,11 @@ impl LocalCoordinator {
         }
     }
 
+    /// Returns the address that the coordinator listens on.
+    pub(crate) fn bound(&self) -> SocketAddr {
+        self.address
+    }
+
     /// Returns the coordinator's address for clients on this machine.
     pub(crate) fn address(&self) -> String {
         let mut address = self.address;

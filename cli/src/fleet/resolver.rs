@@ -113,7 +113,7 @@ fn for_note<T>(
     }
 }
 
-/// Returns the user's name for a coordinator without logins, which does not know the caller.
+/// Returns the user's name for a request without a token, whose sender has no name.
 fn unknown_caller(client: &Client) -> Option<String> {
     (!client.is_identified()).then(own_user)
 }

@@ -86,7 +86,7 @@ impl Selector {
     pub(crate) async fn tell_others(&self, client: &Client, job: JobId) -> Result<(), Failure> {
         let search =
             Box::pin(resolve(client, &self.reference, self.precedence, Candidates::Models));
-        // Without logins, the coordinator also takes the job of another user for a name.
+        // Without a token, the coordinator also takes the job of another user for a name.
         if let Some(found) = search.await?
             && found.meanings.first().and_then(Meaning::job) == Some(job)
         {
@@ -146,7 +146,7 @@ impl Selector {
         Self::resolve_checked(selectors, client, |_| Ok(())).await
     }
 
-    /// Returns the jobs to change or remove. Without logins, `last` may be another user's job, which
+    /// Returns the jobs to change or remove. Without a token, `last` may be another user's job, which
     /// is refused.
     pub(crate) async fn resolve_own(
         selectors: &[Self],

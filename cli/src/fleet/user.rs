@@ -8,7 +8,7 @@ pub(crate) async fn fleet_user(client: &Client) -> Result<String, ClientError> {
     Ok(Box::pin(client.identity()).await?.map_or_else(own_user, |(user, _)| user))
 }
 
-/// Returns whether work of `owner` is another user's on a fleet without logins. With logins, the
+/// Returns whether work of `owner` is another user's for a caller without a token. With a token, the
 /// coordinator tells users apart itself.
 pub(crate) fn is_foreign(client: &Client, owner: &str) -> bool {
     !client.is_identified() && !owner.is_empty() && owner != own_user()

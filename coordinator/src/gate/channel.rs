@@ -2,9 +2,9 @@
 
 use axum::http::request::Parts;
 use axum::http::{Method, Version, header};
-use fleetune_loopback::{host_of, is_proxied, names_loopback};
+use fleetune_loopback::{is_direct, is_proxied};
 use fleetune_proto::internal::{Channel, channel_of};
-use fleetune_proto::tls::Remote;
+use fleetune_proto::tls::{Authority, Remote};
 
 use super::headers;
 use super::protocol::GRPC_PREFIX;
@@ -18,11 +18,11 @@ pub(super) fn of_connection(parts: &Parts) -> Channel {
     }
 }
 
-/// Returns the channel of a client's request. A token of Fleetune counts in place of the account,
+/// Returns the channel of a client's request. A token of this fleet counts in place of the account,
 /// but any other key does not, because OpenAI's clients always send one.
-pub(super) fn of_client(parts: &Parts) -> Channel {
+pub(super) fn of_client(parts: &Parts, authority: &Authority) -> Channel {
     match of_connection(parts) {
-        Channel::OwnAccount if headers::has_whole_token(parts) => Channel::Plain,
+        Channel::OwnAccount if headers::has_token_of(parts, authority) => Channel::Plain,
         channel => channel,
     }
 }
@@ -35,5 +35,5 @@ fn acts_for_others(parts: &Parts) -> bool {
         && parts.method == Method::POST
         && parts.uri.path().starts_with(GRPC_PREFIX)
         && !parts.headers.contains_key(header::ORIGIN);
-    is_proxied(parts) || !(is_command || host_of(parts).is_some_and(names_loopback))
+    if is_command { is_proxied(parts) } else { !is_direct(parts) }
 }

@@ -18,14 +18,13 @@ use fleetune_shared::AgentName;
 use serde::{Deserialize, Serialize};
 use tonic::codegen::Service as _;
 
+use super::headers;
 use super::until::unanswered;
-use super::{channel, headers};
 use crate::cluster;
 use crate::coordinator::Coordinator;
 use crate::error::Error;
 use crate::peers::{Link, PeerChannel};
 use crate::raft::{ProposeError, Status};
-use crate::requests::Proof;
 
 /// Header with a [`Forwarded`] as JSON. It counts only in requests of members.
 const FORWARDED: &str = "fleetune-forwarded";
@@ -54,7 +53,7 @@ pub(super) struct Forwarded {
     #[serde(default)]
     pub(super) channel: Channel,
     /// Agent and admission in its verified certificate.
-    certificate: Option<(AgentName, Option<String>)>,
+    pub(super) certificate: Option<(AgentName, Option<String>)>,
 }
 
 impl Forwarded {
@@ -62,14 +61,6 @@ impl Forwarded {
     pub(super) fn of(parts: &Parts) -> Result<Option<Self>, Error> {
         let client = parts.headers.get(FORWARDED).map(|it| serde_json::from_slice(it.as_bytes()));
         client.transpose().map_err(|error| Error::Invalid(format!("{FORWARDED}: {error}")))
-    }
-
-    /// Returns the client's certificate, or else its token.
-    pub(super) fn credentials(&self, parts: &Parts) -> Proof {
-        match self.certificate.clone() {
-            Some((agent, admission)) => Proof::Certificate { agent, admission },
-            None => headers::token(parts),
-        }
     }
 
     /// Puts the client's host back, for replies with links.
@@ -156,16 +147,14 @@ fn no_leader(coordinator: &Coordinator) -> Error {
 /// Sends a request to the leader and returns its reply. Both bodies are streamed.
 pub(super) async fn forward(
     mut channel: PeerChannel,
+    client_channel: Channel,
     mut parts: Parts,
     body: Body,
 ) -> Result<Response, Error> {
-    let certificate = match headers::credentials(&parts) {
-        Proof::Certificate { agent, admission } => Some((agent, admission)),
-        _ => None,
-    };
+    let certificate = headers::certificate(&parts);
     let host = host_of(&parts).map(str::to_owned);
     let address = headers::address(&parts);
-    let client = Forwarded { host, address, channel: channel::of_client(&parts), certificate };
+    let client = Forwarded { host, address, channel: client_channel, certificate };
     let client = serde_json::to_vec(&client).ok().and_then(|it| HeaderValue::from_bytes(&it).ok());
     let client = client.ok_or_else(|| Error::Invalid("the request's host is invalid".into()))?;
     NOT_FORWARDED.into_iter().chain(PROXY_HEADERS).for_each(|name| _ = parts.headers.remove(name));

@@ -1,17 +1,19 @@
 //! Credentials, address and origin of a request's sender.
 
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, HeaderName, header};
+use axum::http::{HeaderMap, header};
 use fleetune_loopback::host_of;
 use fleetune_proto::internal::Channel;
 use fleetune_proto::members::MemberId;
-use fleetune_proto::tls::{Remote, Token, admission_of, agent_of, hash_secret, member_of};
+use fleetune_proto::tls::{
+    Authority, Remote, Token, admission_of, agent_of, hash_secret, member_of,
+};
+use fleetune_scheduler::state::SecretHash;
+use fleetune_shared::AgentName;
 
-use super::channel;
+use super::{channel, cookie};
 use crate::error::Error;
 use crate::peers::SENDER;
-use crate::requests::Proof;
-use crate::web::COOKIE;
 
 /// Maximum size of a client's URL and headers together.
 pub const HEADER_BYTES_MAX: usize = 32 << 10;
@@ -36,24 +38,26 @@ pub(super) fn require_small(parts: &Parts) -> Result<(), Error> {
     )))
 }
 
-/// Returns the certificate of a request's connection, or else its token.
-pub(super) fn credentials(parts: &Parts) -> Proof {
-    match parts.extensions.get::<Remote>().and_then(|remote| remote.certificate.as_ref()) {
-        Some(certificate) => agent_of(certificate).map_or(Proof::None, |agent| {
-            Proof::Certificate { agent, admission: admission_of(certificate) }
-        }),
-        None => token(parts),
-    }
+/// Returns the agent and the admission in the certificate of a request's connection.
+pub(super) fn certificate(parts: &Parts) -> Option<(AgentName, Option<String>)> {
+    let certificate = parts.extensions.get::<Remote>()?.certificate.as_ref()?;
+    Some((agent_of(certificate)?, admission_of(certificate)))
 }
 
-/// Returns the proof in the headers of a request.
-pub(super) fn token(parts: &Parts) -> Proof {
-    secret(&parts.headers).map_or(Proof::None, |it| Proof::Token(hash_secret(it)))
+/// Returns the hash of the secret in the header of a program, or in the cookie of a browser. Programs
+/// may send the whole token, which ends with the secret.
+pub(super) fn token(parts: &Parts, channel: Channel, authority: &Authority) -> Option<SecretHash> {
+    let secret = match bearer(&parts.headers) {
+        Some(key) => key.rsplit_once('-').map_or(key, |(_, secret)| secret).to_owned(),
+        None => cookie::masked(cookie::value(&parts.headers)?, channel, authority),
+    };
+    Some(hash_secret(&secret))
 }
 
-/// Returns whether a request has a whole token as its key.
-pub(super) fn has_whole_token(parts: &Parts) -> bool {
-    bearer(&parts.headers).is_some_and(|key| key.parse::<Token>().is_ok())
+/// Returns whether a request has a whole token of this authority as its key.
+pub(super) fn has_token_of(parts: &Parts, authority: &Authority) -> bool {
+    let token = bearer(&parts.headers).and_then(|key| key.parse::<Token>().ok());
+    token.is_some_and(|token| token.authority == authority.fingerprint())
 }
 
 /// Returns the coordinator that a request comes from. Its certificate proves that, or on loopback
@@ -62,7 +66,7 @@ pub(super) fn member(parts: &Parts) -> Option<MemberId> {
     match channel::of_connection(parts) {
         Channel::Tls => member_of(parts.extensions.get::<Remote>()?.certificate.as_ref()?),
         Channel::OwnAccount => parts.headers.get(SENDER)?.to_str().ok()?.parse().ok(),
-        Channel::Plain => None,
+        Channel::Plain | Channel::OtherAccount(_) => None,
     }
 }
 
@@ -87,22 +91,8 @@ pub(super) fn require_own_origin(parts: &Parts) -> Result<(), Error> {
     )))
 }
 
-fn text<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Option<&'a str> {
-    headers.get(name).and_then(|value| value.to_str().ok())
-}
-
 fn bearer(headers: &HeaderMap) -> Option<&str> {
-    text(headers, &header::AUTHORIZATION)?.strip_prefix("Bearer ")
-}
-
-/// Returns the secret from the header of a program, or from the cookie of a browser. Programs may
-/// send the whole token, which ends with the secret.
-fn secret(headers: &HeaderMap) -> Option<&str> {
-    let bearer = bearer(headers).map(|it| it.rsplit_once('-').map_or(it, |(_, secret)| secret));
-    // Over HTTP/2, a browser may send each cookie as a header of its own.
-    let cookies = headers.get_all(header::COOKIE).into_iter().filter_map(|it| it.to_str().ok());
-    let cookies = cookies.flat_map(|it| it.split("; ")).filter_map(|it| it.split_once('='));
-    bearer.or_else(|| cookies.filter(|(name, _)| *name == COOKIE).map(|(_, secret)| secret).next())
+    headers.get(header::AUTHORIZATION)?.to_str().ok()?.strip_prefix("Bearer ")
 }
 
 #[cfg(test)]
@@ -111,15 +101,16 @@ mod tests {
 
     #[test]
     fn a_secret_is_found_in_both_places() {
-        let headers =
-            |name: HeaderName, value: &str| HeaderMap::from_iter([(name, value.parse().unwrap())]);
-        assert_eq!(secret(&headers(header::AUTHORIZATION, "Bearer abc")), Some("abc"));
-        let token = headers(header::AUTHORIZATION, "Bearer fleetune-user-12-abc");
-        assert_eq!(secret(&token), Some("abc"));
-        assert_eq!(secret(&headers(header::COOKIE, "a=b; fleetune=abc")), Some("abc"));
-        let mut two = headers(header::COOKIE, "other=abc");
-        assert_eq!(secret(&two), None);
-        two.append(header::COOKIE, "fleetune=def".parse().unwrap());
-        assert_eq!(secret(&two), Some("def"));
+        let folder = tempfile::tempdir().unwrap();
+        let authority = Authority::open(folder.path()).unwrap();
+        for (name, value) in [
+            (header::AUTHORIZATION, "Bearer abc"),
+            (header::AUTHORIZATION, "Bearer fleetune-user-12-abc"),
+            (header::COOKIE, "fleetune=abc"),
+        ] {
+            let request = axum::http::Request::get("/").header(name, value).body(()).unwrap();
+            let found = token(&request.into_parts().0, Channel::Tls, &authority);
+            assert_eq!(found, Some(hash_secret("abc")), "{value}");
+        }
     }
 }

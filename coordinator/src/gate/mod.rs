@@ -9,6 +9,7 @@
 //! ```
 
 mod channel;
+pub(crate) mod cookie;
 mod cut;
 mod forward;
 pub(crate) mod headers;
@@ -164,7 +165,7 @@ async fn at_leader(
             let reply = async {
                 // Its leader may have been removed with it, and not know that yet.
                 passage.coordinator.require_membership()?;
-                forward(channel, parts, body).await
+                forward(channel, passage.channel, parts, body).await
             };
             let reply = async { reply.await.unwrap_or_else(|it| protocol.error(it)) };
             let response = until(gone, protocol, unanswered, reply).await;

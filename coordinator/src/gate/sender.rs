@@ -5,6 +5,8 @@ use std::net::IpAddr;
 use axum::http::request::Parts;
 use fleetune_proto::internal::Channel;
 use fleetune_proto::members::MemberId;
+use fleetune_proto::tls::Authority;
+use fleetune_shared::AgentName;
 
 use super::forward::Forwarded;
 use super::{channel, headers};
@@ -24,36 +26,51 @@ pub(super) struct Sender {
 impl Sender {
     /// Returns the sender, and an error if the request is refused regardless of the leader.
     pub(super) fn of(coordinator: &Coordinator, parts: &Parts) -> (Self, Result<(), Error>) {
-        let channel = channel::of_client(parts);
-        let proof = proof(channel, headers::credentials(parts));
+        let authority = &coordinator.security.authority;
+        let channel = channel::of_client(parts, authority);
+        let proof = proof(parts, channel, headers::certificate(parts), authority);
         let mut sender = Self { proof, channel, address: headers::address(parts), forwarded: None };
         let checked = headers::require_own_origin(parts).and_then(|()| {
             let Some(member) = headers::member(parts) else { return Ok(()) };
             check_member(coordinator, member, parts)?;
-            sender.take_from_member(member, parts)
+            sender.take_from_member(member, parts, authority)
         });
         (sender, checked)
     }
 
     /// Makes the client of a member's request the sender, or the member if the request is its own.
-    fn take_from_member(&mut self, member: MemberId, parts: &Parts) -> Result<(), Error> {
+    fn take_from_member(
+        &mut self,
+        member: MemberId,
+        parts: &Parts,
+        authority: &Authority,
+    ) -> Result<(), Error> {
         self.forwarded = Forwarded::of(parts)?;
         let Some(client) = &self.forwarded else {
             self.proof = Proof::Member(member);
             return Ok(());
         };
-        self.proof = proof(client.channel, client.credentials(parts));
+        self.proof = proof(parts, client.channel, client.certificate.clone(), authority);
         (self.channel, self.address) = (client.channel, client.address);
         Ok(())
     }
 }
 
-/// Returns the proof of a client that has come by `channel`.
-fn proof(channel: Channel, credentials: Proof) -> Proof {
-    match (channel, credentials) {
+/// Returns the proof of a client that has come by `channel`, with the certificate of an agent or none.
+fn proof(
+    parts: &Parts,
+    channel: Channel,
+    certificate: Option<(AgentName, Option<String>)>,
+    authority: &Authority,
+) -> Proof {
+    let token = || headers::token(parts, channel, authority).map(Proof::Token);
+    match (channel, certificate) {
         (Channel::OwnAccount, _) => Proof::Local,
-        (Channel::Plain, Proof::None) => Proof::NoneOnLoopback,
-        (_, credentials) => credentials,
+        (_, Some((agent, admission))) => Proof::Certificate { agent, admission },
+        (Channel::Tls, None) => token().unwrap_or(Proof::None),
+        (Channel::Plain | Channel::OtherAccount(_), None) => {
+            token().unwrap_or(Proof::NoneOnLoopback)
+        }
     }
 }
 

@@ -4,7 +4,6 @@ use std::fmt;
 use std::sync::Arc;
 
 use axum::http::request::Parts;
-use fleetune_loopback::own_user;
 use fleetune_proto::client::{REQUEST_ID_HEADER, SKIP_PREFLIGHT_HEADER};
 use fleetune_proto::internal::RETRIED_HEADER;
 use fleetune_scheduler::internal::may_read;
@@ -17,7 +16,7 @@ use parking_lot::Mutex;
 
 use super::identity::Identity;
 use crate::error::Error;
-use crate::security::has_logins;
+use crate::security::{has_logins, is_own_name};
 
 /// Sender of one request. Clones share what the handler tells the gate.
 #[derive(Clone, Debug)]
@@ -177,7 +176,7 @@ impl Caller {
     /// The coordinator's account can submit under any name. Once the fleet has had tokens, a name
     /// without one may also be that of a revoked user, so only the account's own names keep its rights.
     pub(crate) fn of_owner(state: &State, owner: &str, admits_own_account: bool) -> Option<Self> {
-        let is_own = || !has_logins(state) || ["", "root", &own_user()].contains(&owner);
+        let is_own = || !has_logins(state) || is_own_name(owner);
         let local = || (admits_own_account && is_own()).then(|| Self::new(Identity::Local));
         Self::of_user(state, owner).or_else(local)
     }

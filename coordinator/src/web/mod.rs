@@ -47,8 +47,6 @@ use crate::error::Error;
 use crate::requests::reference::one_job;
 use crate::requests::{Caller, Views, views};
 
-pub(crate) use sign_in::COOKIE;
-
 /// Maximum number of open event streams.
 const STREAMS_MAX: usize = 1024;
 

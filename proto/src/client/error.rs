@@ -2,9 +2,11 @@
 
 use std::path::Path;
 
+use fleetune_loopback::names_loopback;
 use thiserror::Error;
 use tonic::{Code, Status};
 
+use super::host_and_port;
 use super::unreachable::{
     is_other_account, is_other_protocol, is_tls_failure, is_transport, why_unreachable,
 };
@@ -87,10 +89,12 @@ impl ClientError {
             );
         }
         if is_tls_failure(status) {
-            return Self::new(
-                ErrorCode::Unavailable,
-                message("no secure connection to the server"),
-            );
+            let error =
+                Self::new(ErrorCode::Unavailable, message("no secure connection to the server"));
+            return match names_loopback(host_and_port(address)) {
+                true => error.with_hint("if that is your own `fleetune up`, run `fleetune logout`"),
+                false => error,
+            };
         }
         let error = Self::new(ErrorCode::Unavailable, message("no coordinator answers"));
         if address.starts_with("http://") && is_other_protocol(status) {

@@ -12,6 +12,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use fleetune_loopback::Account;
 use rustls::crypto::ring;
 use rustls::pki_types::CertificateDer;
 use rustls::server::{ClientHello, ResolvesServerCert, WebPkiClientVerifier};
@@ -26,7 +27,7 @@ use tonic::transport::server::Connected;
 
 use super::authority::HANDSHAKE;
 use super::{Authority, HostCertificate, HostName, TlsError};
-use crate::connections::{Connection, Incoming, PendingAnswer, PendingAnswers, is_of_own_account};
+use crate::connections::{Connection, Incoming, PendingAnswer, PendingAnswers};
 
 /// TLS settings of a coordinator.
 #[derive(Clone, Debug)]
@@ -107,8 +108,12 @@ async fn accept(
     {
         return shake_hands(tls, connection).await;
     }
-    let is_own = is_on_loopback && is_of_own_account(&connection)?;
-    let remote = Remote::of(&connection, if is_own { Channel::OwnAccount } else { Channel::Plain });
+    let channel = match is_on_loopback.then(|| connection.account()).transpose()? {
+        Some(Account::Own) => Channel::OwnAccount,
+        Some(Account::Other(id)) => Channel::OtherAccount(id),
+        Some(Account::Unknown) | None => Channel::Plain,
+    };
+    let remote = Remote::of(&connection, channel);
     Ok(Accepted { stream: Box::new(connection), remote })
 }
 
@@ -148,10 +153,12 @@ impl Stream for Acceptor {
 pub enum Channel {
     #[default]
     Tls,
-    /// Without TLS, from a program that the system does not vouch for.
+    /// Without TLS, from an unknown account.
     Plain,
     /// Without TLS on loopback, from the server's own account or from root.
     OwnAccount,
+    /// Without TLS on loopback, from the account with this id.
+    OtherAccount(u32),
 }
 
 /// Returns the kind of the connection with `remote`.

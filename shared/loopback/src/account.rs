@@ -2,13 +2,24 @@
 
 use std::net::{IpAddr, Ipv4Addr, TcpListener};
 use std::sync::OnceLock;
-use std::{env, io};
+use std::{env, fs, io};
 
 use tokio::net::TcpStream;
 
 use crate::socket_owner::{listener_owner, socket_owner};
 
 const ROOT: u32 = 0;
+
+/// Account at the other end of a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Account {
+    /// That of this process, or root.
+    Own,
+    /// Another account of this machine, by its id.
+    Other(u32),
+    /// The other end is on another machine, its program has closed it, or the system cannot tell.
+    Unknown,
+}
 
 /// Returns the name of this process's user from the environment; empty if it is not set.
 #[must_use]
@@ -21,13 +32,26 @@ pub fn own_user() -> String {
 /// The answer is kept, so that all parts of a process agree.
 fn own_account() -> Option<u32> {
     static ACCOUNT: OnceLock<Option<u32>> = OnceLock::new();
-    let ask = || {
+    let ask = || -> io::Result<Option<u32>> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
         let stream = std::net::TcpStream::connect(listener.local_addr()?)?;
-        socket_owner(stream.local_addr()?, stream.peer_addr()?)
+        match socket_owner(stream.local_addr()?, stream.peer_addr()?)? {
+            Some(account) if stands_for_others(account)? => Ok(None),
+            account => Ok(account),
+        }
     };
     // A system that lacks or forbids the query answers with an error. Listeners then demand tokens.
     *ACCOUNT.get_or_init(|| ask().ok().flatten())
+}
+
+/// Returns whether the kernel also gives this id to other accounts. In a user namespace, all accounts
+/// that it does not map have the overflow id.
+fn stands_for_others(account: u32) -> io::Result<bool> {
+    if fs::read_to_string("/proc/sys/kernel/overflowuid")?.trim() != account.to_string() {
+        return Ok(false);
+    }
+    let map = fs::read_to_string("/proc/self/uid_map")?;
+    Ok(!map.split_whitespace().eq(["0", "0", "4294967295"]))
 }
 
 /// Returns whether this system tells who owns a connection.
@@ -42,18 +66,29 @@ pub fn admits_own_account(address: IpAddr) -> bool {
     address.is_loopback() && can_tell_accounts()
 }
 
-/// Returns whether the other end of a connection belongs to this process's account or to root. It
-/// does not if it is on another machine, if its program has closed it, or if the system cannot tell.
+/// Returns the account at the other end of a connection.
 ///
 /// # Errors
 /// The connection has ended, or the query has failed, as it does without a free file descriptor.
 /// Close the connection then, so that its client tries again.
-pub fn is_own_account(stream: &TcpStream) -> io::Result<bool> {
-    let Some(own) = own_account() else { return Ok(false) };
+pub fn account_of(stream: &TcpStream) -> io::Result<Account> {
+    let Some(own) = own_account() else { return Ok(Account::Unknown) };
     let owner = socket_owner(stream.peer_addr()?, stream.local_addr()?)?;
     // After a reset, a socket of another program could have taken the same two addresses.
     stream.peer_addr()?;
-    Ok(owner.is_some_and(|owner| is_trusted(owner, own)))
+    Ok(match owner {
+        Some(owner) if is_trusted(owner, own) => Account::Own,
+        Some(owner) => Account::Other(owner),
+        None => Account::Unknown,
+    })
+}
+
+/// Returns whether the other end of a connection belongs to this process's account or to root.
+///
+/// # Errors
+/// As [`account_of`].
+pub fn is_own_account(stream: &TcpStream) -> io::Result<bool> {
+    Ok(account_of(stream)? == Account::Own)
 }
 
 /// Returns whether a client may send its data without TLS to the server that it has connected to.
@@ -61,7 +96,7 @@ pub fn is_own_account(stream: &TcpStream) -> io::Result<bool> {
 /// that of a service.
 ///
 /// # Errors
-/// As [`is_own_account`].
+/// As [`account_of`].
 pub fn may_trust_server(stream: &TcpStream) -> io::Result<bool> {
     let server = stream.peer_addr()?;
     let is_checked = |own: &u32| *own != ROOT && server.ip().to_canonical().is_loopback();

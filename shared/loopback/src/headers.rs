@@ -16,6 +16,12 @@ pub fn is_proxied(request: &Parts) -> bool {
     PROXY_HEADERS.into_iter().any(|name| request.headers.contains_key(name))
 }
 
+/// Returns whether a request names loopback as its host and has passed no proxy.
+#[must_use]
+pub fn is_direct(request: &Parts) -> bool {
+    !is_proxied(request) && host_of(request).is_some_and(names_loopback)
+}
+
 /// Returns the name and port that the client used.
 #[must_use]
 pub fn host_of(request: &Parts) -> Option<&str> {

@@ -12,6 +12,7 @@ mod headers;
 mod socket_owner;
 
 pub use account::{
-    admits_own_account, can_tell_accounts, is_own_account, may_trust_server, own_user,
+    Account, account_of, admits_own_account, can_tell_accounts, is_own_account, may_trust_server,
+    own_user,
 };
-pub use headers::{PROXY_HEADERS, host_of, is_proxied, names_loopback};
+pub use headers::{PROXY_HEADERS, host_of, is_direct, is_proxied, names_loopback};

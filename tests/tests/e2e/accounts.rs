@@ -107,6 +107,16 @@ fn status(address: &str, path: &str, header: &str) -> String {
     get(address, path, header).split(' ').nth(1).unwrap_or("closed").to_owned()
 }
 
+/// Signs in as a browser does, and returns the header that the browser then sends.
+fn sign_in(address: &str, token: &Value) -> String {
+    let agent = ureq::Agent::config_builder().proxy(None).build().new_agent();
+    let request =
+        agent.post(format!("http://{address}/api/login")).content_type("application/json");
+    let reply = request.send(format!(r#"{{"token": {token}}}"#)).unwrap();
+    let (cookie, _) = reply.headers()["set-cookie"].to_str().unwrap().split_once(';').unwrap();
+    format!("cookie: {cookie}\r\n")
+}
+
 fn bearer(key: &str) -> String {
     format!("authorization: Bearer {key}\r\n")
 }
@@ -135,6 +145,11 @@ fn the_owner_and_root_need_no_token_and_another_account_does() {
     assert_eq!(other.json("submit recipe.yaml")["id"], 2);
     assert_eq!(other.json("job wait 2")[0]["user"], "bob");
     assert!(other.refusal("adapters pull 1 --out got").contains("belongs to"));
+
+    // Bob's browser would send its cookie to any account's port.
+    let cookie = as_other_account(|| sign_in(&address, &created["token"]));
+    assert_eq!(as_other_account(|| status(&address, "/api/jobs/2", &cookie)), "200");
+    assert_eq!(status(&address, "/api/jobs/2", &format!("{cookie}via: 1.1 a\r\n")), "401");
 
     let server = reserved_address();
     let _serve = owner.start(&format!("serve model --listen {server} {at}"), "Ctrl-C stops it");
@@ -202,6 +217,16 @@ fn a_token_in_the_environment_counts_only_for_its_own_coordinator() {
         json_of(&whoami.env("FLEETUNE_TOKEN", token).output().unwrap())["role"].clone()
     };
     assert_eq!([role_at(&own), role_at(&other)], ["submitter", "admin"]);
+}
+
+#[test]
+#[ignore = "needs user namespaces"]
+fn a_namespace_in_which_all_accounts_have_one_id_demands_a_token() {
+    let (home, address) = (Home::new(), reserved_address());
+    let mut unshare = command_at_home("unshare", home.folder.path());
+    unshare.args(["--user", PROGRAM, "coordinator", "--listen", &address]);
+    let _coordinator = Process::spawn(&mut unshare, home.folder.path().join("log")).ready();
+    assert_eq!(status(&address, "/api/jobs", ""), "401");
 }
 
 /// Forbids this thread and its child processes to ask the kernel about sockets, as some containers do.

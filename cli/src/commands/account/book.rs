@@ -51,7 +51,7 @@ pub(crate) struct Book {
     /// Note that only you and admins see
     #[arg(long, value_name = "TEXT")]
     note: Option<String>,
-    /// User for whom it counts; with logins, only admins can name another [default: you]
+    /// User for whom it counts; only admins can name another [default: you]
     #[arg(long, value_name = "NAME")]
     user: Option<String>,
     /// Wait until the booking starts; fail if it is ended before

@@ -12,7 +12,7 @@ use crate::Failure;
 use crate::context::Context;
 use crate::fleet::{config_folder, if_present};
 
-/// Log in to a fleet on another machine.
+/// Log in to a fleet of another machine or account.
 ///
 /// The fleet becomes your default, so later commands use its coordinator without further options.
 #[derive(Debug, Args)]

@@ -279,7 +279,10 @@ impl CoordinatorArgs {
     pub(crate) fn tls(&self) -> Result<TlsSettings, Failure> {
         let files = self.tls_cert.as_deref().zip(self.tls_key.as_deref());
         if self.listen.ip().is_loopback() && (files.is_some() || !self.tls_name.is_empty()) {
-            let why = format!("a coordinator at {} has no TLS", self.listen);
+            let why = format!(
+                "only this machine reaches a coordinator at {}, so it takes no names or certificate",
+                self.listen
+            );
             return Err(Failure::usage(&why)
                 .hint("add --listen 0.0.0.0:7070, or leave out --tls-name and --tls-cert"));
         }
@@ -367,7 +370,7 @@ impl Coordinator {
     }
 }
 
-fn browser_url(address: SocketAddr) -> String {
+pub(super) fn browser_url(address: SocketAddr) -> String {
     format!("{}://{address}", if address.ip().is_loopback() { "http" } else { "https" })
 }
 

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 
 use super::agent::GpuArgs;
-use super::coordinator::{CoordinatorArgs, access_note};
+use super::coordinator::{CoordinatorArgs, access_note, browser_url};
 use crate::Failure;
 use crate::context::{Context, block_on_to_the_end};
 use crate::fleet::{
@@ -37,17 +37,14 @@ impl Up {
         }
         let settings = self.coordinator.settings(of("coordinator")?)?;
         let rules = self.coordinator.rules();
-        let (folder, listen) = (settings.data_dir.clone(), settings.listen);
+        let folder = settings.data_dir.clone();
         let _link = FolderLink::of_coordinator(&settings);
         block_on_to_the_end(async {
             let mut coordinator = LocalCoordinator::start_with(settings, rules).await?;
             let address = coordinator.address();
-            let url = if listen.ip().is_loopback() {
-                address.replace("https", "http")
-            } else {
-                address.clone()
-            };
-            let access = access_note(listen).unwrap_or_default();
+            let bound = coordinator.bound();
+            let url = if bound.ip().is_loopback() { browser_url(bound) } else { address.clone() };
+            let access = access_note(bound).unwrap_or_default();
             context.output.note(&format!(
                 "coordinator at {url}, also for a browser, with an agent of this machine; Ctrl-C stops both{access}"
             ));

@@ -41,7 +41,7 @@ pub(super) struct Passage {
     pub(super) rule: Rule,
     pub(super) protocol: Protocol,
     proof: Proof,
-    channel: Channel,
+    pub(super) channel: Channel,
     pub(super) caller: Caller,
     address: Option<IpAddr>,
     pub(super) forwarded: Option<Forwarded>,

@@ -3,7 +3,7 @@
 use axum::extract::ConnectInfo;
 use axum::http::request::Parts;
 use axum::http::{StatusCode, header};
-use fleetune_loopback::{host_of, is_proxied, names_loopback};
+use fleetune_loopback::{host_of, is_direct};
 
 use super::connections::Peer;
 use crate::error::ApiError;
@@ -29,7 +29,7 @@ impl ApiKey {
 pub(super) fn check(key: Option<ApiKey>, request: &Parts) -> Result<(), ApiError> {
     // A request without a connection comes from this process.
     let peer = match request.extensions.get().map_or(Peer::OwnAccount, |ConnectInfo(peer)| *peer) {
-        Peer::OwnAccount if is_proxied(request) => Peer::OtherAccount,
+        Peer::OwnAccount if !is_direct(request) => Peer::OtherAccount,
         peer => peer,
     };
     match key {
@@ -50,16 +50,14 @@ fn require_key(key: ApiKey, request: &Parts) -> Result<(), ApiError> {
     Err(ApiError::new(StatusCode::UNAUTHORIZED, "invalid_api_key", why))
 }
 
-/// Refuses other accounts, and what a browser sends for a foreign page: under a name of that page, or
-/// with that page as its origin. Programs send no origin.
+/// Refuses other accounts, and what a browser sends with a foreign page as its origin. Programs
+/// send no origin.
 fn require_own(peer: Peer, request: &Parts) -> Result<(), ApiError> {
     let host = host_of(request);
     let origin = text(request, &header::ORIGIN).and_then(|origin| origin.split_once("://"));
     let why = if peer != Peer::OwnAccount {
-        "without a key, this server answers only the account that started it; for other accounts and \
-         proxies, its owner starts it with a key in FLEETUNE_API_KEY"
-    } else if !host.is_some_and(names_loopback) {
-        "without a key, this server answers only to localhost"
+        "without a key, this server answers only the account that started it, and only as localhost; \
+         for other accounts and proxies, its owner starts it with a key in FLEETUNE_API_KEY"
     } else if request.headers.contains_key(header::ORIGIN) && origin.map(|it| it.1) != host {
         "the request comes from another page"
     } else {

@@ -20,6 +20,8 @@ use std::time::Duration;
 use clap::{Args, FromArgMatches, Subcommand};
 use fleetune_agent::internal::device_of;
 use fleetune_agent::{GpuChoice, GpuSettings};
+use fleetune_loopback::names_loopback;
+use fleetune_proto::client::{host_and_port, split_addresses};
 use fleetune_shared::internal::{Announcement, GpuKind};
 use fleetune_shared::{AgentName, ByteSize};
 
@@ -131,7 +133,7 @@ impl Autoscale {
         let client = context.client()?;
         let join = std::env::var("FLEETUNE_JOIN").ok().filter(|address| !address.is_empty());
         let join = join.unwrap_or_else(|| context.coordinator.clone());
-        if ["127.0.0.1:", "localhost:", "[::1]:"].iter().any(|host| join.contains(host)) {
+        if split_addresses(&join).map(host_and_port).any(names_loopback) {
             context.output.warn(&format!("other nodes cannot join {join}; set FLEETUNE_JOIN"));
         }
 
