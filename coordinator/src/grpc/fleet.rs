@@ -61,6 +61,12 @@ impl Fleet {
         Ok(self.details(caller, id).await?.into_released().into())
     }
 
+    /// Returns an error unless the job exists and the caller may read and change it.
+    async fn require_job(&self, caller: &Caller, id: JobId, action: &str) -> Result<(), Error> {
+        self.coordinator.node.read_barrier().await?;
+        self.coordinator.state(|state| caller.require_job(state, id, action))
+    }
+
     /// Returns an error unless the job exists and the caller may read it.
     async fn require_read(&self, caller: &Caller, id: JobId, action: &str) -> Result<(), Error> {
         self.coordinator.node.read_barrier().await?;
@@ -320,6 +326,7 @@ impl Fleet {
     async fn share(&self, call: Call<v1::ShareRequest>) -> Reply<v1::Job> {
         let v1::ShareRequest { job, user, undo } = call.request;
         call.caller.set_subject(undoable(&format!("{job} with {user}"), undo));
+        self.require_job(&call.caller, JobId(job), "share it").await?;
         shares::share(&self.coordinator, &call.caller, JobId(job), user_name(user)?, !undo).await?;
         self.job(&call.caller, JobId(job)).await
     }

@@ -1,7 +1,5 @@
 //! Shares of jobs. Each names a user of the fleet, and never passes to the next user of that name.
 
-use std::sync::Arc;
-
 use fleetune_scheduler::state::{Command, Refusal, State};
 use fleetune_shared::{JobId, UserName};
 
@@ -14,25 +12,20 @@ fn is_user(state: &State, name: &UserName) -> bool {
     state.access().users().any(|(user, _)| user == name)
 }
 
-/// Lets a user read a job, or ends that, if the caller may change the job.
+/// Lets a user read a job, or ends that. The caller must be allowed to change the job.
 pub(crate) async fn share(
-    coordinator: &Arc<Coordinator>,
+    coordinator: &Coordinator,
     caller: &Caller,
     job: JobId,
     user: UserName,
     shared: bool,
 ) -> Result<(), Error> {
-    coordinator.node.read_barrier().await?;
-    coordinator.state(|state| {
-        caller.require_job(state, job, "share it")?;
-        if shared && !is_user(state, &user) {
-            return Err(Error::Invalid(format!(
-                "the fleet has no user `{user}`; an admin creates one with `fleetune token create \
-                 --user {user}`"
-            )));
-        }
-        Ok(())
-    })?;
+    if shared && !coordinator.state(|state| is_user(state, &user)) {
+        return Err(Error::Invalid(format!(
+            "the fleet has no user `{user}`; an admin creates one with `fleetune token create --user \
+             {user}`"
+        )));
+    }
     once::propose(coordinator, caller, Command::ShareJob { job, user, shared }).await
 }
 
