@@ -111,8 +111,24 @@ impl Coordinator {
             pruned_ms: self.rules.keep_pruned.map(ms),
             tags: self.kept_tags(),
             judges: self.judges_in_use(&state),
+            served: self.servers.models_in_use(),
             state,
         })
+    }
+
+    /// Joins the saved requests for results with the later ones, and saves all. Returns whether the
+    /// saved ones are known.
+    fn recall_requests(&self) -> bool {
+        let (requests, now_ms) = (&self.servers.requests, self.clock.now_ms());
+        if let Err(error) = requests.load(&self.folder, now_ms) {
+            tracing::warn!(%error, "nothing expires until served.json can be read or is removed");
+            return false;
+        }
+        let exists = |job| self.state(|state| !state.was_removed(job));
+        if let Err(error) = requests.save(&self.folder, now_ms, exists) {
+            tracing::warn!(%error, "cannot save when results were last served");
+        }
+        true
     }
 
     fn expired_jobs(&self) -> BTreeSet<JobId> {
@@ -129,7 +145,8 @@ impl Coordinator {
     /// Removes the files of jobs that have expired. Files that other work has as inputs stay.
     pub(crate) async fn remove_expired_results(self: &Arc<Self>) {
         self.warn_of_dropped_tags();
-        if !self.lets_files_expire() {
+        let knows_requests = matches!(self.read_local(Self::recall_requests).await, Ok(true));
+        if !knows_requests || !self.lets_files_expire() {
             return;
         }
         if let Err(error) = self.fetch_judge_lists().await {

@@ -1,18 +1,21 @@
 //! Servers as the leader knows them: their use and their tunnels. `crate::serving` sends them
 //! requests, and the dispatcher ends them. The tunnels of loops are here too.
 
+mod requests;
+
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use fleetune_scheduler::Liveness;
-use fleetune_scheduler::internal::{ServerEnding, server_ending};
+use fleetune_scheduler::internal::{ModelOrigin, ModelsInUse, ServerEnding, server_ending};
 use fleetune_scheduler::serving::ServerUse;
 use fleetune_scheduler::state::{Job, State};
 use fleetune_shared::JobId;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
+use self::requests::ModelRequests;
 use crate::tunnel::Tunnel;
 
 /// Time for the open requests of a server that has to end.
@@ -26,6 +29,7 @@ pub(crate) struct Servers {
     /// Time that a request waits for a server.
     pub(crate) wait_max: Duration,
     known: Mutex<HashMap<JobId, Known>>,
+    pub(crate) requests: ModelRequests,
     /// Signalled when a server begins to take requests.
     pub(crate) opened: watch::Sender<()>,
     /// Held while a server is submitted, so that concurrent requests start one.
@@ -53,10 +57,12 @@ impl Known {
 pub(crate) struct Visit {
     servers: Arc<Servers>,
     job: JobId,
+    model: ModelOrigin,
 }
 
 impl Drop for Visit {
     fn drop(&mut self) {
+        self.servers.requests.end(&self.model);
         if let Some(known) = self.servers.known.lock().get_mut(&self.job) {
             (known.visits, known.used_at) = (known.visits.saturating_sub(1), Instant::now());
         }
@@ -65,12 +71,13 @@ impl Drop for Visit {
 
 impl Servers {
     pub(crate) fn new(idle_max: Duration, wait_max: Duration) -> Arc<Self> {
-        let (known, opened, starts) = Default::default();
-        Arc::new(Self { idle_max, wait_max, known, opened, starts })
+        let (known, requests, opened, starts) = Default::default();
+        Arc::new(Self { idle_max, wait_max, known, requests, opened, starts })
     }
 
     /// Counts every server as used now. A new leader does not know the requests of the last one.
-    pub(crate) fn reset(&self) {
+    pub(crate) fn reset(&self, last_job: JobId) {
+        self.requests.begin_term(last_job);
         for known in self.known.lock().values_mut() {
             (known.used_at, known.ending_since) = (Instant::now(), None);
         }
@@ -85,9 +92,15 @@ impl Servers {
         self.opened.send_replace(());
     }
 
-    pub(crate) fn visit(self: &Arc<Self>, job: JobId) -> Visit {
+    pub(crate) fn visit(self: &Arc<Self>, job: JobId, model: &ModelOrigin) -> Visit {
         self.known.lock().entry(job).or_insert_with(Known::new).visits += 1;
-        Visit { servers: Arc::clone(self), job }
+        self.requests.begin(model);
+        Visit { servers: Arc::clone(self), job, model: model.clone() }
+    }
+
+    /// Returns the use of models now. One is being served for as long as a server waits for requests.
+    pub(crate) fn models_in_use(&self) -> ModelsInUse {
+        self.requests.in_use(self.idle_max)
     }
 
     /// Returns the tunnel of a server that takes requests.

@@ -49,6 +49,7 @@ pub trait ReleasedView: Sized {
             retention: None,
             check: None,
             readers: Vec::new(),
+            served: false,
         };
         Open::new(self, extras)
     }

@@ -62,6 +62,9 @@ pub struct JobExtras {
     /// Users with whom the job is shared, in order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub readers: Vec<String>,
+    /// Whether the fleet's servers answer requests with its weights. Lists lack it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub served: bool,
 }
 
 /// Expiry of the files of a job that has ended.

@@ -15,6 +15,7 @@ pub(crate) struct JobMarks {
     pub(crate) readers: Vec<String>,
     /// Sweep whose best trial, or a seed of whose best group, the job is.
     pub(crate) best_of: Option<String>,
+    pub(crate) is_served: bool,
 }
 
 /// Jobs in groups with equal marks, in the order of their first jobs.
@@ -38,11 +39,6 @@ impl JobGroups {
         self.0.is_empty()
     }
 
-    pub(crate) fn has_best(&self) -> bool {
-        self.0.iter().any(|(marks, _)| marks.best_of.is_some())
-    }
-
-    #[cfg(test)]
     pub(crate) fn jobs(&self) -> BTreeSet<JobId> {
         self.0.iter().flat_map(|(_, jobs)| jobs).copied().collect()
     }
@@ -50,13 +46,15 @@ impl JobGroups {
     /// Returns a row for each group. Every column stays on a narrow terminal.
     pub(crate) fn table(&self, style: Style) -> String {
         let cell = |text: &str| if text.is_empty() { "–".into() } else { sanitize_line(text) };
-        let mut table = Table::new(style, &["jobs", "user", "best of", "readers", "tags"]);
+        let mut table =
+            Table::new(style, &["jobs", "user", "best of", "readers", "served", "tags"]);
         for (marks, jobs) in &self.0 {
             let row = [
                 shortened(&job_ranges(jobs), 40),
                 cell(&marks.user),
                 cell(marks.best_of.as_deref().unwrap_or_default()),
                 cell(&marks.readers.join(", ")),
+                cell(if marks.is_served { "yes" } else { "" }),
                 cell(&marks.tags.join(", ")),
             ];
             table.row(row.map(Field::from));
@@ -66,8 +64,11 @@ impl JobGroups {
 
     fn json(&self) -> Value {
         let group = |(marks, jobs): &(JobMarks, BTreeSet<JobId>)| {
-            let JobMarks { user, tags, readers, best_of } = marks;
-            json!({"jobs": jobs, "user": user, "tags": tags, "readers": readers, "best_of": best_of})
+            let JobMarks { user, tags, readers, best_of, is_served } = marks;
+            json!({
+                "jobs": jobs, "user": user, "tags": tags, "readers": readers, "best_of": best_of,
+                "served": is_served,
+            })
         };
         self.0.iter().map(group).collect()
     }
@@ -87,6 +88,8 @@ pub(crate) struct Removed {
     pub(crate) jobs_stay: bool,
     /// Owners and marks of the jobs of a dry run.
     pub(crate) groups: Option<JobGroups>,
+    /// Selected jobs that stay because somebody values their results.
+    pub(crate) kept: JobGroups,
 }
 
 impl Show for Removed {
@@ -114,6 +117,7 @@ impl Show for Removed {
     fn json(&self) -> Value {
         let Removal { jobs, bytes_freed } = &self.removal;
         let mut value = json!({"jobs": jobs, "bytes_freed": bytes_freed, "dry_run": self.dry_run});
+        value["kept"] = self.kept.json();
         if let Some(groups) = &self.groups {
             value["groups"] = groups.json();
         }
@@ -134,7 +138,9 @@ The commands that remove jobs or their files print one object.
 - `jobs`, `bytes_freed`: The jobs, and the disk space that this frees.
 - `dry_run`: True if nothing was really removed.
 - `groups`: Only in a dry run, the jobs in groups. Each has its `jobs`, their owner as `user`, their
-    `tags` and `readers`, and as `best_of` the sweep whose best trial they are, or `null`.";
+    `tags` and `readers`, whether they are being `served`, and as `best_of` the sweep whose best
+    trial they are, or `null`.
+- `kept`: The selected jobs that [stay without `--yes`](job-rules.md#removals), in such groups.";
 
 #[cfg(test)]
 mod tests {
@@ -147,7 +153,8 @@ mod tests {
         let removal =
             Removal { jobs: [3, 4, 5, 8].map(JobId).into(), bytes_freed: ByteSize(3 << 30) };
         let formatted = |dry_run, jobs_stay| {
-            Removed { removal: removal.clone(), dry_run, jobs_stay, groups: None }
+            let kept = JobGroups::default();
+            Removed { removal: removal.clone(), dry_run, jobs_stay, groups: None, kept }
                 .table(Style::PLAIN)
         };
         assert_eq!(formatted(false, false), "removed jobs 3-5 8, which frees 3.00 GiB");
@@ -165,16 +172,21 @@ mod tests {
     fn a_dry_run_names_owners_and_tags_once_for_equal_jobs() {
         let plain = |user: &str| JobMarks { user: user.into(), ..JobMarks::default() };
         let (tags, readers) = (vec!["prod".into()], vec!["ann".into()]);
-        let best = JobMarks { tags, readers, best_of: Some("lr".into()), ..plain("bob") };
+        let best =
+            JobMarks { tags, readers, best_of: Some("lr".into()), is_served: true, ..plain("bob") };
         let jobs = [(3, plain("bob")), (4, best), (5, plain("bob")), (6, plain("a\u{1b}"))];
         let groups = JobGroups::from_iter(jobs.map(|(id, marks)| (JobId(id), marks)));
         let removal = Removal { jobs: groups.jobs(), bytes_freed: ByteSize(3 << 30) };
-        let removed = Removed { removal, dry_run: true, jobs_stay: false, groups: Some(groups) };
+        let (groups, kept) = (Some(groups), JobGroups::default());
+        let removed = Removed { removal, dry_run: true, jobs_stay: false, groups, kept };
         let table = removed.table(Style::PLAIN);
         let words = |line: &str| Vec::from_iter(line.split_whitespace()).join(" ");
         let rows = Vec::from_iter(table.lines().skip(3).map(words));
-        assert_eq!(rows, ["3 5 bob – – –", "4 bob lr ann prod", r"6 a\u{1b} – – –"]);
-        let group = json!({"jobs": [4], "user": "bob", "tags": ["prod"], "readers": ["ann"], "best_of": "lr"});
+        assert_eq!(rows, ["3 5 bob – – – –", "4 bob lr ann yes prod", r"6 a\u{1b} – – – –"]);
+        let group = json!({
+            "jobs": [4], "user": "bob", "tags": ["prod"], "readers": ["ann"], "best_of": "lr",
+            "served": true,
+        });
         assert_eq!(removed.json()["groups"][1], group);
     }
 }

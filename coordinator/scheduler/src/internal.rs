@@ -13,6 +13,7 @@ pub use crate::demand::demand;
 pub use crate::retention::Retention;
 pub use crate::retention::judges::JudgesInUse;
 pub use crate::serving::ending::{ServerEnding, server_ending};
+pub use crate::serving::in_use::ModelsInUse;
 pub use crate::serving::judges::{judge_warning, reason_not_to_wait};
 pub use crate::serving::model::{ModelOrigin, ServedModel, UnknownModel};
 pub use crate::serving::reference::may_read;

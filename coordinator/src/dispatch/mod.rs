@@ -68,7 +68,7 @@ impl Leader {
         tracing::info!(term = coordinator.node.status().term, "leads the fleet");
         coordinator.sessions.sync_clock(&coordinator.clock);
         coordinator.sessions.on_become_leader(&coordinator.clock);
-        coordinator.servers.reset();
+        coordinator.servers.reset(coordinator.state(fleetune_scheduler::state::State::last_job));
         coordinator.gateways.reset();
         let mut notifier = Notifier::new(notify, &coordinator.folder);
         notifier.catch_up(&coordinator);

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use fleetune_scheduler::internal::Operation;
 use fleetune_scheduler::internal::registry::{Editor, Registry, RegistryChange, removal, selected};
+use fleetune_scheduler::internal::{ModelOrigin, Operation};
 use fleetune_scheduler::state::{Refusal, State};
 use fleetune_shared::Removal;
 use fleetune_shared::internal::registry::{
@@ -78,7 +78,8 @@ pub(crate) async fn remove(
     coordinator.node.read_barrier().await?;
     if let Some(earlier) = once::receipt(coordinator, caller).and_then(|it| it.removal()) {
         let versions = references.iter().filter_map(ModelRef::fixed).collect();
-        return Ok(RemoveModelReply { versions, bytes_freed: earlier.bytes_freed });
+        let bytes_freed = earlier.bytes_freed;
+        return Ok(RemoveModelReply { versions, bytes_freed, served: Vec::new() });
     }
     let sender = editor.clone();
     let planned = coordinator.read_local(move |it| plan(it, &references, &sender)).await??;
@@ -101,5 +102,8 @@ fn plan(
     references.iter().try_for_each(|it| require_own(&state, &it.name, editor))?;
     let versions = selected(Registry::of(&state), references).map_err(Error::Unready)?;
     let judges = coordinator.judges_in_use(&state);
-    Ok(removal(&state, &judges, versions, editor).map_err(Refusal::Limit)?)
+    let (in_use, mut served) = (coordinator.servers.models_in_use(), versions.clone());
+    served.retain(|id| in_use.is_served(&state, &ModelOrigin::Version(id.clone())));
+    let planned = removal(&state, &judges, versions, editor).map_err(Refusal::Limit)?;
+    Ok(RemoveModelReply { served, ..planned })
 }

@@ -37,6 +37,7 @@ pub(super) fn summary(job: &Job, mut summary: JobLine) -> JobLine {
         retention,
         check,
         readers,
+        served,
     } = &mut summary.extras;
     *chosen_by = None;
     *max_new_tokens = None;
@@ -47,6 +48,7 @@ pub(super) fn summary(job: &Job, mut summary: JobLine) -> JobLine {
     *retention = None;
     *check = None;
     readers.clear();
+    *served = false;
     let JobSummary {
         // Public.
         id: _,

@@ -16,7 +16,7 @@ use fleetune_scheduler::internal::speed::relative_speed;
 use fleetune_scheduler::internal::sweep::{idle_keys, ranked_sweep, trial_counts, view_with};
 use fleetune_scheduler::internal::sweep_control::{losses_and_retry, lost_in_pipeline};
 use fleetune_scheduler::internal::workers::shown_phase;
-use fleetune_scheduler::internal::{BookingLookups, Retention, TemporaryLookups};
+use fleetune_scheduler::internal::{BookingLookups, ModelOrigin, Retention, TemporaryLookups};
 use fleetune_scheduler::internal::{
     evaluated_quantization, groups, main_score, max_new_tokens, stage_statuses,
     unused_max_new_tokens,
@@ -173,6 +173,7 @@ impl<'a> Views<'a> {
                 retention: None,
                 check: None,
                 readers: job.readers.iter().map(ToString::to_string).collect(),
+                served: false,
             },
         )
     }
@@ -181,13 +182,15 @@ impl<'a> Views<'a> {
         self.coordinator.checks.of(job, &self.coordinator.blobs, &self.coordinator.journal)
     }
 
-    /// Opens a job's view, and adds the check of the job's result.
+    /// Opens a job's view, and adds the check of the job's result and whether that is being served.
     fn open_whole(&self, job: &Job, mut view: JobView) -> JobDetails {
         if self.hides_secrets_of(&job.spec.user) {
             secrets::hide_in_job(job, &mut view);
         }
         let mut details = self.open(job, view);
         details.extras.check = self.check_of(job).map(Box::new);
+        let in_use = self.coordinator.servers.models_in_use();
+        details.extras.served = in_use.is_served(&self.state, &ModelOrigin::Job(job.id));
         details
     }
 

@@ -37,7 +37,8 @@ impl Coordinator {
                     spawn(start).await.map_err(Error::from)??
                 }
             };
-            let (visit, changes) = (self.servers.visit(job), self.watchers.subscribe([job].into()));
+            let visit = self.servers.visit(job, &target.origin);
+            let changes = self.watchers.subscribe([job].into());
             while self.state(|state| state.job(job).is_some_and(|job| !job.is_final())) {
                 if let Some(tunnel) = self.servers.tunnel(job) {
                     return Ok((tunnel, Box::new(visit)));

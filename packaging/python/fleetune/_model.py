@@ -49,9 +49,9 @@ class Model:
         """Removes an alias. Its version stays."""
         self._program.value(["model", "alias", "--remove", "--", self.name, alias])
 
-    def remove(self, *, dry_run: bool = False) -> Record:
+    def remove(self, *, dry_run: bool = False, yes: bool = False) -> Record:
         """Removes all versions or none, as `ModelVersion.remove` removes one."""
-        return removal(self.name, dry_run, self._program)
+        return removal(self.name, self._program, dry_run=dry_run, yes=yes)
 
 
 @dataclass(frozen=True)
@@ -96,12 +96,12 @@ class ModelVersion:
         answer: Record = self._program.value(["generate", *options(model=self.reference, **flags), *prompt_words(prompt)])
         return answer
 
-    def remove(self, *, dry_run: bool = False) -> Record:
+    def remove(self, *, dry_run: bool = False, yes: bool = False) -> Record:
         """Removes the version for all users without a question, and returns `versions` and `bytes_freed`.
 
-        Raises `Error` while an alias or unfinished work uses it.
+        Raises `Error` while an alias or unfinished work uses it, and without `yes` while it is being served.
         """
-        return removal(self.reference, dry_run, self._program)
+        return removal(self.reference, self._program, dry_run=dry_run, yes=yes)
 
 
 def shown_version(reference: str, program: Program) -> Record:
@@ -110,8 +110,8 @@ def shown_version(reference: str, program: Program) -> Record:
     return facts
 
 
-def removal(reference: str, dry_run: bool, program: Program) -> Record:
-    removed: Record = program.value(["model", "remove", *options(yes=True, dry_run=dry_run), "--", reference])
+def removal(reference: str, program: Program, *, dry_run: bool, yes: bool) -> Record:
+    removed: Record = program.value(["model", "remove", *options(yes=yes, dry_run=dry_run), "--", reference])
     return removed
 
 

@@ -111,4 +111,7 @@ pub struct RemoveModelReply {
     pub versions: Vec<VersionId>,
     /// Size of the files that nothing else needs.
     pub bytes_freed: ByteSize,
+    /// Those of the versions that are being served.
+    #[serde(default)]
+    pub served: Vec<VersionId>,
 }

@@ -51,7 +51,7 @@ fn versions_are_compared_beside_jobs_and_after_their_removal() {
         before["warnings"][0],
         "model:m@1 on `rows.jsonl`: the token limit spoils 1 of 1 rows"
     );
-    lab.run("job remove 1-6", 0, "");
+    lab.run("job remove 1-6 --yes", 0, "");
     assert_eq!(lab.json("compare model:m@2 model:m@1 --sort name"), before);
     lab.run("compare model:m --csv", 0, "reference,aliases,from,");
     lab.run("compare model:m --markdown", 0, "| model:m@2 | ");

@@ -1,4 +1,4 @@
-//! A removal keeps the best on request, and asks a person before it takes a valued result.
+//! A removal keeps valued results, at a terminal and in a script, unless the user agrees.
 
 use fleetune_tests::command;
 use serde_json::{Value, json};
@@ -47,22 +47,23 @@ fn stored(lab: &Lab) -> String {
 fn a_typed_removal_asks_before_it_takes_a_best_or_tagged_result() {
     let lab = swept();
     lab.run("job tag 1 prod", 0, "");
-    for command in ["adapters remove --sweep lr", "job remove 1-3", "sweep remove lr"] {
-        let (is_done, screen) = typed(&lab, command, "\n");
-        assert!(!is_done && screen.contains("nothing was removed"), "{command}: {screen}");
-        for part in ["– – prod 2 ", " lr – – Remove ", "jobs 1-3? [y/N]", "--keep-best 1"] {
-            assert!(screen.contains(part), "{command}: {part}: {screen}");
-        }
+    // The byte follows Ctrl-C, which alone would wait for a terminal in raw mode.
+    let (_, screen) = typed(&lab, "sweep remove lr", "\x03 ");
+    assert_eq!(stored(&lab), "321", "{screen}");
+    let (is_done, screen) = typed(&lab, "adapters remove --sweep lr", "\n");
+    for part in
+        ["– – – prod 2 ", " lr – – – Either answer removes the files of job 3", "keeping jobs 1-2"]
+    {
+        assert!(is_done && screen.contains(part), "{part}: {screen}");
     }
     // With `-m`, the shell gives the command a process group, as an interactive one does.
-    let pasted =
-        "set -m; echo ready; read first; \"$0\" sweep remove lr; read next; echo got $next";
+    let pasted = "set -m; echo ready; read first; \"$0\" job remove 1-2; read next; echo got $next";
     let (_, screen) = in_terminal(&lab, pasted, &[("ready", "one\ny\n")]);
-    assert!(screen.contains("not confirmed") && screen.contains("got y"), "{screen}");
-    assert_eq!(stored(&lab), "321");
+    assert!(screen.contains("keeping jobs 1-2") && screen.contains("got y"), "{screen}");
+    assert_eq!(stored(&lab), "21");
 
     let (is_done, screen) = typed(&lab, "adapters remove --sweep lr --keep-best 1", "y\n");
-    assert!(is_done && screen.contains("the files of jobs 1 3? [y/N]"), "{screen}");
+    assert!(is_done && screen.contains("Remove them? [y/N]"), "{screen}");
     assert_eq!(stored(&lab), "2");
     for command in ["job remove 1 3", "job remove 2"] {
         let (is_done, screen) = typed(&lab, command, "n\n");
@@ -73,20 +74,24 @@ fn a_typed_removal_asks_before_it_takes_a_best_or_tagged_result() {
 
 #[test]
 #[ignore = "slow"]
-fn scripts_and_yes_remove_without_a_question() {
-    let lab = Lab::new();
-    lab.recipe("kept", &json!({"max_steps": 1}));
+fn a_script_keeps_the_same_results_and_says_so_unless_it_has_yes() {
+    let lab = swept();
+    lab.run("job tag 1 prod", 0, "");
+    let removed = lab.json("sweep remove lr");
+    let kept = Vec::from_iter(removed["kept"].as_array().unwrap().iter().map(|it| &it["jobs"]));
+    assert_eq!(json!([removed["jobs"], kept]), json!([[3], [[1], [2]]]));
     for line in [
         "\"$0\" adapters remove --ended-before 0s; exit $?",
-        "\"$0\" job remove --ended-before 0s; exit $?",
-        "exec \"$0\" job remove --ended-before 0s </dev/null",
-        "exec \"$0\" job remove --ended-before 0s --json",
-        "exec \"$0\" job remove --ended-before 0s --yes",
+        "\"$0\" job remove 1 2; exit $?",
+        "exec \"$0\" job remove --sweep lr </dev/null",
+        "exec \"$0\" job remove --ended-before 0s --output quiet",
     ] {
-        lab.json("submit kept.yaml --tag prod --wait");
-        let (is_done, screen) = in_terminal(&lab, line, &[(QUESTION, "n\n")]);
-        assert!(is_done && stored(&lab).is_empty(), "{line}: {screen}");
+        let (is_done, screen) = in_terminal(&lab, line, &[(QUESTION, "y\n")]);
+        assert!(is_done && screen.contains("keeping jobs 1-2; --yes"), "{line}: {screen}");
+        assert_eq!(stored(&lab), "21", "{line}");
     }
+    let (is_done, screen) = typed(&lab, "job remove --ended-before 0s --yes", "n\n");
+    assert!(is_done && stored(&lab).is_empty(), "{screen}");
 }
 
 #[test]
@@ -122,10 +127,11 @@ fn a_typed_removal_asks_before_it_follows_an_ambiguous_name() {
 fn a_dry_run_names_tags_and_keep_best_spares_the_best_stored_result() {
     let lab = swept();
     lab.run("job tag 2 prod", 0, "");
-    let plan = lab.json("sweep remove lr --dry-run");
+    let plan = lab.json("sweep remove lr --dry-run --yes");
     let marks = |group: &Value| json!([group["jobs"], group["tags"], group["best_of"]]);
     let groups = Vec::from_iter(plan["groups"].as_array().unwrap().iter().map(marks));
     assert_eq!(groups, [json!([[1, 3], [], null]), json!([[2], ["prod"], "lr"])]);
+    assert_eq!(lab.json("sweep remove lr --dry-run")["kept"][0], plan["groups"][1]);
     let spared = lab.json("sweep remove lr --dry-run --keep-best 1");
     assert_eq!(spared["jobs"], json!([1, 3]));
     assert!(spared["bytes_freed"].as_u64() < plan["bytes_freed"].as_u64(), "{spared}");
@@ -139,7 +145,7 @@ fn a_dry_run_names_tags_and_keep_best_spares_the_best_stored_result() {
     lab.run("job clone 2 --set learning_rate=5 --dry-run", 0, "inherits the tags of job 2: prod;");
     assert_eq!(lab.json("job clone 2 --set max_steps=1 --no-tags --wait")["tags"], json!([]));
 
-    lab.run("adapters remove 2 4", 0, "");
+    lab.run("adapters remove 2 4 --yes", 0, "");
     lab.run("sweep remove lr --keep-best 1", 0, "the best of sweep `lr` stay: ");
     assert_eq!(stored(&lab).len(), 1);
 }

@@ -150,7 +150,8 @@ pub(crate) struct CoordinatorArgs {
     ///
     /// Only time in which the fleet runs counts, so a coordinator that is on for 8 hours a day
     /// keeps 30d for 90 days. The clean-up runs every 10 minutes. For the best trial of a sweep and
-    /// the stages of a pipeline, the age counts from the end of the sweep or pipeline.
+    /// the stages of a pipeline, the age counts from the end of the sweep or pipeline. A result that
+    /// is being served stays, and its age counts from its last request.
     #[arg(long, value_name = "AGE", value_parser = positive_duration)]
     pub(crate) keep_results: Option<Duration>,
     /// Remove the checkpoints of pruned trials this long after the end of their sweep, such as 7d

@@ -1,4 +1,4 @@
-//! Decisions about the jobs that a removal would take: which stay, and which need a question.
+//! Decisions about the jobs that a removal would take, and which of them stay.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -33,9 +33,9 @@ impl Ranking {
 }
 
 impl Plan {
-    /// Takes the `count` best trials of each sweep out of the plan. Returns the spared jobs, and notes for the user.
-    pub(super) fn spare_best(&mut self, count: usize) -> (BTreeSet<JobId>, Vec<String>) {
-        let planned = BTreeSet::from_iter(self.jobs.iter().map(|job| job.id));
+    /// Takes the `count` best trials of each sweep out of the plan. Returns notes for the user.
+    pub(super) fn spare_best(&mut self, count: usize) -> Vec<String> {
+        let planned = self.ids();
         let (mut spared, mut notes) = (BTreeSet::new(), Vec::new());
         for (name, ranking) in &self.sweeps {
             let (name, best) = (sanitize_line(name), ranking.best_stored(count));
@@ -56,8 +56,16 @@ impl Plan {
         if self.sweeps.is_empty() && !planned.is_empty() {
             notes.push("no selected job is a trial of a sweep, so --keep-best keeps none".into());
         }
-        self.jobs.retain(|job| !spared.contains(&job.id));
-        (spared, notes)
+        self.spare(&spared);
+        notes
+    }
+
+    pub(super) fn spare(&mut self, jobs: &BTreeSet<JobId>) {
+        self.jobs.retain(|job| !jobs.contains(&job.id));
+    }
+
+    pub(super) fn ids(&self) -> BTreeSet<JobId> {
+        self.jobs.iter().map(|job| job.id).collect()
     }
 
     /// Returns all jobs with their marks.
@@ -65,11 +73,15 @@ impl Plan {
         self.marked().map(|(job, marks)| (job.id, marks)).collect()
     }
 
-    /// Returns the jobs whose stored result or checkpoint is a sweep's best, tagged or shared.
-    pub(super) fn valued(&self) -> JobGroups {
+    /// Returns the jobs that stay unless the user agrees: those whose stored result or checkpoint is
+    /// a sweep's best, tagged, shared or being served. Of a job that `is_named_alone`, only the last
+    /// counts, because its owner may not know of the requests.
+    pub(super) fn valued(&self, is_named_alone: bool) -> JobGroups {
         let is_valued = |(job, marks): &(&JobDetails, JobMarks)| {
+            let is_marked =
+                marks.best_of.is_some() || !marks.tags.is_empty() || !marks.readers.is_empty();
             (job.artifact.is_some() || job.checkpoint.is_some())
-                && (marks.best_of.is_some() || !marks.tags.is_empty() || !marks.readers.is_empty())
+                && (marks.is_served || (is_marked && !is_named_alone))
         };
         self.marked().filter(is_valued).map(|(job, marks)| (job.id, marks)).collect()
     }
@@ -82,20 +94,11 @@ impl Plan {
                 tags: job.annotation.tags.iter().cloned().collect(),
                 readers: job.extras.readers.clone(),
                 best_of: job.sweep.clone().filter(|_| best.contains(&job.id)),
+                is_served: job.extras.served,
             };
             (job, marks)
         })
     }
-}
-
-/// Returns the reasons to ask before a removal, as sentences; none if no question is needed.
-pub(super) fn doubts(valued: &JobGroups, ambiguous_names: &[String]) -> Vec<String> {
-    let ambiguous = |name: &String| format!("`{}` has several meanings", sanitize_line(name));
-    let mut doubts = Vec::from_iter(ambiguous_names.iter().map(ambiguous));
-    if !valued.is_empty() {
-        doubts.push("this would remove results that are a sweep's best, tagged or shared:".into());
-    }
-    doubts
 }
 
 #[cfg(test)]
@@ -118,30 +121,30 @@ mod tests {
     }
 
     #[test]
-    fn best_tagged_and_shared_results_need_a_question() {
+    fn best_tagged_shared_and_served_results_are_valued() {
         let mut plan = plan();
-        let valued = |plan: &Plan| job_ranges(&plan.valued().jobs());
+        let valued = |plan: &Plan| job_ranges(&plan.valued(false).jobs());
         assert_eq!(valued(&plan), "3");
         plan.jobs[0].annotation.tags.insert("prod".into());
         assert_eq!(valued(&plan), "1 3");
         plan.jobs[3].extras.readers.push("ann".into());
         assert_eq!(valued(&plan), "1 3-4");
+        plan.jobs[1].extras.served = true;
+        assert_eq!(valued(&plan), "1-4");
+        assert_eq!(job_ranges(&plan.valued(true).jobs()), "2");
         // A job without stored weights loses no result.
         plan.jobs[0].artifact = None;
         plan.jobs[0].checkpoint = None;
-        assert_eq!(valued(&plan), "3-4");
+        assert_eq!(valued(&plan), "2-4");
         assert_eq!(job_ranges(&plan.groups().jobs()), "1-4");
-        assert_eq!(doubts(&plan.valued(), &[]).len(), 1);
     }
 
     #[test]
-    fn spared_trials_need_no_question_but_an_ambiguous_name_does() {
+    fn spared_trials_leave_the_plan() {
         let mut plan = plan();
-        let (spared, notes) = plan.spare_best(2);
-        assert_eq!(job_ranges(&spared), "1 3");
-        assert_eq!(notes, ["the best of sweep `lr` stay: jobs 1 3"]);
-        assert_eq!(doubts(&plan.valued(), &[]), [""; 0]);
-        assert_eq!(doubts(&plan.valued(), &["lr".into()]), ["`lr` has several meanings"]);
+        assert_eq!(plan.spare_best(2), ["the best of sweep `lr` stay: jobs 1 3"]);
+        assert_eq!(job_ranges(&plan.ids()), "2 4");
+        assert!(plan.valued(false).is_empty());
     }
 
     #[test]
@@ -154,22 +157,22 @@ mod tests {
     #[test]
     fn a_sweep_without_a_ranking_keeps_all_its_results() {
         let ranking = Ranking { places: Vec::new(), stored: (1..=2).map(JobId).collect() };
-        let (spared, notes) =
-            Plan { sweeps: [("lr".into(), ranking)].into(), ..plan() }.spare_best(1);
-        assert_eq!(job_ranges(&spared), "1-2");
+        let mut plan = Plan { sweeps: [("lr".into(), ranking)].into(), ..plan() };
+        let notes = plan.spare_best(1);
+        assert_eq!(job_ranges(&plan.ids()), "3-4");
         assert_eq!(notes, ["sweep `lr` has no ranking, so its results stay: jobs 1-2"]);
     }
 
     #[test]
-    fn the_runner_up_needs_a_question_once_the_winner_is_gone() {
+    fn the_runner_up_is_valued_once_the_winner_is_gone() {
         let mut plan = plan();
         plan.sweeps.get_mut("lr").unwrap().stored.remove(&JobId(3));
-        assert_eq!(job_ranges(&plan.valued().jobs()), "1");
+        assert_eq!(job_ranges(&plan.valued(false).jobs()), "1");
     }
 
     #[test]
     fn a_removal_that_spares_nothing_says_why() {
-        let (_, notes) = Plan { sweeps: BTreeMap::new(), ..plan() }.spare_best(1);
+        let notes = Plan { sweeps: BTreeMap::new(), ..plan() }.spare_best(1);
         assert!(notes[0].contains("no selected job is a trial"), "{notes:?}");
     }
 }

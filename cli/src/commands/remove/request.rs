@@ -1,4 +1,4 @@
-//! Course of every removal: the plan, the question at a terminal, the request and its report.
+//! Course of every removal: the plan, the results that stay, the request and its report.
 
 use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
@@ -11,11 +11,11 @@ use fleetune_shared::internal::Importances;
 use fleetune_shared::view::JobFilter;
 use fleetune_shared::{JobId, JobSelection, Removal, job_ranges};
 
-use super::plan::{Plan, Ranking, doubts};
+use super::plan::{Plan, Ranking};
 use crate::Failure;
-use crate::commands::question::Question;
+use crate::commands::question::{Question, agrees, being_served};
 use crate::fleet::TypedName;
-use crate::output::{JobGroups, Mode, Output, Removed, removed_part, sanitize_line};
+use crate::output::{JobGroups, Mode, Output, Removed, numbered_jobs, removed_part, sanitize_line};
 use crate::terminal;
 
 /// Options of all commands that remove jobs or their files.
@@ -30,11 +30,11 @@ pub(crate) struct RemovalArgs {
     /// Show what would be removed, with owners and tags, and how much space it would free; remove nothing
     #[arg(long)]
     dry_run: bool,
-    /// Ask no question
+    /// Also remove results that are a sweep's best, tagged, shared or being served, and ask no question
     ///
-    /// A command that you type at a terminal asks before it takes a result that is a sweep's best,
-    /// tagged or shared, unless you name that job alone. It also asks before it follows a name with
-    /// several meanings. A command in a script, in a pipe or with `--output json` never asks.
+    /// Without this flag they stay, unless you answer a question at a terminal with yes. A job that
+    /// you name alone stays only while it is being served. A terminal also asks before the command
+    /// follows a name with several meanings.
     #[arg(long, short)]
     yes: bool,
 }
@@ -56,45 +56,36 @@ impl RemovalRequest<'_> {
     /// Removes the selected jobs or their files, and reports that.
     pub(crate) async fn run(self, client: &Client, output: &Output) -> Result<(), Failure> {
         let RemovalArgs { keep_best, dry_run, yes } = self.args;
-        let may_ask = !yes && !dry_run && terminal::is_typed(output);
         let shows_groups = dry_run && output.mode != Mode::Quiet;
-        let needs_plan = may_ask || shows_groups || keep_best.is_some();
+        let needs_plan = !yes || shows_groups || keep_best.is_some();
         let (mut removal, remarks) =
             self.send(client, &self.selection, dry_run || needs_plan).await?;
         remarks.iter().for_each(|remark| output.note(remark));
         note_skipped(&self.selection.jobs, &removal, output);
-        let mut plan = Plan::default();
+        let (mut plan, mut kept) = (Plan::default(), JobGroups::default());
         if needs_plan {
             plan = Box::pin(plan_of(client, &removal.jobs)).await?;
-        }
-        let mut jobs = removal.jobs.clone();
-        if let Some(count) = keep_best {
-            if plan.jobs.len() < jobs.len() {
-                let why = "--keep-best cannot read all selected jobs; nothing was removed";
-                return Err(
-                    Failure::new("refused", why).hint("try again, or upgrade an old coordinator")
-                );
+            if let Some(count) = keep_best {
+                plan.spare_best(count.get()).iter().for_each(|note| output.note(note));
             }
-            let (spared, notes) = plan.spare_best(count.get());
-            notes.iter().for_each(|note| output.note(note));
-            jobs.retain(|id| !spared.contains(id));
-        }
-        if jobs.is_empty() {
-            // A selection without jobs would match every job.
-            removal = Removal::default();
-        } else if needs_plan && (!dry_run || jobs != removal.jobs) {
-            if may_ask {
-                Box::pin(self.confirm(client, &plan, &jobs, output)).await?;
+            if !yes && !plan.jobs.is_empty() {
+                kept = Box::pin(self.kept(client, &plan, output)).await?;
+                plan.spare(&kept.jobs());
             }
-            // Jobs that have ended since the plan was made are not taken unseen.
-            let planned = JobSelection { jobs, ..self.selection.clone() };
-            let later;
-            (removal, later) = self.send(client, &planned, dry_run).await?;
-            later.iter().filter(|it| !remarks.contains(it)).for_each(|it| output.note(it));
-            note_skipped(&planned.jobs, &removal, output);
+            // Only the jobs that the plan has read are taken, and none that has ended since.
+            let planned = JobSelection { jobs: plan.ids(), ..self.selection.clone() };
+            if planned.jobs.is_empty() {
+                // A selection without jobs would match every job.
+                removal = Removal::default();
+            } else if !dry_run || planned.jobs != removal.jobs {
+                let later;
+                (removal, later) = self.send(client, &planned, dry_run).await?;
+                later.iter().filter(|it| !remarks.contains(it)).for_each(|it| output.note(it));
+                note_skipped(&planned.jobs, &removal, output);
+            }
         }
         let groups = dry_run.then(|| plan.groups());
-        output.show(&Removed { removal, dry_run, jobs_stay: self.jobs_stay, groups })
+        output.show(&Removed { removal, dry_run, jobs_stay: self.jobs_stay, groups, kept })
     }
 
     /// Returns the coordinator's reply, and its remarks as printable lines.
@@ -114,37 +105,60 @@ impl RemovalRequest<'_> {
         Ok((removal?, remarks.warnings.iter().map(|it| sanitize_line(it)).collect()))
     }
 
-    /// Asks if the plan gives a reason to. Returns an error unless the answer is yes.
-    async fn confirm(
+    /// Returns the jobs of a plan that stay without `--yes`, and says so.
+    async fn kept(
         &self,
         client: &Client,
         plan: &Plan,
-        jobs: &BTreeSet<JobId>,
         output: &Output,
-    ) -> Result<(), Failure> {
+    ) -> Result<JobGroups, Failure> {
+        let is_ambiguous = Box::pin(self.check_names(client, plan, output)).await?;
+        let is_named_alone = self.is_single && !is_ambiguous;
+        let valued = plan.valued(is_named_alone);
+        if valued.is_empty() {
+            return Ok(valued);
+        }
+        // A quiet script must learn of them too.
+        let notes = if output.mode == Mode::Quiet { Output::new(Mode::Table) } else { *output };
+        notes.note("these results are a sweep's best, tagged, shared or being served:");
+        notes.note(&valued.table(notes.style_notes()));
+        let (jobs, others) = (valued.jobs(), &plan.ids() - &valued.jobs());
+        let question = if others.is_empty() {
+            "Remove them?".to_owned()
+        } else {
+            let others = removed_part(&others, self.jobs_stay);
+            format!("Either answer removes {others}, and Ctrl-C nothing. Remove these results too?")
+        };
+        if !self.args.dry_run && agrees(&question, output).await {
+            return Ok(JobGroups::default());
+        }
+        let jobs = numbered_jobs(jobs.len(), &job_ranges(&jobs));
+        if is_named_alone {
+            return Err(being_served(&jobs));
+        }
+        notes.note(&format!("keeping {jobs}; --yes removes such results too"));
+        Ok(valued)
+    }
+
+    /// Returns whether a name has several meanings. Returns an error if a person rejects the chosen one.
+    async fn check_names(
+        &self,
+        client: &Client,
+        plan: &Plan,
+        output: &Output,
+    ) -> Result<bool, Failure> {
         let mut ambiguous = Vec::new();
         for name in &self.names {
             ambiguous.extend(name.if_ambiguous(client).await?);
         }
-        let is_meant = self.is_single && ambiguous.is_empty();
-        let valued = if is_meant { JobGroups::default() } else { plan.valued() };
-        let doubts = doubts(&valued, &ambiguous);
-        if doubts.is_empty() {
-            return Ok(());
+        if !ambiguous.is_empty() && !self.args.dry_run && terminal::is_typed(output) {
+            for name in &ambiguous {
+                output.note(&format!("`{}` has several meanings", sanitize_line(name)));
+            }
+            let text = format!("Remove {}?", removed_part(&plan.ids(), self.jobs_stay));
+            Question { text, action: "removal", done: "removed" }.require_yes(output).await?;
         }
-        doubts.iter().for_each(|doubt| output.note(doubt));
-        if !valued.is_empty() {
-            output.note(&valued.table(output.style_notes()));
-        }
-        let question = Question {
-            text: format!("Remove {}?", removed_part(jobs, self.jobs_stay)),
-            action: "removal",
-            done: "removed",
-            alternative: valued
-                .has_best()
-                .then_some("--keep-best 1 keeps the best trial of each sweep"),
-        };
-        question.require_yes(output).await
+        Ok(!ambiguous.is_empty())
     }
 }
 

@@ -93,8 +93,10 @@ read have them too, except `losses`, `scores`, `eval_metrics`, `initial_eval_met
     `latest` weights, and the cause.
 - `resumed_from`: The job from whose checkpoint it started.
 - `files_removed`: The time at which its stored files were removed.
+- `served`: True while its weights are [being served](job-rules.md#removals), and else absent. Lists
+    lack it.
 - `retention.expires_ms`, `retention.kept_by`, `retention.keep_tags`: When its files expire, or else
-    the tag or the work that keeps them, and all tags that keep a job. Lists lack them, and so does a
+    the tag, work or server that keeps them, and all tags that keep a job. Lists lack them, and so does a
     job to which no time of retention applies.
 - `check.warnings`: The faults that [the check of its result](evaluation.md#the-check-of-a-result) has
     found. Only a training that has succeeded has `check`, and lists lack it.

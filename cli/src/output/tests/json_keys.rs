@@ -104,6 +104,7 @@ fn jobs() {
     let mut ended = views::jobs().remove(2);
     ended.stop = from_value(json!({"weights": "best", "reason": "stopped by ann"})).unwrap();
     ended.extras.retention = from_value(json!({"keep_tags": ["paper"]})).unwrap();
+    ended.extras.served = true;
     ended.extras.check = from_value(json!({"notes": ["too few rows"]})).unwrap();
     let mut card = JobCard::new(&ended, &[]);
     card.evaluates = from_value(json!({"job": 1, "data": []})).unwrap();
@@ -316,7 +317,8 @@ fn users_and_their_limits() {
 #[test]
 fn removals_and_errors() {
     let groups = Some(crate::output::JobGroups::default());
-    let removed = Removed { removal: Removal::default(), dry_run: true, jobs_stay: false, groups };
+    let (removal, kept) = (Removal::default(), crate::output::JobGroups::default());
+    let removed = Removed { removal, dry_run: true, jobs_stay: false, groups, kept };
     assert_describes(&["Removals"], &removed.json());
     let failure = Failure::new("refused", "no").detail(String::new(), "refused", json!([]));
     assert_describes(&["Errors"], &report(failure).json());

@@ -57,7 +57,7 @@ pub fn removal(
         }
     }
     let bytes_freed = ByteSize(freed_blobs(state, &versions).values().sum());
-    Ok(RemoveModelReply { versions, bytes_freed })
+    Ok(RemoveModelReply { versions, bytes_freed, ..RemoveModelReply::default() })
 }
 
 /// Returns the blobs that only `versions` need, with their sizes in bytes.

@@ -7,6 +7,8 @@ use std::collections::BTreeSet;
 use fleetune_shared::JobId;
 use fleetune_shared::internal::JobRetention;
 
+use crate::serving::in_use::ModelsInUse;
+use crate::serving::model::ModelOrigin;
 use crate::state::kept_tags::KeptTags;
 use crate::state::transitions::removal::in_use::{Holder, ends_of_need_ms};
 use crate::state::{Job, Phase, State};
@@ -24,6 +26,8 @@ pub struct Retention {
     pub tags: KeptTags,
     /// Judges of the unfinished work in `state`.
     pub judges: JudgesInUse,
+    /// Requests for results. The age of a result counts from its last one.
+    pub served: ModelsInUse,
 }
 
 impl Retention {
@@ -47,14 +51,16 @@ impl Retention {
     }
 
     fn decide(&self, job: &Job, holders: &[Holder<'_>]) -> Option<JobRetention> {
-        let age_ms =
-            ends_of_need_ms(job, holders)?.into_iter().map(|ms| self.state.age_ms(ms)).min()?;
+        let model = ModelOrigin::Job(job.id);
+        let ages_ms = ends_of_need_ms(job, holders)?.into_iter().map(|ms| self.state.age_ms(ms));
+        let age_ms = ages_ms.chain(self.served.idle_ms.get(&model).copied()).min()?;
         let pruned_ms = self.pruned_ms.filter(|_| matches!(job.phase, Phase::Pruned { .. }));
         let kept_ms = self.results_ms.into_iter().chain(pruned_ms).min()?;
         let tag = self.tags.among(&job.annotation.tags).map(|tag| format!("the tag `{tag}`"));
         let kept_by = tag
             .or_else(|| holders.iter().find(|it| it.ended_ms().is_none()).map(ToString::to_string))
-            .or_else(|| self.judges.user_of(job));
+            .or_else(|| self.judges.user_of(job))
+            .or_else(|| self.served.is_served(&self.state, &model).then(|| "a server".into()));
         let date_ms = self.state.clock_ms().saturating_add(kept_ms).saturating_sub(age_ms);
         Some(JobRetention {
             expires_ms: kept_by.is_none().then_some(date_ms),

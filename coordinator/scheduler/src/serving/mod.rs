@@ -10,6 +10,7 @@
 //! cancellation, and nothing about requests.
 
 pub(crate) mod ending;
+pub(crate) mod in_use;
 pub(crate) mod judges;
 pub(crate) mod model;
 pub(crate) mod reference;

@@ -238,7 +238,11 @@ fn saved_weights(
     })
 }
 
-fn weights_of(state: &State, job: &Job, choice: Option<Weights>) -> Result<Target, NameError> {
+pub(super) fn weights_of(
+    state: &State,
+    job: &Job,
+    choice: Option<Weights>,
+) -> Result<Target, NameError> {
     require_model(job)?;
     let artifact = weights(state, job, choice).ok_or_else(|| {
         let (id, phase) = (job.id, job.phase.as_str());

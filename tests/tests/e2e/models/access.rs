@@ -144,7 +144,7 @@ fn another_user_changes_nothing_and_reaches_no_private_file() {
     }
 
     lab.admin.json("model alias tone@2 prod");
-    ann.json("model remove tone@1");
+    ann.json("model remove tone@1 --yes");
     for entry in [
         r#""who":"user ann","action":"register model","subject":"tone@1 as prod from job:1"#,
         r#""who":"user root","action":"set alias","subject":"tone@prod to version 2""#,

@@ -87,16 +87,25 @@ fn move_alias_under_load(lab: &Lab, (owner, user): (&User, &User), answers: &[(S
     assert!(counts.iter().all(|count| *count > 0), "{counts:?}");
 }
 
-/// Cancels the servers, and removes every job.
-fn remove_all_jobs(lab: &Lab) {
-    let jobs = || lab.admin.json("jobs --all").as_array().unwrap().clone();
+fn all_jobs(lab: &Lab) -> Vec<Value> {
+    lab.admin.json("jobs --all").as_array().unwrap().clone()
+}
+
+fn cancel_servers(lab: &Lab) {
+    let jobs = || all_jobs(lab);
     let is_unfinished = |job: &Value| job["ended"].is_null();
     for job in jobs().iter().filter(|job| is_unfinished(job)) {
         lab.admin.json(&format!("job cancel {}", job["id"]));
     }
     wait_until("all jobs to end", || !jobs().iter().any(is_unfinished));
+}
+
+/// Cancels the servers, and removes every job.
+fn remove_all_jobs(lab: &Lab) {
+    cancel_servers(lab);
+    let jobs = || all_jobs(lab);
     let ids = Vec::from_iter(jobs().iter().map(|job| job["id"].to_string()));
-    lab.admin.json(&format!("job remove {}", ids.join(" ")));
+    lab.admin.json(&format!("job remove --yes {}", ids.join(" ")));
     assert_eq!(jobs(), [(); 0].map(|()| Value::Null));
     lab.admin.json("coordinator gc");
 }
@@ -116,6 +125,38 @@ fn merge_and_continue(lab: &Lab, user: &User, name: &str, (version, answer): &(S
     let text = job.to_string();
     assert!(text.contains(version) && !text.contains("@prod"), "{job:#}");
     assert_eq!(ask(&user.http(lab.address(0)), &format!("job:{}", job["id"])).1, *answer);
+}
+
+#[test]
+#[ignore = "slow"]
+fn what_is_being_served_outlasts_removals_retention_and_a_restart() {
+    let mut lab = Lab::new(1);
+    let (_agent, ann) = (lab.agent(), lab.user("ann"));
+    recipe(&ann, "ship", "A ship.", &json!({"max_steps": 1}));
+    for seed in 1..=2 {
+        ann.json(&format!("submit ship.json --set seed={seed} --wait"));
+        ann.json(&format!("model register {seed} tone"));
+    }
+    let api = ann.http(lab.address(0));
+    let answers = ["job:1", VERSIONS[0]].map(|it| ask(&api, it));
+    let removed = ann.json("adapters remove --ended-before 0s");
+    assert_eq!(json!([removed["jobs"], removed["kept"][0]["jobs"]]), json!([[2], [1]]));
+    assert_eq!(removed["kept"][0]["served"], true);
+    ann.refused("model remove tone", "serving model:tone@1;");
+    ann.json("model remove tone@2");
+
+    for options in [None, Some("--keep-results 1s")] {
+        if let Some(options) = options {
+            lab.start(0, options);
+            lab.leader();
+            assert_eq!(ann.json("job show 1")["retention"]["kept_by"], "a server");
+        }
+        ann.refused("job remove 1", "serving job 1;");
+        ann.refused("model remove tone@1", "serving model:tone@1;");
+    }
+    assert_eq!(["job:1", VERSIONS[0]].map(|it| ask(&api, it)), answers);
+    assert_eq!(ann.json("job remove 1 --yes")["jobs"], json!([1]));
+    assert_eq!(ann.json("model remove tone --yes")["versions"], json!([VERSIONS[0]]));
 }
 
 #[test]
@@ -146,6 +187,7 @@ fn two_versions_outlast_their_jobs_the_leader_and_the_fleet() {
     assert_eq!(seen.shown["history"].as_array().unwrap().len(), 1 + ALIAS_MOVES);
 
     // A removal starts the clean-up at once.
+    cancel_servers(&lab);
     (0..3).for_each(|member| lab.start(member, "--keep-results 1s"));
     lab.leader();
     ann.json("job remove 4");

@@ -42,6 +42,6 @@ fn shared_results_are_listed_on_request() {
     assert_eq!(home.json("adapters list --shared").as_array().unwrap().len(), 4);
     let plan = home.json("adapters remove --ended-before 0s --dry-run");
     let first = json!({"jobs": [1], "user": "bob", "tags": ["prod"], "readers": ["ann"],
-        "best_of": null});
-    assert_eq!(plan["groups"][0], first);
+        "best_of": null, "served": false});
+    assert_eq!(plan["kept"][0], first);
 }

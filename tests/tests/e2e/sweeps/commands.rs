@@ -222,7 +222,7 @@ fn results_of_a_sweep_are_used_until_they_are_removed() {
     for kind in ["results", "models", "data", "logs"] {
         assert!(stored["kinds"][kind].as_u64() > Some(0), "{stored:#}");
     }
-    lab.json("adapters remove 1-4");
+    lab.json("adapters remove 1-4 --yes");
     wait_until("the files to go", || lab.blob(&job["inputs"][0]).is_none());
     lab.run("sweep show s", 0, "its result was removed");
     lab.run("sweep extend s --trials 1", 1, "model or data was removed");
@@ -328,7 +328,7 @@ fn pipeline_keeps_what_it_needs_and_repeats_what_is_gone() {
     assert_eq!(lab.json("adapters remove --ended-before 0s")["jobs"], json!([]));
 
     lab.json("pipeline cancel last");
-    lab.json("adapters remove 1-2");
+    lab.json("adapters remove 1-2 --yes");
     assert_eq!(lab.json("pipeline show p")["stages"][1]["phase"], "succeeded");
     lab.json("agent resume desk");
     assert_eq!(lab.json("pipeline p.yaml --wait")["stages"][1]["phase"], "succeeded");

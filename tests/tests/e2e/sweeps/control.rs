@@ -128,7 +128,7 @@ fn a_stopped_sweep_keeps_its_weights_until_it_is_removed() {
     }
     lab.run("sweep logs s --no-steps", 0, "==> job 1 s-1 <==");
     assert_eq!(lab.json("generate sweep:s Hi --max-new-tokens 2")["prompt"], "Hi");
-    assert_eq!(lab.json("sweep remove s")["jobs"], json!([1]));
+    assert_eq!(lab.json("sweep remove s --yes")["jobs"], json!([1]));
     assert_eq!(lab.json("sweep list"), json!([]));
 }
 
@@ -205,7 +205,7 @@ fn a_pipeline_removes_only_the_jobs_that_it_does_not_share() {
     lab.json("pipeline q.yaml --wait");
     lab.run("pipeline remove q", 1, "has no job to remove");
     lab.run("pipeline remove p --dry-run", 0, "other pipelines have reused stay: 1;");
-    assert_eq!(lab.json("pipeline remove p")["jobs"], json!([2]));
+    assert_eq!(lab.json("pipeline remove p --yes")["jobs"], json!([2]));
     lab.json("sweep s.yaml --name p-b --wait");
     lab.run("pipeline remove p", 1, "has no job to remove");
 }

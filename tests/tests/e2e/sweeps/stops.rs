@@ -69,7 +69,7 @@ fn a_stopped_sweep_is_continued_by_its_pipeline_and_completed_by_a_resumed_job()
     lab.run("pipeline p.yaml --dry-run", 0, "continues the sweep `p-a`");
     lab.json("pipeline p.yaml --name q");
     stop_in_job(3, "pipeline stop q");
-    assert_eq!(lab.json("pipeline remove q --dry-run")["jobs"], json!([3]));
+    assert_eq!(lab.json("pipeline remove q --dry-run --yes")["jobs"], json!([3]));
     lab.run("pipeline logs q --no-steps", 0, "==> job 3 ");
 
     lab.run("job resume 3", 0, "job 4 fills trial 2 of `p-a`");

@@ -2,10 +2,11 @@
 
 use clap::Args;
 use fleetune_proto::internal::Models;
-use fleetune_shared::internal::registry::{ModelRef, RemoveModelReply, RemoveModelRequest};
+use fleetune_shared::internal::registry::{ModelRef, RemoveModelRequest, VersionId};
 use serde_json::json;
 
 use crate::Failure;
+use crate::commands::question::{Question, agrees, being_served};
 use crate::context::Context;
 use crate::output::quantity;
 use crate::terminal;
@@ -16,7 +17,8 @@ const NAMED_MAX: usize = 8;
 /// Remove versions of registered models, and the files that nothing else needs.
 ///
 /// A version stays while an alias stands for it, or while a job, sweep or pipeline that has not ended
-/// uses it; nothing is removed then. Its number is never used again. A name without versions is free
+/// uses it. One that is being served stays unless you give --yes or answer a question. If one
+/// version stays, nothing is removed. A number is never used again. A name without versions is free
 /// for any user. At a terminal, the command asks first.
 #[derive(Debug, Args)]
 pub(crate) struct Remove {
@@ -26,7 +28,7 @@ pub(crate) struct Remove {
     /// Show what would be removed and how much space it would free; remove nothing
     #[arg(long)]
     dry_run: bool,
-    /// Do not ask
+    /// Also remove versions that are being served, and ask no question
     #[arg(long, short)]
     yes: bool,
 }
@@ -36,17 +38,18 @@ impl Remove {
         let (client, output) = (context.client()?, &context.output);
         let request = RemoveModelRequest { versions: self.versions, dry_run: true };
         let mut removal = Models(&client).remove(&request).await?;
-        if !self.dry_run {
-            if !self.yes && terminal::is_typed(output) {
-                let question = format!("Remove {} for all users?", named(&removal));
-                if terminal::confirm(&question, output).await != Some(true) {
-                    return Err(Failure::new(
-                        "refused",
-                        "the removal was not confirmed; nothing was removed",
-                    )
-                    .hint("--yes removes without a question"));
-                }
+        let question = format!("Remove {} for all users?", named(&removal.versions));
+        if !self.yes && !removal.served.is_empty() {
+            let served = named(&removal.served);
+            let question = format!("The fleet is serving {served}. {question}");
+            if self.dry_run || !agrees(&question, output).await {
+                return Err(being_served(&served));
             }
+        } else if !self.yes && !self.dry_run && terminal::is_typed(output) {
+            let question = Question { text: question, action: "removal", done: "removed" };
+            question.require_yes(output).await?;
+        }
+        if !self.dry_run {
             // A version that is registered meanwhile stays.
             let versions = removal.versions.into_iter().map(ModelRef::from).collect();
             removal =
@@ -54,7 +57,8 @@ impl Remove {
         }
         let (verb, frees) =
             if self.dry_run { ("would remove", "would free") } else { ("removed", "frees") };
-        let text = format!("{verb} {}, which {frees} {}", named(&removal), removal.bytes_freed);
+        let text =
+            format!("{verb} {}, which {frees} {}", named(&removal.versions), removal.bytes_freed);
         let versions = Vec::from_iter(removal.versions.iter().map(ToString::to_string));
         output.result(&text, &versions.join("\n"), || {
             json!({"versions": versions, "bytes_freed": removal.bytes_freed, "dry_run": self.dry_run})
@@ -62,9 +66,9 @@ impl Remove {
     }
 }
 
-fn named(removal: &RemoveModelReply) -> String {
-    let first = Vec::from_iter(removal.versions.iter().take(NAMED_MAX).map(ToString::to_string));
-    match removal.versions.len().saturating_sub(NAMED_MAX) {
+fn named(versions: &[VersionId]) -> String {
+    let first = Vec::from_iter(versions.iter().take(NAMED_MAX).map(ToString::to_string));
+    match versions.len().saturating_sub(NAMED_MAX) {
         0 => first.join(", "),
         more => format!("{} and {}", first.join(", "), quantity(more as u64, "more version")),
     }

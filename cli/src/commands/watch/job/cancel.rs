@@ -99,8 +99,7 @@ impl Cancel {
         plan.consequences.iter().for_each(|note| output.note(note));
         if asks {
             let text = format!("Cancel {}?", plan.summary());
-            let question =
-                Question { text, action: "cancellation", done: "cancelled", alternative: None };
+            let question = Question { text, action: "cancellation", done: "cancelled" };
             question.require_yes(output).await?;
             plan.keep_those_in(&Cancellation::read(client, &filter).await?, output);
         }

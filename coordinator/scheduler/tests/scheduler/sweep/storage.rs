@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use fleetune_scheduler::internal::{JudgesInUse, KeptTags, Operation, Retention, stored_bytes};
+use fleetune_scheduler::internal::{
+    JudgesInUse, KeptTags, ModelOrigin, ModelsInUse, Operation, Retention, stored_bytes,
+};
 use fleetune_scheduler::state::{Command, Report, State};
 use fleetune_shared::internal::{EvalFile, StoredKind};
 use fleetune_shared::view::JobPhase;
@@ -63,7 +65,28 @@ fn retention(
     pruned_ms: Option<u64>,
 ) -> Retention {
     let judges = JudgesInUse::of(&fleet.state, |_| None);
-    Retention { state: fleet.state.clone(), results_ms, pruned_ms, tags: tags.clone(), judges }
+    let (state, served) = (fleet.state.clone(), ModelsInUse::default());
+    Retention { state, results_ms, pruned_ms, tags: tags.clone(), judges, served }
+}
+
+#[test]
+fn a_served_result_stays_and_its_age_counts_from_its_last_request() {
+    let fleet = after_a_sweep();
+    let best = in_phase(&fleet, JobPhase::Succeeded).pop_first().unwrap();
+    let rules = |kept_ms, idle_ms| {
+        let idle_ms = [(ModelOrigin::Job(best), idle_ms)].into();
+        let served = ModelsInUse { idle_ms, idle_ms_max: 1000, inherited_up_to: None };
+        Retention { served, ..retention(&fleet, &KeptTags::default(), Some(kept_ms), None) }
+    };
+    let keeper = rules(1, 1000).of(fleet.job(best)).unwrap().kept_by;
+    assert_eq!(keeper.as_deref(), Some("a server"));
+    for (kept_ms, idle_ms, is_expired) in
+        [(1, 1000, false), (1, 1001, true), (5000, 5000, false), (5000, 5001, true)]
+    {
+        let expired = rules(kept_ms, idle_ms).expired();
+        assert_eq!(expired.contains(&best), is_expired, "{kept_ms} {idle_ms}");
+        assert!(expired.iter().any(|job| *job != best));
+    }
 }
 
 #[test]
