@@ -144,7 +144,7 @@ fn no_output_destroys_a_file_of_the_user() {
         ("merge-models models.yaml --out m", 1, "also reads"),
         ("adapters combine a a --out a", 1, "also reads"),
         ("export m --out m/model.safetensors", 1, "is a file of a model"),
-        ("export m --out n.gguf --modelfile n.gguf", 2, "also reads"),
+        ("export m --out n --modelfile ./n", 2, "also reads"),
         ("eval a --data rows.jsonl --answers ./rows.jsonl --overwrite", 2, "also reads"),
     ] {
         lab.run(command, status, why);

@@ -73,7 +73,10 @@ impl Export {
             }
             (false, None) => None,
         };
-        let inputs = [Some(&what), base.as_ref(), self.base_gguf.as_ref()].into_iter().flatten();
+        let (base, base_of_merge) = if is_adapter { (base, None) } else { (None, base) };
+        // What is wrong with a Modelfile shows before the weights are converted.
+        let modelfile = self.modelfile(context, &what, base.as_deref())?;
+        let inputs = [&base, &base_of_merge, &self.base_gguf].into_iter().flatten().chain([&what]);
         let gguf = self.overwrite.file("--out", &self.gguf, inputs.clone())?;
         let mmproj = Mmproj::path_beside(&self.gguf);
         let mmproj =
@@ -81,9 +84,6 @@ impl Export {
         let mmproj = mmproj.transpose()?;
         let file = |path| self.overwrite.file("--modelfile", path, inputs.chain([&self.gguf]));
         let modelfile_out = self.modelfile.as_deref().map(file).transpose()?;
-        let (base, base_of_merge) = if is_adapter { (base, None) } else { (None, base) };
-        // What is wrong with a Modelfile shows before the weights are converted.
-        let modelfile = self.modelfile(context, &what, base.as_deref())?;
         let mut summary = gguf.write_by_rename(&context.output, || match &base {
             Some(base) => export_adapter(&what, base, &self.gguf, self.kind),
             None => export_model(&what, &self.gguf, self.kind),
