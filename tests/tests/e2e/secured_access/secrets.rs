@@ -221,6 +221,8 @@ fn a_reader_sets_their_own_secrets_and_an_admin_continues_with_the_owners() {
     lab.says(ann, "submit r.json --set max_steps=100000");
     lab.says(ann, "job share 1 --with bob");
     wait_for("a step", || lab.home.json("job show 1")["latest"]["step"].as_u64());
+    let order = fs::read_to_string(lab.home.path("desk/attempts/1-1/order.json")).unwrap();
+    assert!(order.contains("rewards") && !order.contains("notify"), "the agent got {order}");
     lab.says(ann, "job stop 1");
     lab.home.run("job wait 1");
     lab.home.json("agent pause desk");

@@ -6,7 +6,6 @@ use thiserror::Error;
 use super::key::{Fact, Key};
 use crate::ModelSpec;
 use crate::internal::HasKind;
-use crate::recipe::secrets::hide_value;
 use crate::recipe::settings::encoder_score::EncoderMeasure;
 use crate::recipe::settings::scorer::{HasScorers, Scorer, ScorerKind};
 use crate::recipe::settings::tools::{HasTools, ToolSettings};
@@ -69,8 +68,8 @@ impl RecipeKeys {
         };
         let Some(key) = Key::all().find(|key| !is_free(key)) else { return Ok(()) };
         let show = |file: &Self, run: Option<&Recipe>| {
-            let mut value = file.written(key).or_else(|| key.effective(run?));
-            value.iter_mut().for_each(|value| hide_value(key.name, value));
+            let written = file.clone().with_placeholders().written(key);
+            let value = written.or_else(|| key.effective(run?));
             value.as_ref().map_or("absent".into(), Value::to_string)
         };
         let (then, now) = runs.as_ref().map(|(then, now)| (then, now)).unzip();
