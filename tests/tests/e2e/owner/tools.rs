@@ -200,19 +200,23 @@ fn an_interrupted_job_ends_its_tools_and_keeps_its_bits() {
 
 #[test]
 #[ignore = "needs Python"]
-fn a_local_training_leaves_no_tool_behind_and_resumes() {
+fn a_local_training_leaves_no_tool_or_copy_behind_and_resumes() {
     let temporary = tempfile::tempdir().unwrap();
     let (folder, recipe) = (temporary.path(), grpo_recipe(temporary.path()));
     let train = |out: &str| {
         let [recipe, out] = [&recipe, &folder.join(out)].map(|path| path.display().to_string());
         let args = ["train", &recipe, "--out", &out, "--device", "cpu", "--resume", "latest"];
-        Process::start(PROGRAM.as_ref(), &args, folder.join("train.log"))
+        let variables = [("TMPDIR", folder.to_str().unwrap())];
+        Process::start_with(PROGRAM.as_ref(), &args, &variables, folder.join("train.log"))
     };
+    let is_copy = |path: &PathBuf| path.to_string_lossy().contains("/fleetune-copies-");
     for signal in [Signal::SIGKILL, Signal::SIGINT] {
         let (mut interrupted, worker) = Hanging::after(folder, || train("resumed"));
+        assert!(files_below(folder).iter().any(is_copy));
         kill(Pid::from_raw(interrupted.id().cast_signed()), signal).unwrap();
         assert!(!interrupted.wait().success());
         worker.wait_gone();
+        wait_until("the copies to go", || !files_below(folder).iter().any(is_copy));
     }
     let [resumed, whole] = ["resumed", "whole"].map(|out| {
         assert!(train(out).wait().success(), "{:?}", fs::read_to_string(folder.join("train.log")));

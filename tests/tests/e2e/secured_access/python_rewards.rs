@@ -168,7 +168,8 @@ fn a_python_scorer_measures_an_sft_job_and_its_later_evaluations() {
     assert_eq!(eval("--job 1 --wait")["size"], 3.0);
     let local = eval("--adapter job:1");
     assert!(local["size"].is_null() && local["json"].is_number(), "{local:#}");
-    assert_eq!(eval("--adapter job:1 --score mine.py:size")["size"], 6.0);
+    let entry = json!({"python": "mine.py:size", "files": ["tables"]});
+    assert_eq!(eval(&format!("--adapter job:1 --score {entry}"))["size"], 6.0);
     let merge = home.json("merge --job 1 --wait")["id"].clone();
     assert_eq!(eval(&format!("--job {merge} --wait"))["size"], 3.0);
 
