@@ -70,6 +70,7 @@ pub async fn train_with_models(
             .unwrap_or(ByteSize(u64::MAX)),
         folders: None,
         inputs: None,
+        may_lack_sandbox: true,
         hashes: KnownHashes::default(),
         work: OrderedWork::Train(Box::new(order)),
     };

@@ -23,7 +23,7 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
-use crate::isolation::require_sandbox;
+use crate::isolation::{SANDBOX_REMEDY, sandbox};
 use crate::runner::now_ms;
 use crate::{AgentError, Settings};
 
@@ -127,6 +127,12 @@ fn is_remote(list: &str) -> bool {
     split_addresses(list).map(host_and_port).any(fleetune_proto::uses_tls)
 }
 
+/// Returns whether an agent joins the coordinator of another machine or account. On loopback, only
+/// another account's demands a certificate, unless the agent's own has TLS.
+fn works_for_others(list: &str, needs_certificate: bool, has_own_coordinator: bool) -> bool {
+    is_remote(list) || (needs_certificate && !has_own_coordinator)
+}
+
 /// Membership of this agent.
 pub(crate) struct Membership {
     folder: PathBuf,
@@ -154,8 +160,15 @@ impl Membership {
         let stored = StoredCertificate::read(&path)?;
         let needs_certificate =
             settings.token.is_some() || has_joined || fleetune_proto::uses_tls(&settings.join);
-        if needs_certificate || is_remote(&settings.join) {
-            require_sandbox().map_err(AgentError::io(Path::new("--join")))?;
+        if let Err(why) = sandbox() {
+            let lack = format!("this machine has no sandbox for other people's jobs, as {why}");
+            // The folder is that of a coordinator of this process, or a link that this account has made.
+            let has_own_coordinator = settings.coordinator_dir.as_deref().is_some_and(Path::is_dir);
+            if works_for_others(&settings.join, needs_certificate, has_own_coordinator) {
+                let error = io::Error::other(format!("{lack}; {SANDBOX_REMEDY}"));
+                return Err(AgentError::io(Path::new("--join"))(error));
+            }
+            warn!("{lack}, so it runs only your own; for those of others, {SANDBOX_REMEDY}");
         }
         if !needs_certificate {
             return Ok(None);
@@ -316,5 +329,13 @@ mod tests {
     fn a_plain_address_of_another_machine_is_remote() {
         let lists = ["127.0.0.1:1", "http://localhost:1/", "http://box:1", "[::1]:1,box:1"];
         assert_eq!(lists.map(is_remote), [false, false, true, true]);
+    }
+
+    #[test]
+    fn only_the_own_coordinator_on_loopback_is_served_without_a_sandbox() {
+        assert!(!works_for_others("127.0.0.1:1", false, false));
+        assert!(!works_for_others("https://127.0.0.1:1", true, true));
+        assert!(works_for_others("https://127.0.0.1:1", true, false));
+        assert!(works_for_others("http://box:1", false, true));
     }
 }

@@ -28,6 +28,10 @@ pub(crate) struct Order {
     /// Folder with the inputs, which a trainer with `folders` may read but not change.
     #[serde(default)]
     pub(crate) inputs: Option<PathBuf>,
+    /// Whether a trainer with `folders` also works if it cannot be isolated. That is only for the work
+    /// of the machine's own account.
+    #[serde(default)]
+    pub(crate) may_lack_sandbox: bool,
     /// Hashes of the model's files that the agent has verified. Agents before 0.6.0 give none.
     #[serde(default)]
     pub(crate) hashes: KnownHashes,

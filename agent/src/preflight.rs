@@ -32,7 +32,7 @@ struct JobWarning {
 
 /// Checks jobs whose inputs lie below `root`, in a child process of `program` (this binary). It
 /// reads no other files and reaches no network. Dropping the future kills it. Returns the warnings
-/// of each job.
+/// of each job. A machine without a sandbox checks jobs only if it `may_lack_sandbox`.
 ///
 /// # Errors
 /// [`BasicError::Input`] with the first mistake of a job. Any other error means that the check did
@@ -41,6 +41,7 @@ pub async fn preflight_confined(
     program: &Path,
     root: &Path,
     jobs: Vec<JobFolder>,
+    may_lack_sandbox: bool,
 ) -> Result<Vec<Vec<String>>, BasicError> {
     let mut warnings = vec![Vec::new(); jobs.len()];
     let failed = |error| BasicError::io(root, error);
@@ -50,6 +51,7 @@ pub async fn preflight_confined(
         memory_bytes_limit: MEMORY_BYTES,
         folders: Some(vec![out.clone()]),
         inputs: Some(root.to_owned()),
+        may_lack_sandbox,
         hashes: KnownHashes::default(),
         work: OrderedWork::Preflight { jobs, out: out.clone() },
     };

@@ -41,6 +41,7 @@ use crate::cache::Cache;
 use crate::compile_cache::CompileCache;
 use crate::folder::DataFolder;
 use crate::history::History;
+use crate::isolation::sandbox;
 use crate::link::{self, LinkEvent};
 use crate::location::location_of;
 use crate::membership::{Membership, connect};
@@ -337,6 +338,7 @@ impl Session {
                 .collect(),
             instance: self.instance,
             now_ms: runner::now_ms(),
+            lacks_sandbox: sandbox().is_err(),
             ..self.history.hello()
         };
         // A new channel has free capacity.

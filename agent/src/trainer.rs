@@ -92,12 +92,12 @@ pub fn run_child(order_file: &Path) -> ExitCode {
         }
     }
     let uses_gpu = !matches!(order.work, OrderedWork::Preflight { .. });
-    match order.folders.as_deref().map(|it| isolate(order.inputs.as_deref(), it, uses_gpu)) {
-        None | Some(Ok(Some(_))) => {}
-        Some(Ok(None)) => {
-            observer.log("this kernel has no Landlock: the trainer can read other files");
-        }
-        Some(Err(message)) => return observer.fail(FailureKind::Machine, message),
+    if let Some(folders) = &order.folders
+        && let Err(why) = isolate(order.inputs.as_deref(), folders, uses_gpu)
+        && !order.may_lack_sandbox
+    {
+        let message = format!("the machine has no sandbox for other people's files, as {why}");
+        return observer.fail(FailureKind::Machine, message);
     }
     thread::spawn(report_progress);
     // A server and a loop read stdin themselves.

@@ -63,6 +63,7 @@ mod tasks;
 mod temporary;
 mod tls;
 mod tunnel;
+mod unconfined;
 mod uploads;
 mod waits;
 mod watchers;

@@ -78,6 +78,17 @@ fn admin_name(members: &Members, id: u64) -> String {
     }
 }
 
+/// Returns whether a user stands for the owner of a member's data folder.
+pub(crate) fn is_local_admin(name: &str) -> bool {
+    name == LOCAL_ADMIN || later_member_of(name).is_some()
+}
+
+/// Returns the member whose admin has this name, unless that is the founder.
+fn later_member_of(name: &str) -> Option<u64> {
+    let id = name.strip_prefix(LOCAL_ADMIN)?.strip_prefix('-').filter(|id| id.len() == 16)?;
+    id.parse().ok().map(|MemberId(id)| id)
+}
+
 /// Writes the login of an admin to the data folder, and returns the hash of its new token. Users
 /// who can read the folder control the fleet from this machine.
 pub(crate) fn write_login(
@@ -127,11 +138,9 @@ pub(crate) async fn revoke_former_admins(coordinator: &Coordinator) -> Result<()
     // The state is read first: a member is added before its admin is.
     let fleet = coordinator.node.state();
     let members = coordinator.node.status().members;
-    let member_of = |name: &str| match name.strip_prefix(LOCAL_ADMIN)? {
-        "" => Some(members.founder()),
-        rest => {
-            rest.strip_prefix('-').filter(|id| id.len() == 16)?.parse().ok().map(|MemberId(id)| id)
-        }
+    let member_of = |name: &str| match name {
+        LOCAL_ADMIN => Some(members.founder()),
+        _ => later_member_of(name),
     };
     for (name, _) in fleet.state.access().users() {
         if member_of(name.as_str()).is_some_and(|id| members.get(id).is_none()) {

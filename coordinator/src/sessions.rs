@@ -50,6 +50,7 @@ struct SessionHandle {
     location: Option<GpuLocation>,
     /// `None` for an agent before version 0.6.0.
     site: Option<AgentSite>,
+    lacks_sandbox: bool,
 }
 
 /// Session as its task uses it.
@@ -87,6 +88,7 @@ impl Sessions {
             telemetry: None,
             location,
             site,
+            lacks_sandbox: false,
         };
         if let Some(older) = open.sessions.insert(agent.clone(), line) {
             older.ended.cancel();
@@ -167,6 +169,19 @@ impl Sessions {
         if let Some(line) = self.lock().sessions.get_mut(&session.agent) {
             line.telemetry = Some(telemetry);
         }
+    }
+
+    /// Records that the trainers of a session's agent run without a sandbox.
+    pub(crate) fn record_lack_of_sandbox(&self, session: &Session) {
+        if let Some(line) = self.lock().sessions.get_mut(&session.agent) {
+            line.lacks_sandbox = true;
+        }
+    }
+
+    /// Returns the connected agents whose trainers run without a sandbox.
+    pub(crate) fn without_sandbox(&self) -> Vec<AgentName> {
+        let open = self.lock();
+        open.sessions.iter().filter(|it| it.1.lacks_sandbox).map(|it| it.0.clone()).collect()
     }
 
     /// Returns the latest telemetry of each agent's GPU.

@@ -1,8 +1,9 @@
 //! Isolation on Linux: Landlock limits the files, and seccomp the sockets.
 //!
-//! A kernel without Landlock runs trainers without that limit, and one without seccomp runs none.
+//! Before its third version, Landlock lets a process truncate any file, so seccomp refuses that too.
 //! Landlock's first version also refuses renames across folders; `transfer.rs` of the engine copies then.
 
+use std::collections::BTreeMap;
 use std::env;
 use std::path::{Path, PathBuf};
 
@@ -28,23 +29,39 @@ const KERNEL: [&str; 2] = ["/proc", "/sys"];
 const DEVICES: [&str; 2] = ["/dev", "/proc/self"];
 /// Latest version of Landlock whose limits are used.
 const LANDLOCK: ABI = ABI::V5;
+/// Bit by which a process on x86-64 calls the kernel's x32 interface, whose calls have the same names.
+#[cfg(target_arch = "x86_64")]
+const X32: libc::c_long = 0x4000_0000;
+
+/// System calls, each with the rules of which one must match its arguments; any match without a rule.
+type Calls = BTreeMap<libc::c_long, Vec<SeccompRule>>;
 
 /// Limits this process to reading the system's files and `inputs`, and to writing to `folders`. Also
 /// denies internet sockets. Affects the calling thread and all threads and processes that it starts.
 /// Unless it `uses_gpu`, the system's files are the kernel's only.
-/// Returns the version of Landlock that limits the files, if the kernel has one.
+/// Returns the kernel's version of Landlock. After an error, the limits that the kernel has still apply.
 pub(crate) fn isolate(
     inputs: Option<&Path>,
     folders: &[PathBuf],
     uses_gpu: bool,
-) -> Result<Option<i32>, String> {
-    let landlock =
-        limit_files(inputs, folders, uses_gpu).map_err(|error| format!("Landlock: {error}"))?;
-    deny_internet().map_err(|error| format!("seccomp: {error}"))?;
-    Ok(landlock)
+) -> Result<i32, String> {
+    isolate_with(LANDLOCK, inputs, folders, uses_gpu)
+}
+
+fn isolate_with(
+    abi: ABI,
+    inputs: Option<&Path>,
+    folders: &[PathBuf],
+    uses_gpu: bool,
+) -> Result<i32, String> {
+    let landlock = limit_files(abi, inputs, folders, uses_gpu);
+    limit_calls().map_err(|error| format!("seccomp fails: {error}"))?;
+    let landlock = landlock.map_err(|error| format!("Landlock fails: {error}"))?;
+    landlock.ok_or_else(|| "Landlock is not available".into())
 }
 
 fn limit_files(
+    abi: ABI,
     inputs: Option<&Path>,
     folders: &[PathBuf],
     uses_gpu: bool,
@@ -53,10 +70,10 @@ fn limit_files(
     let read = KERNEL.iter().map(PathBuf::from).chain(system).chain(inputs.map(Path::to_owned));
     let write = DEVICES.iter().map(PathBuf::from).chain(folders.iter().cloned());
     let status = Ruleset::default()
-        .handle_access(AccessFs::from_all(LANDLOCK))?
+        .handle_access(AccessFs::from_all(abi))?
         .create()?
-        .add_rules(path_beneath_rules(read, AccessFs::from_read(LANDLOCK)))?
-        .add_rules(path_beneath_rules(write, AccessFs::from_all(LANDLOCK)))?
+        .add_rules(path_beneath_rules(read, AccessFs::from_read(abi)))?
+        .add_rules(path_beneath_rules(write, AccessFs::from_all(abi)))?
         .restrict_self()?;
     Ok(match status.landlock {
         LandlockStatus::Available { effective_abi, kernel_abi }
@@ -79,22 +96,46 @@ fn library_folders() -> impl Iterator<Item = PathBuf> {
     named.into_iter().chain(own)
 }
 
-/// Denies IPv4 and IPv6 sockets with the error EACCES.
-fn deny_internet() -> Result<(), Box<dyn std::error::Error>> {
-    let family = |family: libc::c_int| {
-        let is_family = SeccompCondition::new(
-            0,
+/// Denies IPv4 and IPv6 sockets, and the truncation of a file that is not opened for writing.
+fn limit_calls() -> Result<(), Box<dyn std::error::Error>> {
+    let rule = |argument, mask: libc::c_int, value: libc::c_int| {
+        let test = SeccompCmpOp::MaskedEq(mask.cast_unsigned().into());
+        let value = value.cast_unsigned().into();
+        SeccompRule::new(vec![SeccompCondition::new(
+            argument,
             SeccompCmpArgLen::Dword,
-            SeccompCmpOp::Eq,
-            u64::from(family.unsigned_abs()),
-        )?;
-        SeccompRule::new(vec![is_family])
+            test,
+            value,
+        )?])
     };
-    let rules = vec![family(libc::AF_INET)?, family(libc::AF_INET6)?];
+    // Landlock asks for no right to write with these two access modes.
+    let truncates = |argument| {
+        let with = |mode| rule(argument, libc::O_ACCMODE | libc::O_TRUNC, mode | libc::O_TRUNC);
+        [libc::O_RDONLY, libc::O_ACCMODE].into_iter().map(with).collect::<Result<_, _>>()
+    };
+    let denied = Calls::from([
+        (libc::SYS_socket, vec![rule(0, !0, libc::AF_INET)?, rule(0, !0, libc::AF_INET6)?]),
+        (libc::SYS_truncate, Vec::new()),
+        #[cfg(target_arch = "x86_64")]
+        (libc::SYS_open, truncates(1)?),
+        (libc::SYS_openat, truncates(2)?),
+        (libc::SYS_open_by_handle_at, truncates(2)?),
+    ]);
+    fail(denied, libc::EACCES)?;
+    // These do the same with arguments that seccomp cannot see. Libraries work without them.
+    let absent = [libc::SYS_openat2, libc::SYS_io_uring_setup].map(|call| (call, Vec::new()));
+    fail(absent.into(), libc::ENOSYS)
+}
+
+/// Makes `calls` fail with `error`.
+fn fail(calls: Calls, error: libc::c_int) -> Result<(), Box<dyn std::error::Error>> {
+    #[cfg(target_arch = "x86_64")]
+    let calls =
+        calls.into_iter().flat_map(|(it, rules)| [(it | X32, Vec::new()), (it, rules)]).collect();
     let filter = SeccompFilter::new(
-        [(libc::SYS_socket, rules)].into(),
+        calls,
         SeccompAction::Allow,
-        SeccompAction::Errno(libc::EACCES.unsigned_abs()),
+        SeccompAction::Errno(error.unsigned_abs()),
         env::consts::ARCH.try_into()?,
     )?;
     let program: BpfProgram = filter.try_into()?;
@@ -107,6 +148,10 @@ mod tests {
     use std::{fs, io, thread};
 
     use fleetune_test_support::in_child_process;
+    use nix::errno::Errno;
+    use nix::fcntl::{AT_FDCWD, OFlag, OpenHow, open, openat2};
+    use nix::sys::stat::Mode;
+    use nix::unistd::truncate;
 
     use super::*;
 
@@ -126,22 +171,64 @@ mod tests {
         let model = inputs.join("model");
         fs::create_dir(&folder).and_then(|()| fs::write(&model, "x")).unwrap();
         let isolated = move || {
-            let limited =
-                isolate(Some(&inputs), std::slice::from_ref(&folder), true).unwrap().is_some();
+            isolate(Some(&inputs), std::slice::from_ref(&folder), true).unwrap();
             fs::read(&model).unwrap();
-            assert_eq!(fs::write(&model, "y").is_err(), limited);
-            assert_eq!(fs::hard_link(&model, folder.join("link")).is_err(), limited);
+            fs::write(&model, "y").unwrap_err();
+            fs::hard_link(&model, folder.join("link")).unwrap_err();
             fs::write(folder.join("result"), "x").unwrap();
             fs::read_dir("/usr").unwrap();
             isolate(Some(&inputs), &[], false).unwrap();
-            assert_eq!(fs::read_dir("/usr").is_err(), limited);
+            fs::read_dir("/usr").unwrap_err();
             fs::read("/proc/self/status").unwrap();
-            (limited, fs::read(secret), TcpListener::bind("127.0.0.1:0").map(drop))
+            [fs::read(secret).map(drop), TcpListener::bind("127.0.0.1:0").map(drop)]
         };
-        let (limited, read, bound) = thread::spawn(isolated).join().unwrap();
-        assert_eq!(bound.unwrap_err().kind(), io::ErrorKind::PermissionDenied);
-        // A kernel without Landlock does not limit files.
-        assert_eq!(read.is_err(), limited);
+        for refused in thread::spawn(isolated).join().unwrap() {
+            assert_eq!(refused.unwrap_err().kind(), io::ErrorKind::PermissionDenied);
+        }
         TcpListener::bind("127.0.0.1:0").expect("other threads are not limited");
+    }
+
+    #[test]
+    fn no_version_of_landlock_lets_a_trainer_empty_a_file_that_it_may_not_write() {
+        for abi in [ABI::V1, ABI::V2, LANDLOCK] {
+            let [inputs, out, other] = [(); 3].map(|()| tempfile::tempdir().unwrap());
+            let [input, result, owners] = [&inputs, &out, &other].map(|it| it.path().join("file"));
+            for path in [&input, &result, &owners] {
+                fs::write(path, "kept").unwrap();
+            }
+            let isolated = || {
+                isolate_with(abi, Some(inputs.path()), &[out.path().into()], true).unwrap();
+                for path in [&input, &owners] {
+                    assert_eq!(truncate(path, 0), Err(Errno::EACCES), "{abi}");
+                    for mode in [OFlag::O_RDONLY, OFlag::O_WRONLY, OFlag::O_ACCMODE] {
+                        let flags = mode | OFlag::O_TRUNC;
+                        open(path, flags, Mode::empty()).unwrap_err();
+                        openat2(AT_FDCWD, path, OpenHow::new().flags(flags)).unwrap_err();
+                    }
+                }
+                fs::write(&result, "new").unwrap();
+            };
+            thread::scope(|scope| scope.spawn(isolated).join().unwrap());
+            let contents = [input, owners, result].map(|it| fs::read_to_string(it).unwrap());
+            assert_eq!(contents, ["kept", "kept", "new"], "{abi}");
+        }
+    }
+
+    #[test]
+    fn a_kernel_that_lacks_a_part_has_no_sandbox() {
+        for (call, error, cause) in [
+            (libc::SYS_landlock_create_ruleset, libc::ENOSYS, "Landlock is not available"),
+            (libc::SYS_landlock_create_ruleset, libc::EOPNOTSUPP, "Landlock is not available"),
+            (libc::SYS_landlock_create_ruleset, libc::EPERM, "Landlock is not available"),
+            (libc::SYS_landlock_restrict_self, libc::EPERM, "Landlock fails"),
+            (libc::SYS_seccomp, libc::EINVAL, "seccomp fails"),
+        ] {
+            let without = move || {
+                fail([(call, Vec::new())].into(), error).unwrap();
+                isolate(None, &[], true)
+            };
+            let why = thread::spawn(without).join().unwrap().unwrap_err();
+            assert!(why.starts_with(cause), "{why}");
+        }
     }
 }

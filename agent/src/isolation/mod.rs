@@ -1,48 +1,42 @@
 //! Isolation of trainers: a trainer parses files of other people's jobs, and needs only its own
 //! folder and the GPU. `docs/reference/security-model.md` describes what is protected.
+//!
+//! A machine without this sandbox works only for its own account. Its agent joins only that
+//! account's coordinator on loopback, which refuses it if other users submit there.
 
 #[cfg(target_os = "linux")]
 mod linux;
 
-use std::io;
-
-use fleetune_system::internal::require_linux;
+use std::sync::LazyLock;
+use std::thread;
 
 #[cfg(target_os = "linux")]
 pub(crate) use self::linux::isolate;
 
-/// Isolates nothing. [`require_sandbox`] keeps other people's jobs from such a machine.
+/// Way to a sandbox, for a machine that has none.
+pub const SANDBOX_REMEDY: &str = "use Linux with Landlock and seccomp, and in a container allow their \
+                                  system calls; see `fleetune docs set-up#what-a-machine-needs`";
+
+/// Isolates nothing, and says why.
 #[cfg(not(target_os = "linux"))]
 pub(crate) fn isolate(
     _inputs: Option<&std::path::Path>,
     _folders: &[std::path::PathBuf],
     _uses_gpu: bool,
-) -> Result<Option<i32>, String> {
-    Ok(None)
+) -> Result<i32, String> {
+    Err(format!("it runs {}", std::env::consts::OS))
 }
 
-/// Refuses to work for other machines on a system that cannot isolate trainers.
+/// Returns the kernel's version of Landlock, if a thread can be isolated as a trainer is. A process
+/// tries that once, so what an agent tells its coordinator holds for all its trainers.
 ///
 /// # Errors
-/// On any system but Linux.
-pub fn require_sandbox() -> io::Result<()> {
-    require_linux("a fleet of several machines", "the sandbox for other people's jobs")
-}
-
-/// Isolates a new thread as a trainer is isolated, and returns whether the kernel limits its files.
-///
-/// # Errors
-/// The reason why every trainer would fail here.
-pub fn try_isolation() -> Result<bool, String> {
-    Ok(try_landlock()?.is_some())
-}
-
-/// Does as [`try_isolation`], and returns the kernel's version of Landlock.
-///
-/// # Errors
-/// As [`try_isolation`].
-pub fn try_landlock() -> Result<Option<i32>, String> {
-    let thread = std::thread::Builder::new().spawn(|| isolate(None, &[], true));
-    let ended = thread.map_err(|error| format!("starting a thread: {error}"))?.join();
-    ended.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+/// The reason why this machine has no sandbox.
+pub fn sandbox() -> Result<i32, &'static str> {
+    static TRIED: LazyLock<Result<i32, String>> = LazyLock::new(|| {
+        let thread = thread::Builder::new().spawn(|| isolate(None, &[], true));
+        let ended = thread.map_err(|error| format!("starting a thread: {error}"))?.join();
+        ended.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    });
+    TRIED.as_ref().copied().map_err(String::as_str)
 }

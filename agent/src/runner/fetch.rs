@@ -24,6 +24,7 @@ use super::workspace::Workspace;
 use super::{AttemptReporter, RunnerContext};
 use crate::blocking::blocking;
 use crate::cache::{CacheError, LARGE_BYTES_MIN};
+use crate::isolation::sandbox;
 use crate::order::{Order, OrderedWork};
 
 /// Request of the coordinator to start an attempt.
@@ -107,6 +108,7 @@ impl Start {
             memory_bytes_limit: ByteSize(own.0.saturating_add(beside)),
             folders: Some(folders),
             inputs: Some(workspace.root().to_owned()),
+            may_lack_sandbox: sandbox().is_err(),
             hashes: model_hashes(&job, device),
             work,
         };

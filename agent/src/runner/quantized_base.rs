@@ -20,6 +20,7 @@ use super::{
     AttemptReporter, ExitContext, Launch, Process, RunnerContext, TrainerOutcome, TrainerOutput,
     classify,
 };
+use crate::isolation::sandbox;
 use crate::order::{Order, OrderedWork};
 
 /// Name of the weights in a model folder.
@@ -89,6 +90,7 @@ impl<'a> QuantizedBase<'a> {
             memory_bytes_limit: ByteSize(u64::MAX),
             folders: Some(vec![out.clone()]),
             inputs: Some(folder.to_owned()),
+            may_lack_sandbox: sandbox().is_err(),
             hashes: KnownHashes::default(),
             work: OrderedWork::Quantize { model, how, out: out.join(FILE) },
         };

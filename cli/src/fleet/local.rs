@@ -103,6 +103,11 @@ impl LocalCoordinator {
         format!("{scheme}://{address}")
     }
 
+    /// Returns its data folder.
+    pub(crate) fn folder(&self) -> PathBuf {
+        self.folder.clone()
+    }
+
     /// Returns a token for an agent on this machine. Not needed if its account admits it.
     pub(crate) async fn join_token(&self) -> Result<Option<Token>, Failure> {
         if admits_own_account(self.address.ip()) {

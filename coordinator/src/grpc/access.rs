@@ -16,6 +16,7 @@ use crate::coordinator::Coordinator;
 use crate::error::Error;
 use crate::local_admin::begin_logins;
 use crate::requests::{Caller, Identity, Proof, admission_id, once, shares};
+use crate::unconfined;
 
 /// Longest time for which a join token can be valid.
 pub const JOIN_WITHIN_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
@@ -233,8 +234,11 @@ impl Access {
         call.caller.set_subject(format!("{name} as {role}"));
         self.coordinator.security.require_free_name(name.as_str())?;
         shares::end_void(&self.coordinator, &name).await?;
+        unconfined::admit_user(&self.coordinator, &name, role)?;
         let set = |token_hash| AccessChange::SetUser { name, role, token_hash };
-        self.create_token(&call.caller, TokenKind::User, Duration::ZERO, set).await
+        let created = self.create_token(&call.caller, TokenKind::User, Duration::ZERO, set).await;
+        unconfined::end_refused_sessions(&self.coordinator);
+        created
     }
 
     async fn list_identities(

@@ -24,11 +24,11 @@ use super::resent::ResentLines;
 use super::service::{Call, Reply, service};
 use crate::coordinator::Coordinator;
 use crate::error::Error;
-use crate::history;
 use crate::journal::LogLine;
 use crate::raft::ProposeError;
 use crate::sessions::Session;
 use crate::tasks::spawn;
+use crate::{history, unconfined};
 
 const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
 const KEY_BYTES_MAX: usize = 256;
@@ -79,6 +79,12 @@ impl Agents {
         // sent to it.
         let (session, receiver) =
             coordinator.sessions.open(&hello.name, location, site, &coordinator.clock);
+        if hello.lacks_sandbox {
+            // In this order, either this check sees a new submitter, or its admission sees this session.
+            coordinator.sessions.record_lack_of_sandbox(&session);
+            let admitted = coordinator.state(|state| unconfined::admit_agent(state, &hello.name));
+            admitted.inspect_err(|_| coordinator.sessions.close(&session))?;
+        }
         coordinator.sessions.send(
             &hello.name,
             Message::Welcome(v1::Welcome {
@@ -190,6 +196,7 @@ struct Hello {
     point: Option<HistoryPoint>,
     cluster_hash: u64,
     ran_ms: BTreeMap<JobId, u64>,
+    lacks_sandbox: bool,
 }
 
 impl Hello {
@@ -222,6 +229,7 @@ impl Hello {
             offer: read_offer(offer, offset)?,
             point: hello.point.map(history::from_wire),
             cluster_hash: hello.cluster_hash,
+            lacks_sandbox: hello.lacks_sandbox,
             active,
             ran_ms,
         })

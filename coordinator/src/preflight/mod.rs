@@ -27,9 +27,10 @@ pub(crate) type Verdict = Result<Vec<Vec<String>>, BasicError>;
 
 /// Function that checks jobs whose inputs lie below a folder, in a process that ends when the future
 /// is dropped. [`BasicError::Input`] refuses the jobs; any other error leaves them unchecked.
-/// Otherwise it returns the warnings of each job.
+/// Otherwise it returns the warnings of each job. Its last argument tells whether the process may lack
+/// a sandbox.
 pub type PreflightRunner =
-    fn(PathBuf, Vec<JobFolder>) -> Pin<Box<dyn Future<Output = Verdict> + Send>>;
+    fn(PathBuf, Vec<JobFolder>, bool) -> Pin<Box<dyn Future<Output = Verdict> + Send>>;
 
 /// Checks of one coordinator.
 pub(crate) struct Preflights {
@@ -56,6 +57,7 @@ impl Preflights {
         store: BlobStore,
         specs: Vec<JobSpec>,
         checkpoint: Option<Artifact>,
+        may_lack_sandbox: bool,
     ) -> Verdict {
         let (parent, given_up) = (self.folder.clone(), CancellationToken::new());
         let _guard = given_up.clone().drop_guard();
@@ -66,7 +68,7 @@ impl Preflights {
         // A request that is given up leaves the removal to a blocking thread too.
         let (in_use, released) = std::sync::mpsc::channel::<()>();
         let removed = spawn_blocking(move || drop((released.recv(), root)));
-        let checked = (self.runner)(path, jobs).await;
+        let checked = (self.runner)(path, jobs, may_lack_sandbox).await;
         drop(in_use);
         removed.await.map_err(panicked)?;
         checked

@@ -16,6 +16,7 @@ use crate::coordinator::Coordinator;
 use crate::error::Error;
 use crate::preflight::{Preflights, Verdict};
 use crate::tasks::spawn_blocking;
+use crate::unconfined::other_submitter;
 
 /// Time that a request waits for its turn, and time for its check. Their sum is less than a client
 /// waits for a reply.
@@ -117,7 +118,8 @@ async fn check(
             Err(status) => return Ok(Err(BasicError::machine(status.message()))),
         }
     }
-    Ok(preflights.run(coordinator.blobs.clone(), specs, checkpoint).await)
+    let may_lack_sandbox = coordinator.state(|state| other_submitter(state).is_none());
+    Ok(preflights.run(coordinator.blobs.clone(), specs, checkpoint, may_lack_sandbox).await)
 }
 
 /// Returns a hash that jobs share if their checks have the same outcome.

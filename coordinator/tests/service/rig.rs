@@ -20,7 +20,7 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
 /// Stand-in for the engine, which judges a job by its name.
-const PREFLIGHT: PreflightRunner = |_, jobs| {
+const PREFLIGHT: PreflightRunner = |_, jobs, _| {
     Box::pin(std::future::ready(match jobs[0].spec().name.as_str() {
         "bad rows" => Err(fleetune_shared::BasicError::Input("row 1 is bad".into())),
         "huge rows" => Err(fleetune_shared::BasicError::machine("é".repeat(20_000))),

@@ -30,7 +30,6 @@ item!(fn f(a0: &std::path::Path) -> std::io::Result<u64> { fleetune_agent::free_
 item!(fn f() -> std::path::PathBuf { fleetune_agent::own_program() });
 item!(fn f(x: fleetune_agent::owner::Signs) -> fleetune_agent::owner::ActivityTriggers { x });
 item!(fn f(x: fleetune_agent::owner::SignsError) -> fleetune_agent::owner::ActivityTriggersError { x });
-item!(async fn f(a0: &std::path::Path, a1: &std::path::Path, a2: Vec<fleetune_shared::JobFolder>) -> Result<Vec<Vec<String>>, fleetune_shared::BasicError> { fleetune_agent::preflight_confined(a0, a1, a2).await });
 item!(fn f(a0: &mut fleetune_train::preflight::Preflight, a1: &[fleetune_shared::JobFolder], a2: &std::path::Path, a3: impl FnMut(usize, String)) -> fleetune_compute::Result<()> { fleetune_agent::preflight_here(a0, a1, a2, a3) });
 use fleetune_agent::probe::DriverSurvey as _;
 item!(fn f(x: fleetune_agent::probe::DriverSurvey) -> impl Default + Send + Sync + std::fmt::Debug { x });
@@ -48,7 +47,6 @@ item!(fn f(x: fleetune_agent::probe::Sight) -> fleetune_agent::probe::GpuSnapsho
 item!(fn f(x: fleetune_agent::probe::Stranger) -> fleetune_agent::probe::ForeignProcess { x });
 item!(async fn f(a0: &std::path::Path, a1: fleetune_shared::TrainOrder, a2: impl std::future::Future<Output = ()>, a3: &mut dyn FnMut(fleetune_shared::TrainerEvent)) -> std::io::Result<fleetune_agent::Ending> { fleetune_agent::train_locally(a0, a1, a2, a3).await });
 item!(async fn f(a0: &std::path::Path, a1: fleetune_shared::TrainOrder, a2: &std::path::Path, a3: impl std::future::Future<Output = ()>, a4: &mut dyn FnMut(fleetune_shared::TrainerEvent)) -> std::io::Result<fleetune_agent::Ending> { fleetune_agent::train_locally_with(a0, a1, a2, a3, a4).await });
-item!(fn f() -> Result<bool, String> { fleetune_agent::try_isolation() });
 use fleetune_analysis as _;
 use fleetune_analysis::Analysis as _;
 item!(fn f(x: fleetune_analysis::Analysis) -> impl Clone + PartialEq + Send + Sync + serde::Serialize + std::fmt::Debug { x });
@@ -357,7 +355,6 @@ item!(fn f(x: &fleetune_coordinator::BackupSummary) { let t = type_of(&x.bytes);
 item!(fn f(x: &fleetune_coordinator::BackupSummary) { let t = type_of(&x.jobs); let _: Type<usize> = t; });
 item!(fn f(x: &fleetune_coordinator::BackupSummary) { let t = type_of(&x.missing); let _: Type<fleetune_coordinator::MissingFiles> = t; });
 item!(fn f(x: &fleetune_coordinator::BackupSummary) { let t = type_of(&x.taken_ms); let _: Type<u64> = t; });
-item!(fn f(x: &fleetune_coordinator::PreflightRunner) { let t = type_of(x); let _: Type<fn(std::path::PathBuf, Vec<fleetune_shared::JobFolder>) -> std::pin::Pin<Box<dyn std::future::Future<Output = Result<Vec<Vec<String>>, fleetune_shared::BasicError>> + Send>>> = t; });
 use fleetune_coordinator::PreflightRunner as _;
 use fleetune_coordinator::RecoverOptions as _;
 item!(fn f(x: fleetune_coordinator::RecoverOptions) -> impl Clone + Default + Send + Sync + std::fmt::Debug { x });
@@ -3116,7 +3113,6 @@ item!(fn f(x: &fleetune_proto::v1::HangUp) { match *x { fleetune_proto::v1::Hang
 item!(fn f(x: &fleetune_proto::v1::Head) { match *x { fleetune_proto::v1::Head { status: _, is_stream: _ } => {} } });
 item!(fn f(x: &fleetune_proto::v1::Heartbeat) { match *x { fleetune_proto::v1::Heartbeat { offer: _, telemetry: _, now_ms: _ } => {} } });
 item!(fn f(x: &fleetune_proto::v1::HeldContent) { match *x { fleetune_proto::v1::HeldContent { hash: _, bytes: _, complete: _ } => {} } });
-item!(fn f(x: &fleetune_proto::v1::Hello) { match *x { fleetune_proto::v1::Hello { name: _, key: _, version: _, offer: _, active: _, instance: _, now_ms: _, ran_ms: _, point: _, cluster_hash: _ } => {} } });
 item!(fn f(x: &fleetune_proto::v1::HistoryPoint) { match *x { fleetune_proto::v1::HistoryPoint { epoch: _, changes: _, last_job: _ } => {} } });
 item!(fn f(x: &fleetune_proto::v1::HistoryReply) { match *x { fleetune_proto::v1::HistoryReply { fleet: _, agents: _, corrections: _ } => {} } });
 item!(fn f(x: &fleetune_proto::v1::HistoryRequest) { match *x { fleetune_proto::v1::HistoryRequest {  } => {} } });

@@ -13,6 +13,7 @@ use fleetune_proto::internal::stored_bytes;
 use fleetune_proto::tls::{HostCertificate, HostName, Token, TokenKind};
 use fleetune_proto::uses_tls;
 use fleetune_shared::{ByteSize, NotifyTarget};
+use fleetune_system::internal::require_linux;
 use serde_json::json;
 
 use super::backup::{Backup, Recover, Restore, Verify};
@@ -232,10 +233,11 @@ impl CoordinatorArgs {
             self.hub.as_deref().map(|endpoint| Access { token, ..Access::anonymous(endpoint) });
         let (listen, tls) = (self.listen, self.tls()?);
         if !listen.ip().is_loopback() {
-            fleetune_agent::internal::require_sandbox().map_err(|error| {
-                Failure::new("machine", format!("--listen {listen}: {error}"))
-                    .hint("`fleetune up` without --listen runs your own jobs here")
-            })?;
+            require_linux("a fleet of several machines", "the sandbox for other people's jobs")
+                .map_err(|error| {
+                    Failure::new("machine", format!("--listen {listen}: {error}"))
+                        .hint("`fleetune up` without --listen runs your own jobs here")
+                })?;
         }
         let Self { server_idle, server_wait, .. } = *self;
         Ok(Settings {

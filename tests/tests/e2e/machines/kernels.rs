@@ -210,10 +210,9 @@ fn every_job_runs_under_the_incomplete_landlock_6_of_rhel_9_7() {
 
 #[test]
 #[ignore = "needs Python"]
-fn without_landlock_jobs_run_with_a_warning_and_python_rewards_are_not_offered() {
+fn without_landlock_the_owners_jobs_run_and_python_rewards_are_not_offered() {
     let fleet = Fleet::new(0, 0);
     fleet.run_jobs();
-    assert!(fleet.run("job logs 1").contains("this kernel has no Landlock"));
     let log = fleet.read("desk.log");
     assert!(log.contains("not offered") && log.contains("RHEL from 9.6"), "{log}");
 }

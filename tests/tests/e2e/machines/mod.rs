@@ -2,6 +2,8 @@
 
 mod folders;
 mod kernels;
+#[cfg(target_os = "linux")]
+mod no_sandbox;
 mod other_systems;
 mod scarce_memory;
 

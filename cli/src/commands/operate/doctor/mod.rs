@@ -44,7 +44,7 @@ use report::Report;
 ///   process ids.
 ///
 /// - `sandbox`: a kernel, container or file system on which a sandboxed trainer fails the test run,
-///   and a kernel without Landlock.
+///   and a machine without Landlock or seccomp, which runs only your own jobs.
 ///
 /// - `coordinators`: no response, no leader, or a member that is silent, is behind or has another
 ///   history.

@@ -288,9 +288,9 @@ fn no_folder_here_is_ok_while_the_disk_of_a_coordinator_fills() {
 #[test]
 fn only_a_trial_that_has_succeeded_is_ok() {
     let status = |tried, has_agent| trials::on_cpu(&tried, has_agent).status;
-    assert_eq!(status(Ok(Some(1)), false), Status::Ok);
-    assert!(trials::on_cpu(&Ok(Some(4)), true).message.contains("under Landlock 4 "));
-    assert_eq!(status(Ok(None), false), Status::Warning);
+    assert_eq!(status(Ok(Ok(1)), false), Status::Ok);
+    assert!(trials::on_cpu(&Ok(Ok(4)), true).message.contains("under Landlock 4 "));
+    assert_eq!(status(Ok(Err("it runs macos")), false), Status::Warning);
     assert_eq!(status(Err(TrialError::Trainer("bad".into())), false), Status::Error);
     assert_eq!(status(Err(TrialError::Folder("bad".into())), false), Status::Unchecked);
     assert_eq!(status(Err(TrialError::Folder("bad".into())), true), Status::Error);

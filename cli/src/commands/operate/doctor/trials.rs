@@ -6,9 +6,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use fleetune_agent::internal::{
-    CudaDriver, Trial, TrialError, TrialGpu, require_sandbox, try_landlock,
-};
+use fleetune_agent::internal::{CudaDriver, SANDBOX_REMEDY, Trial, TrialError, TrialGpu, sandbox};
 use fleetune_agent::{ShutdownSignals, own_program};
 use fleetune_compute::internal::{PLEASE_REPORT, capability_min};
 
@@ -50,7 +48,7 @@ async fn run_all(trial: &Trial<'_>, machine: &Machine, output: &Output) -> Vec<F
     let mut working = None;
     for folder in folders(machine) {
         let tried = trial.run(&folder, None).await;
-        let tried = tried.and_then(|()| try_landlock().map_err(TrialError::Trainer));
+        let tried = tried.map(|()| sandbox());
         findings.push(on_cpu(&tried, !machine.agent_folders.is_empty()).about(folder.display()));
         if tried.is_ok() {
             working.get_or_insert(folder);
@@ -89,23 +87,21 @@ fn folders(machine: &Machine) -> Vec<PathBuf> {
     machine.agent_folders.iter().filter(is_new).cloned().collect()
 }
 
-/// Judges a trial on the CPU, whose result is the kernel's version of Landlock.
-pub(super) fn on_cpu(tried: &Result<Option<i32>, TrialError>, has_agent: bool) -> Finding {
+/// Judges a trial on the CPU, whose result is the kernel's version of Landlock, or the reason why the
+/// machine has no sandbox.
+pub(super) fn on_cpu(tried: &Result<Result<i32, &str>, TrialError>, has_agent: bool) -> Finding {
     let check = Check::Sandbox;
     match tried {
-        Ok(Some(version)) => check.ok(format!(
+        Ok(Ok(version)) => check.ok(format!(
             "a trainer under Landlock {version} and seccomp trained and published a result"
         )),
-        Ok(None) if require_sandbox().is_err() => check.found(
+        Ok(Err(why)) => check.found(
             Warning,
-            "a trainer works, but only Linux has its sandbox, so this machine runs only your own jobs",
-            "see `fleetune docs install#platforms`",
-        ),
-        Ok(None) => check.found(
-            Warning,
-            "a trainer works, but this kernel has no Landlock, so it can read all files of its user",
-            "use a kernel with Landlock, or run the agent as a system service; \
-             see `fleetune docs set-up#what-a-machine-needs`",
+            format!(
+                "a trainer works, but has no sandbox, as {why}; an agent here runs only your own \
+                 jobs, and joins no fleet of other users or machines"
+            ),
+            SANDBOX_REMEDY,
         ),
         Err(TrialError::Folder(why)) => check.found(
             // A machine that only submits jobs needs no such folder.
@@ -116,8 +112,7 @@ pub(super) fn on_cpu(tried: &Result<Option<i32>, TrialError>, has_agent: bool) -
         Err(TrialError::Trainer(why)) => check.found(
             Error,
             format!("a confined trainer fails: {why}"),
-            "if the error names a file, try --data-dir on a local disk; in a container or \
-             service, allow seccomp and Landlock; else please report it",
+            "if the error names a file, try --data-dir on a local disk; else please report it",
         ),
     }
 }

@@ -54,6 +54,7 @@ impl LocalCluster {
             let gpu = real.take_if(|_| name == "large").unwrap_or(declared);
             let mut settings = agent(name, gpu, &address, folder)?;
             settings.token = cluster.coordinator.join_token().await?;
+            settings.coordinator_dir = Some(cluster.coordinator.folder());
             cluster.agents.push(LocalAgent::start(settings));
         }
         match cluster.joined().await {

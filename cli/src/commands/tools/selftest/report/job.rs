@@ -50,8 +50,14 @@ impl Job<'_> {
         let gpu = self.machine.agent_gpu();
         // The owner has asked for this job.
         let owner = OwnerPolicy { triggers: ActivityTriggers::OFF, ..OwnerPolicy::default() };
-        let mut agent =
-            LocalAgent::start(fleetune_agent::Settings { gpu, owner, token, ..settings });
+        let coordinator_dir = Some(coordinator.folder());
+        let mut agent = LocalAgent::start(fleetune_agent::Settings {
+            gpu,
+            owner,
+            token,
+            coordinator_dir,
+            ..settings
+        });
         let unavailable = |text| Failure::new("unavailable", text);
         let training = tokio::select! {
             training = Box::pin(self.follow(&client, output)) => training,
