@@ -74,7 +74,7 @@ fn assert_describes(headings: &[&str], samples: &Value) {
 }
 
 #[test]
-#[should_panic(expected = r#"the manual lacks ["more"], and the output lacks ["dry_run"]"#)]
+#[should_panic(expected = r#"the manual lacks ["more"], and the output lacks ["dry_run", "kept"]"#)]
 fn a_difference_in_either_direction_fails() {
     assert_describes(
         &["Removals"],
