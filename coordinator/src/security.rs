@@ -1,5 +1,7 @@
 //! Security of a coordinator: its certificate authority, its audit log and limits for each caller.
 
+pub(crate) mod cookie;
+
 use std::collections::HashMap;
 use std::io;
 use std::path::Path;
@@ -27,9 +29,11 @@ pub(crate) fn has_logins(state: &State) -> bool {
     state.access().authority().is_some() || state.access().users().next().is_some()
 }
 
-/// Returns whether the coordinator's account or root submits under this name by default.
-pub(crate) fn is_own_name(name: &str) -> bool {
-    ["", "root", &own_user()].contains(&name)
+/// Returns whether a name is that of a present or a revoked user. Work under any other name was
+/// submitted by an admin.
+pub(crate) fn has_had_token(state: &State, name: &str) -> bool {
+    let access = state.access();
+    access.is_revoked(name) || access.users().any(|(user, _)| user.as_str() == name)
 }
 
 /// Parts of a coordinator that admit callers and record what they do.
@@ -95,7 +99,7 @@ impl Security {
 
     /// Returns an error if a token of this name would own the work of the coordinator's account.
     pub(crate) fn require_free_name(&self, name: &str) -> Result<(), Error> {
-        if self.admits_own_account && is_own_name(name) {
+        if self.admits_own_account && ["root", &own_user()].contains(&name) {
             return Err(Error::Invalid(format!(
                 "the account `{name}` needs no token on this machine, and a user of that name would own \
                  its jobs; choose another name, with --role admin to see all jobs"

@@ -10,16 +10,15 @@ use fleetune_shared::{AgentName, Role, UserName};
 use crate::coordinator::Coordinator;
 use crate::error::Error;
 use crate::local_admin::is_local_admin;
+use crate::security::has_had_token;
 
 const SEE: &str = "see `fleetune docs set-up#what-a-machine-needs`";
 
 /// Returns a user besides the owner who can submit, or who has left jobs from the time when they could.
 pub(crate) fn other_submitter(state: &State) -> Option<&str> {
-    let access = state.access();
-    let submitters = access.users().filter(|(_, role)| *role >= Role::Submitter);
-    let had_token =
-        |user: &&str| access.is_revoked(user) || access.users().any(|it| it.0.as_str() == *user);
-    let former = state.jobs().map(|job| job.spec.user.as_str()).filter(had_token);
+    let submitters = state.access().users().filter(|(_, role)| *role >= Role::Submitter);
+    let former =
+        state.jobs().map(|job| job.spec.user.as_str()).filter(|user| has_had_token(state, user));
     submitters.map(|(name, _)| name.as_str()).chain(former).find(|name| !is_local_admin(name))
 }
 

@@ -2,10 +2,18 @@
 
 use std::path::{Path, PathBuf};
 
+use fleetune_agent::internal::private_tempdir;
+
 use crate::Failure;
 
 /// Data folder of a coordinator that runs as a service.
 pub(crate) const SERVICE_FOLDER: &str = "/var/lib/fleetune/coordinator";
+
+/// Creates a temporary folder that other accounts cannot enter.
+pub(crate) fn scratch_folder() -> Result<tempfile::TempDir, Failure> {
+    let parent = std::env::temp_dir();
+    private_tempdir(&parent, ".tmp").map_err(|error| Failure::io(&parent, &error))
+}
 
 /// Returns the default folder for a service's files, below `XDG_DATA_HOME` or `~/.local/share`.
 pub(crate) fn data_folder(part: &str) -> Result<PathBuf, Failure> {

@@ -8,9 +8,9 @@ use fleetune_shared::internal::{JobDetails, SweepDetails};
 use fleetune_shared::view::JobFilter;
 use fleetune_shared::{Artifact, ArtifactFile};
 
+use super::folders::scratch_folder;
 use crate::Failure;
 use crate::output::{Output, Progress, SweepTable};
-use crate::recipe::scratch_folder;
 
 fn not_found(sweep: &str, message: String) -> Failure {
     Failure::new("not_found", message)

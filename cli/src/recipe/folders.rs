@@ -3,7 +3,6 @@
 use std::path::{Path, PathBuf};
 
 use fleetune_agent::create_private;
-use fleetune_agent::internal::private_tempdir;
 use fleetune_data::is_data_file;
 use fleetune_hub::{Kind, Name};
 use fleetune_shared::JobRef;
@@ -32,12 +31,6 @@ pub(crate) fn cache_folder(name: &str) -> Result<PathBuf, Failure> {
         // A cache that cannot be created holds nothing, and fails only the commands that write to it.
         _ => Ok(root.join(name)),
     }
-}
-
-/// Creates a temporary folder that other accounts cannot enter.
-pub(crate) fn scratch_folder() -> Result<tempfile::TempDir, Failure> {
-    let parent = std::env::temp_dir();
-    private_tempdir(&parent, ".tmp").map_err(|error| Failure::io(&parent, &error))
 }
 
 /// Creates a folder of a cache, which appears only after `fill` has written its files. If another

@@ -4,16 +4,12 @@ use axum::http::request::Parts;
 use axum::http::{HeaderMap, header};
 use fleetune_loopback::host_of;
 use fleetune_proto::internal::Channel;
-use fleetune_proto::members::MemberId;
-use fleetune_proto::tls::{
-    Authority, Remote, Token, admission_of, agent_of, hash_secret, member_of,
-};
+use fleetune_proto::tls::{Authority, Remote, Token, admission_of, agent_of, hash_secret};
 use fleetune_scheduler::state::SecretHash;
 use fleetune_shared::AgentName;
 
-use super::{channel, cookie};
 use crate::error::Error;
-use crate::peers::SENDER;
+use crate::security::cookie;
 
 /// Maximum size of a client's URL and headers together.
 pub const HEADER_BYTES_MAX: usize = 32 << 10;
@@ -58,16 +54,6 @@ pub(super) fn token(parts: &Parts, channel: Channel, authority: &Authority) -> O
 pub(super) fn has_token_of(parts: &Parts, authority: &Authority) -> bool {
     let token = bearer(&parts.headers).and_then(|key| key.parse::<Token>().ok());
     token.is_some_and(|token| token.authority == authority.fingerprint())
-}
-
-/// Returns the coordinator that a request comes from. Its certificate proves that, or on loopback
-/// its account.
-pub(super) fn member(parts: &Parts) -> Option<MemberId> {
-    match channel::of_connection(parts) {
-        Channel::Tls => member_of(parts.extensions.get::<Remote>()?.certificate.as_ref()?),
-        Channel::OwnAccount => parts.headers.get(SENDER)?.to_str().ok()?.parse().ok(),
-        Channel::Plain | Channel::OtherAccount(_) => None,
-    }
 }
 
 /// Returns the address that a request came from, for the audit log.

@@ -9,7 +9,6 @@
 //! ```
 
 mod channel;
-pub(crate) mod cookie;
 mod cut;
 mod forward;
 pub(crate) mod headers;
@@ -86,7 +85,7 @@ async fn pass(
     let remote = parts.extensions.get::<Remote>().filter(|_| rule.open != Open::All);
     let _pending = remote.map(Remote::await_answer);
     // A member that has forwarded a request repeats it by itself.
-    if !parts.method.is_safe() || headers::member(&parts).is_some() {
+    if !parts.method.is_safe() || channel::member(&parts).is_some() {
         return answer(&coordinator, rule, protocol, parts, body, next).await.0;
     }
     // A read whose leader is lost goes to the next one. After a 503, the hub's clients would use

@@ -31,7 +31,7 @@ impl Sender {
         let proof = proof(parts, channel, headers::certificate(parts), authority);
         let mut sender = Self { proof, channel, address: headers::address(parts), forwarded: None };
         let checked = headers::require_own_origin(parts).and_then(|()| {
-            let Some(member) = headers::member(parts) else { return Ok(()) };
+            let Some(member) = channel::member(parts) else { return Ok(()) };
             check_member(coordinator, member, parts)?;
             sender.take_from_member(member, parts, authority)
         });

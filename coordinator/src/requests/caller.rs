@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 
 use super::identity::Identity;
 use crate::error::Error;
-use crate::security::{has_logins, is_own_name};
+use crate::security::has_had_token;
 
 /// Sender of one request. Clones share what the handler tells the gate.
 #[derive(Clone, Debug)]
@@ -171,14 +171,12 @@ impl Caller {
     }
 
     /// Returns the `owner` of a job or pipeline with the rights that they have now; `None` if they
-    /// have none.
-    ///
-    /// The coordinator's account can submit under any name. Once the fleet has had tokens, a name
-    /// without one may also be that of a revoked user, so only the account's own names keep its rights.
+    /// have none. On loopback, the coordinator's account can submit under any name.
     pub(crate) fn of_owner(state: &State, owner: &str, admits_own_account: bool) -> Option<Self> {
-        let is_own = || !has_logins(state) || is_own_name(owner);
-        let local = || (admits_own_account && is_own()).then(|| Self::new(Identity::Local));
-        Self::of_user(state, owner).or_else(local)
+        if admits_own_account && !has_had_token(state, owner) {
+            return Some(Self::new(Identity::Local));
+        }
+        Self::of_user(state, owner)
     }
 
     /// Returns the `owner` of a job as the caller of its judges, with the rights that they have now.

@@ -15,20 +15,17 @@ use fleetune_shared::{JobSpec, SweepSpec, Work};
 use super::caller::Caller;
 use super::identity::Identity;
 use crate::error::Error;
+use crate::security::has_had_token;
 
 /// Returns whether the caller may see the secrets of this owner. Work of a name that never had a token
 /// was submitted by an admin, or before the fleet had logins, and is the admins'.
 pub(super) fn are_shown(state: &State, caller: &Caller, owner: &str) -> bool {
-    let is_user = || {
-        let access = state.access();
-        access.is_revoked(owner) || access.users().any(|(name, _)| name.as_str() == owner)
-    };
     let is_owner = match caller.identity() {
         Identity::User { name, .. } => name.as_str() == owner,
         Identity::Local => own_user() == owner,
         Identity::Agent(_) | Identity::Member(_) | Identity::Anonymous => false,
     };
-    is_owner || (caller.is_admin() && !is_user())
+    is_owner || (caller.is_admin() && !has_had_token(state, owner))
 }
 
 pub(super) fn hide_in_job(job: &Job, view: &mut JobView) {

@@ -10,8 +10,8 @@ use serde::Deserialize;
 
 use super::{Web, WebError};
 use crate::error::Error;
-use crate::gate::cookie;
 use crate::requests::Proof;
+use crate::security::cookie;
 
 #[derive(Deserialize)]
 pub(super) struct Login {

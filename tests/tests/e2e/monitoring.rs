@@ -65,7 +65,7 @@ fn other_programs_follow_a_job() {
     }
 
     // Pages of other sites get nothing: neither by DNS rebinding nor by a form.
-    assert_eq!(request(&sandbox, "GET /api/jobs", "host: evil.example\r\n").0, 403);
+    assert_eq!(request(&sandbox, "GET /api/jobs", "host: evil.example\r\n").0, 401);
     let foreign = "origin: https://evil.example\r\n";
     assert_eq!(request(&sandbox, "POST /api/jobs/1/cancel", foreign).0, 403);
 

@@ -16,10 +16,10 @@ use super::pull::Pull;
 use crate::Failure;
 use crate::commands::remove::Remove;
 use crate::context::Context;
-use crate::fleet::Selector;
+use crate::fleet::{Selector, scratch_folder};
 use crate::model_card::card_of_job;
 use crate::output::{AdapterCard, Output, names_vision, sanitize_line};
-use crate::recipe::{fetch_adapter, result_in, scratch_folder};
+use crate::recipe::{fetch_adapter, result_in};
 
 /// List, download, inspect, combine and remove adapters.
 #[derive(Debug, Args)]

@@ -11,7 +11,8 @@ use fleetune_shared::{Artifact, InputRole, JobFolder, JobSpec, Submission};
 use fleetune_train::preflight::Preflight;
 
 use crate::Failure;
-use crate::recipe::{InputFile, Origin, Uploads, is_weights, scratch_folder};
+use crate::fleet::scratch_folder;
+use crate::recipe::{InputFile, Origin, Uploads, is_weights};
 
 /// Outcome of a check that has passed.
 #[derive(Default)]

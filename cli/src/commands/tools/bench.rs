@@ -15,8 +15,9 @@ use crate::Failure;
 use crate::commands::options::device::DeviceArg;
 use crate::commands::options::method::{Method, TASKS, complete_online};
 use crate::context::Context;
+use crate::fleet::scratch_folder;
 use crate::output::{BenchResult, Output, Progress, sanitize};
-use crate::recipe::{RecipeOnDisk, ResolvedRecipe, SetArgs, local_path, scratch_folder};
+use crate::recipe::{RecipeOnDisk, ResolvedRecipe, SetArgs, local_path};
 
 /// Measure the speed of whole training steps.
 ///

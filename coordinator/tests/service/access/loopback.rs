@@ -211,7 +211,7 @@ async fn the_owners_agent_does_not_lend_its_rights_to_the_judge_of_a_user() {
     assert_eq!(ask().await, Ok(404));
     owner.revoke_user(&name).await.unwrap();
     assert_eq!(ask().await, Err(ErrorCode::Denied));
-    let own = JobSpec { user: fleetune_loopback::own_user(), ..judged };
+    let own = JobSpec { user: "team".into(), ..judged };
     submit(&owner, "3", own).await.unwrap();
 }
 

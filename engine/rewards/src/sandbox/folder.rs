@@ -9,8 +9,6 @@ use std::path::{Path, PathBuf};
 use fleetune_spec::internal::PythonPart;
 use tempfile::TempDir;
 
-use super::remove_folder;
-
 /// Folder that is removed when it is dropped.
 pub(crate) struct Folder(TempDir);
 
@@ -62,13 +60,6 @@ impl Folder {
             Some((main, _)) => Ok(self.scratch().join(&main.place)),
             None => self.write_code(&format!("job/{name}"), content),
         }
-    }
-}
-
-impl Drop for Folder {
-    fn drop(&mut self) {
-        // An agent reports what is left when it removes the attempt's folder.
-        _ = remove_folder(self.path());
     }
 }
 

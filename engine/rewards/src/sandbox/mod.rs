@@ -20,6 +20,7 @@ use fleetune_spec::{BasicError, ByteSize};
 pub(crate) use self::confinement::Sandboxed;
 pub use self::confinement::remove_folder;
 use self::confinement::{LANDLOCK, Landlock};
+use self::folder::Folder;
 use self::limits::Limits;
 
 /// Prints the version, the program, the prefixes and the search path of an interpreter.
@@ -28,6 +29,13 @@ const DESCRIBE: &str = "import json, sys; print(json.dumps([sys.version_info[:2]
 
 /// This process's ends of a program's stdin, stdout and stderr.
 pub(crate) type Pipes = (PipeWriter, PipeReader, PipeReader);
+
+impl Drop for Folder {
+    fn drop(&mut self) {
+        // An agent reports what is left when it removes the attempt's folder.
+        _ = remove_folder(self.path());
+    }
+}
 
 /// Interpreter that an agent's owner lends to `python` rewards, with its limits.
 #[derive(Clone, Debug)]

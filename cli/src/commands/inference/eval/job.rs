@@ -22,9 +22,9 @@ use super::{DefaultTools, Eval, NAME_TOOLS, Plan, inherit_scorers, names_of};
 use crate::Failure;
 use crate::commands::submission::{Submitter, require_success};
 use crate::context::Context;
-use crate::fleet::{Selector, follow, repeat_warnings};
+use crate::fleet::{Selector, follow, repeat_warnings, scratch_folder};
 use crate::output::{Output, sanitize_line};
-use crate::recipe::{pinned_scorers, scratch_folder};
+use crate::recipe::pinned_scorers;
 
 impl Eval {
     /// Submits the evaluation of a job's weights.

@@ -11,9 +11,8 @@ use super::stored::{BASE, Source, Stored, leading_score, summary_led_by};
 use crate::Failure;
 use crate::commands::options::length::Length;
 use crate::context::Context;
-use crate::fleet::warn_of_incomparable;
+use crate::fleet::{scratch_folder, warn_of_incomparable};
 use crate::output::{ErrorAnalysis, Mode, sanitize_line};
-use crate::recipe::scratch_folder;
 
 /// Number of classes in a table without `--all`.
 const CLASSES: usize = 20;

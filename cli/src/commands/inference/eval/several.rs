@@ -22,11 +22,11 @@ use crate::Failure;
 use crate::commands::submission::{Plans, Submitter, require_all_succeeded, until_ended};
 use crate::context::Context;
 use crate::fleet::{
-    Compared, JobWeights, Selector, Submitted, no_complete_trial, repeat_warnings, sweep_name,
-    warn_of_incomparable,
+    Compared, JobWeights, Selector, Submitted, no_complete_trial, repeat_warnings, scratch_folder,
+    sweep_name, warn_of_incomparable,
 };
 use crate::output::{Mode, Output, ShortTable, Show, Style, Table, sanitize_line};
-use crate::recipe::{TrainedBase, scratch_folder};
+use crate::recipe::TrainedBase;
 
 impl Eval {
     /// Evaluates the complete trials of a sweep, best first.

@@ -18,10 +18,8 @@ use crate::Failure;
 use crate::commands::inference::storage::unless_packed;
 use crate::commands::options::storage::StorageArg;
 use crate::context::{Context, block_on_to_the_end};
-use crate::fleet::JobWeights;
-use crate::recipe::{
-    InputFile, ModelForJob, TextReading, TrainedBase, recipe_of, scratch_folder, version_in,
-};
+use crate::fleet::{JobWeights, scratch_folder};
+use crate::recipe::{InputFile, ModelForJob, TextReading, TrainedBase, recipe_of, version_in};
 
 pub(super) enum Subject {
     /// A result or a checkpoint that the fleet stores.

@@ -29,9 +29,8 @@ use crate::commands::options::user::UserFilter;
 use crate::commands::remove::RemovalArgs;
 use crate::commands::submission::{Submitter, TrainingArgs};
 use crate::context::Context;
-use crate::fleet::{GroupQuery, note_omitted, pipeline_name, wait};
+use crate::fleet::{GroupQuery, note_omitted, pipeline_name, scratch_folder, wait};
 use crate::output::Output;
-use crate::recipe::scratch_folder;
 use file::PipelineFile;
 use report::{PipelineCard, PipelineList, RERUN};
 

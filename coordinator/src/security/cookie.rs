@@ -22,7 +22,7 @@ pub(crate) fn masked(text: &str, channel: Channel, authority: &Authority) -> Str
 }
 
 /// Returns the value of the cookie in a request.
-pub(super) fn value(headers: &HeaderMap) -> Option<&str> {
+pub(crate) fn value(headers: &HeaderMap) -> Option<&str> {
     // Over HTTP/2, a browser may send each cookie as a header of its own.
     let cookies = headers.get_all(header::COOKIE).into_iter().filter_map(|it| it.to_str().ok());
     let mut cookies = cookies.flat_map(|it| it.split("; ")).filter_map(|it| it.split_once('='));
