@@ -45,10 +45,15 @@ impl Drop for DataFolder {
     }
 }
 
+/// Entries of a data folder, up to their first dot.
+const ENTRIES: &str =
+    "agent attempts blobs coordinators cuda-cache fleet gpus history paused roster set-aside";
+
 impl DataFolder {
     /// Creates the folder if it is missing, and locks it.
     pub(crate) fn open(root: &Path) -> Result<Self, AgentError> {
-        create_data_folder(root).map_err(AgentError::io(root))?;
+        let names = Vec::from_iter(ENTRIES.split(' '));
+        create_data_folder(root, &names).map_err(AgentError::io(root))?;
         let attempts = root.join("attempts");
         create_private(&attempts).map_err(AgentError::io(&attempts))?;
         // Trainers have another working directory, so paths must be absolute.

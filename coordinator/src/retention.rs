@@ -118,7 +118,7 @@ impl Coordinator {
 
     /// Joins the saved requests for results with the later ones, and saves all. Returns whether the
     /// saved ones are known.
-    fn recall_requests(&self) -> bool {
+    pub(crate) fn recall_requests(&self) -> bool {
         let (requests, now_ms) = (&self.servers.requests, self.clock.now_ms());
         if let Err(error) = requests.load(&self.folder, now_ms) {
             tracing::warn!(%error, "nothing expires until served.json can be read or is removed");

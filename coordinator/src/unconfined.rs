@@ -27,7 +27,8 @@ pub(crate) fn admit_agent(state: &State, agent: &AgentName) -> Result<(), Error>
     let Some(user) = other_submitter(state) else { return Ok(()) };
     Err(Error::Denied(format!(
         "agent `{agent}` has no sandbox, which the jobs of `{user}` need; use Linux with Landlock and \
-         seccomp, or revoke the other submitters and remove their jobs; {SEE}"
+         seccomp, or revoke the other submitters and remove their jobs, for which `fleetune \
+         coordinator` runs the fleet without an agent; {SEE}"
     )))
 }
 

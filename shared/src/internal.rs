@@ -47,7 +47,7 @@ pub use crate::result_check::{
     precision_warning,
 };
 pub use crate::result_filter::{ResultFilter, ResultKind};
-pub use crate::reward_permissions::{reward_script_command, without_commands};
+pub use crate::reward_permissions::{reward_script_command, without_commands, without_keys};
 pub use crate::score_marks::ScoreMarks;
 pub use crate::score_rules::{Correction, ScoreRules, may_be_outdated, rules_beside};
 pub use crate::seed_mean::{SeedMean, TrialGroup};

@@ -27,7 +27,9 @@ pub(crate) fn cache_root() -> Result<PathBuf, Failure> {
 pub(crate) fn cache_folder(name: &str) -> Result<PathBuf, Failure> {
     let root = cache_root()?;
     match create_private(&root) {
-        Err(error) if root.is_dir() => Err(Failure::io(&root, &error)),
+        Err(error) if root.is_dir() => {
+            Err(Failure::io(&root, &error).hint("set XDG_CACHE_HOME to a folder of your own"))
+        }
         // A cache that cannot be created holds nothing, and fails only the commands that write to it.
         _ => Ok(root.join(name)),
     }

@@ -6,7 +6,7 @@ use fleetune_loopback::own_user;
 use fleetune_scheduler::state::{Job, State};
 use fleetune_shared::internal::{
     HasKeys, PipelineDetails, RecipeKeys, SweepDetails, has_placeholder, hide_value, public_values,
-    recipe_of_sweep, without_commands,
+    recipe_of_sweep, restore_value, without_commands,
 };
 use fleetune_shared::recipe::RecipeError;
 use fleetune_shared::view::{Explanation, JobSummary, JobView};
@@ -81,17 +81,28 @@ pub(super) fn hidden_sweep_spec(mut spec: SweepSpec) -> Result<SweepSpec, Error>
 
 /// Returns a job that resumes or retries `earlier` for the same owner, with the secrets of `earlier`.
 /// Only that owner and admins can submit under the owner's name.
-pub(super) fn restored_job(spec: JobSpec, earlier: Option<&Job>) -> Result<JobSpec, Error> {
-    let is_hidden = || spec.recipe().is_some_and(|it| has_placeholder(&it.canonical_json()));
-    let earlier = earlier.filter(|job| job.spec.user == spec.user && is_hidden());
-    match earlier.and_then(|job| job.spec.to_recipe()) {
+pub(super) fn restored_job(mut spec: JobSpec, earlier: Option<&Job>) -> Result<JobSpec, Error> {
+    let Some(earlier) = earlier.filter(|job| job.spec.user == spec.user) else { return Ok(spec) };
+    let values = &earlier.spec.sweep_keys;
+    for ((key, hidden), original) in public_values(values).into_iter().zip(values.values()) {
+        if let Some(value) = spec.sweep_keys.get_mut(&key).filter(|value| **value == hidden) {
+            value.clone_from(original);
+        }
+    }
+    let is_hidden = spec.recipe().is_some_and(|it| has_placeholder(&it.canonical_json()));
+    match is_hidden.then(|| earlier.spec.to_recipe()).flatten() {
         Some(original) => with_keys(spec, |keys| keys.with_secrets_of(original.keys())),
         None => Ok(spec),
     }
 }
 
 /// Returns the new specification of a sweep with the secrets of its stored one.
-pub(super) fn restored_sweep(spec: SweepSpec, stored: &SweepSpec) -> Result<SweepSpec, Error> {
+pub(super) fn restored_sweep(mut spec: SweepSpec, stored: &SweepSpec) -> Result<SweepSpec, Error> {
+    for (inputs, originals) in spec.inputs.iter_mut().zip(&stored.inputs) {
+        for (key, value) in &mut inputs.values {
+            originals.values.get(key).into_iter().for_each(|it| restore_value(key, value, it));
+        }
+    }
     let keys = recipe_of_sweep(&spec).with_secrets_of(&recipe_of_sweep(stored));
     Ok(SweepSpec { recipe: keys.to_released().map_err(invalid)?, ..spec })
 }

@@ -24,6 +24,7 @@ use fleetune_scheduler::internal::{
 use fleetune_scheduler::state::{Job, Phase, Refusal, State};
 use fleetune_scheduler::{Liveness, explain, list, pipeline, view};
 use fleetune_shared::internal::BookingView;
+use fleetune_shared::internal::without_keys;
 use fleetune_shared::internal::{
     AgentDetails, AgentExtras, Candidates, ChosenBy, Ending, GroupFilter, GroupKind, GroupPage,
     HasKind, Importances, JobDetails, JobExtras, JobLine, LinePage, Open, Overview,
@@ -398,6 +399,7 @@ impl<'a> Views<'a> {
         let mut telemetry = self.coordinator.sessions.telemetry();
         let visible = |mut agent: AgentView| {
             agent.telemetry = telemetry.remove(&agent.name);
+            agent.offer.allowed_rewards = without_keys(agent.offer.allowed_rewards);
             let mut agent = self.open_agent(agent);
             agent.vram_bytes_available = agent.free_memory().unwrap_or_default();
             if self.caller.is_admin() { agent } else { public::agent(agent) }

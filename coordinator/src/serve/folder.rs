@@ -22,6 +22,9 @@ use crate::{Settings, compat};
 pub(super) const RESTORING: &str = "unfinished-restore";
 /// File that is in the data folder of an isolated copy.
 pub(super) const ISOLATED: &str = "isolated-copy";
+/// Further entries of a data folder, up to their first dot.
+const ENTRIES: &str = "audit authority blobs cluster hub jobs joining lock login models notified \
+    partial preflight quarantine rolled-back scrub served set-aside";
 
 /// Returns whether [`restore_isolated`](crate::restore_isolated) has created a data folder.
 ///
@@ -49,7 +52,8 @@ pub(crate) fn lock(folder: &Path) -> Result<FolderLock, Fault> {
             "this is a backup; create a data folder from it with `fleetune coordinator restore`";
         return Err(Fault::folder(folder, why));
     }
-    create_data_folder(folder).map_err(Fault::io("create", folder))?;
+    let names = Vec::from_iter(ENTRIES.split(' ').chain([DATABASE, RESTORING, ISOLATED]));
+    create_data_folder(folder, &names).map_err(Fault::io("create", folder))?;
     let path = folder.join("lock");
     let file = File::create(&path).map_err(Fault::io("create", &path))?;
     match file.try_lock() {

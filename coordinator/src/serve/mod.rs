@@ -209,6 +209,7 @@ async fn run(
         tracing::warn!("open requests were cut off");
         server.abort();
     }
+    coordinator.recall_requests();
     // The cancelled token ends the replica.
     replica.await.map_err(|_| Fault::Panicked)?;
     coordinator.node.stop();

@@ -11,6 +11,8 @@ const OF_OWNER: u32 = 0o700;
 const OF_OTHERS: u32 = 0o077;
 /// Mark of a folder that all accounts share, such as `/tmp`.
 const STICKY: u32 = 0o1000;
+/// Entry in the root of a volume.
+const OF_FILE_SYSTEM: &str = "lost+found";
 
 /// Creates a folder and its parents if it is missing, and closes the folder to other accounts.
 ///
@@ -18,12 +20,16 @@ const STICKY: u32 = 0o1000;
 /// I/O errors. [`ErrorKind::PermissionDenied`] for an open folder that is not this account's alone.
 pub fn create_private(folder: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(OF_OWNER).create(folder)?;
-    let mode = fs::metadata(folder)?.permissions().mode();
+    close(folder)
+}
+
+fn close(path: &Path) -> io::Result<()> {
+    let mode = fs::metadata(path)?.permissions().mode();
     if mode & OF_OTHERS == 0 {
         return Ok(());
     }
     let closed = match mode & STICKY {
-        0 => fs::set_permissions(folder, Permissions::from_mode(mode & !OF_OTHERS)),
+        0 => fs::set_permissions(path, Permissions::from_mode(mode & !OF_OTHERS)),
         _ => Err(io::Error::new(ErrorKind::PermissionDenied, "all accounts share it")),
     };
     closed.map_err(|error| {
@@ -31,15 +37,29 @@ pub fn create_private(folder: &Path) -> io::Result<()> {
     })
 }
 
-/// Does the same for the data folder of a service. One that is not this account's alone, such as the
-/// root of a mounted volume, stays as it is: the service's umask closes everything in it.
+/// Does the same for the data folder of a service, whose own entries have `names` before their first
+/// dot. If the folder has other entries, as a home folder does, or is not this account's alone, only
+/// the service's entries are closed. Its umask closes those that it creates later.
 ///
 /// # Errors
-/// Other I/O errors.
-pub fn create_data_folder(folder: &Path) -> io::Result<()> {
-    match create_private(folder) {
-        Err(error) if error.kind() == ErrorKind::PermissionDenied && folder.is_dir() => Ok(()),
-        outcome => outcome,
+/// I/O errors. [`ErrorKind::PermissionDenied`] if such an entry stays open.
+pub fn create_data_folder(folder: &Path, names: &[&str]) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(OF_OWNER).create(folder)?;
+    if fs::metadata(folder)?.permissions().mode() & OF_OTHERS == 0 {
+        return Ok(());
+    }
+    let (mut own, mut has_others) = (Vec::new(), false);
+    for entry in fs::read_dir(folder)? {
+        let entry = entry?;
+        match entry.file_name().to_string_lossy().split('.').next() {
+            Some(name) if names.contains(&name) => own.push(entry.path()),
+            name => has_others |= name != Some(OF_FILE_SYSTEM),
+        }
+    }
+    match (!has_others).then(|| close(folder)) {
+        Some(Err(error)) if error.kind() != ErrorKind::PermissionDenied => Err(error),
+        Some(Ok(())) => Ok(()),
+        Some(Err(_)) | None => own.iter().try_for_each(|entry| close(entry)),
     }
 }
 
@@ -73,7 +93,7 @@ mod tests {
         create_private(&new).unwrap();
         let temporary = private_tempdir(parent.path(), "rows-").unwrap();
         assert_eq!([&new, temporary.path(), parent.path()].map(mode), [0o700, 0o700, 0o755]);
-        for close in [create_private, create_data_folder] {
+        for close in [create_private, |folder: &Path| create_data_folder(folder, &[])] {
             let existing = folder_with(0o775);
             close(existing.path()).unwrap();
             assert_eq!(mode(existing.path()), 0o700);
@@ -81,11 +101,25 @@ mod tests {
     }
 
     #[test]
+    fn a_data_folder_with_files_of_the_user_keeps_its_mode_and_theirs() {
+        let home = folder_with(0o755);
+        let [own, users] = ["raft.old", "paper"].map(|name| home.path().join(name));
+        for folder in [&own, &users] {
+            fs::create_dir(folder).unwrap();
+            fs::set_permissions(folder, Permissions::from_mode(0o755)).unwrap();
+        }
+        create_data_folder(home.path(), &["raft"]).unwrap();
+        assert_eq!([home.path(), &own, &users].map(mode), [0o755, 0o700, 0o755]);
+        create_data_folder(home.path(), &["raft", "paper"]).unwrap();
+        assert_eq!(mode(home.path()), 0o700);
+    }
+
+    #[test]
     fn a_folder_of_all_accounts_is_never_changed() {
         let shared = folder_with(0o1777);
         let error = create_private(shared.path()).unwrap_err();
         assert_eq!(error.to_string(), "cannot close it to other accounts: all accounts share it");
-        create_data_folder(shared.path()).unwrap();
+        create_data_folder(shared.path(), &[]).unwrap();
         assert_eq!(mode(shared.path()), 0o1777);
     }
 }

@@ -42,7 +42,7 @@ pub use crate::recipe::metric::{is_likelihood_score, is_scorer_metric, selects_b
 pub use crate::recipe::read::type_mistake;
 pub use crate::recipe::sample_by::SampleBy;
 pub use crate::recipe::secrets::{
-    has_placeholder, hide_value, public_text, public_values, without_notify,
+    has_placeholder, hide_value, public_text, public_values, restore_value, without_notify,
 };
 pub use crate::recipe::settings::encoder_score::{
     ClassifiedText, ENCODER_FILES, EncoderMeasure, EncoderScore,
@@ -69,6 +69,7 @@ pub use crate::sample_answers::{
 };
 pub use crate::saved_prompting::SavedPrompting;
 pub use crate::secret::{Secret, with_bare_urls};
+pub use crate::secret_words::SecretWords;
 
 /// Lists and objects that are written as text.
 pub mod literal {

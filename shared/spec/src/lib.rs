@@ -45,6 +45,7 @@ mod sample_answers;
 mod saved_activations;
 mod saved_prompting;
 mod secret;
+mod secret_words;
 mod stored_responses;
 mod vision;
 

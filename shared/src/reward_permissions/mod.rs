@@ -8,7 +8,7 @@ use std::fmt;
 use std::net::Ipv6Addr;
 use std::str::FromStr;
 
-use fleetune_spec::internal::{HasKind, HasUserCode, Scorer, scorer_targets};
+use fleetune_spec::internal::{HasKind, HasUserCode, Scorer, SecretWords, scorer_targets};
 use http::Uri;
 use http::uri::Authority;
 use serde::{Deserialize, Serialize};
@@ -114,6 +114,21 @@ fn flag_for(target: &Target) -> String {
             None => "--allow-reward-host (but the reward's URL has no valid host)".into(),
         },
     }
+}
+
+/// Returns permissions as users see them. A command ends with `*` from its first key on, because an
+/// owner who allows a recipe's exact command repeats that recipe's secrets.
+#[must_use]
+pub fn without_keys(mut permissions: RewardPermissions) -> RewardPermissions {
+    let shown = |AllowedCommand(mut words)| {
+        let secrets = SecretWords::of_command(&words, |word| word.starts_with(['/', '.']));
+        if let Some(first) = words.iter().skip(1).position(|word| secrets.hide(word) != *word) {
+            words.splice(first + 1.., [WILDCARD.to_owned()]);
+        }
+        AllowedCommand(words)
+    };
+    permissions.commands = permissions.commands.into_iter().map(shown).collect();
+    permissions
 }
 
 /// Returns a text with a placeholder for each command of [`RewardPermissions::missing_flags`] in it.

@@ -113,3 +113,16 @@ fn the_suggested_flag_allows_any_words_and_survives_storage() {
         assert!(!allowed.allows(&Target::Command(words.into())));
     }
 }
+
+#[test]
+fn users_see_an_allowed_command_up_to_its_first_key() {
+    for (allowed, shown) in [
+        ("sh s.sh --key sesame --fast", "sh s.sh --key *"),
+        ("judge sk-1a2b3c4d", "judge *"),
+        ("python3 /opt/v2/reward.py mine2.py:score", "python3 /opt/v2/reward.py mine2.py:score"),
+    ] {
+        let commands = [allowed.parse().unwrap()].into();
+        let seen = without_keys(RewardPermissions { commands, ..RewardPermissions::default() });
+        assert_eq!(seen.commands.first().unwrap().to_string(), shown);
+    }
+}

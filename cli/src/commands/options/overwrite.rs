@@ -157,9 +157,9 @@ impl OverwriteArgs {
             Found::InputFile
         } else if inputs.has(&target) || reads_checkpoint {
             Found::InputFolder
-        } else if contents.has_foreign_model() {
+        } else if contents.has_foreign_model()? {
             Found::ForeignModel
-        } else if has_checkpoints && contents.has_foreign_checkpoint() {
+        } else if has_checkpoints && contents.has_foreign_checkpoint()? {
             Found::ForeignCheckpoints
         } else {
             Found::Replaceable

@@ -25,8 +25,14 @@ pub(super) struct Ranking {
 }
 
 impl Ranking {
-    /// Returns the jobs of the first `count` places that still have a result.
+    /// Returns the jobs of the first `count` places that still have a result. Without such a place,
+    /// any result may be the best.
     fn best_stored(&self, count: usize) -> BTreeSet<JobId> {
+        let best = self.ranked_stored(count);
+        if best.is_empty() { self.stored.clone() } else { best }
+    }
+
+    fn ranked_stored(&self, count: usize) -> BTreeSet<JobId> {
         let has_result = |jobs: &&Vec<JobId>| jobs.iter().any(|id| self.stored.contains(id));
         self.places.iter().filter(has_result).take(count).flatten().copied().collect()
     }
@@ -38,14 +44,10 @@ impl Plan {
         let planned = self.ids();
         let (mut spared, mut notes) = (BTreeSet::new(), Vec::new());
         for (name, ranking) in &self.sweeps {
-            let (name, best) = (sanitize_line(name), ranking.best_stored(count));
-            // Without a ranking, any result may be the best.
-            let (kept, which) = match best.is_empty() {
-                true => (
-                    &ranking.stored & &planned,
-                    format!("sweep `{name}` has no ranking, so its results"),
-                ),
-                false => (&best & &planned, format!("the best of sweep `{name}`")),
+            let (name, kept) = (sanitize_line(name), &ranking.best_stored(count) & &planned);
+            let which = match ranking.ranked_stored(count).is_empty() {
+                true => format!("sweep `{name}` has no ranking, so its results"),
+                false => format!("the best of sweep `{name}`"),
             };
             if !kept.is_empty() {
                 let jobs = numbered_jobs(kept.len(), &job_ranges(&kept));
@@ -158,6 +160,7 @@ mod tests {
     fn a_sweep_without_a_ranking_keeps_all_its_results() {
         let ranking = Ranking { places: Vec::new(), stored: (1..=2).map(JobId).collect() };
         let mut plan = Plan { sweeps: [("lr".into(), ranking)].into(), ..plan() };
+        assert_eq!(job_ranges(&plan.valued(false).jobs()), "1-2");
         let notes = plan.spare_best(1);
         assert_eq!(job_ranges(&plan.ids()), "3-4");
         assert_eq!(notes, ["sweep `lr` has no ranking, so its results stay: jobs 1-2"]);

@@ -61,10 +61,11 @@ impl RemovalRequest<'_> {
         let (mut removal, remarks) =
             self.send(client, &self.selection, dry_run || needs_plan).await?;
         remarks.iter().for_each(|remark| output.note(remark));
-        note_skipped(&self.selection.jobs, &removal, output);
+        note_skipped(&self.selection.jobs, &removal.jobs, output);
         let (mut plan, mut kept) = (Plan::default(), JobGroups::default());
         if needs_plan {
             plan = Box::pin(plan_of(client, &removal.jobs)).await?;
+            note_skipped(&removal.jobs, &plan.ids(), output);
             if let Some(count) = keep_best {
                 plan.spare_best(count.get()).iter().for_each(|note| output.note(note));
             }
@@ -81,7 +82,7 @@ impl RemovalRequest<'_> {
                 let later;
                 (removal, later) = self.send(client, &planned, dry_run).await?;
                 later.iter().filter(|it| !remarks.contains(it)).for_each(|it| output.note(it));
-                note_skipped(&planned.jobs, &removal, output);
+                note_skipped(&planned.jobs, &removal.jobs, output);
             }
         }
         let groups = dry_run.then(|| plan.groups());
@@ -133,7 +134,7 @@ impl RemovalRequest<'_> {
             return Ok(JobGroups::default());
         }
         let jobs = numbered_jobs(jobs.len(), &job_ranges(&jobs));
-        if is_named_alone {
+        if is_named_alone && !self.args.dry_run {
             return Err(being_served(&jobs));
         }
         notes.note(&format!("keeping {jobs}; --yes removes such results too"));
@@ -179,8 +180,8 @@ async fn plan_of(client: &Client, ids: &BTreeSet<JobId>) -> Result<Plan, Failure
     Ok(plan)
 }
 
-fn note_skipped(named: &BTreeSet<JobId>, removal: &Removal, output: &Output) {
-    let skipped = job_ranges(named.difference(&removal.jobs));
+fn note_skipped(named: &BTreeSet<JobId>, taken: &BTreeSet<JobId>, output: &Output) {
+    let skipped = job_ranges(named.difference(taken));
     if !skipped.is_empty() {
         output.note(&format!("skipped {skipped}: already removed, or not matched by the options"));
     }

@@ -71,7 +71,8 @@ fn write_atomically(
     if let Some(folder) = out.parent().filter(|folder| !folder.as_os_str().is_empty()) {
         std::fs::create_dir_all(folder).map_err(io)?;
     }
-    let unfinished = out.with_extension("unfinished.gguf");
+    // A name without the number could be that of a user's file.
+    let unfinished = out.with_extension(format!("{}.unfinished.gguf", std::process::id()));
     let filled = fill(&unfinished).and_then(|tensors| {
         let bytes = std::fs::metadata(&unfinished).map_err(io)?.len();
         std::fs::rename(&unfinished, out).map_err(io)?;

@@ -49,8 +49,10 @@ pub(crate) struct Program {
     warnings: Vec<String>,
     process: Option<Process>,
     /// Files of the user's own Python. Last field, so that they outlast the process.
-    _copies: Option<Copies>,
+    copies: Option<Copies>,
 }
+
+const ON_COPIES: &str = include_str!("../../python/on_copies.py");
 
 enum Launch {
     Plain(Command),
@@ -84,17 +86,13 @@ impl Program {
         project: &PythonProject,
         folder: &Path,
     ) -> Result<Self, String> {
-        // With `-c`, a file such as `math.py` in the folder would hide the script's own imports.
-        let start = "import sys; sys.path[:] = filter(None, sys.path); import os; \
-                     os.environ['PWD'] = sys.argv.pop(1); os.chdir(os.environ['PWD']); \
-                     exec(sys.argv.pop(1))";
         let (copies, main) = Copies::of(project)?;
-        let [option, start, script] = ["-c", start, script].map(Path::new);
-        let args = [python, option, start, &copies.working_folder(), script, &main];
+        let [option, start, script] = ["-c", ON_COPIES, script].map(Path::new);
+        let args = [python, option, start, &copies.working_folder(), &copies.plan(), script, &main];
         Ok(Self {
             hint: python::own_hint,
             warnings: Vec::from_iter(project.forgotten_files()),
-            _copies: Some(copies),
+            copies: Some(copies),
             ..Self::new(&args, folder)?
         })
     }
@@ -110,7 +108,7 @@ impl Program {
             unread_max: 2,
             warnings: Vec::new(),
             process: None,
-            _copies: None,
+            copies: None,
         }
     }
 
@@ -195,6 +193,10 @@ impl Program {
 
     fn log_warnings(&mut self) {
         let Some(log) = &self.log else { return };
+        // What a model's tools write is meant to vanish.
+        if let (Some(copies), Purpose::Rewards) = (&mut self.copies, self.purpose) {
+            copies.log = Some(log.clone());
+        }
         if let Launch::Sandboxed { warnings, .. } = &self.launch {
             self.warnings.extend(warnings.take_new());
         }

@@ -8,12 +8,12 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use fleetune_spec::Scores;
+use fleetune_spec::internal::SecretWords;
 use ureq::Agent;
 use ureq::http::Uri;
 use ureq::tls::{RootCerts, TlsConfig};
 
 use super::protocol::{Call, POLL, REPLY_BYTES_MAX, decode};
-use super::secret_words::SecretWords;
 use crate::score::excerpt;
 
 /// First and longest pause between attempts. It doubles each time.

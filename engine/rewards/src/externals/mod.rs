@@ -11,7 +11,6 @@ pub(crate) mod judge_prompt;
 pub(crate) mod project;
 pub(crate) mod protocol;
 mod python;
-mod secret_words;
 mod source;
 pub(crate) mod stderr;
 
@@ -23,6 +22,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use std::{env, mem, thread};
 
+use fleetune_spec::internal::SecretWords;
 use fleetune_spec::internal::{Scorer, ScorerRole};
 use fleetune_spec::recipe::reward::{PythonFunction, Reward, Target};
 use fleetune_spec::{BasicError, RewardRequest, Scores};
@@ -35,7 +35,6 @@ use self::project::PythonProject;
 use self::protocol::Call;
 use self::python::Outcome;
 pub use self::python::{PYTHON_SCRIPT, PythonFile};
-use self::secret_words::SecretWords;
 use crate::input::ScorerInput;
 use crate::sandbox::PythonSandbox;
 use crate::sandbox::parts::Parts;
@@ -179,7 +178,7 @@ impl Externals {
                 Target::Http(url) => (Server::new(url.expose()).map(Receiver::Server), None),
                 Target::Command(words) => {
                     let words = words.expose();
-                    secrets = SecretWords::of_command(words, folder);
+                    secrets = SecretWords::of_command(words, |it| folder.join(it).exists());
                     for tag in PythonFile::all_in(words, folder).iter().map(PythonFile::tag) {
                         externals.sources.insert(format!("this machine's {tag}"));
                     }

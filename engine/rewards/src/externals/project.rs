@@ -90,6 +90,15 @@ impl PythonProject {
         &self.main
     }
 
+    /// Returns its folders and the real paths of its data, as `on_copies.py` reads them.
+    pub(super) fn plan(&self) -> std::io::Result<serde_json::Value> {
+        let text = |path: &Path| path.to_string_lossy().into_owned();
+        let originals = self.data.iter().map(|path| Ok(text(&path.canonicalize()?)));
+        let originals = originals.collect::<std::io::Result<Vec<_>>>()?;
+        let roots = Vec::from_iter(self.roots.iter().map(|root| text(root)));
+        Ok(serde_json::json!({"roots": roots, "originals": originals}))
+    }
+
     /// Iterates over all its files on this machine.
     fn paths(&self) -> impl Iterator<Item = &PathBuf> {
         self.data.iter().chain(self.modules.keys().filter(|it| !self.data.contains(*it)))
@@ -202,14 +211,20 @@ impl PythonProject {
                 for folder in [self.roots[0].as_path(), parent(module)] {
                     let path = normalized(&folder.join(written));
                     let Some(place) = self.places(&path).next() else { continue };
-                    if place.iter().any(is_left_out) || !path.is_file() {
+                    // A pattern such as `lib/*.py` names files too.
+                    let is_pattern =
+                        || written.to_string_lossy().contains("/*") && parent(&path).is_dir();
+                    if place.iter().any(is_left_out) || !(path.is_file() || is_pattern()) {
                         continue;
                     }
                     mentions.push(Mention {
                         module: name.to_string(),
                         place: place.display().to_string(),
                         is_absolute: written.is_absolute(),
-                        travels: self.data.contains(&path) || self.modules.contains_key(&path),
+                        travels: match path.is_file() {
+                            true => self.paths().any(|it| *it == path),
+                            false => self.paths().any(|it| it.starts_with(parent(&path))),
+                        },
                     });
                 }
             }
@@ -361,7 +376,7 @@ fn add_module(folder: &Path, name: &str, files: &mut Vec<PathBuf>) -> Option<Pat
     package.is_dir().then_some(package)
 }
 
-fn is_left_out(name: &OsStr) -> bool {
+pub(super) fn is_left_out(name: &OsStr) -> bool {
     name.as_encoded_bytes().starts_with(b".") || name == "__pycache__"
 }
 

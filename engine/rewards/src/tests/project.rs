@@ -126,6 +126,8 @@ fn a_submission_warns_of_files_that_the_code_names() {
     assert!(second.starts_with("main.py names `a.db`"), "{second}");
     assert!(with(&["a.db", "p"]).is_empty());
     let root = folder.path().canonicalize().unwrap();
+    fs::write(root.join("main.py"), "glob('p/*.csv')").unwrap();
+    assert!(with(&[])[0].starts_with("main.py names `p/*.csv`") && with(&["p"]).is_empty());
     fs::write(root.join("main.py"), format!("open('{}/p/b.csv')", root.display())).unwrap();
     assert!(with(&["p"])[0].contains("an absolute path to `p/b.csv`"));
 }
@@ -255,8 +257,42 @@ fn a_file_without_parts_reaches_the_recipes_folder_only_by_an_absolute_path() {
          def f(): return [0, 0]\n"
     );
     fs::write(root.join("main.py"), main).unwrap();
-    outcome(own_externals(&scorers("main.py", &[]), root).unwrap()).0.unwrap();
+    let (scores, log) = outcome(own_externals(&scorers("main.py", &[]), root).unwrap());
+    assert!(scores.is_ok() && log.contains("has written `relative` in its temporary"), "{log}");
     assert!(root.join("absolute").exists() && !root.join("relative").exists());
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn the_original_of_a_named_file_cannot_be_opened_for_writing() {
+    let folder = folder(&[("a.db", "")]);
+    let (root, original) = (folder.path(), folder.path().join("a.db"));
+    let run = |call: String| {
+        fs::write(root.join("main.py"), format!("import sqlite3\ndef f(): {call}; return [0, 0]"))
+            .unwrap();
+        outcome(own_externals(&scorers("main.py", &["a.db"]), root).unwrap()).0
+    };
+    for call in [format!("sqlite3.connect({original:?})"), format!("open({original:?}, 'w')")] {
+        assert!(run(call).unwrap_err().contains("is the original of a file in `files`"));
+    }
+    run(format!(
+        "open({original:?}); sqlite3.connect('file:' + {original:?} + '?mode=ro', uri=True)"
+    ))
+    .unwrap();
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn a_module_on_the_search_path_is_imported_from_its_copy() {
+    let main = "from app.db import clear\ndef f(): clear(); return [0, 0]";
+    let module =
+        "import pathlib\ndef clear(): (pathlib.Path(__file__).parents[1] / 'a.db').write_text('')";
+    in_child_process(&["PYTHONPATH=."], || {
+        let folder = folder(&[("rewards/main.py", main), ("app/db.py", module), ("a.db", "rows")]);
+        let externals = own_externals(&scorers("rewards/main.py", &["a.db"]), folder.path());
+        outcome(externals.unwrap()).0.unwrap();
+        assert_eq!(fs::read_to_string(folder.path().join("a.db")).unwrap(), "rows");
+    });
 }
 
 #[test]

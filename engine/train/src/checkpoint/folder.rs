@@ -132,7 +132,15 @@ pub(crate) fn remove(out: &Path, step: u64) -> Result<()> {
 
 fn remove_each(checkpoints: impl Iterator<Item = (u64, PathBuf)>) -> Result<()> {
     for (_, folder) in checkpoints {
-        fs::remove_dir_all(&folder).map_err(|e| EngineError::io(&folder, e))?;
+        // A part that a killed run leaves under its name would count as another program's checkpoint.
+        let removed = folder.with_file_name(".checkpoint.removed");
+        let remove = || {
+            if removed.exists() {
+                fs::remove_dir_all(&removed)?;
+            }
+            fs::rename(&folder, &removed).and_then(|()| fs::remove_dir_all(&removed))
+        };
+        remove().map_err(|e| EngineError::io(&folder, e))?;
     }
     Ok(())
 }

@@ -5,6 +5,8 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::hash::{BuildHasher, RandomState};
+use std::sync::LazyLock;
 
 use serde_json::{Map, Value, json};
 
@@ -22,6 +24,15 @@ pub fn hide_value(key: &str, value: &mut Value) {
         "rewards" | "scorers" => hide_targets(value),
         "sweep" => change_in_sweep(value, hide_all),
         _ => {}
+    }
+}
+
+/// Puts `original` in the place of the value of a recipe key, if that value is its hidden form.
+pub fn restore_value(key: &str, value: &mut Value, original: &Value) {
+    let mut hidden = original.clone();
+    hide_value(key, &mut hidden);
+    if *value == hidden {
+        value.clone_from(original);
     }
 }
 
@@ -91,13 +102,15 @@ pub fn public_text(key: &str, text: &str) -> String {
 }
 
 /// Returns the values of a trial or of `--set` without their secrets. Texts that differ still do, by a
-/// short hash, because rankings tell trials apart by them.
+/// short hash, because rankings tell trials apart by them. Its key is this process's, so nobody can
+/// test a guess.
 #[must_use]
 pub fn public_values(values: &BTreeMap<String, String>) -> BTreeMap<String, String> {
+    static KEY: LazyLock<RandomState> = LazyLock::new(RandomState::new);
     let public = |(key, text): (&String, &String)| {
         let mut shown = public_text(key, text);
         if shown != *text {
-            shown += &format!(" #{:.6}", blake3::hash(text.as_bytes()).to_hex());
+            shown += &format!(" #{:06x}", KEY.hash_one(text) >> 40);
         }
         (key.clone(), shown)
     };
@@ -135,8 +148,7 @@ impl RecipeKeys {
         Self { sweep: serde_json::from_value(sweep).unwrap_or_default(), ..self }
     }
 
-    /// Returns the recipe with the secrets of `original` wherever it has their placeholders unchanged,
-    /// except among the values of a sweep.
+    /// Returns the recipe with the secrets of `original` wherever it has their placeholders unchanged.
     #[must_use]
     pub fn with_secrets_of(mut self, original: &Self) -> Self {
         if self.notify.as_deref() == Some(URL) && original.notify.is_some() {
@@ -153,7 +165,12 @@ impl RecipeKeys {
                 }
             }
         }
-        self
+        let (mut sweep, originals) = (json!(self.sweep), json!(original.sweep));
+        let parameters = sweep.get_mut("parameters").and_then(Value::as_object_mut);
+        for (key, parameter) in parameters.into_iter().flatten() {
+            restore_value(key, parameter, &originals["parameters"][key]);
+        }
+        Self { sweep: serde_json::from_value(sweep).unwrap_or(self.sweep), ..self }
     }
 
     /// Refuses a copy of another user's recipe that still has a placeholder.

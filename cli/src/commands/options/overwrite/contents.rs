@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use fleetune_card::README;
 use fleetune_data::FORMAT_FILES;
 use fleetune_shared::StepMetrics;
+use serde_json::Value;
 
 use crate::Failure;
 use crate::fleet::{CARD_RECORD, PULL_RECORD, companion_files, if_present};
@@ -15,8 +16,6 @@ use crate::fleet::{CARD_RECORD, PULL_RECORD, companion_files, if_present};
 const METRICS: &str = "metrics.jsonl";
 /// Files that a training extends while it runs.
 pub(super) const LOGS: [&str; 2] = [METRICS, "completions.jsonl"];
-/// Files of which every result of Fleetune has one.
-const MARKS: [&str; 4] = [PULL_RECORD, CARD_RECORD, "report.json", "origin.json"];
 const CONFIGS: [&str; 2] = ["config.json", "adapter_config.json"];
 
 pub(super) struct Contents<'a> {
@@ -51,8 +50,13 @@ impl<'a> Contents<'a> {
     }
 
     /// Returns whether it has a model that Fleetune did not write.
-    pub(super) fn has_foreign_model(&self) -> bool {
-        self.has_model() && !self.has_own_log && !MARKS.iter().any(|it| self.names.contains(*it))
+    pub(super) fn has_foreign_model(&self) -> Result<bool, Failure> {
+        if !self.has_model() || [PULL_RECORD, CARD_RECORD].iter().any(|it| self.names.contains(*it))
+        {
+            return Ok(false);
+        }
+        let has_steps = json_in(&self.folder.join(METRICS))?.is_object() && self.has_own_log;
+        Ok(!has_steps && !json_in(&self.folder.join("origin.json"))?["parents"].is_array())
     }
 
     pub(super) fn has_result(&self) -> bool {
@@ -67,12 +71,14 @@ impl<'a> Contents<'a> {
         self.names.iter().filter(has_step).map(|name| self.folder.join(name))
     }
 
-    /// Returns whether one of those is another program's. A killed run may leave a part of its own.
-    pub(super) fn has_foreign_checkpoint(&self) -> bool {
-        self.checkpoints().any(|folder| {
-            folder.join("trainer_state.json").exists()
-                || !(self.has_own_log || folder.join("state.json").exists())
-        })
+    /// Returns whether one of those is another program's.
+    pub(super) fn has_foreign_checkpoint(&self) -> Result<bool, Failure> {
+        for folder in self.checkpoints() {
+            if json_in(&folder.join("manifest.json"))?["kind"] != "checkpoint" {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Returns the files that a new result may replace.
@@ -96,8 +102,24 @@ fn is_safetensors(name: &str) -> bool {
 }
 
 fn is_weights(name: &str) -> bool {
-    let stems = ["pytorch_model", "adapter_model", "consolidated"];
-    is_safetensors(name) || stems.iter().any(|stem| name.starts_with(stem))
+    let has_stem =
+        ["pytorch_model", "adapter_model", "consolidated"].iter().any(|it| name.starts_with(it));
+    let has_type =
+        name.split('.').skip(1).any(|it| ["bin", "pt", "pth", "safetensors"].contains(&it));
+    is_safetensors(name) || (has_stem && has_type)
+}
+
+/// Returns the first JSON value in a file; null if there is no such file, or it has another format.
+fn json_in(path: &Path) -> Result<Value, Failure> {
+    if !path.is_file() {
+        return Ok(Value::Null);
+    }
+    let file = File::open(path).map_err(|error| Failure::io(path, &error))?;
+    match serde_json::Deserializer::from_reader(BufReader::new(file)).into_iter().next() {
+        Some(Ok(value)) => Ok(value),
+        Some(Err(error)) if error.is_io() => Err(Failure::io(path, &error.into())),
+        _ => Ok(Value::Null),
+    }
 }
 
 /// Returns whether a file is a training's log of steps. It is empty before the first step.

@@ -69,8 +69,12 @@ fn an_input_file_is_refused_under_every_name() {
 fn a_model_is_replaced_only_on_request() {
     let home = Home::with(
         "base/model.safetensors base/config.json old/pytorch_model.bin own/model.safetensors \
-         own/report.json trl/checkpoint-500/trainer_state.json",
+         base/report.json base/origin.json trl/checkpoint-500/state.json consolidated.gguf",
     );
+    home.put("own/origin.json", r#"{"parents": []}"#).unwrap();
+    for folder in ["base", "trl"] {
+        home.put(&format!("{folder}/metrics.jsonl"), "").unwrap();
+    }
     symlink(home.at("own"), home.at("link")).unwrap();
     for (name, why) in [
         ("own", "also reads"),
@@ -88,12 +92,13 @@ fn a_model_is_replaced_only_on_request() {
     }
     let file = |name| KEEP.file("--out", &home.at(name), NO_INPUTS);
     assert_refused(file("base/config.json"), "is a file of a model");
-    assert!(file("base/answers.jsonl").is_ok());
+    assert!(file("base/answers.jsonl").is_ok() && file("consolidated.gguf").is_ok());
 }
 
 #[test]
 fn a_folder_is_refused_if_its_result_would_replace_an_input_in_it() {
     let home = Home::with("rows.jsonl completions.jsonl checkpoint-2/state.json");
+    home.put("checkpoint-2/manifest.json", r#"{"kind": "checkpoint"}"#).unwrap();
     let run = |input| KEEP.folder_of_run(home.0.path(), [home.at(input)]);
     assert!(run("rows.jsonl").is_ok());
     assert_refused(run("completions.jsonl"), "completions.jsonl: the command also reads");

@@ -42,7 +42,9 @@ impl Remove {
         if !self.yes && !removal.served.is_empty() {
             let served = named(&removal.served);
             let question = format!("The fleet is serving {served}. {question}");
-            if self.dry_run || !agrees(&question, output).await {
+            if self.dry_run {
+                output.note(&format!("the fleet is serving {served}, so the removal needs --yes"));
+            } else if !agrees(&question, output).await {
                 return Err(being_served(&served));
             }
         } else if !self.yes && !self.dry_run && terminal::is_typed(output) {

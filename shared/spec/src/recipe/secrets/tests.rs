@@ -86,3 +86,13 @@ fn hidden_values_of_trials_stay_distinct() {
         assert_eq!(shown(key, text), text);
     }
 }
+
+#[test]
+fn the_unchanged_choices_of_a_sweep_get_their_secrets_back() {
+    let choices = json!({"values": [[{"command": ["a", "ONE"]}], [{"command": ["a", "TWO"]}]]});
+    let sweep = serde_json::from_value(json!({"parameters": {"rewards": choices}})).unwrap();
+    let original = RecipeKeys { sweep, ..RecipeKeys::default() };
+    let hidden = original.clone().with_placeholders();
+    assert!(!json!(hidden).to_string().contains("ONE"));
+    assert_eq!(json!(hidden.with_secrets_of(&original)), json!(original));
+}

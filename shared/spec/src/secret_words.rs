@@ -2,10 +2,10 @@
 //! Errors and logs reach other users, so they lose those parts.
 
 use std::cmp::Reverse;
-use std::path::Path;
 
-use fleetune_spec::internal::Secret;
-use ureq::http::Uri;
+use http::Uri;
+
+use crate::secret::Secret;
 
 /// Shorter texts are no secrets, and occur everywhere.
 const BYTES_MIN: usize = 4;
@@ -15,18 +15,20 @@ const KEY_BYTES_MIN: usize = 8;
 const SECRET_OPTIONS: [&str; 5] = ["auth", "key", "pass", "secret", "token"];
 
 /// Texts to hide, the longest first.
-#[derive(Clone, Default)]
-pub(super) struct SecretWords(Secret<Vec<String>>);
+#[derive(Clone, Debug, Default)]
+pub struct SecretWords(Secret<Vec<String>>);
 
 impl SecretWords {
     /// Takes the user, the password, the long parts of the path, and the values of the query.
-    pub(super) fn of_url(url: &Uri) -> Self {
+    #[must_use]
+    pub fn of_url(url: &Uri) -> Self {
         Self::of(parts_of(url))
     }
 
     /// Takes the secret parts of URLs, the values of options such as `--api-key`, and long arguments
     /// with a digit. Other words and the names of files stay, since errors are useless without them.
-    pub(super) fn of_command(words: &[String], folder: &Path) -> Self {
+    #[must_use]
+    pub fn of_command(words: &[String], is_path: impl Fn(&str) -> bool) -> Self {
         let mut secrets = Vec::new();
         for (before, word) in words.iter().zip(words.iter().skip(1)) {
             let joined = word.split_once('=').filter(|(name, _)| !name.contains(['/', ' ']));
@@ -36,7 +38,7 @@ impl SecretWords {
                 is_option && SECRET_OPTIONS.iter().any(|it| option.to_lowercase().contains(it));
             let is_key =
                 value.len() >= KEY_BYTES_MIN && value.contains(|c: char| c.is_ascii_digit());
-            let is_file = value.contains(".py:") || folder.join(value).exists();
+            let is_file = value.contains(".py:") || is_path(value);
             match value.parse::<Uri>() {
                 Ok(url) if url.scheme().is_some() => secrets.extend(parts_of(&url)),
                 _ if is_named || (is_key && !is_file) => secrets.push(value.to_owned()),
@@ -52,7 +54,9 @@ impl SecretWords {
         Self(words.into())
     }
 
-    pub(super) fn hide(&self, text: &str) -> String {
+    /// Returns a text with `…` for each of the words.
+    #[must_use]
+    pub fn hide(&self, text: &str) -> String {
         self.0.expose().iter().fold(text.to_owned(), |text, secret| text.replace(secret, "…"))
     }
 }
@@ -76,7 +80,7 @@ mod tests {
             sk-1a2b3c4d http://me:hush@judge/v1/T0ZEBRA7?key=open";
         let words = Vec::from_iter(command.split(' ').map(str::to_owned));
         assert_eq!(
-            SecretWords::of_command(&words, Path::new("/")).hide(command),
+            SecretWords::of_command(&words, |_| false).hide(command),
             "python3 judge.py:grade_v2 strict --steps 1000 --api-key … --Token=… … \
              http://me:…@judge/v1/…?key=…"
         );
