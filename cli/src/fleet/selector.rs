@@ -43,6 +43,11 @@ impl Selector {
         Self { reference, precedence: RefPrecedence::Sweep }
     }
 
+    /// Returns whether it is a range such as 7-9, however many of those jobs are left.
+    pub(crate) fn is_range(&self) -> bool {
+        matches!(self.reference.target(), JobLookup::Range(..))
+    }
+
     /// Returns the first meaning that exists, with the weights that it chooses, and names the others.
     async fn find(
         &self,

@@ -90,6 +90,8 @@ fn a_script_keeps_the_same_results_and_says_so_unless_it_has_yes() {
         assert!(is_done && screen.contains("keeping jobs 1-2; --yes"), "{line}: {screen}");
         assert_eq!(stored(&lab), "21", "{line}");
     }
+    // Job 3 is gone, and the range still is no job that is named alone.
+    assert_eq!(lab.json("job remove 2-3")["jobs"], json!([]));
     let (is_done, screen) = typed(&lab, "job remove --ended-before 0s --yes", "n\n");
     assert!(is_done && stored(&lab).is_empty(), "{screen}");
 }

@@ -17,7 +17,7 @@ use clap::Args;
 use fleetune_shared::Artifact;
 use fleetune_shared::internal::RESULTS_FILE;
 
-use self::contents::{Contents, LOGS};
+use self::contents::{Contents, LOGS, Weights};
 use super::earlier::{Earlier, unshare};
 use crate::Failure;
 use crate::fleet::{PulledFolder, if_present};
@@ -146,6 +146,10 @@ impl OverwriteArgs {
         has_checkpoints: bool,
     ) -> Result<FolderOutput, Failure> {
         let target = followed(path);
+        if target.is_file() {
+            let message = format!("--out {}: is a file, expected a folder", path.display());
+            return Err(Failure::usage(&message).hint("name another path"));
+        }
         let contents = Contents::read(&target)?;
         // Only a pull writes these two, and it reads no file.
         let is_pulled =
@@ -165,7 +169,7 @@ impl OverwriteArgs {
             Found::Replaceable
         };
         let keeps = decide(found, self.overwrite, "--out", read.as_deref().unwrap_or(path))?;
-        Ok(FolderOutput { target, keeps })
+        Ok(FolderOutput { is_input: inputs.has(&target), target, keeps })
     }
 }
 
@@ -227,6 +231,7 @@ impl FileOutput {
 pub(crate) struct FolderOutput {
     target: PathBuf,
     keeps: bool,
+    is_input: bool,
 }
 
 impl FolderOutput {
@@ -257,7 +262,9 @@ impl FolderOutput {
         for name in PulledFolder::RUN_FILES.into_iter().chain(LOGS) {
             unshare(&self.target.join(name))?;
         }
+        let weights = before.weights()?;
         let written = write().map_err(Into::into);
+        let written = written.and_then(|it| self.remove_other_kind(&weights).map(|()| it));
         if let Some(earlier) = earlier {
             match Contents::read(&self.target) {
                 Ok(now) => {
@@ -270,6 +277,25 @@ impl FolderOutput {
             }
         }
         written
+    }
+
+    /// Removes an earlier adapter beside a new model, or the reverse, because commands would disagree on
+    /// which of them the folder is. A model that is an input stays, as the base of the new adapter.
+    fn remove_other_kind(&self, before: &Weights) -> Result<(), Failure> {
+        let now = Contents::read(&self.target)?.weights()?;
+        let is_adapter = |name: &str| name.starts_with("adapter_");
+        let new = now.iter().find(|(name, stamp)| before.get(*name) != Some(stamp));
+        let Some(writes_adapter) = new.map(|(name, _)| is_adapter(name)) else { return Ok(()) };
+        let stale = Vec::from_iter(now.keys().filter(|name| is_adapter(name) != writes_adapter));
+        if stale.is_empty() || (writes_adapter && self.is_input) {
+            return Ok(());
+        }
+        let config = if writes_adapter { "config.json" } else { "adapter_config.json" };
+        for name in stale.into_iter().map(String::as_str).chain([config]) {
+            let path = self.target.join(name);
+            if_present(&path, std::fs::remove_file(&path))?;
+        }
+        Ok(())
     }
 }
 

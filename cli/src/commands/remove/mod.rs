@@ -69,7 +69,8 @@ impl Remove {
         }
         let jobs = self.jobs.iter().map(TypedName::Job);
         let names = jobs.chain(self.sweep.as_deref().map(TypedName::Sweep)).collect();
-        let is_single = selection.jobs.len() == 1;
+        let is_single =
+            selection.jobs.len() == 1 && matches!(&self.jobs[..], [job] if !job.is_range());
         let request = RemovalRequest { selection, names, is_single, jobs_stay, args: self.args };
         Box::pin(request.run(&client, output)).await
     }

@@ -57,7 +57,7 @@ fn require_own(peer: Peer, request: &Parts) -> Result<(), ApiError> {
     let origin = text(request, &header::ORIGIN).and_then(|origin| origin.split_once("://"));
     let why = if peer != Peer::OwnAccount {
         "without a key, this server answers only the account that started it, and only as localhost; \
-         for other accounts and proxies, its owner starts it with a key in FLEETUNE_API_KEY"
+         for other accounts and proxies, its owner starts it with --api-key-file"
     } else if request.headers.contains_key(header::ORIGIN) && origin.map(|it| it.1) != host {
         "the request comes from another page"
     } else {

@@ -1,9 +1,10 @@
 //! What a folder holds before a command writes a result into it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use fleetune_card::README;
 use fleetune_data::FORMAT_FILES;
@@ -17,6 +18,9 @@ const METRICS: &str = "metrics.jsonl";
 /// Files that a training extends while it runs.
 pub(super) const LOGS: [&str; 2] = [METRICS, "completions.jsonl"];
 const CONFIGS: [&str; 2] = ["config.json", "adapter_config.json"];
+
+/// Files of weights by name, with the time of their last change.
+pub(super) type Weights = BTreeMap<String, SystemTime>;
 
 pub(super) struct Contents<'a> {
     folder: &'a Path,
@@ -79,6 +83,17 @@ impl<'a> Contents<'a> {
             }
         }
         Ok(false)
+    }
+
+    /// Returns its weights in the format that Fleetune writes.
+    pub(super) fn weights(&self) -> Result<Weights, Failure> {
+        let mut weights = Weights::new();
+        for name in self.names.iter().filter(|name| is_safetensors(name)) {
+            let path = self.folder.join(name);
+            let changed = if_present(&path, path.metadata().and_then(|it| it.modified()))?;
+            weights.extend(changed.map(|time| (name.clone(), time)));
+        }
+        Ok(weights)
     }
 
     /// Returns the files that a new result may replace.

@@ -96,6 +96,23 @@ fn a_model_is_replaced_only_on_request() {
 }
 
 #[test]
+fn a_new_model_takes_the_place_of_an_adapter_and_the_reverse() {
+    let (adapter, model) = (
+        ["adapter_model.safetensors", "adapter_config.json"],
+        ["model.safetensors", "config.json"],
+    );
+    for (old, new) in [(adapter, model), (model, adapter)] {
+        let home = Home::with(&old.join(" "));
+        home.put("origin.json", r#"{"parents": []}"#).unwrap();
+        let out = KEEP.folder(home.0.path(), NO_INPUTS).unwrap();
+        out.write(&quiet(), || new.iter().try_for_each(|name| home.put(name, "new"))).unwrap();
+        for name in old {
+            assert!(!home.at(name).exists() && home.read(&format!(".earlier/1/{name}")) == name);
+        }
+    }
+}
+
+#[test]
 fn a_folder_is_refused_if_its_result_would_replace_an_input_in_it() {
     let home = Home::with("rows.jsonl completions.jsonl checkpoint-2/state.json");
     home.put("checkpoint-2/manifest.json", r#"{"kind": "checkpoint"}"#).unwrap();
