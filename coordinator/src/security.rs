@@ -7,7 +7,6 @@ use std::io;
 use std::path::Path;
 use std::time::Instant;
 
-use fleetune_loopback::own_user;
 use fleetune_proto::tls::Authority;
 use fleetune_scheduler::state::State;
 use parking_lot::Mutex;
@@ -95,17 +94,6 @@ impl Security {
         let (audit, requests, refusals) =
             (AuditLog::open(folder)?, Mutex::default(), Mutex::default());
         Ok(Self { admits_own_account, authority, audit, requests, refusals })
-    }
-
-    /// Returns an error if a token of this name would own the work of the coordinator's account.
-    pub(crate) fn require_free_name(&self, name: &str) -> Result<(), Error> {
-        if self.admits_own_account && ["root", &own_user()].contains(&name) {
-            return Err(Error::Invalid(format!(
-                "the account `{name}` needs no token on this machine, and a user of that name would own \
-                 its jobs; choose another name, with --role admin to see all jobs"
-            )));
-        }
-        Ok(())
     }
 
     /// Counts a request. Returns an error if the caller sends too many.

@@ -1,6 +1,7 @@
 //! Folders of the user that paths of recipes and caches lie in.
 
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 
 use fleetune_agent::create_private;
 use fleetune_data::is_data_file;
@@ -14,9 +15,18 @@ fn folder(variable: &str) -> Option<PathBuf> {
     std::env::var_os(variable).filter(|value| !value.is_empty()).map(PathBuf::from)
 }
 
+/// Folder that takes the place of the user's caches in this process.
+static OWN_CACHE: OnceLock<PathBuf> = OnceLock::new();
+
+/// Keeps this process's caches in `folder`, for a command that must leave nothing behind.
+pub(crate) fn keep_caches_in(folder: PathBuf) {
+    OWN_CACHE.get_or_init(|| folder);
+}
+
 /// Returns the path of all caches: `fleetune` below `XDG_CACHE_HOME` or `~/.cache`.
 pub(crate) fn cache_root() -> Result<PathBuf, Failure> {
-    let base = folder("XDG_CACHE_HOME").or_else(|| Some(folder("HOME")?.join(".cache")));
+    let base = OWN_CACHE.get().cloned().or_else(|| folder("XDG_CACHE_HOME"));
+    let base = base.or_else(|| Some(folder("HOME")?.join(".cache")));
     base.map(|base| base.join("fleetune")).ok_or_else(|| {
         Failure::new("io", "neither XDG_CACHE_HOME nor HOME is set").hint("set XDG_CACHE_HOME")
     })

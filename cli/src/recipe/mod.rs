@@ -51,7 +51,7 @@ pub(crate) use data::{DataSets, HeldOutSplit, slices_folder};
 pub(crate) use disk::RecipeOnDisk;
 pub(crate) use earlier_stages::EarlierStages;
 pub(crate) use encoders::{encoder_inputs, fetch_encoders, memory_of_encoders};
-pub(crate) use folders::{absolute_name, cache_folder, cache_root};
+pub(crate) use folders::{absolute_name, cache_folder, cache_root, keep_caches_in};
 pub(crate) use hub_model::{ModelSource, size_of_model};
 pub(crate) use inputs::{InputFile, Origin, python_project};
 pub(crate) use judges::{judges_of, pin_judges, pinned_scorers, served_models};

@@ -232,7 +232,6 @@ impl Access {
         let name = user_name(name)?;
         let role = Role::try_from(role)?;
         call.caller.set_subject(format!("{name} as {role}"));
-        self.coordinator.security.require_free_name(name.as_str())?;
         shares::end_void(&self.coordinator, &name).await?;
         unconfined::admit_user(&self.coordinator, &name, role)?;
         let set = |token_hash| AccessChange::SetUser { name, role, token_hash };

@@ -374,7 +374,7 @@ fn a_bad_certificate_or_key_is_named() {
     assert!(unit.contains(" --tls-key ${CREDENTIALS_DIRECTORY}/tls-key\n"), "{unit}");
     assert!(unit.contains("\nLoadCredential=tls-cert:/"), "{unit}");
     let plain = home.run("coordinator --listen 127.0.0.1:0 --tls-name lab.example").stderr;
-    assert!(String::from_utf8(plain).unwrap().contains("has no TLS"));
+    assert!(String::from_utf8(plain).unwrap().contains("takes no names or certificate"));
 }
 
 #[test]

@@ -145,7 +145,7 @@ async fn a_token_gives_its_users_rights_with_and_without_tls_until_it_is_revoked
 }
 
 #[tokio::test]
-async fn a_token_outlasts_a_restart_and_none_takes_the_owners_place() {
+async fn a_token_outlasts_a_restart_and_that_of_another_fleet_is_ignored() {
     let rig = Rig::start().await;
     let (token, _) = user(&rig, "bob", Role::Submitter).await;
     let rig = rig.restart().await;
@@ -158,8 +158,6 @@ async fn a_token_outlasts_a_restart_and_none_takes_the_owners_place() {
     let foreign = format!("Bearer {}", Token::new(TokenKind::User, Fingerprint::of(b"another")));
     let sender = plain(&rig.address.to_string());
     assert_eq!(sender.send("GET /api/jobs", &[], &[("authorization", &foreign)]).await.status, 200);
-    let root = rig.client().create_user(&"root".parse().unwrap(), Role::Viewer).await.unwrap_err();
-    assert!(root.message.contains("would own its jobs"), "{root}");
 }
 
 #[tokio::test]

@@ -283,14 +283,17 @@ fn the_original_of_a_named_file_cannot_be_opened_for_writing() {
 
 #[test]
 #[ignore = "needs Python"]
-fn a_module_on_the_search_path_is_imported_from_its_copy() {
+fn a_module_on_the_search_path_changes_no_original() {
     let main = "from app.db import clear\ndef f(): clear(); return [0, 0]";
     let module =
         "import pathlib\ndef clear(): (pathlib.Path(__file__).parents[1] / 'a.db').write_text('')";
     in_child_process(&["PYTHONPATH=."], || {
         let folder = folder(&[("rewards/main.py", main), ("app/db.py", module), ("a.db", "rows")]);
-        let externals = own_externals(&scorers("rewards/main.py", &["a.db"]), folder.path());
-        outcome(externals.unwrap()).0.unwrap();
+        let run = |files: &[&str]| {
+            outcome(own_externals(&scorers("rewards/main.py", files), folder.path()).unwrap()).0
+        };
+        run(&["a.db", "app"]).unwrap();
+        assert!(run(&["a.db"]).unwrap_err().contains("is the original of a file in `files`"));
         assert_eq!(fs::read_to_string(folder.path().join("a.db")).unwrap(), "rows");
     });
 }

@@ -57,7 +57,7 @@ async fn a_large_request_is_scored_and_another_program_is_not_run() {
 
     fleet.start_job(2, 1, scored_by(&fleet, "other.sh"), None);
     let Change::Released(released) = fleet.report().await.1 else { panic!("it ran") };
-    assert!(released.message.contains("--allow-reward-command 'sh other.sh'"), "{released:?}");
+    assert!(released.message.contains("--allow-reward-command COMMAND"), "{released:?}");
     agent.shut_down().await.unwrap();
 }
 

@@ -156,7 +156,7 @@ fn files_with_the_names_of_a_result_are_kept_but_not_the_log_of_an_interrupted_r
 
 #[test]
 fn a_result_is_kept_if_a_command_changes_it_or_fails_halfway() {
-    let home = Home::with("");
+    let home = Home::with(crate::fleet::CARD_RECORD);
     let out = home.0.path();
     let content = |byte| vec![byte; LINKED_BYTES_MIN as usize];
     let run = |overwrite, log: u8, weights: Option<u8>| {

@@ -37,7 +37,7 @@ use crate::output::{
     AdapterList, AgentList, Answer, Answers, Bars, Colour, ExplanationReport, Field, Mode, Output,
     Show, Style, Table, sanitize, seconds,
 };
-use crate::recipe::RecipeOnDisk;
+use crate::recipe::{RecipeOnDisk, keep_caches_in};
 use cluster::LocalCluster;
 
 /// Show a complete workflow on this machine alone: train, store, merge and answer.
@@ -59,6 +59,7 @@ impl Demo {
             .map_err(|error| Failure::new("io", format!("a temporary folder: {error}")))?;
         // Dropping `folder` removes it, also after an error.
         let path = folder.path().to_owned();
+        keep_caches_in(path.join("cache"));
         let result = block_on_to_the_end(Box::pin(run_until_interrupted(context.output, path)));
         if self.keep {
             let kept = folder.keep();
