@@ -73,7 +73,8 @@ fn the_demo_and_a_server_answer() {
         assert!(run(home, "demo", &rules).contains("Fleetune pools spare GPUs"));
 
         let model = demo_asset("model").display().to_string();
-        let line = ["--output=json", "serve", &model, "--listen=127.0.0.1:0"];
+        // Such a system does not tell accounts, so its server needs a key.
+        let line = ["--output=json", "serve", &model, "--listen=127.0.0.1:0", "--api-key=unused"];
         let server = Process::start_with(Path::new(PROGRAM), &line, &rules, home.join(page));
         let ready: Value = wait_for("the server", || {
             server.output().lines().find_map(|line| serde_json::from_str(line).ok())
