@@ -67,7 +67,7 @@ pub(crate) async fn begin_logins(coordinator: &Coordinator) -> Result<(), Error>
 /// Returns whether a fleet has run with a token for the owner of a data folder, as it does if other
 /// machines can reach it.
 pub(crate) fn has_local_admin(state: &State) -> bool {
-    state.access().users().any(|(name, _)| name.as_str().starts_with(LOCAL_ADMIN))
+    state.access().users().any(|(name, _)| is_local_admin(name.as_str()))
 }
 
 /// Returns the name of the admin on a member's machine.

@@ -28,11 +28,15 @@ pub(crate) fn has_logins(state: &State) -> bool {
     state.access().authority().is_some() || state.access().users().next().is_some()
 }
 
+/// Returns whether a user of this name has a token now.
+pub(crate) fn is_user(state: &State, name: &str) -> bool {
+    state.access().users().any(|(user, _)| user.as_str() == name)
+}
+
 /// Returns whether a name is that of a present or a revoked user. Work under any other name was
 /// submitted by an admin.
 pub(crate) fn has_had_token(state: &State, name: &str) -> bool {
-    let access = state.access();
-    access.is_revoked(name) || access.users().any(|(user, _)| user.as_str() == name)
+    is_user(state, name) || state.access().is_revoked(name)
 }
 
 /// Parts of a coordinator that admit callers and record what they do.

@@ -7,10 +7,7 @@ use super::caller::Caller;
 use super::once;
 use crate::coordinator::Coordinator;
 use crate::error::Error;
-
-fn is_user(state: &State, name: &UserName) -> bool {
-    state.access().users().any(|(user, _)| user == name)
-}
+use crate::security::is_user;
 
 /// Lets a user read a job, or ends that. The caller must be allowed to change the job.
 pub(crate) async fn share(
@@ -20,7 +17,7 @@ pub(crate) async fn share(
     user: UserName,
     shared: bool,
 ) -> Result<(), Error> {
-    if shared && !coordinator.state(|state| is_user(state, &user)) {
+    if shared && !coordinator.state(|state| is_user(state, user.as_str())) {
         return Err(Error::Invalid(format!(
             "the fleet has no user `{user}`; an admin creates one with `fleetune token create --user \
              {user}`"
@@ -46,7 +43,7 @@ pub(crate) async fn end_void(coordinator: &Coordinator, name: &UserName) -> Resu
 
 /// Returns the jobs that are shared with `name`, unless a user has that name.
 fn void_shares(state: &State, name: &UserName) -> Vec<JobId> {
-    if is_user(state, name) {
+    if is_user(state, name.as_str()) {
         return Vec::new();
     }
     state.jobs().filter(|job| job.readers.contains(name)).map(|job| job.id).collect()
