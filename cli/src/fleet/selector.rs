@@ -43,7 +43,7 @@ impl Selector {
         Self { reference, precedence: RefPrecedence::Sweep }
     }
 
-    /// Returns whether it is a range such as 7-9, however many of those jobs are left.
+    /// Returns whether the selector is a range such as 7-9, however many of those jobs are left.
     pub(crate) fn is_range(&self) -> bool {
         matches!(self.reference.target(), JobLookup::Range(..))
     }

@@ -42,7 +42,7 @@ pub(crate) struct OverwriteArgs {
     pub(crate) overwrite: bool,
 }
 
-/// What an output would replace.
+/// Kind of content that an output would replace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Found {
     /// Nothing, or files of which a copy is enough.
@@ -90,7 +90,7 @@ impl OverwriteArgs {
         self.file_with(flag, path, &Inputs::of(inputs), Found::Replaceable)
     }
 
-    /// Returns the same for a file that users edit, such as a recipe. It must not exist yet.
+    /// Returns the output for a file that users edit, such as a recipe. The file must not exist yet.
     pub(crate) fn new_file(
         self,
         flag: &str,
@@ -130,7 +130,7 @@ impl OverwriteArgs {
         self.folder_with(path, &Inputs::of(inputs), false)
     }
 
-    /// Returns the same for a training, which also writes and removes checkpoints there.
+    /// Returns the output folder of a training, which also writes and removes checkpoints there.
     pub(crate) fn folder_of_run(
         self,
         path: &Path,

@@ -9,7 +9,7 @@ use super::target::{Base, weights_of};
 use crate::state::registry::Registry;
 use crate::state::{Job, State};
 
-/// What the leader knows of the requests for models. The log has nothing about requests.
+/// Recent requests for models, as the leader knows them. The log has nothing about requests.
 #[derive(Clone, Debug, Default)]
 pub struct ModelsInUse {
     /// Time since the last request for each model that has had one; 0 during a request.

@@ -328,7 +328,7 @@ impl PythonProject {
     }
 }
 
-/// Returns the journals of a database, each with the end of its name. Without them, a copy would lack
+/// Returns the journals of a database, each with the end of its name. Without its journals, a copy would lack
 /// committed rows or have half a transaction. SQLite puts them beside the target of a link.
 fn journals_of(database: &Path) -> Result<Vec<(&'static str, PathBuf)>, BasicError> {
     let target = database.canonicalize().map_err(|error| BasicError::io(database, error))?;

@@ -1,4 +1,4 @@
-//! Who may send requests: holders of the key, or without one, programs of the server's account.
+//! Access to a server: for holders of the key, or without one, programs of the server's account.
 
 use axum::extract::ConnectInfo;
 use axum::http::request::Parts;

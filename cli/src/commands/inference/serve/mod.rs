@@ -66,7 +66,7 @@ pub(crate) struct Serve {
     /// File with the key; takes the place of --api-key
     #[arg(long, value_name = "FILE")]
     api_key_file: Option<PathBuf>,
-    /// Serve no results of the fleet. Otherwise whoever has the key reaches all that your login may read
+    /// Serve no results of the fleet. Otherwise any client with the key reaches all that your login may read
     #[arg(long)]
     no_fleet: bool,
     /// Name of the base in requests [default: that of MODEL]

@@ -1,4 +1,4 @@
-//! What a folder holds before a command writes a result into it.
+//! Contents of a folder before a command writes a result into it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -30,7 +30,7 @@ pub(super) struct Contents<'a> {
 }
 
 impl<'a> Contents<'a> {
-    /// Lists a folder. One that does not exist is empty.
+    /// Lists a folder. A missing folder counts as empty.
     pub(super) fn read(folder: &'a Path) -> Result<Self, Failure> {
         let mut names = BTreeSet::new();
         for entry in
@@ -42,7 +42,7 @@ impl<'a> Contents<'a> {
         Ok(Self { folder, names, has_own_log: is_own_log(&folder.join(METRICS))? })
     }
 
-    /// Returns whether it has the weights of a model or an adapter, in any common format.
+    /// Returns whether the folder has the weights of a model or an adapter, in any common format.
     fn has_model(&self) -> bool {
         self.names.iter().any(|name| is_weights(name))
     }
@@ -53,7 +53,7 @@ impl<'a> Contents<'a> {
             && (is_weights(name) || CONFIGS.contains(&name) || FORMAT_FILES.contains(&name))
     }
 
-    /// Returns whether it has a model that Fleetune did not write.
+    /// Returns whether the folder has a model that Fleetune did not write.
     pub(super) fn has_foreign_model(&self) -> Result<bool, Failure> {
         if !self.has_model() || [PULL_RECORD, CARD_RECORD].iter().any(|it| self.names.contains(*it))
         {

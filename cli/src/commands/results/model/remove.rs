@@ -17,7 +17,7 @@ const NAMED_MAX: usize = 8;
 /// Remove versions of registered models, and the files that nothing else needs.
 ///
 /// A version stays while an alias stands for it, or while a job, sweep or pipeline that has not ended
-/// uses it. One that is being served stays unless you give --yes or answer a question. If one
+/// uses it. A version that is being served stays unless you give --yes or answer a question. If one
 /// version stays, nothing is removed. A number is never used again. A name without versions is free
 /// for any user. At a terminal, the command asks first.
 #[derive(Debug, Args)]

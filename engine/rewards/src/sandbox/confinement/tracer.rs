@@ -102,7 +102,7 @@ impl Drop for Tracer {
     }
 }
 
-/// Forks the first process. Returns it with the pipe to which it writes an error of `enter`.
+/// Forks the first process. Returns that process with the pipe to which it writes an error of `enter`.
 fn fork_first(enter: impl Fn() -> nix::Result<Infallible>) -> nix::Result<(Pid, OwnedFd)> {
     // The child inherits the mask, so it runs no handler of this process, and `reaper.py` clears it.
     // SIGTRAP must stop the child after its `exec`.
