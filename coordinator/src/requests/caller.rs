@@ -4,7 +4,6 @@ use std::fmt;
 use std::sync::Arc;
 
 use axum::http::request::Parts;
-use fleetune_loopback::own_user;
 use fleetune_proto::client::{REQUEST_ID_HEADER, SKIP_PREFLIGHT_HEADER};
 use fleetune_proto::internal::RETRIED_HEADER;
 use fleetune_scheduler::internal::may_read;
@@ -172,10 +171,10 @@ impl Caller {
     }
 
     /// Returns the `owner` of a job or pipeline with the rights that they have now; `None` if they
-    /// have none. On loopback, the coordinator's account can submit under any name, and keeps its
-    /// rights under its own name also if a proxy has a token of that name.
+    /// have none. On loopback, the coordinator's account can submit under any name. A name that has
+    /// had a token has that token's rights, because the work may be its holder's.
     pub(crate) fn of_owner(state: &State, owner: &str, admits_own_account: bool) -> Option<Self> {
-        if admits_own_account && (!has_had_token(state, owner) || owner == own_user()) {
+        if admits_own_account && !has_had_token(state, owner) {
             return Some(Self::new(Identity::Local));
         }
         Self::of_user(state, owner)

@@ -175,6 +175,15 @@ async fn an_agent_of_another_account_joins_with_a_token() {
 
 #[tokio::test]
 async fn the_owners_agent_does_not_lend_its_rights_to_the_judge_of_a_user() {
+    assert_judge_has_the_rights_of("bob").await;
+}
+
+#[tokio::test]
+async fn a_token_under_the_owners_name_has_only_its_role() {
+    assert_judge_has_the_rights_of(&fleetune_loopback::own_user()).await;
+}
+
+async fn assert_judge_has_the_rights_of(name: &str) {
     let rig = Rig::start().await;
     let (owner, folder) = (rig.client(), rig.folder.path());
     let hello = v1::Hello {
@@ -185,18 +194,18 @@ async fn the_owners_agent_does_not_lend_its_rights_to_the_judge_of_a_user() {
         ..v1::Hello::default()
     };
     let mut agent = FakeAgent::greet(&owner, hello).await.unwrap();
-    let judge = spec(&owner, folder, "judge").await;
+    let judge = JobSpec { user: "team".into(), ..spec(&owner, folder, "judge").await };
     submit(&owner, "1", judge.clone()).await.unwrap();
     agent.started().await;
     agent.report(1, 1, started(30)).await;
     agent.report(1, 1, finished(artifact(&owner, folder, ArtifactKind::Adapter, 30).await)).await;
 
-    let (bob, name) = (user(&rig, "bob", Role::Submitter).await.1, "bob".parse().unwrap());
+    let (bob, name) = (user(&rig, name, Role::Submitter).await.1, name.parse().unwrap());
     let keys =
         "task: grpo\nmax_completion_length: 8\nrewards: [{judge: {model: 'job:1', rubric: Good}}]";
     let judged = variant(&judge, keys, &[]);
     owner.share(JobId(1), &name, false).await.unwrap();
-    submit(&bob, "2", judged.clone()).await.unwrap();
+    submit(&bob, "2", JobSpec { user: String::new(), ..judged.clone() }).await.unwrap();
     agent.started().await;
     let ask = async || {
         let request =
@@ -209,8 +218,7 @@ async fn the_owners_agent_does_not_lend_its_rights_to_the_judge_of_a_user() {
     assert_eq!(ask().await, Ok(404));
     owner.revoke_user(&name).await.unwrap();
     assert_eq!(ask().await, Err(ErrorCode::Denied));
-    let own = JobSpec { user: "team".into(), ..judged };
-    submit(&owner, "3", own).await.unwrap();
+    submit(&owner, "3", judged).await.unwrap();
 }
 
 #[tokio::test]
