@@ -206,6 +206,22 @@ fn a_command_sends_nothing_to_a_port_that_another_account_has_taken() {
 }
 
 #[test]
+#[ignore = "needs root"]
+fn without_a_cache_no_rows_go_to_a_temporary_folder_of_another_account() {
+    let home = Home::new();
+    let slices = home.folder.path().join("fleetune-slices");
+    let check = || {
+        let mut check = home.command("data check recipe.yaml --set dataset_split=train[:8]");
+        check.env_remove("HOME").env("TMPDIR", home.folder.path()).output().unwrap()
+    };
+    assert!(check().status.success());
+    assert_eq!(fs::metadata(&slices).unwrap().permissions().mode() & 0o777, 0o700);
+    chown(&slices, Some(OTHER_ACCOUNT), None).unwrap();
+    let refusal = String::from_utf8(check().stderr).unwrap();
+    assert!(refusal.contains("another account") && refusal.contains("TMPDIR"), "{refusal}");
+}
+
+#[test]
 fn a_token_in_the_environment_counts_only_for_its_own_coordinator() {
     let (own, other, home) = (Sandbox::new(PROGRAM), Sandbox::new(PROGRAM), Home::new());
     let created = own.json(&["token", "create", "--user", "bob"]).unwrap();

@@ -1,8 +1,10 @@
 //! Slices of splits. The rows of a file that a slice cuts are written to a file of their own, so
 //! that a fleet gets only those. Their images are written to packs beside that file.
 
-use std::io::{BufWriter, Write};
+use std::fs::DirBuilder;
+use std::io::{self, BufWriter, ErrorKind, Write};
 use std::ops::Range;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Once;
 
@@ -11,9 +13,10 @@ use fleetune_spec::internal::image_pack_extension;
 use fleetune_spec::phase::Phase;
 use fleetune_spec::progress;
 use fleetune_spec::recipe::RowLayout;
+use tempfile::NamedTempFile;
 
-use super::Request;
 use super::split_spec::Part;
+use super::{Request, temporary_slices};
 use crate::class_codes::Recoding;
 use crate::encoding::cache;
 use crate::rows::features::{stored_class_names, with_class_names};
@@ -119,8 +122,7 @@ pub(super) fn write(
     folder: &Path,
 ) -> Result<Written> {
     let io = |error| BasicError::io(folder, error);
-    std::fs::create_dir_all(folder).map_err(io)?;
-    let mut file = BufWriter::new(tempfile::NamedTempFile::new_in(folder).map_err(io)?);
+    let mut file = BufWriter::new(new_file_in(folder).map_err(io)?);
     let (mut hasher, mut row) = (blake3::Hasher::new(), 0_u64);
     let name_of =
         |path: &PathBuf| path.file_name().unwrap_or_default().to_string_lossy().into_owned();
@@ -176,6 +178,20 @@ pub(super) fn write(
     Ok(Written { path, packs, fault })
 }
 
+/// Creates a file in `folder`, and the folder if it is missing. Every account can create the folder
+/// of [`temporary_slices`], and its owner could replace the rows.
+fn new_file_in(folder: &Path) -> io::Result<NamedTempFile> {
+    DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
+    let file = NamedTempFile::new_in(folder)?;
+    if folder == temporary_slices()
+        && folder.symlink_metadata()?.uid() != file.as_file().metadata()?.uid()
+    {
+        let reason = "it belongs to another account; set TMPDIR to a folder of your own";
+        return Err(io::Error::new(ErrorKind::PermissionDenied, reason));
+    }
+    Ok(file)
+}
+
 /// Writes the packs beside the rows at `path`, whose name covers their content.
 fn write_packs(path: &Path, images: Vec<Image>) -> Result<Vec<PathBuf>> {
     let mut packs = Vec::new();
@@ -187,7 +203,7 @@ fn write_packs(path: &Path, images: Vec<Image>) -> Result<Vec<PathBuf>> {
         if to.exists() {
             cache::touch(&to);
         } else {
-            let new = tempfile::NamedTempFile::new_in(path.parent().unwrap_or(path));
+            let new = NamedTempFile::new_in(path.parent().unwrap_or(path));
             let mut file = BufWriter::new(new.map_err(io)?);
             pack::write(group, &mut file).map_err(BasicError::Input)?;
             let file = file.into_inner().map_err(|error| io(error.into_error()))?;
