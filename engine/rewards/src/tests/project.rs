@@ -273,7 +273,7 @@ fn the_original_of_a_named_file_cannot_be_opened_for_writing() {
         outcome(own_externals(&scorers("main.py", &["a.db"]), root).unwrap()).0
     };
     for call in [format!("sqlite3.connect({original:?})"), format!("open({original:?}, 'w')")] {
-        assert!(run(call).unwrap_err().contains("is the original of a file in `files`"));
+        assert!(run(call).unwrap_err().contains("the original of a file in `files`"));
     }
     run(format!(
         "open({original:?}); sqlite3.connect('file:' + {original:?} + '?mode=ro', uri=True)"
@@ -285,16 +285,30 @@ fn the_original_of_a_named_file_cannot_be_opened_for_writing() {
 #[ignore = "needs Python"]
 fn a_module_on_the_search_path_changes_no_original() {
     let main = "from app.db import clear\ndef f(): clear(); return [0, 0]";
-    let module =
-        "import pathlib\ndef clear(): (pathlib.Path(__file__).parents[1] / 'a.db').write_text('')";
+    let changes = [
+        "db.write_text('')",
+        "db.unlink()",
+        "os.truncate(db, 0)",
+        "db.rename(db.with_name('old'))",
+        "new = db.with_name('new'); new.touch(); os.replace(new, db)",
+        "shutil.rmtree(db.parent)",
+    ];
     in_child_process(&["PYTHONPATH=."], || {
-        let folder = folder(&[("rewards/main.py", main), ("app/db.py", module), ("a.db", "rows")]);
-        let run = |files: &[&str]| {
-            outcome(own_externals(&scorers("rewards/main.py", files), folder.path()).unwrap()).0
-        };
-        run(&["a.db", "app"]).unwrap();
-        assert!(run(&["a.db"]).unwrap_err().contains("is the original of a file in `files`"));
-        assert_eq!(fs::read_to_string(folder.path().join("a.db")).unwrap(), "rows");
+        for change in changes {
+            let module = format!(
+                "import os, pathlib, shutil\ndb = pathlib.Path(__file__).parents[1] / 'data/a.db'\n\
+                 def clear(): {change}"
+            );
+            let folder =
+                folder(&[("rewards/main.py", main), ("app/db.py", &module), ("data/a.db", "rows")]);
+            let run = |files: &[&str]| {
+                outcome(own_externals(&scorers("rewards/main.py", files), folder.path()).unwrap()).0
+            };
+            run(&["data/a.db", "app"]).unwrap();
+            let refusal = run(&["data/a.db"]).unwrap_err();
+            assert!(refusal.contains("the original of a file in `files`"), "{change}: {refusal}");
+            assert_eq!(fs::read_to_string(folder.path().join("data/a.db")).unwrap(), "rows");
+        }
     });
 }
 
