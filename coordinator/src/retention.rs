@@ -120,11 +120,13 @@ impl Coordinator {
     /// saved ones are known.
     pub(crate) fn recall_requests(&self) -> bool {
         let (requests, now_ms) = (&self.servers.requests, self.clock.now_ms());
-        if let Err(error) = requests.load(&self.folder, now_ms) {
+        let reading = self.reading();
+        let state = self.state(|state| reading.map_or_else(|| state.clone(), |it| state.at(&it)));
+        if let Err(error) = requests.load(&self.folder, |date_ms| state.age_ms(date_ms)) {
             tracing::warn!(%error, "nothing expires until served.json can be read or is removed");
             return false;
         }
-        let exists = |job| self.state(|state| !state.was_removed(job));
+        let exists = |job| !state.was_removed(job);
         if let Err(error) = requests.save(&self.folder, now_ms, exists) {
             tracing::warn!(%error, "cannot save when results were last served");
         }

@@ -26,6 +26,8 @@ pub(crate) struct ModelRequests {
 struct Requests {
     open: usize,
     ended_at: Instant,
+    /// Date of the last request, if an earlier process has answered it.
+    saved_ms: Option<u64>,
 }
 
 impl Requests {
@@ -40,8 +42,10 @@ impl ModelRequests {
     }
 
     pub(super) fn begin(&self, model: &ModelOrigin) {
-        let new = Requests { open: 0, ended_at: Instant::now() };
-        self.models.lock().entry(model.clone()).or_insert(new).open += 1;
+        let new = Requests { open: 0, ended_at: Instant::now(), saved_ms: None };
+        let mut models = self.models.lock();
+        let it = models.entry(model.clone()).or_insert(new);
+        (it.open, it.saved_ms) = (it.open + 1, None);
     }
 
     pub(super) fn end(&self, model: &ModelOrigin) {
@@ -65,17 +69,18 @@ impl ModelRequests {
         }
     }
 
-    /// Adds the requests that earlier processes have saved in `folder`.
-    pub(crate) fn load(&self, folder: &Path, now_ms: u64) -> io::Result<()> {
+    /// Adds the requests that earlier processes have saved in `folder`. `age_ms` returns the time
+    /// that the fleet has run since a date.
+    pub(crate) fn load(&self, folder: &Path, age_ms: impl Fn(u64) -> u64) -> io::Result<()> {
         let saved: Vec<(JobId, u64)> = match fs::read(folder.join(FILE)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
             text => serde_json::from_slice(&text?)?,
         };
         let (mut models, now) = (self.models.lock(), Instant::now());
         for (job, at_ms) in saved {
-            let idle = Duration::from_millis(now_ms.saturating_sub(at_ms));
-            let ended_at = now.checked_sub(idle).unwrap_or(now);
-            models.entry(ModelOrigin::Job(job)).or_insert(Requests { open: 0, ended_at });
+            let ended_at = now.checked_sub(Duration::from_millis(age_ms(at_ms))).unwrap_or(now);
+            let requests = Requests { open: 0, ended_at, saved_ms: Some(at_ms) };
+            models.entry(ModelOrigin::Job(job)).or_insert(requests);
         }
         Ok(())
     }
@@ -88,7 +93,9 @@ impl ModelRequests {
         exists: impl Fn(JobId) -> bool,
     ) -> io::Result<()> {
         let of_job = |(model, it): (&ModelOrigin, &Requests)| match model {
-            ModelOrigin::Job(job) => Some((*job, now_ms.saturating_sub(it.idle_ms()))),
+            ModelOrigin::Job(job) => {
+                Some((*job, it.saved_ms.unwrap_or(now_ms.saturating_sub(it.idle_ms()))))
+            }
             ModelOrigin::Version(_) => None,
         };
         let mut jobs = Vec::from_iter(self.models.lock().iter().filter_map(of_job));
@@ -115,12 +122,17 @@ mod tests {
         before.begin(&removed);
         before.save(folder.path(), DAY_MS, |job| job == JobId(1)).unwrap();
 
-        let after = ModelRequests::default();
-        after.load(folder.path(), 401 * DAY_MS).unwrap();
-        let idle_ms = after.in_use(Duration::ZERO).idle_ms;
-        assert_eq!((idle_ms[&kept] / DAY_MS, idle_ms.get(&removed)), (400, None));
+        // The fleet has run for 3 of the 400 days since, and the date must outlast a further restart.
+        let age_ms = |date_ms| if date_ms == DAY_MS { 3 * DAY_MS } else { 0 };
+        for _ in 0..2 {
+            let after = ModelRequests::default();
+            after.load(folder.path(), age_ms).unwrap();
+            let idle_ms = after.in_use(Duration::ZERO).idle_ms;
+            assert_eq!((idle_ms[&kept] / DAY_MS, idle_ms.get(&removed)), (3, None));
+            after.save(folder.path(), 401 * DAY_MS, |_| true).unwrap();
+        }
 
         fs::write(folder.path().join(FILE), "[[1,").unwrap();
-        assert!(after.load(folder.path(), DAY_MS).is_err());
+        assert!(before.load(folder.path(), age_ms).is_err());
     }
 }
