@@ -165,7 +165,14 @@ impl RemovalRequest<'_> {
 
 /// Reads the jobs of a removal, and the rankings of their sweeps.
 async fn plan_of(client: &Client, ids: &BTreeSet<JobId>) -> Result<Plan, Failure> {
-    let jobs = client.views().readable_jobs(&Vec::from_iter(ids.iter().copied())).await?;
+    let mut jobs = client.views().readable_jobs(&Vec::from_iter(ids.iter().copied())).await?;
+    // A job that the list lacks counts as removed only if the coordinator says so.
+    for id in ids - &jobs.iter().map(|job| job.id).collect() {
+        match client.views().job(id).await {
+            Err(error) if error.code == ErrorCode::NotFound => {}
+            job => jobs.push(job?),
+        }
+    }
     let names = BTreeSet::from_iter(jobs.iter().filter_map(|job| job.sweep.clone()));
     let mut plan = Plan { jobs, ..Plan::default() };
     for name in names {
