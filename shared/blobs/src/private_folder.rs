@@ -11,6 +11,8 @@ const OF_OWNER: u32 = 0o700;
 const OF_OTHERS: u32 = 0o077;
 /// Mark of a folder that all accounts share, such as `/tmp`.
 const STICKY: u32 = 0o1000;
+/// Extensions of the files that services write.
+const OWN_TYPES: [&str; 6] = ["json", "jsonl", "key", "lock", "new", "pem"];
 /// Entry in the root of a volume.
 const OF_FILE_SYSTEM: &str = "lost+found";
 
@@ -51,9 +53,11 @@ pub fn create_data_folder(folder: &Path, names: &[&str]) -> io::Result<()> {
     let (mut own, mut has_others) = (Vec::new(), false);
     for entry in fs::read_dir(folder)? {
         let entry = entry?;
-        match entry.file_name().to_string_lossy().split('.').next() {
-            Some(name) if names.contains(&name) => own.push(entry.path()),
-            name => has_others |= name != Some(OF_FILE_SYSTEM),
+        let name = entry.file_name();
+        if is_own_entry(&name.to_string_lossy(), entry.file_type()?.is_dir(), names) {
+            own.push(entry.path());
+        } else {
+            has_others |= name != OF_FILE_SYSTEM;
         }
     }
     match (!has_others).then(|| close(folder)) {
@@ -61,6 +65,13 @@ pub fn create_data_folder(folder: &Path, names: &[&str]) -> io::Result<()> {
         Some(Ok(())) => Ok(()),
         Some(Err(_)) | None => own.iter().try_for_each(|entry| close(entry)),
     }
+}
+
+/// Returns whether an entry is a service's, as `agent.key` is, and not a user's, as `agent.py` is.
+fn is_own_entry(name: &str, is_folder: bool, names: &[&str]) -> bool {
+    let mut parts = name.split('.');
+    parts.next().is_some_and(|stem| names.contains(&stem))
+        && (is_folder || parts.next().is_none_or(|it| OWN_TYPES.contains(&it)))
 }
 
 /// Creates a temporary folder in `parent` that is closed to other accounts. `tempfile`'s are open.
@@ -112,6 +123,13 @@ mod tests {
         assert_eq!([home.path(), &own, &users].map(mode), [0o755, 0o700, 0o755]);
         create_data_folder(home.path(), &["raft", "paper"]).unwrap();
         assert_eq!(mode(home.path()), 0o700);
+    }
+
+    #[test]
+    fn a_file_of_the_user_may_share_the_stem_of_a_services_file() {
+        let is_own = |name| is_own_entry(name, false, &["agent", "audit"]);
+        assert!(["agent", "agent.key", "audit.jsonl.1"].into_iter().all(is_own));
+        assert!(!["agent.py", "agent.log", "paper.json"].into_iter().any(is_own));
     }
 
     #[test]
