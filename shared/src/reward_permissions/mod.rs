@@ -116,14 +116,16 @@ fn flag_for(target: &Target) -> String {
     }
 }
 
-/// Returns permissions as users see them. A command ends with `*` from its first key on, because an
+/// Returns permissions as users see them. A command ends with `...` from its first key on, because an
 /// owner who allows a recipe's exact command repeats that recipe's secrets.
 #[must_use]
 pub fn without_keys(mut permissions: RewardPermissions) -> RewardPermissions {
+    let is_file =
+        |word: &str| word.starts_with(['/', '.']) || word.ends_with(".py") || word.ends_with(".sh");
     let shown = |AllowedCommand(mut words)| {
-        let secrets = SecretWords::of_command(&words, |word| word.starts_with(['/', '.']));
+        let secrets = SecretWords::of_command(&words, is_file);
         if let Some(first) = words.iter().skip(1).position(|word| secrets.hide(word) != *word) {
-            words.splice(first + 1.., [WILDCARD.to_owned()]);
+            words.splice(first + 1.., ["...".to_owned()]);
         }
         AllowedCommand(words)
     };

@@ -117,8 +117,9 @@ fn the_suggested_flag_allows_any_words_and_survives_storage() {
 #[test]
 fn users_see_an_allowed_command_up_to_its_first_key() {
     for (allowed, shown) in [
-        ("sh s.sh --key sesame --fast", "sh s.sh --key *"),
-        ("judge sk-1a2b3c4d", "judge *"),
+        ("sh s.sh --key sesame --fast", "sh s.sh --key ..."),
+        ("judge sk-1a2b3c4d", "judge ..."),
+        ("python3 score_v2.py", "python3 score_v2.py"),
         ("python3 /opt/v2/reward.py mine2.py:score", "python3 /opt/v2/reward.py mine2.py:score"),
     ] {
         let commands = [allowed.parse().unwrap()].into();
