@@ -32,7 +32,8 @@ pub(crate) struct OverwriteArgs {
     ///
     /// Without this flag, the command keeps the files that it changes in `.earlier/1`, `.earlier/2`
     /// and so on, and says so. It refuses to write into a folder that it reads, or over a model that
-    /// Fleetune did not write. It never replaces a file that it reads, such as its rows.
+    /// Fleetune did not write. Even with this flag, it replaces no file that you name as an input,
+    /// such as its rows.
     ///
     /// `.earlier` is within an output that is a folder, and beside one that is a file. Only you
     /// remove it, so give this flag in a script that writes large models in a loop. From 1 GiB on,
@@ -264,7 +265,7 @@ impl FolderOutput {
         }
         let weights = before.weights()?;
         let written = write().map_err(Into::into);
-        let written = written.and_then(|it| self.remove_other_kind(&weights).map(|()| it));
+        let written = written.and_then(|it| self.remove_other_kind(&weights, output).map(|()| it));
         if let Some(earlier) = earlier {
             match Contents::read(&self.target) {
                 Ok(now) => {
@@ -281,7 +282,7 @@ impl FolderOutput {
 
     /// Removes an earlier adapter beside a new model, or the reverse, because commands would disagree on
     /// which of them the folder is. A model that is an input stays, as the base of the new adapter.
-    fn remove_other_kind(&self, before: &Weights) -> Result<(), Failure> {
+    fn remove_other_kind(&self, before: &Weights, output: &Output) -> Result<(), Failure> {
         let now = Contents::read(&self.target)?.weights()?;
         let is_adapter = |name: &str| name.starts_with("adapter_");
         let new = now.iter().find(|(name, stamp)| before.get(*name) != Some(stamp));
@@ -295,6 +296,8 @@ impl FolderOutput {
             let path = self.target.join(name);
             if_present(&path, std::fs::remove_file(&path))?;
         }
+        let earlier = if writes_adapter { "model" } else { "adapter" };
+        output.note(&format!("the new weights take the place of the {earlier} in this folder"));
         Ok(())
     }
 }

@@ -25,8 +25,17 @@ pub(super) type Weights = BTreeMap<String, SystemTime>;
 pub(super) struct Contents<'a> {
     folder: &'a Path,
     names: BTreeSet<String>,
-    /// Whether a training of Fleetune has run in it. It may have no result yet.
-    has_own_log: bool,
+    log: Log,
+}
+
+/// State of a folder's log of steps.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Log {
+    /// No training of Fleetune has run in the folder.
+    MissingOrForeign,
+    /// A training has begun, and has taken no step.
+    Empty,
+    WithSteps,
 }
 
 impl<'a> Contents<'a> {
@@ -39,7 +48,7 @@ impl<'a> Contents<'a> {
             let name = entry.map_err(|error| Failure::io(folder, &error))?.file_name();
             names.insert(name.to_string_lossy().into_owned());
         }
-        Ok(Self { folder, names, has_own_log: is_own_log(&folder.join(METRICS))? })
+        Ok(Self { folder, names, log: log_in(&folder.join(METRICS))? })
     }
 
     /// Returns whether the folder has the weights of a model or an adapter, in any common format.
@@ -59,8 +68,8 @@ impl<'a> Contents<'a> {
         {
             return Ok(false);
         }
-        let has_steps = json_in(&self.folder.join(METRICS))?.is_object() && self.has_own_log;
-        Ok(!has_steps && !json_in(&self.folder.join("origin.json"))?["parents"].is_array())
+        Ok(self.log != Log::WithSteps
+            && !json_in(&self.folder.join("origin.json"))?["parents"].is_array())
     }
 
     pub(super) fn has_result(&self) -> bool {
@@ -75,20 +84,23 @@ impl<'a> Contents<'a> {
         self.names.iter().filter(has_step).map(|name| self.folder.join(name))
     }
 
-    /// Returns whether one of those is another program's.
+    /// Returns whether one of those is another program's. Beside Fleetune's own steps, one without a
+    /// manifest is damaged, unless it has the state of transformers.
     pub(super) fn has_foreign_checkpoint(&self) -> Result<bool, Failure> {
         for folder in self.checkpoints() {
-            if json_in(&folder.join("manifest.json"))?["kind"] != "checkpoint" {
+            let may_be_damaged =
+                self.log == Log::WithSteps && !folder.join("trainer_state.json").exists();
+            if !may_be_damaged && json_in(&folder.join("manifest.json"))?["kind"] != "checkpoint" {
                 return Ok(true);
             }
         }
         Ok(false)
     }
 
-    /// Returns its weights in the format that Fleetune writes.
+    /// Returns its weights under the names that Fleetune writes.
     pub(super) fn weights(&self) -> Result<Weights, Failure> {
         let mut weights = Weights::new();
-        for name in self.names.iter().filter(|name| is_safetensors(name)) {
+        for name in self.names.iter().filter(|name| is_written_name(name)) {
             let path = self.folder.join(name);
             let changed = if_present(&path, path.metadata().and_then(|it| it.modified()))?;
             weights.extend(changed.map(|time| (name.clone(), time)));
@@ -98,10 +110,12 @@ impl<'a> Contents<'a> {
 
     /// Returns the files that a new result may replace.
     pub(super) fn replaceable(&self) -> BTreeSet<PathBuf> {
-        let weights = self.names.iter().map(String::as_str).filter(|name| is_safetensors(name));
+        let weights = self.names.iter().map(String::as_str).filter(|name| is_written_name(name));
         let mut names = BTreeSet::from_iter(weights.map(PathBuf::from));
         // No command replaces a README.md of the user's, and a run continues its own logs.
-        let stays = |name: &str| name == README || (self.has_own_log && LOGS.contains(&name));
+        let stays = |name: &str| {
+            name == README || (self.log != Log::MissingOrForeign && LOGS.contains(&name))
+        };
         let has_result = self.has_result();
         names
             .extend(companion_files().filter(|name| has_result || !stays(name)).map(PathBuf::from));
@@ -111,9 +125,12 @@ impl<'a> Contents<'a> {
 }
 
 /// Returns whether a name is that of weights, or of their index, as Fleetune writes them.
-fn is_safetensors(name: &str) -> bool {
-    (name.starts_with("model") || name.starts_with("adapter_model"))
-        && name.contains(".safetensors")
+fn is_written_name(name: &str) -> bool {
+    let shard = name.strip_prefix("model-").and_then(|it| it.strip_suffix(".safetensors"));
+    let numbers = shard.and_then(|it| it.split_once("-of-"));
+    numbers.is_some_and(|(index, count)| [index, count].iter().all(|it| it.parse::<u32>().is_ok()))
+        || ["adapter_model.safetensors", "model.safetensors", "model.safetensors.index.json"]
+            .contains(&name)
 }
 
 fn is_weights(name: &str) -> bool {
@@ -121,7 +138,7 @@ fn is_weights(name: &str) -> bool {
         ["pytorch_model", "adapter_model", "consolidated"].iter().any(|it| name.starts_with(it));
     let has_type =
         name.split('.').skip(1).any(|it| ["bin", "pt", "pth", "safetensors"].contains(&it));
-    is_safetensors(name) || (has_stem && has_type)
+    (name.starts_with("model") && name.contains(".safetensors")) || (has_stem && has_type)
 }
 
 /// Returns the first JSON value in a file; null if there is no such file, or it has another format.
@@ -137,13 +154,16 @@ fn json_in(path: &Path) -> Result<Value, Failure> {
     }
 }
 
-/// Returns whether a file is a training's log of steps. It is empty before the first step.
-fn is_own_log(path: &Path) -> Result<bool, Failure> {
+fn log_in(path: &Path) -> Result<Log, Failure> {
     if !path.is_file() {
-        return Ok(false);
+        return Ok(Log::MissingOrForeign);
     }
     let mut line = Vec::new();
     let read = File::open(path).and_then(|file| BufReader::new(file).read_until(b'\n', &mut line));
     read.map_err(|error| Failure::io(path, &error))?;
-    Ok(line.is_empty() || serde_json::from_slice::<StepMetrics>(&line).is_ok())
+    Ok(match serde_json::from_slice::<StepMetrics>(&line) {
+        Ok(_) => Log::WithSteps,
+        Err(_) if line.is_empty() => Log::Empty,
+        Err(_) => Log::MissingOrForeign,
+    })
 }

@@ -104,12 +104,28 @@ fn a_new_model_takes_the_place_of_an_adapter_and_the_reverse() {
     for (old, new) in [(adapter, model), (model, adapter)] {
         let home = Home::with(&old.join(" "));
         home.put("origin.json", r#"{"parents": []}"#).unwrap();
+        let users = ["model-old.safetensors", "adapter_model.safetensors.bak"];
+        users.iter().for_each(|name| home.put(name, "mine").unwrap());
         let out = KEEP.folder(home.0.path(), NO_INPUTS).unwrap();
         out.write(&quiet(), || new.iter().try_for_each(|name| home.put(name, "new"))).unwrap();
         for name in old {
             assert!(!home.at(name).exists() && home.read(&format!(".earlier/1/{name}")) == name);
         }
+        assert_eq!(users.map(|name| home.read(name)), ["mine"; 2]);
     }
+}
+
+#[test]
+fn a_damaged_checkpoint_of_an_own_run_is_not_foreign() {
+    let home = Home::with("checkpoint-2/manifest.json checkpoint-4/state.json");
+    let run = || KEEP.folder_of_run(home.0.path(), NO_INPUTS);
+    assert_refused(run(), "checkpoints that Fleetune did not write");
+    let step = serde_json::json!({"step": 1, "loss": 1, "grad_norm": 1, "learning_rate": 1,
+        "supervised_tokens": 1, "tokens_per_second": 1, "epoch": 1});
+    home.put("metrics.jsonl", &step.to_string()).unwrap();
+    assert!(run().is_ok());
+    home.put("checkpoint-4/trainer_state.json", "{}").unwrap();
+    assert_refused(run(), "checkpoints that Fleetune did not write");
 }
 
 #[test]
