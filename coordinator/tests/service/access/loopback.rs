@@ -178,9 +178,11 @@ async fn the_owners_agent_does_not_lend_its_rights_to_the_judge_of_a_user() {
     assert_judge_has_the_rights_of("bob").await;
 }
 
-#[tokio::test]
-async fn a_token_under_the_owners_name_has_only_its_role() {
-    assert_judge_has_the_rights_of(&fleetune_loopback::own_user()).await;
+#[test]
+fn a_token_under_the_owners_name_has_only_its_role() {
+    fleetune_test_support::in_child_process(&["USER=ann"], || {
+        tokio::runtime::Runtime::new().unwrap().block_on(assert_judge_has_the_rights_of("ann"));
+    });
 }
 
 async fn assert_judge_has_the_rights_of(name: &str) {
