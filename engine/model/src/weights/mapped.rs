@@ -122,18 +122,26 @@ mod tests {
         let elements: Vec<bf16> = (0..100_000u32).map(|i| bf16::from_f32(i as f32 - 0.5)).collect();
         let mut bytes = vec![7; 10];
         bytes.extend(elements.iter().flat_map(|n| n.to_le_bytes()));
-        let held = fleetune_compute::memory::current();
         let mapped = Mapped::open(&file(&bytes), 10, 200_000).unwrap().unwrap();
         assert_eq!(mapped.as_bf16(), Some(&elements[..]));
         assert_eq!(
             (mapped.count(), mapped.bytes(), mapped.first_non_finite()),
             (100_000, 200_000, None)
         );
-        assert!(fleetune_compute::memory::current().0 >= held.0 + 200_000);
         let mut three = [0.0; 3];
         mapped.dequantize_into(5, &mut three).unwrap();
         assert_eq!(three.map(f32::to_bits), [4.5f32, 5.5, 6.5].map(f32::to_bits));
         assert!(mapped.dequantize_into(99_999, &mut three).is_err());
+    }
+
+    #[test]
+    fn a_mapping_counts_as_memory() {
+        // The count is that of the whole process.
+        fleetune_test_support::in_child_process(&[], || {
+            let (file, held) = (file(&vec![0; 200_000]), fleetune_compute::memory::current());
+            let _mapped = Mapped::open(&file, 0, 200_000).unwrap().unwrap();
+            assert!(fleetune_compute::memory::current().0 >= held.0 + 200_000);
+        });
     }
 
     #[test]
