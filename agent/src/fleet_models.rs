@@ -3,10 +3,10 @@
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
-use fleetune_proto::internal::{grade_as_user, grade_for_job};
+use fleetune_proto::client::judges::{grade_as_user, grade_for_job};
 use fleetune_proto::v1::{GradeReply, GradeRequest};
 use fleetune_proto::{Client, ErrorCode};
-use fleetune_rewards::internal::{ModelReply, ServedModels};
+use fleetune_rewards::externals::judge::{ModelReply, ServedModels};
 use serde_json::Value;
 use tokio::runtime::Handle;
 

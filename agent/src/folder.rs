@@ -19,9 +19,9 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use fleetune_blobs::internal::create_data_folder;
+use fleetune_blobs::private_folder::create_data_folder;
 use fleetune_blobs::{AtomicFile, create_private};
-use fleetune_system::internal::boot_id;
+use fleetune_system::boot_id;
 use tracing::{info, warn};
 use uuid::Uuid;
 

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use fleetune_proto::v1;
-use fleetune_shared::internal::REQUEST_BODY_BYTES_MAX;
+use fleetune_shared::limits::REQUEST_BODY_BYTES_MAX;
 use prost::Message;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, BufWriter};
 use tokio::net::UnixStream;

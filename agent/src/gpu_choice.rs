@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 use std::str::FromStr;
 
-use fleetune_compute::internal::VisibleGpu;
+use fleetune_compute::gpu::driver::VisibleGpu;
 use thiserror::Error;
 
 use crate::child_failure::failure_of;

@@ -10,28 +10,26 @@
 //!   other agents ◀── share ◀── cache
 //! ```
 //!
-//! [`run`] runs an agent, or one for each GPU of a workstation, [`run_child`] a trainer, and [`train_locally`] a trainer without an agent.
-//! The command line calls all three from one binary. [`confine`] applies a trainer's resource
-//! limits to any other command.
+//! [`run`] runs an agent, or one for each GPU of a workstation, [`run_child`] a trainer, and
+//! [`train_locally_with`] a trainer without an agent. The command line calls all three from one
+//! binary. [`confine`] applies a trainer's resource limits to any other command.
 
-mod allocation;
+pub mod allocation;
 mod attempt;
 mod blocking;
 mod cache;
-mod child_failure;
-mod compat;
+pub mod child_failure;
 mod compile_cache;
+pub mod documented_limits;
 mod error;
-mod fleet_models;
+pub mod fleet_models;
 mod folder;
 mod frames;
 mod gpu_choice;
 mod history;
-#[doc(hidden)]
-pub mod internal;
-mod isolation;
+pub mod isolation;
 mod link;
-mod local;
+pub mod local;
 mod location;
 mod loop_socket;
 mod membership;
@@ -40,12 +38,12 @@ mod oom_kills;
 mod order;
 mod outbox;
 pub mod owner;
-mod preflight;
+pub mod preflight;
 pub mod probe;
 mod reservations;
 mod rlimits;
-mod roster;
-mod runner;
+pub mod roster;
+pub mod runner;
 mod server;
 mod session;
 mod settings;
@@ -55,16 +53,16 @@ mod site;
 mod supervisor;
 mod tool_pipe;
 mod trainer;
-mod trial_gpus;
+pub mod trial_gpus;
 mod used_memory;
-mod workstation;
+pub mod workstation;
 
 pub use cache::free_bytes;
 pub use error::AgentError;
 pub use fleetune_blobs::{AtomicFile, create_private};
 pub use fleetune_train::host_memory::total as host_memory;
 pub use gpu_choice::{GpuChoice, GpuChoiceError, GpuSelection, VISIBLE_DEVICES};
-pub use local::{train_locally, train_locally_with};
+pub use local::train_locally_with;
 pub use owner::OwnerPolicy;
 pub use preflight::preflight_here;
 pub use probe::{DeviceChoice, GpuSettings};
@@ -77,9 +75,4 @@ pub use supervisor::{ChildExit, Confined, confine, own_program};
 pub use trainer::run_child;
 pub use workstation::run;
 
-// Names of release 7ebb097.
-#[doc(hidden)]
-pub use self::{
-    ChildExit as Fate, GpuSettings as CardSettings, TrainerOutcome as Ending,
-    train_locally as train_alone,
-};
+pub use fleetune_blobs::private_folder::private_tempdir;

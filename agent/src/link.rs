@@ -6,12 +6,14 @@ use std::pin::pin;
 use std::time::Duration;
 
 use backon::{BackoffBuilder, ExponentialBuilder};
+use fleetune_proto::allocation::{Departure, set_allocation};
+use fleetune_proto::client::agent_sites::report_site;
 use fleetune_proto::client::{Client, why_unreachable};
-use fleetune_proto::internal::{Departure, report_site, set_allocation};
 use fleetune_proto::v1::agents_client::AgentsClient;
 use fleetune_proto::v1::coordinator_message::Message;
 use fleetune_proto::v1::{AgentMessage, CoordinatorMessage};
-use fleetune_shared::internal::{AgentSite, GpuLocation};
+use fleetune_shared::agent_site::AgentSite;
+use fleetune_shared::booking::GpuLocation;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
@@ -128,7 +130,7 @@ async fn run_connection(
         set_allocation(request.metadata_mut(), allocation);
     }
     if let Some(location) = location {
-        fleetune_proto::internal::set_gpu_location(request.metadata_mut(), location);
+        fleetune_proto::convert::gpu_location::set_gpu_location(request.metadata_mut(), location);
     }
     let call = agents.session(request);
     let mut inbound = answered(events, call).await?.into_inner();

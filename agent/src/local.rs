@@ -6,31 +6,21 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use fleetune_rewards::internal::ServedModels;
-use fleetune_shared::internal::{HasKind, HasScorers, HasTools};
+use fleetune_rewards::externals::judge::ServedModels;
+use fleetune_shared::recipe::settings::scorer::HasScorers;
+use fleetune_shared::recipe::settings::tools::HasTools;
 use fleetune_shared::{ByteSize, Device, TrainOrder, TrainerEvent};
-use fleetune_train::internal::KnownHashes;
+use fleetune_train::result_cache::KnownHashes;
 
 use crate::order::{Order, OrderedWork};
 use crate::runner::{Launch, Process, RewardSetup, TrainerOutcome, finish_as};
 
 /// Trains by `order` in a child process of `program` (this binary) and passes its events to `on_event`.
 /// When `stop` resolves, the child writes a checkpoint and exits. Dropping the future kills the
-/// child. The programs of rewards run in the current folder.
+/// child.
 ///
-/// # Errors
-/// The child cannot be started or waited for.
-pub async fn train_locally(
-    program: &Path,
-    order: TrainOrder,
-    stop: impl Future<Output = ()>,
-    on_event: &mut dyn FnMut(TrainerEvent),
-) -> std::io::Result<TrainerOutcome> {
-    train_locally_with(program, order, Path::new("."), stop, on_event).await
-}
-
-/// Trains as [`train_locally`] does, with `reward_folder` as the working folder of the programs of
-/// rewards and tools. The recipe is the caller's own, so they need no permission.
+/// The programs of rewards and tools run in `reward_folder`. The recipe is the caller's own, so they
+/// need no permission.
 ///
 /// # Errors
 /// The child cannot be started or waited for.

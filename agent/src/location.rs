@@ -1,6 +1,6 @@
 //! Place of a bookable GPU. The coordinator tells it to the user who books the GPU.
 
-use fleetune_shared::internal::GpuLocation;
+use fleetune_shared::booking::GpuLocation;
 use tracing::warn;
 
 use crate::probe::Probe;

@@ -11,10 +11,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use fleetune_blobs::AtomicFile;
+use fleetune_proto::client::access::enroll_in;
 use fleetune_proto::client::{
     AddressBook, AgentCertificate, Client, ClientError, ErrorCode, host_and_port, split_addresses,
 };
-use fleetune_proto::internal::enroll_in;
 use fleetune_proto::tls::{Credentials, Fingerprint, Proof, Token, hash_secret};
 use fleetune_proto::waiting::Waiting;
 use fleetune_shared::AgentName;

@@ -1,9 +1,9 @@
 //! Remedies for a job that ran out of memory.
 
 use fleetune_compute::EngineError;
-use fleetune_model::internal::without_training_advice;
+use fleetune_model::generate::errors::without_training_advice;
 use fleetune_shared::FailureKind;
-use fleetune_shared::internal::JobKind;
+use fleetune_shared::job_kind::JobKind;
 
 /// Returns the remedies that a job of this kind has.
 pub(crate) fn remedy(kind: JobKind) -> &'static str {

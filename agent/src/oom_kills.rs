@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use fleetune_system::internal::oom_kills;
+use fleetune_system::memory::oom_kills;
 use parking_lot::Mutex;
 
 /// Value of the counter at one time, or `None` if the kernel does not report it.

@@ -5,15 +5,15 @@ use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-use fleetune_estimate::internal::Streaming;
-use fleetune_rewards::internal::{EpisodeId, ToolDescription, ToolReply, ToolRequest};
-use fleetune_shared::internal::{HasKind, JobEvaluation};
+use fleetune_estimate::streaming::Streaming;
+use fleetune_rewards::tools::messages::{EpisodeId, ToolDescription, ToolReply, ToolRequest};
+use fleetune_shared::job_evaluation::JobEvaluation;
 use fleetune_shared::recipe::Quantization;
 use fleetune_shared::{
     ByteSize, DecodeLimits, Device, EvalOrder, InputRole, JobFolder, MergeOnto, MergeOrder, Scores,
     TrainOrder, TrainerEvent, Work,
 };
-use fleetune_train::internal::KnownHashes;
+use fleetune_train::result_cache::KnownHashes;
 use serde::{Deserialize, Serialize};
 
 /// Order for a trainer. The path of its JSON file is the trainer's only argument.
@@ -162,9 +162,9 @@ pub(crate) const STOP: &str = "stop";
 pub(crate) struct EventLine {
     #[serde(flatten)]
     pub(crate) event: TrainerEvent,
-    /// Whether a kernel that is banned on this GPU is the cause of a failure. Other events and the
-    /// trainers of the releases lack it.
-    pub(crate) needs_banned_kernel: Option<bool>,
+    /// Whether a kernel that is banned on this GPU is the cause of a failure.
+    #[serde(default)]
+    pub(crate) needs_banned_kernel: bool,
 }
 
 /// Start of a line on stdout that lists kernels which the trainer has just banned, with commas.

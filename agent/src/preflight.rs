@@ -5,8 +5,8 @@ use std::{fs, io};
 
 use fleetune_compute::EngineError;
 use fleetune_shared::{BasicError, ByteSize, Device, FailureKind, JobFolder, Notice, TrainerEvent};
-use fleetune_train::internal::KnownHashes;
 use fleetune_train::preflight::Preflight;
+use fleetune_train::result_cache::KnownHashes;
 use fleetune_train::tasks::EvalOptions;
 use serde::Deserialize;
 use serde_json::json;

@@ -5,7 +5,8 @@ use std::sync::LazyLock;
 use std::{env, io, thread};
 
 use fleetune_shared::ByteSize;
-use fleetune_system::internal::{DataLimit, disable_core_dumps, exit_with_parent, limit_data};
+use fleetune_system::memory::{DataLimit, limit_data};
+use fleetune_system::process::{disable_core_dumps, exit_with_parent};
 use fleetune_train::host_memory;
 use nix::sys::stat::{Mode, umask};
 

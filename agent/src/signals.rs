@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::LazyLock;
 
-use fleetune_system::internal::ignores_hangup;
+use fleetune_system::process::ignores_hangup;
 use nix::sys::signal::Signal;
 use tokio::signal::unix::{self, SignalKind, signal};
 

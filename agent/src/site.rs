@@ -3,8 +3,9 @@
 use std::{env, io};
 
 use fleetune_shared::AgentName;
-use fleetune_shared::internal::{AgentSite, HostLink};
-use fleetune_system::internal::boot_id;
+use fleetune_shared::agent_site::AgentSite;
+use fleetune_shared::host_link::HostLink;
+use fleetune_system::boot_id;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use tracing::warn;

@@ -15,7 +15,7 @@ use std::process::ExitStatus;
 use std::{env, io, process};
 
 use fleetune_shared::ByteSize;
-use fleetune_system::internal::running_program;
+use fleetune_system::process::running_program;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tokio::process::Command;

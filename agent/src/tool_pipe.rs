@@ -7,8 +7,9 @@ use std::thread;
 use std::time::Duration;
 
 use fleetune_compute::EngineError;
-use fleetune_rewards::internal::{EpisodeId, ToolReply, ToolRequest, ToolRunner, Toolbox};
-use fleetune_shared::internal::ToolSettings;
+use fleetune_rewards::tools::messages::{EpisodeId, ToolReply, ToolRequest};
+use fleetune_rewards::tools::toolbox::{ToolRunner, Toolbox};
+use fleetune_shared::recipe::settings::tools::ToolSettings;
 use fleetune_shared::{BasicError, ByteSize};
 use parking_lot::Mutex;
 

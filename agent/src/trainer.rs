@@ -15,26 +15,29 @@ use std::time::{Duration, Instant};
 use std::{fs, thread};
 
 use fleetune_compute::gpu::Fault;
-use fleetune_compute::internal::{latest_fault, take_late_bans};
+use fleetune_compute::gpu::fault::latest_fault;
+use fleetune_compute::gpu::late_bans::take_late_bans;
 use fleetune_compute::{EngineError, memory, threads};
 use fleetune_convert::merge;
-use fleetune_estimate::internal::Streaming;
-use fleetune_images::internal::known;
+use fleetune_estimate::streaming::Streaming;
+use fleetune_images::known;
 use fleetune_model::decode::Constraint;
 use fleetune_model::generate::TextCodec;
 use fleetune_model::write_quantized_base;
-use fleetune_rewards::internal::Toolbox;
+use fleetune_rewards::tools::toolbox::Toolbox;
 use fleetune_serve::SchemaGrammars;
-use fleetune_shared::internal::{HasKind, HasTools, JobKind, ScorerRole};
+use fleetune_shared::job_kind::JobKind;
 use fleetune_shared::phase::PhaseLog;
 use fleetune_shared::progress;
+use fleetune_shared::recipe::settings::scorer::ScorerRole;
+use fleetune_shared::recipe::settings::tools::HasTools;
 use fleetune_shared::{ByteSize, FailureKind, RewardRequest, Scores, TrainSummary, TrainerEvent};
-use fleetune_system::internal::{DataLimit, prefer_for_oom_kill};
+use fleetune_system::memory::{DataLimit, prefer_for_oom_kill};
 use fleetune_train::Observer;
-use fleetune_train::internal::evaluate_with_cache;
-use fleetune_train::internal::train_with;
-use fleetune_train::internal::{set_streaming, set_toolbox};
+use fleetune_train::run::train_with;
 use fleetune_train::tasks::EvalOptions;
+use fleetune_train::tasks::job::evaluate_with_cache;
+use fleetune_train::tasks::options::{set_streaming, set_toolbox};
 use nix::sys::signal::{SigSet, Signal};
 use serde::Serialize;
 use serde_json::{Map, Value};
@@ -325,7 +328,7 @@ impl StdoutObserver {
     fn fail(&mut self, kind: FailureKind, message: String) -> ExitCode {
         if !self.ended {
             let event = TrainerEvent::Failed { kind, message };
-            let needs_banned_kernel = Some(latest_fault() == Some(Fault::Banned));
+            let needs_banned_kernel = latest_fault() == Some(Fault::Banned);
             // The exit status remains if the agent no longer reads.
             let _ = write_event(&EventLine { event, needs_banned_kernel });
         }

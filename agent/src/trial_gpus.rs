@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 use std::env;
 
 use fleetune_compute::EngineError;
-use fleetune_compute::internal::{VisibleGpu, visible_gpus};
+use fleetune_compute::device::visible_gpus;
+use fleetune_compute::gpu::driver::VisibleGpu;
 use fleetune_shared::{ByteSize, GpuTier, Offer};
 
 use crate::gpu_choice::{GpuChoice, VISIBLE_DEVICES, as_cuda_counts};

@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use fleetune_proto::client::Client;
-use fleetune_proto::internal::report_site;
+use fleetune_proto::client::agent_sites::report_site;
 use fleetune_shared::ByteSize;
-use fleetune_shared::internal::{AgentSite, HOST_BYTES_CHANGE_MIN};
+use fleetune_shared::agent_site::AgentSite;
+use fleetune_shared::host_link::HOST_BYTES_CHANGE_MIN;
 use fleetune_train::host_memory;
-use fleetune_train::internal::unused_host_memory;
+use fleetune_train::locked_memory::unused_host_memory;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::debug;
 

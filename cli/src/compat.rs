@@ -1,15 +1,15 @@
 //! Options and JSON keys of earlier releases. They work, and the help does not list them.
 //! Also what their coordinators lack.
-#![allow(clippy::disallowed_methods, reason = "compat")]
 
 use clap::{Args, ValueEnum};
 use fleetune_estimate::compat::{Meter, Precision, Runtime, TorchVariant};
 use fleetune_proto::{Client, ClientError};
 use fleetune_shared::compat::{LISTED_SWEEP_METRIC, ROOT, SWEEP, add_old_keys};
-use fleetune_shared::internal::{
-    JobDetails, JobLine, RecipeKeys, ResultCheck, RunRecords, release_of,
-};
-use fleetune_shared::recipe::HeldOut;
+use fleetune_shared::open_view::{JobDetails, JobLine};
+use fleetune_shared::recipe::{HeldOut, RecipeKeys};
+use fleetune_shared::release::release_of;
+use fleetune_shared::result_check::{ResultCheck, RunRecords};
+use fleetune_shared::sweep_ranking::single_trials;
 use fleetune_shared::{Recipe, SweepView};
 use serde_json::Value;
 
@@ -75,7 +75,8 @@ pub(crate) async fn require_version(
 /// Sorts the jobs of a sweep that release 7ebb097 submitted as it printed them: best first.
 pub(crate) fn sort_listed_jobs(sweep: &SweepView, jobs: &mut [&JobLine]) {
     if sweep.metric == LISTED_SWEEP_METRIC {
-        let ranked: Vec<_> = sweep.ranked().into_iter().map(|at| sweep.trials[at].job).collect();
+        let ranked: Vec<_> =
+            single_trials(sweep).into_iter().map(|at| sweep.trials[at].job).collect();
         jobs.sort_by_cached_key(|job| ranked.iter().position(|id| *id == Some(job.id)));
     }
 }

@@ -3,8 +3,9 @@
 use std::pin::Pin;
 use std::time::{Duration, Instant};
 
+use fleetune_proto::client::unreachable::OTHER_PROTOCOL;
 use fleetune_proto::client::{AddressBook, host_and_port, split_addresses};
-use fleetune_proto::internal::{OTHER_PROTOCOL, has_authority};
+use fleetune_proto::tls::bundle::has_authority;
 use fleetune_proto::tls::{Credentials, Proof, Token, TokenKind};
 use fleetune_proto::waiting::Notices;
 use fleetune_proto::{Client, Login, uses_tls};

@@ -6,11 +6,11 @@ use std::process::ExitCode;
 use fleetune_agent::ChildExit;
 use fleetune_compute::EngineError;
 use fleetune_import::{Cause, ImportError};
-use fleetune_model::internal::without_training_advice;
+use fleetune_model::generate::errors::without_training_advice;
 use fleetune_proto::ClientError;
 use fleetune_shared::BasicError;
-use fleetune_shared::internal::registry::ModelNameError;
 use fleetune_shared::recipe::RecipeError;
+use fleetune_shared::registry::ModelNameError;
 use fleetune_shared::{FailureKind, JobRefError};
 use serde_json::{Value, json};
 

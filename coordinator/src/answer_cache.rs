@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use fleetune_analysis::Answers;
-use fleetune_analysis::internal::{Contrast, index_bytes};
+use fleetune_analysis::answers::index_bytes;
+use fleetune_analysis::contrast::Contrast;
 use fleetune_shared::BlobHash;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;

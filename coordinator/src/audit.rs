@@ -7,7 +7,8 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use fleetune_shared::internal::{with_bare_urls, without_commands};
+use fleetune_shared::reward_permissions::without_commands;
+use fleetune_shared::secret::with_bare_urls;
 use parking_lot::Mutex;
 use serde::Serialize;
 

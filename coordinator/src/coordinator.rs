@@ -5,8 +5,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use fleetune_scheduler::internal::workers::Workers;
-use fleetune_scheduler::internal::{Operation, speed, stopped_trials};
+use fleetune_scheduler::state::log::operation::Operation;
+use fleetune_scheduler::state::log::timing::{
+    STREAMED_LEVEL, with_timing, without_streamed_timing,
+};
 use fleetune_scheduler::state::{
     AccessChange, ClockReading, Command, Entry, Job, Phase, Reply, State, Submitted,
 };
@@ -124,21 +126,21 @@ impl Coordinator {
         let silent_ms = command.may_lose().and_then(|it| self.sessions.silence_ms(it, &self.clock));
         let (mut entry, exclusion) = self.state(|state| {
             let entry = state.decide(command);
-            let exclusion = stopped_trials::exclusion(state, &entry.command);
+            let exclusion = fleetune_scheduler::sweep::stopped::exclusion(state, &entry.command);
             (entry, exclusion)
         });
         if let Some(operation) = exclusion
-            && self.logs_level(stopped_trials::LEVEL)
+            && self.logs_level(fleetune_scheduler::sweep::stopped::LEVEL)
         {
             entry = operation.beside(entry);
         }
         if let Command::Report { job, .. } = &entry.command
-            && self.logs_level(speed::LEVEL)
+            && self.logs_level(fleetune_scheduler::state::log::timing::LEVEL)
         {
             let rates = self.journal.step_rates(*job);
-            entry = self.state(|state| speed::with_timing(state, entry, &rates));
-            if !self.logs_level(speed::STREAMED_LEVEL) {
-                entry = speed::without_streamed_timing(entry);
+            entry = self.state(|state| with_timing(state, entry, &rates));
+            if !self.logs_level(STREAMED_LEVEL) {
+                entry = without_streamed_timing(entry);
             }
         }
         entry.timed(self.reading().map(|it| it.of_agent(silent_ms, BTreeMap::new())))

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use fleetune_scheduler::internal::ends::{ExpectedEnds, ForecastSubjects};
+use fleetune_scheduler::ends::{ExpectedEnds, ForecastSubjects};
 use parking_lot::Mutex;
 
 /// Age from which a forecast is made again.

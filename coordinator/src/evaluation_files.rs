@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use fleetune_blobs::BlobStore;
 use fleetune_scheduler::state::{Job, Phase};
-use fleetune_shared::internal::{JobEvaluation, ScoreMarks, ScorerList};
+use fleetune_shared::job_evaluation::JobEvaluation;
+use fleetune_shared::recipe::validate::scorers::ScorerList;
+use fleetune_shared::score_marks::ScoreMarks;
 use fleetune_shared::{BlobHash, ByteSize};
 use parking_lot::Mutex;
 

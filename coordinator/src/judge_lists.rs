@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use fleetune_scheduler::internal::JudgesInUse;
+use fleetune_scheduler::retention::judges::JudgesInUse;
 use fleetune_scheduler::state::State;
 use fleetune_shared::ArtifactFile;
-use fleetune_shared::internal::JobEvaluation;
+use fleetune_shared::job_evaluation::JobEvaluation;
 use tokio_stream::StreamExt;
 
 use crate::coordinator::Coordinator;

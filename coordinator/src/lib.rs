@@ -22,19 +22,18 @@ mod compat;
 mod coordinator;
 mod copies;
 mod dispatch;
+pub mod documented_limits;
 mod downloads;
 mod ends_cache;
 mod error;
 mod evaluation_files;
 mod fleet_state;
-mod gate;
+pub mod gate;
 mod gateways;
 mod grpc;
 mod history;
 mod hub;
 mod hub_api;
-#[doc(hidden)]
-pub mod internal;
 mod journal;
 mod judge_lists;
 mod local_admin;
@@ -52,9 +51,9 @@ mod replication;
 mod requests;
 mod result_checks;
 mod retention;
-mod rules;
+pub mod rules;
 mod security;
-mod serve;
+pub mod serve;
 mod servers;
 mod serving;
 mod sessions;
@@ -75,7 +74,7 @@ pub use backup::{
 pub use preflight::PreflightRunner;
 pub use serve::{
     RecoverOptions, RecoverReport, RestoreOptions, RestoreReport, ServeError, is_isolated, recover,
-    recover_with, restore, restore_isolated, serve, serve_with,
+    recover_with, restore, restore_isolated, serve,
 };
 pub use settings::{Join, LISTEN_DEFAULT, Settings};
 pub use tls::TlsSettings;

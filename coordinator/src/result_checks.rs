@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 
 use fleetune_blobs::BlobStore;
 use fleetune_scheduler::state::{Job, Phase};
-use fleetune_shared::internal::{
-    ResultCheck, RunRecords, TRAINING_ANSWERS_FILE, VALIDATION_ROWS_FILE,
-};
+use fleetune_shared::result_check::{ResultCheck, RunRecords};
+use fleetune_shared::result_files::{TRAINING_ANSWERS_FILE, VALIDATION_ROWS_FILE};
 use fleetune_shared::{Artifact, ByteSize, JobId};
 use parking_lot::Mutex;
 

@@ -6,7 +6,9 @@ use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use fleetune_scheduler::internal::{KeptTags, Operation, Retention};
+use fleetune_scheduler::retention::Retention;
+use fleetune_scheduler::state::kept_tags::KeptTags;
+use fleetune_scheduler::state::log::operation::Operation;
 use fleetune_scheduler::state::{Command, Job};
 use fleetune_shared::{BlobHash, JobId};
 

@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use fleetune_proto::internal::DiskWarning;
+use fleetune_proto::disk_warning::DiskWarning;
 use fleetune_shared::ByteSize;
 use serde::{Deserialize, Serialize};
 use tonic::metadata::{MetadataMap, MetadataValue};

@@ -8,8 +8,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use fleetune_scheduler::Liveness;
-use fleetune_scheduler::internal::{ModelOrigin, ModelsInUse, ServerEnding, server_ending};
 use fleetune_scheduler::serving::ServerUse;
+use fleetune_scheduler::serving::ending::{ServerEnding, server_ending};
+use fleetune_scheduler::serving::in_use::ModelsInUse;
+use fleetune_scheduler::serving::model::ModelOrigin;
 use fleetune_scheduler::state::{Job, State};
 use fleetune_shared::JobId;
 use parking_lot::Mutex;

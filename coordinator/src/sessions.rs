@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use fleetune_proto::v1;
 use fleetune_scheduler::Liveness;
-use fleetune_shared::internal::{AgentSite, GpuLocation};
+use fleetune_shared::agent_site::AgentSite;
+use fleetune_shared::booking::GpuLocation;
 use fleetune_shared::{AgentName, Telemetry};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::mpsc;
@@ -286,7 +287,7 @@ impl Open {
 
 #[cfg(test)]
 mod tests {
-    use fleetune_shared::internal::HostLink;
+    use fleetune_shared::host_link::HostLink;
 
     use super::*;
 

@@ -2,11 +2,11 @@
 //!
 //! While a member is too old for operations, the fleet takes them for permanent agents.
 
-use fleetune_proto::internal::Departure;
-use fleetune_scheduler::internal::Operation;
-use fleetune_scheduler::internal::temporary::{
-    TemporaryChange, expiry, on_machine, replacement, temporary_admission,
-};
+use fleetune_proto::allocation::Departure;
+use fleetune_scheduler::state::agents::temporary::TemporaryChange;
+use fleetune_scheduler::state::log::operation::Operation;
+use fleetune_scheduler::state::transitions::siblings::temporary_admission;
+use fleetune_scheduler::state::transitions::temporary::{expiry, on_machine, replacement};
 use fleetune_scheduler::state::{Admission, Refusal, SecretHash};
 use fleetune_shared::AgentName;
 

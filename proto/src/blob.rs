@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use fleetune_blobs::{Chunks, StoredError};
 use fleetune_shared::BlobHash;
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
@@ -9,15 +10,6 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use crate::v1;
-
-// Names of release 7ebb097.
-#[doc(hidden)]
-pub use self::stream_blob as give;
-#[doc(hidden)]
-pub use fleetune_blobs::{
-    CHUNK_BYTES, Chunks, Outboard as Outline, OutboardError as OutlineError,
-    OutboardHasher as OutlineHasher, StoredBlob, StoredError,
-};
 
 /// Stream of chunks in reply to a request.
 pub type ChunkStream = ReceiverStream<Result<v1::Chunk, Status>>;

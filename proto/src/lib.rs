@@ -6,16 +6,14 @@
 //!                                                          invalid fields are refused by name
 //! ```
 
-mod allocation;
+pub mod allocation;
 pub mod blob;
 pub mod client;
-mod compat;
-mod connections;
-mod convert;
-mod disk_warning;
+pub mod connections;
+pub mod convert;
+pub mod disk_warning;
+pub mod documented_limits;
 pub mod health;
-#[doc(hidden)]
-pub mod internal;
 mod login;
 pub mod loop_frames;
 pub mod members;

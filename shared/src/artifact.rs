@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use fleetune_spec::internal::{HasKind, TRAINING_ANSWERS_FILE, VALIDATION_ROWS_FILE};
+use fleetune_spec::result_files::{TRAINING_ANSWERS_FILE, VALIDATION_ROWS_FILE};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 

@@ -1,5 +1,4 @@
 //! Names of earlier releases in recipes and in JSON output.
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "compat")]
 
 use fleetune_spec::recipe::RENAMED_KEY;
 pub use fleetune_spec::recipe::rename_recipe_keys;
@@ -26,7 +25,7 @@ pub const SWEEP: &str = "sweep";
 pub const LISTED_SWEEP_METRIC: &str = "train_loss";
 
 /// Tables of old names. The manual lists them too, through [`crate::internal`].
-pub(crate) mod renamed {
+pub mod renamed {
     use super::{RENAMED_KEY, ROOT, SUMMARY, SWEEP};
 
     /// Renamed keys: the objects that have the key, its name, and its name in release 7ebb097.
@@ -172,7 +171,7 @@ mod tests {
         let file = RecipeFile::read(text).unwrap();
         assert_eq!(file.gpu.as_deref(), Some("A"));
         assert_eq!(serde_json::from_str::<RecipeFile>(text).unwrap(), file);
-        assert_eq!(serde_json::from_str::<Recipe>(text).unwrap().file(), &file);
+        assert_eq!(serde_json::from_str::<Recipe>(text).unwrap().keys().to_released_lossy(), file);
         assert!(schema()["properties"].get("card").is_none());
         assert_eq!(RecipeFile::read("gpu: A\ncard: B").unwrap().gpu.as_deref(), Some("B"));
 
@@ -180,6 +179,6 @@ mod tests {
         assert_eq!(edited["card"], "A");
         edited["gpu"] = "B".into();
         let edited: Recipe = serde_json::from_value(edited).unwrap();
-        assert_eq!(edited.file().gpu.as_deref(), Some("B"));
+        assert_eq!(edited.keys().gpu.as_deref(), Some("B"));
     }
 }

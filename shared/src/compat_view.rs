@@ -1,6 +1,6 @@
 //! Views that lack extras: from coordinators of the releases, and in their recordings of `top`.
 
-use fleetune_spec::internal::{HasKind, JobKind};
+use fleetune_spec::job_kind::JobKind;
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
@@ -178,13 +178,6 @@ where
         let mut extras = X::deserialize(&json).map_err(D::Error::custom)?;
         extras.add_endings(&view);
         Ok(Self::new(view, extras))
-    }
-}
-
-#[doc(hidden)]
-impl JobView {
-    pub fn is_loop(&self) -> bool {
-        self.derived_kind().is_scripted()
     }
 }
 

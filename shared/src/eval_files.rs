@@ -1,6 +1,6 @@
 //! The files in which an evaluation job gets its settings, for the command line and the web UI.
 
-use fleetune_spec::internal::EvalFile;
+use fleetune_spec::input_names::EvalFile;
 use serde_json::{Value, json};
 
 /// Options that agents read from version 0.5.0 on.

@@ -26,7 +26,7 @@ pub struct HostLink {
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub whole_machine: bool,
     /// Memory of a whole machine that other programs than the fleet's jobs use. The coordinator derives it from
-    /// [`AgentSite::host_bytes_used`](crate::internal::AgentSite::host_bytes_used).
+    /// [`AgentSite::host_bytes_used`](crate::agent_site::AgentSite::host_bytes_used).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub programs_bytes: Option<ByteSize>,
 }

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use fleetune_spec::internal::{
-    HasKind, HasScorers, HasTools, RecipeKeys, Scorer, ScorerRole, ToolSettings,
-};
+use fleetune_spec::recipe::RecipeKeys;
+use fleetune_spec::recipe::settings::scorer::{HasScorers, Scorer, ScorerRole};
+use fleetune_spec::recipe::settings::tools::{HasTools, ToolSettings};
 use serde::{Deserialize, Serialize};
 
-use crate::internal::stored_form;
+use crate::inputs::stored_form;
 use crate::recipe::{Duration, FourBitType, Quantization, RecipeError};
 use crate::{
     BlobHash, ByteSize, DecodeLimits, Device, Estimate, Input, InputRole, JobId, ModelSpec, Recipe,

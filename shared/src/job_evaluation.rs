@@ -3,9 +3,11 @@
 //! A job stores it in its [`EvalSpec`](crate::EvalSpec) and in [files](EvalFile) among its inputs.
 //! The options are read by their keys here, so that a new one needs no change.
 
-use fleetune_spec::internal::{
-    EvalFile, Scorer, ScorerList, ToolSettings, is_likelihood_score, is_scorer_metric, judge_names,
-};
+use fleetune_spec::input_names::EvalFile;
+use fleetune_spec::recipe::metric::{is_likelihood_score, is_scorer_metric};
+use fleetune_spec::recipe::settings::scorer::{Scorer, judge_names};
+use fleetune_spec::recipe::settings::tools::ToolSettings;
+use fleetune_spec::recipe::validate::scorers::ScorerList;
 use serde_json::{Map, Value, json};
 
 use crate::conditions::{Aspect, Condition, Conditions};

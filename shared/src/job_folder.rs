@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::path::{Path, PathBuf};
 
-use fleetune_spec::internal::{HasScorers, encoder_names};
+use fleetune_spec::recipe::settings::scorer::{HasScorers, encoder_names};
 use serde::{Deserialize, Serialize};
 
 use crate::inputs::{JobInputs, encoder_folder};

@@ -11,81 +11,77 @@
 #![warn(missing_docs)]
 
 mod access;
-mod agent_history;
-mod agent_site;
-mod agent_status;
+pub mod agent_history;
+pub mod agent_site;
+pub mod agent_status;
 mod annotation;
 mod artifact;
 mod availability;
-mod booking;
+pub mod booking;
 pub mod compat;
-mod compat_names;
-mod compat_recipe;
-mod compat_sweep;
-mod compat_view;
-mod conditions;
-mod demand;
-mod download_turn;
-mod earlier_stage;
-mod ending;
+pub mod compat_view;
+pub mod conditions;
+pub mod demand;
+pub mod documented_limits;
+pub mod download_turn;
+pub mod earlier_stage;
+pub mod ending;
 mod estimate;
-mod eval_files;
+pub mod eval_files;
 mod event;
-mod expected_end;
-mod generation;
+pub mod expected_end;
+pub mod generation;
 mod gpu;
 mod gpu_family;
 mod gpu_time;
-mod group_stop;
+pub mod group_stop;
 mod history;
-mod host_link;
-mod inputs;
-#[doc(hidden)]
-pub mod internal;
-mod job;
-mod job_evaluation;
-mod job_folder;
-mod job_kind;
+pub mod host_link;
+pub mod inputs;
+pub mod job;
+pub mod job_evaluation;
+pub mod job_folder;
 mod job_ref;
 mod job_weights;
-mod lent_hours;
-mod limits;
+pub mod lent_hours;
 mod loop_start;
 mod loop_view;
-mod loss_scale;
-mod main_score;
+pub mod loss_scale;
+pub mod main_score;
 mod model_merge;
-mod open_view;
-mod owner_room;
-mod pinned_model;
-mod pipeline;
+pub mod open_view;
+pub mod owner_room;
+pub mod pinned_model;
+pub mod pipeline;
 mod ratio;
-mod registry;
-mod result_check;
-mod result_filter;
+pub mod registry;
+pub mod result_check;
+pub mod result_filter;
 mod result_scores;
 mod reward_model;
-mod reward_permissions;
+pub mod reward_permissions;
 mod samples;
 mod saved;
-mod score_marks;
-mod score_rules;
-mod seed_mean;
+pub mod score_marks;
+pub mod score_rules;
+pub mod seed_mean;
 mod selection;
-mod shared_tokens;
+pub mod shared_tokens;
 mod source;
-mod stop_reason;
-mod stored_bytes;
+pub mod stop_reason;
+pub mod stored_bytes;
 mod submission;
-mod sweep;
-mod sweep_control;
-mod sweep_ranking;
+pub mod sweep;
+pub mod sweep_control;
+pub mod sweep_ranking;
 mod telemetry;
-mod trial_label;
-mod trial_tests;
+pub mod trial_label;
+pub mod trial_tests;
+mod user_limits;
 pub mod view;
-mod view_query;
-mod weights;
+pub mod view_query;
+pub mod weights;
+mod work_kind;
 
 pub use access::{Role, UserName};
 pub use annotation::{Annotation, AnnotationChange, AnnotationError};
@@ -93,7 +89,6 @@ pub use artifact::{
     Artifact, ArtifactFile, ArtifactKind, FileName, FileNameError, Input, InputRole, Lineage,
 };
 pub use availability::{Availability, OwnerActivity, format_duration};
-pub use compat_recipe::{derive, stored_form, written_recipe};
 pub use estimate::{Estimate, EstimatePart, MERGE_PROMPT_TOKENS};
 pub use event::{BestEvaluation, RewardProgress, StepMetrics, TrainSummary, TrainerEvent};
 pub use fleetune_spec::*;
@@ -107,7 +102,6 @@ pub use inputs::Derived;
 pub use job::{EvalSpec, JobSpec, MergeSpec, ServeSpec, Work};
 pub use job_folder::JobFolder;
 pub use job_ref::{JobLookup, JobRef, JobRefError, LastSubmission, RefPrecedence};
-pub use limits::{JobLimit, LimitKind, Limits, LimitsChange, LimitsView, UserLimits};
 pub use loop_start::{LoopLora, LoopStart};
 pub use loop_view::{LoopView, ScriptEnd};
 pub use model_merge::{
@@ -132,13 +126,8 @@ pub use sweep::{
     RungResult, SweepChange, SweepInputs, SweepPhase, SweepSpec, SweepView, TrialView,
 };
 pub use telemetry::{Telemetry, Throttle};
+pub use user_limits::{JobLimit, LimitKind, Limits, LimitsChange, LimitsView, UserLimits};
 pub use weights::{Stop, Weights};
 
-// Names of release 7ebb097.
-#[doc(hidden)]
-pub use self::{
-    CHUNK_ELEMENTS as CHUNK_NUMBERS, Gpu as Card, GpuFamily as CardFamily, MeasuredBatch as AsRun,
-    OwnerActivity as OwnerSign, PAGED_ELEMENTS as PAGED_NUMBERS, SavedActivations as Keeps,
-    TILE_ELEMENTS as TILE_NUMBERS, compat_names::CARD_SCORES, logits_chunk_rows as head_rows,
-    sub_batch_tokens as piece_tokens,
-};
+pub use fleetune_analysis::tool_use;
+pub use fleetune_spec::documented_limits as spec_limits;

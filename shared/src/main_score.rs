@@ -1,7 +1,8 @@
 //! The score with which every table, chart and card of a result begins.
 
-use fleetune_analysis::internal::is_tool_metric;
-use fleetune_spec::internal::{Scorer, is_scorer_metric};
+use fleetune_analysis::tool_use::is_tool_metric;
+use fleetune_spec::recipe::metric::is_scorer_metric;
+use fleetune_spec::recipe::settings::scorer::Scorer;
 use serde::{Deserialize, Serialize};
 
 use crate::recipe::{eval_metric_name, is_task_metric};
@@ -98,7 +99,7 @@ fn is_of_scorer(name: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use fleetune_spec::internal::ScorerList;
+    use fleetune_spec::recipe::validate::scorers::ScorerList;
     use serde_json::Value;
 
     use super::*;

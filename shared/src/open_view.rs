@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::ops::{Deref, DerefMut};
 
-use fleetune_spec::internal::JobKind;
+use fleetune_spec::job_kind::JobKind;
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::Value;
 

@@ -1,9 +1,9 @@
 //! Submitted pipelines, and views of them.
 
-use fleetune_spec::internal::{HasKeys, RecipeKeys};
+use fleetune_spec::recipe::RecipeKeys;
 use serde::{Deserialize, Serialize};
 
-use crate::internal::recipe_of_sweep;
+use crate::sweep::recipe_of_sweep;
 use crate::{ArtifactFile, InputRole, InputSlot, JobId, JobSpec, SweepSpec};
 
 /// Jobs and sweeps that use the results of each other.

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use fleetune_spec::internal::{JobKind, is_scorer_metric};
+use fleetune_spec::job_kind::JobKind;
+use fleetune_spec::recipe::metric::is_scorer_metric;
 use serde::Serialize;
 use serde_json::Value;
 

@@ -3,7 +3,8 @@
 //! The files of a reward model lie in a folder that follows from its name in the recipe. They are
 //! therefore found again if `rewards` is reordered, and are missing if it names another model.
 
-use fleetune_spec::internal::{EncoderScore, HasScorers, encoder_names};
+use fleetune_spec::recipe::settings::encoder_score::EncoderScore;
+use fleetune_spec::recipe::settings::scorer::{HasScorers, encoder_names};
 use serde_json::Value;
 
 use crate::{ArtifactFile, FileName, Input, InputRole, Recipe};

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
-use fleetune_spec::internal::EvalFile;
+use fleetune_spec::input_names::EvalFile;
 use serde::Serialize;
 use serde_json::json;
 

@@ -1,14 +1,9 @@
 //! Submitted sweeps, and views of them.
-#![allow(
-    clippy::disallowed_fields,
-    clippy::disallowed_types,
-    reason = "it declares `SweepSpec::recipe`"
-)]
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
-use fleetune_spec::internal::RecipeKeys;
+use fleetune_spec::recipe::RecipeKeys;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -35,7 +30,6 @@ pub struct SweepSpec {
 
 /// Returns the recipe of a sweep with all its keys. [`RecipeKeys::to_released`] is the inverse.
 #[must_use]
-#[allow(clippy::disallowed_methods, reason = "it decodes that field")]
 pub fn recipe_of_sweep(spec: &SweepSpec) -> RecipeKeys {
     RecipeKeys::from_released(&spec.recipe)
 }

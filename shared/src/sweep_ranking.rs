@@ -62,7 +62,8 @@ impl Standings {
 }
 
 /// Returns the indices of all trials: those that did not diverge first, then by rung, then by value.
-pub(crate) fn single_trials(sweep: &SweepView) -> Vec<usize> {
+#[must_use]
+pub fn single_trials(sweep: &SweepView) -> Vec<usize> {
     let last = |index: usize| {
         let trial = &sweep.trials[index];
         trial.results.last().filter(|_| trial.excluded.is_none())
@@ -205,8 +206,6 @@ fn tie_break(trials: &[TrialView], best: &Contender, next: &Contender) -> Option
         _ => format!("tied with job {job}, and ahead as the earlier one"),
     })
 }
-
-#[allow(clippy::disallowed_methods, reason = "tests")]
 #[cfg(test)]
 mod tests {
     use serde_json::json;
@@ -243,7 +242,6 @@ mod tests {
         ] {
             let sweep = sweep(None, &results.map(|(value, loss)| (Some(value), loss)));
             assert_eq!(sweep.extras.best_remark(), remark);
-            assert_eq!(sweep.best(), SweepView::best(&sweep));
         }
     }
 

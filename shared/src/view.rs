@@ -5,22 +5,14 @@
 
 use std::collections::BTreeMap;
 
-use fleetune_spec::internal::JobKind;
+use fleetune_spec::job_kind::JobKind;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::{
     Accuracy, AgentName, Annotation, Artifact, Attempt, AttemptRecord, BatchChange, ByteSize,
     Device, Estimate, FailureKind, Gpu, GpuFamily, Input, JobId, JobLimit, Lineage, ModelSpec,
-    Offer, PeakSource, Ratio, RewardProgress, StepMetrics, Stop, SweepView, Telemetry,
-    TrainSummary,
-};
-
-// Names of release 7ebb097.
-#[doc(hidden)]
-pub use self::{
-    CalibrationView as CorrectionView, GpuVerdict as CardVerdict, OomRetryKind as RungKind,
-    OomRetryView as RungView,
+    Offer, PeakSource, Ratio, RewardProgress, StepMetrics, Stop, Telemetry, TrainSummary,
 };
 
 /// Phase of a job, for users and scripts.
@@ -581,23 +573,4 @@ pub enum Verdict {
     /// The owner of the GPU allows no jobs now, or not this one.
     #[serde(alias = "closed")]
     Unavailable,
-}
-
-/// Overview of the fleet.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct FleetView {
-    /// All agents.
-    pub agents: Vec<AgentView>,
-    /// Jobs on GPUs, newest first, then the first waiting jobs in the order of their placement.
-    pub jobs: Vec<JobSummary>,
-    /// Number of all waiting jobs.
-    pub queued: u64,
-    /// Number of jobs that have succeeded.
-    pub succeeded: u64,
-    /// Number of jobs that have failed.
-    pub failed: u64,
-    /// Last jobs that have succeeded or failed, newest first.
-    pub ended: Vec<JobSummary>,
-    /// Sweeps that run, and the last one that has ended.
-    pub sweeps: Vec<SweepView>,
 }

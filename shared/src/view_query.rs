@@ -2,7 +2,7 @@
 //!
 //! A *group* is a sweep or a pipeline: work that is submitted at once, under a name.
 
-use fleetune_spec::internal::JobKind;
+use fleetune_spec::job_kind::JobKind;
 use serde::{Deserialize, Serialize};
 
 /// Kind of a group.

@@ -14,7 +14,6 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use fleetune_spec::internal::{HasKeys, HasKind};
 use serde::{Deserialize, Serialize};
 
 use crate::generation::is_part_file;

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use fleetune_shared::internal::{LentHours, LentPeriod, ZoneOffset};
+use fleetune_shared::lent_hours::{LentHours, LentPeriod, ZoneOffset};
 use jiff::civil::{Date, Time};
 use jiff::{ToSpan, ZonedDateTime};
 use thiserror::Error;

@@ -24,7 +24,3 @@ pub use hours::{Hours, HoursError, Opening};
 pub use policy::{ActivityTriggers, ActivityTriggersError, OwnerPolicy};
 pub use watch::TimeZoneError;
 pub(crate) use watch::{GpuStatus, time_zone, watch};
-
-// Names of release 7ebb097.
-#[doc(hidden)]
-pub use self::{ActivityTriggers as Signs, ActivityTriggersError as SignsError};

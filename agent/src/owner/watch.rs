@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use fleetune_shared::{Availability, ByteSize, Offer, Telemetry};
-use fleetune_train::internal::unused_host_memory;
+use fleetune_train::locked_memory::unused_host_memory;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use thiserror::Error;

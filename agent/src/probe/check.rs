@@ -6,9 +6,10 @@ use std::path::Path;
 use std::process::Command;
 
 use fleetune_blobs::create_private;
-use fleetune_compute::internal::{add_crashed_kernels, visible_gpus};
+use fleetune_compute::device::visible_gpus;
+use fleetune_compute::gpu::crashes::add_crashed_kernels;
 use fleetune_compute::{EngineError, GpuInfo, open_gpu};
-use fleetune_shared::internal::HostLink;
+use fleetune_shared::host_link::HostLink;
 use serde::Deserialize;
 use serde_json::Value;
 use tracing::warn;

@@ -10,15 +10,15 @@
 //!
 //! `crate::owner` measures periodically and decides whether the GPU is available.
 
-pub(crate) mod answers;
+pub mod answers;
 mod attribution;
 mod blind_spot;
-pub(crate) mod check;
+pub mod check;
 mod find;
 mod load;
 mod nvml;
 mod pid_namespace;
-pub(crate) mod settings;
+pub mod settings;
 mod snapshot;
 mod survey;
 mod usage;
@@ -31,7 +31,7 @@ use std::ffi::OsStr;
 use std::path::Path;
 use std::time::Instant;
 
-use fleetune_shared::internal::HostLink;
+use fleetune_shared::host_link::HostLink;
 use fleetune_shared::{ByteSize, Device, Gpu, GpuTier, Offer};
 use nvml_wrapper::error::NvmlError;
 use thiserror::Error;
@@ -49,10 +49,6 @@ pub use survey::DriverSurvey;
 
 use crate::gpu_choice::{GpuChoice, VISIBLE_DEVICES};
 use crate::reservations::{Trainer, Trainers};
-
-// Names of release 7ebb097.
-#[doc(hidden)]
-pub use self::{ForeignProcess as Stranger, GpuReading as Look, GpuSnapshot as Sight};
 
 /// Environment variable with the path of the management library, if the default does not apply.
 pub const LIBRARY: &str = "FLEETUNE_NVML";
@@ -312,7 +308,7 @@ impl Probe {
 
     /// Returns whether the owner allows bookings of the GPU.
     pub(crate) fn is_bookable(&self) -> bool {
-        self.labels.contains(fleetune_shared::internal::BOOKABLE_LABEL)
+        self.labels.contains(fleetune_shared::booking::BOOKABLE_LABEL)
     }
 
     /// Returns why the agent can miss its owner on this GPU, with the remedy.

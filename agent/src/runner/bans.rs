@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::{fmt, io};
 
-use fleetune_compute::internal::{is_fast, known_kernels};
+use fleetune_compute::gpu::known_kernels;
+use fleetune_compute::gpu::twins::is_fast;
 use fleetune_shared::JobId;
 use parking_lot::Mutex;
 use tracing::warn;

@@ -5,17 +5,18 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use fleetune_blobs::create_private;
-use fleetune_estimate::internal::{Streaming, host_of_job};
+use fleetune_estimate::run_plan::host_of_job;
+use fleetune_estimate::streaming::Streaming;
 use fleetune_estimate::{HostMemory, estimate_host};
+use fleetune_proto::client::download::sources::BaseFile;
 use fleetune_proto::client::{BlobSources, Peer};
-use fleetune_proto::internal::BaseFile;
-use fleetune_shared::internal::{HasKind, encoder_memory};
+use fleetune_shared::inputs::encoder_memory;
 use fleetune_shared::{
     Artifact, ArtifactFile, ArtifactKind, BlobHash, ByteSize, Device, Input, InputRole, JobFolder,
     JobSpec, ModelSpec, Source, Work,
 };
 use fleetune_train::host_memory;
-use fleetune_train::internal::KnownHashes;
+use fleetune_train::result_cache::KnownHashes;
 
 use super::progress::with_progress;
 use super::quantized_base::{self, QuantizedBase};
@@ -222,7 +223,7 @@ fn model_hashes(job: &JobFolder, device: Device) -> KnownHashes {
 fn process_limit(work: &Work, model: &ModelSpec, device: Device, reserved: ByteSize) -> ByteSize {
     match (work, device) {
         // A merge has no reservation on a GPU, because the CPU computes it.
-        (_, Device::Cuda) if HasKind::kind(work).merges() => {
+        (_, Device::Cuda) if work.kind().merges() => {
             host_memory::total().unwrap_or(ByteSize(u64::MAX))
         }
         // Page-locked memory may count as the process's data.

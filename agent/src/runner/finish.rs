@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use fleetune_shared::TrainerEvent;
-use fleetune_shared::internal::JobKind;
+use fleetune_shared::job_kind::JobKind;
 
 use super::outcome::{ExitContext, TrainerOutcome, classify};
 use super::output::TrainerOutput;

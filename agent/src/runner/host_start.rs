@@ -6,9 +6,9 @@
 
 use std::time::Duration;
 
-use fleetune_shared::internal::JobKind;
+use fleetune_shared::job_kind::JobKind;
 use fleetune_shared::{ByteSize, TrainerEvent};
-use fleetune_train::internal::unused_host_memory;
+use fleetune_train::locked_memory::unused_host_memory;
 
 use super::TrainerOutput;
 

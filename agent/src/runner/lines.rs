@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use fleetune_rewards::internal::sandbox_warning;
+use fleetune_rewards::sandbox::warnings::sandbox_warning;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader};
 
 /// Maximum length of a line. The rest of a longer line is omitted.

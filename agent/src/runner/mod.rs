@@ -28,7 +28,7 @@ mod relay;
 mod reporter;
 mod rewards;
 mod tools;
-pub(crate) mod trial;
+pub mod trial;
 mod uploader;
 mod workspace;
 
@@ -38,12 +38,13 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use fleetune_compute::internal::{CRASHED_KERNELS, EARLIER_BANS};
-use fleetune_estimate::internal::host_floor;
+use fleetune_compute::gpu::crashes::CRASHED_KERNELS;
+use fleetune_compute::gpu::late_bans::EARLIER_BANS;
+use fleetune_estimate::host::host_floor;
 use fleetune_proto::v1;
 use fleetune_proto::v1::report::Change;
 use fleetune_rewards::PythonSandbox;
-use fleetune_shared::internal::{HasKind, HasScorers};
+use fleetune_shared::recipe::settings::scorer::HasScorers;
 use fleetune_shared::{
     Artifact, ArtifactKind, ByteSize, Device, FailureKind, JobFolder, Peak, PeakSource,
     RewardPermissions, TrainSummary, TrainerEvent,

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
 
-use fleetune_shared::internal::JobKind;
+use fleetune_shared::job_kind::JobKind;
 use fleetune_shared::{ByteSize, FailureKind, TrainSummary, TrainerEvent};
 use nix::sys::signal::Signal;
 

@@ -7,9 +7,9 @@ use std::sync::{Arc, OnceLock, mpsc as std_mpsc};
 use std::time::Instant;
 use std::{io, thread};
 
-use fleetune_compute::internal::{CRASHED_KERNELS, crashed_kernels};
+use fleetune_compute::gpu::crashes::{CRASHED_KERNELS, crashed_kernels};
 use fleetune_shared::{FailureKind, TrainerEvent};
-use fleetune_system::internal::is_main_thread;
+use fleetune_system::is_main_thread;
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use tokio::io::AsyncWriteExt;
@@ -22,7 +22,6 @@ use super::lines::{Lines, shortened};
 use super::output::TrainerOutput;
 use super::rewards::{RewardRelay, RewardSetup};
 use super::tools::{ToolIntake, ToolRelay};
-use crate::compat;
 use crate::oom_kills::OomKills;
 use crate::order::{
     BANNED, EventLine, REQUEST_BYTES_MAX, SCORE, STOP, TOOL_REQUEST_BYTES_MAX, TOOLS,
@@ -268,9 +267,7 @@ fn parse_line(line: String) -> TrainerOutput {
         *message = shortened(std::mem::take(message));
     }
     match event {
-        TrainerEvent::Failed { kind: FailureKind::Machine, message }
-            if needs_banned_kernel.unwrap_or_else(|| compat::needs_banned_kernel(&message)) =>
-        {
+        TrainerEvent::Failed { kind: FailureKind::Machine, message } if needs_banned_kernel => {
             TrainerOutput::NeedsBannedKernel(message)
         }
         event => TrainerOutput::Event(Box::new(event)),
@@ -311,19 +308,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_words_of_a_failure_count_only_without_its_cause() {
+    fn only_the_stated_cause_makes_a_failure_a_ban() {
         let words = "this work needs the kernel `rope`, which is banned on this GPU";
         let failed = |kind, message: &str| TrainerEvent::Failed { kind, message: message.into() };
         let is_ban = |line| matches!(parse_line(line), TrainerOutput::NeedsBannedKernel(_));
         for (message, cause) in [("other words", true), (words, false)] {
             let event = failed(FailureKind::Machine, message);
-            let line = EventLine { event, needs_banned_kernel: Some(cause) };
+            let line = EventLine { event, needs_banned_kernel: cause };
             let text = serde_json::to_string(&line).unwrap();
             assert_eq!(serde_json::from_str::<TrainerEvent>(&text).unwrap(), line.event);
             assert_eq!(is_ban(text), cause);
-        }
-        for (kind, expected) in [(FailureKind::Machine, true), (FailureKind::Input, false)] {
-            assert_eq!(is_ban(serde_json::to_string(&failed(kind, words)).unwrap()), expected);
         }
     }
 }

@@ -11,7 +11,7 @@ use fleetune_shared::recipe::{FourBit, Quantization};
 use fleetune_shared::{
     ArtifactFile, BlobHash, ByteSize, Device, InputRole, JobSpec, TrainerEvent, Work,
 };
-use fleetune_train::internal::KnownHashes;
+use fleetune_train::result_cache::KnownHashes;
 use serde_json::json;
 use tokio::time::{Instant, timeout_at};
 

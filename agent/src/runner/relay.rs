@@ -20,7 +20,6 @@ use fleetune_proto::client::Client;
 use fleetune_proto::v1::serving_client::ServingClient;
 use fleetune_proto::v1::{self, FromServer, ToServer, from_server, to_server};
 use fleetune_proto::waiting::Waiting;
-use fleetune_shared::internal::HasKind;
 use fleetune_shared::{ByteSize, Endpoint, JobSpec};
 use tokio::net::UnixStream;
 use tokio::sync::{mpsc, watch};

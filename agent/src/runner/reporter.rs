@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use fleetune_blobs::internal::LinkedUpload;
+use fleetune_blobs::store::LinkedUpload;
 use fleetune_proto::client::{Client, ClientError, ErrorCode, hash_file};
 use fleetune_proto::v1::{self, report::Change};
 use fleetune_proto::waiting::{Notice, Notices, Waiting};

@@ -14,14 +14,15 @@ use std::sync::{Arc, mpsc as std_mpsc};
 use std::time::Instant;
 use std::{io, thread};
 
-use fleetune_rewards::internal::{
-    Parts, PythonTools, ServedModels, job_externals, job_tools, own_externals, stoppable_own_tools,
-    with_models, with_shown_log,
-};
+use fleetune_rewards::externals::judge::ServedModels;
+use fleetune_rewards::externals::{job_externals, own_externals, with_models, with_shown_log};
+use fleetune_rewards::sandbox::parts::Parts;
+use fleetune_rewards::tools::runner::{PythonTools, job_tools, stoppable_own_tools};
 use fleetune_rewards::{Externals, PythonSandbox};
-use fleetune_shared::internal::{
-    HasKind, HasScorers, HasTools, JobEvaluation, Scorer, ScorerRole, ToolSettings, python_parts,
-};
+use fleetune_shared::inputs::python_parts;
+use fleetune_shared::job_evaluation::JobEvaluation;
+use fleetune_shared::recipe::settings::scorer::{HasScorers, Scorer, ScorerRole};
+use fleetune_shared::recipe::settings::tools::{HasTools, ToolSettings};
 use fleetune_shared::{JobFolder, RewardRequest};
 use fleetune_train::tasks::EvalOptions;
 use parking_lot::Mutex;

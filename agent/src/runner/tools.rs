@@ -13,7 +13,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use fleetune_rewards::internal::{PythonTools, ToolRunner};
+use fleetune_rewards::tools::runner::PythonTools;
+use fleetune_rewards::tools::toolbox::ToolRunner;
 use parking_lot::Mutex;
 use tokio::sync::mpsc::Sender;
 use tokio::sync::mpsc::error::TrySendError;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use std::{fs, io};
 
 use fleetune_blobs::create_private;
-use fleetune_blobs::internal::private_tempdir;
+use fleetune_blobs::private_folder::private_tempdir;
 use fleetune_estimate::estimate_work;
 use fleetune_shared::{
     ArtifactFile, BlobHash, ByteSize, DataFiles, Device, Input, InputRole, JobSpec, ModelSpec,

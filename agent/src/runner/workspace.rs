@@ -21,9 +21,9 @@ use std::time::Duration;
 use std::{fs, io};
 
 use fleetune_blobs::AtomicFile;
-use fleetune_rewards::internal::remove_folder;
+use fleetune_rewards::sandbox::remove_folder;
 use fleetune_shared::{ArtifactKind, FileName, TrainSummary};
-use fleetune_system::internal::start_time;
+use fleetune_system::start_time;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde::{Deserialize, Serialize};

@@ -18,7 +18,7 @@ use std::time::Duration;
 use fleetune_blobs::{StoredBlob, StoredError};
 use fleetune_proto::blob::{read_hash, stream_blob};
 use fleetune_proto::client::host_and_port;
-use fleetune_proto::internal::is_of_own_account;
+use fleetune_proto::connections::is_of_own_account;
 use fleetune_proto::tls::{Credentials, Proof, agent_server_config};
 use fleetune_proto::v1;
 use fleetune_proto::v1::blobs_server::{Blobs, BlobsServer};

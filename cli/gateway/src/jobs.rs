@@ -5,8 +5,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use fleetune_proto::Client;
-use fleetune_proto::internal::ReadsJobs;
-use fleetune_shared::internal::{LOOP_WITHOUT_IMAGES, LoopImage};
+use fleetune_shared::loop_commands::images::{LOOP_WITHOUT_IMAGES, LoopImage};
 use fleetune_shared::{JobId, LoopStart, LoopView, ScriptEnd};
 use parking_lot::Mutex;
 use serde::de::IgnoredAny;
@@ -114,7 +113,7 @@ struct RecipeVision {
 impl Settings {
     async fn read(client: &Client, job: JobId) -> Result<Self> {
         let view = client.loop_job(job).await?;
-        let details = client.views().job(job).await?;
+        let details = client.job(job).await?;
         let RecipeVision { vision } =
             serde_json::from_str(&details.recipe_json).map_err(Error::refused)?;
         Ok(Self { view, takes_images: vision.is_some() })

@@ -9,16 +9,15 @@
 //! Only `routes` and `wire` know Tinker's messages. [`driver`] sends our own commands, and replays
 //! them when a job moves.
 
+pub mod documented_limits;
 pub mod driver;
 mod error;
-#[doc(hidden)]
-pub mod internal;
 mod jobs;
 mod key;
 mod results;
 mod routes;
 mod samplers;
-mod server;
+pub mod server;
 mod wire;
 
 pub use jobs::{Ending, Host, NewJob};

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, OnceLock};
 
-use fleetune_shared::internal::WithImages;
+use fleetune_shared::loop_commands::images::WithImages;
 use fleetune_shared::loop_commands::{Reply, Sample};
 use fleetune_shared::{LoopLora, LoopStart, SavedPath};
 use parking_lot::Mutex;

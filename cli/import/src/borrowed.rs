@@ -181,9 +181,9 @@ fn other(t: &mut Translation<'_>, key: String, value: Value) {
 mod tests {
 
     use super::super::Expected;
-    use super::super::internal::{Imported, import};
     use super::*;
-    use fleetune_shared::internal::RecipeKeys;
+    use crate::imported::{Imported, import};
+    use fleetune_shared::recipe::RecipeKeys;
 
     const MINIMAL: &str = "model_name_or_path: m\ndataset_name: d\n";
 

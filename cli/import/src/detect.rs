@@ -5,7 +5,7 @@
 
 use std::sync::LazyLock;
 
-use fleetune_shared::internal::RecipeKeys;
+use fleetune_shared::recipe::RecipeKeys;
 use fleetune_shared::recipe::keys::{Key, Topic};
 use serde_json::{Map, Value};
 

@@ -1,9 +1,9 @@
 //! Steps for configs that train with images: their size, the template, and the parts of a tower that
 //! train. They depend on the model's family.
 
-use fleetune_shared::internal::vision::TowerParts;
 use fleetune_shared::peft::{ModuleKind, Pattern, Spelling};
 use fleetune_shared::recipe::TargetModules;
+use fleetune_shared::vision::TowerParts;
 use serde_json::{Value, json};
 
 use super::Translation;
@@ -229,7 +229,7 @@ pub(super) fn settle(t: &mut Translation<'_>) {
 
 #[cfg(test)]
 mod tests {
-    use fleetune_shared::internal::vision::VisionSpec;
+    use fleetune_shared::vision::VisionSpec;
 
     use super::*;
     use crate::tests::{assert_refused, assert_values, changed, configs};

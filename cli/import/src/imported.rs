@@ -3,8 +3,7 @@
 use std::path::Path;
 
 use fleetune_shared::compat::rename_recipe_keys;
-use fleetune_shared::internal::RecipeKeys;
-use fleetune_shared::recipe::read_recipe_values;
+use fleetune_shared::recipe::{RecipeKeys, read_recipe_values};
 use fleetune_shared::{ModelSpec, Recipe};
 use serde_json::Value;
 
@@ -37,21 +36,9 @@ pub fn import(
     folder: &Path,
     expected: Expected,
 ) -> Result<Option<Imported>, ImportError> {
-    import_ignoring(&[], text, folder, expected)
-}
-
-/// Translates as [`import`] does, and counts these `keys` as ignored.
-pub(crate) fn import_ignoring(
-    keys: &[&str],
-    text: &str,
-    folder: &Path,
-    expected: Expected,
-) -> Result<Option<Imported>, ImportError> {
     let Ok(Value::Object(mut config)) = read_recipe_values(text) else { return Ok(None) };
     rename_recipe_keys(&mut config);
-    let dropped = keys.iter().filter(|key| config.shift_remove(**key).is_some());
-    let dropped = Vec::from_iter(dropped.map(|key| (*key).to_owned()));
-    if dropped.is_empty() && config.keys().all(|key| detect::is_recipe_key(&config, key)) {
+    if config.keys().all(|key| detect::is_recipe_key(&config, key)) {
         return Ok(None);
     }
     let tool = detect::tool_of(&config, expected)?;
@@ -60,7 +47,6 @@ pub(crate) fn import_ignoring(
         return Err(ImportError::new(Cause::Usage(message)));
     }
     let mut translation = Translation::new(tool, folder, config);
-    translation.ignored = dropped;
     if tool != Tool::Fleetune {
         translation.warn_of_several_gpus();
         offloading::translate(&mut translation);

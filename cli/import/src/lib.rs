@@ -13,14 +13,11 @@
 
 mod axolotl;
 mod borrowed;
-mod compat;
 mod data;
-mod detect;
+pub mod detect;
 mod error;
 mod images;
-mod imported;
-#[doc(hidden)]
-pub mod internal;
+pub mod imported;
 mod llamafactory;
 mod offloading;
 mod online;
@@ -41,7 +38,6 @@ use serde_json::{Value, json};
 use translation::Translation;
 
 pub use borrowed::Borrowed;
-pub use compat::{Imported, import};
 pub use detect::Expected;
 pub use error::{Cause, ImportError};
 pub use trl::TASKS as TRL_TASKS;

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use fleetune_shared::internal::vision::TowerParts;
+use fleetune_shared::vision::TowerParts;
 use serde_json::{Value, json};
 
 use super::images::{self, FREEZE_KEYS, Family};

@@ -85,7 +85,7 @@ pub(super) fn settle(t: &mut Translation<'_>) {
 #[cfg(test)]
 mod tests {
     use crate::Expected;
-    use crate::internal::import;
+    use crate::imported::import;
 
     #[test]
     fn axolotl_can_ask_for_streamed_blocks() {
@@ -113,20 +113,6 @@ mod tests {
             assert_eq!(imported.recipe.layer_offloading, expected, "{value}");
             let [warning] = &imported.warnings[..] else { panic!("{:?}", imported.warnings) };
             assert!(warning.contains("expected true or false"), "{warning}");
-        }
-    }
-
-    #[test]
-    #[allow(clippy::disallowed_methods, reason = "compat")]
-    fn the_released_import_still_ignores_streamed_blocks() {
-        let axolotl = "base_model: m\nadapter: lora\ndatasets: [{path: d, type: alpaca}]";
-        for (text, expected) in [
-            (axolotl, Expected::Config),
-            ("model_name_or_path: m\ndataset_name: d\nr: 4", Expected::Any),
-        ] {
-            let text = format!("{text}\nlayer_offloading: true");
-            let imported = crate::import(&text, &crate::tests::configs(), expected);
-            assert_eq!(imported.unwrap().unwrap().ignored, ["layer_offloading"]);
         }
     }
 

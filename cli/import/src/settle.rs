@@ -1,9 +1,8 @@
 //! Last step of a translation. Other tools pass over keys that have no effect beside the others, such
 //! as `eval_steps` without held-out rows; a recipe refuses them.
 
-use fleetune_shared::internal::RecipeKeys;
 use fleetune_shared::recipe::keys::{Fact, Key};
-use fleetune_shared::recipe::{FinetuningTask, SurplusKey};
+use fleetune_shared::recipe::{FinetuningTask, RecipeKeys, SurplusKey};
 use serde_json::{Value, json};
 
 use super::detect::FLEET_KEYS;

@@ -3,13 +3,12 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use fleetune_shared::internal::RecipeKeys;
-use fleetune_shared::recipe::read_values;
+use fleetune_shared::recipe::{RecipeKeys, read_values};
 
 use serde_json::Map;
 
-use super::internal::{Imported, import};
 use super::*;
+use crate::imported::{Imported, import};
 
 /// Keys that do not change the weights of the result.
 const WITHOUT_EFFECT: [&str; 11] = [

@@ -1,8 +1,7 @@
 //! Translation of W&B's sweep configurations to the `sweep` section of a recipe.
 
 use fleetune_shared::Notice;
-use fleetune_shared::internal::RecipeKeys;
-use fleetune_shared::recipe::{SweepFile, read_values_with, stands_for_text, synonym};
+use fleetune_shared::recipe::{RecipeKeys, SweepFile, read_values_with, stands_for_text, synonym};
 use serde_json::{Map, Value, json};
 
 use super::normalize_number;

@@ -6,8 +6,8 @@ use std::collections::VecDeque;
 use clap::Args;
 use fleetune_proto::Client;
 use fleetune_proto::client::LogLine;
-use fleetune_proto::internal::{JobEvent, JobWatch, ReadsJobs};
-use fleetune_shared::internal::JobDetails;
+use fleetune_proto::client::watch::{JobEvent, JobWatch};
+use fleetune_shared::open_view::JobDetails;
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{Attempt, AttemptEnd, JobId};
 use serde_json::{Value, json};
@@ -62,11 +62,11 @@ impl LogArgs {
         headings: Option<&'a Headings>,
         output: &'a Output,
     ) -> Result<JobLog<'a>, Failure> {
-        let job = client.views().job(id).await?;
+        let job = client.job(id).await?;
         let is_table = output.mode == Mode::Table;
         let heading = headings.map(|it| (it, id, sanitize_line(&job.name)));
         let printer = Printer { output, heading, tail: self.tail, held: VecDeque::new() };
-        let (watch, has_steps) = (client.views().watch(id, true), is_table && !self.no_steps);
+        let (watch, has_steps) = (client.watch(id, true), is_table && !self.no_steps);
         Ok(JobLog { job, watch, has_steps, ended: None, printer })
     }
 }

@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use fleetune_agent::TrainerOutcome;
-use fleetune_agent::internal::train_with_models;
-use fleetune_shared::internal::{HasKind, HasScorers};
+use fleetune_agent::local::train_with_models;
+use fleetune_shared::recipe::settings::scorer::HasScorers;
 use fleetune_shared::{Samples, TrainOrder, TrainSummary, TrainerEvent};
 
 use crate::Failure;

@@ -2,7 +2,7 @@
 
 use fleetune_proto::Client;
 use fleetune_shared::RefPrecedence;
-use fleetune_shared::internal::{Candidates, GroupKind};
+use fleetune_shared::view_query::{Candidates, GroupKind};
 
 use super::meaning::{Extent, Meaning, choice_note};
 use super::resolver::{group_or_name, resolve};

@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 
 use fleetune_proto::Client;
-use fleetune_scheduler::internal::{EvaluationJob, evaluation_warnings};
-use fleetune_shared::internal::{JobDetails, JobEvaluation};
+use fleetune_scheduler::compare::comparable::{EvaluationJob, evaluation_warnings};
+use fleetune_shared::job_evaluation::JobEvaluation;
+use fleetune_shared::open_view::JobDetails;
 use fleetune_shared::{JobId, job_ranges};
 
 use super::pull::read_stored;

@@ -1,7 +1,7 @@
 //! The coordinator's reply to a comparison.
 
 use fleetune_scheduler::compare::Comparison;
-use fleetune_scheduler::internal::study::{Study, TestSet};
+use fleetune_scheduler::compare::study::{Study, TestSet};
 use serde::Deserialize;
 
 #[derive(Deserialize)]

@@ -2,14 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use fleetune_proto::internal::ReadsJobs;
 use fleetune_proto::{Client, ClientError};
-use fleetune_rewards::internal::sandbox_warning;
+use fleetune_rewards::sandbox::warnings::sandbox_warning;
 use fleetune_scheduler::view::Evaluated;
-use fleetune_shared::internal::{
-    GroupPage, Importances, JobDetails, JobLine, SweepDetails, SweepLine,
-};
+use fleetune_shared::open_view::{JobDetails, JobLine, SweepDetails, SweepLine};
 use fleetune_shared::view::JobFilter;
+use fleetune_shared::view_query::{GroupPage, Importances};
 use fleetune_shared::{JobId, Notice, SweepView};
 use serde_json::{Value, json};
 
@@ -165,8 +163,7 @@ pub(crate) async fn sweep_json(client: &Client, sweep: &SweepTable) -> Result<Va
 /// Returns the line that a job has in lists; `None` if it was removed.
 pub(crate) async fn listed_job(client: &Client, id: JobId) -> Result<Option<JobLine>, Failure> {
     let after = Some(JobId(id.0.saturating_add(1)));
-    let page =
-        client.views().jobs(JobFilter { after, limit: Some(1), ..JobFilter::default() }).await?;
+    let page = client.jobs(JobFilter { after, limit: Some(1), ..JobFilter::default() }).await?;
     Ok(page.jobs.into_iter().find(|job| job.id == id))
 }
 
@@ -175,7 +172,7 @@ async fn detailed(
     jobs: Vec<&JobLine>,
 ) -> Result<impl Iterator<Item = Value>, Failure> {
     let ids: Vec<JobId> = jobs.iter().map(|job| job.id).collect();
-    let details = client.views().readable_jobs(&ids).await?;
+    let details = client.readable_jobs(&ids).await?;
     let details: BTreeMap<JobId, JobDetails> =
         details.into_iter().map(|job| (job.id, job)).collect();
     Ok(jobs.into_iter().map(move |job| {

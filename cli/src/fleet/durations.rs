@@ -2,14 +2,18 @@
 
 use std::collections::BTreeMap;
 
-use fleetune_proto::internal::{ReadsJobs, corrections, speeds};
+use fleetune_proto::client::corrections::corrections;
+use fleetune_proto::client::speeds::speeds;
 use fleetune_proto::{Client, ClientError};
 use fleetune_scheduler::calibration::{EstimateCalibration, ThroughputStats};
-use fleetune_scheduler::internal::ends::{EpochRows, durations};
-use fleetune_scheduler::internal::fit::IdleFleet;
-use fleetune_scheduler::internal::sweep::with_values;
+use fleetune_scheduler::ends::length::EpochRows;
+use fleetune_scheduler::ends::planned::durations;
+use fleetune_scheduler::state::idle_fleet::IdleFleet;
 use fleetune_scheduler::sweep::Values;
-use fleetune_shared::internal::{AgentDetails, HasKind, HostLink, Open, recipe_of_sweep};
+use fleetune_scheduler::sweep::trials::with_values;
+use fleetune_shared::host_link::HostLink;
+use fleetune_shared::open_view::{AgentDetails, Open};
+use fleetune_shared::sweep::recipe_of_sweep;
 use fleetune_shared::view::AgentView;
 use fleetune_shared::{AgentName, Device, Requirements, StageSpec, StageWork, Submission};
 

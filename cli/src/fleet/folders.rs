@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use fleetune_agent::internal::private_tempdir;
+use fleetune_agent::private_tempdir;
 
 use crate::Failure;
 

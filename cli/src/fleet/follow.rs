@@ -4,10 +4,12 @@ use std::borrow::Cow;
 use std::sync::LazyLock;
 use std::time::Instant;
 
-use fleetune_proto::internal::{JobEvent, ReadsJobs};
+use fleetune_proto::client::watch::JobEvent;
 use fleetune_proto::{Client, ClientError};
-use fleetune_shared::internal::{JobDetails, ToolUse, is_scorer_metric, is_tool_metric};
+use fleetune_shared::open_view::JobDetails;
 use fleetune_shared::recipe::is_task_metric;
+use fleetune_shared::recipe::metric::is_scorer_metric;
+use fleetune_shared::tool_use::{ToolUse, is_tool_metric};
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{Device, JobId, RewardProgress, StepMetrics};
 use regex::Regex;
@@ -49,7 +51,7 @@ async fn print_events(
     output: &Output,
 ) -> Result<(JobDetails, JobHistory), Failure> {
     let output = &output.verbose_if(how == FollowMode::Everything);
-    let mut watch = client.views().watch(id, true);
+    let mut watch = client.watch(id, true);
     let mut progress = Progress::steps(output, &format!("job {id}"));
     // Without a terminal, progress is printed as lines, which would repeat the steps.
     let shows_progress = how == FollowMode::Progress || output.is_watched();
@@ -119,7 +121,7 @@ async fn print_events(
     progress.clear();
     let mut job = match job {
         Some(job) => job,
-        None => client.views().job(id).await?,
+        None => client.job(id).await?,
     };
     job.extras.check = crate::compat::check_of(client, &job).await?;
     Ok((job, history))
@@ -226,7 +228,7 @@ impl MultiJobWatch {
         let (sender, events) = mpsc::channel(64);
         let mut tasks = JoinSet::new();
         for id in ids.iter().copied() {
-            let mut watch = client.views().watch(id, false);
+            let mut watch = client.watch(id, false);
             let sender = sender.clone();
             tasks.spawn(async move {
                 loop {

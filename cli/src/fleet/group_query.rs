@@ -1,6 +1,6 @@
 //! Lists of sweeps and pipelines by user, for which the coordinator has no filter.
 
-use fleetune_shared::internal::{GroupFilter, GroupPage};
+use fleetune_shared::view_query::{GroupFilter, GroupPage};
 
 use super::listing::keep_first;
 

@@ -1,8 +1,8 @@
 //! Weights of a job: its result, or those in its checkpoint.
 
 use fleetune_proto::Client;
-use fleetune_proto::internal::ReadsJobs;
-use fleetune_shared::internal::{Ending, JobDetails};
+use fleetune_shared::ending::Ending;
+use fleetune_shared::open_view::JobDetails;
 use fleetune_shared::{Artifact, ArtifactFile, InputRole, JobId, SavedPath, Weights};
 
 use crate::Failure;
@@ -29,7 +29,7 @@ impl JobWeights {
         id: JobId,
         choice: Option<Weights>,
     ) -> Result<Self, Failure> {
-        let job = client.views().job(id).await?;
+        let job = client.job(id).await?;
         let artifact = job.weights(choice).ok_or_else(|| missing(&job, choice))?;
         Ok(Self { job, artifact, choice, saved: None })
     }
@@ -41,12 +41,7 @@ impl JobWeights {
             .saved(&path)
             .and_then(|saved| saved.weights().ok_or_else(|| format!("`{path}` has no weights")));
         let artifact = found.map_err(|why| Failure::new("not_found", why))?;
-        Ok(Self {
-            job: client.views().job(path.job).await?,
-            artifact,
-            choice: None,
-            saved: Some(path),
-        })
+        Ok(Self { job: client.job(path.job).await?, artifact, choice: None, saved: Some(path) })
     }
 
     /// Says where in the job the weights come from; `None` for its result.
@@ -148,7 +143,7 @@ pub(crate) async fn result_of(
     client: &Client,
     id: JobId,
 ) -> Result<(JobDetails, Artifact), Failure> {
-    let job = client.views().job(id).await?;
+    let job = client.job(id).await?;
     let artifact = job.artifact.clone().ok_or_else(|| no_result(&job, ""))?;
     Ok((job, artifact))
 }

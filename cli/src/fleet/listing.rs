@@ -1,8 +1,7 @@
 //! Lists of jobs by user, name and tag, also from a coordinator that ignores these filters.
 
 use fleetune_proto::Client;
-use fleetune_proto::internal::ReadsJobs;
-use fleetune_shared::internal::{JobLine, LinePage};
+use fleetune_shared::open_view::{JobLine, LinePage};
 use fleetune_shared::view::JobFilter;
 
 use crate::Failure;
@@ -10,7 +9,7 @@ use crate::Failure;
 /// Returns the jobs that pass a filter, newest first. If the reply has another job, the coordinator
 /// is of an earlier release: its whole list is then filtered here.
 pub(crate) async fn matching_jobs(client: &Client, filter: JobFilter) -> Result<LinePage, Failure> {
-    let page = client.views().jobs(filter.clone()).await?;
+    let page = client.jobs(filter.clone()).await?;
     if page.jobs.iter().all(|job| passes(&filter, job)) {
         return Ok(page);
     }
@@ -27,7 +26,7 @@ pub(crate) async fn jobs_where(
     filter: JobFilter,
     condition: impl Fn(&JobLine) -> bool,
 ) -> Result<LinePage, Failure> {
-    let all = client.views().jobs(JobFilter { limit: None, ..filter.clone() }).await?;
+    let all = client.jobs(JobFilter { limit: None, ..filter.clone() }).await?;
     Ok(page_of(all.jobs, &filter, condition))
 }
 

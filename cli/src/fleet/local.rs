@@ -4,7 +4,8 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 use fleetune_agent::{AgentError, ShutdownSignals, create_private_files};
-use fleetune_coordinator::internal::{CoordinatorRules, serve_with_rules};
+use fleetune_coordinator::rules::CoordinatorRules;
+use fleetune_coordinator::serve::serve_with_rules;
 use fleetune_coordinator::{ServeError, Settings};
 use fleetune_loopback::admits_own_account;
 use fleetune_proto::Client;

@@ -3,9 +3,9 @@
 use std::collections::HashMap;
 
 use fleetune_proto::client::LogLine;
-use fleetune_proto::internal::{JobEvent, ReadsJobs};
+use fleetune_proto::client::watch::JobEvent;
 use fleetune_proto::{Client, ClientError};
-use fleetune_shared::internal::JobLine;
+use fleetune_shared::open_view::JobLine;
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{JobId, phase};
 use tokio_util::task::AbortOnDropHandle;
@@ -72,10 +72,10 @@ fn chosen_jobs<'a>(jobs: impl IntoIterator<Item = &'a JobLine>) -> Vec<JobId> {
 /// Prints the progress of a job until it has ended.
 async fn print_progress(client: &Client, id: JobId, output: &Output) -> Result<(), ClientError> {
     // Every user may wait for a job, but not read its log. A refusal would go into the audit log.
-    if Box::pin(client.views().readable_jobs(&[id])).await?.is_empty() {
+    if Box::pin(client.readable_jobs(&[id])).await?.is_empty() {
         return Ok(());
     }
-    let mut watch = client.views().watch(id, true);
+    let mut watch = client.watch(id, true);
     // The coordinator sends the lines and steps so far, and then the job. Only the last of them
     // can still be true.
     let (mut is_current, mut latest) = (false, None);

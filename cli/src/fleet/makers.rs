@@ -1,7 +1,6 @@
 //! Searches among the stored results that the user may read.
 
 use fleetune_proto::Client;
-use fleetune_proto::internal::ReadsJobs;
 use fleetune_shared::view::JobFilter;
 use fleetune_shared::{Artifact, BlobHash, JobId};
 
@@ -24,7 +23,7 @@ pub(crate) async fn maker_of(
     let mut after = if files.is_empty() { None } else { Some(before) };
     while after.is_some() {
         let filter = JobFilter { results: true, after, ..JobFilter::default() };
-        let page = client.views().job_page(&filter).await?;
+        let page = client.job_page(&filter).await?;
         if let Some(found) = page.jobs.iter().find(|it| it.artifact.as_ref().is_some_and(is_wanted))
         {
             return Ok(Some(found.id));
@@ -41,10 +40,10 @@ pub(crate) async fn checkpoint_maker_of(
     before: JobId,
 ) -> Result<Option<JobId>, Failure> {
     let filter = JobFilter { after: Some(before), ..JobFilter::default() };
-    let page = client.views().job_page(&filter).await?;
+    let page = client.job_page(&filter).await?;
     let saved = page.jobs.iter().filter(|job| job.checkpoint_step.is_some());
     let ids = Vec::from_iter(saved.map(|job| job.id).take(CHECKPOINTS_MAX));
-    let jobs = client.views().readable_jobs(&ids).await?;
+    let jobs = client.readable_jobs(&ids).await?;
     let found =
         jobs.iter().find(|job| job.checkpoint.as_ref().is_some_and(|it| has_all(it, files)));
     Ok(found.map(|job| job.id))
@@ -55,7 +54,7 @@ pub(crate) async fn merges_of(client: &Client, adapter: JobId) -> Result<Vec<Job
     let mut merges = Vec::new();
     let mut filter = JobFilter { results: true, ..JobFilter::default() };
     loop {
-        let page = client.views().job_page(&filter).await?;
+        let page = client.job_page(&filter).await?;
         let lineages = page.jobs.iter().filter_map(|job| job.lineage.as_ref());
         merges.extend(lineages.filter(|it| it.parents.contains(&adapter)).map(|it| it.job));
         match page.next {

@@ -1,6 +1,6 @@
 //! Meanings of a name, and the note for a name that has several. Nothing here asks or prints.
 
-use fleetune_shared::internal::{FoundName, GroupKind};
+use fleetune_shared::view_query::{FoundName, GroupKind};
 use fleetune_shared::{JobId, JobRef};
 
 /// Facts about one thing that a name stands for.

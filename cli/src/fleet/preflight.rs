@@ -1,7 +1,7 @@
 //! Link between a coordinator and the engine's preflight.
 
-use fleetune_agent::internal::preflight_confined;
 use fleetune_agent::own_program;
+use fleetune_agent::preflight::preflight_confined;
 use fleetune_coordinator::PreflightRunner;
 
 /// Runs this program as the child.

@@ -2,9 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use fleetune_proto::internal::ReadsJobs;
 use fleetune_proto::{Client, ErrorCode};
-use fleetune_shared::internal::{JobDetails, SweepDetails};
+use fleetune_shared::open_view::{JobDetails, SweepDetails};
 use fleetune_shared::view::JobFilter;
 use fleetune_shared::{Artifact, ArtifactFile};
 
@@ -27,7 +26,7 @@ pub(crate) async fn no_complete_trial(
     let failure = not_found(name, format!("no {noun} of `{name}` is complete"));
     let filter = JobFilter { sweep: Some(name.clone()), ..JobFilter::default() };
     // Without the jobs, the hint to `sweep show` still leads to the same advice.
-    let Ok(listed) = client.views().jobs(filter).await else { return failure };
+    let Ok(listed) = client.jobs(filter).await else { return failure };
     let advice = SweepTable::new(sweep.clone(), listed.jobs).unranked_line();
     advice.into_iter().fold(failure, Failure::hint)
 }
@@ -47,7 +46,7 @@ pub(crate) async fn best_job(client: &Client, sweep: &SweepDetails) -> Result<Jo
     let Some(best) = sweep.best().and_then(|best| best.job) else {
         return Err(Box::pin(no_complete_trial(client, sweep, sweep.ranked_noun())).await);
     };
-    client.views().job(best).await.map_err(|error| match error.code {
+    client.job(best).await.map_err(|error| match error.code {
         ErrorCode::NotFound => {
             not_found(name, format!("job {best}, the best of `{name}`, was removed"))
         }

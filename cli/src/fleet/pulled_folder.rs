@@ -5,11 +5,13 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use fleetune_data::FORMAT_FILES;
-use fleetune_shared::internal::registry::VersionId;
-use fleetune_shared::internal::{
-    MainScore, RESULTS_FILE, ScoreMarks, ScoreRules, TRAINED_PROMPTS_FILE, TRAINING_ANSWERS_FILE,
-    VALIDATION_ROWS_FILE,
+use fleetune_shared::main_score::MainScore;
+use fleetune_shared::registry::VersionId;
+use fleetune_shared::result_files::{
+    RESULTS_FILE, TRAINED_PROMPTS_FILE, TRAINING_ANSWERS_FILE, VALIDATION_ROWS_FILE,
 };
+use fleetune_shared::score_marks::ScoreMarks;
+use fleetune_shared::score_rules::ScoreRules;
 use fleetune_shared::{Artifact, ArtifactFile, ArtifactKind, BlobHash, JobId};
 use serde::{Deserialize, Serialize};
 

@@ -3,8 +3,10 @@
 use std::collections::BTreeMap;
 
 use fleetune_proto::Client;
-use fleetune_proto::internal::ReadsJobs;
-use fleetune_shared::internal::{Ending, Importances, JobDetails, TrialLosses};
+use fleetune_shared::ending::Ending;
+use fleetune_shared::open_view::JobDetails;
+use fleetune_shared::sweep_control::TrialLosses;
+use fleetune_shared::view_query::Importances;
 use fleetune_shared::{JobId, job_ranges};
 
 use crate::Failure;

@@ -5,12 +5,10 @@
 use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
 
-use fleetune_proto::internal::ReadsJobs;
 use fleetune_proto::{Client, ErrorCode};
-use fleetune_shared::internal::{
-    Candidates, FoundName, GroupKind, Importances, JobLine, NameQuery, SweepDetails,
-};
+use fleetune_shared::open_view::{JobLine, SweepDetails};
 use fleetune_shared::view::JobFilter;
+use fleetune_shared::view_query::{Candidates, FoundName, GroupKind, Importances, NameQuery};
 use fleetune_shared::{JobId, JobLookup, JobRef, RefPrecedence, Weights};
 
 use super::listing::matching_jobs;
@@ -133,7 +131,7 @@ async fn look_up(
             };
             // The page ends at the last number. If numbers are missing, it also contains jobs
             // before the first one.
-            let ids = client.views().jobs(filter).await?.jobs.into_iter().rev().map(|job| job.id);
+            let ids = client.jobs(filter).await?.jobs.into_iter().rev().map(|job| job.id);
             let ids: Vec<_> = ids.filter(|id| *id >= from).collect();
             (!ids.is_empty()).then_some((Selected::Jobs(ids), None))
         }

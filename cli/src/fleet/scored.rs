@@ -3,12 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use fleetune_proto::Client;
-use fleetune_proto::internal::{Models, ReadsJobs};
+use fleetune_proto::client::registry::Models;
+use fleetune_scheduler::compare::versions::{Contestant, Scored};
 use fleetune_scheduler::compare::{MetricSource, Row};
-use fleetune_scheduler::internal::registry::{Contestant, Scored};
 use fleetune_shared::JobId;
-use fleetune_shared::internal::registry::{ModelName, ModelRef, TestScores};
-use fleetune_shared::internal::{JobEvaluation, MainScore};
+use fleetune_shared::job_evaluation::JobEvaluation;
+use fleetune_shared::main_score::MainScore;
+use fleetune_shared::registry::{ModelName, ModelRef, TestScores};
 
 use super::comparable::read_settings;
 use super::compared::Compared;
@@ -44,13 +45,13 @@ pub(crate) async fn scored_jobs(
 ) -> Result<Vec<Scored>, Failure> {
     let counted = Vec::from_iter(test_sets.iter().flat_map(|set| &set.evaluations).copied());
     let mut tests: BTreeMap<JobId, TestScores> = BTreeMap::new();
-    for job in client.views().readable_jobs(&counted).await? {
+    for job in client.readable_jobs(&counted).await? {
         let mut evaluation = JobEvaluation::of_view(&job);
         Box::pin(read_settings(client, &mut evaluation)).await;
         tests.extend(TestScores::of(&job, &evaluation, BTreeMap::new()).map(|it| (job.id, it)));
     }
     let ids = Vec::from_iter(comparison.jobs.iter().map(|row| row.id));
-    let jobs = client.views().readable_jobs(&ids).await?;
+    let jobs = client.readable_jobs(&ids).await?;
     let evaluations = BTreeMap::from_iter(jobs.iter().map(|job| (job.id, &job.evaluations)));
     let held_out = || comparison.metrics.iter().filter(|it| it.source == MetricSource::HeldOut);
     let scored = |row: &Row| {

@@ -4,9 +4,8 @@ use std::collections::HashSet;
 use std::str::FromStr;
 
 use fleetune_proto::Client;
-use fleetune_proto::internal::ReadsJobs;
-use fleetune_shared::internal::Candidates;
-use fleetune_shared::internal::registry::ModelRef;
+use fleetune_shared::registry::ModelRef;
+use fleetune_shared::view_query::Candidates;
 use fleetune_shared::{
     ArtifactKind, JobId, JobLookup, JobRef, JobRefError, RefPrecedence, Weights,
 };
@@ -201,7 +200,7 @@ impl Selector {
     pub(crate) async fn rows(&self, client: &Client) -> Result<JobWeights, Failure> {
         let id =
             self.select(client, Candidates::Generations, Extent::One).await?.one(client).await?;
-        let job = client.views().job(id).await?;
+        let job = client.job(id).await?;
         if !job.kind().makes_rows() {
             return Err(Failure::new(
                 "not_found",

@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use fleetune_proto::client::Outcome;
-use fleetune_proto::internal::{ReadsJobs, check_pipeline, submit_pipeline};
+use fleetune_proto::client::pipelines::{check_pipeline, submit_pipeline};
 use fleetune_proto::{Client, ClientError, ErrorCode};
-use fleetune_shared::internal::registry::RegisterStage;
-use fleetune_shared::internal::{HasUserCode, PipelineRequest, TrialTests};
+use fleetune_shared::recipe::settings::user_code::HasUserCode;
+use fleetune_shared::registry::RegisterStage;
+use fleetune_shared::trial_tests::{PipelineRequest, TrialTests};
 use fleetune_shared::view::{AgentView, Explanation, Verdict};
 use fleetune_shared::{
     AnnotatedSubmission, Annotation, DryRun, JobId, JobLimit, JobPlan, JobSpec, Prospect,
@@ -92,7 +93,7 @@ pub(crate) async fn submit(
             submitted.add(&spec.name, client.resume(&request, from, Some(&spec)).await?);
         }
         Submission::Resume { from, spec: None, priority } => {
-            let name = client.views().job(from).await?.into_released().name;
+            let name = client.job(from).await?.into_released().name;
             submitted.add(&name, client.resume_with_priority(&request, from, priority).await?);
         }
         Submission::ResumeSaved { .. } => {
@@ -136,7 +137,7 @@ async fn submit_annotated(
             vec![spec.name.clone()]
         }
         Submission::Resume { from, .. } => {
-            vec![client.views().job(*from).await?.into_released().name]
+            vec![client.job(*from).await?.into_released().name]
         }
         Submission::Sweep(_) | Submission::Pipeline(_) => Vec::new(),
     };

@@ -1,9 +1,9 @@
 //! Selection of a sweep or a pipeline by its name, or as `last`.
 
 use fleetune_proto::Client;
-use fleetune_proto::internal::ReadsJobs;
-use fleetune_shared::internal::{FoundName, GroupKind, Importances, JobLine};
+use fleetune_shared::open_view::JobLine;
 use fleetune_shared::view::JobFilter;
+use fleetune_shared::view_query::{FoundName, GroupKind, Importances};
 use fleetune_shared::{JobLookup, JobRef};
 
 use super::meaning::group_note;
@@ -35,7 +35,7 @@ pub(crate) async fn sweep_jobs(
 ) -> Result<(String, Vec<JobLine>), Failure> {
     let name = sweep_name(client, name).await?;
     let filter = JobFilter { sweep: Some(name.clone()), ..JobFilter::default() };
-    let mut jobs = client.views().jobs(filter).await?.jobs;
+    let mut jobs = client.jobs(filter).await?.jobs;
     // A sweep that a client submitted as a list of jobs is only a name on them.
     if jobs.is_empty() {
         client.views().sweep(&name, Importances::Omitted).await?;

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use fleetune_proto::Client;
-use fleetune_proto::internal::Models;
-use fleetune_shared::internal::Candidates;
-use fleetune_shared::internal::registry::{ModelRef, VersionDetails};
+use fleetune_proto::client::registry::Models;
+use fleetune_shared::registry::{ModelRef, VersionDetails};
+use fleetune_shared::view_query::Candidates;
 use fleetune_shared::{JobRef, RefPrecedence};
 
 use super::resolver::{Selected, resolve, tell};

@@ -7,9 +7,10 @@ use std::cell::RefCell;
 use std::time::Duration;
 
 use fleetune_proto::Client;
-use fleetune_proto::internal::{RetryPeriod, extend_retries};
+use fleetune_proto::client::retry::extend_retries;
+use fleetune_proto::client::retry_period::RetryPeriod;
 use fleetune_shared::JobId;
-use fleetune_shared::internal::BookingId;
+use fleetune_shared::booking::BookingId;
 
 use crate::Failure;
 

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use clap::Command;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
-use fleetune_shared::internal::RecipeKeys;
+use fleetune_shared::recipe::RecipeKeys;
 use fleetune_shared::recipe::keys::Key;
 
 use super::spellings::{OUT_NAMES, after_global_options, command_at, is_flag};

@@ -1,9 +1,9 @@
 //! Steps of a job that is polled. A running job's arrive on a stream, so a poll costs the
 //! coordinator the same at step 100,000 as at step 1.
 
-use fleetune_proto::internal::{JobEvent, ReadsJobs};
+use fleetune_proto::client::watch::JobEvent;
 use fleetune_proto::{Client, ClientError};
-use fleetune_shared::internal::JobDetails;
+use fleetune_shared::open_view::JobDetails;
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{JobId, StepMetrics};
 use tokio::sync::mpsc;
@@ -54,7 +54,7 @@ struct Stream {
 impl Stream {
     fn open(client: &Client, id: JobId) -> Self {
         let (sender, steps) = mpsc::unbounded_channel();
-        let mut watch = client.views().watch(id, false);
+        let mut watch = client.watch(id, false);
         let mut task = JoinSet::new();
         task.spawn(async move {
             while let Some(event) = watch.next().await.transpose() {

@@ -3,7 +3,8 @@
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use fleetune_shared::StepMetrics;
-use fleetune_shared::internal::{JobDetails, JobKind};
+use fleetune_shared::job_kind::JobKind;
+use fleetune_shared::open_view::JobDetails;
 
 /// Curves that always differ when a job repeats a step.
 const TIMINGS: [&str; 2] = ["train/tokens_per_second", "train/step_time"];

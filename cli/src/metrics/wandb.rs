@@ -10,7 +10,7 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use crc::{CRC_32_ISO_HDLC, Crc};
-use fleetune_shared::internal::JobDetails;
+use fleetune_shared::open_view::JobDetails;
 use fleetune_shared::recipe::remove_secrets;
 use jiff::Timestamp;
 use prost::{Message, Oneof};
@@ -438,8 +438,8 @@ mod tests {
 
     #[test]
     fn the_exit_code_of_a_run_is_that_of_its_wait() {
-        use fleetune_shared::internal::Status;
-        use fleetune_shared::internal::StopCause::{FailedScript, TimeLimit, User};
+        use fleetune_shared::ending::Status;
+        use fleetune_shared::ending::StopCause::{FailedScript, TimeLimit, User};
         use fleetune_shared::view::JobPhase;
 
         let mut job = crate::output::tests::views::jobs().remove(2);

@@ -5,7 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
-use fleetune_shared::internal::JobDetails;
+use fleetune_shared::open_view::JobDetails;
 use fleetune_shared::{Annotation, JobId, StepMetrics};
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};

@@ -4,10 +4,11 @@ use std::fs::{self, File};
 use std::io::Write;
 use std::path::Path;
 
-use fleetune_card::internal::{ADAPTER_CONFIG, bases_of};
+use fleetune_card::card::bases_of;
+use fleetune_card::publishing::ADAPTER_CONFIG;
 use fleetune_card::{GITIGNORE, IGNORED, ModelCard, README, Source, is_path_of_machine};
 use fleetune_shared::BlobHash;
-use fleetune_shared::internal::TRAINED_PROMPTS_FILE;
+use fleetune_shared::result_files::TRAINED_PROMPTS_FILE;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 

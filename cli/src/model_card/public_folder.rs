@@ -6,11 +6,11 @@ use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader};
 use std::path::{Path, PathBuf};
 
-use fleetune_card::internal::{ADAPTER_CONFIG, PublicFile, holds_rows, public_files};
+use fleetune_card::publishing::{ADAPTER_CONFIG, PublicFile, holds_rows, public_files};
 use fleetune_card::{ModelCard, README, Source};
-use fleetune_data::internal::complete_prompting;
-use fleetune_shared::internal::TRAINED_PROMPTS_FILE;
+use fleetune_data::chat::tokenizer::prompt_file::complete_prompting;
 use fleetune_shared::model_files::TOOL_TEMPLATE;
+use fleetune_shared::result_files::TRAINED_PROMPTS_FILE;
 use serde_json::Value;
 use tempfile::TempDir;
 

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::LazyLock;
 
-use fleetune_card::internal::PublicFile;
+use fleetune_card::publishing::PublicFile;
 use fleetune_card::{Source, is_path_of_machine};
 use fleetune_shared::recipe::Prompting;
 use regex::{Captures, Regex};

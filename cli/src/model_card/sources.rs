@@ -3,14 +3,14 @@
 use std::fs;
 use std::path::Path;
 
-use fleetune_card::internal::{
-    JobSource, add_stage, job_card, parents, scored_ancestor, wanted_files,
-};
+use fleetune_card::card::{add_stage, wanted_files};
+use fleetune_card::job::{JobSource, job_card, scored_ancestor};
+use fleetune_card::merge::parents;
 use fleetune_card::{ModelCard, ResultFiles};
 use fleetune_proto::Client;
-use fleetune_proto::internal::{Models, ReadsJobs};
-use fleetune_shared::internal::JobDetails;
-use fleetune_shared::internal::registry::VersionDetails;
+use fleetune_proto::client::registry::Models;
+use fleetune_shared::open_view::JobDetails;
+use fleetune_shared::registry::VersionDetails;
 use fleetune_shared::{ArtifactFile, BlobHash, InputRole, JobId, StepMetrics};
 
 use super::folder::read_card;
@@ -23,7 +23,7 @@ impl JobSource for Fleet<'_> {
     type Error = Failure;
 
     async fn readable(&self, ids: Vec<JobId>) -> Result<Vec<JobDetails>, Failure> {
-        Ok(self.0.views().readable_jobs(&ids).await?)
+        Ok(self.0.readable_jobs(&ids).await?)
     }
 
     async fn maker(&self, files: Vec<BlobHash>, before: JobId) -> Result<Option<JobId>, Failure> {

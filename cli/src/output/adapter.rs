@@ -1,8 +1,9 @@
 //! Adapters: the list of the fleet's results, and the details of one adapter.
 
-use fleetune_shared::internal::{JobLine, ResultKind};
+use fleetune_shared::open_view::JobLine;
 use fleetune_shared::peft::{Lint, Reader};
 use fleetune_shared::recipe::{PeftType, Prompting, TargetModules};
+use fleetune_shared::result_filter::ResultKind;
 use fleetune_shared::{AdapterConfig, ByteSize, Lineage};
 use serde_json::{Value, json};
 
@@ -270,7 +271,7 @@ pub(super) const CARD_KEYS: &str = "\
 
 #[cfg(test)]
 mod tests {
-    use fleetune_shared::internal::vision::exact_expression;
+    use fleetune_shared::peft::tower::exact_expression;
 
     use super::layers_in;
 

@@ -1,7 +1,7 @@
 //! Hours and incidents of one agent, and of all.
 
 use fleetune_shared::Day;
-use fleetune_shared::internal::{
+use fleetune_shared::agent_history::{
     AgentIncident, AgentPeriod, AgentTime, IncidentKind, MachineHistory,
 };
 use serde_json::{Map, Value, json};

@@ -1,6 +1,7 @@
 //! `fleetune agent list`: all GPUs with their reserved memory.
 
-use fleetune_shared::internal::{AgentDetails, AgentExtras, ShownStatus};
+use fleetune_shared::agent_status::ShownStatus;
+use fleetune_shared::open_view::{AgentDetails, AgentExtras};
 use fleetune_shared::view::AgentView;
 use serde_json::Value;
 

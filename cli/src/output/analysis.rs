@@ -2,11 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use fleetune_analysis::internal::{
-    Contrast, Estimate, LabelTable, Rating, RowOrder, Score, Summary, SurestRows,
-};
+use fleetune_analysis::contrast::Contrast;
+use fleetune_analysis::score::{LabelTable, Rating, Score, Summary};
+use fleetune_analysis::selection::RowOrder;
+use fleetune_analysis::statistics::Estimate;
+use fleetune_analysis::surest::SurestRows;
 use fleetune_analysis::{Class, Confusion, Difference, Labels, Page};
-use fleetune_scheduler::internal::Directions;
+use fleetune_scheduler::compare::direction::Directions;
 use serde::Serialize;
 use serde_json::{Value, json};
 

@@ -1,6 +1,6 @@
 //! Listed answers, with their scores, their whole texts and the difference from the expected text.
 
-use fleetune_analysis::internal::{Marks, Span};
+use fleetune_analysis::marks::{Marks, Span};
 use serde_json::Value;
 
 use super::conversation::{earlier_turns, unanswered};

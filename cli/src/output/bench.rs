@@ -1,7 +1,7 @@
 //! `fleetune bench`: duration and memory of whole training steps.
 
 use fleetune_shared::ByteSize;
-use fleetune_shared::internal::RecipeKeys;
+use fleetune_shared::recipe::RecipeKeys;
 use fleetune_train::bench::Bench;
 use serde_json::{Value, json};
 

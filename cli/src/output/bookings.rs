@@ -1,7 +1,7 @@
 //! Bookings of whole GPUs.
 
+use fleetune_shared::booking::{BookingPhase, BookingView};
 use fleetune_shared::format_duration;
-use fleetune_shared::internal::{BookingPhase, BookingView};
 use serde_json::{Value, json};
 
 use super::limits::user_label;

@@ -1,10 +1,10 @@
 //! `fleetune compare`: one line per job, one per group of seeds, and the table of test scores.
 
+use fleetune_scheduler::compare::columns::metric_columns;
+use fleetune_scheduler::compare::study::Study;
 use fleetune_scheduler::compare::{Comparison, Metric, MetricSource, Row, SeedGroup};
-use fleetune_scheduler::internal::metric_columns;
-use fleetune_scheduler::internal::study::Study;
-use fleetune_shared::internal::ToolUse;
 use fleetune_shared::recipe::SweepGoal;
+use fleetune_shared::tool_use::ToolUse;
 use fleetune_shared::{Device, JobId};
 use serde_json::{Map, Value, json};
 

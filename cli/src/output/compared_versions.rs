@@ -1,7 +1,7 @@
 //! `fleetune compare` with registered versions: one line for each version or job.
 
 use fleetune_scheduler::compare::csv_table;
-use fleetune_scheduler::internal::registry::{ScoredRow, VersionComparison};
+use fleetune_scheduler::compare::versions::{ScoredRow, VersionComparison};
 use fleetune_shared::recipe::SweepGoal;
 use serde_json::{Value, json};
 

@@ -1,6 +1,6 @@
 //! Texts of a conversation with tools. They are untrusted, so callers sanitise them.
 
-use fleetune_shared::internal::Unanswered;
+use fleetune_shared::episode::Unanswered;
 use serde::Deserialize;
 use serde_json::Value;
 

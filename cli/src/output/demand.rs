@@ -1,6 +1,6 @@
 //! Demand for further GPUs, and what an autoscaler does about it.
 
-use fleetune_shared::internal::Demand;
+use fleetune_shared::demand::Demand;
 use serde_json::{Value, json};
 
 use super::{Show, Style, Table, iso, local_time, quantity, sanitize_line, thousands};

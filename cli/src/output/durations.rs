@@ -1,6 +1,6 @@
 //! Duration of a job, a sweep or a pipeline on each kind of the fleet's GPUs.
 
-use fleetune_scheduler::internal::ends::GpuDuration;
+use fleetune_scheduler::ends::planned::GpuDuration;
 use fleetune_shared::Device;
 use serde_json::{Value, json};
 
@@ -109,8 +109,8 @@ no fleet was asked.
 
 #[cfg(test)]
 mod tests {
-    use fleetune_scheduler::internal::ends::EndForecast;
-    use fleetune_shared::internal::ExpectedEnd;
+    use fleetune_scheduler::ends::outcomes::EndForecast;
+    use fleetune_shared::expected_end::ExpectedEnd;
     use fleetune_shared::{ByteSize, Gpu};
 
     use super::*;

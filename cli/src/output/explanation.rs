@@ -4,7 +4,7 @@ mod brief;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use fleetune_shared::internal::JobLine;
+use fleetune_shared::open_view::JobLine;
 use fleetune_shared::view::{Explanation, GpuVerdict, JobPhase, Verdict};
 use fleetune_shared::{AgentName, JobId, JobLimit};
 use serde_json::{Value, json};

@@ -1,7 +1,7 @@
 //! Jobs that run on several GPUs at a time.
 
 use fleetune_shared::Recipe;
-use fleetune_shared::internal::{JobDetails, UsesIdleGpus};
+use fleetune_shared::open_view::JobDetails;
 
 /// Returns whether a job has `use_idle_gpus`. Its checkpoint may have rows after its step.
 pub(crate) fn uses_idle_gpus(job: &JobDetails) -> bool {

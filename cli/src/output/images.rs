@@ -1,7 +1,7 @@
 //! Numbers and sizes of the images of a data set.
 
-use fleetune_data::internal::{ImageCounts, ImageMeasures};
-use fleetune_shared::internal::vision::Size;
+use fleetune_data::sets::images::{ImageCounts, ImageMeasures};
+use fleetune_shared::vision::Size;
 use serde_json::{Value, json};
 
 use super::text::quantity;

@@ -1,7 +1,8 @@
 //! Messages about jobs that were stopped or cancelled.
 
 use fleetune_shared::Weights;
-use fleetune_shared::internal::{Ending, JobDetails, Open};
+use fleetune_shared::ending::Ending;
+use fleetune_shared::open_view::{JobDetails, Open};
 use fleetune_shared::view::JobPhase;
 
 use super::{quantity, sanitize_line, uses_idle_gpus};

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use fleetune_card::internal::{figure, is_pair_count};
-use fleetune_shared::internal::trial_label;
-use fleetune_shared::internal::{JobLine, MainScore};
+use fleetune_card::figures::{figure, is_pair_count};
+use fleetune_shared::main_score::MainScore;
+use fleetune_shared::open_view::JobLine;
+use fleetune_shared::trial_label::trial_label;
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{JobId, job_ranges};
 use serde_json::Value;

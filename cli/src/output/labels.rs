@@ -5,8 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use fleetune_shared::internal::{SEED, trial_labels};
 use fleetune_shared::recipe::keys::{Fact, Key};
+use fleetune_shared::trial_label::{SEED, trial_labels};
 use serde_json::Value;
 
 use super::text::width_of;

@@ -1,6 +1,7 @@
 //! Main metric of a run: its loss, or its reward if it learns from rewards.
 
-use fleetune_shared::internal::{ChosenBy, JobLine, MainScore};
+use fleetune_shared::main_score::MainScore;
+use fleetune_shared::open_view::{ChosenBy, JobLine};
 use fleetune_shared::{RewardProgress, StepMetrics};
 
 use super::sanitize_line;

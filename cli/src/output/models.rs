@@ -1,8 +1,8 @@
 //! Registered models, their versions and aliases.
 
-use fleetune_card::internal::figure;
-use fleetune_shared::internal::MainScore;
-use fleetune_shared::internal::registry::{
+use fleetune_card::figures::figure;
+use fleetune_shared::main_score::MainScore;
+use fleetune_shared::registry::{
     AliasMove, ModelLine, ModelName, ModelView, TestScores, VersionLine,
 };
 use serde_json::{Value, json};

@@ -1,6 +1,7 @@
 //! Phase and place of a job, and the colour of an ending, which are the same in all views.
 
-use fleetune_shared::internal::{Ending, JobLine};
+use fleetune_shared::ending::Ending;
+use fleetune_shared::open_view::JobLine;
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{Device, Gpu};
 

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use fleetune_compute::gpu::Properties;
 use fleetune_compute::selftest::{Report, Unit};
-use fleetune_shared::internal::HostLink;
+use fleetune_shared::host_link::HostLink;
 use fleetune_shared::{ByteSize, Device, TrainSummary};
 use serde_json::{Value, json};
 

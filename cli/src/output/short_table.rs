@@ -3,8 +3,8 @@
 use std::fmt::Write;
 
 use fleetune_scheduler::compare::Spread;
-use fleetune_scheduler::internal::registry::{ScoredRow, VersionComparison};
-use fleetune_scheduler::internal::study::Study;
+use fleetune_scheduler::compare::study::Study;
+use fleetune_scheduler::compare::versions::{ScoredRow, VersionComparison};
 use serde_json::{Map, Value};
 
 use super::value_texts::{MISSING, value_text};
@@ -232,7 +232,7 @@ fn latex_text(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use fleetune_scheduler::internal::study::{Baseline, Configuration};
+    use fleetune_scheduler::compare::study::{Baseline, Configuration};
     use fleetune_shared::JobId;
     use serde_json::json;
 

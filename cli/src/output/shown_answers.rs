@@ -1,6 +1,6 @@
 //! Answers of a result beside those of its base. All their texts are untrusted.
 
-use fleetune_shared::internal::{ResultCheck, ShownAnswer};
+use fleetune_shared::result_check::{ResultCheck, ShownAnswer};
 
 use super::{Colour, Style, sanitize_line, shortened};
 

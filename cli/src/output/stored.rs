@@ -3,7 +3,8 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
 
-use fleetune_shared::internal::{JobDetails, StoredBytes, StoredKind};
+use fleetune_shared::open_view::JobDetails;
+use fleetune_shared::stored_bytes::{StoredBytes, StoredKind};
 use fleetune_shared::{Artifact, ArtifactFile, ByteSize};
 use serde_json::{Value, json};
 

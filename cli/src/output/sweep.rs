@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use fleetune_scheduler::sweep::idle_warning;
-use fleetune_shared::internal::{
-    JobLine, Status, SweepDetails, SweepLine, TrialCounts, TrialGap, TrialGroup,
-};
+use fleetune_shared::ending::Status;
+use fleetune_shared::open_view::{JobLine, SweepDetails, SweepLine, TrialCounts};
 use fleetune_shared::recipe::SweepGoal;
+use fleetune_shared::seed_mean::TrialGroup;
+use fleetune_shared::sweep_control::TrialGap;
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{Device, JobId, Notice, SweepPhase, SweepView, TrialView, job_ranges};
 use serde_json::{Value, json};
@@ -638,7 +639,7 @@ mod tests {
 
     #[test]
     fn a_sweep_that_was_cut_short_does_not_read_like_a_complete_one() {
-        use fleetune_shared::internal::{Ending, StopCause};
+        use fleetune_shared::ending::{Ending, StopCause};
 
         for (ending, word) in [
             (Ending::Complete, "ended"),
@@ -665,7 +666,7 @@ mod tests {
 
     #[test]
     fn a_trial_that_was_cut_short_is_not_said_to_lack_an_evaluation() {
-        use fleetune_shared::internal::StopCause::{TimeLimit, User};
+        use fleetune_shared::ending::StopCause::{TimeLimit, User};
 
         for (cause, seeds, lacks_value) in
             [(User, None, true), (User, Some(2), false), (TimeLimit, None, false)]

@@ -1,6 +1,6 @@
 //! Formatting of times: ISO 8601 in UTC for scripts, local times and durations for people.
 
-use fleetune_shared::internal::ExpectedEnd;
+use fleetune_shared::expected_end::ExpectedEnd;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use serde_json::{Map, Value};

@@ -1,6 +1,5 @@
 //! Line that says what a run will train.
 
-use fleetune_shared::internal::HasKeys;
 use fleetune_shared::recipe::{Method, PeftType, Quantization};
 use fleetune_shared::{ModelSpec, Recipe};
 use fleetune_train::TrainedPart;

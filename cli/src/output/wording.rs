@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
-use fleetune_scheduler::internal::study::Baseline;
+use fleetune_scheduler::compare::study::Baseline;
 
 use super::value_texts::in_one_notation;
 use super::{Output, sanitize_line, shortened};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use fleetune_shared::internal::MainScore;
+use fleetune_shared::main_score::MainScore;
 use fleetune_shared::{RewardProgress, StepMetrics};
 use plotters::style::{Color, RGBColor};
 

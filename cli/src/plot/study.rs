@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use fleetune_scheduler::compare::Spread;
-use fleetune_scheduler::internal::study::{Baseline, Configuration, Study};
+use fleetune_scheduler::compare::study::{Baseline, Configuration, Study};
 use plotters::style::RGBColor;
 use plotters::style::text_anchor::HPos;
 use serde_json::{Map, Value};

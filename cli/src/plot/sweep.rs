@@ -4,8 +4,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use fleetune_shared::internal::{SeedMean, SweepDetails, configuration, final_result};
+use fleetune_shared::open_view::SweepDetails;
 use fleetune_shared::recipe::SweepGoal;
+use fleetune_shared::seed_mean::SeedMean;
+use fleetune_shared::sweep::final_result;
+use fleetune_shared::trial_label::configuration;
 use fleetune_shared::{SweepView, TrialView};
 use plotters::style::RGBColor;
 use plotters::style::text_anchor::HPos;

@@ -7,9 +7,8 @@ use std::path::{Path, PathBuf};
 
 use fleetune_hub::ModelFiles;
 use fleetune_model::adapter;
-use fleetune_proto::internal::ReadsJobs;
-use fleetune_shared::internal::RecipeKeys;
-use fleetune_shared::internal::registry::{ModelRef, ModelVersion};
+use fleetune_shared::recipe::RecipeKeys;
+use fleetune_shared::registry::{ModelRef, ModelVersion};
 use fleetune_shared::{ArtifactKind, JobRef};
 
 use super::base_files::{announce_download, local_copy, stored_base};
@@ -101,7 +100,7 @@ impl NamedWeights {
             let client = context.client()?;
             // The adapter's recipe has the name under which this machine may have a copy.
             let parents = merge.job.lineage.as_ref().map_or(&[][..], |it| &it.parents);
-            let training = client.views().readable_jobs(parents).await?.pop();
+            let training = client.readable_jobs(parents).await?.pop();
             let recipe = training.map(|it| RecipeKeys::read(&it.recipe_json)).transpose()?;
             let name = recipe.and_then(|it| it.model_name_or_path);
             let places = Vec::from_iter(name.as_ref().map(|it| path_in(Path::new(""), it)));
@@ -153,7 +152,7 @@ async fn base_of_job(
         return Ok(Some(base_of_version(context, folder, &version, files).await?.1));
     }
     let Some(job) = job else { return Ok(None) };
-    let job = client.views().job(Selector::of_result(job).resolve_one(&client).await?).await?;
+    let job = client.job(Selector::of_result(job).resolve_one(&client).await?).await?;
     let name = recipe_of(&job)?.model_name_or_path.unwrap_or_default();
     let places = [path_in(folder, &name)];
     stored_base(context, &base_files(&job), &name, &places, files).await.map(Some)

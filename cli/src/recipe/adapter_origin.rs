@@ -3,9 +3,9 @@
 use std::path::Path;
 
 use fleetune_card::{ModelCard, Source};
-use fleetune_shared::internal::RecipeKeys;
+use fleetune_shared::recipe::RecipeKeys;
 use fleetune_train::checkpoint;
-use fleetune_train::internal::State;
+use fleetune_train::checkpoint::state::State;
 use serde_json::json;
 
 use super::names::{result_in, version_in};

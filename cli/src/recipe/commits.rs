@@ -2,7 +2,7 @@
 
 use fleetune_data::is_data_file;
 use fleetune_hub::{Kind, Name};
-use fleetune_shared::internal::JobInputs;
+use fleetune_shared::inputs::JobInputs;
 use fleetune_shared::recipe::HeldOut;
 use fleetune_shared::{Input, InputSlot, Recipe};
 

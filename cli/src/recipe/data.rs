@@ -5,15 +5,18 @@ use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
-use fleetune_data::internal::{
-    FileOptions, PlainText, is_markdown, layout_warning, needs_image_folder, plain_text_of,
-};
+use fleetune_data::rows::options::{FileOptions, plain_text_of};
+use fleetune_data::rows::running_text::PlainText;
+use fleetune_data::sources::class_folders::needs_image_folder;
+use fleetune_data::sources::formats::is_markdown;
+use fleetune_data::sources::layout::layout_warning;
 use fleetune_data::{
     ClassNames, DataFolder, Request, RowFiles, Selection, Subset, Wanted, class_names,
     is_data_file, joined_with, released_files, select_with, temporary_slices,
 };
 use fleetune_hub::{HubError, Kind, Name, Snapshot};
-use fleetune_shared::internal::{HasKeys, InputKind, JobInputs, pack_beside_generated_rows};
+use fleetune_shared::input_names::pack_beside_generated_rows;
+use fleetune_shared::inputs::{InputKind, JobInputs};
 use fleetune_shared::recipe::{EvalTasks, HeldOut};
 use fleetune_shared::{DataFiles, Notice, Recipe};
 

@@ -5,13 +5,13 @@ use std::collections::{BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use fleetune_convert::internal::SpareRows;
+use fleetune_convert::vocabulary::SpareRows;
 use fleetune_data::Tokenizer;
-use fleetune_import::internal::{Imported, import};
+use fleetune_import::imported::{Imported, import};
 use fleetune_import::{Expected, Tool};
-use fleetune_shared::internal::registry::weight_names;
-use fleetune_shared::internal::{HasKeys, RecipeKeys, dequantized_model};
-use fleetune_shared::recipe::read_values;
+use fleetune_shared::model_spec::packed::blocks::dequantized_model;
+use fleetune_shared::recipe::{RecipeKeys, read_values};
+use fleetune_shared::registry::weight_names;
 use fleetune_shared::{Derived, InputSlot, ModelSpec, Recipe};
 use tokio::time::timeout;
 

@@ -3,7 +3,8 @@
 use std::path::Path;
 
 use fleetune_card::ModelCard;
-use fleetune_card::internal::{Content, Reference, add_stage, references};
+use fleetune_card::card::add_stage;
+use fleetune_card::reference::{Content, Reference, references};
 use fleetune_shared::{Input, InputRole, JobRef, Recipe};
 
 use super::adapter_origin::saved_card;

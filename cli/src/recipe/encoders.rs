@@ -3,14 +3,17 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use fleetune_hub::internal::{download_encoder, encoder_file_sizes};
-use fleetune_model::internal::{Encoder, encoder_files};
-use fleetune_shared::internal::{
-    EncoderScore, HasScorers, RecipeKeys, encoder_folder, encoder_names, memory_of_encoder_files,
-};
+use fleetune_hub::model::{download_encoder, encoder_file_sizes};
+use fleetune_model::encoder::Encoder;
+use fleetune_model::encoder::files::encoder_files;
+use fleetune_shared::inputs::{encoder_folder, memory_of_encoder_files};
+use fleetune_shared::recipe::RecipeKeys;
+use fleetune_shared::recipe::settings::encoder_score::EncoderScore;
+use fleetune_shared::recipe::settings::scorer::{HasScorers, encoder_names};
 use fleetune_shared::{ByteSize, InputRole, Recipe};
-use fleetune_train::internal::{EncoderFolders, encoders_of, set_encoders};
+use fleetune_train::encoder_folders::EncoderFolders;
 use fleetune_train::tasks::EvalOptions;
+use fleetune_train::tasks::options::{encoders_of, set_encoders};
 use serde_json::Value;
 
 use super::folders::{is_there, path_in};

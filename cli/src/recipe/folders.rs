@@ -7,7 +7,7 @@ use fleetune_agent::create_private;
 use fleetune_data::is_data_file;
 use fleetune_hub::{Kind, Name};
 use fleetune_shared::JobRef;
-use fleetune_shared::internal::registry::ModelRef;
+use fleetune_shared::registry::ModelRef;
 
 use crate::Failure;
 

@@ -4,9 +4,9 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use fleetune_hub::internal::download_model;
+use fleetune_hub::model::download_model;
 use fleetune_hub::{HubModel, ModelFiles, Name, RemoteFile};
-use fleetune_model::internal::Encoder;
+use fleetune_model::encoder::Encoder;
 use fleetune_proto::client::HubFileState;
 use fleetune_proto::{Client, v1};
 use fleetune_shared::{ArtifactFile, BlobHash, ByteSize, ModelSpec};

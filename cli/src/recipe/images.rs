@@ -2,10 +2,13 @@
 
 use std::path::{Path, PathBuf};
 
-use fleetune_data::internal::{FileOptions, options_of_run, vision_in};
-use fleetune_shared::internal::vision::{Vision, first_image_key};
-use fleetune_shared::internal::{HasKeys, HasKind, InputKind};
+use fleetune_data::chat::tokenizer::image_format::vision_in;
+use fleetune_data::rows::options::FileOptions;
+use fleetune_data::sources::images::options_of_run;
+use fleetune_shared::inputs::InputKind;
 use fleetune_shared::recipe::HeldOut;
+use fleetune_shared::recipe::settings::images::first_image_key;
+use fleetune_shared::vision::Vision;
 use fleetune_shared::{DataFiles, InputSlot, ModelSpec, Recipe};
 
 use super::disk::Filler;

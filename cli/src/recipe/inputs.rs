@@ -3,11 +3,12 @@
 use std::path::{Path, PathBuf};
 
 use fleetune_data::format_files_in;
-use fleetune_data::internal::FileOptions;
+use fleetune_data::rows::options::FileOptions;
 use fleetune_hub::RemoteFile;
-use fleetune_rewards::internal::PythonProject;
-use fleetune_shared::internal::{TRAINED_PROMPTS_FILE, name_of_python_part};
+use fleetune_rewards::externals::project::PythonProject;
+use fleetune_shared::inputs::name_of_python_part;
 use fleetune_shared::recipe::reward::PythonFunction;
+use fleetune_shared::result_files::TRAINED_PROMPTS_FILE;
 use fleetune_shared::{
     ArtifactFile, BlobHash, ByteSize, DataFiles, FileName, Input, InputRole, InputSlot,
     RewardModelName,

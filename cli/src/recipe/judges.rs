@@ -2,11 +2,13 @@
 
 use std::sync::Arc;
 
-use fleetune_agent::internal::FleetModels;
-use fleetune_proto::internal::pinned_name_of_model;
-use fleetune_rewards::internal::ServedModels;
+use fleetune_agent::fleet_models::FleetModels;
+use fleetune_proto::client::judges::pinned_name_of_model;
+use fleetune_rewards::externals::judge::ServedModels;
 use fleetune_shared::JobRef;
-use fleetune_shared::internal::{RecipeKeys, Scorer, ScorerList, judge_names};
+use fleetune_shared::recipe::RecipeKeys;
+use fleetune_shared::recipe::settings::scorer::{Scorer, judge_names};
+use fleetune_shared::recipe::validate::scorers::ScorerList;
 
 use crate::Failure;
 use crate::context::{Context, build};

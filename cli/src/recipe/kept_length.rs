@@ -10,10 +10,10 @@
 //! The learning rate must not fall to 0 in those 16 steps, or the job would learn about half as much.
 //! The rate of the run had only fallen to 5/6 of its peak by then, and the new schedule ends there too.
 
-use fleetune_scheduler::internal::sweep::LENGTH_KEYS;
-use fleetune_shared::internal::{JobDetails, RecipeKeys};
+use fleetune_scheduler::sweep::length::LENGTH_KEYS;
+use fleetune_shared::open_view::JobDetails;
 use fleetune_shared::recipe::keys::{Fact, Key};
-use fleetune_shared::recipe::{Duration, Schedule, ScheduleArgs, ScheduleName, Warmup};
+use fleetune_shared::recipe::{Duration, RecipeKeys, Schedule, ScheduleArgs, ScheduleName, Warmup};
 
 use super::Changes;
 use crate::Failure;

@@ -4,9 +4,10 @@ use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError};
 
-use fleetune_data::internal::{FileOptions, file_has_images};
+use fleetune_data::rows::options::FileOptions;
+use fleetune_data::sources::images::file_has_images;
 use fleetune_shared::DataFiles;
-use fleetune_shared::internal::vision::Vision;
+use fleetune_shared::vision::Vision;
 
 use crate::Failure;
 

@@ -3,12 +3,12 @@
 
 use std::path::{Path, PathBuf};
 
-use fleetune_convert::internal::{SpareRows, add_tokens_with};
-use fleetune_data::internal::has_prompt_hashes;
+use fleetune_convert::vocabulary::{SpareRows, add_tokens_with};
+use fleetune_data::chat::tokenizer::prompt_file::has_prompt_hashes;
 use fleetune_hub::{Kind, ModelFiles, Name};
 use fleetune_proto::{Client, ErrorCode};
-use fleetune_shared::internal::RecipeKeys;
-use fleetune_shared::internal::registry::{ModelRef, ModelVersion, VersionDetails};
+use fleetune_shared::recipe::RecipeKeys;
+use fleetune_shared::registry::{ModelRef, ModelVersion, VersionDetails};
 use fleetune_shared::{ArtifactKind, JobRef};
 
 use super::base_files::{announce_download, fetch_base, fetch_result, stored_base};

@@ -2,7 +2,9 @@
 
 use std::path::Path;
 
-use fleetune_shared::internal::{InputKind, JobDetails, JobInputs, RecipeKeys, written_recipe};
+use fleetune_shared::inputs::{InputKind, JobInputs, written_recipe};
+use fleetune_shared::open_view::JobDetails;
+use fleetune_shared::recipe::RecipeKeys;
 
 use super::changes::Changes;
 use super::inputs::InputFile;

@@ -4,7 +4,8 @@ use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::sync::{LazyLock, Mutex, PoisonError};
 
-use fleetune_data::internal::{FileOptions, files_for_job};
+use fleetune_data::rows::options::FileOptions;
+use fleetune_data::sources::images::files_for_job;
 
 use super::data::slices_folder;
 use crate::Failure;

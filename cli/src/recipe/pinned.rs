@@ -3,8 +3,8 @@
 //! A job stores the reference as it was written, so its source is found by the hashes of its inputs.
 
 use fleetune_proto::Client;
-use fleetune_shared::internal::{JobDetails, RecipeKeys};
-use fleetune_shared::recipe::OneOrMany;
+use fleetune_shared::open_view::JobDetails;
+use fleetune_shared::recipe::{OneOrMany, RecipeKeys};
 use fleetune_shared::{InputSlot, JobId, JobLookup, JobRef, RewardModelName};
 use serde_json::Value;
 

@@ -1,8 +1,8 @@
 //! The way in which a planned run asks its model, read without a tokenizer.
 
 use fleetune_data::saved_prompting;
-use fleetune_shared::internal::prompting_of_recipe;
 use fleetune_shared::recipe::Prompting;
+use fleetune_shared::recipe::asking::prompting_of_recipe;
 
 use super::resolved::ResolvedRecipe;
 use crate::Failure;

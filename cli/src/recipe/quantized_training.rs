@@ -1,7 +1,6 @@
 //! A training that quantised its base, and the recipes that take its storage.
 
-use fleetune_shared::internal::{HasKind, RecipeKeys};
-use fleetune_shared::recipe::{Dtype, FourBit, Quantization};
+use fleetune_shared::recipe::{Dtype, FourBit, Quantization, RecipeKeys};
 
 use crate::output::Output;
 

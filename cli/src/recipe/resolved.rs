@@ -3,23 +3,23 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use fleetune_data::internal::{FileOptions, options_of_run};
+use fleetune_data::rows::options::FileOptions;
+use fleetune_data::sources::images::options_of_run;
 use fleetune_estimate::Sizer;
 use fleetune_rewards::PythonFile;
-use fleetune_rewards::internal::PythonProject;
-use fleetune_shared::internal::vision::HasVision;
-use fleetune_shared::internal::{
-    HasKeys, HasKind, HasScorers, HasUserCode, RecipeKeys, encoder_names, scorer_targets,
-    training_job, unused_quantization_note,
-};
+use fleetune_rewards::externals::project::PythonProject;
+use fleetune_shared::fit_model::unused_quantization_note;
+use fleetune_shared::job::training_job;
 use fleetune_shared::recipe::reward::Target;
-use fleetune_shared::recipe::{Generation, HeldOut, Online};
+use fleetune_shared::recipe::settings::scorer::{HasScorers, encoder_names, scorer_targets};
+use fleetune_shared::recipe::settings::user_code::HasUserCode;
+use fleetune_shared::recipe::{Generation, HeldOut, Online, RecipeKeys};
 use fleetune_shared::{
     ArtifactFile, BlobHash, ByteSize, DataFiles, Device, Estimate, Input, InputRole, InputSlot,
     JobSpec, ModelSpec, Notice, Recipe, RewardModelName, TrainOrder,
 };
 use fleetune_train::TrainedPart;
-use fleetune_train::internal::EncoderFolders;
+use fleetune_train::encoder_folders::EncoderFolders;
 
 use super::base_files::is_weights;
 use super::commits::Commits;

@@ -3,8 +3,8 @@
 //! Up to version 0.3.0, `module.function` became a command, and owners allowed that on their agents.
 
 use fleetune_shared::RewardPermissions;
-use fleetune_shared::internal::reward_script_command;
 use fleetune_shared::recipe::reward::Target;
+use fleetune_shared::reward_permissions::reward_script_command;
 use serde_json::{Value, json};
 
 /// Returns the entries of `rewards` with a command in place of each `python`, if no agent takes

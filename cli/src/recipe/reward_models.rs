@@ -8,8 +8,7 @@ use std::sync::{Mutex, PoisonError};
 use fleetune_data::{ModelFormat, format_files_in};
 use fleetune_model::{EngineError, WholeRewardModel, adapter, has_weights};
 use fleetune_shared::RewardModelName;
-use fleetune_shared::internal::RecipeKeys;
-use fleetune_shared::recipe::{DataSettings, SweepValues};
+use fleetune_shared::recipe::{DataSettings, RecipeKeys, SweepValues};
 use serde_json::Value;
 
 use super::names::{is_hub_adapter, source_of};

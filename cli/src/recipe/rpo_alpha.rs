@@ -6,8 +6,7 @@
 use std::collections::BTreeMap;
 
 use fleetune_shared::Notice;
-use fleetune_shared::internal::RecipeKeys;
-use fleetune_shared::recipe::{FinetuningTask, SweepOptions, SweepValues};
+use fleetune_shared::recipe::{FinetuningTask, RecipeKeys, SweepOptions, SweepValues};
 use serde_json::{Value, json};
 
 /// Returns whether a value of `task` names DPO.
@@ -42,8 +41,7 @@ pub(crate) fn confine_rpo_alpha(file: &mut RecipeKeys) -> Option<Notice> {
 
 #[cfg(test)]
 mod tests {
-    use fleetune_scheduler::internal::sweep::trials_to_check;
-    use fleetune_shared::internal::HasKeys;
+    use fleetune_scheduler::sweep::to_check::trials_to_check;
 
     use super::*;
 

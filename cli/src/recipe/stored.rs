@@ -1,7 +1,9 @@
 //! Recipes of earlier jobs, which keep the files that the coordinator stores.
 
-use fleetune_shared::internal::vision::Vision;
-use fleetune_shared::internal::{JobDetails, RecipeKeys, derive};
+use fleetune_shared::inputs::derive;
+use fleetune_shared::open_view::JobDetails;
+use fleetune_shared::recipe::RecipeKeys;
+use fleetune_shared::vision::Vision;
 use fleetune_shared::{Input, InputSlot, ModelSpec};
 
 use super::{Changes, RecipeOnDisk};

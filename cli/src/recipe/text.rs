@@ -5,7 +5,7 @@ use std::io::{self, IsTerminal, Read};
 use std::path::{Path, PathBuf};
 
 use fleetune_data::decode_text;
-use fleetune_shared::internal::RECIPE_BYTES_MAX;
+use fleetune_shared::limits::RECIPE_BYTES_MAX;
 use fleetune_shared::recipe::read_values;
 
 use crate::Failure;

@@ -1,7 +1,7 @@
 //! How a training has read plain text, so that an evaluation can read it alike.
 
-use fleetune_shared::internal::{RecipeKeys, SampleBy};
-use fleetune_shared::recipe::Packing;
+use fleetune_shared::recipe::sample_by::SampleBy;
+use fleetune_shared::recipe::{Packing, RecipeKeys};
 
 /// `max_length` of a recipe of SFT that names none.
 const LENGTH_DEFAULT: usize = 1024;
@@ -35,7 +35,6 @@ impl TextReading {
 #[cfg(test)]
 mod tests {
     use fleetune_shared::Recipe;
-    use fleetune_shared::internal::HasKeys;
 
     use super::*;
 

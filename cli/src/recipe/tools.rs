@@ -2,8 +2,9 @@
 
 use std::path::Path;
 
-use fleetune_rewards::internal::{Toolbox, own_tools};
-use fleetune_shared::internal::ToolSettings;
+use fleetune_rewards::tools::runner::own_tools;
+use fleetune_rewards::tools::toolbox::Toolbox;
+use fleetune_shared::recipe::settings::tools::ToolSettings;
 
 use crate::Failure;
 use crate::output::{Output, sanitize_line};

@@ -3,11 +3,13 @@
 use std::path::Path;
 
 use fleetune_proto::Client;
-use fleetune_proto::internal::{Models, ReadsJobs};
-use fleetune_scheduler::internal::storage_after_merge;
-use fleetune_shared::internal::registry::is_tensor_file;
-use fleetune_shared::internal::{HasKeys, JobDetails, JobKind, RecipeKeys, ToolKeys};
-use fleetune_shared::recipe::{FourBit, FourBitType, Quantization};
+use fleetune_proto::client::registry::Models;
+use fleetune_scheduler::state::jobs::defaults::storage_after_merge;
+use fleetune_shared::job_kind::JobKind;
+use fleetune_shared::open_view::JobDetails;
+use fleetune_shared::recipe::validate::tools::ToolKeys;
+use fleetune_shared::recipe::{FourBit, FourBitType, Quantization, RecipeKeys};
+use fleetune_shared::registry::is_tensor_file;
 use fleetune_shared::{InputRole, MergeOnto, Recipe};
 
 use super::adapter_origin::recipe_of_adapter;
@@ -97,7 +99,7 @@ impl TrainedBase {
         }
         // A merge may also read the model of another job, which is older than the adapter.
         let parents = job.lineage.as_ref().map_or(&[][..], |it| &it.parents);
-        let parents = client.views().readable_jobs(parents).await?;
+        let parents = client.readable_jobs(parents).await?;
         let trainings = parents.into_iter().filter(|it| !it.recipe_json.is_empty());
         let Some(training) = trainings.max_by_key(|it| it.id) else {
             return Box::pin(Self::of_merged_version(client, job)).await;

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 
 use fleetune_proto::Client;
-use fleetune_shared::internal::JobInputs;
+use fleetune_shared::inputs::JobInputs;
 use fleetune_shared::{BlobHash, ByteSize, Input, StageWork, Submission, SweepSpec};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;

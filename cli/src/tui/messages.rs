@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use fleetune_scheduler::view::Evaluated;
-use fleetune_shared::internal::{JobDetails, JobLine, MainScore, Overview, SweepDetails};
+use fleetune_shared::main_score::MainScore;
+use fleetune_shared::open_view::{JobDetails, JobLine, Overview, SweepDetails};
 use fleetune_shared::view::Explanation;
 use fleetune_shared::{AgentName, JobId, Samples, StepMetrics};
 use serde::{Deserialize, Serialize};

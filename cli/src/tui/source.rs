@@ -6,10 +6,12 @@ use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use fleetune_proto::internal::{JobEvent, ReadsJobs};
+use fleetune_proto::client::watch::JobEvent;
 use fleetune_proto::{Client, ClientError, ErrorCode};
-use fleetune_shared::internal::{Importances, Overview, ReleasedView};
+use fleetune_shared::compat_view::ReleasedView;
+use fleetune_shared::open_view::Overview;
 use fleetune_shared::view::JobFilter;
+use fleetune_shared::view_query::Importances;
 use fleetune_shared::{AgentName, JobId};
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
@@ -236,7 +238,7 @@ async fn follow_job(client: Client, id: JobId, log: bool, sender: mpsc::Sender<U
     if sender.send(Update::LogBegins(id)).await.is_err() {
         return;
     }
-    let mut watch = client.views().watch(id, log);
+    let mut watch = client.watch(id, log);
     loop {
         let event = match watch.next().await {
             Ok(Some(event)) => event,
@@ -270,7 +272,7 @@ async fn follow_sweep(client: Client, name: String, sender: mpsc::Sender<Update>
             let _ = sender.send(Update::Sweep(Box::new(sweep))).await;
         }
         let filter = JobFilter { sweep: Some(name.clone()), ..JobFilter::default() };
-        if let Ok(page) = client.views().jobs(filter).await
+        if let Ok(page) = client.jobs(filter).await
             && sender.send(Update::Trials(name.clone(), page.jobs)).await.is_err()
         {
             return;

@@ -1,9 +1,11 @@
 //! Rendered screens on terminals of several sizes.
 
 use fleetune_proto::members::{MemberId, MemberRole, MemberView, MembersView};
-use fleetune_shared::internal::{
-    AgentDetails, AgentExtras, BookingId, BookingPhase, BookingView, ChosenBy, ExpectedEnd,
-    JobKind, JobLine, Overview, PipelineDetails,
+use fleetune_shared::booking::{BookingId, BookingPhase, BookingView};
+use fleetune_shared::expected_end::ExpectedEnd;
+use fleetune_shared::job_kind::JobKind;
+use fleetune_shared::open_view::{
+    AgentDetails, AgentExtras, ChosenBy, JobLine, Overview, PipelineDetails,
 };
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{
@@ -238,7 +240,7 @@ fn gpus_pipelines_and_bookings_show_their_state() {
 #[test]
 fn groups_show_a_stop_and_their_ending() {
     use fleetune_shared::SweepPhase;
-    use fleetune_shared::internal::Ending;
+    use fleetune_shared::ending::Ending;
 
     let row_has = |top: &mut Top, name: &str, word: &str| {
         let screen = drawn(top, 200, 50);
@@ -622,7 +624,7 @@ fn a_large_fleet_shows_both_agents_and_jobs() {
             name: format!("pc-{i}").parse().unwrap(),
             ..agent.clone()
         })
-        .map(fleetune_shared::internal::AgentDetails::bare)
+        .map(fleetune_shared::open_view::AgentDetails::bare)
         .collect();
     let phase = |i| if i < 450 { JobPhase::Running } else { JobPhase::Queued };
     let numbered = |i| {

@@ -3,9 +3,10 @@
 use std::collections::{HashMap, VecDeque};
 
 use fleetune_scheduler::view::Evaluated;
-use fleetune_shared::internal::{
-    AgentDetails, BookingId, BookingView, JobDetails, JobLine, Overview, PipelineDetails,
-    ShownStatus, SweepDetails,
+use fleetune_shared::agent_status::ShownStatus;
+use fleetune_shared::booking::{BookingId, BookingView};
+use fleetune_shared::open_view::{
+    AgentDetails, JobDetails, JobLine, Overview, PipelineDetails, SweepDetails,
 };
 use fleetune_shared::phase::LINE_PREFIX;
 use fleetune_shared::view::{Explanation, JobPhase};

@@ -4,8 +4,8 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use fleetune_proto::Client;
-use fleetune_proto::internal::Models;
-use fleetune_shared::internal::registry::{RegisterRequest, VersionSource};
+use fleetune_proto::client::registry::Models;
+use fleetune_shared::registry::{RegisterRequest, VersionSource};
 use serde_json::json;
 use tempfile::TempDir;
 use tokio::task::{JoinSet, block_in_place};

@@ -5,7 +5,7 @@
 //!                 ─▶ the rest of the fair-share queue counts, as far as it fits that GPU
 //! ```
 
-use fleetune_shared::internal::{Demand, GpuKind};
+use fleetune_shared::demand::{Demand, GpuKind};
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{AgentName, ByteSize, JobId, SweepPhase};
 

@@ -1,7 +1,7 @@
 //! Lists and names of sweeps and pipelines. Their cost does not depend on how many are stored.
 
-use fleetune_shared::internal::{
-    Candidates, FoundName, GroupFilter, GroupKind, GroupPage, GroupPosition, HasKind, NameQuery,
+use fleetune_shared::view_query::{
+    Candidates, FoundName, GroupFilter, GroupKind, GroupPage, GroupPosition, NameQuery,
 };
 use fleetune_shared::{JobId, JobRef};
 

@@ -24,34 +24,28 @@
 pub mod admit;
 pub mod calibration;
 pub mod compare;
-mod compat;
-mod demand;
-mod ends;
+pub mod demand;
+pub mod documented_limits;
+pub mod ends;
 pub mod explain;
-mod groups;
-#[doc(hidden)]
-pub mod internal;
+pub mod groups;
 pub mod list;
 mod liveness;
 pub mod oom_retry;
 pub mod pipeline;
 pub mod placement;
-mod registry;
+pub mod registry;
 pub mod repos;
-mod retention;
+pub mod retention;
 mod same_result;
 pub mod serving;
 mod sources;
-mod stage_status;
+pub mod stage_status;
 pub mod state;
-mod stored;
+pub mod stored;
 pub mod sweep;
 pub mod time_left;
 pub mod view;
 
 pub use liveness::Liveness;
 pub use sources::sources;
-
-// Names of release 7ebb097.
-#[doc(hidden)]
-pub use compat::{ladder, learning};

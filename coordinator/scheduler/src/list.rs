@@ -5,7 +5,6 @@
 
 use std::collections::BTreeSet;
 
-use fleetune_shared::internal::HasKind;
 use fleetune_shared::view::{JobFilter, JobPage, JobPhase, JobSummary, JobView};
 use fleetune_shared::{Artifact, JobId};
 use imbl::OrdSet;

@@ -1,8 +1,10 @@
 //! The rule by which earlier work counts: two trainings give the same result if their keys and the contents
 //! of their inputs are equal, however their recipes spell the paths.
 
-use fleetune_shared::internal::{HasKeys, JobInputs, RecipeKeys, may_be_outdated};
+use fleetune_shared::inputs::JobInputs;
+use fleetune_shared::recipe::RecipeKeys;
 use fleetune_shared::recipe::keys::{Fact, Key, Topic};
+use fleetune_shared::score_rules::may_be_outdated;
 use fleetune_shared::{EvalSpec, FailureKind, Input, InputSlot, JobSpec, Work};
 use serde_json::Value;
 

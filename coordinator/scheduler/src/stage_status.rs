@@ -1,9 +1,8 @@
 //! The endings of a pipeline's stages, from those of their jobs and sweeps.
 
-use fleetune_shared::internal::{Ending, Status};
+use fleetune_shared::ending::{Ending, Status};
 use fleetune_shared::{PipelineView, StagePhase, StageView};
 
-use crate::state::jobs::ending::HasEnding;
 use crate::state::{Job, State, Sweep};
 use crate::sweep::control::losses;
 use crate::sweep::ending::{ending_of_losses, sweep_ending};

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use fleetune_shared::internal::{StoredBytes, StoredKind};
+use fleetune_shared::stored_bytes::{StoredBytes, StoredKind};
 use fleetune_shared::{ArtifactFile, BlobHash, ByteSize, InputRole, StageSpec};
 
 use crate::state::registry::Registry;

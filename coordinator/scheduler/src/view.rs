@@ -1,12 +1,10 @@
 //! Views of the state for clients.
 
-mod compat;
-pub(crate) mod evaluated;
-pub(crate) mod main_score;
+pub mod evaluated;
+pub mod main_score;
 
 use std::collections::BTreeMap;
 
-use fleetune_shared::internal::HasKind;
 use fleetune_shared::view::{
     AgentHistory, AgentView, CalibrationView, FailureView, HistoryView, JobPhase, JobSummary,
     JobView,
@@ -16,15 +14,9 @@ use fleetune_shared::{AgentName, Artifact, AttemptStats, ByteSize, Estimate, Lin
 use crate::Liveness;
 use crate::calibration::Kind;
 use crate::explain::ExplainContext;
-use crate::state::agents::temporary::TemporaryLookups;
-use crate::state::workers::Workers;
 use crate::state::{Agent, Failure, Job, Phase, State};
 
 pub use evaluated::Evaluated;
-
-// Names of release 7ebb097.
-#[doc(hidden)]
-pub use compat::{fleet, phase};
 
 /// Returns views of all agents.
 #[must_use]

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::{fmt, io};
 
-use fleetune_scheduler::internal::registry::Registry;
+use fleetune_scheduler::state::registry::Registry;
 use fleetune_scheduler::state::{Job, State};
 use fleetune_shared::{BlobHash, JobId, job_ranges};
 

@@ -34,7 +34,8 @@ impl CheckpointState {
     /// Held-out values are absent unless an evaluation followed that step.
     pub(crate) fn summary(self, job: &Job, step: u64, steps: &[StepMetrics]) -> TrainSummary {
         let steps = &steps[..steps.partition_point(|it| it.step <= step)];
-        let metric = job.spec.recipe().map(|it| eval_metric_name(&it.evaluation.best.metric));
+        let metric =
+            job.spec.common().recipe().map(|it| eval_metric_name(&it.evaluation.best.metric));
         let metric = metric.unwrap_or_default();
         let held_out = |name| steps.last().filter(|it| it.step == step)?.extra.get(name).copied();
         let totals = self.totals.unwrap_or_else(|| TrainSummary {

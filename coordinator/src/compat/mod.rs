@@ -5,7 +5,8 @@ mod migration;
 
 use fleetune_proto::v1;
 use fleetune_scheduler::state::Agent;
-use fleetune_shared::internal::{JobDetails, JobInputs};
+use fleetune_shared::inputs::JobInputs;
+use fleetune_shared::open_view::JobDetails;
 use fleetune_shared::view::{JobFilter, JobPhase, JobView};
 use fleetune_shared::{ByteSize, JobSpec, Work};
 

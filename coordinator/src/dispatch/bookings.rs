@@ -1,7 +1,7 @@
 //! Starts and ends of bookings that the leader decides.
 
-use fleetune_scheduler::internal::Operation;
-use fleetune_scheduler::internal::bookings::plan_bookings;
+use fleetune_scheduler::placement::bookings::plan_bookings;
+use fleetune_scheduler::state::log::operation::Operation;
 
 use super::planned::{Proposed, propose};
 use crate::coordinator::Coordinator;

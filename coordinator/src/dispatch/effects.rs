@@ -1,10 +1,9 @@
 //! Conversion of effects to messages for agents.
 
 use fleetune_proto::v1;
-use fleetune_scheduler::internal::workers::Workers;
 use fleetune_scheduler::state::{Effect, Job, Phase, State, StopReason};
 use fleetune_scheduler::{Liveness, sources};
-use fleetune_shared::internal::without_notify;
+use fleetune_shared::recipe::secrets::without_notify;
 use fleetune_shared::{AgentName, Attempt, JobId, Work};
 use v1::coordinator_message::Message;
 
@@ -79,7 +78,7 @@ fn start(
         attempt: attempt.0,
         spec: Some(spec.into()),
         checkpoint: job.checkpoint.clone().filter(|_| state.whole_job(id) == id).map(Into::into),
-        vram_bytes_limit: compat::memory_limit(reader, &job.spec, lease.vram_bytes).0,
+        vram_bytes_limit: compat::memory_limit(reader, job.spec.common(), lease.vram_bytes).0,
         vram_bytes_budget: Some(lease.vram_bytes_budget().0),
         pause_at: job.pause_at(),
         point: Some(history::to_wire(state.point())),

@@ -21,11 +21,14 @@ mod workers;
 use std::sync::Arc;
 use std::time::Instant;
 
-use fleetune_scheduler::internal::moves::Plan;
-use fleetune_scheduler::internal::registry::has_test_scores;
-use fleetune_scheduler::internal::workers::Paces;
-use fleetune_scheduler::internal::{Operation, RecordChange, ServerEnding, needs_records};
 use fleetune_scheduler::placement::Policy;
+use fleetune_scheduler::placement::idle_gpus::Paces;
+use fleetune_scheduler::placement::moves::Plan;
+use fleetune_scheduler::registry::evaluations::has_test_scores;
+use fleetune_scheduler::serving::ending::ServerEnding;
+use fleetune_scheduler::state::agent_records::needs_records;
+use fleetune_scheduler::state::log::operation::Operation;
+use fleetune_scheduler::state::log::record_change::RecordChange;
 use fleetune_scheduler::state::{Command, Effect, Job};
 use fleetune_scheduler::sweep;
 use fleetune_shared::{JobId, NotifyTarget};

@@ -1,9 +1,10 @@
 //! Moves of running jobs that the leader decides.
 
-use fleetune_scheduler::internal::Operation;
-use fleetune_scheduler::internal::moves::{Move, Plan, plan_with_moves};
+use fleetune_scheduler::placement::moves::{Plan, plan_with_moves};
 use fleetune_scheduler::placement::{self, Policy};
 use fleetune_scheduler::state::State;
+use fleetune_scheduler::state::log::operation::Operation;
+use fleetune_scheduler::state::moves::Move;
 use fleetune_shared::JobId;
 
 use super::planned::{Proposed, propose};

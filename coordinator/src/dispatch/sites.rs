@@ -1,11 +1,11 @@
 //! Owners' hours and measured buses on their way from the sessions to the log, from which all plans read them.
 
-use fleetune_scheduler::internal::{
-    HOST_LINK_LEVEL, HOURS_LEVEL, Operation, has_other_hours, logged_host_link, reports_hours,
-};
 use fleetune_scheduler::state::State;
+use fleetune_scheduler::state::host_links::{HOST_LINK_LEVEL, logged_host_link};
+use fleetune_scheduler::state::lent_hours::{HOURS_LEVEL, has_other_hours, reports_hours};
+use fleetune_scheduler::state::log::operation::Operation;
 use fleetune_shared::AgentName;
-use fleetune_shared::internal::AgentSite;
+use fleetune_shared::agent_site::AgentSite;
 
 use crate::coordinator::Coordinator;
 

@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
-use fleetune_scheduler::internal::pipelines::{resumed_by_leader, steps};
+use fleetune_scheduler::pipeline::steps;
 use fleetune_scheduler::state::Command;
+use fleetune_scheduler::state::pipeline_control::resumed_by_leader;
 use fleetune_shared::JobId;
 
 use super::planned::{Proposed, propose};

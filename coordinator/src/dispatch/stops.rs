@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use fleetune_scheduler::state::{Command, Job, StopResult};
-use fleetune_shared::internal::{HasKind, UsesIdleGpus};
+use fleetune_shared::Recipe;
 use fleetune_shared::{Artifact, TrainSummary, Weights};
 
 use super::job_files::{log, read_json};
@@ -37,7 +37,7 @@ fn result(
     else {
         return Ok(None);
     };
-    if job.spec.recipe().is_some_and(UsesIdleGpus::uses_idle_gpus) {
+    if job.spec.common().recipe().is_some_and(Recipe::uses_idle_gpus) {
         let totals = workers::totals(coordinator, job, now_ms)?.summary;
         return Ok(job.stop_result(totals.clone(), &totals));
     }

@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
-use fleetune_scheduler::internal::Operation;
-use fleetune_scheduler::internal::workers::{Paces, WorkerChange, Workers, next_change};
+use fleetune_scheduler::placement::idle_gpus::{Paces, next_change};
+use fleetune_scheduler::state::log::operation::Operation;
+use fleetune_scheduler::state::workers::WorkerChange;
 use fleetune_scheduler::state::{Command, Job, State};
-use fleetune_shared::internal::{FinishedParts, PartTotals, Tally};
+use fleetune_shared::generation::{FinishedParts, PartTotals, Tally};
 use fleetune_shared::{JobId, TrainSummary};
 
 use super::job_files::{log, read_json};
@@ -68,7 +69,7 @@ async fn propose(coordinator: &Coordinator, command: Command, change: WorkerChan
 async fn end(coordinator: &Coordinator, job: &Job, totals: PartTotals, now_ms: u64) {
     let PartTotals { tally, summary } = totals;
     let generation =
-        job.spec.recipe().and_then(|it| it.objective.online()).map(|it| &it.generation);
+        job.spec.common().recipe().and_then(|it| it.objective.online()).map(|it| &it.generation);
     for remark in tally.remarks(generation.map_or(0, |it| it.max_completion_length)) {
         log(coordinator, job, remark, now_ms);
     }

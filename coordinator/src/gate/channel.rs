@@ -3,8 +3,8 @@
 use axum::http::request::Parts;
 use axum::http::{Method, Version, header};
 use fleetune_loopback::{is_direct, is_proxied};
-use fleetune_proto::internal::{Channel, channel_of};
 use fleetune_proto::members::MemberId;
+use fleetune_proto::tls::acceptor::{Channel, channel_of};
 use fleetune_proto::tls::{Authority, Remote, member_of};
 
 use super::headers;

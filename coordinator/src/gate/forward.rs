@@ -13,7 +13,7 @@ use axum::http::request::Parts;
 use axum::http::{HeaderValue, Uri, Version, header};
 use axum::response::Response;
 use fleetune_loopback::{PROXY_HEADERS, host_of};
-use fleetune_proto::internal::Channel;
+use fleetune_proto::tls::acceptor::Channel;
 use fleetune_shared::AgentName;
 use serde::{Deserialize, Serialize};
 use tonic::codegen::Service as _;

@@ -3,7 +3,7 @@
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, header};
 use fleetune_loopback::host_of;
-use fleetune_proto::internal::Channel;
+use fleetune_proto::tls::acceptor::Channel;
 use fleetune_proto::tls::{Authority, Remote, Token, admission_of, agent_of, hash_secret};
 use fleetune_scheduler::state::SecretHash;
 use fleetune_shared::AgentName;

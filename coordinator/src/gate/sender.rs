@@ -3,9 +3,9 @@
 use std::net::IpAddr;
 
 use axum::http::request::Parts;
-use fleetune_proto::internal::Channel;
 use fleetune_proto::members::MemberId;
 use fleetune_proto::tls::Authority;
+use fleetune_proto::tls::acceptor::Channel;
 use fleetune_shared::AgentName;
 
 use super::forward::Forwarded;

@@ -3,11 +3,12 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use fleetune_proto::internal::allocation_of;
+use fleetune_proto::allocation::allocation_of;
 use fleetune_proto::tls::{AGENT_CERTIFICATE, TokenKind, hash_secret};
 use fleetune_proto::v1::{self, access_server, revoke_request::Who};
-use fleetune_scheduler::internal::Operation;
-use fleetune_scheduler::internal::temporary::{TemporaryChange, key_of_siblings};
+use fleetune_scheduler::state::agents::temporary::TemporaryChange;
+use fleetune_scheduler::state::log::operation::Operation;
+use fleetune_scheduler::state::transitions::siblings::key_of_siblings;
 use fleetune_scheduler::state::{AccessChange, Admission, Command, SecretHash};
 use fleetune_shared::{AgentName, Role, UserName};
 

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use fleetune_proto::internal::{from_json, to_json};
+use fleetune_proto::convert::json::{from_json, to_json};
 use fleetune_proto::v1::{self, agent_sites_server};
-use fleetune_scheduler::internal::host_bytes_of_programs;
-use fleetune_shared::internal::AgentSite;
+use fleetune_scheduler::state::host_links::host_bytes_of_programs;
+use fleetune_shared::agent_site::AgentSite;
 
 use super::service::{Call, Reply, service};
 use crate::coordinator::Coordinator;

@@ -6,14 +6,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, Instant};
 
+use fleetune_proto::allocation::{Departure, allocation_of};
+use fleetune_proto::convert::gpu_location::gpu_location_of;
 use fleetune_proto::health::clock_difference;
-use fleetune_proto::internal::{Departure, allocation_of, gpu_location_of};
 use fleetune_proto::v1::{
     self, agent_message::Message as Incoming, agents_server, coordinator_message::Message,
 };
-use fleetune_scheduler::internal::TemporaryLookups;
-use fleetune_scheduler::internal::temporary::beside_join;
-use fleetune_scheduler::internal::workers::Workers;
+use fleetune_scheduler::state::transitions::temporary::beside_join;
 use fleetune_scheduler::state::{ActiveAttempt, Command, HistoryPoint, Refusal, State};
 use fleetune_shared::{AgentName, Attempt, JobId, Offer};
 use tonic::Streaming;

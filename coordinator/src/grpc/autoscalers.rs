@@ -2,11 +2,13 @@
 
 use std::sync::Arc;
 
-use fleetune_proto::internal::{from_json, to_json};
+use fleetune_proto::convert::json::{from_json, to_json};
 use fleetune_proto::v1::{self, autoscalers_server};
-use fleetune_scheduler::internal::{Autoscaler, Operation, announced};
+use fleetune_scheduler::state::agents::autoscalers::Autoscaler;
+use fleetune_scheduler::state::log::operation::Operation;
+use fleetune_scheduler::state::transitions::announcements::announced;
 use fleetune_shared::UserName;
-use fleetune_shared::internal::Announcement;
+use fleetune_shared::demand::Announcement;
 
 use super::service::{Call, Reply, service};
 use crate::coordinator::Coordinator;

@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use fleetune_proto::v1;
+use fleetune_scheduler::compare::columns::metric_columns;
+use fleetune_scheduler::compare::contest::score_contest;
+use fleetune_scheduler::compare::study::TestSet;
 use fleetune_scheduler::compare::{Comparison, Order};
-use fleetune_scheduler::internal::study::TestSet;
-use fleetune_scheduler::internal::{metric_columns, score_contest};
 use fleetune_shared::JobId;
 use serde::Serialize;
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use fleetune_proto::internal::to_json;
+use fleetune_proto::convert::json::to_json;
 use fleetune_proto::v1::{self, corrections_server};
 
 use super::service::{Call, Reply, service};

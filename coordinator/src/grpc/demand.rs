@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use fleetune_proto::internal::{from_json, to_json};
+use fleetune_proto::convert::json::{from_json, to_json};
 use fleetune_proto::v1::{self, demands_server};
-use fleetune_shared::internal::GpuKind;
+use fleetune_shared::demand::GpuKind;
 
 use super::service::{Call, Reply, service};
 use crate::coordinator::Coordinator;

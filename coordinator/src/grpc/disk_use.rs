@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use fleetune_proto::internal::to_json;
+use fleetune_proto::convert::json::to_json;
 use fleetune_proto::v1::{self, disk_use_server};
-use fleetune_scheduler::internal::stored_bytes;
 use fleetune_scheduler::state::State;
-use fleetune_shared::internal::{StoredBytes, StoredKind};
+use fleetune_scheduler::stored::stored_bytes;
+use fleetune_shared::stored_bytes::{StoredBytes, StoredKind};
 
 use super::service::{Call, Reply, service};
 use crate::coordinator::Coordinator;

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use fleetune_proto::internal::{from_json, to_json};
+use fleetune_proto::convert::json::{from_json, to_json};
 use fleetune_proto::v1::{self, downloads_server};
 use fleetune_scheduler::sources;
-use fleetune_shared::internal::{SharingAgent, Turn, TurnRequest};
+use fleetune_shared::download_turn::{SharingAgent, Turn, TurnRequest};
 
 use super::service::{Call, Reply, service};
 use crate::coordinator::Coordinator;

@@ -4,13 +4,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use fleetune_proto::client::Remarks;
-use fleetune_proto::internal::Extended;
+use fleetune_proto::convert::extended::Extended;
 use fleetune_proto::v1::submission_request::Submission;
 use fleetune_proto::v1::{self, annotations_server, fleet_server, job_views_server};
 use fleetune_scheduler::state::{Command, Refusal, State};
 use fleetune_scheduler::{admit, view};
-use fleetune_shared::internal::{GroupKind, JobDetails};
+use fleetune_shared::open_view::JobDetails;
 use fleetune_shared::view::JobFilter;
+use fleetune_shared::view_query::GroupKind;
 use fleetune_shared::{AgentName, AnnotationChange, JobId, JobSpec, Role, SweepChange, Weights};
 use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::StreamExt;

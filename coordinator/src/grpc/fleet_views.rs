@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use fleetune_proto::internal::{from_json, to_json};
+use fleetune_proto::convert::json::{from_json, to_json};
 use fleetune_proto::v1::{self, fleet_views_server};
-use fleetune_scheduler::internal::groups;
-use fleetune_shared::internal::{GroupFilter, LastQuery, NameQuery, PipelineQuery, SweepQuery};
+use fleetune_scheduler::groups;
+use fleetune_shared::view_query::{GroupFilter, LastQuery, NameQuery, PipelineQuery, SweepQuery};
 use serde::Serialize;
 
 use super::service::{Call, Reply, service};

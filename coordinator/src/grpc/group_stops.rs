@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
-use fleetune_proto::internal::{from_json, to_json};
+use fleetune_proto::convert::json::{from_json, to_json};
 use fleetune_proto::v1::{self, group_stops_server};
-use fleetune_shared::internal::{GroupKind, GroupStopReply, GroupStopRequest};
+use fleetune_shared::group_stop::{GroupStopReply, GroupStopRequest};
+use fleetune_shared::view_query::GroupKind;
 
 use super::service::{Call, Reply, service};
 use crate::coordinator::Coordinator;

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use fleetune_proto::v1::{self, loop_jobs_server};
 use fleetune_scheduler::state::{Command, Job, LoopChange, Refusal, State};
-use fleetune_shared::internal::{HasKeys, HasKind};
 use fleetune_shared::recipe::Method;
 use fleetune_shared::{JobId, LoopView, SavedPath, ScriptEnd};
 
@@ -100,7 +99,7 @@ fn find(state: &State, id: JobId) -> Result<(&Job, LoopView), Error> {
     let job = state.job(id).ok_or(Refusal::UnknownJob(id))?;
     let no_loop = || Error::Invalid(format!("job {id} is no loop, and has no named checkpoints"));
     let recipe = job.spec.to_recipe().filter(|it| it.kind().is_scripted()).ok_or_else(no_loop)?;
-    let recipe = recipe.as_run_on(&job.spec.model);
+    let recipe = recipe.as_run_on(&job.spec.common().model);
     let Method::Lora(lora) = &recipe.method else { return Err(no_loop()) };
     let view = LoopView {
         phase: job.phase.kind(),

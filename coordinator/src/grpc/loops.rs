@@ -55,7 +55,7 @@ impl Loops {
         };
         let (coordinator, job) = (Arc::clone(&self.coordinator), JobId(first.job));
         let owned = control::own_job(&coordinator, &caller, job, "send it commands").await?;
-        let settings = owned.spec.recipe().and_then(|recipe| recipe.loop_settings());
+        let settings = owned.spec.common().recipe().and_then(|recipe| recipe.loop_settings());
         let settings = settings.ok_or_else(|| Error::Invalid(format!("job {job} is no loop")))?;
         let (to_gateway, messages) = mpsc::channel(MESSAGES_WAITING_MAX);
         let session = Session { coordinator, caller, job, to_gateway, permit: Arc::new(permit) };

@@ -3,9 +3,9 @@
 
 use std::sync::Arc;
 
-use fleetune_proto::internal::{from_json, to_json};
+use fleetune_proto::convert::json::{from_json, to_json};
 use fleetune_proto::v1::{self, pipelines_server};
-use fleetune_shared::internal::{PipelineReply, PipelineRequest};
+use fleetune_shared::trial_tests::{PipelineReply, PipelineRequest};
 use fleetune_shared::{AnnotatedSubmission, PipelineSpec, Submission};
 use tonic::Response;
 

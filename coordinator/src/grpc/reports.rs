@@ -10,7 +10,7 @@ use fleetune_proto::peak;
 use fleetune_proto::v1::{self, coordinator_message::Message, report::Change};
 use fleetune_proto::waiting::{Notice, Notices};
 use fleetune_scheduler::state::{Command, Job, Report};
-use fleetune_shared::internal::selects_by_tasks;
+use fleetune_shared::recipe::metric::selects_by_tasks;
 use fleetune_shared::{
     AgentName, Artifact, ArtifactFile, Attempt, FailureKind, JobId, ResultScores,
 };

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use fleetune_proto::v1::{self, from_server::Message, serving_server};
 use fleetune_scheduler::state::State;
-use fleetune_shared::internal::HasKind;
 use fleetune_shared::{AgentName, Attempt, JobId};
 use tonic::Streaming;
 

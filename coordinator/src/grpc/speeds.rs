@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use fleetune_proto::internal::to_json;
+use fleetune_proto::convert::json::to_json;
 use fleetune_proto::v1::{self, speeds_server};
-use fleetune_scheduler::internal::ends::measured_speeds;
+use fleetune_scheduler::ends::measured_speeds;
 
 use super::service::{Call, Reply, service};
 use crate::coordinator::Coordinator;

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use fleetune_proto::internal::{from_json, to_json};
+use fleetune_proto::convert::json::{from_json, to_json};
 use fleetune_proto::v1::{self, sweep_control_server};
-use fleetune_shared::internal::AdjustmentRequest;
+use fleetune_shared::sweep_control::AdjustmentRequest;
 
 use super::service::{Call, Reply, service};
 use crate::coordinator::Coordinator;

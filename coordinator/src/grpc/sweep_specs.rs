@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use fleetune_proto::internal::{from_json, to_json};
+use fleetune_proto::convert::json::{from_json, to_json};
 use fleetune_proto::v1::{self, sweep_specs_server};
 
 use super::service::{Call, Reply, service};

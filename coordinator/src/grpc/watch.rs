@@ -4,10 +4,10 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use fleetune_proto::internal::Extended;
+use fleetune_proto::convert::extended::Extended;
 use fleetune_proto::v1::{self, watch_event::Event};
 use fleetune_shared::JobId;
-use fleetune_shared::internal::{JobDetails, JobLine};
+use fleetune_shared::open_view::{JobDetails, JobLine};
 use fleetune_shared::view::JobPhase;
 use tokio::sync::{mpsc, watch};
 use tokio::time::MissedTickBehavior;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use fleetune_card::{GITIGNORE, IGNORED, README};
 use fleetune_scheduler::repos::{Commit, Source};
 use fleetune_scheduler::state::Refusal;
-use fleetune_shared::internal::TRAINED_PROMPTS_FILE;
+use fleetune_shared::result_files::TRAINED_PROMPTS_FILE;
 use fleetune_shared::{Artifact, ArtifactFile, ArtifactKind, BlobHash, ByteSize};
 
 use crate::coordinator::Coordinator;

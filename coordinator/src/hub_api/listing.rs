@@ -3,7 +3,7 @@
 use axum::http::Uri;
 use fleetune_scheduler::repos::{Commit, Entry, Listing};
 use fleetune_scheduler::state::Job;
-use fleetune_shared::internal::registry::{ModelVersion, VersionId};
+use fleetune_shared::registry::{ModelVersion, VersionId};
 use fleetune_shared::{ArtifactFile, JobId};
 use serde_json::{Value, json};
 

@@ -4,8 +4,8 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 
-use fleetune_scheduler::internal::ServerEnding;
-use fleetune_scheduler::internal::speed::StepRates;
+use fleetune_scheduler::calibration::step_rates::StepRates;
+use fleetune_scheduler::serving::ending::ServerEnding;
 use fleetune_shared::{RewardProgress, StepMetrics};
 use serde::Serialize;
 use tokio::sync::watch;

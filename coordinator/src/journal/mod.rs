@@ -29,7 +29,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use fleetune_blobs::AtomicFile;
-use fleetune_scheduler::internal::speed::StepRates;
+use fleetune_scheduler::calibration::step_rates::StepRates;
 use fleetune_shared::view::JobView;
 use fleetune_shared::{Attempt, ByteSize, JobId, StepMetrics};
 use parking_lot::Mutex;

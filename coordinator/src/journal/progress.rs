@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::collections::hash_map::Entry;
 
-use fleetune_shared::internal::{JobLine, StopCause};
+use fleetune_shared::ending::StopCause;
+use fleetune_shared::open_view::JobLine;
 use fleetune_shared::view::{JobPhase, JobSummary};
 use fleetune_shared::{JobId, ResultScores, StepMetrics};
 

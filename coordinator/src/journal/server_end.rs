@@ -1,6 +1,6 @@
 //! Cause of a server's end, which is stored with the log line that reports it.
 
-use fleetune_scheduler::internal::ServerEnding;
+use fleetune_scheduler::serving::ending::ServerEnding;
 use fleetune_shared::{Attempt, JobId};
 
 use super::timeline::PlacedLine;

@@ -1,10 +1,9 @@
 //! Log entry about the end of a stopped job. The state forgets a stop that leaves no result, so only
 //! this entry keeps its reason. Stored logs have these texts, so they must not change.
 
-use fleetune_scheduler::internal::HasEnding;
 use fleetune_scheduler::state::{Job, StopResult};
 use fleetune_shared::Weights;
-use fleetune_shared::internal::{Ending, HasKind, StopCause};
+use fleetune_shared::ending::{Ending, StopCause};
 
 use super::{Journal, LogLine};
 

@@ -5,9 +5,9 @@ use std::io::Write;
 use std::path::PathBuf;
 
 use fleetune_blobs::AtomicFile;
-use fleetune_scheduler::internal::ServerEnding;
 use fleetune_scheduler::serving::Ending;
-use fleetune_shared::internal::BookingId;
+use fleetune_scheduler::serving::ending::ServerEnding;
+use fleetune_shared::booking::BookingId;
 use fleetune_shared::{Attempt, JobId, StepMetrics};
 use tempfile::TempDir;
 

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use fleetune_scheduler::internal::ServerEnding;
+use fleetune_scheduler::serving::ending::ServerEnding;
 use fleetune_shared::{JobId, StepMetrics};
 use serde::{Deserialize, Serialize};
 

@@ -1,6 +1,6 @@
 //! One log and one progress for a job on several GPUs.
 
-use fleetune_scheduler::internal::workers::{Workers, saved_prompts};
+use fleetune_scheduler::state::workers::saved_prompts;
 use fleetune_scheduler::state::{Job, State};
 use fleetune_shared::{Attempt, JobId, StepMetrics};
 

@@ -7,11 +7,12 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use fleetune_scheduler::internal::{AgentNews, AgentStanding};
+use fleetune_scheduler::state::agent_records::news::AgentNews;
+use fleetune_scheduler::state::log::record_change::AgentStanding;
 use fleetune_shared::AgentName;
 
 /// Number of leases for which news must last.
-pub const GRACE_LEASES: u32 = fleetune_scheduler::internal::bookings::GRACE_LEASES;
+pub const GRACE_LEASES: u32 = fleetune_scheduler::placement::bookings::GRACE_LEASES;
 /// The wait for an agent that keeps failing doubles at most so often.
 const DOUBLINGS_MAX: u32 = 8;
 /// Number of grace times without a message after which an agent's earlier ones are forgotten.

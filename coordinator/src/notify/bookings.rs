@@ -1,7 +1,6 @@
 //! Notifications about the start and the end of bookings, for the receivers of the whole fleet.
 
-use fleetune_scheduler::internal::BookingLookups;
-use fleetune_scheduler::internal::bookings::Booking;
+use fleetune_scheduler::state::bookings::booking::Booking;
 use fleetune_shared::format_duration;
 
 use super::message::{Kind, Message, message};

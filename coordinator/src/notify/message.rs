@@ -2,8 +2,12 @@
 
 use fleetune_proto::health::Problem;
 use fleetune_proto::members::MemberView;
-use fleetune_scheduler::internal::{AgentNews, AgentStanding};
-use fleetune_shared::internal::{Ending, SweepDetails, public_text, without_commands};
+use fleetune_scheduler::state::agent_records::news::AgentNews;
+use fleetune_scheduler::state::log::record_change::AgentStanding;
+use fleetune_shared::ending::Ending;
+use fleetune_shared::open_view::SweepDetails;
+use fleetune_shared::recipe::secrets::public_text;
+use fleetune_shared::reward_permissions::without_commands;
 use fleetune_shared::view::{JobSummary, JobView};
 use fleetune_shared::{Device, NotifyTarget, RewardProgress};
 use serde::Serialize;

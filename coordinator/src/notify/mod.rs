@@ -19,13 +19,22 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::time::Instant;
 
-use fleetune_scheduler::internal::groups::sweeps_ended_since;
-use fleetune_scheduler::internal::sweep::{idle_keys, ranked_sweep, view_with};
-use fleetune_scheduler::internal::sweep_control::{count_repairs, losses_in};
-use fleetune_scheduler::internal::{Operation, RecordChange, agent_news};
+use fleetune_scheduler::groups::sweeps_ended_since;
+use fleetune_scheduler::state::agent_records::news::agent_news;
+use fleetune_scheduler::state::log::operation::Operation;
+use fleetune_scheduler::state::log::record_change::RecordChange;
+use fleetune_scheduler::state::sweep_control::count_repairs;
 use fleetune_scheduler::state::{Job, State, Sweep};
-use fleetune_shared::internal::{Ending, Importances, Secret, SweepExtras, recipe_of_sweep};
+use fleetune_scheduler::sweep::control::losses_in;
+use fleetune_scheduler::sweep::details::ranked_sweep;
+use fleetune_scheduler::sweep::effect::idle_keys;
+use fleetune_scheduler::sweep::progress::view_with;
+use fleetune_shared::ending::Ending;
+use fleetune_shared::open_view::SweepExtras;
+use fleetune_shared::secret::Secret;
+use fleetune_shared::sweep::recipe_of_sweep;
 use fleetune_shared::view::JobSummary;
+use fleetune_shared::view_query::Importances;
 use fleetune_shared::{JobId, NotifyTarget, NotifyUrl, Work};
 
 use crate::coordinator::Coordinator;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
-use fleetune_shared::internal::Secret;
+use fleetune_shared::secret::Secret;
 
 /// Pauses before further attempts.
 pub const RETRY_DELAYS: [Duration; 3] =

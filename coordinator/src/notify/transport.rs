@@ -7,7 +7,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use fleetune_shared::NotifyTarget;
-use fleetune_shared::internal::Secret;
+use fleetune_shared::secret::Secret;
 use jiff::Timestamp;
 use ureq::tls::{RootCerts, TlsConfig};
 

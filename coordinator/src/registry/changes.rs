@@ -2,11 +2,14 @@
 
 use std::sync::Arc;
 
-use fleetune_scheduler::internal::registry::{Editor, Registry, RegistryChange, removal, selected};
-use fleetune_scheduler::internal::{ModelOrigin, Operation};
+use fleetune_scheduler::registry::removal::{removal, selected};
+use fleetune_scheduler::serving::model::ModelOrigin;
+use fleetune_scheduler::state::log::operation::Operation;
+use fleetune_scheduler::state::registry::Registry;
+use fleetune_scheduler::state::registry::change::{Editor, RegistryChange};
 use fleetune_scheduler::state::{Refusal, State};
 use fleetune_shared::Removal;
-use fleetune_shared::internal::registry::{
+use fleetune_shared::registry::{
     Alias, AliasRequest, ModelName, ModelRef, ModelView, RemoveModelReply, RemoveModelRequest,
 };
 

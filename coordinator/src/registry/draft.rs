@@ -4,23 +4,26 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use fleetune_card::ModelCard;
-use fleetune_card::internal::{
-    base_names, is_kept_in_version, ranking_on, validation_scores, warnings_on,
-    without_other_hashes,
+use fleetune_card::card::{ranking_on, warnings_on};
+use fleetune_card::registered::{
+    base_names, is_kept_in_version, validation_scores, without_other_hashes,
 };
-use fleetune_proto::internal::check_model;
-use fleetune_scheduler::internal::limits::INPUTS_PER_JOB_MAX;
-use fleetune_scheduler::internal::registry::{Registry, private_base};
-use fleetune_scheduler::internal::{ModelOrigin, ServedModel};
-use fleetune_shared::internal::registry::{
+use fleetune_proto::convert::job::check_model;
+use fleetune_scheduler::documented_limits::INPUTS_PER_JOB_MAX;
+use fleetune_scheduler::registry::disclosure::private_base;
+use fleetune_scheduler::serving::model::{ModelOrigin, ServedModel};
+use fleetune_scheduler::state::registry::Registry;
+use fleetune_shared::abridge::{abridged, quoted};
+use fleetune_shared::main_score::MainScore;
+use fleetune_shared::model_files::PROMPTING;
+use fleetune_shared::open_view::JobDetails;
+use fleetune_shared::recipe::Prompting;
+use fleetune_shared::recipe::asking::prompting_of_recipe;
+use fleetune_shared::registry::{
     ModelFileSet, ModelRef, ModelVersion, UploadedModel, VersionOrigin, VersionSource,
     WITHHELD_PROMPTS, is_tensor_file,
 };
-use fleetune_shared::internal::{
-    JobDetails, MainScore, TRAINED_PROMPTS_FILE, abridged, prompting_of_recipe, quoted,
-};
-use fleetune_shared::model_files::PROMPTING;
-use fleetune_shared::recipe::Prompting;
+use fleetune_shared::result_files::TRAINED_PROMPTS_FILE;
 use fleetune_shared::{
     ArtifactFile, ArtifactKind, BlobHash, ByteSize, InputRole, JobId, JobRef, Recipe,
 };

@@ -7,7 +7,7 @@
 //!   the log ──▶ records: one file for each model, in case the database is lost
 //! ```
 //!
-//! `fleetune_scheduler::internal::registry` has the rules.
+//! `fleetune_scheduler::registry` has the rules.
 
 mod changes;
 mod draft;

@@ -3,11 +3,13 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use fleetune_scheduler::internal::Operation;
-use fleetune_scheduler::internal::pipelines::{
-    DueRegistration, PipelineOperation, StageVersion, due_registrations, registered_version,
+use fleetune_scheduler::pipeline::registration::{
+    DueRegistration, due_registrations, registered_version,
 };
-use fleetune_shared::internal::registry::VersionSource;
+use fleetune_scheduler::state::log::operation::Operation;
+use fleetune_scheduler::state::pipeline_control::PipelineOperation;
+use fleetune_scheduler::state::register_stage::StageVersion;
+use fleetune_shared::registry::VersionSource;
 use tokio::task::JoinHandle;
 
 use super::register::{commit, drafted};

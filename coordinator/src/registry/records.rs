@@ -10,9 +10,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use fleetune_blobs::AtomicFile;
-use fleetune_scheduler::internal::Operation;
-use fleetune_scheduler::internal::registry::{RegisteredModel, Registry, RegistryChange};
-use fleetune_shared::internal::registry::ModelName;
+use fleetune_scheduler::state::log::operation::Operation;
+use fleetune_scheduler::state::registry::Registry;
+use fleetune_scheduler::state::registry::change::RegistryChange;
+use fleetune_scheduler::state::registry::model::RegisteredModel;
+use fleetune_shared::registry::ModelName;
 
 use crate::coordinator::Coordinator;
 use crate::error::Error;

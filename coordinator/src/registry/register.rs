@@ -3,10 +3,12 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use fleetune_scheduler::internal::Operation;
-use fleetune_scheduler::internal::registry::{Editor, Evaluations, Registry, RegistryChange};
+use fleetune_scheduler::registry::evaluations::Evaluations;
 use fleetune_scheduler::state::Refusal;
-use fleetune_shared::internal::registry::{
+use fleetune_scheduler::state::log::operation::Operation;
+use fleetune_scheduler::state::registry::Registry;
+use fleetune_scheduler::state::registry::change::{Editor, RegistryChange};
+use fleetune_shared::registry::{
     ModelName, ModelVersion, RegisterReply, RegisterRequest, VersionLine, VersionSource,
 };
 use fleetune_shared::{Annotation, BlobHash, RequestId};

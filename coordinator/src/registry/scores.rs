@@ -3,11 +3,13 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use fleetune_scheduler::internal::Operation;
-use fleetune_scheduler::internal::registry::{Evaluations, Registry, RegistryChange};
+use fleetune_scheduler::registry::evaluations::Evaluations;
 use fleetune_scheduler::state::Job;
-use fleetune_shared::internal::JobEvaluation;
-use fleetune_shared::internal::registry::{ModelVersion, TestScores, VersionId, VersionLine};
+use fleetune_scheduler::state::log::operation::Operation;
+use fleetune_scheduler::state::registry::Registry;
+use fleetune_scheduler::state::registry::change::RegistryChange;
+use fleetune_shared::job_evaluation::JobEvaluation;
+use fleetune_shared::registry::{ModelVersion, TestScores, VersionId, VersionLine};
 use fleetune_shared::{Artifact, JobId};
 
 use crate::coordinator::Coordinator;

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use fleetune_scheduler::internal::registry::{Evaluations, Registry, lines, view};
+use fleetune_scheduler::registry::evaluations::Evaluations;
+use fleetune_scheduler::registry::views::{lines, view};
 use fleetune_scheduler::state::State;
-use fleetune_shared::internal::registry::{
-    ModelLine, ModelName, ModelView, VersionDetails, VersionQuery,
-};
+use fleetune_scheduler::state::registry::Registry;
+use fleetune_shared::registry::{ModelLine, ModelName, ModelView, VersionDetails, VersionQuery};
 
 use super::scores::add_readable_tests;
 use crate::coordinator::Coordinator;

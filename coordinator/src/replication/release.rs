@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use fleetune_proto::v1;
-use fleetune_scheduler::internal::registry::freed_blobs;
-use fleetune_shared::internal::registry::VersionId;
+use fleetune_scheduler::registry::removal::freed_blobs;
+use fleetune_shared::registry::VersionId;
 use fleetune_shared::{BlobHash, JobId};
 use tonic::Status;
 

@@ -3,17 +3,24 @@
 use std::collections::BTreeSet;
 
 use fleetune_estimate::HostMemory;
-use fleetune_estimate::internal::host_of_job;
+use fleetune_estimate::run_plan::host_of_job;
+use fleetune_scheduler::admit::part::jobs_to_run;
+use fleetune_scheduler::admit::pipeline::{duplicate_warning, pipeline_with_tests};
 use fleetune_scheduler::admit::{self, Admitted, Part};
-use fleetune_scheduler::internal::fit::{int8_notes_of_job, programs_note, streaming_note};
-use fleetune_scheduler::internal::pipelines::{duplicate_warning, pipeline_with_tests};
-use fleetune_scheduler::internal::workers::shown_phase;
-use fleetune_scheduler::internal::{HasEnding, ServedModel, jobs_to_run, judge_warning};
+use fleetune_scheduler::serving::judges::judge_warning;
+use fleetune_scheduler::serving::model::ServedModel;
+use fleetune_scheduler::state::host_links::programs_note;
+use fleetune_scheduler::state::queue::int8::int8_notes_of_job;
+use fleetune_scheduler::state::queue::streamed::streaming_note;
+use fleetune_scheduler::state::workers::shown_phase;
 use fleetune_scheduler::state::{Command, Job, Phase, Refusal, State};
-use fleetune_shared::internal::{
-    Ending, HasKeys, HasKind, HasScorers, InputKind, MultipliesInInt8, StreamsBlocks, TrialTests,
-    UsesIdleGpus, recipe_of_stage, recipe_of_sweep,
-};
+use fleetune_shared::Recipe;
+use fleetune_shared::ending::Ending;
+use fleetune_shared::inputs::InputKind;
+use fleetune_shared::pipeline::recipe_of_stage;
+use fleetune_shared::recipe::settings::scorer::HasScorers;
+use fleetune_shared::sweep::recipe_of_sweep;
+use fleetune_shared::trial_tests::TrialTests;
 use fleetune_shared::{
     AnnotatedSubmission, Annotation, Artifact, ArtifactFile, Device, Input, JobId, JobSpec,
     MergeSpec, PipelineSpec, RequestId, Role, SavedKind, SavedPath, StageSpec, StageWork,
@@ -46,7 +53,7 @@ impl Valid {
         let job = |spec: JobSpec, earlier: Option<JobId>| {
             let spec = JobSpec { user: owner_of(caller, spec.user)?, ..spec };
             let spec = secrets::restored_job(spec, earlier.and_then(|id| state.job(id)))?;
-            secrets::require_own(spec.recipe().map(HasKeys::keys))?;
+            secrets::require_own(spec.recipe().map(Recipe::keys))?;
             require_named(state, caller, &spec)?;
             Ok::<_, Error>(admit::job(state, spec)?)
         };

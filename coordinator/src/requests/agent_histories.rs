@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use fleetune_scheduler::internal::agent_histories;
+use fleetune_scheduler::state::agent_records::report::agent_histories;
 use fleetune_shared::JobId;
-use fleetune_shared::internal::{AgentHistoryQuery, IncidentKind, MachineHistory};
+use fleetune_shared::agent_history::{AgentHistoryQuery, IncidentKind, MachineHistory};
 
 use super::caller::Caller;
 use super::public::PRIVATE_MESSAGE;

@@ -3,11 +3,11 @@
 use std::io::{self, BufRead, BufReader, Cursor, Read};
 use std::sync::Arc;
 
-use fleetune_analysis::internal::Contrast;
+use fleetune_analysis::contrast::Contrast;
 use fleetune_analysis::{Answers, Difference};
 use fleetune_proto::blob::ChunkStream;
+use fleetune_scheduler::compare::contest::ScoreContest;
 use fleetune_scheduler::compare::{Comparison, Contender, Contest};
-use fleetune_scheduler::internal::ScoreContest;
 use fleetune_shared::{ArtifactFile, ByteSize, JobId};
 use serde::Serialize;
 use tokio::runtime::Handle;

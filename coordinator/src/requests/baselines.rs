@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use fleetune_analysis::internal::Score;
-use fleetune_scheduler::internal::study::{Baseline, BaselineFiles, StoredBase, TestSet};
+use fleetune_analysis::score::Score;
+use fleetune_scheduler::compare::baselines::{BaselineFiles, StoredBase};
+use fleetune_scheduler::compare::study::{Baseline, TestSet};
 use fleetune_shared::ArtifactFile;
-use fleetune_shared::internal::ScoreMarks;
+use fleetune_shared::score_marks::ScoreMarks;
 use serde::de::DeserializeOwned;
 use serde_json::Map;
 

@@ -1,12 +1,10 @@
 //! Bookings of whole GPUs: requests of users, and views for one caller.
 
-use fleetune_scheduler::internal::BookingLookups;
-use fleetune_scheduler::internal::Operation;
-use fleetune_scheduler::internal::bookings::{
-    Booking, BookingChange, BookingEnding, admit_booking,
-};
 use fleetune_scheduler::state::State;
-use fleetune_shared::internal::{BookingId, BookingRequest, BookingView};
+use fleetune_scheduler::state::bookings::booking::{Booking, BookingChange, BookingEnding};
+use fleetune_scheduler::state::bookings::rules::admit_booking;
+use fleetune_scheduler::state::log::operation::Operation;
+use fleetune_shared::booking::{BookingId, BookingRequest, BookingView};
 
 use super::admission::owner_of;
 use super::caller::Caller;

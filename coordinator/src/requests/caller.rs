@@ -4,12 +4,11 @@ use std::fmt;
 use std::sync::Arc;
 
 use axum::http::request::Parts;
+use fleetune_proto::client::transport::RETRIED_HEADER;
 use fleetune_proto::client::{REQUEST_ID_HEADER, SKIP_PREFLIGHT_HEADER};
-use fleetune_proto::internal::RETRIED_HEADER;
-use fleetune_scheduler::internal::may_read;
-use fleetune_scheduler::internal::registry::Registry;
-use fleetune_scheduler::internal::workers::Workers;
+use fleetune_scheduler::serving::reference::may_read;
 use fleetune_scheduler::serving::{Reader, is_adapter_served_by};
+use fleetune_scheduler::state::registry::Registry;
 use fleetune_scheduler::state::{Job, Refusal, State};
 use fleetune_shared::{AgentName, BlobHash, JobId, RequestId, Role, UserName};
 use parking_lot::Mutex;

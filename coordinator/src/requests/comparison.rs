@@ -3,15 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use fleetune_blobs::BlobStore;
+use fleetune_scheduler::compare::baselines::{BaselineFiles, baseline_files, is_baseline_job};
+use fleetune_scheduler::compare::comparable::{EvaluationJob, evaluation_warnings};
+use fleetune_scheduler::compare::order::follow_sweep;
+use fleetune_scheduler::compare::run::WholeRun;
+use fleetune_scheduler::compare::table::compare_runs;
 use fleetune_scheduler::compare::{Comparison, Order, name_jobs};
-use fleetune_scheduler::internal::study::{BaselineFiles, baseline_files, is_baseline_job};
-use fleetune_scheduler::internal::{
-    EvaluationJob, WholeRun, compare_runs, evaluation_warnings, follow_sweep, groups,
-};
+use fleetune_scheduler::groups;
 use fleetune_scheduler::state::Refusal;
-use fleetune_shared::internal::{
-    GroupKind, HasKind, Importances, JobDetails, JobEvaluation, NameQuery,
-};
+use fleetune_shared::job_evaluation::JobEvaluation;
+use fleetune_shared::open_view::JobDetails;
+use fleetune_shared::view_query::{GroupKind, Importances, NameQuery};
 use fleetune_shared::{BlobHash, JobId};
 
 use super::views::Views;
@@ -45,7 +47,7 @@ pub(crate) fn comparison(
             private.push(id);
             continue;
         };
-        let recipe = views.state().job(id).and_then(|job| job.spec.recipe());
+        let recipe = views.state().job(id).and_then(|job| job.spec.to_recipe());
         let Some(recipe) = recipe.filter(|it| it.kind().trains()) else {
             others.push(id);
             continue;
@@ -56,7 +58,7 @@ pub(crate) fn comparison(
         let evaluations = evaluations
             .map(|it| with_settings(&views.coordinator.blobs, &mut contents, it))
             .collect();
-        runs.push(WholeRun { job, recipe: recipe.clone(), evaluated_steps, evaluations });
+        runs.push(WholeRun { job, recipe, evaluated_steps, evaluations });
     }
     if runs.is_empty() {
         if let Some(id) = private.first() {

@@ -1,7 +1,6 @@
 //! Changes of one job that its owner and admins may request. Repeating a request changes nothing.
 
 use fleetune_scheduler::state::{Command, Job, Refusal};
-use fleetune_shared::internal::HasKind;
 use fleetune_shared::recipe::EvalStrategy;
 use fleetune_shared::{AnnotationChange, JobId, Weights};
 
@@ -68,7 +67,7 @@ pub(super) fn stop_reason(caller: &Caller) -> String {
 fn require_stoppable(job: &Job, keep: Option<Weights>) -> Result<(), Error> {
     let id = job.id;
     let kind = job.spec.kind().name();
-    let Some(recipe) = job.spec.recipe() else {
+    let Some(recipe) = job.spec.common().recipe() else {
         return Err(Error::Invalid(format!(
             "job {id} is of kind {kind} and has no weights to keep; `fleetune job cancel {id}` ends it"
         )));

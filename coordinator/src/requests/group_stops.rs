@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
-use fleetune_scheduler::internal::{GroupStop, Operation};
-use fleetune_shared::internal::GroupKind;
+use fleetune_scheduler::state::group_stop::GroupStop;
+use fleetune_scheduler::state::log::operation::Operation;
+use fleetune_shared::view_query::GroupKind;
 
 use super::caller::Caller;
 use super::{control, once, pipelines, sweeps};

@@ -3,11 +3,10 @@
 use std::sync::Arc;
 
 use fleetune_card::ModelCard;
-use fleetune_card::internal::{JobSource, job_card};
-use fleetune_scheduler::internal::registry::Registry;
-use fleetune_scheduler::internal::workers::Workers;
+use fleetune_card::job::{JobSource, job_card};
+use fleetune_scheduler::state::registry::Registry;
 use fleetune_scheduler::state::{Job, Phase, State};
-use fleetune_shared::internal::JobDetails;
+use fleetune_shared::open_view::JobDetails;
 use fleetune_shared::{Artifact, ArtifactFile, BlobHash, JobId, Lineage, StepMetrics};
 use tokio_stream::StreamExt;
 

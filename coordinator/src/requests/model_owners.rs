@@ -1,9 +1,10 @@
 //! Editors of registered models, and their rights.
 
-use fleetune_scheduler::internal::pipelines::check_register_stage;
-use fleetune_scheduler::internal::registry::{Editor, Registry};
+use fleetune_scheduler::admit::pipeline::check_register_stage;
 use fleetune_scheduler::state::State;
-use fleetune_shared::internal::registry::{ModelName, RegisterStage};
+use fleetune_scheduler::state::registry::Registry;
+use fleetune_scheduler::state::registry::change::Editor;
+use fleetune_shared::registry::{ModelName, RegisterStage};
 use fleetune_shared::{PipelineSpec, Role};
 
 use super::admission::owner_of;

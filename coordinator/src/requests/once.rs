@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use fleetune_proto::tls::{Token, TokenKind};
-use fleetune_scheduler::internal::Operation;
+use fleetune_scheduler::state::log::operation::Operation;
 use fleetune_scheduler::state::{Command, Entry, Receipt};
 use fleetune_shared::Removal;
 

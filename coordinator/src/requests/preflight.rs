@@ -4,7 +4,6 @@ use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use fleetune_shared::internal::HasKeys;
 use fleetune_shared::recipe::keys::Key;
 use fleetune_shared::{Artifact, BasicError, JobSpec};
 use serde_json::json;

@@ -5,12 +5,15 @@
 
 use std::collections::BTreeMap;
 
-use fleetune_scheduler::internal::workers::shown_phase;
+use fleetune_scheduler::state::workers::shown_phase;
 use fleetune_scheduler::state::{Job, Phase};
-use fleetune_shared::internal::{
-    AgentDetails, AgentExtras, BookingView, HasUserCode, JobExtras, JobLine, PipelineDetails,
-    PipelineExtras, SweepDetails, SweepExtras, TrialLosses,
+use fleetune_shared::booking::BookingView;
+use fleetune_shared::open_view::{
+    AgentDetails, AgentExtras, JobExtras, JobLine, PipelineDetails, PipelineExtras, SweepDetails,
+    SweepExtras,
 };
+use fleetune_shared::recipe::settings::user_code::HasUserCode;
+use fleetune_shared::sweep_control::TrialLosses;
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::view::{Explanation, FailureView, GpuVerdict, JobSummary};
 use fleetune_shared::{Requirements, SweepView, TrialView};

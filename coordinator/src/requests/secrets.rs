@@ -4,11 +4,11 @@
 
 use fleetune_loopback::own_user;
 use fleetune_scheduler::state::{Job, State};
-use fleetune_shared::internal::{
-    HasKeys, PipelineDetails, RecipeKeys, SweepDetails, has_placeholder, hide_value, public_values,
-    recipe_of_sweep, restore_value, without_commands,
-};
-use fleetune_shared::recipe::RecipeError;
+use fleetune_shared::open_view::{PipelineDetails, SweepDetails};
+use fleetune_shared::recipe::secrets::{has_placeholder, hide_value, public_values, restore_value};
+use fleetune_shared::recipe::{RecipeError, RecipeKeys};
+use fleetune_shared::reward_permissions::without_commands;
+use fleetune_shared::sweep::recipe_of_sweep;
 use fleetune_shared::view::{Explanation, JobSummary, JobView};
 use fleetune_shared::{JobSpec, SweepSpec, Work};
 

@@ -10,11 +10,15 @@ use std::sync::Arc;
 
 use fleetune_proto::client::Remarks;
 use fleetune_scheduler::explain::awaited_permission;
-use fleetune_scheduler::internal::pipelines::PipelineOperation;
-use fleetune_scheduler::internal::{GroupStop, Operation, pruning, stopped_trials, sweep_control};
+use fleetune_scheduler::state::group_stop::GroupStop;
+use fleetune_scheduler::state::log::operation::Operation;
+use fleetune_scheduler::state::pipeline_control::PipelineOperation;
 use fleetune_scheduler::state::{Command, Reply, Submitted};
-use fleetune_shared::internal::TrialTests;
-use fleetune_shared::internal::registry::RegisterStage;
+use fleetune_scheduler::sweep::control::{fill, reopening_cancelled};
+use fleetune_scheduler::sweep::pruning;
+use fleetune_scheduler::sweep::stopped::replacing;
+use fleetune_shared::registry::RegisterStage;
+use fleetune_shared::trial_tests::TrialTests;
 use fleetune_shared::{
     AnnotatedSubmission, Attempt, DryRun, JobId, Notice, RequestId, Submission, SweepSpec,
 };
@@ -105,13 +109,12 @@ async fn check(
             let of_parts = valid.parts.iter().map(|part| part.jobs.iter().find_map(of_job));
             let awaited = valid.jobs().iter().map(of_job).chain(of_parts).collect();
             let may_fill = |user: &str| sender.owns(user) && coordinator.logs_operations();
-            let mut filling =
-                sweep_control::fill(state, &valid.command, &sender.retried_jobs()?, may_fill);
-            if coordinator.logs_level(stopped_trials::LEVEL) {
-                filling = filling.map(|it| stopped_trials::replacing(state, it));
+            let mut filling = fill(state, &valid.command, &sender.retried_jobs()?, may_fill);
+            if coordinator.logs_level(fleetune_scheduler::sweep::stopped::LEVEL) {
+                filling = filling.map(|it| replacing(state, it));
             }
             if coordinator.logs_level(GroupStop::LEVEL) {
-                filling = filling.map(|it| sweep_control::reopening_cancelled(state, it));
+                filling = filling.map(|it| reopening_cancelled(state, it));
             }
             let operation = filling.or_else(|| further_stages(request, trial_tests, register));
             let of_trainer =

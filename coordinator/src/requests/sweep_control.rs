@@ -3,10 +3,12 @@
 
 use std::sync::Arc;
 
-use fleetune_scheduler::internal::Operation;
-use fleetune_scheduler::internal::sweep_control::{self as control, RetryCandidates};
+use fleetune_scheduler::state::log::operation::Operation;
 use fleetune_scheduler::state::{Refusal, State, Sweep};
-use fleetune_shared::internal::{AdjustmentReply, SweepAdjustment};
+use fleetune_scheduler::sweep::control::{
+    self, RetryCandidates, retry_candidates, set_concurrency, set_priority,
+};
+use fleetune_shared::sweep_control::{AdjustmentReply, SweepAdjustment};
 use fleetune_shared::{AnnotatedSubmission, Submission, SweepSpec};
 
 use super::caller::Caller;
@@ -28,11 +30,11 @@ pub(crate) async fn adjust(
     let operation: Operation = match adjustment {
         SweepAdjustment::Priority { priority } => {
             caller.set_subject(format!("{name} to priority {priority}"));
-            coordinator.state(|state| control::set_priority(state, find(state, name)?, priority))?
+            coordinator.state(|state| set_priority(state, find(state, name)?, priority))?
         }
         SweepAdjustment::Concurrency { trials } => {
             caller.set_subject(format!("{name} to {trials} trials at once"));
-            coordinator.state(|state| control::set_concurrency(find(state, name)?, trials))?
+            coordinator.state(|state| set_concurrency(find(state, name)?, trials))?
         }
         SweepAdjustment::AddValues { spec } => {
             return Box::pin(add_values(coordinator, caller, name, *spec)).await;
@@ -76,8 +78,9 @@ async fn add_values(
     let files = Vec::from_iter(files);
     let blobs = files.iter().map(|file| file.blob).collect();
     let now_ms = coordinator.clock.now_ms();
-    let (operation, added) =
-        coordinator.state(|state| control::add_values(state, find(state, name)?, spec, now_ms))?;
+    let (operation, added) = coordinator.state(|state| {
+        fleetune_scheduler::sweep::extension::add_values(state, find(state, name)?, spec, now_ms)
+    })?;
     let _pinned = coordinator.require_copies(files).await?;
     caller.set_subject(format!("{name}, by {added} trials"));
     once::operate(coordinator, caller, operation).await?;
@@ -98,7 +101,7 @@ async fn retry(
     let sweep = name.to_owned();
     let candidates = move |coordinator: &Coordinator| {
         let now_ms = coordinator.clock.now_ms();
-        coordinator.state(|state| control::retry_candidates(state, find(state, &sweep)?, now_ms))
+        coordinator.state(|state| retry_candidates(state, find(state, &sweep)?, now_ms))
     };
     let RetryCandidates { wanted, trials } = coordinator.read_local(candidates).await??;
     let (mut numbers, mut specs, mut left_out) = (Vec::new(), Vec::new(), Vec::new());

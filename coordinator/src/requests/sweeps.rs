@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
-use fleetune_scheduler::internal::sweep_control::keep_pipelines;
 use fleetune_scheduler::state::{Command, Refusal};
 use fleetune_scheduler::sweep::check_extension;
-use fleetune_shared::internal::{Importances, SweepDetails};
+use fleetune_scheduler::sweep::control::keep_pipelines;
+use fleetune_shared::open_view::SweepDetails;
+use fleetune_shared::view_query::Importances;
 use fleetune_shared::{SweepChange, SweepPhase, SweepView, job_ranges};
 
 use super::caller::Caller;

@@ -5,36 +5,42 @@ use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use fleetune_scheduler::admit::Part;
-use fleetune_scheduler::internal::bookings::{Booking, booking_views};
-use fleetune_scheduler::internal::ends::{
-    EndForecast, ExpectedEnds, ForecastSubjects, expected_ends, has_queued_jobs, live_end_ms,
-    with_live_steps,
-};
-use fleetune_scheduler::internal::logged_host_link;
-use fleetune_scheduler::internal::pipelines::registered_version;
-use fleetune_scheduler::internal::speed::relative_speed;
-use fleetune_scheduler::internal::sweep::{idle_keys, ranked_sweep, trial_counts, view_with};
-use fleetune_scheduler::internal::sweep_control::{losses_and_retry, lost_in_pipeline};
-use fleetune_scheduler::internal::workers::shown_phase;
-use fleetune_scheduler::internal::{BookingLookups, ModelOrigin, Retention, TemporaryLookups};
-use fleetune_scheduler::internal::{
-    evaluated_quantization, groups, main_score, max_new_tokens, stage_statuses,
-    unused_max_new_tokens,
-};
+use fleetune_scheduler::ends::live::{has_queued_jobs, live_end_ms, with_live_steps};
+use fleetune_scheduler::ends::outcomes::EndForecast;
+use fleetune_scheduler::ends::{ExpectedEnds, ForecastSubjects, expected_ends};
+use fleetune_scheduler::explain::bookings::booking_views;
+use fleetune_scheduler::pipeline::registration::registered_version;
+use fleetune_scheduler::retention::Retention;
+use fleetune_scheduler::serving::model::ModelOrigin;
+use fleetune_scheduler::stage_status::stage_statuses;
+use fleetune_scheduler::state::bookings::booking::Booking;
+use fleetune_scheduler::state::host_links::logged_host_link;
+use fleetune_scheduler::state::speed::relative_speed;
+use fleetune_scheduler::state::workers::shown_phase;
 use fleetune_scheduler::state::{Job, Phase, Refusal, State};
-use fleetune_scheduler::{Liveness, explain, list, pipeline, view};
-use fleetune_shared::internal::BookingView;
-use fleetune_shared::internal::without_keys;
-use fleetune_shared::internal::{
-    AgentDetails, AgentExtras, Candidates, ChosenBy, Ending, GroupFilter, GroupKind, GroupPage,
-    HasKind, Importances, JobDetails, JobExtras, JobLine, LinePage, Open, Overview,
-    PipelineDetails, PipelineExtras, ResultCheck, Status, StopCause, SweepDetails, SweepExtras,
-    SweepLine, recipe_of_sweep,
+use fleetune_scheduler::sweep::control::{losses_and_retry, lost_in_pipeline};
+use fleetune_scheduler::sweep::details::ranked_sweep;
+use fleetune_scheduler::sweep::effect::idle_keys;
+use fleetune_scheduler::sweep::progress::{trial_counts, view_with};
+use fleetune_scheduler::view::evaluated::{
+    evaluated_quantization, max_new_tokens, unused_max_new_tokens,
+};
+use fleetune_scheduler::view::main_score::main_score;
+use fleetune_scheduler::{Liveness, explain, groups, list, pipeline, view};
+use fleetune_shared::booking::BookingView;
+use fleetune_shared::ending::{Ending, Status, StopCause};
+use fleetune_shared::open_view::{
+    AgentDetails, AgentExtras, ChosenBy, JobDetails, JobExtras, JobLine, LinePage, Open, Overview,
+    PipelineDetails, PipelineExtras, SweepDetails, SweepExtras, SweepLine,
 };
 use fleetune_shared::recipe::eval_metric_name;
+use fleetune_shared::result_check::ResultCheck;
+use fleetune_shared::reward_permissions::without_keys;
+use fleetune_shared::sweep::recipe_of_sweep;
 use fleetune_shared::view::{
     AgentView, Explanation, JobFilter, JobPage, JobPhase, JobSummary, JobView,
 };
+use fleetune_shared::view_query::{Candidates, GroupFilter, GroupKind, GroupPage, Importances};
 use fleetune_shared::{DryRun, JobId, JobSpec, PipelinePhase, PipelineView, SweepView, TrialView};
 
 use super::caller::{Caller, named_job};
@@ -198,7 +204,7 @@ impl<'a> Views<'a> {
     /// Returns the last value of the metric that will choose the result of a running job.
     fn score_so_far(&self, job: &Job) -> Option<ChosenBy> {
         let evaluated = self.coordinator.journal.last_evaluation(job.id)?;
-        ChosenBy::so_far(&job.spec.recipe()?.evaluation.best.metric, &evaluated)
+        ChosenBy::so_far(&job.spec.common().recipe()?.evaluation.best.metric, &evaluated)
     }
 
     /// Returns a job with all details, if the caller may read it.
@@ -365,7 +371,9 @@ impl<'a> Views<'a> {
             agents: self.agents(),
             sweeps: sweeps.collect::<Result<_, _>>()?,
             pipelines: pipelines.groups,
-            failing_autoscalers: fleetune_scheduler::internal::failing_autoscalers(&self.state),
+            failing_autoscalers: fleetune_scheduler::state::queue::supply::failing_autoscalers(
+                &self.state,
+            ),
             bookings: self.bookings(self.state.open_bookings()),
             ..Overview::of_jobs(placed, queue, last(JobPhase::Succeeded), last(JobPhase::Failed))
         })

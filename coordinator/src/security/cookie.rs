@@ -5,8 +5,8 @@
 //! connections remove.
 
 use axum::http::{HeaderMap, header};
-use fleetune_proto::internal::Channel;
 use fleetune_proto::tls::Authority;
+use fleetune_proto::tls::acceptor::Channel;
 
 pub(crate) const NAME: &str = "fleetune";
 

@@ -3,7 +3,7 @@
 use std::fs::{File, TryLockError};
 use std::path::Path;
 
-use fleetune_blobs::internal::create_data_folder;
+use fleetune_blobs::private_folder::create_data_folder;
 use fleetune_scheduler::state::{JOBS_SKIPPED_MIN, NewHistory, State};
 use fleetune_shared::JobId;
 

@@ -81,20 +81,8 @@ pub async fn serve(
     Box::pin(run(settings, rules, None, ready, shutdown)).await.map_err(ServeError)
 }
 
-/// Runs a coordinator that checks the files of submissions with `preflight`. [`serve`] reads none.
-///
-/// # Errors
-/// As [`serve`].
-pub async fn serve_with(
-    settings: Settings,
-    preflight: PreflightRunner,
-    ready: impl FnOnce(SocketAddr),
-    shutdown: impl Future<Output = ()>,
-) -> Result<(), ServeError> {
-    serve_with_rules(settings, CoordinatorRules::default(), preflight, ready, shutdown).await
-}
-
-/// Does the same as [`serve_with`], with rules for the stored files.
+/// Runs a coordinator with `rules` for the stored files. It checks the files of submissions with
+/// `preflight`, whereas [`serve`] reads none.
 ///
 /// # Errors
 /// As [`serve`].

@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 use std::{fs, io};
 
 use fleetune_blobs::AtomicFile;
-use fleetune_scheduler::internal::{ModelOrigin, ModelsInUse};
+use fleetune_scheduler::serving::in_use::ModelsInUse;
+use fleetune_scheduler::serving::model::ModelOrigin;
 use fleetune_shared::JobId;
 use parking_lot::Mutex;
 

@@ -6,7 +6,8 @@ use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use fleetune_scheduler::serving::NameError;
-use fleetune_shared::internal::{Unresolved, quoted};
+use fleetune_shared::abridge::quoted;
+use fleetune_shared::stored_responses::Unresolved;
 use serde_json::{Value, json};
 use tonic::{Code, Status};
 

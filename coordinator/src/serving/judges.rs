@@ -4,9 +4,11 @@ use axum::Extension;
 use axum::extract::{Path, State};
 use axum::response::IntoResponse;
 use fleetune_proto::v1::{GradeReply, GradeRequest};
-use fleetune_scheduler::internal::{ServedModel, reason_not_to_wait};
+use fleetune_scheduler::serving::judges::reason_not_to_wait;
+use fleetune_scheduler::serving::model::ServedModel;
 use fleetune_scheduler::state::{self, Job};
-use fleetune_shared::internal::{HasKind, HasScorers, JobEvaluation, Scorer};
+use fleetune_shared::job_evaluation::JobEvaluation;
+use fleetune_shared::recipe::settings::scorer::{HasScorers, Scorer};
 use fleetune_shared::{ArtifactFile, Attempt, Endpoint, JobId};
 
 use super::asked::OpenRequest;

@@ -1,10 +1,10 @@
 //! OpenAI's descriptions of models, for `/v1/models`.
 
-use fleetune_scheduler::internal::registry::Registry;
-use fleetune_scheduler::internal::{ModelOrigin, ServedModel, UnknownModel};
+use fleetune_scheduler::serving::model::{ModelOrigin, ServedModel, UnknownModel};
 use fleetune_scheduler::serving::{self, NameError};
+use fleetune_scheduler::state::registry::Registry;
 use fleetune_scheduler::state::{Job, State};
-use fleetune_shared::internal::registry::{ModelRef, VersionChoice};
+use fleetune_shared::registry::{ModelRef, VersionChoice};
 use serde_json::{Value, json};
 
 use crate::requests::Caller;

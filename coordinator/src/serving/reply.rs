@@ -10,7 +10,7 @@ use axum::body::{Body, Bytes};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use fleetune_proto::v1;
-use fleetune_shared::internal::Recorder;
+use fleetune_shared::stored_responses::Recorder;
 use http_body::Frame;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 

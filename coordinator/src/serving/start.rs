@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use axum::http::StatusCode;
-use fleetune_scheduler::internal::ServedModel;
+use fleetune_scheduler::serving::model::ServedModel;
 use fleetune_scheduler::state::{Command, Job, Phase, Reply, State, Submitted};
 use fleetune_shared::{FailureKind, JobId, RequestId};
 use tokio::time::{Instant, sleep_until};

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use axum::Json;
 use axum::extract::{Path, Query};
-use fleetune_shared::internal::AgentHistoryQuery;
+use fleetune_shared::agent_history::AgentHistoryQuery;
 use fleetune_shared::{AgentName, JobId};
 use serde_json::json;
 

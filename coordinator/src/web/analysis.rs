@@ -4,9 +4,11 @@ use std::ops::ControlFlow;
 
 use axum::Json;
 use axum::extract::{Path, Query};
-use fleetune_analysis::internal::{Marks, RowOrder, Score, Summary};
+use fleetune_analysis::marks::Marks;
+use fleetune_analysis::score::{Score, Summary};
+use fleetune_analysis::selection::RowOrder;
 use fleetune_analysis::{Answers, Filter};
-use fleetune_scheduler::internal::Directions;
+use fleetune_scheduler::compare::direction::Directions;
 use fleetune_shared::{Artifact, ArtifactFile, JobId, Weights};
 use serde::Deserialize;
 use serde_json::json;

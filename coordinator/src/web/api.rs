@@ -8,17 +8,19 @@ use axum::extract::{Path, Query};
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use fleetune_card::README;
-use fleetune_scheduler::internal::ends::live_end_ms;
-use fleetune_scheduler::internal::groups::pipeline_of;
-use fleetune_scheduler::internal::workers::agents_of_workers;
+use fleetune_scheduler::ends::live::live_end_ms;
+use fleetune_scheduler::groups::pipeline_of;
+use fleetune_scheduler::state::workers::agents_of_workers;
 use fleetune_scheduler::sweep::idle_warning;
 use fleetune_scheduler::view::Evaluated;
-use fleetune_shared::internal::{
-    AgentDetails, GroupFilter, GroupKind, GroupPosition, HasKeys, Importances, JobLine,
-    PipelineDetails, Status, SweepAdjustment, SweepDetails, eval_setting_files, recipe_of_sweep,
-    written_recipe,
-};
+use fleetune_shared::ending::Status;
+use fleetune_shared::eval_files::eval_setting_files;
+use fleetune_shared::inputs::written_recipe;
+use fleetune_shared::open_view::{AgentDetails, JobLine, PipelineDetails, SweepDetails};
+use fleetune_shared::sweep::recipe_of_sweep;
+use fleetune_shared::sweep_control::SweepAdjustment;
 use fleetune_shared::view::{JobFilter, JobPhase};
+use fleetune_shared::view_query::{GroupFilter, GroupKind, GroupPosition, Importances};
 use fleetune_shared::{
     ArtifactFile, ArtifactKind, BlobHash, ByteSize, EvalSpec, FileName, Input, InputRole, JobId,
     JobSpec, Role, StepMetrics, Submission, SweepChange, Weights, Work,

@@ -1,7 +1,7 @@
 //! Bookings of whole GPUs.
 
 use axum::Json;
-use fleetune_shared::internal::BookingPhase;
+use fleetune_shared::booking::BookingPhase;
 use serde_json::json;
 
 use super::{JsonReply, Visit};

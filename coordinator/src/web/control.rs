@@ -3,7 +3,7 @@
 use axum::Json;
 use axum::body::Bytes;
 use axum::extract::Path;
-use fleetune_shared::internal::GroupKind;
+use fleetune_shared::view_query::GroupKind;
 use fleetune_shared::{JobId, Submission, Weights};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;

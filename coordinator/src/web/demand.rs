@@ -2,7 +2,7 @@
 
 use axum::Json;
 use axum::extract::Query;
-use fleetune_shared::internal::GpuKind;
+use fleetune_shared::demand::GpuKind;
 use fleetune_shared::{ByteSize, Device};
 use serde::Deserialize;
 use serde_json::json;

@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 use axum::Json;
 use axum::body::Bytes;
 use axum::extract::{Path, Query};
-use fleetune_scheduler::internal::registry::model_warnings;
+use fleetune_scheduler::compare::versions::model_warnings;
 use fleetune_shared::JobId;
-use fleetune_shared::internal::MainScore;
-use fleetune_shared::internal::registry::{
+use fleetune_shared::main_score::MainScore;
+use fleetune_shared::registry::{
     Alias, AliasMove, AliasRequest, ModelLine, ModelName, ModelRef, ModelView, TestScores,
     VersionChoice, VersionLine,
 };

@@ -2,9 +2,9 @@
 
 use axum::Json;
 use fleetune_scheduler::state::{Refusal, Submitted};
-use fleetune_shared::internal::vision::HasVision;
-use fleetune_shared::internal::{HasKeys, RecipeKeys, derive, training_job, written_recipe};
-use fleetune_shared::recipe::RecipeError;
+use fleetune_shared::inputs::{derive, written_recipe};
+use fleetune_shared::job::training_job;
+use fleetune_shared::recipe::{RecipeError, RecipeKeys};
 use fleetune_shared::{
     AnnotatedSubmission, Derived, InputSlot, JobId, JobSpec, Recipe, RequestId, Submission, Work,
 };

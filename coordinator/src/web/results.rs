@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use axum::Json;
 use axum::extract::Query;
-use fleetune_shared::internal::{JobLine, LinePage, ResultFilter, ResultKind};
+use fleetune_shared::open_view::{JobLine, LinePage};
+use fleetune_shared::result_filter::{ResultFilter, ResultKind};
 use fleetune_shared::view::JobFilter;
 use serde::Deserialize;
 use serde_json::{Value, json};

@@ -4,7 +4,7 @@ use axum::extract::State;
 use axum::http::{HeaderMap, header};
 use axum::response::IntoResponse;
 use axum::{Extension, Json};
-use fleetune_proto::internal::Channel;
+use fleetune_proto::tls::acceptor::Channel;
 use fleetune_proto::tls::{Token, hash_secret};
 use serde::Deserialize;
 

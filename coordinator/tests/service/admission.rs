@@ -2,7 +2,10 @@
 
 use fleetune_proto::client::{Outcome, Remarks};
 use fleetune_proto::{Client, ErrorCode};
+use fleetune_scheduler::sweep::check::warnings;
 use fleetune_shared::InputRole::{Adapter, Data, Model};
+use fleetune_shared::inputs::JobInputs;
+use fleetune_shared::sweep::recipe_of_sweep;
 use fleetune_shared::{
     ArtifactKind, BlobHash, ByteSize, Device, EvalSpec, InputRole, InputSlot, JobId, JobSpec,
     Limits, LimitsChange, MergeSpec, Offer, PipelineSpec, Prospect, Recipe, RequestId, StageNeed,
@@ -84,7 +87,7 @@ async fn a_job_that_would_not_run_as_its_recipe_says_is_refused_on_every_route()
         let job = variant(&plain, keys, more.as_slice());
         let mut trials = Box::new(sweep(&job, "sweep: {parameters: {r: [2, 4]}}"));
         let search = trials.recipe.sweep.take();
-        trials.recipe = job.recipe().unwrap().file().clone();
+        trials.recipe = job.recipe().unwrap().keys().to_released_lossy();
         trials.recipe.sweep = search;
         for submission in [
             Submission::Jobs(vec![plain.clone(), job.clone()]),
@@ -220,7 +223,7 @@ async fn releases_without_reward_models_do_not_take_a_templates_record_for_an_ad
     let mut other_model = job;
     other_model.inputs.retain(|input| !input.is_model_template());
     let id = submit(&client, "two", other_model).await.unwrap();
-    assert!(!client.job(id).await.unwrap().inputs.iter().any(|it| it.is_template_record()));
+    assert_eq!(JobInputs(&client.job(id).await.unwrap().inputs).template_name(), None);
     rig.stop().await;
 }
 
@@ -269,7 +272,7 @@ async fn verdicts_warnings_and_the_wish_to_skip_pass_through_a_follower() {
 async fn no_stage_waits_for_a_sweep_without_evaluations() {
     let (rig, client, plain) = fleet().await;
     let spec = Box::new(sweep(&plain, "eval_strategy: 'no'\nsweep: {parameters: {r: [2, 4]}}"));
-    assert!(fleetune_scheduler::sweep::warnings(&spec.recipe)[0].contains("get no rank"));
+    assert!(warnings(&recipe_of_sweep(&spec))[0].contains("get no rank"));
     assert_eq!(error_of(&client, Submission::Sweep(spec.clone())).await, None);
     let Submission::Pipeline(mut pipeline) = after(&plain, None, stage(&plain)) else { panic!() };
     pipeline.stages[0].work = StageWork::Sweep { spec };

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use fleetune_proto::Client;
-use fleetune_proto::internal::set_allocation;
+use fleetune_proto::allocation::set_allocation;
 use fleetune_proto::v1::{
     self, agent_message, agents_client::AgentsClient, coordinator_message::Message, report::Change,
 };

@@ -5,9 +5,9 @@ use std::net::TcpListener;
 use std::time::Duration;
 
 use fleetune_coordinator::Settings;
-use fleetune_proto::internal::agent_histories;
+use fleetune_proto::client::agent_histories::agent_histories;
 use fleetune_shared::NotifyTarget;
-use fleetune_shared::internal::{AgentHistoryQuery, IncidentKind};
+use fleetune_shared::agent_history::{AgentHistoryQuery, IncidentKind};
 use serde_json::Value;
 use tempfile::TempDir;
 use tokio::sync::oneshot;

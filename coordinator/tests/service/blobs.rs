@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 
 use fleetune_blobs::Outboard;
-use fleetune_blobs::internal::LinkedUpload;
+use fleetune_blobs::store::LinkedUpload;
 use fleetune_proto::v1::{self, blobs_client::BlobsClient, put_part::Part};
 use fleetune_proto::{Client, ErrorCode};
 use fleetune_shared::{BlobHash, ByteSize};

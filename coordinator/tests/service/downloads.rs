@@ -4,9 +4,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use fleetune_proto::client::BlobSources;
-use fleetune_proto::internal::{BaseFile, ask_for_turn};
+use fleetune_proto::client::download::sources::BaseFile;
+use fleetune_proto::client::download::turns::ask_for_turn;
 use fleetune_proto::{Client, v1};
-use fleetune_shared::internal::{SharingAgent, Turn, TurnRequest};
+use fleetune_shared::download_turn::{SharingAgent, Turn, TurnRequest};
 use fleetune_shared::{ArtifactFile, BlobHash, JobId};
 use tempfile::TempDir;
 use tokio::time::{sleep, timeout};

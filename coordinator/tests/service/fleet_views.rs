@@ -1,11 +1,12 @@
 //! Lists, names and the overview: their replies, their sizes, and the same from released routes.
 
 use axum::extract::Request;
-use fleetune_proto::internal::{ReadsJobs, to_json};
+use fleetune_proto::convert::json::to_json;
 use fleetune_proto::v1::fleet_views_client::FleetViewsClient;
 use fleetune_proto::{Client, v1};
-use fleetune_shared::internal::{
-    Candidates, GroupFilter, GroupKind, Importances, LastQuery, NameQuery, Open, TrialCounts,
+use fleetune_shared::open_view::{Open, TrialCounts};
+use fleetune_shared::view_query::{
+    Candidates, GroupFilter, GroupKind, Importances, LastQuery, NameQuery,
 };
 use fleetune_shared::{JobId, JobSpec, PipelineSpec, RequestId, StageSpec, StageWork, SweepChange};
 use http_body_util::BodyExt;

@@ -1,10 +1,10 @@
 //! Stops of sweeps and pipelines, which need neither their client nor their leader once they are
 //! acknowledged.
 
-use fleetune_proto::internal::{ReadsJobs, stop_group};
+use fleetune_proto::client::group_stops::stop_group;
 use fleetune_proto::v1;
-use fleetune_shared::internal::{GroupKind, Importances};
 use fleetune_shared::view::{JobFilter, JobPhase};
+use fleetune_shared::view_query::{GroupKind, Importances};
 use fleetune_shared::{
     Artifact, ArtifactKind, JobId, PipelinePhase, PipelineSpec, RequestId, StageNeed, StageSpec,
     StageWork, SweepPhase,
@@ -64,7 +64,7 @@ async fn assert_stopped(rig: &Rig) {
     assert_eq!((status.word.as_str(), status.stopping), ("cancelled", false));
     let sweep = client.sweep(pipeline.stages[1].sweep.as_ref().unwrap()).await.unwrap();
     assert_eq!((sweep.phase, sweep.trials.len()), (SweepPhase::Cancelled, 1));
-    let jobs = client.views().jobs(JobFilter::default()).await.unwrap().jobs;
+    let jobs = client.jobs(JobFilter::default()).await.unwrap().jobs;
     let jobs = Vec::from_iter(jobs.iter().map(|job| (job.id, job.phase)));
     assert_eq!(jobs, [2, 1].map(|id| (JobId(id), JobPhase::Succeeded)));
 }

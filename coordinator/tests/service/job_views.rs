@@ -4,10 +4,12 @@ use axum::body::Body;
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use fleetune_proto::internal::{JobEvent, ReadsJobs};
+use fleetune_proto::client::watch::JobEvent;
 use fleetune_proto::v1::fleet_client::FleetClient;
 use fleetune_proto::{Client, v1};
-use fleetune_shared::internal::{JobDetails, JobKind, JobLine, ReleasedView};
+use fleetune_shared::compat_view::ReleasedView;
+use fleetune_shared::job_kind::JobKind;
+use fleetune_shared::open_view::{JobDetails, JobLine};
 use fleetune_shared::view::{JobFilter, JobPhase, JobSummary, JobView};
 use fleetune_shared::{InputRole, JobId, Recipe, Work};
 use http_body_util::BodyExt;
@@ -31,19 +33,18 @@ async fn waiting_loop(rig: &Rig) -> JobId {
 
 /// Returns a waiting job from each request for details, and from each for lines.
 async fn every_view(client: &Client, id: JobId) -> (Vec<JobDetails>, Vec<JobLine>) {
-    let views = client.views();
-    let mut details = views.readable_jobs(&[id]).await.unwrap();
-    details.push(views.job(id).await.unwrap());
-    let mut watch = views.watch(id, false);
+    let mut details = client.readable_jobs(&[id]).await.unwrap();
+    details.push(client.job(id).await.unwrap());
+    let mut watch = client.watch(id, false);
     while details.len() < 3 {
         if let JobEvent::Job(job) = watch.next().await.unwrap().unwrap() {
             details.push(*job);
         }
     }
-    let mut lines = views.jobs(JobFilter::default()).await.unwrap().jobs;
-    lines.extend(views.queue(9).await.unwrap().jobs);
-    lines.extend(views.watch_jobs(&[id]).next().await.unwrap().unwrap());
-    lines.extend(Box::pin(views.overview()).await.unwrap().jobs);
+    let mut lines = client.jobs(JobFilter::default()).await.unwrap().jobs;
+    lines.extend(client.queue(9).await.unwrap().jobs);
+    lines.extend(client.watch_jobs(&[id]).next().await.unwrap().unwrap());
+    lines.extend(Box::pin(client.views().overview()).await.unwrap().jobs);
     (details, lines)
 }
 
@@ -114,10 +115,11 @@ async fn released_routes_and_functions_give_the_same_job() {
     let mut fleet = FleetClient::new(client.transport());
     let job = fleet.get_job(v1::JobRequest { job: id.0 }).await.unwrap().into_inner();
     let job = JobView::try_from(job).unwrap();
-    assert!(job.is_loop());
-    assert_eq!(client.job(id).await.unwrap(), job);
+    assert_eq!(job.derived_kind(), JobKind::Loop);
+    assert_eq!(*client.job(id).await.unwrap(), job);
     let mut page = fleet.list_jobs(v1::ListJobsRequest::default()).await.unwrap().into_inner();
     let line = JobSummary::try_from(page.jobs.remove(0)).unwrap();
-    assert_eq!(client.jobs(JobFilter::default()).await.unwrap().jobs, [line]);
+    let lines = client.jobs(JobFilter::default()).await.unwrap().jobs;
+    assert_eq!(Vec::from_iter(lines.into_iter().map(JobLine::into_released)), [line]);
     rig.stop().await;
 }

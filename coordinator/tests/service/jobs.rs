@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use fleetune_proto::client::WatchEvent;
+use fleetune_proto::client::watch::JobEvent;
 use fleetune_proto::v1;
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{ArtifactKind, Attempt, Availability, JobId, Offer};
@@ -33,23 +33,23 @@ async fn a_job_is_submitted_placed_trained_and_published() {
     assert!(agent.report(id.0, 1, checkpoint(saved)).await.accepted);
     let job = client.job(id).await.unwrap();
     assert_eq!((job.phase, job.checkpoint_step), (JobPhase::Running, Some(15)));
-    assert_eq!(job.latest.unwrap().step, 3);
+    assert_eq!(job.latest.as_ref().unwrap().step, 3);
 
     let result = artifact(&client, folder, ArtifactKind::Adapter, 30).await;
     assert!(agent.report(id.0, 1, finished(result.clone())).await.accepted);
     // An agent that misses the acknowledgement reports again.
     assert!(agent.report(id.0, 1, finished(result.clone())).await.accepted);
-    let job = client.job(id).await.unwrap();
+    let job = client.job(id).await.unwrap().into_released();
     assert_eq!((job.phase, job.artifact), (JobPhase::Succeeded, Some(result)));
     assert_eq!(job.lineage.unwrap().job, id);
 
     let (mut phases, mut steps, mut lines) = (Vec::new(), Vec::new(), Vec::new());
     while let Some(event) = watch.next().await.unwrap() {
         match event {
-            WatchEvent::Job(job) => phases.push(job.phase),
-            WatchEvent::Metrics(metrics) => steps.push(metrics.step),
-            WatchEvent::Log(line) => lines.push(line.text),
-            WatchEvent::Samples(samples) => panic!("{samples:?}"),
+            JobEvent::Job(job) => phases.push(job.phase),
+            JobEvent::Metrics(metrics) => steps.push(metrics.step),
+            JobEvent::Log(line) => lines.push(line.text),
+            JobEvent::Samples(samples) => panic!("{samples:?}"),
         }
     }
     phases.dedup();
@@ -276,7 +276,7 @@ async fn a_job_that_an_old_agent_refuses_as_bad_input_goes_to_another() {
     };
     assert!(old.report(id.0, 1, v1::report::Change::Failed(failed)).await.accepted);
     assert_eq!(new.started().await.attempt, 2);
-    let message = client.job(id).await.unwrap().failure.unwrap().message;
+    let message = client.job(id).await.unwrap().into_released().failure.unwrap().message;
     let version = env!("CARGO_PKG_VERSION");
     let expected = format!(
         "agent `a-old` runs Fleetune test, which cannot read this job; upgrade it to {version} ({why})"
@@ -346,7 +346,7 @@ async fn offer_times_use_the_coordinators_clock() {
     let heartbeat = v1::Heartbeat { offer, telemetry: None, now_ms: agent_ms };
     agent.say(v1::agent_message::Message::Heartbeat(heartbeat)).await;
     let available_at_ms = loop {
-        let fleet = client.overview().await.unwrap();
+        let fleet = Box::pin(client.views().overview()).await.unwrap();
         if let Some(available_at_ms) = fleet.agents[0].offer.availability.available_at_ms() {
             break available_at_ms;
         }

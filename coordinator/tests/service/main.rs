@@ -1,10 +1,4 @@
 //! The coordinator as users and agents use it: real gRPC, a real log on disk, and a fake agent.
-#![allow(
-    clippy::disallowed_fields,
-    clippy::disallowed_methods,
-    clippy::disallowed_types,
-    reason = "tests"
-)]
 
 mod access;
 mod admission;

@@ -7,19 +7,27 @@ use std::future::ready;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use fleetune_proto::internal::{
-    Bookings, Models, ReadsJobs, adjust_sweep, agent_histories, announce, ask_for_turn,
-    check_pipeline, corrections, demand, from_json, report_site, speeds, stop_group, stored_bytes,
-    submit_pipeline, sweep_spec, to_json,
-};
+use fleetune_proto::client::agent_histories::agent_histories;
+use fleetune_proto::client::agent_sites::report_site;
+use fleetune_proto::client::bookings::Bookings;
+use fleetune_proto::client::corrections::corrections;
+use fleetune_proto::client::demand::{announce, demand};
+use fleetune_proto::client::disk_use::stored_bytes;
+use fleetune_proto::client::download::turns::ask_for_turn;
+use fleetune_proto::client::group_stops::stop_group;
+use fleetune_proto::client::pipelines::{check_pipeline, submit_pipeline};
+use fleetune_proto::client::registry::Models;
+use fleetune_proto::client::speeds::speeds;
+use fleetune_proto::client::sweep_control::{adjust_sweep, sweep_spec};
+use fleetune_proto::convert::json::{from_json, to_json};
 use fleetune_proto::v1::report::Change;
 use fleetune_proto::{Client, v1};
 use fleetune_scheduler::calibration::{EstimateCalibration, ThroughputStats};
-use fleetune_shared::internal::registry::VersionQuery;
-use fleetune_shared::internal::{
-    AdjustmentRequest, BOOKABLE_LABEL, GroupKind, GroupStopRequest, LastQuery, PipelineQuery,
-    SweepQuery,
-};
+use fleetune_shared::booking::BOOKABLE_LABEL;
+use fleetune_shared::group_stop::GroupStopRequest;
+use fleetune_shared::registry::VersionQuery;
+use fleetune_shared::sweep_control::AdjustmentRequest;
+use fleetune_shared::view_query::{GroupKind, LastQuery, PipelineQuery, SweepQuery};
 use fleetune_shared::{
     ArtifactKind, ByteSize, JobId, PipelineSpec, RequestId, StageSpec, StageWork, SweepSpec,
     TrainSummary,

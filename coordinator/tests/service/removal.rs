@@ -91,7 +91,7 @@ async fn removing_a_result_keeps_its_job() {
     assert!(removed.bytes_freed > result.bytes(), "its data is needed no more");
     disappears(&blob_path(&folder, result.files[0].blob)).await;
     let job = client.job(id).await.unwrap();
-    assert_eq!((job.phase, job.artifact), (JobPhase::Succeeded, None));
+    assert_eq!((job.phase, &job.artifact), (JobPhase::Succeeded, &None));
     assert!(job.files_removed_ms.is_some() && job.lineage.is_some());
     assert!(client.remove_files(&only(id), false).await.unwrap().jobs.is_empty());
     rig.stop().await;

@@ -1,6 +1,6 @@
 //! Rewards and sample answers of jobs that learn from their own answers.
 
-use fleetune_proto::client::WatchEvent;
+use fleetune_proto::client::watch::JobEvent;
 use fleetune_proto::v1::{self, agent_message::Message};
 use fleetune_proto::{Client, ErrorCode};
 use fleetune_shared::{ArtifactKind, JobId, JobSelection, RewardProgress, Samples};
@@ -70,7 +70,7 @@ async fn rewards_and_the_latest_samples_outlast_the_job_and_a_restart() {
     for (with_log, expected) in [(true, vec![latest]), (false, Vec::new())] {
         let (mut watch, mut sent) = (client.watch(id, with_log), Vec::new());
         while let Some(event) = watch.next().await.unwrap() {
-            if let WatchEvent::Samples(samples) = event {
+            if let JobEvent::Samples(samples) = event {
                 sent.push(samples);
             }
         }

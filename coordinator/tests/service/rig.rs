@@ -5,11 +5,13 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
-use fleetune_coordinator::internal::{CoordinatorRules, serve_with_rules};
+use fleetune_coordinator::rules::CoordinatorRules;
+use fleetune_coordinator::serve::serve_with_rules;
 use fleetune_coordinator::{PreflightRunner, ServeError, Settings};
 use fleetune_proto::client::Outcome;
 use fleetune_proto::{Client, ClientError, Login};
-use fleetune_shared::recipe::RecipeFile;
+use fleetune_shared::job::training_job;
+use fleetune_shared::recipe::{RecipeFile, RecipeKeys};
 use fleetune_shared::{
     Artifact, ArtifactFile, ArtifactKind, ByteSize, FileName, Input, InputRole, JobId, JobSpec,
     ModelSpec, Recipe, RequestId, SweepInputs, SweepSpec, Work,
@@ -208,8 +210,8 @@ pub(crate) fn variant(plain: &JobSpec, keys: &str, more: &[(InputRole, &str)]) -
     let inputs = plain.inputs.iter().cloned().chain(more.iter().map(input)).collect();
     let data = if keys.contains("dataset_name") { "" } else { "dataset_name: rows.jsonl" };
     let file =
-        RecipeFile::read(&format!("model_name_or_path: base\nmax_length: 64\n{data}\n{keys}"));
-    JobSpec::training(file.unwrap(), inputs, plain.model.clone()).unwrap()
+        RecipeKeys::read(&format!("model_name_or_path: base\nmax_length: 64\n{data}\n{keys}"));
+    training_job(file.unwrap(), inputs, plain.model.clone()).unwrap()
 }
 
 /// Makes `file` the only blob of a job.

@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use fleetune_coordinator::Settings;
-use fleetune_coordinator::internal::CoordinatorRules;
+use fleetune_coordinator::rules::CoordinatorRules;
 use fleetune_proto::client::Remarks;
+use fleetune_proto::client::disk_use::stored_bytes;
+use fleetune_proto::disk_warning::DiskWarning;
 use fleetune_proto::health::ProblemKind;
-use fleetune_proto::internal::{DiskWarning, ReadsJobs, stored_bytes};
 use fleetune_proto::{Client, ErrorCode};
-use fleetune_shared::internal::StoredKind;
+use fleetune_shared::stored_bytes::StoredKind;
 use fleetune_shared::{AnnotationChange, ByteSize, JobId, JobSelection, NotifyTarget, Role};
 use tempfile::TempDir;
 use tokio::io::AsyncReadExt;
@@ -62,7 +63,7 @@ async fn a_tagged_result_outlasts_removals_and_the_retention_time() {
     assert_eq!(client.job(paper).await.unwrap().artifact, Some(result));
 
     let rig = rig.restart().await;
-    let shown = rig.client().views().job(paper).await.unwrap().extras.retention.unwrap();
+    let shown = rig.client().job(paper).await.unwrap().extras.retention.unwrap();
     assert_eq!(shown.kept_by.as_deref(), Some("the tag `paper`"), "after a start without the tag");
     rig.client().remove_jobs(&only(paper), false).await.unwrap();
     rig.stop().await;

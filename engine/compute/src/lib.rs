@@ -10,13 +10,10 @@
 //! our own, because candle's autograd computes gradients for frozen weights and keeps every
 //! intermediate result (`docs/adr/`).
 
-mod compat;
-mod device;
-mod error;
+pub mod device;
+pub mod error;
 pub mod gpu;
-#[doc(hidden)]
-pub mod internal;
-mod isa;
+pub mod isa;
 pub mod linalg;
 pub mod memory;
 pub mod ops;

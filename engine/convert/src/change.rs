@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use fleetune_compute::internal::{ChangeSums, HalfType};
+use fleetune_compute::optim::kept::{ChangeSums, HalfType};
 use safetensors::tensor::Dtype;
 use serde::{Deserialize, Serialize};
 

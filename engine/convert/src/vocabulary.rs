@@ -8,14 +8,15 @@ use fleetune_compute::memory;
 use fleetune_compute::tensor::Tensor;
 use fleetune_compute::tensor::slices;
 use fleetune_data::Tokenizer;
-use fleetune_data::internal::{complete_prompting, has_prompt_hashes};
+use fleetune_data::chat::tokenizer::prompt_file::{complete_prompting, has_prompt_hashes};
 use fleetune_model::adapter::check_resizable;
-use fleetune_model::internal::{save_packed_config_and_tokenizer, write_packed_copy};
+use fleetune_model::weights::packed_copy::write_packed_copy;
+use fleetune_model::weights::save::save_packed_config_and_tokenizer;
 use fleetune_model::{
     EMBEDDING, HEAD, WeightFiles, expected_tensors, has_weights, save_config_and_tokenizer, spec_of,
 };
 use fleetune_shared::ModelSpec;
-use fleetune_shared::internal::has_packed_weights;
+use fleetune_shared::model_spec::packed::blocks::has_packed_weights;
 use safetensors::tensor::Dtype;
 
 use crate::merge::create_model_file;

@@ -253,11 +253,23 @@ impl TokenBatch {
 mod tests {
     use super::*;
 
+    fn token_rows(rows: &[&Row]) -> Vec<TokenRow> {
+        rows.iter().map(|row| Row::clone(row).into()).collect()
+    }
+
+    fn batch_of(rows: &[&Row]) -> TokenBatch {
+        TokenBatch::of(&token_rows(rows))
+    }
+
+    fn batch_of_pairs(rows: &[&Row]) -> TokenBatch {
+        TokenBatch::from_groups(token_rows(rows).chunks(2))
+    }
+
     #[test]
     fn labels_shift_within_an_example_only() {
         let a = Row { input_ids: vec![1, 2, 3], labels: vec![IGNORED, 2, 3] };
         let b = Row { input_ids: vec![4, 5], labels: vec![4, 5] };
-        let batch = MicroBatch::of(&[&a, &b]);
+        let batch = batch_of(&[&a, &b]);
         assert_eq!(batch.input_ids, [1, 2, 3, 4, 5]);
         assert_eq!(batch.targets, [2, 3, IGNORED, 5, IGNORED]);
         assert_eq!(batch.cu_seqlens, [0, 3, 5]);
@@ -287,7 +299,7 @@ mod tests {
         };
         let (chosen, rejected) = (row(&[1, 2, 3, 7, 8], 3), row(&[1, 2, 3, 7, 9, 4], 3));
         let (other, short) = (row(&[1, 5, 6], 1), row(&[2], 1));
-        let mut batch = MicroBatch::from_pairs(&[&chosen, &rejected, &other, &short]);
+        let mut batch = batch_of_pairs(&[&chosen, &rejected, &other, &short]);
         assert_eq!(batch.input_ids, [1, 2, 3, 7, 8, 3, 7, 9, 4, 1, 5, 6, 2]);
         let none = IGNORED;
         assert_eq!(batch.targets, [none, none, 7, 8, none, 7, 9, 4, none, 5, 6, none, none]);
@@ -296,7 +308,7 @@ mod tests {
         assert_eq!((batch.tokens(), batch.tokens_computed()), (15, 13));
         // Each half equals a batch of its rows alone.
         for (which, rows) in [[&chosen, &other], [&rejected, &short]].iter().enumerate() {
-            assert_eq!(batch.every_second(which), MicroBatch::of(rows));
+            assert_eq!(batch.every_second(which), batch_of(rows));
         }
         // The prompt labels are added to the first example of a pair.
         assert_eq!(batch.label_prompts(), [2, 0, 0, 0]);
@@ -304,7 +316,7 @@ mod tests {
 
         // At least one token remains, even without labels.
         let prompt = row(&[1, 2, 3], 3);
-        let cut = MicroBatch::from_pairs(&[&prompt, &prompt]);
+        let cut = batch_of_pairs(&[&prompt, &prompt]).into_holder();
         assert_eq!((cut.cu_seqlens, cut.prefixes), (vec![0, 3, 4], vec![0..0, 0..2]));
     }
 
@@ -312,9 +324,9 @@ mod tests {
     fn pairs_can_be_split() {
         let a = Row { input_ids: vec![1, 2, 3, 4], labels: vec![IGNORED, IGNORED, 3, 4] };
         let b = Row { input_ids: vec![1, 2, 5], labels: vec![IGNORED, IGNORED, 5] };
-        let mut batch = MicroBatch::of(&[&a, &b, &b, &a]);
-        assert_eq!(batch.every_second(0), MicroBatch::of(&[&a, &b]));
-        assert_eq!(batch.every_second(1), MicroBatch::of(&[&b, &a]));
+        let mut batch = batch_of(&[&a, &b, &b, &a]);
+        assert_eq!(batch.every_second(0), batch_of(&[&a, &b]));
+        assert_eq!(batch.every_second(1), batch_of(&[&b, &a]));
         assert_eq!(batch.label_prompts(), [1, 0, 1, 0]);
         assert_eq!(batch.targets[..7], [2, 3, 4, IGNORED, IGNORED, 5, IGNORED]);
         assert_eq!(batch.targets[7..], [2, 5, IGNORED, IGNORED, 3, 4, IGNORED]);

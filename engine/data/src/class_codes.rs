@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use fleetune_spec::Notice;
-use fleetune_spec::internal::{Label, abridged};
+use fleetune_spec::abridge::abridged;
+use fleetune_spec::labels::Label;
 use fleetune_spec::recipe::{DataSettings, RowLayout};
 use serde_json::{Map, Value};
 

@@ -5,7 +5,6 @@ use serde_json::{Map, Value};
 
 /// Returns the keys of prompts that the released settings have fields for. Readers of rows get
 /// `shorten_prompts_to` in [`DataSettings::inherited`].
-#[allow(clippy::disallowed_methods, reason = "they have no recipe")]
 pub(crate) fn own_prompting(settings: &DataSettings) -> Prompting {
     settings.prompting()
 }

@@ -9,7 +9,7 @@ use tokenizers::NormalizerWrapper;
 
 use crate::chat::tokenizer::files::json as json_if_any;
 use crate::chat::tokenizer::folder::TOKENIZER_BYTES_MAX;
-use crate::file::{refusal, text, text_if_any};
+use crate::file::{read_text, refusal, text_if_any};
 use crate::{BasicError, Result};
 
 /// Tokenizer that puts a text between a start token and an end token.
@@ -125,7 +125,7 @@ fn converted(folder: &Path, config: &Value) -> Result<Value> {
         (None | Some("RobertaTokenizer"), _, Some(vocab)) => {
             let vocab: Value = serde_json::from_str(&vocab)
                 .map_err(|why| refusal(&folder.join("vocab.json"), why))?;
-            let merges = text(&folder.join("merges.txt"), TOKENIZER_BYTES_MAX)?;
+            let merges = read_text(&folder.join("merges.txt"), TOKENIZER_BYTES_MAX)?;
             (byte_level(&vocab, &merges, config), ["<s>", "</s>", "<unk>", "<pad>", "<mask>"])
         }
         _ => {

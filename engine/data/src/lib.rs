@@ -5,28 +5,26 @@
 //!                        MicroBatch ◀─ prefetch ◀─ loader ◀─ sequences, packed or not ◀─┘
 //! ```
 
-mod batch;
-mod chat;
+pub mod batch;
+pub mod chat;
 mod class_codes;
-mod column_names;
-mod compat;
-mod compat_names;
-mod encoder_tokenizer;
-mod encoding;
+pub mod column_names;
+pub mod compat;
+pub mod documented_limits;
+pub mod encoder_tokenizer;
+pub mod encoding;
 mod file;
-mod format;
+pub mod format;
 mod gguf;
-#[doc(hidden)]
-pub mod internal;
 mod literal;
 mod reading;
 mod record;
-mod rows;
-mod sets;
-mod sources;
-mod steps;
+pub mod rows;
+pub mod sets;
+pub mod sources;
+pub mod steps;
 mod stored_tokens;
-mod tokens;
+pub mod tokens;
 mod values;
 
 pub use batch::{IGNORED, MicroBatch, Row};
@@ -58,18 +56,16 @@ pub use rows::{FileRow, Next, PLACE_KEY, RowFiles, decode_text, for_each_row};
 pub use sets::dataset::Dataset;
 pub use sets::datasets::Datasets;
 pub use sets::inspection::{Inspection, RecipeData};
-pub use sets::preview::{
-    DataCheck, Preview, RowPreview, Segment, check_data, check_with_prompts, preview, preview_rows,
-};
+pub use sets::preview::{DataCheck, Preview, RowPreview, Segment, check_with_prompts, preview};
 pub use sets::prompts::{Prompt, PromptSets, Prompts};
 pub use sets::scored::ScoredTexts;
 pub use sources::{
     ClassNames, DataFolder, LocalFolder, Request, Selection, SplitSpec, Subset, Wanted,
-    class_names, files_of, files_of_split, is_data_file, joined, joined_with, released_files,
-    select, select_with, temporary_slices,
+    class_names, files_of, is_data_file, joined, joined_with, released_files, select, select_with,
+    temporary_slices,
 };
 pub use steps::loader::{Cursor, Loader, epoch_order};
-pub use steps::prefetch::{Prefetcher, Step};
+pub use steps::prefetch::Prefetcher;
 
 /// The result type of this crate.
 pub type Result<T, E = BasicError> = std::result::Result<T, E>;

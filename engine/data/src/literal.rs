@@ -1,7 +1,7 @@
 //! Lists and objects that are written as text: in JSON, or as Python and NumPy print them.
 
-use fleetune_spec::internal::literal;
-pub(crate) use fleetune_spec::internal::literal::first_value;
+use fleetune_spec::literal;
+pub(crate) use fleetune_spec::literal::first_value;
 use serde_json::Value;
 
 /// Parses JSON, or else Python's notation, in which NumPy leaves out the commas of a list.

@@ -1,6 +1,5 @@
 //! Use of the rows of files: examples to learn, or prompts for the model to answer.
 
-use fleetune_spec::internal::HasKeys;
 use fleetune_spec::recipe::{DataSettings, HeldOut, Packing};
 use fleetune_spec::{ModelSpec, Recipe};
 

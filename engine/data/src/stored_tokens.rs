@@ -4,9 +4,10 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use fleetune_images::internal::{ModelImage, known};
+use fleetune_images::known;
+use fleetune_images::model_image::ModelImage;
 use fleetune_spec::BlobHash;
-use fleetune_spec::internal::vision::ImageProcessor;
+use fleetune_spec::vision::ImageProcessor;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 

@@ -8,7 +8,7 @@ use std::cmp::Ordering;
 use std::ops::{Deref, Range};
 use std::sync::Arc;
 
-use fleetune_images::internal::ModelImage;
+use fleetune_images::model_image::ModelImage;
 use fleetune_spec::recipe::TruncationMode;
 
 use crate::{BasicError, Result};

@@ -1,6 +1,6 @@
 //! Tests and short forms of JSON values.
 
-use fleetune_spec::internal::abridged;
+use fleetune_spec::abridge::abridged;
 use serde_json::Value;
 
 /// Formats a JSON value for an error message, shortened to 40 characters. It ends before the data

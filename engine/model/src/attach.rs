@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use fleetune_compute::tensor::{DType, Device, Tensor};
-use fleetune_spec::internal::TextName;
 use fleetune_spec::model_spec::ModuleRole;
+use fleetune_spec::peft::text_name::TextName;
 use fleetune_spec::peft::{Expression, Spelling, TargetError, UnmatchedName};
 use fleetune_spec::recipe::Freeze;
 use fleetune_spec::{AdapterConfig, ModelSpec};

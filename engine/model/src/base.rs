@@ -4,8 +4,8 @@
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
-use fleetune_compute::internal::StreamedBlock;
 use fleetune_compute::ops::Backend;
+use fleetune_compute::ops::cuda::streamed::StreamedBlock;
 use fleetune_compute::tensor::slices::view;
 use fleetune_compute::tensor::{Device, Tensor};
 pub(crate) use fleetune_spec::model_spec::ModuleId;

@@ -1,11 +1,11 @@
 //! Parameters of a forward or backward pass.
 
-use fleetune_compute::internal::Products;
+use fleetune_compute::ops::int8::Products;
 use fleetune_compute::ops::{Backend, Rotary, Span};
 use fleetune_compute::tensor::Tensor;
 use fleetune_spec::ModelSpec;
-use fleetune_spec::internal::graph::Graph;
-use fleetune_spec::internal::vision::{GraphRef, TowerGraph};
+use fleetune_spec::model_spec::graph::live::Graph;
+use fleetune_spec::vision::{GraphRef, TowerGraph};
 
 use crate::images::PassImages;
 use crate::noise::DropoutState;

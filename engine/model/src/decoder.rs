@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use fleetune_compute::internal::Products;
+use fleetune_compute::ops::int8::Products;
 use fleetune_compute::ops::{Backend, Frequencies, Routes, RowValues, Span};
 use fleetune_compute::tensor::Tensor;
-use fleetune_data::internal::TokenBatch;
+use fleetune_data::batch::TokenBatch;
 use fleetune_data::{IGNORED, MicroBatch};
-use fleetune_spec::internal::graph::Graph;
-use fleetune_spec::internal::vision::wanted_with_input;
+use fleetune_spec::model_spec::graph::live::Graph;
+use fleetune_spec::vision::wanted_with_input;
 use fleetune_spec::{MemoryPlan, ModelSpec};
 
 use super::labelled::Labelled;
@@ -61,7 +61,8 @@ pub struct Model {
     pub(super) blocks_to_stream: usize,
     /// Magnitude of the noise on embeddings during training (α of arXiv 2310.05914), if any.
     pub neftune_noise_alpha: Option<f64>,
-    /// Weight of the load-balancing loss of a mixture of experts in [`Model::forward_backward`], if any.
+    /// Weight of the load-balancing loss of a mixture of experts in
+    /// [`Model::forward_backward_losses`], if any.
     pub router_aux_loss_coef: Option<f64>,
     /// Identity of the loaded base model, if it was computed; saved with adapters.
     pub fingerprint: Option<ModelFingerprint>,
@@ -158,7 +159,7 @@ impl Model {
 
     /// Runs [`Self::forward_backward_with`]. With `balancing`, the gradients also have the load-balancing
     /// loss with this weight, and the second result is that loss without it. `each` is called as in
-    /// [`Self::forward_backward_each`].
+    /// [`Self::forward_backward_losses`].
     fn train_pass<T>(
         &mut self,
         batch: &TokenBatch,
@@ -349,6 +350,56 @@ impl Model {
     pub(super) fn check(&self, batch: &MicroBatch) -> Result<()> {
         check_batch(batch, self.spec.vocab_size)
     }
+
+    /// Adds `grad_scale` · d(summed loss)/dθ to the gradients of all trainable parameters. Returns the
+    /// unscaled sum of [`Self::smoothed_loss`] plus the weighted load-balancing loss once per labelled
+    /// position, and that loss without its weight if the pass has one. A batch without labels returns
+    /// 0 and leaves the gradients unchanged.
+    ///
+    /// Calls `each` with every trainable parameter as soon as its gradient is complete for this batch.
+    /// `each` may change the value and free the gradient, because the pass uses neither of them again.
+    ///
+    /// # Errors
+    /// [`crate::EngineError::input`] for ids outside the vocabulary, [`crate::EngineError::OutOfMemory`]
+    /// if a memory limit is exceeded, and errors of `each`.
+    pub fn forward_backward_losses(
+        &mut self,
+        batch: &TokenBatch,
+        grad_scale: f64,
+        smoothing: f64,
+        each: &mut dyn FnMut(&mut Trainable) -> Result<()>,
+    ) -> Result<(f64, Option<f64>)> {
+        let labelled = Labelled::of(batch);
+        if batch.supervised() == 0 {
+            self.check(batch)?;
+            return Ok((0.0, None));
+        }
+        let mut losses = RowValues::<1>::new(&*self.ops, labelled.rows.len())?;
+        let head = |model: &mut Self, pass: &ForwardContext<'_>, x: &Tensor| {
+            let dx = model.head_backward(pass, x, &labelled, |chunk, _| {
+                chunk.cross_entropy_backward(pass.ops, smoothing, grad_scale, &mut losses)
+            })?;
+            Ok((losses, dx))
+        };
+        let balancing = self.router_aux_loss_coef.map(|it| it * batch.supervised() as f64);
+        let (losses, load) =
+            self.train_pass(batch, balancing.map(|it| it * grad_scale), head, each)?;
+        // Read only now, so that a GPU has the whole pass queued while the host waits.
+        let loss = losses.sum()?;
+        Ok(balancing.map_or((loss, None), |weight| (loss + weight * load, Some(load))))
+    }
+
+    /// Returns the sum of the negative log-likelihood over the labelled positions, in nats. The fraction
+    /// `smoothing` of each label is spread evenly over the vocabulary (arXiv 1512.00567, `LabelSmoother`
+    /// of transformers). Keeps no activations.
+    ///
+    /// # Errors
+    /// As [`Self::forward_backward_losses`].
+    pub fn smoothed_loss(&self, batch: &TokenBatch, smoothing: f64) -> Result<f64> {
+        self.check(batch)?;
+        let x = self.hidden(self.active(), batch)?;
+        self.head_loss(&x, &Labelled::of(batch), smoothing)
+    }
 }
 
 /// Sets the products of the frozen linear layers of the text model's blocks, for all passes that compute
@@ -409,39 +460,4 @@ pub(crate) fn check_ids(ids: &[u32], vocab: usize) -> Result<()> {
 
 pub(crate) fn scaled(x: Tensor, scale: f64) -> Result<Tensor> {
     if scale == 1.0 { Ok(x) } else { x * scale }
-}
-
-/// Computes [`Model::forward_backward_losses`].
-pub fn forward_backward_losses(
-    model: &mut Model,
-    batch: &TokenBatch,
-    grad_scale: f64,
-    smoothing: f64,
-    each: &mut dyn FnMut(&mut Trainable) -> Result<()>,
-) -> Result<(f64, Option<f64>)> {
-    let labelled = Labelled::of(batch);
-    if batch.supervised() == 0 {
-        model.check(batch)?;
-        return Ok((0.0, None));
-    }
-    let mut losses = RowValues::<1>::new(&*model.ops, labelled.rows.len())?;
-    let head = |model: &mut Model, pass: &ForwardContext<'_>, x: &Tensor| {
-        let dx = model.head_backward(pass, x, &labelled, |chunk, _| {
-            chunk.cross_entropy_backward(pass.ops, smoothing, grad_scale, &mut losses)
-        })?;
-        Ok((losses, dx))
-    };
-    let balancing = model.router_aux_loss_coef.map(|it| it * batch.supervised() as f64);
-    let (losses, load) =
-        model.train_pass(batch, balancing.map(|it| it * grad_scale), head, each)?;
-    // Read only now, so that a GPU has the whole pass queued while the host waits.
-    let loss = losses.sum()?;
-    Ok(balancing.map_or((loss, None), |weight| (loss + weight * load, Some(load))))
-}
-
-/// Computes [`Model::smoothed_loss`].
-pub fn smoothed_loss(model: &Model, batch: &TokenBatch, smoothing: f64) -> Result<f64> {
-    model.check(batch)?;
-    let x = model.hidden(model.active(), batch)?;
-    model.head_loss(&x, &Labelled::of(batch), smoothing)
 }

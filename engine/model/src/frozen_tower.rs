@@ -5,9 +5,9 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use fleetune_compute::ops::Backend;
 use fleetune_compute::tensor::DType;
-use fleetune_spec::internal::vision::{StoredWeight, TowerGraph, VisionSpec};
 use fleetune_spec::model_spec::{ModuleRole, ModuleSpec};
 use fleetune_spec::phase::Phase;
+use fleetune_spec::vision::{StoredWeight, TowerGraph, VisionSpec};
 
 use crate::base::{Base, Module, ModuleId};
 use crate::trainable::Parameter;

@@ -6,7 +6,7 @@
 
 use std::ops::Range;
 
-use fleetune_compute::internal::LogitGradient;
+use fleetune_compute::ops::logit_gradient::LogitGradient;
 use fleetune_compute::ops::{Backend, Output, RowOp, RowValues};
 use fleetune_compute::tensor::{DType, Tensor};
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use fleetune_compute::ops::{Frequencies, Rotary};
 use fleetune_compute::tensor::Tensor;
-use fleetune_images::internal::ModelImage;
+use fleetune_images::model_image::ModelImage;
 use fleetune_spec::model_spec::Rope;
 
 use crate::adapter::tower::TowerAdapter;

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use fleetune_compute::internal::Products;
+use fleetune_compute::ops::int8::Products;
 use fleetune_compute::ops::{Backend, RowValues};
 use fleetune_compute::tensor::DType;
-use fleetune_data::internal::TokenBatch;
+use fleetune_data::batch::TokenBatch;
 use fleetune_data::{IGNORED, Row};
 use fleetune_spec::SavedActivations;
-use fleetune_spec::internal::vision::wanted_with_input;
+use fleetune_spec::vision::wanted_with_input;
 
 use crate::adapter::set::AdapterSet;
 use crate::context::ForwardContext;

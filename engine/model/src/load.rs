@@ -3,16 +3,16 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use fleetune_compute::internal::Products;
 use fleetune_compute::open_backend;
+use fleetune_compute::ops::int8::Products;
 use fleetune_compute::ops::{Backend, F32Cpu};
 use fleetune_compute::quant::Weight;
 use fleetune_compute::tensor::DType;
-use fleetune_spec::internal::graph::Graph;
-use fleetune_spec::internal::vision::VisionSpec;
+use fleetune_spec::model_spec::graph::live::Graph;
 use fleetune_spec::model_spec::{ModuleRole, ModuleSpec, Rope};
 use fleetune_spec::phase::Phase;
 use fleetune_spec::recipe::Quantization;
+use fleetune_spec::vision::VisionSpec;
 use fleetune_spec::{Device, MemoryPlan, ModelSpec};
 
 use super::decoder::Model;
@@ -324,7 +324,7 @@ pub(super) fn assemble(
 
 #[cfg(test)]
 mod tests {
-    use fleetune_compute::internal::Upcast;
+    use fleetune_compute::ops::cpu_f32::upcast::Upcast;
     use fleetune_compute::tensor::slices::view;
 
     use super::*;

@@ -21,8 +21,6 @@ impl Model {
         Ok(())
     }
 }
-
-#[allow(clippy::disallowed_methods, reason = "tests")]
 #[cfg(test)]
 mod tests {
     use std::path::PathBuf;
@@ -39,11 +37,13 @@ mod tests {
     use crate::{DropoutState, Policy};
     use fleetune_compute::gpu::{Account, Gpu, Rates};
     use fleetune_compute::ops::Cuda;
+    use fleetune_compute::ops::int8::Products;
     use fleetune_compute::optim::{AdamW, ElementRule, Rounding, Step, TensorUpdate};
     use fleetune_compute::quant::{
         self, Absmax, Bf16Tensor, FourBitKind, QuantizedMatrix, QuantizedStorage, Weight,
     };
-    use fleetune_data::{IGNORED, MicroBatch, Row};
+    use fleetune_data::batch::TokenBatch;
+    use fleetune_data::{IGNORED, Row};
     use fleetune_test_support::stand_in_driver;
 
     fn folder(name: &str) -> PathBuf {
@@ -60,13 +60,13 @@ mod tests {
     }
 
     /// Returns two examples; the longer one has more than one tile of queries.
-    fn batch() -> MicroBatch {
+    fn batch() -> TokenBatch {
         let row = |tokens: u32| {
             let input_ids: Vec<u32> = (0..tokens).map(|i| 1 + (i * i * 7 + 3 * i) % 60).collect();
             let label = |(i, id): (usize, &u32)| if i % 5 < 2 { IGNORED } else { i64::from(*id) };
             Row { labels: input_ids.iter().enumerate().map(label).collect(), input_ids }
         };
-        MicroBatch::of(&[&row(9), &row(40)])
+        TokenBatch::of(&[row(9).into(), row(40).into()])
     }
 
     fn lora() -> AdapterConfig {
@@ -92,7 +92,8 @@ mod tests {
     /// Returns the loss and the gradients by name, with dropout if the adapter has it.
     fn pass(model: &mut Model) -> (f64, Vec<(String, Vec<f32>)>) {
         model.noise = Some(DropoutState { seed: 1, step: 2, micro_batch: 0 });
-        let loss = model.forward_backward(&batch(), 0.25).unwrap();
+        let (loss, _) =
+            model.forward_backward_losses(&batch(), 0.25, 0.0, &mut |_| Ok(())).unwrap();
         let elements = |grad: &Tensor| grad.flatten_all().unwrap().to_vec1::<f32>().unwrap();
         let each = model.trainables().map(|t| (t.name.clone(), elements(t.grad.as_ref().unwrap())));
         (loss, each.collect())
@@ -126,7 +127,9 @@ mod tests {
             let difference = difference(found, expected);
             assert!(difference < off, "{name}: the gradient of {key} is off by {difference:e}");
         }
-        let base = |model: &Model| model.token_logps(&batch(), Policy::Base, true).unwrap();
+        let base = |model: &Model| {
+            model.token_logps(&batch(), Policy::Base, Products::Float, true).unwrap()
+        };
         let (expected, found) = (base(&here), base(&there));
         for (expected, found) in expected.logps.iter().zip(&found.logps) {
             assert!((expected - found).abs() < off * 10.0, "{name}: {found}, {expected}");
@@ -377,7 +380,9 @@ mod tests {
     /// Returns the work of a step with `layers` layers, without cuBLAS: NF4, LoRA of rank `r` on all
     /// linear layers, two rows of 2,048 tokens, AdamW.
     fn work_of(shape: Shape, layers: usize, r: usize) -> Account {
-        work_with(shape, layers, r, |model, batch| model.forward_backward(batch, 1.0).map(drop))
+        work_with(shape, layers, r, |model, batch| {
+            model.forward_backward_losses(batch, 1.0, 0.0, &mut |_| Ok(())).map(drop)
+        })
     }
 
     /// Like [`work_of`], with another `pass`.
@@ -385,7 +390,7 @@ mod tests {
         shape: Shape,
         layers: usize,
         r: usize,
-        pass: impl Fn(&mut Model, &MicroBatch) -> Result<()>,
+        pass: impl Fn(&mut Model, &TokenBatch) -> Result<()>,
     ) -> Account {
         let [hidden, inner, heads, kv_heads, vocab] = shape;
         let mut gpu = stand_in();
@@ -435,7 +440,7 @@ mod tests {
             .map(|t| [0, 1].map(|_| vec![t.value.flatten_all().unwrap().zeros_like().unwrap()]))
             .collect();
         gpu.account(true);
-        pass(&mut model, &MicroBatch::of(&[&row, &row])).unwrap();
+        pass(&mut model, &TokenBatch::of(&[row.clone().into(), row.into()])).unwrap();
         let grads: Vec<_> = model.trainables().filter_map(|t| t.grad.as_ref()).collect();
         cuda.sum_of_squares(&grads).unwrap();
         let updates =
@@ -498,7 +503,7 @@ mod tests {
     #[ignore = "needs a C++ compiler"]
     fn each_pass_of_a_step_on_log_probabilities_waits_once() {
         let account = work_with(QWEN2_5_0_5B, 2, 16, |model, batch| {
-            model.policy_logps(batch, 0.7)?;
+            model.policy(batch, 0.7, false)?;
             model.forward_backward_policy(batch, 0.7, |tokens| {
                 ((), crate::PolicyGradient { logps: tokens.logps, entropies: tokens.entropies })
             })?;

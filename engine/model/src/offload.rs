@@ -5,7 +5,7 @@ use std::sync::Arc;
 use fleetune_compute::quant::{Bf16Tensor, QuantizedMatrix, Weight};
 use fleetune_compute::tensor::{DType, Device, Tensor, slices};
 use fleetune_spec::SavedActivations;
-use fleetune_spec::internal::vision::wanted_with_input;
+use fleetune_spec::vision::wanted_with_input;
 
 use super::Model;
 use crate::Result;

@@ -4,9 +4,9 @@
 //!   view ─▶ its windows ─▶ their tokens ─▶ their patches, each in row-major order
 //! ```
 
-use fleetune_compute::internal::TwoWayAttention;
+use fleetune_compute::ops::two_way::TwoWayAttention;
 use fleetune_compute::ops::{Backend, Rotary, Span};
-use fleetune_spec::internal::vision::{AxialRope, Axis, Size};
+use fleetune_spec::vision::{AxialRope, Axis, Size};
 
 use crate::Result;
 

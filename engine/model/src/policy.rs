@@ -2,7 +2,7 @@
 
 use fleetune_compute::ops::RowOp;
 use fleetune_compute::tensor::Tensor;
-use fleetune_data::internal::TokenBatch;
+use fleetune_data::batch::TokenBatch;
 
 use super::Model;
 use crate::Result;
@@ -41,45 +41,54 @@ impl Model {
             self.head_logps(self.parameters.weights(), x, labelled, temperature, second)?;
         Ok(PolicyTokens { logps, entropies })
     }
-}
 
-/// Computes [`Model::policy_tokens`], or only its log-probabilities.
-pub fn policy(
-    model: &Model,
-    batch: &TokenBatch,
-    temperature: f64,
-    with_entropies: bool,
-) -> Result<PolicyTokens> {
-    model.check(batch)?;
-    let x = model.hidden(model.parameters.weights(), batch)?;
-    model.head_policy(&x, &Labelled::of(batch), temperature, with_entropies)
-}
+    /// Passes [`Self::policy`] to `objective`, which returns its result and their gradient.
+    /// Adds the resulting gradients to those of all trainable parameters.
+    ///
+    /// # Errors
+    /// As [`Model::forward_backward_losses`].
+    pub fn forward_backward_policy<T>(
+        &mut self,
+        batch: &TokenBatch,
+        temperature: f64,
+        objective: impl FnOnce(PolicyTokens) -> (T, PolicyGradient),
+    ) -> Result<T> {
+        let labelled = Labelled::of(batch);
+        let head = |model: &mut Self, pass: &ForwardContext<'_>, x: &Tensor| {
+            let (result, gradient) =
+                objective(model.head_policy(x, &labelled, temperature, true)?);
+            let [dlogps, dentropies] = [gradient.logps, gradient.entropies]
+                .map(|each| Vec::from_iter(each.into_iter().map(|it| it / temperature)));
+            let dx = model.head_backward(pass, x, &labelled, |chunk, at| {
+                let logits = chunk.logits;
+                divide(pass.ops, logits, temperature)?;
+                let Some(dentropies) = dentropies.get(at.clone()) else {
+                    return chunk.log_probs_backward(pass.ops, &dlogps[at]);
+                };
+                let of_entropies = logits.copy()?;
+                pass.ops.entropies_backward(&of_entropies, dentropies)?;
+                pass.ops.log_probs_backward(logits, chunk.targets, &dlogps[at])?;
+                pass.ops.add(logits, &of_entropies)?;
+                Ok(logits.clone())
+            })?;
+            Ok((result, dx))
+        };
+        self.forward_backward_with(batch, head)
+    }
 
-/// Computes [`Model::forward_backward_policy`].
-pub fn forward_backward_policy<T>(
-    model: &mut Model,
-    batch: &TokenBatch,
-    temperature: f64,
-    objective: impl FnOnce(PolicyTokens) -> (T, PolicyGradient),
-) -> Result<T> {
-    let labelled = Labelled::of(batch);
-    let head = |model: &mut Model, pass: &ForwardContext<'_>, x: &Tensor| {
-        let (result, gradient) = objective(model.head_policy(x, &labelled, temperature, true)?);
-        let [dlogps, dentropies] = [gradient.logps, gradient.entropies]
-            .map(|each| Vec::from_iter(each.into_iter().map(|it| it / temperature)));
-        let dx = model.head_backward(pass, x, &labelled, |chunk, at| {
-            let logits = chunk.logits;
-            divide(pass.ops, logits, temperature)?;
-            let Some(dentropies) = dentropies.get(at.clone()) else {
-                return chunk.log_probs_backward(pass.ops, &dlogps[at]);
-            };
-            let of_entropies = logits.copy()?;
-            pass.ops.entropies_backward(&of_entropies, dentropies)?;
-            pass.ops.log_probs_backward(logits, chunk.targets, &dlogps[at])?;
-            pass.ops.add(logits, &of_entropies)?;
-            Ok(logits.clone())
-        })?;
-        Ok((result, dx))
-    };
-    model.forward_backward_with(batch, head)
+    /// Returns log-probabilities and, `with_entropies`, the entropies of
+    /// `softmax(logits / temperature)`. Keeps no activations.
+    ///
+    /// # Errors
+    /// As [`Model::forward_backward_losses`].
+    pub fn policy(
+        &self,
+        batch: &TokenBatch,
+        temperature: f64,
+        with_entropies: bool,
+    ) -> Result<PolicyTokens> {
+        self.check(batch)?;
+        let x = self.hidden(self.parameters.weights(), batch)?;
+        self.head_policy(&x, &Labelled::of(batch), temperature, with_entropies)
+    }
 }

@@ -6,7 +6,7 @@ use fleetune_compute::quant::Weight;
 use fleetune_compute::tensor::slices::view;
 use fleetune_compute::tensor::{DType, Device, Tensor};
 use fleetune_data::MicroBatch;
-use fleetune_data::internal::TokenBatch;
+use fleetune_data::batch::TokenBatch;
 use fleetune_spec::ModelSpec;
 use rand_chacha::ChaCha12Rng;
 use rand_chacha::rand_core::SeedableRng;
@@ -84,45 +84,53 @@ impl Model {
         let scores = self.ops.linear(normed, &weight, None, Output::F32)?;
         Ok(view(&scores)?.iter().map(|score| f64::from(*score)).collect())
     }
+
+    /// Returns the score at each of the positions `rows` of the batch, as a value model does.
+    ///
+    /// # Errors
+    /// As [`Model::forward_backward_losses`]; [`crate::EngineError::internal`] for a model without a score.
+    pub fn scores_at(&self, batch: &TokenBatch, rows: &[u32]) -> Result<Vec<f64>> {
+        self.check(batch)?;
+        let x = self.hidden(self.active(), batch)?;
+        let x = self.ops.gather(&x, rows)?;
+        let (normed, _) = self.norm.forward(self.ops.as_ref(), self.active(), &x)?;
+        self.scored(&normed)
+    }
+
+    /// Computes [`Self::scores_at`] and passes them to `objective`, which returns its result
+    /// and the gradient of each score. Adds the resulting gradients to those of all trainable
+    /// parameters.
+    ///
+    /// # Errors
+    /// As [`Self::scores_at`], and errors of `objective`.
+    pub fn forward_backward_scored_at<T>(
+        &mut self,
+        batch: &TokenBatch,
+        rows: &[u32],
+        objective: impl FnOnce(&[f64]) -> Result<(T, Vec<f64>)>,
+    ) -> Result<T> {
+        let head = |model: &mut Self, pass: &ForwardContext<'_>, x: &Tensor| {
+            let ForwardContext { ops, .. } = *pass;
+            let dx = Tensor::zeros(x.shape(), DType::F32, &x.device())?;
+            let x = ops.gather(x, rows)?;
+            let (normed, rstd) = model.norm.forward(ops, model.parameters.weights(), &x)?;
+            let (answer, dscores) = objective(&model.scored(&normed)?)?;
+            let dscores: Vec<f32> = dscores.into_iter().map(|d| d as f32).collect();
+            let dscores = Tensor::from_vec(dscores, (rows.len(), 1), &x.device())?;
+            if let Some(score) = &mut model.parameters.adapter.score {
+                let dnormed = ops.project_dx(&dscores, &score.value)?;
+                score.accumulate(ops, ops.project_dw(&dscores, &normed)?)?;
+                let parameters = &mut model.parameters;
+                let dx_rows = model.norm.backward(ops, parameters, &dnormed, &x, rstd.as_ref())?;
+                ops.scatter_add(&dx, rows, &dx_rows)?;
+            }
+            Ok((answer, dx))
+        };
+        self.forward_backward_with(batch, head)
+    }
 }
 
 /// Returns the position of the last token of each example.
 pub fn last_tokens(batch: &MicroBatch) -> Vec<u32> {
     batch.cu_seqlens.iter().skip(1).map(|end| (end - 1) as u32).collect()
-}
-
-/// Computes [`Model::scores_at`].
-pub fn scores_at(model: &Model, batch: &TokenBatch, rows: &[u32]) -> Result<Vec<f64>> {
-    model.check(batch)?;
-    let x = model.hidden(model.active(), batch)?;
-    let x = model.ops.gather(&x, rows)?;
-    let (normed, _) = model.norm.forward(model.ops.as_ref(), model.active(), &x)?;
-    model.scored(&normed)
-}
-
-/// Computes [`Model::forward_backward_scored_at`].
-pub fn forward_backward_scored_at<T>(
-    model: &mut Model,
-    batch: &TokenBatch,
-    rows: &[u32],
-    objective: impl FnOnce(&[f64]) -> Result<(T, Vec<f64>)>,
-) -> Result<T> {
-    let head = |model: &mut Model, pass: &ForwardContext<'_>, x: &Tensor| {
-        let ForwardContext { ops, .. } = *pass;
-        let dx = Tensor::zeros(x.shape(), DType::F32, &x.device())?;
-        let x = ops.gather(x, rows)?;
-        let (normed, rstd) = model.norm.forward(ops, model.parameters.weights(), &x)?;
-        let (answer, dscores) = objective(&model.scored(&normed)?)?;
-        let dscores: Vec<f32> = dscores.into_iter().map(|d| d as f32).collect();
-        let dscores = Tensor::from_vec(dscores, (rows.len(), 1), &x.device())?;
-        if let Some(score) = &mut model.parameters.adapter.score {
-            let dnormed = ops.project_dx(&dscores, &score.value)?;
-            score.accumulate(ops, ops.project_dw(&dscores, &normed)?)?;
-            let parameters = &mut model.parameters;
-            let dx_rows = model.norm.backward(ops, parameters, &dnormed, &x, rstd.as_ref())?;
-            ops.scatter_add(&dx, rows, &dx_rows)?;
-        }
-        Ok((answer, dx))
-    };
-    model.forward_backward_with(batch, head)
 }

@@ -6,11 +6,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use fleetune_compute::internal::{StreamedBlock, to_host};
 use fleetune_compute::ops::Backend;
+use fleetune_compute::ops::cuda::streamed::{StreamedBlock, to_host};
 use fleetune_compute::quant::Weight;
 use fleetune_spec::ModelSpec;
-use fleetune_spec::internal::graph::Graph;
+use fleetune_spec::model_spec::graph::live::Graph;
 
 use crate::trainable::Parameter;
 use crate::{EngineError, Model, Result};

@@ -1,9 +1,9 @@
 //! An adapter in the form that decoding reads: everything that is the same in every pass is
 //! computed once.
 
-use fleetune_compute::internal::load_transposed;
 use fleetune_compute::ops::{Backend, LinearTerms};
 use fleetune_compute::quant::Weight;
+use fleetune_compute::tensor::loading::load_transposed;
 use fleetune_compute::tensor::{DType, Tensor};
 
 use crate::Result;

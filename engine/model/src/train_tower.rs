@@ -3,7 +3,8 @@
 #[cfg(test)]
 mod tests;
 
-use fleetune_spec::internal::vision::{TowerGraph, TowerPart, TowerParts, TowerTraining};
+use fleetune_spec::peft::tower::TowerTraining;
+use fleetune_spec::vision::{TowerGraph, TowerPart, TowerParts};
 
 use crate::adapter::Adapter;
 use crate::adapter::tower_layers::TowerLayer;

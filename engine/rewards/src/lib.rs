@@ -10,19 +10,18 @@
 //! An agent runs the Python files of jobs in a [`PythonSandbox`], also those of the tools that a model calls.
 #![warn(missing_docs)]
 
-mod builtins;
-mod externals;
-mod input;
-#[doc(hidden)]
-pub mod internal;
+pub mod builtins;
+pub mod documented_limits;
+pub mod externals;
+pub mod input;
 mod parts;
 mod purpose;
-mod sandbox;
+pub mod sandbox;
 mod score;
 #[cfg(test)]
 mod tests;
-mod text_scores;
-mod tools;
+pub mod text_scores;
+pub mod tools;
 
 pub use builtins::{Builtins, named_cell};
 pub use externals::{Externals, PYTHON_SCRIPT, PythonFile};

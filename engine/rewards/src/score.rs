@@ -3,7 +3,7 @@
 use std::fmt::Display;
 
 use fleetune_spec::BasicError;
-use fleetune_spec::internal::abridged;
+use fleetune_spec::abridge::abridged;
 
 /// Largest magnitude of a score. Weighted sums of such scores are finite in `f32`.
 const MAGNITUDE_MAX: f64 = 1e30;

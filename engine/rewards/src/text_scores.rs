@@ -1,9 +1,10 @@
 //! Scorers that compare a reply with references. This module finds the references of a row, and
 //! `fleetune_analysis` computes the scores.
 
-use fleetune_analysis::internal::{BleuTokenizer, Rouge, RowScore, TextMetric};
+use fleetune_analysis::scores::{BleuTokenizer, Rouge, RowScore, TextMetric};
 use fleetune_spec::BasicError;
-use fleetune_spec::internal::{Label, LabelSet, RougeUnit, TextMeasure, TextScore};
+use fleetune_spec::labels::{Label, LabelSet};
+use fleetune_spec::recipe::settings::text_score::{RougeUnit, TextMeasure, TextScore};
 use serde_json::{Map, Value};
 
 use crate::builtins::columns::{self, named_cell};

@@ -1,8 +1,8 @@
 //! The prompt of a chat: its messages or its row, in the format that the model was trained with.
 
-use fleetune_data::internal::Tokens;
+use fleetune_data::tokens::Tokens;
 use fleetune_data::{Conversation, PromptEnd, Question, ReplyStart};
-use fleetune_model::internal::prompt_tokens;
+use fleetune_model::generate::codec::prompt_tokens;
 use serde_json::{Map, Value};
 
 use crate::error::ApiError;

@@ -8,9 +8,9 @@ use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
 use fleetune_compute::memory::RetainBlocks;
-use fleetune_data::internal::Tokens;
+use fleetune_data::tokens::Tokens;
+use fleetune_model::decode::decoder::submit;
 use fleetune_model::decode::{Decoder, End, Event, Owner, Request, SequenceId, Stats, Token};
-use fleetune_model::internal::submit;
 use fleetune_model::{EngineError, Model};
 use parking_lot::Mutex;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};

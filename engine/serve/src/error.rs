@@ -7,10 +7,10 @@ use axum::Json;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use fleetune_model::EngineError;
-use fleetune_model::internal::without_training_advice;
+use fleetune_model::generate::errors::without_training_advice;
 use fleetune_spec::BasicError;
-use fleetune_spec::internal::Unresolved;
-pub(crate) use fleetune_spec::internal::quoted;
+pub(crate) use fleetune_spec::abridge::quoted;
+use fleetune_spec::stored_responses::Unresolved;
 use serde_json::{Value, json};
 
 /// Error that a client receives.

@@ -3,8 +3,8 @@
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 
+use fleetune_compute::gpu::fault::pending_fault;
 use fleetune_compute::gpu::{Fault, Gpu};
-use fleetune_compute::internal::pending_fault;
 use fleetune_compute::tensor::Device;
 use fleetune_model::decode::{Decoder, Event, Request};
 use fleetune_model::{EngineError, Model};

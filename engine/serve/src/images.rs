@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use fleetune_data::internal::{Tokens, vision_of};
-use fleetune_estimate::internal::tower_inference_bytes;
-use fleetune_images::internal::Loss;
+use fleetune_data::chat::model_format::vision_of;
+use fleetune_data::tokens::Tokens;
+use fleetune_estimate::tower::tower_inference_bytes;
+use fleetune_images::loss::Loss;
 use fleetune_spec::recipe::Quantization;
 use fleetune_spec::{Device, ModelSpec};
 use parking_lot::Mutex;

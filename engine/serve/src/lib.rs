@@ -23,12 +23,11 @@ mod admission;
 mod answer;
 mod chat_prompt;
 mod decoding;
+pub mod documented_limits;
 mod error;
 mod faults;
 mod http;
 mod images;
-#[doc(hidden)]
-pub mod internal;
 mod logged_names;
 mod metrics;
 mod prompt;

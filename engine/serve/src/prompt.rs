@@ -3,10 +3,10 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use fleetune_data::internal::Tokens;
+use fleetune_data::tokens::Tokens;
 use fleetune_data::{ChatTemplate, Function, Markup, PromptEnd, Question, ReplyStart};
 use fleetune_model::decode::{Request, ResidentAdapter, Sampling};
-use fleetune_model::internal::encoder_of;
+use fleetune_model::generate::codec::encoder_of;
 use fleetune_model::{Model, WholeRewardModel};
 use fleetune_spec::DecodeLimits;
 use fleetune_spec::recipe::TruncationMode;

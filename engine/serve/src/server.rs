@@ -12,7 +12,7 @@ use fleetune_compute::ops::Backend;
 use fleetune_model::decode::{Decoder, Owner, Sampling, Stats};
 use fleetune_model::generate::TextCodec;
 use fleetune_model::{EngineError, Model, WholeRewardModel, head_warning};
-use fleetune_spec::internal::REQUEST_TEXT_BYTES_MAX;
+use fleetune_spec::limits::REQUEST_TEXT_BYTES_MAX;
 use fleetune_spec::recipe::Quantization;
 use fleetune_spec::{ByteSize, DecodeLimits, Device, Endpoint};
 

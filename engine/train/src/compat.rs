@@ -1,8 +1,5 @@
 //! Resuming from checkpoints of the releases. A run ends by the rules that it began with.
 
-pub(crate) mod names;
-
-use fleetune_shared::internal::HasKeys;
 use fleetune_shared::{BlobHash, FailureKind, Recipe, TrainerEvent};
 use indexmap::IndexMap;
 

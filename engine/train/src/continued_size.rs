@@ -5,8 +5,6 @@ use std::path::Path;
 
 use fleetune_estimate::Sizer;
 use fleetune_model::adapter;
-use fleetune_shared::internal::vision::HasVision;
-use fleetune_shared::internal::{HasKeys, HasKind};
 use fleetune_shared::recipe::RecipeError;
 use fleetune_shared::recipe::keys::{Fact, Key};
 use fleetune_shared::{AdapterConfig, ByteSize, Recipe};
@@ -247,7 +245,7 @@ mod tests {
 
     #[test]
     fn a_trained_tower_keeps_its_choice_of_layers() {
-        let [model, _] = fleetune_estimate::internal::known_image_files("qwen3-vl-8b").unwrap();
+        let [model, _] = fleetune_estimate::model_shape::known_image_files("qwen3-vl-8b").unwrap();
         let sizer = sizer_of(&model.to_string());
         let recipe = sizer.prepare(written("freeze_vision_tower: false")).unwrap();
         let adapter = lora(&json!({"r": 256, "target_modules": ["up_proj"]}));

@@ -4,17 +4,18 @@ use std::path::Path;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use fleetune_compute::internal::Products;
 use fleetune_compute::memory;
-use fleetune_data::internal::{
-    TokenBatch, TokenStep, image_batch, longest_batch, next_batches, prefetched_step,
-    share_prompts, trial_batch,
+use fleetune_compute::ops::int8::Products;
+use fleetune_data::batch::TokenBatch;
+use fleetune_data::steps::loader::{
+    image_batch, longest_batch, next_batches, share_prompts, trial_batch,
 };
+use fleetune_data::steps::prefetch::{TokenStep, prefetched_step};
 use fleetune_data::{Cursor, Dataset, Datasets, Loader, Prefetcher};
 use fleetune_model::{DropoutState, Model, Trainable};
-use fleetune_shared::internal::PARTIAL_REFERENCE_FILE;
 use fleetune_shared::phase::Phase;
 use fleetune_shared::recipe::Batching;
+use fleetune_shared::weights::PARTIAL_REFERENCE_FILE;
 use fleetune_shared::{Recipe, TrainOrder, TrainerEvent};
 
 use crate::checkpoint::state::State;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use fleetune_shared::TrainOrder;
-use fleetune_shared::internal::{HasScorers, encoder_names};
+use fleetune_shared::recipe::settings::scorer::{HasScorers, encoder_names};
 
 /// Folders of encoders, by their names in a recipe.
 pub type EncoderFolders = BTreeMap<String, PathBuf>;

@@ -5,11 +5,16 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 
-use fleetune_compute::internal::HostBytes;
-use fleetune_data::internal::EncoderText;
-use fleetune_model::internal::{Encoder, EncoderOutput};
-use fleetune_rewards::internal::{References, ScorerInput, references_of, text_of};
-use fleetune_shared::internal::{ClassifiedText, EncoderMeasure, EncoderScore, Scorer};
+use fleetune_compute::memory::host::HostBytes;
+use fleetune_data::encoder_tokenizer::EncoderText;
+use fleetune_model::encoder::{Encoder, EncoderOutput};
+use fleetune_rewards::externals::judge_prompt::text_of;
+use fleetune_rewards::input::ScorerInput;
+use fleetune_rewards::text_scores::{References, references_of};
+use fleetune_shared::recipe::settings::encoder_score::{
+    ClassifiedText, EncoderMeasure, EncoderScore,
+};
+use fleetune_shared::recipe::settings::scorer::Scorer;
 use fleetune_shared::{Notice, RewardInput, Scores};
 use serde_json::Value;
 

@@ -6,7 +6,7 @@
 
 use std::path::Path;
 
-use fleetune_data::internal::prompt_at;
+use fleetune_data::sets::prompts::prompt_at;
 use fleetune_data::{Boundaries, Dataset, Prompts, Tokenizer};
 use fleetune_model::missing_stop_tokens;
 use fleetune_shared::recipe::{Method, Objective};

@@ -1,12 +1,11 @@
 //! Evaluation of the model on held-out rows.
 
 use fleetune_compute::memory;
-use fleetune_data::internal::{
-    TokenBatch, image_batch, longest_batch, next_batches, share_prompts,
-};
+use fleetune_data::batch::TokenBatch;
+use fleetune_data::steps::loader::{image_batch, longest_batch, next_batches, share_prompts};
 use fleetune_data::{Dataset, Loader};
 use fleetune_model::Model;
-use fleetune_shared::internal::selects_by_tasks;
+use fleetune_shared::recipe::metric::selects_by_tasks;
 use fleetune_shared::recipe::{Batching, EvalStrategy, Evaluation, Sampling, eval_metric_name};
 use fleetune_shared::{Recipe, TrainerEvent};
 

@@ -5,7 +5,6 @@
 //! one row of 1,024 tokens in a micro-batch, five rows of 200 tokens pass together.
 
 use fleetune_model::Model;
-use fleetune_shared::internal::vision::HasVision;
 use fleetune_shared::{Device, sub_batch_tokens};
 
 use crate::checkpoint::Inputs;

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use fleetune_compute::gpu::Gpu;
-use fleetune_compute::internal::{measure_bus, measure_lockable};
+use fleetune_compute::selftest::host::{measure_bus, measure_lockable};
 use fleetune_shared::ByteSize;
-use fleetune_shared::internal::HostLink;
+use fleetune_shared::host_link::HostLink;
 
 use crate::{EngineError, Result, host_memory};
 

@@ -5,7 +5,8 @@ use std::sync::LazyLock;
 use std::{env, fs, io};
 
 use fleetune_shared::ByteSize;
-use fleetune_system::internal::{available_memory, boot_id, memory_limit};
+use fleetune_system::boot_id;
+use fleetune_system::memory::{available_memory, memory_limit};
 
 use crate::{EngineError, Result};
 

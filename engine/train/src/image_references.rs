@@ -1,6 +1,7 @@
 //! Content references to images, `{"blake3": HEX, "path": as written}`, among the cells of rows.
 
-use fleetune_images::internal::{Image, known};
+use fleetune_images::image::Image;
+use fleetune_images::known;
 use serde_json::Value;
 
 /// Returns the image that a cell refers to, if it is a reference that a reader of rows has made.

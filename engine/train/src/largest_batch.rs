@@ -1,7 +1,7 @@
 //! Largest micro-batch of a run, which determines its peak memory use.
 
 use fleetune_data::MicroBatch;
-use fleetune_estimate::internal::RunPlan;
+use fleetune_estimate::run_plan::RunPlan;
 use fleetune_shared::recipe::{Batching, Objective};
 use fleetune_shared::{Device, MeasuredBatch, ModelSpec, Recipe, logits_chunk_rows};
 
@@ -68,11 +68,13 @@ impl LargestBatch {
 mod tests {
     use super::*;
     use fleetune_data::Row;
+    use fleetune_data::batch::{TokenBatch, TokenRow};
 
     fn batch(rows: usize, length: usize, prompt: usize) -> MicroBatch {
         let labels = |i| if i < prompt { -100 } else { 1 };
         let row = Row { input_ids: vec![1; length], labels: (0..length).map(labels).collect() };
-        MicroBatch { sequences: (0..rows).collect(), ..MicroBatch::of(&vec![&row; rows]) }
+        let batch = TokenBatch::of(&vec![TokenRow::from(row); rows]).into_holder();
+        MicroBatch { sequences: (0..rows).collect(), ..batch }
     }
 
     fn ran(batches: &[MicroBatch]) -> Option<MeasuredBatch> {

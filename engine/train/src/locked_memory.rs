@@ -1,10 +1,10 @@
 //! Errors for host memory that a run cannot lock, with their remedies.
 
-use fleetune_compute::internal::is_refused_lock;
+use fleetune_compute::gpu::driver::is_refused_lock;
 use fleetune_estimate::HostMemory;
-use fleetune_estimate::internal::{host_headroom, host_peak};
+use fleetune_estimate::host::{host_headroom, host_peak};
 use fleetune_shared::ByteSize;
-use fleetune_system::internal::available_memory;
+use fleetune_system::memory::available_memory;
 
 use crate::{EngineError, Result, host_memory};
 

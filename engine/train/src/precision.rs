@@ -5,15 +5,15 @@
 
 use std::sync::Arc;
 
-use fleetune_compute::internal::Products;
+use fleetune_compute::ops::int8::Products;
 use fleetune_compute::ops::{Backend, Cuda, F32Cpu};
 use fleetune_compute::tensor::{DType, Device};
-use fleetune_data::internal::trains_first_prediction;
+use fleetune_data::sets::dataset::trains_first_prediction;
 use fleetune_data::{Dataset, ModelFormat};
 use fleetune_model::Model;
-use fleetune_model::internal::input_gradient;
-use fleetune_shared::internal::{BF16_GRADIENT_ERROR, INT8_GRADIENT_ERROR, precision_warning};
+use fleetune_model::input_gradient::input_gradient;
 use fleetune_shared::phase::Phase;
+use fleetune_shared::result_check::{BF16_GRADIENT_ERROR, INT8_GRADIENT_ERROR, precision_warning};
 use fleetune_shared::{FailureKind, ModelSpec, Notice, Recipe};
 
 use crate::checkpoint::Inputs;

@@ -1,10 +1,10 @@
 //! Rules for the runs whose rows may compute a common prompt once.
 
-use fleetune_data::internal::TokenBatch;
-use fleetune_estimate::internal::is_bounded_by_tokens;
+use fleetune_data::batch::TokenBatch;
+use fleetune_estimate::run_plan::is_bounded_by_tokens;
 use fleetune_model::Model;
 use fleetune_shared::Device;
-use fleetune_shared::internal::{COMPUTED_TOKENS, SHARED_TOKENS};
+use fleetune_shared::shared_tokens::{COMPUTED_TOKENS, SHARED_TOKENS};
 
 use crate::checkpoint::{Inputs, SharedPrompts};
 use crate::setup::Setup;

@@ -2,12 +2,13 @@
 
 use std::fmt::Display;
 
-use fleetune_analysis::internal::BleuTokenizer;
-use fleetune_data::internal::{expected_at, prompt_at};
+use fleetune_analysis::scores::BleuTokenizer;
+use fleetune_data::sets::prompts::{expected_at, prompt_at};
 use fleetune_data::{Markup, Prompts};
-use fleetune_rewards::internal::References;
+use fleetune_rewards::text_scores::References;
 use fleetune_shared::Notice;
-use fleetune_shared::internal::{Scorer, TextMeasure, TextScore};
+use fleetune_shared::recipe::settings::scorer::Scorer;
+use fleetune_shared::recipe::settings::text_score::{TextMeasure, TextScore};
 use serde_json::{Map, Value};
 
 use crate::scoring::without_reasoning;
@@ -135,7 +136,7 @@ impl Found<'_> {
 
 #[cfg(test)]
 mod tests {
-    use fleetune_shared::internal::ScorerList;
+    use fleetune_shared::recipe::validate::scorers::ScorerList;
     use serde_json::json;
 
     use super::*;

@@ -7,9 +7,11 @@ use std::path::Path;
 
 use fleetune_data::FORMAT_FILES;
 use fleetune_shared::compat;
-use fleetune_shared::internal::{
-    ScoreMarks, ScoreRules, TRAINED_PROMPTS_FILE, TRAINING_ANSWERS_FILE, VALIDATION_ROWS_FILE,
+use fleetune_shared::result_files::{
+    TRAINED_PROMPTS_FILE, TRAINING_ANSWERS_FILE, VALIDATION_ROWS_FILE,
 };
+use fleetune_shared::score_marks::ScoreMarks;
+use fleetune_shared::score_rules::ScoreRules;
 use serde::Serialize;
 
 use crate::{EngineError, Result, transfer};

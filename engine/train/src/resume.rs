@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use fleetune_shared::internal::RecipeKeys;
+use fleetune_shared::recipe::RecipeKeys;
 use fleetune_shared::{Artifact, TrainOrder, TrainerEvent};
 
 use super::Observer;
@@ -66,6 +66,6 @@ pub fn begun_run(from: Option<&Path>) -> Result<Option<Begun>> {
     let Some(from) = from else { return Ok(None) };
     let Some(folder) = find(from, checkpoint::verify_state, &mut |_| ())? else { return Ok(None) };
     let state = checkpoint::state::State::read(&folder)?;
-    let version = fleetune_shared::internal::release_of(&state.engine);
+    let version = fleetune_shared::release::release_of(&state.engine);
     Ok(Some(Begun { recipe: state.recipe, version }))
 }

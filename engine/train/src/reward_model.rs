@@ -4,10 +4,10 @@ use std::path::{Path, PathBuf};
 
 use fleetune_compute::memory;
 use fleetune_compute::tensor::Tensor;
-use fleetune_data::internal::{TokenBatch, TokenRow};
+use fleetune_data::batch::{TokenBatch, TokenRow};
 use fleetune_data::{ModelFormat, Prompt, ScoredTexts};
 use fleetune_model::adapter::Adapter;
-use fleetune_model::internal::{last_tokens, scores_at};
+use fleetune_model::score::last_tokens;
 use fleetune_model::{AdapterSlot, Model, WholeRewardModel, check_score};
 use fleetune_shared::recipe::Online;
 use fleetune_shared::{Recipe, RewardInput};
@@ -87,8 +87,8 @@ impl RewardModel {
     fn pass(&mut self, base: &mut Model, batch: &TokenBatch) -> Result<Vec<f64>> {
         let rows = last_tokens(batch);
         let scores = match self {
-            Self::Adapter(slot) => base.with_slot(slot, |model| scores_at(model, batch, &rows))?,
-            Self::Whole(whole) => scores_at(&whole.model, batch, &rows)?,
+            Self::Adapter(slot) => base.with_slot(slot, |model| model.scores_at(batch, &rows))?,
+            Self::Whole(whole) => whole.model.scores_at(batch, &rows)?,
         };
         memory::check()?;
         Ok(scores)

@@ -4,17 +4,19 @@
 use std::ops::Range;
 
 use fleetune_analysis::are_labels;
-use fleetune_data::internal::{SamplePrompt, context_of_words, sample_prompts};
+use fleetune_data::chat::reply::context_of_words;
+use fleetune_data::sets::sample_prompts::{SamplePrompt, sample_prompts};
 use fleetune_data::{Dataset, Datasets, ModelFormat, Reply, ReplyContext};
 use fleetune_estimate::RunDecoders;
 use fleetune_model::Model;
 use fleetune_model::decode::End;
+use fleetune_model::decode::driver::Allocation;
 use fleetune_model::generate::{AdaptedModel, Response, Settings, TextCodec};
-use fleetune_model::internal::Allocation;
 use fleetune_shared::DecodeLimits;
-use fleetune_shared::internal::{SAMPLE_ANSWER_TOKENS_MAX, is_json_answer};
 use fleetune_shared::phase::Phase;
 use fleetune_shared::recipe::Objective;
+use fleetune_shared::result_check::is_json_answer;
+use fleetune_shared::sample_answers::SAMPLE_ANSWER_TOKENS_MAX;
 use serde_json::{Value, json};
 
 use crate::answering::Answering;

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use fleetune_images::internal::Image;
-use fleetune_shared::internal::Scorer;
+use fleetune_images::image::Image;
+use fleetune_shared::recipe::settings::scorer::Scorer;
 use fleetune_shared::{BasicError, BlobHash, ByteSize, Notice, RewardRequest};
 use serde_json::{Map, Value};
 

@@ -4,12 +4,16 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
-use fleetune_data::internal::{TokenRow, Tokens};
+use fleetune_data::batch::TokenRow;
+use fleetune_data::tokens::Tokens;
 use fleetune_data::{IGNORED, Markup, Prompt, Reply, Row, ScoredTexts};
 use fleetune_rewards::Builtins;
-use fleetune_rewards::internal::{ScorerInput, builtins_of, text_scores};
-use fleetune_shared::internal::{Scorer, ScorerKind, ScorerRole, episode_of_input};
+use fleetune_rewards::builtins::builtins_of;
+use fleetune_rewards::input::ScorerInput;
+use fleetune_rewards::text_scores::text_scores;
+use fleetune_shared::answers::episode_of_input;
 use fleetune_shared::recipe::TruncationMode;
+use fleetune_shared::recipe::settings::scorer::{Scorer, ScorerKind, ScorerRole};
 use fleetune_shared::{BasicError, Notice, RewardInput, RewardRequest, Scores};
 use serde_json::{Value, json};
 
@@ -219,7 +223,7 @@ fn checked(title: &str, scores: Scores, answers: usize) -> Result<Scores, Halt> 
 
 #[cfg(test)]
 mod tests {
-    use fleetune_shared::internal::ScorerList;
+    use fleetune_shared::recipe::validate::scorers::ScorerList;
 
     use super::*;
 

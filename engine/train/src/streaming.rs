@@ -4,10 +4,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use fleetune_compute::ops::Backend;
-use fleetune_estimate::internal::{Streaming, StreamingLevel};
+use fleetune_estimate::streaming::{Streaming, StreamingLevel};
 use fleetune_model::Model;
-use fleetune_model::internal::load_streamed_for_decoding;
-use fleetune_shared::internal::StreamsBlocks;
+use fleetune_model::load::load_streamed_for_decoding;
 use fleetune_shared::recipe::Quantization;
 use fleetune_shared::{ByteSize, Device, ModelSpec, Notice, Recipe};
 

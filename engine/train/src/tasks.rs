@@ -5,37 +5,36 @@
 //!              ▲ ModelFormat ▲         ▲ stored weights (Evaluator), or a run's (TrainingTasks)
 //! ```
 
-pub(crate) mod asking;
+pub mod asking;
 mod baselines;
 mod cells;
 mod classes;
-mod compat;
 mod divergence;
 mod encode;
 mod environment;
 mod evaluator;
 mod fewshot;
-pub(crate) mod fewshot_draw;
-pub(crate) mod first_rows;
-pub(crate) mod images;
+pub mod fewshot_draw;
+pub mod first_rows;
+pub mod images;
 mod in_training;
 mod item;
-pub(crate) mod job;
-pub(crate) mod job_files;
+pub mod job;
+pub mod job_files;
 #[cfg(test)]
 mod label_tests;
 mod measure;
-pub(crate) mod options;
-pub(crate) mod read;
+pub mod options;
+pub mod read;
 #[cfg(test)]
 mod recorded;
 mod records;
-pub(crate) mod references;
+pub mod references;
 mod repeats;
 mod report;
 mod rewards;
 mod scored_rows;
-pub(crate) mod scorers;
+pub mod scorers;
 mod scores;
 mod spoiled;
 mod stops;
@@ -43,10 +42,7 @@ mod survey;
 mod verdict;
 mod workload;
 
-#[doc(hidden)]
-pub use self::compat::{Task, TaskFile, check_metric};
 pub use self::evaluator::{Candidate, Evaluator};
-pub use self::in_training::check_tasks;
 pub(crate) use self::in_training::{TaskSizing, TrainingTasks};
 pub use self::job::{evaluate, evaluate_with};
 pub use self::options::EvalOptions;

@@ -1,7 +1,7 @@
 //! Notices on the special tokens that a run learns as part of a text.
 
 use fleetune_data::Tokenizer;
-use fleetune_data::internal::text_token_ids;
+use fleetune_data::chat::tokenizer::text_tokens::text_token_ids;
 use fleetune_shared::Notice;
 use fleetune_shared::recipe::Method;
 

@@ -2,13 +2,14 @@
 
 use std::path::Path;
 
-use fleetune_model::internal::SCORE_MODULES;
+use fleetune_model::adapter::adapter::SCORE_MODULES;
 use fleetune_model::{adapter, expected_tensors, selected_tensors, unmatched_patterns};
-use fleetune_shared::internal::vision::{HasVision, TowerParts, TowerTraining, text_method};
-use fleetune_shared::internal::{copying_key, with_task_type};
 use fleetune_shared::model_spec::HEAD_MODULE;
 use fleetune_shared::peft::UnmatchedName;
+use fleetune_shared::peft::copies::{copying_key, with_task_type};
+use fleetune_shared::peft::tower::{TowerTraining, text_method};
 use fleetune_shared::recipe::{Method, Objective};
+use fleetune_shared::vision::TowerParts;
 use fleetune_shared::{AdapterConfig, ModelSpec, Recipe};
 
 use crate::{EngineError, Result};

@@ -12,9 +12,10 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::Path;
 
-use fleetune_data::internal::{Overlap, PromptId, RowIds};
+use fleetune_data::encoding::prompt_id::PromptId;
+use fleetune_data::sets::overlap::{Overlap, RowIds};
 use fleetune_shared::Notice;
-use fleetune_shared::internal::TRAINED_PROMPTS_FILE;
+use fleetune_shared::result_files::TRAINED_PROMPTS_FILE;
 
 use crate::{EngineError, Result};
 
@@ -207,7 +208,7 @@ mod tests {
         let stages = vec![Stage { salt: [0; 32], hashes: vec![[0; HASH_BYTES]] }];
         let withheld = TrainedPrompts { stages, is_partial: true };
         let folder = tempfile::tempdir().unwrap();
-        let content = fleetune_shared::internal::registry::WITHHELD_PROMPTS;
+        let content = fleetune_shared::registry::WITHHELD_PROMPTS;
         fs::write(folder.path().join(TRAINED_PROMPTS_FILE), content).unwrap();
         assert_eq!(TrainedPrompts::read([folder.path()]).unwrap(), withheld);
         let mut continued = of(0..3);

@@ -8,8 +8,10 @@ use std::path::Path;
 use fleetune_data::{Datasets, ModelFormat};
 use fleetune_model::Model;
 use fleetune_shared::Recipe;
-use fleetune_shared::internal::{HasKeys, HasTools, Label, TRAINING_ANSWERS_FILE};
+use fleetune_shared::labels::Label;
 use fleetune_shared::recipe::Objective;
+use fleetune_shared::recipe::settings::tools::HasTools;
+use fleetune_shared::result_files::TRAINING_ANSWERS_FILE;
 use serde_json::{Value, json};
 
 use crate::sample_answers::SampleAnswers;

@@ -3,8 +3,9 @@
 
 use std::sync::Arc;
 
+use fleetune_compute::gpu::fault::handle_fault;
+use fleetune_compute::gpu::spot_check::{distrust, spot_checks_passed};
 use fleetune_compute::gpu::{Fault, Gpu};
-use fleetune_compute::internal::{distrust, handle_fault, spot_checks_passed};
 use fleetune_compute::memory;
 use fleetune_compute::ops::{Backend, Cuda};
 use fleetune_compute::tensor::{DType, Device};

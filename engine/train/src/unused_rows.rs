@@ -1,7 +1,6 @@
 //! The note for a run that tokenises a large data set, and trains on under a tenth of it.
 
 use fleetune_data::Dataset;
-use fleetune_shared::internal::HasKind;
 use fleetune_shared::recipe::{Duration, HeldOut};
 use fleetune_shared::{Notice, Recipe};
 

@@ -5,10 +5,11 @@ use std::fs;
 use std::path::Path;
 
 use fleetune_data::Dataset;
-use fleetune_data::internal::{FileOptions, file_positions};
+use fleetune_data::rows::options::FileOptions;
+use fleetune_data::sets::dataset::file_positions;
 use fleetune_shared::Recipe;
-use fleetune_shared::internal::{HasKeys, VALIDATION_ROWS_FILE};
 use fleetune_shared::recipe::HeldOut;
+use fleetune_shared::result_files::VALIDATION_ROWS_FILE;
 use serde_json::json;
 
 use crate::{EngineError, Result};

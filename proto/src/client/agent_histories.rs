@@ -1,6 +1,6 @@
 //! Requests about the histories of agents.
 
-use fleetune_shared::internal::{AgentHistoryQuery, MachineHistory};
+use fleetune_shared::agent_history::{AgentHistoryQuery, MachineHistory};
 
 use super::{Client, ClientError, ErrorCode, REPLY_BYTES_MAX};
 use crate::convert::json::{from_json, to_json};

@@ -1,6 +1,6 @@
 //! The request that precedes an agent's session.
 
-use fleetune_shared::internal::AgentSite;
+use fleetune_shared::agent_site::AgentSite;
 use tonic::{Code, Status};
 
 use super::Client;

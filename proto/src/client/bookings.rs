@@ -1,6 +1,6 @@
 //! Requests about bookings of whole GPUs.
 
-use fleetune_shared::internal::{BookingId, BookingRequest, BookingView};
+use fleetune_shared::booking::{BookingId, BookingRequest, BookingView};
 use serde::de::DeserializeOwned;
 
 use super::{Client, ClientError, REPLY_BYTES_MAX, Transport};

@@ -1,6 +1,6 @@
 //! Requests of autoscalers.
 
-use fleetune_shared::internal::{Announcement, Demand, GpuKind};
+use fleetune_shared::demand::{Announcement, Demand, GpuKind};
 
 use super::{Client, ClientError};
 use crate::convert::json::{from_json, to_json};

@@ -1,6 +1,6 @@
 //! The request for the sizes of the stored files.
 
-use fleetune_shared::internal::StoredBytes;
+use fleetune_shared::stored_bytes::StoredBytes;
 
 use super::{Client, ClientError};
 use crate::convert::json::{from_json, to_json};

@@ -1,17 +1,19 @@
 //! Requests to the service `FleetViews`. `fleet_views_compat` answers them if the coordinator lacks it.
 
-use fleetune_shared::internal::{
-    AgentDetails, Candidates, FoundName, GroupFilter, GroupPage, Importances, JobLine, LastQuery,
-    NameQuery, Open, Overview, PipelineDetails, PipelineQuery, SweepDetails, SweepLine, SweepQuery,
+use fleetune_shared::open_view::{
+    AgentDetails, JobLine, Open, Overview, PipelineDetails, SweepDetails, SweepLine,
+};
+use fleetune_shared::view_query::{
+    Candidates, FoundName, GroupFilter, GroupPage, Importances, LastQuery, NameQuery,
+    PipelineQuery, SweepQuery,
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tonic::{Response, Status};
 
 use super::fleet_views_compat as compat;
-use super::job_views::JobViews;
 use super::transport::Transport;
-use super::{ClientError, REPLY_BYTES_MAX};
+use super::{Client, ClientError, REPLY_BYTES_MAX};
 use crate::convert::json::{from_json, to_json};
 use crate::v1;
 use crate::v1::fleet_views_client::FleetViewsClient;
@@ -48,7 +50,18 @@ async fn send(
     }
 }
 
-impl JobViews<'_> {
+/// Requests for sweeps, pipelines and agents with their extras.
+#[derive(Clone, Copy, Debug)]
+pub struct FleetViews<'a>(pub(super) &'a Client);
+
+impl Client {
+    /// Returns its requests for these views.
+    pub fn views(&self) -> FleetViews<'_> {
+        FleetViews(self)
+    }
+}
+
+impl FleetViews<'_> {
     /// Returns the reply of a method; `None` if the coordinator lacks it.
     async fn ask<T: DeserializeOwned>(
         self,
@@ -86,7 +99,7 @@ impl JobViews<'_> {
     pub async fn overview(self) -> Result<Overview, ClientError> {
         match self.ask(Method::Overview, &()).await? {
             Some(overview) => Ok(overview),
-            None => Box::pin(compat::overview(self)).await,
+            None => Box::pin(compat::overview(self.0)).await,
         }
     }
 
@@ -154,7 +167,7 @@ impl JobViews<'_> {
     pub async fn find_name(self, query: &NameQuery) -> Result<Option<FoundName>, ClientError> {
         match self.ask::<Option<FoundName>>(Method::FindName, query).await? {
             Some(found) => Ok(found),
-            None => Box::pin(compat::find_name(self, query)).await,
+            None => Box::pin(compat::find_name(self.0, query)).await,
         }
     }
 
@@ -163,7 +176,7 @@ impl JobViews<'_> {
         let query = LastQuery { among };
         match self.ask::<Option<JobLine>>(Method::LastJob, &query).await? {
             Some(found) => Ok(found),
-            None => Box::pin(compat::last_job(self, among)).await,
+            None => Box::pin(compat::last_job(self.0, among)).await,
         }
     }
 }

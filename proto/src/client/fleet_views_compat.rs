@@ -2,33 +2,34 @@
 
 use std::collections::HashMap;
 
-use fleetune_shared::internal::{
-    Candidates, FoundName, GroupFilter, GroupKind, GroupPage, GroupPosition, JobLine, LinePage,
-    NameQuery, Open, Overview, PipelineDetails, SweepDetails,
+use fleetune_shared::open_view::{
+    JobLine, LinePage, Open, Overview, PipelineDetails, SweepDetails,
 };
 use fleetune_shared::view::{JobFilter, JobPhase};
+use fleetune_shared::view_query::{
+    Candidates, FoundName, GroupFilter, GroupKind, GroupPage, GroupPosition, NameQuery,
+};
 use fleetune_shared::{JobRef, LastSubmission, PipelinePhase, StagePhase};
 
-use super::job_views::JobViews;
 use super::{Client, ClientError, ErrorCode, Remarks};
 
 /// Returns the last jobs in a phase, and the number of all of them.
-async fn last_in(views: JobViews<'_>, phase: JobPhase) -> Result<LinePage, ClientError> {
+async fn last_in(client: &Client, phase: JobPhase) -> Result<LinePage, ClientError> {
     let limit = Some(Overview::ENDED_SHOWN);
-    views.job_page(&JobFilter { phases: vec![phase], limit, ..JobFilter::default() }).await
+    client.job_page(&JobFilter { phases: vec![phase], limit, ..JobFilter::default() }).await
 }
 
 /// Returns the parts of an overview that the released one has.
-pub(super) async fn released_overview(views: JobViews<'_>) -> Result<Overview, ClientError> {
+async fn released_overview(client: &Client) -> Result<Overview, ClientError> {
     let placed =
         JobFilter { phases: vec![JobPhase::Assigned, JobPhase::Running], ..JobFilter::default() };
     let (agents, placed, queue, succeeded, failed, mut sweeps) = tokio::try_join!(
-        views.0.agents(),
-        Box::pin(views.jobs(placed)),
-        Box::pin(views.queue(Overview::QUEUE_SHOWN)),
-        last_in(views, JobPhase::Succeeded),
-        last_in(views, JobPhase::Failed),
-        views.0.sweeps(),
+        client.agents(),
+        Box::pin(client.jobs(placed)),
+        Box::pin(client.queue(Overview::QUEUE_SHOWN)),
+        last_in(client, JobPhase::Succeeded),
+        last_in(client, JobPhase::Failed),
+        client.sweeps(),
     )?;
     // Of the ended sweeps, only the newest is shown. It is the first one.
     let mut has_ended = false;
@@ -40,13 +41,13 @@ pub(super) async fn released_overview(views: JobViews<'_>) -> Result<Overview, C
     })
 }
 
-pub(super) async fn overview(views: JobViews<'_>) -> Result<Overview, ClientError> {
-    let mut overview = Box::pin(released_overview(views)).await?;
+pub(super) async fn overview(client: &Client) -> Result<Overview, ClientError> {
+    let mut overview = Box::pin(released_overview(client)).await?;
     for listed in &mut overview.sweeps {
-        add_extras(views.0, listed).await?;
+        add_extras(client, listed).await?;
     }
     let unfinished = GroupFilter { unfinished: true, ..GroupFilter::default() };
-    overview.pipelines = pipelines(views.0, &unfinished).await?.groups;
+    overview.pipelines = pipelines(client, &unfinished).await?.groups;
     Ok(overview)
 }
 
@@ -107,15 +108,15 @@ pub(super) async fn pipelines(
 }
 
 pub(super) async fn find_name(
-    views: JobViews<'_>,
+    client: &Client,
     query: &NameQuery,
 ) -> Result<Option<FoundName>, ClientError> {
     let all: Vec<(String, String)> = match query.kind {
         GroupKind::Sweep => {
-            views.0.sweeps().await?.into_iter().map(|it| (it.name, it.user)).collect()
+            client.sweeps().await?.into_iter().map(|it| (it.name, it.user)).collect()
         }
         GroupKind::Pipeline => {
-            views.0.pipelines().await?.into_iter().map(|it| (it.name, it.user)).collect()
+            client.pipelines().await?.into_iter().map(|it| (it.name, it.user)).collect()
         }
     };
     if let Some(index) = all.iter().position(|(known, _)| *known == query.name) {
@@ -130,22 +131,22 @@ pub(super) async fn find_name(
     if user.is_none() {
         // A token does not hold the name of its user, but that user's jobs do.
         let own = JobFilter { limit: Some(1), own: true, ..JobFilter::default() };
-        user = views.jobs(own).await?.jobs.pop().map(|job| job.into_released().user);
+        user = client.jobs(own).await?.jobs.pop().map(|job| job.into_released().user);
     }
     let own = all.into_iter().find(|(_, owner)| Some(owner) == user.as_ref());
     Ok(own.map(|(name, _)| FoundName { name, newer: None }))
 }
 
 pub(super) async fn last_job(
-    views: JobViews<'_>,
+    client: &Client,
     among: Candidates,
 ) -> Result<Option<JobLine>, ClientError> {
     let mut filter = JobFilter { limit: Some(100), own: true, ..JobFilter::default() };
-    let mut page = views.jobs(filter.clone()).await?;
-    let sweeps = views.0.sweeps().await?.into_iter();
+    let mut page = client.jobs(filter.clone()).await?;
+    let sweeps = client.sweeps().await?.into_iter();
     let mut sweeps: HashMap<_, _> = sweeps.map(|it| (it.name, it.submitted_ms)).collect();
     let mut stages = HashMap::new();
-    for pipeline in views.0.pipelines().await? {
+    for pipeline in client.pipelines().await? {
         for stage in pipeline.stages.into_iter().filter(|it| it.phase != StagePhase::Reused) {
             stages.extend(stage.job.map(|job| (job, pipeline.submitted_ms)));
             // A later sweep may have taken the name of one that was removed.
@@ -171,6 +172,6 @@ pub(super) async fn last_job(
             return Ok(last.found());
         }
         filter.after = page.next;
-        page = views.jobs(filter.clone()).await?;
+        page = client.jobs(filter.clone()).await?;
     }
 }

@@ -1,6 +1,7 @@
 //! Request that stops a sweep or a pipeline.
 
-use fleetune_shared::internal::{GroupKind, GroupStopReply, GroupStopRequest};
+use fleetune_shared::group_stop::{GroupStopReply, GroupStopRequest};
+use fleetune_shared::view_query::GroupKind;
 
 use super::{Client, ClientError};
 use crate::convert::json::{from_json, to_json};

@@ -1,7 +1,7 @@
-//! Requests for the open views of jobs. `compat` has the released forms, and documents the errors.
+//! Requests for jobs.
 
 use fleetune_shared::JobId;
-use fleetune_shared::internal::{JobDetails, LinePage};
+use fleetune_shared::open_view::{JobDetails, LinePage};
 use fleetune_shared::view::JobFilter;
 
 use super::either::{Reply, either};
@@ -11,44 +11,28 @@ use super::{Client, ClientError};
 use crate::convert::extended::{Extended, opened};
 use crate::v1;
 
-/// Client that reads jobs with their extras.
-pub trait ReadsJobs {
-    /// Returns its requests for open views.
-    fn views(&self) -> JobViews<'_>;
-}
-
-impl ReadsJobs for Client {
-    fn views(&self) -> JobViews<'_> {
-        JobViews(self)
-    }
-}
-
-/// Requests for jobs, sweeps, pipelines and agents with their extras.
-#[derive(Clone, Copy, Debug)]
-pub struct JobViews<'a>(pub(super) &'a Client);
-
-impl JobViews<'_> {
+impl Client {
     /// Returns a job.
-    pub async fn job(self, id: JobId) -> Result<JobDetails, ClientError> {
+    pub async fn job(&self, id: JobId) -> Result<JobDetails, ClientError> {
         let message = v1::JobRequest { job: id.0 };
         let send = || async {
-            either(self.0.job_views().get_job(message), self.0.fleet().get_job(message)).await
+            either(self.job_views().get_job(message), self.fleet().get_job(message)).await
         };
-        let Extended { reply, extras } = self.0.call_with_retry(send).await?.read()?;
+        let Extended { reply, extras } = self.call_with_retry(send).await?.read()?;
         Ok(opened(vec![reply], extras)?.remove(0))
     }
 
     /// Returns those of the jobs that exist and that the caller may read.
-    pub async fn readable_jobs(self, ids: &[JobId]) -> Result<Vec<JobDetails>, ClientError> {
+    pub async fn readable_jobs(&self, ids: &[JobId]) -> Result<Vec<JobDetails>, ClientError> {
         let mut found = Vec::new();
         let mut message = v1::GetJobsRequest { jobs: ids.iter().map(|id| id.0).collect() };
         while !message.jobs.is_empty() {
             let send = || async {
-                let mut views = self.0.job_views();
-                let mut fleet = self.0.fleet();
+                let mut views = self.job_views();
+                let mut fleet = self.fleet();
                 either(views.get_jobs(message.clone()), fleet.get_jobs(message.clone())).await
             };
-            let Some(reply) = self.0.call_if_known(send).await? else { break };
+            let Some(reply) = self.call_if_known(send).await? else { break };
             let Extended { reply, extras } = reply.read()?;
             found.extend(opened(reply.jobs, extras)?);
             message.jobs = reply.remaining;
@@ -57,17 +41,16 @@ impl JobViews<'_> {
     }
 
     /// Returns one page of the jobs that match a filter, newest first.
-    pub async fn job_page(self, filter: &JobFilter) -> Result<LinePage, ClientError> {
+    pub async fn job_page(&self, filter: &JobFilter) -> Result<LinePage, ClientError> {
         let message = || v1::ListJobsRequest::from(filter.clone());
         let send = || async {
-            either(self.0.job_views().list_jobs(message()), self.0.fleet().list_jobs(message()))
-                .await
+            either(self.job_views().list_jobs(message()), self.fleet().list_jobs(message())).await
         };
-        page(self.0.call_with_retry(send).await?)
+        page(self.call_with_retry(send).await?)
     }
 
     /// Returns all jobs that match a filter, or as many as its limit allows, newest first.
-    pub async fn jobs(self, filter: JobFilter) -> Result<LinePage, ClientError> {
+    pub async fn jobs(&self, filter: JobFilter) -> Result<LinePage, ClientError> {
         let mut all = self.job_page(&filter).await?;
         while let Some(next) = all.next {
             let left = filter.limit.map(|limit| limit.saturating_sub(all.jobs.len() as u32));
@@ -83,22 +66,21 @@ impl JobViews<'_> {
     }
 
     /// Returns the first `limit` waiting jobs, in the order in which they will be placed.
-    pub async fn queue(self, limit: u32) -> Result<LinePage, ClientError> {
+    pub async fn queue(&self, limit: u32) -> Result<LinePage, ClientError> {
         let message = v1::QueueRequest { limit };
-        let send = || async {
-            either(self.0.job_views().queue(message), self.0.fleet().queue(message)).await
-        };
-        page(self.0.call_with_retry(send).await?)
+        let send =
+            || async { either(self.job_views().queue(message), self.fleet().queue(message)).await };
+        page(self.call_with_retry(send).await?)
     }
 
     /// Streams changes of a job until it has ended.
-    pub fn watch(self, id: JobId, logs: bool) -> JobWatch {
-        JobWatch::new(self.0.clone(), id, logs)
+    pub fn watch(&self, id: JobId, logs: bool) -> JobWatch {
+        JobWatch::new(self.clone(), id, logs)
     }
 
     /// Streams changes of several jobs until they have ended.
-    pub fn watch_jobs(self, ids: &[JobId]) -> LineWatch {
-        LineWatch::new(self.0.clone(), ids)
+    pub fn watch_jobs(&self, ids: &[JobId]) -> LineWatch {
+        LineWatch::new(self.clone(), ids)
     }
 }
 

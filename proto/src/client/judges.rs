@@ -1,7 +1,7 @@
 //! Requests to served models that judge: a user's over `/v1`, and an agent's for a job.
 
 use fleetune_shared::JobId;
-use fleetune_shared::internal::pinned_model;
+use fleetune_shared::pinned_model::pinned_model;
 use serde_json::Value;
 use tonic::codegen::http::Method;
 

@@ -9,30 +9,29 @@
 //!                                           └─▶ search ─▶ directory ◀─▶ address book
 //! ```
 
-pub(crate) mod access;
+pub mod access;
 mod accounting;
 mod address_book;
 mod addresses;
 mod admission;
-pub(crate) mod agent_histories;
-pub(crate) mod agent_sites;
+pub mod agent_histories;
+pub mod agent_sites;
 mod annotations;
 mod backup;
 mod blobs;
 mod blocking;
-pub(crate) mod bookings;
-pub(crate) mod chat;
+pub mod bookings;
+pub mod chat;
 mod cluster;
 mod compare;
-mod compat;
 mod connection;
 mod control;
-pub(crate) mod corrections;
+pub mod corrections;
 mod date;
-pub(crate) mod demand;
+pub mod demand;
 mod directory;
-pub(crate) mod disk_use;
-pub(crate) mod download;
+pub mod disk_use;
+pub mod download;
 mod either;
 mod error;
 #[cfg(test)]
@@ -40,27 +39,27 @@ mod flaky;
 mod fleet;
 mod fleet_views;
 mod fleet_views_compat;
-pub(crate) mod group_stops;
+pub mod group_stops;
 mod hub;
-pub(crate) mod job_views;
-pub(crate) mod judges;
+pub mod job_views;
+pub mod judges;
 mod last_change;
 mod line_position;
 mod loop_jobs;
-pub(crate) mod loops;
-pub(crate) mod pipelines;
-pub(crate) mod registry;
+pub mod loops;
+pub mod pipelines;
+pub mod registry;
 mod remarks;
-pub(crate) mod retry;
-pub(crate) mod retry_period;
+pub mod retry;
+pub mod retry_period;
 mod router;
 mod scrub;
 mod search;
-pub(crate) mod speeds;
-pub(crate) mod sweep_control;
-pub(crate) mod transport;
-pub(crate) mod unreachable;
-pub(crate) mod watch;
+pub mod speeds;
+pub mod sweep_control;
+pub mod transport;
+pub mod unreachable;
+pub mod watch;
 pub(crate) mod watch_jobs;
 
 use std::sync::Arc;
@@ -87,7 +86,6 @@ pub use addresses::{host_and_port, split_addresses, uses_tls};
 pub use backup::{BackupParts, LastBackup};
 pub use blobs::hash_file;
 pub use chat::ChatEvent;
-pub use compat::{Watch, WatchEvent, WatchJobs};
 pub use date::fleet_ahead_ms;
 pub use download::{BlobSources, Peer};
 pub use error::{ClientError, ErrorCode};
@@ -100,12 +98,6 @@ pub use remarks::Remarks;
 pub use transport::{REQUEST_ID_HEADER, SKIP_PREFLIGHT_HEADER, Transport};
 pub use unreachable::why_unreachable;
 pub use watch::{LogLine, Logs};
-
-// Names of release 7ebb097.
-#[doc(hidden)]
-pub use self::BlobSources as Supply;
-#[doc(hidden)]
-pub use fleetune_blobs::CHUNK_BYTES_MAX;
 
 /// A page of thousands of jobs, or agents with long lists of what they keep.
 const REPLY_BYTES_MAX: usize = 64 << 20;

@@ -1,7 +1,7 @@
 //! Requests for pipelines with stages that test every trial of a sweep.
 
 use fleetune_shared::DryRun;
-use fleetune_shared::internal::{PipelineReply, PipelineRequest};
+use fleetune_shared::trial_tests::{PipelineReply, PipelineRequest};
 
 use super::{Client, ClientError, REPLY_BYTES_MAX};
 use crate::convert::json::{from_json, to_json};

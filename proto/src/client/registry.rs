@@ -1,7 +1,7 @@
 //! Requests about registered models.
 
 use fleetune_shared::BlobHash;
-use fleetune_shared::internal::registry::{
+use fleetune_shared::registry::{
     AliasRequest, ModelLine, ModelName, ModelRef, ModelView, RegisterReply, RegisterRequest,
     RemoveModelReply, RemoveModelRequest, VersionDetails, VersionQuery,
 };

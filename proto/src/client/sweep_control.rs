@@ -1,6 +1,6 @@
 //! Requests that change or repair a sweep.
 
-use fleetune_shared::internal::{AdjustmentReply, AdjustmentRequest, SweepAdjustment};
+use fleetune_shared::sweep_control::{AdjustmentReply, AdjustmentRequest, SweepAdjustment};
 use fleetune_shared::{JobId, SweepSpec};
 
 use super::transport::RETRIED;

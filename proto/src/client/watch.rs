@@ -1,6 +1,6 @@
 //! Streams that reconnect after a restart or a change of the leader, and do not repeat events.
 
-use fleetune_shared::internal::JobDetails;
+use fleetune_shared::open_view::JobDetails;
 use fleetune_shared::{Attempt, JobId, Samples, StepMetrics};
 use tonic::{Status, Streaming};
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use fleetune_shared::JobId;
-use fleetune_shared::internal::JobLine;
+use fleetune_shared::open_view::JobLine;
 use tonic::Status;
 
 use super::either::{Replies, Reply, either};

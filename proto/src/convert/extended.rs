@@ -2,7 +2,8 @@
 
 use std::fmt::Display;
 
-use fleetune_shared::internal::{JobExtras, LinePage, Open, ReleasedView};
+use fleetune_shared::compat_view::ReleasedView;
+use fleetune_shared::open_view::{JobExtras, LinePage, Open};
 use prost::Message;
 use serde_json::json;
 

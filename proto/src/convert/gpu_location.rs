@@ -1,6 +1,6 @@
 //! Place of a bookable GPU, in the metadata of its agent's session.
 
-use fleetune_shared::internal::GpuLocation;
+use fleetune_shared::booking::GpuLocation;
 use tonic::metadata::{BinaryMetadataValue, MetadataMap};
 
 /// Header with a [`GpuLocation`] as JSON.

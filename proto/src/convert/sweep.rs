@@ -1,7 +1,7 @@
 //! Conversions of sweeps.
 
-use fleetune_shared::internal::{RecipeKeys, recipe_of_sweep};
-use fleetune_shared::recipe::{SweepGoal, SweepStrategy};
+use fleetune_shared::recipe::{RecipeKeys, SweepGoal, SweepStrategy};
+use fleetune_shared::sweep::recipe_of_sweep;
 use fleetune_shared::{
     RungResult, SweepChange, SweepInputs, SweepPhase, SweepSpec, SweepView, TrialView,
 };

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use fleetune_shared::internal::{JobKind, JobLine};
+use fleetune_shared::job_kind::JobKind;
+use fleetune_shared::open_view::JobLine;
 use fleetune_shared::recipe::CheckpointingLevel;
 use fleetune_shared::view::{
     AgentHistory, AgentView, CalibrationView, Explanation, FailureView, GpuVerdict, HistoryView,

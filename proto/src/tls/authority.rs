@@ -148,11 +148,6 @@ impl Authority {
         &self.der
     }
 
-    /// Returns the authority's certificate as PEM.
-    pub(super) fn pem(&self) -> &str {
-        &self.pem
-    }
-
     /// Issues a certificate with a new key for a coordinator that also has these names.
     pub(super) fn certify_coordinator(
         &self,

@@ -10,10 +10,9 @@
 //! therefore change, and port forwarding works. Other programs do compare them: they get a [`Bundle`],
 //! or the lab brings a [`HostCertificate`].
 
-pub(crate) mod acceptor;
+pub mod acceptor;
 pub(crate) mod authority;
-pub(crate) mod bundle;
-mod compat;
+pub mod bundle;
 mod fingerprint;
 pub(crate) mod host_certificate;
 mod member;

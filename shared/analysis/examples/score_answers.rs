@@ -6,9 +6,8 @@
 use std::error::Error;
 use std::io::{self, BufWriter, Write};
 
-use fleetune_analysis::internal::{
-    BleuTokenizer, COMMONEST_ANSWER, COPIED_QUESTION, ReferenceError, Rouge, RowScore, TextMetric,
-};
+use fleetune_analysis::baseline::{COMMONEST_ANSWER, COPIED_QUESTION};
+use fleetune_analysis::scores::{BleuTokenizer, ReferenceError, Rouge, RowScore, TextMetric};
 use serde_json::{Value, json};
 
 const METRICS: [(&str, TextMetric); 3] = [

@@ -4,7 +4,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use fleetune_spec::internal::{Classes, Label};
+use fleetune_spec::labels::{Classes, Label};
 use serde::Serialize;
 
 /// Name of the mean F1 of a classifier's classes.

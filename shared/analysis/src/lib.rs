@@ -9,27 +9,25 @@
 //! ```
 #![warn(missing_docs)]
 
-mod answers;
-mod baseline;
+pub mod answers;
+pub mod baseline;
 mod columns;
-mod commonest;
-mod contrast;
+pub mod commonest;
+pub mod contrast;
 mod difference;
-#[doc(hidden)]
-pub mod internal;
-mod labels;
+pub mod labels;
 mod lines;
-mod marks;
+pub mod marks;
 mod prompts;
 mod resampling;
-mod score;
-mod scores;
-mod seeds;
-mod selection;
-mod spoiled;
-mod statistics;
-mod surest;
-mod tool_use;
+pub mod score;
+pub mod scores;
+pub mod seeds;
+pub mod selection;
+pub mod spoiled;
+pub mod statistics;
+pub mod surest;
+pub mod tool_use;
 
 pub use answers::{Analysis, Answers, Kind, Metric};
 pub use difference::{Difference, Discordant};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use fleetune_spec::internal::Episode;
+use fleetune_spec::episode::Episode;
 use serde::{Deserialize, Serialize};
 
 /// Names of the metrics, in the order of the fields of [`ToolUse`].
@@ -188,7 +188,8 @@ fn percent(share: f64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use fleetune_spec::internal::{KnownMetric, Unanswered};
+    use fleetune_spec::episode::Unanswered;
+    use fleetune_spec::recipe::known_metrics::KnownMetric;
     use serde_json::json;
 
     use super::*;

@@ -5,8 +5,6 @@
 mod activation;
 mod buffers;
 mod bytes;
-#[doc(hidden)]
-pub mod compat;
 mod device;
 mod error;
 pub mod progress;

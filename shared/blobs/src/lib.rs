@@ -12,16 +12,13 @@
 //! File names are hashes, so a client never chooses a path.
 
 mod atomic_file;
-mod compat;
 mod error;
 mod eviction;
 mod folder;
-#[doc(hidden)]
-pub mod internal;
 mod outboard;
-mod private_folder;
+pub mod private_folder;
 mod retention;
-mod store;
+pub mod store;
 mod stored;
 #[cfg(test)]
 mod tests;

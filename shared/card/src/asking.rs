@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use fleetune_shared::internal::{EVAL_NEW_TOKENS, SetFilter, text_in};
+use fleetune_shared::job::EVAL_NEW_TOKENS;
+use fleetune_shared::labels::SetFilter;
+use fleetune_shared::prompt_text::text_in;
 use fleetune_shared::recipe::PromptStyle;
 use serde_json::Value;
 
@@ -175,7 +177,7 @@ pub(crate) fn plain_columns(template: &str) -> Option<BTreeSet<&str>> {
 
 #[cfg(test)]
 mod tests {
-    use fleetune_shared::internal::LabelSet;
+    use fleetune_shared::labels::LabelSet;
 
     use super::*;
 

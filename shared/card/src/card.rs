@@ -3,13 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use fleetune_shared::BlobHash;
-use fleetune_shared::internal::{
-    HasKind, MainScore, RecipeKeys, SavedPrompting, ScoreMarks, StopCause, TRAINED_PROMPTS_FILE,
-    is_tool_metric,
-};
+use fleetune_shared::ending::StopCause;
+use fleetune_shared::main_score::MainScore;
 use fleetune_shared::model_files::PROMPTING;
-use fleetune_shared::recipe::FinetuningTask;
+use fleetune_shared::recipe::{FinetuningTask, RecipeKeys};
 use fleetune_shared::recipe::{Prompting, Ranking, RecipeError};
+use fleetune_shared::result_files::TRAINED_PROMPTS_FILE;
+use fleetune_shared::saved_prompting::SavedPrompting;
+use fleetune_shared::score_marks::ScoreMarks;
+use fleetune_shared::tool_use::is_tool_metric;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 

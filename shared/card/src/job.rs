@@ -2,10 +2,16 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use fleetune_shared::internal::{
-    Conditions, Ending, InputKind, JobDetails, JobEvaluation, MainScore, ScoreMarks, Scorer,
-    differences, job_number_in, rules_beside, weights_among,
-};
+use fleetune_shared::conditions::{Conditions, differences};
+use fleetune_shared::earlier_stage::{job_number_in, weights_among};
+use fleetune_shared::ending::Ending;
+use fleetune_shared::inputs::InputKind;
+use fleetune_shared::job_evaluation::JobEvaluation;
+use fleetune_shared::main_score::MainScore;
+use fleetune_shared::open_view::JobDetails;
+use fleetune_shared::recipe::settings::scorer::Scorer;
+use fleetune_shared::score_marks::ScoreMarks;
+use fleetune_shared::score_rules::rules_beside;
 use fleetune_shared::{
     Artifact, ArtifactFile, ArtifactKind, BlobHash, InputRole, JobId, Recipe, ResultScores,
     StepMetrics, TrainSummary, Weights,

@@ -11,24 +11,21 @@
 #![warn(missing_docs)]
 
 mod asking;
-mod card;
-mod compat;
-mod figures;
-#[doc(hidden)]
-pub mod internal;
-mod job;
+pub mod card;
+pub mod figures;
+pub mod job;
 mod markdown;
-mod merge;
+pub mod merge;
 mod metadata;
-mod publishing;
+pub mod publishing;
 mod quoting;
 mod recipe;
-mod reference;
-mod registered;
+pub mod reference;
+pub mod registered;
 mod source;
 #[cfg(test)]
 mod stage_tests;
-mod stages;
+pub mod stages;
 mod tables;
 #[cfg(test)]
 mod tests;
@@ -36,7 +33,6 @@ mod training;
 mod usage;
 
 pub use card::{ModelCard, ResultFiles};
-pub use compat::Jobs;
 pub use publishing::{GITIGNORE, IGNORED, README};
 pub use quoting::yaml_line;
 pub use source::{Source, is_path_of_machine};

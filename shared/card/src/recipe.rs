@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use fleetune_shared::internal::{
-    HasKeys, HasScorers, HasTools, Scorer, ScorerRole, Tool, python_parts, written_recipe,
-};
+use fleetune_shared::inputs::{python_parts, written_recipe};
 use fleetune_shared::recipe::keys::{Fact, Topic};
 use fleetune_shared::recipe::reward::PythonFunction;
+use fleetune_shared::recipe::settings::scorer::{HasScorers, Scorer, ScorerRole};
+use fleetune_shared::recipe::settings::tools::{HasTools, Tool};
 use fleetune_shared::{Input, Recipe};
 use serde_json::{Map, Value, json};
 

@@ -4,8 +4,9 @@
 
 use std::collections::BTreeSet;
 
-use fleetune_shared::internal::registry::names_stored_weights;
-use fleetune_shared::internal::{EncoderScore, HasKeys, InputKind, JobInputs};
+use fleetune_shared::inputs::{InputKind, JobInputs};
+use fleetune_shared::recipe::settings::encoder_score::EncoderScore;
+use fleetune_shared::registry::names_stored_weights;
 use fleetune_shared::{BlobHash, Input, InputRole, InputSlot, Recipe};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;

@@ -5,8 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use fleetune_shared::internal::registry::is_tensor_file;
-use fleetune_shared::internal::{TRAINED_PROMPTS_FILE, is_tool_metric};
+use fleetune_shared::registry::is_tensor_file;
+use fleetune_shared::result_files::TRAINED_PROMPTS_FILE;
+use fleetune_shared::tool_use::is_tool_metric;
 use fleetune_shared::{BlobHash, InputRole};
 
 use crate::card::ModelCard;

@@ -1,8 +1,8 @@
 //! Names of models and datasets as a stranger may see them.
 
 use fleetune_hub::{Kind, Name};
-use fleetune_shared::internal::JobInputs;
-pub(crate) use fleetune_shared::internal::registry::is_tensor_file as is_weights;
+use fleetune_shared::inputs::JobInputs;
+pub(crate) use fleetune_shared::registry::is_tensor_file as is_weights;
 use fleetune_shared::{Input, InputSlot};
 use serde::{Deserialize, Serialize};
 

@@ -1,10 +1,12 @@
 //! Cards of results that came from other results.
-#![allow(clippy::disallowed_methods, reason = "tests")]
 
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 
-use fleetune_shared::internal::{PythonPart, name_of_python_part};
+use fleetune_shared::compat_view::ReleasedView;
+use fleetune_shared::inputs::name_of_python_part;
+use fleetune_shared::open_view::JobDetails;
+use fleetune_shared::python_part::PythonPart;
 use fleetune_shared::recipe::read_values;
 use fleetune_shared::view::JobView;
 use fleetune_shared::{
@@ -13,8 +15,9 @@ use fleetune_shared::{
 };
 use serde_json::{Value, json};
 
+use crate::ModelCard;
 use crate::card::{STAGES_MAX, add_stage};
-use crate::{Jobs, ModelCard};
+use crate::job::{JobSource, job_card};
 
 const EVAL_SCORERS_FILE: &str = "eval_scorers.json";
 const ADAPTER: &str = "adapter_model.safetensors";
@@ -22,11 +25,12 @@ const ADAPTER: &str = "adapter_model.safetensors";
 /// The jobs that a reader may read, oldest first.
 struct Fleet(Vec<JobView>);
 
-impl Jobs for Fleet {
+impl JobSource for Fleet {
     type Error = ();
 
-    async fn readable(&self, ids: Vec<JobId>) -> Result<Vec<JobView>, ()> {
-        Ok(ids.iter().filter_map(|id| self.0.iter().find(|job| job.id == *id)).cloned().collect())
+    async fn readable(&self, ids: Vec<JobId>) -> Result<Vec<JobDetails>, ()> {
+        let found = ids.iter().filter_map(|id| self.0.iter().find(|job| job.id == *id));
+        Ok(found.cloned().map(JobView::with_derived_extras).collect())
     }
 
     async fn steps(&self, _: JobId) -> Result<Vec<StepMetrics>, ()> {
@@ -50,12 +54,17 @@ impl Jobs for Fleet {
         let lineages = self.0.iter().filter_map(|job| job.lineage.as_ref());
         Ok(lineages.filter(|it| it.parents == [adapter]).map(|it| it.job).collect())
     }
+
+    async fn registered(&self, _: Vec<BlobHash>) -> Result<Option<ModelCard>, ()> {
+        Ok(None)
+    }
 }
 
 impl Fleet {
     fn card(&self, id: u64) -> ModelCard {
         let job = self.0.iter().find(|job| job.id.0 == id).unwrap();
-        let card = pin!(ModelCard::of_job(self, job, job.artifact.as_ref().unwrap()));
+        let job = job.clone().with_derived_extras();
+        let card = pin!(job_card(self, &job, job.artifact.as_ref().unwrap()));
         match card.poll(&mut Context::from_waker(Waker::noop())) {
             Poll::Ready(card) => card.unwrap(),
             Poll::Pending => panic!("nothing waits"),

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use fleetune_shared::InputRole;
-use fleetune_shared::internal::{MainScore, ToolUse, weights_among};
+use fleetune_shared::earlier_stage::weights_among;
+use fleetune_shared::main_score::MainScore;
+use fleetune_shared::tool_use::ToolUse;
 use serde_json::{Value, json};
 
 use crate::card::{ModelCard, STAGES_MAX};

@@ -1,6 +1,6 @@
 //! Tables of a card.
 
-use fleetune_shared::internal::ToolUse;
+use fleetune_shared::tool_use::ToolUse;
 use serde_json::Value;
 
 use crate::card::{Evaluation, HashedFile, ModelCard};

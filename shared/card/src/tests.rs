@@ -1,6 +1,6 @@
 //! Cards of recipes with private and awkward content.
-#![allow(clippy::disallowed_fields, reason = "tests")]
 
+use fleetune_shared::inputs::JobInputs;
 use fleetune_shared::recipe::read_values;
 use fleetune_shared::{
     ArtifactFile, BlobHash, ByteSize, Input, InputRole, Recipe, ResultScores, TrainSummary,
@@ -168,7 +168,8 @@ fn only_repositories_of_the_hub_are_linked() {
                 blob: BlobHash([0; 32]),
                 bytes: ByteSize(1),
             };
-            Input { role, file }.commit_record(name, commit?)
+            let input = [Input { role, file }];
+            JobInputs(&input).with_commit(&input[0].slot(), name, commit?).pop()
         };
         let names = [(InputRole::Model, "a/m@v1"), (InputRole::Data, "a/d#dev")];
         let inputs = Vec::from_iter(names.into_iter().filter_map(record));

@@ -2,10 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use fleetune_shared::internal::vision::HasVision;
-use fleetune_shared::internal::{
-    HasKeys, InputKind, JobInputs, is_image_folder_rows, prompting_of_recipe,
-};
+use fleetune_shared::input_names::is_image_folder_rows;
+use fleetune_shared::inputs::{InputKind, JobInputs};
+use fleetune_shared::recipe::asking::prompting_of_recipe;
 use fleetune_shared::{Input, InputSlot, Recipe, ResultScores, StepMetrics};
 
 use crate::card::{Evaluation, HashedFile, ModelCard};

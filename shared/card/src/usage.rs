@@ -1,7 +1,7 @@
 //! Paragraphs on how to prompt and load a result.
 
-use fleetune_shared::internal::vision::ImageOptions;
 use fleetune_shared::recipe::PromptStyle;
+use fleetune_shared::vision::ImageOptions;
 use serde_json::json;
 
 use crate::asking::{Asking, plain_columns};

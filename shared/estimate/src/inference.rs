@@ -1,6 +1,6 @@
 //! Memory of jobs that train nothing: merges and evaluations.
 
-use fleetune_shared::internal::has_packed_weights;
+use fleetune_shared::model_spec::packed::blocks::has_packed_weights;
 use fleetune_shared::recipe::Quantization;
 use fleetune_shared::{
     ByteSize, DecodeLimits, Device, Estimate, EvalSpec, JobSpec, KV_BLOCK_TOKENS,

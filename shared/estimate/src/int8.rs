@@ -4,7 +4,7 @@
 //! products if its device has them and its memory holds their converted factors. The trainer, the fleet and
 //! `estimate` all ask [`Int8Use::within`].
 
-use fleetune_shared::internal::{Int8Obstacle, MultipliesInInt8};
+use fleetune_shared::recipe::int8_matmul::Int8Obstacle;
 use fleetune_shared::{ByteSize, Device, MemoryPlan, ModelSpec, Recipe};
 
 use crate::run::Run;

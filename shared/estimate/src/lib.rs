@@ -12,38 +12,35 @@
 //!            └─ Torch:    SizingSpec ─▶ torch
 //! ```
 
-mod advice;
+pub mod advice;
 mod bisect;
 pub mod compat;
 mod decoder_sizes;
-mod evaluation_cost;
+pub mod evaluation_cost;
 mod fit;
 mod headroom;
-mod host;
-mod inference;
-mod int8;
-#[doc(hidden)]
-pub mod internal;
+pub mod host;
+pub mod inference;
+pub mod int8;
 mod interval;
-mod model_shape;
+pub mod model_shape;
 mod plan;
 mod run;
 mod run_decoders;
-mod run_plan;
+pub mod run_plan;
 mod server_sizing;
 mod serving;
 mod sizer;
 mod stored;
-mod streaming;
-mod task_decoder;
+pub mod streaming;
+pub mod task_decoder;
 mod torch;
-mod tower;
+pub mod tower;
 mod training;
 mod walk;
 
 use std::collections::BTreeMap;
 
-use fleetune_shared::internal::{MultipliesInInt8, StreamsBlocks};
 use fleetune_shared::recipe::CheckpointingLevel;
 use fleetune_shared::{
     ByteSize, Device, Estimate, JobSpec, MemoryPlan, ModelSpec, Recipe, Work, sub_batch_tokens,

@@ -6,8 +6,8 @@
 //!
 //! Tasks of a new run can use more, see [`crate::task_decoder`].
 
-use fleetune_shared::internal::validation_limits;
 use fleetune_shared::recipe::Generation;
+use fleetune_shared::sample_answers::validation_limits;
 use fleetune_shared::{ByteSize, DecodeLimits, Device, Estimate, ModelSpec, Recipe};
 
 use crate::decoder_sizes::{DecoderSizes, whole_cache};

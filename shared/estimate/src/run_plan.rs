@@ -9,9 +9,8 @@
 
 use std::iter::successors;
 
-use fleetune_shared::internal::vision::HasVision;
-use fleetune_shared::internal::{HasKeys, HasKind, StreamsBlocks, answers_validation_rows};
 use fleetune_shared::recipe::{CheckpointingLevel, Method};
+use fleetune_shared::sample_answers::answers_validation_rows;
 use fleetune_shared::{
     ByteSize, Device, Estimate, JobSpec, MemoryPlan, ModelSpec, Recipe, sub_batch_tokens,
 };

@@ -1,6 +1,6 @@
 //! Limits of a server, from its flags and the memory of its GPU.
 
-use fleetune_shared::internal::SERVER_SEQUENCES_MIN;
+use fleetune_shared::limits::SERVER_SEQUENCES_MIN;
 use fleetune_shared::recipe::Quantization;
 use fleetune_shared::{ByteSize, DecodeLimits, Device, ModelSpec};
 

@@ -1,6 +1,6 @@
 //! Memory of the batched decoder, under a server and under an evaluation.
 
-use fleetune_shared::internal::prompt_states;
+use fleetune_shared::decode_limits::prompt_states;
 use fleetune_shared::model_spec::graph::ValueId;
 use fleetune_shared::recipe::Quantization;
 use fleetune_shared::{

@@ -1,7 +1,6 @@
 //! Memory estimates for different runtimes.
 
-use fleetune_shared::internal::HasKeys;
-use fleetune_shared::internal::vision::first_image_key;
+use fleetune_shared::recipe::settings::images::first_image_key;
 use fleetune_shared::recipe::{Method, RecipeError, Targets};
 use fleetune_shared::{ByteSize, Device, MemoryPlan, ModelSpec, Recipe};
 

@@ -5,8 +5,8 @@
 
 use std::sync::Arc;
 
-use fleetune_shared::internal::graph::Graph;
-use fleetune_shared::internal::{PackedSizes, StreamsBlocks, gguf_bytes};
+use fleetune_shared::model_spec::graph::live::Graph;
+use fleetune_shared::model_spec::packed::blocks::{PackedSizes, gguf_bytes};
 use fleetune_shared::model_spec::{ModuleRole, ModuleSpec};
 use fleetune_shared::recipe::Quantization;
 use fleetune_shared::{ModelSpec, Recipe, StoredWeights};

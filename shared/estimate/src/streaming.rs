@@ -9,10 +9,9 @@
 
 use std::sync::Arc;
 
-use fleetune_shared::internal::vision::HasVision;
-use fleetune_shared::internal::{
-    EvalFile, HasKind, InputKind, JobInputs, MultipliesInInt8, StreamsBlocks, gguf_bytes,
-};
+use fleetune_shared::input_names::EvalFile;
+use fleetune_shared::inputs::{InputKind, JobInputs};
+use fleetune_shared::model_spec::packed::blocks::gguf_bytes;
 use fleetune_shared::recipe::{CheckpointingLevel, Quantization};
 use fleetune_shared::{ByteSize, Device, EvalSpec, Gpu, JobSpec, ModelSpec, Recipe, Work};
 
@@ -114,7 +113,7 @@ impl Streaming {
         Some((Self::of_decoding(&spec.model, how, ByteSize(need))?, is_stated))
     }
 
-    /// Returns those of a prepared recipe; `None` unless it [may stream](StreamsBlocks::may_stream).
+    /// Returns those of a prepared recipe; `None` unless it [may stream](Recipe::may_stream).
     #[must_use]
     pub fn of_run(model: &ModelSpec, recipe: &Recipe, device: Device) -> Option<Self> {
         if !recipe.may_stream(model, device) {

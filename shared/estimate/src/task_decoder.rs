@@ -3,7 +3,6 @@
 //! Between steps a run holds no activations, so the decoder grows into all of the run's memory. A run
 //! never needs that to fit: its estimate counts [`DecodeLimits::for_tasks`].
 
-use fleetune_shared::internal::HasKeys;
 use fleetune_shared::recipe::HeldOut;
 use fleetune_shared::{ByteSize, DecodeLimits, Device, ModelSpec, Recipe};
 

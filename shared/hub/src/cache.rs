@@ -13,7 +13,8 @@ use std::fs::{self, File, TryLockError};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use fleetune_spec::internal::{is_same_file, model_with_owner};
+use fleetune_spec::file_identity::is_same_file;
+use fleetune_spec::hub_id::model_with_owner;
 
 use crate::error::if_present;
 use crate::name::is_commit;

@@ -11,12 +11,11 @@
 //! All functions block. They may be called from a thread of another tokio runtime.
 
 mod cache;
+pub mod documented_limits;
 mod download;
 mod error;
-#[doc(hidden)]
-pub mod internal;
 mod listing;
-mod model;
+pub mod model;
 mod name;
 mod observer;
 mod partial;

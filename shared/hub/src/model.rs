@@ -5,10 +5,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use fleetune_spec::Notice;
-use fleetune_spec::internal::{
-    ENCODER_FILES, MODEL_CARD, has_unreadable_quantization, original_model_advice,
-};
 use fleetune_spec::model_files::{TOKENIZER_CONFIG, companions};
+use fleetune_spec::model_spec::original_model::{
+    MODEL_CARD, has_unreadable_quantization, original_model_advice,
+};
+use fleetune_spec::recipe::settings::encoder_score::ENCODER_FILES;
 use serde::Deserialize;
 
 use crate::name::is_gguf;

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use fleetune_spec::internal::model_with_owner;
+use fleetune_spec::hub_id::model_with_owner;
 
 /// Maximum length of `ORG` and of `NAME`.
 pub const PART_CHARS_MAX: usize = 96;

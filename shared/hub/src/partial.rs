@@ -11,7 +11,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use fleetune_spec::internal::is_gone;
+use fleetune_spec::file_identity::is_gone;
 use nix::sys::statvfs::statvfs;
 
 use crate::cache::bytes_of;

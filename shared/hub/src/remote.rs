@@ -7,7 +7,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use bytes::Bytes;
-use fleetune_spec::internal::abridged;
+use fleetune_spec::abridge::abridged;
 use futures::stream::LocalBoxStream;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use reqwest::header::RANGE;

@@ -3,7 +3,7 @@
 use parking_lot::{Condvar, Mutex};
 
 /// Bytes of the images that a process decodes at the same time. A larger image is decoded alone.
-pub const DECODING_BYTES_MAX: u64 = 256 << 20;
+const DECODING_BYTES_MAX: u64 = 256 << 20;
 
 static USED: Mutex<u64> = Mutex::new(0);
 static FREED: Condvar = Condvar::new();

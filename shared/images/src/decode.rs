@@ -3,8 +3,8 @@
 use std::io::Cursor;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use fleetune_spec::internal::vision::Size;
-use fleetune_spec::internal::{IMAGE_BYTES_MAX, IMAGE_PIXELS_MAX};
+use fleetune_spec::limits::{IMAGE_BYTES_MAX, IMAGE_PIXELS_MAX};
+use fleetune_spec::vision::Size;
 use image::metadata::Orientation;
 use image::{DynamicImage, ImageDecoder, ImageError, ImageFormat, ImageReader, Limits};
 

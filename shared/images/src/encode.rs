@@ -1,6 +1,6 @@
 //! New image files.
 
-use fleetune_spec::internal::vision::Size;
+use fleetune_spec::vision::Size;
 use image::codecs::jpeg::JpegEncoder;
 use image::codecs::png::PngEncoder;
 use image::{ExtendedColorType, ImageEncoder};

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use fleetune_spec::BlobHash;
-use fleetune_spec::internal::vision::{Filter, Size};
+use fleetune_spec::vision::{Filter, Size};
 use parking_lot::Mutex;
 
 use crate::budget::Permit;

@@ -4,21 +4,19 @@
 //!   file │ cell │ data: URL │ pack ─▶ Image ─ImageProcessor─▶ ModelImage ─decode, resize─▶ patches
 //! ```
 //!
-//! An [`Image`](internal::Image) is a hash and a header. Its pixels exist only while a pass needs them.
+//! An [`Image`](image::Image) is a hash and a header. Its pixels exist only while a pass needs them.
 
 mod budget;
 mod cell;
 mod decode;
-mod encode;
-mod formats;
-mod image;
-#[doc(hidden)]
-pub mod internal;
-mod known;
-mod loss;
-mod model_image;
+pub mod encode;
+pub mod formats;
+pub mod image;
+pub mod known;
+pub mod loss;
+pub mod model_image;
 mod orientation;
-mod pack;
+pub mod pack;
 mod pixels;
 mod resize;
 #[cfg(test)]

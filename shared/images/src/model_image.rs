@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use fleetune_spec::internal::vision::{ImageLayout, ImageProcessor, PatchOrder};
+use fleetune_spec::vision::{ImageLayout, ImageProcessor, PatchOrder};
 
 use crate::image::Image;
 use crate::pixels::{CHANNELS, Pixels};

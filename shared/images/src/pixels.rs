@@ -1,6 +1,6 @@
 //! Decoded images.
 
-use fleetune_spec::internal::vision::Size;
+use fleetune_spec::vision::Size;
 
 /// Red, green and blue.
 pub(crate) const CHANNELS: usize = 3;

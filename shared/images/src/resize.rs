@@ -4,7 +4,7 @@
 
 use std::f64::consts::PI;
 
-use fleetune_spec::internal::vision::{Filter, Size};
+use fleetune_spec::vision::{Filter, Size};
 
 use crate::pixels::{CHANNELS, Pixels};
 

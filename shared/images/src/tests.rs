@@ -4,15 +4,19 @@ use std::io::Cursor;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use fleetune_spec::internal::vision::{Filter, ImageProcessor, Size, VisionSpec};
+use fleetune_spec::vision::{Filter, ImageProcessor, Size, VisionSpec};
 use fleetune_test_support::in_child_process;
 use proptest::prelude::*;
 use proptest::test_runner::{Config, RngSeed};
 use safetensors::SafeTensors;
 use serde_json::{Value, json};
 
-use crate::internal::{Image, Loss, ModelImage, known, pack, png};
+use crate::encode::png;
+use crate::image::Image;
+use crate::loss::Loss;
+use crate::model_image::ModelImage;
 use crate::pixels::Pixels;
+use crate::{known, pack};
 
 fn fixture(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/fixtures/vision").join(path)

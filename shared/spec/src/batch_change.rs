@@ -4,7 +4,6 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::internal::HasKeys;
 use crate::recipe::{CheckpointingChoice, CheckpointingLevel, EvalStrategy, RecipeError};
 use crate::{Device, Recipe};
 

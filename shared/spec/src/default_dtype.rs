@@ -5,8 +5,7 @@
 
 use fleetune_basics::Device;
 
-use crate::internal::{HasKeys, RecipeKeys};
-use crate::recipe::{Dtype, Method, Quantization, Recipe, RecipeError};
+use crate::recipe::{Dtype, Method, Quantization, Recipe, RecipeError, RecipeKeys};
 use crate::{GpuOffer, ModelSpec, Requirements};
 
 impl RecipeKeys {

@@ -1,10 +1,12 @@
 //! Checks of a recipe that depend on its model.
 
-use crate::internal::{HasKeys, HasKind, RecipeKeys, has_packed_weights};
+use crate::model_spec::packed::blocks::has_packed_weights;
 use crate::peft::tower::text_method;
 use crate::peft::{AdapterConfig, TargetError};
-use crate::recipe::settings::images::{HasVision, first_image_key};
-use crate::recipe::{Method, Objective, Quantization, Recipe, RecipeError, TargetModules, refuse};
+use crate::recipe::settings::images::first_image_key;
+use crate::recipe::{
+    Method, Objective, Quantization, Recipe, RecipeError, RecipeKeys, TargetModules, refuse,
+};
 use crate::{ModelSpec, Recent};
 
 /// Maximum number of activation elements of a micro-batch in all blocks.

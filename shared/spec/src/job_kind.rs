@@ -1,7 +1,7 @@
 //! The kinds of job, and all that follows from a kind.
 //!
 //! Released forms have no word for some kinds: a generation and a loop are stored as trainings, and a
-//! loop is also named as one. Only the implementations of [`HasKind`] tell them apart.
+//! loop is also named as one. Only the methods `kind` tell them apart.
 
 use serde::{Deserialize, Serialize};
 
@@ -25,12 +25,6 @@ pub enum JobKind {
     /// Kind that a coordinator of a later version reports.
     #[serde(other)]
     Unknown,
-}
-
-/// Recipe or job.
-pub trait HasKind {
-    /// Returns its kind.
-    fn kind(&self) -> JobKind;
 }
 
 #[derive(PartialEq)]

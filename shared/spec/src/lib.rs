@@ -2,52 +2,49 @@
 //! values and their readers, without IO and without a clock. It also exports all of `fleetune_basics`.
 #![warn(missing_docs)]
 
-mod abridge;
-mod answers;
+pub mod abridge;
+pub mod answers;
 mod batch_change;
-#[expect(hidden_glob_reexports, reason = "`compat` of `basics` is for this crate only")]
-mod compat;
-mod decode_limits;
+pub mod decode_limits;
 mod default_dtype;
+pub mod documented_limits;
 mod endpoint;
-mod episode;
+pub mod episode;
 mod expression;
 mod fair_cache;
-mod file_identity;
-mod fit_model;
+pub mod file_identity;
+pub mod fit_model;
 mod gguf;
-mod hub_id;
+pub mod hub_id;
 mod id;
-mod input_names;
-#[doc(hidden)]
-pub mod internal;
-mod job_kind;
-mod labels;
-mod limits;
-mod literal;
+pub mod input_names;
+pub mod job_kind;
+pub mod labels;
+pub mod limits;
+pub mod literal;
 pub mod loop_commands;
 mod memory_plan;
 pub mod model_files;
 pub mod model_spec;
-mod notice;
+pub mod notice;
 mod notify;
 mod order;
 pub mod peft;
 pub mod phase;
-mod prompt_text;
-mod python_part;
+pub mod prompt_text;
+pub mod python_part;
 mod recent;
 pub mod recipe;
-mod release;
+pub mod release;
 mod requirements;
-mod result_files;
-mod sample_answers;
+pub mod result_files;
+pub mod sample_answers;
 mod saved_activations;
-mod saved_prompting;
-mod secret;
-mod secret_words;
-mod stored_responses;
-mod vision;
+pub mod saved_prompting;
+pub mod secret;
+pub mod secret_words;
+pub mod stored_responses;
+pub mod vision;
 
 pub use answers::{AnswerParts, RewardInput, RewardRequest, SampleAnswer, Scores};
 pub use batch_change::BatchChange;

@@ -29,6 +29,12 @@ impl Notice {
         Self { severity: Severity::Warning, text: text.to_string() }
     }
 
+    /// Reads a displayed notice, whose label is the only mark of a warning.
+    #[must_use]
+    pub fn from_line(line: &str) -> Self {
+        line.strip_prefix(WARNING_LABEL).map_or_else(|| Self::note(line), Self::warning)
+    }
+
     /// Returns the text of a warning, without its label; `None` for a note.
     #[must_use]
     pub fn as_warning(&self) -> Option<&str> {

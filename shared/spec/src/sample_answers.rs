@@ -1,6 +1,5 @@
 //! Runs that answer a few prompts for the check of their result.
 
-use crate::recipe::file::HasKeys;
 use crate::recipe::{Objective, Recipe};
 use crate::{DecodeLimits, ModelSpec};
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use fleetune_analysis::internal::ToolCounts;
+use fleetune_analysis::tool_use::ToolCounts;
 use serde::{Deserialize, Serialize};
 
 use super::best::BestAnswers;
@@ -104,7 +104,7 @@ impl Tally {
 
 #[cfg(test)]
 mod tests {
-    use fleetune_spec::internal::Episode;
+    use fleetune_spec::episode::Episode;
 
     use super::*;
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use fleetune_spec::internal::EvalFile;
+use fleetune_spec::input_names::EvalFile;
 
 use super::job_inputs::JobInputs;
 use super::kind::InputKind;

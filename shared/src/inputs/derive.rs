@@ -1,6 +1,7 @@
 //! The inputs that a changed recipe takes from an earlier job.
 
-use fleetune_spec::internal::{HasKeys, HasUserCode, RecipeKeys, named_files};
+use fleetune_spec::recipe::RecipeKeys;
+use fleetune_spec::recipe::settings::user_code::{HasUserCode, named_files};
 
 use super::commit;
 use super::record::Record;
@@ -11,7 +12,7 @@ use crate::{Input, InputSlot, Recipe, RewardModelName};
 /// Inputs of a changed recipe.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Derived {
-    /// Files of the earlier job, for [`stored_form`](crate::stored_form).
+    /// Files of the earlier job, for [`stored_form`](super::stored_form).
     pub kept: Vec<Input>,
     /// Slots whose files must be uploaded. The data sets are all missing, or none is.
     pub missing: Vec<InputSlot>,

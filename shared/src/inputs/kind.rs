@@ -1,6 +1,7 @@
 //! Kinds of a job's inputs, by their roles and names.
 
-use fleetune_spec::internal::{EvalFile, PythonPart, is_image_pack};
+use fleetune_spec::input_names::{EvalFile, is_image_pack};
+use fleetune_spec::python_part::PythonPart;
 
 use super::commit;
 use super::encoder::is_encoder_file;

@@ -1,7 +1,7 @@
 //! The base that the evaluation of an adapter measures beside it. Of the tests of a sweep, one for each base does.
 
-use fleetune_spec::internal::EvalFile;
-use fleetune_spec::internal::vision::ImageProcessor;
+use fleetune_spec::input_names::EvalFile;
+use fleetune_spec::vision::ImageProcessor;
 
 use super::job_inputs::JobInputs;
 use super::kind::InputKind;

@@ -19,7 +19,6 @@ mod template;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use commit::write as commit_record;
 pub use derive::{Derived, derive};
 pub use encoder::{encoder_folder, encoder_memory, memory_of_encoder_files};
 pub use job_inputs::JobInputs;

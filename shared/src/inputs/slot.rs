@@ -1,6 +1,6 @@
 //! The parser of the names of inputs.
 
-use fleetune_spec::internal::PythonPart;
+use fleetune_spec::python_part::PythonPart;
 
 use super::record::Record;
 use crate::{Input, InputRole, InputSlot, RewardModelName};

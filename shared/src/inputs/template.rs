@@ -3,7 +3,7 @@
 //! A trainer opens no path of a received recipe. The template therefore takes the place of the
 //! model's own, and lies beside an `init_adapter`, which would otherwise pass on its own.
 
-use fleetune_spec::internal::RecipeKeys;
+use fleetune_spec::recipe::RecipeKeys;
 
 use super::job_inputs::JobInputs;
 use super::record::Record;

@@ -1,4 +1,5 @@
-use fleetune_spec::internal::{HasKeys, RecipeKeys};
+use fleetune_spec::input_names::EvalFile;
+use fleetune_spec::recipe::RecipeKeys;
 
 use super::record::Record;
 use super::*;
@@ -115,7 +116,7 @@ fn a_template_outlives_its_model_and_a_displaced_one_needs_the_model_again() {
 
 #[test]
 fn rows_may_have_the_name_of_another_slots_file() {
-    for name in [InputSlot::EVAL_OPTIONS_FILE, InputSlot::TEMPLATE_FILE, "eval", "tasks"] {
+    for name in [EvalFile::Options.name(), InputSlot::TEMPLATE_FILE, "eval", "tasks"] {
         assert!(files(&[(Data, name)])[0].fills(&InputSlot::Training(0)), "{name}");
     }
 }
@@ -159,7 +160,7 @@ fn records_of_a_released_client_get_their_role_back_or_go_with_their_files() {
 
 #[test]
 fn a_python_file_keeps_its_parts_until_its_files_change() {
-    let part = fleetune_spec::internal::PythonPart { place: "t/a.db".into(), is_main: false };
+    let part = fleetune_spec::python_part::PythonPart { place: "t/a.db".into(), is_main: false };
     let [main, data] = [Input::name_of_reward_file("s.py"), name_of_python_part("s.py", &part)];
     let uploads = [MODEL, ROWS, (Reward, main.as_str()), (Reward, data.as_str())];
     let inputs = files(&uploads);

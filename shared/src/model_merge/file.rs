@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use fleetune_spec::internal::RECIPE_BYTES_MAX;
+use fleetune_spec::limits::RECIPE_BYTES_MAX;
 use serde::Deserialize;
 use serde_json::Value;
 use thiserror::Error;

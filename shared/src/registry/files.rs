@@ -1,6 +1,6 @@
 //! Files of a version, with all that a server or a job needs to know about them.
 
-use fleetune_spec::internal::vision::Vision;
+use fleetune_spec::vision::Vision;
 use serde::{Deserialize, Serialize};
 
 use crate::recipe::Quantization;

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use fleetune_spec::internal::quoted;
+use fleetune_spec::abridge::quoted;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 

@@ -6,7 +6,8 @@
 use std::fmt;
 use std::str::FromStr;
 
-use fleetune_spec::internal::{RecipeKeys, quoted};
+use fleetune_spec::abridge::quoted;
+use fleetune_spec::recipe::RecipeKeys;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use fleetune_analysis::internal::is_tool_metric;
+use fleetune_analysis::tool_use::is_tool_metric;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 

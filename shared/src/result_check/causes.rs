@@ -1,6 +1,6 @@
 //! Likely causes of a bad result, each with its remedy.
 
-use fleetune_spec::internal::{HasKind, default_learning_rate};
+use fleetune_spec::recipe::validate::training::default_learning_rate;
 
 use super::RunRecords;
 use crate::recipe::{Duration, FinetuningTask, Objective, eval_metric_name};

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use fleetune_analysis::internal::{COMMONEST_ANSWER, COPIED_QUESTION};
+use fleetune_analysis::baseline::{COMMONEST_ANSWER, COPIED_QUESTION};
 
 use super::evidence::{Finding, Tally};
 

@@ -2,7 +2,7 @@
 
 use std::ops::Add;
 
-use fleetune_analysis::internal::{chance_of_at_least, chance_of_at_most};
+use fleetune_analysis::statistics::{chance_of_at_least, chance_of_at_most};
 
 /// Highest chance of each wrong finding.
 const ERROR_MAX: f64 = 0.1;

@@ -1,6 +1,9 @@
 //! Whether the answers of a result beat those that need no training: the base's, and trivial ones.
 
-use fleetune_analysis::internal::{Commonest, MACRO_F1, Score, TextMetric};
+use fleetune_analysis::commonest::Commonest;
+use fleetune_analysis::labels::MACRO_F1;
+use fleetune_analysis::score::Score;
+use fleetune_analysis::scores::TextMetric;
 use fleetune_analysis::{Class, Labels, Share};
 
 use super::causes::{gain, is_clearly_better};

@@ -1,6 +1,6 @@
 //! A result beside the start of its run, and beside the other evaluated steps.
 
-use fleetune_analysis::internal::Contrast;
+use fleetune_analysis::contrast::Contrast;
 
 use super::RunRecords;
 use super::causes::{

@@ -1,6 +1,6 @@
 //! Faults in a result's use of its tools: it never calls one, its calls fail, or it never replies.
 
-use fleetune_analysis::internal::ToolUse;
+use fleetune_analysis::tool_use::ToolUse;
 
 use super::RunRecords;
 use super::causes::{LAST_STEPS, SAME_CAUSE, has_high_rate, steps_until_result, why_unlearned};

@@ -8,7 +8,9 @@ use std::fmt;
 use std::net::Ipv6Addr;
 use std::str::FromStr;
 
-use fleetune_spec::internal::{HasKind, HasUserCode, Scorer, SecretWords, scorer_targets};
+use fleetune_spec::recipe::settings::scorer::{Scorer, scorer_targets};
+use fleetune_spec::recipe::settings::user_code::HasUserCode;
+use fleetune_spec::secret_words::SecretWords;
 use http::Uri;
 use http::uri::Authority;
 use serde::{Deserialize, Serialize};

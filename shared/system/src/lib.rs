@@ -7,20 +7,19 @@
 #![expect(unsafe_code, reason = "system calls without a safe form")]
 
 mod cgroups;
-#[doc(hidden)]
-pub mod internal;
 #[cfg(target_os = "linux")]
 mod linux;
-mod machine;
+pub mod machine;
 #[cfg(target_os = "macos")]
 mod macos;
-mod memory;
+pub mod memory;
 #[cfg(any(test, target_os = "macos"))]
 mod parent_watch;
 mod proc_files;
-mod process;
+pub mod process;
 
 #[cfg(target_os = "linux")]
 use self::linux as native;
 #[cfg(target_os = "macos")]
 use self::macos as native;
+pub use self::native::{boot_id, is_main_thread, processor, start_time};

@@ -9,7 +9,6 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
-use fleetune_proto::internal::ReadsJobs;
 use fleetune_proto::tls::Token;
 use fleetune_proto::{Client, Login};
 use fleetune_tests::{Process, Sandbox, fixture, reserved_address, wait_for};

@@ -2,14 +2,13 @@
 //!
 //! `fleetune submit` makes one job for SmolLM2. The others are copies of it with names, seeds and
 //! learning rates of their own. The fleet has no agent, so all of them wait.
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests")]
 
 use std::fs;
 use std::path::Path;
 
 use fleetune_proto::Client;
 use fleetune_proto::client::Outcome;
-use fleetune_shared::recipe::RecipeFile;
+use fleetune_shared::recipe::RecipeKeys;
 use fleetune_shared::{JobId, JobSpec, Recipe, RequestId, Work};
 use fleetune_tests::rate::cpu_seconds;
 use fleetune_tests::{Sandbox, fixture};
@@ -50,11 +49,11 @@ fn submit_first(sandbox: &Sandbox) -> JobId {
 
 fn variant(first: &JobSpec, number: usize) -> JobSpec {
     let name = format!("run-{number}");
-    let file = RecipeFile {
+    let file = RecipeKeys {
         name: Some(name.clone()),
         seed: Some(number as u64),
         learning_rate: Some(1e-4 + number as f64 * 1e-9),
-        ..first.recipe().expect("a training").file().clone()
+        ..first.recipe().expect("a training").keys().clone()
     };
     let recipe = Box::new(Recipe::try_from(file).expect("a valid recipe"));
     JobSpec { name, work: Work::Train { recipe }, ..first.clone() }

@@ -1,5 +1,4 @@
 //! End-to-end tests: the real program, in processes of its own.
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests")]
 
 #[cfg(target_os = "linux")]
 mod accounts;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
-use fleetune_shared::internal::{HasKind, JobKind};
+use fleetune_shared::job_kind::JobKind;
 use fleetune_shared::{BlobHash, Input, JobId, JobSpec};
 use fleetune_tests::network::shell;
 use fleetune_tests::{Process, Sandbox, command, fixture, wait_for};

@@ -3,7 +3,7 @@
 use std::os::unix::fs::PermissionsExt;
 use std::process::Output;
 
-use fleetune_compute::internal::known_kernels;
+use fleetune_compute::gpu::known_kernels;
 use fleetune_stub_nvml::{ANSWERS, Answers, GpuAnswer, Stub};
 use fleetune_test_support::stand_in_driver;
 use fleetune_tests::{command, fixture};

@@ -94,7 +94,7 @@ fn an_agent_offers_its_bus_and_the_memory_that_it_can_lock() {
     lab.add_gpu_with("desk", small_gpu(), &variables);
     let mut expected =
         json!({"bus_bytes_per_second": 3_200_000_000_u64, "lockable_bytes": 64 << 20});
-    if fleetune_train::internal::has_whole_machine(None) {
+    if fleetune_train::locked_memory::has_whole_machine(None) {
         expected["whole_machine"] = true.into();
     }
     wait_for("the bus", || {

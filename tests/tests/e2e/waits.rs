@@ -1,6 +1,6 @@
 //! Commands that wait or follow, while the coordinator is down or does not answer.
 
-use fleetune_proto::internal::limits::RECONNECT_PERIOD;
+use fleetune_proto::documented_limits::RECONNECT_PERIOD;
 use fleetune_tests::{Process, Sandbox, command, wait_until};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;

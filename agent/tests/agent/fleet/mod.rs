@@ -11,12 +11,12 @@ use std::time::Duration;
 
 use fleetune_agent::{AgentError, DeviceChoice, GpuSettings, Settings};
 use fleetune_blobs::OutboardHasher;
-use fleetune_proto::internal::to_json;
+use fleetune_proto::convert::json::to_json;
 use fleetune_proto::v1::agent_message::Message as Up;
 use fleetune_proto::v1::coordinator_message::Message as Down;
 use fleetune_proto::v1::report::Change;
 use fleetune_proto::v1::{self, agents_server, blobs_server, downloads_server};
-use fleetune_shared::internal::Turn;
+use fleetune_shared::download_turn::Turn;
 use fleetune_shared::{
     Artifact, ArtifactFile, BlobHash, ByteSize, FileName, Input, InputRole, JobSpec, ModelSpec,
     Recipe, Work,

@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use fleetune_shared::internal::WithImages;
+use fleetune_shared::loop_commands::images::WithImages;
 use fleetune_shared::loop_commands::{COMMANDS_OPEN_MAX, Command, Reply, Request, Sample};
 use fleetune_shared::{Attempt, ScriptEnd};
 

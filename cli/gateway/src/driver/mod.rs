@@ -16,7 +16,7 @@ mod work;
 use std::pin::Pin;
 
 use fleetune_proto::Client;
-use fleetune_shared::internal::WithImages;
+use fleetune_shared::loop_commands::images::WithImages;
 use fleetune_shared::loop_commands::{Command, Reply, Sample};
 use fleetune_shared::{JobId, SavedPath, ScriptEnd};
 use thiserror::Error;

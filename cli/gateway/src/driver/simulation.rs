@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use fleetune_shared::internal::WithImages;
+use fleetune_shared::loop_commands::images::WithImages;
 use fleetune_shared::loop_commands::{
     AdamStep, COMMANDS_OPEN_MAX, Command, Loss, Reply, Request, Row, SNAPSHOTS_MAX, Sample,
 };

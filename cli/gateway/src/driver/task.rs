@@ -6,8 +6,8 @@ use std::pin::pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use fleetune_proto::client::loops::send_loop_frame;
 use fleetune_proto::client::{LoopEvent, LoopStream};
-use fleetune_proto::internal::send_loop_frame;
 use fleetune_proto::waiting::Waiting;
 use fleetune_proto::{Client, ClientError, ErrorCode};
 use fleetune_shared::loop_commands::{Reply, SNAPSHOTS_MAX};

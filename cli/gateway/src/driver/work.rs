@@ -1,7 +1,7 @@
 //! Work that a driver accepts, and its size.
 
 use fleetune_proto::loop_frames::FRAME_BYTES_MAX;
-use fleetune_shared::internal::{LoopImage, WithImages};
+use fleetune_shared::loop_commands::images::{LoopImage, WithImages};
 use fleetune_shared::loop_commands::{Command, Row, Sample, StopAt};
 use fleetune_shared::{ByteSize, ScriptEnd};
 

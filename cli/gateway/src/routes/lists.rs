@@ -7,9 +7,9 @@ use axum::Json;
 use axum::extract::Query;
 use axum::extract::rejection::QueryRejection;
 use fleetune_proto::ErrorCode;
-use fleetune_proto::internal::ReadsJobs;
 use fleetune_shared::LoopView;
-use fleetune_shared::internal::{JobKind, JobLine};
+use fleetune_shared::job_kind::JobKind;
+use fleetune_shared::open_view::JobLine;
 use fleetune_shared::view::JobFilter;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -98,7 +98,7 @@ async fn readable_jobs(service: &Service, scope: Scope) -> Result<Vec<JobLine>> 
             JobFilter { user: Some(user.clone()), ..JobFilter::default() }
         }
     };
-    let mut jobs = Box::pin(service.jobs.client.views().jobs(filter)).await?.jobs;
+    let mut jobs = Box::pin(service.jobs.client.jobs(filter)).await?.jobs;
     jobs.retain(|job| !job.private);
     Ok(jobs)
 }

@@ -2,7 +2,7 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use fleetune_shared::internal::{LoopImage, WithImages};
+use fleetune_shared::loop_commands::images::{LoopImage, WithImages};
 use fleetune_shared::loop_commands::{Command, Loss, Row};
 use prost::Message;
 

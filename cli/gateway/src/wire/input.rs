@@ -1,6 +1,6 @@
 //! Chunks of a row or a prompt, which the SDK sends as protobuf or as JSON.
 
-use fleetune_shared::internal::LoopImage;
+use fleetune_shared::loop_commands::images::LoopImage;
 
 use crate::error::{Error, Result};
 

@@ -1,6 +1,6 @@
 //! Requests for samples, and their results.
 
-use fleetune_shared::internal::WithImages;
+use fleetune_shared::loop_commands::images::WithImages;
 use fleetune_shared::loop_commands::{Sample, SampledSequence, StopAt};
 use prost::Message;
 use serde::Deserialize;

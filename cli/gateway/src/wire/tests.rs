@@ -1,4 +1,4 @@
-use fleetune_shared::internal::{LoopImage, WithImages};
+use fleetune_shared::loop_commands::images::{LoopImage, WithImages};
 use fleetune_shared::loop_commands::{Command, Loss, Row, Sample, StopAt};
 use prost::Message;
 use rand::rngs::StdRng;

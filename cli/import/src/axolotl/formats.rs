@@ -108,18 +108,16 @@ fn either(condition: &str, then: &str, otherwise: &str) -> String {
 fn keeping_end(source: String) -> String {
     if source.ends_with('\n') { source + "\n" } else { source }
 }
-
-#[allow(clippy::disallowed_methods, reason = "tests")]
 #[cfg(test)]
 mod tests {
     use std::path::Path;
 
-    use fleetune_data::AskedRow;
+    use fleetune_data::{AskedRow, RowReader};
     use fleetune_shared::Recipe;
 
     use super::*;
     use crate::Expected;
-    use crate::internal::import;
+    use crate::imported::import;
 
     /// Reads a row by a `type`.
     fn read(kind: &Value, row: &Value) -> AskedRow {
@@ -129,7 +127,7 @@ mod tests {
         let imported = import(&config.to_string(), Path::new(""), Expected::Any).unwrap().unwrap();
         assert_eq!(imported.refused, [""; 0]);
         let prompting = Recipe::try_from(imported.recipe).unwrap().data.prompting();
-        AskedRow::read(row.as_object().unwrap(), &prompting, true).unwrap()
+        RowReader::new(&prompting, true).unwrap().read(row.as_object().unwrap()).unwrap()
     }
 
     fn asked(kind: &Value, row: &Value) -> String {

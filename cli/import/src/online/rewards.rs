@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use fleetune_shared::internal::reward_script_command;
+use fleetune_shared::reward_permissions::reward_script_command;
 use serde_json::{Value, json};
 
 use crate::online_keys::REWARD_KEYS;
@@ -86,7 +86,7 @@ pub(crate) fn translate(t: &mut Translation<'_>, prefix: &str) {
 fn is_model(t: &Translation<'_>, name: &str) -> bool {
     let config = |file: &str| t.folder.join(t.path(name)).join(file).exists();
     name.contains('/')
-        || fleetune_shared::internal::registry::names_stored_weights(name)
+        || fleetune_shared::registry::names_stored_weights(name)
         || ["adapter_config.json", "config.json"].into_iter().any(config)
 }
 

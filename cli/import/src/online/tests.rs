@@ -1,15 +1,14 @@
 //! Configs with rewards and the recipes that they become.
-#![allow(clippy::disallowed_fields, reason = "tests")]
 
 use std::fs;
 
 use fleetune_rewards::Builtins;
-use fleetune_shared::internal::RecipeKeys;
+use fleetune_shared::recipe::RecipeKeys;
 use fleetune_shared::{Recipe, RewardInput, RewardRequest};
 use serde_json::{Value, json};
 
 use crate::Expected;
-use crate::internal::{Imported, import};
+use crate::imported::{Imported, import};
 use crate::online_keys::trl_rule;
 use crate::tests::{assert_refused, assert_values, changed, configs};
 
@@ -253,7 +252,7 @@ fn tools_are_named_as_rewards_are() {
         "tools: [local_rewards.query]\nenvironment_factory: local_rewards.Game\nmax_tool_calling_iterations: 3",
     );
     assert_eq!(found.refused, [""; 0]);
-    let keys = json!(fleetune_shared::internal::ToolKeys::of(&found.recipe));
+    let keys = json!(fleetune_shared::recipe::validate::tools::ToolKeys::of(&found.recipe));
     let expected = json!({
         "tools": ["local_rewards.py:query"],
         "environment_factory": "local_rewards.py:Game",

@@ -1,7 +1,6 @@
 //! `fleetune agent list`.
 
 use clap::Args;
-use fleetune_proto::internal::ReadsJobs;
 
 use crate::Failure;
 use crate::context::Context;

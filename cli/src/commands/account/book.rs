@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use clap::Args;
 use fleetune_proto::Client;
-use fleetune_proto::internal::Bookings;
-use fleetune_shared::internal::{BookingPhase, BookingRequest, BookingView};
+use fleetune_proto::client::bookings::Bookings;
+use fleetune_shared::booking::{BookingPhase, BookingRequest, BookingView};
 use fleetune_shared::{AgentName, ByteSize, Requirements};
 
 use crate::Failure;

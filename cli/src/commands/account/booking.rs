@@ -1,8 +1,8 @@
 //! `fleetune booking …`.
 
 use clap::{Args, Subcommand};
-use fleetune_proto::internal::Bookings;
-use fleetune_shared::internal::BookingId;
+use fleetune_proto::client::bookings::Bookings;
+use fleetune_shared::booking::BookingId;
 
 use super::book::show_when_started;
 use crate::Failure;

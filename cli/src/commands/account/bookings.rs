@@ -21,7 +21,8 @@ impl Bookings {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Failure> {
         let client = context.client()?;
         let user = self.user.name(&client).await?;
-        let mut bookings = fleetune_proto::internal::Bookings(&client).list(self.all).await?;
+        let mut bookings =
+            fleetune_proto::client::bookings::Bookings(&client).list(self.all).await?;
         bookings.retain(|booking| user.as_ref().is_none_or(|user| *user == booking.user));
         context.output.show_list(&BookingList(&bookings), user.is_some() && bookings.is_empty())
     }

@@ -1,7 +1,6 @@
 //! `fleetune usage`.
 
 use clap::Args;
-use fleetune_proto::internal::ReadsJobs;
 use fleetune_scheduler::compare::csv_table;
 use fleetune_shared::{Day, UsageFilter};
 

@@ -7,20 +7,22 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
-use fleetune_data::internal::is_markdown;
+use fleetune_data::sources::formats::is_markdown;
 use fleetune_data::{DataCheck, DataStats, is_data_file, list_problems};
-use fleetune_rewards::internal::{compare_with_sandbox, own_externals, with_models};
-use fleetune_shared::internal::vision::HasVision;
-use fleetune_shared::internal::{HasScorers, RecipeKeys, ScorerRole, reworded_notice};
+use fleetune_rewards::externals::comparison::compare_with_sandbox;
+use fleetune_rewards::externals::{own_externals, with_models};
+use fleetune_shared::notice::reworded_notice;
 use fleetune_shared::phase::PhaseLog;
-use fleetune_shared::recipe::OneOrMany;
+use fleetune_shared::recipe::settings::scorer::{HasScorers, ScorerRole};
+use fleetune_shared::recipe::{OneOrMany, RecipeKeys};
 use fleetune_shared::{Device, Notice, TrainOrder};
-use fleetune_train::internal::{
-    AllRows, add_check_warning, check_run_images, outcomes_of, read_all_rows,
-    set_preflight_toolbox, unlogged_warnings,
-};
+use fleetune_train::preflight::all_rows::{AllRows, read_all_rows};
+use fleetune_train::preflight::images::check_run_images;
+use fleetune_train::preflight::tools::set_preflight_toolbox;
+use fleetune_train::preflight::training::unlogged_warnings;
 use fleetune_train::preflight::{Checked, Preflight};
 use fleetune_train::reward_check::RewardCheck;
+use fleetune_train::reward_check::outcomes::{add_check_warning, outcomes_of};
 use serde_json::{Value, json};
 
 use super::preview::Shown;

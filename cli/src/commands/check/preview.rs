@@ -2,10 +2,10 @@
 
 use std::path::PathBuf;
 
-use fleetune_data::internal::preview_with_tools;
+use fleetune_data::sets::preview::preview_with_tools;
 use fleetune_data::{Preview, RowPreview, Segment};
 use fleetune_model::spec_of;
-use fleetune_shared::internal::HasTools;
+use fleetune_shared::recipe::settings::tools::HasTools;
 use fleetune_shared::{Device, Recipe};
 use serde_json::{Value, json};
 

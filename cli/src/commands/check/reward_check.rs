@@ -1,8 +1,8 @@
 //! Scores of made-up answers as a table and as JSON.
 
 use fleetune_shared::Notice;
-use fleetune_shared::internal::ScorerRole;
-use fleetune_train::internal::outcomes_of;
+use fleetune_shared::recipe::settings::scorer::ScorerRole;
+use fleetune_train::reward_check::outcomes::outcomes_of;
 use fleetune_train::reward_check::{MadeUp, Outcome, RewardCheck};
 use serde_json::{Map, Value, json};
 

@@ -3,13 +3,18 @@
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 
-use fleetune_rewards::internal::{Toolbox, own_externals};
-use fleetune_shared::internal::{Episode, HasScorers, HasTools, ScorerRole, ToolSettings};
+use fleetune_rewards::externals::own_externals;
+use fleetune_rewards::tools::toolbox::Toolbox;
+use fleetune_shared::episode::Episode;
+use fleetune_shared::recipe::settings::scorer::{HasScorers, ScorerRole};
+use fleetune_shared::recipe::settings::tools::{HasTools, ToolSettings};
 use fleetune_shared::{Notice, Recipe};
-use fleetune_train::internal::{checks_of, try_environment, try_environment_on_tasks};
 use fleetune_train::preflight::Checked;
+use fleetune_train::preflight::training::checks_of;
 use fleetune_train::reward_check::RewardCheck;
+use fleetune_train::reward_check::environments::try_environment;
 use fleetune_train::tasks::TaskSet;
+use fleetune_train::tasks::scorers::try_environment_on_tasks;
 
 use crate::Failure;
 use crate::output::{Output, sanitize_line, shortened};

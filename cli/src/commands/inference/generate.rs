@@ -7,12 +7,14 @@ mod table;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use fleetune_data::internal::{episode_of, images_of, question_with_images, request_notices};
+use fleetune_data::chat::episodes::episode_of;
+use fleetune_data::chat::images::{images_of, question_with_images};
+use fleetune_data::encoding::asked::request_notices;
 use fleetune_data::{Conversation, ModelFormat, Question, RowReader};
-use fleetune_images::internal::Image;
+use fleetune_images::image::Image;
 use fleetune_model::generate::{ConversationCache, Generator, Settings};
-use fleetune_rewards::internal::Toolbox;
-use fleetune_train::internal::{ToolChat, TurnEvent};
+use fleetune_rewards::tools::toolbox::Toolbox;
+use fleetune_train::answering::{ToolChat, TurnEvent};
 use serde_json::{Map, json};
 
 use self::rows::RowArgs;

@@ -2,7 +2,8 @@
 
 use std::path::Path;
 
-use fleetune_images::internal::{Image, known};
+use fleetune_images::image::Image;
+use fleetune_images::known;
 use fleetune_shared::Notice;
 
 use crate::Failure;

@@ -3,8 +3,8 @@
 
 use fleetune_data::ReplyParts;
 use fleetune_model::generate::Generator;
-use fleetune_shared::internal::{Episode, Unanswered};
-use fleetune_train::internal::TurnEvent;
+use fleetune_shared::episode::{Episode, Unanswered};
+use fleetune_train::answering::TurnEvent;
 use serde_json::Value;
 
 use crate::Failure;

@@ -8,13 +8,15 @@
 use std::path::{Path, PathBuf};
 
 use fleetune_estimate::estimate_serving;
-use fleetune_estimate::internal::{Streaming, StreamingLevel};
+use fleetune_estimate::streaming::{Streaming, StreamingLevel};
+use fleetune_model::generate::generator::load_generator_by;
 use fleetune_model::generate::{Generator, decoding_backend};
-use fleetune_model::internal::load_generator_by;
-use fleetune_shared::internal::{has_packed_weights, never_quantized_twice, quantization_name};
+use fleetune_shared::fit_model::never_quantized_twice;
+use fleetune_shared::job::quantization_name;
+use fleetune_shared::model_spec::packed::blocks::has_packed_weights;
 use fleetune_shared::recipe::Quantization;
 use fleetune_shared::{ByteSize, DecodeLimits, Device};
-use fleetune_train::internal::{load_for_answers, slow_answers_note};
+use fleetune_train::streaming::{load_for_answers, slow_answers_note};
 
 use crate::Failure;
 use crate::commands::options::device::memory_for_weights;

@@ -5,14 +5,15 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use fleetune_agent::internal::{Allocation, device_of, meant_gpus, run_in};
+use fleetune_agent::allocation::Allocation;
+use fleetune_agent::probe::settings::device_of;
+use fleetune_agent::workstation::{meant_gpus, run_in};
 use fleetune_agent::{
     AgentError, GpuChoice, GpuSelection, GpuSettings, Settings, ShareSettings, VISIBLE_DEVICES,
 };
-use fleetune_proto::internal::ReadsJobs;
 use fleetune_proto::tls::{Token, TokenKind};
 use fleetune_proto::{Client, ErrorCode};
-use fleetune_shared::internal::AgentDetails;
+use fleetune_shared::open_view::AgentDetails;
 use fleetune_shared::view::AgentView;
 use fleetune_shared::{AgentName, ByteSize};
 use serde_json::json;

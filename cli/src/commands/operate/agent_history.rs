@@ -1,9 +1,9 @@
 //! `fleetune agent show` and `fleetune agent history`.
 
 use clap::{Args, ValueEnum};
-use fleetune_proto::internal::{ReadsJobs, agent_histories};
+use fleetune_proto::client::agent_histories::agent_histories;
 use fleetune_shared::AgentName;
-use fleetune_shared::internal::AgentHistoryQuery;
+use fleetune_shared::agent_history::AgentHistoryQuery;
 
 use crate::Failure;
 use crate::commands::remove::cutoff;

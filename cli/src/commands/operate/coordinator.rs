@@ -5,15 +5,16 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use fleetune_coordinator::internal::{CoordinatorRules, serve_with_rules};
+use fleetune_coordinator::rules::CoordinatorRules;
+use fleetune_coordinator::serve::serve_with_rules;
 use fleetune_coordinator::{Join, LISTEN_DEFAULT, ServeError, Settings, TlsSettings};
 use fleetune_hub::Access;
 use fleetune_loopback::can_tell_accounts;
-use fleetune_proto::internal::stored_bytes;
+use fleetune_proto::client::disk_use::stored_bytes;
 use fleetune_proto::tls::{HostCertificate, HostName, Token, TokenKind};
 use fleetune_proto::uses_tls;
 use fleetune_shared::{ByteSize, NotifyTarget};
-use fleetune_system::internal::require_linux;
+use fleetune_system::machine::require_linux;
 use serde_json::json;
 
 use super::backup::{Backup, Recover, Restore, Verify};

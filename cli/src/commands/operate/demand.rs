@@ -1,7 +1,7 @@
 //! `fleetune demand`.
 
 use clap::Args;
-use fleetune_shared::internal::GpuKind;
+use fleetune_shared::demand::GpuKind;
 use fleetune_shared::{ByteSize, Device};
 
 use super::agent::label;
@@ -72,7 +72,7 @@ impl GpuKindArgs {
 impl Demand {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Failure> {
         let kind = self.gpu.applied_to(GpuKind::default());
-        let demand = fleetune_proto::internal::demand(&context.client()?, &kind).await?;
+        let demand = fleetune_proto::client::demand::demand(&context.client()?, &kind).await?;
         context.output.show(&DemandTable(demand))
     }
 }

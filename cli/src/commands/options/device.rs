@@ -3,9 +3,9 @@
 use std::fmt::Display;
 
 use clap::ValueEnum;
-use fleetune_agent::internal::first_gpu;
+use fleetune_agent::probe::check::first_gpu;
 use fleetune_agent::{DeviceChoice, VISIBLE_DEVICES};
-use fleetune_compute::internal::visible_gpus;
+use fleetune_compute::device::visible_gpus;
 use fleetune_compute::{GpuInfo, open_gpu};
 use fleetune_shared::{ByteSize, Device, FailureKind};
 use fleetune_train::host_memory;

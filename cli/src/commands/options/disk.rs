@@ -1,7 +1,7 @@
 //! The threshold of the warning about a filling disk.
 
 use clap::Args;
-use fleetune_proto::internal::DiskWarning;
+use fleetune_proto::disk_warning::DiskWarning;
 use fleetune_shared::ByteSize;
 
 #[derive(Clone, Copy, Debug, Args)]

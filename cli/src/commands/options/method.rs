@@ -1,8 +1,7 @@
 //! Training methods and objectives on the command line.
 
 use clap::ValueEnum;
-use fleetune_shared::internal::RecipeKeys;
-use fleetune_shared::recipe::FinetuningTask;
+use fleetune_shared::recipe::{FinetuningTask, RecipeKeys};
 use serde_json::{Value, json};
 
 use crate::Failure;

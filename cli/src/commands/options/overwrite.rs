@@ -15,7 +15,7 @@ use std::path::{Component, Path, PathBuf};
 
 use clap::Args;
 use fleetune_shared::Artifact;
-use fleetune_shared::internal::RESULTS_FILE;
+use fleetune_shared::result_files::RESULTS_FILE;
 
 use self::contents::{Contents, LOGS, Weights};
 use super::earlier::{Earlier, unshare};

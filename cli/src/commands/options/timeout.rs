@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use clap::{Arg, Args};
 use fleetune_proto::Client;
-use fleetune_proto::internal::{RetryPeriod, extend_retries};
+use fleetune_proto::client::retry::extend_retries;
+use fleetune_proto::client::retry_period::RetryPeriod;
 
 use crate::Failure;
 use crate::commands::remove::positive_duration;

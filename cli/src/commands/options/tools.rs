@@ -1,8 +1,9 @@
 //! Flags that give a model tools. They are the recipe's keys of the same names.
 
 use clap::Args;
-use fleetune_shared::internal::{ToolKeys, ToolSettings};
 use fleetune_shared::recipe::read_values;
+use fleetune_shared::recipe::settings::tools::ToolSettings;
+use fleetune_shared::recipe::validate::tools::ToolKeys;
 use serde::Deserialize;
 use serde_json::Value;
 

@@ -8,10 +8,9 @@ use std::time::Duration;
 
 use clap::Args;
 use fleetune_proto::Client;
-use fleetune_proto::internal::ReadsJobs;
 use fleetune_shared::JobSelection;
-use fleetune_shared::internal::GroupFilter;
 use fleetune_shared::view::JobPhase;
+use fleetune_shared::view_query::GroupFilter;
 use jiff::{Span, SpanRelativeTo, Timestamp};
 
 use crate::Failure;

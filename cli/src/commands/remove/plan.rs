@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use fleetune_shared::internal::JobDetails;
+use fleetune_shared::open_view::JobDetails;
 use fleetune_shared::{JobId, job_ranges};
 
 use crate::output::{JobGroups, JobMarks, numbered_jobs, sanitize_line};

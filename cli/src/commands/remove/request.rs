@@ -5,10 +5,9 @@ use std::num::NonZeroUsize;
 
 use clap::Args;
 use fleetune_proto::client::Remarks;
-use fleetune_proto::internal::ReadsJobs;
 use fleetune_proto::{Client, ErrorCode};
-use fleetune_shared::internal::Importances;
 use fleetune_shared::view::JobFilter;
+use fleetune_shared::view_query::Importances;
 use fleetune_shared::{JobId, JobSelection, Removal, job_ranges};
 
 use super::plan::{Plan, Ranking};
@@ -165,10 +164,10 @@ impl RemovalRequest<'_> {
 
 /// Reads the jobs of a removal, and the rankings of their sweeps.
 async fn plan_of(client: &Client, ids: &BTreeSet<JobId>) -> Result<Plan, Failure> {
-    let mut jobs = client.views().readable_jobs(&Vec::from_iter(ids.iter().copied())).await?;
+    let mut jobs = client.readable_jobs(&Vec::from_iter(ids.iter().copied())).await?;
     // A job that the list lacks counts as removed only if the coordinator says so.
     for id in ids - &jobs.iter().map(|job| job.id).collect() {
-        match client.views().job(id).await {
+        match client.job(id).await {
             Err(error) if error.code == ErrorCode::NotFound => {}
             job => jobs.push(job?),
         }
@@ -181,7 +180,7 @@ async fn plan_of(client: &Client, ids: &BTreeSet<JobId>) -> Result<Plan, Failure
             sweep => sweep?.ranked_jobs(),
         };
         let filter = JobFilter { sweep: Some(name.clone()), results: true, ..JobFilter::default() };
-        let stored = client.views().jobs(filter).await?.jobs.iter().map(|job| job.id).collect();
+        let stored = client.jobs(filter).await?.jobs.iter().map(|job| job.id).collect();
         plan.sweeps.insert(name, Ranking { places, stored });
     }
     Ok(plan)

@@ -3,10 +3,13 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use fleetune_convert::change::KeptChange;
+use fleetune_convert::export::change::ExportedChange;
+use fleetune_convert::export::mmproj::Mmproj;
 use fleetune_convert::export::{
     ExportSummary, FileType, Modelfile, ModelfileOrder, export_adapter, export_model,
 };
-use fleetune_convert::internal::{ExportedChange, KeptChange, Mmproj, is_merged_adapter};
+use fleetune_convert::merge::origin::is_merged_adapter;
 use serde_json::{Value, json};
 
 use crate::Failure;

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 
 use clap::Args;
 use fleetune_proto::Client;
-use fleetune_proto::internal::ReadsJobs;
 use fleetune_shared::Role;
-use fleetune_shared::internal::{JobLine, ResultFilter, ResultKind};
+use fleetune_shared::open_view::JobLine;
+use fleetune_shared::result_filter::{ResultFilter, ResultKind};
 use fleetune_shared::view::{JobFilter, JobPhase};
 
 use crate::Failure;
@@ -101,7 +101,7 @@ async fn shared_results(client: &Client, stored: JobFilter) -> Result<Vec<JobLin
     let is_shared = |job: &JobLine| !job.private && job.user != caller;
     let mut lines = jobs_where(client, succeeded, is_shared).await?.jobs;
     let ids = Vec::from_iter(lines.iter().map(|job| job.id));
-    let details = client.views().readable_jobs(&ids).await?;
+    let details = client.readable_jobs(&ids).await?;
     let mut details =
         BTreeMap::from_iter(details.into_iter().map(|it| (it.id, it.into_released())));
     for line in &mut lines {
@@ -122,7 +122,7 @@ async fn list_pruned(context: &Context, length: Length, user: &UserFilter) -> Re
     let filter = JobFilter { phases: vec![JobPhase::Pruned], limit, user, ..JobFilter::default() };
     let page = matching_jobs(&client, filter).await?;
     let ids: Vec<_> = page.jobs.iter().map(|job| job.id).collect();
-    let list = PrunedList(client.views().readable_jobs(&ids).await?);
+    let list = PrunedList(client.readable_jobs(&ids).await?);
     output.show_list(&list, is_filtered && page.total == 0)?;
     let more = page.total.saturating_sub(ids.len() as u64);
     if more > 0 {

@@ -4,9 +4,10 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
 use fleetune_card::ModelCard;
-use fleetune_convert::internal::{MergeRounding, merge_with_rounding};
+use fleetune_convert::merge::rounding::MergeRounding;
+use fleetune_convert::merge::run::merge_with_rounding;
 use fleetune_proto::{Client, ClientError};
-use fleetune_shared::internal::registry::VersionDetails;
+use fleetune_shared::registry::VersionDetails;
 use fleetune_shared::{
     ArtifactKind, JobId, JobSpec, MergeOnto, MergeOrder, MergeSpec, Notice, Submission,
     TrainerEvent, Weights, Work,

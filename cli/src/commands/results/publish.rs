@@ -7,7 +7,7 @@ use clap::builder::NonEmptyStringValueParser;
 use fleetune_card::{ModelCard, Source};
 use fleetune_proto::Client;
 use fleetune_shared::Artifact;
-use fleetune_shared::internal::registry::VersionDetails;
+use fleetune_shared::registry::VersionDetails;
 use serde_json::json;
 
 use crate::Failure;

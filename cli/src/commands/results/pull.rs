@@ -4,9 +4,8 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use fleetune_proto::Client;
-use fleetune_proto::internal::ReadsJobs;
-use fleetune_shared::internal::RESULTS_FILE;
-use fleetune_shared::internal::registry::VersionDetails;
+use fleetune_shared::registry::VersionDetails;
+use fleetune_shared::result_files::RESULTS_FILE;
 use fleetune_shared::{Artifact, ArtifactFile, ArtifactKind, JobId, JobRef, Weights};
 use serde_json::{Value, json};
 
@@ -171,7 +170,7 @@ async fn scores_of(
     out: &Path,
     output: &Output,
 ) -> Result<Vec<ArtifactFile>, Failure> {
-    let job = client.views().job(later).await?;
+    let job = client.job(later).await?;
     let Some(report) = job.artifact.as_ref().filter(|it| it.file(RESULTS_FILE).is_some()) else {
         return Ok(Vec::new());
     };

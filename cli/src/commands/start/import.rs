@@ -5,11 +5,10 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use clap::builder::PossibleValuesParser;
-use fleetune_import::internal::{Imported, import};
+use fleetune_import::imported::{Imported, import};
 use fleetune_import::{Expected, TRL_TASKS, normalize_number};
 use fleetune_shared::ModelSpec;
-use fleetune_shared::internal::RecipeKeys;
-use fleetune_shared::recipe::{OneOrMany, read_values};
+use fleetune_shared::recipe::{OneOrMany, RecipeKeys, read_values};
 use serde_json::{Value, json};
 
 use crate::Failure;

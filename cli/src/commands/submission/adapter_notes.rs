@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use fleetune_shared::Device;
-use fleetune_train::internal::ContinuedSize;
+use fleetune_train::continued_size::ContinuedSize;
 
 use crate::output::{Output, sanitize_line};
 use crate::recipe::ResolvedRecipe;

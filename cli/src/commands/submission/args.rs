@@ -1,7 +1,7 @@
 //! Flags of the commands that submit.
 
 use clap::{ArgGroup, Args};
-use fleetune_shared::internal::RecipeKeys;
+use fleetune_shared::recipe::RecipeKeys;
 use fleetune_shared::{Annotation, AnnotationChange, JobSpec};
 
 use crate::Failure;

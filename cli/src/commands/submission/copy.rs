@@ -6,7 +6,6 @@ use std::os::unix::fs::symlink;
 
 use fleetune_agent::preflight_here;
 use fleetune_proto::Client;
-use fleetune_proto::internal::ReadsJobs;
 use fleetune_shared::{Artifact, InputRole, JobFolder, JobSpec, Submission};
 use fleetune_train::preflight::Preflight;
 
@@ -31,10 +30,9 @@ pub(super) async fn check(
     let mut found = Findings::default();
     let (specs, checkpoint) = match submission {
         Submission::Jobs(specs) => (specs.as_slice(), None),
-        Submission::Resume { from, spec: Some(spec), .. } => (
-            std::slice::from_ref(&**spec),
-            client.views().job(*from).await?.into_released().checkpoint,
-        ),
+        Submission::Resume { from, spec: Some(spec), .. } => {
+            (std::slice::from_ref(&**spec), client.job(*from).await?.into_released().checkpoint)
+        }
         _ => return Ok(found),
     };
     for spec in specs {

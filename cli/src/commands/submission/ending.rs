@@ -2,9 +2,9 @@
 
 use std::collections::HashMap;
 
-use fleetune_proto::internal::ReadsJobs;
 use fleetune_proto::{Client, ErrorCode};
-use fleetune_shared::internal::{Ending, JobLine};
+use fleetune_shared::ending::Ending;
+use fleetune_shared::open_view::JobLine;
 use fleetune_shared::{JobId, job_ranges};
 
 use super::report::require_success;
@@ -28,7 +28,7 @@ pub(crate) async fn count_ended(
     ids: &[JobId],
     output: &Output,
 ) -> Result<Vec<JobLine>, Failure> {
-    let mut watch = client.views().watch_jobs(ids);
+    let mut watch = client.watch_jobs(ids);
     let mut progress = Progress::steps(output, "waiting");
     let mut long_phases = LongPhases::new(client, output);
     let mut jobs = HashMap::new();
@@ -56,7 +56,7 @@ pub(crate) async fn require_all_succeeded(
     let others: Vec<_> = others.map(|job| job.id).collect();
     let subject = match others[..] {
         [] => return Ok(()),
-        [id] => match client.views().job(id).await {
+        [id] => match client.job(id).await {
             // Every user may wait for a job, but not read why it has failed.
             Err(error) if error.code == ErrorCode::Denied => "job",
             job => return require_success(&job?),

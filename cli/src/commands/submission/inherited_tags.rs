@@ -1,6 +1,6 @@
 //! Note on the tags that a job with a changed recipe inherits.
 
-use fleetune_shared::internal::JobDetails;
+use fleetune_shared::open_view::JobDetails;
 
 use crate::output::{Output, sanitize_line};
 

@@ -1,10 +1,9 @@
 //! Submission of the job that a script's training client stands for.
 
 use fleetune_gateway::NewJob;
-use fleetune_shared::internal::RecipeKeys;
-use fleetune_shared::internal::vision::image_keys;
-use fleetune_shared::recipe::FinetuningTask;
 use fleetune_shared::recipe::keys::Fact;
+use fleetune_shared::recipe::settings::images::image_keys;
+use fleetune_shared::recipe::{FinetuningTask, RecipeKeys};
 use fleetune_shared::{JobId, JobSpec, LoopLora, LoopStart, Recipe, Submission};
 use serde_json::{Map, Value, json};
 

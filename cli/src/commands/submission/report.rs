@@ -3,7 +3,8 @@
 use std::collections::HashMap;
 
 use fleetune_proto::Client;
-use fleetune_shared::internal::{Ending, JobDetails, JobLine};
+use fleetune_shared::ending::Ending;
+use fleetune_shared::open_view::{JobDetails, JobLine};
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{JobId, JobPlan};
 use serde_json::{Value, json};

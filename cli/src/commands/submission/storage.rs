@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashSet};
 use std::time::Duration;
 
-use fleetune_scheduler::internal::sweep::trials_to_check;
+use fleetune_scheduler::sweep::to_check::trials_to_check;
 use fleetune_shared::recipe::keys::{Key, Topic};
 use fleetune_shared::view::Verdict;
 use fleetune_shared::{

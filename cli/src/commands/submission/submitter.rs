@@ -5,20 +5,23 @@ use std::path::Path;
 use std::time::Duration;
 
 use fleetune_proto::client::Remarks;
-use fleetune_proto::internal::ReadsJobs;
 use fleetune_proto::{Client, ErrorCode};
-use fleetune_rewards::internal::{PythonProject, Toolbox};
-use fleetune_scheduler::internal::ends::EpochRows;
-use fleetune_shared::internal::{
-    HasKeys, HasTools, JobDetails, RecipeKeys, SweepAdjustment, is_packed_checkpoint,
-};
+use fleetune_rewards::externals::project::PythonProject;
+use fleetune_rewards::tools::toolbox::Toolbox;
+use fleetune_scheduler::ends::length::EpochRows;
+use fleetune_shared::model_spec::packed::blocks::is_packed_checkpoint;
+use fleetune_shared::open_view::JobDetails;
+use fleetune_shared::recipe::RecipeKeys;
 use fleetune_shared::recipe::reward::PythonFunction;
+use fleetune_shared::recipe::settings::tools::HasTools;
+use fleetune_shared::sweep_control::SweepAdjustment;
 use fleetune_shared::view::JobFilter;
 use fleetune_shared::{
     Annotation, Device, JobId, JobSpec, ModelSpec, PipelineSpec, Prospect, Recipe, StageSpec,
     Submission, SweepSpec, job_ranges,
 };
-use fleetune_train::internal::{checked_steps, set_preflight_toolbox};
+use fleetune_train::preflight::tools::set_preflight_toolbox;
+use fleetune_train::preflight::training::checked_steps;
 use fleetune_train::preflight::{Checked, Preflight};
 use tokio::time::timeout;
 
@@ -546,17 +549,10 @@ async fn resumptions(client: &Client, job: &JobDetails) -> Result<Vec<JobDetails
         let filter =
             JobFilter { name, user, limit: Some(RESUMPTIONS_SEARCHED), ..JobFilter::default() };
         later.extend(
-            client
-                .views()
-                .jobs(filter)
-                .await?
-                .jobs
-                .iter()
-                .map(|it| it.id)
-                .filter(|id| *id > job.id),
+            client.jobs(filter).await?.jobs.iter().map(|it| it.id).filter(|id| *id > job.id),
         );
     }
-    let later = client.views().readable_jobs(&Vec::from_iter(later)).await?;
+    let later = client.readable_jobs(&Vec::from_iter(later)).await?;
     Ok(later.into_iter().filter(|other| other.resumed_from == Some(job.id)).collect())
 }
 
@@ -569,7 +565,7 @@ fn reads_packed_checkpoint(base: &ModelSpec, recipe: Option<&Recipe>) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use fleetune_shared::internal::dequantized_model;
+    use fleetune_shared::model_spec::packed::blocks::dequantized_model;
     use serde_json::json;
 
     use super::*;

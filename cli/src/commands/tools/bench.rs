@@ -4,11 +4,13 @@ use std::path::PathBuf;
 
 use clap::Args;
 use fleetune_compute::threads;
-use fleetune_shared::internal::{HasKeys, HasKind, HasScorers, HasTools, RecipeKeys};
+use fleetune_shared::recipe::RecipeKeys;
+use fleetune_shared::recipe::settings::scorer::HasScorers;
+use fleetune_shared::recipe::settings::tools::HasTools;
 use fleetune_shared::{FailureKind, TrainerEvent};
 use fleetune_train::Observer;
+use fleetune_train::bench::image_rows::write_image_rows;
 use fleetune_train::bench::{bench, synthetic_size, write_rows};
-use fleetune_train::internal::write_image_rows;
 use serde_json::{Map, Value, json};
 
 use crate::Failure;

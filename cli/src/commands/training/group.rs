@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use fleetune_shared::internal::Status;
+use fleetune_shared::ending::Status;
 
 use crate::Failure;
 use crate::fleet::Awaited;

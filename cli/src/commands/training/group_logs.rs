@@ -6,7 +6,7 @@ use std::pin::pin;
 use clap::Args;
 use fleetune_proto::Client;
 use fleetune_shared::JobId;
-use fleetune_shared::internal::JobLine;
+use fleetune_shared::open_view::JobLine;
 use fleetune_shared::view::JobPhase;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;

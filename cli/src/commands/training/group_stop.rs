@@ -1,9 +1,9 @@
 //! `fleetune sweep stop` and `fleetune pipeline stop`.
 
 use fleetune_proto::Client;
-use fleetune_proto::internal::{ReadsJobs, stop_group};
+use fleetune_proto::client::group_stops::stop_group;
 use fleetune_shared::PipelinePhase;
-use fleetune_shared::internal::{GroupKind, Importances};
+use fleetune_shared::view_query::{GroupKind, Importances};
 
 use super::stored_sweep::phase_of;
 use crate::Failure;

@@ -1,9 +1,9 @@
 //! A sweep that may have been removed, for the commands of sweeps and of pipelines.
 
-use fleetune_proto::internal::ReadsJobs;
 use fleetune_proto::{Client, ErrorCode};
 use fleetune_shared::SweepPhase;
-use fleetune_shared::internal::{Importances, SweepDetails};
+use fleetune_shared::open_view::SweepDetails;
+use fleetune_shared::view_query::Importances;
 
 use crate::Failure;
 

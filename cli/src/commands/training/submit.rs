@@ -4,8 +4,6 @@ use std::path::PathBuf;
 
 use clap::Args;
 use fleetune_estimate::compat::TorchVariant;
-use fleetune_proto::internal::ReadsJobs;
-use fleetune_shared::internal::HasKeys;
 use fleetune_shared::{ByteSize, Device, Estimate, JobSpec, Submission};
 use serde_json::{Value, json};
 
@@ -52,7 +50,7 @@ impl Submit {
         let mut resumed = None;
         if let Some(job) = &self.resume {
             let client = context.client()?;
-            let job = resumed.insert(client.views().job(job.resolve_one(&client).await?).await?);
+            let job = resumed.insert(client.job(job.resolve_one(&client).await?).await?);
             planned = planned.resuming(&recipe_of(job)?)?;
         }
         let expected = announce(context, &planned, self.args.send.dry_run).await?;

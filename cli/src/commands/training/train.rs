@@ -5,17 +5,16 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use fleetune_card::ModelCard;
-use fleetune_card::internal::{set_rows, set_warnings};
-use fleetune_convert::internal::SpareRows;
+use fleetune_card::card::{set_rows, set_warnings};
+use fleetune_convert::vocabulary::SpareRows;
 use fleetune_estimate::estimate_training;
-use fleetune_estimate::internal::Streaming;
-use fleetune_shared::internal::{
-    HasKeys, HasKind, ResultCheck, RunRecords, TRAINING_ANSWERS_FILE, VALIDATION_ROWS_FILE,
-};
+use fleetune_estimate::streaming::Streaming;
+use fleetune_shared::result_check::{ResultCheck, RunRecords};
+use fleetune_shared::result_files::{TRAINING_ANSWERS_FILE, VALIDATION_ROWS_FILE};
 use fleetune_shared::{
     Artifact, BestEvaluation, ByteSize, Device, ResultScores, StepMetrics, TrainOrder, TrainSummary,
 };
-use fleetune_train::internal::require_host_memory;
+use fleetune_train::locked_memory::require_host_memory;
 use serde_json::json;
 
 use crate::Failure;
@@ -87,7 +86,7 @@ impl Train {
                 "latest" => out,
                 _ => PathBuf::from(from),
             });
-        let begun = fleetune_train::internal::begun_run(resume_from.as_deref())?;
+        let begun = fleetune_train::resume::begun_run(resume_from.as_deref())?;
         disk.resumes = begun.is_some();
         if begun.as_ref().is_some_and(|it| it.version < Some(REPLACES_SPARE_ROWS)) {
             disk.spare_rows = SpareRows::Kept;
@@ -228,7 +227,7 @@ fn finite_steps(metrics: &str) -> Vec<StepMetrics> {
 /// Returns the tokens that common prompts saved, if the last step states them.
 fn shared_tokens(metrics: &str) -> Option<u64> {
     let last: serde_json::Value = serde_json::from_str(metrics.lines().next_back()?).ok()?;
-    Some(last[fleetune_shared::internal::SHARED_TOKENS_TOTAL].as_f64()? as u64)
+    Some(last[fleetune_shared::shared_tokens::SHARED_TOKENS_TOTAL].as_f64()? as u64)
 }
 
 /// Describes a finished training in one line.

@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use fleetune_proto::Client;
 use fleetune_proto::v1::CompareRequest;
+use fleetune_scheduler::compare::order::group_order_note;
+use fleetune_scheduler::compare::versions::VersionComparison;
 use fleetune_scheduler::compare::{Order, name_jobs, to_csv};
-use fleetune_scheduler::internal::group_order_note;
-use fleetune_scheduler::internal::registry::VersionComparison;
-use fleetune_shared::internal::registry::ModelRef;
+use fleetune_shared::registry::ModelRef;
 use fleetune_shared::{JobId, JobLookup, JobRef};
 
 use crate::Failure;

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use fleetune_proto::Client;
-use fleetune_proto::internal::ReadsJobs;
 use fleetune_shared::AgentName;
-use fleetune_shared::internal::{Importances, JobLine, LinePage};
+use fleetune_shared::open_view::{JobLine, LinePage};
 use fleetune_shared::view::{JobFilter, JobPhase};
+use fleetune_shared::view_query::Importances;
 
 use crate::Failure;
 use crate::commands::options::annotation::parse_tag;

@@ -1,7 +1,7 @@
 //! Reference of the JSON output: the keys that `output` describes, and their old names.
 
 use fleetune_shared::compat::ROOT;
-use fleetune_shared::internal::{RENAMED_KEYS, RENAMED_VALUES};
+use fleetune_shared::compat::renamed::{RENAMED_KEYS, RENAMED_VALUES};
 
 use crate::output::JSON_SECTIONS;
 

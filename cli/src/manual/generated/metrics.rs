@@ -1,7 +1,7 @@
 //! The reference of the metrics that runs report.
 
-use fleetune_shared::internal::{KnownMetric, METRIC_GROUPS, MetricGroup};
 use fleetune_shared::recipe::keys::Key;
+use fleetune_shared::recipe::known_metrics::{KnownMetric, METRIC_GROUPS, MetricGroup};
 use fleetune_shared::recipe::{Ranking, SweepGoal, task_metrics};
 
 use super::keys::{in_code, tasks};

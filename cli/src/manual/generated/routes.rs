@@ -1,6 +1,6 @@
 //! Reference of the coordinator's HTTP routes, from the table that its gate applies.
 
-use fleetune_coordinator::internal::{HTTP_ROUTES, RouteRow};
+use fleetune_coordinator::gate::{HTTP_ROUTES, RouteRow};
 
 pub(super) fn markdown() -> String {
     let mut blocks = Vec::new();

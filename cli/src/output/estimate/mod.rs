@@ -2,12 +2,12 @@
 
 mod row;
 
-use fleetune_estimate::internal::least_with_int8;
+use fleetune_estimate::int8::least_with_int8;
 use fleetune_estimate::{
     EstimateInterval, Fit, Headroom, HostMemory, Rollout, Sizer, longest_length,
 };
-use fleetune_scheduler::internal::fit::int8_notes;
-use fleetune_shared::internal::{MultipliesInInt8, RecipeKeys};
+use fleetune_scheduler::state::queue::int8::int8_notes;
+use fleetune_shared::recipe::RecipeKeys;
 use fleetune_shared::{ByteSize, Device, Estimate, Gpu, GpuTier, Recipe};
 use serde_json::{Value, json};
 

@@ -1,9 +1,12 @@
 //! One GPU of an estimate, with the job as placement would run it there.
 
-use fleetune_estimate::internal::{Int8Use, StreamingLevel, advised_keys};
+use fleetune_estimate::advice::advised_keys;
+use fleetune_estimate::int8::Int8Use;
+use fleetune_estimate::streaming::StreamingLevel;
 use fleetune_estimate::{Fit, Headroom};
-use fleetune_scheduler::internal::fit::{GpuAnswer, Obstacle};
-use fleetune_shared::internal::RecipeKeys;
+use fleetune_scheduler::state::Obstacle;
+use fleetune_scheduler::state::idle_fleet::GpuAnswer;
+use fleetune_shared::recipe::RecipeKeys;
 use fleetune_shared::{ByteSize, GpuTier};
 
 use super::Offloaded;

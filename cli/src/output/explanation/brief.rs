@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use fleetune_shared::internal::JobLine;
+use fleetune_shared::open_view::JobLine;
 use fleetune_shared::view::{Explanation, GpuVerdict, Verdict};
 use fleetune_shared::{ByteSize, job_ranges};
 

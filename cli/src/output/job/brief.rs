@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use fleetune_shared::Samples;
-use fleetune_shared::internal::{MainScore, ResultCheck};
+use fleetune_shared::main_score::MainScore;
+use fleetune_shared::result_check::ResultCheck;
 
 use super::fact::{Fact, NAME_WIDTH};
 use crate::output::text::wrapped_around_commands;
@@ -80,7 +81,8 @@ pub(super) fn with_sample(lines: &[String], sample: Option<String>) -> String {
 #[cfg(test)]
 mod tests {
     use fleetune_shared::StepMetrics;
-    use fleetune_shared::internal::{JobDetails, ShownAnswer};
+    use fleetune_shared::open_view::JobDetails;
+    use fleetune_shared::result_check::ShownAnswer;
 
     use super::*;
     use crate::output::tests::views;

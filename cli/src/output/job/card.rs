@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use fleetune_card::internal::figure;
+use fleetune_card::figures::figure;
 use fleetune_scheduler::calibration::DtypeKind;
 use fleetune_scheduler::view::Evaluated;
-use fleetune_shared::internal::{
-    HasKind, JobDetails, JobKind, JobLine, JobRetention, MainScore, MultipliesInInt8,
-    SHARED_TOKENS_TOTAL, ToolUse,
-};
+use fleetune_shared::job_kind::JobKind;
+use fleetune_shared::main_score::MainScore;
+use fleetune_shared::open_view::{JobDetails, JobLine, JobRetention};
+use fleetune_shared::shared_tokens::SHARED_TOKENS_TOTAL;
+use fleetune_shared::tool_use::ToolUse;
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{
     Device, JobId, Recipe, ResultScores, RewardProgress, SavedCheckpoint, TrainSummary, Weights,

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use fleetune_shared::Ratio;
-use fleetune_shared::internal::{JobDetails, JobInputs, JobLine};
+use fleetune_shared::inputs::JobInputs;
+use fleetune_shared::open_view::{JobDetails, JobLine};
 use serde_json::{Value, json};
 
 use crate::output::time::with_times;

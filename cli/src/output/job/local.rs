@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use fleetune_shared::internal::MainScore;
+use fleetune_shared::main_score::MainScore;
 use fleetune_shared::{ResultScores, TrainSummary};
 
 use super::JobHistory;

@@ -1,6 +1,6 @@
 //! Memory of a job: its estimate, and one line on what it got and used.
 
-use fleetune_shared::internal::JobDetails;
+use fleetune_shared::open_view::JobDetails;
 use fleetune_shared::{AttemptRecord, ByteSize, PeakSource, Ratio};
 
 use crate::output::estimated_for;

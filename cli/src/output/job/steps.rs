@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use fleetune_shared::internal::{INT8_GRADIENT_ERROR, JobLine, ToolUse, is_tool_metric};
+use fleetune_shared::open_view::JobLine;
+use fleetune_shared::result_check::INT8_GRADIENT_ERROR;
+use fleetune_shared::tool_use::{ToolUse, is_tool_metric};
 use fleetune_shared::{ResultScores, Samples, StepMetrics};
 
 use crate::output::measure::{Measure, initial_metrics};

@@ -1,6 +1,8 @@
 //! Output for jobs that were evaluated, stopped, or computed by a CPU.
 
-use fleetune_shared::internal::{ChosenBy, JobDetails, JobKind, JobLine, Status, StopCause};
+use fleetune_shared::ending::{Status, StopCause};
+use fleetune_shared::job_kind::JobKind;
+use fleetune_shared::open_view::{ChosenBy, JobDetails, JobLine};
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{BestEvaluation, Device, JobId, RewardProgress, StepMetrics, Stop, Weights};
 use insta::assert_snapshot;
@@ -177,7 +179,6 @@ fn the_kind_of_a_released_view_is_derived_and_then_kept() {
         assert_eq!(line.kind(), expected);
         assert_eq!(serde_json::from_value::<JobLine>(json!(line)).unwrap(), line);
         assert_eq!(expected.name(), name);
-        assert_eq!(job.is_loop(), expected == JobKind::Loop);
     }
 }
 

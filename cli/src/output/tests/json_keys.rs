@@ -2,12 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use fleetune_analysis::internal::{Contrast, Summary};
+use fleetune_analysis::contrast::Contrast;
+use fleetune_analysis::score::Summary;
 use fleetune_analysis::{Answers, Page};
 use fleetune_estimate::{Rollout, Sizer};
 use fleetune_scheduler::compare::Comparison;
-use fleetune_scheduler::internal::study::Study;
-use fleetune_shared::internal::JobLine;
+use fleetune_scheduler::compare::study::Study;
+use fleetune_shared::open_view::JobLine;
 use fleetune_shared::{
     ByteSize, Device, JobLimit, LimitsView, ModelSpec, Recipe, Removal, Role, UsageReport,
     UsageRow, UserLimits,
@@ -140,7 +141,7 @@ fn parts_of_jobs() {
 
 #[test]
 fn bookings() {
-    let booking: fleetune_shared::internal::BookingView = from_value(json!({
+    let booking: fleetune_shared::booking::BookingView = from_value(json!({
         "id": 3, "user": "ann", "phase": "active", "priority": 0, "duration_ms": 1, "note": "",
         "requested_ms": 1, "private": false, "location": {"host": "desk", "device": "GPU-12ab"},
     }))

@@ -7,7 +7,7 @@ pub(crate) mod views;
 
 use fleetune_estimate::compat::TorchVariant;
 use fleetune_estimate::{Change, EstimateInterval, Fit, Headroom};
-use fleetune_shared::internal::JobLine;
+use fleetune_shared::open_view::JobLine;
 use fleetune_shared::peft::{Lint, Reader};
 use fleetune_shared::{ByteSize, view};
 use insta::assert_snapshot;
@@ -231,7 +231,7 @@ fn estimate_report() {
     };
     let longest = Some(vec![Change::MicroBatch { rows: 1, accumulation: 4 }, Change::Length(512)]);
     let sizing = EstimateReport {
-        keys: fleetune_shared::internal::RecipeKeys::default(),
+        keys: fleetune_shared::recipe::RecipeKeys::default(),
         device: fleetune_shared::Device::Cuda,
         name: "tone".into(),
         about: "3.21 billion parameters, fleetune on CUDA, 4 rows of 2048 tokens at a time".into(),

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use fleetune_shared::internal::{JobDetails, JobLine};
+use fleetune_shared::open_view::{JobDetails, JobLine};
 use fleetune_shared::{RewardProgress, SampleAnswer, Samples, StepMetrics};
 use insta::assert_snapshot;
 use ratatui::text::Span;

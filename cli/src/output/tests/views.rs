@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use fleetune_shared::internal::{
-    AgentDetails, JobDetails, JobLine, ReleasedView, SweepDetails, SweepExtras, SweepLine,
-    TrialCounts,
+use fleetune_shared::compat_view::ReleasedView;
+use fleetune_shared::open_view::{
+    AgentDetails, JobDetails, JobLine, SweepDetails, SweepExtras, SweepLine, TrialCounts,
 };
 use fleetune_shared::recipe::{CheckpointingLevel, SweepGoal, SweepStrategy};
 use fleetune_shared::view::{

@@ -2,11 +2,12 @@
 
 use std::path::PathBuf;
 
-use fleetune_import::internal::has_borrowed_value;
+use fleetune_import::detect::has_borrowed_value;
 use fleetune_import::{Borrowed, normalize_number};
-use fleetune_shared::internal::RecipeKeys;
 use fleetune_shared::recipe::keys::{Fact, Key};
-use fleetune_shared::recipe::{RecipeError, nearest_key, read_values_with, stands_for_text};
+use fleetune_shared::recipe::{
+    RecipeError, RecipeKeys, nearest_key, read_values_with, stands_for_text,
+};
 use serde_json::{Map, Value, json};
 
 use super::paths;

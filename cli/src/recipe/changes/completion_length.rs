@@ -3,7 +3,7 @@
 //! A fleet accepts each in only one task, so the command line renames it in the others. A recipe that
 //! is valid as written keeps its keys, and so its hash.
 
-use fleetune_shared::internal::RecipeKeys;
+use fleetune_shared::recipe::RecipeKeys;
 use fleetune_shared::recipe::keys::Key;
 
 const KEY: &str = "max_completion_length";

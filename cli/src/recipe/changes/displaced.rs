@@ -1,6 +1,6 @@
 //! Keys of a recipe that give way to a change, because they would override or contradict it.
 
-use fleetune_shared::internal::RecipeKeys;
+use fleetune_shared::recipe::RecipeKeys;
 use fleetune_shared::recipe::keys::{Fact, Key};
 use serde_json::{Map, Value};
 

@@ -7,9 +7,8 @@ use std::path::Path;
 
 use fleetune_import::normalize_number;
 use fleetune_shared::Recipe;
-use fleetune_shared::internal::RecipeKeys;
-use fleetune_shared::recipe::SweepValues;
 use fleetune_shared::recipe::keys::{Fact, Key, Topic};
+use fleetune_shared::recipe::{RecipeKeys, SweepValues};
 use serde_json::{Value, json};
 
 use super::Changes;

@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 
 use clap::Args;
 use fleetune_shared::Notice;
-use fleetune_shared::internal::RecipeKeys;
+use fleetune_shared::recipe::RecipeKeys;
 use fleetune_shared::recipe::keys::{Fact, Key, Topic};
 use serde_json::{Map, Value};
 

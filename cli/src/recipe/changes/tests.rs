@@ -75,7 +75,7 @@ fn a_key_of_another_tool_means_what_it_means_in_a_file() {
     ] {
         let text = format!("{MINIMAL}r: 4\n{}", pair.replace('=', ": "));
         let in_file =
-            fleetune_import::internal::import(&text, "".as_ref(), fleetune_import::Expected::Any);
+            fleetune_import::imported::import(&text, "".as_ref(), fleetune_import::Expected::Any);
         let in_file = in_file.ok().flatten().map(|it| (it.notes(), it.recipe));
         assert_eq!(in_file.is_some(), is_accepted, "{pair}");
         assert_eq!(changed("r: 4", &[pair]).ok().map(|it| (it.notes, it.file)), in_file, "{pair}");

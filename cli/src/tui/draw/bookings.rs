@@ -1,7 +1,7 @@
 //! Table of bookings.
 
+use fleetune_shared::booking::{BookingPhase, BookingView};
 use fleetune_shared::format_duration;
-use fleetune_shared::internal::{BookingPhase, BookingView};
 use ratatui::text::Line;
 
 use super::table::{Column, Table};

@@ -1,7 +1,7 @@
 //! Curves of losses and rewards in text.
 
 use fleetune_shared::StepMetrics;
-use fleetune_shared::internal::MainScore;
+use fleetune_shared::main_score::MainScore;
 use ratatui::buffer::Buffer;
 use ratatui::layout::{Constraint, Rect};
 use ratatui::style::{Style, Stylize};

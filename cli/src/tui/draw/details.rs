@@ -1,7 +1,8 @@
 //! Details of the selected thing, as a page of its own or as a preview.
 
 use fleetune_shared::JobId;
-use fleetune_shared::internal::{JobLine, ToolUse};
+use fleetune_shared::open_view::JobLine;
+use fleetune_shared::tool_use::ToolUse;
 use fleetune_shared::view::JobPhase;
 use ratatui::Frame;
 use ratatui::layout::{Constraint, Layout, Rect};

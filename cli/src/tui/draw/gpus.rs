@@ -1,6 +1,8 @@
 //! Table of GPUs.
 
-use fleetune_shared::internal::{AgentDetails, BookingView, ShownStatus};
+use fleetune_shared::agent_status::ShownStatus;
+use fleetune_shared::booking::BookingView;
+use fleetune_shared::open_view::AgentDetails;
 use fleetune_shared::{Device, Throttle};
 use ratatui::style::Stylize;
 use ratatui::text::{Line, Span};

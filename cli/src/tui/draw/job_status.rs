@@ -1,7 +1,7 @@
 //! Progress and failure of a job, as the overview and the details show them.
 
 use fleetune_shared::FailureKind;
-use fleetune_shared::internal::JobLine;
+use fleetune_shared::open_view::JobLine;
 use fleetune_shared::view::JobPhase;
 use ratatui::style::Stylize;
 use ratatui::text::{Line, Span};

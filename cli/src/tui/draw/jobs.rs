@@ -1,6 +1,6 @@
 //! Tables of jobs: running, queued, failed and done.
 
-use fleetune_shared::internal::JobLine;
+use fleetune_shared::open_view::JobLine;
 use fleetune_shared::view::JobPhase;
 use ratatui::style::Stylize;
 use ratatui::text::Line;

@@ -19,7 +19,8 @@ mod text;
 mod trials;
 
 use fleetune_shared::Device;
-use fleetune_shared::internal::{AgentDetails, ShownStatus};
+use fleetune_shared::agent_status::ShownStatus;
+use fleetune_shared::open_view::AgentDetails;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use ratatui::Frame;

@@ -1,6 +1,6 @@
 //! Table of pipelines, and the stages of one.
 
-use fleetune_shared::internal::PipelineDetails;
+use fleetune_shared::open_view::PipelineDetails;
 use fleetune_shared::{StagePhase, StageView};
 use ratatui::style::Stylize;
 use ratatui::text::{Line, Span};

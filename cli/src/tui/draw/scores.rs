@@ -1,6 +1,7 @@
 //! Scores of jobs in the tables of the overview.
 
-use fleetune_shared::internal::{JobLine, MainScore, Overview};
+use fleetune_shared::main_score::MainScore;
+use fleetune_shared::open_view::{JobLine, Overview};
 use ratatui::style::Stylize;
 use ratatui::text::{Line, Span};
 
@@ -78,7 +79,7 @@ pub(super) fn best_held_out(fleet: &Overview, job: &JobLine) -> Option<f64> {
 pub(super) fn results(job: &JobLine) -> String {
     let scores = MainScore::sorted(job.extras.main_score.as_ref(), &job.results);
     let scores = scores.into_iter().filter_map(|(name, value)| {
-        Some(format!("{name} {}", fleetune_card::internal::figure(name, *value)?))
+        Some(format!("{name} {}", fleetune_card::figures::figure(name, *value)?))
     });
     sanitize_line(&scores.collect::<Vec<_>>().join(", ")) + &score_mark(job)
 }

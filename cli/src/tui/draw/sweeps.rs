@@ -2,7 +2,7 @@
 
 use fleetune_scheduler::sweep::effective_values;
 use fleetune_shared::SweepPhase;
-use fleetune_shared::internal::{SweepDetails, TrialCounts};
+use fleetune_shared::open_view::{SweepDetails, TrialCounts};
 use ratatui::style::Stylize;
 use ratatui::text::Line;
 

@@ -1,6 +1,7 @@
 //! An opened sweep: its table with the selected trial, and the curves of its best trials.
 
-use fleetune_shared::internal::{SweepDetails, configuration};
+use fleetune_shared::open_view::SweepDetails;
+use fleetune_shared::trial_label::configuration;
 use fleetune_shared::{JobId, StepMetrics, TrialView};
 use ratatui::Frame;
 use ratatui::layout::{Constraint, Layout, Rect};

@@ -1,9 +1,8 @@
 //! A sweep on the real scheduler, in a fleet whose attempts take time.
-#![allow(clippy::disallowed_fields, clippy::disallowed_types, reason = "tests")]
 
 use std::collections::BTreeMap;
 
-use fleetune_scheduler::internal::moves::Plan;
+use fleetune_scheduler::placement::moves::Plan;
 use fleetune_scheduler::state::{Command, Effect, Report};
 use fleetune_scheduler::sweep;
 use fleetune_shared::recipe::RecipeFile;

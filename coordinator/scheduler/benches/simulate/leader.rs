@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 
 use fleetune_scheduler::Liveness;
-use fleetune_scheduler::internal::Operation;
-use fleetune_scheduler::internal::moves::{Move, Plan, plan_with_moves};
-use fleetune_scheduler::internal::speed::{StepRates, with_timing};
+use fleetune_scheduler::calibration::step_rates::StepRates;
+use fleetune_scheduler::placement::moves::{Plan, plan_with_moves};
 use fleetune_scheduler::placement::{Policy, plan};
+use fleetune_scheduler::state::log::operation::Operation;
+use fleetune_scheduler::state::log::timing::with_timing;
+use fleetune_scheduler::state::moves::Move;
 use fleetune_scheduler::state::{Command, Effect, Entry, Job, Report, State};
 use fleetune_shared::{AgentName, Artifact, ArtifactKind, JobId, Offer};
 

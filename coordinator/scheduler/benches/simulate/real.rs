@@ -1,11 +1,10 @@
 //! The real scheduler, driven by the clock of the simulator.
-#![allow(clippy::disallowed_types, reason = "tests")]
 
 use std::collections::BTreeMap;
 
-use fleetune_scheduler::internal::moves::Plan;
+use fleetune_scheduler::placement::moves::Plan;
 use fleetune_scheduler::state::{Command, Effect, Report, StopReason};
-use fleetune_shared::recipe::RecipeFile;
+use fleetune_shared::recipe::RecipeKeys;
 use fleetune_shared::{
     Artifact, ArtifactKind, ByteSize, Device, Estimate, JobId, JobSpec, ModelSpec, Recipe,
     RequestId, TrainSummary, Work,
@@ -99,7 +98,7 @@ impl<'a> Real<'a> {
         if let (true, Work::Train { recipe }) = (self.timed, &mut spec.work) {
             // The state stores a recipe's keys, so a change of `recipe.duration` would be lost.
             let max_steps = Some(Self::steps(task) as i64);
-            let file = RecipeFile { max_steps, ..recipe.file().clone() };
+            let file = RecipeKeys { max_steps, ..recipe.keys().clone() };
             **recipe = file.try_into().expect("a valid recipe");
         }
         spec

@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use fleetune_scheduler::internal::speed::relative_speed;
+use fleetune_scheduler::state::speed::relative_speed;
 use fleetune_scheduler::state::{Command, Job};
 use fleetune_shared::JobId;
 use rand::{RngExt, SeedableRng};

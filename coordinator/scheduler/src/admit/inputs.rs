@@ -2,8 +2,9 @@
 
 use std::collections::HashSet;
 
-use fleetune_shared::internal::{HasUserCode, named_files, python_parts};
+use fleetune_shared::inputs::python_parts;
 use fleetune_shared::recipe::keys::SlotKind;
+use fleetune_shared::recipe::settings::user_code::{HasUserCode, named_files};
 use fleetune_shared::{Input, InputRole, InputSlot, JobSpec, Recipe, RewardModelName, Work};
 
 use super::error::{AdmitError, limit_files};

@@ -1,7 +1,8 @@
 //! Admission of one job, alone or as a stage.
 
-use fleetune_shared::internal::{HasKeys, HasKind, JobInputs, refuse_first_part};
+use fleetune_shared::inputs::JobInputs;
 use fleetune_shared::recipe::RecipeError;
+use fleetune_shared::recipe::idle_gpus::refuse_first_part;
 use fleetune_shared::{InputSlot, JobSpec};
 
 use super::error::AdmitError;

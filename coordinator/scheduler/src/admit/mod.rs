@@ -6,8 +6,8 @@
 mod error;
 pub(crate) mod inputs;
 mod job;
-pub(crate) mod part;
-pub(crate) mod pipeline;
+pub mod part;
+pub mod pipeline;
 pub(crate) mod sweep;
 
 pub use error::AdmitError;

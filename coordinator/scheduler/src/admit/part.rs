@@ -1,7 +1,7 @@
 //! The jobs of a sweep or a stage before it begins, and whether they fit the fleet.
 
 use fleetune_shared::JobSpec;
-use fleetune_shared::internal::public_text;
+use fleetune_shared::recipe::secrets::public_text;
 
 use crate::state::State;
 use crate::state::queue::admission;

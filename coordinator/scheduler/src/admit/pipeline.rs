@@ -1,10 +1,13 @@
 //! Admission of a pipeline.
 
-use fleetune_estimate::internal::{EvalTower, has_streamed_estimate};
-use fleetune_shared::internal::registry::RegisterStage;
-use fleetune_shared::internal::vision::{HasVision, Vision};
-use fleetune_shared::internal::{HasKind, TrialTests, recipe_of_stage, recipe_of_sweep};
+use fleetune_estimate::streaming::has_streamed_estimate;
+use fleetune_estimate::tower::EvalTower;
+use fleetune_shared::pipeline::recipe_of_stage;
 use fleetune_shared::recipe::Quantization;
+use fleetune_shared::registry::RegisterStage;
+use fleetune_shared::sweep::recipe_of_sweep;
+use fleetune_shared::trial_tests::TrialTests;
+use fleetune_shared::vision::Vision;
 use fleetune_shared::{
     Annotation, InputRole, InputSlot, JobSpec, MergeSpec, PipelineSpec, StageNeed, StageSpec,
     StageWork, Work,

@@ -1,7 +1,7 @@
 //! Admission of a sweep, alone or as a stage.
 
-use fleetune_shared::internal::recipe_of_sweep;
 use fleetune_shared::recipe::keys::{Key, SlotKind};
+use fleetune_shared::sweep::recipe_of_sweep;
 use fleetune_shared::{Device, InputSlot, JobSpec, SweepInputs, SweepSpec};
 use serde_json::Value;
 

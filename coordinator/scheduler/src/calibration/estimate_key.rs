@@ -1,6 +1,5 @@
 //! Properties of a job that affect the error of its estimate, as a compact key.
 
-use fleetune_shared::internal::HasKind;
 use fleetune_shared::model_spec::{LayerType, RecurrentMixer};
 use fleetune_shared::recipe::{Algorithm, Lora, Method, Quantization};
 use fleetune_shared::{EvalSpec, JobSpec, ModelSpec, Recipe, Work};

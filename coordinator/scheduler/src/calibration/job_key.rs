@@ -1,7 +1,7 @@
 //! The key under which the fleet compares jobs. It adds images to the closed [`EstimateKey`].
 
-use fleetune_shared::internal::vision::HasVision;
-use fleetune_shared::internal::{EvalFile, HasKeys, InputKind, JobInputs};
+use fleetune_shared::input_names::EvalFile;
+use fleetune_shared::inputs::{InputKind, JobInputs};
 use fleetune_shared::{JobSpec, ModelSpec, Recipe};
 use serde::{Deserialize, Serialize};
 

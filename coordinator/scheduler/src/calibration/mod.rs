@@ -13,7 +13,7 @@ mod estimate_key;
 mod job_key;
 mod row_length;
 mod speed_fit;
-pub(crate) mod step_rates;
+pub mod step_rates;
 mod throughput;
 mod timings;
 mod validation;

@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 
 use fleetune_shared::StepMetrics;
-use fleetune_shared::internal::computed_tokens_per_second;
+use fleetune_shared::shared_tokens::computed_tokens_per_second;
 
 /// Number of steps that are kept.
 const STEPS_MAX: usize = 256;

@@ -3,9 +3,10 @@
 //! As in a step, every row and answer counts at its longest. Timings tell the cost of such a token,
 //! so if rows fill a quarter of `max_length`, answers are taken to fill a quarter of their limit.
 
-use fleetune_estimate::internal::{TaskDecoder, evaluation_cost};
+use fleetune_estimate::evaluation_cost::evaluation_cost;
+use fleetune_estimate::task_decoder::TaskDecoder;
 use fleetune_estimate::{RunDecoders, estimate_training};
-use fleetune_shared::internal::InputKind;
+use fleetune_shared::inputs::InputKind;
 use fleetune_shared::recipe::{EvalStrategy, HeldOut};
 use fleetune_shared::{Device, Input, InputSlot, JobSpec, Recipe};
 

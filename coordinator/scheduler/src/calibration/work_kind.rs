@@ -1,8 +1,7 @@
 //! Properties of a job that decide how long its steps take.
 
-use fleetune_shared::internal::{
-    HasKeys, HasKind, HasScorers, HasTools, MultipliesInInt8, ToolSettings,
-};
+use fleetune_shared::recipe::settings::scorer::HasScorers;
+use fleetune_shared::recipe::settings::tools::{HasTools, ToolSettings};
 use fleetune_shared::{BlobHash, Device, InputRole, JobSpec, Recipe};
 use serde::{Deserialize, Serialize};
 

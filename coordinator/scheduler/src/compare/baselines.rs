@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use fleetune_shared::internal::{
-    HasKeys, HasKind, JobInputs, ScoreMarks, prompting_of_recipe, rules_beside, written_recipe,
-};
+use fleetune_shared::inputs::{JobInputs, written_recipe};
+use fleetune_shared::recipe::asking::prompting_of_recipe;
+use fleetune_shared::score_marks::ScoreMarks;
+use fleetune_shared::score_rules::rules_beside;
 use fleetune_shared::{Artifact, ArtifactFile, BlobHash, Input, InputRole, JobId};
 use serde_json::{Map, Value, json};
 

@@ -1,6 +1,7 @@
 //! Order of a comparison's metrics in the tables of the command line and of the web page.
 
-use fleetune_shared::internal::{MainScore, is_tool_metric};
+use fleetune_shared::main_score::MainScore;
+use fleetune_shared::tool_use::is_tool_metric;
 
 use super::report::{Comparison, MetricSource};
 use super::run::WholeRun;

@@ -2,12 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use fleetune_shared::internal::{
-    Aspect, Condition, Conditions, Difference, JobDetails, JobEvaluation, ScoreRules,
-    VALIDATION_ROWS_FILE, differences, is_scorer_metric, is_tool_metric,
-};
+use fleetune_shared::conditions::{Aspect, Condition, Conditions, Difference, differences};
+use fleetune_shared::job_evaluation::JobEvaluation;
+use fleetune_shared::open_view::JobDetails;
 use fleetune_shared::recipe::keys::SlotKind;
+use fleetune_shared::recipe::metric::is_scorer_metric;
 use fleetune_shared::recipe::{is_task_metric, task_metrics};
+use fleetune_shared::result_files::VALIDATION_ROWS_FILE;
+use fleetune_shared::score_rules::ScoreRules;
+use fleetune_shared::tool_use::is_tool_metric;
 use fleetune_shared::{Artifact, BlobHash, Input, InputRole, JobId};
 use serde_json::{Value, json};
 

@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 
 use fleetune_analysis::Metric;
-use fleetune_analysis::internal::MACRO_F1;
-use fleetune_shared::internal::{Conditions, differences, is_scorer_metric};
+use fleetune_analysis::labels::MACRO_F1;
+use fleetune_shared::conditions::{Conditions, differences};
+use fleetune_shared::recipe::metric::is_scorer_metric;
 use fleetune_shared::recipe::{eval_metric_name, reward_of_metric};
 use fleetune_shared::{ArtifactFile, JobId};
 

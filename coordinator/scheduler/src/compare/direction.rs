@@ -2,7 +2,7 @@
 
 use std::ops::ControlFlow;
 
-use fleetune_analysis::internal::Score;
+use fleetune_analysis::score::Score;
 use fleetune_shared::recipe::{Ranking, SweepGoal, eval_metric_name};
 use fleetune_shared::{JobId, Recipe, Work};
 
@@ -59,7 +59,7 @@ impl Directions {
 
 #[cfg(test)]
 mod tests {
-    use fleetune_analysis::internal::RowOrder;
+    use fleetune_analysis::selection::RowOrder;
     use fleetune_analysis::{Answers, Filter};
     use fleetune_shared::{EvalSpec, MergeSpec};
     use serde_json::json;

@@ -1,9 +1,10 @@
 //! Identity of the files that a recipe key names: their contents, not their paths.
 
-use fleetune_shared::internal::{HasTools, JobInputs};
+use fleetune_shared::inputs::JobInputs;
 use fleetune_shared::recipe::InputSlot;
 use fleetune_shared::recipe::keys::SlotKind;
 use fleetune_shared::recipe::reward::PythonFunction;
+use fleetune_shared::recipe::settings::tools::HasTools;
 use fleetune_shared::{Input, Recipe};
 
 /// Returns a hash of the contents of the files of one kind; `None` if there are none.

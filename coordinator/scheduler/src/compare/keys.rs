@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use fleetune_shared::internal::{
-    HasKeys, JobInputs, RecipeKeys, ToolKeys, has_placeholder, hide_value, written_recipe,
-};
+use fleetune_shared::inputs::{JobInputs, written_recipe};
+use fleetune_shared::recipe::RecipeKeys;
 use fleetune_shared::recipe::keys::{Fact, Key, SlotKind};
+use fleetune_shared::recipe::secrets::{has_placeholder, hide_value};
+use fleetune_shared::recipe::validate::tools::ToolKeys;
 use fleetune_shared::{Input, Recipe};
 use serde_json::Value;
 

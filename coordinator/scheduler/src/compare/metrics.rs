@@ -4,7 +4,9 @@
 use std::collections::BTreeMap;
 
 use fleetune_shared::BlobHash;
-use fleetune_shared::internal::{Ending, HasKeys, KnownMetric, is_scorer_metric};
+use fleetune_shared::ending::Ending;
+use fleetune_shared::recipe::known_metrics::KnownMetric;
+use fleetune_shared::recipe::metric::is_scorer_metric;
 use fleetune_shared::recipe::{Ranking, SweepGoal, eval_metric_name};
 use fleetune_shared::view::JobView;
 

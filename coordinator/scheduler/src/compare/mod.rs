@@ -8,24 +8,23 @@
 //!
 //! `versions` compares registered versions, which have scores but no job, by the same rules.
 
-pub(crate) mod baselines;
-pub(crate) mod columns;
-pub(crate) mod comparable;
-mod compat;
-pub(crate) mod contest;
-pub(crate) mod csv;
-pub(crate) mod direction;
+pub mod baselines;
+pub mod columns;
+pub mod comparable;
+pub mod contest;
+pub mod csv;
+pub mod direction;
 mod files;
 mod keys;
 mod metrics;
-pub(crate) mod order;
+pub mod order;
 mod replaced;
 mod report;
-pub(crate) mod run;
+pub mod run;
 mod seeds;
-pub(crate) mod study;
-pub(crate) mod table;
-pub(crate) mod versions;
+pub mod study;
+pub mod table;
+pub mod versions;
 mod warnings;
 
 #[cfg(test)]
@@ -33,7 +32,6 @@ mod tests;
 
 pub use self::csv::{csv_table, to_csv};
 pub use comparable::name_jobs;
-pub use compat::{Run, compare, contest};
 pub use contest::{Contender, Contest};
 pub use metrics::usual_goal;
 pub use order::UnknownColumn;

@@ -3,7 +3,8 @@
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 
-use fleetune_shared::internal::{HasKeys, SweepDetails, selects_by_tasks};
+use fleetune_shared::open_view::SweepDetails;
+use fleetune_shared::recipe::metric::selects_by_tasks;
 use fleetune_shared::recipe::{Ranking, eval_metric_name};
 use fleetune_shared::{JobId, RungResult};
 use serde_json::Value;

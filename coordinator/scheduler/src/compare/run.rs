@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use fleetune_shared::internal::JobDetails;
+use fleetune_shared::open_view::JobDetails;
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{Recipe, ResultScores, StepMetrics, Weights};
 

@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use fleetune_shared::internal::{SEED, SeedMean};
+use fleetune_shared::seed_mean::SeedMean;
+use fleetune_shared::trial_label::SEED;
 
 use super::keys::Settings;
 use super::report::{Row, SeedGroup, Spread};

@@ -4,10 +4,10 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use fleetune_analysis::internal::SeedContrast;
+use fleetune_analysis::seeds::SeedContrast;
 use fleetune_shared::JobId;
-use fleetune_shared::internal::{SEED, trial_labels};
 use fleetune_shared::recipe::SweepGoal;
+use fleetune_shared::trial_label::{SEED, trial_labels};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use fleetune_shared::internal::Ending;
+use fleetune_shared::ending::Ending;
 use fleetune_shared::view::JobPhase;
 
 use super::keys::{self, Settings};

@@ -1,9 +1,9 @@
 //! Comparisons of runs that are made of recipes and curves.
-#![allow(clippy::disallowed_methods, reason = "tests")]
 
 use std::collections::BTreeMap;
 
-use fleetune_shared::internal::{Correction, HasKeys, ScoreRules};
+use fleetune_shared::compat_view::ReleasedView;
+use fleetune_shared::score_rules::{Correction, ScoreRules};
 use fleetune_shared::view::{JobPhase, JobView};
 use fleetune_shared::{
     ArtifactFile, BestEvaluation, BlobHash, ByteSize, Estimate, Input, InputRole, JobId, ModelSpec,
@@ -11,6 +11,9 @@ use fleetune_shared::{
 };
 use serde_json::{Value, json};
 
+use super::comparable::EvaluationJob;
+use super::run::WholeRun;
+use super::table::compare_runs;
 use super::*;
 
 fn data(name: &str, contents: u8) -> Input {
@@ -20,7 +23,7 @@ fn data(name: &str, contents: u8) -> Input {
 }
 
 /// Returns a complete run with an evaluation every ten steps.
-fn run(id: u64, keys: Value, losses: &[f64]) -> Run {
+fn run(id: u64, keys: Value, losses: &[f64]) -> WholeRun {
     let mut all = json!({"model_name_or_path": "m", "dataset_name": "d", "eval_dataset": "e"});
     all.as_object_mut().unwrap().extend(serde_json::from_value::<BTreeMap<_, _>>(keys).unwrap());
     let step = |(loss, step): (&f64, u64)| -> StepMetrics {
@@ -38,16 +41,21 @@ fn run(id: u64, keys: Value, losses: &[f64]) -> Run {
         "recipe_json": "", "inputs": [data("0/0/d", 1), data("eval/0/e", 2)],
         "model": ModelSpec::from_hf_config(config).unwrap(), "gpu_ms": 1_800_000,
     });
-    Run {
-        job: serde_json::from_value(job).unwrap(),
+    WholeRun {
+        job: serde_json::from_value::<JobView>(job).unwrap().with_derived_extras(),
         recipe: Recipe::read(&all.to_string()).unwrap(),
         evaluated_steps: losses.iter().zip(1..).map(step).collect(),
         evaluations: Vec::new(),
     }
 }
 
-fn compared(runs: &[Run]) -> Comparison {
-    compare(runs, &Order::default()).unwrap()
+/// Makes the status of a run follow its changed phase or stop.
+fn update_status(run: &mut WholeRun) {
+    run.job = JobView::clone(&run.job).with_derived_extras();
+}
+
+fn compared(runs: &[WholeRun]) -> Comparison {
+    compare_runs(runs, &Order::default()).unwrap()
 }
 
 fn ids(comparison: &Comparison) -> Vec<u64> {
@@ -55,7 +63,7 @@ fn ids(comparison: &Comparison) -> Vec<u64> {
 }
 
 /// Returns a run whose only evaluation has this loss, and this value of its ranking metric.
-fn scored(id: u64, keys: &Value, value: f64, loss: f64) -> Run {
+fn scored(id: u64, keys: &Value, value: f64, loss: f64) -> WholeRun {
     let mut run = run(id, keys.clone(), &[loss]);
     let metric = run.recipe.keys().ranking().metric;
     run.evaluated_steps[0].extra.insert(metric, value);
@@ -71,6 +79,7 @@ fn equal_values_go_by_held_out_loss() {
     runs.iter_mut().for_each(|run| run.job.sweep = Some("geo".into()));
     assert_eq!(ids(&compared(&runs)), [3, 4, 1, 2]);
     runs[2].job.phase = JobPhase::Pruned;
+    update_status(&mut runs[2]);
     assert_eq!(ids(&compared(&runs)), [4, 1, 2, 3]);
 }
 
@@ -144,7 +153,7 @@ fn a_template_is_not_taken_for_another_model() {
     let mut written = other.recipe.keys().clone();
     written.chat_template_path = Some("own.jinja".into());
     let uploaded = [plain.job.inputs.clone(), vec![of_model("recipe_template.jinja", 4)]].concat();
-    other.job.inputs = fleetune_shared::internal::stored_form(written, uploaded).unwrap().1;
+    other.job.inputs = fleetune_shared::inputs::stored_form(written, uploaded).unwrap().1;
     let found = compared(&[plain, other]);
     assert_eq!(json!(found.jobs[1].values), json!({"chat_template_path": "own.jinja"}));
 }
@@ -175,6 +184,7 @@ fn the_value_is_that_of_the_weights_in_the_result() {
     let stopped = |id, keys, weights| {
         let mut run = with_best(id, keys);
         run.job.stop = Some(Stop { weights, reason: String::new() });
+        update_status(&mut run);
         run.job.summary.as_mut().unwrap().steps = 35;
         run
     };
@@ -209,6 +219,7 @@ fn a_mean_has_one_complete_job_of_each_seed() {
     let seeded = |id, seed: u64, loss| run(id, json!({"seed": seed}), &[loss]);
     let mut pruned = seeded(5, 4, 9.0);
     pruned.job.phase = JobPhase::Pruned;
+    update_status(&mut pruned);
     let other = run(6, json!({"r": 4}), &[0.5]);
     let runs =
         [seeded(1, 1, 7.0), seeded(2, 1, 1.0), seeded(3, 2, 2.0), seeded(4, 3, 3.0), pruned, other];
@@ -230,17 +241,19 @@ fn scores_of_different_data_have_different_columns() {
     let evaluation = |name, contents, acc: f64| {
         let results = [("acc".to_owned(), acc)].into();
         let summary = Some(TrainSummary { results, ..TrainSummary::default() });
-        JobView { inputs: vec![data(name, contents)], summary, ..run(9, json!({}), &[]).job }
+        let mut job = run(9, json!({}), &[]).job;
+        (job.inputs, job.summary) = (vec![data(name, contents)], summary);
+        EvaluationJob::from(job)
     };
     let mut runs = [run(1, json!({}), &[1.0]), run(2, json!({}), &[2.0])];
     runs[0].evaluations = vec![evaluation("quiz", 5, 0.9), evaluation("quiz", 5, 0.25)];
     runs[1].evaluations = vec![evaluation("copy", 5, 0.75)];
     let by_acc = Order { metric: Some("acc".into()), sort: None };
-    let found = compare(&runs, &by_acc).unwrap();
+    let found = compare_runs(&runs, &by_acc).unwrap();
     assert_eq!((&*found.metric, ids(&found)), ("acc@quiz", vec![2, 1]));
 
     runs[1].evaluations = vec![evaluation("quiz", 6, 0.75)];
-    let error = compare(&runs, &by_acc).unwrap_err().to_string();
+    let error = compare_runs(&runs, &by_acc).unwrap_err().to_string();
     assert!(error.contains("acc@quiz#050505, acc@quiz#060606"), "{error}");
 }
 
@@ -250,7 +263,9 @@ fn scorers_split_no_column_and_get_a_warning_if_they_differ() {
         let results = [("exact_match".to_owned(), 0.5), ("runs".to_owned(), 0.5)].into();
         let summary = Some(TrainSummary { results, ..TrainSummary::default() });
         let inputs = vec![data("eval_scorers.json", scorers), data("quiz", 5)];
-        JobView { inputs, summary, ..run(9, json!({}), &[]).job }
+        let mut job = run(9, json!({}), &[]).job;
+        (job.inputs, job.summary) = (inputs, summary);
+        EvaluationJob::from(job)
     };
     let mut runs = [run(1, json!({}), &[1.0]), run(2, json!({}), &[2.0])];
     runs[0].evaluations = vec![evaluation(7)];
@@ -266,14 +281,15 @@ fn scorers_split_no_column_and_get_a_warning_if_they_differ() {
 fn a_metric_without_a_direction_ranks_with_a_warning() {
     let mut runs = [run(1, json!({}), &[1.0])];
     runs[0].evaluated_steps[0].extra.insert("eval_reward_std".into(), 1.0);
-    let found = compare(&runs, &Order { metric: Some("reward_std".into()), sort: None }).unwrap();
+    let found =
+        compare_runs(&runs, &Order { metric: Some("reward_std".into()), sort: None }).unwrap();
     assert!(found.warnings.concat().contains("the highest comes first"), "{:?}", found.warnings);
 }
 
 #[test]
 fn rows_are_sorted_by_any_column() {
     let runs = [run(1, json!({"r": 16}), &[1.0]), run(2, json!({"r": 4}), &[2.0])];
-    let by = |column: &str| compare(&runs, &Order { metric: None, sort: Some(column.into()) });
+    let by = |column: &str| compare_runs(&runs, &Order { metric: None, sort: Some(column.into()) });
     assert_eq!((ids(&by("r").unwrap()), ids(&by("loss").unwrap())), (vec![2, 1], vec![1, 2]));
     assert!(by("seed").unwrap_err().to_string().ends_with("eval_loss, train_loss, r"));
 }
@@ -307,13 +323,14 @@ fn a_cancelled_job_has_the_values_and_scores_of_its_checkpoint() {
         job.inputs = vec![adapter, data("quiz", 9)];
         job.summary =
             Some(TrainSummary { results: [("acc".into(), acc)].into(), ..TrainSummary::default() });
-        job
+        EvaluationJob::from(job)
     };
     // The second one has read other weights, such as the best ones.
     cancelled.evaluations = vec![evaluation(4, 0.5), evaluation(6, 0.75)];
     (cancelled.job.phase, cancelled.job.summary) = (JobPhase::Cancelled, None);
+    update_status(&mut cancelled);
     cancelled.job.latest = cancelled.evaluated_steps.last().cloned();
-    let (_, values) = metrics::measure(&[cancelled.to_whole()]);
+    let (_, values) = metrics::measure(&[cancelled]);
     let (loss, acc) = (&values[0]["eval_loss"], &values[0]["acc@quiz"]);
     assert_eq!([(loss.value, loss.step), (acc.value, acc.step)], [(2.0, 20), (0.5, 20)]);
 }
@@ -326,13 +343,13 @@ fn evaluated(settings: [(u32, Value, Value); 2], is_read: bool) -> Vec<String> {
                 let text = json.to_string();
                 (data(name, blake3::hash(text.as_bytes()).as_bytes()[0]), text)
             });
-        let mut whole = run(id, json!({}), &[1.0]).to_whole();
+        let mut whole = run(id, json!({}), &[1.0]);
         let mut job = whole.job.clone();
         job.inputs = vec![files[0].0.clone(), files[1].0.clone(), data("quiz", 5)];
         job.extras.max_new_tokens = Some(limit);
         job.summary.as_mut().unwrap().results =
             [("loss".into(), 1.0), ("rougeL".into(), 0.5)].into();
-        let mut job = comparable::EvaluationJob::from(job);
+        let mut job = EvaluationJob::from(job);
         for (input, text) in files.iter().filter(|_| is_read) {
             job.evaluation.read(&input.file, text.as_bytes());
         }
@@ -340,7 +357,7 @@ fn evaluated(settings: [(u32, Value, Value); 2], is_read: bool) -> Vec<String> {
         whole
     };
     let runs = Vec::from_iter(settings.into_iter().zip(1..).map(whole));
-    table::compare_runs(&runs, &Order::default()).unwrap().warnings
+    compare_runs(&runs, &Order::default()).unwrap().warnings
 }
 
 #[test]
@@ -409,7 +426,7 @@ fn only_an_earlier_and_a_corrected_score_get_a_warning() {
                 [("loss".into(), 1.0), ("exact_match".into(), 0.5)].into();
             evaluation.artifact = scored_by(rules[at]);
             let mut run = scored(at as u64 + 1, &keys, 0.5, 1.0);
-            (run.job.artifact, run.evaluations) = (scored_by(rules[at]), vec![evaluation]);
+            (run.job.artifact, run.evaluations) = (scored_by(rules[at]), vec![evaluation.into()]);
             run
         });
         compared(&runs).warnings.join("\n")
@@ -432,7 +449,7 @@ fn other_options_get_no_warning_once_a_column_has_all_jobs() {
         let mut job = run(9, json!({}), &[]).job;
         job.inputs = vec![data("eval_options.json", options), data("quiz", 5)];
         job.summary.as_mut().unwrap().results.insert("acc".into(), 0.5);
-        job
+        EvaluationJob::from(job)
     };
     let mut runs = [run(1, json!({}), &[1.0]), run(2, json!({}), &[2.0])];
     runs[0].evaluations = vec![evaluation(7)];
@@ -448,7 +465,7 @@ fn a_repeated_evaluation_gets_a_warning_if_it_hides_another_value() {
         let mut job = run(id, json!({}), &[]).job;
         job.inputs = vec![data("quiz", rows)];
         job.summary.as_mut().unwrap().results.insert("acc".into(), acc);
-        job
+        EvaluationJob::from(job)
     };
     let mut runs = [run(1, json!({}), &[1.0])];
     runs[0].evaluations = vec![evaluation(2, 5, 0.5), evaluation(3, 5, 0.5), evaluation(4, 6, 0.9)];

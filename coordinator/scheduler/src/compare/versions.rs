@@ -7,11 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use fleetune_shared::JobId;
-use fleetune_shared::internal::registry::{
-    Alias, ModelName, ModelView, TestScores, VersionId, VersionLine,
-};
-use fleetune_shared::internal::{Aspect, MainScore};
+use fleetune_shared::conditions::Aspect;
+use fleetune_shared::main_score::MainScore;
 use fleetune_shared::recipe::{SweepGoal, eval_metric_name};
+use fleetune_shared::registry::{Alias, ModelName, ModelView, TestScores, VersionId, VersionLine};
 use serde::{Serialize, Serializer};
 use serde_json::json;
 

@@ -1,7 +1,8 @@
 //! Reasons why the values of runs are not comparable.
 
-use fleetune_shared::internal::{Condition, HasKeys, HasKind, split_seed};
+use fleetune_shared::conditions::Condition;
 use fleetune_shared::recipe::keys::{Fact, SlotKind};
+use fleetune_shared::recipe::split::split_seed;
 use fleetune_shared::recipe::{HeldOut, OverLength, task_metrics};
 use serde_json::json;
 

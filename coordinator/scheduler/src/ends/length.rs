@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use fleetune_shared::Recipe;
-use fleetune_shared::internal::HasKeys;
 use fleetune_shared::recipe::Duration;
 
 /// Names of the data, its split, its limit of rows, and the length to which rows are packed.

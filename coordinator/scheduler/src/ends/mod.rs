@@ -9,16 +9,16 @@
 //! decides when and where they run, for the whole fleet at once, because sweeps compete. Neither
 //! knows of later submissions and moves, owners who return, later failures and early stopping.
 
-pub(crate) mod length;
-pub(crate) mod live;
-pub(crate) mod outcomes;
-pub(crate) mod planned;
+pub mod length;
+pub mod live;
+pub mod outcomes;
+pub mod planned;
 mod simulated_work;
 mod workload;
 
 use std::collections::BTreeMap;
 
-use fleetune_shared::internal::recipe_of_sweep;
+use fleetune_shared::sweep::recipe_of_sweep;
 use fleetune_shared::{JobId, SweepPhase};
 
 use crate::Liveness;

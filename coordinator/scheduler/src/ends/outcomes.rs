@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use fleetune_shared::JobId;
-use fleetune_shared::internal::ExpectedEnd;
+use fleetune_shared::expected_end::ExpectedEnd;
 
 use super::simulated_work::{SimulatedWork, Work};
 use crate::placement::Forecast;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use fleetune_shared::internal::recipe_of_sweep;
+use fleetune_shared::sweep::recipe_of_sweep;
 use fleetune_shared::{AgentName, Gpu, GpuFamily, JobId, JobSpec, StageSpec, StageWork};
 
 use super::length::EpochRows;

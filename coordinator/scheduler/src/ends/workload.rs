@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use fleetune_shared::internal::recipe_of_sweep;
 use fleetune_shared::recipe::SweepStrategy;
+use fleetune_shared::sweep::recipe_of_sweep;
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{JobId, JobSpec, RungResult, StageSpec, StageWork, SweepSpec};
 

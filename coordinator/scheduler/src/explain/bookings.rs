@@ -1,12 +1,11 @@
 //! Views of bookings, and bookings as reasons why jobs wait.
 
-use fleetune_shared::internal::{BookingPhase, BookingView};
+use fleetune_shared::booking::{BookingPhase, BookingView};
 use fleetune_shared::view::{GpuVerdict, Verdict};
 use fleetune_shared::{AgentName, format_duration};
 
 use super::ExplainContext;
 use crate::Liveness;
-use crate::state::bookings::BookingLookups;
 use crate::state::bookings::booking::Booking;
 use crate::state::bookings::rules::has_free_memory;
 use crate::state::{Job, State};

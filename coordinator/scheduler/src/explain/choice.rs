@@ -1,13 +1,11 @@
 //! Reason for the GPU of a job: its last move, or else a comparison with the other GPUs as they are now.
 
-use fleetune_shared::internal::HasKind;
 use fleetune_shared::view::{GpuVerdict, Verdict};
 
 use super::ExplainContext;
 use crate::placement::arrivals::reserved;
 use crate::placement::moves::move_obstacle;
 use crate::placement::{NEAR_TIE, assignments_now};
-use crate::state::jobs::ending::HasEnding;
 use crate::state::speed::Evidence;
 use crate::state::{Agent, Command, Job};
 

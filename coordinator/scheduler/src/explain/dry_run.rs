@@ -1,6 +1,5 @@
 //! Outcome of a submission, found by applying it to a copy of the state.
 
-use fleetune_shared::internal::HasKind;
 use fleetune_shared::view::Explanation;
 use fleetune_shared::{DryRun, JobLimit, JobPlan, JobSpec, Prospect, RequestId};
 

@@ -2,9 +2,8 @@
 //! would help.
 
 mod autoscaling;
-pub(crate) mod bookings;
+pub mod bookings;
 mod choice;
-mod compat;
 mod dry_run;
 mod faults;
 mod hint;
@@ -23,16 +22,10 @@ use fleetune_shared::{AgentName, Availability, Estimate, JobId, format_duration}
 use crate::Liveness;
 use crate::placement::Forecast;
 use crate::placement::outlook::Outlook;
-use crate::state::bookings::BookingLookups;
 use crate::state::queue::admission;
-use crate::state::workers::Workers;
 use crate::state::{Failure, Job, QueueOrder, ResourceRequest, State, effective_priority};
 
 pub use dry_run::{awaited_permission, dry_run, plan};
-
-// Names of release 7ebb097.
-#[doc(hidden)]
-pub use self::{ExplainContext as Picture, compat::submission};
 
 /// Snapshot of the fleet for explanations. Queue, ranks and forecast are computed once.
 pub struct ExplainContext<'a> {

@@ -3,7 +3,6 @@
 use super::ExplainContext;
 use crate::placement::Start;
 use crate::state::Job;
-use crate::state::workers::Workers;
 
 impl ExplainContext<'_> {
     /// Returns the expected start of a job and a note: why it is unknown, or what it ignores.

@@ -1,13 +1,11 @@
 //! Phase of a job in one line.
 
 use fleetune_shared::JobId;
-use fleetune_shared::internal::{HasKind, HasScorers};
+use fleetune_shared::recipe::settings::scorer::HasScorers;
 use fleetune_shared::view::GpuVerdict;
 
 use super::ExplainContext;
 use crate::state::Role;
-use crate::state::jobs::ending::HasEnding;
-use crate::state::workers::Workers;
 use crate::state::{Job, Lease, Phase};
 
 impl ExplainContext<'_> {

@@ -5,7 +5,6 @@ use fleetune_shared::view::GpuVerdict;
 use super::ExplainContext;
 use crate::placement::open_agents;
 use crate::state::queue::admission::{self, AgentStatus};
-use crate::state::workers::Workers;
 use crate::state::{Agent, Hosts, Job, ResourceRequest, Room};
 
 impl ExplainContext<'_> {

@@ -3,7 +3,6 @@
 use super::ExplainContext;
 use crate::placement::outlook::Outlook;
 use crate::state::Job;
-use crate::state::workers::Workers;
 
 impl ExplainContext<'_> {
     /// Returns the reason of a waiting job that gets the GPU of a job with `use_idle_gpus`.

@@ -2,13 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use fleetune_shared::internal::{Ending, HasKind};
+use fleetune_shared::ending::Ending;
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{EvalSpec, JobId, JobSpec, SweepSpec, Work};
 
 use crate::same_result::{does_work_of, is_doomed, resumable_step};
 use crate::state::group_stop::GroupStop;
-use crate::state::jobs::ending::HasEnding;
 use crate::state::log::operation::Operation;
 use crate::state::pipeline_control::{PipelineOperation, SweepTakeover};
 use crate::state::sweep_control::{SweepContinuation, SweepOperation, count_repairs};

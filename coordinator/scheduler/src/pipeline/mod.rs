@@ -9,7 +9,7 @@
 
 mod earlier;
 mod outcome;
-pub(crate) mod registration;
+pub mod registration;
 mod start;
 mod tests_of_trials;
 mod view;
@@ -32,15 +32,9 @@ use crate::state::{Command, Phase, Pipeline, Stage, StageStart, State};
 /// Content of one entry of the log. The command is `Clock` if the operation stands alone.
 type Step = (Command, Option<Operation>);
 
-/// Returns the commands that begin stages and end pipelines.
-#[must_use]
-pub fn decide(state: &State, now_ms: u64) -> Vec<Command> {
-    let plain = steps(state, 0, now_ms).into_iter().filter(|(_, operation)| operation.is_none());
-    plain.map(|(command, _)| command).collect()
-}
-
 /// Returns the steps that begin stages and end pipelines, in a fleet whose members all read `level`.
-pub(crate) fn steps(state: &State, level: u32, now_ms: u64) -> Vec<Step> {
+#[must_use]
+pub fn steps(state: &State, level: u32, now_ms: u64) -> Vec<Step> {
     let of_pipeline = |pipeline| steps_of(state, pipeline, level, now_ms);
     let mut all = Vec::from_iter(state.running_pipelines().flat_map(of_pipeline));
     // Only one stage may adopt a job. The others decide anew in the next round.

@@ -1,9 +1,10 @@
 //! The phase of a stage, from its job or its sweep.
 
-use fleetune_shared::internal::{Ending, cut_short_message, recipe_of_sweep};
+use fleetune_shared::ending::Ending;
+use fleetune_shared::stop_reason::cut_short_message;
+use fleetune_shared::sweep::recipe_of_sweep;
 use fleetune_shared::{JobId, StagePhase, SweepPhase};
 
-use crate::state::jobs::ending::HasEnding;
 use crate::state::{Job, Phase, Stage, State};
 
 /// Returns the phase of a stage, its job, and the reason for a failure.

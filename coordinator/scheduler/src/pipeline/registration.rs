@@ -3,7 +3,7 @@
 //! It runs after all other stages, since an alias that it moves may be in use at once. The
 //! coordinator makes the version, and `crate::state::register_stage` stores it.
 
-use fleetune_shared::internal::registry::{RegisterStage, VersionId};
+use fleetune_shared::registry::{RegisterStage, VersionId};
 use fleetune_shared::{JobId, PipelinePhase, StagePhase, StageView};
 
 use super::outcome::outcome;

@@ -2,11 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use fleetune_shared::internal::vision::{HasVision, Vision};
-use fleetune_shared::internal::{
-    Ending, HasKeys, HasKind, InputKind, JobInputs, TrialTests, pack_beside_generated_rows,
-    recipe_of_stage, recipe_of_sweep,
-};
+use fleetune_shared::ending::Ending;
+use fleetune_shared::input_names::pack_beside_generated_rows;
+use fleetune_shared::inputs::{InputKind, JobInputs};
+use fleetune_shared::pipeline::recipe_of_stage;
+use fleetune_shared::sweep::recipe_of_sweep;
+use fleetune_shared::trial_tests::TrialTests;
+use fleetune_shared::vision::Vision;
 use fleetune_shared::{
     Artifact, ArtifactFile, DataFiles, EvalSpec, FileName, Input, InputRole, InputSlot, JobId,
     JobSpec, MergeSpec, ModelSpec, PipelineSpec, RewardModelName, StageNeed, StageSpec, StageWork,
@@ -16,7 +18,6 @@ use fleetune_shared::{
 use super::earlier::{StartMode, start_of_job, start_of_sweep};
 use super::outcome::outcome;
 use super::tests_of_trials::{INCOMPLETE_TRIAL, tests_of};
-use crate::state::jobs::ending::HasEnding;
 use crate::state::trial_tests::{evaluated_need, tests_all_trials};
 use crate::state::{Job, Phase, Stage, StageStart, State};
 use crate::sweep::display_values;

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use fleetune_shared::internal::{JobInputs, MeasuredBases, TrialTests};
+use fleetune_shared::inputs::{JobInputs, MeasuredBases};
+use fleetune_shared::trial_tests::TrialTests;
 use fleetune_shared::{
     ArtifactKind, EvalSpec, Input, InputRole, JobSpec, PipelineSpec, StageNeed, StageSpec,
     StageWork, Work,

@@ -3,11 +3,10 @@
 use std::collections::BTreeSet;
 
 use fleetune_shared::AgentName;
-use fleetune_shared::internal::{BookingId, GpuLocation};
+use fleetune_shared::booking::{BookingId, GpuLocation};
 
 use super::{Decision, Policy, agents, decisions};
 use crate::Liveness;
-use crate::state::bookings::BookingLookups;
 use crate::state::bookings::booking::{Booking, BookingChange};
 use crate::state::{Command, State};
 

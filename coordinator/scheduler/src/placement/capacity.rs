@@ -10,12 +10,10 @@ pub(super) mod whole_gpus;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
-use fleetune_shared::internal::HasKind;
 use fleetune_shared::{AgentName, BlobHash, ByteSize, Device, GpuFamily, JobId};
 use imbl::OrdSet;
 
 use crate::calibration::JobKey;
-use crate::state::bookings::BookingLookups;
 use crate::state::queue::fit::HostUsage;
 use crate::state::queue::sizing::growth;
 use crate::state::{

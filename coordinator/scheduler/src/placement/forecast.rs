@@ -14,7 +14,7 @@ pub(crate) mod following;
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 
-use fleetune_shared::internal::{BookingId, HasKind};
+use fleetune_shared::booking::BookingId;
 use fleetune_shared::{AgentName, BlobHash, JobId};
 
 use super::arrivals::reserved;
@@ -22,7 +22,6 @@ use super::capacity::{GpuCapacity, Placement, PlacementState};
 use super::preemption::Preemptions;
 use super::{Decision, Policy, agents, round};
 use crate::Liveness;
-use crate::state::bookings::BookingLookups;
 use crate::state::bookings::booking::Booking;
 use crate::state::{
     Agent, FairShareQueue, FairShareUsage, Job, Reservation, ResourceRequest, Room, State,

@@ -23,17 +23,17 @@
 //! minimum. After all jobs are placed, they get the remaining unreserved memory in the same order.
 
 pub(crate) mod arrivals;
-pub(crate) mod bookings;
+pub mod bookings;
 mod capacity;
 mod downgrade;
 pub(crate) mod forecast;
-pub(crate) mod idle_gpus;
-pub(crate) mod moves;
+pub mod idle_gpus;
+pub mod moves;
 pub(crate) mod outlook;
 mod preemption;
 mod time_limit;
 
-use fleetune_shared::internal::BookingId;
+use fleetune_shared::booking::BookingId;
 use fleetune_shared::{AgentName, ByteSize, JobId};
 
 use crate::Liveness;

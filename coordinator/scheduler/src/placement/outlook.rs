@@ -11,14 +11,11 @@ use std::cell::LazyCell;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use fleetune_shared::internal::HasKind;
 use fleetune_shared::{AgentName, JobId};
 
 use super::arrivals::reserved;
 use super::{Decision, agents, decisions};
 use crate::Liveness;
-use crate::state::bookings::BookingLookups;
-use crate::state::workers::Workers;
 use crate::state::{Agent, Command, Hosts, Job, ResourceRequest, Room, State};
 
 /// Returns the target of the move that follows the decisions of a round, if there is one.

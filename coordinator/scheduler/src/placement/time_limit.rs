@@ -1,6 +1,6 @@
 //! Stop of the jobs that have reached their user's limit of time.
 
-use fleetune_shared::internal::time_limit_reason;
+use fleetune_shared::stop_reason::time_limit_reason;
 
 use crate::state::{Command, Job, State};
 

@@ -1,6 +1,6 @@
 //! Weights of other users that a registration would disclose.
 
-use fleetune_shared::internal::registry::{ModelFileSet, is_tensor_file};
+use fleetune_shared::registry::{ModelFileSet, is_tensor_file};
 use fleetune_shared::{ArtifactFile, JobId};
 
 use crate::state::registry::Registry;

@@ -5,8 +5,7 @@
 use std::collections::HashMap;
 
 use fleetune_shared::JobId;
-use fleetune_shared::internal::HasKind;
-use fleetune_shared::internal::registry::{ModelFileSet, WeightsKey};
+use fleetune_shared::registry::{ModelFileSet, WeightsKey};
 
 use crate::state::{Job, Phase, State};
 

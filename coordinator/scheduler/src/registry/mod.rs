@@ -9,8 +9,8 @@
 //!
 //! `crate::state::registry` stores the models.
 
-pub(crate) mod disclosure;
-pub(crate) mod evaluations;
-pub(crate) mod removal;
-pub(crate) mod repo;
-pub(crate) mod views;
+pub mod disclosure;
+pub mod evaluations;
+pub mod removal;
+pub mod repo;
+pub mod views;

@@ -2,10 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use fleetune_shared::internal::registry::{
+use fleetune_shared::pipeline::recipe_of_stage;
+use fleetune_shared::recipe::RecipeKeys;
+use fleetune_shared::registry::{
     ModelRef, ModelVersion, RemoveModelReply, VersionId, WeightsKey, weight_names,
 };
-use fleetune_shared::internal::{HasKeys, HasKind, RecipeKeys, recipe_of_stage, recipe_of_sweep};
+use fleetune_shared::sweep::recipe_of_sweep;
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{BlobHash, ByteSize, Input, StageWork};
 

@@ -2,7 +2,7 @@
 //! bases of its adapters. The revision is a version's number, an alias or a commit.
 
 use fleetune_shared::JobId;
-use fleetune_shared::internal::registry::{ModelName, ModelRef, ModelVersion, VersionId};
+use fleetune_shared::registry::{ModelName, ModelRef, ModelVersion, VersionId};
 
 use crate::repos::{Commit, RepoError, Revision, Source};
 use crate::state::registry::Registry;

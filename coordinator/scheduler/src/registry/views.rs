@@ -1,6 +1,6 @@
 //! Views of registered models. Every user gets the same.
 
-use fleetune_shared::internal::registry::{ModelLine, ModelName, ModelView, VersionLine};
+use fleetune_shared::registry::{ModelLine, ModelName, ModelView, VersionLine};
 
 use crate::state::registry::Registry;
 use crate::state::registry::change::Editor;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use fleetune_shared::internal::TRAINED_PROMPTS_FILE;
+use fleetune_shared::result_files::TRAINED_PROMPTS_FILE;
 use fleetune_shared::{ArtifactFile, JobId};
 
 /// Number of hexadecimal digits by which the hub's clients recognise a commit.

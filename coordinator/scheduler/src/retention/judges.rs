@@ -5,9 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use fleetune_shared::internal::{
-    HasKind, HasScorers, JobEvaluation, Scorer, judge_names, recipe_of_sweep,
-};
+use fleetune_shared::job_evaluation::JobEvaluation;
+use fleetune_shared::recipe::settings::scorer::{HasScorers, Scorer, judge_names};
+use fleetune_shared::sweep::recipe_of_sweep;
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{
     ArtifactFile, BlobHash, JobId, JobSelection, JobSpec, Removal, Role, StageWork, SweepSpec,

@@ -1,11 +1,11 @@
 //! Expiry of stored files. One rule gives both the date that a job shows and its removal.
 
-pub(crate) mod judges;
+pub mod judges;
 
 use std::collections::BTreeSet;
 
 use fleetune_shared::JobId;
-use fleetune_shared::internal::JobRetention;
+use fleetune_shared::open_view::JobRetention;
 
 use crate::serving::in_use::ModelsInUse;
 use crate::serving::model::ModelOrigin;

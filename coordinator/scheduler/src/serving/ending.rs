@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use fleetune_shared::internal::{BookingId, HasKind};
+use fleetune_shared::booking::BookingId;
 use fleetune_shared::{JobId, format_duration};
 use serde::{Deserialize, Serialize};
 

@@ -1,6 +1,7 @@
 //! Servers that judge for a job, which keeps its own GPU while it waits for them.
 
-use fleetune_shared::internal::{HasScorers, Scorer, recipe_of_sweep};
+use fleetune_shared::recipe::settings::scorer::{HasScorers, Scorer};
+use fleetune_shared::sweep::recipe_of_sweep;
 use fleetune_shared::{JobId, JobSpec, SweepSpec};
 
 use super::model::ServedModel;

@@ -9,12 +9,12 @@
 //! A server belongs to no user, because users share it. The log has its submission and its
 //! cancellation, and nothing about requests.
 
-pub(crate) mod ending;
-pub(crate) mod in_use;
-pub(crate) mod judges;
-pub(crate) mod model;
-pub(crate) mod reference;
-pub(crate) mod sizing;
+pub mod ending;
+pub mod in_use;
+pub mod judges;
+pub mod model;
+pub mod reference;
+pub mod sizing;
 mod target;
 
 pub(crate) use reference::{last_job, named_jobs, named_sweep};
@@ -22,5 +22,4 @@ pub(crate) use target::{lack_of_model, makes_model, weights};
 
 pub use ending::{Ending, ServerUse, ended_before, ending};
 pub use reference::{Reader, Referent, referent};
-pub use sizing::{new_server, server_for};
 pub use target::{Base, NameError, Target, best_job, is_adapter_served_by, names, resolve};

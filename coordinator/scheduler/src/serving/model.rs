@@ -1,8 +1,8 @@
 //! The model that a name in a request stands for: weights of a job, or a registered version.
 
-use fleetune_shared::internal::pinned_model;
-use fleetune_shared::internal::registry::{ModelFileSet, ModelRef, VersionId};
-use fleetune_shared::internal::vision::Vision;
+use fleetune_shared::pinned_model::pinned_model;
+use fleetune_shared::registry::{ModelFileSet, ModelRef, VersionId};
+use fleetune_shared::vision::Vision;
 use fleetune_shared::{Artifact, ArtifactKind, ByteSize, InputRole, JobId, Work};
 use thiserror::Error;
 

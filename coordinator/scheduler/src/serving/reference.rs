@@ -1,6 +1,6 @@
 //! Jobs of the state that a [`JobRef`] stands for, on the routes of servers, the hub and the page.
 
-use fleetune_shared::internal::{GroupKind, HasKind};
+use fleetune_shared::view_query::GroupKind;
 use fleetune_shared::{
     JobId, JobLookup, JobRef, LastSubmission, RefPrecedence, Role, UserName, Weights,
 };

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::iter::successors;
 
 use fleetune_estimate::ServerSizing;
-use fleetune_estimate::internal::tower_inference_bytes;
-use fleetune_shared::internal::{REQUEST_IMAGES_MAX, REQUEST_TEXT_BYTES_MAX, owner_room};
+use fleetune_estimate::tower::tower_inference_bytes;
+use fleetune_shared::limits::{REQUEST_IMAGES_MAX, REQUEST_TEXT_BYTES_MAX};
+use fleetune_shared::owner_room::owner_room;
 use fleetune_shared::recipe::Quantization;
 use fleetune_shared::view::{GpuVerdict, Verdict};
 use fleetune_shared::{
@@ -13,7 +14,7 @@ use fleetune_shared::{
 };
 
 use super::model::ServedModel;
-use super::target::{Base, Target};
+use super::target::Base;
 use crate::Liveness;
 use crate::placement::open_agents;
 use crate::state::queue::admission;
@@ -27,14 +28,9 @@ const CONTEXT_TOKENS_SOON: usize = 2048;
 /// Shortest context that a server gets in order to fit at all.
 const CONTEXT_TOKENS_MIN: usize = 256;
 
-/// Returns a server that can answer for a target: one that runs, else the newest that has not ended.
-#[must_use]
-pub fn server_for<'a>(state: &'a State, target: &Target) -> Option<&'a Job> {
-    ServedModel::of_job(state, target.clone()).server(state)
-}
-
 impl ServedModel {
-    /// Does the same as [`server_for`].
+    /// Returns a server that can answer for this model: one that runs, else the newest that has not
+    /// ended.
     #[must_use]
     pub fn server<'a>(&self, state: &'a State) -> Option<&'a Job> {
         let needed = adapter_memory(state, self);
@@ -46,7 +42,8 @@ impl ServedModel {
         live.min_by_key(|job| !job.is_running())
     }
 
-    /// Does the same as [`new_server`].
+    /// Returns the job of a new server: the largest that can start now, else the largest that fits a
+    /// GPU. Its sizes are part of the job, so its estimate covers them on every agent.
     ///
     /// # Errors
     /// The numbers of the smallest server, if that fits no GPU.
@@ -83,20 +80,6 @@ pub(super) fn adapter_memory(state: &State, target: &ServedModel) -> ByteSize {
 pub fn takes_body(state: &State, server: JobId, bytes: usize) -> bool {
     let agent = state.job(server).and_then(|job| state.agent(&job.lease()?.agent));
     bytes <= REQUEST_TEXT_BYTES_MAX || agent.is_none_or(Agent::serves_images)
-}
-
-/// Returns the job of a new server for a target: the largest that can start now, else the largest
-/// that fits a GPU. Its sizes are part of the job, so its estimate covers them on every agent.
-///
-/// # Errors
-/// The numbers of the smallest server, if that fits no GPU.
-pub fn new_server(
-    state: &State,
-    liveness: &Liveness,
-    target: &Target,
-    now_ms: u64,
-) -> Result<JobSpec, String> {
-    ServedModel::of_job(state, target.clone()).new_server(state, liveness, now_ms)
 }
 
 /// Returns whether a waiting server would start sooner with the sizes that a new one would get.

@@ -1,12 +1,12 @@
 //! Names of models in requests, and the base and adapter that each stands for.
 
-use fleetune_shared::internal::registry::ModelFileSet;
-use fleetune_shared::internal::{HasKind, dequantized_model};
+use fleetune_shared::model_spec::packed::blocks::dequantized_model;
 use fleetune_shared::recipe::Quantization;
+use fleetune_shared::registry::ModelFileSet;
 use fleetune_shared::{
     AgentName, Artifact, ArtifactKind, BlobHash, ByteSize, EvalSpec, Input, InputRole, JobId,
-    JobLookup, JobRef, JobSpec, MergeSpec, ModelSpec, RefPrecedence, SavedCheckpoint, SavedPath,
-    Weights, Work,
+    JobLookup, JobRef, MergeSpec, ModelSpec, RefPrecedence, SavedCheckpoint, SavedPath, Weights,
+    Work,
 };
 use thiserror::Error;
 
@@ -58,12 +58,6 @@ impl Base {
     pub(super) fn of_server(spec: &StoredSpec) -> Option<Self> {
         let quantization = spec.server()?.quantization;
         Some(Self { inputs: spec.inputs().to_vec(), model: spec.model().clone(), quantization })
-    }
-
-    /// Returns whether a job is a server of this base.
-    #[must_use]
-    pub fn is_served_by(&self, spec: &JobSpec) -> bool {
-        self.is_loaded_by(&spec.clone().into())
     }
 
     /// Returns whether a job of the state is a server of this base.

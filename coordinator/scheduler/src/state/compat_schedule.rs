@@ -1,5 +1,4 @@
 //! The keys of a stored sweep that its user can change. It has them in the released recipe type.
-#![allow(clippy::disallowed_fields, reason = "compat")]
 
 use fleetune_shared::SweepSpec;
 

@@ -5,7 +5,7 @@
 
 use std::ops::Bound;
 
-use fleetune_shared::internal::{GroupKind, GroupPosition};
+use fleetune_shared::view_query::{GroupKind, GroupPosition};
 use fleetune_shared::{JobId, PipelinePhase, RequestId};
 use imbl::{OrdMap, OrdSet};
 

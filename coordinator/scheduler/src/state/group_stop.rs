@@ -8,7 +8,7 @@
 //! The released phases stay: a stopped group is `running` until its last job has ended, and then
 //! usually `cancelled`.
 
-use fleetune_shared::internal::GroupKind;
+use fleetune_shared::view_query::GroupKind;
 use fleetune_shared::{JobId, PipelinePhase, SweepPhase};
 use imbl::OrdSet;
 use serde::{Deserialize, Serialize};

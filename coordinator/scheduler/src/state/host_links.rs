@@ -1,7 +1,8 @@
 //! Buses and host memory that agents have measured, by which plans size and time streamed blocks.
 
-use fleetune_estimate::internal::{StreamingLevel, host_reserve_beyond_need};
-use fleetune_shared::internal::{HOST_BYTES_CHANGE_MIN, HostLink};
+use fleetune_estimate::host::host_reserve_beyond_need;
+use fleetune_estimate::streaming::StreamingLevel;
+use fleetune_shared::host_link::{HOST_BYTES_CHANGE_MIN, HostLink};
 use fleetune_shared::{AgentName, ByteSize, JobSpec};
 
 use super::effect::{Effect, Outcome, done};

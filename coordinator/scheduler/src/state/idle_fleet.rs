@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use fleetune_estimate::internal::Int8Use;
-use fleetune_shared::internal::HostLink;
+use fleetune_estimate::int8::Int8Use;
+use fleetune_shared::host_link::HostLink;
 use fleetune_shared::view::AgentView;
 use fleetune_shared::{
     AgentName, Availability, ByteSize, Device, Gpu, JobSpec, ModelSpec, Offer, Recipe,

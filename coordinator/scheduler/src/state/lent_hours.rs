@@ -1,7 +1,7 @@
 //! Owners' hours of GPUs, by which bookings and moves choose one.
 
 use fleetune_shared::AgentName;
-use fleetune_shared::internal::LentHours;
+use fleetune_shared::lent_hours::LentHours;
 
 use super::State;
 use super::effect::{Effect, Outcome, done};

@@ -8,40 +8,41 @@
 
 pub(crate) mod access;
 pub(crate) mod accounting;
-pub(crate) mod agent_records;
-pub(crate) mod agents;
-pub(crate) mod bookings;
+pub mod agent_records;
+pub mod agents;
+pub mod bookings;
 mod clone_on_write;
 pub mod compat;
 mod compat_schedule;
 mod effect;
 mod group_index;
-pub(crate) mod group_stop;
+pub mod group_stop;
 mod history;
-pub(crate) mod host_links;
-pub(crate) mod idle_fleet;
-pub(crate) mod jobs;
-pub(crate) mod kept_tags;
-pub(crate) mod lent_hours;
+pub mod host_links;
+pub mod idle_fleet;
+pub mod jobs;
+pub mod kept_tags;
+pub mod lent_hours;
 mod level;
-pub(crate) mod log;
-pub(crate) mod moves;
+pub mod log;
+pub mod moves;
 mod pipeline;
-pub(crate) mod pipeline_control;
-pub(crate) mod queue;
-pub(crate) mod register_stage;
-pub(crate) mod registry;
-pub(crate) mod speed;
+pub mod pipeline_control;
+pub mod queue;
+pub mod register_stage;
+pub mod registry;
+pub mod speed;
 mod sweep;
-pub(crate) mod sweep_control;
-pub(crate) mod transitions;
+pub mod sweep_control;
+pub mod transitions;
 pub(crate) mod trial_tests;
-pub(crate) mod workers;
+pub mod workers;
 
 use std::collections::BTreeMap;
 use std::io::BufWriter;
 
-use fleetune_shared::internal::{HostLink, LentHours};
+use fleetune_shared::host_link::HostLink;
+use fleetune_shared::lent_hours::LentHours;
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{Accuracy, AgentName, AttemptStats, BlobHash, GpuFamily, JobId};
 use imbl::{OrdMap, OrdSet};
@@ -71,7 +72,8 @@ pub(crate) use pipeline::free_name;
 pub use pipeline::{Pipeline, Stage, StageStart};
 pub use queue::fair_share::effective_priority;
 pub(crate) use queue::fair_share::{FairShareQueue, QueueOrder, Turn};
-pub(crate) use queue::fit::{Avoidance, GpuPlan, Hosts, Obstacle, Room};
+pub use queue::fit::Obstacle;
+pub(crate) use queue::fit::{Avoidance, GpuPlan, Hosts, Room};
 pub(crate) use queue::index::ResourceRequest;
 pub use sweep::{Exclusion, Sweep, SweepTrial, TrialCopy, TrialStart, Values};
 
@@ -98,13 +100,6 @@ use trial_tests::TestStages;
 use workers::Share;
 
 use crate::calibration::{EstimateCalibration, FittedTimings, ThroughputStats};
-
-// Names of release 7ebb097.
-#[doc(hidden)]
-pub use self::{
-    ActiveAttempt as Held, Allocations as Load, Progress as Pace, Reservation as Promise,
-    ReservationBasis as Basis, effective_priority as level,
-};
 
 /// Replicated state of the fleet.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

@@ -2,8 +2,8 @@
 //!
 //! The leader decides (`crate::pipeline`), and the state only checks that the decision still holds.
 
-use fleetune_shared::internal::TrialTests;
-use fleetune_shared::internal::registry::RegisterStage;
+use fleetune_shared::registry::RegisterStage;
+use fleetune_shared::trial_tests::TrialTests;
 use fleetune_shared::{JobId, RequestId, RungResult, SweepPhase, SweepSpec};
 use serde::{Deserialize, Serialize};
 

@@ -5,7 +5,7 @@
 //! stage is due.
 
 use fleetune_shared::RequestId;
-use fleetune_shared::internal::registry::{ModelVersion, RegisterStage};
+use fleetune_shared::registry::{ModelVersion, RegisterStage};
 use serde::{Deserialize, Serialize};
 
 use super::effect::{Outcome, done};

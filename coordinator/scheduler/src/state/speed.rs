@@ -12,10 +12,8 @@
 //! Without timings, as while a coordinator is older, the answers are those of version 0.5.0. The
 //! logs of the first releases need them to replay.
 
-use fleetune_shared::internal::HasKind;
 use fleetune_shared::{Device, GpuFamily, JobId};
 
-use super::agents::temporary::TemporaryLookups;
 use super::{Agent, Job, State};
 pub(crate) use crate::calibration::WorkKind;
 use crate::calibration::{

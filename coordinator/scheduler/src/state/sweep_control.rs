@@ -10,7 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use fleetune_shared::internal::RepeatedTrial;
+use fleetune_shared::sweep_control::RepeatedTrial;
 use fleetune_shared::{
     AgentName, FailureKind, JobId, RequestId, SweepPhase, SweepSpec, TrainSummary,
 };

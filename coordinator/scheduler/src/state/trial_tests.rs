@@ -8,7 +8,8 @@
 //!
 //! The tests are appended to the pipeline's stages, so that the indices of all others stay.
 
-use fleetune_shared::internal::{TrialTests, weights_among};
+use fleetune_shared::earlier_stage::weights_among;
+use fleetune_shared::trial_tests::TrialTests;
 use fleetune_shared::{PipelineSpec, RequestId, StageNeed, StageSpec, StageWork, Work};
 use serde::{Deserialize, Serialize};
 

@@ -13,7 +13,7 @@
 
 use std::ops::Range;
 
-use fleetune_shared::internal::{FinishedParts, PARTS_MAX, PartSize, UsesIdleGpus};
+use fleetune_shared::generation::{FinishedParts, PARTS_MAX, PartSize};
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{AgentName, Artifact, BlobHash, JobId, JobSpec, TrainSummary, Weights, Work};
 use serde::{Deserialize, Serialize};
@@ -146,48 +146,29 @@ pub fn agents_of_workers(state: &State, id: JobId) -> Option<Vec<&AgentName>> {
     Some(agents)
 }
 
-/// Lookups of workers.
-pub trait Workers {
+impl State {
     /// Returns the job that users see in place of `id`, which is itself unless it is a worker.
-    fn whole_job(&self, id: JobId) -> JobId;
-
-    /// Returns the job of a worker, and `None` for any other job.
-    fn job_of_worker(&self, id: JobId) -> Option<&Job>;
-
-    /// Returns whether any job may need workers now.
-    fn has_job_on_several_gpus(&self) -> bool;
-
-    /// Iterates over the workers of a job, oldest first.
-    fn workers_of(&self, whole: JobId) -> impl Iterator<Item = &Job>;
-
-    /// Returns the specification that the agent of a job or a worker gets.
-    fn spec_for_agent(&self, job: &Job) -> JobSpec;
-
-    /// Returns the prompts that a job's workers have answered, by the latest step of each.
-    fn prompts_done(&self, whole: &Job, step_of: &dyn Fn(JobId) -> Option<u64>) -> u64;
-
-    /// Iterates over the jobs that have all their parts and no result yet.
-    fn awaiting_join(&self) -> impl Iterator<Item = &Job>;
-}
-
-impl Workers for State {
-    fn whole_job(&self, id: JobId) -> JobId {
+    pub fn whole_job(&self, id: JobId) -> JobId {
         self.workers.get(&id).map_or(id, |share| share.whole)
     }
 
-    fn has_job_on_several_gpus(&self) -> bool {
-        self.on_several_gpus().next().is_some()
-    }
-
-    fn job_of_worker(&self, id: JobId) -> Option<&Job> {
+    /// Returns the job of a worker, and `None` for any other job.
+    pub fn job_of_worker(&self, id: JobId) -> Option<&Job> {
         self.job(self.workers.get(&id)?.whole)
     }
 
-    fn workers_of(&self, whole: JobId) -> impl Iterator<Item = &Job> {
+    /// Returns whether any job may need workers now.
+    pub fn has_job_on_several_gpus(&self) -> bool {
+        self.on_several_gpus().next().is_some()
+    }
+
+    /// Iterates over the workers of a job, oldest first.
+    pub fn workers_of(&self, whole: JobId) -> impl Iterator<Item = &Job> {
         self.shares_of(whole).map(|(worker, _)| worker)
     }
 
-    fn spec_for_agent(&self, job: &Job) -> JobSpec {
+    /// Returns the specification that the agent of a job or a worker gets.
+    pub fn spec_for_agent(&self, job: &Job) -> JobSpec {
         let mut spec = job.attempt_spec();
         if let (Work::Train { recipe }, Some(share)) = (&mut spec.work, self.workers.get(&job.id)) {
             **recipe = recipe.clone().with_first_part(share.parts.start);
@@ -195,7 +176,8 @@ impl Workers for State {
         spec
     }
 
-    fn prompts_done(&self, whole: &Job, step_of: &dyn Fn(JobId) -> Option<u64>) -> u64 {
+    /// Returns the prompts that a job's workers have answered, by the latest step of each.
+    pub fn prompts_done(&self, whole: &Job, step_of: &dyn Fn(JobId) -> Option<u64>) -> u64 {
         let (Some(size), finished) = (whole.part_size(), whole.finished_parts()) else { return 0 };
         let unsaved = |(worker, parts): (&Job, &Range<u64>)| {
             let from = size.start(finished.first_missing(parts.clone())?);
@@ -204,7 +186,8 @@ impl Workers for State {
         finished.prompts(size) + self.shares_of(whole.id).filter_map(unsaved).sum::<u64>()
     }
 
-    fn awaiting_join(&self) -> impl Iterator<Item = &Job> {
+    /// Iterates over the jobs that have all their parts and no result yet.
+    pub fn awaiting_join(&self) -> impl Iterator<Item = &Job> {
         self.on_several_gpus().filter(|job| self.workers_of(job.id).next().is_none())
     }
 }

@@ -2,11 +2,11 @@
 //! [`Search::of_recipe`].
 
 use fleetune_shared::Recipe;
-use fleetune_shared::internal::{RecipeKeys, SEED};
 use fleetune_shared::recipe::keys::{Fact, Key};
 use fleetune_shared::recipe::{
-    EvalStrategy, Ranking, RecipeError, SweepFile, SweepStrategy, SweepValues,
+    EvalStrategy, Ranking, RecipeError, RecipeKeys, SweepFile, SweepStrategy, SweepValues,
 };
+use fleetune_shared::trial_label::SEED;
 use serde_json::Value;
 
 use super::effect::{idle_keys, idle_warning};

@@ -2,8 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use fleetune_shared::internal::{JobInputs, TrialGap, TrialLosses, recipe_of_sweep};
+use fleetune_shared::inputs::JobInputs;
 use fleetune_shared::recipe::keys::Topic;
+use fleetune_shared::sweep::recipe_of_sweep;
+use fleetune_shared::sweep_control::{TrialGap, TrialLosses};
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{JobId, JobSpec, SweepPhase, SweepView, TrialView};
 
@@ -231,7 +233,7 @@ pub fn fill(
 }
 
 /// Lets the jobs of a `Fill` also fill trials of sweeps that were stopped or cancelled. All members
-/// must read the level of a [`GroupStop`](crate::internal::GroupStop).
+/// must read the level of a [`GroupStop`](crate::state::group_stop::GroupStop).
 #[must_use]
 pub fn reopening_cancelled(state: &State, mut operation: Operation) -> Operation {
     if let Operation::SweepControl(SweepOperation::Fill { jobs, .. }) = &mut operation {

@@ -3,8 +3,10 @@
 use std::collections::BTreeSet;
 
 use fleetune_shared::SweepSpec;
-use fleetune_shared::internal::{JobInputs, RecipeKeys, recipe_of_sweep};
+use fleetune_shared::inputs::JobInputs;
+use fleetune_shared::recipe::RecipeKeys;
 use fleetune_shared::recipe::keys::Key;
+use fleetune_shared::sweep::recipe_of_sweep;
 
 use super::search::Search;
 use crate::same_result::{is_changed, keys_of_result};

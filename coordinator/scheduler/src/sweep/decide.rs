@@ -1,7 +1,7 @@
 //! Decisions of the leader about the sweeps of the fleet.
 
-use fleetune_shared::internal::recipe_of_sweep;
 use fleetune_shared::recipe::SweepStrategy;
+use fleetune_shared::sweep::recipe_of_sweep;
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{RungResult, SweepPhase};
 

@@ -1,8 +1,9 @@
 //! The open view of a sweep, which orders its trials.
 
-use fleetune_shared::internal::{
-    Condition, DefaultExtras, StoppedTrial, SweepDetails, SweepExtras, recipe_of_sweep,
-};
+use fleetune_shared::compat_view::DefaultExtras;
+use fleetune_shared::conditions::Condition;
+use fleetune_shared::open_view::{StoppedTrial, SweepDetails, SweepExtras};
+use fleetune_shared::sweep::recipe_of_sweep;
 use fleetune_shared::{SweepView, job_ranges};
 
 use super::ending::sweep_ending;

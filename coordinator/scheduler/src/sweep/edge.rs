@@ -4,9 +4,11 @@
 
 use std::collections::BTreeMap;
 
-use fleetune_shared::internal::{EdgeSide, LossScale, recipe_of_sweep};
+use fleetune_shared::loss_scale::LossScale;
+use fleetune_shared::open_view::EdgeSide;
 use fleetune_shared::recipe::keys::{Key, Topic};
 use fleetune_shared::recipe::{SweepRange, SweepValues};
+use fleetune_shared::sweep::recipe_of_sweep;
 use serde_json::{Value, json};
 
 use super::effect::idle_keys;

@@ -2,9 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use fleetune_shared::internal::{HasKeys, RecipeKeys};
-use fleetune_shared::recipe::SweepValues;
 use fleetune_shared::recipe::keys::{Key, Topic};
+use fleetune_shared::recipe::{RecipeKeys, SweepValues};
 use fleetune_shared::{Recent, Recipe, TrialView};
 use serde_json::Value;
 

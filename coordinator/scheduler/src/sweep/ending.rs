@@ -1,10 +1,10 @@
 //! The endings of trials and sweeps, from those of their jobs.
 
 use fleetune_shared::SweepPhase;
-use fleetune_shared::internal::{Ending, StopCause, cut_short_cause};
+use fleetune_shared::ending::{Ending, StopCause};
+use fleetune_shared::stop_reason::cut_short_cause;
 
-use crate::state::jobs::ending::HasEnding;
-use crate::state::{State, Sweep, SweepTrial};
+use crate::state::{Job, State, Sweep, SweepTrial};
 
 /// Returns how a sweep that has `lost` so many trials has ended; `None` until it has.
 pub(crate) fn sweep_ending(state: &State, sweep: &Sweep, lost: u64) -> Option<Ending> {
@@ -26,7 +26,7 @@ pub(crate) fn ending_of_losses(state: &State, sweep: &Sweep, at_ms: u64) -> Opti
     let jobs = state.in_sweep(&sweep.spec.name).into_iter().filter_map(|id| state.job(id));
     let ended = jobs.filter(|job| job.ended_ms.is_some_and(|ms| ms <= at_ms));
     // A cancelled trial is no loss.
-    let endings = ended.filter_map(HasEnding::ending).filter(|it| *it != Ending::Cancelled);
+    let endings = ended.filter_map(Job::ending).filter(|it| *it != Ending::Cancelled);
     Ending::of_sweep(SweepPhase::Ended, true, endings)
 }
 

@@ -1,8 +1,8 @@
 //! Checks of a request for more trials or for more values, before the leader proposes it.
 
-use fleetune_shared::internal::{RecipeKeys, recipe_of_sweep};
-use fleetune_shared::recipe::SweepStrategy;
 use fleetune_shared::recipe::keys::Key;
+use fleetune_shared::recipe::{RecipeKeys, SweepStrategy};
+use fleetune_shared::sweep::recipe_of_sweep;
 use fleetune_shared::{SweepPhase, SweepSpec};
 
 use super::TRIALS_MAX;

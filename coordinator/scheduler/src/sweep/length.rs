@@ -3,8 +3,7 @@
 //! A rung is a fraction of each trial's own run. With 3 and 27 epochs, the rung at a ninth compares
 //! a third of an epoch with three epochs. The longer trial is then ahead, even if it ends worse.
 
-use fleetune_shared::internal::RecipeKeys;
-use fleetune_shared::recipe::SweepStrategy;
+use fleetune_shared::recipe::{RecipeKeys, SweepStrategy};
 
 use super::effect::idle_keys;
 use super::search::Search;

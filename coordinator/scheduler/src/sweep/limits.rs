@@ -1,8 +1,8 @@
 //! Limits on the beginning of new trials.
 
 use fleetune_shared::FailureKind;
-use fleetune_shared::internal::recipe_of_sweep;
 use fleetune_shared::recipe::SweepBudget;
+use fleetune_shared::sweep::recipe_of_sweep;
 use fleetune_shared::view::JobPhase;
 
 use crate::state::{State, Sweep, SweepTrial};

@@ -10,62 +10,57 @@
 //! All of them are pure functions. Random numbers depend only on the sweep's seed, the trial and the
 //! purpose.
 
-pub(crate) mod check;
-mod compat;
-pub(crate) mod control;
+pub mod check;
+pub mod control;
 mod coverage;
 mod decide;
-pub(crate) mod details;
+pub mod details;
 mod edge;
-pub(crate) mod effect;
+pub mod effect;
 pub(crate) mod ending;
-pub(crate) mod extension;
-pub(crate) mod growth;
+pub mod extension;
+pub mod growth;
 pub mod halving;
 mod hints;
 pub mod importance;
-pub(crate) mod length;
+pub mod length;
 pub(crate) mod limits;
 mod normal;
 mod population;
-pub(crate) mod progress;
-pub(crate) mod pruning;
+pub mod progress;
+pub mod pruning;
 pub mod random;
 mod ranks;
 mod search;
 mod seeds;
 pub mod space;
-pub(crate) mod stopped;
+pub mod stopped;
 mod stratified;
 pub(crate) mod takeover;
 #[cfg(test)]
 mod tests;
 mod tied_keys;
-pub(crate) mod to_check;
+pub mod to_check;
 pub mod tpe;
 mod trial_job;
-pub(crate) mod trials;
+pub mod trials;
 pub(crate) mod upcoming;
 pub mod view;
 
 use std::collections::BTreeMap;
 
 use fleetune_shared::Recipe;
-use fleetune_shared::internal::{RecipeKeys, public_text};
-use fleetune_shared::recipe::{RecipeError, SweepFile, SweepStrategy, SweepValues};
+use fleetune_shared::recipe::secrets::public_text;
+use fleetune_shared::recipe::{RecipeError, RecipeKeys, SweepFile, SweepStrategy, SweepValues};
 use serde_json::Value;
 use thiserror::Error;
 
 pub(crate) use check::why_unranked;
-pub use compat::{
-    best_values, check, expand, idle_keys, prepare, trials_to_check, warnings, with_values,
-};
 pub use decide::decide;
 pub(crate) use decide::startable_trials;
 pub use effect::{effective_values, idle_warning};
 pub use extension::check_extension;
 pub use search::Search;
-pub use to_check::check_spec;
 pub(crate) use to_check::jobs_to_check;
 
 pub use crate::state::Values;

@@ -1,9 +1,13 @@
 //! Progress of a sweep, as lists and overviews show it.
 
 use fleetune_shared::SweepView;
-use fleetune_shared::internal::{Ending, Importances, TrialCounts, TrialLosses, recipe_of_sweep};
+use fleetune_shared::ending::Ending;
+use fleetune_shared::open_view::TrialCounts;
 use fleetune_shared::recipe::SweepStrategy;
+use fleetune_shared::sweep::recipe_of_sweep;
+use fleetune_shared::sweep_control::TrialLosses;
 use fleetune_shared::view::JobPhase;
+use fleetune_shared::view_query::Importances;
 
 use super::growth::grown;
 use super::limits::{invalid, spent, trials_left};
@@ -11,8 +15,7 @@ use super::population::has_evolved;
 use super::search::Search;
 use super::view;
 use crate::state::compat::listed_sweep;
-use crate::state::jobs::ending::HasEnding;
-use crate::state::{State, Sweep};
+use crate::state::{Job, State, Sweep};
 
 /// Returns the view of the sweep with a name, also of one that is only a name on jobs.
 #[must_use]
@@ -46,7 +49,7 @@ pub fn trial_counts(
         let job = trial.job.and_then(|id| state.job(id));
         let count = match job.map(|job| job.phase.kind()) {
             // A trial that has run to its end is done even if it has no value.
-            _ if job.and_then(HasEnding::ending) == Some(Ending::Complete) => &mut counts.done,
+            _ if job.and_then(Job::ending) == Some(Ending::Complete) => &mut counts.done,
             _ if trial.excluded.is_some() => continue,
             // `sweep retry` has left it without a job.
             _ if trial.job.is_none() && view.phase.is_final() => continue,

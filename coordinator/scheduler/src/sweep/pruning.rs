@@ -3,11 +3,11 @@
 //! A score on completions often falls before it rises: a model first loses the answers of its base,
 //! and then learns new ones. At an early rung, such a score prefers the trials that learned least.
 
-use fleetune_shared::internal::{RecipeKeys, recipe_of_sweep};
 use fleetune_shared::recipe::keys::{Fact, Key};
 use fleetune_shared::recipe::{
-    FinetuningTask, RecipeError, SweepGoal, SweepStrategy, is_task_metric,
+    FinetuningTask, RecipeError, RecipeKeys, SweepGoal, SweepStrategy, is_task_metric,
 };
+use fleetune_shared::sweep::recipe_of_sweep;
 use fleetune_shared::{StageWork, SweepSpec};
 
 use super::search::Search;

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use fleetune_shared::internal::{RecipeKeys, SEED};
 use fleetune_shared::recipe::keys::Fact;
 use fleetune_shared::recipe::{
-    Ranking, SweepBudget, SweepFile, SweepGoal, SweepSampler, SweepStrategy, SweepValues,
+    Ranking, RecipeKeys, SweepBudget, SweepFile, SweepGoal, SweepSampler, SweepStrategy,
+    SweepValues,
 };
+use fleetune_shared::trial_label::SEED;
 use serde_json::{Value, json};
 
 use super::halving::fractions;

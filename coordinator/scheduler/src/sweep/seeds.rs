@@ -1,7 +1,7 @@
 //! Seeds with which each configuration of a sweep is trained, if it ranks by their mean.
 
-use fleetune_shared::internal::{RecipeKeys, SEED};
-use fleetune_shared::recipe::{SweepFile, SweepSampler, SweepStrategy, SweepValues};
+use fleetune_shared::recipe::{RecipeKeys, SweepFile, SweepSampler, SweepStrategy, SweepValues};
+use fleetune_shared::trial_label::SEED;
 use serde_json::Value;
 
 use super::SweepError;

@@ -5,10 +5,11 @@
 //! Applying `EndStop` counts every stopped trial, as the logs of releases require. These decisions
 //! go into the log beside their commands, once all members read [`LEVEL`].
 
-use fleetune_shared::internal::{Ending, cut_short_cause, cut_short_message, recipe_of_sweep};
+use fleetune_shared::ending::Ending;
+use fleetune_shared::stop_reason::{cut_short_cause, cut_short_message};
+use fleetune_shared::sweep::recipe_of_sweep;
 use fleetune_shared::{JobId, RungResult};
 
-use crate::state::jobs::ending::HasEnding;
 use crate::state::log::operation::Operation;
 use crate::state::sweep_control::SweepOperation;
 use crate::state::{Command, State, SweepTrial};

@@ -5,8 +5,9 @@
 
 use std::collections::BTreeSet;
 
-use fleetune_shared::internal::{Standings, recipe_of_sweep};
 use fleetune_shared::recipe::SweepStrategy;
+use fleetune_shared::sweep::recipe_of_sweep;
+use fleetune_shared::sweep_ranking::Standings;
 use fleetune_shared::{AgentName, StageWork, SweepPhase, SweepSpec, TrainSummary};
 
 use super::control::open_gaps;

@@ -1,8 +1,9 @@
 //! Keys whose value in each trial follows from that of another key.
 
-use fleetune_shared::internal::{RecipeKeys, SEED, TiedKey};
 use fleetune_shared::recipe::keys::{Fact, Key};
-use fleetune_shared::recipe::{RecipeError, SweepStrategy, SweepValues, nearest_key};
+use fleetune_shared::recipe::sweep_keys::TiedKey;
+use fleetune_shared::recipe::{RecipeError, RecipeKeys, SweepStrategy, SweepValues, nearest_key};
+use fleetune_shared::trial_label::SEED;
 use serde_json::{Value, json};
 
 use super::SweepError;

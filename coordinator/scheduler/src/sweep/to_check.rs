@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use fleetune_shared::internal::{RecipeKeys, recipe_of_sweep};
+use fleetune_shared::recipe::RecipeKeys;
 use fleetune_shared::recipe::keys::{Key, Topic};
+use fleetune_shared::sweep::recipe_of_sweep;
 use fleetune_shared::{JobSpec, SweepSpec};
 use serde_json::json;
 
@@ -11,7 +12,7 @@ use super::check::check;
 use super::search::Search;
 use super::{SweepError, Trial, Values, trial, trial_job};
 
-/// Returns the trials of [`expand`](super::expand), then one for each choice and each end of a
+/// Returns the trials of [`expand`](super::trials::expand), then one for each choice and each end of a
 /// range that they lack, because a later trial may draw it.
 ///
 /// # Errors
@@ -46,16 +47,6 @@ pub(crate) fn jobs_to_check(
         Ok(())
     });
     visited.map(drop)
-}
-
-/// Checks a submitted sweep with its [`trials_to_check`], and returns the job of the first trial.
-///
-/// # Errors
-/// A message with the first invalid key or trial.
-pub fn check_spec(spec: &SweepSpec) -> Result<JobSpec, String> {
-    let mut first = None;
-    jobs_to_check(spec, |job| _ = first.get_or_insert(job))?;
-    first.ok_or_else(|| "it has no trial".into())
 }
 
 /// Builds each trial to check from its number and values.

@@ -1,6 +1,7 @@
 //! The job of a trial, for all strategies.
 
-use fleetune_shared::internal::{RecipeKeys, recipe_of_sweep};
+use fleetune_shared::recipe::RecipeKeys;
+use fleetune_shared::sweep::recipe_of_sweep;
 use fleetune_shared::{InputSlot, JobSpec, Recipe, SweepInputs, SweepSpec, Work};
 
 use super::search::Search;
@@ -64,10 +65,9 @@ pub(super) fn target_rung(search: &Search, rung: usize) -> TrialRung {
 
 #[cfg(test)]
 mod tests {
-    use fleetune_estimate::internal::known_image_files;
+    use fleetune_estimate::model_shape::known_image_files;
     use fleetune_shared::ModelSpec;
-    use fleetune_shared::internal::HasKeys;
-    use fleetune_shared::internal::vision::{HasVision, ImageProcessor, Vision, VisionSpec};
+    use fleetune_shared::vision::{ImageProcessor, Vision, VisionSpec};
     use serde_json::json;
 
     use super::*;

@@ -1,8 +1,7 @@
 //! The recipe of a sweep, made ready, and the trials that it stands for.
 
 use fleetune_shared::Recipe;
-use fleetune_shared::internal::{HasKind, RecipeKeys};
-use fleetune_shared::recipe::{EvalStrategy, SweepValues};
+use fleetune_shared::recipe::{EvalStrategy, RecipeKeys, SweepValues};
 use serde_json::{Value, json};
 
 use super::check::check;

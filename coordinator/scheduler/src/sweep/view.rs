@@ -1,7 +1,7 @@
 //! Views of sweeps for clients.
 
-use fleetune_shared::internal::recipe_of_sweep;
 use fleetune_shared::recipe::{Ranking, SweepStrategy};
+use fleetune_shared::sweep::recipe_of_sweep;
 use fleetune_shared::{SweepView, TrialView};
 
 use super::display_values;

@@ -2,7 +2,9 @@
 
 use std::fmt;
 
-use fleetune_shared::internal::{InputKind, JobInputs, has_only_likelihoods, quantization_name};
+use fleetune_shared::inputs::{InputKind, JobInputs};
+use fleetune_shared::job::quantization_name;
+use fleetune_shared::job_evaluation::has_only_likelihoods;
 use fleetune_shared::{JobId, JobSpec, Work};
 use serde::{Deserialize, Serialize};
 

@@ -3,9 +3,12 @@
 use std::iter::successors;
 use std::sync::Arc;
 
-use fleetune_shared::internal::{
-    EvalFile, HasKind, HasScorers, InputKind, JobInputs, MainScore, ScorerList, job_number_in,
-};
+use fleetune_shared::earlier_stage::job_number_in;
+use fleetune_shared::input_names::EvalFile;
+use fleetune_shared::inputs::{InputKind, JobInputs};
+use fleetune_shared::main_score::MainScore;
+use fleetune_shared::recipe::settings::scorer::HasScorers;
+use fleetune_shared::recipe::validate::scorers::ScorerList;
 use fleetune_shared::{BlobHash, JobId, Work};
 
 use crate::state::{Job, Phase, State};

@@ -1,11 +1,13 @@
 //! Hours, incidents and news of agents.
 
-use fleetune_scheduler::internal::limits::{AGENT_DAYS_MIN, AGENT_INCIDENTS_MAX, AGENT_WEEKS_MAX};
-use fleetune_scheduler::internal::{
-    AgentStanding, Operation, RecordChange, agent_histories, agent_news, needs_records,
-};
+use fleetune_scheduler::documented_limits::{AGENT_DAYS_MIN, AGENT_INCIDENTS_MAX, AGENT_WEEKS_MAX};
+use fleetune_scheduler::state::agent_records::needs_records;
+use fleetune_scheduler::state::agent_records::news::agent_news;
+use fleetune_scheduler::state::agent_records::report::agent_histories;
+use fleetune_scheduler::state::log::operation::Operation;
+use fleetune_scheduler::state::log::record_change::{AgentStanding, RecordChange};
 use fleetune_scheduler::state::{ClockReading, Command, State};
-use fleetune_shared::internal::{AgentHistoryQuery, AgentTime, IncidentKind, MachineHistory};
+use fleetune_shared::agent_history::{AgentHistoryQuery, AgentTime, IncidentKind, MachineHistory};
 use fleetune_shared::{Availability, Day, Offer, UsageFilter};
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};

@@ -1,11 +1,11 @@
 //! Corrections of estimates from measured attempts, and their effect on placement.
 
 use crate::scenario::{Fleet, GIB, finished, gpu, model, name, needs, recipe};
-use fleetune_estimate::internal::known_image_files;
-use fleetune_scheduler::internal::ends::measured_speeds;
+use fleetune_estimate::model_shape::known_image_files;
+use fleetune_scheduler::ends::measured_speeds;
 use fleetune_scheduler::state::{Command, Report, State};
 use fleetune_scheduler::view;
-use fleetune_shared::internal::vision::{HasVision, ImageProcessor, Vision, VisionSpec};
+use fleetune_shared::vision::{ImageProcessor, Vision, VisionSpec};
 use fleetune_shared::{
     AttemptEnd, ByteSize, Device, Estimate, FailureKind, Gpu, JobId, JobSpec, MeasuredBatch, Offer,
     PeakSource, Ratio, TrainSummary, Work,

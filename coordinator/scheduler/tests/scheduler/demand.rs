@@ -1,8 +1,8 @@
 //! Demand for further GPUs.
 
-use fleetune_scheduler::internal::limits::{DEMAND_GPUS_MAX, DEMAND_TRIALS_PER_SWEEP_MAX};
+use fleetune_scheduler::documented_limits::{DEMAND_GPUS_MAX, DEMAND_TRIALS_PER_SWEEP_MAX};
 use fleetune_scheduler::state::{Command, Report};
-use fleetune_shared::internal::{Demand, GpuKind};
+use fleetune_shared::demand::{Demand, GpuKind};
 use fleetune_shared::{ByteSize, Limits, RequestId, SweepChange};
 
 use crate::scenario::{Fleet, GIB, asks, gpu, name, needs, of};
@@ -13,7 +13,7 @@ fn kind(gib: u64) -> GpuKind {
 }
 
 fn demand(fleet: &Fleet, kind: &GpuKind) -> Demand {
-    fleetune_scheduler::internal::demand(&fleet.state, &fleet.liveness, kind, fleet.now_ms)
+    fleetune_scheduler::demand::demand(&fleet.state, &fleet.liveness, kind, fleet.now_ms)
 }
 
 /// Returns a fleet without agents whose sweep has queued what it queues by itself.

@@ -2,12 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use fleetune_scheduler::internal::demand;
-use fleetune_scheduler::internal::ends::{EpochRows, durations, measured_speeds};
-use fleetune_scheduler::internal::fit::IdleFleet;
+use fleetune_scheduler::demand::demand;
+use fleetune_scheduler::ends::length::EpochRows;
+use fleetune_scheduler::ends::measured_speeds;
+use fleetune_scheduler::ends::planned::durations;
 use fleetune_scheduler::placement::Policy;
 use fleetune_scheduler::state::Submitted;
-use fleetune_shared::internal::GpuKind;
+use fleetune_scheduler::state::idle_fleet::IdleFleet;
+use fleetune_shared::demand::GpuKind;
 use fleetune_shared::{ByteSize, Device, JobId, JobSpec, Offer, StageSpec, StageWork, Work};
 
 use crate::oom_retry::runs_out;

@@ -1,8 +1,8 @@
 //! Jobs with `int8_matmul` in a fleet. [`crate::fit`] shows that the key costs them no GPU.
 
 use fleetune_estimate::known_config;
-use fleetune_scheduler::internal::fit::int8_notes_of_job;
-use fleetune_scheduler::internal::speed::relative_speed;
+use fleetune_scheduler::state::queue::int8::int8_notes_of_job;
+use fleetune_scheduler::state::speed::relative_speed;
 use fleetune_scheduler::state::{Report, Submitted};
 use fleetune_shared::{JobId, JobSpec, ModelSpec, Offer, Work};
 

@@ -7,13 +7,13 @@ mod run;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
-use fleetune_scheduler::internal::agent_histories;
-use fleetune_scheduler::internal::bookings::{BookingEnding, check_bookings};
-use fleetune_scheduler::internal::moves::MoveCause;
-use fleetune_scheduler::internal::{BookingLookups, TemporaryLookups};
+use fleetune_scheduler::state::agent_records::report::agent_histories;
+use fleetune_scheduler::state::bookings::booking::BookingEnding;
+use fleetune_scheduler::state::bookings::invariants::check_bookings;
+use fleetune_scheduler::state::moves::MoveCause;
 use fleetune_scheduler::state::{Entry, State};
 use fleetune_scheduler::{list, view};
-use fleetune_shared::internal::{AgentHistoryQuery, AgentTime};
+use fleetune_shared::agent_history::{AgentHistoryQuery, AgentTime};
 use fleetune_shared::view::JobFilter;
 use fleetune_shared::{Availability, JobId, OwnerActivity, UsageFilter};
 use proptest::prelude::*;

@@ -4,7 +4,6 @@ mod agent_history;
 mod calibration;
 mod clocks;
 mod combinations;
-mod compat;
 mod demand;
 mod fit;
 mod forecast;

@@ -1,12 +1,13 @@
 //! Placement by the expected end, and moves of running jobs, on cards of measured speeds.
 
 use crate::scenario::{Fleet, GIB, LEASE_MS, asks, checkpoint_with, gpu, name};
-use fleetune_scheduler::internal::Operation;
-use fleetune_scheduler::internal::ends::{live_end_ms, with_live_steps};
-use fleetune_scheduler::internal::moves::{Move, MoveCause, plan_with_moves};
+use fleetune_scheduler::ends::live::{live_end_ms, with_live_steps};
+use fleetune_scheduler::placement::moves::plan_with_moves;
 use fleetune_scheduler::placement::{Forecast, Policy};
+use fleetune_scheduler::state::log::operation::Operation;
+use fleetune_scheduler::state::moves::{Move, MoveCause};
 use fleetune_scheduler::state::{Command, Effect, Report, State, StopReason};
-use fleetune_shared::internal::{LentHours, LentPeriod};
+use fleetune_shared::lent_hours::{LentHours, LentPeriod};
 use fleetune_shared::{
     ArtifactFile, BlobHash, ByteSize, Input, InputRole, JobId, JobSpec, Limits, Offer,
 };

@@ -61,7 +61,7 @@ fn first_retry_halves_the_micro_batch_from_the_last_checkpoint() {
     assert_eq!(kind(&fleet, job), Some(OomRetryKind::SmallerMicroBatch));
     assert_eq!(reserved(&fleet, job), before, "a smaller micro-batch with the same reservation");
     assert_eq!(fleet.job(job).checkpoint.as_ref().map(|c| c.step), Some(7));
-    assert_eq!(fleet.job(job).spec, asked, "the submitted recipe does not change");
+    assert_eq!(fleet.job(job).spec.to_spec(), asked, "the submitted recipe does not change");
     let records = &fleet.job(job).attempts;
     assert_eq!(records.iter().map(|r| r.end).collect::<Vec<_>>(), [AttemptEnd::OutOfMemory]);
     fleet.start(job);

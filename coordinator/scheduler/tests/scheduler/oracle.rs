@@ -153,7 +153,7 @@ fn assignments(fleet: &Fleet, now_ms: u64) -> Vec<Command> {
             if bytes <= capacity.later && capacity.slots_later > 0 {
                 return Some(false);
             }
-            let work = job.spec.work_max().and_then(u64::checked_next_power_of_two);
+            let work = job.spec.common().work_max().and_then(u64::checked_next_power_of_two);
             let ends = now_ms + capacity.agent.ms_at_most(work)?;
             (capacity.held && capacity.start_ms.is_some_and(|start| ends <= start)).then_some(true)
         };
@@ -425,7 +425,7 @@ fn play(fleet: &mut Fleet, event: &Event) {
                     {
                         summary.tokens_per_second = 100.0 * id.0 as f64;
                         // Some jobs use more memory than estimated, others less.
-                        let estimate = fleet.job(id).spec.estimates[&Device::Cpu];
+                        let estimate = fleet.job(id).spec.common().estimates[&Device::Cpu];
                         let tokens = 1024;
                         summary.measured_batch = Some(MeasuredBatch { rows: 1, tokens, estimate });
                         summary.memory_bytes_peak =

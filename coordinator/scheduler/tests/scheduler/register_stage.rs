@@ -1,16 +1,21 @@
 //! The stage with which a pipeline registers its result.
 
-use fleetune_scheduler::internal::pipelines::{PipelineOperation, StageVersion, due_registrations};
-use fleetune_scheduler::internal::registry::{Editor, Registry};
-use fleetune_scheduler::internal::{GroupStop, Operation, stage_statuses};
 use fleetune_scheduler::pipeline;
+use fleetune_scheduler::pipeline::registration::due_registrations;
+use fleetune_scheduler::stage_status::stage_statuses;
+use fleetune_scheduler::state::group_stop::GroupStop;
+use fleetune_scheduler::state::log::operation::Operation;
+use fleetune_scheduler::state::pipeline_control::PipelineOperation;
+use fleetune_scheduler::state::register_stage::StageVersion;
+use fleetune_scheduler::state::registry::Registry;
+use fleetune_scheduler::state::registry::change::Editor;
 use fleetune_scheduler::state::{Command, State};
-use fleetune_shared::internal::GroupKind;
-use fleetune_shared::internal::registry::RegisterStage;
+use fleetune_shared::registry::RegisterStage;
+use fleetune_shared::view_query::GroupKind;
 use fleetune_shared::{JobId, PipelinePhase, PipelineSpec, RequestId, StageSpec, StageWork};
 use serde_json::json;
 
-use crate::scenario::{Fleet, model, needs};
+use crate::scenario::{Fleet, model, needs, pipeline_commands};
 
 /// Returns a fleet in which job 1 runs for the pipeline `p`.
 fn running() -> Fleet {
@@ -33,7 +38,7 @@ fn submit(fleet: &mut Fleet, name: &str, alias: &str) {
 }
 
 fn advance(fleet: &mut Fleet) {
-    for command in pipeline::decide(&fleet.state, fleet.now_ms) {
+    for command in pipeline_commands(&fleet.state, fleet.now_ms) {
         fleet.apply(command).reply.unwrap();
     }
     fleet.settle();

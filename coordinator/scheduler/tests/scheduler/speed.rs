@@ -3,9 +3,14 @@
 use std::collections::BTreeMap;
 
 use fleetune_scheduler::calibration::EstimateKey;
-use fleetune_scheduler::internal::ends::{EpochRows, durations, measured_speeds, with_live_steps};
-use fleetune_scheduler::internal::fit::IdleFleet;
-use fleetune_scheduler::internal::speed::{LEVEL, StepRates, relative_speed, with_timing};
+use fleetune_scheduler::calibration::step_rates::StepRates;
+use fleetune_scheduler::ends::length::EpochRows;
+use fleetune_scheduler::ends::live::with_live_steps;
+use fleetune_scheduler::ends::measured_speeds;
+use fleetune_scheduler::ends::planned::durations;
+use fleetune_scheduler::state::idle_fleet::IdleFleet;
+use fleetune_scheduler::state::log::timing::{LEVEL, with_timing};
+use fleetune_scheduler::state::speed::relative_speed;
 use fleetune_scheduler::state::{Command, Report, State};
 use fleetune_shared::{
     ArtifactKind, Attempt, BlobHash, ByteSize, Input, InputRole, JobId, JobSpec, Offer, Recipe,

@@ -1,16 +1,21 @@
 //! Jobs with `layer_offloading` in a fleet.
 
-use fleetune_estimate::internal::has_streamed_estimate;
 use fleetune_estimate::known_config;
-use fleetune_scheduler::internal::fit::{IdleFleet, programs_note};
-use fleetune_scheduler::internal::speed::{
-    LEVEL, STREAMED_LEVEL, StepRates, relative_speed, with_timing, without_streamed_timing,
-};
-use fleetune_scheduler::internal::{Operation, host_bytes_of_programs, logged_host_link};
+use fleetune_estimate::streaming::has_streamed_estimate;
+use fleetune_scheduler::calibration::step_rates::StepRates;
 use fleetune_scheduler::placement::Policy;
+use fleetune_scheduler::state::host_links::{
+    host_bytes_of_programs, logged_host_link, programs_note,
+};
+use fleetune_scheduler::state::idle_fleet::IdleFleet;
+use fleetune_scheduler::state::log::operation::Operation;
+use fleetune_scheduler::state::log::timing::{
+    LEVEL, STREAMED_LEVEL, with_timing, without_streamed_timing,
+};
+use fleetune_scheduler::state::speed::relative_speed;
 use fleetune_scheduler::state::{Command, Report, State, Submitted};
 use fleetune_scheduler::view;
-use fleetune_shared::internal::HostLink;
+use fleetune_shared::host_link::HostLink;
 use fleetune_shared::{Artifact, ByteSize, EvalSpec, JobId, JobSpec, ModelSpec, Offer, Work};
 
 use crate::host_memory;

@@ -1,9 +1,12 @@
 //! GPUs that autoscalers have announced.
 
-use fleetune_scheduler::internal::limits::{ANNOUNCEMENT_KEPT_MS, AUTOSCALERS_PER_USER_MAX};
-use fleetune_scheduler::internal::{Operation, announced, demand, failing_autoscalers};
+use fleetune_scheduler::demand::demand;
+use fleetune_scheduler::documented_limits::{ANNOUNCEMENT_KEPT_MS, AUTOSCALERS_PER_USER_MAX};
+use fleetune_scheduler::state::log::operation::Operation;
+use fleetune_scheduler::state::queue::supply::failing_autoscalers;
+use fleetune_scheduler::state::transitions::announcements::announced;
 use fleetune_scheduler::state::{AccessChange, Command, State};
-use fleetune_shared::internal::{Announcement, GpuKind};
+use fleetune_shared::demand::{Announcement, GpuKind};
 use fleetune_shared::{ByteSize, Device, RequestId, Requirements, Role};
 
 use crate::scenario::{Fleet, GIB, gpu, name, needs};

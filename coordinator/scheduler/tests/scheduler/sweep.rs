@@ -1,10 +1,4 @@
 //! Sweeps: expansion into trials, and whole sweeps on a simulated fleet.
-#![allow(
-    clippy::disallowed_fields,
-    clippy::disallowed_methods,
-    clippy::disallowed_types,
-    reason = "tests"
-)]
 
 mod control;
 mod draws;
@@ -18,11 +12,15 @@ mod storage;
 mod winner;
 
 use crate::scenario::{Fleet, artifact, checkpoint_with, model, name};
+use fleetune_scheduler::admit;
 use fleetune_scheduler::state::{Command, Refusal, Reply, Report, State, SweepTrial};
-use fleetune_scheduler::sweep::{
-    SweepError, check_extension, check_spec, expand, prepare, view, warnings,
-};
-use fleetune_shared::recipe::RecipeFile;
+use fleetune_scheduler::sweep::check::{check, warnings};
+use fleetune_scheduler::sweep::details::ranked_sweep;
+use fleetune_scheduler::sweep::trials::{expand, prepare};
+use fleetune_scheduler::sweep::{SweepError, check_extension, view};
+use fleetune_shared::open_view::{SweepDetails, SweepExtras};
+use fleetune_shared::recipe::RecipeKeys;
+use fleetune_shared::sweep::recipe_of_sweep;
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{
     ArtifactFile, ArtifactKind, BlobHash, ByteSize, FailureKind, Input, InputRole, JobId,
@@ -30,9 +28,9 @@ use fleetune_shared::{
     TrainSummary,
 };
 
-fn file(sweep: &str) -> RecipeFile {
+fn file(sweep: &str) -> RecipeKeys {
     let text = format!("name: s\nmodel_name_or_path: m\ndataset_name: d\nsweep: {sweep}");
-    RecipeFile::read(&text).expect("a valid recipe")
+    RecipeKeys::read(&text).expect("a valid recipe")
 }
 
 pub(crate) fn spec(sweep: &str) -> SweepSpec {
@@ -43,11 +41,11 @@ pub(crate) fn spec(sweep: &str) -> SweepSpec {
     };
     let files = vec![Input { role: InputRole::Data, file: rows }];
     let inputs = SweepInputs { values: Default::default(), files, model: model() };
-    let recipe = RecipeFile { max_steps: Some(90), test_split_size: Some(0.1), ..file(sweep) };
+    let recipe = RecipeKeys { max_steps: Some(90), test_split_size: Some(0.1), ..file(sweep) };
     SweepSpec {
         name: "s".into(),
         user: "ann".into(),
-        recipe,
+        recipe: recipe.to_released().expect("a storable recipe"),
         inputs: vec![inputs],
         dtype_for: None,
     }
@@ -62,7 +60,7 @@ fn a_grid_is_every_combination_in_a_fixed_order() {
         trials.iter().map(|t| (t.keys["learning_rate"].as_str(), t.keys["r"].as_str())).collect();
     assert_eq!(keys[..3], [("0.0001", "8"), ("0.0001", "16"), ("0.0002", "8")]);
     assert_eq!(trials[5].recipe.name, "s-6");
-    assert!(trials[0].recipe.file().sweep.is_none(), "a trial is a plain recipe");
+    assert!(trials[0].recipe.keys().sweep.is_none(), "a trial is a plain recipe");
 }
 
 #[test]
@@ -199,11 +197,11 @@ impl Simulation {
 
     /// Runs until the sweep has ended. With `faults`, agents are lost, machines fail, and the
     /// coordinator restarts.
-    fn finish(&mut self, sweep: &str, faults: bool) -> SweepView {
+    fn finish(&mut self, sweep: &str, faults: bool) -> SweepDetails {
         for _ in 0..2000 {
             self.fleet.settle();
             if self.view(sweep).phase != SweepPhase::Running {
-                return self.view(sweep);
+                return self.details(sweep);
             }
             self.fleet.wait(60_000);
             let placed = self.placed();
@@ -235,6 +233,10 @@ impl Simulation {
 
     fn view(&self, name: &str) -> SweepView {
         view::sweep(&self.fleet.state, self.fleet.state.sweep(name).unwrap(), self.fleet.now_ms)
+    }
+
+    fn details(&self, name: &str) -> SweepDetails {
+        ranked_sweep(&self.fleet.state, self.view(name), SweepExtras::default())
     }
 }
 
@@ -361,7 +363,7 @@ fn invalid_and_too_large_trials_do_not_count() {
     let name = simulation.begin("{parameters: {r: [0], seed: [1, 2, 3, 4, 5]}}");
     let found = simulation.finish(&name, false);
     assert!(found.trials.len() < 5, "{found:?}");
-    assert!(found.note.unwrap().contains("`r` is 0"));
+    assert!(found.note.as_ref().unwrap().contains("`r` is 0"));
 }
 
 #[test]
@@ -432,11 +434,12 @@ fn submitted_sweep_is_checked_in_every_key_and_listed_value() {
         (&format!("{one}: {{r: [8, 0]}}"), "`r` is 0"),
         (&format!("{one}: {{r: [0, 8]}}"), "`r` is 0"),
     ] {
-        let error = check_spec(&spec(&format!("{{{sweep}}}"))).expect_err(sweep);
+        let admitted = admit::sweep(&State::default(), spec(&format!("{{{sweep}}}")));
+        let error = admitted.expect_err(sweep).to_string();
         assert!(error.contains(expected), "{sweep}: {error}");
     }
-    let first = check_spec(&spec(r#"{parameters: {dataset_text_field: ["a\nb"]}}"#)).unwrap();
-    assert_eq!(first.sweep_keys["dataset_text_field"], r#""a\nb""#);
+    let part = draws::admitted(r#"{parameters: {dataset_text_field: ["a\nb"]}}"#, 1);
+    assert_eq!(part.jobs[0].sweep_keys["dataset_text_field"], r#""a\nb""#);
     let keys: Vec<_> = (0..130).map(|key| format!("k{key}: [1, 2]")).collect();
     let huge = file(&format!("{{parameters: {{{}}}}}", keys.join(",")));
     assert_eq!(expand(&huge), Err(SweepError::TooMany(u128::MAX)));
@@ -474,13 +477,13 @@ fn sweep_with_rewards_is_ranked_by_a_held_out_reward_that_all_trials_share() {
     assert!(
         prepared("{parameters: {temperature: [0.5, 1]}}").unwrap().contains("validation prompts")
     );
-    let unprepared = fleetune_scheduler::sweep::check(&grpo("{parameters: {r: [1]}}"));
+    let unprepared = check(&grpo("{parameters: {r: [1]}}"));
     assert!(unprepared.unwrap_err().to_string().contains("set `eval_dataset` or"));
 }
 
 #[test]
 fn likely_mistakes_get_a_warning() {
-    let warned = |sweep: &str| warnings(&spec(sweep).recipe).join("\n");
+    let warned = |sweep: &str| warnings(&recipe_of_sweep(&spec(sweep))).join("\n");
     assert_eq!(warned(&format!("{{parameters: {{{RATES}}}}}")), "");
     assert!(
         warned("{parameters: {learning_rate: {min: 1e-5, max: 1e-2}}}").contains("log_uniform")
@@ -516,7 +519,7 @@ fn next_best_trial_replaces_a_finalist_that_diverges() {
                 simulation.complete(id);
             }
         }
-        let found = simulation.view(&name);
+        let found = simulation.details(&name);
         assert_eq!((found.phase, left), (SweepPhase::Ended, 0));
         assert_eq!(found.best().is_some(), diverging < 4, "{found:?}");
         assert_eq!(found.trials[found.ranked()[3]].results.last().unwrap().value, None);
@@ -599,7 +602,7 @@ fn extension_keeps_a_pause_unless_an_earlier_leader_decided_it() {
     assert_eq!((simulation.next(), simulation.view(&name).phase), (None, SweepPhase::Paused));
     simulation.fleet.apply(command(SweepChange::Resume));
     for results in [4, 5] {
-        let trials = simulation.finish(&name, false).trials;
+        let trials = simulation.finish(&name, false).into_released().trials;
         assert_eq!(trials.iter().filter(|trial| !trial.results.is_empty()).count(), results);
         simulation.fleet.apply(extend()).reply.unwrap();
     }

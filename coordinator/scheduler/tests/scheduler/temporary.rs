@@ -1,16 +1,24 @@
 //! Temporary agents: the next allocation inherits only its machine's faults, and earlier GPUs count
 //! for a while.
 
-use fleetune_scheduler::internal::TemporaryLookups;
-use fleetune_scheduler::internal::limits::{DORMANT_NAMES_MAX, GONE_AGENTS_MAX, TEMPORARY_KEPT_MS};
-use fleetune_scheduler::internal::temporary::{
-    TemporaryChange, beside_join, expiry, on_machine, replacement, temporary_admission,
+use fleetune_scheduler::demand::demand;
+use fleetune_scheduler::documented_limits::{
+    DORMANT_NAMES_MAX, GONE_AGENTS_MAX, TEMPORARY_KEPT_MS,
 };
-use fleetune_scheduler::internal::{Operation, RecordChange, agent_histories, agent_news, demand};
+use fleetune_scheduler::state::agent_records::news::agent_news;
+use fleetune_scheduler::state::agent_records::report::agent_histories;
+use fleetune_scheduler::state::agents::temporary::TemporaryChange;
+use fleetune_scheduler::state::log::operation::Operation;
+use fleetune_scheduler::state::log::record_change::RecordChange;
+use fleetune_scheduler::state::transitions::siblings::temporary_admission;
+use fleetune_scheduler::state::transitions::temporary::{
+    beside_join, expiry, on_machine, replacement,
+};
 use fleetune_scheduler::state::{
     AccessChange, Admission, ClockReading, Command, Entry, Health, Refusal, State, Submitted,
 };
-use fleetune_shared::internal::{ALLOCATION_LABEL, AgentHistoryQuery, AgentTime, IncidentKind};
+use fleetune_shared::agent_history::{AgentHistoryQuery, AgentTime, IncidentKind};
+use fleetune_shared::demand::ALLOCATION_LABEL;
 use fleetune_shared::{Device, JobId, JobSpec, Offer, RequestId};
 
 use crate::oom_retry::{runs_out, trains};

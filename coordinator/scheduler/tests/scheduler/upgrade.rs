@@ -1,13 +1,14 @@
 //! Logs of the releases replay to the states that the releases had, and today's entries replay
 //! without today's rules.
-#![allow(clippy::disallowed_methods, reason = "tests")]
 
 use std::io::{BufRead, BufReader};
 
 use crate::scenario::{Fleet, name, needs, with_whole_jobs};
 use fleetune_scheduler::state::compat::{listed_sweep, replay, upgraded};
 use fleetune_scheduler::state::{Command, Entry, Phase, Reply, Report, State, Submitted};
+use fleetune_scheduler::sweep::details::ranked_sweep;
 use fleetune_shared::compat::Release;
+use fleetune_shared::open_view::SweepExtras;
 use fleetune_shared::{Attempt, JobId, JobSpec, PeakSource, RequestId, SweepPhase};
 use serde_json::{Value, json};
 
@@ -145,7 +146,7 @@ fn the_logged_admission_counts_and_not_the_rule_of_this_version() {
     });
     let Ok(Reply::Submitted(outcomes)) = fleet.state.apply_entry(entry).reply else { panic!() };
     assert!(matches!(outcomes[..], [Submitted::Accepted(JobId(1)), Submitted::Refused(_)]));
-    assert_eq!(fleet.job(JobId(1)).spec, needs(20.0));
+    assert_eq!(fleet.job(JobId(1)).spec.to_spec(), needs(20.0));
 }
 
 #[test]
@@ -190,6 +191,7 @@ fn jobs_with_only_the_name_of_a_sweep_are_ranked_by_their_loss() {
         fleet.report(job, 1, "a", report);
     }
     let sweep = listed_sweep(&fleet.state, "old").unwrap();
+    let sweep = ranked_sweep(&fleet.state, sweep, SweepExtras::default());
     assert_eq!((sweep.phase, sweep.best().unwrap().job), (SweepPhase::Ended, Some(jobs[1])));
     assert!(listed_sweep(&fleet.state, "other").is_none());
 }

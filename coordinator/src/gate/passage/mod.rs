@@ -12,7 +12,7 @@ use axum::extract::Request;
 use axum::http::request::Parts;
 use axum::middleware::Next;
 use axum::response::Response;
-use fleetune_proto::internal::Channel;
+use fleetune_proto::tls::acceptor::Channel;
 use fleetune_proto::v1;
 use prost::Message as _;
 use tonic::{Code, Status};

@@ -17,8 +17,6 @@ mod world;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use fleetune_scheduler::internal::BookingLookups;
-
 use disasters::{Aftermath, strike};
 use users::Users;
 use world::{Network, STEP_MS, World};

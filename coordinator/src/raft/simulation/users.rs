@@ -4,11 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use fleetune_scheduler::Liveness;
-use fleetune_scheduler::internal::Operation as StateOperation;
-use fleetune_scheduler::internal::bookings::{BookingChange, check_bookings};
-use fleetune_scheduler::internal::moves::{Move, MoveCause};
-use fleetune_scheduler::internal::speed::{StepRates, with_timing};
+use fleetune_scheduler::calibration::step_rates::StepRates;
 use fleetune_scheduler::placement::{Policy, plan};
+use fleetune_scheduler::state::bookings::booking::BookingChange;
+use fleetune_scheduler::state::bookings::invariants::check_bookings;
+use fleetune_scheduler::state::log::operation::Operation as StateOperation;
+use fleetune_scheduler::state::log::timing::with_timing;
+use fleetune_scheduler::state::moves::{Move, MoveCause};
 use fleetune_scheduler::state::{
     ClockReading, Command, Phase, Refusal, Reply, Report, State, Submitted,
 };

@@ -1,7 +1,9 @@
 //! The routes of answers: their pages, their rights, and files of every age and size.
 
-use fleetune_images::internal::{Image, pack, png};
-use fleetune_shared::internal::vision::Size;
+use fleetune_images::encode::png;
+use fleetune_images::image::Image;
+use fleetune_images::pack;
+use fleetune_shared::vision::Size;
 use fleetune_shared::{
     Artifact, ArtifactFile, ArtifactKind, EvalSpec, Input, InputRole, JobId, Recipe, Role, Work,
 };

@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use fleetune_proto::ErrorCode;
 use fleetune_proto::client::REQUEST_ID_HEADER;
-use fleetune_proto::internal::{Bookings, to_json};
-use fleetune_shared::internal::{BOOKABLE_LABEL, BookingId, BookingPhase, BookingRequest};
+use fleetune_proto::client::bookings::Bookings;
+use fleetune_proto::convert::json::to_json;
+use fleetune_shared::booking::{BOOKABLE_LABEL, BookingId, BookingPhase, BookingRequest};
 use fleetune_shared::{Offer, Role};
 use prost::Message as _;
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use fleetune_proto::internal::enroll_in;
+use fleetune_proto::client::access::enroll_in;
 use fleetune_proto::tls::{Authority, Proof};
 use fleetune_proto::{ErrorCode, v1};
 use fleetune_shared::{JobId, Role};

@@ -1,6 +1,6 @@
 //! An agent asks a judge only for its own attempt, and with the rights of the job's user.
 
-use fleetune_proto::internal::grade_for_job;
+use fleetune_proto::client::judges::grade_for_job;
 use fleetune_proto::{Client, ErrorCode, v1};
 use fleetune_shared::{ArtifactKind, JobId, Offer, Role, UserName};
 

@@ -1,6 +1,6 @@
 //! A coordinator on loopback serves its own account, and everybody else by a token.
 
-use fleetune_proto::internal::grade_for_job;
+use fleetune_proto::client::judges::grade_for_job;
 use fleetune_proto::tls::{Credentials, Fingerprint, Proof, Token, TokenKind};
 use fleetune_proto::{Client, ErrorCode, v1};
 use fleetune_shared::{ArtifactKind, JobId, JobSpec, Offer, Role};

@@ -1,12 +1,10 @@
 //! Every user reads a registered model and nothing else of its job. Its owner and admins change it.
 
 use fleetune_proto::Client;
-use fleetune_proto::internal::Models;
+use fleetune_proto::client::registry::Models;
 use fleetune_proto::v1::{self, report::Change};
-use fleetune_shared::internal::TRAINED_PROMPTS_FILE;
-use fleetune_shared::internal::registry::{
-    ModelFileSet, RegisterRequest, UploadedModel, VersionSource,
-};
+use fleetune_shared::registry::{ModelFileSet, RegisterRequest, UploadedModel, VersionSource};
+use fleetune_shared::result_files::TRAINED_PROMPTS_FILE;
 use fleetune_shared::{Artifact, ArtifactFile, ArtifactKind, Role, TrainSummary};
 use prost::Message as _;
 use serde_json::{Value, json};

@@ -1,6 +1,5 @@
 //! Lists of results have what is shared with the visitor, and a job names its readers.
 
-use fleetune_proto::internal::ReadsJobs;
 use fleetune_proto::v1::{self, report::Change};
 use fleetune_shared::{ArtifactKind, JobId, Role, TrainSummary};
 
@@ -67,8 +66,8 @@ async fn a_share_needs_a_user_and_only_readers_see_the_readers() {
     share("eve", true).await.unwrap();
     let refusal = share("anne", false).await.unwrap_err().to_string();
     assert!(refusal.contains("the fleet has no user `anne`"), "{refusal}");
-    assert_eq!(ann.views().job(JobId(1)).await.unwrap().extras.readers, ["ann"]);
-    let listed = vic.views().jobs(Default::default()).await.unwrap().jobs;
+    assert_eq!(ann.job(JobId(1)).await.unwrap().extras.readers, ["ann"]);
+    let listed = vic.jobs(Default::default()).await.unwrap().jobs;
     assert_eq!(listed[0].extras.readers, [""; 0]);
 }
 
@@ -85,13 +84,13 @@ async fn a_share_outlasts_a_new_token_and_ends_with_its_user() {
         bob.share(id, user, false).await.unwrap();
     }
     let renewed = Sender::user(&rig, "ann", Role::Viewer).await.client;
-    renewed.views().job(id).await.unwrap();
+    renewed.job(id).await.unwrap();
 
     rig.client().revoke_user(&ann).await.unwrap();
-    assert_eq!(bob.views().job(id).await.unwrap().extras.readers, ["vic"]);
+    assert_eq!(bob.job(id).await.unwrap().extras.readers, ["vic"]);
     bob.share(id, &ann, false).await.unwrap_err();
     let next = Sender::user(&rig, "ann", Role::Viewer).await.client;
-    next.views().job(id).await.unwrap_err();
+    next.job(id).await.unwrap_err();
 
     // A new certificate authority removes the users and leaves their shares, as earlier releases did.
     let (folder, settings) = rig.stop().await;
@@ -99,7 +98,7 @@ async fn a_share_outlasts_a_new_token_and_ends_with_its_user() {
         std::fs::remove_file(settings.data_dir.join(name)).unwrap();
     }
     let rig = Rig::start_in(folder, settings).await;
-    assert_eq!(rig.client().views().job(id).await.unwrap().extras.readers, ["vic"]);
+    assert_eq!(rig.client().job(id).await.unwrap().extras.readers, ["vic"]);
     let next = Sender::user(&rig, "vic", Role::Viewer).await.client;
-    next.views().job(id).await.unwrap_err();
+    next.job(id).await.unwrap_err();
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use fleetune_coordinator::internal::HTTP_ROUTES;
+use fleetune_coordinator::gate::HTTP_ROUTES;
 use fleetune_proto::tls::Proof;
 use fleetune_proto::{Client, v1};
 use fleetune_shared::{Endpoint, JobId, JobSpec, RequestId, Role};

@@ -2,6 +2,7 @@
 
 use fleetune_proto::ErrorCode;
 use fleetune_proto::v1::{self, report::Change};
+use fleetune_shared::open_view::SweepDetails;
 use fleetune_shared::{
     ArtifactKind, JobId, JobSpec, MergeSpec, PipelineSpec, Recipe, RequestId, Role, StageSpec,
     StageWork, TrainSummary, Work,
@@ -145,7 +146,7 @@ async fn no_list_shows_values_losses_messages_or_hashes_to_others() {
     // A sweep is ranked only for those who may read all its trials.
     for (id, values) in [(1, 0), (2, 1)] {
         ann.client.share(JobId(id), &"vic".parse().unwrap(), false).await.unwrap();
-        let sweep = vic.client.sweep("sweep").await.unwrap();
+        let sweep = SweepDetails::bare(vic.client.sweep("sweep").await.unwrap());
         assert!(sweep.trials.iter().all(|trial| trial.values.len() == values), "{sweep:?}");
         assert!(values > 0 || sweep.best().is_none(), "{sweep:?}");
     }

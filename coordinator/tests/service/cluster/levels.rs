@@ -3,11 +3,12 @@
 use std::fs;
 use std::path::Path;
 
-use fleetune_proto::internal::{ReadsJobs, report_site, stop_group};
+use fleetune_proto::client::agent_sites::report_site;
+use fleetune_proto::client::group_stops::stop_group;
 use fleetune_proto::members::MemberId;
 use fleetune_proto::v1::{self, agent_message::Message, peers_client::PeersClient};
 use fleetune_scheduler::state::LEVEL;
-use fleetune_shared::internal::GroupKind;
+use fleetune_shared::view_query::GroupKind;
 use fleetune_shared::{
     AnnotatedSubmission, Annotation, AnnotationChange, ByteSize, JobId, JobSpec, Offer, Recipe,
     RequestId, Submission, SweepSpec, Work,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Add;
 use std::time::Duration;
 
-use fleetune_system::internal::cpu_time;
+use fleetune_system::process::cpu_time;
 
 /// Work of kernels.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

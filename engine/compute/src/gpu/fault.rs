@@ -85,11 +85,11 @@ pub enum Fault {
     Spoilt,
 }
 
-/// Words of the message of a [`Fault::Lasting`]. Agents and programs of the releases look for them.
-pub(super) const LASTING_WORDS: &str = "only a new process can use the GPU again";
+/// Words of the message of a [`Fault::Lasting`].
+pub const LASTING_WORDS: &str = "only a new process can use the GPU again";
 
-/// Words of the message of a [`Fault::Banned`], likewise.
-pub(super) const BANNED_WORDS: &str = "which is banned on this GPU";
+/// Words of the message of a [`Fault::Banned`].
+pub(crate) const BANNED_WORDS: &str = "which is banned on this GPU";
 
 /// A static, because a run that fails closes its GPU before its error is reported.
 static LATEST: Mutex<Option<Fault>> = Mutex::new(None);

@@ -3,6 +3,7 @@
 use fleetune_test_support::{in_child_process, stand_in_driver};
 
 use super::*;
+use crate::gpu::fault::LASTING_WORDS;
 use crate::tensor::{DType, GpuTensor, Tensor};
 
 const MIB: usize = 1 << 20;
@@ -206,7 +207,7 @@ fn a_lasting_error_is_recognised_by_whichever_call_meets_it() {
         // Lets the kernel run without a call on its GPU.
         stand_in().synchronize().unwrap();
         for error in [call(&gpu, &x), gpu.health()].map(Result::unwrap_err) {
-            assert_eq!(Fault::in_message(&error.to_string()), Some(Fault::Lasting), "{error}");
+            assert!(error.to_string().contains(LASTING_WORDS), "{error}");
             assert_eq!(error.kind(), fleetune_basics::FailureKind::Machine);
         }
     }

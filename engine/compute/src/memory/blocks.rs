@@ -13,7 +13,7 @@
 use std::ptr::{self, NonNull};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use fleetune_system::internal::page_bytes;
+use fleetune_system::memory::page_bytes;
 
 /// Blocks of at least this size use huge pages: they are soon written completely, and the system
 /// clears them in fewer steps.

@@ -18,13 +18,6 @@ pub trait Counter: Debug + Send + Sync {
 
     /// Returns the total memory of the GPU.
     fn total(&self) -> u64;
-
-    // Names of release 7ebb097, for callers.
-
-    #[doc(hidden)]
-    fn forget_peak(&self) {
-        self.reset_peak();
-    }
 }
 
 /// The active GPU counter, if any.

@@ -7,7 +7,7 @@ use std::alloc::{Layout, handle_alloc_error};
 use std::ops::{Deref, DerefMut, Range};
 use std::{ptr, slice};
 
-use fleetune_system::internal::page_bytes;
+use fleetune_system::memory::page_bytes;
 use parking_lot::Mutex;
 
 use super::TrackedBytes;

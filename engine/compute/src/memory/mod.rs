@@ -15,7 +15,7 @@
 
 mod blocks;
 mod gpu;
-pub(crate) mod host;
+pub mod host;
 mod huge;
 
 use std::alloc::{GlobalAlloc, Layout, System};
@@ -75,7 +75,7 @@ fn record_allocation(bytes: usize) {
 
 /// Returns whether an allocation gets its own block if blocks are pooled.
 fn is_large(layout: Layout) -> bool {
-    layout.size() >= LARGE && layout.align() <= fleetune_system::internal::page_bytes()
+    layout.size() >= LARGE && layout.align() <= fleetune_system::memory::page_bytes()
 }
 
 /// Returns the layout that is requested from the system allocator.
@@ -220,7 +220,7 @@ pub fn peak() -> ByteSize {
 /// system reports it (`VmHWM` on Linux).
 #[must_use]
 pub fn resident_peak() -> Option<ByteSize> {
-    fleetune_system::internal::resident_peak().map(ByteSize)
+    fleetune_system::memory::resident_peak().map(ByteSize)
 }
 
 /// Resets the peak to the current use.

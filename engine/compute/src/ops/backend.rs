@@ -529,30 +529,7 @@ pub trait Backend: Debug + Send + Sync {
     }
 
     /// Returns this backend for a downcast, if it has kernels that are no methods of this trait.
-    #[doc(hidden)]
     fn as_any(&self) -> Option<&dyn Any> {
         None
-    }
-
-    // Names of release 7ebb097, for callers.
-
-    #[doc(hidden)]
-    fn carried(&self, weight: &Weight) -> Result<Weight> {
-        self.on_device(weight)
-    }
-
-    #[doc(hidden)]
-    fn place(&self) -> Device {
-        self.device()
-    }
-
-    #[doc(hidden)]
-    fn copied(&self, x: &Tensor) -> Result<Tensor> {
-        self.copy_residual(x)
-    }
-
-    #[doc(hidden)]
-    fn deliver(&self, y: Tensor, output: Output) -> Result<Tensor> {
-        self.write_output(y, output)
     }
 }

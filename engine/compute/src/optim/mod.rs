@@ -14,7 +14,7 @@ mod codes;
 mod elementwise;
 #[cfg(test)]
 mod fixture;
-pub(crate) mod kept;
+pub mod kept;
 mod lion;
 mod moment;
 mod rounding;

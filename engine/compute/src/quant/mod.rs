@@ -14,9 +14,9 @@ mod codebook;
 mod four_bit;
 mod ggml;
 mod gguf;
-pub(crate) mod int4;
+pub mod int4;
 mod int8;
-pub(crate) mod k_quants;
+pub mod k_quants;
 mod mean;
 mod mxfp4;
 mod nibbles;
@@ -131,18 +131,6 @@ pub trait QuantizedStorage: Any + Debug + Send + Sync {
     /// If the device fails.
     fn dequantized_on_gpu(&self, _dtype: DType) -> Result<Option<GpuTensor>> {
         Ok(None)
-    }
-
-    // Names of release 7ebb097, for callers.
-
-    #[doc(hidden)]
-    fn unpack(&self, from: usize, out: &mut [f32]) -> Result<()> {
-        self.dequantize_into(from, out)
-    }
-
-    #[doc(hidden)]
-    fn unpack_bf16(&self, from: usize, out: &mut [half::bf16]) -> Result<()> {
-        self.dequantize_into_bf16(from, out)
     }
 }
 

@@ -4,7 +4,7 @@ use fleetune_basics::{Device, Dtype};
 use fleetune_test_support::{in_child_process, stand_in_driver};
 
 use super::*;
-use crate::gpu::Fault;
+use crate::gpu::fault::BANNED_WORDS;
 use crate::open_backend;
 
 fn behind_stand_in(variables: &[&str], body: impl FnOnce()) {
@@ -20,7 +20,7 @@ fn losses(activations: Dtype) -> (Vec<String>, Vec<&'static str>) {
     reports.extend(run_other_kernels(&*ops).unwrap());
     reports.retain(|report| !report.passed());
     for failure in reports.iter().filter_map(Report::failure) {
-        assert_eq!(Fault::in_message(&failure), Some(Fault::Banned), "{failure}");
+        assert!(failure.contains(BANNED_WORDS), "{failure}");
     }
     (gpu.bans().into_keys().collect(), reports.iter().map(|report| report.op).collect())
 }

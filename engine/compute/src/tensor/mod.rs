@@ -7,7 +7,7 @@ mod arithmetic;
 mod columns;
 pub mod element;
 mod gpu;
-pub(crate) mod loading;
+pub mod loading;
 pub(crate) mod parallel;
 pub(crate) mod simd;
 pub mod slices;

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use fleetune_compute::tensor::Tensor;
 use fleetune_data::ModelFormat;
-use fleetune_data::internal::text_token_ids;
+use fleetune_data::chat::tokenizer::text_tokens::text_token_ids;
 use fleetune_model::adapter;
 use fleetune_model::adapter::{Adapter, Layer};
 use fleetune_model::spec_of;

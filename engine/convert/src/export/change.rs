@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use fleetune_compute::internal::ChangeSums;
 use fleetune_compute::memory;
+use fleetune_compute::optim::kept::ChangeSums;
 use fleetune_compute::tensor::slices;
 use fleetune_model::{WeightFiles, adapter, spec_of};
 use fleetune_shared::MergeOnto;

@@ -1,8 +1,9 @@
 //! Data types of GGUF files and of their tensors.
 
 use candle_core::quantized::{GgmlDType, QTensor};
-use fleetune_compute::internal::{HalfType, encode_k_quants};
+use fleetune_compute::optim::kept::HalfType;
 use fleetune_compute::quant::dequantize_blocks;
+use fleetune_compute::quant::k_quants::encode_k_quants;
 use fleetune_compute::tensor::slices;
 use fleetune_shared::model_spec::ModuleRole;
 use half::{bf16, f16};

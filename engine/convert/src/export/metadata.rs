@@ -1,9 +1,9 @@
 //! GGUF metadata keys of a model configuration.
 
 use fleetune_shared::ModelSpec;
-use fleetune_shared::internal::vision::{TowerKind, VisionSpec};
-use fleetune_shared::internal::{GptForm, LayerOrder};
+use fleetune_shared::model_spec::gpt_form::{GptForm, LayerOrder};
 use fleetune_shared::model_spec::{Experts, FeedForward, Mixer, RecurrentMixer, SharedExpert};
+use fleetune_shared::vision::{TowerKind, VisionSpec};
 
 use super::file::Value;
 use super::{FileType, llama_cpp, rope};

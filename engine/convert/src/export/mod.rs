@@ -12,14 +12,14 @@
 //! files.
 
 mod adapter;
-pub(crate) mod change;
+pub mod change;
 mod file;
 mod file_type;
 mod layout;
 mod limits;
 mod llama_cpp;
 mod metadata;
-pub(crate) mod mmproj;
+pub mod mmproj;
 mod model;
 mod mxfp4;
 mod ollama;

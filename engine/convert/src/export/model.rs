@@ -4,7 +4,7 @@ use std::path::Path;
 
 use fleetune_compute::memory;
 use fleetune_compute::tensor::slices;
-use fleetune_data::internal::text_token_ids;
+use fleetune_data::chat::tokenizer::text_tokens::text_token_ids;
 use fleetune_data::{ModelFormat, gguf_header};
 use fleetune_model::WeightFiles;
 use fleetune_shared::model_spec::{ModuleRole, ModuleSpec};

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use fleetune_data::internal::prompting_json;
+use fleetune_data::chat::model_format::prompting_json;
 use fleetune_data::{Boundaries, GGUF_PROMPTING, ModelFormat, Tokenizer};
 use fleetune_shared::ModelSpec;
 use fleetune_shared::recipe::PromptStyle;

@@ -13,8 +13,8 @@ use fleetune_compute::memory;
 use fleetune_model::adapter;
 use fleetune_model::adapter::Adapter;
 use fleetune_shared::ByteSize;
-use fleetune_train::internal::TrainedPrompts;
 use fleetune_train::publish;
+use fleetune_train::trained_prompts::TrainedPrompts;
 
 /// Settings of a combination of adapters.
 #[derive(Clone, Debug)]

@@ -3,8 +3,8 @@
 use std::ops::Range;
 use std::path::Path;
 
-use fleetune_compute::internal::HalfType;
 use fleetune_compute::memory;
+use fleetune_compute::optim::kept::HalfType;
 use fleetune_compute::tensor::Tensor;
 use fleetune_compute::tensor::slices;
 use fleetune_model::adapter::{Adapter, Layer};

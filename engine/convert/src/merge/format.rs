@@ -3,7 +3,7 @@
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use fleetune_data::internal::{complete_prompting, has_prompt_hashes};
+use fleetune_data::chat::tokenizer::prompt_file::{complete_prompting, has_prompt_hashes};
 use fleetune_data::{
     ChatTemplate, FORMAT_FILES, ModelFormat, PROMPTING_FILE, Tokenizer, saved_prompting,
 };
@@ -98,7 +98,7 @@ pub fn format_warning(inputs: &[PathBuf]) -> Result<Option<String>> {
 mod tests {
     use std::fs;
 
-    use fleetune_shared::internal::TRAINED_PROMPTS_FILE;
+    use fleetune_shared::result_files::TRAINED_PROMPTS_FILE;
 
     use super::*;
 

@@ -2,13 +2,16 @@
 
 use std::sync::Arc;
 
-use fleetune_data::internal::{ImageRun, Tokens, vision_in};
-use fleetune_estimate::internal::tower_inference_bytes;
-use fleetune_images::internal::{Image, ModelImage, png};
+use fleetune_data::chat::tokenizer::image_format::vision_in;
+use fleetune_data::tokens::{ImageRun, Tokens};
+use fleetune_estimate::tower::tower_inference_bytes;
+use fleetune_images::encode::png;
+use fleetune_images::image::Image;
+use fleetune_images::model_image::ModelImage;
 use fleetune_model::adapter::Adapter;
-use fleetune_model::internal::adapted_parts;
+use fleetune_model::train_tower::adapted_parts;
 use fleetune_shared::ModelSpec;
-use fleetune_shared::internal::vision::{ImageOptions, Size, Vision};
+use fleetune_shared::vision::{ImageOptions, Size, Vision};
 use fleetune_shared::{Device, MergeOrder};
 
 use crate::{EngineError, Result};

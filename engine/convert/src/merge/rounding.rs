@@ -3,8 +3,8 @@
 //! A base in bf16 has steps of 0.4 to 0.8 % of a weight. Rounding to the nearest value undoes each
 //! change below half a step, whereas stochastic rounding keeps it on average.
 
-use fleetune_compute::internal::{ChangeSums, HalfType};
 use fleetune_compute::optim::Rounding;
+use fleetune_compute::optim::kept::{ChangeSums, HalfType};
 use fleetune_compute::tensor::{Tensor, slices};
 use fleetune_shared::{MergeOnto, Notice};
 use serde::{Deserialize, Serialize};

@@ -6,8 +6,8 @@ use fleetune_compute::memory;
 use fleetune_model::adapter;
 use fleetune_model::{WeightFiles, head_warning};
 use fleetune_shared::{Device, MergeOrder, TrainSummary, TrainerEvent};
-use fleetune_train::internal::TrainedPrompts;
 use fleetune_train::preflight::require_own_base;
+use fleetune_train::trained_prompts::TrainedPrompts;
 use fleetune_train::{Observer, publish};
 
 use super::origin::{Origin, Parent};

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use fleetune_compute::tensor::Tensor;
 use fleetune_model::WeightFiles;
 use fleetune_model::adapter::{Adapter, Layer, LoraLayer};
-use fleetune_model::internal::unused_dtype;
+use fleetune_model::weights::weight_files::unused_dtype;
 use fleetune_shared::Notice;
-use fleetune_shared::internal::vision::common_name;
+use fleetune_shared::vision::common_name;
 
 use super::layer::{into_bias, into_weight};
 use super::rounding::{MergeRounding, Place, Survey};

@@ -5,9 +5,10 @@ use std::path::Path;
 use fleetune_compute::tensor::Tensor;
 use fleetune_compute::tensor::slices;
 use fleetune_data::Row;
-use fleetune_data::internal::{TokenBatch, Tokens};
+use fleetune_data::batch::TokenBatch;
+use fleetune_data::tokens::Tokens;
 use fleetune_model::adapter::Adapter;
-use fleetune_model::internal::{logits_at, scores_at};
+use fleetune_model::decoder::logits_at;
 use fleetune_model::{EMBEDDING, Model, WeightFiles, reference};
 use fleetune_shared::model_spec::EMBEDDING_MODULE;
 use fleetune_shared::phase::Phase;
@@ -243,7 +244,7 @@ fn outputs(model: &Model, prompt: &Tokens) -> Result<Tensor> {
     if !model.has_score_head() {
         return logits_at(model, &batch, &positions);
     }
-    let scores = scores_at(model, &batch, &positions)?;
+    let scores = model.scores_at(&batch, &positions)?;
     slices::tensor(scores.into_iter().map(|score| score as f32).collect(), &[positions.len(), 1])
 }
 

@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 
 use candle_core::{DType, Device, Tensor};
 use fleetune_compute::tensor::slices;
+use fleetune_convert::export::change::ExportedChange;
 use fleetune_convert::export::{FileType, export_model};
-use fleetune_convert::internal::{
-    ExportedChange, MergeRounding, MergedChange, merge_with_rounding,
-};
+use fleetune_convert::merge::rounding::{MergeRounding, MergedChange};
+use fleetune_convert::merge::run::merge_with_rounding;
 use fleetune_model::WeightFiles;
 use fleetune_shared::{MergeOnto, MergeOrder, TrainerEvent};
 use fleetune_train::Observer;

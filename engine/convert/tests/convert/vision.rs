@@ -3,8 +3,8 @@
 use std::fs;
 
 use candle_core::{Device, Tensor, safetensors};
+use fleetune_convert::export::mmproj::Mmproj;
 use fleetune_convert::export::{FileType, export_model};
-use fleetune_convert::internal::Mmproj;
 use fleetune_data::gguf_header;
 use fleetune_shared::GgufValue;
 use serde_json::json;

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use fleetune_convert::add_tokens;
-use fleetune_convert::internal::{SpareRows, add_tokens_with};
+use fleetune_convert::vocabulary::{SpareRows, add_tokens_with};
 use fleetune_data::Tokenizer;
 use fleetune_model::{EMBEDDING, HEAD, WeightFiles};
 

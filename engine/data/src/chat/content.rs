@@ -3,7 +3,7 @@
 //! Texts that follow each other are one part, joined without a separator. Given apart, Gemma's
 //! templates would trim each, so that words run together, and LLaVA's would read only the first.
 
-use fleetune_images::internal::Image;
+use fleetune_images::image::Image;
 use serde_json::{Value, json};
 
 use super::media;

@@ -1,7 +1,7 @@
 //! Conversations: messages with roles, in the form that chat templates read.
 
-use fleetune_images::internal::Image;
-use fleetune_spec::internal::REQUEST_IMAGES_MAX;
+use fleetune_images::image::Image;
+use fleetune_spec::limits::REQUEST_IMAGES_MAX;
 use serde_json::{Map, Value};
 
 use super::content::{Content, ImagePart, ImageReader, count_images};

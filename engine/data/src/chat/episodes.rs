@@ -1,6 +1,6 @@
 //! Conversations in which a model calls the tools of a run, and reads their results.
 
-use fleetune_spec::internal::Episode;
+use fleetune_spec::episode::Episode;
 use serde_json::{Value, json};
 
 use super::conversation::{Conversation, Message, Role};

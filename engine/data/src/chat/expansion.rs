@@ -7,7 +7,8 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use fleetune_images::internal::{Image, ModelImage};
+use fleetune_images::image::Image;
+use fleetune_images::model_image::ModelImage;
 
 use super::guard::Guarded;
 use super::template::Rendered;

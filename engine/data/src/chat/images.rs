@@ -1,7 +1,7 @@
 //! Images of conversations: their places among the texts of the user's messages.
 
-use fleetune_images::internal::Image;
-use fleetune_spec::internal::ROW_IMAGES_MAX;
+use fleetune_images::image::Image;
+use fleetune_spec::limits::ROW_IMAGES_MAX;
 use serde_json::Value;
 
 use super::content::ImagePart;
@@ -159,8 +159,8 @@ pub fn question_with_images(text: &str, images: Vec<Image>) -> Question {
 
 #[cfg(test)]
 mod tests {
-    use fleetune_images::internal::png;
-    use fleetune_spec::internal::vision::Size;
+    use fleetune_images::encode::png;
+    use fleetune_spec::vision::Size;
     use serde_json::json;
 
     use super::*;

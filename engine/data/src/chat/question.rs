@@ -1,6 +1,6 @@
 //! Questions, and the form in which a model gets them. Training, evaluation and serving share it.
 
-use fleetune_spec::internal::text_in;
+use fleetune_spec::prompt_text::text_in;
 use fleetune_spec::recipe::{PromptStyle, Prompting};
 
 use super::conversation::{Conversation, Message, Role};

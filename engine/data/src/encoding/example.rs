@@ -2,7 +2,7 @@
 
 use std::sync::LazyLock;
 
-use fleetune_spec::recipe::{DataFormat, DataSettings, OverLength, RowLayout};
+use fleetune_spec::recipe::{DataSettings, OverLength, RowLayout};
 use fleetune_spec::{ModelSpec, Recipe};
 use serde_json::{Map, Value};
 
@@ -11,7 +11,7 @@ use super::text::TextEncoder;
 use crate::batch::{IGNORED, Row, TokenRow};
 use crate::chat::question::Question;
 use crate::compat::RowRules;
-use crate::format::{Kind, Line, Parser, Purpose, Sample, format_with_preferences};
+use crate::format::{Kind, Line, Sample};
 use crate::reading::Reading;
 use crate::{BasicError, Result};
 
@@ -26,8 +26,6 @@ pub(super) static DEFAULTS: LazyLock<DataSettings> = LazyLock::new(|| {
 pub struct Example {
     /// The sample, or why it is left out.
     sample: Result<Box<Sample>, &'static str>,
-    /// Columns and format of a row that was read before the model was known.
-    unfitted: Option<Box<(Map<String, Value>, DataFormat)>>,
     is_preference: bool,
     assistant_only_loss: bool,
     completion_only_loss: bool,
@@ -35,30 +33,6 @@ pub struct Example {
 }
 
 impl Example {
-    /// Checks a row for training with default settings. Returns `None` if its columns are those of
-    /// no format.
-    ///
-    /// # Errors
-    /// A message with the column that is missing or invalid.
-    pub fn read(columns: &Map<String, Value>) -> Result<Option<Self>, String> {
-        let Some(format) = format_with_preferences(columns) else { return Ok(None) };
-        let unfitted = Some(Box::new((columns.clone(), format)));
-        Ok(Some(Self { unfitted, ..Self::by_default(columns, format, true, usize::MAX)? }))
-    }
-
-    fn by_default(
-        columns: &Map<String, Value>,
-        format: DataFormat,
-        has_template: bool,
-        vocab_size: usize,
-    ) -> Result<Self, String> {
-        let settings = DataSettings { format, ..DEFAULTS.clone() };
-        let parser = Parser::new(&settings, has_template, vocab_size, RowRules::Current);
-        let mut parser = parser.map_err(|error| error.to_string())?;
-        let uses = parser.read(columns.clone(), Purpose::Learning, &mut |_| {})?;
-        Ok(Self::of(uses.example.flatten(), columns, &RowLayout::default()))
-    }
-
     /// Takes what the parser made of `columns`.
     pub(super) fn of(line: Option<Line>, columns: &Map<String, Value>, layout: &RowLayout) -> Self {
         let kind = line.as_ref().map(|line| &line.kind);
@@ -72,7 +46,6 @@ impl Example {
         };
         Self {
             sample: sample.map(Box::new),
-            unfitted: None,
             is_preference,
             assistant_only_loss: layout.assistant_only_loss.unwrap_or(true),
             completion_only_loss: layout.completion_only_loss.unwrap_or(true),
@@ -161,13 +134,12 @@ impl TextEncoder {
         self.continuation(&Question::Literal(String::new()), text)
     }
 
-    /// Returns what [`Example::encode`] does, without compiling the chat template again.
+    /// Returns the tokens and labels that training makes of a row. Of a row that is longer than the
+    /// model's context, the end can be missing.
+    ///
+    /// # Errors
+    /// If the row is left out, or the tokenizer or its chat template refuses it.
     pub fn example(&self, example: &Example, spec: &ModelSpec) -> Result<TokenRow> {
-        if let Some((columns, format)) = example.unfitted.as_deref() {
-            let has_template = self.template().is_some();
-            let fitted = Example::by_default(columns, *format, has_template, spec.vocab_size);
-            return self.example(&fitted.map_err(BasicError::Input)?, spec);
-        }
         // The caller refuses a text beyond the context.
         self.example_within(example, spec, spec.max_position_embeddings)
     }

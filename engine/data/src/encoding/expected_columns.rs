@@ -50,7 +50,7 @@ pub(crate) fn reply_in(mut columns: Map<String, Value>, column: &str, prompt: &V
 fn last_answer(cell: &Value) -> Option<Value> {
     match cell {
         Value::String(text) if text.trim_start().starts_with("[{") => {
-            last_answer(&fleetune_spec::internal::literal::parse(text).ok()?)
+            last_answer(&fleetune_spec::literal::parse(text).ok()?)
         }
         Value::Array(items) => last_answer(items.last().filter(|last| last.is_object())?),
         Value::Object(_) => {

@@ -17,7 +17,7 @@
 
 use std::borrow::Cow;
 
-use fleetune_images::internal::Image;
+use fleetune_images::image::Image;
 use serde_json::{Value, json};
 
 use super::asked::TaskRow;

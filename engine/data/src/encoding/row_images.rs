@@ -8,8 +8,8 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use fleetune_images::internal::known;
-use fleetune_spec::internal::vision::ImageProcessor;
+use fleetune_images::known;
+use fleetune_spec::vision::ImageProcessor;
 
 use super::prompt_id::PromptId;
 use crate::batch::TokenRow;

@@ -3,7 +3,6 @@
 //! TRL refuses `assistant_only_loss` for rows that are no conversations. Here it is the default, and a
 //! recipe may mix conversations with text, so only a key that the recipe spells out gets a warning.
 
-use fleetune_spec::internal::HasKeys;
 use fleetune_spec::{Notice, Recipe};
 use serde::{Deserialize, Serialize};
 

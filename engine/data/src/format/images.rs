@@ -1,6 +1,6 @@
 //! Images of a row, and their place in its samples.
 
-use fleetune_images::internal::Image;
+use fleetune_images::image::Image;
 use fleetune_spec::Notice;
 use serde_json::{Map, Value, json};
 

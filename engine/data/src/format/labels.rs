@@ -1,6 +1,6 @@
 //! `id2label`: names in place of the codes in a row's answer.
 
-use fleetune_spec::internal::{LabelSet, Naming, SetFilter};
+use fleetune_spec::labels::{LabelSet, Naming, SetFilter};
 use fleetune_spec::recipe::{DataFormat, DataSettings};
 use serde_json::{Map, Value};
 

@@ -8,7 +8,7 @@ mod absent;
 mod asked;
 mod cells;
 mod chats;
-pub(crate) mod checks;
+pub mod checks;
 mod columns;
 mod cut;
 mod detect;
@@ -38,7 +38,7 @@ use std::mem::take;
 use std::sync::Arc;
 
 use fleetune_spec::Notice;
-use fleetune_spec::internal::Classes;
+use fleetune_spec::labels::Classes;
 use fleetune_spec::recipe::{DataFormat, DataSettings, RowLayout};
 use serde_json::{Map, Value};
 

@@ -5,7 +5,7 @@
 
 use std::borrow::Cow;
 
-use fleetune_spec::internal::with_input;
+use fleetune_spec::prompt_text::with_input;
 use serde_json::{Map, Value};
 
 use super::columns::{Columns, list, names, optional, required, text, text_if_any};

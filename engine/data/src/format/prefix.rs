@@ -1,7 +1,6 @@
 //! `prefix_tokens`: the beginning of a row's text as its prompt.
 
 use fleetune_spec::Recipe;
-use fleetune_spec::internal::HasKeys;
 use fleetune_spec::recipe::DataSettings;
 use serde_json::{Map, Value};
 

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use fleetune_spec::Notice;
-use fleetune_spec::internal::{text_in, with_input};
+use fleetune_spec::prompt_text::{text_in, with_input};
 use fleetune_spec::recipe::{PromptStyle, Prompting};
 use serde_json::Value;
 

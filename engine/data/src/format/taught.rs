@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use fleetune_spec::Notice;
-use fleetune_spec::internal::{Label, LabelSet};
+use fleetune_spec::labels::{Label, LabelSet};
 use fleetune_spec::recipe::RowLayout;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::io::{BufReader, Read};
 use std::path::Path;
 
-use fleetune_images::internal::known;
+use fleetune_images::known;
 use serde::Deserialize;
 use serde_json::Map;
 

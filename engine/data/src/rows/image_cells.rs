@@ -11,8 +11,11 @@ use std::cell::{Cell, OnceCell};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use fleetune_images::internal::{Image, known};
-use fleetune_spec::internal::{ROW_IMAGES_MAX, abridged, is_image_pack};
+use fleetune_images::image::Image;
+use fleetune_images::known;
+use fleetune_spec::abridge::abridged;
+use fleetune_spec::input_names::is_image_pack;
+use fleetune_spec::limits::ROW_IMAGES_MAX;
 use serde_json::{Map, Value, json};
 use tokenizers::NormalizedString;
 

@@ -1,9 +1,9 @@
 //! The cells of a row that are images. The reader of files and the parser of rows both ask here, so
 //! no image is opened for a column that the recipe reads as text or leaves out.
 
-use fleetune_images::internal::{Image, is_image_file};
-use fleetune_spec::internal::RecipeKeys;
-use fleetune_spec::recipe::RowLayout;
+use fleetune_images::formats::is_image_file;
+use fleetune_images::image::Image;
+use fleetune_spec::recipe::{RecipeKeys, RowLayout};
 use serde_json::{Map, Value};
 
 use crate::column_names::{EXCHANGES, Trait, is_spelling_of, written_name};

@@ -3,7 +3,7 @@
 use std::io::{BufRead, Read};
 use std::path::Path;
 
-use fleetune_spec::internal::IMAGE_BYTES_MAX;
+use fleetune_spec::limits::IMAGE_BYTES_MAX;
 use serde_json::Map;
 
 use super::charset::ADVICE;

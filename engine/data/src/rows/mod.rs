@@ -22,16 +22,16 @@ mod decode;
 pub(crate) mod decompress;
 pub(crate) mod features;
 pub(crate) mod image_cells;
-pub(crate) mod image_columns;
+pub mod image_columns;
 pub(crate) mod image_keys;
 mod json;
 mod lines;
-pub(crate) mod options;
+pub mod options;
 mod parquet;
 mod quoting;
 mod released_csv;
-pub(crate) mod running_text;
-pub(crate) mod spellings;
+pub mod running_text;
+pub mod spellings;
 pub(crate) mod table;
 pub(crate) mod workbook;
 
@@ -42,7 +42,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 
 use encoding_rs::{Encoding, UTF_8, WINDOWS_1252};
-use fleetune_spec::internal::{SampleBy, extension_of_rows};
+use fleetune_spec::input_names::extension_of_rows;
+use fleetune_spec::recipe::sample_by::SampleBy;
 use serde_json::{Map, Value};
 
 use self::charset::Survey;

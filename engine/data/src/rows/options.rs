@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use fleetune_spec::Recipe;
-use fleetune_spec::internal::{HasKeys, RecipeKeys, SampleBy};
-use fleetune_spec::recipe::{DataSettings, RowLayout};
+use fleetune_spec::recipe::sample_by::SampleBy;
+use fleetune_spec::recipe::{DataSettings, RecipeKeys, RowLayout};
 
 use super::image_columns::ImageColumns;
 use super::running_text::PlainText;

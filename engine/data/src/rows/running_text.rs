@@ -4,7 +4,7 @@ use std::io::{BufRead, Read};
 use std::path::{Path, PathBuf};
 
 use fleetune_spec::Notice;
-use fleetune_spec::internal::SampleBy;
+use fleetune_spec::recipe::sample_by::SampleBy;
 use serde_json::Map;
 
 use super::lines::{Lines, text_of};

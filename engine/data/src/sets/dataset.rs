@@ -609,7 +609,7 @@ fn segments(store: &RowStore) -> Vec<RowSegment> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{IGNORED, MicroBatch};
+    use crate::IGNORED;
 
     /// Returns a row whose last `learned` tokens are labelled.
     fn row(first: u32, tokens: u32, learned: u32) -> Row {
@@ -634,8 +634,7 @@ mod tests {
         );
         assert_eq!((packed.len(), packed.tokens_of(0), packed.tokens_of(1)), (2, 8, 3));
         assert_ne!(packed.hash(), data.hash());
-        let rows = packed.sequence(0).unwrap();
-        let batch = MicroBatch::of(&rows.iter().collect::<Vec<_>>());
+        let batch = batch_of(&packed, &[0]).unwrap();
         assert_eq!(batch.cu_seqlens, [0, 6, 8]);
         assert_eq!(batch.targets, [IGNORED, IGNORED, 23, 24, 25, IGNORED, 31, IGNORED]);
     }

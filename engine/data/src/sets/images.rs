@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use fleetune_images::internal::ModelImage;
-use fleetune_spec::internal::vision::Size;
+use fleetune_images::model_image::ModelImage;
+use fleetune_spec::vision::Size;
 
 use super::dataset::{Dataset, batch_of};
 use super::prompts::Prompts;

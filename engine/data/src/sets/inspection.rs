@@ -2,8 +2,9 @@
 
 use std::path::PathBuf;
 
-use fleetune_spec::internal::{prompting_of_recipe, split_seed};
 use fleetune_spec::recipe::DataFormat;
+use fleetune_spec::recipe::asking::prompting_of_recipe;
+use fleetune_spec::recipe::split::split_seed;
 use fleetune_spec::{DataFiles, ModelSpec, Recipe};
 
 use super::dataset::Dataset;
@@ -139,12 +140,6 @@ pub struct Inspection {
     tokenizer: Option<Tokenizer>,
     /// Notes of the training and held-out rows, after these are split and mixed.
     notes: Vec<String>,
-}
-
-/// Returns the usable rows of the training files and of the held-out files, before any split.
-#[must_use]
-pub fn inspected_sets(inspection: &Inspection) -> &[Dataset] {
-    &inspection.sets
 }
 
 impl Inspection {

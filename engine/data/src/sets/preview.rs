@@ -4,9 +4,10 @@
 use std::ops::Range;
 use std::path::PathBuf;
 
-use fleetune_spec::internal::vision::{HasVision, Size};
-use fleetune_spec::internal::{prompting_of_recipe, split_seed};
 use fleetune_spec::recipe::DataSettings;
+use fleetune_spec::recipe::asking::prompting_of_recipe;
+use fleetune_spec::recipe::split::split_seed;
+use fleetune_spec::vision::Size;
 use fleetune_spec::{ModelSpec, TrainOrder};
 
 use super::dataset::Dataset;
@@ -57,18 +58,11 @@ pub struct Preview {
     pub notes: Vec<String>,
 }
 
-/// Returns a preview of the first `count` rows of a training order for a model with `spec`.
+/// Returns a preview of the first `count` rows of a training order for a model with `spec`. `tools`
+/// has the schemas of the recipe's tools.
 ///
 /// # Errors
 /// Those of [`Dataset::load`], and if rows other than prompts have no tokenizer to give their text.
-pub fn preview_rows(order: &TrainOrder, spec: &ModelSpec, count: u64) -> Result<Preview> {
-    preview_with_tools(order, spec, count, &[])
-}
-
-/// Does the work of [`preview_rows`] for a recipe whose `tools` have these schemas.
-///
-/// # Errors
-/// Those of [`preview_rows`].
 pub fn preview_with_tools(
     order: &TrainOrder,
     spec: &ModelSpec,
@@ -142,24 +136,11 @@ impl DataCheck {
 }
 
 /// Reads up to `rows_max` rows of the training and evaluation data of an order, and returns the text
-/// of the first `shown` rows.
+/// of the first `shown` rows. For a task that samples its answers, also returns the usable prompts,
+/// if there are any. They are not mixed, and `test_split_size` holds none of them out.
 ///
 /// # Errors
 /// If a file or the tokenizer cannot be read.
-pub fn check_data(
-    order: &TrainOrder,
-    spec: &ModelSpec,
-    rows_max: Option<u64>,
-    shown: usize,
-) -> Result<DataCheck> {
-    Ok(check_with_prompts(order, spec, rows_max, shown)?.0)
-}
-
-/// Checks data like [`check_data`]. For a task that samples its answers, also returns the usable
-/// prompts, if there are any. They are not mixed, and `test_split_size` holds none of them out.
-///
-/// # Errors
-/// Those of [`check_data`].
 pub fn check_with_prompts(
     order: &TrainOrder,
     spec: &ModelSpec,
@@ -193,8 +174,8 @@ pub struct ExpectedReply {
     pub reply: serde_json::Value,
 }
 
-/// Checks data like [`check_data`], previews the first row, and measures the answers. `tools` has
-/// the schemas of the recipe's tools.
+/// Checks data like [`check_with_prompts`], previews the first row, and measures the answers.
+/// `tools` has the schemas of the recipe's tools.
 pub fn measure_rows(
     order: &TrainOrder,
     spec: &ModelSpec,
@@ -234,7 +215,7 @@ fn answer_length(row: &Row) -> Option<usize> {
     Some(row.labels.len() - masked - 1)
 }
 
-/// Checks data like [`check_data`], and also returns the usable rows, if there are any.
+/// Checks data like [`check_with_prompts`], and also returns the usable rows, if there are any.
 fn check_sets(
     order: &TrainOrder,
     spec: &ModelSpec,

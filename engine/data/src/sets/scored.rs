@@ -10,7 +10,6 @@ use serde_json::Value;
 use super::prompts::Prompt;
 use crate::chat::conversation::{Conversation, Message, Role};
 use crate::chat::images::has_image;
-use crate::chat::reply::ReplyContext;
 use crate::chat::tokenizer::Tokenizer;
 use crate::compat::{ResultOrder, RowRules};
 use crate::encoding::encode::Encoder;
@@ -32,15 +31,6 @@ pub fn conversation_of(prompt: &Prompt, settings: &DataSettings) -> Result<Optio
 }
 
 impl Prompt {
-    /// Returns what the reader of its answers needs, if it was loaded with `settings`.
-    ///
-    /// # Errors
-    /// If it is none that [`crate::Prompts`] gives.
-    pub fn reply_context(&self, settings: &DataSettings) -> Result<ReplyContext> {
-        let asked = conversation_of(self, settings)?;
-        Ok(asked.as_ref().map(ReplyContext::of_chat).unwrap_or_default())
-    }
-
     /// Refuses a prompt with images, which the ids for a reward model cannot hold.
     fn refuse_images(&self) -> Result<()> {
         if has_image(&self.prompt) || self.columns.values().any(has_image) {

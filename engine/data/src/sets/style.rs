@@ -1,6 +1,5 @@
 //! Style in which the rows of a run ask, and its difference from the style that was expected.
 
-use fleetune_spec::internal::HasKeys;
 use fleetune_spec::recipe::{DataFormat, PromptStyle, Prompting};
 use fleetune_spec::{Notice, Recipe};
 

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
-use fleetune_images::internal::{format_names, is_image_file};
-use fleetune_spec::internal::image_folder_rows;
+use fleetune_images::formats::{format_names, is_image_file};
+use fleetune_spec::input_names::image_folder_rows;
 use serde_json::json;
 
 use super::folder::DataFolder;

@@ -1,6 +1,6 @@
 //! Formats of data files by their names.
 
-use fleetune_spec::internal::{bare_file_name, extension_of_rows};
+use fleetune_spec::input_names::{bare_file_name, extension_of_rows};
 
 /// Endings of data files with their format. Of formats with equally many files, the first is read.
 const ENDINGS: [(&str, &str); 10] = [

@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, HashSet};
 use std::path::PathBuf;
 
-use fleetune_images::internal::{Image, Loss};
+use fleetune_images::image::Image;
+use fleetune_images::loss::Loss;
 use fleetune_spec::BlobHash;
-use fleetune_spec::internal::abridged;
+use fleetune_spec::abridge::abridged;
 use fleetune_spec::phase::Phase;
 use rayon::prelude::*;
 use serde_json::Value;

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
-use fleetune_images::internal::is_image_file;
+use fleetune_images::formats::is_image_file;
 
 use super::formats::is_data_file;
 use super::splits::{is_split_name, is_visible};

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::io::ErrorKind;
 use std::path::Path;
 
-use fleetune_images::internal::is_image_file;
+use fleetune_images::formats::is_image_file;
 use serde_json::Value;
 
 use crate::literal::parse_literal;

@@ -3,8 +3,8 @@
 
 use std::path::{Path, PathBuf};
 
-use fleetune_spec::internal::prompting_of_recipe;
 use fleetune_spec::recipe::Prompting;
+use fleetune_spec::recipe::asking::prompting_of_recipe;
 use fleetune_spec::{BlobHash, Recipe, progress};
 use serde_json::Value;
 

@@ -1,6 +1,6 @@
 //! Check that the training files of a folder are the shards of one table, and that none is left out.
 
-use fleetune_images::internal::is_image_file;
+use fleetune_images::formats::is_image_file;
 
 use super::splits::is_visible;
 use super::{DataFolder, Selection, card, is_data_file, saved};
@@ -75,11 +75,12 @@ fn series(name: &str) -> (&str, String) {
 
 #[cfg(test)]
 mod tests {
-    use super::super::files_of_split;
+    use super::card;
 
     fn doubt(names: &str) -> Option<String> {
         let names = Vec::from_iter(names.split(' ').map(str::to_owned));
-        super::doubt(&names, &files_of_split(&names, None, "train"))
+        let splits = card::splits(&[], &names, None, &mut Vec::new());
+        super::doubt(&names, &splits.and_then(|splits| splits.files("train")).unwrap_or_default())
     }
 
     #[test]

@@ -7,15 +7,15 @@
 //! ```
 
 mod card;
-pub(crate) mod class_folders;
+pub mod class_folders;
 mod class_names;
 pub(crate) mod folder;
-pub(crate) mod formats;
-pub(crate) mod image_check;
+pub mod formats;
+pub mod image_check;
 mod image_listing;
-pub(crate) mod image_search;
-pub(crate) mod images;
-pub(crate) mod layout;
+pub mod image_search;
+pub mod images;
+pub mod layout;
 mod released;
 mod saved;
 mod slice;
@@ -26,7 +26,7 @@ mod subset;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use fleetune_images::internal::is_image_file;
+use fleetune_images::formats::is_image_file;
 
 use class_folders::{ClassFolders, Content, folder_of};
 pub use class_names::{ClassNames, class_names};
@@ -172,13 +172,6 @@ fn select_tables<F: DataFolder>(
     let others = others.filter(|name| !chosen.contains(name));
     selection.left_out = others.cloned().collect();
     Ok(selection)
-}
-
-/// Returns the files among `names` that belong to a split, for a data set without a card.
-#[must_use]
-pub fn files_of_split(names: &[String], config: Option<&str>, split: &str) -> Vec<String> {
-    let splits = card::splits(&[], names, config, &mut Vec::new());
-    splits.and_then(|splits| splits.files(split)).unwrap_or_default()
 }
 
 /// Returns the folder for slices where there is no cache folder.

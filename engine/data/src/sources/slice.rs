@@ -8,8 +8,9 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Once;
 
-use fleetune_images::internal::{Image, pack};
-use fleetune_spec::internal::image_pack_extension;
+use fleetune_images::image::Image;
+use fleetune_images::pack;
+use fleetune_spec::input_names::image_pack_extension;
 use fleetune_spec::phase::Phase;
 use fleetune_spec::progress;
 use fleetune_spec::recipe::RowLayout;

@@ -188,7 +188,11 @@ pub fn share_prompts(loader: &mut Loader, tokens: usize) -> Result<bool> {
     Ok(true)
 }
 
-/// Returns the batches of [`Loader::next_step`].
+/// Returns the micro-batches of one optimizer step, or their sub-batches. There is at least one, and
+/// none is empty.
+///
+/// # Errors
+/// If rows cannot be read back.
 pub fn next_batches(loader: &mut Loader) -> Result<Vec<TokenBatch>> {
     let end = (loader.cursor.position + loader.step_rows()).min(loader.order.len());
     let batches = loader.passes(&loader.order[loader.cursor.position..end])?;
@@ -201,7 +205,11 @@ pub fn next_batches(loader: &mut Loader) -> Result<Vec<TokenBatch>> {
     Ok(batches)
 }
 
-/// Returns the batch of [`Loader::longest_step`].
+/// Returns the largest micro-batch or sub-batch that any order can produce. If it fits in memory,
+/// all later ones do.
+///
+/// # Errors
+/// If rows cannot be read back.
 pub fn longest_batch(loader: &Loader) -> Result<TokenBatch> {
     if let Some(shared) = &loader.shared {
         return shared.largest(&loader.data);
@@ -226,7 +234,10 @@ pub fn image_batch(loader: &Loader) -> Result<Option<TokenBatch>> {
     batch_of(&loader.data, &chosen).map(Some)
 }
 
-/// Returns the batch of [`Loader::trial_step`].
+/// Returns the batch of [`longest_batch`], or `None` if the next step has one of the same size.
+///
+/// # Errors
+/// If rows cannot be read back.
 pub fn trial_batch(loader: &Loader) -> Result<Option<TokenBatch>> {
     if loader.shared.is_some() {
         return longest_batch(loader).map(Some);
@@ -267,7 +278,7 @@ mod tests {
     use proptest::test_runner::RngSeed;
 
     use super::*;
-    use crate::{MicroBatch, Row};
+    use crate::Row;
 
     /// Creates a dataset whose row `i` has `i + 2` tokens, all equal to `i`.
     fn dataset(rows: usize) -> Dataset {
@@ -279,8 +290,8 @@ mod tests {
         Loader::new(dataset, Batching { micro_batch, accumulation }, Sampling::Random, seed)
     }
 
-    fn row_numbers(step: &[MicroBatch]) -> Vec<u32> {
-        let rows = |batch: &MicroBatch| -> Vec<u32> {
+    fn row_numbers(step: &[TokenBatch]) -> Vec<u32> {
+        let rows = |batch: &TokenBatch| -> Vec<u32> {
             batch.cu_seqlens.windows(2).map(|w| batch.input_ids[w[0]]).collect()
         };
         step.iter().flat_map(rows).collect()
@@ -303,11 +314,11 @@ mod tests {
     fn last_step_of_an_epoch_has_the_remainder() {
         let data = dataset(7);
         let mut loader = loader(&data, 2, 2, 1);
-        let sizes = |step: &[MicroBatch]| -> Vec<usize> {
+        let sizes = |step: &[TokenBatch]| -> Vec<usize> {
             step.iter().map(|b| b.cu_seqlens.len() - 1).collect()
         };
-        assert_eq!(sizes(&loader.next_step().unwrap()), [2, 2]);
-        assert_eq!(sizes(&loader.next_step().unwrap()), [2, 1]);
+        assert_eq!(sizes(&next_batches(&mut loader).unwrap()), [2, 2]);
+        assert_eq!(sizes(&next_batches(&mut loader).unwrap()), [2, 1]);
         assert_eq!(loader.cursor(), Cursor { epoch: 1, position: 0 });
         assert_eq!(loader.epochs_done(), 1.0);
     }
@@ -318,8 +329,8 @@ mod tests {
         let batching = Batching { micro_batch: 2, accumulation: 1 };
         let mut loader = Loader::new(&data, batching, Sampling::Sequential, 0);
         let mut longest = || {
-            let trial = loader.trial_step().unwrap();
-            loader.next_step().unwrap();
+            let trial = trial_batch(&loader).unwrap();
+            next_batches(&mut loader).unwrap();
             trial.is_none()
         };
         // Rows grow in length, so the last two of the six are the longest pair.
@@ -330,9 +341,12 @@ mod tests {
     fn the_longest_micro_batch_bounds_every_other() {
         let data = dataset(9);
         let mut loader = loader(&data, 2, 1, 3);
-        let longest = loader.longest_step().unwrap().tokens();
+        let longest = longest_batch(&loader).unwrap().tokens();
         assert_eq!(longest, 10 + 9);
-        assert!((0..50).all(|_| loader.next_step().unwrap().iter().all(|b| b.tokens() <= longest)));
+        assert!(
+            (0..50)
+                .all(|_| next_batches(&mut loader).unwrap().iter().all(|b| b.tokens() <= longest))
+        );
     }
 
     /// Returns eight rows of 400 tokens, of which the first `common` are equal.
@@ -418,7 +432,7 @@ mod tests {
         let batching = Batching { micro_batch: 5, accumulation: 1 };
         let mut loader = Loader::new(&data, batching, Sampling::Sequential, 9);
         for _ in 0..2 {
-            assert_eq!(row_numbers(&loader.next_step().unwrap()), [0, 1, 2, 3, 4]);
+            assert_eq!(row_numbers(&next_batches(&mut loader).unwrap()), [0, 1, 2, 3, 4]);
         }
     }
 
@@ -431,7 +445,7 @@ mod tests {
                 let mut seen = Vec::new();
                 let mut steps = 0;
                 while loader.cursor().epoch == epoch {
-                    let step = loader.next_step().unwrap();
+                    let step = next_batches(&mut loader).unwrap();
                     prop_assert!(!step.is_empty() && step.len() <= accumulation);
                     seen.extend(row_numbers(&step));
                     steps += 1;
@@ -447,13 +461,13 @@ mod tests {
             let data = dataset(rows);
             let mut large = loader(&data, micro_batch * parts, accumulation, seed);
             for _ in 0..steps {
-                large.next_step().unwrap();
+                next_batches(&mut large).unwrap();
             }
             let mut small = loader(&data, micro_batch, parts * accumulation, seed);
             small.seek(large.cursor()).unwrap();
             prop_assert_eq!(small.steps_per_epoch(), large.steps_per_epoch());
             for _ in 0..20 {
-                prop_assert_eq!(row_numbers(&small.next_step().unwrap()), row_numbers(&large.next_step().unwrap()));
+                prop_assert_eq!(row_numbers(&next_batches(&mut small).unwrap()), row_numbers(&next_batches(&mut large).unwrap()));
                 prop_assert_eq!(small.cursor(), large.cursor());
             }
         }
@@ -463,13 +477,13 @@ mod tests {
             let data = dataset(rows);
             let mut whole = loader(&data, micro_batch, accumulation, seed);
             for _ in 0..steps {
-                whole.next_step().unwrap();
+                next_batches(&mut whole).unwrap();
             }
             let saved = serde_json::to_string(&whole.cursor()).unwrap();
             let mut resumed = loader(&data, micro_batch, accumulation, seed);
             resumed.seek(serde_json::from_str(&saved).unwrap()).unwrap();
             for _ in 0..20 {
-                prop_assert_eq!(whole.next_step().unwrap(), resumed.next_step().unwrap());
+                prop_assert_eq!(next_batches(&mut whole).unwrap(), next_batches(&mut resumed).unwrap());
             }
         }
     }

@@ -1,7 +1,7 @@
 //! Division of a data set into the steps of a training.
 
-pub(crate) mod loader;
-pub(crate) mod prefetch;
+pub mod loader;
+pub mod prefetch;
 mod prompt_groups;
 mod shared_passes;
 pub(crate) mod sub_batch;

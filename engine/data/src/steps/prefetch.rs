@@ -6,27 +6,19 @@ use std::time::{Duration, Instant};
 
 use super::loader::next_batches;
 use crate::batch::TokenBatch;
-use crate::{BasicError, Cursor, Loader, MicroBatch, Result};
+use crate::{BasicError, Cursor, Loader, Result};
 
 /// Number of prepared steps in the queue, in addition to the step that is computed.
 const QUEUED_STEPS: usize = 2;
 
 /// Data of one optimizer step.
 #[derive(Debug)]
-pub struct Step {
+pub struct TokenStep {
     /// Micro-batches or sub-batches; at least one, none empty.
-    pub batches: Vec<MicroBatch>,
+    pub batches: Vec<TokenBatch>,
     /// Position of the next step.
     pub cursor: Cursor,
     /// Completed epochs after this step, with a fraction.
-    pub epochs_done: f64,
-}
-
-/// A [`Step`] as the product carries it.
-#[derive(Debug)]
-pub struct TokenStep {
-    pub batches: Vec<TokenBatch>,
-    pub cursor: Cursor,
     pub epochs_done: f64,
 }
 
@@ -98,8 +90,8 @@ mod tests {
         let mut loader = Loader::new(&data, batching, Sampling::Random, 5);
         let mut prefetcher = Prefetcher::spawn(loader.clone());
         for _ in 0..9 {
-            let step = prefetcher.next_step().unwrap();
-            assert_eq!(step.batches, loader.next_step().unwrap());
+            let step = prefetched_step(&mut prefetcher).unwrap();
+            assert_eq!(step.batches, next_batches(&mut loader).unwrap());
             assert_eq!((step.cursor, step.epochs_done), (loader.cursor(), loader.epochs_done()));
         }
         assert!(prefetcher.waited() > Duration::ZERO);

@@ -1,6 +1,6 @@
 //! The tokens that follow a turn with calls, against the whole conversation and against TRL.
 
-use fleetune_data::internal::TextEncoder;
+use fleetune_data::encoding::text::TextEncoder;
 use fleetune_data::{CallSyntax, Conversation, Message, Reply, Result, Role, RowRules, Tokenizer};
 use fleetune_test_support::FamilyTemplate;
 use serde_json::{Map, Value, json};

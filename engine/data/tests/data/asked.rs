@@ -1,7 +1,9 @@
 //! Rows of an evaluation and single questions get the tokens of training.
 
+use fleetune_data::encoding::text::TextEncoder;
+use fleetune_data::tokens::Tokens;
 use fleetune_data::{
-    AskedRow, ChatTemplate, Conversation, ModelFormat, Question, RowReader, Tokenizer,
+    AskedRow, ChatTemplate, Conversation, ModelFormat, Question, RowReader, RowRules, Tokenizer,
 };
 use fleetune_spec::recipe::{PromptStyle, Prompting};
 use serde_json::{Map, Value, json};
@@ -20,13 +22,13 @@ pub(crate) fn without_template() -> Bench {
 fn ids(question: &Question, tokenizer: &Tokenizer) -> Vec<u32> {
     match question {
         Question::Chat(it) => ChatTemplate::of(tokenizer).unwrap().unwrap().prompt(it, tokenizer),
-        text => text.text_ids(tokenizer),
+        text => Tokens::of_text(text, true, tokenizer).map(Tokens::into_holder),
     }
     .unwrap()
 }
 
 fn read(row: &Value, prompting: &Prompting) -> AskedRow {
-    AskedRow::read(row.as_object().unwrap(), prompting, true).unwrap()
+    RowReader::new(prompting, true).unwrap().read(row.as_object().unwrap()).unwrap()
 }
 
 #[test]
@@ -45,6 +47,7 @@ fn a_row_and_its_question_alone_are_asked_as_in_training() {
     for bench in [Bench::with_template(TURNS), without_template()] {
         let (tokenizer, has_template) =
             (&bench.tokenizer, bench.tokenizer.chat_template().is_some());
+        let encoder = TextEncoder::new(tokenizer, &spec(), RowRules::Current).unwrap();
         for (layout, row) in &layouts {
             for defaults in ["", "system_prompt: S\nchat_template_kwargs: {mood: M}"] {
                 let keys = format!("{layout}{defaults}");
@@ -54,7 +57,8 @@ fn a_row_and_its_question_alone_are_asked_as_in_training() {
                 let format = ModelFormat::from(tokenizer.clone()).with(prompting.clone());
                 let asked = RowReader::of(&format).unwrap().read(row.as_object().unwrap()).unwrap();
                 let trained = rows(&loaded).remove(0);
-                assert_eq!(asked.example.unwrap().encode(tokenizer, &spec()).unwrap(), trained);
+                let example = encoder.example(&asked.example.unwrap(), &spec()).unwrap();
+                assert_eq!(example.into_text().unwrap(), trained);
                 assert_eq!(asked.answer, Some(assistant("good")), "{keys}");
                 let prompt = one(&bench, row, &keys);
                 assert_eq!((asked.prompt, asked.columns), (prompt.prompt, prompt.columns));

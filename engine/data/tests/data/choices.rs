@@ -1,6 +1,7 @@
 //! The answers among which an evaluation chooses get the tokens of training.
 
-use fleetune_data::internal::{AnswerForm, TextEncoder};
+use fleetune_data::encoding::choices::AnswerForm;
+use fleetune_data::encoding::text::TextEncoder;
 use fleetune_data::{Conversation, IGNORED, Question, Row, RowRules, Tokenizer};
 use fleetune_test_support::FamilyTemplate;
 use serde_json::json;

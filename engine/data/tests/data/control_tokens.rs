@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use fleetune_data::internal::TextEncoder;
+use fleetune_data::encoding::text::TextEncoder;
 use fleetune_data::{Boundaries, RowRules, Tokenizer};
 use serde_json::{Value, json};
 

@@ -3,19 +3,23 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use fleetune_data::internal::{
-    ImageCounts, TextEncoder, TokenBatch, Tokens, batch_of, has_images, image_batch, images_of,
-    keeping_image_settings, longest_batch, placed_images, prompt_at, prompt_ids,
-    prompts_have_images, question_with_images, vision_of, with_image_options,
-};
+use fleetune_data::batch::TokenBatch;
+use fleetune_data::chat::images::{images_of, question_with_images};
+use fleetune_data::chat::model_format::{keeping_image_settings, vision_of, with_image_options};
+use fleetune_data::encoding::text::TextEncoder;
+use fleetune_data::sets::dataset::{batch_of, prompt_ids};
+use fleetune_data::sets::images::{ImageCounts, has_images, placed_images, prompts_have_images};
+use fleetune_data::sets::prompts::prompt_at;
+use fleetune_data::steps::loader::{image_batch, longest_batch};
+use fleetune_data::tokens::Tokens;
 use fleetune_data::{
     Conversation, Dataset, Datasets, IGNORED, Inspection, Loader, ModelFormat, PromptEnd,
     PromptSets, Question, RecipeData, Result, RowRules,
 };
-use fleetune_images::internal::Image;
-use fleetune_spec::internal::REQUEST_IMAGES_MAX;
-use fleetune_spec::internal::vision::ImageOptions;
+use fleetune_images::image::Image;
+use fleetune_spec::limits::REQUEST_IMAGES_MAX;
 use fleetune_spec::recipe::{Batching, PromptStyle, Prompting, Sampling};
+use fleetune_spec::vision::ImageOptions;
 use fleetune_spec::{DataFiles, ModelSpec, Recipe};
 use fleetune_test_support::VISION_FAMILIES;
 use serde_json::{Map, Value, json};
@@ -278,10 +282,11 @@ fn no_image_is_dropped_in_silence() {
     for has_template in [true, false] {
         assert_eq!(images_of(&question.clone().shaped(&plain, has_template)), [family.image()]);
     }
-    let refusal = question.text_ids(family.format.tokenizer()).unwrap_err().to_string();
+    let refusal =
+        Tokens::of_text(&question, true, family.format.tokenizer()).unwrap_err().to_string();
     assert!(refusal.contains("images need a chat template"), "{refusal}");
     let data = family.load(&[row("What?", &["0.png"])], "").unwrap();
-    assert!(data.micro_batch(&[0]).unwrap_err().to_string().contains("cannot hold images"));
+    assert_eq!(batch_of(&data, &[0]).unwrap().images().count(), 1);
     assert!(data.sequence(0).unwrap_err().to_string().contains("cannot hold images"));
 
     let bench = Bench::new();

@@ -1,6 +1,6 @@
 //! Labels in training rows: sets, marks of unlabelled rows, and the names that a file stores.
 
-use fleetune_data::internal::taught_classes;
+use fleetune_data::sets::dataset::taught_classes;
 use fleetune_data::{Datasets, LocalFolder, RowReader, class_names, joined};
 use fleetune_spec::DataFiles;
 use serde_json::json;

@@ -1,5 +1,4 @@
 //! Data loading from user files: valid, unusual and invalid ones.
-#![allow(clippy::disallowed_methods, reason = "tests")]
 
 mod after_calls;
 mod asked;

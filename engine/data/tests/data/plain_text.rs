@@ -1,6 +1,6 @@
 //! Plain text: Markdown, the warning about running text, and blocks.
 
-use fleetune_data::internal::TextEncoder;
+use fleetune_data::encoding::text::TextEncoder;
 use fleetune_data::{Dataset, Datasets, RowRules};
 use proptest::prelude::*;
 use serde_json::json;

@@ -1,6 +1,6 @@
 //! Rows as prompts: layouts, kept columns, length limits, and sets.
 
-use fleetune_data::internal::expected_at;
+use fleetune_data::sets::prompts::expected_at;
 use fleetune_data::{Prompt, PromptSets, Prompts, Result};
 use fleetune_spec::DataFiles;
 use serde_json::{Value, json};

@@ -1,6 +1,10 @@
 //! The reader of answers on the tokens that rows teach.
 
-use fleetune_data::{Boundaries, ChatTemplate, Markup, Prompt, Reply, ReplyReader, ScoredTexts};
+use fleetune_data::sets::scored::conversation_of;
+use fleetune_data::{
+    Boundaries, ChatTemplate, Markup, Prompt, Question, Reply, ReplyContext, ReplyReader,
+    ScoredTexts,
+};
 use fleetune_test_support::FamilyTemplate;
 use proptest::prelude::*;
 use proptest::test_runner::TestRunner;
@@ -42,7 +46,8 @@ impl Asked {
     }
 
     fn reader(&self) -> ReplyReader<'_> {
-        let context = self.prompt.reply_context(&settings("")).unwrap();
+        let asked = conversation_of(&self.prompt, &settings("")).unwrap().unwrap();
+        let context = ReplyContext::of(&Question::Chat(asked));
         ReplyReader::new(
             &self.bench.tokenizer,
             self.markup,

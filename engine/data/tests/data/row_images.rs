@@ -3,16 +3,20 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use fleetune_data::internal::limits::{FIRST_ROWS, WHOLE_BYTES_MAX};
-use fleetune_data::internal::{
-    FileOptions, files_for_job, hash_with_images, image_folders_of, images_of, layout_of_reader,
-};
+use fleetune_data::chat::images::images_of;
+use fleetune_data::documented_limits::{FIRST_ROWS, WHOLE_BYTES_MAX};
+use fleetune_data::encoding::asked::layout_of_reader;
+use fleetune_data::rows::options::FileOptions;
+use fleetune_data::sources::image_search::image_folders_of;
+use fleetune_data::sources::images::{files_for_job, hash_with_images};
 use fleetune_data::{
     AskedRow, FileRow, LocalFolder, Next, Request, RowReader, Selection, Wanted, for_each_row,
     select_with,
 };
-use fleetune_images::internal::{Image, pack, png};
-use fleetune_spec::internal::vision::Size;
+use fleetune_images::encode::png;
+use fleetune_images::image::Image;
+use fleetune_images::pack;
+use fleetune_spec::vision::Size;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 use serde_json::{Value, json};

@@ -3,7 +3,7 @@
 use fleetune_data::{
     ChatTemplate, Dataset, IGNORED, ModelFormat, Question, RecipeData, RowReader, RowRules,
 };
-use fleetune_spec::internal::prompting_of_recipe;
+use fleetune_spec::recipe::asking::prompting_of_recipe;
 use fleetune_spec::{DataFiles, Recipe};
 use serde_json::{Value, json};
 

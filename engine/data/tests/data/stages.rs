@@ -1,6 +1,10 @@
 //! Rows of a stage that continues another.
 
-use fleetune_data::internal::{PairCells, PromptId, prompt_ids, read_task, style_of_rows};
+use fleetune_data::encoding::asked::read_task;
+use fleetune_data::encoding::prompt_id::PromptId;
+use fleetune_data::sets::dataset::prompt_ids;
+use fleetune_data::sets::pair_cells::PairCells;
+use fleetune_data::sets::style::style_of_rows;
 use fleetune_data::{
     Dataset, Markup, ModelFormat, Prompts, RecipeData, Reply, RowReader, RowRules,
 };

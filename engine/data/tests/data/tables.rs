@@ -1,7 +1,7 @@
 //! Tables without quoting, below comments, beside notes, and with empty texts.
 
 use fleetune_data::Next;
-use fleetune_data::internal::{FileOptions, unquoted_evidence};
+use fleetune_data::rows::options::{FileOptions, unquoted_evidence};
 use proptest::prelude::*;
 use serde_json::{Value, json};
 

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use fleetune_compute::tensor::Tensor;
-use fleetune_spec::internal::TextName;
 use fleetune_spec::model_spec::{EMBEDDING_MODULE, HEAD_MODULE, KeyValues, Mixer};
+use fleetune_spec::peft::text_name::TextName;
 use fleetune_spec::peft::{AdapterLayout, AdapterShape, AdapterTargets, ModuleKind};
 use fleetune_spec::{AdapterConfig, ModelSpec};
 

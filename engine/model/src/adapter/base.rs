@@ -1,6 +1,7 @@
 //! A linear layer as an adapter sees it.
 
-use fleetune_compute::internal::{Products, onto_copy};
+use fleetune_compute::ops::backend::onto_copy;
+use fleetune_compute::ops::int8::Products;
 use fleetune_compute::ops::{Backend, LowRank, Output};
 use fleetune_compute::tensor::Tensor;
 use fleetune_spec::model_spec::Activation;

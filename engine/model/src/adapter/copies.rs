@@ -1,6 +1,6 @@
 //! Tensors of a base that an adapter trains in full.
 
-use fleetune_spec::internal::copying_key;
+use fleetune_spec::peft::copies::copying_key;
 use fleetune_spec::{AdapterConfig, ModelSpec};
 
 /// Returns the name, the shape and the [`copying_key`] of all copies.

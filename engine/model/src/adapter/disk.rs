@@ -5,7 +5,7 @@ use std::path::Path;
 
 use fleetune_compute::tensor::Tensor;
 use fleetune_spec::AdapterConfig;
-use fleetune_spec::internal::TextName;
+use fleetune_spec::peft::text_name::TextName;
 use fleetune_spec::peft::{AdapterTargets, ModuleKind, Spelling};
 use serde_json::{Map, Value, json};
 

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use fleetune_compute::tensor::Tensor;
 use fleetune_compute::tensor::slices::{tensor, view};
 use fleetune_spec::AdapterConfig;
-use fleetune_spec::internal::TextName;
+use fleetune_spec::peft::text_name::TextName;
 use fleetune_spec::peft::{AdapterShape, AdapterTargets, Spelling};
 
 use super::keys::{PREFIX, TensorKind, key};

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::f64::consts::TAU;
 
 use fleetune_compute::tensor::{DType, Device, Tensor};
-use fleetune_spec::internal::is_classifier;
+use fleetune_spec::peft::copies::is_classifier;
 use fleetune_spec::peft::{AdaptedModule, AdapterLayout, AdapterShape, ModuleKind, Spelling};
 use fleetune_spec::recipe::LoraInit;
 use fleetune_spec::{AdapterConfig, ModelSpec};

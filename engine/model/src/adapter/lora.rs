@@ -7,7 +7,7 @@
 
 use std::sync::OnceLock;
 
-use fleetune_compute::internal::project_backward;
+use fleetune_compute::ops::fused_products::project_backward;
 use fleetune_compute::ops::{Backend, DropoutMask, F32Cpu, LowRank, Output};
 use fleetune_compute::quant::Weight;
 use fleetune_compute::tensor::Tensor;

@@ -10,7 +10,7 @@
 //! `spec` determines which modules a configuration selects, and their sizes.
 
 #[expect(clippy::module_inception, reason = "the file is named for the type it holds")]
-pub(crate) mod adapter;
+pub mod adapter;
 pub(crate) mod base;
 mod copies;
 pub(crate) mod disk;

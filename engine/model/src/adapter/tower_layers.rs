@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use fleetune_spec::AdapterConfig;
-use fleetune_spec::internal::vision::{TowerGraph, file_names};
+use fleetune_spec::vision::{TowerGraph, file_names};
 
 use super::keys::{TensorKind, layer_tensor};
 use super::{Layer, LoraLayer, Towers};

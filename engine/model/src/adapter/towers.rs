@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use fleetune_compute::tensor::Tensor;
 use fleetune_compute::tensor::slices::{tensor, view};
 use fleetune_spec::AdapterConfig;
-use fleetune_spec::internal::vision::exact_expression;
+use fleetune_spec::peft::tower::exact_expression;
 use fleetune_spec::peft::{AdapterTargets, ModuleKind, Spelling, TargetError};
 use fleetune_spec::recipe::{PeftType, TargetModules};
 

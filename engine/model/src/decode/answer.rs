@@ -153,7 +153,7 @@ impl Answer {
 }
 
 /// Returns the error for logits after `tokens` tokens that are not finite.
-pub(crate) fn not_finite(tokens: usize) -> EngineError {
+pub(super) fn not_finite(tokens: usize) -> EngineError {
     EngineError::input(format!(
         "the model's logits are not finite after {tokens} tokens; its weights or adapter are damaged"
     ))

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use fleetune_data::internal::Tokens;
+use fleetune_data::tokens::Tokens;
 
 /// Name of the content of a full block: its tokens, all tokens before them, and the adapter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

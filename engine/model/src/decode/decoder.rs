@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use fleetune_compute::memory;
 use fleetune_compute::ops::sampling::Samples;
-use fleetune_data::internal::Tokens;
-use fleetune_spec::internal::prompt_states;
-use fleetune_spec::internal::vision::ImageMask;
+use fleetune_data::tokens::Tokens;
+use fleetune_spec::decode_limits::prompt_states;
 use fleetune_spec::model_spec::Mixer;
+use fleetune_spec::vision::ImageMask;
 use fleetune_spec::{DecodeLimits, ModelSpec, RopeScaling};
 
 use super::answer::{Answer, Next, not_finite};

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use fleetune_compute::memory;
-use fleetune_data::internal::Tokens;
+use fleetune_data::tokens::Tokens;
 use fleetune_spec::{DecodeLimits, progress};
 
 use super::decoder::{Decoder, submit};

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use fleetune_data::internal::ImageRun;
-use fleetune_images::internal::ModelImage;
+use fleetune_data::tokens::ImageRun;
+use fleetune_images::model_image::ModelImage;
 
 use crate::images::ImageRows;
 use crate::resident::ResidentAdapter;

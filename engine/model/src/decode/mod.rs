@@ -13,14 +13,16 @@
 pub(crate) mod answer;
 mod blocks;
 pub(crate) mod cache;
-pub(crate) mod decoder;
-pub(crate) mod driver;
+pub mod decoder;
+pub mod driver;
 mod image_cache;
 pub(crate) mod pass;
 mod queue;
 mod request;
 pub(crate) mod sampling;
+mod step;
 
+pub use self::step::KvCache;
 pub use decoder::{Decoder, Stats};
 pub use queue::{Owner, SequenceId};
 pub use request::{Constraint, End, Event, Request, Token};

@@ -3,7 +3,7 @@
 use fleetune_compute::ops::{PagedSpan, StateSpan};
 use fleetune_compute::tensor::Tensor;
 use fleetune_compute::tensor::slices::view;
-use fleetune_data::internal::Tokens;
+use fleetune_data::tokens::Tokens;
 
 use super::cache::PagedCache;
 use crate::batch::{Batch, DecodeContext};

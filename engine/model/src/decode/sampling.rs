@@ -105,6 +105,7 @@ impl Sampling {
     }
 
     /// Returns the token that follows `generated` tokens, as [`Filters::draw`] does.
+    #[cfg(test)]
     pub(crate) fn draw(&self, logits: &[f32], generated: usize) -> Option<u32> {
         self.filters().draw(logits, self.uniform(generated))
     }

@@ -6,8 +6,9 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use candle_core::{DType, Device, Tensor};
-use fleetune_spec::internal::{ENCODER_FILES, SAFETENSORS_HEADER_BYTES_MAX};
+use fleetune_spec::limits::SAFETENSORS_HEADER_BYTES_MAX;
 use fleetune_spec::model_files::companions;
+use fleetune_spec::recipe::settings::encoder_score::ENCODER_FILES;
 use safetensors::tensor::Metadata;
 
 use crate::weights::files::{Layout, files_of, invalid_file};

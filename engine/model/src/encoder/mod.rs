@@ -2,7 +2,7 @@
 //! small and frozen, and run on the CPU in f32, apart from the graph of the models that learn.
 
 mod config;
-pub(crate) mod files;
+pub mod files;
 mod network;
 mod sentence;
 #[cfg(test)]
@@ -12,8 +12,9 @@ use std::cmp::Reverse;
 use std::fmt;
 use std::path::Path;
 
-use fleetune_data::internal::{EncoderText, EncoderTokenizer, json_if_any};
-use fleetune_spec::internal::EncoderMeasure;
+use fleetune_data::chat::tokenizer::files::json as json_if_any;
+use fleetune_data::encoder_tokenizer::{EncoderText, EncoderTokenizer};
+use fleetune_spec::recipe::settings::encoder_score::EncoderMeasure;
 use serde_json::Value;
 
 use self::config::EncoderConfig;

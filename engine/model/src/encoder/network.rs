@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use candle_core::{DType, Device, Result, Tensor};
 use candle_nn::{Linear, VarBuilder, linear, ops};
 use candle_transformers::models::bert::BertModel;
-use fleetune_data::internal::EncoderTokens;
+use fleetune_data::encoder_tokenizer::EncoderTokens;
 
 use super::config::{EncoderConfig, Family, Link};
 use super::sentence::Pooling;

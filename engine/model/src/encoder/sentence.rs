@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use fleetune_data::internal::json_if_any;
+use fleetune_data::chat::tokenizer::files::json as json_if_any;
 use serde_json::Value;
 
 use crate::Result;

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::PathBuf;
 
-use fleetune_spec::internal::{TextMeasure, TextScore};
+use fleetune_spec::recipe::settings::text_score::{TextMeasure, TextScore};
 
 use super::files::encoder_files;
 use super::*;
@@ -18,7 +18,7 @@ fn fixture(name: &str) -> PathBuf {
 fn label(label: &str) -> EncoderMeasure {
     EncoderMeasure::Label {
         label: label.into(),
-        text: fleetune_spec::internal::ClassifiedText::Reply,
+        text: fleetune_spec::recipe::settings::encoder_score::ClassifiedText::Reply,
     }
 }
 

@@ -3,11 +3,11 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use fleetune_compute::internal::Products;
 use fleetune_compute::open_backend;
 use fleetune_compute::ops::Backend;
+use fleetune_compute::ops::int8::Products;
 use fleetune_data::Row;
-use fleetune_data::internal::{TokenBatch, TokenRow};
+use fleetune_data::batch::{TokenBatch, TokenRow};
 use fleetune_spec::recipe::{Dtype, Quantization};
 use fleetune_spec::{Device, ModelSpec};
 

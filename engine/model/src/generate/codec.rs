@@ -2,9 +2,10 @@
 
 use std::path::Path;
 
-use fleetune_data::internal::{TextEncoder, Tokens};
+use fleetune_data::encoding::text::TextEncoder;
+use fleetune_data::tokens::Tokens;
 use fleetune_data::{
-    Boundaries, ChatTemplate, Conversation, ModelFormat, PromptEnd, Question, RowRules, Tokenizer,
+    Boundaries, ChatTemplate, ModelFormat, PromptEnd, Question, RowRules, Tokenizer,
     format_files_in,
 };
 use fleetune_spec::ModelSpec;
@@ -51,14 +52,6 @@ impl TextCodec {
         Self::of(format, &ModelSpec { vocab_size, ..spec.clone() }).map(Some)
     }
 
-    /// Takes a loaded tokenizer, with the format that was saved beside it.
-    ///
-    /// # Errors
-    /// As [`Self::load`].
-    pub fn new(tokenizer: Tokenizer, spec: &ModelSpec) -> Result<Self> {
-        Self::of(tokenizer.into(), spec)
-    }
-
     /// Compiles a format.
     ///
     /// # Errors
@@ -102,14 +95,6 @@ impl TextCodec {
     /// [`Self::check_length`].
     pub fn prompt(&self, question: &Question) -> Result<Vec<u32>> {
         Ok(prompt_tokens(self, question.clone(), None)?.into_text()?)
-    }
-
-    /// Returns the [`Self::prompt`] of a conversation, up to `end`.
-    ///
-    /// # Errors
-    /// As [`Self::prompt`].
-    pub fn prompt_until(&self, conversation: &Conversation, end: PromptEnd) -> Result<Vec<u32>> {
-        Ok(prompt_tokens(self, Question::Chat(conversation.clone()), Some(end))?.into_text()?)
     }
 
     /// Counts the tokens in the first parts of a text. Tokenising it as a whole would need a hundred

@@ -4,13 +4,12 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use fleetune_compute::memory::RetainBlocks;
-use fleetune_compute::ops::Backend;
-use fleetune_data::internal::Tokens;
-use fleetune_data::{ModelFormat, Question, ReplyContext, ReplyParts, Row, Tokenizer};
-use fleetune_spec::recipe::{Prompting, Quantization};
+use fleetune_data::tokens::Tokens;
+use fleetune_data::{ModelFormat, Question, ReplyContext, ReplyParts, Tokenizer};
+use fleetune_spec::recipe::Prompting;
 use fleetune_spec::{DecodeLimits, Device, ModelSpec};
 
-use super::adapted::{AdaptedModel, Likelihood, LoadedAdapter, decoding_backend, weights_warning};
+use super::adapted::{AdaptedModel, LoadedAdapter, weights_warning};
 use super::codec::{TextCodec, prompt_tokens};
 use super::response::Response;
 use super::sample::Settings;
@@ -31,8 +30,7 @@ pub struct Generator {
 /// What the generators of all adapters share.
 struct LoadedBase {
     model: Model,
-    /// `None` if the caller loaded the model.
-    path: Option<PathBuf>,
+    path: PathBuf,
     format: ModelFormat,
 }
 
@@ -65,31 +63,6 @@ impl Generator {
         Self::load_by(model_path, adapter_path, || Model::load_for_generation(model_path))
     }
 
-    /// Loads as [`Self::load`] does, with the base in the format `how` on the device of `ops`.
-    ///
-    /// # Errors
-    /// As [`Self::load`]; also if the device fails or is out of memory.
-    pub fn load_onto(
-        model_path: &Path,
-        adapter_path: Option<&Path>,
-        how: Quantization,
-        ops: Arc<dyn Backend>,
-    ) -> Result<Self> {
-        Self::load_by(model_path, adapter_path, || {
-            Model::load_for_decoding(model_path, Some(how), ops)
-        })
-    }
-
-    /// Loads as [`Self::load`] does, onto `device`.
-    ///
-    /// # Errors
-    /// As [`Self::load_onto`].
-    pub fn load_on(device: Device, model_path: &Path, adapter_path: Option<&Path>) -> Result<Self> {
-        Self::load_by(model_path, adapter_path, || {
-            Model::load_for_decoding(model_path, None, decoding_backend(device, None)?)
-        })
-    }
-
     /// Loads with `load`, after the files that are quicker to refuse.
     fn load_by(
         model_path: &Path,
@@ -99,7 +72,7 @@ impl Generator {
         let format = ModelFormat::resolve(model_path, None, None)?;
         let adapter = adapter_path.map(adapter::load).transpose()?;
         let model = load()?;
-        let base = LoadedBase { model, path: Some(model_path.to_owned()), format };
+        let base = LoadedBase { model, path: model_path.to_owned(), format };
         Self::over(Arc::new(base), adapter.zip(adapter_path))
     }
 
@@ -114,10 +87,9 @@ impl Generator {
     }
 
     fn over(base: Arc<LoadedBase>, adapter: Option<(adapter::Adapter, &Path)>) -> Result<Self> {
-        let (model, path) = (&base.model, base.path.as_deref());
+        let model = &base.model;
         let (adapter, folder) = adapter.unzip();
-        let warning = path.map(|path| weights_warning(path, model.spec(), adapter.as_ref()));
-        let warning = warning.transpose()?.flatten();
+        let warning = weights_warning(&base.path, model.spec(), adapter.as_ref())?;
         let adapter = adapter.map(|adapter| LoadedAdapter::new(model, adapter)).transpose()?;
         let spec = AdaptedModel { model, adapter: adapter.as_ref() }.spec();
         let format = folder.map(|folder| base.format.of_adapter(folder)).transpose()?;
@@ -147,14 +119,6 @@ impl Generator {
         self.warning.as_deref()
     }
 
-    /// Creates a generator from a loaded model and tokenizer.
-    ///
-    /// # Errors
-    /// A tokenizer that does not belong to the model, or a chat template that does not compile.
-    pub fn new(model: Model, tokenizer: Tokenizer) -> Result<Self> {
-        Self::over(Arc::new(LoadedBase { model, path: None, format: tokenizer.into() }), None)
-    }
-
     /// Returns the tokenizer with its chat template and stop tokens.
     #[must_use]
     pub fn codec(&self) -> &TextCodec {
@@ -177,14 +141,6 @@ impl Generator {
     #[must_use]
     pub fn stop_ids(&self) -> &[u32] {
         self.codec.stop_ids()
-    }
-
-    /// Returns the log-likelihood of the labelled tokens of a row, in nats.
-    ///
-    /// # Errors
-    /// A row that is longer than the model's context or has no such token, or a device error.
-    pub fn log_likelihood_of(&mut self, row: &Row) -> Result<Likelihood> {
-        self.weights().log_likelihood(row)
     }
 
     /// Answers a question, and calls `on_parts` with what each token adds to the reply. Reuses the
@@ -211,7 +167,7 @@ impl Generator {
         Ok(Response::new(prompt.into_holder(), ids, end, reply))
     }
 
-    pub(super) fn decode(
+    fn decode(
         &self,
         prompt: Tokens,
         settings: &Settings,

@@ -1,8 +1,8 @@
 //! A generated answer with its prompt.
 
 use fleetune_data::Reply;
-use fleetune_data::internal::episode_of;
-use fleetune_spec::internal::Episode;
+use fleetune_data::chat::episodes::episode_of;
+use fleetune_spec::episode::Episode;
 use serde_json::{Value, json};
 
 use crate::decode::End;

@@ -1,11 +1,6 @@
-//! Settings of a generation, and the sampling loop for any source of logits.
+//! Settings of a generation.
 
-use fleetune_compute::tensor::slices::first_non_finite;
-use fleetune_compute::tensor::{DType, Tensor};
-
-use crate::decode::answer::not_finite;
-use crate::decode::{End, Sampling};
-use crate::{EngineError, Result};
+use crate::decode::Sampling;
 
 /// Sampling and stop settings. Names and defaults follow transformers' `GenerationConfig`, except
 /// for `max_new_tokens`.
@@ -48,107 +43,25 @@ impl Settings {
     }
 }
 
-/// Model that predicts the next token.
-pub trait NextLogits {
-    /// Appends `tokens` to the text so far and returns the logits of the next token, `[vocab]`.
-    ///
-    /// # Errors
-    /// Tokens outside the vocabulary, or a device error.
-    fn next_logits(&mut self, tokens: &[u32]) -> Result<Tensor>;
-}
-
-/// Generated tokens.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Generation {
-    /// New tokens, including the stop id.
-    pub ids: Vec<u32>,
-    /// Reason for the end.
-    pub end: End,
-}
-
-/// Continues `prompt` and calls `each` with every new token.
-///
-/// # Errors
-/// Settings out of range, an empty prompt, non-finite logits, or an error of the model.
-pub fn generate(
-    model: &mut impl NextLogits,
-    prompt: &[u32],
-    settings: &Settings,
-    mut each: impl FnMut(u32) -> Result<()>,
-) -> Result<Generation> {
-    let sampling = settings.sampling();
-    sampling.check()?;
-    if prompt.is_empty() {
-        return Err(EngineError::input("the prompt is empty, expected at least one token"));
-    }
-    let mut ids = Vec::new();
-    while ids.len() < settings.max_new_tokens {
-        let taken = ids.last().map_or(prompt, std::slice::from_ref);
-        let logits: Vec<f32> = model.next_logits(taken)?.to_dtype(DType::F32)?.to_vec1()?;
-        if first_non_finite(&logits).is_some() {
-            return Err(not_finite(prompt.len() + ids.len()));
-        }
-        let id = sampling.draw(&logits, ids.len());
-        let id = id.ok_or_else(|| EngineError::internal("the model returned no logits"))?;
-        ids.push(id);
-        each(id)?;
-        if settings.stop_ids.contains(&id) {
-            return Ok(Generation { ids, end: End::Stop });
-        }
-    }
-    Ok(Generation { ids, end: End::Length })
-}
-
 #[cfg(test)]
 mod tests {
-    use fleetune_compute::tensor::Device;
-
     use super::*;
 
-    /// Model with five tokens. After token `n`, `n + 1` is the most likely and all others are
-    /// equally likely.
-    struct Counting {
-        calls: Vec<Vec<u32>>,
-        poison: f32,
-    }
-
-    impl NextLogits for Counting {
-        fn next_logits(&mut self, tokens: &[u32]) -> Result<Tensor> {
-            self.calls.push(tokens.to_vec());
-            let last = tokens[tokens.len() - 1];
-            let logit = |id: u32| if id == (last + 1) % 5 { 2.0 } else { 0.0 };
-            let mut logits: Vec<f32> = (0..5).map(logit).collect();
-            logits[0] += self.poison;
-            Tensor::from_vec(logits, 5, &Device::Cpu)
-        }
-    }
-
-    fn counting() -> Counting {
-        Counting { calls: Vec::new(), poison: 0.0 }
-    }
-
-    fn run(settings: &Settings) -> Result<Generation> {
-        generate(&mut counting(), &[0, 1], settings, |_| Ok(()))
+    /// Returns the tokens that follow token 1 in a model with five tokens. After token `n`, `n + 1`
+    /// is the most likely and all others are equally likely.
+    fn count_on(settings: &Settings) -> Vec<u32> {
+        let (sampling, mut last) = (settings.sampling(), 1);
+        let next = |position| {
+            let logits = [0, 1, 2, 3, 4].map(|id| if id == (last + 1) % 5 { 2.0 } else { 0.0 });
+            last = sampling.draw(&logits, position).unwrap();
+            last
+        };
+        (0..settings.max_new_tokens).map(next).collect()
     }
 
     #[test]
-    fn greedy_counts_on_and_reads_each_token_once() {
-        let mut model = counting();
-        let mut emitted = Vec::new();
-        let settings = Settings { max_new_tokens: 3, ..Settings::default() };
-        let made = generate(&mut model, &[0, 1], &settings, |id| {
-            emitted.push(id);
-            Ok(())
-        });
-        assert_eq!(made.unwrap(), Generation { ids: vec![2, 3, 4], end: End::Length });
-        assert_eq!(emitted, [2, 3, 4]);
-        assert_eq!(model.calls, [vec![0, 1], vec![2], vec![3]]);
-    }
-
-    #[test]
-    fn a_stop_id_ends_the_text() {
-        let settings = Settings { stop_ids: vec![9, 3], ..Settings::default() };
-        assert_eq!(run(&settings).unwrap(), Generation { ids: vec![2, 3], end: End::Stop });
+    fn the_default_takes_the_most_likely_token() {
+        assert_eq!(count_on(&Settings { max_new_tokens: 3, ..Settings::default() }), [2, 3, 4]);
     }
 
     #[test]
@@ -162,7 +75,7 @@ mod tests {
                 top_p,
                 ..Settings::default()
             };
-            run(&settings).unwrap().ids
+            count_on(&settings)
         };
         assert_eq!(drawn(1, None, None), drawn(1, None, None));
         assert_ne!(drawn(1, None, None), drawn(2, None, None));
@@ -205,15 +118,11 @@ mod tests {
 
     #[test]
     fn invalid_settings_are_refused() {
-        let message = |settings: Settings| run(&settings).unwrap_err().to_string();
+        let message = |settings: Settings| settings.sampling().check().unwrap_err().to_string();
         let base = Settings::default;
         assert!(message(Settings { temperature: -1.0, ..base() }).contains("`temperature` is -1"));
         assert!(message(Settings { temperature: f64::NAN, ..base() }).contains("is NaN"));
         assert!(message(Settings { top_p: Some(0.0), ..base() }).contains("`top_p` is 0"));
         assert!(message(Settings { top_k: Some(0), ..base() }).contains("`top_k` is 0"));
-        let mut damaged = Counting { poison: f32::NAN, ..counting() };
-        let error = generate(&mut damaged, &[1], &base(), |_| Ok(())).unwrap_err().to_string();
-        assert!(error.contains("not finite after 1 tokens"), "{error}");
-        assert!(generate(&mut counting(), &[], &base(), |_| Ok(())).is_err());
     }
 }

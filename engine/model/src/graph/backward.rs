@@ -1,10 +1,11 @@
 //! Backward pass of one node.
 
-use fleetune_compute::internal::pointwise_backward;
+use fleetune_compute::ops::pointwise::pointwise_backward;
 use fleetune_compute::ops::{Output, RopeDirection};
 use fleetune_compute::tensor::{DType, Tensor};
-use fleetune_spec::internal::graph::{Node, Op};
-use fleetune_spec::internal::vision::{NodeRef, TowerNode, TowerOp};
+use fleetune_spec::model_spec::graph::live::Node;
+use fleetune_spec::model_spec::graph::op::Op;
+use fleetune_spec::vision::{NodeRef, TowerNode, TowerOp};
 
 use super::forward::Saved;
 use super::gradients::{Gradient, Gradients, owned};

@@ -1,10 +1,12 @@
 //! Decoding pass: the nodes for rows with different adapters, over cached keys and states. All tensors
 //! are f32.
 
-use fleetune_compute::internal::decode_pointwise;
+use fleetune_compute::ops::pointwise::decode_pointwise;
 use fleetune_compute::ops::{DeferredRows, Routes};
 use fleetune_compute::tensor::{DType, Tensor};
-use fleetune_spec::internal::graph::{Graph, Op, ValueId};
+use fleetune_spec::model_spec::graph::ValueId;
+use fleetune_spec::model_spec::graph::live::Graph;
+use fleetune_spec::model_spec::graph::op::Op;
 use fleetune_spec::progress;
 
 use super::deferred::DeferredValues;

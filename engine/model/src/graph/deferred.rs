@@ -6,7 +6,8 @@
 
 use fleetune_compute::ops::{Backend, DeferredRows};
 use fleetune_compute::tensor::Tensor;
-use fleetune_spec::internal::graph::{Graph, ValueId};
+use fleetune_spec::model_spec::graph::ValueId;
+use fleetune_spec::model_spec::graph::live::Graph;
 
 use super::values::Values;
 use crate::Result;

@@ -1,10 +1,10 @@
 //! Forward pass of one node in training and evaluation.
 
-use fleetune_compute::internal::pointwise;
+use fleetune_compute::ops::pointwise::pointwise;
 use fleetune_compute::ops::{Output, RopeDirection, Routes};
 use fleetune_compute::tensor::{DType, Tensor};
-use fleetune_spec::internal::graph::Op;
-use fleetune_spec::internal::vision::{NodeRef, TowerNode, TowerOp};
+use fleetune_spec::model_spec::graph::op::Op;
+use fleetune_spec::vision::{NodeRef, TowerNode, TowerOp};
 
 use super::plain;
 use crate::adapter::base::{Destination, LinearSaved};

@@ -7,9 +7,11 @@
 //! One pass over gate and up gives their gradients, and also `x`, which is not computed beforehand. It needs no
 //! more memory than the backward pass of `Linear` alone.
 
-use fleetune_spec::internal::graph::{Node, Op, ValueId};
-use fleetune_spec::internal::vision::NodeRef;
 use fleetune_spec::model_spec::Activation;
+use fleetune_spec::model_spec::graph::ValueId;
+use fleetune_spec::model_spec::graph::live::Node;
+use fleetune_spec::model_spec::graph::op::Op;
+use fleetune_spec::vision::NodeRef;
 
 use super::forward::Saved;
 use super::gradients::{Gradient, Gradients};

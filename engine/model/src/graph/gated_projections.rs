@@ -7,9 +7,10 @@
 //! The product for `up` applies the function, so `up` is never read, and is written only if the pass keeps it.
 
 use fleetune_compute::ops::Output;
-use fleetune_spec::internal::graph::{Op, ValueId};
-use fleetune_spec::internal::vision::NodeRef;
 use fleetune_spec::model_spec::Activation;
+use fleetune_spec::model_spec::graph::ValueId;
+use fleetune_spec::model_spec::graph::op::Op;
+use fleetune_spec::vision::NodeRef;
 
 use super::forward::Saved;
 use super::values::Values;

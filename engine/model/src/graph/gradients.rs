@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use fleetune_compute::ops::Backend;
 use fleetune_compute::tensor::Tensor;
-use fleetune_spec::internal::graph::ValueId;
+use fleetune_spec::model_spec::graph::ValueId;
 
 use crate::Result;
 

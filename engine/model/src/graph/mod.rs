@@ -1,4 +1,4 @@
-//! The passes over a model's [`Graph`](fleetune_spec::internal::graph::Graph), and over that of its
+//! The passes over a model's [`Graph`](fleetune_spec::model_spec::graph::live::Graph), and over that of its
 //! vision tower.
 //!
 //! ```text

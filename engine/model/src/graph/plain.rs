@@ -5,8 +5,9 @@ use std::fmt::Debug;
 use fleetune_compute::ops::Backend;
 use fleetune_compute::tensor::{DType, Tensor};
 use fleetune_spec::Gate;
-use fleetune_spec::internal::graph::{Node, Op};
-use fleetune_spec::internal::vision::GraphRef;
+use fleetune_spec::model_spec::graph::live::Node;
+use fleetune_spec::model_spec::graph::op::Op;
+use fleetune_spec::vision::GraphRef;
 
 use crate::{EngineError, Result};
 

@@ -2,8 +2,10 @@
 
 use fleetune_compute::ops::Routes;
 use fleetune_compute::tensor::Tensor;
-use fleetune_spec::internal::graph::{Fate, Node, Op, ValueId};
-use fleetune_spec::internal::vision::{GraphRef, NodeRef};
+use fleetune_spec::model_spec::graph::live::Node;
+use fleetune_spec::model_spec::graph::op::Op;
+use fleetune_spec::model_spec::graph::{Fate, ValueId};
+use fleetune_spec::vision::{GraphRef, NodeRef};
 use fleetune_spec::{SavedActivations, progress};
 
 use super::backward::Backward;

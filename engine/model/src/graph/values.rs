@@ -1,8 +1,8 @@
 //! The tensors of a pass that exist at the moment.
 
 use fleetune_compute::tensor::Tensor;
-use fleetune_spec::internal::graph::ValueId;
-use fleetune_spec::internal::vision::{GraphRef, NodeRef};
+use fleetune_spec::model_spec::graph::ValueId;
+use fleetune_spec::vision::{GraphRef, NodeRef};
 
 use crate::{EngineError, Result};
 

@@ -7,13 +7,13 @@ mod rows;
 
 use std::sync::Arc;
 
-use fleetune_compute::internal::TwoWayAttention;
 use fleetune_compute::ops::Backend;
+use fleetune_compute::ops::two_way::TwoWayAttention;
 use fleetune_compute::tensor::Tensor;
-use fleetune_data::internal::{ImageRun, Tokens};
-use fleetune_images::internal::ModelImage;
-use fleetune_spec::internal::graph::AttentionOp;
-use fleetune_spec::internal::vision::ImageMask;
+use fleetune_data::tokens::{ImageRun, Tokens};
+use fleetune_images::model_image::ModelImage;
+use fleetune_spec::model_spec::graph::AttentionOp;
+use fleetune_spec::vision::ImageMask;
 
 pub(crate) use self::placed_rows::PlacedRows;
 pub(crate) use self::positions::rotary_of_axes;

@@ -4,8 +4,8 @@
 //! it continues at `p + max(rows, columns)`.
 
 use fleetune_compute::ops::{Frequencies, Rotary};
-use fleetune_data::internal::ImageRun;
-use fleetune_spec::internal::vision::{RopeAxes, Size};
+use fleetune_data::tokens::ImageRun;
+use fleetune_spec::vision::{RopeAxes, Size};
 
 use super::InputPart;
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use fleetune_compute::ops::Backend;
 use fleetune_compute::tensor::Tensor;
-use fleetune_images::internal::ModelImage;
+use fleetune_images::model_image::ModelImage;
 
 use crate::Result;
 

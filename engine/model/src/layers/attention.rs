@@ -2,7 +2,7 @@
 
 use fleetune_compute::ops::{AttentionShape, DeferredRows, PagedShape};
 use fleetune_compute::tensor::Tensor;
-use fleetune_spec::internal::graph::AttentionOp;
+use fleetune_spec::model_spec::graph::AttentionOp;
 
 use crate::Result;
 use crate::batch::DecodeContext;

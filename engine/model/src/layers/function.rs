@@ -1,7 +1,7 @@
 //! Functions of single elements: the activation of an ungated MLP, or a clamp to stored bounds.
 
-use fleetune_compute::internal::Pointwise;
-use fleetune_spec::internal::vision::TowerFunction;
+use fleetune_compute::ops::Pointwise;
+use fleetune_spec::vision::TowerFunction;
 
 use crate::Result;
 use crate::base::Base;

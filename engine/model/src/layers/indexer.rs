@@ -4,8 +4,8 @@
 use fleetune_compute::ops::{Backend, IndexShape, Output, PagedSpan, RopeDirection, Rotary, Span};
 use fleetune_compute::tensor::{DType, Tensor};
 use fleetune_spec::KV_BLOCK_TOKENS;
-use fleetune_spec::internal::graph::IndexerOp;
 use fleetune_spec::model_spec::Indexer;
+use fleetune_spec::model_spec::graph::IndexerOp;
 
 use crate::base::Base;
 use crate::batch::DecodeContext;

@@ -1,9 +1,9 @@
 //! LayerNorm of rows (arXiv 1607.06450).
 
-use fleetune_compute::internal::{
+use fleetune_compute::ops::Backend;
+use fleetune_compute::ops::layer_norm::{
     decode_layer_norm, layer_norm, layer_norm_backward, layer_norm_dweight,
 };
-use fleetune_compute::ops::Backend;
 use fleetune_compute::tensor::Tensor;
 
 use crate::base::ModuleId;

@@ -1,6 +1,7 @@
 //! Linear layer.
 
-use fleetune_compute::internal::{Products, linear_gated};
+use fleetune_compute::ops::fused_products::linear_gated;
+use fleetune_compute::ops::int8::Products;
 use fleetune_compute::ops::{Backend, LowRank, Output};
 use fleetune_compute::tensor::Tensor;
 use fleetune_spec::model_spec::Activation;

@@ -8,7 +8,7 @@ use crate::Result;
 use crate::base::ModuleId;
 use crate::parameters::{Parameters, Weights};
 
-/// See [`Op::Route`](fleetune_spec::internal::graph::Op::Route).
+/// See [`Op::Route`](fleetune_spec::model_spec::graph::op::Op::Route).
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Router {
     pub(crate) rule: RoutingRule,

@@ -1,10 +1,10 @@
 //! The operations with weights or state that only vision towers have.
 
-use fleetune_compute::internal::TwoWayAttention;
+use fleetune_compute::ops::two_way::TwoWayAttention;
 use fleetune_compute::ops::{AttentionShape, Backend};
 use fleetune_compute::tensor::Tensor;
 use fleetune_compute::tensor::slices::view;
-use fleetune_spec::internal::vision::{PositionTable, Size, TowerAttention};
+use fleetune_spec::vision::{PositionTable, Size, TowerAttention};
 
 use crate::base::ModuleId;
 use crate::context::ForwardContext;

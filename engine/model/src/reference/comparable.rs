@@ -33,7 +33,10 @@ impl Comparable {
         };
         let config = read_json(&config)?;
         let is_fp8 = config["quantization_config"]["quant_method"] == "fp8";
-        if spec.stored.is_some() || is_fp8 || fleetune_spec::internal::is_packed_checkpoint(&spec) {
+        if spec.stored.is_some()
+            || is_fp8
+            || fleetune_spec::model_spec::packed::blocks::is_packed_checkpoint(&spec)
+        {
             return Err(invalid_file(path, why));
         }
         let text = config

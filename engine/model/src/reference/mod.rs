@@ -1,7 +1,7 @@
 //! Logits of a model by candle-transformers, an implementation that shares no code with the layers
 //! of this crate.
 
-pub(crate) mod comparable;
+pub mod comparable;
 mod families;
 
 use std::collections::HashMap;

@@ -11,9 +11,9 @@ use std::sync::Arc;
 
 use fleetune_compute::ops::Backend;
 use fleetune_compute::tensor::Tensor;
-use fleetune_images::internal::ModelImage;
+use fleetune_images::model_image::ModelImage;
 use fleetune_spec::SavedActivations;
-use fleetune_spec::internal::vision::{Size, TowerParts};
+use fleetune_spec::vision::{Size, TowerParts};
 
 use crate::context::ForwardContext;
 pub(crate) use crate::frozen_tower::Tower;

@@ -6,8 +6,8 @@ use fleetune_compute::gpu::Gpu;
 use fleetune_compute::ops::{Bf16Cpu, Cuda, F32Cpu};
 use fleetune_compute::tensor::DType;
 use fleetune_compute::tensor::slices::{tensor, view};
-use fleetune_images::internal::Image;
-use fleetune_spec::internal::vision::ImageProcessor;
+use fleetune_images::image::Image;
+use fleetune_spec::vision::ImageProcessor;
 use fleetune_test_support::{VISION_FAMILIES, in_child_process, stand_in_driver};
 use serde_json::Value;
 

@@ -7,11 +7,13 @@ use std::sync::Arc;
 use fleetune_compute::gpu::Gpu;
 use fleetune_compute::ops::{Backend, Bf16Cpu, Cuda};
 use fleetune_compute::tensor::{DType, Device, Tensor};
-use fleetune_data::internal::{TokenBatch, batch_of};
+use fleetune_data::batch::TokenBatch;
+use fleetune_data::sets::dataset::batch_of;
 use fleetune_data::{Dataset, IGNORED, ModelFormat, RecipeData, RowRules};
-use fleetune_spec::internal::vision::{TowerParts, TowerTraining};
 use fleetune_spec::peft::Spelling;
+use fleetune_spec::peft::tower::TowerTraining;
 use fleetune_spec::recipe::{CheckpointingLevel, Quantization};
+use fleetune_spec::vision::TowerParts;
 use fleetune_spec::{DataFiles, MemoryPlan, Recipe};
 use fleetune_test_support::stand_in_driver;
 use serde_json::Value;
@@ -19,7 +21,6 @@ use serde_json::Value;
 use super::{adapted_parts, train_tower};
 use crate::adapter::{self, Adapter};
 use crate::base::ModuleId;
-use crate::decoder::{forward_backward_losses, smoothed_loss};
 use crate::{Model, save_adapter};
 
 struct Family {
@@ -71,7 +72,7 @@ impl Family {
     fn gradients(&mut self, batch: &TokenBatch) -> BTreeMap<String, Vec<f32>> {
         let scale = 1.0 / batch.supervised() as f64;
         self.model.clear_gradients();
-        forward_backward_losses(&mut self.model, batch, scale, 0.0, &mut |_| Ok(())).unwrap();
+        self.model.forward_backward_losses(batch, scale, 0.0, &mut |_| Ok(())).unwrap();
         let all = self.model.trainables();
         all.filter_map(|it| Some((it.name.clone(), elements(it.grad.as_ref()?)))).collect()
     }
@@ -105,7 +106,7 @@ impl Family {
             let off = labelled.zip(&expected).map(|(a, b)| (a - b).abs()).max_by(f32::total_cmp);
             assert!(off.unwrap() < logits_off, "{at}: logits are off by {off:?}");
 
-            let loss = smoothed_loss(model, &batch, 0.0).unwrap() / batch.supervised() as f64;
+            let loss = model.smoothed_loss(&batch, 0.0).unwrap() / batch.supervised() as f64;
             let expected = facts[format!("loss{variant}")].as_f64().unwrap();
             assert!((loss / expected - 1.0).abs() < 1e-4, "{at}: loss {loss}, not {expected}");
         }
@@ -178,7 +179,7 @@ fn gradients_off_on(name: &'static str, how: Quantization, ops: Arc<dyn Backend>
     let parts = adapted_parts(&adapter, &family.model.vision().unwrap().graph()).unwrap();
     family.model.attach(adapter).unwrap();
     // The adapter now shares the tower, and must let go of it when the model moves.
-    smoothed_loss(&family.model, &batch, 0.0).unwrap();
+    family.model.smoothed_loss(&batch, 0.0).unwrap();
     family.model.move_to_device(ops).unwrap();
     let images = Vec::from_iter(batch.images().cloned());
     family.model.image_rows(Some(&family.model.parameters.adapter.tower), &images).unwrap();
@@ -251,7 +252,7 @@ fn the_embedding_of_the_image_token_gets_no_gradient() {
 fn layers_of_a_tower_apply_with_their_adapter_and_are_saved() {
     let mut family = Family::load("idefics3");
     let batch = family.batch();
-    let loss = |model: &Model| smoothed_loss(model, &batch, 0.0).unwrap();
+    let loss = |model: &Model| model.smoothed_loss(&batch, 0.0).unwrap();
     let base = loss(&family.model);
     family.train(None);
     family.model.set_adapters(false);
@@ -301,7 +302,7 @@ fn older_names_of_a_tower_apply_too() {
     let (batch, adapter) = (new.batch(), new.tower_init());
     new.model.attach(adapter).unwrap();
     old.model.attach(renamed).unwrap();
-    let [expected, found] = [new, old].map(|it| smoothed_loss(&it.model, &batch, 0.0).unwrap());
+    let [expected, found] = [new, old].map(|it| it.model.smoothed_loss(&batch, 0.0).unwrap());
     assert_eq!(found, expected);
 }
 
@@ -319,8 +320,8 @@ fn tensors_that_cannot_be_applied_are_refused_when_an_image_arrives() {
         });
         family.model.attach(adapter).unwrap();
         let text = batch_of(&family.rows("rows"), &[1]).unwrap();
-        smoothed_loss(&family.model, &text, 0.0).unwrap();
-        let message = smoothed_loss(&family.model, &family.batch(), 0.0).unwrap_err().to_string();
+        family.model.smoothed_loss(&text, 0.0).unwrap();
+        let message = family.model.smoothed_loss(&family.batch(), 0.0).unwrap_err().to_string();
         assert!(message.contains(name) && message.contains(why), "{message}");
     }
 }

@@ -6,10 +6,11 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
-use fleetune_compute::internal::load_part;
 use fleetune_compute::quant::{QuantizedMatrix, QuantizedStorage};
+use fleetune_compute::tensor::loading::load_part;
 use fleetune_compute::tensor::slices::first_non_finite;
-use fleetune_spec::internal::{BlockFormat, PackedConfig, PackedLayout, with_blocks};
+use fleetune_spec::model_spec::packed::blocks::{BlockFormat, with_blocks};
+use fleetune_spec::model_spec::packed::{PackedConfig, PackedLayout};
 use fleetune_spec::model_spec::{ModuleRole, ModuleSpec};
 use fleetune_spec::{ModelSpec, progress};
 use rayon::prelude::*;

@@ -20,19 +20,6 @@ const INDEX: &str = "model.safetensors.index.json";
 /// Maximum size of the index of a model's shards.
 pub const INDEX_BYTES_MAX: u64 = 64 << 20;
 
-/// Files of a tokenizer; only the first is required.
-pub const TOKENIZER_FILES: [&str; 8] = [
-    "tokenizer.json",
-    "tokenizer_config.json",
-    "special_tokens_map.json",
-    "added_tokens.json",
-    "chat_template.jinja",
-    "chat_template.json",
-    TOOL_TEMPLATE,
-    // SentencePiece's own file, which llama.cpp's converter reads.
-    "tokenizer.model",
-];
-
 /// Copies the companion file `name` from one folder to another, if it exists.
 pub fn copy_companion(from: &Path, to: &Path, name: &str) -> Result<()> {
     let (from, to) = (from.join(name), to.join(name));

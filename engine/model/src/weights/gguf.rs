@@ -230,15 +230,6 @@ fn architecture(header: &GgufHeader) -> &str {
     header.metadata.get("general.architecture").and_then(GgufValue::as_str).unwrap_or_default()
 }
 
-/// Interleaves the rows of q and k as llama.cpp's `llama` requires: two rows of a rotation are half
-/// a head apart before and adjacent afterwards. Also applies to biases and to LoRA's B.
-pub fn interleave_rope_rows(value: &Tensor, heads: usize) -> Result<Tensor> {
-    let rows = value.dim(0)?;
-    let rest: usize = value.dims()[1..].iter().product();
-    let halves = value.on_cpu()?.reshape((heads, 2, rows / heads / 2, rest))?;
-    Ok(halves.transpose(1, 2)?.contiguous()?.reshape(value.shape())?.into())
-}
-
 /// Reverses the interleaving of the rows of q and k. llama.cpp stores the two rows of a rotation
 /// next to each other, Hugging Face half a head apart. Reference: `LlamaTensorProcessor` in
 /// transformers' `modeling_gguf_pytorch_utils`.

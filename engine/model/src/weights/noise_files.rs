@@ -7,8 +7,8 @@
 use std::path::Path;
 
 use fleetune_compute::quant::{Absmax, FourBit, FourBitKind, Mxfp4, dynamic8, nf4};
-use fleetune_spec::internal::vision::{StoredWeight, TowerGraph, VisionSpec};
 use fleetune_spec::model_spec::{ModuleId, ModuleRole, ModuleSpec};
+use fleetune_spec::vision::{StoredWeight, TowerGraph, VisionSpec};
 use fleetune_spec::{ModelSpec, StoredWeights};
 use half::bf16;
 use rand_chacha::ChaCha12Rng;

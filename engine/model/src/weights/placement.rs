@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use fleetune_spec::ModelSpec;
-use fleetune_spec::internal::transposes_linears;
+use fleetune_spec::model_spec::file_names::transposes_linears;
 use fleetune_spec::model_spec::{ModuleRole, ModuleSpec, NGramHash};
 
 use crate::Result;

@@ -5,10 +5,10 @@
 //! in bf16 are memory-mapped, and tables stay in their files. As in bitsandbytes, only linear layers
 //! and experts are quantised. Embeddings, head, routers, norms and biases are not.
 
-use fleetune_compute::internal::Upcast;
+use fleetune_compute::ops::cpu_f32::upcast::Upcast;
 use fleetune_compute::quant::{FourBitKind, Weight};
 use fleetune_compute::tensor::Tensor;
-use fleetune_spec::internal::has_packed_weights;
+use fleetune_spec::model_spec::packed::blocks::has_packed_weights;
 use fleetune_spec::model_spec::{ModuleRole, ModuleSpec};
 use fleetune_spec::recipe::{FourBitType, Quantization};
 

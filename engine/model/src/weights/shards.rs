@@ -10,11 +10,11 @@ use std::io::{self, Read};
 use std::path::Path;
 use std::sync::Arc;
 
-use fleetune_compute::internal::load_tensor;
 use fleetune_compute::quant::{QuantizedMatrix, QuantizedStorage};
 use fleetune_compute::tensor::Tensor;
+use fleetune_compute::tensor::loading::load_tensor;
 use fleetune_compute::tensor::slices::first_non_finite;
-use fleetune_spec::internal::SAFETENSORS_HEADER_BYTES_MAX;
+use fleetune_spec::limits::SAFETENSORS_HEADER_BYTES_MAX;
 use rayon::prelude::*;
 use safetensors::tensor::Dtype;
 use serde::Deserialize;

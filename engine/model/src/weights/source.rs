@@ -3,11 +3,13 @@
 
 use std::path::Path;
 
-use fleetune_spec::internal::{
-    MODEL_CARD, MODEL_CONFIG_BYTES_MAX, PackedConfig, has_unreadable_quantization,
-    is_packed_checkpoint, original_model_advice,
-};
+use fleetune_spec::limits::MODEL_CONFIG_BYTES_MAX;
 use fleetune_spec::model_spec::ModuleSpec;
+use fleetune_spec::model_spec::original_model::{
+    MODEL_CARD, has_unreadable_quantization, original_model_advice,
+};
+use fleetune_spec::model_spec::packed::PackedConfig;
+use fleetune_spec::model_spec::packed::blocks::is_packed_checkpoint;
 use fleetune_spec::{ModelSpec, ModelSpecError, StoredWeights};
 
 use crate::weights::checkpoint::{Checkpoint, FormatSettings};

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use fleetune_compute::quant::Weight;
 use fleetune_compute::tensor::slices::tensor;
-use fleetune_spec::internal::vision::{StoredWeight, VisionSpec, file_names};
+use fleetune_spec::vision::{StoredWeight, VisionSpec, file_names};
 
 use crate::Result;
 use crate::weights::checkpoint::Checkpoint;

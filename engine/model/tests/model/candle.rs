@@ -70,7 +70,8 @@ fn a_model_that_releases_compare_is_not_refused() {
         config[key] = value;
         let folder = tempfile::tempdir().unwrap();
         std::fs::write(folder.path().join("config.json"), config.to_string()).unwrap();
-        let spec = fleetune_model::internal::Comparable::read(folder.path()).unwrap().spec;
+        let spec =
+            fleetune_model::reference::comparable::Comparable::read(folder.path()).unwrap().spec;
         assert!(spec.attention_bias || spec.rope_scaling.is_some(), "{family}");
     }
 }

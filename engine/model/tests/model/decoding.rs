@@ -4,13 +4,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use fleetune_compute::open_backend;
+use fleetune_compute::ops::int8::Products;
 use fleetune_compute::tensor::{DType, Device, Tensor};
-use fleetune_data::{MicroBatch, Row};
+use fleetune_data::Row;
+use fleetune_data::batch::TokenBatch;
 use fleetune_model::adapter::{self, Adapter, Layer};
+use fleetune_model::decode::driver::{Allocation, Driver};
 use fleetune_model::decode::{
     Constraint, Decoder, End, Event, Request, ResidentAdapter, Sampling, Stats, Token,
 };
-use fleetune_model::internal::{Allocation, Driver};
 use fleetune_model::{EMBEDDING, EngineError, HEAD, Model, Policy, Result, save_adapter};
 use fleetune_spec::recipe::{Dtype, FourBit, FourBitType, Quantization};
 use fleetune_spec::{AdapterConfig, DecodeLimits};
@@ -99,7 +101,9 @@ pub(crate) fn scoring(prompt: Vec<u32>, adapter: Option<&Arc<ResidentAdapter>>) 
 pub(crate) fn assert_as_in_training(model: &Model, ids: &[u32], found: &[Token], what: &str) {
     let row =
         Row { labels: ids.iter().map(|id| i64::from(*id)).collect(), input_ids: ids.to_vec() };
-    let expected = model.token_logps(&MicroBatch::of(&[&row]), Policy::Learning, false).unwrap();
+    let expected = model
+        .token_logps(&TokenBatch::of(&[row.into()]), Policy::Learning, Products::Float, false)
+        .unwrap();
     assert!(!found.is_empty());
     for (token, expected) in found.iter().rev().zip(expected.logps.iter().rev()) {
         let error = (f64::from(token.logprob.unwrap()) - expected).abs();

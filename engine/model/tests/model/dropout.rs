@@ -3,12 +3,13 @@
 use crate::Host;
 use candle_core::{Device, Tensor};
 use fleetune_compute::ops::{Backend, DropoutMask, F32Cpu};
-use fleetune_data::MicroBatch;
+use fleetune_data::batch::TokenBatch;
 use fleetune_model::{DropoutState, Model};
 use fleetune_spec::AdapterConfig;
 
 use crate::gradients::{adapted, examples, lora};
 use crate::norm;
+use crate::passes::Passes;
 
 const HERE: DropoutState = DropoutState { seed: 5, step: 3, micro_batch: 1 };
 
@@ -17,7 +18,7 @@ fn dropping(use_dora: bool) -> Model {
     adapted("tiny-llama", &config)
 }
 
-fn loss_at(model: &mut Model, batch: &MicroBatch, noise: Option<DropoutState>) -> f64 {
+fn loss_at(model: &mut Model, batch: &TokenBatch, noise: Option<DropoutState>) -> f64 {
     model.noise = noise;
     let loss = model.forward_backward(batch, 1.0).unwrap();
     model.clear_gradients();
@@ -41,7 +42,7 @@ fn dropout_mask_depends_only_on_position() {
     assert_ne!(still, here);
     // Evaluation ignores the dropout state.
     model.noise = Some(HERE);
-    assert!((model.loss(&batch).unwrap() / still - 1.0).abs() < 1e-6);
+    assert!((model.smoothed_loss(&batch, 0.0).unwrap() / still - 1.0).abs() < 1e-6);
 }
 
 #[test]

@@ -13,6 +13,7 @@ use fleetune_model::{KvCache, Model};
 use fleetune_spec::recipe::{CheckpointingLevel, PeftType, Quantization, TargetModules};
 use fleetune_spec::{AdapterConfig, DecodeLimits, MemoryPlan};
 
+use crate::passes::Passes;
 use crate::{batch, fixture, rows, tensors};
 
 struct Family {
@@ -179,7 +180,7 @@ impl Family {
                         + (it.grad.as_ref().unwrap() * (change / square)).unwrap())
                     .unwrap();
                 }
-                model.loss(&batch).unwrap()
+                model.smoothed_loss(&batch, 0.0).unwrap()
             };
             let slope = (loss_after(0.005) - loss_after(-0.01)) / 0.01;
             assert!((slope - 1.0).abs() < 0.03, "the slope is {slope} of the gradient: {config:?}");

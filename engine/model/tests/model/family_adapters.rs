@@ -6,6 +6,7 @@ use std::path::Path;
 
 use candle_core::{Device, Tensor};
 use fleetune_data::Row;
+use fleetune_data::batch::TokenBatch;
 use fleetune_model::adapter::{self, Adapter};
 use fleetune_model::{Model, save_adapter, save_plain_adapter};
 use fleetune_spec::recipe::Quantization;
@@ -14,6 +15,7 @@ use serde_json::{Value, json};
 
 use crate::decoding::{ROOMY, alone, assert_as_in_training, decode, prepare, prompt, scoring};
 use crate::gradients::{attach, noise_like};
+use crate::passes::Passes;
 use crate::{Host, batch, fixture, max_abs, relative, tensors};
 
 const TENSORS: &str = "adapter_model.safetensors";
@@ -204,7 +206,7 @@ fn row(ids: Vec<u32>) -> Row {
     Row { labels: ids.iter().map(|id| i64::from(*id)).collect(), input_ids: ids }
 }
 
-fn examples() -> fleetune_data::MicroBatch {
+fn examples() -> TokenBatch {
     batch(&[row(prompt(9)), row(vec![70, 300, 411, 95])])
 }
 
@@ -232,7 +234,7 @@ fn gradients_of_experts_and_routers_agree_with_finite_differences() {
             let mut at = |step: f64| {
                 let moved = (&start + (&direction * step).unwrap()).unwrap();
                 model.trainables_mut().nth(index).unwrap().value = moved.into();
-                model.loss(&batch).unwrap()
+                model.smoothed_loss(&batch, 0.0).unwrap()
             };
             let difference = (at(1e-3) - at(-1e-3)) / 2e-3;
             at(0.0);
@@ -436,7 +438,8 @@ fn names_of_other_families_are_passed_over_with_a_remark() {
     ] {
         let model = base(family);
         let config = config(&model, keys);
-        let remarks = config.remarks(model.spec()).unwrap();
+        let notices = config.notices(model.spec()).unwrap();
+        let remarks: Vec<_> = notices.iter().map(ToString::to_string).collect();
         assert_eq!(remarks.len(), parts.len(), "{family}: {remarks:?}");
         assert!(remarks.iter().zip(parts).all(|(it, part)| it.contains(part)), "{remarks:?}");
         Adapter::initialize(model.spec(), config, 0).unwrap();

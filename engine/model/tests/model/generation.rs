@@ -1,6 +1,6 @@
 //! Generation that continues from cached keys and values.
 
-use fleetune_data::{Conversation, Message, Role};
+use fleetune_data::{Conversation, Message, Question, Role};
 use fleetune_model::generate::{ConversationCache, Generator, Settings};
 
 use super::fixture;
@@ -31,17 +31,18 @@ fn assert_memory_changes_nothing(generator: &Generator) {
     let settings = Settings { max_new_tokens: 12, ..Settings::default() };
     let mut messages = vec![Message::new(Role::User, "Name the rules of the library.")];
     let mut memory = ConversationCache::default();
+    let answer = |conversation: &Conversation, memory: &mut ConversationCache| {
+        generator.respond(&Question::Chat(conversation.clone()), &settings, memory, |_| {}).unwrap()
+    };
     for question in ["And the second one?", "Why?", ""] {
         let conversation = Conversation::new(messages.clone()).unwrap();
-        let new = generator.answer(&conversation, &settings, |_| {}).unwrap();
-        let continued =
-            generator.answer_next(&conversation, &settings, &mut memory, |_| {}).unwrap();
-        assert_eq!(continued, new);
-        messages.push(Message::new(Role::Assistant, new.text));
+        let new = answer(&conversation, &mut ConversationCache::default());
+        assert_eq!(answer(&conversation, &mut memory), new);
+        messages.push(Message::new(Role::Assistant, new.reply.raw));
         messages.push(Message::new(Role::User, question));
     }
     // Another conversation shares only its beginning.
     let other = Conversation::question("Name the keeper.");
-    let new = generator.answer(&other, &settings, |_| {}).unwrap();
-    assert_eq!(generator.answer_next(&other, &settings, &mut memory, |_| {}).unwrap(), new);
+    let new = answer(&other, &mut ConversationCache::default());
+    assert_eq!(answer(&other, &mut memory), new);
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use fleetune_compute::open_backend;
 use fleetune_compute::ops::Backend;
 use fleetune_compute::tensor;
-use fleetune_data::{MicroBatch, Row};
+use fleetune_data::Row;
 use fleetune_model::adapter::Adapter;
 use fleetune_model::decode::{Decoder, Event, Request, ResidentAdapter};
 use fleetune_model::{Model, expected_tensors, spec_of};
@@ -16,8 +16,9 @@ use fleetune_spec::{AdapterConfig, DecodeLimits, Device};
 use fleetune_test_support::{in_child_process, stand_in_driver};
 use serde_json::Value;
 
-use crate::fixture;
 use crate::gpu_decoding::write_zeros;
+use crate::passes::Passes;
+use crate::{batch, fixture};
 
 /// More than the budget of every indexer.
 const TOKENS: usize = 40;
@@ -87,7 +88,7 @@ fn decoding(ops: &Arc<dyn Backend>, folder: &Path) -> [u64; 2] {
 
 /// Returns the waits of a training pass and an evaluation, with LoRA and with all weights trained.
 fn training(ops: &Arc<dyn Backend>, folder: &Path) -> [u64; 2] {
-    let batch = MicroBatch::of(&[&Row { input_ids: vec![3; TOKENS], labels: vec![3; TOKENS] }]);
+    let batch = batch(&[Row { input_ids: vec![3; TOKENS], labels: vec![3; TOKENS] }]);
     [false, true].map(|is_full| {
         let mut model = Model::load_as(folder, Quantization::Float32).unwrap();
         if is_full {
@@ -98,7 +99,8 @@ fn training(ops: &Arc<dyn Backend>, folder: &Path) -> [u64; 2] {
         model.router_aux_loss_coef = Some(0.01);
         model.move_to_device(ops.clone()).unwrap();
         waits(&**ops, || {
-            [model.forward_backward(&batch, 1.0), model.loss(&batch)].map(Result::unwrap)
+            [model.forward_backward(&batch, 1.0), model.smoothed_loss(&batch, 0.0)]
+                .map(Result::unwrap)
         })
     })
 }

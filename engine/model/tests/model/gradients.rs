@@ -2,7 +2,8 @@
 
 use crate::Host;
 use candle_core::{DType, Device, Tensor};
-use fleetune_data::{IGNORED, MicroBatch, Row};
+use fleetune_data::batch::TokenBatch;
+use fleetune_data::{IGNORED, Row};
 use fleetune_model::adapter::Adapter;
 use fleetune_model::{DropoutState, Model};
 use fleetune_spec::recipe::{LoraBias, LoraInit, OneOrManyLayers, PeftType, TargetModules};
@@ -10,6 +11,7 @@ use fleetune_spec::{AdapterConfig, MemoryPlan};
 
 use crate::oracle::Oracle;
 use crate::parity::MODELS;
+use crate::passes::Passes;
 use crate::{batch, fixture, max_abs, norm, relative};
 
 /// Returns reproducible pseudo-random numbers in [-0.5, 0.5).
@@ -34,7 +36,7 @@ pub(crate) fn noise_like(seed: u64, like: &dyn Host, size: f64) -> Tensor {
 ///
 /// Some labels are missing, and the others fill more than one logits chunk. No token is the padding
 /// token, because the embedding of that token gets no gradient.
-pub(crate) fn examples_of(vocab: usize) -> MicroBatch {
+pub(crate) fn examples_of(vocab: usize) -> TokenBatch {
     rows_of(vocab, &LONG_ROW)
 }
 
@@ -42,7 +44,7 @@ const LONG_ROW: [usize; 3] = [9, 230, 2];
 /// As many tokens and labels, for cases that differ outside attention, whose cost is quadratic.
 const SHORT_ROWS: [usize; 6] = [9, 55, 55, 60, 60, 2];
 
-fn rows_of(vocab: usize, lengths: &[usize]) -> MicroBatch {
+fn rows_of(vocab: usize, lengths: &[usize]) -> TokenBatch {
     let row = |(seed, &len): (u64, &usize)| {
         let token = |x: f64| 1 + ((x + 0.5) * (vocab - 1) as f64) as u32;
         let input_ids: Vec<u32> = noise(seed, len).into_iter().map(token).collect();
@@ -53,7 +55,7 @@ fn rows_of(vocab: usize, lengths: &[usize]) -> MicroBatch {
     batch(&Vec::from_iter((1..).zip(lengths).map(row)))
 }
 
-pub(crate) fn examples() -> MicroBatch {
+pub(crate) fn examples() -> TokenBatch {
     examples_of(512)
 }
 
@@ -130,7 +132,7 @@ fn assert_gradients(model: &mut Model, oracle: &Oracle, lengths: &[usize]) {
     let (expected_loss, expected) = oracle.gradients(&batch);
     let loss = model.forward_backward(&batch, 0.25).unwrap();
     assert!((loss / expected_loss - 1.0).abs() < 1e-5, "loss {loss}, expected {expected_loss}");
-    let alone = model.loss(&batch).unwrap();
+    let alone = model.smoothed_loss(&batch, 0.0).unwrap();
     assert!((alone / loss - 1.0).abs() < 1e-6, "{alone} without gradients, {loss} with");
     for trainable in model.trainables_mut() {
         let expected = (&expected[&trainable.name] * 0.25).unwrap();
@@ -368,7 +370,7 @@ pub(crate) fn agrees_with_finite_differences(mut model: Model) {
         let mut at = |step: f64| {
             let moved = (start + (direction * step).unwrap()).unwrap();
             model.trainables_mut().nth(i).unwrap().value = moved.into();
-            model.loss(&batch).unwrap()
+            model.smoothed_loss(&batch, 0.0).unwrap()
         };
         let step = 3e-3;
         let difference = (at(step) - at(-step)) / (2.0 * step);

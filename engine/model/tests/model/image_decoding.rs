@@ -4,15 +4,18 @@ use std::fs;
 use std::sync::Arc;
 
 use candle_core::Tensor;
-use fleetune_data::internal::{Tokens, images_of, question_with_images};
+use fleetune_data::chat::images::{images_of, question_with_images};
+use fleetune_data::tokens::Tokens;
 use fleetune_data::{Conversation, Question};
-use fleetune_images::internal::{Image, png};
+use fleetune_images::encode::png;
+use fleetune_images::image::Image;
+use fleetune_model::decode::decoder::submit;
 use fleetune_model::decode::{Decoder, Event, Request, ResidentAdapter, Sampling, Token};
 use fleetune_model::generate::TextCodec;
-use fleetune_model::internal::{prompt_tokens, submit};
+use fleetune_model::generate::codec::prompt_tokens;
 use fleetune_model::{Model, adapter};
 use fleetune_spec::DecodeLimits;
-use fleetune_spec::internal::vision::Size;
+use fleetune_spec::vision::Size;
 use fleetune_test_support::VISION_FAMILIES;
 use serde_json::{Map, json};
 

@@ -1,6 +1,7 @@
 //! The passes of GPT-2, GPT-NeoX and Phi-2: LayerNorm, learned positions, parallel blocks and the bias of
 //! the head. `families` compares them with transformers.
 
+use fleetune_model::score::last_tokens;
 use fleetune_model::{Model, adapter, save_adapter};
 use fleetune_spec::recipe::{LoraBias, Quantization};
 use fleetune_spec::{AdapterConfig, DecodeLimits};
@@ -11,6 +12,7 @@ use crate::decoding::{
 };
 use crate::gradients::{agrees_with_finite_differences, attach, examples_of, lora, noise_like};
 use crate::pairs::assert_the_same;
+use crate::passes::Passes;
 use crate::{Host, norm};
 
 const FAMILIES: [&str; 3] = ["gpt2", "gpt_neox", "phi"];
@@ -106,7 +108,8 @@ fn a_reward_model_in_bf16_trains_all_but_the_head() {
         model.train_full_bf16().unwrap();
         model.add_score_head(None, 1).unwrap();
         let sum = |scores: &[f64]| Ok(((), vec![1.0; scores.len()]));
-        model.forward_backward_scored(&examples_of(VOCAB), sum).unwrap();
+        let batch = examples_of(VOCAB);
+        model.forward_backward_scored_at(&batch, &last_tokens(&batch), sum).unwrap();
         for it in model.trainables() {
             assert!(norm(it.grad.as_ref().expect(&it.name)) > 0.0, "{family}: {}", it.name);
         }

@@ -15,6 +15,7 @@ use safetensors::tensor::{Dtype, SafeTensors, TensorView};
 use serde_json::{Value, json};
 use tempfile::{TempDir, tempdir};
 
+use crate::passes::Passes;
 use crate::{fixture, max_abs, rows, tensors};
 
 /// One family for each way to name and to split tensors.

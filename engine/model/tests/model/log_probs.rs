@@ -2,16 +2,20 @@
 
 use crate::Host;
 use candle_core::{DType, IndexOp, Tensor};
-use fleetune_data::{IGNORED, MicroBatch};
+use fleetune_compute::ops::int8::Products;
+use fleetune_data::IGNORED;
+use fleetune_data::batch::TokenBatch;
+use fleetune_model::score::last_tokens;
 use fleetune_model::{Model, Policy};
 
 use crate::gradients::{adapted, examples, lora, noise_like};
+use crate::passes::Passes;
 use crate::{fixture, norm, relative};
 
 /// Returns the batch with only every second label, starting with label `which` (0 or 1).
-fn half(batch: &MicroBatch, which: usize) -> MicroBatch {
+fn half(batch: &TokenBatch, which: usize) -> TokenBatch {
     let mut batch = batch.clone();
-    let labels = batch.targets.iter_mut().filter(|target| **target != IGNORED);
+    let labels = batch.holder_mut().targets.iter_mut().filter(|target| **target != IGNORED);
     labels.enumerate().filter(|(i, _)| i % 2 != which).for_each(|(_, target)| *target = IGNORED);
     batch
 }
@@ -75,7 +79,7 @@ fn log_probabilities_and_collisions_are_those_of_the_logits() {
         assert!((tokens.logps[i] - logp).abs() < 1e-5, "{} {logp}", tokens.logps[i]);
         assert!((tokens.collisions[i] - collision).abs() < 1e-5);
     }
-    assert_eq!(model.token_logps(&batch, Policy::Learning, true).unwrap(), tokens);
+    assert_eq!(model.token_logps(&batch, Policy::Learning, Products::Float, true).unwrap(), tokens);
 }
 
 #[test]
@@ -83,9 +87,12 @@ fn the_base_model_answers_as_without_adapters() {
     let adapted = adapted("tiny-llama", &lora(&[]));
     let plain = Model::load(&fixture("models/tiny-llama")).unwrap();
     let batch = examples();
-    let base = adapted.token_logps(&batch, Policy::Base, false).unwrap();
-    assert_eq!(base, plain.token_logps(&batch, Policy::Learning, false).unwrap());
-    assert_ne!(base, adapted.token_logps(&batch, Policy::Learning, false).unwrap());
+    let base = adapted.token_logps(&batch, Policy::Base, Products::Float, false).unwrap();
+    assert_eq!(base, plain.token_logps(&batch, Policy::Learning, Products::Float, false).unwrap());
+    assert_ne!(
+        base,
+        adapted.token_logps(&batch, Policy::Learning, Products::Float, false).unwrap()
+    );
 }
 
 #[test]
@@ -99,7 +106,9 @@ fn scores_pull_on_everything_below_them() {
         model.scores(&batch).unwrap().iter().zip(weights).map(|(score, w)| score * w).sum()
     };
     let told = model
-        .forward_backward_scored(&batch, |scores| Ok((scores.to_vec(), weights.to_vec())))
+        .forward_backward_scored_at(&batch, &last_tokens(&batch), |scores| {
+            Ok((scores.to_vec(), weights.to_vec()))
+        })
         .unwrap();
     assert_eq!(told, model.scores(&batch).unwrap());
     // A single direction across all tensors.

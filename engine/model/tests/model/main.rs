@@ -1,5 +1,4 @@
 //! Model tests: comparison with transformers, PEFT and autograd, and damaged files.
-#![allow(clippy::disallowed_methods, reason = "tests")]
 
 mod adapter;
 mod candle;
@@ -22,6 +21,7 @@ mod log_probs;
 mod oracle;
 mod pairs;
 mod parity;
+mod passes;
 mod policy;
 mod quantized;
 mod quantized_base;
@@ -32,7 +32,8 @@ use std::collections::HashMap;
 use std::path::PathBuf;
 
 use candle_core::{DType, Device, Tensor};
-use fleetune_data::{MicroBatch, Row};
+use fleetune_data::Row;
+use fleetune_data::batch::{TokenBatch, TokenRow};
 
 /// Returns the path of a file or folder in `tests/fixtures`.
 fn fixture(path: &str) -> PathBuf {
@@ -60,8 +61,8 @@ fn rows(tensors: &HashMap<String, Tensor>, suffix: &str) -> Vec<Row> {
         .collect()
 }
 
-fn batch(rows: &[Row]) -> MicroBatch {
-    MicroBatch::of(&rows.iter().collect::<Vec<_>>())
+fn batch(rows: &[Row]) -> TokenBatch {
+    TokenBatch::of(&rows.iter().cloned().map(TokenRow::from).collect::<Vec<_>>())
 }
 
 /// A tensor of candle, or one of the engine on the CPU.

@@ -3,11 +3,15 @@
 
 use crate::Host;
 use candle_core::Tensor;
-use fleetune_data::{IGNORED, MicroBatch, Row};
+use fleetune_compute::ops::int8::Products;
+use fleetune_data::batch::{TokenBatch, TokenRow};
+use fleetune_data::{IGNORED, Row};
+use fleetune_model::score::last_tokens;
 use fleetune_model::{Model, Policy};
 use fleetune_spec::recipe::Quantization;
 
 use crate::gradients::{adapted, attach, lora, noise_like};
+use crate::passes::Passes;
 use crate::{fixture, norm, relative};
 
 /// Returns a row with `prompt` tokens that depend on `seed`, then `answer` tokens that depend on
@@ -44,10 +48,9 @@ fn answers() -> Vec<Row> {
 }
 
 /// Returns the same pairs without and with a shared prefix.
-fn layouts() -> [MicroBatch; 2] {
-    let rows = answers();
-    let rows: Vec<&Row> = rows.iter().collect();
-    let [difference, once] = [MicroBatch::of(&rows), MicroBatch::from_pairs(&rows)];
+fn layouts() -> [TokenBatch; 2] {
+    let rows: Vec<_> = answers().into_iter().map(TokenRow::from).collect();
+    let [difference, once] = [TokenBatch::of(&rows), TokenBatch::from_groups(rows.chunks(2))];
     assert_eq!((once.supervised(), once.tokens()), (difference.supervised(), difference.tokens()));
     assert_eq!(difference.tokens_computed() - once.tokens_computed(), 209 + 1 + 29);
     [difference, once]
@@ -71,8 +74,8 @@ pub(crate) fn assert_the_same(what: &str, model: &mut Model, limits: (f64, f64))
     };
     let [difference, once] = layouts();
     for policy in [Policy::Learning, Policy::Base] {
-        let [a, b] =
-            [&difference, &once].map(|batch| model.token_logps(batch, policy, true).unwrap());
+        let [a, b] = [&difference, &once]
+            .map(|batch| model.token_logps(batch, policy, Products::Float, true).unwrap());
         near(&a.logps, &b.logps);
         near(&a.collisions, &b.collisions);
     }
@@ -145,7 +148,7 @@ fn scores_of_answers_that_share_a_prompt_are_their_own() {
     let pulls = [0.7, -0.4, 1.1, 0.2, -0.9, 0.3, 0.5, -0.6];
     let [(a, expected), (b, found)] = layouts().map(|batch| {
         let told = |scores: &[f64]| Ok((scores.to_vec(), pulls.to_vec()));
-        let scores = model.forward_backward_scored(&batch, told).unwrap();
+        let scores = model.forward_backward_scored_at(&batch, &last_tokens(&batch), told).unwrap();
         assert_eq!(scores, model.scores(&batch).unwrap());
         (scores, gradients(&mut model))
     });

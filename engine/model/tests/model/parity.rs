@@ -3,6 +3,7 @@
 use fleetune_model::adapter;
 use fleetune_model::{KvCache, Model};
 
+use crate::passes::Passes;
 use crate::{batch, fixture, max_abs, relative, rows, tensors};
 
 /// Models that together cover every difference between the supported architectures.

@@ -52,9 +52,9 @@ fn log_probabilities_and_entropies_at_a_temperature_agree_with_finite_difference
         let gradient = PolicyGradient { logps, entropies: weights(batch.supervised(), 2.3) };
         let seen =
             model.forward_backward_policy(&batch, TEMPERATURE, |tokens| (tokens, gradient.clone()));
-        assert_eq!(seen.unwrap(), model.policy_tokens(&batch, TEMPERATURE).unwrap());
+        assert_eq!(seen.unwrap(), model.policy(&batch, TEMPERATURE, true).unwrap());
         assert_slopes(name, &mut model, |model| {
-            let tokens = model.policy_tokens(&batch, TEMPERATURE).unwrap();
+            let tokens = model.policy(&batch, TEMPERATURE, true).unwrap();
             dot(&tokens.logps, &gradient.logps) + dot(&tokens.entropies, &gradient.entropies)
         });
     }
@@ -70,7 +70,7 @@ fn values_in_a_slot_agree_with_finite_differences_and_leave_the_policy_alone() {
         trainable.value = noise_like(at as u64 + 70, &trainable.value, 0.4).into();
     }
     let (before, rows) =
-        (model.policy_tokens(&batch, 1.0).unwrap(), Vec::from_iter((3..241).step_by(3)));
+        (model.policy(&batch, 1.0, true).unwrap(), Vec::from_iter((3..241).step_by(3)));
     let pulls = weights(rows.len(), 1.0);
     model.with_slot(&mut slot, |model| {
         let seen = model.forward_backward_scored_at(&batch, &rows, |values| {
@@ -83,5 +83,5 @@ fn values_in_a_slot_agree_with_finite_differences_and_leave_the_policy_alone() {
     });
     assert!(slot.trainables_mut().all(|it| it.grad.as_ref().is_some_and(|grad| norm(grad) > 0.0)));
     assert!(model.trainables().all(|it| it.grad.is_none()) && !model.has_score_head());
-    assert_eq!(model.policy_tokens(&batch, 1.0).unwrap(), before);
+    assert_eq!(model.policy(&batch, 1.0, true).unwrap(), before);
 }

@@ -13,6 +13,7 @@ use fleetune_spec::recipe::{self, FourBitType, Quantization};
 use tempfile::TempDir;
 
 use crate::gradients::{attach, examples, lora};
+use crate::passes::Passes;
 use crate::{fixture, gguf, max_abs, norm, relative};
 
 const NF4_DOUBLE: Quantization = four_bit(FourBitType::Nf4, true, false);
@@ -169,7 +170,7 @@ fn gradients_through_four_bits_agree_with_finite_differences() {
         let mut moved = |by: f64| {
             let learned = model.trainables_mut().nth(index).unwrap();
             learned.value = (value + (grad * by).unwrap()).unwrap();
-            model.loss(&batch).unwrap()
+            model.smoothed_loss(&batch, 0.0).unwrap()
         };
         let derivative = (moved(step) - moved(-step)) / (2.0 * step);
         moved(0.0);

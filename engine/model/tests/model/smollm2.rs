@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use fleetune_data::{Conversation, Tokenizer};
-use fleetune_model::generate::{End, Generator, Settings};
+use fleetune_data::{Conversation, Question};
+use fleetune_model::generate::generator::load_generator_by;
+use fleetune_model::generate::{ConversationCache, End, Settings};
 use fleetune_model::{KvCache, Model};
 use fleetune_test_support::smollm2;
 use serde::Deserialize;
@@ -48,16 +49,18 @@ fn smollm2_gives_the_logits_of_transformers() {
 #[ignore = "needs scripts/fetch-smollm2"]
 fn the_model_answers_as_in_transformers() {
     let path = smollm2();
-    let exact = Model::load(&path).unwrap();
-    let generator = Generator::new(exact, Tokenizer::load(&path).unwrap()).unwrap();
+    let generator = load_generator_by(&path, None, || Model::load(&path)).unwrap();
     assert_eq!(generator.stop_ids(), [2]);
     let mut told = String::new();
-    let question = Conversation::question("What is the capital of France?");
+    let question = Question::Chat(Conversation::question("What is the capital of France?"));
     let settings = Settings { max_new_tokens: 24, ..Settings::default() };
-    let answer = generator.answer(&question, &settings, |piece| told += piece).unwrap();
-    assert_eq!(answer.text, "The capital of France is Paris.");
+    let mut memory = ConversationCache::default();
+    let answer = generator
+        .respond(&question, &settings, &mut memory, |parts| told += &parts.content)
+        .unwrap();
+    assert_eq!(answer.reply.content, "The capital of France is Paris.");
     assert_eq!(answer.ids, [504, 3575, 282, 4649, 314, 7042, 30, 2]);
-    assert_eq!((told, answer.end), (answer.text, End::Stop));
+    assert_eq!((told, answer.end), (answer.reply.content, End::Stop));
 }
 
 #[test]

@@ -55,7 +55,7 @@ fn a_row_without_images_has_the_loss_of_peft() {
         let mut model = base(family);
         let frozen = adapter::load(&fixture(&format!("vision/{family}/frozen.init"))).unwrap();
         model.attach(frozen).unwrap();
-        let loss = model.loss(&batch(&rows)).unwrap() / labelled as f64;
+        let loss = model.smoothed_loss(&batch(&rows), 0.0).unwrap() / labelled as f64;
         assert!((loss / expected - 1.0).abs() < 1e-4, "{family}: {loss}, not {expected}");
     }
 }

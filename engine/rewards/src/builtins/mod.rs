@@ -4,14 +4,15 @@ pub(crate) mod columns;
 pub(crate) mod expression;
 mod json;
 mod math;
-pub(crate) mod numeric;
+pub mod numeric;
 mod pattern;
 mod tokens;
 
 use std::fmt;
 
-use fleetune_spec::internal::{Label, Scorer, ScorerKind};
+use fleetune_spec::labels::Label;
 use fleetune_spec::recipe::reward::{Builtin, Reward};
+use fleetune_spec::recipe::settings::scorer::{Scorer, ScorerKind};
 use fleetune_spec::{BasicError, RewardInput, RewardRequest, Scores};
 
 pub use self::columns::named_cell;

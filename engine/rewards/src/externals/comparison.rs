@@ -4,7 +4,10 @@ use std::env;
 use std::path::Path;
 use std::sync::mpsc;
 
-use fleetune_spec::internal::{Episode, Scorer, abridged, episode_of_input, with_episode};
+use fleetune_spec::abridge::abridged;
+use fleetune_spec::answers::{episode_of_input, with_episode};
+use fleetune_spec::episode::Episode;
+use fleetune_spec::recipe::settings::scorer::Scorer;
 use fleetune_spec::{AnswerParts, BasicError, Notice, RewardInput, RewardRequest, Scores};
 
 use super::project::PythonProject;

@@ -8,7 +8,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use fleetune_spec::Scores;
-use fleetune_spec::internal::SecretWords;
+use fleetune_spec::secret_words::SecretWords;
 use ureq::Agent;
 use ureq::http::Uri;
 use ureq::tls::{RootCerts, TlsConfig};

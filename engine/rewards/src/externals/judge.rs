@@ -6,7 +6,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use fleetune_spec::Scores;
-use fleetune_spec::internal::Judge;
+use fleetune_spec::recipe::settings::scorer::Judge;
 use parking_lot::Mutex;
 use serde_json::Value;
 

@@ -1,7 +1,7 @@
 //! The request that a judge gets for one completion. `docs/reference/scores.md` shows its text.
 
 use fleetune_spec::RewardInput;
-use fleetune_spec::internal::Judge;
+use fleetune_spec::recipe::settings::scorer::Judge;
 use serde_json::{Value, json};
 
 use crate::builtins::columns::{named_cell, texts_in};

@@ -2,13 +2,13 @@
 //! generation.
 
 pub(crate) mod command;
-pub(crate) mod comparison;
+pub mod comparison;
 mod copies;
 mod group;
 mod http;
-pub(crate) mod judge;
-pub(crate) mod judge_prompt;
-pub(crate) mod project;
+pub mod judge;
+pub mod judge_prompt;
+pub mod project;
 pub(crate) mod protocol;
 mod python;
 mod source;
@@ -22,9 +22,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use std::{env, mem, thread};
 
-use fleetune_spec::internal::SecretWords;
-use fleetune_spec::internal::{Scorer, ScorerRole};
 use fleetune_spec::recipe::reward::{PythonFunction, Reward, Target};
+use fleetune_spec::recipe::settings::scorer::{Scorer, ScorerRole};
+use fleetune_spec::secret_words::SecretWords;
 use fleetune_spec::{BasicError, RewardRequest, Scores};
 use serde_json::Map;
 

@@ -10,8 +10,10 @@ use std::fs;
 use std::io::ErrorKind::{InvalidFilename, NotFound};
 use std::path::{Component, Path, PathBuf};
 
-use fleetune_spec::internal::{PythonPart, abridged, named_files};
+use fleetune_spec::abridge::abridged;
+use fleetune_spec::python_part::PythonPart;
 use fleetune_spec::recipe::reward::PythonFunction;
+use fleetune_spec::recipe::settings::user_code::named_files;
 use fleetune_spec::{BasicError, ByteSize, Notice};
 
 use super::python::PythonFile;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use fleetune_spec::internal::episode_of_input;
+use fleetune_spec::answers::episode_of_input;
 use fleetune_spec::{RewardInput, RewardRequest, Scores};
 use serde_json::{Map, Value, json};
 

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 use std::{env, fs, io};
 
-use fleetune_spec::internal::PythonPart;
+use fleetune_spec::python_part::PythonPart;
 
 use super::warnings::Warnings;
 use super::{Pipes, PythonSandbox};

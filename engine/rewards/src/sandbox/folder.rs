@@ -6,7 +6,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use fleetune_spec::internal::PythonPart;
+use fleetune_spec::python_part::PythonPart;
 use tempfile::TempDir;
 
 /// Folder that is removed when it is dropped.

@@ -8,8 +8,8 @@
 mod confinement;
 pub(crate) mod folder;
 pub(crate) mod limits;
-pub(crate) mod parts;
-pub(crate) mod warnings;
+pub mod parts;
+pub mod warnings;
 
 use std::io::{PipeReader, PipeWriter};
 use std::path::{Path, PathBuf};

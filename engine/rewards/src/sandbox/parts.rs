@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::{fs, io};
 
 use fleetune_spec::ByteSize;
-use fleetune_spec::internal::PythonPart;
+use fleetune_spec::python_part::PythonPart;
 
 /// Most files that travel with a Python file, itself included.
 pub const PARTS_MAX: usize = 500;

@@ -5,7 +5,7 @@ use std::mem::discriminant;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use fleetune_spec::internal::abridged;
+use fleetune_spec::abridge::abridged;
 use fleetune_spec::{ByteSize, Notice};
 use parking_lot::Mutex;
 

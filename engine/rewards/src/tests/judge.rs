@@ -2,11 +2,14 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use fleetune_spec::internal::{ScorerList, judge_names};
+use fleetune_spec::recipe::settings::scorer::judge_names;
+use fleetune_spec::recipe::validate::scorers::ScorerList;
 use fleetune_spec::{RewardInput, RewardRequest, Scores};
 use serde_json::{Value, json};
 
-use crate::internal::{ModelReply, ScorerInput, ServedModels, own_externals, with_models};
+use crate::externals::judge::{ModelReply, ServedModels};
+use crate::externals::{own_externals, with_models};
+use crate::input::ScorerInput;
 
 /// Fleet whose reply follows from the user's message.
 struct Fleet<F>(F);

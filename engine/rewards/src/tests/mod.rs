@@ -1,5 +1,4 @@
 //! Tests of rewards from the text of a recipe to their scores.
-#![allow(clippy::disallowed_fields, reason = "tests")]
 
 mod builtins;
 mod command;
@@ -17,9 +16,8 @@ mod tools;
 
 use std::path::Path;
 
-use fleetune_spec::internal::RecipeKeys;
-use fleetune_spec::recipe::Objective;
 use fleetune_spec::recipe::reward::Reward;
+use fleetune_spec::recipe::{Objective, RecipeKeys};
 use fleetune_spec::{Recipe, RewardInput, RewardRequest, Scores};
 use serde_json::{Value, json};
 

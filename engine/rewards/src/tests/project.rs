@@ -7,7 +7,7 @@ use std::sync::mpsc;
 use std::time::{Duration, Instant};
 use std::{env, fs, iter, mem, thread};
 
-use fleetune_spec::internal::Scorer;
+use fleetune_spec::recipe::settings::scorer::Scorer;
 use fleetune_test_support::in_child_process;
 use serde_json::{Value, json};
 use tempfile::{TempDir, tempdir};
@@ -16,8 +16,9 @@ use super::python::SANDBOX;
 use super::sandbox::on_both_kernels;
 use super::{ask, request, rewards};
 use crate::Externals;
-use crate::internal::limits::{PARTS_BYTES_MAX, PARTS_MAX};
-use crate::internal::{PythonProject, job_externals, own_externals};
+use crate::documented_limits::{PARTS_BYTES_MAX, PARTS_MAX};
+use crate::externals::project::PythonProject;
+use crate::externals::{job_externals, own_externals};
 
 pub(super) fn folder(files: &[(&str, &str)]) -> TempDir {
     let folder = tempdir().unwrap();

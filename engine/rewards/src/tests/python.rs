@@ -8,7 +8,8 @@ use serde_json::{Value, json};
 use tempfile::{TempDir, tempdir};
 
 use super::{ask, assert_fails, externals, request, rewards};
-use crate::internal::{ScorerInput, with_shown_log};
+use crate::externals::with_shown_log;
+use crate::input::ScorerInput;
 use crate::{Externals, PYTHON_SCRIPT, PythonSandbox};
 
 pub(super) static SANDBOX: LazyLock<PythonSandbox> = LazyLock::new(|| {

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use std::{env, fs, thread};
 
 use fleetune_spec::ByteSize;
-use fleetune_spec::internal::Scorer;
+use fleetune_spec::recipe::settings::scorer::Scorer;
 use fleetune_test_support::in_child_process;
 use landlock::ABI;
 use nix::libc::{EAGAIN, EFBIG, ENOMEM};
@@ -20,7 +20,8 @@ use serde_json::{Value, json};
 
 use super::python::{Project, SANDBOX, functions};
 use super::{ask, assert_fails, request, rewards};
-use crate::internal::{compare_with_sandbox, sandbox_warning};
+use crate::externals::comparison::compare_with_sandbox;
+use crate::sandbox::warnings::sandbox_warning;
 use crate::{Externals, PythonSandbox};
 
 fn project() -> (Project, Value) {

@@ -1,6 +1,7 @@
 //! Scorers that compare a reply with references. `fleetune_analysis` tests their arithmetic.
 
-use fleetune_spec::internal::{ScorerList, TextMeasure};
+use fleetune_spec::recipe::settings::text_score::TextMeasure;
+use fleetune_spec::recipe::validate::scorers::ScorerList;
 use fleetune_spec::{AnswerParts, RewardRequest};
 use serde_json::{Value, json};
 

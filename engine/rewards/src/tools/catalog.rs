@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use fleetune_spec::internal::{Tool, ToolSettings};
+use fleetune_spec::recipe::settings::tools::{Tool, ToolSettings};
 
 use super::messages::{EnvironmentDescription, ToolDescription};
 use super::tasks::{Described, DescribedTool};

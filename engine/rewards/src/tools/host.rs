@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, LazyLock};
 
 use fleetune_spec::Notice;
-use fleetune_spec::internal::{Tool, ToolSettings, abridged};
+use fleetune_spec::abridge::abridged;
+use fleetune_spec::recipe::settings::tools::{Tool, ToolSettings};
 use parking_lot::Mutex;
 use serde_json::json;
 

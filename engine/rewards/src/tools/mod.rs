@@ -8,9 +8,9 @@
 mod catalog;
 mod host;
 pub(crate) mod limits;
-pub(crate) mod messages;
+pub mod messages;
 mod refusal;
-pub(crate) mod runner;
+pub mod runner;
 mod scheduler;
 mod tasks;
-pub(crate) mod toolbox;
+pub mod toolbox;

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use fleetune_spec::internal::ToolSettings;
+use fleetune_spec::recipe::settings::tools::ToolSettings;
 use fleetune_spec::{BasicError, Notice};
 use parking_lot::{Condvar, Mutex};
 

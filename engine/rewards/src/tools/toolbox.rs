@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use fleetune_spec::BasicError;
-use fleetune_spec::internal::{Scorer, ScorerKind, ScorerRole};
+use fleetune_spec::recipe::settings::scorer::{Scorer, ScorerKind, ScorerRole};
 
 use super::messages::{EpisodeId, ToolDescription, ToolReply, ToolRequest};
 

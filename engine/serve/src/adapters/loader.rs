@@ -7,14 +7,14 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
 use fleetune_compute::gpu::Fault;
-use fleetune_compute::internal::handle_fault;
+use fleetune_compute::gpu::fault::handle_fault;
 use fleetune_compute::tensor::Device;
 use fleetune_data::FORMAT_FILES;
-use fleetune_data::internal::has_prompt_hashes;
+use fleetune_data::chat::tokenizer::prompt_file::has_prompt_hashes;
 use fleetune_model::adapter::{self, Adapter};
 use fleetune_model::decode::ResidentAdapter;
 use fleetune_model::generate::TextCodec;
-use fleetune_model::internal::without_training_advice;
+use fleetune_model::generate::errors::without_training_advice;
 use fleetune_model::{EngineError, Model, ModelFingerprint};
 use fleetune_spec::BasicError;
 

@@ -1,7 +1,7 @@
 //! Division of the host memory that a process has left after it has loaded its model.
 
 use fleetune_model::EngineError;
-use fleetune_system::internal::data_left;
+use fleetune_system::memory::data_left;
 
 /// Memory that requests get at most, because the machine has other work too.
 pub const REQUEST_BYTES_MAX: u64 = 8 << 30;

@@ -3,7 +3,7 @@
 //! A request reserves memory for its longest completion as if its client read nothing: about 40 bytes
 //! a token, and 225 with 20 alternatives.
 
-use fleetune_data::internal::Tokens;
+use fleetune_data::tokens::Tokens;
 use fleetune_model::decode::Request;
 use serde_json::Value;
 

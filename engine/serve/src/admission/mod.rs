@@ -17,7 +17,7 @@ pub(crate) mod workers;
 use std::sync::Arc;
 
 use axum::http::StatusCode;
-use fleetune_data::internal::Tokens;
+use fleetune_data::tokens::Tokens;
 use fleetune_model::decode::{Owner, Request};
 use fleetune_spec::ByteSize;
 

@@ -1,6 +1,6 @@
 //! Answers of a model's tokenizer, in vLLM's shapes.
 
-use fleetune_spec::internal::REQUEST_TEXT_BYTES_MAX;
+use fleetune_spec::limits::REQUEST_TEXT_BYTES_MAX;
 use serde_json::{Value, json};
 
 use super::json::Json;

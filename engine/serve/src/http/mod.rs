@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use axum::Router;
 use fleetune_loopback::admits_own_account;
-use fleetune_spec::internal::{SERVER_STORE_BYTES, StoredResponses};
+use fleetune_spec::stored_responses::{SERVER_STORE_BYTES, StoredResponses};
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 use tokio::time::timeout;

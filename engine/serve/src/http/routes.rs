@@ -11,7 +11,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use fleetune_spec::Endpoint;
-use fleetune_spec::internal::Recorder;
+use fleetune_spec::stored_responses::Recorder;
 use serde_json::{Value, json};
 use tokio_stream::StreamExt as _;
 

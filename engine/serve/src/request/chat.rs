@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 
 use fleetune_data::PromptEnd;
-use fleetune_spec::internal::REQUEST_IMAGES_MAX;
+use fleetune_spec::limits::REQUEST_IMAGES_MAX;
 use serde_json::{Map, Value};
 
 use super::fields::{Fields, found, missing};

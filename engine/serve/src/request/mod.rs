@@ -15,7 +15,7 @@ use std::sync::Arc;
 use fleetune_data::PromptEnd;
 use fleetune_model::decode::Sampling;
 use fleetune_spec::Endpoint;
-use fleetune_spec::internal::{REQUEST_BODY_BYTES_MAX, STOP_BYTES_MAX, STOPS_MAX};
+use fleetune_spec::limits::{REQUEST_BODY_BYTES_MAX, STOP_BYTES_MAX, STOPS_MAX};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use fleetune_data::Conversation;
-use fleetune_spec::internal::SEND_WHOLE_CONVERSATION;
+use fleetune_spec::stored_responses::SEND_WHOLE_CONVERSATION;
 use serde_json::{Map, Value, json};
 
 use super::chat::mend_message;

@@ -3,7 +3,7 @@
 use std::sync::{Arc, OnceLock};
 
 use fleetune_data::RowReader;
-use fleetune_data::internal::text_token_ids;
+use fleetune_data::chat::tokenizer::text_tokens::text_token_ids;
 use fleetune_model::generate::TextCodec;
 use llguidance::ParserFactory;
 use tokio::sync::OwnedSemaphorePermit;

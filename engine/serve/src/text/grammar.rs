@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use fleetune_compute::ops::sampling;
 use fleetune_data::ReplyParser;
-use fleetune_data::internal::is_control_token;
+use fleetune_data::chat::tokenizer::text_tokens::is_control_token;
 use fleetune_model::EngineError;
 use fleetune_model::decode::Constraint;
 use fleetune_model::generate::TextCodec;

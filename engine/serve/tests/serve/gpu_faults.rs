@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::{env, fs};
 
-use fleetune_compute::gpu::{Fault, Gpu};
+use fleetune_compute::gpu::Gpu;
+use fleetune_compute::gpu::fault::LASTING_WORDS;
 use fleetune_compute::ops::Cuda;
 use fleetune_compute::tensor::DType;
 use fleetune_serve::ServerOptions;
@@ -29,7 +30,7 @@ fn a_server_is_unhealthy_after_a_lasting_error() {
             lab.get("/health").await.error(503, "unavailable");
             lab.server.ended().await;
             let fault = lab.server.fault().unwrap().to_string();
-            assert_eq!(Fault::in_message(&fault), Some(Fault::Lasting), "{fault}");
+            assert!(fault.contains(LASTING_WORDS), "{fault}");
         });
     });
 }

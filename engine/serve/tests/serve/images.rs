@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use fleetune_images::internal::Image;
+use fleetune_images::image::Image;
 use fleetune_serve::ServerOptions;
 use serde_json::{Value, json};
 

@@ -1,7 +1,8 @@
 //! Scores of a reward model from PEFT. `tests/interop` compares them with those of transformers.
-#![allow(clippy::disallowed_methods, reason = "tests")]
 
-use fleetune_data::{IGNORED, MicroBatch, Row};
+use fleetune_data::batch::TokenBatch;
+use fleetune_data::{IGNORED, Row};
+use fleetune_model::score::last_tokens;
 use fleetune_model::{Model, adapter};
 use serde_json::json;
 
@@ -31,7 +32,8 @@ async fn scores_are_those_of_training_in_any_batch() {
         let score = &all["data"][at]["data"][0];
         assert_eq!(lab.post("/classify", raw).await.json()["data"][0]["probs"][0], *score);
         let row = Row { labels: vec![IGNORED; input_ids.len()], input_ids };
-        let expected = model.scores(&MicroBatch::of(&[&row])).unwrap()[0];
+        let batch = TokenBatch::of(&[row.into()]);
+        let expected = model.scores_at(&batch, &last_tokens(&batch)).unwrap()[0];
         assert!((score.as_f64().unwrap() - expected).abs() < 1e-5, "{score} {expected}");
         let probability = classes["data"][at]["probs"][0].as_f64().unwrap();
         assert!((probability - 1.0 / (1.0 + (-expected).exp())).abs() < 1e-5);

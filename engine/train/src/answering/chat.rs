@@ -1,11 +1,13 @@
 //! Answers with tools to one question at a time, for `fleetune chat` and `fleetune generate`.
 
 use fleetune_compute::memory::RetainBlocks;
-use fleetune_data::internal::{messages_of, offer_tools};
+use fleetune_data::chat::episodes::{messages_of, offer_tools};
 use fleetune_data::{Prompt, Question};
+use fleetune_model::decode::driver::{Allocation, Driver};
+use fleetune_model::generate::codec::prompt_tokens;
+use fleetune_model::generate::generator::single_answer_limits;
 use fleetune_model::generate::{Generator, Response, Settings};
-use fleetune_model::internal::{Allocation, Driver, prompt_tokens, single_answer_limits};
-use fleetune_rewards::internal::Toolbox;
+use fleetune_rewards::tools::toolbox::Toolbox;
 use serde_json::{Map, Value};
 
 use super::{Answering, Completions, Reading, TurnEvent};

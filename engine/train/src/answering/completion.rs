@@ -1,9 +1,9 @@
 //! An answer that has ended.
 
 use fleetune_data::Reply;
-use fleetune_data::internal::Tokens;
+use fleetune_data::tokens::Tokens;
+use fleetune_model::decode::driver::Decoded;
 use fleetune_model::generate::Response;
-use fleetune_model::internal::Decoded;
 
 /// Tokens and reply of all turns of an answer.
 pub(crate) struct Completion {

@@ -3,12 +3,13 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
-use fleetune_data::internal::Tokens;
+use fleetune_data::tokens::Tokens;
 use fleetune_data::{ReplyParts, ReplyReader};
 use fleetune_model::decode::Request;
-use fleetune_model::internal::Decoded;
-use fleetune_rewards::internal::limits::ENVIRONMENTS_MAX;
-use fleetune_rewards::internal::{EpisodeId, ToolRequest, Toolbox};
+use fleetune_model::decode::driver::Decoded;
+use fleetune_rewards::documented_limits::ENVIRONMENTS_MAX;
+use fleetune_rewards::tools::messages::{EpisodeId, ToolRequest};
+use fleetune_rewards::tools::toolbox::Toolbox;
 use fleetune_shared::{BasicError, DecodeLimits};
 use serde_json::Value;
 

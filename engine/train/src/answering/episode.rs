@@ -5,14 +5,17 @@
 
 use std::sync::Arc;
 
-use fleetune_data::internal::{
-    Tokens, add_observation, ending_episode, result_message, turn_message,
+use fleetune_data::chat::episodes::{
+    add_observation, ending_episode, result_message, turn_message,
 };
+use fleetune_data::tokens::Tokens;
 use fleetune_data::{Question, Reply};
+use fleetune_model::decode::driver::Decoded;
 use fleetune_model::decode::{End, Request, Sampling};
-use fleetune_model::internal::{Decoded, encoder_of, prompt_tokens};
-use fleetune_rewards::internal::{CallResult, FunctionCall, ToolReply, ToolRequest, Toolbox};
-use fleetune_shared::internal::{Episode, Unanswered};
+use fleetune_model::generate::codec::{encoder_of, prompt_tokens};
+use fleetune_rewards::tools::messages::{CallResult, FunctionCall, ToolReply, ToolRequest};
+use fleetune_rewards::tools::toolbox::Toolbox;
+use fleetune_shared::episode::{Episode, Unanswered};
 use serde_json::Value;
 
 use super::completion::Completion;

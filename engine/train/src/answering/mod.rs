@@ -21,11 +21,11 @@ pub(crate) mod tools;
 
 use std::time::Duration;
 
-use fleetune_data::internal::Tokens;
+use fleetune_data::tokens::Tokens;
 use fleetune_model::Model;
 use fleetune_model::decode::Request;
-use fleetune_model::internal::{Allocation, Driver};
-use fleetune_rewards::internal::Toolbox;
+use fleetune_model::decode::driver::{Allocation, Driver};
+use fleetune_rewards::tools::toolbox::Toolbox;
 use fleetune_shared::DecodeLimits;
 
 pub use self::chat::ToolChat;

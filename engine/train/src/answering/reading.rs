@@ -2,10 +2,12 @@
 
 use std::sync::Arc;
 
-use fleetune_data::internal::{conversation_of, of_new_turn, offer_tools, with_any_function};
+use fleetune_data::chat::episodes::offer_tools;
+use fleetune_data::chat::reply::{of_new_turn, with_any_function};
+use fleetune_data::sets::scored::conversation_of;
 use fleetune_data::{Conversation, Prompt, Question, ReplyContext, ReplyReader};
 use fleetune_model::generate::TextCodec;
-use fleetune_rewards::internal::Toolbox;
+use fleetune_rewards::tools::toolbox::Toolbox;
 use fleetune_shared::recipe::DataSettings;
 use serde_json::{Map, Value};
 

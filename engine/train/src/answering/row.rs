@@ -2,7 +2,8 @@
 
 use std::ops::Range;
 
-use fleetune_data::internal::{TokenRow, Tokens};
+use fleetune_data::batch::TokenRow;
+use fleetune_data::tokens::Tokens;
 use fleetune_data::{IGNORED, Row};
 
 /// Returns the row in which `ids` follow a prompt. Only they have labels, except at the positions of the

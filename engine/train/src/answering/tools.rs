@@ -1,10 +1,13 @@
 //! Effects of a run's tools on its rows and rewards.
 
-use fleetune_data::internal::{episode_of, with_tools};
+use fleetune_data::chat::episodes::episode_of;
+use fleetune_data::chat::model_format::with_tools;
 use fleetune_data::{ModelFormat, Reply};
-use fleetune_rewards::internal::Toolbox;
+use fleetune_rewards::tools::toolbox::Toolbox;
 use fleetune_shared::Recipe;
-use fleetune_shared::internal::{HasScorers, HasTools, Scorer, ScorerRole, ToolCounts};
+use fleetune_shared::recipe::settings::scorer::{HasScorers, Scorer, ScorerRole};
+use fleetune_shared::recipe::settings::tools::HasTools;
+use fleetune_shared::tool_use::ToolCounts;
 
 use crate::{EngineError, Result};
 

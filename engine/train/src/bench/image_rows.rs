@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
-use fleetune_images::internal::png;
-use fleetune_shared::internal::vision::Size;
+use fleetune_images::encode::png;
 use fleetune_shared::recipe::Objective;
+use fleetune_shared::vision::Size;
 use serde_json::{Value, json};
 
 use crate::{EngineError, Result};

@@ -7,7 +7,7 @@
 //!
 //! The benchmark runs the same [`train`] as a normal job, from reading rows to the optimizer step.
 
-pub(crate) mod image_rows;
+pub mod image_rows;
 mod rows;
 mod stopwatch;
 

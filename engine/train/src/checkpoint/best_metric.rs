@@ -1,7 +1,7 @@
 //! Evaluation history of a run: the best evaluation, and the evaluations since the last
 //! improvement.
 
-use fleetune_shared::internal::selects_by_tasks;
+use fleetune_shared::recipe::metric::selects_by_tasks;
 use fleetune_shared::recipe::{BestModel, EarlyStopping, Evaluation};
 use serde::{Deserialize, Serialize};
 

@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use fleetune_data::internal::{hash_with_images, options_of_run};
+use fleetune_data::sources::images::{hash_with_images, options_of_run};
 use fleetune_model::ModelFingerprint;
-use fleetune_shared::internal::{HasKeys, HasScorers, RESUME_REMEDY, RecipeKeys, ScorerRole};
+use fleetune_shared::recipe::RecipeKeys;
+use fleetune_shared::recipe::keys::resume::RESUME_REMEDY;
 use fleetune_shared::recipe::keys::{Key, Topic};
+use fleetune_shared::recipe::settings::scorer::{HasScorers, ScorerRole};
 use fleetune_shared::{BlobHash, DecodeLimits, InputSlot, TrainOrder};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -96,7 +98,7 @@ impl Inputs {
         let encoders = encoder_folders(order);
         let hash_of_scorer = |folder: &Path| {
             if encoders.values().any(|it| it == folder) {
-                return hash_of_files(&fleetune_model::internal::encoder_files(folder)?);
+                return hash_of_files(&fleetune_model::encoder::files::encoder_files(folder)?);
             }
             hash_of_reward_model(folder)
         };

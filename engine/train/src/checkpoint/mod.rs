@@ -15,17 +15,14 @@
 //! are deleted only afterwards. Incomplete checkpoints are refused.
 
 mod best_metric;
-mod compat;
 mod due;
 mod folder;
 mod inputs;
 mod manifest;
 mod rotation;
-pub(crate) mod state;
+pub mod state;
 
 pub use best_metric::{BestEval, BestMetric};
-#[allow(clippy::disallowed_types, reason = "an export")]
-pub use compat::{State, write};
 pub(crate) use due::{Occasion, occasion};
 pub use folder::{latest, name_of, prune};
 pub(crate) use folder::{latest_by, remove_after, write_numbered, write_with};

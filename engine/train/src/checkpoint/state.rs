@@ -3,8 +3,9 @@
 use std::path::Path;
 
 use fleetune_data::Cursor;
-use fleetune_data::internal::Split;
-use fleetune_shared::internal::{RESUME_REMEDY, RecipeKeys};
+use fleetune_data::sets::split::Split;
+use fleetune_shared::recipe::RecipeKeys;
+use fleetune_shared::recipe::keys::resume::RESUME_REMEDY;
 use fleetune_shared::{BlobHash, ModelSpec, RewardProgress, StepMetrics};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;

@@ -1,9 +1,10 @@
 //! Rows of a command as micro-batches.
 
 use fleetune_data::IGNORED;
-use fleetune_data::internal::{TokenBatch, Tokens};
-use fleetune_shared::internal::{LoopImage, images_of_row};
+use fleetune_data::batch::TokenBatch;
+use fleetune_data::tokens::Tokens;
 use fleetune_shared::loop_commands::Row;
+use fleetune_shared::loop_commands::images::{LoopImage, images_of_row};
 
 use super::images::{CheckedImages, ImageReader};
 

@@ -3,9 +3,11 @@
 use std::collections::BTreeSet;
 
 use fleetune_data::Tokenizer;
-use fleetune_data::internal::{Tokens, tokens_of_image};
-use fleetune_images::internal::Image;
-use fleetune_shared::internal::{LOOP_WITHOUT_IMAGES, LoopImage, ROW_IMAGES_MAX};
+use fleetune_data::chat::expansion::tokens_of_image;
+use fleetune_data::tokens::Tokens;
+use fleetune_images::image::Image;
+use fleetune_shared::limits::ROW_IMAGES_MAX;
+use fleetune_shared::loop_commands::images::{LOOP_WITHOUT_IMAGES, LoopImage};
 use fleetune_shared::progress;
 
 /// Reader of the images of one loop.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Duration;
 
-use fleetune_shared::internal::WithImages;
+use fleetune_shared::loop_commands::images::WithImages;
 use fleetune_shared::loop_commands::{COMMANDS_OPEN_MAX, Command, Reply, Request, Sample};
 use serde::{Deserialize, Serialize};
 

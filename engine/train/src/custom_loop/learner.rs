@@ -3,9 +3,8 @@
 use std::path::Path;
 use std::time::Instant;
 
-use fleetune_compute::internal::Products;
 use fleetune_compute::memory;
-use fleetune_model::internal::{forward_backward_tokens, token_logps};
+use fleetune_compute::ops::int8::Products;
 use fleetune_model::{Model, Policy};
 use fleetune_shared::loop_commands::{AdamStep, FILE_PREFIX, Loss, Reply, Row};
 use fleetune_shared::phase::Phase;
@@ -138,7 +137,7 @@ impl<'a> Learner<'a> {
         let Some(batch) = passes.max_by_key(|batch| batch.tokens_computed()) else { return Ok(()) };
         let trained = vec![true; batch.tokens_computed()];
         trial_pass::run(&mut self.model, |model, _| {
-            forward_backward_tokens(model, &batch, &trained, |_, _| 1.0).map(drop)
+            model.forward_backward_tokens(&batch, &trained, |_, _| 1.0).map(drop)
         })?;
         self.needs_trial = false;
         Ok(())
@@ -212,12 +211,12 @@ impl<'a> Learner<'a> {
         let trained = Vec::from_iter(weights.map(|weight| *weight != 0.0));
         if !backward || !trained.contains(&true) {
             let labelled =
-                token_logps(&self.model, &batch, Policy::Learning, Products::Float, false)?.logps;
+                self.model.token_logps(&batch, Policy::Learning, Products::Float, false)?.logps;
             return Ok(batches::at_all_positions(&batch, labelled));
         }
         let places = rows.iter().flat_map(|row| (0..row.tokens.len()).map(move |at| (row, at)));
         let places = Vec::from_iter(places);
-        forward_backward_tokens(&mut self.model, &batch, &trained, |position, logp| {
+        self.model.forward_backward_tokens(&batch, &trained, |position, logp| {
             let (row, at) = places[position];
             token_loss(loss, row, at, logp).1
         })

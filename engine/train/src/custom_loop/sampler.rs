@@ -4,11 +4,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use fleetune_data::internal::Tokens;
+use fleetune_data::tokens::Tokens;
 use fleetune_model::Model;
+use fleetune_model::decode::driver::{Allocation, Decoded, Driver};
 use fleetune_model::decode::{End, Request, ResidentAdapter, Sampling};
-use fleetune_model::internal::{Allocation, Decoded, Driver};
-use fleetune_shared::internal::WithImages;
+use fleetune_shared::loop_commands::images::WithImages;
 use fleetune_shared::loop_commands::{RESIDENT_SNAPSHOTS_MAX, Reply, Sample, SampledSequence};
 use fleetune_shared::{DecodeLimits, FailureKind};
 

@@ -7,8 +7,7 @@ use std::time::{Duration, Instant};
 
 use fleetune_data::ModelFormat;
 use fleetune_model::Model;
-use fleetune_shared::internal::WithImages;
-use fleetune_shared::internal::vision::HasVision;
+use fleetune_shared::loop_commands::images::WithImages;
 use fleetune_shared::loop_commands::{Command, Reply, Sample, sequence_of_file, state_file};
 use fleetune_shared::phase::Phase;
 use fleetune_shared::{

@@ -1,6 +1,7 @@
 //! Images of the written rows, in a form that a later run finds.
 
-use fleetune_images::internal::{Image, known};
+use fleetune_images::image::Image;
+use fleetune_images::known;
 use serde_json::Value;
 
 use crate::image_references::{referenced, with_written_path};

@@ -6,9 +6,9 @@ use std::time::Instant;
 
 use fleetune_compute::memory;
 use fleetune_data::Prompt;
-use fleetune_data::internal::episode_of;
+use fleetune_data::chat::episodes::episode_of;
 use fleetune_model::generate::{End, Response};
-use fleetune_shared::internal::{HasKeys, PartSize, PartTotals, Tally};
+use fleetune_shared::generation::{PartSize, PartTotals, Tally};
 use fleetune_shared::{PeakSource, StepMetrics, TrainOrder, TrainSummary, TrainerEvent};
 use serde_json::json;
 

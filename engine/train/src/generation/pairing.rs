@@ -1,7 +1,7 @@
 //! Choice of a preference pair among the answers to one prompt.
 
 use fleetune_data::Reply;
-use fleetune_shared::internal::PairCounts;
+use fleetune_shared::generation::PairCounts;
 
 /// Source of an answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,10 +1,9 @@
 //! `keep: pairs`: the expected answers of the prompts, and the cells of a pair.
 
-use fleetune_data::internal::PairCells;
+use fleetune_data::sets::pair_cells::PairCells;
 use fleetune_data::{ModelFormat, Prompt, Prompts, Reply};
 use fleetune_model::generate::{End, Response, TextCodec};
 use fleetune_shared::Recipe;
-use fleetune_shared::internal::HasKeys;
 use serde_json::{Map, Value, json};
 
 use super::pairing::Candidate;

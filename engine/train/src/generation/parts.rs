@@ -5,7 +5,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use fleetune_shared::FileName;
-use fleetune_shared::internal::{PartSize, PartTotals};
+use fleetune_shared::generation::{PartSize, PartTotals};
 use serde_json::json;
 
 use crate::transfer::{copy, link};

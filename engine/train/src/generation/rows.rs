@@ -5,13 +5,15 @@ use std::fs::File;
 use std::io::Write;
 use std::path::Path;
 
-use fleetune_data::internal::{
-    ClassColumns, PairCells, Spellings, episode_of, prompt_at, spellings_of, turn_message,
-};
+use fleetune_data::chat::episodes::{episode_of, turn_message};
+use fleetune_data::rows::spellings::Spellings;
+use fleetune_data::sets::class_columns::ClassColumns;
+use fleetune_data::sets::pair_cells::PairCells;
+use fleetune_data::sets::prompts::{prompt_at, spellings_of};
 use fleetune_data::{Extent, ModelFormat, Prompt, Prompts, Reply};
 use fleetune_model::generate::End;
-use fleetune_rewards::internal::Toolbox;
-use fleetune_shared::internal::{HasKeys, HasScorers, ScorerRole};
+use fleetune_rewards::tools::toolbox::Toolbox;
+use fleetune_shared::recipe::settings::scorer::{HasScorers, ScorerRole};
 use fleetune_shared::recipe::{Keep, Online};
 use fleetune_shared::{FileName, Recipe};
 use indexmap::IndexMap;

@@ -5,14 +5,13 @@ use std::path::Path;
 use std::sync::Arc;
 
 use fleetune_compute::ops::Backend;
-use fleetune_data::internal::{expected_at, prompt_at};
-use fleetune_estimate::internal::StreamingLevel;
+use fleetune_data::sets::prompts::{expected_at, prompt_at};
+use fleetune_estimate::streaming::StreamingLevel;
+use fleetune_model::decode::driver::Allocation;
 use fleetune_model::decode::{Request, ResidentAdapter};
 use fleetune_model::generate::{Response, TextCodec, weights_warning};
-use fleetune_model::internal::Allocation;
 use fleetune_model::{Model, ModelFingerprint, adapter};
-use fleetune_rewards::internal::Toolbox;
-use fleetune_shared::internal::{HasKeys, UsesIdleGpus};
+use fleetune_rewards::tools::toolbox::Toolbox;
 use fleetune_shared::phase::Phase;
 use fleetune_shared::recipe::{DataSettings, Quantization};
 use fleetune_shared::{

@@ -6,9 +6,8 @@
 use std::collections::BTreeMap;
 
 use fleetune_shared::Scores;
-use fleetune_shared::internal::Scorer;
-use fleetune_shared::recipe::reward::Reward;
-use fleetune_shared::recipe::{Algorithm, Grpo, Online, RewardAggregation, RewardScaling, Rloo};
+use fleetune_shared::recipe::settings::scorer::Scorer;
+use fleetune_shared::recipe::{Algorithm, Grpo, RewardAggregation, RewardScaling, Rloo};
 
 use super::Moments;
 use super::answer::indicator;
@@ -20,12 +19,7 @@ const NEGLIGIBLE: f64 = 1e-12;
 
 /// Returns the weighted sum of each answer's scores. `scores` has one list for each of `rewards`.
 #[must_use]
-pub fn total_rewards(rewards: &[Reward], scores: &[Scores]) -> Scores {
-    weighted_sums(&Scorer::of_rewards(rewards), scores)
-}
-
-/// Does the work of [`total_rewards`] for rewards of any kind.
-pub(crate) fn weighted_sums(rewards: &[Scorer], scores: &[Scores]) -> Scores {
+pub fn weighted_sums(rewards: &[Scorer], scores: &[Scores]) -> Scores {
     let total = |answer: usize| {
         let each = rewards.iter().zip(scores);
         let weighted = each.filter_map(|(reward, scores)| Some(reward.weight * scores[answer]?));
@@ -42,17 +36,7 @@ pub fn has_spread(rewards: &[Option<f64>]) -> bool {
 
 /// Returns the advantages of GRPO (arXiv 2402.03300).
 #[must_use]
-pub fn group_advantages(
-    settings: &Grpo,
-    rewards: &[Reward],
-    scores: &[Scores],
-    group: usize,
-) -> Vec<f64> {
-    grpo_advantages(settings, &Scorer::of_rewards(rewards), scores, group)
-}
-
-/// Does the work of [`group_advantages`] for rewards of any kind.
-pub(crate) fn grpo_advantages(
+pub fn grpo_advantages(
     settings: &Grpo,
     rewards: &[Scorer],
     scores: &[Scores],
@@ -97,24 +81,7 @@ pub fn leave_one_out(
 /// Returns TRL's metrics of rewards. Those that are undefined, such as the deviation of one score,
 /// are left out. `totals` has the reward of each answer.
 #[must_use]
-#[allow(clippy::disallowed_fields, reason = "its released signature has no other rewards")]
-pub fn reward_metrics(
-    online: &Online,
-    scores: &[Scores],
-    totals: &[Option<f64>],
-    group: usize,
-) -> BTreeMap<String, f64> {
-    metrics_of_rewards(
-        &online.algorithm,
-        &Scorer::of_rewards(&online.rewards),
-        scores,
-        totals,
-        group,
-    )
-}
-
-/// Does the work of [`reward_metrics`] for rewards of any kind.
-pub(crate) fn metrics_of_rewards(
+pub fn metrics_of_rewards(
     algorithm: &Algorithm,
     rewards: &[Scorer],
     scores: &[Scores],

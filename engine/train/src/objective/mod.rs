@@ -30,8 +30,9 @@ mod sequence;
 mod statistics;
 mod token;
 
-pub use advantage::{group_advantages, has_spread, leave_one_out, reward_metrics, total_rewards};
-pub(crate) use advantage::{grpo_advantages, metrics_of_rewards, weighted_sums};
+pub use advantage::{
+    grpo_advantages, has_spread, leave_one_out, metrics_of_rewards, weighted_sums,
+};
 pub use answer::{Answer, PolicyLoss, StepSize};
 pub use cpo::cpo;
 pub use dpo::dpo;

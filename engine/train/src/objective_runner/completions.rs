@@ -8,8 +8,7 @@ use std::rc::Rc;
 
 use fleetune_compute::memory;
 use fleetune_data::Dataset;
-use fleetune_data::internal::TokenBatch;
-use fleetune_model::internal::{forward_backward_logps, token_logps};
+use fleetune_data::batch::TokenBatch;
 use fleetune_model::{Model, Policy, TokenLogps};
 use fleetune_shared::recipe::{Cpo, Dpo, Kto, KtoLoss};
 
@@ -109,7 +108,7 @@ impl<'a> CompletionObjective<'a> {
         let question = self.completion_group(model, batch, Policy::Learning)?;
         let collisions = self.uses_weighting();
         let CompletionLoss { loss, metrics, .. } =
-            forward_backward_logps(model, &question.batch, collisions, |tokens| {
+            model.forward_backward_logps(&question.batch, collisions, |tokens| {
                 let grades = self.loss(&question, &tokens, &references);
                 let pulls = grades.gradient.iter().map(|pull| scale * pull).collect();
                 Ok((grades, pulls))
@@ -156,7 +155,7 @@ impl<'a> CompletionObjective<'a> {
         policy: Policy,
         collisions: bool,
     ) -> Result<TokenLogps> {
-        token_logps(model, batch, policy, self.reference.products, collisions)
+        model.token_logps(batch, policy, self.reference.products, collisions)
     }
 
     fn uses_weighting(&self) -> bool {

@@ -14,8 +14,7 @@ use std::path::Path;
 use std::rc::Rc;
 
 use fleetune_data::Dataset;
-use fleetune_data::internal::TokenBatch;
-use fleetune_model::internal::{forward_backward_losses, smoothed_loss};
+use fleetune_data::batch::TokenBatch;
 use fleetune_model::{Model, Trainable};
 use fleetune_shared::recipe::Objective;
 
@@ -83,7 +82,7 @@ impl<'a> ObjectiveRunner<'a> {
     /// Adds `scale` times the gradient of the loss of `batch` to all trainable parameters.
     ///
     /// Calls `each` with every parameter as soon as its gradient is complete; see
-    /// [`Model::forward_backward_each`].
+    /// [`Model::forward_backward_losses`].
     pub(super) fn forward_backward(
         &self,
         model: &mut Model,
@@ -93,7 +92,7 @@ impl<'a> ObjectiveRunner<'a> {
     ) -> Result<MicroBatchResult> {
         match self {
             Self::Text { smoothing } => {
-                let (loss, aux) = forward_backward_losses(model, batch, scale, *smoothing, each)?;
+                let (loss, aux) = model.forward_backward_losses(batch, scale, *smoothing, each)?;
                 let mut metrics = MetricAccumulator::default();
                 // It counts once for each labelled token, as in the loss.
                 metrics.add("aux_loss", std::iter::repeat_n(aux, batch.supervised()).flatten());
@@ -120,7 +119,7 @@ impl<'a> ObjectiveRunner<'a> {
     ) -> Result<MicroBatchResult> {
         match self {
             Self::Text { smoothing } => {
-                let loss = smoothed_loss(model, batch, *smoothing)?;
+                let loss = model.smoothed_loss(batch, *smoothing)?;
                 Ok(MicroBatchResult { loss, metrics: MetricAccumulator::default() })
             }
             Self::Completions(answers) => answers.evaluate(model, batch),

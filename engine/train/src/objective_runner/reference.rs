@@ -7,7 +7,7 @@
 use std::io::ErrorKind;
 use std::path::Path;
 
-use fleetune_compute::internal::Products;
+use fleetune_compute::ops::int8::Products;
 use fleetune_data::Dataset;
 use fleetune_model::tensor_file::{TensorEntry, TensorFile};
 use fleetune_shared::recipe::{KtoLoss, Method, Objective};

@@ -1,9 +1,9 @@
 //! Reward modelling: trains the model to score the chosen completion of each pair above the
 //! rejected one.
 
-use fleetune_data::internal::TokenBatch;
+use fleetune_data::batch::TokenBatch;
 use fleetune_model::Model;
-use fleetune_model::internal::{forward_backward_scored_at, last_tokens, scores_at};
+use fleetune_model::score::last_tokens;
 use fleetune_shared::recipe::RewardModelling;
 
 use super::MicroBatchResult;
@@ -28,7 +28,7 @@ impl RewardObjective {
         scale: f64,
     ) -> Result<MicroBatchResult> {
         let CompletionLoss { loss, metrics, .. } =
-            forward_backward_scored_at(model, batch, &last_tokens(batch), |scores| {
+            model.forward_backward_scored_at(batch, &last_tokens(batch), |scores| {
                 let grades = objective::reward(&self.settings, scores);
                 let pulls = grades.gradient.iter().map(|pull| scale * pull).collect();
                 Ok((grades, pulls))
@@ -38,7 +38,7 @@ impl RewardObjective {
 
     pub(super) fn evaluate(&self, model: &Model, batch: &TokenBatch) -> Result<MicroBatchResult> {
         let CompletionLoss { loss, metrics, .. } =
-            objective::reward(&self.settings, &scores_at(model, batch, &last_tokens(batch))?);
+            objective::reward(&self.settings, &model.scores_at(batch, &last_tokens(batch))?);
         Ok(MicroBatchResult { loss, metrics })
     }
 }

@@ -5,7 +5,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use fleetune_shared::internal::SAFETENSORS_HEADER_BYTES_MAX;
+use fleetune_shared::limits::SAFETENSORS_HEADER_BYTES_MAX;
 use safetensors::tensor::{Dtype, Metadata};
 
 use crate::{EngineError, Result};

@@ -1,6 +1,6 @@
 //! Reading of all rows of a run, as `fleetune data check` reports it.
 
-use fleetune_data::internal::ImageCounts;
+use fleetune_data::sets::images::ImageCounts;
 use fleetune_data::{DataCheck, DataStats, Extent};
 use fleetune_model::spec_of;
 use fleetune_shared::TrainOrder;

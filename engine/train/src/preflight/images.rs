@@ -1,6 +1,7 @@
 //! Check of the images of all rows, however few of these the other checks read.
 
-use fleetune_data::internal::{check_images, options_of_run};
+use fleetune_data::sources::image_check::check_images;
+use fleetune_data::sources::images::options_of_run;
 use fleetune_shared::{ModelSpec, TrainOrder};
 
 use super::memo::Memo;

@@ -8,29 +8,27 @@
 //!
 //! It starts no program and reaches no host.
 
-pub(crate) mod all_rows;
-mod compat;
+pub mod all_rows;
 mod headers;
-pub(crate) mod images;
+pub mod images;
 mod memo;
 mod notes;
 mod outline;
 mod rows;
-pub(crate) mod tools;
-pub(crate) mod training;
+pub mod tools;
+pub mod training;
 
 use std::path::Path;
 use std::sync::Arc;
 
 use fleetune_data::{DataCheck, ModelFormat};
 use fleetune_model::{stop_tokens_of, write_stop_tokens};
-use fleetune_shared::internal::{HasKeys, HasScorers};
 use fleetune_shared::recipe::Quantization;
 use fleetune_shared::recipe::keys::Key;
+use fleetune_shared::recipe::settings::scorer::HasScorers;
 use fleetune_shared::{EvalOrder, MergeOrder, ModelSpec, Notice, TrainOrder};
 
 use self::all_rows::{AllRows, read_all_rows};
-pub use self::compat::warnings_among;
 use self::headers::Headers;
 use self::images::ImageChecks;
 use self::memo::Memo;

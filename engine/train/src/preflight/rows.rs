@@ -3,12 +3,12 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use fleetune_data::internal::has_more_rows;
+use fleetune_data::sets::row_count::has_more_rows;
 use fleetune_data::{DataCheck, Extent, FormatFiles, Inspection, ModelFormat, PromptSets};
-use fleetune_rewards::internal::Toolbox;
-use fleetune_shared::internal::{HasKeys, HasScorers};
+use fleetune_rewards::tools::toolbox::Toolbox;
 use fleetune_shared::phase::Phase;
 use fleetune_shared::recipe::keys::Key;
+use fleetune_shared::recipe::settings::scorer::HasScorers;
 use fleetune_shared::{FailureKind, ModelSpec, Notice, Recipe, TrainOrder};
 
 use super::memo::Memo;

@@ -1,6 +1,6 @@
 //! Tools of the runs that are checked.
 
-use fleetune_rewards::internal::Toolbox;
+use fleetune_rewards::tools::toolbox::Toolbox;
 
 use super::Preflight;
 

@@ -5,8 +5,9 @@ use std::sync::Arc;
 
 use fleetune_data::Preview;
 use fleetune_model::{EMBEDDING, HEAD, head_warning, selected_tensors};
-use fleetune_shared::internal::{HasKeys, HasKind, HasScorers, HasTools};
 use fleetune_shared::model_spec::HEAD_MODULE;
+use fleetune_shared::recipe::settings::scorer::HasScorers;
+use fleetune_shared::recipe::settings::tools::HasTools;
 use fleetune_shared::recipe::{HeldOut, Method, Objective};
 use fleetune_shared::{Device, ModelSpec, Notice, TrainOrder};
 

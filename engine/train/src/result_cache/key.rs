@@ -5,11 +5,15 @@ use std::fs;
 use std::path::Path;
 
 use blake3::Hasher;
-use fleetune_compute::internal::{describe_isa_limit, describe_products, visible_gpus};
+use fleetune_compute::device::visible_gpus;
+use fleetune_compute::isa::describe_isa_limit;
+use fleetune_compute::ops::cuda::cublas::describe_products;
 use fleetune_compute::ops::{Backend, has_amx};
 use fleetune_compute::tensor::{DType, Device};
-use fleetune_data::internal::{ImageRun, TokenBatch};
-use fleetune_system::internal::{processor, running_program};
+use fleetune_data::batch::TokenBatch;
+use fleetune_data::tokens::ImageRun;
+use fleetune_system::process::running_program;
+use fleetune_system::processor;
 
 use super::known_hashes::KnownHashes;
 use crate::{EngineError, Result};

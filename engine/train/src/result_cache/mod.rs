@@ -27,7 +27,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, OnceLock};
 
 use fleetune_compute::ops::Backend;
-use fleetune_data::internal::{touch_cached, trim_cache};
+use fleetune_data::encoding::cache::{touch as touch_cached, trim as trim_cache};
 use fleetune_model::generate::Likelihood;
 use fleetune_shared::Notice;
 use serde::Serialize;

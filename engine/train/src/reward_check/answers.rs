@@ -3,8 +3,8 @@
 use fleetune_data::{Markup, Prompt, Reply, Tokenizer};
 use fleetune_rewards::named_cell;
 use fleetune_shared::RewardInput;
-use fleetune_shared::internal::{Scorer, ScorerKind};
 use fleetune_shared::recipe::reward::Builtin;
+use fleetune_shared::recipe::settings::scorer::{Scorer, ScorerKind};
 use serde_json::{Value, json};
 
 use crate::Result;

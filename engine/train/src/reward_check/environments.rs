@@ -2,9 +2,12 @@
 
 use std::time::Duration;
 
-use fleetune_rewards::internal::{ToolReply, ToolRequest, Toolbox};
+use fleetune_rewards::tools::messages::{ToolReply, ToolRequest};
+use fleetune_rewards::tools::toolbox::Toolbox;
 use fleetune_shared::RewardInput;
-use fleetune_shared::internal::{Episode, Scorer, ScorerRole, with_episode};
+use fleetune_shared::answers::with_episode;
+use fleetune_shared::episode::Episode;
+use fleetune_shared::recipe::settings::scorer::{Scorer, ScorerRole};
 use serde_json::{Map, Value};
 
 use super::{Outcome, RewardCheck};

@@ -2,11 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use fleetune_data::internal::{expected_at, prompt_at};
+use fleetune_data::sets::prompts::{expected_at, prompt_at};
 use fleetune_data::{Markup, Prompts};
-use fleetune_rewards::internal::{References, ScorerInput, builtins_of};
+use fleetune_rewards::builtins::builtins_of;
+use fleetune_rewards::input::ScorerInput;
+use fleetune_rewards::text_scores::References;
 use fleetune_shared::Recipe;
-use fleetune_shared::internal::HasScorers;
+use fleetune_shared::recipe::settings::scorer::HasScorers;
 use fleetune_shared::recipe::{EvalStrategy, Online};
 
 use super::answers::{compared_column, made_up};

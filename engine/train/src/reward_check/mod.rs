@@ -3,17 +3,18 @@
 
 mod answers;
 mod dropout;
-pub(crate) mod environments;
+pub mod environments;
 mod held_out;
-pub(crate) mod outcomes;
+pub mod outcomes;
 mod references;
 
-use fleetune_data::internal::{expected_at, prompt_at};
+use fleetune_data::sets::prompts::{expected_at, prompt_at};
 use fleetune_data::{BasicError, ChatTemplate, Markup, Prompt, PromptSets, Prompts, Tokenizer};
 use fleetune_rewards::Builtins;
-use fleetune_rewards::internal::{ScorerInput, builtins_of};
-use fleetune_shared::internal::{Scorer, ScorerKind, ScorerRole};
+use fleetune_rewards::builtins::builtins_of;
+use fleetune_rewards::input::ScorerInput;
 use fleetune_shared::recipe::reward::{Builtin, Extract, Reward};
+use fleetune_shared::recipe::settings::scorer::{Scorer, ScorerKind, ScorerRole};
 use fleetune_shared::{RewardRequest, Scores};
 use serde_json::Value;
 

@@ -1,6 +1,6 @@
 //! Outcomes of a check for scorers of any kind.
 
-use fleetune_shared::internal::Scorer;
+use fleetune_shared::recipe::settings::scorer::Scorer;
 
 use super::{Outcome, RewardCheck};
 

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use fleetune_data::Prompt;
 use fleetune_rewards::named_cell;
-use fleetune_shared::internal::{Scorer, ScorerKind};
 use fleetune_shared::recipe::reward::Builtin;
+use fleetune_shared::recipe::settings::scorer::{Scorer, ScorerKind};
 
 use super::answers::{compared_column, text_of};
 

@@ -2,7 +2,8 @@
 
 use std::ops::Range;
 
-use fleetune_data::internal::{TokenRow, Tokens};
+use fleetune_data::batch::TokenRow;
+use fleetune_data::tokens::Tokens;
 use serde::{Deserialize, Serialize};
 
 use crate::answering::{completed, sampled_count};

@@ -3,8 +3,7 @@
 use fleetune_data::{ModelFormat, Prompt, Reply, ScoredTexts};
 use fleetune_model::Model;
 use fleetune_model::generate::TextCodec;
-use fleetune_rewards::internal::Toolbox;
-use fleetune_shared::internal::HasKeys;
+use fleetune_rewards::tools::toolbox::Toolbox;
 use fleetune_shared::recipe::{Algorithm, DataSettings, Online};
 use fleetune_shared::{DecodeLimits, Recipe, RewardInput, TrainOrder};
 use serde_json::Value;

@@ -1,7 +1,7 @@
 //! Rewards of answers to held-out prompts.
 
 use fleetune_data::Prompts;
-use fleetune_data::internal::{expected_at, prompt_at};
+use fleetune_data::sets::prompts::{expected_at, prompt_at};
 use fleetune_model::Model;
 use fleetune_shared::phase::Phase;
 use fleetune_shared::recipe::{Algorithm, KlEstimator, eval_metric_name};

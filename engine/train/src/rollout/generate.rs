@@ -1,6 +1,6 @@
 //! One generation: choice of its prompts, and replacement of groups that teach nothing.
 
-use fleetune_data::internal::{expected_at, prompt_at};
+use fleetune_data::sets::prompts::{expected_at, prompt_at};
 use fleetune_data::{Cursor, epoch_order};
 use fleetune_model::Model;
 

@@ -1,9 +1,8 @@
 //! Gradients of one optimizer step on sampled answers.
 
 use fleetune_compute::memory;
+use fleetune_data::batch::TokenBatch;
 use fleetune_data::epoch_order;
-use fleetune_data::internal::TokenBatch;
-use fleetune_model::internal::{forward_backward_policy, forward_backward_scored_at};
 use fleetune_model::{DropoutState, Model, PolicyTokens};
 use fleetune_shared::recipe::{Algorithm, Sampling};
 
@@ -88,7 +87,7 @@ impl<'a> PolicyStep<'a> {
                 model.noise =
                     Some(DropoutState { seed: context.recipe.seed, step: self.step, micro_batch });
                 let batch = context.limits.batch(pass);
-                add(forward_backward_policy(model, &batch, context.temperature(), |tokens| {
+                add(model.forward_backward_policy(&batch, context.temperature(), |tokens| {
                     let mut part = self.of_pass(pass, &tokens);
                     let gradient = std::mem::take(&mut part.gradient);
                     (part, gradient)
@@ -157,7 +156,7 @@ impl<'a> PolicyStep<'a> {
         let positions = self.answers.iter().map(|it| it.targets.values.len()).sum::<usize>() as f64;
         let rows = value_rows(batch, pass, self.context.online.generation.max_completion_length);
         let mut metrics = MetricAccumulator::default();
-        let loss = forward_backward_scored_at(model, batch, &rows, |values| {
+        let loss = model.forward_backward_scored_at(batch, &rows, |values| {
             Ok(objective::ppo_value(settings, positions, values, &targets(pass), &mut metrics))
         })?;
         Ok(PolicyLoss { loss, metrics, ..PolicyLoss::default() })

@@ -1,6 +1,6 @@
 //! Division of answers into passes, and their layout in a pass.
 
-use fleetune_data::internal::TokenBatch;
+use fleetune_data::batch::TokenBatch;
 
 use super::answer::Answer;
 

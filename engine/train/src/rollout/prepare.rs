@@ -3,7 +3,6 @@
 
 use fleetune_compute::memory;
 use fleetune_model::Model;
-use fleetune_model::internal::{policy, scores_at};
 use fleetune_shared::phase::Phase;
 use fleetune_shared::recipe::{Algorithm, KlEstimator, Ppo};
 
@@ -106,7 +105,7 @@ pub(super) fn fill_logps(
     observer: &dyn Observer,
 ) -> Result<(), Halt> {
     let found = in_passes(context, answers, observer, |pass| {
-        let logps = policy(model, &context.limits.batch(pass), context.temperature(), false)?.logps;
+        let logps = model.policy(&context.limits.batch(pass), context.temperature(), false)?.logps;
         Ok(by_answer(pass, &logps, Answer::counted).into_iter().map(Vec::from).collect())
     })?;
     answers.iter_mut().zip(found).for_each(|(answer, logps)| *list(answer) = logps);
@@ -124,7 +123,7 @@ fn fill_targets(
     let longest = context.online.generation.max_completion_length;
     let values = in_passes(context, answers, observer, |pass| {
         let batch = context.limits.batch(pass);
-        let values = scores_at(model, &batch, &value_rows(&batch, pass, longest))?;
+        let values = model.scores_at(&batch, &value_rows(&batch, pass, longest))?;
         Ok(by_answer(pass, &values, |it| positions(it, longest))
             .into_iter()
             .map(Vec::from)

@@ -4,11 +4,12 @@ use std::cmp::Reverse;
 
 use fleetune_compute::memory;
 use fleetune_data::Prompts;
-use fleetune_data::internal::{Tokens, prompt_at, prompts_have_images};
+use fleetune_data::sets::images::prompts_have_images;
+use fleetune_data::sets::prompts::prompt_at;
+use fleetune_data::tokens::Tokens;
 use fleetune_model::decode::Request;
-use fleetune_model::internal::{
-    Allocation, Driver, forward_backward_policy, forward_backward_scored_at, last_tokens,
-};
+use fleetune_model::decode::driver::{Allocation, Driver};
+use fleetune_model::score::last_tokens;
 use fleetune_model::{Model, PolicyGradient};
 use fleetune_shared::phase::Phase;
 
@@ -70,12 +71,12 @@ pub(super) fn probe_memory(
         for trainable in model.trainables_mut().chain(companions.trainables()) {
             trainable.gradient()?;
         }
-        forward_backward_policy(model, &batch, context.temperature(), |tokens| {
+        model.forward_backward_policy(&batch, context.temperature(), |tokens| {
             let entropies = if context.has_entropy_bonus() { tokens.entropies } else { Vec::new() };
             ((), PolicyGradient { logps: tokens.logps, entropies })
         })?;
         let values = |model: &mut Model| {
-            forward_backward_scored_at(model, &batch, &last_tokens(&batch), |it| {
+            model.forward_backward_scored_at(&batch, &last_tokens(&batch), |it| {
                 Ok(((), it.to_vec()))
             })
         };

@@ -1,8 +1,10 @@
 //! Metrics and samples of scored answers.
 
-use fleetune_rewards::internal::text_of;
-use fleetune_shared::internal::{ToolCounts, episode_of_input, transcript};
+use fleetune_rewards::externals::judge_prompt::text_of;
+use fleetune_shared::answers::episode_of_input;
+use fleetune_shared::episode::transcript;
 use fleetune_shared::recipe::Algorithm;
+use fleetune_shared::tool_use::ToolCounts;
 use fleetune_shared::{SampleAnswer, TrainerEvent};
 use serde::Serialize;
 

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use fleetune_data::internal::{Tokens, episode_of};
+use fleetune_data::chat::episodes::episode_of;
+use fleetune_data::tokens::Tokens;
 use fleetune_data::{Prompt, Reply};
 use fleetune_model::Model;
+use fleetune_model::decode::driver::{Allocation, Decoded};
 use fleetune_model::decode::{End, Request};
-use fleetune_model::internal::{Allocation, Decoded};
 use fleetune_shared::DecodeLimits;
 use fleetune_shared::phase::Phase;
 use serde_json::Value;

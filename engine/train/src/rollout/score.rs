@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use fleetune_data::internal::{TokenBatch, TokenRow};
+use fleetune_data::batch::{TokenBatch, TokenRow};
 use fleetune_model::Model;
 use fleetune_model::generate::TextCodec;
-use fleetune_rewards::internal::ScorerInput;
-use fleetune_shared::internal::ToolCounts;
+use fleetune_rewards::input::ScorerInput;
 use fleetune_shared::phase::Phase;
+use fleetune_shared::tool_use::ToolCounts;
 use fleetune_shared::{RewardInput, RewardRequest, Scores};
 
 use super::answer::Answer;

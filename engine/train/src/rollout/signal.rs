@@ -1,7 +1,7 @@
 //! Whether the rewards of a run teach anything, and the warnings if they do not.
 
 use fleetune_shared::Scores;
-use fleetune_shared::internal::Scorer;
+use fleetune_shared::recipe::settings::scorer::Scorer;
 use serde::{Deserialize, Serialize};
 
 use crate::objective::has_spread;

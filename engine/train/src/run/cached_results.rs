@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use fleetune_model::{Model, Role};
-use fleetune_shared::internal::vision::HasVision;
 use fleetune_shared::phase::Phase;
 use fleetune_shared::recipe::{LoraInit, Method, Objective};
 use fleetune_shared::{AdapterConfig, Notice, TrainOrder};

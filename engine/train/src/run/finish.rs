@@ -1,8 +1,8 @@
 //! End of a run: its summary, and its result or the checkpoint of its pause.
 
-use fleetune_shared::internal::ResultCheck;
 use fleetune_shared::phase::Phase;
 use fleetune_shared::recipe::eval_metric_name;
+use fleetune_shared::result_check::ResultCheck;
 use fleetune_shared::{Notice, TrainSummary, TrainerEvent};
 use serde::Serialize;
 

@@ -9,8 +9,7 @@ mod start;
 mod step;
 mod summary;
 
-use fleetune_rewards::internal::Toolbox;
-use fleetune_shared::internal::HasKind;
+use fleetune_rewards::tools::toolbox::Toolbox;
 use fleetune_shared::{TrainOrder, TrainSummary};
 
 pub(crate) use self::checkpoints::OPTIMIZER;

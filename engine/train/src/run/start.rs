@@ -4,12 +4,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
 
-use fleetune_compute::internal::{Products, describe_isa_limit, describe_products};
+use fleetune_compute::isa::describe_isa_limit;
 use fleetune_compute::memory::{MemoryLimit, RetainBlocks};
 use fleetune_compute::open_backend;
 use fleetune_compute::ops::Backend;
+use fleetune_compute::ops::cuda::cublas::describe_products;
+use fleetune_compute::ops::int8::Products;
 use fleetune_model::Model;
-use fleetune_shared::internal::HasKeys;
 use fleetune_shared::{Device, TrainOrder, TrainerEvent};
 
 use crate::checkpoint::Inputs;

@@ -4,8 +4,8 @@ use std::time::Instant;
 
 use fleetune_compute::memory;
 use fleetune_model::Trainable;
-use fleetune_shared::internal::{SHARED_TOKENS, SHARED_TOKENS_TOTAL};
 use fleetune_shared::recipe::{EvalStrategy, eval_metric_name};
+use fleetune_shared::shared_tokens::{SHARED_TOKENS, SHARED_TOKENS_TOTAL};
 use fleetune_shared::{RewardProgress, StepMetrics, TrainerEvent};
 
 use super::progress::Run;

@@ -5,9 +5,9 @@ use std::panic::resume_unwind;
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 
-use fleetune_compute::internal::help_loader;
 use fleetune_compute::ops::Backend;
-use fleetune_model::internal::load_for_adapter;
+use fleetune_compute::tensor::loading::help_loader;
+use fleetune_model::load::load_for_adapter;
 use fleetune_model::{
     EMBEDDING, HEAD, Model, ModelFingerprint, WholeRewardModel, adapter, attach_reads,
 };

@@ -1,13 +1,17 @@
 //! Data of a run: rows to learn from, or prompts to answer.
 
-use fleetune_data::internal::{
-    PromptId, ResultOrder, Split, keep_pairs_whole, needed_split, prompts_have_images,
-    rows_of_prompts, style_of_prompts, style_of_rows, trained_ids, with_result_order, with_split,
-};
+use fleetune_data::compat::ResultOrder;
+use fleetune_data::encoding::prompt_id::PromptId;
+use fleetune_data::sets::dataset::{keep_pairs_whole, needed_split};
+use fleetune_data::sets::images::prompts_have_images;
+use fleetune_data::sets::inspection::{with_result_order, with_split};
+use fleetune_data::sets::overlap::trained_ids;
+use fleetune_data::sets::prompts::rows_of_prompts;
+use fleetune_data::sets::split::Split;
+use fleetune_data::sets::style::{style_of_prompts, style_of_rows};
 use fleetune_data::{
     DataStats, Dataset, Datasets, Inspection, PromptSets, Prompts, RecipeData, RowRules,
 };
-use fleetune_shared::internal::{HasKeys, HasKind};
 use fleetune_shared::recipe::{HeldOut, Objective, Online, Prompting};
 use fleetune_shared::{BlobHash, Notice, Recipe, TrainerEvent};
 

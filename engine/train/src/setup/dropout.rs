@@ -2,7 +2,6 @@
 
 use std::path::Path;
 
-use fleetune_shared::internal::HasKind;
 use fleetune_shared::model_spec::{CONFIG, object};
 use fleetune_shared::{Notice, Recipe};
 use serde_json::Value;

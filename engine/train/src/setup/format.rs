@@ -1,12 +1,12 @@
 //! Format of a run, with the data that it gives.
 
-use fleetune_data::internal::{
-    LearnableTokens, has_token, keeping_image_settings, taught_classes, with_image_options,
-};
+use fleetune_data::chat::model_format::learnable::LearnableTokens;
+use fleetune_data::chat::model_format::{keeping_image_settings, with_image_options};
+use fleetune_data::sets::dataset::{has_token, taught_classes};
 use fleetune_data::{ChatTemplate, Dataset, FormatFiles, Inspection, ModelFormat, RecipeData};
-use fleetune_rewards::internal::Toolbox;
-use fleetune_shared::internal::vision::HasVision;
-use fleetune_shared::internal::{HasKeys, HasScorers, prompting_of_recipe};
+use fleetune_rewards::tools::toolbox::Toolbox;
+use fleetune_shared::recipe::asking::prompting_of_recipe;
+use fleetune_shared::recipe::settings::scorer::HasScorers;
 use fleetune_shared::recipe::{DataFormat, Objective, PromptStyle, Prompting};
 use fleetune_shared::{ModelSpec, Notice, Recipe, TrainOrder};
 

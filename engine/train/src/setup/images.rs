@@ -1,9 +1,10 @@
 //! Whether a run has images, and so needs the model's tower.
 
 use fleetune_data::ModelFormat;
-use fleetune_data::internal::{ImageCounts, has_images, vision_of};
-use fleetune_shared::internal::HasKeys;
-use fleetune_shared::internal::vision::{Vision, first_image_key};
+use fleetune_data::chat::model_format::vision_of;
+use fleetune_data::sets::images::{ImageCounts, has_images};
+use fleetune_shared::recipe::settings::images::first_image_key;
+use fleetune_shared::vision::Vision;
 use fleetune_shared::{Notice, Recipe, TrainerEvent};
 
 use super::data::TrainingData;

@@ -1,15 +1,14 @@
 //! What a run keeps on its device, and what in host memory.
 
-use fleetune_compute::internal::is_refused_lock;
+use fleetune_compute::gpu::driver::is_refused_lock;
 use fleetune_compute::ops::Backend;
 use fleetune_compute::tensor::{self, DType, Tensor};
-use fleetune_estimate::internal::{
-    Passes, PlanLimits, RunPlan, estimate_undivided, least_host, streaming_advice_within,
-};
+use fleetune_estimate::advice::streaming_advice_within;
+use fleetune_estimate::run_plan::{Passes, PlanLimits, RunPlan, estimate_undivided, least_host};
 use fleetune_estimate::{HostMemory, Sizer, estimate_training};
 use fleetune_model::Model;
-use fleetune_shared::internal::answers_validation_rows;
 use fleetune_shared::recipe::CheckpointingLevel;
+use fleetune_shared::sample_answers::answers_validation_rows;
 use fleetune_shared::{ByteSize, Device, ModelSpec, Recipe, TrainOrder, TrainerEvent};
 
 use super::data::TrainingData;

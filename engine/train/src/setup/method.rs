@@ -4,14 +4,13 @@ use std::collections::BTreeSet;
 
 use fleetune_compute::tensor::Tensor;
 use fleetune_model::adapter::Adapter;
-use fleetune_model::internal::{adapted_parts, has_idle_tensors};
+use fleetune_model::train_tower::{adapted_parts, has_idle_tensors};
 use fleetune_model::{Model, check_score, unfrozen_tensors, unmatched_patterns};
-use fleetune_shared::internal::vision::{HasVision, TowerTraining, names_tower, text_method};
-use fleetune_shared::internal::with_task_type;
-use fleetune_shared::internal::{HasKeys, RecipeKeys};
 use fleetune_shared::peft::UnmatchedName;
+use fleetune_shared::peft::copies::with_task_type;
+use fleetune_shared::peft::tower::{TowerTraining, names_tower, text_method};
 use fleetune_shared::recipe::keys::Key;
-use fleetune_shared::recipe::{Method, Objective, PeftType, Quantization};
+use fleetune_shared::recipe::{Method, Objective, PeftType, Quantization, RecipeKeys};
 use fleetune_shared::{AdapterConfig, ModelSpec, Notice, Recipe, TrainOrder, TrainerEvent};
 
 use crate::adapter_source::{AdapterSource, LoadedBase};

@@ -12,19 +12,20 @@ mod rollout_plan;
 
 use std::sync::Arc;
 
-use fleetune_compute::internal::Products;
 use fleetune_compute::ops::Backend;
-use fleetune_data::internal::{Overlap, RowIds, has_more_rows};
+use fleetune_compute::ops::int8::Products;
+use fleetune_data::sets::overlap::{Overlap, RowIds};
+use fleetune_data::sets::row_count::has_more_rows;
 use fleetune_data::{Dataset, Extent, FormatFiles, ModelFormat};
 use fleetune_estimate::HostMemory;
-use fleetune_estimate::internal::{RunPlan, has_terms_per_pass};
-use fleetune_model::internal::{set_training_products, train_tower};
+use fleetune_estimate::run_plan::{RunPlan, has_terms_per_pass};
+use fleetune_model::decoder::set_training_products;
+use fleetune_model::train_tower::train_tower;
 use fleetune_model::{Model, Trainable};
-use fleetune_rewards::internal::Toolbox;
-use fleetune_shared::internal::StreamsBlocks;
-use fleetune_shared::internal::vision::HasVision;
-use fleetune_shared::internal::{HasScorers, has_sample_answers};
+use fleetune_rewards::tools::toolbox::Toolbox;
 use fleetune_shared::phase::Phase;
+use fleetune_shared::recipe::settings::scorer::HasScorers;
+use fleetune_shared::sample_answers::has_sample_answers;
 use fleetune_shared::{
     AdapterConfig, BlobHash, ByteSize, Device, Estimate, ModelSpec, Notice, Recipe, TrainOrder,
     TrainerEvent,

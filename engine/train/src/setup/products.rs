@@ -1,7 +1,7 @@
 //! The arithmetic of a run's frozen linear layers, and what the run says about it.
 
-use fleetune_compute::internal::Products;
-use fleetune_estimate::internal::Int8Use;
+use fleetune_compute::ops::int8::Products;
+use fleetune_estimate::int8::Int8Use;
 use fleetune_shared::{ModelSpec, Notice, TrainerEvent};
 
 use crate::Observer;

@@ -4,7 +4,6 @@
 //! sizes of its checkpoint, unless it needs smaller ones to fit.
 
 use fleetune_estimate::RunDecoders;
-use fleetune_shared::internal::HasKeys;
 use fleetune_shared::{ByteSize, DecodeLimits, Device, Estimate, Notice};
 
 use super::data::PromptData;

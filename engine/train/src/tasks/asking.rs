@@ -3,11 +3,10 @@
 use std::path::{Path, PathBuf};
 
 use fleetune_data::ModelFormat;
-use fleetune_data::internal::{seeing_like, vision_of, with_template};
+use fleetune_data::chat::model_format::{seeing_like, vision_of, with_template};
 use fleetune_shared::Recipe;
-use fleetune_shared::internal::RecipeKeys;
-use fleetune_shared::internal::vision::Vision;
-use fleetune_shared::recipe::{OneOrMany, PromptStyle, Prompting};
+use fleetune_shared::recipe::{OneOrMany, PromptStyle, Prompting, RecipeKeys};
+use fleetune_shared::vision::Vision;
 
 use super::options::EvalOptions;
 use super::read::TaskSet;

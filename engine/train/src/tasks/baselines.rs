@@ -1,9 +1,12 @@
 //! Scores of trivial replies by the scorers that compare texts, for the saved completions.
 
-use fleetune_analysis::internal::{COMMONEST_ANSWER, COPIED_QUESTION, Commonest, RowScore};
+use fleetune_analysis::baseline::{COMMONEST_ANSWER, COPIED_QUESTION};
+use fleetune_analysis::commonest::Commonest;
+use fleetune_analysis::scores::RowScore;
 use fleetune_data::{Markup, Question};
-use fleetune_rewards::internal::References;
-use fleetune_shared::internal::{Scorer, TextMeasure};
+use fleetune_rewards::text_scores::References;
+use fleetune_shared::recipe::settings::scorer::Scorer;
+use fleetune_shared::recipe::settings::text_score::TextMeasure;
 use serde_json::{Value, json};
 
 use super::encode::at;

@@ -1,7 +1,7 @@
 //! Cells of a row that say how it is graded.
 
 use fleetune_data::parse_literal;
-use fleetune_shared::internal::Label;
+use fleetune_shared::labels::Label;
 use serde_json::{Map, Value};
 
 pub(super) type Row = Map<String, Value>;

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::iter::repeat_n;
 
 use fleetune_analysis::are_labels;
-use fleetune_data::internal::AnswerForm;
-use fleetune_shared::internal::{Classes, Label};
+use fleetune_data::encoding::choices::AnswerForm;
+use fleetune_shared::labels::{Classes, Label};
 
 use super::item::{ClassChoices, Expected, Item, Texts};
 use crate::{EngineError, Result};

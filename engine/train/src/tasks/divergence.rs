@@ -1,10 +1,11 @@
 //! KL divergence of a model in training from its initial weights, on the completions that it sampled.
 
 use fleetune_compute::memory;
-use fleetune_data::internal::{TokenRow, episode_of};
+use fleetune_data::batch::TokenRow;
+use fleetune_data::chat::episodes::episode_of;
 use fleetune_model::Model;
+use fleetune_model::generate::adapted::log_likelihoods;
 use fleetune_model::generate::{AdaptedModel, Response};
-use fleetune_model::internal::log_likelihoods;
 use fleetune_shared::phase::Phase;
 
 use super::encode::Encoded;

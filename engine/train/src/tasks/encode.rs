@@ -3,12 +3,15 @@
 use std::collections::BTreeSet;
 use std::fmt::Display;
 
-use fleetune_data::internal::{AnswerForm, TokenRow, Tokens, vision_of};
+use fleetune_data::batch::TokenRow;
+use fleetune_data::chat::model_format::vision_of;
+use fleetune_data::encoding::choices::AnswerForm;
+use fleetune_data::tokens::Tokens;
 use fleetune_data::{IGNORED, ModelFormat, Question};
+use fleetune_model::generate::codec::{encoder_of, prompt_tokens};
 use fleetune_model::generate::{Likelihood, TextCodec};
-use fleetune_model::internal::{encoder_of, prompt_tokens};
 use fleetune_shared::ModelSpec;
-use fleetune_shared::internal::Correction;
+use fleetune_shared::score_rules::Correction;
 
 use super::item::{ClassChoices, Item, Texts};
 use crate::{EngineError, Result};

@@ -1,7 +1,7 @@
 //! The `get_reward` of an environment in an evaluation. It is one of the rewards if the recipe has
 //! rewards in training, and otherwise a scorer.
 
-use fleetune_shared::internal::{HasScorers, Scorer, ScorerRole};
+use fleetune_shared::recipe::settings::scorer::{HasScorers, Scorer, ScorerRole};
 
 use super::item::Scoring;
 use super::options::EvalOptions;

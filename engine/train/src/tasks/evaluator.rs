@@ -7,16 +7,17 @@ use std::sync::Arc;
 use fleetune_compute::memory::{self, MemoryLimit, RetainBlocks};
 use fleetune_compute::ops::Backend;
 use fleetune_data::ModelFormat;
-use fleetune_data::internal::{text_token_ids, vision_of};
+use fleetune_data::chat::model_format::vision_of;
+use fleetune_data::chat::tokenizer::text_tokens::text_token_ids;
 use fleetune_estimate::EvalSizing;
-use fleetune_estimate::internal::tower_inference_bytes;
+use fleetune_estimate::tower::tower_inference_bytes;
 use fleetune_model::decode::Request;
+use fleetune_model::decode::driver::Allocation;
 use fleetune_model::generate::{
     AdaptedModel, LoadedAdapter, Settings, TextCodec, decoding_backend, weights_warning,
 };
-use fleetune_model::internal::Allocation;
 use fleetune_model::{Model, adapter};
-use fleetune_shared::internal::{HasScorers, ScorerRole};
+use fleetune_shared::recipe::settings::scorer::{HasScorers, ScorerRole};
 use fleetune_shared::{
     BasicError, ByteSize, DecodeLimits, Device, EvalOrder, ModelSpec, Notice, TrainerEvent,
     progress, runtime_bytes,
@@ -98,7 +99,10 @@ impl Candidate {
         }
         let of_images = if spec.features.wrapper.is_some() {
             let of_file = super::read::file_options_of(&candidate.tasks);
-            fleetune_data::internal::check_images(std::slice::from_ref(&order.data), of_file)?
+            fleetune_data::sources::image_check::check_images(
+                std::slice::from_ref(&order.data),
+                of_file,
+            )?
         } else {
             Vec::new()
         };

@@ -1,6 +1,7 @@
 //! Examples of a few-shot evaluation, as a model gets them.
 
-use fleetune_data::internal::{Fewshot, with_tool_turns};
+use fleetune_data::encoding::asked::with_tool_turns;
+use fleetune_data::encoding::fewshot::Fewshot;
 use fleetune_data::{Question, RowReader};
 use fleetune_shared::recipe::Prompting;
 use serde_json::{Value, json};

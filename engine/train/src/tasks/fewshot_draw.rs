@@ -5,8 +5,9 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::path::{Path, PathBuf};
 
 use fleetune_data::RowReader;
-use fleetune_data::internal::{FileOptions, PromptId};
-use fleetune_shared::internal::Label;
+use fleetune_data::encoding::prompt_id::PromptId;
+use fleetune_data::rows::options::FileOptions;
+use fleetune_shared::labels::Label;
 use fleetune_shared::recipe::Prompting;
 
 use super::cells::Row;

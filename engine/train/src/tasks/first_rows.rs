@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use fleetune_shared::internal::Label;
+use fleetune_shared::labels::Label;
 use fleetune_shared::{FailureKind, Notice};
 
 use super::item::{Expected, Item, Texts};

@@ -1,8 +1,9 @@
 //! Images of tasks: their check before any work, and their tokens before a tokenizer is at hand.
 
-use fleetune_data::internal::ImageCheck;
-use fleetune_shared::internal::vision::{HasVision, ImageProcessor, Size, Vision};
-use fleetune_shared::internal::{HasTools, ToolSettings};
+use fleetune_data::sources::image_check::ImageCheck;
+use fleetune_shared::Recipe;
+use fleetune_shared::recipe::settings::tools::{HasTools, ToolSettings};
+use fleetune_shared::vision::{ImageProcessor, Size, Vision};
 
 use super::encode::at;
 use super::options::EvalOptions;
@@ -49,7 +50,7 @@ fn tokens_with_images(
     if !tasks.survey.has_images {
         return Ok(most);
     }
-    let keys = options.recipe.as_ref().map(HasVision::image_options).unwrap_or_default();
+    let keys = options.recipe.as_ref().map(Recipe::image_options).unwrap_or_default();
     let processor = vision.map(|it| it.processor.with(&keys)).transpose();
     let processor = processor.map_err(EngineError::input)?;
     tasks.for_each(|item| {

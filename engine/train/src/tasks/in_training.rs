@@ -4,22 +4,25 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::Cursor;
 use std::path::Path;
 
-use fleetune_analysis::internal::{MACRO_F1, SpoiledRows, Spoiler, are_labels_beside_long};
-use fleetune_data::internal::{RowIds, plain_text_in};
+use fleetune_analysis::labels::{MACRO_F1, are_labels_beside_long};
+use fleetune_analysis::spoiled::{SpoiledRows, Spoiler};
+use fleetune_data::rows::options::plain_text_in;
+use fleetune_data::sets::overlap::RowIds;
 use fleetune_data::{Markup, ModelFormat, Reply};
 use fleetune_estimate::RunDecoders;
-use fleetune_estimate::internal::{RunPlan, TaskDecoder};
+use fleetune_estimate::run_plan::RunPlan;
+use fleetune_estimate::task_decoder::TaskDecoder;
 use fleetune_model::Model;
+use fleetune_model::decode::driver::Allocation;
 use fleetune_model::generate::{AdaptedModel, Likelihood, Settings, TextCodec};
-use fleetune_model::internal::Allocation;
-use fleetune_rewards::internal::Toolbox;
-use fleetune_shared::internal::{
-    HasKeys, HasScorers, SampleBy, ScoreMarks, ScoreRules, ScorerRole, is_tool_metric,
-};
+use fleetune_rewards::tools::toolbox::Toolbox;
 use fleetune_shared::phase::Phase;
-use fleetune_shared::recipe::{
-    Objective, Prompting, eval_metric_name, is_task_metric, task_metrics,
-};
+use fleetune_shared::recipe::sample_by::SampleBy;
+use fleetune_shared::recipe::settings::scorer::{HasScorers, ScorerRole};
+use fleetune_shared::recipe::{Objective, eval_metric_name, is_task_metric, task_metrics};
+use fleetune_shared::score_marks::ScoreMarks;
+use fleetune_shared::score_rules::ScoreRules;
+use fleetune_shared::tool_use::is_tool_metric;
 use fleetune_shared::{
     ByteSize, DecodeLimits, Device, Estimate, ModelSpec, Notice, Recipe, TrainerEvent,
 };
@@ -44,21 +47,6 @@ use crate::initial_weights::InitialWeights;
 use crate::result_cache::ResultCache;
 use crate::step_source::{Halt, Metrics};
 use crate::{EngineError, Observer, Result};
-
-/// Checks a recipe's `eval_tasks` at `path` without a tokenizer. `prompting` is that of its run.
-///
-/// # Errors
-/// [`EngineError::input`] for a row that is invalid or measures nothing, or if no row gives
-/// `metric_for_best_model`.
-pub fn check_tasks(path: &Path, recipe: &Recipe, prompting: &Prompting) -> Result<()> {
-    let set = TaskSet::preview(path, prompting, &EvalOptions::of_training(recipe, None))?;
-    check_items(&set.items()?, recipe)
-}
-
-pub(super) fn check_items(items: &[Item], recipe: &Recipe) -> Result<()> {
-    items.iter().try_for_each(Item::check_graded).map_err(EngineError::input)?;
-    require_metric(items.iter().map(|item| (item, item.question.is_some())), None, recipe)
-}
 
 /// Checks that items give the recipe's `metric_for_best_model`, if that is a metric of tasks. Each
 /// comes with whether its answer is generated. `advice` makes their expected answers fit the limit.
@@ -214,7 +202,8 @@ impl TrainingTasks {
     /// its start. Returns them with notes about rows that are left out.
     ///
     /// # Errors
-    /// [`EngineError::input`] for a task that does not fit `max_length`, and as [`check_tasks`].
+    /// [`EngineError::input`] for a row that is invalid, measures nothing or does not fit
+    /// `max_length`, or if no row gives `metric_for_best_model`.
     pub(crate) fn load(
         (path, limit): (&Path, Option<usize>),
         (recipe, max_new_tokens): (&Recipe, usize),

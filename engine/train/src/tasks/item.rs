@@ -2,15 +2,21 @@
 
 use std::sync::Arc;
 
-use fleetune_data::internal::{
-    AnswerForm, Fewshot, Grades, PromptId, TaskRow, expected_column, images_of, layout_of_reader,
-    read_task, text_of_example, with_tool_turns,
+use fleetune_data::chat::images::images_of;
+use fleetune_data::encoding::asked::{
+    Grades, TaskRow, layout_of_reader, read_task, with_tool_turns,
 };
+use fleetune_data::encoding::choices::AnswerForm;
+use fleetune_data::encoding::example::text_of_example;
+use fleetune_data::encoding::expected::expected_column;
+use fleetune_data::encoding::fewshot::Fewshot;
+use fleetune_data::encoding::prompt_id::PromptId;
 use fleetune_data::{AskedRow, Example, Markup, Question, Reply, RowReader};
-use fleetune_images::internal::Image;
+use fleetune_images::image::Image;
 use fleetune_shared::Notice;
-use fleetune_shared::internal::{Classes, LabelSet, SetFilter, is_json_answer};
+use fleetune_shared::labels::{Classes, LabelSet, SetFilter};
 use fleetune_shared::recipe::{PromptStyle, Prompting};
+use fleetune_shared::result_check::is_json_answer;
 use regex::Regex;
 use serde_json::{Value, json};
 

@@ -8,8 +8,9 @@ use std::time::Instant;
 
 use fleetune_compute::memory;
 use fleetune_compute::ops::Backend;
-use fleetune_shared::internal::{RESULTS_FILE, ScoreMarks};
 use fleetune_shared::phase::Phase;
+use fleetune_shared::result_files::RESULTS_FILE;
+use fleetune_shared::score_marks::ScoreMarks;
 use fleetune_shared::{Artifact, EvalOrder, Notice, PeakSource, TrainSummary, TrainerEvent};
 use serde_json::json;
 

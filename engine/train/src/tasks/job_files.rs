@@ -3,9 +3,11 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use fleetune_shared::internal::{
-    EvalFile, HasScorers, ScorerList, encoder_beside, encoder_names, eval_setting_files,
-};
+use fleetune_shared::eval_files::eval_setting_files;
+use fleetune_shared::input_names::EvalFile;
+use fleetune_shared::job_folder::encoder_beside;
+use fleetune_shared::recipe::settings::scorer::{HasScorers, encoder_names};
+use fleetune_shared::recipe::validate::scorers::ScorerList;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
@@ -49,9 +51,6 @@ impl EvalOptions {
     pub const FILE: &str = EvalFile::Options.name();
     /// Name of [`Self::template`] among them.
     pub const TEMPLATE_FILE: &str = EvalFile::Template.name();
-    /// Marker file in the adapter's folder that makes a job skip the base. It is not an option, since
-    /// scores are comparable only if their options are equal.
-    pub const NO_BASE_FILE: &str = EvalFile::NoBase.name();
 
     /// Returns whether a data file of a job belongs to its options.
     #[must_use]

@@ -2,14 +2,18 @@
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 
-use fleetune_analysis::internal::Spoiler;
+use fleetune_analysis::spoiled::Spoiler;
 use fleetune_compute::memory;
 use fleetune_data::Question;
-use fleetune_data::internal::{PromptId, TokenRow, Tokens, normalised};
+use fleetune_data::batch::TokenRow;
+use fleetune_data::chat::tokenizer::normalised;
+use fleetune_data::encoding::prompt_id::PromptId;
+use fleetune_data::tokens::Tokens;
 use fleetune_model::decode::End;
+use fleetune_model::decode::driver::Allocation;
+use fleetune_model::generate::adapted::log_likelihoods;
 use fleetune_model::generate::{AdaptedModel, Response, Settings, TextCodec};
-use fleetune_model::internal::{Allocation, log_likelihoods};
-use fleetune_rewards::internal::Toolbox;
+use fleetune_rewards::tools::toolbox::Toolbox;
 use fleetune_shared::DecodeLimits;
 
 use super::encode::{Encoded, at};

@@ -4,15 +4,17 @@ use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
 use fleetune_data::ModelFormat;
-use fleetune_data::internal::{FileOptions, with_image_options};
-use fleetune_estimate::internal::StreamingLevel;
-use fleetune_rewards::internal::Toolbox;
+use fleetune_data::chat::model_format::with_image_options;
+use fleetune_data::rows::options::FileOptions;
+use fleetune_estimate::streaming::StreamingLevel;
+use fleetune_rewards::tools::toolbox::Toolbox;
 use fleetune_shared::Recipe;
-use fleetune_shared::internal::vision::HasVision;
-use fleetune_shared::internal::{
-    HasKeys, HasScorers, HasTools, SampleBy, Scorer, ScorerList, ScorerRole, ToolSettings,
-    prompting_of_recipe, rewards_in_effect,
-};
+use fleetune_shared::recipe::asking::prompting_of_recipe;
+use fleetune_shared::recipe::sample_by::SampleBy;
+use fleetune_shared::recipe::settings::rewards_in_effect;
+use fleetune_shared::recipe::settings::scorer::{HasScorers, Scorer, ScorerRole};
+use fleetune_shared::recipe::settings::tools::{HasTools, ToolSettings};
+use fleetune_shared::recipe::validate::scorers::ScorerList;
 use fleetune_shared::recipe::{Online, Prompting};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
@@ -167,12 +169,6 @@ pub fn set_tools(options: &mut EvalOptions, tools: Option<ToolSettings>) {
 /// Gives an evaluation its started tools. Their schemas are part of its prompts.
 pub fn set_toolbox(options: &mut EvalOptions, toolbox: Option<Toolbox>) {
     options.toolbox = toolbox;
-}
-
-/// Returns what [`set_toolbox`] has given an evaluation.
-#[must_use]
-pub fn toolbox_of(options: &EvalOptions) -> Option<&Toolbox> {
-    options.toolbox.as_ref()
 }
 
 /// Gives an evaluation `scorers` in place of those of its recipe.

@@ -4,14 +4,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use fleetune_data::internal::{
-    EmptyPrompts, Fewshot, FileOptions, PromptId, RowIds, layout_of_reader, sample, use_class_names,
-};
+use fleetune_data::encoding::asked::{layout_of_reader, use_class_names};
+use fleetune_data::encoding::empty_prompts::EmptyPrompts;
+use fleetune_data::encoding::fewshot::Fewshot;
+use fleetune_data::encoding::prompt_id::PromptId;
+use fleetune_data::rows::options::FileOptions;
+use fleetune_data::sets::mixture::sample;
+use fleetune_data::sets::overlap::RowIds;
 use fleetune_data::{BasicError, ModelFormat, Next, RowReader};
 use fleetune_model::generate::TextCodec;
-use fleetune_model::internal::encoder_of;
-use fleetune_shared::internal::{HasScorers, HasTools};
+use fleetune_model::generate::codec::encoder_of;
 use fleetune_shared::recipe::Prompting;
+use fleetune_shared::recipe::settings::scorer::HasScorers;
+use fleetune_shared::recipe::settings::tools::HasTools;
 use fleetune_shared::{ModelSpec, Notice};
 
 use super::cells::Row;

@@ -6,11 +6,13 @@ use std::collections::BTreeMap;
 use std::error::Error;
 use std::path::Path;
 
-use fleetune_data::internal::Tokens;
+use fleetune_data::tokens::Tokens;
 use fleetune_data::{
-    Conversation, IGNORED, ModelFormat, Question, RecipeData, Row, RowReader, RowRules, ScoredTexts,
+    Conversation, IGNORED, ModelFormat, PromptEnd, Question, RecipeData, Row, RowReader, RowRules,
+    ScoredTexts,
 };
 use fleetune_model::generate::TextCodec;
+use fleetune_model::generate::codec::{encoder_of, prompt_tokens};
 use fleetune_shared::{ModelSpec, Recipe};
 use fleetune_test_support::{RecordedTokens, token_models};
 use serde_json::{Value, json};
@@ -157,16 +159,19 @@ impl Case<'_> {
     /// Returns the tokens of a text that a user types, or that a program passes.
     fn uses_of_text(&self, text: &str) -> Vec<(&'static str, Shown)> {
         let codec = TextCodec::of(self.trained().unwrap(), self.spec).unwrap();
-        let conversation = Conversation::question(text);
+        let chat = Question::Chat(Conversation::question(text));
+        let new_turn = prompt_tokens(&codec, chat.clone(), Some(PromptEnd::NewTurn));
+        let literal = Question::Literal(text.into());
         let prompts = [
-            ("chat", codec.chat_prompt(&conversation)),
-            ("Question::Chat", codec.prompt(&Question::Chat(conversation))),
+            ("chat", new_turn.map(Tokens::into_holder)),
+            ("Question::Chat", codec.prompt(&chat)),
             ("Question::Text", codec.prompt(&Question::Text(text.into()))),
-            ("Question::Literal", codec.prompt(&Question::Literal(text.into()))),
-            ("text_prompt", codec.text_prompt(text)),
+            ("Question::Literal", codec.prompt(&literal)),
+            ("text_prompt", codec.prompt(&literal)),
         ];
         let mut uses = Vec::from(prompts.map(|(name, ids)| (name, Ok(shown_ids(&ids.unwrap())))));
-        uses.push(("continuation", Ok(shown_rows(&[codec.continuation(text, " a").unwrap()]))));
+        let row = encoder_of(&codec).continuation(&literal, " a").unwrap().into_holder();
+        uses.push(("continuation", Ok(shown_rows(&[row]))));
         uses
     }
 }

@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
-use fleetune_shared::internal::{Correction, ScoreMarks, ScoreRules};
+use fleetune_shared::score_marks::ScoreMarks;
+use fleetune_shared::score_rules::{Correction, ScoreRules};
 use serde_json::json;
 
 use crate::{EngineError, Result};

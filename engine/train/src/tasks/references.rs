@@ -3,10 +3,11 @@
 use std::collections::{HashMap, HashSet};
 
 use fleetune_data::Markup;
-use fleetune_data::internal::PromptId;
-use fleetune_rewards::internal::References;
+use fleetune_data::encoding::prompt_id::PromptId;
+use fleetune_rewards::text_scores::References;
 use fleetune_shared::Notice;
-use fleetune_shared::internal::{Scorer, TextScore};
+use fleetune_shared::recipe::settings::scorer::Scorer;
+use fleetune_shared::recipe::settings::text_score::TextScore;
 use serde_json::{Value, json};
 
 use super::encode::at;

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use fleetune_data::internal::PromptId;
+use fleetune_data::encoding::prompt_id::PromptId;
 
 /// Place of a row among those with its prompt.
 #[derive(Clone, Copy, Debug)]

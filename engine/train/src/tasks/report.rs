@@ -3,14 +3,16 @@
 use std::collections::BTreeSet;
 use std::io::{self, BufReader, Read, Seek, Write};
 
-use fleetune_analysis::internal::{
-    MACRO_F1, SpoiledRows, ToolCounts, is_tool_metric, scored_values, spoiled_rows, tool_counts,
-};
+use fleetune_analysis::answers::{scored_values, spoiled_rows, tool_counts};
+use fleetune_analysis::labels::MACRO_F1;
+use fleetune_analysis::spoiled::SpoiledRows;
+use fleetune_analysis::tool_use::{ToolCounts, is_tool_metric};
 use fleetune_analysis::{Answers, Kind};
 use fleetune_data::Question;
-use fleetune_data::internal::{ImageRun, vision_of};
+use fleetune_data::chat::model_format::vision_of;
+use fleetune_data::tokens::ImageRun;
 use fleetune_model::generate::{End, TextCodec};
-use fleetune_shared::internal::Correction;
+use fleetune_shared::score_rules::Correction;
 use serde_json::{Map, Value, json};
 
 use super::asking::Asking;

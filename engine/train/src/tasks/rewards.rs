@@ -3,12 +3,13 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use fleetune_data::internal::TokenBatch;
+use fleetune_data::batch::TokenBatch;
 use fleetune_data::{Prompt, ScoredTexts};
 use fleetune_model::Model;
 use fleetune_model::generate::{End, Response, TextCodec};
-use fleetune_rewards::internal::{ScorerInput, builtins_of};
-use fleetune_shared::internal::ScorerRole;
+use fleetune_rewards::builtins::builtins_of;
+use fleetune_rewards::input::ScorerInput;
+use fleetune_shared::recipe::settings::scorer::ScorerRole;
 use fleetune_shared::recipe::{DataSettings, Online};
 use fleetune_shared::{RewardRequest, Scores};
 use serde_json::Value;

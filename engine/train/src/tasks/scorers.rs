@@ -3,10 +3,13 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use fleetune_analysis::internal::ScoreCounts;
+use fleetune_analysis::scores::ScoreCounts;
 use fleetune_data::{Markup, ModelFormat, Prompt};
-use fleetune_rewards::internal::{ScorerInput, Toolbox, builtins_of};
-use fleetune_shared::internal::{Episode, HasScorers, Scorer};
+use fleetune_rewards::builtins::builtins_of;
+use fleetune_rewards::input::ScorerInput;
+use fleetune_rewards::tools::toolbox::Toolbox;
+use fleetune_shared::episode::Episode;
+use fleetune_shared::recipe::settings::scorer::{HasScorers, Scorer};
 use fleetune_shared::{Notice, Recipe, RewardRequest, Scores};
 
 use super::encode::{Encoded, at};

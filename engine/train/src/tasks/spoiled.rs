@@ -1,6 +1,6 @@
 //! Answers that a stop text or the token limit spoils, and the warnings about them.
 
-use fleetune_analysis::internal::{SpoiledRows, Spoiler};
+use fleetune_analysis::spoiled::{SpoiledRows, Spoiler};
 use fleetune_model::generate::{End, Response, TextCodec};
 use fleetune_shared::Notice;
 

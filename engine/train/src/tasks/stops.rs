@@ -1,7 +1,7 @@
 //! Texts that end the answers of an evaluation.
 
 use fleetune_data::Question;
-use fleetune_data::internal::Fewshot;
+use fleetune_data::encoding::fewshot::Fewshot;
 
 use super::item::Item;
 

@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use fleetune_shared::Notice;
-use fleetune_shared::internal::{Label, abridged};
+use fleetune_shared::abridge::abridged;
+use fleetune_shared::labels::Label;
 use fleetune_shared::recipe::RowLayout;
 
 use super::item::{Expected, Item, Texts};

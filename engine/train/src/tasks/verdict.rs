@@ -1,9 +1,9 @@
 //! Comparison of a reply with what its row expects.
 
-use fleetune_data::internal::normalised;
+use fleetune_data::chat::tokenizer::normalised;
 use fleetune_data::{Markup, Reply};
 use fleetune_model::generate::TextCodec;
-use fleetune_shared::internal::{Label, LabelSet};
+use fleetune_shared::labels::{Label, LabelSet};
 use serde_json::{Value, json};
 
 use super::item::Expected;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use fleetune_shared::Notice;
-use fleetune_shared::internal::Correction;
+use fleetune_shared::score_rules::Correction;
 
 use super::encode::Encoded;
 

@@ -11,7 +11,6 @@
 //! | `FLEETUNE_ESTIMATE_GROUP` | the group of the ignored test |
 //!
 //! Each test needs its own process, because the allocator counts the memory of the whole process.
-#![allow(clippy::disallowed_types, reason = "tests")]
 
 use std::collections::HashMap;
 use std::env;

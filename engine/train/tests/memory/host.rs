@@ -2,7 +2,7 @@
 
 use std::hint::black_box;
 
-use fleetune_compute::internal::HostBytes;
+use fleetune_compute::memory::host::HostBytes;
 use fleetune_compute::memory::{self, MemoryLimit};
 use fleetune_shared::ByteSize;
 use fleetune_test_support::in_child_process;

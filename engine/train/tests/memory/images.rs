@@ -2,11 +2,11 @@
 
 use std::path::Path;
 
-use fleetune_model::internal::write_noise_weights;
 use fleetune_model::spec_of;
+use fleetune_model::weights::noise_files::write_noise_weights;
 use fleetune_shared::{Device, Recipe, TrainOrder, TrainerEvent, runtime_bytes};
 use fleetune_test_support::in_child_process;
-use fleetune_train::internal::write_image_rows;
+use fleetune_train::bench::image_rows::write_image_rows;
 use fleetune_train::{Observer, train};
 use serde_json::{Value, json};
 

@@ -8,7 +8,8 @@ use fleetune_shared::{Device, Recipe, StepMetrics, TrainOrder, TrainerEvent};
 use fleetune_test_support::in_child_process;
 use fleetune_test_support::sparse::write_weights;
 use fleetune_train::Observer;
-use fleetune_train::internal::{KnownHashes, train_with};
+use fleetune_train::result_cache::KnownHashes;
+use fleetune_train::run::train_with;
 use safetensors::SafeTensors;
 use serde_json::{Value, json};
 

@@ -2,7 +2,7 @@
 //! with f32 on the CPU. The tests of curves and preferences compare the latter with PEFT and TRL.
 
 use fleetune_shared::Device;
-use fleetune_shared::recipe::RecipeFile;
+use fleetune_shared::recipe::RecipeKeys;
 use serde_json::{Value, json};
 
 use crate::preference::preferences;
@@ -14,11 +14,11 @@ const TOLERANCE: f64 = 0.01;
 /// Asserts that `scenario` has nearly the same losses in bf16 as in f32 on the CPU.
 fn assert_close(name: &str, scenario: &Scenario) {
     let run = |dtype: &str, device: Device| -> Vec<f64> {
-        let mut keys = serde_json::to_value(scenario.order.recipe.file()).unwrap();
+        let mut keys = serde_json::to_value(scenario.order.recipe.keys()).unwrap();
         keys["dtype"] = dtype.into();
         let out = tempfile::tempdir().unwrap();
         let mut order = scenario.order.clone();
-        order.recipe = serde_json::from_value::<RecipeFile>(keys).unwrap().try_into().unwrap();
+        order.recipe = serde_json::from_value::<RecipeKeys>(keys).unwrap().try_into().unwrap();
         order.out = out.path().join("out");
         order.device = device;
         Scenario { out, order }.steps().iter().map(|metrics| metrics.loss).collect()

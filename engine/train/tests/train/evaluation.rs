@@ -5,7 +5,8 @@ use std::fs;
 use std::path::Path;
 
 use fleetune_compute::EngineError;
-use fleetune_data::{MicroBatch, Row};
+use fleetune_data::Row;
+use fleetune_data::batch::{TokenBatch, TokenRow};
 use fleetune_model::Model;
 use fleetune_model::adapter;
 use fleetune_shared::{StepMetrics, TrainerEvent};
@@ -66,9 +67,9 @@ fn lowest(evaluations: &[(u64, f64)]) -> u64 {
 fn loss_of(folder: &Path) -> f64 {
     let mut model = Model::load(&fixture("models/tiny-llama")).unwrap();
     model.attach(adapter::load(folder).unwrap()).unwrap();
-    let rows = held_out();
-    let batch = MicroBatch::of(&rows.iter().collect::<Vec<_>>());
-    model.loss(&batch).unwrap() / batch.supervised() as f64
+    let rows: Vec<_> = held_out().into_iter().map(TokenRow::from).collect();
+    let batch = TokenBatch::of(&rows);
+    model.smoothed_loss(&batch, 0.0).unwrap() / batch.supervised() as f64
 }
 
 #[test]
@@ -232,9 +233,9 @@ fn a_part_of_the_rows_can_be_held_out() {
 fn an_unknown_metric_is_refused() {
     // Only a stored recipe gets as far as the trainer.
     let mut scenario = scenario(json!({}));
-    let mut file = scenario.order.recipe.file().clone();
+    let mut file = scenario.order.recipe.keys().clone();
     file.metric_for_best_model = Some("bleu".into());
-    scenario.order.recipe = fleetune_shared::Recipe::accepted(file).unwrap();
+    scenario.order.recipe = file.into_accepted().unwrap();
     let refused = scenario.refusal();
     assert!(
         refused.contains("`metric_for_best_model` is \"bleu\", expected `eval_loss`"),

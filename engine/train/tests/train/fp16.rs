@@ -2,11 +2,12 @@
 
 use fleetune_compute::gpu::Account;
 use fleetune_compute::{open_backend, tensor};
-use fleetune_data::{MicroBatch, Row};
+use fleetune_data::Row;
+use fleetune_data::batch::TokenBatch;
 use fleetune_model::Model;
 use fleetune_model::adapter::Adapter;
 use fleetune_model::decode::{Decoder, Request};
-use fleetune_shared::recipe::{Dtype, Quantization, RecipeFile, TargetModules};
+use fleetune_shared::recipe::{Dtype, Quantization, RecipeKeys, TargetModules};
 use fleetune_shared::{AdapterConfig, DecodeLimits, Device};
 use serde_json::json;
 
@@ -23,7 +24,7 @@ fn a_resumed_run_follows_peft() {
     behind_stand_in(&[TURING], || {
         let (mut run, expected) =
             curves::reference(&fixture("models/tiny-llama"), "tiny-llama", "lora");
-        let file = RecipeFile { dtype: Some(Dtype::Bfloat16), ..run.order.recipe.file().clone() };
+        let file = RecipeKeys { dtype: Some(Dtype::Bfloat16), ..run.order.recipe.keys().clone() };
         run.order.recipe = file.try_into().unwrap();
         run.order.device = Device::Cpu;
         let _ = run.run_until(Some(2));
@@ -75,8 +76,9 @@ fn tensor_cores_compute_nearly_all_of_a_step_and_of_a_prompt() {
         model.attach(Adapter::initialize(&spec, lora, 7).unwrap()).unwrap();
         model.move_to_device(ops).unwrap();
         let row = Row { input_ids: vec![1; 2048], labels: vec![1; 2048] };
+        let batch = TokenBatch::of(&[row.clone().into(), row.into()]);
         gpu.account(true);
-        model.forward_backward(&MicroBatch::of(&[&row, &row]), 1.0).unwrap();
+        model.forward_backward_losses(&batch, 1.0, 0.0, &mut |_| Ok(())).unwrap();
         check(gpu.account(false).unwrap());
     });
 }

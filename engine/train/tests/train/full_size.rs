@@ -1,17 +1,18 @@
 //! Runs of models with real shapes behind the dry stand-in, which allocates but does not compute.
 
 use fleetune_compute::memory;
-use fleetune_data::internal::vision_in;
-use fleetune_estimate::internal::{
-    PlanLimits, RunPlan, Streaming, estimate_undivided, known_image_files,
-};
+use fleetune_data::chat::tokenizer::image_format::vision_in;
+use fleetune_estimate::model_shape::known_image_files;
+use fleetune_estimate::run_plan::{PlanLimits, RunPlan, estimate_undivided};
+use fleetune_estimate::streaming::Streaming;
 use fleetune_estimate::{Headroom, Sizer, estimate_training, known_config};
-use fleetune_shared::internal::vision::{HasVision, Vision, VisionSpec};
-use fleetune_shared::internal::{StreamsBlocks, has_packed_weights, owner_room};
+use fleetune_shared::model_spec::packed::blocks::has_packed_weights;
+use fleetune_shared::owner_room::owner_room;
+use fleetune_shared::vision::{Vision, VisionSpec};
 use fleetune_shared::{ByteSize, Device, EvalOrder, FailureKind, Gpu, ModelSpec};
 use fleetune_test_support::sparse::{QWEN2_5_0_5B, SMOLLM2_135M};
+use fleetune_train::bench::image_rows::write_image_rows;
 use fleetune_train::bench::{synthetic_size, write_rows};
-use fleetune_train::internal::write_image_rows;
 use fleetune_train::tasks::{Candidate, EvalOptions, Evaluator};
 use serde_json::{Value, json};
 

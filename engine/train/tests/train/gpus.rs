@@ -79,7 +79,8 @@ struct CheckCounts(Vec<u64>);
 
 impl fleetune_train::Observer for CheckCounts {
     fn event(&mut self, event: fleetune_shared::TrainerEvent) {
-        use fleetune_compute::internal::{latest_gpu, spot_checks_passed};
+        use fleetune_compute::device::latest_gpu;
+        use fleetune_compute::gpu::spot_check::spot_checks_passed;
         if matches!(event, fleetune_shared::TrainerEvent::Step(_)) {
             self.0.extend(spot_checks_passed(&latest_gpu().unwrap()));
         }

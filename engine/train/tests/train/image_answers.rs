@@ -5,16 +5,16 @@ use std::io::Cursor;
 use std::path::{Path, PathBuf};
 
 use fleetune_compute::Result;
-use fleetune_images::internal::png;
-use fleetune_rewards::internal::ScorerInput;
-use fleetune_shared::internal::vision::Size;
+use fleetune_images::encode::png;
+use fleetune_rewards::input::ScorerInput;
 use fleetune_shared::recipe::Prompting;
+use fleetune_shared::vision::Size;
 use fleetune_shared::{
     Artifact, Device, EvalOrder, FileName, Recipe, RewardRequest, Scores, TrainSummary,
     TrainerEvent,
 };
-use fleetune_train::internal::task_tokens;
-use fleetune_train::tasks::{Candidate, EvalOptions, Evaluator, TaskFile, TaskSet, evaluate_with};
+use fleetune_train::tasks::images::task_tokens;
+use fleetune_train::tasks::{Candidate, EvalOptions, Evaluator, TaskSet, evaluate_with};
 use fleetune_train::{Observer, train};
 use serde_json::{Value, json};
 
@@ -138,12 +138,10 @@ fn a_recipe_sizes_the_images_of_an_evaluation() {
 }
 
 #[test]
-fn a_preview_counts_images_and_the_released_tasks_refuse_them() {
+fn a_preview_counts_images() {
     let (rows, options) = (qwen("rows.jsonl"), EvalOptions::default());
     let tasks = TaskSet::preview(&rows, &Prompting::default(), &options).unwrap();
     assert!(task_tokens(&tasks, &options, None).unwrap() > 3 * 1_120);
-    let refusal = TaskFile::read(&rows, 1).unwrap_err().to_string();
-    assert!(refusal.contains("cannot hold images"), "{refusal}");
 }
 
 #[test]

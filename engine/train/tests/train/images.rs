@@ -4,7 +4,6 @@ use std::collections::HashMap;
 use std::fs;
 use std::path::Path;
 
-use fleetune_shared::internal::vision::HasVision;
 use serde_json::{Value, json};
 
 use crate::interruption::{recipe, resumes};
@@ -227,7 +226,8 @@ fn the_announced_parameters_include_those_of_the_tower() {
         json!({"max_steps": 1, "per_device_train_batch_size": 1, "freeze_vision_tower": false});
     let run = scenario("qwen3_vl", keys);
     run.steps();
-    let vision = fleetune_data::internal::vision_in(&run.order.model, None).unwrap();
+    let vision =
+        fleetune_data::chat::tokenizer::image_format::vision_in(&run.order.model, None).unwrap();
     let recipe = run.order.recipe.clone().with_vision(Some(vision));
     let spec = fleetune_model::spec_of(&run.order.model).unwrap();
     let announced = fleetune_train::TrainedPart::of(&recipe, &spec, None).unwrap().parameters;

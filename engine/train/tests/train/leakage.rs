@@ -3,11 +3,13 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use fleetune_data::internal::{ResultOrder, Split, with_result_order, with_split};
+use fleetune_data::compat::ResultOrder;
+use fleetune_data::sets::inspection::{with_result_order, with_split};
+use fleetune_data::sets::split::Split;
 use fleetune_data::{ModelFormat, RecipeData, RowRules};
-use fleetune_shared::internal::TRAINED_PROMPTS_FILE;
+use fleetune_shared::result_files::TRAINED_PROMPTS_FILE;
 use fleetune_shared::{Device, EvalOrder};
-use fleetune_train::internal::State;
+use fleetune_train::checkpoint::state::State;
 use fleetune_train::preflight::Preflight;
 use fleetune_train::tasks::{Candidate, EvalOptions};
 use serde_json::{Value, json};
@@ -120,7 +122,7 @@ fn split_seed_holds_out_the_same_rows_for_every_seed() {
         let run =
             scenario(&rows, &json!({"test_split_size": 4, "seed": seed, "split_seed": split_seed}));
         run.run().0.unwrap();
-        run.bytes(fleetune_shared::internal::VALIDATION_ROWS_FILE)
+        run.bytes(fleetune_shared::result_files::VALIDATION_ROWS_FILE)
     };
     let first = held_out(1, None);
     assert_eq!(held_out(2, Some(1)), first);

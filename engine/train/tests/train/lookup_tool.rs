@@ -5,10 +5,11 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use fleetune_rewards::internal::{
+use fleetune_rewards::tools::messages::{
     CallResult, EnvironmentDescription, EpisodeId, FunctionCall, ToolDescription, ToolReply,
-    ToolRequest, ToolRunner, Toolbox,
+    ToolRequest,
 };
+use fleetune_rewards::tools::toolbox::{ToolRunner, Toolbox};
 use fleetune_shared::BasicError;
 use serde_json::{Map, json};
 

@@ -1,11 +1,5 @@
 //! Complete runs through the public `train`, compared with other libraries and with interrupted
 //! runs.
-#![allow(
-    clippy::disallowed_fields,
-    clippy::disallowed_methods,
-    clippy::disallowed_types,
-    reason = "tests"
-)]
 
 mod bf16;
 mod curves;
@@ -55,8 +49,8 @@ mod whole_scores;
 use std::path::{Path, PathBuf};
 
 use fleetune_compute::{EngineError, Result};
-use fleetune_shared::internal::KnownMetric;
-use fleetune_shared::recipe::RecipeFile;
+use fleetune_shared::recipe::RecipeKeys;
+use fleetune_shared::recipe::known_metrics::KnownMetric;
 use fleetune_shared::{
     Artifact, BasicError, BlobHash, ByteSize, Device, Recipe, StepMetrics, TrainOrder,
     TrainSummary, TrainerEvent,
@@ -179,7 +173,7 @@ impl Scenario {
     /// the number of steps.
     fn shorten(&mut self, steps: u64) {
         let (max_steps, save_steps) = (Some(steps as i64), Some(steps));
-        let file = RecipeFile { max_steps, save_steps, ..self.order.recipe.file().clone() };
+        let file = RecipeKeys { max_steps, save_steps, ..self.order.recipe.keys().clone() };
         self.order.recipe = file.try_into().unwrap();
     }
 

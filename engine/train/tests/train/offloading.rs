@@ -1,7 +1,7 @@
 //! `activation_offloading` behind the stand-in: equal bits, and the host memory.
 
 use fleetune_estimate::estimate_training;
-use fleetune_shared::recipe::{CheckpointingChoice, RecipeFile};
+use fleetune_shared::recipe::{CheckpointingChoice, RecipeKeys};
 use fleetune_shared::{ByteSize, Device, FailureKind};
 use fleetune_train::bench::write_rows;
 use serde_json::{Value, json};
@@ -13,10 +13,10 @@ use crate::{Scenario, families, fixture};
 const LOCKS: &str = "activation_offloading: locks up to";
 
 fn offload(scenario: &mut Scenario) {
-    let file = RecipeFile {
+    let file = RecipeKeys {
         activation_offloading: Some(true),
         gradient_checkpointing: Some(CheckpointingChoice::Switch(true)),
-        ..scenario.order.recipe.file().clone()
+        ..scenario.order.recipe.keys().clone()
     };
     scenario.order.recipe = file.try_into().unwrap();
 }

@@ -3,7 +3,7 @@
 use std::fs;
 
 use fleetune_estimate::estimate_training;
-use fleetune_estimate::internal::estimate_undivided;
+use fleetune_estimate::run_plan::estimate_undivided;
 use fleetune_shared::{ByteSize, Device, TrainerEvent};
 use serde_json::{Value, json};
 

@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use fleetune_shared::internal::BF16_GRADIENT_ERROR as METRIC;
+use fleetune_shared::result_check::BF16_GRADIENT_ERROR as METRIC;
 use safetensors::SafeTensors;
 use serde_json::json;
 

@@ -5,7 +5,8 @@ use std::path::Path;
 
 use fleetune_compute::EngineError;
 use fleetune_shared::{BlobHash, TrainerEvent};
-use fleetune_train::internal::{KnownHashes, train_with};
+use fleetune_train::result_cache::KnownHashes;
+use fleetune_train::run::train_with;
 use fleetune_train::{Observer, train};
 use serde_json::{Value, json};
 

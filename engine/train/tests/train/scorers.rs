@@ -4,10 +4,10 @@ use std::io::Cursor;
 use std::path::{Path, PathBuf};
 
 use fleetune_compute::Result;
-use fleetune_shared::internal::ScorerList;
+use fleetune_shared::recipe::validate::scorers::ScorerList;
 use fleetune_shared::{Device, EvalOrder, RewardRequest, Scores, StepMetrics, TrainerEvent};
-use fleetune_train::internal::set_scorers;
 use fleetune_train::preflight::Preflight;
+use fleetune_train::tasks::options::set_scorers;
 use fleetune_train::tasks::{Candidate, EvalOptions, Evaluator};
 use fleetune_train::{EngineError, Observer, train};
 use serde_json::{Value, json};

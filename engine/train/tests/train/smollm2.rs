@@ -5,7 +5,7 @@ use std::path::Path;
 
 use candle_core::{DType, Device, Tensor};
 use fleetune_model::{Model, expected_tensors, spec_of};
-use fleetune_shared::recipe::{PeftType, RecipeFile};
+use fleetune_shared::recipe::{PeftType, RecipeKeys};
 use fleetune_test_support::smollm2;
 use serde_json::{Value, json};
 
@@ -62,7 +62,7 @@ fn beginning_of(base: &Path, name: &str, steps: usize) -> (Scenario, Vec<Point>)
         expected.truncate(steps);
     }
     let max_steps = Some(expected.len() as i64);
-    let file = RecipeFile { max_steps, ..scenario.order.recipe.file().clone() };
+    let file = RecipeKeys { max_steps, ..scenario.order.recipe.keys().clone() };
     scenario.order.recipe = file.try_into().unwrap();
     (scenario, expected)
 }
@@ -100,7 +100,7 @@ fn ia3_on_smollm2_follows_peft() {
     let base = smollm2();
     let (mut scenario, expected) = beginning_of(&base, "ia3", STEPS);
     let file =
-        RecipeFile { peft_type: Some(PeftType::Ia3), ..scenario.order.recipe.file().clone() };
+        RecipeKeys { peft_type: Some(PeftType::Ia3), ..scenario.order.recipe.keys().clone() };
     scenario.order.recipe = file.try_into().unwrap();
     assert_follows("smollm2 ia3", &scenario, &expected);
 }

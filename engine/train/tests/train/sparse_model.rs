@@ -3,9 +3,9 @@
 use std::path::Path;
 
 use fleetune_compute::quant::{dynamic8, nf4};
-use fleetune_shared::internal::PackedSizes;
-use fleetune_shared::internal::vision::{StoredWeight, VisionSpec};
+use fleetune_shared::model_spec::packed::blocks::PackedSizes;
 use fleetune_shared::model_spec::{ModuleId, ModuleRole, ModuleSpec};
+use fleetune_shared::vision::{StoredWeight, VisionSpec};
 use fleetune_shared::{BlobHash, ModelSpec, StoredWeights};
 use fleetune_test_support::sparse::{Entry, write_weights};
 use serde_json::{Value, json};

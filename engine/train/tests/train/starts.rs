@@ -3,8 +3,8 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 
-use fleetune_model::internal::write_noise_weights;
 use fleetune_model::spec_of;
+use fleetune_model::weights::noise_files::write_noise_weights;
 use fleetune_shared::{Device, TrainerEvent, progress};
 use fleetune_test_support::in_child_process;
 use fleetune_train::{EngineError, Observer, train};

@@ -1,9 +1,9 @@
 //! `layer_offloading` behind the stand-in: equal bits, and the host memory.
 
-use fleetune_estimate::internal::{Streaming, least_with_int8};
-use fleetune_shared::internal::StreamsBlocks;
+use fleetune_estimate::int8::least_with_int8;
+use fleetune_estimate::streaming::Streaming;
 use fleetune_shared::{ByteSize, Device, EvalOrder, FailureKind};
-use fleetune_train::internal::set_streaming;
+use fleetune_train::tasks::options::set_streaming;
 use fleetune_train::tasks::{EvalOptions, evaluate_with};
 use serde_json::json;
 

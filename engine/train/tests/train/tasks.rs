@@ -1,10 +1,14 @@
 //! `fleetune eval` and `fleetune data check` on files of every row format.
 
-use fleetune_data::check_data;
-use fleetune_model::generate::{Generator, Settings};
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use fleetune_data::check_with_prompts;
+use fleetune_model::generate::Generator;
+use fleetune_shared::recipe::Prompting;
 use fleetune_shared::{Device, EvalOrder, TrainerEvent};
 use fleetune_train::Observer;
-use fleetune_train::tasks::{Candidate, EvalOptions, Evaluator, Scores, TaskFile};
+use fleetune_train::tasks::{Candidate, EvalOptions, Evaluator, TaskSet};
 use serde_json::{Value, json};
 
 use crate::{Scenario, fixture};
@@ -16,20 +20,32 @@ pub(crate) fn file(name: &str, text: &str) -> (tempfile::TempDir, std::path::Pat
     (folder, path)
 }
 
-fn measure(name: &str, text: &str) -> Result<Vec<(&'static str, f64)>, String> {
+/// Measures the order's base, or an `adapter` of it.
+fn evaluate(
+    order: &EvalOrder,
+    adapter: Option<&Path>,
+) -> fleetune_train::Result<fleetune_train::tasks::Report> {
+    let options = EvalOptions::default();
+    let candidate = Candidate::read_all(order, &options, &[adapter.map(Into::into)])?.remove(0);
+    let lines = std::io::Cursor::new(Vec::new());
+    Evaluator::load(order, &options)?.measure(
+        candidate,
+        lines,
+        &mut Notes::default(),
+        &mut |_, _| {},
+    )
+}
+
+fn measure(name: &str, text: &str) -> Result<BTreeMap<String, f64>, String> {
     let (_folder, path) = file(name, text);
-    let mut model = Generator::load(&fixture("models/tiny-llama"), None).unwrap();
-    let settings = Settings { max_new_tokens: 2, ..Settings::default() };
-    let mut scores = Scores::default();
-    for task in TaskFile::read(&path, usize::MAX).map_err(|error| error.to_string())?.tasks {
-        scores.add(&mut model, &task, &settings).map_err(|error| error.to_string())?;
-    }
-    Ok(scores.values())
+    let order = EvalOrder { max_new_tokens: 2, ..eval_order(fixture("models/tiny-llama"), path) };
+    let report = evaluate(&order, None).map_err(|error| error.to_string())?;
+    Ok(report.values.into_iter().collect())
 }
 
 fn loss(rows: &[Value]) -> f64 {
     let text: String = rows.iter().map(|row| format!("{row}\n")).collect();
-    measure("rows.jsonl", &text).unwrap()[0].1
+    measure("rows.jsonl", &text).unwrap()["loss"]
 }
 
 #[test]
@@ -74,9 +90,9 @@ fn a_table_holds_tasks_of_every_kind() {
 #[test]
 fn a_row_with_an_empty_question_is_left_out_and_counted() {
     let (_folder, path) = file("rows.csv", "question,answer\na,b\n,c\nd,e\n");
-    let read = TaskFile::read(&path, usize::MAX).unwrap();
-    assert_eq!(read.tasks.len(), 2);
-    assert!(read.notes[0].starts_with("rows with an empty prompt are left out: 1"));
+    let read = TaskSet::preview(&path, &Prompting::default(), &EvalOptions::default()).unwrap();
+    assert!(read.notes()[0].starts_with("rows with an empty prompt are left out: 1"));
+    assert_eq!(evaluate(&eval_order(fixture("models/tiny-llama"), path), None).unwrap().rows, 2);
     let error = measure("rows.csv", "question,answer\na,b\n,c\n,e\n").unwrap_err();
     assert!(error.contains("line 3: the prompt is empty in 2 of 3 rows"), "{error}");
 }
@@ -86,7 +102,6 @@ fn a_row_with_an_empty_question_is_left_out_and_counted() {
 fn rows_that_cannot_be_measured_are_refused() {
     let long = "word ".repeat(1 << 20);
     for (row, expected) in [
-        (json!({"question": "q", "answer": ["a"]}), "line 1: `answer` is a list, expected text"),
         (json!({"body": "a"}), "line 1: columns are `body`, expected `text` or `question`"),
         (json!({"input_ids": [5]}), "nothing to measure"),
         (json!({"text": long}), "a text of 5242880 bytes, the model's context is"),
@@ -105,7 +120,7 @@ fn a_check_reports_each_problem_once_and_goes_on() {
     let check = |name: &str, text: &str| {
         let (_folder, path) = file(name, text);
         let run = Scenario::new(&model, &path, json!({"dataset_format": "auto"}));
-        let checked = check_data(&run.order, &spec, None, 0).unwrap();
+        let checked = check_with_prompts(&run.order, &spec, None, 0).unwrap().0;
         (checked.stats.rows, checked.problems.len())
     };
     let good = "{\"text\": \"a b\"}\n";
@@ -117,11 +132,7 @@ fn a_check_reports_each_problem_once_and_goes_on() {
 }
 
 /// Returns a run that learns one answer, and measures the tasks in `path` after steps 20 and 40.
-pub(crate) fn learning_an_answer(
-    rows: &std::path::Path,
-    tasks: &std::path::Path,
-    more: Value,
-) -> Scenario {
+pub(crate) fn learning_an_answer(rows: &Path, tasks: &Path, more: Value) -> Scenario {
     let mut keys = json!({
         "dataset_format": "auto", "eval_dataset": "rows.jsonl", "eval_tasks": "tasks.jsonl",
         "eval_max_new_tokens": 12, "eval_steps": 20, "max_steps": 40, "max_length": 96,
@@ -151,7 +162,7 @@ pub(crate) fn answering(count: usize, more: &Value) -> Scenario {
 }
 
 /// Runs with a `cache`. Returns whether that had the base's answers, and those answers.
-fn base_answers(keys: &Value, cache: Option<&std::path::Path>) -> (bool, Vec<u8>) {
+fn base_answers(keys: &Value, cache: Option<&Path>) -> (bool, Vec<u8>) {
     let mut scenario = answering(3, keys);
     scenario.order.data.cache = cache.map(Into::into);
     let (summary, watch) = scenario.run();
@@ -215,13 +226,9 @@ fn tasks_in_training_give_the_values_of_the_eval_command() {
     let keys = json!({"metric_for_best_model": "exact_match", "per_device_eval_batch_size": 2});
     let run = learning_an_answer(&rows, &tasks, keys);
     let steps = run.steps();
-    let mut model = Generator::load(&run.order.model, Some(&run.order.out)).unwrap();
-    let (settings, mut scores) =
-        (Settings { max_new_tokens: 12, ..Settings::default() }, Scores::default());
-    for task in TaskFile::read(&tasks, usize::MAX).unwrap().tasks {
-        scores.add(&mut model, &task, &settings).unwrap();
-    }
-    let expected = std::collections::BTreeMap::from_iter(scores.values());
+    let order = eval_order(run.order.model.clone(), tasks.clone());
+    let report = evaluate(&order, Some(&run.order.out)).unwrap();
+    let expected: BTreeMap<_, _> = report.values.into_iter().collect();
     assert_eq!(expected["exact_match"], 2.0 / 3.0);
     for (name, own) in fleetune_shared::recipe::TASK_METRICS {
         assert!((steps[39].extra[name] - expected[own]).abs() < 1e-5, "{name}: {:?}", steps[39]);
@@ -244,7 +251,7 @@ fn a_result_shortens_long_prompts_and_leaves_out_what_stays_too_long() {
     let run = learning_an_answer(&rows, &rows, keys);
     assert!(run.steps()[0].extra.contains_key("eval_exact_match"));
 
-    let mut model = Generator::load(&run.order.model, Some(&run.order.out)).unwrap();
+    let model = Generator::load(&run.order.model, Some(&run.order.out)).unwrap();
     let format = model.codec().format();
     assert_eq!(format.prompting().layout.shorten_prompts_to, Some(80));
     let reader = fleetune_data::RowReader::of(format).unwrap();
@@ -253,11 +260,8 @@ fn a_result_shortens_long_prompts_and_leaves_out_what_stays_too_long() {
 
     let text = json!({"text": long}).to_string();
     let (_tasks, tasks) = file("tasks.jsonl", &text);
-    let mut scores = Scores::default();
-    for task in TaskFile::read(&tasks, usize::MAX).unwrap().tasks {
-        scores.add(&mut model, &task, &Settings::default()).unwrap();
-    }
-    assert!(scores.values().is_empty());
+    let order = eval_order(run.order.model.clone(), tasks);
+    assert!(evaluate(&order, Some(&run.order.out)).unwrap().values.is_empty());
     assert!(measure("tasks.jsonl", &text).unwrap_err().contains("`eval --block-tokens COUNT`"));
     let asked = row(&long, "Yes").to_string();
     assert!(measure("tasks.jsonl", &asked).unwrap_err().contains("set `shorten_prompts_to`"));

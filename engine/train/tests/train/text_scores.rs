@@ -4,9 +4,9 @@ use std::io::Cursor;
 use std::path::{Path, PathBuf};
 
 use fleetune_compute::Result;
-use fleetune_shared::internal::ScorerList;
+use fleetune_shared::recipe::validate::scorers::ScorerList;
 use fleetune_shared::{Device, EvalOrder};
-use fleetune_train::internal::{set_encoders, set_scorers};
+use fleetune_train::tasks::options::{set_encoders, set_scorers};
 use fleetune_train::tasks::{Candidate, EvalOptions, Evaluator};
 use serde_json::{Value, json};
 

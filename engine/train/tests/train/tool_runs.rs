@@ -10,13 +10,16 @@ use std::time::Duration;
 use fleetune_compute::Result;
 use fleetune_data::{Conversation, Question};
 use fleetune_model::generate::{Generator, Settings};
-use fleetune_rewards::internal::{EpisodeId, ToolReply, ToolRequest, ToolRunner, Toolbox};
-use fleetune_shared::internal::HasTools;
+use fleetune_rewards::tools::messages::{EpisodeId, ToolReply, ToolRequest};
+use fleetune_rewards::tools::toolbox::{ToolRunner, Toolbox};
+use fleetune_shared::recipe::settings::tools::HasTools;
 use fleetune_shared::{BasicError, EvalOrder, FileName, StepMetrics, TrainSummary};
-use fleetune_train::internal::{
-    KnownHashes, ToolChat, TurnEvent, set_preflight_toolbox, set_toolbox, set_tools, train_with,
-};
+use fleetune_train::answering::{ToolChat, TurnEvent};
 use fleetune_train::preflight::Preflight;
+use fleetune_train::preflight::tools::set_preflight_toolbox;
+use fleetune_train::result_cache::KnownHashes;
+use fleetune_train::run::train_with;
+use fleetune_train::tasks::options::{set_toolbox, set_tools};
 use fleetune_train::tasks::{Candidate, EvalOptions, Evaluator};
 use serde_json::{Value, json};
 

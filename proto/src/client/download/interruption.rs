@@ -1,6 +1,6 @@
 //! Reason for a transfer to end after its current chunk.
 
-use fleetune_shared::internal::Turn;
+use fleetune_shared::download_turn::Turn;
 use tokio::sync::watch;
 
 /// Change of a download's turn. The default never comes.

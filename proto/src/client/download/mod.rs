@@ -12,8 +12,8 @@ mod interruption;
 mod missing;
 mod partial_file;
 mod publish;
-pub(crate) mod sources;
-pub(crate) mod turns;
+pub mod sources;
+pub mod turns;
 
 #[cfg(test)]
 mod tests;

@@ -10,7 +10,7 @@ use std::io::{self, Seek};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use fleetune_shared::internal::is_same_file;
+use fleetune_shared::file_identity::is_same_file;
 
 /// Size of the pieces in which two files are compared.
 const PIECE_BYTES: usize = 1 << 16;

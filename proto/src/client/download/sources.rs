@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use fleetune_shared::internal::SharingAgent;
+use fleetune_shared::download_turn::SharingAgent;
 use fleetune_shared::{ByteSize, JobId};
 
 /// Another agent that may have a blob.

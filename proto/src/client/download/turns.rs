@@ -13,7 +13,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use fleetune_shared::internal::{Turn, TurnRequest};
+use fleetune_shared::download_turn::{Turn, TurnRequest};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tonic::{Code, Status};

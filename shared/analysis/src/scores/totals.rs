@@ -16,7 +16,7 @@ const F1_UNIT: f64 = (1u64 << 31) as f64;
 /// For a paired test, push the rows of both models into one table.
 ///
 /// ```
-/// use fleetune_analysis::internal::{CountTable, RowScore};
+/// use fleetune_analysis::scores::{CountTable, RowScore};
 ///
 /// let mut table = CountTable::default();
 /// let right = table.push(&RowScore::of_labels(&["a"], &["a"]).counts.unwrap()).unwrap();

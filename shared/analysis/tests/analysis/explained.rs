@@ -1,8 +1,11 @@
 //! Intervals, tests and baselines of any score against SciPy (`explained.py`), and marked rows.
 
-use fleetune_analysis::internal::{
-    Contrast, Marks, RowOrder, RowScore, Score, Span, Summary, TextMetric, scored_values,
-};
+use fleetune_analysis::answers::scored_values;
+use fleetune_analysis::contrast::Contrast;
+use fleetune_analysis::marks::{Marks, Span};
+use fleetune_analysis::score::{Score, Summary};
+use fleetune_analysis::scores::{RowScore, TextMetric};
+use fleetune_analysis::selection::RowOrder;
 use fleetune_analysis::{Answers, Filter};
 use serde_json::{Value, json};
 

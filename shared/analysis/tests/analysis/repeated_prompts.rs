@@ -1,7 +1,7 @@
 //! Intervals and tests on rows that share their prompts.
 
 use fleetune_analysis::Answers;
-use fleetune_analysis::internal::Contrast;
+use fleetune_analysis::contrast::Contrast;
 use serde_json::{Value, json};
 
 use super::read;

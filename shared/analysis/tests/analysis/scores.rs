@@ -1,7 +1,7 @@
 //! The text metrics against rouge-score, sacreBLEU and scikit-learn (`scores.py`), and the rules
 //! that are our own.
 
-use fleetune_analysis::internal::{
+use fleetune_analysis::scores::{
     BleuTokenizer, CountTable, CountsError, ReferenceError, Rouge, RowScore, ScoreCounts,
     TextMetric,
 };

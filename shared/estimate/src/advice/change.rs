@@ -1,9 +1,8 @@
 //! Changes to a recipe that save memory.
 
 use fleetune_shared::Recipe;
-use fleetune_shared::internal::{HasKeys, RecipeKeys};
 use fleetune_shared::recipe::keys::Key;
-use fleetune_shared::recipe::{CheckpointingChoice, OptimName};
+use fleetune_shared::recipe::{CheckpointingChoice, OptimName, RecipeKeys};
 use serde::{Deserialize, Serialize};
 
 use crate::Sizer;

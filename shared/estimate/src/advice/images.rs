@@ -1,7 +1,6 @@
 //! Advice on the sizes of images, which no [`Change`](super::Change) can hold.
 
 use fleetune_shared::Recipe;
-use fleetune_shared::internal::vision::HasVision;
 
 /// Says how large the images of a recipe get, and names the key that makes them smaller. `None` without
 /// images.

@@ -1,6 +1,6 @@
 //! The longest rows and the largest micro-batch that fit.
 
-use fleetune_shared::internal::{HasKeys, RecipeKeys};
+use fleetune_shared::recipe::RecipeKeys;
 use fleetune_shared::{ByteSize, MemoryPlan, Recipe};
 
 use super::change::prepared;

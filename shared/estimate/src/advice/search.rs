@@ -1,7 +1,8 @@
 //! Search for the cheapest changes that make a recipe fit.
 
-use fleetune_shared::internal::{HasKeys, RecipeKeys};
-use fleetune_shared::recipe::{CheckpointingLevel, KtoLoss, Objective, OptimName, Quantization};
+use fleetune_shared::recipe::{
+    CheckpointingLevel, KtoLoss, Objective, OptimName, Quantization, RecipeKeys,
+};
 use fleetune_shared::{BatchChange, ByteSize, Recipe};
 
 use super::change::{Change, CompletionKey, applied, prepared};

@@ -1,6 +1,5 @@
 //! Advice to set `layer_offloading`, for which the closed [`Change`](super::Change) has no variant.
 
-use fleetune_shared::internal::{HasKeys, StreamsBlocks};
 use fleetune_shared::{ByteSize, Device, ModelSpec, Recipe};
 
 use crate::streaming::{Streaming, StreamingLevel};

@@ -5,6 +5,7 @@
 //! change its results: `coordinator/scheduler/tests/scheduler/upgrade.rs` compares them with those of the releases.
 
 use fleetune_shared::compat::Release;
+use fleetune_shared::model_spec::ModuleRole;
 use fleetune_shared::peft::{AdapterLayout, ModuleKind};
 use fleetune_shared::recipe::{CheckpointingLevel, Method, Objective, OptimName, Quantization};
 use fleetune_shared::{
@@ -13,6 +14,13 @@ use fleetune_shared::{
 
 const F32: u64 = 4;
 const BF16: u64 = 2;
+
+/// Returns the linear layers of the first block as `(name, out_features, in_features)`.
+fn linears(model: &ModelSpec) -> Vec<(&'static str, usize, usize)> {
+    let modules = model.modules().into_iter();
+    let linears = modules.filter(|it| it.block == Some(0) && it.role == ModuleRole::Linear);
+    linears.map(|it| (it.leaf, it.shape[0], it.shape[1])).collect()
+}
 
 /// Returns the estimate that `release` had for a training run.
 #[must_use]
@@ -68,7 +76,7 @@ impl<'a> Run<'a> {
         let config = AdapterConfig::of(&recipe.method, model, &recipe.model);
         let layout = config.as_ref().and_then(|config| config.layout(model).ok());
         let bf16 = computes_in_bf16(recipe.quantization);
-        let linears = model.linears();
+        let linears = linears(model);
         Self {
             model,
             recipe,
@@ -248,7 +256,7 @@ impl<'a> Run<'a> {
     fn weights(&self) -> u64 {
         let (model, how) = (self.model, self.recipe.quantization);
         let sum = |bytes: &dyn Fn(u64, u64) -> u64| {
-            let linears = model.linears().into_iter();
+            let linears = linears(model).into_iter();
             self.blocks * linears.map(|(_, out, inp)| bytes(out as u64, inp as u64)).sum::<u64>()
         };
         let four_bit = |double: bool| {
@@ -319,7 +327,7 @@ impl<'a> Run<'a> {
             OptimName::Lion32bit | OptimName::Sgd => exact,
             OptimName::Adafactor => {
                 let r = if let Method::Lora(lora) = &self.recipe.method { 2 * lora.r } else { 0 };
-                let block: usize = self.model.linears().iter().map(|(_, o, i)| o + i + r).sum();
+                let block: usize = linears(self.model).iter().map(|(_, o, i)| o + i + r).sum();
                 let ends = 2 * (self.model.vocab_size as u64 + self.hidden);
                 (F32 * (self.blocks * block as u64 + ends)).min(exact)
             }

@@ -1,7 +1,7 @@
 //! Reader of `config.json` for architectures that the engine cannot train, which use different key names.
 
 use fleetune_shared::ModelSpecError;
-use fleetune_shared::internal::abridged;
+use fleetune_shared::abridge::abridged;
 use fleetune_shared::model_spec::{CONFIG, object};
 use serde_json::{Map, Value};
 

@@ -1,8 +1,9 @@
 //! Sizes of the families that the engine trains, from their table of modules.
 
 use fleetune_shared::ModelSpec;
-use fleetune_shared::internal::graph::Graph;
-use fleetune_shared::internal::{GptForm, LayerOrder, config_type, fixed_context};
+use fleetune_shared::model_spec::families::config_type;
+use fleetune_shared::model_spec::gpt_form::{GptForm, LayerOrder, fixed_context};
+use fleetune_shared::model_spec::graph::live::Graph;
 use fleetune_shared::model_spec::{
     LayerType, MlpKind, ModuleRole, ModuleSpec, NormPlacement, RecurrentMixer,
 };

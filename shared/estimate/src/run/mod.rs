@@ -14,8 +14,8 @@ mod rollout;
 
 use std::borrow::Cow;
 
-use fleetune_shared::internal::{HasKind, answers_validation_rows, validation_limits};
 use fleetune_shared::recipe::Online;
+use fleetune_shared::sample_answers::{answers_validation_rows, validation_limits};
 use fleetune_shared::{
     ByteSize, DecodeLimits, Device, Estimate, MemoryPlan, Recipe, sub_batch_tokens,
 };

@@ -3,7 +3,6 @@
 
 use std::borrow::Cow;
 
-use fleetune_shared::internal::vision::HasVision;
 use fleetune_shared::recipe::{Algorithm, Lora, Method, Online};
 use fleetune_shared::{ByteSize, Device, Estimate, Recipe};
 

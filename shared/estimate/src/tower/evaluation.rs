@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use fleetune_shared::internal::vision::Vision;
 use fleetune_shared::recipe::Quantization;
+use fleetune_shared::vision::Vision;
 use fleetune_shared::{Device, Estimate, EvalSpec, JobSpec, ModelSpec, Work};
 
 use super::{inference_number, tower_inference_bytes};

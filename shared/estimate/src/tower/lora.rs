@@ -1,9 +1,10 @@
 //! The LoRA of a run in a tower and its projector.
 
-use fleetune_shared::internal::vision::{TowerGraph, TowerParts, TowerTraining, text_method};
 use fleetune_shared::model_spec::ModuleId;
 use fleetune_shared::peft::AdapterShape;
+use fleetune_shared::peft::tower::{TowerTraining, text_method};
 use fleetune_shared::recipe::Method;
+use fleetune_shared::vision::{TowerGraph, TowerParts};
 use fleetune_shared::{AdapterConfig, ModelSpec, Recipe};
 
 use crate::F32;

@@ -12,10 +12,10 @@ mod tests;
 
 use std::cell::OnceCell;
 
-use fleetune_shared::internal::vision::{GraphRef, HasVision, TowerGraph, TowerKind, Vision};
 use fleetune_shared::model_spec::graph::ValueId;
 use fleetune_shared::model_spec::{ModuleRole, ModuleSpec};
 use fleetune_shared::recipe::Quantization;
+use fleetune_shared::vision::{GraphRef, TowerGraph, TowerKind, Vision};
 use fleetune_shared::{
     ByteSize, DecodeLimits, Device, Estimate, ModelSpec, Recipe, SavedActivations,
 };

@@ -1,8 +1,9 @@
 use fleetune_shared::MemoryPlan;
-use fleetune_shared::internal::vision::{ImageMask, ImageProcessor, VisionSpec};
+use fleetune_shared::vision::{ImageMask, ImageProcessor, VisionSpec};
 
 use super::*;
-use crate::internal::{known_image_files, smaller_images};
+use crate::advice::smaller_images;
+use crate::model_shape::known_image_files;
 use crate::{Sizer, SizingSpec, estimate_training, estimate_with_plan, plan_within};
 
 const TRAINED: &str = "freeze_vision_tower: false\nfreeze_multi_modal_projector: false";

@@ -1,6 +1,5 @@
 //! Size of the largest batch that a recipe can put through the model at a time.
 
-use fleetune_shared::internal::HasKind;
 use fleetune_shared::recipe::{Objective, Online};
 use fleetune_shared::{ModelSpec, Recipe};
 

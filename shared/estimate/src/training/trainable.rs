@@ -2,11 +2,11 @@
 
 use std::collections::HashMap;
 
-use fleetune_shared::internal::graph::Graph;
-use fleetune_shared::internal::vision::text_method;
-use fleetune_shared::internal::with_task_type;
+use fleetune_shared::model_spec::graph::live::Graph;
 use fleetune_shared::model_spec::{ModuleRole, ModuleSpec};
 use fleetune_shared::peft::AdapterLayout;
+use fleetune_shared::peft::copies::with_task_type;
+use fleetune_shared::peft::tower::text_method;
 use fleetune_shared::recipe::{LoraBias, Method, OptimName};
 use fleetune_shared::{AdapterConfig, Device, ModelSpec, PAGED_ELEMENTS, Recipe};
 

@@ -1,8 +1,10 @@
 //! The backward half of a walk.
 
-use fleetune_shared::internal::graph::{Node, Op, ValueId};
-use fleetune_shared::internal::vision::{NodeRef, TowerNode, TowerOp};
 use fleetune_shared::model_spec::ModuleId;
+use fleetune_shared::model_spec::graph::ValueId;
+use fleetune_shared::model_spec::graph::live::Node;
+use fleetune_shared::model_spec::graph::op::Op;
+use fleetune_shared::vision::{NodeRef, TowerNode, TowerOp};
 use fleetune_shared::{Device, SavedActivations};
 
 use super::gradients::{Gradient, Gradients};

@@ -1,6 +1,7 @@
 //! Memory of linear layers and their adapters, beside inputs and outputs.
 
-use fleetune_shared::internal::graph::{Node, ValueId};
+use fleetune_shared::model_spec::graph::ValueId;
+use fleetune_shared::model_spec::graph::live::Node;
 use fleetune_shared::model_spec::{ModuleId, ModuleRole};
 use fleetune_shared::peft::AdapterShape;
 use fleetune_shared::{Device, SLAB_ROWS};

@@ -14,8 +14,10 @@ mod pass;
 mod work;
 
 use fleetune_shared::SavedActivations;
-use fleetune_shared::internal::graph::{Fate, Node, Op, ValueId};
-use fleetune_shared::internal::vision::{NodeRef, TowerNode, TowerOp};
+use fleetune_shared::model_spec::graph::live::Node;
+use fleetune_shared::model_spec::graph::op::Op;
+use fleetune_shared::model_spec::graph::{Fate, ValueId};
+use fleetune_shared::vision::{NodeRef, TowerNode, TowerOp};
 
 use self::gradients::Gradients;
 pub(crate) use self::pass::{Pass, Tuning};

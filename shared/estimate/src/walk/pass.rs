@@ -1,10 +1,11 @@
 //! Sizes and settings of one pass over a graph.
 
 use fleetune_shared::Device;
-use fleetune_shared::internal::graph::{Graph, ValueId};
-use fleetune_shared::internal::vision::{GraphRef, TowerGraph};
 use fleetune_shared::model_spec::ModuleId;
+use fleetune_shared::model_spec::graph::ValueId;
+use fleetune_shared::model_spec::graph::live::Graph;
 use fleetune_shared::peft::AdapterShape;
+use fleetune_shared::vision::{GraphRef, TowerGraph};
 
 use crate::F32;
 

@@ -1,8 +1,9 @@
 //! Arithmetic of the forward pass, by which plans are compared.
 
-use fleetune_shared::internal::graph::{Node, Op};
-use fleetune_shared::internal::vision::NodeRef;
+use fleetune_shared::model_spec::graph::live::Node;
+use fleetune_shared::model_spec::graph::op::Op;
 use fleetune_shared::model_spec::{ModuleId, ModuleRole};
+use fleetune_shared::vision::NodeRef;
 use fleetune_shared::{Recurrence, SavedActivations};
 
 use super::Pass;

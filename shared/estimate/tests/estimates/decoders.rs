@@ -1,6 +1,7 @@
 //! Sizes of decoders for the memory that they may use.
 
-use fleetune_estimate::internal::{TaskDecoder, estimate_undivided};
+use fleetune_estimate::run_plan::estimate_undivided;
+use fleetune_estimate::task_decoder::TaskDecoder;
 use fleetune_estimate::{EvalSizing, RunDecoders, ServerSizing, estimate_training, known_config};
 use fleetune_shared::{ByteSize, DecodeLimits, Device, ModelSpec, Recipe};
 

@@ -9,7 +9,7 @@ use std::ops::ControlFlow;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use fleetune_hub::internal::download_model;
+use fleetune_hub::model::download_model;
 use fleetune_hub::{
     Access, Hub, HubError, HubErrorKind, HubModel, Kind, ModelFiles, Name, Observer, Settings,
 };

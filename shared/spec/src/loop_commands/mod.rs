@@ -6,7 +6,7 @@
 
 mod check;
 mod files;
-pub(crate) mod images;
+pub mod images;
 mod reply;
 pub(crate) mod request;
 #[cfg(test)]

@@ -9,16 +9,15 @@
 //! ```
 
 mod block;
-mod compat;
 mod error;
-pub(crate) mod families;
+pub mod families;
 mod family;
 mod family_keys;
 mod features;
-pub(crate) mod file_names;
+pub mod file_names;
 mod frequencies;
 mod gguf_config;
-pub(crate) mod gpt_form;
+pub mod gpt_form;
 pub mod graph;
 mod hf_config;
 mod hf_rope;
@@ -26,8 +25,8 @@ mod keys;
 mod modules;
 mod names;
 mod ngram_hash;
-pub(crate) mod original_model;
-pub(crate) mod packed;
+pub mod original_model;
+pub mod packed;
 mod rope;
 mod skipped;
 mod spec;

@@ -33,7 +33,8 @@ fn defaults_are_those_of_transformers() {
     let uncapped = json!({"model_type": "gemma2", "attn_logit_softcapping": null});
     assert_eq!(tiny(uncapped).unwrap().attn_logit_softcapping, None);
     let qwen = tiny(json!({"model_type": "qwen2"})).unwrap();
-    assert!(qwen.has_bias("k_proj") && !qwen.has_bias("o_proj") && !qwen.has_bias("up_proj"));
+    let has_bias = |leaf: &str| qwen.modules().iter().any(|it| it.leaf == leaf && it.bias);
+    assert!(has_bias("k_proj") && !has_bias("o_proj") && !has_bias("up_proj"));
 }
 
 #[test]

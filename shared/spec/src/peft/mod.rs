@@ -6,7 +6,7 @@
 //! ```
 
 mod config;
-pub(crate) mod copies;
+pub mod copies;
 mod kinds;
 mod layout;
 mod limits;
@@ -17,8 +17,8 @@ mod resolve;
 mod saved;
 mod spelling;
 mod targets;
-pub(crate) mod text_name;
-pub(crate) mod tower;
+pub mod text_name;
+pub mod tower;
 mod unmatched;
 
 pub use config::AdapterConfig;

@@ -8,8 +8,6 @@ use super::{
     Spelling, TargetError, UnmatchedName,
 };
 use crate::model_spec::{ModuleId, ModuleSpec};
-use crate::recipe::file::HasKeys;
-use crate::recipe::settings::images::HasVision;
 use crate::recipe::{Lora, Method, PeftType, Recipe, Targets};
 use crate::vision::{TowerGraph, TowerPart, TowerParts};
 use crate::{ModelSpec, Notice};

@@ -2,7 +2,6 @@
 //!
 //! The product works with [`RecipeKeys`], which grows. [`RecipeFile`] is released, and keeps the keys
 //! that it has. `docs/contributing/recipe-keys.md` says how to add a key.
-#![allow(clippy::disallowed_types, reason = "it declares `RecipeFile`")]
 
 use indexmap::IndexMap;
 use schemars::JsonSchema;
@@ -787,12 +786,6 @@ pub struct RecipeKeys {
     pub sweep_visions: Option<Vec<Option<Vision>>>,
 }
 pub struct RecipeFile;
-}
-
-/// Value that was made of a recipe as written.
-pub trait HasKeys {
-    /// Returns the recipe as written.
-    fn keys(&self) -> &RecipeKeys;
 }
 
 impl RecipeKeys {

@@ -3,7 +3,6 @@
 use serde_json::{Map, Value};
 
 use super::Recipe;
-use crate::internal::HasKeys;
 
 /// Returns the JSON Schema of OpenAI's `response_format`; `None` for free text.
 ///

@@ -14,22 +14,15 @@ pub fn refuse_first_part(keys: &RecipeKeys) -> Result<(), &'static str> {
     }
 }
 
-/// A generation that several GPUs compute in parts.
-pub trait UsesIdleGpus {
+impl Recipe {
     /// Returns whether the recipe has the key.
-    fn uses_idle_gpus(&self) -> bool;
-
-    /// Returns the recipe for one GPU, which begins at this part.
-    #[must_use]
-    fn with_first_part(self, part: u64) -> Self;
-}
-
-impl UsesIdleGpus for Recipe {
-    fn uses_idle_gpus(&self) -> bool {
+    pub fn uses_idle_gpus(&self) -> bool {
         self.keys.use_idle_gpus == Some(true)
     }
 
-    fn with_first_part(mut self, part: u64) -> Self {
+    /// Returns the recipe for one GPU, which begins at this part.
+    #[must_use]
+    pub fn with_first_part(mut self, part: u64) -> Self {
         self.keys.first_part = Some(part);
         self
     }

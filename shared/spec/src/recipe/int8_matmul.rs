@@ -3,7 +3,6 @@
 use fleetune_basics::{Device, TensorCores};
 
 use super::{Objective, Quantization, Recipe};
-use crate::internal::{HasKeys, HasKind};
 use crate::{ModelSpec, StoredWeights};
 
 /// Returns whether a GPU of this compute capability has the kernels for INT8 products.
@@ -35,37 +34,15 @@ pub enum Int8Obstacle {
     NoRoom,
 }
 
-/// INT8 products of frozen linear layers.
-pub trait MultipliesInInt8 {
+impl Recipe {
     /// Returns whether the recipe has `int8_matmul: true`.
-    fn asks_for_int8(&self) -> bool;
-
-    /// Returns why the recipe's `int8_matmul: true` has no effect on `device`, whatever its memory;
-    /// `None` if the key has an effect or is not set. A GPU of unknown `capability` counts as recent.
-    fn int8_obstacle(
-        &self,
-        model: &ModelSpec,
-        device: Device,
-        capability: Option<(u32, u32)>,
-    ) -> Option<Int8Obstacle>;
-
-    /// Returns whether a run on `device` uses INT8 products, if its memory has room for them.
-    fn may_use_int8(
-        &self,
-        model: &ModelSpec,
-        device: Device,
-        capability: Option<(u32, u32)>,
-    ) -> bool {
-        self.asks_for_int8() && self.int8_obstacle(model, device, capability).is_none()
-    }
-}
-
-impl MultipliesInInt8 for Recipe {
-    fn asks_for_int8(&self) -> bool {
+    pub fn asks_for_int8(&self) -> bool {
         self.keys().int8_matmul == Some(true)
     }
 
-    fn int8_obstacle(
+    /// Returns why the recipe's `int8_matmul: true` has no effect on `device`, whatever its memory;
+    /// `None` if the key has an effect or is not set. A GPU of unknown `capability` counts as recent.
+    pub fn int8_obstacle(
         &self,
         model: &ModelSpec,
         device: Device,
@@ -84,6 +61,16 @@ impl MultipliesInInt8 for Recipe {
             }
         };
         obstacle_of_keys(self).or(of_device).filter(|_| self.asks_for_int8())
+    }
+
+    /// Returns whether a run on `device` uses INT8 products, if its memory has room for them.
+    pub fn may_use_int8(
+        &self,
+        model: &ModelSpec,
+        device: Device,
+        capability: Option<(u32, u32)>,
+    ) -> bool {
+        self.asks_for_int8() && self.int8_obstacle(model, device, capability).is_none()
     }
 }
 

@@ -1,10 +1,11 @@
 //! The kind of job that a recipe makes.
 
-use super::{FinetuningTask, HasKeys, Recipe, RecipeKeys};
-use crate::internal::{HasKind, JobKind};
+use super::{FinetuningTask, Recipe, RecipeKeys};
+use crate::job_kind::JobKind;
 
-impl HasKind for FinetuningTask {
-    fn kind(&self) -> JobKind {
+impl FinetuningTask {
+    /// Returns its kind.
+    pub fn kind(&self) -> JobKind {
         match self {
             Self::Sft | Self::Reward => JobKind::Train,
             Self::Dpo | Self::Kto | Self::Orpo | Self::Cpo | Self::Simpo => JobKind::Train,
@@ -15,14 +16,16 @@ impl HasKind for FinetuningTask {
     }
 }
 
-impl HasKind for RecipeKeys {
-    fn kind(&self) -> JobKind {
+impl RecipeKeys {
+    /// Returns its kind.
+    pub fn kind(&self) -> JobKind {
         self.task.unwrap_or_default().kind()
     }
 }
 
-impl HasKind for Recipe {
-    fn kind(&self) -> JobKind {
+impl Recipe {
+    /// Returns its kind.
+    pub fn kind(&self) -> JobKind {
         self.keys().kind()
     }
 }

@@ -4,49 +4,36 @@ use fleetune_basics::Device;
 
 use super::{Method, Quantization, Recipe};
 use crate::ModelSpec;
-use crate::internal::{HasKeys, HasKind, gguf_bytes};
+use crate::model_spec::packed::blocks::gguf_bytes;
 
-/// Streaming of frozen blocks from host memory.
-pub trait StreamsBlocks {
+impl Recipe {
     /// Returns whether the recipe has the key, and a run of it on `device` can use that.
-    fn may_stream(&self, model: &ModelSpec, device: Device) -> bool;
-
-    /// Returns a sentence if the recipe has the key, and such a run cannot use it.
-    fn unused_streaming_note(&self, model: &ModelSpec, device: Device) -> Option<String>;
-
-    /// Returns the recipe with the key.
-    #[must_use]
-    fn with_layer_offloading(self) -> Self;
-
-    /// Returns the number of blocks, from the lowest, that estimates of this recipe count in host memory.
-    fn streamed_blocks(&self) -> usize;
-
-    /// Returns the recipe as a memory plan sizes it. The number is not stored with its keys.
-    #[must_use]
-    fn with_streamed_blocks(self, blocks: usize) -> Self;
-}
-
-impl StreamsBlocks for Recipe {
-    fn may_stream(&self, model: &ModelSpec, device: Device) -> bool {
+    pub fn may_stream(&self, model: &ModelSpec, device: Device) -> bool {
         self.keys().layer_offloading == Some(true) && obstacle(self, model, device).is_none()
     }
 
-    fn unused_streaming_note(&self, model: &ModelSpec, device: Device) -> Option<String> {
+    /// Returns a sentence if the recipe has the key, and such a run cannot use it.
+    pub fn unused_streaming_note(&self, model: &ModelSpec, device: Device) -> Option<String> {
         let place =
             self.keys().layer_offloading.filter(|it| *it).and(obstacle(self, model, device));
         Some(format!("`layer_offloading` has no effect {}", place?))
     }
 
-    fn with_layer_offloading(mut self) -> Self {
+    /// Returns the recipe with the key.
+    #[must_use]
+    pub fn with_layer_offloading(mut self) -> Self {
         self.keys.layer_offloading = Some(true);
         self
     }
 
-    fn streamed_blocks(&self) -> usize {
+    /// Returns the number of blocks, from the lowest, that estimates of this recipe count in host memory.
+    pub fn streamed_blocks(&self) -> usize {
         self.streamed_blocks
     }
 
-    fn with_streamed_blocks(self, streamed_blocks: usize) -> Self {
+    /// Returns the recipe as a memory plan sizes it. The number is not stored with its keys.
+    #[must_use]
+    pub fn with_streamed_blocks(self, streamed_blocks: usize) -> Self {
         Self { streamed_blocks, ..self }
     }
 }

@@ -11,36 +11,36 @@
 //! defaults are those of transformers' `TrainingArguments`, TRL's `SFTConfig` and PEFT's
 //! `LoraConfig`. Fields that differ on purpose say so.
 
-pub(crate) mod asking;
+pub mod asking;
 mod compat;
 mod declare;
 mod enums;
 mod error;
 pub(crate) mod file;
 mod generate;
-pub(crate) mod idle_gpus;
-pub(crate) mod int8_matmul;
+pub mod idle_gpus;
+pub mod int8_matmul;
 pub mod keys;
 mod kind;
-pub(crate) mod known_metrics;
-pub(crate) mod layer_offloading;
-pub(crate) mod metric;
+pub mod known_metrics;
+pub mod layer_offloading;
+pub mod metric;
 mod offloading;
 mod policy_enums;
-pub(crate) mod read;
+pub mod read;
 mod received;
 mod renamed;
-pub(crate) mod sample_by;
-pub(crate) mod secrets;
-pub(crate) mod settings;
+pub mod sample_by;
+pub mod secrets;
+pub mod settings;
 pub(crate) mod slots;
 mod spelling;
-pub(crate) mod split;
+pub mod split;
 pub(crate) mod style_choice;
 mod supported;
 mod sweep;
-pub(crate) mod sweep_keys;
-pub(crate) mod validate;
+pub mod sweep_keys;
+pub mod validate;
 mod verbatim;
 pub mod wording;
 
@@ -51,9 +51,8 @@ pub use enums::{
     StoppingStrategy, SwitchOrWord, TargetModules, TruncationMode,
 };
 pub use error::{RecipeError, advice};
-#[allow(clippy::disallowed_types, reason = "an export")]
 pub use file::RecipeFile;
-pub(crate) use file::{HasKeys, RecipeKeys};
+pub use file::RecipeKeys;
 pub use generate::response_schema;
 pub use metric::{
     Ranking, TASK_METRICS, eval_metric_name, is_task_metric, reward_of_metric, task_metrics,
@@ -82,7 +81,3 @@ pub use sweep::{
 };
 pub use validate::SurplusKey;
 pub(crate) use validate::refuse;
-
-// Names of release 7ebb097.
-#[doc(hidden)]
-pub use self::SweepStrategy as SweepMethod;

@@ -4,7 +4,7 @@ use fleetune_basics::Device;
 
 use super::{CheckpointingChoice, CheckpointingLevel, Recipe};
 use crate::ModelSpec;
-use crate::internal::{HasKeys, HasKind, gguf_bytes};
+use crate::model_spec::packed::blocks::gguf_bytes;
 
 impl Recipe {
     /// Returns whether a run on `device` keeps the inputs of recomputed blocks in host memory.

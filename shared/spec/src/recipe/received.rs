@@ -6,7 +6,6 @@ use serde_json::Value;
 use super::keys::Fact;
 use super::secrets::hide_value;
 use super::{Recipe, RecipeError, RecipeKeys};
-use crate::ModelSpec;
 
 impl Recipe {
     /// Refuses values that are unsafe in a received recipe: programs, paths of files on the machine
@@ -16,14 +15,6 @@ impl Recipe {
     /// [`RecipeError::Value`] with the key.
     pub fn check_received(&self) -> Result<(), RecipeError> {
         self.keys.check_received()
-    }
-
-    /// Returns whether a run on this model is small enough that its memory estimate cannot overflow.
-    #[must_use]
-    pub fn is_estimable(&self, model: &ModelSpec) -> bool {
-        let heads = model.num_attention_heads + model.num_key_value_heads;
-        let width = model.hidden_size + model.intermediate_size + heads * model.head_dim;
-        self.check_activation_size(model.num_hidden_layers as u64, width as u64).is_ok()
     }
 }
 

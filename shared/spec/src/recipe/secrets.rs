@@ -121,7 +121,6 @@ pub fn public_values(values: &BTreeMap<String, String>) -> BTreeMap<String, Stri
 #[must_use]
 pub fn without_notify(mut recipe: Recipe) -> Recipe {
     (recipe.keys.notify, recipe.notify) = (None, None);
-    recipe.released = Default::default();
     recipe
 }
 

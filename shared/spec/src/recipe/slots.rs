@@ -41,10 +41,6 @@ pub enum InputSlot {
 }
 
 impl InputSlot {
-    /// Name of an evaluation's options among its data files.
-    pub const EVAL_OPTIONS_FILE: &str = EvalFile::Options.name();
-    /// Name of the template of those options.
-    pub const EVAL_TEMPLATE_FILE: &str = EvalFile::Template.name();
     /// Name of a recipe's template beside the files of a model or an adapter.
     pub const TEMPLATE_FILE: &str = "recipe_template.jinja";
 

@@ -1,6 +1,6 @@
 //! The seed that chooses the rows of a run.
 
-use super::{HasKeys, Recipe};
+use super::Recipe;
 
 /// Returns the seed with which a run holds out rows and mixes the rest.
 #[must_use]

@@ -42,7 +42,7 @@ async fn first_job(homes: &Homes, fleet: &Coordinators) -> (JobId, JobSpec) {
 /// Returns the ids of all jobs by name. Panics if two have the same name.
 async fn jobs(client: &Client) -> BTreeMap<String, JobId> {
     let page = client.jobs(JobFilter::default()).await.expect("the jobs");
-    let ids: BTreeMap<_, _> = page.jobs.into_iter().map(|job| (job.name, job.id)).collect();
+    let ids: BTreeMap<_, _> = page.jobs.iter().map(|job| (job.name.clone(), job.id)).collect();
     assert_eq!(ids.len() as u64, page.total, "a job exists twice: {ids:?}");
     ids
 }

@@ -41,7 +41,7 @@ fn siblings_take_the_same_flags() {
         lab.0.wait_submitted(id);
         let job = lab.0.ask(async |client| client.job_spec(JobId(id)).await);
         assert!(job.name.starts_with(&format!("n{id}")), "{line}: {}", job.name);
-        let file = job.recipe().unwrap().file();
+        let file = job.recipe().unwrap().keys();
         let found = json!([job.priority, job.user, file.gpu, file.labels, file.seed]);
         assert_eq!(found, json!([-3, "ann", "A40", ["night"], 5]), "{line}");
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 
 use fleetune_proto::client::Outcome;
-use fleetune_shared::internal::is_image_pack;
+use fleetune_shared::input_names::is_image_pack;
 use fleetune_shared::view::JobFilter;
 use fleetune_shared::{BlobHash, Device, InputRole, JobId, JobSpec, RequestId};
 use fleetune_tests::fixture;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use fleetune_proto::ErrorCode;
-use fleetune_scheduler::internal::ends::EpochRows;
+use fleetune_scheduler::ends::length::EpochRows;
 use fleetune_shared::{Device, JobSpec, ModelSpec, Recipe, Requirements, Submission, Work};
 use tokio::runtime::Builder;
 use tokio::time::timeout;

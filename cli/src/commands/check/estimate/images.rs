@@ -2,10 +2,10 @@
 
 use std::path::Path;
 
-use fleetune_data::internal::vision_in;
-use fleetune_estimate::internal::known_image_files;
-use fleetune_shared::internal::HasKind;
-use fleetune_shared::internal::vision::{ImageProcessor, Vision, VisionSpec, first_image_key};
+use fleetune_data::chat::tokenizer::image_format::vision_in;
+use fleetune_estimate::model_shape::known_image_files;
+use fleetune_shared::recipe::settings::images::first_image_key;
+use fleetune_shared::vision::{ImageProcessor, Vision, VisionSpec};
 
 use super::model::Model;
 use crate::Failure;

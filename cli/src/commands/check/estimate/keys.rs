@@ -1,7 +1,7 @@
 //! Flags that set keys of a recipe.
 
 use clap::{Args, ValueEnum};
-use fleetune_shared::internal::RecipeKeys;
+use fleetune_shared::recipe::RecipeKeys;
 use serde_json::{Value, json};
 
 use crate::Failure;

@@ -12,19 +12,17 @@ mod tests;
 use std::path::{Path, PathBuf};
 
 use clap::{ArgGroup, Args, ValueEnum};
+use fleetune_estimate::advice::smaller_images;
 use fleetune_estimate::compat::TorchVariant;
-use fleetune_estimate::internal::smaller_images;
 use fleetune_estimate::{Attention, Fit, GpuClass, Sizer, TorchSetting};
 use fleetune_scheduler::calibration::DtypeKind;
-use fleetune_shared::internal::StreamsBlocks;
-use fleetune_shared::internal::vision::first_image_key;
-use fleetune_shared::internal::{
-    HasKeys, HasKind, RecipeKeys, has_packed_weights, unused_quantization_note,
-};
+use fleetune_shared::fit_model::unused_quantization_note;
+use fleetune_shared::model_spec::packed::blocks::has_packed_weights;
 use fleetune_shared::recipe::keys::Key;
-use fleetune_shared::recipe::{Dtype, OneOrMany};
+use fleetune_shared::recipe::settings::images::first_image_key;
+use fleetune_shared::recipe::{Dtype, OneOrMany, RecipeKeys};
 use fleetune_shared::{ByteSize, Device, Gpu, Recipe, Requirements};
-use fleetune_train::internal::ContinuedSize;
+use fleetune_train::continued_size::ContinuedSize;
 
 use self::fleet::{Fleet, note_absence};
 pub(crate) use self::gpus::{gpu, known_gpu, known_gpus, nominal_memory};

@@ -5,7 +5,8 @@ use std::path::Path;
 use clap::ValueEnum;
 use clap::builder::PossibleValue;
 use fleetune_estimate::{Sizer, SizingSpec, TorchSetting, known_config, known_models};
-use fleetune_shared::internal::{MODEL_CONFIG_BYTES_MAX, is_packed_checkpoint};
+use fleetune_shared::limits::MODEL_CONFIG_BYTES_MAX;
+use fleetune_shared::model_spec::packed::blocks::is_packed_checkpoint;
 use fleetune_shared::{Device, ModelSpec, ModelSpecError};
 
 use crate::Failure;
@@ -82,7 +83,7 @@ impl Model {
         if path.is_dir() && model.spec.as_ref().is_ok_and(is_packed_checkpoint) {
             return Ok(Self { spec: Ok(fleetune_model::spec_of(path)?), ..model });
         }
-        Ok(Self { advice: fleetune_model::internal::advice_of_card(path, &text), ..model })
+        Ok(Self { advice: fleetune_model::weights::source::advice_of_card(path, &text), ..model })
     }
 
     /// Reads the text of a `config.json`.

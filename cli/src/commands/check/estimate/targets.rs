@@ -1,8 +1,10 @@
 //! GPUs with which an estimate is compared, and the answers of placement on them.
 
 use fleetune_estimate::Sizer;
-use fleetune_scheduler::internal::fit::{GpuAnswer, IdleFleet, Obstacle, is_accepted};
-use fleetune_shared::internal::{HasKeys, HostLink, StreamsBlocks};
+use fleetune_scheduler::state::Obstacle;
+use fleetune_scheduler::state::idle_fleet::{GpuAnswer, IdleFleet};
+use fleetune_scheduler::state::queue::fit::is_accepted;
+use fleetune_shared::host_link::HostLink;
 use fleetune_shared::{ByteSize, Device, Gpu, ModelSpec, Recipe};
 
 use crate::output::Placed;

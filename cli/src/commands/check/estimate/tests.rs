@@ -96,7 +96,7 @@ fn flags_are_keys_of_a_recipe() {
 fn a_report_names_the_rank_that_it_assumes() {
     for (flags, rank) in [("", Some("8")), ("--rank 16", Some("16")), ("--method full", None)] {
         let (sizer, recipe) = sized(&format!("--model llama-3.2-1b {flags}")).unwrap();
-        let about = super::describe(&sizer, None, &recipe);
+        let about = super::describe(&sizer, &recipe);
         assert_eq!(about.split("; rank ").nth(1), rank, "{about}");
     }
 }
@@ -240,8 +240,6 @@ fn a_folder_or_its_config_is_read_without_weights() {
 
 #[test]
 fn images_count_by_the_flag_a_key_or_the_rows() {
-    use fleetune_shared::internal::vision::HasVision;
-
     let has_images = |flags: &str| sized(flags).unwrap().1.vision().is_some();
     assert!(!has_images("--model qwen3.5-4b"));
     assert!(has_images("--model qwen3.5-4b --images"));

@@ -6,13 +6,14 @@
 use std::cell::RefCell;
 use std::time::Duration;
 
-use fleetune_data::internal::{result_message, turn_message};
+use fleetune_data::chat::episodes::{result_message, turn_message};
 use fleetune_data::{Reply, ReplyParts, ToolCall};
 use fleetune_model::generate::Settings;
+use fleetune_proto::client::chat::chat_with_chunks;
 use fleetune_proto::client::{ChatEvent, ClientError};
-use fleetune_proto::internal::chat_with_chunks;
-use fleetune_rewards::internal::{EpisodeId, FunctionCall, ToolReply, ToolRequest, Toolbox};
-use fleetune_shared::internal::{Episode, Unanswered};
+use fleetune_rewards::tools::messages::{EpisodeId, FunctionCall, ToolReply, ToolRequest};
+use fleetune_rewards::tools::toolbox::Toolbox;
+use fleetune_shared::episode::{Episode, Unanswered};
 use serde_json::{Map, Value, json};
 
 use crate::Failure;
@@ -247,7 +248,7 @@ mod tests {
         ] {
             turn.add(&chunk);
         }
-        let said = fleetune_shared::internal::transcript(&[turn_message(&turn.reply)]);
+        let said = fleetune_shared::episode::transcript(&[turn_message(&turn.reply)]);
         assert_eq!(said, "Wait.\ncall: add({\"a\":1})\ncall: now({})");
         assert_eq!(
             (turn.awaits_results, turn.prompt_tokens, turn.completion_tokens),

@@ -8,7 +8,7 @@ use std::io::{BufRead, IsTerminal};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use fleetune_compute::internal::latest_gpu;
+use fleetune_compute::device::latest_gpu;
 use fleetune_model::generate::Settings;
 use serde_json::{Value, json};
 

@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use fleetune_model::generate::Settings;
-use fleetune_rewards::internal::Toolbox;
-use fleetune_shared::internal::Episode;
+use fleetune_rewards::tools::toolbox::Toolbox;
+use fleetune_shared::episode::Episode;
 use fleetune_shared::recipe::Prompting;
 use serde_json::{Value, json};
 

@@ -2,15 +2,14 @@
 
 use std::path::Path;
 
-use fleetune_data::internal::{episode_of, turn_message};
+use fleetune_data::chat::episodes::{episode_of, turn_message};
 use fleetune_data::{Conversation, Question};
 use fleetune_model::generate::{ConversationCache, Generator, Response, Settings};
-use fleetune_proto::internal::ReadsJobs;
-use fleetune_rewards::internal::Toolbox;
+use fleetune_rewards::tools::toolbox::Toolbox;
 use fleetune_shared::JobRef;
-use fleetune_shared::internal::Episode;
+use fleetune_shared::episode::Episode;
 use fleetune_shared::recipe::Prompting;
-use fleetune_train::internal::ToolChat;
+use fleetune_train::answering::ToolChat;
 use serde_json::{Map, Value};
 
 use super::fleet::FleetModel;
@@ -80,7 +79,7 @@ pub(super) fn in_fleet(context: &Context, name: &str) -> Result<(String, String)
         }
         if let Some(job) = JobRef::of_base(name) {
             let (id, _) = Selector::of_job(job).resolve_model(&client, None).await?;
-            let base = format!("base:{}", client.views().job(id).await?.id);
+            let base = format!("base:{}", client.job(id).await?.id);
             return Ok((base.clone(), base));
         }
         let weights = Selector::of_result(name.parse()?).weights(&client, None).await?;

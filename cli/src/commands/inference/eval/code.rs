@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use fleetune_shared::internal::{HasScorers, HasTools, Scorer, ToolSettings};
 use fleetune_shared::recipe::reward::PythonFunction;
+use fleetune_shared::recipe::settings::scorer::{HasScorers, Scorer};
+use fleetune_shared::recipe::settings::tools::{HasTools, ToolSettings};
 use fleetune_shared::{Input, InputSlot};
 use fleetune_train::tasks::EvalOptions;
 

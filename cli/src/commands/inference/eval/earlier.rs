@@ -1,7 +1,10 @@
 //! Evaluations that the fleet has already, so that `eval --sweep` repeats none.
 
-use fleetune_shared::internal::{Ending, JobDetails, JobInputs, MeasuredBases, may_be_outdated};
+use fleetune_shared::ending::Ending;
+use fleetune_shared::inputs::{JobInputs, MeasuredBases};
+use fleetune_shared::open_view::JobDetails;
 use fleetune_shared::recipe::Quantization;
+use fleetune_shared::score_rules::may_be_outdated;
 use fleetune_shared::{JobId, JobSpec, Work};
 
 /// Job that a command would submit.

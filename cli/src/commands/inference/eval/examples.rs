@@ -2,9 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use fleetune_data::internal::FileOptions;
+use fleetune_data::rows::options::FileOptions;
 use fleetune_shared::Recipe;
-use fleetune_shared::internal::HasKeys;
 
 use crate::Failure;
 use crate::context::Context;

@@ -5,11 +5,14 @@ use std::fs::File;
 use std::path::Path;
 
 use fleetune_proto::Client;
-use fleetune_shared::internal::vision::{HasVision, Vision};
-use fleetune_shared::internal::{JobDetails, Scorer};
-use fleetune_shared::{Artifact, InputRole, JobSpec, Notice, Submission};
-use fleetune_train::internal::{limit_notice, own_scorers, set_scorers, tasks_have_images};
+use fleetune_shared::open_view::JobDetails;
+use fleetune_shared::recipe::settings::scorer::Scorer;
+use fleetune_shared::vision::Vision;
+use fleetune_shared::{Artifact, InputRole, JobSpec, Notice, Recipe, Submission};
 use fleetune_train::tasks::TaskSet;
+use fleetune_train::tasks::first_rows::limit_notice;
+use fleetune_train::tasks::images::tasks_have_images;
+use fleetune_train::tasks::options::{own_scorers, set_scorers};
 
 use super::code::CodeSource;
 use super::request::{EvalRequest, EvalWeights};
@@ -161,7 +164,7 @@ impl Eval {
         }
         if tasks_have_images(&tasks) {
             let Vision { tower, processor } = Box::pin(subject.vision(&client)).await?;
-            let keys = request.options.recipe.as_ref().map(HasVision::image_options);
+            let keys = request.options.recipe.as_ref().map(Recipe::image_options);
             let processor = processor.with(&keys.unwrap_or_default());
             let processor = processor.map_err(|why| Failure::new("input", why))?;
             weights.visions.push(Vision { tower, processor });

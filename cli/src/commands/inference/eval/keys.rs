@@ -3,12 +3,14 @@
 use std::num::NonZeroUsize;
 
 use clap::{Args, Command};
-use fleetune_shared::internal::{SampleBy, ToolKeys, type_mistake};
+use fleetune_shared::recipe::read::type_mistake;
+use fleetune_shared::recipe::sample_by::SampleBy;
+use fleetune_shared::recipe::validate::tools::ToolKeys;
 use fleetune_shared::recipe::{OneOrMany, Prompting};
-use fleetune_train::internal::{
+use fleetune_train::tasks::EvalOptions;
+use fleetune_train::tasks::options::{
     set_image_folder, set_likeliest_class, set_probability, set_stop, set_text_reading,
 };
-use fleetune_train::tasks::EvalOptions;
 use serde::{Deserialize, Deserializer};
 use serde_json::{Map, Value, json};
 

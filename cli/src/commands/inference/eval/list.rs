@@ -3,9 +3,11 @@
 use std::path::Path;
 
 use clap::Args;
-use fleetune_analysis::internal::{Contrast, RowOrder, Score, UnknownScore};
+use fleetune_analysis::contrast::Contrast;
+use fleetune_analysis::score::{Score, UnknownScore};
+use fleetune_analysis::selection::RowOrder;
 use fleetune_analysis::{Answers, Filter, Verdict};
-use fleetune_shared::internal::MainScore;
+use fleetune_shared::main_score::MainScore;
 
 use super::stored::{BASE, Source, Stored, leading_score, summary_led_by};
 use crate::Failure;

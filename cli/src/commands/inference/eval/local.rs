@@ -6,13 +6,15 @@ use std::path::{Path, PathBuf};
 
 use fleetune_compute::memory;
 use fleetune_data::ModelFormat;
-use fleetune_data::internal::prompting_over;
+use fleetune_data::sources::images::prompting_over;
 use fleetune_rewards::Externals;
-use fleetune_rewards::internal::{own_externals, with_models, with_shown_log};
-use fleetune_shared::internal::{HasScorers, HasTools, Scorer, quantization_name};
+use fleetune_rewards::externals::{own_externals, with_models, with_shown_log};
+use fleetune_shared::job::quantization_name;
+use fleetune_shared::recipe::settings::scorer::{HasScorers, Scorer};
+use fleetune_shared::recipe::settings::tools::HasTools;
 use fleetune_shared::{Artifact, BasicError, EvalOrder, RewardRequest, Scores, TrainerEvent};
-use fleetune_train::internal::{limit_notice, requested_prompting};
-use fleetune_train::internal::{set_streaming, set_toolbox};
+use fleetune_train::tasks::first_rows::limit_notice;
+use fleetune_train::tasks::options::{requested_prompting, set_streaming, set_toolbox};
 use fleetune_train::tasks::{Candidate, EvalOptions, Evaluator, Report};
 use fleetune_train::{EngineError, Observer};
 

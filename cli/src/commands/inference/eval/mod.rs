@@ -23,11 +23,11 @@ use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use fleetune_shared::internal::{HasKind, HasScorers, Scorer};
 use fleetune_shared::recipe::OneOrMany;
+use fleetune_shared::recipe::settings::scorer::{HasScorers, Scorer};
 use fleetune_shared::{JobLookup, Weights};
-use fleetune_train::internal::{set_image_folder, set_stop};
 use fleetune_train::tasks::EvalOptions;
+use fleetune_train::tasks::options::{set_image_folder, set_stop};
 
 use self::answers::AnswersFile;
 pub(crate) use self::code::CodeSource;

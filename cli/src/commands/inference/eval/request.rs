@@ -9,20 +9,22 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use fleetune_data::internal::FileOptions;
-use fleetune_estimate::internal::{EvalTower, with_streamed_estimate};
-use fleetune_scheduler::internal::Directions;
+use fleetune_data::rows::options::FileOptions;
+use fleetune_estimate::streaming::with_streamed_estimate;
+use fleetune_estimate::tower::EvalTower;
+use fleetune_scheduler::compare::direction::Directions;
 use fleetune_scheduler::state::Addition;
-use fleetune_shared::internal::vision::Vision;
-use fleetune_shared::internal::{
-    EVAL_NEW_TOKENS, HasScorers, HasTools, TOOL_EVAL_NEW_TOKENS, encoder_names,
-};
+use fleetune_shared::job::EVAL_NEW_TOKENS;
+use fleetune_shared::recipe::settings::scorer::{HasScorers, encoder_names};
+use fleetune_shared::recipe::settings::tools::{HasTools, TOOL_EVAL_NEW_TOKENS};
 use fleetune_shared::recipe::{Prompting, Quantization};
+use fleetune_shared::vision::Vision;
 use fleetune_shared::{EvalSpec, Input, InputRole, InputSlot, JobId, JobSpec, ModelSpec, Work};
-use fleetune_train::internal::{
-    draw_examples, file_options, file_options_of, requested_prompting, set_scorers, task_tokens,
-    write_no_base_file, write_option_files,
-};
+use fleetune_train::tasks::fewshot_draw::draw_examples;
+use fleetune_train::tasks::images::task_tokens;
+use fleetune_train::tasks::job_files::{write_no_base_file, write_option_files};
+use fleetune_train::tasks::options::{file_options, requested_prompting, set_scorers};
+use fleetune_train::tasks::read::file_options_of;
 use fleetune_train::tasks::{EvalOptions, TaskSet};
 use serde_json::json;
 

@@ -3,10 +3,15 @@
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Seek};
 
-use fleetune_analysis::internal::{Contrast, RowOrder, Score, Summary, spoiled_rows};
+use fleetune_analysis::answers::spoiled_rows;
+use fleetune_analysis::contrast::Contrast;
+use fleetune_analysis::score::{Score, Summary};
+use fleetune_analysis::selection::RowOrder;
 use fleetune_analysis::{Answers, Filter, Page, Verdict};
-use fleetune_scheduler::internal::Directions;
-use fleetune_shared::internal::{HasScorers, MainScore, Scorer, is_tool_metric};
+use fleetune_scheduler::compare::direction::Directions;
+use fleetune_shared::main_score::MainScore;
+use fleetune_shared::recipe::settings::scorer::{HasScorers, Scorer};
+use fleetune_shared::tool_use::is_tool_metric;
 use fleetune_train::tasks::{EvalOptions, TaskSet};
 use serde_json::{Value, json};
 

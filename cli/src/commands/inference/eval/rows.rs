@@ -2,7 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use fleetune_data::internal::{FileOptions, PlainText, plain_text_in};
+use fleetune_data::rows::options::{FileOptions, plain_text_in};
+use fleetune_data::rows::running_text::PlainText;
 
 use crate::Failure;
 use crate::context::Context;

@@ -3,18 +3,22 @@
 use std::path::{Path, PathBuf};
 
 use fleetune_card::ModelCard;
-use fleetune_card::internal::{has_scorers, ranking_on, scored_stage};
+use fleetune_card::card::ranking_on;
+use fleetune_card::job::has_scorers;
+use fleetune_card::stages::scored_stage;
 use fleetune_proto::Client;
-use fleetune_proto::internal::ReadsJobs;
-use fleetune_scheduler::internal::Directions;
+use fleetune_scheduler::compare::direction::Directions;
 use fleetune_shared::Recipe;
-use fleetune_shared::internal::{
-    HasKeys, HasKind, HasScorers, JobDetails, MainScore, RecipeKeys, Scorer, ScorerKind,
-    ScorerList, TextScore, ToolKeys,
-};
+use fleetune_shared::main_score::MainScore;
+use fleetune_shared::open_view::JobDetails;
 use fleetune_shared::recipe::reward::PythonFunction;
-use fleetune_shared::recipe::{FinetuningTask, OneOrMany, Prompting};
-use fleetune_train::internal::{check_scorable, set_scorers};
+use fleetune_shared::recipe::settings::scorer::{HasScorers, Scorer, ScorerKind};
+use fleetune_shared::recipe::settings::text_score::TextScore;
+use fleetune_shared::recipe::validate::scorers::ScorerList;
+use fleetune_shared::recipe::validate::tools::ToolKeys;
+use fleetune_shared::recipe::{FinetuningTask, OneOrMany, Prompting, RecipeKeys};
+use fleetune_train::tasks::options::set_scorers;
+use fleetune_train::tasks::references::check_scorable;
 use fleetune_train::tasks::{EvalOptions, TaskSet};
 use serde_json::{Value, json};
 
@@ -166,7 +170,7 @@ pub(super) fn drop_unfit_scorers(
 /// Returns the training of a job's weights. A merge stands for the training of its adapter.
 pub(super) async fn training_of(client: &Client, job: &JobDetails) -> Result<JobDetails, Failure> {
     let parents = job.lineage.as_ref().map_or(&[][..], |it| &it.parents);
-    let parent = client.views().readable_jobs(parents).await?.into_iter().next();
+    let parent = client.readable_jobs(parents).await?.into_iter().next();
     Ok(parent.unwrap_or_else(|| job.clone()))
 }
 

@@ -4,14 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroUsize;
 
 use fleetune_proto::Client;
-use fleetune_proto::internal::ReadsJobs;
 use fleetune_proto::v1::CompareRequest;
-use fleetune_scheduler::internal::study::{Baseline, Configuration, Study, TestSet};
-use fleetune_shared::internal::{
-    Importances, JobDetails, JobLine, MainScore, SweepDetails, ToolUse, configuration,
-    final_result, is_tool_metric,
-};
+use fleetune_scheduler::compare::study::{Baseline, Configuration, Study, TestSet};
+use fleetune_shared::main_score::MainScore;
+use fleetune_shared::open_view::{JobDetails, JobLine, SweepDetails};
+use fleetune_shared::sweep::final_result;
+use fleetune_shared::tool_use::{ToolUse, is_tool_metric};
+use fleetune_shared::trial_label::configuration;
 use fleetune_shared::view::JobFilter;
+use fleetune_shared::view_query::Importances;
 use fleetune_shared::{JobId, JobSpec, Submission, job_ranges};
 use serde_json::{Map, Value, json};
 
@@ -133,7 +134,7 @@ impl Eval {
             let mut rows = Vec::new();
             let mut evaluations = Vec::new();
             for (weights, job) in evaluated.iter().zip(&ended) {
-                let evaluation = client.views().job(job.id).await?;
+                let evaluation = client.job(job.id).await?;
                 Box::pin(repeat_warnings(client, job.id, output)).await;
                 rows.push(JobScores::new(weights, &evaluation));
                 evaluations.push((weights.job.id, evaluation));
@@ -168,7 +169,7 @@ impl Eval {
         };
         let (owner, mut wanted) = (submitter.owner(client).await?, Vec::new());
         for (spec, JobWeights { job, .. }) in hashed.into_iter().zip(evaluated) {
-            let mut earlier = client.views().readable_jobs(&job.evaluations).await?;
+            let mut earlier = client.readable_jobs(&job.evaluations).await?;
             // The command would wait for the place of another user's job in the queue.
             earlier.retain(|it| it.phase.is_final() || it.user == owner);
             let storage = TrainedBase::of_job(client, job).await?.storage;
@@ -259,8 +260,7 @@ async fn chosen_trials(
 /// Returns an error that names the `chosen` trials of a sweep whose results were removed, if there are any.
 async fn require_stored(client: &Client, sweep: &str, chosen: &[JobId]) -> Result<(), Failure> {
     let filter = JobFilter { sweep: Some(sweep.into()), results: true, ..JobFilter::default() };
-    let stored =
-        BTreeSet::from_iter(client.views().jobs(filter).await?.jobs.iter().map(|it| it.id));
+    let stored = BTreeSet::from_iter(client.jobs(filter).await?.jobs.iter().map(|it| it.id));
     let removed = BTreeSet::from_iter(chosen.iter().filter(|id| !stored.contains(id)));
     if removed.is_empty() {
         return Ok(());

@@ -6,12 +6,12 @@ use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 
 use fleetune_analysis::Answers;
-use fleetune_analysis::internal::{Score, Summary};
-use fleetune_card::internal::ranking_on;
+use fleetune_analysis::score::{Score, Summary};
+use fleetune_card::card::ranking_on;
 use fleetune_proto::Client;
-use fleetune_proto::internal::ReadsJobs;
-use fleetune_scheduler::internal::Directions;
-use fleetune_shared::internal::{JobDetails, MainScore};
+use fleetune_scheduler::compare::direction::Directions;
+use fleetune_shared::main_score::MainScore;
+use fleetune_shared::open_view::JobDetails;
 use fleetune_shared::{Artifact, ArtifactFile, JobId, JobRef, Weights};
 
 use crate::Failure;
@@ -197,7 +197,7 @@ impl Source {
 
 /// Returns the directions of the training behind a job's answers, if the user may read it.
 async fn directions_of(client: &Client, mut id: JobId) -> Result<Directions, Failure> {
-    while !client.views().readable_jobs(&[id]).await?.is_empty() {
+    while !client.readable_jobs(&[id]).await?.is_empty() {
         let spec = client.job_spec(id).await?;
         match Directions::of_job(id, &spec.work) {
             ControlFlow::Break(directions) => return Ok(directions),

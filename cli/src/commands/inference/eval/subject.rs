@@ -2,13 +2,16 @@
 
 use std::path::{Path, PathBuf};
 
-use fleetune_data::internal::{complete_prompting, prompting_over, vision_in};
+use fleetune_data::chat::tokenizer::image_format::vision_in;
+use fleetune_data::chat::tokenizer::prompt_file::complete_prompting;
+use fleetune_data::sources::images::prompting_over;
 use fleetune_data::{PROMPTING_FILE, saved_prompting};
 use fleetune_proto::Client;
-use fleetune_shared::internal::has_packed_weights;
-use fleetune_shared::internal::vision::{ImageProcessor, Vision};
-use fleetune_shared::internal::{TRAINED_PROMPTS_FILE, prompting_of_recipe};
+use fleetune_shared::model_spec::packed::blocks::has_packed_weights;
+use fleetune_shared::recipe::asking::prompting_of_recipe;
 use fleetune_shared::recipe::{Prompting, Quantization};
+use fleetune_shared::result_files::TRAINED_PROMPTS_FILE;
+use fleetune_shared::vision::{ImageProcessor, Vision};
 use fleetune_shared::{ArtifactKind, Device, Input, InputRole, ModelSpec, Recipe};
 use serde_json::json;
 

@@ -5,12 +5,14 @@
 
 use std::path::Path;
 
-use fleetune_data::internal::{PlainText, TaskRow, read_task, text_of_example};
+use fleetune_data::encoding::asked::{TaskRow, read_task};
+use fleetune_data::encoding::example::text_of_example;
+use fleetune_data::rows::running_text::PlainText;
 use fleetune_data::{Next, RowReader};
 use fleetune_shared::Notice;
-use fleetune_shared::internal::SampleBy;
 use fleetune_shared::recipe::Prompting;
-use fleetune_train::internal::{file_options, requested_prompting, set_text_reading};
+use fleetune_shared::recipe::sample_by::SampleBy;
+use fleetune_train::tasks::options::{file_options, requested_prompting, set_text_reading};
 use serde_json::{Map, Value};
 
 use super::EvalRequest;

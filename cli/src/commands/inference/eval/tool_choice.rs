@@ -1,8 +1,8 @@
 //! The tools of a request: their choice, their note, and their trial in a dry run.
 
-use fleetune_shared::internal::HasTools;
-use fleetune_train::internal::{set_toolbox, set_tools};
+use fleetune_shared::recipe::settings::tools::HasTools;
 use fleetune_train::tasks::TaskSet;
+use fleetune_train::tasks::options::{set_toolbox, set_tools};
 
 use super::code::CodeSource;
 use super::request::EvalRequest;

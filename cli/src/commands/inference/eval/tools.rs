@@ -3,7 +3,9 @@
 use std::path::PathBuf;
 
 use fleetune_shared::Recipe;
-use fleetune_shared::internal::{HasKeys, HasTools, JobDetails, TOOL_EVAL_NEW_TOKENS, ToolKeys};
+use fleetune_shared::open_view::JobDetails;
+use fleetune_shared::recipe::settings::tools::{HasTools, TOOL_EVAL_NEW_TOKENS};
+use fleetune_shared::recipe::validate::tools::ToolKeys;
 use serde_json::Value;
 
 use super::code::CodeSource;

@@ -86,7 +86,7 @@ impl OutFile {
 impl Drop for OutFile {
     fn drop(&mut self) {
         // Only a checkpoint is of use to a later command.
-        if matches!(fleetune_train::internal::begun_run(Some(&self.work)), Ok(None)) {
+        if matches!(fleetune_train::resume::begun_run(Some(&self.work)), Ok(None)) {
             let _ = fs::remove_dir_all(&self.work);
         }
     }

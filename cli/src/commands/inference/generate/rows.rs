@@ -4,10 +4,12 @@ use std::path::{Path, PathBuf};
 
 use clap::{ArgGroup, Args};
 use fleetune_proto::Client;
-use fleetune_shared::internal::{RecipeKeys, ToolUse, refuse_first_part};
+use fleetune_shared::recipe::RecipeKeys;
+use fleetune_shared::recipe::idle_gpus::refuse_first_part;
+use fleetune_shared::tool_use::ToolUse;
 use fleetune_shared::{Device, JobId, JobSpec, Submission, TrainOrder, TrainSummary};
-use fleetune_train::internal::unlogged_warnings;
 use fleetune_train::preflight::Preflight;
+use fleetune_train::preflight::training::unlogged_warnings;
 use serde_json::{Map, Value, json};
 
 use super::Generate;
@@ -165,7 +167,7 @@ impl Generate {
         let disk = block_on_to_the_end(Box::pin(self.recipe(context, ModelFiles::All)))?;
         let (run, device) =
             (self.rows.resolve(&disk)?, self.device.unwrap_or(DeviceArg::Auto).resolve(output));
-        let begun = fleetune_train::internal::begun_run(Some(&file.work))?.map(|it| it.recipe);
+        let begun = fleetune_train::resume::begun_run(Some(&file.work))?.map(|it| it.recipe);
         let run = match &begun {
             Some(begun) => run.resuming(begun)?,
             None => run.for_device(device)?,

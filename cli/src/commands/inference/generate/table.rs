@@ -8,8 +8,8 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 
-use fleetune_data::internal::Spellings;
-use fleetune_scheduler::internal::inert;
+use fleetune_data::rows::spellings::Spellings;
+use fleetune_scheduler::compare::csv::inert;
 use fleetune_shared::Notice;
 use serde_json::{Map, Value};
 

@@ -5,9 +5,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
 use fleetune_proto::Client;
-use fleetune_proto::internal::Models;
+use fleetune_proto::client::registry::Models;
 use fleetune_serve::{AdapterFiles, AdapterSource, ApiError, Lookup};
-use fleetune_shared::internal::registry::ModelRef;
+use fleetune_shared::registry::ModelRef;
 use fleetune_shared::{ArtifactKind, JobRef};
 use tokio::sync::OnceCell;
 

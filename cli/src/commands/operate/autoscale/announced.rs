@@ -1,6 +1,6 @@
 //! Announcements to the fleet of the GPUs that the autoscaler can bring.
 
-use fleetune_shared::internal::Announcement;
+use fleetune_shared::demand::Announcement;
 use serde::{Deserialize, Serialize};
 
 use crate::limits::AUTOSCALE_ANNOUNCE_EVERY;

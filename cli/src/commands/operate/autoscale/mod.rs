@@ -18,11 +18,11 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, FromArgMatches, Subcommand};
-use fleetune_agent::internal::device_of;
+use fleetune_agent::probe::settings::device_of;
 use fleetune_agent::{GpuChoice, GpuSettings};
 use fleetune_loopback::names_loopback;
 use fleetune_proto::client::{host_and_port, split_addresses};
-use fleetune_shared::internal::{Announcement, GpuKind};
+use fleetune_shared::demand::{Announcement, GpuKind};
 use fleetune_shared::{AgentName, ByteSize};
 
 use super::agent::Agent;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use fleetune_proto::Client;
 use fleetune_shared::Availability;
-use fleetune_shared::internal::{ALLOCATION_LABEL, Announcement, Demand};
+use fleetune_shared::demand::{ALLOCATION_LABEL, Announcement, Demand};
 
 use super::announced::Announced;
 use super::folder::Folder;
@@ -84,11 +84,12 @@ impl Scaler {
         if self.folder.is_none() || last.is_some_and(|it| it.covers(&self.supply, at_ms)) {
             return Ok(());
         }
-        let refusal = match fleetune_proto::internal::announce(&self.client, &self.supply).await {
-            Ok(()) => None,
-            Err(error) if error.code.as_str() == "unavailable" => return Err(error.into()),
-            Err(error) => Some(error.message),
-        };
+        let refusal =
+            match fleetune_proto::client::demand::announce(&self.client, &self.supply).await {
+                Ok(()) => None,
+                Err(error) if error.code.as_str() == "unavailable" => return Err(error.into()),
+                Err(error) => Some(error.message),
+            };
         let announced = Announced { announcement: self.supply.clone(), at_ms, refusal };
         if let Some(why) = announced.new_refusal(last) {
             self.warn(&format!("the fleet counts these GPUs only after they have joined: {why}"));
@@ -98,7 +99,7 @@ impl Scaler {
     }
 
     async fn demand(&self) -> Result<Demand, Failure> {
-        Ok(fleetune_proto::internal::demand(&self.client, &self.supply.kind).await?)
+        Ok(fleetune_proto::client::demand::demand(&self.client, &self.supply.kind).await?)
     }
 
     /// Returns what a round has done, and the message of a submission that has failed.

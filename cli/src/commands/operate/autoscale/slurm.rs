@@ -6,7 +6,7 @@ use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::process::Stdio;
 
-use fleetune_shared::internal::ALLOCATION_LABEL;
+use fleetune_shared::demand::ALLOCATION_LABEL;
 use tokio::process::Command;
 
 use super::policy::{Answer, Listing};

@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
-use fleetune_agent::internal::CudaDriver;
 use fleetune_agent::probe::DriverSurvey;
+use fleetune_agent::trial_gpus::CudaDriver;
 use fleetune_proto::client::LastBackup;
 use fleetune_proto::health::FleetHealth;
-use fleetune_shared::internal::{AgentDetails, StoredBytes};
+use fleetune_shared::open_view::AgentDetails;
+use fleetune_shared::stored_bytes::StoredBytes;
 use fleetune_shared::{AgentName, ByteSize, Role};
 
 use crate::Failure;

@@ -5,7 +5,9 @@ use std::ops::RangeInclusive;
 use fleetune_proto::client::LastBackup;
 use fleetune_proto::health::{FleetHealth, Problem, ProblemKind, clock_difference};
 use fleetune_proto::members::{MemberView, MembersView};
-use fleetune_shared::internal::{AgentDetails, ShownStatus, StoredBytes, StoredKind};
+use fleetune_shared::agent_status::ShownStatus;
+use fleetune_shared::open_view::AgentDetails;
+use fleetune_shared::stored_bytes::{StoredBytes, StoredKind};
 use fleetune_shared::{Availability, ByteSize};
 
 use super::facts::{Fact, Fleet, NoFleet, VERSION};

@@ -4,8 +4,8 @@ use std::env::consts::ARCH;
 use std::path::PathBuf;
 
 use fleetune_agent::VISIBLE_DEVICES;
-use fleetune_agent::internal::CudaDriver;
 use fleetune_agent::probe::DriverSurvey;
+use fleetune_agent::trial_gpus::CudaDriver;
 use fleetune_proto::health::FREE_BYTES_MIN;
 use fleetune_shared::ByteSize;
 
@@ -147,7 +147,7 @@ fn bans(LocalAgent { name, banned_kernels, .. }: &LocalAgent) -> Finding {
         "banned kernels: {}; jobs use slower ones, or else go to other GPUs",
         banned_kernels.join(", ")
     );
-    let remedy = fleetune_compute::internal::PLEASE_REPORT;
+    let remedy = fleetune_compute::gpu::PLEASE_REPORT;
     Check::Driver.found(Warning, message, remedy).about(format!("{name} on this machine"))
 }
 

@@ -1,11 +1,13 @@
 //! Findings for given facts.
 
-use fleetune_agent::internal::{CudaDriver, TrialError};
 use fleetune_agent::probe::{DriverSurvey, ProbeError};
+use fleetune_agent::runner::trial::TrialError;
+use fleetune_agent::trial_gpus::CudaDriver;
 use fleetune_proto::client::LastBackup;
 use fleetune_proto::health::{FREE_BYTES_MIN, FleetHealth, Problem, ProblemKind};
 use fleetune_proto::members::{MemberId, MemberRole, MemberView, MembersView};
-use fleetune_shared::internal::{AgentDetails, StoredBytes, StoredKind};
+use fleetune_shared::open_view::AgentDetails;
+use fleetune_shared::stored_bytes::{StoredBytes, StoredKind};
 use fleetune_shared::view::AgentView;
 use fleetune_shared::{Availability, ByteSize};
 use proptest::prelude::*;

@@ -6,9 +6,12 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use fleetune_agent::internal::{CudaDriver, SANDBOX_REMEDY, Trial, TrialError, TrialGpu, sandbox};
+use fleetune_agent::isolation::{SANDBOX_REMEDY, sandbox};
+use fleetune_agent::runner::trial::{Trial, TrialError};
+use fleetune_agent::trial_gpus::{CudaDriver, TrialGpu};
 use fleetune_agent::{ShutdownSignals, own_program};
-use fleetune_compute::internal::{PLEASE_REPORT, capability_min};
+use fleetune_compute::error::capability_min;
+use fleetune_compute::gpu::PLEASE_REPORT;
 
 use super::facts::Machine;
 use super::finding::Status::{Error, Unchecked, Warning};

@@ -20,7 +20,7 @@ use std::fs;
 
 use clap::Subcommand;
 use fleetune_shared::AgentName;
-use fleetune_system::internal::require_linux;
+use fleetune_system::machine::require_linux;
 use serde_json::json;
 
 use crate::Failure;

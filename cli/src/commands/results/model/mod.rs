@@ -6,9 +6,9 @@ mod upload;
 
 use clap::{Args, Subcommand};
 use fleetune_proto::Client;
-use fleetune_proto::internal::Models;
-use fleetune_scheduler::internal::registry::model_warnings;
-use fleetune_shared::internal::registry::{Alias, AliasRequest, ModelRef, ModelView};
+use fleetune_proto::client::registry::Models;
+use fleetune_scheduler::compare::versions::model_warnings;
+use fleetune_shared::registry::{Alias, AliasRequest, ModelRef, ModelView};
 
 use crate::Failure;
 use crate::commands::options::length::Length;

@@ -4,11 +4,9 @@ use std::path::PathBuf;
 
 use clap::Args;
 use fleetune_proto::Client;
-use fleetune_proto::internal::Models;
+use fleetune_proto::client::registry::Models;
 use fleetune_shared::ArtifactKind;
-use fleetune_shared::internal::registry::{
-    Alias, ModelName, RegisterReply, RegisterRequest, VersionSource,
-};
+use fleetune_shared::registry::{Alias, ModelName, RegisterReply, RegisterRequest, VersionSource};
 
 use super::named_user;
 use super::upload::Upload;

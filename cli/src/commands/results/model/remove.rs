@@ -1,8 +1,8 @@
 //! `fleetune model remove`.
 
 use clap::Args;
-use fleetune_proto::internal::Models;
-use fleetune_shared::internal::registry::{ModelRef, RemoveModelRequest, VersionId};
+use fleetune_proto::client::registry::Models;
+use fleetune_shared::registry::{ModelRef, RemoveModelRequest, VersionId};
 use serde_json::json;
 
 use crate::Failure;

@@ -3,11 +3,11 @@
 use std::path::Path;
 
 use fleetune_card::Source;
-use fleetune_card::internal::has_images;
-use fleetune_data::internal::vision_in;
+use fleetune_card::registered::has_images;
+use fleetune_data::chat::tokenizer::image_format::vision_in;
 use fleetune_hub::ModelFiles;
 use fleetune_proto::Client;
-use fleetune_shared::internal::registry::{ModelFileSet, UploadedModel, VersionSource};
+use fleetune_shared::registry::{ModelFileSet, UploadedModel, VersionSource};
 use fleetune_shared::{Input, InputRole};
 use serde_json::json;
 

@@ -7,8 +7,7 @@ use fleetune_agent::{DeviceChoice, GpuSettings};
 use fleetune_compute::GpuInfo;
 use fleetune_coordinator::Settings;
 use fleetune_proto::Client;
-use fleetune_proto::internal::ReadsJobs;
-use fleetune_shared::internal::AgentDetails;
+use fleetune_shared::open_view::AgentDetails;
 use fleetune_shared::{AgentName, ByteSize};
 
 use crate::Failure;

@@ -12,11 +12,11 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use clap::Args;
-use fleetune_agent::internal::private_tempdir;
+use fleetune_agent::private_tempdir;
 use fleetune_compute::GpuInfo;
 use fleetune_model::generate::Generator;
-use fleetune_proto::internal::{JobEvent, ReadsJobs};
-use fleetune_shared::internal::{JobDetails, JobLine};
+use fleetune_proto::client::watch::JobEvent;
+use fleetune_shared::open_view::{JobDetails, JobLine};
 use fleetune_shared::view::{Explanation, JobFilter, JobPhase};
 use fleetune_shared::{ByteSize, JobId, Submission};
 use serde_json::json;
@@ -222,7 +222,7 @@ async fn placed(
     let mut jobs = Vec::new();
     for _ in 0..100 {
         // The demo's fleet has no other jobs.
-        jobs = client.views().jobs(JobFilter::default()).await?.jobs;
+        jobs = client.jobs(JobFilter::default()).await?.jobs;
         jobs.reverse();
         if jobs.iter().filter(|job| job.agent.is_some()).count() == count {
             break;

@@ -1,7 +1,7 @@
 //! Drawn shapes with invented names. Only the outline tells the name: colour, size and place are random.
 
-use fleetune_images::internal::png;
-use fleetune_shared::internal::vision::Size;
+use fleetune_images::encode::png;
+use fleetune_shared::vision::Size;
 
 /// Pixels along a side of an image.
 const SIDE: usize = 128;

@@ -3,9 +3,9 @@
 use std::path::Path;
 
 use fleetune_shared::Device;
-use fleetune_shared::internal::registry::ModelRef;
 use fleetune_shared::recipe::PeftType;
-use fleetune_train::internal::ContinuedSize;
+use fleetune_shared::registry::ModelRef;
+use fleetune_train::continued_size::ContinuedSize;
 
 use super::draft::Draft;
 use crate::Failure;

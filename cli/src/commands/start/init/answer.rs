@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use fleetune_shared::internal::{Classes, Label, LabelSet, SetFilter};
+use fleetune_shared::labels::{Classes, Label, LabelSet, SetFilter};
 use serde_json::{Value, json};
 
 use super::table::{Column, is_code, is_list, nested, text_of};

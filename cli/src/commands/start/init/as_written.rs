@@ -1,10 +1,11 @@
 //! Roles of the columns of rows that training reads as they are: those of a known format, and those
 //! that the user's keys or an adapter describe.
 
-use fleetune_data::internal::{ExamplePart, layout_of_reader, question_of_pair};
+use fleetune_data::column_names::ExamplePart;
+use fleetune_data::encoding::asked::layout_of_reader;
+use fleetune_data::format::checks::pairs::question_of_pair;
 use fleetune_data::{RowReader, question_and_answer};
-use fleetune_shared::internal::RecipeKeys;
-use fleetune_shared::recipe::{DataFormat, FinetuningTask, RowLayout};
+use fleetune_shared::recipe::{DataFormat, FinetuningTask, RecipeKeys, RowLayout};
 use serde_json::json;
 
 use super::answer::{Answer, Kind};

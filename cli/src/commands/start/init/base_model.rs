@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use fleetune_data::ModelFormat;
-use fleetune_shared::internal::default_learning_rate;
 use fleetune_shared::recipe::FinetuningTask;
+use fleetune_shared::recipe::validate::training::default_learning_rate;
 use fleetune_shared::{Device, Notice};
 
 use super::choice::{Choice, Role};

@@ -9,9 +9,8 @@
 use clap::Args;
 use fleetune_data::{RowReader, fold_column_names, format_with_preferences};
 use fleetune_shared::Notice;
-use fleetune_shared::internal::RecipeKeys;
-use fleetune_shared::recipe::DataFormat;
 use fleetune_shared::recipe::FinetuningTask::{Grpo, Rloo, Sft};
+use fleetune_shared::recipe::{DataFormat, RecipeKeys};
 use serde_json::json;
 
 use super::answer::Answer;

@@ -3,9 +3,8 @@
 //! Lists of words only rank the guesses. A choice is certain if the layout is a standard one or no
 //! other candidate exists, and if it leaves out no text and no rating.
 
-use fleetune_shared::internal::RecipeKeys;
-use fleetune_shared::recipe::DataFormat;
 use fleetune_shared::recipe::FinetuningTask::{Cpo, Dpo, Orpo, Reward, Simpo};
+use fleetune_shared::recipe::{DataFormat, RecipeKeys};
 use serde_json::{Value, json};
 
 use super::answer::Kind;

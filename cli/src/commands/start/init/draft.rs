@@ -1,7 +1,7 @@
 //! Recipe in the making: keys with comments, below the user's changes.
 
 use fleetune_shared::Recipe;
-use fleetune_shared::internal::RecipeKeys;
+use fleetune_shared::recipe::RecipeKeys;
 use serde_json::{Map, Value};
 
 use crate::Failure;

@@ -3,8 +3,9 @@
 use std::path::Path;
 
 use fleetune_shared::Notice;
-use fleetune_shared::internal::{RecipeKeys, ToolKeys};
 use fleetune_shared::recipe::FinetuningTask::{Grpo, Rloo, Sft};
+use fleetune_shared::recipe::RecipeKeys;
+use fleetune_shared::recipe::validate::tools::ToolKeys;
 use serde_json::Value;
 
 use super::shell_word;

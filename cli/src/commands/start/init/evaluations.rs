@@ -1,6 +1,6 @@
 //! Number of a run's evaluations, by what one costs beside the training.
 
-use fleetune_estimate::internal::evaluation_cost;
+use fleetune_estimate::evaluation_cost::evaluation_cost;
 use fleetune_shared::{Device, Recipe};
 
 /// Answers in a decoding pass. Short ones reach 64 on a GPU, and a CPU has 8.

@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
-use fleetune_data::internal::{Measured, measure_rows};
-use fleetune_rewards::internal::Toolbox;
+use fleetune_data::sets::preview::{Measured, measure_rows};
+use fleetune_rewards::tools::toolbox::Toolbox;
 use fleetune_shared::Device;
 
 use super::choice::FLAGS;

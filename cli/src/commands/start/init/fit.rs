@@ -1,10 +1,10 @@
 //! Choice of the method, the row length and the micro-batch among the answers of placement.
 
-use fleetune_estimate::internal::micro_batch_min;
+use fleetune_estimate::advice::micro_batch_min;
 use fleetune_estimate::{EstimateInterval, Headroom, Sizer};
-use fleetune_scheduler::internal::fit::{GpuAnswer, Obstacle, int8_notes};
-use fleetune_shared::internal::vision::HasVision;
-use fleetune_shared::internal::{HasKeys, StreamsBlocks};
+use fleetune_scheduler::state::Obstacle;
+use fleetune_scheduler::state::idle_fleet::GpuAnswer;
+use fleetune_scheduler::state::queue::int8::int8_notes;
 use fleetune_shared::recipe::HeldOut;
 use fleetune_shared::{ByteSize, Device, ModelSpec, Recipe};
 

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use fleetune_shared::internal::Label;
+use fleetune_shared::labels::Label;
 use serde_json::Value;
 
 use super::table::{Column, is_code, is_filled, is_nearly_all, text_of};

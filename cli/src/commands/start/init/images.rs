@@ -7,11 +7,12 @@
 
 use std::collections::BTreeSet;
 
-use fleetune_data::internal::ImageColumns;
-use fleetune_images::internal::{Image, is_image_file};
+use fleetune_data::rows::image_columns::ImageColumns;
+use fleetune_images::formats::is_image_file;
+use fleetune_images::image::Image;
 use fleetune_shared::Notice;
-use fleetune_shared::internal::vision::{HasVision, ImageOptions, Size, Vision};
 use fleetune_shared::recipe::RowLayout;
+use fleetune_shared::vision::{ImageOptions, Size, Vision};
 use serde_json::{Value, json};
 
 use super::choice::{Choice, Role, Usage};

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use fleetune_estimate::internal::depends_on_passes;
-use fleetune_shared::internal::{Label, Naming};
+use fleetune_estimate::run_plan::depends_on_passes;
+use fleetune_shared::labels::{Label, Naming};
 use fleetune_shared::recipe::HeldOut;
 use fleetune_shared::{ModelSpec, Notice};
 use serde_json::{Map, Value, json};

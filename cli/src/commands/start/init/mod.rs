@@ -52,8 +52,8 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use fleetune_data::{Preview, RowPreview};
 use fleetune_shared::ByteSize;
-use fleetune_shared::internal::{RecipeKeys, ToolKeys};
-use fleetune_shared::recipe::{eval_metric_name, is_task_metric};
+use fleetune_shared::recipe::validate::tools::ToolKeys;
+use fleetune_shared::recipe::{RecipeKeys, eval_metric_name, is_task_metric};
 use serde_json::{Value, json};
 
 use self::choice::Usage;
@@ -228,7 +228,7 @@ impl Init {
         if self.sweep {
             let rate = draft.recipe()?.schedule.learning_rate;
             sweep::describe(&mut draft, rate, self.grow);
-            let checked = fleetune_scheduler::internal::sweep::check(&draft.written()?);
+            let checked = fleetune_scheduler::sweep::check::check(&draft.written()?);
             checked.map_err(|error| Failure::new("recipe", error.to_string()))?;
         }
         disk.file = draft.written()?;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use fleetune_data::DataFolder;
-use fleetune_images::internal::is_image_file;
+use fleetune_images::formats::is_image_file;
 use fleetune_shared::Notice;
 use serde_json::Value;
 

@@ -1,10 +1,11 @@
 //! Keys for plain text that is learned in blocks: a book across the ends of its lines, or long rows.
 
 use fleetune_data::RowPreview;
-use fleetune_data::internal::limits::PASSAGE_BYTES;
-use fleetune_data::internal::{FileOptions, PlainText};
+use fleetune_data::documented_limits::PASSAGE_BYTES;
+use fleetune_data::rows::options::FileOptions;
+use fleetune_data::rows::running_text::PlainText;
 use fleetune_shared::Notice;
-use fleetune_shared::internal::{HasKeys, RecipeKeys};
+use fleetune_shared::recipe::RecipeKeys;
 
 use super::draft::Draft;
 use super::first_rows::measure_first;

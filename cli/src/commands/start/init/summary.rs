@@ -1,7 +1,6 @@
 //! The lines of `init` about the method, its memory and the GPUs that take the recipe.
 
-use fleetune_scheduler::internal::fit::GpuAnswer;
-use fleetune_shared::internal::HasKeys;
+use fleetune_scheduler::state::idle_fleet::GpuAnswer;
 use fleetune_shared::recipe::Quantization;
 use fleetune_shared::{ByteSize, ModelSpec, Recipe};
 

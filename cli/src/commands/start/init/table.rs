@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::sync::LazyLock;
 
 use fleetune_data::parse_literal;
-use fleetune_shared::internal::{Classes, Label};
+use fleetune_shared::labels::{Classes, Label};
 use regex::Regex;
 use serde_json::{Map, Value, json};
 

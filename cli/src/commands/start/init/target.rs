@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use fleetune_proto::ErrorCode;
-use fleetune_scheduler::internal::fit::IdleFleet;
-use fleetune_shared::internal::HostLink;
+use fleetune_scheduler::state::idle_fleet::IdleFleet;
+use fleetune_shared::host_link::HostLink;
 use fleetune_shared::{ByteSize, Device, Gpu, GpuTier, Requirements};
 use fleetune_train::host_memory;
-use fleetune_train::internal::has_whole_machine;
+use fleetune_train::locked_memory::has_whole_machine;
 use tokio::time::timeout;
 
 use crate::Failure;
@@ -45,7 +45,7 @@ impl Target {
             },
         };
         if one.tier() == GpuTier::Unusable {
-            let least = fleetune_compute::internal::capability_min();
+            let least = fleetune_compute::error::capability_min();
             let message =
                 format!("{} is too old, expected compute capability {least} or more", one.name);
             return Err(Failure::new("refused", message).hint("name another GPU"));

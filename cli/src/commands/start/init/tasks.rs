@@ -2,10 +2,10 @@
 
 use std::path::PathBuf;
 
-use fleetune_rewards::internal::Toolbox;
+use fleetune_rewards::tools::toolbox::Toolbox;
 use fleetune_shared::Device;
-use fleetune_train::internal::set_preflight_toolbox;
 use fleetune_train::preflight::Preflight;
+use fleetune_train::preflight::tools::set_preflight_toolbox;
 
 use crate::Failure;
 use crate::recipe::{RecipeOnDisk, ResolvedRecipe};

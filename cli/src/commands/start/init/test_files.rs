@@ -2,11 +2,12 @@
 
 use std::path::PathBuf;
 
-use fleetune_data::internal::{
-    FileOptions, Overlap, PromptId, RowIds, TaskRow, images_of, read_task,
-};
+use fleetune_data::chat::images::images_of;
+use fleetune_data::encoding::asked::{TaskRow, read_task};
+use fleetune_data::encoding::prompt_id::PromptId;
+use fleetune_data::rows::options::FileOptions;
+use fleetune_data::sets::overlap::{Overlap, RowIds};
 use fleetune_data::{BasicError, ModelFormat, Next, RowReader};
-use fleetune_shared::internal::HasKeys;
 use fleetune_shared::{Device, Notice};
 
 use crate::Failure;

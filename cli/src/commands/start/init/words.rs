@@ -1,6 +1,6 @@
 //! Usual words in the names of columns, as lists with spaces between them.
 
-pub(super) use fleetune_data::internal::column_key as key;
+pub(super) use fleetune_data::column_names::column_key as key;
 
 /// Classes and sets of them.
 pub(super) const LABELS: &str = "label labels category categories class classes intent intents \

@@ -11,17 +11,18 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use fleetune_agent::VISIBLE_DEVICES;
+use fleetune_compute::device::visible_gpus;
 use fleetune_compute::gpu::Gpu;
-use fleetune_compute::internal::{
-    CRASHED_KERNELS, crashed_kernels, describe_ptx_fallback, screen_all, visible_gpus,
-};
+use fleetune_compute::gpu::crashes::{CRASHED_KERNELS, crashed_kernels};
+use fleetune_compute::gpu::fault::describe_ptx_fallback;
 use fleetune_compute::ops::{Backend, Cuda};
 use fleetune_compute::selftest::Size;
+use fleetune_compute::selftest::on_request::screen_all;
 use fleetune_compute::tensor::DType;
 use fleetune_compute::{open_backend, open_gpu, selftest};
 use fleetune_shared::recipe::Dtype;
 use fleetune_shared::{ByteSize, Device};
-use fleetune_train::internal::measure_host_link;
+use fleetune_train::host_link::measure_host_link;
 
 use self::model::ModelReport;
 use crate::Failure;

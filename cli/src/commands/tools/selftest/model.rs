@@ -4,7 +4,7 @@ use std::path::Path;
 
 use fleetune_agent::host_memory;
 use fleetune_compute::open_backend;
-use fleetune_model::internal::Comparable;
+use fleetune_model::reference::comparable::Comparable;
 use fleetune_model::{KvCache, Model, reference};
 use fleetune_shared::recipe::{Dtype, Quantization};
 use fleetune_shared::{ByteSize, Device};

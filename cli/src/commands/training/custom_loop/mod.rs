@@ -8,12 +8,13 @@ use std::process::ExitCode;
 
 use clap::Args;
 use fleetune_agent::ShutdownSignals;
-use fleetune_gateway::internal::start_gateway;
+use fleetune_gateway::server::start_gateway;
 use fleetune_gateway::{Ending, Gateway};
 use fleetune_proto::Client;
-use fleetune_proto::internal::{ReadsJobs, RetryPeriod, extend_retries};
+use fleetune_proto::client::retry::extend_retries;
+use fleetune_proto::client::retry_period::RetryPeriod;
 use fleetune_shared::ScriptEnd;
-use fleetune_shared::internal::JobDetails;
+use fleetune_shared::open_view::JobDetails;
 use fleetune_shared::view::JobPhase;
 
 use crate::Failure;
@@ -179,7 +180,7 @@ async fn finish(
     for Ending { job, error, .. } in gateway.finish(end).await {
         let described = match error {
             Some(error) => Err(error),
-            None => describe_end(&client.views().job(job).await?),
+            None => describe_end(&client.job(job).await?),
         };
         match described {
             Ok(note) => output.note(&note),
@@ -221,7 +222,7 @@ mod tests {
 
     #[test]
     fn a_limit_is_an_error_and_a_users_stop_is_none() {
-        use fleetune_shared::internal::{Status, StopCause};
+        use fleetune_shared::ending::{Status, StopCause};
 
         let described = |cause| {
             let mut job = jobs().remove(2);

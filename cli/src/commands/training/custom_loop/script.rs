@@ -7,7 +7,7 @@ use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 
 use fleetune_agent::ShutdownSignals;
-use fleetune_system::internal::foreground_group;
+use fleetune_system::process::foreground_group;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, getpgrp};
 use tokio::process::Command;

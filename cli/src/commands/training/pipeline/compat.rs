@@ -4,8 +4,7 @@
 //! interrupted, the sweeps stay paused, and later stages continue from what a job has kept.
 
 use fleetune_proto::Client;
-use fleetune_proto::internal::ReadsJobs;
-use fleetune_shared::internal::JobLine;
+use fleetune_shared::open_view::JobLine;
 use fleetune_shared::{PipelinePhase, StagePhase, StageView};
 
 use super::jobs::{running_sweeps, started_by};

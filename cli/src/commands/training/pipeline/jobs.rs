@@ -1,9 +1,9 @@
 //! Jobs that a pipeline has started, and their removal.
 
-use fleetune_proto::internal::ReadsJobs;
 use fleetune_proto::{Client, ErrorCode};
-use fleetune_shared::internal::{GroupFilter, Importances, JobLine, PipelineDetails};
+use fleetune_shared::open_view::{JobLine, PipelineDetails};
 use fleetune_shared::view::{JobFilter, JobPhase};
+use fleetune_shared::view_query::{GroupFilter, Importances};
 use fleetune_shared::{JobSelection, PipelinePhase, StagePhase, SweepPhase, job_ranges};
 
 use crate::Failure;
@@ -31,14 +31,14 @@ pub(super) async fn started_by(
                 sweep => sweep?,
             };
             let filter = JobFilter { sweep: Some(name.clone()), ..JobFilter::default() };
-            let mut trials = client.views().jobs(filter).await?.jobs;
+            let mut trials = client.jobs(filter).await?.jobs;
             // Of a stopped sweep that it has continued, only the later trials are its own.
             if !run_ms.contains(&sweep.submitted_ms) {
                 trials.retain(|job| run_ms.contains(&job.submitted_ms));
             }
             jobs.extend(trials);
         } else if let Some(id) = stage.job {
-            let found = client.views().readable_jobs(&[id]).await?;
+            let found = client.readable_jobs(&[id]).await?;
             let lines = found.iter().map(JobLine::from);
             jobs.extend(lines.filter(|job| run_ms.contains(&job.submitted_ms)));
         }
@@ -53,7 +53,7 @@ pub(super) async fn on_agents(
     pipeline: &PipelineDetails,
 ) -> Result<Vec<JobLine>, Failure> {
     let phases = vec![JobPhase::Assigned, JobPhase::Running];
-    let mut jobs = client.views().jobs(JobFilter { phases, ..JobFilter::default() }).await?.jobs;
+    let mut jobs = client.jobs(JobFilter { phases, ..JobFilter::default() }).await?.jobs;
     jobs.retain(|job| {
         pipeline.stages.iter().any(|stage| stage.job == Some(job.id))
             || running_sweeps(pipeline).any(|sweep| job.sweep.as_deref() == Some(sweep))

@@ -15,8 +15,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use fleetune_proto::Client;
-use fleetune_proto::internal::ReadsJobs;
-use fleetune_shared::internal::GroupKind;
+use fleetune_shared::view_query::GroupKind;
 use fleetune_shared::{PipelinePhase, Submission};
 
 use super::group::{Group, with_verb_hint};

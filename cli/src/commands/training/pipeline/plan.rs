@@ -7,10 +7,10 @@ use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 
 use fleetune_scheduler::sweep::Values;
-use fleetune_shared::internal::{
-    HasKind, RecipeKeys, TestTemplate, TrialTests, judge_names, recipe_of_stage,
-};
-use fleetune_shared::recipe::{Online, OverLength};
+use fleetune_shared::pipeline::recipe_of_stage;
+use fleetune_shared::recipe::settings::scorer::judge_names;
+use fleetune_shared::recipe::{Online, OverLength, RecipeKeys};
+use fleetune_shared::trial_tests::{TestTemplate, TrialTests};
 use fleetune_shared::{
     ArtifactKind, FileName, InputRole, JobRef, JobSpec, MergeOnto, MergeOrder, MergeSpec, Notice,
     PipelineSpec, StageNeed, StageSpec, StageWork, Work,

@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 
 use fleetune_proto::Client;
-use fleetune_proto::internal::ReadsJobs;
-use fleetune_shared::internal::PipelineDetails;
+use fleetune_shared::open_view::PipelineDetails;
 use fleetune_shared::{PipelinePhase, StagePhase};
 
 use super::jobs;

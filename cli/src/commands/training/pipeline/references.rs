@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use fleetune_shared::internal::RecipeKeys;
+use fleetune_shared::recipe::RecipeKeys;
 use fleetune_shared::{InputRole, JobRef};
 
 use crate::recipe::RewardModels;

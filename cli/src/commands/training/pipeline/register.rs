@@ -1,7 +1,7 @@
 //! The stage of a pipeline's file that registers a result.
 
-use fleetune_shared::internal::registry::{Alias, ModelName};
 use fleetune_shared::recipe::OneOrMany;
+use fleetune_shared::registry::{Alias, ModelName};
 use serde::Deserialize;
 use serde_json::Value;
 

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use fleetune_card::internal::kept;
-use fleetune_proto::internal::ReadsJobs;
+use fleetune_card::figures::kept;
 use fleetune_proto::{Client, ClientError};
-use fleetune_shared::internal::{
-    Ending, Importances, JobDetails, JobLine, PipelineDetails, ToolUse,
-};
+use fleetune_shared::ending::Ending;
+use fleetune_shared::open_view::{JobDetails, JobLine, PipelineDetails};
+use fleetune_shared::tool_use::ToolUse;
+use fleetune_shared::view_query::Importances;
 use fleetune_shared::{JobId, Notice, PipelinePhase, StagePhase, StageView};
 use serde_json::{Value, json};
 
@@ -60,7 +60,7 @@ impl PipelineCard {
         mut pipeline: PipelineDetails,
     ) -> Result<Self, Failure> {
         let ids: Vec<JobId> = pipeline.stages.iter().filter_map(|stage| stage.job).collect();
-        let details = client.views().readable_jobs(&ids).await?;
+        let details = client.readable_jobs(&ids).await?;
         pipeline.add_stops_of(&details);
         let jobs = details.iter().map(|job| (job.id, job.into())).collect();
         Ok(Self { pipeline, jobs, details })

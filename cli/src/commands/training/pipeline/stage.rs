@@ -3,13 +3,13 @@
 use std::path::{Path, PathBuf};
 
 use fleetune_data::ModelFormat;
-use fleetune_data::internal::FileOptions;
+use fleetune_data::rows::options::FileOptions;
 use fleetune_scheduler::sweep::Values;
-use fleetune_shared::internal::registry::RegisterStage;
-use fleetune_shared::internal::vision::HasVision;
-use fleetune_shared::internal::{HasKeys, HasKind, HasTools, RecipeKeys, recipe_of_stage};
+use fleetune_shared::pipeline::recipe_of_stage;
 use fleetune_shared::recipe::keys::{Fact, Key};
-use fleetune_shared::recipe::{FinetuningTask, Prompting};
+use fleetune_shared::recipe::settings::tools::HasTools;
+use fleetune_shared::recipe::{FinetuningTask, Prompting, RecipeKeys};
+use fleetune_shared::registry::RegisterStage;
 use fleetune_shared::{ArtifactKind, Device, InputRole, InputSlot, JobRef, Recipe, StageSpec};
 
 use super::base::Base;

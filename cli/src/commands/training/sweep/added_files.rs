@@ -4,10 +4,11 @@
 //! trials are those that the coordinator stores.
 
 use fleetune_scheduler::sweep::Values;
-use fleetune_shared::internal::vision::Vision;
-use fleetune_shared::internal::{HasKeys, RecipeKeys, recipe_of_sweep, written_recipe};
+use fleetune_shared::inputs::written_recipe;
 use fleetune_shared::recipe::keys::Key;
-use fleetune_shared::recipe::{SweepOptions, SweepValues};
+use fleetune_shared::recipe::{RecipeKeys, SweepOptions, SweepValues};
+use fleetune_shared::sweep::recipe_of_sweep;
+use fleetune_shared::vision::Vision;
 use fleetune_shared::{SweepInputs, SweepSpec};
 use serde_json::Value;
 

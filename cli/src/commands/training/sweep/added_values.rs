@@ -1,11 +1,11 @@
 //! `fleetune sweep extend NAME --set …`: the stored recipe of a sweep with more values.
 
-use fleetune_proto::internal::sweep_spec;
-use fleetune_scheduler::internal::sweep::expand;
+use fleetune_proto::client::sweep_control::sweep_spec;
+use fleetune_scheduler::sweep::trials::expand;
 use fleetune_shared::SweepSpec;
-use fleetune_shared::internal::{RecipeKeys, recipe_of_sweep};
-use fleetune_shared::recipe::SweepStrategy;
 use fleetune_shared::recipe::keys::Key;
+use fleetune_shared::recipe::{RecipeKeys, SweepStrategy};
+use fleetune_shared::sweep::recipe_of_sweep;
 use serde_json::Value;
 
 use super::added_files::{choices_mut, with_inputs};

@@ -1,12 +1,12 @@
 //! `fleetune sweep best`.
 
 use clap::Args;
-use fleetune_proto::internal::ReadsJobs;
 use fleetune_proto::{Client, ErrorCode};
 use fleetune_scheduler::sweep::job_name;
-use fleetune_shared::internal::{InputKind, JobDetails, RecipeKeys, SweepDetails};
+use fleetune_shared::inputs::InputKind;
+use fleetune_shared::open_view::{JobDetails, SweepDetails};
 use fleetune_shared::recipe::keys::{Fact, Topic};
-use fleetune_shared::recipe::{OneOrMany, SweepStrategy};
+use fleetune_shared::recipe::{OneOrMany, RecipeKeys, SweepStrategy};
 use fleetune_shared::{DataFiles, Input, InputSlot, Submission};
 use serde_json::json;
 
@@ -123,7 +123,7 @@ async fn winning_length(
     let mut groups = sweep.seed_groups().into_iter().map(|group| &sweep.trials[group.trials]);
     let group = groups.find(|trials| trials[0].job == Some(best.id)).unwrap_or_default();
     for id in group.iter().skip(1).filter_map(|trial| trial.job) {
-        match client.views().job(id).await {
+        match client.job(id).await {
             Ok(job) => lengths.extend(KeptLength::of(&job)),
             Err(error) if error.code == ErrorCode::NotFound => {
                 output.note(&format!(

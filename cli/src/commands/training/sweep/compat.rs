@@ -4,9 +4,9 @@
 //! interrupted, the sweep stays paused.
 
 use fleetune_proto::Client;
-use fleetune_proto::internal::ReadsJobs;
 use fleetune_shared::SweepChange;
-use fleetune_shared::internal::{GroupKind, JobLine};
+use fleetune_shared::open_view::JobLine;
+use fleetune_shared::view_query::GroupKind;
 
 use crate::Failure;
 use crate::commands::submission::until_ended;
@@ -56,7 +56,7 @@ pub(crate) async fn stop_all(
         }
         for id in &ids {
             if let Err(error) = client.stop(*id, None).await
-                && !client.views().job(*id).await?.phase.is_final()
+                && !client.job(*id).await?.phase.is_final()
             {
                 let failure = Failure::from(error);
                 let has_trials = jobs.iter().any(|job| job.sweep.is_some());

@@ -1,8 +1,9 @@
 //! Changes of a sweep that exists, and its removal.
 
 use fleetune_proto::Client;
-use fleetune_proto::internal::{ReadsJobs, adjust_sweep};
-use fleetune_shared::internal::{GroupKind, Importances, SweepAdjustment};
+use fleetune_proto::client::sweep_control::adjust_sweep;
+use fleetune_shared::sweep_control::SweepAdjustment;
+use fleetune_shared::view_query::{GroupKind, Importances};
 use fleetune_shared::{JobSelection, SweepChange, SweepPhase, SweepView};
 
 use crate::Failure;

@@ -16,14 +16,14 @@ use clap::{Args, Subcommand};
 use fleetune_estimate::estimate_training;
 use fleetune_import::read_sweep;
 use fleetune_proto::client::Remarks;
-use fleetune_proto::internal::ReadsJobs;
 use fleetune_proto::{Client, ErrorCode};
-use fleetune_scheduler::internal::sweep::expand;
 use fleetune_scheduler::sweep::Trial;
-use fleetune_shared::internal::{
-    Ending, GroupFilter, GroupKind, Importances, SweepAdjustment, recipe_of_sweep,
-};
+use fleetune_scheduler::sweep::trials::expand;
+use fleetune_shared::ending::Ending;
+use fleetune_shared::sweep::recipe_of_sweep;
+use fleetune_shared::sweep_control::SweepAdjustment;
 use fleetune_shared::view::JobFilter;
+use fleetune_shared::view_query::{GroupFilter, GroupKind, Importances};
 use fleetune_shared::{Device, JobId, ModelSpec, Submission, SweepChange, SweepPhase, SweepSpec};
 use serde_json::{Value, json};
 
@@ -465,13 +465,12 @@ async fn table_with(
         sweep => sweep?,
     };
     let filter = JobFilter { sweep: Some(name.to_owned()), ..JobFilter::default() };
-    let mut table = SweepTable::new(sweep, client.views().jobs(filter.clone()).await?.jobs);
+    let mut table = SweepTable::new(sweep, client.jobs(filter.clone()).await?.jobs);
     add_losses(&mut table);
     if let Some(JobId(best)) = table.sweep.best().and_then(|best| best.job) {
         let stored =
             JobFilter { results: true, after: Some(JobId(best + 1)), limit: Some(1), ..filter };
-        table.can_pull_best =
-            client.views().jobs(stored).await?.jobs.iter().any(|job| job.id.0 == best);
+        table.can_pull_best = client.jobs(stored).await?.jobs.iter().any(|job| job.id.0 == best);
     }
     Ok(table)
 }

@@ -6,8 +6,8 @@ use clap::Args;
 use fleetune_proto::v1::CompareRequest;
 use fleetune_proto::{Client, ErrorCode};
 use fleetune_shared::TrialView;
-use fleetune_shared::internal::Importances;
 use fleetune_shared::view::JobPhase;
+use fleetune_shared::view_query::Importances;
 
 use super::table_with;
 use crate::Failure;

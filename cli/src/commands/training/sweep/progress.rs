@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use fleetune_proto::Client;
-use fleetune_shared::internal::{Importances, JobLine};
+use fleetune_shared::open_view::JobLine;
 use fleetune_shared::view::JobPhase;
+use fleetune_shared::view_query::Importances;
 use fleetune_shared::{JobId, SweepPhase, SweepView};
 
 use super::{pause_note, table, table_with};

@@ -1,9 +1,9 @@
 //! Results of earlier stages in the recipe that extends the sweep of a pipeline.
 
 use fleetune_proto::Client;
-use fleetune_proto::internal::ReadsJobs;
-use fleetune_shared::internal::{GroupFilter, RecipeKeys};
+use fleetune_shared::recipe::RecipeKeys;
 use fleetune_shared::recipe::keys::{Fact, Key};
+use fleetune_shared::view_query::GroupFilter;
 use fleetune_shared::{JobRef, StageView};
 use serde_json::{Value, json};
 

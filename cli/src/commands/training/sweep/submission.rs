@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, HashSet};
 
-use fleetune_scheduler::internal::sweep::{
-    growth_hint, prepare, scaling_hint, trials_to_check, warnings, with_values,
-};
+use fleetune_scheduler::sweep::check::{scaling_hint, warnings};
+use fleetune_scheduler::sweep::growth::growth_hint;
+use fleetune_scheduler::sweep::to_check::trials_to_check;
+use fleetune_scheduler::sweep::trials::{prepare, with_values};
 use fleetune_scheduler::sweep::{SweepError, Trial, Values};
-use fleetune_shared::internal::{HasKeys, RecipeKeys};
+use fleetune_shared::recipe::RecipeKeys;
 use fleetune_shared::recipe::keys::Key;
 use fleetune_shared::{Recipe, SweepInputs, SweepSpec};
 use fleetune_train::preflight::Checked;

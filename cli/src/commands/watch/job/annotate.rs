@@ -2,7 +2,8 @@
 
 use clap::Args;
 use fleetune_shared::AnnotationChange;
-use fleetune_shared::internal::{JobDetails, ReleasedView};
+use fleetune_shared::compat_view::ReleasedView;
+use fleetune_shared::open_view::JobDetails;
 
 use super::change::change_each;
 use super::selection::JobArgs;

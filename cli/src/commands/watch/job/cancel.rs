@@ -2,10 +2,10 @@
 
 use clap::{Args, ValueEnum};
 use fleetune_proto::Client;
-use fleetune_proto::internal::ReadsJobs;
 use fleetune_shared::JobId;
-use fleetune_shared::internal::{Importances, ReleasedView};
+use fleetune_shared::compat_view::ReleasedView;
 use fleetune_shared::view::JobPhase;
+use fleetune_shared::view_query::Importances;
 
 use super::cancellation::{Cancellation, Filter, cancel_sweep};
 use super::change::{change_each, note_ended};

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use fleetune_proto::internal::ReadsJobs;
 use fleetune_proto::{Client, ClientError, ErrorCode};
-use fleetune_shared::internal::{GroupFilter, JobLine};
+use fleetune_shared::open_view::JobLine;
 use fleetune_shared::view::{JobFilter, JobPhase};
+use fleetune_shared::view_query::GroupFilter;
 use fleetune_shared::{JobId, PipelineView, SweepChange, job_ranges};
 
 use crate::Failure;

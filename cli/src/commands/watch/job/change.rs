@@ -1,7 +1,7 @@
 //! One change applied to several jobs.
 
 use fleetune_proto::ErrorCode;
-use fleetune_shared::internal::{JobDetails, JobLine};
+use fleetune_shared::open_view::{JobDetails, JobLine};
 use fleetune_shared::{JobId, job_ranges};
 
 use super::selection::JobArgs;

@@ -1,9 +1,9 @@
 //! `fleetune job clone`.
 
 use clap::Args;
-use fleetune_proto::internal::ReadsJobs;
 use fleetune_shared::Submission;
-use fleetune_shared::internal::{HasKeys, JobDetails, RecipeKeys};
+use fleetune_shared::open_view::JobDetails;
+use fleetune_shared::recipe::RecipeKeys;
 use serde_json::{Value, json};
 
 use crate::Failure;
@@ -53,7 +53,7 @@ impl CloneJob {
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         let (changes, output) = (self.set.changes()?, &context.output);
         let client = context.client()?;
-        let job = client.views().job(self.job.resolve_one(&client).await?).await?;
+        let job = client.job(self.job.resolve_one(&client).await?).await?;
         let mut earlier = recipe_of(&job)?;
         keep_length(&job, &mut earlier, &changes, output)?;
         note_changed_data(&job, &changes, output).await?;

@@ -3,9 +3,8 @@
 use std::collections::BTreeMap;
 
 use clap::Args;
-use fleetune_proto::internal::ReadsJobs;
 use fleetune_shared::AgentName;
-use fleetune_shared::internal::JobLine;
+use fleetune_shared::open_view::JobLine;
 use fleetune_shared::view::{AgentView, JobFilter, JobPhase};
 
 use crate::Failure;
@@ -37,7 +36,7 @@ impl Explain {
             && let Some(job) = listed_job(&client, id).await?
         {
             let phases = vec![JobPhase::Assigned, JobPhase::Running];
-            let running = client.views().jobs(JobFilter { phases, ..JobFilter::default() }).await?;
+            let running = client.jobs(JobFilter { phases, ..JobFilter::default() }).await?;
             report = report.about(&job, holders(&agents, &running.jobs));
         }
         context.output.show(&report)

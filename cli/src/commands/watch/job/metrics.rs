@@ -7,9 +7,10 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use fleetune_proto::Client;
-use fleetune_proto::internal::{JobEvent, ReadsJobs};
+use fleetune_proto::client::watch::JobEvent;
 use fleetune_scheduler::compare::csv_table;
-use fleetune_shared::internal::{GroupFilter, JobDetails};
+use fleetune_shared::open_view::JobDetails;
+use fleetune_shared::view_query::GroupFilter;
 use fleetune_shared::{JobId, StepMetrics};
 use serde_json::{Value, json};
 
@@ -159,7 +160,7 @@ impl Metrics {
                 sweep = unfinished.iter().any(|it| it.name == name).then_some(name);
             }
             for id in std::mem::take(&mut open) {
-                let job = client.views().job(id).await?;
+                let job = client.job(id).await?;
                 let is_followed = self.follow && !job.phase.is_final();
                 if is_followed {
                     open.push(id);

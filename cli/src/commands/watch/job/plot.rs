@@ -3,8 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use fleetune_proto::internal::ReadsJobs;
-use fleetune_shared::internal::JobLine;
+use fleetune_shared::open_view::JobLine;
 
 use super::selection::JobArgs;
 use crate::Failure;
@@ -40,7 +39,7 @@ impl Plot {
         let file = self.overwrite.file("--out", &self.out, NO_INPUTS)?;
         let (mut jobs, mut histories) = (Vec::new(), Vec::new());
         for id in self.jobs.all(&client, &context.output).await? {
-            let job = client.views().job(id).await?;
+            let job = client.job(id).await?;
             let steps = client.metrics(id).await?;
             if steps.is_empty() {
                 context.output.note(&format!("job {id} has no steps to plot"));

@@ -1,7 +1,7 @@
 //! `fleetune job priority`.
 
 use clap::Args;
-use fleetune_shared::internal::ReleasedView;
+use fleetune_shared::compat_view::ReleasedView;
 
 use super::change::{change_each, note_ended};
 use super::selection::JobArgs;

@@ -2,9 +2,9 @@
 
 use clap::Args;
 use fleetune_proto::ErrorCode;
-use fleetune_proto::internal::ReadsJobs;
 use fleetune_shared::JobSpec;
-use fleetune_shared::internal::{Ending, JobLine};
+use fleetune_shared::ending::Ending;
+use fleetune_shared::open_view::JobLine;
 
 use super::change::change_each;
 use super::selection::JobArgs;
@@ -48,7 +48,7 @@ impl Resume {
         let (mut submitted, mut plans) = (Submitted::default(), Plans::default());
         let ids = self.jobs.own_unrepeated(&client, output, is_unfinished).await?;
         let resume = async |id| {
-            let job = client.views().job(id).await?;
+            let job = client.job(id).await?;
             refuse_stopping(&JobLine::from(&job))?;
             let (mut submitter, mut spec) = (Submitter::new(send, output), None);
             submitter.resumes = true;

@@ -1,9 +1,9 @@
 //! `fleetune job retry`.
 
 use clap::Args;
-use fleetune_proto::internal::{ReadsJobs, as_retries};
+use fleetune_proto::client::sweep_control::as_retries;
 use fleetune_proto::{Client, ErrorCode};
-use fleetune_shared::internal::JobDetails;
+use fleetune_shared::open_view::JobDetails;
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{JobId, JobSpec, Submission, job_ranges};
 use serde_json::{Value, json};
@@ -98,7 +98,7 @@ impl Retry {
         let (mut jobs, mut others) = (Vec::new(), Vec::new());
         let is_single = ids.len() == 1;
         for id in ids {
-            let job = match client.views().job(id).await {
+            let job = match client.job(id).await {
                 Err(error) if error.code == ErrorCode::Denied && !is_single => {
                     others.push(id);
                     continue;

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use fleetune_proto::Client;
-use fleetune_shared::internal::JobLine;
+use fleetune_shared::open_view::JobLine;
 use fleetune_shared::{JobId, JobLookup};
 
 use crate::Failure;

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use fleetune_shared::UserName;
-use fleetune_shared::internal::ReleasedView;
+use fleetune_shared::compat_view::ReleasedView;
 
 use super::change::change_each;
 use super::selection::JobArgs;

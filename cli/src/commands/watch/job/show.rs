@@ -1,10 +1,9 @@
 //! `fleetune job show`.
 
 use clap::Args;
-use fleetune_proto::internal::ReadsJobs;
 use fleetune_proto::{Client, ClientError};
 use fleetune_shared::Samples;
-use fleetune_shared::internal::JobDetails;
+use fleetune_shared::open_view::JobDetails;
 use fleetune_shared::view::JobPhase;
 
 use super::selection::JobArgs;
@@ -45,7 +44,7 @@ impl Show {
             ids.extend(Selector::resolve_all(&[selector], &client).await?);
         }
         for id in ids {
-            let mut job = client.views().job(id).await?;
+            let mut job = client.job(id).await?;
             job.extras.check = crate::compat::check_of(&client, &job).await?;
             let metrics = client.metrics(id).await?;
             let history = JobHistory::new(&metrics, samples_of(&client, &job).await?);

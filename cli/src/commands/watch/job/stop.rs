@@ -2,9 +2,9 @@
 
 use clap::{Args, ValueEnum};
 use fleetune_proto::Client;
-use fleetune_proto::internal::ReadsJobs;
 use fleetune_shared::Weights;
-use fleetune_shared::internal::{JobLine, ReleasedView};
+use fleetune_shared::compat_view::ReleasedView;
+use fleetune_shared::open_view::JobLine;
 use fleetune_shared::view::JobPhase;
 
 use super::change::change_each;
@@ -84,7 +84,7 @@ impl Stop {
         }
         let mut jobs = Vec::new();
         for job in asked {
-            let job = client.views().job(job.id).await?;
+            let job = client.job(job.id).await?;
             output.note(&describe_stopped(&job, keep));
             jobs.push(JobLine::from(&job));
         }

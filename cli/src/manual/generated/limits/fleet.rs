@@ -2,14 +2,13 @@
 
 use std::time::Duration;
 
-use fleetune_agent::internal::limits as agent;
-use fleetune_coordinator::internal::limits as coordinator;
-use fleetune_data::internal::limits as data;
-use fleetune_proto::internal::limits as proto;
-use fleetune_scheduler::internal::limits as scheduler;
-use fleetune_shared::Samples;
-use fleetune_shared::internal::limits as shared;
-use fleetune_train::internal::limits as train;
+use fleetune_agent::documented_limits as agent;
+use fleetune_coordinator::documented_limits as coordinator;
+use fleetune_data::documented_limits as data;
+use fleetune_proto::documented_limits as proto;
+use fleetune_scheduler::documented_limits as scheduler;
+use fleetune_shared::{Samples, documented_limits as shared};
+use fleetune_train::documented_limits as train;
 
 use super::table::{Table, count, of, pauses, size, time};
 use crate::limits as cli;

@@ -1,12 +1,12 @@
 //! Limits of the files that a user brings: data, recipes, models and templates.
 
-use fleetune_coordinator::internal::limits as coordinator;
-use fleetune_data::internal::limits as data;
-use fleetune_hub::internal::limits as hub;
-use fleetune_model::internal::limits as model;
-use fleetune_scheduler::internal::limits as scheduler;
-use fleetune_shared::internal::spec_limits as spec;
-use fleetune_train::internal::limits as train;
+use fleetune_coordinator::documented_limits as coordinator;
+use fleetune_data::documented_limits as data;
+use fleetune_hub::documented_limits as hub;
+use fleetune_model::documented_limits as model;
+use fleetune_scheduler::documented_limits as scheduler;
+use fleetune_shared::spec_limits as spec;
+use fleetune_train::documented_limits as train;
 
 use super::table::{Table, count, of, size, time};
 use crate::limits as cli;

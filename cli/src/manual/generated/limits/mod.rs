@@ -1,5 +1,5 @@
 //! The page of limits. Every figure is the constant that the product enforces, which its crate
-//! lists in `internal::limits`.
+//! lists in `documented_limits`.
 
 mod fleet;
 mod inputs;

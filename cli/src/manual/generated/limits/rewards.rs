@@ -1,15 +1,13 @@
 //! Limits of the code that a user brings: rewards, tools and training loops.
 
-use fleetune_agent::internal::limits as agent;
-use fleetune_coordinator::internal::limits as coordinator;
-use fleetune_gateway::internal::limits as gateway;
-use fleetune_model::internal::limits as model;
-use fleetune_rewards::PythonSandbox;
-use fleetune_rewards::internal::limits as rewards;
-use fleetune_scheduler::internal::limits as scheduler;
-use fleetune_shared::ByteSize;
-use fleetune_shared::internal::{limits as shared, spec_limits as spec};
+use fleetune_agent::documented_limits as agent;
+use fleetune_coordinator::documented_limits as coordinator;
+use fleetune_gateway::documented_limits as gateway;
+use fleetune_model::documented_limits as model;
+use fleetune_rewards::{PythonSandbox, documented_limits as rewards};
+use fleetune_scheduler::documented_limits as scheduler;
 use fleetune_shared::recipe::reward::PythonFunction;
+use fleetune_shared::{ByteSize, documented_limits as shared, spec_limits as spec};
 
 use super::table::{Table, count, fraction, of, size, time};
 

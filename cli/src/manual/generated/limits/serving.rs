@@ -1,11 +1,11 @@
 //! Limits of the routes that serve models: OpenAI's and the hub's.
 
-use fleetune_agent::internal::limits as agent;
-use fleetune_coordinator::internal::limits as coordinator;
+use fleetune_agent::documented_limits as agent;
+use fleetune_coordinator::documented_limits as coordinator;
 use fleetune_proto::serving::WINDOW_BYTES;
-use fleetune_scheduler::internal::limits as scheduler;
-use fleetune_serve::internal::limits as serve;
-use fleetune_shared::internal::spec_limits as spec;
+use fleetune_scheduler::documented_limits as scheduler;
+use fleetune_serve::documented_limits as serve;
+use fleetune_shared::spec_limits as spec;
 
 use super::table::{Table, count, of, size, time};
 use crate::limits as cli;

@@ -49,17 +49,16 @@ fn paths_below(folder: &Path) -> Vec<PathBuf> {
     paths
 }
 
-/// Returns the items in a crate's `internal::limits`, and the numbers in its `limits.rs` files,
+/// Returns the items in a crate's `documented_limits`, and the numbers in its `limits.rs` files,
 /// under the names that the renderer would use.
 fn limits_of(src: &Path) -> Vec<String> {
     let export = Regex::new(r"pub use ([\w:]*::(\w+))(?: as (\w+))?;").unwrap();
     let number = Regex::new(r"const (\w+): (usize|[uif]\d+|Duration|ByteSize)").unwrap();
     let files = paths_below(src);
     let mut listed = Vec::new();
-    if files.contains(&src.join("internal.rs")) {
-        let internal = fs::read_to_string(src.join("internal.rs")).unwrap();
-        let list = internal.split_once("pub mod limits {").map_or("", |(_, list)| list);
-        let list = list.split_once("\n}").map_or("", |(list, _)| list);
+    let documented = src.join("documented_limits.rs");
+    if files.contains(&documented) {
+        let list = &fs::read_to_string(documented).unwrap();
         for found in export.captures_iter(list) {
             let name = found.get(3).map_or(&found[2], |alias| alias.as_str());
             listed.push((found[1].to_owned(), name.to_owned()));

@@ -7,11 +7,9 @@ use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use fleetune_shared::AgentName;
-use fleetune_shared::internal::HasKind;
 
 use super::{Backfill, CANDIDATES_MAX, GpuCapacity, Placement, PlacementState};
 use crate::placement::{NEAR_TIE, Policy};
-use crate::state::agents::temporary::TemporaryLookups;
 use crate::state::speed::{CardSpeed, Evidence};
 use crate::state::{Agent, GpuPlan, Job, ResourceRequest, State};
 

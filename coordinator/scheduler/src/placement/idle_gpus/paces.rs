@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use fleetune_shared::{AgentName, JobId};
 
-use crate::state::workers::Workers;
 use crate::state::{Agent, Job, State};
 
 /// Latest step of each running job, if the leader knows it.
@@ -15,7 +14,7 @@ const WAVES_MIN: u64 = 2;
 
 /// Returns the number of prompts that the decoder of a job holds.
 pub(super) fn wave_of(job: &Job) -> u64 {
-    let online = job.spec.recipe().and_then(|it| it.objective.online());
+    let online = job.spec.common().recipe().and_then(|it| it.objective.online());
     online.map_or(1, |it| it.generation.wave.div_ceil(it.generation.group)) as u64
 }
 

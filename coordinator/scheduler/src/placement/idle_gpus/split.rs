@@ -2,7 +2,8 @@
 
 use std::ops::Range;
 
-use fleetune_shared::internal::{HasScorers, PartSize};
+use fleetune_shared::generation::PartSize;
+use fleetune_shared::recipe::settings::scorer::HasScorers;
 
 use super::paces::{Pace, Paces, StepOf, wave_of};
 use crate::placement::arrivals::assignment;

@@ -6,11 +6,9 @@
 
 use std::cell::OnceCell;
 
-use fleetune_shared::internal::HasKind;
 use fleetune_shared::{JobId, format_duration};
 
 use crate::calibration::STEPS_MIN;
-use crate::state::agents::temporary::TemporaryLookups;
 use crate::state::moves::{Move, MoveCause};
 use crate::state::speed::{CardSpeed, Evidence, WorkCost, transfer_ms};
 use crate::state::{Agent, Job, ResourceRequest, State};

@@ -4,7 +4,6 @@
 use std::collections::HashSet;
 
 use fleetune_shared::AgentName;
-use fleetune_shared::internal::HasKind;
 
 use super::Search;
 use super::candidate::{Candidate, SLOWDOWN_MAX, Target};

@@ -1,6 +1,5 @@
 //! Time on GPUs of all ended attempts, by day, agent and user. It outlives the jobs.
 
-use fleetune_shared::internal::HasKind;
 use fleetune_shared::{AgentName, Attempt, Day, Device};
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};

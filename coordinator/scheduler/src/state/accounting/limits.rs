@@ -10,7 +10,6 @@
 
 use std::collections::BTreeSet;
 
-use fleetune_shared::internal::HasKind;
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{JobId, Limits, LimitsChange, LimitsView, UserLimits};
 use imbl::{OrdMap, OrdSet};

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use fleetune_shared::Day;
-use fleetune_shared::internal::{AgentPeriod, AgentTime};
+use fleetune_shared::agent_history::{AgentPeriod, AgentTime};
 use serde::{Deserialize, Serialize};
 
 use super::condition::AgentCondition;

@@ -1,13 +1,11 @@
 //! The one condition in which an agent is at each moment.
 
-use fleetune_shared::internal::ShownStatus;
+use fleetune_shared::agent_status::ShownStatus;
 use serde::{Deserialize, Serialize};
 
-use crate::state::agents::temporary::TemporaryLookups;
-use crate::state::bookings::BookingLookups;
 use crate::state::{Agent, State};
 
-/// See the fields of [`fleetune_shared::internal::AgentTime`]. Snapshots store times in this order.
+/// See the fields of [`fleetune_shared::agent_history::AgentTime`]. Snapshots store times in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum AgentCondition {

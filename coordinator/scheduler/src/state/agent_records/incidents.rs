@@ -1,10 +1,9 @@
 //! Faults and disappearances, found by comparing an agent before and after an entry about it.
 
-use fleetune_shared::internal::{AgentIncident, IncidentKind};
+use fleetune_shared::agent_history::{AgentIncident, IncidentKind};
 use fleetune_shared::{AgentName, Availability, FailureKind, JobId};
 
 use crate::state::jobs::faults::shorten_error;
-use crate::state::workers::Workers;
 use crate::state::{Agent, Command, Entry, Job, Report, State};
 
 /// Maximum number of incidents of an agent. The latest are kept.

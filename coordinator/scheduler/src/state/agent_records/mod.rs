@@ -12,12 +12,12 @@
 pub(crate) mod calendar;
 mod condition;
 pub(crate) mod incidents;
-pub(crate) mod news;
-pub(crate) mod report;
+pub mod news;
+pub mod report;
 
 use std::collections::BTreeMap;
 
-use fleetune_shared::internal::AgentIncident;
+use fleetune_shared::agent_history::AgentIncident;
 use fleetune_shared::{AgentName, Day};
 use imbl::OrdMap;
 use serde::{Deserialize, Deserializer, Serialize};

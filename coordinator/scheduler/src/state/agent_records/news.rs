@@ -1,11 +1,10 @@
 //! Agents of which the last notification is no longer true. The leader decides when to tell.
 
-use fleetune_shared::internal::IncidentKind;
+use fleetune_shared::agent_history::IncidentKind;
 use fleetune_shared::{AgentName, JobId};
 
 use super::AgentRecord;
 use super::incidents::{gpu_error, was_stopped};
-use crate::state::agents::temporary::TemporaryLookups;
 use crate::state::log::record_change::AgentStanding;
 use crate::state::{Agent, State};
 

@@ -1,6 +1,6 @@
 //! Histories of agents for clients.
 
-use fleetune_shared::internal::{AgentHistoryQuery, AgentTime, MachineHistory};
+use fleetune_shared::agent_history::{AgentHistoryQuery, AgentTime, MachineHistory};
 use fleetune_shared::{AgentName, Day};
 
 use super::AgentRecord;

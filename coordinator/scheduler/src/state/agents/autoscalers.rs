@@ -1,7 +1,7 @@
 //! Autoscalers that have announced which GPUs they can bring.
 
 use fleetune_shared::GpuFamily;
-use fleetune_shared::internal::{ALLOCATION_LABEL, autoscaler_of};
+use fleetune_shared::demand::{ALLOCATION_LABEL, autoscaler_of};
 use serde::{Deserialize, Serialize};
 
 use super::agent::Agent;

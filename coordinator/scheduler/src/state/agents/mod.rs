@@ -2,6 +2,6 @@
 
 pub(super) mod agent;
 pub(super) mod allocations;
-pub(crate) mod autoscalers;
+pub mod autoscalers;
 pub(crate) mod machines;
-pub(crate) mod temporary;
+pub mod temporary;

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use fleetune_shared::internal::ALLOCATION_LABEL;
+use fleetune_shared::demand::ALLOCATION_LABEL;
 use fleetune_shared::{AgentName, Availability, ByteSize, GpuFamily, Offer};
 use serde::{Deserialize, Serialize};
 
@@ -17,14 +17,9 @@ use crate::state::{Admission, Health, SecretHash, State};
 /// Maximum number of recent GPUs of a fleet.
 pub const RECENT_GPUS_MAX: usize = 128;
 
-/// Reading of temporary agents, for Fleetune's own crates.
-pub trait TemporaryLookups {
+impl State {
     /// Returns whether the last agent with this name was started with `--exit-after-idle`.
-    fn is_temporary(&self, agent: &AgentName) -> bool;
-}
-
-impl TemporaryLookups for State {
-    fn is_temporary(&self, agent: &AgentName) -> bool {
+    pub fn is_temporary(&self, agent: &AgentName) -> bool {
         self.temporary_agents.names.contains_key(agent)
     }
 }

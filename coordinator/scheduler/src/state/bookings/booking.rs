@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use fleetune_shared::internal::{
+use fleetune_shared::booking::{
     BOOKABLE_LABEL, BookingId, BookingPhase, BookingRequest, GpuLocation,
 };
 use fleetune_shared::{AgentName, Gpu, JobId, RequestId};

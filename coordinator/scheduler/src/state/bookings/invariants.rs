@@ -2,11 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use fleetune_shared::internal::BookingPhase;
+use fleetune_shared::booking::BookingPhase;
 
 use crate::state::State;
-use crate::state::agents::temporary::TemporaryLookups;
-use crate::state::bookings::BookingLookups;
 
 /// Checks the invariants of bookings, for simulations and tests.
 ///

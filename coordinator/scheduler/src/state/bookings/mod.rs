@@ -7,18 +7,17 @@
 //!
 //! `rules` has what the leader decides. This file only checks and stores it.
 
-pub(crate) mod booking;
-pub(crate) mod invariants;
-pub(crate) mod rules;
+pub mod booking;
+pub mod invariants;
+pub mod rules;
 
-use fleetune_shared::internal::{BookingId, BookingRequest, GpuLocation};
+use fleetune_shared::booking::{BookingId, BookingRequest, GpuLocation};
 use fleetune_shared::{AgentName, RequestId};
 use imbl::{OrdMap, Vector};
 use serde::{Deserialize, Serialize};
 
 use crate::state::accounting::ledger::Account;
 use crate::state::accounting::usage::reservation_usage;
-use crate::state::agents::temporary::TemporaryLookups;
 use crate::state::effect::{Outcome, done};
 use crate::state::{Effect, Refusal, State};
 use booking::{Booking, BookingChange, BookingEnding, BookingGrant};
@@ -87,44 +86,34 @@ impl BookingGrant {
     }
 }
 
-/// Reading of bookings, for Fleetune's own crates.
-pub trait BookingLookups {
+impl State {
     /// Returns the active booking of an agent's GPU.
-    fn booking_on(&self, agent: &AgentName) -> Option<&Booking>;
-    /// Returns the active bookings by agent, and then the waiting ones by number.
-    fn open_bookings(&self) -> impl Iterator<Item = &Booking>;
-    /// Returns the ended bookings that are kept, the last to end first.
-    fn ended_bookings(&self) -> impl Iterator<Item = &Booking>;
-    /// Returns the open bookings, and then the ended ones.
-    fn all_bookings(&self) -> impl Iterator<Item = &Booking>;
-    /// Returns a booking that is open, or ended and still kept.
-    fn booking(&self, id: BookingId) -> Option<&Booking>;
-    /// Returns the booking that a request has made.
-    fn booking_of_request(&self, request: &RequestId) -> Option<&Booking>;
-}
-
-impl BookingLookups for State {
-    fn booking_on(&self, agent: &AgentName) -> Option<&Booking> {
+    pub fn booking_on(&self, agent: &AgentName) -> Option<&Booking> {
         self.bookings.active.get(agent)
     }
 
-    fn open_bookings(&self) -> impl Iterator<Item = &Booking> {
+    /// Returns the active bookings by agent, and then the waiting ones by number.
+    pub fn open_bookings(&self) -> impl Iterator<Item = &Booking> {
         self.bookings.active.values().chain(self.waiting_bookings())
     }
 
-    fn ended_bookings(&self) -> impl Iterator<Item = &Booking> {
+    /// Returns the ended bookings that are kept, the last to end first.
+    pub fn ended_bookings(&self) -> impl Iterator<Item = &Booking> {
         self.bookings.ended.iter().rev()
     }
 
-    fn all_bookings(&self) -> impl Iterator<Item = &Booking> {
+    /// Returns the open bookings, and then the ended ones.
+    pub fn all_bookings(&self) -> impl Iterator<Item = &Booking> {
         self.open_bookings().chain(self.ended_bookings())
     }
 
-    fn booking(&self, id: BookingId) -> Option<&Booking> {
+    /// Returns a booking that is open, or ended and still kept.
+    pub fn booking(&self, id: BookingId) -> Option<&Booking> {
         self.all_bookings().find(|booking| booking.id == id)
     }
 
-    fn booking_of_request(&self, request: &RequestId) -> Option<&Booking> {
+    /// Returns the booking that a request has made.
+    pub fn booking_of_request(&self, request: &RequestId) -> Option<&Booking> {
         self.all_bookings().find(|booking| booking.request_id == *request)
     }
 }

@@ -1,11 +1,10 @@
 //! Rules that the leader applies to bookings: which are admitted, which GPUs suit one, and when one
 //! ends.
 
-use fleetune_shared::internal::{BOOKABLE_LABEL, BookingRequest};
+use fleetune_shared::booking::{BOOKABLE_LABEL, BookingRequest};
 use fleetune_shared::{Annotation, Availability, OwnerActivity, format_duration};
 
 use super::booking::{Booking, BookingEnding};
-use crate::state::agents::temporary::TemporaryLookups;
 use crate::state::{Agent, State};
 
 /// Longest booking, for a user without a lower limit of hours.

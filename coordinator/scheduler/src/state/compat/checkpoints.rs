@@ -1,6 +1,6 @@
 //! Entries of leaders that deleted the checkpoint of a job when it ended.
 
-use fleetune_shared::internal::HasScorers;
+use fleetune_shared::recipe::settings::scorer::HasScorers;
 
 use crate::state::{Effect, Job, Phase, State};
 

@@ -3,7 +3,6 @@
 use std::collections::VecDeque;
 
 use fleetune_shared::compat::Release;
-use fleetune_shared::internal::HasKeys;
 use fleetune_shared::{BlobHash, RequestId};
 use serde_json::{Map, Value};
 

@@ -6,7 +6,6 @@
 
 mod checkpoints;
 mod first;
-mod job_spec;
 mod speed;
 mod sweeps;
 
@@ -14,7 +13,7 @@ use fleetune_estimate::compat::released_estimate;
 use fleetune_shared::compat::Release;
 use thiserror::Error;
 
-pub use sweeps::{listed_sweep, listed_sweeps};
+pub use sweeps::listed_sweep;
 
 use super::queue::admission;
 use super::{Command, Entry, Ledger, State};

@@ -35,11 +35,6 @@ pub fn listed_sweep(state: &State, name: &str) -> Option<SweepView> {
     })
 }
 
-/// Returns the views of all such sweeps.
-pub fn listed_sweeps(state: &State) -> impl Iterator<Item = SweepView> {
-    state.index.sweeps.keys().filter_map(|name| listed_sweep(state, name))
-}
-
 fn trial(job: &Job) -> TrialView {
     let result = |step, value| (vec![RungResult { rung: 0, step, value, eval_loss: None }], None);
     let (results, excluded) = match (&job.phase, &job.failure) {

@@ -3,13 +3,14 @@
 
 use std::collections::BTreeMap;
 
-use fleetune_estimate::internal::{
-    EvalTower, has_streamed_estimate, tower_inference_bytes, with_least_decoder,
-};
-use fleetune_shared::internal::registry::{ModelFileSet, WeightsKey};
-use fleetune_shared::internal::vision::Vision;
-use fleetune_shared::internal::{HasKeys, InputKind, JobInputs, dequantized_model};
+use fleetune_estimate::inference::with_least_decoder;
+use fleetune_estimate::streaming::has_streamed_estimate;
+use fleetune_estimate::tower::{EvalTower, tower_inference_bytes};
+use fleetune_shared::inputs::{InputKind, JobInputs};
+use fleetune_shared::model_spec::packed::blocks::dequantized_model;
 use fleetune_shared::recipe::{FourBit, Quantization, RecipeError};
+use fleetune_shared::registry::{ModelFileSet, WeightsKey};
+use fleetune_shared::vision::Vision;
 use fleetune_shared::{
     Device, Estimate, EvalSpec, Input, JobId, JobSpec, MergeSpec, ModelSpec, Recent, Requirements,
     StoredWeights, Work,
@@ -189,8 +190,8 @@ pub fn storage_after_merge(how: Quantization, base: &ModelSpec) -> Quantization 
 
 #[cfg(test)]
 mod tests {
-    use fleetune_estimate::internal::known_image_files;
-    use fleetune_shared::internal::vision::{ImageProcessor, VisionSpec};
+    use fleetune_estimate::model_shape::known_image_files;
+    use fleetune_shared::vision::{ImageProcessor, VisionSpec};
     use fleetune_shared::{ArtifactFile, BlobHash, ByteSize, InputRole};
 
     use super::*;

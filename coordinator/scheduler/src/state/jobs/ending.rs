@@ -1,32 +1,23 @@
 //! The ending of a stored job. Code outside the state asks here, and does not read the request to stop.
 
-use fleetune_shared::internal::{Ending, StopCause};
+use fleetune_shared::ending::{Ending, StopCause};
 
 use crate::state::Job;
 
-/// Stored job, as far as its end is concerned.
-pub trait HasEnding {
+impl Job {
     /// Returns the cause of the stop that ends or has ended the job. The state forgets a stop that
     /// has left no result.
-    fn stop_cause(&self) -> Option<StopCause>;
-
-    /// Returns that cause as a clause to quote, such as "stopped by ann".
-    fn stop_reason(&self) -> Option<&str>;
-
-    /// Returns how the job has ended; `None` until it has.
-    fn ending(&self) -> Option<Ending>;
-}
-
-impl HasEnding for Job {
-    fn stop_cause(&self) -> Option<StopCause> {
+    pub fn stop_cause(&self) -> Option<StopCause> {
         self.stop_reason().map(StopCause::of_reason)
     }
 
-    fn stop_reason(&self) -> Option<&str> {
+    /// Returns that cause as a clause to quote, such as "stopped by ann".
+    pub fn stop_reason(&self) -> Option<&str> {
         self.stop.as_ref().map(|stop| stop.reason.as_str())
     }
 
-    fn ending(&self) -> Option<Ending> {
+    /// Returns how the job has ended; `None` until it has.
+    pub fn ending(&self) -> Option<Ending> {
         Ending::of_job(self.phase.kind(), self.stop_cause())
     }
 }

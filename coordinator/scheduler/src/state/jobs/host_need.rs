@@ -1,8 +1,10 @@
 //! Memory that a job takes from its agent's machine.
 
 use fleetune_estimate::HostMemory;
-use fleetune_estimate::internal::{Streaming, StreamingLevel, host_of_job};
-use fleetune_shared::internal::{encoder_memory, owner_room};
+use fleetune_estimate::run_plan::host_of_job;
+use fleetune_estimate::streaming::{Streaming, StreamingLevel};
+use fleetune_shared::inputs::encoder_memory;
+use fleetune_shared::owner_room::owner_room;
 use fleetune_shared::{ByteSize, Device, Gpu, JobSpec, Ratio};
 
 /// Host memory of a job, by the device of its agent and by the blocks that it streams there.

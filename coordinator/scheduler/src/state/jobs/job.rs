@@ -15,7 +15,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use fleetune_shared::internal::HasKind;
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{
     AgentName, Annotation, Artifact, ArtifactFile, Attempt, AttemptRecord, ByteSize, Device,

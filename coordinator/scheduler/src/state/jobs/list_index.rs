@@ -1,6 +1,5 @@
 //! Indexes for lists of jobs by user, by name, by tag, by weights and by the job that they evaluate.
 
-use fleetune_shared::internal::HasKind;
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{ArtifactFile, BlobHash, JobId, Work};
 use imbl::{OrdMap, OrdSet};

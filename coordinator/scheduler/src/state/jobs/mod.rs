@@ -1,7 +1,7 @@
 //! Stored jobs, and the indexes of their lists.
 
-pub(crate) mod defaults;
-pub(crate) mod ending;
+pub mod defaults;
+pub mod ending;
 pub(crate) mod faults;
 pub(super) mod host_need;
 pub(super) mod job;

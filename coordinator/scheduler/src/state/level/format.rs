@@ -5,9 +5,11 @@
 
 use std::sync::LazyLock;
 
-use fleetune_shared::internal::{SavedPrompting, TRAINED_PROMPTS_FILE, prompting_of_recipe};
 use fleetune_shared::model_files::{PROMPTING, TEMPLATE, TOOL_TEMPLATE, VOCABULARY_FILES};
 use fleetune_shared::recipe::PromptStyle;
+use fleetune_shared::recipe::asking::prompting_of_recipe;
+use fleetune_shared::result_files::TRAINED_PROMPTS_FILE;
+use fleetune_shared::saved_prompting::SavedPrompting;
 use fleetune_shared::{BlobHash, InputRole, InputSlot, JobSpec, Recipe};
 use serde_json::json;
 

@@ -18,7 +18,8 @@ use std::cell::LazyCell;
 use std::fmt;
 use std::sync::LazyLock;
 
-use fleetune_shared::internal::{PARTIAL_REFERENCE_FILE, release_of};
+use fleetune_shared::release::release_of;
+use fleetune_shared::weights::PARTIAL_REFERENCE_FILE;
 use fleetune_shared::{Artifact, JobSpec};
 use serde_json::{Map, Value};
 

@@ -3,9 +3,10 @@
 use std::sync::LazyLock;
 
 use fleetune_shared::JobSpec;
-use fleetune_shared::internal::{
-    EvalFile, HasKeys, InputKind, JobInputs, SetFilter, extension_of_rows, is_packed_checkpoint,
-};
+use fleetune_shared::input_names::{EvalFile, extension_of_rows};
+use fleetune_shared::inputs::{InputKind, JobInputs};
+use fleetune_shared::labels::SetFilter;
+use fleetune_shared::model_spec::packed::blocks::is_packed_checkpoint;
 use fleetune_shared::recipe::keys::Key;
 
 /// Everything that a version reads beyond the previous level.
@@ -266,12 +267,12 @@ pub(super) const FOR_AGENTS: &[AgentRule] = &[
     AgentRule {
         level: 6,
         name: "recipe.task=online RL in divided passes",
-        applies: |job| fleetune_estimate::internal::with_undivided_estimate(job).is_some(),
+        applies: |job| fleetune_estimate::run_plan::with_undivided_estimate(job).is_some(),
     },
     AgentRule {
         level: 6,
         name: "recipe.layer_offloading=in an evaluation",
-        applies: fleetune_estimate::internal::has_streamed_estimate,
+        applies: fleetune_estimate::streaming::has_streamed_estimate,
     },
     // A pattern finds it too, but has no name that a user knows.
     AgentRule {

@@ -9,7 +9,6 @@
 //! The leader decides on a state that may be a few entries behind. `apply_entry` therefore still
 //! checks what other entries can change: phases, attempts and reserved memory.
 
-use fleetune_shared::internal::HasKind;
 use fleetune_shared::view::Explanation;
 use fleetune_shared::{
     AgentName, Annotation, Attempt, BlobHash, ByteSize, GpuFamily, JobId, JobSpec,

@@ -3,12 +3,12 @@
 pub(super) mod clock;
 pub(super) mod command;
 pub(super) mod entry;
-pub(crate) mod operation;
+pub mod operation;
 pub(crate) mod receipts;
 pub(super) mod record;
-pub(crate) mod record_change;
+pub mod record_change;
 pub(super) mod repetition;
 pub(crate) mod replies;
 mod run_time;
-pub(crate) mod timing;
+pub mod timing;
 pub(super) mod uptime;

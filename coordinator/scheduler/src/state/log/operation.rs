@@ -2,7 +2,8 @@
 //! is closed. An entry has one beside its command: beside `Clock` if it stands alone.
 
 use fleetune_shared::AgentName;
-use fleetune_shared::internal::{HostLink, LentHours};
+use fleetune_shared::host_link::HostLink;
+use fleetune_shared::lent_hours::LentHours;
 use serde::{Deserialize, Serialize};
 
 use super::record_change::RecordChange;

@@ -1,6 +1,5 @@
 //! Data stored when an attempt ends: a record for users, and a ratio for later estimates.
 
-use fleetune_shared::internal::HasKind;
 use fleetune_shared::recipe::CheckpointingLevel;
 use fleetune_shared::{
     AttemptEnd, AttemptRecord, ByteSize, Device, FailureKind, MeasuredBatch, Peak, Ratio,

@@ -1,8 +1,7 @@
 //! Admission control: whether a job fits each GPU, and the recipe change that would make it fit.
 
-use fleetune_estimate::internal::{advised_keys, smaller_images, streaming_advice};
+use fleetune_estimate::advice::{advised_keys, smaller_images, streaming_advice};
 use fleetune_estimate::{Sizer, changed, changes_to_fit};
-use fleetune_shared::internal::{HasKeys, StreamsBlocks};
 use fleetune_shared::view::{Explanation, GpuVerdict, Verdict};
 use fleetune_shared::{ByteSize, Device, GpuFamily, JobSpec, Recipe, Work};
 

@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use fleetune_shared::Estimate;
-use fleetune_shared::internal::{HasKind, HasScorers};
 use fleetune_shared::recipe::reward::Target;
+use fleetune_shared::recipe::settings::scorer::HasScorers;
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{
     AgentName, AttemptStats, BlobHash, ByteSize, Device, JobId, JobSpec, Offer, Requirements,
@@ -228,7 +228,6 @@ impl Index {
     /// Adds a job, which then shares the common part of its specification with equal ones.
     pub(in crate::state) fn add(&mut self, job: &mut Job) {
         self.commons.add(&mut job.spec.common);
-        job.spec.whole.take();
         if !job.is_worker() {
             self.lists.add(job);
         }

@@ -2,8 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use fleetune_estimate::internal::Int8Use;
-use fleetune_shared::internal::MultipliesInInt8;
+use fleetune_estimate::int8::Int8Use;
 use fleetune_shared::{ByteSize, Device, Gpu, JobSpec, ModelSpec, Ratio, Recipe};
 
 use super::fit::GpuPlan;

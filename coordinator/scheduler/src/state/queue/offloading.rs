@@ -1,6 +1,7 @@
 //! When the fleet switches `activation_offloading` on for a job that leaves it open.
 
-use fleetune_estimate::internal::{with_streamed_estimate, with_undivided_estimate};
+use fleetune_estimate::run_plan::with_undivided_estimate;
+use fleetune_estimate::streaming::with_streamed_estimate;
 use fleetune_shared::{Device, JobSpec, Recipe, Work};
 
 use crate::state::queue::fit::is_accepted;

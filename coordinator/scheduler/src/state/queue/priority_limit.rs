@@ -3,8 +3,8 @@
 //! Trials and stages that begin after a limit was lowered are not refused: they are capped, as
 //! jobs that already wait are.
 
-use fleetune_shared::internal::{RecipeKeys, recipe_of_sweep};
-use fleetune_shared::recipe::SweepValues;
+use fleetune_shared::recipe::{RecipeKeys, SweepValues};
+use fleetune_shared::sweep::recipe_of_sweep;
 use fleetune_shared::view::Explanation;
 use fleetune_shared::{JobLimit, JobSpec, PipelineSpec, StageWork, SweepSpec};
 use serde_json::Value;

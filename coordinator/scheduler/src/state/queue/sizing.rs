@@ -1,6 +1,6 @@
 //! Memory need of a job on a GPU: its estimate, corrected by measurements.
 
-use fleetune_shared::internal::owner_room;
+use fleetune_shared::owner_room::owner_room;
 use fleetune_shared::{ByteSize, GpuFamily, JobSpec, Ratio};
 
 use crate::calibration::JobKey;

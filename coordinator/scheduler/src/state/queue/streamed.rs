@@ -1,6 +1,6 @@
 //! The level at which a job with `layer_offloading` runs on a GPU, and what that costs.
 
-use fleetune_estimate::internal::StreamingLevel;
+use fleetune_estimate::streaming::StreamingLevel;
 use fleetune_shared::{AttemptEnd, ByteSize, Device, JobSpec, Ratio};
 
 use crate::oom_retry::{AdjustedRun, OomRetry};
@@ -37,7 +37,8 @@ impl Job {
 
     /// Returns the factor by which the reservation of a job that may stream exceeds what it plans for.
     pub(crate) fn streaming_correction(&self) -> Ratio {
-        let retries = if self.spec.recipe().is_some() { self.times_out_of_memory() } else { 0 };
+        let retries =
+            if self.spec.common().recipe().is_some() { self.times_out_of_memory() } else { 0 };
         let eighths = |count: usize| ByteSize(8 - count.min(RETRIES_MAX) as u64);
         Ratio::of(eighths(0), eighths(retries)).unwrap_or(Ratio::ONE)
     }
@@ -48,7 +49,7 @@ impl Job {
             (self.level_on(agent)?, self.host_need().level_within(Device::Cuda, ByteSize(0))?);
         let can_stream_more = (1..least.blocks).contains(&level.blocks)
             && self.times_out_of_memory() < RETRIES_MAX
-            && self.spec.recipe().is_some();
+            && self.spec.common().recipe().is_some();
         can_stream_more.then(|| {
             OomRetry::MoreCheckpointing(AdjustedRun {
                 change: self.oom_retry.adapted().and_then(|it| it.change),

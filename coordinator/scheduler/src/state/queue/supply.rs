@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use fleetune_shared::ByteSize;
-use fleetune_shared::internal::GpuKind;
+use fleetune_shared::demand::GpuKind;
 
 use crate::state::agents::autoscalers::Autoscaler;
 use crate::state::{Agent, ResourceRequest, Room, State};

@@ -4,7 +4,7 @@
 //! name at the same time.
 
 use fleetune_shared::RequestId;
-use fleetune_shared::internal::registry::{
+use fleetune_shared::registry::{
     Alias, ModelName, ModelRef, ModelVersion, TestScores, VersionChoice, VersionId,
 };
 use serde::{Deserialize, Serialize};

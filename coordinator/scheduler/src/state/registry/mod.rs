@@ -3,10 +3,10 @@
 //! A version lists its own files, so it depends on no job. [`State::files_needed`] includes them, and
 //! with that retention, copies between members and backups keep them.
 
-pub(crate) mod change;
-pub(crate) mod model;
+pub mod change;
+pub mod model;
 
-use fleetune_shared::internal::registry::{
+use fleetune_shared::registry::{
     ModelName, ModelRef, ModelVersion, VersionChoice, VersionId, WeightsKey,
 };
 use fleetune_shared::{ArtifactFile, BlobHash};

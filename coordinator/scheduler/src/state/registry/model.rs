@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 use fleetune_shared::RequestId;
-use fleetune_shared::internal::registry::{Alias, AliasMove, ModelFileSet, ModelVersion};
+use fleetune_shared::registry::{Alias, AliasMove, ModelFileSet, ModelVersion};
 use imbl::{OrdMap, Vector};
 use serde::{Deserialize, Serialize};
 

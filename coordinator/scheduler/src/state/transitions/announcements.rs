@@ -1,6 +1,6 @@
 //! Announcements of autoscalers: the leader's decision, and its transition.
 
-use fleetune_shared::internal::Announcement;
+use fleetune_shared::demand::Announcement;
 use fleetune_shared::{Device, GpuFamily, Offer};
 
 use crate::state::agents::autoscalers::{Autoscaler, Autoscalers};

@@ -1,14 +1,11 @@
 //! Transitions of attempts: assignment, preemption and reports.
 
-use fleetune_shared::internal::HasKind;
 use fleetune_shared::{AgentName, Attempt, ByteSize, FailureKind, JobId};
 
 use crate::calibration::JobKey;
 use crate::oom_retry::RetryDecision;
-use crate::state::bookings::BookingLookups;
 use crate::state::effect::{Outcome, done};
 use crate::state::log::entry::{Consequences, Placement};
-use crate::state::workers::Workers;
 use crate::state::{Avoid, Effect, Health, Lease, Phase, Refusal, Report, State, StopReason};
 
 impl State {

@@ -2,8 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use fleetune_shared::internal::HasKind;
-use fleetune_shared::internal::vision::HasVision;
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{
     AgentName, Annotation, Artifact, ArtifactKind, Attempt, AttemptEnd, BlobHash, FailureKind,

@@ -7,7 +7,8 @@
 
 use std::time::Duration;
 
-use fleetune_shared::internal::{HasKind, StopCause, script_end_of, stop_reason_of};
+use fleetune_shared::ending::StopCause;
+use fleetune_shared::stop_reason::{script_end_of, stop_reason_of};
 use fleetune_shared::{Artifact, JobId, SavedCheckpoint, SavedKind, SavedPath, ScriptEnd, Weights};
 
 use crate::state::effect::{Outcome, done};

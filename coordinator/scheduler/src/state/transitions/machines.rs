@@ -3,16 +3,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use fleetune_shared::internal::HasKind;
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{AgentName, FailureKind, JobId};
 
 use crate::state::agents::machines::MachineFaults;
-use crate::state::agents::temporary::TemporaryLookups;
 use crate::state::jobs::faults::{
     AVOID_MS, LATE_RETRY_MS, OTHER_NODE_WITHIN_MS, OtherMachine, WITNESSES_MIN,
 };
-use crate::state::workers::Workers;
 use crate::state::{Agent, Avoid, Command, Effect, Job, Phase, Report, ResourceRequest, State};
 
 /// Identity of an agent's machine.

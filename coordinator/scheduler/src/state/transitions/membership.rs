@@ -6,7 +6,6 @@ use fleetune_shared::{AgentName, GpuFamily, JobId, Offer};
 
 use crate::state::bookings::booking::BookingEnding;
 use crate::state::effect::{Outcome, done};
-use crate::state::workers::Workers;
 use crate::state::{
     ActiveAttempt, Agent, Allocations, Effect, Health, Job, Phase, Refusal, SecretHash, State,
     StopReason,

@@ -1,6 +1,6 @@
 //! Changes that entries make to jobs and agents.
 
-pub(crate) mod announcements;
+pub mod announcements;
 pub(super) mod apply;
 pub(super) mod attempts;
 pub(super) mod lifecycle;
@@ -8,7 +8,7 @@ pub(crate) mod loops;
 mod machines;
 pub(super) mod membership;
 pub(crate) mod removal;
-pub(crate) mod siblings;
+pub mod siblings;
 pub(super) mod stop;
-pub(crate) mod temporary;
+pub mod temporary;
 mod workers;

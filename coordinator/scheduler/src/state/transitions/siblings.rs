@@ -7,7 +7,7 @@
 use fleetune_shared::AgentName;
 
 use super::temporary::replacement;
-use crate::state::agents::temporary::{TemporaryChange, TemporaryLookups};
+use crate::state::agents::temporary::TemporaryChange;
 use crate::state::effect::Outcome;
 use crate::state::log::operation::Operation;
 use crate::state::{AccessChange, Admission, Refusal, SecretHash, State};

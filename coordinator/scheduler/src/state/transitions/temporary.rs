@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 
 use fleetune_shared::{AgentName, JobId, Offer};
 
-use crate::state::agents::temporary::{TemporaryChange, TemporaryLookups};
+use crate::state::agents::temporary::TemporaryChange;
 use crate::state::bookings::booking::BookingEnding;
 use crate::state::effect::{Outcome, done};
 use crate::state::log::operation::Operation;

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use fleetune_shared::internal::FinishedParts;
+use fleetune_shared::generation::FinishedParts;
 use fleetune_shared::{AgentName, Artifact, ArtifactKind, AttemptEnd, FailureKind, JobId};
 
 use crate::state::effect::{Outcome, done};
 use crate::state::jobs::job::Role;
 use crate::state::log::record::Measured;
-use crate::state::workers::{Share, WorkerChange, Workers, saved_prompts};
+use crate::state::workers::{Share, WorkerChange, saved_prompts};
 use crate::state::{Effect, Failure, Job, Phase, Progress, Refusal, Report, State, StopReason};
 
 impl State {

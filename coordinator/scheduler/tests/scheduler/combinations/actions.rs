@@ -1,13 +1,16 @@
 //! Actions of people and machines on a study. Each command takes the way that the coordinator takes for it.
 
-use fleetune_scheduler::internal::sweep_control::{
-    add_values, fill, keep_pipelines, reopening_cancelled, retry, retry_candidates,
-};
-use fleetune_scheduler::internal::{GroupStop, Operation, stopped_trials};
+use fleetune_scheduler::state::group_stop::GroupStop;
+use fleetune_scheduler::state::log::operation::Operation;
 use fleetune_scheduler::state::{Command, Job, Phase, Report};
+use fleetune_scheduler::sweep::control::{
+    fill, keep_pipelines, reopening_cancelled, retry, retry_candidates,
+};
+use fleetune_scheduler::sweep::extension::add_values;
+use fleetune_scheduler::sweep::stopped::replacing;
 use fleetune_scheduler::{admit, sweep};
-use fleetune_shared::internal::registry::ModelRef;
-use fleetune_shared::internal::{GroupKind, HasKind};
+use fleetune_shared::registry::ModelRef;
+use fleetune_shared::view_query::GroupKind;
 use fleetune_shared::{
     FailureKind, Input, InputRole, JobId, JobSelection, JobSpec, Limits, PipelinePhase, SweepChange,
 };
@@ -276,7 +279,7 @@ impl Lab {
         let spec = Box::new(JobSpec { sweep: None, ..earlier.attempt_spec() });
         let command = Command::Resume { request, spec, checkpoint, from: Some(from), now_ms };
         let operation = fill(state, &command, &[from], |_| true)
-            .map(|it| reopening_cancelled(state, stopped_trials::replacing(state, it)));
+            .map(|it| reopening_cancelled(state, replacing(state, it)));
         let is_trial = operation.is_some();
         self.fleet().apply_beside(command, operation).reply.unwrap();
         let new = self.state().last_job();

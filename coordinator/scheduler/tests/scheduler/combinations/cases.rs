@@ -3,10 +3,12 @@
 use std::collections::BTreeSet;
 
 use fleetune_scheduler::Liveness;
+use fleetune_scheduler::admit::pipeline::{duplicate_warning, pipeline_with_tests};
 use fleetune_scheduler::explain::dry_run;
-use fleetune_scheduler::internal::pipelines::{duplicate_warning, pipeline_with_tests};
 use fleetune_scheduler::state::{Command, Job, Report};
-use fleetune_shared::internal::{Ending, GroupKind, HasKind, ScoreRules};
+use fleetune_shared::ending::Ending;
+use fleetune_shared::score_rules::ScoreRules;
+use fleetune_shared::view_query::GroupKind;
 use fleetune_shared::{
     Artifact, ArtifactKind, FailureKind, JobId, JobSelection, StagePhase, SweepChange, TrainSummary,
 };

@@ -2,14 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use fleetune_scheduler::internal::pipelines::{PipelineOperation, pipeline_with_tests, steps};
-use fleetune_scheduler::internal::sweep::ranked_sweep;
-use fleetune_scheduler::internal::sweep_control::losses;
-use fleetune_scheduler::internal::workers::Workers;
-use fleetune_scheduler::internal::{Operation, stage_statuses, stopped_trials};
+use fleetune_scheduler::admit::pipeline::pipeline_with_tests;
+use fleetune_scheduler::pipeline::steps;
+use fleetune_scheduler::stage_status::stage_statuses;
+use fleetune_scheduler::state::log::operation::Operation;
+use fleetune_scheduler::state::pipeline_control::PipelineOperation;
 use fleetune_scheduler::state::{Command, Job, LEVEL, Reply, Report, State, Sweep};
+use fleetune_scheduler::sweep::control::losses;
+use fleetune_scheduler::sweep::details::ranked_sweep;
 use fleetune_scheduler::{pipeline, sweep};
-use fleetune_shared::internal::{Ending, HasKind, SweepDetails, SweepExtras};
+use fleetune_shared::ending::Ending;
+use fleetune_shared::open_view::{SweepDetails, SweepExtras};
 use fleetune_shared::{
     Artifact, ArtifactKind, FileName, JobId, Offer, PipelinePhase, PipelineView, RequestId,
     TrainSummary,
@@ -198,7 +201,7 @@ impl Lab {
         let kept = summary(job, job.checkpoint.as_ref().map_or(0, |it| it.step));
         let result = job.stop_result(TrainSummary::default(), &kept).map(Box::new);
         let command = Command::EndStop { job: job.id, result, now_ms: self.now_ms() };
-        let exclusion = stopped_trials::exclusion(self.state(), &command);
+        let exclusion = fleetune_scheduler::sweep::stopped::exclusion(self.state(), &command);
         (command, exclusion)
     }
 

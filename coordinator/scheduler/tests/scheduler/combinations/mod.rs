@@ -2,12 +2,6 @@
 //!
 //! A new feature of the fleet adds its actions to `actions.rs`. `FLEETUNE_STUDY_SEEDS=0..1000` chooses the seeds of
 //! the slow test.
-#![allow(
-    clippy::disallowed_fields,
-    clippy::disallowed_methods,
-    clippy::disallowed_types,
-    reason = "tests"
-)]
 
 mod actions;
 mod cases;

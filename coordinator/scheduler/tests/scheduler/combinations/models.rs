@@ -4,10 +4,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use fleetune_scheduler::internal::registry::Registry;
+use fleetune_scheduler::state::registry::Registry;
 use fleetune_scheduler::state::{Command, Job, Phase};
-use fleetune_shared::internal::registry::{ModelName, ModelRef, ModelVersion, VersionId};
-use fleetune_shared::internal::{GroupKind, HasKind};
+use fleetune_shared::registry::{ModelName, ModelRef, ModelVersion, VersionId};
+use fleetune_shared::view_query::GroupKind;
 use fleetune_shared::{
     ArtifactKind, BlobHash, ByteSize, Input, InputRole, JobSelection, JobSpec, PipelinePhase,
 };

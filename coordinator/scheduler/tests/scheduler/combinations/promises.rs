@@ -1,8 +1,10 @@
 //! Promises of the manual, checked by what users can see: jobs, their files, views and messages.
 
-use fleetune_scheduler::internal::HasEnding;
 use fleetune_scheduler::state::{Job, Phase};
-use fleetune_shared::internal::{Ending, EvalFile, GroupKind, final_result};
+use fleetune_shared::ending::Ending;
+use fleetune_shared::input_names::EvalFile;
+use fleetune_shared::sweep::final_result;
+use fleetune_shared::view_query::GroupKind;
 use fleetune_shared::{EvalSpec, FailureKind, JobId, JobSelection, Limits, Work};
 
 use super::lab::{Lab, identity};

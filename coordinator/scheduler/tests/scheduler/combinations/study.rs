@@ -1,7 +1,8 @@
 //! The file of a study, as the command line would submit it.
 
-use fleetune_shared::internal::{EvalFile, TestTemplate, TrialTests};
+use fleetune_shared::input_names::EvalFile;
 use fleetune_shared::recipe::RecipeFile;
+use fleetune_shared::trial_tests::{TestTemplate, TrialTests};
 use fleetune_shared::{
     ArtifactFile, BlobHash, ByteSize, EvalSpec, Input, InputRole, JobSpec, PipelineSpec, StageNeed,
     StageSpec, StageWork, SweepInputs, SweepSpec, Work,

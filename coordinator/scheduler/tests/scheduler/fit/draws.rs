@@ -1,8 +1,8 @@
 //! Seeded fleets and jobs.
 
 use fleetune_estimate::known_config;
-use fleetune_scheduler::internal::Operation;
-use fleetune_shared::internal::HostLink;
+use fleetune_scheduler::state::log::operation::Operation;
+use fleetune_shared::host_link::HostLink;
 use fleetune_shared::{ByteSize, JobSpec, ModelSpec, Offer, Work};
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;

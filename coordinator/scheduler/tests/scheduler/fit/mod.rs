@@ -5,15 +5,14 @@ mod draws;
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use fleetune_estimate::internal::Int8Use;
-use fleetune_scheduler::internal::fit::{GpuAnswer, IdleFleet};
-use fleetune_scheduler::internal::logged_host_link;
-use fleetune_scheduler::internal::workers::Workers;
+use fleetune_estimate::int8::Int8Use;
 use fleetune_scheduler::placement::{Policy, plan};
 use fleetune_scheduler::serving::Ending;
+use fleetune_scheduler::state::host_links::logged_host_link;
+use fleetune_scheduler::state::idle_fleet::{GpuAnswer, IdleFleet};
 use fleetune_scheduler::state::{Command, Job, Submitted};
 use fleetune_scheduler::{Liveness, explain, view};
-use fleetune_shared::internal::{HasKeys, RecipeKeys};
+use fleetune_shared::recipe::RecipeKeys;
 use fleetune_shared::view::{Explanation, Verdict};
 use fleetune_shared::{AgentName, ByteSize, Device, JobId, JobSpec, Limits, Recipe, Work};
 

@@ -3,10 +3,11 @@
 mod other_work;
 pub(crate) mod simulation;
 
-use fleetune_scheduler::internal::bookings::{BookingChange, plan_bookings};
+use fleetune_scheduler::placement::bookings::plan_bookings;
+use fleetune_scheduler::state::bookings::booking::BookingChange;
 use fleetune_scheduler::state::{Command, Phase, Report};
 use fleetune_scheduler::{list, view};
-use fleetune_shared::internal::FinishedParts;
+use fleetune_shared::generation::FinishedParts;
 use fleetune_shared::view::{JobFilter, JobPhase};
 use fleetune_shared::{
     AttemptEnd, ByteSize, FailureKind, FileName, JobId, JobSpec, Limits, Offer, RequestId,

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use fleetune_scheduler::internal::Operation;
-use fleetune_scheduler::internal::workers::{Paces, WorkerChange, Workers, next_change};
+use fleetune_scheduler::placement::idle_gpus::{Paces, next_change};
+use fleetune_scheduler::state::log::operation::Operation;
+use fleetune_scheduler::state::workers::WorkerChange;
 use fleetune_scheduler::state::{Command, Report, State};
-use fleetune_shared::internal::{HasKeys, PartSize, PartTotals};
+use fleetune_shared::generation::{PartSize, PartTotals};
 use fleetune_shared::{FileName, JobId, JobSpec, Offer, TrainSummary, Work};
 
 use crate::scenario::{Fleet, checkpoint_with, gpu, name, needs, recipe};

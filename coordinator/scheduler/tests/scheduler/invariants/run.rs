@@ -2,15 +2,18 @@
 
 use std::collections::BTreeMap;
 
-use fleetune_scheduler::internal::bookings::{
-    BookingChange, BookingEnding, GRACE_LEASES, admit_booking, check_bookings, plan_bookings,
-};
-use fleetune_scheduler::internal::moves::Move;
-use fleetune_scheduler::internal::temporary::{TemporaryChange, expiry};
-use fleetune_scheduler::internal::{BookingLookups, TemporaryLookups};
-use fleetune_scheduler::internal::{Operation, RecordChange, needs_records};
+use fleetune_scheduler::placement::bookings::{GRACE_LEASES, plan_bookings};
+use fleetune_scheduler::state::agent_records::needs_records;
+use fleetune_scheduler::state::agents::temporary::TemporaryChange;
+use fleetune_scheduler::state::bookings::booking::{BookingChange, BookingEnding};
+use fleetune_scheduler::state::bookings::invariants::check_bookings;
+use fleetune_scheduler::state::bookings::rules::admit_booking;
+use fleetune_scheduler::state::log::operation::Operation;
+use fleetune_scheduler::state::log::record_change::RecordChange;
+use fleetune_scheduler::state::moves::Move;
+use fleetune_scheduler::state::transitions::temporary::expiry;
 use fleetune_scheduler::state::{Command, Effect, Health, Report};
-use fleetune_shared::internal::{BOOKABLE_LABEL, BookingId, BookingRequest};
+use fleetune_shared::booking::{BOOKABLE_LABEL, BookingId, BookingRequest};
 use fleetune_shared::{
     AgentName, AnnotationChange, Attempt, Availability, FailureKind, JobId, Offer, OwnerActivity,
     RequestId,

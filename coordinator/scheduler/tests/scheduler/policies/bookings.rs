@@ -1,20 +1,24 @@
 //! Bookings of whole GPUs among the jobs.
 
-use fleetune_scheduler::internal::BookingLookups;
-use fleetune_scheduler::internal::bookings::{
-    BookingChange, BookingEnding, GRACE_LEASES, admit_booking, booking_views, check_bookings,
-    plan_bookings,
-};
-use fleetune_scheduler::internal::limits::{BOOKING_MS_MAX, ENDED_BOOKINGS_MAX};
-use fleetune_scheduler::internal::{
-    Operation, RecordChange, agent_histories, demand, has_other_hours,
-};
+use fleetune_scheduler::demand::demand;
+use fleetune_scheduler::documented_limits::{BOOKING_MS_MAX, ENDED_BOOKINGS_MAX};
+use fleetune_scheduler::explain::bookings::booking_views;
 use fleetune_scheduler::placement::Policy;
+use fleetune_scheduler::placement::bookings::{GRACE_LEASES, plan_bookings};
+use fleetune_scheduler::state::agent_records::report::agent_histories;
+use fleetune_scheduler::state::bookings::booking::{BookingChange, BookingEnding};
+use fleetune_scheduler::state::bookings::invariants::check_bookings;
+use fleetune_scheduler::state::bookings::rules::admit_booking;
+use fleetune_scheduler::state::lent_hours::has_other_hours;
+use fleetune_scheduler::state::log::operation::Operation;
+use fleetune_scheduler::state::log::record_change::RecordChange;
 use fleetune_scheduler::state::{Command, Effect, Report, State};
-use fleetune_shared::internal::{
-    AgentHistoryQuery, AgentTime, BOOKABLE_LABEL, BookingId, BookingPhase, BookingRequest,
-    BookingView, GpuKind, LentHours, LentPeriod,
+use fleetune_shared::agent_history::{AgentHistoryQuery, AgentTime};
+use fleetune_shared::booking::{
+    BOOKABLE_LABEL, BookingId, BookingPhase, BookingRequest, BookingView,
 };
+use fleetune_shared::demand::GpuKind;
+use fleetune_shared::lent_hours::{LentHours, LentPeriod};
 use fleetune_shared::{
     Availability, ByteSize, Limits, Offer, OwnerActivity, RequestId, UsageFilter,
 };

@@ -1,10 +1,11 @@
 //! Numbers, owners, aliases and limits.
 
-use fleetune_scheduler::internal::limits::{
+use fleetune_scheduler::documented_limits::{
     ALIAS_MOVES_MAX, ALIASES_PER_MODEL_MAX, MODELS_MAX, VERSIONS_PER_MODEL_MAX,
 };
-use fleetune_scheduler::internal::registry::{RegistryChange, lines, view};
-use fleetune_shared::internal::registry::{ModelView, VersionId};
+use fleetune_scheduler::registry::views::{lines, view};
+use fleetune_scheduler::state::registry::change::RegistryChange;
+use fleetune_shared::registry::{ModelView, VersionId};
 
 use super::{adapter, assert_refused, editor};
 use crate::scenario::Fleet;

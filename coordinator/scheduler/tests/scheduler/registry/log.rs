@@ -1,9 +1,10 @@
 //! The registry in entries, snapshots and the records for a lost database.
 
-use fleetune_scheduler::internal::registry::{Registry, RegistryChange};
+use fleetune_scheduler::state::registry::Registry;
+use fleetune_scheduler::state::registry::change::RegistryChange;
 use fleetune_scheduler::state::{Addition, NewHistory, State};
 use fleetune_shared::JobId;
-use fleetune_shared::internal::registry::VersionId;
+use fleetune_shared::registry::VersionId;
 use serde_json::json;
 
 use super::{adapter, file};

@@ -4,13 +4,12 @@ mod changes;
 mod log;
 mod removal;
 
-use fleetune_scheduler::internal::registry::{
-    Editor, Registry, RegistryChange, removal as plan_removal, selected,
-};
-use fleetune_scheduler::internal::{JudgesInUse, Operation};
-use fleetune_shared::internal::registry::{
-    ModelFileSet, ModelVersion, RemoveModelReply, VersionOrigin,
-};
+use fleetune_scheduler::registry::removal::{removal as plan_removal, selected};
+use fleetune_scheduler::retention::judges::JudgesInUse;
+use fleetune_scheduler::state::log::operation::Operation;
+use fleetune_scheduler::state::registry::Registry;
+use fleetune_scheduler::state::registry::change::{Editor, RegistryChange};
+use fleetune_shared::registry::{ModelFileSet, ModelVersion, RemoveModelReply, VersionOrigin};
 use fleetune_shared::{ArtifactFile, BlobHash, ByteSize, EvalSpec, JobSpec, RequestId, Work};
 
 use crate::scenario::{Fleet, model, needs};

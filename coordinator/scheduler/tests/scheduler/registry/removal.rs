@@ -1,13 +1,13 @@
 //! Removal of versions, and the files that a version keeps.
-#![allow(clippy::disallowed_fields, clippy::disallowed_types, reason = "tests")]
 
 use std::collections::BTreeSet;
 
-use fleetune_scheduler::internal::{ServedModel, stored_bytes};
 use fleetune_scheduler::serving::Reader;
+use fleetune_scheduler::serving::model::ServedModel;
 use fleetune_scheduler::state::{Command, Job, Report};
-use fleetune_shared::internal::StoredKind;
+use fleetune_scheduler::stored::stored_bytes;
 use fleetune_shared::recipe::RecipeFile;
+use fleetune_shared::stored_bytes::StoredKind;
 use fleetune_shared::{
     ByteSize, JobId, JobSelection, JobSpec, Offer, PipelinePhase, PipelineSpec, RequestId,
     StageNeed, StageSpec, StageWork, SweepChange, SweepInputs, SweepSpec,

@@ -3,16 +3,19 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-use fleetune_scheduler::internal::Operation;
-use fleetune_scheduler::internal::moves::{Move, Plan, plan_with_moves};
-use fleetune_scheduler::internal::speed::{StepRates, with_known_speeds, with_timing};
-use fleetune_scheduler::internal::temporary::{beside_join, on_machine};
+use fleetune_scheduler::calibration::step_rates::StepRates;
+use fleetune_scheduler::placement::moves::{Plan, plan_with_moves};
 use fleetune_scheduler::placement::{Policy, plan};
+use fleetune_scheduler::state::log::operation::Operation;
+use fleetune_scheduler::state::log::timing::with_timing;
+use fleetune_scheduler::state::moves::Move;
+use fleetune_scheduler::state::speed::with_known_speeds;
+use fleetune_scheduler::state::transitions::temporary::{beside_join, on_machine};
 use fleetune_scheduler::state::{
     ActiveAttempt, Applied, ClockReading, Command, Effect, Entry, Job, Phase, Refusal, Reply,
     Report, State, Submitted,
 };
-use fleetune_scheduler::{Liveness, explain, sweep};
+use fleetune_scheduler::{Liveness, explain, pipeline, sweep};
 use fleetune_shared::view::Explanation;
 use fleetune_shared::{
     AgentName, Artifact, ArtifactFile, ArtifactKind, Attempt, BlobHash, ByteSize, Device, Estimate,
@@ -22,6 +25,12 @@ use fleetune_shared::{
 
 pub(crate) const GIB: u64 = 1 << 30;
 pub(crate) const LEASE_MS: u64 = 10_000;
+
+/// Returns the leader's steps for pipelines that consist of a command alone, at level 0.
+pub(crate) fn pipeline_commands(state: &State, now_ms: u64) -> Vec<Command> {
+    let steps = pipeline::steps(state, 0, now_ms).into_iter();
+    steps.filter_map(|(command, operation)| operation.is_none().then_some(command)).collect()
+}
 
 pub(crate) struct Fleet {
     pub(crate) state: State,

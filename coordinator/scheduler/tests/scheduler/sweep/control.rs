@@ -1,20 +1,22 @@
 //! Changes and repairs of a sweep, and its lost trials.
 
-use fleetune_scheduler::internal::Operation;
-use fleetune_scheduler::internal::ends::ForecastSubjects;
-use fleetune_scheduler::internal::sweep::trial_counts;
-use fleetune_scheduler::internal::sweep_control::{
+use fleetune_scheduler::ends::ForecastSubjects;
+use fleetune_scheduler::pipeline;
+use fleetune_scheduler::state::Submitted;
+use fleetune_scheduler::state::log::operation::Operation;
+use fleetune_scheduler::sweep::control::{
     fill, keep_pipelines, losses, losses_and_retry, lost_in_pipeline, retry, retry_candidates,
     set_concurrency, set_priority,
 };
-use fleetune_scheduler::pipeline;
-use fleetune_scheduler::state::Submitted;
-use fleetune_shared::internal::{Ending, TrialLosses};
+use fleetune_scheduler::sweep::progress::trial_counts;
+use fleetune_shared::ending::Ending;
+use fleetune_shared::sweep_control::TrialLosses;
 use fleetune_shared::{
     AnnotationChange, JobSpec, PipelineSpec, StagePhase, StageSpec, StageView, StageWork, Work,
 };
 
 use super::*;
+use crate::scenario::pipeline_commands;
 
 /// Grid whose first trial is the best.
 const GRID: &str = "parameters: {learning_rate: [3e-4, 1e-7, 1e-1]}";
@@ -86,7 +88,7 @@ impl Simulation {
     /// Returns the stage of that pipeline, after the leader's next decisions.
     fn advance_pipeline(&mut self) -> StageView {
         let fleet = &mut self.fleet;
-        for command in pipeline::decide(&fleet.state, fleet.now_ms) {
+        for command in pipeline_commands(&fleet.state, fleet.now_ms) {
             fleet.apply(command).reply.unwrap();
         }
         pipeline::view(&fleet.state, fleet.state.pipeline("p").unwrap(), 0).stages.remove(0)
@@ -147,7 +149,7 @@ fn a_retry_that_cannot_fill_its_trial_is_named() {
     refused(|spec| spec.inputs[0].file.blob = BlobHash([2; 32]), "other input files");
     refused(
         |spec| {
-            let file = RecipeFile { seed: Some(7), ..spec.recipe().unwrap().file().clone() };
+            let file = RecipeKeys { seed: Some(7), ..spec.recipe().unwrap().keys().clone() };
             spec.work = Work::Train { recipe: Box::new(file.try_into().unwrap()) };
         },
         "it has another `",
@@ -200,7 +202,7 @@ fn a_late_member_of_a_population_trains_alone() {
     let (mut simulation, _) = Simulation::with_failure(&format!("strategy: pbt, {GRID}"));
     simulation.finish("s", false);
     assert_eq!(simulation.retry_sweep(), Ok(1));
-    let results = simulation.finish("s", false).trials.remove(0).results;
+    let results = simulation.finish("s", false).into_released().trials.remove(0).results;
     assert_eq!(Vec::from_iter(results.iter().map(|it| it.rung)), [9]);
 }
 
@@ -268,7 +270,7 @@ fn a_pipeline_names_lost_trials_and_keeps_the_best_that_it_used() {
     let ending = |simulation: &Simulation| {
         let state = &simulation.fleet.state;
         let view = pipeline::view(state, state.pipeline("p").unwrap(), 0);
-        fleetune_scheduler::internal::stage_statuses(state, &view)[0].ending
+        fleetune_scheduler::stage_status::stage_statuses(state, &view)[0].ending
     };
     assert_eq!(ending(&simulation), Some(Ending::Failed));
 

@@ -1,7 +1,7 @@
 //! Values of trials, and the trials that are checked before a sweep is accepted.
 
-use fleetune_scheduler::admit;
-use fleetune_scheduler::sweep::{Trial, trials_to_check};
+use fleetune_scheduler::sweep::Trial;
+use fleetune_scheduler::sweep::to_check::trials_to_check;
 
 use super::*;
 
@@ -77,12 +77,12 @@ fn an_extension_fills_the_gaps_and_tpe_follows_results_after_its_first_trials() 
     simulation.finish(&name, false);
     let (change, now_ms) = (SweepChange::Extend { trials: 6 }, simulation.fleet.now_ms);
     simulation.fleet.apply(Command::ChangeSweep { sweep: name.clone(), change, now_ms });
-    let trials = simulation.finish(&name, false).trials;
+    let trials = simulation.finish(&name, false).into_released().trials;
     assert!(trials.len() == 12 && is_even(trials.iter().map(|it| &it.values["learning_rate"])));
 
     let name = simulation
         .begin(&sweep("strategy: tpe, stratified: true, max_trials: 20, max_concurrent: 1"));
-    let trials = simulation.finish(&name, false).trials;
+    let trials = simulation.finish(&name, false).into_released().trials;
     let halves =
         trials.chunks(10).map(|half| is_even(half.iter().map(|it| &it.values["learning_rate"])));
     assert_eq!(Vec::from_iter(halves), [true, false]);
@@ -93,7 +93,7 @@ fn trials_of_a_stratified_population_stay_readable_for_released_agents() {
     let sweep = format!("{{strategy: pbt, stratified: true, parameters: {{{RATE}}}}}");
     let trials = expand(&file(&sweep)).unwrap();
     assert!(is_even(trials.iter().map(|it| &it.keys["learning_rate"])));
-    assert_eq!(trials[0].recipe.file().sweep.as_ref().unwrap().stratified, None);
+    assert_eq!(trials[0].recipe.keys().sweep.as_ref().unwrap().stratified, None);
 }
 
 #[test]
@@ -110,7 +110,7 @@ fn choices_and_ends_of_ranges_are_checked_under_their_conditions() {
 }
 
 /// Admits a sweep whose model and data have `files` files each.
-fn admitted(sweep: &str, files: usize) -> admit::Part {
+pub(super) fn admitted(sweep: &str, files: usize) -> admit::Part {
     use fleetune_shared::{ArtifactFile, BlobHash, ByteSize, Input, InputRole};
     let input = |role, number| {
         let name = format!("{number:x>200}").try_into().unwrap();

@@ -2,20 +2,21 @@
 
 use std::collections::BTreeMap;
 
-use fleetune_scheduler::internal::Operation;
-use fleetune_scheduler::internal::bookings::BookingChange;
-use fleetune_scheduler::internal::ends::{
-    EndForecast, EpochRows, ExpectedEnds, durations, expected_ends, measured_speeds,
-};
-use fleetune_scheduler::internal::fit::IdleFleet;
+use fleetune_scheduler::Liveness;
+use fleetune_scheduler::ends::length::EpochRows;
+use fleetune_scheduler::ends::outcomes::EndForecast;
+use fleetune_scheduler::ends::planned::durations;
+use fleetune_scheduler::ends::{ExpectedEnds, expected_ends, measured_speeds};
 use fleetune_scheduler::placement::Forecast;
 use fleetune_scheduler::state::Job;
-use fleetune_scheduler::{Liveness, pipeline};
-use fleetune_shared::internal::{BOOKABLE_LABEL, BookingRequest};
+use fleetune_scheduler::state::bookings::booking::BookingChange;
+use fleetune_scheduler::state::idle_fleet::IdleFleet;
+use fleetune_scheduler::state::log::operation::Operation;
+use fleetune_shared::booking::{BOOKABLE_LABEL, BookingRequest};
 use fleetune_shared::{JobSpec, Limits, Offer, PipelineSpec, StageNeed, StageSpec, StageWork};
 
 use super::*;
-use crate::scenario::{asks, gpu, of};
+use crate::scenario::{asks, gpu, of, pipeline_commands};
 
 /// Memory in GiB and relative speed of each kind of GPU.
 const KINDS: [(f64, f64); 3] = [(12.0, 1.0), (16.0, 1.6), (24.0, 2.5)];
@@ -98,7 +99,7 @@ impl Lab {
 
     fn settle(&mut self) {
         let fleet = &mut self.simulation.fleet;
-        for command in pipeline::decide(&fleet.state, fleet.now_ms) {
+        for command in pipeline_commands(&fleet.state, fleet.now_ms) {
             fleet.apply(command).reply.unwrap();
         }
         fleet.settle();

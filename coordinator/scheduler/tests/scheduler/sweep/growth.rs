@@ -1,9 +1,9 @@
 //! Grids that grow, and the edges that ended sweeps report.
 
-use fleetune_scheduler::internal::sweep::{growth_hint, ranked_sweep, trial_counts};
-use fleetune_shared::internal::{
-    EdgeSide, SweepDetails, SweepExtras, TrialLosses, recipe_of_sweep,
-};
+use fleetune_scheduler::sweep::growth::growth_hint;
+use fleetune_scheduler::sweep::progress::trial_counts;
+use fleetune_shared::open_view::EdgeSide;
+use fleetune_shared::sweep_control::TrialLosses;
 use fleetune_shared::{BestEvaluation, Limits};
 use serde_json::{Value, json};
 
@@ -61,7 +61,7 @@ fn run(simulation: &mut Simulation, end: impl Fn(f64) -> Result<f64, FailureKind
         let stored = serde_json::to_string(&simulation.fleet.state).unwrap();
         simulation.fleet.state = serde_json::from_str(&stored).unwrap();
     }
-    ranked_sweep(&simulation.fleet.state, simulation.view("s"), SweepExtras::default())
+    simulation.details("s")
 }
 
 fn rates(sweep: &SweepView) -> Vec<f64> {

@@ -1,9 +1,9 @@
 //! Counts of trials, and the index by which sweeps are listed.
 
-use fleetune_scheduler::internal::groups;
-use fleetune_scheduler::internal::sweep::trial_counts;
-use fleetune_scheduler::internal::sweep_control::losses_in;
-use fleetune_shared::internal::TrialCounts;
+use fleetune_scheduler::groups;
+use fleetune_scheduler::sweep::control::losses_in;
+use fleetune_scheduler::sweep::progress::trial_counts;
+use fleetune_shared::open_view::TrialCounts;
 
 use super::*;
 

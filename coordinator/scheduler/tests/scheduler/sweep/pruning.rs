@@ -1,9 +1,7 @@
 //! Pruning by the validation loss while scores have no signal, on invented and on recorded curves.
 
-use fleetune_scheduler::internal::pruning::{LEVEL, set_default};
-use fleetune_scheduler::internal::sweep::{check, ranked_sweep};
 use fleetune_scheduler::state::Addition;
-use fleetune_shared::internal::{HasKeys, SweepDetails, SweepExtras, recipe_of_sweep};
+use fleetune_scheduler::sweep::pruning::{LEVEL, set_default};
 use serde_json::{Value, json};
 
 use super::*;
@@ -35,7 +33,7 @@ fn replay(curves: &[Curve], keys: &str) -> SweepDetails {
         let kind = if rung < 2 { ArtifactKind::Checkpoint } else { ArtifactKind::Adapter };
         simulation.report(id, Report::Finished { artifact: artifact(kind, steps), summary });
     }
-    ranked_sweep(&simulation.fleet.state, simulation.view("s"), SweepExtras::default())
+    simulation.details("s")
 }
 
 /// Returns nine curves. Trial n has the score `n * slope` at each rung, and always the loss `10 - n`.
@@ -80,7 +78,10 @@ fn the_default_raises_the_level_of_the_sweep_but_not_of_its_trials() {
     assert_eq!(recipe_of_sweep(&stored).sweep_prune_by_loss, Some(true));
     let entry = json!({"command": "start_sweep", "spec": stored}).to_string();
     assert_eq!(Addition::level_of(Addition::in_entry(&entry)), LEVEL);
-    assert_eq!(expand(&stored.recipe).unwrap()[0].recipe.keys().sweep_prune_by_loss, None);
+    assert_eq!(
+        expand(&recipe_of_sweep(&stored)).unwrap()[0].recipe.keys().sweep_prune_by_loss,
+        None
+    );
     for key in ["sweep_prune_by_loss: false", "task: dpo"] {
         let sweep = format!("{sweep}\n{key}");
         assert_eq!(with_default(&sweep), spec(&sweep));

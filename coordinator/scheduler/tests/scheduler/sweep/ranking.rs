@@ -1,12 +1,12 @@
 //! Means over seeds, and tied keys.
 
-use fleetune_scheduler::internal::Operation;
-use fleetune_scheduler::internal::sweep::{ranked_sweep, scaling_hint};
-use fleetune_scheduler::internal::sweep_control::{SweepOperation, retry};
 use fleetune_scheduler::serving::{NameError, Reader, resolve};
+use fleetune_scheduler::state::log::operation::Operation;
+use fleetune_scheduler::state::sweep_control::SweepOperation;
 use fleetune_scheduler::state::{Addition, Job};
+use fleetune_scheduler::sweep::check::scaling_hint;
+use fleetune_scheduler::sweep::control::retry;
 use fleetune_shared::Recipe;
-use fleetune_shared::internal::{HasKeys, SweepDetails, SweepExtras, recipe_of_sweep};
 use serde_json::json;
 
 use super::*;
@@ -28,7 +28,7 @@ impl Simulation {
             let artifact = artifact(ArtifactKind::Adapter, 90);
             self.report(id, Report::Finished { artifact, summary: Box::new(summary) });
         }
-        ranked_sweep(&self.fleet.state, self.view("s"), SweepExtras::default())
+        self.details("s")
     }
 
     /// Returns the job that the state keeps as the result of the sweep `s`.
@@ -73,8 +73,13 @@ fn seeds_without_the_option_keep_their_ranking_and_get_a_warning() {
     let sweep = simulation.scored(&LOSSES);
     assert_eq!(sweep.extras.best_value, Some(0.25));
     assert_eq!(simulation.referred_job(), sweep.trials[0].job);
-    assert!(warnings(&spec(grid).recipe).concat().contains("`sweep_mean_over_seeds: true`"));
-    assert_eq!(warnings(&spec(&format!("{grid}\n{MEAN}\nsplit_seed: 1")).recipe), [""; 0]);
+    assert!(
+        warnings(&recipe_of_sweep(&spec(grid))).concat().contains("`sweep_mean_over_seeds: true`")
+    );
+    assert_eq!(
+        warnings(&recipe_of_sweep(&spec(&format!("{grid}\n{MEAN}\nsplit_seed: 1")))),
+        [""; 0]
+    );
 }
 
 #[test]
@@ -105,7 +110,7 @@ fn a_spent_budget_completes_the_last_group() {
 fn a_tied_key_follows_in_each_trial_and_only_the_sweep_has_level_3() {
     let grid = "{parameters: {r: [4, 8]}}";
     let tied = spec(&format!("{grid}\n{ALPHA}"));
-    for (trial, alpha) in expand(&tied.recipe).unwrap().iter().zip([8, 16]) {
+    for (trial, alpha) in expand(&recipe_of_sweep(&tied)).unwrap().iter().zip([8, 16]) {
         assert_eq!(trial.keys["lora_alpha"], alpha.to_string());
         assert_eq!(trial.recipe.keys().lora_alpha, Some(f64::from(alpha)));
         assert_eq!(trial.recipe.keys().sweep_tied_keys, None);
@@ -124,10 +129,10 @@ fn a_tied_key_follows_each_change_in_a_population() {
     let tied = "sweep_tied_keys: {weight_decay: {follows: learning_rate}}";
     let population = "strategy: pbt, max_trials: 4, min_resource: 0.5";
     let name = simulation.begin(&format!("{{{population}, parameters: {{{RATES}}}}}\n{tied}"));
-    let recipe = simulation.fleet.state.sweep(&name).unwrap().spec.recipe.clone();
+    let recipe = recipe_of_sweep(&simulation.fleet.state.sweep(&name).unwrap().spec);
     let first = expand(&recipe).unwrap();
     assert_eq!(first[0].recipe.keys().check_resumes(first[1].recipe.keys(), None), Ok(()));
-    let last = simulation.finish(&name, false).trials;
+    let last = simulation.finish(&name, false).into_released().trials;
     assert!(first.iter().zip(&last).any(|(first, last)| first.keys != last.values));
     assert!(last.iter().all(|it| it.values["weight_decay"] == it.values["learning_rate"]));
 }

@@ -1,19 +1,23 @@
 //! Stops of whole sweeps and pipelines, and what may follow them.
 
-use fleetune_scheduler::internal::pipelines::steps;
-use fleetune_scheduler::internal::sweep::{ranked_sweep, trial_counts};
-use fleetune_scheduler::internal::sweep_control::{fill, reopening_cancelled, retry_candidates};
-use fleetune_scheduler::internal::{GroupStop, Operation, stage_statuses, stopped_trials};
+use fleetune_scheduler::pipeline::steps;
+use fleetune_scheduler::stage_status::stage_statuses;
 use fleetune_scheduler::state::LEVEL;
+use fleetune_scheduler::state::group_stop::GroupStop;
+use fleetune_scheduler::state::log::operation::Operation;
+use fleetune_scheduler::sweep::control::{fill, reopening_cancelled, retry_candidates};
+use fleetune_scheduler::sweep::progress::trial_counts;
+use fleetune_scheduler::sweep::stopped::replacing;
 use fleetune_scheduler::{pipeline, sweep};
-use fleetune_shared::internal::{Ending, GroupKind, SweepDetails, SweepExtras};
+use fleetune_shared::ending::Ending;
+use fleetune_shared::view_query::GroupKind;
 use fleetune_shared::{
     JobSpec, MergeSpec, PipelinePhase, PipelineSpec, PipelineView, StageNeed, StagePhase,
     StageSpec, StageWork, Work,
 };
 
 use super::*;
-use crate::scenario::{asks, needs, phase};
+use crate::scenario::{asks, needs, phase, pipeline_commands};
 
 /// Grid that runs one trial at a time. Its second trial is the best.
 const GRID: &str = "{max_concurrent: 1, parameters: {learning_rate: [1e-5, 3e-4, 1e-2]}}";
@@ -125,14 +129,10 @@ impl Simulation {
             now_ms: *now_ms,
         };
         let operation = fill(state, &command, &[from], |_| true).unwrap();
-        let operation = reopening_cancelled(state, stopped_trials::replacing(state, operation));
+        let operation = reopening_cancelled(state, replacing(state, operation));
         let entry = operation.beside(state.decide(command));
         state.apply_entry(entry).reply.unwrap();
         state.last_job()
-    }
-
-    fn details(&self, name: &str) -> SweepDetails {
-        ranked_sweep(&self.fleet.state, self.view(name), SweepExtras::default())
     }
 
     fn pipeline(&self, name: &str) -> PipelineView {
@@ -186,7 +186,7 @@ fn decisions_that_are_older_than_a_stop_are_refused() {
     simulation.fleet.finish(JobId(1));
     simulation.complete(JobId(2));
     let Fleet { state, now_ms, .. } = &simulation.fleet;
-    let planned = [pipeline::decide(state, *now_ms), sweep::decide(state, *now_ms)].concat();
+    let planned = [pipeline_commands(state, *now_ms), sweep::decide(state, *now_ms)].concat();
     assert!(matches!(planned[..], [Command::BeginStage { .. }, Command::BeginTrial { .. }]));
 
     simulation.stop_group(GroupKind::Pipeline, "p");

@@ -2,11 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use fleetune_scheduler::internal::{
-    JudgesInUse, KeptTags, ModelOrigin, ModelsInUse, Operation, Retention, stored_bytes,
-};
+use fleetune_scheduler::retention::Retention;
+use fleetune_scheduler::retention::judges::JudgesInUse;
+use fleetune_scheduler::serving::in_use::ModelsInUse;
+use fleetune_scheduler::serving::model::ModelOrigin;
+use fleetune_scheduler::state::kept_tags::KeptTags;
+use fleetune_scheduler::state::log::operation::Operation;
 use fleetune_scheduler::state::{Command, Report, State};
-use fleetune_shared::internal::{EvalFile, StoredKind};
+use fleetune_scheduler::stored::stored_bytes;
+use fleetune_shared::input_names::EvalFile;
+use fleetune_shared::stored_bytes::StoredKind;
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{
     AnnotationChange, Artifact, ArtifactFile, ArtifactKind, BlobHash, ByteSize, EvalSpec, Input,

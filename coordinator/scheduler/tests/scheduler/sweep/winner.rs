@@ -2,23 +2,28 @@
 
 use std::collections::BTreeMap;
 
+use fleetune_scheduler::compare::order::follow_sweep;
+use fleetune_scheduler::compare::run::WholeRun;
+use fleetune_scheduler::compare::table::compare_runs;
 use fleetune_scheduler::compare::{Comparison, Order};
-use fleetune_scheduler::internal::sweep::{ranked_sweep, trial_counts, view_with};
-use fleetune_scheduler::internal::sweep_control::{fill, losses_in, retry, retry_candidates};
-use fleetune_scheduler::internal::{
-    Operation, WholeRun, compare_runs, follow_sweep, stage_statuses, stopped_trials,
-};
 use fleetune_scheduler::pipeline;
 use fleetune_scheduler::serving::{NameError, resolve};
+use fleetune_scheduler::stage_status::stage_statuses;
+use fleetune_scheduler::state::log::operation::Operation;
 use fleetune_scheduler::state::{Job, StageStart};
-use fleetune_shared::internal::{
-    Ending, Importances, ReleasedView, StopCause, SweepDetails, SweepExtras, SweepLine,
-};
+use fleetune_scheduler::sweep::control::{fill, losses_in, retry, retry_candidates};
+use fleetune_scheduler::sweep::details::ranked_sweep;
+use fleetune_scheduler::sweep::progress::{trial_counts, view_with};
+use fleetune_scheduler::sweep::stopped::{exclusion, replacing};
+use fleetune_shared::compat_view::ReleasedView;
+use fleetune_shared::ending::{Ending, StopCause};
+use fleetune_shared::open_view::{SweepDetails, SweepExtras, SweepLine};
+use fleetune_shared::view_query::Importances;
 use fleetune_shared::{Artifact, JobSpec, Limits, PipelineSpec, StageNeed, StageSpec, StageWork};
 
 use super::ranking::{Admin, MEAN};
 use super::*;
-use crate::scenario::needs;
+use crate::scenario::{needs, pipeline_commands};
 
 const LIMIT_MS: u64 = 60_000;
 
@@ -124,8 +129,7 @@ impl Lab {
         let result = fleet.job(job).stop_result(TrainSummary::default(), kept).unwrap();
         let command =
             Command::EndStop { job, result: Some(Box::new(result)), now_ms: fleet.now_ms };
-        let operation =
-            stopped_trials::exclusion(self.state(), &command).filter(|_| self.is_upgraded);
+        let operation = exclusion(self.state(), &command).filter(|_| self.is_upgraded);
         self.log(command, operation);
     }
 
@@ -156,7 +160,7 @@ impl Lab {
         };
         let mut operation = fill(state, &command, &[earlier], |_| true).unwrap();
         if self.is_upgraded {
-            operation = stopped_trials::replacing(state, operation);
+            operation = replacing(state, operation);
         }
         self.log(command, Some(operation));
     }
@@ -213,7 +217,7 @@ impl Lab {
     }
 
     fn next_stage(&self, name: &str) -> Command {
-        let mut all = pipeline::decide(self.state(), self.simulation.fleet.now_ms).into_iter();
+        let mut all = pipeline_commands(self.state(), self.simulation.fleet.now_ms).into_iter();
         all.find(|it| matches!(it, Command::BeginStage { pipeline, .. } if pipeline == name))
             .unwrap()
     }
@@ -382,7 +386,7 @@ fn a_trial_that_was_cut_short_is_lost_until_it_is_repeated() {
             let message = shown.extras.losses.message.unwrap();
             assert!(message.starts_with("1 of 4 combinations stopped early ("), "{message}");
             assert!(message.ends_with("after step 1); `fleetune job resume 1` continues them"));
-            assert_eq!(lab.level, stopped_trials::LEVEL);
+            assert_eq!(lab.level, fleetune_scheduler::sweep::stopped::LEVEL);
             repair(&mut lab);
             lab.run(&[(End::Finish, 2.0)]);
             assert_eq!((lab.best("s"), lab.shown("s").extras.losses.lost), (Some(JobId(5)), 0));
@@ -395,7 +399,7 @@ fn an_ended_pipeline_keeps_its_ending_while_its_trials_are_resumed() {
     let mut lab = Lab::new(1);
     lab.begin_pipeline("p", "{max_concurrent: 1, parameters: {learning_rate: [1e-4, 2e-4]}}");
     lab.run(&[(End::Limit, 1.0), (End::Limit, 1.0)]);
-    while let Some(command) = pipeline::decide(lab.state(), lab.simulation.fleet.now_ms).pop() {
+    while let Some(command) = pipeline_commands(lab.state(), lab.simulation.fleet.now_ms).pop() {
         lab.log(command, None);
     }
     let stage = |lab: &Lab| {
@@ -437,7 +441,7 @@ fn a_stopped_trial_that_is_ranked_has_a_warning_until_it_is_resumed() {
         lab.repeat(JobId(1));
         lab.run(&[(End::Finish, 9.0)]);
         assert_eq!((lab.best("s"), warns(&lab)), (Some(JobId(3)), false));
-        assert_eq!(lab.level, stopped_trials::LEVEL);
+        assert_eq!(lab.level, fleetune_scheduler::sweep::stopped::LEVEL);
     }
 }
 
@@ -456,7 +460,7 @@ fn a_spread_over_seeds_says_when_it_includes_the_split() {
         let keys = format!("{MEAN}\n{key}");
         let shown = with_short_trial(&keys, End::Finish, true).shown("s").warnings();
         assert_eq!(shown.iter().filter(|it| it.contains("`split_seed")).count(), count);
-        assert_eq!(shown, warnings(&spec(&grid(&keys)).recipe));
+        assert_eq!(shown, warnings(&recipe_of_sweep(&spec(&grid(&keys)))));
     }
 }
 
@@ -505,7 +509,7 @@ fn the_next_stage_waits_for_the_winner_of_a_grown_grid() {
     let mut lab = Lab::new(0);
     lab.begin_pipeline("p", &super::growth::growing("max_concurrent: 1,"));
     for loss in [4.0, 3.0, 2.0, 1.0, 1.5] {
-        assert!(pipeline::decide(lab.state(), lab.simulation.fleet.now_ms).is_empty());
+        assert!(pipeline_commands(lab.state(), lab.simulation.fleet.now_ms).is_empty());
         lab.run(&[(End::Finish, loss)]);
     }
     let stage = serde_json::to_string(&lab.next_stage("p")).unwrap();

@@ -18,7 +18,7 @@ mod streamed;
 mod strides;
 #[cfg(all(test, target_arch = "x86_64"))]
 mod tests;
-pub(crate) mod upcast;
+pub mod upcast;
 
 use crate::tensor::{DType, Device, Tensor};
 use fleetune_basics::Activation;

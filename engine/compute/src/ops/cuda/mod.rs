@@ -22,7 +22,7 @@
 
 mod attended;
 mod attention;
-pub(crate) mod cublas;
+pub mod cublas;
 mod decode;
 mod elementwise;
 mod experts;
@@ -38,7 +38,7 @@ mod recurrent;
 mod rows;
 mod sampling;
 mod sight;
-pub(crate) mod streamed;
+pub mod streamed;
 #[cfg(test)]
 mod tests;
 mod tiling;

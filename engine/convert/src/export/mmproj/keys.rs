@@ -1,6 +1,6 @@
 //! Metadata of an mmproj, and the towers that llama.cpp cannot run. Its code fixes much of each.
 
-use fleetune_shared::internal::vision::{ImageProcessor, Size, TowerKind, VisionSpec};
+use fleetune_shared::vision::{ImageProcessor, Size, TowerKind, VisionSpec};
 
 use crate::export::FileType;
 use crate::export::file::Value;
@@ -182,8 +182,8 @@ fn common_keys(tower: &VisionSpec, processor: &ImageProcessor) -> Vec<(&'static 
 
 #[cfg(test)]
 mod tests {
-    use fleetune_data::internal::vision_in;
-    use fleetune_shared::internal::vision::ImageOptions;
+    use fleetune_data::chat::tokenizer::image_format::vision_in;
+    use fleetune_shared::vision::ImageOptions;
 
     use super::*;
 

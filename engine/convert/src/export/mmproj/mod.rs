@@ -12,7 +12,7 @@ use fleetune_compute::memory;
 use fleetune_compute::tensor::slices;
 use fleetune_data::Tokenizer;
 use fleetune_model::{EMBEDDING, WeightFiles};
-use fleetune_shared::internal::vision::{ImageProcessor, TowerKind, VisionSpec};
+use fleetune_shared::vision::{ImageProcessor, TowerKind, VisionSpec};
 
 use self::keys::Settings;
 use self::tensors::Piece;

@@ -1,6 +1,6 @@
 //! Names and layouts of a tower's tensors in an mmproj.
 
-use fleetune_shared::internal::vision::{TowerKind, VisionSpec};
+use fleetune_shared::vision::{TowerKind, VisionSpec};
 
 use crate::export::file::Entry;
 use crate::export::file_type::TensorType;

@@ -24,7 +24,7 @@ use fleetune_model::{
 use fleetune_shared::{
     ByteSize, MergeDtype, ModelMerge, ModelMergeMethod, ModelSpec, TrainerEvent,
 };
-use fleetune_train::internal::TrainedPrompts;
+use fleetune_train::trained_prompts::TrainedPrompts;
 use fleetune_train::{Observer, publish};
 use safetensors::tensor::Dtype;
 use serde::Serialize;

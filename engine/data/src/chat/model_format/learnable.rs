@@ -5,9 +5,8 @@
 
 use std::collections::BTreeSet;
 
-use fleetune_spec::internal::HasKeys;
-use fleetune_spec::internal::vision::Size;
 use fleetune_spec::recipe::DataFormat;
+use fleetune_spec::vision::Size;
 use fleetune_spec::{ModelSpec, Recipe};
 
 use super::ModelFormat;

@@ -6,15 +6,15 @@
 //!
 //! The tokens that end an answer follow from it; see [`Boundaries`](super::boundaries::Boundaries).
 
-pub(crate) mod learnable;
+pub mod learnable;
 mod save;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use fleetune_spec::internal::SavedPrompting;
-use fleetune_spec::internal::vision::{ImageOptions, Vision};
 use fleetune_spec::recipe::{DataFormat, DataSettings, Prompting};
+use fleetune_spec::saved_prompting::SavedPrompting;
+use fleetune_spec::vision::{ImageOptions, Vision};
 use serde_json::Value;
 
 pub use self::save::FormatFiles;

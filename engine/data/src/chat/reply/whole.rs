@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use fleetune_spec::internal::{Episode, with_episode};
+use fleetune_spec::answers::with_episode;
+use fleetune_spec::episode::Episode;
 use fleetune_spec::{AnswerParts, RewardInput};
 use serde_json::{Map, Value, json};
 

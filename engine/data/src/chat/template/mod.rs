@@ -36,7 +36,7 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
-use fleetune_images::internal::Image;
+use fleetune_images::image::Image;
 
 pub(crate) use self::after_calls::CallEndings;
 pub use self::markup::{CallSyntax, Markup, ReasoningMarks};

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use fleetune_spec::internal::{LabelSet, SetFilter};
+use fleetune_spec::labels::{LabelSet, SetFilter};
 use minijinja::value::{Enumerator, Kwargs, Object, Serde, Value};
 use minijinja::{Error, ErrorKind, State, UndefinedBehavior};
 use serde_json::Map;

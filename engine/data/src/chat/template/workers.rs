@@ -7,7 +7,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 use std::{io, thread};
 
-use fleetune_system::internal::ThreadClock;
+use fleetune_system::process::ThreadClock;
 
 /// Enough for every template within the limits of [`super::limits`]; a test in [`super::program`] tries the worst.
 const STACK_BYTES: usize = 16 << 20;

@@ -1,6 +1,6 @@
 //! Settings that a folder or a GGUF file has beside a vocabulary.
 
-use fleetune_spec::internal::SavedPrompting;
+use fleetune_spec::saved_prompting::SavedPrompting;
 use std::path::PathBuf;
 use std::sync::Arc;
 

@@ -5,7 +5,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use fleetune_spec::internal::vision::{ImageOptions, ImageProcessor, Vision, VisionSpec};
+use fleetune_spec::vision::{ImageOptions, ImageProcessor, Vision, VisionSpec};
 use serde_json::Value;
 
 use super::files::CONFIG_BYTES_MAX;

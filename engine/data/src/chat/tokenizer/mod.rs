@@ -8,14 +8,14 @@
 mod bytes;
 mod defaults;
 mod extras;
-pub(crate) mod files;
+pub mod files;
 pub(crate) mod folder;
 mod gguf;
-pub(crate) mod image_format;
+pub mod image_format;
 mod parse;
-pub(crate) mod prompt_file;
+pub mod prompt_file;
 mod save;
-pub(crate) mod text_tokens;
+pub mod text_tokens;
 mod words;
 
 pub use files::{
@@ -33,8 +33,8 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use fleetune_spec::internal::SavedPrompting;
 use fleetune_spec::recipe::{DataSettings, Prompting};
+use fleetune_spec::saved_prompting::SavedPrompting;
 use fleetune_spec::{BlobHash, ModelSpec};
 use tokenizers::{
     AddedToken, Encoding, Model as _, NormalizedString, Normalizer as _, OffsetType,

@@ -3,7 +3,8 @@
 use std::fs;
 use std::path::Path;
 
-use fleetune_spec::internal::{SavedPrompting, TRAINED_PROMPTS_FILE};
+use fleetune_spec::result_files::TRAINED_PROMPTS_FILE;
+use fleetune_spec::saved_prompting::SavedPrompting;
 use serde_json::Value;
 
 use super::files::{self, CONFIG_BYTES_MAX, PROMPTING};

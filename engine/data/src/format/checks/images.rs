@@ -1,6 +1,6 @@
 //! Check that a model with vision gets the images that a row names or marks.
 
-use fleetune_images::internal::is_image_file;
+use fleetune_images::formats::is_image_file;
 use serde_json::{Map, Value};
 
 use super::Finding;

@@ -7,7 +7,7 @@
 pub(super) mod flags;
 mod images;
 mod leak;
-pub(crate) mod pairs;
+pub mod pairs;
 pub(crate) mod splits;
 
 use std::mem::discriminant;

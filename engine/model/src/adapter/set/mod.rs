@@ -9,9 +9,9 @@ use fleetune_compute::ops::Backend;
 use fleetune_compute::quant::Weight;
 use fleetune_compute::tensor::Tensor;
 use fleetune_spec::AdapterConfig;
-use fleetune_spec::internal::copying_key;
 use fleetune_spec::model_spec::{EMBEDDING_MODULE, HEAD_MODULE, ModuleRole};
 use fleetune_spec::peft::Spelling;
+use fleetune_spec::peft::copies::copying_key;
 
 use self::tower::TowerAdapter;
 use super::embedding::EmbeddingLora;

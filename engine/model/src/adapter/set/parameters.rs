@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use fleetune_compute::internal::Products;
+use fleetune_compute::ops::int8::Products;
 use fleetune_spec::model_spec::ModuleRole;
 
 use crate::adapter::set::{AdapterLayer, AdapterSet, ModuleAdapter};

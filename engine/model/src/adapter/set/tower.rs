@@ -5,7 +5,8 @@ use std::sync::{Arc, OnceLock};
 use fleetune_compute::ops::Backend;
 use fleetune_compute::tensor::Device;
 use fleetune_spec::AdapterConfig;
-use fleetune_spec::internal::vision::{TowerParts, TowerTraining};
+use fleetune_spec::peft::tower::TowerTraining;
+use fleetune_spec::vision::TowerParts;
 
 use super::parameters::{Parameters, Weights};
 use super::{AdapterLayer, AdapterSet};

@@ -21,7 +21,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 
-use fleetune_data::internal::Tokens;
+use fleetune_data::tokens::Tokens;
 use fleetune_spec::{DecodeLimits, KV_BLOCK_TOKENS};
 
 use self::owners::Holdings;

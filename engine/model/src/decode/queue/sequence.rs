@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use fleetune_data::internal::Tokens;
+use fleetune_data::tokens::Tokens;
 use fleetune_spec::KV_BLOCK_TOKENS as BLOCK;
 
 use super::owners::Owner;

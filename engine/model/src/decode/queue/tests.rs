@@ -1,11 +1,13 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use fleetune_data::internal::ImageRun;
+use fleetune_data::tokens::ImageRun;
 use fleetune_estimate::{ServerSizing, known_config};
-use fleetune_images::internal::{Image, ModelImage, png};
-use fleetune_spec::internal::vision::{ImageMask, ImageProcessor, Size, VisionSpec};
+use fleetune_images::encode::png;
+use fleetune_images::image::Image;
+use fleetune_images::model_image::ModelImage;
 use fleetune_spec::recipe::{FourBit, FourBitType, Quantization};
+use fleetune_spec::vision::{ImageMask, ImageProcessor, Size, VisionSpec};
 use fleetune_spec::{ByteSize, ModelSpec};
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;

@@ -16,10 +16,11 @@ mod tests;
 use std::sync::Arc;
 
 use candle_core::quantized::GgmlDType;
-use fleetune_compute::internal::{Int4Layout, Int4Matrix};
 use fleetune_compute::quant::GgufBlocks;
+use fleetune_compute::quant::int4::{Int4Layout, Int4Matrix};
 use fleetune_compute::tensor::slices::view;
-use fleetune_spec::internal::{BLOCK_WEIGHTS, BlockFormat, Int4Scheme, PackedConfig, PackedLayout};
+use fleetune_spec::model_spec::packed::blocks::{BLOCK_WEIGHTS, BlockFormat};
+use fleetune_spec::model_spec::packed::{Int4Scheme, PackedConfig, PackedLayout};
 use safetensors::tensor::Dtype;
 
 use crate::weights::shards::Shards;

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use fleetune_compute::quant::Weight;
 use fleetune_spec::StoredWeights;
-use fleetune_spec::internal::PackedSizes;
 use fleetune_spec::model_spec::ModuleRole;
+use fleetune_spec::model_spec::packed::blocks::PackedSizes;
 use fleetune_spec::recipe::Quantization;
 use rand::seq::{IndexedRandom, IteratorRandom};
 use rand::{RngExt, SeedableRng};

@@ -25,7 +25,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
 use std::{env, fs, io};
 
-use fleetune_spec::internal::PythonPart;
+use fleetune_spec::python_part::PythonPart;
 pub(super) use landlock::ABI as Landlock;
 
 use self::entry::Entry;

@@ -1,12 +1,13 @@
 //! TRL's contracts: schemas, results, environments, and what rewards get of an episode.
 
 use fleetune_spec::AnswerParts;
-use fleetune_spec::internal::{Episode, with_episode};
+use fleetune_spec::answers::with_episode;
+use fleetune_spec::episode::Episode;
 
 use super::super::python::{Project, functions};
 use super::super::{ask, assert_fails, request};
 use super::*;
-use crate::internal::limits::{ATTRIBUTES_BYTES_MAX, LOGGED_FAILURES_MAX, RESULT_BYTES_MAX};
+use crate::documented_limits::{ATTRIBUTES_BYTES_MAX, LOGGED_FAILURES_MAX, RESULT_BYTES_MAX};
 
 #[test]
 #[ignore = "needs Python"]

@@ -11,8 +11,8 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use super::*;
-use crate::internal::limits::{ENVIRONMENTS_MAX, LINES_PER_CALL};
-use crate::internal::sandbox_warning;
+use crate::documented_limits::{ENVIRONMENTS_MAX, LINES_PER_CALL};
+use crate::sandbox::warnings::sandbox_warning;
 
 const ENDLESS_QUERY: &str = "import sqlite3; sqlite3.connect(':memory:').execute('with recursive \
     n(i) as (select 1 union all select i + 1 from n) select count(*) from n').fetchall()";

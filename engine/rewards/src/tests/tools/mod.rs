@@ -8,17 +8,18 @@ use std::path::Path;
 use std::sync::mpsc::{self, Receiver};
 use std::time::Duration;
 
-use fleetune_spec::internal::{ToolKeys, ToolSettings};
+use fleetune_spec::recipe::settings::tools::ToolSettings;
+use fleetune_spec::recipe::validate::tools::ToolKeys;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::project::folder;
 use super::python::SANDBOX;
 use crate::PythonSandbox;
-use crate::internal::{
-    CallResult, EpisodeId, FunctionCall, PythonProject, PythonTools, ToolReply, ToolRequest,
-    ToolRunner, job_tools, stoppable_own_tools,
-};
+use crate::externals::project::PythonProject;
+use crate::tools::messages::{CallResult, EpisodeId, FunctionCall, ToolReply, ToolRequest};
+use crate::tools::runner::{PythonTools, job_tools, stoppable_own_tools};
+use crate::tools::toolbox::ToolRunner;
 
 /// Wait that only catches a hang.
 const PATIENCE: Duration = Duration::from_secs(120);

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use fleetune_spec::internal::abridged;
+use fleetune_spec::abridge::abridged;
 use serde_json::{Map, Value};
 
 use super::super::catalog::{Catalog, Member};

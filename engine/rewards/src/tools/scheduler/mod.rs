@@ -12,7 +12,7 @@ use std::mem;
 use std::time::{Duration, Instant};
 
 use fleetune_spec::Notice;
-use fleetune_spec::internal::abridged;
+use fleetune_spec::abridge::abridged;
 
 use self::episode::{Environment, Episode, Kind, Run, Step, Worker};
 use super::catalog::Catalog;

@@ -2,8 +2,9 @@
 
 use std::fs;
 
-use fleetune_images::internal::Image;
-use fleetune_shared::internal::{LoopImage, ROW_IMAGES_MAX, WithImages};
+use fleetune_images::image::Image;
+use fleetune_shared::limits::ROW_IMAGES_MAX;
+use fleetune_shared::loop_commands::images::{LoopImage, WithImages};
 
 use super::*;
 

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use fleetune_shared::internal::INT8_GRADIENT_ERROR;
+use fleetune_shared::result_check::INT8_GRADIENT_ERROR;
 use serde_json::json;
 
 use super::{changed_llama, keys, tiny};

@@ -1,10 +1,11 @@
 //! Advantages and losses of GRPO, RLOO and PPO, compared with TRL.
 
 use fleetune_shared::Scores;
+use fleetune_shared::recipe::settings::scorer::Scorer;
 use fleetune_shared::recipe::{Algorithm, Online};
 use fleetune_train::objective::{
-    Answer, MetricAccumulator, group_advantages, grpo, leave_one_out, ppo_policy, ppo_value,
-    reward_metrics, rloo, total_rewards,
+    Answer, MetricAccumulator, grpo, grpo_advantages, leave_one_out, metrics_of_rewards,
+    ppo_policy, ppo_value, rloo, weighted_sums,
 };
 use serde_json::{Value, from_value};
 
@@ -23,9 +24,10 @@ fn advantages_and_metrics_of_rewards_are_those_of_trl() {
     for case in &cases {
         let (name, online) = (case["name"].as_str().unwrap(), settings(case));
         let scores: Vec<Scores> = from_value(case["rewards"].clone()).unwrap();
-        let totals = total_rewards(&online.rewards, &scores);
+        let rewards = Scorer::of_rewards(&online.rewards);
+        let totals = weighted_sums(&rewards, &scores);
         let found = match online.algorithm {
-            Algorithm::Grpo(it) => group_advantages(&it, &online.rewards, &scores, 4),
+            Algorithm::Grpo(it) => grpo_advantages(&it, &rewards, &scores, 4),
             Algorithm::Rloo(it) => leave_one_out(&it, &totals, &[0.0; 8], 4),
             other => panic!("{other:?}"),
         };
@@ -35,7 +37,7 @@ fn advantages_and_metrics_of_rewards_are_those_of_trl() {
             &from_value::<Vec<f64>>(case["advantages"].clone()).unwrap(),
             1e-5,
         );
-        let metrics = reward_metrics(&online, &scores, &totals, 4);
+        let metrics = metrics_of_rewards(&online.algorithm, &rewards, &scores, &totals, 4);
         assert_metrics(name, &metrics, &case["metrics"], &["completions/", "num_tokens"], 1e-5);
     }
 }

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use candle_core::Tensor;
 use fleetune_compute::open_backend;
 use fleetune_compute::tensor::Device;
-use fleetune_data::{IGNORED, MicroBatch, Row};
+use fleetune_data::batch::{TokenBatch, TokenRow};
+use fleetune_data::{IGNORED, Row};
 use fleetune_model::{AdapterSlot, Model, PolicyGradient, adapter};
 use fleetune_shared::recipe::{Algorithm, Quantization};
 use fleetune_train::objective::{Answer, MetricAccumulator, grpo, ppo_policy, ppo_value};
@@ -35,11 +36,11 @@ fn row(prompt: &[f64], answer: &[f64]) -> Row {
 }
 
 /// Returns a batch in which neighbours share their prompt, and one in which they do not.
-fn layouts(rows: &[Row]) -> [MicroBatch; 2] {
-    let rows = Vec::from_iter(rows);
+fn layouts(rows: &[Row]) -> [TokenBatch; 2] {
+    let rows: Vec<_> = rows.iter().cloned().map(TokenRow::from).collect();
     [
-        MicroBatch::from_groups(rows.chunk_by(|a, b| a.input_ids[0] == b.input_ids[0])),
-        MicroBatch::of(&rows),
+        TokenBatch::from_groups(rows.chunk_by(|a, b| a.input_ids[0] == b.input_ids[0])),
+        TokenBatch::of(&rows),
     ]
 }
 
@@ -107,7 +108,7 @@ fn grpo_has_the_gradients_of_trl_with_and_without_shared_prompts() {
         if has_adapter {
             let mut base = AdapterSlot::empty(&model);
             let found =
-                model.with_slot(&mut base, |base| base.policy_tokens(&batches[0], temperature));
+                model.with_slot(&mut base, |base| base.policy(&batches[0], temperature, true));
             assert_near("reference", &found.unwrap().logps, &reference.concat(), 1e-5);
         }
         let [shared, separate] = batches.map(|batch| {

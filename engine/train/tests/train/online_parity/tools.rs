@@ -5,10 +5,11 @@ use std::ops::Range;
 
 use fleetune_compute::Result;
 use fleetune_data::Tokenizer;
-use fleetune_shared::internal::episode_of_input;
+use fleetune_shared::answers::episode_of_input;
 use fleetune_shared::{RewardInput, RewardRequest, Scores, StepMetrics, TrainerEvent};
 use fleetune_train::Observer;
-use fleetune_train::internal::{KnownHashes, train_with};
+use fleetune_train::result_cache::KnownHashes;
+use fleetune_train::run::train_with;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 

@@ -222,7 +222,7 @@ fn compare(
     if recipe.method.makes_adapter() {
         fleetune_model::adapter::load(&result).expect("its result loads");
         let evaluation = files.evaluation(base.clone(), Some(result.clone()), "questions");
-        let refusal = preflight.evaluation(&evaluation, &EvalOptions::default()).err();
+        let refusal = preflight.check_evaluation(&evaluation, &EvalOptions::default()).err();
         let failure = evaluate(&evaluation, &mut Watch::default()).err();
         assert_eq!(refusal.is_some(), failure.is_some(), "evaluation: {refusal:?}, {failure:?}");
         let outline = files.fresh();

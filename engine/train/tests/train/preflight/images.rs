@@ -2,10 +2,9 @@
 
 use std::fs;
 
-use fleetune_data::internal::limits::{FIRST_ROWS, WHOLE_BYTES_MAX};
-use fleetune_data::internal::vision_in;
-use fleetune_shared::internal::vision::HasVision;
-use fleetune_train::internal::write_image_rows;
+use fleetune_data::chat::tokenizer::image_format::vision_in;
+use fleetune_data::documented_limits::{FIRST_ROWS, WHOLE_BYTES_MAX};
+use fleetune_train::bench::image_rows::write_image_rows;
 use fleetune_train::preflight::Preflight;
 use serde_json::json;
 

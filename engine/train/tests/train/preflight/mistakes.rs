@@ -142,7 +142,7 @@ fn an_adapter_and_its_outline_must_fit_the_next_stage() {
         assert_refused(after_outline(&keys), cause);
     }
     let long = files.evaluation(tiny(), Some(outline), "long");
-    assert_refused(preflight.evaluation(&long, &EvalOptions::default()), "long: line 1");
+    assert_refused(preflight.check_evaluation(&long, &EvalOptions::default()), "long: line 1");
     fs::write(adapter.join("adapter_model.safetensors"), POINTER).unwrap();
     files.refuses(&json!({"init_adapter": adapter}), "a pointer of Git LFS");
 }
@@ -188,15 +188,15 @@ fn evaluations_are_refused_before_they_generate() {
     let (files, mut preflight, mut options) =
         (Files::new(), Preflight::default(), EvalOptions::default());
     let [good, long] = ["questions", "long"].map(|rows| files.evaluation(tiny(), None, rows));
-    assert_refused(preflight.evaluation(&long, &options), "the model's context");
+    assert_refused(preflight.check_evaluation(&long, &options), "the model's context");
     assert_refused(evaluate(&long, &mut Watch::default()), "the model's context");
     let recipe = |column| {
         Some(files.order(&grpo(&json!({"rewards": [{"numeric": column}]}))).unwrap().recipe)
     };
     options.recipe = recipe("answer");
-    preflight.evaluation(&good, &options).unwrap();
+    preflight.check_evaluation(&good, &options).unwrap();
     options.recipe = recipe("solution");
-    assert_refused(preflight.evaluation(&good, &options), "no column `solution`");
+    assert_refused(preflight.check_evaluation(&good, &options), "no column `solution`");
     assert_refused(Candidate::read_all(&good, &options, &[None]), "no column `solution`");
 }
 

@@ -1,7 +1,7 @@
 //! Counts and warnings on the use of rows, in a check and in a run.
 
-use fleetune_train::internal::read_all_rows;
 use fleetune_train::preflight::Preflight;
+use fleetune_train::preflight::all_rows::read_all_rows;
 use fleetune_train::train;
 use serde_json::json;
 

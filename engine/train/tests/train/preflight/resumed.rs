@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use fleetune_shared::TrainOrder;
-use fleetune_train::checkpoint::State;
+use fleetune_train::checkpoint::state::State;
 use fleetune_train::preflight::Preflight;
 use fleetune_train::{Result, train};
 use serde_json::{Value, json};

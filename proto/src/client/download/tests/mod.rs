@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use fleetune_shared::internal::{Turn, TurnRequest};
+use fleetune_shared::download_turn::{Turn, TurnRequest};
 use fleetune_shared::{BlobHash, ByteSize};
 use tokio::net::TcpListener;
 use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};

@@ -1,7 +1,7 @@
 //! Tests of downloads that take turns, at a coordinator whose answers the test sets.
 
 use fleetune_shared::JobId;
-use fleetune_shared::internal::SharingAgent;
+use fleetune_shared::download_turn::SharingAgent;
 use tokio::time::{sleep, timeout};
 
 use super::super::sources::BaseFile;

@@ -11,13 +11,12 @@
 mod attention;
 mod blocks;
 mod builder;
-mod compat;
 mod embeddings;
 mod feed_forward;
 mod indexer;
 mod lifetimes;
-pub(crate) mod live;
-pub(crate) mod op;
+pub mod live;
+pub mod op;
 mod recent;
 mod recurrent;
 mod streams;
@@ -27,7 +26,6 @@ pub(crate) mod wiring;
 
 use std::ops::Range;
 
-pub use self::compat::{Graph, Node, Op};
 pub use self::op::{AttentionOp, IndexerOp};
 
 /// The part of a [`Graph`] that belongs to one block.

@@ -14,7 +14,7 @@ macro_rules! only {
 }
 
 mod awq_gptq;
-pub(crate) mod blocks;
+pub mod blocks;
 mod compressed_tensors;
 mod module_names;
 #[cfg(test)]

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use fancy_regex::Regex;
 
-use crate::internal::quoted;
+use crate::abridge::quoted;
 use crate::model_spec::keys::Keys;
 use crate::model_spec::{CONFIG, ModelSpecError};
 

@@ -3,9 +3,8 @@ use serde_json::{Value, json};
 
 use super::blocks::{PackedSizes, dequantized_model, has_packed_weights, is_packed_checkpoint};
 use super::*;
-use crate::internal::{
-    HasKeys, StreamsBlocks, has_unreadable_quantization, unused_quantization_note,
-};
+use crate::fit_model::unused_quantization_note;
+use crate::model_spec::original_model::has_unreadable_quantization;
 use crate::recipe::{Quantization, Recipe};
 
 /// Returns two blocks of Qwen3 with four experts, or of Qwen3-VL.

@@ -151,9 +151,9 @@ mod tests {
         let recipe = Recipe::read(text).unwrap();
         let file = RecipeFile::read(text).unwrap();
         assert_eq!(serde_json::to_string(&file).unwrap(), recipe.canonical_json());
-        assert_eq!(recipe.file(), &file);
+        assert_eq!(recipe.keys().to_released_lossy(), file);
         assert_eq!(Recipe::try_from(file.clone()).as_ref(), Ok(&recipe));
-        assert_eq!(recipe.with_offloading(true).file().activation_offloading, Some(true));
+        assert_eq!(recipe.with_offloading(true).keys().activation_offloading, Some(true));
         let unbounded = RecipeFile { learning_rate: Some(f64::INFINITY), ..file };
         assert!(Recipe::try_from(unbounded).is_err());
     }

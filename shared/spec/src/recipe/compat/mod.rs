@@ -1,5 +1,4 @@
 //! The released functions of [`RecipeFile`]. Each converts it, and calls that of [`RecipeKeys`].
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "compat")]
 
 mod convert;
 
@@ -12,7 +11,6 @@ use super::keys::{ChangedKey, Key};
 use super::{
     InputSlot, Ranking, Recipe, RecipeError, RecipeFile, RecipeKeys, SurplusKey, SweepValues,
 };
-use crate::internal::HasKind;
 use crate::{ModelSpec, NotifyUrl};
 
 /// Declares methods that only read the recipe.
@@ -114,16 +112,6 @@ impl RecipeFile {
         let filled = keys.fill_group();
         *self = keys.to_released_lossy();
         filled
-    }
-
-    #[doc(hidden)]
-    pub fn generates(&self) -> bool {
-        RecipeKeys::from_released(self).kind().makes_rows()
-    }
-
-    #[doc(hidden)]
-    pub fn is_loop(&self) -> bool {
-        RecipeKeys::from_released(self).kind().is_scripted()
     }
 }
 

@@ -3,7 +3,6 @@
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::internal::HasKeys;
 use crate::recipe::{
     AdamW, Algorithm, Cpo, CpoLoss, Dpo, DpoLoss, Dtype, Duration, EvalStrategy, Evaluation,
     FourBit, Generation, Grpo, GrpoLoss, Kto, KtoLoss, Lora, LoraInit, Method, MomentDtype,

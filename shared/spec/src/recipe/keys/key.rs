@@ -2,7 +2,6 @@
 
 use serde_json::Value;
 
-use crate::internal::HasKeys;
 use crate::recipe::{FinetuningTask, Recipe, RecipeKeys};
 
 /// Kind of files that a run reads.

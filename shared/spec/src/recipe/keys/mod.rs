@@ -13,7 +13,7 @@
 
 mod in_effect;
 mod key;
-pub(crate) mod resume;
+pub mod resume;
 mod table;
 #[cfg(test)]
 mod tests;

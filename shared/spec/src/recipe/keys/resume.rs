@@ -5,7 +5,6 @@ use thiserror::Error;
 
 use super::key::{Fact, Key};
 use crate::ModelSpec;
-use crate::internal::HasKind;
 use crate::recipe::settings::encoder_score::EncoderMeasure;
 use crate::recipe::settings::scorer::{HasScorers, Scorer, ScorerKind};
 use crate::recipe::settings::tools::{HasTools, ToolSettings};

@@ -12,8 +12,9 @@
 use super::in_effect::{Run, filled, one_or_many, value};
 use super::key::SlotKind::{Adapter, HeldOut, Model, RewardModel, Tasks, Template, Training};
 use super::key::{Fact, Key, Options, Topic};
-use crate::internal::{HasKeys, HasScorers, HasTools};
 use crate::recipe::int8_matmul::obstacle_of_keys;
+use crate::recipe::settings::scorer::HasScorers;
+use crate::recipe::settings::tools::HasTools;
 use crate::recipe::{
     CpoLoss, DpoLoss, EvalStrategy, FDivergence, FinetuningTask, GrpoLoss, OptimName, Quantization,
     Sampling, eval_metric_name,

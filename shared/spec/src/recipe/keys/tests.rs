@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::internal::{HasKeys, HasKind};
 use crate::recipe::spelling::{forms_at, words};
 use crate::recipe::{Recipe, RecipeKeys, schema};
 

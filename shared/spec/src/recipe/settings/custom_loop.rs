@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use super::super::RecipeKeys;
 use super::Recipe;
-use crate::internal::HasKind;
 
 /// Settings that only a loop has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

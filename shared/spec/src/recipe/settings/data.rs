@@ -104,7 +104,6 @@ impl DataSettings {
     /// A recipe that names a chat template or a format of conversations inherits no style but
     /// chat, and one that names a format of text any other.
     #[must_use]
-    #[allow(clippy::disallowed_methods, reason = "the missing key comes with `earlier`")]
     pub fn inheriting(&self, earlier: &Prompting) -> Self {
         let own = self.prompting();
         let Prompting { chat_template_kwargs, system_prompt, style, plain_prompts, layout } =

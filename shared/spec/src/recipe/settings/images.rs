@@ -4,45 +4,32 @@ use super::Recipe;
 use crate::recipe::RecipeKeys;
 use crate::vision::{ImageOptions, TowerParts, Vision};
 
-/// Settings for images, which the released fields of a recipe lack.
-pub trait HasVision {
+impl Recipe {
     /// Returns the changes to the model's sizes of images.
-    fn image_options(&self) -> ImageOptions;
-
-    /// Returns the parts that the recipe unfreezes.
-    fn trained_parts(&self) -> TowerParts;
-
-    /// Returns the tower and its settings if the job has images. The settings follow
-    /// [`Self::image_options`], also in a trial that has other options than its sweep.
-    fn vision(&self) -> Option<&Vision>;
-
-    /// Sets or removes the key `vision`. Options that the model lacks are refused when the recipe is
-    /// validated again, and when its rows are read.
-    #[must_use]
-    fn with_vision(self, vision: Option<Vision>) -> Self;
-}
-
-impl HasVision for Recipe {
-    fn image_options(&self) -> ImageOptions {
+    pub fn image_options(&self) -> ImageOptions {
         options_of(&self.keys)
     }
 
-    fn trained_parts(&self) -> TowerParts {
+    /// Returns the parts that the recipe unfreezes.
+    pub fn trained_parts(&self) -> TowerParts {
         TowerParts {
             tower: self.keys.freeze_vision_tower == Some(false),
             projector: self.keys.freeze_multi_modal_projector == Some(false),
         }
     }
 
-    fn vision(&self) -> Option<&Vision> {
+    /// Returns the tower and its settings if the job has images. The settings follow
+    /// [`Self::image_options`], also in a trial that has other options than its sweep.
+    pub fn vision(&self) -> Option<&Vision> {
         self.vision.as_deref().or(self.keys.vision.as_deref())
     }
 
-    fn with_vision(mut self, vision: Option<Vision>) -> Self {
+    /// Sets or removes the key `vision`. Options that the model lacks are refused when the recipe is
+    /// validated again, and when its rows are read.
+    #[must_use]
+    pub fn with_vision(mut self, vision: Option<Vision>) -> Self {
         self.keys.vision = vision.map(Box::new);
         self.vision = vision_of(&self.keys).unwrap_or_default();
-        // It may hold the earlier value.
-        self.released = super::compat::ReleasedCopy::default();
         self
     }
 }

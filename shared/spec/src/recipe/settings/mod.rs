@@ -2,21 +2,20 @@
 
 use serde::{Serialize, Serializer};
 
-mod compat;
 mod custom_loop;
 mod data;
-pub(crate) mod encoder_score;
-pub(crate) mod images;
+pub mod encoder_score;
+pub mod images;
 mod method;
 mod objective;
 mod online;
 mod prompting;
 pub mod reward;
-pub(crate) mod scorer;
-pub(crate) mod text_score;
-pub(crate) mod tools;
+pub mod scorer;
+pub mod text_score;
+pub mod tools;
 mod training;
-pub(crate) mod user_code;
+pub mod user_code;
 
 pub use custom_loop::LoopSettings;
 pub use data::{DataNames, DataSettings, HeldOut, Mixing, Packing};
@@ -36,8 +35,8 @@ pub use training::{
 
 use self::scorer::{HasScorers, Scorer, ScorerRole};
 use self::tools::{HasTools, ToolSettings};
+use super::RecipeKeys;
 use super::enums::CheckpointingLevel;
-use super::{HasKeys, RecipeKeys};
 use crate::vision::Vision;
 use crate::{NotifyUrl, Requirements};
 
@@ -47,7 +46,6 @@ use crate::{NotifyUrl, Requirements};
 #[derive(Clone, Debug, PartialEq)]
 pub struct Recipe {
     pub(super) keys: RecipeKeys,
-    pub(super) released: compat::ReleasedCopy,
     pub(super) loop_settings: Option<LoopSettings>,
     pub(super) rewards: Vec<Scorer>,
     pub(super) scorers: Vec<Scorer>,
@@ -100,8 +98,9 @@ pub struct Recipe {
     pub evaluation: Evaluation,
 }
 
-impl HasKeys for Recipe {
-    fn keys(&self) -> &RecipeKeys {
+impl Recipe {
+    /// Returns the recipe as written.
+    pub fn keys(&self) -> &RecipeKeys {
         &self.keys
     }
 }
@@ -124,7 +123,6 @@ impl HasTools for Recipe {
 /// Returns the rewards that a run follows. They differ from [`HasScorers::reward_scorers`] if a
 /// program has changed the released field [`Online::rewards`].
 #[must_use]
-#[allow(clippy::disallowed_fields, reason = "it adds the missing kinds")]
 pub fn rewards_in_effect(recipe: &Recipe) -> Vec<Scorer> {
     let Some(online) = recipe.objective.online() else { return Vec::new() };
     if Vec::from_iter(recipe.rewards.iter().filter_map(Scorer::to_reward)) == online.rewards {

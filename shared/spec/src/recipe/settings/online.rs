@@ -1,5 +1,4 @@
 //! Settings of the tasks in which a model learns from its own answers.
-#![allow(clippy::disallowed_fields, reason = "it declares `Online::rewards`")]
 
 use fleetune_basics::KV_BLOCK_TOKENS;
 

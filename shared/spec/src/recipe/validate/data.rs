@@ -8,7 +8,6 @@ use super::super::{
 };
 use super::generation;
 use super::range::{Rules, SMALLEST, refuse};
-use crate::internal::HasKind;
 
 /// Largest `max_length`, in tokens.
 pub const LENGTH_MAX: u64 = 1 << 24;

@@ -5,7 +5,6 @@ use super::super::{
     Batching, DataFormat, Generation, Keep, Recipe, RecipeError, RecipeKeys, response_schema,
 };
 use super::range::{Rules, SMALLEST, refuse};
-use crate::internal::{HasKeys, HasKind};
 
 /// Most answers of a generation.
 const BATCH_MAX: u64 = 65_536;

@@ -37,8 +37,7 @@ pub(super) fn images(
 mod tests {
     use super::*;
     use crate::ModelSpec;
-    use crate::recipe::settings::images::HasVision;
-    use crate::recipe::{HasKeys, Recipe};
+    use crate::recipe::Recipe;
     use crate::vision::TowerParts;
     use crate::vision::tests::fixture;
 

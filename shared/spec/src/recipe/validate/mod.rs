@@ -11,9 +11,9 @@ mod online;
 mod range;
 mod requirements;
 pub(crate) mod rewards;
-pub(crate) mod scorers;
-pub(crate) mod tools;
-pub(crate) mod training;
+pub mod scorers;
+pub mod tools;
+pub mod training;
 
 use range::Rules;
 pub(crate) use range::refuse;
@@ -24,7 +24,6 @@ use serde::{Deserialize, Deserializer, de};
 use super::enums::{CheckpointingChoice, CheckpointingLevel};
 use super::{Recipe, RecipeError, RecipeKeys};
 use crate::NotifyUrl;
-use crate::internal::HasKind;
 
 fn validate(rules: Rules, file: RecipeKeys) -> Result<Recipe, RecipeError> {
     let model = rules.path("model_name_or_path", file.model_name_or_path.as_ref())?.ok_or(
@@ -107,7 +106,6 @@ fn validate(rules: Rules, file: RecipeKeys) -> Result<Recipe, RecipeError> {
         data,
         method,
         keys: file,
-        released: Default::default(),
     };
     tools::check_used(rules, &recipe.keys, recipe.tools.as_deref(), &recipe.evaluation)?;
     Ok(recipe)
@@ -205,10 +203,9 @@ impl<'de> Deserialize<'de> for Recipe {
 #[cfg(test)]
 mod tests {
     use super::super::{
-        Batching, Clip, CpoLoss, DpoLoss, Duration, FourBit, FourBitType, Objective, Quantization,
-        Targets,
+        Batching, Clip, CpoLoss, DpoLoss, Duration, EvalStrategy, FourBit, FourBitType, Objective,
+        Quantization, Targets,
     };
-    use super::super::{EvalStrategy, HasKeys};
     use super::*;
     use crate::ModelSpec;
     use crate::recipe::Method;

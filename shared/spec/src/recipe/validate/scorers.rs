@@ -110,8 +110,6 @@ impl ScorerList {
         removed
     }
 }
-
-#[allow(clippy::disallowed_fields, reason = "tests")]
 #[cfg(test)]
 mod tests {
     use serde_json::json;

@@ -8,7 +8,6 @@ use super::super::{
     Warmup,
 };
 use super::range::{Rules, SMALLEST, refuse};
-use crate::internal::HasKind;
 use crate::recipe::metric::TOOL_METRICS;
 use crate::recipe::settings::scorer::Scorer;
 use crate::recipe::settings::tools::{TOOL_EVAL_NEW_TOKENS, ToolSettings};

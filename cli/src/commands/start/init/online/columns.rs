@@ -1,7 +1,6 @@
 //! Roles of the columns of rows that have their prompt ready, as TRL's data sets for GRPO do.
 
-use fleetune_shared::internal::RecipeKeys;
-use fleetune_shared::recipe::DataFormat;
+use fleetune_shared::recipe::{DataFormat, RecipeKeys};
 use serde_json::json;
 
 use super::super::answer::Answer;

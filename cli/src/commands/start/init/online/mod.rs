@@ -10,10 +10,11 @@ mod room;
 #[cfg(test)]
 mod tests;
 
-use fleetune_data::internal::{ExpectedReply, TextEncoder};
+use fleetune_data::encoding::text::TextEncoder;
+use fleetune_data::sets::preview::ExpectedReply;
 use fleetune_data::{ModelFormat, ReplyStart, RowPreview, RowRules};
-use fleetune_shared::internal::{RecipeKeys, ToolKeys};
-use fleetune_shared::recipe::FinetuningTask;
+use fleetune_shared::recipe::validate::tools::ToolKeys;
+use fleetune_shared::recipe::{FinetuningTask, RecipeKeys};
 use fleetune_shared::{ModelSpec, Notice};
 
 use self::reward::Check;

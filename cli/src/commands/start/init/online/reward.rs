@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use fleetune_data::internal::ExpectedReply;
-use fleetune_rewards::internal::{ResultKind, result_kind};
+use fleetune_data::sets::preview::ExpectedReply;
+use fleetune_rewards::builtins::numeric::{ResultKind, result_kind};
 use fleetune_shared::{ModelSpec, Notice};
 use serde_json::{Value, json};
 

@@ -2,12 +2,12 @@
 
 use std::ops::ControlFlow;
 
-use fleetune_data::internal::Measured;
+use fleetune_data::sets::preview::Measured;
 use fleetune_data::{RowFiles, RowReader};
-use fleetune_rewards::internal::Toolbox;
+use fleetune_rewards::tools::toolbox::Toolbox;
 use fleetune_shared::Notice;
-use fleetune_shared::internal::{HasKeys, SampleBy};
 use fleetune_shared::recipe::FinetuningTask;
+use fleetune_shared::recipe::sample_by::SampleBy;
 
 use super::super::answer::Answer;
 use super::super::choice::{Choice, Role};

@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 
 use fleetune_data::ModelFormat;
-use fleetune_data::internal::vision_of;
-use fleetune_shared::internal::vision::Vision;
+use fleetune_data::chat::model_format::vision_of;
 use fleetune_shared::recipe::DataFormat;
+use fleetune_shared::vision::Vision;
 use fleetune_shared::{Device, Notice};
 
 use super::super::choice::Choice;

@@ -1,11 +1,11 @@
 //! Lengths of the tokenised rows, and the limits that follow from them.
 
 use fleetune_data::DataCheck;
-use fleetune_data::internal::{ImageCounts, Measured};
-use fleetune_rewards::internal::Toolbox;
+use fleetune_data::sets::images::ImageCounts;
+use fleetune_data::sets::preview::Measured;
+use fleetune_rewards::tools::toolbox::Toolbox;
 use fleetune_shared::Notice;
-use fleetune_shared::internal::RecipeKeys;
-use fleetune_shared::recipe::{OverLength, TruncationMode};
+use fleetune_shared::recipe::{OverLength, RecipeKeys, TruncationMode};
 
 use super::super::answer::{Answer, Kind};
 use super::super::choice::Choice;

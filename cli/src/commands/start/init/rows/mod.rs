@@ -9,10 +9,10 @@ mod validation;
 use std::path::Path;
 
 use fleetune_data::RowPreview;
-use fleetune_data::internal::ImageCounts;
-use fleetune_rewards::internal::Toolbox;
+use fleetune_data::sets::images::ImageCounts;
+use fleetune_rewards::tools::toolbox::Toolbox;
 use fleetune_shared::Notice;
-use fleetune_shared::internal::vision::Vision;
+use fleetune_shared::vision::Vision;
 
 pub(super) use self::describe::describe;
 #[cfg(test)]

@@ -2,12 +2,11 @@
 
 use std::path::{Path, PathBuf};
 
-use fleetune_data::internal::{
-    FileOptions, PlainText, image_folders_of, plain_text_of, unquoted_evidence,
-};
+use fleetune_data::rows::options::{FileOptions, plain_text_of, unquoted_evidence};
+use fleetune_data::rows::running_text::PlainText;
+use fleetune_data::sources::image_search::image_folders_of;
 use fleetune_data::{Next, RowFiles};
-use fleetune_shared::internal::{HasKeys, RecipeKeys};
-use fleetune_shared::recipe::{FinetuningTask, Prompting, RowLayout};
+use fleetune_shared::recipe::{FinetuningTask, Prompting, RecipeKeys, RowLayout};
 use fleetune_shared::{Notice, Recipe};
 
 use super::super::draft::Draft;

@@ -1,9 +1,8 @@
 //! Rows that are held out, and the scores that measure them.
 
 use fleetune_data::RowFiles;
-use fleetune_data::internal::FileOptions;
+use fleetune_data::rows::options::FileOptions;
 use fleetune_shared::Notice;
-use fleetune_shared::internal::HasKeys;
 use fleetune_shared::recipe::HeldOut;
 
 use super::super::answer::Answer;

@@ -3,7 +3,7 @@ mod questions;
 mod roles;
 
 use fleetune_estimate::known_config;
-use fleetune_shared::internal::Open;
+use fleetune_shared::open_view::Open;
 use fleetune_shared::{Device, Gpu, ModelSpec, Offer, Recipe};
 
 use super::evaluations::Validation;

@@ -4,7 +4,7 @@ use fleetune_estimate::Sizer;
 use fleetune_estimate::compat::TorchVariant;
 use fleetune_scheduler::explain;
 use fleetune_scheduler::state::{ClockReading, Command};
-use fleetune_shared::internal::HostLink;
+use fleetune_shared::host_link::HostLink;
 use fleetune_shared::view::Verdict;
 use fleetune_shared::{JobSpec, Requirements, Work};
 use rand::{RngExt, SeedableRng};

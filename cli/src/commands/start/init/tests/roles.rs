@@ -2,7 +2,8 @@
 
 use fleetune_data::RowReader;
 use fleetune_shared::Recipe;
-use fleetune_shared::internal::{RecipeKeys, prompting_of_recipe};
+use fleetune_shared::recipe::RecipeKeys;
+use fleetune_shared::recipe::asking::prompting_of_recipe;
 use serde_json::{Value, json};
 
 use super::super::choice::Role;

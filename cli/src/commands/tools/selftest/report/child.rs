@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
-use fleetune_agent::internal::failure_of;
-use fleetune_model::internal::{write_noise_adapter, write_noise_weights};
+use fleetune_agent::child_failure::failure_of;
+use fleetune_model::weights::noise_files::{write_noise_adapter, write_noise_weights};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::process::Command;

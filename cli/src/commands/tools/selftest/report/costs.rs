@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use fleetune_compute::gpu::Gpu;
-use fleetune_compute::internal::{start_profile, take_profile};
+use fleetune_compute::gpu::profile::{start_profile, take_profile};
 use fleetune_compute::ops::{Backend, LowRank, Output};
 use fleetune_compute::quant::{Bf16, QuantizedMatrix, Weight};
 use fleetune_compute::tensor::{DType, Tensor};

@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
+use fleetune_compute::device::latest_gpu;
 use fleetune_compute::gpu::Gpu;
-use fleetune_compute::internal::{Profile, latest_gpu};
+use fleetune_compute::gpu::profile::Profile;
 use fleetune_compute::memory::Counter;
 use fleetune_compute::{EngineError, Result};
 use serde_json::{Value, json};

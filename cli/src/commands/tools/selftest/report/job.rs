@@ -7,7 +7,6 @@ use std::time::Duration;
 use fleetune_agent::OwnerPolicy;
 use fleetune_agent::owner::ActivityTriggers;
 use fleetune_proto::Client;
-use fleetune_proto::internal::ReadsJobs;
 use fleetune_shared::{AgentName, Submission};
 use serde_json::{Value, json};
 
@@ -76,7 +75,7 @@ impl Job<'_> {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
         let id = submitter.send(client, Submission::Jobs(vec![spec])).await?.ids()[0];
-        let mut job = client.views().job(id).await?;
+        let mut job = client.job(id).await?;
         while job.ended_ms.is_none() {
             // One answer before the first step, and the first ones after it.
             let wanted = if job.latest.is_some() { SAMPLES_MAX } else { 1 };
@@ -89,7 +88,7 @@ impl Job<'_> {
                 }));
             }
             tokio::time::sleep(INTERVAL).await;
-            job = client.views().job(id).await?;
+            job = client.job(id).await?;
         }
         require_success(&job)?;
         let steps = client.metrics(id).await?;

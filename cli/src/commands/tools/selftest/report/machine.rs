@@ -4,14 +4,15 @@ use std::env;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use fleetune_agent::internal::nvml_answers;
+use fleetune_agent::probe::answers::nvml_answers;
 use fleetune_agent::{DeviceChoice, GpuChoice, GpuSettings};
+use fleetune_compute::device::visible_gpus;
 use fleetune_compute::gpu::Gpu;
-use fleetune_compute::internal::{
-    describe_ptx_fallback, has_watchdog, installed_cublas, visible_gpus,
-};
+use fleetune_compute::gpu::fault::describe_ptx_fallback;
+use fleetune_compute::gpu::profile::has_watchdog;
 use fleetune_compute::memory::Counter;
 use fleetune_compute::open_gpu;
+use fleetune_compute::ops::cuda::cublas::installed_cublas;
 use fleetune_shared::ByteSize;
 use serde_json::{Map, Value, json};
 
@@ -113,7 +114,7 @@ pub(super) fn system() -> Value {
     };
     let variable = |name: &&str| Some(((*name).to_owned(), env::var(name).ok()?.into()));
     json!({
-        "linux": fleetune_system::internal::kernel_release().ok(),
+        "linux": fleetune_system::machine::kernel_release().ok(),
         "driver": line("/proc/driver/nvidia/version", ""),
         "cpu": line("/proc/cpuinfo", "model name"),
         "threads": std::thread::available_parallelism().ok(),

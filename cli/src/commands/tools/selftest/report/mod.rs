@@ -25,7 +25,6 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use fleetune_shared::Device;
-use fleetune_shared::internal::MultipliesInInt8;
 use serde_json::{Value, json};
 
 use self::cases::{Case, Subject, Work};

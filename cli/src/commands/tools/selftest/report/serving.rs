@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
 
-use fleetune_compute::internal::{start_profile, take_profile};
+use fleetune_compute::gpu::profile::{start_profile, take_profile};
 use fleetune_compute::{EngineError, Result, open_backend, threads};
 use fleetune_model::decode::{Decoder, Event, Request, ResidentAdapter, Sampling};
 use fleetune_model::{Model, adapter};

@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 use std::time::Instant;
 
-use fleetune_compute::internal::{start_profile, take_profile};
+use fleetune_compute::gpu::profile::{start_profile, take_profile};
 use fleetune_compute::{EngineError, threads};
-use fleetune_shared::internal::RecipeKeys;
+use fleetune_shared::recipe::RecipeKeys;
 use fleetune_shared::{Device, TrainerEvent};
 use fleetune_train::{Observer, train};
 use serde_json::{Value, json};

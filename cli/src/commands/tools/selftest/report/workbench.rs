@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use fleetune_model::internal::noise_bytes;
+use fleetune_model::weights::noise_files::noise_bytes;
 use fleetune_shared::{ByteSize, Device, ModelSpec};
 use fleetune_train::bench::{synthetic_size, write_rows};
 use serde_json::{Value, json};

@@ -4,17 +4,21 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use fleetune_data::ModelFormat;
-use fleetune_data::internal::{vision_in, vision_of};
+use fleetune_data::chat::model_format::vision_of;
+use fleetune_data::chat::tokenizer::image_format::vision_in;
 use fleetune_scheduler::sweep::Values;
-use fleetune_shared::internal::vision::Vision;
-use fleetune_shared::internal::{
-    HasKeys, HasTools, Scorer, ScorerList, trial_label, weights_among,
-};
+use fleetune_shared::earlier_stage::weights_among;
 use fleetune_shared::recipe::PromptStyle;
+use fleetune_shared::recipe::settings::scorer::Scorer;
+use fleetune_shared::recipe::settings::tools::HasTools;
+use fleetune_shared::recipe::validate::scorers::ScorerList;
+use fleetune_shared::trial_label::trial_label;
+use fleetune_shared::vision::Vision;
 use fleetune_shared::{
     ArtifactKind, Device, EvalOrder, InputRole, JobSpec, Notice, StageNeed, StageWork,
 };
-use fleetune_train::internal::{ask_base_like, tasks_have_images};
+use fleetune_train::tasks::asking::ask_base_like;
+use fleetune_train::tasks::images::tasks_have_images;
 use fleetune_train::tasks::{EvalOptions, TaskSet};
 
 use super::super::file::{Trials, refused};

@@ -11,11 +11,11 @@ mod own_keys;
 mod shared_values;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
-use fleetune_shared::internal::registry::names_stored_weights;
-use fleetune_shared::internal::{HasKeys, HasKind, MainScore};
+use fleetune_shared::main_score::MainScore;
 use fleetune_shared::recipe::Duration;
+use fleetune_shared::registry::names_stored_weights;
 use fleetune_shared::{InputRole, JobSpec, Recipe, Work};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -23,10 +23,7 @@ pub(in crate::state) use common::{Common, Commons};
 pub(in crate::state) use own_keys::OwnKeys;
 
 /// Specification that shares its large parts with similar jobs. Its JSON is that of a [`JobSpec`].
-///
-/// It also dereferences to a [`JobSpec`], which it then keeps until the job changes. Code that
-/// visits many jobs uses its own fields and methods instead.
-#[derive(Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct StoredSpec {
     /// See [`JobSpec::name`].
     pub name: String,
@@ -40,8 +37,6 @@ pub struct StoredSpec {
     pub sweep_keys: BTreeMap<String, String>,
     recipe: OwnKeys,
     pub(in crate::state) common: Arc<Common>,
-    /// Target of `Deref`.
-    pub(in crate::state) whole: OnceLock<Box<JobSpec>>,
 }
 
 /// Own part of a specification in a snapshot.
@@ -92,6 +87,13 @@ impl StoredSpec {
         self.common.spec.recipe().map(|common| self.recipe.join(common))
     }
 
+    /// Returns the part that similar jobs share. Its work needs the same memory and time as the job's,
+    /// but its recipe has placeholders for name, seed, learning rate and similar hyperparameters.
+    #[must_use]
+    pub fn common(&self) -> &JobSpec {
+        &self.common.spec
+    }
+
     /// Returns the epochs of a training whose length they decide.
     pub(crate) fn epochs(&self) -> Option<f64> {
         let Duration::Epochs(common) = self.common.spec.recipe()?.duration else { return None };
@@ -124,7 +126,7 @@ impl StoredSpec {
     /// Joins the parts from a snapshot.
     pub(in crate::state) fn join(own: OwnPart, common: Arc<Common>) -> Self {
         let OwnPart { name, priority, user, sweep, sweep_keys, recipe, common: _ } = own;
-        Self { name, priority, user, sweep, sweep_keys, recipe, common, whole: OnceLock::new() }
+        Self { name, priority, user, sweep, sweep_keys, recipe, common }
     }
 }
 
@@ -142,32 +144,7 @@ impl From<JobSpec> for StoredSpec {
                 Work::Merge(_) | Work::Eval(_) | Work::Serve(_) => OwnKeys::default(),
             },
             common: Common::new(spec),
-            whole: OnceLock::new(),
         }
-    }
-}
-
-impl Clone for StoredSpec {
-    fn clone(&self) -> Self {
-        Self {
-            name: self.name.clone(),
-            priority: self.priority,
-            user: self.user.clone(),
-            sweep: self.sweep.clone(),
-            sweep_keys: self.sweep_keys.clone(),
-            recipe: self.recipe.clone(),
-            common: Arc::clone(&self.common),
-            whole: OnceLock::new(),
-        }
-    }
-}
-
-impl PartialEq for StoredSpec {
-    fn eq(&self, other: &Self) -> bool {
-        let Self { name, priority, user, sweep, sweep_keys, recipe, common, whole: _ } = self;
-        (name, priority, user) == (&other.name, &other.priority, &other.user)
-            && (sweep, sweep_keys) == (&other.sweep, &other.sweep_keys)
-            && (recipe, common) == (&other.recipe, &other.common)
     }
 }
 

@@ -2,7 +2,7 @@
 //! placement do not depend on their exact values.
 
 use fleetune_shared::Recipe;
-use fleetune_shared::internal::{HasKeys, RecipeKeys};
+use fleetune_shared::recipe::RecipeKeys;
 use serde::{Deserialize, Serialize};
 
 /// Value of a hyperparameter in a common recipe.

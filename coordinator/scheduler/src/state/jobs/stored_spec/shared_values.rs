@@ -4,12 +4,12 @@
 
 use std::collections::BTreeMap;
 
-use fleetune_shared::internal::vision::{HasVision, Vision};
-use fleetune_shared::internal::{
-    HasKeys, HasKind, HasScorers, HasTools, JobKind, Scorer, ScorerRole, ToolSettings,
-    selects_by_tasks,
-};
+use fleetune_shared::job_kind::JobKind;
+use fleetune_shared::recipe::metric::selects_by_tasks;
+use fleetune_shared::recipe::settings::scorer::{HasScorers, Scorer, ScorerRole};
+use fleetune_shared::recipe::settings::tools::{HasTools, ToolSettings};
 use fleetune_shared::recipe::{BestModel, CheckpointingLevel, LoopSettings, Quantization};
+use fleetune_shared::vision::Vision;
 use fleetune_shared::{
     Artifact, BlobHash, ByteSize, Device, Estimate, Input, JobId, ModelSpec, Recipe, Requirements,
     ServeSpec, Weights, Work,
@@ -58,8 +58,9 @@ impl<'a> SharedRecipe<'a> {
     }
 }
 
-impl HasKind for StoredSpec {
-    fn kind(&self) -> JobKind {
+impl StoredSpec {
+    /// Returns its kind.
+    pub fn kind(&self) -> JobKind {
         self.common.spec.kind()
     }
 }

@@ -274,10 +274,10 @@ fn options_for_plain_text_and_tools_need_an_agent_of_level_6() {
             let file = ArtifactFile { name, blob: BlobHash([1; 32]), bytes: ByteSize(1) };
             Input { role: InputRole::Data, file }
         };
-        let files = fleetune_shared::internal::eval_setting_files(Some(options), &[], false);
+        let files = fleetune_shared::eval_files::eval_setting_files(Some(options), &[], false);
         let inputs = files.into_iter().map(input).collect();
         let spec = JobSpec { work: Work::Eval(EvalSpec::default()), inputs, ..job("") };
-        let evaluation = fleetune_shared::internal::JobEvaluation::of_spec(&spec).unwrap();
+        let evaluation = fleetune_shared::job_evaluation::JobEvaluation::of_spec(&spec).unwrap();
         assert_eq!((evaluation.setting_files().count(), evaluation.rows().count()), (1, 0));
         Addition::level_of(Addition::in_job(&spec))
     };
@@ -314,7 +314,7 @@ fn allowing(python: bool) -> RewardPermissions {
 
 #[test]
 fn the_format_of_a_newer_result_needs_an_agent_of_its_level() {
-    let hashes = fleetune_shared::internal::TRAINED_PROMPTS_FILE;
+    let hashes = fleetune_shared::result_files::TRAINED_PROMPTS_FILE;
     let level = |role: InputRole, names: &[&str]| {
         let input = |name: &&str| {
             let name = (*name).to_owned().try_into().unwrap();

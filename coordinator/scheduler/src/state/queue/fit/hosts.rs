@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use fleetune_estimate::internal::HOST_BYTES_MIN;
+use fleetune_estimate::host::HOST_BYTES_MIN;
 use fleetune_shared::{AgentName, ByteSize, JobId};
 
 use crate::state::{Agent, Job, ResourceRequest, State};

@@ -14,13 +14,12 @@ mod hosts;
 mod obstacle;
 mod room;
 
-use fleetune_estimate::internal::StreamingLevel;
+use fleetune_estimate::streaming::StreamingLevel;
 use fleetune_shared::ByteSize;
 
 pub(crate) use self::hosts::{HostUsage, Hosts, host_bytes_of_jobs};
 pub use self::obstacle::Obstacle;
 pub(crate) use self::room::{Avoidance, Room};
-use crate::state::bookings::BookingLookups;
 use crate::state::{Agent, ResourceRequest, State};
 
 /// The way in which a job would run on one GPU. The model of speed turns it into a time.

@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use fleetune_shared::internal::{Standings, complete_result, recipe_of_sweep};
+use fleetune_shared::sweep::{complete_result, recipe_of_sweep};
+use fleetune_shared::sweep_ranking::Standings;
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{ArtifactFile, JobId, RungResult, StageSpec, SweepPhase};
 

@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use fleetune_shared::{AgentName, BlobHash, ByteSize, JobId, JobSelection, Removal};
 
-use crate::state::agents::temporary::TemporaryLookups;
 use crate::state::effect::{Outcome, done};
 use crate::state::{Effect, Job, Phase, Refusal, State};
 
@@ -59,22 +58,12 @@ impl State {
     /// a stage is needed until the sweep or the pipeline ends.
     #[must_use]
     pub fn expired(&self, before_ms: u64) -> BTreeSet<JobId> {
-        self.last_needed(|at| at < before_ms)
-    }
-
-    /// Returns the same by [`Self::age_ms`], which no wrong clock increases.
-    #[must_use]
-    pub fn unneeded_for(&self, ms: u64) -> BTreeSet<JobId> {
-        self.last_needed(|at| self.age_ms(at) > ms)
-    }
-
-    fn last_needed(&self, is_old: impl Fn(u64) -> bool + Copy) -> BTreeSet<JobId> {
         let held = self.held_results(|_| true);
         let is_expired = |job: &&Job| {
             let holders = held.get(&job.id).map(Vec::as_slice).unwrap_or_default();
             holders.iter().all(|it| it.ended_ms().is_some())
                 && in_use::ends_of_need_ms(job, holders)
-                    .is_some_and(|it| it.into_iter().all(is_old))
+                    .is_some_and(|it| it.into_iter().all(|at| at < before_ms))
         };
         self.jobs().filter(is_expired).map(|job| job.id).collect()
     }

@@ -1,8 +1,8 @@
 //! A GPU and its trainer as they really are. The scheduler learns of them by offers and reports.
 
-use fleetune_scheduler::internal::speed::StepRates;
+use fleetune_scheduler::calibration::step_rates::StepRates;
 use fleetune_scheduler::state::{Job, Report};
-use fleetune_shared::internal::BOOKABLE_LABEL;
+use fleetune_shared::booking::BOOKABLE_LABEL;
 use fleetune_shared::{
     ArtifactKind, Attempt, Availability, FailureKind, JobId, Offer, OwnerActivity,
 };

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use fleetune_scheduler::internal::demand;
-use fleetune_shared::internal::GpuKind;
+use fleetune_scheduler::demand::demand;
+use fleetune_shared::demand::GpuKind;
 use fleetune_shared::{AgentName, ByteSize};
 
 use super::agenda::{Agenda, MINUTE, STEP_MS};

@@ -2,12 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use fleetune_scheduler::internal::limits::RETRY_MS;
-use fleetune_scheduler::internal::moves::MoveCause;
-use fleetune_scheduler::internal::speed::relative_speed;
-use fleetune_scheduler::internal::{BookingLookups, TemporaryLookups};
+use fleetune_scheduler::documented_limits::RETRY_MS;
+use fleetune_scheduler::state::moves::MoveCause;
+use fleetune_scheduler::state::speed::relative_speed;
 use fleetune_scheduler::state::{Command, Effect, Health, Report, State, StopReason};
-use fleetune_shared::internal::BookingRequest;
+use fleetune_shared::booking::BookingRequest;
 use fleetune_shared::{AgentName, JobId, JobSpec};
 
 use super::agenda::{Agenda, DESKS, DrawnJob, HUGE_GIB, Incident, STEP_MS, Scorer};

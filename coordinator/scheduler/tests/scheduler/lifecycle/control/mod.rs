@@ -1,17 +1,17 @@
 //! Stops, checkpoints that outlive their jobs, and changes of priority.
 
-use fleetune_scheduler::internal::stage_statuses;
 use fleetune_scheduler::pipeline;
 use fleetune_scheduler::placement::Policy;
+use fleetune_scheduler::stage_status::stage_statuses;
 use fleetune_scheduler::state::{Command, Effect, Refusal, Report, Stage, State, StopReason};
-use fleetune_shared::internal::{Ending, StopCause};
+use fleetune_shared::ending::{Ending, StopCause};
 use fleetune_shared::{
     Attempt, FailureKind, JobId, Limits, PipelineSpec, RequestId, StageNeed, StagePhase, StageSpec,
     StageWork, TrainSummary, Weights,
 };
 use serde_json::json;
 
-use crate::scenario::{Fleet, checkpoint_with, name, needs, phase};
+use crate::scenario::{Fleet, checkpoint_with, name, needs, phase, pipeline_commands};
 
 const WITH_BEST: &str = "adapter_config.json best-2.report.json best-2.w report.json state.json w";
 
@@ -125,7 +125,7 @@ fn a_pipeline_reuses_a_complete_result_and_never_a_stopped_one() {
             spec,
             now_ms: 1_000,
         });
-        for command in pipeline::decide(&fleet.state, 1_000) {
+        for command in pipeline_commands(&fleet.state, 1_000) {
             fleet.apply(command);
         }
         fleet.state.pipeline(name).unwrap().stages[0].clone()
@@ -152,7 +152,7 @@ fn a_stage_passes_on_the_weights_of_a_users_stop_but_not_those_of_a_limit() {
         let spec = Box::new(PipelineSpec { name: "p".into(), user: String::new(), stages });
         fleet.apply(Command::StartPipeline { request: RequestId("p".into()), spec, now_ms: 1_000 });
         let advance = |fleet: &mut Fleet| {
-            for command in pipeline::decide(&fleet.state, fleet.now_ms) {
+            for command in pipeline_commands(&fleet.state, fleet.now_ms) {
                 fleet.apply(command).reply.unwrap();
             }
             fleet.settle();

@@ -1,5 +1,4 @@
 //! Memory of waiting jobs. `WAITING_JOBS` sets their number, and `--nocapture` shows the figures.
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests")]
 
 use std::collections::BTreeMap;
 
@@ -7,7 +6,7 @@ use allocation_counter::measure;
 use fleetune_scheduler::placement::{Policy, plan};
 use fleetune_scheduler::state::{Command, Job, State, TrialRung, TrialStart};
 use fleetune_scheduler::{list, sweep};
-use fleetune_shared::recipe::RecipeFile;
+use fleetune_shared::recipe::RecipeKeys;
 use fleetune_shared::view::JobFilter;
 use fleetune_shared::{
     ArtifactFile, BlobHash, ByteSize, Input, InputRole, JobId, JobSpec, Recipe, RequestId,
@@ -40,11 +39,11 @@ fn typical() -> JobSpec {
 /// Returns the job with a name, a seed and a learning rate of its own.
 fn variant(spec: &JobSpec, number: u64) -> JobSpec {
     let name = format!("variant-{number}");
-    let file = RecipeFile {
+    let file = RecipeKeys {
         name: Some(name.clone()),
         seed: Some(number),
         learning_rate: Some(1e-4 + number as f64 * 1e-9),
-        ..spec.recipe().unwrap().file().clone()
+        ..spec.recipe().unwrap().keys().clone()
     };
     let work = Work::Train { recipe: Box::new(Recipe::try_from(file).unwrap()) };
     JobSpec { name, work, ..spec.clone() }
@@ -61,7 +60,8 @@ fn enqueue(state: &mut State, count: u64) {
         let number = pair % TRIALS_PER_SWEEP;
         if number == 0 {
             let (name, user) = (sweep.clone(), typical.user.clone());
-            let recipe = recipe("sweep: {parameters: {seed: [1, 2]}}").file().clone();
+            let recipe =
+                recipe("sweep: {parameters: {seed: [1, 2]}}").keys().to_released().unwrap();
             let spec = SweepSpec { name, user, recipe, inputs: Vec::new(), dtype_for: None };
             apply(Command::StartSweep { request: request(), spec: Box::new(spec), now_ms });
         }
@@ -127,7 +127,7 @@ fn jobs_of_an_earlier_snapshot_share_as_submitted_ones_do() {
     let read = measure(|| restored = serde_json::from_str(&snapshot).unwrap());
     assert!(read.bytes_max <= 100 * JOB_BYTES_MAX, "{read:?}");
     assert_eq!(restored.hash(), state.hash());
-    assert_eq!(restored.job(JobId(99)).unwrap().spec, variant(&typical(), 49));
+    assert_eq!(restored.job(JobId(99)).unwrap().spec.to_spec(), variant(&typical(), 49));
 }
 
 #[test]

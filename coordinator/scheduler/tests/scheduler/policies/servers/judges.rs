@@ -1,11 +1,12 @@
 //! A GPU for the server of a judge, beside the jobs that wait for it.
 
-use fleetune_scheduler::internal::{
-    Operation, ServedModel, announced, judge_warning, reason_not_to_wait,
-};
+use fleetune_scheduler::serving::judges::{judge_warning, reason_not_to_wait};
+use fleetune_scheduler::serving::model::ServedModel;
 use fleetune_scheduler::serving::{Ending, Target};
 use fleetune_scheduler::state::Command;
-use fleetune_shared::internal::Announcement;
+use fleetune_scheduler::state::log::operation::Operation;
+use fleetune_scheduler::state::transitions::announcements::announced;
+use fleetune_shared::demand::Announcement;
 use fleetune_shared::{JobId, JobSpec, Offer, SweepSpec};
 use serde_json::json;
 

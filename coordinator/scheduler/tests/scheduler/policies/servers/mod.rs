@@ -3,9 +3,10 @@
 mod judges;
 mod memory;
 
-use fleetune_scheduler::internal::{ServerEnding, server_ending};
 use fleetune_scheduler::list;
 use fleetune_scheduler::placement::Policy;
+use fleetune_scheduler::serving::ending::{ServerEnding, server_ending};
+use fleetune_scheduler::serving::model::ServedModel;
 use fleetune_scheduler::serving::{
     self, Ending, NameError, Reader, ServerUse, Target, is_adapter_served_by,
 };
@@ -69,7 +70,8 @@ impl Fleet {
     }
 
     pub(crate) fn new_server(&self, target: &Target) -> Result<JobSpec, String> {
-        serving::new_server(&self.state, &self.liveness, target, self.now_ms)
+        let model = ServedModel::of_job(&self.state, target.clone());
+        model.new_server(&self.state, &self.liveness, self.now_ms)
     }
 
     fn serve(&mut self, target: &Target) -> JobId {
@@ -123,7 +125,8 @@ fn adapters_share_a_server_if_their_base_is_stored_alike_and_they_fit() {
     let server = fleet.serve(&target);
     for (name, shares) in others {
         let target = serving::resolve(&fleet.state, &User("bob"), &name).unwrap();
-        let found = serving::server_for(&fleet.state, &target).map(|job| job.id);
+        let found =
+            ServedModel::of_job(&fleet.state, target).server(&fleet.state).map(|job| job.id);
         assert_eq!(found, shares.then_some(server), "{name}");
     }
     let may_fetch = |blob| is_adapter_served_by(&fleet.state, &name("one"), BlobHash([blob; 32]));
@@ -134,7 +137,7 @@ fn adapters_share_a_server_if_their_base_is_stored_alike_and_they_fit() {
 fn a_name_follows_the_checkpoint_of_a_job_and_outlives_its_cancellation() {
     let mut fleet = Fleet::of_one(serving_gpu(24.0));
     let target = fleet.target();
-    let job = fleet.submit(fleet.job(target.job).spec.clone());
+    let job = fleet.submit(fleet.job(target.job).spec.to_spec());
     fleet.settle();
     let step = |fleet: &Fleet, choice| {
         let target = serving::resolve(&fleet.state, &User("ann"), &format!("job:{job}{choice}"));

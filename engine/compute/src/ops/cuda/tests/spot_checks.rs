@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::*;
-use crate::gpu::fault::{handle_fault, latest_fault, pending_fault};
+use crate::gpu::fault::{BANNED_WORDS, handle_fault, latest_fault, pending_fault};
 use crate::gpu::late_bans::take_late_bans;
 use crate::gpu::{Fault, fast_kernels};
 
@@ -68,7 +68,7 @@ fn every_kernel_is_caught_and_a_fast_one_is_replaced() {
                     Some(error) => {
                         assert!(!fast.contains(kernel), "{kernel} has a twin: {error}");
                         assert_eq!(pending_fault(&cuda.gpu), Some(Fault::Banned), "{error}");
-                        assert_eq!(Fault::in_message(error), Some(Fault::Banned), "{error}");
+                        assert!(error.contains(BANNED_WORDS), "{error}");
                         assert!(error.contains("on stand-in on the CPU, "), "{error}");
                     }
                 }
@@ -104,7 +104,7 @@ fn work_can_start_again_after_a_sum_that_was_too_large_to_keep() {
         assert_eq!([pending_fault(&cuda.gpu), latest_fault()], [Some(Fault::Spoilt); 2]);
         assert!(handle_fault(&cuda.gpu, Fault::Spoilt));
         assert_eq!([pending_fault(&cuda.gpu), latest_fault()], [None; 2]);
-        assert_eq!(Fault::in_message(&error), None, "the job must not avoid this GPU");
+        assert!(!error.contains(BANNED_WORDS), "the job must not avoid this GPU");
         assert_eq!(take_late_bans(), ["gemm_nt".to_owned()].into());
         let sum = Tensor::from(add_product(130).unwrap()).flatten_all().unwrap();
         assert_eq!(sum.to_vec1::<f32>().unwrap(), [8.0; 130 * 130]);

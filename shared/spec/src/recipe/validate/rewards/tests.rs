@@ -42,8 +42,10 @@ fn text_scores_have_their_usual_name_in_any_spelling() {
 #[test]
 fn a_label_or_a_similarity_names_an_encoder() {
     let rewards = read("[{model: a, label: 1, with_prompt: true}, {similarity: b, column: gold}]");
-    let measure =
-        EncoderMeasure::Label { label: "1".into(), text: crate::internal::ClassifiedText::Joined };
+    let measure = EncoderMeasure::Label {
+        label: "1".into(),
+        text: crate::recipe::settings::encoder_score::ClassifiedText::Joined,
+    };
     assert_eq!(rewards[0].encoder().unwrap().measure, measure);
     assert_eq!(rewards[1].encoder().unwrap().model, "b");
     assert_eq!(rewards[1].text_score().unwrap().column.as_deref(), Some("gold"));

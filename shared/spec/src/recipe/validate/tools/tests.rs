@@ -1,7 +1,9 @@
 use std::time::Duration;
 
 use super::*;
-use crate::internal::{HasScorers, HasTools, HasUserCode, named_files};
+use crate::recipe::settings::scorer::HasScorers;
+use crate::recipe::settings::tools::HasTools;
+use crate::recipe::settings::user_code::{HasUserCode, named_files};
 use crate::recipe::{InputSlot, Ranking, Recipe, SweepGoal, eval_metric_name};
 
 fn keys(more: &str) -> RecipeKeys {

@@ -1,0 +1,34 @@
+//! Limits that users meet. The manual's page of limits must show each.
+
+pub use crate::chat::template::limits::BYTES_MAX as VALUE_BYTES_MAX;
+pub use crate::chat::template::limits::DEPTH_MAX as VALUE_DEPTH_MAX;
+pub use crate::chat::template::limits::ELIFS_MAX;
+pub use crate::chat::template::limits::PARTS_MAX as VALUE_PARTS_MAX;
+pub use crate::chat::template::limits::TAG_CHARS_MAX;
+pub use crate::chat::template::program::FUEL as TEMPLATE_FUEL;
+pub use crate::chat::template::program::OUTPUT_BYTES_MAX;
+pub use crate::chat::template::sandbox::CPU_TIME_MAX as TEMPLATE_TIME_MAX;
+pub use crate::chat::tokenizer::TEMPLATE_BYTES_MAX;
+pub use crate::chat::tokenizer::files::CONFIG_BYTES_MAX as TOKENIZER_CONFIG_BYTES_MAX;
+pub use crate::chat::tokenizer::folder::TOKENIZER_BYTES_MAX;
+pub use crate::encoding::scan::FIRST_ROWS;
+pub use crate::encoding::scan::PROBLEMS_MAX;
+pub use crate::encoding::scan::TEXT_BYTES_MAX as SCANNED_BYTES_MAX;
+pub use crate::encoding::scan::WHOLE_BYTES_MAX;
+pub use crate::rows::HEAD_BYTES;
+pub use crate::rows::ROW_BYTES_MAX;
+pub use crate::rows::budget::RATIO_MAX as MEMORY_RATIO_MAX;
+pub use crate::rows::coco::BYTES_MAX as COCO_BYTES_MAX;
+pub use crate::rows::decompress::RATIO_MAX;
+pub use crate::rows::decompress::ROW_BYTES as ROW_EXTRA_BYTES;
+pub use crate::rows::decompress::UNCHECKED_BYTES_MAX;
+pub use crate::rows::running_text::PASSAGE_BYTES;
+pub use crate::rows::table::COLUMNS_MAX;
+pub use crate::rows::table::HEAD_RECORDS;
+pub use crate::rows::table::NAME_BYTES_MAX as COLUMN_NAME_BYTES_MAX;
+pub use crate::rows::workbook::UNPACKED_BYTES_MAX as WORKBOOK_BYTES_MAX;
+pub use crate::sets::dataset::ROWS_MAX;
+pub use crate::sources::folder::DEPTH_MAX as FOLDER_DEPTH_MAX;
+pub use crate::sources::folder::DESCRIPTION_BYTES_MAX;
+pub use crate::sources::folder::FILES_MAX;
+pub use crate::sources::split_spec::PARTS_MAX as SPLIT_PARTS_MAX;
