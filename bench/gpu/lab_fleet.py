@@ -135,7 +135,7 @@ class Fleet:
             return len(orders) >= count
 
         wait_until("a first order", lambda: has_orders(1), 0.02)
-        last = max(job["id"] for job in self.ask("jobs", "--all", "--sweep", name))
+        last = max(job["id"] for job in self.ask("job", "list", "--all", "--sweep", name))
         verdicts = [gpu["verdict"] for gpu in self.ask("job", "explain", str(last))["gpus"]]
         takers = min(recipe["sweep"]["max_trials"], sum(verdict not in ("too_small", "unsuitable") for verdict in verdicts))
         wait_until(f"the orders of {takers} agents", lambda: has_orders(takers), 0.02)

@@ -101,8 +101,8 @@ CONTESTS = [
         "pairs",
         2,
         (
-            ours("bf16", "--method", "dpo", "--dtype", "bfloat16", quick=True),
-            ours("f32", "--method", "dpo", "--dtype", "float32"),
+            ours("bf16", "--task", "dpo", "--dtype", "bfloat16", quick=True),
+            ours("f32", "--task", "dpo", "--dtype", "float32"),
             theirs("TRL f32", "--peer", "dpo", "--dtype", "f32"),
             theirs("TRL bf16", "--peer", "dpo", "--dtype", "bf16", quick=True),
         ),

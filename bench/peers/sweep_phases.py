@@ -51,7 +51,7 @@ def step_seconds(summary: Json, metrics: list[Json]) -> float:
 def divide(jobs: list[Json], records: Path, steps: set[float], begun: float, ended: float) -> dict[str, float]:
     """Returns the seconds of each phase, which add up to `ended - begun`. An interval counts for the event that ends it."""
     attempts = [attempt for job in jobs for attempt in job["attempts"]]
-    first, *later = sorted(attempt["began_ms"] / 1000 for attempt in attempts)
+    first, *later = sorted(attempt["started_ms"] / 1000 for attempt in attempts)
     events = [(first, "upload and download"), (ended, "upload and download")]
     events += [(at, "between attempts") for at in later]
     events += [(attempt["ended_ms"] / 1000, "checkpoints") for attempt in attempts]

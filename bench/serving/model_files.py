@@ -131,7 +131,7 @@ def write_adapter(model: Model, number: int) -> None:
 def export(fleetune: Path, target: Path, *arguments: str | Path) -> None:
     if not target.exists():
         target.parent.mkdir(parents=True, exist_ok=True)
-        subprocess.run([fleetune, "export", *arguments, "--gguf", target], check=True, stdout=sys.stderr)
+        subprocess.run([fleetune, "export", *arguments, "--out", target], check=True, stdout=sys.stderr)
 
 
 def prepare(model: Model, fleetune: Path) -> None:

@@ -30,7 +30,7 @@ function submit({ fleetune, recipe, folder, isPlain }) {
 /** Waits for the jobs, and adds an evaluation. */
 async function evaluate({ fleetune, wait }, study) {
   for (const name of ["good", "weak", "twin", "generation"]) fleetune(["job", "wait", String(study[name])]);
-  study.evaluation = fleetune(["eval", "--job", String(study.good), "--data", study.data, "--max-new-tokens", "8"]).id;
+  study.evaluation = fleetune(["eval", String(study.good), "--fleet", "--data", study.data, "--max-new-tokens", "8"]).id;
   fleetune(["job", "wait", String(study.evaluation)]);
   await wait("the sweep by exact match", () => fleetune(["sweep", "show", study.scored]).phase === "ended", 120);
 }
@@ -204,7 +204,7 @@ async function test({ page, viewer, base, fleetune, check, wait, expectErrors },
   expectErrors(null);
 
   // A scorer lists its worst rows, with their differences marked.
-  const rated = fleetune(["eval", "--job", String(good), "--data", sentences, "--max-new-tokens", "8", "--score", "rougeL"]).id;
+  const rated = fleetune(["eval", String(good), "--fleet", "--data", sentences, "--max-new-tokens", "8", "--score", "rougeL"]).id;
   fleetune(["job", "wait", String(rated)]);
   await visit(`/jobs/${rated}`, ROWS);
   const worst = answers(rated), [rouge] = worst.analysis.metrics, cells = await texts("[data-metric=rougeL] td.inline");

@@ -93,7 +93,7 @@ def last_logits(model: torch.nn.Module, ids: list[int]) -> torch.Tensor:
 def check_in_ollama(case: Case, ollama: Server, folder: Path, model: transformers.PreTrainedModel) -> None:
     """Checks the most likely token after a short prompt. Ollama's sliding windows have one token more."""
     (folder / "chat_template.jinja").write_text("{{ bos_token }}{% for m in messages %}{{ m.content }}.{% endfor %}")
-    fleetune("export", folder, "--gguf", folder / "ollama.gguf", "--type", "f32", "--modelfile", folder / "Modelfile")
+    fleetune("export", folder, "--out", folder / "ollama.gguf", "--type", "f32", "--modelfile", folder / "Modelfile")
     run("ollama", "create", "test", "--file", folder / "Modelfile", env=ollama.env)
     # The format makes the first token a whole character, without which Ollama reports nothing.
     answer = ollama.post("/api/generate", model="test", prompt=PROMPT, raw=True, format="json", logprobs=True, top_logprobs=1, stream=False, options=in_ollama.options(1))
@@ -108,7 +108,7 @@ def check(case: Case, ollama: Server, work: Path) -> None:
     name, folder = case.name, work / case.name
     model = save(case, folder)
     tokenizer = vocabularies.write(case.tokenizer, folder, begins_with_bos=case.tokenizer in ["gemma", "tekken", "llama-bpe"])
-    summary = fleetune("export", folder, "--gguf", folder / "model.gguf", "--type", "f32")
+    summary = fleetune("export", folder, "--out", folder / "model.gguf", "--type", "f32")
     assert (summary["architecture"], summary["warnings"]) == (case.architecture, []), summary
     if case.in_ollama:
         check_in_ollama(case, ollama, folder, model)
@@ -117,7 +117,7 @@ def check(case: Case, ollama: Server, work: Path) -> None:
     if case.modules:
         adapted = get_peft_model(model, LoraConfig(r=2, lora_alpha=1, init_lora_weights=False, target_modules=case.modules, target_parameters=case.parameters))
         adapted.save_pretrained(folder / "adapter")
-        summary = fleetune("export", folder / "adapter", "--base", folder, "--gguf", folder / "adapter.gguf", "--type", "f32")
+        summary = fleetune("export", folder / "adapter", "--base", folder, "--out", folder / "adapter.gguf", "--type", "f32")
         assert any("experts.down_proj" in it for it in summary["warnings"]) == (case.fixture == "gemma4_moe"), summary
         expected.append(last_logits(adapted, IDS))
         options = ["--lora", folder / "adapter.gguf"]
@@ -146,7 +146,7 @@ def check_ramp_of_gpt_oss(folder: Path) -> None:
         logits.append(last_logits(transformers.AutoModelForCausalLM.from_pretrained(folder, dtype=torch.float32, attn_implementation="eager"), IDS))
     assert (logits[0] - logits[1]).abs().max() > 1e-3
     vocabularies.write("gpt-4o", folder, begins_with_bos=False)
-    assert "YaRN" in fleetune("export", folder, "--gguf", folder / "model.gguf", "--type", "f32")["warnings"][0]
+    assert "YaRN" in fleetune("export", folder, "--out", folder / "model.gguf", "--type", "f32")["warnings"][0]
     with llama_server(folder / "model.gguf") as server:
         compare("gpt-oss with the published ramp, rounded", server, IDS, logits[0])
 

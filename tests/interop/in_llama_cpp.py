@@ -74,10 +74,10 @@ def check_families(work: Path) -> None:
         logits = save(fixture, keys, folder)
         tokenizer = vocabularies.write(kind, folder, begins_with_bos=kind not in ["gpt-2", "qwen2", "gpt-4o"])
         file = folder / "model.gguf"
-        assert fleetune("export", folder, "--gguf", file, "--type", "f32")["warnings"] == [], fixture
+        assert fleetune("export", folder, "--out", file, "--type", "f32")["warnings"] == [], fixture
         if kind in ["gpt-4o", "tekken"]:
             # Fleetune reads these too.
-            fleetune("export", file, "--gguf", folder / "again.gguf", "--type", "f32")
+            fleetune("export", file, "--out", folder / "again.gguf", "--type", "f32")
             file = folder / "again.gguf"
         with llama_server(file) as server:
             for text in [*vocabularies.TEXTS, "<|user|>\n mates<|end|>\n<|assistant|>\n"]:
@@ -89,9 +89,9 @@ def check_families(work: Path) -> None:
 def check_adapters(peft: Path, work: Path) -> None:
     """Checks adapters that `make_in_peft.py` wrote to `peft`."""
     base = work / "base.gguf"
-    fleetune("export", MODELS / "tiny-llama", "--gguf", base, "--type", "f32")
+    fleetune("export", MODELS / "tiny-llama", "--out", base, "--type", "f32")
     for kind in ADAPTERS:
-        fleetune("export", peft / kind / "adapter", "--base", MODELS / "tiny-llama", "--gguf", work / f"{kind}.gguf", "--type", "f32")
+        fleetune("export", peft / kind / "adapter", "--base", MODELS / "tiny-llama", "--out", work / f"{kind}.gguf", "--type", "f32")
     with llama_server(base, "--lora", ",".join(str(work / f"{kind}.gguf") for kind in ADAPTERS)) as server:
         for index, kind in enumerate(ADAPTERS):
             expected = load_file(peft / kind / "logits.safetensors")

@@ -39,7 +39,7 @@ def templates() -> dict[str, str]:
 def create(ollama: Server, what: Path, folder: Path, *options: object) -> None:
     """Exports `what` to `folder`, and makes it Ollama's model `test`."""
     modelfile = folder / "Modelfile"
-    summary = fleetune("export", what, "--gguf", folder / "a model.gguf", "--modelfile", modelfile, *options)
+    summary = fleetune("export", what, "--out", folder / "a model.gguf", "--modelfile", modelfile, *options)
     assert summary["warnings"] == [], summary
     run("ollama", "create", "test", "--file", modelfile, env=ollama.env)
 
@@ -92,7 +92,7 @@ def check_templates(ollama: Server, work: Path) -> None:
 
 def check_adapter(ollama: Server, adapter: Path, work: Path) -> None:
     base = work / "ollama-base.gguf"
-    fleetune("export", BASE, "--gguf", base, "--type", "f32")
+    fleetune("export", BASE, "--out", base, "--type", "f32")
     create(ollama, adapter, work / "adapter", "--base", BASE, "--base-gguf", base, "--type", "f32")
     found = ask(ollama, TURNS[:1], 1, logprobs=True)["logprobs"][0]["logprob"]
     ids = AutoTokenizer.from_pretrained(BASE).apply_chat_template(TURNS[:1], add_generation_prompt=True, return_tensors="pt")["input_ids"]

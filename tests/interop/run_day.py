@@ -46,7 +46,7 @@ def stop_at_best(ann: dict[str, str], pulled: Path) -> None:
     steps = fleetune(ann, "job", "metrics", 3, "--format", "json")
     best = min(step["eval_loss"] for step in steps if step.get("eval_loss") is not None)
     # The adapter knows its base.
-    [measured] = fleetune(ann, "eval", "--adapter", pulled, "--data", DEMO / "held_out.jsonl")
+    [measured] = fleetune(ann, "eval", pulled, "--data", DEMO / "held_out.jsonl")
     assert math.isclose(measured["loss"], best, abs_tol=1e-4), (measured, best)
     assert fleetune(ann, "job", "show", 3)["eval_loss"] == best
 
@@ -74,7 +74,7 @@ def clone_and_compare(ann: dict[str, str]) -> None:
 
 def load_by_name(ann: dict[str, str], work: Path, base: Path, stopped: Path) -> None:
     """Loads the stopped job, the clone, a merge and a full fine-tuning, and compares logits with their pulled folders."""
-    run(PROGRAM, "merge", "--job", 4, "--wait", env=ann)
+    run(PROGRAM, "merge", 4, "--fleet", "--wait", env=ann)
     whole = work / "whole.yaml"
     # This name of the base has the form of the hub's names.
     whole.write_text(f"model_name_or_path: lab/tiny\ndataset_name: {DEMO / 'data.jsonl'}\nmax_length: 64\nmax_steps: 2\nlearning_rate: 0.01\n")

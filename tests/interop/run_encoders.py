@@ -33,7 +33,7 @@ def scored(work: Path, questions: list[str]) -> list[dict[str, Any]]:
         {"model": CLASSIFIER, "label": "POSITIVE", "name": "whole", "with_prompt": True},
         {"similarity": EMBEDDER, "column": "gold"},
     ]
-    fleetune("eval", "--model", POLICY, "--data", rows, "--answers", answers, *(f"--score={json.dumps(it)}" for it in entries))
+    fleetune("eval", POLICY, "--data", rows, "--answers", answers, *(f"--score={json.dumps(it)}" for it in entries))
     return [json.loads(line) for line in answers.read_text().splitlines()]
 
 

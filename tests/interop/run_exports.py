@@ -45,7 +45,7 @@ def check_smollm2(ollama: Server, work: Path) -> None:
     print(f"Ollama, SmolLM2 as q8_0: {expected}")
 
     file = work / "smollm2/q4_k_m.gguf"
-    fleetune("export", folder, "--gguf", file, "--type", "q4_k_m")
+    fleetune("export", folder, "--out", file, "--type", "q4_k_m")
     with llama_server(file) as server:
         for text in vocabularies.TEXTS:
             assert server.post("/tokenize", content=text, add_special=True)["tokens"] == tokenizer.encode(text), text

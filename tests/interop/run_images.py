@@ -45,7 +45,7 @@ def train(base: Path, rows: Path, work: Path, **keys: object) -> Any:
     recipe = {"model_name_or_path": str(base), "dataset_name": str(rows), "freeze_vision_tower": False, "freeze_multi_modal_projector": False}
     (work / "recipe.json").write_text(json.dumps(recipe | {"lr_scheduler_type": "constant", "warmup_steps": 0} | keys))
     summary = fleetune("train", work / "recipe.json", "--out", work / "adapter", "--device", "cpu")["summary"]
-    fleetune("merge", "--base", base, "--adapter", work / "adapter", "--out", work / "merged")
+    fleetune("merge", work / "adapter", "--base", base, "--out", work / "merged")
     return summary
 
 
@@ -134,7 +134,7 @@ def check_answers(work: Path) -> None:
             assert reply.choices[0].message.content == colour, (reply, summary)
     print("openai: both answers follow the image")
 
-    mmproj = fleetune("export", work / "merged", "--gguf", work / "model.gguf", "--type", "f32")["mmproj"]
+    mmproj = fleetune("export", work / "merged", "--out", work / "model.gguf", "--type", "f32")["mmproj"]
     files = ["--model", work / "model.gguf", "--mmproj", mmproj["path"], *mmproj["flags"]]
     small = ["--threads", 1, "--ctx-size", 256, "--no-warmup", "--fit", "off", "--offline", "--jinja", "--temp", 0, "--predict", 8]
     for colour in COLOURS:

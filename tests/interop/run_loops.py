@@ -326,7 +326,7 @@ def check_result(user: dict[str, str], reference: Reference, work: Path) -> None
     for name, folder in ((reference.job, "result"), (reference.sampler_path, "saved")):
         run(PROGRAM, "adapters", "pull", name, "--out", work / folder, env=user)
     assert (work / "result" / WEIGHTS).read_bytes() == reference.weights != (work / "saved" / WEIGHTS).read_bytes()
-    run(PROGRAM, "eval", "--job", reference.job, "--data", Path(MODEL).parent / "held_out.jsonl", "--wait", env=user)
+    run(PROGRAM, "eval", reference.job, "--fleet", "--data", Path(MODEL).parent / "held_out.jsonl", "--wait", env=user)
     with session(user) as service:
         client = service.create_training_client_from_state_with_optimizer(reference.state_path).result()
         train(client, 2, 3)

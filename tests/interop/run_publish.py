@@ -110,7 +110,7 @@ def main(work: Path) -> None:
     scores = fleetune("train", "recipe.json", "--out", "adapter", "--set", "save_steps=1")["scores"]["metrics"]
     assert all(Path("adapter", it).exists() for it in [".earlier", "checkpoint-1", "eval_answers.jsonl", "trained_prompts.hashes"])
     fleetune("train", "recipe.json", "--out", "tokens", "--set", "add_tokens=[<new>]")
-    fleetune("merge", "--base", BASE, "--adapter", "adapter", "--out", "merged")
+    fleetune("merge", "adapter", "--base", BASE, "--out", "merged")
 
     Path("adapter/scan.png").write_text("PRIVATE")
     data = publish("adapter", {".earlier/", "checkpoint-1/", "eval_answers.jsonl", "report.json", "scan.png"})

@@ -66,7 +66,7 @@ def train(base: Path, out: Path, **keys: object) -> Path:
 
 def merge(base: Path, adapter: Path) -> Path:
     out = adapter.with_suffix(".merged")
-    fleetune("merge", "--base", base, "--adapter", adapter, "--out", out)
+    fleetune("merge", adapter, "--base", base, "--out", out)
     return out
 
 

@@ -86,7 +86,7 @@ class Fleet:
     ) -> list[Record]:
         """Returns one record for each job that passes the filters of `fleetune job list`, newest first."""
         filters = options(phase=phase, user=user, sweep=sweep, name=name, tags=tags)
-        jobs: list[Record] = self._program.value(["jobs", *filters, *(options(limit=limit) or ["--all"])])
+        jobs: list[Record] = self._program.value(["job", "list", *filters, *(options(limit=limit) or ["--all"])])
         # The program applies the limit to each group of phases, and lists running jobs first.
         return sorted(jobs, key=lambda job: -job["id"])[:limit]
 
@@ -154,8 +154,8 @@ class Fleet:
         """
         with temporary_tables() as tables:
             out = tables.folder / "answers.jsonl"
-            words = options(model=model_word(model), data=tables.name(data, "`data`"), out=out, **flags)
-            self._program.values(["generate", *words, *set_options(overrides)])
+            words = options(data=tables.name(data, "`data`"), out=out, **flags)
+            self._program.values(["generate", *words, *set_options(overrides), "--", model_word(model)])
             return [json.loads(line) for line in out.read_bytes().splitlines()]
 
     def env(self) -> dict[str, str]:

@@ -88,7 +88,8 @@ class Job:
         Without `overwrite`, another result in the folder is kept in its subfolder `.earlier`.
         """
         path = absolute(folder)
-        self._run("adapters", "pull", *options(out=path, weights=weights), *(["--overwrite"] if overwrite else []))
+        source = f"{self.id}@{weights}" if weights else str(self.id)
+        self._program.value(["adapters", "pull", *options(out=path, overwrite=overwrite), source])
         return path
 
     def evaluate(self, data: Data, recipe: Recipe | None = None, **flags: object) -> Record:
@@ -98,8 +99,8 @@ class Job:
         """
         with temporary_tables() as tables:
             name, stdin = (None, b"") if recipe is None else recipe_input(recipe, tables)
-            words = options(job=self.id, data=tables.name(data, "`data`"), recipe=name, **flags)
-            metrics: Record = self._program.value(["eval", "--wait", *words], stdin)[0]
+            words = options(data=tables.name(data, "`data`"), recipe=name, **flags)
+            metrics: Record = self._program.value(["eval", f"job:{self.id}", "--fleet", "--wait", *words], stdin)[0]
         return metrics
 
     def answers(self, verdict: str = "any", against: Job | int | str | None = None, **flags: object) -> list[Record]:
@@ -128,7 +129,7 @@ class Job:
 
     def generate(self, prompt: str | Mapping[str, object], **flags: object) -> Record:
         """Answers a prompt, or a row's columns, on this machine. `flags` are those of `fleetune generate`."""
-        answer: Record = self._program.value(["generate", *options(model=f"job:{self.id}", **flags), *prompt_words(prompt)])
+        answer: Record = self._program.value(["generate", f"job:{self.id}", *options(**flags), *prompt_words(prompt)])
         return answer
 
     def _derive(self, command: str, overrides: Mapping[str, Any] | None, flags: Mapping[str, object]) -> Any:

@@ -93,7 +93,7 @@ class ModelVersion:
 
     def generate(self, prompt: str | Mapping[str, object], **flags: object) -> Record:
         """Answers a prompt, or a row's columns, on this machine. `flags` are those of `fleetune generate`."""
-        answer: Record = self._program.value(["generate", *options(model=self.reference, **flags), *prompt_words(prompt)])
+        answer: Record = self._program.value(["generate", self.reference, *options(**flags), *prompt_words(prompt)])
         return answer
 
     def remove(self, *, dry_run: bool = False, yes: bool = False) -> Record:

@@ -24,7 +24,7 @@ class Sweep:
 
     def wait(self, timeout: float | None = None) -> Record:
         """Waits until the sweep has ended, and returns its facts. Errors and Ctrl-C are as for `Job.wait`."""
-        facts: Record = self._program.value(["job", "wait", *options(sweep=self.name), *timeout_option(timeout)])
+        facts: Record = self._program.value(["sweep", "wait", *timeout_option(timeout), "--", self.name])
         return facts
 
     def jobs(self) -> list[Job]:

@@ -147,7 +147,7 @@ def sweep_grows_and_shrinks(lab: Lab) -> None:
         trials = lab.root.fleetune("sweep", "show", name)["trials"]
         outcomes = [trial.get("excluded") or bool(trial["results"]) for trial in trials]
         assert outcomes == [True] * count, f"the sweep {name} lacks results: {outcomes}"
-        lab.root.run("fleetune", "job", "wait", "--sweep", name)
+        lab.root.run("fleetune", "sweep", "wait", name)
     for allocation in requeued:
         log = (LOGS / f"allocation-{allocation}").read_text()
         assert log.count("is connected") >= 2, f"the requeue lost the log of allocation {allocation}"
