@@ -255,12 +255,12 @@ fn file_that_needs_absurd_memory_gives_a_clear_error() {
         .expect("a merge file");
 
     for line in [
-        "generate --model vast-model hello",
-        "generate --model model --adapter vast-adapter hello",
-        "merge --base model --adapter vast-adapter --out out",
+        "generate vast-model hello",
+        "generate vast-adapter --base model hello",
+        "merge vast-adapter --base model --out out",
         "merge-models merge.yaml --out out",
-        "export vast-model --gguf out/model.gguf",
-        "export vast-adapter --base model --gguf out/adapter.gguf",
+        "export vast-model --out out/model.gguf",
+        "export vast-adapter --base model --out out/adapter.gguf",
         "adapters show vast-adapter",
         "adapters combine vast-adapter vast-adapter --out out",
     ] {

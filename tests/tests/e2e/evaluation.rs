@@ -63,7 +63,7 @@ fn a_job_takes_the_options_of_a_local_evaluation() {
     });
     write_recipe(sandbox, "rl.yaml", keys);
     let flags = r#"--data test.csv --recipe rl.yaml --answers said.jsonl --system Brief --chat-template-kwargs {"mood":"Glad"}"#;
-    let [here, there] = ["--adapter sorted", "--job 1 --wait"].map(|model| {
+    let [here, there] = ["sorted", "1 --fleet --wait"].map(|model| {
         let mut found =
             [run(sandbox, &format!("eval {model} {flags}"))[0].take(), first_answer(sandbox)];
         found.iter_mut().for_each(|it| it["adapter"] = Value::Null);
@@ -76,12 +76,12 @@ fn a_job_takes_the_options_of_a_local_evaluation() {
 
     // Quiet output stays the loss for training rows.
     let flags = "--data rows.jsonl --max-new-tokens 8";
-    let found = run(sandbox, &format!("eval --adapter sorted {flags} --answers said.jsonl"));
+    let found = run(sandbox, &format!("eval sorted {flags} --answers said.jsonl"));
     assert_eq!(found[0]["exact_match"], 0.0);
     let loss = found[0]["loss"].to_string();
-    says(sandbox, &format!("eval --job 1 --wait {flags} --output quiet"), 0, &loss[..8]);
+    says(sandbox, &format!("eval 1 --fleet --wait {flags} --output quiet"), 0, &loss[..8]);
 
-    let generate = "generate --adapter sorted --max-new-tokens 8";
+    let generate = "generate sorted --max-new-tokens 8";
     let asked = run(sandbox, &format!("{generate} --column body=calm"));
     for key in ["prompt_token_ids", "answer", "raw", "ended"] {
         assert_eq!(asked[key], first_answer(sandbox)[key], "{key}");
@@ -89,7 +89,7 @@ fn a_job_takes_the_options_of_a_local_evaluation() {
     says(sandbox, &format!("{generate} calm"), 0, "`prompt_template` \"Sort: {{ body }}\"");
     says(sandbox, &format!("{generate} --column head=calm"), 2, "`body`");
     says(sandbox, &format!("{generate} --chat-template-kwargs [] calm"), 2, "a JSON object");
-    says(sandbox, &format!("eval --adapter sorted {flags} --answers rows.jsonl"), 2, "also reads");
+    says(sandbox, &format!("eval sorted {flags} --answers rows.jsonl"), 2, "also reads");
 }
 
 #[test]
@@ -123,11 +123,11 @@ fn every_evaluation_keeps_its_answers_and_reports_its_base() {
     let trained = run(sandbox, "answers 1");
     assert_eq!(trained["difference"]["paired"], json!({"only_first": 6, "only_second": 0}));
     assert!(trained["total"] == 1 && trained["rows"][0]["expected"] == "\u{1b}[2J", "{trained}");
-    let in_fleet = run(sandbox, &format!("eval --job 1 --wait {flags}"));
+    let in_fleet = run(sandbox, &format!("eval 1 --fleet --wait {flags}"));
     assert!(in_fleet[1].is_null() && in_fleet[0]["base"]["exact_match"] == 0.0, "{in_fleet}");
     assert_eq!(in_fleet[0]["difference"], trained["difference"]);
     run(sandbox, "adapters pull 1 --out sorted");
-    let local = sandbox.cli(&words(&format!("eval --adapter sorted {flags}")));
+    let local = sandbox.cli(&words(&format!("eval sorted {flags}")));
     let [table, notes] = [local.stdout, local.stderr].map(|it| String::from_utf8(it).unwrap());
     assert!(table.contains(r"\u{1b}[2J") && !table.contains('\u{1b}'), "{table}");
     assert!(table.contains("sorted against base: exact_match +0.8571 is within"), "{table}");
@@ -140,7 +140,7 @@ fn every_evaluation_keeps_its_answers_and_reports_its_base() {
 
     // The scores share a column, whether or not the base was measured.
     for (job, flag) in [(1, " --no-base"), (2, "")] {
-        let found = run(sandbox, &format!("eval --job {job} --wait {flags} --limit 2{flag}"));
+        let found = run(sandbox, &format!("eval {job} --fleet --wait {flags} --limit 2{flag}"));
         assert!(found[0]["rows"] == 2 && found[0]["base"].is_null() == (job == 1), "{found}");
     }
     let columns = run(sandbox, "compare 1 2")["jobs"].take();
@@ -159,15 +159,15 @@ fn every_evaluation_keeps_its_answers_and_reports_its_base() {
     says(sandbox, "answers rows.jsonl", 1, "rows.jsonl: line 1: missing field `answer`");
 
     let leaked = "3 of 3 evaluated rows also occur in the training rows";
-    for source in ["--job 1 --dry-run", "--adapter sorted --no-base"] {
+    for source in ["1 --fleet --dry-run", "sorted --no-base"] {
         says(sandbox, &format!("eval {source} {flags} --sample 3"), 0, leaked);
     }
 
-    run(sandbox, "merge --adapter sorted --out whole");
+    run(sandbox, "merge sorted --out whole");
     let flags = format!("{flags} --base {}", fixture("models/tiny-llama").display());
-    let whole = run(sandbox, &format!("eval --model whole {flags}"))[0].take();
+    let whole = run(sandbox, &format!("eval whole {flags}"))[0].take();
     assert!(whole["adapter"] == "whole" && whole["difference"] == trained["difference"], "{whole}");
-    says(sandbox, &format!("eval --model sorted {flags}"), 2, "one is an adapter");
+    says(sandbox, "eval whole --base sorted --data test.csv", 2, "one is an adapter");
 
     // Readers of a later job do not get the rows that the answers quote.
     let inputs = sandbox.show(3)["inputs"].to_string();
@@ -196,7 +196,7 @@ fn the_memory_of_a_job_does_not_grow_with_its_rows() {
     };
     let [few, many] = [(2, 200_usize), (3, 500)].map(|(job, copies)| {
         write(sandbox, "test.jsonl", (0..copies).map(rows).collect::<String>());
-        let line = "eval --job 1 --wait --no-base --data test.jsonl --max-new-tokens 1";
+        let line = "eval 1 --fleet --wait --no-base --data test.jsonl --max-new-tokens 1";
         let found = run(sandbox, line)[0].take();
         assert!(found["rows"] == 3 * copies && found["exact_match"] == 0.5 && found["acc"] == 1.0);
         let wrong = run(sandbox, &format!("answers {job}"));
@@ -215,7 +215,7 @@ fn a_folder_is_scored_as_in_its_training() {
         "scorers": ["rougeL"], "greater_is_better": false});
     write_recipe(sandbox, "recipe.yaml", keys);
     says(sandbox, "train recipe.yaml --out tuned", 0, "eval_rougeL");
-    let line = "eval --adapter tuned --data test.jsonl --no-base --answers said.jsonl";
+    let line = "eval tuned --data test.jsonl --no-base --answers said.jsonl";
     says(sandbox, line, 0, "scoring as the training of tuned does, with `rougeL`");
     says(sandbox, line, 0, "\n1 row\n");
     for part in ["of 1 row, p", "among 1 common row\n"] {
@@ -244,7 +244,7 @@ fn an_evaluation_with_rewards_leads_with_the_one_that_its_training_chose() {
         "eval_dataset": "test.jsonl", "metric_for_best_model": "rewards/any/mean"});
     write_recipe(sandbox, "rl.yaml", keys);
     run(sandbox, "submit rl.yaml --wait");
-    run(sandbox, "eval --job 1 --wait --no-base --data test.jsonl --recipe rl.yaml");
+    run(sandbox, "eval 1 --fleet --wait --no-base --data test.jsonl --recipe rl.yaml");
     assert_eq!(sandbox.show(2)["main_score"], "rewards/any/mean");
 }
 
@@ -268,8 +268,8 @@ fn an_export_downloads_no_base_to_measure_a_merge() {
     write(sandbox, "all.yaml", stages);
     run(sandbox, "pipeline all.yaml --wait");
     fs::rename(base, moved).unwrap();
-    says(sandbox, "export job:2 --gguf a.gguf", 0, "not found; name the base with --base");
-    assert!(run(sandbox, "export job:2 --gguf b.gguf --base moved")["change"].is_object());
+    says(sandbox, "export job:2 --out a.gguf", 0, "not found; name the base with --base");
+    assert!(run(sandbox, "export job:2 --out b.gguf --base moved")["change"].is_object());
 }
 
 #[test]
@@ -298,7 +298,7 @@ fn a_main_score_without_a_scorer_crosses_a_training_and_a_merge() {
     let card = fs::read_to_string(sandbox.folder().join("tuned/README.md")).unwrap();
     assert_eq!(card.matches("---|\n| `macro_f1` |").count(), 2, "{card}");
     let eval = "eval --data test.csv --max-new-tokens 8";
-    for model in ["--job 2 --wait", "--adapter job:2", "--adapter tuned", "--model job:3"] {
+    for model in ["2 --fleet --wait", "job:2", "tuned", "job:3"] {
         says(sandbox, &format!("{eval} {model}"), 0, "MODEL  MACRO_F1");
     }
     let table = String::from_utf8(sandbox.cli(&words("compare 2")).stdout).unwrap();
@@ -311,10 +311,10 @@ fn a_main_score_without_a_scorer_crosses_a_training_and_a_merge() {
     }
 
     // A merged model has its own name in tables, and its job knows its base.
-    let line = format!("{eval} --model job:3");
+    let line = format!("{eval} job:3");
     says(sandbox, &line, 0, "\njob:3  ");
     assert_eq!(run(sandbox, &line)[0]["adapter"], "base");
-    let exported = run(sandbox, "export job:3 --gguf whole.gguf");
+    let exported = run(sandbox, "export job:3 --out whole.gguf");
     assert!(exported["change"].is_object(), "{exported}");
 }
 
@@ -345,7 +345,7 @@ fn a_later_stage_inherits_the_main_score() {
     run(sandbox, "adapters pull 2 --out tuned");
     let card = fs::read_to_string(sandbox.folder().join("tuned/README.md")).unwrap();
     assert_eq!(card.matches("---|\n| `rougeL` |").count(), 2, "{card}");
-    for model in ["--job 2 --wait", "--adapter job:2", "--adapter tuned"] {
+    for model in ["2 --fleet --wait", "job:2", "tuned"] {
         says(sandbox, &format!("eval {model} --data test.jsonl"), 0, "ROUGEL     CHRF");
         says(sandbox, &format!("eval {model} --data text.jsonl"), 0, "earlier stage are left out");
         let line = format!("eval {model} --data test.jsonl");
@@ -354,7 +354,7 @@ fn a_later_stage_inherits_the_main_score() {
         let loss = run(sandbox, &line)[0]["loss"].as_f64().unwrap();
         assert!((printed - loss).abs() < 1e-6, "{model}: {printed}, expected {loss}");
     }
-    for line in ["answers 1", "eval --job 1 --wait --data test.jsonl"] {
+    for line in ["answers 1", "eval 1 --fleet --wait --data test.jsonl"] {
         says(sandbox, line, 0, "worst answers by rougeL");
     }
     assert_eq!(run(sandbox, "answers 1")["listed_by"], "chrf");
@@ -371,7 +371,7 @@ fn a_job_that_generates_nothing_says_why_and_shows_no_token_limit() {
     write(sandbox, "rows.jsonl", r#"{"prompt": "calm", "completion": "the sea\nat night"}"#);
     write_recipe(sandbox, "one.yaml", json!({}));
     run(sandbox, "submit one.yaml --wait");
-    let line = "eval --job 1 --wait --data rows.jsonl --max-new-tokens";
+    let line = "eval 1 --fleet --wait --data rows.jsonl --max-new-tokens";
     says(sandbox, &format!("{line} 1"), 0, "no `exact_match`: 1 of 1");
     assert_eq!(sandbox.show(2)["max_new_tokens"], Value::Null);
     run(sandbox, &format!("{line} 20"));
@@ -383,7 +383,7 @@ fn a_table_is_read_in_the_named_encoding() {
     let sandbox = &Sandbox::new(PROGRAM);
     write(sandbox, "test.csv", b"question,answer\n\xE4\xE0,yes\n");
     let flags = "--data test.csv --encoding windows-1251 --max-new-tokens 1 --answers said.jsonl";
-    run(sandbox, &format!("eval --model {} {flags}", fixture("models/tiny-llama").display()));
+    run(sandbox, &format!("eval {} {flags}", fixture("models/tiny-llama").display()));
     assert_eq!(first_answer(sandbox)["question"], "да");
 }
 
@@ -403,15 +403,14 @@ fn programs_and_reward_models_score_only_on_the_users_machine() {
     write_recipe(sandbox, "rl.yaml", keys);
     write(sandbox, "test.jsonl", r#"{"prompt": "The sky is", "answer": ["blue", "grey"]}"#);
     let (flags, model) = ("--recipe rl.yaml --data test.jsonl", fixture("models/tiny-llama"));
-    let found =
-        run(sandbox, &format!("eval --model {} {flags} --answers said.jsonl", model.display()));
+    let found = run(sandbox, &format!("eval {} {flags} --answers said.jsonl", model.display()));
     let [sum, judged] = ["reward", "rewards/judge/mean"].map(|it| found[0][it].as_f64().unwrap());
     assert!(judged != 0.0 && (sum - judged - 0.25).abs() < 1e-9, "{found}");
     // Training continues a text without the chat template.
     assert!(first_answer(sandbox)["prompt"].as_str().unwrap().ends_with("The sky is"));
     says(
         sandbox,
-        &format!("eval --job 1 {flags}"),
+        &format!("eval 1 --fleet {flags}"),
         1,
         "reward `own`: an evaluation job takes only",
     );
@@ -425,11 +424,11 @@ fn the_commands_compute_behind_the_stand_in_driver() {
     fs::write(&rows, r#"{"prompt": "The sea is", "completion": " a"}"#).unwrap();
     fs::write(folder.path().join("typed"), "Calm\n").unwrap();
     let run = |line: &str, gpus: &str| {
+        let (verb, rest) = line.split_once(' ').unwrap();
         command(PROGRAM)
-            .args(words(&format!(
-                "{line} --output json --prompt-style plain --max-new-tokens 3 --model"
-            )))
+            .arg(verb)
             .arg(fixture("models/tiny-llama"))
+            .args(words(&format!("{rest} --output json --prompt-style plain --max-new-tokens 3")))
             .current_dir(folder.path())
             .stdin(fs::File::open(folder.path().join("typed")).unwrap())
             .env("LD_LIBRARY_PATH", stand_in_driver().parent().unwrap())
@@ -471,14 +470,14 @@ fn a_served_model_judges_here_and_in_jobs() {
     train(json!({"name": "critic"}));
     let judge = |model: &str| json!({"judge": {"model": model, "rubric": "True"}});
     let flags = "--data test.jsonl --max-new-tokens 2 --no-base --answers said.jsonl --score";
-    let [here, there] = ["--adapter job:1", "--job 1 --wait"].map(|model| {
+    let [here, there] = ["job:1", "1 --fleet --wait"].map(|model| {
         run(sandbox, &format!("eval {model} {flags} {}", judge("job:critic")));
         first_answer(sandbox)["scores"]["judge"].as_f64().unwrap()
     });
     assert!(here == there && [0.0, 0.25, 0.5, 0.75, 1.0].contains(&here), "{here}, {there}");
     says(
         sandbox,
-        &format!("eval --job 1 --wait {flags} {}", judge("job:99")),
+        &format!("eval 1 --fleet --wait {flags} {}", judge("job:99")),
         1,
         "cannot use a judge: `job:99`: no model of yours",
     );

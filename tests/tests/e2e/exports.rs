@@ -65,14 +65,14 @@ fn the_modelfile_of_an_adapter_has_the_template_of_its_training() {
     let template = "{% if messages[0].role != 'system' %}system: Ahoy.\n{% endif %}\
                     {% for m in messages %}{{ m.role }}: {{ m.content }}\n{% endfor %}assistant:";
     folder.write("adapter/chat_template.jinja", template);
-    let line = "export adapter --base base --gguf out/adapter.gguf --modelfile out/Modelfile";
+    let line = "export adapter --base base --out out/adapter.gguf --modelfile out/Modelfile";
     assert!(folder.run(line, 2).contains("give --base-gguf"));
-    folder.run("export tied --gguf tied.gguf", 0);
+    folder.run("export tied --out tied.gguf", 0);
     let other = folder.run(&format!("{line} --base-gguf tied.gguf"), 1);
     assert!(other.contains("tied.gguf: is not a GGUF file of base"), "{other}");
     assert!(!folder.0.path().join("out").exists());
 
-    folder.run("export base --gguf out/base.gguf", 0);
+    folder.run("export base --out out/base.gguf", 0);
     let said = folder.run(&format!("{line} --base-gguf out/base.gguf"), 0);
     assert!(said.contains("--chat-template-file adapter/chat_template.jinja"), "{said}");
     let text = folder.read("out/Modelfile");
@@ -88,9 +88,9 @@ fn an_adapter_that_ollama_does_not_apply_is_announced() {
         let from = fixture("models/tiny-qwen3").join(name);
         fs::copy(from, folder.0.path().join("base").join(name)).expect("a copy");
     }
-    folder.run("export base --gguf base.gguf", 0);
+    folder.run("export base --out base.gguf", 0);
     folder.train("base.gguf", "q_proj");
-    let said = folder.run("export q_proj --base base.gguf --gguf a.gguf --modelfile Modelfile", 0);
+    let said = folder.run("export q_proj --base base.gguf --out a.gguf --modelfile Modelfile", 0);
     assert!(said.contains("applies no adapter to a qwen3 model"), "{said}");
     assert!(folder.read("Modelfile").starts_with("FROM \"./base.gguf\""));
 }
@@ -98,7 +98,7 @@ fn an_adapter_that_ollama_does_not_apply_is_announced() {
 #[test]
 fn a_modelfile_that_would_be_wrong_is_refused_before_the_export() {
     let folder = Folder::new();
-    let line = "export base --gguf model.gguf --modelfile";
+    let line = "export base --out model.gguf --modelfile";
     assert!(folder.run(&format!("{line} model.gguf"), 1).contains("names a GGUF file"));
     assert!(folder.run(&format!("{line} base"), 1).contains("names a folder"));
     let numbered = "{% for m in messages %}{{ loop.index }}. {{ m.content }}{% endfor %}";
@@ -113,7 +113,7 @@ fn a_model_without_a_chat_template_gets_its_prompts_unchanged() {
     let folder = Folder::new();
     fs::remove_file(folder.0.path().join("base/chat_template.jinja")).expect("a file");
     folder.write("base/tokenizer_config.json", r#"{"eos_token": "<|endoftext|>"}"#);
-    let line = "export base --gguf model.gguf --modelfile Modelfile";
+    let line = "export base --out model.gguf --modelfile Modelfile";
     assert!(folder.run(&format!("{line} --system Ahoy"), 1).contains("no place for a system"));
     assert!(folder.run(line, 0).contains("warning: the model has no chat template"));
     assert!(folder.read("Modelfile").contains("TEMPLATE \"{{ .Prompt }}\"\n"));
@@ -124,7 +124,7 @@ fn lora_on_a_tied_table_is_not_offered_to_llama_cpp() {
     let folder = Folder::new();
     for module in ["lm_head", "embed_tokens"] {
         folder.train("tied", module);
-        let refused = folder.run(&format!("export {module} --base tied --gguf out.gguf"), 1);
+        let refused = folder.run(&format!("export {module} --base tied --out out.gguf"), 1);
         assert!(refused.contains("whose head is its embedding") && refused.contains("merge it"));
         let shown = folder.run(&format!("adapters show {module}"), 0);
         assert!(shown.contains("needs a base whose head is not tied"), "{shown}");
@@ -148,12 +148,8 @@ fn merge_and_export_say_what_they_keep_of_an_adapter() {
         let said = folder.run(line, status);
         assert!(said.contains(text), "{line}: {said}");
     };
-    let (all, export) = ("100 % of the adapter's change", "export merged --gguf merged.gguf");
-    says(
-        "merge --base base --adapter adapter --out merged --onto bfloat16 --rounding stochastic",
-        0,
-        all,
-    );
+    let (all, export) = ("100 % of the adapter's change", "export merged --out merged.gguf");
+    says("merge adapter --base base --out merged --onto bfloat16 --rounding stochastic", 0, all);
     assert!(folder.read("merged/origin.json").contains(r#""rounding": "stochastic""#));
     says(export, 0, all);
     fs::rename(folder.0.path().join("base"), folder.0.path().join("moved")).expect("a move");
@@ -162,5 +158,5 @@ fn merge_and_export_say_what_they_keep_of_an_adapter() {
     says(&format!("{export} --base moved"), 0, all);
     folder.write("merged/origin.json", "cut");
     says(export, 0, "warning: cannot measure how much of the adapter's change");
-    says("export tied --gguf tied.gguf --base moved", 2, "--base has no effect");
+    says("export tied --out tied.gguf --base moved", 2, "--base has no effect");
 }

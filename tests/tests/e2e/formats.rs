@@ -192,7 +192,7 @@ fn combined_adapters_are_asked_as_the_first() {
     }
     lab.run("adapters combine a b --out both");
     let [a, b, both] = ["a", "b", "both"].map(|name| {
-        let line = format!("generate --model base --adapter {name} --max-new-tokens 1 sky");
+        let line = format!("generate {name} --base base --max-new-tokens 1 sky");
         lab.run(&line)["prompt_token_ids"].take()
     });
     assert!(both == a && both != b, "{both}");
@@ -204,7 +204,7 @@ fn a_result_keeps_no_tokens_of_the_one_that_it_replaces() {
     let tokens = |keys| {
         lab.recipe("run", &keys);
         lab.run("train run.json --out out");
-        lab.run("generate --model base --adapter out --max-new-tokens 1 sky")["prompt_token_ids"]
+        lab.run("generate out --base base --max-new-tokens 1 sky")["prompt_token_ids"]
             .as_array()
             .unwrap()
             .len()
@@ -232,9 +232,9 @@ fn exports_warn_of_a_chat_template_that_was_not_trained() {
     let lab = Lab::new(&Shape { row: plain, ..chat("qwen3", json!({}), "") });
     lab.recipe("run", &json!({"chat_template": "zephyr"}));
     lab.run("train run.json --out adapter");
-    lab.run("merge --adapter adapter --out merged");
+    lab.run("merge adapter --out merged");
     for what in ["adapter", "merged", "merged --modelfile Modelfile --system Ahoy"] {
-        let summary = lab.run(&format!("export {what} --gguf out.gguf")).to_string();
+        let summary = lab.run(&format!("export {what} --out out.gguf")).to_string();
         assert!(summary.contains("trained without its chat template"), "{summary}");
     }
     assert!(lab.text("Modelfile").contains("Ahoy"));
@@ -255,15 +255,15 @@ fn check(shape: &Shape) -> String {
     let loss = &metrics["eval_loss"];
     assert_close(&metrics["eval_tasks_loss"], loss, "eval_tasks");
 
-    lab.run("merge --base base --adapter adapter --out merged");
-    let asked = lab.evaluate("--model base --adapter adapter", loss);
+    lab.run("merge adapter --base base --out merged");
+    let asked = lab.evaluate("adapter --base base", loss);
     let (prompt, ids) = (asked["prompt"].as_str().unwrap(), &asked["prompt_token_ids"]);
     let trained = lab.preview("first");
     assert!(
         trained.starts_with(prompt) && prompt.contains(shape.prompt_has),
         "{prompt}\n{trained}"
     );
-    for source in ["--job 1 --wait", "--model merged"] {
+    for source in ["1 --fleet --wait", "merged"] {
         assert_eq!(&lab.evaluate(source, loss)["prompt_token_ids"], ids, "eval {source}");
     }
     lab.check_later_stages(prompt, loss);
@@ -412,23 +412,23 @@ impl Lab {
         };
         // An image alone gets the question of training.
         if shape.keys["prompt_template"] == ABOUT_IMAGE {
-            let reply = self.run(&format!("generate --model merged --image {answer}.png"));
+            let reply = self.run(&format!("generate merged --image {answer}.png"));
             assert_eq!(&reply["prompt_token_ids"], ids);
         }
         // Idefics3's template writes a space after the prompt, which the model learns.
         let space = if shape.tower == Some("idefics3") { " " } else { "" };
         let answer = format!("{space}{answer}");
-        self.run("export merged --gguf merged.gguf --type f32");
-        for model in ["base --adapter adapter", "merged", "merged.gguf"] {
+        self.run("export merged --out merged.gguf --type f32");
+        for model in ["adapter --base base", "merged", "merged.gguf"] {
             // A GGUF file has no tower.
             if shape.tower.is_some() && model == "merged.gguf" {
-                let line = format!("generate --model {model} {arguments}");
+                let line = format!("generate {model} {arguments}");
                 let output = self.0.cli(&Vec::from_iter(line.split(' ')));
                 let error = String::from_utf8_lossy(&output.stderr);
                 assert!(!output.status.success() && error.contains("GGUF"), "{error}");
                 continue;
             }
-            let reply = self.run(&format!("generate --model {model} {arguments}"));
+            let reply = self.run(&format!("generate {model} {arguments}"));
             assert_eq!(
                 (&reply["prompt_token_ids"], &reply["answer"]),
                 (ids, &json!(answer)),

@@ -71,7 +71,7 @@ fn local_run() -> TempDir {
 fn local_commands_keep_the_gpu_in_spite_of_a_crashing_kernel_and_refused_machine_code() {
     let folder = local_run();
     for words in
-        ["generate a --device auto --max-new-tokens 1 --model model", "train recipe.yaml --out out"]
+        ["generate model a --device auto --max-new-tokens 1", "train recipe.yaml --out out"]
     {
         let mut run = command(PROGRAM);
         run.args(words.split(' '))
@@ -106,7 +106,7 @@ fn an_agent_trains_in_spite_of_crashing_kernels_and_refused_machine_code() {
 #[ignore = "needs a C++ compiler"]
 fn local_commands_name_bans_and_wrong_settings() {
     let folder = local_run();
-    let generate = "generate a --device auto --max-new-tokens 1 --model model";
+    let generate = "generate model a --device auto --max-new-tokens 1";
     let serve =
         "serve model --device cuda --no-fleet --listen 127.0.0.1:0 --kv-cache-tokens 100000000";
     for (words, banned, succeeds, expected) in [

@@ -162,28 +162,28 @@ fn a_model_on_the_hub_works_in_every_command() {
     user.hub.put("lab/adapter", &hub_files(&user.home.path().join("out")));
     let size = hub_files(&small_model())[WEIGHTS].len();
     for line in [
-        "generate --model lab/tiny --adapter lab/adapter --max-new-tokens 4 Hello",
-        "chat --model lab/tiny --adapter lab/adapter --max-new-tokens 4",
-        "eval --model lab/tiny --adapter base --adapter lab/adapter --data rows.jsonl",
-        "merge --base lab/tiny --adapter lab/adapter --out merged",
+        "generate lab/adapter --base lab/tiny --max-new-tokens 4 Hello",
+        "chat lab/adapter --base lab/tiny --max-new-tokens 4",
+        "eval base lab/adapter --base lab/tiny --data rows.jsonl",
+        "merge lab/adapter --base lab/tiny --out merged",
         "adapters combine lab/adapter out --out combined",
         "adapters show lab/adapter",
         "init lab/adapter rows.jsonl --vram 8GB --out continued.yaml",
-        "export lab/adapter --base lab/tiny --gguf adapter.gguf",
-        "export lab/tiny --gguf tiny.gguf",
+        "export lab/adapter --base lab/tiny --out adapter.gguf",
+        "export lab/tiny --out tiny.gguf",
         "submit --dry-run recipe.yaml",
         "sweep --dry-run recipe.yaml",
     ] {
         user.says(line, true);
     }
     assert_eq!(user.hub.bytes_sent(WEIGHTS) - user.hub.bytes_sent("adapter_model"), size);
-    let text = user.says("export out --base tiny.gguf --gguf ./tiny.gguf", false);
+    let text = user.says("export out --base tiny.gguf --out ./tiny.gguf", false);
     assert!(text.contains("also reads that file"), "{text}");
     let gguf = fs::read(user.home.path().join("tiny.gguf")).expect("the export");
     user.hub.put("lab/quants", &HubFiles::from([("tiny.gguf".into(), gguf)]));
-    user.says("generate --model lab/quants/tiny.gguf --max-new-tokens 4 Hello", true);
+    user.says("generate lab/quants/tiny.gguf --max-new-tokens 4 Hello", true);
 
-    let gated = "generate --model lab/gated --max-new-tokens 4 Hello";
+    let gated = "generate lab/gated --max-new-tokens 4 Hello";
     assert!(user.says(gated, false).contains("HF_TOKEN"));
     user.write(".cache/huggingface/token", HUB_TOKEN);
     user.says(gated, true);
@@ -192,7 +192,7 @@ fn a_model_on_the_hub_works_in_every_command() {
     assert!(
         user.says("train recipe.yaml --out again", true).contains("using the downloaded files")
     );
-    assert!(user.says("generate --model lab/other Hello", false).contains("is there a network?"));
+    assert!(user.says("generate lab/other Hello", false).contains("is there a network?"));
 }
 
 #[test]

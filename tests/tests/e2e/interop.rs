@@ -142,15 +142,7 @@ fn peft_adapters_generate_and_continue_training() {
         let text = [&base, &adapter, &merged].map(|path| path.display().to_string());
         let [base_text, adapter_text, merged_text] = &text;
         if is_tied || MERGED.contains(&name.as_str()) {
-            assert!(fleetune(&[
-                "merge",
-                "--base",
-                base_text,
-                "--adapter",
-                adapter_text,
-                "--out",
-                merged_text
-            ]));
+            assert!(fleetune(&["merge", "--base", base_text, adapter_text, "--out", merged_text]));
             let error = apart(&logits(&merged, None, &ids), &read["logits"]);
             eprintln!("{name}: logits after merging here within {error:.1e} of PEFT's");
             assert!(error < 1e-4, "{name}: merged, {error:e}");

@@ -40,7 +40,7 @@ fn a_cards_recipe_trains_again_and_an_edited_card_stays() {
     assert_eq!(user.says("adapters card out", true), user.read("again/README.md"));
 
     user.write("merged/.gitignore", "mine");
-    user.says("merge --adapter out --out merged", true);
+    user.says("merge out --out merged", true);
     assert_has(&user.says("adapters show merged", false), &["is a whole model"]);
     assert!(user.read("merged/.gitignore").starts_with("mine\n# Fleetune"));
     let merged = user.read("merged/README.md");
@@ -68,11 +68,11 @@ fn a_jobs_card_has_its_commit_and_the_scores_of_its_own_weights() {
     for line in [
         "submit recipe.yaml --tag private --note private",
         "job clone 1 --set dataset_name=private/rows",
-        "eval --job 2 --data private/rows/train.jsonl --tag later",
+        "eval 2 --fleet --data private/rows/train.jsonl --tag later",
     ] {
         user.says(&format!("{line} --wait"), true);
     }
-    let merged = user.says("merge --job 2 --tag later --wait", true);
+    let merged = user.says("merge 2 --fleet --tag later --wait", true);
     assert!(merged.contains("the merged weights keep"), "{merged}");
     assert_eq!(user.says("--output quiet jobs --tag later", true), "4\n3\n");
     user.says("adapters pull 2 --out out", true);
@@ -137,7 +137,7 @@ fn every_view_names_the_conditions_in_which_scores_differ() {
         ["1 --max-new-tokens 3 --score chrf", "2 --max-new-tokens 3", "2 --max-new-tokens 2"]
     {
         user.says(
-            &format!("eval --job {flags} --data rows.jsonl --score rougeL --limit 2 --wait"),
+            &format!("eval {flags} --fleet --data rows.jsonl --score rougeL --limit 2 --wait"),
             true,
         );
     }

@@ -55,7 +55,7 @@ fn start_desk(sandbox: &mut Sandbox, options: &[&str]) -> Stub {
     desk
 }
 
-/// Returns an agent's entry in `fleetune agents` once it is in the given state.
+/// Returns an agent's entry in `fleetune agent list` once it is in the given state.
 fn agent_in_state(sandbox: &Sandbox, name: &str, state: &str) -> Value {
     sandbox.agent_when(name, &format!("to be {state}"), |agent| {
         json!(agent.offer.availability)["state"] == state

@@ -10,7 +10,7 @@ use crate::small_model::small_model;
 use crate::sweeps::commands::Lab;
 
 fn init_line(data: &str) -> String {
-    format!("init {} {data} --vram 8GiB --force --set dtype=float32", small_model().display())
+    format!("init {} {data} --vram 8GiB --overwrite --set dtype=float32", small_model().display())
 }
 
 fn init(lab: &Lab, data: &str) -> Value {

@@ -10,7 +10,7 @@ use crate::PROGRAM;
 const QUESTION: &str = "What is the opposite of early?";
 
 fn answer(sandbox: &Sandbox, model: &str) -> String {
-    let output = sandbox.cli(&["generate", "--model", model, "--max-new-tokens", "40", QUESTION]);
+    let output = sandbox.cli(&["generate", model, "--max-new-tokens", "40", QUESTION]);
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
@@ -40,7 +40,7 @@ fn real_model_is_trained_pulled_merged_and_sampled() {
     let pull = sandbox.cli(&["adapters", "pull", &id.to_string(), "--out", "pulled"]);
     assert!(pull.status.success(), "{}", String::from_utf8_lossy(&pull.stderr));
     let base = model.display().to_string();
-    let merge = sandbox.cli(&["merge", "--base", &base, "--adapter", "pulled", "--out", "merged"]);
+    let merge = sandbox.cli(&["merge", "--base", &base, "pulled", "--out", "merged"]);
     assert!(merge.status.success(), "{}", String::from_utf8_lossy(&merge.stderr));
 
     let (before, after) = (answer(&sandbox, &base), answer(&sandbox, "merged"));

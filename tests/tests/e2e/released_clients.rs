@@ -1,4 +1,4 @@
-//! Checkpoints, options and JSON keys of earlier releases, and what `train` says before it starts.
+//! Checkpoints and recipes of earlier releases, and what `train` says before it starts.
 
 use std::fs;
 use std::process::Command;
@@ -161,62 +161,39 @@ fn assert_has(value: &Value, pointers: &str) {
 
 #[test]
 #[ignore = "slow"]
-fn json_has_old_keys_and_whole_jobs() {
+fn json_has_whole_jobs_for_recipes_of_the_first_release() {
     let mut sandbox = unpacked("7ebb097");
-    assert_has(&resume(&sandbox, "plain"), "/summary/as_run /summary/measured_batch");
-    assert_has(&read(&sandbox, "runs/plain/report.json")[0], "/as_run /measured_batch");
+    assert_has(&resume(&sandbox, "plain"), "/summary/measured_batch");
+    assert_has(&read(&sandbox, "runs/plain/report.json")[0], "/measured_batch");
     sandbox.start_agent_with(
         "desk",
-        &["--vram", "2GiB", "--card", "RTX 3080", "--max-jobs-per-card", "1"],
+        &["--vram", "2GiB", "--gpu-name", "RTX 3080", "--max-jobs-per-gpu", "1"],
         &[],
     );
     let json = |line| run(&sandbox, line).0;
-    let whole = "/estimate/weights /latest/loss /summary/as_run /artifact /lineage /inputs/0 /model/vocab_size \
-                 /recipe/card /rung /attempts/0/began_ms /attempts/0/vram_bytes_promised /attempts/0/vram_bytes_as_run";
-    assert_eq!(json("jobs"), Value::Array(Vec::new()));
+    let whole = "/estimate/weights /latest/loss /summary/measured_batch /artifact /lineage /inputs/0 /model/vocab_size \
+                 /recipe/gpu /oom_retry /attempts/0/started_ms /attempts/0/vram_bytes_reserved /attempts/0/vram_bytes_batch_estimate";
+    assert_eq!(json("job list"), Value::Array(Vec::new()));
     assert_has(&json("submit pinned.yaml --follow")["job"], whole);
-    assert_has(&json("jobs")[0], &format!("{whole} /steps /eval_loss"));
-    assert_has(&json("agents")[0], "/offer/card/name /offer/max_jobs_per_card /vram_bytes_open");
-    assert_has(&json("estimate plain.yaml"), "/cards/0/fits");
-    assert_has(&json("submit plain.yaml --dry-run"), "/fleet/cards/0/card /fleet/rung");
-    assert_has(&json("submit plain.yaml --card A100"), "/error/refused/0/cards/0/lacks");
+    assert_has(&json("job list")[0], &format!("{whole} /steps /eval_loss"));
+    assert_has(
+        &json("agent list")[0],
+        "/offer/gpu/name /offer/max_jobs_per_gpu /vram_bytes_available",
+    );
+    assert_has(&json("estimate plain.yaml"), "/gpus/0/fits");
+    assert_has(&json("submit plain.yaml --dry-run"), "/fleet/gpus/0/gpu /fleet/oom_retry");
+    assert_has(&json("submit plain.yaml --gpu A100"), "/error/refused/0/gpus/0/reason");
 
     extend(&sandbox, "pinned.yaml", "s.yaml", "sweep: {method: grid, parameters: {card: [RTX]}}");
     for sweep in [json("sweep s.yaml --wait"), json("sweep show pinned")] {
-        assert_eq!(sweep["sweep"], "pinned", "{sweep:#}");
+        assert_eq!(sweep["name"], "pinned", "{sweep:#}");
         assert_eq!(sweep["jobs"][0]["sweep_keys"], serde_json::json!({"card": "RTX"}));
         assert_eq!(sweep["jobs"][0]["recipe"]["gpu"], "RTX");
         assert_has(&sweep["jobs"][0], whole);
     }
     json("agent pause desk");
     json("submit pinned.yaml");
-    assert_has(&json("job cancel last")[0], "/estimate/weights /recipe/card /attempts /steps");
-}
-
-#[test]
-#[ignore = "slow"]
-fn hidden_options_of_estimate_give_the_old_numbers() {
-    let sandbox = Sandbox::new(PROGRAM);
-    let cases = fs::read_to_string(fixture("releases/7ebb097/estimates.tsv")).unwrap();
-    assert_eq!(cases.lines().count(), 48);
-    for (options, expected) in cases.lines().map(|line| line.split_once('\t').unwrap()) {
-        let (found, notes) =
-            run(&sandbox, &format!("estimate --model llama-3.2-1b --vram 24GiB {options}"));
-        let numbers = ["/vram_bytes_needed", "/vram_bytes_high", "/cards/0/max_length_fits"];
-        assert_eq!(
-            numbers.map(|key| found.pointer(key).unwrap().to_string()).join("\t"),
-            expected,
-            "{options}"
-        );
-        assert_eq!(
-            notes.contains("% off"),
-            !options.contains("--runtime hf"),
-            "{options}: {notes}"
-        );
-    }
-    let help = String::from_utf8(sandbox.cli(&["estimate", "--help"]).stdout).unwrap();
-    assert!(help.starts_with("Estimate"), "{help}");
-    assert!(!["litgpt", "--meter", "--precision"].iter().any(|word| help.contains(word)), "{help}");
+    assert_has(&json("job cancel last")[0], "/estimate/weights /recipe/gpu /attempts /steps");
 }
 
 #[test]
@@ -254,7 +231,7 @@ fn adapters_get_the_scores_of_their_release() {
             [("chat", "chat"), ("chat", "plain"), ("mixed", "chat"), ("mixed", "plain")]
         {
             let line = format!(
-                "eval --model model --adapter {name} --data {rows}.jsonl --max-new-tokens 12 --device cpu --no-base"
+                "eval {name} --base model --data {rows}.jsonl --max-new-tokens 12 --device cpu --no-base"
             );
             let found = &run(&sandbox, &line).0[0];
             let recorded = &read(&sandbox, &format!("{name}-on-{rows}.json"))[0][0];

@@ -85,7 +85,7 @@ fn folder_of_7ebb097_opens_whole_and_its_jobs_finish() {
 
     // The half-trained job would otherwise wait a minute for its agent.
     for agent in ["desk", "rack"] {
-        assert!(sandbox.cli(&["agent", "forget", agent]).status.success());
+        assert!(sandbox.cli(&["agent", "remove", agent]).status.success());
     }
     let gpu = ["--vram", "2GiB", "--gpu-name", "RTX 3080", "--label", "desk", "--label", "rack"];
     sandbox.start_agent_with("new", &gpu, &[]);

@@ -23,32 +23,35 @@ const JOBS: &[(&str, &str)] = &[
     ("train-text", "submit text.yaml --set learning_rate=0.001 --priority 3"),
     ("train-images", "submit images.yaml"),
     ("train-rewards", "submit rewards.yaml"),
-    ("generate", "generate --adapter job:1 --data questions.csv --fleet"),
+    ("generate", "generate job:1 --data questions.csv --fleet"),
     // The gateway runs this command for a script's training client.
     ("loop", r#"loop --set max_length=64 --new-job "$(cat loop.json)""#),
-    ("eval-plain", "eval --job 2 --data tasks.jsonl"),
-    ("eval-inherited", "eval --job 1 --data held.jsonl --no-base"),
-    ("eval-limit", "eval --job 2 --data tasks.jsonl --limit 1"),
-    ("eval-sample", "eval --job 2 --data tasks.jsonl --sample 1"),
+    ("eval-plain", "eval 2 --fleet --data tasks.jsonl"),
+    ("eval-inherited", "eval 1 --fleet --data held.jsonl --no-base"),
+    ("eval-limit", "eval 2 --fleet --data tasks.jsonl --limit 1"),
+    ("eval-sample", "eval 2 --fleet --data tasks.jsonl --sample 1"),
     (
         "eval-options",
-        r#"eval --job 1 --data questions.csv --recipe eval.yaml --encoding utf-8 --quoting false \
+        r#"eval 1 --fleet --data questions.csv --recipe eval.yaml --encoding utf-8 --quoting false \
         --system Answer. --prompt-style chat --chat-template-kwargs '{"enable_thinking": false}' \
         --max-new-tokens 8 --score rougeL --score '{python: score.py:score, files: [tables/]}' \
         --score '{judge: {model: job:1, rubric: 5 if it is right.}}'"#,
     ),
-    ("eval-images", "eval --job 2 --data vision/qwen3_vl/rows.jsonl"),
-    ("merge", "merge --job 1"),
+    ("eval-images", "eval 2 --fleet --data vision/qwen3_vl/rows.jsonl"),
+    ("merge", "merge 1 --fleet"),
     // The coordinator makes this job, and the command waits for it.
-    ("serve", "chat --fleet --adapter job:1 < tables/colours.txt"),
+    ("serve", "chat --fleet job:1 < tables/colours.txt"),
     // The keys and values of level 4.
     ("train-encoders", "submit encoders.yaml"),
     ("train-image-folder", "submit folder.yaml"),
     ("generate-prefix", "submit prefix.yaml"),
-    ("eval-image-folder", "eval --job 2 --data shapes.jsonl --image-folder vision/qwen3_vl/images"),
+    (
+        "eval-image-folder",
+        "eval 2 --fleet --data shapes.jsonl --image-folder vision/qwen3_vl/images",
+    ),
     (
         "eval-encoders",
-        "eval --job 1 --data held.jsonl --score '{similarity: encoders/sentence}' \
+        "eval 1 --fleet --data held.jsonl --score '{similarity: encoders/sentence}' \
         --score '{model: encoders/distilbert, label: POSITIVE, with_prompt: true}'",
     ),
     // The keys and values of level 5.

@@ -24,7 +24,7 @@ fn lab() -> Lab {
 
 fn init(lab: &Lab, data: &str) -> Value {
     let keys = "--set max_steps=2 --set dtype=float32";
-    lab.json(&format!("init base {data} --vram 8GiB --force {keys}"))["recipe"].clone()
+    lab.json(&format!("init base {data} --vram 8GiB --overwrite {keys}"))["recipe"].clone()
 }
 
 fn read(lab: &Lab, name: &str) -> String {
@@ -68,7 +68,7 @@ fn a_classifier_that_is_trained_further_keeps_its_score() {
     lab.write("tides.csv", &format!("question,label\n{}", rows.collect::<String>()));
     init(&lab, "tides.csv");
     lab.run("train recipe.yaml --out first", 0, "");
-    let recipe = lab.json("init first tides.csv --vram 8GiB --force")["recipe"].clone();
+    let recipe = lab.json("init first tides.csv --vram 8GiB --overwrite")["recipe"].clone();
     assert_eq!(recipe["metric_for_best_model"], "exact_match", "{recipe}");
     assert_eq!(recipe["stratify_by_column"], "label");
     assert!(recipe["completion_template"].is_null() && recipe["system_prompt"].is_null());

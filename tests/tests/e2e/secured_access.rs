@@ -287,13 +287,13 @@ fn a_chat_through_the_fleet_downloads_nothing_and_answers_as_a_local_one() {
     };
     let [fleet, notes] = chat("--fleet --compare base job:1");
     assert!(!home.path("cache").exists());
-    let [local, _] = chat(&format!("--model {} --compare base job:1", small_model().display()));
+    let [local, _] = chat(&format!("--base {} --compare base job:1", small_model().display()));
     assert!(home.path("cache").exists());
     assert_eq!(fleet, local, "{notes}");
     let answers: Vec<_> = fleet.split("── ").filter_map(|it| it.split_once('\n')).collect();
     assert!(answers.len() == 4 && answers[0].1 != answers[1].1, "{fleet}");
 
-    let [nothing, refusal] = chat("--fleet --adapter job:99");
+    let [nothing, refusal] = chat("--fleet job:99");
     assert!(nothing.is_empty() && refusal.contains("job:99"), "{refusal}");
     assert!(chat("--fleet")[1].contains("name a result such as job:12"));
 }

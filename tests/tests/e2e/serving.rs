@@ -187,8 +187,8 @@ fn one_server_answers_for_all_adapters_of_a_base_as_generate_does() {
     let tokens = read(own.send("/tokenize", &json!({"prompt": QUESTION}))).1;
     assert_eq!(read(own.send("/detokenize", &tokens)).1["prompt"], QUESTION);
     assert!(own.get("/tokenizer_info").1["eos_token"].is_string());
-    let with_adapter = |name| generated(&sandbox, &["--model", &base, "--adapter", name]);
-    let plain = generated(&sandbox, &["--model", &base]);
+    let with_adapter = |name| generated(&sandbox, &[name, "--base", &base]);
+    let plain = generated(&sandbox, &[&base]);
     assert_eq!(answers[..3], [with_adapter(&lora), with_adapter(&dora), plain]);
     assert!(
         answers[0] != answers[1] && answers[0] != answers[2] && answers[1] == answers[3],
@@ -228,7 +228,7 @@ fn one_server_answers_for_all_adapters_of_a_base_as_generate_does() {
 
     // A whole model is a base of its own. Its server outlasts the coordinator, and ends when idle.
     let whole = train(&sandbox, "The sea.", &json!({"use_peft": false, "learning_rate": 0.001}));
-    let expected = generated(&sandbox, &["--model", &whole]);
+    let expected = generated(&sandbox, &[&whole]);
     assert_eq!(api.answer(&whole), expected);
     let process = sandbox.trainers();
     restart_coordinator(&sandbox, &[]);
@@ -272,7 +272,7 @@ fn a_reward_model_and_its_merge_score_as_its_validation_did() {
     });
     train(&sandbox, "", &keys);
     let loss = sandbox.show(1)["eval_loss"].as_f64().unwrap();
-    sandbox.json(&["merge", "--job", "1"]).unwrap();
+    sandbox.json(&["merge", "1", "--fleet"]).unwrap();
     assert_eq!(sandbox.wait_job(2)["phase"], "succeeded");
     let api = Api::new(sandbox.url(), "unused", TlsConfig::default());
     for model in ["job:1", "job:2"] {

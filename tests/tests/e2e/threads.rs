@@ -13,7 +13,7 @@ const THREADS: &str = "RAYON_NUM_THREADS";
 fn thread_count(given: Option<&str>) -> Option<String> {
     let model = concat!(env!("CARGO_MANIFEST_DIR"), "/../cli/assets/demo/model");
     let mut chat = command(PROGRAM)
-        .args(["chat", "--model", model])
+        .args(["chat", model])
         .env_remove(THREADS)
         .envs(given.map(|count| (THREADS, count)))
         .stdin(Stdio::piped())

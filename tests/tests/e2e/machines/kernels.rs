@@ -130,11 +130,11 @@ impl Fleet {
         self.stop_after(2, step);
         assert!(self.run("job logs 2").contains("resum"));
 
-        self.run("merge --job 2");
+        self.run("merge 2 --fleet");
         self.expect_file(3, "model.safetensors");
-        self.run("eval --job 2 --data rows.jsonl --max-new-tokens 1");
+        self.run("eval 2 --fleet --data rows.jsonl --max-new-tokens 1");
         self.expect_file(4, "results.json");
-        self.run("generate --model job:2 --data prompts.jsonl --max-new-tokens 1 --fleet");
+        self.run("generate job:2 --data prompts.jsonl --max-new-tokens 1 --fleet");
         assert_eq!(self.expect_file(5, ".jsonl").summary.unwrap().rows, 2);
 
         let quantised = self.submit(&json!({

@@ -63,7 +63,7 @@ fn a_new_recipe_trains_and_its_job_is_cloned_and_retried_without_files() {
     run(&fleet, "agent drain one");
     for line in [
         "job clone 2 --set eval_dataset=null",
-        "merge --job 2",
+        "merge 2 --fleet",
         "job cancel 3-4",
         "agent drain one --undo",
     ] {

@@ -125,7 +125,7 @@ fn generated_rows_are_the_same_here_and_in_a_killed_or_stopped_job() {
     fleet.hang(1, "generate --recipe best.yaml --fleet");
     let first = fleet.rows_of("1");
     assert!(first.lines().eq(whole.lines().take(4)));
-    fleet.says("generate --model demo --data job:1 --fleet", false, "only some of its rows");
+    fleet.says("generate demo --data job:1 --fleet", false, "only some of its rows");
     assert!(fleet.0.kill_trainer());
     assert_eq!(fleet.0.wait_job(1)["attempt"], 2);
     fleet.says("job logs 1", true, "resuming after 4 of 6 prompts");
@@ -152,19 +152,21 @@ fn generated_rows_are_the_same_here_and_in_a_killed_or_stopped_job() {
     assert_eq!(fleet.rows_of("3"), whole);
 
     let schema = json!({"type": "json_schema", "json_schema": {"schema": {"enum": ["up"], "uniqueItems": true}}});
-    fleet.run(&format!("generate --model demo --data rows.csv --fleet --out up.jsonl --set response_format={schema}"));
+    fleet.run(&format!(
+        "generate demo --data rows.csv --fleet --out up.jsonl --set response_format={schema}"
+    ));
     assert_eq!(fleet.read("up.jsonl").matches(r#""completion":"\"up\"""#).count(), 6);
     let mut strict = schema;
     strict["json_schema"]["strict"] = json!(true);
     for (line, why) in [
-        ("generate --model job:1 Hi", "job 1 generates rows"),
+        ("generate job:1 Hi", "job 1 generates rows"),
         ("compare 1", "only training jobs"),
-        ("merge --job 1", "job 1 generates rows"),
-        ("eval --job 1 --data rows.csv", "job 1 generates rows"),
-        ("chat --fleet --model 1", "generate"),
+        ("merge 1 --fleet", "job 1 generates rows"),
+        ("eval 1 --fleet --data rows.csv", "job 1 generates rows"),
+        ("chat --fleet --base 1", "generate"),
         ("adapters pull last --out pulled", "fleetune submit"),
-        ("generate --model demo --data job:1 --fleet", "would overwrite the column `completion`"),
-        ("generate --model demo --data whole.jsonl --out whole.jsonl", "also reads that file"),
+        ("generate demo --data job:1 --fleet", "would overwrite the column `completion`"),
+        ("generate demo --data whole.jsonl --out whole.jsonl", "also reads that file"),
         (&format!("submit best.yaml --set response_format={strict}"), "cannot be enforced"),
         ("generate --recipe best.yaml --out -", "expected a regular file"),
         ("train best.yaml --out trained", "generate --recipe"),
@@ -222,7 +224,7 @@ fn the_examples_of_distillation_and_rejection_sampling_train_on_generated_rows()
     assert_eq!(fleet.0.show(8)["summary"]["rows"], kept.lines().count());
 
     // A result is asked as it was trained.
-    let asked = "generate --model job:last --max-new-tokens 8";
+    let asked = "generate job:last --max-new-tokens 8";
     fleet.run(&format!("{asked} --data things.csv#train[2:] --fleet --out own.jsonl"));
     let row: Value = serde_json::from_str(&fleet.read("own.jsonl")).unwrap();
     assert_eq!(row["messages"][0]["content"], "Q:Hi");
@@ -250,7 +252,7 @@ fn an_adapter_answers_on_the_quantised_base_of_its_training() {
     let answers = |model: &str, flags: &str| {
         let rows =
             "--data rows.csv --out own.jsonl --overwrite --temperature 4 --set max_length=64";
-        fleet.run(&format!("generate --model {model} {rows}{flags}"));
+        fleet.run(&format!("generate {model} {rows}{flags}"));
         fleet.read("own.jsonl")
     };
     let local = |flags| answers("job:1", flags);
@@ -262,7 +264,7 @@ fn an_adapter_answers_on_the_quantised_base_of_its_training() {
     assert_eq!(answers("pulled", ""), quantised);
 
     // Stages take slices of the rows of a job that has ended.
-    fleet.run("generate --model demo --data rows.csv --fleet --wait --set generation_batch_size=1");
+    fleet.run("generate demo --data rows.csv --fleet --wait --set generation_batch_size=1");
     let shown = String::from_utf8(fleet.0.cli(&["job", "show", "last"]).stdout).unwrap();
     assert!(shown.contains("prompts") && !shown.contains("training loss"), "{shown}");
     let stages = format!(

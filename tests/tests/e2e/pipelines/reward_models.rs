@@ -97,8 +97,8 @@ fn encoders_travel_with_a_training_and_its_evaluations() {
     let evaluated = |flags: &[&str]| {
         sandbox.json(&[&["eval", "--data", "questions.jsonl"], flags].concat()).expect("scores")
     };
-    let in_fleet = evaluated(&["--job", &job, "--wait"]);
-    let here = evaluated(&["--adapter", &format!("job:{job}"), "--recipe", "grpo.yaml"]);
+    let in_fleet = evaluated(&[&job, "--fleet", "--wait"]);
+    let here = evaluated(&[&format!("job:{job}"), "--recipe", "grpo.yaml"]);
     for name in ["sentiment", "similarity"] {
         let [found, expected] = [&in_fleet, &here].map(|it| it[0][name].as_f64().expect(name));
         assert!((found - expected).abs() < 1e-5, "{name}: {found}, expected {expected}");
@@ -184,7 +184,7 @@ fn a_whole_reward_model_scores_as_its_adapter_and_counts_in_the_estimate() {
     let [adapter, whole] =
         [train(&sandbox, "reward.yaml", "adapter"), sandbox.folder().join("whole")]
             .map(|path| path.display().to_string());
-    succeed(&sandbox, &["merge", "--adapter", &adapter, "--out", &whole]);
+    succeed(&sandbox, &["merge", &adapter, "--out", &whole]);
     let job = |rewards| sandbox.wait_job(sandbox.submit(with_rewards(&sandbox, rewards).as_ref()));
     let [one, both] =
         ["[{model: adapter}]", "[{model: adapter, name: a}, {model: whole, name: b}]"].map(job);
@@ -222,7 +222,7 @@ fn what_is_no_reward_model_of_the_base_is_refused_before_it_is_queued() {
     let [model, sft, merged] =
         [small_model(), sandbox.folder().join("sft"), sandbox.folder().join("merged")]
             .map(|path| path.display().to_string());
-    succeed(&sandbox, &["merge", "--base", &model, "--adapter", &sft, "--out", &merged]);
+    succeed(&sandbox, &["merge", "--base", &model, &sft, "--out", &merged]);
     let text = fs::read_to_string(sandbox.folder().join("reward.yaml")).expect("the recipe");
     write(&sandbox, "foreign.yaml", &text.replace(&model, "merged"));
     train(&sandbox, "foreign.yaml", "foreign");

@@ -99,9 +99,9 @@ fn a_reward_file_travels_with_every_kind_of_job() {
 
     let scores = |it: Value| json!([it[0]["rewards/version/mean"], it[0]["rewards/reads/mean"]]);
     let eval = "eval --recipe rl/r.json --data rl/rows.jsonl";
-    assert_eq!(scores(ann.json(&format!("{eval} --job 1 --wait"))), json!([8.0, 0.0]));
+    assert_eq!(scores(ann.json(&format!("{eval} 1 --fleet --wait"))), json!([8.0, 0.0]));
     // The user's own machine has no sandbox.
-    assert_eq!(scores(ann.json(&format!("{eval} --adapter job:1"))), json!([8.0, 1.0]));
+    assert_eq!(scores(ann.json(&format!("{eval} job:1"))), json!([8.0, 1.0]));
     ann.json("submit rl/generate.json --wait");
     says("job logs last", "mine.py: system: Be brief.");
 
@@ -127,7 +127,7 @@ fn a_reward_file_travels_with_every_kind_of_job() {
 
     drop(agent);
     let _agent = owner.agent("");
-    says(&format!("{eval} --job 1"), "--allow-reward-python");
+    says(&format!("{eval} 1 --fleet"), "--allow-reward-python");
     let command = r#"rewards=[{"command":["python3","reward.py","mine.py:length"]}]"#;
     says(&format!("submit rl/r.json --set {command}"), "the agent's own files, not your mine.py#");
 }
@@ -165,15 +165,15 @@ fn a_python_scorer_measures_an_sft_job_and_its_later_evaluations() {
     edit(2);
     let eval =
         |flags: &str| home.json(&format!("eval --data rows.jsonl --no-base {flags}"))[0].clone();
-    assert_eq!(eval("--job 1 --wait")["size"], 3.0);
-    let local = eval("--adapter job:1");
+    assert_eq!(eval("1 --fleet --wait")["size"], 3.0);
+    let local = eval("job:1");
     assert!(local["size"].is_null() && local["json"].is_number(), "{local:#}");
     let entry = json!({"python": "mine.py:size", "files": ["tables"]});
-    assert_eq!(eval(&format!("--adapter job:1 --score {entry}"))["size"], 6.0);
-    let merge = home.json("merge --job 1 --wait")["id"].clone();
-    assert_eq!(eval(&format!("--job {merge} --wait"))["size"], 3.0);
+    assert_eq!(eval(&format!("job:1 --score {entry}"))["size"], 6.0);
+    let merge = home.json("merge 1 --fleet --wait")["id"].clone();
+    assert_eq!(eval(&format!("{merge} --fleet --wait"))["size"], 3.0);
 
-    let forgetful = home.run("eval --data rows.jsonl --job 1 --score mine.py:size --dry-run");
+    let forgetful = home.run("eval --data rows.jsonl 1 --fleet --score mine.py:size --dry-run");
     let said = String::from_utf8_lossy(&forgetful.stderr);
     assert!(said.contains("mine.py travels with util.py"), "{said}");
     assert!(said.contains("warning: util.py names `tables/factor.txt`"), "{said}");

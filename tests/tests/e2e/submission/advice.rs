@@ -57,12 +57,12 @@ fn results_of_other_jobs_are_named_and_checked() {
     assert!(!notes(&lab, "pipeline p.json --gpu H100 --dry-run").contains("cannot run"));
     says_once(&lab, "pipeline p.json --gpu H100 --set seed=9 --dry-run", "`a` cannot run");
     lab.recipe("reward", REWARD);
-    lab.run("submit reward.json --wait").and_then(|_| lab.run("merge --job 4 --wait")).unwrap();
+    lab.run("submit reward.json --wait").and_then(|_| lab.run("merge 4 --fleet --wait")).unwrap();
     assert_eq!(lab.run("job clone 2 --print").unwrap()["recipe"]["init_adapter"], "job:1");
 
     for (line, part) in [
-        ("eval --job 5 --data rows.jsonl", "is a whole reward model"),
-        ("eval --job 4 --data rows.jsonl", "\"adapter: it is a reward model"),
+        ("eval 5 --fleet --data rows.jsonl", "is a whole reward model"),
+        ("eval 4 --fleet --data rows.jsonl", "\"adapter: it is a reward model"),
         ("submit run.json --set model_name_or_path=job:5", "job:5: is a whole reward model"),
         ("submit run.json --set init_adapter=job:3", "`job:3` is a whole model"),
     ] {
@@ -111,13 +111,13 @@ fn local_commands_know_how_an_adapter_was_quantised() {
     let lab = Lab::new();
     lab.train("q", "load_in_4bit=true bnb_4bit_use_double_quant=true");
     let merged = |out: &str, onto: &str| {
-        lab.run(&format!("merge --base base --adapter q --out {out} --onto {onto}")).unwrap();
+        lab.run(&format!("merge q --base base --out {out} --onto {onto}")).unwrap();
         std::fs::read(lab.path(out).join("model.safetensors")).unwrap()
     };
     let trained = merged("a", "as-trained");
     assert!(trained == merged("b", "dequantized-4bit --bnb-4bit-use-double-quant"));
     assert!(trained != merged("c", "dequantized-4bit"));
-    let eval = "eval --model base --adapter q --data rows.jsonl --max-new-tokens 2";
+    let eval = "eval q --base base --data rows.jsonl --max-new-tokens 2";
     says_once(&lab, eval, "q: its training quantised the base");
 }
 
@@ -150,8 +150,8 @@ fn local_mistakes_get_their_remedy() {
         ("submit dpo.json", "`text`"),
         ("submit run.json --set eval_tasks=questions.jsonl", "`test_split_size: 0.1`"),
         ("submit run.json --set init_adapter=base", "is a whole model"),
-        ("eval --adapter tone --data rows.jsonl", "`job:tone`"),
-        ("export tone --gguf out.gguf", "`job:tone`"),
+        ("eval tone --data rows.jsonl", "`job:tone`"),
+        ("export tone --out out.gguf", "`job:tone`"),
     ] {
         refuses(&lab, line, part);
     }

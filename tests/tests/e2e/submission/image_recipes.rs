@@ -27,7 +27,7 @@ fn table(lab: &Lab, name: &str, header: &str, row: impl Fn(usize, &str) -> Strin
 }
 
 fn init(lab: &Lab, words: &str) -> Result<Value, String> {
-    lab.run(&format!("init {words} --vram 8GiB --force"))
+    lab.run(&format!("init {words} --vram 8GiB --overwrite"))
 }
 
 fn roles(written: &Value) -> String {
@@ -104,8 +104,8 @@ fn check_warnings_of_lost_content(lab: &Lab) {
     init(lab, "idefics3 classes").unwrap();
     for line in [
         "data check recipe.yaml",
-        "generate --model idefics3 --image classes/a/clear.png --max-new-tokens 1 What?",
-        "chat --model idefics3 --image classes/a/clear.png",
+        "generate idefics3 --image classes/a/clear.png --max-new-tokens 1 What?",
+        "chat idefics3 --image classes/a/clear.png",
     ] {
         let output = lab.0.cli(&Vec::from_iter(line.split(' ')));
         let said = String::from_utf8_lossy(&output.stderr);
@@ -177,7 +177,7 @@ fn a_typed_command_asks_for_the_image_folder_and_a_script_does_not() {
     fs::create_dir(lab.path("shapes/thumbs")).unwrap();
     fs::copy(lab.path("shapes/images/000.png"), lab.path("shapes/thumbs/000.png")).unwrap();
     table(&lab, "bare.csv", "image,label", |n, _| format!("000.png,{}", n % 2));
-    let line = format!("'{PROGRAM}' init idefics3 shapes/bare.csv --vram 8GiB --force");
+    let line = format!("'{PROGRAM}' init idefics3 shapes/bare.csv --vram 8GiB --overwrite");
     for (line, folder) in [(format!("exec {line}"), "thumbs"), (format!("{line}; exit"), "images")]
     {
         let (is_done, screen) = in_terminal(&lab, &line, &[ENTER, ("Enter accepts", "j\n")]);

@@ -79,8 +79,8 @@ fn check_evaluation(lab: &Lab) {
     let data = "--data apart.jsonl --image-folder qwen3_vl-rows";
     let eval =
         |source: &str| lab.run(&format!("eval {source} {data} --max-new-tokens 2")).expect(source);
-    let here = eval("--model qwen3_vl --adapter local --no-base")[0]["loss"].as_f64().unwrap();
-    let there = eval("--job 1 --wait")[0]["loss"].as_f64().unwrap();
+    let here = eval("local --base qwen3_vl --no-base")[0]["loss"].as_f64().unwrap();
+    let there = eval("1 --fleet --wait")[0]["loss"].as_f64().unwrap();
     assert!((there / here - 1.0).abs() < 1e-5, "{there} in the fleet, and {here} here");
 }
 
@@ -93,7 +93,7 @@ fn check_tower_after_text(lab: &Lab) {
     lab.run("pipeline p.json").unwrap();
     assert!(lab.0.ended_job(5).artifact.is_some());
     lab.0.wait_submitted(6);
-    lab.run(&format!("eval --job 5 --data {ROWS} --max-new-tokens 2")).unwrap();
+    lab.run(&format!("eval 5 --fleet --data {ROWS} --max-new-tokens 2")).unwrap();
     let bytes = |job| spec(lab, job).vram_bytes_needed(Device::Cpu).unwrap();
     assert_eq!([6, 7].map(bytes), [bytes(4); 2]);
 }

@@ -48,7 +48,7 @@ fn data_sets_and_rows() {
 fn methods() {
     let lab = Lab::new();
     lab.model("experts", "families/qwen3_moe/model");
-    lab.run("export base --gguf quantised.gguf --type q8_0").unwrap();
+    lab.run("export base --out quantised.gguf --type q8_0").unwrap();
     check(lab, METHODS);
 }
 

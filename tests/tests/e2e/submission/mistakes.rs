@@ -128,7 +128,7 @@ fn an_unchecked_job_fails_with_the_users_file_and_is_not_queued_again() {
     lab.0.start_agent("desk", "2GiB");
     lab.recipe("run", "eval_dataset=more.jsonl");
     lab.run("submit run.json --wait").unwrap();
-    assert_refused("eval", lab.run("eval --job 1 --data long.jsonl"), "long.jsonl");
+    assert_refused("eval", lab.run("eval 1 --fleet --data long.jsonl"), "long.jsonl");
     assert_eq!(lab.run("job clone 1 --set task=dpo --skip-check").unwrap()["id"], 2);
     let failure = lab.0.ended_job(2).failure.unwrap();
     assert!(failure.message.starts_with("rows.jsonl"), "{}", failure.message);

@@ -8,7 +8,7 @@ use serde_json::json;
 use super::lab::Lab;
 use crate::PROGRAM;
 
-const INIT: &str = "init base rated.csv --vram 8GiB --force";
+const INIT: &str = "init base rated.csv --vram 8GiB --overwrite";
 pub(super) const ENTER: (&str, &str) = ("Press Enter", "\n");
 
 fn lab() -> Lab {

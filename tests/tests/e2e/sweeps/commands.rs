@@ -254,7 +254,7 @@ fn last_is_the_users_submission_and_cancel_says_what_it_did() {
 
 #[test]
 #[ignore = "slow"]
-fn a_wait_resumes_only_a_sweep_that_was_extended_during_its_pause() {
+fn a_wait_names_a_pause_and_an_extension_keeps_it() {
     let lab = Lab::new();
     lab.recipe("s", &json!({"sweep": {"max_trials": 1, "parameters": {"r": [2, 4, 8]}}}));
     for command in ["agent pause desk", "sweep s.yaml", "sweep pause s"] {
@@ -264,7 +264,7 @@ fn a_wait_resumes_only_a_sweep_that_was_extended_during_its_pause() {
         lab.json(command);
     }
     let mut wait = fleetune_tests::command(PROGRAM);
-    wait.args(["job", "wait", "--sweep", "s"]).env("FLEETUNE_COORDINATOR", lab.0.url());
+    wait.args(["sweep", "wait", "s"]).env("FLEETUNE_COORDINATOR", lab.0.url());
     let mut waiting = wait.stderr(Stdio::piped()).spawn().unwrap();
     let mut notes = BufReader::new(waiting.stderr.take().unwrap()).lines().map(Result::unwrap);
     let note = notes.find(|line| line.starts_with("the sweep")).unwrap();
@@ -273,7 +273,8 @@ fn a_wait_resumes_only_a_sweep_that_was_extended_during_its_pause() {
 
     lab.run("sweep extend s --trials 1", 0, "stays paused");
     lab.json("agent resume desk");
-    lab.run("job wait --sweep s --timeout 5m", 0, "has resumed the sweep");
+    lab.json("sweep resume s");
+    lab.json("sweep wait s --timeout 5m");
     assert_eq!(lab.json("sweep show s")["jobs"].as_array().unwrap().len(), 3);
 }
 
@@ -284,7 +285,7 @@ fn a_pull_of_last_brings_the_results_of_an_evaluation_of_its_weights() {
     let folder = lab.0.folder();
     lab.recipe("one", &json!({}));
     lab.write("rows.jsonl", r#"{"question": "sky?", "answer": "blue"}"#);
-    let evaluate = "eval --job 1 --data rows.jsonl --max-new-tokens 2 --no-base --wait";
+    let evaluate = "eval 1 --fleet --data rows.jsonl --max-new-tokens 2 --no-base --wait";
     lab.json("submit one.yaml --wait");
     lab.json(evaluate);
     lab.json("adapters pull 2 --out scores");

@@ -27,13 +27,13 @@ fn a_sweep_is_changed_repaired_and_tested() {
     lab.json("job cancel 1");
     lab.0.wait_submitted(2);
     assert_eq!(lab.json("job cancel 2")[0]["priority"], 5);
-    lab.run("job wait --sweep s", 1, "no trial of the sweep is complete");
+    lab.run("sweep wait s", 1, "no trial of the sweep is complete");
 
     lab.run("job retry 1 --set r=4", 0, "is not ranked: it has another");
     lab.json("job cancel 3");
     lab.json("agent resume desk");
     lab.run("job retry 1 --wait", 0, "job 4 fills trial 1 of `s`");
-    lab.run("job wait --sweep s", 0, "1 cancelled trial has no result; `fleetune sweep retry s`");
+    lab.run("sweep wait s", 0, "1 cancelled trial has no result; `fleetune sweep retry s`");
     let sweep = lab.json("sweep retry s --wait");
     assert_eq!(column(&sweep["trials"], "job"), json!([4, 5]));
     assert_eq!(sweep["lost_trials"], 0);
@@ -47,7 +47,7 @@ fn a_sweep_is_changed_repaired_and_tested() {
     let flags = "--data test.jsonl --max-new-tokens 1 --no-base --wait";
     let best = lab.json(&format!("eval --sweep s --best 1 {flags}"));
     assert_eq!(column(&best, "job"), json!([sweep["best"]]));
-    let both = lab.json(&format!("eval --job 4-5 {flags}"));
+    let both = lab.json(&format!("eval 4-5 --fleet {flags}"));
     // The best trial has its evaluation already.
     assert_eq!(column(&both, "evaluation"), json!([6, 7]));
     assert_eq!(both[1]["sweep_keys"], json!({"learning_rate": "0.0001"}));
@@ -105,7 +105,7 @@ fn the_sweep_of_init_grows_past_its_edge() {
     let trials = lab.json("sweep recipe.yaml --dry-run");
     assert!(trials[0]["sweep_durations"][0]["gpu"].is_string(), "{trials}");
     lab.json("sweep extend s --trials 6");
-    let sweep = lab.json("job wait --sweep s");
+    let sweep = lab.json("sweep wait s");
     let best: f64 = sweep["best_values"]["learning_rate"].as_str().unwrap().parse().unwrap();
     assert!(best > 8e-3 && sweep["edges"].is_null(), "{sweep:#}");
 }

@@ -71,10 +71,10 @@ fn every_form_names_the_same_job_in_every_command_and_route() {
     }
 
     // An evaluation is the last job now, but has no weights.
-    lab.json("eval --job sweep:s --data rows.jsonl --wait");
+    lab.json("eval sweep:s --fleet --data rows.jsonl --wait");
     lab.json("agent pause desk");
     let exported = |name: &str| {
-        lab.json(&format!("export {name} --gguf a.gguf --overwrite"));
+        lab.json(&format!("export {name} --out a.gguf --overwrite"));
         read(&lab, "a.gguf")
     };
     let exports = by_job(|id| exported(&format!("job:{id}")));
@@ -90,18 +90,18 @@ fn every_form_names_the_same_job_in_every_command_and_route() {
     };
     for (id, form) in forms {
         assert_eq!(lab.json(&format!("adapters pull {form} --out p{id}"))["job"], id, "{form}");
-        has_adapter_of(&format!("merge --job {form}@latest"), id);
-        has_adapter_of(&format!("eval --job {form} --data rows.jsonl"), id);
-        lab.run(&format!("chat --fleet --adapter {form}"), 0, "");
+        has_adapter_of(&format!("merge {form}@latest --fleet"), id);
+        has_adapter_of(&format!("eval {form} --fleet --data rows.jsonl"), id);
+        lab.run(&format!("chat --fleet {form}"), 0, "");
         if form.starts_with("job:") || form.starts_with("sweep:") {
             assert_eq!(get(&lab, &format!("/v1/models/{form}@latest"))["job"], id, "{form}");
         }
         if ["s", "tone"].contains(&form) {
-            lab.run(&format!("export {form} --gguf a.gguf"), 1, form);
+            lab.run(&format!("export {form} --out a.gguf"), 1, form);
             continue;
         }
         assert!(exported(form) == exports[&id], "{form}");
-        lab.run(&format!("generate --adapter {form} --max-new-tokens 1 Hi"), 0, "");
+        lab.run(&format!("generate {form} --max-new-tokens 1 Hi"), 0, "");
         has_adapter_of(&format!("submit tone.yaml --set r=null --set init_adapter={form}"), id);
     }
     let commit =
@@ -149,7 +149,7 @@ fn a_command_that_runs_twice_keeps_its_first_result() {
     lab.json("train r.yaml --out a");
     lab.json("train r.yaml --out b --set seed=2");
     for name in ["a", "b"] {
-        lab.json(&format!("merge --adapter {name} --out model-{name}"));
+        lab.json(&format!("merge {name} --out model-{name}"));
         let models = [name, "a"]
             .map(|it| json!({"model": format!("model-{it}"), "parameters": {"weight": 1}}));
         lab.write(
@@ -160,9 +160,9 @@ fn a_command_that_runs_twice_keeps_its_first_result() {
     for (command, folder, file) in [
         ("train r.yaml --set init_adapter=X --out t", "t", "adapter_model.safetensors"),
         ("adapters combine a X --out c", "c", "adapter_model.safetensors"),
-        ("merge --adapter X --out m", "m", "model.safetensors"),
+        ("merge X --out m", "m", "model.safetensors"),
         ("merge-models X.yaml --no-compare --out w", "w", "model.safetensors"),
-        ("export X --gguf x.gguf", ".", "x.gguf"),
+        ("export X --out x.gguf", ".", "x.gguf"),
     ] {
         lab.json(&command.replace('X', "a"));
         let first = read(&lab, &format!("{folder}/{file}"));
@@ -217,7 +217,7 @@ fn a_name_with_several_meanings_says_once_which_it_took() {
     let first = format!("`sweep:s` means job 1, the best of sweep `s`; {repeat}");
     for command in [
         "job logs sweep:s",
-        "generate --adapter sweep:s --max-new-tokens 1 Hi",
+        "generate sweep:s --max-new-tokens 1 Hi",
         "submit single.yaml --set init_adapter=sweep:s --dry-run",
     ] {
         assert_choices(&lab, command, &[first.as_str()]);

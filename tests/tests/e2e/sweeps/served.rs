@@ -70,10 +70,9 @@ fn a_local_server_finds_jobs_and_the_best_of_a_sweep() {
     }
     // An evaluation is the last job now, but not the last result.
     let rows = demo_asset("held_out.jsonl").display().to_string();
-    sandbox.json(&["eval", "--job", "1", "--data", &rows]).unwrap();
+    sandbox.json(&["eval", "1", "--fleet", "--data", &rows]).unwrap();
     let base = small_model().display().to_string();
-    let generate =
-        ["generate", "--model", &base, "--max-new-tokens", "1", "--adapter", "job:last", "Hi"];
+    let generate = ["generate", "job:last", "--base", &base, "--max-new-tokens", "1", "Hi"];
     let mut generate =
         Process::start_with(Path::new(PROGRAM), &generate, &variables, folder.join("generate.log"));
     assert!(generate.wait().success(), "{}", generate.output());

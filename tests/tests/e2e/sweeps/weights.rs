@@ -53,10 +53,10 @@ fn a_running_job_gives_its_latest_and_its_best_weights() {
     assert!(pulled["step"].as_u64() >= Some(6), "{pulled}");
     assert_eq!(pulled["checkpoint"], "latest");
 
-    lab.run("adapters pull 1 --weights best --out best", 0, "the best weights of its checkpoint");
+    lab.run("adapters pull 1@best --out best", 0, "the best weights of its checkpoint");
     let report: Value = serde_json::from_slice(&read(&lab, "best/report.json")).unwrap();
     assert_eq!(report["steps"], report["best"]["step"]);
-    let best = loss(&lab, "--model job:1@best");
+    let best = loss(&lab, "job:1@best");
     lab.json("job cancel 1");
     trainer.thaw();
     lab.run("adapters pull 1@best --out best", 0, "job 1 long (cancelled): the best weights");
@@ -66,8 +66,8 @@ fn a_running_job_gives_its_latest_and_its_best_weights() {
     lab.json("submit short.yaml --wait");
     lab.run("adapters pull 2 --out latest", 0, "holds another result (job 1, step");
     assert!(read(&lab, &format!("best/{ADAPTER}")) == read(&lab, &format!("latest/{ADAPTER}")));
-    assert_eq!(best, loss(&lab, "--adapter job:2"));
-    lab.run("generate --model job:1@worst Hi", 2, "expected @best or @latest");
+    assert_eq!(best, loss(&lab, "job:2"));
+    lab.run("generate job:1@worst Hi", 2, "expected @best or @latest");
 }
 
 #[test]
@@ -81,16 +81,16 @@ fn an_adapter_finds_its_base_and_refuses_another() {
     lab.recipe("s", &keys);
     lab.json("sweep s.yaml --wait");
     assert_eq!(lab.json("adapters pull s --out pulled")["job"], 1);
-    let expected = loss(&lab, "--model mine --adapter job:1");
-    assert_ne!(expected, loss(&lab, "--model mine"));
-    lab.json("export pulled --gguf adapter.gguf");
-    lab.run("generate --model pulled --adapter job:1 Hi", 2, "`pulled` is an adapter");
+    let expected = loss(&lab, "job:1 --base mine");
+    assert_ne!(expected, loss(&lab, "mine"));
+    lab.json("export pulled --out adapter.gguf");
+    lab.run("generate job:1 --base pulled Hi", 2, "`pulled` is an adapter");
 
     // Another model takes the name, so only the job leads to the base.
     fs::remove_dir_all(folder.join("mine")).unwrap();
     copy_folder(&fixture("models/tiny-llama"), &folder.join("mine"));
-    assert_eq!(loss(&lab, "--model pulled"), expected);
-    lab.json("merge --adapter job:1 --out merged");
+    assert_eq!(loss(&lab, "pulled"), expected);
+    lab.json("merge job:1 --out merged");
     let rows = demo_asset("data.jsonl");
     let more =
         json!({"init_adapter": "job:1", "dataset_name": rows, "max_steps": 1, "max_length": 64});
@@ -112,5 +112,5 @@ fn an_adapter_finds_its_base_and_refuses_another() {
     assert!(own == ask("sweep:s") && bare.0 == 200 && own != bare, "{own:?} {bare:?}");
 
     fs::remove_file(folder.join("pulled/.fleetune.json")).unwrap();
-    lab.run("generate --adapter pulled Hi", 1, "trained on another base");
+    lab.run("generate pulled Hi", 1, "trained on another base");
 }
