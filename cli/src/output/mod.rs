@@ -71,7 +71,6 @@ use clap::ValueEnum;
 use fleetune_shared::Notice;
 use serde_json::Value;
 
-use crate::compat::with_old_keys;
 use crate::failure::Failure;
 
 pub(crate) use adapter::AdapterCard;
@@ -318,14 +317,14 @@ impl Output {
 
     /// Prints one JSON value.
     pub(crate) fn json(&self, value: Value) -> Result<(), Failure> {
-        self.line(&format!("{:#}", with_old_keys(value)))
+        self.line(&format!("{value:#}"))
     }
 
     /// Prints a JSON list, with one item in memory at a time.
     pub(crate) fn json_list(&self, items: impl Iterator<Item = Value>) -> Result<(), Failure> {
         let (mut before, mut end) = ("[", "[]");
         for item in items {
-            let text = format!("{before}\n{:#}", with_old_keys(item));
+            let text = format!("{before}\n{item:#}");
             self.raw(&text.replace('\n', "\n  "))?;
             (before, end) = (",", "\n]");
         }
@@ -336,7 +335,7 @@ impl Output {
     pub(crate) fn event(&self, table: &str, json: &Value) -> Result<(), Failure> {
         match self.mode {
             Mode::Table => self.line(table),
-            Mode::Json => self.line(&with_old_keys(json.clone()).to_string()),
+            Mode::Json => self.line(&json.to_string()),
             Mode::Quiet => Ok(()),
         }
     }

@@ -6,7 +6,6 @@ use std::io;
 use std::path::Path;
 
 use fleetune_data::FORMAT_FILES;
-use fleetune_shared::compat;
 use fleetune_shared::result_files::{
     TRAINED_PROMPTS_FILE, TRAINING_ANSWERS_FILE, VALIDATION_ROWS_FILE,
 };
@@ -24,10 +23,8 @@ const ARRIVED: &str = ".fleetune-new.";
 /// Writes `summary` as the report into `folder`.
 pub(super) fn save(folder: &Path, summary: &impl Serialize) -> Result<()> {
     let path = folder.join(REPORT);
-    let report = serde_json::to_value(summary).and_then(|mut report| {
-        compat::add_old_keys(compat::SUMMARY, &mut report);
-        serde_json::to_vec_pretty(&report)
-    });
+    let report =
+        serde_json::to_value(summary).and_then(|report| serde_json::to_vec_pretty(&report));
     let written = report.map_err(io::Error::other).and_then(|text| fs::write(&path, text));
     written.map_err(|e| EngineError::io(&path, e))
 }

@@ -61,7 +61,8 @@ class Fleet:
 
     def submit_sweep(self, recipe: Recipe, overrides: Mapping[str, Any] | None = None, **flags: object) -> Sweep:
         """Starts the search that the recipe's key `sweep` describes. The arguments are those of `submit`."""
-        return Sweep(self._send("sweep", recipe, overrides, flags)["sweep"], self._program)
+        facts = self._send("sweep", recipe, overrides, flags)
+        return Sweep(facts["name" if flags.get("wait") else "sweep"], self._program)
 
     def job(self, job: int | str) -> Job:
         """Returns an existing job by its number or name, or your newest for `last`."""
