@@ -28,7 +28,6 @@ use crate::fleet_state::{self, FleetState};
 use crate::gateways::Gateways;
 use crate::hub::HubFiles;
 use crate::journal::Journal;
-use crate::paused_extensions::PausedExtensions;
 use crate::peers::Peers;
 use crate::preflight::Preflights;
 use crate::raft::storage::Disk;
@@ -59,7 +58,6 @@ pub(crate) struct Coordinator {
     pub(crate) sessions: Sessions,
     pub(crate) waits: Waits,
     pub(crate) downloads: Downloads,
-    pub(crate) paused_extensions: PausedExtensions,
     pub(crate) answers: AnswerCache,
     pub(crate) ends: EndsCache,
     pub(crate) scorers: ScorerCache,

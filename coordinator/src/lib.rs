@@ -39,7 +39,6 @@ mod judge_lists;
 mod local_admin;
 mod missing;
 mod notify;
-mod paused_extensions;
 mod peers;
 mod preflight;
 mod raft;

@@ -84,13 +84,6 @@ pub(crate) enum Command {
     Schema(tools::schema::Schema),
     RewardScript(tools::reward_script::RewardScript),
     Completions(tools::completions::Completions),
-    // Released names of `job list`, `agent list` and `booking list`.
-    #[command(hide = true)]
-    Jobs(watch::jobs::Jobs),
-    #[command(hide = true)]
-    Agents(account::agents::Agents),
-    #[command(hide = true)]
-    Bookings(account::bookings::Bookings),
     /// Run one attempt; started by agents
     #[command(hide = true)]
     Trainer(training::trainer::Trainer),
@@ -198,9 +191,6 @@ pub(crate) fn run(command: Command, context: &Context) -> Result<(), Failure> {
         Command::Schema(verb) => verb.run(context),
         Command::RewardScript(verb) => verb.run(context),
         Command::Completions(verb) => verb.run(context),
-        Command::Jobs(verb) => block_on(verb.run(context)),
-        Command::Agents(verb) => block_on(verb.run(context)),
-        Command::Bookings(verb) => block_on(verb.run(context)),
         Command::Trainer(verb) => verb.run(),
     }
 }

@@ -6,14 +6,15 @@ use std::path::Path;
 use clap::{Arg, Command};
 
 /// Words that stand for a command, in the order in which they are replaced.
-const SYNONYMS: [(&str, &str); 29] = [
+const SYNONYMS: [(&str, &str); 30] = [
     ("adapter", "adapters"),
     ("agents *", "agent"),
     ("node|nodes *", "agent"),
-    ("gpus|node|nodes|sinfo", "agent list"),
+    ("agents|gpus|node|nodes|sinfo", "agent list"),
     ("bookings *", "booking"),
+    ("bookings", "booking list"),
     ("jobs *", "job"),
-    ("queue|squeue|ps", "job list"),
+    ("jobs|queue|squeue|ps", "job list"),
     ("pipelines *", "pipeline"),
     ("pipelines", "pipeline list"),
     ("sweeps *", "sweep"),
@@ -181,7 +182,7 @@ pub(crate) fn with_aliases(command: Command) -> Command {
 fn flag_names(command: &str, arg: &Arg) -> &'static [&'static str] {
     match (command, arg.get_long().unwrap_or_default()) {
         (_, "out") if arg.get_value_names().is_some_and(|names| names == ["DIR"]) => &OUT_NAMES,
-        ("list" | "jobs" | "cancel", "phase") => &["state", "status"],
+        ("list" | "cancel", "phase") => &["state", "status"],
         ("export", "type") => &["quantize", "quantization", "quant", "outtype"],
         ("serve", "quantization") => &["quantize", "quant"],
         ("chat" | "eval" | "generate", "max-new-tokens") => &["max-tokens"],

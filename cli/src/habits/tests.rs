@@ -59,46 +59,45 @@ fn the_nouns_share_their_verbs() {
 }
 
 #[test]
-fn a_released_spelling_runs_the_command_of_the_shown_one() {
-    let mut line = command_line();
-    for (command, arguments, released) in [
-        ("chat", "23", "chat --adapter 23"),
-        ("generate", "a --base m Hello there", "generate --model m --adapter a Hello there"),
-        ("generate", "7 --data d --out o", "generate --model 7 --data d --out o"),
-        ("eval", "a b --data d", "eval --adapter a --adapter b --data d"),
-        ("eval", "7 --fleet --data d", "eval --job 7 --data d"),
-        ("merge", "a --out o", "merge --adapter a --out o"),
-        ("merge", "7@best --fleet --wait", "merge --job 7 --weights best --wait"),
-        ("export", "m --out f", "export m --gguf f"),
-        ("init", "m d --overwrite", "init m d --force"),
-        ("bench", "m --task dpo", "bench --model m --method dpo"),
+fn a_spelling_of_an_earlier_release_is_refused() {
+    for (earlier, current) in [
+        ("chat --model m", "chat m"),
+        ("chat --adapter 23", "chat 23"),
+        ("generate --model m Hello", "generate m Hello"),
+        ("generate --adapter a Hello", "generate a Hello"),
+        ("eval --model m --data d", "eval m --data d"),
+        ("eval --adapter a --adapter b --data d", "eval a b --data d"),
+        ("eval --job 7 --data d", "eval 7 --fleet --data d"),
+        ("merge --adapter a --out o", "merge a --out o"),
+        ("merge --job 7", "merge 7 --fleet"),
+        ("merge 7 --fleet --weights best", "merge 7@best --fleet"),
+        ("adapters pull 7 --weights best --out o", "adapters pull 7@best --out o"),
+        ("export m --gguf f", "export m --out f"),
+        ("bench --model m", "bench m"),
+        ("bench m --method dpo", "bench m --task dpo"),
+        ("job wait --sweep s", "sweep wait s"),
+        ("booking end 1", "booking cancel 1"),
+        ("agent forget a", "agent remove a"),
+        ("submit r --card A100", "submit r --gpu A100"),
+        ("estimate r --card A100", "estimate r --gpu A100"),
+        ("estimate r --method grpo", "estimate r --task grpo"),
+        ("estimate r --quantization nf4-double", "estimate r --quantization nf4-dq"),
+        ("estimate r --quantization gptq-int4", "estimate r --quantization gptq"),
+        ("estimate r --runtime axolotl", "estimate r --runtime hf"),
+        ("estimate r --runtime litgpt", "estimate r --runtime hf"),
+        ("estimate r --runtime torchtune", "estimate r --runtime hf"),
+        ("estimate r --precision half", "estimate r"),
+        ("estimate r --meter allocated", "estimate r"),
     ] {
-        assert_eq!(outcome(&mut line, &format!("{command} {arguments}")), command);
-        assert_eq!(outcome(&mut line, released), command);
+        assert_eq!(parsed("", earlier), None, "{earlier}");
+        assert!(parsed("", current).is_some(), "{current}");
     }
 }
 
 #[test]
-fn a_released_command_has_its_own_help_and_the_arguments_of_the_shown_one() {
-    let mut line = command_line();
-    for (released, shown) in [
-        ("jobs", "job list"),
-        ("agents", "agent list"),
-        ("bookings", "booking list"),
-        ("booking end", "booking cancel"),
-        ("agent forget", "agent remove"),
-    ] {
-        let help = outcome(&mut line, &format!("{released} --help"));
-        assert!(help.contains(&format!("Usage: fleetune {released} ")), "{help}");
-        let unbuilt = command_line();
-        let [released, shown] = [released, shown].map(|path| {
-            path.split(' ').fold(&unbuilt, |it, word| it.find_subcommand(word).unwrap())
-        });
-        assert!(released.is_hide_set());
-        for arg in shown.get_arguments() {
-            assert!(released.get_arguments().any(|it| it.get_id() == arg.get_id()), "{arg:?}");
-        }
-    }
+fn the_flags_of_an_installed_agent_keep_their_earlier_names() {
+    let earlier = parsed("", "agent --join a --card T4 --max-jobs-per-card 2").unwrap();
+    assert_eq!(earlier, parsed("", "agent --join a --gpu-name T4 --max-jobs-per-gpu 2").unwrap());
 }
 
 #[test]
@@ -224,6 +223,9 @@ fn a_habit_works_or_gets_its_hint() {
         ("agent undrain a", "use `fleetune agent drain` with --undo"),
         ("agent history a", "agent history"),
         ("--json sweeps", "sweep list"),
+        ("jobs --all --state failed", "job list"),
+        ("agents --json", "agent list"),
+        ("bookings --all", "booking list"),
         ("logs 1 -f", "job logs"),
         ("status --all", "job list"),
         ("status 1", "job show"),
@@ -232,6 +234,7 @@ fn a_habit_works_or_gets_its_hint() {
         ("adapters pull 1 --output_dir=o", "adapters pull"),
         ("train r --output o", "--out names"),
         ("serve --model m", "the model is an argument"),
+        ("eval --job 7 --data d", "the model is an argument"),
         ("adapters merge a b --out c", "`fleetune adapters combine`"),
         ("sweep shwo x", "did you mean `fleetune sweep show`?"),
         ("sumbit r", "did you mean `fleetune submit`?"),

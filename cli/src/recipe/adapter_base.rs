@@ -32,8 +32,8 @@ pub(crate) struct BaseModel {
 }
 
 impl BaseModel {
-    /// Finds the base for the options `--model` and `--adapter`, of which one may be missing. A model
-    /// that is an adapter stands for its base with it.
+    /// Finds the base for a model and an adapter, of which one may be missing. A model that is an
+    /// adapter stands for its base with it.
     pub(crate) fn of(
         context: &Context,
         model: Option<&Path>,

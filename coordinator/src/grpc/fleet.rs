@@ -353,11 +353,7 @@ impl Fleet {
         let reply = self.read(&call.caller, move |views| {
             let mut remarks = Remarks::default();
             remarks.idle_keys = views.idle_keys(&call.request.sweep);
-            views.released_sweep(&call.request.sweep).map(|sweep| {
-                remarks.awaits_resume =
-                    sweeps::awaits_resume(views.coordinator, views.caller, &sweep);
-                remarks.reply(sweep.into())
-            })
+            views.released_sweep(&call.request.sweep).map(|sweep| remarks.reply(sweep.into()))
         });
         reply.await?
     }

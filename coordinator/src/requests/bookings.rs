@@ -76,7 +76,7 @@ pub(crate) fn one(views: &Views<'_>, id: BookingId) -> Result<BookingView, Error
 fn find(state: &State, id: BookingId) -> Result<&Booking, Error> {
     state.booking(id).ok_or_else(|| {
         Error::Unready(format!(
-            "booking {id} does not exist or is no longer kept; `fleetune bookings --all` lists the others"
+            "booking {id} does not exist or is no longer kept; `fleetune booking list --all` lists the others"
         ))
     })
 }

@@ -20,7 +20,7 @@ pub(crate) async fn stop(
     name: &str,
 ) -> Result<(), Error> {
     match kind {
-        GroupKind::Sweep => _ = sweeps::require_changeable(coordinator, caller, name).await?,
+        GroupKind::Sweep => sweeps::require_changeable(coordinator, caller, name).await?,
         GroupKind::Pipeline => pipelines::require_own(coordinator, caller, name, "stop it").await?,
     }
     let stop = GroupStop { kind, name: name.to_owned(), reason: control::stop_reason(caller) };

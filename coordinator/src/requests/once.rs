@@ -79,7 +79,7 @@ async fn propose_entry(
 ) -> Result<(), Error> {
     if caller.knows_lost_change {
         let why = "the fleet has lost your last change, so this one is not made; check your jobs \
-            with `fleetune jobs --all`, and then repeat the command";
+            with `fleetune job list --all`, and then repeat the command";
         return Err(Error::Invalid(why.into()));
     }
     let receipt = caller.request_key().map(|key| Receipt::new(key, removal));

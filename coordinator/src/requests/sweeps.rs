@@ -7,14 +7,13 @@ use fleetune_scheduler::sweep::check_extension;
 use fleetune_scheduler::sweep::control::keep_pipelines;
 use fleetune_shared::open_view::SweepDetails;
 use fleetune_shared::view_query::Importances;
-use fleetune_shared::{SweepChange, SweepPhase, SweepView, job_ranges};
+use fleetune_shared::{SweepChange, SweepView, job_ranges};
 
 use super::caller::Caller;
 use super::{once, views};
 use crate::coordinator::Coordinator;
 use crate::copies::Pinned;
 use crate::error::Error;
-use crate::paused_extensions::Extension;
 
 /// Applies a change to a sweep, if the caller may change it.
 pub(crate) async fn apply(
@@ -23,7 +22,7 @@ pub(crate) async fn apply(
     name: String,
     change: SweepChange,
 ) -> Result<SweepDetails, Error> {
-    let phase = require_changeable(coordinator, caller, &name).await?;
+    require_changeable(coordinator, caller, &name).await?;
     let _pinned = match (change, once::receipt(coordinator, caller)) {
         (SweepChange::Extend { trials }, None) => {
             let pinned = require_extensible(coordinator, &name, trials).await?;
@@ -38,24 +37,19 @@ pub(crate) async fn apply(
     };
     let now_ms = coordinator.clock.now_ms();
     let command = Command::ChangeSweep { sweep: name.clone(), change, now_ms };
-    let extension = extension_by(coordinator, caller);
-    coordinator.paused_extensions.forget(&name);
     once::propose(coordinator, caller, command).await?;
-    if phase == SweepPhase::Paused && matches!(change, SweepChange::Extend { .. }) {
-        coordinator.paused_extensions.record(name.clone(), extension);
-    }
     views::read(coordinator, caller, move |views| views.sweep(&name, Importances::Computed)).await?
 }
 
-/// Returns the phase of a sweep that the coordinator runs and the caller may change.
+/// Returns an error unless the coordinator runs the sweep and the caller may change it.
 pub(super) async fn require_changeable(
     coordinator: &Arc<Coordinator>,
     caller: &Caller,
     name: &str,
-) -> Result<SweepPhase, Error> {
+) -> Result<(), Error> {
     caller.set_subject(name);
     let sweep = name.to_owned();
-    let SweepView { user, trials, phase, .. } =
+    let SweepView { user, trials, .. } =
         views::read(coordinator, caller, move |views| views.sweep(&sweep, Importances::Omitted))
             .await??
             .into_released();
@@ -67,18 +61,7 @@ pub(super) async fn require_changeable(
         );
         return Err(Refusal::Sweep { sweep: name.to_owned(), why }.into());
     }
-    Ok(phase)
-}
-
-/// Returns whether the caller has extended a sweep during its present pause.
-pub(crate) fn awaits_resume(coordinator: &Coordinator, caller: &Caller, sweep: &SweepView) -> bool {
-    sweep.phase == SweepPhase::Paused
-        && coordinator.paused_extensions.has(&sweep.name, &extension_by(coordinator, caller))
-}
-
-fn extension_by(coordinator: &Coordinator, caller: &Caller) -> Extension {
-    let user = caller.user().map(|name| name.as_str().to_owned());
-    Extension { term: coordinator.node.status().term, user }
+    Ok(())
 }
 
 /// Returns an error unless the additional trials would begin and find their files.

@@ -35,7 +35,6 @@ use crate::gateways::Gateways;
 use crate::hub::HubFiles;
 use crate::journal::{Journal, Limits};
 use crate::local_admin::{has_login, record_authority, remove_local_admin, write_login};
-use crate::paused_extensions::PausedExtensions;
 use crate::peers::{Links, Peers};
 use crate::preflight::{PreflightRunner, Preflights};
 use crate::raft::storage::{DATABASE, Database, Disk, Log, SnapshotFolder};
@@ -268,7 +267,6 @@ async fn start(
         sessions: Sessions::default(),
         waits: Waits::default(),
         downloads: Downloads::default(),
-        paused_extensions: PausedExtensions::default(),
         answers: AnswerCache::default(),
         ends: EndsCache::default(),
         scorers: ScorerCache::default(),

@@ -42,7 +42,7 @@ impl ApiError {
     pub(super) fn outdated_agent(feature: &str) -> Self {
         let why = format!(
             "the agent that serves this model is too old for {feature}; upgrade it, or move the \
-             server with `fleetune agent drain` (`fleetune agents` lists the versions)"
+             server with `fleetune agent drain` (`fleetune agent list` lists the versions)"
         );
         Self::new(StatusCode::UNPROCESSABLE_ENTITY, "outdated_agent", why)
     }

@@ -8,8 +8,6 @@ use tonic::metadata::{MetadataMap, MetadataValue};
 /// Headers with one text in UTF-8 for each value.
 const WARNING: &str = "fleetune-warning-bin";
 const IDLE_KEY: &str = "fleetune-idle-key-bin";
-/// Header whose presence is its value.
-const AWAITS_RESUME: &str = "fleetune-awaits-resume";
 
 /// Limits of the remarks in one header. Some clients take only 8 KiB of headers.
 const VALUES_MAX: usize = 8;
@@ -27,8 +25,6 @@ pub struct Remarks {
     pub warnings: Vec<String>,
     /// Parameters of a sweep whose values all give the same weights.
     pub idle_keys: Vec<String>,
-    /// Whether the caller has extended the sweep during its present pause.
-    pub awaits_resume: bool,
 }
 
 impl Remarks {
@@ -60,9 +56,6 @@ impl Remarks {
                     .append_bin(header, MetadataValue::from_bytes(text.as_bytes()));
             }
         }
-        if self.awaits_resume {
-            response.metadata_mut().insert(AWAITS_RESUME, MetadataValue::from_static("1"));
-        }
         response
     }
 
@@ -76,7 +69,6 @@ impl Remarks {
             let mut remarks = remarks.borrow_mut();
             remarks.warnings.extend(texts(WARNING));
             remarks.idle_keys.extend(texts(IDLE_KEY));
-            remarks.awaits_resume |= headers.contains_key(AWAITS_RESUME);
         });
     }
 }
@@ -86,8 +78,7 @@ mod tests {
     use super::*;
 
     fn received(texts: &[String]) -> Remarks {
-        let sent =
-            Remarks { warnings: texts.to_vec(), idle_keys: texts.to_vec(), awaits_resume: false };
+        let sent = Remarks { warnings: texts.to_vec(), idle_keys: texts.to_vec() };
         let reply = sent.reply(0);
         COLLECTED.sync_scope(RefCell::default(), || {
             Remarks::note(reply.metadata());

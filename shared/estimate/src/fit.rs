@@ -4,8 +4,7 @@ use fleetune_shared::{ByteSize, Gpu, GpuTier, Recipe};
 use serde::{Deserialize, Serialize};
 
 use super::{Change, EstimateInterval, Headroom, Sizer, changes_to_fit};
-use crate::advice::{longest_length_as, most_rows_as};
-use crate::compat::TorchVariant;
+use crate::advice::{longest_length, most_rows};
 
 /// Fit of a recipe on a GPU.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -27,28 +26,16 @@ impl Fit {
     /// Computes the fit of a prepared recipe with the estimate `need`.
     #[must_use]
     pub fn of(sizer: &Sizer, recipe: &Recipe, need: &EstimateInterval, gpu: Gpu) -> Self {
-        Self::of_variant(sizer, TorchVariant::default(), recipe, need, gpu)
-    }
-
-    /// Computes the fit like [`Self::of`] for a variant of PyTorch.
-    #[must_use]
-    pub fn of_variant(
-        sizer: &Sizer,
-        variant: TorchVariant,
-        recipe: &Recipe,
-        need: &EstimateInterval,
-        gpu: Gpu,
-    ) -> Self {
         let headroom = Headroom::of(need, &gpu);
         let space = if gpu.tier() == GpuTier::Unusable { ByteSize(0) } else { gpu.usable() };
         Self {
             headroom,
-            length: longest_length_as(sizer, variant, recipe, space),
-            rows: most_rows_as(sizer, variant, recipe, space),
+            length: longest_length(sizer, recipe, space),
+            rows: most_rows(sizer, recipe, space),
             changes: match headroom {
-                Headroom::No => changes_to_fit(sizer, recipe, space, &|recipe| {
-                    sizer.size_as(variant, recipe).total()
-                }),
+                Headroom::No => {
+                    changes_to_fit(sizer, recipe, space, &|recipe| sizer.size(recipe).total())
+                }
                 Headroom::Comfortable | Headroom::Tight => None,
             },
             gpu,

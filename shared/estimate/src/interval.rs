@@ -68,9 +68,8 @@ impl EstimateInterval {
     }
 
     /// Returns the range for a run under PyTorch.
-    pub(super) fn for_torch(estimate: Estimate, counts_cached_blocks: bool) -> Self {
-        let allocator = if counts_cached_blocks { TORCH.allocator } else { 0.0 };
-        Self::new(estimate, &EstimateUncertainty { allocator, ..TORCH })
+    pub(super) fn for_torch(estimate: Estimate) -> Self {
+        Self::new(estimate, &TORCH)
     }
 
     fn new(estimate: Estimate, uncertainty: &EstimateUncertainty) -> Self {

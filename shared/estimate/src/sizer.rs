@@ -6,7 +6,6 @@ use fleetune_shared::{ByteSize, Device, MemoryPlan, ModelSpec, Recipe};
 
 use super::torch::TorchRun;
 use super::{EstimateInterval, HostMemory, TorchSetting};
-use crate::compat::TorchVariant;
 use crate::model_shape::SizingSpec;
 use crate::run::{Rollout, Run};
 use crate::run_plan::{finest_division, least_host};
@@ -47,20 +46,12 @@ impl Sizer {
     /// Estimates a prepared recipe.
     #[must_use]
     pub fn size(&self, recipe: &Recipe) -> EstimateInterval {
-        self.size_as(TorchVariant::default(), recipe)
-    }
-
-    /// Estimates a prepared recipe for a variant of PyTorch. Fleetune's engine has no variants.
-    #[must_use]
-    pub fn size_as(&self, variant: TorchVariant, recipe: &Recipe) -> EstimateInterval {
         match self {
             Self::Fleetune { model, device } => EstimateInterval::for_fleetune(
                 crate::estimate_training(model, recipe, *device),
                 *device,
             ),
-            Self::Torch { shape, setting } => {
-                TorchRun::new(shape, recipe, setting, variant).interval()
-            }
+            Self::Torch { shape, setting } => TorchRun::new(shape, recipe, setting).interval(),
         }
     }
 

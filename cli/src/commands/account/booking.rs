@@ -30,9 +30,6 @@ pub(crate) enum Booking {
     /// its owner until you stop them.
     #[command(alias = "stop")]
     Cancel(BookingArg),
-    /// End a booking, as `booking cancel` does.
-    #[command(hide = true)]
-    End(BookingArg),
 }
 
 #[derive(Debug, Args)]
@@ -57,7 +54,7 @@ impl Booking {
             Self::Show(BookingArg { id }) => {
                 Bookings(&context.client()?).get(BookingId(id)).await?
             }
-            Self::Cancel(BookingArg { id }) | Self::End(BookingArg { id }) => {
+            Self::Cancel(BookingArg { id }) => {
                 Bookings(&context.client()?).end(BookingId(id)).await?
             }
         };

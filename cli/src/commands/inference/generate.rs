@@ -40,13 +40,14 @@ use crate::recipe::{BaseModel, adapter_path, start_tools};
 #[derive(Debug, Args)]
 pub(crate) struct Generate {
     #[arg(value_name = "MODEL", help = MODEL_HELP)]
-    #[arg(required_unless_present_any = ["model", "adapter", "recipe", "job"])]
-    named: Option<String>,
-    #[arg(long, value_name = "MODEL", help = BASE_HELP, conflicts_with_all = ["model", "adapter"])]
+    #[arg(required_unless_present_any = ["recipe", "job"])]
+    named: Option<PathBuf>,
+    #[arg(long, value_name = "MODEL", help = BASE_HELP)]
     base: Option<PathBuf>,
-    #[arg(long, hide = true)]
+    // The roles of MODEL and `--base`, which `run` assigns.
+    #[arg(skip)]
     model: Option<PathBuf>,
-    #[arg(long, hide = true)]
+    #[arg(skip)]
     adapter: Option<PathBuf>,
     #[command(flatten)]
     format: PromptArgs,
@@ -85,15 +86,9 @@ pub(crate) struct Generate {
 }
 
 impl Generate {
-    /// Takes the first argument as the model, or as the start of the prompt if a flag names the model.
+    /// Takes MODEL as the model or the adapter, and requires either a prompt or rows.
     fn place_first_argument(&mut self) -> Result<(), Failure> {
-        let first = self.named.take();
-        if self.model.is_none() && self.adapter.is_none() {
-            (self.model, self.adapter) =
-                model_and_adapter(first.map(PathBuf::from), self.base.take());
-        } else if let Some(word) = first {
-            self.prompt.insert(0, word);
-        }
+        (self.model, self.adapter) = model_and_adapter(self.named.take(), self.base.take());
         let has_rows = self.rows.are_named() || !self.columns.is_empty();
         match (self.prompt.first(), has_rows) {
             (Some(word), true) => Err(Failure::usage(&format!(
@@ -290,14 +285,10 @@ mod tests {
     }
 
     #[test]
-    fn the_first_argument_is_the_model_unless_a_flag_names_one() {
+    fn the_first_argument_is_the_model() {
         assert_eq!(parts("7 plus 2").unwrap(), ["7", "", "plus 2"]);
         assert_eq!(parts("7 --base m plus 2").unwrap(), ["m", "7", "plus 2"]);
         assert_eq!(parts("7 --data d").unwrap(), ["7", "", ""]);
-        assert_eq!(parts("--model m 7 plus 2").unwrap(), ["m", "", "7 plus 2"]);
-        assert_eq!(parts("7 --adapter a").unwrap(), ["", "a", "7"]);
-        for line in ["7", "--model m", "--model m --data d 7", "--model m --column a=b 7"] {
-            assert!(parts(line).is_err(), "{line}");
-        }
+        assert!(parts("7").is_err());
     }
 }

@@ -126,9 +126,6 @@ enum Action {
     ///
     /// Its jobs return to the queue.
     Remove(AgentArg),
-    /// Remove an agent that is gone, as `agent remove` does
-    #[command(hide = true)]
-    Forget(AgentArg),
 }
 
 #[derive(Debug, Args)]
@@ -152,6 +149,7 @@ pub(crate) struct GpuArgs {
     vram: Option<ByteSize>,
     /// Name that the fleet shows for the GPU, such as "RTX 3080"; only with --device cpu does a
     /// known name also set --vram
+    // Installed units may contain the aliases of this flag and of `--max-jobs-per-gpu`.
     #[arg(long, value_name = "NAME", alias = "card")]
     gpu_name: Option<String>,
     /// Index of the GPU in nvidia-smi, a list, or `all` [default: the first in
@@ -307,7 +305,7 @@ impl Agent {
                     }
                     Action::Pause { name } => pause(context, &name, true).await?,
                     Action::Resume { name } => resume(context, &name).await?,
-                    Action::Remove(AgentArg { name }) | Action::Forget(AgentArg { name }) => {
+                    Action::Remove(AgentArg { name }) => {
                         context.client()?.forget_agent(&name).await?;
                         let text = format!(
                             "removed agent {name}; if it comes back, it joins as a new one"

@@ -4,13 +4,11 @@ use clap::ValueEnum;
 use fleetune_shared::recipe::{FinetuningTask, RecipeKeys};
 use serde_json::{Value, json};
 
-use crate::Failure;
-
 /// Values of `--task`.
 pub(crate) const TASKS: [&str; 11] =
     ["sft", "dpo", "kto", "orpo", "cpo", "simpo", "reward", "grpo", "rloo", "online_dpo", "ppo"];
 
-/// Training method that stands for several recipe keys. The hidden values predate `--task`.
+/// Training method that stands for several recipe keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Method {
     Lora,
@@ -18,41 +16,16 @@ pub(crate) enum Method {
     Ia3,
     Qlora,
     Full,
-    #[value(hide = true)]
-    Dpo,
-    #[value(hide = true)]
-    Kto,
-    #[value(hide = true)]
-    Orpo,
-    #[value(hide = true)]
-    Cpo,
-    #[value(hide = true)]
-    Simpo,
-    #[value(hide = true)]
-    Reward,
-    #[value(hide = true)]
-    Grpo,
-    #[value(hide = true)]
-    Rloo,
-    #[value(name = "online_dpo", alias = "online-dpo", hide = true)]
-    OnlineDpo,
-    #[value(hide = true)]
-    Ppo,
 }
 
 impl Method {
-    /// Returns the recipe keys of this method and of `--task`. Refuses two different tasks.
-    pub(crate) fn keys_with(self, task: Option<&str>) -> Result<Value, Failure> {
+    /// Returns the recipe keys of this method and of `--task`.
+    pub(crate) fn keys_with(self, task: Option<&str>) -> Value {
         let mut keys = self.keys();
-        let Some(task) = task else { return Ok(keys) };
-        if let Some(own) = keys["task"].as_str().filter(|own| *own != task) {
-            return Err(Failure::usage(&format!(
-                "--method {own} and --task {task} name two tasks"
-            ))
-            .hint("leave out --method, or choose one such as lora or qlora"));
+        if let Some(task) = task {
+            keys["task"] = task.into();
         }
-        keys["task"] = task.into();
-        Ok(keys)
+        keys
     }
 
     fn keys(self) -> Value {
@@ -62,16 +35,6 @@ impl Method {
             Self::Ia3 => json!({"peft_type": "IA3"}),
             Self::Qlora => json!({"load_in_4bit": true, "bnb_4bit_use_double_quant": true}),
             Self::Full => json!({"use_peft": false}),
-            Self::Dpo => json!({"task": "dpo"}),
-            Self::Kto => json!({"task": "kto"}),
-            Self::Orpo => json!({"task": "orpo"}),
-            Self::Cpo => json!({"task": "cpo"}),
-            Self::Simpo => json!({"task": "simpo"}),
-            Self::Reward => json!({"task": "reward"}),
-            Self::Grpo => json!({"task": "grpo"}),
-            Self::Rloo => json!({"task": "rloo"}),
-            Self::OnlineDpo => json!({"task": "online_dpo"}),
-            Self::Ppo => json!({"task": "ppo"}),
         }
     }
 

@@ -30,8 +30,3 @@ pub(crate) fn result_in_fleet(name: &str) -> Result<Selector, Failure> {
         Failure::from(why).hint("with --fleet, the model is a result such as 7 or sweep:NAME")
     })
 }
-
-/// Returns the error for `--weights` with a registered version.
-pub(crate) fn weights_of_version() -> Failure {
-    Failure::usage("a registered version has one set of weights; leave out --weights")
-}

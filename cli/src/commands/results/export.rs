@@ -29,7 +29,7 @@ pub(crate) struct Export {
     #[arg(value_name = "MODEL", help = MODEL_HELP)]
     what: PathBuf,
     /// GGUF file to write
-    #[arg(long = "out", alias = "gguf", value_name = "FILE")]
+    #[arg(long = "out", value_name = "FILE")]
     gguf: PathBuf,
     #[command(flatten)]
     overwrite: OverwriteArgs,

@@ -10,25 +10,24 @@ use fleetune_proto::{Client, ClientError};
 use fleetune_shared::registry::VersionDetails;
 use fleetune_shared::{
     ArtifactKind, JobId, JobSpec, MergeOnto, MergeOrder, MergeSpec, Notice, Submission,
-    TrainerEvent, Weights, Work,
+    TrainerEvent, Work,
 };
 use fleetune_train::Observer;
 use serde_json::json;
 
 use crate::Failure;
-use crate::commands::options::model::{BASE_HELP, result_in_fleet, weights_of_version};
+use crate::commands::options::model::{BASE_HELP, result_in_fleet};
 use crate::commands::options::overwrite::OverwriteArgs;
 use crate::commands::submission::{SendArgs, Submitter};
 use crate::context::{Context, block_on, block_on_to_the_end};
-use crate::fleet::{FollowMode, JobWeights, Selector, parse_weights, version_unless_job};
+use crate::fleet::{FollowMode, JobWeights, Selector, version_unless_job};
 use crate::model_card::{add_card, card_of_merge};
 use crate::output::{Output, seconds};
 use crate::recipe::{adapter_path, base_path, card_of_adapter, local_path, weights_of_training};
 
 /// Flags that only a merge on this machine takes.
-const LOCAL_FLAGS: [&str; 8] = [
+const LOCAL_FLAGS: [&str; 7] = [
     "base",
-    "adapter",
     "out",
     "onto",
     "rounding",
@@ -49,15 +48,12 @@ const LOCAL_FLAGS: [&str; 8] = [
 pub(crate) struct Merge {
     /// An adapter: a folder, a name of the Hugging Face hub, or a result such as 7, last, 7@best,
     /// job:NAME, sweep:NAME or model:NAME@ALIAS
-    #[arg(value_name = "MODEL", conflicts_with_all = ["adapter", "job"])]
-    #[arg(required_unless_present_any = ["adapter", "job"])]
-    named: Option<PathBuf>,
+    #[arg(value_name = "MODEL")]
+    named: PathBuf,
     #[arg(long, value_name = "MODEL", help = BASE_HELP)]
     base: Option<PathBuf>,
-    #[arg(long, hide = true)]
-    adapter: Option<PathBuf>,
     /// Folder for the merged model
-    #[arg(long, value_name = "DIR", conflicts_with_all = ["wait", "priority", "weights"])]
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["wait", "priority"])]
     out: Option<PathBuf>,
     #[command(flatten)]
     overwrite: OverwriteArgs,
@@ -80,10 +76,6 @@ pub(crate) struct Merge {
     /// Run as a job of the fleet, on a result or a checkpoint that it stores
     #[arg(long, conflicts_with_all = LOCAL_FLAGS)]
     fleet: bool,
-    #[arg(long, hide = true, conflicts_with_all = LOCAL_FLAGS)]
-    job: Option<Selector>,
-    #[arg(long, hide = true, value_parser = parse_weights)]
-    weights: Option<Weights>,
     #[command(flatten, next_help_heading = "With --fleet")]
     send: SendArgs,
 }
@@ -148,32 +140,23 @@ impl Merge {
             Rounding::Nearest => MergeRounding::Nearest,
             Rounding::Stochastic => MergeRounding::Stochastic,
         });
-        let job = match &self.named {
-            Some(name) if self.fleet => Some(result_in_fleet(&name.to_string_lossy())?),
-            _ => self.job,
-        };
-        match (self.base, self.named.or(self.adapter), self.out, job) {
-            (base, Some(name), Some(out), None) => {
-                self.send.refuse_without("--fleet")?;
-                let model = match base {
-                    Some(base) => local_path(context, &base)?,
-                    None => base_path(context, &name)?,
-                };
-                let adapter = adapter_path(context, &name)?;
-                let onto =
-                    onto.map_or_else(|| weights_of_training(context, &name, &adapter), Ok)?;
-                let other_base = self.allow_other_base;
-                run_locally(
-                    context,
-                    self.overwrite,
-                    &name,
-                    MergeOrder { model, adapter, out, onto, other_base },
-                    rounding,
-                )
-            }
-            (.., Some(job)) => block_on(run_in_fleet(context, job, self.weights, &self.send)),
-            _ => Err(Failure::usage("give --out DIR to merge on this machine, or --fleet")),
+        let name = self.named;
+        if self.fleet {
+            let job = result_in_fleet(&name.to_string_lossy())?;
+            return block_on(run_in_fleet(context, job, &self.send));
         }
+        let Some(out) = self.out else {
+            return Err(Failure::usage("give --out DIR to merge on this machine, or --fleet"));
+        };
+        self.send.refuse_without("--fleet")?;
+        let model = match self.base {
+            Some(base) => local_path(context, &base)?,
+            None => base_path(context, &name)?,
+        };
+        let adapter = adapter_path(context, &name)?;
+        let onto = onto.map_or_else(|| weights_of_training(context, &name, &adapter), Ok)?;
+        let order = MergeOrder { model, adapter, out, onto, other_base: self.allow_other_base };
+        run_locally(context, self.overwrite, &name, order, rounding)
     }
 }
 
@@ -218,19 +201,13 @@ impl Observer for LogObserver<'_> {
     }
 }
 
-async fn run_in_fleet(
-    context: &Context,
-    job: Selector,
-    choice: Option<Weights>,
-    send: &SendArgs,
-) -> Result<(), Failure> {
+async fn run_in_fleet(context: &Context, job: Selector, send: &SendArgs) -> Result<(), Failure> {
     let client = context.client()?;
     let mut submitter = Submitter::new(send, &context.output);
     let spec = match version_unless_job(&client, &job.reference.to_string()).await? {
-        Some(_) if choice.is_some() => return Err(weights_of_version()),
         Some(version) => submitter.stored_work(merge_of_version(&version)?, None),
         None => {
-            let weights = job.weights(&client, choice).await?;
+            let weights = job.weights(&client, None).await?;
             weights.announce(&context.output);
             let id = weights.job.id;
             submitter.stored_work(merge_of(weights)?, Some(id))

@@ -6,15 +6,14 @@ use clap::Args;
 use fleetune_proto::Client;
 use fleetune_shared::registry::VersionDetails;
 use fleetune_shared::result_files::RESULTS_FILE;
-use fleetune_shared::{Artifact, ArtifactFile, ArtifactKind, JobId, JobRef, Weights};
+use fleetune_shared::{Artifact, ArtifactFile, ArtifactKind, JobId, JobRef};
 use serde_json::{Value, json};
 
 use crate::Failure;
-use crate::commands::options::model::weights_of_version;
 use crate::commands::options::overwrite::{FolderOutput, NO_INPUTS, OverwriteArgs};
 use crate::context::Context;
 use crate::fleet::{
-    CARD_RECORD, JobWeights, PullRecord, PulledFolder, Selector, base_files, parse_weights, pull,
+    CARD_RECORD, JobWeights, PullRecord, PulledFolder, Selector, base_files, pull,
     version_unless_job,
 };
 use crate::model_card::{add_card, card_of_job, card_of_version};
@@ -51,8 +50,6 @@ pub(crate) struct Pull {
     out: PathBuf,
     #[command(flatten)]
     overwrite: OverwriteArgs,
-    #[arg(long, hide = true, value_parser = parse_weights)]
-    weights: Option<Weights>,
 }
 
 impl Pull {
@@ -63,7 +60,7 @@ impl Pull {
             return Box::pin(self.pull_version(&client, &version, &out, output)).await;
         }
         let job = Selector::of_result(self.job.clone());
-        let mut weights = job.files(&client, self.weights).await?;
+        let mut weights = job.files(&client, None).await?;
         let id = weights.job.id;
         let later = job.last_of_any_kind(&client).await?.filter(|last| *last != id);
         let fetch = async |weights: JobWeights| {
@@ -108,9 +105,6 @@ impl Pull {
         out: &FolderOutput,
         output: &Output,
     ) -> Result<(), Failure> {
-        if self.weights.is_some() {
-            return Err(weights_of_version());
-        }
         let VersionDetails { id, version } = found;
         let (result, card) = (version.weights.artifact(), card_of_version(client, found).await?);
         let folder = PulledFolder::plan(&self.out, &result)?;

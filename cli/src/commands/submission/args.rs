@@ -147,7 +147,7 @@ pub(crate) struct TrainingArgs {
     #[command(flatten)]
     pub(crate) send: SendArgs,
     /// Run only on a GPU whose name contains this text, such as "RTX 4000"
-    #[arg(long, value_name = "NAME", alias = "card")]
+    #[arg(long, value_name = "NAME")]
     gpu: Option<String>,
     /// Run only on an agent with this label; may be given several times
     #[arg(long = "label", value_name = "WORD")]

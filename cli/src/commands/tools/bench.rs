@@ -32,10 +32,8 @@ pub(crate) struct Bench {
     #[arg(long, default_value = "auto")]
     device: DeviceArg,
     /// A whole model: a folder, a GGUF file, a name of the Hugging Face hub, or a result such as 7
-    #[arg(value_name = "MODEL", required_unless_present = "model", conflicts_with = "model")]
-    named: Option<PathBuf>,
-    #[arg(long, hide = true)]
-    model: Option<PathBuf>,
+    #[arg(value_name = "MODEL")]
+    model: PathBuf,
     /// Training method
     #[arg(long, value_enum, default_value = "lora", value_name = "METHOD")]
     method: Method,
@@ -72,9 +70,7 @@ pub(crate) struct Bench {
 
 impl Bench {
     pub(crate) fn run(mut self, context: &Context) -> Result<(), Failure> {
-        let name = self.named.as_ref().or(self.model.as_ref());
-        let model = local_path(context, name.ok_or_else(|| Failure::usage("a model is missing"))?)?;
-        self.model = Some(model.clone());
+        self.model = local_path(context, &self.model)?;
         let work = scratch_folder()?;
         let synthetic = work.path().join("rows.jsonl");
         let data = match &self.data {
@@ -105,7 +101,7 @@ impl Bench {
         } else if self.data.is_none() {
             // Every step trains on the same rows.
             let (rows, tokens) = synthetic_size(&recipe);
-            let vocab_size = fleetune_model::spec_of(&model)?.vocab_size;
+            let vocab_size = fleetune_model::spec_of(&self.model)?.vocab_size;
             write_rows(&synthetic, &recipe.objective, rows, tokens, vocab_size)?;
         }
         let device = self.device.resolve(&context.output);
@@ -151,7 +147,7 @@ impl Bench {
         if let Some(dtype) = &self.dtype {
             set(json!({"dtype": dtype}));
         }
-        set(self.method.keys_with(self.task.as_deref())?);
+        set(self.method.keys_with(self.task.as_deref()));
         let file = RecipeKeys::from_value(Value::Object(keys))?;
         let mut file = self.set.changes()?.apply(&file)?.announced(output);
         complete_online(&mut file);
@@ -198,7 +194,7 @@ mod tests {
     }
 
     fn recipe(flags: &str) -> Result<Recipe, Failure> {
-        let words = "bench --model m".split(' ').chain(flags.split(' ').filter(|w| !w.is_empty()));
+        let words = "bench m".split(' ').chain(flags.split(' ').filter(|w| !w.is_empty()));
         let file = Line::try_parse_from(words)
             .unwrap()
             .bench
@@ -246,12 +242,5 @@ mod tests {
         assert!(message("--set packin=true").contains("did you mean `packing`"));
         assert!(message("--dtype float17").contains("`dtype`"));
         assert!(message("--set packing").contains("expected KEY=VALUE"));
-    }
-
-    #[test]
-    fn two_tasks_are_refused() {
-        assert!(recipe("--method dpo --task dpo").is_ok());
-        let refused = format!("{:?}", recipe("--method dpo --task kto"));
-        assert!(refused.contains("--method dpo and --task kto name two tasks"), "{refused}");
     }
 }

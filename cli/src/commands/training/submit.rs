@@ -3,7 +3,6 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use fleetune_estimate::compat::TorchVariant;
 use fleetune_shared::{ByteSize, Device, Estimate, JobSpec, Submission};
 use serde_json::{Value, json};
 
@@ -139,8 +138,8 @@ impl Show for Plan<'_> {
             ),
             None => {
                 let sizer = self.planned.sizer(Device::Cuda);
-                let (variant, cards) = (TorchVariant::default(), Targets::Cards(known_gpus()));
-                report_of(&sizer, None, variant, recipe, &cards, ByteSize(0)).table(style)
+                let cards = Targets::Cards(known_gpus());
+                report_of(&sizer, recipe, &cards, ByteSize(0)).table(style)
             }
         };
         let files = files.text("no files");

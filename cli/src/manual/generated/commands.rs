@@ -250,7 +250,7 @@ mod tests {
         check("fleetune", &line, &Section::all(&page));
         assert!(page.contains("\n### fleetune sweep best\n"));
         assert!(page.contains("```text\nfleetune sweep best [OPTIONS] <NAME>\n```"));
-        assert!(!page.contains("--gguf") && !page.contains("fleetune agent forget"));
+        assert!(!page.contains("--only-kernels") && !page.contains("### fleetune trainer"));
         assert!(page.contains("](../train/sweeps.md).") && !page.contains("Manual: `"));
         assert_eq!(page.matches("- `--coordinator <ADDRESS>`").count(), 1);
         assert!(!page.contains("fleetune trainer") && !page.contains("--new-job"));

@@ -5,7 +5,6 @@ mod json_keys;
 pub(crate) mod rewards;
 pub(crate) mod views;
 
-use fleetune_estimate::compat::TorchVariant;
 use fleetune_estimate::{Change, EstimateInterval, Fit, Headroom};
 use fleetune_shared::open_view::JobLine;
 use fleetune_shared::peft::{Lint, Reader};
@@ -151,7 +150,7 @@ fn report_on(
     gib: &[u64],
 ) -> EstimateReport {
     let cards = Targets::Cards(gib.iter().copied().map(gpu).collect());
-    report_of(sizer, None, TorchVariant::default(), recipe, &cards, ByteSize(0))
+    report_of(sizer, recipe, &cards, ByteSize(0))
 }
 
 #[test]

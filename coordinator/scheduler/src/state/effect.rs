@@ -41,14 +41,14 @@ pub enum Submitted {
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum Refusal {
     /// The job does not exist.
-    #[error("job {0} does not exist or was removed; `fleetune jobs --all` lists those that do")]
+    #[error("job {0} does not exist or was removed; `fleetune job list --all` lists those that do")]
     UnknownJob(JobId),
     /// The agent does not exist.
-    #[error("agent `{0}` does not exist; `fleetune agents` lists those that do")]
+    #[error("agent `{0}` does not exist; `fleetune agent list` lists those that do")]
     UnknownAgent(AgentName),
     /// The name belongs to another agent.
     #[error(
-        "agent name `{0}` belongs to another agent; start this one with another --name, or with the data folder it had before; if the other one is gone for good, `fleetune agent forget {0}` frees the name"
+        "agent name `{0}` belongs to another agent; start this one with another --name, or with the data folder it had before; if the other one is gone for good, `fleetune agent remove {0}` frees the name"
     )]
     NameTaken(AgentName),
     /// The join token is not valid.

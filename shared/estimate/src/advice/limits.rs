@@ -6,18 +6,17 @@ use fleetune_shared::{ByteSize, MemoryPlan, Recipe};
 use super::change::prepared;
 use crate::Sizer;
 use crate::bisect::largest;
-use crate::compat::TorchVariant;
 use crate::run_plan::RunPlan;
 
 /// Returns the estimate of a recipe file in bytes, or `None` if the recipe is not valid.
-fn need(sizer: &Sizer, variant: TorchVariant, file: RecipeKeys) -> Option<ByteSize> {
-    Some(sizer.size_as(variant, &prepared(sizer, file)?).total())
+fn need(sizer: &Sizer, file: RecipeKeys) -> Option<ByteSize> {
+    Some(sizer.size(&prepared(sizer, file)?).total())
 }
 
 /// Returns the estimate of a recipe file whose micro-batches pass whole. In divided passes, any number of
 /// rows would fit.
-fn need_in_one_pass(sizer: &Sizer, variant: TorchVariant, file: RecipeKeys) -> Option<ByteSize> {
-    let Sizer::Fleetune { model, device } = sizer else { return need(sizer, variant, file) };
+fn need_in_one_pass(sizer: &Sizer, file: RecipeKeys) -> Option<ByteSize> {
+    let Sizer::Fleetune { model, device } = sizer else { return need(sizer, file) };
     let recipe = prepared(sizer, file)?;
     let activations = MemoryPlan::uniform(recipe.gradient_checkpointing);
     Some(RunPlan { activations, ..RunPlan::default() }.estimate(model, &recipe, *device).total())
@@ -34,20 +33,11 @@ pub(super) const LENGTH_STEP: u64 = 64;
 /// the model's limit. Generated answers keep their length, and prompts get the rest.
 #[must_use]
 pub fn longest_length(sizer: &Sizer, recipe: &Recipe, space: ByteSize) -> Option<u64> {
-    longest_length_as(sizer, TorchVariant::default(), recipe, space)
-}
-
-pub(crate) fn longest_length_as(
-    sizer: &Sizer,
-    variant: TorchVariant,
-    recipe: &Recipe,
-    space: ByteSize,
-) -> Option<u64> {
     let most = sizer.length_max().unwrap_or(LENGTH_MAX).min(LENGTH_MAX);
     let fits = |length| {
         let file = recipe.keys().clone();
         let file = RecipeKeys { max_length: Some(length), max_prompt_length: None, ..file };
-        need(sizer, variant, file).is_some_and(|need| need <= space)
+        need(sizer, file).is_some_and(|need| need <= space)
     };
     if fits(most) {
         return Some(most);
@@ -62,15 +52,6 @@ pub(crate) fn longest_length_as(
 /// runs with more rows, in several passes.
 #[must_use]
 pub fn most_rows(sizer: &Sizer, recipe: &Recipe, space: ByteSize) -> Option<u64> {
-    most_rows_as(sizer, TorchVariant::default(), recipe, space)
-}
-
-pub(crate) fn most_rows_as(
-    sizer: &Sizer,
-    variant: TorchVariant,
-    recipe: &Recipe,
-    space: ByteSize,
-) -> Option<u64> {
     let online = recipe.objective.online();
     // A step has whole groups of answers.
     let group = online
@@ -85,7 +66,7 @@ pub(crate) fn most_rows_as(
             steps_per_generation: None,
             ..recipe.keys().clone()
         };
-        need_in_one_pass(sizer, variant, file).is_some_and(|need| need <= space)
+        need_in_one_pass(sizer, file).is_some_and(|need| need <= space)
     };
     let groups = largest(ROWS_MAX / group, |groups| fits(groups * group));
     let part = || (1..group).rev().find(|rows| group.is_multiple_of(*rows) && fits(*rows));

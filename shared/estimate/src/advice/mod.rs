@@ -10,6 +10,5 @@ mod streaming;
 pub use change::{Change, CompletionKey, advised_keys, changed};
 pub use images::smaller_images;
 pub use limits::{longest_length, most_rows};
-pub(crate) use limits::{longest_length_as, most_rows_as};
 pub use search::{changes_to_fit, micro_batch_min};
 pub use streaming::{streaming_advice, streaming_advice_within};

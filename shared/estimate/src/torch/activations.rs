@@ -2,8 +2,8 @@
 
 use fleetune_shared::recipe::{Method, Quantization};
 
-use super::{Attention, F32, HALF, TorchRun};
-use crate::model_shape::{Linear, Slot};
+use super::{Attention, F32, TorchRun};
+use crate::model_shape::Linear;
 
 impl TorchRun<'_> {
     /// Returns the bytes that one block keeps without activation checkpointing.
@@ -38,11 +38,9 @@ impl TorchRun<'_> {
             Attention::Eager | Attention::Sdpa => q,
             Attention::Flash => kv,
         };
-        // Values that are a view of a fused output keep all of it.
-        let values = if self.traits.fuses_qkv { q + 2 * kv } else { keys };
         let lse = F32 * u128::from(self.shape.num_attention_heads);
         let inputs = if self.base_is_trainable() { u128::from(self.shape.hidden_size) } else { 0 };
-        self.element_bytes() * (q + keys + values + q + inputs) + lse
+        self.element_bytes() * (q + 2 * keys + q + inputs) + lse
     }
 
     /// Returns the bytes of scores. Eager attention keeps them twice: the f32 result of the softmax
@@ -73,23 +71,12 @@ impl TorchRun<'_> {
             layers.iter().map(|layer| u128::from(layer.blocks) * each(self, layer)).sum()
         };
         let adapters = match &self.recipe.method {
-            Method::Lora(_) => in_all_blocks(self.lora_layers(), Self::lora_activations),
+            Method::Lora(_) => in_all_blocks(self.adapted(), Self::lora_activations),
             Method::Ia3(_) => in_all_blocks(self.adapted(), Self::ia3_activations),
             Method::Full | Method::Freeze(_) => 0,
         };
         let quantized = if self.is_quantized() { self.quantized_activations() } else { 0 };
         adapters / u128::from(self.shape.num_hidden_layers) + quantized
-    }
-
-    /// Returns the layers with a LoRA pair. Fused projections count once.
-    fn lora_layers(&self) -> Vec<Linear> {
-        let (mut layers, mut is_counted) = (self.adapted(), false);
-        layers.retain(|linear| {
-            let is_fused = self.traits.fuses_qkv
-                && matches!(linear.slot, Slot::Query | Slot::Key | Slot::Value);
-            !is_fused || !std::mem::replace(&mut is_counted, true)
-        });
-        layers
     }
 
     /// Returns the bytes per token kept by a LoRA pair: the input of A for its gradient, converted
@@ -99,10 +86,9 @@ impl TorchRun<'_> {
         let Some(lora) = self.lora() else { return 0 };
         let (inp, out) = (u128::from(linear.inp), u128::from(linear.out));
         let times = if linear.count > 1 { u128::from(self.shape.experts_used) } else { 1 };
-        let adapter = if self.traits.trains_in_half { self.element_bytes() } else { F32 };
         let mask = if lora.dropout > 0.0 { inp } else { 0 };
-        let dora = if lora.use_dora { out * (self.element_bytes() + adapter) } else { 0 };
-        times * (adapter * inp + mask + dora)
+        let dora = if lora.use_dora { out * (self.element_bytes() + F32) } else { 0 };
+        times * (F32 * inp + mask + dora)
     }
 
     /// Returns the bytes per token kept by IA³: an f32 copy of a scaled input, or the output before
@@ -123,7 +109,6 @@ impl TorchRun<'_> {
         let inputs = h + read_by_mlp + f * u128::from(self.shape.experts_used);
         match self.recipe.quantization {
             Quantization::EightBit { .. } => inputs,
-            _ if self.traits.keeps_quantized_inputs => HALF * inputs,
             _ => 0,
         }
     }

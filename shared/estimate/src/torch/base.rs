@@ -12,8 +12,7 @@ impl TorchRun<'_> {
     /// bitsandbytes are f32 (PEFT's `prepare_model_for_kbit_training`).
     pub(super) fn weights(&self) -> u128 {
         let all = u128::from(self.shape.parameters());
-        let linears = u128::from(self.shape.linear_elements() + self.quantized_head());
-        let rest = if self.traits.upcasts_unquantized { F32 } else { HALF };
+        let linears = u128::from(self.shape.linear_elements());
         let quantised = |packed: u128, rest: u128| packed + rest * all.saturating_sub(linears);
         if !self.recipe.method.makes_adapter() {
             return self.trainable_element_bytes() * all;
@@ -27,11 +26,11 @@ impl TorchRun<'_> {
                 // 256 blocks.
                 let constants =
                     if four.double { blocks + F32 * blocks / 256 } else { F32 * blocks };
-                quantised(linears / 2 + constants, rest)
+                quantised(linears / 2 + constants, F32)
             }
             // One byte per element and one f32 per row. Rows have about `hidden_size` elements.
             Quantization::EightBit { .. } => {
-                quantised(linears + F32 * linears / u128::from(self.shape.hidden_size), rest)
+                quantised(linears + F32 * linears / u128::from(self.shape.hidden_size), F32)
             }
             _ => self.element_bytes() * all,
         }
@@ -59,12 +58,7 @@ impl TorchRun<'_> {
         if self.setting.gptq {
             return HALF * u128::from(self.shape.block_linears()) + 12 * u128::from(largest);
         }
-        HALF * u128::from(largest.max(self.quantized_head()))
-    }
-
-    /// Returns the number of the head's elements that are quantised with the linear layers.
-    fn quantized_head(&self) -> u64 {
-        if self.traits.quantizes_head { self.shape.table() } else { 0 }
+        HALF * u128::from(largest)
     }
 
     /// Returns the bytes of 16-bit copies that autocast makes of f32 weights. They exist until the

@@ -25,7 +25,6 @@ use fleetune_shared::recipe::{CheckpointingLevel, Objective, Quantization};
 use fleetune_shared::{ByteSize, Estimate, Recipe};
 
 use super::EstimateInterval;
-use crate::compat::{TorchTraits, TorchVariant};
 use crate::model_shape::SizingSpec;
 
 pub use context::GpuClass;
@@ -46,7 +45,6 @@ pub(super) struct TorchRun<'a> {
     shape: &'a SizingSpec,
     recipe: &'a Recipe,
     setting: &'a TorchSetting,
-    traits: TorchTraits,
     /// Sequences in a training micro-batch.
     rows: u128,
     tokens: u128,
@@ -57,54 +55,37 @@ impl<'a> TorchRun<'a> {
         shape: &'a SizingSpec,
         recipe: &'a Recipe,
         setting: &'a TorchSetting,
-        variant: TorchVariant,
     ) -> Self {
-        let trains_bf16_weights =
-            !recipe.method.makes_adapter() && recipe.quantization == Quantization::Bfloat16;
-        let traits = variant.traits(trains_bf16_weights);
         let rows =
             recipe.batching.micro_batch as u128 * recipe.objective.completions_per_row() as u128;
-        Self { shape, recipe, setting, traits, rows, tokens: rows * recipe.data.max_length as u128 }
+        Self { shape, recipe, setting, rows, tokens: rows * recipe.data.max_length as u128 }
     }
 
     /// Returns the estimate of the phase with the most memory, with its range.
     pub(super) fn interval(&self) -> EstimateInterval {
-        let TorchTraits { bucket_bytes, counts_cached_blocks, counts_context, .. } = self.traits;
         let always = Estimate {
             weights: size(self.weights()),
             adapter: size(self.adapter()),
             optimizer: size(self.optimizer()),
-            runtime: size(if counts_context { self.setting.family.bytes() } else { 0 }),
+            runtime: size(self.setting.family.bytes()),
             ..Estimate::default()
         };
         let accumulated = if self.recipe.batching.accumulation > 1 { self.gradients() } else { 0 };
-        let head = Estimate {
+        // The head and the backward pass add up, because neither fits into the blocks that the other freed.
+        let passes = Estimate {
             activations: size(self.saved_activations()),
             logits: size(self.logits()),
             gradients: size(accumulated.max(self.head_gradient())),
-            workspace: size(self.casts() + bucket_bytes),
-            ..always
-        };
-        let block = self.block_workspace() + self.dequantized_bytes();
-        let backward = Estimate {
-            activations: head.activations,
-            gradients: head.gradients,
-            workspace: size(self.casts() + bucket_bytes + block),
+            workspace: size(self.casts() + self.block_workspace() + self.dequantized_bytes()),
             ..always
         };
         let step = Estimate {
             gradients: size(self.gradients()),
-            workspace: size(self.step_workspace() + bucket_bytes),
+            workspace: size(self.step_workspace()),
             ..always
         };
-        let passes = if counts_cached_blocks {
-            // These add up, because neither fits into the blocks that the other freed.
-            Estimate { logits: head.logits, ..backward }
-        } else {
-            std::cmp::max_by_key(head, backward, Estimate::total)
-        };
         let largest = if passes.total() > step.total() { passes } else { step };
-        EstimateInterval::for_torch(largest, counts_cached_blocks)
+        EstimateInterval::for_torch(largest)
     }
 
     /// Returns the bytes per activation element: two under autocast and if weights are in 16 bits.
@@ -153,7 +134,7 @@ impl<'a> TorchRun<'a> {
             _ => u128::from(self.shape.vocab_size),
         };
         let loss = match self.recipe.objective {
-            Objective::Sft(_) if !self.traits.loss_in_half => F32,
+            Objective::Sft(_) => F32,
             // TRL computes log-probabilities of completions row by row in the dtype of the logits.
             _ => HALF,
         };

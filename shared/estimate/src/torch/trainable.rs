@@ -1,6 +1,6 @@
 //! Memory of adapters, gradients and optimizer states, and temporary memory of the optimizer step.
 
-use fleetune_shared::recipe::{Lora, Method, OptimName, Targets};
+use fleetune_shared::recipe::{Lora, Method, OptimName, Quantization, Targets};
 
 use super::{F32, HALF, TorchRun};
 use crate::model_shape::{Linear, Slot, slots_of};
@@ -99,7 +99,8 @@ impl TorchRun<'_> {
     /// Returns the bytes per trainable parameter: f32 under autocast, or bf16 if weights loaded in
     /// bf16 are trained themselves.
     pub(super) fn trainable_element_bytes(&self) -> u128 {
-        if self.traits.trains_in_half { HALF } else { F32 }
+        let is_bf16 = self.recipe.quantization == Quantization::Bfloat16;
+        if is_bf16 && !self.recipe.method.makes_adapter() { HALF } else { F32 }
     }
 
     /// Returns the bytes of the adapter and of copied embeddings and heads.
@@ -126,10 +127,10 @@ impl TorchRun<'_> {
     /// States of bitsandbytes are f32, or one byte per parameter and one f32 per 256 parameters.
     /// Paged states are in host memory.
     pub(super) fn optimizer(&self) -> u128 {
-        let (all, moment) = (self.trainable_parameters(), self.moment());
+        let (all, moment) = (self.trainable_parameters(), self.gradients());
         let byte = all + F32 * all / 256;
         let factored = self.factored().min(F32 * all);
-        let states = match self.recipe.optim.name {
+        match self.recipe.optim.name {
             OptimName::AdamwTorch => 2 * moment,
             OptimName::AdamwAnyprecision => u128::from(self.recipe.optim.moment_bytes()) * all,
             OptimName::Adamw8bit => 2 * byte,
@@ -139,22 +140,11 @@ impl TorchRun<'_> {
             OptimName::Sgd if self.recipe.optim.sgd_momentum > 0.0 => moment,
             OptimName::Sgd => 0,
             OptimName::Adafactor => factored,
-        };
-        states + self.master_copy()
+        }
     }
 
     fn trainable_parameters(&self) -> u128 {
         self.adapter_parameters() + self.base_parameters() + self.copied_parameters()
-    }
-
-    /// Returns the bytes of the optimizer's f32 copy of the parameters, or of their gradients.
-    fn master_copy(&self) -> u128 {
-        if self.traits.has_master_weights { F32 * self.trainable_parameters() } else { 0 }
-    }
-
-    /// Returns the bytes of one state of a torch optimizer.
-    fn moment(&self) -> u128 {
-        self.gradients().max(self.master_copy())
     }
 
     /// Returns the bytes of Adafactor's rows and columns.
@@ -171,7 +161,6 @@ impl TorchRun<'_> {
     /// Returns the bytes of temporary memory in the optimizer step. torch's AdamW processes all
     /// tensors at once (`foreach`) and allocates a tensor of square roots for each.
     pub(super) fn step_workspace(&self) -> u128 {
-        let roots = if self.recipe.optim.name == OptimName::AdamwTorch { self.moment() } else { 0 };
-        roots + self.master_copy()
+        if self.recipe.optim.name == OptimName::AdamwTorch { self.gradients() } else { 0 }
     }
 }

@@ -55,11 +55,10 @@ pub(super) enum QuantizationArg {
     None,
     Nf4,
     /// NF4 with quantised scales
-    #[value(name = "nf4-dq", alias = "nf4-double")]
+    #[value(name = "nf4-dq")]
     Nf4Dq,
     Int8,
     /// A 4-bit GPTQ model, with `--runtime hf`
-    #[value(alias = "gptq-int4")]
     Gptq,
 }
 
@@ -80,7 +79,7 @@ impl Keys {
         if matches!(self.method, Some(Method::Lora | Method::Qlora | Method::Dora)) {
             put(json!({"use_peft": true}));
         }
-        put(self.method.unwrap_or(Method::Lora).keys_with(self.task.as_deref())?);
+        put(self.method.unwrap_or(Method::Lora).keys_with(self.task.as_deref()));
         match self.quantization {
             None => {}
             Some(QuantizationArg::None | QuantizationArg::Gptq) => put(

@@ -13,7 +13,6 @@ use std::path::{Path, PathBuf};
 
 use clap::{ArgGroup, Args, ValueEnum};
 use fleetune_estimate::advice::smaller_images;
-use fleetune_estimate::compat::TorchVariant;
 use fleetune_estimate::{Attention, Fit, GpuClass, Sizer, TorchSetting};
 use fleetune_scheduler::calibration::DtypeKind;
 use fleetune_shared::fit_model::unused_quantization_note;
@@ -33,7 +32,6 @@ use super::history;
 use crate::Failure;
 use crate::commands::options::device::DeviceArg;
 use crate::commands::options::method::complete_online;
-use crate::compat::{EstimateOptions, OldRuntime, RUNTIME_WARNING};
 use crate::context::{Context, block_on, block_on_to_the_end};
 use crate::hub::ModelFiles;
 use crate::output::{Durations, EstimateReport, Estimates, Int8Report, Mode, Offloaded, Output};
@@ -99,7 +97,7 @@ pub(crate) struct Estimate {
     /// The memory of a named GPU is CUDA's total in public logs from Linux, or is derived from a
     /// related GPU. It varies by about 200 MiB with the driver's version, so an agent asks its own
     /// driver. ECC takes a sixteenth on the T4, P40, A10, L4, A40 and L40S, so a T4 has 14.74 GiB.
-    #[arg(long, value_name = "NAME", alias = "card")]
+    #[arg(long, value_name = "NAME")]
     gpu: Vec<String>,
     /// Check whether it fits on a GPU with this memory size, such as 10GiB
     ///
@@ -116,8 +114,6 @@ pub(crate) struct Estimate {
     /// that was reserved and not used, in GiB·h.
     #[arg(long, conflicts_with_all = ["gpu", "vram", "device"])]
     history: bool,
-    #[command(flatten)]
-    compat: EstimateOptions,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -183,10 +179,7 @@ impl Estimate {
         if let Some(warning) = length_warning(&sizer, &recipe) {
             context.output.warn(&warning);
         }
-        if self.old_runtime().is_some() {
-            context.output.warn(RUNTIME_WARNING);
-        }
-        let report = self.report(&sizer, &recipe, &cards, encoders);
+        let report = report_of(&sizer, &recipe, &cards, encoders);
         let mut estimates = Estimates { report, fleet: None, durations: Durations::Absent };
         if !self.gpu.is_empty() || self.vram.is_some() || context.output.mode == Mode::Quiet {
             return Ok(estimates);
@@ -264,7 +257,7 @@ impl Estimate {
             }
             Sizer::Torch { .. } => Durations::Absent,
         };
-        Ok((self.report(&sizer, &recipe, &agents, encoders), durations))
+        Ok((report_of(&sizer, &recipe, &agents, encoders), durations))
     }
 
     /// Takes the `fallback` if the run fits none of the `targets` without it, as a submission does.
@@ -285,24 +278,6 @@ impl Estimate {
             trained.apply(&mut disk.file, reason, output);
         }
         Ok(())
-    }
-
-    fn old_runtime(&self) -> Option<&OldRuntime> {
-        match self.runtime {
-            Some(RuntimeArg::Old(old)) => Some(old),
-            _ => None,
-        }
-    }
-
-    fn report(
-        &self,
-        sizer: &Sizer,
-        recipe: &Recipe,
-        targets: &Targets,
-        encoders: ByteSize,
-    ) -> EstimateReport {
-        let old = self.old_runtime();
-        report_of(sizer, old, self.compat.variant(old), recipe, targets, encoders)
     }
 
     /// Reads the recipe, applies the flags, and reads its model. For `--model`, creates a minimal recipe.
@@ -436,16 +411,14 @@ fn length_warning(sizer: &Sizer, recipe: &Recipe) -> Option<String> {
 /// memory.
 pub(crate) fn report_of(
     sizer: &Sizer,
-    old: Option<&OldRuntime>,
-    variant: TorchVariant,
     recipe: &Recipe,
     targets: &Targets,
     encoders: ByteSize,
 ) -> EstimateReport {
     let (gpus, placed): (Vec<_>, Vec<_>) =
         targets.placed(sizer, recipe, encoders).into_iter().unzip();
-    let need = sizer.size_as(variant, recipe);
-    let fit = |gpu| Fit::of_variant(sizer, variant, recipe, &need, gpu);
+    let need = sizer.size(recipe);
+    let fit = |gpu| Fit::of(sizer, recipe, &need, gpu);
     let (device, useful) = match sizer {
         Sizer::Fleetune { device, .. } => (*device, sizer.useful(recipe)),
         Sizer::Torch { .. } => (Device::Cuda, need.total()),
@@ -454,7 +427,7 @@ pub(crate) fn report_of(
         device,
         name: recipe.name.clone(),
         keys: recipe.keys().clone(),
-        about: describe(sizer, old, recipe),
+        about: describe(sizer, recipe),
         need,
         useful,
         phases: sizer.phases(recipe),
@@ -471,7 +444,7 @@ pub(crate) fn report_of(
 }
 
 /// Describes the model's size, the runtime, the micro-batch and the rank on one line.
-fn describe(sizer: &Sizer, old: Option<&OldRuntime>, recipe: &Recipe) -> String {
+fn describe(sizer: &Sizer, recipe: &Recipe) -> String {
     let (parameters, runtime) = match sizer {
         Sizer::Fleetune { model, device } => {
             let device = match device {
@@ -480,9 +453,7 @@ fn describe(sizer: &Sizer, old: Option<&OldRuntime>, recipe: &Recipe) -> String 
             };
             (model.parameters(), format!("fleetune on {device}"))
         }
-        Sizer::Torch { shape, .. } => {
-            (shape.parameters(), old.map_or("transformers and PEFT", |old| old.title).to_owned())
-        }
+        Sizer::Torch { shape, .. } => (shape.parameters(), "transformers and PEFT".to_owned()),
     };
     let rows = recipe.batching.micro_batch;
     let parameters = match parameters as f64 {

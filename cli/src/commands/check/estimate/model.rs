@@ -3,42 +3,23 @@
 use std::path::Path;
 
 use clap::ValueEnum;
-use clap::builder::PossibleValue;
 use fleetune_estimate::{Sizer, SizingSpec, TorchSetting, known_config, known_models};
 use fleetune_shared::limits::MODEL_CONFIG_BYTES_MAX;
 use fleetune_shared::model_spec::packed::blocks::is_packed_checkpoint;
 use fleetune_shared::{Device, ModelSpec, ModelSpecError};
 
 use crate::Failure;
-use crate::compat::{OLD_RUNTIMES, OldRuntime};
 
 /// Families that 0.5.0 sized for transformers without `--runtime`, whatever the engine refuses.
 const FORMERLY_HF: [&str; 4] = ["gpt2", "gpt_neox", "olmo2", "phi"];
 
 /// Runtime that would train the model.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum RuntimeArg {
+    /// Fleetune's own engine
     Fleetune,
+    /// transformers, PEFT and bitsandbytes
     Hf,
-    Old(&'static OldRuntime),
-}
-
-impl ValueEnum for RuntimeArg {
-    fn value_variants<'a>() -> &'a [Self] {
-        const {
-            let [first, second, third] = &OLD_RUNTIMES;
-            [Self::Fleetune, Self::Hf, Self::Old(first), Self::Old(second), Self::Old(third)]
-        }
-        .as_slice()
-    }
-
-    fn to_possible_value(&self) -> Option<PossibleValue> {
-        Some(match self {
-            Self::Fleetune => PossibleValue::new("fleetune").help("Fleetune's own engine"),
-            Self::Hf => PossibleValue::new("hf").help("transformers, PEFT and bitsandbytes"),
-            Self::Old(old) => PossibleValue::new(old.value).hide(true),
-        })
-    }
 }
 
 /// Dimensions of a model: `spec` for this engine, `shape` for PyTorch.
@@ -123,7 +104,7 @@ impl Model {
             shape.assumed.then_some(message)
         };
         match (runtime, self.spec) {
-            (Some(RuntimeArg::Hf | RuntimeArg::Old(_)), _) => {
+            (Some(RuntimeArg::Hf), _) => {
                 let shape = self.shape.map_err(failure)?;
                 let clauses = shape.simplifications().join("; it ");
                 let simplified = (!clauses.is_empty()).then(|| format!("this estimate {clauses}"));

@@ -128,7 +128,7 @@ fn tasks_that_generate_answers_need_no_further_flags() {
         ("online_dpo", 2),
         ("ppo --micro-batch 4", 4),
     ] {
-        let (sizer, recipe) = sized(&format!("--model llama-3.2-1b --method {flags}")).unwrap();
+        let (sizer, recipe) = sized(&format!("--model llama-3.2-1b --task {flags}")).unwrap();
         assert_eq!(sizer.phases(&recipe).unwrap().0.sequences, answers, "{flags}");
     }
 }

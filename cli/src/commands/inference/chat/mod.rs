@@ -41,21 +41,22 @@ use speaker::{BASE, in_fleet};
 /// Ctrl-D leaves.
 #[derive(Debug, Args)]
 pub(crate) struct Chat {
-    #[arg(value_name = "MODEL", help = MODEL_HELP, conflicts_with_all = ["model", "adapter", "compare"])]
-    #[arg(required_unless_present_any = ["fleet", "model", "adapter", "compare"])]
+    #[arg(value_name = "MODEL", help = MODEL_HELP, conflicts_with = "compare")]
+    #[arg(required_unless_present_any = ["fleet", "compare"])]
     named: Option<PathBuf>,
-    #[arg(long, value_name = "MODEL", help = BASE_HELP, conflicts_with_all = ["model", "adapter"])]
+    #[arg(long, value_name = "MODEL", help = BASE_HELP)]
     base: Option<PathBuf>,
-    #[arg(long, hide = true)]
+    // The roles of MODEL and `--base`, which `run` assigns.
+    #[arg(skip)]
     model: Option<PathBuf>,
-    #[arg(long, hide = true)]
+    #[arg(skip)]
     adapter: Option<PathBuf>,
     /// Print the completions of several adapters for each message
     ///
     /// `base` is the model without an adapter. The base is loaded once for all of them. With
     /// --fleet, `base` is the base of the first job or sweep among them, or else --base, which is
     /// then a job reference too.
-    #[arg(long, value_name = "NAME", num_args = 2.., conflicts_with = "adapter")]
+    #[arg(long, value_name = "NAME", num_args = 2..)]
     compare: Vec<String>,
     /// Let a GPU of the fleet answer, and download nothing. Names are jobs, sweep:NAME and base:12
     #[arg(long, conflicts_with_all = ["device", "quantization", "prompt_style"])]
@@ -144,12 +145,10 @@ impl Chat {
     }
 
     pub(crate) fn run(mut self, context: &Context) -> Result<(), Failure> {
-        if self.model.is_none() && self.adapter.is_none() {
-            let (named, base) = (self.named.take(), self.base.take());
-            // The fleet knows the base of each result.
-            (self.model, self.adapter) =
-                if self.fleet { (base, named) } else { model_and_adapter(named, base) };
-        }
+        let (named, base) = (self.named.take(), self.base.take());
+        // The fleet knows the base of each result.
+        (self.model, self.adapter) =
+            if self.fleet { (base, named) } else { model_and_adapter(named, base) };
         let output = &context.output;
         let mut adapters = match self.compare.as_slice() {
             [] => vec![self.adapter.iter().map(|name| name.display().to_string()).collect()],

@@ -53,7 +53,7 @@ use crate::recipe::{
 };
 
 /// Flags that only an evaluation on this machine takes.
-const LOCAL_FLAGS: [&str; 4] = ["model", "adapters", "base", "device"];
+const LOCAL_FLAGS: [&str; 2] = ["base", "device"];
 
 /// Remedy for an evaluation without tools.
 const NAME_TOOLS: &str = "name them with --tools, --environment-factory or --recipe";
@@ -73,29 +73,31 @@ const NAME_TOOLS: &str = "name them with --tools, --environment-factory or --rec
 /// `base:7` is the model that job 7 started from; --recipe asks it as that job's result is asked.
 #[derive(Debug, Args)]
 pub(crate) struct Eval {
-    #[arg(value_name = "MODEL", help = MODEL_HELP, conflicts_with_all = ["model", "adapters", "job", "sweep", "best"])]
-    #[arg(required_unless_present_any = ["model", "adapters", "job", "sweep"])]
+    #[arg(value_name = "MODEL", help = MODEL_HELP, conflicts_with_all = ["sweep", "best"])]
+    #[arg(required_unless_present = "sweep")]
     named: Vec<String>,
     /// Run as a job of the fleet
     ///
     /// A range such as 2-4 evaluates each of its jobs, and with --wait prints one table.
     #[arg(long, conflicts_with_all = LOCAL_FLAGS)]
     fleet: bool,
-    #[arg(long, hide = true)]
+    // The roles of MODEL and `--base`, which `place_models` assigns.
+    #[arg(skip)]
     model: Option<PathBuf>,
-    #[arg(long, hide = true, conflicts_with_all = LOCAL_FLAGS)]
+    #[arg(skip)]
+    adapters: Vec<String>,
+    #[arg(skip)]
     job: Option<Selector>,
     /// Evaluate each complete trial of this sweep as with --fleet; --wait prints one table, in the
     /// order of the sweep's ranking
     #[arg(long, value_name = "NAME")]
-    #[arg(conflicts_with_all = LOCAL_FLAGS, conflicts_with_all = ["job", "answers"])]
+    #[arg(conflicts_with_all = LOCAL_FLAGS, conflicts_with = "answers")]
     sweep: Option<String>,
     /// With --sweep: only this many of its best trials, or groups with `sweep_mean_over_seeds`
     #[arg(long, value_name = "COUNT", requires = "sweep")]
-    #[arg(conflicts_with_all = ["job", "model", "adapters"])]
     best: Option<NonZeroUsize>,
     /// With --sweep or a range: best or latest [default: the result, or else the latest weights]
-    #[arg(long, value_name = "WHICH", value_parser = parse_weights, conflicts_with_all = ["model", "adapters"])]
+    #[arg(long, value_name = "WHICH", value_parser = parse_weights)]
     weights: Option<Weights>,
     /// With --sweep or a range: also evaluate the jobs that have an equal evaluation already
     ///
@@ -104,8 +106,6 @@ pub(crate) struct Eval {
     /// measured that base. A single job is always evaluated anew.
     #[arg(long)]
     rerun: bool,
-    #[arg(long = "adapter", hide = true, value_name = "NAME")]
-    adapters: Vec<String>,
     /// The rows: a file, or a data set of a folder or of the hub; NAME#SPLIT names a split or a slice
     /// [default split: validation, or else test]
     #[arg(long, value_name = "NAME")]
@@ -137,12 +137,12 @@ pub(crate) struct Eval {
     overwrite: OverwriteArgs,
     /// Base of the adapters, or of a merged or fully tuned model; it is measured too [default: the
     /// one that the first adapter was trained on]
-    #[arg(long, value_name = "MODEL", conflicts_with = "adapters")]
+    #[arg(long, value_name = "MODEL")]
     base: Option<PathBuf>,
     /// Device that computes
     #[arg(long, default_value = "cpu")]
     device: DeviceArg,
-    #[arg(long, value_name = "FORMAT", help = STORAGE_HELP, conflicts_with_all = ["job", "sweep"])]
+    #[arg(long, value_name = "FORMAT", help = STORAGE_HELP, conflicts_with = "sweep")]
     quantization: Option<StorageArg>,
     #[command(flatten, next_help_heading = "With --fleet")]
     send: SendArgs,
@@ -234,7 +234,7 @@ impl Eval {
     }
 
     fn plan(&self, context: &Context) -> Result<Plan, Failure> {
-        if (self.fleet || self.job.is_some()) && self.answers.is_some() && !self.send.waits() {
+        if self.fleet && self.answers.is_some() && !self.send.waits() {
             return Err(Failure::usage("with --fleet, --answers needs --wait")
                 .hint("`fleetune answers JOB` shows the answers of an evaluation later"));
         }
@@ -278,7 +278,7 @@ impl Eval {
     }
 
     fn is_for_fleet(&self) -> bool {
-        self.fleet || self.job.is_some() || self.sweep.is_some()
+        self.fleet || self.sweep.is_some()
     }
 
     /// Returns whether the command line says which scorers apply.

@@ -66,8 +66,8 @@ pub(super) struct RowArgs {
     fleet: bool,
     /// Fetch the rows that this job has generated
     #[arg(long, value_name = "JOB", conflicts_with_all = [
-        "data", "recipe", "set", "fleet", "model", "adapter", "device", "system",
-        "chat_template_kwargs", "max_new_tokens", "temperature", "top_p", "top_k", "seed",
+        "data", "recipe", "set", "fleet", "device", "system", "chat_template_kwargs",
+        "max_new_tokens", "temperature", "top_p", "top_k", "seed",
         "prompt_style", "named", "base", "tools", "environment_factory", "max_tool_calling_iterations",
     ])]
     job: Option<Selector>,

@@ -235,7 +235,7 @@ fn agents(agents: &[AgentDetails], now_ms: u64) -> Vec<Finding> {
             Agents.ok("none is connected, and all were temporary")
         }
         0 => Agents.found(Warning, "none is connected", "start `fleetune agent --join ADDRESS`"),
-        _ if is_stuck => Agents.found(Warning, message, "`fleetune agents` says why for each"),
+        _ if is_stuck => Agents.found(Warning, message, "`fleetune agent list` says why for each"),
         _ => Agents.ok(message),
     };
     let fault = |agent: &AgentDetails| {

@@ -15,7 +15,6 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand};
 use fleetune_estimate::estimate_training;
 use fleetune_import::read_sweep;
-use fleetune_proto::client::Remarks;
 use fleetune_proto::{Client, ErrorCode};
 use fleetune_scheduler::sweep::Trial;
 use fleetune_scheduler::sweep::trials::expand;
@@ -40,7 +39,7 @@ use crate::commands::submission::{Submitter, TrainingArgs, fit_storage_to_fleet}
 use crate::compat::require_version;
 use crate::context::Context;
 use crate::fleet::{
-    GroupQuery, add_losses, is_foreign, list_sweeps, show_sweep, show_sweeps, sweep_name, wait,
+    GroupQuery, add_losses, list_sweeps, show_sweep, show_sweeps, sweep_name, wait,
 };
 use crate::hub::ModelFiles;
 use crate::output::{
@@ -475,29 +474,8 @@ async fn table_with(
     Ok(table)
 }
 
-/// Resumes a sweep that the caller has extended during its pause. Scripts for version 0.3.0, where
-/// that resumed it, would else wait for ever.
-pub(crate) async fn resume_if_extended(
-    client: &Client,
-    name: &str,
-    output: &Output,
-) -> Result<(), Failure> {
-    let (sweep, remarks) = Remarks::collect(Box::pin(client.sweep(name))).await;
-    let owner = match sweep {
-        Ok(sweep) => sweep.user,
-        // The wait reports an unknown name.
-        Err(error) if error.code == ErrorCode::NotFound => return Ok(()),
-        Err(error) => return Err(error.into()),
-    };
-    if remarks.awaits_resume && !is_foreign(client, &owner) {
-        client.change_sweep(name, SweepChange::Resume).await?;
-        output.note("the sweep was extended during its pause; this wait has resumed the sweep");
-    }
-    Ok(())
-}
-
 /// Waits until a sweep has ended, and shows its trials. See [`require_success`].
-pub(crate) async fn wait_for(
+async fn wait_for(
     client: &Client,
     name: &str,
     follows: bool,

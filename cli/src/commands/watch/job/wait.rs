@@ -7,9 +7,8 @@ use fleetune_shared::JobId;
 use crate::Failure;
 use crate::commands::options::timeout::Timeout;
 use crate::commands::submission::{require_all_succeeded, until_ended};
-use crate::commands::training::sweep;
 use crate::context::Context;
-use crate::fleet::{Selected, Selector, show_jobs, sweep_name};
+use crate::fleet::{Selected, Selector, show_jobs};
 use crate::output::Output;
 
 /// Wait until jobs have ended; exit with an error unless all succeeded.
@@ -19,10 +18,8 @@ use crate::output::Output;
 #[derive(Debug, Args)]
 pub(crate) struct Wait {
     /// Jobs: 7, 3-5, last, a name, name:007
-    #[arg(required_unless_present = "sweep", conflicts_with = "sweep", value_name = "JOB")]
+    #[arg(required = true, value_name = "JOB")]
     jobs: Vec<Selector>,
-    #[arg(long, hide = true)]
-    sweep: Option<String>,
     #[command(flatten)]
     timeout: Timeout,
 }
@@ -34,11 +31,6 @@ impl Wait {
     }
 
     async fn wait(&self, client: &Client, output: &Output) -> Result<(), Failure> {
-        if let Some(name) = &self.sweep {
-            let name = sweep_name(client, name).await?;
-            sweep::resume_if_extended(client, &name, output).await?;
-            return sweep::wait_for(client, &name, false, output).await;
-        }
         let ids = Selector::resolve_checked(&self.jobs, client, Selected::refuse_sweep).await?;
         wait_and_show(client, &ids, output).await
     }

@@ -36,7 +36,7 @@ pub fn admit_booking(state: &State, asked: &BookingRequest) -> Result<(), String
     {
         return Err(format!(
             "its user has {WAITING_BOOKINGS_MAX} waiting bookings, which is the limit; `fleetune \
-             booking end ID` ends one"
+             booking cancel ID` ends one"
         ));
     }
     if state.agents().any(|agent| state.may_book(asked, agent)) {
@@ -58,7 +58,7 @@ fn refusal(state: &State, asked: &BookingRequest) -> String {
     let Some(agent) = nearest else {
         return match &asked.agent {
             Some(name) => {
-                format!("agent `{name}` does not exist; `fleetune agents` lists those that do")
+                format!("agent `{name}` does not exist; `fleetune agent list` lists those that do")
             }
             None => format!("no GPU of the fleet can be booked; an owner {allow}"),
         };

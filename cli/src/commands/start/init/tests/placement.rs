@@ -1,7 +1,6 @@
 //! `init` and `estimate` beside the scheduler, on real sizes.
 
 use fleetune_estimate::Sizer;
-use fleetune_estimate::compat::TorchVariant;
 use fleetune_scheduler::explain;
 use fleetune_scheduler::state::{ClockReading, Command};
 use fleetune_shared::host_link::HostLink;
@@ -167,8 +166,7 @@ fn takers_in_dry_run(offers: &[Offer], model: &ModelSpec, recipe: &Recipe) -> Ve
 fn takers_in_estimate(fleet: &MeasuredFleet, model: &ModelSpec, recipe: &Recipe) -> Vec<String> {
     let sizer = Sizer::Fleetune { model: Box::new(model.clone()), device: Device::Cuda };
     let targets = Targets::Fleet(Box::new(fleet.idle()));
-    let json =
-        report_of(&sizer, None, TorchVariant::default(), recipe, &targets, ByteSize(0)).json();
+    let json = report_of(&sizer, recipe, &targets, ByteSize(0)).json();
     let fitting = json["gpus"].as_array().unwrap().iter().filter(|it| it["fits"] == true);
     let mut names = Vec::from_iter(fitting.map(|it| it["name"].as_str().unwrap().to_owned()));
     names.sort();
