@@ -1,7 +1,6 @@
 //! Keys of LLaMA-Factory with rules of their own. Reference: LLaMA-Factory 0.9.6.
 
-use std::fs;
-
+use fleetune_data::{BasicError, read_text};
 use fleetune_shared::vision::TowerParts;
 use serde_json::{Value, json};
 
@@ -12,6 +11,8 @@ use crate::{Cause, ImportError};
 
 /// Default of `image_max_pixels`. That of `image_min_pixels` is below every model's own.
 const IMAGE_MAX_PIXELS: u64 = 768 * 768;
+/// Maximum size of `dataset_info.json`.
+const INFO_BYTES_MAX: u64 = 16 << 20;
 
 pub(super) fn translate(t: &mut Translation<'_>) -> Result<(), ImportError> {
     require_training(t)?;
@@ -227,9 +228,10 @@ fn data_sets(t: &mut Translation<'_>) -> Result<bool, ImportError> {
     }
     let folder = t.path(&folder);
     let path = t.folder.join(&folder).join("dataset_info.json");
-    let text = fs::read_to_string(&path).map_err(|error| {
-        ImportError::new(Cause::Io(path.clone(), error))
-            .hint("`dataset_dir` is looked for beside the config and in the current folder")
+    let text = read_text(&path, INFO_BYTES_MAX).map_err(|error| match error {
+        BasicError::Io { path, source } => ImportError::new(Cause::Io(path, source))
+            .hint("`dataset_dir` is looked for beside the config and in the current folder"),
+        refusal => ImportError::config(refusal.to_string()),
     })?;
     let known: Value = serde_json::from_str(&text)
         .map_err(|error| ImportError::config(format!("{}: {error}", path.display())))?;

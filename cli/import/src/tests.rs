@@ -247,6 +247,17 @@ fn configs_of_axolotl_become_valid_recipes() {
 }
 
 #[test]
+fn a_byte_order_mark_is_no_part_of_dataset_info() {
+    let folder = tempfile::tempdir().unwrap();
+    fs::create_dir(folder.path().join("data")).unwrap();
+    let info = "\u{FEFF}{\"own\": {\"file_name\": \"rows.json\"}}";
+    fs::write(folder.path().join("data/dataset_info.json"), info).unwrap();
+    let config = "model_name_or_path: a/b\nstage: sft\nfinetuning_type: lora\ndataset: own\ndataset_dir: data";
+    let imported = import(config, folder.path(), Expected::Any).unwrap().unwrap();
+    assert_eq!(json!(imported.recipe.dataset_name), "data/rows.json");
+}
+
+#[test]
 fn mistral_common_and_mxfp4_are_imported() {
     let warnings = |changes: &str| changed(AXOLOTL, changes).unwrap().warnings.join("\n");
     assert!(warnings("tokenizer_use_mistral_common: true").contains("replace mistral-common"));

@@ -40,8 +40,6 @@ pub(crate) struct RecipeOnDisk {
     pub(crate) file: RecipeKeys,
     /// Present if the file has keys of another tool.
     imported: Option<Imported>,
-    /// Note on the encoding of the file.
-    note: Option<String>,
     /// Models and adapters that were downloaded, by the names in the recipe.
     fetched: HashMap<String, ModelSource>,
     /// Name by number of each version, by the name as written, which a caller may put back into `file`.
@@ -93,11 +91,11 @@ impl RecipeOnDisk {
             }
             None => source.parse(RecipeKeys::read).map_err(explained)?,
         };
-        let RecipeText { note, folder, stem, .. } = source;
+        let RecipeText { folder, stem, .. } = source;
         if file.name.is_none() {
             file.name = stem.map(|it| it.chars().filter(|c| !c.is_control()).take(100).collect());
         }
-        Ok(Self { note, ..Self::new(folder, file, imported) })
+        Ok(Self::new(folder, file, imported))
     }
 
     fn new(folder: PathBuf, file: RecipeKeys, imported: Option<Imported>) -> Self {
@@ -107,7 +105,6 @@ impl RecipeOnDisk {
             folder,
             file,
             imported,
-            note: None,
             fetched: HashMap::new(),
             versions: HashMap::new(),
             data,
@@ -228,7 +225,6 @@ impl RecipeOnDisk {
         context: &Context,
         files: ModelFiles,
     ) -> Result<(), Failure> {
-        self.note.iter().for_each(|note| context.output.note(note));
         if let Some(imported) = &self.imported {
             imported.notes().iter().for_each(|note| context.output.note(note));
         }

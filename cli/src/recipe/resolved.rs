@@ -28,6 +28,7 @@ use super::folders::cache_folder;
 use super::known_hashes::KnownHashes;
 use super::quantized_training::{QuantizedTraining, leaves_storage_open};
 use super::reward_models::Policy;
+use super::template::decoded_template;
 use super::{InputFile, ModelSource, RecipeOnDisk, Uploads, encoders, python_project};
 use crate::Failure;
 use crate::output::{Output, trained_part};
@@ -49,6 +50,8 @@ pub(crate) struct ResolvedRecipe {
     /// Note that the recipe as written would have quantised a base that is never quantised again.
     pub(crate) unused_quantization: Option<String>,
     template: Option<PathBuf>,
+    /// Whether a job gets that file as it is, also with a byte-order mark.
+    sends_template_verbatim: bool,
     /// Folder of the recipe.
     pub(crate) folder: PathBuf,
     /// Slots whose files come from this machine.
@@ -89,6 +92,7 @@ impl ResolvedRecipe {
             commits: Commits::of(disk, &recipe, &local_slots),
             init_adapter: recipe.init_adapter.as_ref().map(|path| disk.resolve(path)),
             template: recipe.data.chat_template_path.as_ref().map(|path| disk.resolve(path)),
+            sends_template_verbatim: false,
             reward_models: rewards.map(|it| (it.to_owned(), disk.resolve(it))).collect(),
             encoders: encoders.map(|it| (it.to_owned(), disk.resolve(it))).collect(),
             folder: disk.folder.clone(),
@@ -176,6 +180,15 @@ impl ResolvedRecipe {
             (file.dtype, file.compute_dtype) = (begun.dtype, begun.compute_dtype);
         }
         self.with_keys(file)
+    }
+
+    /// Returns the run that resumes a job with these `inputs`. If the job holds the template's file as
+    /// it is, the run sends that file again, since a byte-order mark in it has entered the job's tokens.
+    pub(crate) fn keeping_template_of(self, inputs: &[Input]) -> Self {
+        let bytes = self.template.as_ref().and_then(|path| std::fs::read(path).ok());
+        let blob = bytes.map(|bytes| BlobHash(*blake3::hash(&bytes).as_bytes()));
+        let sends_template_verbatim = inputs.iter().any(|input| Some(input.file.blob) == blob);
+        Self { sends_template_verbatim, ..self }
     }
 
     /// Returns the run with other keys, which must name the same files.
@@ -281,7 +294,11 @@ impl ResolvedRecipe {
             InputSlot::Model => InputFile::of_model(&self.model),
             InputSlot::Template => {
                 let name = Some(InputSlot::TEMPLATE_FILE.into());
-                Ok(vec![InputFile::new(InputRole::Model, named(self.template.as_ref()), name)?])
+                let mut path = named(self.template.as_ref());
+                if !self.sends_template_verbatim {
+                    path = decoded_template(&path)?;
+                }
+                Ok(vec![InputFile::new(InputRole::Model, path, name)?])
             }
             InputSlot::Training(_) | InputSlot::HeldOut | InputSlot::Tasks => {
                 InputFile::of_data(&self.data, slot, for_job)
@@ -496,6 +513,21 @@ mod tests {
         assert_eq!(recipe.data.chat_template_path, None);
         let order = planned.order(folder.path().join("out"), Device::Cpu).unwrap();
         assert!(order.recipe.data.chat_template_path.unwrap().ends_with("mine.jinja"));
+    }
+
+    #[test]
+    fn a_job_that_holds_a_marked_template_is_resumed_with_it() {
+        let (folder, planned) = planned(
+            "model_name_or_path: ../base\ndataset_name: ../a/rows.jsonl\nchat_template_path: ../mine.jinja",
+        );
+        let mut inputs = planned.job(&mut Uploads::default()).unwrap().inputs;
+        let marked = "\u{FEFF}mine";
+        std::fs::write(folder.path().join("mine.jinja"), marked).unwrap();
+        assert!(!planned.clone().keeping_template_of(&inputs).sends_template_verbatim);
+        inputs.last_mut().unwrap().file.blob =
+            BlobHash(*blake3::hash(marked.as_bytes()).as_bytes());
+        let sent = planned.keeping_template_of(&inputs).local_files(&InputSlot::Template, None);
+        assert_eq!(std::fs::read_to_string(&sent.unwrap()[0].path).unwrap(), marked);
     }
 
     #[test]

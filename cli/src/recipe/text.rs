@@ -13,8 +13,6 @@ use crate::Failure;
 /// Text with its origin.
 pub(crate) struct RecipeText {
     text: String,
-    /// Note for the user if the encoding was guessed.
-    pub(crate) note: Option<String>,
     /// Origin, for messages.
     title: String,
     /// Folder that paths in the text are relative to.
@@ -31,10 +29,9 @@ impl RecipeText {
         }
         let title = path.display().to_string();
         let file = File::open(path).map_err(|error| Failure::io(path, &error))?;
-        let (text, note) = read_limited(file, &title)?;
+        let text = read_limited(file, &title)?;
         Ok(Self {
             text,
-            note,
             title,
             folder: path.parent().unwrap_or(Path::new("")).to_owned(),
             stem: path.file_stem().map(|stem| stem.to_string_lossy().into_owned()),
@@ -75,15 +72,15 @@ impl RecipeText {
             return Err(Failure::usage("`-` reads standard input, which is a terminal").hint(HINT));
         }
         let title = "standard input".to_owned();
-        let (text, note) = read_limited(io::stdin().lock(), &title)?;
+        let text = read_limited(io::stdin().lock(), &title)?;
         if text.trim().is_empty() {
             return Err(Failure::new("recipe", "standard input: is empty").hint(HINT));
         }
-        Ok(Self { text, note, title, folder: PathBuf::new(), stem: None })
+        Ok(Self { text, title, folder: PathBuf::new(), stem: None })
     }
 }
 
-fn read_limited(source: impl Read, title: &str) -> Result<(String, Option<String>), Failure> {
+fn read_limited(source: impl Read, title: &str) -> Result<String, Failure> {
     let mut bytes = Vec::new();
     let read = source.take(RECIPE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes);
     if read.map_err(|error| Failure::io(Path::new(title), &error))? > RECIPE_BYTES_MAX {
@@ -99,13 +96,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_of_windows_are_read() {
+    fn only_unicode_is_read() {
         let utf16: Vec<u8> = "\u{FEFF}name: é".encode_utf16().flat_map(u16::to_le_bytes).collect();
-        assert_eq!(read_limited(&utf16[..], "a").unwrap(), ("name: é".into(), None));
-        let (text, note) = read_limited(&b"name: \xE9"[..], "a").unwrap();
-        assert!(text == "name: é" && note.unwrap().contains("Windows-1252"));
-        let mixed = format!("{:?}", read_limited(&b"# \xC3\xA9\nname: \xE9"[..], "a"));
-        assert!(mixed.contains("a: line 2 is not UTF-8"), "{mixed}");
+        assert_eq!(read_limited(&utf16[..], "a").unwrap(), "name: é");
+        let western = format!("{:?}", read_limited(&b"r: 4\nname: \xE9"[..], "a"));
+        assert!(western.contains("a: line 2 is not UTF-8"), "{western}");
     }
 
     #[test]
@@ -113,6 +108,6 @@ mod tests {
         let refused = format!("{:?}", read_limited(io::repeat(b'#'), "input"));
         assert!(refused.contains("input: is too long"), "{refused}");
         let longest = read_limited(io::repeat(b'#').take(RECIPE_BYTES_MAX as u64), "input");
-        assert_eq!(longest.unwrap().0.len(), RECIPE_BYTES_MAX);
+        assert_eq!(longest.unwrap().len(), RECIPE_BYTES_MAX);
     }
 }

@@ -1,8 +1,11 @@
 //! Access to a user's small files: regular files only, up to a size limit.
 
+use std::fmt::Display;
 use std::fs::File;
 use std::io::Read;
 use std::path::Path;
+
+use encoding_rs::UTF_8;
 
 use crate::{BasicError, Result};
 
@@ -22,7 +25,7 @@ pub fn refuse_lfs_pointer(path: &Path, head: &[u8]) -> Result<()> {
 }
 
 /// Returns the error of a file whose content is wrong.
-pub(crate) fn refusal(path: &Path, why: impl std::fmt::Display) -> BasicError {
+pub(crate) fn refusal(path: &Path, why: impl Display) -> BasicError {
     BasicError::input(format!("{}: {why}", path.display()))
 }
 
@@ -38,8 +41,51 @@ pub(crate) fn open(path: &Path) -> Result<(File, u64)> {
     Ok((file, metadata.len()))
 }
 
-/// Reads a text file of at most `bytes_max` bytes.
-pub(crate) fn text(path: &Path, bytes_max: u64) -> Result<String> {
+/// Decodes a text that a user has written. A byte-order mark decides between UTF-8 and UTF-16, and is
+/// no part of the text. A text without a mark is UTF-8.
+///
+/// # Errors
+/// If the text is damaged or in another encoding. The message begins with `title`.
+pub fn decode_text(bytes: &[u8], title: impl Display) -> Result<String> {
+    let (text, encoding, is_damaged) = UTF_8.decode(bytes);
+    // UTF-16 without a mark can be valid UTF-8, with a NUL beside each letter.
+    if !is_damaged && !text.contains('\0') {
+        return Ok(text.into_owned());
+    }
+    let valid = text.chars().take_while(|c| ![char::REPLACEMENT_CHARACTER, '\0'].contains(c));
+    let (line, name) = (valid.filter(|c| *c == '\n').count() + 1, encoding.name());
+    let why = format!("line {line} is not {name} text; save the file as UTF-8");
+    Err(BasicError::input(format!("{title}: {why}")))
+}
+
+/// Reads a user's text file of at most `bytes_max` bytes with [`decode_text`].
+///
+/// # Errors
+/// Those of [`decode_text`], and if the file is unreadable, too large or no regular file.
+pub fn read_text(path: &Path, bytes_max: u64) -> Result<String> {
+    decode_text(&contents(path, bytes_max)?, path.display())
+}
+
+/// Reads a file like [`read_text`], or returns `None` if it does not exist.
+pub(crate) fn text_if_any(path: &Path, bytes_max: u64) -> Result<Option<String>> {
+    exists(path)?.then(|| read_text(path, bytes_max)).transpose()
+}
+
+/// Reads a file in UTF-8 that a model, a result or a job holds. A byte-order mark stays, because
+/// hashes and the tokens of a training cover it.
+pub(crate) fn verbatim(path: &Path, bytes_max: u64) -> Result<String> {
+    String::from_utf8(contents(path, bytes_max)?).map_err(|e| {
+        let byte = e.utf8_error().valid_up_to();
+        refusal(path, format!("byte {byte} is not UTF-8; save the file as UTF-8"))
+    })
+}
+
+/// Reads a file like [`verbatim`], or returns `None` if it does not exist.
+pub(crate) fn verbatim_if_any(path: &Path, bytes_max: u64) -> Result<Option<String>> {
+    exists(path)?.then(|| verbatim(path, bytes_max)).transpose()
+}
+
+fn contents(path: &Path, bytes_max: u64) -> Result<Vec<u8>> {
     let (file, _) = open(path)?;
     let mut bytes = Vec::new();
     file.take(bytes_max + 1).read_to_end(&mut bytes).map_err(|e| BasicError::io(path, e))?;
@@ -47,16 +93,11 @@ pub(crate) fn text(path: &Path, bytes_max: u64) -> Result<String> {
         return Err(refusal(path, format!("larger than {} MiB", bytes_max >> 20)));
     }
     refuse_lfs_pointer(path, &bytes)?;
-    String::from_utf8(bytes).map_err(|e| {
-        let byte = e.utf8_error().valid_up_to();
-        refusal(path, format!("byte {byte} is not UTF-8; save the file as UTF-8"))
-    })
+    Ok(bytes)
 }
 
-/// Reads a file like [`text`], or returns `None` if it does not exist.
-pub(crate) fn text_if_any(path: &Path, bytes_max: u64) -> Result<Option<String>> {
-    let exists = path.try_exists().map_err(|e| BasicError::io(path, e))?;
-    if exists { text(path, bytes_max).map(Some) } else { Ok(None) }
+fn exists(path: &Path) -> Result<bool> {
+    path.try_exists().map_err(|e| BasicError::io(path, e))
 }
 
 /// Returns whether macOS has put this file beside the user's: `._train.jsonl` has the attributes of

@@ -46,13 +46,13 @@ pub use encoding::asked::{AskedRow, RowReader};
 pub use encoding::collect::DataStats;
 pub use encoding::example::Example;
 pub use encoding::scan::{Extent, list_problems};
-pub use file::refuse_lfs_pointer;
+pub use file::{decode_text, read_text, refuse_lfs_pointer};
 pub use fleetune_spec::BasicError;
 pub use format::{
     fold_column_names, format_with_preferences, parse_literal, question_and_answer, split_literal,
 };
 pub use gguf::gguf_header;
-pub use rows::{FileRow, Next, PLACE_KEY, RowFiles, decode_text, for_each_row};
+pub use rows::{FileRow, Next, PLACE_KEY, RowFiles, for_each_row};
 pub use sets::dataset::Dataset;
 pub use sets::datasets::Datasets;
 pub use sets::inspection::{Inspection, RecipeData};

@@ -22,6 +22,7 @@ use super::members;
 use crate::Failure;
 use crate::commands::options::annotation::parse_tag;
 use crate::commands::options::disk::DiskArgs;
+use crate::commands::options::text_file;
 use crate::commands::remove::positive_duration;
 use crate::context::{Context, block_on, block_on_to_the_end};
 use crate::failure::REFUSED;
@@ -297,7 +298,7 @@ impl CoordinatorArgs {
 }
 
 fn hub_token(path: &Path) -> Result<String, Failure> {
-    let text = std::fs::read_to_string(path).map_err(|error| Failure::io(path, &error))?;
+    let text = text_file::read(path)?;
     let token = text.trim();
     if token.is_empty() || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
         return Err(Failure::usage(&format!(

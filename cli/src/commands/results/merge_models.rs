@@ -43,7 +43,6 @@ pub(crate) struct MergeModels {
 impl MergeModels {
     pub(crate) fn run(self, context: &Context) -> Result<(), Failure> {
         let source = RecipeText::read(&self.config)?;
-        source.note.iter().for_each(|note| context.output.note(note));
         let mut merge = source.parse(|text| {
             ModelMerge::read(text).map_err(|error| Failure::new("input", error.to_string()))
         })?;

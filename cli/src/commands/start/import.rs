@@ -74,7 +74,6 @@ pub(crate) struct Import {
 impl Import {
     pub(crate) fn run(self, context: &Context) -> Result<(), Failure> {
         let source = RecipeText::read(&self.config)?;
-        source.note.iter().for_each(|note| context.output.note(note));
         let folder = source.folder.as_path();
         // A text that cannot be read is not one without keys of other tools.
         source.parse(read_values)?;

@@ -50,7 +50,7 @@ impl Submit {
         if let Some(job) = &self.resume {
             let client = context.client()?;
             let job = resumed.insert(client.job(job.resolve_one(&client).await?).await?);
-            planned = planned.resuming(&recipe_of(job)?)?;
+            planned = planned.resuming(&recipe_of(job)?)?.keeping_template_of(&job.inputs);
         }
         let expected = announce(context, &planned, self.args.send.dry_run).await?;
         let mut submitter = Submitter::new(&self.args.send, output);

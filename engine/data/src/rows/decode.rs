@@ -1,38 +1,14 @@
-//! Conversion of text files to UTF-8. The first bytes decide the encoding, or else `charset`.
+//! Conversion of files of rows to UTF-8. The first bytes decide the encoding, or else `charset`.
 
 use std::fmt;
 use std::io::{self, BufRead, Cursor, Read};
 
-use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8, UTF_16BE, UTF_16LE, WINDOWS_1252};
+use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8, UTF_16BE, UTF_16LE};
 
 use super::HEAD_BYTES;
-use super::charset::Survey;
-use crate::{BasicError, Result};
 
 /// The byte-order mark in UTF-8.
 pub(super) const MARK: &[u8] = "\u{FEFF}".as_bytes();
-
-/// Decodes a whole text in UTF-8, UTF-16 or Windows-1252. The last comes with a note for the user.
-///
-/// # Errors
-/// If the text is damaged or in another encoding. Errors and the note begin with `title`.
-pub fn decode_text(bytes: &[u8], title: &str) -> Result<(String, Option<String>)> {
-    let (mut text, mut note) = (Vec::new(), None);
-    let choose = || {
-        let mut survey = Survey::default();
-        survey.add(bytes);
-        note = survey.western_note().map(|note| format!("{title}: {note}"));
-        Ok(if note.is_some() { WINDOWS_1252 } else { UTF_8 })
-    };
-    let read = utf8(bytes, None, choose).and_then(|mut reader| reader.read_to_end(&mut text));
-    read.map_err(|why| BasicError::input(format!("{title}: {why}")))?;
-    let text = String::from_utf8(text).map_err(|error| {
-        let valid = &error.as_bytes()[..error.utf8_error().valid_up_to()];
-        let line = valid.split(|byte| *byte == b'\n').count();
-        BasicError::input(format!("{title}: line {line} is not UTF-8 text; save the file as UTF-8"))
-    })?;
-    Ok((text, note))
-}
 
 /// Returns the text of `reader` in UTF-8, without a byte-order mark. Unless the first bytes show the
 /// encoding, `choose` is asked once when the text stops being ASCII. UTF-8 is passed on unchecked.

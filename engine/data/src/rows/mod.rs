@@ -48,7 +48,6 @@ use serde_json::{Map, Value};
 
 use self::charset::Survey;
 use self::coco::Coco;
-pub use self::decode::decode_text;
 use self::image_cells::ImageReader;
 use self::image_columns::ImageColumns;
 use self::lines::Lines;

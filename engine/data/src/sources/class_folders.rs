@@ -202,8 +202,8 @@ impl<F: DataFolder> DataFolder for ClassFolders<'_, F> {
                 row["label"] = class.into();
             }
             if let Some(caption) = self.listing.captions.get(image) {
-                let text = file::text(&self.whole.path(caption)?, ROW_BYTES_MAX)?;
-                let text = text.trim_start_matches('\u{FEFF}').trim();
+                let text = file::read_text(&self.whole.path(caption)?, ROW_BYTES_MAX)?;
+                let text = text.trim();
                 if self.with_boxes.is_none() && has_boxes(text) {
                     self.with_boxes = Some(caption.clone());
                 }

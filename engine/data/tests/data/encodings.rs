@@ -77,15 +77,26 @@ fn copied_rows_are_decoded_once() {
     assert_eq!(bench.preview_file(copy, keys), twin);
 }
 
+#[test]
+fn a_refused_text_names_its_line_and_its_encoding() {
+    let refusal = |bytes: &[u8]| decode_text(bytes, "a").unwrap_err().to_string();
+    assert_eq!(
+        refusal(b"r: 4\nname: caf\xE9"),
+        "a: line 2 is not UTF-8 text; save the file as UTF-8"
+    );
+    assert!(refusal(b"r\0:\0").starts_with("a: line 1 is not UTF-8 text"));
+    assert!(refusal(b"\xFF\xFEr\0:").starts_with("a: line 1 is not UTF-16LE text"));
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
 
     #[test]
-    fn unicode_is_never_taken_for_windows_1252(text in "é\\PC{0,20}", byte in 0x80..=0xFF_u8) {
+    fn a_text_is_unicode_or_is_refused(text in "é\\PC{0,20}", byte in 0x80..=0xFF_u8) {
         let marked = format!("\u{FEFF}{text}");
         let utf16: Vec<u8> = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
         for bytes in [text.as_bytes(), marked.as_bytes(), &utf16] {
-            prop_assert_eq!(decode_text(bytes, "a").unwrap(), (text.clone(), None));
+            prop_assert_eq!(decode_text(bytes, "a").unwrap(), text.as_str());
         }
         prop_assert!(decode_text(&[text.as_bytes(), &[byte]].concat(), "a").is_err());
     }

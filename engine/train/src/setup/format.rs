@@ -1,7 +1,11 @@
 //! Format of a run, with the data that it gives.
 
+use std::path::Path;
+
 use fleetune_data::chat::model_format::learnable::LearnableTokens;
-use fleetune_data::chat::model_format::{keeping_image_settings, with_image_options};
+use fleetune_data::chat::model_format::{
+    keeping_image_settings, with_image_options, with_verbatim_template,
+};
 use fleetune_data::sets::dataset::{has_token, taught_classes};
 use fleetune_data::{ChatTemplate, Dataset, FormatFiles, Inspection, ModelFormat, RecipeData};
 use fleetune_rewards::tools::toolbox::Toolbox;
@@ -20,6 +24,8 @@ use crate::{EngineError, Observer, Result, compat};
 #[derive(Clone, Copy)]
 enum Inheritance {
     Current,
+    /// As up to version 0.8, which kept the byte-order mark of `chat_template_path`. So do the ways below.
+    MarkedTemplate,
     /// As up to version 0.5, which spelled out every special token in a message. So do the ways below.
     SpelledTokens,
     /// With the opposite `plain_prompts`. Whichever version made the earlier stage, text prompts did
@@ -53,9 +59,10 @@ pub(crate) fn with_data(
     mut inspection: Option<&mut Inspection>,
     observer: &mut dyn Observer,
 ) -> Result<(Option<ModelFormat>, TrainingData)> {
+    let template = recipe.data.chat_template_path.as_deref().map(Path::new);
     let load = |rules: Inheritance, observer: &mut dyn Observer| {
         let format = match rules {
-            Inheritance::Current | Inheritance::SpelledTokens => {
+            Inheritance::Current | Inheritance::MarkedTemplate | Inheritance::SpelledTokens => {
                 resolve(order, recipe, inherited(order), observer)?
             }
             Inheritance::OtherTextPrompts => {
@@ -63,12 +70,20 @@ pub(crate) fn with_data(
             }
             Inheritance::Nothing => Some(ModelFormat::as_released(&order.model, &recipe.data)?),
         };
+        let format = match (format, template) {
+            (Some(format), Some(path)) if !matches!(rules, Inheritance::Current) => {
+                Some(with_verbatim_template(format, path)?)
+            }
+            (format, _) => format,
+        };
         let mut read = |format: Option<&ModelFormat>| {
             let source = RecipeData::new(&order.data, recipe, spec, format);
             TrainingData::load(source, recipe, earlier, inspection.as_deref_mut(), observer)
         };
         let (format, data) = match (rules, format) {
-            (Inheritance::Current, Some(format)) => with_text_tokens(format, (recipe, spec), read)?,
+            (Inheritance::Current | Inheritance::MarkedTemplate, Some(format)) => {
+                with_text_tokens(format, (recipe, spec), read)?
+            }
             (_, format) => {
                 let data = read(format.as_ref())?;
                 (format, data)
@@ -87,8 +102,12 @@ pub(crate) fn with_data(
     };
     let message =
         "tokenizer and chat template are read as by the earlier version that began this run";
-    let released =
-        [Inheritance::SpelledTokens, Inheritance::OtherTextPrompts, Inheritance::Nothing];
+    let mut released = Vec::from_iter(template.map(|_| Inheritance::MarkedTemplate));
+    released.extend([
+        Inheritance::SpelledTokens,
+        Inheritance::OtherTextPrompts,
+        Inheritance::Nothing,
+    ]);
     let ways = (Inheritance::Current, &released[..], message);
     let (format, data) = compat::data(ways, load, |(_, data)| data.hash(), earlier, observer)?;
     let is_whole = inspection.is_none_or(|it| !it.is_partial());

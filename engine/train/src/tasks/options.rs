@@ -4,7 +4,7 @@ use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
 use fleetune_data::ModelFormat;
-use fleetune_data::chat::model_format::with_image_options;
+use fleetune_data::chat::model_format::{with_image_options, with_verbatim_template};
 use fleetune_data::rows::options::FileOptions;
 use fleetune_estimate::streaming::StreamingLevel;
 use fleetune_rewards::tools::toolbox::Toolbox;
@@ -44,7 +44,7 @@ pub struct EvalOptions {
     /// Tokens of the blocks in which plain text is measured if a text exceeds one; `None` keeps each row whole.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) block_tokens: Option<usize>,
-    /// File of the recipe's `chat_template_path`.
+    /// File of the recipe's `chat_template_path` in UTF-8. It is read verbatim, as jobs have stored it.
     #[serde(skip)]
     pub template: Option<PathBuf>,
     /// PEFT folder of each `model` among the rewards, in their order.
@@ -267,7 +267,10 @@ impl EvalOptions {
     pub(super) fn format(&self, mut own: ModelFormat) -> Result<ModelFormat> {
         if let Some(recipe) = &self.recipe {
             let mut settings = recipe.data.clone();
-            settings.chat_template_path = self.template.as_ref().map(|it| it.display().to_string());
+            settings.chat_template_path = None;
+            if let Some(path) = &self.template {
+                own = with_verbatim_template(own, path)?;
+            }
             own = own.with_recipe(&settings)?.with(prompting_of_recipe(recipe));
             own = with_image_options(own, &recipe.image_options())?;
         }

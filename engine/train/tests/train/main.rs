@@ -19,6 +19,7 @@ mod int8;
 mod interruption;
 mod leakage;
 mod lookup_tool;
+mod marked_templates;
 mod memory_savers;
 mod names;
 mod objective;

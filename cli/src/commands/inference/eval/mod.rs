@@ -306,7 +306,8 @@ impl Eval {
         options.encoding.clone_from(&disk.file.dataset_encoding);
         options.quoting = disk.file.dataset_quoting;
         set_image_folder(&mut options, disk.file.image_folder.as_deref());
-        options.template = recipe.data.chat_template_path.as_ref().map(|path| disk.resolve(path));
+        let template = recipe.data.chat_template_path.as_ref().map(|path| disk.resolve(path));
+        options.template = template.as_deref().map(crate::recipe::decoded_template).transpose()?;
         if is_an_option {
             options.recipe = Some(scorers::without_scorers(&recipe)?);
         }

@@ -27,6 +27,7 @@ use crate::commands::operate::coordinator::listen_address;
 use crate::commands::options::device::DeviceArg;
 use crate::commands::options::model::MODEL_HELP;
 use crate::commands::options::storage::{STORAGE_HELP, StorageArg};
+use crate::commands::options::text_file;
 use crate::context::{Context, block_on_one_thread, block_on_to_the_end};
 use crate::fleet::{init_logging, shutdown_signal};
 use crate::large_model::FleetForm;
@@ -183,8 +184,8 @@ impl Serve {
     }
 
     fn key(&self) -> Result<Option<ApiKey>, Failure> {
-        let read = |path| std::fs::read_to_string(path).map_err(|error| Failure::io(path, &error));
-        let text = self.api_key_file.as_deref().map(read).transpose()?.or(self.api_key.clone());
+        let text =
+            self.api_key_file.as_deref().map(text_file::read).transpose()?.or(self.api_key.clone());
         match text.map(|text| ApiKey::new(text.trim())) {
             Some(None) => {
                 Err(Failure::usage("the key is empty, or has characters other than visible ASCII"))

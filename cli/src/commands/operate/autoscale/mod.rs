@@ -30,6 +30,7 @@ use super::allowed_rewards::AllowedRewardArgs;
 use super::demand::GpuKindArgs;
 use crate::Failure;
 use crate::commands::options::device::DeviceArg;
+use crate::commands::options::text_file;
 use crate::commands::remove::positive_duration;
 use crate::context::Context;
 use crate::fleet::data_folder;
@@ -198,7 +199,7 @@ impl AutoscaleSlurm {
     /// Returns the content of the batch script. The built-in one gives way to the user's options.
     fn script(&self, options: &[String]) -> Result<String, Failure> {
         let Some(path) = &self.script else { return Ok(yielding_to(options, SCRIPT)) };
-        let script = std::fs::read_to_string(path).map_err(|error| Failure::io(path, &error))?;
+        let script = text_file::read(path)?;
         let refused = directives(&script).find_map(refusal);
         match refused {
             Some(why) => Err(Failure::usage(&format!("{}: {why}", path.display()))),

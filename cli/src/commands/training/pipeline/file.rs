@@ -10,7 +10,6 @@ use serde_json::{Map, Value, json};
 use super::register::RegisterFile;
 use crate::Failure;
 use crate::commands::inference::eval::EvalKeys;
-use crate::output::Output;
 use crate::recipe::{Changes, RecipeText, sets_text};
 
 /// Pipeline as written by a user.
@@ -184,9 +183,8 @@ fn is_text(path: &[&str], value: &Value) -> bool {
 }
 
 impl PipelineFile {
-    pub(super) fn read(path: &Path, output: &Output) -> Result<Self, Failure> {
+    pub(super) fn read(path: &Path) -> Result<Self, Failure> {
         let source = RecipeText::read(path)?;
-        source.note.iter().for_each(|note| output.note(note));
         let name = source.stem.clone().unwrap_or_else(|| "pipeline".into());
         source.parse(|text| Self::parse(text, name, source.folder.clone()))
     }
@@ -333,7 +331,7 @@ mod tests {
     fn a_syntax_error_names_the_file_and_a_no_break_space() {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, "name:\u{a0}a\nstages: {}").unwrap();
-        let read = PipelineFile::read(file.path(), &Output::new(crate::output::Mode::Quiet));
+        let read = PipelineFile::read(file.path());
         let Err(Failure::Error(report)) = read else { panic!() };
         assert!(report.message.starts_with(&format!("{}: not readable", file.path().display())));
         assert!(report.hint.unwrap().starts_with("line 1 has a no-break space"));

@@ -214,8 +214,8 @@ impl Pipeline {
         }
         let output = &context.output;
         let path = self.file.ok_or_else(|| Failure::usage("a pipeline's file is missing"))?;
-        let mut file = PipelineFile::read(&path, output)
-            .map_err(|it| with_verb_hint(it, "pipeline", &path))?;
+        let mut file =
+            PipelineFile::read(&path).map_err(|it| with_verb_hint(it, "pipeline", &path))?;
         file.change(&self.set)?;
         file.name = self.args.send.name.take().unwrap_or(file.name);
         let send = &self.args.send;

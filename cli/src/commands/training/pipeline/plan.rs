@@ -491,8 +491,7 @@ fn new_folder(scratch: &Path) -> Result<PathBuf, Failure> {
 /// of a model that another stage provides.
 fn embed_template(disk: &mut RecipeOnDisk) -> Result<(), Failure> {
     if let (Some(path), None) = (&disk.file.chat_template_path, &disk.file.chat_template) {
-        let path = disk.resolve(path);
-        let text = std::fs::read_to_string(&path).map_err(|error| Failure::io(&path, &error))?;
+        let text = crate::recipe::read_template(&disk.resolve(path))?;
         (disk.file.chat_template, disk.file.chat_template_path) = (Some(text), None);
     }
     if disk.file.chat_template_path.is_some() || disk.file.swept("chat_template_path").is_some() {

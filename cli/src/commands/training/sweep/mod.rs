@@ -252,7 +252,7 @@ impl Sweep {
             let source = RecipeText::read(&path)?;
             let (sweep, notes) = source.parse(read_sweep)?;
             disk.file.sweep = Some(sweep);
-            source.note.iter().chain(&notes).for_each(|note| output.note(note));
+            notes.iter().for_each(|note| output.note(note));
         }
         let (submitter, spec) =
             Box::pin(checked(context, &mut disk, (&self.set, None), &self.args)).await?;

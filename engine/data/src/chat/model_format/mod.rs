@@ -18,9 +18,9 @@ use fleetune_spec::vision::{ImageOptions, Vision};
 use serde_json::Value;
 
 pub use self::save::FormatFiles;
-use super::tokenizer::Tokenizer;
-use crate::Result;
+use super::tokenizer::{TEMPLATE_BYTES_MAX, Tokenizer};
 use crate::compat::own_prompting;
+use crate::{Result, file};
 
 /// A tokenizer with its chat template, and the way in which the model is asked.
 #[derive(Clone, Debug)]
@@ -226,6 +226,14 @@ pub fn with_template(
 ) -> Result<ModelFormat> {
     format.tokenizer.replace_template(source, path)?;
     Ok(format)
+}
+
+/// Returns the format with the chat template of a file, of which a byte-order mark is a part.
+///
+/// # Errors
+/// If the file cannot be read, and as [`with_template`].
+pub fn with_verbatim_template(format: ModelFormat, path: &Path) -> Result<ModelFormat> {
+    with_template(format, file::verbatim(path, TEMPLATE_BYTES_MAX)?, path.to_owned())
 }
 
 /// Returns the format with the settings for images of `other`. That of another tower stays as it is.

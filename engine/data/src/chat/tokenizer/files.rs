@@ -37,7 +37,7 @@ pub fn format_files_in(folder: &Path) -> Result<Vec<&'static str>> {
 pub fn json(path: &Path) -> Result<Value> {
     match file::text_if_any(path, CONFIG_BYTES_MAX)? {
         None => Ok(Value::Null),
-        Some(text) => serde_json::from_str(text.trim_start_matches('\u{feff}'))
+        Some(text) => serde_json::from_str(&text)
             .map_err(|e| BasicError::input(format!("{}: {e}", path.display()))),
     }
 }

@@ -46,7 +46,7 @@ fn load_with(folder: &Path, extras: Extras) -> Result<Tokenizer> {
 
 /// Reads and hashes a `tokenizer.json`, if it exists.
 fn vocabulary(path: &Path) -> Result<Option<(tokenizers::Tokenizer, blake3::Hash)>> {
-    let Some(text) = file::text_if_any(path, TOKENIZER_BYTES_MAX)? else { return Ok(None) };
+    let Some(text) = file::verbatim_if_any(path, TOKENIZER_BYTES_MAX)? else { return Ok(None) };
     let inner = super::parse::parse(&text).map_err(|e| to_error(path, e))?;
     Ok(Some((inner, blake3::hash(text.as_bytes()))))
 }
@@ -71,7 +71,7 @@ impl Tokenizer {
     fn of_adapter_text(&self, folder: &Path) -> Result<Self> {
         let mut extras = extras(folder)?;
         let of_recipe = folder.join(RECIPE_TEMPLATE);
-        if let Some(text) = file::text_if_any(&of_recipe, TEMPLATE_BYTES_MAX)? {
+        if let Some(text) = file::verbatim_if_any(&of_recipe, TEMPLATE_BYTES_MAX)? {
             (extras.chat_template, extras.tool_template) = (Some((text, of_recipe)), None);
         }
         let is_own = |(own, _): &(String, _)| self.chat_template().is_none_or(|(it, _)| it != own);
@@ -128,10 +128,10 @@ fn extras(folder: &Path) -> Result<Extras> {
     extras.specials.extend(special.map(|token| token.content.clone()));
 
     let template_path = folder.join(TEMPLATE);
-    if let Some(text) = file::text_if_any(&template_path, TEMPLATE_BYTES_MAX)? {
+    if let Some(text) = file::verbatim_if_any(&template_path, TEMPLATE_BYTES_MAX)? {
         extras.chat_template = Some((text, template_path));
         let path = folder.join(TOOL_TEMPLATE);
-        let text = file::text_if_any(&path, TEMPLATE_BYTES_MAX)?;
+        let text = file::verbatim_if_any(&path, TEMPLATE_BYTES_MAX)?;
         extras.tool_template = text.map(|text| (text, path));
     } else {
         let (mut file, mut path) = (config, config_path);
@@ -169,7 +169,7 @@ pub(crate) fn name_implied_tokens(folder: &Path, config: &mut Value) -> Result<b
 /// Returns whether `folder` has the configuration of a GPT-2. Loading the model reports invalid JSON.
 fn is_gpt2(folder: &Path) -> Result<bool> {
     let path = folder.join(model_spec::CONFIG);
-    let Some(text) = file::text_if_any(&path, CONFIG_BYTES_MAX)? else { return Ok(false) };
+    let Some(text) = file::verbatim_if_any(&path, CONFIG_BYTES_MAX)? else { return Ok(false) };
     Ok(model_spec::object(&text).is_ok_and(|keys| Value::Object(keys)["model_type"] == "gpt2"))
 }
 

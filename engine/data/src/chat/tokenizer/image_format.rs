@@ -127,7 +127,7 @@ fn borrowed(files: &ProcessorFiles) -> [Option<&str>; 2] {
 }
 
 fn text_in(folder: &Path, name: &str) -> Result<Option<String>, String> {
-    file::text_if_any(&folder.join(name), CONFIG_BYTES_MAX).map_err(|error| error.to_string())
+    file::verbatim_if_any(&folder.join(name), CONFIG_BYTES_MAX).map_err(|error| error.to_string())
 }
 
 fn tower_in(folder: &Path) -> Result<VisionSpec, String> {

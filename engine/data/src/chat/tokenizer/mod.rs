@@ -237,12 +237,12 @@ impl Tokenizer {
         self.find_specials()
     }
 
-    /// Replaces the model's chat template with a Jinja file.
+    /// Replaces the model's chat template with a user's Jinja file.
     ///
     /// # Errors
     /// If the file cannot be read.
     pub fn use_chat_template(&mut self, path: &Path) -> Result<()> {
-        self.replace_template(file::text(path, TEMPLATE_BYTES_MAX)?, path.to_owned())
+        self.replace_template(file::read_text(path, TEMPLATE_BYTES_MAX)?, path.to_owned())
     }
 
     /// Replaces the model's chat template with a built-in template.

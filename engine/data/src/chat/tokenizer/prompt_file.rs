@@ -54,7 +54,7 @@ pub fn complete_prompting(folder: &Path, had_hashes: bool) -> Result<()> {
     let path = folder.join(PROMPTING);
     let Some(text) = file::text_if_any(&path, CONFIG_BYTES_MAX)? else { return Ok(()) };
     // Weights merge without a usable format. A damaged file stays so, and its readers report it.
-    if let Ok(mut saved) = serde_json::from_str(text.trim_start_matches('\u{feff}'))
+    if let Ok(mut saved) = serde_json::from_str(&text)
         && SavedPrompting::complete(&mut saved, had_hashes)
     {
         fs::write(&path, format!("{saved:#}\n")).map_err(|error| BasicError::io(&path, error))?;
