@@ -9,8 +9,8 @@ use fleetune_shared::booking::{BookingPhase, BookingRequest, BookingView};
 use fleetune_shared::{AgentName, ByteSize, Requirements};
 
 use crate::Failure;
+use crate::commands::options::duration::positive_duration;
 use crate::commands::options::timeout::{Timeout, needs};
-use crate::commands::remove::positive_duration;
 use crate::context::Context;
 use crate::fleet::{Awaited, POLL_INTERVAL, own_user, wait};
 use crate::output::{BookingCard, Output, now_ms, sanitize_line};

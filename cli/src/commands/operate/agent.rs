@@ -24,7 +24,7 @@ use super::owner::OwnerArgs;
 use crate::Failure;
 use crate::commands::account::agents::Agents;
 use crate::commands::options::device::DeviceArg;
-use crate::commands::remove::positive_duration;
+use crate::commands::options::duration::positive_duration;
 use crate::context::{Context, block_on, block_on_one_thread};
 use crate::failure::REFUSED;
 use crate::fleet::{

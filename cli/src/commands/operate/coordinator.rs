@@ -22,8 +22,8 @@ use super::members;
 use crate::Failure;
 use crate::commands::options::annotation::parse_tag;
 use crate::commands::options::disk::DiskArgs;
+use crate::commands::options::duration::positive_duration;
 use crate::commands::options::text_file;
-use crate::commands::remove::positive_duration;
 use crate::context::{Context, block_on, block_on_to_the_end};
 use crate::failure::REFUSED;
 use crate::fleet::{

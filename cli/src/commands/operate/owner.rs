@@ -5,7 +5,8 @@ use std::time::Duration;
 use clap::Args;
 use fleetune_agent::OwnerPolicy;
 use fleetune_agent::owner::{ActivityTriggers, Hours};
-use jiff::SignedDuration;
+
+use crate::commands::options::duration::duration;
 
 /// Owner policy of the offered GPU.
 #[derive(Debug, Args)]
@@ -38,13 +39,13 @@ pub(crate) struct OwnerArgs {
     #[arg(long, value_name = "TRIGGERS", default_value_t = ActivityTriggers::default())]
     owner_first: ActivityTriggers,
     /// Time that the owner must be away before the GPU is available again, such as 10m
-    #[arg(long, value_name = "TIME", default_value = "10m", value_parser = time)]
+    #[arg(long, value_name = "TIME", default_value = "10m", value_parser = duration)]
     idle_after: Duration,
     /// Grace period for jobs to write a checkpoint and stop when the owner returns, such as 20s
     ///
     /// An inference server on the GPU takes no further requests, and gives open ones half of this
     /// time, at most 10 s.
-    #[arg(long, value_name = "TIME", default_value = "20s", value_parser = time)]
+    #[arg(long, value_name = "TIME", default_value = "20s", value_parser = duration)]
     yield_within: Duration,
     /// Temperature in °C above which the GPU is unavailable [default: where its driver slows it
     /// down]
@@ -60,28 +61,6 @@ impl OwnerArgs {
             idle_after: self.idle_after,
             yield_within: self.yield_within,
             celsius_max: self.max_temperature,
-        }
-    }
-}
-
-/// Parses a time such as `20s`, `10m` or `1h 30m`.
-pub(crate) fn time(text: &str) -> Result<Duration, String> {
-    let time: Option<SignedDuration> = text.parse().ok();
-    time.and_then(|time| Duration::try_from(time).ok())
-        .ok_or_else(|| "expected a time such as 20s, 10m or 1h 30m".into())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn times_have_units() {
-        assert_eq!(time("20s"), Ok(Duration::from_secs(20)));
-        assert_eq!(time("1h 30m"), Ok(Duration::from_secs(5400)));
-        assert_eq!(time("0s"), Ok(Duration::ZERO));
-        for text in ["20", "-1s", "soon"] {
-            assert!(time(text).is_err(), "{text}");
         }
     }
 }

@@ -13,7 +13,7 @@ use nix::ifaddrs::getifaddrs;
 use serde_json::{Value, json};
 
 use crate::Failure;
-use crate::commands::remove::positive_duration;
+use crate::commands::options::duration::positive_duration;
 use crate::context::Context;
 use crate::output::{Show, Style, Table, seconds};
 

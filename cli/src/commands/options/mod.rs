@@ -3,6 +3,7 @@
 pub(super) mod annotation;
 pub(super) mod device;
 pub(super) mod disk;
+pub(super) mod duration;
 pub(super) mod earlier;
 pub(super) mod length;
 pub(super) mod method;

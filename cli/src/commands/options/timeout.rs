@@ -8,7 +8,7 @@ use fleetune_proto::client::retry::extend_retries;
 use fleetune_proto::client::retry_period::RetryPeriod;
 
 use crate::Failure;
-use crate::commands::remove::positive_duration;
+use crate::commands::options::duration::positive_duration;
 use crate::fleet::timed_out;
 
 /// Exit status after `--timeout`, as that of timeout(1).

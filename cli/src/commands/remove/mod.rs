@@ -11,9 +11,10 @@ use fleetune_proto::Client;
 use fleetune_shared::JobSelection;
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::view_query::GroupFilter;
-use jiff::{Span, SpanRelativeTo, Timestamp};
+use jiff::Timestamp;
 
 use crate::Failure;
+use crate::commands::options::duration::duration;
 use crate::context::Context;
 use crate::fleet::{Selector, TypedName, sweep_jobs};
 use crate::output::{Output, now_ms, own_clock_ms, sanitize_line};
@@ -105,12 +106,6 @@ async fn note_unfinished(client: &Client, output: &Output) -> Result<(), Failure
     Ok(())
 }
 
-/// Parses an age such as `30d` or `2w 12h`. Days have 24 hours.
-fn age(text: &str) -> Option<Duration> {
-    let span: Span = text.parse().ok()?;
-    Duration::try_from(span.to_duration(SpanRelativeTo::days_are_24_hours()).ok()?).ok()
-}
-
 /// Parses an age such as `30d` or a date such as `2026-03-01`. Returns milliseconds since the Unix
 /// epoch.
 pub(super) fn cutoff(text: &str, now_ms: u64) -> Result<u64, String> {
@@ -119,14 +114,8 @@ pub(super) fn cutoff(text: &str, now_ms: u64) -> Result<u64, String> {
         let time: Timestamp = text.parse().or_else(|_| format!("{text}T00Z").parse()).ok()?;
         u64::try_from(time.as_millisecond()).ok()
     };
-    let moment = age(text).and_then(ago).or_else(|| date(text));
+    let moment = duration(text).ok().and_then(ago).or_else(|| date(text));
     moment.ok_or_else(|| "expected a time such as 30d or 12h, or a date such as 2026-03-01".into())
-}
-
-/// Parses the value of an option that is an [`age`] above zero.
-pub(super) fn positive_duration(text: &str) -> Result<Duration, String> {
-    let duration = age(text).filter(|duration| !duration.is_zero());
-    duration.ok_or_else(|| "expected a duration such as 15m, 12h or 30d".into())
 }
 
 #[cfg(test)]

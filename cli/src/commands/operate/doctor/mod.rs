@@ -27,7 +27,7 @@ use clap::Args;
 
 use crate::Failure;
 use crate::commands::options::disk::DiskArgs;
-use crate::commands::remove::positive_duration;
+use crate::commands::options::duration::positive_duration;
 use crate::context::Context;
 use crate::secrets::Secrets;
 use finding::Status;
