@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use backon::{BackoffBuilder, ExponentialBuilder};
+
 /// Most retries of a request without progress.
 pub const RETRIES_MAX: u32 = 5;
 /// The same if no connection was made.
@@ -37,10 +39,9 @@ pub(crate) fn pause(transient: Transient, failures: u32, policy: RetryPolicy) ->
         (RetryPolicy::Full, Transient::NoConnection) => (UNCONNECTED_RETRIES_MAX, ASKED_MAX),
         (RetryPolicy::Full, _) => (RETRIES_MAX, ASKED_MAX),
     };
-    if failures > retries {
-        return None;
-    }
-    let backoff = FIRST_PAUSE * 2_u32.pow(failures.saturating_sub(1));
+    let pauses = ExponentialBuilder::new().with_min_delay(FIRST_PAUSE);
+    let mut pauses = pauses.with_max_times(retries as usize).build();
+    let backoff = pauses.nth(failures.saturating_sub(1) as usize)?;
     match transient {
         Transient::Limited(asked) => (asked <= asked_max).then(|| asked.max(backoff)),
         Transient::NoConnection | Transient::Fault => Some(backoff),

@@ -7,6 +7,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use backon::{BackoffBuilder, ExponentialBuilder};
 use fleetune_spec::Scores;
 use fleetune_spec::secret_words::SecretWords;
 use ureq::Agent;
@@ -16,8 +17,11 @@ use ureq::tls::{RootCerts, TlsConfig};
 use super::protocol::{Call, POLL, REPLY_BYTES_MAX, decode};
 use crate::score::excerpt;
 
-/// First and longest pause between attempts. It doubles each time.
-const PAUSES: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(5)];
+/// Pauses between attempts, which double.
+const PAUSES: ExponentialBuilder = ExponentialBuilder::new()
+    .with_min_delay(Duration::from_millis(100))
+    .with_max_delay(Duration::from_secs(5))
+    .without_max_times();
 
 /// Failure of one attempt.
 enum Fault {
@@ -56,9 +60,8 @@ impl Server {
     }
 
     fn retry(&self, call: &Call<'_>) -> Result<Option<Scores>, String> {
-        let mut pause = PAUSES[0];
         let mut last = String::new();
-        while !call.time_left().is_zero() {
+        for pause in PAUSES.build().take_while(|_| !call.time_left().is_zero()) {
             let wanted = match self.attempt(call) {
                 Ok(reply) => return reply.map(|reply| self.read(&reply, call.answers)).transpose(),
                 Err(Fault::Lasting(cause)) => return Err(cause),
@@ -75,7 +78,6 @@ impl Server {
                 }
                 thread::sleep(POLL);
             }
-            pause = (pause * 2).min(PAUSES[1]);
         }
         Err(format!(
             "gave no scores within {:?}{last}; check the server, or raise `timeout`",
