@@ -4,11 +4,11 @@ use std::io::{self, Write};
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use fleetune_shared::NotifyTarget;
+use fleetune_shared::retry_after::retry_after;
 use fleetune_shared::secret::Secret;
-use jiff::Timestamp;
 use ureq::tls::{RootCerts, TlsConfig};
 
 use super::message::Message;
@@ -66,30 +66,18 @@ pub(super) fn send(
         NotifyTarget::Ntfy(url) => post(url).send(&message.content)?,
         NotifyTarget::Program(path) => return Ok(run(path, &json)?),
     };
-    let retry_after = answer.headers().get("retry-after").and_then(|value| value.to_str().ok());
-    outcome(answer.status().as_u16(), retry_after, Timestamp::now())
+    outcome(answer.status().as_u16(), retry_after(answer.headers(), SystemTime::now()))
 }
 
-/// Interprets the answer of a receiver.
-fn outcome(status: u16, retry_after: Option<&str>, now: Timestamp) -> Result<(), SendError> {
+/// Interprets the answer of a receiver, and the pause that it has `asked` for.
+fn outcome(status: u16, asked: Option<Duration>) -> Result<(), SendError> {
     let (advice, retry) = match status {
         200..300 => return Ok(()),
         300..400 => (", a redirect; name the URL that it leads to", None),
-        408 | 429 | 500.. => {
-            ("", Some(retry_after.and_then(|text| pause(text, now)).unwrap_or_default()))
-        }
+        408 | 429 | 500.. => ("", Some(asked.unwrap_or_default())),
         _ => ("", None),
     };
     Err(SendError { why: format!("HTTP status {status}{advice}"), retry })
-}
-
-/// Reads `Retry-After`: seconds, which Discord gives with decimals, or a date.
-fn pause(text: &str, now: Timestamp) -> Option<Duration> {
-    if let Ok(seconds) = text.trim().parse() {
-        return Duration::try_from_secs_f64(seconds).ok();
-    }
-    let until = jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(text).ok()?;
-    until.duration_since(now).try_into().ok()
 }
 
 /// Runs a program with `input` as its stdin.
@@ -124,21 +112,16 @@ mod tests {
 
     #[test]
     fn only_passing_faults_are_tried_again() {
-        let now = "2026-03-02T10:00:00Z".parse().unwrap();
-        assert_eq!(outcome(204, None, now), Ok(()));
-        for (status, retry_after, expected_ms) in [
+        assert_eq!(outcome(204, None), Ok(()));
+        let pause = Some(Duration::from_secs(10));
+        for (status, asked, expected) in [
             (301, None, None),
-            (404, Some("10"), None),
-            (408, None, Some(0)),
-            (429, Some("10"), Some(10_000)),
-            (429, Some("0.5"), Some(500)),
-            (429, Some("-1"), Some(0)),
-            (429, Some("soon"), Some(0)),
-            (503, Some("Mon, 02 Mar 2026 10:00:30 GMT"), Some(30_000)),
-            (503, Some("Mon, 02 Mar 2026 09:00:00 GMT"), Some(0)),
+            (404, pause, None),
+            (408, None, Some(Duration::ZERO)),
+            (429, pause, pause),
+            (503, pause, pause),
         ] {
-            let retry = outcome(status, retry_after, now).unwrap_err().retry;
-            assert_eq!(retry, expected_ms.map(Duration::from_millis), "{status} {retry_after:?}");
+            assert_eq!(outcome(status, asked).unwrap_err().retry, expected, "{status}");
         }
     }
 }

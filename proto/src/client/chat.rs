@@ -2,8 +2,9 @@
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
+use fleetune_shared::retry_after::retry_after;
 use serde_json::Value;
 use tonic::body::Body;
 use tonic::codegen::http::{self, Method, StatusCode, header};
@@ -82,9 +83,8 @@ impl Client {
                 return read_answer(body, report, on_chunk).await;
             }
             let error = self.read_error(head.status, body).await?;
-            let pause = head.headers.get(header::RETRY_AFTER);
-            let pause = pause.and_then(|it| it.to_str().ok()?.parse::<u32>().ok());
-            let pause = pause.map(|seconds| Duration::from_secs(seconds.max(1).into()));
+            let pause = retry_after(&head.headers, SystemTime::now());
+            let pause = pause.map(|pause| pause.clamp(Duration::from_secs(1), RETRY_FOR));
             let Some(pause) = pause.filter(|pause| begun.elapsed() + *pause < RETRY_FOR) else {
                 return Err(error);
             };

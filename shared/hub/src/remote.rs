@@ -362,8 +362,7 @@ fn reason_of(response: &Response, token: Option<&str>) -> Option<String> {
 
 /// Returns the pause that an answer of 429 asks for.
 fn pause_of(response: &Response) -> Option<Duration> {
-    let header = |name| response.headers().get(name)?.to_str().ok();
-    asked_pause(header("retry-after"), header("ratelimit")).filter(|_| response.status() == 429)
+    asked_pause(response.headers()).filter(|_| response.status() == 429)
 }
 
 /// Repeats a request while it fails for a passing reason.

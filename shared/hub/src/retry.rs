@@ -1,8 +1,10 @@
 //! Decision whether and when a failed request is repeated.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use backon::{BackoffBuilder, ExponentialBuilder};
+use fleetune_spec::retry_after::retry_after;
+use reqwest::header::HeaderMap;
 
 /// Most retries of a request without progress.
 pub const RETRIES_MAX: u32 = 5;
@@ -49,10 +51,12 @@ pub(crate) fn pause(transient: Transient, failures: u32, policy: RetryPolicy) ->
 }
 
 /// Returns the pause of the headers `Retry-After: 10` or `RateLimit: "api";r=0;t=10`.
-pub(crate) fn asked_pause(retry_after: Option<&str>, rate_limit: Option<&str>) -> Option<Duration> {
-    let reset = rate_limit.and_then(|it| it.split(';').find_map(|it| it.trim().strip_prefix("t=")));
-    let seconds = [retry_after, reset].into_iter().flatten().find_map(|it| it.trim().parse().ok());
-    seconds.map(Duration::from_secs)
+pub(crate) fn asked_pause(headers: &HeaderMap) -> Option<Duration> {
+    retry_after(headers, SystemTime::now()).or_else(|| {
+        let limit = headers.get("ratelimit")?.to_str().ok()?;
+        let reset = limit.split(';').find_map(|it| it.trim().strip_prefix("t="))?;
+        reset.trim().parse().ok().map(Duration::from_secs)
+    })
 }
 
 #[cfg(test)]
@@ -76,9 +80,11 @@ mod tests {
         assert_eq!(pauses_ms(asked(3), RetryPolicy::Full), [3000, 3000, 3000, 4000, 8000]);
         assert_eq!(pauses_ms(asked(60), RetryPolicy::Short), []);
         assert_eq!(pauses_ms(asked(86_400), RetryPolicy::Full), []);
-        let limit = Some("\"api\";r=0;t=55");
-        assert_eq!(asked_pause(None, limit), Some(Duration::from_secs(55)));
-        assert_eq!(asked_pause(Some("7"), limit), Some(Duration::from_secs(7)));
-        assert_eq!(asked_pause(Some("Fri, 25 Dec 2026 10:00:00 GMT"), None), None);
+        let mut headers = HeaderMap::new();
+        assert_eq!(asked_pause(&headers), None);
+        headers.insert("ratelimit", "\"api\";r=0;t=55".parse().unwrap());
+        assert_eq!(asked_pause(&headers), Some(Duration::from_secs(55)));
+        headers.insert("retry-after", "7".parse().unwrap());
+        assert_eq!(asked_pause(&headers), Some(Duration::from_secs(7)));
     }
 }

@@ -38,6 +38,7 @@ pub mod recipe;
 pub mod release;
 mod requirements;
 pub mod result_files;
+pub mod retry_after;
 pub mod sample_answers;
 mod saved_activations;
 pub mod saved_prompting;

@@ -5,10 +5,11 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use backon::{BackoffBuilder, ExponentialBuilder};
 use fleetune_spec::Scores;
+use fleetune_spec::retry_after::retry_after;
 use fleetune_spec::secret_words::SecretWords;
 use ureq::Agent;
 use ureq::http::Uri;
@@ -117,17 +118,14 @@ impl Server {
             let advice = "name the URL that it leads to";
             return Err(Fault::Lasting(format!("redirects with HTTP status {status}; {advice}")));
         }
-        let wanted = response.headers().get("retry-after");
-        let wanted = wanted.and_then(|seconds| seconds.to_str().ok()?.trim().parse().ok());
+        let wanted = retry_after(response.headers(), SystemTime::now());
         let body = response.body_mut().with_config().limit(REPLY_BYTES_MAX).read_to_vec()?;
         let body = String::from_utf8_lossy(&body);
         let cause =
             || format!("replied with HTTP status {status} and {}", excerpt(&self.redact(&body)));
         match status {
             200..300 => Ok(body.into_owned()),
-            408 | 429 | 500.. => {
-                Err(Fault::Passing(cause(), Duration::from_secs(wanted.unwrap_or(0))))
-            }
+            408 | 429 | 500.. => Err(Fault::Passing(cause(), wanted.unwrap_or_default())),
             _ => Err(Fault::Lasting(cause())),
         }
     }
