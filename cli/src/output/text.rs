@@ -1,6 +1,8 @@
 //! Escaping of external text, and formatting of errors.
 
 use ratatui::text::Span;
+use textwrap::core::Word;
+use textwrap::{Options, WordSeparator, WordSplitter};
 
 use crate::failure::Report;
 
@@ -46,46 +48,28 @@ pub(super) fn width_of(text: &str) -> usize {
 
 /// Wraps text to lines of at most `width` columns, at spaces if possible. Keeps indentation.
 pub(crate) fn wrapped(text: &str, width: usize) -> Vec<String> {
-    let mut lines = Vec::new();
-    for paragraph in text.split('\n') {
-        let (mut line, mut used) = (String::new(), 0);
-        for (index, word) in paragraph.split(' ').enumerate() {
-            if index > 0 && used + 1 + width_of(word) > width {
-                lines.push(std::mem::take(&mut line));
-                used = 0;
-            } else if index > 0 {
-                line.push(' ');
-                used += 1;
-            }
-            for letter in word.split_inclusive(|_| true) {
-                if used > 0 && used + width_of(letter) > width {
-                    lines.push(std::mem::take(&mut line));
-                    used = 0;
-                }
-                line.push_str(letter);
-                used += width_of(letter);
-            }
-        }
-        lines.push(line);
-    }
-    lines
+    wrap(text, Options::new(width))
 }
 
 /// Wraps text like [`wrapped`], but never within a command in backticks, which a user may copy.
 pub(super) fn wrapped_around_commands(text: &str, width: usize) -> Vec<String> {
+    let separator = WordSeparator::Custom(words_and_commands);
+    wrap(text, Options::new(width).word_separator(separator).break_words(false))
+}
+
+fn wrap(text: &str, options: Options<'_>) -> Vec<String> {
+    // A hyphen belongs to a flag or a name.
+    let lines = textwrap::wrap(text, options.word_splitter(WordSplitter::NoHyphenation));
+    lines.into_iter().map(String::from).collect()
+}
+
+fn words_and_commands(line: &str) -> Box<dyn Iterator<Item = Word<'_>> + '_> {
     let mut is_command = false;
-    let is_break = |letter: char| {
+    let is_break = move |letter: char| {
         is_command ^= letter == '`';
         letter == ' ' && !is_command
     };
-    let mut lines: Vec<String> = Vec::new();
-    for word in text.split(is_break) {
-        match lines.last_mut().filter(|line| width_of(line) + width_of(word) < width) {
-            Some(line) => line.extend([" ", word]),
-            None => lines.push(word.to_owned()),
-        }
-    }
-    lines
+    Box::new(line.split_inclusive(is_break).map(Word::from))
 }
 
 /// Formats an error as `error: …`, its details and `hint: …`.
@@ -150,6 +134,7 @@ mod tests {
     #[test]
     fn text_is_wrapped_by_its_width_on_the_screen() {
         assert_eq!(wrapped("one two three", 7), ["one two", "three"]);
+        assert_eq!(wrapped("add --dry-run", 10), ["add", "--dry-run"]);
         assert_eq!(wrapped("abcdefgh", 3), ["abc", "def", "gh"]);
         assert_eq!(wrapped("漢字漢字\n  a", 5), ["漢字", "漢字", "  a"]);
     }
