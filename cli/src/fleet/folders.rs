@@ -26,7 +26,8 @@ pub(crate) fn config_folder() -> Result<PathBuf, Failure> {
     xdg_folder("XDG_CONFIG_HOME", ".config")
 }
 
-fn xdg_folder(variable: &str, below_home: &str) -> Result<PathBuf, Failure> {
+/// Returns `fleetune` in the folder that `variable` names, or else in `below_home`.
+pub(crate) fn xdg_folder(variable: &str, below_home: &str) -> Result<PathBuf, Failure> {
     let path_in = |key| std::env::var_os(key).filter(|v| !v.is_empty()).map(PathBuf::from);
     let base = path_in(variable).or_else(|| Some(path_in("HOME")?.join(below_home)));
     let missing = || Failure::new("io", format!("neither {variable} nor HOME is set"));

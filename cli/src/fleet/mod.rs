@@ -41,7 +41,9 @@ pub(crate) use details::{
 pub(crate) use durations::MeasuredFleet;
 #[cfg(test)]
 pub(crate) use durations::tests::{fleet_of, state_of};
-pub(crate) use folders::{SERVICE_FOLDER, bytes_in, config_folder, data_folder, scratch_folder};
+pub(crate) use folders::{
+    SERVICE_FOLDER, bytes_in, config_folder, data_folder, scratch_folder, xdg_folder,
+};
 pub(crate) use follow::{
     FollowMode, MultiJobWatch, follow, format_evaluation, format_metrics, format_step,
 };

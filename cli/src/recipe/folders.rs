@@ -10,10 +10,7 @@ use fleetune_shared::JobRef;
 use fleetune_shared::registry::ModelRef;
 
 use crate::Failure;
-
-fn folder(variable: &str) -> Option<PathBuf> {
-    std::env::var_os(variable).filter(|value| !value.is_empty()).map(PathBuf::from)
-}
+use crate::fleet::xdg_folder;
 
 /// Folder that takes the place of the user's caches in this process.
 static OWN_CACHE: OnceLock<PathBuf> = OnceLock::new();
@@ -25,11 +22,10 @@ pub(crate) fn keep_caches_in(folder: PathBuf) {
 
 /// Returns the path of all caches: `fleetune` below `XDG_CACHE_HOME` or `~/.cache`.
 pub(crate) fn cache_root() -> Result<PathBuf, Failure> {
-    let base = OWN_CACHE.get().cloned().or_else(|| folder("XDG_CACHE_HOME"));
-    let base = base.or_else(|| Some(folder("HOME")?.join(".cache")));
-    base.map(|base| base.join("fleetune")).ok_or_else(|| {
-        Failure::new("io", "neither XDG_CACHE_HOME nor HOME is set").hint("set XDG_CACHE_HOME")
-    })
+    match OWN_CACHE.get() {
+        Some(own) => Ok(own.join("fleetune")),
+        None => xdg_folder("XDG_CACHE_HOME", ".cache").map_err(|it| it.hint("set XDG_CACHE_HOME")),
+    }
 }
 
 /// Returns a folder for files that can be made or downloaded again. First closes all caches to other
@@ -63,8 +59,9 @@ pub(super) fn create_whole(
 
 /// Returns the path of a name that is relative to `base`, absolute, or begins with `~/`.
 pub(super) fn path_in(base: &Path, name: &str) -> PathBuf {
-    match name.strip_prefix("~/").zip(folder("HOME")) {
-        Some((rest, home)) => home.join(rest),
+    let home = std::env::var_os("HOME").filter(|value| !value.is_empty());
+    match name.strip_prefix("~/").zip(home) {
+        Some((rest, home)) => Path::new(&home).join(rest),
         None => base.join(name),
     }
 }
