@@ -167,7 +167,7 @@ fn every_evaluation_keeps_its_answers_and_reports_its_base() {
     let flags = format!("{flags} --base {}", fixture("models/tiny-llama").display());
     let whole = run(sandbox, &format!("eval whole {flags}"))[0].take();
     assert!(whole["adapter"] == "whole" && whole["difference"] == trained["difference"], "{whole}");
-    says(sandbox, "eval whole --base sorted --data test.csv", 2, "one is an adapter");
+    says(sandbox, "eval whole --base sorted --data test.jsonl", 2, "one is an adapter");
 
     // Readers of a later job do not get the rows that the answers quote.
     let inputs = sandbox.show(3)["inputs"].to_string();
