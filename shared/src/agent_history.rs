@@ -104,7 +104,7 @@ pub struct AgentIncident {
 pub struct MachineHistory {
     /// Name of the agent.
     pub agent: AgentName,
-    /// Start of what is stored; `None` while an older coordinator keeps the history from beginning.
+    /// Start of what is stored; `None` until the history has begun.
     pub known_since_ms: Option<u64>,
     /// Start of the first day that counts. A week that is stored as one sum counts whole.
     pub since_ms: u64,

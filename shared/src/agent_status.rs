@@ -18,6 +18,8 @@ pub enum ShownStatus {
     Unavailable,
     /// It only finishes its jobs.
     Draining,
+    /// It only finishes its jobs, because its protocol number is not that of the coordinator.
+    Outdated,
     /// It has jobs.
     Busy,
     /// A new job could use the whole GPU.
@@ -51,6 +53,7 @@ impl ShownStatus {
             Self::Booked => "booked",
             Self::Unavailable => "unavailable",
             Self::Draining => "draining",
+            Self::Outdated => "outdated",
             Self::Busy => "busy",
             Self::Idle => "idle",
         }
@@ -69,6 +72,7 @@ impl AgentDetails {
             ShownStatus::Faulty => ShownStatus::Faulty,
             _ if self.extras.booking.is_some() => ShownStatus::Booked,
             ShownStatus::Idle if self.draining => ShownStatus::Draining,
+            ShownStatus::Idle if self.extras.needed_upgrade.is_some() => ShownStatus::Outdated,
             ShownStatus::Idle if !self.jobs.is_empty() => ShownStatus::Busy,
             status => status,
         }

@@ -1,4 +1,4 @@
-//! Views that lack extras: from coordinators of the releases, and in their recordings of `top`.
+//! Views that lack extras: in replies to changes, and in recordings of `top`.
 
 use fleetune_spec::job_kind::JobKind;
 use serde::de::{DeserializeOwned, Error as _};
@@ -6,10 +6,7 @@ use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
 use crate::ending::{Ending, Status, StopCause};
-use crate::open_view::{
-    AgentExtras, JobDetails, JobExtras, Open, PipelineDetails, PipelineExtras, SweepExtras,
-    SweepSummary,
-};
+use crate::open_view::{AgentExtras, JobExtras, Open, PipelineExtras, SweepExtras, SweepSummary};
 use crate::recipe::FinetuningTask;
 use crate::sweep_ranking::Standings;
 use crate::view::{AgentView, JobPhase, JobSummary, JobView};
@@ -23,7 +20,7 @@ pub trait ReleasedView: Sized {
     /// Returns the phase of the job, and the cause of its stop as far as the view tells it.
     fn phase_and_stop(&self) -> (JobPhase, Option<StopCause>);
 
-    /// Adds the extras that a coordinator states. Up to version 0.6.0, they lack the status.
+    /// Adds the extras that a coordinator has stated. Recordings up to version 0.6.0 lack the status.
     fn with_stated_extras(self, mut extras: JobExtras) -> Open<Self> {
         if extras.status.word.is_empty() {
             let (phase, stop) = self.phase_and_stop();
@@ -33,7 +30,7 @@ pub trait ReleasedView: Sized {
         Open::new(self, extras)
     }
 
-    /// Adds the extras that follow from a view whose coordinator states none.
+    /// Adds the extras that follow from a view without any.
     fn with_derived_extras(self) -> Open<Self> {
         let (phase, stop) = self.phase_and_stop();
         let extras = JobExtras {
@@ -98,7 +95,7 @@ impl<'de, V: ReleasedView + DeserializeOwned> Deserialize<'de> for Open<V> {
 
 /// Extras of a view `V` that have defaults, unlike those of a job.
 pub trait DefaultExtras<V>: Default {
-    /// Derives from the view the endings that a coordinator up to version 0.6.0 does not state.
+    /// Derives from the view the endings that its extras lack.
     fn add_endings(&mut self, _view: &V) {}
 }
 
@@ -140,24 +137,6 @@ impl DefaultExtras<PipelineView> for PipelineExtras {
     }
 }
 
-impl PipelineDetails {
-    /// Adds the stops that a coordinator up to version 0.6.0 shows only in the jobs of the stages.
-    pub fn add_stops_of(&mut self, jobs: &[JobDetails]) {
-        let (phase, stages) = (self.phase, self.stages.clone());
-        for (stage, status) in stages.iter().zip(&mut self.extras.stage_statuses) {
-            let job = jobs.iter().find(|job| Some(job.id) == stage.job);
-            if let Some(job) = job.filter(|job| job.was_stopped() || job.is_stopping())
-                && matches!(status.ending, None | Some(Ending::Complete))
-            {
-                *status = Status::of_stage(phase, stage.phase, job.ending(), job.is_stopping());
-            }
-        }
-        if self.extras.ending == Some(Ending::Complete) {
-            self.extras.ending = Ending::of_pipeline(phase, &self.extras.stage_statuses);
-        }
-    }
-}
-
 impl<V, X: DefaultExtras<V>> Open<V, X> {
     /// Opens a view whose extras nobody has stated.
     pub fn bare(view: V) -> Self {
@@ -186,10 +165,10 @@ mod tests {
     use serde_json::{from_value, json};
 
     use super::*;
-    use crate::open_view::{JobLine, SweepDetails};
+    use crate::open_view::{JobLine, PipelineDetails, SweepDetails};
 
     #[test]
-    fn a_listed_job_of_an_older_coordinator_has_an_ending() {
+    fn a_listed_job_of_an_old_recording_has_an_ending() {
         let status = |stopped: bool, script_failed: bool| {
             let job = json!({"id": 1, "name": "", "kind": "train", "job_kind": "loop", "priority": 0,
                 "sweep_keys": {}, "phase": "succeeded", "attempt": 1, "vram_bytes_needed": 0,
@@ -203,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sweep_of_an_older_coordinator_has_an_ending_also_for_other_users() {
+    fn a_sweep_of_an_old_recording_has_an_ending_also_for_other_users() {
         let ending = |note: Option<&str>, lost: u64| {
             let sweep = json!({"name": "s", "user": "", "phase": "ended", "note": note,
                 "submitted_ms": 0, "strategy": "grid", "metric": "eval_loss", "goal": "minimize",
@@ -217,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pipeline_of_an_older_coordinator_has_an_ending() {
+    fn a_pipeline_of_an_old_recording_has_an_ending() {
         for (lost, expected, word) in
             [(0, Ending::Complete, "succeeded"), (1, Ending::Failed, "failed")]
         {

@@ -1,4 +1,4 @@
-//! Bodies of the routes that stop a sweep or a pipeline.
+//! Request of the routes that stop a sweep or a pipeline.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,12 +7,4 @@ use serde::{Deserialize, Serialize};
 pub struct GroupStopRequest {
     /// Name of the sweep or the pipeline.
     pub name: String,
-}
-
-/// Reply to a [`GroupStopRequest`].
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub struct GroupStopReply {
-    /// Whether the stop is in the log, so that the fleet completes it. It is `false`, and nothing
-    /// has changed, while a coordinator of the fleet is older than version 0.7.0.
-    pub is_accepted: bool,
 }

@@ -330,7 +330,7 @@ mod tests {
                 json!({"tools": [format!("{path}:f")], "max_tool_calling_iterations": iterations});
             let options = json!({"tools": keys}).to_string();
             let mut inputs = vec![
-                input(InputRole::Data, EvalFile::OPTIONS_OF_LEVEL_6, &options),
+                input(InputRole::Data, "eval_options_0.8.json", &options),
                 input(InputRole::Reward, &Input::name_of_reward_file(path), code),
             ];
             let mut evaluation = JobEvaluation::new(&inputs, Some(64));

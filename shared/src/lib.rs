@@ -53,6 +53,7 @@ pub mod open_view;
 pub mod owner_room;
 pub mod pinned_model;
 pub mod pipeline;
+pub mod protocol;
 mod ratio;
 pub mod registry;
 pub mod result_check;

@@ -113,7 +113,7 @@ impl ChosenBy {
     }
 }
 
-/// Fields of a sweep that its released view lacks. An older coordinator leaves the defaults.
+/// Fields of a sweep that its released view lacks. Old recordings of `top` have the defaults.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SweepExtras {
@@ -214,7 +214,7 @@ pub struct TrialCounts {
     pub lost: u64,
 }
 
-/// Fields of an agent that its released view lacks. An older coordinator leaves the defaults.
+/// Fields of an agent that its released view lacks. Old recordings of `top` have the defaults.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct AgentExtras {
@@ -226,9 +226,12 @@ pub struct AgentExtras {
     pub relative_speed: Option<f64>,
     /// Bus and lockable memory, as its agent has measured them.
     pub host_link: HostLink,
+    /// Version to install, if it has another protocol number than the coordinator and gets no new job.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub needed_upgrade: Option<String>,
 }
 
-/// Fields of a pipeline that its released view lacks. An older coordinator leaves the defaults.
+/// Fields of a pipeline that its released view lacks. Old recordings of `top` have the defaults.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PipelineExtras {

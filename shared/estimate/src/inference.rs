@@ -37,8 +37,7 @@ pub fn estimate_merge(model: &ModelSpec, device: Device) -> Estimate {
 }
 
 /// Estimates work on the CPU that holds the whole model in f32.
-#[must_use]
-pub fn whole_model(model: &ModelSpec) -> Estimate {
+fn whole_model(model: &ModelSpec) -> Estimate {
     Estimate {
         weights: ByteSize(model.parameters() * F32),
         logits: ByteSize((2 * MERGE_PROMPT_TOKENS * model.vocab_size) as u64 * F32),

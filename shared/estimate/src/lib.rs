@@ -54,7 +54,7 @@ pub use advice::{Change, CompletionKey, changed, changes_to_fit, longest_length,
 pub use fit::Fit;
 pub use headroom::Headroom;
 pub use host::HostMemory;
-pub use inference::{EvalSizing, estimate_merge, whole_model};
+pub use inference::{EvalSizing, estimate_merge};
 pub use interval::EstimateInterval;
 pub use model_shape::{SizingSpec, known_config, known_models};
 pub use plan::plan_within;

@@ -174,10 +174,9 @@ pub fn estimate_undivided(model: &ModelSpec, recipe: &Recipe, device: Device) ->
     estimate_with_plan(model, recipe, device, &MemoryPlan::uniform(recipe.gradient_checkpointing))
 }
 
-/// Returns a job with the estimate that trainers before 0.8.0 need on a GPU, where they do not divide
-/// online RL; `None` if the job has that estimate already.
-#[must_use]
-pub fn with_undivided_estimate(spec: &JobSpec) -> Option<JobSpec> {
+/// Returns a job of online RL with the estimate for whole passes on a GPU, which some stored jobs have;
+/// `None` if the job has that estimate already.
+fn with_undivided_estimate(spec: &JobSpec) -> Option<JobSpec> {
     let recipe = spec.recipe().filter(|recipe| learns_online(recipe))?;
     let stated = spec.vram_bytes_needed(Device::Cuda)?;
     let undivided = estimate_undivided(&spec.model, recipe, Device::Cuda);
@@ -198,7 +197,7 @@ pub fn least_host(model: &ModelSpec, recipe: &Recipe, device: Device) -> HostMem
 }
 
 /// Estimates the host memory that a job must be able to lock; `None` if it has no recipe. A job with the
-/// undivided estimate counts whole micro-batches, because an older trainer may run it.
+/// undivided estimate counts whole micro-batches.
 #[must_use]
 pub fn host_of_job(spec: &JobSpec, device: Device) -> Option<HostMemory> {
     let recipe = spec.recipe()?;

@@ -4,9 +4,7 @@ use crate::model_spec::packed::blocks::has_packed_weights;
 use crate::peft::tower::text_method;
 use crate::peft::{AdapterConfig, TargetError};
 use crate::recipe::settings::images::first_image_key;
-use crate::recipe::{
-    Method, Objective, Quantization, Recipe, RecipeError, RecipeKeys, TargetModules, refuse,
-};
+use crate::recipe::{Method, Objective, Quantization, Recipe, RecipeError, RecipeKeys, refuse};
 use crate::{ModelSpec, Recent};
 
 /// Maximum number of activation elements of a micro-batch in all blocks.
@@ -14,17 +12,15 @@ const ELEMENTS_MAX: u128 = 1 << 52;
 
 thread_local! {
     /// Outcomes of the latest checks of adapters. Jobs of one submission mostly have the same.
-    static CHECKED: Recent<(Method, ModelSpec), Result<bool, TargetError>, 4> = Recent::default();
+    static CHECKED: Recent<(Method, ModelSpec), Result<(), TargetError>, 4> = Recent::default();
 }
 
-/// Checks the adapter of `method`, if it has one, against all modules of `model`. Returns whether it
-/// names layers that only other families have.
-fn adapter_fits(method: &Method, model: &ModelSpec) -> Result<bool, TargetError> {
+/// Checks the adapter of `method`, if it has one, against all modules of `model`.
+fn adapter_fits(method: &Method, model: &ModelSpec) -> Result<(), TargetError> {
     let check = || {
         // The name of the base has no part in the layout.
-        let fits = AdapterConfig::of(method, model, "").map_or(Ok(false), |config| {
-            config.names_fit(model).and_then(|()| config.layout(model))?;
-            Ok(!config.resolved(model)?.absent_targets(model).is_empty())
+        let fits = AdapterConfig::of(method, model, "").map_or(Ok(()), |config| {
+            config.names_fit(model).and_then(|()| config.layout(model)).map(drop)
         });
         ((method.clone(), model.clone()), fits)
     };
@@ -169,14 +165,6 @@ impl Recipe {
                 if bfloat16 { Quantization::Bfloat16 } else { Quantization::Float32 };
         }
         self
-    }
-
-    /// Returns whether the recipe fits `model` although its `target_modules` has layers that the model
-    /// lacks.
-    #[must_use]
-    pub fn has_absent_targets(&self, model: &ModelSpec) -> bool {
-        matches!(self.keys().target_modules, Some(TargetModules::Names(_)))
-            && adapter_fits(&self.method, model) == Ok(true)
     }
 
     /// Returns the weight of the load-balancing loss in training on `model`, if that has one.

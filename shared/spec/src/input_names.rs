@@ -2,6 +2,8 @@
 //!
 //! Code that has an input asks for its `InputKind` instead.
 
+mod stored;
+
 use crate::BlobHash;
 
 const IMAGE_PACK_ENDING: &str = "imagepack";
@@ -10,12 +12,11 @@ const IMAGE_FOLDER_PREFIX: &str = "imagefolder-";
 /// File that carries settings of an evaluation job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum EvalFile {
-    /// Data file with the options, if any differs from its default. It can have [another name](Self::OPTIONS_OF_LEVEL_6).
+    /// Data file with the options, if any differs from its default.
     Options,
     /// Data file with the chat template of those options.
     Template,
-    /// Data file with a list of scorers. It gives a job level 3. Placement reads no options, so an
-    /// evaluation whose options have that level has the file too, even without a scorer.
+    /// Data file with a list of scorers. The list of a stored job may be empty.
     Scorers,
     /// File of the adapter that makes the job skip the base.
     NoBase,
@@ -24,9 +25,6 @@ pub enum EvalFile {
 }
 
 impl EvalFile {
-    /// Name of [`Self::Options`] that agents read from version 0.8.0 on. Placement sees only the name.
-    pub const OPTIONS_OF_LEVEL_6: &str = "eval_options_0.8.json";
-
     /// Returns its name among the inputs.
     #[must_use]
     pub const fn name(self) -> &'static str {
@@ -45,7 +43,7 @@ impl EvalFile {
         [Self::Options, Self::Template, Self::Scorers, Self::LayerOffloading]
             .into_iter()
             .find(|it| it.name() == name)
-            .or_else(|| (name == Self::OPTIONS_OF_LEVEL_6).then_some(Self::Options))
+            .or_else(|| (name == stored::EVAL_OPTIONS_FILE).then_some(Self::Options))
     }
 }
 

@@ -15,18 +15,17 @@ use super::options::EvalOptions;
 use crate::{EngineError, Result};
 
 /// Writes the data files of `options` into `folder`, and returns each path with its name among the
-/// inputs. [`eval_setting_files`] explains `needs_level_3` and their order.
+/// inputs.
 ///
 /// # Errors
 /// If a file cannot be written.
 pub fn write_option_files(
     options: &EvalOptions,
-    needs_level_3: bool,
     folder: &Path,
 ) -> Result<Vec<(PathBuf, &'static str)>> {
     let own = Some(json!(options)).filter(|it| *it != json!(EvalOptions::default()));
     let mut files = Vec::new();
-    for (name, content) in eval_setting_files(own, options.scorers.entries(), needs_level_3) {
+    for (name, content) in eval_setting_files(own, options.scorers.entries()) {
         files.push((write(folder, name, &content)?, name));
     }
     files.extend(options.template.clone().map(|path| (path, EvalFile::Template.name())));

@@ -767,8 +767,7 @@ pub struct RecipeKeys {
     /// each result. `sampler: tpe` and the importances follow the same order.
     ///
     /// The metric must be a scorer or a score of `eval_tasks` or `predict_with_generate`. The key is
-    /// refused with `rewards`, and if a swept key changes what the loss measures. The default is false
-    /// for a sweep that is submitted while any coordinator is older than 0.6.0.
+    /// refused with `rewards`, and if a swept key changes what the loss measures.
     #[since("0.6.0")]
     pub sweep_prune_by_loss: Option<bool>,
     /// Keys that follow another key in each trial of the sweep, such as

@@ -118,11 +118,10 @@ pub(super) struct Options {
     pub(super) slots: &'static [SlotKind],
     pub(super) rivals: &'static [&'static str],
     pub(super) aliases: &'static [&'static str],
-    pub(super) level: u32,
 }
 
 impl Options {
-    pub(super) const NONE: Self = Self { slots: &[], rivals: &[], aliases: &[], level: 1 };
+    pub(super) const NONE: Self = Self { slots: &[], rivals: &[], aliases: &[] };
 }
 
 impl Key {
@@ -173,12 +172,6 @@ impl Key {
     #[must_use]
     pub fn aliases(&self) -> &'static [&'static str] {
         self.options.aliases
-    }
-
-    /// Returns the first level of the coordinators' log that has the key.
-    #[must_use]
-    pub fn level(&self) -> u32 {
-        self.options.level
     }
 
     /// Returns whether the value can change the outcome of reading and tokenising rows or tasks.

@@ -1,6 +1,6 @@
 //! Facts about recipe keys, one row for each.
 //!
-//! Sweeps, comparisons, resuming, reuse, `--set` and the levels of the log ask a [`Key`], and keep
+//! Sweeps, comparisons, resuming, reuse and `--set` ask a [`Key`], and keep
 //! no list of their own. `docs/contributing/recipe-keys.md` says how to add one.
 //!
 //! ```

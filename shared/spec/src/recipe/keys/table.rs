@@ -72,32 +72,31 @@ pub(super) static KEYS: &[Key] = rows! { |it|
         eval_dataset_split: Evaluation Rows Text HoldsOut, slots = &[HeldOut];
         test_split_size: Training Rows HoldsOut, rivals = &["eval_dataset", "eval_dataset_split"],
             aliases = &["val_set_size", "val_size"];
-        split_seed: Training Rows HoldsOut, level = 4
+        split_seed: Training Rows HoldsOut
             => it.keys().test_split_size.and(it.keys().split_seed);
-        max_eval_samples: Evaluation Rows HoldsOut, level = 2;
-        stratify_by_column: Training Rows Text Names HoldsOut, level = 2;
-        dataset_encoding: Training Generation Rows Text, level = 2;
-        dataset_quoting: Training Generation Rows, level = 3;
-        sample_by: Training Generation Rows Loss Split, level = 5;
-        image_folder: Training Generation Rows Text Names, slots = &[Training, HeldOut, Tasks],
-            level = 4;
+        max_eval_samples: Evaluation Rows HoldsOut;
+        stratify_by_column: Training Rows Text Names HoldsOut;
+        dataset_encoding: Training Generation Rows Text;
+        dataset_quoting: Training Generation Rows;
+        sample_by: Training Generation Rows Loss Split;
+        image_folder: Training Generation Rows Text Names, slots = &[Training, HeldOut, Tasks];
         dataset_format: Training Generation Rows Loss => it.data.format;
         dataset_text_field: Training Generation Rows Loss Text Names => it.data.text_field;
         dataset_columns: Training Generation Rows Loss Text Names => filled(&it.data.names.columns);
         message_property_mappings: Training Generation Rows Loss Text
             => filled(&it.data.names.message_keys);
         message_roles: Training Generation Rows Loss Text Names => filled(&it.data.names.roles);
-        system_prompt: Training Generation Rows Text, level = 2;
-        prompt_style: Training Generation Rows Loss, level = 3;
-        prompt_template: Training Generation Rows Text, level = 2;
-        completion_template: Training Rows Loss Text, level = 2;
-        id2label: Training Generation Rows Loss Text Names, level = 2 => it.data.id2label;
+        system_prompt: Training Generation Rows Text;
+        prompt_style: Training Generation Rows Loss;
+        prompt_template: Training Generation Rows Text;
+        completion_template: Training Rows Loss Text;
+        id2label: Training Generation Rows Loss Text Names => it.data.id2label;
         max_samples: Training Generation Rows Split;
         max_length: Training Loop Generation Rows Loss, rivals = &["max_prompt_length"],
             aliases = &["cutoff_len", "max_seq_length", "sequence_len"] => it.data.max_length;
         over_length: Training Generation Rows Loss => it.data.over_length;
         truncation_mode: Training Generation Rows Loss => it.truncation();
-        shorten_prompts_to: Training Generation Rows, level = 3;
+        shorten_prompts_to: Training Generation Rows;
         packing: Training Rows, aliases = &["sample_packing"] => it.data.packing.0.is_some();
         packing_strategy: Training Rows => it.data.packing.0;
         chat_template: Training Generation Rows Loss Text, rivals = &["chat_template_path"];
@@ -126,7 +125,7 @@ pub(super) static KEYS: &[Key] = rows! { |it|
         target_modules: Training Loop Inherited Text, aliases = &["lora_target_modules"]
             => it.target_modules();
         exclude_modules: Training Loop Inherited Text;
-        fan_in_fan_out: Training Loop, level = 5
+        fan_in_fan_out: Training Loop
             => it.keys().fan_in_fan_out.and(None::<bool>);
         target_parameters: Training Loop Inherited Text => filled(&it.lora()?.target_parameters);
         layers_to_transform: Training Loop Inherited => it.lora()?.layers_to_transform;
@@ -146,15 +145,15 @@ pub(super) static KEYS: &[Key] = rows! { |it|
         bnb_4bit_use_double_quant: Training Loop Generation, aliases = &["use_bnb_nested_quant"]
             => it.four_bit()?.double;
 
-        freeze_vision_tower: Training Loop, level = 3 => it.freezes(it.keys().freeze_vision_tower);
-        freeze_multi_modal_projector: Training Loop, level = 3
+        freeze_vision_tower: Training Loop => it.freezes(it.keys().freeze_vision_tower);
+        freeze_multi_modal_projector: Training Loop
             => it.freezes(it.keys().freeze_multi_modal_projector);
-        image_min_pixels: Training Loop Generation Rows, level = 3;
-        image_max_pixels: Training Loop Generation Rows, level = 3;
-        max_soft_tokens: Training Loop Generation Rows, level = 3;
-        do_image_splitting: Training Loop Generation Rows, level = 3;
+        image_min_pixels: Training Loop Generation Rows;
+        image_max_pixels: Training Loop Generation Rows;
+        max_soft_tokens: Training Loop Generation Rows;
+        do_image_splitting: Training Loop Generation Rows;
         // It follows from the files and the other keys, and only estimates need it.
-        vision: Placement Text Secret, level = 3;
+        vision: Placement Text Secret;
 
         learning_rate: Training Unchecked Live, aliases = &["lr"] => it.schedule.learning_rate;
         per_device_train_batch_size: Training Batch, aliases = &["micro_batch_size"]
@@ -181,10 +180,10 @@ pub(super) static KEYS: &[Key] = rows! { |it|
         adam_epsilon: Training Unchecked Live => it.adam()?.epsilon;
         max_grad_norm: Training Unchecked Live => it.clip.0.unwrap_or(0.0);
         gradient_checkpointing: Training Loop Speed => it.gradient_checkpointing;
-        activation_offloading: Training Loop Speed, level = 2;
-        layer_offloading: Training Loop Generation Speed, level = 5
+        activation_offloading: Training Loop Speed;
+        layer_offloading: Training Loop Generation Speed
             => it.keys().layer_offloading.filter(|is_set| *is_set);
-        int8_matmul: Training, level = 6
+        int8_matmul: Training
             => it.keys().int8_matmul.filter(|is_set| *is_set && obstacle_of_keys(it.0).is_none());
         neftune_noise_alpha: Training Unchecked Live => it.neftune_noise_alpha.unwrap_or(0.0);
         router_aux_loss_coef: Training => it.router_aux_loss_coef;
@@ -199,10 +198,10 @@ pub(super) static KEYS: &[Key] = rows! { |it|
         eval_steps: Evaluation
             => (it.evaluation.strategy == EvalStrategy::Steps).then_some(it.evaluation.steps);
         eval_on_start: Evaluation => it.evaluation.on_start;
-        check_result: Evaluation, level = 5 => it.keys().check_result.filter(|is_set| *is_set);
+        check_result: Evaluation => it.keys().check_result.filter(|is_set| *is_set);
         eval_tasks: Evaluation Rows Path TaskScores, slots = &[Tasks],
             rivals = &["predict_with_generate"];
-        predict_with_generate: Evaluation Rows TaskScores, rivals = &["eval_tasks"], level = 2
+        predict_with_generate: Evaluation Rows TaskScores, rivals = &["eval_tasks"]
             => it.keys().predict_with_generate.filter(|is_set| *is_set);
         eval_max_new_tokens: Evaluation Rows TaskScores
             => it.evaluation.tasks.as_ref()?.max_new_tokens;
@@ -215,11 +214,11 @@ pub(super) static KEYS: &[Key] = rows! { |it|
         early_stopping_threshold: Evaluation Unchecked => it.evaluation.early_stopping?.threshold;
 
         sweep: Sweep Text Ranks;
-        sweep_grow: Sweep Ranks, level = 4;
-        sweep_mean_over_seeds: Sweep Ranks, level = 3;
-        sweep_prune_by_loss: Sweep Ranks, level = 4;
-        sweep_tied_keys: Sweep Text Ranks, level = 3;
-        sweep_visions: Sweep Text Secret, level = 3;
+        sweep_grow: Sweep Ranks;
+        sweep_mean_over_seeds: Sweep Ranks;
+        sweep_prune_by_loss: Sweep Ranks;
+        sweep_tied_keys: Sweep Text Ranks;
+        sweep_visions: Sweep Text Secret;
     }
     [Sft] {
         assistant_only_loss: Training Rows Loss => it.data.assistant_only_loss;
@@ -227,18 +226,18 @@ pub(super) static KEYS: &[Key] = rows! { |it|
         label_smoothing_factor: Training Unchecked Loss => it.smoothing_of_tokens();
     }
     [Sft Dpo Kto Orpo Cpo Simpo Grpo Rloo OnlineDpo Ppo] {
-        scorers: Evaluation Rows TaskScores Ranks Text Words, slots = &[RewardModel], level = 3;
+        scorers: Evaluation Rows TaskScores Ranks Text Words, slots = &[RewardModel];
     }
     [Sft Dpo Kto Orpo Cpo Simpo Grpo Rloo] {
-        tools: Training Generation Rows Sampling TaskScores Text, slots = &[RewardModel], level = 6
+        tools: Training Generation Rows Sampling TaskScores Text, slots = &[RewardModel]
             => filled(&it.keys().tools);
         environment_factory: Training Generation Rows RewardSum TaskScores Text,
-            slots = &[RewardModel], level = 6;
-        max_tool_calling_iterations: Training Generation Sampling TaskScores, level = 6
+            slots = &[RewardModel];
+        max_tool_calling_iterations: Training Generation Sampling TaskScores
             => it.tools()?.iterations_max;
     }
     [Sft Dpo Kto Orpo Cpo Simpo] {
-        eval_do_sample: Evaluation TaskScores, level = 4
+        eval_do_sample: Evaluation TaskScores
             => it.keys().eval_do_sample.filter(|is_set| *is_set);
     }
     [Dpo Kto Cpo Grpo OnlineDpo] {
@@ -295,7 +294,7 @@ pub(super) static KEYS: &[Key] = rows! { |it|
         top_p: Training Generation Unchecked Sampling => it.generation()?.top_p.unwrap_or(1.0);
         top_k: Training Generation Sampling => it.generation()?.top_k.unwrap_or(0);
         min_p: Training Generation Unchecked Sampling => it.generation()?.min_p.unwrap_or(0.0);
-        stop: Training Generation Sampling Text, aliases = &["stop_strings"], level = 2
+        stop: Training Generation Sampling Text, aliases = &["stop_strings"]
             => Some(it.stop_strings()).filter(|texts| !texts.is_empty());
         repetition_penalty: Training Generation Unchecked Sampling
             => it.generation()?.repetition_penalty;
@@ -360,24 +359,24 @@ pub(super) static KEYS: &[Key] = rows! { |it|
             => it.online()?.missing_eos_penalty;
     }
     [Generate] {
-        keep: Training, level = 2 => it.keys().keep.unwrap_or_default();
-        min_reward: Training Unchecked, level = 2;
-        include_expected: Training, level = 3 => it.keys().include_expected.filter(|is_set| *is_set);
-        prefix_tokens: Training Rows, level = 4;
-        with_probability: Training, level = 5 => it.keys().with_probability.filter(|is_set| *is_set);
+        keep: Training => it.keys().keep.unwrap_or_default();
+        min_reward: Training Unchecked;
+        include_expected: Training => it.keys().include_expected.filter(|is_set| *is_set);
+        prefix_tokens: Training Rows;
+        with_probability: Training => it.keys().with_probability.filter(|is_set| *is_set);
         // Its checkpoints have another form, so a resumed job keeps it.
-        use_idle_gpus: Training Unchecked, level = 5 => it.keys().use_idle_gpus.filter(|is_set| *is_set);
+        use_idle_gpus: Training Unchecked => it.keys().use_idle_gpus.filter(|is_set| *is_set);
         // It differs between attempts, so neither a checkpoint nor a comparison of recipes may have it.
-        first_part: Placement Secret, level = 5;
-        response_format: Training Text, level = 2;
-        rename_columns: Training Text Names, level = 2 => filled(&it.keys().rename_columns);
+        first_part: Placement Secret;
+        response_format: Training Text;
+        rename_columns: Training Text Names => filled(&it.keys().rename_columns);
     }
     [Loop] {
-        idle_seconds: Training Unchecked Speed, level = 2 => it.loop_settings()?.idle.as_secs_f64();
-        disconnect_seconds: Training Unchecked Speed, level = 2
+        idle_seconds: Training Unchecked Speed => it.loop_settings()?.idle.as_secs_f64();
+        disconnect_seconds: Training Unchecked Speed
             => it.loop_settings()?.disconnect.as_secs_f64();
-        user_metadata: Reports Text Names Secret, level = 2;
-        use_images: Training Speed, level = 3 => it.keys().use_images.filter(|is_set| *is_set);
+        user_metadata: Reports Text Names Secret;
+        use_images: Training Speed => it.keys().use_images.filter(|is_set| *is_set);
     }
     [Ppo] {
         response_length: Training Rows Sampling,
