@@ -6,8 +6,6 @@
 //!     │ ends its stream when it is idle ──────▶│  the log orders this among the assignments
 //!     │◀────────── status with a Departure     │  also unasked, for a drained agent without jobs
 //! ```
-//!
-//! A coordinator of version 0.4.0 ignores the allocation, and ends the session without a status.
 
 use tonic::Status;
 use tonic::metadata::{MetadataMap, MetadataValue};

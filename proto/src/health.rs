@@ -78,7 +78,7 @@ impl ProblemKind {
             Self::Disk => "free space there; `fleetune coordinator du` shows what Fleetune uses",
             Self::Clock => "synchronise the clocks, for example with `timedatectl set-ntp true`",
             Self::Behind => "if its lag does not shrink, check its disk and its network",
-            Self::Version => "upgrade it",
+            Self::Version => "install one version on all coordinators",
             Self::Forked => {
                 "keep its data folder, which may have jobs that the others lack; \
                  see `fleetune docs high-availability#resolve-two-histories`"

@@ -18,6 +18,7 @@ mod login;
 pub mod loop_frames;
 pub mod members;
 mod own_server;
+pub mod protocol;
 pub mod serving;
 pub mod tls;
 pub mod v1;

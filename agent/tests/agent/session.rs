@@ -218,7 +218,7 @@ async fn agent_serves_only_cached_blobs() {
     assert!(!path.exists());
     reader.shut_down().await.unwrap();
 
-    let client = Client::connect(&address).unwrap();
+    let client = Client::connect(&address).unwrap().connect_peer(&address).unwrap();
     assert_eq!(client.stat(&[blob]).await.unwrap(), [Some(0)]);
     let unknown = BlobHash([7; 32]);
     let nothing = folder.path().join("nothing");

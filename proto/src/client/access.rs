@@ -124,7 +124,7 @@ impl Client {
     }
 
     /// Returns whether a certificate with this name and admission counts. Sends one request without
-    /// retries. A coordinator of release 1ada988 cannot tell, which counts as yes.
+    /// retries.
     ///
     /// # Errors
     /// Any [`ClientError`].
@@ -136,7 +136,6 @@ impl Client {
         let message = v1::CheckAgentRequest { agent: agent.to_string(), admission };
         match self.access().check_agent(message).await {
             Ok(reply) => Ok(reply.into_inner().admitted),
-            Err(status) if status.code() == tonic::Code::Unimplemented => Ok(true),
             Err(status) => {
                 self.note_failure(&status);
                 Err(self.error_of(&status))

@@ -1,9 +1,7 @@
-//! Requests with tags and notes. They have methods of their own, so that a coordinator of an
-//! earlier release refuses them and drops nothing.
+//! Requests with tags and notes.
 
 use fleetune_shared::view::JobView;
 use fleetune_shared::{AnnotatedSubmission, AnnotationChange, JobId, RequestId};
-use tonic::{Code, Status};
 
 use super::fleet::outcome;
 use super::{Client, ClientError, Outcome, REPLY_BYTES_MAX};
@@ -17,7 +15,7 @@ impl Client {
     /// or pipeline. A retry with the same request id returns the first reply.
     ///
     /// # Errors
-    /// Any [`ClientError`], also if a coordinator is older than 0.4.0.
+    /// Any [`ClientError`].
     pub async fn submit_annotated(
         &self,
         request: &RequestId,
@@ -37,7 +35,7 @@ impl Client {
         let send = || async {
             let mut client =
                 AdmissionClient::new(self.transport()).max_decoding_message_size(REPLY_BYTES_MAX);
-            client.submit(message.clone()).await.map_err(explained)
+            client.submit(message.clone()).await
         };
         let reply = self.call_with_retry(send).await?;
         Ok((reply.outcomes.into_iter().map(outcome).collect::<Result<_, _>>()?, reply.group))
@@ -57,17 +55,8 @@ impl Client {
         let send = || async {
             let mut client =
                 AnnotationsClient::new(self.transport()).max_decoding_message_size(REPLY_BYTES_MAX);
-            client.change(message.clone()).await.map_err(explained)
+            client.change(message.clone()).await
         };
         Ok(self.call_with_retry(send).await?.try_into()?)
-    }
-}
-
-fn explained(status: Status) -> Status {
-    match status.code() {
-        Code::Unimplemented => Status::failed_precondition(
-            "this coordinator has no tags and notes; upgrade it to 0.4.0",
-        ),
-        _ => status,
     }
 }

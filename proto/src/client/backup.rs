@@ -17,8 +17,6 @@ pub struct BackupParts {
 /// A fleet's knowledge of its last complete backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LastBackup {
-    /// A coordinator is too old to record backups.
-    Unknown,
     /// None was recorded since the fleet was founded, upgraded, restored or recovered.
     Never,
     /// It has the state of this time, by the leader's clock.
@@ -34,11 +32,8 @@ impl Client {
         let send = || async {
             BackupTimesClient::new(self.transport()).latest(v1::LatestBackupRequest {}).await
         };
-        Ok(match self.call_if_known(send).await?.unwrap_or_default() {
-            v1::BackupTime { taken_ms: Some(taken_ms), .. } => LastBackup::At { taken_ms },
-            v1::BackupTime { is_recorded: true, .. } => LastBackup::Never,
-            v1::BackupTime { .. } => LastBackup::Unknown,
-        })
+        let taken_ms = self.call_with_retry(send).await?.taken_ms;
+        Ok(taken_ms.map_or(LastBackup::Never, |taken_ms| LastBackup::At { taken_ms }))
     }
 
     /// Tells the fleet that a backup is stored in full.
@@ -48,7 +43,7 @@ impl Client {
     pub async fn record_backup(&self, backup: &v1::CompleteBackup) -> Result<(), ClientError> {
         let send =
             || async { BackupTimesClient::new(self.transport()).record(backup.clone()).await };
-        self.call_if_known(send).await.map(drop)
+        self.call_with_retry(send).await.map(drop)
     }
 
     /// Begins a backup for a folder that has these holdings.

@@ -10,16 +10,13 @@ impl Client {
     /// other type that reads its JSON.
     ///
     /// # Errors
-    /// Any [`ClientError`]. It is [`ErrorCode::Refused`] if the coordinator is of an earlier release.
+    /// Any [`ClientError`].
     pub async fn compare<T: DeserializeOwned>(
         &self,
         request: &v1::CompareRequest,
     ) -> Result<T, ClientError> {
         let send = || async { self.fleet().compare(request.clone()).await };
-        let reply = self.call_if_known(send).await?.ok_or_else(|| {
-            ClientError::new(ErrorCode::Refused, "the coordinator is too old to compare jobs")
-                .with_hint("upgrade the coordinator")
-        })?;
+        let reply = self.call_with_retry(send).await?;
         serde_json::from_str(&reply.comparison_json).map_err(|error| {
             ClientError::new(ErrorCode::Internal, format!("the coordinator's comparison: {error}"))
                 .with_hint("is the coordinator of the same version?")

@@ -12,6 +12,7 @@ use tonic::transport::{Channel, Endpoint};
 
 use super::error::{ClientError, ErrorCode};
 use crate::own_server::lazy_channel;
+use crate::protocol::set_own_version;
 use crate::tls::{Credentials, Proof, ServerKind};
 
 /// Settings that all connections of a client share.
@@ -76,9 +77,12 @@ impl Connector {
 }
 
 impl Connection {
-    /// Returns the headers that identify the client.
+    /// Returns the headers that identify the client and its version.
     pub(super) fn headers(&self) -> HeaderMap {
-        self.authorization.iter().map(|value| (header::AUTHORIZATION, value.clone())).collect()
+        let token = self.authorization.iter().map(|value| (header::AUTHORIZATION, value.clone()));
+        let mut headers: HeaderMap = token.collect();
+        set_own_version(&mut headers);
+        headers
     }
 
     /// Sends a request with the user's token, and returns when the headers of the reply arrive.

@@ -6,13 +6,12 @@ use super::{Client, ClientError};
 use crate::convert::json::{from_json, to_json};
 use crate::v1::corrections_client::CorrectionsClient;
 
-/// Returns the scheduler's `EstimateCalibration`, a type that this crate does not know. `None` if the
-/// coordinator is older than version 0.8.0.
+/// Returns the scheduler's `EstimateCalibration`, a type that this crate does not know.
 ///
 /// # Errors
-/// Any other [`ClientError`].
-pub async fn corrections<T: DeserializeOwned>(client: &Client) -> Result<Option<T>, ClientError> {
+/// Any [`ClientError`].
+pub async fn corrections<T: DeserializeOwned>(client: &Client) -> Result<T, ClientError> {
     let message = to_json(&());
     let ask = || async { CorrectionsClient::new(client.transport()).get(message.clone()).await };
-    Ok(client.call_if_known(ask).await?.as_ref().map(from_json).transpose()?)
+    Ok(from_json(&client.call_with_retry(ask).await?)?)
 }

@@ -10,22 +10,20 @@ use crate::v1::demands_client::DemandsClient;
 /// Returns the work that could start now on further GPUs of a kind.
 ///
 /// # Errors
-/// Any [`ClientError`], also if the coordinator is older than version 0.5.0.
+/// Any [`ClientError`].
 pub async fn demand(client: &Client, kind: &GpuKind) -> Result<Demand, ClientError> {
     let message = to_json(kind);
     let ask = || async { DemandsClient::new(client.transport()).get(message.clone()).await };
-    let reply = client.call_if_known(ask).await?;
-    Ok(from_json(&reply.ok_or_else(|| client.lacks("reports of demand"))?)?)
+    Ok(from_json(&client.call_with_retry(ask).await?)?)
 }
 
 /// Tells the fleet which GPUs an autoscaler can bring.
 ///
 /// # Errors
-/// Any [`ClientError`], also for a viewer, and if a coordinator is older than version 0.6.0.
+/// Any [`ClientError`], also for a viewer.
 pub async fn announce(client: &Client, announcement: &Announcement) -> Result<(), ClientError> {
     let message = to_json(announcement);
     let ask =
         || async { AutoscalersClient::new(client.transport()).announce(message.clone()).await };
-    let reply = client.call_if_known(ask).await?;
-    reply.map(drop).ok_or_else(|| client.lacks("announcements of autoscalers"))
+    client.call_with_retry(ask).await.map(drop)
 }

@@ -16,7 +16,6 @@ const MEMBERS_MAX: usize = 16;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Introduction {
     pub(super) url: String,
-    /// Empty from a coordinator of an earlier release.
     pub(super) cluster: String,
     /// Ids of the clusters that this one has replaced by a recovery.
     pub(super) recovered_from: Vec<String>,

@@ -9,11 +9,9 @@ use crate::v1::disk_use_client::DiskUseClient;
 /// Returns the stored bytes: of all users for an admin, and else of this client's user.
 ///
 /// # Errors
-/// [`ErrorCode::Refused`](super::ErrorCode::Refused) up to version 0.4.0, and any other
-/// [`ClientError`].
+/// Any [`ClientError`].
 pub async fn stored_bytes(client: &Client) -> Result<StoredBytes, ClientError> {
     let request = to_json(&serde_json::Map::new());
     let ask = || async { DiskUseClient::new(client.transport()).get(request.clone()).await };
-    let reply = client.call_if_known(ask).await?;
-    Ok(from_json(&reply.ok_or_else(|| client.lacks("sizes by user and kind"))?)?)
+    Ok(from_json(&client.call_with_retry(ask).await?)?)
 }

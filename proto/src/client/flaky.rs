@@ -135,7 +135,10 @@ async fn served() -> (Flaky, Client) {
     let service = BlobsServer::new(store.clone());
     let incoming = TcpListenerStream::new(listener);
     tokio::spawn(
-        tonic::transport::Server::builder().add_service(service).serve_with_incoming(incoming),
+        tonic::transport::Server::builder()
+            .add_service(crate::protocol::Greeter)
+            .add_service(service)
+            .serve_with_incoming(incoming),
     );
     (store, Client::connect(&address).unwrap())
 }

@@ -1,7 +1,7 @@
-//! Requests to the service `FleetViews`. `fleet_views_compat` answers them if the coordinator lacks it.
+//! Requests to the service `FleetViews`.
 
 use fleetune_shared::open_view::{
-    AgentDetails, JobLine, Open, Overview, PipelineDetails, SweepDetails, SweepLine,
+    AgentDetails, JobLine, Overview, PipelineDetails, SweepDetails, SweepLine,
 };
 use fleetune_shared::view_query::{
     Candidates, FoundName, GroupFilter, GroupPage, Importances, LastQuery, NameQuery,
@@ -11,7 +11,6 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tonic::{Response, Status};
 
-use super::fleet_views_compat as compat;
 use super::transport::Transport;
 use super::{Client, ClientError, REPLY_BYTES_MAX};
 use crate::convert::json::{from_json, to_json};
@@ -62,16 +61,15 @@ impl Client {
 }
 
 impl FleetViews<'_> {
-    /// Returns the reply of a method; `None` if the coordinator lacks it.
+    /// Returns the reply of a method.
     async fn ask<T: DeserializeOwned>(
         self,
         method: Method,
         request: &impl Serialize,
-    ) -> Result<Option<T>, ClientError> {
+    ) -> Result<T, ClientError> {
         let request = to_json(request);
         let call = || Box::pin(send(self.0.transport(), method, request.clone()));
-        let Some(reply) = self.0.call_if_known(call).await? else { return Ok(None) };
-        Ok(Some(from_json(&reply)?))
+        Ok(from_json(&self.0.call_with_retry(call).await?)?)
     }
 
     /// Requests pages until the list has ended or has reached the filter's limit.
@@ -79,17 +77,15 @@ impl FleetViews<'_> {
         self,
         method: Method,
         filter: &GroupFilter,
-    ) -> Result<Option<GroupPage<T>>, ClientError> {
+    ) -> Result<GroupPage<T>, ClientError> {
         let mut rest = filter.clone();
         let mut groups = Vec::new();
         loop {
-            let Some(page) = self.ask::<GroupPage<T>>(method, &rest).await? else {
-                return Ok(None);
-            };
+            let page: GroupPage<T> = self.ask(method, &rest).await?;
             groups.extend(page.groups);
             rest.limit = filter.limit.map(|limit| limit.saturating_sub(groups.len() as u32));
             if page.next.is_none() || rest.limit == Some(0) {
-                return Ok(Some(GroupPage { groups, total: page.total, next: page.next }));
+                return Ok(GroupPage { groups, total: page.total, next: page.next });
             }
             rest.after = page.next;
         }
@@ -97,26 +93,17 @@ impl FleetViews<'_> {
 
     /// Returns the state of the fleet at one moment.
     pub async fn overview(self) -> Result<Overview, ClientError> {
-        match self.ask(Method::Overview, &()).await? {
-            Some(overview) => Ok(overview),
-            None => Box::pin(compat::overview(self.0)).await,
-        }
+        self.ask(Method::Overview, &()).await
     }
 
     /// Returns all agents.
     pub async fn agents(self) -> Result<Vec<AgentDetails>, ClientError> {
-        match self.ask(Method::ListAgents, &()).await? {
-            Some(agents) => Ok(agents),
-            None => Ok(self.0.agents().await?.into_iter().map(Open::bare).collect()),
-        }
+        self.ask(Method::ListAgents, &()).await
     }
 
     /// Returns the sweeps that match a filter, without their trials.
     pub async fn sweeps(self, filter: &GroupFilter) -> Result<GroupPage<SweepLine>, ClientError> {
-        match self.list(Method::ListSweeps, filter).await? {
-            Some(page) => Ok(page),
-            None => Ok(Box::pin(compat::sweeps(self.0, filter)).await?.map(SweepLine::from)),
-        }
+        self.list(Method::ListSweeps, filter).await
     }
 
     /// Returns the same with their trials and importances.
@@ -124,10 +111,7 @@ impl FleetViews<'_> {
         self,
         filter: &GroupFilter,
     ) -> Result<GroupPage<SweepDetails>, ClientError> {
-        match self.list(Method::ListWholeSweeps, filter).await? {
-            Some(page) => Ok(page),
-            None => Box::pin(compat::sweeps(self.0, filter)).await,
-        }
+        self.list(Method::ListWholeSweeps, filter).await
     }
 
     /// Returns a sweep.
@@ -137,10 +121,7 @@ impl FleetViews<'_> {
         importances: Importances,
     ) -> Result<SweepDetails, ClientError> {
         let query = SweepQuery { name: name.to_owned(), importances };
-        match self.ask(Method::GetSweep, &query).await? {
-            Some(sweep) => Ok(sweep),
-            None => Box::pin(compat::sweep(self.0, name)).await,
-        }
+        self.ask(Method::GetSweep, &query).await
     }
 
     /// Returns the pipelines that match a filter.
@@ -148,35 +129,23 @@ impl FleetViews<'_> {
         self,
         filter: &GroupFilter,
     ) -> Result<GroupPage<PipelineDetails>, ClientError> {
-        match self.list(Method::ListPipelines, filter).await? {
-            Some(page) => Ok(page),
-            None => Box::pin(compat::pipelines(self.0, filter)).await,
-        }
+        self.list(Method::ListPipelines, filter).await
     }
 
     /// Returns a pipeline.
     pub async fn pipeline(self, name: &str) -> Result<PipelineDetails, ClientError> {
         let query = PipelineQuery { name: name.to_owned() };
-        match self.ask(Method::GetPipeline, &query).await? {
-            Some(pipeline) => Ok(pipeline),
-            None => Ok(Open::bare(self.0.pipeline(name).await?)),
-        }
+        self.ask(Method::GetPipeline, &query).await
     }
 
     /// Returns the sweep or pipeline that a user means; `None` if there is none.
     pub async fn find_name(self, query: &NameQuery) -> Result<Option<FoundName>, ClientError> {
-        match self.ask::<Option<FoundName>>(Method::FindName, query).await? {
-            Some(found) => Ok(found),
-            None => Box::pin(compat::find_name(self.0, query)).await,
-        }
+        self.ask(Method::FindName, query).await
     }
 
     /// Returns the newest job of the caller's last submission.
     pub async fn last_job(self, among: Candidates) -> Result<Option<JobLine>, ClientError> {
         let query = LastQuery { among };
-        match self.ask::<Option<JobLine>>(Method::LastJob, &query).await? {
-            Some(found) => Ok(found),
-            None => Box::pin(compat::last_job(self.0, among)).await,
-        }
+        self.ask(Method::LastJob, &query).await
     }
 }

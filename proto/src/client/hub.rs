@@ -49,7 +49,7 @@ impl Client {
             if starts { hub.fetch(message).await } else { hub.check(message).await }
         };
         let invalid = |why: String| ClientError::new(ErrorCode::Internal, why);
-        let Some(reply) = self.call_if_known(ask).await? else { return Ok(HubFileState::NoHub) };
+        let reply = self.call_with_retry(ask).await?;
         Ok(match reply.state {
             Some(State::NoHub(_)) => HubFileState::NoHub,
             Some(State::Refusal(why)) => HubFileState::Refused(why),

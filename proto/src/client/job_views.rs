@@ -4,7 +4,6 @@ use fleetune_shared::JobId;
 use fleetune_shared::open_view::{JobDetails, LinePage};
 use fleetune_shared::view::JobFilter;
 
-use super::either::{Reply, either};
 use super::watch::JobWatch;
 use super::watch_jobs::LineWatch;
 use super::{Client, ClientError};
@@ -15,10 +14,9 @@ impl Client {
     /// Returns a job.
     pub async fn job(&self, id: JobId) -> Result<JobDetails, ClientError> {
         let message = v1::JobRequest { job: id.0 };
-        let send = || async {
-            either(self.job_views().get_job(message), self.fleet().get_job(message)).await
-        };
-        let Extended { reply, extras } = self.call_with_retry(send).await?.read()?;
+        let send = || async { self.job_views().get_job(message).await };
+        let Extended { reply, extras } =
+            Extended::<v1::Job>::decode(&self.call_with_retry(send).await?)?;
         Ok(opened(vec![reply], extras)?.remove(0))
     }
 
@@ -27,13 +25,9 @@ impl Client {
         let mut found = Vec::new();
         let mut message = v1::GetJobsRequest { jobs: ids.iter().map(|id| id.0).collect() };
         while !message.jobs.is_empty() {
-            let send = || async {
-                let mut views = self.job_views();
-                let mut fleet = self.fleet();
-                either(views.get_jobs(message.clone()), fleet.get_jobs(message.clone())).await
-            };
-            let Some(reply) = self.call_if_known(send).await? else { break };
-            let Extended { reply, extras } = reply.read()?;
+            let send = || async { self.job_views().get_jobs(message.clone()).await };
+            let reply = self.call_with_retry(send).await?;
+            let Extended { reply, extras } = Extended::<v1::GetJobsReply>::decode(&reply)?;
             found.extend(opened(reply.jobs, extras)?);
             message.jobs = reply.remaining;
         }
@@ -43,10 +37,8 @@ impl Client {
     /// Returns one page of the jobs that match a filter, newest first.
     pub async fn job_page(&self, filter: &JobFilter) -> Result<LinePage, ClientError> {
         let message = || v1::ListJobsRequest::from(filter.clone());
-        let send = || async {
-            either(self.job_views().list_jobs(message()), self.fleet().list_jobs(message())).await
-        };
-        page(self.call_with_retry(send).await?)
+        let send = || async { self.job_views().list_jobs(message()).await };
+        page(&self.call_with_retry(send).await?)
     }
 
     /// Returns all jobs that match a filter, or as many as its limit allows, newest first.
@@ -68,9 +60,8 @@ impl Client {
     /// Returns the first `limit` waiting jobs, in the order in which they will be placed.
     pub async fn queue(&self, limit: u32) -> Result<LinePage, ClientError> {
         let message = v1::QueueRequest { limit };
-        let send =
-            || async { either(self.job_views().queue(message), self.fleet().queue(message)).await };
-        page(self.call_with_retry(send).await?)
+        let send = || async { self.job_views().queue(message).await };
+        page(&self.call_with_retry(send).await?)
     }
 
     /// Streams changes of a job until it has ended.
@@ -84,7 +75,8 @@ impl Client {
     }
 }
 
-fn page(reply: Reply<v1::ListJobsReply>) -> Result<LinePage, ClientError> {
-    let Extended { reply: v1::ListJobsReply { jobs, total, next }, extras } = reply.read()?;
+fn page(reply: &v1::ExtendedReply) -> Result<LinePage, ClientError> {
+    let Extended { reply: v1::ListJobsReply { jobs, total, next }, extras } =
+        Extended::decode(reply)?;
     Ok(LinePage { jobs: opened(jobs, extras)?, total, next: next.map(JobId) })
 }

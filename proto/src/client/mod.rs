@@ -32,13 +32,12 @@ pub mod demand;
 mod directory;
 pub mod disk_use;
 pub mod download;
-mod either;
 mod error;
 #[cfg(test)]
 mod flaky;
 mod fleet;
 mod fleet_views;
-mod fleet_views_compat;
+mod greeting;
 pub mod group_stops;
 mod hub;
 pub mod job_views;
@@ -138,7 +137,10 @@ impl Client {
     }
 
     /// Creates a client for the blobs of another agent in the same fleet.
-    fn connect_peer(&self, address: &str) -> Result<Self, ClientError> {
+    ///
+    /// # Errors
+    /// [`ErrorCode::Invalid`] if the address is invalid.
+    pub fn connect_peer(&self, address: &str) -> Result<Self, ClientError> {
         Self::open(address, Connector { server: ServerKind::Agent, ..self.router.connector() })
     }
 
@@ -302,7 +304,8 @@ impl Client {
         }
     }
 
-    /// Returns the gRPC channel to the member in use. It sends no token, and stays with that member.
+    /// Returns the gRPC channel to the member in use. It sends no token and no protocol
+    /// number, and stays with that member.
     #[must_use]
     pub fn channel(&self) -> Channel {
         self.router.connection().channel

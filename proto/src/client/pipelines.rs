@@ -7,26 +7,26 @@ use super::{Client, ClientError, REPLY_BYTES_MAX};
 use crate::convert::json::{from_json, to_json};
 use crate::v1::pipelines_client::PipelinesClient;
 
-/// Runs all checks of a pipeline without submitting it. `None` if the coordinator is older than version 0.8.0.
+/// Runs all checks of a pipeline without submitting it.
 ///
 /// # Errors
 /// The errors of the real submission.
 pub async fn check_pipeline(
     client: &Client,
     request: &PipelineRequest,
-) -> Result<Option<DryRun>, ClientError> {
+) -> Result<DryRun, ClientError> {
     let message = to_json(request);
     let send = || async {
         let pipelines = PipelinesClient::new(client.transport());
         pipelines.max_decoding_message_size(REPLY_BYTES_MAX).check(message.clone()).await
     };
-    Ok(client.call_if_known(send).await?.as_ref().map(from_json).transpose()?)
+    Ok(from_json(&client.call_with_retry(send).await?)?)
 }
 
 /// Submits a pipeline.
 ///
 /// # Errors
-/// Any [`ClientError`], also if the coordinator is older than version 0.8.0.
+/// Any [`ClientError`].
 pub async fn submit_pipeline(
     client: &Client,
     request: &PipelineRequest,

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
-use tonic::{Code, Response, Status};
+use tonic::{Response, Status};
 
 use super::error::is_transient;
 use super::remarks::Remarks;
@@ -108,23 +108,6 @@ impl Client {
                 Err(status) => retry.wait_for_retry(self, &status).await?,
             }
         }
-    }
-
-    /// Sends an idempotent request. Returns `None` if the coordinator does not know it.
-    pub(super) async fn call_if_known<T, F>(
-        &self,
-        send: impl Fn() -> F,
-    ) -> Result<Option<T>, ClientError>
-    where
-        F: Future<Output = Result<Response<T>, Status>>,
-    {
-        let ask = || async {
-            match send().await {
-                Err(status) if status.code() == Code::Unimplemented => Ok(Response::new(None)),
-                answer => answer.map(|response| response.map(Some)),
-            }
-        };
-        self.call_with_retry(ask).await
     }
 }
 

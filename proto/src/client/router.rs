@@ -11,12 +11,14 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
-use tonic::codegen::http::HeaderMap;
+use tonic::body::Body;
+use tonic::codegen::http::{self, HeaderMap};
 use tonic::{Code, Status};
 
 use super::connection::{Connection, Connector};
 use super::directory::Directory;
 use super::error::ClientError;
+use super::greeting::greet;
 use super::retry_period::RetryPeriod;
 use super::search::{Found, Search, ping};
 use crate::tls::ServerKind;
@@ -37,11 +39,29 @@ pub(super) struct Route {
     /// Cancelled when only other members answer.
     pub(super) lost: CancellationToken,
     supervision: Once,
+    /// Whether the coordinator has answered a greeting since the last failure.
+    is_greeted: AtomicBool,
 }
 
 impl Route {
     fn new(connection: Connection) -> Arc<Self> {
-        Arc::new(Self { connection, lost: CancellationToken::new(), supervision: Once::new() })
+        let (lost, is_greeted) = (CancellationToken::new(), AtomicBool::new(false));
+        Arc::new(Self { connection, lost, supervision: Once::new(), is_greeted })
+    }
+
+    /// Sends a request. One that `needs_greeting` reaches only a coordinator that checks its number.
+    pub(super) async fn send(
+        &self,
+        request: http::Request<Body>,
+        needs_greeting: bool,
+    ) -> Result<http::Response<Body>, Status> {
+        if needs_greeting && !self.is_greeted.load(Ordering::Relaxed) {
+            if let Some(failure) = greet(&self.connection).await? {
+                return Ok(failure);
+            }
+            self.is_greeted.store(true, Ordering::Relaxed);
+        }
+        self.connection.send(request).await
     }
 }
 
@@ -94,9 +114,11 @@ impl Router {
         Ok(())
     }
 
-    /// Makes the next request look for the leader first.
+    /// Makes the next request look for the leader and greet it, since another version may have started.
     pub(super) fn distrust(&self) {
-        self.state.lock().replied_at = None;
+        let mut state = self.state.lock();
+        state.replied_at = None;
+        state.current.is_greeted.store(false, Ordering::Relaxed);
     }
 
     /// Returns the route for a request.

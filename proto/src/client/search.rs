@@ -17,11 +17,11 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tonic::metadata::MetadataMap;
-use tonic::{Code, Request, Status};
+use tonic::{Request, Status};
 
 use super::connection::{Connection, Connector};
 use super::directory::{Directory, Introduction};
-use super::unreachable::{is_leaderless, is_refused_certificate, is_transport};
+use super::unreachable::{is_leaderless, is_refused_certificate};
 use crate::v1::{self, access_client::AccessClient};
 
 /// Time limit of a search. A member waits 5 s for a leader before it answers without one.
@@ -46,22 +46,15 @@ pub(super) async fn ping(
     let url = connection.url.to_string();
     let mut request = Request::new(v1::PingRequest {});
     *request.metadata_mut() = MetadataMap::from_headers(connection.headers());
-    match AccessClient::new(connection.channel.clone()).ping(request).await {
-        Ok(reply) => {
-            let (metadata, v1::PingReply { cluster, recovered_from, members: count }, _) =
-                reply.into_parts();
-            let members = match directory.members_in(&metadata.into_headers()) {
-                // An anonymous client, such as an agent that renews its certificate, is told none.
-                members if members.is_empty() && count > 1 => directory.members(),
-                members => members,
-            };
-            Ok(Introduction { url, cluster, recovered_from, members })
-        }
-        Err(status) if status.code() == Code::Unimplemented && !is_transport(&status) => {
-            Ok(Introduction { url, ..Introduction::default() })
-        }
-        Err(status) => Err(status),
-    }
+    let reply = AccessClient::new(connection.channel.clone()).ping(request).await?;
+    let (metadata, v1::PingReply { cluster, recovered_from, members: count }, _) =
+        reply.into_parts();
+    let members = match directory.members_in(&metadata.into_headers()) {
+        // An anonymous client, such as an agent that renews its certificate, is told none.
+        members if members.is_empty() && count > 1 => directory.members(),
+        members => members,
+    };
+    Ok(Introduction { url, cluster, recovered_from, members })
 }
 
 /// One search.

@@ -9,10 +9,9 @@ use crate::v1::speeds_client::SpeedsClient;
 /// Returns the scheduler's `ThroughputStats`, a type that this crate does not know.
 ///
 /// # Errors
-/// Any [`ClientError`], also if the coordinator is older than version 0.5.0.
+/// Any [`ClientError`].
 pub async fn speeds<T: DeserializeOwned>(client: &Client) -> Result<T, ClientError> {
     let message = to_json(&());
     let ask = || async { SpeedsClient::new(client.transport()).get(message.clone()).await };
-    let reply = client.call_if_known(ask).await?;
-    Ok(from_json(&reply.ok_or_else(|| client.lacks("durations"))?)?)
+    Ok(from_json(&client.call_with_retry(ask).await?)?)
 }

@@ -4,7 +4,7 @@ use fleetune_shared::sweep_control::{AdjustmentReply, AdjustmentRequest, SweepAd
 use fleetune_shared::{JobId, SweepSpec};
 
 use super::transport::RETRIED;
-use super::{Client, ClientError, ErrorCode};
+use super::{Client, ClientError};
 use crate::convert::json::{from_json, to_json};
 use crate::v1::sweep_control_client::SweepControlClient;
 use crate::v1::sweep_specs_client::SweepSpecsClient;
@@ -12,18 +12,17 @@ use crate::v1::sweep_specs_client::SweepSpecsClient;
 /// Returns the stored recipe and inputs of a sweep that the caller may change.
 ///
 /// # Errors
-/// [`ErrorCode::Refused`] up to version 0.7.0, and any other [`ClientError`].
+/// Any [`ClientError`].
 pub async fn sweep_spec(client: &Client, sweep: &str) -> Result<SweepSpec, ClientError> {
     let request = to_json(&sweep);
     let ask = || async { SweepSpecsClient::new(client.transport()).get(request.clone()).await };
-    let reply = client.call_if_known(ask).await?;
-    Ok(from_json(&reply.ok_or_else(|| client.lacks("extension of a sweep without its recipe"))?)?)
+    Ok(from_json(&client.call_with_retry(ask).await?)?)
 }
 
 /// Sets the priority or the concurrency of a sweep, or repeats its lost trials.
 ///
 /// # Errors
-/// [`ErrorCode::Refused`] also if the coordinator is of an earlier release.
+/// Any [`ClientError`].
 pub async fn adjust_sweep(
     client: &Client,
     sweep: &str,
@@ -32,11 +31,7 @@ pub async fn adjust_sweep(
     let message = to_json(&AdjustmentRequest { sweep: sweep.to_owned(), adjustment });
     let send =
         || async { SweepControlClient::new(client.transport()).adjust(message.clone()).await };
-    let Some(reply) = client.call_if_known(send).await? else {
-        let why = "the coordinator is of an earlier release, which cannot change a sweep so";
-        return Err(ClientError::new(ErrorCode::Refused, why).with_hint("upgrade the coordinator"));
-    };
-    Ok(from_json(&reply)?)
+    Ok(from_json(&client.call_with_retry(send).await?)?)
 }
 
 /// Awaits a submission whose jobs retry the `earlier` ones, in their order. The coordinator decides

@@ -13,6 +13,7 @@ use uuid::Uuid;
 
 use super::last_change::{LAST_CHANGE_HEADER, LastChange};
 use super::router::{Route, Router};
+use crate::tls::ServerKind;
 
 /// Header with an id that all attempts of a request share. A change is applied once for each id.
 pub const REQUEST_ID_HEADER: &str = "idempotency-key";
@@ -64,16 +65,12 @@ impl Service<http::Request<Body>> for Transport {
         }
         let (router, last_change) = (Arc::clone(&self.router), self.last_change.clone());
         let is_grpc = request.uri().path().starts_with("/fleetune.v1.");
+        let needs_greeting = is_grpc && router.connector().server == ServerKind::Coordinator;
         Box::pin(async move {
             let route = router.route().await?;
-            let sent = route.lost.run_until_cancelled(route.connection.send(request)).await;
+            let sent = route.lost.run_until_cancelled(route.send(request, needs_greeting)).await;
             let response = sent.ok_or_else(|| silent(&route))??;
             router.note_reply(&route, response.headers());
-            // Version 0.2.0 answers an unknown service with a bare 404, which tonic would report
-            // only at a stream's first message.
-            if is_grpc && response.status() == http::StatusCode::NOT_FOUND {
-                return Err(Status::unimplemented("HTTP status 404"));
-            }
             super::date::note_reply(response.headers());
             last_change.iter().for_each(|last| last.note_reply(response.headers()));
             let lost = Box::pin(route.lost.clone().cancelled_owned());

@@ -4,7 +4,6 @@ use fleetune_shared::open_view::JobDetails;
 use fleetune_shared::{Attempt, JobId, Samples, StepMetrics};
 use tonic::{Status, Streaming};
 
-use super::either::{Replies, Reply, either};
 use super::retry::RetryPolicy;
 use super::{Client, ClientError, LinePosition};
 use crate::convert::extended::{Extended, opened};
@@ -75,7 +74,7 @@ impl ReportedLines {
 pub struct JobWatch {
     client: Client,
     request: v1::WatchRequest,
-    stream: Option<Replies<v1::WatchEvent>>,
+    stream: Option<Streaming<v1::ExtendedReply>>,
     reported: ReportedState,
     ended: bool,
 }
@@ -96,7 +95,7 @@ impl JobWatch {
             match self.message().await {
                 Ok(Some(message)) => {
                     retry.reset();
-                    if let Some(event) = self.event(message.read()?)? {
+                    if let Some(event) = self.event(Extended::decode(&message)?)? {
                         return Ok(Some(event));
                     }
                 }
@@ -123,17 +122,11 @@ impl JobWatch {
         self.reported.lines.expect_repetitions();
     }
 
-    async fn message(&mut self) -> Result<Option<Reply<v1::WatchEvent>>, Status> {
+    async fn message(&mut self) -> Result<Option<v1::ExtendedReply>, Status> {
         let stream = match &mut self.stream {
             Some(stream) => stream,
             None => {
-                let client = &self.client;
-                let stream = either(
-                    client.job_views().watch(self.request),
-                    client.fleet().watch(self.request),
-                )
-                .await?
-                .into_inner();
+                let stream = self.client.job_views().watch(self.request).await?.into_inner();
                 self.client.note_answer();
                 self.stream.insert(stream)
             }
@@ -166,7 +159,6 @@ impl JobWatch {
                 let before = self.reported.samples.replace(samples.clone());
                 (before != self.reported.samples).then_some(JobEvent::Samples(samples))
             }
-            // Event type of a newer coordinator.
             None => None,
         })
     }

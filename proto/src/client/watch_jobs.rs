@@ -4,9 +4,8 @@ use std::collections::BTreeSet;
 
 use fleetune_shared::JobId;
 use fleetune_shared::open_view::JobLine;
-use tonic::Status;
+use tonic::{Status, Streaming};
 
-use super::either::{Replies, Reply, either};
 use super::retry::RetryPolicy;
 use super::{Client, ClientError};
 use crate::convert::extended::{Extended, opened};
@@ -19,7 +18,7 @@ pub struct LineWatch {
     /// Jobs that are not known to have ended. They are requested again if the stream breaks.
     left: BTreeSet<JobId>,
     removed: BTreeSet<JobId>,
-    stream: Option<Replies<v1::JobsChanged>>,
+    stream: Option<Streaming<v1::ExtendedReply>>,
 }
 
 impl LineWatch {
@@ -44,7 +43,7 @@ impl LineWatch {
             let status = match self.message().await {
                 Ok(Some(reply)) => {
                     let Extended { reply: v1::JobsChanged { jobs, removed }, extras } =
-                        reply.read()?;
+                        Extended::decode(&reply)?;
                     let jobs: Vec<JobLine> = opened(jobs, extras)?;
                     let ended = jobs.iter().filter(|job| job.phase.is_final()).map(|job| job.id);
                     self.removed.extend(removed.iter().copied().map(JobId));
@@ -63,16 +62,13 @@ impl LineWatch {
         Ok(None)
     }
 
-    async fn message(&mut self) -> Result<Option<Reply<v1::JobsChanged>>, Status> {
+    async fn message(&mut self) -> Result<Option<v1::ExtendedReply>, Status> {
         let stream = match &mut self.stream {
             Some(stream) => stream,
             None => {
                 let jobs = self.left.iter().map(|job| job.0).collect();
                 let request = v1::WatchJobsRequest { jobs };
-                let mut views = self.client.job_views();
-                let mut fleet = self.client.fleet();
-                let sent = either(views.watch_jobs(request.clone()), fleet.watch_jobs(request));
-                let stream = sent.await?.into_inner();
+                let stream = self.client.job_views().watch_jobs(request).await?.into_inner();
                 self.client.note_answer();
                 self.stream.insert(stream)
             }

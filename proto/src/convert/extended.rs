@@ -14,7 +14,7 @@ use crate::v1;
 #[derive(Debug)]
 pub struct Extended<T> {
     pub(crate) reply: T,
-    /// In the order of the jobs; empty in a reply of the released route itself.
+    /// In the order of the jobs.
     pub(crate) extras: Vec<JobExtras>,
 }
 
@@ -74,9 +74,6 @@ where
     V: TryFrom<W, Error = ConvertError> + ReleasedView,
 {
     let views = jobs.into_iter().map(V::try_from);
-    if extras.is_empty() {
-        return views.map(|view| view.map(V::with_derived_extras)).collect();
-    }
     if extras.len() != views.len() {
         let found = format!("{} objects for {} jobs", extras.len(), views.len());
         return Err(invalid("extras_json", found));

@@ -15,7 +15,7 @@ use fleetune_proto::convert::json::to_json;
 use fleetune_proto::v1::agent_message::Message as Up;
 use fleetune_proto::v1::coordinator_message::Message as Down;
 use fleetune_proto::v1::report::Change;
-use fleetune_proto::v1::{self, agents_server, blobs_server, downloads_server};
+use fleetune_proto::v1::{self, agent_sites_server, agents_server, blobs_server, downloads_server};
 use fleetune_shared::download_turn::Turn;
 use fleetune_shared::{
     Artifact, ArtifactFile, BlobHash, ByteSize, FileName, Input, InputRole, JobSpec, ModelSpec,
@@ -123,6 +123,8 @@ impl Fleet {
         runtime.spawn(async move {
             let listener = tokio::net::TcpListener::from_std(std_listener).unwrap();
             tonic::transport::Server::builder()
+                .add_service(fleetune_proto::protocol::Greeter)
+                .add_service(agent_sites_server::AgentSitesServer::new(service.clone()))
                 .add_service(agents_server::AgentsServer::new(service.clone()))
                 .add_service(downloads_server::DownloadsServer::new(service.clone()))
                 .add_service(blobs_server::BlobsServer::new(service))
@@ -362,6 +364,13 @@ impl agents_server::Agents for Service {
             }
         });
         Ok(Response::new(Box::pin(ReceiverStream::new(outbound))))
+    }
+}
+
+#[tonic::async_trait]
+impl agent_sites_server::AgentSites for Service {
+    async fn report(&self, _: Request<v1::Json>) -> Result<Response<v1::Json>, Status> {
+        Ok(Response::new(to_json(&())))
     }
 }
 

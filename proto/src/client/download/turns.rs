@@ -8,7 +8,6 @@
 //! A turn is only advice. Without an answer the download goes on, so it never fails for one.
 
 use std::convert::Infallible;
-use std::future::pending;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +15,7 @@ use std::time::Duration;
 use fleetune_shared::download_turn::{Turn, TurnRequest};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
-use tonic::{Code, Status};
+use tonic::Status;
 
 use super::interruption::Interruption;
 use super::partial_file::PartialFile;
@@ -34,7 +33,7 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 /// Asks once whether an agent may read from the coordinator.
 ///
 /// # Errors
-/// The status of the only attempt, which is `Unimplemented` before version 0.7.0.
+/// The status of the only attempt.
 pub async fn ask_for_turn(client: &Client, request: &TurnRequest) -> Result<Turn, Status> {
     let mut downloads = DownloadsClient::new(client.transport());
     let reply = timeout(ANSWER_WITHIN, downloads.turn(to_json(request))).await;
@@ -51,19 +50,18 @@ struct Asker<'a> {
 }
 
 impl Asker<'_> {
-    /// Returns the turn; `None` if the coordinator is too old to give any.
-    async fn ask(&self) -> Option<Turn> {
+    /// Returns the turn.
+    async fn ask(&self) -> Turn {
         let (BaseFile { job, other_bytes }, outboard) = (self.base, self.partial_file.outboard());
         let bytes_left = outboard.bytes() - self.partial_file.verified_bytes() + other_bytes;
         let request = TurnRequest { job, blob: outboard.blob(), bytes_left };
         match ask_for_turn(&self.client, &request).await {
-            Ok(turn) => Some(turn),
-            Err(status) if status.code() == Code::Unimplemented => None,
+            Ok(turn) => turn,
             // The download itself reports a coordinator that is away, or refuses this agent.
             Err(status) => {
                 tracing::debug!("downloading without a turn: {status}");
                 self.client.note_failure(&status);
-                Some(Turn::default())
+                Turn::default()
             }
         }
     }
@@ -72,13 +70,9 @@ impl Asker<'_> {
     async fn repeat(&self, turns: &watch::Sender<Turn>) -> Infallible {
         loop {
             sleep(ASK_EVERY).await;
-            let answer = self.ask().await;
-            let turn = answer.clone().unwrap_or_default();
+            let turn = self.ask().await;
             if *turns.borrow() != turn {
                 turns.send_replace(turn);
-            }
-            if answer.is_none() {
-                return pending().await;
             }
         }
     }
@@ -94,7 +88,7 @@ impl Client {
         on_progress: &mut OnProgress<'_>,
     ) -> Result<(), ClientError> {
         let asker = Asker { client: self.with_own_connection()?, base, partial_file };
-        let (sender, turns) = watch::channel(asker.ask().await.unwrap_or_default());
+        let (sender, turns) = watch::channel(asker.ask().await);
         tokio::select! {
             fetched = self.follow_turns(turns, blob_sources, partial_file, on_progress) => fetched?,
             never = asker.repeat(&sender) => match never {},

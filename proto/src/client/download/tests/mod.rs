@@ -17,6 +17,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::{BlobSources, Peer, partial};
 use crate::client::{Client, ClientError, ErrorCode};
 use crate::convert::json::{from_json, to_json};
+use crate::protocol::Greeter;
 use crate::v1;
 use crate::v1::blobs_server::{Blobs, BlobsServer};
 use crate::v1::downloads_server::{Downloads, DownloadsServer};
@@ -56,7 +57,7 @@ struct Holder {
     blob: Arc<Vec<u8>>,
     /// Requested chunks, in order and with repetitions.
     asked: Arc<Mutex<Vec<u64>>>,
-    /// Answer to questions for a turn; `None` as before version 0.7.0.
+    /// Answer to questions for a turn; `None` until a test gives one.
     turn: Arc<Mutex<Option<Result<Turn, Status>>>>,
     /// Whether such questions stay open, as at a frozen leader.
     is_frozen: Arc<AtomicBool>,
@@ -71,7 +72,7 @@ impl Downloads for Holder {
         if self.is_frozen.load(Ordering::Relaxed) {
             std::future::pending::<()>().await;
         }
-        Ok(Response::new(to_json(&turn.ok_or_else(|| Status::unimplemented(""))??)))
+        Ok(Response::new(to_json(&turn.unwrap_or_else(|| Ok(Turn::default()))?)))
     }
 }
 
@@ -261,7 +262,7 @@ async fn serve(blob: &Arc<Vec<u8>>, manner: PeerBehaviour) -> (Holder, String) {
     let address = listener.local_addr().unwrap().to_string();
     let service = BlobsServer::new(holder.clone());
     let incoming = TcpListenerStream::new(listener);
-    let server = tonic::transport::Server::builder().add_service(service);
+    let server = tonic::transport::Server::builder().add_service(Greeter).add_service(service);
     tokio::spawn(
         server.add_service(DownloadsServer::new(holder.clone())).serve_with_incoming(incoming),
     );
