@@ -6,6 +6,7 @@
 //! ```
 
 use fleetune_shared::demand::{Demand, GpuKind};
+use fleetune_shared::protocol::PROTOCOL;
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{AgentName, ByteSize, JobId, SweepPhase};
 
@@ -90,6 +91,7 @@ fn join(state: &mut State, kind: &GpuKind, now_ms: u64) -> AgentName {
         offer: GpuKind { vram_bytes, ..kind.clone() }.offer(),
         active: Vec::new(),
         version: env!("CARGO_PKG_VERSION").into(),
+        protocol: Some(PROTOCOL),
         now_ms,
     });
     name

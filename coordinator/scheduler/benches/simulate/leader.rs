@@ -10,6 +10,7 @@ use fleetune_scheduler::state::log::operation::Operation;
 use fleetune_scheduler::state::log::timing::with_timing;
 use fleetune_scheduler::state::moves::Move;
 use fleetune_scheduler::state::{Command, Effect, Entry, Job, Report, State};
+use fleetune_shared::protocol::PROTOCOL;
 use fleetune_shared::{AgentName, Artifact, ArtifactKind, JobId, Offer};
 
 use super::workload::Card;
@@ -56,6 +57,7 @@ impl Leader {
                 offer: Offer { max_jobs_per_gpu: Some(jobs_max), ..Offer::of(card.gpu()) },
                 active: Vec::new(),
                 version: env!("CARGO_PKG_VERSION").to_owned(),
+                protocol: Some(PROTOCOL),
                 now_ms: 0,
             });
         }

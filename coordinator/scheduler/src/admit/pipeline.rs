@@ -18,7 +18,7 @@ use super::part::{Admitted, KEPT_BYTES_MAX, Part};
 use super::{job, sweep};
 use crate::pipeline::{check_templates, planned_starts};
 use crate::state::registry::change::ALIASES_PER_MODEL_MAX;
-use crate::state::{LEVEL, State, add_tower_of_merge, evaluated_as};
+use crate::state::{State, add_tower_of_merge, evaluated_as};
 use crate::sweep::why_unranked;
 
 /// Maximum number of stages.
@@ -31,11 +31,10 @@ const REGISTER_NAME_BYTES_MAX: usize = 200;
 /// # Errors
 /// Those of the first invalid stage.
 pub fn pipeline(state: &State, spec: PipelineSpec) -> Result<Admitted<PipelineSpec>, AdmitError> {
-    pipeline_with_tests(state, spec, &[], LEVEL)
+    pipeline_with_tests(state, spec, &[])
 }
 
-/// Does the same for a pipeline that has the templates of `tests` among its stages, in a fleet whose members
-/// all read `level`.
+/// Does the same for a pipeline that has the templates of `tests` among its stages.
 ///
 /// # Errors
 /// The errors of the first invalid stage or template.
@@ -43,7 +42,6 @@ pub fn pipeline_with_tests(
     state: &State,
     spec: PipelineSpec,
     tests: &[TrialTests],
-    level: u32,
 ) -> Result<Admitted<PipelineSpec>, AdmitError> {
     check_templates(&spec, tests).map_err(AdmitError::Invalid)?;
     let found = spec.stages.len();
@@ -83,7 +81,7 @@ pub fn pipeline_with_tests(
         stages.push(StageSpec { work, ..stage });
     }
     let spec = PipelineSpec { stages, ..spec };
-    for (part, start) in parts.iter_mut().zip(planned_starts(state, &spec, tests, level)) {
+    for (part, start) in parts.iter_mut().zip(planned_starts(state, &spec, tests)) {
         let Some(start) = start else { continue };
         if start.reused().is_some() {
             part.reuse();

@@ -7,10 +7,9 @@ use fleetune_shared::view::JobPhase;
 use fleetune_shared::{EvalSpec, JobId, JobSpec, SweepSpec, Work};
 
 use crate::same_result::{does_work_of, is_doomed, resumable_step};
-use crate::state::group_stop::GroupStop;
 use crate::state::log::operation::Operation;
 use crate::state::pipeline_control::{PipelineOperation, SweepTakeover};
-use crate::state::sweep_control::{SweepContinuation, SweepOperation, count_repairs};
+use crate::state::sweep_control::count_repairs;
 use crate::state::{Command, Job, Stage, StageStart, State};
 use crate::sweep::takeover::EarlierSweep;
 
@@ -29,8 +28,6 @@ pub(crate) enum StartMode<'a> {
     AfterStop(String),
     /// An earlier sweep runs again for it.
     TakeOver(Box<EarlierSweep<'a>>),
-    /// The same while a member is of version 0.7.0, where unfinished trials begin at their first step.
-    Continue(Box<EarlierSweep<'a>>),
 }
 
 impl StartMode<'_> {
@@ -51,7 +48,7 @@ impl StartMode<'_> {
             Self::Resume { from, step, .. } => {
                 Some(format!("continues job {from} after step {step}"))
             }
-            Self::TakeOver(earlier) | Self::Continue(earlier) => {
+            Self::TakeOver(earlier) => {
                 let (name, kept) = (&earlier.spec.name, earlier.kept_steps(state).len());
                 Some(format!("continues the sweep `{name}`, and keeps {kept} of its trials"))
             }
@@ -93,19 +90,13 @@ impl StartMode<'_> {
                     spec: earlier.spec,
                 })))
             }
-            Self::Continue(earlier) => {
-                let trials = earlier.repeats(state).iter().map(|it| it.trial).collect();
-                let continuation =
-                    SweepContinuation { pipeline, stage, spec: earlier.spec, trials };
-                Operation::SweepControl(SweepOperation::Continue(Box::new(continuation)))
-            }
         };
         Some((Command::Clock { now_ms }, Some(operation)))
     }
 }
 
-/// Returns the start of a stage with this job, in a fleet whose members all read `level`.
-pub(super) fn start_of_job<'a>(state: &State, spec: JobSpec, level: u32) -> StartMode<'a> {
+/// Returns the start of a stage with this job.
+pub(super) fn start_of_job<'a>(state: &State, spec: JobSpec) -> StartMode<'a> {
     if let Some(job) = complete_job(state, &spec) {
         return StartMode::Plain(StageStart::Reuse { stage: Stage::Job { job, reused: true } });
     }
@@ -115,12 +106,11 @@ pub(super) fn start_of_job<'a>(state: &State, spec: JobSpec, level: u32) -> Star
     if let Some(job) = resumed_job(state, &spec) {
         return StartMode::Adopt(job);
     }
-    let resumes = level >= PipelineOperation::LEVEL;
-    let mut stopping = unended_jobs(state).filter(|job| resumes && job.is_stopping());
+    let mut stopping = unended_jobs(state).filter(|job| job.is_stopping());
     if let Some(job) = stopping.find(|job| does_work_of(job, &spec)) {
         return StartMode::AfterStop(format!("job {}", job.id));
     }
-    match resumes.then(|| furthest_job(state, &spec)).flatten() {
+    match furthest_job(state, &spec) {
         Some((step, job)) => StartMode::Resume { spec: Box::new(spec), from: job.id, step },
         None => StartMode::Plain(StageStart::Job { spec: Box::new(spec) }),
     }
@@ -176,12 +166,7 @@ fn furthest_job<'a>(state: &'a State, spec: &JobSpec) -> Option<(u64, &'a Job)> 
 
 /// Returns the start of a stage with this sweep. It prefers an earlier sweep that lacks nothing, then the
 /// one with the most steps that it can complete, and then one that has only lost trials.
-pub(super) fn start_of_sweep(
-    state: &State,
-    spec: SweepSpec,
-    is_all_tested: bool,
-    level: u32,
-) -> StartMode<'_> {
+pub(super) fn start_of_sweep(state: &State, spec: SweepSpec, is_all_tested: bool) -> StartMode<'_> {
     let reuse = |earlier: &EarlierSweep<'_>| {
         let stage = Stage::Sweep { sweep: earlier.spec.name.clone(), reused: true };
         StartMode::Plain(StageStart::Reuse { stage })
@@ -192,25 +177,20 @@ pub(super) fn start_of_sweep(
     if let Some(whole) = finished.iter().find(|it| it.is_usable(state)) {
         return reuse(whole);
     }
-    let may_continue = |it: &&EarlierSweep<'_>| level >= GroupStop::LEVEL && it.has_inputs(state);
+    let may_continue = |it: &&EarlierSweep<'_>| it.has_inputs(state);
     if let Some(earlier) = unfinished.iter().filter(|it| it.is_stopping(state)).find(may_continue) {
         return StartMode::AfterStop(format!("the sweep `{}`", earlier.spec.name));
     }
     let with_losses = unfinished.iter().find(|it| it.is_usable(state)).map(reuse);
-    let takes_over = level >= PipelineOperation::LEVEL;
     let steps = |earlier: &EarlierSweep<'_>| earlier.kept_steps(state).iter().sum::<u64>();
     let can_run_again = |earlier: &EarlierSweep<'_>| {
-        let is_stopped =
-            earlier.sweep.phase.is_final() && state.is_stopped_sweep(&earlier.spec.name);
         let is_worth_it = !earlier.sweep.phase.is_final() || steps(earlier) > 0;
-        (takes_over || (is_stopped && level >= GroupStop::LEVEL))
-            && is_worth_it
+        is_worth_it
             && earlier.has_inputs(state)
             && state.running_pipeline_with(earlier.sweep).is_none()
     };
     match unfinished.into_iter().filter(can_run_again).max_by_key(steps) {
-        Some(earlier) if takes_over => StartMode::TakeOver(Box::new(earlier)),
-        Some(earlier) => StartMode::Continue(Box::new(earlier)),
+        Some(earlier) => StartMode::TakeOver(Box::new(earlier)),
         None => with_losses
             .unwrap_or_else(|| StartMode::Plain(StageStart::Sweep { spec: Box::new(spec) })),
     }

@@ -32,10 +32,10 @@ use crate::state::{Command, Phase, Pipeline, Stage, StageStart, State};
 /// Content of one entry of the log. The command is `Clock` if the operation stands alone.
 type Step = (Command, Option<Operation>);
 
-/// Returns the steps that begin stages and end pipelines, in a fleet whose members all read `level`.
+/// Returns the steps that begin stages and end pipelines.
 #[must_use]
-pub fn steps(state: &State, level: u32, now_ms: u64) -> Vec<Step> {
-    let of_pipeline = |pipeline| steps_of(state, pipeline, level, now_ms);
+pub fn steps(state: &State, now_ms: u64) -> Vec<Step> {
+    let of_pipeline = |pipeline| steps_of(state, pipeline, now_ms);
     let mut all = Vec::from_iter(state.running_pipelines().flat_map(of_pipeline));
     // Only one stage may adopt a job. The others decide anew in the next round.
     let mut adopted = BTreeSet::new();
@@ -53,7 +53,7 @@ fn has_failed(phase: StagePhase) -> bool {
     matches!(phase, StagePhase::Failed | StagePhase::Skipped)
 }
 
-fn steps_of(state: &State, pipeline: &Pipeline, level: u32, now_ms: u64) -> Vec<Step> {
+fn steps_of(state: &State, pipeline: &Pipeline, now_ms: u64) -> Vec<Step> {
     let name = &pipeline.spec.name;
     let end = |phase| vec![(Command::EndPipeline { pipeline: name.clone(), phase, now_ms }, None)];
     let phases = Vec::from_iter(pipeline.stages.iter().map(|stage| outcome(state, stage).0));
@@ -75,7 +75,7 @@ fn steps_of(state: &State, pipeline: &Pipeline, level: u32, now_ms: u64) -> Vec<
         return registration::end_after_success(state, pipeline).map_or_else(Vec::new, end);
     }
     let waiting = shown.iter().copied().filter(|index| phases[*index] == StagePhase::Waiting);
-    let step = |index| begin(state, pipeline, (index, &phases), level, now_ms);
+    let step = |index| begin(state, pipeline, (index, &phases), now_ms);
     // All tests get their stages before any begins.
     let mut templates = waiting.clone().filter(|index| state.tests_at(pipeline, *index).is_some());
     templates.find_map(step).map_or_else(|| waiting.filter_map(step).collect(), |step| vec![step])
@@ -86,7 +86,6 @@ fn begin(
     state: &State,
     pipeline: &Pipeline,
     (index, phases): (usize, &[StagePhase]),
-    level: u32,
     now_ms: u64,
 ) -> Option<Step> {
     let needs = pipeline.spec.stages[index].needs.iter();
@@ -105,7 +104,7 @@ fn begin(
         return Some((Command::Clock { now_ms }, Some(operation)));
     } else {
         let tests = state.trial_tests(pipeline).iter().map(|it| &it.tests).collect();
-        Starter { state, pipeline: &pipeline.spec, tests, level }.begin(&pipeline.stages, index)
+        Starter { state, pipeline: &pipeline.spec, tests }.begin(&pipeline.stages, index)
     };
     start.into_step(state, &pipeline.spec.name, index as u32, now_ms)
 }

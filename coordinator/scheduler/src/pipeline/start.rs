@@ -28,9 +28,8 @@ pub(crate) fn planned_starts<'a>(
     state: &'a State,
     pipeline: &PipelineSpec,
     tests: &[TrialTests],
-    level: u32,
 ) -> Vec<Option<StartMode<'a>>> {
-    let starter = Starter { state, pipeline, tests: tests.iter().collect(), level };
+    let starter = Starter { state, pipeline, tests: tests.iter().collect() };
     let (mut stages, mut planned) = (Vec::new(), Vec::new());
     for (index, stage) in pipeline.stages.iter().enumerate() {
         let has_inputs = stage.needs.iter().all(|need| {
@@ -55,8 +54,6 @@ pub(super) struct Starter<'a, 'b> {
     pub(super) state: &'a State,
     pub(super) pipeline: &'b PipelineSpec,
     pub(super) tests: Vec<&'b TrialTests>,
-    /// Level that all members read.
-    pub(super) level: u32,
 }
 
 /// Results that a stage gets from earlier ones.
@@ -80,7 +77,7 @@ impl<'a> Starter<'a, '_> {
             StageWork::Sweep { spec } => {
                 let spec = self.sweep(spec, &provided)?;
                 let is_all_tested = tests_all_trials(self.pipeline, self.tests.clone(), index);
-                Ok(start_of_sweep(self.state, spec, is_all_tested, self.level))
+                Ok(start_of_sweep(self.state, spec, is_all_tested))
             }
         });
         start.unwrap_or_else(|message| StartMode::Plain(StageStart::Skip { message }))
@@ -163,7 +160,7 @@ impl<'a> Starter<'a, '_> {
             spec = self.state.with_defaults(spec).map_err(|error| error.to_string())?;
         }
         spec.inputs.extend(provided.inputs);
-        Ok(start_of_job(self.state, spec, self.level))
+        Ok(start_of_job(self.state, spec))
     }
 
     fn sweep(&self, spec: &SweepSpec, provided: &Provided) -> Result<SweepSpec, String> {

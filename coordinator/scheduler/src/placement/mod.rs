@@ -25,10 +25,10 @@
 pub(crate) mod arrivals;
 pub mod bookings;
 mod capacity;
-mod downgrade;
 pub(crate) mod forecast;
 pub mod idle_gpus;
 pub mod moves;
+mod other_protocol;
 pub(crate) mod outlook;
 mod preemption;
 mod time_limit;
@@ -93,7 +93,7 @@ fn plan_on(
         outlook::spare_victims(state, liveness, decisions, now_ms);
     }
     commands.extend(decided.as_deref().map_or(first, |it| assignments(it, now_ms)));
-    commands.extend(downgrade::releases(state, now_ms));
+    commands.extend(other_protocol::releases(state, now_ms));
     (commands, decided)
 }
 

@@ -7,7 +7,7 @@ use fleetune_shared::{Artifact, ArtifactKind, ByteSize, InputRole, JobId, Work};
 use thiserror::Error;
 
 use super::reference::Reader;
-use super::target::{Base, NameError, Target, adapter_bytes, is_too_new, resolve};
+use super::target::{Base, NameError, Target, adapter_bytes, resolve};
 use crate::state::registry::Registry;
 use crate::state::{Job, State};
 
@@ -93,12 +93,6 @@ impl ServedModel {
             ModelOrigin::Version(id) if ModelRef::of_base(name).is_some() => id.base_name(),
             ModelOrigin::Version(id) => id.to_string(),
         }
-    }
-
-    /// Returns whether the agent of a server is too old to prompt the adapter as it was trained.
-    #[must_use]
-    pub fn is_too_new_for(&self, state: &State, server: JobId) -> bool {
-        is_too_new(self.adapter.as_ref(), state, server)
     }
 
     /// See [`Target::adapter_bytes`].

@@ -5,13 +5,11 @@ use std::iter::successors;
 
 use fleetune_estimate::ServerSizing;
 use fleetune_estimate::tower::tower_inference_bytes;
-use fleetune_shared::limits::{REQUEST_IMAGES_MAX, REQUEST_TEXT_BYTES_MAX};
+use fleetune_shared::limits::REQUEST_IMAGES_MAX;
 use fleetune_shared::owner_room::owner_room;
 use fleetune_shared::recipe::Quantization;
 use fleetune_shared::view::{GpuVerdict, Verdict};
-use fleetune_shared::{
-    ByteSize, DecodeLimits, Device, JobId, JobSpec, Requirements, ServeSpec, Work,
-};
+use fleetune_shared::{ByteSize, DecodeLimits, Device, JobSpec, Requirements, ServeSpec, Work};
 
 use super::model::ServedModel;
 use super::target::Base;
@@ -72,14 +70,6 @@ pub(super) fn adapter_memory(state: &State, target: &ServedModel) -> ByteSize {
             .0
     });
     ByteSize(target.adapter_bytes().0.saturating_add(tower))
-}
-
-/// Returns whether the agent of a server takes a body of this size. A larger one would end its tunnel,
-/// with the answers of all users.
-#[must_use]
-pub fn takes_body(state: &State, server: JobId, bytes: usize) -> bool {
-    let agent = state.job(server).and_then(|job| state.agent(&job.lease()?.agent));
-    bytes <= REQUEST_TEXT_BYTES_MAX || agent.is_none_or(Agent::serves_images)
 }
 
 /// Returns whether a waiting server would start sooner with the sizes that a new one would get.

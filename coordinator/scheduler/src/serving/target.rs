@@ -95,24 +95,12 @@ impl Base {
 }
 
 impl Target {
-    /// Returns whether the agent of a server is too old to prompt the adapter as it was trained.
-    #[must_use]
-    pub fn is_too_new_for(&self, state: &State, server: JobId) -> bool {
-        is_too_new(self.adapter.as_ref(), state, server)
-    }
-
     /// Returns an upper bound of the adapter's memory in a server: its files in f32, if they are
     /// in bf16.
     #[must_use]
     pub fn adapter_bytes(&self) -> ByteSize {
         adapter_bytes(self.adapter.as_ref())
     }
-}
-
-pub(super) fn is_too_new(adapter: Option<&Artifact>, state: &State, server: JobId) -> bool {
-    let Some((server, adapter)) = state.job(server).zip(adapter) else { return false };
-    let agent = server.lease().and_then(|lease| state.agent(&lease.agent));
-    agent.is_some_and(|agent| agent.ignores_format(server, adapter))
 }
 
 pub(super) fn adapter_bytes(adapter: Option<&Artifact>) -> ByteSize {

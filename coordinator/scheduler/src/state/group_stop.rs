@@ -28,11 +28,6 @@ pub struct GroupStop {
     pub reason: String,
 }
 
-impl GroupStop {
-    /// Lowest level at which members read it.
-    pub const LEVEL: u32 = 5;
-}
-
 /// Names of the groups that begin nothing more.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct StoppedGroups {

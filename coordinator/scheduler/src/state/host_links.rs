@@ -9,9 +9,6 @@ use super::effect::{Effect, Outcome, done};
 use super::queue::fit::host_bytes_of_jobs;
 use super::{Agent, Obstacle, ResourceRequest, Room, State};
 
-/// Lowest level at which members read the [`HostLink`] of an agent.
-pub const HOST_LINK_LEVEL: u32 = 6;
-
 /// Returns what the log has for an agent; `None` if it is not listed.
 #[must_use]
 pub fn logged_host_link(state: &State, agent: &AgentName) -> Option<HostLink> {
@@ -66,8 +63,7 @@ impl State {
         })
     }
 
-    /// Returns what an agent has measured. That is nothing for an older agent, and while a coordinator
-    /// is older.
+    /// Returns what an agent has measured.
     pub(crate) fn host_link(&self, agent: &AgentName) -> HostLink {
         self.host_links.get(agent).copied().unwrap_or_default()
     }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use fleetune_estimate::int8::Int8Use;
 use fleetune_shared::host_link::HostLink;
+use fleetune_shared::protocol::PROTOCOL;
 use fleetune_shared::view::AgentView;
 use fleetune_shared::{
     AgentName, Availability, ByteSize, Device, Gpu, JobSpec, ModelSpec, Offer, Recipe,
@@ -77,7 +78,7 @@ impl IdleFleet {
     pub fn of_agents(agents: &[AgentView]) -> Self {
         let mut fleet = Self::without_agents(false);
         for agent in agents {
-            fleet.join(agent.name.clone(), &agent.offer, &agent.version);
+            fleet.join(agent.name.clone(), &agent.offer);
             fleet.away.extend((!agent.connected).then(|| agent.name.clone()));
         }
         fleet
@@ -102,18 +103,14 @@ impl IdleFleet {
     pub fn of_card(gpu: Gpu, host_memory_bytes: Option<ByteSize>, link: HostLink) -> Self {
         let (mut fleet, name) =
             (Self::without_agents(true), "card".parse::<AgentName>().expect("a valid name"));
-        fleet.join_as_card(name.clone(), Offer { host_memory_bytes, ..Offer::of(gpu) });
+        fleet.join(name.clone(), &Offer { host_memory_bytes, ..Offer::of(gpu) });
         fleet.with_host_links(&[(name, link)].into())
     }
 
-    /// Returns the fleet's GPUs and machines as cards, whatever the labels and versions of their agents.
+    /// Returns the fleet's GPUs and machines as cards, whatever the labels and permissions of their agents.
     #[must_use]
     pub fn as_cards(&self) -> Self {
-        let mut cards = Self { is_any_agent: true, ..self.clone() };
-        for agent in self.state.agents() {
-            cards.join_as_card(agent.name.clone(), agent.offer.clone());
-        }
-        cards
+        Self { is_any_agent: true, ..self.clone() }
     }
 
     /// Returns the GPUs, smallest first.
@@ -202,22 +199,26 @@ impl IdleFleet {
         }
     }
 
-    fn join_as_card(&mut self, agent: AgentName, offer: Offer) {
-        let offer = Offer { serves: true, trains_online: true, ..offer };
-        self.join(agent, &offer, env!("CARGO_PKG_VERSION"));
-    }
-
-    fn join(&mut self, agent: AgentName, offer: &Offer, version: &str) {
+    fn join(&mut self, agent: AgentName, offer: &Offer) {
         let offer = Offer {
             vram_bytes_foreign: ByteSize(0),
             max_jobs_per_gpu: Some(1),
             availability: Availability::default(),
             ..offer.clone()
         };
-        let (key_hash, version) = ([0; 32], version.to_owned());
+        // An agent that needs an upgrade counts as it will be afterwards.
+        let (key_hash, version, protocol) = ([0; 32], String::new(), Some(PROTOCOL));
         let active = Vec::new();
-        let join =
-            Command::Join { agent, key_hash, instance: 0, offer, active, version, now_ms: 0 };
+        let join = Command::Join {
+            agent,
+            key_hash,
+            instance: 0,
+            offer,
+            active,
+            version,
+            protocol,
+            now_ms: 0,
+        };
         // All agents have one key, so none is refused.
         let _ = self.state.apply(join);
     }

@@ -5,21 +5,11 @@ use fleetune_shared::lent_hours::LentHours;
 
 use super::State;
 use super::effect::{Effect, Outcome, done};
-use super::level::reads_level;
-
-/// Lowest level at which members read the hours of an agent.
-pub const HOURS_LEVEL: u32 = 4;
 
 /// Returns whether an agent is listed, and the log has other hours for it than the `reported` ones.
 #[must_use]
 pub fn has_other_hours(state: &State, agent: &AgentName, reported: Option<&LentHours>) -> bool {
     state.lent_hours.get(agent) != reported && state.agent(agent).is_some()
-}
-
-/// Returns whether a listed agent is of a version that reports its hours.
-#[must_use]
-pub fn reports_hours(state: &State, agent: &AgentName) -> bool {
-    state.agent(agent).is_some_and(|it| reads_level(&it.version, HOURS_LEVEL))
 }
 
 impl State {

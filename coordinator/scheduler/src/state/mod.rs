@@ -23,7 +23,6 @@ pub mod idle_fleet;
 pub mod jobs;
 pub mod kept_tags;
 pub mod lent_hours;
-mod level;
 pub mod log;
 pub mod moves;
 mod pipeline;
@@ -63,7 +62,6 @@ pub use jobs::job::{
 };
 pub use jobs::stop_result::StopResult;
 pub use jobs::stored_spec::StoredSpec;
-pub use level::{Addition, LEVEL};
 pub use log::command::{ActiveAttempt, Command, LoopChange, Report};
 pub use log::entry::Entry;
 pub use log::receipts::Receipt;

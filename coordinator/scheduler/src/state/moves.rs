@@ -44,11 +44,6 @@ pub enum MoveCause {
     },
 }
 
-impl Move {
-    /// Lowest level at which members read a move.
-    pub const LEVEL: u32 = 4;
-}
-
 /// Writes the words that follow "moves" or "has moved".
 impl fmt::Display for Move {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -55,11 +55,6 @@ pub enum PipelineOperation {
     },
 }
 
-impl PipelineOperation {
-    /// Lowest level at which members read it.
-    pub const LEVEL: u32 = 6;
-}
-
 /// Decision that a stage completes an earlier sweep.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]

@@ -71,8 +71,8 @@ pub enum SweepOperation {
         /// Reason and remedy, for users.
         message: String,
     },
-    /// Begins a stage with a stopped sweep, which runs again. It resumes no trial, so the leader uses it
-    /// only while a member lacks [`TakeOver`](super::pipeline_control::PipelineOperation::TakeOver).
+    /// Begins a stage with a stopped sweep, which runs again. Only stored logs have it, since
+    /// leaders write [`TakeOver`](super::pipeline_control::PipelineOperation::TakeOver).
     Continue(Box<SweepContinuation>),
     /// Replaces the specification of a sweep by one with more values or trials, and lets it run again.
     AddValues {

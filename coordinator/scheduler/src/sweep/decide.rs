@@ -136,7 +136,8 @@ fn has_starved_gpu(state: &State, agents: &[&Agent], waiting: &[&Job]) -> bool {
     let requests = Vec::from_iter(waiting.iter().map(|job| ResourceRequest::for_job(job)));
     let mut idle = agents
         .iter()
-        .filter(|it| it.allocations.jobs() == 0 && state.is_open(it, state.clock_ms()));
+        .filter(|it| it.allocations.jobs() == 0 && state.is_open(it, state.clock_ms()))
+        .filter(|it| !it.has_other_protocol());
     idle.any(|agent| requests.iter().all(|it| state.fit(it, &Room::without_jobs(agent)).is_err()))
 }
 

@@ -14,8 +14,6 @@ use super::search::Search;
 use super::stopped::results_for_pruning;
 use crate::state::{Command, Sweep};
 
-/// Level of `sweep_prune_by_loss`.
-pub const LEVEL: u32 = 4;
 /// Difference up to which two sums of scores are equal.
 const ROUNDING: f64 = 1e-9;
 

@@ -3,7 +3,7 @@
 //! Its sweep has lost such a trial, unless it [is ranked](Ending::is_ranked).
 //!
 //! Applying `EndStop` counts every stopped trial, as the logs of releases require. These decisions
-//! go into the log beside their commands, once all members read [`LEVEL`].
+//! go into the log beside their commands.
 
 use fleetune_shared::ending::Ending;
 use fleetune_shared::stop_reason::{cut_short_cause, cut_short_message};
@@ -13,9 +13,6 @@ use fleetune_shared::{JobId, RungResult};
 use crate::state::log::operation::Operation;
 use crate::state::sweep_control::SweepOperation;
 use crate::state::{Command, State, SweepTrial};
-
-/// Lowest level at which members read the operations of this module.
-pub const LEVEL: u32 = 4;
 
 /// Returns the operation beside an `EndStop` that takes its trial out of the ranking; `None` for
 /// other commands, and if the trial counts.

@@ -52,13 +52,12 @@ fn offloads(fleet: &Fleet, job: JobId) -> bool {
     fleet.job(job).attempt_spec().recipe().unwrap().offloads(Device::Cuda)
 }
 
-/// Returns fleets that cannot offload: for their machine, their agent, and a coordinator.
-fn hindered() -> [Fleet; 3] {
-    let [mut old_agent, mut old_member] = [(); 2].map(|()| fleet(&[]));
-    (old_agent.version, old_member.stopwatch) = ("0.3.0", None);
-    old_agent.join_with("a", gpu(9.0), &[]);
-    old_member.join_with("a", gpu(9.0), &[]);
-    [fleet(&[("a", 1, 2)]), old_agent, old_member]
+/// Returns fleets that cannot offload: for their machine, and for a log without readings of the clocks.
+fn hindered() -> [Fleet; 2] {
+    let mut untimed = fleet(&[]);
+    untimed.stopwatch = None;
+    untimed.join_with("a", gpu(9.0), &[]);
+    [fleet(&[("a", 1, 2)]), untimed]
 }
 
 #[test]
@@ -96,7 +95,7 @@ fn a_job_that_fits_only_with_offloading_has_a_planned_duration() {
 #[test]
 fn a_refusal_says_what_hinders_offloading() {
     let lacks = "`a` is large enough but has 2.00 GiB of host memory, the job needs";
-    let reasons = [lacks, "cannot read `activation_offloading`", "fits no GPU"];
+    let reasons = [lacks, "fits no GPU"];
     for (fleet, reason) in hindered().into_iter().zip(reasons) {
         let why = refusal(fleet, OPEN);
         assert!(why.contains(reason), "{why}");
@@ -158,12 +157,9 @@ fn a_retry_offloads_before_it_asks_for_a_larger_gpu() {
     };
     assert!(hindered().iter_mut().all(|fleet| !retried(fleet, "").1));
     assert!(!retried(&mut fleet(&[("a", 1, 16)]), "activation_offloading: false").1);
-    let mut fleet = fleet(&[("new", 1, 16)]);
-    fleet.version = "0.3.0";
-    fleet.join_with("old", gpu(8.0), &[]);
+    let mut fleet = fleet(&[("a", 1, 16)]);
     let (job, has_offloaded) = retried(&mut fleet, "");
-    assert_eq!(fleet.job(job).attempts[0].agent.as_str(), "old");
-    assert!(has_offloaded && fleet.place(job) == Some("new"));
+    assert!(has_offloaded);
     runs_out(&mut fleet, job, 1);
     assert!(offloads(&fleet, job), "a larger reservation keeps it");
 }

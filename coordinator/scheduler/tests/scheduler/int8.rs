@@ -1,9 +1,9 @@
 //! Jobs with `int8_matmul` in a fleet. [`crate::fit`] shows that the key costs them no GPU.
 
 use fleetune_estimate::known_config;
+use fleetune_scheduler::state::Report;
 use fleetune_scheduler::state::queue::int8::int8_notes_of_job;
 use fleetune_scheduler::state::speed::relative_speed;
-use fleetune_scheduler::state::{Report, Submitted};
 use fleetune_shared::{JobId, JobSpec, ModelSpec, Offer, Work};
 
 use crate::scenario::{Fleet, gpu, name, needs, recipe};
@@ -106,13 +106,4 @@ fn a_submission_says_where_the_key_has_no_effect() {
         let note = notes(agents, "use_peft: false");
         assert_eq!(note, "`int8_matmul` has no effect without an adapter");
     }
-}
-
-#[test]
-fn an_agent_of_an_earlier_release_gets_no_such_job() {
-    let mut fleet = fleet(&[]);
-    fleet.version = "0.7.0";
-    join(&mut fleet, AMPERE);
-    let Submitted::Refused(why) = fleet.try_submit(job(&fleet, KEY)) else { panic!("accepted") };
-    assert!(format!("{why:?}").contains("int8_matmul"), "{why:?}");
 }

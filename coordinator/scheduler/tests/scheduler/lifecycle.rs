@@ -137,6 +137,7 @@ fn a_name_belongs_to_the_key_that_took_it() {
         offer: crate::scenario::offer(80.0),
         active: Vec::new(),
         version: String::new(),
+        protocol: fleet.protocol,
         now_ms: 0,
     };
     assert_eq!(fleet.apply(forged).reply, Err(Refusal::NameTaken(name("one"))));
@@ -332,7 +333,7 @@ fn jobs_that_fail_everywhere_leave_their_agents_alone() {
 }
 
 #[test]
-fn a_job_that_an_old_agent_cannot_read_goes_to_another() {
+fn a_job_that_an_agent_declines_goes_to_another() {
     let mut fleet = Fleet::with(&[("old", 10.0), ("wide", 20.0)]);
     let job = fleet.submit(needs(9.0));
     fleet.settle();
@@ -342,15 +343,11 @@ fn a_job_that_an_old_agent_cannot_read_goes_to_another() {
     assert_eq!(fleet.place(job), Some("wide"));
     assert_eq!(fleet.job(job).machine_failures, 0);
 
-    // If no agent can read the job, it waits until an agent was upgraded and restarted.
+    // If no agent can read the job, it waits until an agent has joined again.
     assert!(fleet.report(job, 2, "wide", unreadable()).reply.is_ok());
     fleet.settle();
     let explained = fleet.explain(job);
-    let version = env!("CARGO_PKG_VERSION");
-    let expected = format!(
-        "`old` is large enough but runs Fleetune 0.0.9, which cannot read this job; upgrade it to {version}"
-    );
-    assert_eq!(explained.summary, expected);
+    assert_eq!(explained.summary, "`old` is large enough but cannot read this job");
     assert_eq!(explained.gpus[0].verdict, Verdict::Unsuitable);
     fleet.wait(SECOND);
     fleet.join("old", 10.0, &[]);
@@ -495,8 +492,9 @@ fn a_forgotten_agent_gives_back_its_jobs_and_its_name() {
     assert!(is_queued(fleet.job(job)) && fleet.state.agent(&name("one")).is_none());
     let key_hash = [9; 32];
     let (agent, offer, active) = (name("one"), crate::scenario::offer(80.0), Vec::new());
-    let (instance, version, now_ms) = (2, String::new(), 6);
-    let joined = Command::Join { agent, key_hash, instance, offer, active, version, now_ms };
+    let (instance, version, protocol, now_ms) = (2, String::new(), fleet.protocol, 6);
+    let joined =
+        Command::Join { agent, key_hash, instance, offer, active, version, protocol, now_ms };
     let joined = fleet.apply(joined);
     assert!(joined.reply.is_ok(), "{joined:?}");
 }

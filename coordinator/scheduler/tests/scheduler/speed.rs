@@ -9,7 +9,6 @@ use fleetune_scheduler::ends::live::with_live_steps;
 use fleetune_scheduler::ends::measured_speeds;
 use fleetune_scheduler::ends::planned::durations;
 use fleetune_scheduler::state::idle_fleet::IdleFleet;
-use fleetune_scheduler::state::log::timing::{LEVEL, with_timing};
 use fleetune_scheduler::state::speed::relative_speed;
 use fleetune_scheduler::state::{Command, Report, State};
 use fleetune_shared::{
@@ -503,15 +502,13 @@ fn timings_are_bounded_and_survive_the_log_and_a_snapshot() {
 }
 
 #[test]
-fn a_report_for_older_members_stores_no_timing() {
+fn a_stored_report_without_a_timing_adds_none() {
     let mut fleet = fleet(&[("a", 10.0)]);
     let job = begin(&mut fleet, "a", work(""));
     fleet.wait(100_000);
     let (agent, attempt, now_ms) = (name("a"), Attempt(1), fleet.now_ms);
     let entry =
         fleet.state.decide(Command::Report { agent, job, attempt, report: finished(), now_ms });
-    let timed = with_timing(&fleet.state, entry.clone(), &StepRates::default());
-    assert_eq!((entry.level(), timed.level()), (1, LEVEL));
     fleet.state.apply_entry(entry).reply.unwrap();
     assert!(json!(fleet.state).get("timings").is_none());
     assert_eq!(expected_ms(&mut fleet, "a", work("")), Some(100_000));

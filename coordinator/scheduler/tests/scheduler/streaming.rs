@@ -2,21 +2,17 @@
 
 use fleetune_estimate::known_config;
 use fleetune_estimate::streaming::has_streamed_estimate;
-use fleetune_scheduler::calibration::step_rates::StepRates;
 use fleetune_scheduler::placement::Policy;
 use fleetune_scheduler::state::host_links::{
     host_bytes_of_programs, logged_host_link, programs_note,
 };
 use fleetune_scheduler::state::idle_fleet::IdleFleet;
 use fleetune_scheduler::state::log::operation::Operation;
-use fleetune_scheduler::state::log::timing::{
-    LEVEL, STREAMED_LEVEL, with_timing, without_streamed_timing,
-};
 use fleetune_scheduler::state::speed::relative_speed;
 use fleetune_scheduler::state::{Command, Report, State, Submitted};
 use fleetune_scheduler::view;
 use fleetune_shared::host_link::HostLink;
-use fleetune_shared::{Artifact, ByteSize, EvalSpec, JobId, JobSpec, ModelSpec, Offer, Work};
+use fleetune_shared::{ByteSize, EvalSpec, JobId, JobSpec, ModelSpec, Offer, Work};
 
 use crate::host_memory;
 use crate::oom_retry::runs_out;
@@ -112,16 +108,11 @@ fn a_refusal_names_the_key_with_its_cost() {
 }
 
 #[test]
-fn a_small_machine_and_an_agent_of_an_earlier_release_get_no_such_job() {
-    let [mut small_host, mut old] = [(); 2].map(|()| fleet(&[]));
+fn a_small_machine_gets_no_such_job() {
+    let mut small_host = fleet(&[]);
     join(&mut small_host, "a", SMALL, (1, 8));
     let why = refusal(small_host, "qwen3-32b", KEY);
     assert!(why.contains("has 8.00 GiB of host memory, the job needs"), "{why}");
-
-    old.version = "0.6.0";
-    join(&mut old, "a", LARGE, (1, 64));
-    let why = refusal(old, "qwen3-14b", KEY);
-    assert!(why.contains("cannot read `layer_offloading`"), "{why}");
 }
 
 #[test]
@@ -287,15 +278,6 @@ fn streamed_steps_time_the_next_job() {
     // The jobs would take turns. The copies count once, although both timing and prediction have them.
     let ratio = expected_ms(&fleet).unwrap() as f64 / (2 * STEPS * 9_000) as f64;
     assert!((0.99..1.01).contains(&ratio), "{ratio}");
-
-    fleet.wait(9_000);
-    let artifact = Artifact { step: STEPS / 2 + 1, ..fleet.job(first).checkpoint.clone().unwrap() };
-    let (agent, attempt, now_ms) = (name("a"), fleet.job(first).attempt, fleet.now_ms);
-    let report = Report::Checkpoint { artifact };
-    let entry = fleet.state.decide(Command::Report { agent, job: first, attempt, report, now_ms });
-    let timed = with_timing(&fleet.state, entry, &StepRates::default());
-    assert_eq!(timed.level(), STREAMED_LEVEL);
-    assert!(without_streamed_timing(timed).level() <= LEVEL);
 }
 
 #[test]
@@ -436,13 +418,6 @@ fn the_evaluation_of_a_result_streams_as_its_training_may_and_needs_no_file_for_
         let spec = fleet.state.with_defaults(JobSpec { work, ..training }).unwrap();
         assert_eq!((has_streamed_estimate(&spec), spec.inputs.len()), (streams, 0), "{gib} GiB");
         let id = fleet.submit(spec);
-        // An older agent would hold all weights within the smaller estimate.
-        fleet.version = "0.7.0";
-        join(&mut fleet, "desk", gib, (1, 24));
-        fleet.settle();
-        assert_eq!(fleet.place(id).is_some(), !streams, "{gib} GiB");
-        fleet.version = env!("CARGO_PKG_VERSION");
-        join(&mut fleet, "desk", gib, (1, 24));
         fleet.settle();
         assert_eq!(fleet.place(id), Some("desk"), "{gib} GiB");
     }

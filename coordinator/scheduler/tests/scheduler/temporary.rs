@@ -73,6 +73,7 @@ fn join_on(
         offer: Offer { labels, ..offer(gib) },
         active: Vec::new(),
         version: fleet.version.into(),
+        protocol: fleet.protocol,
         now_ms: fleet.now_ms,
     };
     let mut entry = entry(fleet, command);

@@ -1,11 +1,10 @@
 //! Stored data of an agent.
 
-use fleetune_shared::{AgentName, Artifact, Availability, ByteSize, Device, GpuFamily, Offer};
+use fleetune_shared::protocol::{PROTOCOL, ProgramVersion, mismatch};
+use fleetune_shared::{AgentName, Availability, ByteSize, Device, GpuFamily, Offer};
 use serde::{Deserialize, Serialize};
 
-use crate::state::Addition;
-use crate::state::level::{has_images, has_levels};
-use crate::state::{Allocations, Health, Job};
+use crate::state::{Allocations, Health};
 
 /// Agent with one GPU and one owner.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -32,6 +31,9 @@ pub struct Agent {
     /// Fleetune version; empty in old logs.
     #[serde(default)]
     pub version: String,
+    /// Protocol number at the last join; `None` if the agent sent none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub protocol: Option<u32>,
     /// Time of the last join.
     #[serde(default)]
     pub joined_ms: u64,
@@ -66,54 +68,29 @@ impl Agent {
         self.is_schedulable() && self.availability(now_ms).is_available()
     }
 
-    /// Returns whether its version reads the level of a job.
+    /// Returns whether it has another protocol number than the leader, and so gets no new job.
     #[must_use]
-    pub fn reads(&self, job: &Job) -> bool {
-        self.unknown(job.addition()).is_none()
+    pub fn has_other_protocol(&self) -> bool {
+        self.protocol != Some(PROTOCOL)
     }
 
-    /// Returns whether the servers of its version take images.
-    pub(crate) fn serves_images(&self) -> bool {
-        has_images(&self.version)
-    }
-
-    /// Returns whether its version would ignore the prompt format of an adapter in one of its servers.
-    pub(crate) fn ignores_format(&self, server: &Job, adapter: &Artifact) -> bool {
-        if has_levels(&self.version) {
-            return false;
-        }
-        let mut spec = server.spec.to_spec();
-        spec.inputs.extend(adapter.clone().as_inputs(&[]));
-        self.unknown(Addition::in_job(&spec)).is_some()
-    }
-
-    /// Returns the message for an attempt that ends because its version cannot read the job, or its
-    /// GPU cannot run it.
+    /// Returns the version to install; `None` if the agent has the leader's protocol number.
     #[must_use]
-    pub fn cannot_read(&self, job: &Job) -> String {
-        format!("agent `{}` {}", self.name, self.too_old(job.addition()))
+    pub fn needed_upgrade(&self) -> Option<String> {
+        let version = ProgramVersion { protocol: self.protocol, name: &self.version };
+        mismatch(("the agent", version), ("the coordinator", ProgramVersion::OWN))
     }
 
-    /// Describes why the agent does not take a job whose newest key or value is `newest`.
-    pub(crate) fn too_old(&self, newest: Option<Addition>) -> String {
-        let runs = match self.version.as_str() {
-            "" => "an old version of Fleetune".into(),
-            version => format!("Fleetune {version}"),
-        };
-        let (what, needed) = match self.unknown(newest) {
-            Some(addition) => (addition.to_string(), addition.version),
-            // Levels tell what such a version reads, so it has refused the job for its GPU.
-            None if self.offer.gpu.device == Device::Cuda && has_levels(&self.version) => {
-                return "has banned a GPU kernel that this job needs".into();
+    /// Says why the agent has declined a job. The text continues its name.
+    #[must_use]
+    pub fn why_declined(&self) -> String {
+        match self.needed_upgrade() {
+            Some(upgrade) => format!("takes no new job: {upgrade}"),
+            None if self.offer.gpu.device == Device::Cuda => {
+                "has banned a GPU kernel that this job needs".into()
             }
-            None => ("this job".into(), env!("CARGO_PKG_VERSION")),
-        };
-        format!("runs {runs}, which cannot read {what}; upgrade it to {needed}")
-    }
-
-    /// Returns the newest key or value of a job if the agent's version does not read it.
-    pub(crate) fn unknown(&self, newest: Option<Addition>) -> Option<Addition> {
-        newest.filter(|addition| !addition.is_read_by(&self.version))
+            None => "cannot read this job".into(),
+        }
     }
 
     /// Returns the maximum number of concurrent jobs.

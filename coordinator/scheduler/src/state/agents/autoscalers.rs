@@ -26,9 +26,6 @@ pub struct Autoscaler {
 }
 
 impl Autoscaler {
-    /// Lowest level at which members read an announcement.
-    pub const LEVEL: u32 = 4;
-
     /// Returns the allocation in which an agent runs or ran, if an autoscaler of this name made it.
     pub(crate) fn allocation_of<'a>(&self, agent: &'a Agent) -> Option<&'a str> {
         let labels = agent.offer.labels.iter();

@@ -93,11 +93,6 @@ pub enum TemporaryChange {
     },
 }
 
-impl TemporaryChange {
-    /// Lowest level at which members read `BeginOn` and `Admit`.
-    pub const MACHINES_LEVEL: u32 = 4;
-}
-
 /// Name whose last agent was temporary.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(in crate::state) struct TemporaryName {

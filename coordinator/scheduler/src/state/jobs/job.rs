@@ -25,7 +25,6 @@ use serde::{Deserialize, Serialize};
 
 use super::host_need::HostNeed;
 use crate::oom_retry::OomRetry;
-use crate::state::Addition;
 use crate::state::{Avoid, StoredSpec};
 
 /// Job with its phase and its ended attempts. Only snapshots have another `S`.
@@ -305,15 +304,6 @@ impl Job {
             spec.work = Work::Train { recipe: Box::new(changed) };
         }
         spec
-    }
-
-    /// Returns the newest key, value or file that the agent of its next attempt must read.
-    pub(crate) fn addition(&self) -> Option<Addition> {
-        let in_spec = match self.offloads_in_retry() {
-            true => Addition::in_job(&self.attempt_spec()),
-            false => self.spec.common.addition(),
-        };
-        in_spec.max(self.checkpoint.as_ref().and_then(Addition::in_checkpoint))
     }
 
     /// Returns the host memory at the current retry stage.

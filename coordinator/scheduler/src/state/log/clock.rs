@@ -1,7 +1,7 @@
 //! Date of the fleet: that of the latest entry. A machine's clock can be wrong by years at boot and
 //! correct an hour later, so no step of the date counts as time; see `super::uptime`.
 //!
-//! Entries of level 1 have no reading. For them, a step counts if an outage explains it.
+//! Entries of the first releases have no reading. For them, a step counts if an outage explains it.
 
 use fleetune_shared::JobId;
 

@@ -117,6 +117,9 @@ pub enum Command {
         /// Fleetune version of the agent.
         #[serde(default)]
         version: String,
+        /// Its protocol number; `None` if it sent none.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        protocol: Option<u32>,
         /// Time of the command.
         now_ms: u64,
     },

@@ -22,7 +22,6 @@ use super::record::{Measured, end_of};
 use super::uptime::ClockReading;
 use crate::calibration::{EstimateKey, ImageKey, Key, Sample, Speed, TimingChange};
 use crate::oom_retry::{self, Estimator, OomAttempt, RetryDecision};
-use crate::state::Addition;
 use crate::state::jobs::faults::retry_after_ms;
 use crate::state::queue::admission;
 use crate::state::queue::offloading::with_recipe;
@@ -111,9 +110,6 @@ pub(in crate::state) struct Consequences {
 }
 
 impl Entry {
-    /// Lowest level at which members read the result of [`Self::timed`].
-    pub const TIMED_LEVEL: u32 = 2;
-
     /// Returns the entry with a reading of the leader's clocks.
     #[must_use]
     pub fn timed(self, clocks: Option<ClockReading>) -> Self {
@@ -121,12 +117,11 @@ impl Entry {
     }
 
     /// Returns whether it has such a reading.
-    #[must_use]
-    pub fn is_timed(&self) -> bool {
+    pub(in crate::state) fn is_timed(&self) -> bool {
         self.clocks.is_some()
     }
 
-    /// Returns the entry of a submission with tags and notes. Empty ones leave its level as it is.
+    /// Returns the entry of a submission with tags and notes. Empty ones are not stored.
     #[must_use]
     pub fn annotated(self, annotations: Vec<Annotation>) -> Self {
         if annotations.iter().all(Annotation::is_empty) {
@@ -134,13 +129,6 @@ impl Entry {
         } else {
             Self { annotations, ..self }
         }
-    }
-
-    /// Returns the lowest [`LEVEL`](crate::state::LEVEL) at which a member applies this entry correctly.
-    #[must_use]
-    pub fn level(&self) -> u32 {
-        let json = serde_json::to_string(self).expect("the keys of its maps are text or numbers");
-        Addition::level_of(Addition::in_entry(&json))
     }
 }
 
@@ -234,7 +222,7 @@ impl State {
         let (job, agent) = (self.job(id)?, self.agent(name)?);
         let unmet = job.spec.requirements().and_then(|asked| asked.unmet(&agent.offer));
         let request = ResourceRequest::for_job(job);
-        if unmet.is_some() || request.missing_flags(agent).is_some() || !agent.reads(job) {
+        if unmet.is_some() || request.missing_flags(agent).is_some() {
             return None;
         }
         let family = agent.family;

@@ -62,11 +62,6 @@ pub enum Operation {
     Registry(RegistryChange),
 }
 
-impl Operation {
-    /// Lowest level at which members read an entry with an operation.
-    pub const LEVEL: u32 = 3;
-}
-
 impl State {
     /// Applies an operation at the state's time. A refused one changes nothing.
     pub(in crate::state) fn operate(&mut self, operation: Operation) -> Outcome {

@@ -6,10 +6,6 @@ use crate::calibration::step_rates::StepRates;
 use crate::calibration::{AttemptTiming, RESTART_MS_ASSUMED, STEPS_MIN, TimingChange};
 use crate::state::{Agent, Command, Entry, Job, Progress, Report, State};
 
-/// Lowest level at which members read the result of [`with_timing`], unless its attempt streams.
-pub const LEVEL: u32 = 4;
-/// Lowest level at which members read the timing of an attempt that streams blocks.
-pub const STREAMED_LEVEL: u32 = 6;
 /// Shortest time that a running attempt is timed for. Delays of reports would dominate less.
 const RUNNING_MS_MIN: u64 = 1_000;
 /// Time after a join in which reports may arrive that have waited for the connection. It is also the
@@ -26,17 +22,6 @@ pub fn with_timing(state: &State, mut entry: Entry, rates: &StepRates) -> Entry 
     {
         let change = state.timing_change(job, agent, report, rates, *now_ms);
         decided.timing = change.map(|it| Box::new((state.card_key(agent), agent.family, it)));
-    }
-    entry
-}
-
-/// Returns the entry without a timing that members below [`STREAMED_LEVEL`] cannot read.
-#[must_use]
-pub fn without_streamed_timing(mut entry: Entry) -> Entry {
-    if let Some(decided) = &mut entry.consequences {
-        decided.timing.take_if(
-            |it| matches!(&it.2, TimingChange::Timed(timing) if timing.slowdown.is_some()),
-        );
     }
     entry
 }

@@ -203,7 +203,7 @@ pub(crate) fn awaiting_permission<'a>(
     gpus.iter().find(|gpu| lasting_obstacle(state, request, gpu) == Some(Obstacle::Rewards))
 }
 
-/// Returns a GPU that is large enough for a job, whose agent is too old or whose machine is too small.
+/// Returns a GPU that is large enough for a job, whose agent has declined it or whose machine is too small.
 pub(crate) fn hindered_by_machine<'a>(
     state: &State,
     request: &ResourceRequest,

@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use fleetune_shared::Estimate;
 use fleetune_shared::recipe::reward::Target;
-use fleetune_shared::recipe::settings::scorer::HasScorers;
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{
     AgentName, AttemptStats, BlobHash, ByteSize, Device, JobId, JobSpec, Offer, Requirements,
@@ -22,7 +21,7 @@ use crate::state::jobs::job::Role;
 use crate::state::jobs::list_index::{ListIndex, remove_from_set};
 use crate::state::jobs::models::ModelIndex;
 use crate::state::jobs::stored_spec::Commons;
-use crate::state::{Addition, Agent, Avoid, CloneOnWrite, Job};
+use crate::state::{Agent, Avoid, CloneOnWrite, Job};
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Index {
@@ -93,12 +92,8 @@ pub(crate) struct ResourceRequest {
     /// images, whose work it does not count.
     pub(crate) work: Option<u64>,
     pub(crate) requirements: Option<Requirements>,
-    /// Whether the job is a server, which earlier versions cannot read.
+    /// Whether the job is a server.
     pub(crate) is_server: bool,
-    /// Whether the job learns from rewards, which earlier versions cannot read.
-    pub(crate) is_online: bool,
-    /// Newest key or value of the job, which the agent's version must read.
-    addition: Option<Addition>,
     /// Programs and URLs that the agent's owner must allow.
     pub(crate) reward_targets: BTreeSet<Target>,
     /// Agents to avoid after earlier attempts.
@@ -109,10 +104,10 @@ pub(crate) struct ResourceRequest {
 
 impl ResourceRequest {
     pub(crate) fn of(spec: &JobSpec) -> Self {
-        Self::new(spec, Addition::in_job(spec), HostNeed::of(spec), spec.work_max())
+        Self::new(spec, HostNeed::of(spec), spec.work_max())
     }
 
-    fn new(spec: &JobSpec, addition: Option<Addition>, host: HostNeed, work: Option<u64>) -> Self {
+    fn new(spec: &JobSpec, host: HostNeed, work: Option<u64>) -> Self {
         let is_server = spec.kind().serves();
         let offloads = host.streaming.is_some()
             || spec.recipe().is_some_and(|recipe| recipe.offloads(Device::Cuda));
@@ -124,8 +119,6 @@ impl ResourceRequest {
         let work = work.filter(|_| key.is_some_and(JobKey::is_text));
         Self {
             is_server,
-            addition,
-            is_online: !spec.reward_scorers().is_empty(),
             reward_targets: spec.reward_targets(),
             needs: spec.estimates.iter().map(need).collect(),
             host,
@@ -139,8 +132,7 @@ impl ResourceRequest {
 
     /// Returns the resource request of a job at its retry stage.
     pub(crate) fn for_job(job: &Job) -> Self {
-        let request =
-            Self::new(&job.spec.common.spec, job.addition(), job.host_need(), job.work_max());
+        let request = Self::new(&job.spec.common.spec, job.host_need(), job.work_max());
         let mut request = Self { avoids: job.avoids.clone(), ..request };
         if !request.is_server && job.machine_failures as usize > RETRY_MS.len() {
             request.await_other_machine();
@@ -180,19 +172,9 @@ impl ResourceRequest {
         self.requirements.as_ref()?.unmet(&agent.offer)
     }
 
-    /// Returns the key or value of the job that an agent's version does not read.
-    pub(super) fn unknown_to(&self, agent: &Agent) -> Option<Addition> {
-        agent.unknown(self.addition)
-    }
-
-    /// Returns whether an agent's version does not know the job's kind or level, or the agent could
-    /// not read the job and has not joined again since.
-    pub(super) fn is_unreadable_for(&self, agent: &Agent) -> bool {
-        (self.is_server && !agent.offer.serves)
-            || (self.is_online && !agent.offer.trains_online)
-            || self.unknown_to(agent).is_some()
-            || self.avoids.get(&agent.name)
-                == Some(&Avoid::Unreadable { joined_ms: agent.joined_ms })
+    /// Returns whether an agent has declined the job, and has not joined again since.
+    pub(super) fn is_declined_by(&self, agent: &Agent) -> bool {
+        self.avoids.get(&agent.name) == Some(&Avoid::Unreadable { joined_ms: agent.joined_ms })
     }
 
     /// Returns until when other agents are preferred to this one, after a recent failed attempt.

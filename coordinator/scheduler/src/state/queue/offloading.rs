@@ -1,6 +1,5 @@
 //! When the fleet switches `activation_offloading` on for a job that leaves it open.
 
-use fleetune_estimate::run_plan::with_undivided_estimate;
 use fleetune_estimate::streaming::with_streamed_estimate;
 use fleetune_shared::{Device, JobSpec, Recipe, Work};
 
@@ -10,24 +9,13 @@ use crate::state::{ResourceRequest, Room, State};
 impl State {
     /// Returns a new job at the last level of `gradient_checkpointing: auto` if only that lets it run, or
     /// else unchanged. So a job waits for a larger GPU before it locks an owner's memory.
-    ///
-    /// Online RL gets the larger estimate that older agents need, if more GPUs then take it.
     pub(crate) fn offloaded_if_needed(&self, spec: JobSpec) -> JobSpec {
-        let spec = self.undivided_for_older_agents(spec);
         let offloaded = self.refuses_as_unfit(&spec).then(|| offloaded_by_auto(&spec)).flatten();
-        let offloaded = offloaded.map(|it| self.undivided_for_older_agents(it));
         offloaded.filter(|offloaded| self.can_offload(offloaded)).unwrap_or(spec)
     }
 
-    /// Returns a job with the undivided estimate if more GPUs can run it in that form, or else unchanged.
-    /// So neither one upgraded agent nor one older agent keeps the job from all others.
-    fn undivided_for_older_agents(&self, spec: JobSpec) -> JobSpec {
-        let Some(undivided) = with_undivided_estimate(&spec) else { return spec };
-        if self.reach(&undivided) > self.reach(&spec) { undivided } else { spec }
-    }
-
     /// Returns an evaluation that `may_stream` with the estimate that lets it, unless as many GPUs hold it
-    /// whole. Older agents take it only in that form.
+    /// whole.
     pub(crate) fn streamed_if_useful(&self, spec: JobSpec, may_stream: bool) -> JobSpec {
         let streamed = may_stream.then(|| with_streamed_estimate(&spec)).flatten();
         let Some(streamed) = streamed else { return spec };
@@ -45,9 +33,9 @@ impl State {
         [present, answers.iter().flatten().count(), accepting]
     }
 
-    /// Returns whether all coordinators read a job that offloads, and an agent could run it.
+    /// Returns whether an agent could run a job that offloads.
     pub(in crate::state) fn can_offload(&self, offloaded: &JobSpec) -> bool {
-        // Entries are timed from the level of this key on. A client cannot see that.
+        // The oldest logs have no readings of the clocks, and their replay must not offload.
         (self.is_from_views || self.uptime.is_measuring()) && self.fits_any_gpu(offloaded)
     }
 }

@@ -26,9 +26,6 @@ pub struct Registry {
 }
 
 impl Registry {
-    /// Lowest level at which members read a change of the registry.
-    pub const LEVEL: u32 = 6;
-
     /// Returns the registry of a fleet.
     #[must_use]
     pub fn of(state: &State) -> &Self {

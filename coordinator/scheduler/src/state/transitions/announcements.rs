@@ -1,6 +1,7 @@
 //! Announcements of autoscalers: the leader's decision, and its transition.
 
 use fleetune_shared::demand::Announcement;
+use fleetune_shared::protocol::PROTOCOL;
 use fleetune_shared::{Device, GpuFamily, Offer};
 
 use crate::state::agents::autoscalers::{Autoscaler, Autoscalers};
@@ -45,6 +46,7 @@ pub fn announced(state: &State, user: &str, said: Announcement) -> Result<Autosc
         present: false,
         speed: 0,
         version: env!("CARGO_PKG_VERSION").into(),
+        protocol: Some(PROTOCOL),
         joined_ms: 0,
         health: Health::default(),
         allocations: Allocations::default(),

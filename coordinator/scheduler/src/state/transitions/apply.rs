@@ -105,10 +105,19 @@ impl State {
             Command::Annotate { job, change } => self.annotate(job, &change),
             Command::Loop { job, change, now_ms } => self.change_loop(job, change, now_ms),
             Command::ShareJob { job, user, shared } => self.share_job(job, user, shared),
-            Command::Join { agent, key_hash, instance, offer, active, version, now_ms } => {
+            Command::Join {
+                agent,
+                key_hash,
+                instance,
+                offer,
+                active,
+                version,
+                protocol,
+                now_ms,
+            } => {
                 let joined = self.join(agent.clone(), key_hash, instance, offer, &active, now_ms);
                 if let (Ok(_), Some(agent)) = (&joined, self.agents.get_mut(&agent)) {
-                    (agent.version, agent.joined_ms) = (version, now_ms);
+                    (agent.version, agent.protocol, agent.joined_ms) = (version, protocol, now_ms);
                 }
                 joined
             }

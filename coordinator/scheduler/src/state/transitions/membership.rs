@@ -66,6 +66,7 @@ impl State {
                     present: true,
                     speed: 0,
                     version: String::new(),
+                    protocol: None,
                     joined_ms: 0,
                     health: Health::default(),
                     allocations: Allocations::default(),

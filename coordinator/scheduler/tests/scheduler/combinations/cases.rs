@@ -191,7 +191,7 @@ fn a_file_that_runs_already_gets_a_warning_until_it_is_stopped() {
     let mut lab = begun(Study::new("grid", 2));
     let warns = |lab: &Lab, size: usize| {
         let (spec, tests) = Study::new("grid", size).pipeline();
-        let spec = pipeline_with_tests(lab.state(), spec, &tests, lab.level).unwrap().spec;
+        let spec = pipeline_with_tests(lab.state(), spec, &tests).unwrap().spec;
         duplicate_warning(lab.state(), &spec).is_some_and(|it| it.contains("`study`"))
     };
     assert!(warns(&lab, 2) && !warns(&lab, 3));
@@ -245,32 +245,16 @@ fn a_checkpoint_that_cannot_be_resumed_is_tried_once() {
 }
 
 #[test]
-fn a_dry_run_promises_a_resume_only_if_every_member_can_log_it() {
+fn a_dry_run_promises_a_resume() {
     let mut lab = Lab::new(Study { tests_all: false, ..Study::new("grid", 1) }, 0);
     lab.submit();
     lab.turn(|_| false);
     lab.stop(GroupKind::Pipeline, lab.run.0.clone());
     lab.finish();
-    let promises_resume = |level: u32| {
-        let (spec, tests) = lab.study.pipeline();
-        let parts = pipeline_with_tests(lab.state(), spec, &tests, level).unwrap().parts;
-        let run = dry_run(lab.state(), &Liveness::default(), Vec::new(), parts, lab.now_ms());
-        serde_json::to_string(&run).unwrap().contains("continues job 1")
-    };
-    assert_eq!([5, 6].map(promises_resume), [false, true]);
-}
-
-#[test]
-fn a_fleet_with_an_older_member_keeps_the_finished_trials_of_a_stopped_sweep() {
-    let mut lab = begun(Study { tests_all: false, ..Study::new("grid", 4) });
-    lab.level = 5;
-    lab.work_until(|lab| {
-        trial_jobs(lab).iter().any(|job| lab.state().job(*job).unwrap().has_result())
-    });
-    lab.stop(GroupKind::Pipeline, lab.run.0.clone());
-    lab.finish();
-    let trained = submit_again(&mut lab);
-    assert_eq!(Vec::from_iter(trained.iter().map(|job| job.trial.unwrap().number)), [3]);
+    let (spec, tests) = lab.study.pipeline();
+    let parts = pipeline_with_tests(lab.state(), spec, &tests).unwrap().parts;
+    let run = dry_run(lab.state(), &Liveness::default(), Vec::new(), parts, lab.now_ms());
+    assert!(serde_json::to_string(&run).unwrap().contains("continues job 1"));
 }
 
 #[test]
@@ -288,8 +272,7 @@ fn a_template_must_evaluate_a_sweep() {
     for stage in [0, 1, 9] {
         let (spec, mut tests) = lab.study.pipeline();
         tests[0].templates[0].stage = stage;
-        let refusal =
-            pipeline_with_tests(lab.state(), spec, &tests, lab.level).unwrap_err().to_string();
+        let refusal = pipeline_with_tests(lab.state(), spec, &tests).unwrap_err().to_string();
         assert!(refusal.contains("`trials: all`"), "{refusal}");
     }
 }

@@ -7,7 +7,7 @@ use fleetune_scheduler::pipeline::steps;
 use fleetune_scheduler::stage_status::stage_statuses;
 use fleetune_scheduler::state::log::operation::Operation;
 use fleetune_scheduler::state::pipeline_control::PipelineOperation;
-use fleetune_scheduler::state::{Command, Job, LEVEL, Reply, Report, State, Sweep};
+use fleetune_scheduler::state::{Command, Job, Reply, Report, State, Sweep};
 use fleetune_scheduler::sweep::control::losses;
 use fleetune_scheduler::sweep::details::ranked_sweep;
 use fleetune_scheduler::{pipeline, sweep};
@@ -37,8 +37,6 @@ pub(super) struct Lab {
     pub(super) study: Study,
     /// Name of the latest pipeline, and the study as it was asked for there.
     pub(super) run: (String, Study),
-    /// Level that all coordinators read.
-    pub(super) level: u32,
     pub(super) history: History,
     pub(super) models: Models,
     /// Seed, and the number of draws so far.
@@ -86,7 +84,6 @@ impl Lab {
             gpus: Simulation::on(fleet, PROMPTS.0, &[PROMPTS.1; AGENTS.len()]),
             run: (String::new(), study.clone()),
             study,
-            level: LEVEL,
             history: History::default(),
             models: Models::default(),
             random: (seed, 0),
@@ -137,8 +134,7 @@ impl Lab {
     /// Submits the study's file.
     pub(super) fn submit(&mut self) {
         let ((spec, tests), request) = (self.study.pipeline(), self.request());
-        let spec =
-            Box::new(pipeline_with_tests(self.state(), spec, &tests, self.level).unwrap().spec);
+        let spec = Box::new(pipeline_with_tests(self.state(), spec, &tests).unwrap().spec);
         let command =
             Command::StartPipeline { request: request.clone(), spec, now_ms: self.now_ms() };
         let templates =
@@ -181,8 +177,7 @@ impl Lab {
             self.gpus.lead();
             let ends =
                 Vec::from_iter(self.state().awaiting_stop_result().map(|job| self.end_stop(job)));
-            let planned =
-                if ends.is_empty() { steps(self.state(), self.level, self.now_ms()) } else { ends };
+            let planned = if ends.is_empty() { steps(self.state(), self.now_ms()) } else { ends };
             if planned.is_empty() {
                 break;
             }

@@ -2,7 +2,7 @@
 
 use fleetune_scheduler::state::registry::Registry;
 use fleetune_scheduler::state::registry::change::RegistryChange;
-use fleetune_scheduler::state::{Addition, NewHistory, State};
+use fleetune_scheduler::state::{NewHistory, State};
 use fleetune_shared::JobId;
 use fleetune_shared::registry::VersionId;
 use serde_json::json;
@@ -60,12 +60,7 @@ fn a_snapshot_and_the_log_give_the_same_models_and_the_same_next_numbers() {
 }
 
 #[test]
-fn each_change_needs_level_6_and_an_unused_registry_is_in_no_snapshot() {
-    for entry in busy_fleet().log.unwrap() {
-        let json = json!(entry).to_string();
-        assert_eq!(Addition::level_of(Addition::in_entry(&json)), 6, "{json}");
-    }
-    assert_eq!(Registry::LEVEL, 6);
+fn an_unused_registry_is_in_no_snapshot() {
     assert_eq!(json!(State::default()).get("registry"), None);
 }
 

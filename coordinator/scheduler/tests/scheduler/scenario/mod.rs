@@ -16,6 +16,7 @@ use fleetune_scheduler::state::{
     Report, State, Submitted,
 };
 use fleetune_scheduler::{Liveness, explain, pipeline, sweep};
+use fleetune_shared::protocol::PROTOCOL;
 use fleetune_shared::view::Explanation;
 use fleetune_shared::{
     AgentName, Artifact, ArtifactFile, ArtifactKind, Attempt, BlobHash, ByteSize, Device, Estimate,
@@ -26,9 +27,9 @@ use fleetune_shared::{
 pub(crate) const GIB: u64 = 1 << 30;
 pub(crate) const LEASE_MS: u64 = 10_000;
 
-/// Returns the leader's steps for pipelines that consist of a command alone, at level 0.
+/// Returns the leader's steps for pipelines that consist of a command alone.
 pub(crate) fn pipeline_commands(state: &State, now_ms: u64) -> Vec<Command> {
-    let steps = pipeline::steps(state, 0, now_ms).into_iter();
+    let steps = pipeline::steps(state, now_ms).into_iter();
     steps.filter_map(|(command, operation)| operation.is_none().then_some(command)).collect()
 }
 
@@ -36,12 +37,14 @@ pub(crate) struct Fleet {
     pub(crate) state: State,
     pub(crate) liveness: Liveness,
     pub(crate) now_ms: u64,
-    /// Id and elapsed time of the leader's stopwatch; `None` for entries of level 1.
+    /// Id and elapsed time of the leader's stopwatch; `None` for entries without a reading.
     pub(crate) stopwatch: Option<(u64, u64)>,
     /// Run times that agents report when they join.
     pub(crate) ran_ms: BTreeMap<JobId, u64>,
     /// Version of the agents that join. With the current one, the leader also logs timings.
     pub(crate) version: &'static str,
+    /// Protocol number of the agents that join.
+    pub(crate) protocol: Option<u32>,
     /// Applied entries, if a test collects them.
     pub(crate) log: Option<Vec<Entry>>,
     /// Moves that have begun; `None` if the leader makes none.
@@ -144,6 +147,7 @@ impl Fleet {
             stopwatch: None,
             ran_ms: BTreeMap::new(),
             version: "0.0.9",
+            protocol: Some(PROTOCOL),
             log: None,
             moves: None,
             machine: None,
@@ -240,6 +244,7 @@ impl Fleet {
             offer,
             active,
             version: self.version.into(),
+            protocol: self.protocol,
             now_ms: self.now_ms,
         };
         let operation = beside_join(&self.state, &name(agent), allocation);

@@ -1,8 +1,7 @@
 //! Pruning by the validation loss while scores have no signal, on invented and on recorded curves.
 
-use fleetune_scheduler::state::Addition;
-use fleetune_scheduler::sweep::pruning::{LEVEL, set_default};
-use serde_json::{Value, json};
+use fleetune_scheduler::sweep::pruning::set_default;
+use serde_json::Value;
 
 use super::*;
 
@@ -72,12 +71,10 @@ fn with_default(sweep: &str) -> SweepSpec {
 }
 
 #[test]
-fn the_default_raises_the_level_of_the_sweep_but_not_of_its_trials() {
+fn the_default_is_a_key_of_the_sweep_but_not_of_its_trials() {
     let sweep = format!("{{parameters: {{{RATES}}}}}\n{SCORER}");
     let stored = with_default(&sweep);
     assert_eq!(recipe_of_sweep(&stored).sweep_prune_by_loss, Some(true));
-    let entry = json!({"command": "start_sweep", "spec": stored}).to_string();
-    assert_eq!(Addition::level_of(Addition::in_entry(&entry)), LEVEL);
     assert_eq!(
         expand(&recipe_of_sweep(&stored)).unwrap()[0].recipe.keys().sweep_prune_by_loss,
         None

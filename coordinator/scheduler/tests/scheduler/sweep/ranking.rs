@@ -1,13 +1,12 @@
 //! Means over seeds, and tied keys.
 
 use fleetune_scheduler::serving::{NameError, Reader, resolve};
+use fleetune_scheduler::state::Job;
 use fleetune_scheduler::state::log::operation::Operation;
 use fleetune_scheduler::state::sweep_control::SweepOperation;
-use fleetune_scheduler::state::{Addition, Job};
 use fleetune_scheduler::sweep::check::scaling_hint;
 use fleetune_scheduler::sweep::control::retry;
 use fleetune_shared::Recipe;
-use serde_json::json;
 
 use super::*;
 
@@ -107,7 +106,7 @@ fn a_spent_budget_completes_the_last_group() {
 }
 
 #[test]
-fn a_tied_key_follows_in_each_trial_and_only_the_sweep_has_level_3() {
+fn a_tied_key_follows_in_each_trial() {
     let grid = "{parameters: {r: [4, 8]}}";
     let tied = spec(&format!("{grid}\n{ALPHA}"));
     for (trial, alpha) in expand(&recipe_of_sweep(&tied)).unwrap().iter().zip([8, 16]) {
@@ -117,10 +116,6 @@ fn a_tied_key_follows_in_each_trial_and_only_the_sweep_has_level_3() {
     }
     assert!(scaling_hint(&recipe_of_sweep(&tied)).is_none());
     assert!(scaling_hint(&recipe_of_sweep(&spec(grid))).is_some());
-    for spec in [tied, spec(&format!("{{parameters: {{seed: [1, 2]}}}}\n{MEAN}"))] {
-        let entry = json!({"command": "start_sweep", "spec": spec}).to_string();
-        assert_eq!(Addition::level_of(Addition::in_entry(&entry)), 3);
-    }
 }
 
 #[test]

@@ -2,7 +2,6 @@
 
 use fleetune_scheduler::pipeline::steps;
 use fleetune_scheduler::stage_status::stage_statuses;
-use fleetune_scheduler::state::LEVEL;
 use fleetune_scheduler::state::group_stop::GroupStop;
 use fleetune_scheduler::state::log::operation::Operation;
 use fleetune_scheduler::sweep::control::{fill, reopening_cancelled, retry_candidates};
@@ -61,7 +60,7 @@ impl Simulation {
         loop {
             self.fleet.end_stops(&TrainSummary { eval_metric: Some(99.0), ..Default::default() });
             self.fleet.settle();
-            let planned = steps(&self.fleet.state, LEVEL, self.fleet.now_ms);
+            let planned = steps(&self.fleet.state, self.fleet.now_ms);
             if planned.is_empty() {
                 return;
             }

@@ -41,10 +41,8 @@ enum End {
 /// Fleet that runs one trial at a time.
 struct Lab {
     simulation: Simulation,
-    /// Whether all members read the decisions about stopped trials.
+    /// Whether entries have the decisions about stopped trials, which old logs lack.
     is_upgraded: bool,
-    /// Highest level of the entries that went through [`Self::log`].
-    level: u32,
 }
 
 fn blob_of(job: JobId) -> BlobHash {
@@ -70,7 +68,7 @@ fn grid(keys: &str) -> String {
 
 impl Lab {
     fn new(seed: u64) -> Self {
-        Self { simulation: Simulation::current(seed), is_upgraded: true, level: 1 }
+        Self { simulation: Simulation::current(seed), is_upgraded: true }
     }
 
     fn state(&self) -> &State {
@@ -83,7 +81,6 @@ impl Lab {
         if let Some(operation) = operation {
             entry = operation.beside(entry);
         }
-        self.level = self.level.max(entry.level());
         let read = serde_json::from_str(&serde_json::to_string(&entry).unwrap()).unwrap();
         self.simulation.fleet.state.apply_entry(read).reply.unwrap();
     }
@@ -386,7 +383,6 @@ fn a_trial_that_was_cut_short_is_lost_until_it_is_repeated() {
             let message = shown.extras.losses.message.unwrap();
             assert!(message.starts_with("1 of 4 combinations stopped early ("), "{message}");
             assert!(message.ends_with("after step 1); `fleetune job resume 1` continues them"));
-            assert_eq!(lab.level, fleetune_scheduler::sweep::stopped::LEVEL);
             repair(&mut lab);
             lab.run(&[(End::Finish, 2.0)]);
             assert_eq!((lab.best("s"), lab.shown("s").extras.losses.lost), (Some(JobId(5)), 0));
@@ -441,7 +437,6 @@ fn a_stopped_trial_that_is_ranked_has_a_warning_until_it_is_resumed() {
         lab.repeat(JobId(1));
         lab.run(&[(End::Finish, 9.0)]);
         assert_eq!((lab.best("s"), warns(&lab)), (Some(JobId(3)), false));
-        assert_eq!(lab.level, fleetune_scheduler::sweep::stopped::LEVEL);
     }
 }
 
@@ -451,7 +446,7 @@ fn the_entries_of_a_release_neither_exclude_nor_replace_a_stopped_trial() {
     let before = lab.state().sweep("s").cloned();
     lab.repeat(JobId(1));
     assert_eq!(lab.state().sweep("s"), before.as_ref());
-    assert_eq!((lab.best("s"), lab.level), (Some(JobId(1)), 3));
+    assert_eq!(lab.best("s"), Some(JobId(1)));
 }
 
 #[test]

@@ -6,7 +6,6 @@ use fleetune_shared::JobSpec;
 use imbl::OrdMap;
 
 use crate::calibration::{ValidationAnswers, WorkKind};
-use crate::state::Addition;
 use crate::state::jobs::host_need::HostNeed;
 
 /// Part of a specification that similar jobs share.
@@ -16,7 +15,6 @@ pub(crate) struct Common {
     pub(crate) hash: [u8; 32],
     pub(crate) spec: JobSpec,
     // These are slow to compute, and most new parts are replaced by a stored one before they are read.
-    addition: OnceLock<Option<Addition>>,
     host: OnceLock<HostNeed>,
     work_kind: OnceLock<WorkKind>,
     validation_answers: OnceLock<Option<ValidationAnswers>>,
@@ -30,16 +28,10 @@ impl Common {
         Arc::new(Self {
             hash,
             spec,
-            addition: OnceLock::new(),
             host: OnceLock::new(),
             work_kind: OnceLock::new(),
             validation_answers: OnceLock::new(),
         })
-    }
-
-    /// Returns the newest key or value in `spec`.
-    pub(crate) fn addition(&self) -> Option<Addition> {
-        *self.addition.get_or_init(|| Addition::in_job(&self.spec))
     }
 
     pub(crate) fn work_kind(&self) -> WorkKind {

@@ -70,6 +70,9 @@ impl State {
         if !request.has_permission_of(agent) {
             return Err(Obstacle::Rewards);
         }
+        if room.counts_version && agent.has_other_protocol() {
+            return Err(Obstacle::Version);
+        }
         let plan = self.plan_within(request, agent, least, room.vram_bytes_usable);
         if let Some((needed, lockable)) = self.lacks_lock(request, agent, &plan) {
             return Err(Obstacle::LockBesidePrograms { needed, lockable });
@@ -131,8 +134,8 @@ impl State {
         if request.unmet_by(agent).is_some() {
             return Err(Obstacle::Requirements);
         }
-        if request.is_unreadable_for(agent) {
-            return Err(Obstacle::Version);
+        if request.is_declined_by(agent) {
+            return Err(Obstacle::Declined);
         }
         if request.host.is_none() {
             return Ok(());

@@ -10,8 +10,8 @@ use crate::state::{Agent, ResourceRequest};
 pub enum Obstacle {
     /// The GPU lacks a label, the model or the compute capability that the job asks for.
     Requirements,
-    /// The agent cannot read the job.
-    Version,
+    /// The agent has declined the job, as it does if its GPU computes a needed kernel wrongly.
+    Declined,
     /// The machine has too little memory, even with the whole GPU for the job.
     HostTooSmall {
         /// Host memory of the job.
@@ -30,6 +30,8 @@ pub enum Obstacle {
     TooSmall,
     /// The agent's owner does not allow the job's rewards or tools.
     Rewards,
+    /// The agent has another protocol number. The job waits for an upgrade.
+    Version,
     /// Other programs on the GPU make the job stream more than the driver locks.
     LockBesidePrograms {
         /// Page-locked memory of the job.
@@ -77,12 +79,13 @@ impl Obstacle {
     pub(crate) fn verdict(self) -> Verdict {
         match self {
             Self::Requirements
-            | Self::Version
+            | Self::Declined
             | Self::HostTooSmall { .. }
             | Self::CannotLock { .. }
             | Self::Rewards => Verdict::Unsuitable,
             Self::TooSmall => Verdict::TooSmall,
-            Self::LockBesidePrograms { .. }
+            Self::Version
+            | Self::LockBesidePrograms { .. }
             | Self::Probation
             | Self::Avoided { .. }
             | Self::HostBesidePrograms { .. }
@@ -94,7 +97,7 @@ impl Obstacle {
 
     /// Returns whether the machine's memory or software is the cause, and not the job's own demands.
     pub(crate) fn is_of_machine(self) -> bool {
-        matches!(self, Self::Version | Self::HostTooSmall { .. } | Self::CannotLock { .. })
+        matches!(self, Self::Declined | Self::HostTooSmall { .. } | Self::CannotLock { .. })
     }
 
     /// Describes the obstacle of a request on an agent; `None` where the GPU's numbers tell it. The text of
@@ -102,7 +105,8 @@ impl Obstacle {
     pub(crate) fn reason(self, request: &ResourceRequest, agent: &Agent) -> Option<String> {
         Some(match self {
             Self::Requirements => request.unmet_by(agent)?,
-            Self::Version => agent.too_old(request.unknown_to(agent)),
+            Self::Declined => agent.why_declined(),
+            Self::Version => agent.needed_upgrade()?,
             Self::HostTooSmall { needed, total } => {
                 format!("has {total} of host memory, the job needs {needed}")
             }

@@ -21,6 +21,8 @@ pub(crate) struct Room<'a> {
     pub(super) vram_bytes_usable: ByteSize,
     /// Whether other programs use the machine's memory.
     pub(super) has_programs: bool,
+    /// Whether the agent counts with the version that it runs, and not as it will be after an upgrade.
+    pub(super) counts_version: bool,
     /// Memory and number of the jobs on the GPU, including leaving jobs and those that a round has placed.
     vram_bytes_reserved: u64,
     jobs: u32,
@@ -40,6 +42,7 @@ impl<'a> Room<'a> {
             agent,
             vram_bytes_usable: agent.offer.gpu.usable(),
             has_programs: false,
+            counts_version: false,
             vram_bytes_reserved: 0,
             jobs: 0,
             reservations: &[],
@@ -52,7 +55,12 @@ impl<'a> Room<'a> {
 
     /// Returns the GPU once all jobs of its machine have ended. Other programs stay.
     pub(crate) fn without_jobs(agent: &'a Agent) -> Self {
-        Self { vram_bytes_usable: agent.offer.usable(), has_programs: true, ..Self::empty(agent) }
+        Self {
+            vram_bytes_usable: agent.offer.usable(),
+            has_programs: true,
+            counts_version: true,
+            ..Self::empty(agent)
+        }
     }
 
     /// Returns the GPU as it is now.
@@ -76,14 +84,12 @@ impl<'a> Room<'a> {
         vram_bytes_reserved: u64,
         jobs: u32,
     ) -> Self {
-        let (hosts, has_programs) = (Some(hosts), true);
         Self {
             vram_bytes_usable,
-            has_programs,
             vram_bytes_reserved,
             jobs,
-            hosts,
-            ..Self::empty(agent)
+            hosts: Some(hosts),
+            ..Self::without_jobs(agent)
         }
     }
 

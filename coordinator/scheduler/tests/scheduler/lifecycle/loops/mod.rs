@@ -44,7 +44,6 @@ fn idle() -> (Fleet, JobId) {
 
 fn change(fleet: &mut Fleet, job: JobId, change: LoopChange) -> Result<(), String> {
     let command = Command::Loop { job, change, now_ms: fleet.now_ms };
-    assert_eq!(fleet.state.decide(command.clone()).level(), 2);
     fleet.apply(command).reply.map(drop).map_err(|refusal| refusal.to_string())
 }
 

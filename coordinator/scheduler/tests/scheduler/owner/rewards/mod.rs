@@ -26,7 +26,7 @@ fn allowing(gib: f64, commands: &[&str], hosts: &[&str]) -> Offer {
 
 #[test]
 fn a_job_waits_until_one_owner_allows_all_its_rewards() {
-    let mut fleet = Fleet::with(&[("old", 24.0)]);
+    let mut fleet = Fleet::new();
     fleet.join_with("desk", allowing(8.0, &["sh score.sh"], &["judge.example"]), &[]);
     fleet.join_with("small", allowing(2.0, &["sh *"], &["judge.example:9000"]), &[]);
     let job = fleet.submit(learns(4.0, EXTERNAL));
@@ -42,7 +42,7 @@ fn a_job_waits_until_one_owner_allows_all_its_rewards() {
          --allow-reward-host judge.example:9000"
     );
     let verdicts: Vec<_> = why.gpus.iter().map(|gpu| gpu.verdict).collect();
-    assert_eq!(verdicts, [Verdict::Unsuitable, Verdict::Unsuitable, Verdict::TooSmall]);
+    assert_eq!(verdicts, [Verdict::Unsuitable, Verdict::TooSmall]);
     assert!(why.hint.unwrap().ends_with("--allow-reward-host judge.example:9000"));
     let vram_bytes = ByteSize(4 << 30);
     let forced = Command::Assign { job, agent: name("desk"), vram_bytes, now_ms: fleet.now_ms };
@@ -55,12 +55,10 @@ fn a_job_waits_until_one_owner_allows_all_its_rewards() {
 
 #[test]
 fn a_job_that_no_permission_helps_is_refused() {
-    let mut fleet = Fleet::with(&[("old", 24.0)]);
     let refusal = |fleet: &mut Fleet, rewards| match fleet.try_submit(learns(4.0, rewards)) {
         Submitted::Refused(why) => why.summary,
         Submitted::Accepted(_) => panic!("accepted"),
     };
-    assert!(refusal(&mut fleet, "{expression: '1'}").contains("which cannot read this job"));
     let mut fleet = Fleet::new();
     fleet.join_with("small", allowing(2.0, &[], &[]), &[]);
     assert!(refusal(&mut fleet, EXTERNAL).contains("too little"));

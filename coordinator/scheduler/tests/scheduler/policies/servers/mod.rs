@@ -174,16 +174,6 @@ fn a_server_shrinks_before_it_is_refused() {
 }
 
 #[test]
-fn an_agent_of_a_release_gets_no_server() {
-    let mut fleet = Fleet::of_one(gpu(24.0));
-    let target = fleet.target();
-    assert!(fleet.new_server(&target).unwrap_err().contains("upgrade it"));
-    fleet.join_with("two", serving_gpu(48.0), &[]);
-    let server = fleet.serve(&target);
-    assert_eq!(fleet.place(server), Some("two"));
-}
-
-#[test]
 fn a_server_leaves_when_it_is_idle_and_sooner_for_a_waiting_job() {
     let mut fleet = Fleet::of_one(serving_gpu(24.0));
     let target = fleet.target();
@@ -285,21 +275,6 @@ fn an_ended_server_keeps_no_file_teaches_no_correction_and_is_nobodys_last_job()
     assert_eq!(list::page(&fleet.state, &fleet.liveness, &own).jobs[0].id, target.job);
     let read: State = serde_json::from_slice(&serde_json::to_vec(&fleet.state).unwrap()).unwrap();
     assert_eq!(read, fleet.state);
-}
-
-#[test]
-fn an_old_agent_serves_no_adapter_whose_format_it_would_ignore() {
-    for (version, is_old) in [("0.3.0", true), ("0.4.0", false)] {
-        let mut fleet = Fleet::new();
-        fleet.version = version;
-        fleet.join_with("one", serving_gpu(24.0), &[]);
-        let mut target = fleet.target();
-        let server = fleet.serve(&target);
-        assert!(!target.is_too_new_for(&fleet.state, server));
-        let name = "prompt_format.json".to_owned().try_into().unwrap();
-        target.adapter.as_mut().unwrap().files.push(ArtifactFile { name, ..file(7, 1) });
-        assert_eq!(target.is_too_new_for(&fleet.state, server), is_old);
-    }
 }
 
 #[test]

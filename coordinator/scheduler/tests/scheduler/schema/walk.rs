@@ -1,7 +1,6 @@
-//! Schema of entries and snapshots: a line for each type, field, variant and word, with the places
-//! in the JSON at which it occurs.
+//! Schema of entries and snapshots: a line for each type, field, variant and word.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::source::{Declaration, File, list, without_visibility};
 
@@ -40,52 +39,7 @@ const WORDS: [(&str, &str, &str, &str); 14] = [
     ("recipe.scale_rewards", "recipe/validate", "fn scaling(", "refuse("),
 ];
 
-/// Position in a JSON document.
-#[derive(Clone, Default)]
-pub(super) struct Place {
-    /// Pattern with all keys from the root.
-    pub(super) path: String,
-    /// JSON before the value.
-    before: String,
-    /// Tags of the variants that the value is, as members of an object.
-    tags: String,
-    word: Option<String>,
-    /// For a field that is always written: JSON of the object without it.
-    pub(super) always_in: Option<String>,
-}
-
-impl Place {
-    fn at(path: &str) -> Self {
-        path.split('.').fold(Self::default(), |place, key| place.key(key))
-    }
-
-    fn key(&self, key: &str) -> Self {
-        let Self { path, before, tags, .. } = self;
-        let (path, before) = (format!("{path}.{key}"), format!("{before}{{{tags}{key:?}:"));
-        Self { path, before, ..Self::default() }
-    }
-
-    fn word(&self, word: &str) -> Self {
-        Self { path: format!("{}={word}", self.path), word: Some(word.into()), ..self.clone() }
-    }
-
-    fn word_as_key(&self, word: &str) -> Self {
-        Self { path: self.word(word).path, ..self.key(word) }
-    }
-
-    fn tagged(&self, tag: &str, word: &str) -> Self {
-        Self { tags: format!("{}{tag:?}:{word:?},", self.tags), ..self.clone() }
-    }
-
-    /// Returns the smallest document that has this place.
-    pub(super) fn json(&self) -> String {
-        let object = || format!("{{{}}}", self.tags.trim_end_matches(','));
-        let value = self.word.as_ref().map_or_else(object, |word| format!("{word:?}"));
-        format!("{}{value}{}", self.before, "}".repeat(self.before.matches('{').count()))
-    }
-}
-
-pub(super) type Schema = BTreeMap<String, Vec<Place>>;
+type Schema = BTreeSet<String>;
 
 pub(super) fn read(files: &[File]) -> Schema {
     let mut types = BTreeMap::<_, Vec<_>>::new();
@@ -95,9 +49,9 @@ pub(super) fn read(files: &[File]) -> Schema {
         }
     }
     let mut walk = Walk { types: &types, schema: Schema::new() };
-    walk.any_type("Entry", "entry.rs", &Place::at("entry"));
-    walk.any_type("State", "", &Place::at("snapshot"));
-    walk.any_type("OwnPart", "", &Place::at("snapshot.jobs.job.spec"));
+    walk.any_type("Entry", "entry.rs");
+    walk.any_type("State", "");
+    walk.any_type("OwnPart", "");
     let is_word = |text: &&str| {
         text.starts_with(char::is_alphabetic)
             && text.chars().all(|c| c.is_alphanumeric() || "_-/".contains(c))
@@ -105,16 +59,11 @@ pub(super) fn read(files: &[File]) -> Schema {
     for (key, path, start, end) in WORDS {
         let texts = between(files, path, start, end);
         for word in texts.iter().flat_map(|text| text.split('"').skip(1)).filter(is_word) {
-            // The kinds and options of rewards are keys, which both forms of pattern match.
-            let add = if key == "recipe.rewards" { Place::word_as_key } else { Place::word };
-            walk.add(format!("{key}={word}"), &[], add(&Place::at(key), word));
-            if key == "recipe.rewards" {
-                walk.add(format!("{key}={word}"), &[], add(&Place::at("recipe.scorers"), word));
-            }
+            walk.add(format!("{key}={word}"), &[]);
         }
     }
     for key in between(files, "own_keys", "\nhyperparameters! {", "}")[0].split_whitespace() {
-        walk.add(format!("Hyperparameter::{key}"), &[], Place::at("recipe").key(key));
+        walk.add(format!("Hyperparameter::{key}"), &[]);
     }
     walk.schema
 }
@@ -134,28 +83,28 @@ struct Walk<'a> {
 }
 
 impl Walk<'_> {
-    fn add(&mut self, mut line: String, options: &[&str], place: Place) {
+    fn add(&mut self, mut line: String, options: &[&str]) {
         // Aliases have their own lines, and the names of functions are not in the JSON.
         for option in options.iter().filter(|option| !option.starts_with("alias")) {
             let name = option.split(' ').next().unwrap();
             line += " #";
             line += if name.ends_with("with") || name.ends_with("_if") { name } else { option };
         }
-        self.schema.entry(line).or_default().push(place);
+        self.schema.insert(line);
     }
 
     /// Visits a type as it is written in `file`.
-    fn any_type(&mut self, text: &str, file: &str, place: &Place) {
+    fn any_type(&mut self, text: &str, file: &str) {
         let name = text.split(['<', '(', '[', ';']).next().unwrap().rsplit("::").next().unwrap();
         let is_in = |names: &str| names.split(' ').any(|known| known == name);
         if let Some((_, other)) = WRITTEN_AS.iter().find(|(known, _)| *known == name) {
-            self.any_type(other, file, place);
+            self.any_type(other, file);
         } else if name.is_empty() || is_in(WRAPPERS) {
-            list(text).0.iter().for_each(|inner| self.any_type(inner, file, place));
+            list(text).0.iter().for_each(|inner| self.any_type(inner, file));
         } else if name.ends_with("Map") {
             let (parameters, _) = list(text);
-            self.any_type(parameters[0], file, place);
-            self.any_type(parameters[1], file, &place.key("*"));
+            self.any_type(parameters[0], file);
+            self.any_type(parameters[1], file);
         } else if !is_in(PLAIN) {
             let all = self.types.get(name).map_or(&[][..], Vec::as_slice);
             let found = all.iter().find(|(path, _)| all.len() == 1 || path.ends_with(file));
@@ -163,54 +112,47 @@ impl Walk<'_> {
                 let (count, here) = (all.len(), file!());
                 panic!("{file} uses `{name}`, of which {count} derive serde; list it in {here}");
             };
-            self.declared_type(declared, file, place);
+            self.declared_type(declared, file);
         }
     }
 
-    fn declared_type(&mut self, it: &Declaration<'_>, file: &str, place: &Place) {
+    fn declared_type(&mut self, it: &Declaration<'_>, file: &str) {
         if it.keyword == "type" {
-            self.add(format!("{} {}", it.name, it.body), &[], place.clone());
-            return self.any_type(it.body.trim_matches(['=', ' ', ';']), file, place);
+            self.add(format!("{} {}", it.name, it.body), &[]);
+            return self.any_type(it.body.trim_matches(['=', ' ', ';']), file);
         }
-        self.add(it.name.into(), &it.options, place.clone());
+        self.add(it.name.into(), &it.options);
         let read_from = it.option("from").filter(|_| it.derives == ["Deserialize"]);
         if let Some(other) = it.option("into").or(read_from) {
-            self.any_type(other, file, place);
+            self.any_type(other, file);
         } else if it.keyword == "enum" {
             for variant in list(it.body).0 {
-                self.variant(it, &Declaration::read(variant), file, place);
+                self.variant(it, &Declaration::read(variant), file);
             }
         } else {
-            self.fields(it.name, it, file, place);
+            self.fields(it.name, it, file);
         }
     }
 
-    fn variant(&mut self, of: &Declaration<'_>, it: &Declaration<'_>, file: &str, place: &Place) {
+    fn variant(&mut self, of: &Declaration<'_>, it: &Declaration<'_>, file: &str) {
         let name = match (it.option("rename"), of.option("rename_all")) {
             (Some(name), _) => name.into(),
             (None, None) => it.name.into(),
             (None, Some("snake_case")) => snake_case(it.name),
             (None, Some(case)) => panic!("{} has names in {case}, expected snake_case", of.name),
         };
-        let place_of = |name: &str| match of.option("tag") {
-            Some(tag) => place.key(tag).word(name),
-            None if of.option("untagged").is_some() => place.clone(),
-            None if it.body.starts_with(['(', '{']) => place.key(name),
-            None => place.word(name),
-        };
         for name in it.values("alias").chain([name.as_str()]) {
-            self.add(format!("{}::{name}", of.name), &it.options, place_of(name));
+            self.add(format!("{}::{name}", of.name), &it.options);
         }
-        let inner = of.option("tag").map_or(place_of(&name), |tag| place.tagged(tag, &name));
-        self.fields(&format!("{}::{name}", of.name), it, file, &inner);
+        self.fields(&format!("{}::{name}", of.name), it, file);
     }
 
-    fn fields(&mut self, owner: &str, of: &Declaration<'_>, file: &str, place: &Place) {
+    fn fields(&mut self, owner: &str, of: &Declaration<'_>, file: &str) {
         let body = of.body;
         if body.starts_with('(') {
             for (at, text) in list(body).0.into_iter().map(without_visibility).enumerate() {
-                self.add(format!("{owner}.{at}: {text}"), &[], place.clone());
-                self.any_type(text, file, place);
+                self.add(format!("{owner}.{at}: {text}"), &[]);
+                self.any_type(text, file);
             }
         } else if body.starts_with('{') {
             let fields = list(body).0.into_iter().map(Declaration::read);
@@ -218,22 +160,18 @@ impl Walk<'_> {
                 if of.skips_none && field.body.starts_with(": Option<") {
                     field.options.insert(0, "skip_serializing_if");
                 }
-                self.field(owner, &field, file, place);
+                self.field(owner, &field, file);
             }
         }
     }
 
-    fn field(&mut self, owner: &str, it: &Declaration<'_>, file: &str, place: &Place) {
+    fn field(&mut self, owner: &str, it: &Declaration<'_>, file: &str) {
         let (name, text) = (it.option("rename").unwrap_or(it.name), it.body[1..].trim());
-        let is_flat = it.option("flatten").is_some() && it.option("with").is_none();
-        let inner = if is_flat { place.clone() } else { place.key(name) };
-        let always_in = it.option("skip_serializing_if").is_none().then(|| place.json());
-        let line = format!("{owner}.{name}: {text}");
-        self.add(line, &it.options, Place { always_in, ..inner.clone() });
+        self.add(format!("{owner}.{name}: {text}"), &it.options);
         for alias in it.values("alias") {
-            self.add(format!("{owner}.{alias}: alias of {name}"), &[], place.key(alias));
+            self.add(format!("{owner}.{alias}: alias of {name}"), &[]);
         }
-        self.any_type(text, file, &inner);
+        self.any_type(text, file);
     }
 }
 

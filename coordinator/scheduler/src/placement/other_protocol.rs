@@ -1,0 +1,26 @@
+//! Assignments that an agent of another protocol number has not begun.
+
+use fleetune_shared::view::JobPhase;
+
+use crate::state::{Command, Report, State};
+
+/// Time in which an agent that has joined again reports the attempts that it began meanwhile.
+const BACKLOG_MS: u64 = 60_000;
+
+/// Returns the commands that put such jobs back into the queue. Their agents are not sent them, so
+/// the leader reports in their place.
+pub(super) fn releases(state: &State, now_ms: u64) -> Vec<Command> {
+    let release = |id| {
+        let job = state.job(id)?;
+        let lease = job.lease()?;
+        let agent = state.agent(&lease.agent).filter(|agent| agent.has_other_protocol())?;
+        if now_ms.saturating_sub(lease.since_ms.max(agent.joined_ms)) < BACKLOG_MS {
+            return None;
+        }
+        let message = format!("agent `{}` {}", agent.name, agent.why_declined());
+        let (agent, attempt) = (agent.name.clone(), job.attempt);
+        let report = Report::Unreadable { message };
+        Some(Command::Report { agent, job: id, attempt, report, now_ms })
+    };
+    state.in_phase(JobPhase::Assigned).iter().copied().filter_map(release).collect()
+}

@@ -1,0 +1,40 @@
+//! The stored schema of entries and snapshots. The folder `schema` of this crate has a file for each
+//! protocol number, with the lines that the number has added.
+
+mod source;
+mod walk;
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::{env, fs};
+
+use fleetune_shared::protocol::PROTOCOL;
+
+#[test]
+fn the_stored_schema_loses_nothing_and_grows_only_with_its_number() {
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("schema");
+    let own_file = folder.join(format!("{PROTOCOL}.txt"));
+    let (mut added, mut recorded) = (walk::read(&source::files()), BTreeSet::new());
+    for entry in fs::read_dir(&folder).unwrap() {
+        let path = entry.unwrap().path();
+        let text = fs::read_to_string(&path).unwrap();
+        if path == own_file {
+            recorded.extend(text.lines().map(str::to_owned));
+            continue;
+        }
+        for line in text.lines() {
+            assert!(added.remove(line), "stored data has `{line}`, which is gone or changed");
+        }
+    }
+    if env::var_os("FLEETUNE_FREEZE").is_some() {
+        let text: String = added.iter().flat_map(|line| [line.as_str(), "\n"]).collect();
+        fs::write(own_file, text).unwrap();
+        return;
+    }
+    let changed = Vec::from_iter(added.symmetric_difference(&recorded));
+    assert!(
+        changed.is_empty(),
+        "the stored schema has changed: {changed:#?}\nRaise `PROTOCOL` if a release has the number \
+         {PROTOCOL}, and then run this test with FLEETUNE_FREEZE=1"
+    );
+}
