@@ -6,15 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use fleetune_scheduler::state::log::operation::Operation;
-use fleetune_scheduler::state::log::timing::{
-    STREAMED_LEVEL, with_timing, without_streamed_timing,
-};
+use fleetune_scheduler::state::log::timing::with_timing;
 use fleetune_scheduler::state::{
     AccessChange, ClockReading, Command, Entry, Job, Phase, Reply, State, Submitted,
 };
 use fleetune_scheduler::view;
 use fleetune_shared::view::JobView;
-use fleetune_shared::{Annotation, ArtifactFile, BlobHash, ByteSize, JobId, Offer, UserName};
+use fleetune_shared::{Annotation, ArtifactFile, BlobHash, ByteSize, JobId, UserName};
 use tokio_util::sync::CancellationToken;
 
 use crate::answer_cache::AnswerCache;
@@ -97,26 +95,14 @@ impl Coordinator {
         self.node.status().members.is_alone(self.node.id())
     }
 
-    /// Reads the leader's clocks; `None` while a member is too old for entries with a reading.
-    pub(crate) fn reading(&self) -> Option<ClockReading> {
-        let status = self.node.status();
-        // The stopwatch must run from the start of the term, also if it is not used yet.
-        let reading = self.clock.read(status.term);
-        (self.is_alone() || status.members.level() >= Entry::TIMED_LEVEL).then_some(reading)
-    }
-
-    /// Returns an offer without what an older member cannot read. The agent's heartbeats repeat it.
-    pub(crate) fn loggable(&self, mut offer: Offer) -> Offer {
-        // Readings have the same level as these.
-        if self.reading().is_none() {
-            (offer.host_id, offer.allowed_rewards.python) = (None, false);
-        }
-        offer
+    /// Reads the leader's clocks.
+    pub(crate) fn reading(&self) -> ClockReading {
+        self.clock.read(self.node.status().term)
     }
 
     /// Returns the local state, advanced to this moment.
     pub(crate) fn present_state(&self) -> State {
-        self.state(|state| self.reading().map_or_else(|| state.clone(), |it| state.at(&it)))
+        self.state(|state| state.at(&self.reading()))
     }
 
     /// Decides about a command, and adds the time.
@@ -127,21 +113,14 @@ impl Coordinator {
             let exclusion = fleetune_scheduler::sweep::stopped::exclusion(state, &entry.command);
             (entry, exclusion)
         });
-        if let Some(operation) = exclusion
-            && self.logs_level(fleetune_scheduler::sweep::stopped::LEVEL)
-        {
+        if let Some(operation) = exclusion {
             entry = operation.beside(entry);
         }
-        if let Command::Report { job, .. } = &entry.command
-            && self.logs_level(fleetune_scheduler::state::log::timing::LEVEL)
-        {
+        if let Command::Report { job, .. } = &entry.command {
             let rates = self.journal.step_rates(*job);
             entry = self.state(|state| with_timing(state, entry, &rates));
-            if !self.logs_level(STREAMED_LEVEL) {
-                entry = without_streamed_timing(entry);
-            }
         }
-        entry.timed(self.reading().map(|it| it.of_agent(silent_ms, BTreeMap::new())))
+        entry.timed(Some(self.reading().of_agent(silent_ms, BTreeMap::new())))
     }
 
     /// Gives the job `id` the metrics of the job `from`, which it resumes, up to `step`. It reads files.
@@ -160,25 +139,6 @@ impl Coordinator {
     /// Returns the entry of an operation that stands alone.
     pub(crate) fn operation_entry(&self, operation: Operation) -> Entry {
         operation.beside(self.entry(Command::Clock { now_ms: self.clock.now_ms() }))
-    }
-
-    /// Returns whether every member reads operations. Until then, the log refuses them.
-    pub(crate) fn logs_operations(&self) -> bool {
-        self.logs_level(Operation::LEVEL)
-    }
-
-    /// Returns whether every member reads entries of this level.
-    pub(crate) fn logs_level(&self, level: u32) -> bool {
-        self.level() >= level
-    }
-
-    /// Returns the highest level that every member reads.
-    pub(crate) fn level(&self) -> u32 {
-        if self.is_alone() {
-            fleetune_scheduler::state::LEVEL
-        } else {
-            self.node.status().members.level()
-        }
     }
 
     /// Returns the refusal that a command would get, without writing to the log.
@@ -281,8 +241,7 @@ impl Coordinator {
         annotations: Vec<Annotation>,
         operation: Option<Operation>,
     ) -> Result<(), Error> {
-        let (_, proposal) = self.prepare(files, command, annotations, operation).await?;
-        Ok(self.node.status().members.require_readable(self.node.id(), &proposal)?)
+        self.prepare(files, command, annotations, operation).await.map(drop)
     }
 
     async fn prepare(

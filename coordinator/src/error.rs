@@ -55,6 +55,9 @@ pub(crate) enum Error {
     /// The present members do not allow a change of them.
     #[error("{0}")]
     Members(String),
+    /// The sender has another protocol number.
+    #[error("{0}")]
+    Version(String),
     #[error("the sender was removed from the fleet's coordinators")]
     Removed,
     /// Too few members answer, or the wrong ones.
@@ -106,7 +109,7 @@ impl Error {
     pub(crate) fn is_retryable(&self) -> bool {
         match self {
             // Only an upgrade helps.
-            Self::Propose(ProposeError::Outdated { .. }) => false,
+            Self::Version(_) => false,
             Self::Propose(_) | Self::Busy | Self::DiskFull(_) | Self::Stopping => true,
             Self::Unavailable(_) => true,
             Self::TooSlow(_) | Self::Internal(_) | Self::Blob(BlobError::Io { .. }) => true,
@@ -131,9 +134,7 @@ impl Error {
                 _ => Code::FailedPrecondition,
             },
             Self::Propose(ProposeError::DiskFull) => Code::ResourceExhausted,
-            Self::Propose(ProposeError::Outdated { .. }) | Self::Members(_) => {
-                Code::FailedPrecondition
-            }
+            Self::Version(_) | Self::Members(_) => Code::FailedPrecondition,
             Self::Propose(_) | Self::Busy | Self::Stopping | Self::Unavailable(_) => {
                 Code::Unavailable
             }

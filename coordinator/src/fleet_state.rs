@@ -2,7 +2,7 @@
 
 use std::io::{self, BufReader, BufWriter, Read, Write};
 
-use fleetune_scheduler::state::{Addition, Applied, Effect, Entry, LEVEL, Refusal, Reply, State};
+use fleetune_scheduler::state::{Applied, Effect, Entry, Refusal, Reply, State};
 
 use crate::raft::{Machine, MachineError, Profile, Proposal};
 
@@ -18,11 +18,9 @@ pub(crate) struct FleetState {
 /// Encodes an entry for the log and decodes it again. An entry that cannot be decoded (JSON has no
 /// NaN) would stop this node permanently. This node applies the decoded entry.
 pub(crate) fn encode(entry: &Entry) -> Result<Proposal<Entry>, MachineError> {
-    let json = serde_json::to_string(entry)?;
-    let (addition, entry) = (Addition::in_encoded(&json, entry.is_timed()), json.into_bytes());
+    let entry = serde_json::to_string(entry)?.into_bytes();
     let command = Some(FleetState::read(&entry)?);
-    let level_cause = addition.map(|addition| addition.to_string());
-    Ok(Proposal { entry, command, level: Addition::level_of(addition), level_cause })
+    Ok(Proposal { entry, command })
 }
 
 impl Machine for FleetState {
@@ -64,5 +62,5 @@ fn read_state(from: &mut dyn Read) -> serde_json::Result<State> {
 
 /// Returns the profile of a member that runs this version at `address`.
 pub(crate) fn own_profile(address: String) -> Profile {
-    Profile { address, version: env!("CARGO_PKG_VERSION").into(), level: LEVEL }
+    Profile { address, version: env!("CARGO_PKG_VERSION").into() }
 }

@@ -51,8 +51,8 @@ impl Coordinator {
         }
         self.report_rollback(witness, known);
         let used = known.last_job.0.min(WITNESSED_JOB_MAX) + JOBS_SKIPPED_MIN;
-        // An earlier witness may have caused the jump. Without epochs, a jump would hide the loss.
-        if used > fleet.state.last_job().0 && self.reading().is_some() {
+        // An earlier witness may have caused the jump.
+        if used > fleet.state.last_job().0 {
             let by_time = fleet.state.next_job_after_loss(self.clock.now_ms()).0 - 1;
             let last_job = JobId(by_time.max(used));
             self.propose(&Command::Recover { jobs: Vec::new(), last_job }).await?;

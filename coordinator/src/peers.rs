@@ -1,10 +1,11 @@
 //! Open links to the other coordinators, and the credentials for them.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use fleetune_proto::members::MemberId;
+use fleetune_proto::protocol::set_own_version;
 use fleetune_proto::tls::{Credentials, member_channel};
 use fleetune_proto::v1;
 use parking_lot::{Mutex, RwLock};
@@ -28,6 +29,8 @@ pub(crate) const SENDER_ADDRESS: &str = "fleetune-address";
 /// Header with the id of the cluster and of the receiver, because another node may have taken its
 /// address.
 pub(crate) const RECEIVER: &str = "fleetune-receiver";
+/// Header with the client of a request that a member forwards. It counts only in requests of members.
+pub(crate) const FORWARDED: &str = "fleetune-forwarded";
 
 /// Connections to one member besides raft's own. Each takes 1,024 streams.
 const CONNECTIONS: usize = 8;
@@ -42,6 +45,10 @@ impl Interceptor for MemberHeaders {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
         for (name, value) in &self.0 {
             request.metadata_mut().insert(*name, value.clone());
+        }
+        // A forwarded request keeps the version of its client.
+        if !request.metadata().contains_key(FORWARDED) {
+            set_own_version(request.metadata_mut().as_mut());
         }
         Ok(request)
     }
@@ -60,7 +67,7 @@ pub(crate) struct Link {
     snapshots: mpsc::Sender<(u64, Vec<u8>)>,
     pub(crate) report: Mutex<v1::MemberReport>,
     pub(crate) clock: RemoteClock,
-    /// Rules of the member when the link was opened; `None` up to version 0.4.0.
+    /// Rules of the member when the link was opened, if it has sent any.
     pub(crate) rules: Option<MemberRules>,
 }
 
@@ -128,6 +135,8 @@ pub(crate) struct Peers {
     heard: Mutex<HashMap<u64, String>>,
     /// Reasons why links are closed.
     problems: Mutex<HashMap<u64, String>>,
+    /// Members whose last link has failed for their protocol number.
+    of_other_protocol: Mutex<HashSet<u64>>,
     changed: watch::Sender<()>,
     blob_counts: Mutex<BlobCounts>,
     /// Cancelled when another member answers that this one was removed.
@@ -151,6 +160,7 @@ impl Peers {
             links,
             heard,
             problems,
+            of_other_protocol: Mutex::default(),
             changed,
             blob_counts,
             removed,
@@ -221,7 +231,22 @@ impl Peers {
         self.problems.lock().get(&id).cloned()
     }
 
+    /// Returns whether a member has no link because of its protocol number.
+    pub(crate) fn has_other_protocol(&self, id: u64) -> bool {
+        self.of_other_protocol.lock().contains(&id)
+    }
+
+    pub(crate) fn set_other_protocol(&self, id: u64, is_other: bool) {
+        let mut members = self.of_other_protocol.lock();
+        if is_other {
+            members.insert(id);
+        } else {
+            members.remove(&id);
+        }
+    }
+
     pub(crate) fn open(&self, id: u64, link: Arc<Link>) {
+        self.set_other_protocol(id, false);
         self.problems.lock().remove(&id);
         self.links.0.write().insert(id, link);
         self.changed.send_replace(());

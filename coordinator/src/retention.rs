@@ -1,6 +1,6 @@
 //! Removal of stored files that no job, sweep or pipeline needs any more.
 //!
-//! Ages are measured time. While a member is too old to record that, nothing expires.
+//! Ages are measured time.
 
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
@@ -63,7 +63,7 @@ impl Coordinator {
     pub(crate) async fn record_kept_tags(&self) {
         let kept = self.kept_tags();
         let is_recorded = self.state(|state| *KeptTags::of(state) == kept);
-        if is_recorded || !self.logs_operations() || self.node.is_full() {
+        if is_recorded || self.node.is_full() {
             return;
         }
         let entry = self.operation_entry(Operation::KeepTags(kept.clone()));
@@ -105,7 +105,7 @@ impl Coordinator {
 
     /// Returns the retention at this moment; `None` if nothing expires. It reads small files.
     pub(crate) fn retention(&self) -> Option<Retention> {
-        let reading = self.reading().filter(|_| self.lets_files_expire())?;
+        let reading = self.lets_files_expire().then(|| self.reading())?;
         let ms = |keep: Duration| u64::try_from(keep.as_millis()).unwrap_or(u64::MAX);
         let state = self.state(|state| state.at(&reading));
         Some(Retention {
@@ -122,8 +122,7 @@ impl Coordinator {
     /// saved ones are known.
     pub(crate) fn recall_requests(&self) -> bool {
         let (requests, now_ms) = (&self.servers.requests, self.clock.now_ms());
-        let reading = self.reading();
-        let state = self.state(|state| reading.map_or_else(|| state.clone(), |it| state.at(&it)));
+        let state = self.present_state();
         if let Err(error) = requests.load(&self.folder, |date_ms| state.age_ms(date_ms)) {
             tracing::warn!(%error, "nothing expires until served.json can be read or is removed");
             return false;
@@ -178,8 +177,8 @@ impl Coordinator {
 
     /// Removes the named checkpoints of loops that have expired.
     pub(crate) async fn remove_expired_saves(&self) {
-        let Some(reading) = self.reading() else { return };
-        for command in self.state(|state| state.at(&reading).expired_saves(self.clock.now_ms())) {
+        let commands = self.present_state().expired_saves(self.clock.now_ms());
+        for command in commands {
             if let Err(error) = self.propose(&command).await {
                 return tracing::warn!(%error, "cannot remove expired checkpoints");
             }
@@ -188,8 +187,7 @@ impl Coordinator {
 
     /// Removes servers that ended long ago. They have no result, and no user who would remove them.
     pub(crate) async fn remove_old_servers(&self) {
-        let Some(reading) = self.reading() else { return };
-        let state = self.state(|state| state.at(&reading));
+        let state = self.present_state();
         let is_old = |job: &&Job| job.ended_ms.is_some_and(|at| state.age_ms(at) > SERVER_KEPT_MS);
         let jobs: BTreeSet<_> = state.servers().filter(is_old).map(|job| job.id).collect();
         if !jobs.is_empty()

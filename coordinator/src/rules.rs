@@ -34,7 +34,7 @@ impl Default for CoordinatorRules {
     }
 }
 
-/// The part of a member's rules that the other members apply. One of version 0.4.0 has none.
+/// The part of a member's rules that the other members apply.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct MemberRules {
     pub(crate) keep_tags: BTreeSet<String>,

@@ -49,7 +49,7 @@ struct SessionHandle {
     telemetry: Option<Telemetry>,
     /// Place of a bookable GPU.
     location: Option<GpuLocation>,
-    /// `None` for an agent before version 0.6.0.
+    /// `None` if its report has not reached this leader.
     site: Option<AgentSite>,
     lacks_sandbox: bool,
 }
@@ -152,17 +152,14 @@ impl Sessions {
         self.lock().sessions.get(agent)?.site.as_ref()?.machine.clone()
     }
 
-    /// Returns the changes that `change_of` finds in the sites of the connected agents. A session without
-    /// a site has none, unless its agent `reports` one: then the site is unknown, and is left out.
+    /// Returns the changes that `change_of` finds in the known sites of the connected agents.
     pub(crate) fn changes_of_sites<T>(
         &self,
-        reports: impl Fn(&AgentName) -> bool,
-        change_of: impl Fn(&AgentName, Option<&AgentSite>) -> Option<T>,
+        change_of: impl Fn(&AgentName, &AgentSite) -> Option<T>,
     ) -> Vec<T> {
         let open = self.lock();
-        let known =
-            open.sessions.iter().filter(|(agent, line)| line.site.is_some() || !reports(agent));
-        known.filter_map(|(agent, line)| change_of(agent, line.site.as_ref())).collect()
+        let lines = open.sessions.iter();
+        lines.filter_map(|(agent, line)| change_of(agent, line.site.as_ref()?)).collect()
     }
 
     /// Stores the telemetry of an agent's GPU.
@@ -298,11 +295,11 @@ mod tests {
 
     #[test]
     fn a_lost_site_erases_no_hours() {
-        for (has_site, reports, erased) in [(false, true, 0), (false, false, 1), (true, true, 1)] {
+        for (has_site, erased) in [(false, 0), (true, 1)] {
             let (sessions, agent) = (Sessions::default(), "desk".parse::<AgentName>().unwrap());
             let site = has_site.then(|| site(&agent, None));
             let _open = sessions.open(&agent, None, site, &Clock::start());
-            assert_eq!(sessions.changes_of_sites(|_| reports, |_, _| Some(())).len(), erased);
+            assert_eq!(sessions.changes_of_sites(|_, _| Some(())).len(), erased);
         }
     }
 
@@ -316,8 +313,7 @@ mod tests {
             renewed.host_link.programs_bytes = Some(fleetune_shared::ByteSize(bytes));
             sessions.expect_site(renewed);
         }
-        let programs =
-            sessions.changes_of_sites(|_| true, |_, site| site?.host_link.programs_bytes);
+        let programs = sessions.changes_of_sites(|_, site| site.host_link.programs_bytes);
         assert_eq!(programs, [fleetune_shared::ByteSize(1)]);
     }
 

@@ -1,6 +1,4 @@
 //! Temporary agents: their admission, arrival, departure, replacement by a new key, and expiry.
-//!
-//! While a member is too old for operations, the fleet takes them for permanent agents.
 
 use fleetune_proto::allocation::Departure;
 use fleetune_scheduler::state::agents::temporary::TemporaryChange;
@@ -17,15 +15,12 @@ impl Coordinator {
     /// Adds the machine that an agent has reported to the operation beside its `Join`.
     pub(crate) fn with_machine(&self, agent: &AgentName, operation: Operation) -> Operation {
         match self.sessions.machine(agent) {
-            Some(machine) if self.logs_level(TemporaryChange::MACHINES_LEVEL) => {
-                on_machine(operation, machine)
-            }
-            _ => operation,
+            Some(machine) => on_machine(operation, machine),
+            None => operation,
         }
     }
 
-    /// Admits a temporary agent, unless a member is too old for that or its key has too many names.
-    /// Returns whether it has.
+    /// Admits a temporary agent, unless its key has too many names. Returns whether it has.
     ///
     /// # Errors
     /// [`Error::Refused`] for its token or name, and as [`Self::replace_temporary`].
@@ -36,8 +31,7 @@ impl Coordinator {
         admission: Admission,
     ) -> Result<bool, Error> {
         let operation = temporary_admission(&self.present_state(), agent, key_hash, admission);
-        let is_readable = self.logs_level(TemporaryChange::MACHINES_LEVEL);
-        let (Some(operation), true) = (operation, is_readable) else { return Ok(false) };
+        let Some(operation) = operation else { return Ok(false) };
         self.propose_admission(operation).await.map(|()| true)
     }
 
@@ -83,15 +77,12 @@ impl Coordinator {
         admission: Option<Admission>,
     ) -> Result<bool, Error> {
         let operation = replacement(&self.present_state(), agent, key_hash, admission);
-        let (Some(operation), true) = (operation, self.logs_operations()) else { return Ok(false) };
+        let Some(operation) = operation else { return Ok(false) };
         self.propose_admission(operation).await.map(|()| true)
     }
 
     /// Forgets the temporary agents and GPUs that have been gone for long.
     pub(crate) async fn expire_temporary_agents(&self) {
-        if !self.logs_operations() {
-            return;
-        }
         let Some(operation) = expiry(&self.present_state()) else { return };
         if let Err(error) = self.propose_entry(&self.operation_entry(operation)).await {
             tracing::warn!(%error, "cannot forget temporary agents that are gone");

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use fleetune_proto::protocol::numbered;
 use fleetune_proto::v1::fleet_client::FleetClient;
 use fleetune_proto::v1::job_spec::Work as WireWork;
 use fleetune_proto::v1::submit_outcome::Outcome;
@@ -84,7 +85,7 @@ impl Job {
             *recipe = recipe.replace(SEED, &(1_000_000_000 + number).to_string());
         }
         let request = v1::SubmitRequest { request_id: request_id(number), specs: vec![spec] };
-        let reply = FleetClient::new(channel).submit(request).await?.into_inner();
+        let reply = FleetClient::new(channel).submit(numbered(request)).await?.into_inner();
         match reply.outcomes[..] {
             [v1::SubmitOutcome { outcome: Some(Outcome::Job(id)) }] => Ok(id),
             _ => Err(format!("a job is not accepted: {reply:?}").into()),
@@ -112,6 +113,6 @@ fn request_id(number: u64) -> String {
 
 pub(crate) async fn set_priority(channel: Channel, job: u64, priority: i32) -> Result<()> {
     let request = v1::SetPriorityRequest { job, priority };
-    let found = FleetClient::new(channel).set_priority(request).await?.get_ref().priority;
+    let found = FleetClient::new(channel).set_priority(numbered(request)).await?.get_ref().priority;
     if found == priority { Ok(()) } else { Err(format!("job {job} has priority {found}").into()) }
 }

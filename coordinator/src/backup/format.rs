@@ -17,6 +17,7 @@ use std::path::Path;
 use fleetune_blobs::{AtomicFile, BlobFolder};
 use fleetune_scheduler::state::HistoryPoint;
 use fleetune_shared::BlobHash;
+use fleetune_shared::protocol::PROTOCOL;
 use serde::{Deserialize, Serialize};
 
 use super::BackupError;
@@ -52,8 +53,10 @@ pub(super) struct Manifest {
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Index {
     pub(super) taken_ms: u64,
-    /// Level of the coordinator that wrote the state.
-    pub(super) level: u32,
+    /// Protocol number of the coordinator that wrote the state. Every release refuses a higher one than its
+    /// own under this key.
+    #[serde(rename = "level")]
+    pub(super) protocol: u32,
     pub(super) files: Vec<NamedFile>,
     /// Blobs of the state that the fleet had lost.
     pub(super) lost: Vec<BlobHash>,
@@ -139,13 +142,18 @@ impl Manifest {
 }
 
 impl Index {
-    /// Reads and verifies the index with this hash.
+    /// Reads and verifies the index with this hash. Refuses that of a newer version.
     pub(super) fn read(folder: &Path, hash: BlobHash) -> Result<Self, BackupError> {
         let path = blobs_in(folder).path(hash);
         let bytes = found(fs::read(&path)).map_err(BackupError::io("read", &path))?;
         let bytes = bytes.filter(|bytes| blake3::hash(bytes) == hash.0);
         let index = bytes.and_then(|bytes| serde_json::from_slice(&bytes).ok());
-        index.ok_or_else(|| damaged("index", &path))
+        let index: Self = index.ok_or_else(|| damaged("index", &path))?;
+        if index.protocol > PROTOCOL {
+            let what = format!("protocol {}, expected at most {PROTOCOL}", index.protocol);
+            return Err(too_new(folder, &what));
+        }
+        Ok(index)
     }
 
     /// Reads and verifies the state.

@@ -88,7 +88,8 @@ async fn receive(
 ) -> Result<v1::CompleteBackup, BackupError> {
     let Part::Start(start) = parts.next().await? else { return Err(out_of_order()) };
     store.claim(&start)?;
-    let mut index = Index { taken_ms: start.taken_ms, level: start.level, ..Index::default() };
+    let mut index =
+        Index { taken_ms: start.taken_ms, protocol: start.protocol, ..Index::default() };
     let (mut sizes, mut lost, mut incoming) = (HashMap::new(), Vec::new(), None);
     let (mut done, mut total) = (0, start.blob_bytes);
     let end = loop {

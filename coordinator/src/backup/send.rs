@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use fleetune_blobs::{BlobError, CHUNK_BYTES_MAX};
 use fleetune_proto::v1::{self, backup_part::Part};
-use fleetune_scheduler::state::LEVEL;
 use fleetune_shared::BlobHash;
+use fleetune_shared::protocol::PROTOCOL;
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt;
 use tonic::Status;
@@ -158,7 +158,7 @@ impl Transfer {
         };
         self.out.send_blocking(Part::Start(v1::BackupStart {
             cluster: self.coordinator.cluster.clone(),
-            level: LEVEL,
+            protocol: PROTOCOL,
             point: Some(history::to_wire(fleet.state.point())),
             taken_ms: *taken_ms,
             jobs: fleet.state.jobs().count() as u64,

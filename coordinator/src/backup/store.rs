@@ -61,6 +61,13 @@ impl Store {
             );
             return Err(BackupError::refused(folder, why));
         }
+        if let Some(index) = Manifest::read(folder)?.and_then(|manifest| manifest.index) {
+            match Index::read(folder, index) {
+                // This run replaces a damaged index, but leaves a newer backup as it is.
+                Ok(_) | Err(BackupError::Damaged(_)) => {}
+                Err(error) => return Err(error),
+            }
+        }
         make_private(folder)?;
         let lock = create_file(&folder.join(LOCK))?;
         check_lock(folder, lock.try_lock())?;

@@ -8,7 +8,6 @@ use std::path::{Path, PathBuf};
 use fleetune_blobs::{
     AtomicFile, CHUNK_BYTES, Outboard, OutboardHasher, StoredBlob, create_private,
 };
-use fleetune_scheduler::state::LEVEL;
 use fleetune_shared::{BlobHash, ByteSize, JobId};
 
 use super::disk::{create_file, sync_paths};
@@ -86,10 +85,6 @@ impl Backup {
                           `fleetune coordinator backup` again, or use another backup";
         let index = manifest.index.ok_or_else(|| BackupError::refused(folder, unfinished))?;
         let index = Index::read(folder, index)?;
-        if index.level > LEVEL {
-            let what = format!("level {}, expected at most {LEVEL}", index.level);
-            return Err(too_new(folder, &what));
-        }
         // Names become paths.
         let is_known = |name: &str| {
             name == STATE || AUTHORITY.contains(&name) || CopiedFile::parse(name).is_some()

@@ -18,14 +18,14 @@ use crate::raft::{MemberChange, MemberRefusal, Profile};
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 const VERSION_CHARS_MAX: usize = 40;
 
-pub(crate) fn to_message(Profile { address, version, level }: Profile) -> v1::MemberProfile {
-    v1::MemberProfile { address, version, level }
+pub(crate) fn to_message(Profile { address, version }: Profile) -> v1::MemberProfile {
+    v1::MemberProfile { address, version }
 }
 
 pub(crate) fn profile_of(message: Option<v1::MemberProfile>) -> Profile {
-    let v1::MemberProfile { address, version, level } = message.unwrap_or_default();
+    let v1::MemberProfile { address, version } = message.unwrap_or_default();
     let version = version.chars().filter(|c| !c.is_control()).take(VERSION_CHARS_MAX).collect();
-    Profile { address, version, level }
+    Profile { address, version }
 }
 
 /// Tells the leader about this process, until one has recorded it.

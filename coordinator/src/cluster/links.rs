@@ -1,4 +1,7 @@
 //! Tasks that keep a link open to every other member.
+//!
+//! Members of different protocol numbers have no link, so each counts the other as down. Raft is then safe
+//! as in any partition: only a majority with one number accepts changes, and only it gets their entries.
 
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -7,8 +10,10 @@ use std::time::Duration;
 
 use fleetune_proto::client::why_unreachable;
 use fleetune_proto::members::MemberId;
+use fleetune_proto::protocol::version_in;
 use fleetune_proto::v1::{self, peers_client::PeersClient};
 use fleetune_proto::waiting::Waiting;
+use fleetune_shared::protocol::{ProgramVersion, mismatch};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_stream::StreamExt as _;
@@ -71,6 +76,7 @@ async fn keep_link(coordinator: Arc<Coordinator>, id: u64, address: String) {
         let cause =
             why_unreachable(&status).and_then(|why| why.split(';').next().map(str::to_owned));
         let problem = cause.unwrap_or_else(|| status.message().into());
+        coordinator.peers.set_other_protocol(id, status.code() == Code::FailedPrecondition);
         if close(&coordinator, id, &problem) {
             tracing::warn!(member = %MemberId(id), address, problem, "no link");
         }
@@ -96,6 +102,13 @@ async fn run_link(coordinator: &Coordinator, id: u64, address: &str) -> Result<I
     let mut client = PeersClient::new(connect()?);
     let opened = timeout(SILENCE_MAX, client.link(waiting)).await.map_err(|_| silent())?;
     let opened = opened?;
+    // A member without a number opens the link without a check.
+    let version = version_in(opened.metadata().as_ref()).map_err(Status::internal)?;
+    if let Some(upgrade) =
+        mismatch(("that coordinator", version), ("this coordinator", ProgramVersion::OWN))
+    {
+        return Err(Status::failed_precondition(upgrade));
+    }
     let rules = MemberRules::read(opened.metadata())
         .map_err(|why| Status::internal(format!("its rules for storage are unreadable: {why}")))?;
     let mut reports = opened.into_inner();

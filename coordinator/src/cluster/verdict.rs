@@ -19,7 +19,6 @@ pub(super) struct Facts {
     pub(super) report: v1::MemberReport,
     /// Its clock minus that of the member that judges.
     pub(super) clock_ahead_ms: Option<i64>,
-    pub(super) level: u32,
     /// Free space below which its disk is filling.
     pub(super) disk_bytes_free_min: u64,
 }
@@ -36,7 +35,6 @@ pub(super) fn judge(
     let median = median(clocks.clone());
     let agreeing = clocks.iter().filter(|it| it.abs_diff(median) <= CLOCK_WRONG_MS).count();
     let is_date_agreed = agreeing > view.members.len() / 2;
-    let level = facts.values().map(|it| it.level).max().unwrap_or(0);
 
     let mut fleet = FleetHealth::from(view);
     fleet.clock_ms = Some(now_ms.saturating_add_signed(median));
@@ -53,18 +51,26 @@ pub(super) fn judge(
         verdict.clock_ahead_ms = facts.clock_ahead_ms.map(|ms| ms.saturating_sub(median));
         let behind =
             |lag| Problem::new(ProblemKind::Behind, &format!("it lacks {lag} log entries"), false);
-        let older = "it runs an older version; new recipe keys and --keep-results wait for it";
         let problems = [
             disk(&facts.report, bytes_needed[&member.id]).or_else(|| filling(facts)),
             verdict.clock_ahead_ms.and_then(|ms| clock(ms, is_date_agreed)),
             member.lag.filter(|lag| *lag > LAG_MAX).map(behind),
-            (facts.level < level).then(|| Problem::new(ProblemKind::Version, older, false)),
             facts.report.found_rollback.then(rollback_problem),
         ];
         verdict.problems = problems.into_iter().flatten().collect();
         member.problem = verdict.problems.iter().find(|it| it.disables).map(Problem::to_string);
     }
     fleet
+}
+
+/// Gives the members whose links have failed for their protocol number that cause, since they do run.
+pub(super) fn name_versions(fleet: &mut FleetHealth, has_other_protocol: impl Fn(u64) -> bool) {
+    let verdicts = fleet.verdicts.iter_mut().filter(|(id, _)| has_other_protocol(id.0));
+    for problem in verdicts.flat_map(|(_, verdict)| &mut verdict.problems) {
+        if problem.kind == ProblemKind::Silent {
+            problem.kind = ProblemKind::Version;
+        }
+    }
 }
 
 /// Returns the free space with which each member can work. A refused file raises it only if a
@@ -229,8 +235,10 @@ mod tests {
     }
 
     #[test]
-    fn an_older_member_is_named_and_stays_a_spare() {
-        let newer = Facts { level: 2, ..free(900) };
-        assert_eq!(outcome(&[newer, Facts::default(), newer]), (vec![2], None, 1));
+    fn a_member_of_another_number_is_named_and_is_no_spare() {
+        let mut fleet = judged(&[900, 900].map(free));
+        name_versions(&mut fleet, |id| id == 3);
+        assert!(fleet.problems().map(|(_, it)| it.kind).eq([ProblemKind::Version]));
+        assert_eq!(fleet.view.failures_tolerated(), Some(0));
     }
 }

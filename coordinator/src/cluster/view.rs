@@ -6,7 +6,7 @@ use fleetune_proto::health::FleetHealth;
 use fleetune_proto::members::{MemberId, MemberRole, MemberView, MembersView};
 use fleetune_proto::v1;
 
-use super::verdict::{Facts, judge};
+use super::verdict::{Facts, judge, name_versions};
 use crate::clock::wall_ms;
 use crate::coordinator::Coordinator;
 use crate::raft::Status;
@@ -37,14 +37,13 @@ pub(crate) fn view(coordinator: &Coordinator) -> MembersView {
 pub(crate) fn health(coordinator: &Coordinator) -> FleetHealth {
     let Coordinator { node, peers, cluster, .. } = coordinator;
     let Status { leader, members, forked, .. } = node.status();
-    let facts = members.iter().filter_map(|(id, member)| {
+    let facts = members.iter().filter_map(|(id, _)| {
         let (report, clock_ahead_ms) = match id == node.id() {
             true => (own_report(coordinator), Some(0)),
             false => (peers.report(id)?, peers.link(id)?.clock.ahead_ms()),
         };
         let disk_bytes_free_min = coordinator.rules_of(id).map_or(0, |it| it.disk_bytes_free_min);
-        let level = member.profile.level;
-        Some((MemberId(id), Facts { report, clock_ahead_ms, level, disk_bytes_free_min }))
+        Some((MemberId(id), Facts { report, clock_ahead_ms, disk_bytes_free_min }))
     });
     let facts: BTreeMap<_, _> = facts.collect();
     let report = |id| facts.get(&MemberId(id)).map(|it| it.report);
@@ -75,7 +74,9 @@ pub(crate) fn health(coordinator: &Coordinator) -> FleetHealth {
     members.sort_by(|a, b| a.address.cmp(&b.address));
     let blobs_under_replicated = peers.blob_counts().under_replicated;
     let view = MembersView { cluster: cluster.clone(), members, blobs_under_replicated };
-    judge(view, &facts, &forked, wall_ms())
+    let mut health = judge(view, &facts, &forked, wall_ms());
+    name_versions(&mut health, |id| peers.has_other_protocol(id));
+    health
 }
 
 /// Returns the URLs of all members with commas, the leader's first; `None` for a single member.

@@ -8,9 +8,6 @@ use crate::coordinator::Coordinator;
 
 /// Proposes the starts and ends that are due.
 pub(super) async fn advance(coordinator: &Coordinator, now_ms: u64) {
-    if !coordinator.logs_operations() {
-        return;
-    }
     let sessions = &coordinator.sessions;
     let changes = coordinator.state(|state| {
         plan_bookings(state, &sessions.liveness(), now_ms, |agent| sessions.location(agent))

@@ -3,12 +3,13 @@
 use fleetune_proto::v1;
 use fleetune_scheduler::state::{Effect, Job, Phase, State, StopReason};
 use fleetune_scheduler::{Liveness, sources};
+use fleetune_shared::inputs::JobInputs;
 use fleetune_shared::recipe::secrets::without_notify;
 use fleetune_shared::{AgentName, Attempt, JobId, Work};
 use v1::coordinator_message::Message;
 
 use crate::coordinator::Coordinator;
-use crate::{compat, history};
+use crate::history;
 
 /// Executes an effect. An agent that is not connected gets the same instruction when it joins
 /// again, because it follows from the state.
@@ -58,7 +59,7 @@ pub(super) fn repeat_starts(coordinator: &Coordinator, before_ms: u64) {
 }
 
 /// Builds the message that starts an attempt. Returns `None` if the attempt is obsolete, or if the
-/// agent has returned with a version that cannot read the job.
+/// agent has returned with another protocol number.
 fn start(
     state: &State,
     liveness: &Liveness,
@@ -68,8 +69,11 @@ fn start(
 ) -> Option<v1::Start> {
     let job = state.job(id).filter(|job| job.attempt == attempt)?;
     let lease = job.lease().filter(|lease| lease.agent == *agent)?;
-    let reader = state.agent(agent).filter(|agent| agent.reads(job))?;
-    let mut spec = compat::readable(reader, state.spec_for_agent(job));
+    if state.agent(agent)?.has_other_protocol() {
+        return None;
+    }
+    let mut spec = state.spec_for_agent(job);
+    spec.inputs = JobInputs(&spec.inputs).without_commits();
     if let Work::Train { recipe } = spec.work {
         spec.work = Work::Train { recipe: Box::new(without_notify(*recipe)) };
     }
@@ -78,7 +82,7 @@ fn start(
         attempt: attempt.0,
         spec: Some(spec.into()),
         checkpoint: job.checkpoint.clone().filter(|_| state.whole_job(id) == id).map(Into::into),
-        vram_bytes_limit: compat::memory_limit(reader, job.spec.common(), lease.vram_bytes).0,
+        vram_bytes_limit: lease.vram_bytes.0,
         vram_bytes_budget: Some(lease.vram_bytes_budget().0),
         pause_at: job.pause_at(),
         point: Some(history::to_wire(state.point())),

@@ -37,7 +37,6 @@ use crate::cluster;
 use crate::coordinator::Coordinator;
 use crate::error::Error;
 use crate::notify::Notifier;
-use crate::raft::ProposeError;
 use crate::registry::pipelines::Registrar;
 use crate::registry::scores;
 use crate::tasks::spawn_blocking;
@@ -204,10 +203,7 @@ impl Leader {
     /// Writes a reading of the clocks to the log, if one is due.
     async fn record_time(&self, now_ms: u64) -> Result<(), Error> {
         let coordinator = &self.coordinator;
-        if coordinator
-            .reading()
-            .is_some_and(|it| coordinator.state(|state| state.needs_reading(&it)))
-        {
+        if coordinator.state(|state| state.needs_reading(&coordinator.reading())) {
             coordinator.propose(&Command::Clock { now_ms }).await?;
         }
         Ok(())
@@ -216,9 +212,6 @@ impl Leader {
     /// Begins the histories of agents, and sends the notifications about them that are due.
     async fn watch_agents(&mut self) -> Result<(), Error> {
         let coordinator = &self.coordinator;
-        if !coordinator.logs_operations() {
-            return Ok(());
-        }
         if coordinator.state(needs_records) {
             let entry = coordinator.operation_entry(Operation::AgentRecords(RecordChange::Begin));
             coordinator.propose_entry(&entry).await?;
@@ -287,10 +280,6 @@ impl Leader {
                     // state.
                     Err(Error::Refused(refusal)) => {
                         tracing::debug!(%refusal, "a planned command is obsolete");
-                    }
-                    // The other commands do not wait for the upgrade.
-                    Err(Error::Propose(error @ ProposeError::Outdated { .. })) => {
-                        tracing::warn!(%error, "a planned command is postponed");
                     }
                     Err(error) => lost = Some(error),
                 }

@@ -11,9 +11,9 @@ use super::planned::{Proposed, propose};
 use crate::coordinator::Coordinator;
 use crate::journal::LogLine;
 
-/// Returns whether jobs move. They do not if the operator has turned that off, or a member is older.
+/// Returns whether jobs move. They do not if the operator has turned that off.
 pub(super) fn are_on(coordinator: &Coordinator) -> bool {
-    coordinator.rules.moves_jobs && coordinator.logs_level(Move::LEVEL)
+    coordinator.rules.moves_jobs
 }
 
 /// Returns the next plan.

@@ -1,8 +1,8 @@
 //! Owners' hours and measured buses on their way from the sessions to the log, from which all plans read them.
 
 use fleetune_scheduler::state::State;
-use fleetune_scheduler::state::host_links::{HOST_LINK_LEVEL, logged_host_link};
-use fleetune_scheduler::state::lent_hours::{HOURS_LEVEL, has_other_hours, reports_hours};
+use fleetune_scheduler::state::host_links::logged_host_link;
+use fleetune_scheduler::state::lent_hours::has_other_hours;
 use fleetune_scheduler::state::log::operation::Operation;
 use fleetune_shared::AgentName;
 use fleetune_shared::agent_site::AgentSite;
@@ -10,22 +10,15 @@ use fleetune_shared::agent_site::AgentSite;
 use crate::coordinator::Coordinator;
 
 /// Returns the operation that gives the log a fact of an agent's site, unless the log has it.
-type Change = fn(&State, &AgentName, Option<&AgentSite>) -> Option<Operation>;
+type Change = fn(&State, &AgentName, &AgentSite) -> Option<Operation>;
 
-/// The facts of a site, each with the level at which members read it.
-const FACTS: [(u32, Change); 2] = [(HOURS_LEVEL, other_hours), (HOST_LINK_LEVEL, other_host_link)];
+const FACTS: [Change; 2] = [other_hours, other_host_link];
 
-/// Proposes the reported facts that the log lacks, once all members read them.
+/// Proposes the reported facts that the log lacks.
 pub(super) async fn record(coordinator: &Coordinator) {
-    for (level, change) in FACTS {
-        if !coordinator.logs_level(level) {
-            continue;
-        }
+    for change in FACTS {
         let operations = coordinator.state(|state| {
-            coordinator.sessions.changes_of_sites(
-                |agent| reports_hours(state, agent),
-                |agent, site| change(state, agent, site),
-            )
+            coordinator.sessions.changes_of_sites(|agent, site| change(state, agent, site))
         });
         for operation in operations {
             let entry = coordinator.operation_entry(operation);
@@ -36,18 +29,14 @@ pub(super) async fn record(coordinator: &Coordinator) {
     }
 }
 
-fn other_hours(state: &State, agent: &AgentName, site: Option<&AgentSite>) -> Option<Operation> {
-    let hours = site.and_then(|it| it.hours.as_ref());
+fn other_hours(state: &State, agent: &AgentName, site: &AgentSite) -> Option<Operation> {
+    let hours = site.hours.as_ref();
     has_other_hours(state, agent, hours)
         .then(|| Operation::LentHours { agent: agent.clone(), hours: hours.cloned() })
 }
 
-fn other_host_link(
-    state: &State,
-    agent: &AgentName,
-    site: Option<&AgentSite>,
-) -> Option<Operation> {
-    let link = site.map(|it| it.host_link).unwrap_or_default();
+fn other_host_link(state: &State, agent: &AgentName, site: &AgentSite) -> Option<Operation> {
+    let link = site.host_link;
     (logged_host_link(state, agent)? != link)
         .then(|| Operation::HostLink { agent: agent.clone(), link })
 }

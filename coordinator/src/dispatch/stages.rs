@@ -14,8 +14,7 @@ use crate::tasks::spawn_blocking;
 /// Decides about the running pipelines. Proposes the steps with an operation, and returns the commands for all
 /// else.
 pub(super) async fn advance(coordinator: &Coordinator, now_ms: u64) -> Vec<Command> {
-    let level = coordinator.level();
-    let planned = coordinator.state(|state| steps(state, level, now_ms));
+    let planned = coordinator.state(|state| steps(state, now_ms));
     let (mut commands, mut has_changed) = (Vec::new(), false);
     for (command, operation) in planned {
         let Some(operation) = operation else {

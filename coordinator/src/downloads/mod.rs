@@ -19,7 +19,7 @@ use queue::{DownloadQueue, LinkReading};
 
 #[derive(Debug, Default)]
 pub(crate) struct Downloads {
-    /// Bytes of all blobs, also for clients and older agents, which take no turns.
+    /// Bytes of all blobs, also for clients, which take no turns.
     sent_bytes: AtomicU64,
     queue: Mutex<DownloadQueue>,
 }

@@ -23,11 +23,8 @@ use super::until::unanswered;
 use crate::cluster;
 use crate::coordinator::Coordinator;
 use crate::error::Error;
-use crate::peers::{Link, PeerChannel};
+use crate::peers::{FORWARDED, Link, PeerChannel};
 use crate::raft::{ProposeError, Status};
-
-/// Header with a [`Forwarded`] as JSON. It counts only in requests of members.
-const FORWARDED: &str = "fleetune-forwarded";
 
 /// Headers about one connection (RFC 9110 7.6.1), and those that the follower has checked.
 const NOT_FORWARDED: [&str; 8] = [
@@ -44,7 +41,7 @@ const NOT_FORWARDED: [&str; 8] = [
 /// Time in which a reply may still arrive from a leader that has just handed over.
 const LAST_REPLIES_WITHIN: Duration = Duration::from_millis(200);
 
-/// Properties of a client's connection to the follower.
+/// Properties of a client's connection to the follower. The header [`FORWARDED`] has them as JSON.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Forwarded {
     /// Name and port that the client used.

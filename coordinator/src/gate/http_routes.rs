@@ -351,8 +351,7 @@ The reply is the sweep, with the `warnings` of the change.",
             rule: STOP_SWEEP,
             text: "\
 It does what [`sweep stop`](cli.md#fleetune-sweep-stop) does, and leaves a sweep that has ended as it is.
-The reply has the name in `stopped`, and comes before the trials have ended.
-The request is refused while a coordinator is older than 0.7.0.",
+The reply has the name in `stopped`, and comes before the trials have ended.",
         },
         RouteRow {
             heading: "Stop a pipeline",

@@ -1,7 +1,9 @@
 //! The one place that every gRPC and HTTP request passes.
 //!
 //! ```text
-//!   request ─▶ rule of its route ─▶ origin ─▶ leader? ─▶ identity ─▶ rate ─▶ role ─▶ handler
+//!   request
+//!      ▼
+//!   protocol ─▶ rule of a route ──▶ origin ─▶ leader? ─▶ identity ─▶ rate ─▶ role ─▶ handler
 //!                                     │         │           └─────────┴───────┴────────┴─▶ audit log
 //!                                     ▼         └─ another member ─▶ forward ─▶ the leader's gate
 //!                                 audit log
@@ -19,6 +21,7 @@ mod protocol;
 mod routes;
 mod sender;
 mod until;
+mod version;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -32,6 +35,7 @@ use axum::http::request::Parts;
 use axum::middleware::{self, Next};
 use axum::response::Response;
 use fleetune_proto::members::MEMBERS_HEADER;
+use fleetune_proto::protocol::GREETING_PATH;
 use fleetune_proto::tls::Remote;
 use tokio::time::timeout;
 
@@ -67,8 +71,15 @@ async fn pass(
     request: Request,
     next: Next,
 ) -> Response {
+    // The greeting tells nothing of the fleet, and needs no leader.
+    if request.uri().path() == GREETING_PATH {
+        return next.run(request).await;
+    }
     let (parts, body) = request.into_parts();
     let method = parts.uri.path().strip_prefix(GRPC_PREFIX);
+    if let Some(Err(error)) = method.map(|it| version::require_protocol(it, &parts.headers)) {
+        return Protocol::Grpc.error(error);
+    }
     let pattern = parts.extensions.get::<MatchedPath>().map(MatchedPath::as_str);
     let rule = match method {
         Some(method) => routes::grpc(method),

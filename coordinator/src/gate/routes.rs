@@ -158,8 +158,8 @@ pub(super) fn grpc(method: &str) -> Option<Rule> {
 
         "Hub/Check" | "Hub/Fetch" => allow(Open::Users(Submitter), "fetch models"),
 
-        "Fleet/ListJobs" | "Fleet/Queue" | "Fleet/GetJobs" | "Fleet/Overview"
-        | "JobViews/ListJobs" | "JobViews/Queue" | "JobViews/GetJobs" => read("list jobs"),
+        "Fleet/ListJobs" | "Fleet/Queue" | "Fleet/GetJobs" | "JobViews/ListJobs"
+        | "JobViews/Queue" | "JobViews/GetJobs" => read("list jobs"),
         "Fleet/WatchJobs" | "JobViews/WatchJobs" => read("watch jobs"),
         "Fleet/Compare" => read("compare jobs"),
         "Fleet/Plan" => read("plan jobs"),

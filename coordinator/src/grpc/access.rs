@@ -72,7 +72,7 @@ impl Access {
         // A stranger's request must not reach the log.
         coordinator.try_out(admit.clone())?;
         let mut entry = coordinator.entry(admit);
-        if is_temporary && coordinator.logs_operations() {
+        if is_temporary {
             let expect = TemporaryChange::Expect { agent: agent.clone() };
             entry = Operation::Temporary(expect).beside(entry);
         }

@@ -3,9 +3,11 @@
 use std::sync::Arc;
 
 use fleetune_proto::convert::json::{from_json, to_json};
+use fleetune_proto::protocol::version_in;
 use fleetune_proto::v1::{self, agent_sites_server};
 use fleetune_scheduler::state::host_links::host_bytes_of_programs;
 use fleetune_shared::agent_site::AgentSite;
+use fleetune_shared::protocol::{ProgramVersion, mismatch};
 
 use super::service::{Call, Reply, service};
 use crate::coordinator::Coordinator;
@@ -27,6 +29,11 @@ impl AgentSites {
         let of_programs = |used| self.0.state(|it| host_bytes_of_programs(it, &site.agent, used));
         site.host_link.programs_bytes = site.host_bytes_used.and_then(of_programs);
         self.0.sessions.expect_site(site);
-        Ok(to_json(&()))
+        let version = version_in(call.metadata.as_ref()).map_err(Error::Invalid)?;
+        // Agents of every version write this error to their log, and open their session all the same.
+        match mismatch(("the agent", version), ("the coordinator", ProgramVersion::OWN)) {
+            Some(upgrade) => Err(Error::Invalid(format!("it gets no new job, because {upgrade}"))),
+            None => Ok(to_json(&())),
+        }
     }
 }

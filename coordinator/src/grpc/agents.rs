@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use fleetune_proto::allocation::{Departure, allocation_of};
 use fleetune_proto::convert::gpu_location::gpu_location_of;
 use fleetune_proto::health::clock_difference;
+use fleetune_proto::protocol::version_in;
 use fleetune_proto::v1::{
     self, agent_message::Message as Incoming, agents_server, coordinator_message::Message,
 };
@@ -48,6 +49,7 @@ impl Agents {
     ) -> Reply<Stream<v1::CoordinatorMessage>> {
         let Call { caller, request: mut stream, metadata } = call;
         let allocation = allocation_of(&metadata).map_err(Error::Invalid)?;
+        let protocol = version_in(metadata.as_ref()).map_err(Error::Invalid)?.protocol;
         let first = tokio::time::timeout(HELLO_TIMEOUT, stream.message()).await;
         let first = match first {
             Ok(Ok(Some(v1::AgentMessage { message: Some(Incoming::Hello(hello)) }))) => Ok(hello),
@@ -99,16 +101,16 @@ impl Agents {
             agent: hello.name,
             key_hash: hello.key_hash,
             instance: hello.instance,
-            offer: coordinator.loggable(hello.offer),
+            offer: hello.offer,
             active: hello.active,
             version: hello.version,
+            protocol,
             now_ms: coordinator.clock.now_ms(),
         };
-        let reading = coordinator.reading().map(|it| it.of_agent(silent_ms, hello.ran_ms));
-        let mut join = coordinator.state(|state| state.decide(join)).timed(reading);
-        if coordinator.logs_operations()
-            && let Some(operation) =
-                coordinator.state(|state| beside_join(state, &session.agent, allocation))
+        let reading = coordinator.reading().of_agent(silent_ms, hello.ran_ms);
+        let mut join = coordinator.state(|state| state.decide(join)).timed(Some(reading));
+        if let Some(operation) =
+            coordinator.state(|state| beside_join(state, &session.agent, allocation))
         {
             join = coordinator.with_machine(&session.agent, operation).beside(join);
         }
@@ -429,7 +431,6 @@ impl SessionTask {
             return Ok(());
         }
         let (agent, offer) = (&self.session.agent, read_offer(offer, &self.offset)?);
-        let offer = self.coordinator.loggable(offer);
         let known = self.coordinator.state(|state| state.agent(agent).map(|a| a.offer.clone()));
         let changed = known.is_none_or(|known| {
             let (before, now) = (known.vram_bytes_foreign, offer.vram_bytes_foreign);
@@ -442,9 +443,7 @@ impl SessionTask {
         let command = Command::Offer { agent: agent.clone(), offer };
         match self.coordinator.propose(&command).await {
             // The next heartbeat contains the offer again.
-            Ok(_) | Err(Error::Propose(ProposeError::DiskFull | ProposeError::Outdated { .. })) => {
-                Ok(())
-            }
+            Ok(_) | Err(Error::Propose(ProposeError::DiskFull)) => Ok(()),
             Err(error) => Err(error),
         }
     }

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use fleetune_proto::convert::json::{from_json, to_json};
 use fleetune_proto::v1::{self, autoscalers_server};
-use fleetune_scheduler::state::agents::autoscalers::Autoscaler;
 use fleetune_scheduler::state::log::operation::Operation;
 use fleetune_scheduler::state::transitions::announcements::announced;
 use fleetune_shared::UserName;
@@ -33,9 +32,6 @@ impl Autoscalers {
         }
         let said: Announcement = from_json(&call.request)?;
         call.caller.set_subject(&said.name);
-        if !self.0.logs_level(Autoscaler::LEVEL) {
-            return Err(Error::Invalid("announcements need 0.6.0 on all coordinators".into()));
-        }
         let user = call.caller.user().map_or("", UserName::as_str);
         let autoscaler = announced(&self.0.present_state(), user, said).map_err(Error::Invalid)?;
         // A repeated request does no harm, so it needs no receipt.

@@ -45,11 +45,8 @@ impl Backups {
         if cluster != self.0.cluster {
             return Err(Error::Invalid("the backup is of another fleet".into()));
         }
-        if self.0.reading().is_some() {
-            let clock = Command::Clock { now_ms: self.0.clock.now_ms() };
-            let entry = self.0.entry(clock).with_backup(taken_ms);
-            self.0.propose_entry(&entry).await?;
-        }
+        let clock = Command::Clock { now_ms: self.0.clock.now_ms() };
+        self.0.propose_entry(&self.0.entry(clock).with_backup(taken_ms)).await?;
         Ok(time(&self.0))
     }
 
@@ -60,5 +57,5 @@ impl Backups {
 
 fn time(coordinator: &Coordinator) -> v1::BackupTime {
     let taken_ms = coordinator.state(State::backup_ms);
-    v1::BackupTime { is_recorded: coordinator.reading().is_some(), taken_ms }
+    v1::BackupTime { taken_ms }
 }

@@ -21,7 +21,6 @@ use tonic::{Response, Status};
 use super::access::{agent_name, user_name};
 use super::service::{Call, Reply, service};
 use super::{ANSWERS_WAITING_MAX, Stream, admission, removal, watch};
-use crate::compat;
 use crate::coordinator::Coordinator;
 use crate::error::Error;
 use crate::replication::Removed;
@@ -134,7 +133,6 @@ service!(fleet_server::Fleet for Fleet {
     list_jobs(v1::ListJobsRequest) -> v1::ListJobsReply => Extended::into_released;
     queue(v1::QueueRequest) -> v1::ListJobsReply => Extended::into_released;
     list_agents(v1::ListAgentsRequest) -> v1::ListAgentsReply;
-    overview(v1::OverviewRequest) -> v1::Overview;
     get_job(v1::JobRequest) -> v1::Job => Extended::into_released;
     get_jobs(v1::GetJobsRequest) -> v1::GetJobsReply => Extended::into_released;
     compare(v1::CompareRequest) -> v1::CompareReply;
@@ -205,10 +203,6 @@ impl Fleet {
         let agents = self.read(&call.caller, |views| views.agents()).await?;
         let agents = agents.into_iter().map(|agent| agent.into_released().into()).collect();
         Ok(v1::ListAgentsReply { agents })
-    }
-
-    async fn overview(&self, call: Call<v1::OverviewRequest>) -> Reply<v1::Overview> {
-        self.read(&call.caller, compat::overview).await
     }
 
     async fn get_job(&self, call: Call<v1::JobRequest>) -> Reply<Extended<v1::Job>> {

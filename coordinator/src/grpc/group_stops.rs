@@ -4,13 +4,11 @@ use std::sync::Arc;
 
 use fleetune_proto::convert::json::{from_json, to_json};
 use fleetune_proto::v1::{self, group_stops_server};
-use fleetune_shared::group_stop::{GroupStopReply, GroupStopRequest};
+use fleetune_shared::group_stop::GroupStopRequest;
 use fleetune_shared::view_query::GroupKind;
 
 use super::service::{Call, Reply, service};
 use crate::coordinator::Coordinator;
-use crate::error::Error;
-use crate::raft::ProposeError;
 use crate::requests::group_stops;
 
 pub(super) struct GroupStops(pub(super) Arc<Coordinator>);
@@ -31,12 +29,7 @@ impl GroupStops {
 
     async fn stop(&self, kind: GroupKind, call: Call<v1::Json>) -> Reply<v1::Json> {
         let GroupStopRequest { name } = from_json(&call.request)?;
-        let is_accepted = match group_stops::stop(&self.0, &call.caller, kind, &name).await {
-            Ok(()) => true,
-            // The client then stops the group with released requests.
-            Err(Error::Propose(ProposeError::Outdated { .. })) => false,
-            Err(error) => return Err(error),
-        };
-        Ok(to_json(&GroupStopReply { is_accepted }))
+        group_stops::stop(&self.0, &call.caller, kind, &name).await?;
+        Ok(to_json(&()))
     }
 }

@@ -41,6 +41,7 @@ mod watch;
 use std::sync::Arc;
 use std::time::Duration;
 
+use fleetune_proto::protocol::Greeter;
 use fleetune_proto::tls::Acceptor;
 use fleetune_proto::v1::access_server::AccessServer;
 use fleetune_proto::v1::accounting_server::AccountingServer;
@@ -139,6 +140,7 @@ pub(crate) async fn serve(
     let routes = Routes::from(page.merge(crate::serving::router(api.clone())))
         .add_service(JudgesServer::new(judges::Judges(api)))
         .add_service(ServingServer::new(serving::Serving(Arc::clone(&coordinator))))
+        .add_service(Greeter)
         .add_service(loops)
         .add_service(access)
         .add_service(AccountingServer::new(accounting::Accounting(Arc::clone(&coordinator))))

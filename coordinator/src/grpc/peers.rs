@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use fleetune_proto::protocol::set_own_version;
 use fleetune_proto::v1::{self, peers_server};
 use tokio::sync::{Mutex, mpsc};
 use tonic::{Response, Status, Streaming};
@@ -83,6 +84,7 @@ impl Peers {
             }
         });
         let mut response = Response::new(Stream::new(receiver));
+        set_own_version(response.metadata_mut().as_mut());
         if let Some(rules) = self.coordinator.rules_of(self.coordinator.node.id()) {
             rules.write(response.metadata_mut());
         }

@@ -132,10 +132,10 @@ impl Handler {
             .map_err(|_| Error::TooSlow("replies were not read in time".into()))
     }
 
-    /// Returns the message for a job that the agent's version cannot read.
-    fn too_old(&self, job: JobId, why: String) -> String {
-        self.coordinator.state(|state| match state.agent(&self.agent).zip(state.job(job)) {
-            Some((agent, job)) => format!("{} ({why})", agent.cannot_read(job)),
+    /// Returns the message for a job that the agent has declined.
+    fn declined(&self, why: String) -> String {
+        self.coordinator.state(|state| match state.agent(&self.agent) {
+            Some(agent) => format!("agent `{}` {} ({why})", agent.name, agent.why_declined()),
             // The state refuses such a report.
             None => why,
         })
@@ -149,7 +149,7 @@ impl Handler {
     ) -> Result<(), Error> {
         let mut report = match read_report(change)? {
             Report::Unreadable { message } => {
-                Report::Unreadable { message: self.too_old(job, message) }
+                Report::Unreadable { message: self.declined(message) }
             }
             report => report,
         };
@@ -195,10 +195,6 @@ fn refusal_of(error: &Error) -> v1::AckRefusal {
     }
 }
 
-/// Start of the error message with which agents up to version 0.1.0 report a job that they cannot
-/// read. They report it as an input error, which would end the job.
-const UNREADABLE: &str = "the job as it reached agent ";
-
 fn read_report(change: Option<Change>) -> Result<Report, Error> {
     let missing = |name: &str| Error::Invalid(format!("the report's {name} is missing"));
     let artifact = |artifact: v1::Artifact| Artifact::try_from(artifact).map_err(Error::from);
@@ -220,9 +216,6 @@ fn read_report(change: Option<Change>) -> Result<Report, Error> {
             let vram_bytes_peak = peak(failed.memory_bytes_peak, failed.peak_source)?;
             match kind {
                 FailureKind::OutOfMemory => Report::OutOfMemory { message, vram_bytes_peak },
-                FailureKind::Input if message.starts_with(UNREADABLE) => {
-                    Report::Unreadable { message }
-                }
                 kind => Report::Failed { kind, message, vram_bytes_peak },
             }
         }

@@ -22,9 +22,6 @@ pub(crate) enum ProposeError {
         "the coordinator's disk is full: it accepts no changes until there is free space again; `fleetune job remove` frees some"
     )]
     DiskFull,
-    /// The command was not accepted.
-    #[error("not all coordinators can read {cause} yet; upgrade or remove {members}")]
-    Outdated { cause: String, members: String },
     /// The command may or may not be applied.
     #[error("the outcome of the request is unknown, repeat it with the same request id")]
     Unknown,

@@ -41,15 +41,11 @@ pub(crate) struct Proposal<C> {
     pub(crate) entry: Vec<u8>,
     /// The command decoded from `entry`. If it is `None`, the entry is decoded when it is applied.
     pub(crate) command: Option<C>,
-    /// Level that every member must be able to read.
-    pub(crate) level: u32,
-    /// Part of the command that has this level, for messages.
-    pub(crate) level_cause: Option<String>,
 }
 
 impl<C> From<Vec<u8>> for Proposal<C> {
     fn from(entry: Vec<u8>) -> Self {
-        Self { entry, command: None, level: 0, level_cause: None }
+        Self { entry, command: None }
     }
 }
 

@@ -13,14 +13,12 @@ use super::machine::MachineError;
 /// Maximum number of members. Each has a link to every other, and a copy of every blob.
 pub const MEMBERS_MAX: usize = 9;
 
-/// Properties of a member's process.
+/// Properties of a member's process. Stored ones may have further keys, which mean nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Profile {
     /// URL at which the others reach it; empty until a second member joins.
     pub(crate) address: String,
     pub(crate) version: String,
-    /// Highest level of entries that it can read.
-    pub(crate) level: u32,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -97,10 +95,6 @@ pub(crate) enum MemberRefusal {
     LastVoter,
     #[error("a fleet has at most {MEMBERS_MAX} coordinators; remove one first")]
     TooMany,
-    #[error(
-        "this version cannot read the fleet's log; upgrade it to that of the other coordinators"
-    )]
-    Outdated,
 }
 
 impl Members {
@@ -148,20 +142,6 @@ impl Members {
         self.founder
     }
 
-    /// Returns the highest level of entries that all members can read.
-    pub(crate) fn level(&self) -> u32 {
-        self.members.values().map(|member| member.profile.level).min().unwrap_or(0)
-    }
-
-    /// Lists the members that cannot read a level, for a message.
-    pub(super) fn describe_below(&self, level: u32) -> String {
-        let older = self.iter().filter(|(_, member)| member.profile.level < level);
-        let describe = |(id, Member { profile, .. }): (u64, &Member)| {
-            format!("{} (version {} at `{}`)", MemberId(id), profile.version, profile.address)
-        };
-        older.map(describe).collect::<Vec<_>>().join(", ")
-    }
-
     /// Returns those of the changes that would have an effect, or the first refusal.
     pub(crate) fn effective(
         &self,
@@ -198,9 +178,6 @@ impl Members {
                 if self.members.len() >= MEMBERS_MAX {
                     return Err(MemberRefusal::TooMany);
                 }
-                if profile.level < self.level() {
-                    return Err(MemberRefusal::Outdated);
-                }
                 self.members.insert(id, Member { profile, is_voter: false });
                 step(ConfChangeType::AddLearnerNode, id)
             }
@@ -231,14 +208,10 @@ impl Members {
 mod tests {
     use super::*;
 
-    fn profile(level: u32) -> Profile {
-        Profile { level, ..Profile::default() }
-    }
-
     #[test]
     fn an_update_names_only_a_known_address() {
         for (address, end) in [("", "version 1.2.3"), ("http://a", "version 1.2.3 at `http://a`")] {
-            let profile = Profile { address: address.into(), version: "1.2.3".into(), level: 1 };
+            let profile = Profile { address: address.into(), version: "1.2.3".into() };
             let text = MemberChange::Update { id: 1, profile }.to_string();
             assert!(text.ends_with(end), "{text}");
         }
@@ -246,8 +219,8 @@ mod tests {
 
     #[test]
     fn changes_can_be_repeated_and_an_id_is_used_once() {
-        let mut members = Members::founded_by(1, profile(1));
-        let add = MemberChange::AddLearner { id: 2, profile: profile(1) };
+        let mut members = Members::founded_by(1, Profile::default());
+        let add = MemberChange::AddLearner { id: 2, profile: Profile::default() };
         for change in [add.clone(), MemberChange::Promote { id: 2 }, MemberChange::Remove { id: 1 }]
         {
             assert!(members.apply(change.clone()).unwrap().is_some());
@@ -255,20 +228,27 @@ mod tests {
         }
         assert_eq!(members.apply(add), Ok(None), "a late retry does not demote a voter");
         assert_eq!(members.conf_state(), ConfState::from((vec![2], vec![])));
-        let again = MemberChange::AddLearner { id: 1, profile: profile(1) };
+        let again = MemberChange::AddLearner { id: 1, profile: Profile::default() };
         assert_eq!(members.apply(again), Err(MemberRefusal::Removed(1)));
         assert_eq!(members.apply(MemberChange::Remove { id: 2 }), Err(MemberRefusal::LastVoter));
         assert_eq!(members.apply(MemberChange::Promote { id: 7 }), Err(MemberRefusal::Unknown(7)));
     }
 
     #[test]
-    fn no_member_joins_below_the_level_of_the_log_or_beyond_the_limit() {
-        let mut members = Members::founded_by(1, profile(2));
+    fn no_member_joins_beyond_the_limit() {
+        let mut members = Members::founded_by(1, Profile::default());
         let mut add =
-            |id, level| members.apply(MemberChange::AddLearner { id, profile: profile(level) });
-        assert_eq!(add(2, 1), Err(MemberRefusal::Outdated));
-        assert!((2..=9).all(|id| add(id, 3).is_ok()));
-        assert_eq!(add(10, 3), Err(MemberRefusal::TooMany));
-        assert_eq!(members.level(), 2);
+            |id| members.apply(MemberChange::AddLearner { id, profile: Profile::default() });
+        assert!((2..=9).all(|id| add(id).is_ok()));
+        assert_eq!(add(10), Err(MemberRefusal::TooMany));
+    }
+
+    #[test]
+    fn a_stored_change_with_a_level_is_read() {
+        let stored =
+            r#"{"change":"update","id":1,"profile":{"address":"","version":"0.8.0","level":6}}"#;
+        let profile = Profile { address: String::new(), version: "0.8.0".into() };
+        let read: MemberChange = serde_json::from_str(stored).unwrap();
+        assert_eq!(read, MemberChange::Update { id: 1, profile });
     }
 }

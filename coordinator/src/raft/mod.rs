@@ -17,7 +17,6 @@ mod consensus;
 #[cfg(test)]
 mod crash;
 mod error;
-mod levels;
 mod lineage;
 mod logger;
 mod machine;

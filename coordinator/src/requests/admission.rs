@@ -45,7 +45,6 @@ impl Valid {
         caller: &Caller,
         request: RequestId,
         (annotated, trial_tests): (AnnotatedSubmission, &[TrialTests]),
-        level: u32,
         now_ms: u64,
     ) -> Result<Self, Error> {
         let AnnotatedSubmission { submission, mut annotations } = annotated;
@@ -103,8 +102,7 @@ impl Valid {
                         require_named(state, caller, spec)?;
                     }
                 }
-                let Admitted { spec, parts, .. } =
-                    pipeline_with_tests(state, spec, trial_tests, level)?;
+                let Admitted { spec, parts, .. } = pipeline_with_tests(state, spec, trial_tests)?;
                 state.require_pipeline_priority(&spec)?;
                 (Command::StartPipeline { request, spec: Box::new(spec), now_ms }, parts)
             }

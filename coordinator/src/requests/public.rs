@@ -169,8 +169,13 @@ pub(super) fn explanation(job: &Job, why: Explanation) -> Explanation {
 pub(super) fn agent(mut agent: AgentDetails) -> AgentDetails {
     // The booking is already as its reader may see it. The host memory of other programs is public, as their
     // memory on the GPU is.
-    let AgentExtras { temporary: _, booking: _, relative_speed: _, host_link: _ } =
-        &mut agent.extras;
+    let AgentExtras {
+        temporary: _,
+        booking: _,
+        relative_speed: _,
+        host_link: _,
+        needed_upgrade: _,
+    } = &mut agent.extras;
     // Any user who knows the hash of a file can name it in a job.
     agent.offer.blobs_cached.clear();
     agent

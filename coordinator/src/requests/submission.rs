@@ -1,7 +1,7 @@
 //! The one way from a submission to the log, for gRPC and the page.
 //!
 //! ```text
-//!   Submission ─▶ admission ─▶ preflight ─▶ disk, size, files, level ─┬─▶ submit: the log
+//!   Submission ─▶ admission ─▶ preflight ─▶ disk, size, files ────────┬─▶ submit: the log
 //!                                                                     └─▶ dry run: a copy of the state
 //! ```
 
@@ -10,7 +10,6 @@ use std::sync::Arc;
 
 use fleetune_proto::client::Remarks;
 use fleetune_scheduler::explain::awaited_permission;
-use fleetune_scheduler::state::group_stop::GroupStop;
 use fleetune_scheduler::state::log::operation::Operation;
 use fleetune_scheduler::state::pipeline_control::PipelineOperation;
 use fleetune_scheduler::state::{Command, Reply, Submitted};
@@ -79,20 +78,11 @@ async fn check(
         matches!(&submission.submission, Submission::Jobs(jobs) if jobs.len() <= INLINE_JOBS_MAX);
     let (sender, now_ms) = (caller.clone(), coordinator.clock.now_ms());
     let admit = move |coordinator: &Coordinator| {
-        let level = coordinator.level();
         coordinator.state(|state| {
-            let mut valid = Valid::new(
-                state,
-                &sender,
-                request.clone(),
-                (submission, &trial_tests),
-                level,
-                now_ms,
-            )?;
-            if coordinator.logs_level(pruning::LEVEL) {
-                pruning::set_default(&mut valid.command)
-                    .map_err(|why| Error::Invalid(why.to_string()))?;
-            }
+            let mut valid =
+                Valid::new(state, &sender, request.clone(), (submission, &trial_tests), now_ms)?;
+            pruning::set_default(&mut valid.command)
+                .map_err(|why| Error::Invalid(why.to_string()))?;
             let (earlier, mut warnings) = (state.earlier_reply(&valid.command), Vec::new());
             if let (Command::StartPipeline { spec, .. }, Some(stage), None) =
                 (&valid.command, &register, &earlier)
@@ -108,14 +98,9 @@ async fn check(
             let of_job = |job| awaited_permission(state, job);
             let of_parts = valid.parts.iter().map(|part| part.jobs.iter().find_map(of_job));
             let awaited = valid.jobs().iter().map(of_job).chain(of_parts).collect();
-            let may_fill = |user: &str| sender.owns(user) && coordinator.logs_operations();
-            let mut filling = fill(state, &valid.command, &sender.retried_jobs()?, may_fill);
-            if coordinator.logs_level(fleetune_scheduler::sweep::stopped::LEVEL) {
-                filling = filling.map(|it| replacing(state, it));
-            }
-            if coordinator.logs_level(GroupStop::LEVEL) {
-                filling = filling.map(|it| reopening_cancelled(state, it));
-            }
+            let may_fill = |user: &str| sender.owns(user);
+            let filling = fill(state, &valid.command, &sender.retried_jobs()?, may_fill);
+            let filling = filling.map(|it| reopening_cancelled(state, replacing(state, it)));
             let operation = filling.or_else(|| further_stages(request, trial_tests, register));
             let of_trainer =
                 valid.offloading_warning().into_iter().chain(valid.streaming_warning(state));

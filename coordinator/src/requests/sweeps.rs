@@ -26,9 +26,7 @@ pub(crate) async fn apply(
     let _pinned = match (change, once::receipt(coordinator, caller)) {
         (SweepChange::Extend { trials }, None) => {
             let pinned = require_extensible(coordinator, &name, trials).await?;
-            if coordinator.logs_operations()
-                && let Some(keep) = coordinator.state(|state| keep_pipelines(state, &name))
-            {
+            if let Some(keep) = coordinator.state(|state| keep_pipelines(state, &name)) {
                 Box::pin(coordinator.propose_entry(&coordinator.operation_entry(keep))).await?;
             }
             Some(pinned)

@@ -399,7 +399,11 @@ impl<'a> Views<'a> {
         let booking = self.bookings(self.state.booking_on(&view.name)).pop();
         let speed = self.state.agent(&view.name).and_then(|it| relative_speed(&self.state, it));
         let host_link = logged_host_link(&self.state, &view.name).unwrap_or_default();
-        Open::new(view, AgentExtras { temporary, booking, relative_speed: speed, host_link })
+        let needed_upgrade =
+            self.state.agent(&view.name).and_then(fleetune_scheduler::state::Agent::needed_upgrade);
+        let extras =
+            AgentExtras { temporary, booking, relative_speed: speed, host_link, needed_upgrade };
+        Open::new(view, extras)
     }
 
     /// Returns the views of all agents.

@@ -98,7 +98,7 @@ async fn request(
         point: files.map(|mark| history::to_wire(mark.point)),
         cluster,
     };
-    ask(join, request).await.map_err(|error| failed(explain(error)))
+    ask(join, request).await.map_err(|error| failed(error.message))
 }
 
 /// Returns why the token does not fit the addresses, if it does not.
@@ -160,14 +160,5 @@ async fn ask(
             }
             reply => return reply,
         }
-    }
-}
-
-fn explain(error: ClientError) -> String {
-    match error.code {
-        ErrorCode::Internal if error.hint.is_some() => {
-            format!("{error}; a coordinator of an earlier release must be upgraded first")
-        }
-        _ => error.message,
     }
 }

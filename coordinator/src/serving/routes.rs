@@ -14,7 +14,6 @@ use axum::{Extension, Json, Router};
 use fleetune_proto::v1;
 use fleetune_scheduler::serving::NameError;
 use fleetune_scheduler::serving::model::{ModelOrigin, ServedModel};
-use fleetune_scheduler::serving::sizing::takes_body;
 use fleetune_shared::limits::REQUEST_BODY_BYTES_MAX;
 use fleetune_shared::stored_responses::{COORDINATOR_STORE_BYTES, StoredResponses};
 use fleetune_shared::{ByteSize, Endpoint};
@@ -162,13 +161,6 @@ pub(super) async fn complete(
         let sent = record.sent(tunnel.server(), turn);
         if !tunnel.knows(endpoint) {
             return Err(ApiError::outdated_agent(endpoint.path()));
-        }
-        let (server, _) = tunnel.server();
-        if coordinator.state(|state| target.is_too_new_for(state, server)) {
-            return Err(ApiError::outdated_agent("the adapter's prompt format"));
-        }
-        if !coordinator.state(|state| takes_body(state, server, body.len())) {
-            return Err(ApiError::outdated_agent("images, or a body of this size"));
         }
         // A running job may have replaced its checkpoint while the server started.
         target = Some(resolve()?).filter(|now| now.base == target.base).unwrap_or(target);

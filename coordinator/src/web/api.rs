@@ -283,7 +283,7 @@ pub(super) async fn ask(
     }
     let row = format!("{}\n", json!({"question": question}));
     let mut data = Vec::new();
-    for (name, content) in eval_setting_files(options.map(Value::Object), &[], false) {
+    for (name, content) in eval_setting_files(options.map(Value::Object), &[]) {
         data.push(data_input(&visit, name, content.to_string()).await?);
     }
     data.push(data_input(&visit, "question.jsonl", row).await?);

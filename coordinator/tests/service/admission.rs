@@ -8,7 +8,7 @@ use fleetune_shared::inputs::JobInputs;
 use fleetune_shared::sweep::recipe_of_sweep;
 use fleetune_shared::{
     ArtifactKind, BlobHash, ByteSize, Device, EvalSpec, InputRole, InputSlot, JobId, JobSpec,
-    Limits, LimitsChange, MergeSpec, Offer, PipelineSpec, Prospect, Recipe, RequestId, StageNeed,
+    Limits, LimitsChange, MergeSpec, PipelineSpec, Prospect, Recipe, RequestId, StageNeed,
     StageSpec, StageWork, Submission, SweepInputs, SweepSpec, Work,
 };
 
@@ -49,7 +49,7 @@ async fn assert_refused(client: &Client, submission: Submission, expected: &str)
 }
 
 async fn warnings_of(client: &Client, submission: Submission) -> String {
-    client.check(submission).await.unwrap().unwrap().warnings.join("\n")
+    client.check(submission).await.unwrap().warnings.join("\n")
 }
 
 async fn assert_warned(client: &Client, submission: Submission, expected: &str) {
@@ -138,7 +138,7 @@ async fn the_inputs_of_released_clients_and_of_earlier_stages_are_enough() {
     unsent.inputs[0].file.blob = BlobHash([7; 32]);
     let unsent = Submission::Jobs(vec![unsent]);
     assert_eq!(client.check(unsent.clone()).await.unwrap_err().code, ErrorCode::NotFound);
-    client.without_preflight().check(unsent).await.unwrap().unwrap();
+    client.without_preflight().check(unsent).await.unwrap();
     rig.stop().await;
 }
 
@@ -166,11 +166,11 @@ async fn a_swept_key_that_chooses_files_needs_inputs_for_each_value() {
 async fn a_dry_run_names_the_cause_for_each_job_trial_and_stage() {
     use Prospect::{AbovePriorityLimit, AwaitsPermission, FitsNoGpu, Queued};
     let (rig, client, plain) = fleet().await;
-    let _agent = FakeAgent::offering(&rig, Offer { trains_online: true, ..offer(GIB) }).await;
+    let _agent = FakeAgent::offering(&rig, offer(GIB)).await;
     let set = Limits { priority_max: Some(5), ..Limits::default() };
     client.change_limits(LimitsChange { set, ..LimitsChange::default() }).await.unwrap();
     let check = async |submission, expected: &[Prospect]| {
-        let run = client.check(submission).await.unwrap().unwrap();
+        let run = client.check(submission).await.unwrap();
         assert_eq!(run.jobs.iter().map(|job| job.prospect).collect::<Vec<_>>(), expected);
         run
     };
@@ -209,16 +209,13 @@ async fn a_dry_run_names_the_cause_for_each_job_trial_and_stage() {
 }
 
 #[tokio::test]
-async fn releases_without_reward_models_do_not_take_a_templates_record_for_an_adapter() {
+async fn the_record_of_a_template_is_not_taken_for_an_adapter() {
     let (rig, client, plain) = fleet().await;
-    let mut agent = FakeAgent::offering(&rig, Offer { trains_online: false, ..offer(GIB) }).await;
     let job = variant(&plain, "chat_template_path: t", &[(Model, InputSlot::TEMPLATE_FILE)]);
     let mut sent_back = job.clone();
     sent_back.inputs[3].role = Adapter;
     let id = submit(&client, "one", sent_back).await.unwrap();
     assert_eq!(client.job(id).await.unwrap().inputs, job.inputs);
-    let started = JobSpec::try_from(agent.started().await.spec.unwrap()).unwrap();
-    assert_eq!(started.inputs, job.inputs[..3]);
 
     let mut other_model = job;
     other_model.inputs.retain(|input| !input.is_model_template());

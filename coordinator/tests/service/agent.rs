@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use fleetune_proto::Client;
 use fleetune_proto::allocation::set_allocation;
+use fleetune_proto::protocol::set_own_version;
 use fleetune_proto::v1::{
     self, agent_message, agents_client::AgentsClient, coordinator_message::Message, report::Change,
 };
@@ -11,6 +12,7 @@ use fleetune_shared::{Artifact, ByteSize, Device, Gpu, Offer, StepMetrics, Train
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::task::AbortOnDropHandle;
+use tonic::metadata::MetadataMap;
 use tonic::{Status, Streaming};
 
 use crate::rig::{GIB, Rig};
@@ -81,12 +83,14 @@ impl FakeAgent {
         Self::greet(client, hello).await
     }
 
-    /// Joins as another version of Fleetune.
-    pub(crate) async fn of_version(rig: &Rig, name: &str, version: &str) -> Self {
-        let (name, key, version) = (name.into(), "secret".into(), version.into());
+    /// Joins as an agent of version 0.8.0, which sends no protocol number.
+    pub(crate) async fn unnumbered(rig: &Rig, name: &str, active: &[(u64, u32)]) -> Self {
+        let (name, key, version) = (name.into(), "secret".into(), "0.8.0".into());
+        let active =
+            active.iter().map(|&(job, attempt)| v1::ActiveAttempt { job, attempt }).collect();
         let offer = Some(offer(GIB).into());
-        let hello = v1::Hello { name, key, version, offer, ..v1::Hello::default() };
-        Self::greet(&rig.client(), hello).await.unwrap()
+        let hello = v1::Hello { name, key, version, offer, active, ..v1::Hello::default() };
+        Self::open(MetadataMap::new(), &rig.client(), hello).await.unwrap()
     }
 
     /// Joins with an offer of its own.
@@ -107,14 +111,21 @@ impl FakeAgent {
         client: &Client,
         hello: v1::Hello,
     ) -> Result<Self, Status> {
+        let mut headers = MetadataMap::new();
+        set_own_version(headers.as_mut());
+        if let Some(allocation) = allocation {
+            set_allocation(&mut headers, allocation);
+        }
+        Self::open(headers, client, hello).await
+    }
+
+    async fn open(headers: MetadataMap, client: &Client, hello: v1::Hello) -> Result<Self, Status> {
         let (sender, receiver) = mpsc::channel(64);
         let message = Some(agent_message::Message::Hello(hello));
         sender.send(v1::AgentMessage { message }).await.unwrap();
         let mut client = AgentsClient::new(client.channel());
         let mut request = tonic::Request::new(ReceiverStream::new(receiver));
-        if let Some(allocation) = allocation {
-            set_allocation(request.metadata_mut(), allocation);
-        }
+        *request.metadata_mut() = headers;
         let stream = client.session(request).await?.into_inner();
         let mut agent = Self { sender, stream, sequence: 0, welcome: v1::Welcome::default() };
         match agent.next().await {

@@ -1,4 +1,4 @@
-//! Lists, names and the overview: their replies, their sizes, and the same from released routes.
+//! Lists, names and the overview: their replies and their sizes.
 
 use axum::extract::Request;
 use fleetune_proto::convert::json::to_json;
@@ -11,10 +11,8 @@ use fleetune_shared::view_query::{
 use fleetune_shared::{JobId, JobSpec, PipelineSpec, RequestId, StageSpec, StageWork, SweepChange};
 use http_body_util::BodyExt;
 use serde_json::Value;
-use tonic::Status;
 use tower::ServiceExt;
 
-use crate::job_views::without_job_views;
 use crate::rig::{Rig, spec, submit, sweep};
 
 /// Submits and cancels a job whose sweep is only a name on it.
@@ -81,28 +79,25 @@ async fn replies_do_not_grow_with_stored_sweeps_and_lists_have_all_of_them() {
 }
 
 #[tokio::test]
-async fn names_lists_and_the_overview_are_the_same_from_released_routes() {
+async fn names_lists_and_the_overview_follow_the_work() {
     let rig = Rig::start().await;
     let client = rig.client();
     let job = JobSpec { user: "ann".into(), ..spec(&client, rig.folder.path(), "job").await };
     for name in ["a", "a-2", "a-x"] {
         Box::pin(ended_sweep(&client, &job, name)).await;
     }
-    let older = without_job_views(&rig, || Status::unimplemented("").into_http());
-    for client in [&client, &older] {
-        let find = async |query: NameQuery| {
-            let found = Box::pin(client.views().find_name(&query)).await.unwrap();
-            found.map(|it| (it.name, it.newer))
-        };
-        let last_of = |user: &str| NameQuery { user: Some(user.into()), ..named("last") };
-        assert_eq!(find(named("a")).await, Some(("a".into(), Some("a-2".into()))));
-        assert_eq!(find(named("b")).await, None);
-        assert_eq!(find(last_of("ann")).await, Some(("a-x".into(), None)));
-        assert_eq!(find(last_of("bob")).await, None);
-        let last = client.views().last_job(Candidates::Models).await.unwrap();
-        assert_eq!(last.map(|job| job.id), Some(JobId(3)));
-        assert_eq!(client.views().last_job(Candidates::Generations).await.unwrap(), None);
-    }
+    let find = async |query: NameQuery| {
+        let found = Box::pin(client.views().find_name(&query)).await.unwrap();
+        found.map(|it| (it.name, it.newer))
+    };
+    let last_of = |user: &str| NameQuery { user: Some(user.into()), ..named("last") };
+    assert_eq!(find(named("a")).await, Some(("a".into(), Some("a-2".into()))));
+    assert_eq!(find(named("b")).await, None);
+    assert_eq!(find(last_of("ann")).await, Some(("a-x".into(), None)));
+    assert_eq!(find(last_of("bob")).await, None);
+    let last = client.views().last_job(Candidates::Models).await.unwrap();
+    assert_eq!(last.map(|job| job.id), Some(JobId(3)));
+    assert_eq!(client.views().last_job(Candidates::Generations).await.unwrap(), None);
 
     let grid = sweep(&job, "test_split_size: 0.1\nsweep: {parameters: {r: [2, 4, 8]}}");
     let name = client.start_sweep(&RequestId("grid".into()), grid).await.unwrap();
@@ -110,23 +105,19 @@ async fn names_lists_and_the_overview_are_the_same_from_released_routes() {
     let stages = vec![StageSpec { name: "stage".into(), needs: Vec::new(), work }];
     let pipeline = PipelineSpec { name: "steps".into(), user: String::new(), stages };
     client.start_pipeline(&RequestId("steps".into()), pipeline).await.unwrap();
-    for client in [&client, &older] {
-        let overview = Box::pin(client.views().overview()).await.unwrap();
-        assert_eq!(Vec::from_iter(overview.sweeps.iter().map(|it| &*it.name)), ["sweep", "a-x"]);
-        assert_eq!(Vec::from_iter(overview.pipelines.iter().map(|it| &*it.name)), ["steps"]);
-        let filter = GroupFilter { limit: Some(2), ..GroupFilter::default() };
-        let page = client.views().sweeps(&filter).await.unwrap();
-        let rest = GroupFilter { after: page.next, ..GroupFilter::default() };
-        let rest = client.views().sweeps(&rest).await.unwrap().map(|it| it.into_released().name);
-        assert_eq!(rest.groups, ["a-2", "a"]);
-        assert_eq!((rest.total, rest.next), (4, None));
-    }
+    let overview = Box::pin(client.views().overview()).await.unwrap();
+    assert_eq!(Vec::from_iter(overview.sweeps.iter().map(|it| &*it.name)), ["sweep", "a-x"]);
+    assert_eq!(Vec::from_iter(overview.pipelines.iter().map(|it| &*it.name)), ["steps"]);
+    let filter = GroupFilter { limit: Some(2), ..GroupFilter::default() };
+    let page = client.views().sweeps(&filter).await.unwrap();
+    let rest = GroupFilter { after: page.next, ..GroupFilter::default() };
+    let rest = client.views().sweeps(&rest).await.unwrap().map(|it| it.into_released().name);
+    assert_eq!(rest.groups, ["a-2", "a"]);
+    assert_eq!((rest.total, rest.next), (4, None));
     let stated = client.views().sweep(&name, Importances::Omitted).await.unwrap();
     let waiting = TrialCounts { waiting: 3, ..TrialCounts::default() };
     assert_eq!(stated.extras.trial_counts, Some(waiting));
-    let derived = older.views().sweep(&name, Importances::Omitted).await.unwrap();
-    assert_eq!(derived.extras.trial_counts, None);
-    assert_eq!((stated.extras.can_retry, derived.extras.can_retry), (Some(false), None));
+    assert_eq!(stated.extras.can_retry, Some(false));
 
     assert_eq!(get(&client, "/api/fleet").await["pipelines"][0]["name"], "steps");
     client.change_sweep(&name, SweepChange::Cancel).await.unwrap();

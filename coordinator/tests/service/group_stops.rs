@@ -48,7 +48,7 @@ async fn stop_two_branches(rig: &Rig) -> FakeAgent {
         agent.report(job, 1, started(30)).await;
         assert!(agent.report(job, 1, checkpoint(saved.clone())).await.accepted);
     }
-    assert!(stop_group(&client, GroupKind::Pipeline, "p").await.unwrap().is_accepted);
+    stop_group(&client, GroupKind::Pipeline, "p").await.unwrap();
     agent
 }
 

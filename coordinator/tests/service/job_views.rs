@@ -1,9 +1,6 @@
 //! Extras of a job on every way to a client, and the released routes beside them.
 
-use axum::body::Body;
 use axum::extract::Request;
-use axum::http::StatusCode;
-use axum::response::{IntoResponse, Response};
 use fleetune_proto::client::watch::JobEvent;
 use fleetune_proto::v1::fleet_client::FleetClient;
 use fleetune_proto::{Client, v1};
@@ -14,10 +11,6 @@ use fleetune_shared::view::{JobFilter, JobPhase, JobSummary, JobView};
 use fleetune_shared::{InputRole, JobId, Recipe, Work};
 use http_body_util::BodyExt;
 use serde_json::Value;
-use tonic::Status;
-use tonic::service::Routes;
-use tonic::transport::Server;
-use tonic::transport::server::TcpIncoming;
 use tower::ServiceExt;
 
 use crate::rig::{Rig, spec, submit};
@@ -48,26 +41,6 @@ async fn every_view(client: &Client, id: JobId) -> (Vec<JobDetails>, Vec<JobLine
     (details, lines)
 }
 
-/// Returns a client of a proxy that lacks the services of open views, as a released coordinator
-/// does.
-pub(crate) fn without_job_views(rig: &Rig, unknown: fn() -> Response) -> Client {
-    let channel = rig.client().channel();
-    let pass_on = move |request: Request| {
-        let channel = channel.clone();
-        async move {
-            if request.uri().path().contains("Views/") {
-                return unknown();
-            }
-            channel.oneshot(request.map(tonic::body::Body::new)).await.unwrap().map(Body::new)
-        }
-    };
-    let incoming = TcpIncoming::bind(([127, 0, 0, 1], 0).into()).unwrap();
-    let address = incoming.local_addr().unwrap();
-    let routes = Routes::from(axum::Router::new().fallback(pass_on));
-    tokio::spawn(Server::builder().add_routes(routes).serve_with_incoming(incoming));
-    Client::connect(&address.to_string()).unwrap()
-}
-
 #[tokio::test]
 async fn the_stated_kind_reaches_the_client_and_the_page() {
     let rig = Rig::start().await;
@@ -88,21 +61,6 @@ async fn the_stated_kind_reaches_the_client_and_the_page() {
     }
     let cancelled = client.cancel(id).await.unwrap().with_derived_extras();
     assert_eq!((cancelled.phase, cancelled.kind()), (JobPhase::Cancelled, JobKind::Loop));
-    rig.stop().await;
-}
-
-#[tokio::test]
-async fn without_the_new_routes_the_kind_is_derived() {
-    let rig = Rig::start().await;
-    let id = waiting_loop(&rig).await;
-    // Version 0.2.0 answers an unknown service with a bare 404, and the others with a status.
-    let answers: [fn() -> Response; 2] =
-        [|| Status::unimplemented("").into_http(), || StatusCode::NOT_FOUND.into_response()];
-    for unknown in answers {
-        let (details, lines) = Box::pin(every_view(&without_job_views(&rig, unknown), id)).await;
-        assert_eq!(Vec::from_iter(details.iter().map(JobDetails::kind)), [JobKind::Loop; 3]);
-        assert_eq!(Vec::from_iter(lines.iter().map(JobLine::kind)), [JobKind::Train; 4]);
-    }
     rig.stop().await;
 }
 

@@ -260,32 +260,6 @@ async fn only_the_agent_of_an_attempt_writes_its_log() {
 }
 
 #[tokio::test]
-async fn a_job_that_an_old_agent_refuses_as_bad_input_goes_to_another() {
-    let rig = Rig::start().await;
-    let client = rig.client();
-    let mut old = FakeAgent::join(&rig, "a-old", GIB).await;
-    let mut new = FakeAgent::join(&rig, "b-new", GIB).await;
-    let id = submit(&client, "one", spec(&client, rig.folder.path(), "first").await).await.unwrap();
-    old.started().await;
-    // As agents of version 0.1.0 say it.
-    let why = "the job as it reached agent a-old: field `recipe_json` is refused";
-    let failed = v1::Failed {
-        kind: v1::FailureKind::Input.into(),
-        message: why.into(),
-        ..v1::Failed::default()
-    };
-    assert!(old.report(id.0, 1, v1::report::Change::Failed(failed)).await.accepted);
-    assert_eq!(new.started().await.attempt, 2);
-    let message = client.job(id).await.unwrap().into_released().failure.unwrap().message;
-    let version = env!("CARGO_PKG_VERSION");
-    let expected = format!(
-        "agent `a-old` runs Fleetune test, which cannot read this job; upgrade it to {version} ({why})"
-    );
-    assert_eq!(message, expected);
-    rig.stop().await;
-}
-
-#[tokio::test]
 async fn several_jobs_are_followed_over_one_stream_until_all_have_ended() {
     let rig = Rig::start().await;
     let (client, folder) = (rig.client(), rig.folder.path());

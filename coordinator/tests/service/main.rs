@@ -13,12 +13,11 @@ mod fleet_views;
 mod group_stops;
 mod job_views;
 mod jobs;
-#[path = "../../../tests/tests/e2e/recordings.rs"]
-mod recordings;
+mod protocol;
 mod recovery;
 mod refusals;
-mod released_routes;
 mod removal;
 mod rewards;
 mod rig;
+mod sites;
 mod storage;

@@ -51,7 +51,7 @@ async fn invalid_submission_error_names_the_field() {
         assert!(error.message.contains(part), "{error}");
     }
 
-    let mut raw = FleetClient::new(client.channel());
+    let mut raw = FleetClient::new(client.transport());
     let mut wire: v1::JobSpec = good.clone().into();
     wire.work = Some(v1::job_spec::Work::RecipeJson(
         r#"{"model_name_or_path":"m","dataset_name":"d","learning_rate":0}"#.into(),
@@ -207,7 +207,7 @@ async fn a_shutdown_ends_the_streams_of_watchers() {
     let id = submit(&client, "one", spec(&client, rig.folder.path(), "first").await).await.unwrap();
     let _agent = FakeAgent::join(&rig, "bench-1", GIB).await;
     let request = v1::WatchRequest { job: id.0, logs: true };
-    let mut raw = FleetClient::new(client.channel());
+    let mut raw = FleetClient::new(client.transport());
     let mut watch = raw.watch(request).await.unwrap().into_inner();
     watch.message().await.unwrap();
     let ended = async move {

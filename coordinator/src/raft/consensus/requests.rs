@@ -29,12 +29,7 @@ impl<M: Machine, S: KeyValue, H: Host<M>> Consensus<M, S, H> {
             return;
         }
         let (mut entries, mut proposers) = (Vec::new(), Vec::new());
-        for (proposal, answer) in self.pending.new_commands.drain(..) {
-            if let Err(error) = self.members.require_readable(self.raw.raft.id, &proposal) {
-                reply(answer, Err(error));
-                continue;
-            }
-            let Proposal { entry, command, .. } = proposal;
+        for (Proposal { entry, command }, answer) in self.pending.new_commands.drain(..) {
             entries.push(Entry { data: entry.into(), ..Entry::default() });
             proposers.push((answer, command));
         }

@@ -98,7 +98,7 @@ fn work(world: &mut World) {
                 true => submission(&format!("at-{}", world.now_ms), now_ms),
                 false => Command::SetPriority { job: JobId(1), priority: 0 },
             };
-            drop(propose(world, leader, command, 1));
+            drop(propose(world, leader, command));
         }
         world.step();
     }

@@ -1,16 +1,13 @@
 //! Single faults of tests/README.md in the simulation.
 
-use fleetune_proto::members::MemberId;
-use fleetune_scheduler::state::LEVEL;
 use tokio::sync::oneshot;
 
 use super::member::Member;
 use super::users::{Answer, Outcome, Users, jobs_of, propose, read_barrier, submission};
 use super::world::{Network, STEP_MS, World};
 use super::{settle, verify};
-use crate::fleet_state::own_profile;
 use crate::raft::protocol::Input;
-use crate::raft::{MemberChange, Profile, ProposeError};
+use crate::raft::{MemberChange, ProposeError};
 
 /// Returns a settled cluster, its leader, and its followers.
 fn cluster(seed: u64, size: usize) -> (World, u64, Vec<u64>) {
@@ -33,7 +30,7 @@ fn keep_busy(world: &mut World, users: &mut Users, ms: u64) {
 }
 
 fn submit(world: &mut World, to: u64, name: &str) -> Answer<Outcome> {
-    propose(world, to, submission(name, 1), LEVEL)
+    propose(world, to, submission(name, 1))
 }
 
 /// Submits a job, and waits until the step in which it is acknowledged.
@@ -243,33 +240,6 @@ fn repeated_and_reordered_messages_apply_once() {
     let next = world.leader().unwrap();
     acknowledge(&mut world, next, "twice");
     assert_eq!(final_jobs(&mut world).len(), before + 1);
-}
-
-#[test]
-fn entries_of_a_new_level_wait_for_the_last_upgrade() {
-    let (mut world, leader, _) = cluster(10, 3);
-    for (upgraded, id) in world.ids().into_iter().enumerate() {
-        let mut early = propose(&mut world, leader, submission("early", 1), LEVEL + 1);
-        acknowledge(&mut world, leader, "of the old level");
-        let refusal = early.try_recv().unwrap().unwrap_err();
-        assert!(matches!(refusal, ProposeError::Outdated { .. }));
-        let text = refusal.to_string();
-        assert!(text.contains("`key`") && text.contains(&MemberId(id).to_string()), "{text}");
-        assert_eq!(text.matches("(version ").count(), 3 - upgraded, "{text}");
-        let profile = Profile { level: LEVEL + 1, ..own_profile(String::new()) };
-        let upgrade = Input::Change(MemberChange::Update { id, profile }, oneshot::channel().0);
-        world.member(leader).push(upgrade);
-        wait(&mut world, 100);
-    }
-    drop(propose(&mut world, leader, submission("of the new level", 1), LEVEL + 1));
-    assert_eq!(final_jobs(&mut world), ["of the old level", "of the new level"]);
-}
-
-#[test]
-fn a_single_member_writes_a_new_level_before_its_upgrade_is_recorded() {
-    let (mut world, leader, _) = cluster(10, 1);
-    drop(propose(&mut world, leader, submission("recovered", 1), LEVEL + 1));
-    assert_eq!(final_jobs(&mut world), ["recovered"]);
 }
 
 /// Commits `lost` jobs, sets two disks back, and commits `later` jobs on those. Each branch begins

@@ -14,6 +14,7 @@ use fleetune_scheduler::state::moves::{Move, MoveCause};
 use fleetune_scheduler::state::{
     ClockReading, Command, Phase, Refusal, Reply, Report, State, Submitted,
 };
+use fleetune_shared::protocol::PROTOCOL;
 use fleetune_shared::{
     AgentName, Artifact, ArtifactKind, Attempt, ByteSize, Device, Estimate, Gpu, JobId, JobSpec,
     ModelSpec, Offer, Recipe, RequestId, Work,
@@ -59,18 +60,17 @@ pub(super) fn submission(name: &str, now_ms: u64) -> Command {
     Command::Submit { request: RequestId(name.into()), specs, now_ms }
 }
 
-/// Has a running member decide about a command, and propose it at this level.
-pub(super) fn propose(world: &mut World, to: u64, command: Command, level: u32) -> Answer<Outcome> {
-    propose_beside(world, to, command, None, level)
+/// Has a running member decide about a command, and propose it.
+pub(super) fn propose(world: &mut World, to: u64, command: Command) -> Answer<Outcome> {
+    propose_beside(world, to, command, None)
 }
 
-/// Does the same, with an operation and a timing if all members are upgraded.
+/// Does the same, with an operation and a timing if all members compare histories.
 fn propose_beside(
     world: &mut World,
     to: u64,
     command: Command,
     operation: Option<StateOperation>,
-    level: u32,
 ) -> Answer<Outcome> {
     let (now_ms, date_ms) = (world.now_ms, date_ms(world, to));
     let is_upgraded = world.members.values().all(|member| member.has_guard);
@@ -85,9 +85,7 @@ fn propose_beside(
     if is_upgraded && let Some(operation) = operation {
         entry = operation.beside(entry);
     }
-    let mut proposal = encode(&entry).unwrap();
-    (proposal.level, proposal.level_cause) = (level, Some("`key`".into()));
-    member.push(Input::Propose(proposal, answer));
+    member.push(Input::Propose(encode(&entry).unwrap(), answer));
     reply
 }
 
@@ -183,7 +181,7 @@ impl Users {
             1..5 if self.last_job > 0 => {
                 let job = self.last_job - world.draw(0..self.last_job.min(3));
                 let command = Command::SetPriority { job: JobId(job), priority: called as i32 };
-                Request::SetPriority(job, called as i32, propose(world, member, command, 1))
+                Request::SetPriority(job, called as i32, propose(world, member, command))
             }
             _ if self.skips_barrier => {
                 self.record_read(world, member, called);
@@ -222,7 +220,7 @@ impl Users {
                     let change = BookingChange::Request { request_id, asked: Box::default() };
                     let booking = Some(StateOperation::Booking(change));
                     let command = submission(name, now_ms);
-                    *answer = Some(propose_beside(world, member, command, booking, 1));
+                    *answer = Some(propose_beside(world, member, command, booking));
                     open.sent_ms = world.now_ms;
                 }
             }
@@ -276,7 +274,7 @@ impl Users {
                 let artifact = Artifact { kind: ArtifactKind::Adapter, step, files: Vec::new() };
                 let report = Report::Finished { artifact, summary: Box::default() };
                 let command = Command::Report { agent, job, attempt, report, now_ms };
-                return self.reports.push((job, step, propose(world, leader, command, 1)));
+                return self.reports.push((job, step, propose(world, leader, command)));
             }
             (true, Some(attempt)) if world.chance(0.5) => {
                 return start_and_move(world, leader, agent, attempt);
@@ -288,7 +286,7 @@ impl Users {
                 plan(state, &liveness, Policy { lease_ms: 10_000 }, now_ms)
             }
         };
-        commands.into_iter().for_each(|command| drop(propose(world, leader, command, 1)));
+        commands.into_iter().for_each(|command| drop(propose(world, leader, command)));
     }
 
     fn collect_results(&mut self) {
@@ -324,13 +322,13 @@ fn start_and_move(
 ) {
     let (now_ms, report) = (date_ms(world, leader), Report::Started { steps_total: 10 });
     let started = Command::Report { agent: from.clone(), job, attempt, report, now_ms };
-    drop(propose(world, leader, started, 1));
+    drop(propose(world, leader, started));
     if world.chance(0.5) {
         let to: AgentName = "spare".parse().unwrap();
-        drop(propose(world, leader, joining(to.clone(), now_ms), 1));
+        drop(propose(world, leader, joining(to.clone(), now_ms)));
         let planned = Move { job, attempt, from, to, cause: MoveCause::Speed { saved_ms: 60_000 } };
         let operation = Some(StateOperation::Move(planned));
-        drop(propose_beside(world, leader, Command::Clock { now_ms }, operation, 1));
+        drop(propose_beside(world, leader, Command::Clock { now_ms }, operation));
     }
 }
 
@@ -338,5 +336,14 @@ fn joining(agent: AgentName, now_ms: u64) -> Command {
     let (name, vram_bytes_total) = ("Declared".into(), ByteSize(10 << 30));
     let gpu = Gpu { name, vram_bytes_total, compute_capability: None, device: Device::Cpu };
     let (offer, active, version) = (Offer::of(gpu), Vec::new(), String::new());
-    Command::Join { agent, key_hash: [1; 32], instance: 1, offer, active, version, now_ms }
+    Command::Join {
+        agent,
+        key_hash: [1; 32],
+        instance: 1,
+        offer,
+        active,
+        version,
+        protocol: Some(PROTOCOL),
+        now_ms,
+    }
 }

@@ -9,6 +9,7 @@
 
 use std::collections::VecDeque;
 
+use fleetune_shared::protocol::PROTOCOL;
 use protobuf::Message as _;
 use raft::prelude::{Entry, EntryType, HardState, Snapshot, SnapshotMetadata};
 use raft::{GetEntriesContext, RaftState, Storage};
@@ -41,15 +42,16 @@ pub(crate) struct Identity {
     pub(crate) node: u64,
 }
 
-/// Version of the data in the log and its snapshots. Older ones are migrated at the start.
-const FORMAT: u32 = 4;
+/// Oldest format that is read in place. Older ones are migrated at the start.
+const FORMAT_MIN: u32 = 4;
 
 /// Identity as it is stored, with the format of everything else in the store.
 #[derive(Serialize, Deserialize)]
 struct StoredIdentity {
     #[serde(flatten)]
     identity: Identity,
-    /// Absent in stores of format 1.
+    /// Protocol number of the newest version that has written to the store, or at most [`FORMAT_MIN`] from
+    /// versions without one. Absent in stores of format 1.
     #[serde(default)]
     format: u32,
 }
@@ -90,6 +92,8 @@ pub(crate) struct Log<S> {
     /// Commit index that was staged last.
     staged_commit: u64,
     start: Start,
+    /// Size of its record, which another version may have encoded with further keys.
+    start_bytes: usize,
     /// Lineage as it was stored with a snapshot.
     lineage: Lineage,
     /// Entries after the base, without gaps.
@@ -106,11 +110,11 @@ impl<S: KeyValue> Log<S> {
             return Ok(Err(store));
         }
         let StoredIdentity { identity, format } = json(&store, IDENTITY)?;
-        if format > FORMAT {
-            return Err(store.other_format(format, FORMAT));
+        if format > PROTOCOL {
+            return Err(store.other_format(format, PROTOCOL));
         }
         let hard_state: HardState = message(&store, HARD_STATE)?;
-        let start: Start = if format == FORMAT {
+        let start: Start = if format >= FORMAT_MIN {
             json(&store, START)?
         } else {
             let SnapshotMetadata { index, term, .. } = message(&store, OLD_SNAPSHOT)?;
@@ -137,7 +141,13 @@ impl<S: KeyValue> Log<S> {
             )));
         }
         let lineage = record::get(&store, LINEAGE)?.map(|_| json(&store, LINEAGE)).transpose()?;
-        let (format, bytes_since_snapshot, staged) = (format.max(1), 0, Vec::new());
+        let start_bytes = record::get(&store, START)?.map_or(0, |stored| stored.len());
+        let (format, bytes_since_snapshot, mut staged) = (format.max(1), 0, Vec::new());
+        // The first write of this version also keeps earlier versions from opening the store.
+        if (FORMAT_MIN..PROTOCOL).contains(&format) {
+            let stored = StoredIdentity { identity: identity.clone(), format: PROTOCOL };
+            record::put(&mut staged, IDENTITY, &to_json(&stored));
+        }
         let mut log = Self {
             store,
             identity,
@@ -145,6 +155,7 @@ impl<S: KeyValue> Log<S> {
             staged_commit: hard_state.commit,
             hard_state,
             start,
+            start_bytes,
             lineage: lineage.unwrap_or_default(),
             entries,
             bytes_since_snapshot,
@@ -162,16 +173,17 @@ impl<S: KeyValue> Log<S> {
         snapshot: StoredSnapshot,
     ) -> Result<Self, StorageError> {
         let mut staged = Vec::new();
-        let stored = StoredIdentity { identity, format: FORMAT };
+        let stored = StoredIdentity { identity, format: PROTOCOL };
         record::put(&mut staged, IDENTITY, &to_json(&stored));
         let (term, commit) = (snapshot.term, snapshot.index);
         let mut log = Self {
             store,
             identity: stored.identity,
-            format: FORMAT,
+            format: PROTOCOL,
             hard_state: HardState { term, commit, ..HardState::default() },
             staged_commit: commit,
             start: Start::default(),
+            start_bytes: 0,
             lineage: Lineage::default(),
             entries: VecDeque::new(),
             bytes_since_snapshot: 0,
@@ -185,9 +197,9 @@ impl<S: KeyValue> Log<S> {
         &self.identity
     }
 
-    /// Returns the format, if it is older than today's.
+    /// Returns the format, if it needs a migration.
     pub(crate) fn old_format(&self) -> Option<u32> {
-        (self.format < FORMAT).then_some(self.format)
+        (self.format < FORMAT_MIN).then_some(self.format)
     }
 
     /// Reads the state of the snapshot from a store of an old format, which had no files.
@@ -309,8 +321,10 @@ impl<S: KeyValue> Log<S> {
     }
 
     fn set_start(&mut self, start: Start) {
-        record::remove(&mut self.staged, START, to_json(&self.start).len());
-        record::put(&mut self.staged, START, &to_json(&start));
+        let encoded = to_json(&start);
+        record::remove(&mut self.staged, START, self.start_bytes);
+        record::put(&mut self.staged, START, &encoded);
+        self.start_bytes = encoded.len();
         self.hard_state.commit = self.hard_state.commit.max(start.snapshot.index);
         self.stage_hard_state();
         self.start = start;
@@ -437,18 +451,45 @@ impl<S: KeyValue> Storage for Log<S> {
 
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
+
     use super::super::Database;
     use super::*;
 
+    /// Creates a log in `folder` as a version with this format would.
+    fn create(folder: &Path, format: u32) {
+        let identity = Identity { cluster: "lab".into(), node: 1 };
+        let store = Database::open(folder).unwrap();
+        let mut log = Log::create(store, identity.clone(), StoredSnapshot::default()).unwrap();
+        record::put(&mut log.staged, IDENTITY, &to_json(&StoredIdentity { identity, format }));
+        log.sync().unwrap();
+    }
+
+    fn open(folder: &Path) -> Result<Log<Database>, StorageError> {
+        Log::open(Database::open(folder)?).map(|log| log.unwrap())
+    }
+
     #[test]
-    fn data_of_a_newer_format_is_refused_with_the_way_out() {
+    fn data_of_a_newer_format_is_refused_untouched() {
         let folder = tempfile::tempdir().unwrap();
-        let mut store = Database::open(folder.path()).unwrap();
-        let mut batch = Vec::new();
-        record::put(&mut batch, IDENTITY, br#"{"cluster":"lab","node":1,"format":5}"#);
-        store.write(&batch).unwrap();
-        let error = Log::open(store).unwrap_err().to_string();
-        assert!(error.contains("has format 5, expected at most 4"), "{error}");
-        assert!(error.contains("Start that version"), "{error}");
+        create(folder.path(), PROTOCOL + 1);
+        let pairs = || Database::open(folder.path()).unwrap().scan(b"").unwrap();
+        let before = pairs();
+        let error = open(folder.path()).unwrap_err().to_string();
+        let expected = format!("has format {}, expected at most {PROTOCOL}", PROTOCOL + 1);
+        assert!(error.contains(&expected) && error.contains("Start that version"), "{error}");
+        assert_eq!(pairs(), before);
+    }
+
+    #[test]
+    fn the_first_write_gives_older_data_the_number_of_this_version() {
+        let folder = tempfile::tempdir().unwrap();
+        create(folder.path(), FORMAT_MIN);
+        assert_eq!(open(folder.path()).unwrap().old_format(), None);
+        let mut log = open(folder.path()).unwrap();
+        assert_eq!(log.format, FORMAT_MIN);
+        log.sync().unwrap();
+        drop(log);
+        assert_eq!(open(folder.path()).unwrap().format, PROTOCOL);
     }
 }

@@ -72,8 +72,8 @@ pub(crate) enum StorageError {
     /// A newer version of Fleetune wrote the data.
     #[error(
         "the database at {path} has format {found}, expected at most {expected}: a newer version of \
-         Fleetune wrote it. Nothing was changed. Start that version, or put back the folder \
-         {path}.format-{expected} that its upgrade kept"
+         Fleetune wrote it. Nothing was changed. Start that version, or restore a backup from \
+         before its upgrade"
     )]
     OtherFormat {
         /// Folder of the database.

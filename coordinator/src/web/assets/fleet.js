@@ -58,7 +58,7 @@ function draw({ agents: all, running: jobs, queued, queued_total, failed, coordi
   const agents = all.filter((a) => !isGone(a));
   const count = (test) => agents.filter(test).length;
   const [booked, idle, faulty, away] = ["booked", "idle", "faulty", "away"].map((status) => count((a) => a.status === status));
-  const unavailable = count((a) => ["unavailable", "draining"].includes(a.status) && !a.jobs.length);
+  const unavailable = count((a) => ["unavailable", "draining", "outdated"].includes(a.status) && !a.jobs.length);
   const busy = agents.length - booked - idle - faulty - away - unavailable, scale = Math.max(1, ...agents.map((a) => a.offer.gpu.vram_bytes_total));
   const headline = [busy && `${many(busy, "GPU")} training`, booked && `${booked} booked`, idle && `${idle} idle`, unavailable && `${unavailable} not available`, faulty && `${faulty} faulty`, away && `${away} away`].filter(Boolean).join(", ") || "No GPU is connected";
   const roomiest = agents.filter((a) => a.takes_jobs).sort((a, b) => b.vram_bytes_available - a.vram_bytes_available)[0];

@@ -20,7 +20,7 @@ async fn a_job_asks_its_judge_within_the_rights_of_its_user() {
         name: "desk".into(),
         key: KEY.into(),
         version: env!("CARGO_PKG_VERSION").into(),
-        offer: Some(Offer { serves: false, trains_online: true, ..offer(GIB) }.into()),
+        offer: Some(Offer { max_jobs_per_gpu: Some(1), ..offer(GIB) }.into()),
         ..v1::Hello::default()
     };
     let mut agent = FakeAgent::greet(&desk, hello).await.unwrap();
@@ -48,8 +48,8 @@ async fn a_job_asks_its_judge_within_the_rights_of_its_user() {
         let request = v1::GradeRequest { job: 2, attempt, model: model.into(), body: b"{}".into() };
         grade_for_job(client, request).await.map(|reply| reply.status).map_err(|error| error.code)
     };
-    // The request passes all checks of rights, and then finds no agent that serves.
-    assert_eq!(ask(&desk, 1, "job:1").await, Ok(422));
+    // The request passes all checks of rights, and then finds no GPU for the server.
+    assert_eq!(ask(&desk, 1, "job:1").await, Err(ErrorCode::Invalid));
     assert_eq!(ask(&other, 1, "job:1").await, Err(ErrorCode::Refused));
     assert_eq!(ask(&desk, 2, "job:1").await, Err(ErrorCode::Refused));
     assert_eq!(ask(&desk, 1, "base:1").await, Err(ErrorCode::Denied));

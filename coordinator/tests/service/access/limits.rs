@@ -77,7 +77,7 @@ async fn only_admins_see_the_limits_and_usage_of_others() {
         users.push(client);
     }
     let seen = async |client: &Client| {
-        let limits = client.limits().await.unwrap().unwrap().users.into_iter();
+        let limits = client.limits().await.unwrap().users.into_iter();
         let limits: Vec<_> = limits.map(|row| (row.user, row.gpus_in_use)).collect();
         let usage = client.usage(UsageFilter::default()).await.unwrap().rows.into_iter();
         (limits, usage.map(|row| row.user.unwrap()).collect::<Vec<_>>())

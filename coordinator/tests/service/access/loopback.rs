@@ -192,7 +192,7 @@ async fn assert_judge_has_the_rights_of(name: &str) {
         name: "desk".into(),
         key: KEY.into(),
         version: env!("CARGO_PKG_VERSION").into(),
-        offer: Some(Offer { serves: false, trains_online: true, ..offer(GIB) }.into()),
+        offer: Some(Offer { max_jobs_per_gpu: Some(1), ..offer(GIB) }.into()),
         ..v1::Hello::default()
     };
     let mut agent = FakeAgent::greet(&owner, hello).await.unwrap();
@@ -214,8 +214,8 @@ async fn assert_judge_has_the_rights_of(name: &str) {
             v1::GradeRequest { job: 2, attempt: 1, model: "job:1".into(), body: b"{}".into() };
         grade_for_job(&owner, request).await.map(|reply| reply.status).map_err(|error| error.code)
     };
-    // The request passes all checks of rights, and then finds no agent that serves.
-    assert_eq!(ask().await, Ok(422));
+    // The request passes all checks of rights, and then finds no GPU for the server.
+    assert_eq!(ask().await, Err(ErrorCode::Invalid));
     owner.share(JobId(1), &name, true).await.unwrap();
     assert_eq!(ask().await, Ok(404));
     owner.revoke_user(&name).await.unwrap();

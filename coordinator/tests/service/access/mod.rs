@@ -20,6 +20,7 @@ mod visibility;
 use std::time::Duration;
 
 use axum::http::{HeaderMap, Request, header};
+use fleetune_proto::protocol::set_own_version;
 use fleetune_proto::tls::{Credentials, Proof, Token, hash_secret};
 use fleetune_proto::{Client, ClientError};
 use fleetune_shared::Role;
@@ -89,7 +90,10 @@ impl Sender {
         let headers =
             headers.iter().copied().chain(bearer.as_deref().map(|it| ("authorization", it)));
         let request = headers.fold(request, |request, (name, value)| request.header(name, value));
-        let request = request.body(Body::new(Full::new(Bytes::from(body)))).unwrap();
+        let mut request = request.body(Body::new(Full::new(Bytes::from(body)))).unwrap();
+        if !route.contains(' ') {
+            set_own_version(request.headers_mut());
+        }
         let (parts, body) = self.client.channel().oneshot(request).await.unwrap().into_parts();
         Reply { status: parts.status.as_u16(), headers: parts.headers, body }
     }

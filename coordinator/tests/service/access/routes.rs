@@ -145,7 +145,6 @@ fn table(job: &JobSpec) -> Vec<Row> {
         ("Fleet/Plan", none(), USERS, false),
         ("Fleet/ListJobs", none(), USERS, false),
         ("Fleet/Queue", none(), USERS, false),
-        ("Fleet/Overview", none(), USERS, false),
         ("Fleet/ListAgents", none(), USERS, false),
         ("Fleet/History", none(), USERS, false),
         ("Fleet/GetJobs", none(), USERS, false),

@@ -124,7 +124,7 @@ async fn no_list_shows_values_losses_messages_or_hashes_to_others() {
         ("AgentHistories/Get", v1::Json { text: "{}".into() }.encode_to_vec()),
         ("GET /api/agents/desk/history?since_ms=1&by_week=true", Vec::new()),
     ];
-    let lists = "Fleet/ListJobs,Fleet/Overview,Fleet/ListAgents,Fleet/ListSweeps,Fleet/ListPipelines,\
+    let lists = "Fleet/ListJobs,Fleet/ListAgents,Fleet/ListSweeps,Fleet/ListPipelines,\
         GET /metrics,GET /api/fleet,GET /events/fleet,GET /api/jobs,GET /api/results,GET /api/sweeps,\
         GET /api/sweeps/sweep,GET /api/pipelines";
     requests.extend(lists.split(',').map(|route| (route, Vec::new())));

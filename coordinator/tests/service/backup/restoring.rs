@@ -3,11 +3,16 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::panic::catch_unwind;
+use std::path::Path;
 
-use fleetune_coordinator::{BackupError, RestoreOptions, Settings, restore, verify_backup};
+use fleetune_coordinator::{
+    BackupError, RestoreOptions, Settings, back_up, restore, verify_backup,
+};
 use fleetune_proto::Client;
 use fleetune_proto::tls::{Credentials, Proof};
-use fleetune_shared::{ArtifactKind, JobId, Role};
+use fleetune_shared::protocol::PROTOCOL;
+use fleetune_shared::{ArtifactKind, BlobHash, JobId, Role};
+use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::{
@@ -152,4 +157,30 @@ async fn no_coordinator_starts_in_a_backup_or_after_a_failed_restore() {
     try_restore(backup.path(), to.path()).unwrap_err();
     let (_, why) = refusal(to).await;
     assert!(why.contains("a restore has not finished"), "{why}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_of_a_newer_number_is_neither_restored_nor_replaced() {
+    let (rig, [backup, target]) = (Rig::start().await, [(); 2].map(|()| TempDir::new().unwrap()));
+    take(&rig, backup.path()).await;
+    let json_in = |path: &Path| serde_json::from_slice::<Value>(&fs::read(path).unwrap()).unwrap();
+    let manifest_path = backup.path().join("backup.json");
+    let mut manifest = json_in(&manifest_path);
+    let hash = serde_json::from_value(manifest["index"].clone()).unwrap();
+    let mut index = json_in(&blob_path(backup.path(), hash));
+    index["level"] = json!(PROTOCOL + 1);
+    let hash = BlobHash(*blake3::hash(index.to_string().as_bytes()).as_bytes());
+    let index_path = blob_path(backup.path(), hash);
+    fs::create_dir_all(index_path.parent().unwrap()).unwrap();
+    fs::write(&index_path, index.to_string()).unwrap();
+    manifest["index"] = json!(hash);
+    fs::write(&manifest_path, manifest.to_string()).unwrap();
+
+    let restored = try_restore(backup.path(), target.path()).unwrap_err();
+    let replaced = back_up(&rig.client(), backup.path(), false, |_| {}).await.unwrap_err();
+    for error in [restored, replaced] {
+        assert!(error.to_string().contains("a newer version of Fleetune"), "{error}");
+    }
+    assert_eq!((json_in(&manifest_path), json_in(&index_path)), (manifest, index));
+    assert!(names_in(target.path()).is_empty());
 }

@@ -119,7 +119,7 @@ async fn only_members_send_raft_messages_or_vouch_for_clients() {
             ("fleetune-forwarded", r#"{"certificate":["other",null]}"#.into()),
         ];
         let garbage = tokio_stream::once(v1::RaftMessage { encoded: vec![0xff; 99] });
-        let mut request = tonic::Request::new(garbage);
+        let mut request = fleetune_proto::protocol::numbered(garbage);
         for (name, value) in claims {
             request.metadata_mut().insert(name, value.parse().unwrap());
         }

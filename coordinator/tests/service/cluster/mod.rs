@@ -4,8 +4,8 @@ mod clients;
 mod files;
 mod forwarding;
 mod journals;
-mod levels;
 mod members;
+mod protocol;
 mod retries;
 
 use std::time::{Duration, Instant};
