@@ -31,7 +31,7 @@ pub(crate) struct MeasuredFleet {
     pub(crate) relative_speeds: BTreeMap<AgentName, f64>,
     /// The error says why the coordinator tells none.
     pub(crate) speeds: Result<ThroughputStats, String>,
-    /// Empty if the coordinator is too old to tell them. The error says why they cannot be read.
+    /// The error says why they cannot be read.
     corrections: Result<EstimateCalibration, String>,
     pub(crate) host_links: BTreeMap<AgentName, HostLink>,
 }
@@ -41,7 +41,7 @@ impl MeasuredFleet {
         let views = client.views();
         let (agents, speeds, corrections) =
             tokio::join!(views.agents(), speeds(client), corrections(client));
-        let corrections = corrections.map(Option::unwrap_or_default).map_err(|it| it.message);
+        let corrections = corrections.map_err(|it| it.message);
         Ok(Self { corrections, ..Self::of(agents?, speeds.map_err(|it| it.message)) })
     }
 
@@ -147,9 +147,17 @@ pub(crate) mod tests {
             let agent: AgentName = format!("agent-{number}").parse().unwrap();
             liveness.connected.insert(agent.clone());
             let (key_hash, version) = ([0; 32], env!("CARGO_PKG_VERSION").into());
-            let active = Vec::new();
-            let join =
-                Command::Join { agent, key_hash, instance: 0, offer, active, version, now_ms: 0 };
+            let (active, protocol) = (Vec::new(), Some(fleetune_shared::protocol::PROTOCOL));
+            let join = Command::Join {
+                agent,
+                key_hash,
+                instance: 0,
+                offer,
+                active,
+                version,
+                protocol,
+                now_ms: 0,
+            };
             state.apply(join).reply.unwrap();
         }
         (state, liveness)

@@ -119,11 +119,10 @@ async fn print_events(
         }
     }
     progress.clear();
-    let mut job = match job {
+    let job = match job {
         Some(job) => job,
         None => client.job(id).await?,
     };
-    job.extras.check = crate::compat::check_of(client, &job).await?;
     Ok((job, history))
 }
 

@@ -20,7 +20,7 @@ pub(crate) async fn warn_of_limits(client: &Client, job: JobId, is_loop: bool, o
 }
 
 async fn limits_of(client: &Client, job: JobId) -> Result<Vec<JobLimit>, ClientError> {
-    let limits = client.limits().await?.unwrap_or_default();
+    let limits = client.limits().await?;
     // An explanation costs a forecast of the whole queue.
     if limits.default.is_empty() && limits.users.iter().all(|row| row.own.is_empty()) {
         return Ok(Vec::new());

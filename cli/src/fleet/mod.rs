@@ -61,7 +61,7 @@ pub(crate) use pull::{best_job, no_complete_trial, pull, read_stored};
 pub(crate) use pulled_folder::{
     CARD_RECORD, PULL_RECORD, PullRecord, PulledFolder, companion_files, hash_of, if_present,
 };
-pub(crate) use repeated_trials::{add_losses, note_repeated_trials};
+pub(crate) use repeated_trials::note_repeated_trials;
 pub(crate) use resolver::Selected;
 pub(crate) use scored::{scored_jobs, scored_versions};
 pub(crate) use selector::Selector;

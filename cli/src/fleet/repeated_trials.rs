@@ -1,27 +1,14 @@
-//! Lost trials of a sweep, and the jobs that repeat them.
+//! Jobs that repeat the lost trials of a sweep.
 
 use std::collections::BTreeMap;
 
 use fleetune_proto::Client;
-use fleetune_shared::ending::Ending;
 use fleetune_shared::open_view::JobDetails;
-use fleetune_shared::sweep_control::TrialLosses;
 use fleetune_shared::view_query::Importances;
 use fleetune_shared::{JobId, job_ranges};
 
 use crate::Failure;
-use crate::output::{Output, SweepTable, sanitize_line};
-
-/// Derives the losses of a sweep from its jobs, if its coordinator is too old to state them.
-pub(crate) fn add_losses(table: &mut SweepTable) {
-    if table.sweep.extras.trial_counts.is_none() {
-        let gaps = table.gaps();
-        table.sweep.extras.losses = TrialLosses::of(&table.sweep, &gaps);
-        if table.sweep.extras.losses.lost > 0 {
-            table.sweep.extras.ending = Ending::of_sweep(table.sweep.phase, true, []);
-        }
-    }
-}
+use crate::output::{Output, sanitize_line};
 
 /// Says of each new job that repeats a trial whether it fills it. `new` has one for each of `earlier`.
 pub(crate) async fn note_repeated_trials(
@@ -52,7 +39,7 @@ pub(crate) async fn note_repeated_trials(
         if !ids.is_empty() {
             output.warn(&sanitize_line(&format!(
                 "`{sweep}` does not rank job {}: a retry replaces a trial only if the sweep's \
-                 owner submits it, and all coordinators are newer than version 0.4.0",
+                 owner submits it",
                 job_ranges(&ids)
             )));
         }

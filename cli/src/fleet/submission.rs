@@ -147,8 +147,7 @@ async fn submit_annotated(
     Ok(Submitted { group, ..submitted })
 }
 
-/// Returns the coordinator's verdict on a submission. For a viewer, and if it is of an earlier
-/// release, it only places jobs.
+/// Returns the coordinator's verdict on a submission. For a viewer, it only places jobs.
 pub(crate) async fn dry_run(
     client: &Client,
     (submission, further): (&Submission, &FurtherStages),
@@ -164,8 +163,7 @@ pub(crate) async fn dry_run(
         }
     };
     let why = match checked {
-        Ok(Some(verdict)) => return Ok(verdict),
-        Ok(None) => "it is of an earlier release".into(),
+        Ok(verdict) => return Ok(verdict),
         Err(error) if is_denied(&error) && is_viewer().await => error.message,
         Err(error) => return Err(error),
     };
@@ -183,7 +181,7 @@ pub(crate) async fn dry_run(
     Ok(verdict)
 }
 
-/// Infers the outcome from the plan of an earlier release. That has one verdict for all that a GPU
+/// Infers the outcome from a plan. That has one verdict for all that a GPU
 /// lacks, so a job that needs a permission is taken to wait for it.
 fn prospect_of(spec: &JobSpec, plan: &Explanation) -> Prospect {
     let count = |verdict| plan.gpus.iter().filter(|gpu| gpu.verdict == verdict).count();

@@ -165,8 +165,7 @@ pub(super) const JSON_KEYS: &str = "\
 
 - `agent`, `now`: The agent's name, and its item in `agent list`.
 - `since`: The first date that counts, in UTC.
-- `known_since`: The time at which the stored history begins; `null` while a coordinator is older
-    than 0.5.0.
+- `known_since`: The time at which the stored history begins; `null` until it has begun.
 - `hours.offered`, `hours.jobs`, `hours.booked`, `hours.idle`: The hours for which the fleet had
     the GPU, and their three parts. Jobs that share the GPU count once.
 - `hours.owner`, `hours.drained`, `hours.faulty`, `hours.offline`: The other hours, by their reason.

@@ -89,6 +89,13 @@ fn host_link(agent: &AgentDetails) -> Option<String> {
     Some(format!("{} ({})", agent.name, agent.extras.host_link.describe()?))
 }
 
+/// Returns a line with the version to install, if an agent that may still come has another protocol number.
+fn needed_upgrade(agent: &AgentDetails) -> Option<String> {
+    let upgrade =
+        agent.extras.needed_upgrade.as_deref().filter(|_| agent.status() != ShownStatus::Ended)?;
+    Some(format!("{}: gets no new job, because {}", agent.name, sanitize_line(upgrade)))
+}
+
 /// Returns a line for each program and host that an agent allows as a reward.
 fn allowed_rewards(agent: &AgentDetails) -> Vec<String> {
     let (name, allowed) = (&agent.name, &agent.offer.allowed_rewards);
@@ -156,6 +163,7 @@ impl Show for AgentList<'_> {
             Some(format!("{}: {why}", agent.name))
         };
         let mut notes: Vec<String> = self.agents.iter().filter_map(unavailable).collect();
+        notes.extend(self.agents.iter().filter_map(needed_upgrade));
         notes.extend(self.agents.iter().flat_map(allowed_rewards));
         let temporary = self.agents.iter().filter(|it| it.connected && it.extras.temporary);
         let temporary = Vec::from_iter(temporary.map(|it| it.name.as_str()));
@@ -217,9 +225,11 @@ pub(super) const JSON_KEYS: &str = "\
 
 `agent list` prints a list of objects with these keys.
 `agent drain`, `agent pause` and `agent resume` leave out `temporary`, `booking`,
-`relative_speed` and `host_link`.
+`relative_speed`, `host_link` and `needed_upgrade`.
 
 - `name`, `version`: The agent and its version of Fleetune.
+- `needed_upgrade`: The version to install, as a sentence, if the agent gets no new job because
+    [its version](../operate/upgrade.md#different-versions) differs. Otherwise the key is missing.
 - `connected`, `draining`: Whether it is connected, and whether it only finishes its jobs.
 - `temporary`: Whether it ends when it is idle, as in an allocation of a cluster.
 - `relative_speed`: Its measured speed, where the fastest GPU has 1. It is `null` until jobs have
@@ -279,6 +289,18 @@ mod tests {
         let problems = agents.iter().filter(|it| it.has_problem()).map(|it| state(it).0);
         assert_eq!(Vec::from_iter(problems), ["too hot", "error", "GPU lost", "backoff"]);
         assert!(!agents.iter().any(AgentDetails::takes_jobs));
+    }
+
+    #[test]
+    fn an_outdated_agent_is_named_with_its_upgrade() {
+        let mut agent = views::opened(views::agents()).remove(1);
+        agent.connected = true;
+        agent.draining = false;
+        agent.extras.needed_upgrade = Some("it is old".into());
+        let table = AgentList::new(std::slice::from_ref(&agent)).table(Style::PLAIN);
+        assert_eq!(state(&agent).0, "outdated");
+        let line = format!("{}: gets no new job, because it is old", agent.name);
+        assert!(table.contains(&line) && !table.contains("23.00 GiB"), "{table}");
     }
 
     #[test]

@@ -14,8 +14,7 @@ pub(crate) struct Identity {
     pub(crate) role: Role,
     pub(crate) coordinator: String,
     pub(crate) credential: CredentialSource,
-    /// `None` if the coordinator is too old for limits.
-    pub(crate) limits: Option<LimitsView>,
+    pub(crate) limits: LimitsView,
 }
 
 /// Place of the user's token.
@@ -51,11 +50,10 @@ impl CredentialSource {
 }
 
 impl Identity {
-    /// Returns the limits in force and the GPUs in use, if the coordinator tells them.
-    fn own(&self) -> Option<(Limits, u32)> {
-        let all = self.limits.as_ref()?;
-        let row = all.of(&self.user);
-        Some((row.own.in_force(all.default), row.gpus_in_use))
+    /// Returns the limits in force and the GPUs in use.
+    fn own(&self) -> (Limits, u32) {
+        let row = self.limits.of(&self.user);
+        (row.own.in_force(self.limits.default), row.gpus_in_use)
     }
 }
 
@@ -73,14 +71,10 @@ impl Show for Identity {
             ("coordinator", self.coordinator.clone()),
             ("credential", self.credential.text()),
         ];
-        match self.own() {
-            Some((own, gpus)) => {
-                let values = limits::values(own).map(|value| limits::text(&value));
-                lines.extend(["max priority", "max GPUs", "max hours"].into_iter().zip(values));
-                lines.push(("GPUs in use", gpus.to_string()));
-            }
-            None => lines.push(("limits", "none; this coordinator is too old for limits".into())),
-        }
+        let (own, gpus) = self.own();
+        let values = limits::values(own).map(|value| limits::text(&value));
+        lines.extend(["max priority", "max GPUs", "max hours"].into_iter().zip(values));
+        lines.push(("GPUs in use", gpus.to_string()));
         let line = |(name, text): &(&str, String)| {
             format!(
                 "{} {}",
@@ -92,13 +86,13 @@ impl Show for Identity {
     }
 
     fn json(&self) -> Value {
-        let (own, gpus) = self.own().unzip();
+        let (own, gpus) = self.own();
         json!({
             "user": self.user,
             "role": self.role,
             "coordinator": self.coordinator,
             "credential": self.credential.json(),
-            "limits": limits::json(own.unwrap_or_default()),
+            "limits": limits::json(own),
             "gpus_in_use": gpus,
         })
     }

@@ -325,12 +325,12 @@ For [another user's job](../operate/security.md#what-others-see), `private` is t
     is empty.
 - `kind`: `train`, `generate`, `merge`, `eval` or `serve`.
 - `job_kind`: The same, but `loop` for a loop, whose `kind` is `train`, and `unknown` for a kind
-    of a later version. A coordinator of version 0.4.0 lists another user's loop as `train`.
+    of a later version.
 - `phase`: `queued`, `assigned`, `running`, `succeeded`, `failed` or `cancelled`. A trial of a
     sweep can also be `paused` or `pruned`, and a loop `paused`.
 - `ending`: How it has ended, or `null` until then. Its `kind` is `complete`, `stopped`, `pruned`,
     `failed` or `cancelled`. A stop also has a `cause`: `user`, `time_limit`, `failed_script`, `lost_gateway`, or
-    `unknown` if an older coordinator does not say.
+    `unknown` if an old recording does not say.
 - `status`: The word in tables: the phase, or `stopping`, `stopped` or `aborted`.
 - `stopping`: `true` if the job was asked to stop and has not ended yet; absent otherwise.
 - `stopped`: Whether the job was asked to end before its last step.

@@ -154,7 +154,7 @@ impl SweepTable {
     }
 
     /// Returns the gap that each trial leaves among the results.
-    pub(crate) fn gaps(&self) -> Vec<Option<TrialGap>> {
+    fn gaps(&self) -> Vec<Option<TrialGap>> {
         let gap = |trial: &TrialView| TrialGap::of(trial, self.job(trial).map(|job| job.phase));
         self.sweep.trials.iter().map(gap).collect()
     }
@@ -538,7 +538,7 @@ A list of sweeps has no `best`, `typed_values`, `jobs` or `seed_groups`.
 - `repeated_trials`: The jobs that retry or resume trials. Each has its `job`, the index of its
     `trial`, and an `obstacle` unless it fills that trial.
 - `can_retry`: Whether `sweep retry` has trials to begin again. It is `null` for another user's
-    sweep, and with a coordinator of version 0.4.0 or earlier.
+    sweep.
 - `best_value`, `best_values`: Its value of the metric, and its parameters that have an effect.
 - `tie_break`: Why the best is ahead of the next, only if their values are equal.
 - `edges.key`, `edges.side`: Only after the end, and if there are any: the keys whose best value lies
@@ -561,7 +561,6 @@ A list of sweeps has no `best`, `typed_values`, `jobs` or `seed_groups`.
     its values, and the mean loss that decides between equal means.
 - `trial_counts.done`, `trial_counts.running`: The numbers of trials that are complete or have
     diverged, and that have a GPU.
-    `trial_counts` is `null` with a coordinator of version 0.4.0 or earlier.
 - `trial_counts.waiting`: The trials that are queued, paused at a rung, or not yet created.
 - `trial_counts.pruned`, `trial_counts.lost`: Those that were ended because others were better, and
     `lost_trials`. A trial that was cancelled, stopped without a value or replaced is in no count.

@@ -12,7 +12,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 
 use fleetune_proto::Client;
-use fleetune_shared::inputs::JobInputs;
 use fleetune_shared::{BlobHash, ByteSize, Input, StageWork, Submission, SweepSpec};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
@@ -50,18 +49,9 @@ impl Uploads {
     pub(crate) async fn send(
         &self,
         client: &Client,
-        mut submission: Submission,
+        submission: Submission,
         output: &Output,
     ) -> Result<Submission, Failure> {
-        // An earlier coordinator may pass the records of commits to an agent as files of an adapter.
-        let mut lists = inputs_of(&mut submission);
-        if lists.iter().any(|inputs| JobInputs(inputs).without_commits().len() < inputs.len())
-            && matches!(client.check(Submission::Jobs(Vec::new())).await, Ok(None))
-        {
-            for inputs in &mut lists {
-                **inputs = JobInputs(inputs).without_commits();
-            }
-        }
         self.identified(submission, |file| store(client, file, output)).await
     }
 

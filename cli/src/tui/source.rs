@@ -181,8 +181,7 @@ async fn poll_fleet(client: &Client, first: Overview, sender: &mpsc::Sender<Upda
     }
 }
 
-/// Sends the state of the coordinators after each change. `poll_fleet` reports failed connections,
-/// and a coordinator of an earlier release is a single one.
+/// Sends the state of the coordinators after each change. `poll_fleet` reports failed connections.
 async fn poll_members(client: &Client, sender: &mpsc::Sender<Update>) {
     let mut shown = Vec::new();
     loop {

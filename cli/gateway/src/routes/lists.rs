@@ -8,7 +8,6 @@ use axum::extract::Query;
 use axum::extract::rejection::QueryRejection;
 use fleetune_proto::ErrorCode;
 use fleetune_shared::LoopView;
-use fleetune_shared::job_kind::JobKind;
 use fleetune_shared::open_view::JobLine;
 use fleetune_shared::view::JobFilter;
 use serde::Deserialize;
@@ -105,10 +104,7 @@ async fn readable_jobs(service: &Service, scope: Scope) -> Result<Vec<JobLine>> 
 
 async fn loops(service: &Service, scope: Scope) -> Result<Vec<JobLine>> {
     let mut jobs = readable_jobs(service, scope).await?;
-    // A coordinator of version 0.4.0 lists a loop as a training without data.
-    jobs.retain(|job| {
-        job.kind().is_scripted() || (job.kind() == JobKind::Train && job.data_names.is_empty())
-    });
+    jobs.retain(|job| job.kind().is_scripted());
     Ok(jobs)
 }
 

@@ -154,11 +154,7 @@ impl Limits {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Failure> {
         let (client, output) = (context.client()?, &context.output);
         let Some(change) = self.action.map(LimitsChange::from) else {
-            let limits = client.limits().await?;
-            if limits.is_none() {
-                output.note("this coordinator is too old for limits; upgrade it to set some");
-            }
-            return output.show(&LimitList(&limits.unwrap_or_default()));
+            return output.show(&LimitList(&client.limits().await?));
         };
         output.show(&LimitList(&client.change_limits(change.clone()).await?))?;
         if !change.set.is_empty() {

@@ -9,7 +9,6 @@ use fleetune_proto::{Client, ErrorCode};
 use fleetune_rewards::externals::project::PythonProject;
 use fleetune_rewards::tools::toolbox::Toolbox;
 use fleetune_scheduler::ends::length::EpochRows;
-use fleetune_shared::model_spec::packed::blocks::is_packed_checkpoint;
 use fleetune_shared::open_view::JobDetails;
 use fleetune_shared::recipe::RecipeKeys;
 use fleetune_shared::recipe::reward::PythonFunction;
@@ -17,8 +16,8 @@ use fleetune_shared::recipe::settings::tools::HasTools;
 use fleetune_shared::sweep_control::SweepAdjustment;
 use fleetune_shared::view::JobFilter;
 use fleetune_shared::{
-    Annotation, Device, JobId, JobSpec, ModelSpec, PipelineSpec, Prospect, Recipe, StageSpec,
-    Submission, SweepSpec, job_ranges,
+    Annotation, Device, JobId, JobSpec, PipelineSpec, Prospect, StageSpec, Submission, SweepSpec,
+    job_ranges,
 };
 use fleetune_train::preflight::tools::set_preflight_toolbox;
 use fleetune_train::preflight::training::checked_steps;
@@ -33,7 +32,6 @@ use super::storage::fit_storage_to_fleet;
 use crate::Failure;
 use crate::commands::check::data::Checker;
 use crate::commands::check::tools::ToolTrial;
-use crate::compat::require_version;
 use crate::context::Context;
 use crate::fleet::{
     FurtherStages, MeasuredFleet, Submitted, dry_run, fleet_user, note_empty_fleet, own_user,
@@ -89,8 +87,6 @@ pub(crate) struct Submitter {
     adapter_notes: AdapterNotes,
     /// Whether the coordinator chooses the data type of a run.
     lacks_dtype: bool,
-    /// Whether a base is a checkpoint of AWQ, GPTQ or compressed-tensors.
-    has_packed_base: bool,
     /// Whether a script will drive the job, as `task: loop` needs.
     has_script: bool,
     /// Rows that the checks have counted.
@@ -116,7 +112,6 @@ impl Submitter {
             warned: BTreeSet::new(),
             adapter_notes: AdapterNotes::default(),
             lacks_dtype: false,
-            has_packed_base: false,
             has_script: false,
             rows: EpochRows::default(),
         }
@@ -151,7 +146,6 @@ impl Submitter {
             self.output.note(&note);
         }
         run.python.iter().try_for_each(|project| self.announce(project))?;
-        self.has_packed_base |= reads_packed_checkpoint(&run.spec, Some(&run.recipe));
         self.lacks_dtype |= !run.recipe.keys().names_dtype();
         if self.args.skip_check || run.keeps_inputs() {
             self.unchecked = Unchecked::All;
@@ -270,7 +264,6 @@ impl Submitter {
     pub(crate) fn stored_work(&mut self, spec: JobSpec, of: Option<JobId>) -> JobSpec {
         self.unchecked = Unchecked::All;
         self.earlier.extend(of);
-        self.has_packed_base |= reads_packed_checkpoint(&spec.model, spec.recipe());
         self.args.apply(spec)
     }
 
@@ -312,7 +305,6 @@ impl Submitter {
         client: &Client,
         submission: Submission,
     ) -> Result<Submitted, Failure> {
-        self.check_coordinators(client).await?;
         let (submission, output) = (self.with_user(client, submission), &self.output);
         self.adapter_notes.print(output);
         if self.lacks_dtype && is_group(&submission) {
@@ -340,21 +332,11 @@ impl Submitter {
         client: &Client,
         spec: SweepSpec,
     ) -> Result<(Client, SweepAdjustment), Failure> {
-        self.check_coordinators(client).await?;
         let (client, draft) = (self.sender(client), Submission::Sweep(Box::new(spec)));
         let Submission::Sweep(spec) = self.uploads.send(&client, draft, &self.output).await? else {
             unreachable!("uploading keeps the kind of a submission")
         };
         Ok((client, SweepAdjustment::AddValues { spec }))
-    }
-
-    /// Refuses a packed base or reward model if a coordinator is older, which would take it for a GGUF file.
-    async fn check_coordinators(&self, client: &Client) -> Result<(), Failure> {
-        if !self.has_packed_base {
-            return Ok(());
-        }
-        let what = "a checkpoint of AWQ, GPTQ or compressed-tensors";
-        Box::pin(require_version(client, [0, 8, 0], what)).await
     }
 
     /// Returns the client for one upload and its submission.
@@ -411,7 +393,6 @@ impl Submitter {
             }
             return Ok(Plans::default());
         }
-        self.check_coordinators(client).await?;
         // The hashes decide which stages reuse a result, and so need no GPU.
         if matches!(submission, Submission::Pipeline(_)) {
             submission = Box::pin(self.uploads.hashed(submission, output)).await?;
@@ -554,37 +535,4 @@ async fn resumptions(client: &Client, job: &JobDetails) -> Result<Vec<JobDetails
     }
     let later = client.readable_jobs(&Vec::from_iter(later)).await?;
     Ok(later.into_iter().filter(|other| other.resumed_from == Some(job.id)).collect())
-}
-
-/// Returns whether a job's `base`, or a whole reward model of its `recipe`, is a packed checkpoint.
-fn reads_packed_checkpoint(base: &ModelSpec, recipe: Option<&Recipe>) -> bool {
-    let online = recipe.and_then(|it| it.objective.online());
-    let rewards = online.into_iter().flat_map(|it| it.whole_reward_models.values());
-    rewards.chain([base]).any(is_packed_checkpoint)
-}
-
-#[cfg(test)]
-mod tests {
-    use fleetune_shared::model_spec::packed::blocks::dequantized_model;
-    use serde_json::json;
-
-    use super::*;
-
-    #[test]
-    fn a_packed_reward_model_counts_like_a_packed_base() {
-        let folder = Path::new(env!("CARGO_MANIFEST_DIR"))
-            .join("../tests/fixtures/quantised/dense-awq-asym/model");
-        let packed = fleetune_model::spec_of(&folder).unwrap();
-        let floats = dequantized_model(packed.clone());
-        let rewarded_by = |model: &ModelSpec| {
-            let keys = json!({
-                "model_name_or_path": "m", "dataset_name": "d", "task": "grpo",
-                "rewards": [{"model": "scorer", "config": model}],
-            });
-            Recipe::read(&keys.to_string()).unwrap()
-        };
-        assert!(reads_packed_checkpoint(&packed, None));
-        assert!(reads_packed_checkpoint(&floats, Some(&rewarded_by(&packed))));
-        assert!(!reads_packed_checkpoint(&floats, Some(&rewarded_by(&floats))));
-    }
 }

@@ -11,14 +11,10 @@ use crate::fleet::{Awaited, POLL_INTERVAL, wait};
 use crate::output::{Output, sanitize_line};
 
 /// Stops a sweep or a pipeline, and waits until it has ended.
-///
-/// `stop_by_client` does the same with released requests. It runs only if a coordinator is too old
-/// to take the stop over.
 pub(super) async fn stop(
     client: &Client,
     kind: GroupKind,
     name: &str,
-    stop_by_client: impl Future<Output = Result<(), Failure>>,
     output: &Output,
 ) -> Result<(), Failure> {
     let noun = kind.as_str();
@@ -31,13 +27,7 @@ pub(super) async fn stop(
         }
         return Ok(());
     }
-    if !stop_group(client, kind, name).await?.is_accepted {
-        output.warn(&format!(
-            "a coordinator is older than 0.7.0, so this command stops the {noun} itself; \
-             if it is interrupted, run it again"
-        ));
-        return stop_by_client.await;
-    }
+    stop_group(client, kind, name).await?;
     output.note(&format!("the {noun} begins nothing more, and ends when its jobs have saved"));
     wait(client, Awaited::Stop { noun, name }, Box::pin(poll_until_ended(client, kind, name))).await
 }

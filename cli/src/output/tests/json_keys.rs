@@ -258,6 +258,7 @@ fn analyses() {
 #[test]
 fn agents() {
     let mut agents = views::opened(views::closed_agents());
+    agents[0].extras.needed_upgrade = Some(String::new());
     agents[0].extras.host_link.whole_machine = true;
     agents[0].extras.host_link.programs_bytes = Some(ByteSize(1));
     let offer = &mut agents[0].offer;
@@ -310,7 +311,7 @@ fn users_and_their_limits() {
         role: Role::Viewer,
         coordinator: String::new(),
         credential: CredentialSource::None,
-        limits: None,
+        limits: LimitsView::default(),
     };
     assert_describes(&["Logins and tokens"], &identity.json());
 }

@@ -114,6 +114,9 @@ fn state(top: &Top, agent: &AgentDetails) -> Line<'static> {
         let word = if agent.jobs.is_empty() { "drained" } else { "draining" };
         parts.push(word.fg(WARNING));
     }
+    if agent.extras.needed_upgrade.is_some() {
+        parts.push(ShownStatus::Outdated.as_str().fg(WARNING));
+    }
     if agent.status() == ShownStatus::Idle {
         parts.push("free".fg(GOOD));
     }

@@ -26,7 +26,7 @@ fn own_metric<'a>(fleet: &'a Overview, job: &'a JobLine) -> Option<(&'a str, f64
     if let Some(chosen) = &job.extras.chosen_by {
         return Some((chosen.metric.as_str(), chosen.value));
     }
-    // An older coordinator states it only in the sweep.
+    // An old recording states it only in the sweep.
     let sweep = fleet.sweeps.iter().find(|sweep| Some(&sweep.name) == job.sweep.as_ref())?;
     if LISTED.contains(&sweep.metric.as_str()) {
         return None;

@@ -44,7 +44,7 @@ fn cells(top: &Top, sweep: &SweepDetails) -> [Line<'static>; 10] {
     [
         sanitize_line(&sweep.name).into(),
         sanitize_line(&sweep.user).into(),
-        // An older coordinator does not count trials by state.
+        // An old recording does not count trials by state.
         or_dash(counts.is_none().then(|| format!("{}/{}", sweep.trials.len(), sweep.trials_max))),
         or_dash(counts.map(|it| format!("{}/{}", it.done, sweep.trials_max))),
         count(|it| it.running),

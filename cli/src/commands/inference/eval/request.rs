@@ -13,7 +13,6 @@ use fleetune_data::rows::options::FileOptions;
 use fleetune_estimate::streaming::with_streamed_estimate;
 use fleetune_estimate::tower::EvalTower;
 use fleetune_scheduler::compare::direction::Directions;
-use fleetune_scheduler::state::Addition;
 use fleetune_shared::job::EVAL_NEW_TOKENS;
 use fleetune_shared::recipe::settings::scorer::{HasScorers, encoder_names};
 use fleetune_shared::recipe::settings::tools::{HasTools, TOOL_EVAL_NEW_TOKENS};
@@ -26,7 +25,6 @@ use fleetune_train::tasks::job_files::{write_no_base_file, write_option_files};
 use fleetune_train::tasks::options::{file_options, requested_prompting, set_scorers};
 use fleetune_train::tasks::read::file_options_of;
 use fleetune_train::tasks::{EvalOptions, TaskSet};
-use serde_json::json;
 
 use super::code::{CodeSource, python_inputs};
 use super::examples::TrainingSets;
@@ -214,10 +212,7 @@ fn data_files(
 ) -> Result<Vec<InputFile>, Failure> {
     let mut files = Vec::new();
     let rows = packed_rows(data, of_file)?;
-    let has_packs = rows.len() > 1;
-    let of_recipe = Addition::in_entry(&json!({"recipe": options.recipe}).to_string());
-    let needs_level_3 = has_packs || Addition::level_of(of_recipe) >= 3;
-    for (path, name) in write_option_files(options, needs_level_3, scratch)? {
+    for (path, name) in write_option_files(options, scratch)? {
         files.push(InputFile::new(InputRole::Data, path, Some(name.into()))?);
     }
     for path in rows {

@@ -255,15 +255,34 @@ pub(super) fn complete(file: &mut RecipeKeys) {
     }
 }
 
-/// Returns a recipe whose `scorers` are given to the evaluation apart from it.
+/// Keys that no evaluation reads from its recipe. It gets its images in packs, has its own option for
+/// text, decodes greedily, and neither makes rows nor trains. Its estimate lets it stream.
+const UNREAD_KEYS: [&str; 14] = [
+    "check_result",
+    "eval_do_sample",
+    "fan_in_fan_out",
+    "first_part",
+    "image_folder",
+    "int8_matmul",
+    "layer_offloading",
+    "prefix_tokens",
+    "sample_by",
+    "split_seed",
+    "sweep_grow",
+    "sweep_prune_by_loss",
+    "use_idle_gpus",
+    "with_probability",
+];
+
+/// Returns a recipe whose `scorers` and tools are given to the evaluation apart from it.
 ///
-/// It also lacks the keys above level 3, since no level keeps the file of options from an agent that
-/// would refuse them. Tools have an option of their own, and no evaluation reads the others.
+/// It also lacks the [`UNREAD_KEYS`], so that they do not change the hash of the options.
 pub(super) fn without_scorers(recipe: &Recipe) -> Result<Recipe, Failure> {
     // The recipe becomes an input of the job, which its readers can download.
     let sweep = recipe.keys().clone().without_secrets().sweep;
     let keys = RecipeKeys { scorers: None, notify: None, sweep, ..recipe.keys().clone() };
-    Ok(keys.without(|key| key.level() > 3).into_accepted()?)
+    let is_left_out = |name: &str| UNREAD_KEYS.contains(&name) || ToolKeys::NAMES.contains(&name);
+    Ok(keys.without(|key| is_left_out(key.name())).into_accepted()?)
 }
 
 #[cfg(test)]
@@ -337,25 +356,13 @@ mod tests {
     }
 
     #[test]
-    fn options_lack_the_keys_that_older_agents_refuse() {
-        use fleetune_shared::recipe::keys::{Fact, Key};
+    fn options_lack_the_keys_that_no_evaluation_reads() {
+        use fleetune_shared::recipe::keys::Key;
 
         let keys = "model_name_or_path: m\ndataset_name: d\ntest_split_size: 8\nsplit_seed: 1";
         let sent = without_scorers(&Recipe::read(keys).unwrap()).unwrap();
         assert_eq!(sent.keys().split_seed, None);
-        for key in Key::all().filter(|key| key.level() > 3) {
-            // An evaluation gets its images in packs, has its own options for text and tools, decodes greedily,
-            // and neither makes rows nor trains. Its estimate lets it stream.
-            let is_unread = key.has(Fact::HoldsOut)
-                || key.has(Fact::Ranks)
-                || ToolKeys::NAMES.contains(&key.name())
-                || ["image_folder", "sample_by", "eval_do_sample", "prefix_tokens"]
-                    .contains(&key.name())
-                || ["layer_offloading", "use_idle_gpus", "first_part"].contains(&key.name())
-                || ["check_result", "fan_in_fan_out", "int8_matmul", "with_probability"]
-                    .contains(&key.name());
-            assert!(is_unread, "does an evaluation need `{}`?", key.name());
-        }
+        assert!(UNREAD_KEYS.iter().all(|name| Key::all().any(|key| key.name() == *name)));
     }
 
     #[test]

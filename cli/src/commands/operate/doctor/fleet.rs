@@ -271,7 +271,7 @@ fn versions(leader: &str, agents: &[AgentDetails]) -> Vec<Finding> {
     let differing = |(name, version): (&str, &str)| {
         let version = if version.is_empty() { "an early version" } else { version };
         let message = format!("{name} has {version}, and the leader {leader}");
-        let remedy = "upgrade the older one, which lacks newer features; \
+        let remedy = "upgrade the older one; \
                       see `fleetune docs upgrade#upgrade-a-fleet`";
         (version != leader).then(|| Versions.found(Warning, message, remedy))
     };
@@ -292,8 +292,5 @@ fn backup(last: &LastBackup, now_ms: u64) -> Finding {
             if is_old { Backup.found(Warning, message, remedy) } else { Backup.ok(message) }
         }
         LastBackup::Never => Backup.found(Warning, "none is recorded", remedy),
-        LastBackup::Unknown => {
-            Backup.found(Unchecked, "a coordinator is too old to record backups", UPGRADE)
-        }
     }
 }

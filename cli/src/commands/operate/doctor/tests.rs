@@ -143,7 +143,6 @@ fn each_fault_of_a_fleet_gives_its_own_finding() {
         ),
         (|it| it.backup = Ok(LastBackup::At { taken_ms: NOW_MS - 9 * DAY_MS }), "Backup Warning"),
         (|it| it.backup = Ok(LastBackup::Never), "Backup Warning"),
-        (|it| it.backup = Ok(LastBackup::Unknown), "Backup Unchecked"),
     ];
     for (number, (fault, expected)) in cases.iter().enumerate() {
         let mut facts = healthy();

@@ -174,9 +174,8 @@ impl Search<'_> {
     /// Returns a sentence if no agent takes even the smallest recipe, and some for another reason than memory.
     fn exclusion(&self, length: u64) -> Result<Option<String>, Failure> {
         let smallest = self.sized(self.smallest(self.least_storage(), length))?;
-        let is_excluded = |it: &&GpuAnswer| {
-            matches!(it.plan, Err(Obstacle::Requirements | Obstacle::Version | Obstacle::Rewards))
-        };
+        let is_excluded =
+            |it: &&GpuAnswer| matches!(it.plan, Err(Obstacle::Requirements | Obstacle::Rewards));
         let Some(largest) = smallest.answers.iter().rfind(is_excluded) else { return Ok(None) };
         let sentence = summary::exclusion(largest, self.target);
         Ok(if self.with_host_memory(smallest)?.is_some() { None } else { sentence })

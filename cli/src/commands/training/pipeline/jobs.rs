@@ -62,7 +62,7 @@ pub(super) async fn on_agents(
 }
 
 /// Returns the names of the sweeps that a pipeline waits for.
-pub(super) fn running_sweeps(pipeline: &PipelineDetails) -> impl Iterator<Item = &str> {
+fn running_sweeps(pipeline: &PipelineDetails) -> impl Iterator<Item = &str> {
     let running = pipeline.stages.iter().filter(|stage| stage.phase == StagePhase::Running);
     running.filter_map(|stage| stage.sweep.as_deref())
 }

@@ -1,7 +1,6 @@
 //! `fleetune pipeline`.
 
 mod base;
-mod compat;
 mod file;
 mod jobs;
 mod plan;
@@ -174,15 +173,7 @@ impl PipelineAction {
             Self::Stop { name, timeout } => {
                 let name = pipeline_name(&client, &name).await?;
                 let stopping = Box::pin(async {
-                    let by_client = Box::pin(compat::stop(&client, &name, output));
-                    Box::pin(group_stop::stop(
-                        &client,
-                        GroupKind::Pipeline,
-                        &name,
-                        by_client,
-                        output,
-                    ))
-                    .await?;
+                    Box::pin(group_stop::stop(&client, GroupKind::Pipeline, &name, output)).await?;
                     // Only a pipeline with unfinished stages gains from another submission.
                     if client.views().pipeline(&name).await?.phase != PipelinePhase::Succeeded {
                         output.note(RERUN);

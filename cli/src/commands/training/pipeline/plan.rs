@@ -18,13 +18,12 @@ use fleetune_shared::{
 use fleetune_train::preflight::Checked;
 
 use super::base::Base;
-use super::file::{PipelineFile, RecipeSource, StageFile, Trials, refused, sorted};
+use super::file::{PipelineFile, RecipeSource, StageFile, refused, sorted};
 use super::references::{references, stage_of_judge, swept_job_names};
 use super::stage::{PlannedStage, StageResult};
 use crate::Failure;
 use crate::commands::submission::{Submitter, TrainingArgs, needed_storage};
 use crate::commands::training::sweep;
-use crate::compat::require_version;
 use crate::context::Context;
 use crate::hub::ModelFiles;
 use crate::output::{Output, sanitize_line};
@@ -62,13 +61,6 @@ pub(super) async fn plan(
     }
     let recipes = Vec::from_iter(read.iter().filter_map(|(_, (_, recipe))| recipe.as_ref()));
     args.send.require_fleet(context, &recipes).await?;
-    // The refusal comes before the checks and the upload.
-    if !args.send.dry_run && file.stages.iter().any(|(_, it)| it.trials == Some(Trials::All)) {
-        require_version(&context.client()?, [0, 8, 0], "`trials: all`").await?;
-    }
-    if !args.send.dry_run && file.register.is_some() {
-        require_version(&context.client()?, [0, 8, 0], "a stage with `register`").await?;
-    }
     let needs = |(stage, recipe): &(StageFile, Option<RecipeOnDisk>)| {
         let used = recipe.iter().flat_map(|recipe| references(&recipe.file)).map(|(name, _)| name);
         let named = stage.subject().map(str::to_owned).into_iter();

@@ -55,13 +55,9 @@ pub(super) struct PipelineCard {
 }
 
 impl PipelineCard {
-    pub(super) async fn fetch(
-        client: &Client,
-        mut pipeline: PipelineDetails,
-    ) -> Result<Self, Failure> {
+    pub(super) async fn fetch(client: &Client, pipeline: PipelineDetails) -> Result<Self, Failure> {
         let ids: Vec<JobId> = pipeline.stages.iter().filter_map(|stage| stage.job).collect();
         let details = client.readable_jobs(&ids).await?;
-        pipeline.add_stops_of(&details);
         let jobs = details.iter().map(|job| (job.id, job.into())).collect();
         Ok(Self { pipeline, jobs, details })
     }
@@ -150,8 +146,7 @@ async fn warnings_of(
     if job.kind().makes_scores() {
         warnings.extend(logged_warnings(client, job.id).await?);
     }
-    warnings
-        .extend(crate::compat::check_of(client, job).await?.into_iter().flat_map(|it| it.warnings));
+    warnings.extend(job.extras.check.iter().flat_map(|it| it.warnings.clone()));
     if let Some(name) = &stage.sweep {
         let extras = client.views().sweep(name, Importances::Omitted).await?.extras;
         warnings.extend(extras.incomparable);

@@ -28,10 +28,6 @@ pub(super) async fn change(
         (SweepChange::Extend { .. }, _) if changed.phase == SweepPhase::Paused => {
             output.note(&pause_note(name, "stays"));
         }
-        // Earlier coordinators resume it.
-        (SweepChange::Extend { .. }, SweepPhase::Paused) => output.note(&format!(
-            "the sweep was paused and runs again; `fleetune sweep pause {name}` pauses it"
-        )),
         (SweepChange::Pause, SweepPhase::Paused) | (SweepChange::Resume, SweepPhase::Running) => {
             output.note(&format!("the sweep was already {}", before.as_str()));
         }

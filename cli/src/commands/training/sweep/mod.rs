@@ -3,7 +3,6 @@
 mod added_files;
 mod added_values;
 mod best;
-mod compat;
 mod control;
 mod plot;
 mod progress;
@@ -36,18 +35,14 @@ use crate::commands::options::timeout::{Timeout, needs};
 use crate::commands::options::user::UserFilter;
 use crate::commands::remove::RemovalArgs;
 use crate::commands::submission::{Submitter, TrainingArgs, fit_storage_to_fleet};
-use crate::compat::require_version;
 use crate::context::Context;
-use crate::fleet::{
-    GroupQuery, add_losses, list_sweeps, show_sweep, show_sweeps, sweep_name, wait,
-};
+use crate::fleet::{GroupQuery, list_sweeps, show_sweep, show_sweeps, sweep_name, wait};
 use crate::hub::ModelFiles;
 use crate::output::{
     Durations, Mode, Output, Show, Style, SweepTable, Table, quantity, sanitize_line,
 };
 use crate::recipe::{RecipeOnDisk, RecipeText, SetArgs};
 use best::Best;
-pub(super) use compat::{pause_for_stop, stop_all};
 pub(super) use control::pause_note;
 use plot::Plot;
 pub(crate) use submission::{fix_changed_keys, prepare_recipe, specify};
@@ -325,7 +320,6 @@ async fn add_values(
     set: &SetArgs,
 ) -> Result<(), Failure> {
     let (client, output) = (context.client()?, &context.output);
-    require_version(&client, [0, 7, 0], "adding values to a sweep").await?;
     let (submitter, spec) = match recipe {
         Some(recipe) => {
             let (mut disk, args) = (RecipeOnDisk::read(recipe)?, TrainingArgs::default());
@@ -388,9 +382,7 @@ impl SweepAction {
             }
             Self::Stop { name, timeout } => {
                 let stopping = Box::pin(async {
-                    let by_client = Box::pin(compat::stop(&client, &name, output));
-                    Box::pin(group_stop::stop(&client, GroupKind::Sweep, &name, by_client, output))
-                        .await?;
+                    Box::pin(group_stop::stop(&client, GroupKind::Sweep, &name, output)).await?;
                     show_sweep(&client, &table(&client, &name).await?, output).await
                 });
                 return timeout.limit(&client, stopping).await;
@@ -465,7 +457,6 @@ async fn table_with(
     };
     let filter = JobFilter { sweep: Some(name.to_owned()), ..JobFilter::default() };
     let mut table = SweepTable::new(sweep, client.jobs(filter.clone()).await?.jobs);
-    add_losses(&mut table);
     if let Some(JobId(best)) = table.sweep.best().and_then(|best| best.job) {
         let stored =
             JobFilter { results: true, after: Some(JobId(best + 1)), limit: Some(1), ..filter };

@@ -44,8 +44,7 @@ impl Show {
             ids.extend(Selector::resolve_all(&[selector], &client).await?);
         }
         for id in ids {
-            let mut job = client.job(id).await?;
-            job.extras.check = crate::compat::check_of(&client, &job).await?;
+            let job = client.job(id).await?;
             let metrics = client.metrics(id).await?;
             let history = JobHistory::new(&metrics, samples_of(&client, &job).await?);
             let mut card = JobCard::of(&job, &history);
@@ -53,7 +52,6 @@ impl Show {
             if job.kind().is_scripted() {
                 card.saves = Some(client.loop_job(id).await?.saves);
             }
-            // Coordinators before version 0.3 do not know the request.
             match evaluated(&client, &job).await {
                 Ok(found) => card.evaluates = found,
                 Err(error) => output.note(&format!("cannot tell what job {id} evaluates: {error}")),
