@@ -5,6 +5,7 @@ use std::fs;
 use std::time::Duration;
 
 use fleetune_proto::client::Outcome;
+use fleetune_proto::protocol::numbered;
 use fleetune_proto::v1::fleet_client::FleetClient;
 use fleetune_proto::{Client, v1};
 use fleetune_shared::view::{JobFilter, JobPhase};
@@ -155,8 +156,11 @@ async fn a_stopped_leader_is_fenced_when_it_wakes() {
     // These requests are the first that the old leader sees when it wakes.
     let late = JobSpec { name: "late".into(), ..spec.clone() };
     let late = v1::SubmitRequest { request_id: "late".into(), specs: vec![late.into()] };
-    let write = tokio::spawn(async move { writer.submit(late).await });
-    let read = tokio::spawn(async move { reader.list_jobs(v1::ListJobsRequest::default()).await });
+    let write = tokio::spawn(async move { writer.submit(numbered(late)).await });
+    let read =
+        tokio::spawn(
+            async move { reader.list_jobs(numbered(v1::ListJobsRequest::default())).await },
+        );
     asleep.await;
     fleet.members[old].machine.signal(Signal::SIGCONT);
 
