@@ -40,6 +40,12 @@ pub struct EvalSpec {
     pub quantization: Option<Quantization>,
 }
 
+/// Returns the name of a job that does `work` with some `weights`, such as "merge of tone".
+#[must_use]
+pub fn name_of_work(work: &str, weights: &str) -> String {
+    format!("{work} of {weights}").chars().take(100).collect()
+}
+
 /// Returns the name of a storage that quantises the base as it loads, such as `nf4-dq`.
 #[must_use]
 pub fn quantization_name(how: Quantization) -> Option<&'static str> {

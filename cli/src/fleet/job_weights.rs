@@ -2,6 +2,7 @@
 
 use fleetune_proto::Client;
 use fleetune_shared::ending::Ending;
+use fleetune_shared::job::name_of_work;
 use fleetune_shared::open_view::JobDetails;
 use fleetune_shared::{Artifact, ArtifactFile, InputRole, JobId, SavedPath, Weights};
 
@@ -77,8 +78,7 @@ impl JobWeights {
     /// Returns the name of a job that does `work` with these weights, such as "merge of tone".
     pub(crate) fn name_of_work(&self, work: &str) -> String {
         let step = self.of_checkpoint().map(|_| format!("step {} of ", self.artifact.step));
-        let name = format!("{work} of {}{}", step.unwrap_or_default(), self.job.name);
-        name.chars().take(100).collect()
+        name_of_work(work, &format!("{}{}", step.unwrap_or_default(), self.job.name))
     }
 
     /// Warns if these are the weights at which a limit or a failed script ended the job. A named

@@ -8,6 +8,7 @@ use axum::extract::{Path, Query};
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use fleetune_card::README;
+use fleetune_estimate::eval_job::MeasuredWeights;
 use fleetune_scheduler::ends::live::live_end_ms;
 use fleetune_scheduler::groups::pipeline_of;
 use fleetune_scheduler::state::workers::agents_of_workers;
@@ -16,14 +17,15 @@ use fleetune_scheduler::view::Evaluated;
 use fleetune_shared::ending::Status;
 use fleetune_shared::eval_files::eval_setting_files;
 use fleetune_shared::inputs::written_recipe;
+use fleetune_shared::job::name_of_work;
 use fleetune_shared::open_view::{AgentDetails, JobLine, PipelineDetails, SweepDetails};
 use fleetune_shared::sweep::recipe_of_sweep;
 use fleetune_shared::sweep_control::SweepAdjustment;
 use fleetune_shared::view::{JobFilter, JobPhase};
 use fleetune_shared::view_query::{GroupFilter, GroupKind, GroupPosition, Importances};
 use fleetune_shared::{
-    ArtifactFile, ArtifactKind, BlobHash, ByteSize, EvalSpec, FileName, Input, InputRole, JobId,
-    JobSpec, Role, StepMetrics, Submission, SweepChange, Weights, Work,
+    ArtifactFile, ArtifactKind, BlobHash, ByteSize, FileName, Input, InputRole, JobId, JobSpec,
+    Role, StepMetrics, Submission, SweepChange, Weights,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -290,17 +292,12 @@ pub(super) async fn ask(
     let mut specs = Vec::new();
     for id in jobs.into_iter().map(JobId) {
         visit.require_read(id, "use its result")?;
-        let job =
-            Views::new(&visit.coordinator, &visit.caller).job(id).map(|job| job.into_released());
-        let result = job.and_then(|job| Some((job.artifact?, job.name, job.inputs, job.model)));
-        let (artifact, name, inputs, model) =
+        let job = Views::new(&visit.coordinator, &visit.caller).job(id);
+        let result = job.as_ref().and_then(|job| Some((job, job.artifact.as_ref()?)));
+        let (job, artifact) =
             result.ok_or_else(|| Error::Invalid(format!("job {id} has no result")))?;
-        let mut inputs = artifact.as_inputs(&inputs);
-        inputs.extend(data.iter().cloned());
-        let work =
-            Work::Eval(EvalSpec { max_new_tokens, result_of: Some(id), ..EvalSpec::default() });
-        let name = format!("answer of {name}").chars().take(100).collect();
-        specs.push(JobSpec::new(name, work, inputs, model));
+        let spec = MeasuredWeights::of_job(job, artifact).job(data.clone(), max_new_tokens, None);
+        specs.push(JobSpec { name: name_of_work("answer", &job.name), ..spec });
     }
     let (ids, warnings) =
         submit_all(&visit, visit.caller.request_id(), Submission::Jobs(specs)).await?;

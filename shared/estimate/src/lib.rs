@@ -16,6 +16,7 @@ pub mod advice;
 mod bisect;
 pub mod compat;
 mod decoder_sizes;
+pub mod eval_job;
 pub mod evaluation_cost;
 mod fit;
 mod headroom;

@@ -156,7 +156,8 @@ impl Eval {
         request.try_tools(&tasks, submitter)?;
         let mut weights = EvalWeights { scorer_inputs, ..subject.weights()? };
         weights.files.extend(format);
-        if let Some(id) = weights.result_of.filter(|_| !weights.is_adapter && !self.keys.no_base) {
+        let result_of = weights.measured.result_of;
+        if let Some(id) = result_of.filter(|_| !weights.is_adapter && !self.keys.no_base) {
             output.note(&format!(
                 "job {id} made a whole model, so its base is not measured; `fleetune eval \
                  job:{id} --data FILE --base NAME` measures both on this machine"
@@ -167,9 +168,8 @@ impl Eval {
             let keys = request.options.recipe.as_ref().map(Recipe::image_options);
             let processor = processor.with(&keys.unwrap_or_default());
             let processor = processor.map_err(|why| Failure::new("input", why))?;
-            weights.visions.push(Vision { tower, processor });
+            weights.measured.visions.push(Vision { tower, processor });
         }
-        let result_of = weights.result_of;
         let spec = request.job((&rows, &tasks), weights, submitter, scratch)?;
         if let Some(training) = training.filter(|it| needs_removed_code(&spec, it)) {
             submitter.removed_training = Some(training.id);

@@ -10,15 +10,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use fleetune_data::rows::options::FileOptions;
-use fleetune_estimate::streaming::with_streamed_estimate;
-use fleetune_estimate::tower::EvalTower;
+use fleetune_estimate::eval_job::MeasuredWeights;
 use fleetune_scheduler::compare::direction::Directions;
 use fleetune_shared::job::EVAL_NEW_TOKENS;
+use fleetune_shared::recipe::Prompting;
 use fleetune_shared::recipe::settings::scorer::{HasScorers, encoder_names};
 use fleetune_shared::recipe::settings::tools::{HasTools, TOOL_EVAL_NEW_TOKENS};
-use fleetune_shared::recipe::{Prompting, Quantization};
-use fleetune_shared::vision::Vision;
-use fleetune_shared::{EvalSpec, Input, InputRole, InputSlot, JobId, JobSpec, ModelSpec, Work};
+use fleetune_shared::{Input, InputRole, InputSlot, JobSpec};
 use fleetune_train::tasks::fewshot_draw::draw_examples;
 use fleetune_train::tasks::images::task_tokens;
 use fleetune_train::tasks::job_files::{write_no_base_file, write_option_files};
@@ -57,22 +55,12 @@ pub(crate) struct EvalRequest {
     pub(super) text_of_recipe: TextReading,
 }
 
-/// Weights that an evaluation job measures. A stage gets those of its result when it begins.
+/// Weights of an evaluation job, with their files on this machine. A stage gets those of its result when it begins.
 pub(crate) struct EvalWeights {
-    /// Configuration of the model, or of an adapter's base.
-    pub(crate) model: ModelSpec,
-    /// Inputs that the coordinator has.
-    pub(crate) stored: Vec<Input>,
+    pub(crate) measured: MeasuredWeights,
     /// Files that the coordinator may lack.
     pub(crate) files: Vec<InputFile>,
     pub(crate) is_adapter: bool,
-    pub(crate) result_of: Option<JobId>,
-    /// Storage of the base. The coordinator knows that of its own results.
-    pub(crate) quantization: Option<Quantization>,
-    /// Whether their training had `layer_offloading`. The coordinator knows that too.
-    pub(crate) may_stream: bool,
-    /// Towers that they may have, if the rows have images.
-    pub(crate) visions: Vec<Vision>,
     /// Inputs of the training whose scorers apply; `None` if the scorers' files are on this machine.
     pub(crate) scorer_inputs: Option<Vec<Input>>,
 }
@@ -162,37 +150,27 @@ impl EvalRequest {
         submitter: &mut Submitter,
         scratch: &Path,
     ) -> Result<JobSpec, Failure> {
-        let EvalWeights { model, stored: mut inputs, mut files, visions, .. } = weights;
+        let EvalWeights { measured, mut files, is_adapter, scorer_inputs } = weights;
         files.extend(data_files(rows, file_options_of(tasks), &self.options, scratch)?);
-        if weights.is_adapter && self.keys.no_base {
+        if is_adapter && self.keys.no_base {
             files.push(InputFile::new(InputRole::Adapter, write_no_base_file(scratch)?, None)?);
         }
         let here = || CodeSource::Folder(self.options.reward_folder.clone());
-        let of_scorers = weights.scorer_inputs.map_or_else(here, CodeSource::Job);
-        let (stored, local) =
+        let of_scorers = scorer_inputs.map_or_else(here, CodeSource::Job);
+        let (mut inputs, local) =
             python_inputs(&self.options, [&of_scorers, &self.tools.source], submitter)?;
-        inputs.extend(stored);
         files.extend(local);
         match &of_scorers {
             CodeSource::Job(of_training) => inputs.extend(self.stored_encoders(of_training)),
             CodeSource::Folder(_) => files.extend(encoder_inputs(&self.options)?),
         }
-        let mut longest = task_tokens(tasks, &self.options, visions.first())?;
-        for vision in visions.iter().skip(1) {
+        let mut longest = task_tokens(tasks, &self.options, measured.visions.first())?;
+        for vision in measured.visions.iter().skip(1) {
             longest = longest.max(task_tokens(tasks, &self.options, Some(vision))?);
         }
-        let eval = EvalSpec {
-            max_new_tokens: u32::try_from(self.max_new_tokens()).unwrap_or(u32::MAX),
-            task_tokens: Some(longest),
-            result_of: weights.result_of,
-            quantization: weights.quantization,
-        };
-        let towers = Vec::from_iter(visions.iter().map(|it| EvalTower::new(it, &eval, &model)));
-        let estimates = EvalTower::estimates(&towers, &eval, &model);
         inputs.extend(submitter.uploads.add(files));
-        let spec =
-            JobSpec { estimates, ..JobSpec::new(String::new(), Work::Eval(eval), inputs, model) };
-        Ok(weights.may_stream.then(|| with_streamed_estimate(&spec)).flatten().unwrap_or(spec))
+        let max_new_tokens = u32::try_from(self.max_new_tokens()).unwrap_or(u32::MAX);
+        Ok(measured.job(inputs, max_new_tokens, Some(longest)))
     }
 
     /// Returns the encoders of the scorers among the inputs of a training.

@@ -6,7 +6,9 @@ use fleetune_data::chat::tokenizer::image_format::vision_in;
 use fleetune_data::chat::tokenizer::prompt_file::complete_prompting;
 use fleetune_data::sources::images::prompting_over;
 use fleetune_data::{PROMPTING_FILE, saved_prompting};
+use fleetune_estimate::eval_job::MeasuredWeights;
 use fleetune_proto::Client;
+use fleetune_shared::job::name_of_work;
 use fleetune_shared::model_spec::packed::blocks::has_packed_weights;
 use fleetune_shared::recipe::asking::prompting_of_recipe;
 use fleetune_shared::recipe::{Prompting, Quantization};
@@ -98,7 +100,7 @@ impl Subject {
             Self::Named(it) => {
                 // Other users see the name, so it has no path.
                 let name = Path::new(&it.name).file_name().unwrap_or_default().to_string_lossy();
-                format!("evaluation of {name}").chars().take(100).collect()
+                name_of_work("evaluation", &name)
             }
         }
     }
@@ -112,31 +114,22 @@ impl Subject {
 
     /// Returns the subject as the weights of a job, without a tower.
     pub(super) fn weights(&self) -> Result<EvalWeights, Failure> {
-        let (model, stored, files) = match self {
-            Self::Stored(it) => (&it.job.model, it.files().as_inputs(&it.job.inputs), Vec::new()),
+        let (measured, files) = match self {
+            Self::Stored(it) => (MeasuredWeights::of_job(&it.job, &it.artifact), Vec::new()),
             Self::Named(it) => {
                 let mut files = InputFile::of_model(&it.model.base)?;
                 if let Some(folder) = &it.model.adapter {
                     files.extend(InputFile::of_adapter(folder)?);
                 }
-                (&it.spec, Vec::new(), files)
+                let measured = MeasuredWeights {
+                    quantization: it.quantization,
+                    may_stream: it.may_stream,
+                    ..MeasuredWeights::of_model(it.spec.clone())
+                };
+                (measured, files)
             }
         };
-        let (quantization, may_stream) = match self {
-            Self::Stored(_) => (None, false),
-            Self::Named(it) => (it.quantization, it.may_stream),
-        };
-        Ok(EvalWeights {
-            model: model.clone(),
-            stored,
-            files,
-            is_adapter: self.is_adapter(),
-            result_of: self.stored().map(|it| it.job.id),
-            quantization,
-            may_stream,
-            visions: Vec::new(),
-            scorer_inputs: None,
-        })
+        Ok(EvalWeights { measured, files, is_adapter: self.is_adapter(), scorer_inputs: None })
     }
 
     /// Returns how it was asked in training. Results of versions up to 0.3 have not saved that, so
@@ -186,7 +179,7 @@ impl Subject {
             return Ok(vision_in(&it.model.base.path, it.model.adapter.as_deref())?);
         }
         let (model, adapter) = (scratch_folder()?, scratch_folder()?);
-        for Input { role, file } in &self.weights()?.stored {
+        for Input { role, file } in &self.weights()?.measured.stored {
             let name = file.name.as_str();
             let folder = match role {
                 InputRole::Model => model.path(),

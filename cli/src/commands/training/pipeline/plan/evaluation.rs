@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use fleetune_data::ModelFormat;
 use fleetune_data::chat::model_format::vision_of;
 use fleetune_data::chat::tokenizer::image_format::vision_in;
+use fleetune_estimate::eval_job::MeasuredWeights;
 use fleetune_scheduler::sweep::Values;
 use fleetune_shared::earlier_stage::weights_among;
 use fleetune_shared::recipe::PromptStyle;
@@ -197,17 +198,14 @@ impl<'a> Planner<'a, '_> {
         let tasks = TaskSet::preview(&rows, &of.prompting, &request.options)?;
         request.try_tools(&tasks, self.submitter)?;
         self.check_evaluation(&request, of, (&rows, &scratch))?;
-        let weights = EvalWeights {
-            model: of.base.spec.clone(),
-            stored: Vec::new(),
-            files,
-            is_adapter: !is_base && of.kind == ArtifactKind::Adapter,
-            result_of: None,
+        let measured = MeasuredWeights {
             quantization: Some(of.recipe.quantization).filter(|it| is_base && it.quantizes()),
             may_stream: of.recipe.keys().layer_offloading == Some(true),
             visions: if tasks_have_images(&tasks) { visions_of(of)? } else { Vec::new() },
-            scorer_inputs: None,
+            ..MeasuredWeights::of_model(of.base.spec.clone())
         };
+        let is_adapter = !is_base && of.kind == ArtifactKind::Adapter;
+        let weights = EvalWeights { measured, files, is_adapter, scorer_inputs: None };
         request.job((&rows, &tasks), weights, self.submitter, &scratch)
     }
 
