@@ -207,12 +207,18 @@ impl Artifact {
         ByteSize(self.files.iter().map(|f| f.bytes.0).sum())
     }
 
+    /// Returns the role of this result's files among the inputs of another job.
+    #[must_use]
+    pub fn input_role(&self) -> InputRole {
+        if self.kind == ArtifactKind::Adapter { InputRole::Adapter } else { InputRole::Model }
+    }
+
     /// Returns the model with this result as inputs of another job. `made_from` are the inputs of the
     /// job that produced it, which an adapter needs for its base model.
     #[must_use]
     pub fn as_inputs(self, made_from: &[Input]) -> Vec<Input> {
         let is_adapter = self.kind == ArtifactKind::Adapter;
-        let role = if is_adapter { InputRole::Adapter } else { InputRole::Model };
+        let role = self.input_role();
         let base = made_from.iter().filter(|it| is_adapter && it.role == InputRole::Model).cloned();
         base.chain(self.files_for_jobs().map(|file| Input { role, file: file.clone() })).collect()
     }

@@ -71,6 +71,7 @@ pub mod shared_tokens;
 mod source;
 pub mod stop_reason;
 pub mod stored_bytes;
+pub mod stored_prompting;
 mod submission;
 pub mod sweep;
 pub mod sweep_control;

@@ -18,7 +18,9 @@ use fleetune_shared::ending::Status;
 use fleetune_shared::eval_files::eval_setting_files;
 use fleetune_shared::inputs::written_recipe;
 use fleetune_shared::job::name_of_work;
+use fleetune_shared::model_files::PROMPTING;
 use fleetune_shared::open_view::{AgentDetails, JobLine, PipelineDetails, SweepDetails};
+use fleetune_shared::stored_prompting::unsaved_prompting;
 use fleetune_shared::sweep::recipe_of_sweep;
 use fleetune_shared::sweep_control::SweepAdjustment;
 use fleetune_shared::view::{JobFilter, JobPhase};
@@ -296,7 +298,14 @@ pub(super) async fn ask(
         let result = job.as_ref().and_then(|job| Some((job, job.artifact.as_ref()?)));
         let (job, artifact) =
             result.ok_or_else(|| Error::Invalid(format!("job {id} has no result")))?;
-        let spec = MeasuredWeights::of_job(job, artifact).job(data.clone(), max_new_tokens, None);
+        let unsaved = unsaved_prompting(artifact, &job.recipe_json, &job.inputs)
+            .map_err(|why| Error::Invalid(format!("the recipe of job {id}: {why}")))?;
+        let mut inputs = data.clone();
+        if let Some(text) = unsaved.map(|prompting| json!(prompting).to_string()) {
+            let format = data_input(&visit, PROMPTING, text).await?;
+            inputs.push(Input { role: artifact.input_role(), ..format });
+        }
+        let spec = MeasuredWeights::of_job(job, artifact).job(inputs, max_new_tokens, None);
         specs.push(JobSpec { name: name_of_work("answer", &job.name), ..spec });
     }
     let (ids, warnings) =

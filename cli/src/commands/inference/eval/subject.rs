@@ -10,11 +10,11 @@ use fleetune_estimate::eval_job::MeasuredWeights;
 use fleetune_proto::Client;
 use fleetune_shared::job::name_of_work;
 use fleetune_shared::model_spec::packed::blocks::has_packed_weights;
-use fleetune_shared::recipe::asking::prompting_of_recipe;
 use fleetune_shared::recipe::{Prompting, Quantization};
 use fleetune_shared::result_files::TRAINED_PROMPTS_FILE;
+use fleetune_shared::stored_prompting::unsaved_prompting;
 use fleetune_shared::vision::{ImageProcessor, Vision};
-use fleetune_shared::{ArtifactKind, Device, Input, InputRole, ModelSpec, Recipe};
+use fleetune_shared::{ArtifactKind, Device, Input, InputRole, ModelSpec};
 use serde_json::json;
 
 use super::request::EvalWeights;
@@ -24,7 +24,7 @@ use crate::commands::inference::storage::unless_packed;
 use crate::commands::options::storage::StorageArg;
 use crate::context::{Context, block_on_to_the_end};
 use crate::fleet::{JobWeights, scratch_folder};
-use crate::recipe::{InputFile, ModelForJob, TextReading, TrainedBase, recipe_of, version_in};
+use crate::recipe::{InputFile, ModelForJob, TextReading, TrainedBase, version_in};
 
 pub(super) enum Subject {
     /// A result or a checkpoint that the fleet stores.
@@ -132,8 +132,7 @@ impl Subject {
         Ok(EvalWeights { measured, files, is_adapter: self.is_adapter(), scorer_inputs: None })
     }
 
-    /// Returns how it was asked in training. Results of versions up to 0.3 have not saved that, so
-    /// their recipe makes the file that they lack, in `scratch`.
+    /// Returns how it was asked in training, and the file with that format in `scratch` if the weights lack it.
     pub(super) async fn prompting(
         &self,
         client: &Client,
@@ -149,20 +148,15 @@ impl Subject {
                 ));
             }
         };
-        let is_saved = fetch(client, artifact.file(PROMPTING_FILE), scratch).await?.is_some();
-        if is_saved || job.recipe_json.is_empty() {
+        let Some(prompting) = unsaved_prompting(artifact, &job.recipe_json, &job.inputs)? else {
+            fetch(client, artifact.file(PROMPTING_FILE), scratch).await?;
             complete_prompting(scratch, artifact.file(TRAINED_PROMPTS_FILE).is_some())?;
             return Ok((saved_prompting(scratch)?, None));
-        }
-        let prompting = prompting_of_recipe(&Recipe::try_from(recipe_of(job)?)?);
-        if prompting == Prompting::default() {
-            return Ok((prompting, None));
-        }
-        let role = if self.is_adapter() { InputRole::Adapter } else { InputRole::Model };
+        };
         let path: PathBuf = scratch.join(PROMPTING_FILE);
         std::fs::write(&path, json!(prompting).to_string())
             .map_err(|it| Failure::io(&path, &it))?;
-        Ok((prompting, Some(InputFile::new(role, path, None)?)))
+        Ok((prompting, Some(InputFile::new(artifact.input_role(), path, None)?)))
     }
 
     /// Returns how its training has read plain text.
