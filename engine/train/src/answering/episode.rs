@@ -5,19 +5,18 @@
 
 use std::sync::Arc;
 
-use fleetune_data::chat::episodes::{
-    add_observation, ending_episode, result_message, turn_message,
-};
+use fleetune_data::chat::episodes::{add_observation, ending_episode};
 use fleetune_data::tokens::Tokens;
 use fleetune_data::{Question, Reply};
 use fleetune_model::decode::driver::Decoded;
 use fleetune_model::decode::{End, Request, Sampling};
 use fleetune_model::generate::codec::{encoder_of, prompt_tokens};
-use fleetune_rewards::tools::messages::{CallResult, FunctionCall, ToolReply, ToolRequest};
+use fleetune_rewards::tools::messages::{CallResult, ToolReply, ToolRequest};
 use fleetune_rewards::tools::toolbox::Toolbox;
 use fleetune_shared::episode::{Episode, Unanswered};
 use serde_json::Value;
 
+use super::calls::{count_results, record_turn};
 use super::completion::Completion;
 use super::reading::{Reading, ToolPrompt};
 use super::seeds::seed_of;
@@ -95,17 +94,11 @@ impl<'a> Running<'a> {
         whole.logps.extend(turn.logps);
         whole.entropies.extend(turn.entropies);
         whole.end = turn.end;
-        self.record.messages.push(turn_message(&reply));
         self.last = reply;
-        // A turn that a limit or a stop string has cut off may have incomplete calls.
-        if self.last.calls.is_empty() || self.stop_token().is_none() {
+        let is_whole = self.stop_token().is_some();
+        let Some(calls) = record_turn(&mut self.record, &self.last, is_whole, &self.tools) else {
             return self.close();
-        }
-        if !self.tools.allows_calls_after(self.iterations()) {
-            self.record.unanswered = Some(Unanswered::Iterations);
-            return self.close();
-        }
-        let calls = self.last.tool_calls().iter().map(function_call).collect();
+        };
         Next::Ask(ToolRequest::Call { calls, seed: self.seed_of_turn(1) })
     }
 
@@ -205,18 +198,10 @@ impl<'a> Running<'a> {
         results: &[CallResult],
         on_results: impl FnOnce(&[Value]),
     ) -> Result<Next> {
-        let calls = &self.last.calls;
-        let is_complete = results.len() == calls.len();
-        let Some(stop) = self.stop_token().filter(|_| is_complete) else {
-            return Err(EngineError::internal("the results of the tools do not match the calls"));
+        let Some(stop) = self.stop_token() else {
+            return Err(EngineError::internal("a turn that was cut off has got results"));
         };
-        self.record.calls += calls.len();
-        self.record.failures += results.iter().filter(|it| it.is_failure).count();
-        let (messages, written): (Vec<_>, Vec<_>) = calls
-            .iter()
-            .zip(results)
-            .map(|(call, it)| result_message(&call.name, &it.content))
-            .unzip();
+        let (messages, written) = count_results(&mut self.record, &self.last, results)?;
         let encoder = encoder_of(self.reading.codec);
         let tokens =
             encoder.after_calls(&self.asked.conversation, &self.last.message(), &messages, stop)?;
@@ -236,11 +221,4 @@ impl<'a> Running<'a> {
         self.reading = self.reading.clone().after_results();
         Ok(self.turn())
     }
-}
-
-/// Reads an item of [`Reply::tool_calls`].
-fn function_call(call: &Value) -> FunctionCall {
-    let function = &call["function"];
-    let name = function["name"].as_str().unwrap_or_default().into();
-    FunctionCall { name, arguments: function["arguments"].clone() }
 }

@@ -10,6 +10,7 @@
 //!
 //! Without tools, a completion is one turn.
 
+pub mod calls;
 mod chat;
 mod completion;
 mod completions;

@@ -1,19 +1,23 @@
 //! Answers from a server of the fleet. The model's calls run on this machine, between two requests.
 //!
-//! A server takes messages, and only it has the tokenizer, so this loop cannot be that of `ToolChat`, which
-//! works on tokens. "Chats with a server of the fleet" in `docs/reference/tools.md` lists the differences.
+//! A server takes messages, and only it has the tokenizer, so this loop counts tokens otherwise than `ToolChat`.
+//! Both follow the rules in `answering::calls`. "Chats with a server of the fleet" in `docs/reference/tools.md`
+//! lists the differences.
 
 use std::cell::RefCell;
 use std::time::Duration;
 
-use fleetune_data::chat::episodes::{result_message, turn_message};
+use fleetune_data::chat::episodes::turn_message;
 use fleetune_data::{Reply, ReplyParts, ToolCall};
 use fleetune_model::generate::Settings;
 use fleetune_proto::client::chat::chat_with_chunks;
 use fleetune_proto::client::{ChatEvent, ClientError};
-use fleetune_rewards::tools::messages::{EpisodeId, FunctionCall, ToolReply, ToolRequest};
+use fleetune_rewards::tools::messages::{
+    CallResult, EpisodeId, FunctionCall, ToolReply, ToolRequest,
+};
 use fleetune_rewards::tools::toolbox::Toolbox;
 use fleetune_shared::episode::{Episode, Unanswered};
+use fleetune_train::answering::calls::{count_results, record_turn};
 use serde_json::{Map, Value, json};
 
 use crate::Failure;
@@ -80,28 +84,26 @@ impl FleetModel {
         episode.observation = calling.reset(messages, settings.seed)?;
         observe(&mut asked, &episode);
         let (limit, mut first_prompt) = (settings.max_new_tokens, None);
-        for iterations in 0.. {
+        loop {
             let request = self.request(&[&asked[..], &episode.messages].concat(), &settings);
             let turn = self.turn(context, &request, printer)?;
-            episode.messages.push(turn_message(&turn.reply));
-            if !turn.awaits_results {
+            let Some(calls) = record_turn(&mut episode, &turn.reply, turn.awaits_results, tools)
+            else {
                 break;
-            }
+            };
             // Only the server counts tokens, so the results of a turn are counted with the next one.
             let start = *first_prompt.get_or_insert(turn.prompt_tokens);
             let used = (turn.prompt_tokens + turn.completion_tokens).saturating_sub(start);
-            settings.max_new_tokens = limit.saturating_sub(used.max(iterations + 1));
+            settings.max_new_tokens = limit.saturating_sub(used.max(episode.turns()));
             settings.seed = settings.seed.wrapping_add(1 << 32);
-            if !tools.allows_calls_after(iterations) {
-                episode.unanswered = Some(Unanswered::Iterations);
-                break;
-            } else if settings.max_new_tokens == 0 {
+            if settings.max_new_tokens == 0 {
                 episode.unanswered = Some(Unanswered::Length);
                 break;
             }
-            let results = calling.run(&turn.reply, settings.seed)?;
-            printer.results(&results);
-            episode.messages.extend(results);
+            let results = calling.run(calls, settings.seed)?;
+            let (_, written) = count_results(&mut episode, &turn.reply, &results)?;
+            printer.results(&written);
+            episode.messages.extend(written);
         }
         Ok(episode)
     }
@@ -189,18 +191,12 @@ impl Calling<'_> {
         }
     }
 
-    /// Runs the calls of a turn, and returns the messages with their results.
-    fn run(&self, turn: &Reply, seed: u64) -> Result<Vec<Value>, Failure> {
-        let call = |(call, parsed): (&ToolCall, Value)| FunctionCall {
-            name: call.name.clone(),
-            arguments: parsed["function"]["arguments"].clone(),
-        };
-        let calls = turn.calls.iter().zip(turn.tool_calls()).map(call).collect();
-        let ToolReply::Call(results) = self.ask(ToolRequest::Call { calls, seed })? else {
-            return Err(mismatch());
-        };
-        let pairs = turn.calls.iter().zip(results);
-        Ok(pairs.map(|(call, result)| result_message(&call.name, &result.content).1).collect())
+    /// Runs the calls of a turn, and returns their results.
+    fn run(&self, calls: Vec<FunctionCall>, seed: u64) -> Result<Vec<CallResult>, Failure> {
+        match self.ask(ToolRequest::Call { calls, seed })? {
+            ToolReply::Call(results) => Ok(results),
+            _ => Err(mismatch()),
+        }
     }
 
     /// Waits for the reply to a request. The runner ends a call that exceeds its time.
