@@ -34,6 +34,11 @@ pub fn metric_columns(runs: &[WholeRun], comparison: &Comparison) -> Vec<String>
     metrics.into_iter().map(|it| it.name.clone()).collect()
 }
 
+/// Returns the name of the column with a `score` on the rows with the name `data`.
+pub(super) fn column_of(score: &str, data: &str) -> String {
+    format!("{score}@{data}")
+}
+
 /// Returns the score in a name such as `acc@quiz.jsonl`.
 pub(super) fn score_in(column: &str) -> &str {
     column.split_once('@').map_or(column, |it| it.0)

@@ -10,6 +10,7 @@ use fleetune_shared::recipe::metric::is_scorer_metric;
 use fleetune_shared::recipe::{Ranking, SweepGoal, eval_metric_name};
 use fleetune_shared::view::JobView;
 
+use super::columns::column_of;
 use super::comparable::{EvaluationJob, evaluation_warnings};
 use super::files::tagged;
 use super::replaced::replaced_warning;
@@ -51,21 +52,26 @@ fn goal(run: &WholeRun, name: &str) -> SweepGoal {
 /// Returns the warnings about metrics: one that ranks although it only describes a run, and those
 /// that evaluation jobs have measured twice or under different conditions.
 pub(super) fn warnings(runs: &[WholeRun], ranking: &Metric) -> Vec<String> {
-    let mut warnings = Vec::new();
-    if KnownMetric::named(&ranking.name).is_some_and(|metric| metric.goal.is_none()) {
-        let first = if ranking.goal == SweepGoal::Maximize { "highest" } else { "lowest" };
-        warnings.push(format!(
-            "`{}` does not measure quality, so the order is no ranking; the {first} comes first, \
-             and --metric ranks by another metric",
-            ranking.name
-        ));
-    }
+    let mut warnings = Vec::from_iter(no_ranking_warning(ranking));
     let evaluations = runs.iter().flat_map(|run| scoring(run).map(move |it| (run.job.id, it)));
     let names = data_names(runs);
     let evaluations = Vec::from_iter(evaluations);
     warnings.extend(replaced_warning(evaluations.iter().copied()));
     warnings.extend(evaluation_warnings(&evaluations, |it| names[&it.column_hashes()].clone()));
     warnings
+}
+
+/// Returns a warning if the ranking metric only describes a run.
+pub(super) fn no_ranking_warning(ranking: &Metric) -> Option<String> {
+    if KnownMetric::named(&ranking.name)?.goal.is_some() {
+        return None;
+    }
+    let first = if ranking.goal == SweepGoal::Maximize { "highest" } else { "lowest" };
+    Some(format!(
+        "`{}` does not measure quality, so the order is no ranking; the {first} comes first, and \
+         --metric ranks by another metric",
+        ranking.name
+    ))
 }
 
 /// Returns the direction in which a metric improves, unless a recipe says otherwise.
@@ -116,7 +122,7 @@ fn scores(run: &WholeRun, data_names: &DataNames) -> Vec<(Metric, Measurement)> 
     for job in scoring(run) {
         let data = &data_names[&job.evaluation.column_hashes()];
         for (score, &value) in job.scores().filter(|(_, value)| value.is_finite()) {
-            let (name, source) = (format!("{score}@{data}"), MetricSource::EvalJob);
+            let (name, source) = (column_of(score, data), MetricSource::EvalJob);
             let measurement = Measurement { value, step, best: None, best_step: None };
             scores.push((Metric { name, goal: goal(run, score), source }, measurement));
         }
@@ -154,24 +160,28 @@ fn scoring(run: &WholeRun) -> impl Iterator<Item = &EvaluationJob> {
     })
 }
 
-/// Gives each content the name of its first file, and a hash if other contents have that name too.
+/// Returns the names of the rows that the evaluations of `runs` have measured.
 pub(super) fn data_names(runs: &[WholeRun]) -> DataNames {
-    let mut names = DataNames::new();
-    for EvaluationJob { evaluation, .. } in runs.iter().flat_map(scoring) {
-        names.entry(evaluation.column_hashes()).or_insert_with(|| evaluation.rows_name());
-    }
-    distinct(&names, |blobs| {
-        let hash: String = blobs.iter().map(ToString::to_string).collect();
-        // Options, such as `--limit`, are files too, and may be the same for other rows.
-        if blobs.len() > 1 { blake3::hash(hash.as_bytes()).to_string() } else { hash }
-    })
+    let evaluations = runs.iter().flat_map(scoring).map(|job| &job.evaluation);
+    distinct_names(
+        evaluations.map(|it| (it.column_hashes(), it.rows_name())),
+        |blobs: &Vec<BlobHash>| {
+            let hash: String = blobs.iter().map(ToString::to_string).collect();
+            // Options, such as `--limit`, are files too, and may be the same for other rows.
+            if blobs.len() > 1 { blake3::hash(hash.as_bytes()).to_string() } else { hash }
+        },
+    )
 }
 
-/// Adds the `hash` of its content to each name that several contents have.
-pub(super) fn distinct<C: Ord + Clone>(
-    names: &BTreeMap<C, String>,
+/// Gives each content its first name among `files`, with its `hash` if other contents have that name too.
+pub(super) fn distinct_names<C: Ord + Clone>(
+    files: impl Iterator<Item = (C, String)>,
     hash: impl Fn(&C) -> String,
 ) -> BTreeMap<C, String> {
+    let mut names: BTreeMap<C, String> = BTreeMap::new();
+    for (content, name) in files {
+        names.entry(content).or_insert(name);
+    }
     let unique = |(content, name): (&C, &String)| {
         let is_shared = names.values().filter(|other| *other == name).count() > 1;
         (content.clone(), if is_shared { tagged(name, &hash(content)) } else { name.clone() })

@@ -11,7 +11,7 @@ use serde_json::Value;
 use thiserror::Error;
 
 use super::metrics::{TRAIN_LOSS, cost};
-use super::report::{Comparison, Metric, MetricSource, Row, SeedGroup};
+use super::report::{Comparison, Metric, MetricSource, Row, ScoreRow, SeedGroup};
 use super::run::WholeRun;
 
 /// Columns of every comparison, by which it can be sorted.
@@ -24,14 +24,6 @@ pub struct UnknownColumn {
     what: &'static str,
     name: String,
     known: Vec<String>,
-}
-
-impl UnknownColumn {
-    /// Returns the error for a `name` that none of the `known` metrics has.
-    pub(super) fn of_metric(name: &str, known: &[Metric]) -> Self {
-        let known = known.iter().map(|metric| metric.name.clone()).collect();
-        Self { what: "metric", name: name.to_owned(), known }
-    }
 }
 
 /// Returns the metric of this name, or else the one by which most runs select their best weights.
@@ -47,7 +39,15 @@ pub(super) fn ranking(
     if known.iter().all(|metric| metric.name != usual.name) {
         known.push(usual);
     }
-    find(&known, name).cloned().ok_or_else(|| UnknownColumn::of_metric(name, &known))
+    named(&known, name).cloned()
+}
+
+/// Returns the metric that [`find`] finds, or else an error that lists all.
+pub(super) fn named<'a>(metrics: &'a [Metric], name: &str) -> Result<&'a Metric, UnknownColumn> {
+    find(metrics, name).ok_or_else(|| {
+        let known = metrics.iter().map(|metric| metric.name.clone()).collect();
+        UnknownColumn { what: "metric", name: name.to_owned(), known }
+    })
 }
 
 fn usual(runs: &[WholeRun]) -> Metric {
@@ -68,7 +68,7 @@ fn usual(runs: &[WholeRun]) -> Metric {
 }
 
 /// Finds a metric by its name, also without `eval_`, and a score of one file without that file.
-pub(super) fn find<'a>(metrics: &'a [Metric], name: &str) -> Option<&'a Metric> {
+fn find<'a>(metrics: &'a [Metric], name: &str) -> Option<&'a Metric> {
     let exact = |name: &str| metrics.iter().find(|metric| metric.name == name);
     let score = || {
         let start = format!("{name}@");
@@ -125,16 +125,26 @@ pub(super) fn rank(jobs: &mut [Row], runs: &[WholeRun], metric: &Metric) {
     let is_ranked = |run: &&WholeRun| run.job.ending().is_some_and(|it| it.is_ranked(has_means));
     let ranked: BTreeSet<JobId> = runs.iter().filter(is_ranked).map(|run| run.job.id).collect();
     let is_behind = |row: &Row| is_sweep && !ranked.contains(&row.id);
-    let result = |row: &Row| {
-        let value = |name: &str| row.metrics.get(name).map(|it| it.value);
-        let loss = value("eval_loss").unwrap_or(f64::INFINITY);
-        let eval_loss = if loss_decides { Some(loss) } else { None };
-        RungResult { rung: 0, step: 0, value: value(&metric.name), eval_loss }
-    };
     jobs.sort_by(|a, b| {
-        let by_result = result(a).compare(&result(b), metric.goal);
+        let by_result = best_first(a, b, metric, loss_decides);
         is_behind(a).cmp(&is_behind(b)).then(by_result).then(a.id.cmp(&b.id))
     });
+}
+
+/// Orders two rows by their values of `metric`, then by held-out loss if that decides. A row without a
+/// value comes last.
+pub(super) fn best_first<R: ScoreRow>(
+    a: &R,
+    b: &R,
+    metric: &Metric,
+    loss_decides: bool,
+) -> Ordering {
+    let result = |row: &R| {
+        let loss = row.score("eval_loss").unwrap_or(f64::INFINITY);
+        let eval_loss = loss_decides.then_some(loss);
+        RungResult { rung: 0, step: 0, value: row.score(&metric.name), eval_loss }
+    };
+    result(a).compare(&result(b), metric.goal)
 }
 
 /// Gives a comparison of a sweep's trials by its metric the order of that sweep, which knows their
@@ -163,12 +173,12 @@ pub fn group_order_note(sweep: &str, metric: &str) -> String {
     )
 }
 
-fn sort_by_metric(jobs: &mut [Row], metric: &Metric) {
-    let value = |row: &Row| Some(cost(metric.goal, row.metrics.get(&metric.name)?.value));
-    jobs.sort_by(|a, b| by_number(value(a), value(b)));
+/// Sorts rows best first. Rows with equal values keep their order.
+pub(super) fn sort_by_metric<R: ScoreRow>(rows: &mut [R], metric: &Metric) {
+    rows.sort_by(|a, b| best_first(a, b, metric, false));
 }
 
-pub(super) fn by_number(a: Option<f64>, b: Option<f64>) -> Ordering {
+fn by_number(a: Option<f64>, b: Option<f64>) -> Ordering {
     a.unwrap_or(f64::INFINITY).total_cmp(&b.unwrap_or(f64::INFINITY))
 }
 

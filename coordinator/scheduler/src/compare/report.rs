@@ -84,6 +84,18 @@ pub struct Row {
     pub annotation: Annotation,
 }
 
+/// Row of any comparison: a job, or a registered version.
+pub(super) trait ScoreRow {
+    /// Returns the value of a metric, if it was measured.
+    fn score(&self, metric: &str) -> Option<f64>;
+}
+
+impl ScoreRow for Row {
+    fn score(&self, metric: &str) -> Option<f64> {
+        self.metrics.get(metric).map(|it| it.value)
+    }
+}
+
 /// Values of one metric in one job.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Measurement {

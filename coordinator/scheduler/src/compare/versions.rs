@@ -1,7 +1,8 @@
 //! Comparison of registered versions, and of jobs beside them.
 //!
 //! It reads only what a version keeps: its validation scores and its [`TestScores`]. So it needs no
-//! job, and no right to read one. Columns and warnings follow the rules for jobs.
+//! job, and no right to read one. The names of columns, the order of rows and the warnings come from
+//! the functions for jobs. This module has what differs by the manual: the JSON, and the default metric.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -14,11 +15,11 @@ use fleetune_shared::registry::{Alias, ModelName, ModelView, TestScores, Version
 use serde::{Serialize, Serializer};
 use serde_json::json;
 
-use super::columns::score_in;
+use super::columns::{column_of, score_in};
 use super::comparable::{NAMED_MAX, Score, Subject, score_warnings};
-use super::metrics::{cost, distinct, usual_goal};
-use super::order::{UnknownColumn, by_number, find};
-use super::report::{Metric, MetricSource};
+use super::metrics::{distinct_names, no_ranking_warning, usual_goal};
+use super::order::{UnknownColumn, best_first, named, sort_by_metric};
+use super::report::{Metric, MetricSource, ScoreRow};
 use super::table::Order;
 
 /// Values of `--sort` that order the rows by their references.
@@ -92,28 +93,23 @@ impl VersionComparison {
         let names = data_names(all);
         let mut models = Vec::from_iter(all.iter().map(|it| it.row(&names)));
         let mut metrics = metrics(all, &models, known);
-        let named = |name: &str| {
-            find(&metrics, name).cloned().ok_or_else(|| UnknownColumn::of_metric(name, &metrics))
+        let ranking = match order.metric.as_deref() {
+            Some(name) => Some(named(&metrics, name)?.clone()),
+            None => usual_ranking(all, &models, &metrics).cloned(),
         };
-        let asked = order.metric.as_deref().map(named).transpose()?;
-        let ranking = asked.or_else(|| usual_ranking(all, &models, &metrics).cloned());
-        let sorting = match order.sort.as_deref() {
-            None => ranking.clone(),
-            Some(name) if BY_REFERENCE.contains(&name) => None,
-            Some(name) => Some(named(name)?),
-        };
-        let place = |row: &ScoredRow| {
-            let metric = sorting.as_ref()?;
-            Some(cost(metric.goal, *row.scores.get(&metric.name)?))
-        };
-        // As for jobs, equal values go by validation loss.
-        let loss = |row: &ScoredRow| place(row).and(row.scores.get("eval_loss").copied());
-        models.sort_by(|a, b| {
-            let by_scores = by_number(place(a), place(b)).then(by_number(loss(a), loss(b)));
-            by_scores.then(a.reference.cmp(&b.reference))
-        });
+        models.sort_by(|a, b| a.reference.cmp(&b.reference));
+        let sort = order.sort.as_deref();
+        if sort.is_none_or(|name| !BY_REFERENCE.contains(&name)) {
+            if let Some(metric) = &ranking {
+                models.sort_by(|a, b| best_first(a, b, metric, true));
+            }
+            if let Some(name) = sort {
+                sort_by_metric(&mut models, named(&metrics, name)?);
+            }
+        }
         metrics.sort_by_key(|it| Some(it) != ranking.as_ref());
         let mut warnings = Vec::from_iter(ranking_warning(&models, ranking.as_ref()));
+        warnings.extend(ranking.as_ref().and_then(no_ranking_warning));
         warnings.extend(condition_warnings(all, &names));
         warnings.extend(mark_warnings(all, &names));
         let (metric, goal) = ranking.map(|it| (it.name, it.goal)).unzip();
@@ -157,7 +153,7 @@ impl Scored {
     fn row(&self, names: &DataNames) -> ScoredRow {
         let validation = self.validation.iter().map(|(name, it)| (eval_metric_name(name), *it));
         let tests = self.test_scores().map(|(test, score, value)| {
-            (format!("{score}@{}", names[&column_key(test, score)]), value)
+            (column_of(score, &names[&column_key(test, score)]), value)
         });
         ScoredRow {
             reference: self.of.clone(),
@@ -189,11 +185,9 @@ fn column_key(test: &TestScores, score: &str) -> String {
 }
 
 fn data_names(all: &[Scored]) -> DataNames {
-    let mut names = DataNames::new();
-    for (test, score, _) in all.iter().flat_map(Scored::test_scores) {
-        names.entry(column_key(test, score)).or_insert_with(|| test.rows_name.clone());
-    }
-    distinct(&names, |key| blake3::hash(key.as_bytes()).to_string())
+    let scores = all.iter().flat_map(Scored::test_scores);
+    let files = scores.map(|(test, score, _)| (column_key(test, score), test.rows_name.clone()));
+    distinct_names(files, |key: &String| blake3::hash(key.as_bytes()).to_string())
 }
 
 /// Returns the metrics of any row: test scores before those of validations, and main ones first.
@@ -282,6 +276,12 @@ fn mark_warnings(all: &[Scored], names: &DataNames) -> BTreeSet<String> {
         .collect()
 }
 
+impl ScoreRow for ScoredRow {
+    fn score(&self, metric: &str) -> Option<f64> {
+        self.scores.get(metric).copied()
+    }
+}
+
 impl Subject for Contestant {
     fn name(all: &[Self]) -> String {
         let first = Vec::from_iter(all.iter().take(NAMED_MAX).map(ToString::to_string)).join(", ");
@@ -357,6 +357,30 @@ mod tests {
         let (order, found) = compared(&all, Some("exact_match"));
         assert_eq!(order, "job:7 model:m@1 model:m@2");
         assert!(found.warnings[0].contains("was not measured for model:m@2;"), "{found:?}");
+    }
+
+    #[test]
+    fn rows_that_sort_as_equal_stay_in_the_order_of_the_ranking() {
+        let all = [
+            version(1, 0.1, &[test("a", 8, 0.2)]),
+            version(2, 0.1, &[test("a", 8, 0.5)]),
+            version(3, 0.3, &[test("a", 8, 0.9)]),
+        ];
+        let numbers = |sort: &str| {
+            let order = Order { metric: None, sort: Some(sort.into()) };
+            let models = VersionComparison::of(&all, &[], &order).unwrap().models;
+            Vec::from_iter(models.iter().map(|it| it.reference.to_string())).join(" ")
+        };
+        assert_eq!(numbers("eval_loss"), "model:m@2 model:m@1 model:m@3");
+        assert_eq!(numbers("name"), "model:m@1 model:m@2 model:m@3");
+    }
+
+    #[test]
+    fn a_metric_that_only_describes_a_run_gets_the_warning_of_jobs() {
+        let validation = [("completions/mean_length".to_owned(), 9.0)].into();
+        let all = [Scored { validation, ..version(1, 0.0, &[]) }];
+        let (_, found) = compared(&all, Some("completions/mean_length"));
+        assert!(found.warnings[0].contains("does not measure quality"), "{found:?}");
     }
 
     #[test]
