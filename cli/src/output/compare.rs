@@ -22,7 +22,7 @@ const VALUE_CHARS_MAX: usize = 28;
 const GROUPS_MAX: usize = 50;
 
 /// Heading in the form that [`Table::new`] takes, and the cells below it.
-type Column = (String, Vec<Field>);
+pub(super) type Column = (String, Vec<Field>);
 
 /// A comparison with its scores by configuration.
 pub(crate) struct ComparisonReport<'a> {
@@ -44,13 +44,9 @@ impl ComparisonReport<'_> {
 
     /// Joins tables, the outcomes of the significance tests, and notes.
     fn page(&self, mut parts: Vec<String>, notes: &[String], style: Style) -> String {
-        let width = style.columns();
-        let lines = |text: &String| wrapped(&sanitize_line(text), width);
-        let findings = self.study.tests.iter().flat_map(|test| lines(&test.contrast.text));
-        let notes = notes.iter().flat_map(lines).map(|line| style.paint(Colour::Quiet, &line));
-        parts.extend([Vec::from_iter(findings).join("\n"), Vec::from_iter(notes).join("\n")]);
-        parts.retain(|part| !part.is_empty());
-        parts.join("\n\n")
+        let findings = self.study.tests.iter().flat_map(|test| lines(&test.contrast.text, style));
+        parts.push(Vec::from_iter(findings).join("\n"));
+        with_notes(parts, notes, style)
     }
 }
 
@@ -74,7 +70,10 @@ impl Show for ComparisonReport<'_> {
         }
         let (table, direction) = match self.has_tests() {
             true => (ShortTable::of(self.study).text(style), None),
-            false => (groups(self.comparison, style), Some(direction(self.comparison))),
+            false => (
+                groups(self.comparison, style),
+                Some(direction(&self.comparison.metric, self.comparison.goal)),
+            ),
         };
         let notes = direction.into_iter().chain(["--verbose lists each job".to_owned()]);
         self.page(vec![table], &Vec::from_iter(notes), style)
@@ -89,6 +88,23 @@ impl Show for ComparisonReport<'_> {
     fn quiet(&self) -> String {
         Vec::from_iter(self.comparison.jobs.iter().map(|row| row.id.to_string())).join("\n")
     }
+}
+
+fn lines(text: &str, style: Style) -> Vec<String> {
+    wrapped(&sanitize_line(text), style.columns())
+}
+
+/// Joins the `parts` of a comparison that are not empty, and ends with its notes.
+pub(super) fn with_notes(mut parts: Vec<String>, notes: &[String], style: Style) -> String {
+    let notes = notes.iter().flat_map(|note| lines(note, style));
+    parts.push(Vec::from_iter(notes.map(|line| style.paint(Colour::Quiet, &line))).join("\n"));
+    parts.retain(|part| !part.is_empty());
+    parts.join("\n\n")
+}
+
+/// Returns the heading of the metric at `index`. A narrow terminal keeps only the first, which ranks.
+pub(super) fn metric_heading(index: usize, metric: &Metric) -> String {
+    format!("{}{}", if index == 0 { ">" } else { "?>" }, metric.name)
 }
 
 /// Iterates over the metrics that have a column.
@@ -118,8 +134,8 @@ fn jobs(comparison: &Comparison, style: Style) -> (String, Vec<String>) {
     ];
     let mut rest = Vec::new();
     for (index, metric) in shown_metrics(comparison).enumerate() {
-        let (columns, mark) = if index == 0 { (&mut first, ">") } else { (&mut rest, "?>") };
-        columns.push(column(&format!("{mark}{}", metric.name), &|row| value(row, metric).into()));
+        let columns = if index == 0 { &mut first } else { &mut rest };
+        columns.push(column(&metric_heading(index, metric), &|row| value(row, metric).into()));
     }
     if rows.iter().any(|row| tool_use(row).is_some()) {
         let cell = |row: &Row| tool_use(row).map_or(MISSING.to_owned(), |it| it.to_string()).into();
@@ -210,7 +226,7 @@ fn fitted(
     (table.text("no jobs"), table.omitted())
 }
 
-fn table_of(style: Style, columns: &[Column]) -> Table {
+pub(super) fn table_of(style: Style, columns: &[Column]) -> Table {
     let headings: Vec<&str> = columns.iter().map(|(heading, _)| heading.as_str()).collect();
     let mut table = Table::new(style, &headings);
     for index in 0..columns[0].1.len() {
@@ -250,13 +266,20 @@ fn is_on_cpus(comparison: &Comparison) -> bool {
     devices.peek().is_some() && devices.all(|device| device == Device::Cpu)
 }
 
-fn direction(Comparison { metric, goal, .. }: &Comparison) -> String {
-    format!("{metric}: {} is better", if *goal == SweepGoal::Maximize { "higher" } else { "lower" })
+/// Returns the note that says in which direction the ranking metric improves.
+pub(super) fn direction(metric: &str, goal: SweepGoal) -> String {
+    format!("{metric}: {} is better", if goal == SweepGoal::Maximize { "higher" } else { "lower" })
+}
+
+/// Returns the note about the columns for which the terminal is too narrow, if there are any.
+pub(super) fn narrow_note(omitted: &[String]) -> Option<String> {
+    let names = omitted.join(", ").to_lowercase();
+    (!omitted.is_empty()).then(|| format!("too narrow for {names}; `--csv` has every column"))
 }
 
 fn notes(comparison: &Comparison, omitted: &[String]) -> Vec<String> {
     let Comparison { metrics, jobs, groups, keys, .. } = comparison;
-    let mut notes = vec![direction(comparison)];
+    let mut notes = vec![direction(&comparison.metric, comparison.goal)];
     let mut note = |applies: bool, text: &str| notes.extend(applies.then(|| text.to_owned()));
     note(
         jobs.len() > 1 && keys.is_empty(),
@@ -272,8 +295,7 @@ fn notes(comparison: &Comparison, omitted: &[String]) -> Vec<String> {
     );
     note(groups.len() > GROUPS_MAX, "`--output json` and `--csv` have more groups of seeds");
     note(jobs.iter().any(|row| row.device == Some(Device::Cpu)), "a CPU stood in for a GPU");
-    let names = omitted.join(", ").to_lowercase();
-    note(!omitted.is_empty(), &format!("too narrow for {names}; `--csv` has every column"));
+    notes.extend(narrow_note(omitted));
     notes
 }
 

@@ -1,13 +1,15 @@
 //! `fleetune compare` with registered versions: one line for each version or job.
+//!
+//! The headings and notes are those of `compare`. The manual gives this table its own JSON and references.
 
 use fleetune_scheduler::compare::csv_table;
 use fleetune_scheduler::compare::versions::{ScoredRow, VersionComparison};
-use fleetune_shared::recipe::SweepGoal;
 use serde_json::{Value, json};
 
+use super::compare::{Column, direction, metric_heading, narrow_note, table_of, with_notes};
 use super::jobs::short_name;
 use super::value_texts::MISSING;
-use super::{Colour, Show, Style, Table, sanitize_line};
+use super::{Show, Style, sanitize_line};
 use crate::Failure;
 
 /// Table of versions and jobs.
@@ -34,28 +36,24 @@ impl ComparedVersions<'_> {
 impl Show for ComparedVersions<'_> {
     fn table(&self, style: Style) -> String {
         let VersionComparison { metric, goal, metrics, models, .. } = self.0;
-        let scores = Vec::from_iter(metrics.iter().enumerate().map(|(index, it)| {
-            format!("{}{}", if index == 0 { ">" } else { "?>" }, sanitize_line(&it.name))
-        }));
-        let headings = ["model", "?aliases"].into_iter().chain(scores.iter().map(String::as_str));
-        let mut table = Table::new(style, &Vec::from_iter(headings.chain(["??from"])));
-        for row in models {
-            let value = |name: &String| row.scores.get(name).map(|value| format!("{value:.4}"));
-            let aliases = Some(aliases(row)).filter(|it| !it.is_empty());
-            let first = [Some(row.reference.to_string()), aliases].into_iter();
-            let cells = first.chain(metrics.iter().map(|it| value(&it.name)));
-            let cells = cells.chain([Some(short_name(&row.from))]);
-            table.row_of(cells.map(|it| it.unwrap_or_else(|| MISSING.into()).into()).collect());
+        let column = |heading: &str, cell: &dyn Fn(&ScoredRow) -> Option<String>| -> Column {
+            let cells = models.iter().map(|row| cell(row).unwrap_or_else(|| MISSING.to_owned()));
+            (sanitize_line(heading), cells.map(Into::into).collect())
+        };
+        let mut columns = vec![
+            column("model", &|row| Some(row.reference.to_string())),
+            column("?aliases", &|row| Some(aliases(row)).filter(|it| !it.is_empty())),
+        ];
+        for (index, it) in metrics.iter().enumerate() {
+            columns.push(column(&metric_heading(index, it), &|row| {
+                row.scores.get(&it.name).map(|value| format!("{value:.4}"))
+            }));
         }
-        let mut notes = Vec::from_iter(metric.iter().map(|name| {
-            let better = if *goal == Some(SweepGoal::Minimize) { "lower" } else { "higher" };
-            format!("the ranking metric is {name}, and {better} is better")
-        }));
-        if !table.omitted().is_empty() {
-            notes.push(format!("`--json` also has {}", table.omitted().join(", ")));
-        }
-        let notes = notes.iter().map(|note| style.paint(Colour::Quiet, &sanitize_line(note)));
-        format!("{}\n\n{}", table.text("no models"), Vec::from_iter(notes).join("\n"))
+        columns.push(column("??from", &|row| Some(short_name(&row.from))));
+        let table = table_of(style, &columns);
+        let ranking = metric.as_deref().zip(*goal).map(|(name, goal)| direction(name, goal));
+        let notes = Vec::from_iter(ranking.into_iter().chain(narrow_note(&table.omitted())));
+        with_notes(vec![table.text("no models")], &notes, style)
     }
 
     fn json(&self) -> Value {

@@ -20,7 +20,7 @@ use crate::fleet::{
     Compared, Selected, Selector, find_sweep, reference_unless_job, scored_jobs, scored_versions,
 };
 use crate::output::{
-    ComparedVersions, ComparisonReport, Mode, Output, ShortTable, sanitize, sanitize_line,
+    ComparedVersions, ComparisonReport, Mode, Output, ShortTable, Wording, sanitize, sanitize_line,
 };
 
 /// Compare jobs or the trials of a sweep: keys that differ, validation metrics, GPU-hours.
@@ -159,10 +159,8 @@ impl Compare {
         let omissions = study.omissions(&compared.comparison);
         let Compared { mut comparison, columns, warnings_brief, .. } = compared;
         let all = comparison.jobs.len();
-        let rows = |mode| self.length.limit(mode).map_or(all, |limit| all.min(limit as usize));
-        comparison.jobs.truncate(rows(Mode::Json));
-        let wording = self.wording.wording();
-        let content = |format| match format {
+        comparison.jobs.truncate(self.rows(all, Mode::Json));
+        let content = |format: Export, wording: &Wording| match format {
             Export::Csv => {
                 to_csv(&comparison).map_err(|error| Failure::new("io", error.to_string()))
             }
@@ -170,15 +168,12 @@ impl Compare {
                 "not_found",
                 format!("no complete job has a value of `{}` yet", study.columns[0]),
             )),
-            Export::Markdown => Ok(ShortTable::worded(&study, &wording).markdown().into_bytes()),
-            Export::Latex => Ok(ShortTable::worded(&study, &wording).latex().into_bytes()),
+            Export::Markdown => Ok(ShortTable::worded(&study, wording).markdown().into_bytes()),
+            Export::Latex => Ok(ShortTable::worded(&study, wording).latex().into_bytes()),
         };
-        if let Some((format, file)) = export {
-            write_export((format, file), self.overwrite, &content(format)?, output)?;
-            wording.warn_of_unused(output);
-        }
-        if export.is_none_or(|(_, file)| file != Path::new("-")) {
-            comparison.jobs.truncate(rows(output.mode));
+        self.write(export, content, output)?;
+        if leaves_stdout(export) {
+            comparison.jobs.truncate(self.rows(all, output.mode));
             if output.mode == Mode::Table {
                 comparison
                     .metrics
@@ -187,8 +182,8 @@ impl Compare {
             // An order is that of the jobs, which the brief form leaves out.
             let output = output.verbose_if(self.sort.is_some() || self.metric.is_some());
             output.show(&ComparisonReport { comparison: &comparison, study: &study })?;
-            if rows(output.mode) < all {
-                let more = all - rows(output.mode);
+            let more = all - comparison.jobs.len();
+            if more > 0 {
                 output.note(&format!("{more} more; `--all` lists every job"));
             }
         }
@@ -244,29 +239,46 @@ impl Compare {
         output: &Output,
     ) -> Result<(), Failure> {
         let all = comparison.models.len();
-        let rows = |mode| self.length.limit(mode).map_or(all, |limit| all.min(limit as usize));
-        comparison.models.truncate(rows(Mode::Json));
-        if let Some((format, file)) = export {
-            let wording = self.wording.wording();
-            let table = ShortTable::of_versions(&comparison, &wording);
-            let content = match format {
-                Export::Csv => ComparedVersions(&comparison).csv()?,
-                Export::Markdown => table.markdown().into_bytes(),
-                Export::Latex => table.latex().into_bytes(),
-            };
-            write_export((format, file), self.overwrite, &content, output)?;
-            wording.warn_of_unused(output);
-        }
-        if export.is_none_or(|(_, file)| file != Path::new("-")) {
-            comparison.models.truncate(rows(output.mode));
+        comparison.models.truncate(self.rows(all, Mode::Json));
+        let content = |format: Export, wording: &Wording| {
+            let table = ShortTable::of_versions(&comparison, wording);
+            match format {
+                Export::Csv => ComparedVersions(&comparison).csv(),
+                Export::Markdown => Ok(table.markdown().into_bytes()),
+                Export::Latex => Ok(table.latex().into_bytes()),
+            }
+        };
+        self.write(export, content, output)?;
+        if leaves_stdout(export) {
+            comparison.models.truncate(self.rows(all, output.mode));
             output.show(&ComparedVersions(&comparison))?;
-            if rows(output.mode) < all {
-                output.note(&format!("{} more; `--all` lists them", all - rows(output.mode)));
+            let more = all - comparison.models.len();
+            if more > 0 {
+                output.note(&format!("{more} more; `--all` lists them"));
             }
         }
         // A script that takes the first line must also learn that the ranking is in doubt.
         let notes = Output::new(Mode::Table);
         comparison.warnings.iter().for_each(|warning| notes.warn(&sanitize_line(warning)));
+        Ok(())
+    }
+
+    /// Returns how many of `all` rows an output has.
+    fn rows(&self, all: usize, mode: Mode) -> usize {
+        self.length.limit(mode).map_or(all, |limit| all.min(limit as usize))
+    }
+
+    /// Writes the `content` of an export, if a flag asks for one.
+    fn write(
+        &self,
+        export: Option<(Export, &Path)>,
+        content: impl FnOnce(Export, &Wording) -> Result<Vec<u8>, Failure>,
+        output: &Output,
+    ) -> Result<(), Failure> {
+        let Some((format, file)) = export else { return Ok(()) };
+        let wording = self.wording.wording();
+        write_export((format, file), self.overwrite, &content(format, &wording)?, output)?;
+        wording.warn_of_unused(output);
         Ok(())
     }
 
@@ -291,6 +303,11 @@ impl Compare {
         }
         Ok(request)
     }
+}
+
+/// Returns whether stdout is free for the comparison itself.
+fn leaves_stdout(export: Option<(Export, &Path)>) -> bool {
+    export.is_none_or(|(_, file)| file != Path::new("-"))
 }
 
 /// Writes an export to a file, or for `-` to stdout.
