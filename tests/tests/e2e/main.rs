@@ -40,6 +40,7 @@ mod plain_text;
 mod rate;
 mod real_model;
 mod released_clients;
+mod released_fleet;
 mod released_folders;
 mod removals;
 mod result_checks;
