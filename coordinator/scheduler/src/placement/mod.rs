@@ -93,7 +93,7 @@ fn plan_on(
         outlook::spare_victims(state, liveness, decisions, now_ms);
     }
     commands.extend(decided.as_deref().map_or(first, |it| assignments(it, now_ms)));
-    commands.extend(other_protocol::releases(state, now_ms));
+    commands.extend(other_protocol::releases(state, liveness, now_ms));
     (commands, decided)
 }
 

@@ -2,6 +2,7 @@
 
 use fleetune_shared::view::JobPhase;
 
+use crate::Liveness;
 use crate::state::{Command, Report, State};
 
 /// Time in which an agent that has joined again reports the attempts that it began meanwhile.
@@ -9,12 +10,14 @@ const BACKLOG_MS: u64 = 60_000;
 
 /// Returns the commands that put such jobs back into the queue. Their agents are not sent them, so
 /// the leader reports in their place.
-pub(super) fn releases(state: &State, now_ms: u64) -> Vec<Command> {
+pub(super) fn releases(state: &State, liveness: &Liveness, now_ms: u64) -> Vec<Command> {
     let release = |id| {
         let job = state.job(id)?;
         let lease = job.lease()?;
         let agent = state.agent(&lease.agent).filter(|agent| agent.has_other_protocol())?;
-        if now_ms.saturating_sub(lease.since_ms.max(agent.joined_ms)) < BACKLOG_MS {
+        // An agent that has not joined this leader may have begun the job during the outage.
+        let waited_ms = now_ms.saturating_sub(lease.since_ms.max(agent.joined_ms));
+        if !liveness.is_connected(&agent.name) || waited_ms < BACKLOG_MS {
             return None;
         }
         let message = format!("agent `{}` {}", agent.name, agent.why_declined());

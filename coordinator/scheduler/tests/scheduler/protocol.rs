@@ -50,3 +50,20 @@ fn an_outdated_agent_keeps_a_running_job_and_loses_one_that_it_has_not_begun() {
     fleet.settle();
     assert_eq!([running, assigned].map(|job| phase(fleet.job(job))), ["succeeded", "queued"]);
 }
+
+#[test]
+fn an_outdated_agent_keeps_a_job_that_it_began_while_the_coordinator_was_away() {
+    let mut fleet = Fleet::with(&[("one", 10.0)]);
+    let job = fleet.submit(needs(1.0));
+    fleet.settle();
+    join(&mut fleet, ("0.8.0", None), &[(job, Attempt(1))]);
+    fleet.wait(60_000);
+    fleet.disconnect("one");
+    fleet.settle();
+    assert_eq!(phase(fleet.job(job)), "assigned");
+
+    join(&mut fleet, ("0.8.0", None), &[(job, Attempt(1))]);
+    fleet.start(job);
+    fleet.finish(job);
+    assert_eq!(phase(fleet.job(job)), "succeeded");
+}
