@@ -6,6 +6,7 @@ use fleetune_spec::input_names::EvalFile;
 
 use super::job_inputs::JobInputs;
 use super::kind::InputKind;
+use super::stored::is_empty_list;
 use crate::{BlobHash, Input, InputRole, InputSlot};
 
 /// Everything about an input that can change a result.
@@ -49,6 +50,8 @@ impl<'a> JobInputs<'a> {
             let (place, name) = match InputKind::of(input) {
                 InputKind::Record
                 | InputKind::Eval(EvalFile::NoBase | EvalFile::LayerOffloading) => continue,
+                InputKind::Eval(EvalFile::Scorers) if is_empty_list(input) => continue,
+                InputKind::Eval(file) => (None, file.name()),
                 InputKind::Rows | InputKind::ImagePack => {
                     let count: &mut usize = rows_by_slot.entry(input.slot()).or_default();
                     *count += 1;
@@ -97,6 +100,18 @@ mod tests {
             let [first, second] = rows.map(|(name, content)| (Data, name, content));
             let later = inputs(&[first, second, (Model, "config.json", 9)]);
             assert_eq!(JobInputs(&earlier).counts_for(JobInputs(&later)), is_same, "{rows:?}");
+        }
+    }
+
+    #[test]
+    fn a_stored_evaluation_counts_despite_its_name_for_options_and_its_empty_scorers() {
+        let rows = (Data, "test.csv", 1);
+        let wanted = inputs(&[(Data, EvalFile::Options.name(), 2), rows]);
+        let scorers = (Data, EvalFile::Scorers.name(), 3);
+        let mut stored = inputs(&[scorers, (Data, "eval_options_0.8.json", 2), rows]);
+        for (bytes, counts) in [(2, true), (9, false)] {
+            stored[0].file.bytes = ByteSize(bytes);
+            assert_eq!(JobInputs(&stored).counts_for(JobInputs(&wanted)), counts);
         }
     }
 
