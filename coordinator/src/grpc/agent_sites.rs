@@ -28,12 +28,15 @@ impl AgentSites {
         self.0.node.read_barrier().await?;
         let of_programs = |used| self.0.state(|it| host_bytes_of_programs(it, &site.agent, used));
         site.host_link.programs_bytes = site.host_bytes_used.and_then(of_programs);
+        let has_session = self.0.sessions.with_liveness(|it| it.is_connected(&site.agent));
         self.0.sessions.expect_site(site);
         let version = version_in(call.metadata.as_ref()).map_err(Error::Invalid)?;
         // Agents of every version write this error to their log, and open their session all the same.
         match mismatch(("the agent", version), ("the coordinator", ProgramVersion::OWN)) {
-            Some(upgrade) => Err(Error::Invalid(format!("it gets no new job, because {upgrade}"))),
-            None => Ok(to_json(&())),
+            Some(upgrade) if !has_session => {
+                Err(Error::Invalid(format!("it gets no new job, because {upgrade}")))
+            }
+            _ => Ok(to_json(&())),
         }
     }
 }

@@ -74,7 +74,7 @@ pub fn judge_warning(state: &State, jobs: &[JobSpec], sweep: Option<&SweepSpec>)
 
 /// Returns whether an agent gets jobs without a person's help, at the latest when its GPU is free.
 fn is_usable(agent: &Agent) -> bool {
-    agent.is_schedulable() && !agent.paused
+    agent.is_schedulable() && !agent.paused && !agent.has_other_protocol()
 }
 
 /// Returns a clause that names the machines which get no jobs now, with a space before it.
@@ -83,8 +83,9 @@ fn while_unusable(state: &State) -> String {
     match unusable[..] {
         [agent] if !agent.present => format!(" while `{}` is offline", agent.name),
         [agent] if agent.draining => format!(" while `{}` is drained", agent.name),
-        [agent] => format!(" while `{}` is paused", agent.name),
-        _ => format!(" while {} agents are offline, drained or paused", unusable.len()),
+        [agent] if agent.paused => format!(" while `{}` is paused", agent.name),
+        [agent] => format!(" while `{}` runs another version", agent.name),
+        _ => format!(" while {} agents take no jobs", unusable.len()),
     }
 }
 

@@ -120,6 +120,9 @@ fn a_submission_warns_if_the_only_gpu_for_its_judge_takes_no_jobs() {
     assert!(text.contains("after the judge's `timeout`"), "{text}");
     fleet.join_with("second", serving_gpu(24.0), &[]);
     assert_eq!(warning(&fleet), None);
+    fleet.protocol = None;
+    fleet.join_with("second", serving_gpu(24.0), &[]);
+    assert!(warning(&fleet).unwrap().contains("while `second` runs another version"));
     fleet.apply(Command::Pause { agent: name("second"), paused: true });
     assert!(warning(&fleet).unwrap().contains("while `second` is paused"));
     fleet.apply(Command::Drain { agent: name("second"), draining: true });
