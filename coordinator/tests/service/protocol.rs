@@ -93,15 +93,19 @@ async fn a_client_sends_no_change_to_a_coordinator_without_a_number() {
 async fn an_old_agent_saves_and_finishes_its_job_and_gets_no_other() {
     let rig = Rig::start().await;
     let (client, upgrade) = (rig.client(), format!("upgrade the agent to {OWN}"));
+    let report_site = async || {
+        let site = to_json(&serde_json::json!({"agent": "desk"}));
+        AgentSitesClient::new(client.channel()).report(site).await
+    };
+    // Its log gets this error, which does not keep it from its session.
+    let told = report_site().await.unwrap_err();
+    assert!(told.code() == Code::InvalidArgument && told.message().ends_with(&upgrade), "{told}");
     let mut agent = FakeAgent::join(&rig, "desk", GIB).await;
     let running = queued_job(&rig, "running").await;
     agent.started().await;
     agent.report(running.0, 1, started(30)).await;
 
-    // Its log gets this error, which does not keep it from its session.
-    let site = to_json(&serde_json::json!({"agent": "desk"}));
-    let told = AgentSitesClient::new(client.channel()).report(site).await.unwrap_err();
-    assert!(told.code() == Code::InvalidArgument && told.message().ends_with(&upgrade), "{told}");
+    assert!(report_site().await.is_ok(), "an agent with a session is not told again");
     let mut old = FakeAgent::unnumbered(&rig, "desk", &[(running.0, 1)]).await;
     let waiting = queued_job(&rig, "waiting").await;
     let saved = unnumbered_artifact(&rig, ArtifactKind::Checkpoint, 10).await;

@@ -1,5 +1,6 @@
 //! Changes whose reply is lost, and that arrive again at the next leader.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use fleetune_proto::client::{REQUEST_ID_HEADER, Transport};
@@ -81,10 +82,24 @@ async fn a_sweep_is_extended_once_if_the_reply_is_lost() {
     let (listener, target) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), rig.address);
     let client = Client::connect(&listener.local_addr().unwrap().to_string()).unwrap();
     let direct = rig.client();
-    // The first connection carries no replies, and breaks once the change is applied.
+    // A first request gets the greeting done.
+    let (greeted, mut near, mut far) = {
+        let mut first = pin!(client.sweep("ranks"));
+        let mut near = tokio::select! {
+            accepted = listener.accept() => accepted.unwrap().0,
+            early = &mut first => panic!("answered without a connection: {early:?}"),
+        };
+        let mut far = TcpStream::connect(target).await.unwrap();
+        let sweep = tokio::select! {
+            sweep = first => sweep.unwrap(),
+            ended = tokio::io::copy_bidirectional(&mut near, &mut far) => panic!("{ended:?}"),
+        };
+        (sweep, near, far)
+    };
+    assert_eq!(greeted.trials_max, 2);
+    // The connection then carries no replies, and breaks once the change is applied.
     let proxy = async {
-        let (mut near, _) = listener.accept().await.unwrap();
-        let (mut far, mut bytes) = (TcpStream::connect(target).await.unwrap(), [0; 4096]);
+        let mut bytes = [0; 4096];
         until("the extension", async || {
             let read = tokio::time::timeout(Duration::from_millis(10), near.read(&mut bytes)).await;
             far.write_all(&bytes[..read.map_or(0, Result::unwrap)]).await.unwrap();

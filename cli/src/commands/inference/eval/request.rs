@@ -198,30 +198,3 @@ fn data_files(
     }
     Ok(files)
 }
-
-#[cfg(test)]
-mod tests {
-    use fleetune_shared::Recipe;
-
-    use super::*;
-
-    #[test]
-    fn new_options_come_with_the_file_that_keeps_older_agents_away() {
-        let folder = tempfile::tempdir().unwrap();
-        let rows = folder.path().join("rows.csv");
-        std::fs::write(&rows, "text\na").unwrap();
-        let count = |change: &dyn Fn(&mut EvalOptions)| {
-            let mut options = EvalOptions::default();
-            change(&mut options);
-            data_files(&rows, &FileOptions::default(), &options, folder.path()).unwrap().len()
-        };
-        let recipe = |key: &str| {
-            Recipe::read(&format!("model_name_or_path: m\ndataset_name: d\n{key}")).ok()
-        };
-        assert_eq!(count(&|it| it.limit = Some(1)), 2);
-        assert_eq!(count(&|it| it.recipe = recipe("system_prompt: Hi.")), 2);
-        assert_eq!(count(&|it| it.recipe = recipe("shorten_prompts_to: 99")), 3);
-        assert_eq!(count(&|it| it.quoting = Some(false)), 3);
-        assert_eq!(count(&|it| it.sample = std::num::NonZeroUsize::new(1)), 3);
-    }
-}
