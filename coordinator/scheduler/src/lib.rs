@@ -42,7 +42,7 @@ pub mod serving;
 mod sources;
 pub mod stage_status;
 pub mod state;
-pub mod stored;
+pub mod stored_bytes;
 pub mod sweep;
 pub mod time_left;
 pub mod view;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use fleetune_proto::convert::json::to_json;
 use fleetune_proto::v1::{self, disk_use_server};
 use fleetune_scheduler::state::State;
-use fleetune_scheduler::stored::stored_bytes;
+use fleetune_scheduler::stored_bytes::stored_bytes;
 use fleetune_shared::stored_bytes::{StoredBytes, StoredKind};
 
 use super::service::{Call, Reply, service};

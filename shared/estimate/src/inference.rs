@@ -7,8 +7,8 @@ use fleetune_shared::{
     MERGE_PROMPT_TOKENS, ModelSpec, Work, logits_chunk_rows, runtime_bytes,
 };
 
+use crate::base_size::{Base, table};
 use crate::decoder_sizes::{DecoderSizes, SEQUENCES_MAX, filling_pass, whole_cache};
-use crate::stored::{Base, table};
 use crate::walk::Pass;
 use crate::{BF16, F32, serving};
 

@@ -7,8 +7,8 @@
 use fleetune_shared::recipe::int8_matmul::Int8Obstacle;
 use fleetune_shared::{ByteSize, Device, MemoryPlan, ModelSpec, Recipe};
 
+use crate::base_size::Base;
 use crate::run::Run;
-use crate::stored::Base;
 
 /// What `int8_matmul` does in one attempt.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

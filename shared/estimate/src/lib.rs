@@ -13,6 +13,7 @@
 //! ```
 
 pub mod advice;
+mod base_size;
 mod bisect;
 pub mod compat;
 mod decoder_sizes;
@@ -32,7 +33,6 @@ pub mod run_plan;
 mod server_sizing;
 mod serving;
 mod sizer;
-mod stored;
 pub mod streaming;
 pub mod task_decoder;
 mod torch;
@@ -47,8 +47,8 @@ use fleetune_shared::{
     ByteSize, Device, Estimate, JobSpec, MemoryPlan, ModelSpec, Recipe, Work, sub_batch_tokens,
 };
 
+use self::base_size::Base;
 use self::run::Run;
-use self::stored::Base;
 use self::task_decoder::TaskDecoder;
 
 pub use advice::{Change, CompletionKey, changed, changes_to_fit, longest_length, most_rows};

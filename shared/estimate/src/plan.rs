@@ -6,9 +6,9 @@
 use fleetune_shared::recipe::CheckpointingLevel;
 use fleetune_shared::{ByteSize, Device, MemoryPlan, ModelSpec, Recipe};
 
+use crate::base_size::Base;
 use crate::bisect::largest;
 use crate::run::Run;
-use crate::stored::Base;
 
 /// Returns the plan for `recipe`. With `auto`, this is the plan that recomputes least
 /// while its estimate stays within `budget`, or the plan with the least memory if none fits.

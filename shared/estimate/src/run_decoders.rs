@@ -10,10 +10,10 @@ use fleetune_shared::recipe::Generation;
 use fleetune_shared::sample_answers::validation_limits;
 use fleetune_shared::{ByteSize, DecodeLimits, Device, Estimate, ModelSpec, Recipe};
 
+use crate::base_size::Base;
 use crate::decoder_sizes::{DecoderSizes, whole_cache};
 use crate::run::{Run, wave_limits};
 use crate::run_plan::estimate_undivided;
-use crate::stored::Base;
 
 /// A run whose decoders are sized.
 #[derive(Clone, Copy, Debug)]

@@ -15,10 +15,10 @@ use fleetune_shared::{
     ByteSize, Device, Estimate, JobSpec, MemoryPlan, ModelSpec, Recipe, sub_batch_tokens,
 };
 
+use crate::base_size::Base;
 use crate::int8::Int8Use;
 use crate::plan::plan_of_run;
 use crate::run::{Division, Run};
-use crate::stored::Base;
 use crate::training::Batch;
 use crate::{HostMemory, estimate_host, estimate_training, estimate_with_plan};
 

@@ -7,7 +7,7 @@ use fleetune_shared::{
     ByteSize, DecodeLimits, Device, Estimate, KV_BLOCK_TOKENS, ModelSpec, runtime_bytes,
 };
 
-use crate::stored::Base;
+use crate::base_size::Base;
 use crate::walk::{Pass, forward_peak};
 use crate::{BF16, F32, TOKENIZER};
 

@@ -6,10 +6,10 @@ use fleetune_shared::{ByteSize, Device, MemoryPlan, ModelSpec, Recipe};
 
 use super::torch::TorchRun;
 use super::{EstimateInterval, HostMemory, TorchSetting};
+use crate::base_size::Base;
 use crate::model_shape::SizingSpec;
 use crate::run::{Rollout, Run};
 use crate::run_plan::{finest_division, least_host};
-use crate::stored::Base;
 
 /// Model and runtime for which recipes are estimated.
 #[derive(Clone, Debug)]

@@ -15,10 +15,10 @@ use fleetune_shared::model_spec::packed::blocks::gguf_bytes;
 use fleetune_shared::recipe::{CheckpointingLevel, Quantization};
 use fleetune_shared::{ByteSize, Device, EvalSpec, Gpu, JobSpec, ModelSpec, Recipe, Work};
 
+use crate::base_size::{Base, Streamed};
 use crate::int8::Int8Use;
 use crate::run::Run;
 use crate::run_plan::{LEAST_PASS_TOKENS, may_split};
-use crate::stored::{Base, Streamed};
 use crate::{EvalSizing, HostMemory, estimate_host, estimate_training, pass_tokens};
 
 /// Rate of copies where no agent has measured one: a slot of 16 lanes of PCIe 3.0, or 8 of PCIe 4.0.

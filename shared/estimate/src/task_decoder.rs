@@ -6,9 +6,9 @@
 use fleetune_shared::recipe::HeldOut;
 use fleetune_shared::{ByteSize, DecodeLimits, Device, ModelSpec, Recipe};
 
+use crate::base_size::Base;
 use crate::decoder_sizes::{DecoderSizes, SEQUENCES_MAX, filling_pass, whole_cache};
 use crate::run::Run;
-use crate::stored::Base;
 
 /// Decoder of tasks whose size follows the memory.
 #[derive(Clone, Copy, Debug)]

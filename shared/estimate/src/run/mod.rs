@@ -24,8 +24,8 @@ use self::others::OtherModels;
 pub use self::rollout::Rollout;
 use self::rollout::rollout_limits;
 pub(crate) use self::rollout::wave_limits;
+use crate::base_size::Base;
 use crate::inference::evaluation;
-use crate::stored::Base;
 use crate::training::Training;
 use crate::{F32, HostMemory, TOKENIZER};
 

@@ -7,7 +7,7 @@ use fleetune_shared::recipe::{Algorithm, Lora, Method, Online};
 use fleetune_shared::{ByteSize, Device, Estimate, Recipe};
 
 use crate::TOKENIZER;
-use crate::stored::Base;
+use crate::base_size::Base;
 use crate::training::Training;
 
 /// Least rank that is allowed for a reward model, on all linear layers. A recipe does not tell its size.

@@ -4,7 +4,7 @@ use fleetune_shared::loop_commands::RESIDENT_SNAPSHOTS_MAX;
 use fleetune_shared::recipe::{Generation, Online};
 use fleetune_shared::{ByteSize, DecodeLimits, Estimate, ModelSpec, Recipe};
 
-use crate::stored::Base;
+use crate::base_size::Base;
 use crate::training::Training;
 use crate::{F32, serving};
 

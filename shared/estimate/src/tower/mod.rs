@@ -22,7 +22,7 @@ use fleetune_shared::{
 
 pub use self::evaluation::EvalTower;
 pub(crate) use self::lora::TowerLora;
-use crate::stored::Base;
+use crate::base_size::Base;
 use crate::walk::{Pass, Walk};
 use crate::{BF16, F32, serving};
 

@@ -28,7 +28,7 @@ use fleetune_shared::{
 pub(crate) use self::batch::Batch;
 use self::blocks::{BlockUsage, Blocks};
 use self::trainable::{Trainable, trains_in_base};
-use crate::stored::{self, Base, Streamed};
+use crate::base_size::{self, Base, Streamed};
 use crate::tower::Tower;
 use crate::walk::{Pass, Usage, forward_peak};
 use crate::{BF16, F32, HostMemory, TOKENIZER};
@@ -234,7 +234,7 @@ impl<'a> Training<'a> {
     pub(crate) fn loading(&self) -> Estimate {
         let model = self.base.model;
         let largest = F32 * self.base.converted(ModuleSpec::quantizes);
-        let table = F32 * stored::table(model);
+        let table = F32 * base_size::table(model);
         // Weights stored in fewer bits are first read as f32, one tensor at a time. An untied head
         // is loaded last.
         let reading = match self.recipe.quantization {
@@ -367,7 +367,7 @@ fn gaps_in_block(base: &Base<'_>, pass: &Pass<'_>) -> u64 {
 /// Returns the bytes of the embedding if it is in host memory, or else 0.
 fn offloaded_embedding(base: &Base<'_>, recipe: &Recipe, pass: &Pass<'_>) -> u64 {
     let is_offloaded = recipe.offloads_embedding(base.model, pass.device);
-    if is_offloaded { pass.number * stored::table(base.model) } else { 0 }
+    if is_offloaded { pass.number * base_size::table(base.model) } else { 0 }
 }
 
 fn has_entropy_bonus(recipe: &Recipe) -> bool {
@@ -380,7 +380,7 @@ fn has_entropy_bonus(recipe: &Recipe) -> bool {
 fn dequantizing(base: &Base<'_>, how: Quantization, pass: &Pass<'_>) -> u64 {
     let largest = base.largest_linear();
     let panels = BF16 * CHUNK_ELEMENTS as u64;
-    let unpacks = stored::dequantizes(base.model, how);
+    let unpacks = base_size::dequantizes(base.model, how);
     match (pass.device, how) {
         (Device::Cpu, Quantization::Bfloat16) => panels,
         (Device::Cpu, how) if how.computes_in_bf16() => panels + BF16 * largest,

@@ -11,7 +11,7 @@ use fleetune_shared::recipe::{LoraBias, Method, OptimName};
 use fleetune_shared::{AdapterConfig, Device, ModelSpec, PAGED_ELEMENTS, Recipe};
 
 use crate::F32;
-use crate::stored::{self, Base};
+use crate::base_size::{self, Base};
 use crate::tower::TowerLora;
 use crate::walk::Tuning;
 
@@ -70,7 +70,7 @@ impl Trainable {
         let norms = if config.use_dora { 4 * rows as u64 } else { 0 };
         let counts = Self {
             all: layout.parameters,
-            head: layout.copied.min(stored::table(base.model)),
+            head: layout.copied.min(base_size::table(base.model)),
             blocks: None,
             adapter_bytes: F32 * (copies * layout.parameters + norms),
             tower_sides: 0,

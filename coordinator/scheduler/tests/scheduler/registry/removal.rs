@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use fleetune_scheduler::serving::Reader;
 use fleetune_scheduler::serving::model::ServedModel;
 use fleetune_scheduler::state::{Command, Job, Report};
-use fleetune_scheduler::stored::stored_bytes;
+use fleetune_scheduler::stored_bytes::stored_bytes;
 use fleetune_shared::recipe::RecipeFile;
 use fleetune_shared::stored_bytes::StoredKind;
 use fleetune_shared::{

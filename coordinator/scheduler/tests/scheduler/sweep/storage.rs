@@ -9,7 +9,7 @@ use fleetune_scheduler::serving::model::ModelOrigin;
 use fleetune_scheduler::state::kept_tags::KeptTags;
 use fleetune_scheduler::state::log::operation::Operation;
 use fleetune_scheduler::state::{Command, Report, State};
-use fleetune_scheduler::stored::stored_bytes;
+use fleetune_scheduler::stored_bytes::stored_bytes;
 use fleetune_shared::input_names::EvalFile;
 use fleetune_shared::stored_bytes::StoredKind;
 use fleetune_shared::view::JobPhase;
