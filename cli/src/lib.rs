@@ -6,7 +6,6 @@
 //! ```
 
 mod commands;
-mod compat;
 mod context;
 mod demo_assets;
 mod failure;
@@ -24,6 +23,7 @@ mod plot;
 mod recipe;
 mod remedy;
 mod secrets;
+mod stored;
 mod terminal;
 mod tui;
 

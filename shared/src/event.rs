@@ -126,7 +126,7 @@ pub struct TrainSummary {
     pub peak_source: PeakSource,
     /// Largest micro-batch of the run and its estimate; `None` if the peak is not comparable with
     /// an estimate.
-    #[serde(flatten, with = "crate::compat::measured_batch")]
+    #[serde(flatten, with = "crate::stored::measured_batch")]
     pub measured_batch: Option<MeasuredBatch>,
     /// Loss of the last evaluation, if any. For a stopped job, and for a trial that is ranked by a
     /// metric of `eval_tasks`, it is that of the [kept weights](crate::ResultScores).

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use fleetune_shared::compat::rename_recipe_keys;
+use fleetune_shared::recipe::rename_recipe_keys;
 use fleetune_shared::recipe::{RecipeKeys, read_recipe_values};
 use fleetune_shared::{ModelSpec, Recipe};
 use serde_json::Value;

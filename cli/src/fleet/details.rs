@@ -147,7 +147,7 @@ pub(crate) async fn sandbox_warnings(
 pub(crate) async fn sweep_json(client: &Client, sweep: &SweepTable) -> Result<Value, Failure> {
     let mut json = sweep.json();
     let mut jobs: Vec<_> = sweep.jobs().collect();
-    crate::compat::sort_listed_jobs(&sweep.sweep, &mut jobs);
+    crate::stored::sort_listed_jobs(&sweep.sweep, &mut jobs);
     let jobs: Vec<Value> = detailed(client, jobs).await?.collect();
     // Only a job's recipe tells a text of digits from a number.
     for trial in json["trials"].as_array_mut().into_iter().flatten() {

@@ -8,9 +8,9 @@ use fleetune_shared::{Artifact, TrainSummary, Weights};
 
 use super::job_files::{log, read_json};
 use super::workers;
-use crate::compat::CheckpointState;
 use crate::coordinator::Coordinator;
 use crate::error::Error;
+use crate::stored::CheckpointState;
 
 /// Returns the commands that end the stopped jobs without an attempt, and writes each end into the
 /// job's log. Blocks on the disk.

@@ -40,7 +40,7 @@ pub(crate) enum Fault {
     #[error(
         "cannot migrate the database of an earlier release: {0}. The old database is unchanged, and that release still opens it"
     )]
-    Migration(#[from] crate::compat::MigrationError),
+    Migration(#[from] crate::stored::MigrationError),
     #[error(transparent)]
     Node(#[from] crate::raft::NodeError),
     #[error(transparent)]

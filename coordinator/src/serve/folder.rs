@@ -16,7 +16,7 @@ use crate::local_admin::OTHER_AUTHORITY;
 use crate::raft::Members;
 use crate::raft::storage::{DATABASE, Database, Identity, Log, create_log};
 use crate::recovery::Mark;
-use crate::{Settings, compat};
+use crate::{Settings, stored};
 
 /// File that is in a data folder while a restore has not finished.
 pub(super) const RESTORING: &str = "unfinished-restore";
@@ -70,9 +70,9 @@ pub(crate) fn open_log(folder: &Path) -> Result<Result<Log<Database>, Database>,
         let why = "a restore has not finished; run `fleetune coordinator restore` again, or delete the folder";
         return Err(Fault::folder(folder, why));
     }
-    compat::finish_migration(folder)?;
+    stored::finish_migration(folder)?;
     Ok(match Log::open(Database::open(&folder.join(DATABASE))?)? {
-        Ok(log) => Ok(compat::migrate(folder, log)?),
+        Ok(log) => Ok(stored::migrate(folder, log)?),
         empty => empty,
     })
 }

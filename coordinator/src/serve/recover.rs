@@ -12,11 +12,11 @@ use fleetune_shared::{JobId, job_ranges};
 use super::error::{Fault, ServeError};
 use super::folder::{begin_history, in_new_cluster, lock, open_log};
 use crate::backup::{Backup, MissingFiles, absent_from};
-use crate::compat;
 use crate::fleet_state::FleetState;
 use crate::raft::Node;
 use crate::raft::storage::{DATABASE, Identity, SnapshotFolder};
 use crate::recovery::Mark;
+use crate::stored;
 
 /// Choices for a recovery.
 #[derive(Clone, Debug, Default)]
@@ -87,7 +87,7 @@ fn reduce_to_survivor(folder: &Path, options: &RecoverOptions) -> Result<Recover
     let used = mark.as_ref().map(|mark| mark.point.last_job);
     let next_job = begin_history(&mut fleet.state, options.next_job, used, Some(cluster));
     let next_job = next_job.map_err(refuse)?;
-    compat::replace_database(folder, log, (in_new_cluster(id), alone), &fleet, "before-recovery")?;
+    stored::replace_database(folder, log, (in_new_cluster(id), alone), &fleet, "before-recovery")?;
     if let Some(mut mark) = mark {
         mark.has_peers = false;
         mark.write(folder).map_err(Fault::io("write to", folder))?;

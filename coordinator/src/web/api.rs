@@ -20,7 +20,7 @@ use fleetune_shared::inputs::written_recipe;
 use fleetune_shared::job::name_of_work;
 use fleetune_shared::model_files::PROMPTING;
 use fleetune_shared::open_view::{AgentDetails, JobLine, PipelineDetails, SweepDetails};
-use fleetune_shared::stored_prompting::unsaved_prompting;
+use fleetune_shared::stored::prompting::unsaved_prompting;
 use fleetune_shared::sweep::recipe_of_sweep;
 use fleetune_shared::sweep_control::SweepAdjustment;
 use fleetune_shared::view::{JobFilter, JobPhase};

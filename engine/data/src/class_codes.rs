@@ -13,7 +13,6 @@ use fleetune_spec::recipe::{DataSettings, RowLayout};
 use serde_json::{Map, Value};
 
 use crate::Result;
-use crate::compat::own_prompting;
 use crate::rows::features::{ClassNames, stored_class_names};
 
 /// Most characters of a list of names in a message.
@@ -28,7 +27,7 @@ pub(crate) fn names_answer(layout: &RowLayout) -> bool {
 
 /// Returns the layout of a recipe with what it inherits.
 pub(crate) fn layout_of(settings: &DataSettings) -> RowLayout {
-    settings.inherited.as_deref().cloned().unwrap_or_else(|| own_prompting(settings).layout)
+    settings.inherited.as_deref().cloned().unwrap_or_else(|| settings.prompting().layout)
 }
 
 /// Returns the layout that a training on `sets` gives its result: the first file that stores names

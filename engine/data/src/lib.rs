@@ -9,7 +9,6 @@ pub mod batch;
 pub mod chat;
 mod class_codes;
 pub mod column_names;
-pub mod compat;
 pub mod documented_limits;
 pub mod encoder_tokenizer;
 pub mod encoding;
@@ -23,6 +22,7 @@ pub mod rows;
 pub mod sets;
 pub mod sources;
 pub mod steps;
+pub mod stored;
 mod stored_tokens;
 pub mod tokens;
 mod values;
@@ -41,7 +41,6 @@ pub use chat::tokenizer::{
     FORMAT_FILES, GGUF_LLAMA3, GGUF_PROMPTING, GGUF_QWEN2, PROMPTING_FILE, RECIPE_TEMPLATE,
     SpecialToken, TOOL_TEMPLATE, Tokenizer, format_files_in, joined_templates, saved_prompting,
 };
-pub use compat::RowRules;
 pub use encoding::asked::{AskedRow, RowReader};
 pub use encoding::collect::DataStats;
 pub use encoding::example::Example;
@@ -66,6 +65,7 @@ pub use sources::{
 };
 pub use steps::loader::{Cursor, Loader, epoch_order};
 pub use steps::prefetch::Prefetcher;
+pub use stored::RowRules;
 
 /// The result type of this crate.
 pub type Result<T, E = BasicError> = std::result::Result<T, E>;

@@ -3,9 +3,9 @@
 use fleetune_spec::recipe::{DataSettings, HeldOut, Packing};
 use fleetune_spec::{ModelSpec, Recipe};
 
-use crate::compat::RowRules;
 use crate::format::{PrefixLengths, Purpose};
 use crate::rows::options::FileOptions;
+use crate::stored::RowRules;
 
 /// Use of the rows of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

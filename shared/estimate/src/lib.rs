@@ -15,7 +15,6 @@
 pub mod advice;
 mod base_size;
 mod bisect;
-pub mod compat;
 mod decoder_sizes;
 pub mod eval_job;
 pub mod evaluation_cost;
@@ -33,6 +32,7 @@ pub mod run_plan;
 mod server_sizing;
 mod serving;
 mod sizer;
+pub mod stored;
 pub mod streaming;
 pub mod task_decoder;
 mod torch;

@@ -252,7 +252,7 @@ impl State {
         }
     }
 
-    /// Returns the fields that `compat::listed_sweep` gives the jobs with this sweep name.
+    /// Returns the fields that `stored::listed_sweep` gives the jobs with this sweep name.
     fn listed_group(&self, name: &str) -> Option<Group> {
         let first = self.job(*self.index.sweeps.get(name)?.get_min()?)?;
         Some(Group {

@@ -16,7 +16,6 @@ use fleetune_shared::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::compat_schedule::{set_concurrency, set_priority};
 use super::effect::{Outcome, done};
 use super::sweep::Exclusion;
 use super::{Effect, Refusal, Stage, State, Submitted, Sweep, SweepTrial, TrialOf, TrialRung};
@@ -237,7 +236,7 @@ impl State {
         match operation {
             SweepOperation::Priority { sweep, priority } => {
                 let sweep = self.uncancelled_sweep(&sweep)?;
-                set_priority(&mut sweep.spec, priority);
+                sweep.spec.recipe.priority = Some(priority);
                 let jobs: Vec<JobId> = sweep.trials.iter().filter_map(|trial| trial.job).collect();
                 for id in jobs {
                     if self.unended_job(id).is_ok() {
@@ -247,7 +246,9 @@ impl State {
                 }
             }
             SweepOperation::Concurrency { sweep, trials } => {
-                set_concurrency(&mut self.uncancelled_sweep(&sweep)?.spec, trials);
+                if let Some(section) = &mut self.uncancelled_sweep(&sweep)?.spec.recipe.sweep {
+                    section.max_concurrent = Some(trials);
+                }
             }
             SweepOperation::Retry { sweep, trials, best } => {
                 self.require_repeatable(&sweep, &trials, None, false).map_err(|why| {

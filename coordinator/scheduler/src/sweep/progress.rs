@@ -14,7 +14,7 @@ use super::limits::{invalid, spent, trials_left};
 use super::population::has_evolved;
 use super::search::Search;
 use super::view;
-use crate::state::compat::listed_sweep;
+use crate::state::stored::listed_sweep;
 use crate::state::{Job, State, Sweep};
 
 /// Returns the view of the sweep with a name, also of one that is only a name on jobs.

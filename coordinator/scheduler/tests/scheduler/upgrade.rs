@@ -4,11 +4,11 @@
 use std::io::{BufRead, BufReader};
 
 use crate::scenario::{Fleet, name, needs, with_whole_jobs};
-use fleetune_scheduler::state::compat::{listed_sweep, replay, upgraded};
+use fleetune_scheduler::state::stored::{listed_sweep, replay, upgraded};
 use fleetune_scheduler::state::{Command, Entry, Phase, Reply, Report, State, Submitted};
 use fleetune_scheduler::sweep::details::ranked_sweep;
-use fleetune_shared::compat::Release;
 use fleetune_shared::open_view::SweepExtras;
+use fleetune_shared::stored::Release;
 use fleetune_shared::{Attempt, JobId, JobSpec, PeakSource, RequestId, SweepPhase};
 use serde_json::{Value, json};
 

@@ -13,10 +13,10 @@ use crate::chat::question::Question;
 use crate::chat::template::json_answer;
 use crate::class_codes::{Recoding, names_answer};
 use crate::column_names::{Trait, is_spelling_of, written_name};
-use crate::compat::RowRules;
 use crate::format::checks::Finding;
 use crate::format::{Kind, Line, Parser, Purpose, Sample, Uses, fold_column_names, sampled};
 use crate::rows::image_columns::ImageColumns;
+use crate::stored::RowRules;
 use crate::values::is_blank;
 
 /// Name that ARC, OpenBookQA and CommonsenseQA give the column `answer` beside `choices`.

@@ -13,7 +13,6 @@ use fleetune_spec::progress::ProgressReader;
 use fleetune_spec::recipe::DataSettings;
 
 use super::source::RowSource;
-use crate::compat::own_prompting;
 use crate::rows::options::FileOptions;
 use crate::{BasicError, Result};
 
@@ -32,7 +31,7 @@ pub(crate) fn key(source: RowSource<'_>) -> Result<BlobHash> {
     let FileOptions { encoding, quoting, sample_by, images: _, image_folder: _ } = options;
     let DataSettings { rows_max, max_length, over_length, truncation, .. } = settings;
     let DataSettings { packing, inherited, .. } = settings;
-    let prompting = own_prompting(settings);
+    let prompting = settings.prompting();
     let mut hasher = blake3::Hasher::new();
     let splits = packing.splits();
     let text = format!(

@@ -16,9 +16,9 @@ use crate::chat::guard::{Guard, Guarded};
 use crate::chat::question::Question;
 use crate::chat::template::{PromptEnd, Rendered, Rendering};
 use crate::chat::tokenizer::{Encoded, Tokenizer, WordCache};
-use crate::compat::{ResultOrder, RowRules};
 use crate::format::Sample;
 use crate::reading::Reading;
+use crate::stored::{ResultOrder, RowRules};
 use crate::tokens::Tokens;
 use crate::{BasicError, Result};
 

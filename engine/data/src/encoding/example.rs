@@ -10,9 +10,9 @@ use super::encode::Encoder;
 use super::text::TextEncoder;
 use crate::batch::{IGNORED, Row, TokenRow};
 use crate::chat::question::Question;
-use crate::compat::RowRules;
 use crate::format::{Kind, Line, Sample};
 use crate::reading::Reading;
+use crate::stored::RowRules;
 use crate::{BasicError, Result};
 
 /// Settings of a recipe that sets none.

@@ -19,12 +19,12 @@ use super::source::RowSource;
 use super::store::{RowStore, RowWriter};
 use super::unmasked::UnmaskedRows;
 use crate::class_codes::{Recoding, layout_of, trained_layout};
-use crate::compat::{RowRules, own_prompting};
 use crate::format::checks::RowChecks;
 use crate::format::{AbsentColumns, Kind, Line, Parser, Taught};
 use crate::reading::splitting_remedy;
 use crate::rows::options::plain_text_of;
 use crate::rows::{self, FileRow, Next, at, bytes_of};
+use crate::stored::RowRules;
 use crate::{BasicError, Result};
 
 /// Maximum number of rows that are tokenised together, and maximum size of their text.
@@ -298,7 +298,7 @@ fn tokenise(
         .chain(reader.into_notes())
         .chain(remarks.notes())
         .chain(warnings.iter().map(Notice::to_string))
-        .chain(parser.styles().notes(&own_prompting(settings)))
+        .chain(parser.styles().notes(&settings.prompting()))
         .collect();
     let taught = Taught {
         classes: parser.classes.names(),

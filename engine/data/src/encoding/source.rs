@@ -7,9 +7,9 @@ use fleetune_spec::recipe::DataSettings;
 use serde_json::Value;
 
 use crate::chat::tokenizer::Tokenizer;
-use crate::compat::ResultOrder;
 use crate::reading::Reading;
 use crate::rows::options::FileOptions;
+use crate::stored::ResultOrder;
 
 /// All that tokenised rows depend on. Loading reads nothing else, and the key of the cache covers
 /// every field.

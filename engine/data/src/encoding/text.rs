@@ -15,7 +15,7 @@ use crate::chat::guard::{Guard, Guarded};
 use crate::chat::question::Question;
 use crate::chat::template::{ChatTemplate, PromptEnd, Rendering};
 use crate::chat::tokenizer::Tokenizer;
-use crate::compat::{ResultOrder, RowRules};
+use crate::stored::{ResultOrder, RowRules};
 use crate::tokens::Tokens;
 use crate::{BasicError, Result};
 

@@ -6,7 +6,7 @@ use std::ops::Range;
 use fleetune_spec::recipe::{DataSettings, OverLength, TruncationMode};
 
 use crate::batch::TokenRow;
-use crate::compat::RowRules;
+use crate::stored::RowRules;
 
 /// Returns the part of a text that is tokenised, or `None` if the settings refuse a text of more than
 /// `bytes_max` bytes. See [`kept_bytes`].

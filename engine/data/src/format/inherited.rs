@@ -11,7 +11,6 @@ use super::labels;
 use super::purpose::Purpose;
 use super::templates::{Part, Templates};
 use crate::column_names::{Trait, written_name};
-use crate::compat::own_prompting;
 use crate::values::is_blank;
 
 /// Returns the settings with the keys of `inherited` that fit a row.
@@ -50,7 +49,7 @@ pub(super) fn fitted(
         (layout.prompt_template, layout.completion_template, layout.id2label) = (None, None, None);
     }
     // The recipe's own keys apply to every row, so that a missing column is an error.
-    settings.with_layout(own_prompting(settings).layout.over(&layout))
+    settings.with_layout(settings.prompting().layout.over(&layout))
 }
 
 /// Returns a column that the settings name for the prompt, and that a row lacks.

@@ -60,14 +60,13 @@ use self::sample::has_empty_answer;
 use self::shape::{Origin, Shaper, Styles};
 pub(super) use self::taught::Taught;
 use self::templates::Templates;
-use super::compat::RowRules;
+use super::stored::RowRules;
 use crate::BasicError;
 use crate::chat::media;
 use crate::chat::question::Question;
 use crate::chat::tokenizer::Tokenizer;
 use crate::class_codes::{Recoding, layout_of};
 use crate::column_names::{LAST_ANSWER, Trait, is_spelling_of};
-use crate::compat::own_prompting;
 pub use crate::literal::{parse_literal, split_literal};
 use crate::record::Record;
 use crate::rows::image_columns::ImageColumns;
@@ -177,7 +176,7 @@ impl Parser {
         vocab_size: usize,
         rules: RowRules,
     ) -> crate::Result<Self> {
-        let mut prompting = own_prompting(settings);
+        let mut prompting = settings.prompting();
         chats::check_arguments(&prompting.chat_template_kwargs).map_err(BasicError::Input)?;
         if rules != RowRules::Current {
             // `Self::read_messages` adds them as the releases did.

@@ -5,8 +5,8 @@ use serde_json::{Map, Value};
 
 use super::chats::{ARGUMENTS, object, turn};
 use crate::chat::conversation::Role;
-use crate::compat::RowRules;
 use crate::rows::image_columns::KEYS;
+use crate::stored::RowRules;
 use crate::values::truth_of;
 
 use crate::column_names::{COLUMNS, Trait, is_spelling_of, written_name};

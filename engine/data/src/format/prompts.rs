@@ -15,7 +15,6 @@ use crate::chat::conversation::{Conversation, Message, Role};
 use crate::chat::episodes::question_len;
 use crate::chat::question::Question;
 use crate::column_names::{LAST_ANSWER, Trait, USUAL_PROMPTS, written_name};
-use crate::compat::own_prompting;
 use crate::record::Record;
 use crate::values::{is_blank, truth_of};
 
@@ -270,6 +269,6 @@ pub(crate) fn answered(
         None => messages.push(Message::new(Role::Assistant, completion)),
     }
     let mut conversation = chats::conversation(messages, &Columns::new(&row))?;
-    conversation.add_defaults(&own_prompting(settings));
+    conversation.add_defaults(&settings.prompting());
     Ok(conversation)
 }

@@ -8,7 +8,6 @@ use super::cut::Cut;
 use super::images::no_image;
 use crate::chat::template::{RowFault, RowTemplate, RowText};
 use crate::column_names::written_name;
-use crate::compat::own_prompting;
 use crate::literal::parse_literal;
 use crate::rows::image_columns::ImageColumns;
 
@@ -90,7 +89,7 @@ impl Templates {
         if made.columns.is_empty() {
             // Other tools write Python's format strings.
             let braced = row.keys().find(|name| made.text.contains(&format!("{{{name}}}")));
-            let images = || ImageColumns::of(&own_prompting(settings).layout);
+            let images = || ImageColumns::of(&settings.prompting().layout);
             if braced.is_some() || (part == Part::Prompt && images().of_row(row).is_none()) {
                 if let Some(name) = images().left_empty(row).filter(|_| braced.is_none()) {
                     let why = format!(", and `{key}` reads no column");

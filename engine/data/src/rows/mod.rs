@@ -29,9 +29,9 @@ mod lines;
 pub mod options;
 mod parquet;
 mod quoting;
-mod released_csv;
 pub mod running_text;
 pub mod spellings;
+mod stored;
 pub(crate) mod table;
 pub(crate) mod workbook;
 
@@ -54,8 +54,8 @@ use self::lines::Lines;
 use self::quoting::Finding;
 use self::running_text::PlainText;
 use self::spellings::Spellings;
-use crate::compat::RowRules;
 use crate::file::refusal;
+use crate::stored::RowRules;
 use crate::values::is_blank;
 use crate::values::unsupported;
 use crate::{BasicError, Result, file};
@@ -324,7 +324,7 @@ fn text_rows(
             if rules.is_since_third() {
                 table(reader, csv::Dialect::of(&head, delimiter, is_unquoted))
             } else {
-                released_csv::rows(path, reader, delimiter, take)
+                stored::rows(path, reader, delimiter, take)
             }
         }
         "txt" if sample_by.is_some() => text(reader, take),

@@ -14,7 +14,7 @@ use super::at;
 use super::budget::{Budget, check_length};
 use super::image_cells::{Binary, ImageReader};
 use super::{FileRow, Next, RowFiles, Take, catch_panic, refusal, unsupported};
-use crate::compat::RowRules;
+use crate::stored::RowRules;
 use crate::{BasicError, Result};
 
 /// Days from 1970 within which the `parquet` crate can print a date.

@@ -18,7 +18,6 @@ use super::sequences::Sequences;
 use super::split::Split;
 use crate::batch::{IGNORED, Row, TokenBatch, TokenRow};
 use crate::chat::tokenizer::Tokenizer;
-use crate::compat::{ResultOrder, RowRules};
 use crate::encoding::collect::{DataStats, Unread};
 use crate::encoding::expected_columns::ExpectedColumns;
 use crate::encoding::load::{self, Loaded, Note};
@@ -31,6 +30,7 @@ use crate::format::Taught;
 use crate::reading::Reading;
 use crate::record::Record;
 use crate::rows::options::FileOptions;
+use crate::stored::{ResultOrder, RowRules};
 use crate::tokens::Tokens;
 use crate::{BasicError, Result};
 

@@ -10,11 +10,11 @@ use super::split::{Regrouping, Split, regroup};
 use super::{mixture, overlap};
 use crate::chat::tokenizer::Tokenizer;
 use crate::class_codes::{Recoding, layout_of};
-use crate::compat::{ResultOrder, RowRules};
 use crate::encoding::source::RowSource;
 use crate::reading::{Reading, of_held_out};
 use crate::rows::options::FileOptions;
 use crate::sources::{recoded, temporary_slices};
+use crate::stored::{ResultOrder, RowRules};
 use crate::{BasicError, Result};
 
 /// The two datasets of a run. The notes of the second count rows that occur in both.

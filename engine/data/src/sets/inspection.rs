@@ -15,11 +15,11 @@ use super::split::Split;
 use super::style;
 use crate::chat::model_format::{ModelFormat, tools_of};
 use crate::chat::tokenizer::Tokenizer;
-use crate::compat::{ResultOrder, RowRules};
 use crate::encoding::scan::{Extent, Scan, list_problems};
 use crate::encoding::source::RowSource;
 use crate::reading::Reading;
 use crate::rows::options::FileOptions;
+use crate::stored::{ResultOrder, RowRules};
 use crate::{BasicError, Result};
 
 /// All that decides the rows of a run.

@@ -20,12 +20,12 @@ use crate::batch::{IGNORED, Row, TokenRow};
 use crate::chat::model_format::learnable::LearnableTokens;
 use crate::chat::model_format::{ModelFormat, with_image_options};
 use crate::chat::tokenizer::Tokenizer;
-use crate::compat::{ResultOrder, RowRules};
 use crate::encoding::collect::DataStats;
 use crate::encoding::scan::Scan;
 use crate::encoding::source::RowSource;
 use crate::reading::{Reading, of_held_out};
 use crate::rows::options::FileOptions;
+use crate::stored::{ResultOrder, RowRules};
 use crate::{BasicError, Result};
 
 /// A contiguous part of a row.

@@ -11,13 +11,13 @@ use super::dataset::Dataset;
 use super::datasets::Datasets;
 use super::split::Split;
 use crate::chat::tokenizer::Tokenizer;
-use crate::compat::{ResultOrder, RowRules};
 use crate::encoding::collect::DataStats;
 use crate::encoding::expected_columns::reply_in;
 use crate::encoding::source::RowSource;
 use crate::reading::{PromptLimit, Reading, limited};
 use crate::rows::options::FileOptions;
 use crate::rows::spellings::Spellings;
+use crate::stored::{ResultOrder, RowRules};
 use crate::tokens::Tokens;
 use crate::{BasicError, Result};
 

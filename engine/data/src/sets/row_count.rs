@@ -3,10 +3,10 @@
 use fleetune_spec::{DataFiles, Recipe, progress};
 
 use crate::Result;
-use crate::compat::RowRules;
 use crate::encoding::scan::Extent;
 use crate::rows::options::FileOptions;
 use crate::rows::{self, Next, bytes_of};
+use crate::stored::RowRules;
 
 /// Returns whether the training files have more than `count` rows within `extent`, which here only
 /// limits the text that is read. It reads no row beyond that number, and opens no image.

@@ -11,10 +11,10 @@ use super::prompts::Prompt;
 use crate::chat::conversation::{Conversation, Message, Role};
 use crate::chat::images::has_image;
 use crate::chat::tokenizer::Tokenizer;
-use crate::compat::{ResultOrder, RowRules};
 use crate::encoding::encode::Encoder;
 use crate::format::{Sample, answered, has_given_tokens};
 use crate::reading::Reading;
+use crate::stored::{ResultOrder, RowRules};
 use crate::{BasicError, ModelFormat, Result};
 
 /// Returns the conversation of a prompt that was loaded with `settings`; `None` for text and token ids.

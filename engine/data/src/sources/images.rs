@@ -11,10 +11,10 @@ use serde_json::Value;
 use super::folder::DataFolder;
 use super::slice;
 use crate::chat::tokenizer::saved_prompting;
-use crate::compat::RowRules;
 use crate::encoding::scan::Extent;
 use crate::rows::options::FileOptions;
 use crate::rows::{self, Next, RowFiles, image_keys};
+use crate::stored::RowRules;
 use crate::{BasicError, Result};
 
 /// Returns the options by which a run reads its files, with the layout that it inherits from the

@@ -16,11 +16,11 @@ mod image_listing;
 pub mod image_search;
 pub mod images;
 pub mod layout;
-mod released;
 mod saved;
 mod slice;
 pub(crate) mod split_spec;
 mod splits;
+mod stored;
 mod subset;
 
 use std::collections::BTreeSet;
@@ -33,11 +33,11 @@ pub use class_names::{ClassNames, class_names};
 pub use folder::{DataFolder, LocalFolder};
 pub use formats::is_data_file;
 use formats::is_markdown;
-pub use released::released_files;
 pub(crate) use slice::recoded;
 pub use slice::{joined, joined_with};
 pub use split_spec::SplitSpec;
 use splits::Splits;
+pub use stored::released_files;
 pub use subset::Subset;
 
 use crate::rows::RowFiles;

@@ -1,6 +1,5 @@
 //! Data of a run: rows to learn from, or prompts to answer.
 
-use fleetune_data::compat::ResultOrder;
 use fleetune_data::encoding::prompt_id::PromptId;
 use fleetune_data::sets::dataset::{keep_pairs_whole, needed_split};
 use fleetune_data::sets::images::prompts_have_images;
@@ -9,6 +8,7 @@ use fleetune_data::sets::overlap::trained_ids;
 use fleetune_data::sets::prompts::rows_of_prompts;
 use fleetune_data::sets::split::Split;
 use fleetune_data::sets::style::{style_of_prompts, style_of_rows};
+use fleetune_data::stored::ResultOrder;
 use fleetune_data::{
     DataStats, Dataset, Datasets, Inspection, PromptSets, Prompts, RecipeData, RowRules,
 };
@@ -17,7 +17,7 @@ use fleetune_shared::{BlobHash, Notice, Recipe, TrainerEvent};
 
 use crate::checkpoint::state::State;
 use crate::reward_model::refuse_for_images;
-use crate::{EngineError, Observer, Result, compat};
+use crate::{EngineError, Observer, Result, stored};
 
 /// Training and held-out data.
 pub(crate) enum TrainingData {
@@ -82,13 +82,13 @@ impl TrainingData {
             let released = [Split::ByPrompts, Split::ByRows, Split::AlwaysByPrompts];
             let ways = (Split::ByTasks, &released[..], message);
             let read_split = |split: Split, _: &mut dyn Observer| read(rules, split);
-            compat::data(ways, read_split, Self::hash, earlier, observer)
+            stored::data(ways, read_split, Self::hash, earlier, observer)
         };
         // Release da1a9e7 had the current rules, but not the current order.
         let released = [RowRules::Current, RowRules::Third, RowRules::Previous, RowRules::Legacy]
             .map(|rules| (rules, ResultOrder::AsGiven));
         let message = "rows are rendered as by the earlier version that began this run";
-        compat::data((current, &released, message), load, Self::hash, earlier, observer)
+        stored::data((current, &released, message), load, Self::hash, earlier, observer)
     }
 
     /// Lets both rows of each pair compute their prompt.

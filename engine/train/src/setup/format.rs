@@ -18,7 +18,7 @@ use super::data::TrainingData;
 use crate::answering::tools::offering;
 use crate::checkpoint::state::State;
 use crate::reference_survey::ReferenceSurvey;
-use crate::{EngineError, Observer, Result, compat};
+use crate::{EngineError, Observer, Result, stored};
 
 /// Rules by which a run gets its format.
 #[derive(Clone, Copy)]
@@ -109,7 +109,7 @@ pub(crate) fn with_data(
         Inheritance::Nothing,
     ]);
     let ways = (Inheritance::Current, &released[..], message);
-    let (format, data) = compat::data(ways, load, |(_, data)| data.hash(), earlier, observer)?;
+    let (format, data) = stored::data(ways, load, |(_, data)| data.hash(), earlier, observer)?;
     let is_whole = inspection.is_none_or(|it| !it.is_partial());
     for notice in check_references(recipe, format.as_ref(), &data, is_whole)? {
         observer.notice(notice);

@@ -35,7 +35,7 @@ use tempfile::NamedTempFile;
 pub(crate) use self::data::{PromptData, TrainingData};
 use self::rollout_plan::RolloutPlan;
 use super::ends::Ends;
-use super::{Observer, compat, precision, unsupported, unused_rows};
+use super::{Observer, precision, stored, unsupported, unused_rows};
 use crate::checkpoint::Inputs;
 use crate::checkpoint::state::State;
 use crate::encoder_folders::encoder_folders;
@@ -321,7 +321,7 @@ pub(crate) fn fitted_recipe(
     earlier: Option<&State>,
     observer: &mut dyn Observer,
 ) -> Result<Recipe> {
-    let recipe = compat::recipe(&order.recipe, earlier, observer)?.fit_model(spec);
+    let recipe = stored::recipe(&order.recipe, earlier, observer)?.fit_model(spec);
     let recipe = recipe.map_err(|e| EngineError::input(e.to_string()))?;
     unsupported::refuse(&recipe)?;
     Ok(recipe)

@@ -3,9 +3,9 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use fleetune_data::compat::ResultOrder;
 use fleetune_data::sets::inspection::{with_result_order, with_split};
 use fleetune_data::sets::split::Split;
+use fleetune_data::stored::ResultOrder;
 use fleetune_data::{ModelFormat, RecipeData, RowRules};
 use fleetune_shared::result_files::TRAINED_PROMPTS_FILE;
 use fleetune_shared::{Device, EvalOrder};

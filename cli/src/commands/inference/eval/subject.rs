@@ -12,7 +12,7 @@ use fleetune_shared::job::name_of_work;
 use fleetune_shared::model_spec::packed::blocks::has_packed_weights;
 use fleetune_shared::recipe::{Prompting, Quantization};
 use fleetune_shared::result_files::TRAINED_PROMPTS_FILE;
-use fleetune_shared::stored_prompting::unsaved_prompting;
+use fleetune_shared::stored::prompting::unsaved_prompting;
 use fleetune_shared::vision::{ImageProcessor, Vision};
 use fleetune_shared::{ArtifactKind, Device, Input, InputRole, ModelSpec};
 use serde_json::json;

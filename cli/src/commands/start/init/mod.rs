@@ -22,6 +22,7 @@ mod guess;
 mod header;
 mod held_out;
 mod images;
+mod json_recipe;
 mod labels;
 mod online;
 mod options;
@@ -268,7 +269,7 @@ impl Init {
         output.show(&Written {
             out,
             text,
-            recipe: crate::compat::with_eval_batch_size(disk.file, &recipe),
+            recipe: json_recipe::with_eval_batch_size(disk.file, &recipe),
             columns,
             first,
             images,

@@ -19,7 +19,6 @@ use serde_json::Value;
 
 pub use self::save::FormatFiles;
 use super::tokenizer::{TEMPLATE_BYTES_MAX, Tokenizer};
-use crate::compat::own_prompting;
 use crate::{Result, file};
 
 /// A tokenizer with its chat template, and the way in which the model is asked.
@@ -110,7 +109,7 @@ impl ModelFormat {
     /// If the template cannot be read, or its name is unknown.
     pub fn with_recipe(mut self, settings: &DataSettings) -> Result<Self> {
         self.tokenizer.use_template_of(settings)?;
-        Ok(self.with(own_prompting(settings)))
+        Ok(self.with(settings.prompting()))
     }
 
     /// Returns the format with what `request` names.

@@ -48,7 +48,7 @@ use self::sandbox::Sandbox;
 use super::conversation::{Conversation, Message, Role};
 use super::guard::{Guarded, Specials};
 use super::tokenizer::Tokenizer;
-use crate::compat::{ResultOrder, RowRules};
+use crate::stored::{ResultOrder, RowRules};
 use crate::tokens::IDS_LACK_IMAGES;
 use crate::{BasicError, Result};
 

@@ -20,7 +20,7 @@ use super::traits::TemplateTraits;
 use super::{PromptEnd, QUESTION, Rendered, Rendering, dropped};
 use crate::chat::conversation::Conversation;
 use crate::chat::guard::{Guarded, Specials};
-use crate::compat::{ResultOrder, RowRules};
+use crate::stored::{ResultOrder, RowRules};
 use crate::{BasicError, Result};
 
 /// Text that is added to a message to find its end.

@@ -8,7 +8,7 @@ use super::reshape::{append_calls, functions};
 use super::traits::TemplateTraits;
 use crate::chat::conversation::{Conversation, Message, REASONING_KEYS, Role};
 use crate::chat::tool_results::order_results;
-use crate::compat::ResultOrder;
+use crate::stored::ResultOrder;
 
 const RESULT: [&str; 2] = ["<tool_response>", "</tool_response>"];
 

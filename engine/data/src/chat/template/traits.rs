@@ -2,7 +2,7 @@
 
 use super::floats::Floats;
 use super::markup::{Markup, ReasoningMarks};
-use crate::compat::ResultOrder;
+use crate::stored::ResultOrder;
 
 /// Place in a message at which a template reads reasoning.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -5,7 +5,7 @@ use serde_json::Value;
 use super::traits::{SystemPlace, TurnTraits};
 use crate::chat::conversation::{Message, Role};
 use crate::chat::tool_results::paired_as_released;
-use crate::compat::ResultOrder;
+use crate::stored::ResultOrder;
 
 impl TurnTraits {
     /// Joins all system messages at the start.

@@ -1,13 +1,7 @@
 //! Rows as the releases read them, for runs that resume from their checkpoints.
 
-use fleetune_spec::recipe::{DataFormat, DataSettings, Prompting};
+use fleetune_spec::recipe::DataFormat;
 use serde_json::{Map, Value};
-
-/// Returns the keys of prompts that the released settings have fields for. Readers of rows get
-/// `shorten_prompts_to` in [`DataSettings::inherited`].
-pub(crate) fn own_prompting(settings: &DataSettings) -> Prompting {
-    settings.prompting()
-}
 
 /// Rules by which columns become prompts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,6 +1,6 @@
-//! Names of earlier releases in stored data.
+//! Names and forms of earlier releases in stored data.
 
-pub use fleetune_spec::recipe::rename_recipe_keys;
+pub mod prompting;
 
 /// Release whose stored data this version opens.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -4,10 +4,10 @@
 //! This copy shares no formula or constant with `crate::training`, which explains them. Never
 //! change its results: `coordinator/scheduler/tests/scheduler/upgrade.rs` compares them with those of the releases.
 
-use fleetune_shared::compat::Release;
 use fleetune_shared::model_spec::ModuleRole;
 use fleetune_shared::peft::{AdapterLayout, ModuleKind};
 use fleetune_shared::recipe::{CheckpointingLevel, Method, Objective, OptimName, Quantization};
+use fleetune_shared::stored::Release;
 use fleetune_shared::{
     AdapterConfig, ByteSize, Device, Estimate, ModelSpec, NormPlacement, Recipe, StoredWeights,
 };

@@ -9,8 +9,8 @@ mod first;
 mod speed;
 mod sweeps;
 
-use fleetune_estimate::compat::released_estimate;
-use fleetune_shared::compat::Release;
+use fleetune_estimate::stored::released_estimate;
+use fleetune_shared::stored::Release;
 use thiserror::Error;
 
 pub use sweeps::listed_sweep;

@@ -1,8 +1,8 @@
 //! Sweeps of release 7ebb097. Its client submitted all trials at once, so such a sweep is only a
 //! name on jobs. It was ranked by the loss of the last step.
 
-use fleetune_shared::compat::LISTED_SWEEP_METRIC;
 use fleetune_shared::recipe::{SweepGoal, SweepStrategy};
+use fleetune_shared::stored::LISTED_SWEEP_METRIC;
 use fleetune_shared::{FailureKind, RungResult, SweepPhase, SweepView, TrialView};
 
 use crate::state::{Job, Phase, State};

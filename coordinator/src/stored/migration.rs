@@ -12,8 +12,8 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use fleetune_scheduler::state::compat::{ReplayError, replay, upgraded};
-use fleetune_shared::compat::Release;
+use fleetune_scheduler::state::stored::{ReplayError, replay, upgraded};
+use fleetune_shared::stored::Release;
 use thiserror::Error;
 
 use crate::fleet_state::{FleetState, own_profile};

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use fleetune_shared::compat::Release;
+use fleetune_shared::stored::Release;
 use fleetune_shared::{BlobHash, RequestId};
 use serde_json::{Map, Value};
 

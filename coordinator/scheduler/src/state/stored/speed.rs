@@ -1,4 +1,4 @@
-//! The averages of finished jobs that releases keep. Members of all versions must compute them alike.
+//! The averages of finished jobs. Entries of releases must give the values that they gave then.
 
 use fleetune_shared::{GpuFamily, ModelSpec, TrainSummary};
 
