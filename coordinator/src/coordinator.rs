@@ -5,11 +5,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use fleetune_scheduler::state::log::operation::Operation;
 use fleetune_scheduler::state::log::timing::with_timing;
 use fleetune_scheduler::state::{
     AccessChange, ClockReading, Command, Entry, Job, Phase, Reply, State, Submitted,
 };
+use fleetune_scheduler::sweep::stopped::exclusion;
 use fleetune_scheduler::view;
 use fleetune_shared::view::JobView;
 use fleetune_shared::{Annotation, ArtifactFile, BlobHash, ByteSize, JobId, UserName};
@@ -105,18 +105,17 @@ impl Coordinator {
         self.state(|state| state.at(&self.reading()))
     }
 
-    /// Decides about a command, and adds the time.
-    pub(crate) fn entry(&self, command: Command) -> Entry {
-        let silent_ms = command.may_lose().and_then(|it| self.sessions.silence_ms(it, &self.clock));
-        let (mut entry, exclusion) = self.state(|state| {
-            let entry = state.decide(command);
-            let exclusion = fleetune_scheduler::sweep::stopped::exclusion(state, &entry.command);
-            (entry, exclusion)
+    /// Decides about one command or several, and adds the time.
+    pub(crate) fn entry(&self, changes: impl Into<Vec<Command>>) -> Entry {
+        let mut changes: Vec<Command> = changes.into();
+        let lost = changes.first().and_then(Command::may_lose);
+        let silent_ms = lost.and_then(|it| self.sessions.silence_ms(it, &self.clock));
+        let mut entry = self.state(|state| {
+            let excluded = changes.first().and_then(|first| exclusion(state, first));
+            changes.extend(excluded);
+            state.decide(changes)
         });
-        if let Some(operation) = exclusion {
-            entry = operation.beside(entry);
-        }
-        if let Command::Report { job, .. } = &entry.command {
+        if let Some(Command::Report { job, .. }) = entry.changes.first() {
             let rates = self.journal.step_rates(*job);
             entry = self.state(|state| with_timing(state, entry, &rates));
         }
@@ -134,11 +133,6 @@ impl Coordinator {
         let whole =
             self.state(|state| state.job_of_worker(attempt.0).map(|it| (it.id, it.attempt)));
         self.waits.record(whole.unwrap_or(attempt), text, std::time::Instant::now());
-    }
-
-    /// Returns the entry of an operation that stands alone.
-    pub(crate) fn operation_entry(&self, operation: Operation) -> Entry {
-        operation.beside(self.entry(Command::Clock { now_ms: self.clock.now_ms() }))
     }
 
     /// Returns the refusal that a command would get, without writing to the log.
@@ -192,7 +186,7 @@ impl Coordinator {
         self.propose(&Command::Access { change, now_ms: self.clock.now_ms() }).await.map(drop)
     }
 
-    /// Replicates a command that is decided already.
+    /// Replicates an entry that is decided already.
     pub(crate) async fn propose_entry(&self, entry: &Entry) -> Result<Reply, Error> {
         self.replicate(encode(entry)?).await
     }
@@ -218,12 +212,11 @@ impl Coordinator {
     pub(crate) async fn submit(
         self: &Arc<Self>,
         files: Vec<ArtifactFile>,
-        command: Command,
+        changes: Vec<Command>,
         annotations: Vec<Annotation>,
-        operation: Option<Operation>,
     ) -> Result<Reply, Error> {
         let blobs = files.iter().map(|file| file.blob).collect();
-        let (_pinned, proposal) = self.prepare(files, command, annotations, operation).await?;
+        let (_pinned, proposal) = self.prepare(files, changes, annotations).await?;
         let reply = self.replicate(proposal).await?;
         // A refused job may be submitted again in another form.
         let is_refused = |outcome: &Submitted| matches!(outcome, Submitted::Refused(_));
@@ -237,28 +230,22 @@ impl Coordinator {
     pub(crate) async fn require_submittable(
         self: &Arc<Self>,
         files: Vec<ArtifactFile>,
-        command: Command,
+        changes: Vec<Command>,
         annotations: Vec<Annotation>,
-        operation: Option<Operation>,
     ) -> Result<(), Error> {
-        self.prepare(files, command, annotations, operation).await.map(drop)
+        self.prepare(files, changes, annotations).await.map(drop)
     }
 
     async fn prepare(
         self: &Arc<Self>,
         files: Vec<ArtifactFile>,
-        command: Command,
+        changes: Vec<Command>,
         annotations: Vec<Annotation>,
-        operation: Option<Operation>,
     ) -> Result<(Pinned, Proposal<Entry>), Error> {
         // The hint of each refused job is a search with the estimator.
         let decide = |coordinator: &Self| {
             coordinator.require_space_on_majority()?;
-            let entry = coordinator.entry(command).annotated(annotations);
-            encode(&match operation {
-                Some(operation) => operation.beside(entry),
-                None => entry,
-            })
+            encode(&coordinator.entry(changes).annotated(annotations))
         };
         self.require_copies_after(files, decide).await
     }

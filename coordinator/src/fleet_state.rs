@@ -2,7 +2,8 @@
 
 use std::io::{self, BufReader, BufWriter, Read, Write};
 
-use fleetune_scheduler::state::{Applied, Effect, Entry, Refusal, Reply, State};
+use fleetune_scheduler::state::stored::read_entry;
+use fleetune_scheduler::state::{Applied, Command, Effect, Entry, Refusal, Reply, State};
 
 use crate::raft::{Machine, MachineError, Profile, Proposal};
 
@@ -29,11 +30,11 @@ impl Machine for FleetState {
     type Effect = Effect;
 
     fn read(entry: &[u8]) -> Result<Entry, MachineError> {
-        Ok(serde_json::from_slice(entry)?)
+        Ok(read_entry(entry)?)
     }
 
     fn apply(&mut self, entry: Entry) -> (Self::Reply, Vec<Effect>) {
-        self.access_changes += u64::from(entry.command.changes_access());
+        self.access_changes += u64::from(entry.changes.iter().any(Command::changes_access));
         let Applied { reply, effects } = self.state.apply_entry(entry);
         (reply, effects)
     }

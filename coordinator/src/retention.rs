@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use fleetune_scheduler::retention::Retention;
 use fleetune_scheduler::state::kept_tags::KeptTags;
-use fleetune_scheduler::state::log::operation::Operation;
 use fleetune_scheduler::state::{Command, Job};
 use fleetune_shared::{BlobHash, JobId};
 
@@ -66,8 +65,8 @@ impl Coordinator {
         if is_recorded || self.node.is_full() {
             return;
         }
-        let entry = self.operation_entry(Operation::KeepTags(kept.clone()));
-        match self.propose_entry(&entry).await {
+        let command = Command::KeepTags(kept.clone());
+        match self.propose(&command).await {
             Ok(_) => tracing::info!(tags = ?kept.tags(), "keeps the jobs with these tags"),
             Err(error) => tracing::warn!(%error, "the tags to keep did not reach the log"),
         }

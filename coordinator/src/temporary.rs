@@ -2,21 +2,20 @@
 
 use fleetune_proto::allocation::Departure;
 use fleetune_scheduler::state::agents::temporary::TemporaryChange;
-use fleetune_scheduler::state::log::operation::Operation;
 use fleetune_scheduler::state::transitions::siblings::temporary_admission;
 use fleetune_scheduler::state::transitions::temporary::{expiry, on_machine, replacement};
-use fleetune_scheduler::state::{Admission, Refusal, SecretHash};
+use fleetune_scheduler::state::{Admission, Command, Refusal, SecretHash};
 use fleetune_shared::AgentName;
 
 use crate::coordinator::Coordinator;
 use crate::error::Error;
 
 impl Coordinator {
-    /// Adds the machine that an agent has reported to the operation beside its `Join`.
-    pub(crate) fn with_machine(&self, agent: &AgentName, operation: Operation) -> Operation {
+    /// Adds the machine that an agent has reported to the command that follows its `Join`.
+    pub(crate) fn with_machine(&self, agent: &AgentName, command: Command) -> Command {
         match self.sessions.machine(agent) {
-            Some(machine) => on_machine(operation, machine),
-            None => operation,
+            Some(machine) => on_machine(command, machine),
+            None => command,
         }
     }
 
@@ -30,18 +29,16 @@ impl Coordinator {
         key_hash: SecretHash,
         admission: Admission,
     ) -> Result<bool, Error> {
-        let operation = temporary_admission(&self.present_state(), agent, key_hash, admission);
-        let Some(operation) = operation else { return Ok(false) };
-        self.propose_admission(operation).await.map(|()| true)
+        let command = temporary_admission(&self.present_state(), agent, key_hash, admission);
+        let Some(command) = command else { return Ok(false) };
+        self.propose_admission(command).await.map(|()| true)
     }
 
     /// Tries an admission first, because a stranger's request must not reach the log.
-    async fn propose_admission(&self, operation: Operation) -> Result<(), Error> {
-        let entry = self.operation_entry(operation);
-        let admitted = match self.state(|it| it.clone().apply_entry(entry.clone()).reply.map(drop))
-        {
-            Ok(()) => self.propose_entry(&entry).await.map(drop),
-            Err(refusal) => Err(Error::from(refusal)),
+    async fn propose_admission(&self, command: Command) -> Result<(), Error> {
+        let admitted = match self.try_out(command.clone()) {
+            Ok(()) => self.propose(&command).await.map(drop),
+            refused => refused,
         };
         admitted.map_err(|error| match error {
             Error::Refused(Refusal::Connected(old)) => Error::Unavailable(format!(
@@ -59,7 +56,7 @@ impl Coordinator {
         joined_ms: u64,
     ) -> Result<Departure, Error> {
         let leave = TemporaryChange::Leave { agent: agent.clone(), joined_ms };
-        match self.propose_entry(&self.operation_entry(Operation::Temporary(leave))).await {
+        match self.propose(&Command::Temporary(leave)).await {
             Ok(_) => Ok(Departure::Granted),
             Err(Error::Refused(Refusal::Connected(_))) => Ok(Departure::Refused),
             Err(error) => Err(error),
@@ -76,15 +73,15 @@ impl Coordinator {
         key_hash: SecretHash,
         admission: Option<Admission>,
     ) -> Result<bool, Error> {
-        let operation = replacement(&self.present_state(), agent, key_hash, admission);
-        let Some(operation) = operation else { return Ok(false) };
-        self.propose_admission(operation).await.map(|()| true)
+        let command = replacement(&self.present_state(), agent, key_hash, admission);
+        let Some(command) = command else { return Ok(false) };
+        self.propose_admission(command).await.map(|()| true)
     }
 
     /// Forgets the temporary agents and GPUs that have been gone for long.
     pub(crate) async fn expire_temporary_agents(&self) {
-        let Some(operation) = expiry(&self.present_state()) else { return };
-        if let Err(error) = self.propose_entry(&self.operation_entry(operation)).await {
+        let Some(command) = expiry(&self.present_state()) else { return };
+        if let Err(error) = self.propose(&command).await {
             tracing::warn!(%error, "cannot forget temporary agents that are gone");
         }
     }

@@ -1,7 +1,7 @@
 //! Starts and ends of bookings that the leader decides.
 
 use fleetune_scheduler::placement::bookings::plan_bookings;
-use fleetune_scheduler::state::log::operation::Operation;
+use fleetune_scheduler::state::Command;
 
 use super::planned::{Proposed, propose};
 use crate::coordinator::Coordinator;
@@ -13,7 +13,7 @@ pub(super) async fn advance(coordinator: &Coordinator, now_ms: u64) {
         plan_bookings(state, &sessions.liveness(), now_ms, |agent| sessions.location(agent))
     });
     for change in changes {
-        let entry = coordinator.operation_entry(Operation::Booking(change));
+        let entry = coordinator.entry(Command::Booking(change));
         if propose(coordinator, "a change of a booking", &entry).await == Proposed::NotLogged {
             return;
         }

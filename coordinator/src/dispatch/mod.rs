@@ -27,7 +27,6 @@ use fleetune_scheduler::placement::moves::Plan;
 use fleetune_scheduler::registry::evaluations::has_test_scores;
 use fleetune_scheduler::serving::ending::ServerEnding;
 use fleetune_scheduler::state::agent_records::needs_records;
-use fleetune_scheduler::state::log::operation::Operation;
 use fleetune_scheduler::state::log::record_change::RecordChange;
 use fleetune_scheduler::state::{Command, Effect, Job};
 use fleetune_scheduler::sweep;
@@ -213,8 +212,8 @@ impl Leader {
     async fn watch_agents(&mut self) -> Result<(), Error> {
         let coordinator = &self.coordinator;
         if coordinator.state(needs_records) {
-            let entry = coordinator.operation_entry(Operation::AgentRecords(RecordChange::Begin));
-            coordinator.propose_entry(&entry).await?;
+            let command = Command::AgentRecords(RecordChange::Begin);
+            coordinator.propose(&command).await?;
         }
         self.notifier.check_agents(coordinator).await
     }

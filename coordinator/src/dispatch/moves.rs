@@ -2,9 +2,8 @@
 
 use fleetune_scheduler::placement::moves::{Plan, plan_with_moves};
 use fleetune_scheduler::placement::{self, Policy};
-use fleetune_scheduler::state::State;
-use fleetune_scheduler::state::log::operation::Operation;
 use fleetune_scheduler::state::moves::Move;
+use fleetune_scheduler::state::{Command, State};
 use fleetune_shared::JobId;
 
 use super::planned::{Proposed, propose};
@@ -32,7 +31,7 @@ pub(super) fn plan(coordinator: &Coordinator, policy: Policy, now_ms: u64) -> Pl
 /// Proposes a move, and writes its reason into the job's log.
 pub(super) async fn begin(coordinator: &Coordinator, planned: Move, now_ms: u64) {
     let (job, attempt, text) = (planned.job, planned.attempt, format!("the job moves {planned}"));
-    let entry = coordinator.operation_entry(Operation::Move(planned));
+    let entry = coordinator.entry(Command::Move(planned));
     if propose(coordinator, "a planned move", &entry).await == Proposed::Applied {
         tracing::info!(%job, "{text}");
         coordinator.journal.log(job, &LogLine { attempt, at_ms: now_ms, text });

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use fleetune_scheduler::pipeline::steps;
+use fleetune_scheduler::pipeline::{is_plain, steps};
 use fleetune_scheduler::state::Command;
 use fleetune_scheduler::state::pipeline_control::resumed_by_leader;
 use fleetune_shared::JobId;
@@ -11,17 +11,16 @@ use super::planned::{Proposed, propose};
 use crate::coordinator::Coordinator;
 use crate::tasks::spawn_blocking;
 
-/// Decides about the running pipelines. Proposes the steps with an operation, and returns the commands for all
-/// else.
+/// Decides about the running pipelines. Returns the commands of the plain steps, and proposes the others.
 pub(super) async fn advance(coordinator: &Coordinator, now_ms: u64) -> Vec<Command> {
     let planned = coordinator.state(|state| steps(state, now_ms));
     let (mut commands, mut has_changed) = (Vec::new(), false);
-    for (command, operation) in planned {
-        let Some(operation) = operation else {
-            commands.push(command);
+    for step in planned {
+        if is_plain(&step) {
+            commands.extend(step);
             continue;
-        };
-        let entry = operation.beside(coordinator.entry(command));
+        }
+        let entry = coordinator.entry(step);
         has_changed |= propose(coordinator, "a planned stage", &entry).await == Proposed::Applied;
     }
     // A command may reuse a sweep that now runs again. The next round follows at once.

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use fleetune_scheduler::placement::idle_gpus::{Paces, next_change};
-use fleetune_scheduler::state::log::operation::Operation;
 use fleetune_scheduler::state::workers::WorkerChange;
 use fleetune_scheduler::state::{Command, Job, State};
 use fleetune_shared::generation::{FinishedParts, PartTotals, Tally};
@@ -61,7 +60,7 @@ pub(super) async fn join(coordinator: &Arc<Coordinator>, now_ms: u64) {
 }
 
 async fn propose(coordinator: &Coordinator, command: Command, change: WorkerChange) -> Proposed {
-    let entry = Operation::Workers(change).beside(coordinator.entry(command));
+    let entry = coordinator.entry([command, Command::Workers(change)]);
     planned::propose(coordinator, "a change of workers", &entry).await
 }
 

@@ -7,7 +7,6 @@ use fleetune_proto::allocation::allocation_of;
 use fleetune_proto::tls::{AGENT_CERTIFICATE, TokenKind, hash_secret};
 use fleetune_proto::v1::{self, access_server, revoke_request::Who};
 use fleetune_scheduler::state::agents::temporary::TemporaryChange;
-use fleetune_scheduler::state::log::operation::Operation;
 use fleetune_scheduler::state::transitions::siblings::key_of_siblings;
 use fleetune_scheduler::state::{AccessChange, Admission, Command, SecretHash};
 use fleetune_shared::{AgentName, Role, UserName};
@@ -71,11 +70,9 @@ impl Access {
         let admit = Command::Access { change, now_ms: coordinator.clock.now_ms() };
         // A stranger's request must not reach the log.
         coordinator.try_out(admit.clone())?;
-        let mut entry = coordinator.entry(admit);
-        if is_temporary {
-            let expect = TemporaryChange::Expect { agent: agent.clone() };
-            entry = Operation::Temporary(expect).beside(entry);
-        }
+        let expect = TemporaryChange::Expect { agent: agent.clone() };
+        let entry = coordinator
+            .entry(admit.followed_by(is_temporary.then_some(Command::Temporary(expect))));
         coordinator.propose_entry(&entry).await.map(drop)
     }
 

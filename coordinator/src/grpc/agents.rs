@@ -13,7 +13,7 @@ use fleetune_proto::protocol::version_in;
 use fleetune_proto::v1::{
     self, agent_message::Message as Incoming, agents_server, coordinator_message::Message,
 };
-use fleetune_scheduler::state::transitions::temporary::beside_join;
+use fleetune_scheduler::state::transitions::temporary::after_join;
 use fleetune_scheduler::state::{ActiveAttempt, Command, HistoryPoint, Refusal, State};
 use fleetune_shared::{AgentName, Attempt, JobId, Offer};
 use tonic::Streaming;
@@ -108,12 +108,10 @@ impl Agents {
             now_ms: coordinator.clock.now_ms(),
         };
         let reading = coordinator.reading().of_agent(silent_ms, hello.ran_ms);
-        let mut join = coordinator.state(|state| state.decide(join)).timed(Some(reading));
-        if let Some(operation) =
-            coordinator.state(|state| beside_join(state, &session.agent, allocation))
-        {
-            join = coordinator.with_machine(&session.agent, operation).beside(join);
-        }
+        let next = coordinator.state(|state| after_join(state, &session.agent, allocation));
+        let next = next.map(|next| coordinator.with_machine(&session.agent, next));
+        let join =
+            coordinator.state(|state| state.decide(join.followed_by(next))).timed(Some(reading));
         if let Err(error) = coordinator.propose_entry(&join).await {
             coordinator.sessions.close(&session);
             return Err(error);

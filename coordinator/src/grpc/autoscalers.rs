@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use fleetune_proto::convert::json::{from_json, to_json};
 use fleetune_proto::v1::{self, autoscalers_server};
-use fleetune_scheduler::state::log::operation::Operation;
+use fleetune_scheduler::state::Command;
 use fleetune_scheduler::state::transitions::announcements::announced;
 use fleetune_shared::UserName;
 use fleetune_shared::demand::Announcement;
@@ -35,8 +35,8 @@ impl Autoscalers {
         let user = call.caller.user().map_or("", UserName::as_str);
         let autoscaler = announced(&self.0.present_state(), user, said).map_err(Error::Invalid)?;
         // A repeated request does no harm, so it needs no receipt.
-        let entry = self.0.operation_entry(Operation::Announce(Box::new(autoscaler)));
-        self.0.propose_entry(&entry).await?;
+        let command = Command::Announce(Box::new(autoscaler));
+        self.0.propose(&command).await?;
         Ok(to_json(&()))
     }
 }

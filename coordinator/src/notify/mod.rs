@@ -21,10 +21,9 @@ use std::time::Instant;
 
 use fleetune_scheduler::groups::sweeps_ended_since;
 use fleetune_scheduler::state::agent_records::news::agent_news;
-use fleetune_scheduler::state::log::operation::Operation;
 use fleetune_scheduler::state::log::record_change::RecordChange;
 use fleetune_scheduler::state::sweep_control::count_repairs;
-use fleetune_scheduler::state::{Job, State, Sweep};
+use fleetune_scheduler::state::{Command, Job, State, Sweep};
 use fleetune_scheduler::sweep::control::losses_in;
 use fleetune_scheduler::sweep::details::ranked_sweep;
 use fleetune_scheduler::sweep::effect::idle_keys;
@@ -165,8 +164,8 @@ impl Notifier {
         let due = self.agents.due(news, coordinator.lease, Instant::now());
         let Some(standing) = due.first().map(|news| news.standing) else { return Ok(()) };
         let agents = due.iter().map(|news| news.agent.clone()).collect();
-        let notified = Operation::AgentRecords(RecordChange::Notified { agents, standing });
-        coordinator.propose_entry(&coordinator.operation_entry(notified)).await?;
+        let notified = Command::AgentRecords(RecordChange::Notified { agents, standing });
+        coordinator.propose(&notified).await?;
         self.agents.record(&due, Instant::now());
         let key = format!("agents {standing:?} at {now_ms}");
         self.notify(None, &key, || Some((about_agents(standing, &due), None)));

@@ -4,10 +4,9 @@ use std::sync::Arc;
 
 use fleetune_scheduler::registry::removal::{removal, selected};
 use fleetune_scheduler::serving::model::ModelOrigin;
-use fleetune_scheduler::state::log::operation::Operation;
 use fleetune_scheduler::state::registry::Registry;
 use fleetune_scheduler::state::registry::change::{Editor, RegistryChange};
-use fleetune_scheduler::state::{Refusal, State};
+use fleetune_scheduler::state::{Command, Refusal, State};
 use fleetune_shared::Removal;
 use fleetune_shared::registry::{
     Alias, AliasRequest, ModelName, ModelRef, ModelView, RemoveModelReply, RemoveModelRequest,
@@ -45,7 +44,7 @@ pub(crate) async fn set_alias(
         let target = number.map_or_else(|| "removed".into(), |it| format!("to version {it}"));
         caller.set_subject(format!("{name}@{alias} {target}"));
         let change = RegistryChange::SetAlias { name: name.clone(), alias, number, editor };
-        once::operate(coordinator, caller, Operation::Registry(change)).await?;
+        once::propose(coordinator, caller, Command::Registry(change)).await?;
     }
     model(coordinator, caller, name).await
 }
@@ -89,7 +88,7 @@ pub(crate) async fn remove(
     if !dry_run && !planned.versions.is_empty() {
         let change = RegistryChange::Remove { versions: planned.versions.clone(), editor };
         let receipt = Removal { bytes_freed: planned.bytes_freed, ..Removal::default() };
-        let entry = || coordinator.operation_entry(Operation::Registry(change.clone()));
+        let entry = || coordinator.entry(Command::Registry(change.clone()));
         let removed = Removed::Versions(planned.versions.clone());
         once::propose_removal(coordinator, caller, entry, (removed, &receipt)).await?;
     }

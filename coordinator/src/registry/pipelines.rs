@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use fleetune_scheduler::pipeline::registration::{
     DueRegistration, due_registrations, registered_version,
 };
-use fleetune_scheduler::state::log::operation::Operation;
-use fleetune_scheduler::state::pipeline_control::PipelineOperation;
+use fleetune_scheduler::state::Command;
+use fleetune_scheduler::state::pipeline_control::PipelineChange;
 use fleetune_scheduler::state::register_stage::StageVersion;
 use fleetune_shared::registry::VersionSource;
 use tokio::task::JoinHandle;
@@ -67,7 +67,7 @@ async fn end_stage(coordinator: &Arc<Coordinator>, due: &DueRegistration) -> Res
     match Box::pin(register_result(coordinator, due)).await {
         Err(error) if !error.is_retryable() => {
             let refusal = ending(due, StageVersion::Refused(error.to_string()));
-            coordinator.propose_entry(&coordinator.operation_entry(refusal)).await.map(drop)
+            coordinator.propose(&refusal).await.map(drop)
         }
         outcome => outcome,
     }
@@ -87,9 +87,9 @@ async fn register_result(
     commit(coordinator, &caller, draft, ending(due, result)).await
 }
 
-fn ending(due: &DueRegistration, result: StageVersion) -> Operation {
+fn ending(due: &DueRegistration, result: StageVersion) -> Command {
     let pipeline = due.pipeline.clone();
-    Operation::PipelineControl(PipelineOperation::EndRegisterStage { pipeline, result })
+    Command::PipelineControl(PipelineChange::EndRegisterStage { pipeline, result })
 }
 
 /// Writes an ended stage to the audit log. No request has passed the gate for it.

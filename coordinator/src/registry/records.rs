@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use fleetune_blobs::AtomicFile;
-use fleetune_scheduler::state::log::operation::Operation;
+use fleetune_scheduler::state::Command;
 use fleetune_scheduler::state::registry::Registry;
 use fleetune_scheduler::state::registry::change::RegistryChange;
 use fleetune_scheduler::state::registry::model::RegisteredModel;
@@ -124,8 +124,8 @@ pub(crate) async fn import(coordinator: &Coordinator) -> Result<(), Error> {
         model.skip_numbers();
         for part in model.parts() {
             let change = RegistryChange::Recover { name: name.clone(), record: Box::new(part) };
-            let entry = coordinator.operation_entry(Operation::Registry(change));
-            coordinator.propose_entry(&entry).await?;
+            let command = Command::Registry(change);
+            coordinator.propose(&command).await?;
         }
     }
     Ok(())

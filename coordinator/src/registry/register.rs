@@ -4,10 +4,9 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use fleetune_scheduler::registry::evaluations::Evaluations;
-use fleetune_scheduler::state::Refusal;
-use fleetune_scheduler::state::log::operation::Operation;
 use fleetune_scheduler::state::registry::Registry;
 use fleetune_scheduler::state::registry::change::{Editor, RegistryChange};
+use fleetune_scheduler::state::{Command, Refusal};
 use fleetune_shared::registry::{
     ModelName, ModelVersion, RegisterReply, RegisterRequest, VersionLine, VersionSource,
 };
@@ -50,7 +49,7 @@ pub(crate) async fn register(
     let done = if dry_run {
         reply(&planned, &name, &request)
     } else {
-        commit(coordinator, caller, draft, Operation::Registry(change)).await?;
+        commit(coordinator, caller, draft, Command::Registry(change)).await?;
         registered()
     };
     let done =
@@ -78,18 +77,18 @@ pub(super) async fn drafted(
     Ok(Draft { version, new_blobs })
 }
 
-/// Brings the files of a version to a majority, and then replicates the operation that registers it.
+/// Brings the files of a version to a majority, and then replicates the command that registers it.
 pub(super) async fn commit(
     coordinator: &Arc<Coordinator>,
     caller: &Caller,
     Draft { version, new_blobs }: Draft,
-    operation: Operation,
+    command: Command,
 ) -> Result<(), Error> {
     coordinator.read_local(|it| store(it, new_blobs)).await??;
     let files = Vec::from_iter(version.files().cloned());
     let blobs = HashSet::from_iter(files.iter().map(|file| file.blob));
     let _pinned = coordinator.require_copies(files).await?;
-    once::operate(coordinator, caller, operation).await?;
+    once::propose(coordinator, caller, command).await?;
     coordinator.blobs.mark_referenced(&blobs);
     Ok(())
 }

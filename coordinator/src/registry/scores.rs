@@ -4,10 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use fleetune_scheduler::registry::evaluations::Evaluations;
-use fleetune_scheduler::state::Job;
-use fleetune_scheduler::state::log::operation::Operation;
 use fleetune_scheduler::state::registry::Registry;
 use fleetune_scheduler::state::registry::change::RegistryChange;
+use fleetune_scheduler::state::{Command, Job};
 use fleetune_shared::job_evaluation::JobEvaluation;
 use fleetune_shared::registry::{ModelVersion, TestScores, VersionId, VersionLine};
 use fleetune_shared::{Artifact, JobId};
@@ -96,10 +95,7 @@ pub(crate) async fn record(
     let (changes, postponed) =
         coordinator.read_local(move |it| changes(it, jobs.as_deref())).await?;
     for change in changes {
-        match coordinator
-            .propose_entry(&coordinator.operation_entry(Operation::Registry(change)))
-            .await
-        {
+        match coordinator.propose(&Command::Registry(change)).await {
             // The version was removed meanwhile.
             Ok(_) | Err(Error::Refused(_)) => {}
             Err(error) => return Err(error),

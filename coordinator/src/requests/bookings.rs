@@ -1,9 +1,8 @@
 //! Bookings of whole GPUs: requests of users, and views for one caller.
 
-use fleetune_scheduler::state::State;
 use fleetune_scheduler::state::bookings::booking::{Booking, BookingChange, BookingEnding};
 use fleetune_scheduler::state::bookings::rules::admit_booking;
-use fleetune_scheduler::state::log::operation::Operation;
+use fleetune_scheduler::state::{Command, State};
 use fleetune_shared::booking::{BookingId, BookingRequest, BookingView};
 
 use super::admission::owner_of;
@@ -35,7 +34,7 @@ pub(crate) async fn book(
             return Err(Error::Invalid(why));
         }
         let change = BookingChange::Request { request_id: request_id.clone(), asked: asked.into() };
-        once::operate(coordinator, caller, Operation::Booking(change)).await?;
+        once::propose(coordinator, caller, Command::Booking(change)).await?;
     }
     let id =
         made().ok_or_else(|| Error::Unready("this request's booking ended long ago".into()))?;
@@ -55,7 +54,7 @@ pub(crate) async fn end(
     coordinator.state(|state| caller.require_own(&find(state, id)?.asked.user, &name, "end it"))?;
     let ending = BookingEnding::EndedBy(caller.user().map(ToString::to_string).unwrap_or_default());
     let change = BookingChange::End { booking: id, ending };
-    once::operate(coordinator, caller, Operation::Booking(change)).await
+    once::propose(coordinator, caller, Command::Booking(change)).await
 }
 
 /// Returns the active bookings, the waiting ones, and then the ended ones if `with_ended`.

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use fleetune_scheduler::state::Command;
 use fleetune_scheduler::state::group_stop::GroupStop;
-use fleetune_scheduler::state::log::operation::Operation;
 use fleetune_shared::view_query::GroupKind;
 
 use super::caller::Caller;
@@ -24,5 +24,5 @@ pub(crate) async fn stop(
         GroupKind::Pipeline => pipelines::require_own(coordinator, caller, name, "stop it").await?,
     }
     let stop = GroupStop { kind, name: name.to_owned(), reason: control::stop_reason(caller) };
-    once::operate(coordinator, caller, Operation::StopGroup(stop)).await
+    once::propose(coordinator, caller, Command::StopGroup(stop)).await
 }

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use fleetune_proto::tls::{Token, TokenKind};
-use fleetune_scheduler::state::log::operation::Operation;
 use fleetune_scheduler::state::{Command, Entry, Receipt};
 use fleetune_shared::Removal;
 
@@ -61,16 +60,7 @@ pub(crate) async fn propose_removal(
     }
 }
 
-/// Replicates the operation of a request, as [`propose`] does a command.
-pub(crate) async fn operate(
-    coordinator: &Coordinator,
-    caller: &Caller,
-    operation: Operation,
-) -> Result<(), Error> {
-    propose_entry(coordinator, caller, coordinator.operation_entry(operation), None).await
-}
-
-/// Does the same for an entry that is decided already, with the reply to a removal if it is one.
+/// Replicates the entry of a request, with the reply to a removal if it is one.
 async fn propose_entry(
     coordinator: &Coordinator,
     caller: &Caller,

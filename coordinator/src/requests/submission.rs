@@ -10,8 +10,7 @@ use std::sync::Arc;
 
 use fleetune_proto::client::Remarks;
 use fleetune_scheduler::explain::awaited_permission;
-use fleetune_scheduler::state::log::operation::Operation;
-use fleetune_scheduler::state::pipeline_control::PipelineOperation;
+use fleetune_scheduler::state::pipeline_control::PipelineChange;
 use fleetune_scheduler::state::{Command, Reply, Submitted};
 use fleetune_scheduler::sweep::control::{fill, reopening_cancelled};
 use fleetune_scheduler::sweep::pruning;
@@ -62,7 +61,7 @@ struct Checked {
     /// Permission that each job, or else each part, waits for.
     awaited: Vec<Option<String>>,
     /// Decision about the jobs that repeat trials, or the further stages of a pipeline.
-    operation: Option<Operation>,
+    follow_up: Option<Command>,
 }
 
 async fn check(
@@ -101,11 +100,11 @@ async fn check(
             let may_fill = |user: &str| sender.owns(user);
             let filling = fill(state, &valid.command, &sender.retried_jobs()?, may_fill);
             let filling = filling.map(|it| reopening_cancelled(state, replacing(state, it)));
-            let operation = filling.or_else(|| further_stages(request, trial_tests, register));
+            let follow_up = filling.or_else(|| further_stages(request, trial_tests, register));
             let of_trainer =
                 valid.offloading_warning().into_iter().chain(valid.streaming_warning(state));
             let of_trainer = BTreeSet::from_iter(of_trainer.chain(valid.int8_warnings(state)));
-            Ok::<_, Error>(Checked { valid, earlier, warnings, of_trainer, awaited, operation })
+            Ok::<_, Error>(Checked { valid, earlier, warnings, of_trainer, awaited, follow_up })
         })
     };
     let mut checked =
@@ -122,16 +121,16 @@ async fn check(
     Ok(checked)
 }
 
-/// Returns the operation for those stages of a pipeline that its command cannot express.
+/// Returns the command for those stages of a pipeline that its specification cannot express.
 fn further_stages(
     request: RequestId,
     tests: Vec<TrialTests>,
     register: Option<RegisterStage>,
-) -> Option<Operation> {
-    Some(Operation::PipelineControl(match register {
-        Some(stage) => PipelineOperation::WithRegisterStage { request, tests, stage },
+) -> Option<Command> {
+    Some(Command::PipelineControl(match register {
+        Some(stage) => PipelineChange::WithRegisterStage { request, tests, stage },
         None if tests.is_empty() => return None,
-        None => PipelineOperation::Templates { request, tests },
+        None => PipelineChange::Templates { request, tests },
     }))
 }
 
@@ -143,11 +142,11 @@ pub(crate) async fn dry_run(
     work: impl Into<NewWork>,
 ) -> Result<DryRun, Error> {
     // No real request has an empty id.
-    let Checked { valid, warnings, of_trainer, operation, .. } =
+    let Checked { valid, warnings, of_trainer, follow_up, .. } =
         check(coordinator, caller, RequestId(String::new()), work.into()).await?;
     let files = if caller.wants_preflight() { valid.files() } else { Vec::new() };
     let (jobs, Valid { command, parts, annotations }) = (valid.jobs().to_vec(), valid);
-    coordinator.require_submittable(files, command, annotations, operation).await?;
+    coordinator.require_submittable(files, command.followed_by(follow_up), annotations).await?;
     let mut run = views::read(coordinator, caller, |views| views.dry_run(jobs, parts)).await?;
     run.warnings.extend(warnings.into_iter().chain(of_trainer));
     Ok(run)
@@ -173,7 +172,7 @@ async fn submit(
     request: RequestId,
     work: NewWork,
 ) -> Result<(Reply, Remarks), Error> {
-    let Checked { valid, earlier, warnings, of_trainer, awaited, operation } =
+    let Checked { valid, earlier, warnings, of_trainer, awaited, follow_up } =
         check(coordinator, caller, request, work).await?;
     let resumed = valid.resumed().map(|(from, checkpoint)| (from, checkpoint.step));
     let reply = if let Some(reply) = earlier {
@@ -183,7 +182,9 @@ async fn submit(
         let _turn =
             if valid.has_judges() { Some(coordinator.removal_turn.read().await) } else { None };
         coordinator.state(|state| valid.require_judges(state, caller))?;
-        coordinator.submit(valid.files(), valid.command, valid.annotations, operation).await?
+        coordinator
+            .submit(valid.files(), valid.command.followed_by(follow_up), valid.annotations)
+            .await?
     };
     let mut remarks = Remarks::default();
     remarks.warnings.extend(warnings.iter().cloned().chain(of_trainer));

@@ -3,7 +3,6 @@
 
 use std::sync::Arc;
 
-use fleetune_scheduler::state::log::operation::Operation;
 use fleetune_scheduler::state::{Refusal, State, Sweep};
 use fleetune_scheduler::sweep::control::{
     self, RetryCandidates, retry_candidates, set_concurrency, set_priority,
@@ -27,7 +26,7 @@ pub(crate) async fn adjust(
     if once::receipt(coordinator, caller).is_some() {
         return Ok(AdjustmentReply::default());
     }
-    let operation: Operation = match adjustment {
+    let command = match adjustment {
         SweepAdjustment::Priority { priority } => {
             caller.set_subject(format!("{name} to priority {priority}"));
             coordinator.state(|state| set_priority(state, find(state, name)?, priority))?
@@ -41,7 +40,7 @@ pub(crate) async fn adjust(
         }
         SweepAdjustment::Retry => return Box::pin(retry(coordinator, caller, name)).await,
     };
-    once::operate(coordinator, caller, operation).await?;
+    once::propose(coordinator, caller, command).await?;
     Ok(AdjustmentReply::default())
 }
 
@@ -78,12 +77,12 @@ async fn add_values(
     let files = Vec::from_iter(files);
     let blobs = files.iter().map(|file| file.blob).collect();
     let now_ms = coordinator.clock.now_ms();
-    let (operation, added) = coordinator.state(|state| {
+    let (command, added) = coordinator.state(|state| {
         fleetune_scheduler::sweep::extension::add_values(state, find(state, name)?, spec, now_ms)
     })?;
     let _pinned = coordinator.require_copies(files).await?;
     caller.set_subject(format!("{name}, by {added} trials"));
-    once::operate(coordinator, caller, operation).await?;
+    once::propose(coordinator, caller, command).await?;
     coordinator.blobs.mark_referenced(&blobs);
     Ok(AdjustmentReply { repeated: added, warnings })
 }
@@ -146,8 +145,8 @@ async fn retry(
         reply.warnings.push(format!("{missing} of {wanted} trials still cannot run: {why}"));
     }
     caller.set_subject(format!("{name}, to repeat {} trials", repeated.len()));
-    let operation = coordinator
+    let command = coordinator
         .state(|state| find(state, name).map(|sweep| control::retry(state, sweep, repeated)))?;
-    once::operate(coordinator, caller, operation).await?;
+    once::propose(coordinator, caller, command).await?;
     Ok(reply)
 }

@@ -27,7 +27,7 @@ pub(crate) async fn apply(
         (SweepChange::Extend { trials }, None) => {
             let pinned = require_extensible(coordinator, &name, trials).await?;
             if let Some(keep) = coordinator.state(|state| keep_pipelines(state, &name)) {
-                Box::pin(coordinator.propose_entry(&coordinator.operation_entry(keep))).await?;
+                Box::pin(coordinator.propose(&keep)).await?;
             }
             Some(pinned)
         }

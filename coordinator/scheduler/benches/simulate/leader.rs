@@ -6,7 +6,6 @@ use fleetune_scheduler::Liveness;
 use fleetune_scheduler::calibration::step_rates::StepRates;
 use fleetune_scheduler::placement::moves::{Plan, plan_with_moves};
 use fleetune_scheduler::placement::{Policy, plan};
-use fleetune_scheduler::state::log::operation::Operation;
 use fleetune_scheduler::state::log::timing::with_timing;
 use fleetune_scheduler::state::moves::Move;
 use fleetune_scheduler::state::{Command, Effect, Entry, Job, Report, State};
@@ -106,8 +105,8 @@ impl Leader {
     }
 
     pub(crate) fn begin_move(&mut self, planned: Move, now_ms: u64) -> Vec<Effect> {
-        let entry = self.state.decide(Command::Clock { now_ms });
-        self.apply_entry(Operation::Move(planned).beside(entry))
+        let entry = self.state.decide([Command::Clock { now_ms }, Command::Move(planned)]);
+        self.apply_entry(entry)
     }
 
     fn apply_entry(&mut self, entry: Entry) -> Vec<Effect> {

@@ -7,8 +7,7 @@ use fleetune_shared::view::JobPhase;
 use fleetune_shared::{EvalSpec, JobId, JobSpec, SweepSpec, Work};
 
 use crate::same_result::{does_work_of, is_doomed, resumable_step};
-use crate::state::log::operation::Operation;
-use crate::state::pipeline_control::{PipelineOperation, SweepTakeover};
+use crate::state::pipeline_control::{PipelineChange, SweepTakeover};
 use crate::state::sweep_control::count_repairs;
 use crate::state::{Command, Job, Stage, StageStart, State};
 use crate::sweep::takeover::EarlierSweep;
@@ -55,31 +54,30 @@ impl StartMode<'_> {
         }
     }
 
-    /// Returns the command and the operation that begin a stage in this way; `None` while it waits.
+    /// Returns the changes that begin a stage in this way; `None` while it waits.
     pub(super) fn into_step(
         self,
         state: &State,
         pipeline: &str,
         stage: u32,
         now_ms: u64,
-    ) -> Option<(Command, Option<Operation>)> {
+    ) -> Option<Vec<Command>> {
         let pipeline = pipeline.to_owned();
         let begin =
             |start| Command::BeginStage { pipeline: pipeline.clone(), stage, start, now_ms };
-        let operation = match self {
+        let change = match self {
             Self::AfterStop(_) => return None,
-            Self::Plain(start) => return Some((begin(start), None)),
+            Self::Plain(start) => begin(start),
             Self::Adopt(job) => {
-                let stage = Stage::Job { job, reused: false };
-                return Some((begin(StageStart::Reuse { stage }), None));
+                begin(StageStart::Reuse { stage: Stage::Job { job, reused: false } })
             }
             Self::Resume { spec, from, .. } => {
                 let command = begin(StageStart::Job { spec });
-                let resume = PipelineOperation::Resume { pipeline, stage, from };
-                return Some((command, Some(Operation::PipelineControl(resume))));
+                let resume = PipelineChange::Resume { pipeline, stage, from };
+                return Some(vec![command, Command::PipelineControl(resume)]);
             }
             Self::TakeOver(earlier) => {
-                Operation::PipelineControl(PipelineOperation::TakeOver(Box::new(SweepTakeover {
+                Command::PipelineControl(PipelineChange::TakeOver(Box::new(SweepTakeover {
                     pipeline,
                     stage,
                     trials_added: earlier.trials_added,
@@ -91,7 +89,7 @@ impl StartMode<'_> {
                 })))
             }
         };
-        Some((Command::Clock { now_ms }, Some(operation)))
+        Some(vec![change])
     }
 }
 

@@ -25,12 +25,17 @@ pub use view::view;
 
 use self::outcome::outcome;
 use self::start::Starter;
-use crate::state::log::operation::Operation;
-use crate::state::pipeline_control::PipelineOperation;
+use crate::state::pipeline_control::PipelineChange;
 use crate::state::{Command, Phase, Pipeline, Stage, StageStart, State};
 
-/// Content of one entry of the log. The command is `Clock` if the operation stands alone.
-type Step = (Command, Option<Operation>);
+/// Changes of one entry of the log.
+type Step = Vec<Command>;
+
+/// Returns whether a step only begins a stage or ends a pipeline. Other steps can make it obsolete.
+#[must_use]
+pub fn is_plain(step: &[Command]) -> bool {
+    matches!(step, [Command::BeginStage { .. } | Command::EndPipeline { .. }])
+}
 
 /// Returns the steps that begin stages and end pipelines.
 #[must_use]
@@ -39,11 +44,13 @@ pub fn steps(state: &State, now_ms: u64) -> Vec<Step> {
     let mut all = Vec::from_iter(state.running_pipelines().flat_map(of_pipeline));
     // Only one stage may adopt a job. The others decide anew in the next round.
     let mut adopted = BTreeSet::new();
-    all.retain(|(command, _)| match command {
-        Command::BeginStage {
-            start: StageStart::Reuse { stage: Stage::Job { job, reused: false } },
-            ..
-        } => adopted.insert(*job),
+    all.retain(|step| match step.as_slice() {
+        [
+            Command::BeginStage {
+                start: StageStart::Reuse { stage: Stage::Job { job, reused: false } },
+                ..
+            },
+        ] => adopted.insert(*job),
         _ => true,
     });
     all
@@ -55,7 +62,7 @@ fn has_failed(phase: StagePhase) -> bool {
 
 fn steps_of(state: &State, pipeline: &Pipeline, now_ms: u64) -> Vec<Step> {
     let name = &pipeline.spec.name;
-    let end = |phase| vec![(Command::EndPipeline { pipeline: name.clone(), phase, now_ms }, None)];
+    let end = |phase| vec![vec![Command::EndPipeline { pipeline: name.clone(), phase, now_ms }]];
     let phases = Vec::from_iter(pipeline.stages.iter().map(|stage| outcome(state, stage).0));
     let shown = state.shown_stages(pipeline);
     let has_phase = |phase: StagePhase| shown.iter().any(|index| phases[*index] == phase);
@@ -100,8 +107,7 @@ fn begin(
         return None;
     } else if let Some(tests) = state.tests_at(pipeline, index) {
         let added = tests_of_trials::next_tests(state, pipeline, index, tests);
-        let operation = Operation::PipelineControl(PipelineOperation::AddTests(Box::new(added)));
-        return Some((Command::Clock { now_ms }, Some(operation)));
+        return Some(vec![Command::PipelineControl(PipelineChange::AddTests(Box::new(added)))]);
     } else {
         let tests = state.trial_tests(pipeline).iter().map(|it| &it.tests).collect();
         Starter { state, pipeline: &pipeline.spec, tests }.begin(&pipeline.stages, index)

@@ -1,4 +1,4 @@
-//! Changes of a pipeline that the closed [`Command`](super::Command) cannot express.
+//! Changes of a pipeline besides the starts and ends of stages.
 //!
 //! The leader decides (`crate::pipeline`), and the state only checks that the decision still holds.
 
@@ -16,8 +16,8 @@ use super::{Effect, Job, Phase, Refusal, Stage, State};
 /// Change of a pipeline in the log.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
-pub enum PipelineOperation {
-    /// Names the templates among the stages of the `StartPipeline` beside it. It is never refused.
+pub enum PipelineChange {
+    /// Names the templates among the stages of the `StartPipeline` before it. It is never refused.
     Templates {
         /// The submission.
         request: RequestId,
@@ -26,7 +26,7 @@ pub enum PipelineOperation {
     },
     /// Appends stages that test trials.
     AddTests(Box<AddedTests>),
-    /// Gives the job of the `BeginStage` beside it the checkpoint of an earlier job. It is never refused.
+    /// Gives the job of the `BeginStage` before it the checkpoint of an earlier job. It is never refused.
     Resume {
         /// Name of the pipeline.
         pipeline: String,
@@ -87,24 +87,24 @@ pub(crate) struct TrialRepeat {
 }
 
 impl State {
-    pub(super) fn control_pipeline(&mut self, operation: PipelineOperation) -> Outcome {
-        match operation {
-            PipelineOperation::Templates { request, tests } => self.set_templates(&request, tests),
-            PipelineOperation::AddTests(added) => return self.add_tests(*added),
-            PipelineOperation::Resume { pipeline, stage, from } => {
+    pub(super) fn control_pipeline(&mut self, change: PipelineChange) -> Outcome {
+        match change {
+            PipelineChange::Templates { request, tests } => self.set_templates(&request, tests),
+            PipelineChange::AddTests(added) => return self.add_tests(*added),
+            PipelineChange::Resume { pipeline, stage, from } => {
                 let stage = self.pipeline(&pipeline).and_then(|it| it.stages.get(stage as usize));
                 if let Some(&Stage::Job { job, reused: false }) = stage {
                     self.inherit_checkpoint(job, from);
                 }
             }
-            PipelineOperation::TakeOver(takeover) => return self.take_over(*takeover),
-            PipelineOperation::WithRegisterStage { request, tests, stage } => {
+            PipelineChange::TakeOver(takeover) => return self.take_over(*takeover),
+            PipelineChange::WithRegisterStage { request, tests, stage } => {
                 if !tests.is_empty() {
                     self.set_templates(&request, tests);
                 }
                 self.set_register_stage(&request, stage);
             }
-            PipelineOperation::EndRegisterStage { pipeline, result } => {
+            PipelineChange::EndRegisterStage { pipeline, result } => {
                 return self.end_register_stage(&pipeline, result);
             }
         }

@@ -71,7 +71,7 @@ pub enum SweepOperation {
         message: String,
     },
     /// Begins a stage with a stopped sweep, which runs again. Only stored logs have it, since
-    /// leaders write [`TakeOver`](super::pipeline_control::PipelineOperation::TakeOver).
+    /// leaders write [`TakeOver`](super::pipeline_control::PipelineChange::TakeOver).
     Continue(Box<SweepContinuation>),
     /// Replaces the specification of a sweep by one with more values or trials, and lets it run again.
     AddValues {

@@ -14,7 +14,6 @@ use super::limits::spent;
 use super::search::Search;
 use super::{display_values, trial_job, view};
 use crate::same_result::changed_keys;
-use crate::state::log::operation::Operation;
 use crate::state::sweep_control::{SweepOperation, TrialFilling, repeated_trials};
 use crate::state::{Command, Job, Pipeline, Refusal, State, Sweep, SweepTrial};
 
@@ -22,11 +21,11 @@ fn refused(sweep: &Sweep, why: String) -> Refusal {
     Refusal::Sweep { sweep: sweep.spec.name.clone(), why }
 }
 
-/// Returns the operation that sets the priority of a sweep.
+/// Returns the command that sets the priority of a sweep.
 ///
 /// # Errors
 /// If it is above the user's limit, or the sweep varies it.
-pub fn set_priority(state: &State, sweep: &Sweep, priority: i32) -> Result<Operation, Refusal> {
+pub fn set_priority(state: &State, sweep: &Sweep, priority: i32) -> Result<Command, Refusal> {
     let name = sweep.spec.name.clone();
     if recipe_of_sweep(&sweep.spec).swept("priority").is_some() {
         let why = "has `priority` among its parameters; `fleetune job priority` changes the \
@@ -34,21 +33,21 @@ pub fn set_priority(state: &State, sweep: &Sweep, priority: i32) -> Result<Opera
         return Err(refused(sweep, why.into()));
     }
     state.require_priority(&sweep.spec.user, priority, &format!("sweep `{name}`"))?;
-    Ok(Operation::SweepControl(SweepOperation::Priority { sweep: name, priority }))
+    Ok(Command::SweepControl(SweepOperation::Priority { sweep: name, priority }))
 }
 
-/// Returns the operation that sets `max_concurrent`.
+/// Returns the command that sets `max_concurrent`.
 ///
 /// # Errors
 /// If it is 0.
-pub fn set_concurrency(sweep: &Sweep, trials: u64) -> Result<Operation, Refusal> {
+pub fn set_concurrency(sweep: &Sweep, trials: u64) -> Result<Command, Refusal> {
     if trials == 0 {
         let why = "must run 1 or more trials at once; to start no further trials, use `fleetune \
             sweep pause`";
         return Err(refused(sweep, why.into()));
     }
     let sweep = sweep.spec.name.clone();
-    Ok(Operation::SweepControl(SweepOperation::Concurrency { sweep, trials }))
+    Ok(Command::SweepControl(SweepOperation::Concurrency { sweep, trials }))
 }
 
 /// Returns the gap of each trial of a view.
@@ -108,14 +107,14 @@ pub fn lost_in_pipeline(state: &State, pipeline: &Pipeline) -> u64 {
     sweeps.map(|sweep| losses(state, sweep).lost).sum()
 }
 
-/// Returns the operation that must precede an extension, so that pipelines go on showing the trial
+/// Returns the command that must precede an extension, so that pipelines go on showing the trial
 /// that they used; `None` if the sweep has not ended or no pipeline has it.
 #[must_use]
-pub fn keep_pipelines(state: &State, name: &str) -> Option<Operation> {
+pub fn keep_pipelines(state: &State, name: &str) -> Option<Command> {
     let sweep = state.sweep(name).filter(|sweep| sweep.phase == SweepPhase::Ended)?;
     state.pipelines_with_sweep(name).next()?;
     let best = state.best_trial(sweep);
-    Some(Operation::SweepControl(SweepOperation::KeepPipelines { sweep: name.to_owned(), best }))
+    Some(Command::SweepControl(SweepOperation::KeepPipelines { sweep: name.to_owned(), best }))
 }
 
 /// Trials that `sweep retry` may begin again.
@@ -181,14 +180,14 @@ pub fn retry_candidates(
     Ok(RetryCandidates { wanted, trials: with_gaps(&gaps).map(with_job).collect() })
 }
 
-/// Returns the operation that lets some of the [`retry_candidates`] begin again.
+/// Returns the command that lets some of the [`retry_candidates`] begin again.
 #[must_use]
-pub fn retry(state: &State, sweep: &Sweep, trials: Vec<u64>) -> Operation {
+pub fn retry(state: &State, sweep: &Sweep, trials: Vec<u64>) -> Command {
     let best = state.best_trial(sweep);
-    Operation::SweepControl(SweepOperation::Retry { sweep: sweep.spec.name.clone(), trials, best })
+    Command::SweepControl(SweepOperation::Retry { sweep: sweep.spec.name.clone(), trials, best })
 }
 
-/// Returns the operation beside a submission whose jobs repeat trials; `None` if none does.
+/// Returns the command that follows a submission whose jobs repeat trials; `None` if none does.
 ///
 /// `retried` has the earlier job of each job of a `Submit`. Only sweeps of users for whom
 /// `may_change` holds are affected.
@@ -197,7 +196,7 @@ pub fn fill(
     command: &Command,
     retried: &[JobId],
     may_change: impl Fn(&str) -> bool,
-) -> Option<Operation> {
+) -> Option<Command> {
     let (request, specs, earlier) = match command {
         Command::Submit { request, specs, .. } => (request, specs.as_slice(), retried),
         Command::Resume { request, spec, from, .. } => {
@@ -229,21 +228,20 @@ pub fn fill(
     if jobs.is_empty() {
         return None;
     }
-    Some(Operation::SweepControl(SweepOperation::Fill { request: request.clone(), jobs }))
+    Some(Command::SweepControl(SweepOperation::Fill { request: request.clone(), jobs }))
 }
 
-/// Lets the jobs of a `Fill` also fill trials of sweeps that were stopped or cancelled. All members
-/// must read the level of a [`GroupStop`](crate::state::group_stop::GroupStop).
+/// Lets the jobs of a `Fill` also fill trials of sweeps that were stopped or cancelled.
 #[must_use]
-pub fn reopening_cancelled(state: &State, mut operation: Operation) -> Operation {
-    if let Operation::SweepControl(SweepOperation::Fill { jobs, .. }) = &mut operation {
+pub fn reopening_cancelled(state: &State, mut command: Command) -> Command {
+    if let Command::SweepControl(SweepOperation::Fill { jobs, .. }) = &mut command {
         for filling in jobs {
             let phase = state.sweep(&filling.sweep).map(|sweep| sweep.phase);
             filling.reopens_cancelled =
                 phase == Some(SweepPhase::Cancelled) || state.is_stopped_sweep(&filling.sweep);
         }
     }
-    operation
+    command
 }
 
 /// Returns why a job is another training than the `earlier` one of a trial, if so. Its name,

@@ -11,9 +11,8 @@ use super::growth::may_grow;
 use super::limits::{invalid, spent, trials_left};
 use super::population::has_evolved;
 use super::search::Search;
-use crate::state::log::operation::Operation;
 use crate::state::sweep_control::SweepOperation;
-use crate::state::{Refusal, State, Sweep, Values};
+use crate::state::{Command, Refusal, State, Sweep, Values};
 
 /// Checks that a sweep would begin this number of additional trials.
 ///
@@ -94,7 +93,7 @@ fn check(state: &State, sweep: &Sweep, trials: u64, now_ms: u64) -> Result<(), S
     }
 }
 
-/// Returns the operation that gives a sweep the admitted specification `wider`, and the number of
+/// Returns the command that gives a sweep the admitted specification `wider`, and the number of
 /// trials that this adds.
 ///
 /// # Errors
@@ -104,7 +103,7 @@ pub fn add_values(
     sweep: &Sweep,
     wider: SweepSpec,
     now_ms: u64,
-) -> Result<(Operation, u64), Refusal> {
+) -> Result<(Command, u64), Refusal> {
     let refused = |why: String| Refusal::Sweep {
         sweep: sweep.spec.name.clone(),
         why: format!("cannot be extended: {why}"),
@@ -118,7 +117,7 @@ pub fn add_values(
     let recipe = recipe.to_released().map_err(|error| refused(error.to_string()))?;
     let spec = Box::new(SweepSpec { recipe, inputs: wider.inputs, ..sweep.spec.clone() });
     let operation = SweepOperation::AddValues { spec, best: state.best_trial(sweep) };
-    Ok((Operation::SweepControl(operation), added))
+    Ok((Command::SweepControl(operation), added))
 }
 
 fn count_added(

@@ -3,21 +3,20 @@
 //! Its sweep has lost such a trial, unless it [is ranked](Ending::is_ranked).
 //!
 //! Applying `EndStop` counts every stopped trial, as the logs of releases require. These decisions
-//! go into the log beside their commands.
+//! go into the log after their commands, in the same entry.
 
 use fleetune_shared::ending::Ending;
 use fleetune_shared::stop_reason::{cut_short_cause, cut_short_message};
 use fleetune_shared::sweep::recipe_of_sweep;
 use fleetune_shared::{JobId, RungResult};
 
-use crate::state::log::operation::Operation;
 use crate::state::sweep_control::SweepOperation;
 use crate::state::{Command, State, SweepTrial};
 
-/// Returns the operation beside an `EndStop` that takes its trial out of the ranking; `None` for
+/// Returns the command after an `EndStop` that takes its trial out of the ranking; `None` for
 /// other commands, and if the trial counts.
 #[must_use]
-pub fn exclusion(state: &State, command: &Command) -> Option<Operation> {
+pub fn exclusion(state: &State, command: &Command) -> Option<Command> {
     let Command::EndStop { job: id, result: Some(result), .. } = command else { return None };
     let job = state.job(*id)?;
     let sweep = state.sweep(job.spec.sweep.as_ref()?)?;
@@ -26,7 +25,7 @@ pub fn exclusion(state: &State, command: &Command) -> Option<Operation> {
     if Ending::Stopped(cause).is_ranked(is_in_mean) {
         return None;
     }
-    Some(Operation::SweepControl(SweepOperation::CutShort {
+    Some(Command::SweepControl(SweepOperation::CutShort {
         sweep: sweep.spec.name.clone(),
         job: *id,
         message: cut_short_message(reason, result.summary.steps, *id),
@@ -35,15 +34,15 @@ pub fn exclusion(state: &State, command: &Command) -> Option<Operation> {
 
 /// Lets the jobs of a `Fill` also replace stopped jobs that are ranked.
 #[must_use]
-pub fn replacing(state: &State, mut operation: Operation) -> Operation {
-    if let Operation::SweepControl(SweepOperation::Fill { jobs, .. }) = &mut operation {
+pub fn replacing(state: &State, mut command: Command) -> Command {
+    if let Command::SweepControl(SweepOperation::Fill { jobs, .. }) = &mut command {
         for filling in jobs {
             let sweep = state.sweep(&filling.sweep);
             let trial = sweep.and_then(|it| it.trials.get(filling.trial as usize));
             filling.replaces = trial.and_then(|it| ranked_job(state, it));
         }
     }
-    operation
+    command
 }
 
 /// Returns the job of a trial that is ranked although it was stopped.

@@ -4,7 +4,6 @@ use fleetune_scheduler::documented_limits::{AGENT_DAYS_MIN, AGENT_INCIDENTS_MAX,
 use fleetune_scheduler::state::agent_records::needs_records;
 use fleetune_scheduler::state::agent_records::news::agent_news;
 use fleetune_scheduler::state::agent_records::report::agent_histories;
-use fleetune_scheduler::state::log::operation::Operation;
 use fleetune_scheduler::state::log::record_change::{AgentStanding, RecordChange};
 use fleetune_scheduler::state::{ClockReading, Command, State};
 use fleetune_shared::agent_history::{AgentHistoryQuery, AgentTime, IncidentKind, MachineHistory};
@@ -36,8 +35,7 @@ fn reading(fleet: &Fleet) -> ClockReading {
 }
 
 fn operate(fleet: &mut Fleet, change: RecordChange) {
-    let entry = fleet.state.decide(Command::Clock { now_ms: fleet.now_ms });
-    let entry = Operation::AgentRecords(change).beside(entry.timed(Some(reading(fleet))));
+    let entry = fleet.state.decide(Command::AgentRecords(change)).timed(Some(reading(fleet)));
     assert!(fleet.state.apply_entry(entry).reply.is_ok());
 }
 

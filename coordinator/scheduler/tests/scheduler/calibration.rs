@@ -3,6 +3,7 @@
 use crate::scenario::{Fleet, GIB, finished, gpu, model, name, needs, recipe};
 use fleetune_estimate::model_shape::known_image_files;
 use fleetune_scheduler::ends::measured_speeds;
+use fleetune_scheduler::state::stored::read_command;
 use fleetune_scheduler::state::{Command, Report, State};
 use fleetune_scheduler::view;
 use fleetune_shared::vision::{ImageProcessor, Vision, VisionSpec};
@@ -278,7 +279,10 @@ fn snapshots_and_logs_from_before_are_read() {
     assert!(read.apply(finished).reply.is_ok());
     let log = r#"{"command":"report","agent":"one","job":1,"attempt":1,
         "report":{"report":"failed","kind":"out_of_memory","message":"m"},"now_ms":5}"#;
-    let Command::Report { report, .. } = serde_json::from_str(log).unwrap() else { panic!() };
+    let Command::Report { report, .. } = read_command(serde_json::from_str(log).unwrap()).unwrap()
+    else {
+        panic!()
+    };
     let kind = FailureKind::OutOfMemory;
     assert_eq!(report, Report::Failed { kind, message: "m".into(), vram_bytes_peak: None });
 }

@@ -505,7 +505,7 @@ fn commands_survive_the_log_and_unknown_ones_do_not() {
         Command::Submit { request: RequestId("r".into()), specs: vec![needs(1.0)], now_ms: 1 };
     let bytes = serde_json::to_vec(&command).unwrap();
     assert_eq!(serde_json::from_slice::<Command>(&bytes).unwrap(), command);
-    assert!(serde_json::from_str::<Command>(r#"{"command":"reboot"}"#).is_err());
+    assert!(serde_json::from_str::<Command>(r#"{"reboot":{}}"#).is_err());
 }
 
 #[test]

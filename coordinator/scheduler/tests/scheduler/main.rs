@@ -27,6 +27,7 @@ mod scenario;
 mod schema;
 mod sources;
 mod speed;
+mod stored;
 mod streaming;
 mod supply;
 mod sweep;

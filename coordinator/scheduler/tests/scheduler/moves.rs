@@ -4,7 +4,6 @@ use crate::scenario::{Fleet, GIB, LEASE_MS, asks, checkpoint_with, gpu, name};
 use fleetune_scheduler::ends::live::{live_end_ms, with_live_steps};
 use fleetune_scheduler::placement::moves::plan_with_moves;
 use fleetune_scheduler::placement::{Forecast, Policy};
-use fleetune_scheduler::state::log::operation::Operation;
 use fleetune_scheduler::state::moves::{Move, MoveCause};
 use fleetune_scheduler::state::{Command, Effect, Report, State, StopReason};
 use fleetune_shared::lent_hours::{LentHours, LentPeriod};
@@ -78,7 +77,7 @@ fn lend_fast(fleet: &mut Fleet, length_ms: u32) {
     // The clock begins on a Thursday.
     let begin_ms = u32::try_from(fleet.now_ms).unwrap() + 3 * 86_400_000;
     let hours = LentHours::new(&[LentPeriod { begin_ms, length_ms }], Vec::new());
-    fleet.apply_operation(Operation::LentHours { agent: name("fast"), hours }).reply.unwrap();
+    fleet.apply_now(Command::LentHours { agent: name("fast"), hours }).reply.unwrap();
 }
 
 fn cache_base(fleet: &mut Fleet, agent: &str, gib: f64) {
@@ -105,7 +104,7 @@ fn restart(fleet: &mut Fleet, id: JobId, expected: &str) {
 
 fn begin_move(fleet: &mut Fleet) -> Move {
     let planned = next_move(fleet).expect("a move");
-    let effects = fleet.apply_operation(Operation::Move(planned.clone())).effects;
+    let effects = fleet.apply_now(Command::Move(planned.clone())).effects;
     let (agent, job, attempt) = (planned.from.clone(), planned.job, planned.attempt);
     assert!(effects.contains(&Effect::Stop { agent, job, attempt, reason: StopReason::Yield }));
     planned
@@ -268,7 +267,7 @@ fn a_move_keeps_its_target_its_steps_and_its_retries() {
     let id = run_on(&mut fleet, "slow", 6, 1_000);
     fleet.wait(30_000);
     let planned = begin_move(&mut fleet);
-    assert!(fleet.apply_operation(Operation::Move(planned)).reply.is_err());
+    assert!(fleet.apply_now(Command::Move(planned)).reply.is_err());
     let bytes = serde_json::to_vec(&fleet.state).unwrap();
     fleet.state = serde_json::from_slice::<State>(&bytes).unwrap();
 

@@ -3,6 +3,7 @@
 mod rewards;
 
 use crate::scenario::{Fleet, is_queued, name, needs, offer};
+use fleetune_scheduler::state::stored::read_command;
 use fleetune_scheduler::state::{Command, Effect, State, StopReason};
 use fleetune_scheduler::view;
 use fleetune_shared::view::Verdict;
@@ -162,7 +163,7 @@ fn gpus_of_a_snapshot_without_availability_are_available() {
     let read: State = serde_json::from_value(value).unwrap();
     assert_eq!(read, fleet.state);
     let command = r#"{"command":"pause","agent":"one","paused":true}"#;
-    let read: Command = serde_json::from_str(command).unwrap();
+    let read = read_command(serde_json::from_str(command).unwrap()).unwrap();
     assert_eq!(read, Command::Pause { agent: name("one"), paused: true });
 }
 

@@ -6,6 +6,7 @@ mod repos;
 pub(crate) mod servers;
 
 use crate::scenario::{Fleet, asks, finished, gpu, is_queued, name, needs, of, offer, urgent};
+use fleetune_scheduler::state::stored::read_command;
 use fleetune_scheduler::state::{Command, Effect, Refusal, State, StopReason, Submitted};
 use fleetune_shared::view::Verdict;
 use fleetune_shared::{
@@ -505,5 +506,5 @@ fn logs_and_snapshots_of_before_are_read() {
     assert_eq!(read.jobs_on(&name("one")).count(), 1);
 
     let assign = r#"{"command":"assign","job":1,"agent":"one","vram_bytes":5}"#;
-    assert!(serde_json::from_str::<Command>(assign).is_ok());
+    assert!(read_command(serde_json::from_str(assign).unwrap()).is_ok());
 }

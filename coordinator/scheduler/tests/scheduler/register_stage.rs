@@ -4,8 +4,7 @@ use fleetune_scheduler::pipeline;
 use fleetune_scheduler::pipeline::registration::due_registrations;
 use fleetune_scheduler::stage_status::stage_statuses;
 use fleetune_scheduler::state::group_stop::GroupStop;
-use fleetune_scheduler::state::log::operation::Operation;
-use fleetune_scheduler::state::pipeline_control::PipelineOperation;
+use fleetune_scheduler::state::pipeline_control::PipelineChange;
 use fleetune_scheduler::state::register_stage::StageVersion;
 use fleetune_scheduler::state::registry::Registry;
 use fleetune_scheduler::state::registry::change::Editor;
@@ -32,8 +31,8 @@ fn submit(fleet: &mut Fleet, name: &str, alias: &str) {
     let stage = RegisterStage { name: "keep".into(), of: 0, model, aliases, note: String::new() };
     let (request, now_ms) = (RequestId(name.into()), fleet.now_ms);
     let command = Command::StartPipeline { request: request.clone(), spec, now_ms };
-    let operation = PipelineOperation::WithRegisterStage { request, tests: Vec::new(), stage };
-    fleet.apply_beside(command, Some(Operation::PipelineControl(operation))).reply.unwrap();
+    let operation = PipelineChange::WithRegisterStage { request, tests: Vec::new(), stage };
+    fleet.apply_now([command, Command::PipelineControl(operation)]).reply.unwrap();
     advance(fleet);
 }
 
@@ -52,8 +51,8 @@ fn register(fleet: &mut Fleet, name: &str, user: &str) -> bool {
     });
     let editor = Editor { user: user.into(), is_admin: false };
     let result = StageVersion::Ready { version: serde_json::from_value(version).unwrap(), editor };
-    let operation = PipelineOperation::EndRegisterStage { pipeline: name.into(), result };
-    fleet.apply_operation(Operation::PipelineControl(operation)).reply.is_ok()
+    let operation = PipelineChange::EndRegisterStage { pipeline: name.into(), result };
+    fleet.apply_now(Command::PipelineControl(operation)).reply.is_ok()
 }
 
 /// Returns the phase of a pipeline, and the status and the message of its last stage.
@@ -97,7 +96,7 @@ fn nothing_is_registered_after_a_stop_or_a_failure() {
     let mut fleet = running();
     fleet.finish(JobId(1));
     let stop = GroupStop { kind: GroupKind::Pipeline, name: "p".into(), reason: String::new() };
-    fleet.apply_operation(Operation::StopGroup(stop));
+    fleet.apply_now(Command::StopGroup(stop));
     assert_eq!(due_registrations(&fleet.state), []);
     assert!(!register(&mut fleet, "p", "ann"), "the leader had decided before the stop");
     assert_eq!(ending(&mut fleet, "p"), (PipelinePhase::Cancelled, "skipped: ".into()));

@@ -7,7 +7,6 @@ use fleetune_scheduler::state::host_links::{
     host_bytes_of_programs, logged_host_link, programs_note,
 };
 use fleetune_scheduler::state::idle_fleet::IdleFleet;
-use fleetune_scheduler::state::log::operation::Operation;
 use fleetune_scheduler::state::speed::relative_speed;
 use fleetune_scheduler::state::{Command, Report, State, Submitted};
 use fleetune_scheduler::view;
@@ -290,20 +289,20 @@ fn a_host_link_is_stored_until_its_agent_has_none_or_is_removed() {
         programs_bytes: Some(ByteSize(GIB)),
     };
     for agent in ["a", "b", "unknown"].map(name) {
-        fleet.apply_operation(Operation::HostLink { agent, link }).reply.unwrap();
+        fleet.apply_now(Command::HostLink { agent, link }).reply.unwrap();
     }
     let snapshot = serde_json::to_string(&fleet.state).unwrap();
     let restored: State = serde_json::from_str(&snapshot).unwrap();
     assert_eq!(logged_host_link(&restored, &name("a")), Some(link));
 
     let link = HostLink::default();
-    fleet.apply_operation(Operation::HostLink { agent: name("a"), link }).reply.unwrap();
+    fleet.apply_now(Command::HostLink { agent: name("a"), link }).reply.unwrap();
     fleet.apply(Command::Forget { agent: name("b"), now_ms: fleet.now_ms }).reply.unwrap();
     assert!(!serde_json::to_string(&fleet.state).unwrap().contains("host_links"));
 }
 
 fn report_link(fleet: &mut Fleet, agent: &str, link: HostLink) {
-    fleet.apply_operation(Operation::HostLink { agent: name(agent), link }).reply.unwrap();
+    fleet.apply_now(Command::HostLink { agent: name(agent), link }).reply.unwrap();
 }
 
 #[test]

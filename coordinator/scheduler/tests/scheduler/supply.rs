@@ -2,7 +2,6 @@
 
 use fleetune_scheduler::demand::demand;
 use fleetune_scheduler::documented_limits::{ANNOUNCEMENT_KEPT_MS, AUTOSCALERS_PER_USER_MAX};
-use fleetune_scheduler::state::log::operation::Operation;
 use fleetune_scheduler::state::queue::supply::failing_autoscalers;
 use fleetune_scheduler::state::transitions::announcements::announced;
 use fleetune_scheduler::state::{AccessChange, Command, State};
@@ -24,7 +23,7 @@ pub(crate) fn up_to(allocations_max: u32) -> Announcement {
 
 pub(crate) fn announce(fleet: &mut Fleet, said: Announcement) {
     let autoscaler = announced(&fleet.state, "ann", said).unwrap();
-    fleet.apply_operation(Operation::Announce(Box::new(autoscaler))).reply.unwrap();
+    fleet.apply_now(Command::Announce(Box::new(autoscaler))).reply.unwrap();
 }
 
 fn lab_with_a_small_gpu() -> Fleet {
@@ -78,7 +77,7 @@ fn the_announcement_of_a_revoked_user_does_not_count() {
     // The state keeps it through other announcements, as that of 0.6.0 does.
     let of_bob =
         announced(&fleet.state, "bob", Announcement { kind: GpuKind::default(), ..up_to(1) });
-    fleet.apply_operation(Operation::Announce(Box::new(of_bob.unwrap()))).reply.unwrap();
+    fleet.apply_now(Command::Announce(Box::new(of_bob.unwrap()))).reply.unwrap();
     change(&mut fleet, admit());
     assert!(accepts(&fleet, 20.0));
 }

@@ -8,11 +8,10 @@ use fleetune_scheduler::documented_limits::{
 use fleetune_scheduler::state::agent_records::news::agent_news;
 use fleetune_scheduler::state::agent_records::report::agent_histories;
 use fleetune_scheduler::state::agents::temporary::TemporaryChange;
-use fleetune_scheduler::state::log::operation::Operation;
 use fleetune_scheduler::state::log::record_change::RecordChange;
 use fleetune_scheduler::state::transitions::siblings::temporary_admission;
 use fleetune_scheduler::state::transitions::temporary::{
-    beside_join, expiry, on_machine, replacement,
+    after_join, expiry, on_machine, replacement,
 };
 use fleetune_scheduler::state::{
     AccessChange, Admission, ClockReading, Command, Entry, Health, Refusal, State, Submitted,
@@ -35,13 +34,13 @@ fn timed_fleet() -> Fleet {
     fleet
 }
 
-fn entry(fleet: &Fleet, command: Command) -> Entry {
+fn entry(fleet: &Fleet, changes: Vec<Command>) -> Entry {
     let reading = fleet.stopwatch.map(|(id, ms)| ClockReading::new(id, ms, fleet.now_ms));
-    fleet.state.decide(command).timed(reading)
+    fleet.state.decide(changes).timed(reading)
 }
 
-fn operate(fleet: &mut Fleet, operation: Operation) -> Result<(), Refusal> {
-    let entry = operation.beside(entry(fleet, Command::Clock { now_ms: fleet.now_ms }));
+fn operate(fleet: &mut Fleet, operation: Command) -> Result<(), Refusal> {
+    let entry = entry(fleet, vec![Command::Clock { now_ms: fleet.now_ms }, operation]);
     fleet.state.apply_entry(entry).reply.map(drop)
 }
 
@@ -76,20 +75,18 @@ fn join_on(
         protocol: fleet.protocol,
         now_ms: fleet.now_ms,
     };
-    let mut entry = entry(fleet, command);
-    if let Some(operation) = beside_join(&fleet.state, &name(agent), allocation) {
-        entry = match machine {
-            Some(machine) => on_machine(operation, machine.into()).beside(entry),
-            None => operation.beside(entry),
-        };
-    }
+    let next = after_join(&fleet.state, &name(agent), allocation).map(|next| match machine {
+        Some(machine) => on_machine(next, machine.into()),
+        None => next,
+    });
+    let entry = entry(fleet, command.followed_by(next));
     fleet.state.apply_entry(entry).reply.unwrap();
     fleet.settle();
 }
 
 fn leave(fleet: &mut Fleet, agent: &str) -> Result<(), Refusal> {
     let joined_ms = fleet.state.agent(&name(agent)).unwrap().joined_ms;
-    operate(fleet, Operation::Temporary(TemporaryChange::Leave { agent: name(agent), joined_ms }))?;
+    operate(fleet, Command::Temporary(TemporaryChange::Leave { agent: name(agent), joined_ms }))?;
     fleet.disconnect(agent);
     Ok(())
 }
@@ -317,7 +314,7 @@ fn pods_with_fresh_names_displace_no_reused_name_and_no_large_gpu() {
 fn the_history_has_only_the_allocations_and_no_news() {
     let mut fleet = timed_fleet();
     join(&mut fleet, "a", 8.0, Some(1));
-    operate(&mut fleet, Operation::AgentRecords(RecordChange::Begin)).unwrap();
+    operate(&mut fleet, Command::AgentRecords(RecordChange::Begin)).unwrap();
     fleet.wait(HOUR);
     leave(&mut fleet, "a").unwrap();
     expire_after(&mut fleet, 50 * HOUR);
@@ -341,7 +338,7 @@ fn a_pod_that_never_joins_is_temporary_and_a_listed_agent_is_not() {
     let mut fleet = timed_fleet();
     let pods = DORMANT_NAMES_MAX as u16 + 5;
     add_token(&mut fleet, 1, u32::from(pods) + 1);
-    let expect = |agent: &str| Operation::Temporary(TemporaryChange::Expect { agent: name(agent) });
+    let expect = |agent: &str| Command::Temporary(TemporaryChange::Expect { agent: name(agent) });
     enroll(&mut fleet, "desk", 1_000, 1).unwrap();
     join(&mut fleet, "desk", 8.0, None);
     operate(&mut fleet, expect("desk")).unwrap();

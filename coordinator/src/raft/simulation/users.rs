@@ -8,7 +8,6 @@ use fleetune_scheduler::calibration::step_rates::StepRates;
 use fleetune_scheduler::placement::{Policy, plan};
 use fleetune_scheduler::state::bookings::booking::BookingChange;
 use fleetune_scheduler::state::bookings::invariants::check_bookings;
-use fleetune_scheduler::state::log::operation::Operation as StateOperation;
 use fleetune_scheduler::state::log::timing::with_timing;
 use fleetune_scheduler::state::moves::{Move, MoveCause};
 use fleetune_scheduler::state::{
@@ -62,15 +61,15 @@ pub(super) fn submission(name: &str, now_ms: u64) -> Command {
 
 /// Has a running member decide about a command, and propose it.
 pub(super) fn propose(world: &mut World, to: u64, command: Command) -> Answer<Outcome> {
-    propose_beside(world, to, command, None)
+    propose_followed(world, to, command, None)
 }
 
-/// Does the same, with an operation and a timing if all members compare histories.
-fn propose_beside(
+/// Does the same, with a `next` command and a timing if all members compare histories.
+fn propose_followed(
     world: &mut World,
     to: u64,
     command: Command,
-    operation: Option<StateOperation>,
+    next: Option<Command>,
 ) -> Answer<Outcome> {
     let (now_ms, date_ms) = (world.now_ms, date_ms(world, to));
     let is_upgraded = world.members.values().all(|member| member.has_guard);
@@ -78,12 +77,10 @@ fn propose_beside(
     let stopwatch = member.process_id.wrapping_add(member.status().unwrap().term << 32);
     let reading = is_upgraded.then(|| ClockReading::new(stopwatch, now_ms, date_ms));
     let fleet = member.state().unwrap().1;
-    let mut entry = fleet.state.decide(command).timed(reading);
+    let mut entry =
+        fleet.state.decide(command.followed_by(next.filter(|_| is_upgraded))).timed(reading);
     if is_upgraded {
         entry = with_timing(&fleet.state, entry, &StepRates::default());
-    }
-    if is_upgraded && let Some(operation) = operation {
-        entry = operation.beside(entry);
     }
     member.push(Input::Propose(encode(&entry).unwrap(), answer));
     reply
@@ -218,9 +215,9 @@ impl Users {
                 if let Some((member, now_ms)) = any_leader(world).filter(|_| world.chance(0.2)) {
                     let request_id = RequestId(name.clone());
                     let change = BookingChange::Request { request_id, asked: Box::default() };
-                    let booking = Some(StateOperation::Booking(change));
+                    let booking = Some(Command::Booking(change));
                     let command = submission(name, now_ms);
-                    *answer = Some(propose_beside(world, member, command, booking));
+                    *answer = Some(propose_followed(world, member, command, booking));
                     open.sent_ms = world.now_ms;
                 }
             }
@@ -327,8 +324,8 @@ fn start_and_move(
         let to: AgentName = "spare".parse().unwrap();
         drop(propose(world, leader, joining(to.clone(), now_ms)));
         let planned = Move { job, attempt, from, to, cause: MoveCause::Speed { saved_ms: 60_000 } };
-        let operation = Some(StateOperation::Move(planned));
-        drop(propose_beside(world, leader, Command::Clock { now_ms }, operation));
+        let next = Some(Command::Move(planned));
+        drop(propose_followed(world, leader, Command::Clock { now_ms }, next));
     }
 }
 

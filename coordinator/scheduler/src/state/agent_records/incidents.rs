@@ -43,7 +43,8 @@ impl Subject {
         if !state.has_records() {
             return None;
         }
-        let (name, loss) = match &entry.command {
+        let command = entry.changes.first()?;
+        let (name, loss) = match command {
             Command::Join { agent, .. } if state.jobs_on(agent).any(Job::is_running) => {
                 (agent, Some((IncidentKind::Restarted, "was restarted while a job ran")))
             }
@@ -64,7 +65,7 @@ impl Subject {
         let silence = entry.clocks.as_ref().map(|reading| reading.silent_ms.unwrap_or(u64::MAX));
         Some(Self {
             name: name.clone(),
-            silent_ms: entry.command.may_lose().and(silence),
+            silent_ms: command.may_lose().and(silence),
             was_present: agent.present,
             gpu_error: gpu_error(agent),
             jobs: state.jobs_on(name).map(|job| state.whole_job(job.id)).collect(),

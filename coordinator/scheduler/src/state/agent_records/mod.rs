@@ -139,7 +139,7 @@ impl State {
         apply: fn(&mut Self, Entry) -> Applied,
     ) -> Applied {
         let mut subject = Subject::of(self, &entry);
-        let scope = scope_of(&entry.command);
+        let scope = entry.changes.first().and_then(scope_of);
         let is_timed = entry.is_timed();
         let before_ms = self.clock_ms;
         let applied = apply(self, entry);

@@ -1,8 +1,10 @@
-//! Commands in the replicated log. A command contains all its data, including the time. An
-//! unreadable command stops the node, so variants are only ever added.
+//! Commands in the replicated log. A command contains all its data; one without a time is applied at
+//! the state's time. An unreadable command stops the node.
 
 use std::collections::BTreeSet;
 
+use fleetune_shared::host_link::HostLink;
+use fleetune_shared::lent_hours::LentHours;
 use fleetune_shared::{
     AgentName, AnnotationChange, Artifact, Attempt, ByteSize, FailureKind, JobId, JobSpec,
     LimitsChange, Offer, Peak, PipelinePhase, PipelineSpec, RequestId, SavedPath, SweepChange,
@@ -10,13 +12,25 @@ use fleetune_shared::{
 };
 use serde::{Deserialize, Serialize};
 
+use super::record_change::RecordChange;
+use crate::state::agents::autoscalers::Autoscaler;
+use crate::state::agents::temporary::TemporaryChange;
+use crate::state::bookings::booking::BookingChange;
+use crate::state::group_stop::GroupStop;
+use crate::state::kept_tags::KeptTags;
+use crate::state::moves::Move;
+use crate::state::pipeline_control::PipelineChange;
+use crate::state::registry::change::RegistryChange;
+use crate::state::sweep_control::SweepOperation;
+use crate::state::workers::WorkerChange;
 use crate::state::{
     AccessChange, Job, StageStart, StopResult, TrialCopy, TrialRung, TrialStart, Values,
 };
 
-/// Change of the replicated state.
+/// Change of the replicated state. Its JSON has no `tag`, with which serde cannot read maps whose keys
+/// are numbers.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(tag = "command", rename_all = "snake_case", deny_unknown_fields)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Command {
     /// Submits jobs.
     Submit {
@@ -312,6 +326,42 @@ pub enum Command {
         /// Time of the command.
         now_ms: u64,
     },
+    /// Changes the temporary agents.
+    Temporary(TemporaryChange),
+    /// Replaces the tags that protect jobs from removal.
+    KeepTags(KeptTags),
+    /// Changes or repairs a sweep.
+    SweepControl(SweepOperation),
+    /// Begins the histories of agents, or notes a notification about some.
+    AgentRecords(RecordChange),
+    /// Changes the bookings.
+    Booking(BookingChange),
+    /// Moves a running job to another GPU.
+    Move(Move),
+    /// Records which GPUs an autoscaler can bring.
+    Announce(Box<Autoscaler>),
+    /// Replaces the hours in which a GPU is lent.
+    LentHours {
+        /// Agent of the GPU.
+        agent: AgentName,
+        /// `None` if it is always lent.
+        hours: Option<LentHours>,
+    },
+    /// Stops a sweep or a pipeline with its jobs.
+    StopGroup(GroupStop),
+    /// Divides or ends a generation on several GPUs.
+    Workers(WorkerChange),
+    /// Replaces what an agent has measured between its GPU and host memory.
+    HostLink {
+        /// Agent of the GPU.
+        agent: AgentName,
+        /// Its measurements.
+        link: HostLink,
+    },
+    /// Adds the tests of trials to a pipeline, lets a stage continue earlier work, or registers a result.
+    PipelineControl(PipelineChange),
+    /// Changes the registered models.
+    Registry(RegistryChange),
 }
 
 /// Borrows the time of a command in the way that the command is borrowed.
@@ -349,12 +399,37 @@ macro_rules! time_of {
             | Self::Drain { .. }
             | Self::Pause { .. }
             | Self::RemoveJobs { .. }
-            | Self::Recover { .. } => None,
+            | Self::Recover { .. }
+            | Self::Temporary(_)
+            | Self::KeepTags(_)
+            | Self::SweepControl(_)
+            | Self::AgentRecords(_)
+            | Self::Booking(_)
+            | Self::Move(_)
+            | Self::Announce(_)
+            | Self::LentHours { .. }
+            | Self::StopGroup(_)
+            | Self::Workers(_)
+            | Self::HostLink { .. }
+            | Self::PipelineControl(_)
+            | Self::Registry(_) => None,
         }
     };
 }
 
+impl From<Command> for Vec<Command> {
+    fn from(command: Command) -> Self {
+        vec![command]
+    }
+}
+
 impl Command {
+    /// Returns the changes of an entry that has this command, and then `next` if there is one.
+    #[must_use]
+    pub fn followed_by(self, next: Option<Self>) -> Vec<Self> {
+        std::iter::once(self).chain(next).collect()
+    }
+
     /// Returns whether the command can take a permission away.
     #[must_use]
     pub fn changes_access(&self) -> bool {

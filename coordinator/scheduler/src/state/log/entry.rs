@@ -1,4 +1,4 @@
-//! Entries of the log: a command with the leader's decision.
+//! Entries of the log: a list of changes with the leader's decisions.
 //!
 //! ```text
 //!   Command ──decide──▶ Entry ──▶ log ──▶ apply_entry
@@ -16,7 +16,6 @@ use fleetune_shared::{
 use fleetune_shared::{Estimate, FailureKind, Recipe, SweepChange, SweepPhase};
 use serde::{Deserialize, Serialize};
 
-use super::operation::Operation;
 use super::receipts::Receipt;
 use super::record::{Measured, end_of};
 use super::uptime::ClockReading;
@@ -32,12 +31,15 @@ use crate::state::{
 /// Maximum number of verdicts of GPUs in an entry. Further refusals have only summary and hint.
 const VERDICTS_MAX: usize = 10_000;
 
-/// Command with all decisions that depend on the version of the leader.
+/// Changes with all decisions that depend on the version of the leader.
+///
+/// The decisions and the reply belong to the first change. A refusal ends the entry and undoes nothing,
+/// so a later change must be one that is never refused, unless all before it are `Clock`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Entry {
-    /// The requested change.
-    pub command: Command,
+    /// Changes in the order of their application.
+    pub changes: Vec<Command>,
     /// Jobs of the command that are refused, by their position in it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(in crate::state) refusals: Vec<(usize, Explanation)>,
@@ -59,15 +61,12 @@ pub struct Entry {
     /// Time of the state in a backup that has just become complete.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(in crate::state) backup_ms: Option<u64>,
-    /// The leader's clocks. They replace the time of the command.
+    /// The leader's clocks. They replace the times of the changes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(in crate::state) clocks: Option<ClockReading>,
     /// Tags and notes of a submission: one for all its jobs, or one for each.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(in crate::state) annotations: Vec<Annotation>,
-    /// Change that the closed [`Command`] cannot express.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(in crate::state) operation: Option<Operation>,
 }
 
 /// Decision about an assignment.
@@ -132,30 +131,24 @@ impl Entry {
     }
 }
 
-impl Operation {
-    /// Returns the entry of a command with this operation, which is applied after the command.
-    /// The operation must never be refused, unless the command is `Clock`.
-    #[must_use]
-    pub fn beside(self, entry: Entry) -> Entry {
-        debug_assert!(entry.operation.is_none(), "an entry has one operation");
-        Entry { operation: Some(self), ..entry }
-    }
-}
-
 impl State {
-    /// Decides everything about a command that needs an estimate or a retry rule. Only the leader
-    /// calls it; the result goes into the log.
+    /// Decides everything about one command or several that needs an estimate or a retry rule. Only
+    /// the leader calls it; the result goes into the log.
     #[must_use]
-    pub fn decide(&self, command: Command) -> Entry {
-        let mut entry =
-            self.decide_with(command, &fleetune_estimate::estimate_training, admission::check);
+    pub fn decide(&self, changes: impl Into<Vec<Command>>) -> Entry {
+        let mut entry = self.decide_with(
+            changes.into(),
+            &fleetune_estimate::estimate_training,
+            admission::check,
+        );
+        let first = entry.changes.first();
         if let Some(consequences) = &mut entry.consequences {
             consequences.sample.take_if(|(key, _)| !key.measures_need());
             consequences.retry_after_ms =
-                consequences.retry_after_ms.or_else(|| self.late_retry_ms(&entry.command));
+                consequences.retry_after_ms.or_else(|| self.late_retry_ms(first?));
         }
-        let keeps_pause = matches!(&entry.command,
-            Command::ChangeSweep { sweep, change: SweepChange::Extend { .. }, .. }
+        let keeps_pause = matches!(first,
+            Some(Command::ChangeSweep { sweep, change: SweepChange::Extend { .. }, .. })
                 if self.sweep(sweep).is_some_and(|it| it.phase == SweepPhase::Paused));
         Entry { keeps_checkpoints: true, keeps_pause, ..entry }
     }
@@ -168,31 +161,33 @@ impl State {
     /// Decides with the given estimator. `explain` describes a job that fits no GPU.
     pub(in crate::state) fn decide_with(
         &self,
-        command: Command,
+        changes: Vec<Command>,
         estimator: Estimator<'_>,
         explain: fn(&Self, &JobSpec) -> Explanation,
     ) -> Entry {
         let (mut refusals, mut placement, mut consequences) = (Vec::new(), None, None);
         let too_large = |spec: &JobSpec| self.refuses_as_unfit(spec).then(|| explain(self, spec));
         let submitted = |spec: &JobSpec| self.priority_refusal(spec).or_else(|| too_large(spec));
-        match &command {
-            Command::Submit { specs, .. } => refusals = self.refusals(specs, submitted),
-            Command::Resume { spec, .. } => {
+        match changes.first() {
+            Some(Command::Submit { specs, .. }) => refusals = self.refusals(specs, submitted),
+            Some(Command::Resume { spec, .. }) => {
                 refusals = self.refusals(std::slice::from_ref(spec), submitted);
             }
-            Command::BeginTrial { start: TrialStart::Job { spec, .. }, .. }
-            | Command::BeginStage { start: StageStart::Job { spec }, .. } => {
+            Some(
+                Command::BeginTrial { start: TrialStart::Job { spec, .. }, .. }
+                | Command::BeginStage { start: StageStart::Job { spec }, .. },
+            ) => {
                 refusals = self.refusals(std::slice::from_ref(spec), too_large);
             }
-            Command::Assign { job, agent, .. } => placement = self.placement(*job, agent),
-            Command::Report { agent, job, attempt, report, now_ms } => {
+            Some(Command::Assign { job, agent, .. }) => placement = self.placement(*job, agent),
+            Some(Command::Report { agent, job, attempt, report, now_ms }) => {
                 let job = self.job(*job).filter(|_| self.is_live(agent, *job, *attempt));
                 consequences = job.map(|job| self.consequences(job, report, *now_ms, estimator));
             }
             _ => {}
         }
         Entry {
-            command,
+            changes,
             refusals,
             placement,
             consequences,
@@ -202,7 +197,6 @@ impl State {
             backup_ms: None,
             clocks: None,
             annotations: Vec::new(),
-            operation: None,
         }
     }
 

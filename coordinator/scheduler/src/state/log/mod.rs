@@ -3,7 +3,6 @@
 pub(super) mod clock;
 pub(super) mod command;
 pub(super) mod entry;
-pub mod operation;
 pub(crate) mod receipts;
 pub(super) mod record;
 pub mod record_change;

@@ -1,9 +1,9 @@
-//! Operations on the histories of agents; see `crate::state::agent_records`.
+//! Changes of the histories of agents; see `crate::state::agent_records`.
 
 use fleetune_shared::AgentName;
 use serde::{Deserialize, Serialize};
 
-/// Operation of the leader on the histories of agents.
+/// Change that the leader makes to the histories of agents.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum RecordChange {

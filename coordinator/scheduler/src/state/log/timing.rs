@@ -16,7 +16,7 @@ const BACKLOG_MS: u64 = 60_000;
 /// job. Other entries stay as they are.
 #[must_use]
 pub fn with_timing(state: &State, mut entry: Entry, rates: &StepRates) -> Entry {
-    if let Command::Report { agent, job, report, now_ms, .. } = &entry.command
+    if let Some(Command::Report { agent, job, report, now_ms, .. }) = entry.changes.first()
         && let Some(decided) = &mut entry.consequences
         && let Some((job, agent)) = state.job(*job).zip(state.agent(agent))
     {

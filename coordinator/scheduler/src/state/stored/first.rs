@@ -7,6 +7,7 @@ use fleetune_shared::{BlobHash, RequestId};
 use serde_json::{Map, Value};
 
 use super::ReplayError;
+use super::entry::read_command;
 use crate::state::{Command, Entry, Health, State};
 
 /// Number of submissions whose replies the release repeated, also if it had refused all jobs.
@@ -31,7 +32,8 @@ pub(super) fn replay<'a>(
     let mut state: State = read(snapshot).map_err(ReplayError::in_snapshot)?;
     let mut answered: VecDeque<RequestId> = state.requests.requests().cloned().collect();
     for (position, entry) in entries.into_iter().enumerate() {
-        let command: Command = read(entry).map_err(ReplayError::in_entry(position))?;
+        let command =
+            read(entry).and_then(read_command).map_err(ReplayError::in_entry(position))?;
         // A jump of the clock shifted no times.
         let before_ms = state.clock_ms;
         state.clock_ms = before_ms.max(command.now_ms().unwrap_or(0));
@@ -52,7 +54,7 @@ pub(super) fn replay<'a>(
 
 fn decide(state: &State, command: Command) -> Entry {
     let mut entry = super::decide(Release::First, state, command);
-    if let Command::Report { job, .. } = &entry.command
+    if let Some(Command::Report { job, .. }) = entry.changes.first()
         && let Some(recipe) = state.job(*job).and_then(|job| job.spec.to_recipe())
         && let Some(hash) = entry.consequences.as_mut().and_then(|it| it.work_hash.as_mut())
     {

@@ -1,10 +1,13 @@
 //! Logs and sweeps of earlier releases.
 //!
-//! Their logs hold commands without decisions, so [`replay`] decides as the release did. It uses
-//! the frozen estimator of the release, and today's code for rules that have not changed since.
+//! [`read_entry`] converts an entry as it is read, so the log keeps its indices and terms.
+//!
+//! The logs of formats 1 and 2 hold commands without decisions, so [`replay`] decides as the release
+//! did. It uses the frozen estimator of the release, and today's code for rules that have not changed since.
 //! `tests/upgrade.rs` fails if one of those changes; the old rule then moves here.
 
 mod checkpoints;
+mod entry;
 mod first;
 mod speed;
 mod sweeps;
@@ -13,6 +16,7 @@ use fleetune_estimate::stored::released_estimate;
 use fleetune_shared::stored::Release;
 use thiserror::Error;
 
+pub use entry::{read_command, read_entry};
 pub use sweeps::listed_sweep;
 
 use super::queue::admission;
@@ -50,7 +54,9 @@ pub fn replay<'a>(
     }
     let mut state: State = serde_json::from_slice(snapshot).map_err(ReplayError::in_snapshot)?;
     for (position, entry) in entries.into_iter().enumerate() {
-        let command = serde_json::from_slice(entry).map_err(ReplayError::in_entry(position))?;
+        let command = serde_json::from_slice(entry)
+            .and_then(read_command)
+            .map_err(ReplayError::in_entry(position))?;
         state.apply_entry(decide(release, &state, command));
     }
     Ok(with_stored_times(state))
@@ -78,7 +84,7 @@ pub fn upgraded(mut state: State) -> State {
 fn decide(release: Release, state: &State, command: Command) -> Entry {
     let estimator =
         |model: &_, recipe: &_, device| released_estimate(release, model, recipe, device);
-    let mut entry = state.decide_with(command, &estimator, admission::verdicts);
+    let mut entry = state.decide_with(vec![command], &estimator, admission::verdicts);
     // The releases numbered attempts without gaps.
     if let Some(placement) = &mut entry.placement {
         placement.fenced = Default::default();

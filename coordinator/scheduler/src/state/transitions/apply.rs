@@ -1,5 +1,7 @@
 //! Application of entries, and the transitions that create and end jobs.
 
+use std::mem::take;
+
 use fleetune_shared::view::Explanation;
 use fleetune_shared::{
     Annotation, AnnotationChange, Artifact, AttemptEnd, JobId, JobSpec, RequestId, UserName,
@@ -30,10 +32,14 @@ impl State {
     fn apply_timed(&mut self, mut entry: Entry) -> Applied {
         let Some(reading) = entry.clocks.take() else { return self.apply_untimed(entry) };
         let mut moved = self.read_clock(&reading);
-        entry.command.set_now_ms(self.clock_ms);
+        entry.changes.iter_mut().for_each(|change| change.set_now_ms(self.clock_ms));
         let unheard = self.uptime.unheard.clone();
         let (last_job, backup_ms) = (self.last_job(), entry.backup_ms);
-        let silent = self.note_silence(&entry.command, &reading);
+        let silent = entry
+            .changes
+            .first()
+            .map(|first| self.note_silence(first, &reading))
+            .unwrap_or_default();
         let (reply, mut effects) = match self.transition_once(entry) {
             Ok((reply, effects)) => {
                 self.timeline.record(reading.stopwatch, last_job, backup_ms);
@@ -51,7 +57,7 @@ impl State {
 
     fn apply_untimed(&mut self, entry: Entry) -> Applied {
         let before_ms = self.clock_ms;
-        let moved = self.advance_clock(entry.command.now_ms().unwrap_or(0));
+        let moved = self.advance_clock(entry.changes.iter().find_map(Command::now_ms).unwrap_or(0));
         let (reply, mut effects) = match self.transition_once(entry) {
             Ok((reply, effects)) => (Ok(reply), effects),
             Err(refusal) => {
@@ -68,22 +74,23 @@ impl State {
 
     /// Applies an entry after the clock was advanced.
     pub(in crate::state) fn transition(&mut self, mut entry: Entry) -> Outcome {
-        let keeps_checkpoints = entry.keeps_checkpoints;
-        let operation = entry.operation.take();
-        let (reply, mut effects) = self.execute(entry)?;
-        if let Some(operation) = operation {
-            effects.extend(self.operate(operation)?.1);
+        let (mut reply, mut effects) = (None, Vec::new());
+        for change in take(&mut entry.changes) {
+            let (own_reply, own_effects) = self.execute(change, &mut entry)?;
+            reply.get_or_insert(own_reply);
+            effects.extend(own_effects);
         }
         self.settle_workers(&mut effects);
-        if !keeps_checkpoints {
+        if !entry.keeps_checkpoints {
             self.discard_checkpoints(&effects);
         }
-        Ok((reply, effects))
+        Ok((reply.unwrap_or(Reply::Done), effects))
     }
 
-    fn execute(&mut self, entry: Entry) -> Outcome {
-        let Entry { command, refusals, placement, consequences, keeps_pause, annotations, .. } =
-            entry;
+    /// Applies a change. It takes the decisions out of its entry, so later changes get none.
+    fn execute(&mut self, command: Command, entry: &mut Entry) -> Outcome {
+        let (refusals, annotations) = (take(&mut entry.refusals), take(&mut entry.annotations));
+        let (placement, consequences) = (entry.placement.take(), entry.consequences.take());
         let annotation =
             |at: usize| annotations.get(at).or(annotations.first()).cloned().unwrap_or_default();
         let refusal = refusals.first().map(|(_, why)| why.summary.clone());
@@ -147,7 +154,7 @@ impl State {
             }
             Command::EndSweep { sweep, note, now_ms } => self.end_sweep(&sweep, note, now_ms),
             Command::ChangeSweep { sweep, change, now_ms } => {
-                self.change_sweep(&sweep, change, keeps_pause, now_ms)
+                self.change_sweep(&sweep, change, entry.keeps_pause, now_ms)
             }
             Command::StartPipeline { request, spec, now_ms } => {
                 self.start_pipeline(request, *spec, annotation(0), now_ms)
@@ -163,6 +170,21 @@ impl State {
             Command::Report { agent, job, attempt, report, now_ms } => {
                 self.report(&agent, job, attempt, report, consequences, now_ms)
             }
+            Command::Temporary(change) => self.change_temporary(change).map(with_replan),
+            Command::KeepTags(tags) => self.keep_tags(tags).map(with_replan),
+            Command::SweepControl(change) => self.control_sweep(change).map(with_replan),
+            Command::AgentRecords(change) => self.change_records(change).map(with_replan),
+            Command::Booking(change) => self.change_bookings(change).map(with_replan),
+            Command::Move(planned) => self.begin_move(planned).map(with_replan),
+            Command::Announce(autoscaler) => self.announce(*autoscaler).map(with_replan),
+            Command::LentHours { agent, hours } => {
+                self.set_lent_hours(agent, hours).map(with_replan)
+            }
+            Command::StopGroup(stop) => self.stop_group(&stop).map(with_replan),
+            Command::Workers(change) => self.change_workers(change).map(with_replan),
+            Command::HostLink { agent, link } => self.set_host_link(agent, link).map(with_replan),
+            Command::PipelineControl(change) => self.control_pipeline(change).map(with_replan),
+            Command::Registry(change) => self.change_registry(change).map(with_replan),
         }
     }
 
@@ -345,4 +367,12 @@ impl State {
         }
         self.index_sweep_of(id);
     }
+}
+
+/// Asks for a planning round after a change, unless its effects do.
+fn with_replan((reply, mut effects): (Reply, Vec<Effect>)) -> (Reply, Vec<Effect>) {
+    if !effects.contains(&Effect::Replan) {
+        effects.push(Effect::Replan);
+    }
+    (reply, effects)
 }

@@ -9,8 +9,7 @@ use fleetune_shared::AgentName;
 use super::temporary::replacement;
 use crate::state::agents::temporary::TemporaryChange;
 use crate::state::effect::Outcome;
-use crate::state::log::operation::Operation;
-use crate::state::{AccessChange, Admission, Refusal, SecretHash, State};
+use crate::state::{AccessChange, Admission, Command, Refusal, SecretHash, State};
 
 /// Maximum number of names that a key gets as siblings.
 pub const SIBLINGS_MAX: usize = 1_000;
@@ -21,19 +20,19 @@ fn stem(agent: &AgentName) -> Option<&str> {
     number.parse::<u32>().is_ok().then_some(stem)
 }
 
-/// Returns the operation that admits a temporary agent; `None` if its key has too many names. The
-/// operation checks the token and the name.
+/// Returns the command that admits a temporary agent; `None` if its key has too many names. The
+/// command checks the token and the name.
 #[must_use]
 pub fn temporary_admission(
     state: &State,
     agent: &AgentName,
     key_hash: SecretHash,
     admission: Admission,
-) -> Option<Operation> {
+) -> Option<Command> {
     let replaces = replacement(state, agent, key_hash, Some(admission)).is_some();
     let change = TemporaryChange::Admit { agent: agent.clone(), key_hash, admission, replaces };
     let has_room = state.access.agents_of(key_hash).count() < SIBLINGS_MAX;
-    has_room.then_some(Operation::Temporary(change))
+    has_room.then_some(Command::Temporary(change))
 }
 
 /// Returns the key of an agent if all its names are revoked together, because one is temporary or

@@ -16,8 +16,9 @@ use fleetune_shared::{AgentName, JobId, Offer};
 use crate::state::agents::temporary::TemporaryChange;
 use crate::state::bookings::booking::BookingEnding;
 use crate::state::effect::{Outcome, done};
-use crate::state::log::operation::Operation;
-use crate::state::{AccessChange, Admission, Effect, Health, Phase, Refusal, SecretHash, State};
+use crate::state::{
+    AccessChange, Admission, Command, Effect, Health, Phase, Refusal, SecretHash, State,
+};
 
 /// Measured time for which a temporary agent that is gone is listed, and its GPUs count.
 pub const TEMPORARY_KEPT_MS: u64 = 7 * 24 * 3_600_000;
@@ -26,39 +27,39 @@ pub const GONE_AGENTS_MAX: usize = 64;
 /// Maximum number of temporary names that stay admitted after [`TEMPORARY_KEPT_MS`].
 pub const DORMANT_NAMES_MAX: usize = 256;
 
-/// Returns the operation beside an agent's `Join`. A permanent agent has no `allocation`.
+/// Returns the command that follows an agent's `Join`. A permanent agent has no `allocation`.
 #[must_use]
-pub fn beside_join(state: &State, agent: &AgentName, allocation: Option<u64>) -> Option<Operation> {
+pub fn after_join(state: &State, agent: &AgentName, allocation: Option<u64>) -> Option<Command> {
     let agent = agent.clone();
     let change = match allocation {
         Some(allocation) => TemporaryChange::Begin { agent, allocation },
         None if state.is_temporary(&agent) => TemporaryChange::Settle { agent },
         None => return None,
     };
-    Some(Operation::Temporary(change))
+    Some(Command::Temporary(change))
 }
 
-/// Returns the result of [`beside_join`] for an agent that has named its machine.
+/// Returns the result of [`after_join`] for an agent that has named its machine.
 #[must_use]
-pub fn on_machine(operation: Operation, machine: String) -> Operation {
-    match operation {
-        Operation::Temporary(TemporaryChange::Begin { agent, allocation }) => {
-            Operation::Temporary(TemporaryChange::BeginOn { agent, allocation, machine })
+pub fn on_machine(command: Command, machine: String) -> Command {
+    match command {
+        Command::Temporary(TemporaryChange::Begin { agent, allocation }) => {
+            Command::Temporary(TemporaryChange::BeginOn { agent, allocation, machine })
         }
         other => other,
     }
 }
 
-/// Returns the operation that gives a temporary name to a new key, if that may take it: with the join
+/// Returns the command that gives a temporary name to a new key, if that may take it: with the join
 /// token of the old key, or with any once no name of that key was used for [`TEMPORARY_KEPT_MS`].
-/// The operation checks the token.
+/// The command checks the token.
 #[must_use]
 pub fn replacement(
     state: &State,
     agent: &AgentName,
     key_hash: SecretHash,
     admission: Option<Admission>,
-) -> Option<Operation> {
+) -> Option<Command> {
     if !state.is_temporary(agent) {
         return None;
     }
@@ -78,12 +79,12 @@ pub fn replacement(
         }
     };
     let change = TemporaryChange::Replace { agent: agent.clone(), key_hash, admission };
-    may_take.then_some(Operation::Temporary(change))
+    may_take.then_some(Command::Temporary(change))
 }
 
-/// Returns the operation that forgets the agents, names and GPUs that are due, if there are any.
+/// Returns the command that forgets the agents, names and GPUs that are due, if there are any.
 #[must_use]
-pub fn expiry(state: &State) -> Option<Operation> {
+pub fn expiry(state: &State) -> Option<Command> {
     let temporary = &state.temporary_agents;
     let gone = temporary.names.iter().filter(|(agent, _)| !state.is_present(agent));
     let mut gone: Vec<_> =
@@ -114,7 +115,7 @@ pub fn expiry(state: &State) -> Option<Operation> {
     if agents.is_empty() && names.is_empty() && gpus.is_empty() {
         return None;
     }
-    Some(Operation::Temporary(TemporaryChange::Expire { agents, names, gpus }))
+    Some(Command::Temporary(TemporaryChange::Expire { agents, names, gpus }))
 }
 
 impl State {

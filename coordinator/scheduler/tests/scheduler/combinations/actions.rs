@@ -1,7 +1,6 @@
 //! Actions of people and machines on a study. Each command takes the way that the coordinator takes for it.
 
 use fleetune_scheduler::state::group_stop::GroupStop;
-use fleetune_scheduler::state::log::operation::Operation;
 use fleetune_scheduler::state::{Command, Job, Phase, Report};
 use fleetune_scheduler::sweep::control::{
     fill, keep_pipelines, reopening_cancelled, retry, retry_candidates,
@@ -193,13 +192,12 @@ impl Lab {
         self.fleet().apply(command).reply.map(drop).map_err(|why| why.to_string())
     }
 
-    fn operate(&mut self, operation: Operation) -> Result<(), String> {
-        self.fleet().apply_operation(operation).reply.map(drop).map_err(|why| why.to_string())
+    fn operate(&mut self, operation: Command) -> Result<(), String> {
+        self.fleet().apply_now(operation).reply.map(drop).map_err(|why| why.to_string())
     }
 
     pub(super) fn stop(&mut self, kind: GroupKind, name: String) {
-        self.operate(Operation::StopGroup(GroupStop { kind, name, reason: REASON.into() }))
-            .unwrap();
+        self.operate(Command::StopGroup(GroupStop { kind, name, reason: REASON.into() })).unwrap();
     }
 
     pub(super) fn cancel(&mut self, kind: GroupKind, name: &str) -> Result<(), String> {
@@ -281,7 +279,7 @@ impl Lab {
         let operation = fill(state, &command, &[from], |_| true)
             .map(|it| reopening_cancelled(state, replacing(state, it)));
         let is_trial = operation.is_some();
-        self.fleet().apply_beside(command, operation).reply.unwrap();
+        self.fleet().apply_now(command.followed_by(operation)).reply.unwrap();
         let new = self.state().last_job();
         self.history.resumed.insert(new);
         let fills = self.state().job(new).unwrap().trial.is_some();

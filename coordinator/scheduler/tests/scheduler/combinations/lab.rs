@@ -5,8 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use fleetune_scheduler::admit::pipeline::pipeline_with_tests;
 use fleetune_scheduler::pipeline::steps;
 use fleetune_scheduler::stage_status::stage_statuses;
-use fleetune_scheduler::state::log::operation::Operation;
-use fleetune_scheduler::state::pipeline_control::PipelineOperation;
+use fleetune_scheduler::state::pipeline_control::PipelineChange;
 use fleetune_scheduler::state::{Command, Job, Reply, Report, State, Sweep};
 use fleetune_scheduler::sweep::control::losses;
 use fleetune_scheduler::sweep::details::ranked_sweep;
@@ -137,9 +136,9 @@ impl Lab {
         let spec = Box::new(pipeline_with_tests(self.state(), spec, &tests).unwrap().spec);
         let command =
             Command::StartPipeline { request: request.clone(), spec, now_ms: self.now_ms() };
-        let templates =
-            (!tests.is_empty()).then_some(PipelineOperation::Templates { request, tests });
-        let applied = self.fleet().apply_beside(command, templates.map(Operation::PipelineControl));
+        let templates = (!tests.is_empty()).then_some(PipelineChange::Templates { request, tests });
+        let applied =
+            self.fleet().apply_now(command.followed_by(templates.map(Command::PipelineControl)));
         let Ok(Reply::Pipeline(name)) = applied.reply else { panic!("{applied:?}") };
         self.run = (name, self.study.clone());
         self.lead();
@@ -181,8 +180,8 @@ impl Lab {
             if planned.is_empty() {
                 break;
             }
-            for (command, operation) in planned {
-                self.fleet().apply_beside(command, operation).reply.unwrap();
+            for step in planned {
+                self.fleet().apply_now(step).reply.unwrap();
             }
         }
         promises::no_work_is_done_twice(self);
@@ -192,12 +191,12 @@ impl Lab {
         }
     }
 
-    fn end_stop(&self, job: &Job) -> (Command, Option<Operation>) {
+    fn end_stop(&self, job: &Job) -> Vec<Command> {
         let kept = summary(job, job.checkpoint.as_ref().map_or(0, |it| it.step));
         let result = job.stop_result(TrainSummary::default(), &kept).map(Box::new);
         let command = Command::EndStop { job: job.id, result, now_ms: self.now_ms() };
         let exclusion = fleetune_scheduler::sweep::stopped::exclusion(self.state(), &command);
-        (command, exclusion)
+        command.followed_by(exclusion)
     }
 
     /// Returns the jobs on GPUs, without the workers of a generation.

@@ -1,7 +1,7 @@
 //! Seeded fleets and jobs.
 
 use fleetune_estimate::known_config;
-use fleetune_scheduler::state::log::operation::Operation;
+use fleetune_scheduler::state::Command;
 use fleetune_shared::host_link::HostLink;
 use fleetune_shared::{ByteSize, JobSpec, ModelSpec, Offer, Work};
 use rand::{RngExt, SeedableRng};
@@ -52,7 +52,7 @@ impl Draws {
             let whole_machine = programs_bytes.is_some();
             let link = HostLink { whole_machine, programs_bytes, ..HostLink::default() };
             let agent = name(&format!("gpu{number}"));
-            fleet.apply_operation(Operation::HostLink { agent, link }).reply.unwrap();
+            fleet.apply_now(Command::HostLink { agent, link }).reply.unwrap();
         }
         fleet
     }

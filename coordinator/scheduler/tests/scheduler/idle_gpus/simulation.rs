@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use fleetune_scheduler::placement::idle_gpus::{Paces, next_change};
-use fleetune_scheduler::state::log::operation::Operation;
 use fleetune_scheduler::state::workers::WorkerChange;
 use fleetune_scheduler::state::{Command, Report, State};
 use fleetune_shared::generation::{PartSize, PartTotals};
@@ -93,7 +92,7 @@ impl Simulation {
         let Self { fleet, paces, steps, .. } = self;
         for job in Vec::from_iter(fleet.state.awaiting_join().cloned()) {
             let end = WorkerChange::end(&job, TrainSummary::default(), String::new);
-            fleet.apply_operation(Operation::Workers(end)).reply.unwrap();
+            fleet.apply_now(Command::Workers(end)).reply.unwrap();
         }
         for _ in 0..100 {
             fleet.settle();
@@ -101,7 +100,7 @@ impl Simulation {
             let (state, liveness, moves) = (&fleet.state, &fleet.liveness, fleet.moves.is_some());
             let next = next_change(state, liveness, paces, &step_of, moves, fleet.now_ms);
             let Some((command, change)) = next else { return };
-            fleet.apply_beside(command, Some(Operation::Workers(change))).reply.unwrap();
+            fleet.apply_now([command, Command::Workers(change)]).reply.unwrap();
         }
         panic!("the leader never comes to rest");
     }

@@ -8,7 +8,6 @@ use fleetune_scheduler::state::agents::temporary::TemporaryChange;
 use fleetune_scheduler::state::bookings::booking::{BookingChange, BookingEnding};
 use fleetune_scheduler::state::bookings::invariants::check_bookings;
 use fleetune_scheduler::state::bookings::rules::admit_booking;
-use fleetune_scheduler::state::log::operation::Operation;
 use fleetune_scheduler::state::log::record_change::RecordChange;
 use fleetune_scheduler::state::moves::Move;
 use fleetune_scheduler::state::transitions::temporary::expiry;
@@ -166,7 +165,7 @@ impl<'a> Run<'a> {
                 let chosen = fleet.state.open_bookings().nth(place).map(|it| it.id);
                 if let Some(booking) = chosen {
                     let ending = BookingEnding::EndedBy(String::new());
-                    self.operate(Operation::Booking(BookingChange::End { booking, ending }));
+                    self.operate(Command::Booking(BookingChange::End { booking, ending }));
                 }
             }
             Event::Owner { agent, what } => {
@@ -198,8 +197,8 @@ impl<'a> Run<'a> {
         }
     }
 
-    fn operate(&mut self, operation: Operation) {
-        self.fleet.apply_operation(operation).reply.unwrap();
+    fn operate(&mut self, operation: Command) {
+        self.fleet.apply_now(operation).reply.unwrap();
         check_bookings(&self.fleet.state).unwrap();
     }
 
@@ -209,7 +208,7 @@ impl<'a> Run<'a> {
         }
         let request_id = RequestId(format!("booking-{}", self.fleet.state.all_bookings().count()));
         let change = BookingChange::Request { request_id, asked: asked.into() };
-        self.operate(Operation::Booking(change));
+        self.operate(Command::Booking(change));
     }
 
     /// Lets a temporary agent join. A new allocation must inherit nothing.
@@ -247,8 +246,8 @@ impl<'a> Run<'a> {
         }
         let joined_ms = state.agent(&own).unwrap().joined_ms;
         let is_idle = state.jobs_on(&own).next().is_none();
-        let leave = Operation::Temporary(TemporaryChange::Leave { agent: own, joined_ms });
-        assert_eq!(self.fleet.apply_operation(leave).reply.is_ok(), is_idle);
+        let leave = Command::Temporary(TemporaryChange::Leave { agent: own, joined_ms });
+        assert_eq!(self.fleet.apply_now(leave).reply.is_ok(), is_idle);
         if is_idle {
             self.fleet.disconnect(agent);
             self.count("a temporary agent leaves");
@@ -311,7 +310,7 @@ impl<'a> Run<'a> {
                 break;
             }
             for operation in operations {
-                if matches!(operation, Operation::Temporary(_)) {
+                if matches!(operation, Command::Temporary(_)) {
                     self.count("a temporary agent expires");
                 }
                 self.operate(operation);
@@ -327,13 +326,13 @@ impl<'a> Run<'a> {
         effects
     }
 
-    fn due_operations(&self) -> Vec<Operation> {
+    fn due_operations(&self) -> Vec<Command> {
         let Fleet { state, liveness, now_ms, stopwatch, .. } = &self.fleet;
         if stopwatch.is_none() {
             return Vec::new();
         }
         let changes = plan_bookings(state, liveness, *now_ms, |_| None);
-        let records = needs_records(state).then_some(Operation::AgentRecords(RecordChange::Begin));
-        changes.into_iter().map(Operation::Booking).chain(records).chain(expiry(state)).collect()
+        let records = needs_records(state).then_some(Command::AgentRecords(RecordChange::Begin));
+        changes.into_iter().map(Command::Booking).chain(records).chain(expiry(state)).collect()
     }
 }

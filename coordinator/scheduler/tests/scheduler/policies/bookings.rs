@@ -10,7 +10,6 @@ use fleetune_scheduler::state::bookings::booking::{BookingChange, BookingEnding}
 use fleetune_scheduler::state::bookings::invariants::check_bookings;
 use fleetune_scheduler::state::bookings::rules::admit_booking;
 use fleetune_scheduler::state::lent_hours::has_other_hours;
-use fleetune_scheduler::state::log::operation::Operation;
 use fleetune_scheduler::state::log::record_change::RecordChange;
 use fleetune_scheduler::state::{Command, Effect, Report, State};
 use fleetune_shared::agent_history::{AgentHistoryQuery, AgentTime};
@@ -35,7 +34,7 @@ pub(crate) fn hours(user: &str, hours: u64) -> BookingRequest {
 }
 
 fn change(fleet: &mut Fleet, change: BookingChange) {
-    fleet.apply_operation(Operation::Booking(change)).reply.unwrap();
+    fleet.apply_now(Command::Booking(change)).reply.unwrap();
 }
 
 pub(crate) fn book(fleet: &mut Fleet, asked: BookingRequest) -> BookingId {
@@ -307,7 +306,7 @@ fn a_temporary_agent_is_never_booked() {
     assert_eq!(phase(&fleet, first), BookingPhase::Ended);
     // The leader may have planned this before the agent joined.
     let start = BookingChange::Start { booking: second, agent: name("a"), location: None };
-    assert!(fleet.apply_operation(Operation::Booking(start)).reply.is_err());
+    assert!(fleet.apply_now(Command::Booking(start)).reply.is_err());
     settle(&mut fleet);
     assert_eq!(phase(&fleet, second), BookingPhase::Waiting);
     let named = BookingRequest { agent: Some(name("a")), ..hours("ann", 1) };
@@ -317,7 +316,7 @@ fn a_temporary_agent_is_never_booked() {
 #[test]
 fn the_history_of_a_machine_has_booked_hours_also_while_programs_run() {
     let (mut fleet, _) = booked();
-    fleet.apply_operation(Operation::AgentRecords(RecordChange::Begin)).reply.unwrap();
+    fleet.apply_now(Command::AgentRecords(RecordChange::Begin)).reply.unwrap();
     for offer in [bookable(gpu(10.0)), in_use(programs()), in_use(programs()), gpu(10.0)] {
         report(&mut fleet, offer);
         fleet.wait(HOUR);
@@ -381,8 +380,8 @@ fn lend_nightly(fleet: &mut Fleet, length: u64) {
         |day: u64| LentPeriod { begin_ms: (day * DAY) as u32, length_ms: (length * HOUR) as u32 };
     let lent = LentHours::new(&Vec::from_iter((0..7).map(night)), Vec::new());
     assert!(has_other_hours(&fleet.state, &name("a"), lent.as_ref()));
-    let operation = Operation::LentHours { agent: name("a"), hours: lent.clone() };
-    fleet.apply_operation(operation).reply.unwrap();
+    let operation = Command::LentHours { agent: name("a"), hours: lent.clone() };
+    fleet.apply_now(operation).reply.unwrap();
     let read: State = serde_json::from_slice(&serde_json::to_vec(&fleet.state).unwrap()).unwrap();
     assert!(!has_other_hours(&read, &name("a"), lent.as_ref()));
 }

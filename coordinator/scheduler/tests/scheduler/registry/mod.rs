@@ -6,7 +6,7 @@ mod removal;
 
 use fleetune_scheduler::registry::removal::{removal as plan_removal, selected};
 use fleetune_scheduler::retention::judges::JudgesInUse;
-use fleetune_scheduler::state::log::operation::Operation;
+use fleetune_scheduler::state::Command;
 use fleetune_scheduler::state::registry::Registry;
 use fleetune_scheduler::state::registry::change::{Editor, RegistryChange};
 use fleetune_shared::registry::{ModelFileSet, ModelVersion, RemoveModelReply, VersionOrigin};
@@ -69,7 +69,7 @@ impl Fleet {
     /// Applies a change. Checks that a refused one changes nothing.
     fn change_registry(&mut self, change: RegistryChange) -> Result<(), String> {
         let before = self.registry().clone();
-        let reply = self.apply_operation(Operation::Registry(change)).reply;
+        let reply = self.apply_now(Command::Registry(change)).reply;
         assert!(reply.is_ok() || *self.registry() == before, "{reply:?}");
         reply.map(drop).map_err(|why| why.to_string())
     }

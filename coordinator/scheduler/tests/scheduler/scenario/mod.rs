@@ -6,11 +6,10 @@ use std::ops::RangeInclusive;
 use fleetune_scheduler::calibration::step_rates::StepRates;
 use fleetune_scheduler::placement::moves::{Plan, plan_with_moves};
 use fleetune_scheduler::placement::{Policy, plan};
-use fleetune_scheduler::state::log::operation::Operation;
 use fleetune_scheduler::state::log::timing::with_timing;
 use fleetune_scheduler::state::moves::Move;
 use fleetune_scheduler::state::speed::with_known_speeds;
-use fleetune_scheduler::state::transitions::temporary::{beside_join, on_machine};
+use fleetune_scheduler::state::transitions::temporary::{after_join, on_machine};
 use fleetune_scheduler::state::{
     ActiveAttempt, Applied, ClockReading, Command, Effect, Entry, Job, Phase, Refusal, Reply,
     Report, State, Submitted,
@@ -30,7 +29,7 @@ pub(crate) const LEASE_MS: u64 = 10_000;
 /// Returns the leader's steps for pipelines that consist of a command alone.
 pub(crate) fn pipeline_commands(state: &State, now_ms: u64) -> Vec<Command> {
     let steps = pipeline::steps(state, now_ms).into_iter();
-    steps.filter_map(|(command, operation)| operation.is_none().then_some(command)).collect()
+    steps.filter(|step| pipeline::is_plain(step)).flatten().collect()
 }
 
 pub(crate) struct Fleet {
@@ -171,27 +170,24 @@ impl Fleet {
 
     /// Applies a command. Checks that every changed job is reported to its watchers.
     pub(crate) fn apply(&mut self, command: Command) -> Applied {
-        self.apply_beside(command, None)
+        self.apply_all(vec![command])
     }
 
-    /// Applies an operation that stands alone.
-    pub(crate) fn apply_operation(&mut self, operation: Operation) -> Applied {
-        self.apply_beside(Command::Clock { now_ms: self.now_ms }, Some(operation))
-    }
-
-    pub(crate) fn apply_beside(
-        &mut self,
-        command: Command,
-        operation: Option<Operation>,
-    ) -> Applied {
-        let before = self.state.clone();
-        let silent_ms = command.may_lose().map(|it| self.liveness.silence_ms(it, self.now_ms));
-        let reading = self.reading().map(|it| it.of_agent(silent_ms, self.ran_ms.clone()));
-        let mut entry = self.state.decide(command).timed(reading);
-        if let Some(operation) = operation {
-            entry = operation.beside(entry);
+    /// Applies one command or several at the fleet's time, which a `Clock` brings if they have none.
+    pub(crate) fn apply_now(&mut self, changes: impl Into<Vec<Command>>) -> Applied {
+        let mut changes: Vec<Command> = changes.into();
+        if changes.iter().all(|change| change.now_ms().is_none()) {
+            changes.insert(0, Command::Clock { now_ms: self.now_ms });
         }
-        if let Command::Report { job, .. } = entry.command
+        self.apply_all(changes)
+    }
+
+    fn apply_all(&mut self, changes: Vec<Command>) -> Applied {
+        let before = self.state.clone();
+        let silent_ms = changes[0].may_lose().map(|it| self.liveness.silence_ms(it, self.now_ms));
+        let reading = self.reading().map(|it| it.of_agent(silent_ms, self.ran_ms.clone()));
+        let mut entry = self.state.decide(changes).timed(reading);
+        if let Command::Report { job, .. } = entry.changes[0]
             && self.version == env!("CARGO_PKG_VERSION")
         {
             entry = with_timing(&self.state, entry, self.step_rates.entry(job).or_default());
@@ -247,12 +243,12 @@ impl Fleet {
             protocol: self.protocol,
             now_ms: self.now_ms,
         };
-        let operation = beside_join(&self.state, &name(agent), allocation);
+        let operation = after_join(&self.state, &name(agent), allocation);
         let operation = match self.machine.clone() {
             Some(machine) => operation.map(|it| on_machine(it, machine)),
             None => operation,
         };
-        self.apply_beside(command, operation)
+        self.apply_all(command.followed_by(operation))
     }
 
     pub(crate) fn disconnect(&mut self, agent: &str) {
@@ -294,7 +290,7 @@ impl Fleet {
                 effects.extend(applied.effects);
             }
             if let Some(planned) = next_move {
-                let applied = self.apply_operation(Operation::Move(planned.clone()));
+                let applied = self.apply_now(Command::Move(planned.clone()));
                 assert!(applied.reply.is_ok(), "{planned:?} is impossible: {applied:?}");
                 effects.extend(applied.effects);
                 self.moves.get_or_insert_default().push(planned);

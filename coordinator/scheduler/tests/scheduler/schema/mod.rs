@@ -10,6 +10,19 @@ use std::{env, fs};
 
 use fleetune_shared::protocol::PROTOCOL;
 
+/// Lines of releases that the module `stored` converts, each with the line that reads its data now.
+const CONVERTED: [(&str, &str); 3] = [
+    (
+        r#"Command #tag = "command" #rename_all = "snake_case" #deny_unknown_fields"#,
+        r#"Command #rename_all = "snake_case" #deny_unknown_fields"#,
+    ),
+    ("Entry.command: Command", "ReleasedEntry.command: Command #deserialize_with"),
+    (
+        "Entry.operation: Option<Operation> #default #skip_serializing_if",
+        "ReleasedEntry.operation: Option<Operation>",
+    ),
+];
+
 #[test]
 fn the_stored_schema_loses_nothing_and_grows_only_with_its_number() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("schema");
@@ -23,7 +36,8 @@ fn the_stored_schema_loses_nothing_and_grows_only_with_its_number() {
             continue;
         }
         for line in text.lines() {
-            assert!(added.remove(line), "stored data has `{line}`, which is gone or changed");
+            let reader = CONVERTED.iter().find(|(old, _)| *old == line).map_or(line, |it| it.1);
+            assert!(added.remove(reader), "stored data has `{line}`, which is gone or changed");
         }
     }
     if env::var_os("FLEETUNE_FREEZE").is_some() {

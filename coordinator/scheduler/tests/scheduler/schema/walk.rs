@@ -50,6 +50,7 @@ pub(super) fn read(files: &[File]) -> Schema {
     }
     let mut walk = Walk { types: &types, schema: Schema::new() };
     walk.any_type("Entry", "entry.rs");
+    walk.any_type("ReleasedEntry", "");
     walk.any_type("State", "");
     walk.any_type("OwnPart", "");
     let is_word = |text: &&str| {

@@ -2,8 +2,7 @@
 
 use fleetune_scheduler::ends::ForecastSubjects;
 use fleetune_scheduler::pipeline;
-use fleetune_scheduler::state::Submitted;
-use fleetune_scheduler::state::log::operation::Operation;
+use fleetune_scheduler::state::{Command, Submitted};
 use fleetune_scheduler::sweep::control::{
     fill, keep_pipelines, losses, losses_and_retry, lost_in_pipeline, retry, retry_candidates,
     set_concurrency, set_priority,
@@ -22,9 +21,9 @@ use crate::scenario::pipeline_commands;
 const GRID: &str = "parameters: {learning_rate: [3e-4, 1e-7, 1e-1]}";
 
 impl Simulation {
-    fn operate(&mut self, operation: Operation) {
+    fn operate(&mut self, operation: Command) {
         let Fleet { state, now_ms, .. } = &mut self.fleet;
-        let entry = operation.beside(state.decide(Command::Clock { now_ms: *now_ms }));
+        let entry = state.decide([Command::Clock { now_ms: *now_ms }, operation]);
         state.apply_entry(entry).reply.unwrap();
     }
 
@@ -41,7 +40,7 @@ impl Simulation {
         let request = RequestId(format!("after {}", state.last_job()));
         let command = Command::Submit { request, specs: vec![spec], now_ms: *now_ms };
         let operation = fill(state, &command, &[earlier], |_| true).unwrap();
-        let entry = operation.beside(state.decide(command));
+        let entry = state.decide([command, operation]);
         let reply = state.apply_entry(entry.clone()).reply;
         let once = state.clone();
         state.apply_entry(entry);

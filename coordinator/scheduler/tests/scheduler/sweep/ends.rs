@@ -8,10 +8,9 @@ use fleetune_scheduler::ends::outcomes::EndForecast;
 use fleetune_scheduler::ends::planned::durations;
 use fleetune_scheduler::ends::{ExpectedEnds, expected_ends, measured_speeds};
 use fleetune_scheduler::placement::Forecast;
-use fleetune_scheduler::state::Job;
 use fleetune_scheduler::state::bookings::booking::BookingChange;
 use fleetune_scheduler::state::idle_fleet::IdleFleet;
-use fleetune_scheduler::state::log::operation::Operation;
+use fleetune_scheduler::state::{Command, Job};
 use fleetune_shared::booking::{BOOKABLE_LABEL, BookingRequest};
 use fleetune_shared::{JobSpec, Limits, Offer, PipelineSpec, StageNeed, StageSpec, StageWork};
 
@@ -445,7 +444,7 @@ fn a_sweep_ends_after_a_booking_that_waits_ahead_of_it() {
     let duration_ms = 48 * 3_600_000;
     let asked = BookingRequest { user: "bob".into(), duration_ms, ..BookingRequest::default() };
     let request = BookingChange::Request { request_id: RequestId("b".into()), asked: asked.into() };
-    fleet.apply_operation(Operation::Booking(request)).reply.unwrap();
+    fleet.apply_now(Command::Booking(request)).reply.unwrap();
     lab.simulation.begin_with(measured_sweep(&format!("{{parameters: {{{}}}}}", rates(2))));
     lab.settle();
     let Fleet { state, liveness, now_ms, .. } = &lab.simulation.fleet;

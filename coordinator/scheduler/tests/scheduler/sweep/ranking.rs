@@ -1,9 +1,8 @@
 //! Means over seeds, and tied keys.
 
 use fleetune_scheduler::serving::{NameError, Reader, resolve};
-use fleetune_scheduler::state::Job;
-use fleetune_scheduler::state::log::operation::Operation;
 use fleetune_scheduler::state::sweep_control::SweepOperation;
+use fleetune_scheduler::state::{Command, Job};
 use fleetune_scheduler::sweep::check::scaling_hint;
 use fleetune_scheduler::sweep::control::retry;
 use fleetune_shared::Recipe;
@@ -34,7 +33,7 @@ impl Simulation {
     fn referred_job(&self) -> Option<JobId> {
         let state = &self.fleet.state;
         match retry(state, state.sweep("s")?, Vec::new()) {
-            Operation::SweepControl(SweepOperation::Retry { best, .. }) => best,
+            Command::SweepControl(SweepOperation::Retry { best, .. }) => best,
             other => panic!("{other:?}"),
         }
     }
@@ -186,7 +185,7 @@ fn a_group_that_wins_after_its_first_seed_was_removed_is_an_error_and_no_other_j
     simulation.fleet.apply(Command::RemoveFiles { jobs: [first].into(), now_ms }).reply.unwrap();
     let state = &mut simulation.fleet.state;
     let operation = retry(state, state.sweep("s").unwrap(), vec![5]);
-    let entry = operation.beside(state.decide(Command::Clock { now_ms }));
+    let entry = state.decide([Command::Clock { now_ms }, operation]);
     state.apply_entry(entry).reply.unwrap();
     simulation.scored(&[Some(0.5); 6]);
     let assert_removed = |state: &State| match resolve(state, &Admin, "sweep:s") {

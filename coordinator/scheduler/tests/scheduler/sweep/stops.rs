@@ -2,8 +2,8 @@
 
 use fleetune_scheduler::pipeline::steps;
 use fleetune_scheduler::stage_status::stage_statuses;
+use fleetune_scheduler::state::Command;
 use fleetune_scheduler::state::group_stop::GroupStop;
-use fleetune_scheduler::state::log::operation::Operation;
 use fleetune_scheduler::sweep::control::{fill, reopening_cancelled, retry_candidates};
 use fleetune_scheduler::sweep::progress::trial_counts;
 use fleetune_scheduler::sweep::stopped::replacing;
@@ -64,15 +64,15 @@ impl Simulation {
             if planned.is_empty() {
                 return;
             }
-            for (command, operation) in planned {
-                self.fleet.apply_beside(command, operation).reply.unwrap();
+            for step in planned {
+                self.fleet.apply_now(step).reply.unwrap();
             }
         }
     }
 
     fn stop_group(&mut self, kind: GroupKind, name: &str) {
         let stop = GroupStop { kind, name: name.into(), reason: "stopped by ann".into() };
-        self.fleet.apply_operation(Operation::StopGroup(stop)).reply.unwrap();
+        self.fleet.apply_now(Command::StopGroup(stop)).reply.unwrap();
     }
 
     /// Lets a job that is on a GPU begin its steps.
@@ -129,7 +129,7 @@ impl Simulation {
         };
         let operation = fill(state, &command, &[from], |_| true).unwrap();
         let operation = reopening_cancelled(state, replacing(state, operation));
-        let entry = operation.beside(state.decide(command));
+        let entry = state.decide([command, operation]);
         state.apply_entry(entry).reply.unwrap();
         state.last_job()
     }

@@ -7,7 +7,6 @@ use fleetune_scheduler::retention::judges::JudgesInUse;
 use fleetune_scheduler::serving::in_use::ModelsInUse;
 use fleetune_scheduler::serving::model::ModelOrigin;
 use fleetune_scheduler::state::kept_tags::KeptTags;
-use fleetune_scheduler::state::log::operation::Operation;
 use fleetune_scheduler::state::{Command, Report, State};
 use fleetune_scheduler::stored_bytes::stored_bytes;
 use fleetune_shared::input_names::EvalFile;
@@ -113,7 +112,7 @@ fn a_tag_that_no_coordinator_names_holds_while_a_job_has_it() {
     let mut fleet = after_a_sweep();
     let job = JobId(1);
     let tags = tag(&mut fleet, job);
-    fleet.apply_operation(Operation::KeepTags(tags)).reply.unwrap();
+    fleet.apply_now(Command::KeepTags(tags)).reply.unwrap();
     let tags = KeptTags::default().with_tags_in_use(&fleet.state);
     let shown = retention(&fleet, &tags, Some(1), None).of(fleet.job(job)).unwrap();
     assert_eq!((shown.expires_ms, shown.kept_by.as_deref()), (None, Some("the tag `paper`")));
@@ -198,8 +197,9 @@ fn a_tagged_result_keeps_its_inputs_and_the_tags_are_in_snapshots() {
     let mut fleet = after_a_sweep();
     let best = in_phase(&fleet, JobPhase::Succeeded).pop_first().unwrap();
     let tags = tag(&mut fleet, best);
-    let entry = fleet.state.decide(Command::Clock { now_ms: fleet.now_ms });
-    fleet.state.apply_entry(Operation::KeepTags(tags).beside(entry)).reply.unwrap();
+    let entry =
+        fleet.state.decide([Command::Clock { now_ms: fleet.now_ms }, Command::KeepTags(tags)]);
+    fleet.state.apply_entry(entry).reply.unwrap();
     let state: State = serde_json::from_str(&serde_json::to_string(&fleet.state).unwrap()).unwrap();
 
     let sweep = JobSelection { sweep: Some("s".into()), ..JobSelection::default() };

@@ -9,8 +9,7 @@ use fleetune_scheduler::compare::{Comparison, Order};
 use fleetune_scheduler::pipeline;
 use fleetune_scheduler::serving::{NameError, resolve};
 use fleetune_scheduler::stage_status::stage_statuses;
-use fleetune_scheduler::state::log::operation::Operation;
-use fleetune_scheduler::state::{Job, StageStart};
+use fleetune_scheduler::state::{Command, Job, StageStart};
 use fleetune_scheduler::sweep::control::{fill, losses_in, retry, retry_candidates};
 use fleetune_scheduler::sweep::details::ranked_sweep;
 use fleetune_scheduler::sweep::progress::{trial_counts, view_with};
@@ -76,11 +75,8 @@ impl Lab {
     }
 
     /// Applies an entry as a member reads it from the log.
-    fn log(&mut self, command: Command, operation: Option<Operation>) {
-        let mut entry = self.state().decide(command);
-        if let Some(operation) = operation {
-            entry = operation.beside(entry);
-        }
+    fn log(&mut self, command: Command, operation: Option<Command>) {
+        let entry = self.state().decide(command.followed_by(operation));
         let read = serde_json::from_str(&serde_json::to_string(&entry).unwrap()).unwrap();
         self.simulation.fleet.state.apply_entry(read).reply.unwrap();
     }

@@ -125,8 +125,8 @@ fn a_pipeline_reuses_a_complete_result_and_never_a_stopped_one() {
             spec,
             now_ms: 1_000,
         });
-        for (command, operation) in pipeline::steps(&fleet.state, 1_000) {
-            fleet.apply_beside(command, operation);
+        for step in pipeline::steps(&fleet.state, 1_000) {
+            fleet.apply_now(step);
         }
         fleet.state.pipeline(name).unwrap().stages[0].clone()
     };

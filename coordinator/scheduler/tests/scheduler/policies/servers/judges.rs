@@ -4,7 +4,6 @@ use fleetune_scheduler::serving::judges::{judge_warning, reason_not_to_wait};
 use fleetune_scheduler::serving::model::ServedModel;
 use fleetune_scheduler::serving::{Ending, Target};
 use fleetune_scheduler::state::Command;
-use fleetune_scheduler::state::log::operation::Operation;
 use fleetune_scheduler::state::transitions::announcements::announced;
 use fleetune_shared::demand::Announcement;
 use fleetune_shared::{JobId, JobSpec, Offer, SweepSpec};
@@ -156,7 +155,7 @@ fn an_allocation_counts_once_for_all_autoscalers_of_its_name() {
     }
     announce(&mut fleet, up_to(1));
     let of_bob = announced(&fleet.state, "bob", up_to(1)).unwrap();
-    fleet.apply_operation(Operation::Announce(Box::new(of_bob))).reply.unwrap();
+    fleet.apply_now(Command::Announce(Box::new(of_bob))).reply.unwrap();
     let sweep = json!({"parameters": {"seed": [1, 2, 3, 4]}});
     let spec = json!({"name": "s", "recipe": {"sweep": sweep}, "inputs": []});
     let spec: SweepSpec = serde_json::from_value(spec).unwrap();
