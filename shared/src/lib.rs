@@ -48,6 +48,7 @@ mod loop_view;
 pub mod loss_scale;
 pub mod main_score;
 mod model_merge;
+mod model_names;
 pub mod open_view;
 pub mod owner_room;
 pub mod pinned_model;

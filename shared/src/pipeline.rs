@@ -3,6 +3,7 @@
 use fleetune_spec::recipe::RecipeKeys;
 use serde::{Deserialize, Serialize};
 
+use crate::model_names::{Alias, ModelName};
 use crate::sweep::recipe_of_sweep;
 use crate::{ArtifactFile, InputRole, InputSlot, JobId, JobSpec, SweepSpec};
 
@@ -17,6 +18,22 @@ pub struct PipelineSpec {
     pub stages: Vec<StageSpec>,
 }
 
+impl PipelineSpec {
+    /// Returns the stage that registers a result, if there is one. It is always the last.
+    #[must_use]
+    pub fn register_stage(&self) -> Option<(&StageSpec, &RegisterSpec)> {
+        let last = self.stages.last()?;
+        let StageWork::Register { spec } = &last.work else { return None };
+        Some((last, spec))
+    }
+
+    /// Returns the stages before that one, which run jobs.
+    #[must_use]
+    pub fn working_stages(&self) -> &[StageSpec] {
+        &self.stages[..self.stages.len() - usize::from(self.register_stage().is_some())]
+    }
+}
+
 /// Stage of a pipeline.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct StageSpec {
@@ -28,12 +45,13 @@ pub struct StageSpec {
     pub work: StageWork,
 }
 
-/// Returns the recipe of a stage, unless it merges or evaluates.
+/// Returns the recipe of a stage, unless it merges, evaluates or registers.
 #[must_use]
 pub fn recipe_of_stage(stage: &StageSpec) -> Option<RecipeKeys> {
     match &stage.work {
         StageWork::Job { spec } => spec.recipe().map(|recipe| recipe.keys().clone()),
         StageWork::Sweep { spec } => Some(recipe_of_sweep(spec)),
+        StageWork::Register { .. } => None,
     }
 }
 
@@ -63,6 +81,7 @@ impl StageSpec {
             StageWork::Sweep { spec } => {
                 spec.inputs.iter().flat_map(|it| &it.files).map(|input| &input.file).collect()
             }
+            StageWork::Register { .. } => Vec::new(),
         }
     }
 }
@@ -90,6 +109,23 @@ pub enum StageWork {
         /// The sweep.
         spec: Box<SweepSpec>,
     },
+    /// A registration, after all other stages have succeeded.
+    Register {
+        /// The model, and what its version gets.
+        spec: RegisterSpec,
+    },
+}
+
+/// Work of a stage that registers the result of the one stage that it needs.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct RegisterSpec {
+    /// Name of the model.
+    pub model: ModelName,
+    /// Aliases that move to the version, also if an equal one exists.
+    pub aliases: Vec<Alias>,
+    /// Note of a new version.
+    pub note: String,
 }
 
 /// Phase of a pipeline.

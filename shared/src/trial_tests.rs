@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::registry::RegisterStage;
 use crate::{Annotation, PipelineSpec};
 
 /// Stage with `trials: all`. When its sweep has ended, the coordinator makes one stage for each trial
@@ -51,9 +50,6 @@ pub struct PipelineRequest {
     pub spec: PipelineSpec,
     /// Its stages with `trials: all`.
     pub trial_tests: Vec<TrialTests>,
-    /// Its last stage, if that registers a result.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub register: Option<RegisterStage>,
     /// Tags and note for all its jobs: none, or one.
     pub annotations: Vec<Annotation>,
 }

@@ -112,7 +112,7 @@ impl MeasuredFleet {
                 (alone(StageWork::Sweep { spec: spec.clone() }), is_counted)
             }
             // Stages have different data, so one that was not counted is left out.
-            Submission::Pipeline(pipeline) => (pipeline.stages.clone(), true),
+            Submission::Pipeline(pipeline) => (pipeline.working_stages().to_vec(), true),
             Submission::Resume { .. } | Submission::ResumeSaved { .. } => return Durations::Absent,
         };
         if self.agents.is_empty() {

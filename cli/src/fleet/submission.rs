@@ -6,7 +6,6 @@ use fleetune_proto::client::Outcome;
 use fleetune_proto::client::pipelines::{check_pipeline, submit_pipeline};
 use fleetune_proto::{Client, ClientError, ErrorCode};
 use fleetune_shared::recipe::settings::user_code::HasUserCode;
-use fleetune_shared::registry::RegisterStage;
 use fleetune_shared::trial_tests::{PipelineRequest, TrialTests};
 use fleetune_shared::view::{AgentView, Explanation, Verdict};
 use fleetune_shared::{
@@ -33,8 +32,6 @@ pub(crate) struct Submitted {
 pub(crate) struct FurtherStages {
     /// Stages with `trials: all`.
     pub(crate) trial_tests: Vec<TrialTests>,
-    /// Last stage, if it registers a result.
-    pub(crate) register: Option<RegisterStage>,
 }
 
 /// Time to wait for the list of a fleet's GPUs, which only decides about a note.
@@ -82,7 +79,6 @@ pub(crate) async fn submit(
     if !annotations.is_empty() {
         return submit_annotated(client, &request, submission, annotations).await;
     }
-    // Coordinators of all releases have the methods for jobs, sweeps and pipelines.
     match submission {
         Submission::Jobs(specs) => {
             for (spec, outcome) in specs.iter().zip(client.submit(&request, &specs).await?) {
@@ -107,19 +103,18 @@ pub(crate) async fn submit(
     Ok(submitted)
 }
 
-/// Returns the request for a pipeline that has [`FurtherStages`]; `None` for all other work.
+/// Returns the request for a pipeline that has [`FurtherStages`] or registers a result; `None` for all other work.
 fn with_further_stages(
     request_id: &str,
     (submission, further): (&Submission, &FurtherStages),
     annotations: &[Annotation],
 ) -> Option<PipelineRequest> {
     let Submission::Pipeline(spec) = submission else { return None };
-    let FurtherStages { trial_tests, register } = further;
-    (!trial_tests.is_empty() || register.is_some()).then(|| PipelineRequest {
+    let FurtherStages { trial_tests } = further;
+    (!trial_tests.is_empty() || spec.register_stage().is_some()).then(|| PipelineRequest {
         request_id: request_id.into(),
         spec: (**spec).clone(),
         trial_tests: trial_tests.clone(),
-        register: register.clone(),
         annotations: annotations.into(),
     })
 }

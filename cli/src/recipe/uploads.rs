@@ -101,6 +101,7 @@ fn inputs_of(submission: &mut Submission) -> Vec<&mut Vec<Input>> {
             let stages = pipeline.stages.iter_mut().flat_map(|stage| match &mut stage.work {
                 StageWork::Job { spec } => vec![&mut spec.inputs],
                 StageWork::Sweep { spec } => of_sweep(spec),
+                StageWork::Register { .. } => Vec::new(),
             });
             stages.collect()
         }

@@ -13,7 +13,6 @@ pub fn stage_statuses(state: &State, view: &PipelineView) -> Vec<Status> {
     let Some(pipeline) = state.pipeline(&view.name) else { return Vec::new() };
     let shown = state.shown_stages(pipeline).into_iter();
     let mut sweeps = shown.map(|index| state.sweep_of_stage(pipeline, &pipeline.stages[index]));
-    // A stage that registers a result follows the stored ones.
     view.stages.iter().map(|stage| status(state, view, stage, sweeps.next().flatten())).collect()
 }
 

@@ -38,13 +38,9 @@ impl Pipelines {
 }
 
 fn new_work(request: PipelineRequest) -> Result<NewWork, Error> {
-    let PipelineRequest { spec, trial_tests, register, annotations, .. } = request;
+    let PipelineRequest { spec, trial_tests, annotations, .. } = request;
     // The conversion of the message checks names, texts and the order of the stages.
     let spec = PipelineSpec::try_from(v1::PipelineSpec::from(spec))?;
     let submission = Submission::Pipeline(Box::new(spec));
-    Ok(NewWork {
-        annotated: AnnotatedSubmission { submission, annotations },
-        trial_tests,
-        register,
-    })
+    Ok(NewWork { annotated: AnnotatedSubmission { submission, annotations }, trial_tests })
 }

@@ -95,7 +95,7 @@ fn ending(due: &DueRegistration, result: StageVersion) -> Command {
 /// Writes an ended stage to the audit log. No request has passed the gate for it.
 fn audit(coordinator: &Coordinator, due: &DueRegistration) {
     let DueRegistration { pipeline, user, stage, job } = due;
-    let version = coordinator.state(|state| registered_version(state, state.pipeline(pipeline)?));
+    let version = coordinator.state(|state| registered_version(state.pipeline(pipeline)?));
     let number = version.as_ref().map(|it| format!("@{}", it.number)).unwrap_or_default();
     let aliases = String::from_iter(stage.aliases.iter().map(|it| format!(" as {it}")));
     let who = format!("user {user}");

@@ -148,7 +148,7 @@ impl Valid {
             Command::StartSweep { spec, .. } => Some(&**spec),
             Command::StartPipeline { spec, .. } => match &spec.stages[index].work {
                 StageWork::Sweep { spec } => Some(&**spec),
-                StageWork::Job { .. } => None,
+                StageWork::Job { .. } | StageWork::Register { .. } => None,
             },
             _ => None,
         };

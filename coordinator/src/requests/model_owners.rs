@@ -1,10 +1,9 @@
 //! Editors of registered models, and their rights.
 
-use fleetune_scheduler::admit::pipeline::check_register_stage;
 use fleetune_scheduler::state::State;
 use fleetune_scheduler::state::registry::Registry;
 use fleetune_scheduler::state::registry::change::Editor;
-use fleetune_shared::registry::{ModelName, RegisterStage};
+use fleetune_shared::registry::ModelName;
 use fleetune_shared::{PipelineSpec, Role};
 
 use super::admission::owner_of;
@@ -28,15 +27,15 @@ pub(crate) fn owner_after(
     Ok(model.owner.clone())
 }
 
-/// Returns an error unless a new pipeline could register its result now.
+/// Returns an error if a new pipeline is to register a result, and its user could not do so now.
 pub(super) fn require_registrable(
     coordinator: &Coordinator,
     state: &State,
-    (pipeline, stage): (&PipelineSpec, &RegisterStage),
+    pipeline: &PipelineSpec,
 ) -> Result<(), Error> {
-    check_register_stage(pipeline, stage)?;
+    let Some((stage, spec)) = pipeline.register_stage() else { return Ok(()) };
     let owner = caller_of(coordinator, state, &pipeline.user).and_then(|caller| {
-        owner_after(state, &stage.model, &editor(&caller, pipeline.user.clone())?)
+        owner_after(state, &spec.model, &editor(&caller, pipeline.user.clone())?)
     });
     owner.map(drop).map_err(|why| Error::Denied(format!("stage `{}`: {why}", stage.name)))
 }

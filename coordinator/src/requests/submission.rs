@@ -15,7 +15,6 @@ use fleetune_scheduler::state::{Command, Reply, Submitted};
 use fleetune_scheduler::sweep::control::{fill, reopening_cancelled};
 use fleetune_scheduler::sweep::pruning;
 use fleetune_scheduler::sweep::stopped::replacing;
-use fleetune_shared::registry::RegisterStage;
 use fleetune_shared::trial_tests::TrialTests;
 use fleetune_shared::{
     AnnotatedSubmission, Attempt, DryRun, JobId, Notice, RequestId, Submission, SweepSpec,
@@ -39,13 +38,11 @@ pub(crate) struct NewWork {
     pub(crate) annotated: AnnotatedSubmission,
     /// Stages of a pipeline with `trials: all`.
     pub(crate) trial_tests: Vec<TrialTests>,
-    /// Last stage of a pipeline that registers a result.
-    pub(crate) register: Option<RegisterStage>,
 }
 
 impl From<AnnotatedSubmission> for NewWork {
     fn from(annotated: AnnotatedSubmission) -> Self {
-        Self { annotated, trial_tests: Vec::new(), register: None }
+        Self { annotated, trial_tests: Vec::new() }
     }
 }
 
@@ -60,7 +57,7 @@ struct Checked {
     of_trainer: BTreeSet<String>,
     /// Permission that each job, or else each part, waits for.
     awaited: Vec<Option<String>>,
-    /// Decision about the jobs that repeat trials, or the further stages of a pipeline.
+    /// Decision about the jobs that repeat trials, or the templates of a pipeline.
     follow_up: Option<Command>,
 }
 
@@ -68,7 +65,7 @@ async fn check(
     coordinator: &Arc<Coordinator>,
     caller: &Caller,
     request: RequestId,
-    NewWork { annotated: submission, trial_tests, register }: NewWork,
+    NewWork { annotated: submission, trial_tests }: NewWork,
 ) -> Result<Checked, Error> {
     if matches!(submission.submission, Submission::Resume { .. } | Submission::ResumeSaved { .. }) {
         coordinator.node.read_barrier().await?;
@@ -83,10 +80,8 @@ async fn check(
             pruning::set_default(&mut valid.command)
                 .map_err(|why| Error::Invalid(why.to_string()))?;
             let (earlier, mut warnings) = (state.earlier_reply(&valid.command), Vec::new());
-            if let (Command::StartPipeline { spec, .. }, Some(stage), None) =
-                (&valid.command, &register, &earlier)
-            {
-                require_registrable(coordinator, state, (spec, stage))?;
+            if let (Command::StartPipeline { spec, .. }, None) = (&valid.command, &earlier) {
+                require_registrable(coordinator, state, spec)?;
             }
             for part in valid.parts.iter().filter(|_| earlier.is_none()) {
                 warnings.extend(part.fit_warnings(state));
@@ -100,7 +95,7 @@ async fn check(
             let may_fill = |user: &str| sender.owns(user);
             let filling = fill(state, &valid.command, &sender.retried_jobs()?, may_fill);
             let filling = filling.map(|it| reopening_cancelled(state, replacing(state, it)));
-            let follow_up = filling.or_else(|| further_stages(request, trial_tests, register));
+            let follow_up = filling.or_else(|| templates(request, trial_tests));
             let of_trainer =
                 valid.offloading_warning().into_iter().chain(valid.streaming_warning(state));
             let of_trainer = BTreeSet::from_iter(of_trainer.chain(valid.int8_warnings(state)));
@@ -121,17 +116,10 @@ async fn check(
     Ok(checked)
 }
 
-/// Returns the command for those stages of a pipeline that its specification cannot express.
-fn further_stages(
-    request: RequestId,
-    tests: Vec<TrialTests>,
-    register: Option<RegisterStage>,
-) -> Option<Command> {
-    Some(Command::PipelineControl(match register {
-        Some(stage) => PipelineChange::WithRegisterStage { request, tests, stage },
-        None if tests.is_empty() => return None,
-        None => PipelineChange::Templates { request, tests },
-    }))
+/// Returns the command that names the templates of a pipeline, if it has any.
+fn templates(request: RequestId, tests: Vec<TrialTests>) -> Option<Command> {
+    (!tests.is_empty())
+        .then_some(Command::PipelineControl(PipelineChange::Templates { request, tests }))
 }
 
 /// Returns the verdict that a submission would get now. Its files need not be stored if the caller

@@ -534,7 +534,7 @@ impl<'a> Views<'a> {
         let stage_statuses = stage_statuses(&self.state, &view);
         let ending = Ending::of_pipeline(view.phase, &stage_statuses);
         let stopping = groups::is_stopping_pipeline(&self.state, &view.name);
-        let registered = stored.and_then(|it| registered_version(&self.state, it));
+        let registered = stored.and_then(registered_version);
         Open::new(
             view,
             PipelineExtras {

@@ -5,6 +5,7 @@ use fleetune_shared::{
     StageWork,
 };
 
+use super::json::{from_json, to_json};
 use super::{ConvertError, Field, convert_struct, list, required, text};
 use crate::v1;
 
@@ -47,6 +48,7 @@ impl From<StageSpec> for v1::StageSpec {
             work: Some(match stage.work {
                 StageWork::Job { spec } => v1::stage_spec::Work::Job((*spec).into()),
                 StageWork::Sweep { spec } => v1::stage_spec::Work::Sweep((*spec).into()),
+                StageWork::Register { spec } => v1::stage_spec::Work::Register(to_json(&spec)),
             }),
         }
     }
@@ -64,6 +66,9 @@ impl TryFrom<v1::StageSpec> for StageSpec {
                 }
                 Some(v1::stage_spec::Work::Sweep(spec)) => {
                     StageWork::Sweep { spec: Box::new(required("sweep", Some(spec))?) }
+                }
+                Some(v1::stage_spec::Work::Register(spec)) => {
+                    StageWork::Register { spec: from_json(&spec).field("register")? }
                 }
                 None => return Err(ConvertError::new("is missing")).field("work"),
             },

@@ -7,22 +7,21 @@
 //! The meanings are those of MLflow's registry. `docs/train/models.md` is the guide.
 
 mod files;
-mod names;
 mod reference;
 mod requests;
 mod scores;
-mod stage;
 mod version;
 mod views;
 
+pub use crate::model_names::{
+    ALIAS_CHARS_MAX, Alias, MODEL_NAME_CHARS_MAX, ModelName, ModelNameError,
+};
 pub use files::{ModelFileSet, WITHHELD_PROMPTS, WeightsKey, is_tensor_file};
-pub use names::{ALIAS_CHARS_MAX, Alias, MODEL_NAME_CHARS_MAX, ModelName, ModelNameError};
 pub use reference::{ModelRef, VersionChoice, VersionId, names_stored_weights, weight_names};
 pub use requests::{
     AliasRequest, RegisterReply, RegisterRequest, RemoveModelReply, RemoveModelRequest,
     UploadedModel, VersionQuery, VersionSource,
 };
 pub use scores::{TESTS_PER_VERSION_MAX, TestScores};
-pub use stage::RegisterStage;
 pub use version::{AliasMove, ModelVersion, VersionDetails, VersionOrigin};
 pub use views::{ModelLine, ModelView, VersionLine};

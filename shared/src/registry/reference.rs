@@ -11,9 +11,9 @@ use fleetune_spec::recipe::RecipeKeys;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::names::{Alias, ModelName, ModelNameError, NEWEST, version_digits};
 use crate::JobRef;
 use crate::job_ref::BASE;
+use crate::model_names::{Alias, ModelName, ModelNameError, NEWEST, version_digits};
 use crate::recipe::SweepValues;
 
 const MODEL: &str = "model:";

@@ -5,9 +5,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::files::ModelFileSet;
-use super::names::{Alias, ModelName};
 use super::reference::{ModelRef, VersionId};
 use super::views::VersionLine;
+use crate::model_names::{Alias, ModelName};
 use crate::{BlobHash, ByteSize};
 
 /// Request of `Registry/Register`.

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::files::ModelFileSet;
-use super::names::Alias;
 use super::reference::VersionId;
 use super::scores::TestScores;
 use crate::main_score::MainScore;
+use crate::model_names::Alias;
 use crate::recipe::SweepGoal;
 use crate::{ArtifactFile, ArtifactKind, JobId};
 

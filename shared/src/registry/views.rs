@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::names::{Alias, ModelName};
 use super::scores::TestScores;
 use super::version::{AliasMove, ModelVersion, VersionOrigin};
 use crate::main_score::MainScore;
+use crate::model_names::{Alias, ModelName};
 use crate::recipe::SweepGoal;
 use crate::{ArtifactKind, ByteSize, JobId};
 

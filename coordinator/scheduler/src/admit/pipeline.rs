@@ -2,9 +2,8 @@
 
 use fleetune_estimate::streaming::has_streamed_estimate;
 use fleetune_estimate::tower::EvalTower;
-use fleetune_shared::pipeline::recipe_of_stage;
+use fleetune_shared::pipeline::{RegisterSpec, recipe_of_stage};
 use fleetune_shared::recipe::Quantization;
-use fleetune_shared::registry::RegisterStage;
 use fleetune_shared::sweep::recipe_of_sweep;
 use fleetune_shared::trial_tests::TrialTests;
 use fleetune_shared::vision::Vision;
@@ -16,6 +15,7 @@ use fleetune_shared::{
 use super::error::AdmitError;
 use super::part::{Admitted, KEPT_BYTES_MAX, Part};
 use super::{job, sweep};
+use crate::pipeline::registration::REGISTER_LAST;
 use crate::pipeline::{check_templates, planned_starts};
 use crate::state::registry::change::ALIASES_PER_MODEL_MAX;
 use crate::state::{State, add_tower_of_merge, evaluated_as};
@@ -40,14 +40,15 @@ pub fn pipeline(state: &State, spec: PipelineSpec) -> Result<Admitted<PipelineSp
 /// The errors of the first invalid stage or template.
 pub fn pipeline_with_tests(
     state: &State,
-    spec: PipelineSpec,
+    mut spec: PipelineSpec,
     tests: &[TrialTests],
 ) -> Result<Admitted<PipelineSpec>, AdmitError> {
     check_templates(&spec, tests).map_err(AdmitError::Invalid)?;
-    let found = spec.stages.len();
+    let found = spec.working_stages().len();
     if !(1..=STAGES_MAX).contains(&found) {
         return Err(AdmitError::TooLarge(format!("{found} stages, expected 1 to {STAGES_MAX}")));
     }
+    let register = spec.stages.split_off(found);
     let (mut stages, mut parts, mut results) = (Vec::new(), Vec::new(), Vec::<Trained>::new());
     let mut bytes_left = KEPT_BYTES_MAX;
     for stage in spec.stages {
@@ -75,12 +76,19 @@ pub fn pipeline_with_tests(
             StageWork::Sweep { spec } => StageWork::Sweep {
                 spec: Box::new(sweep::admit(state, &subject, *spec, &provided, add)?),
             },
+            StageWork::Register { .. } => {
+                return Err(AdmitError::Invalid(format!("{subject}: {REGISTER_LAST}")));
+            }
         };
         parts.push(part);
         results.push(result);
         stages.push(StageSpec { work, ..stage });
     }
+    stages.extend(register);
     let spec = PipelineSpec { stages, ..spec };
+    if let Some((stage, register)) = spec.register_stage() {
+        check_register_stage(spec.working_stages(), stage, register)?;
+    }
     for (part, start) in parts.iter_mut().zip(planned_starts(state, &spec, tests)) {
         let Some(start) = start else { continue };
         if start.reused().is_some() {
@@ -91,32 +99,32 @@ pub fn pipeline_with_tests(
     Ok(Admitted { spec, parts })
 }
 
-/// Checks the stage that registers a result of `pipeline`, apart from the rights of its user.
-///
-/// # Errors
-/// If the stage is invalid, or that result will have no weights.
-pub fn check_register_stage(
-    pipeline: &PipelineSpec,
-    stage: &RegisterStage,
+/// Checks the stage that registers the result of one of the `earlier` ones, apart from the rights of its user.
+fn check_register_stage(
+    earlier: &[StageSpec],
+    stage: &StageSpec,
+    spec: &RegisterSpec,
 ) -> Result<(), AdmitError> {
     let subject = format!("stage `{:.100}`", stage.name);
+    let [need @ StageNeed { role: None, .. }] = stage.needs[..] else {
+        return Err(AdmitError::Invalid(format!("{subject}: expected one stage in `of`")));
+    };
     let has_weights = |source: &StageSpec| match &source.work {
         StageWork::Job { spec } if matches!(spec.work, Work::Merge(_)) => true,
         _ => recipe_of_stage(source).is_some_and(|recipe| recipe.kind().trains()),
     };
     let why = if !(1..=REGISTER_NAME_BYTES_MAX).contains(&stage.name.len()) {
         format!("expected a name of 1 to {REGISTER_NAME_BYTES_MAX} bytes")
-    } else if pipeline.stages.iter().any(|other| other.name == stage.name) {
+    } else if earlier.iter().any(|other| other.name == stage.name) {
         "another stage has this name".into()
-    } else if !pipeline.stages.get(stage.of as usize).is_some_and(has_weights) {
+    } else if !earlier.get(need.stage as usize).is_some_and(has_weights) {
         "`of` has no weights to register, expected a training, a sweep or a merge".into()
-    } else if stage.aliases.len() > ALIASES_PER_MODEL_MAX {
-        format!("{} aliases, expected at most {ALIASES_PER_MODEL_MAX}", stage.aliases.len())
-    } else if let Err(why) = Annotation::new([], stage.note.clone()).check() {
+    } else if spec.aliases.len() > ALIASES_PER_MODEL_MAX {
+        format!("{} aliases, expected at most {ALIASES_PER_MODEL_MAX}", spec.aliases.len())
+    } else if let Err(why) = Annotation::new([], spec.note.clone()).check() {
         why.to_string()
     } else {
-        let need = StageNeed { stage: stage.of, role: None };
-        return require_result(&subject, need, &pipeline.stages);
+        return require_result(&subject, need, earlier);
     };
     Err(AdmitError::Invalid(format!("{subject}: {why}")))
 }
@@ -127,8 +135,9 @@ pub fn check_register_stage(
 pub fn duplicate_warning(state: &State, spec: &PipelineSpec) -> Option<String> {
     let mut running = state.running_pipelines().map(|it| &it.spec);
     // The tests of `trials: all` are appended to the submitted stages.
-    let is_same =
-        |other: &PipelineSpec| other.user == spec.user && other.stages.starts_with(&spec.stages);
+    let is_same = |other: &PipelineSpec| {
+        other.user == spec.user && other.stages.starts_with(spec.working_stages())
+    };
     let name = &running.find(|it| is_same(it) && !state.is_stopping_pipeline(&it.name))?.name;
     Some(format!(
         "pipeline `{name}` has the same stages and still runs, so the unfinished stages would be \

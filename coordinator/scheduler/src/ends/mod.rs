@@ -130,7 +130,7 @@ pub fn expected_ends(
         let goal = if state.is_stopping_pipeline(&spec.name) {
             Err(STOPPED.to_owned())
         } else if number < FORECASTS_MAX {
-            builder.add_stages(&spec.user, &spec.stages, &pipeline.stages)
+            builder.add_stages(&spec.user, spec.working_stages(), &pipeline.stages)
         } else {
             too_many()
         };

@@ -105,6 +105,7 @@ fn first_jobs(state: &State, work: &StageWork) -> Vec<JobSpec> {
         StageWork::Sweep { spec } => Search::of_keys(&recipe_of_sweep(spec))
             .map(|search| upcoming(state, spec, None, &search, search.trials_max, BUILDS_MAX).jobs)
             .unwrap_or_default(),
+        StageWork::Register { .. } => Vec::new(),
     }
 }
 
@@ -125,6 +126,7 @@ fn with_defaults(state: &State, stage: &StageSpec) -> StageSpec {
             let first = with_values(&recipe_of_sweep(spec), &Values::new());
             spec.dtype_for = first.ok().map(|first| state.default_device(&first.requirements));
         }
+        StageWork::Register { .. } => {}
     }
     stage
 }

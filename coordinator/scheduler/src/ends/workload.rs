@@ -142,7 +142,7 @@ impl<'a> WorkloadBuilder<'a> {
                     None if state.sweep(sweep).is_none_or(|it| it.phase.is_final()) => None,
                     None => return Err(of_stage("its sweep has no expected end".into())),
                 },
-                Some(Stage::Skipped { .. }) => None,
+                Some(Stage::Registration { .. } | Stage::Skipped { .. }) => None,
             };
             goal.works.extend(work);
             awaited.push(work.map_or(after, |work| vec![work]));
@@ -225,6 +225,7 @@ impl<'a> WorkloadBuilder<'a> {
                 self.planned_sweeps += 1;
                 self.sweep_work(user, spec, None)?
             }
+            StageWork::Register { .. } => return Err("it runs no job".into()),
         };
         let count = self.works.len();
         let added = self.add(Work { after: after.to_vec(), ..work });

@@ -64,7 +64,7 @@ fn steps_of(state: &State, pipeline: &Pipeline, now_ms: u64) -> Vec<Step> {
     let name = &pipeline.spec.name;
     let end = |phase| vec![vec![Command::EndPipeline { pipeline: name.clone(), phase, now_ms }]];
     let phases = Vec::from_iter(pipeline.stages.iter().map(|stage| outcome(state, stage).0));
-    let shown = state.shown_stages(pipeline);
+    let shown = state.shown_working_stages(pipeline);
     let has_phase = |phase: StagePhase| shown.iter().any(|index| phases[*index] == phase);
     if state.is_stopping_pipeline(name) {
         if has_phase(StagePhase::Running) {
@@ -119,7 +119,7 @@ fn begin(
 fn is_left_undone(state: &State, stage: &Stage) -> bool {
     match stage {
         Stage::Waiting => true,
-        Stage::Skipped { .. } => false,
+        Stage::Registration { .. } | Stage::Skipped { .. } => false,
         Stage::Job { job, .. } => state.job(*job).is_some_and(|it| it.phase == Phase::Cancelled),
         Stage::Sweep { sweep, .. } => {
             state.sweep(sweep).is_some_and(|it| it.phase == SweepPhase::Cancelled)

@@ -5,7 +5,7 @@ use fleetune_shared::stop_reason::cut_short_message;
 use fleetune_shared::sweep::recipe_of_sweep;
 use fleetune_shared::{JobId, StagePhase, SweepPhase};
 
-use crate::state::{Job, Phase, Stage, State};
+use crate::state::{Job, Phase, RegisterEnd, Stage, State};
 
 /// Returns the phase of a stage, its job, and the reason for a failure.
 pub(super) fn outcome(state: &State, stage: &Stage) -> (StagePhase, Option<JobId>, Option<String>) {
@@ -25,6 +25,11 @@ pub(super) fn outcome(state: &State, stage: &Stage) -> (StagePhase, Option<JobId
     match stage {
         Stage::Waiting => (StagePhase::Waiting, None, None),
         Stage::Skipped { message } => (StagePhase::Skipped, None, Some(message.clone())),
+        Stage::Registration { end } => match end {
+            RegisterEnd::Added(_) => (StagePhase::Succeeded, None, None),
+            RegisterEnd::Equal(_) => (StagePhase::Reused, None, None),
+            RegisterEnd::Refused(why) => (StagePhase::Failed, None, Some(why.clone())),
+        },
         Stage::Job { job, reused } => of_job(*job, *reused),
         Stage::Sweep { sweep, reused } => {
             let Some(found) = state.sweep(sweep) else {

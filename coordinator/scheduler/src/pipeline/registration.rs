@@ -3,13 +3,16 @@
 //! It runs after all other stages, since an alias that it moves may be in use at once. The
 //! coordinator makes the version, and `crate::state::register_stage` stores it.
 
-use fleetune_shared::registry::{RegisterStage, VersionId};
-use fleetune_shared::{JobId, PipelinePhase, StagePhase, StageView};
+use fleetune_shared::pipeline::RegisterSpec;
+use fleetune_shared::registry::VersionId;
+use fleetune_shared::{JobId, PipelinePhase, StagePhase};
 
 use super::outcome::outcome;
-use crate::state::register_stage::RegisterEnd;
-use crate::state::{Pipeline, State};
+use crate::state::{Pipeline, RegisterEnd, Stage, State};
 use crate::sweep::control::lost_in_pipeline;
+
+/// Reason why a stage in another place cannot register.
+pub(crate) const REGISTER_LAST: &str = "only the last stage can register a result";
 
 /// Result that the leader is to register now.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -18,8 +21,8 @@ pub struct DueRegistration {
     pub pipeline: String,
     /// Its user; empty if unknown.
     pub user: String,
-    /// Its last stage.
-    pub stage: RegisterStage,
+    /// Work of its last stage.
+    pub stage: RegisterSpec,
     /// Job with the result.
     pub job: JobId,
 }
@@ -31,14 +34,14 @@ pub fn due_registrations(state: &State) -> Vec<DueRegistration> {
 }
 
 fn due(state: &State, pipeline: &Pipeline) -> Option<DueRegistration> {
-    let stage = &state.register_stage(pipeline)?.spec;
+    let (last, stage) = pipeline.spec.register_stage()?;
     let has_succeeded = |index: usize| {
         let (phase, ..) = outcome(state, &pipeline.stages[index]);
         matches!(phase, StagePhase::Succeeded | StagePhase::Reused)
     };
-    let is_due = state.shown_stages(pipeline).into_iter().all(has_succeeded)
+    let is_due = state.shown_working_stages(pipeline).into_iter().all(has_succeeded)
         && end_after_success(state, pipeline).is_none();
-    let (_, job, _) = outcome(state, &pipeline.stages[stage.of as usize]);
+    let (_, job, _) = outcome(state, &pipeline.stages[last.needs.first()?.stage as usize]);
     let job = job.filter(|_| is_due)?;
     let (pipeline, user) = (pipeline.spec.name.clone(), pipeline.spec.user.clone());
     Some(DueRegistration { pipeline, user, stage: stage.clone(), job })
@@ -47,8 +50,10 @@ fn due(state: &State, pipeline: &Pipeline) -> Option<DueRegistration> {
 /// Returns how a pipeline ends whose jobs and sweeps have all succeeded; `None` while it has a result
 /// to register.
 pub(super) fn end_after_success(state: &State, pipeline: &Pipeline) -> Option<PipelinePhase> {
-    let Some(stage) = state.register_stage(pipeline) else { return Some(PipelinePhase::Succeeded) };
-    match stage.end {
+    if pipeline.spec.register_stage().is_none() {
+        return Some(PipelinePhase::Succeeded);
+    }
+    match pipeline.register_end() {
         Some(RegisterEnd::Added(_) | RegisterEnd::Equal(_)) => Some(PipelinePhase::Succeeded),
         Some(RegisterEnd::Refused(_)) => Some(PipelinePhase::Failed),
         None if state.is_stopping_pipeline(&pipeline.spec.name) => Some(PipelinePhase::Cancelled),
@@ -60,33 +65,30 @@ pub(super) fn end_after_success(state: &State, pipeline: &Pipeline) -> Option<Pi
 
 /// Returns the version that a pipeline has registered, or the equal one that it has found.
 #[must_use]
-pub fn registered_version(state: &State, pipeline: &Pipeline) -> Option<VersionId> {
-    let stage = state.register_stage(pipeline)?;
-    let Some(RegisterEnd::Added(number) | RegisterEnd::Equal(number)) = stage.end else {
+pub fn registered_version(pipeline: &Pipeline) -> Option<VersionId> {
+    let (_, spec) = pipeline.spec.register_stage()?;
+    let (RegisterEnd::Added(number) | RegisterEnd::Equal(number)) = pipeline.register_end()? else {
         return None;
     };
-    Some(VersionId { name: stage.spec.model.clone(), number })
+    Some(VersionId { name: spec.model.clone(), number: *number })
 }
 
-/// Returns the view of the stage, if the pipeline has one.
-pub(super) fn stage_view(state: &State, pipeline: &Pipeline) -> Option<StageView> {
-    let stored = state.register_stage(pipeline)?;
-    let RegisterStage { name, of, model, aliases, .. } = &stored.spec;
-    let aliases = String::from_iter(aliases.iter().map(|it| format!(", model:{model}@{it}")));
-    let (phase, message) = match &stored.end {
-        Some(RegisterEnd::Added(number)) => {
-            (StagePhase::Succeeded, Some(format!("registered as model:{model}@{number}{aliases}")))
-        }
-        Some(RegisterEnd::Equal(number)) => {
-            (StagePhase::Reused, Some(format!("equal to model:{model}@{number}{aliases}")))
-        }
-        Some(RegisterEnd::Refused(why)) => (StagePhase::Failed, Some(why.clone())),
-        None if pipeline.phase == PipelinePhase::Failed => {
-            let why = "it needs all other stages to succeed, and their sweeps to lose no trial";
-            (StagePhase::Skipped, Some(why.into()))
-        }
-        None => (StagePhase::Waiting, None),
+/// Returns the [`outcome`] of the stage with the names of its version, or with the reason why it never ran.
+pub(super) fn shown_outcome(
+    state: &State,
+    pipeline: &Pipeline,
+    RegisterSpec { model, aliases, .. }: &RegisterSpec,
+    stage: &Stage,
+) -> (StagePhase, Option<JobId>, Option<String>) {
+    let (phase, job, why) = outcome(state, stage);
+    if phase == StagePhase::Waiting && pipeline.phase == PipelinePhase::Failed {
+        let why = "it needs all other stages to succeed, and their sweeps to lose no trial";
+        return (StagePhase::Skipped, job, Some(why.into()));
+    }
+    let Some(VersionId { number, .. }) = registered_version(pipeline) else {
+        return (phase, job, why);
     };
-    let needs = vec![pipeline.spec.stages[*of as usize].name.clone()];
-    Some(StageView { name: name.clone(), needs, phase, job: None, sweep: None, message })
+    let verb = if phase == StagePhase::Reused { "equal to" } else { "registered as" };
+    let aliases = String::from_iter(aliases.iter().map(|it| format!(", model:{model}@{it}")));
+    (phase, job, Some(format!("{verb} model:{model}@{number}{aliases}")))
 }

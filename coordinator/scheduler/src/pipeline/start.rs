@@ -17,6 +17,7 @@ use fleetune_shared::{
 
 use super::earlier::{StartMode, start_of_job, start_of_sweep};
 use super::outcome::outcome;
+use super::registration::REGISTER_LAST;
 use super::tests_of_trials::{INCOMPLETE_TRIAL, tests_of};
 use crate::state::trial_tests::{evaluated_need, tests_all_trials};
 use crate::state::{Job, Phase, Stage, StageStart, State};
@@ -31,7 +32,7 @@ pub(crate) fn planned_starts<'a>(
 ) -> Vec<Option<StartMode<'a>>> {
     let starter = Starter { state, pipeline, tests: tests.iter().collect() };
     let (mut stages, mut planned) = (Vec::new(), Vec::new());
-    for (index, stage) in pipeline.stages.iter().enumerate() {
+    for (index, stage) in pipeline.working_stages().iter().enumerate() {
         let has_inputs = stage.needs.iter().all(|need| {
             stages
                 .get(need.stage as usize)
@@ -79,6 +80,7 @@ impl<'a> Starter<'a, '_> {
                 let is_all_tested = tests_all_trials(self.pipeline, self.tests.clone(), index);
                 Ok(start_of_sweep(self.state, spec, is_all_tested))
             }
+            StageWork::Register { .. } => Err(REGISTER_LAST.into()),
         });
         start.unwrap_or_else(|message| StartMode::Plain(StageStart::Skip { message }))
     }

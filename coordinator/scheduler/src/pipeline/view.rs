@@ -1,6 +1,6 @@
 //! The view of a pipeline.
 
-use fleetune_shared::{JobId, PipelinePhase, PipelineView, StagePhase, StageView};
+use fleetune_shared::{JobId, PipelinePhase, PipelineView, StagePhase, StageView, StageWork};
 
 use super::outcome::outcome;
 use super::registration;
@@ -48,7 +48,14 @@ fn shown_outcome(
 pub fn view(state: &State, pipeline: &Pipeline, _now_ms: u64) -> PipelineView {
     let stages = state.shown_stages(pipeline).into_iter().map(|index| {
         let (spec, stage) = (&pipeline.spec.stages[index], &pipeline.stages[index]);
-        let (mut phase, job, message) = shown_outcome(state, pipeline, stage);
+        let (mut phase, job, message) = match &spec.work {
+            StageWork::Register { spec } => {
+                registration::shown_outcome(state, pipeline, spec, stage)
+            }
+            StageWork::Job { .. } | StageWork::Sweep { .. } => {
+                shown_outcome(state, pipeline, stage)
+            }
+        };
         // A later removal of its result does not undo the success of a stage.
         if let Stage::Job { reused, .. } | Stage::Sweep { reused, .. } = stage
             && pipeline.phase == PipelinePhase::Succeeded
@@ -75,6 +82,6 @@ pub fn view(state: &State, pipeline: &Pipeline, _now_ms: u64) -> PipelineView {
         phase: pipeline.phase,
         submitted_ms: pipeline.submitted_ms,
         ended_ms: pipeline.ended_ms,
-        stages: stages.chain(registration::stage_view(state, pipeline)).collect(),
+        stages: stages.collect(),
     }
 }

@@ -101,7 +101,7 @@ impl Uses {
                 match (recipe_of_stage(stage), &stage.work) {
                     (Some(recipe), _) => uses.add_recipe(recipe, &work),
                     (None, StageWork::Job { spec }) => uses.add_inputs(&spec.inputs, &work),
-                    (None, StageWork::Sweep { .. }) => {}
+                    (None, StageWork::Sweep { .. } | StageWork::Register { .. }) => {}
                 }
             }
         }

@@ -56,6 +56,7 @@ impl JudgesInUse {
                 let names = match &stage.work {
                     StageWork::Job { spec } => found.read(spec, &judges_in, work),
                     StageWork::Sweep { spec } => in_sweep(spec),
+                    StageWork::Register { .. } => continue,
                 };
                 found.add(state, &pipeline.spec.user, names, work);
             }

@@ -49,7 +49,7 @@ impl StagePart {
             Stage::Job { job, reused: false } => Some(Self::Job(*job)),
             Stage::Job { job, reused: true } => Some(Self::ReusedJob(*job)),
             Stage::Sweep { sweep, .. } => Some(Self::Sweep(sweep.clone())),
-            Stage::Waiting | Stage::Skipped { .. } => None,
+            Stage::Waiting | Stage::Registration { .. } | Stage::Skipped { .. } => None,
         }
     }
 }

@@ -66,7 +66,7 @@ pub use log::entry::Entry;
 pub use log::receipts::Receipt;
 pub use log::uptime::ClockReading;
 pub(crate) use pipeline::free_name;
-pub use pipeline::{Pipeline, Stage, StageStart};
+pub use pipeline::{Pipeline, RegisterEnd, Stage, StageStart};
 pub use queue::fair_share::effective_priority;
 pub(crate) use queue::fair_share::{FairShareQueue, QueueOrder, Turn};
 pub use queue::fit::Obstacle;
@@ -90,8 +90,8 @@ use log::replies::Replies;
 use log::uptime::Uptime;
 use moves::Move;
 use queue::index::{Index, JobClass};
-use register_stage::StoredRegisterStage;
 use registry::Registry;
+use stored::{StoredRegisterStage, add_register_stages};
 use sweep_control::SweepRepairs;
 use trial_tests::TestStages;
 use workers::Share;
@@ -142,9 +142,6 @@ pub struct State {
     /// Stages with `trials: all`, by pipeline.
     #[serde(skip_serializing_if = "OrdMap::is_empty")]
     trial_tests: OrdMap<String, Vec<TestStages>>,
-    /// Stages that register a result, by pipeline.
-    #[serde(skip_serializing_if = "OrdMap::is_empty")]
-    register_stages: OrdMap<String, StoredRegisterStage>,
     /// Sweeps and pipelines that begin nothing more.
     #[serde(skip_serializing_if = "StoppedGroups::is_empty")]
     stopped_groups: StoppedGroups,
@@ -231,7 +228,7 @@ struct Snapshot {
     #[serde(default)]
     trial_tests: OrdMap<String, Vec<TestStages>>,
     #[serde(default)]
-    register_stages: OrdMap<String, StoredRegisterStage>,
+    register_stages: BTreeMap<String, StoredRegisterStage>,
     #[serde(default)]
     stopped_groups: StoppedGroups,
     #[serde(default)]
@@ -281,7 +278,7 @@ impl From<Snapshot> for State {
             repairs,
             moves,
             workers,
-            pipelines,
+            mut pipelines,
             trial_tests,
             register_stages,
             stopped_groups,
@@ -300,6 +297,7 @@ impl From<Snapshot> for State {
             host_links,
             registry,
         } = stored;
+        add_register_stages(&mut pipelines, register_stages);
         let ledger = ledger.unwrap_or_else(|| Ledger::of(jobs.iter().map(|job| &**job)));
         let mut index = Index::default();
         for job in &mut jobs {
@@ -339,7 +337,6 @@ impl From<Snapshot> for State {
                 .map(|(name, it)| (name, CloneOnWrite::from(it)))
                 .collect(),
             trial_tests,
-            register_stages,
             stopped_groups,
             fenced,
             limits,

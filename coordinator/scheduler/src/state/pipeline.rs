@@ -31,6 +31,14 @@ pub struct Pipeline {
     pub annotation: Annotation,
 }
 
+impl Pipeline {
+    /// Returns the end of the stage that registers a result, if that has run.
+    pub(crate) fn register_end(&self) -> Option<&RegisterEnd> {
+        let Stage::Registration { end } = self.stages.last()? else { return None };
+        Some(end)
+    }
+}
+
 /// State of a stage.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "state", rename_all = "snake_case")]
@@ -52,11 +60,28 @@ pub enum Stage {
         /// Whether the sweep existed before.
         reused: bool,
     },
+    /// Has registered a result, or failed to.
+    Registration {
+        /// Its outcome.
+        end: RegisterEnd,
+    },
     /// Never begins.
     Skipped {
         /// Reason for users.
         message: String,
     },
+}
+
+/// End of the stage that registers a result.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub enum RegisterEnd {
+    /// It has added the version with this number.
+    Added(u64),
+    /// The version with this number had the same files.
+    Equal(u64),
+    /// Reason for users.
+    Refused(String),
 }
 
 /// Start of a stage.
@@ -155,7 +180,8 @@ impl State {
     /// Returns a pipeline whose stage with this index may begin.
     pub(super) fn pipeline_to_advance(&self, name: &str, index: u32) -> Result<&Pipeline, Refusal> {
         let pipeline = self.unstopped_pipeline(name)?;
-        if pipeline.stages.get(index as usize) != Some(&Stage::Waiting) {
+        let working = &pipeline.stages[..pipeline.spec.working_stages().len()];
+        if working.get(index as usize) != Some(&Stage::Waiting) {
             return Err(Refusal::pipeline(name, format!("has no waiting stage {}", index + 1)));
         }
         Ok(pipeline)

@@ -2,7 +2,6 @@
 //!
 //! The leader decides (`crate::pipeline`), and the state only checks that the decision still holds.
 
-use fleetune_shared::registry::RegisterStage;
 use fleetune_shared::trial_tests::TrialTests;
 use fleetune_shared::{JobId, RequestId, RungResult, SweepPhase, SweepSpec};
 use serde::{Deserialize, Serialize};
@@ -37,15 +36,6 @@ pub enum PipelineChange {
     },
     /// Begins a stage with an earlier sweep, which runs again or goes on.
     TakeOver(Box<SweepTakeover>),
-    /// Stands for [`Self::Templates`] if the pipeline also registers a result. It is never refused.
-    WithRegisterStage {
-        /// The submission.
-        request: RequestId,
-        /// Its stages with `trials: all`, if any.
-        tests: Vec<TrialTests>,
-        /// Its last stage.
-        stage: RegisterStage,
-    },
     /// Registers the result of a pipeline unless an equal version exists, and ends that stage.
     EndRegisterStage {
         /// Name of the pipeline.
@@ -98,12 +88,6 @@ impl State {
                 }
             }
             PipelineChange::TakeOver(takeover) => return self.take_over(*takeover),
-            PipelineChange::WithRegisterStage { request, tests, stage } => {
-                if !tests.is_empty() {
-                    self.set_templates(&request, tests);
-                }
-                self.set_register_stage(&request, stage);
-            }
             PipelineChange::EndRegisterStage { pipeline, result } => {
                 return self.end_register_stage(&pipeline, result);
             }

@@ -5,33 +5,13 @@
 //! stage is due.
 
 use fleetune_shared::RequestId;
-use fleetune_shared::registry::{ModelVersion, RegisterStage};
+use fleetune_shared::pipeline::RegisterSpec;
+use fleetune_shared::registry::ModelVersion;
 use serde::{Deserialize, Serialize};
 
 use super::effect::{Outcome, done};
 use super::registry::change::{Editor, RegistryChange};
-use super::{Effect, Pipeline, Refusal, State};
-
-/// The stage, and what became of it.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct StoredRegisterStage {
-    pub(crate) spec: RegisterStage,
-    /// `None` until it has run.
-    pub(crate) end: Option<RegisterEnd>,
-}
-
-/// End of the stage.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case", deny_unknown_fields)]
-pub(crate) enum RegisterEnd {
-    /// It has added the version with this number.
-    Added(u64),
-    /// The version with this number had the same files.
-    Equal(u64),
-    /// Reason for users.
-    Refused(String),
-}
+use super::{Effect, Refusal, RegisterEnd, Stage, State};
 
 /// Outcome of the leader's attempt to register the result of a pipeline.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -49,26 +29,13 @@ pub enum StageVersion {
 }
 
 impl State {
-    /// Returns the stage that registers the result of a pipeline, if it has one.
-    pub(crate) fn register_stage(&self, pipeline: &Pipeline) -> Option<&StoredRegisterStage> {
-        self.register_stages.get(&pipeline.spec.name)
-    }
-
-    /// Records the stage for the pipeline that a request has submitted. The entry may be in the log twice.
-    pub(super) fn set_register_stage(&mut self, request: &RequestId, spec: RegisterStage) {
-        let Some(name) = self.index.pipeline_groups.submitted_by(request) else { return };
-        // Another request with the same id may have brought other stages.
-        if self.pipeline(&name).is_some_and(|it| (spec.of as usize) < it.stages.len()) {
-            self.register_stages.entry(name).or_insert(StoredRegisterStage { spec, end: None });
-        }
-    }
-
     pub(super) fn end_register_stage(&mut self, name: &str, result: StageVersion) -> Outcome {
         let pipeline = self.unstopped_pipeline(name)?;
-        let Some(StoredRegisterStage { spec, end: None }) = self.register_stage(pipeline).cloned()
+        let (Some((_, spec)), None) = (pipeline.spec.register_stage(), pipeline.register_end())
         else {
             return Err(Refusal::pipeline(name, "has nothing left to register".into()));
         };
+        let (spec, index) = (spec.clone(), pipeline.spec.working_stages().len() as u32);
         let request = RequestId(format!("pipeline/{name}/{}", pipeline.request.0));
         let end = match result {
             StageVersion::Ready { version, editor } => self
@@ -76,7 +43,7 @@ impl State {
                 .unwrap_or_else(RegisterEnd::Refused),
             StageVersion::Refused(why) => RegisterEnd::Refused(why),
         };
-        self.register_stages.insert(name.to_owned(), StoredRegisterStage { spec, end: Some(end) });
+        self.set_stage(name, index, Stage::Registration { end });
         done(vec![Effect::Replan])
     }
 
@@ -85,7 +52,7 @@ impl State {
     fn register_unless_equal(
         &mut self,
         request: RequestId,
-        stage: &RegisterStage,
+        stage: &RegisterSpec,
         version: Box<ModelVersion>,
         editor: Editor,
     ) -> Result<RegisterEnd, String> {

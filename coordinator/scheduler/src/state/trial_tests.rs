@@ -6,7 +6,8 @@
 //!   shown and run:    grid   test-1   test-2   …        report
 //! ```
 //!
-//! The tests are appended to the pipeline's stages, so that the indices of all others stay.
+//! The tests are appended to the stages that run jobs, so that the indices of those stay. Only a stage
+//! that registers a result moves, and no entry has its index.
 
 use fleetune_shared::earlier_stage::weights_among;
 use fleetune_shared::trial_tests::TrialTests;
@@ -91,8 +92,15 @@ impl State {
 
     /// Returns the indices of the stages that a pipeline runs, in the order in which users see them.
     pub(crate) fn shown_stages(&self, pipeline: &Pipeline) -> Vec<usize> {
+        let mut shown = self.shown_working_stages(pipeline);
+        shown.extend(pipeline.spec.working_stages().len()..pipeline.stages.len());
+        shown
+    }
+
+    /// Returns the same without a stage that registers a result.
+    pub(crate) fn shown_working_stages(&self, pipeline: &Pipeline) -> Vec<usize> {
         let appended: usize = self.trial_tests(pipeline).iter().map(|it| it.stages.len()).sum();
-        let submitted = 0..pipeline.stages.len() - appended;
+        let submitted = 0..pipeline.spec.working_stages().len() - appended;
         submitted.flat_map(|stage| self.stages_for(pipeline, stage)).collect()
     }
 
@@ -100,7 +108,7 @@ impl State {
     pub(super) fn set_templates(&mut self, request: &RequestId, tests: Vec<TrialTests>) {
         let Some(name) = self.index.pipeline_groups.submitted_by(request) else { return };
         // Another request with the same id may have brought other stages.
-        let count = self.pipeline(&name).map_or(0, |it| it.stages.len());
+        let count = self.pipeline(&name).map_or(0, |it| it.spec.working_stages().len());
         if tests.iter().flat_map(|it| &it.templates).any(|it| it.stage as usize >= count) {
             return;
         }
@@ -118,9 +126,10 @@ impl State {
             return Err(Refusal::pipeline(&name, "has these tests already".into()));
         };
         for (spec, stage) in stages {
-            tests.stages.push(pipeline.stages.len() as u32);
-            pipeline.spec.stages.push(spec);
-            pipeline.stages.push(stage);
+            let index = pipeline.spec.working_stages().len();
+            tests.stages.push(index as u32);
+            pipeline.spec.stages.insert(index, spec);
+            pipeline.stages.insert(index, stage);
         }
         tests.is_complete = is_last;
         for template in tests.tests.templates.iter().filter(|_| is_last) {

@@ -28,7 +28,7 @@ pub fn set_default(command: &mut Command) -> Result<(), RecipeError> {
         Command::StartPipeline { spec, .. } => {
             spec.stages.iter_mut().try_for_each(|stage| match &mut stage.work {
                 StageWork::Sweep { spec } => set_default_of(spec),
-                StageWork::Job { .. } => Ok(()),
+                StageWork::Job { .. } | StageWork::Register { .. } => Ok(()),
             })
         }
         _ => Ok(()),

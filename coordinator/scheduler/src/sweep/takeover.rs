@@ -224,7 +224,7 @@ fn spec_of_stage<'a>(state: &'a State, sweep: &Sweep) -> Option<&'a SweepSpec> {
     let (latest, stage) = stages.max_by_key(|(pipeline, _)| pipeline.submitted_ms)?;
     match &latest.spec.stages[stage].work {
         StageWork::Sweep { spec } => Some(spec),
-        StageWork::Job { .. } => None,
+        StageWork::Job { .. } | StageWork::Register { .. } => None,
     }
 }
 

@@ -9,9 +9,11 @@ use fleetune_scheduler::state::register_stage::StageVersion;
 use fleetune_scheduler::state::registry::Registry;
 use fleetune_scheduler::state::registry::change::Editor;
 use fleetune_scheduler::state::{Command, State};
-use fleetune_shared::registry::RegisterStage;
+use fleetune_shared::pipeline::RegisterSpec;
 use fleetune_shared::view_query::GroupKind;
-use fleetune_shared::{JobId, PipelinePhase, PipelineSpec, RequestId, StageSpec, StageWork};
+use fleetune_shared::{
+    JobId, PipelinePhase, PipelineSpec, RequestId, StageNeed, StageSpec, StageWork,
+};
 use serde_json::json;
 
 use crate::scenario::{Fleet, model, needs, pipeline_commands};
@@ -25,14 +27,17 @@ fn running() -> Fleet {
 
 fn submit(fleet: &mut Fleet, name: &str, alias: &str) {
     let work = StageWork::Job { spec: Box::new(needs(8.0)) };
-    let stages = vec![StageSpec { name: "sft".into(), needs: Vec::new(), work }];
-    let spec = Box::new(PipelineSpec { name: name.into(), user: String::new(), stages });
+    let sft = StageSpec { name: "sft".into(), needs: Vec::new(), work };
     let (model, aliases) = ("m".parse().unwrap(), vec![alias.parse().unwrap()]);
-    let stage = RegisterStage { name: "keep".into(), of: 0, model, aliases, note: String::new() };
+    let keep = StageSpec {
+        name: "keep".into(),
+        needs: vec![StageNeed { stage: 0, role: None }],
+        work: StageWork::Register { spec: RegisterSpec { model, aliases, note: String::new() } },
+    };
+    let stages = vec![sft, keep];
+    let spec = Box::new(PipelineSpec { name: name.into(), user: String::new(), stages });
     let (request, now_ms) = (RequestId(name.into()), fleet.now_ms);
-    let command = Command::StartPipeline { request: request.clone(), spec, now_ms };
-    let operation = PipelineChange::WithRegisterStage { request, tests: Vec::new(), stage };
-    fleet.apply_now([command, Command::PipelineControl(operation)]).reply.unwrap();
+    fleet.apply(Command::StartPipeline { request, spec, now_ms }).reply.unwrap();
     advance(fleet);
 }
 

@@ -130,6 +130,7 @@ pub(super) async fn plan(
                     spec.priority = args.send.priority.unwrap_or(spec.priority);
                 }
                 StageWork::Sweep { spec } => spec.name = title,
+                StageWork::Register { .. } => {}
             }
             let spec = StageSpec { needs, name: own, work };
             for folder in &result.outlines {
@@ -142,11 +143,11 @@ pub(super) async fn plan(
             submitter.further_stages.trial_tests.push(tests);
         }
     }
+    let register = file.register.as_ref().map(|last| last.after(&planned)).transpose()?;
     if let Some(last) = &file.register {
-        submitter.further_stages.register = Some(last.after(&planned)?);
         context.output.note(&sanitize_line(&last.disclosure()));
     }
-    let stages = planned.into_iter().map(|stage| stage.spec).collect();
+    let stages = planned.into_iter().map(|stage| stage.spec).chain(register).collect();
     Ok(PipelineSpec { name: file.name.clone(), user: String::new(), stages })
 }
 

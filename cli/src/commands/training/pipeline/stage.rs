@@ -5,12 +5,13 @@ use std::path::{Path, PathBuf};
 use fleetune_data::ModelFormat;
 use fleetune_data::rows::options::FileOptions;
 use fleetune_scheduler::sweep::Values;
-use fleetune_shared::pipeline::recipe_of_stage;
+use fleetune_shared::pipeline::{RegisterSpec, recipe_of_stage};
 use fleetune_shared::recipe::keys::{Fact, Key};
 use fleetune_shared::recipe::settings::tools::HasTools;
 use fleetune_shared::recipe::{FinetuningTask, Prompting, RecipeKeys};
-use fleetune_shared::registry::RegisterStage;
-use fleetune_shared::{ArtifactKind, Device, InputRole, InputSlot, JobRef, Recipe, StageSpec};
+use fleetune_shared::{
+    ArtifactKind, Device, InputRole, InputSlot, JobRef, Recipe, StageNeed, StageSpec, StageWork,
+};
 
 use super::base::Base;
 use super::file::refused;
@@ -201,7 +202,7 @@ impl PlannedStage {
 
 impl RegisterFile {
     /// Returns the stage as it follows all `others`.
-    pub(super) fn after(&self, others: &[PlannedStage]) -> Result<RegisterStage, Failure> {
+    pub(super) fn after(&self, others: &[PlannedStage]) -> Result<StageSpec, Failure> {
         let Self { name, of, model, aliases, note } = self;
         let invalid = |why: String| refused(format!("stage `{name}`: {why}"));
         let found = (0..).zip(others).find(|(_, stage)| stage.written_name == *of);
@@ -214,7 +215,9 @@ impl RegisterFile {
                 "`{of}` has no weights to register, expected a training, a sweep or a merge"
             )));
         }
-        let (name, model) = (name.clone(), model.clone());
-        Ok(RegisterStage { name, of: index, model, aliases: aliases.clone(), note: note.clone() })
+        let spec =
+            RegisterSpec { model: model.clone(), aliases: aliases.clone(), note: note.clone() };
+        let needs = vec![StageNeed { stage: index, role: None }];
+        Ok(StageSpec { name: name.clone(), needs, work: StageWork::Register { spec } })
     }
 }

@@ -70,6 +70,7 @@ impl State {
             let priority = match &stage.work {
                 StageWork::Job { spec } => spec.priority,
                 StageWork::Sweep { spec } => highest_priority(&recipe_of_sweep(spec)),
+                StageWork::Register { .. } => return Ok(()),
             };
             self.require_priority(&pipeline.user, priority, &format!("stage `{}`", stage.name))
         })

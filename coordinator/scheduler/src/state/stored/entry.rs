@@ -6,12 +6,14 @@
 
 use fleetune_shared::host_link::HostLink;
 use fleetune_shared::lent_hours::LentHours;
+use fleetune_shared::trial_tests::TrialTests;
 use fleetune_shared::view::Explanation;
-use fleetune_shared::{AgentName, Annotation};
+use fleetune_shared::{AgentName, Annotation, JobId, RequestId};
 use serde::de::{Error, IgnoredAny};
 use serde::{Deserialize, Deserializer};
 use serde_json::{Map, Value};
 
+use super::register_stage::RegisterStage;
 use crate::state::agents::autoscalers::Autoscaler;
 use crate::state::agents::temporary::TemporaryChange;
 use crate::state::bookings::booking::BookingChange;
@@ -20,9 +22,11 @@ use crate::state::kept_tags::KeptTags;
 use crate::state::log::entry::{Consequences, Entry, Placement};
 use crate::state::log::record_change::RecordChange;
 use crate::state::moves::Move;
-use crate::state::pipeline_control::PipelineChange;
+use crate::state::pipeline_control::{PipelineChange, SweepTakeover};
+use crate::state::register_stage::StageVersion;
 use crate::state::registry::change::RegistryChange;
 use crate::state::sweep_control::SweepOperation;
+use crate::state::trial_tests::AddedTests;
 use crate::state::workers::WorkerChange;
 use crate::state::{ClockReading, Command, Receipt};
 
@@ -70,8 +74,19 @@ enum Operation {
     StopGroup(GroupStop),
     Workers(WorkerChange),
     HostLink { agent: AgentName, link: HostLink },
-    PipelineControl(PipelineChange),
+    PipelineControl(PipelineOperation),
     Registry(RegistryChange),
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+enum PipelineOperation {
+    Templates { request: RequestId, tests: Vec<TrialTests> },
+    AddTests(Box<AddedTests>),
+    Resume { pipeline: String, stage: u32, from: JobId },
+    TakeOver(Box<SweepTakeover>),
+    WithRegisterStage { request: RequestId, tests: Vec<TrialTests>, stage: RegisterStage },
+    EndRegisterStage { pipeline: String, result: StageVersion },
 }
 
 /// Reads an entry of the log, also one of a release whose entries have decisions.
@@ -84,7 +99,7 @@ pub fn read_entry(json: &[u8]) -> serde_json::Result<Entry> {
     }
     let released: ReleasedEntry = serde_json::from_slice(json)?;
     Ok(Entry {
-        changes: changes(released.command, released.operation),
+        changes: changes(released.command, released.operation)?,
         refusals: released.refusals,
         placement: released.placement,
         consequences: released.consequences,
@@ -112,8 +127,8 @@ fn tagged_command<'de, D: Deserializer<'de>>(from: D) -> Result<Command, D::Erro
     read_command(Map::deserialize(from)?).map_err(Error::custom)
 }
 
-fn changes(command: Command, operation: Option<Operation>) -> Vec<Command> {
-    let Some(operation) = operation else { return vec![command] };
+fn changes(command: Command, operation: Option<Operation>) -> serde_json::Result<Vec<Command>> {
+    let Some(operation) = operation else { return Ok(vec![command]) };
     let next = match operation {
         Operation::Temporary(change) => Command::Temporary(change),
         Operation::KeepTags(tags) => Command::KeepTags(tags),
@@ -126,8 +141,40 @@ fn changes(command: Command, operation: Option<Operation>) -> Vec<Command> {
         Operation::StopGroup(stop) => Command::StopGroup(stop),
         Operation::Workers(change) => Command::Workers(change),
         Operation::HostLink { agent, link } => Command::HostLink { agent, link },
-        Operation::PipelineControl(change) => Command::PipelineControl(change),
+        Operation::PipelineControl(operation) => return pipeline_changes(command, operation),
         Operation::Registry(change) => Command::Registry(change),
     };
-    vec![command, next]
+    Ok(vec![command, next])
+}
+
+fn pipeline_changes(
+    mut command: Command,
+    operation: PipelineOperation,
+) -> serde_json::Result<Vec<Command>> {
+    let change = match operation {
+        PipelineOperation::Templates { request, tests } => {
+            PipelineChange::Templates { request, tests }
+        }
+        PipelineOperation::AddTests(added) => PipelineChange::AddTests(added),
+        PipelineOperation::Resume { pipeline, stage, from } => {
+            PipelineChange::Resume { pipeline, stage, from }
+        }
+        PipelineOperation::TakeOver(takeover) => PipelineChange::TakeOver(takeover),
+        PipelineOperation::EndRegisterStage { pipeline, result } => {
+            PipelineChange::EndRegisterStage { pipeline, result }
+        }
+        PipelineOperation::WithRegisterStage { request, tests, stage } => {
+            let Command::StartPipeline { spec, .. } = &mut command else {
+                return Err(Error::custom("`with_register_stage` is not beside `start_pipeline`"));
+            };
+            if (stage.of as usize) < spec.stages.len() {
+                spec.stages.push(stage.into_stage());
+            }
+            if tests.is_empty() {
+                return Ok(vec![command]);
+            }
+            PipelineChange::Templates { request, tests }
+        }
+    };
+    Ok(vec![command, Command::PipelineControl(change)])
 }

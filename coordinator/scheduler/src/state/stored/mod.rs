@@ -9,6 +9,7 @@
 mod checkpoints;
 mod entry;
 mod first;
+mod register_stage;
 mod speed;
 mod sweeps;
 
@@ -17,6 +18,7 @@ use fleetune_shared::stored::Release;
 use thiserror::Error;
 
 pub use entry::{read_command, read_entry};
+pub(super) use register_stage::{StoredRegisterStage, add_register_stages};
 pub use sweeps::listed_sweep;
 
 use super::queue::admission;

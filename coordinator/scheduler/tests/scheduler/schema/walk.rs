@@ -52,6 +52,7 @@ pub(super) fn read(files: &[File]) -> Schema {
     walk.any_type("Entry", "entry.rs");
     walk.any_type("ReleasedEntry", "");
     walk.any_type("State", "");
+    walk.any_type("Snapshot", "");
     walk.any_type("OwnPart", "");
     let is_word = |text: &&str| {
         text.starts_with(char::is_alphabetic)

@@ -189,7 +189,7 @@ impl State {
                         (_, None) => {}
                     }
                 }
-                Stage::Waiting | Stage::Skipped { .. } => {}
+                Stage::Waiting | Stage::Registration { .. } | Stage::Skipped { .. } => {}
             }
         }
         jobs

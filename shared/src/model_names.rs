@@ -12,12 +12,12 @@ pub const MODEL_NAME_CHARS_MAX: usize = 60;
 /// Maximum length of an alias. No alias can thus look like the 40 digits of a commit.
 pub const ALIAS_CHARS_MAX: usize = 32;
 /// Words for the newest version: that of MLflow and W&B, and the hub's default revision.
-pub(super) const NEWEST: [&str; 2] = ["latest", "main"];
+pub(crate) const NEWEST: [&str; 2] = ["latest", "main"];
 
 /// Text that is no name, alias or reference of a model.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("{0}")]
-pub struct ModelNameError(pub(super) String);
+pub struct ModelNameError(pub(crate) String);
 
 /// Name of a registered model. The hub's clients accept it as the name of a repository.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -45,7 +45,7 @@ fn not_a_word(text: &str, noun: &str, chars_max: usize) -> ModelNameError {
 }
 
 /// Returns the digits of a text such as `2` or `v2`.
-pub(super) fn version_digits(text: &str) -> Option<&str> {
+pub(crate) fn version_digits(text: &str) -> Option<&str> {
     let digits = text.strip_prefix(['v', 'V']).unwrap_or(text);
     (!digits.is_empty() && digits.bytes().all(|it| it.is_ascii_digit())).then_some(digits)
 }
