@@ -11,7 +11,7 @@ use std::task::{Context, Poll, ready};
 use fleetune_proto::serving::{PART_BYTES, WINDOW_BYTES};
 use fleetune_proto::v1::from_server::Message;
 use fleetune_proto::v1::{self, FromServer, ToServer, to_server};
-use fleetune_shared::{Attempt, Endpoint, JobId};
+use fleetune_shared::{Attempt, JobId};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -35,8 +35,6 @@ struct Open {
     to_server: Option<mpsc::Sender<Queued>>,
     server: (JobId, Attempt),
     is_draining: bool,
-    /// Number of routes that the server has reported.
-    endpoints: u32,
     last_request: u64,
     answers: HashMap<u64, Pending>,
 }
@@ -58,12 +56,12 @@ impl std::fmt::Debug for Tunnel {
 
 impl Tunnel {
     /// Returns a tunnel, and the messages for its agent.
-    pub(crate) fn open(server: (JobId, Attempt), endpoints: u32) -> (Arc<Self>, Orders) {
+    pub(crate) fn open(server: (JobId, Attempt)) -> (Arc<Self>, Orders) {
         let (sender, receiver) = mpsc::channel(MESSAGES_WAITING_MAX);
         // The server may still send parts of the answers of an earlier tunnel.
         let last_request = uuid::Uuid::new_v4().as_u64_pair().0 >> 1;
         let (to_server, answers) = (Some(sender), HashMap::new());
-        let open = Open { to_server, server, is_draining: false, endpoints, last_request, answers };
+        let open = Open { to_server, server, is_draining: false, last_request, answers };
         let orders = ReceiverStream::new(receiver).map(|(message, _)| Ok(message));
         (Arc::new(Self(Mutex::new(open))), Box::pin(orders))
     }
@@ -75,10 +73,6 @@ impl Tunnel {
     pub(crate) fn takes_requests(&self) -> bool {
         let open = self.0.lock();
         open.to_server.is_some() && !open.is_draining
-    }
-
-    pub(crate) fn knows(&self, endpoint: Endpoint) -> bool {
-        endpoint.is_among(self.0.lock().endpoints)
     }
 
     pub(crate) fn is_idle(&self) -> bool {
@@ -245,21 +239,4 @@ pub(crate) struct Begun {
     pub(crate) first: Vec<u8>,
     /// `None` if `first` is the whole answer.
     pub(crate) rest: Option<Answer>,
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn versions_without_the_table_keep_their_two_routes() {
-        let [old, new] = [0, Endpoint::ALL.len() as u32]
-            .map(|count| Tunnel::open((JobId(1), Attempt(1)), count).0);
-        for &endpoint in Endpoint::ALL {
-            let ask = v1::Ask::to(endpoint);
-            assert!(new.knows(endpoint) && ask.endpoint() == Some(endpoint));
-            let as_read = v1::Ask { path: String::new(), ..ask };
-            assert_eq!(old.knows(endpoint), as_read.endpoint() == Some(endpoint));
-        }
-    }
 }

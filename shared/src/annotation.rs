@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-/// Members apply this limit to entries of the log, so another value needs a new level.
+/// Members apply this limit to entries of the log, so another value needs a new protocol number.
 pub const TAGS_MAX: usize = 20;
 /// Maximum length of a tag.
 pub const TAG_CHARS_MAX: usize = 64;

@@ -67,8 +67,6 @@ impl GpuKind {
             host_memory_bytes: self.host_memory_bytes,
             labels: self.labels.clone(),
             allowed_rewards: self.allowed_rewards.clone(),
-            serves: true,
-            trains_online: true,
             ..Offer::of(gpu)
         }
     }

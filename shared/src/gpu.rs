@@ -34,10 +34,10 @@ pub struct Offer {
     /// Number that agents have in common if they share that memory; `None` before version 0.4.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host_id: Option<u64>,
-    /// Whether the agent's version runs servers.
+    /// Whether the agent's version runs servers. Only JSON output shows it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub serves: bool,
-    /// Whether the agent's version runs the tasks that learn from rewards.
+    /// Whether the agent's version runs the tasks that learn from rewards. Only JSON output shows it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub trains_online: bool,
     /// Programs and hosts that the owner allows as rewards.

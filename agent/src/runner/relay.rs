@@ -20,7 +20,7 @@ use fleetune_proto::client::Client;
 use fleetune_proto::v1::serving_client::ServingClient;
 use fleetune_proto::v1::{self, FromServer, ToServer, from_server, to_server};
 use fleetune_proto::waiting::Waiting;
-use fleetune_shared::{ByteSize, Endpoint, JobSpec};
+use fleetune_shared::{ByteSize, JobSpec};
 use tokio::net::UnixStream;
 use tokio::sync::{mpsc, watch};
 use tokio::task::{AbortHandle, JoinSet};
@@ -144,8 +144,7 @@ impl Relay {
     async fn tunnel(&mut self) -> Result<(), Status> {
         let (up, outbound) = mpsc::channel(MESSAGES_WAITING_MAX);
         let closed = || Status::unavailable("the coordinator closed the tunnel");
-        let endpoints = Endpoint::ALL.len() as u32;
-        let hello = v1::TunnelHello { job: self.id.job.0, attempt: self.id.attempt.0, endpoints };
+        let hello = v1::TunnelHello { job: self.id.job.0, attempt: self.id.attempt.0 };
         up.send(FromServer::of(0, from_server::Message::Hello(hello)))
             .await
             .map_err(|_| closed())?;

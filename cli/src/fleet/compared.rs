@@ -8,13 +8,11 @@ use serde::Deserialize;
 pub(crate) struct Compared {
     #[serde(flatten)]
     pub(crate) comparison: Comparison,
-    /// Names of its metrics in the order of a table; none from an older coordinator.
-    #[serde(default)]
+    /// Names of its metrics in the order of a table.
     pub(crate) columns: Vec<String>,
-    /// The comparison's warnings with repeated ones summed up; `None` from an older coordinator.
-    pub(crate) warnings_brief: Option<Vec<String>>,
-    /// Baselines of its test scores; none from an older coordinator.
-    #[serde(default)]
+    /// The comparison's warnings with repeated ones summed up.
+    pub(crate) warnings_brief: Vec<String>,
+    /// Baselines of its test scores.
     pub(crate) test_sets: Vec<TestSet>,
 }
 

@@ -17,7 +17,7 @@ use crate::requests::baselines::test_sets;
 use crate::requests::comparison::{Request, baselines, comparison};
 use crate::requests::{Caller, Views, views};
 
-/// JSON of the reply. Released clients read only the comparison's keys.
+/// JSON of the reply.
 #[derive(Serialize)]
 struct Reply {
     #[serde(flatten)]

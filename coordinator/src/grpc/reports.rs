@@ -163,7 +163,7 @@ impl Handler {
             summary.rewards =
                 self.coordinator.read_local(move |it| it.journal.evaluations(job).rewards).await?;
             // The state breaks ties between trials by this loss. It is corrected before it enters
-            // the log, so that members of all versions rank alike.
+            // the log, so that a replay by any version ranks alike.
             if self.coordinator.state(|state| state.job(job).is_some_and(is_ranked_by_best_tasks)) {
                 let steps = self.coordinator.read_local(move |it| it.journal.steps(job)).await?;
                 let kept = ResultScores::of(summary, true, None).with_steps(&steps);

@@ -43,7 +43,7 @@ impl Serving {
             let why = format!("job {job}: attempt {attempt} is no live server of this agent");
             return Err(Error::Superseded(why));
         }
-        let (tunnel, to_server) = Tunnel::open((job, attempt), hello.endpoints);
+        let (tunnel, to_server) = Tunnel::open((job, attempt));
         coordinator.servers.attach(job, Arc::clone(&tunnel));
         spawn(async move {
             loop {

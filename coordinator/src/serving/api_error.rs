@@ -38,15 +38,6 @@ impl ApiError {
         Self::new(StatusCode::TOO_MANY_REQUESTS, "queue_full", message)
     }
 
-    /// Returns the error for a feature that the server of a model lacks.
-    pub(super) fn outdated_agent(feature: &str) -> Self {
-        let why = format!(
-            "the agent that serves this model is too old for {feature}; upgrade it, or move the \
-             server with `fleetune agent drain` (`fleetune agent list` lists the versions)"
-        );
-        Self::new(StatusCode::UNPROCESSABLE_ENTITY, "outdated_agent", why)
-    }
-
     /// Returns the error of a name that stands for no model. It repeats nothing but the client's own text,
     /// so a private job still looks like a missing one.
     pub(super) fn model_not_found(name: &str, why: impl fmt::Display) -> Self {

@@ -159,9 +159,6 @@ pub(super) async fn complete(
         }
         let (tunnel, visit) = reached?;
         let sent = record.sent(tunnel.server(), turn);
-        if !tunnel.knows(endpoint) {
-            return Err(ApiError::outdated_agent(endpoint.path()));
-        }
         // A running job may have replaced its checkpoint while the server started.
         target = Some(resolve()?).filter(|now| now.base == target.base).unwrap_or(target);
         let adapter = target.adapter.clone().map(Into::into);

@@ -92,13 +92,6 @@ impl Endpoint {
         Self::ALL.iter().copied().find(|endpoint| endpoint.path() == path)
     }
 
-    /// Returns whether a server that reports `count` routes has this one. Versions up to 0.3 report
-    /// none, and have the first two.
-    #[must_use]
-    pub fn is_among(self, count: u32) -> bool {
-        Self::ALL.iter().take(count.max(2) as usize).any(|known| *known == self)
-    }
-
     /// Explains why a path has no route.
     #[must_use]
     pub fn missing(path: &str) -> String {

@@ -13,7 +13,7 @@ use crate::main_score::MainScore;
 use crate::open_view::JobDetails;
 
 /// Number of the newest evaluations that a version keeps. Members apply this limit to entries of the
-/// log, so another value needs a new level.
+/// log, so another value needs a new protocol number.
 pub const TESTS_PER_VERSION_MAX: usize = 20;
 /// Hexadecimal digits that stand for a private value.
 const DIGEST_DIGITS: usize = 12;

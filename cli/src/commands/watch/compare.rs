@@ -189,9 +189,8 @@ impl Compare {
         }
         // A script that takes the first id must also learn that jobs are missing from the ranking.
         let notes = Output::new(Mode::Table);
-        let warnings = warnings_brief.as_ref().unwrap_or(&comparison.warnings);
         let is_short_table = matches!(export, Some((Export::Markdown | Export::Latex, _)));
-        for warning in warnings.iter().chain(omissions.iter().filter(|_| is_short_table)) {
+        for warning in warnings_brief.iter().chain(omissions.iter().filter(|_| is_short_table)) {
             let is_about = |sweep: &String| *warning == group_order_note(sweep, &comparison.metric);
             if request.sweeps.iter().any(is_about) {
                 output.aside(&sanitize_line(warning));

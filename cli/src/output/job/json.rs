@@ -14,7 +14,6 @@ use crate::output::typed_value;
 /// that has changed since still matches the list's filter.
 pub(crate) fn add_details(line: &mut Value, job: &JobDetails) {
     fill(line, details(job));
-    // The line of a released coordinator does not tell a loop from a training.
     line["job_kind"] = json!(job.extras.job_kind);
 }
 

@@ -76,7 +76,7 @@ fn sets_needed(recipe: &Recipe, inputs: &[Input]) -> usize {
 }
 
 /// Returns a slot whose files would change a run without its recipe saying so. A trainer passes over
-/// held-out rows, tasks and reward models that the recipe lacks, and released clients send such files.
+/// held-out rows, tasks and reward models that the recipe lacks.
 fn unnamed(recipe: &Recipe, inputs: &[Input], provided: &[InputSlot]) -> Option<InputSlot> {
     let has_adapter = provided.contains(&InputSlot::Adapter)
         || inputs.iter().any(|input| input.role == InputRole::Adapter);

@@ -1,5 +1,5 @@
 //! The latest timed attempts of each card. They are replicated, so the limits here belong to the
-//! level of the log. All conclusions are drawn in [`super::speed_fit`], which any version may change.
+//! protocol number. All conclusions are drawn in [`super::speed_fit`], which any version may change.
 
 use fleetune_shared::{Attempt, GpuFamily, JobId};
 use imbl::OrdMap;

@@ -335,7 +335,7 @@ impl State {
         let ended = || Refusal::sweep(name, already(phase.as_str()));
         match change {
             SweepChange::Pause | SweepChange::Resume if phase.is_final() => return Err(ended()),
-            // It begins nothing anyway. The stop of an older client pauses it first.
+            // It begins nothing anyway. Logs of releases have such pauses.
             SweepChange::Pause if is_stopped => {}
             SweepChange::Resume | SweepChange::Extend { .. } if is_stopped => {
                 return Err(Refusal::sweep(name, "was stopped".into()));

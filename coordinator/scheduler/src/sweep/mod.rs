@@ -175,7 +175,7 @@ fn recipe(file: &RecipeKeys, number: u64, values: &Values) -> Result<Recipe, Rec
     let is_population = |sweep: &&SweepFile| sweep.strategy == Some(SweepStrategy::Pbt);
     // Tells the trainer which keys may change when the trial resumes.
     let for_trainer = |sweep: &SweepFile| {
-        // Older agents cannot read `stratified`, and no trainer needs it.
+        // No trainer needs `stratified`.
         let mut sweep = SweepFile { stratified: None, ..sweep.clone() };
         for (key, _) in file.sweep_tied_keys.iter().flatten() {
             let own = SweepValues::Choice(Vec::from_iter(values.get(key).cloned()));

@@ -7,8 +7,8 @@ use fleetune_scheduler::view;
 use fleetune_shared::recipe::CheckpointingLevel;
 use fleetune_shared::view::OomRetryKind;
 use fleetune_shared::{
-    AttemptEnd, ByteSize, Device, FailureKind, Gpu, JobId, JobSpec, MergeSpec, ModelSpec, Offer,
-    Peak, PeakSource, Work,
+    AttemptEnd, ByteSize, Device, FailureKind, Gpu, JobId, JobSpec, MergeSpec, ModelSpec, Peak,
+    PeakSource, Work,
 };
 use proptest::prelude::*;
 
@@ -161,7 +161,7 @@ const GRPO: &str = "task: grpo\nrewards: [{expression: '1'}]\nmax_completion_len
 /// a time of each retry.
 fn smaller_rollouts(keys: &str) -> Vec<(usize, usize)> {
     let mut fleet = Fleet::new();
-    fleet.join_with("one", Offer { trains_online: true, ..offer(200.0) }, &[]);
+    fleet.join_with("one", offer(200.0), &[]);
     let job = fleet.submit(trains(&format!("{GRPO}{keys}")));
     fleet.settle();
     let mut seen = Vec::new();

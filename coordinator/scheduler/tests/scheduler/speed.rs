@@ -200,7 +200,7 @@ fn slow_rewards_leave_the_speed_of_their_card() {
         |name: &str| work(&format!("task: grpo\nrewards: [{{expression: '1', name: {name}}}]"));
     let mut fleet = fast_and_slow();
     for (agent, gib) in [("fast", 24.0), ("slow", 10.0)] {
-        fleet.join_with(agent, Offer { trains_online: true, ..offer(gib) }, &[]);
+        fleet.join_with(agent, offer(gib), &[]);
     }
     run_at(&mut fleet, "slow", grpo("quick"), 100, 1e3);
     run_at(&mut fleet, "fast", grpo("judged"), 10_000, 10.0);

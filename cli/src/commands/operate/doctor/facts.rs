@@ -52,7 +52,7 @@ pub(super) struct LocalAgent {
 
 pub(super) struct Fleet {
     pub(super) address: String,
-    pub(super) health: Fact<FleetHealth>,
+    pub(super) health: FleetHealth,
     /// This machine's clock before and after the request for `health`.
     pub(super) asked_ms: RangeInclusive<u64>,
     /// `None` for a coordinator without logins.

@@ -26,7 +26,6 @@ const CHECKS: [Check; 9] =
     [Coordinators, Login, Certificates, Versions, Agents, Disks, Clocks, Copies, Backup];
 const LOG_IN: &str = "run `fleetune login ADDRESS --token TOKEN` with a token from an admin";
 const TRY_AGAIN: &str = "try again when the fleet has a leader, or with a longer --timeout";
-const UPGRADE: &str = "upgrade the coordinators; see `fleetune docs upgrade#upgrade-a-fleet`";
 
 /// Returns at least one finding for each check. `only_lends` says that this machine has an agent,
 /// and that its user has chosen no fleet.
@@ -51,12 +50,9 @@ pub(super) fn judge(fleet: &Result<Fleet, NoFleet>, only_lends: bool) -> Vec<Fin
 }
 
 fn answers(fleet: &Fleet) -> Vec<Finding> {
-    let (address, health) = (&fleet.address, fleet.health.as_ref());
-    let now_ms = health.ok().and_then(|it| it.clock_ms).unwrap_or(*fleet.asked_ms.end());
-    let mut findings = match health {
-        Ok(health) => members(health, &fleet.asked_ms),
-        Err(failure) => vec![Coordinators.failed(Unchecked, failure, UPGRADE)],
-    };
+    let Fleet { address, health, .. } = fleet;
+    let now_ms = health.clock_ms.unwrap_or(*fleet.asked_ms.end());
+    let mut findings = members(health, &fleet.asked_ms);
     findings.extend(fleet.stored.as_ref().and_then(|stored| match stored {
         Ok(stored) => largest_kinds(stored),
         Err(failure) => Some(Disks.failed(Unchecked, failure, TRY_AGAIN).about("stored files")),
@@ -81,7 +77,7 @@ fn answers(fleet: &Fleet) -> Vec<Finding> {
         // The list of members is given without the leader, so it does not prove that one works.
         Err(failure) => findings.push(Agents.failed(Error, failure, TRY_AGAIN)),
     }
-    if let Some(leader) = health.ok().and_then(|it| it.view.leader()) {
+    if let Some(leader) = health.view.leader() {
         findings.extend(versions(&leader.version, fleet.agents.as_deref().unwrap_or_default()));
     }
     findings.push(match &fleet.backup {
@@ -106,11 +102,6 @@ fn members(health: &FleetHealth, asked_ms: &RangeInclusive<u64>) -> Vec<Finding>
     }];
     findings.extend(health.problems().map(problem));
     findings.extend(copies(view));
-    let Some(fleet_ms) = health.clock_ms else {
-        let why = "the coordinator is too old to report them";
-        findings.extend([Disks, Clocks].map(|check| check.found(Unchecked, why, UPGRADE)));
-        return findings;
-    };
     for (member, verdict) in health.members() {
         let mut add = |finding: Finding| findings.push(finding.about(name(member)));
         match verdict.disk_bytes_free {
@@ -122,7 +113,10 @@ fn members(health: &FleetHealth, asked_ms: &RangeInclusive<u64>) -> Vec<Finding>
             add(Clocks.blocked("no report"));
         }
     }
-    findings.push(own_clock(fleet_ms, asked_ms));
+    findings.push(match health.clock_ms {
+        Some(fleet_ms) => own_clock(fleet_ms, asked_ms),
+        None => Clocks.blocked("no report"),
+    });
     findings
 }
 

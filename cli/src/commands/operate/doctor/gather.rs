@@ -143,12 +143,10 @@ pub(super) async fn fleet(context: &Context, limit: Duration) -> Result<Fleet, N
     let before_ms = own_clock_ms();
     // A member answers this request without a leader too.
     let health = match within(limit, client.health()).await {
-        // Versions before 0.3.0 lack it.
-        Err(failure) if has_code(&failure, ErrorCode::Internal.as_str()) => Err(failure),
         Err(failure) if has_code(&failure, "timeout") => {
             return Err(no_fleet(failure.within(&client.addresses().join(", "))));
         }
-        health => Ok(health.map_err(no_fleet)?),
+        health => health.map_err(no_fleet)?,
     };
     let asked_ms = before_ms..=own_clock_ms().max(before_ms);
     let address = client.answering_address().await;
@@ -157,7 +155,7 @@ pub(super) async fn fleet(context: &Context, limit: Duration) -> Result<Fleet, N
         let verify = async { Bundle::fetch(&address, authority).await?.verify(&address).await };
         Some(within(limit, async { verify.await.map_err(bundle_failure) }).await)
     };
-    let lacks_space = health.as_ref().is_ok_and(has_disk_problem);
+    let lacks_space = has_disk_problem(&health);
     // The coordinator looks at the files of all jobs for this.
     let stored =
         async { if lacks_space { Some(within(limit, stored_bytes(&client)).await) } else { None } };
@@ -169,20 +167,17 @@ pub(super) async fn fleet(context: &Context, limit: Duration) -> Result<Fleet, N
         within(limit, client.last_backup()),
         certificate
     );
-    match (health, user) {
-        (Err(_), Err(failure)) => Err(no_fleet(failure)),
-        (health, user) => Ok(Fleet {
-            address,
-            health,
-            asked_ms,
-            user,
-            certificate,
-            agents,
-            failing_autoscalers: overview.map(|it| it.failing_autoscalers),
-            backup,
-            stored,
-        }),
-    }
+    Ok(Fleet {
+        address,
+        health,
+        asked_ms,
+        user,
+        certificate,
+        agents,
+        failing_autoscalers: overview.map(|it| it.failing_autoscalers),
+        backup,
+        stored,
+    })
 }
 
 fn has_disk_problem(health: &FleetHealth) -> bool {

@@ -52,7 +52,7 @@ fn healthy() -> Fleet {
     }
     Fleet {
         address: "https://box-1:7070".into(),
-        health: Ok(health),
+        health,
         asked_ms: NOW_MS..=NOW_MS,
         user: Ok(None),
         certificate: Some(Ok(())),
@@ -67,7 +67,7 @@ fn healthy() -> Fleet {
 }
 
 fn health(fleet: &mut Fleet) -> &mut FleetHealth {
-    fleet.health.as_mut().unwrap()
+    &mut fleet.health
 }
 
 fn agent(fleet: &mut Fleet) -> &mut AgentDetails {
@@ -109,7 +109,7 @@ fn each_fault_of_a_fleet_gives_its_own_finding() {
         (|it| health(it).view.blobs_under_replicated = 1, "Copies Warning"),
         (|it| health(it).view.members[1].blobs_missing = Some(3), "Copies Warning"),
         (|it| health(it).view.members[1].blobs_missing = None, "Copies Unchecked"),
-        (|it| health(it).clock_ms = None, "Disks Unchecked, Clocks Unchecked"),
+        (|it| health(it).clock_ms = None, "Clocks Unchecked"),
         (|it| it.asked_ms = NOW_MS - 9_000..=NOW_MS + 9_000, ""),
         // The age of the backup goes by the fleet's clock.
         (|it| it.asked_ms = 2 * NOW_MS..=2 * NOW_MS, "Clocks Warning"),

@@ -79,7 +79,7 @@ impl Plot {
             .map_err(|why| Failure::usage(&sanitize_line(&format!("--against: {why}"))))?;
         wording.warn_of_unused(output);
         let omissions = study.omissions(&compared.comparison);
-        for warning in compared.warnings_brief.iter().flatten().chain(&omissions) {
+        for warning in compared.warnings_brief.iter().chain(&omissions) {
             output.warn(&sanitize_line(warning));
         }
         let score = sanitize_line(&study.columns[0]);

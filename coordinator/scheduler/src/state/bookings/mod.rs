@@ -23,7 +23,7 @@ use crate::state::{Effect, Refusal, State};
 use booking::{Booking, BookingChange, BookingEnding, BookingGrant};
 
 /// Number of ended bookings that are kept. Members apply it to entries of the log, so another value
-/// needs a new level.
+/// needs a new protocol number.
 pub const ENDED_BOOKINGS_MAX: usize = 1_000;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

@@ -14,7 +14,7 @@ use super::model::{RegisteredModel, StoredVersion};
 use crate::state::effect::{Outcome, done};
 use crate::state::{Refusal, State};
 
-// Members apply these limits to entries of the log, so other values need a new level.
+// Members apply these limits to entries of the log, so other values need a new protocol number.
 /// Most names of models, with the names whose versions were all removed.
 pub const MODELS_MAX: usize = 10_000;
 /// Most versions of one model.

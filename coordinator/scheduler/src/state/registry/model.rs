@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::state::clone_on_write::CloneOnWrite;
 
 /// Number of a model's latest changes of aliases that are kept. Members apply this limit to entries of
-/// the log, so another value needs a new level.
+/// the log, so another value needs a new protocol number.
 pub const ALIAS_MOVES_MAX: usize = 500;
 
 /// Numbers that a model skips in a new history, since the lost part of the old one may have used them.

@@ -164,7 +164,7 @@ impl State {
         }
         let can_come =
             supply.recent_for(&request).is_some() || supply.autoscaler_for(&request).is_some();
-        // An older agent names no machine, so its failures have no date.
+        // The failures of an agent that has named no machine have no date.
         let is_undated = self.agent(last).is_some_and(|it| self.machine_id(it).is_none());
         let may_help = self.count_witnesses(job, &tried) < WITNESSES_MIN
             && self.failing_ms(job, is_undated) < OTHER_NODE_WITHIN_MS;

@@ -13,8 +13,7 @@ use fleetune_scheduler::{pipeline, sweep};
 use fleetune_shared::ending::Ending;
 use fleetune_shared::open_view::{SweepDetails, SweepExtras};
 use fleetune_shared::{
-    Artifact, ArtifactKind, FileName, JobId, Offer, PipelinePhase, PipelineView, RequestId,
-    TrainSummary,
+    Artifact, ArtifactKind, FileName, JobId, PipelinePhase, PipelineView, RequestId, TrainSummary,
 };
 
 use super::models::Models;
@@ -93,7 +92,7 @@ impl Lab {
     }
 
     pub(super) fn join(&mut self, agent: &str) {
-        self.fleet().join_with(agent, Offer { trains_online: true, ..gpu(24.0) }, &[]);
+        self.fleet().join_with(agent, gpu(24.0), &[]);
     }
 
     pub(super) fn fleet(&mut self) -> &mut Fleet {

@@ -43,8 +43,6 @@ impl Draws {
                 host_memory_bytes: Some(ByteSize(hosts[host] * GIB)),
                 labels: self.one_in(2).then(|| "lab".to_owned()).into_iter().collect(),
                 max_jobs_per_gpu: self.one_in(3).then_some(2),
-                serves: true,
-                trains_online: true,
                 ..gpu(self.pick(&[7.65, 9.64, 9.64, 19.52]))
             };
             fleet.join_with(&format!("gpu{number}"), offer, &[]);

@@ -13,7 +13,6 @@ use crate::scenario::{gpu, name, needs, of, urgent};
 const PART_AND_START: u64 = 35;
 
 fn offer(it: &mut Simulation, agent: &str, offer: Offer) {
-    let offer = Offer { trains_online: true, ..offer };
     it.fleet.apply(Command::Offer { agent: name(agent), offer }).reply.unwrap();
 }
 
@@ -175,7 +174,7 @@ fn a_server_stays_if_the_waiting_job_gets_the_gpu_of_a_worker() {
     // With two GPUs, the generation has no worker to spare.
     for gpus in [2, 3] {
         let mut it = Simulation::new(12_800, &[10.0; 3][..gpus]);
-        offer(&mut it, "gpu0", Offer { serves: true, ..gpu(10.0) });
+        offer(&mut it, "gpu0", gpu(10.0));
         let target = it.fleet.target();
         let server = it.fleet.submit(it.fleet.new_server(&target).unwrap());
         it.fleet.settle();

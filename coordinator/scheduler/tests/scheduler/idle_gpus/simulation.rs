@@ -6,7 +6,7 @@ use fleetune_scheduler::placement::idle_gpus::{Paces, next_change};
 use fleetune_scheduler::state::workers::WorkerChange;
 use fleetune_scheduler::state::{Command, Report, State};
 use fleetune_shared::generation::{PartSize, PartTotals};
-use fleetune_shared::{FileName, JobId, JobSpec, Offer, TrainSummary, Work};
+use fleetune_shared::{FileName, JobId, JobSpec, TrainSummary, Work};
 
 use crate::scenario::{Fleet, checkpoint_with, gpu, name, needs, recipe};
 
@@ -37,7 +37,7 @@ impl Simulation {
         let mut fleet = Fleet::new();
         (fleet.version, fleet.stopwatch) = (env!("CARGO_PKG_VERSION"), Some((1, 0)));
         for at in 0..speeds.len() {
-            fleet.join_with(&format!("gpu{at}"), Offer { trains_online: true, ..gpu(10.0) }, &[]);
+            fleet.join_with(&format!("gpu{at}"), gpu(10.0), &[]);
         }
         Self::on(fleet, prompts, speeds)
     }

@@ -9,8 +9,8 @@ use fleetune_scheduler::stored_bytes::stored_bytes;
 use fleetune_shared::recipe::RecipeFile;
 use fleetune_shared::stored_bytes::StoredKind;
 use fleetune_shared::{
-    ByteSize, JobId, JobSelection, JobSpec, Offer, PipelinePhase, PipelineSpec, RequestId,
-    StageNeed, StageSpec, StageWork, SweepChange, SweepInputs, SweepSpec,
+    ByteSize, JobId, JobSelection, JobSpec, PipelinePhase, PipelineSpec, RequestId, StageNeed,
+    StageSpec, StageWork, SweepChange, SweepInputs, SweepSpec,
 };
 
 use super::{ADAPTER_BYTES, BASE_BYTES, adapter, assert_refused, evaluation, file};
@@ -137,7 +137,7 @@ fn a_pipeline_keeps_the_versions_of_stages_that_wait() {
 #[test]
 fn a_server_keeps_the_files_of_its_base_and_no_version() {
     let mut fleet = two_versions();
-    fleet.join_with("one", Offer { serves: true, ..gpu(24.0) }, &[]);
+    fleet.join_with("one", gpu(24.0), &[]);
     let find = |fleet: &Fleet, name| ServedModel::find(&fleet.state, &OtherUser, name);
     let served = find(&fleet, "model:q@1").unwrap();
     assert_eq!(served.adapter, Some(adapter(1).weights.artifact()));

@@ -20,7 +20,6 @@ fn model(name: &str) -> ModelSpec {
 fn agent(card: &str, host_gib: u64) -> Offer {
     Offer {
         host_memory_bytes: Some(ByteSize(host_gib << 30)),
-        trains_online: true,
         ..Offer::of(known_gpu(card).unwrap())
     }
 }
@@ -151,7 +150,7 @@ fn a_label_or_a_permission_that_no_agent_has_yet_is_named() {
 /// Returns the names of the GPUs on which a dry run would start a recipe.
 fn takers_in_dry_run(offers: &[Offer], model: &ModelSpec, recipe: &Recipe) -> Vec<String> {
     let (mut state, liveness) = state_of(offers.iter().cloned());
-    // A leader of the present level times its entries.
+    // A leader times its entries.
     let entry = state.decide(Command::Clock { now_ms: 0 }).timed(Some(ClockReading::new(1, 0, 0)));
     state.apply_entry(entry).reply.unwrap();
     let work = Work::Train { recipe: Box::new(recipe.clone()) };

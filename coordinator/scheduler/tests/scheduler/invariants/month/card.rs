@@ -95,12 +95,7 @@ impl Card {
             true => Availability::Owner { activity: OwnerActivity::Input, available_at_ms: None },
             false => Availability::Available,
         };
-        Offer {
-            availability,
-            trains_online: true,
-            labels: [BOOKABLE_LABEL.to_owned()].into(),
-            ..gpu(self.gib)
-        }
+        Offer { availability, labels: [BOOKABLE_LABEL.to_owned()].into(), ..gpu(self.gib) }
     }
 
     pub(super) fn start(&mut self, job: &Job, drawn: DrawnJob, now_ms: u64) {

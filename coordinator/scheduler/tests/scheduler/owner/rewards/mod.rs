@@ -21,7 +21,7 @@ fn allowing(gib: f64, commands: &[&str], hosts: &[&str]) -> Offer {
         hosts: hosts.iter().map(|text| text.parse().unwrap()).collect(),
         python: false,
     };
-    Offer { trains_online: true, allowed_rewards, ..offer(gib) }
+    Offer { allowed_rewards, ..offer(gib) }
 }
 
 #[test]

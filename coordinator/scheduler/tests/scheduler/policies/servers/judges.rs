@@ -9,8 +9,7 @@ use fleetune_shared::demand::Announcement;
 use fleetune_shared::{JobId, JobSpec, Offer, SweepSpec};
 use serde_json::json;
 
-use super::serving_gpu;
-use crate::scenario::{Fleet, asks, name, needs, of};
+use crate::scenario::{Fleet, asks, gpu, name, needs, of};
 use crate::supply::{announce, up_to};
 
 const JUDGED: &str = "test_split_size: 2\nscorers: [{judge: {model: 'job:1', rubric: Good}}]";
@@ -20,7 +19,7 @@ impl Fleet {
     fn reading_judges() -> Self {
         let mut fleet = Self::new();
         fleet.version = "0.5.0";
-        fleet.join_with("one", serving_gpu(24.0), &[]);
+        fleet.join_with("one", gpu(24.0), &[]);
         fleet
     }
 
@@ -46,7 +45,7 @@ fn a_job_waits_for_its_judge_only_if_another_can_free_a_gpu() {
         let judge = fleet.target();
         let job = fleet.place_now(JobSpec { priority, ..asks(1.0, JUDGED) });
         assert!(fleet.lack(job, &judge).unwrap().contains("--max-jobs-per-gpu"));
-        fleet.join_with("second", serving_gpu(24.0), &[]);
+        fleet.join_with("second", gpu(24.0), &[]);
         assert_eq!(fleet.lack(job, &judge), None);
         fleet.place_now(asks(1.0, neighbour));
         let why = fleet.lack(job, &judge);
@@ -60,7 +59,7 @@ fn a_job_does_not_wait_for_an_idle_gpu_that_cannot_hold_its_judge() {
     let mut fleet = Fleet::reading_judges();
     let judge = fleet.target();
     let job = fleet.place_now(asks(1.0, JUDGED));
-    fleet.join_with("tiny", serving_gpu(1.5), &[]);
+    fleet.join_with("tiny", gpu(1.5), &[]);
     assert!(fleet.lack(job, &judge).unwrap().contains("each is held"));
 }
 
@@ -68,7 +67,7 @@ fn a_job_does_not_wait_for_an_idle_gpu_that_cannot_hold_its_judge() {
 fn a_job_does_not_wait_for_one_that_waits_for_a_judge_too() {
     let mut fleet = Fleet::reading_judges();
     let judge = fleet.target();
-    fleet.join_with("second", serving_gpu(24.0), &[]);
+    fleet.join_with("second", gpu(24.0), &[]);
     let [first, second] = ["", ""].map(|keys| fleet.place_now(asks(1.0, keys)));
     assert_eq!(fleet.lack(second, &judge), None);
     let asked = [(first, "job:1".to_owned())];
@@ -83,7 +82,7 @@ fn the_judge_of_a_running_job_keeps_its_gpu_in_a_pause() {
         let mut fleet = Fleet::reading_judges();
         let judge = fleet.target();
         let server = fleet.serve(&judge);
-        fleet.join_with("second", serving_gpu(24.0), &[]);
+        fleet.join_with("second", gpu(24.0), &[]);
         fleet.place_now(asks(1.0, keys));
         let waiting = fleet.submit(needs(1.0));
         fleet.now_ms += 10_000;
@@ -97,7 +96,7 @@ fn a_submission_warns_if_it_can_take_every_gpu_from_its_judge() {
     let jobs = [asks(1.0, JUDGED)];
     assert!(judge_warning(&fleet.state, &jobs, None).unwrap().contains("one job at a time"));
     assert_eq!(judge_warning(&fleet.state, &[needs(1.0)], None), None);
-    fleet.join_with("second", serving_gpu(24.0), &[]);
+    fleet.join_with("second", gpu(24.0), &[]);
     assert_eq!(judge_warning(&fleet.state, &jobs, None), None);
     for (concurrent, warns) in [(None, true), (Some(2), true), (Some(1), false)] {
         let sweep = json!({"parameters": {"seed": [1, 2, 3]}, "max_concurrent": concurrent});
@@ -112,12 +111,12 @@ fn a_submission_warns_if_it_can_take_every_gpu_from_its_judge() {
 fn a_submission_warns_if_the_only_gpu_for_its_judge_takes_no_jobs() {
     let mut fleet = Fleet::reading_judges();
     let warning = |fleet: &Fleet| judge_warning(&fleet.state, &[asks(1.0, JUDGED)], None);
-    fleet.join_with("second", serving_gpu(24.0), &[]);
+    fleet.join_with("second", gpu(24.0), &[]);
     fleet.apply(Command::AgentLost { agent: name("second"), now_ms: fleet.now_ms });
     let text = warning(&fleet).unwrap();
     assert!(text.contains("one job at a time while `second` is offline"), "{text}");
     assert!(text.contains("after the judge's `timeout`"), "{text}");
-    fleet.join_with("second", serving_gpu(24.0), &[]);
+    fleet.join_with("second", gpu(24.0), &[]);
     assert_eq!(warning(&fleet), None);
     fleet.protocol = None;
     fleet.join_with("second", serving_gpu(24.0), &[]);
@@ -136,7 +135,7 @@ fn a_job_waits_for_its_judge_if_an_autoscaler_may_add_an_allocation() {
     let mut fleet = Fleet::new();
     fleet.version = "0.5.0";
     let labels = ["allocation:fleetune-auto-0123abcd".to_owned()].into();
-    fleet.join_with("one", Offer { labels, ..serving_gpu(24.0) }, &[]);
+    fleet.join_with("one", Offer { labels, ..gpu(24.0) }, &[]);
     let judge = fleet.target();
     let job = fleet.place_now(asks(1.0, JUDGED));
     for (max, is_failing, waits) in [(1, false, false), (2, false, true), (2, true, false)] {
@@ -151,7 +150,7 @@ fn an_allocation_counts_once_for_all_autoscalers_of_its_name() {
     let mut fleet = Fleet::new();
     for agent in ["first-gpu", "second-gpu"] {
         let labels = ["allocation:fleetune-auto-0123abcd".to_owned()].into();
-        fleet.join_with(agent, Offer { labels, ..serving_gpu(24.0) }, &[]);
+        fleet.join_with(agent, Offer { labels, ..gpu(24.0) }, &[]);
     }
     announce(&mut fleet, up_to(1));
     let of_bob = announced(&fleet.state, "bob", up_to(1)).unwrap();

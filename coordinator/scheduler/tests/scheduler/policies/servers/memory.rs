@@ -18,7 +18,7 @@ impl Fleet {
 
 #[test]
 fn a_server_alone_on_its_gpu_has_the_sizes_of_serve_within_its_reservation() {
-    let mut fleet = Fleet::of_one(serving_gpu(24.0));
+    let mut fleet = Fleet::of_one(gpu(24.0));
     let target = fleet.target();
     let server = fleet.serve(&target);
     let (limits, mut sizing) = (fleet.limits(server), ServerSizing::default());
@@ -30,7 +30,7 @@ fn a_server_alone_on_its_gpu_has_the_sizes_of_serve_within_its_reservation() {
 
 #[test]
 fn a_servers_cache_leaves_room_for_the_owner() {
-    let mut offer = serving_gpu(24.0);
+    let mut offer = gpu(24.0);
     offer.gpu.compute_capability = Some((8, 6));
     let total = offer.gpu.vram_bytes_total;
     let mut fleet = Fleet::of_one(offer);
@@ -43,9 +43,9 @@ fn a_servers_cache_leaves_room_for_the_owner() {
 
 #[test]
 fn a_server_takes_no_larger_gpu_for_its_cache() {
-    let mut fleet = Fleet::of_one(serving_gpu(48.0));
+    let mut fleet = Fleet::of_one(gpu(48.0));
     let target = fleet.target();
-    fleet.join_with("two", serving_gpu(10.0), &[]);
+    fleet.join_with("two", gpu(10.0), &[]);
     let server = fleet.serve(&target);
     assert_eq!(fleet.place(server), Some("two"));
     assert!(fleet.limits(server).cache_tokens > 64 * 1024);
@@ -53,7 +53,7 @@ fn a_server_takes_no_larger_gpu_for_its_cache() {
 
 #[test]
 fn a_server_leaves_memory_on_a_shared_gpu_and_on_a_cpu() {
-    let mut fleet = Fleet::of_one(Offer { max_jobs_per_gpu: Some(3), ..serving_gpu(24.0) });
+    let mut fleet = Fleet::of_one(Offer { max_jobs_per_gpu: Some(3), ..gpu(24.0) });
     let target = fleet.target();
     let server = fleet.serve(&target);
     assert_eq!(fleet.limits(server).cache_tokens, 64 * 1040);
@@ -64,9 +64,9 @@ fn a_server_leaves_memory_on_a_shared_gpu_and_on_a_cpu() {
     fleet.settle();
     assert_eq!(fleet.place(job), Some("one"));
 
-    let mut fleet = Fleet::of_one(Offer { serves: true, ..offer(64.0) });
+    let mut fleet = Fleet::of_one(offer(64.0));
     assert_eq!(cache(&fleet), 8192);
-    fleet.join_with("two", serving_gpu(24.0), &[]);
+    fleet.join_with("two", gpu(24.0), &[]);
     fleet.submit(needs(1.0));
     fleet.settle();
     assert_eq!(cache(&fleet), 8192, "only the CPU is free");
@@ -74,13 +74,13 @@ fn a_server_leaves_memory_on_a_shared_gpu_and_on_a_cpu() {
 
 #[test]
 fn a_waiting_server_grows_for_the_smallest_gpu_that_may_become_free() {
-    let mut fleet = Fleet::of_one(serving_gpu(24.0));
+    let mut fleet = Fleet::of_one(gpu(24.0));
     let target = fleet.target();
     fleet.submit(needs(1.0));
     fleet.settle();
     let large = fleet.submit(fleet.new_server(&target).unwrap());
     assert_eq!(fleet.ending(large, 0), None);
-    fleet.join_with("two", serving_gpu(10.0), &[]);
+    fleet.join_with("two", gpu(10.0), &[]);
     let job = fleet.submit(needs(1.0));
     fleet.settle();
     assert_eq!((fleet.place(job), fleet.ending(large, 0)), (Some("two"), Some(Ending::Oversized)));
@@ -114,7 +114,7 @@ fn an_evaluation_gets_spare_memory_and_its_peak_raises_no_estimate() {
 
 #[test]
 fn a_grown_server_gives_its_cache_up_for_a_later_job() {
-    let offer = Offer { max_jobs_per_gpu: Some(2), ..serving_gpu(24.0) };
+    let offer = Offer { max_jobs_per_gpu: Some(2), ..gpu(24.0) };
     let mut fleet = Fleet::of_one(offer.clone());
     let target = fleet.target();
     let grown = fleet.serve(&target);
@@ -133,7 +133,7 @@ fn a_grown_server_gives_its_cache_up_for_a_later_job() {
 fn a_server_stays_while_the_waiting_job_lacks_host_memory() {
     // The machine has memory for one job with a paged optimizer.
     let (host_id, host_memory_bytes) = (Some(1), Some(ByteSize(4 * GIB)));
-    let offer = Offer { host_id, host_memory_bytes, ..serving_gpu(24.0) };
+    let offer = Offer { host_id, host_memory_bytes, ..gpu(24.0) };
     let mut fleet = Fleet::of_one(offer.clone());
     let target = fleet.target();
     let server = fleet.serve(&target);

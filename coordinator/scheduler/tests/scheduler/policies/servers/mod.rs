@@ -43,10 +43,6 @@ fn adapter(blob: u8, bytes: u64) -> Artifact {
     Artifact { kind: ArtifactKind::Adapter, step: 1, files: vec![file(blob, bytes)] }
 }
 
-fn serving_gpu(gib: f64) -> Offer {
-    Offer { serves: true, ..gpu(gib) }
-}
-
 impl Fleet {
     fn of_one(offer: Offer) -> Self {
         let mut fleet = Self::new();
@@ -89,7 +85,7 @@ impl Fleet {
 
 #[test]
 fn the_results_of_others_are_as_unknown_as_those_that_do_not_exist() {
-    let mut fleet = Fleet::of_one(serving_gpu(24.0));
+    let mut fleet = Fleet::of_one(gpu(24.0));
     fleet.train("ann", "", adapter(2, 1));
     fleet.train("bob", "", adapter(3, 1));
     let job_of = |fleet: &Fleet, name| Ok(serving::resolve(&fleet.state, &User("ann"), name)?.job);
@@ -112,7 +108,7 @@ fn the_results_of_others_are_as_unknown_as_those_that_do_not_exist() {
 
 #[test]
 fn adapters_share_a_server_if_their_base_is_stored_alike_and_they_fit() {
-    let mut fleet = Fleet::of_one(serving_gpu(24.0));
+    let mut fleet = Fleet::of_one(gpu(24.0));
     let whole = Artifact { kind: ArtifactKind::Model, ..adapter(5, GIB) };
     let others = [
         (fleet.train("bob", "r: 64", adapter(3, 1 << 26)), true),
@@ -135,7 +131,7 @@ fn adapters_share_a_server_if_their_base_is_stored_alike_and_they_fit() {
 
 #[test]
 fn a_name_follows_the_checkpoint_of_a_job_and_outlives_its_cancellation() {
-    let mut fleet = Fleet::of_one(serving_gpu(24.0));
+    let mut fleet = Fleet::of_one(gpu(24.0));
     let target = fleet.target();
     let job = fleet.submit(fleet.job(target.job).spec.to_spec());
     fleet.settle();
@@ -160,7 +156,7 @@ fn a_name_follows_the_checkpoint_of_a_job_and_outlives_its_cancellation() {
 #[ignore = "slow"]
 fn a_server_shrinks_before_it_is_refused() {
     let sizes = |gib| {
-        let mut fleet = Fleet::of_one(serving_gpu(gib));
+        let mut fleet = Fleet::of_one(gpu(gib));
         let target = fleet.target();
         fleet.new_server(&target).map(|spec| *spec.server().unwrap())
     };
@@ -175,7 +171,7 @@ fn a_server_shrinks_before_it_is_refused() {
 
 #[test]
 fn a_server_leaves_when_it_is_idle_and_sooner_for_a_waiting_job() {
-    let mut fleet = Fleet::of_one(serving_gpu(24.0));
+    let mut fleet = Fleet::of_one(gpu(24.0));
     let target = fleet.target();
     let server = fleet.serve(&target);
     assert_eq!(fleet.ending(server, IDLE_MS), None, "it has only just loaded");
@@ -198,7 +194,7 @@ fn a_server_leaves_when_it_is_idle_and_sooner_for_a_waiting_job() {
 
 #[test]
 fn a_server_leaves_for_a_booking_as_for_a_job_if_that_frees_the_gpu() {
-    let offer = Offer { max_jobs_per_gpu: Some(2), ..serving_gpu(48.0) };
+    let offer = Offer { max_jobs_per_gpu: Some(2), ..gpu(48.0) };
     let mut fleet = Fleet::of_one(bookable(offer));
     let target = fleet.target();
     let beside = fleet.submit(needs(1.0));
@@ -218,7 +214,7 @@ fn a_server_leaves_for_a_booking_as_for_a_job_if_that_frees_the_gpu() {
 
 #[test]
 fn a_server_has_no_limits_and_stays_for_a_job_beyond_its_users() {
-    let mut fleet = Fleet::of_one(serving_gpu(20.0));
+    let mut fleet = Fleet::of_one(gpu(20.0));
     let target = fleet.target();
     fleet.limit(None, Limits { gpus_max: Some(0), job_ms_max: Some(1_000), priority_max: None });
     let waiting = fleet.submit(needs(1.0));
@@ -233,7 +229,7 @@ fn a_server_has_no_limits_and_stays_for_a_job_beyond_its_users() {
 
 #[test]
 fn a_server_stays_if_its_gpu_would_not_help_the_waiting_job() {
-    let mut fleet = Fleet::of_one(serving_gpu(8.0));
+    let mut fleet = Fleet::of_one(gpu(8.0));
     let target = fleet.target();
     let server = fleet.serve(&target);
     fleet.join_with("two", gpu(24.0), &[]);
@@ -246,13 +242,13 @@ fn a_server_stays_if_its_gpu_would_not_help_the_waiting_job() {
 
 #[test]
 fn a_server_that_loses_its_gpu_is_replaced_by_one_that_fits_another() {
-    let mut fleet = Fleet::of_one(serving_gpu(24.0));
+    let mut fleet = Fleet::of_one(gpu(24.0));
     let target = fleet.target();
     let server = fleet.serve(&target);
     fleet.apply(Command::Pause { agent: name("one"), paused: true });
     fleet.release(server);
     assert_eq!(fleet.ending(server, 0), None);
-    fleet.join_with("two", serving_gpu(5.0), &[]);
+    fleet.join_with("two", gpu(5.0), &[]);
     assert_eq!(fleet.ending(server, 0), Some(Ending::Oversized));
     fleet.apply(Command::Cancel { job: server, now_ms: fleet.now_ms });
     let smaller = fleet.serve(&target);
@@ -261,7 +257,7 @@ fn a_server_that_loses_its_gpu_is_replaced_by_one_that_fits_another() {
 
 #[test]
 fn an_ended_server_keeps_no_file_teaches_no_correction_and_is_nobodys_last_job() {
-    let mut fleet = Fleet::of_one(serving_gpu(24.0));
+    let mut fleet = Fleet::of_one(gpu(24.0));
     let target = fleet.target();
     let server = fleet.serve(&target);
     let peak = Some(Peak { bytes: ByteSize(20 * GIB), source: PeakSource::Trainer });
@@ -279,7 +275,7 @@ fn an_ended_server_keeps_no_file_teaches_no_correction_and_is_nobodys_last_job()
 
 #[test]
 fn a_server_stays_for_a_job_that_could_not_start_in_its_place() {
-    let mut fleet = Fleet::of_one(Offer { max_jobs_per_gpu: Some(2), ..serving_gpu(24.0) });
+    let mut fleet = Fleet::of_one(Offer { max_jobs_per_gpu: Some(2), ..gpu(24.0) });
     let target = fleet.target();
     fleet.submit(asks(1.0, "anti_affinity: x"));
     let server = fleet.serve(&target);
