@@ -11,7 +11,7 @@ use fleetune_shared::{
 };
 use serde_json::json;
 
-use crate::scenario::{Fleet, checkpoint_with, name, needs, phase, pipeline_commands};
+use crate::scenario::{Fleet, checkpoint_with, name, needs, phase};
 
 const WITH_BEST: &str = "adapter_config.json best-2.report.json best-2.w report.json state.json w";
 
@@ -152,8 +152,8 @@ fn a_stage_passes_on_the_weights_of_a_users_stop_but_not_those_of_a_limit() {
         let spec = Box::new(PipelineSpec { name: "p".into(), user: String::new(), stages });
         fleet.apply(Command::StartPipeline { request: RequestId("p".into()), spec, now_ms: 1_000 });
         let advance = |fleet: &mut Fleet| {
-            for command in pipeline_commands(&fleet.state, fleet.now_ms) {
-                fleet.apply(command).reply.unwrap();
+            for step in pipeline::steps(&fleet.state, fleet.now_ms) {
+                fleet.apply_now(step).reply.unwrap();
             }
             fleet.settle();
         };
