@@ -76,7 +76,7 @@ impl Coordinator {
         let files = spec.inputs.iter().map(|input| input.file.clone()).collect();
         let request = RequestId(uuid::Uuid::new_v4().to_string());
         let command = Command::Submit { request, specs: vec![spec], now_ms };
-        let outcome = match self.submit(files, command, Vec::new(), None).await? {
+        let outcome = match self.submit(files, vec![command], Vec::new()).await? {
             Reply::Submitted(mut outcomes) => outcomes.pop(),
             _ => None,
         };

@@ -198,7 +198,7 @@ impl Compare {
                 notes.warn(&sanitize_line(warning));
             }
         }
-        if warnings.len() < comparison.warnings.len() && output.mode == Mode::Table {
+        if warnings_brief.len() < comparison.warnings.len() && output.mode == Mode::Table {
             output.aside("`--json` has the test of the best job against each of the next ones");
         }
         Ok(())

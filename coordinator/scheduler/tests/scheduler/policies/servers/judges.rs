@@ -119,7 +119,7 @@ fn a_submission_warns_if_the_only_gpu_for_its_judge_takes_no_jobs() {
     fleet.join_with("second", gpu(24.0), &[]);
     assert_eq!(warning(&fleet), None);
     fleet.protocol = None;
-    fleet.join_with("second", serving_gpu(24.0), &[]);
+    fleet.join_with("second", gpu(24.0), &[]);
     assert!(warning(&fleet).unwrap().contains("while `second` runs another version"));
     fleet.apply(Command::Pause { agent: name("second"), paused: true });
     assert!(warning(&fleet).unwrap().contains("while `second` is paused"));
