@@ -15,17 +15,18 @@ use fleetune_shared::{JobSpec, SweepSpec, Work};
 use super::caller::Caller;
 use super::identity::Identity;
 use crate::error::Error;
+use crate::local_admin::is_local_admin;
 use crate::security::has_had_token;
 
 /// Returns whether the caller may see the secrets of this owner. Work of a name that never had a token
-/// was submitted by an admin, or before the fleet had logins, and is the admins'.
+/// belongs to the coordinator's own account, which can read all secrets in its data folder.
 pub(super) fn are_shown(state: &State, caller: &Caller, owner: &str) -> bool {
-    let is_owner = match caller.identity() {
-        Identity::User { name, .. } => name.as_str() == owner,
-        Identity::Local => own_user() == owner,
-        Identity::Agent(_) | Identity::Member(_) | Identity::Anonymous => false,
+    let (is_owner, has_data_folder) = match caller.identity() {
+        Identity::User { name, .. } => (name.as_str() == owner, is_local_admin(name.as_str())),
+        Identity::Local => (own_user() == owner, true),
+        Identity::Agent(_) | Identity::Member(_) | Identity::Anonymous => return false,
     };
-    is_owner || (caller.is_admin() && !has_had_token(state, owner))
+    is_owner || (has_data_folder && !has_had_token(state, owner))
 }
 
 pub(super) fn hide_in_job(job: &Job, view: &mut JobView) {

@@ -139,6 +139,8 @@ fn the_owner_and_root_need_no_token_and_another_account_does() {
         let refusal = other.refusal(&format!("{line} {at}"));
         assert!(refusal.contains("fleetune token create --user NAME"), "{line}: {refusal}");
     }
+    other
+        .start(&format!("agent --device cpu --vram 1GiB --join {address}"), "token create --agent");
     assert_eq!(as_other_account(|| status(&address, "/api/jobs/1", "")), "401");
     let created = owner.json(&format!("token create --user bob {at}"));
     other.json(created["command"].as_str().unwrap().strip_prefix("fleetune ").unwrap());
@@ -233,6 +235,21 @@ fn a_token_in_the_environment_counts_only_for_its_own_coordinator() {
         json_of(&whoami.env("FLEETUNE_TOKEN", token).output().unwrap())["role"].clone()
     };
     assert_eq!([role_at(&own), role_at(&other)], ["submitter", "admin"]);
+}
+
+#[test]
+fn an_admin_does_not_see_the_secrets_of_an_owner_without_a_token() {
+    let (mut sandbox, home) = (Sandbox::new(PROGRAM), Home::new());
+    sandbox.start_agent("desk", "1GiB");
+    let at = format!("--coordinator {}", sandbox.url());
+    let hook = format!("http://{}/ZEBRA7", reserved_address());
+    home.json(&format!("submit recipe.yaml --set notify={hook} {at}"));
+    let admin = home.json(&format!("token create --user bob --role admin {at}"));
+    let mut show = home.command(&format!("job show 1 --json {at}"));
+    assert_eq!(json_of(&show.output().unwrap())["recipe"]["notify"], hook);
+    show.env("FLEETUNE_TOKEN", admin["token"].as_str().unwrap());
+    let job = json_of(&show.output().unwrap());
+    assert!(job["recipe"]["r"] == 2 && !job.to_string().contains("ZEBRA7"), "{job}");
 }
 
 #[test]
