@@ -8,7 +8,7 @@ use std::time::Duration;
 use backon::{BackoffBuilder, ExponentialBuilder};
 use fleetune_proto::allocation::{Departure, set_allocation};
 use fleetune_proto::client::agent_sites::report_site;
-use fleetune_proto::client::{Client, why_unreachable};
+use fleetune_proto::client::{Client, is_other_account, why_unreachable};
 use fleetune_proto::v1::agents_client::AgentsClient;
 use fleetune_proto::v1::coordinator_message::Message;
 use fleetune_proto::v1::{AgentMessage, CoordinatorMessage};
@@ -172,7 +172,11 @@ fn is_answer(status: &Status) -> bool {
 
 /// Returns why a stream has failed, in words for users.
 pub(crate) fn describe(status: &Status) -> String {
-    why_unreachable(status).unwrap_or_else(|| status.message().to_owned())
+    let why = why_unreachable(status).unwrap_or_else(|| status.message().to_owned());
+    if is_other_account(status) {
+        return format!("{why}; its owner admits this agent with `fleetune token create --agent`");
+    }
+    why
 }
 
 /// Returns whether a retry is useless, because the coordinator refused the agent.

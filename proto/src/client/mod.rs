@@ -95,7 +95,7 @@ pub use line_position::LinePosition;
 pub use loops::{LoopEvent, LoopStream};
 pub use remarks::Remarks;
 pub use transport::{REQUEST_ID_HEADER, SKIP_PREFLIGHT_HEADER, Transport};
-pub use unreachable::why_unreachable;
+pub use unreachable::{is_other_account, why_unreachable};
 pub use watch::{LogLine, Logs};
 
 /// A page of thousands of jobs, or agents with long lists of what they keep.

@@ -50,7 +50,8 @@ fn known_cause(status: &Status) -> Option<&'static str> {
 }
 
 /// Returns whether the port on loopback belongs to another account.
-pub(super) fn is_other_account(status: &Status) -> bool {
+#[must_use]
+pub fn is_other_account(status: &Status) -> bool {
     known_cause(status) == Some(OTHER_ACCOUNT)
 }
 

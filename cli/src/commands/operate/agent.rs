@@ -44,8 +44,8 @@ pub(crate) struct Agent {
     /// Address of the coordinator, or several with commas [default: --coordinator]
     #[arg(long, value_name = "ADDRESS")]
     join: Option<String>,
-    /// Token from `fleetune token create --agent`; needed once, if the coordinator is on another
-    /// machine
+    /// Token from `fleetune token create --agent`; needed once, if the coordinator runs on another
+    /// machine or under another account
     #[arg(long, env = "FLEETUNE_JOIN_TOKEN", hide_env_values = true)]
     token: Option<Token>,
     /// Serve cached models and data to other agents at this address, such as 0.0.0.0:7071
