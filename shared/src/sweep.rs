@@ -7,7 +7,7 @@ use fleetune_spec::recipe::RecipeKeys;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::recipe::{RecipeFile, SweepGoal, SweepStrategy};
+use crate::recipe::{SweepGoal, SweepStrategy};
 use crate::{Input, JobId, ModelSpec, RewardModelName};
 
 /// Specification of a sweep, as submitted by a user.
@@ -18,9 +18,9 @@ pub struct SweepSpec {
     /// User for fair-share scheduling; empty if unknown.
     #[serde(default)]
     pub user: String,
-    /// Recipe with its `sweep`. A key that came after version 0.4.0 is a parameter with one value.
-    #[serde(deserialize_with = "RecipeFile::deserialize_nested")]
-    pub recipe: RecipeFile,
+    /// Recipe with its `sweep`.
+    #[serde(deserialize_with = "crate::recipe::stored::keys::deserialize")]
+    pub recipe: RecipeKeys,
     /// Input files. A sweep over keys that name files has an entry for each combination of them.
     pub inputs: Vec<SweepInputs>,
     /// Device that decides the data type of trials without one. The coordinator sets it.
@@ -28,10 +28,10 @@ pub struct SweepSpec {
     pub dtype_for: Option<crate::Device>,
 }
 
-/// Returns the recipe of a sweep with all its keys. [`RecipeKeys::to_released`] is the inverse.
+/// Returns a copy of the recipe of a sweep.
 #[must_use]
 pub fn recipe_of_sweep(spec: &SweepSpec) -> RecipeKeys {
-    RecipeKeys::from_released(&spec.recipe)
+    spec.recipe.clone()
 }
 
 /// Input files of the trials with certain values.
@@ -243,7 +243,7 @@ mod tests {
         let spec = SweepSpec {
             name: "s".into(),
             user: String::new(),
-            recipe: RecipeFile::read(text).unwrap(),
+            recipe: RecipeKeys::read(text).unwrap(),
             inputs: Vec::new(),
             dtype_for: None,
         };

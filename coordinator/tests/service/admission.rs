@@ -87,7 +87,7 @@ async fn a_job_that_would_not_run_as_its_recipe_says_is_refused_on_every_route()
         let job = variant(&plain, keys, more.as_slice());
         let mut trials = Box::new(sweep(&job, "sweep: {parameters: {r: [2, 4]}}"));
         let search = trials.recipe.sweep.take();
-        trials.recipe = job.recipe().unwrap().keys().to_released_lossy();
+        trials.recipe = job.recipe().unwrap().keys().clone();
         trials.recipe.sweep = search;
         for submission in [
             Submission::Jobs(vec![plain.clone(), job.clone()]),

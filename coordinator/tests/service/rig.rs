@@ -11,7 +11,7 @@ use fleetune_coordinator::{PreflightRunner, ServeError, Settings};
 use fleetune_proto::client::Outcome;
 use fleetune_proto::{Client, ClientError, Login};
 use fleetune_shared::job::training_job;
-use fleetune_shared::recipe::{RecipeFile, RecipeKeys};
+use fleetune_shared::recipe::RecipeKeys;
 use fleetune_shared::{
     Artifact, ArtifactFile, ArtifactKind, ByteSize, FileName, Input, InputRole, JobId, JobSpec,
     ModelSpec, Recipe, RequestId, SweepInputs, SweepSpec, Work,
@@ -227,7 +227,7 @@ pub(crate) fn sweep(job: &JobSpec, keys: &str) -> SweepSpec {
     SweepSpec {
         name: "sweep".into(),
         user: String::new(),
-        recipe: RecipeFile::read(&recipe).unwrap(),
+        recipe: RecipeKeys::read(&recipe).unwrap(),
         inputs: vec![SweepInputs { values: Default::default(), files, model }],
         dtype_for: None,
     }

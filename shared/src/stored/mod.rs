@@ -41,17 +41,17 @@ pub(crate) mod measured_batch {
 #[cfg(test)]
 mod tests {
     use crate::Recipe;
-    use crate::recipe::{RecipeFile, schema};
+    use crate::recipe::{RecipeKeys, schema};
 
     #[test]
     fn every_reader_of_recipes_accepts_card() {
         let text = r#"{"model_name_or_path": "m", "dataset_name": "d", "card": "A"}"#;
-        let file = RecipeFile::read(text).unwrap();
+        let file = RecipeKeys::read(text).unwrap();
         assert_eq!(file.gpu.as_deref(), Some("A"));
-        assert_eq!(serde_json::from_str::<RecipeFile>(text).unwrap(), file);
-        assert_eq!(serde_json::from_str::<Recipe>(text).unwrap().keys().to_released_lossy(), file);
+        assert_eq!(serde_json::from_str::<RecipeKeys>(text).unwrap(), file);
+        assert_eq!(*serde_json::from_str::<Recipe>(text).unwrap().keys(), file);
         assert!(schema()["properties"].get("card").is_none());
-        assert_eq!(RecipeFile::read("gpu: A\ncard: B").unwrap().gpu.as_deref(), Some("B"));
+        assert_eq!(RecipeKeys::read("gpu: A\ncard: B").unwrap().gpu.as_deref(), Some("B"));
 
         // Releases up to 0.8.0 printed both names.
         let both = r#"{"model_name_or_path": "m", "dataset_name": "d", "card": "A", "gpu": "B"}"#;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use fleetune_scheduler::placement::moves::Plan;
 use fleetune_scheduler::state::{Command, Effect, Report};
 use fleetune_scheduler::sweep;
-use fleetune_shared::recipe::RecipeFile;
+use fleetune_shared::recipe::RecipeKeys;
 use fleetune_shared::{
     Artifact, ArtifactFile, ArtifactKind, BlobHash, ByteSize, Input, InputRole, JobId, RequestId,
     SweepInputs, SweepSpec, TrainSummary,
@@ -63,7 +63,7 @@ fn sweep_spec(name: &str, strategy: &str, trials: usize, steps: u64) -> SweepSpe
     SweepSpec {
         name: name.into(),
         user: "one".into(),
-        recipe: RecipeFile::read(&text).expect("a valid recipe"),
+        recipe: RecipeKeys::read(&text).expect("a valid recipe"),
         inputs: vec![SweepInputs { values: Default::default(), files, model: model() }],
         dtype_for: None,
     }

@@ -173,8 +173,7 @@ impl<'a> Starter<'a, '_> {
         let (keys, sets) = (recipe_of_sweep(&spec), spec.inputs.iter());
         let visions = Vec::from_iter(sets.map(|one| tower_of(&provided.generators, &one.model)));
         if keys.vision.is_none() && visions.iter().any(Option::is_some) {
-            let recipe = keys.with_visions(visions).to_released().map_err(|it| it.to_string())?;
-            spec = SweepSpec { recipe, ..spec };
+            spec = SweepSpec { recipe: keys.with_visions(visions), ..spec };
         }
         Ok(spec)
     }

@@ -114,7 +114,6 @@ pub fn add_values(
     // These keys go with the inputs of `wider`, which name a reward model as its recipe does.
     (recipe.vision, recipe.sweep_visions, recipe.rewards) =
         (new.vision, new.sweep_visions, new.rewards);
-    let recipe = recipe.to_released().map_err(|error| refused(error.to_string()))?;
     let spec = Box::new(SweepSpec { recipe, inputs: wider.inputs, ..sweep.spec.clone() });
     let operation = SweepOperation::AddValues { spec, best: state.best_trial(sweep) };
     Ok((Command::SweepControl(operation), added))

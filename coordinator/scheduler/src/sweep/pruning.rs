@@ -3,12 +3,11 @@
 //! A score on completions often falls before it rises: a model first loses the answers of its base,
 //! and then learns new ones. At an early rung, such a score prefers the trials that learned least.
 
+use fleetune_shared::StageWork;
 use fleetune_shared::recipe::keys::{Fact, Key};
 use fleetune_shared::recipe::{
     FinetuningTask, RecipeError, RecipeKeys, SweepGoal, SweepStrategy, is_task_metric,
 };
-use fleetune_shared::sweep::recipe_of_sweep;
-use fleetune_shared::{StageWork, SweepSpec};
 
 use super::search::Search;
 use super::stopped::results_for_pruning;
@@ -21,31 +20,30 @@ const ROUNDING: f64 = 1e-9;
 /// without the key prunes by its metric alone.
 ///
 /// # Errors
-/// If a recipe cannot be stored with the key.
+/// None.
 pub fn set_default(command: &mut Command) -> Result<(), RecipeError> {
     match command {
-        Command::StartSweep { spec, .. } => set_default_of(spec),
+        Command::StartSweep { spec, .. } => set_default_of(&mut spec.recipe),
         Command::StartPipeline { spec, .. } => {
-            spec.stages.iter_mut().try_for_each(|stage| match &mut stage.work {
-                StageWork::Sweep { spec } => set_default_of(spec),
-                StageWork::Job { .. } | StageWork::Register { .. } => Ok(()),
-            })
+            for stage in &mut spec.stages {
+                if let StageWork::Sweep { spec } = &mut stage.work {
+                    set_default_of(&mut spec.recipe);
+                }
+            }
         }
-        _ => Ok(()),
+        _ => {}
     }
+    Ok(())
 }
 
-fn set_default_of(spec: &mut SweepSpec) -> Result<(), RecipeError> {
-    let mut file = recipe_of_sweep(spec);
+fn set_default_of(file: &mut RecipeKeys) {
     // The loss of a preference method can fall while its completions get worse.
     if file.sweep_prune_by_loss.is_none()
         && file.task.unwrap_or_default() == FinetuningTask::Sft
-        && Search::of_keys(&file).is_ok_and(|search| obstacle(&file, &search).is_none())
+        && Search::of_keys(file).is_ok_and(|search| obstacle(file, &search).is_none())
     {
         file.sweep_prune_by_loss = Some(true);
-        *spec = SweepSpec { recipe: file.to_released()?, ..spec.clone() };
     }
-    Ok(())
 }
 
 /// Refuses `sweep_prune_by_loss: true` in a sweep whose trials the loss cannot prune.

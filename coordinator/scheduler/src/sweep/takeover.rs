@@ -204,7 +204,7 @@ fn with_files_of<'a>(
     if spec.inputs.len() == own {
         return Some(spec);
     }
-    Some(SweepSpec { recipe: recipe.with_visions(visions).to_released().ok()?, ..spec })
+    Some(SweepSpec { recipe: recipe.with_visions(visions), ..spec })
 }
 
 /// Returns `spec` with the values and the size that extensions have given to `sweep`, also those of trials that have
@@ -212,7 +212,7 @@ fn with_files_of<'a>(
 fn with_values_of(sweep: &Sweep, spec: &SweepSpec) -> Option<SweepSpec> {
     let spec = with_files_of(sweep, spec, sweep.spec.inputs.iter().map(|it| &it.values))?;
     let recipe = with_search_of(recipe_of_sweep(&spec), &recipe_of_sweep(&sweep.spec));
-    Some(SweepSpec { recipe: recipe.to_released().ok()?, ..spec })
+    Some(SweepSpec { recipe, ..spec })
 }
 
 /// Returns the specification with which the latest pipeline has begun a sweep or taken it over.

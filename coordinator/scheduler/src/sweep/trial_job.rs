@@ -90,13 +90,8 @@ mod tests {
         let text = "model_name_or_path: m\ndataset_name: d\ntest_split_size: 0.1\n\
                     sweep: {parameters: {r: [4, 8, 16]}}";
         let recipe = RecipeKeys::read(text).unwrap().with_visions(visions.clone());
-        let sweep = SweepSpec {
-            name: "s".into(),
-            user: "ann".into(),
-            recipe: recipe.to_released().unwrap(),
-            inputs,
-            dtype_for: None,
-        };
+        let sweep =
+            SweepSpec { name: "s".into(), user: "ann".into(), recipe, inputs, dtype_for: None };
         let stored: SweepSpec = serde_json::from_str(&json!(sweep).to_string()).unwrap();
         for (inputs, expected) in sweep.inputs.iter().zip(&visions) {
             let values = Values::from_iter(inputs.values.clone());

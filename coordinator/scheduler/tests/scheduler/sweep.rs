@@ -45,7 +45,7 @@ pub(crate) fn spec(sweep: &str) -> SweepSpec {
     SweepSpec {
         name: "s".into(),
         user: "ann".into(),
-        recipe: recipe.to_released().expect("a storable recipe"),
+        recipe,
         inputs: vec![inputs],
         dtype_for: None,
     }

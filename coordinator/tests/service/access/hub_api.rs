@@ -1,7 +1,7 @@
 //! Read routes of the hub, as its clients use them.
 
 use fleetune_proto::v1::{self, report::Change};
-use fleetune_shared::recipe::RecipeFile;
+use fleetune_shared::recipe::RecipeKeys;
 use fleetune_shared::{
     Artifact, ArtifactFile, ArtifactKind, Input, InputRole, JobId, JobSelection, JobSpec, Recipe,
     RequestId, Role, SweepInputs, SweepSpec, TrainSummary, Work,
@@ -222,7 +222,7 @@ async fn a_sweep_stands_for_its_best_trial_so_far() {
     let recipe = "model_name_or_path: m\ndataset_name: d\nmax_length: 64\ntest_split_size: 0.1\n\
                   sweep: {parameters: {r: [2, 4]}}";
     let inputs = vec![SweepInputs { values: [].into(), files: job.inputs, model: job.model }];
-    let (name, recipe) = ("ranks".into(), RecipeFile::read(recipe).unwrap());
+    let (name, recipe) = ("ranks".into(), RecipeKeys::read(recipe).unwrap());
     let sweep = SweepSpec { name, user: String::new(), recipe, inputs, dtype_for: None };
     lab.ann.client.start_sweep(&RequestId("s".into()), sweep).await.unwrap();
     for _ in 0..2 {

@@ -7,7 +7,7 @@ use fleetune_proto::client::{REQUEST_ID_HEADER, Transport};
 use fleetune_proto::v1::access_client::AccessClient;
 use fleetune_proto::v1::fleet_client::FleetClient;
 use fleetune_proto::{Client, v1};
-use fleetune_shared::recipe::RecipeFile;
+use fleetune_shared::recipe::RecipeKeys;
 use fleetune_shared::{JobId, RequestId, SweepChange, SweepInputs, SweepSpec};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -35,7 +35,7 @@ async fn start_sweep(rig: &Rig) {
     let sweep = SweepSpec {
         name: "ranks".into(),
         user: String::new(),
-        recipe: RecipeFile::read(recipe).unwrap(),
+        recipe: RecipeKeys::read(recipe).unwrap(),
         inputs: vec![inputs],
         dtype_for: None,
     };

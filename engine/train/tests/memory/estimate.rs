@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use fleetune_model::{Model, save, spec_of};
-use fleetune_shared::recipe::{Online, RecipeFile};
+use fleetune_shared::recipe::{Online, RecipeKeys};
 use fleetune_shared::{ByteSize, Device, Estimate, Recipe, TrainOrder, TrainerEvent};
 use fleetune_test_support::{in_child_process, smollm2};
 use fleetune_train::bench::{synthetic_size, write_rows};
@@ -285,7 +285,7 @@ fn run(
         "model_name_or_path: m\ndataset_name: d\nper_device_train_batch_size: {rows}\nmax_length: {tokens}\n\
          max_steps: 1\nsave_steps: 0\n{auto}{keys}"
     );
-    let mut file = RecipeFile::read(&text).unwrap();
+    let mut file = RecipeKeys::read(&text).unwrap();
     if file.task.unwrap_or_default().is_online() {
         file.rewards.get_or_insert_with(|| vec![json!({"expression": "completion_ids | sum"})]);
     }

@@ -5,7 +5,7 @@ use fleetune_estimate::{
     changes_to_fit, known_config, longest_length, most_rows,
 };
 use fleetune_estimate::{Headroom::Comfortable, Headroom::No, Headroom::Tight};
-use fleetune_shared::recipe::RecipeFile;
+use fleetune_shared::recipe::RecipeKeys;
 use fleetune_shared::{ByteSize, Device, Gpu, KV_BLOCK_TOKENS, ModelSpec, Recipe};
 use serde_json::{Map, Value};
 
@@ -30,7 +30,7 @@ fn recipe(model: &str, keys: &str) -> Recipe {
         let (key, value) = pair.split_once('=').unwrap();
         all.insert(key.into(), serde_json::from_str(value).unwrap_or_else(|_| value.into()));
     }
-    RecipeFile::from_value(Value::Object(all)).unwrap().try_into().unwrap()
+    RecipeKeys::from_value(Value::Object(all)).unwrap().try_into().unwrap()
 }
 
 fn ours(model: &str) -> Sizer {

@@ -4,7 +4,7 @@
 use std::collections::HashMap;
 
 use fleetune_estimate::{Attention, GpuClass, Sizer, SizingSpec, TorchSetting, known_config};
-use fleetune_shared::recipe::RecipeFile;
+use fleetune_shared::recipe::RecipeKeys;
 use fleetune_shared::{ByteSize, Recipe};
 use serde_json::{Value, json};
 
@@ -73,7 +73,7 @@ impl Run {
                 set("bnb_4bit_use_double_quant", json!(kind == "nf4-dq"));
             }
         }
-        RecipeFile::from_value(keys).unwrap().try_into().unwrap()
+        RecipeKeys::from_value(keys).unwrap().try_into().unwrap()
     }
 
     fn sizer(&self) -> Sizer {

@@ -1,14 +1,12 @@
 //! Recipes as written: all keys are optional except two, and only their types are checked.
 //!
-//! The product works with [`RecipeKeys`], which grows. [`RecipeFile`] is released, and keeps the keys
-//! that it has. `docs/contributing/recipe-keys.md` says how to add a key.
+//! `docs/contributing/recipe-keys.md` says how to add a key.
 
 use indexmap::IndexMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize, de};
 use serde_json::{Map, Value};
 
-use super::declare::with_released_type;
 use super::enums::{
     CheckpointingChoice, DataFormat, Dtype, EvalStrategy, FDivergence, FinetuningTask, FourBitType,
     LabelNames, LoraBias, OneOrMany, OneOrManyLayers, OptimName, OverLength, PackingStrategy,
@@ -22,7 +20,6 @@ use super::sweep::SweepFile;
 use super::sweep_keys::TiedKey;
 use crate::vision::Vision;
 
-with_released_type! {
 /// Recipe file with one field per key. Unknown keys are refused.
 #[serde_with::skip_serializing_none]
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -89,7 +86,6 @@ pub struct RecipeKeys {
     pub test_split_size: Option<f64>,
     /// Seed with which `test_split_size` draws its rows, and the rest are mixed. With it, runs of
     /// every `seed` are measured on the same rows. Default: `seed`.
-    #[since("0.6.0")]
     pub split_seed: Option<u64>,
     /// Most rows of `eval_dataset` to use: a random sample, which is the same for every `seed`.
     pub max_eval_samples: Option<u64>,
@@ -100,15 +96,12 @@ pub struct RecipeKeys {
     /// Whether quotation marks enclose the cells of CSV and TSV files. `false` reads them as text
     /// and each line as a row, as GLUE's files need. Default: true, unless a file can be read only
     /// without quoting.
-    #[since("0.5.0")]
     pub dataset_quoting: Option<bool>,
     /// Part of a `.txt` or `.md` file that is a row, as in `datasets`. [Running text](data-formats.md#running-text)
     /// needs `document`. Default `line`, unless the file is a table or JSON.
-    #[since("0.7.0")]
     pub sample_by: Option<SampleBy>,
     /// Folder that the paths of images are relative to. It is absolute, or relative to each file of
     /// rows and not to the recipe. Default: the folder of that file.
-    #[since("0.6.0")]
     pub image_folder: Option<String>,
     /// Format of the rows. Default `auto`: detected from the columns of the first row.
     pub dataset_format: Option<DataFormat>,
@@ -126,7 +119,6 @@ pub struct RecipeKeys {
     pub system_prompt: Option<String>,
     /// Form in which a single question or a text `prompt` reaches the model. Default: that of the
     /// earlier stage, or else [that of the rows](prompts.md#prompt-styles).
-    #[since("0.5.0")]
     pub prompt_style: Option<StyleChoice>,
     /// Jinja template that makes the user's message of a row's columns, such as
     /// `"Classify: {{ text }}"`. With `dataset_format: prompt_completion` it makes plain text.
@@ -149,7 +141,6 @@ pub struct RecipeKeys {
     /// Most tokens of a prompt, with its system prompt and chat markup. In a longer one, the longest
     /// cells or user messages lose their middle, and the answer stays whole. The result saves the
     /// limit for `eval`, `generate` and later stages; 0 removes an inherited one. Default: no limit.
-    #[since("0.5.0")]
     pub shorten_prompts_to: Option<u64>,
     /// Pack rows into sequences of up to `max_length` tokens. Rows do not attend to each other.
     /// Default false.
@@ -226,7 +217,6 @@ pub struct RecipeKeys {
     pub lora_bias: Option<bool>,
     /// Whether the base stores its matrices transposed, as GPT-2 does. As in PEFT, the base decides
     /// this, whatever the key says.
-    #[since("0.7.0")]
     pub fan_in_fan_out: Option<bool>,
     /// IA³: layers of `target_modules` whose input is scaled instead of the output. Default: the
     /// last layer of the MLP, which is `down_proj`, `w2` or `output_linear`, depending on the
@@ -255,29 +245,22 @@ pub struct RecipeKeys {
     // ── images ───────────────────────────────────────────────────────────────────────────────────
     /// Give the vision tower no adapter. `false` needs LoRA. Default true, but the tower's layers of
     /// an `init_adapter` train unless this is set.
-    #[since("0.5.0")]
     pub freeze_vision_tower: Option<bool>,
     /// As `freeze_vision_tower`, for the layers between the tower and the text model.
-    #[since("0.5.0")]
     pub freeze_multi_modal_projector: Option<bool>,
     /// Qwen: fewest pixels of an image; a smaller one is enlarged. Default: the model's, or
     /// `image_max_pixels` if that is less.
-    #[since("0.5.0")]
     pub image_min_pixels: Option<u64>,
     /// Qwen and Mistral: most pixels of an image; a larger one is shrunk. For Mistral, the square root
     /// limits the longer side. Default: the model's.
-    #[since("0.5.0")]
     pub image_max_pixels: Option<u64>,
     /// Gemma 4: most tokens of an image, one of 70, 140, 280, 560 and 1120. Default: the model's.
-    #[since("0.5.0")]
     pub max_soft_tokens: Option<u64>,
     /// SmolVLM and Idefics3: show the model tiles of an image beside the overview. Default: the model's.
-    #[since("0.5.0")]
     pub do_image_splitting: Option<bool>,
     /// The model's tower and its settings, for the estimate of a job with images. Fleetune sets this
     /// key from the model's files, so leave it out.
     #[schemars(with = "Option<Map<String, Value>>")]
-    #[since("0.5.0")]
     pub vision: Option<Box<Vision>>,
 
     // ── training ─────────────────────────────────────────────────────────────────────────────────
@@ -348,14 +331,12 @@ pub struct RecipeKeys {
     /// It serves adapters in SFT, the preference methods and reward models, and `task: generate`. It has
     /// no effect on the CPU, in full fine-tuning, online RL and loops, with PiSSA and OLoRA, and on a
     /// base that stays in the blocks of a GGUF file.
-    #[since("0.7.0")]
     pub layer_offloading: Option<bool>,
     /// Multiply by the frozen linear layers in 8-bit integers while training. Default false.
     ///
     /// It is predicted to save time on GPUs from compute capability 8.0 that compute in bfloat16, and its
     /// rounding changes the gradients. It serves adapters in SFT and the offline preference methods, also
     /// on the CPU. Evaluation stays in floats. Where it has no effect, the run says so.
-    #[since("0.8.0")]
     pub int8_matmul: Option<bool>,
     /// Noise on embeddings during training, arXiv 2310.05914.
     pub neftune_noise_alpha: Option<f64>,
@@ -427,17 +408,14 @@ pub struct RecipeKeys {
     /// An entry may be a mapping with options: `{python: db.py:query, files: [shop.db], timeout: 5s}`.
     /// A call may take 30 seconds by default. Rows without their own `tools` get the schemas of the
     /// functions. The files need the permission of Python rewards. An empty list means no tools.
-    #[since("0.8.0")]
     pub tools: Option<Vec<Value>>,
     /// Python class of which each completion gets its own object, as in `env.py:Game`, or a mapping as in
     /// `tools`. Its public methods are tools, `reset` gets the row, and `get_reward` is a reward.
     ///
     /// With `get_reward`, a recipe needs no `rewards`.
     #[schemars(extend("type" = ["string", "object", "null"]))]
-    #[since("0.8.0")]
     pub environment_factory: Option<Value>,
     /// Most turns of a completion whose calls get results. Default: as many as its tokens allow.
-    #[since("0.8.0")]
     pub max_tool_calling_iterations: Option<u64>,
     /// GRPO, RLOO, `generate`: completions for each prompt. Default 8; RLOO 2; `generate` 1.
     pub num_generations: Option<u64>,
@@ -511,31 +489,26 @@ pub struct RecipeKeys {
     pub min_reward: Option<f64>,
     /// `generate` with `keep: pairs`: score the row's expected answer too, and make it `chosen` if
     /// it beats all completions. Default false.
-    #[since("0.5.0")]
     pub include_expected: Option<bool>,
     /// `generate` with `dataset_format: text`: continue only the first tokens of each text. It takes
     /// their smallest and largest number, as in `[2, 8]`.
     ///
     /// The number is drawn from a hash of the text. A prefix ends with a whole character and without
     /// white space, and replaces the text for rewards and in the output.
-    #[since("0.6.0")]
     pub prefix_tokens: Option<Vec<u64>>,
     /// `generate`: give each row the column `probability`, the model's probability of its whole
     /// completion. Default: false.
     ///
     /// It counts the token or text that ends the completion, since one label can begin another. It is
     /// the value before `temperature`, penalties and `response_format`, and is not calibrated.
-    #[since("0.7.0")]
     pub with_probability: Option<bool>,
     /// `generate`: let a job also run on all idle GPUs that can hold it. Default: false.
     ///
     /// It stays one job, and [gives those GPUs back](job-rules.md#generation-on-several-gpus) to jobs
     /// that wait.
-    #[since("0.7.0")]
     pub use_idle_gpus: Option<bool>,
     /// `generate`: the part of the prompts at which one GPU of such a job begins. Fleetune sets this
     /// key, so leave it out.
-    #[since("0.7.0")]
     pub first_part: Option<u64>,
     /// `generate`: JSON that every completion must be, as in [a request](serving.md).
     ///
@@ -671,7 +644,6 @@ pub struct RecipeKeys {
     /// evaluates before its first step, and answers ten prompts before that step and up to thirty at its
     /// end, unless it scores answers anyway. A classifier whose validation rows leave doubt also answers up
     /// to 64 training rows at its end. Default false; `init` sets it.
-    #[since("0.7.0")]
     pub check_result: Option<bool>,
     /// Rows that each evaluation also measures as `fleetune eval` does, such as questions with
     /// answers. They give `eval_acc`, `eval_acc_norm`, `eval_exact_match`, `eval_macro_f1` and
@@ -685,7 +657,6 @@ pub struct RecipeKeys {
     /// Functions that score the greedy completions of `eval_tasks`, or else of the validation set.
     /// The entries are those of `rewards`, and each gives the metric `eval_NAME`. See
     /// [scorers](evaluation.md#scorers).
-    #[since("0.5.0")]
     pub scorers: Option<Vec<Value>>,
     /// Maximum number of tokens in a completion for `eval_tasks`, `predict_with_generate` or
     /// `scorers`. Default 64, or 256 with tools. A task with rewards has `max_completion_length` as its
@@ -693,7 +664,6 @@ pub struct RecipeKeys {
     pub eval_max_new_tokens: Option<u64>,
     /// [Sample these completions](evaluation.md#sampled-completions) during training, and report
     /// their KL divergence from the initial weights. Default false, which decodes greedily.
-    #[since("0.6.0")]
     pub eval_do_sample: Option<bool>,
     /// Rows per micro-batch of an evaluation. Default 8. A pass takes fewer if they would have more
     /// tokens than a micro-batch of training can, unless that would change the loss.
@@ -728,7 +698,6 @@ pub struct RecipeKeys {
     pub user_metadata: Option<IndexMap<String, String>>,
     /// Load the model's vision tower, so that the script can send images. Default false, unless another
     /// key asks for something of the tower, such as `image_max_pixels`.
-    #[since("0.5.0")]
     pub use_images: Option<bool>,
 
     // ── sweep ────────────────────────────────────────────────────────────────────────────────────
@@ -744,7 +713,6 @@ pub struct RecipeKeys {
     ///
     /// A key grows if it lists three or more numbers and `pbt` could change it, as `learning_rate`
     /// and `weight_decay`. Other strategies than `grid` ignore this key, with a note.
-    #[since("0.6.0")]
     pub sweep_grow: Option<bool>,
     /// Train each configuration of the sweep with every `seed` that its `parameters` list, and rank
     /// these groups by their mean. Default false.
@@ -757,7 +725,6 @@ pub struct RecipeKeys {
     /// `strategy` must be `grid` or `random`, which is then the default for ranges. `max_trials`
     /// counts trials, so it must be a multiple of the number of seeds; its default is rounded up.
     /// A lost trial is not replaced, and a group that has begun is completed beyond the `budget`.
-    #[since("0.5.0")]
     pub sweep_mean_over_seeds: Option<bool>,
     /// Under `asha` and `hyperband`, prune by the validation loss where the score that ranks the
     /// sweep has no signal. Default true for `task: sft` where the key is allowed, else false.
@@ -768,7 +735,6 @@ pub struct RecipeKeys {
     ///
     /// The metric must be a scorer or a score of `eval_tasks` or `predict_with_generate`. The key is
     /// refused with `rewards`, and if a swept key changes what the loss measures.
-    #[since("0.6.0")]
     pub sweep_prune_by_loss: Option<bool>,
     /// Keys that follow another key in each trial of the sweep, such as
     /// `{lora_alpha: {follows: r, factor: 2}}`.
@@ -776,15 +742,11 @@ pub struct RecipeKeys {
     /// Both keys must take numbers, and a key that takes whole numbers gets the nearest. A tied key
     /// appears among the values of each trial, and has no importance of its own. Under `pbt` it
     /// follows each change.
-    #[since("0.5.0")]
     pub sweep_tied_keys: Option<IndexMap<String, TiedKey>>,
     /// `vision` for each set of a sweep's input files, if they differ in it. Fleetune sets this key, so
     /// leave it out.
     #[schemars(with = "Option<Vec<Value>>")]
-    #[since("0.5.0")]
     pub sweep_visions: Option<Vec<Option<Vision>>>,
-}
-pub struct RecipeFile;
 }
 
 impl RecipeKeys {
@@ -794,13 +756,23 @@ impl RecipeKeys {
     /// # Errors
     /// If the value is no recipe.
     pub(super) fn deserialize_nested<'de, D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        #[inline(never)]
-        fn from_json(mut value: Value) -> serde_json::Result<RecipeKeys> {
-            if let Value::Object(keys) = &mut value {
-                super::rename_recipe_keys(keys);
-            }
-            RecipeKeys::deserialize(&value)
+        Self::from_json(Value::deserialize(from)?).map_err(de::Error::custom)
+    }
+
+    /// Deserialises the JSON that some version has written.
+    #[inline(never)]
+    pub(super) fn from_json(mut value: Value) -> serde_json::Result<Self> {
+        if let Value::Object(keys) = &mut value {
+            super::rename_recipe_keys(keys);
         }
-        from_json(Value::deserialize(from)?).map_err(de::Error::custom)
+        Self::deserialize(&value)
+    }
+
+    /// Returns a copy, as a sweep stores it.
+    ///
+    /// # Errors
+    /// None.
+    pub fn to_released(&self) -> Result<Self, super::RecipeError> {
+        Ok(self.clone())
     }
 }

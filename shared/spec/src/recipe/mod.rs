@@ -6,14 +6,12 @@
 //!                       refused by name              combinations
 //! ```
 //!
-//! [`RecipeFile`] has one field for each key of version 0.4.0. [`Recipe`] is validated, and has later
-//! keys too. A recipe is sent as written, and the receiver validates it again. Key names and
-//! defaults are those of transformers' `TrainingArguments`, TRL's `SFTConfig` and PEFT's
-//! `LoraConfig`. Fields that differ on purpose say so.
+//! [`RecipeKeys`] has one field for each key, and [`Recipe`] is validated. A recipe is sent as
+//! written, and the receiver validates it again. Key names and defaults are those of transformers'
+//! `TrainingArguments`, TRL's `SFTConfig` and PEFT's `LoraConfig`. Fields that differ on purpose say
+//! so.
 
 pub mod asking;
-mod compat;
-mod declare;
 mod enums;
 mod error;
 pub(crate) mod file;
@@ -36,6 +34,7 @@ pub mod settings;
 pub(crate) mod slots;
 mod spelling;
 pub mod split;
+pub mod stored;
 pub(crate) mod style_choice;
 mod supported;
 mod sweep;
@@ -51,7 +50,6 @@ pub use enums::{
     StoppingStrategy, SwitchOrWord, TargetModules, TruncationMode,
 };
 pub use error::{RecipeError, advice};
-pub use file::RecipeFile;
 pub use file::RecipeKeys;
 pub use generate::response_schema;
 pub use metric::{

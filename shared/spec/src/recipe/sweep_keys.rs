@@ -1,4 +1,4 @@
-//! Values of the recipe keys that stand beside `sweep`, whose released type gets no new option.
+//! Values of the recipe keys that stand beside `sweep`.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

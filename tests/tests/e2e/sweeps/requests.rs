@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use fleetune_proto::{Client, ErrorCode};
-use fleetune_shared::recipe::RecipeFile;
+use fleetune_shared::recipe::RecipeKeys;
 use fleetune_shared::{
     ArtifactFile, BlobHash, ByteSize, Input, InputRole, ModelSpec, PipelineSpec, RequestId,
     StageSpec, StageWork, SweepInputs, SweepSpec,
@@ -40,7 +40,7 @@ async fn coordinator_refuses_a_bad_sweep_alone_and_as_a_stage() {
             files: [vec![model.clone()], vec![input.clone(); files]].concat(),
             model: ModelSpec::from_hf_config(&config).unwrap(),
         }];
-        let recipe = RecipeFile::read(&text).unwrap();
+        let recipe = RecipeKeys::read(&text).unwrap();
         let spec =
             SweepSpec { name: "s".into(), user: String::new(), recipe, inputs, dtype_for: None };
         let work = StageWork::Sweep { spec: Box::new(spec.clone()) };

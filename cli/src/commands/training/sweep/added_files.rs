@@ -46,7 +46,7 @@ pub(super) async fn with_inputs(
     let earlier = recipe_of_sweep(stored);
     let combinations = file_values(&wider)?;
     if combinations == file_values(&earlier)? {
-        return Ok(SweepSpec { recipe: wider.to_released()?, ..stored.clone() });
+        return Ok(SweepSpec { recipe: wider, ..stored.clone() });
     }
     let known = Vec::from_iter(stored.inputs.iter().enumerate().map(|(index, inputs)| {
         TrialFiles { inputs: inputs.clone(), vision: earlier.vision_of_inputs(index).cloned() }
@@ -71,7 +71,7 @@ pub(super) async fn with_inputs(
         replace_values(&mut wider, written, &files.inputs.values);
     }
     let (inputs, visions) = all.into_iter().map(|it| (it.inputs, it.vision)).unzip();
-    let recipe = wider.with_visions(visions).to_released()?;
+    let recipe = wider.with_visions(visions);
     Ok(SweepSpec { recipe, inputs, ..stored.clone() })
 }
 

@@ -105,7 +105,7 @@ pub(crate) fn specify(
         inputs.push(SweepInputs { values, files: job.inputs, model: job.model });
     }
     let name = disk.file.name.clone().unwrap_or_else(|| "sweep".into());
-    let recipe = disk.file.clone().with_visions(visions).into_stored().to_released()?;
+    let recipe = disk.file.clone().with_visions(visions).into_stored();
     Ok(SweepSpec { name, user: String::new(), recipe, inputs, dtype_for: None })
 }
 

@@ -1,7 +1,7 @@
 //! The file of a study, as the command line would submit it.
 
 use fleetune_shared::input_names::EvalFile;
-use fleetune_shared::recipe::RecipeFile;
+use fleetune_shared::recipe::RecipeKeys;
 use fleetune_shared::trial_tests::{TestTemplate, TrialTests};
 use fleetune_shared::{
     ArtifactFile, BlobHash, ByteSize, EvalSpec, Input, InputRole, JobSpec, PipelineSpec, StageNeed,
@@ -94,7 +94,7 @@ impl Study {
         } else {
             vec![common]
         };
-        let recipe = RecipeFile::read(&text).unwrap();
+        let recipe = RecipeKeys::read(&text).unwrap();
         SweepSpec { name: "search".into(), user: "ann".into(), recipe, inputs, dtype_for: None }
     }
 

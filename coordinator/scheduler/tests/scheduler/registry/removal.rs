@@ -6,7 +6,7 @@ use fleetune_scheduler::serving::Reader;
 use fleetune_scheduler::serving::model::ServedModel;
 use fleetune_scheduler::state::{Command, Job, Report};
 use fleetune_scheduler::stored_bytes::stored_bytes;
-use fleetune_shared::recipe::RecipeFile;
+use fleetune_shared::recipe::RecipeKeys;
 use fleetune_shared::stored_bytes::StoredKind;
 use fleetune_shared::{
     ByteSize, JobId, JobSelection, JobSpec, PipelinePhase, PipelineSpec, RequestId, StageNeed,
@@ -61,7 +61,7 @@ fn sweep(keys: &str, parameters: &str) -> Box<SweepSpec> {
     );
     let inputs =
         vec![SweepInputs { values: Default::default(), files: Vec::new(), model: model() }];
-    let recipe = RecipeFile::read(&text).unwrap();
+    let recipe = RecipeKeys::read(&text).unwrap();
     Box::new(SweepSpec { name: "s".into(), user: "bob".into(), recipe, inputs, dtype_for: None })
 }
 

@@ -11,7 +11,7 @@ use std::{env, fs};
 use fleetune_shared::protocol::PROTOCOL;
 
 /// Lines of releases that the module `stored` converts, each with the line that reads its data now.
-const CONVERTED: [(&str, &str); 4] = [
+const CONVERTED: [(&str, &str); 5] = [
     (
         r#"Command #tag = "command" #rename_all = "snake_case" #deny_unknown_fields"#,
         r#"Command #rename_all = "snake_case" #deny_unknown_fields"#,
@@ -24,6 +24,10 @@ const CONVERTED: [(&str, &str); 4] = [
     (
         "State.register_stages: OrdMap<String, StoredRegisterStage> #skip_serializing_if",
         "Snapshot.register_stages: BTreeMap<String, StoredRegisterStage> #default",
+    ),
+    (
+        "SweepSpec.recipe: RecipeFile #deserialize_with",
+        "SweepSpec.recipe: RecipeKeys #deserialize_with",
     ),
 ];
 

@@ -27,8 +27,6 @@ pub(super) fn files() -> Vec<File> {
         } else if path.extension().is_some_and(|extension| extension == "rs") {
             let text = fs::read_to_string(&path).unwrap();
             let lines = text.lines().take_while(|line| *line != "mod tests {");
-            // The input of this macro is read as plain items.
-            let lines = lines.filter(|line| *line != "with_released_type! {");
             let code: Vec<_> = lines.filter(|line| !line.trim_start().starts_with("//")).collect();
             let path = path.strip_prefix(root).unwrap().display().to_string();
             files.push(File { path, text: code.join("\n") });

@@ -12,10 +12,9 @@ const WRAPPERS: &str = "Option Box Vec VecDeque Vector BTreeSet OrdSet CloneOnWr
 
 /// Types that are written as another one. `S` is the parameter of `Job`, and the names of
 /// hyperparameters are lines of their own.
-const WRITTEN_AS: [(&str, &str); 5] = [
+const WRITTEN_AS: [(&str, &str); 4] = [
     ("SavedPath", "String"),
     ("Recipe", "RecipeKeys"),
-    ("RecipeFile", "RecipeKeys"),
     ("S", "JobSpec"),
     ("Hyperparameter", "String"),
 ];

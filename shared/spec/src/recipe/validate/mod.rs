@@ -193,7 +193,7 @@ impl RecipeKeys {
     }
 }
 
-/// Decodes a stored recipe as [`Recipe::accepted`] does. Input of users needs [`Recipe::read`].
+/// Decodes a stored recipe as [`RecipeKeys::into_accepted`] does. Input of users needs [`Recipe::read`].
 impl<'de> Deserialize<'de> for Recipe {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
         RecipeKeys::deserialize_nested(from)?.into_accepted().map_err(de::Error::custom)
