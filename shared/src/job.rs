@@ -104,6 +104,7 @@ pub enum Work {
     /// Run of a recipe: training, or `task: generate`.
     Train {
         /// The validated recipe.
+        #[serde(with = "fleetune_spec::recipe::stored::recipe")]
         recipe: Box<Recipe>,
     },
     /// Merge of an adapter into its base.

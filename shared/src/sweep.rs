@@ -19,7 +19,7 @@ pub struct SweepSpec {
     #[serde(default)]
     pub user: String,
     /// Recipe with its `sweep`.
-    #[serde(deserialize_with = "crate::recipe::stored::keys::deserialize")]
+    #[serde(with = "fleetune_spec::recipe::stored::keys")]
     pub recipe: RecipeKeys,
     /// Input files. A sweep over keys that name files has an entry for each combination of them.
     pub inputs: Vec<SweepInputs>,

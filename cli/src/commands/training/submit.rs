@@ -45,11 +45,14 @@ impl Submit {
         if self.resume.is_none() {
             Box::pin(fit_storage_to_fleet(context, &mut disk, false)).await?;
         }
-        let mut planned = ResolvedRecipe::new(&disk, disk.recipe()?)?;
         let mut resumed = None;
         if let Some(job) = &self.resume {
             let client = context.client()?;
             let job = resumed.insert(client.job(job.resolve_one(&client).await?).await?);
+            disk.file.keep_defaults_of(&recipe_of(job)?);
+        }
+        let mut planned = ResolvedRecipe::new(&disk, disk.recipe()?)?;
+        if let Some(job) = &resumed {
             planned = planned.resuming(&recipe_of(job)?)?.keeping_template_of(&job.inputs);
         }
         let expected = announce(context, &planned, self.args.send.dry_run).await?;

@@ -88,6 +88,9 @@ impl Train {
             });
         let begun = fleetune_train::resume::begun_run(resume_from.as_deref())?;
         disk.resumes = begun.is_some();
+        if let Some(begun) = &begun {
+            disk.file.keep_defaults_of(&begun.recipe);
+        }
         if begun.as_ref().is_some_and(|it| it.version < Some(REPLACES_SPARE_ROWS)) {
             disk.spare_rows = SpareRows::Kept;
         }

@@ -56,8 +56,9 @@ impl<'a> Searched<'a> {
         }
         let [before, after] =
             [self, later].map(|it| it.spec.inputs.first().map_or(&[][..], |it| &it.files));
+        let differing = then.differing_keys(&now);
         keys.filter(|key| {
-            is_changed(key, then.differs_in(&now, key), (&then, before), (&now, after))
+            is_changed(key, differing.contains(key.name()), (&then, before), (&now, after))
         })
         .collect()
     }

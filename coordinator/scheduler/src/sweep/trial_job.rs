@@ -73,6 +73,33 @@ mod tests {
     use super::*;
 
     #[test]
+    fn later_trials_and_their_jobs_keep_the_defaults_of_their_sweep() {
+        let config = r#"{"model_type": "llama", "hidden_size": 64, "intermediate_size": 128,
+            "num_hidden_layers": 2, "num_attention_heads": 4, "vocab_size": 100,
+            "max_position_embeddings": 128, "rms_norm_eps": 1e-5}"#;
+        let model = ModelSpec::from_hf_config(config).unwrap();
+        let inputs = [SweepInputs { values: Values::new(), files: Vec::new(), model }];
+        let of_release = json!({"name": "s", "inputs": inputs, "recipe": {
+            "model_name_or_path": "m", "dataset_name": "d", "test_split_size": 0.1,
+            "sweep": {"parameters": {"r": [4, 8], "split_seed": {"values": [3]}}},
+        }});
+        let old: SweepSpec = serde_json::from_value(of_release).unwrap();
+        assert_eq!(old.recipe.split_seed, Some(3));
+        let recipe = RecipeKeys { defaults_edition: None, ..old.recipe.clone() };
+        let new = SweepSpec { recipe, ..old.clone() };
+        for (sweep, expected) in [(old, "old"), (new, "new")] {
+            let sweep: SweepSpec = serde_json::from_value(json!(sweep)).unwrap();
+            let values = Values::from_iter([("r".to_owned(), json!(8))]);
+            let (recipe, _) = fitted(&sweep, 1, &values).unwrap();
+            let stored = json!(Work::Train { recipe: Box::new(recipe) });
+            let Work::Train { recipe } = serde_json::from_value::<Work>(stored).unwrap() else {
+                panic!("another kind of work")
+            };
+            assert_eq!(recipe.keys().default_since(2, "new", "old"), expected);
+        }
+    }
+
+    #[test]
     fn a_trial_gets_the_tower_of_its_own_inputs() {
         let set = |(name, rank, has_images): (&str, u64, bool)| {
             let [config, settings] = known_image_files(name).unwrap().map(|it| it.to_string());

@@ -32,14 +32,10 @@ pub(crate) fn format_for(split: Split) -> u32 {
     }
 }
 
-/// State with all keys of its recipe.
-pub type State = StateOf<RecipeKeys>;
-
 /// Content of `state.json`. It has no random number state, because all random numbers depend only
 /// on seed and cursor. Its fields are released; a new fact goes beside them, as the inputs do.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(rename = "State")]
-pub struct StateOf<R> {
+pub struct State {
     /// Format version of the checkpoint.
     pub format: u32,
     /// Engine version, for information only.
@@ -61,7 +57,8 @@ pub struct StateOf<R> {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unevaluated: Option<StepMetrics>,
     /// Recipe as the user wrote it, without its secrets: people share checkpoints.
-    pub recipe: R,
+    #[serde(with = "fleetune_shared::recipe::stored::keys")]
+    pub recipe: RecipeKeys,
     /// Fingerprint of the base model.
     pub model: BlobHash,
     /// BLAKE3 hash of all rows.
@@ -221,6 +218,17 @@ mod tests {
         let released = State::read(folder.path()).unwrap();
         state.check_resumes(&released, folder.path(), None).unwrap();
         assert!(!format!("{state:?}{released:?}").contains("secret"));
+    }
+
+    #[test]
+    fn a_checkpoint_keeps_the_defaults_of_its_time() {
+        let mut stored = serde_json::json!(test_state(1));
+        assert_eq!(stored["recipe"]["defaults_edition"], 2);
+        stored["recipe"].as_object_mut().unwrap().shift_remove("defaults_edition");
+        let released: State = serde_json::from_value(stored).unwrap();
+        assert_eq!(released.recipe.default_since(2, "new", "old"), "old");
+        let next = State::new(&released.recipe, 9, released.model, released.data);
+        assert_eq!(serde_json::json!(next)["recipe"]["defaults_edition"], 1);
     }
 
     #[test]

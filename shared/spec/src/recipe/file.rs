@@ -59,6 +59,10 @@ pub struct RecipeKeys {
     ///
     /// Without `model_name_or_path`, the adapter's own base model is used.
     pub init_adapter: Option<String>,
+    /// Edition of the defaults for all keys that the recipe leaves out: 1 up to Fleetune 0.8.0, and 2
+    /// from 0.9.0. Fleetune sets this key in work that an earlier version began, so leave it out.
+    /// Default: the newest.
+    pub defaults_edition: Option<u64>,
 
     // ── data ─────────────────────────────────────────────────────────────────────────────────────
     /// Dataset: a file, a folder, a pattern or a name on the Hugging Face hub, or a list of them.

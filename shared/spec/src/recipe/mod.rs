@@ -12,6 +12,7 @@
 //! so.
 
 pub mod asking;
+mod defaults;
 mod enums;
 mod error;
 pub(crate) mod file;

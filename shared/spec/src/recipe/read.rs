@@ -91,7 +91,8 @@ impl RecipeKeys {
     /// Reads a recipe from a JSON value.
     ///
     /// # Errors
-    /// [`RecipeError::UnknownKeys`] or [`RecipeError::Type`].
+    /// [`RecipeError::UnknownKeys`], [`RecipeError::Type`], or [`RecipeError::Value`] for an unknown
+    /// edition of the defaults.
     pub fn from_value(mut value: Value) -> Result<Self, RecipeError> {
         if let Some(Value::Object(parameters)) = value.pointer_mut("/sweep/parameters") {
             replace_aliases(parameters)?;
@@ -121,7 +122,9 @@ impl RecipeKeys {
         if !unknown.is_empty() {
             return Err(RecipeError::UnknownKeys(unknown));
         }
-        Self::deserialize(&value).map_err(|error| mistyped(map, &error))
+        let keys = Self::deserialize(&value).map_err(|error| mistyped(map, &error))?;
+        let edition = keys.edition();
+        keys.with_edition(edition)
     }
 }
 
@@ -216,7 +219,7 @@ pub fn nearest_key(key: &str) -> Option<String> {
     }
     Key::all()
         // Only Fleetune sets these.
-        .filter(|known| !matches!(known.name(), "vision" | "sweep_visions"))
+        .filter(|known| !matches!(known.name(), "defaults_edition" | "vision" | "sweep_visions"))
         .map(|known| (strsim::jaro_winkler(key, known.name()), known.name()))
         .max_by(|a, b| a.0.total_cmp(&b.0))
         .filter(|(similarity, _)| *similarity > 0.75)

@@ -164,10 +164,13 @@ impl Generate {
     fn run_here(&self, context: &Context, file: OutFile, out: &Path) -> Result<(), Failure> {
         let context = &context.offering(FleetForm::FLAG);
         let output = &context.output;
-        let disk = block_on_to_the_end(Box::pin(self.recipe(context, ModelFiles::All)))?;
+        let mut disk = block_on_to_the_end(Box::pin(self.recipe(context, ModelFiles::All)))?;
+        let begun = fleetune_train::resume::begun_run(Some(&file.work))?.map(|it| it.recipe);
+        if let Some(begun) = &begun {
+            disk.file.keep_defaults_of(begun);
+        }
         let (run, device) =
             (self.rows.resolve(&disk)?, self.device.unwrap_or(DeviceArg::Auto).resolve(output));
-        let begun = fleetune_train::resume::begun_run(Some(&file.work))?.map(|it| it.recipe);
         let run = match &begun {
             Some(begun) => run.resuming(begun)?,
             None => run.for_device(device)?,

@@ -60,7 +60,7 @@ fn decide(state: &State, command: Command) -> Entry {
     {
         // Only a name, in which quotes are escaped, and a priority come before this key.
         let keys = usize::from(recipe.keys().gpu.is_some());
-        let text = recipe.canonical_json().replacen(r#""gpu":"#, r#""card":"#, keys);
+        let text = recipe.lineage_json().replacen(r#""gpu":"#, r#""card":"#, keys);
         *hash = BlobHash(*blake3::hash(text.as_bytes()).as_bytes());
     }
     entry

@@ -201,10 +201,10 @@ impl Job {
         }
     }
 
-    /// Returns the hash of the recipe without `vision`, or of the kind of other work.
+    /// Returns the hash of the recipe as it was written, or of the kind of other work.
     pub(in crate::state) fn work_hash(&self) -> BlobHash {
         let statement = match self.spec.to_recipe() {
-            Some(recipe) => recipe.with_vision(None).canonical_json(),
+            Some(recipe) => recipe.lineage_json(),
             None => self.spec.kind().name().to_owned(),
         };
         BlobHash(*blake3::hash(statement.as_bytes()).as_bytes())

@@ -11,7 +11,7 @@ use std::{env, fs};
 use fleetune_shared::protocol::PROTOCOL;
 
 /// Lines of releases that the module `stored` converts, each with the line that reads its data now.
-const CONVERTED: [(&str, &str); 5] = [
+const CONVERTED: [(&str, &str); 6] = [
     (
         r#"Command #tag = "command" #rename_all = "snake_case" #deny_unknown_fields"#,
         r#"Command #rename_all = "snake_case" #deny_unknown_fields"#,
@@ -25,10 +25,8 @@ const CONVERTED: [(&str, &str); 5] = [
         "State.register_stages: OrdMap<String, StoredRegisterStage> #skip_serializing_if",
         "Snapshot.register_stages: BTreeMap<String, StoredRegisterStage> #default",
     ),
-    (
-        "SweepSpec.recipe: RecipeFile #deserialize_with",
-        "SweepSpec.recipe: RecipeKeys #deserialize_with",
-    ),
+    ("SweepSpec.recipe: RecipeFile #deserialize_with", "SweepSpec.recipe: RecipeKeys #with"),
+    ("Work::train.recipe: Box<Recipe>", "Work::train.recipe: Box<Recipe> #with"),
 ];
 
 #[test]

@@ -41,6 +41,8 @@ pub enum Topic {
     Evaluation,
     /// Trials that the recipe stands for.
     Sweep,
+    /// Meaning of the keys that the recipe leaves out.
+    Defaults,
 }
 
 /// Property that a key has or lacks.
@@ -184,7 +186,8 @@ impl Key {
     /// rows. Whether it fits a checkpoint depends on [`Self::changes_weights`].
     #[must_use]
     pub fn affects_check(&self) -> bool {
-        matches!(self.topic, Topic::Training | Topic::Evaluation) && !self.has(Fact::Unchecked)
+        matches!(self.topic, Topic::Training | Topic::Evaluation | Topic::Defaults)
+            && !self.has(Fact::Unchecked)
     }
 
     /// Returns whether the value can change the weights of the result, if only by selecting a step.

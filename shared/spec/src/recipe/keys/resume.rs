@@ -58,9 +58,10 @@ impl RecipeKeys {
             // A job has the file of an opened path among its inputs, and not the key.
             key.has(Fact::Path) && (key.has(Fact::Opened) || is_in_both())
         };
+        let differing = self.differing_keys(earlier);
         let is_free = |key: &Key| {
             !key.changes_weights()
-                || !earlier.differs_in(self, key)
+                || !differing.contains(&key.name)
                 || has_moved(key)
                 || (is_population && self.swept(key.name).is_some())
                 || runs.as_ref().is_some_and(|(then, now)| has_same_effect(key, then, now))

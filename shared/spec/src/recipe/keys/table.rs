@@ -59,6 +59,9 @@ pub(super) static KEYS: &[Key] = rows! { |it|
         model_name_or_path: Training Loop Generation Rows Path Base,
             slots = &[Model], aliases = &["base_model"];
         init_adapter: Training Loop Generation Rows Path Kept, slots = &[Adapter];
+        // Its effect shows in the values of the other keys.
+        defaults_edition: Defaults Loop Generation Rows
+            => it.keys().defaults_edition.and(None::<u64>);
 
         dataset_name: Training Generation Rows Path Split, slots = &[Training]
             => one_or_many(&it.data.paths);

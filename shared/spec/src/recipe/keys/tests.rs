@@ -104,7 +104,7 @@ fn a_key_for_the_placement_of_one_task_belongs_to_no_other() {
 #[test]
 fn a_row_says_which_settings_its_key_changes() {
     let bases = bases().map(|base| (base.effective(), base));
-    for key in Key::all() {
+    for key in Key::all().filter(|key| key.topic != Topic::Defaults) {
         let (name, values, mut has_effect) = (key.name, samples(key), false);
         for (before, base) in &bases {
             for changed in values.iter().filter_map(|value| with(base, key, value)) {

@@ -138,8 +138,7 @@ impl Recipe {
         self.rewards = rewards_in_effect(self);
     }
 
-    /// Returns the recipe as one line of JSON with keys in a fixed order. Its hash is part of the
-    /// lineage.
+    /// Returns the recipe as one line of JSON with keys in a fixed order.
     #[must_use]
     pub fn canonical_json(&self) -> String {
         serde_json::to_string(&self.keys).unwrap_or_default()

@@ -1,0 +1,79 @@
+//! Editions of the defaults, by which stored work keeps the values that it began with.
+//!
+//! ```text
+//!   a user's recipe ──▶ keys without `defaults_edition` ──store──▶ defaults_edition: 2
+//!   a release's work, without the key ──read──▶ defaults_edition: 1
+//! ```
+//!
+//! In memory and between programs, only work of an earlier edition has the key. The module `stored`
+//! writes and reads it. `docs/contributing/recipe-keys.md` says how to change a default.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+
+use super::keys::{Key, Topic};
+use super::{Recipe, RecipeError, RecipeKeys, refuse};
+
+/// Edition of releases up to 0.8.0, which stored none.
+pub(super) const FIRST: u64 = 1;
+/// Edition of new work. Raise it before a default changes, if a release has the present one.
+const NEWEST: u64 = 2;
+
+impl RecipeKeys {
+    /// Returns the default of this recipe, where `edition` has replaced the default `old` by `new`.
+    #[must_use]
+    pub fn default_since<T>(&self, edition: u64, new: T, old: T) -> T {
+        if self.edition() >= edition { new } else { old }
+    }
+
+    /// Returns the names of the keys that two recipes write differently, or leave to different defaults.
+    /// An invalid recipe has no values in effect, so it is compared as it is written.
+    #[must_use]
+    pub fn differing_keys(&self, other: &Self) -> BTreeSet<&'static str> {
+        let in_both_editions = (self.edition() != other.edition()).then(|| {
+            let twin = Self { defaults_edition: other.defaults_edition, ..self.clone() };
+            self.clone().into_accepted().ok().zip(twin.into_accepted().ok())
+        });
+        let in_both_editions = in_both_editions.flatten();
+        let has_other_default = |key: &Key| {
+            in_both_editions
+                .as_ref()
+                .is_some_and(|(own, twin)| self.written(key).is_none() && key.differs(own, twin))
+        };
+        Key::all()
+            .filter(|key| key.topic() != Topic::Defaults)
+            .filter(|key| self.differs_in(other, key) || has_other_default(key))
+            .map(Key::name)
+            .collect()
+    }
+
+    /// Gives a recipe that resumes a run the defaults of that run, unless it names its own.
+    pub fn keep_defaults_of(&mut self, begun: &Self) {
+        self.defaults_edition = self.defaults_edition.or(begun.defaults_edition);
+    }
+
+    pub(super) fn edition(&self) -> u64 {
+        self.defaults_edition.unwrap_or(NEWEST)
+    }
+
+    /// Returns the recipe with the defaults of `edition`. The newest one is not written out.
+    pub(super) fn with_edition(self, edition: u64) -> Result<Self, RecipeError> {
+        if !(FIRST..=NEWEST).contains(&edition) {
+            let expected = format!("{FIRST} to {NEWEST}; a higher one needs a later version");
+            return refuse("defaults_edition", edition, expected);
+        }
+        Ok(Self { defaults_edition: (edition != NEWEST).then_some(edition), ..self })
+    }
+}
+
+impl Recipe {
+    /// Returns [`Self::canonical_json`] without `vision` and `defaults_edition`, which no user wrote.
+    /// Its hash is part of the lineage, and so stays the same in later versions.
+    #[must_use]
+    pub fn lineage_json(mut self) -> String {
+        (self.keys.vision, self.keys.defaults_edition) = (None, None);
+        self.canonical_json()
+    }
+}
