@@ -226,6 +226,9 @@ fn execute(
         OrderedWork::Eval { order: evaluation, options, cache, streamed_blocks } => {
             let options = options.as_deref().map(EvalOptions::read).transpose()?;
             let mut options = options.unwrap_or_default();
+            // An evaluation stores no edition of the defaults. A new one that needs the guess is
+            // refused when it is submitted.
+            options.guesses_encoding = options.encoding.is_none();
             let tools = toolbox(&options, tool_replies)?;
             set_toolbox(&mut options, tools);
             if *streamed_blocks > 0 {

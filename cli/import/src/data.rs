@@ -1,9 +1,9 @@
 //! Reading of local data files while a config is translated: number of rows and columns. It only
 //! refines a translation, so faults of a file are left to the reader that trains on it.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 
+use fleetune_data::read_text;
 use serde_json::Value;
 
 use super::sets::DataSet;
@@ -13,10 +13,10 @@ const BYTES_MAX: u64 = 256 << 20;
 
 /// Returns the rows of a JSON or JSONL file. `None` for other or large files.
 fn rows(path: &Path) -> Option<Vec<Value>> {
-    if fs::metadata(path).ok().filter(fs::Metadata::is_file)?.len() > BYTES_MAX {
+    if path.metadata().ok()?.len() > BYTES_MAX {
         return None;
     }
-    let text = fs::read_to_string(path).ok()?;
+    let text = read_text(path, BYTES_MAX).ok()?;
     if text.trim_start().starts_with('[') {
         return serde_json::from_str(&text).ok();
     }
@@ -58,6 +58,13 @@ pub(super) fn first_row(path: &Path) -> Option<(PathBuf, Value)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_byte_order_mark_does_not_hide_the_rows() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(file.path(), "\u{FEFF}{\"text\": \"a\"}\n").unwrap();
+        assert_eq!(rows(file.path()).unwrap().len(), 1);
+    }
 
     #[test]
     fn slices_are_counted_as_datasets_does() {

@@ -28,7 +28,8 @@ pub(crate) fn key(source: RowSource<'_>) -> Result<BlobHash> {
     // Without `..`, a new field does not compile until it is in the key.
     let RowSource { sets, settings, tokenizer, spec, reading, order, options, tools } = source;
     // The settings decide which columns are images, and rows with images are not stored.
-    let FileOptions { encoding, quoting, sample_by, images: _, image_folder: _ } = options;
+    let FileOptions { encoding, guesses_encoding, quoting, sample_by, images: _, image_folder: _ } =
+        options;
     let DataSettings { rows_max, max_length, over_length, truncation, .. } = settings;
     let DataSettings { packing, inherited, .. } = settings;
     let prompting = settings.prompting();
@@ -40,7 +41,7 @@ pub(crate) fn key(source: RowSource<'_>) -> Result<BlobHash> {
         spec.vocab_size, spec.eos_token_ids
     );
     hasher.update(text.as_bytes());
-    hasher.update(format!(" {quoting:?} {order:?}").as_bytes());
+    hasher.update(format!(" {guesses_encoding} {quoting:?} {order:?}").as_bytes());
     if let Some(unit) = sample_by {
         hasher.update(format!(" {unit:?}").as_bytes());
     }

@@ -4,11 +4,10 @@ use std::io::{BufReader, Read};
 use std::path::Path;
 use std::sync::LazyLock;
 
-use encoding_rs::Encoding;
 use fleetune_spec::progress;
 use regex::bytes::Regex;
 
-use super::{HEAD_BYTES, arrow, peek, reopen};
+use super::{HEAD_BYTES, RowFiles, arrow, peek, reopen};
 use crate::{Result, file};
 
 /// Every usual name of a column of images, and every type or key of a part that is one, in the quotation
@@ -24,14 +23,14 @@ const KEY_BYTES_MAX: usize = 32;
 ///
 /// # Errors
 /// If the file cannot be opened.
-pub(crate) fn are_in(path: &Path, named: Option<&'static Encoding>) -> Result<Option<bool>> {
+pub(crate) fn are_in(path: &Path, files: &RowFiles) -> Result<Option<bool>> {
     let mut packed = BufReader::new(file::open(path)?.0);
     let head = peek(&mut packed, path)?;
     if head.starts_with(b"PAR1") || head.starts_with(b"PK") || arrow::begins(head) {
         return Ok(None);
     }
     // The rows before a defect can have images, and their reader reports it.
-    Ok(Some(has_key(reopen(path, named)?).unwrap_or(true)))
+    Ok(Some(has_key(reopen(path, files)?).unwrap_or(true)))
 }
 
 fn has_key(mut text: impl Read) -> std::io::Result<bool> {

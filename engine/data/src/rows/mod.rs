@@ -41,12 +41,12 @@ use std::io::{BufRead, BufReader, Cursor, ErrorKind, Read};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 
-use encoding_rs::{Encoding, UTF_8, WINDOWS_1252};
+use encoding_rs::Encoding;
 use fleetune_spec::input_names::extension_of_rows;
 use fleetune_spec::recipe::sample_by::SampleBy;
 use serde_json::{Map, Value};
 
-use self::charset::Survey;
+use self::charset::Choice;
 use self::coco::Coco;
 use self::image_cells::ImageReader;
 use self::image_columns::ImageColumns;
@@ -110,10 +110,12 @@ pub fn for_each_row(path: &Path, take: impl FnMut(FileRow) -> Result<Next>) -> R
     RowFiles::default().for_each_row(path, take)
 }
 
-/// Reader of files whose encoding may be named. It notes the files whose encoding it has guessed.
+/// Reader of files whose encoding may be named. It collects notes about them.
 #[derive(Debug, Default)]
 pub struct RowFiles {
     pub(crate) named: Option<&'static Encoding>,
+    /// See [`options::FileOptions::guesses_encoding`].
+    pub(crate) guesses_encoding: bool,
     /// Whether quotation marks enclose the cells of tables. `None` detects it.
     quoting: Option<bool>,
     /// First clear evidence that a table quotes no cells.
@@ -179,20 +181,20 @@ impl RowFiles {
 
     /// Returns the encoding of a file that is not ASCII and has no byte-order mark.
     fn choose(&mut self, path: &Path) -> Result<&'static Encoding> {
-        if let Some(named) = self.named {
-            let applies = named.is_ascii_compatible() && !survey(path)?.is_utf8(named);
-            if !applies && named != UTF_8 {
-                self.note(format!("{}: is read as UTF-8, not as {}", path.display(), named.name()));
-            }
-            return Ok(if applies { named } else { UTF_8 });
+        let Choice { encoding, note } = if self.guesses_encoding {
+            stored::encoding::guess(path, self.named)?
+        } else {
+            charset::choose(path, self.named)?
+        };
+        if let Some(note) = note {
+            self.note(format!("{}: {note}", path.display()));
         }
-        // JSON is UTF-8 by its standard.
-        if !matches!(extension(path).as_str(), "csv" | "tsv" | "txt" | "md") {
-            return Ok(UTF_8);
-        }
-        let Some(note) = survey(path)?.western_note() else { return Ok(UTF_8) };
-        self.note(format!("{}: {note}; if that is wrong, {}", path.display(), charset::ADVICE));
-        Ok(WINDOWS_1252)
+        Ok(encoding)
+    }
+
+    /// Returns a reader that decodes text as this one does, and has no other option.
+    pub(crate) fn with_same_encoding(&self) -> Self {
+        Self { named: self.named, guesses_encoding: self.guesses_encoding, ..Self::default() }
     }
 
     fn note(&mut self, note: String) {
@@ -202,28 +204,16 @@ impl RowFiles {
     }
 }
 
-/// Surveys a file ahead of its rows, so that all of them get one encoding.
-fn survey(path: &Path) -> Result<Survey> {
+/// Opens a text file once more, and returns its decompressed bytes.
+fn unpack(path: &Path) -> Result<impl BufRead> {
     let packed = BufReader::with_capacity(HEAD_BYTES, file::open(path)?.0);
-    let mut reader = BufReader::with_capacity(HEAD_BYTES, decompress::reader(packed, path)?);
-    let (mut survey, mut line) = (Survey::default(), Vec::new());
-    while !survey.is_settled() {
-        line.clear();
-        let read = reader.by_ref().take(ROW_BYTES_MAX).read_until(b'\n', &mut line);
-        survey.add(&line);
-        // The reading of rows reports an error when it comes to that place.
-        if !matches!(read, Ok(1..)) {
-            break;
-        }
-    }
-    Ok(survey)
+    Ok(BufReader::with_capacity(HEAD_BYTES, decompress::reader(packed, path)?))
 }
 
-/// Opens a text file once more, and returns its text in UTF-8.
-fn reopen(path: &Path, named: Option<&'static Encoding>) -> Result<impl BufRead> {
-    let packed = BufReader::with_capacity(HEAD_BYTES, file::open(path)?.0);
-    let unpacked = BufReader::with_capacity(HEAD_BYTES, decompress::reader(packed, path)?);
-    let mut files = RowFiles { named, ..RowFiles::default() };
+/// Opens a text file once more, and returns its text in UTF-8 as `files` decodes it.
+fn reopen(path: &Path, files: &RowFiles) -> Result<impl BufRead> {
+    let (unpacked, named) = (unpack(path)?, files.named);
+    let mut files = files.with_same_encoding();
     let choose = move || files.choose(path).map_err(std::io::Error::other);
     let decoded = decode::utf8(unpacked, named, choose).map_err(|e| unreadable(path, e))?;
     Ok(BufReader::with_capacity(HEAD_BYTES, decoded))
@@ -283,6 +273,7 @@ fn text_rows(
         return Err(refusal(path, why));
     }
     let RowFiles { named, quoting, sample_by, keeps_spellings, .. } = *files;
+    let decoding = files.with_same_encoding();
     let is_unquoted = quoting == Some(false);
     let detects_quoting = quoting.is_none() && rules == RowRules::Current;
     let choose = || files.choose(path).map_err(std::io::Error::other);
@@ -293,7 +284,7 @@ fn text_rows(
     if rules == RowRules::Current
         && extension(path) == "json"
         && Coco::may_begin(&head)
-        && let Some(coco) = Coco::parse(path, &head, reopen(path, named)?)?
+        && let Some(coco) = Coco::parse(path, &head, reopen(path, &decoding)?)?
     {
         return coco.rows(path, images.map(|it| it.base.as_path()), take);
     }
@@ -303,7 +294,7 @@ fn text_rows(
     let mut table = |reader, dialect: csv::Dialect| {
         header = dialect.header_notice(path);
         let quotes = || {
-            let find = || Finding::of(|| reopen(path, named), dialect);
+            let find = || Finding::of(|| reopen(path, &decoding), dialect);
             !(detects_quoting && finding.get_or_init(find).is_some_and(Finding::ends_quoting))
         };
         csv::rows(path, reader, dialect, &quotes, &mut |row| {
@@ -324,7 +315,7 @@ fn text_rows(
             if rules.is_since_third() {
                 table(reader, csv::Dialect::of(&head, delimiter, is_unquoted))
             } else {
-                stored::rows(path, reader, delimiter, take)
+                stored::csv::rows(path, reader, delimiter, take)
             }
         }
         "txt" if sample_by.is_some() => text(reader, take),

@@ -16,6 +16,8 @@ use crate::Result;
 pub struct FileOptions {
     /// Name of the character encoding of text files.
     pub encoding: Option<String>,
+    /// Whether the encoding is guessed from the bytes, as in work that a release up to 0.8.0 began.
+    pub guesses_encoding: bool,
     /// Whether quotation marks enclose the cells of CSV files.
     pub quoting: Option<bool>,
     /// Part of a file of plain text that is a row.
@@ -32,6 +34,7 @@ impl FileOptions {
     pub fn of(keys: &RecipeKeys) -> Self {
         Self {
             encoding: keys.dataset_encoding.clone(),
+            guesses_encoding: keys.guesses_encoding(),
             quoting: keys.dataset_quoting,
             sample_by: keys.sample_by,
             images: ImageColumns::of_keys(keys),
@@ -71,6 +74,7 @@ impl FileOptions {
     pub fn reader(&self) -> Result<RowFiles> {
         let images = Some(self.images.clone());
         Ok(RowFiles {
+            guesses_encoding: self.guesses_encoding,
             quoting: self.quoting,
             sample_by: self.sample_by,
             images,

@@ -96,7 +96,7 @@ fn has_boxes(text: &str) -> bool {
 /// Returns whether a text file has columns, which can name images.
 fn is_table(reader: &RowFiles, path: &Path) -> Result<bool, BasicError> {
     let mut has_columns = false;
-    let read = RowFiles::new(reader.named.map(|it| it.name()))?.for_each_row(path, |row| {
+    let read = reader.with_same_encoding().for_each_row(path, |row| {
         has_columns = row.columns.keys().any(|name| name != "text");
         Ok(Next::Stop)
     });

@@ -51,7 +51,8 @@ pub fn file_has_images(path: &Path, options: &FileOptions) -> Result<bool> {
 
 fn has_images(reader: &mut RowFiles, path: &Path) -> Result<bool> {
     let Some(columns) = reader.images.clone() else { return Ok(false) };
-    let (named, first_rows) = (reader.named, Extent::FirstRows.rows_max([&path.to_owned()])?);
+    let decoding = reader.with_same_encoding();
+    let first_rows = Extent::FirstRows.rows_max([&path.to_owned()])?;
     let (mut count, mut has_any, mut is_expected, mut has_parts) = (0, false, false, false);
     reader.unopened_rows = u64::MAX;
     let read = rows::read(reader, path, RowRules::Current, &mut |row| {
@@ -66,7 +67,7 @@ fn has_images(reader: &mut RowFiles, path: &Path) -> Result<bool> {
         let is_known = has_any
             || (first_rows == Some(count)
                 && !is_expected
-                && !image_keys::are_in(path, named)?.unwrap_or(has_parts));
+                && !image_keys::are_in(path, &decoding)?.unwrap_or(has_parts));
         Ok(if is_known { Next::Stop } else { Next::Row })
     });
     match read {

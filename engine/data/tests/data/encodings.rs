@@ -1,18 +1,33 @@
 //! Text files that are not UTF-8.
 
 use encoding_rs::{GBK, SHIFT_JIS, WINDOWS_1251, WINDOWS_1252};
+use fleetune_data::rows::options::FileOptions;
 use fleetune_data::{Next, RowFiles, decode_text, joined_with};
+use fleetune_spec::recipe::{RecipeKeys, stored};
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
+use serde_json::json;
 
 use crate::bench::Bench;
 
-/// Returns the last cell of a table of one column, and the notes.
-fn read(cells: &[u8], encoding: Option<&str>) -> fleetune_data::Result<(String, Vec<String>)> {
+/// The last cell of a table of one column, and the notes.
+type Found = fleetune_data::Result<(String, Vec<String>)>;
+
+fn read(cells: &[u8], encoding: Option<&str>) -> Found {
+    let keys = RecipeKeys { dataset_encoding: encoding.map(Into::into), ..RecipeKeys::default() };
+    read_with(cells, &keys)
+}
+
+/// Reads as a job, a sweep or a checkpoint of a release does.
+fn read_stored(cells: &[u8], encoding: Option<&str>) -> Found {
+    read_with(cells, &stored::keys::deserialize(json!({"dataset_encoding": encoding})).unwrap())
+}
+
+fn read_with(cells: &[u8], keys: &RecipeKeys) -> Found {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("a.csv");
     std::fs::write(&path, [b"text\r\n", cells].concat()).unwrap();
-    let (mut files, mut last) = (RowFiles::new(encoding)?, String::new());
+    let (mut files, mut last) = (FileOptions::of(keys).reader()?, String::new());
     files.for_each_row(&path, |row| {
         last = row.columns["text"].as_str().unwrap().into();
         Ok(Next::Row)
@@ -21,16 +36,19 @@ fn read(cells: &[u8], encoding: Option<&str>) -> fleetune_data::Result<(String, 
 }
 
 #[test]
-fn windows_1252_is_read_with_a_note() {
+fn only_the_work_of_releases_guesses_windows_1252() {
     for text in ["café", "Größe: 5 €", "„groß“", "«\u{a0}été\u{a0}»", "SÃO JOÃO", "it’s"]
     {
         for rows_before in [0, 2000] {
             let all = format!("{}\n", "a".repeat(99)).repeat(rows_before) + text;
-            let (found, notes) = read(&WINDOWS_1252.encode(&all).0, None).unwrap();
+            let bytes = WINDOWS_1252.encode(&all).0;
+            assert!(read(&bytes, None).unwrap_err().to_string().contains("`dataset_encoding`"));
+            assert_eq!(read(&bytes, Some("windows-1252")).unwrap(), (text.into(), vec![]));
+            let (found, notes) = read_stored(&bytes, None).unwrap();
             assert_eq!((found.as_str(), notes.len()), (text, 1));
         }
     }
-    assert!(read(b"a caf\xE9", None).unwrap().1[0].contains("Windows-1252, as in `café`"));
+    assert!(read_stored(b"a caf\xE9", None).unwrap().1[0].contains("Windows-1252, as in `café`"));
 }
 
 #[test]
@@ -41,11 +59,20 @@ fn damaged_utf8_is_refused() {
         (b"it\xE2\x80s", None),
         (&late, None),
         (b"caf\xE9", Some("utf-8")),
-        (b"\xC3\xA9t\xC3\xA9 \xFF", Some("latin-1")),
     ] {
-        let error = read(cells, encoding).unwrap_err().to_string();
-        assert!(error.contains("line 2: cell 1 is not UTF-8"), "{error}");
+        for found in [read(cells, encoding), read_stored(cells, encoding)] {
+            let error = found.unwrap_err().to_string();
+            assert!(error.contains("line 2: cell 1 is not UTF-8"), "{error}");
+        }
     }
+}
+
+#[test]
+fn a_named_encoding_decides_for_a_file_that_is_not_wholly_utf8() {
+    let cells = b"\xC3\xA9t\xC3\xA9 \xFF";
+    assert_eq!(read(cells, Some("latin-1")).unwrap().0, "Ã©tÃ© ÿ");
+    assert_eq!(read(b"caf\xE9", Some("latin-1")).unwrap().0, "café");
+    assert!(read_stored(cells, Some("latin-1")).unwrap_err().to_string().contains("not UTF-8"));
 }
 
 #[test]

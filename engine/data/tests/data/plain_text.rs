@@ -16,7 +16,7 @@ fn markdown_is_plain_text_unless_it_is_json() {
     for (bytes, first) in [
         (&b"[Home](a.md)\n\nText\n"[..], "Home](a.md)<|im_end|>]"),
         (b"text\tlabel\na\tb\nc\td\n", "\tlabel<|im_end|>]"),
-        (b"The caf\xe9 is open\n", "café is open<|im_end|>]"),
+        (b"The caf\xc3\xa9 is open\n", "café is open<|im_end|>]"),
         (b"{\"text\": \"As it was\"}\n", "it was<|im_end|>]"),
     ] {
         let shown = bench.preview_file(bench.file("page.MD", bytes), "");

@@ -35,6 +35,9 @@ pub struct EvalOptions {
     pub prompting: Prompting,
     /// Encoding of the file with the rows.
     pub encoding: Option<String>,
+    /// See [`FileOptions::guesses_encoding`].
+    #[serde(skip)]
+    pub guesses_encoding: bool,
     /// Whether quotation marks enclose the cells of a CSV file. `None` detects it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub quoting: Option<bool>,
@@ -96,9 +99,16 @@ pub struct EvalOptions {
 pub fn file_options(options: &EvalOptions) -> FileOptions {
     let own = options.recipe.as_ref().map(|it| FileOptions::of(it.keys())).unwrap_or_default();
     let image_folder = options.image_folder.clone().or(own.image_folder);
-    let encoding = options.encoding.clone();
+    let (encoding, guesses_encoding) = (options.encoding.clone(), options.guesses_encoding);
     let sample_by = options.sample_by.or(own.sample_by);
-    FileOptions { encoding, quoting: options.quoting, sample_by, image_folder, ..own }
+    FileOptions {
+        encoding,
+        guesses_encoding,
+        quoting: options.quoting,
+        sample_by,
+        image_folder,
+        ..own
+    }
 }
 
 /// Sets the part of a text file that is a row, and the tokens of the blocks of plain text; 0 keeps rows whole.
@@ -226,6 +236,7 @@ impl EvalOptions {
         let keys = recipe.keys();
         Self {
             encoding: keys.dataset_encoding.clone(),
+            guesses_encoding: keys.guesses_encoding(),
             quoting: keys.dataset_quoting,
             image_folder: keys.image_folder.clone(),
             limit,

@@ -95,7 +95,8 @@ pub struct RecipeKeys {
     pub max_eval_samples: Option<u64>,
     /// Column of classes, of which `test_split_size` or `max_eval_samples` draws each in proportion.
     pub stratify_by_column: Option<String>,
-    /// Character encoding of text files, such as `shift_jis` or `windows-1251`. Default: detected.
+    /// Character encoding of text files, such as `shift_jis` or `windows-1252`. It applies to the
+    /// files that are not UTF-8 or UTF-16. Default: such a file is refused.
     pub dataset_encoding: Option<String>,
     /// Whether quotation marks enclose the cells of CSV and TSV files. `false` reads them as text
     /// and each line as a row, as GLUE's files need. Default: true, unless a file can be read only

@@ -28,6 +28,12 @@ impl RecipeKeys {
         if self.edition() >= edition { new } else { old }
     }
 
+    /// Returns whether the encoding of data files is guessed from their bytes.
+    #[must_use]
+    pub fn guesses_encoding(&self) -> bool {
+        self.default_since(2, false, true)
+    }
+
     /// Returns the names of the keys that two recipes write differently, or leave to different defaults.
     /// An invalid recipe has no values in effect, so it is compared as it is written.
     #[must_use]

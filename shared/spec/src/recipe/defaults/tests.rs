@@ -49,7 +49,10 @@ fn lines(edition: u64) -> BTreeSet<String> {
     let recipes = RECIPES.map(|own| keys(own, edition).into_accepted().unwrap());
     let of_keys = Key::all().map(|key| line(key.name(), &recipes, |it| json!(key.effective(it))));
     // Decisions that no row shows.
-    let later = [line("split_seed()", &recipes, |it| json!(split_seed(it)))];
+    let later = [
+        line("split_seed()", &recipes, |it| json!(split_seed(it))),
+        line("guesses_encoding()", &recipes, |it| json!(it.keys().guesses_encoding())),
+    ];
     of_keys.chain(later).collect()
 }
 

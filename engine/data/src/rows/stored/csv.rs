@@ -7,11 +7,11 @@ use std::path::Path;
 use csv::ReaderBuilder;
 use serde_json::Value;
 
-use super::{FileRow, Next, Take};
+use crate::rows::{FileRow, Next, Take};
 use crate::{BasicError, Result};
 
 /// Reads a file that a release accepted. Its size and its cells were checked then.
-pub(super) fn rows(
+pub(in crate::rows) fn rows(
     path: &Path,
     reader: impl Read,
     delimiter: u8,
