@@ -4,9 +4,9 @@ use std::fs::File;
 use std::io::{self, IsTerminal, Read};
 use std::path::{Path, PathBuf};
 
-use fleetune_data::decode_text;
 use fleetune_shared::limits::RECIPE_BYTES_MAX;
 use fleetune_shared::recipe::read_values;
+use fleetune_shared::text::decode_text;
 
 use crate::Failure;
 

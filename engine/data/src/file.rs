@@ -5,7 +5,7 @@ use std::fs::File;
 use std::io::Read;
 use std::path::Path;
 
-use encoding_rs::UTF_8;
+use fleetune_spec::text::decode_text;
 
 use crate::{BasicError, Result};
 
@@ -39,23 +39,6 @@ pub(crate) fn open(path: &Path) -> Result<(File, u64)> {
     }
     let file = File::open(path).map_err(|e| BasicError::io(path, e))?;
     Ok((file, metadata.len()))
-}
-
-/// Decodes a text that a user has written. A byte-order mark decides between UTF-8 and UTF-16, and is
-/// no part of the text. A text without a mark is UTF-8.
-///
-/// # Errors
-/// If the text is damaged or in another encoding. The message begins with `title`.
-pub fn decode_text(bytes: &[u8], title: impl Display) -> Result<String> {
-    let (text, encoding, is_damaged) = UTF_8.decode(bytes);
-    // UTF-16 without a mark can be valid UTF-8, with a NUL beside each letter.
-    if !is_damaged && !text.contains('\0') {
-        return Ok(text.into_owned());
-    }
-    let valid = text.chars().take_while(|c| ![char::REPLACEMENT_CHARACTER, '\0'].contains(c));
-    let (line, name) = (valid.filter(|c| *c == '\n').count() + 1, encoding.name());
-    let why = format!("line {line} is not {name} text; save the file as UTF-8");
-    Err(BasicError::input(format!("{title}: {why}")))
 }
 
 /// Reads a user's text file of at most `bytes_max` bytes with [`decode_text`].

@@ -45,7 +45,7 @@ pub use encoding::asked::{AskedRow, RowReader};
 pub use encoding::collect::DataStats;
 pub use encoding::example::Example;
 pub use encoding::scan::{Extent, list_problems};
-pub use file::{decode_text, read_text, refuse_lfs_pointer};
+pub use file::{read_text, refuse_lfs_pointer};
 pub use fleetune_spec::BasicError;
 pub use format::{
     fold_column_names, format_with_preferences, parse_literal, question_and_answer, split_literal,

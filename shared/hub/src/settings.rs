@@ -1,8 +1,10 @@
 //! Address, token and cache folder, from the variables that `huggingface_hub` reads.
 
 use std::fmt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
+
+use fleetune_spec::text::decode_text;
 
 use crate::error::if_present;
 use crate::{HubError, HubErrorKind, Result};
@@ -55,13 +57,7 @@ impl Settings {
     pub fn from_environment() -> Result<Self> {
         let (mut settings, token_file) = Self::of(&|key| std::env::var(key).ok())?;
         if let Some(path) = token_file {
-            let token = match if_present(&path, std::fs::read_to_string(&path)) {
-                // In an HF_HOME that a lab shares, the token is its owner's.
-                Err(error) if error.kind == HubErrorKind::ReadOnly => None,
-                token => token?,
-            };
-            settings.access.token =
-                token.map(|it| it.trim().to_owned()).filter(|it| !it.is_empty());
+            settings.access.token = token_in(&path)?;
         }
         Ok(settings)
     }
@@ -119,15 +115,34 @@ pub(crate) fn is_xet_disabled() -> bool {
     std::env::var("HF_HUB_DISABLE_XET").is_ok_and(|it| means_true(&it))
 }
 
+/// Returns the token in a file, if there is one.
+fn token_in(path: &Path) -> Result<Option<String>> {
+    let bytes = match if_present(path, std::fs::read(path)) {
+        // In an HF_HOME that a lab shares, the token is its owner's.
+        Err(error) if error.kind == HubErrorKind::ReadOnly => None,
+        bytes => bytes?,
+    };
+    let text = bytes.map(|bytes| decode_text(&bytes, path.display())).transpose();
+    let text = text.map_err(|error| HubError::invalid(error.to_string()))?;
+    Ok(text.map(|it| it.trim().to_owned()).filter(|it| !it.is_empty()))
+}
+
 #[cfg(test)]
 mod tests {
-    use std::path::Path;
-
     use super::*;
 
     fn with(variables: &[(&str, &str)]) -> (Settings, Option<PathBuf>) {
         let all = [variables, &[("HOME", "/home/ann")]].concat();
         Settings::of(&|key| all.iter().find(|it| it.0 == key).map(|it| it.1.to_owned())).unwrap()
+    }
+
+    #[test]
+    fn a_byte_order_mark_is_no_part_of_the_token() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for bytes in [&b"\xEF\xBB\xBFhf\r\n"[..], b"\xFF\xFEh\0f\0"] {
+            std::fs::write(file.path(), bytes).unwrap();
+            assert_eq!(token_in(file.path()).unwrap().as_deref(), Some("hf"));
+        }
     }
 
     #[test]

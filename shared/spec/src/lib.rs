@@ -45,6 +45,7 @@ pub mod saved_prompting;
 pub mod secret;
 pub mod secret_words;
 pub mod stored_responses;
+pub mod text;
 pub mod vision;
 
 pub use answers::{AnswerParts, RewardInput, RewardRequest, SampleAnswer, Scores};

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use fleetune_data::decode_text;
+use fleetune_shared::text::decode_text;
 
 use crate::Failure;
 

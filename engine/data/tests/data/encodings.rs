@@ -2,8 +2,9 @@
 
 use encoding_rs::{GBK, SHIFT_JIS, WINDOWS_1251, WINDOWS_1252};
 use fleetune_data::rows::options::FileOptions;
-use fleetune_data::{Next, RowFiles, decode_text, joined_with};
+use fleetune_data::{Next, RowFiles, joined_with};
 use fleetune_spec::recipe::{RecipeKeys, stored};
+use fleetune_spec::text::decode_text;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 use serde_json::json;
