@@ -1,11 +1,10 @@
 //! Choice of the encoding of a text without a byte-order mark, which `decode` then applies.
 
-use std::io::{BufRead, Read};
 use std::path::Path;
 
 use encoding_rs::{Encoding, ISO_2022_JP, UTF_8};
 
-use super::{ROW_BYTES_MAX, unpack, unreadable};
+use super::survey::survey;
 use crate::{BasicError, Result};
 
 /// Advice for a file of rows in an unknown encoding.
@@ -47,38 +46,13 @@ pub(super) struct Choice {
     pub(super) note: Option<String>,
 }
 
-impl Choice {
-    /// Returns the `named` encoding if it `applies` to the file, or else UTF-8.
-    pub(super) fn of_named(named: &'static Encoding, applies: bool) -> Self {
-        let encoding = if applies { named } else { UTF_8 };
-        let note =
-            (encoding != named).then(|| format!("is read as UTF-8, not as {}", named.name()));
-        Self { encoding, note }
-    }
-}
-
 /// Returns the encoding of a file that is not ASCII and has no byte-order mark: the `named` one, or
-/// else UTF-8. A file that is valid UTF-8 stays that, because one name covers all files of a run, and
-/// among them are the copies that slices and joins have decoded already.
+/// else UTF-8. A file in UTF-8 stays that, because one name covers all files of a run. So does a
+/// damaged one, which the reader of its rows then refuses.
 pub(super) fn choose(path: &Path, named: Option<&'static Encoding>) -> Result<Choice> {
     let named = named.unwrap_or(UTF_8);
-    let applies = named != UTF_8 && named.is_ascii_compatible() && !is_utf8(path)?;
-    Ok(Choice::of_named(named, applies))
-}
-
-fn is_utf8(path: &Path) -> Result<bool> {
-    let (mut reader, mut pending) = (unpack(path)?, Vec::new());
-    loop {
-        let read = reader.by_ref().take(ROW_BYTES_MAX).read_until(b'\n', &mut pending);
-        if read.map_err(|error| unreadable(path, error))? == 0 {
-            return Ok(pending.is_empty());
-        }
-        let checked = match std::str::from_utf8(&pending) {
-            Ok(text) => text.len(),
-            // The next read has the rest of this character.
-            Err(error) if error.error_len().is_none() => error.valid_up_to(),
-            Err(_) => return Ok(false),
-        };
-        pending.drain(..checked);
-    }
+    let applies = named != UTF_8 && named.is_ascii_compatible() && !survey(path)?.is_utf8(named);
+    let encoding = if applies { named } else { UTF_8 };
+    let note = (encoding != named).then(|| format!("is read as UTF-8, not as {}", named.name()));
+    Ok(Choice { encoding, note })
 }

@@ -32,6 +32,7 @@ mod quoting;
 pub mod running_text;
 pub mod spellings;
 mod stored;
+mod survey;
 pub(crate) mod table;
 pub(crate) mod workbook;
 
@@ -181,11 +182,10 @@ impl RowFiles {
 
     /// Returns the encoding of a file that is not ASCII and has no byte-order mark.
     fn choose(&mut self, path: &Path) -> Result<&'static Encoding> {
-        let Choice { encoding, note } = if self.guesses_encoding {
-            stored::encoding::guess(path, self.named)?
-        } else {
-            charset::choose(path, self.named)?
-        };
+        let guesses = self.guesses_encoding && self.named.is_none();
+        let guessed = if guesses { stored::encoding::guess(path)? } else { None };
+        let Choice { encoding, note } =
+            guessed.map_or_else(|| charset::choose(path, self.named), Ok)?;
         if let Some(note) = note {
             self.note(format!("{}: {note}", path.display()));
         }

@@ -60,20 +60,13 @@ fn damaged_utf8_is_refused() {
         (b"it\xE2\x80s", None),
         (&late, None),
         (b"caf\xE9", Some("utf-8")),
+        (b"\xC3\xA9t\xC3\xA9 \xFF", Some("latin-1")),
     ] {
         for found in [read(cells, encoding), read_stored(cells, encoding)] {
             let error = found.unwrap_err().to_string();
             assert!(error.contains("line 2: cell 1 is not UTF-8"), "{error}");
         }
     }
-}
-
-#[test]
-fn a_named_encoding_decides_for_a_file_that_is_not_wholly_utf8() {
-    let cells = b"\xC3\xA9t\xC3\xA9 \xFF";
-    assert_eq!(read(cells, Some("latin-1")).unwrap().0, "Ã©tÃ© ÿ");
-    assert_eq!(read(b"caf\xE9", Some("latin-1")).unwrap().0, "café");
-    assert!(read_stored(cells, Some("latin-1")).unwrap_err().to_string().contains("not UTF-8"));
 }
 
 #[test]
