@@ -396,17 +396,24 @@ fn local_data(
     if !slots.contains(&InputSlot::HeldOut) {
         wanted.data.held_out = HeldOut::None;
     }
-    disk.data.files(&wanted, options, disk.resumes).map_err(|failure| match disk.earlier {
-        Some(_) => {
-            failure.hint("data that --set changes is read on this machine, from the current folder")
-        }
-        None => failure,
-    })
+    if disk.earlier.is_none() {
+        return disk.data.files(&wanted, options, disk.resumes);
+    }
+    // The earlier job's guess of encodings is only for its own files.
+    let found = disk.data.files(&wanted, &options.without_guess(), disk.resumes);
+    let data = found.map_err(|failure| {
+        failure.hint("data that --set changes is read on this machine, from the current folder")
+    })?;
+    if options.guesses_encoding {
+        data.iter().chain(&data.tasks).try_for_each(|path| options.refuse_guess(path))?;
+    }
+    Ok(data)
 }
 
 #[cfg(test)]
 mod tests {
     use fleetune_shared::Work;
+    use fleetune_shared::inputs::derive;
 
     use super::*;
 
@@ -438,6 +445,31 @@ mod tests {
         let recipe = disk.recipe().unwrap();
         let planned = ResolvedRecipe::new(&disk, recipe).unwrap();
         (folder, planned)
+    }
+
+    #[test]
+    fn a_new_file_for_the_recipe_of_an_old_job_gets_no_guess_of_its_encoding() {
+        let resolve = |keys: &str, bytes: &[u8]| {
+            let text = format!("model_name_or_path: ../base\ndefaults_edition: 1\n{keys}");
+            let (folder, mut disk) = laid_out(&text);
+            std::fs::write(folder.path().join("recipes/new.csv"), bytes).unwrap();
+            let recipe = disk.recipe().unwrap();
+            let spec = ModelSpec::from_hf_config(CONFIG).unwrap();
+            disk.earlier = Some((derive(&disk.file, &[], &recipe, |_| true), spec));
+            ResolvedRecipe::new(&disk, recipe).map(drop)
+        };
+        let polish = b"text\nd\xB3ugi\n";
+        for keys in [
+            "dataset_name: new.csv",
+            "dataset_name: 'new.csv#train[:1]'",
+            "dataset_name: ../a/rows.jsonl\neval_dataset: new.csv",
+        ] {
+            let Err(Failure::Error(report)) = resolve(keys, polish) else { panic!("{keys}") };
+            assert!(report.message.contains("`dataset_encoding`"), "{}", report.message);
+        }
+        resolve("dataset_name: new.csv\ndataset_encoding: windows-1250", polish).unwrap();
+        resolve("dataset_name: new.csv", "text\ndługi\n".as_bytes()).unwrap();
+        resolve("dataset_name: new.csv", b"\xFF\xFEt\0e\0x\0t\0\n\0\xE9\0\n\0").unwrap();
     }
 
     #[test]

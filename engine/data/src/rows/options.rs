@@ -8,7 +8,7 @@ use fleetune_spec::recipe::{DataSettings, RecipeKeys, RowLayout};
 
 use super::image_columns::ImageColumns;
 use super::running_text::PlainText;
-use super::{Next, RowFiles, may_be_plain_text};
+use super::{Next, RowFiles, may_be_plain_text, stored};
 use crate::Result;
 
 /// Options for reading files. What they leave open is detected for each file.
@@ -65,6 +65,24 @@ impl FileOptions {
         self.sample_by == Some(SampleBy::Document)
             && settings.packing.splits()
             && settings.stratify_by.is_none()
+    }
+
+    /// Returns them as new work has them, without the guess of encodings.
+    #[must_use]
+    pub fn without_guess(&self) -> Self {
+        Self { guesses_encoding: false, ..self.clone() }
+    }
+
+    /// Checks a new file for work that guesses encodings, so that only stored files get the guess.
+    ///
+    /// # Errors
+    /// Those of a reader without the guess, if the guess would apply to the file.
+    pub fn refuse_guess(&self, path: &Path) -> Result<()> {
+        if self.encoding.is_none() && stored::encoding::guess(path)?.is_some() {
+            // The reader accepts a file whose first bytes show its encoding.
+            self.without_guess().reader()?.for_each_row(path, |_| Ok(Next::Row))?;
+        }
+        Ok(())
     }
 
     /// Returns a reader that applies them.
