@@ -14,6 +14,7 @@ use fleetune_shared::{
     TrainOrder, TrainerEvent, Work,
 };
 use fleetune_train::result_cache::KnownHashes;
+use fleetune_train::tasks::EvalOptions;
 use serde::{Deserialize, Serialize};
 
 /// Order for a trainer. The path of its JSON file is the trainer's only argument.
@@ -134,6 +135,14 @@ pub(crate) fn options_file(job: &JobFolder) -> Option<PathBuf> {
     JobEvaluation::of_spec(job.spec())?.setting_files().next().map(|it| job.path_of(it))
 }
 
+/// Reads the options of an evaluation job from its [`options_file`]. The job stores no edition of the
+/// defaults, so it keeps the guess of encodings. Submission refuses a new file that needs the guess.
+pub(crate) fn eval_options(file: Option<&Path>) -> fleetune_compute::Result<EvalOptions> {
+    let mut options = file.map(EvalOptions::read).transpose()?.unwrap_or_default();
+    options.guesses_encoding = true;
+    Ok(options)
+}
+
 fn rows_file(job: &JobFolder) -> Option<PathBuf> {
     JobEvaluation::of_spec(job.spec())?.rows().next().map(|it| job.path_of(it))
 }
@@ -234,3 +243,20 @@ pub(crate) fn write_request(start: &str, json: &[u8]) -> io::Result<()> {
 
 /// Exit status of a trainer that stopped on request.
 pub(crate) const STOPPED: u8 = 3;
+
+#[cfg(test)]
+mod tests {
+    use fleetune_train::tasks::options::file_options;
+
+    use super::*;
+
+    #[test]
+    fn an_evaluation_job_keeps_the_guess_of_encodings() {
+        let folder = tempfile::tempdir().unwrap();
+        let options = folder.path().join("options.json");
+        std::fs::write(&options, "{}").unwrap();
+        for file in [None, Some(options.as_path())] {
+            assert!(file_options(&eval_options(file).unwrap()).guesses_encoding);
+        }
+    }
+}

@@ -7,12 +7,11 @@ use fleetune_compute::EngineError;
 use fleetune_shared::{BasicError, ByteSize, Device, FailureKind, JobFolder, Notice, TrainerEvent};
 use fleetune_train::preflight::Preflight;
 use fleetune_train::result_cache::KnownHashes;
-use fleetune_train::tasks::EvalOptions;
 use serde::Deserialize;
 use serde_json::json;
 use tokio::task::spawn_blocking;
 
-use crate::order::{Order, OrderedWork};
+use crate::order::{Order, OrderedWork, eval_options};
 use crate::runner::{Launch, Process, TrainerOutcome, finish};
 
 /// Memory limit of the child; `crate::rlimits` adds its slack.
@@ -107,10 +106,8 @@ pub fn preflight_here(
                     .try_for_each(fleetune_serve::SchemaGrammars::check);
                 schema.and_then(|()| preflight.training(&order)).map(|it| it.notices().to_vec())
             }
-            OrderedWork::Eval { order, options, .. } => {
-                let options = options.as_deref().map(EvalOptions::read).transpose();
-                options.and_then(|it| preflight.check_evaluation(&order, &it.unwrap_or_default()))
-            }
+            OrderedWork::Eval { order, options, .. } => eval_options(options.as_deref())
+                .and_then(|it| preflight.check_evaluation(&order, &it)),
             OrderedWork::Merge(order) => preflight.merge(&order).map(|()| Vec::new()),
             _ => Ok(Vec::new()),
         };

@@ -35,7 +35,6 @@ use fleetune_shared::{ByteSize, FailureKind, RewardRequest, Scores, TrainSummary
 use fleetune_system::memory::{DataLimit, prefer_for_oom_kill};
 use fleetune_train::Observer;
 use fleetune_train::run::train_with;
-use fleetune_train::tasks::EvalOptions;
 use fleetune_train::tasks::job::evaluate_with_cache;
 use fleetune_train::tasks::options::{set_streaming, set_toolbox};
 use nix::sys::signal::{SigSet, Signal};
@@ -45,7 +44,7 @@ use serde_json::{Map, Value};
 use crate::isolation::isolate;
 use crate::order::{
     BANNED, EventLine, Order, OrderedWork, REQUEST_BYTES_MAX, SCORE, STOP, STOPPED, Scored,
-    ScoresReply, ScoresRequest, TOOLS, ToolsReply, write_request,
+    ScoresReply, ScoresRequest, TOOLS, ToolsReply, eval_options, write_request,
 };
 use crate::rlimits::set_limits;
 use crate::server::serve;
@@ -224,11 +223,7 @@ fn execute(
         }
         OrderedWork::Loop(order) => loop_socket::run(order, Arc::clone(&observer.stop), observer),
         OrderedWork::Eval { order: evaluation, options, cache, streamed_blocks } => {
-            let options = options.as_deref().map(EvalOptions::read).transpose()?;
-            let mut options = options.unwrap_or_default();
-            // An evaluation stores no edition of the defaults. A new one that needs the guess is
-            // refused when it is submitted.
-            options.guesses_encoding = options.encoding.is_none();
+            let mut options = eval_options(options.as_deref())?;
             let tools = toolbox(&options, tool_replies)?;
             set_toolbox(&mut options, tools);
             if *streamed_blocks > 0 {
