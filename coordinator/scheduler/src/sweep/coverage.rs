@@ -9,8 +9,9 @@ use fleetune_shared::recipe::keys::Key;
 use fleetune_shared::sweep::recipe_of_sweep;
 
 use super::search::Search;
+use super::trial_job::fitted;
 use crate::same_result::{is_changed, keys_of_result};
-use crate::state::Sweep;
+use crate::state::{Sweep, Values};
 
 /// Reason why the trials of a sweep do not count.
 #[derive(Debug)]
@@ -56,7 +57,7 @@ impl<'a> Searched<'a> {
         }
         let [before, after] =
             [self, later].map(|it| it.spec.inputs.first().map_or(&[][..], |it| &it.files));
-        let differing = then.differing_keys(&now);
+        let differing = then.keys_written_differently(&now);
         keys.filter(|key| {
             is_changed(key, differing.contains(key.name()), (&then, before), (&now, after))
         })
@@ -75,6 +76,9 @@ impl<'a> Searched<'a> {
         // Most trials share their files.
         let mut compared = BTreeSet::new();
         for trial in &sweep.trials {
+            if let Some(name) = changed_default(self.spec, later.spec, &trial.values) {
+                return Err(Difference::Key(name));
+            }
             let [then, now] = [self, later]
                 .map(|it| it.spec.inputs_of(&trial.values).map_or(&[][..], |it| &it.files));
             if compared.insert([then, now].map(std::ptr::from_ref))
@@ -119,6 +123,17 @@ impl<'a> Searched<'a> {
     }
 }
 
+/// Returns a key whose default would give the trial with `values` another result in the edition of
+/// `later`. The recipe of a sweep may lack keys of its trials, so only a trial has values in effect.
+fn changed_default(spec: &SweepSpec, later: &SweepSpec, values: &Values) -> Option<&'static str> {
+    if spec.recipe.defaults_edition == later.recipe.defaults_edition {
+        return None;
+    }
+    let Ok((trial, _)) = fitted(spec, 0, values) else { return Some("defaults_edition") };
+    let changed = trial.keys().keys_with_other_defaults(&later.recipe);
+    keys_of_result().map(Key::name).find(|name| changed.contains(name))
+}
+
 /// Removes all that more values or trials may change from the recipe of a sweep.
 fn without_values(mut recipe: RecipeKeys) -> RecipeKeys {
     if let Some(sweep) = &mut recipe.sweep {
@@ -126,4 +141,45 @@ fn without_values(mut recipe: RecipeKeys) -> RecipeKeys {
         (sweep.max_trials, sweep.max_concurrent) = (None, None);
     }
     recipe.with_visions(Vec::new())
+}
+
+#[cfg(test)]
+mod tests {
+    use fleetune_shared::{ModelSpec, SweepInputs};
+    use serde_json::json;
+
+    use super::*;
+
+    fn sweep(keys: &str) -> SweepSpec {
+        let config = r#"{"model_type":"llama","hidden_size":64,"intermediate_size":160,
+            "num_hidden_layers":2,"num_attention_heads":4,"vocab_size":512,
+            "max_position_embeddings":512,"rms_norm_eps":1e-5}"#;
+        let model = ModelSpec::from_hf_config(config).unwrap();
+        let inputs = vec![SweepInputs { values: Values::new(), files: Vec::new(), model }];
+        let text = format!(
+            "dataset_name: d\ntest_split_size: 0.1\n{keys}\n\
+             sweep: {{parameters: {{model_name_or_path: [a, b]}}}}"
+        );
+        let recipe = RecipeKeys::read(&text).unwrap();
+        SweepSpec { name: "s".into(), user: "ann".into(), recipe, inputs, dtype_for: None }
+    }
+
+    #[test]
+    fn editions_are_compared_by_the_recipes_of_trials() {
+        let (old, new) = (sweep("defaults_edition: 1"), sweep(""));
+        let values = Values::from_iter([("model_name_or_path".to_owned(), json!("a"))]);
+        assert_eq!(changed_default(&old, &new, &values), None);
+        assert_eq!(changed_default(&old, &new, &Values::new()), Some("defaults_edition"));
+        assert_eq!(changed_default(&old, &old, &Values::new()), None);
+    }
+
+    #[test]
+    fn a_sweep_may_name_the_encoding_that_it_guessed() {
+        let changed = |name: &str| {
+            let specs = [sweep("defaults_edition: 1"), sweep(&format!("dataset_encoding: {name}"))];
+            let [old, new] = specs.each_ref().map(|it| Searched::of(it).unwrap());
+            old.changed_keys(&new, keys_of_result()).len()
+        };
+        assert_eq!(["windows-1252", "windows-1250"].map(changed), [0, 1]);
+    }
 }

@@ -13,6 +13,8 @@ mod tests;
 
 use std::collections::BTreeSet;
 
+use encoding_rs::{Encoding, WINDOWS_1252};
+
 use super::keys::{Key, Topic};
 use super::{Recipe, RecipeError, RecipeKeys, refuse};
 
@@ -34,25 +36,48 @@ impl RecipeKeys {
         self.default_since(2, false, true)
     }
 
-    /// Returns the names of the keys that two recipes write differently, or leave to different defaults.
-    /// An invalid recipe has no values in effect, so it is compared as it is written.
-    #[must_use]
-    pub fn differing_keys(&self, other: &Self) -> BTreeSet<&'static str> {
-        let in_both_editions = (self.edition() != other.edition()).then(|| {
-            let twin = Self { defaults_edition: other.defaults_edition, ..self.clone() };
-            self.clone().into_accepted().ok().zip(twin.into_accepted().ok())
-        });
-        let in_both_editions = in_both_editions.flatten();
-        let has_other_default = |key: &Key| {
-            in_both_editions
-                .as_ref()
-                .is_some_and(|(own, twin)| self.written(key).is_none() && key.differs(own, twin))
+    /// Returns whether one recipe guesses the encoding and the other writes Windows-1252 under `key`.
+    /// Each file that the guess accepts has the same text under that name.
+    pub(super) fn spells_guess(&self, other: &Self, key: &Key) -> bool {
+        let guesses = |it: &Self| it.guesses_encoding() && it.dataset_encoding.is_none();
+        let is_western = |it: &Self| {
+            let name = it.dataset_encoding.as_ref();
+            name.and_then(|name| Encoding::for_label(name.as_bytes())) == Some(WINDOWS_1252)
         };
+        key.name() == "dataset_encoding"
+            && ((guesses(self) && is_western(other)) || (guesses(other) && is_western(self)))
+    }
+
+    /// Returns the names of the keys that two recipes write differently.
+    #[must_use]
+    pub fn keys_written_differently(&self, other: &Self) -> BTreeSet<&'static str> {
         Key::all()
             .filter(|key| key.topic() != Topic::Defaults)
-            .filter(|key| self.differs_in(other, key) || has_other_default(key))
+            .filter(|key| self.differs_in(other, key) && !self.spells_guess(other, key))
             .map(Key::name)
             .collect()
+    }
+
+    /// Returns the names of the keys that this recipe leaves out, and that have another default in the
+    /// edition of `other`. If the recipe is invalid in either edition, all keys that it leaves out count.
+    #[must_use]
+    pub fn keys_with_other_defaults(&self, other: &Self) -> BTreeSet<&'static str> {
+        if self.edition() == other.edition() {
+            return BTreeSet::new();
+        }
+        let twin = Self { defaults_edition: other.defaults_edition, ..self.clone() };
+        let runs = self.clone().into_accepted().ok().zip(twin.into_accepted().ok());
+        Key::all()
+            .filter(|key| key.topic() != Topic::Defaults && self.written(key).is_none())
+            .filter(|key| runs.as_ref().is_none_or(|(own, twin)| key.differs(own, twin)))
+            .map(Key::name)
+            .collect()
+    }
+
+    /// Returns the names of the keys that two recipes write differently, or leave to different defaults.
+    #[must_use]
+    pub fn differing_keys(&self, other: &Self) -> BTreeSet<&'static str> {
+        &self.keys_written_differently(other) | &self.keys_with_other_defaults(other)
     }
 
     /// Gives a recipe that resumes a run the defaults of that run, unless it names its own.

@@ -105,3 +105,29 @@ fn a_recipe_names_only_an_earlier_edition() {
         assert!(error.contains(&format!("`defaults_edition` is {unknown}")), "{error}");
     }
 }
+
+#[test]
+fn only_windows_1252_counts_as_the_guess_of_the_first_edition() {
+    let key = Key::named("dataset_encoding").unwrap();
+    for (edition, name, is_same) in [
+        (FIRST, "windows-1252", true),
+        (FIRST, "cp1252", true),
+        (FIRST, "windows-1250", false),
+        (NEWEST, "windows-1252", false),
+    ] {
+        let (old, new) = (keys("", edition), keys(&format!("dataset_encoding: {name}"), NEWEST));
+        assert_eq!(old.differing_keys(&new).is_empty(), is_same, "{name}");
+        assert_eq!(new.check_resumes(&old, None).is_ok(), is_same, "{name}");
+        let [old, new] = [old, new].map(|it| it.into_accepted().unwrap());
+        assert_eq!(key.differs(&old, &new), !is_same, "{name}");
+    }
+}
+
+#[test]
+fn an_invalid_recipe_differs_from_itself_in_another_edition() {
+    let [new, old] =
+        [NEWEST, FIRST].map(|it| RecipeKeys { model_name_or_path: None, ..keys("r: 4", it) });
+    let differing = old.differing_keys(&new);
+    assert!(differing.contains("seed") && !differing.contains("r"));
+    assert!(old.differing_keys(&old).is_empty());
+}

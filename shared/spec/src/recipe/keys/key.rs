@@ -230,5 +230,6 @@ impl Key {
     #[must_use]
     pub fn differs(&self, a: &Recipe, b: &Recipe) -> bool {
         self.identity(self.effective(a)) != self.identity(self.effective(b))
+            && !a.keys().spells_guess(b.keys(), self)
     }
 }
