@@ -34,7 +34,8 @@ struct Side {
     hides_secrets: bool,
 }
 
-/// Returns the keys that some run writes and that differ in effect, and the values of each run.
+/// Returns the keys that differ in effect, and the values of each run. Only keys count that some run
+/// writes, or whose default differs between the editions of the runs.
 pub(super) fn differences(runs: &[WholeRun]) -> (Vec<String>, Vec<Settings>) {
     // A recipe's template is stored in place of the model's, which must not make the models differ.
     let names_template =
@@ -47,9 +48,12 @@ pub(super) fn differences(runs: &[WholeRun]) -> (Vec<String>, Vec<Settings>) {
         hides_secrets: has_placeholder(&job.recipe_json),
     };
     let sides: Vec<Side> = runs.iter().map(side).collect();
-    let is_written = |key: &&Key| sides.iter().any(|side| side.written.written(key).is_some());
+    let by_edition = keys_of_editions(&Vec::from_iter(sides.iter().map(|it| it.recipe.keys())));
+    let may_differ = |key: &&Key| {
+        by_edition.contains(key.name()) || sides.iter().any(|it| it.written.written(key).is_some())
+    };
     let mut compared: Vec<_> =
-        Key::all().filter(|key| !key.schedules()).filter(is_written).collect();
+        Key::all().filter(|key| !key.schedules()).filter(may_differ).collect();
     compared.sort_by_key(|key| key.name());
     let (mut keys, mut settings) = (Vec::new(), vec![Settings::new(); runs.len()]);
     for key in compared {
@@ -62,6 +66,13 @@ pub(super) fn differences(runs: &[WholeRun]) -> (Vec<String>, Vec<Settings>) {
         }
     }
     (keys, settings)
+}
+
+/// Returns the keys that a recipe leaves to a default which differs in the edition of another one.
+fn keys_of_editions(recipes: &[&RecipeKeys]) -> BTreeSet<&'static str> {
+    let editions = BTreeMap::from_iter(recipes.iter().map(|it| (it.defaults_edition, *it)));
+    let pairs = recipes.iter().flat_map(|own| editions.values().map(move |other| (own, other)));
+    pairs.flat_map(|(own, other)| own.keys_with_other_defaults(other)).collect()
 }
 
 fn setting(Side { written, recipe, inputs, hides_secrets }: &Side, key: &Key) -> Setting {
@@ -120,5 +131,24 @@ fn tag_equal_paths(column: &mut [Setting]) {
             let hash = blake3::hash(setting.identity.as_bytes()).to_hex();
             setting.shown = files::tagged(setting.shown.as_str().unwrap_or(&json), &hash).into();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unwritten_keys_are_compared_only_if_their_defaults_may_differ() {
+        let count = |texts: [&str; 2], keys: &str| {
+            let recipes = texts.map(|it| RecipeKeys::read(&format!("{keys}\n{it}")).unwrap());
+            keys_of_editions(&recipes.each_ref()).len()
+        };
+        let (editions, valid) =
+            (["", "defaults_edition: 1"], "model_name_or_path: m\ndataset_name: d");
+        assert_eq!(count(editions, valid), 0);
+        // Without a model, no default is known to be the same.
+        assert_ne!(count(editions, "dataset_name: d"), 0);
+        assert_eq!(count(["", "r: 4"], "dataset_name: d"), 0);
     }
 }
