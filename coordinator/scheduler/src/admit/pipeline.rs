@@ -9,7 +9,7 @@ use fleetune_shared::trial_tests::TrialTests;
 use fleetune_shared::vision::Vision;
 use fleetune_shared::{
     Annotation, InputRole, InputSlot, JobSpec, MergeSpec, PipelineSpec, StageNeed, StageSpec,
-    StageWork, Work,
+    StageWork, SweepSpec, Work,
 };
 
 use super::error::AdmitError;
@@ -19,6 +19,7 @@ use crate::pipeline::registration::REGISTER_LAST;
 use crate::pipeline::{check_templates, planned_starts};
 use crate::state::registry::change::ALIASES_PER_MODEL_MAX;
 use crate::state::{State, add_tower_of_merge, evaluated_as};
+use crate::sweep::coverage::has_same_keys;
 use crate::sweep::why_unranked;
 
 /// Maximum number of stages.
@@ -135,14 +136,40 @@ fn check_register_stage(
 pub fn duplicate_warning(state: &State, spec: &PipelineSpec) -> Option<String> {
     let mut running = state.running_pipelines().map(|it| &it.spec);
     // The tests of `trials: all` are appended to the submitted stages.
+    let stages = spec.working_stages();
     let is_same = |other: &PipelineSpec| {
-        other.user == spec.user && other.stages.starts_with(spec.working_stages())
+        other.user == spec.user
+            && other.stages.len() >= stages.len()
+            && other.stages.iter().zip(stages).all(|(a, b)| is_same_stage(a, b))
     };
     let name = &running.find(|it| is_same(it) && !state.is_stopping_pipeline(&it.name))?.name;
     Some(format!(
         "pipeline `{name}` has the same stages and still runs, so the unfinished stages would be \
          trained twice; end one of the two with `fleetune pipeline cancel NAME`"
     ))
+}
+
+/// Returns whether two stages are equal, apart from what the version of their submission adds: estimates,
+/// and an edition of the defaults that changes no value in effect.
+fn is_same_stage(a: &StageSpec, b: &StageSpec) -> bool {
+    if (&a.name, &a.needs) != (&b.name, &b.needs) {
+        return false;
+    }
+    match (&a.work, &b.work) {
+        (StageWork::Job { spec: a }, StageWork::Job { spec: b }) => {
+            let is_same_work = match a.recipe().zip(b.recipe()) {
+                Some((a, b)) => a.keys().differing_keys(b.keys()).is_empty(),
+                None => a.work == b.work,
+            };
+            let JobSpec { work, estimates, .. } = JobSpec::clone(b);
+            is_same_work && JobSpec { work, estimates, ..JobSpec::clone(a) } == **b
+        }
+        (StageWork::Sweep { spec: a }, StageWork::Sweep { spec: b }) => {
+            has_same_keys(a, b)
+                && SweepSpec { recipe: b.recipe.clone(), ..SweepSpec::clone(a) } == **b
+        }
+        (a, b) => a == b,
+    }
 }
 
 /// Properties of a stage's result that decide the memory of its evaluation or merge.

@@ -123,6 +123,15 @@ impl<'a> Searched<'a> {
     }
 }
 
+/// Returns whether two sweeps write the same keys, and their first trials have the same defaults.
+pub(crate) fn has_same_keys(spec: &SweepSpec, other: &SweepSpec) -> bool {
+    spec.recipe.keys_written_differently(&other.recipe).is_empty()
+        && Search::of_keys(&spec.recipe).is_ok_and(|search| {
+            let first = search.next_values(&[], 1);
+            first.iter().all(|values| changed_default(spec, other, values).is_none())
+        })
+}
+
 /// Returns a key whose default would give the trial with `values` another result in the edition of
 /// `later`. The recipe of a sweep may lack keys of its trials, so only a trial has values in effect.
 fn changed_default(spec: &SweepSpec, later: &SweepSpec, values: &Values) -> Option<&'static str> {

@@ -12,7 +12,7 @@
 
 pub mod check;
 pub mod control;
-mod coverage;
+pub(crate) mod coverage;
 mod decide;
 pub mod details;
 mod edge;

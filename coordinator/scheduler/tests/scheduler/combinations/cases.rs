@@ -10,7 +10,8 @@ use fleetune_shared::ending::Ending;
 use fleetune_shared::score_rules::ScoreRules;
 use fleetune_shared::view_query::GroupKind;
 use fleetune_shared::{
-    Artifact, ArtifactKind, FailureKind, JobId, JobSelection, StagePhase, SweepChange, TrainSummary,
+    Artifact, ArtifactKind, FailureKind, JobId, JobSelection, StagePhase, StageWork, SweepChange,
+    TrainSummary, Work,
 };
 
 use super::lab::{AGENTS, Lab};
@@ -198,6 +199,27 @@ fn a_file_that_runs_already_gets_a_warning_until_it_is_stopped() {
     lab.turn(|_| false);
     lab.stop(GroupKind::Pipeline, lab.run.0.clone());
     assert!(lab.is_running() && !warns(&lab, 2));
+}
+
+#[test]
+fn the_edition_of_the_defaults_does_not_hide_a_file_that_runs_already() {
+    let lab = begun(Study::new("grid", 2));
+    let (spec, tests) = Study::new("grid", 2).pipeline();
+    let mut spec = pipeline_with_tests(lab.state(), spec, &tests).unwrap().spec;
+    for stage in &mut spec.stages {
+        match &mut stage.work {
+            StageWork::Sweep { spec } => spec.recipe.defaults_edition = Some(1),
+            StageWork::Job { spec } => {
+                if let Work::Train { recipe } = &mut spec.work {
+                    let mut keys = recipe.keys().clone();
+                    keys.defaults_edition = Some(1);
+                    **recipe = keys.into_accepted().unwrap();
+                }
+            }
+            StageWork::Register { .. } => {}
+        }
+    }
+    assert!(duplicate_warning(lab.state(), &spec).is_some());
 }
 
 #[test]
