@@ -122,3 +122,13 @@ proptest! {
         prop_assert!(decode_text(&[text.as_bytes(), &[byte]].concat(), "a").is_err());
     }
 }
+
+#[test]
+fn a_new_file_that_needs_the_guess_is_refused_by_its_last_row() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("a.csv");
+    std::fs::write(&path, [&b"text\n".repeat(50_000)[..], b"caf\xE9\n"].concat()).unwrap();
+    let options = FileOptions { guesses_encoding: true, ..FileOptions::default() };
+    assert!(options.refuse_guess(&path).unwrap_err().to_string().contains("`dataset_encoding`"));
+    FileOptions { encoding: Some("cp1252".into()), ..options }.refuse_guess(&path).unwrap();
+}

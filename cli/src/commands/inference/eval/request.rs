@@ -188,6 +188,8 @@ fn data_files(
     options: &EvalOptions,
     scratch: &Path,
 ) -> Result<Vec<InputFile>, Failure> {
+    // A job would guess the encoding, and a preview may have read only the first rows.
+    of_file.refuse_guess(data)?;
     let mut files = Vec::new();
     let rows = packed_rows(data, of_file)?;
     for (path, name) in write_option_files(options, scratch)? {
