@@ -14,9 +14,9 @@ use crate::source::{Source, is_path_of_machine, last_part};
 
 /// Keys of a recipe that decide its result.
 pub(crate) fn public_recipe(recipe: &Recipe, inputs: &[Input]) -> Map<String, Value> {
-    let mut keys = written_recipe(recipe.keys(), inputs).without_secrets().values_of(|key| {
-        !key.schedules() && !matches!(key.topic(), Topic::Sweep | Topic::Defaults)
-    });
+    let mut keys = written_recipe(recipe.keys(), inputs)
+        .without_secrets()
+        .values_of(|key| !key.schedules() && !key.is_internal() && key.topic() != Topic::Sweep);
     let (slots, mut names) = (recipe.input_slots(), PublicNames::default());
     for (key, value) in keys.iter_mut().filter(|(key, _)| Fact::Path.holds_for(key)) {
         let slot = slots.iter().find(|slot| slot.key() == key);

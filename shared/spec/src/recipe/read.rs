@@ -218,8 +218,7 @@ pub fn nearest_key(key: &str) -> Option<String> {
         return None;
     }
     Key::all()
-        // Only Fleetune sets these.
-        .filter(|known| !matches!(known.name(), "defaults_edition" | "vision" | "sweep_visions"))
+        .filter(|known| !known.is_internal())
         .map(|known| (strsim::jaro_winkler(key, known.name()), known.name()))
         .max_by(|a, b| a.0.total_cmp(&b.0))
         .filter(|(similarity, _)| *similarity > 0.75)

@@ -100,11 +100,11 @@ impl RecipeKeys {
 }
 
 impl Recipe {
-    /// Returns [`Self::canonical_json`] without `vision` and `defaults_edition`, which no user wrote.
+    /// Returns [`Self::canonical_json`] without the keys that no user wrote.
     /// Its hash is part of the lineage, and so stays the same in later versions.
     #[must_use]
     pub fn lineage_json(mut self) -> String {
-        (self.keys.vision, self.keys.defaults_edition) = (None, None);
+        self.keys = self.keys.without(Key::is_internal);
         self.canonical_json()
     }
 }

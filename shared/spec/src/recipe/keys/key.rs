@@ -202,6 +202,12 @@ impl Key {
         matches!(self.topic, Topic::Queue | Topic::Placement)
     }
 
+    /// Returns whether Fleetune sets the key, and no user.
+    #[must_use]
+    pub fn is_internal(&self) -> bool {
+        matches!(self.name, "defaults_edition" | "sweep_visions" | "vision")
+    }
+
     /// Returns the value that a run uses, written or not. Returns `None` if the key is switched
     /// off, has no effect beside the others, or is left to an input.
     #[must_use]
