@@ -35,7 +35,7 @@ pub(crate) struct EvalKeys {
     /// Use only a random sample of the rows, which is the same in every evaluation
     #[arg(long, value_name = "COUNT", value_parser = parse_rows, conflicts_with = "limit")]
     sample: Option<usize>,
-    /// Encoding of a CSV file, such as shift_jis [default: the recipe's, or else detected]
+    /// Encoding of a CSV file, such as shift_jis [default: the recipe's, or else UTF-8 or UTF-16]
     #[arg(long, value_name = "NAME")]
     encoding: Option<String>,
     /// Whether quotation marks enclose the cells of a CSV file; false reads them as text [default:

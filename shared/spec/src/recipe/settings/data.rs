@@ -55,7 +55,7 @@ pub struct DataSettings {
     pub template_arguments: Map<String, Value>,
     /// Order of rows.
     pub sampling: Sampling,
-    /// Name of the character encoding of text files. `None` detects it.
+    /// Name of the character encoding of the text files that are not UTF-8 or UTF-16.
     pub encoding: Option<String>,
     /// System message of the prompts that have none.
     pub system_prompt: Option<String>,
