@@ -1,5 +1,5 @@
-//! Network protocol: messages generated from `proto/`, their conversions, verified blob transfer,
-//! the client, TLS and connection limits of servers.
+//! Network protocol: the routes of clients, messages generated from `proto/`, their conversions,
+//! verified blob transfer, the client, TLS and connection limits of servers.
 //!
 //! ```text
 //!   shared::JobSpec ──From──▶ v1::JobSpec ══ tonic ══▶ v1::JobSpec ──TryFrom──▶ shared::JobSpec
@@ -19,6 +19,7 @@ pub mod loop_frames;
 pub mod members;
 mod own_server;
 pub mod protocol;
+pub mod routes;
 pub mod serving;
 pub mod tls;
 pub mod v1;

@@ -1,6 +1,6 @@
 //! Status of an agent, from which tables, `doctor`, the web UI and metrics take their verdicts.
 
-use crate::open_view::AgentDetails;
+use crate::view::AgentView;
 use crate::{Availability, ByteSize};
 
 /// Status of an agent. Of several that apply, the first one counts.
@@ -60,19 +60,19 @@ impl ShownStatus {
     }
 }
 
-impl AgentDetails {
+impl AgentView {
     /// Returns its status.
     #[must_use]
     pub fn status(&self) -> ShownStatus {
         if !self.connected {
-            let has_ended = self.extras.temporary && self.jobs.is_empty();
+            let has_ended = self.temporary && self.jobs.is_empty();
             return if has_ended { ShownStatus::Ended } else { ShownStatus::Away };
         }
         match ShownStatus::of_gpu(&self.offer.availability) {
             ShownStatus::Faulty => ShownStatus::Faulty,
-            _ if self.extras.booking.is_some() => ShownStatus::Booked,
+            _ if self.booking.is_some() => ShownStatus::Booked,
             ShownStatus::Idle if self.draining => ShownStatus::Draining,
-            ShownStatus::Idle if self.extras.needed_upgrade.is_some() => ShownStatus::Outdated,
+            ShownStatus::Idle if self.needed_upgrade.is_some() => ShownStatus::Outdated,
             ShownStatus::Idle if !self.jobs.is_empty() => ShownStatus::Busy,
             status => status,
         }
@@ -94,7 +94,7 @@ impl AgentDetails {
     #[must_use]
     pub fn has_problem(&self) -> bool {
         match self.status() {
-            ShownStatus::Away => !self.draining && !self.extras.temporary,
+            ShownStatus::Away => !self.draining && !self.temporary,
             status => status == ShownStatus::Faulty,
         }
     }

@@ -12,7 +12,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::view::JobPhase;
+use crate::job_phase::JobPhase;
 use crate::{PipelinePhase, StagePhase, SweepPhase, TrialView};
 
 /// Way in which work has ended. In JSON: `{"kind": "stopped", "cause": "time_limit"}`.

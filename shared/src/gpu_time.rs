@@ -1,9 +1,11 @@
 //! Reports of the time for which jobs had GPUs.
 
+use serde::{Deserialize, Serialize};
+
 use crate::Device;
 
 /// Day in UTC, counted from 1970-01-01.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Day(pub u32);
 
 impl Day {
@@ -24,7 +26,7 @@ impl Day {
 }
 
 /// Selection of a [`UsageReport`].
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UsageFilter {
     /// First day.
     pub since: Day,
@@ -35,7 +37,7 @@ pub struct UsageFilter {
 }
 
 /// Time on GPUs within some days, with the attempts that still run.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UsageReport {
     /// First day.
     pub since: Day,
@@ -50,7 +52,7 @@ pub struct UsageReport {
 }
 
 /// Time of one user on one machine.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UsageRow {
     /// Name of the user; empty for jobs without one, and `None` for servers.
     pub user: Option<String>,

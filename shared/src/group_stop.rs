@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-/// Request of `GroupStops/StopSweep` and `GroupStops/StopPipeline`.
+/// Request of `Sweeps/Stop` and `Pipelines/Stop`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct GroupStopRequest {
     /// Name of the sweep or the pipeline.

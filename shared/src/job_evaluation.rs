@@ -12,9 +12,9 @@ use serde_json::{Map, Value, json};
 
 use crate::conditions::{Aspect, Condition, Conditions};
 use crate::inputs::{InputKind, JobInputs};
-use crate::open_view::JobDetails;
 use crate::recipe::eval_metric_name;
 use crate::score_rules::ScoreRules;
+use crate::view::JobView;
 use crate::{
     ArtifactFile, BlobHash, ByteSize, Input, InputRole, InputSlot, JobSpec, TrainSummary, Work,
 };
@@ -62,9 +62,9 @@ impl JobEvaluation {
 
     /// Returns that of an evaluation job's view.
     #[must_use]
-    pub fn of_view(job: &JobDetails) -> Self {
+    pub fn of_view(job: &JobView) -> Self {
         let rules = ScoreRules::of(job.artifact.as_ref());
-        Self { rules, ..Self::new(&job.inputs, job.extras.max_new_tokens) }
+        Self { rules, ..Self::new(&job.inputs, job.max_new_tokens) }
     }
 
     fn new(inputs: &[Input], max_new_tokens: Option<u32>) -> Self {

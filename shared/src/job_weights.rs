@@ -1,6 +1,5 @@
 //! Weights that a job offers: those of its result, or of its checkpoint.
 
-use crate::open_view::JobDetails;
 use crate::view::{JobPhase, JobView};
 use crate::{Artifact, Recipe, ResultScores, TrainSummary, Weights};
 
@@ -29,9 +28,7 @@ impl JobView {
     pub(crate) fn weights_of_stop(&self) -> Option<Weights> {
         self.stop.as_ref().map(|stop| stop.weights)
     }
-}
 
-impl JobDetails {
     /// Does the same as [`JobView::result_scores`] for a caller that has read the training's recipe.
     #[must_use]
     pub fn result_scores_by(&self, recipe: &Recipe) -> Option<ResultScores> {

@@ -18,7 +18,7 @@ mod annotation;
 mod artifact;
 mod availability;
 pub mod booking;
-pub mod compat_view;
+pub mod chosen_by;
 pub mod conditions;
 pub mod demand;
 pub mod documented_limits;
@@ -33,6 +33,7 @@ pub mod generation;
 mod gpu;
 mod gpu_family;
 mod gpu_time;
+mod group_status;
 pub mod group_stop;
 mod history;
 pub mod host_link;
@@ -40,7 +41,9 @@ pub mod inputs;
 pub mod job;
 pub mod job_evaluation;
 pub mod job_folder;
+mod job_phase;
 mod job_ref;
+mod job_scores;
 mod job_weights;
 pub mod lent_hours;
 mod loop_start;
@@ -49,10 +52,11 @@ pub mod loss_scale;
 pub mod main_score;
 mod model_merge;
 mod model_names;
-pub mod open_view;
+pub mod overview;
 pub mod owner_room;
 pub mod pinned_model;
 pub mod pipeline;
+mod pipeline_view;
 pub mod protocol;
 mod ratio;
 pub mod registry;
@@ -76,6 +80,7 @@ mod submission;
 pub mod sweep;
 pub mod sweep_control;
 pub mod sweep_ranking;
+pub mod sweep_view;
 mod telemetry;
 pub mod trial_label;
 pub mod trial_tests;
@@ -110,9 +115,9 @@ pub use model_merge::{
     MergeDtype, MergedModel, ModelMerge, ModelMergeError, ModelMergeMethod, Setting,
 };
 pub use pipeline::{
-    PipelinePhase, PipelineSpec, PipelineView, StageNeed, StagePhase, StageSpec, StageView,
-    StageWork,
+    PipelinePhase, PipelineSpec, StageNeed, StagePhase, StageSpec, StageView, StageWork,
 };
+pub use pipeline_view::PipelineView;
 pub use ratio::Ratio;
 pub use result_scores::ResultScores;
 pub use reward_model::RewardModelName;
@@ -124,9 +129,8 @@ pub use saved::{SavedCheckpoint, SavedKind, SavedPath, SavedPathError};
 pub use selection::{JobSelection, Removal, job_ranges};
 pub use source::Source;
 pub use submission::{AnnotatedSubmission, DryRun, JobPlan, Prospect, Submission};
-pub use sweep::{
-    RungResult, SweepChange, SweepInputs, SweepPhase, SweepSpec, SweepView, TrialView,
-};
+pub use sweep::{RungResult, SweepChange, SweepInputs, SweepPhase, SweepSpec, TrialView};
+pub use sweep_view::SweepView;
 pub use telemetry::{Telemetry, Throttle};
 pub use user_limits::{JobLimit, LimitKind, Limits, LimitsChange, LimitsView, UserLimits};
 pub use weights::{Stop, Weights};

@@ -2,11 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use serde::{Deserialize, Serialize};
+
 use crate::view::JobPhase;
 use crate::{Attempt, SavedCheckpoint, SavedPath};
 
 /// Outcome of a script, or of one of its sessions.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum ScriptEnd {
     /// All its steps and saves take effect, even if they must wait for a GPU. The job succeeds.
     Success,
@@ -15,7 +18,7 @@ pub enum ScriptEnd {
 }
 
 /// State and settings of a loop.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LoopView {
     /// Current phase; an idle loop is paused.
     pub phase: JobPhase,

@@ -188,23 +188,6 @@ impl StagePhase {
     }
 }
 
-/// View of a pipeline. Times are milliseconds since the Unix epoch.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct PipelineView {
-    /// Name.
-    pub name: String,
-    /// Owner; empty if unknown.
-    pub user: String,
-    /// Phase.
-    pub phase: PipelinePhase,
-    /// Time of the submission.
-    pub submitted_ms: u64,
-    /// Time of the end.
-    pub ended_ms: Option<u64>,
-    /// Stages in their order.
-    pub stages: Vec<StageView>,
-}
-
 /// View of a stage.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct StageView {

@@ -3,7 +3,7 @@
 use std::str::FromStr;
 
 use crate::ArtifactKind;
-use crate::open_view::JobLine;
+use crate::view::JobSummary;
 
 /// Kind of a job's result, as lists name it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,7 +23,7 @@ impl ResultKind {
 
     /// Returns the kind of a listed job's result; `None` if the line has no result.
     #[must_use]
-    pub fn of(job: &JobLine) -> Option<Self> {
+    pub fn of(job: &JobSummary) -> Option<Self> {
         match job.artifact.as_ref()?.kind {
             _ if job.kind().makes_rows() => Some(Self::Rows),
             ArtifactKind::Adapter => Some(Self::Adapter),
@@ -74,7 +74,7 @@ impl ResultFilter {
 
     /// Returns whether a listed job has a result that meets all conditions.
     #[must_use]
-    pub fn passes(&self, job: &JobLine) -> bool {
+    pub fn passes(&self, job: &JobSummary) -> bool {
         ResultKind::of(job).is_some_and(|it| self.kinds.is_empty() || self.kinds.contains(&it))
             && self.since_ms.is_none_or(|since| job.ended_ms.is_some_and(|end| end >= since))
             && self.before_ms.is_none_or(|before| job.ended_ms.is_some_and(|end| end < before))
@@ -87,12 +87,13 @@ mod tests {
 
     use super::*;
     use crate::Artifact;
+    use crate::overview::stored::Recorded;
 
-    fn line(job_kind: &str, kind: Option<ArtifactKind>) -> JobLine {
+    fn line(job_kind: &str, kind: Option<ArtifactKind>) -> JobSummary {
         let job = json!({"id": 1, "name": "", "kind": job_kind, "priority": 0, "sweep_keys": {},
             "phase": "succeeded", "attempt": 1, "vram_bytes_needed": 0, "submitted_ms": 0,
             "ended_ms": 50});
-        let mut job: JobLine = serde_json::from_value(job).unwrap();
+        let mut job = serde_json::from_value::<JobSummary>(job).unwrap().completed();
         job.artifact = kind.map(|kind| Artifact { kind, step: 1, files: Vec::new() });
         job
     }

@@ -2,13 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use fleetune_spec::job_kind::JobKind;
-use fleetune_spec::recipe::metric::is_scorer_metric;
 use serde::Serialize;
-use serde_json::Value;
 
-use crate::recipe::{eval_metric_name, is_task_metric};
-use crate::view::{JobPhase, JobSummary, JobView};
+use crate::recipe::eval_metric_name;
 use crate::{StepMetrics, TrainSummary, Weights};
 
 const LOSS: &str = "eval_loss";
@@ -69,41 +65,6 @@ impl ResultScores {
     #[must_use]
     pub fn reward(&self) -> Option<f64> {
         self.metrics.get(REWARD).copied()
-    }
-}
-
-impl JobView {
-    /// Returns the [scores in the totals](ResultScores::of) of a training job that has succeeded.
-    #[must_use]
-    pub fn result_scores(&self) -> Option<ResultScores> {
-        let has_result = JobKind::named(&self.kind).trains() && self.phase == JobPhase::Succeeded;
-        let totals = self.summary.as_ref().filter(|_| has_result)?;
-        // The recipe may have keys of a later version, which `Recipe` refuses.
-        let recipe: Value = serde_json::from_str(&self.recipe_json).unwrap_or_default();
-        let loads_best = recipe["load_best_model_at_end"] == true;
-        Some(ResultScores::of(totals, loads_best, self.weights_of_stop()))
-    }
-}
-
-impl JobSummary {
-    /// Replaces the held-out values of the last evaluation with those of the result.
-    pub fn set_scores(&mut self, scores: &ResultScores) {
-        self.eval_loss = scores.loss();
-        let of_tasks = scores
-            .metrics
-            .iter()
-            .filter(|(name, _)| is_task_metric(name) || is_scorer_metric(name));
-        self.results.extend(of_tasks.map(|(name, value)| (name.clone(), *value)));
-        self.eval_loss_best = self.eval_loss_best.into_iter().chain(scores.loss()).reduce(f64::min);
-        if let Some(rewards) = &mut self.rewards {
-            rewards.eval_reward = scores.reward();
-        }
-        // A run that restores its best model reports the result with its last step.
-        if let Some(result) = &mut self.artifact
-            && self.steps.is_some_and(|last| scores.step < last)
-        {
-            result.step = scores.step;
-        }
     }
 }
 

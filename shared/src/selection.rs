@@ -2,11 +2,14 @@
 
 use std::collections::BTreeSet;
 
+use serde::{Deserialize, Serialize};
+
 use crate::view::JobPhase;
 use crate::{ByteSize, JobId};
 
 /// Filter for jobs. A job must match all criteria that are set.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct JobSelection {
     /// Job ids; empty for any job.
     pub jobs: BTreeSet<JobId>,
@@ -21,7 +24,7 @@ pub struct JobSelection {
 }
 
 /// Removed jobs, or jobs that a dry run would remove.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Removal {
     /// Ids of the jobs.
     pub jobs: BTreeSet<JobId>,

@@ -6,7 +6,8 @@ use crate::view::Explanation;
 use crate::{Annotation, JobId, JobSpec, PipelineSpec, SavedPath, SweepSpec};
 
 /// Work of one request.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum Submission {
     /// Jobs, each of which is accepted or refused by itself.
     Jobs(Vec<JobSpec>),
@@ -33,7 +34,7 @@ pub enum Submission {
 }
 
 /// Work of one request, with the tags and notes of its jobs.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct AnnotatedSubmission {
     /// The work.
     pub submission: Submission,

@@ -7,7 +7,7 @@ use fleetune_spec::recipe::RecipeKeys;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::recipe::{SweepGoal, SweepStrategy};
+use crate::recipe::SweepGoal;
 use crate::{Input, JobId, ModelSpec, RewardModelName};
 
 /// Specification of a sweep, as submitted by a user.
@@ -115,40 +115,6 @@ pub enum SweepChange {
     },
 }
 
-/// View of a sweep. Times are milliseconds since the Unix epoch.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct SweepView {
-    /// Name.
-    pub name: String,
-    /// Owner; empty if unknown.
-    pub user: String,
-    /// Phase.
-    pub phase: SweepPhase,
-    /// Reason for the end, if it is not that all trials have ended.
-    pub note: Option<String>,
-    /// Time of the submission.
-    pub submitted_ms: u64,
-    /// Time of the end.
-    pub ended_ms: Option<u64>,
-    /// Search strategy.
-    pub strategy: SweepStrategy,
-    /// Metric by which trials are ranked.
-    pub metric: String,
-    /// Whether small or large values of the metric are better.
-    pub goal: SweepGoal,
-    /// Maximum number of trials.
-    pub trials_max: u64,
-    /// Parts of a run after which trials are compared, ascending. The last one is 1.
-    pub rungs: Vec<f64>,
-    /// Time for which trials had a GPU, in milliseconds.
-    pub gpu_ms: u64,
-    /// Trials, in the order in which they began.
-    pub trials: Vec<TrialView>,
-    /// Importance of each key for the best tenth of the trials, as parts of 1, largest first. Empty
-    /// with too few trials.
-    pub importance: Vec<(String, f64)>,
-}
-
 /// View of a trial.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct TrialView {
@@ -195,25 +161,6 @@ impl RungResult {
         let sign = if goal == SweepGoal::Maximize { -1.0 } else { 1.0 };
         self.value.map_or((f64::INFINITY, 0.0), |it| (sign * it, self.eval_loss.unwrap_or(0.0)))
     }
-}
-
-impl SweepView {
-    /// Note of another user's sweep, whose trials lack their values and results.
-    pub const PRIVATE_NOTE: &str = "only its owner and admins see its values and results";
-
-    /// Whether the view lacks what only the owner may see.
-    #[must_use]
-    pub fn is_private(&self) -> bool {
-        self.note.as_deref() == Some(Self::PRIVATE_NOTE)
-    }
-}
-
-/// Returns the [`complete_result`] of a trial. In a view, a run that has ended is at the last rung,
-/// even if it stopped early.
-#[must_use]
-pub fn final_result(sweep: &SweepView, trial: &TrialView) -> Option<RungResult> {
-    let has_ended = trial.results.last()?.rung as usize + 1 >= sweep.rungs.len();
-    complete_result(&trial.results, has_ended, trial.excluded.is_some())
 }
 
 /// Returns the last of a trial's `results` if it is complete: its run has ended, it counts, and it

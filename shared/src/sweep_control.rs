@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::recipe::SweepStrategy;
 use crate::stop_reason::cut_short_cause;
+pub use crate::sweep_view::{RepeatedTrial, TrialLosses};
 use crate::view::JobPhase;
 use crate::{JobId, SweepPhase, SweepSpec, SweepView, TrialView};
 
@@ -30,7 +31,7 @@ pub enum SweepAdjustment {
     },
 }
 
-/// Request of `SweepControl/Adjust`.
+/// Request of `Sweeps/Adjust`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct AdjustmentRequest {
     /// Name of the sweep.
@@ -39,24 +40,13 @@ pub struct AdjustmentRequest {
     pub adjustment: SweepAdjustment,
 }
 
-/// Reply of `SweepControl/Adjust`. It is empty for a request that arrives again.
+/// Reply of `Sweeps/Adjust`. It is empty for a request that arrives again.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct AdjustmentReply {
     /// Number of trials that begin again, or that were added.
     pub repeated: u64,
     /// Sentences for the user, such as why a trial is left out.
     pub warnings: Vec<String>,
-}
-
-/// Job that retries or resumes the job of a trial.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RepeatedTrial {
-    /// The new job.
-    pub job: JobId,
-    /// Number of the trial, from 0.
-    pub trial: u64,
-    /// Reason why the job does not fill the trial; `None` if it does.
-    pub obstacle: Option<String>,
 }
 
 impl RepeatedTrial {
@@ -101,21 +91,6 @@ impl TrialGap {
         }
         count.min((sweep.trials_max as usize).saturating_sub(gaps.len() - count))
     }
-}
-
-/// Trials that a sweep has lost, and the jobs that repeat trials.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct TrialLosses {
-    /// Number of results that the sweep lacks because of failures.
-    #[serde(rename = "lost_trials")]
-    pub lost: u64,
-    /// That number with a reason and the remedy; `None` if it is 0.
-    #[serde(rename = "lost_message")]
-    pub message: Option<String>,
-    /// Jobs that repeat trials, oldest first.
-    #[serde(rename = "repeated_trials")]
-    pub repeats: Vec<RepeatedTrial>,
 }
 
 impl TrialLosses {

@@ -2,12 +2,12 @@
 
 use std::cmp::Ordering;
 
-use crate::JobId;
 use crate::loss_scale::LossScale;
-use crate::open_view::{SweepDetails, SweepExtras};
 use crate::recipe::SweepGoal;
 use crate::seed_mean::{SeedMean, TrialGroup};
-use crate::sweep::{RungResult, SweepView, TrialView, final_result};
+use crate::sweep::{RungResult, TrialView};
+use crate::sweep_view::{SweepSummary, final_result};
+use crate::{JobId, SweepView};
 
 /// Trial that can be the best of its sweep.
 #[derive(Clone, Copy, Debug)]
@@ -77,11 +77,11 @@ pub fn single_trials(sweep: &SweepView) -> Vec<usize> {
     ranked
 }
 
-impl SweepDetails {
+impl SweepView {
     /// Returns the groups of seeds, best first; none if the sweep ranks single trials.
     #[must_use]
     pub fn seed_groups(&self) -> Vec<TrialGroup> {
-        Standings::of(self, self.extras.mean_over_seeds).groups()
+        Standings::of(self, self.mean_over_seeds).groups()
     }
 
     /// Returns [`Self::seed_groups`] as the command line and the web UI give them in JSON.
@@ -103,7 +103,7 @@ impl SweepDetails {
     /// Returns the indices of the trials, best first. Those of a group keep the order of their seeds.
     #[must_use]
     pub fn ranked(&self) -> Vec<usize> {
-        match self.extras.mean_over_seeds {
+        match self.mean_over_seeds {
             None => single_trials(self),
             Some(_) => self.seed_groups().into_iter().flat_map(|group| group.trials).collect(),
         }
@@ -118,7 +118,7 @@ impl SweepDetails {
     /// Returns the job of each complete trial, or the jobs of each complete group of seeds, best first.
     #[must_use]
     pub fn ranked_jobs(&self) -> Vec<Vec<JobId>> {
-        let seeds = self.extras.mean_over_seeds.unwrap_or(1);
+        let seeds = self.mean_over_seeds.unwrap_or(1);
         let jobs = |it: Contender| {
             self.trials.iter().skip(it.trial).take(seeds).filter_map(|trial| trial.job).collect()
         };
@@ -128,7 +128,7 @@ impl SweepDetails {
     /// Returns the share of its run that a trial has seen at its last result, from 0 to 1.
     #[must_use]
     pub fn seen(&self, trial: &TrialView) -> Option<f64> {
-        match self.extras.stopped_trials.iter().find(|it| Some(it.job) == trial.job) {
+        match self.stopped_trials.iter().find(|it| Some(it.job) == trial.job) {
             Some(stopped) => stopped.seen,
             None => self.rungs.get(trial.results.last()?.rung as usize).copied(),
         }
@@ -137,20 +137,20 @@ impl SweepDetails {
     /// Returns the sentences that belong beside the ranking.
     #[must_use]
     pub fn warnings(&self) -> Vec<String> {
-        let mut all = self.extras.losses.warnings(&self.name);
-        all.extend(self.extras.incomparable.clone());
-        all.extend(self.extras.best_warnings.iter().map(|it| format!("the best trial: {it}")));
-        all.extend(self.extras.edges.iter().map(|it| it.message.clone()));
+        let mut all = self.losses.warnings(&self.name);
+        all.extend(self.incomparable.clone());
+        all.extend(self.best_warnings.iter().map(|it| format!("the best trial: {it}")));
+        all.extend(self.edges.iter().map(|it| it.message.clone()));
         all
     }
 
     /// Returns what is ranked, for messages such as "no trial is complete".
     #[must_use]
     pub fn ranked_noun(&self) -> &'static str {
-        if self.extras.mean_over_seeds.is_some() { "group of seeds" } else { "trial" }
+        if self.mean_over_seeds.is_some() { "group of seeds" } else { "trial" }
     }
 
-    /// Fills the extras that describe the best trial, from the trials and the other extras.
+    /// Fills the fields that describe the best trial, from the trials and the other fields.
     #[must_use]
     pub fn with_best(mut self) -> Self {
         let contenders = self.contenders();
@@ -158,34 +158,42 @@ impl SweepDetails {
         let next = contenders.get(1);
         let tie_break = next.and_then(|it| tie_break(&self.trials, &contenders[0], it));
         let mut values = self.trials[trial].values.clone();
-        values.retain(|key, _| !self.extras.idle_keys.contains(key));
+        values.retain(|key, _| !self.idle_keys.contains(key));
         if mean.is_some() {
             values.remove("seed");
         }
-        self.extras.best_value = mean.map(|it| it.mean).or(result.value);
-        self.extras.best_std = mean.and_then(|it| it.std);
-        self.extras.best_values = values;
-        self.extras.tie_break = tie_break;
+        self.best_value = mean.map(|it| it.mean).or(result.value);
+        self.best_std = mean.and_then(|it| it.std);
+        self.best_values = values;
+        self.tie_break = tie_break;
         self
     }
 
     fn contenders(&self) -> Vec<Contender> {
-        Standings::of(self, self.extras.mean_over_seeds).contenders()
+        Standings::of(self, self.mean_over_seeds).contenders()
     }
 }
 
-impl SweepExtras {
-    /// Returns what follows the best values in a text, such as " (mean of 3 seeds)"; often nothing.
-    #[must_use]
-    pub fn best_remark(&self) -> String {
-        let mean = self.mean_over_seeds.map(|seeds| format!("mean of {seeds} seeds"));
-        let remarks = Vec::from_iter(mean.into_iter().chain(self.tie_break.clone()));
-        if remarks.is_empty() || self.best_value.is_none() {
-            return String::new();
+/// Implements the method that both views of a sweep have.
+macro_rules! best_remark {
+    ($view:ty) => {
+        impl $view {
+            /// Returns what follows the best values in a text, such as " (mean of 3 seeds)"; often nothing.
+            #[must_use]
+            pub fn best_remark(&self) -> String {
+                let mean = self.mean_over_seeds.map(|seeds| format!("mean of {seeds} seeds"));
+                let remarks = Vec::from_iter(mean.into_iter().chain(self.tie_break.clone()));
+                if remarks.is_empty() || self.best_value.is_none() {
+                    return String::new();
+                }
+                format!(" ({})", remarks.join("; "))
+            }
         }
-        format!(" ({})", remarks.join("; "))
-    }
+    };
 }
+
+best_remark!(SweepView);
+best_remark!(SweepSummary);
 
 /// Says why `best` is ahead of `next`, if their values are equal.
 fn tie_break(trials: &[TrialView], best: &Contender, next: &Contender) -> Option<String> {
@@ -213,7 +221,7 @@ mod tests {
     use super::*;
 
     /// Returns a sweep by accuracy. Each trial has its value and held-out loss; jobs count from 1.
-    fn sweep(seeds: Option<usize>, results: &[(Option<f64>, f64)]) -> SweepDetails {
+    fn sweep(seeds: Option<usize>, results: &[(Option<f64>, f64)]) -> SweepView {
         let size = seeds.unwrap_or(1);
         let trials = results.iter().enumerate().map(|(index, (value, loss))| {
             json!({
@@ -227,7 +235,7 @@ mod tests {
             "metric": "eval_acc", "goal": "maximize", "trials_max": 9, "rungs": [1.0], "gpu_ms": 0,
             "trials": Vec::from_iter(trials), "importance": [], "mean_over_seeds": seeds,
         });
-        serde_json::from_value::<SweepDetails>(sweep).unwrap().with_best()
+        serde_json::from_value::<SweepView>(sweep).unwrap().with_best()
     }
 
     #[test]
@@ -241,7 +249,7 @@ mod tests {
             ([(0.5, 1.2), (0.5, 1.2)], " (tied with job 2, and ahead as the earlier one)"),
         ] {
             let sweep = sweep(None, &results.map(|(value, loss)| (Some(value), loss)));
-            assert_eq!(sweep.extras.best_remark(), remark);
+            assert_eq!(sweep.best_remark(), remark);
         }
     }
 
@@ -249,9 +257,9 @@ mod tests {
     fn losses_that_are_not_comparable_give_no_lead() {
         let tied = json!(sweep(None, &[(Some(0.5), 1.89), (Some(0.5), 1.2)]));
         let text = tied.to_string().replace(r#""r":"#, r#""beta":"#);
-        let sweep = serde_json::from_str::<SweepDetails>(&text).unwrap().with_best();
+        let sweep = serde_json::from_str::<SweepView>(&text).unwrap().with_best();
         let remark = " (tied with job 1; the order is arbitrary, because `beta` changes the loss)";
-        assert_eq!(sweep.extras.best_remark(), remark);
+        assert_eq!(sweep.best_remark(), remark);
     }
 
     #[test]
@@ -262,17 +270,17 @@ mod tests {
         assert_eq!(sweep.ranked(), [2, 3, 0, 1, 4, 5, 6]);
         assert_eq!(sweep.best(), Some(&sweep.trials[2]));
         assert_eq!(sweep.ranked_jobs(), [[3, 4].map(JobId), [1, 2].map(JobId)]);
-        assert_eq!(sweep.extras.best_value, Some(0.625));
-        assert_eq!(sweep.extras.best_std, Some(0.03125_f64.sqrt()));
-        assert_eq!(json!(sweep.extras.best_values), json!({"r": "1"}));
-        assert_eq!(sweep.extras.best_remark(), " (mean of 2 seeds)");
+        assert_eq!(sweep.best_value, Some(0.625));
+        assert_eq!(sweep.best_std, Some(0.03125_f64.sqrt()));
+        assert_eq!(json!(sweep.best_values), json!({"r": "1"}));
+        assert_eq!(sweep.best_remark(), " (mean of 2 seeds)");
     }
 
     #[test]
     fn a_sweep_without_a_complete_group_has_no_best() {
         let sweep = sweep(Some(2), &[(Some(1.0), 1.0), (None, 1.0), (Some(1.0), 1.0)]);
-        assert_eq!((sweep.best(), sweep.extras.best_value), (None, None));
-        assert_eq!(sweep.extras.best_remark(), "");
+        assert_eq!((sweep.best(), sweep.best_value), (None, None));
+        assert_eq!(sweep.best_remark(), "");
     }
 
     #[test]
@@ -280,6 +288,6 @@ mod tests {
         let results = [(0.1, 2.0), (0.2, 2.0), (0.0, 1.0), (0.3, 1.5)];
         let sweep = sweep(Some(2), &results.map(|(value, loss)| (Some(value), loss)));
         assert_eq!(sweep.ranked(), [2, 3, 0, 1]);
-        assert!(sweep.extras.best_remark().contains("validation loss: 1.2500 against 2.0000"));
+        assert!(sweep.best_remark().contains("validation loss: 1.2500 against 2.0000"));
     }
 }

@@ -83,7 +83,7 @@ impl LimitsChange {
 }
 
 /// Limits of a fleet, as far as the caller may see them.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LimitsView {
     /// Limits of every user who has no own.
     pub default: Limits,
@@ -101,7 +101,7 @@ impl LimitsView {
 }
 
 /// Own limits of a user, and the GPUs that count towards them.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UserLimits {
     /// Name; empty for jobs without a user.
     pub user: String,

@@ -1,7 +1,7 @@
 //! Read-only views of jobs, agents and the fleet, for front ends.
 //!
 //! `scheduler` creates them from its state, `proto` transfers them and `cli` displays them.
-//! These types are closed; `open_view` adds the fields that jobs have got since.
+//! `docs/contributing/compatibility.md` says how to add a field.
 
 use std::collections::BTreeMap;
 
@@ -9,68 +9,18 @@ use fleetune_spec::job_kind::JobKind;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::booking::BookingView;
+use crate::chosen_by::ChosenBy;
+use crate::ending::{Ending, Status};
+use crate::host_link::HostLink;
+pub use crate::job_phase::JobPhase;
+use crate::main_score::MainScore;
+use crate::result_check::ResultCheck;
 use crate::{
     Accuracy, AgentName, Annotation, Artifact, Attempt, AttemptRecord, BatchChange, ByteSize,
     Device, Estimate, FailureKind, Gpu, GpuFamily, Input, JobId, JobLimit, Lineage, ModelSpec,
     Offer, PeakSource, Ratio, RewardProgress, StepMetrics, Stop, Telemetry, TrainSummary,
 };
-
-/// Phase of a job, for users and scripts.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum JobPhase {
-    /// Waits for a GPU.
-    Queued,
-    /// Has a reservation; its trainer is not running yet.
-    Assigned,
-    /// Its trainer is running.
-    Running,
-    /// Trial of a sweep that waits for the results of others.
-    Paused,
-    /// Completed; its artifact is published.
-    Succeeded,
-    /// Failed without further attempts.
-    Failed,
-    /// Cancelled by a user.
-    Cancelled,
-    /// Trial of a sweep that was ended early, because others were better.
-    Pruned,
-}
-
-impl JobPhase {
-    /// Every phase, in the order of a job's life.
-    pub const ALL: [Self; 8] = [
-        Self::Queued,
-        Self::Assigned,
-        Self::Running,
-        Self::Paused,
-        Self::Succeeded,
-        Self::Failed,
-        Self::Cancelled,
-        Self::Pruned,
-    ];
-
-    /// Whether nothing more will happen to the job.
-    #[must_use]
-    pub fn is_final(self) -> bool {
-        matches!(self, Self::Succeeded | Self::Failed | Self::Cancelled | Self::Pruned)
-    }
-
-    /// Returns the name shown to users.
-    #[must_use]
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Queued => "queued",
-            Self::Assigned => "assigned",
-            Self::Running => "running",
-            Self::Succeeded => "succeeded",
-            Self::Failed => "failed",
-            Self::Cancelled => "cancelled",
-            Self::Paused => "paused",
-            Self::Pruned => "pruned",
-        }
-    }
-}
 
 /// Full view of a job. Times are milliseconds since the Unix epoch.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -163,6 +113,122 @@ pub struct JobView {
     /// Tags and note.
     #[serde(flatten)]
     pub annotation: Annotation,
+    /// Kind of the job. `kind` calls a loop `train`.
+    #[serde(default = "unstated_kind")]
+    pub job_kind: JobKind,
+    /// Its ending, and the word for it.
+    #[serde(flatten)]
+    pub status: Status,
+    /// Score by which a result was or will be chosen, unless that is the held-out loss or reward.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub chosen_by: Option<ChosenBy>,
+    /// Whether a loop ends or has ended because of an error or a signal in its script.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub script_failed: bool,
+    /// Most tokens of an answer that an evaluation job generates.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_new_tokens: Option<u32>,
+    /// The same limit, for an evaluation that has generated no answer under it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unused_max_new_tokens: Option<u32>,
+    /// Format in which an evaluation job quantises its base, such as `nf4`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub quantization: Option<String>,
+    /// Score that is shown first, for a training and for a succeeded evaluation or generation.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub main_score: Option<MainScore>,
+    /// Clause about the rows that a stop text or the token limit has spoiled in the scores of its
+    /// result. The text is untrusted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub score_mark: Option<String>,
+    /// Expiry of its files, only in the view of a single job.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retention: Option<Box<JobRetention>>,
+    /// Check of a training's result. Lists lack it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub check: Option<Box<ResultCheck>>,
+    /// Users with whom the job is shared, in order.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub readers: Vec<String>,
+    /// Whether the fleet's servers answer requests with its weights. Lists lack it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub served: bool,
+}
+
+/// Returns the kind of a job whose JSON states none.
+pub(crate) fn unstated_kind() -> JobKind {
+    JobKind::Unknown
+}
+
+impl JobView {
+    /// Returns a view whose other fields are empty.
+    #[must_use]
+    pub fn new(id: JobId, job_kind: JobKind, phase: JobPhase, model: ModelSpec) -> Self {
+        Self {
+            id,
+            name: String::new(),
+            kind: job_kind.name().to_owned(),
+            user: String::new(),
+            priority: 0,
+            sweep: None,
+            sweep_keys: BTreeMap::new(),
+            phase,
+            attempt: Attempt::default(),
+            agent: None,
+            estimate: Estimate::default(),
+            submitted_ms: 0,
+            started_ms: None,
+            ended_ms: None,
+            steps_total: None,
+            latest: None,
+            rewards: None,
+            checkpoint_step: None,
+            summary: None,
+            artifact: None,
+            lineage: None,
+            files_removed_ms: None,
+            failure: None,
+            attempts: Vec::new(),
+            oom_retry: None,
+            waiting: None,
+            expected_start_ms: None,
+            recipe_json: String::new(),
+            inputs: Vec::new(),
+            model,
+            checkpoint: None,
+            stop: None,
+            resumed_from: None,
+            gpu_ms: 0,
+            device: None,
+            evaluations: Vec::new(),
+            annotation: Annotation::default(),
+            job_kind,
+            status: Status::of_job(phase, None),
+            chosen_by: None,
+            script_failed: false,
+            max_new_tokens: None,
+            unused_max_new_tokens: None,
+            quantization: None,
+            main_score: None,
+            score_mark: None,
+            retention: None,
+            check: None,
+            readers: Vec::new(),
+            served: false,
+        }
+    }
+}
+
+/// Expiry of the files of a job that has ended.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct JobRetention {
+    /// Time after which they are removed; `None` while something keeps them. An outage delays it.
+    pub expires_ms: Option<u64>,
+    /// The tag or the unfinished work that keeps them, such as "job 7".
+    pub kept_by: Option<String>,
+    /// Tags of which any one keeps a job.
+    pub keep_tags: Vec<String>,
 }
 
 /// Short view of a job for lists, without recipe, inputs and attempts.
@@ -260,9 +326,107 @@ pub struct JobSummary {
     /// Tags and note.
     #[serde(flatten)]
     pub annotation: Annotation,
+    /// Kind of the job. `kind` calls a loop `train`.
+    #[serde(default = "unstated_kind")]
+    pub job_kind: JobKind,
+    /// Its ending, and the word for it.
+    #[serde(flatten)]
+    pub status: Status,
+    /// Score by which a result was or will be chosen, unless that is the held-out loss or reward.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub chosen_by: Option<ChosenBy>,
+    /// Whether a loop ends or has ended because of an error or a signal in its script.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub script_failed: bool,
+    /// Most tokens of an answer that an evaluation job generates.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_new_tokens: Option<u32>,
+    /// The same limit, for an evaluation that has generated no answer under it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unused_max_new_tokens: Option<u32>,
+    /// Format in which an evaluation job quantises its base, such as `nf4`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub quantization: Option<String>,
+    /// Score that is shown first, for a training and for a succeeded evaluation or generation.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub main_score: Option<MainScore>,
+    /// Clause about the rows that a stop text or the token limit has spoiled in the scores of its
+    /// result. The text is untrusted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub score_mark: Option<String>,
+    /// Expiry of its files, only in the view of a single job.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retention: Option<Box<JobRetention>>,
+    /// Check of a training's result. Lists lack it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub check: Option<Box<ResultCheck>>,
+    /// Users with whom the job is shared, in order.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub readers: Vec<String>,
+    /// Whether the fleet's servers answer requests with its weights. Lists lack it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub served: bool,
 }
 
 impl JobSummary {
+    /// Returns a summary whose other fields are empty.
+    #[must_use]
+    pub fn new(id: JobId, job_kind: JobKind, phase: JobPhase) -> Self {
+        Self {
+            id,
+            name: String::new(),
+            kind: job_kind.name().to_owned(),
+            user: String::new(),
+            priority: 0,
+            sweep: None,
+            sweep_keys: BTreeMap::new(),
+            phase,
+            attempt: Attempt::default(),
+            agent: None,
+            vram_bytes_needed: ByteSize::default(),
+            vram_bytes_peak: None,
+            submitted_ms: 0,
+            started_ms: None,
+            ended_ms: None,
+            steps: None,
+            loss: None,
+            eval_loss: None,
+            eval_loss_best: None,
+            rewards: None,
+            tokens_per_second: None,
+            steps_total: None,
+            checkpoint_step: None,
+            failure: None,
+            waiting: None,
+            expected_start_ms: None,
+            expected_end_ms: None,
+            artifact: None,
+            lineage: None,
+            stopped: false,
+            gpu_ms: 0,
+            device: None,
+            model_name: None,
+            data_names: Vec::new(),
+            private: false,
+            end_reason: None,
+            results: BTreeMap::new(),
+            annotation: Annotation::default(),
+            job_kind,
+            status: Status::of_job(phase, None),
+            chosen_by: None,
+            script_failed: false,
+            max_new_tokens: None,
+            unused_max_new_tokens: None,
+            quantization: None,
+            main_score: None,
+            score_mark: None,
+            retention: None,
+            check: None,
+            readers: Vec::new(),
+            served: false,
+        }
+    }
+
     /// Sets the metrics of the last reported step.
     pub fn set_latest(&mut self, latest: &StepMetrics) {
         self.steps = Some(latest.step);
@@ -338,6 +502,19 @@ impl From<&JobView> for JobSummary {
             end_reason: None,
             results: BTreeMap::new(),
             annotation: job.annotation.clone(),
+            job_kind: job.job_kind,
+            status: job.status.clone(),
+            chosen_by: job.chosen_by.clone(),
+            script_failed: job.script_failed,
+            max_new_tokens: job.max_new_tokens,
+            unused_max_new_tokens: job.unused_max_new_tokens,
+            quantization: job.quantization.clone(),
+            main_score: job.main_score.clone(),
+            score_mark: job.score_mark.clone(),
+            retention: job.retention.clone(),
+            check: job.check.clone(),
+            readers: job.readers.clone(),
+            served: job.served,
         };
         if let Some(latest) = &job.latest {
             summary.set_latest(latest);
@@ -352,8 +529,49 @@ impl From<&JobView> for JobSummary {
     }
 }
 
+/// Implements the methods that both views of a job have.
+macro_rules! job_methods {
+    ($view:ty) => {
+        impl $view {
+            /// Returns the kind of the job.
+            #[must_use]
+            pub fn kind(&self) -> JobKind {
+                self.job_kind
+            }
+
+            /// Returns how the job has ended; `None` until it has.
+            #[must_use]
+            pub fn ending(&self) -> Option<Ending> {
+                self.status.ending
+            }
+
+            /// Returns whether the job has ended by a stop.
+            #[must_use]
+            pub fn was_stopped(&self) -> bool {
+                self.ending().is_some_and(Ending::is_stop)
+            }
+
+            /// Returns whether the job was asked to stop and has not ended yet.
+            #[must_use]
+            pub fn is_stopping(&self) -> bool {
+                self.status.stopping
+            }
+
+            /// Returns the word for the job in every view.
+            #[must_use]
+            pub fn status(&self) -> &str {
+                &self.status.word
+            }
+        }
+    };
+}
+
+job_methods!(JobView);
+job_methods!(JobSummary);
+
 /// Filter for lists of jobs. The default matches all jobs.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct JobFilter {
     /// Only jobs in one of these phases; all phases if it is empty.
     pub phases: Vec<JobPhase>,
@@ -377,7 +595,7 @@ pub struct JobFilter {
 }
 
 /// Page of a list of jobs, newest first.
-#[derive(Clone, Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct JobPage {
     /// Jobs on the page.
     pub jobs: Vec<JobSummary>,
@@ -448,6 +666,43 @@ pub struct AgentView {
     /// Accuracy of the reservations on its GPU.
     #[serde(default)]
     pub accuracy: Accuracy,
+    /// Whether it ends when it is idle, as in an allocation of a cluster.
+    #[serde(default)]
+    pub temporary: bool,
+    /// Booking that has its GPU.
+    pub booking: Option<BookingView>,
+    /// Speed as a share of the fastest card's; `None` until it or its GPU model was compared.
+    pub relative_speed: Option<f64>,
+    /// Bus and lockable memory, as its agent has measured them.
+    #[serde(default)]
+    pub host_link: HostLink,
+    /// Version to install, if it has another protocol number than the coordinator and gets no new job.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub needed_upgrade: Option<String>,
+}
+
+impl AgentView {
+    /// Returns a view whose other fields are empty.
+    #[must_use]
+    pub fn new(name: AgentName, offer: Offer) -> Self {
+        Self {
+            name,
+            version: String::new(),
+            connected: false,
+            draining: false,
+            offer,
+            telemetry: None,
+            vram_bytes_reserved: ByteSize::default(),
+            vram_bytes_available: ByteSize::default(),
+            jobs: Vec::new(),
+            accuracy: Accuracy::default(),
+            temporary: false,
+            booking: None,
+            relative_speed: None,
+            host_link: HostLink::default(),
+            needed_upgrade: None,
+        }
+    }
 }
 
 /// Accuracy of estimates and the corrections learned from past attempts.

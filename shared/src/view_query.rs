@@ -1,4 +1,4 @@
-//! Requests and replies of the service `FleetViews`.
+//! Queries for sweeps, pipelines and the last job, and their replies.
 //!
 //! A *group* is a sweep or a pipeline: work that is submitted at once, under a name.
 

@@ -232,7 +232,7 @@ impl Sandbox {
     /// Waits until a job has ended, and returns it.
     pub fn ended_job(&self, id: u64) -> JobView {
         wait_for_end(&format!("job {id}"), || {
-            let job = self.ask(async |client| client.job(JobId(id)).await).into_released();
+            let job = self.ask(async |client| client.job(JobId(id)).await);
             job.phase.is_final().then_some(job)
         })
     }
@@ -252,7 +252,7 @@ impl Sandbox {
     /// If the job ends before.
     pub fn job_when(&self, id: u64, what: &str, holds: impl Fn(&JobView) -> bool) -> JobView {
         wait_for(&format!("job {id} {what}"), || {
-            let job = self.ask(async |client| client.job(JobId(id)).await).into_released();
+            let job = self.ask(async |client| client.job(JobId(id)).await);
             let is_reached = holds(&job);
             assert!(is_reached || !job.phase.is_final(), "expected job {id} {what}: {job:#?}");
             is_reached.then_some(job)

@@ -7,8 +7,7 @@ use clap::Args;
 use fleetune_proto::Client;
 use fleetune_proto::client::LogLine;
 use fleetune_proto::client::watch::{JobEvent, JobWatch};
-use fleetune_shared::open_view::JobDetails;
-use fleetune_shared::view::JobPhase;
+use fleetune_shared::view::{JobPhase, JobView};
 use fleetune_shared::{Attempt, AttemptEnd, JobId};
 use serde_json::{Value, json};
 
@@ -41,7 +40,7 @@ impl Headings {
 /// Log of a job, which is printed as it is read.
 pub(crate) struct JobLog<'a> {
     /// State of the job at the end of what was printed.
-    pub(crate) job: JobDetails,
+    pub(crate) job: JobView,
     watch: JobWatch,
     has_steps: bool,
     /// Latest attempt whose end was printed.
@@ -174,7 +173,7 @@ impl Printer<'_> {
 
 /// Iterates over the attempts that failed or were interrupted, oldest first. Only the last of them
 /// has a message.
-fn attempt_ends(job: &JobDetails) -> impl Iterator<Item = Line> {
+fn attempt_ends(job: &JobView) -> impl Iterator<Item = Line> {
     let failure = job.failure.as_ref();
     let earlier =
         job.attempts.iter().filter(move |it| failure.is_none_or(|f| it.attempt < f.attempt));

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use fleetune_proto::Client;
 use fleetune_scheduler::compare::comparable::{EvaluationJob, evaluation_warnings};
 use fleetune_shared::job_evaluation::JobEvaluation;
-use fleetune_shared::open_view::JobDetails;
+use fleetune_shared::view::JobView;
 use fleetune_shared::{JobId, job_ranges};
 
 use super::pull::read_stored;
@@ -14,7 +14,7 @@ use crate::output::{Output, sanitize_line};
 /// Warns of scores that are not comparable. Each evaluation comes with its job in the table.
 pub(crate) async fn warn_of_incomparable(
     client: &Client,
-    evaluations: Vec<(JobId, JobDetails)>,
+    evaluations: Vec<(JobId, JobView)>,
     output: &Output,
 ) {
     for warning in warnings(&read_if_unlike(client, evaluations).await) {
@@ -25,7 +25,7 @@ pub(crate) async fn warn_of_incomparable(
 /// Does the same for the tests of a pipeline. Those differ in their tools on purpose, which gets only a note.
 pub(crate) async fn warn_of_incomparable_stages(
     client: &Client,
-    evaluations: Vec<(JobId, JobDetails)>,
+    evaluations: Vec<(JobId, JobView)>,
     output: &Output,
 ) {
     let mut by_tools: Vec<Vec<(JobId, EvaluationJob)>> = Vec::new();
@@ -51,7 +51,7 @@ pub(crate) async fn warn_of_incomparable_stages(
 /// Reads the settings of evaluations, unless the hashes of their files show that they agree.
 async fn read_if_unlike(
     client: &Client,
-    evaluations: Vec<(JobId, JobDetails)>,
+    evaluations: Vec<(JobId, JobView)>,
 ) -> Vec<(JobId, EvaluationJob)> {
     let mut all: Vec<(JobId, EvaluationJob)> =
         evaluations.into_iter().map(|(id, job)| (id, job.into())).collect();

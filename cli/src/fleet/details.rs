@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use fleetune_proto::{Client, ClientError};
 use fleetune_rewards::sandbox::warnings::sandbox_warning;
 use fleetune_scheduler::view::Evaluated;
-use fleetune_shared::open_view::{JobDetails, JobLine, SweepDetails, SweepLine};
-use fleetune_shared::view::JobFilter;
-use fleetune_shared::view_query::{GroupPage, Importances};
+use fleetune_shared::sweep_view::SweepSummary;
+use fleetune_shared::view::{JobFilter, JobSummary, JobView};
+use fleetune_shared::view_query::GroupPage;
 use fleetune_shared::{JobId, Notice, SweepView};
 use serde_json::{Value, json};
 
@@ -21,13 +21,22 @@ const SANDBOX_WARNINGS_MAX: usize = 50;
 /// Prints a list of jobs.
 pub(crate) async fn show_jobs(
     client: &Client,
-    jobs: &[JobLine],
+    jobs: &[JobSummary],
     output: &Output,
 ) -> Result<(), Failure> {
     if output.mode != Mode::Json {
         return output.show(&JobList::new(jobs));
     }
     output.json_list(detailed(client, jobs.iter().collect()).await?)
+}
+
+/// Does the same for jobs whose whole views the command has, such as the replies to changes.
+pub(crate) fn show_whole_jobs(jobs: &[JobView], output: &Output) -> Result<(), Failure> {
+    let lines = Vec::from_iter(jobs.iter().map(JobSummary::from));
+    if output.mode != Mode::Json {
+        return output.show(&JobList::new(&lines));
+    }
+    output.json_list(lines.iter().zip(jobs).map(|(line, job)| job_json(line, Some(job))))
 }
 
 /// Prints a sweep with its jobs.
@@ -50,11 +59,11 @@ pub(crate) async fn list_sweeps(
 ) -> Result<(), Failure> {
     let filter = query.request();
     if output.mode == Mode::Json {
-        let mut page = client.views().whole_sweeps(&filter).await?;
+        let mut page = client.whole_sweeps(&filter).await?;
         query.apply(&mut page, |sweep| sweep.user.as_str());
         return output.json(json!(page.groups));
     }
-    let mut page = client.views().sweeps(&filter).await?;
+    let mut page = client.sweep_page(&filter).await?;
     query.apply(&mut page, |sweep| sweep.user.as_str());
     output.show_list(&SweepList(&page.groups), query.user.is_some() && page.total == 0)?;
     note_omitted(&page, output);
@@ -69,27 +78,18 @@ pub(crate) fn note_omitted<T>(page: &GroupPage<T>, output: &Output) {
     }
 }
 
-/// Prints sweeps from replies to changes, which have no extras, as a list.
-pub(crate) async fn show_sweeps(
-    client: &Client,
-    changed: Vec<SweepView>,
-    output: &Output,
-) -> Result<(), Failure> {
-    let mut sweeps = Vec::new();
-    for view in changed {
-        let extras = client.views().sweep(&view.name, Importances::Omitted).await?.extras;
-        sweeps.push(SweepDetails::new(view, extras));
-    }
+/// Prints sweeps as a list.
+pub(crate) fn show_sweeps(sweeps: Vec<SweepView>, output: &Output) -> Result<(), Failure> {
     if output.mode == Mode::Json {
         return output.json(json!(sweeps));
     }
-    output.show(&SweepList(&Vec::from_iter(sweeps.into_iter().map(SweepLine::from))))
+    output.show(&SweepList(&Vec::from_iter(sweeps.into_iter().map(SweepSummary::from))))
 }
 
 /// Returns the weights and the data of an evaluation job.
 pub(crate) async fn evaluated(
     client: &Client,
-    job: &JobDetails,
+    job: &JobView,
 ) -> Result<Option<Evaluated>, ClientError> {
     let is_evaluation = job.kind().makes_scores();
     Ok(if is_evaluation { Evaluated::of(&client.job_spec(job.id).await?) } else { None })
@@ -120,7 +120,7 @@ pub(crate) async fn repeat_warnings(client: &Client, id: JobId, output: &Output)
 /// not hide the job's result.
 pub(crate) async fn sandbox_warnings(
     client: &Client,
-    job: &JobDetails,
+    job: &JobView,
     output: &Output,
 ) -> Vec<String> {
     let (id, mut warnings) = (job.id, Vec::new());
@@ -161,7 +161,7 @@ pub(crate) async fn sweep_json(client: &Client, sweep: &SweepTable) -> Result<Va
 }
 
 /// Returns the line that a job has in lists; `None` if it was removed.
-pub(crate) async fn listed_job(client: &Client, id: JobId) -> Result<Option<JobLine>, Failure> {
+pub(crate) async fn listed_job(client: &Client, id: JobId) -> Result<Option<JobSummary>, Failure> {
     let after = Some(JobId(id.0.saturating_add(1)));
     let page = client.jobs(JobFilter { after, limit: Some(1), ..JobFilter::default() }).await?;
     Ok(page.jobs.into_iter().find(|job| job.id == id))
@@ -169,17 +169,19 @@ pub(crate) async fn listed_job(client: &Client, id: JobId) -> Result<Option<JobL
 
 async fn detailed(
     client: &Client,
-    jobs: Vec<&JobLine>,
+    jobs: Vec<&JobSummary>,
 ) -> Result<impl Iterator<Item = Value>, Failure> {
     let ids: Vec<JobId> = jobs.iter().map(|job| job.id).collect();
     let details = client.readable_jobs(&ids).await?;
-    let details: BTreeMap<JobId, JobDetails> =
-        details.into_iter().map(|job| (job.id, job)).collect();
-    Ok(jobs.into_iter().map(move |job| {
-        let mut line = job_line(job);
-        if let Some(details) = details.get(&job.id) {
-            add_details(&mut line, details);
-        }
-        line
-    }))
+    let details: BTreeMap<JobId, JobView> = details.into_iter().map(|job| (job.id, job)).collect();
+    Ok(jobs.into_iter().map(move |job| job_json(job, details.get(&job.id))))
+}
+
+/// Returns the JSON of a listed job, with its details if the user may read them.
+fn job_json(job: &JobSummary, details: Option<&JobView>) -> Value {
+    let mut line = job_line(job);
+    if let Some(details) = details {
+        add_details(&mut line, details);
+    }
+    line
 }

@@ -12,7 +12,6 @@ use fleetune_scheduler::state::idle_fleet::IdleFleet;
 use fleetune_scheduler::sweep::Values;
 use fleetune_scheduler::sweep::trials::with_values;
 use fleetune_shared::host_link::HostLink;
-use fleetune_shared::open_view::{AgentDetails, Open};
 use fleetune_shared::sweep::recipe_of_sweep;
 use fleetune_shared::view::AgentView;
 use fleetune_shared::{AgentName, Device, Requirements, StageSpec, StageWork, Submission};
@@ -38,25 +37,17 @@ pub(crate) struct MeasuredFleet {
 
 impl MeasuredFleet {
     pub(crate) async fn ask(client: &Client) -> Result<Self, ClientError> {
-        let views = client.views();
         let (agents, speeds, corrections) =
-            tokio::join!(views.agents(), speeds(client), corrections(client));
+            tokio::join!(client.agents(), speeds(client), corrections(client));
         let corrections = corrections.map_err(|it| it.message);
         Ok(Self { corrections, ..Self::of(agents?, speeds.map_err(|it| it.message)) })
     }
 
-    pub(crate) fn of(
-        mut agents: Vec<AgentDetails>,
-        speeds: Result<ThroughputStats, String>,
-    ) -> Self {
-        let away =
-            agents.extract_if(.., |agent| !agent.connected).map(Open::into_released).collect();
-        let relative_speeds = agents
-            .iter()
-            .filter_map(|it| Some((it.name.clone(), it.extras.relative_speed?)))
-            .collect();
-        let host_links = agents.iter().map(|it| (it.name.clone(), it.extras.host_link)).collect();
-        let agents = agents.into_iter().map(Open::into_released).collect();
+    pub(crate) fn of(mut agents: Vec<AgentView>, speeds: Result<ThroughputStats, String>) -> Self {
+        let away = agents.extract_if(.., |agent| !agent.connected).collect();
+        let relative_speeds =
+            agents.iter().filter_map(|it| Some((it.name.clone(), it.relative_speed?))).collect();
+        let host_links = agents.iter().map(|it| (it.name.clone(), it.host_link)).collect();
         Self {
             agents,
             away,
@@ -166,10 +157,6 @@ pub(crate) mod tests {
     /// Returns what a client learns of such a fleet.
     pub(crate) fn fleet_of(offers: impl IntoIterator<Item = Offer>) -> MeasuredFleet {
         let (state, liveness) = state_of(offers);
-        let agents = view::agents(&state, &liveness).into_iter();
-        MeasuredFleet::of(
-            agents.map(|it| Open::new(it, Default::default())).collect(),
-            Err(String::new()),
-        )
+        MeasuredFleet::of(view::agents(&state, &liveness), Err(String::new()))
     }
 }

@@ -6,11 +6,10 @@ use std::time::Instant;
 
 use fleetune_proto::client::watch::JobEvent;
 use fleetune_proto::{Client, ClientError};
-use fleetune_shared::open_view::JobDetails;
 use fleetune_shared::recipe::is_task_metric;
 use fleetune_shared::recipe::metric::is_scorer_metric;
 use fleetune_shared::tool_use::{ToolUse, is_tool_metric};
-use fleetune_shared::view::JobPhase;
+use fleetune_shared::view::{JobPhase, JobView};
 use fleetune_shared::{Device, JobId, RewardProgress, StepMetrics};
 use regex::Regex;
 use serde_json::json;
@@ -40,7 +39,7 @@ pub(crate) async fn follow(
     id: JobId,
     how: FollowMode,
     output: &Output,
-) -> Result<(JobDetails, JobHistory), Failure> {
+) -> Result<(JobView, JobHistory), Failure> {
     wait(client, Awaited::Job(id), Box::pin(print_events(client, id, how, output))).await
 }
 
@@ -49,14 +48,14 @@ async fn print_events(
     id: JobId,
     how: FollowMode,
     output: &Output,
-) -> Result<(JobDetails, JobHistory), Failure> {
+) -> Result<(JobView, JobHistory), Failure> {
     let output = &output.verbose_if(how == FollowMode::Everything);
     let mut watch = client.watch(id, true);
     let mut progress = Progress::steps(output, &format!("job {id}"));
     // Without a terminal, progress is printed as lines, which would repeat the steps.
     let shows_progress = how == FollowMode::Progress || output.is_watched();
     let (mut history, mut pacer) = (JobHistory::default(), SamplePacer::default());
-    let mut job: Option<JobDetails> = None;
+    let mut job: Option<JobView> = None;
     while let Some(event) = watch.next().await? {
         match event {
             JobEvent::Job(now) => {
@@ -167,7 +166,7 @@ pub(crate) fn format_evaluation(metrics: &StepMetrics) -> Option<String> {
 }
 
 /// Describes a change of a job. Returns `None` if the change needs no message.
-fn describe_change(before: Option<&JobDetails>, now: &JobDetails) -> Option<(Topic, String)> {
+fn describe_change(before: Option<&JobView>, now: &JobView) -> Option<(Topic, String)> {
     let id = now.id;
     let moved = before.is_none_or(|b| b.phase != now.phase || b.attempt != now.attempt);
     match now.phase {
@@ -209,7 +208,7 @@ fn describe_change(before: Option<&JobDetails>, now: &JobDetails) -> Option<(Top
 }
 
 /// Returns why a job waits without the seconds of a countdown, which would repeat the message.
-fn without_seconds(job: &JobDetails) -> Option<Cow<'_, str>> {
+fn without_seconds(job: &JobView) -> Option<Cow<'_, str>> {
     static SECONDS: LazyLock<Regex> =
         LazyLock::new(|| Regex::new(r"\d+ s\b").expect("a valid pattern"));
     Some(SECONDS.replace_all(job.waiting.as_deref()?, ""))

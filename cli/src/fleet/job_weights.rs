@@ -3,7 +3,7 @@
 use fleetune_proto::Client;
 use fleetune_shared::ending::Ending;
 use fleetune_shared::job::name_of_work;
-use fleetune_shared::open_view::JobDetails;
+use fleetune_shared::view::JobView;
 use fleetune_shared::{Artifact, ArtifactFile, InputRole, JobId, SavedPath, Weights};
 
 use crate::Failure;
@@ -15,7 +15,7 @@ const REPLACEMENTS_MAX: usize = 5;
 /// Result of a job, or weights from its checkpoint.
 #[derive(Clone, Debug)]
 pub(crate) struct JobWeights {
-    pub(crate) job: JobDetails,
+    pub(crate) job: JobView,
     pub(crate) artifact: Artifact,
     pub(crate) choice: Option<Weights>,
     /// Name under which a loop saved these weights.
@@ -139,17 +139,14 @@ impl JobWeights {
 }
 
 /// Returns a job and its published result.
-pub(crate) async fn result_of(
-    client: &Client,
-    id: JobId,
-) -> Result<(JobDetails, Artifact), Failure> {
+pub(crate) async fn result_of(client: &Client, id: JobId) -> Result<(JobView, Artifact), Failure> {
     let job = client.job(id).await?;
     let artifact = job.artifact.clone().ok_or_else(|| no_result(&job, ""))?;
     Ok((job, artifact))
 }
 
 /// Returns the files of the model that a job started from.
-pub(crate) fn base_files(job: &JobDetails) -> Vec<ArtifactFile> {
+pub(crate) fn base_files(job: &JobView) -> Vec<ArtifactFile> {
     let base = job.inputs.iter().filter(|input| input.role == InputRole::Model);
     base.map(|input| input.file.clone()).collect()
 }
@@ -160,7 +157,7 @@ pub(crate) fn parse_weights(text: &str) -> Result<Weights, String> {
     found.ok_or_else(|| "expected best or latest".to_owned())
 }
 
-fn no_result(job: &JobDetails, rest: &str) -> Failure {
+fn no_result(job: &JobView, rest: &str) -> Failure {
     let id = job.id;
     let message = match job.files_removed_ms {
         Some(at) => format!("the files of job {id} were removed {}", local_time(at)),
@@ -170,7 +167,7 @@ fn no_result(job: &JobDetails, rest: &str) -> Failure {
 }
 
 /// Returns the reason why a job lacks the chosen weights.
-fn missing(job: &JobDetails, choice: Option<Weights>) -> Failure {
+fn missing(job: &JobView, choice: Option<Weights>) -> Failure {
     let id = job.id;
     let lacks = |message: String, hint: &str| Failure::new("not_found", message).hint(hint);
     match (&job.artifact, &job.checkpoint, choice) {

@@ -1,14 +1,13 @@
 //! Lists of jobs by user, name and tag, also from a coordinator that ignores these filters.
 
 use fleetune_proto::Client;
-use fleetune_shared::open_view::{JobLine, LinePage};
-use fleetune_shared::view::JobFilter;
+use fleetune_shared::view::{JobFilter, JobPage, JobSummary};
 
 use crate::Failure;
 
 /// Returns the jobs that pass a filter, newest first. If the reply has another job, the coordinator
 /// is of an earlier release: its whole list is then filtered here.
-pub(crate) async fn matching_jobs(client: &Client, filter: JobFilter) -> Result<LinePage, Failure> {
+pub(crate) async fn matching_jobs(client: &Client, filter: JobFilter) -> Result<JobPage, Failure> {
     let page = client.jobs(filter.clone()).await?;
     if page.jobs.iter().all(|job| passes(&filter, job)) {
         return Ok(page);
@@ -24,20 +23,20 @@ pub(crate) async fn matching_jobs(client: &Client, filter: JobFilter) -> Result<
 pub(crate) async fn jobs_where(
     client: &Client,
     filter: JobFilter,
-    condition: impl Fn(&JobLine) -> bool,
-) -> Result<LinePage, Failure> {
+    condition: impl Fn(&JobSummary) -> bool,
+) -> Result<JobPage, Failure> {
     let all = client.jobs(JobFilter { limit: None, ..filter.clone() }).await?;
     Ok(page_of(all.jobs, &filter, condition))
 }
 
 fn page_of(
-    mut jobs: Vec<JobLine>,
+    mut jobs: Vec<JobSummary>,
     filter: &JobFilter,
-    condition: impl Fn(&JobLine) -> bool,
-) -> LinePage {
+    condition: impl Fn(&JobSummary) -> bool,
+) -> JobPage {
     let total = keep_first(&mut jobs, filter.limit, |job| passes(filter, job) && condition(job));
     let next = jobs.last().map(|job| job.id).filter(|_| (jobs.len() as u64) < total);
-    LinePage { jobs, total, next }
+    JobPage { jobs, total, next }
 }
 
 /// Keeps the first `limit` items that meet a condition, and returns the number of all that do.
@@ -52,7 +51,7 @@ pub(super) fn keep_first<T>(
     total
 }
 
-fn passes(filter: &JobFilter, job: &JobLine) -> bool {
+fn passes(filter: &JobFilter, job: &JobSummary) -> bool {
     filter.user.as_ref().is_none_or(|user| *user == job.user)
         && filter.name.as_ref().is_none_or(|name| *name == job.name)
         && job.annotation.has_tags(&filter.tags)

@@ -5,8 +5,7 @@ use std::collections::HashMap;
 use fleetune_proto::client::LogLine;
 use fleetune_proto::client::watch::JobEvent;
 use fleetune_proto::{Client, ClientError};
-use fleetune_shared::open_view::JobLine;
-use fleetune_shared::view::JobPhase;
+use fleetune_shared::view::{JobPhase, JobSummary};
 use fleetune_shared::{JobId, phase};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -37,7 +36,7 @@ impl LongPhases {
     }
 
     /// Shows the progress of `jobs` from now on, in place of the earlier ones.
-    pub(crate) fn show<'a>(&mut self, jobs: impl IntoIterator<Item = &'a JobLine>) {
+    pub(crate) fn show<'a>(&mut self, jobs: impl IntoIterator<Item = &'a JobSummary>) {
         if !self.is_shown() {
             return;
         }
@@ -62,8 +61,9 @@ impl LongPhases {
 
 /// Returns the jobs whose logs are read. Each takes one of the connection's streams, which the wait
 /// needs too. Jobs without a step go first, because they fetch and load.
-fn chosen_jobs<'a>(jobs: impl IntoIterator<Item = &'a JobLine>) -> Vec<JobId> {
-    let is_on_agent = |job: &&JobLine| matches!(job.phase, JobPhase::Assigned | JobPhase::Running);
+fn chosen_jobs<'a>(jobs: impl IntoIterator<Item = &'a JobSummary>) -> Vec<JobId> {
+    let is_on_agent =
+        |job: &&JobSummary| matches!(job.phase, JobPhase::Assigned | JobPhase::Running);
     let mut jobs = Vec::from_iter(jobs.into_iter().filter(is_on_agent));
     jobs.sort_by_key(|job| (job.steps > Some(0), job.id));
     jobs.iter().take(PROGRESS_JOBS_MAX).map(|job| job.id).collect()
@@ -105,7 +105,7 @@ mod tests {
 
     #[test]
     fn jobs_that_load_go_before_those_that_train() {
-        let template = JobLine::from(&views::jobs().remove(0));
+        let template = JobSummary::from(&views::jobs().remove(0));
         let job = |id, phase, steps| {
             let mut job = template.clone();
             job.id = JobId(id);

@@ -36,7 +36,7 @@ pub(crate) use comparable::{warn_of_incomparable, warn_of_incomparable_stages};
 pub(crate) use compared::Compared;
 pub(crate) use details::{
     evaluated, list_sweeps, listed_job, logged_warnings, note_omitted, repeat_warnings,
-    sandbox_warnings, show_jobs, show_sweep, show_sweeps, sweep_json,
+    sandbox_warnings, show_jobs, show_sweep, show_sweeps, show_whole_jobs, sweep_json,
 };
 pub(crate) use durations::MeasuredFleet;
 #[cfg(test)]

@@ -3,9 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use fleetune_proto::{Client, ErrorCode};
-use fleetune_shared::open_view::{JobDetails, SweepDetails};
-use fleetune_shared::view::JobFilter;
-use fleetune_shared::{Artifact, ArtifactFile};
+use fleetune_shared::view::{JobFilter, JobView};
+use fleetune_shared::{Artifact, ArtifactFile, SweepView};
 
 use super::folders::scratch_folder;
 use crate::Failure;
@@ -17,11 +16,7 @@ fn not_found(sweep: &str, message: String) -> Failure {
 }
 
 /// Returns the error for a sweep without a complete `noun`. Its hint names any unranked weights.
-pub(crate) async fn no_complete_trial(
-    client: &Client,
-    sweep: &SweepDetails,
-    noun: &str,
-) -> Failure {
+pub(crate) async fn no_complete_trial(client: &Client, sweep: &SweepView, noun: &str) -> Failure {
     let name = &sweep.name;
     let failure = not_found(name, format!("no {noun} of `{name}` is complete"));
     let filter = JobFilter { sweep: Some(name.clone()), ..JobFilter::default() };
@@ -32,7 +27,7 @@ pub(crate) async fn no_complete_trial(
 }
 
 /// Returns the job of a sweep's best trial so far.
-pub(crate) async fn best_job(client: &Client, sweep: &SweepDetails) -> Result<JobDetails, Failure> {
+pub(crate) async fn best_job(client: &Client, sweep: &SweepView) -> Result<JobView, Failure> {
     let name = &sweep.name;
     // Trials that were shared are not all trials.
     if sweep.is_private() {

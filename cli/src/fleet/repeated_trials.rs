@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use fleetune_proto::Client;
-use fleetune_shared::open_view::JobDetails;
+use fleetune_shared::view::JobView;
 use fleetune_shared::view_query::Importances;
 use fleetune_shared::{JobId, job_ranges};
 
@@ -13,7 +13,7 @@ use crate::output::{Output, sanitize_line};
 /// Says of each new job that repeats a trial whether it fills it. `new` has one for each of `earlier`.
 pub(crate) async fn note_repeated_trials(
     client: &Client,
-    earlier: &[JobDetails],
+    earlier: &[JobView],
     new: &[JobId],
     output: &Output,
 ) -> Result<(), Failure> {
@@ -24,7 +24,7 @@ pub(crate) async fn note_repeated_trials(
         }
     }
     for (sweep, mut ids) in by_sweep {
-        let losses = client.views().sweep(sweep, Importances::Omitted).await?.extras.losses;
+        let losses = client.sweep_with(sweep, Importances::Omitted).await?.losses;
         for repeat in losses.repeats {
             let Some(index) = ids.iter().position(|id| *id == repeat.job) else { continue };
             let (id, trial) = (ids.remove(index), repeat.trial + 1);

@@ -6,10 +6,9 @@ use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
 
 use fleetune_proto::{Client, ErrorCode};
-use fleetune_shared::open_view::{JobLine, SweepDetails};
-use fleetune_shared::view::JobFilter;
+use fleetune_shared::view::{JobFilter, JobSummary};
 use fleetune_shared::view_query::{Candidates, FoundName, GroupKind, Importances, NameQuery};
-use fleetune_shared::{JobId, JobLookup, JobRef, RefPrecedence, Weights};
+use fleetune_shared::{JobId, JobLookup, JobRef, RefPrecedence, SweepView, Weights};
 
 use super::listing::matching_jobs;
 use super::meaning::Meaning;
@@ -21,10 +20,10 @@ use crate::output::{Mode, Output, sanitize_line};
 pub(crate) enum Selected {
     /// Jobs, oldest first. One that is named by its number need not exist.
     Jobs(Vec<JobId>),
-    Last(Box<JobLine>),
+    Last(Box<JobSummary>),
     /// The caller's jobs with a name, newest first; at least one.
     Named(Vec<JobId>),
-    Sweep(Box<SweepDetails>),
+    Sweep(Box<SweepView>),
 }
 
 /// Result of the search for a reference.
@@ -68,7 +67,7 @@ pub(super) async fn find_group(
     name: &str,
 ) -> Result<Option<FoundName>, Failure> {
     let query = NameQuery { kind, name: name.to_owned(), user: unknown_caller(client) };
-    let found = client.views().find_name(&query).await?;
+    let found = client.find_name(&query).await?;
     if found.is_none() && name == JobRef::LAST {
         let kind = kind.as_str();
         return Err(Failure::new("not_found", format!("no {kind} of yours has begun"))
@@ -136,7 +135,7 @@ async fn look_up(
             (!ids.is_empty()).then_some((Selected::Jobs(ids), None))
         }
         JobLookup::Last => {
-            let Some(job) = client.views().last_job(among).await?.map(Box::new) else {
+            let Some(job) = client.last_job(among).await?.map(Box::new) else {
                 return Ok(None);
             };
             let best = match &job.sweep {
@@ -173,15 +172,15 @@ async fn look_up(
     })
 }
 
-async fn stored_sweep(client: &Client, name: &str) -> Result<Option<Box<SweepDetails>>, Failure> {
-    match client.views().sweep(name, Importances::Omitted).await {
+async fn stored_sweep(client: &Client, name: &str) -> Result<Option<Box<SweepView>>, Failure> {
+    match client.sweep_with(name, Importances::Omitted).await {
         Err(error) if error.code == ErrorCode::NotFound => Ok(None),
         sweep => Ok(Some(Box::new(sweep?))),
     }
 }
 
 /// Returns the job of the best trial so far, if the caller sees all trials.
-fn best_of(sweep: &SweepDetails) -> Option<JobId> {
+fn best_of(sweep: &SweepView) -> Option<JobId> {
     sweep.best().filter(|_| !sweep.is_private())?.job
 }
 

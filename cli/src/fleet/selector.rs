@@ -125,7 +125,7 @@ impl Selector {
         if *self.reference.target() != JobLookup::Last {
             return Ok(None);
         }
-        Ok(client.views().last_job(Candidates::All).await?.map(|job| job.id))
+        Ok(client.last_job(Candidates::All).await?.map(|job| job.id))
     }
 
     /// Returns the number of the selected job. Fails if several are selected.
@@ -133,7 +133,7 @@ impl Selector {
         let found = self.select(client, Candidates::All, Extent::One).await?;
         let Selected::Sweep(sweep) = &found else { return found.one(client).await };
         let so_far = if sweep.phase.is_final() { "" } else { " so far" };
-        let role = match sweep.extras.mean_over_seeds {
+        let role = match sweep.mean_over_seeds {
             Some(_) => "has the first seed of the best group",
             None => "is the best trial",
         };

@@ -89,7 +89,7 @@ pub(crate) async fn submit(
             submitted.add(&spec.name, client.resume(&request, from, Some(&spec)).await?);
         }
         Submission::Resume { from, spec: None, priority } => {
-            let name = client.job(from).await?.into_released().name;
+            let name = client.job(from).await?.name;
             submitted.add(&name, client.resume_with_priority(&request, from, priority).await?);
         }
         Submission::ResumeSaved { .. } => {
@@ -132,7 +132,7 @@ async fn submit_annotated(
             vec![spec.name.clone()]
         }
         Submission::Resume { from, .. } => {
-            vec![client.job(*from).await?.into_released().name]
+            vec![client.job(*from).await?.name]
         }
         Submission::Sweep(_) | Submission::Pipeline(_) => Vec::new(),
     };

@@ -1,8 +1,7 @@
 //! Selection of a sweep or a pipeline by its name, or as `last`.
 
 use fleetune_proto::Client;
-use fleetune_shared::open_view::JobLine;
-use fleetune_shared::view::JobFilter;
+use fleetune_shared::view::{JobFilter, JobSummary};
 use fleetune_shared::view_query::{FoundName, GroupKind, Importances};
 use fleetune_shared::{JobLookup, JobRef};
 
@@ -32,13 +31,13 @@ pub(crate) async fn sweep_name(client: &Client, name: &str) -> Result<String, Fa
 pub(crate) async fn sweep_jobs(
     client: &Client,
     name: &str,
-) -> Result<(String, Vec<JobLine>), Failure> {
+) -> Result<(String, Vec<JobSummary>), Failure> {
     let name = sweep_name(client, name).await?;
     let filter = JobFilter { sweep: Some(name.clone()), ..JobFilter::default() };
     let mut jobs = client.jobs(filter).await?.jobs;
     // A sweep that a client submitted as a list of jobs is only a name on them.
     if jobs.is_empty() {
-        client.views().sweep(&name, Importances::Omitted).await?;
+        client.sweep_with(&name, Importances::Omitted).await?;
     }
     jobs.reverse();
     Ok((name, jobs))

@@ -3,8 +3,7 @@
 
 use fleetune_proto::client::watch::JobEvent;
 use fleetune_proto::{Client, ClientError};
-use fleetune_shared::open_view::JobDetails;
-use fleetune_shared::view::JobPhase;
+use fleetune_shared::view::{JobPhase, JobView};
 use fleetune_shared::{JobId, StepMetrics};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -26,7 +25,7 @@ impl StepFeed {
     pub(crate) async fn poll(
         &mut self,
         client: &Client,
-        job: &JobDetails,
+        job: &JobView,
     ) -> Result<&[StepMetrics], Failure> {
         if self.phase.replace(job.phase) != Some(job.phase) {
             self.stream = None;

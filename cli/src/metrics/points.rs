@@ -4,7 +4,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 use fleetune_shared::StepMetrics;
 use fleetune_shared::job_kind::JobKind;
-use fleetune_shared::open_view::JobDetails;
+use fleetune_shared::view::JobView;
 
 /// Curves that always differ when a job repeats a step.
 const TIMINGS: [&str; 2] = ["train/tokens_per_second", "train/step_time"];
@@ -37,7 +37,7 @@ pub(crate) struct Course<'a> {
 }
 
 impl<'a> Course<'a> {
-    pub(crate) fn new(job: &JobDetails, steps: &'a [StepMetrics], now_ms: u64) -> Self {
+    pub(crate) fn new(job: &JobView, steps: &'a [StepMetrics], now_ms: u64) -> Self {
         Self {
             kind: job.kind(),
             steps,

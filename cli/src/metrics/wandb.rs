@@ -10,8 +10,9 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use crc::{CRC_32_ISO_HDLC, Crc};
-use fleetune_shared::open_view::JobDetails;
+use fleetune_shared::recipe::keys::Key;
 use fleetune_shared::recipe::remove_secrets;
+use fleetune_shared::view::JobView;
 use jiff::Timestamp;
 use prost::{Message, Oneof};
 use serde_json::{Map, Value};
@@ -169,21 +170,17 @@ pub(super) fn project() -> String {
 }
 
 /// Returns the id of a job's run. The time tells the jobs of two fleets apart.
-pub(super) fn run_id(job: &JobDetails) -> String {
+pub(super) fn run_id(job: &JobView) -> String {
     format!("job{}-{:x}", job.id, job.submitted_ms)
 }
 
 /// Returns the exit code of a job's run, if the job has ended. It is that of `job wait`.
-pub(super) fn exit_code(job: &JobDetails) -> Option<i32> {
+pub(super) fn exit_code(job: &JobView) -> Option<i32> {
     job.ending().map(|ending| i32::from(!ending.is_success()))
 }
 
 /// Writes the offline run of a job in `folder`, or brings it up to date. Returns its path.
-pub(crate) fn offline_run(
-    folder: &Path,
-    job: &JobDetails,
-    course: Course<'_>,
-) -> io::Result<PathBuf> {
+pub(crate) fn offline_run(folder: &Path, job: &JobView, course: Course<'_>) -> io::Result<PathBuf> {
     let recipe = public_keys(&job.recipe_json)?;
     let config = recipe.iter().map(|(key, value)| Item::new(key, value)).collect();
     let run = Run {
@@ -249,7 +246,8 @@ fn run_folder(folder: &Path, id: &str, start_ms: u64) -> io::Result<PathBuf> {
     Ok(path)
 }
 
-/// Returns the keys of a recipe without its secrets, such as the URLs of `notify`.
+/// Returns the keys of a recipe without its secrets, such as the URLs of `notify`, and without
+/// the keys that no user wrote.
 pub(super) fn public_keys(recipe_json: &str) -> serde_json::Result<Map<String, Value>> {
     // Merges and evaluations have no recipe.
     if recipe_json.is_empty() {
@@ -257,6 +255,7 @@ pub(super) fn public_keys(recipe_json: &str) -> serde_json::Result<Map<String, V
     }
     let mut recipe: Map<String, Value> = serde_json::from_str(recipe_json)?;
     remove_secrets(&mut recipe);
+    recipe.retain(|name, _| !Key::named(name).is_some_and(Key::is_internal));
     Ok(recipe)
 }
 
@@ -430,6 +429,12 @@ mod tests {
     }
 
     #[test]
+    fn the_edition_of_the_defaults_is_left_out() {
+        let public = Value::Object(public_keys(r#"{"defaults_edition":1,"r":4}"#).unwrap());
+        assert_eq!(public.to_string(), r#"{"r":4}"#);
+    }
+
+    #[test]
     fn receivers_of_notifications_are_left_out() {
         let recipe = r#"{"notify":"a","r":4,"sweep":{"parameters":{"notify":["b"],"seed":[1]}}}"#;
         let public = Value::Object(public_keys(recipe).unwrap()).to_string();
@@ -444,7 +449,7 @@ mod tests {
 
         let mut job = crate::output::tests::views::jobs().remove(2);
         let codes = [None, Some(User), Some(TimeLimit), Some(FailedScript)].map(|cause| {
-            job.extras.status = Status::of_job(JobPhase::Succeeded, cause);
+            job.status = Status::of_job(JobPhase::Succeeded, cause);
             exit_code(&job)
         });
         assert_eq!(codes, [0, 0, 1, 1].map(Some));

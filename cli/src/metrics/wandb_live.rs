@@ -5,7 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
-use fleetune_shared::open_view::JobDetails;
+use fleetune_shared::view::JobView;
 use fleetune_shared::{Annotation, JobId, StepMetrics};
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
@@ -48,7 +48,7 @@ impl LiveRuns {
     /// a new run.
     pub(crate) async fn update(
         &mut self,
-        job: &JobDetails,
+        job: &JobView,
         steps: &[StepMetrics],
     ) -> Result<Option<Value>, Failure> {
         let is_new = !self.sent.contains_key(&job.id);
@@ -66,7 +66,7 @@ impl LiveRuns {
         Err(failure(&self.python, &io::Error::other(format!("it ended with {status}"))))
     }
 
-    async fn send(&mut self, job: &JobDetails, steps: &[StepMetrics]) -> io::Result<Value> {
+    async fn send(&mut self, job: &JobView, steps: &[StepMetrics]) -> io::Result<Value> {
         let (last, annotation) =
             self.sent.entry(job.id).or_insert_with(|| (0, job.annotation.clone()));
         let steps = &steps[steps.partition_point(|it| it.step <= *last)..];

@@ -9,8 +9,8 @@ use fleetune_card::merge::parents;
 use fleetune_card::{ModelCard, ResultFiles};
 use fleetune_proto::Client;
 use fleetune_proto::client::registry::Models;
-use fleetune_shared::open_view::JobDetails;
 use fleetune_shared::registry::VersionDetails;
+use fleetune_shared::view::JobView;
 use fleetune_shared::{ArtifactFile, BlobHash, InputRole, JobId, StepMetrics};
 
 use super::folder::read_card;
@@ -22,7 +22,7 @@ struct Fleet<'a>(&'a Client);
 impl JobSource for Fleet<'_> {
     type Error = Failure;
 
-    async fn readable(&self, ids: Vec<JobId>) -> Result<Vec<JobDetails>, Failure> {
+    async fn readable(&self, ids: Vec<JobId>) -> Result<Vec<JobView>, Failure> {
         Ok(self.0.readable_jobs(&ids).await?)
     }
 
@@ -75,8 +75,8 @@ pub(crate) async fn card_of_job(
 /// Returns the earlier job whose scoring `job` inherits.
 pub(crate) async fn scored_ancestor_of(
     client: &Client,
-    job: &JobDetails,
-) -> Result<Option<JobDetails>, Failure> {
+    job: &JobView,
+) -> Result<Option<JobView>, Failure> {
     Box::pin(scored_ancestor(&Fleet(client), job)).await
 }
 

@@ -1,9 +1,9 @@
 //! Adapters: the list of the fleet's results, and the details of one adapter.
 
-use fleetune_shared::open_view::JobLine;
 use fleetune_shared::peft::{Lint, Reader};
 use fleetune_shared::recipe::{PeftType, Prompting, TargetModules};
 use fleetune_shared::result_filter::ResultKind;
+use fleetune_shared::view::JobSummary;
 use fleetune_shared::{AdapterConfig, ByteSize, Lineage};
 use serde_json::{Value, json};
 
@@ -24,9 +24,9 @@ const VISION_PARTS: [&str; 7] = [
 ];
 
 /// Results of succeeded jobs.
-pub(crate) struct AdapterList<'a>(pub(crate) &'a [JobLine]);
+pub(crate) struct AdapterList<'a>(pub(crate) &'a [JobSummary]);
 
-fn kind(job: &JobLine) -> Option<&'static str> {
+fn kind(job: &JobSummary) -> Option<&'static str> {
     ResultKind::of(job).map(ResultKind::as_str)
 }
 
@@ -82,7 +82,7 @@ impl Show for AdapterList<'_> {
     }
 
     fn json(&self) -> Value {
-        let one = |job: &JobLine| {
+        let one = |job: &JobSummary| {
             let mut value = json!({
                 "job": job.id,
                 "name": job.name,

@@ -1,7 +1,6 @@
 //! `fleetune agent list`: all GPUs with their reserved memory.
 
 use fleetune_shared::agent_status::ShownStatus;
-use fleetune_shared::open_view::{AgentDetails, AgentExtras};
 use fleetune_shared::view::AgentView;
 use serde_json::Value;
 
@@ -13,19 +12,19 @@ use super::{Colour, Show, Style, Table, history, sanitize_line, time};
 
 /// List of agents.
 pub(crate) struct AgentList<'a> {
-    pub(crate) agents: &'a [AgentDetails],
+    pub(crate) agents: &'a [AgentView],
     /// Current time, to which other times are relative.
     pub(crate) now_ms: u64,
 }
 
 impl<'a> AgentList<'a> {
-    pub(crate) fn new(agents: &'a [AgentDetails]) -> Self {
+    pub(crate) fn new(agents: &'a [AgentView]) -> Self {
         Self { agents, now_ms: time::now_ms() }
     }
 }
 
 /// Returns the state of an agent as a word.
-fn state(agent: &AgentDetails) -> (&'static str, Colour) {
+fn state(agent: &AgentView) -> (&'static str, Colour) {
     let status = agent.status();
     let word = match status {
         ShownStatus::Faulty | ShownStatus::Unavailable => agent.offer.availability.as_str(),
@@ -43,7 +42,7 @@ fn state(agent: &AgentDetails) -> (&'static str, Colour) {
 
 /// Returns the part of the GPU's memory that is reserved or used by others, from 0 to 1. Returns 0
 /// for a disconnected agent.
-fn used(agent: &AgentDetails) -> f64 {
+fn used(agent: &AgentView) -> f64 {
     if !agent.connected {
         return 0.0;
     }
@@ -52,7 +51,7 @@ fn used(agent: &AgentDetails) -> f64 {
 }
 
 /// Returns the telemetry that the driver reports: `97 %, 61 °C, 220 W, slowed by heat`.
-fn format_telemetry(agent: &AgentDetails) -> String {
+fn format_telemetry(agent: &AgentView) -> String {
     let Some(now) = agent.telemetry.as_ref().filter(|_| agent.connected) else {
         return "–".into();
     };
@@ -72,7 +71,7 @@ pub(crate) fn unavailable_reason(agent: &AgentView, now_ms: u64) -> Option<Strin
 }
 
 /// Returns how many attempts needed more memory than was reserved, such as `1 of 40`.
-fn out_of_memory(agent: &AgentDetails) -> String {
+fn out_of_memory(agent: &AgentView) -> String {
     match agent.accuracy.attempts {
         0 => "–".into(),
         attempts => format!("{} of {attempts}", agent.accuracy.out_of_memory),
@@ -80,24 +79,24 @@ fn out_of_memory(agent: &AgentDetails) -> String {
 }
 
 /// Returns an agent's name with its relative speed, if that is known: `desk 0.25`.
-fn speed(agent: &AgentDetails) -> Option<String> {
-    Some(format!("{} {:.2}", agent.name, agent.extras.relative_speed?))
+fn speed(agent: &AgentView) -> Option<String> {
+    Some(format!("{} {:.2}", agent.name, agent.relative_speed?))
 }
 
 /// Returns what an agent has measured of its host memory, if anything: `desk (bus 12.0 GB/s)`.
-fn host_link(agent: &AgentDetails) -> Option<String> {
-    Some(format!("{} ({})", agent.name, agent.extras.host_link.describe()?))
+fn host_link(agent: &AgentView) -> Option<String> {
+    Some(format!("{} ({})", agent.name, agent.host_link.describe()?))
 }
 
 /// Returns a line with the version to install, if an agent that may still come has another protocol number.
-fn needed_upgrade(agent: &AgentDetails) -> Option<String> {
+fn needed_upgrade(agent: &AgentView) -> Option<String> {
     let upgrade =
-        agent.extras.needed_upgrade.as_deref().filter(|_| agent.status() != ShownStatus::Ended)?;
+        agent.needed_upgrade.as_deref().filter(|_| agent.status() != ShownStatus::Ended)?;
     Some(format!("{}: gets no new job, because {}", agent.name, sanitize_line(upgrade)))
 }
 
 /// Returns a line for each program and host that an agent allows as a reward.
-fn allowed_rewards(agent: &AgentDetails) -> Vec<String> {
+fn allowed_rewards(agent: &AgentView) -> Vec<String> {
     let (name, allowed) = (&agent.name, &agent.offer.allowed_rewards);
     let commands = allowed.commands.iter().map(|command| format!("reward command {command}"));
     let hosts = allowed.hosts.iter().map(|host| format!("reward host {host}"));
@@ -147,8 +146,8 @@ impl Show for AgentList<'_> {
             table.row_of(fields);
         }
         let text = table.text("no agents; `fleetune agent --join ADDRESS` adds one");
-        let unavailable = |agent: &AgentDetails| {
-            let why = match &agent.extras.booking {
+        let unavailable = |agent: &AgentView| {
+            let why = match &agent.booking {
                 Some(booking) if agent.status() == ShownStatus::Faulty => {
                     format!(
                         "{}; {}",
@@ -165,7 +164,7 @@ impl Show for AgentList<'_> {
         let mut notes: Vec<String> = self.agents.iter().filter_map(unavailable).collect();
         notes.extend(self.agents.iter().filter_map(needed_upgrade));
         notes.extend(self.agents.iter().flat_map(allowed_rewards));
-        let temporary = self.agents.iter().filter(|it| it.connected && it.extras.temporary);
+        let temporary = self.agents.iter().filter(|it| it.connected && it.temporary);
         let temporary = Vec::from_iter(temporary.map(|it| it.name.as_str()));
         if !temporary.is_empty() {
             notes.push(format!("temporary: {}", temporary.join(", ")));
@@ -182,10 +181,10 @@ impl Show for AgentList<'_> {
     }
 
     fn json(&self) -> Value {
-        let one = |agent: &AgentDetails| {
+        let one = |agent: &AgentView| {
             let mut value = serde_json::to_value(agent).unwrap_or_default();
             value["accuracy"] = history::accuracy(&agent.accuracy);
-            let booking = agent.extras.booking.as_ref();
+            let booking = agent.booking.as_ref();
             value["booking"] = booking.map_or(Value::Null, |it| BookingCard(it).json());
             value
         };
@@ -197,8 +196,11 @@ impl Show for AgentList<'_> {
     }
 }
 
-/// Agents after a change. Their JSON has no extras, since an agent's certificate cannot ask for them.
-pub(crate) struct ChangedAgents(pub(crate) Vec<AgentDetails>);
+/// Keys that the JSON of a changed agent leaves out.
+const LISTED_ONLY_KEYS: [&str; 4] = ["temporary", "booking", "relative_speed", "host_link"];
+
+/// Agents after a change.
+pub(crate) struct ChangedAgents(pub(crate) Vec<AgentView>);
 
 impl Show for ChangedAgents {
     fn table(&self, style: Style) -> String {
@@ -206,10 +208,9 @@ impl Show for ChangedAgents {
     }
 
     fn json(&self) -> Value {
-        let unknown = serde_json::json!(AgentExtras::default());
         let mut list = AgentList::new(&self.0).json();
         for agent in list.as_array_mut().into_iter().flatten().filter_map(Value::as_object_mut) {
-            agent.retain(|key, _| unknown.get(key.as_str()).is_none());
+            agent.retain(|key, _| !LISTED_ONLY_KEYS.contains(&key.as_str()));
         }
         list
     }
@@ -274,7 +275,7 @@ mod tests {
 
     #[test]
     fn only_an_agent_that_takes_jobs_shows_available_memory() {
-        let mut agent = views::opened(views::agents()).remove(1);
+        let mut agent = views::agents().remove(1);
         for (connected, draining) in [(true, false), (true, true), (false, false)] {
             agent.connected = connected;
             agent.draining = draining;
@@ -285,18 +286,18 @@ mod tests {
 
     #[test]
     fn faults_are_problems_and_an_owners_choices_are_not() {
-        let agents = views::opened(views::closed_agents());
+        let agents = views::closed_agents();
         let problems = agents.iter().filter(|it| it.has_problem()).map(|it| state(it).0);
         assert_eq!(Vec::from_iter(problems), ["too hot", "error", "GPU lost", "backoff"]);
-        assert!(!agents.iter().any(AgentDetails::takes_jobs));
+        assert!(!agents.iter().any(AgentView::takes_jobs));
     }
 
     #[test]
     fn an_outdated_agent_is_named_with_its_upgrade() {
-        let mut agent = views::opened(views::agents()).remove(1);
+        let mut agent = views::agents().remove(1);
         agent.connected = true;
         agent.draining = false;
-        agent.extras.needed_upgrade = Some("it is old".into());
+        agent.needed_upgrade = Some("it is old".into());
         let table = AgentList::new(std::slice::from_ref(&agent)).table(Style::PLAIN);
         assert_eq!(state(&agent).0, "outdated");
         let line = format!("{}: gets no new job, because it is old", agent.name);
@@ -305,8 +306,8 @@ mod tests {
 
     #[test]
     fn only_a_measured_speed_is_shown() {
-        let mut agents = views::opened(views::agents());
-        agents[1].extras.relative_speed = Some(0.25);
+        let mut agents = views::agents();
+        agents[1].relative_speed = Some(0.25);
         let list = AgentList::new(&agents);
         let (table, json) = (list.table(Style::PLAIN), list.json());
         assert!(table.ends_with(&format!("fastest GPU: {} 0.25", agents[1].name)), "{table}");
@@ -316,9 +317,9 @@ mod tests {
 
     #[test]
     fn only_a_measured_host_link_is_shown() {
-        let mut agents = views::opened(views::agents());
+        let mut agents = views::agents();
         let link = serde_json::json!({"bus_bytes_per_second": 3_200_000_000_u64, "lockable_bytes": 1 << 30});
-        agents[1].extras.host_link = serde_json::from_value(link.clone()).unwrap();
+        agents[1].host_link = serde_json::from_value(link.clone()).unwrap();
         let list = AgentList::new(&agents);
         let (table, name) = (list.table(Style::PLAIN), &agents[1].name);
         let line = format!("\nhost memory: {name} (bus 3.2 GB/s, locks at most 1.00 GiB)");
@@ -327,8 +328,8 @@ mod tests {
     }
 
     #[test]
-    fn the_reply_to_a_change_states_no_extras() {
-        let list = ChangedAgents(views::opened(views::agents())).json();
+    fn a_changed_agent_lacks_the_keys_of_lists() {
+        let list = ChangedAgents(views::agents()).json();
         let stated = ["draining", "temporary", "booking"].map(|key| list[0].get(key).is_some());
         assert_eq!(stated, [true, false, false]);
     }

@@ -4,8 +4,7 @@ mod brief;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use fleetune_shared::open_view::JobLine;
-use fleetune_shared::view::{Explanation, GpuVerdict, JobPhase, Verdict};
+use fleetune_shared::view::{Explanation, GpuVerdict, JobPhase, JobSummary, Verdict};
 use fleetune_shared::{AgentName, JobId, JobLimit};
 use serde_json::{Value, json};
 
@@ -23,7 +22,7 @@ pub(crate) struct ExplanationReport<'a> {
     /// The explained job; absent for a job that was not submitted.
     job: Option<(JobId, JobPhase)>,
     /// Jobs on the GPU of each agent.
-    holders: BTreeMap<AgentName, Vec<JobLine>>,
+    holders: BTreeMap<AgentName, Vec<JobSummary>>,
 }
 
 impl<'a> ExplanationReport<'a> {
@@ -36,7 +35,11 @@ impl<'a> ExplanationReport<'a> {
     }
 
     /// Adds the explained job, and the jobs that hold each agent's GPU.
-    pub(crate) fn about(self, job: &JobLine, holders: BTreeMap<AgentName, Vec<JobLine>>) -> Self {
+    pub(crate) fn about(
+        self,
+        job: &JobSummary,
+        holders: BTreeMap<AgentName, Vec<JobSummary>>,
+    ) -> Self {
         Self { job: Some((job.id, job.phase)), holders, ..self }
     }
 }

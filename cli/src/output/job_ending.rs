@@ -2,14 +2,13 @@
 
 use fleetune_shared::Weights;
 use fleetune_shared::ending::Ending;
-use fleetune_shared::open_view::{JobDetails, Open};
-use fleetune_shared::view::JobPhase;
+use fleetune_shared::view::{JobPhase, JobView};
 
 use super::{quantity, sanitize_line, uses_idle_gpus};
 
 /// Describes the weights that a cancelled training keeps; `None` for any other job, and for one that
 /// has no weights because it never started.
-pub(crate) fn describe_cancelled(job: &JobDetails) -> Option<String> {
+pub(crate) fn describe_cancelled(job: &JobView) -> Option<String> {
     let id = job.id;
     match &job.checkpoint {
         _ if job.phase != JobPhase::Cancelled || !job.kind().trains() => None,
@@ -29,19 +28,19 @@ pub(crate) fn describe_cancelled(job: &JobDetails) -> Option<String> {
 }
 
 /// Returns whether the job has run and has a checkpoint after a step, from which a result can be made.
-pub(crate) fn has_saved_step(job: &JobDetails) -> bool {
+pub(crate) fn has_saved_step(job: &JobView) -> bool {
     job.started_ms.is_some() && job.checkpoint_step.is_some_and(|step| step > 0)
 }
 
 /// Returns why a job was stopped, unless its user wanted that.
-pub(super) fn shortfall<V>(job: &Open<V>) -> Option<&'static str> {
-    let Ending::Stopped(cause) = job.ending()? else { return None };
+pub(super) fn shortfall(ending: Option<Ending>) -> Option<&'static str> {
+    let Ending::Stopped(cause) = ending? else { return None };
     cause.shortfall()
 }
 
 /// Returns the reason of a job's stop, with the weights that it keeps; `None` without a stop.
-pub(super) fn stop_fact(job: &JobDetails) -> Option<String> {
-    let Some(stop) = &job.stop else { return shortfall(job).map(Into::into) };
+pub(super) fn stop_fact(job: &JobView) -> Option<String> {
+    let Some(stop) = &job.stop else { return shortfall(job.ending()).map(Into::into) };
     let weights = stop.weights;
     let kept = match &job.artifact {
         _ if job.kind().makes_rows() => String::new(),
@@ -53,7 +52,7 @@ pub(super) fn stop_fact(job: &JobDetails) -> Option<String> {
 }
 
 /// Describes what has become of a job that was asked to stop and keep `asked`.
-pub(crate) fn describe_stopped(job: &JobDetails, asked: Option<Weights>) -> String {
+pub(crate) fn describe_stopped(job: &JobView, asked: Option<Weights>) -> String {
     let id = job.id;
     let has_saved = has_saved_step(job) || (job.checkpoint.is_some() && uses_idle_gpus(job));
     match (job.phase, &job.stop, job.summary.as_ref().zip(job.artifact.as_ref())) {

@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 
 use fleetune_card::figures::{figure, is_pair_count};
 use fleetune_shared::main_score::MainScore;
-use fleetune_shared::open_view::JobLine;
 use fleetune_shared::trial_label::trial_label;
-use fleetune_shared::view::JobPhase;
+use fleetune_shared::view::{JobPhase, JobSummary};
 use fleetune_shared::{JobId, job_ranges};
 use serde_json::Value;
 
@@ -22,7 +21,7 @@ use super::{
 
 /// List of jobs.
 pub(crate) struct JobList<'a> {
-    pub(crate) jobs: &'a [JobLine],
+    pub(crate) jobs: &'a [JobSummary],
     pub(crate) now_ms: u64,
 }
 
@@ -35,7 +34,7 @@ const NARROW_NAME_CHARS_MAX: usize = 16;
 const NAME_CHARS_MIN: usize = 8;
 
 impl<'a> JobList<'a> {
-    pub(crate) fn new(jobs: &'a [JobLine]) -> Self {
+    pub(crate) fn new(jobs: &'a [JobSummary]) -> Self {
         Self { jobs, now_ms: time::now_ms() }
     }
 
@@ -61,7 +60,7 @@ impl<'a> JobList<'a> {
 }
 
 /// Returns the progress in steps, such as `40/120`, or the known part of it.
-pub(super) fn steps(job: &JobLine) -> String {
+pub(super) fn steps(job: &JobSummary) -> String {
     if job.kind().step().is_none() {
         return "–".into();
     }
@@ -83,18 +82,18 @@ pub(super) fn gpu_hours(gpu_ms: u64) -> String {
 
 /// Returns the name of a job with the values that a sweep or `--set` gave it. A trial's come first,
 /// because its name is only a number.
-pub(crate) fn labelled_name(job: &JobLine) -> String {
+pub(crate) fn labelled_name(job: &JobSummary) -> String {
     labelled(job, &sanitize_line(&job.name), &sanitize_line(&trial_label(&job.sweep_keys)))
 }
 
-fn labelled(job: &JobLine, name: &str, values: &str) -> String {
+fn labelled(job: &JobSummary, name: &str, values: &str) -> String {
     let parts = if job.sweep.is_some() { [values, name] } else { [name, values] };
     parts.join(" ").trim().to_owned()
 }
 
 /// Returns [`labelled_name`] in at most `width` columns for jobs that stand side by side. Jobs that would
 /// have one label, such as the trials of two like sweeps, get their names.
-pub(crate) fn job_labels(jobs: &[&JobLine], width: usize, wording: &Wording) -> Vec<String> {
+pub(crate) fn job_labels(jobs: &[&JobSummary], width: usize, wording: &Wording) -> Vec<String> {
     let mut labels = cut_apart(&names(jobs.iter().copied()), width);
     for indices in relatives(jobs) {
         let members = Vec::from_iter(indices.iter().map(|index| jobs[*index]));
@@ -114,7 +113,7 @@ pub(crate) fn job_labels(jobs: &[&JobLine], width: usize, wording: &Wording) -> 
 }
 
 /// Returns the indices of the jobs with values: those of each sweep, and those of each other name.
-fn relatives(jobs: &[&JobLine]) -> Vec<Vec<usize>> {
+fn relatives(jobs: &[&JobSummary]) -> Vec<Vec<usize>> {
     let mut relatives: BTreeMap<(bool, &str), Vec<usize>> = BTreeMap::new();
     for (index, job) in jobs.iter().enumerate().filter(|(_, job)| !job.sweep_keys.is_empty()) {
         let family = job.sweep.as_deref().unwrap_or(&job.name);
@@ -124,9 +123,10 @@ fn relatives(jobs: &[&JobLine]) -> Vec<Vec<usize>> {
 }
 
 /// Returns the values for a list of jobs. In a pipe, they keep their keys and do not depend on the other rows.
-pub(super) fn listed_values(jobs: &[JobLine], style: Style) -> Vec<String> {
-    let cut =
-        |job: &JobLine| shortened(&sanitize_line(&trial_label(&job.sweep_keys)), VALUES_CHARS_MAX);
+pub(super) fn listed_values(jobs: &[JobSummary], style: Style) -> Vec<String> {
+    let cut = |job: &JobSummary| {
+        shortened(&sanitize_line(&trial_label(&job.sweep_keys)), VALUES_CHARS_MAX)
+    };
     let mut values = Vec::from_iter(jobs.iter().map(cut));
     if style.width.is_none() {
         return values;
@@ -141,12 +141,12 @@ pub(super) fn listed_values(jobs: &[JobLine], style: Style) -> Vec<String> {
     values
 }
 
-fn names<'a>(jobs: impl IntoIterator<Item = &'a JobLine>) -> Vec<String> {
+fn names<'a>(jobs: impl IntoIterator<Item = &'a JobSummary>) -> Vec<String> {
     jobs.into_iter().map(|job| sanitize_line(&job.name)).collect()
 }
 
 /// Returns the names for a list of jobs. In a pipe, a name does not depend on the other rows.
-pub(super) fn listed_names(jobs: &[JobLine], style: Style) -> Vec<String> {
+pub(super) fn listed_names(jobs: &[JobSummary], style: Style) -> Vec<String> {
     let names = names(jobs);
     match style.width {
         None => names.iter().map(|name| shortened(name, NAME_CHARS_MAX)).collect(),
@@ -157,7 +157,7 @@ pub(super) fn listed_names(jobs: &[JobLine], style: Style) -> Vec<String> {
 
 /// Labels the trials of one sweep, or the jobs of one name. A trial gives up its name before its keys, and any
 /// other job keeps up to half of the width for its name.
-fn labels_of_relatives(jobs: &[&JobLine], width: usize, wording: &Wording) -> Vec<String> {
+fn labels_of_relatives(jobs: &[&JobSummary], width: usize, wording: &Wording) -> Vec<String> {
     let names = names(jobs.iter().copied());
     let values = Labels::new(jobs.iter().map(|job| &job.sweep_keys), wording);
     let beside = |taken: usize| width.saturating_sub(taken + 1);
@@ -179,16 +179,16 @@ fn labels_of_relatives(jobs: &[&JobLine], width: usize, wording: &Wording) -> Ve
 }
 
 /// Returns the keys that a sweep or `--set` gave a job, such as `r=8 seed=1`.
-pub(crate) fn keys(job: &JobLine) -> String {
+pub(crate) fn keys(job: &JobSummary) -> String {
     job.sweep_keys.iter().map(|(k, v)| format!("{k}={v}")).collect::<Vec<_>>().join(" ")
 }
 
-pub(super) fn tags(job: &JobLine) -> String {
+pub(super) fn tags(job: &JobSummary) -> String {
     Vec::from_iter(job.annotation.tags.iter().map(String::as_str)).join(", ")
 }
 
 /// Returns the tags and the start of the note, such as `[baseline, v2] fewer rows`.
-fn annotation(job: &JobLine) -> Option<String> {
+fn annotation(job: &JobSummary) -> Option<String> {
     let note = shortened(&sanitize_line(&job.annotation.note), 60);
     let text =
         if job.annotation.tags.is_empty() { note } else { format!("[{}] {note}", tags(job)) };
@@ -197,14 +197,14 @@ fn annotation(job: &JobLine) -> Option<String> {
 
 /// Returns the values that a job has measured on held-out rows or tasks, with their names.
 /// Counts come first, and then the main score.
-pub(crate) fn scores(job: &JobLine) -> String {
+pub(crate) fn scores(job: &JobSummary) -> String {
     let held_out = match job.rewards {
         Some(rewards) => rewards.eval_reward.map(|it| ("reward", ("val reward", it))),
         None => job.eval_loss.map(|it| ("loss", ("val loss", it))),
     };
     let results = job.results.iter().map(|(name, it)| (name.as_str(), (name.as_str(), *it)));
     let mut scores =
-        MainScore::sorted(job.extras.main_score.as_ref(), held_out.into_iter().chain(results));
+        MainScore::sorted(job.main_score.as_ref(), held_out.into_iter().chain(results));
     scores.sort_by_key(|(name, _)| !is_pair_count(name));
     let scores = scores.into_iter().map(|(_, shown)| shown);
     let texts = scores.filter_map(|(name, value)| Some(format!("{name} {}", figure(name, value)?)));
@@ -212,8 +212,8 @@ pub(crate) fn scores(job: &JobLine) -> String {
 }
 
 /// Returns what follows the scores of a job if a setting has spoiled some of their rows.
-pub(crate) fn score_mark(job: &JobLine) -> String {
-    job.extras.score_mark.as_ref().map(|it| format!(" ({})", sanitize_line(it))).unwrap_or_default()
+pub(crate) fn score_mark(job: &JobSummary) -> String {
+    job.score_mark.as_ref().map(|it| format!(" ({})", sanitize_line(it))).unwrap_or_default()
 }
 
 /// Returns the last part of a path or of a name on the hub.
@@ -223,8 +223,8 @@ pub(super) fn short_name(name: &str) -> String {
 }
 
 /// Returns why a job waits, failed or was cut short, or why a server has ended.
-fn reason(job: &JobLine, now_ms: u64) -> Option<String> {
-    if let Some(why) = shortfall(job) {
+fn reason(job: &JobSummary, now_ms: u64) -> Option<String> {
+    if let Some(why) = shortfall(job.ending()) {
         return Some(why.into());
     }
     match job.phase {
@@ -242,14 +242,14 @@ fn reason(job: &JobLine, now_ms: u64) -> Option<String> {
 }
 
 /// Returns what tells a job from others of its name.
-fn about(job: &JobLine) -> String {
+fn about(job: &JobSummary) -> String {
     if job.kind().serves() && job.phase == JobPhase::Running {
         return "answers requests".into();
     }
     if job.kind().makes_scores() { scores(job) } else { keys(job) }
 }
 
-fn remark(job: &JobLine, now_ms: u64) -> String {
+fn remark(job: &JobSummary, now_ms: u64) -> String {
     let remark = match (about(job), reason(job, now_ms)) {
         (about, None) => about,
         (about, Some(reason)) if about.is_empty() || job.sweep.is_some() => reason,
@@ -260,7 +260,7 @@ fn remark(job: &JobLine, now_ms: u64) -> String {
 }
 
 /// Converts a job to JSON as in lists.
-pub(crate) fn json(job: &JobLine) -> Value {
+pub(crate) fn json(job: &JobSummary) -> Value {
     time::with_times(serde_json::to_value(job).unwrap_or_default())
 }
 
@@ -382,7 +382,7 @@ mod tests {
     use super::*;
     use crate::output::tests::views;
 
-    fn job(name: &str, sweep: Option<&str>, rate: &str) -> JobLine {
+    fn job(name: &str, sweep: Option<&str>, rate: &str) -> JobSummary {
         let mut job = views::summaries().remove(0);
         job.name = name.into();
         job.sweep = sweep.map(String::from);

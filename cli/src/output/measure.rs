@@ -1,7 +1,8 @@
 //! Main metric of a run: its loss, or its reward if it learns from rewards.
 
+use fleetune_shared::chosen_by::ChosenBy;
 use fleetune_shared::main_score::MainScore;
-use fleetune_shared::open_view::{ChosenBy, JobLine};
+use fleetune_shared::view::JobSummary;
 use fleetune_shared::{RewardProgress, StepMetrics};
 
 use super::sanitize_line;
@@ -98,13 +99,13 @@ pub(crate) fn kl_and_length(progress: &RewardProgress) -> String {
 }
 
 /// Returns the score by which a job's result was chosen, such as `exact_match 0.6538`.
-pub(crate) fn chosen_by(job: &JobLine) -> Option<String> {
-    let ChosenBy { metric, value } = job.extras.chosen_by.as_ref()?;
+pub(crate) fn chosen_by(job: &JobSummary) -> Option<String> {
+    let ChosenBy { metric, value } = job.chosen_by.as_ref()?;
     Some(format!("{} {value:.4}", sanitize_line(metric.strip_prefix("eval_").unwrap_or(metric))))
 }
 
 /// Heading and values of a column.
-type Column = (&'static str, fn(&JobLine) -> Option<f64>);
+type Column = (&'static str, fn(&JobSummary) -> Option<f64>);
 
 /// Columns of a table of jobs. Only those in which a job has a value are shown.
 pub(super) struct MeasureColumns {
@@ -126,12 +127,12 @@ impl MeasureColumns {
         (">val loss", |job| job.eval_loss.filter(|_| job.rewards.is_none())),
     ];
 
-    pub(super) fn of(jobs: &[JobLine]) -> Self {
+    pub(super) fn of(jobs: &[JobSummary]) -> Self {
         let is_used = |(_, value): &Column| jobs.iter().any(|job| value(job).is_some());
         let found: Vec<_> = Self::ALL.into_iter().filter(is_used).collect();
         Self {
             numbers: if found.is_empty() { vec![Self::LOSS] } else { found },
-            has_chosen: jobs.iter().any(|job| job.extras.chosen_by.is_some()),
+            has_chosen: jobs.iter().any(|job| job.chosen_by.is_some()),
         }
     }
 
@@ -145,7 +146,7 @@ impl MeasureColumns {
         chosen.into_iter().chain(numbers)
     }
 
-    pub(super) fn cells(&self, job: &JobLine) -> Vec<String> {
+    pub(super) fn cells(&self, job: &JobSummary) -> Vec<String> {
         let mut cells = Vec::from_iter(
             self.numbers.iter().map(|(_, value)| value(job).map(|it| format!("{it:.4}"))),
         );

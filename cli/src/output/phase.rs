@@ -1,15 +1,14 @@
 //! Phase and place of a job, and the colour of an ending, which are the same in all views.
 
 use fleetune_shared::ending::Ending;
-use fleetune_shared::open_view::JobLine;
-use fleetune_shared::view::JobPhase;
+use fleetune_shared::view::{JobPhase, JobSummary};
 use fleetune_shared::{Device, Gpu};
 
 use super::job_ending::shortfall;
 use super::{Colour, Field, sanitize_line, shortened};
 
 /// Returns the phase of a job, or that it ends before its last step.
-pub(crate) fn phase_word(job: &JobLine) -> String {
+pub(crate) fn phase_word(job: &JobSummary) -> String {
     sanitize_line(job.status())
 }
 
@@ -24,8 +23,8 @@ pub(super) fn phase_colour(phase: JobPhase) -> Colour {
 }
 
 /// Returns the colour of [`phase_word`].
-pub(super) fn word_colour(job: &JobLine) -> Colour {
-    if shortfall(job).is_some() { Colour::Bad } else { phase_colour(job.phase) }
+pub(super) fn word_colour(job: &JobSummary) -> Colour {
+    if shortfall(job.ending()).is_some() { Colour::Bad } else { phase_colour(job.phase) }
 }
 
 /// Returns the colour for the word of a sweep or pipeline.
@@ -38,12 +37,12 @@ pub(crate) fn ending_colour(ending: Option<Ending>) -> Colour {
     }
 }
 
-pub(super) fn phase_field(job: &JobLine) -> Field {
+pub(super) fn phase_field(job: &JobSummary) -> Field {
     Field::new(phase_word(job), word_colour(job))
 }
 
 /// Returns the agent of a job, and whether its CPU computes in place of a GPU.
-pub(crate) fn placement(job: &JobLine) -> Option<String> {
+pub(crate) fn placement(job: &JobSummary) -> Option<String> {
     match (&job.agent, job.device == Some(Device::Cpu)) {
         (Some(agent), true) => Some(format!("{agent} (CPU)")),
         (Some(agent), false) => Some(agent.to_string()),

@@ -3,8 +3,8 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
 
-use fleetune_shared::open_view::JobDetails;
 use fleetune_shared::stored_bytes::{StoredBytes, StoredKind};
+use fleetune_shared::view::JobView;
 use fleetune_shared::{Artifact, ArtifactFile, ByteSize};
 use serde_json::{Value, json};
 
@@ -71,10 +71,10 @@ impl Show for StoredTable {
 }
 
 /// Pruned trials. Those without a stored checkpoint are not shown.
-pub(crate) struct PrunedList(pub(crate) Vec<JobDetails>);
+pub(crate) struct PrunedList(pub(crate) Vec<JobView>);
 
 impl PrunedList {
-    fn stored(&self) -> impl Iterator<Item = (&JobDetails, &Artifact)> {
+    fn stored(&self) -> impl Iterator<Item = (&JobView, &Artifact)> {
         self.0.iter().filter_map(|job| Some((job, job.checkpoint.as_ref()?)))
     }
 }
@@ -117,7 +117,7 @@ impl Show for PrunedList {
     }
 
     fn json(&self) -> Value {
-        let one = |(job, checkpoint): (&JobDetails, &Artifact)| {
+        let one = |(job, checkpoint): (&JobView, &Artifact)| {
             json!({
                 "job": job.id,
                 "name": job.name,

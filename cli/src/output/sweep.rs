@@ -5,11 +5,11 @@ use std::ops::Range;
 
 use fleetune_scheduler::sweep::idle_warning;
 use fleetune_shared::ending::Status;
-use fleetune_shared::open_view::{JobLine, SweepDetails, SweepLine, TrialCounts};
 use fleetune_shared::recipe::SweepGoal;
 use fleetune_shared::seed_mean::TrialGroup;
 use fleetune_shared::sweep_control::TrialGap;
-use fleetune_shared::view::JobPhase;
+use fleetune_shared::sweep_view::{SweepSummary, TrialCounts};
+use fleetune_shared::view::{JobPhase, JobSummary};
 use fleetune_shared::{Device, JobId, Notice, SweepPhase, SweepView, TrialView, job_ranges};
 use serde_json::{Value, json};
 
@@ -27,14 +27,14 @@ const BRIEF_TRIALS_MAX: usize = 10;
 
 /// Sweep with the jobs of its trials.
 pub(crate) struct SweepTable {
-    pub(crate) sweep: SweepDetails,
+    pub(crate) sweep: SweepView,
     /// `false` if the result of the best trial is known to be out of the user's reach.
     pub(crate) can_pull_best: bool,
-    jobs: BTreeMap<JobId, JobLine>,
+    jobs: BTreeMap<JobId, JobSummary>,
 }
 
 impl SweepTable {
-    pub(crate) fn new(sweep: SweepDetails, jobs: Vec<JobLine>) -> Self {
+    pub(crate) fn new(sweep: SweepView, jobs: Vec<JobSummary>) -> Self {
         Self {
             sweep,
             can_pull_best: true,
@@ -43,17 +43,17 @@ impl SweepTable {
     }
 
     pub(crate) fn warnings(&self) -> impl Iterator<Item = Notice> {
-        let idle = self.sweep.extras.idle_keys.iter().map(|key| idle_warning(key));
+        let idle = self.sweep.idle_keys.iter().map(|key| idle_warning(key));
         let all = idle.chain(self.sweep.warnings());
         all.map(|text| Notice::warning(sanitize_line(&text)))
     }
 
     /// Returns the jobs of the trials.
-    pub(crate) fn jobs(&self) -> impl Iterator<Item = &JobLine> {
+    pub(crate) fn jobs(&self) -> impl Iterator<Item = &JobSummary> {
         self.jobs.values()
     }
 
-    pub(crate) fn job(&self, trial: &TrialView) -> Option<&JobLine> {
+    pub(crate) fn job(&self, trial: &TrialView) -> Option<&JobSummary> {
         self.jobs.get(&trial.job?)
     }
 
@@ -71,7 +71,7 @@ impl SweepTable {
     /// Returns the columns of a trial that are the same for all sweeps.
     fn row(&self, trial: &TrialView, has_rewards: bool) -> Vec<Field> {
         let job = self.job(trial);
-        let word = Status::word_of_trial(trial, job.map(|job| &job.extras.status));
+        let word = Status::word_of_trial(trial, job.map(|job| &job.status));
         let phase = match job {
             Some(job) => phase_field(job),
             None if trial.excluded.is_some() => Field::new(word, Colour::Bad),
@@ -84,7 +84,8 @@ impl SweepTable {
         let why = trial.excluded.clone().or_else(|| job.and_then(failure_remark));
         let or_dash = |text: Option<String>| Field::from(text.unwrap_or_else(|| "–".into()));
         let why = why.map_or_else(String::new, |why| sanitize_line(&why));
-        let score = |job: &JobLine| if has_rewards { Some(job.rewards?.reward) } else { job.loss };
+        let score =
+            |job: &JobSummary| if has_rewards { Some(job.rewards?.reward) } else { job.loss };
         vec![
             jobs::number(job.and_then(score), 4).into(),
             phase,
@@ -97,7 +98,7 @@ impl SweepTable {
 
     /// Returns the table of the groups of seeds, and an empty line; nothing if there are none.
     fn seed_groups(&self, style: Style, keys: &BTreeSet<&String>) -> String {
-        let Some(seeds) = self.sweep.extras.mean_over_seeds else { return String::new() };
+        let Some(seeds) = self.sweep.mean_over_seeds else { return String::new() };
         if self.sweep.trials.is_empty() {
             return String::new();
         }
@@ -136,14 +137,14 @@ impl SweepTable {
 
     /// Returns the counts of the trials and the expected end, while the sweep has not ended.
     pub(crate) fn progress(&self) -> Vec<String> {
-        let extras = &self.sweep.extras;
-        if self.sweep.phase.is_final() {
+        let sweep = &self.sweep;
+        if sweep.phase.is_final() {
             return Vec::new();
         }
-        let counts = extras.trial_counts.map(|TrialCounts { done, running, waiting, .. }| {
+        let counts = sweep.trial_counts.map(|TrialCounts { done, running, waiting, .. }| {
             format!("{done} done, {running} running, {waiting} waiting")
         });
-        let end = end_line(extras.expected_end, extras.end_note.as_deref(), now_ms());
+        let end = end_line(sweep.expected_end, sweep.end_note.as_deref(), now_ms());
         counts.into_iter().chain(end).collect()
     }
 
@@ -180,7 +181,7 @@ impl SweepTable {
         let jobs = excluded.filter_map(|trial| self.job(trial));
         // A trial whose stop allows a rank is excluded only for want of a value. Any other was cut
         // short, and its row says how to continue it.
-        let is_in_mean = self.sweep.extras.mean_over_seeds.is_some();
+        let is_in_mean = self.sweep.mean_over_seeds.is_some();
         let stopped = jobs
             .filter(|job| job.ending().is_some_and(|it| it.is_stop() && it.is_ranked(is_in_mean)));
         let ids: BTreeSet<JobId> = stopped.map(|job| job.id).collect();
@@ -197,7 +198,7 @@ impl SweepTable {
 
     /// Returns the line that names the rungs at which the loss prunes, if there are any.
     fn pruning_line(&self) -> Option<String> {
-        let rungs = self.sweep.extras.rungs_by_loss.iter();
+        let rungs = self.sweep.rungs_by_loss.iter();
         let parts = rungs.filter_map(|rung| self.sweep.rungs.get(*rung as usize));
         let parts = parts.map(|part| format!("{:.0} %", part * 100.0));
         Some(format!(
@@ -227,7 +228,7 @@ impl SweepTable {
     /// Returns what is known of the whole sweep, in a few lines. A brief one leaves out how it searched.
     fn summary(&self, verbosity: Verbosity) -> Vec<String> {
         let is_full = verbosity == Verbosity::Full;
-        let SweepView { name, user, trials, trials_max, metric, goal, .. } = &*self.sweep;
+        let SweepView { name, user, trials, trials_max, metric, goal, .. } = &self.sweep;
         let word = self.sweep.status().word;
         let count = self.count_with_results();
         let better = match goal {
@@ -253,7 +254,7 @@ impl SweepTable {
         if let Some(note) = &self.sweep.note {
             lines.push(format!("ended early: {}", sanitize_line(note)));
         }
-        let metric = match self.sweep.extras.mean_over_seeds {
+        let metric = match self.sweep.mean_over_seeds {
             Some(seeds) => format!("the mean of {} over all {seeds} seeds", sanitize_line(metric)),
             None => sanitize_line(metric),
         };
@@ -263,7 +264,7 @@ impl SweepTable {
         }
         if self.sweep.rungs.len() > 1 {
             ranking += "; trials that saw more of the run come first";
-            if !self.sweep.extras.stopped_trials.is_empty() {
+            if !self.sweep.stopped_trials.is_empty() {
                 ranking += ", but stopped ones count as complete";
             }
         }
@@ -283,7 +284,7 @@ impl SweepTable {
             ));
         }
         if let Some(job) = self.sweep.best().and_then(|best| best.job) {
-            let values = self.sweep.extras.best_values.iter();
+            let values = self.sweep.best_values.iter();
             let mut values: Vec<_> =
                 values.map(|(k, v)| sanitize_line(&format!("{k} {v}"))).collect();
             if values.is_empty() {
@@ -293,10 +294,10 @@ impl SweepTable {
                 true => format!("`fleetune adapters pull {job} --out DIR` downloads it"),
                 false => "its result was removed, or belongs to another user".into(),
             };
-            let remark = sanitize_line(self.sweep.extras.best_remark().trim_start());
+            let remark = sanitize_line(self.sweep.best_remark().trim_start());
             let best = format!("{} {remark}", values.join(", "));
             lines.push(format!("best: {}; {result}", best.trim_end()));
-            if is_full && self.sweep.extras.mean_over_seeds.is_some() {
+            if is_full && self.sweep.mean_over_seeds.is_some() {
                 let name = sanitize_line(name);
                 lines.push(format!("`sweep:{name}` is job {job}, which has the first listed seed"));
             }
@@ -309,7 +310,7 @@ impl SweepTable {
 }
 
 /// Returns why a job has failed, or why it is queued again.
-fn failure_remark(job: &JobLine) -> Option<String> {
+fn failure_remark(job: &JobSummary) -> Option<String> {
     let failure = job.failure.as_ref()?;
     match job.phase {
         JobPhase::Failed => Some(failure.message.clone()),
@@ -416,7 +417,7 @@ impl Show for SweepTable {
     fn json(&self) -> Value {
         let mut value = json!(self.sweep);
         value["best"] = json!(self.sweep.best().and_then(|best| best.job));
-        if self.sweep.extras.mean_over_seeds.is_some() {
+        if self.sweep.mean_over_seeds.is_some() {
             value["seed_groups"] = self.sweep.seed_groups_json();
         }
         for (json, trial) in
@@ -438,16 +439,16 @@ impl Show for SweepTable {
 }
 
 /// Returns the best value, with the standard deviation of a mean.
-fn best_value(sweep: &SweepLine) -> String {
-    let value = jobs::number(sweep.extras.best_value, 4);
-    match sweep.extras.best_std {
+fn best_value(sweep: &SweepSummary) -> String {
+    let value = jobs::number(sweep.best_value, 4);
+    match sweep.best_std {
         Some(std) => format!("{value} ± {std:.4}"),
         None => value,
     }
 }
 
 /// List of sweeps.
-pub(crate) struct SweepList<'a>(pub(crate) &'a [SweepLine]);
+pub(crate) struct SweepList<'a>(pub(crate) &'a [SweepSummary]);
 
 impl Show for SweepList<'_> {
     fn table(&self, style: Style) -> String {
@@ -470,12 +471,12 @@ impl Show for SweepList<'_> {
         let mut table = Table::new(style, &columns);
         for sweep in self.0 {
             let count = |of: fn(TrialCounts) -> u64| {
-                let count = sweep.extras.trial_counts.map(of);
+                let count = sweep.trial_counts.map(of);
                 Field::from(count.map_or_else(|| "–".to_owned(), |count| count.to_string()))
             };
-            let keys = sweep.extras.best_values.iter();
+            let keys = sweep.best_values.iter();
             let keys: Vec<String> = keys.map(|(k, v)| format!("{k}={v}")).collect();
-            let end = sweep.extras.expected_end.map(|end| expected_end(&end, now_ms()));
+            let end = sweep.expected_end.map(|end| expected_end(&end, now_ms()));
             let Status { ending, word, .. } = sweep.status();
             let is_paused = sweep.phase == SweepPhase::Paused;
             let colour = if is_paused { Colour::Waiting } else { ending_colour(ending) };
@@ -493,7 +494,7 @@ impl Show for SweepList<'_> {
                 end.unwrap_or_else(|| "–".into()).into(),
                 best_value(sweep).into(),
                 format!("{:.2}", sweep.gpu_ms as f64 / 3.6e6).into(),
-                sanitize_line(&(keys.join(" ") + &sweep.extras.best_remark())).into(),
+                sanitize_line(&(keys.join(" ") + &sweep.best_remark())).into(),
             ]);
         }
         table.text("no sweeps; `fleetune sweep RECIPE` starts one")
@@ -623,7 +624,7 @@ mod tests {
         table.sweep.trials.truncate(4);
         let text = table.brief(style);
         assert!(text.lines().count() <= 10 && !text.contains("importance"), "{text}");
-        table.sweep.extras.mean_over_seeds = Some(2);
+        table.sweep.mean_over_seeds = Some(2);
         assert!(table.brief(style).starts_with("JOBS ") && rows(&table) == 0);
     }
 
@@ -647,8 +648,8 @@ mod tests {
         ] {
             let mut table = views::sweep();
             table.sweep.phase = SweepPhase::Ended;
-            table.sweep.extras.ending = Some(ending);
-            let lines = [SweepLine::from(table.sweep.clone())];
+            table.sweep.ending = Some(ending);
+            let lines = [SweepSummary::from(table.sweep.clone())];
             let list = SweepList(&lines);
             let row = list.table(Style::PLAIN).lines().nth(1).unwrap().to_owned();
             assert_eq!(row.split_whitespace().nth(2), Some(word), "{row}");
@@ -672,9 +673,9 @@ mod tests {
         {
             let mut table = views::sweep();
             table.sweep.trials[2].excluded = Some("it does not count".into());
-            table.sweep.extras.mean_over_seeds = seeds;
+            table.sweep.mean_over_seeds = seeds;
             let status = Status::of_job(JobPhase::Succeeded, Some(cause));
-            table.jobs.get_mut(&JobId(3)).unwrap().extras.status = status;
+            table.jobs.get_mut(&JobId(3)).unwrap().status = status;
             assert_eq!(table.unranked_line().is_some(), lacks_value, "{cause:?} {seeds:?}");
         }
     }

@@ -4,10 +4,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use fleetune_shared::open_view::SweepDetails;
 use fleetune_shared::recipe::SweepGoal;
 use fleetune_shared::seed_mean::SeedMean;
-use fleetune_shared::sweep::final_result;
+use fleetune_shared::sweep_view::final_result;
 use fleetune_shared::trial_label::configuration;
 use fleetune_shared::{SweepView, TrialView};
 use plotters::style::RGBColor;
@@ -58,7 +57,7 @@ impl Trial {
 
 /// Divides the trials into those that differ only by `seed` and have ended alike, best last. If the sweep
 /// ranks single trials, the best also gets a group of its own, because the mean of its seeds is not the best.
-fn configurations<'a>(view: &SweepDetails, trials: &'a [Trial]) -> Vec<Vec<&'a Trial>> {
+fn configurations<'a>(view: &SweepView, trials: &'a [Trial]) -> Vec<Vec<&'a Trial>> {
     let values = |trial: &Trial| configuration(&view.trials[trial.index].values);
     let mut groups: Vec<Vec<&Trial>> = Vec::new();
     for trial in trials.iter().rev() {
@@ -73,7 +72,7 @@ fn configurations<'a>(view: &SweepDetails, trials: &'a [Trial]) -> Vec<Vec<&'a T
     if let Some(seeds) = groups.last_mut()
         && let [best, _, ..] = seeds[..]
         && best.colour == BEST
-        && view.extras.mean_over_seeds.is_none()
+        && view.mean_over_seeds.is_none()
     {
         // The first trial gives a group its colour.
         seeds.rotate_left(1);
@@ -114,9 +113,9 @@ fn rank_colour(part: f64) -> RGBColor {
 }
 
 /// Returns the trials with a value, best last, so that it is drawn above the others.
-fn trials(view: &SweepDetails, is_pruned: impl Fn(&TrialView) -> bool) -> Vec<Trial> {
+fn trials(view: &SweepView, is_pruned: impl Fn(&TrialView) -> bool) -> Vec<Trial> {
     let has_best = view.best().is_some();
-    let group_size = view.extras.mean_over_seeds.unwrap_or(1);
+    let group_size = view.mean_over_seeds.unwrap_or(1);
     let trial = |(rank, index): (usize, usize)| {
         let trial = &view.trials[index];
         let last = trial.results.last().filter(|_| trial.excluded.is_none())?;
@@ -135,8 +134,8 @@ fn trials(view: &SweepDetails, is_pruned: impl Fn(&TrialView) -> bool) -> Vec<Tr
 
 /// Returns the number and value of each complete trial, in their order. A complete group of seeds has
 /// its mean, at its last trial.
-fn ranked_values(view: &SweepDetails) -> Vec<Point> {
-    if view.extras.mean_over_seeds.is_some() {
+fn ranked_values(view: &SweepView) -> Vec<Point> {
+    if view.mean_over_seeds.is_some() {
         let mut groups = view.seed_groups();
         groups.sort_by_key(|group| group.trials.end);
         let complete = groups.into_iter().filter(|group| group.is_complete);
@@ -150,7 +149,7 @@ fn ranked_values(view: &SweepDetails) -> Vec<Point> {
 
 /// Returns the picture of a sweep.
 pub(crate) fn sweep(
-    view: &SweepDetails,
+    view: &SweepView,
     learning: &[TrialCurve],
     is_pruned: impl Fn(&TrialView) -> bool,
     wording: &Wording,
@@ -191,7 +190,7 @@ pub(crate) fn sweep(
 
 struct SweepPlot<'a> {
     picture: Picture,
-    view: &'a SweepDetails,
+    view: &'a SweepView,
     trials: &'a [Trial],
     /// The same by configuration. The first trial of each stands for it.
     groups: &'a [Vec<&'a Trial>],
@@ -202,7 +201,7 @@ struct SweepPlot<'a> {
 impl SweepPlot<'_> {
     /// Draws the title and the legend.
     fn heading(&mut self) {
-        let SweepView { name, goal, trials, .. } = &**self.view;
+        let SweepView { name, goal, trials, .. } = self.view;
         let better = if *goal == SweepGoal::Maximize { "higher" } else { "lower" };
         let (name, count) = (shortened(&self.wording.name(name), 40), trials.len());
         let metric = &self.metric.key;
@@ -215,9 +214,9 @@ impl SweepPlot<'_> {
         };
         let mut entries: Vec<_> = used.map(entry).collect();
         if let Some(job) = self.view.best().and_then(|best| best.job) {
-            let text = match self.view.extras.mean_over_seeds {
+            let text = match self.view.mean_over_seeds {
                 Some(seeds) => format!("best mean: the {seeds} seeds from job {job}"),
-                None if self.view.extras.tie_break.is_some() => format!("best of a tie: job {job}"),
+                None if self.view.tie_break.is_some() => format!("best of a tie: job {job}"),
                 None => format!("best: job {job}"),
             };
             entries.push(Entry::line(&text, Stroke::solid(BEST, 4.0)));
@@ -263,7 +262,7 @@ impl SweepPlot<'_> {
     fn best_so_far(&mut self, region: Region) {
         let count = self.view.trials.len() as f64;
         let x = Axis::counting(count, 7);
-        let best = if self.view.extras.mean_over_seeds.is_some() { "best mean" } else { "best" };
+        let best = if self.view.mean_over_seeds.is_some() { "best mean" } else { "best" };
         let name = format!("{}, and {best} so far", self.metric.key);
         let panel = Panel::draw(
             &mut self.picture,
@@ -338,7 +337,7 @@ mod tests {
     use super::*;
     use crate::output::tests::views;
 
-    fn halved(values: [f64; 3]) -> SweepDetails {
+    fn halved(values: [f64; 3]) -> SweepView {
         let trial = |(rung, value): (u32, f64)| TrialView {
             job: None,
             values: [("r".to_owned(), rung.to_string())].into(),
@@ -347,7 +346,7 @@ mod tests {
         };
         let trials = [0, 1, 2].into_iter().zip(values).map(trial).collect();
         let rungs = vec![0.25, 0.5, 1.0];
-        SweepDetails::bare(SweepView { trials, rungs, ..views::sweep().sweep.into_released() })
+        SweepView { trials, rungs, ..views::unranked_sweep() }
     }
 
     #[test]
@@ -364,7 +363,7 @@ mod tests {
         let mut view = halved([1.0, 2.0, 0.5]);
         assert_eq!(ranked_values(&view), [(3.0, 0.5)]);
         view.rungs = vec![1.0];
-        view.extras.mean_over_seeds = Some(2);
+        view.mean_over_seeds = Some(2);
         assert_eq!(ranked_values(&view), [(2.0, 1.5)]);
     }
 
@@ -399,13 +398,13 @@ mod tests {
         };
         view.trials =
             [("4", "1", 1.0), ("4", "2", 5.0), ("8", "1", 2.0), ("8", "2", 2.5)].map(trial).into();
-        let drawn = |view: &SweepDetails| {
+        let drawn = |view: &SweepView| {
             let trials = trials(view, |_| false);
             let point = |group: &Vec<&Trial>| (values_of(group)[0], group[0].colour == BEST);
             Vec::from_iter(configurations(view, &trials).iter().map(point))
         };
         assert_eq!(drawn(&view), [(2.25, false), (3.0, false), (1.0, true)]);
-        view.extras.mean_over_seeds = Some(2);
+        view.mean_over_seeds = Some(2);
         assert_eq!(drawn(&view), [(3.0, false), (2.25, true)]);
     }
 

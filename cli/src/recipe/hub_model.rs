@@ -7,8 +7,9 @@ use std::time::Duration;
 use fleetune_hub::model::download_model;
 use fleetune_hub::{HubModel, ModelFiles, Name, RemoteFile};
 use fleetune_model::encoder::Encoder;
+use fleetune_proto::Client;
 use fleetune_proto::client::HubFileState;
-use fleetune_proto::{Client, v1};
+use fleetune_proto::routes::messages::HubRequest;
 use fleetune_shared::{ArtifactFile, BlobHash, ByteSize, ModelSpec};
 
 use super::folders::cache_folder;
@@ -148,8 +149,8 @@ pub(super) fn require_weights_of_snapshot(path: &Path) -> Result<(), Failure> {
     }
 }
 
-fn request(file: &RemoteFile) -> v1::HubRequest {
-    v1::HubRequest {
+fn request(file: &RemoteFile) -> HubRequest {
+    HubRequest {
         repository: file.repo.to_string(),
         commit: file.commit.clone(),
         file: file.name.clone(),

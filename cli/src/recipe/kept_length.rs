@@ -11,9 +11,9 @@
 //! The rate of the run had only fallen to 5/6 of its peak by then, and the new schedule ends there too.
 
 use fleetune_scheduler::sweep::length::LENGTH_KEYS;
-use fleetune_shared::open_view::JobDetails;
 use fleetune_shared::recipe::keys::{Fact, Key};
 use fleetune_shared::recipe::{Duration, RecipeKeys, Schedule, ScheduleArgs, ScheduleName, Warmup};
+use fleetune_shared::view::JobView;
 
 use super::Changes;
 use crate::Failure;
@@ -41,7 +41,7 @@ pub(crate) struct KeptLength {
 
 impl KeptLength {
     /// Returns that of a training job's result; `None` if it has no result.
-    pub(crate) fn of(job: &JobDetails) -> Option<Self> {
+    pub(crate) fn of(job: &JobView) -> Option<Self> {
         let step = job.result_scores()?.step;
         Some(Self { step, steps_total: job.steps_total.unwrap_or(step) })
     }

@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use fleetune_shared::inputs::{InputKind, JobInputs, written_recipe};
-use fleetune_shared::open_view::JobDetails;
 use fleetune_shared::recipe::RecipeKeys;
+use fleetune_shared::view::JobView;
 
 use super::changes::Changes;
 use super::inputs::InputFile;
@@ -13,7 +13,7 @@ use crate::Failure;
 use crate::output::{Output, sanitize_line};
 
 /// Returns the recipe with which a job trained, without the sweep of a trial.
-pub(crate) fn recipe_of(job: &JobDetails) -> Result<RecipeKeys, Failure> {
+pub(crate) fn recipe_of(job: &JobView) -> Result<RecipeKeys, Failure> {
     if job.recipe_json.is_empty() {
         let (id, kind) = (job.id, &job.kind);
         let message = format!("job {id} is of the kind `{kind}` and has no recipe");
@@ -25,7 +25,7 @@ pub(crate) fn recipe_of(job: &JobDetails) -> Result<RecipeKeys, Failure> {
 /// Notes each data file of `job` whose namesake in the current folder has other contents. `changes`
 /// may replace the data, which is then read again anyway.
 pub(crate) async fn note_changed_data(
-    job: &JobDetails,
+    job: &JobView,
     changes: &Changes,
     output: &Output,
 ) -> Result<(), Failure> {

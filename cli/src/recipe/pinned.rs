@@ -3,8 +3,8 @@
 //! A job stores the reference as it was written, so its source is found by the hashes of its inputs.
 
 use fleetune_proto::Client;
-use fleetune_shared::open_view::JobDetails;
 use fleetune_shared::recipe::{OneOrMany, RecipeKeys};
+use fleetune_shared::view::JobView;
 use fleetune_shared::{InputSlot, JobId, JobLookup, JobRef, RewardModelName};
 use serde_json::Value;
 
@@ -15,7 +15,7 @@ use crate::output::{Output, sanitize_line};
 /// Makes the recipe of `job` name the results that it used by number, or warns where it cannot.
 pub(crate) async fn pin_references(
     client: &Client,
-    job: &JobDetails,
+    job: &JobView,
     file: &mut RecipeKeys,
     output: &Output,
 ) -> Result<(), Failure> {
@@ -57,7 +57,7 @@ fn moves(name: &str) -> bool {
 /// Returns the newest job before `job` whose result has the files of its `slot`.
 async fn source(
     client: &Client,
-    job: &JobDetails,
+    job: &JobView,
     slot: &InputSlot,
 ) -> Result<Option<JobId>, Failure> {
     // The model's template may be the recipe's.

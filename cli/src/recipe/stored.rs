@@ -1,8 +1,8 @@
 //! Recipes of earlier jobs, which keep the files that the coordinator stores.
 
 use fleetune_shared::inputs::derive;
-use fleetune_shared::open_view::JobDetails;
 use fleetune_shared::recipe::RecipeKeys;
+use fleetune_shared::view::JobView;
 use fleetune_shared::vision::Vision;
 use fleetune_shared::{Input, InputSlot, ModelSpec};
 
@@ -21,7 +21,7 @@ impl RecipeOnDisk {
     /// Keeps the inputs of `job` that `changes` of its recipe `earlier` have not replaced.
     pub(crate) fn keep_inputs(
         &mut self,
-        job: &JobDetails,
+        job: &JobView,
         earlier: &RecipeKeys,
         changes: &Changes,
         output: &Output,

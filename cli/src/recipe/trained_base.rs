@@ -6,10 +6,10 @@ use fleetune_proto::Client;
 use fleetune_proto::client::registry::Models;
 use fleetune_scheduler::state::jobs::defaults::storage_after_merge;
 use fleetune_shared::job_kind::JobKind;
-use fleetune_shared::open_view::JobDetails;
 use fleetune_shared::recipe::validate::tools::ToolKeys;
 use fleetune_shared::recipe::{FourBit, FourBitType, Quantization, RecipeKeys};
 use fleetune_shared::registry::is_tensor_file;
+use fleetune_shared::view::JobView;
 use fleetune_shared::{InputRole, MergeOnto, Recipe};
 
 use super::adapter_origin::recipe_of_adapter;
@@ -93,7 +93,7 @@ impl TrainedBase {
     }
 
     /// Returns that of the training behind the weights of a job.
-    pub(crate) async fn of_job(client: &Client, job: &JobDetails) -> Result<Self, Failure> {
+    pub(crate) async fn of_job(client: &Client, job: &JobView) -> Result<Self, Failure> {
         if job.kind() != JobKind::Merge {
             return Ok(Self::of(RecipeKeys::read(&job.recipe_json)?));
         }
@@ -111,7 +111,7 @@ impl TrainedBase {
     }
 
     /// Returns the trained base of the registered adapter that a job has merged; the default if there is none.
-    async fn of_merged_version(client: &Client, merge: &JobDetails) -> Result<Self, Failure> {
+    async fn of_merged_version(client: &Client, merge: &JobView) -> Result<Self, Failure> {
         let adapter = merge.inputs.iter().filter(|input| input.role == InputRole::Adapter);
         let tensors = adapter.filter(|input| is_tensor_file(input.file.name.as_str()));
         let found = Models(client).with_files(tensors.map(|it| it.file.blob).collect()).await?;

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use fleetune_scheduler::view::Evaluated;
 use fleetune_shared::main_score::MainScore;
-use fleetune_shared::open_view::{JobDetails, JobLine, Overview, SweepDetails};
-use fleetune_shared::view::Explanation;
-use fleetune_shared::{AgentName, JobId, Samples, StepMetrics};
+use fleetune_shared::overview::{Overview, stored};
+use fleetune_shared::view::{Explanation, JobSummary, JobView};
+use fleetune_shared::{AgentName, JobId, Samples, StepMetrics, SweepView};
 use serde::{Deserialize, Serialize};
 
 use super::members::MemberNote;
@@ -16,13 +16,13 @@ use super::members::MemberNote;
 #[serde(rename_all = "snake_case")]
 pub(super) enum Update {
     /// State of the whole fleet.
-    Fleet(Box<Overview>),
+    Fleet(#[serde(deserialize_with = "stored::read")] Box<Overview>),
     /// State of the coordinators; empty for a single one without a problem.
     Members(Vec<MemberNote>),
     /// A step of a job.
     Step(JobId, StepMetrics),
     /// All details of a job.
-    Job(Box<JobDetails>),
+    Job(#[serde(deserialize_with = "stored::read")] Box<JobView>),
     /// The log of a job follows from its beginning.
     LogBegins(JobId),
     /// A line of a job's log.
@@ -34,11 +34,11 @@ pub(super) enum Update {
     /// Weights and data of an evaluation job.
     Evaluates(JobId, Evaluated),
     /// All details of a sweep.
-    Sweep(Box<SweepDetails>),
+    Sweep(#[serde(deserialize_with = "stored::read")] Box<SweepView>),
     /// Parameters of a sweep that have no effect. Only recordings of version 0.4.0 have it.
     IdleKeys(String, Vec<String>),
     /// Jobs of a sweep.
-    Trials(String, Vec<JobLine>),
+    Trials(String, #[serde(deserialize_with = "stored::read")] Vec<JobSummary>),
     /// Result of an action, or an error.
     Note(String),
 }

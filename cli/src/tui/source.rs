@@ -8,8 +8,7 @@ use std::time::Duration;
 
 use fleetune_proto::client::watch::JobEvent;
 use fleetune_proto::{Client, ClientError, ErrorCode};
-use fleetune_shared::compat_view::ReleasedView;
-use fleetune_shared::open_view::Overview;
+use fleetune_shared::overview::Overview;
 use fleetune_shared::view::JobFilter;
 use fleetune_shared::view_query::Importances;
 use fleetune_shared::{AgentName, JobId};
@@ -54,7 +53,7 @@ impl Source {
             }
             Feed::Live(client, record) => {
                 // Connection errors are printed before the live view takes over the terminal.
-                let first = client.views().overview().await?;
+                let first = client.overview().await?;
                 let file = match record {
                     Some(path) => Some(create(&path)?),
                     None => None,
@@ -93,15 +92,14 @@ impl Source {
             let message = match action {
                 Action::None | Action::Quit => return,
                 Action::Cancel(id) => {
-                    let cancelled = client.cancel(id).await.map(ReleasedView::with_derived_extras);
+                    let cancelled = client.cancel(id).await;
                     cancelled.map(|job| {
                         describe_cancelled(&job)
                             .unwrap_or_else(|| format!("job {id} is {}", job.phase.as_str()))
                     })
                 }
                 Action::Stop(id) => {
-                    let stopped =
-                        client.stop(id, None).await.map(ReleasedView::with_derived_extras);
+                    let stopped = client.stop(id, None).await;
                     stopped.map(|job| describe_stopped(&job, None))
                 }
                 Action::Drain(name) => change(&client, &name, Change::Drain).await,
@@ -174,7 +172,7 @@ async fn poll_fleet(client: &Client, first: Overview, sender: &mpsc::Sender<Upda
             return;
         }
         ticks.tick().await;
-        update = match client.views().overview().await {
+        update = match client.overview().await {
             Ok(fleet) => Update::Fleet(Box::new(fleet)),
             Err(error) => Update::Note(sanitize_line(&error.message)),
         };
@@ -267,7 +265,7 @@ async fn follow_job(client: Client, id: JobId, log: bool, sender: mpsc::Sender<U
 
 async fn follow_sweep(client: Client, name: String, sender: mpsc::Sender<Update>) {
     loop {
-        if let Ok(sweep) = client.views().sweep(&name, Importances::Computed).await {
+        if let Ok(sweep) = client.sweep_with(&name, Importances::Computed).await {
             let _ = sender.send(Update::Sweep(Box::new(sweep))).await;
         }
         let filter = JobFilter { sweep: Some(name.clone()), ..JobFilter::default() };

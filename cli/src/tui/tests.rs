@@ -2,12 +2,12 @@
 
 use fleetune_proto::members::{MemberId, MemberRole, MemberView, MembersView};
 use fleetune_shared::booking::{BookingId, BookingPhase, BookingView};
+use fleetune_shared::chosen_by::ChosenBy;
 use fleetune_shared::expected_end::ExpectedEnd;
 use fleetune_shared::job_kind::JobKind;
-use fleetune_shared::open_view::{
-    AgentDetails, AgentExtras, ChosenBy, JobLine, Overview, PipelineDetails,
-};
-use fleetune_shared::view::JobPhase;
+use fleetune_shared::overview::Overview;
+use fleetune_shared::overview::stored::Recorded;
+use fleetune_shared::view::{AgentView, JobPhase, JobSummary};
 use fleetune_shared::{
     JobId, PipelinePhase, PipelineView, StagePhase, StageView, StepMetrics, Telemetry,
 };
@@ -54,7 +54,7 @@ fn booking() -> BookingView {
     }
 }
 
-fn pipeline() -> PipelineDetails {
+fn pipeline() -> PipelineView {
     let stage = |name: &str, phase, sweep: Option<&str>| StageView {
         name: name.into(),
         needs: Vec::new(),
@@ -63,48 +63,44 @@ fn pipeline() -> PipelineDetails {
         sweep: sweep.map(str::to_owned),
         message: None,
     };
-    let view = PipelineView {
-        name: "distil".into(),
+    let pipeline = PipelineView {
         user: "ann".into(),
-        phase: PipelinePhase::Running,
         submitted_ms: NOW - HOUR_MS,
-        ended_ms: None,
         stages: vec![
             stage("samples", StagePhase::Reused, None),
             stage("search", StagePhase::Running, Some("tone")),
             stage("test", StagePhase::Waiting, None),
         ],
+        expected_end: Some(END),
+        ..PipelineView::new("distil".into(), PipelinePhase::Running)
     };
-    let mut pipeline = PipelineDetails::bare(view);
-    pipeline.extras.expected_end = Some(END);
-    pipeline
+    pipeline.completed()
 }
 
 /// Returns a busy, a booked and an absent agent, and three temporary ones of which two have gone.
-fn gpus() -> Vec<AgentDetails> {
-    let mut gpus = views::opened(agents());
+fn gpus() -> Vec<AgentView> {
+    let mut gpus = agents();
     gpus[0].telemetry = Some(Telemetry {
         utilization_percent: Some(97),
         celsius: Some(71),
         milliwatts: Some(219_500),
         throttled: Vec::new(),
     });
-    gpus[1].extras.booking = Some(booking());
+    gpus[1].booking = Some(booking());
     for (name, connected) in [("slurm-83", true), ("slurm-81", false), ("slurm-82", false)] {
         let mut view = agents().remove(1);
         view.name = name.parse().unwrap();
         view.connected = connected;
-        let extras = AgentExtras { temporary: true, ..AgentExtras::default() };
-        gpus.push(AgentDetails::new(view, extras));
+        gpus.push(AgentView { temporary: true, ..view });
     }
     gpus
 }
 
 fn fleet() -> Overview {
-    let jobs: Vec<JobLine> = summaries();
+    let jobs: Vec<JobSummary> = summaries();
     let (ended, jobs) = jobs.into_iter().partition(|job| job.phase.is_final());
     let mut sweep = views::sweep().sweep;
-    sweep.extras.expected_end = Some(END);
+    sweep.expected_end = Some(END);
     Overview {
         agents: gpus(),
         jobs,
@@ -208,7 +204,7 @@ fn a_large_terminal_also_shows_the_selected_job() {
         job.name = format!("sql-{id}");
         job.sweep = None;
         let value = id as f64 / 32.0;
-        job.extras.chosen_by = Some(ChosenBy { metric: "eval_exact_match".into(), value });
+        job.chosen_by = Some(ChosenBy { metric: "eval_exact_match".into(), value });
         top.fleet.ended.push(job);
     }
     assert_snapshot!("top_200x50", drawn(&mut top, 200, 50));
@@ -247,22 +243,22 @@ fn groups_show_a_stop_and_their_ending() {
         screen.lines().any(|line| line.contains(name) && line.contains(word))
     };
     let mut top = top();
-    top.fleet.pipelines[0].extras.stopping = true;
+    top.fleet.pipelines[0].stopping = true;
     assert!(row_has(&mut top, "distil", "stopping"));
     assert!(!row_has(&mut top, "loss  r=32", "stopping"));
-    top.fleet.sweeps[0].extras.stopping = true;
+    top.fleet.sweeps[0].stopping = true;
     assert!(row_has(&mut top, "loss  r=32", "stopping"));
     top.fleet.sweeps[0].phase = SweepPhase::Ended;
-    top.fleet.sweeps[0].extras.ending = Some(Ending::Failed);
+    top.fleet.sweeps[0].ending = Some(Ending::Failed);
     assert!(row_has(&mut top, "loss  r=32", "failed"));
 }
 
 #[test]
 fn a_pipeline_shows_its_lost_trials_and_what_its_end_leaves_out() {
     let mut top = top();
-    let extras = &mut top.fleet.pipelines[0].extras;
-    extras.lost_trials = 2;
-    extras.end_note = Some("this leaves out `test`".into());
+    let pipeline = &mut top.fleet.pipelines[0];
+    pipeline.lost_trials = 2;
+    pipeline.end_note = Some("this leaves out `test`".into());
     assert!(drawn(&mut top, 200, 50).contains("2 lost trials"));
     (0..3).for_each(|_| _ = top.key(KeyCode::Down));
     top.key(KeyCode::Enter);
@@ -274,7 +270,7 @@ fn a_job_shows_the_metric_that_ranks_it() {
     let mut top = top();
     top.fleet.sweeps[0].metric = "eval_chrf".into();
     let chosen = ChosenBy { metric: "eval_exact_match".into(), value: 0.625 };
-    top.fleet.jobs[1].extras.chosen_by = Some(chosen);
+    top.fleet.jobs[1].chosen_by = Some(chosen);
     let screen = drawn(&mut top, 80, 24);
     let has = |name: &str, score: &str| {
         screen.lines().any(|line| line.contains(name) && line.contains(score))
@@ -412,12 +408,12 @@ fn a_job_that_does_not_train_shows_its_own_work() {
     let mut top = top();
     top.fleet.ended.retain(|job| job.phase == JobPhase::Succeeded);
     let job = &mut top.fleet.ended[0];
-    job.extras.job_kind = JobKind::Generate;
+    job.job_kind = JobKind::Generate;
     job.kind = "generate".into();
     job.steps = Some(12);
     assert!(drawn(&mut top, 120, 30).contains("12 prompts in"));
     let job = &mut top.fleet.ended[0];
-    job.extras.job_kind = JobKind::Evaluate;
+    job.job_kind = JobKind::Evaluate;
     job.kind = "eval".into();
     job.results = [("exact_match".into(), 0.75)].into();
     job.annotation.tags.insert("paper".into());
@@ -439,29 +435,29 @@ fn a_key_without_an_effect_is_not_among_a_sweeps_best_values() {
     let sweep = top.fleet.sweeps[0].clone();
     let best = format!("loss  r={}", sweep.best().unwrap().values["r"]);
     assert!(drawn(&mut top, 120, 30).contains(&best));
-    top.apply_update(Update::IdleKeys(sweep.into_released().name, vec!["r".into()]));
+    top.apply_update(Update::IdleKeys(sweep.name, vec!["r".into()]));
     assert!(!drawn(&mut top, 120, 30).contains(&best));
 }
 
 #[test]
 fn a_sweep_over_seeds_shows_only_a_mean_as_its_best() {
     let mut top = top();
-    let extras = &mut top.fleet.sweeps[0].extras;
-    (extras.mean_over_seeds, extras.best_value) = (Some(2), Some(1.5));
+    let sweep = &mut top.fleet.sweeps[0];
+    (sweep.mean_over_seeds, sweep.best_value) = (Some(2), Some(1.5));
     assert!(drawn(&mut top, 200, 50).contains(" mean "));
-    top.fleet.sweeps[0].extras.best_value = None;
+    top.fleet.sweeps[0].best_value = None;
     assert!(!drawn(&mut top, 200, 50).contains(" mean "));
 }
 
 #[test]
-fn a_recording_keeps_the_extras_and_one_without_them_plays() {
+fn a_recording_keeps_all_fields_and_one_that_lacks_some_plays() {
     let mut recorded = serde_json::json!(fleet());
     assert_eq!(serde_json::from_value::<Overview>(recorded.clone()).unwrap(), fleet());
     recorded.as_object_mut().unwrap().remove("pipelines").unwrap();
     recorded.as_object_mut().unwrap().remove("bookings").unwrap();
-    recorded["sweeps"] = serde_json::json!([views::sweep().sweep.into_released()]);
-    let older: Overview = serde_json::from_value(recorded).unwrap();
-    assert_eq!(older.sweeps[0].extras.trial_counts, None);
+    recorded["sweeps"] = serde_json::json!([views::unranked_sweep()]);
+    let older = serde_json::from_value::<Overview>(recorded).unwrap().completed();
+    assert_eq!(older.sweeps[0].trial_counts, None);
     assert_eq!(older.sweeps[0].trials, fleet().sweeps[0].trials);
     let mut top = top();
     top.apply_update(Update::Fleet(Box::new(older)));
@@ -472,7 +468,7 @@ fn a_recording_keeps_the_extras_and_one_without_them_plays() {
 /// Returns a view whose first running job learns from rewards.
 fn top_with_rewards() -> Top {
     let (mut top, job) = (top(), rewards::job());
-    top.fleet.jobs.insert(0, JobLine::from(&job));
+    top.fleet.jobs.insert(0, JobSummary::from(&job));
     rewards::steps().into_iter().for_each(|step| top.apply_update(Update::Step(job.id, step)));
     top.apply_update(Update::Samples(job.id, rewards::samples()));
     (1..9).for_each(|line| top.apply_update(Update::Log(job.id, format!("line {line}"))));
@@ -620,11 +616,7 @@ fn a_large_fleet_shows_both_agents_and_jobs() {
     let (agent, job) = (agents().remove(0), summaries().remove(0));
     let mut fleet = fleet();
     fleet.agents = (0..500)
-        .map(|i| fleetune_shared::view::AgentView {
-            name: format!("pc-{i}").parse().unwrap(),
-            ..agent.clone()
-        })
-        .map(fleetune_shared::open_view::AgentDetails::bare)
+        .map(|i| AgentView { name: format!("pc-{i}").parse().unwrap(), ..agent.clone() })
         .collect();
     let phase = |i| if i < 450 { JobPhase::Running } else { JobPhase::Queued };
     let numbered = |i| {

@@ -5,12 +5,10 @@ use std::collections::{HashMap, VecDeque};
 use fleetune_scheduler::view::Evaluated;
 use fleetune_shared::agent_status::ShownStatus;
 use fleetune_shared::booking::{BookingId, BookingView};
-use fleetune_shared::open_view::{
-    AgentDetails, JobDetails, JobLine, Overview, PipelineDetails, SweepDetails,
-};
+use fleetune_shared::overview::Overview;
 use fleetune_shared::phase::LINE_PREFIX;
-use fleetune_shared::view::{Explanation, JobPhase};
-use fleetune_shared::{AgentName, JobId, Samples, StepMetrics};
+use fleetune_shared::view::{AgentView, Explanation, JobPhase, JobSummary, JobView};
+use fleetune_shared::{AgentName, JobId, PipelineView, Samples, StepMetrics, SweepView};
 use ratatui::crossterm::event::KeyCode;
 
 use super::members::MemberNote;
@@ -75,22 +73,22 @@ pub(super) enum Page {
 
 /// Waiting jobs in one row: several trials of a sweep, or a single job.
 pub(super) struct Waiting<'a> {
-    pub(super) first: &'a JobLine,
+    pub(super) first: &'a JobSummary,
     pub(super) count: usize,
 }
 
 /// Rows of each table, after filtering and sorting.
 pub(super) struct Rows<'a> {
-    pub(super) gpus: Vec<&'a AgentDetails>,
+    pub(super) gpus: Vec<&'a AgentView>,
     /// Number of temporary agents that have gone, which `gpus` lacks.
     pub(super) gone: usize,
-    pub(super) running: Vec<&'a JobLine>,
+    pub(super) running: Vec<&'a JobSummary>,
     pub(super) queued: Vec<Waiting<'a>>,
-    pub(super) sweeps: Vec<&'a SweepDetails>,
-    pub(super) pipelines: Vec<&'a PipelineDetails>,
+    pub(super) sweeps: Vec<&'a SweepView>,
+    pub(super) pipelines: Vec<&'a PipelineView>,
     pub(super) bookings: Vec<&'a BookingView>,
-    pub(super) failed: Vec<&'a JobLine>,
-    pub(super) done: Vec<&'a JobLine>,
+    pub(super) failed: Vec<&'a JobSummary>,
+    pub(super) done: Vec<&'a JobSummary>,
 }
 
 impl Rows<'_> {
@@ -99,7 +97,7 @@ impl Rows<'_> {
         let gpus = self.gpus.iter().map(|agent| Item::Gpu(agent.name.clone()));
         let queued = self.queued.iter().map(|row| Item::Job(row.first.id));
         let sweeps = self.sweeps.iter().map(|sweep| Item::Sweep(sweep.name.clone()));
-        let job = |job: &&JobLine| Item::Job(job.id);
+        let job = |job: &&JobSummary| Item::Job(job.id);
         gpus.chain(self.running.iter().map(job))
             .chain(queued)
             .chain(sweeps)
@@ -137,16 +135,16 @@ pub(super) struct Top {
     /// Number of lines that a page was scrolled back. In a sweep, the rank of the selected trial.
     pub(super) scroll: usize,
     pub(super) steps: HashMap<JobId, Vec<StepMetrics>>,
-    pub(super) details: HashMap<JobId, JobDetails>,
+    pub(super) details: HashMap<JobId, JobView>,
     pub(super) explained: HashMap<JobId, Explanation>,
     pub(super) log: HashMap<JobId, VecDeque<String>>,
     pub(super) samples: HashMap<JobId, Samples>,
     pub(super) evaluates: HashMap<JobId, Evaluated>,
     /// Selected sweep with its importances, which the overview lacks.
-    pub(super) sweep: Option<Box<SweepDetails>>,
+    pub(super) sweep: Option<Box<SweepView>>,
     /// Parameters without an effect by sweep, from a recording that has them beside its overviews.
     idle_keys: HashMap<String, Vec<String>>,
-    pub(super) trials: Option<(String, Vec<JobLine>)>,
+    pub(super) trials: Option<(String, Vec<JobSummary>)>,
     /// Whether a preview is on the screen. Set while drawing.
     pub(super) has_preview: bool,
     /// Whether running jobs have space for their curves. Set while drawing.
@@ -201,13 +199,13 @@ impl Top {
     }
 
     /// Whether a job belongs to the user.
-    pub(super) fn is_own(&self, job: &JobLine) -> bool {
+    pub(super) fn is_own(&self, job: &JobSummary) -> bool {
         !self.user.is_empty() && job.user == self.user
     }
 
     /// Whether a job passes the filter: `user:ann`, `gpu:3090`, `tag:best`, a phase, a number, or a
     /// part of the name.
-    fn passes(&self, job: &JobLine) -> bool {
+    fn passes(&self, job: &JobSummary) -> bool {
         if self.own_only && !self.is_own(job) {
             return false;
         }
@@ -231,7 +229,7 @@ impl Top {
         }
     }
 
-    fn gpu_of(&self, job: &JobLine) -> Option<&str> {
+    fn gpu_of(&self, job: &JobSummary) -> Option<&str> {
         let agent = self.fleet.agents.iter().find(|agent| Some(&agent.name) == job.agent.as_ref());
         agent.map(|agent| agent.offer.gpu.name.as_str())
     }
@@ -239,16 +237,16 @@ impl Top {
     pub(super) fn rows(&self) -> Rows<'_> {
         let jobs = || self.fleet.jobs.iter().filter(|job| self.passes(job));
         let is_placed =
-            |job: &&JobLine| matches!(job.phase, JobPhase::Assigned | JobPhase::Running);
+            |job: &&JobSummary| matches!(job.phase, JobPhase::Assigned | JobPhase::Running);
         let mut running: Vec<_> = jobs().filter(is_placed).collect();
         running.sort_by(|a, b| match self.sort {
             Sort::Own => {
-                let left = |job: &JobLine| job.expected_end_ms.unwrap_or(u64::MAX);
+                let left = |job: &JobSummary| job.expected_end_ms.unwrap_or(u64::MAX);
                 self.is_own(b).cmp(&self.is_own(a)).then(left(a).cmp(&left(b)))
             }
             Sort::Loss => {
-                let loss = |job: &JobLine| job.eval_loss.or(job.loss).unwrap_or(f64::MAX);
-                let reward = |job: &JobLine| {
+                let loss = |job: &JobSummary| job.eval_loss.or(job.loss).unwrap_or(f64::MAX);
+                let reward = |job: &JobSummary| {
                     job.rewards.map_or(f64::MIN, |it| it.eval_reward.unwrap_or(it.reward))
                 };
                 reward(b).total_cmp(&reward(a)).then(loss(a).total_cmp(&loss(b)))
@@ -268,7 +266,7 @@ impl Top {
             ended.filter(|job| job.phase == phase).collect()
         };
         let is_filtered = self.own_only || !self.filter.is_empty();
-        let uses = |agent: &&AgentDetails| {
+        let uses = |agent: &&AgentView| {
             let part = self.filter.to_lowercase();
             let part = part.strip_prefix("gpu:").unwrap_or(&part).to_owned();
             let named = [agent.name.as_str(), agent.offer.gpu.name.as_str()];
@@ -285,7 +283,7 @@ impl Top {
         let booking = |it: &&BookingView| {
             is_kept(it.agent.as_ref().map_or("", |agent| agent.as_str()), &it.user)
         };
-        let (gone, gpus): (Vec<&AgentDetails>, Vec<&AgentDetails>) = self
+        let (gone, gpus): (Vec<&AgentView>, Vec<&AgentView>) = self
             .fleet
             .agents
             .iter()
@@ -324,12 +322,12 @@ impl Top {
     }
 
     /// Returns the parameters of a sweep that have no effect.
-    pub(super) fn idle_keys<'a>(&'a self, sweep: &'a SweepDetails) -> &'a [String] {
-        self.idle_keys.get(&sweep.name).unwrap_or(&sweep.extras.idle_keys)
+    pub(super) fn idle_keys<'a>(&'a self, sweep: &'a SweepView) -> &'a [String] {
+        self.idle_keys.get(&sweep.name).unwrap_or(&sweep.idle_keys)
     }
 
     /// Returns a sweep, with its importances if they have arrived.
-    pub(super) fn sweep_named(&self, name: &str) -> Option<&SweepDetails> {
+    pub(super) fn sweep_named(&self, name: &str) -> Option<&SweepView> {
         self.sweep.as_deref().into_iter().chain(&self.fleet.sweeps).find(|it| it.name == name)
     }
 
@@ -338,7 +336,7 @@ impl Top {
         let (Page::Details, Some(Item::Sweep(name))) = (self.page, &self.cursor) else {
             return Vec::new();
         };
-        let jobs = |sweep: &SweepDetails| {
+        let jobs = |sweep: &SweepView| {
             sweep.ranked().into_iter().filter_map(|index| sweep.trials[index].job).collect()
         };
         self.sweep_named(name).map_or_else(Vec::new, jobs)
@@ -350,11 +348,11 @@ impl Top {
         trials.get(self.scroll).or(trials.last()).copied()
     }
 
-    pub(super) fn agent(&self, name: &AgentName) -> Option<&AgentDetails> {
+    pub(super) fn agent(&self, name: &AgentName) -> Option<&AgentView> {
         self.fleet.agents.iter().find(|agent| agent.name == *name)
     }
 
-    pub(super) fn pipeline(&self, name: &str) -> Option<&PipelineDetails> {
+    pub(super) fn pipeline(&self, name: &str) -> Option<&PipelineView> {
         self.fleet.pipelines.iter().find(|pipeline| pipeline.name == name)
     }
 
@@ -363,7 +361,7 @@ impl Top {
     }
 
     /// Returns a job from the lists.
-    pub(super) fn summary(&self, id: JobId) -> Option<&JobLine> {
+    pub(super) fn summary(&self, id: JobId) -> Option<&JobSummary> {
         let trials = self.trials.iter().flat_map(|(_, jobs)| jobs);
         self.fleet.jobs.iter().chain(&self.fleet.ended).chain(trials).find(|job| job.id == id)
     }
@@ -489,7 +487,7 @@ impl Top {
             ('d', Some(Item::Gpu(agent))) => Action::Drain(agent),
             ('p', Some(Item::Gpu(agent))) => Action::Pause(agent),
             ('w', Some(Item::Job(id))) => {
-                let main = self.summary(id).and_then(|job| job.extras.main_score.clone());
+                let main = self.summary(id).and_then(|job| job.main_score.clone());
                 Action::Plot(id, self.steps.get(&id).cloned().unwrap_or_default(), main)
             }
             _ => Action::None,

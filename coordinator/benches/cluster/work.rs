@@ -4,13 +4,11 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use fleetune_proto::protocol::numbered;
-use fleetune_proto::v1::fleet_client::FleetClient;
-use fleetune_proto::v1::job_spec::Work as WireWork;
-use fleetune_proto::v1::submit_outcome::Outcome;
-use fleetune_proto::{Client, v1};
+use fleetune_proto::routes::messages::{Outcome, PriorityRequest, SubmitRequest};
+use fleetune_proto::{Client, routes};
 use fleetune_scheduler::state::{Command, State};
 use fleetune_shared::{
-    ArtifactFile, Input, InputRole, JobId, JobSpec, ModelSpec, Recipe, RequestId, Work,
+    ArtifactFile, Input, InputRole, JobId, JobSpec, ModelSpec, Recipe, RequestId, Submission, Work,
 };
 use tonic::transport::Channel;
 
@@ -40,7 +38,6 @@ impl Kind {
 /// Training of the demo's model, as `fleetune submit` sends it.
 pub(crate) struct Job {
     spec: JobSpec,
-    message: v1::JobSpec,
 }
 
 impl Job {
@@ -75,19 +72,19 @@ impl Job {
             sweep: None,
             sweep_keys: BTreeMap::new(),
         };
-        Ok(Self { message: spec.clone().into(), spec })
+        Ok(Self { spec })
     }
 
     /// Submits the job with a seed of its own, and returns its id. Each `number` is another job.
     pub(crate) async fn submit(&self, channel: Channel, number: u64) -> Result<u64> {
-        let mut spec = self.message.clone();
-        if let Some(WireWork::RecipeJson(recipe)) = &mut spec.work {
-            *recipe = recipe.replace(SEED, &(1_000_000_000 + number).to_string());
-        }
-        let request = v1::SubmitRequest { request_id: request_id(number), specs: vec![spec] };
-        let reply = FleetClient::new(channel).submit(numbered(request)).await?.into_inner();
+        let recipe = self.spec.recipe().ok_or("the job has no recipe")?.canonical_json();
+        let recipe = Recipe::read(&recipe.replace(SEED, &(1_000_000_000 + number).to_string()))?;
+        let spec = JobSpec { work: Work::Train { recipe: Box::new(recipe) }, ..self.spec.clone() };
+        let work = Submission::Jobs(vec![spec]).into();
+        let request = SubmitRequest { request_id: RequestId(request_id(number)), work };
+        let reply = routes::SUBMIT_WORK.send(channel, numbered(request)).await?.into_inner();
         match reply.outcomes[..] {
-            [v1::SubmitOutcome { outcome: Some(Outcome::Job(id)) }] => Ok(id),
+            [Outcome::Accepted(id)] => Ok(id.0),
             _ => Err(format!("a job is not accepted: {reply:?}").into()),
         }
     }
@@ -112,7 +109,7 @@ fn request_id(number: u64) -> String {
 }
 
 pub(crate) async fn set_priority(channel: Channel, job: u64, priority: i32) -> Result<()> {
-    let request = v1::SetPriorityRequest { job, priority };
-    let found = FleetClient::new(channel).set_priority(numbered(request)).await?.get_ref().priority;
+    let request = PriorityRequest { job: JobId(job), priority };
+    let found = routes::SET_PRIORITY.send(channel, numbered(request)).await?.get_ref().priority;
     if found == priority { Ok(()) } else { Err(format!("job {job} has priority {found}").into()) }
 }

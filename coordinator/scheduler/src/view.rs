@@ -3,8 +3,6 @@
 pub mod evaluated;
 pub mod main_score;
 
-use std::collections::BTreeMap;
-
 use fleetune_shared::view::{
     AgentHistory, AgentView, CalibrationView, FailureView, HistoryView, JobPhase, JobSummary,
     JobView,
@@ -77,21 +75,20 @@ fn agent_at(state: &State, liveness: &Liveness, agent: &Agent, now_ms: u64) -> A
     let has_ended = !connected && state.is_temporary(&agent.name);
     let availability =
         if has_ended { Default::default() } else { agent.availability(now_ms).clone() };
+    let offer = Offer {
+        availability,
+        vram_bytes_foreign: agent.vram_bytes_foreign(connected),
+        ..agent.offer.clone()
+    };
     AgentView {
-        name: agent.name.clone(),
         connected,
         draining: agent.draining && !has_ended,
         version: agent.version.clone(),
-        offer: Offer {
-            availability,
-            vram_bytes_foreign: agent.vram_bytes_foreign(connected),
-            ..agent.offer.clone()
-        },
-        telemetry: None,
         vram_bytes_reserved: ByteSize(state.vram_bytes_reserved(&agent.name)),
         vram_bytes_available: agent.vram_bytes_available(),
         jobs: state.jobs_on(&agent.name).map(|job| state.whole_job(job.id)).collect(),
         accuracy: state.accuracy(&agent.name),
+        ..AgentView::new(agent.name.clone(), offer)
     }
 }
 
@@ -113,14 +110,11 @@ pub(crate) fn whole(context: &ExplainContext<'_>, job: &Job) -> JobView {
     let shown = context.state().workers_of(job.id).next().unwrap_or(job);
     let agent = placed_on(shown).cloned();
     JobView {
-        id: job.id,
         name: job.spec.name.clone(),
-        kind: job.spec.kind().name().to_owned(),
         user: job.spec.user.clone(),
         priority: job.priority(),
         sweep: job.spec.sweep.clone(),
         sweep_keys: job.spec.sweep_keys.clone(),
-        phase: job.shown_phase(),
         attempt: job.attempt,
         estimate: estimate(context, job, agent.as_ref()),
         agent,
@@ -128,7 +122,6 @@ pub(crate) fn whole(context: &ExplainContext<'_>, job: &Job) -> JobView {
         started_ms: job.started_ms,
         ended_ms: job.ended_ms,
         steps_total: job.steps_total,
-        latest: None,
         rewards: summary.as_ref().and_then(|summary| summary.rewards),
         checkpoint_step: job.checkpoint.as_ref().map(|c| c.step),
         summary,
@@ -138,11 +131,9 @@ pub(crate) fn whole(context: &ExplainContext<'_>, job: &Job) -> JobView {
         failure: job.failure.as_ref().map(failure_view),
         attempts: job.attempts.clone(),
         oom_retry: job.oom_retry.view(),
-        expected_start_ms: None,
         waiting: waiting(context, job),
         recipe_json: job.spec.to_recipe().map(|it| it.canonical_json()).unwrap_or_default(),
         inputs: job.spec.inputs().to_vec(),
-        model: job.spec.model().clone(),
         checkpoint: job.stored_checkpoint().cloned(),
         stop: job.stop_view(),
         resumed_from: job.resumed_from,
@@ -151,6 +142,7 @@ pub(crate) fn whole(context: &ExplainContext<'_>, job: &Job) -> JobView {
 
         evaluations: context.state().lists().evaluations_of(job.id).collect(),
         annotation: job.annotation.clone(),
+        ..JobView::new(job.id, job.spec.kind(), job.shown_phase(), job.spec.model().clone())
     }
 }
 
@@ -169,47 +161,31 @@ pub(crate) fn summary(context: &ExplainContext<'_>, job: &Job) -> JobSummary {
     let agent = placed_on(shown).cloned();
     let recipe = job.spec.training();
     let mut summary = JobSummary {
-        id: job.id,
         name: job.spec.name.clone(),
-        kind: job.spec.kind().name().to_owned(),
         user: job.spec.user.clone(),
         priority: job.priority(),
         sweep: job.spec.sweep.clone(),
         sweep_keys: job.spec.sweep_keys.clone(),
-        phase: job.shown_phase(),
         attempt: job.attempt,
         vram_bytes_needed: estimate(context, job, agent.as_ref()).total(),
         agent,
-        vram_bytes_peak: None,
         submitted_ms: job.submitted_ms,
         started_ms: job.started_ms,
         ended_ms: job.ended_ms,
-        steps: None,
-        loss: None,
-        eval_loss: None,
-        eval_loss_best: None,
-        rewards: None,
-        tokens_per_second: None,
         steps_total: job.steps_total,
         checkpoint_step: job.checkpoint.as_ref().map(|c| c.step),
         failure: job.failure.as_ref().map(|failure| FailureView {
             message: shortened(&failure.message),
             ..failure_view(failure)
         }),
-        waiting: None,
-        expected_start_ms: None,
         expected_end_ms: job.leaves_ms(),
-        artifact: None,
-        lineage: None,
         stopped: job.is_stopping() || job.was_stopped(),
         device: shown.device(),
         gpu_ms: context.state().whole_gpu_ms(job, context.now_ms()),
         model_name: recipe.map(|recipe| recipe.model_name().to_owned()),
         data_names: recipe.map(|recipe| recipe.data_names().to_vec()).unwrap_or_default(),
-        private: false,
-        end_reason: None,
-        results: BTreeMap::new(),
         annotation: job.annotation.clone(),
+        ..JobSummary::new(job.id, job.spec.kind(), job.shown_phase())
     };
     if let Phase::Succeeded { summary: result, .. }
     | Phase::Paused { summary: result, .. }

@@ -3,13 +3,12 @@
 //! The gate refuses a route that is not here, so every route has a description.
 
 use axum::http::Method;
-use fleetune_shared::Endpoint;
-use fleetune_shared::Role::{self, Submitter};
-
-use super::routes::{
+use fleetune_proto::routes::rule::{
     ANNOTATE, CANCEL, CHANGE_SWEEP, Open, READ_JOB, READ_MODELS, RESUME, Rule, SET_ALIAS, STOP,
     STOP_PIPELINE, STOP_SWEEP, SUBMIT, allow, read,
 };
+use fleetune_shared::Endpoint;
+use fleetune_shared::Role::{self, Submitter};
 
 /// Routes for one kind of client or task.
 #[derive(Debug)]

@@ -36,6 +36,7 @@ use axum::middleware::{self, Next};
 use axum::response::Response;
 use fleetune_proto::members::MEMBERS_HEADER;
 use fleetune_proto::protocol::GREETING_PATH;
+use fleetune_proto::routes::rule::{Open, Rule};
 use fleetune_proto::tls::Remote;
 use tokio::time::timeout;
 
@@ -47,7 +48,6 @@ use crate::requests::Identity;
 use forward::{Leader, forward};
 use passage::{Passage, handle};
 use protocol::{GRPC_PREFIX, Protocol};
-use routes::{Open, Rule};
 use sender::Sender;
 use until::{unanswered, until};
 

@@ -2,9 +2,10 @@
 
 use axum::http::{HeaderMap, header};
 use fleetune_proto::protocol::version_in;
+use fleetune_proto::routes::rule::Open;
 use fleetune_shared::protocol::{ProgramVersion, mismatch};
 
-use super::routes::{self, Open};
+use super::routes;
 use crate::error::Error;
 
 /// Returns an error if a request for a gRPC method has a number that the method does not take. It does
@@ -40,8 +41,7 @@ mod tests {
         for method in of_agents.split(' ') {
             assert!(require_protocol(method, &headers).is_ok(), "{method}");
         }
-        for method in ["Fleet/Submit", "Cluster/Join", "Peers/Link", "Replication/Hold", "New/Get"]
-        {
+        for method in ["Jobs/Cancel", "Cluster/Join", "Peers/Link", "Replication/Hold", "New/Get"] {
             assert!(require_protocol(method, &headers).is_err(), "{method}");
         }
         headers.insert(header::AUTHORIZATION, HeaderValue::from_static("Bearer abc"));

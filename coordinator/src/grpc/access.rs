@@ -1,22 +1,22 @@
-//! Requests about users, agents and tokens.
+//! Certificates of agents, and the changes of access that `logins` and `cluster` request.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use fleetune_proto::allocation::allocation_of;
+use fleetune_proto::routes::messages::TokenReply;
 use fleetune_proto::tls::{AGENT_CERTIFICATE, TokenKind, hash_secret};
-use fleetune_proto::v1::{self, access_server, revoke_request::Who};
+use fleetune_proto::v1::{self, access_server};
 use fleetune_scheduler::state::agents::temporary::TemporaryChange;
 use fleetune_scheduler::state::transitions::siblings::key_of_siblings;
 use fleetune_scheduler::state::{AccessChange, Admission, Command, SecretHash};
-use fleetune_shared::{AgentName, Role, UserName};
+use fleetune_shared::AgentName;
 
 use super::service::{Call, Reply, service};
 use crate::coordinator::Coordinator;
 use crate::error::Error;
 use crate::local_admin::begin_logins;
-use crate::requests::{Caller, Identity, Proof, admission_id, once, shares};
-use crate::unconfined;
+use crate::requests::{Caller, Proof, admission_id, once};
 
 /// Longest time for which a join token can be valid.
 pub const JOIN_WITHIN_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
@@ -34,7 +34,11 @@ impl Access {
         Self { coordinator }
     }
 
-    async fn change_once(&self, caller: &Caller, change: AccessChange) -> Result<(), Error> {
+    pub(super) async fn change_once(
+        &self,
+        caller: &Caller,
+        change: AccessChange,
+    ) -> Result<(), Error> {
         let now_ms = self.coordinator.clock.now_ms();
         once::propose(&self.coordinator, caller, Command::Access { change, now_ms }).await
     }
@@ -45,11 +49,11 @@ impl Access {
         kind: TokenKind,
         valid: Duration,
         change: impl FnOnce([u8; 32]) -> AccessChange,
-    ) -> Result<v1::TokenReply, Error> {
+    ) -> Result<TokenReply, Error> {
         begin_logins(&self.coordinator).await?;
         let token = once::token(&self.coordinator.security, caller, kind);
         self.change_once(caller, change(hash_secret(&token.secret))).await?;
-        Ok(v1::TokenReply { token: token.to_string(), valid_ms: valid.as_millis() as u64 })
+        Ok(TokenReply { token: token.to_string(), valid_ms: valid.as_millis() as u64 })
     }
 
     /// Admits an agent in place of a temporary one, with a use of its token, or as a sibling.
@@ -78,7 +82,11 @@ impl Access {
 
     /// Revokes an agent with its siblings and the join tokens that they know, and returns their jobs
     /// to the queue.
-    async fn revoke_agent(&self, caller: &Caller, agent: AgentName) -> Result<(), Error> {
+    pub(super) async fn revoke_agent(
+        &self,
+        caller: &Caller,
+        agent: AgentName,
+    ) -> Result<(), Error> {
         if once::receipt(&self.coordinator, caller).is_none() {
             let key_hash = self.coordinator.state(|state| key_of_siblings(state, &agent));
             // First, so that the machine cannot join again in between.
@@ -140,10 +148,6 @@ pub(super) fn validity(asked_ms: u64) -> Duration {
     }
 }
 
-pub(super) fn user_name(name: String) -> Result<UserName, Error> {
-    UserName::try_from(name).map_err(|error| Error::Invalid(error.to_string()))
-}
-
 pub(super) fn agent_name(name: String) -> Result<AgentName, Error> {
     AgentName::try_from(name).map_err(|error| Error::Invalid(error.to_string()))
 }
@@ -152,11 +156,6 @@ service!(access_server::Access for Access {
     enroll(v1::EnrollRequest) -> v1::EnrollReply;
     check_agent(v1::CheckAgentRequest) -> v1::CheckAgentReply;
     ping(v1::PingRequest) -> v1::PingReply;
-    who_am_i(v1::WhoAmIRequest) -> v1::User;
-    create_join_token(v1::CreateJoinTokenRequest) -> v1::TokenReply;
-    create_user(v1::User) -> v1::TokenReply;
-    list_identities(v1::ListIdentitiesRequest) -> v1::ListIdentitiesReply;
-    revoke(v1::RevokeRequest) -> v1::RevokeReply;
 });
 
 impl Access {
@@ -202,72 +201,5 @@ impl Access {
         let members = self.coordinator.node.status().members.iter().count() as u32;
         let recovered_from = self.coordinator.state(|state| state.recovered_from().to_vec());
         Ok(v1::PingReply { cluster: self.coordinator.cluster.clone(), recovered_from, members })
-    }
-
-    async fn who_am_i(&self, call: Call<v1::WhoAmIRequest>) -> Reply<v1::User> {
-        let (name, role) = match call.caller.identity() {
-            Identity::User { name, role } => (name.to_string(), *role),
-            _ => (String::new(), Role::Admin),
-        };
-        Ok(v1::User { name, role: v1::Role::from(role).into() })
-    }
-
-    async fn create_join_token(
-        &self,
-        call: Call<v1::CreateJoinTokenRequest>,
-    ) -> Reply<v1::TokenReply> {
-        let valid = validity(call.request.valid_ms);
-        let expires_ms = self.coordinator.clock.now_ms() + valid.as_millis() as u64;
-        let uses = call.request.uses.max(1);
-        call.caller.set_subject(format!("for {uses} within {} s", valid.as_secs()));
-        let add = |token_hash| AccessChange::AddJoinToken { token_hash, uses, expires_ms };
-        self.create_token(&call.caller, TokenKind::Agent, valid, add).await
-    }
-
-    async fn create_user(&self, call: Call<v1::User>) -> Reply<v1::TokenReply> {
-        let v1::User { name, role } = call.request;
-        let role = v1::Role::try_from(role).map_err(|_| Error::Invalid("unknown role".into()))?;
-        let name = user_name(name)?;
-        let role = Role::try_from(role)?;
-        call.caller.set_subject(format!("{name} as {role}"));
-        shares::end_void(&self.coordinator, &name).await?;
-        unconfined::admit_user(&self.coordinator, &name, role)?;
-        let set = |token_hash| AccessChange::SetUser { name, role, token_hash };
-        let created = self.create_token(&call.caller, TokenKind::User, Duration::ZERO, set).await;
-        unconfined::end_refused_sessions(&self.coordinator);
-        created
-    }
-
-    async fn list_identities(
-        &self,
-        _: Call<v1::ListIdentitiesRequest>,
-    ) -> Reply<v1::ListIdentitiesReply> {
-        Ok(self.coordinator.state(|state| {
-            let user = |(name, role): (&UserName, Role)| v1::User {
-                name: name.to_string(),
-                role: v1::Role::from(role).into(),
-            };
-            v1::ListIdentitiesReply {
-                users: state.access().users().map(user).collect(),
-                agents: state.access().agents().map(ToString::to_string).collect(),
-            }
-        }))
-    }
-
-    async fn revoke(&self, call: Call<v1::RevokeRequest>) -> Reply<v1::RevokeReply> {
-        let Call { caller, request, .. } = call;
-        match request.who.ok_or_else(|| Error::Invalid("no user or agent is named".into()))? {
-            Who::User(name) => {
-                caller.set_subject(format!("user {name}"));
-                let name = user_name(name)?;
-                self.change_once(&caller, AccessChange::RevokeUser { name: name.clone() }).await?;
-                shares::end_void(&self.coordinator, &name).await?;
-            }
-            Who::Agent(name) => {
-                caller.set_subject(format!("agent {name}"));
-                self.revoke_agent(&caller, agent_name(name)?).await?;
-            }
-        }
-        Ok(v1::RevokeReply {})
     }
 }

@@ -2,48 +2,45 @@
 
 use std::sync::Arc;
 
-use fleetune_proto::convert::json::{from_json, to_json};
-use fleetune_proto::v1::{self, bookings_server};
-use fleetune_shared::booking::BookingId;
+use fleetune_proto::routes;
+use fleetune_shared::booking::{BookingId, BookingRequest, BookingView};
 
-use super::service::{Call, Reply, service};
+use super::json_routes::JsonRoutes;
+use super::service::{Call, Reply};
 use crate::coordinator::Coordinator;
 use crate::requests::{Caller, bookings, views};
 
-pub(super) struct Bookings(pub(super) Arc<Coordinator>);
+pub(super) fn add(server: JsonRoutes) -> JsonRoutes {
+    server
+        .unary(routes::BOOK, book)
+        .unary(routes::LIST_BOOKINGS, list)
+        .unary(routes::GET_BOOKING, get)
+        .unary(routes::END_BOOKING, end)
+}
 
-service!(bookings_server::Bookings for Bookings {
-    book(v1::Json) -> v1::Json;
-    list(v1::Json) -> v1::Json;
-    get(v1::Json) -> v1::Json;
-    end(v1::Json) -> v1::Json;
-});
+async fn book(coordinator: Arc<Coordinator>, call: Call<BookingRequest>) -> Reply<BookingView> {
+    let id = bookings::book(&coordinator, &call.caller, call.request).await?;
+    view(&coordinator, &call.caller, id).await
+}
 
-impl Bookings {
-    async fn book(&self, call: Call<v1::Json>) -> Reply<v1::Json> {
-        let id = bookings::book(&self.0, &call.caller, from_json(&call.request)?).await?;
-        self.view(&call.caller, id).await
-    }
+async fn list(coordinator: Arc<Coordinator>, call: Call<bool>) -> Reply<Vec<BookingView>> {
+    let with_ended = call.request;
+    views::read(&coordinator, &call.caller, move |it| bookings::list(it, with_ended)).await
+}
 
-    async fn list(&self, call: Call<v1::Json>) -> Reply<v1::Json> {
-        let with_ended: bool = from_json(&call.request)?;
-        let list = views::read(&self.0, &call.caller, move |it| bookings::list(it, with_ended));
-        Ok(to_json(&list.await?))
-    }
+async fn get(coordinator: Arc<Coordinator>, call: Call<BookingId>) -> Reply<BookingView> {
+    view(&coordinator, &call.caller, call.request).await
+}
 
-    async fn get(&self, call: Call<v1::Json>) -> Reply<v1::Json> {
-        let id: BookingId = from_json(&call.request)?;
-        self.view(&call.caller, id).await
-    }
+async fn end(coordinator: Arc<Coordinator>, call: Call<BookingId>) -> Reply<BookingView> {
+    bookings::end(&coordinator, &call.caller, call.request).await?;
+    view(&coordinator, &call.caller, call.request).await
+}
 
-    async fn end(&self, call: Call<v1::Json>) -> Reply<v1::Json> {
-        let id: BookingId = from_json(&call.request)?;
-        bookings::end(&self.0, &call.caller, id).await?;
-        self.view(&call.caller, id).await
-    }
-
-    async fn view(&self, caller: &Caller, id: BookingId) -> Reply<v1::Json> {
-        let view = views::read(&self.0, caller, move |it| bookings::one(it, id)).await??;
-        Ok(to_json(&view))
-    }
+async fn view(
+    coordinator: &Arc<Coordinator>,
+    caller: &Caller,
+    id: BookingId,
+) -> Reply<BookingView> {
+    views::read(coordinator, caller, move |it| bookings::one(it, id)).await?
 }

@@ -61,7 +61,8 @@ impl Cluster {
         let expires_ms = self.0.clock.now_ms() + valid.as_millis() as u64;
         let add = |token_hash| AccessChange::AddMemberToken { token_hash, expires_ms };
         let access = Access::new(Arc::clone(&self.0));
-        access.create_token(&call.caller, TokenKind::Coordinator, valid, add).await
+        let created = access.create_token(&call.caller, TokenKind::Coordinator, valid, add).await?;
+        Ok(v1::TokenReply { token: created.token, valid_ms: created.valid_ms })
     }
 
     async fn join(&self, call: Call<v1::JoinClusterRequest>) -> Reply<v1::JoinClusterReply> {

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use fleetune_proto::v1;
+use fleetune_proto::routes;
+use fleetune_proto::routes::messages::{CompareRequest, Document};
 use fleetune_scheduler::compare::columns::metric_columns;
 use fleetune_scheduler::compare::contest::score_contest;
 use fleetune_scheduler::compare::study::TestSet;
@@ -10,12 +11,14 @@ use fleetune_scheduler::compare::{Comparison, Order};
 use fleetune_shared::JobId;
 use serde::Serialize;
 
+use super::json_routes::{JsonRoutes, document};
+use super::service::Call;
 use crate::coordinator::Coordinator;
 use crate::error::Error;
 use crate::requests::answers::test_differences;
 use crate::requests::baselines::test_sets;
 use crate::requests::comparison::{Request, baselines, comparison};
-use crate::requests::{Caller, Views, views};
+use crate::requests::{Views, views};
 
 /// JSON of the reply.
 #[derive(Serialize)]
@@ -27,12 +30,15 @@ struct Reply {
     test_sets: Vec<TestSet>,
 }
 
-pub(super) async fn compare(
-    coordinator: &Arc<Coordinator>,
-    caller: &Caller,
-    request: v1::CompareRequest,
-) -> Result<v1::CompareReply, Error> {
-    let v1::CompareRequest { jobs, sweeps, metric, sort } = request;
+pub(super) fn add(server: JsonRoutes) -> JsonRoutes {
+    server.unary(routes::COMPARE_JOBS, compare)
+}
+
+async fn compare(
+    coordinator: Arc<Coordinator>,
+    call: Call<CompareRequest>,
+) -> Result<Document, Error> {
+    let CompareRequest { jobs, sweeps, metric, sort } = call.request;
     let jobs = jobs.into_iter().map(JobId).collect();
     let request = Request { jobs, sweeps, order: Order { metric, sort } };
     let read = move |views: &Views<'_>| {
@@ -41,11 +47,11 @@ pub(super) async fn compare(
             (score_contest(&runs, &found), metric_columns(&runs, &found), files, found)
         })
     };
-    let (contest, columns, files, mut found) = views::read(coordinator, caller, read).await??;
-    let test_sets = test_sets(coordinator, files, &mut found.warnings).await;
-    let tested = test_differences(coordinator, contest, &mut found).await;
+    let (contest, columns, files, mut found) =
+        views::read(&coordinator, &call.caller, read).await??;
+    let test_sets = test_sets(&coordinator, files, &mut found.warnings).await;
+    let tested = test_differences(&coordinator, contest, &mut found).await;
     let reply =
         Reply { comparison: found, columns, warnings_brief: tested.warnings_brief, test_sets };
-    let json = serde_json::to_string(&reply).map_err(|error| Error::Internal(error.to_string()))?;
-    Ok(v1::CompareReply { comparison_json: json })
+    document(&reply)
 }

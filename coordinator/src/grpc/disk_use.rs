@@ -1,28 +1,30 @@
-//! The request for the sizes of the stored files. A user who is no admin sees only the own.
+//! Requests about the stored files. A user who is no admin sees only the sizes of the own.
 
 use std::sync::Arc;
 
-use fleetune_proto::convert::json::to_json;
-use fleetune_proto::v1::{self, disk_use_server};
+use fleetune_proto::routes;
 use fleetune_scheduler::state::State;
 use fleetune_scheduler::stored_bytes::stored_bytes;
 use fleetune_shared::stored_bytes::{StoredBytes, StoredKind};
 
-use super::service::{Call, Reply, service};
+use super::json_routes::JsonRoutes;
+use super::service::{Call, Reply};
 use crate::coordinator::Coordinator;
+use crate::replication::Removed;
 use crate::requests::Caller;
 
-pub(super) struct DiskUse(pub(super) Arc<Coordinator>);
+pub(super) fn add(server: JsonRoutes) -> JsonRoutes {
+    server.unary(routes::GET_DISK_USE, get).unary(routes::COLLECT_GARBAGE, collect_garbage)
+}
 
-service!(disk_use_server::DiskUse for DiskUse {
-    get(v1::Json) -> v1::Json;
-});
+async fn get(coordinator: Arc<Coordinator>, call: Call<()>) -> Reply<StoredBytes> {
+    coordinator.read_consistent(move |it| visible_bytes(it, &call.caller)).await
+}
 
-impl DiskUse {
-    async fn get(&self, call: Call<v1::Json>) -> Reply<v1::Json> {
-        let caller = call.caller;
-        Ok(to_json(&self.0.read_consistent(move |it| visible_bytes(it, &caller)).await?))
-    }
+async fn collect_garbage(coordinator: Arc<Coordinator>, _: Call<()>) -> Reply<u64> {
+    let removed = coordinator.sweep_blobs(Removed::Nothing).await? as u64;
+    coordinator.start_sweeps();
+    Ok(removed)
 }
 
 fn visible_bytes(coordinator: &Coordinator, caller: &Caller) -> StoredBytes {

@@ -4,10 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use fleetune_hub::{Digest, Kind, RemoteFile, RepoId};
-use fleetune_proto::v1::{self, hub_reply::State, hub_server};
+use fleetune_proto::routes;
+use fleetune_proto::routes::messages::{HubFileState, HubRequest};
 use tokio::time::timeout;
 
-use super::service::{Call, Reply, service};
+use super::json_routes::JsonRoutes;
+use super::service::{Call, Reply};
 use crate::coordinator::Coordinator;
 use crate::copies::CopiedFile;
 use crate::error::Error;
@@ -19,9 +21,11 @@ const CHECK_WITHIN: Duration = Duration::from_secs(15);
 /// Time that a request waits for the copies of a downloaded file.
 const COPIES_WAIT: Duration = Duration::from_secs(5);
 
-pub(super) struct Hub(pub(super) Arc<Coordinator>);
+pub(super) fn add(server: JsonRoutes) -> JsonRoutes {
+    server.unary(routes::CHECK_HUB, check).unary(routes::FETCH_FROM_HUB, fetch)
+}
 
-fn file_of(request: &v1::HubRequest) -> Result<RemoteFile, Error> {
+fn file_of(request: &HubRequest) -> Result<RemoteFile, Error> {
     let read = || {
         let (commit, name) = (request.commit.clone(), request.file.clone());
         let repo = RepoId::parse(Kind::Model, &request.repository)?;
@@ -32,62 +36,52 @@ fn file_of(request: &v1::HubRequest) -> Result<RemoteFile, Error> {
     read().filter(RemoteFile::is_valid).ok_or_else(|| Error::Invalid(expected.into()))
 }
 
-/// Builds the reply; `None` stands for a coordinator without a hub.
-fn reply(file: Option<HubFile>) -> v1::HubReply {
-    let state = match file {
-        None => State::NoHub(v1::NoHub {}),
-        Some(HubFile::Refused(why)) => State::Refusal(why),
-        Some(HubFile::Coming { bytes_done }) => State::BytesDone(bytes_done),
-        Some(HubFile::Stored(blob)) => State::Blob(blob.0.to_vec()),
-    };
-    v1::HubReply { state: Some(state) }
+fn state_of(file: HubFile) -> HubFileState {
+    match file {
+        HubFile::Refused(why) => HubFileState::Refused(why),
+        HubFile::Coming { bytes_done } => HubFileState::Coming { bytes_done },
+        HubFile::Stored(blob) => HubFileState::Stored(blob),
+    }
 }
 
-service!(hub_server::Hub for Hub {
-    check(v1::HubRequest) -> v1::HubReply;
-    fetch(v1::HubRequest) -> v1::HubReply;
-});
+async fn check(coordinator: Arc<Coordinator>, call: Call<HubRequest>) -> Reply<HubFileState> {
+    let Some(hub) = coordinator.hub.clone() else { return Ok(HubFileState::NoHub) };
+    let file = file_of(&call.request)?;
+    let store = coordinator.blobs.clone();
+    let state = match timeout(CHECK_WITHIN, spawn_blocking(move || hub.check(&file, &store))).await
+    {
+        Ok(state) => state??,
+        Err(_) => HubFile::Refused("its hub does not answer".into()),
+    };
+    Ok(state_of(state))
+}
 
-impl Hub {
-    async fn check(&self, call: Call<v1::HubRequest>) -> Reply<v1::HubReply> {
-        let Some(hub) = self.0.hub.clone() else { return Ok(reply(None)) };
-        let file = file_of(&call.request)?;
-        let store = self.0.blobs.clone();
-        let state =
-            match timeout(CHECK_WITHIN, spawn_blocking(move || hub.check(&file, &store))).await {
-                Ok(state) => state??,
-                Err(_) => HubFile::Refused("its hub does not answer".into()),
-            };
-        Ok(reply(Some(state)))
-    }
-
-    async fn fetch(&self, call: Call<v1::HubRequest>) -> Reply<v1::HubReply> {
-        let Some(hub) = self.0.hub.clone() else { return Ok(reply(None)) };
-        let file = file_of(&call.request)?;
-        let user = call.caller.user().cloned();
-        let (note, bytes) = (CopiedFile::Hub(file.digest.as_str().into()), file.bytes);
-        let store = self.0.blobs.for_upload(&call.request.upload)?;
-        let (coordinator, weak) = (Arc::clone(&self.0), Arc::downgrade(&self.0));
-        let guard = move |bytes| match weak.upgrade() {
-            Some(it) if !it.stopping.is_cancelled() => it.require_disk_space(bytes),
-            _ => Err(Error::Stopping),
-        };
-        let fetch = move || {
-            let state = hub.fetch(file, store, Box::new(guard))?;
-            if let HubFile::Stored(blob) = state {
-                coordinator.count_uploads(user.as_ref(), &[(blob, bytes)])?;
-            }
-            Ok::<_, Error>(state)
-        };
-        let state = spawn_blocking(fetch).await??;
+async fn fetch(coordinator: Arc<Coordinator>, call: Call<HubRequest>) -> Reply<HubFileState> {
+    let Some(hub) = coordinator.hub.clone() else { return Ok(HubFileState::NoHub) };
+    let file = file_of(&call.request)?;
+    let user = call.caller.user().cloned();
+    let (note, bytes) = (CopiedFile::Hub(file.digest.as_str().into()), file.bytes);
+    let store = coordinator.blobs.for_upload(&call.request.upload)?;
+    let (counter, weak) = (Arc::clone(&coordinator), Arc::downgrade(&coordinator));
+    let guard = move |bytes| match weak.upgrade() {
+        Some(it) if !it.stopping.is_cancelled() => it.require_disk_space(bytes),
+        _ => Err(Error::Stopping),
+    };
+    let fetch = move || {
+        let state = hub.fetch(file, store, Box::new(guard))?;
         if let HubFile::Stored(blob) = state {
-            self.0.copies.changes.mark(&note);
-            // The client asks again for as long as it takes, but not for a submission.
-            let copied = self.0.await_copies(&[(blob, bytes)], COPIES_WAIT).await;
-            if matches!(copied, Err(Error::Unavailable(_))) {
-                return Ok(reply(Some(HubFile::Coming { bytes_done: bytes })));
-            }
+            counter.count_uploads(user.as_ref(), &[(blob, bytes)])?;
         }
-        Ok(reply(Some(state)))
+        Ok::<_, Error>(state)
+    };
+    let state = spawn_blocking(fetch).await??;
+    if let HubFile::Stored(blob) = state {
+        coordinator.copies.changes.mark(&note);
+        // The client asks again for as long as it takes, but not for a submission.
+        let copied = coordinator.await_copies(&[(blob, bytes)], COPIES_WAIT).await;
+        if matches!(copied, Err(Error::Unavailable(_))) {
+            return Ok(HubFileState::Coming { bytes_done: bytes });
+        }
     }
+    Ok(state_of(state))
 }

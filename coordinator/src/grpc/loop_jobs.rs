@@ -1,93 +1,99 @@
-//! Service for jobs of `task: loop` and their named checkpoints.
+//! Requests about jobs of `task: loop` and their named checkpoints.
 
 use std::sync::Arc;
 
-use fleetune_proto::v1::{self, loop_jobs_server};
+use fleetune_proto::routes;
+use fleetune_proto::routes::messages::{
+    ExpireCheckpointRequest, FinishLoopRequest, NameCheckpointRequest,
+};
 use fleetune_scheduler::state::{Command, Job, LoopChange, Refusal, State};
 use fleetune_shared::recipe::Method;
-use fleetune_shared::{JobId, LoopView, SavedPath, ScriptEnd};
+use fleetune_shared::{JobId, LoopView, SavedPath};
 
-use super::service::{Call, Reply, service};
+use super::json_routes::JsonRoutes;
+use super::service::{Call, Reply};
 use crate::coordinator::Coordinator;
 use crate::error::Error;
 use crate::requests::control::unless_ended;
 use crate::requests::{Caller, once};
 
-pub(super) struct LoopJobs(pub(super) Arc<Coordinator>);
-
-service!(loop_jobs_server::LoopJobs for LoopJobs {
-    get(v1::LoopJobRequest) -> v1::LoopJob;
-    finish(v1::FinishLoopRequest) -> v1::LoopJob;
-    name_checkpoint(v1::NameCheckpointRequest) -> v1::LoopJob;
-    expire_checkpoint(v1::ExpireCheckpointRequest) -> v1::LoopJob;
-    delete_checkpoint(v1::DeleteCheckpointRequest) -> v1::LoopJob;
-});
-
-impl LoopJobs {
-    async fn get(&self, call: Call<v1::LoopJobRequest>) -> Reply<v1::LoopJob> {
-        self.0.node.read_barrier().await?;
-        let view = self.0.state(|state| {
-            call.caller.require_read(state, JobId(call.request.job), "read it")?;
-            let (job, view) = find(state, JobId(call.request.job))?;
-            Ok::<_, Error>(LoopView { saves: job.saves.clone(), ..view })
-        })?;
-        Ok(view.into())
-    }
-
-    async fn finish(&self, call: Call<v1::FinishLoopRequest>) -> Reply<v1::LoopJob> {
-        let job = JobId(call.request.job);
-        let end = if call.request.script_failed { ScriptEnd::Failure } else { ScriptEnd::Success };
-        self.propose(&call.caller, job, Command::finish_loop(job, end, self.0.clock.now_ms())).await
-    }
-
-    async fn name_checkpoint(&self, call: Call<v1::NameCheckpointRequest>) -> Reply<v1::LoopJob> {
-        let v1::NameCheckpointRequest { path, sequence, ttl_seconds, overwrite } = call.request;
-        let ttl_ms = to_ms(ttl_seconds);
-        let save = |path| LoopChange::Save { path, sequence, ttl_ms, overwrite };
-        self.change(&call.caller, &path, save).await
-    }
-
-    async fn expire_checkpoint(
-        &self,
-        call: Call<v1::ExpireCheckpointRequest>,
-    ) -> Reply<v1::LoopJob> {
-        let ttl_ms = to_ms(call.request.ttl_seconds);
-        self.change(&call.caller, &call.request.path, |path| LoopChange::SetExpiry { path, ttl_ms })
-            .await
-    }
-
-    async fn delete_checkpoint(
-        &self,
-        call: Call<v1::DeleteCheckpointRequest>,
-    ) -> Reply<v1::LoopJob> {
-        self.change(&call.caller, &call.request.path, |path| LoopChange::Delete { path }).await
-    }
+pub(super) fn add(server: JsonRoutes) -> JsonRoutes {
+    server
+        .unary(routes::GET_LOOP, get)
+        .unary(routes::FINISH_LOOP, finish)
+        .unary(routes::NAME_CHECKPOINT, name_checkpoint)
+        .unary(routes::EXPIRE_CHECKPOINT, expire_checkpoint)
+        .unary(routes::DELETE_CHECKPOINT, delete_checkpoint)
 }
 
-impl LoopJobs {
-    /// Changes the named checkpoint at `path`.
-    async fn change(
-        &self,
-        caller: &Caller,
-        path: &str,
-        change: impl FnOnce(SavedPath) -> LoopChange,
-    ) -> Reply<v1::LoopJob> {
-        let path = path.parse::<SavedPath>().map_err(|why| Error::Invalid(why.to_string()))?;
-        let (job, now_ms) = (path.job, self.0.clock.now_ms());
-        self.propose(caller, job, Command::Loop { job, change: change(path), now_ms }).await
-    }
+async fn get(coordinator: Arc<Coordinator>, call: Call<JobId>) -> Reply<LoopView> {
+    coordinator.node.read_barrier().await?;
+    coordinator.state(|state| {
+        call.caller.require_read(state, call.request, "read it")?;
+        let (job, view) = find(state, call.request)?;
+        Ok::<_, Error>(LoopView { saves: job.saves.clone(), ..view })
+    })
+}
 
-    /// Applies a command to a loop of the caller, and returns the loop.
-    async fn propose(&self, caller: &Caller, id: JobId, command: Command) -> Reply<v1::LoopJob> {
-        let own_loop = |state: &State| {
-            caller.require_job(state, id, "change it")?;
-            find(state, id).map(|(_, view)| view)
-        };
-        self.0.node.read_barrier().await?;
-        self.0.state(own_loop)?;
-        unless_ended(once::propose(&self.0, caller, command).await)?;
-        Ok(self.0.state(own_loop)?.into())
-    }
+async fn finish(coordinator: Arc<Coordinator>, call: Call<FinishLoopRequest>) -> Reply<LoopView> {
+    let FinishLoopRequest { job, end } = call.request;
+    let command = Command::finish_loop(job, end, coordinator.clock.now_ms());
+    propose(&coordinator, &call.caller, job, command).await
+}
+
+async fn name_checkpoint(
+    coordinator: Arc<Coordinator>,
+    call: Call<NameCheckpointRequest>,
+) -> Reply<LoopView> {
+    let NameCheckpointRequest { path, sequence, ttl_seconds, overwrite } = call.request;
+    let (job, ttl_ms) = (path.job, to_ms(ttl_seconds));
+    change(&coordinator, &call.caller, job, LoopChange::Save { path, sequence, ttl_ms, overwrite })
+        .await
+}
+
+async fn expire_checkpoint(
+    coordinator: Arc<Coordinator>,
+    call: Call<ExpireCheckpointRequest>,
+) -> Reply<LoopView> {
+    let ExpireCheckpointRequest { path, ttl_seconds } = call.request;
+    let (job, ttl_ms) = (path.job, to_ms(ttl_seconds));
+    change(&coordinator, &call.caller, job, LoopChange::SetExpiry { path, ttl_ms }).await
+}
+
+async fn delete_checkpoint(
+    coordinator: Arc<Coordinator>,
+    call: Call<SavedPath>,
+) -> Reply<LoopView> {
+    let path = call.request;
+    change(&coordinator, &call.caller, path.job, LoopChange::Delete { path }).await
+}
+
+/// Changes a named checkpoint of a loop.
+async fn change(
+    coordinator: &Arc<Coordinator>,
+    caller: &Caller,
+    job: JobId,
+    change: LoopChange,
+) -> Reply<LoopView> {
+    let now_ms = coordinator.clock.now_ms();
+    propose(coordinator, caller, job, Command::Loop { job, change, now_ms }).await
+}
+
+/// Applies a command to a loop of the caller, and returns the loop.
+async fn propose(
+    coordinator: &Arc<Coordinator>,
+    caller: &Caller,
+    id: JobId,
+    command: Command,
+) -> Reply<LoopView> {
+    let own_loop = |state: &State| {
+        caller.require_job(state, id, "change it")?;
+        find(state, id).map(|(_, view)| view)
+    };
+    coordinator.node.read_barrier().await?;
+    coordinator.state(own_loop)?;
+    unless_ended(once::propose(coordinator, caller, command).await)?;
+    coordinator.state(own_loop)
 }
 
 fn to_ms(seconds: Option<u64>) -> Option<u64> {

@@ -1,10 +1,9 @@
-//! gRPC services for users and agents. A request is converted to types of `shared` and becomes a
-//! command or a read of the state. The result is converted back to a message.
+//! gRPC routes for users and agents. A request becomes a command or a read of the state. Those of
+//! clients carry the types of `shared` as JSON; the others convert protobuf messages.
 
 pub(crate) mod access;
 mod accounting;
 pub(crate) mod admission;
-mod agent_histories;
 mod agent_sites;
 mod agents;
 mod autoscalers;
@@ -13,15 +12,17 @@ mod blobs;
 mod bookings;
 mod cluster;
 mod compare;
-mod corrections;
-mod demand;
 mod disk_use;
 mod downloads;
 mod fleet;
+mod fleet_agents;
 mod fleet_views;
-mod group_stops;
 mod hub;
+mod job_changes;
+mod jobs;
+mod json_routes;
 mod judges;
+mod logins;
 mod loop_jobs;
 pub(crate) mod loops;
 mod peers;
@@ -33,9 +34,8 @@ mod reports;
 mod resent;
 mod service;
 mod serving;
-mod speeds;
-mod sweep_control;
-mod sweep_specs;
+mod streams;
+mod sweeps;
 mod watch;
 
 use std::sync::Arc;
@@ -44,39 +44,20 @@ use std::time::Duration;
 use fleetune_proto::protocol::Greeter;
 use fleetune_proto::tls::Acceptor;
 use fleetune_proto::v1::access_server::AccessServer;
-use fleetune_proto::v1::accounting_server::AccountingServer;
-use fleetune_proto::v1::admission_server::AdmissionServer;
-use fleetune_proto::v1::agent_histories_server::AgentHistoriesServer;
 use fleetune_proto::v1::agent_sites_server::AgentSitesServer;
 use fleetune_proto::v1::agents_server::AgentsServer;
-use fleetune_proto::v1::annotations_server::AnnotationsServer;
-use fleetune_proto::v1::autoscalers_server::AutoscalersServer;
 use fleetune_proto::v1::backup_times_server::BackupTimesServer;
 use fleetune_proto::v1::backups_server::BackupsServer;
 use fleetune_proto::v1::blobs_server::BlobsServer;
-use fleetune_proto::v1::bookings_server::BookingsServer;
 use fleetune_proto::v1::cluster_server::ClusterServer;
-use fleetune_proto::v1::corrections_server::CorrectionsServer;
-use fleetune_proto::v1::demands_server::DemandsServer;
-use fleetune_proto::v1::disk_use_server::DiskUseServer;
 use fleetune_proto::v1::downloads_server::DownloadsServer;
 use fleetune_proto::v1::fleet_server::FleetServer;
-use fleetune_proto::v1::fleet_views_server::FleetViewsServer;
-use fleetune_proto::v1::group_stops_server::GroupStopsServer;
-use fleetune_proto::v1::hub_server::HubServer;
-use fleetune_proto::v1::job_views_server::JobViewsServer;
 use fleetune_proto::v1::judges_server::JudgesServer;
-use fleetune_proto::v1::loop_jobs_server::LoopJobsServer;
 use fleetune_proto::v1::loops_server::LoopsServer;
 use fleetune_proto::v1::peers_server::PeersServer;
-use fleetune_proto::v1::pipelines_server::PipelinesServer;
-use fleetune_proto::v1::registry_server::RegistryServer;
 use fleetune_proto::v1::replication_server::ReplicationServer;
 use fleetune_proto::v1::serving_server::ServingServer;
-use fleetune_proto::v1::speeds_server::SpeedsServer;
 use fleetune_proto::v1::storage_server::StorageServer;
-use fleetune_proto::v1::sweep_control_server::SweepControlServer;
-use fleetune_proto::v1::sweep_specs_server::SweepSpecsServer;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use tonic::service::Routes;
@@ -84,6 +65,8 @@ use tonic::transport::Server;
 
 use crate::coordinator::Coordinator;
 use fleetune_blobs::CHUNK_BYTES_MAX;
+use json_routes::JsonRoutes;
+use streams::Streams;
 
 /// Most open streams of a connection.
 pub const STREAMS_PER_CONNECTION_MAX: u32 = 1024;
@@ -106,6 +89,30 @@ type Stream<T> = ReceiverStream<Result<T, Status>>;
 /// Maximum number of replies that wait for a slow reader. After that, the sending task waits.
 const ANSWERS_WAITING_MAX: usize = 64;
 
+/// Adds the handlers of all routes in `fleetune_proto::routes`.
+fn client_routes(server: JsonRoutes) -> JsonRoutes {
+    let modules: [fn(JsonRoutes) -> JsonRoutes; 17] = [
+        accounting::add,
+        admission::add,
+        autoscalers::add,
+        bookings::add,
+        compare::add,
+        disk_use::add,
+        fleet_agents::add,
+        fleet_views::add,
+        hub::add,
+        job_changes::add,
+        jobs::add,
+        logins::add,
+        loop_jobs::add,
+        pipelines::add,
+        registry::add,
+        removal::add,
+        sweeps::add,
+    ];
+    modules.into_iter().fold(server, |server, add| add(server))
+}
+
 /// Serves requests until the coordinator stops and all open requests are answered.
 pub(crate) async fn serve(
     coordinator: Arc<Coordinator>,
@@ -116,16 +123,9 @@ pub(crate) async fn serve(
     let page = crate::web::router(Arc::clone(&coordinator))
         .merge(crate::hub_api::router(Arc::clone(&coordinator)));
     let access = AccessServer::new(access::Access::new(Arc::clone(&coordinator)));
-    // These services share the limit of open streams.
-    let handlers = Arc::new(fleet::Fleet::new(Arc::clone(&coordinator)));
-    let views = JobViewsServer::from_arc(Arc::clone(&handlers))
-        .max_decoding_message_size(FLEET_REQUEST_BYTES_MAX);
-    let fleet = FleetServer::from_arc(Arc::clone(&handlers))
-        .max_decoding_message_size(FLEET_REQUEST_BYTES_MAX);
-    let admission = AdmissionServer::new(admission::Admission(Arc::clone(&coordinator)))
-        .max_decoding_message_size(FLEET_REQUEST_BYTES_MAX);
-    let pipelines = PipelinesServer::new(pipelines::Pipelines(Arc::clone(&coordinator)))
-        .max_decoding_message_size(FLEET_REQUEST_BYTES_MAX);
+    let streams = Streams::new();
+    let fleet = FleetServer::new(fleet::Fleet(Arc::clone(&coordinator), streams.clone()));
+    let clients = client_routes(JsonRoutes::new(Arc::clone(&coordinator), streams)).into_router();
     let blobs = BlobsServer::new(blobs::Blobs::new(Arc::clone(&coordinator)))
         .max_decoding_message_size(BLOB_MESSAGE_BYTES_MAX);
     let agents = AgentsServer::new(agents::Agents(Arc::clone(&coordinator)))
@@ -137,43 +137,22 @@ pub(crate) async fn serve(
     let loops = LoopsServer::new(loops::Loops::new(Arc::clone(&coordinator)))
         .max_decoding_message_size(LOOP_MESSAGE_BYTES_MAX);
     let api = crate::serving::Api::new(Arc::clone(&coordinator));
-    let routes = Routes::from(page.merge(crate::serving::router(api.clone())))
+    let routes = Routes::from(page.merge(crate::serving::router(api.clone())).merge(clients))
         .add_service(JudgesServer::new(judges::Judges(api)))
         .add_service(ServingServer::new(serving::Serving(Arc::clone(&coordinator))))
         .add_service(Greeter)
         .add_service(loops)
         .add_service(access)
-        .add_service(AccountingServer::new(accounting::Accounting(Arc::clone(&coordinator))))
         .add_service(ClusterServer::new(cluster::Cluster(Arc::clone(&coordinator))))
         .add_service(AgentSitesServer::new(agent_sites::AgentSites(Arc::clone(&coordinator))))
-        .add_service(AutoscalersServer::new(autoscalers::Autoscalers(Arc::clone(&coordinator))))
-        .add_service(DemandsServer::new(demand::Demands(Arc::clone(&coordinator))))
-        .add_service(SpeedsServer::new(speeds::Speeds(Arc::clone(&coordinator))))
-        .add_service(CorrectionsServer::new(corrections::Corrections(Arc::clone(&coordinator))))
         .add_service(BackupTimesServer::new(backups::Backups(Arc::clone(&coordinator))))
         .add_service(BackupsServer::new(backups::Backups(Arc::clone(&coordinator))))
-        .add_service(DiskUseServer::new(disk_use::DiskUse(Arc::clone(&coordinator))))
         .add_service(peers)
         .add_service(copies)
         .add_service(StorageServer::new(replication::Replication(Arc::clone(&coordinator))))
         .add_service(fleet)
-        .add_service(views)
-        .add_service(FleetViewsServer::new(fleet_views::FleetViews(Arc::clone(&coordinator))))
-        .add_service(admission)
-        .add_service(pipelines)
-        .add_service(RegistryServer::new(registry::Registry(Arc::clone(&coordinator))))
-        .add_service(GroupStopsServer::new(group_stops::GroupStops(Arc::clone(&coordinator))))
-        .add_service(SweepControlServer::new(sweep_control::SweepControl(Arc::clone(&coordinator))))
-        .add_service(SweepSpecsServer::new(sweep_specs::SweepSpecs(Arc::clone(&coordinator))))
-        .add_service(AgentHistoriesServer::new(agent_histories::AgentHistories(Arc::clone(
-            &coordinator,
-        ))))
-        .add_service(AnnotationsServer::from_arc(handlers))
-        .add_service(LoopJobsServer::new(loop_jobs::LoopJobs(Arc::clone(&coordinator))))
         .add_service(blobs)
         .add_service(DownloadsServer::new(downloads::Downloads(Arc::clone(&coordinator))))
-        .add_service(BookingsServer::new(bookings::Bookings(Arc::clone(&coordinator))))
-        .add_service(HubServer::new(hub::Hub(Arc::clone(&coordinator))))
         .add_service(agents);
     let routes = Routes::from(crate::gate::protect(routes.into_axum_router(), coordinator));
     let mut server = Server::builder()

@@ -2,48 +2,56 @@
 
 use std::sync::Arc;
 
-use fleetune_proto::convert::json::{from_json, to_json};
-use fleetune_proto::v1::{self, registry_server};
+use fleetune_proto::routes;
+use fleetune_shared::registry::{
+    AliasRequest, ModelLine, ModelName, ModelView, RegisterReply, RegisterRequest,
+    RemoveModelReply, RemoveModelRequest, VersionDetails, VersionQuery,
+};
 
-use super::service::{Call, Reply, service};
+use super::json_routes::JsonRoutes;
+use super::service::{Call, Reply};
 use crate::coordinator::Coordinator;
 use crate::registry;
 
-pub(super) struct Registry(pub(super) Arc<Coordinator>);
+pub(super) fn add(server: JsonRoutes) -> JsonRoutes {
+    server
+        .unary(routes::REGISTER_MODEL, register)
+        .unary(routes::LIST_MODELS, list)
+        .unary(routes::GET_MODEL, get)
+        .unary(routes::GET_VERSION, version)
+        .unary(routes::SET_ALIAS, set_alias)
+        .unary(routes::REMOVE_MODEL, remove)
+}
 
-service!(registry_server::Registry for Registry {
-    register(v1::Json) -> v1::Json;
-    list(v1::Json) -> v1::Json;
-    get(v1::Json) -> v1::Json;
-    get_version(v1::Json) -> v1::Json;
-    set_alias(v1::Json) -> v1::Json;
-    remove(v1::Json) -> v1::Json;
-});
+async fn register(
+    coordinator: Arc<Coordinator>,
+    call: Call<RegisterRequest>,
+) -> Reply<RegisterReply> {
+    Box::pin(registry::register(&coordinator, &call.caller, call.request)).await
+}
 
-impl Registry {
-    async fn register(&self, call: Call<v1::Json>) -> Reply<v1::Json> {
-        let registering = registry::register(&self.0, &call.caller, from_json(&call.request)?);
-        Ok(to_json(&Box::pin(registering).await?))
-    }
+async fn list(coordinator: Arc<Coordinator>, _: Call<()>) -> Reply<Vec<ModelLine>> {
+    registry::list(&coordinator).await
+}
 
-    async fn list(&self, _: Call<v1::Json>) -> Reply<v1::Json> {
-        Ok(to_json(&registry::list(&self.0).await?))
-    }
+async fn get(coordinator: Arc<Coordinator>, call: Call<ModelName>) -> Reply<ModelView> {
+    registry::model(&coordinator, &call.caller, call.request).await
+}
 
-    async fn get(&self, call: Call<v1::Json>) -> Reply<v1::Json> {
-        Ok(to_json(&registry::model(&self.0, &call.caller, from_json(&call.request)?).await?))
-    }
+async fn version(
+    coordinator: Arc<Coordinator>,
+    call: Call<VersionQuery>,
+) -> Reply<Option<VersionDetails>> {
+    registry::version(&coordinator, call.request).await
+}
 
-    async fn get_version(&self, call: Call<v1::Json>) -> Reply<v1::Json> {
-        Ok(to_json(&registry::version(&self.0, from_json(&call.request)?).await?))
-    }
+async fn set_alias(coordinator: Arc<Coordinator>, call: Call<AliasRequest>) -> Reply<ModelView> {
+    registry::set_alias(&coordinator, &call.caller, call.request).await
+}
 
-    async fn set_alias(&self, call: Call<v1::Json>) -> Reply<v1::Json> {
-        Ok(to_json(&registry::set_alias(&self.0, &call.caller, from_json(&call.request)?).await?))
-    }
-
-    async fn remove(&self, call: Call<v1::Json>) -> Reply<v1::Json> {
-        let removing = registry::remove(&self.0, &call.caller, from_json(&call.request)?);
-        Ok(to_json(&Box::pin(removing).await?))
-    }
+async fn remove(
+    coordinator: Arc<Coordinator>,
+    call: Call<RemoveModelRequest>,
+) -> Reply<RemoveModelReply> {
+    Box::pin(registry::remove(&coordinator, &call.caller, call.request)).await
 }

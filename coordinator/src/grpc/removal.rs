@@ -1,38 +1,62 @@
-//! Removal of jobs, of their files, and of agents that are gone.
+//! Removal of jobs, or of their files.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use fleetune_proto::client::Remarks;
-use fleetune_proto::v1;
+use fleetune_proto::routes::messages::RemoveRequest;
+use fleetune_proto::routes::{self, checks};
 use fleetune_scheduler::state::{Command, Refusal, State};
 use fleetune_shared::{JobId, JobSelection, Removal, job_ranges};
 use tonic::Response;
 
-use super::service::Call;
+use super::json_routes::JsonRoutes;
+use super::service::{Call, Reply};
 use crate::coordinator::Coordinator;
-use crate::error::Error;
 use crate::replication::Removed;
-use crate::requests::{Caller, once};
+use crate::requests::once;
+
+pub(super) fn add(server: JsonRoutes) -> JsonRoutes {
+    server.unary(routes::REMOVE_JOBS, remove_jobs).unary(routes::REMOVE_FILES, remove_files)
+}
+
+/// Removes jobs and all files that only they need.
+async fn remove_jobs(
+    coordinator: Arc<Coordinator>,
+    call: Call<RemoveRequest>,
+) -> Reply<Response<Removal>> {
+    let command = |jobs| Command::RemoveJobs { jobs };
+    remove(&coordinator, call, State::removal, command).await
+}
+
+/// Removes the files that only these jobs need.
+async fn remove_files(
+    coordinator: Arc<Coordinator>,
+    call: Call<RemoveRequest>,
+) -> Reply<Response<Removal>> {
+    let now_ms = coordinator.clock.now_ms();
+    let command = |jobs| Command::RemoveFiles { jobs, now_ms };
+    remove(&coordinator, call, State::removal_of_files, command).await
+}
 
 /// Proposes `command` for the jobs that `plan` selects, unless the request is a dry run. A remark
 /// names the jobs that stay because of a tag, or as judges.
-pub(super) async fn remove(
+async fn remove(
     coordinator: &Arc<Coordinator>,
-    call: Call<v1::RemoveRequest>,
+    call: Call<RemoveRequest>,
     plan: fn(&State, &JobSelection) -> Result<Removal, Refusal>,
     command: impl FnOnce(BTreeSet<JobId>) -> Command,
-) -> Result<Response<v1::RemoveReply>, Error> {
+) -> Reply<Response<Removal>> {
     let caller = &call.caller;
     let dry_run = call.request.dry_run;
-    let mut selection = JobSelection::try_from(call.request)?;
+    let mut selection = checks::selection(call.request.selection)?;
     caller.set_subject(job_ranges(&selection.jobs));
     coordinator.fetch_judge_lists().await?;
     let _turn = coordinator.removal_turn.write().await;
     coordinator.node.read_barrier().await?;
     let earlier = || once::receipt(coordinator, caller).and_then(|receipt| receipt.removal());
     if let Some(removal) = earlier() {
-        return Ok(Response::new(removal.into()));
+        return Ok(Response::new(removal));
     }
     if !caller.is_admin() {
         coordinator.state(|state| {
@@ -59,7 +83,6 @@ pub(super) async fn remove(
     let kept = [("jobs with a tag of --keep-tag", tagged), ("judges of unfinished work", judges)];
     for (which, jobs) in kept.iter().filter(|(_, jobs)| !jobs.is_empty()) {
         let text = format!("{which} stay: {}", job_ranges(jobs));
-        // Clients up to version 0.4.0 show no remark of a removal.
         tracing::info!(%caller, dry_run, "{text}");
         remarks.warnings.push(text);
     }
@@ -71,21 +94,5 @@ pub(super) async fn remove(
         once::propose_removal(coordinator, caller, entry, (removed, &removal)).await?;
     }
     // Another attempt of this request may have been first.
-    Ok(remarks.reply(earlier().unwrap_or(removal).into()))
-}
-
-/// Removes an agent. Returns an error if it is connected.
-pub(super) async fn agent(
-    coordinator: &Arc<Coordinator>,
-    caller: &Caller,
-    request: v1::AgentRequest,
-) -> Result<v1::ForgetAgentReply, Error> {
-    let agent = super::access::agent_name(request.agent)?;
-    let is_connected = coordinator.sessions.with_liveness(|it| it.is_connected(&agent));
-    if is_connected && once::receipt(coordinator, caller).is_none() {
-        return Err(Refusal::Connected(agent).into());
-    }
-    let now_ms = coordinator.clock.now_ms();
-    once::propose(coordinator, caller, Command::Forget { agent, now_ms }).await?;
-    Ok(v1::ForgetAgentReply {})
+    Ok(remarks.reply(earlier().unwrap_or(removal)))
 }

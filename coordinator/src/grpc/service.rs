@@ -31,6 +31,11 @@ impl<T> Call<T> {
 
 pub(super) type Reply<T> = Result<T, Error>;
 
+/// Returns the subject of a change that can be undone.
+pub(super) fn undoable(subject: &str, is_undone: bool) -> String {
+    format!("{subject}{}", if is_undone { " (undo)" } else { "" })
+}
+
 pub(super) type ReplyFuture<'a, T> =
     Pin<Box<dyn Future<Output = Result<Response<T>, Status>> + Send + 'a>>;
 
@@ -39,10 +44,9 @@ pub(super) type ReplyFuture<'a, T> =
 /// A line is `method(Request) -> Reply;`. A stream of replies adds `as` and the name of the trait's
 /// associated type. A handler takes a [`Call`], and returns the message or a [`Response`] with it.
 /// Its error is an [`Error`], or a [`Status`] if it passes on that of another call.
-/// `=> convert` makes the reply from what the handler returns.
 macro_rules! service {
     ($module:ident::$service:ident for $handlers:ty {
-        $($method:ident($request:ty) -> $reply:ty $(as $stream:ident)? $(=> $convert:expr)?;)*
+        $($method:ident($request:ty) -> $reply:ty $(as $stream:ident)?;)*
     }) => {
         impl $module::$service for $handlers {$(
             $(type $stream = $reply;)?
@@ -62,7 +66,6 @@ macro_rules! service {
                     Box::pin(async move {
                         let call = $crate::grpc::service::Call::of(request)?;
                         let reply = handlers.$method(call).await?;
-                        $(let reply = $convert(reply);)?
                         Ok(reply.into())
                     })
                 }

@@ -4,11 +4,10 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use fleetune_proto::convert::extended::Extended;
-use fleetune_proto::v1::{self, watch_event::Event};
+use fleetune_proto::routes::messages::{self, JobEvent, JobsChanged};
+use fleetune_proto::v1;
 use fleetune_shared::JobId;
-use fleetune_shared::open_view::{JobDetails, JobLine};
-use fleetune_shared::view::JobPhase;
+use fleetune_shared::view::{JobPhase, JobSummary, JobView};
 use tokio::sync::{mpsc, watch};
 use tokio::time::MissedTickBehavior;
 use tonic::Status;
@@ -111,12 +110,11 @@ pub(super) async fn job(
     caller: Caller,
     id: JobId,
     with_log: bool,
-    sender: Sender<Extended<v1::WatchEvent>>,
+    sender: Sender<JobEvent>,
 ) -> Result<(), StreamClosed> {
-    let event = |event| v1::WatchEvent { event: Some(event) };
     let mut changes = JobChanges::of(&coordinator, id);
     let mut timeline = coordinator.journal.timeline(id, with_log);
-    let mut shown: Option<JobDetails> = None;
+    let mut shown: Option<JobView> = None;
     let mut samples_sent = None;
     let mut phase = JobPhase::Queued;
     loop {
@@ -127,8 +125,8 @@ pub(super) async fn job(
             false => None,
         };
         let message = |entry| match entry {
-            TimelineEntry::Log(line) => Extended::bare(event(Event::Log(to_proto(line)))),
-            TimelineEntry::Step(metrics) => Extended::bare(event(Event::Metrics(metrics.into()))),
+            TimelineEntry::Log(line) => JobEvent::Log(log_line(line)),
+            TimelineEntry::Step(metrics) => JobEvent::Metrics(metrics),
         };
         timeline = send_remaining(timeline, |it| it.next(), &sender, message).await?;
         if with_log {
@@ -136,7 +134,7 @@ pub(super) async fn job(
             let samples = read.map_err(|_| StreamClosed)?;
             if let Some(new) = samples.filter(|samples| Some(samples) != samples_sent.as_ref()) {
                 samples_sent = Some(new.clone());
-                send(&sender, Ok(Extended::bare(event(Event::Samples(new.into()))))).await?;
+                send(&sender, Ok(JobEvent::Samples(new))).await?;
             }
         }
         if let Some(view) = view {
@@ -147,7 +145,7 @@ pub(super) async fn job(
             unmeasured.rewards = None;
             if shown.as_ref() != Some(&unmeasured) {
                 shown = Some(unmeasured);
-                send(&sender, Ok(Extended::of_job(view, |job| event(Event::Job(job))))).await?;
+                send(&sender, Ok(JobEvent::Job(Box::new(view)))).await?;
             }
         }
         if phase.is_final() {
@@ -158,7 +156,7 @@ pub(super) async fn job(
     }
 }
 
-async fn view_of(coordinator: &Arc<Coordinator>, caller: &Caller, id: JobId) -> Option<JobDetails> {
+async fn view_of(coordinator: &Arc<Coordinator>, caller: &Caller, id: JobId) -> Option<JobView> {
     views::read_again(coordinator, caller, move |views| views.job(id)).await.ok()?
 }
 
@@ -167,11 +165,11 @@ pub(super) async fn jobs(
     coordinator: Arc<Coordinator>,
     caller: Caller,
     mut left: BTreeSet<JobId>,
-    sender: Sender<Extended<v1::JobsChanged>>,
+    sender: Sender<JobsChanged>,
 ) -> Result<(), StreamClosed> {
     let changes = coordinator.watchers.subscribe(left.clone());
     let (mut changed, mut running) = (left.clone(), BTreeSet::new());
-    let mut shown: HashMap<JobId, JobLine> = HashMap::new();
+    let mut shown: HashMap<JobId, JobSummary> = HashMap::new();
     let mut steps_due = tokio::time::interval(STEPS_EVERY);
     steps_due.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
@@ -193,9 +191,8 @@ pub(super) async fn jobs(
         }
         jobs.retain(|job| shown.insert(job.id, job.clone()).as_ref() != Some(job));
         if !jobs.is_empty() || !removed.is_empty() {
-            let removed = removed.iter().map(|id| id.0).collect();
-            let reply = Extended::of_jobs(jobs, |jobs| v1::JobsChanged { jobs, removed });
-            send(&sender, Ok(reply)).await?;
+            let removed = removed.into_iter().collect();
+            send(&sender, Ok(JobsChanged { jobs, removed })).await?;
         }
         if left.is_empty() {
             return Ok(());
@@ -228,14 +225,14 @@ pub(super) async fn logs(
     coordinator: Arc<Coordinator>,
     id: JobId,
     follow: bool,
-    sender: Sender<v1::LogLine>,
+    sender: Sender<messages::LogLine>,
 ) -> Result<(), StreamClosed> {
     let mut changes = JobChanges::of(&coordinator, id);
     let mut log = coordinator.journal.log_tail(id);
     loop {
         changes.seen();
         let ended = coordinator.state(|state| state.job(id).is_none_or(|job| job.is_final()));
-        log = send_remaining(log, Tail::next, &sender, to_proto).await?;
+        log = send_remaining(log, Tail::next, &sender, log_line).await?;
         if ended || !follow {
             return Ok(());
         }
@@ -243,6 +240,6 @@ pub(super) async fn logs(
     }
 }
 
-fn to_proto(line: LogLine) -> v1::LogLine {
-    v1::LogLine { attempt: line.attempt.0, at_ms: line.at_ms, text: line.text }
+fn log_line(line: LogLine) -> messages::LogLine {
+    messages::LogLine { attempt: line.attempt, at_ms: line.at_ms, text: line.text }
 }

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::collections::hash_map::Entry;
 
 use fleetune_shared::ending::StopCause;
-use fleetune_shared::open_view::JobLine;
 use fleetune_shared::view::{JobPhase, JobSummary};
 use fleetune_shared::{JobId, ResultScores, StepMetrics};
 
@@ -58,7 +57,7 @@ impl Journal {
     /// Returns the metrics of a training's result, or without one those of its last evaluation.
     pub(crate) fn held_out(
         &self,
-        job: &JobLine,
+        job: &JobSummary,
         scores: Option<ResultScores>,
     ) -> BTreeMap<String, f64> {
         match scores {
@@ -88,7 +87,7 @@ impl Journal {
     }
 
     /// Adds steps and losses to a job without totals, and the cause of its end to a server.
-    pub(crate) fn add_listed_progress(&self, job: &mut JobLine) {
+    pub(crate) fn add_listed_progress(&self, job: &mut JobSummary) {
         let has_begun = job.kind().step().is_some() && job.started_ms.is_some();
         let progress = match job.phase {
             JobPhase::Cancelled if job.kind().serves() => self.cached_progress(job.id, |_| {

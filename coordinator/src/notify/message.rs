@@ -5,11 +5,10 @@ use fleetune_proto::members::MemberView;
 use fleetune_scheduler::state::agent_records::news::AgentNews;
 use fleetune_scheduler::state::log::record_change::AgentStanding;
 use fleetune_shared::ending::Ending;
-use fleetune_shared::open_view::SweepDetails;
 use fleetune_shared::recipe::secrets::public_text;
 use fleetune_shared::reward_permissions::without_commands;
 use fleetune_shared::view::{JobSummary, JobView};
-use fleetune_shared::{Device, NotifyTarget, RewardProgress};
+use fleetune_shared::{Device, NotifyTarget, RewardProgress, SweepView};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -129,21 +128,20 @@ fn rewards(progress: RewardProgress) -> String {
     format!(": reward {reward_first:.4} → {reward:.4}{}", held_out.unwrap_or_default())
 }
 
-pub(super) fn about_sweep(sweep: &SweepDetails) -> Message {
-    let best = sweep.extras.best_value.map(|value| {
-        let values = sweep.extras.best_values.iter();
+pub(super) fn about_sweep(sweep: &SweepView) -> Message {
+    let best = sweep.best_value.map(|value| {
+        let values = sweep.best_values.iter();
         let values = values.map(|(key, value)| format!("{key} {}", public_text(key, value)));
         let values = values.collect::<Vec<_>>().join(", ");
         let with = if values.is_empty() { "" } else { " with " };
-        let std = sweep.extras.best_std.map_or_else(String::new, |std| format!(" ± {std:.4}"));
-        let remark = sweep.extras.best_remark();
+        let std = sweep.best_std.map_or_else(String::new, |std| format!(" ± {std:.4}"));
+        let remark = sweep.best_remark();
         format!(": best {} {value:.4}{std}{with}{values}{remark}", sweep.metric)
     });
     let (name, phase) = (&sweep.name, sweep.phase.as_str());
     let status = sweep.status();
     let best = best.unwrap_or_else(|| format!(": no {} is complete", sweep.ranked_noun()));
-    let lost =
-        sweep.extras.losses.message.as_ref().map_or_else(String::new, |lost| format!("; {lost}"));
+    let lost = sweep.losses.message.as_ref().map_or_else(String::new, |lost| format!("; {lost}"));
     let text = format!("sweep {name} {}{best}{lost}", status.clause());
     Message {
         ending: status.ending,

@@ -29,12 +29,11 @@ use fleetune_scheduler::sweep::details::ranked_sweep;
 use fleetune_scheduler::sweep::effect::idle_keys;
 use fleetune_scheduler::sweep::progress::view_with;
 use fleetune_shared::ending::Ending;
-use fleetune_shared::open_view::SweepExtras;
 use fleetune_shared::secret::Secret;
 use fleetune_shared::sweep::recipe_of_sweep;
 use fleetune_shared::view::JobSummary;
 use fleetune_shared::view_query::Importances;
-use fleetune_shared::{JobId, NotifyTarget, NotifyUrl, Work};
+use fleetune_shared::{JobId, NotifyTarget, NotifyUrl, SweepView, Work};
 
 use crate::coordinator::Coordinator;
 use crate::error::Error;
@@ -139,8 +138,7 @@ impl Notifier {
                     let idle = idle_keys(&recipe_of_sweep(&sweep.spec));
                     let idle_keys = idle.into_iter().map(String::from).collect();
                     let losses = losses_in(state, &view);
-                    let extras = SweepExtras { idle_keys, losses, ..SweepExtras::default() };
-                    let view = ranked_sweep(state, view, extras);
+                    let view = ranked_sweep(state, SweepView { idle_keys, losses, ..view });
                     let job = view.ranked().into_iter().find_map(|index| view.trials[index].job);
                     Some((about_sweep(&view), job))
                 });

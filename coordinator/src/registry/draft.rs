@@ -16,7 +16,6 @@ use fleetune_scheduler::state::registry::Registry;
 use fleetune_shared::abridge::{abridged, quoted};
 use fleetune_shared::main_score::MainScore;
 use fleetune_shared::model_files::PROMPTING;
-use fleetune_shared::open_view::JobDetails;
 use fleetune_shared::recipe::Prompting;
 use fleetune_shared::recipe::asking::prompting_of_recipe;
 use fleetune_shared::registry::{
@@ -24,6 +23,7 @@ use fleetune_shared::registry::{
     WITHHELD_PROMPTS, is_tensor_file,
 };
 use fleetune_shared::result_files::TRAINED_PROMPTS_FILE;
+use fleetune_shared::view::JobView;
 use fleetune_shared::{
     ArtifactFile, ArtifactKind, BlobHash, ByteSize, InputRole, JobId, JobRef, Recipe,
 };
@@ -192,7 +192,7 @@ impl Draft {
 
 /// Returns the prompt format of a job's recipe as JSON, if its weights are from version 0.3 or earlier,
 /// which saved none.
-fn unsaved_prompting(job: &JobDetails, weights: &ModelFileSet) -> Result<Option<String>, Error> {
+fn unsaved_prompting(job: &JobView, weights: &ModelFileSet) -> Result<Option<String>, Error> {
     let is_saved = weights.own_files().iter().any(|file| file.name.as_str() == PROMPTING);
     if is_saved || job.recipe_json.is_empty() {
         return Ok(None);

@@ -12,7 +12,7 @@ use fleetune_scheduler::compare::{Comparison, Order, name_jobs};
 use fleetune_scheduler::groups;
 use fleetune_scheduler::state::Refusal;
 use fleetune_shared::job_evaluation::JobEvaluation;
-use fleetune_shared::open_view::JobDetails;
+use fleetune_shared::view::JobView;
 use fleetune_shared::view_query::{GroupKind, Importances, NameQuery};
 use fleetune_shared::{BlobHash, JobId};
 
@@ -114,7 +114,7 @@ pub(crate) type Contents = BTreeMap<BlobHash, Option<Vec<u8>>>;
 pub(crate) fn with_settings(
     blobs: &BlobStore,
     contents: &mut Contents,
-    job: JobDetails,
+    job: JobView,
 ) -> EvaluationJob {
     let mut job = EvaluationJob::from(job);
     for file in job.evaluation.files_to_read() {
@@ -149,7 +149,7 @@ fn select(views: &Views<'_>, request: &Request) -> Result<(BTreeSet<JobId>, Vec<
             return Err(Refusal::UnknownSweep(name.clone()).into());
         }
         ids.extend(trials.into_iter().filter(|id| !groups::is_replaced_trial(state, *id)));
-        warnings.extend(views.sweep(name, Importances::Omitted)?.extras.losses.warnings(name));
+        warnings.extend(views.sweep(name, Importances::Omitted)?.losses.warnings(name));
         let query = NameQuery { kind: GroupKind::Sweep, name: name.clone(), user: None };
         if let Some(newest) = groups::find(state, views.caller, &query).and_then(|it| it.newer) {
             warnings.push(format!(

@@ -6,7 +6,7 @@ use fleetune_card::ModelCard;
 use fleetune_card::job::{JobSource, job_card};
 use fleetune_scheduler::state::registry::Registry;
 use fleetune_scheduler::state::{Job, Phase, State};
-use fleetune_shared::open_view::JobDetails;
+use fleetune_shared::view::JobView;
 use fleetune_shared::{Artifact, ArtifactFile, BlobHash, JobId, Lineage, StepMetrics};
 use tokio_stream::StreamExt;
 
@@ -26,7 +26,7 @@ pub(crate) enum TestScores {
 pub(crate) async fn readme(
     coordinator: &Arc<Coordinator>,
     caller: &Caller,
-    job: &JobDetails,
+    job: &JobView,
     weights: &Artifact,
     scores: TestScores,
 ) -> Result<String, Error> {
@@ -40,7 +40,7 @@ pub(crate) async fn readme(
 pub(crate) async fn card_for_all(
     coordinator: &Arc<Coordinator>,
     caller: &Caller,
-    job: &JobDetails,
+    job: &JobView,
     weights: &Artifact,
 ) -> Result<ModelCard, Error> {
     let jobs = Readable { coordinator, caller, scores: TestScores::Listed, owner: Some(&job.user) };
@@ -89,7 +89,7 @@ struct Readable<'a> {
 }
 
 impl Readable<'_> {
-    fn shown(&self, mut job: JobDetails) -> JobDetails {
+    fn shown(&self, mut job: JobView) -> JobView {
         if self.scores == TestScores::LeftOut {
             job.evaluations.clear();
         }
@@ -100,11 +100,11 @@ impl Readable<'_> {
 impl JobSource for Readable<'_> {
     type Error = Error;
 
-    async fn readable(&self, ids: Vec<JobId>) -> Result<Vec<JobDetails>, Error> {
+    async fn readable(&self, ids: Vec<JobId>) -> Result<Vec<JobView>, Error> {
         let jobs = read_again(self.coordinator, self.caller, |views| {
             views.whole_jobs(&mut ids.into_iter())
         });
-        let counts = |job: &JobDetails| self.owner.is_none_or(|owner| job.user == owner);
+        let counts = |job: &JobView| self.owner.is_none_or(|owner| job.user == owner);
         Ok(jobs.await?.into_iter().filter(counts).map(|job| self.shown(job)).collect())
     }
 

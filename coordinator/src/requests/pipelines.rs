@@ -2,9 +2,8 @@
 
 use std::sync::Arc;
 
-use fleetune_proto::v1;
 use fleetune_scheduler::state::Command;
-use fleetune_shared::PipelinePhase;
+use fleetune_shared::{PipelinePhase, PipelineView};
 
 use super::caller::Caller;
 use super::{once, views};
@@ -16,13 +15,12 @@ pub(crate) async fn cancel(
     coordinator: &Arc<Coordinator>,
     caller: &Caller,
     name: String,
-) -> Result<v1::Pipeline, Error> {
+) -> Result<PipelineView, Error> {
     require_own(coordinator, caller, &name, "cancel it").await?;
     let (phase, now_ms) = (PipelinePhase::Cancelled, coordinator.clock.now_ms());
     let command = Command::EndPipeline { pipeline: name.clone(), phase, now_ms };
     once::propose(coordinator, caller, command).await?;
-    let view = views::read(coordinator, caller, move |views| views.pipeline(&name)).await??;
-    Ok(view.into_released().into())
+    views::read(coordinator, caller, move |views| views.pipeline(&name)).await?
 }
 
 /// Returns an error unless the caller may change a pipeline. `action` completes "only … can".

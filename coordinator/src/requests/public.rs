@@ -8,15 +8,12 @@ use std::collections::BTreeMap;
 use fleetune_scheduler::state::workers::shown_phase;
 use fleetune_scheduler::state::{Job, Phase};
 use fleetune_shared::booking::BookingView;
-use fleetune_shared::open_view::{
-    AgentDetails, AgentExtras, JobExtras, JobLine, PipelineDetails, PipelineExtras, SweepDetails,
-    SweepExtras,
-};
 use fleetune_shared::recipe::settings::user_code::HasUserCode;
 use fleetune_shared::sweep_control::TrialLosses;
-use fleetune_shared::view::JobPhase;
-use fleetune_shared::view::{Explanation, FailureView, GpuVerdict, JobSummary};
-use fleetune_shared::{Requirements, SweepView, TrialView};
+use fleetune_shared::view::{
+    AgentView, Explanation, FailureView, GpuVerdict, JobPhase, JobSummary,
+};
+use fleetune_shared::{PipelineView, Requirements, SweepView, TrialView};
 
 /// Text in place of an error message, which may quote a recipe or a row.
 pub(super) const PRIVATE_MESSAGE: &str = "only its owner and admins see the message";
@@ -24,34 +21,7 @@ pub(super) const PRIVATE_MESSAGE: &str = "only its owner and admins see the mess
 const PRIVATE_REASON: &str = "waits for a GPU; only its owner and admins see why";
 
 /// Returns the summary of another user's job.
-pub(super) fn summary(job: &Job, mut summary: JobLine) -> JobLine {
-    let JobExtras {
-        // Public.
-        job_kind: _,
-        status: _,
-        script_failed: _,
-        // Private.
-        chosen_by,
-        max_new_tokens,
-        unused_max_new_tokens,
-        quantization,
-        main_score,
-        score_mark,
-        retention,
-        check,
-        readers,
-        served,
-    } = &mut summary.extras;
-    *chosen_by = None;
-    *max_new_tokens = None;
-    *unused_max_new_tokens = None;
-    *quantization = None;
-    *main_score = None;
-    *score_mark = None;
-    *retention = None;
-    *check = None;
-    readers.clear();
-    *served = false;
+pub(super) fn summary(job: &Job, mut summary: JobSummary) -> JobSummary {
     let JobSummary {
         // Public.
         id: _,
@@ -78,6 +48,9 @@ pub(super) fn summary(job: &Job, mut summary: JobLine) -> JobLine {
         gpu_ms: _,
         device: _,
         end_reason: _,
+        job_kind: _,
+        status: _,
+        script_failed: _,
         // Partly public.
         failure,
         waiting,
@@ -94,7 +67,19 @@ pub(super) fn summary(job: &Job, mut summary: JobLine) -> JobLine {
         artifact,
         lineage,
         private,
-    } = &mut *summary;
+        chosen_by,
+        max_new_tokens,
+        unused_max_new_tokens,
+        quantization,
+        main_score,
+        score_mark,
+        retention,
+        check,
+        readers,
+        served,
+    } = &mut summary;
+    (*chosen_by, *max_new_tokens, *unused_max_new_tokens, *quantization) = Default::default();
+    (*main_score, *score_mark, *retention, *check, *readers, *served) = Default::default();
     (*model_name, *data_names, *sweep_keys, *artifact, *lineage) = Default::default();
     (*results, *loss, *eval_loss, *eval_loss_best, *rewards, *annotation) = Default::default();
     *private = true;
@@ -166,24 +151,39 @@ pub(super) fn explanation(job: &Job, why: Explanation) -> Explanation {
 }
 
 /// Returns an agent as users who are not admins see it.
-pub(super) fn agent(mut agent: AgentDetails) -> AgentDetails {
+pub(super) fn agent(mut agent: AgentView) -> AgentView {
     // The booking is already as its reader may see it. The host memory of other programs is public, as their
     // memory on the GPU is.
-    let AgentExtras {
+    let AgentView {
+        name: _,
+        version: _,
+        connected: _,
+        draining: _,
+        telemetry: _,
+        vram_bytes_reserved: _,
+        vram_bytes_available: _,
+        jobs: _,
+        accuracy: _,
         temporary: _,
         booking: _,
         relative_speed: _,
         host_link: _,
         needed_upgrade: _,
-    } = &mut agent.extras;
+        offer,
+    } = &mut agent;
     // Any user who knows the hash of a file can name it in a job.
-    agent.offer.blobs_cached.clear();
+    offer.blobs_cached.clear();
     agent
 }
 
 /// Returns the pipeline of another user.
-pub(super) fn pipeline(mut pipeline: PipelineDetails) -> PipelineDetails {
-    let PipelineExtras {
+pub(super) fn pipeline(mut pipeline: PipelineView) -> PipelineView {
+    let PipelineView {
+        name: _,
+        user: _,
+        phase: _,
+        submitted_ms: _,
+        ended_ms: _,
         ending: _,
         stopping: _,
         stage_statuses: _,
@@ -192,8 +192,10 @@ pub(super) fn pipeline(mut pipeline: PipelineDetails) -> PipelineDetails {
         end_note: _,
         // Every user may read the registry.
         registered: _,
-    } = &mut pipeline.extras;
-    for stage in &mut pipeline.stages {
+        // Partly public.
+        stages,
+    } = &mut pipeline;
+    for stage in stages {
         stage.message = stage.message.take().map(|_| PRIVATE_MESSAGE.into());
         // The job of a sweep's stage is its best trial.
         stage.job = stage.job.filter(|_| stage.sweep.is_none());
@@ -202,14 +204,22 @@ pub(super) fn pipeline(mut pipeline: PipelineDetails) -> PipelineDetails {
 }
 
 /// Returns the sweep of another user, who may have shared its trials.
-pub(super) fn sweep(
-    mut sweep: SweepDetails,
-    is_shared: impl Fn(&TrialView) -> bool,
-) -> SweepDetails {
+pub(super) fn sweep(mut sweep: SweepView, is_shared: impl Fn(&TrialView) -> bool) -> SweepView {
     // All or none: the best of some trials would pass for the best of the sweep.
     let shows_results = sweep.trials.iter().all(is_shared);
-    let SweepExtras {
+    let SweepView {
         // Public.
+        name: _,
+        user: _,
+        phase: _,
+        submitted_ms: _,
+        ended_ms: _,
+        strategy: _,
+        metric: _,
+        goal: _,
+        trials_max: _,
+        rungs: _,
+        gpu_ms: _,
         ending: _,
         stopping: _,
         trial_counts: _,
@@ -218,6 +228,7 @@ pub(super) fn sweep(
         losses: TrialLosses { lost, message, repeats },
         end_note: _,
         // Shown with the results.
+        trials,
         best_value,
         best_values,
         mean_over_seeds,
@@ -231,7 +242,9 @@ pub(super) fn sweep(
         can_retry,
         idle_keys,
         best_warnings,
-    } = &mut sweep.extras;
+        note,
+        importance,
+    } = &mut sweep;
     *can_retry = None;
     idle_keys.clear();
     best_warnings.clear();
@@ -248,10 +261,10 @@ pub(super) fn sweep(
         rungs_by_loss.clear();
         edges.clear();
         stopped_trials.clear();
-        sweep.trials = sweep.trials.iter().map(trial).collect();
+        *trials = trials.iter().map(trial).collect();
     }
-    sweep.note = Some(SweepView::PRIVATE_NOTE.into());
-    sweep.importance.clear();
+    *note = Some(SweepView::PRIVATE_NOTE.into());
+    importance.clear();
     sweep
 }
 

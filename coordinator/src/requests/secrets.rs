@@ -4,13 +4,12 @@
 
 use fleetune_loopback::own_user;
 use fleetune_scheduler::state::{Job, State};
-use fleetune_shared::open_view::{PipelineDetails, SweepDetails};
 use fleetune_shared::recipe::secrets::{has_placeholder, hide_value, public_values, restore_value};
 use fleetune_shared::recipe::{RecipeError, RecipeKeys};
 use fleetune_shared::reward_permissions::without_commands;
 use fleetune_shared::sweep::recipe_of_sweep;
 use fleetune_shared::view::{Explanation, JobSummary, JobView};
-use fleetune_shared::{JobSpec, SweepSpec, Work};
+use fleetune_shared::{JobSpec, PipelineView, SweepSpec, SweepView, Work};
 
 use super::caller::Caller;
 use super::identity::Identity;
@@ -47,20 +46,19 @@ pub(super) fn hide_in_explanation(why: &mut Explanation) {
     hide_commands(reasons.chain([summary]).chain(hint).chain(start_note));
 }
 
-pub(super) fn hide_in_sweep(sweep: &mut SweepDetails) {
+pub(super) fn hide_in_sweep(sweep: &mut SweepView) {
     for trial in &mut sweep.trials {
         trial.values = public_values(&trial.values);
         hide_commands(&mut trial.excluded);
     }
     hide_commands(&mut sweep.note);
-    let extras = &mut sweep.extras;
-    extras.best_values = public_values(&extras.best_values);
-    hide_commands(extras.losses.message.iter_mut().chain(&mut extras.end_note));
+    sweep.best_values = public_values(&sweep.best_values);
+    hide_commands(sweep.losses.message.iter_mut().chain(&mut sweep.end_note));
 }
 
-pub(super) fn hide_in_pipeline(pipeline: &mut PipelineDetails) {
+pub(super) fn hide_in_pipeline(pipeline: &mut PipelineView) {
     hide_commands(pipeline.stages.iter_mut().flat_map(|stage| &mut stage.message));
-    hide_commands(&mut pipeline.extras.end_note);
+    hide_commands(&mut pipeline.end_note);
 }
 
 /// Hides the commands in texts that may say which permission a job waits for.
@@ -73,11 +71,11 @@ pub(super) fn hidden_job_spec(spec: JobSpec) -> Result<JobSpec, Error> {
     with_keys(spec, RecipeKeys::with_placeholders)
 }
 
-pub(super) fn hidden_sweep_spec(mut spec: SweepSpec) -> Result<SweepSpec, Error> {
+pub(super) fn hidden_sweep_spec(mut spec: SweepSpec) -> SweepSpec {
     let values = spec.inputs.iter_mut().flat_map(|inputs| &mut inputs.values);
     values.for_each(|(key, value)| hide_value(key, value));
-    let recipe = recipe_of_sweep(&spec).with_placeholders().to_released().map_err(invalid)?;
-    Ok(SweepSpec { recipe, ..spec })
+    let recipe = recipe_of_sweep(&spec).with_placeholders();
+    SweepSpec { recipe, ..spec }
 }
 
 /// Returns a job that resumes or retries `earlier` for the same owner, with the secrets of `earlier`.
@@ -98,14 +96,14 @@ pub(super) fn restored_job(mut spec: JobSpec, earlier: Option<&Job>) -> Result<J
 }
 
 /// Returns the new specification of a sweep with the secrets of its stored one.
-pub(super) fn restored_sweep(mut spec: SweepSpec, stored: &SweepSpec) -> Result<SweepSpec, Error> {
+pub(super) fn restored_sweep(mut spec: SweepSpec, stored: &SweepSpec) -> SweepSpec {
     for (inputs, originals) in spec.inputs.iter_mut().zip(&stored.inputs) {
         for (key, value) in &mut inputs.values {
             originals.values.get(key).into_iter().for_each(|it| restore_value(key, value, it));
         }
     }
     let keys = recipe_of_sweep(&spec).with_secrets_of(&recipe_of_sweep(stored));
-    Ok(SweepSpec { recipe: keys.to_released().map_err(invalid)?, ..spec })
+    SweepSpec { recipe: keys, ..spec }
 }
 
 /// Returns an error if a submitted recipe has a placeholder.

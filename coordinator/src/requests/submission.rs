@@ -77,8 +77,7 @@ async fn check(
         coordinator.state(|state| {
             let mut valid =
                 Valid::new(state, &sender, request.clone(), (submission, &trial_tests), now_ms)?;
-            pruning::set_default(&mut valid.command)
-                .map_err(|why| Error::Invalid(why.to_string()))?;
+            pruning::set_default(&mut valid.command);
             let (earlier, mut warnings) = (state.earlier_reply(&valid.command), Vec::new());
             if let (Command::StartPipeline { spec, .. }, None) = (&valid.command, &earlier) {
                 require_registrable(coordinator, state, spec)?;

@@ -54,7 +54,7 @@ pub(crate) async fn spec(
     coordinator.state(|state| {
         let spec = find(state, name)?.spec.clone();
         let is_shown = secrets::are_shown(state, caller, &spec.user);
-        if is_shown { Ok(spec) } else { secrets::hidden_sweep_spec(spec) }
+        Ok(if is_shown { spec } else { secrets::hidden_sweep_spec(spec) })
     })
 }
 
@@ -70,7 +70,7 @@ async fn add_values(
     spec: SweepSpec,
 ) -> Result<AdjustmentReply, Error> {
     let stored = coordinator.state(|state| find(state, name).map(|sweep| sweep.spec.clone()))?;
-    let spec = secrets::restored_sweep(spec, &stored)?;
+    let spec = secrets::restored_sweep(spec, &stored);
     let spec = SweepSpec { name: name.to_owned(), user: stored.user, ..spec };
     let (spec, warnings) = submission::admitted_sweep(coordinator, caller, spec).await?;
     let files = spec.inputs.iter().flat_map(|inputs| &inputs.files).map(|it| it.file.clone());

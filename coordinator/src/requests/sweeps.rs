@@ -5,7 +5,6 @@ use std::sync::Arc;
 use fleetune_scheduler::state::{Command, Refusal};
 use fleetune_scheduler::sweep::check_extension;
 use fleetune_scheduler::sweep::control::keep_pipelines;
-use fleetune_shared::open_view::SweepDetails;
 use fleetune_shared::view_query::Importances;
 use fleetune_shared::{SweepChange, SweepView, job_ranges};
 
@@ -21,7 +20,7 @@ pub(crate) async fn apply(
     caller: &Caller,
     name: String,
     change: SweepChange,
-) -> Result<SweepDetails, Error> {
+) -> Result<SweepView, Error> {
     require_changeable(coordinator, caller, &name).await?;
     let _pinned = match (change, once::receipt(coordinator, caller)) {
         (SweepChange::Extend { trials }, None) => {
@@ -49,8 +48,7 @@ pub(super) async fn require_changeable(
     let sweep = name.to_owned();
     let SweepView { user, trials, .. } =
         views::read(coordinator, caller, move |views| views.sweep(&sweep, Importances::Omitted))
-            .await??
-            .into_released();
+            .await??;
     caller.require_own(&user, &format!("sweep `{name}`"), "change it")?;
     if coordinator.state(|state| state.sweep(name).is_none()) {
         let jobs = job_ranges(trials.iter().filter_map(|trial| trial.job.as_ref()));

@@ -28,15 +28,14 @@ use fleetune_scheduler::view::evaluated::{
 use fleetune_scheduler::view::main_score::main_score;
 use fleetune_scheduler::{Liveness, explain, groups, list, pipeline, view};
 use fleetune_shared::booking::BookingView;
+use fleetune_shared::chosen_by::ChosenBy;
 use fleetune_shared::ending::{Ending, Status, StopCause};
-use fleetune_shared::open_view::{
-    AgentDetails, AgentExtras, ChosenBy, JobDetails, JobExtras, JobLine, LinePage, Open, Overview,
-    PipelineDetails, PipelineExtras, SweepDetails, SweepExtras, SweepLine,
-};
+use fleetune_shared::overview::Overview;
 use fleetune_shared::recipe::eval_metric_name;
 use fleetune_shared::result_check::ResultCheck;
 use fleetune_shared::reward_permissions::without_keys;
 use fleetune_shared::sweep::recipe_of_sweep;
+use fleetune_shared::sweep_view::SweepSummary;
 use fleetune_shared::view::{
     AgentView, Explanation, JobFilter, JobPage, JobPhase, JobSummary, JobView,
 };
@@ -52,6 +51,25 @@ use crate::error::Error;
 const PAGE_GROUPS_MAX: usize = 200;
 /// The same for sweeps with their trials.
 const PAGE_WHOLE_SWEEPS_MAX: usize = 20;
+
+/// Fills the fields that both views of a job have, and that the scheduler leaves empty.
+macro_rules! complete_job {
+    ($views:ident, $job:ident, $view:ident) => {
+        let Coordinator { journal, scorers, blobs, .. } = $views.coordinator;
+        let stop_cause = journal.stop_cause($job);
+        let scorers_in = |file| scorers.get(blobs, file);
+        $view.status = Status::of_job(shown_phase($job), stop_cause);
+        $view.chosen_by = $views.chosen_by($job);
+        $view.script_failed = stop_cause == Some(StopCause::FailedScript);
+        $view.max_new_tokens = max_new_tokens($job);
+        $view.unused_max_new_tokens = unused_max_new_tokens($job);
+        $view.quantization = evaluated_quantization($job).map(Into::into);
+        $view.main_score =
+            main_score(&$views.state, $job, |it| $views.caller.can_read(it), scorers_in);
+        $view.score_mark = scorers.mark_of(blobs, $job);
+        $view.readers = $job.readers.iter().map(ToString::to_string).collect();
+    };
+}
 
 /// The fleet at one moment, as a caller may see it.
 pub(crate) struct Views<'a> {
@@ -152,53 +170,31 @@ impl<'a> Views<'a> {
         if self.hides_secrets_of(&spec.user) { secrets::hidden_job_spec(spec) } else { Ok(spec) }
     }
 
-    /// Adds to a view of a job the fields that it lacks.
-    fn open<V>(&self, job: &Job, view: V) -> Open<V> {
-        let chosen_by = match &job.phase {
+    /// Returns the score by which the result of a job was or will be chosen.
+    fn chosen_by(&self, job: &Job) -> Option<ChosenBy> {
+        match &job.phase {
             Phase::Succeeded { summary, .. }
             | Phase::Paused { summary, .. }
             | Phase::Pruned { summary, .. } => ChosenBy::of(summary, job.result_scores().as_ref()),
             Phase::Running(_) => self.score_so_far(job),
             _ => None,
-        };
-        let stop_cause = self.coordinator.journal.stop_cause(job);
-        let max_new_tokens = max_new_tokens(job);
-        let scorers_in = |file| self.coordinator.scorers.get(&self.coordinator.blobs, file);
-        let main_score = main_score(&self.state, job, |it| self.caller.can_read(it), scorers_in);
-        Open::new(
-            view,
-            JobExtras {
-                job_kind: job.spec.kind(),
-                status: Status::of_job(shown_phase(job), stop_cause),
-                chosen_by,
-                script_failed: stop_cause == Some(StopCause::FailedScript),
-                max_new_tokens,
-                unused_max_new_tokens: unused_max_new_tokens(job),
-                quantization: evaluated_quantization(job).map(Into::into),
-                main_score,
-                score_mark: self.coordinator.scorers.mark_of(&self.coordinator.blobs, job),
-                retention: None,
-                check: None,
-                readers: job.readers.iter().map(ToString::to_string).collect(),
-                served: false,
-            },
-        )
+        }
     }
 
     fn check_of(&self, job: &Job) -> Option<ResultCheck> {
         self.coordinator.checks.of(job, &self.coordinator.blobs, &self.coordinator.journal)
     }
 
-    /// Opens a job's view, and adds the check of the job's result and whether that is being served.
-    fn open_whole(&self, job: &Job, mut view: JobView) -> JobDetails {
+    /// Completes a job's view, also with the check of the job's result and whether that is being served.
+    fn whole_job(&self, job: &Job, mut view: JobView) -> JobView {
         if self.hides_secrets_of(&job.spec.user) {
             secrets::hide_in_job(job, &mut view);
         }
-        let mut details = self.open(job, view);
-        details.extras.check = self.check_of(job).map(Box::new);
+        complete_job!(self, job, view);
+        view.check = self.check_of(job).map(Box::new);
         let in_use = self.coordinator.servers.models_in_use();
-        details.extras.served = in_use.is_served(&self.state, &ModelOrigin::Job(job.id));
-        details
+        view.served = in_use.is_served(&self.state, &ModelOrigin::Job(job.id));
+        view
     }
 
     /// Returns the last value of the metric that will choose the result of a running job.
@@ -208,7 +204,7 @@ impl<'a> Views<'a> {
     }
 
     /// Returns a job with all details, if the caller may read it.
-    pub(crate) fn job(&self, id: JobId) -> Option<JobDetails> {
+    pub(crate) fn job(&self, id: JobId) -> Option<JobView> {
         let job = self.state.job(id).filter(|job| self.caller.can_read(job))?;
         let mut view =
             view::job(self.state_for(shown_phase(job) == JobPhase::Queued), &self.liveness, job);
@@ -217,10 +213,10 @@ impl<'a> Views<'a> {
             let waiting = self.coordinator.waits.of((id, view.attempt), Instant::now());
             view.waiting = waiting.or(view.waiting);
         }
-        let mut view = self.open_whole(job, view);
+        let mut view = self.whole_job(job, view);
         if job.is_final() {
             let rules = self.retention.get_or_init(|| self.coordinator.retention().map(Box::new));
-            view.extras.retention = rules.as_ref().and_then(|it| it.of(job)).map(Box::new);
+            view.retention = rules.as_ref().and_then(|it| it.of(job)).map(Box::new);
         }
         Some(view)
     }
@@ -229,7 +225,7 @@ impl<'a> Views<'a> {
     pub(crate) fn whole_jobs(
         &self,
         ids: &mut (impl Iterator<Item = JobId> + Clone),
-    ) -> Vec<JobDetails> {
+    ) -> Vec<JobView> {
         let state = self.state_for_jobs(ids.clone());
         let jobs = ids.filter_map(|id| self.state.job(id)).filter(|job| self.caller.can_read(job));
         let mut jobs = list::whole_page(state, &self.liveness, jobs);
@@ -237,12 +233,12 @@ impl<'a> Views<'a> {
             self.coordinator.journal.add_progress(job);
         }
         jobs.into_iter()
-            .filter_map(|view| Some(self.open_whole(self.state.job(view.id)?, view)))
+            .filter_map(|view| Some(self.whole_job(self.state.job(view.id)?, view)))
             .collect()
     }
 
     /// Returns one page of the jobs that match a filter.
-    pub(crate) fn page(&self, filter: &JobFilter) -> LinePage {
+    pub(crate) fn page(&self, filter: &JobFilter) -> JobPage {
         let can_read = |job: &Job| self.caller.can_read(job);
         let queued = JobFilter { phases: vec![JobPhase::Queued], limit: Some(0), ..filter.clone() };
         let has_starts = (filter.phases.is_empty() || filter.phases.contains(&JobPhase::Queued))
@@ -257,29 +253,29 @@ impl<'a> Views<'a> {
     }
 
     /// Returns the first jobs of the queue.
-    pub(crate) fn queue(&self, limit: u32) -> LinePage {
+    pub(crate) fn queue(&self, limit: u32) -> JobPage {
         let state = self.state_for(has_queued_jobs(&self.state));
         self.listed_page(list::queue(state, &self.liveness, limit))
     }
 
-    fn listed_page(&self, JobPage { jobs, total, next }: JobPage) -> LinePage {
-        LinePage { jobs: self.listed(jobs), total, next }
+    fn listed_page(&self, JobPage { jobs, total, next }: JobPage) -> JobPage {
+        JobPage { jobs: self.listed(jobs), total, next }
     }
 
     /// Returns the summaries of the given jobs.
-    pub(crate) fn summaries(&self, ids: &BTreeSet<JobId>) -> Vec<JobLine> {
+    pub(crate) fn summaries(&self, ids: &BTreeSet<JobId>) -> Vec<JobSummary> {
         self.listed(list::named(self.state_for_jobs(ids.iter().copied()), &self.liveness, ids))
     }
 
     /// Adds the progress that is not replicated, and reduces the jobs of others to their public part.
-    fn listed(&self, jobs: Vec<JobSummary>) -> Vec<JobLine> {
+    fn listed(&self, jobs: Vec<JobSummary>) -> Vec<JobSummary> {
         let now_ms = self.coordinator.clock.now_ms();
         let visible = |mut summary: JobSummary| {
             let job = self.state.job(summary.id)?;
             if self.hides_secrets_of(&job.spec.user) {
                 secrets::hide_in_summary(&mut summary);
             }
-            let mut summary = self.open(job, summary);
+            complete_job!(self, job, summary);
             self.coordinator.journal.add_listed_progress(&mut summary);
             if let Some(scores) = job.result_scores() {
                 self.coordinator.journal.add_listed_scores(
@@ -296,7 +292,7 @@ impl<'a> Views<'a> {
 
     /// Returns the finite held-out metrics of a listed job that the caller may read. The scores of
     /// an evaluation job get the prefix `eval_` too.
-    pub(crate) fn held_out(&self, listed: &JobLine) -> BTreeMap<String, f64> {
+    pub(crate) fn held_out(&self, listed: &JobSummary) -> BTreeMap<String, f64> {
         let Some(job) = self.state.job(listed.id).filter(|job| self.caller.can_read(job)) else {
             return BTreeMap::new();
         };
@@ -339,7 +335,7 @@ impl<'a> Views<'a> {
     }
 
     /// Returns the newest job of the caller's last submission.
-    pub(crate) fn last_job(&self, among: Candidates) -> Option<JobLine> {
+    pub(crate) fn last_job(&self, among: Candidates) -> Option<JobSummary> {
         let id = groups::last_job(&self.state, self.caller, among)?;
         self.summaries(&BTreeSet::from([id])).pop()
     }
@@ -393,26 +389,23 @@ impl<'a> Views<'a> {
         booking_views(state, &self.liveness, bookings).into_iter().map(for_caller).collect()
     }
 
-    /// Adds to the view of an agent the fields that it lacks.
-    fn open_agent(&self, view: AgentView) -> AgentDetails {
-        let temporary = self.state.is_temporary(&view.name);
-        let booking = self.bookings(self.state.booking_on(&view.name)).pop();
-        let speed = self.state.agent(&view.name).and_then(|it| relative_speed(&self.state, it));
-        let host_link = logged_host_link(&self.state, &view.name).unwrap_or_default();
-        let needed_upgrade =
-            self.state.agent(&view.name).and_then(fleetune_scheduler::state::Agent::needed_upgrade);
-        let extras =
-            AgentExtras { temporary, booking, relative_speed: speed, host_link, needed_upgrade };
-        Open::new(view, extras)
+    /// Fills the fields of an agent that the scheduler leaves empty.
+    fn complete_agent(&self, view: &mut AgentView) {
+        let stored = self.state.agent(&view.name);
+        view.temporary = self.state.is_temporary(&view.name);
+        view.booking = self.bookings(self.state.booking_on(&view.name)).pop();
+        view.relative_speed = stored.and_then(|it| relative_speed(&self.state, it));
+        view.host_link = logged_host_link(&self.state, &view.name).unwrap_or_default();
+        view.needed_upgrade = stored.and_then(fleetune_scheduler::state::Agent::needed_upgrade);
     }
 
     /// Returns the views of all agents.
-    pub(crate) fn agents(&self) -> Vec<AgentDetails> {
+    pub(crate) fn agents(&self) -> Vec<AgentView> {
         let mut telemetry = self.coordinator.sessions.telemetry();
         let visible = |mut agent: AgentView| {
             agent.telemetry = telemetry.remove(&agent.name);
             agent.offer.allowed_rewards = without_keys(agent.offer.allowed_rewards);
-            let mut agent = self.open_agent(agent);
+            self.complete_agent(&mut agent);
             agent.vram_bytes_available = agent.free_memory().unwrap_or_default();
             if self.caller.is_admin() { agent } else { public::agent(agent) }
         };
@@ -432,65 +425,52 @@ impl<'a> Views<'a> {
         Ok(GroupPage { groups, total: names.total, next: names.next })
     }
 
-    /// Adds to the view of a sweep the fields that it lacks.
-    fn open_sweep(&self, view: SweepView) -> SweepDetails {
+    /// Fills the fields of a sweep that the scheduler leaves empty.
+    fn complete_sweep(&self, view: SweepView) -> SweepView {
         let now_ms = self.coordinator.clock.now_ms();
         let idle_keys = self.idle_keys(&view.name);
         let forecast =
             if view.phase.is_final() { None } else { self.ends().sweeps.get(&view.name) };
         let EndForecast { end, note } = forecast.cloned().unwrap_or_default();
         let (losses, can_retry) = losses_and_retry(&self.state, &view, now_ms);
-        let extras = SweepExtras {
+        let view = SweepView {
             trial_counts: Some(trial_counts(&self.state, &view, &losses, now_ms)),
             expected_end: end,
             end_note: note,
             losses,
             can_retry: Some(can_retry),
             idle_keys,
-            ..SweepExtras::default()
+            ..view
         };
-        ranked_sweep(&self.state, view, extras)
+        ranked_sweep(&self.state, view)
     }
 
     /// Returns the view of a sweep.
-    pub(crate) fn sweep(
-        &self,
-        name: &str,
-        importances: Importances,
-    ) -> Result<SweepDetails, Error> {
-        let mut sweep = self.open_sweep(self.stored_sweep(name, importances)?);
+    pub(crate) fn sweep(&self, name: &str, importances: Importances) -> Result<SweepView, Error> {
+        let mut sweep = self.complete_sweep(self.stored_sweep(name, importances)?);
         let best = sweep.best().and_then(|trial| self.state.job(trial.job?));
         let check = best.and_then(|job| self.check_of(job));
-        sweep.extras.best_warnings = check.unwrap_or_default().warnings;
+        sweep.best_warnings = check.unwrap_or_default().warnings;
         Ok(self.visible_sweep(sweep))
     }
 
-    /// Returns the same for a released route, without the cost of the extras.
-    pub(crate) fn released_sweep(&self, name: &str) -> Result<SweepView, Error> {
-        let view = self.stored_sweep(name, Importances::Computed)?;
-        Ok(self.visible_sweep(Open::bare(view)).into_released())
-    }
-
     /// Returns one page of sweeps, without their trials.
-    pub(crate) fn sweeps(&self, filter: &GroupFilter) -> Result<GroupPage<SweepLine>, Error> {
+    pub(crate) fn sweeps(&self, filter: &GroupFilter) -> Result<GroupPage<SweepSummary>, Error> {
         self.group_page(GroupKind::Sweep, filter, PAGE_GROUPS_MAX, |name| {
             // A line needs no check of the best result, which reads files.
-            let sweep = self.open_sweep(self.stored_sweep(name, Importances::Omitted)?);
+            let sweep = self.complete_sweep(self.stored_sweep(name, Importances::Omitted)?);
             Ok(self.visible_sweep(sweep).into())
         })
     }
 
     /// Returns one page of sweeps with their trials and importances.
-    pub(crate) fn whole_sweeps(
-        &self,
-        filter: &GroupFilter,
-    ) -> Result<GroupPage<SweepDetails>, Error> {
+    pub(crate) fn whole_sweeps(&self, filter: &GroupFilter) -> Result<GroupPage<SweepView>, Error> {
         self.group_page(GroupKind::Sweep, filter, PAGE_WHOLE_SWEEPS_MAX, |name| {
             self.sweep(name, Importances::Computed)
         })
     }
 
-    /// Returns the views of all sweeps or pipelines, newest first, for a released route.
+    /// Returns the views of all sweeps or pipelines, newest first.
     pub(crate) fn all<T>(
         &self,
         kind: GroupKind,
@@ -500,7 +480,7 @@ impl<'a> Views<'a> {
     }
 
     /// Returns the parameters of the caller's sweep that have no effect.
-    pub(crate) fn idle_keys(&self, name: &str) -> Vec<String> {
+    fn idle_keys(&self, name: &str) -> Vec<String> {
         let own = self.state.sweep(name).filter(|it| self.caller.owns(&it.spec.user));
         own.into_iter()
             .flat_map(|it| idle_keys(&recipe_of_sweep(&it.spec)))
@@ -514,7 +494,7 @@ impl<'a> Views<'a> {
         Ok(found.ok_or_else(|| Refusal::UnknownSweep(name.to_owned()))?)
     }
 
-    fn visible_sweep(&self, mut sweep: SweepDetails) -> SweepDetails {
+    fn visible_sweep(&self, mut sweep: SweepView) -> SweepView {
         if self.hides_secrets_of(&sweep.user) {
             secrets::hide_in_sweep(&mut sweep);
         }
@@ -524,8 +504,8 @@ impl<'a> Views<'a> {
         public::sweep(sweep, |trial: &TrialView| trial.job.is_some_and(|id| self.can_read(id)))
     }
 
-    /// Adds to the view of a pipeline the fields that it lacks.
-    fn open_pipeline(&self, view: PipelineView) -> PipelineDetails {
+    /// Fills the fields of a pipeline that the scheduler leaves empty.
+    fn complete_pipeline(&self, view: PipelineView) -> PipelineView {
         let stored = self.state.pipeline(&view.name);
         let lost_trials = stored.map_or(0, |it| lost_in_pipeline(&self.state, it));
         let is_running = view.phase == PipelinePhase::Running;
@@ -535,34 +515,29 @@ impl<'a> Views<'a> {
         let ending = Ending::of_pipeline(view.phase, &stage_statuses);
         let stopping = groups::is_stopping_pipeline(&self.state, &view.name);
         let registered = stored.and_then(registered_version);
-        Open::new(
-            view,
-            PipelineExtras {
-                ending,
-                stopping,
-                stage_statuses,
-                lost_trials,
-                expected_end: end,
-                end_note: note,
-                registered: registered.map(|it| it.to_string()),
-            },
-        )
+        PipelineView {
+            ending,
+            stopping,
+            stage_statuses,
+            lost_trials,
+            expected_end: end,
+            end_note: note,
+            registered: registered.map(|it| it.to_string()),
+            ..view
+        }
     }
 
     /// Returns one page of pipelines.
-    pub(crate) fn pipelines(
-        &self,
-        filter: &GroupFilter,
-    ) -> Result<GroupPage<PipelineDetails>, Error> {
+    pub(crate) fn pipelines(&self, filter: &GroupFilter) -> Result<GroupPage<PipelineView>, Error> {
         self.group_page(GroupKind::Pipeline, filter, PAGE_GROUPS_MAX, |name| self.pipeline(name))
     }
 
     /// Returns the view of a pipeline.
-    pub(crate) fn pipeline(&self, name: &str) -> Result<PipelineDetails, Error> {
+    pub(crate) fn pipeline(&self, name: &str) -> Result<PipelineView, Error> {
         let found =
             self.state.pipeline(name).ok_or_else(|| Refusal::UnknownPipeline(name.into()))?;
         let view = pipeline::view(&self.state, found, self.coordinator.clock.now_ms());
-        let mut view = self.open_pipeline(view);
+        let mut view = self.complete_pipeline(view);
         if self.hides_secrets_of(&view.user) {
             secrets::hide_in_pipeline(&mut view);
         }

@@ -19,15 +19,14 @@ use fleetune_shared::eval_files::eval_setting_files;
 use fleetune_shared::inputs::written_recipe;
 use fleetune_shared::job::name_of_work;
 use fleetune_shared::model_files::PROMPTING;
-use fleetune_shared::open_view::{AgentDetails, JobLine, PipelineDetails, SweepDetails};
 use fleetune_shared::stored::prompting::unsaved_prompting;
 use fleetune_shared::sweep::recipe_of_sweep;
 use fleetune_shared::sweep_control::SweepAdjustment;
-use fleetune_shared::view::{JobFilter, JobPhase};
+use fleetune_shared::view::{AgentView, JobFilter, JobPhase, JobSummary};
 use fleetune_shared::view_query::{GroupFilter, GroupKind, GroupPosition, Importances};
 use fleetune_shared::{
     ArtifactFile, ArtifactKind, BlobHash, ByteSize, FileName, Input, InputRole, JobId, JobSpec,
-    Role, StepMetrics, Submission, SweepChange, Weights,
+    PipelineView, Role, StepMetrics, Submission, SweepChange, SweepView, Weights,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -76,7 +75,7 @@ pub(super) fn overview(views: &Views<'_>) -> Result<Value, Error> {
     let queue = views.queue(QUEUE_SHOWN);
     let failed = page(&[JobPhase::Failed], Some(FAILED_SHOWN));
     let now_ms = views.coordinator.clock.now_ms();
-    let agent = |agent: AgentDetails| {
+    let agent = |agent: AgentView| {
         let unavailable = agent.offer.availability.reason(now_ms);
         let mut value = json!(agent);
         value["unavailable"] = json!(unavailable);
@@ -325,10 +324,10 @@ async fn data_input(visit: &Visit, name: &str, text: String) -> Result<Input, We
 }
 
 /// Returns a sweep with the job of its best trial.
-fn with_best(sweep: &SweepDetails) -> Value {
+fn with_best(sweep: &SweepView) -> Value {
     let mut value = json!(sweep);
     value["best"] = json!(sweep.best().and_then(|best| best.job));
-    if sweep.extras.mean_over_seeds.is_some() {
+    if sweep.mean_over_seeds.is_some() {
         value["seed_groups"] = sweep.seed_groups_json();
     }
     value
@@ -382,7 +381,7 @@ pub(super) async fn sweeps(visit: Visit, Query(query): Query<GroupsQuery>) -> Js
 }
 
 /// Returns a pipeline that says whether the visitor may stop it, and read the jobs of its stages.
-fn with_access(views: &Views<'_>, pipeline: &PipelineDetails) -> Value {
+fn with_access(views: &Views<'_>, pipeline: &PipelineView) -> Value {
     let mut value = json!(pipeline);
     let is_running = pipeline.phase == fleetune_shared::PipelinePhase::Running;
     value["can_stop"] = (is_running && views.caller.owns(&pipeline.user)).into();
@@ -418,7 +417,7 @@ pub(super) async fn sweep(visit: Visit, Path(name): Path<String>) -> JsonReply {
         let sweep = views.sweep(&name, Importances::Computed)?;
         let filter = JobFilter { sweep: Some(name), ..JobFilter::default() };
         let jobs = views.page(&filter).jobs;
-        let curve = |job: &JobLine| {
+        let curve = |job: &JobSummary| {
             let steps = views.coordinator.journal.steps(job.id);
             let value =
                 |step: &StepMetrics| Some(json!([step.step, *step.extra.get(&sweep.metric)?]));
@@ -427,13 +426,13 @@ pub(super) async fn sweep(visit: Visit, Path(name): Path<String>) -> JsonReply {
         let readable = jobs.iter().filter(|job| views.can_read(job.id));
         let curves: BTreeMap<String, Vec<Value>> = readable.map(curve).collect();
         let ranked = sweep.ranked();
-        let by_id = BTreeMap::from_iter(jobs.iter().map(|job| (job.id, &job.extras.status)));
+        let by_id = BTreeMap::from_iter(jobs.iter().map(|job| (job.id, &job.status)));
         let mut shown = with_best(&sweep);
         for (index, trial) in sweep.trials.iter().enumerate() {
             let job = trial.job.and_then(|id| by_id.get(&id).copied());
             shown["trials"][index]["status"] = Status::word_of_trial(trial, job).into();
         }
-        let idle = &sweep.extras.idle_keys;
+        let idle = &sweep.idle_keys;
         let mut warnings: Vec<_> = idle.iter().map(|key| idle_warning(key)).collect();
         warnings.extend(sweep.warnings());
         Ok(json!({

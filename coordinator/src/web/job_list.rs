@@ -10,8 +10,7 @@ use axum::extract::Query;
 use fleetune_scheduler::compare::usual_goal;
 use fleetune_scheduler::groups::pipeline_of;
 use fleetune_shared::JobId;
-use fleetune_shared::open_view::{JobLine, LinePage};
-use fleetune_shared::view::{JobFilter, JobPhase};
+use fleetune_shared::view::{JobFilter, JobPage, JobPhase, JobSummary};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -49,7 +48,7 @@ enum Key {
     Text(String),
 }
 
-type Field = fn(&JobLine) -> Option<Key>;
+type Field = fn(&JobSummary) -> Option<Key>;
 
 const FIELDS: [(&str, Field); 7] = [
     ("id", |job| Some(Key::Number(job.id.0 as f64))),
@@ -83,7 +82,7 @@ impl<'a> Order<'a> {
         Ok(Self { name, field, is_descending: name != text })
     }
 
-    fn key(&self, views: &Views<'_>, job: &JobLine) -> Option<Key> {
+    fn key(&self, views: &Views<'_>, job: &JobSummary) -> Option<Key> {
         match self.field {
             Some(field) => field(job),
             None => views.held_out(job).remove(self.name).map(Key::Number),
@@ -98,7 +97,7 @@ impl<'a> Order<'a> {
 }
 
 /// Returns whether a job's texts have all of some words in lower case.
-fn has_words(views: &Views<'_>, job: &JobLine, words: &str) -> bool {
+fn has_words(views: &Views<'_>, job: &JobSummary, words: &str) -> bool {
     let mut texts = vec![job.id.to_string(), job.name.clone(), job.user.clone()];
     texts.extend(job.agent.iter().map(ToString::to_string));
     texts.extend(pipeline_of(views.state(), job.id).map(String::from));
@@ -109,7 +108,7 @@ fn has_words(views: &Views<'_>, job: &JobLine, words: &str) -> bool {
     words.split_whitespace().all(|word| text.contains(word))
 }
 
-fn page(views: &Views<'_>, query: &JobsQuery, order: &Order<'_>) -> LinePage {
+fn page(views: &Views<'_>, query: &JobsQuery, order: &Order<'_>) -> JobPage {
     let mut filter = JobFilter {
         phases: query.phase.into_iter().collect(),
         after: query.after.map(JobId),
@@ -121,7 +120,7 @@ fn page(views: &Views<'_>, query: &JobsQuery, order: &Order<'_>) -> LinePage {
     }
     let (words, mut found) = (query.find.to_lowercase(), Vec::new());
     loop {
-        let LinePage { jobs, next, .. } = views.page(&filter);
+        let JobPage { jobs, next, .. } = views.page(&filter);
         let matching = jobs.iter().filter(|job| words.is_empty() || has_words(views, job, &words));
         found.extend(matching.map(|job| (order.key(views, job), job.id)));
         let Some(last) = next else { break };
@@ -134,16 +133,16 @@ fn page(views: &Views<'_>, query: &JobsQuery, order: &Order<'_>) -> LinePage {
     let places: BTreeMap<JobId, usize> = shown.map(|(_, id)| *id).zip(0..).collect();
     let mut jobs = views.summaries(&places.keys().copied().collect());
     jobs.sort_by_key(|job| places[&job.id]);
-    LinePage { jobs, total: found.len() as u64, next: None }
+    JobPage { jobs, total: found.len() as u64, next: None }
 }
 
 pub(super) async fn jobs(visit: Visit, Query(query): Query<JobsQuery>) -> JsonReply {
     let read = move |views: &Views<'_>| -> Result<Value, Error> {
         let order = Order::parse(&query.sort)?;
-        let LinePage { jobs, total, next } = page(views, &query, &order);
+        let JobPage { jobs, total, next } = page(views, &query, &order);
         let with_goal = |name: &str| (name.to_owned(), usual_goal(name));
         let mut goals = BTreeMap::from_iter(order.field.is_none().then(|| with_goal(order.name)));
-        let line = |job: &JobLine| {
+        let line = |job: &JobSummary| {
             let (mut line, metrics) = (job_json(views, job.id, job), views.held_out(job));
             goals.extend(metrics.keys().map(|name| with_goal(name)));
             line["metrics"] = json!(metrics);

@@ -8,8 +8,7 @@ use fleetune_proto::health::{FleetHealth, MemberHealth, ProblemKind};
 use fleetune_proto::members::{MemberRole, MemberView};
 use fleetune_shared::booking::BookingPhase;
 use fleetune_shared::demand::GpuKind;
-use fleetune_shared::open_view::{AgentDetails, JobLine};
-use fleetune_shared::view::{AgentView, JobFilter, JobPhase};
+use fleetune_shared::view::{AgentView, JobFilter, JobPhase, JobSummary};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::encoding::text::encode_registry;
@@ -101,8 +100,8 @@ fn collect(views: &Views<'_>) -> Gauges {
     gauges
 }
 
-fn agent_metrics(gauges: &mut Gauges, agents: &[AgentDetails]) {
-    let labels = |agent: &AgentDetails| {
+fn agent_metrics(gauges: &mut Gauges, agents: &[AgentView]) {
+    let labels = |agent: &AgentView| {
         vec![("agent", agent.name.to_string()), ("gpu", agent.offer.gpu.name.clone())]
     };
     let each = |value: fn(&AgentView) -> Option<f64>| {
@@ -110,13 +109,13 @@ fn agent_metrics(gauges: &mut Gauges, agents: &[AgentDetails]) {
     };
     let up = |agent: &AgentView| Some(f64::from(u8::from(agent.connected)));
     gauges.add("agent_up", "Whether the agent is connected.", each(up));
-    let whether = |is: fn(&AgentDetails) -> bool| {
+    let whether = |is: fn(&AgentView) -> bool| {
         agents.iter().map(move |agent| (labels(agent), f64::from(is(agent))))
     };
     let help = "Whether the agent takes jobs, as far as it has room.";
-    gauges.add("agent_takes_jobs", help, whether(AgentDetails::takes_jobs));
+    gauges.add("agent_takes_jobs", help, whether(AgentView::takes_jobs));
     let help = "Whether the agent is faulty, or away without being drained.";
-    gauges.add("agent_problem", help, whether(AgentDetails::has_problem));
+    gauges.add("agent_problem", help, whether(AgentView::has_problem));
     let total = |agent: &AgentView| Some(agent.offer.gpu.vram_bytes_total.0 as f64);
     gauges.add("gpu_memory_bytes", "Memory of the GPU.", each(total));
     let reserved = |agent: &AgentView| Some(agent.vram_bytes_reserved.0 as f64);
@@ -136,8 +135,8 @@ fn agent_metrics(gauges: &mut Gauges, agents: &[AgentDetails]) {
     gauges.add("gpu_power_watts", "Power draw of the GPU.", each(power));
 }
 
-fn job_metrics(gauges: &mut Gauges, jobs: &[JobLine]) {
-    let labels = |job: &JobLine| {
+fn job_metrics(gauges: &mut Gauges, jobs: &[JobSummary]) {
+    let labels = |job: &JobSummary| {
         let agent = job.agent.as_ref().map(ToString::to_string).unwrap_or_default();
         vec![
             // Prometheus has a label `job` of its own, and renames this one to `exported_job`.
@@ -148,19 +147,19 @@ fn job_metrics(gauges: &mut Gauges, jobs: &[JobLine]) {
             ("agent", agent),
         ]
     };
-    let each = |value: fn(&JobLine) -> Option<f64>| {
+    let each = |value: fn(&JobSummary) -> Option<f64>| {
         jobs.iter().filter_map(move |job| Some((labels(job), value(job)?)))
     };
     gauges.add("job_steps", "Completed steps.", each(|job| job.steps.map(|it| it as f64)));
-    let total = |job: &JobLine| job.steps_total.map(|it| it as f64);
+    let total = |job: &JobSummary| job.steps_total.map(|it| it as f64);
     gauges.add("job_steps_total", "Steps of the whole run.", each(total));
     gauges.add("job_loss", "Training loss of the last step.", each(|job| job.loss));
     gauges.add("job_eval_loss", "Last loss on validation rows.", each(|job| job.eval_loss));
-    let reward = |job: &JobLine| Some(job.rewards?.reward);
+    let reward = |job: &JobSummary| Some(job.rewards?.reward);
     gauges.add("job_reward", "Mean reward of the last step.", each(reward));
-    let held_out = |job: &JobLine| job.rewards?.eval_reward;
+    let held_out = |job: &JobSummary| job.rewards?.eval_reward;
     gauges.add("job_eval_reward", "Last mean reward on validation prompts.", each(held_out));
-    let speed = |job: &JobLine| job.tokens_per_second;
+    let speed = |job: &JobSummary| job.tokens_per_second;
     gauges.add("job_tokens_per_second", "Throughput of the last step.", each(speed));
 }
 

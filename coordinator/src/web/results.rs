@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 
 use axum::Json;
 use axum::extract::Query;
-use fleetune_shared::open_view::{JobLine, LinePage};
 use fleetune_shared::result_filter::{ResultFilter, ResultKind};
-use fleetune_shared::view::JobFilter;
+use fleetune_shared::view::{JobFilter, JobPage, JobSummary};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -52,7 +51,7 @@ impl ResultsQuery {
 }
 
 /// Returns the results on the page of a query, and the number of those on all pages.
-fn page(views: &Views<'_>, query: &ResultsQuery, wanted: &ResultFilter) -> (Vec<JobLine>, u64) {
+fn page(views: &Views<'_>, query: &ResultsQuery, wanted: &ResultFilter) -> (Vec<JobSummary>, u64) {
     let caller = views.caller;
     let is_own_only = !caller.is_admin() && !query.shared;
     let mut filter = JobFilter {
@@ -65,7 +64,7 @@ fn page(views: &Views<'_>, query: &ResultsQuery, wanted: &ResultFilter) -> (Vec<
     let limit = query.limit.unwrap_or(FOUND_MAX).min(FOUND_MAX) as usize;
     let (mut shown, mut found) = (Vec::new(), 0);
     loop {
-        let LinePage { jobs, total, next } = views.page(&filter);
+        let JobPage { jobs, total, next } = views.page(&filter);
         // The line of a job that the visitor may not read has no result, and so never passes.
         for job in jobs.into_iter().filter(|job| wanted.passes(job)) {
             if found >= query.offset && shown.len() < limit {
@@ -88,14 +87,14 @@ pub(super) async fn results(visit: Visit, Query(query): Query<ResultsQuery>) -> 
     let read = move |views: &Views<'_>| -> Result<Value, Error> {
         let now_ms = views.coordinator.clock.now_ms();
         let (jobs, total) = page(views, &query, &query.wanted(now_ms)?);
-        let names = |job: &JobLine| match &job.model_name {
+        let names = |job: &JobSummary| match &job.model_name {
             Some(model) => json!({"model": model, "data": job.data_names}),
             None => Value::Null,
         };
         let names = BTreeMap::from_iter(jobs.iter().map(|job| (job.id.to_string(), names(job))));
         let parents = jobs.iter().flat_map(|job| &job.lineage).flat_map(|it| &it.parents);
         let readable = Vec::from_iter(parents.filter(|parent| views.can_read(**parent)));
-        let line = |job: &JobLine| {
+        let line = |job: &JobSummary| {
             let mut line = json!(job);
             line["result_kind"] = ResultKind::of(job).map(ResultKind::as_str).into();
             line

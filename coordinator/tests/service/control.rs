@@ -37,7 +37,7 @@ async fn run(rig: &Rig, agent: &mut FakeAgent, texts: &[(&str, &str)]) -> JobId 
 async fn ended(client: &Client, id: JobId) -> JobView {
     let mut watch = client.watch_jobs(&[id]);
     while watch.next().await.unwrap().is_some() {}
-    client.job(id).await.unwrap().into_released()
+    client.job(id).await.unwrap()
 }
 
 #[tokio::test]

@@ -1,16 +1,12 @@
 //! Lists, names and the overview: their replies and their sizes.
 
 use axum::extract::Request;
-use fleetune_proto::convert::json::to_json;
-use fleetune_proto::v1::fleet_views_client::FleetViewsClient;
-use fleetune_proto::{Client, v1};
-use fleetune_shared::open_view::{Open, TrialCounts};
-use fleetune_shared::view_query::{
-    Candidates, GroupFilter, GroupKind, Importances, LastQuery, NameQuery,
-};
+use fleetune_proto::Client;
+use fleetune_shared::sweep_view::TrialCounts;
+use fleetune_shared::view_query::{Candidates, GroupFilter, GroupKind, Importances, NameQuery};
 use fleetune_shared::{JobId, JobSpec, PipelineSpec, RequestId, StageSpec, StageWork, SweepChange};
 use http_body_util::BodyExt;
-use serde_json::Value;
+use serde_json::{Value, json};
 use tower::ServiceExt;
 
 use crate::rig::{Rig, spec, submit, sweep};
@@ -35,15 +31,14 @@ async fn get(client: &Client, path: &str) -> Value {
 
 /// Returns the bytes of the replies behind `top`, `last`, a name and the first page of a list.
 async fn reply_bytes(client: &Client) -> [usize; 4] {
-    let mut views = FleetViewsClient::new(client.transport());
     let first = GroupFilter { limit: Some(2), ..GroupFilter::default() };
     [
-        views.overview(v1::Json::default()).await,
-        views.last_job(to_json(&LastQuery { among: Candidates::All })).await,
-        views.find_name(to_json(&named("last"))).await,
-        views.list_sweeps(to_json(&first)).await,
+        json!(client.overview().await.unwrap()),
+        json!(client.last_job(Candidates::All).await.unwrap()),
+        json!(client.find_name(&named("last")).await.unwrap()),
+        json!(client.sweep_page(&first).await.unwrap()),
     ]
-    .map(|reply| reply.unwrap().into_inner().text.len())
+    .map(|reply| reply.to_string().len())
 }
 
 #[tokio::test]
@@ -62,9 +57,8 @@ async fn replies_do_not_grow_with_stored_sweeps_and_lists_have_all_of_them() {
     assert!(sizes[0].iter().zip(&sizes[1]).all(|(few, many)| *many <= few + 8), "{sizes:?}");
 
     // Whole sweeps take two pages.
-    let all = client.views().whole_sweeps(&GroupFilter::default()).await.unwrap();
+    let all = client.whole_sweeps(&GroupFilter::default()).await.unwrap();
     assert_eq!((all.groups.len(), all.total), (25, 25));
-    assert_eq!(all.map(Open::into_released).groups, client.sweeps().await.unwrap());
 
     let released = get(&client, "/api/sweeps").await;
     assert_eq!(released["sweeps"][24]["trials"][0]["job"], 1);
@@ -87,7 +81,7 @@ async fn names_lists_and_the_overview_follow_the_work() {
         Box::pin(ended_sweep(&client, &job, name)).await;
     }
     let find = async |query: NameQuery| {
-        let found = Box::pin(client.views().find_name(&query)).await.unwrap();
+        let found = Box::pin(client.find_name(&query)).await.unwrap();
         found.map(|it| (it.name, it.newer))
     };
     let last_of = |user: &str| NameQuery { user: Some(user.into()), ..named("last") };
@@ -95,9 +89,9 @@ async fn names_lists_and_the_overview_follow_the_work() {
     assert_eq!(find(named("b")).await, None);
     assert_eq!(find(last_of("ann")).await, Some(("a-x".into(), None)));
     assert_eq!(find(last_of("bob")).await, None);
-    let last = client.views().last_job(Candidates::Models).await.unwrap();
+    let last = client.last_job(Candidates::Models).await.unwrap();
     assert_eq!(last.map(|job| job.id), Some(JobId(3)));
-    assert_eq!(client.views().last_job(Candidates::Generations).await.unwrap(), None);
+    assert_eq!(client.last_job(Candidates::Generations).await.unwrap(), None);
 
     let grid = sweep(&job, "test_split_size: 0.1\nsweep: {parameters: {r: [2, 4, 8]}}");
     let name = client.start_sweep(&RequestId("grid".into()), grid).await.unwrap();
@@ -105,24 +99,24 @@ async fn names_lists_and_the_overview_follow_the_work() {
     let stages = vec![StageSpec { name: "stage".into(), needs: Vec::new(), work }];
     let pipeline = PipelineSpec { name: "steps".into(), user: String::new(), stages };
     client.start_pipeline(&RequestId("steps".into()), pipeline).await.unwrap();
-    let overview = Box::pin(client.views().overview()).await.unwrap();
+    let overview = Box::pin(client.overview()).await.unwrap();
     assert_eq!(Vec::from_iter(overview.sweeps.iter().map(|it| &*it.name)), ["sweep", "a-x"]);
     assert_eq!(Vec::from_iter(overview.pipelines.iter().map(|it| &*it.name)), ["steps"]);
     let filter = GroupFilter { limit: Some(2), ..GroupFilter::default() };
-    let page = client.views().sweeps(&filter).await.unwrap();
+    let page = client.sweep_page(&filter).await.unwrap();
     let rest = GroupFilter { after: page.next, ..GroupFilter::default() };
-    let rest = client.views().sweeps(&rest).await.unwrap().map(|it| it.into_released().name);
+    let rest = client.sweep_page(&rest).await.unwrap().map(|it| it.name);
     assert_eq!(rest.groups, ["a-2", "a"]);
     assert_eq!((rest.total, rest.next), (4, None));
-    let stated = client.views().sweep(&name, Importances::Omitted).await.unwrap();
+    let stated = client.sweep_with(&name, Importances::Omitted).await.unwrap();
     let waiting = TrialCounts { waiting: 3, ..TrialCounts::default() };
-    assert_eq!(stated.extras.trial_counts, Some(waiting));
-    assert_eq!(stated.extras.can_retry, Some(false));
+    assert_eq!(stated.trial_counts, Some(waiting));
+    assert_eq!(stated.can_retry, Some(false));
 
     assert_eq!(get(&client, "/api/fleet").await["pipelines"][0]["name"], "steps");
     client.change_sweep(&name, SweepChange::Cancel).await.unwrap();
     client.cancel_pipeline("steps").await.unwrap();
-    let overview = Box::pin(client.views().overview()).await.unwrap();
+    let overview = Box::pin(client.overview()).await.unwrap();
     assert_eq!((overview.sweeps.len(), overview.pipelines.len()), (1, 0));
     assert_eq!(get(&client, "/api/fleet").await["pipelines_total"], 0);
     let listed = get(&client, "/api/pipelines?limit=1").await;

@@ -60,7 +60,7 @@ async fn assert_stopped(rig: &Rig) {
     });
     let pipeline = pipeline.await;
     assert_eq!(pipeline.phase, PipelinePhase::Cancelled);
-    let status = client.views().pipeline("p").await.unwrap().status();
+    let status = client.pipeline("p").await.unwrap().status();
     assert_eq!((status.word.as_str(), status.stopping), ("cancelled", false));
     let sweep = client.sweep(pipeline.stages[1].sweep.as_ref().unwrap()).await.unwrap();
     assert_eq!((sweep.phase, sweep.trials.len()), (SweepPhase::Cancelled, 1));
@@ -98,9 +98,9 @@ async fn a_fleet_that_is_restored_from_a_backup_completes_the_stop_of_a_pipeline
     let (rig, backup) = (Rig::start().await, TempDir::new().unwrap());
     let agent = stop_two_branches(&rig).await;
     let client = rig.client();
-    let pipeline = client.views().pipeline("p").await.unwrap();
+    let pipeline = client.pipeline("p").await.unwrap();
     let search = pipeline.stages[1].sweep.as_ref().unwrap();
-    let search = client.views().sweep(search, Importances::Omitted).await.unwrap();
+    let search = client.sweep_with(search, Importances::Omitted).await.unwrap();
     assert_eq!([pipeline.status().word, search.status().word], ["stopping"; 2]);
     take(&rig, backup.path()).await;
     let (_, settings) = rig.stop().await;

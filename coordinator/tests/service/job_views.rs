@@ -1,12 +1,9 @@
-//! Extras of a job on every way to a client, and the released routes beside them.
+//! The view of a job on every way to a client.
 
 use axum::extract::Request;
+use fleetune_proto::Client;
 use fleetune_proto::client::watch::JobEvent;
-use fleetune_proto::v1::fleet_client::FleetClient;
-use fleetune_proto::{Client, v1};
-use fleetune_shared::compat_view::ReleasedView;
 use fleetune_shared::job_kind::JobKind;
-use fleetune_shared::open_view::{JobDetails, JobLine};
 use fleetune_shared::view::{JobFilter, JobPhase, JobSummary, JobView};
 use fleetune_shared::{InputRole, JobId, Recipe, Work};
 use http_body_util::BodyExt;
@@ -15,7 +12,7 @@ use tower::ServiceExt;
 
 use crate::rig::{Rig, spec, submit};
 
-/// Submits a loop, whose kind no released summary tells. It waits, since there is no agent.
+/// Submits a loop, whose `kind` is `train`. It waits, since there is no agent.
 async fn waiting_loop(rig: &Rig) -> JobId {
     let mut job = spec(&rig.client(), rig.folder.path(), "script").await;
     let recipe = Recipe::read("task: loop\nmodel_name_or_path: base\nr: 2\nmax_length: 64");
@@ -25,7 +22,7 @@ async fn waiting_loop(rig: &Rig) -> JobId {
 }
 
 /// Returns a waiting job from each request for details, and from each for lines.
-async fn every_view(client: &Client, id: JobId) -> (Vec<JobDetails>, Vec<JobLine>) {
+async fn every_view(client: &Client, id: JobId) -> (Vec<JobView>, Vec<JobSummary>) {
     let mut details = client.readable_jobs(&[id]).await.unwrap();
     details.push(client.job(id).await.unwrap());
     let mut watch = client.watch(id, false);
@@ -37,7 +34,7 @@ async fn every_view(client: &Client, id: JobId) -> (Vec<JobDetails>, Vec<JobLine
     let mut lines = client.jobs(JobFilter::default()).await.unwrap().jobs;
     lines.extend(client.queue(9).await.unwrap().jobs);
     lines.extend(client.watch_jobs(&[id]).next().await.unwrap().unwrap());
-    lines.extend(Box::pin(client.views().overview()).await.unwrap().jobs);
+    lines.extend(Box::pin(client.overview()).await.unwrap().jobs);
     (details, lines)
 }
 
@@ -47,8 +44,8 @@ async fn the_stated_kind_reaches_the_client_and_the_page() {
     let client = rig.client();
     let id = waiting_loop(&rig).await;
     let (details, lines) = Box::pin(every_view(&client, id)).await;
-    assert_eq!(Vec::from_iter(details.iter().map(JobDetails::kind)), [JobKind::Loop; 3]);
-    assert_eq!(Vec::from_iter(lines.iter().map(JobLine::kind)), [JobKind::Loop; 4]);
+    assert_eq!(Vec::from_iter(details.iter().map(JobView::kind)), [JobKind::Loop; 3]);
+    assert_eq!(Vec::from_iter(lines.iter().map(JobSummary::kind)), [JobKind::Loop; 4]);
     for (path, pointer) in
         [("/api/jobs/1", "/job"), ("/api/jobs", "/jobs/0"), ("/api/fleet", "/queued/0")]
     {
@@ -59,25 +56,18 @@ async fn the_stated_kind_reaches_the_client_and_the_page() {
         let job = page.pointer(pointer).unwrap();
         assert_eq!([&job["kind"], &job["job_kind"]], ["train", "loop"], "{path}");
     }
-    let cancelled = client.cancel(id).await.unwrap().with_derived_extras();
+    let cancelled = client.cancel(id).await.unwrap();
     assert_eq!((cancelled.phase, cancelled.kind()), (JobPhase::Cancelled, JobKind::Loop));
     rig.stop().await;
 }
 
 #[tokio::test]
-async fn released_routes_and_functions_give_the_same_job() {
+async fn the_reply_to_a_change_is_the_whole_view() {
     let rig = Rig::start().await;
     let client = rig.client();
     let id = waiting_loop(&rig).await;
-    client.cancel(id).await.unwrap();
-    let mut fleet = FleetClient::new(client.transport());
-    let job = fleet.get_job(v1::JobRequest { job: id.0 }).await.unwrap().into_inner();
-    let job = JobView::try_from(job).unwrap();
-    assert_eq!(job.derived_kind(), JobKind::Loop);
-    assert_eq!(*client.job(id).await.unwrap(), job);
-    let mut page = fleet.list_jobs(v1::ListJobsRequest::default()).await.unwrap().into_inner();
-    let line = JobSummary::try_from(page.jobs.remove(0)).unwrap();
-    let lines = client.jobs(JobFilter::default()).await.unwrap().jobs;
-    assert_eq!(Vec::from_iter(lines.into_iter().map(JobLine::into_released)), [line]);
+    let cancelled = client.cancel(id).await.unwrap();
+    assert_eq!(cancelled.status(), "cancelled");
+    assert_eq!(client.job(id).await.unwrap(), cancelled);
     rig.stop().await;
 }

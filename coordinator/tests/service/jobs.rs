@@ -39,7 +39,7 @@ async fn a_job_is_submitted_placed_trained_and_published() {
     assert!(agent.report(id.0, 1, finished(result.clone())).await.accepted);
     // An agent that misses the acknowledgement reports again.
     assert!(agent.report(id.0, 1, finished(result.clone())).await.accepted);
-    let job = client.job(id).await.unwrap().into_released();
+    let job = client.job(id).await.unwrap();
     assert_eq!((job.phase, job.artifact), (JobPhase::Succeeded, Some(result)));
     assert_eq!(job.lineage.unwrap().job, id);
 
@@ -320,7 +320,7 @@ async fn offer_times_use_the_coordinators_clock() {
     let heartbeat = v1::Heartbeat { offer, telemetry: None, now_ms: agent_ms };
     agent.say(v1::agent_message::Message::Heartbeat(heartbeat)).await;
     let available_at_ms = loop {
-        let fleet = Box::pin(client.views().overview()).await.unwrap();
+        let fleet = Box::pin(client.overview()).await.unwrap();
         if let Some(available_at_ms) = fleet.agents[0].offer.availability.available_at_ms() {
             break available_at_ms;
         }

@@ -5,8 +5,7 @@ use fleetune_proto::convert::json::to_json;
 use fleetune_proto::protocol::{GREETING_PATH, PROTOCOL_HEADER};
 use fleetune_proto::v1::agent_sites_client::AgentSitesClient;
 use fleetune_proto::v1::blobs_client::BlobsClient;
-use fleetune_proto::v1::fleet_client::FleetClient;
-use fleetune_proto::{Client, ErrorCode, v1};
+use fleetune_proto::{Client, ErrorCode, routes, v1};
 use fleetune_shared::protocol::PROTOCOL;
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{Artifact, ArtifactFile, ArtifactKind, BlobHash, ByteSize, JobId};
@@ -55,8 +54,8 @@ async fn unnumbered_artifact(rig: &Rig, kind: ArtifactKind, step: u64) -> Artifa
 async fn a_client_of_another_number_changes_nothing() {
     let rig = Rig::start().await;
     let (client, job) = (rig.client(), queued_job(&rig, "job").await);
-    for (request, upgrade) in of_other_numbers(v1::JobRequest { job: job.0 }) {
-        let refusal = FleetClient::new(client.channel()).cancel(request).await.unwrap_err();
+    for (request, upgrade) in of_other_numbers(job) {
+        let refusal = routes::CANCEL_JOB.send(client.channel(), request).await.unwrap_err();
         assert_refused(&refusal, &upgrade);
     }
     assert_eq!(client.job(job).await.unwrap().phase, JobPhase::Queued);
@@ -116,7 +115,7 @@ async fn an_old_agent_saves_and_finishes_its_job_and_gets_no_other() {
 
     old.hears_nothing().await;
     let why = client.explain(waiting).await.unwrap().summary;
-    let listed = client.views().agents().await.unwrap()[0].extras.needed_upgrade.clone().unwrap();
+    let listed = client.agents().await.unwrap()[0].needed_upgrade.clone().unwrap();
     assert!(why.contains(&upgrade) && listed.ends_with(&upgrade), "{why}\n{listed}");
     assert_eq!(FakeAgent::join(&rig, "desk", GIB).await.started().await.job, waiting.0);
     rig.stop().await;

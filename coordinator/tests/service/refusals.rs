@@ -3,13 +3,16 @@
 use std::time::Duration;
 
 use fleetune_coordinator::{Settings, serve};
-use fleetune_proto::ErrorCode;
 use fleetune_proto::client::Outcome;
+use fleetune_proto::routes::messages::{SubmitRequest, WatchRequest};
 use fleetune_proto::v1::report::Change;
-use fleetune_proto::v1::{self, agents_client::AgentsClient, fleet_client::FleetClient};
+use fleetune_proto::v1::{self, agents_client::AgentsClient};
+use fleetune_proto::{ErrorCode, routes};
 use fleetune_shared::view::{JobFilter, JobPhase};
-use fleetune_shared::{ArtifactKind, BlobHash, ByteSize, JobId, RequestId};
-use tonic::Code;
+use fleetune_shared::{
+    ArtifactKind, BlobHash, ByteSize, JobId, JobSpec, Recipe, RequestId, Submission, Work,
+};
+use tonic::{Code, Request};
 
 use crate::agent::{FakeAgent, checkpoint, finished, started};
 use crate::rig::{GIB, Rig, artifact, spec, submit};
@@ -51,33 +54,22 @@ async fn invalid_submission_error_names_the_field() {
         assert!(error.message.contains(part), "{error}");
     }
 
-    let mut raw = FleetClient::new(client.transport());
-    let mut wire: v1::JobSpec = good.clone().into();
-    wire.work = Some(v1::job_spec::Work::RecipeJson(
-        r#"{"model_name_or_path":"m","dataset_name":"d","learning_rate":0}"#.into(),
-    ));
-    let request =
-        |request_id: &str, specs| v1::SubmitRequest { request_id: request_id.into(), specs };
-    let status = raw.submit(request("bad", vec![wire.clone()])).await.unwrap_err();
-    assert_eq!(status.code(), Code::InvalidArgument);
-    assert!(status.message().contains("`learning_rate` is 0"), "{status}");
-    wire.work = Some(v1::job_spec::Work::RecipeJson(
-        r#"{"model_name_or_path":"m","dataset_name":"d","r":65}"#.into(),
-    ));
-    let status = raw.submit(request("bad", vec![wire.clone()])).await.unwrap_err();
-    assert!(status.message().contains("hidden_size, 64"), "{status}");
-    wire.work = Some(v1::job_spec::Work::RecipeJson(
-        r#"{"model_name_or_path":"m","dataset_name":"d","chat_template_path":"/etc/shadow"}"#
-            .into(),
-    ));
-    let status = raw.submit(request("bad", vec![wire.clone()])).await.unwrap_err();
-    assert_eq!(status.code(), Code::InvalidArgument);
-    assert!(status.message().contains("`chat_template_path`"), "{status}");
-    let plan = v1::PlanRequest { spec: Some(wire) };
-    assert!(raw.plan(plan).await.unwrap_err().message().contains("`chat_template_path`"));
-    let status = raw.submit(request("", vec![good.clone().into()])).await.unwrap_err();
-    assert!(status.message().contains("request id"), "{status}");
-    let status = raw.submit(request("bad", vec![good.into(); 1001])).await.unwrap_err();
+    let with_key = |key: &str| {
+        let recipe = Recipe::read(&format!("model_name_or_path: m\ndataset_name: d\n{key}"));
+        JobSpec { work: Work::Train { recipe: Box::new(recipe.unwrap()) }, ..good.clone() }
+    };
+    let error = submit(&client, "bad", with_key("r: 65")).await.unwrap_err();
+    assert!(error.message.contains("hidden_size, 64"), "{error}");
+    let with_path = with_key("chat_template_path: /etc/shadow");
+    assert!(client.plan(&with_path).await.unwrap_err().message.contains("`chat_template_path`"));
+    let error = submit(&client, "bad", with_path).await.unwrap_err();
+    assert_eq!(error.code, ErrorCode::Invalid);
+    assert!(error.message.contains("`chat_template_path`"), "{error}");
+    let error = submit(&client, "", good.clone()).await.unwrap_err();
+    assert!(error.message.contains("request id"), "{error}");
+    let work = Submission::Jobs(vec![good; 1001]).into();
+    let request = Request::new(SubmitRequest { request_id: RequestId("bad".into()), work });
+    let status = routes::SUBMIT_WORK.send(client.transport(), request).await.unwrap_err();
     assert_eq!(status.code(), Code::ResourceExhausted, "{status}");
     assert_eq!(client.jobs(JobFilter::default()).await.unwrap().total, 0);
     rig.stop().await;
@@ -206,9 +198,8 @@ async fn a_shutdown_ends_the_streams_of_watchers() {
     let client = rig.client();
     let id = submit(&client, "one", spec(&client, rig.folder.path(), "first").await).await.unwrap();
     let _agent = FakeAgent::join(&rig, "bench-1", GIB).await;
-    let request = v1::WatchRequest { job: id.0, logs: true };
-    let mut raw = FleetClient::new(client.transport());
-    let mut watch = raw.watch(request).await.unwrap().into_inner();
+    let request = Request::new(WatchRequest { job: id, logs: true });
+    let mut watch = routes::WATCH_JOB.open(client.transport(), request).await.unwrap();
     watch.message().await.unwrap();
     let ended = async move {
         loop {

@@ -34,7 +34,7 @@ async fn the_leader_logs_the_machine_the_hours_and_the_bus() {
     let _agent = FakeAgent::greet_in(Some(1), &client, hello).await.unwrap();
 
     let link = until("the bus", async || {
-        let link = client.views().agents().await.unwrap()[0].extras.host_link;
+        let link = client.agents().await.unwrap()[0].host_link;
         link.bus_bytes_per_second.zip(link.lockable_bytes)
     });
     assert_eq!(link.await, (3_200_000_000, GIB));

@@ -63,7 +63,7 @@ async fn a_tagged_result_outlasts_removals_and_the_retention_time() {
     assert_eq!(client.job(paper).await.unwrap().artifact, Some(result));
 
     let rig = rig.restart().await;
-    let shown = rig.client().job(paper).await.unwrap().extras.retention.unwrap();
+    let shown = rig.client().job(paper).await.unwrap().retention.unwrap();
     assert_eq!(shown.kept_by.as_deref(), Some("the tag `paper`"), "after a start without the tag");
     rig.client().remove_jobs(&only(paper), false).await.unwrap();
     rig.stop().await;

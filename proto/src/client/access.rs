@@ -7,15 +7,10 @@ use tonic::Request;
 
 use super::{Client, ClientError, ErrorCode};
 use crate::allocation::set_allocation;
+pub use crate::routes::messages::Identities;
+use crate::routes::messages::{JoinTokenRequest, NewUser, Revocation};
 use crate::tls::{AgentKey, Credentials, Proof, Token, hash_secret};
-use crate::v1::{self, revoke_request::Who};
-
-/// Users and admitted agents of a fleet.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Identities {
-    pub users: Vec<(UserName, Role)>,
-    pub agents: Vec<AgentName>,
-}
+use crate::{routes, v1};
 
 /// Certificate of an agent, with its private key.
 #[derive(Clone)]
@@ -149,10 +144,7 @@ impl Client {
     /// # Errors
     /// Any [`ClientError`].
     pub async fn who_am_i(&self) -> Result<(String, Role), ClientError> {
-        let send = || async { self.access().who_am_i(v1::WhoAmIRequest {}).await };
-        let reply = self.call_with_retry(send).await?;
-        let role = Role::try_from(reply.role())?;
-        Ok((reply.name, role))
+        self.ask(routes::WHO_AM_I, &()).await
     }
 
     /// Creates a token with which `uses` agents can join, within 15 minutes unless `valid` is given.
@@ -166,9 +158,8 @@ impl Client {
         valid: Option<Duration>,
     ) -> Result<(Token, Duration), ClientError> {
         let valid_ms = valid.map_or(0, |valid| valid.as_millis() as u64);
-        let message = v1::CreateJoinTokenRequest { valid_ms, uses };
-        let call = || async { self.access().create_join_token(message).await };
-        let reply = self.call_with_retry(call).await?;
+        let reply =
+            self.ask(routes::CREATE_JOIN_TOKEN, &JoinTokenRequest { valid_ms, uses }).await?;
         Ok((reply.token.parse().map_err(invalid)?, Duration::from_millis(reply.valid_ms)))
     }
 
@@ -177,9 +168,7 @@ impl Client {
     /// # Errors
     /// Any [`ClientError`].
     pub async fn create_user(&self, name: &UserName, role: Role) -> Result<Token, ClientError> {
-        let message = v1::User { name: name.to_string(), role: v1::Role::from(role).into() };
-        let send = || async { self.access().create_user(message.clone()).await };
-        let reply = self.call_with_retry(send).await?;
+        let reply = self.ask(routes::CREATE_USER, &NewUser { name: name.clone(), role }).await?;
         reply.token.parse().map_err(invalid)
     }
 
@@ -188,17 +177,7 @@ impl Client {
     /// # Errors
     /// Any [`ClientError`].
     pub async fn identities(&self) -> Result<Identities, ClientError> {
-        let call = || async { self.access().list_identities(v1::ListIdentitiesRequest {}).await };
-        let reply = self.call_with_retry(call).await?;
-        let user = |user: v1::User| {
-            let role = Role::try_from(user.role())?;
-            Ok::<_, ClientError>((UserName::try_from(user.name).map_err(invalid)?, role))
-        };
-        let agent = |name: String| AgentName::try_from(name).map_err(invalid);
-        Ok(Identities {
-            users: reply.users.into_iter().map(user).collect::<Result<_, _>>()?,
-            agents: reply.agents.into_iter().map(agent).collect::<Result<_, _>>()?,
-        })
+        self.ask(routes::LIST_IDENTITIES, &()).await
     }
 
     /// Revokes the access of a user at once.
@@ -206,7 +185,7 @@ impl Client {
     /// # Errors
     /// Any [`ClientError`].
     pub async fn revoke_user(&self, name: &UserName) -> Result<(), ClientError> {
-        self.revoke(Who::User(name.to_string())).await
+        self.ask(routes::REVOKE, &Revocation::User(name.clone())).await
     }
 
     /// Revokes the access of an agent at once. Its jobs return to the queue.
@@ -214,13 +193,7 @@ impl Client {
     /// # Errors
     /// Any [`ClientError`].
     pub async fn revoke_agent(&self, name: &AgentName) -> Result<(), ClientError> {
-        self.revoke(Who::Agent(name.to_string())).await
-    }
-
-    async fn revoke(&self, who: Who) -> Result<(), ClientError> {
-        let message = v1::RevokeRequest { who: Some(who) };
-        let send = || async { self.access().revoke(message.clone()).await };
-        self.call_with_retry(send).await.map(drop)
+        self.ask(routes::REVOKE, &Revocation::Agent(name.clone())).await
     }
 }
 

@@ -2,8 +2,8 @@
 
 use fleetune_shared::{AnnotatedSubmission, DryRun};
 
-use super::{Client, ClientError, REPLY_BYTES_MAX};
-use crate::v1::{self, admission_client::AdmissionClient};
+use super::{Client, ClientError};
+use crate::routes;
 
 impl Client {
     /// Runs all checks of a submission without submitting it. The inputs need not be uploaded
@@ -15,11 +15,7 @@ impl Client {
         &self,
         submission: impl Into<AnnotatedSubmission>,
     ) -> Result<DryRun, ClientError> {
-        let message = v1::SubmissionRequest::from(submission.into());
-        let send = || async {
-            let client = AdmissionClient::new(self.transport());
-            client.max_decoding_message_size(REPLY_BYTES_MAX).check(message.clone()).await
-        };
-        Ok(DryRun::try_from(self.call_with_retry(send).await?)?)
+        let submission: AnnotatedSubmission = submission.into();
+        self.ask(routes::CHECK_WORK, &submission).await
     }
 }

@@ -2,9 +2,8 @@
 
 use fleetune_shared::agent_history::{AgentHistoryQuery, MachineHistory};
 
-use super::{Client, ClientError, REPLY_BYTES_MAX};
-use crate::convert::json::{from_json, to_json};
-use crate::v1::agent_histories_client::AgentHistoriesClient;
+use super::{Client, ClientError};
+use crate::routes;
 
 /// Returns the history of one agent, or the sums of all.
 ///
@@ -14,9 +13,5 @@ pub async fn agent_histories(
     client: &Client,
     query: &AgentHistoryQuery,
 ) -> Result<Vec<MachineHistory>, ClientError> {
-    let message = to_json(query);
-    let service =
-        || AgentHistoriesClient::new(client.transport()).max_decoding_message_size(REPLY_BYTES_MAX);
-    let ask = || async { service().get(message.clone()).await };
-    Ok(from_json(&client.call_with_retry(ask).await?)?)
+    client.ask(routes::GET_AGENT_HISTORIES, query).await
 }

@@ -2,9 +2,8 @@
 
 use fleetune_shared::booking::{BookingId, BookingRequest, BookingView};
 
-use super::{Client, ClientError, REPLY_BYTES_MAX, Transport};
-use crate::convert::json::{from_json, to_json};
-use crate::v1::bookings_client::BookingsClient;
+use super::{Client, ClientError};
+use crate::routes;
 
 /// A client's requests about bookings.
 #[derive(Clone, Copy)]
@@ -16,8 +15,7 @@ impl Bookings<'_> {
     /// # Errors
     /// Any [`ClientError`], also if no GPU could ever meet the request.
     pub async fn book(self, request: &BookingRequest) -> Result<BookingView, ClientError> {
-        let ask = || async { self.service().book(to_json(request)).await };
-        Ok(from_json(&self.0.call_with_retry(ask).await?)?)
+        self.0.ask(routes::BOOK, request).await
     }
 
     /// Returns the open bookings, and then the ended ones if `with_ended`.
@@ -25,8 +23,7 @@ impl Bookings<'_> {
     /// # Errors
     /// Any [`ClientError`].
     pub async fn list(self, with_ended: bool) -> Result<Vec<BookingView>, ClientError> {
-        let ask = || async { self.service().list(to_json(&with_ended)).await };
-        Ok(from_json(&self.0.call_with_retry(ask).await?)?)
+        self.0.ask(routes::LIST_BOOKINGS, &with_ended).await
     }
 
     /// Returns a booking.
@@ -34,8 +31,7 @@ impl Bookings<'_> {
     /// # Errors
     /// Any [`ClientError`], also if it does not exist.
     pub async fn get(self, id: BookingId) -> Result<BookingView, ClientError> {
-        let ask = || async { self.service().get(to_json(&id)).await };
-        Ok(from_json(&self.0.call_with_retry(ask).await?)?)
+        self.0.ask(routes::GET_BOOKING, &id).await
     }
 
     /// Ends a booking. One that has ended does not change.
@@ -43,11 +39,6 @@ impl Bookings<'_> {
     /// # Errors
     /// Any [`ClientError`], also if it is another user's.
     pub async fn end(self, id: BookingId) -> Result<BookingView, ClientError> {
-        let ask = || async { self.service().end(to_json(&id)).await };
-        Ok(from_json(&self.0.call_with_retry(ask).await?)?)
-    }
-
-    fn service(self) -> BookingsClient<Transport> {
-        BookingsClient::new(self.0.transport()).max_decoding_message_size(REPLY_BYTES_MAX)
+        self.0.ask(routes::END_BOOKING, &id).await
     }
 }

@@ -3,15 +3,12 @@
 use serde::de::DeserializeOwned;
 
 use super::{Client, ClientError};
-use crate::convert::json::{from_json, to_json};
-use crate::v1::corrections_client::CorrectionsClient;
+use crate::routes;
 
 /// Returns the scheduler's `EstimateCalibration`, a type that this crate does not know.
 ///
 /// # Errors
 /// Any [`ClientError`].
 pub async fn corrections<T: DeserializeOwned>(client: &Client) -> Result<T, ClientError> {
-    let message = to_json(&());
-    let ask = || async { CorrectionsClient::new(client.transport()).get(message.clone()).await };
-    Ok(from_json(&client.call_with_retry(ask).await?)?)
+    client.ask_as(routes::GET_CORRECTIONS, &()).await
 }

@@ -2,9 +2,9 @@
 
 use fleetune_shared::{JobId, LoopView, SavedPath, ScriptEnd};
 
-use super::transport::Transport;
-use super::{Client, ClientError, REPLY_BYTES_MAX};
-use crate::v1::{self, loop_jobs_client::LoopJobsClient};
+use super::{Client, ClientError};
+use crate::routes;
+use crate::routes::messages::{ExpireCheckpointRequest, FinishLoopRequest, NameCheckpointRequest};
 
 impl Client {
     /// Returns a loop with its named checkpoints.
@@ -12,9 +12,7 @@ impl Client {
     /// # Errors
     /// Any [`ClientError`], also for a job that is no loop.
     pub async fn loop_job(&self, job: JobId) -> Result<LoopView, ClientError> {
-        let message = || v1::LoopJobRequest { job: job.0 };
-        let send = || async { self.loop_jobs().get(message()).await };
-        Ok(self.call_with_retry(send).await?.try_into()?)
+        self.ask(routes::GET_LOOP, &job).await
     }
 
     /// Stops a loop with its last weights as the result. Returns before the job has ended.
@@ -22,10 +20,7 @@ impl Client {
     /// # Errors
     /// As [`Self::loop_job`].
     pub async fn finish_loop(&self, job: JobId, end: ScriptEnd) -> Result<LoopView, ClientError> {
-        let script_failed = end == ScriptEnd::Failure;
-        let message = || v1::FinishLoopRequest { job: job.0, script_failed };
-        let send = || async { self.loop_jobs().finish(message()).await };
-        Ok(self.call_with_retry(send).await?.try_into()?)
+        self.ask(routes::FINISH_LOOP, &FinishLoopRequest { job, end }).await
     }
 
     /// Keeps the stored checkpoint of a loop under a name.
@@ -39,14 +34,9 @@ impl Client {
         ttl_seconds: Option<u64>,
         overwrite: bool,
     ) -> Result<LoopView, ClientError> {
-        let message = || v1::NameCheckpointRequest {
-            path: path.to_string(),
-            sequence,
-            ttl_seconds,
-            overwrite,
-        };
-        let send = || async { self.loop_jobs().name_checkpoint(message()).await };
-        Ok(self.call_with_retry(send).await?.try_into()?)
+        let message =
+            NameCheckpointRequest { path: path.clone(), sequence, ttl_seconds, overwrite };
+        self.ask(routes::NAME_CHECKPOINT, &message).await
     }
 
     /// Lets a named checkpoint expire `ttl_seconds` from now, or never.
@@ -58,9 +48,8 @@ impl Client {
         path: &SavedPath,
         ttl_seconds: Option<u64>,
     ) -> Result<LoopView, ClientError> {
-        let message = || v1::ExpireCheckpointRequest { path: path.to_string(), ttl_seconds };
-        let send = || async { self.loop_jobs().expire_checkpoint(message()).await };
-        Ok(self.call_with_retry(send).await?.try_into()?)
+        let message = ExpireCheckpointRequest { path: path.clone(), ttl_seconds };
+        self.ask(routes::EXPIRE_CHECKPOINT, &message).await
     }
 
     /// Deletes a named checkpoint, if it exists.
@@ -68,12 +57,6 @@ impl Client {
     /// # Errors
     /// As [`Self::loop_job`].
     pub async fn delete_checkpoint(&self, path: &SavedPath) -> Result<LoopView, ClientError> {
-        let message = || v1::DeleteCheckpointRequest { path: path.to_string() };
-        let send = || async { self.loop_jobs().delete_checkpoint(message()).await };
-        Ok(self.call_with_retry(send).await?.try_into()?)
-    }
-
-    fn loop_jobs(&self) -> LoopJobsClient<Transport> {
-        LoopJobsClient::new(self.transport()).max_decoding_message_size(REPLY_BYTES_MAX)
+        self.ask(routes::DELETE_CHECKPOINT, path).await
     }
 }

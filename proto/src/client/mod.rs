@@ -17,6 +17,7 @@ mod admission;
 pub mod agent_histories;
 pub mod agent_sites;
 mod annotations;
+mod ask;
 mod backup;
 mod blobs;
 mod blocking;
@@ -69,11 +70,11 @@ use tokio::sync::Notify;
 use tonic::Status;
 use tonic::transport::Channel;
 
+use crate::routes::route::REPLY_BYTES_MAX;
 use crate::tls::{Credentials, ServerKind};
 use crate::v1::access_client::AccessClient;
 use crate::v1::blobs_client::BlobsClient;
 use crate::v1::fleet_client::FleetClient;
-use crate::v1::job_views_client::JobViewsClient;
 use crate::waiting::{Notices, Waiting};
 use connection::Connector;
 use directory::Directory;
@@ -97,9 +98,6 @@ pub use remarks::Remarks;
 pub use transport::{REQUEST_ID_HEADER, SKIP_PREFLIGHT_HEADER, Transport};
 pub use unreachable::{is_other_account, why_unreachable};
 pub use watch::{LogLine, Logs};
-
-/// A page of thousands of jobs, or agents with long lists of what they keep.
-const REPLY_BYTES_MAX: usize = 64 << 20;
 
 /// Connection to the coordinators of a fleet.
 #[derive(Clone, Debug)]
@@ -313,10 +311,6 @@ impl Client {
 
     fn fleet(&self) -> FleetClient<Transport> {
         FleetClient::new(self.transport()).max_decoding_message_size(REPLY_BYTES_MAX)
-    }
-
-    fn job_views(&self) -> JobViewsClient<Transport> {
-        JobViewsClient::new(self.transport()).max_decoding_message_size(REPLY_BYTES_MAX)
     }
 
     fn blobs(&self) -> BlobsClient<Transport> {

@@ -5,11 +5,9 @@ use fleetune_shared::registry::{
     AliasRequest, ModelLine, ModelName, ModelRef, ModelView, RegisterReply, RegisterRequest,
     RemoveModelReply, RemoveModelRequest, VersionDetails, VersionQuery,
 };
-use serde::de::DeserializeOwned;
 
-use super::{Client, ClientError, REPLY_BYTES_MAX, Transport};
-use crate::convert::json::{from_json, to_json};
-use crate::v1::registry_client::RegistryClient;
+use super::{Client, ClientError, ErrorCode};
+use crate::routes;
 
 /// A client's requests about registered models.
 #[derive(Clone, Copy)]
@@ -21,8 +19,7 @@ impl Models<'_> {
     /// # Errors
     /// Any [`ClientError`], also if the name or the weights are another user's.
     pub async fn register(self, request: &RegisterRequest) -> Result<RegisterReply, ClientError> {
-        let ask = || async { self.service().register(to_json(request)).await };
-        Ok(from_json(&self.0.call_with_retry(ask).await?)?)
+        self.0.ask(routes::REGISTER_MODEL, request).await
     }
 
     /// Returns all models, by name.
@@ -30,8 +27,7 @@ impl Models<'_> {
     /// # Errors
     /// Any [`ClientError`].
     pub async fn list(self) -> Result<Vec<ModelLine>, ClientError> {
-        let ask = || async { self.service().list(to_json(&())).await };
-        Ok(from_json(&self.0.call_with_retry(ask).await?)?)
+        self.0.ask(routes::LIST_MODELS, &()).await
     }
 
     /// Returns a model with its versions.
@@ -39,8 +35,7 @@ impl Models<'_> {
     /// # Errors
     /// Any [`ClientError`], also if the model does not exist.
     pub async fn get(self, name: &ModelName) -> Result<ModelView, ClientError> {
-        let ask = || async { self.service().get(to_json(name)).await };
-        Ok(from_json(&self.0.call_with_retry(ask).await?)?)
+        self.0.ask(routes::GET_MODEL, name).await
     }
 
     /// Returns the version that a reference means now.
@@ -48,7 +43,9 @@ impl Models<'_> {
     /// # Errors
     /// Any [`ClientError`], also if the version does not exist.
     pub async fn version(self, reference: &ModelRef) -> Result<VersionDetails, ClientError> {
-        self.query(&VersionQuery::Reference(reference.clone())).await
+        let query = VersionQuery::Reference(reference.clone());
+        let found = self.0.ask(routes::GET_VERSION, &query).await?;
+        found.ok_or_else(|| ClientError::new(ErrorCode::Internal, "the reply has no version"))
     }
 
     /// Returns a version whose adapter or whole model has all these files.
@@ -59,7 +56,7 @@ impl Models<'_> {
         self,
         files: Vec<BlobHash>,
     ) -> Result<Option<VersionDetails>, ClientError> {
-        self.query(&VersionQuery::WithFiles(files)).await
+        self.0.ask(routes::GET_VERSION, &VersionQuery::WithFiles(files)).await
     }
 
     /// Moves or removes an alias, and returns its model.
@@ -67,8 +64,7 @@ impl Models<'_> {
     /// # Errors
     /// Any [`ClientError`], also if the model is another user's.
     pub async fn set_alias(self, request: &AliasRequest) -> Result<ModelView, ClientError> {
-        let ask = || async { self.service().set_alias(to_json(request)).await };
-        Ok(from_json(&self.0.call_with_retry(ask).await?)?)
+        self.0.ask(routes::SET_ALIAS, request).await
     }
 
     /// Removes versions.
@@ -79,16 +75,6 @@ impl Models<'_> {
         self,
         request: &RemoveModelRequest,
     ) -> Result<RemoveModelReply, ClientError> {
-        let ask = || async { self.service().remove(to_json(request)).await };
-        Ok(from_json(&self.0.call_with_retry(ask).await?)?)
-    }
-
-    async fn query<T: DeserializeOwned>(self, query: &VersionQuery) -> Result<T, ClientError> {
-        let ask = || async { self.service().get_version(to_json(query)).await };
-        Ok(from_json(&self.0.call_with_retry(ask).await?)?)
-    }
-
-    fn service(self) -> RegistryClient<Transport> {
-        RegistryClient::new(self.0.transport()).max_decoding_message_size(REPLY_BYTES_MAX)
+        self.0.ask(routes::REMOVE_MODEL, request).await
     }
 }

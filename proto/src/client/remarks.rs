@@ -1,13 +1,12 @@
-//! Details of replies that travel in their headers, because released messages have no field for them.
+//! Warnings of replies, which travel in their headers.
 
 use std::cell::RefCell;
 
 use tonic::Response;
 use tonic::metadata::{MetadataMap, MetadataValue};
 
-/// Headers with one text in UTF-8 for each value.
+/// Header with one text in UTF-8 for each value.
 const WARNING: &str = "fleetune-warning-bin";
-const IDLE_KEY: &str = "fleetune-idle-key-bin";
 
 /// Limits of the remarks in one header. Some clients take only 8 KiB of headers.
 const VALUES_MAX: usize = 8;
@@ -17,14 +16,12 @@ tokio::task_local! {
     static COLLECTED: RefCell<Remarks>;
 }
 
-/// Additions of a coordinator to a successful reply. Those of earlier releases have none.
+/// Additions of a coordinator to a successful reply.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Remarks {
     /// Sentences for the user about a submission or a removal.
     pub warnings: Vec<String>,
-    /// Parameters of a sweep whose values all give the same weights.
-    pub idle_keys: Vec<String>,
 }
 
 impl Remarks {
@@ -34,42 +31,31 @@ impl Remarks {
         COLLECTED.scope(RefCell::default(), collect).await
     }
 
-    /// Returns a reply with the first few remarks of each kind. Long ones are cut. A last warning
-    /// counts the missing ones, so that clients of every version show their number.
+    /// Returns a reply with the first few warnings. Long ones are cut. A last warning
+    /// counts the missing ones.
     pub fn reply<T>(mut self, message: T) -> Response<T> {
         let missing = self.warnings.len().saturating_sub(VALUES_MAX);
         self.warnings.truncate(VALUES_MAX);
-        self.idle_keys.truncate(VALUES_MAX);
         if missing > 0 {
             let noun = if missing == 1 { "warning" } else { "warnings" };
             self.warnings
                 .push(format!("{missing} more {noun} did not fit into the coordinator's reply"));
         }
         let mut response = Response::new(message);
-        for (header, texts) in [(WARNING, self.warnings), (IDLE_KEY, self.idle_keys)] {
-            for mut text in texts {
-                if let Some((end, _)) = text.char_indices().find(|it| it.0 >= VALUE_BYTES_MAX) {
-                    text.replace_range(end.., "…");
-                }
-                response
-                    .metadata_mut()
-                    .append_bin(header, MetadataValue::from_bytes(text.as_bytes()));
+        for mut text in self.warnings {
+            if let Some((end, _)) = text.char_indices().find(|it| it.0 >= VALUE_BYTES_MAX) {
+                text.replace_range(end.., "…");
             }
+            response.metadata_mut().append_bin(WARNING, MetadataValue::from_bytes(text.as_bytes()));
         }
         response
     }
 
     /// Passes the remarks of a reply to [`Self::collect`], if that has sent its request.
     pub(super) fn note(headers: &MetadataMap) {
-        let texts = |header: &'static str| {
-            let values = headers.get_all_bin(header).into_iter().flat_map(MetadataValue::to_bytes);
-            values.map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
-        };
-        let _ = COLLECTED.try_with(|remarks| {
-            let mut remarks = remarks.borrow_mut();
-            remarks.warnings.extend(texts(WARNING));
-            remarks.idle_keys.extend(texts(IDLE_KEY));
-        });
+        let values = headers.get_all_bin(WARNING).into_iter().flat_map(MetadataValue::to_bytes);
+        let texts = values.map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+        let _ = COLLECTED.try_with(|remarks| remarks.borrow_mut().warnings.extend(texts));
     }
 }
 
@@ -78,7 +64,7 @@ mod tests {
     use super::*;
 
     fn received(texts: &[String]) -> Remarks {
-        let sent = Remarks { warnings: texts.to_vec(), idle_keys: texts.to_vec() };
+        let sent = Remarks { warnings: texts.to_vec() };
         let reply = sent.reply(0);
         COLLECTED.sync_scope(RefCell::default(), || {
             Remarks::note(reply.metadata());
@@ -95,7 +81,6 @@ mod tests {
             let (last, first) = remarks.warnings.split_last().unwrap();
             assert_eq!(*last, format!("{missing} did not fit into the coordinator's reply"));
             assert_eq!(first, &texts[..8]);
-            assert_eq!(remarks.idle_keys, texts[..8]);
         }
     }
 }

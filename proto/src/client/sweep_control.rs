@@ -5,18 +5,14 @@ use fleetune_shared::{JobId, SweepSpec};
 
 use super::transport::RETRIED;
 use super::{Client, ClientError};
-use crate::convert::json::{from_json, to_json};
-use crate::v1::sweep_control_client::SweepControlClient;
-use crate::v1::sweep_specs_client::SweepSpecsClient;
+use crate::routes;
 
 /// Returns the stored recipe and inputs of a sweep that the caller may change.
 ///
 /// # Errors
 /// Any [`ClientError`].
 pub async fn sweep_spec(client: &Client, sweep: &str) -> Result<SweepSpec, ClientError> {
-    let request = to_json(&sweep);
-    let ask = || async { SweepSpecsClient::new(client.transport()).get(request.clone()).await };
-    Ok(from_json(&client.call_with_retry(ask).await?)?)
+    client.ask(routes::GET_SWEEP_SPEC, &sweep.to_owned()).await
 }
 
 /// Sets the priority or the concurrency of a sweep, or repeats its lost trials.
@@ -28,10 +24,9 @@ pub async fn adjust_sweep(
     sweep: &str,
     adjustment: SweepAdjustment,
 ) -> Result<AdjustmentReply, ClientError> {
-    let message = to_json(&AdjustmentRequest { sweep: sweep.to_owned(), adjustment });
-    let send =
-        || async { SweepControlClient::new(client.transport()).adjust(message.clone()).await };
-    Ok(from_json(&client.call_with_retry(send).await?)?)
+    client
+        .ask(routes::ADJUST_SWEEP, &AdjustmentRequest { sweep: sweep.to_owned(), adjustment })
+        .await
 }
 
 /// Awaits a submission whose jobs retry the `earlier` ones, in their order. The coordinator decides

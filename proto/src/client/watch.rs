@@ -1,42 +1,13 @@
 //! Streams that reconnect after a restart or a change of the leader, and do not repeat events.
 
-use fleetune_shared::open_view::JobDetails;
-use fleetune_shared::{Attempt, JobId, Samples, StepMetrics};
-use tonic::{Status, Streaming};
+use fleetune_shared::{Attempt, JobId, Samples};
+use tonic::{Request, Status};
 
 use super::retry::RetryPolicy;
 use super::{Client, ClientError, LinePosition};
-use crate::convert::extended::{Extended, opened};
-use crate::v1;
-
-/// Log line of a trainer.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LogLine {
-    /// Attempt that wrote the line.
-    pub attempt: Attempt,
-    /// Time in milliseconds since the Unix epoch.
-    pub at_ms: u64,
-    pub text: String,
-}
-
-impl From<v1::LogLine> for LogLine {
-    fn from(line: v1::LogLine) -> Self {
-        Self { attempt: Attempt(line.attempt), at_ms: line.at_ms, text: line.text }
-    }
-}
-
-/// Event of a job.
-#[derive(Clone, Debug, PartialEq)]
-pub enum JobEvent {
-    /// Current state of the job.
-    Job(Box<JobDetails>),
-    /// Metrics of a completed step. Each step is reported once and in order.
-    Metrics(StepMetrics),
-    /// New log line.
-    Log(LogLine),
-    /// Latest sample answers, sent with the log. A slow reader misses some generations.
-    Samples(Samples),
-}
+pub use crate::routes::messages::{JobEvent, LogLine};
+use crate::routes::messages::{LogsRequest, WatchRequest};
+use crate::routes::{self, Replies};
 
 /// Position up to which events were returned.
 #[derive(Debug, Default)]
@@ -73,15 +44,15 @@ impl ReportedLines {
 #[derive(Debug)]
 pub struct JobWatch {
     client: Client,
-    request: v1::WatchRequest,
-    stream: Option<Streaming<v1::ExtendedReply>>,
+    request: WatchRequest,
+    stream: Option<Replies<JobEvent>>,
     reported: ReportedState,
     ended: bool,
 }
 
 impl JobWatch {
     pub(super) fn new(client: Client, id: JobId, logs: bool) -> Self {
-        let request = v1::WatchRequest { job: id.0, logs };
+        let request = WatchRequest { job: id, logs };
         Self { client, request, stream: None, reported: ReportedState::default(), ended: false }
     }
 
@@ -93,9 +64,9 @@ impl JobWatch {
         let mut retry = RetryPolicy::new();
         loop {
             match self.message().await {
-                Ok(Some(message)) => {
+                Ok(Some(event)) => {
                     retry.reset();
-                    if let Some(event) = self.event(Extended::decode(&message)?)? {
+                    if self.is_new(&event) {
                         return Ok(Some(event));
                     }
                 }
@@ -122,11 +93,12 @@ impl JobWatch {
         self.reported.lines.expect_repetitions();
     }
 
-    async fn message(&mut self) -> Result<Option<v1::ExtendedReply>, Status> {
+    async fn message(&mut self) -> Result<Option<JobEvent>, Status> {
         let stream = match &mut self.stream {
             Some(stream) => stream,
             None => {
-                let stream = self.client.job_views().watch(self.request).await?.into_inner();
+                let request = Request::new(self.request);
+                let stream = routes::WATCH_JOB.open(self.client.transport(), request).await?;
                 self.client.note_answer();
                 self.stream.insert(stream)
             }
@@ -134,33 +106,24 @@ impl JobWatch {
         stream.message().await
     }
 
-    fn event(
-        &mut self,
-        message: Extended<v1::WatchEvent>,
-    ) -> Result<Option<JobEvent>, ClientError> {
-        Ok(match message.reply.event {
-            Some(v1::watch_event::Event::Job(job)) => {
-                let job: JobDetails = opened(vec![job], message.extras)?.remove(0);
+    /// Takes note of an event, and returns whether an earlier stream has not had it.
+    fn is_new(&mut self, event: &JobEvent) -> bool {
+        match event {
+            JobEvent::Job(job) => {
                 self.ended = job.phase.is_final();
-                Some(JobEvent::Job(Box::new(job)))
+                true
             }
-            Some(v1::watch_event::Event::Metrics(metrics)) => {
-                let metrics = StepMetrics::try_from(metrics)?;
-                let new = metrics.step > self.reported.step;
+            JobEvent::Metrics(metrics) => {
+                let is_new = metrics.step > self.reported.step;
                 self.reported.step = self.reported.step.max(metrics.step);
-                new.then_some(JobEvent::Metrics(metrics))
+                is_new
             }
-            Some(v1::watch_event::Event::Log(line)) => {
-                let line = LogLine::from(line);
-                self.reported.lines.advance(line.attempt, line.at_ms).then_some(JobEvent::Log(line))
-            }
-            Some(v1::watch_event::Event::Samples(samples)) => {
-                let samples = Samples::from(samples);
+            JobEvent::Log(line) => self.reported.lines.advance(line.attempt, line.at_ms),
+            JobEvent::Samples(samples) => {
                 let before = self.reported.samples.replace(samples.clone());
-                (before != self.reported.samples).then_some(JobEvent::Samples(samples))
+                before != self.reported.samples
             }
-            None => None,
-        })
+        }
     }
 }
 
@@ -168,14 +131,14 @@ impl JobWatch {
 #[derive(Debug)]
 pub struct Logs {
     client: Client,
-    request: v1::LogsRequest,
-    stream: Option<Streaming<v1::LogLine>>,
+    request: LogsRequest,
+    stream: Option<Replies<LogLine>>,
     reported: ReportedState,
 }
 
 impl Logs {
     pub(super) fn new(client: Client, id: JobId, follow: bool) -> Self {
-        let request = v1::LogsRequest { job: id.0, follow };
+        let request = LogsRequest { job: id, follow };
         Self { client, request, stream: None, reported: ReportedState::default() }
     }
 
@@ -187,9 +150,8 @@ impl Logs {
         let mut retry = RetryPolicy::new();
         loop {
             match self.message().await {
-                Ok(Some(message)) => {
+                Ok(Some(line)) => {
                     retry.reset();
-                    let line = LogLine::from(message);
                     if self.reported.lines.advance(line.attempt, line.at_ms) {
                         return Ok(Some(line));
                     }
@@ -204,11 +166,12 @@ impl Logs {
         }
     }
 
-    async fn message(&mut self) -> Result<Option<v1::LogLine>, Status> {
+    async fn message(&mut self) -> Result<Option<LogLine>, Status> {
         let stream = match &mut self.stream {
             Some(stream) => stream,
             None => {
-                let stream = self.client.fleet().logs(self.request).await?.into_inner();
+                let request = Request::new(self.request);
+                let stream = routes::READ_LOG.open(self.client.transport(), request).await?;
                 self.client.note_answer();
                 self.stream.insert(stream)
             }

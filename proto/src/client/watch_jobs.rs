@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 
 use fleetune_shared::JobId;
-use fleetune_shared::open_view::JobLine;
-use tonic::{Status, Streaming};
+use fleetune_shared::view::JobSummary;
+use tonic::{Request, Status};
 
 use super::retry::RetryPolicy;
 use super::{Client, ClientError};
-use crate::convert::extended::{Extended, opened};
-use crate::v1;
+use crate::routes::messages::JobsChanged;
+use crate::routes::{self, Replies};
 
 /// Changes of several jobs until all have ended.
 #[derive(Debug)]
@@ -18,7 +18,7 @@ pub struct LineWatch {
     /// Jobs that are not known to have ended. They are requested again if the stream breaks.
     left: BTreeSet<JobId>,
     removed: BTreeSet<JobId>,
-    stream: Option<Streaming<v1::ExtendedReply>>,
+    stream: Option<Replies<JobsChanged>>,
 }
 
 impl LineWatch {
@@ -37,17 +37,14 @@ impl LineWatch {
     ///
     /// # Errors
     /// Any [`ClientError`], such as a coordinator that cannot be reached in time.
-    pub async fn next(&mut self) -> Result<Option<Vec<JobLine>>, ClientError> {
+    pub async fn next(&mut self) -> Result<Option<Vec<JobSummary>>, ClientError> {
         let mut retry = RetryPolicy::new();
         while !self.left.is_empty() {
             let status = match self.message().await {
-                Ok(Some(reply)) => {
-                    let Extended { reply: v1::JobsChanged { jobs, removed }, extras } =
-                        Extended::decode(&reply)?;
-                    let jobs: Vec<JobLine> = opened(jobs, extras)?;
+                Ok(Some(JobsChanged { jobs, removed })) => {
                     let ended = jobs.iter().filter(|job| job.phase.is_final()).map(|job| job.id);
-                    self.removed.extend(removed.iter().copied().map(JobId));
-                    for id in ended.chain(removed.into_iter().map(JobId)) {
+                    self.removed.extend(removed.iter().copied());
+                    for id in ended.chain(removed) {
                         self.left.remove(&id);
                     }
                     return Ok(Some(jobs));
@@ -62,13 +59,12 @@ impl LineWatch {
         Ok(None)
     }
 
-    async fn message(&mut self) -> Result<Option<v1::ExtendedReply>, Status> {
+    async fn message(&mut self) -> Result<Option<JobsChanged>, Status> {
         let stream = match &mut self.stream {
             Some(stream) => stream,
             None => {
-                let jobs = self.left.iter().map(|job| job.0).collect();
-                let request = v1::WatchJobsRequest { jobs };
-                let stream = self.client.job_views().watch_jobs(request).await?.into_inner();
+                let request = Request::new(self.left.clone());
+                let stream = routes::WATCH_JOBS.open(self.client.transport(), request).await?;
                 self.client.note_answer();
                 self.stream.insert(stream)
             }

@@ -17,11 +17,15 @@ pub struct ConvertError {
 }
 
 impl ConvertError {
-    pub(super) fn new(why: impl Into<String>) -> Self {
+    pub(crate) fn new(why: impl Into<String>) -> Self {
         Self { field: String::new(), why: why.into(), forbidden: false }
     }
 
-    pub(super) fn forbidden(why: impl Into<String>) -> Self {
+    pub(crate) fn of(field: &str, why: impl Into<String>) -> Self {
+        Self { field: field.to_owned(), ..Self::new(why) }
+    }
+
+    pub(crate) fn forbidden(why: impl Into<String>) -> Self {
         Self { forbidden: true, ..Self::new(why) }
     }
 }
@@ -54,7 +58,7 @@ impl FieldError for ConvertError {
 }
 
 /// Adds the name of a field to errors.
-pub(super) trait Field<T> {
+pub(crate) trait Field<T> {
     fn field(self, name: &str) -> Result<T, ConvertError>;
 }
 
@@ -103,7 +107,7 @@ where
 }
 
 /// Checks a display text: 1 to 200 characters, without control characters.
-pub(super) fn text(field: &str, value: String) -> Result<String, ConvertError> {
+pub(crate) fn text(field: &str, value: String) -> Result<String, ConvertError> {
     if !(1..=200).contains(&value.chars().count()) {
         return Err(ConvertError::new("is empty or longer than 200 characters")).field(field);
     }

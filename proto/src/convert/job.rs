@@ -118,12 +118,12 @@ impl From<v1::MergeSpec> for MergeSpec {
     }
 }
 
-pub(super) fn model_to_json(model: &ModelSpec) -> String {
+fn model_to_json(model: &ModelSpec) -> String {
     serde_json::to_string(model).unwrap_or_default()
 }
 
 /// Reads a model configuration, and [checks](check_model) it.
-pub(super) fn model_from_json(json: &str) -> Result<ModelSpec, ConvertError> {
+fn model_from_json(json: &str) -> Result<ModelSpec, ConvertError> {
     let model: ModelSpec = serde_json::from_str(json)
         .map_err(|error| ConvertError::new(format!("is not a model configuration: {error}")))?;
     check_model(&model).map(|()| model)

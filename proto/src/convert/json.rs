@@ -1,4 +1,4 @@
-//! Values that travel as JSON, so that they can grow.
+//! Values that the routes of agents carry as JSON inside a message.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;

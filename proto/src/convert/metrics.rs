@@ -2,12 +2,32 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use fleetune_shared::{BestEvaluation, FailureKind, MeasuredBatch, StepMetrics, TrainSummary};
+use fleetune_shared::{
+    BestEvaluation, ByteSize, FailureKind, MeasuredBatch, Peak, PeakSource, StepMetrics,
+    TrainSummary,
+};
 
-use super::history::source_or_trainer;
-use super::{ConvertError, convert_struct, printable};
+use super::{ConvertError, checked, convert_struct, printable};
 
 super::convert_enum!(FailureKind, FailureKind, Input, OutOfMemory, Diverged, Machine, Hung);
+super::convert_enum!(PeakSource, PeakSource, Trainer, Driver);
+
+/// Converts the source of a peak. Old agents send none; their values are from the trainer.
+fn source_or_trainer(field: &str, number: i32) -> Result<PeakSource, ConvertError> {
+    match number {
+        0 => Ok(PeakSource::Trainer),
+        _ => checked(field, number),
+    }
+}
+
+/// Converts a peak from a report.
+///
+/// # Errors
+/// [`ConvertError`] if the source is unknown.
+pub fn peak(bytes: Option<u64>, source: i32) -> Result<Option<Peak>, ConvertError> {
+    let source = source_or_trainer("peak_source", source)?;
+    Ok(bytes.map(|bytes| Peak { bytes: ByteSize(bytes), source }))
+}
 
 /// Reads further metrics of a step. Released errors call the field `more`.
 fn printable_names(

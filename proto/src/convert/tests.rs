@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use fleetune_shared::job_kind::JobKind;
-use fleetune_shared::open_view::JobLine;
 use fleetune_shared::recipe::CheckpointingLevel;
 use fleetune_shared::view::{
     AgentHistory, AgentView, CalibrationView, Explanation, FailureView, GpuVerdict, HistoryView,
@@ -17,9 +16,11 @@ use fleetune_shared::{
     Throttle, TrainSummary, Work,
 };
 use prost::Message;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
 use super::ConvertError;
-use super::extended::{Extended, opened};
+use crate::routes::codec::{read_reply, write_reply};
 use crate::v1;
 
 /// Encodes and decodes a value as for a transfer.
@@ -30,6 +31,11 @@ where
 {
     let bytes = W::from(value).encode_to_vec();
     T::try_from(W::decode(&bytes[..]).unwrap()).unwrap()
+}
+
+/// Does the same as for the reply to a client.
+fn replied<T: Serialize + DeserializeOwned>(value: &T) -> T {
+    read_reply(&write_reply(value).unwrap()).unwrap()
 }
 
 fn hash(seed: u8) -> BlobHash {
@@ -96,14 +102,11 @@ fn spec() -> JobSpec {
 
 fn job() -> JobView {
     JobView {
-        id: JobId(7),
         name: "trial".into(),
-        kind: "train".into(),
         user: "ann".into(),
         priority: 2,
         sweep: Some("ranks".into()),
         sweep_keys: BTreeMap::from([("r".into(), "16".into())]),
-        phase: JobPhase::Running,
         attempt: Attempt(2),
         agent: Some("bench-3".parse().unwrap()),
         estimate: estimate(),
@@ -190,32 +193,31 @@ fn job() -> JobView {
         expected_start_ms: Some(9),
         recipe_json: "{}".into(),
         inputs: spec().inputs,
-        model: spec().model,
+        ..JobView::new(JobId(7), JobKind::Train, JobPhase::Running, spec().model)
     }
 }
 
 fn agent() -> AgentView {
+    let offer = Offer {
+        vram_bytes_foreign: ByteSize(5),
+        max_jobs_per_gpu: Some(2),
+        labels: ["night".to_owned()].into(),
+        blobs_cached: [hash(8)].into(),
+        share: Some("desk-3:7071".into()),
+        availability: Availability::Paused,
+        trains_online: true,
+        host_id: Some(7),
+        allowed_rewards: fleetune_shared::RewardPermissions {
+            commands: ["python3 'my score.py' *".parse().unwrap()].into(),
+            hosts: ["[::1]:9000".parse().unwrap()].into(),
+            python: true,
+        },
+        ..Offer::of(gpu())
+    };
     AgentView {
-        name: "bench-3".parse().unwrap(),
         version: "0.1.0".into(),
         connected: true,
         draining: false,
-        offer: Offer {
-            vram_bytes_foreign: ByteSize(5),
-            max_jobs_per_gpu: Some(2),
-            labels: ["night".to_owned()].into(),
-            blobs_cached: [hash(8)].into(),
-            share: Some("desk-3:7071".into()),
-            availability: Availability::Paused,
-            trains_online: true,
-            host_id: Some(7),
-            allowed_rewards: fleetune_shared::RewardPermissions {
-                commands: ["python3 'my score.py' *".parse().unwrap()].into(),
-                hosts: ["[::1]:9000".parse().unwrap()].into(),
-                python: true,
-            },
-            ..Offer::of(gpu())
-        },
         telemetry: Some(Telemetry {
             utilization_percent: Some(97),
             celsius: Some(61),
@@ -226,6 +228,7 @@ fn agent() -> AgentView {
         vram_bytes_available: ByteSize(7),
         jobs: vec![JobId(7)],
         accuracy: accuracy(),
+        ..AgentView::new("bench-3".parse().unwrap(), offer)
     }
 }
 
@@ -264,10 +267,11 @@ fn a_spec_survives_the_wire() {
 
 #[test]
 fn views_survive_the_wire() {
-    assert_eq!(travelled::<v1::Agent, _>(agent()), agent());
-    assert_eq!(travelled::<v1::Job, _>(job()), job());
+    assert_eq!(travelled::<v1::Offer, _>(agent().offer), agent().offer);
+    assert_eq!(replied(&agent()), agent());
+    assert_eq!(replied(&job()), job());
     let page = JobPage { jobs: vec![JobSummary::from(&job())], total: 9, next: Some(JobId(7)) };
-    assert_eq!(travelled::<v1::ListJobsReply, _>(page.clone()), page);
+    assert_eq!(replied(&page), page);
     let filter = JobFilter {
         phases: JobPhase::ALL.to_vec(),
         sweep: Some("ranks".into()),
@@ -279,7 +283,7 @@ fn views_survive_the_wire() {
         results: true,
         tags: vec!["v2".into()],
     };
-    assert_eq!(travelled::<v1::ListJobsRequest, _>(filter.clone()), filter);
+    assert_eq!(replied(&filter), filter);
     let history = HistoryView {
         fleet: accuracy(),
         agents: vec![AgentHistory { agent: "bench-3".parse().unwrap(), accuracy: accuracy() }],
@@ -296,9 +300,9 @@ fn views_survive_the_wire() {
             correction: Ratio(3),
         }],
     };
-    assert_eq!(travelled::<v1::HistoryReply, _>(history.clone()), history);
+    assert_eq!(replied(&history), history);
     let lost = FailureView { kind: None, message: "lost".into(), attempt: Attempt(1) };
-    assert_eq!(travelled::<v1::Failure, _>(lost.clone()), lost);
+    assert_eq!(replied(&lost), lost);
     let explanation = Explanation {
         summary: "waits".into(),
         limits: vec![
@@ -326,7 +330,7 @@ fn views_survive_the_wire() {
         start_note: Some("sooner if job 3 ends".into()),
         oom_retry: Some(oom_retry()),
     };
-    assert_eq!(travelled::<v1::Explanation, _>(explanation.clone()), explanation);
+    assert_eq!(replied(&explanation), explanation);
 }
 
 #[test]
@@ -361,25 +365,36 @@ fn every_reason_to_be_closed_survives_the_wire() {
     assert_eq!(error, "field `hours` holds control characters");
 }
 
-fn refusal(change: impl FnOnce(&mut v1::Job)) -> String {
-    let mut wire = v1::Job::from(job());
+#[test]
+fn a_diverged_loss_reaches_the_client() {
+    let latest = Some(StepMetrics { loss: f64::NAN, grad_norm: f64::INFINITY, ..metrics() });
+    let job = replied(&JobView { latest, summary: None, ..job() });
+    assert!(replied(&JobSummary::from(&job)).loss.unwrap().is_nan());
+    assert!(job.latest.unwrap().grad_norm.is_infinite());
+}
+
+fn refusal(change: impl FnOnce(&mut v1::JobSpec)) -> String {
+    let mut wire = v1::JobSpec::from(spec());
     change(&mut wire);
-    JobView::try_from(wire).unwrap_err().to_string()
+    JobSpec::try_from(wire).unwrap_err().to_string()
 }
 
 #[test]
 fn nonsense_is_refused_by_field() {
-    assert_eq!(refusal(|j| j.phase = 0), "field `phase` is unspecified");
-    assert_eq!(refusal(|j| j.phase = 99), "field `phase` is 99, which is not a known value");
-    assert_eq!(refusal(|j| j.estimate = None), "field `estimate` is missing");
+    assert_eq!(refusal(|j| j.inputs[0].role = 0), "field `inputs[0].role` is unspecified");
     assert_eq!(
-        refusal(|j| j.artifact.as_mut().unwrap().files[0].blob = vec![1; 31]),
-        "field `artifact.files[0].blob` has 31 bytes, expected 32"
+        refusal(|j| j.inputs[0].role = 99),
+        "field `inputs[0].role` is 99, which is not a known value"
     );
-    let way_out = refusal(|j| j.artifact.as_mut().unwrap().files[0].name = "../x".into());
-    assert!(way_out.starts_with("field `artifact.files[0].name` is refused: `../x`"), "{way_out}");
-    let huge = refusal(|j| j.estimate.as_mut().unwrap().logits = u64::MAX);
-    assert!(huge.starts_with("field `estimate` has a component"), "{huge}");
+    assert_eq!(refusal(|j| j.inputs[0].file = None), "field `inputs[0].file` is missing");
+    assert_eq!(
+        refusal(|j| j.inputs[0].file.as_mut().unwrap().blob = vec![1; 31]),
+        "field `inputs[0].file.blob` has 31 bytes, expected 32"
+    );
+    let way_out = refusal(|j| j.inputs[0].file.as_mut().unwrap().name = "../x".into());
+    assert!(way_out.starts_with("field `inputs[0].file.name` is refused: `../x`"), "{way_out}");
+    let huge = refusal(|j| j.estimates[0].estimate.as_mut().unwrap().logits = u64::MAX);
+    assert!(huge.starts_with("field `estimates.estimate` has a component"), "{huge}");
 }
 
 #[test]
@@ -400,11 +415,7 @@ fn a_received_recipe_is_validated_again() {
 
 #[test]
 fn text_that_terminals_would_obey_is_refused() {
-    let refused = |change: fn(&mut v1::JobSpec)| {
-        let mut wire = v1::JobSpec::from(spec());
-        change(&mut wire);
-        JobSpec::try_from(wire).unwrap_err().to_string()
-    };
+    let refused = |change: fn(&mut v1::JobSpec)| refusal(change);
     fn escape() -> String {
         "a\u{1b}[2J".into()
     }
@@ -436,24 +447,4 @@ fn a_shape_beyond_any_model_is_refused() {
     let json = v1::JobSpec { model_json: "{}".into(), ..spec().into() };
     let error = JobSpec::try_from(json).unwrap_err().to_string();
     assert!(error.starts_with("field `model_json` is not a model configuration"), "{error}");
-}
-
-#[test]
-fn later_extras_are_read_and_damaged_ones_refused() {
-    let read = |extras_json: &[&str]| -> Result<JobKind, ConvertError> {
-        let phase = v1::JobPhase::Queued.into();
-        let job = v1::JobSummary { kind: "train".into(), phase, ..Default::default() };
-        let reply = v1::JobsChanged { jobs: vec![job], removed: Vec::new() };
-        let extras_json = extras_json.iter().map(ToString::to_string).collect();
-        let message = v1::ExtendedReply { extras_json, ..Extended::bare(reply).encode() };
-        let Extended { reply, extras } = Extended::<v1::JobsChanged>::decode(&message)?;
-        let jobs: Vec<JobLine> = opened(reply.jobs, extras)?;
-        Ok(jobs[0].kind())
-    };
-    let of_loop = r#"{"job_kind": "loop", "key_of_a_later_version": 1}"#;
-    assert_eq!(read(&[of_loop]), Ok(JobKind::Loop));
-    assert_eq!(read(&[r#"{"job_kind": "of_a_later_version"}"#]), Ok(JobKind::Unknown));
-    for damaged in [&["{"][..], &["{}"], &[of_loop, of_loop]] {
-        assert_eq!(read(damaged).unwrap_err().field, "extras_json");
-    }
 }

@@ -3,9 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::convert::Infallible;
 
-use fleetune_shared::{
-    AgentName, Attempt, BlobHash, ByteSize, Day, FileName, JobId, Ratio, SavedPath,
-};
+use fleetune_shared::{AgentName, Attempt, BlobHash, ByteSize, FileName, JobId, Ratio};
 
 use super::error::{ConvertError, FieldError};
 
@@ -25,14 +23,6 @@ pub(super) fn checked<W, T: Wire<W>>(field: &str, wire: W) -> Result<T, ConvertE
 pub(super) fn infallible<W, T: Wire<W, Error = Infallible>>(wire: W) -> T {
     let Ok(value) = T::from_wire(wire);
     value
-}
-
-/// Reads a message that earlier versions leave out.
-pub(super) fn or_default<W, T: Wire<W> + Default>(
-    field: &str,
-    wire: Option<W>,
-) -> Result<T, ConvertError> {
-    wire.map_or_else(|| Ok(T::default()), |wire| checked(field, wire))
 }
 
 /// Implements [`Wire`] with two functions.
@@ -159,12 +149,11 @@ macro_rules! scalars {
 
 scalars! {
     bool, i32, u32, u64, f64, String;
-    Attempt(u32), ByteSize(u64), Day(u32), JobId(u64), Ratio(u32)
+    Attempt(u32), ByteSize(u64), JobId(u64), Ratio(u32)
 }
 
 convert_field!(AgentName, String, ConvertError, Into::into, name);
 convert_field!(FileName, String, ConvertError, Into::into, name);
-convert_field!(SavedPath, String, ConvertError, Into::into, name);
 convert_field!(BlobHash, Vec<u8>, ConvertError, |hash| hash.0.to_vec(), |bytes| {
     let wrong = |_| ConvertError::new(format!("has {} bytes, expected 32", bytes.len()));
     bytes.as_slice().try_into().map(Self).map_err(wrong)

@@ -8,10 +8,10 @@ use fleetune_shared::ending::Ending;
 use fleetune_shared::inputs::InputKind;
 use fleetune_shared::job_evaluation::JobEvaluation;
 use fleetune_shared::main_score::MainScore;
-use fleetune_shared::open_view::JobDetails;
 use fleetune_shared::recipe::settings::scorer::Scorer;
 use fleetune_shared::score_marks::ScoreMarks;
 use fleetune_shared::score_rules::rules_beside;
+use fleetune_shared::view::JobView;
 use fleetune_shared::{
     Artifact, ArtifactFile, ArtifactKind, BlobHash, InputRole, JobId, Recipe, ResultScores,
     StepMetrics, TrainSummary, Weights,
@@ -40,7 +40,7 @@ pub trait JobSource: Sync {
     fn readable(
         &self,
         ids: Vec<JobId>,
-    ) -> impl Future<Output = Result<Vec<JobDetails>, Self::Error>> + Send;
+    ) -> impl Future<Output = Result<Vec<JobView>, Self::Error>> + Send;
     /// Returns the metrics of a readable job.
     fn steps(
         &self,
@@ -82,7 +82,7 @@ struct UsedResult {
 
 impl UsedResult {
     /// Returns the earlier job that made it, if that is readable.
-    async fn maker<J: JobSource>(&self, jobs: &J) -> Result<Option<JobDetails>, J::Error> {
+    async fn maker<J: JobSource>(&self, jobs: &J) -> Result<Option<JobView>, J::Error> {
         let id = match self.number {
             _ if self.link.content.is_empty() => None,
             Some(id) => Some(id),
@@ -111,7 +111,7 @@ impl UsedResult {
 /// Those of `jobs`.
 pub async fn job_card<J: JobSource>(
     jobs: &J,
-    job: &JobDetails,
+    job: &JobView,
     weights: &Artifact,
 ) -> Result<ModelCard, J::Error> {
     let (mut card, used) = of_stage(jobs, job, &weights.files).await?;
@@ -137,7 +137,7 @@ impl ModelCard {
     async fn add_merged_evaluations<J: JobSource>(
         &mut self,
         jobs: &J,
-        job: &JobDetails,
+        job: &JobView,
         weights: &[ArtifactFile],
     ) -> Result<(), J::Error> {
         let mut newest = jobs.merges(job.id).await?;
@@ -170,7 +170,7 @@ impl ModelCard {
     async fn add_evaluations<J: JobSource>(
         &mut self,
         jobs: &J,
-        job: &JobDetails,
+        job: &JobView,
         weights: &[ArtifactFile],
     ) -> Result<(), J::Error> {
         let newest = job.evaluations.iter().rev().take(EVALUATIONS_MAX).copied().collect();
@@ -211,7 +211,7 @@ impl ModelCard {
                 result: summary.results.clone(),
                 before: base.and_then(|it| serde_json::from_slice(&it).ok()).unwrap_or_default(),
                 is_continued: false,
-                main: job.extras.main_score.clone(),
+                main: job.main_score.clone(),
                 functions: measured.scorers().iter().filter_map(python_function).collect(),
                 before_mark: marks.base,
                 result_mark: marks.result,
@@ -227,13 +227,13 @@ impl ModelCard {
 
 /// Returns whether the recipe of a job, which may have keys of a later version, lists `scorers`.
 #[must_use]
-pub fn has_scorers(job: &JobDetails) -> bool {
+pub fn has_scorers(job: &JobView) -> bool {
     let keys = serde_json::from_str::<serde_json::Value>(&job.recipe_json);
     keys.is_ok_and(|keys| !keys["scorers"][0].is_null())
 }
 
-fn sets_scoring(job: &JobDetails) -> bool {
-    MainScore::sets_scoring(job.extras.main_score.as_ref(), has_scorers(job))
+fn sets_scoring(job: &JobView) -> bool {
+    MainScore::sets_scoring(job.main_score.as_ref(), has_scorers(job))
 }
 
 /// Returns the earlier job whose scoring `job` inherits, by [`MainScore::sets_scoring`].
@@ -242,8 +242,8 @@ fn sets_scoring(job: &JobDetails) -> bool {
 /// Those of `jobs`.
 pub async fn scored_ancestor<J: JobSource>(
     jobs: &J,
-    job: &JobDetails,
-) -> Result<Option<JobDetails>, J::Error> {
+    job: &JobView,
+) -> Result<Option<JobView>, J::Error> {
     if sets_scoring(job) {
         return Ok(None);
     }
@@ -261,7 +261,7 @@ pub async fn scored_ancestor<J: JobSource>(
 
 /// Reads an evaluation. The inputs of a job that has ended may have been removed, and its scores then
 /// stand without the names of their options and functions.
-async fn evaluation_of<J: JobSource>(jobs: &J, job: &JobDetails) -> JobEvaluation {
+async fn evaluation_of<J: JobSource>(jobs: &J, job: &JobView) -> JobEvaluation {
     let mut evaluation = JobEvaluation::of_view(job);
     for file in evaluation.files_to_read() {
         if let Ok(content) = jobs.read(&file).await {
@@ -280,13 +280,13 @@ fn python_function(scorer: &Scorer) -> Option<(String, String)> {
 /// Describes one job without its earlier stages, and returns the results that it has used.
 async fn of_stage<J: JobSource>(
     jobs: &J,
-    job: &JobDetails,
+    job: &JobView,
     weights: &[ArtifactFile],
 ) -> Result<(ModelCard, Vec<UsedResult>), J::Error> {
     let (mut card, used) = described(job);
     if let Some(scores) = scores_of(job, weights) {
         let is_result = job.result_scores().is_some_and(|it| it.step == scores.step);
-        if let Some(check) = job.extras.check.as_ref().filter(|_| is_result) {
+        if let Some(check) = job.check.as_ref().filter(|_| is_result) {
             card.warnings.clone_from(&check.warnings);
         }
         let steps = jobs.steps(job.id).await?;
@@ -297,7 +297,7 @@ async fn of_stage<J: JobSource>(
 }
 
 /// Does the same without scores.
-fn described(job: &JobDetails) -> (ModelCard, Vec<UsedResult>) {
+fn described(job: &JobView) -> (ModelCard, Vec<UsedResult>) {
     let mut used = Vec::new();
     let mut note = |link: Link, number: Option<JobId>| {
         let mut files = input_files(job);
@@ -391,12 +391,12 @@ fn with_adapter(merge: ModelCard) -> ModelCard {
     }
 }
 
-fn input_files(job: &JobDetails) -> Vec<ArtifactFile> {
+fn input_files(job: &JobView) -> Vec<ArtifactFile> {
     job.inputs.iter().map(|input| input.file.clone()).collect()
 }
 
 /// Returns the step of weights with the scores in the job's totals; `None` if the job has replaced them.
-fn scores_of(job: &JobDetails, weights: &[ArtifactFile]) -> Option<ResultScores> {
+fn scores_of(job: &JobView, weights: &[ArtifactFile]) -> Option<ResultScores> {
     if !job.kind().trains() {
         return None;
     }
@@ -410,7 +410,7 @@ fn scores_of(job: &JobDetails, weights: &[ArtifactFile]) -> Option<ResultScores>
     Some(ResultScores::of(&TrainSummary { steps, ..TrainSummary::default() }, false, None))
 }
 
-fn of_inputs(job: &JobDetails) -> ModelCard {
+fn of_inputs(job: &JobView) -> ModelCard {
     ModelCard { inputs: job.inputs.iter().filter_map(hashed).collect(), ..ModelCard::default() }
 }
 

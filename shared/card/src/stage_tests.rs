@@ -3,9 +3,7 @@
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 
-use fleetune_shared::compat_view::ReleasedView;
 use fleetune_shared::inputs::name_of_python_part;
-use fleetune_shared::open_view::JobDetails;
 use fleetune_shared::python_part::PythonPart;
 use fleetune_shared::recipe::read_values;
 use fleetune_shared::view::JobView;
@@ -28,9 +26,9 @@ struct Fleet(Vec<JobView>);
 impl JobSource for Fleet {
     type Error = ();
 
-    async fn readable(&self, ids: Vec<JobId>) -> Result<Vec<JobDetails>, ()> {
+    async fn readable(&self, ids: Vec<JobId>) -> Result<Vec<JobView>, ()> {
         let found = ids.iter().filter_map(|id| self.0.iter().find(|job| job.id == *id));
-        Ok(found.cloned().map(JobView::with_derived_extras).collect())
+        Ok(found.cloned().map(JobView::with_derived_status).collect())
     }
 
     async fn steps(&self, _: JobId) -> Result<Vec<StepMetrics>, ()> {
@@ -63,7 +61,7 @@ impl JobSource for Fleet {
 impl Fleet {
     fn card(&self, id: u64) -> ModelCard {
         let job = self.0.iter().find(|job| job.id.0 == id).unwrap();
-        let job = job.clone().with_derived_extras();
+        let job = job.clone().with_derived_status();
         let card = pin!(job_card(self, &job, job.artifact.as_ref().unwrap()));
         match card.poll(&mut Context::from_waker(Waker::noop())) {
             Poll::Ready(card) => card.unwrap(),

@@ -10,7 +10,7 @@ use crate::JobId;
 use crate::conditions::{Aspect, Condition, Conditions, differences};
 use crate::job_evaluation::JobEvaluation;
 use crate::main_score::MainScore;
-use crate::open_view::JobDetails;
+use crate::view::JobView;
 
 /// Number of the newest evaluations that a version keeps. Members apply this limit to entries of the
 /// log, so another value needs a new protocol number.
@@ -49,7 +49,7 @@ impl TestScores {
     /// its base.
     #[must_use]
     pub fn of(
-        job: &JobDetails,
+        job: &JobView,
         evaluation: &JobEvaluation,
         mut base_values: BTreeMap<String, f64>,
     ) -> Option<Self> {
@@ -59,7 +59,7 @@ impl TestScores {
             scores.retain(|name, value| value.is_finite() && !is_tool_metric(name));
         }
         let mut settings = evaluation.settings(values.keys());
-        settings.extend(job.extras.quantization.clone());
+        settings.extend(job.quantization.clone());
         let conditions = |score: &String| (score.clone(), concealed(evaluation.conditions(score)));
         (!values.is_empty()).then(|| Self {
             evaluation: job.id,
@@ -69,8 +69,8 @@ impl TestScores {
             conditions: values.keys().map(conditions).collect(),
             values,
             base_values,
-            main: job.extras.main_score.clone(),
-            mark: job.extras.score_mark.clone(),
+            main: job.main_score.clone(),
+            mark: job.score_mark.clone(),
         })
     }
 

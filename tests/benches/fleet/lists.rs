@@ -170,8 +170,8 @@ impl Fleet {
     /// Does what one row of the results measures, and checks that it has shown jobs.
     fn perform(&self, command: &str) {
         if command == TOP {
-            let views = self.client.as_ref().expect("a login").views();
-            let overview = tokio::runtime::Handle::current().block_on(Box::pin(views.overview()));
+            let client = self.client.as_ref().expect("a login");
+            let overview = tokio::runtime::Handle::current().block_on(Box::pin(client.overview()));
             assert!(!overview.expect("an overview").ended.is_empty());
             return;
         }

@@ -279,7 +279,7 @@ async fn look(client: &Client, ids: &[JobId]) -> Vec<JobView> {
         loop {
             let job = client.job(*id).await.expect("the job");
             if job.phase.is_final() {
-                jobs.push(job.into_released());
+                jobs.push(job);
                 break;
             }
             tokio::time::sleep(Duration::from_millis(20)).await;

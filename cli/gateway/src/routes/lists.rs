@@ -8,8 +8,7 @@ use axum::extract::Query;
 use axum::extract::rejection::QueryRejection;
 use fleetune_proto::ErrorCode;
 use fleetune_shared::LoopView;
-use fleetune_shared::open_view::JobLine;
-use fleetune_shared::view::JobFilter;
+use fleetune_shared::view::{JobFilter, JobSummary};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -89,7 +88,7 @@ pub(super) async fn checkpoints(service: Shared, query: ParsedQuery) -> JsonResu
 }
 
 /// Returns jobs that the user may read, newest first.
-async fn readable_jobs(service: &Service, scope: Scope) -> Result<Vec<JobLine>> {
+async fn readable_jobs(service: &Service, scope: Scope) -> Result<Vec<JobSummary>> {
     let filter = match (scope, &service.user) {
         (Scope::Accessible, _) => JobFilter::default(),
         (Scope::Owned, None) => JobFilter { own: true, ..JobFilter::default() },
@@ -102,14 +101,14 @@ async fn readable_jobs(service: &Service, scope: Scope) -> Result<Vec<JobLine>> 
     Ok(jobs)
 }
 
-async fn loops(service: &Service, scope: Scope) -> Result<Vec<JobLine>> {
+async fn loops(service: &Service, scope: Scope) -> Result<Vec<JobSummary>> {
     let mut jobs = readable_jobs(service, scope).await?;
     jobs.retain(|job| job.kind().is_scripted());
     Ok(jobs)
 }
 
 /// Returns `None` if the job was removed after it was listed.
-async fn view_of(service: &Service, job: &JobLine) -> Result<Option<LoopView>> {
+async fn view_of(service: &Service, job: &JobSummary) -> Result<Option<LoopView>> {
     match service.jobs.client.loop_job(job.id).await {
         Err(error) if error.code == ErrorCode::NotFound => Ok(None),
         view => Ok(Some(view?)),

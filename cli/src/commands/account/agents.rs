@@ -15,7 +15,7 @@ pub(crate) struct Agents {}
 
 impl Agents {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Failure> {
-        let agents = context.client()?.views().agents().await?;
+        let agents = context.client()?.agents().await?;
         context.output.show(&AgentList::new(&agents))
     }
 }

@@ -54,8 +54,8 @@ impl Usage {
         let report = client.usage(UsageFilter { since, until, user }).await?;
         if until.is_none() {
             // These hours grow although `jobs` shows nothing that runs.
-            for agent in client.views().agents().await? {
-                if let Some(booking) = &agent.extras.booking
+            for agent in client.agents().await? {
+                if let Some(booking) = &agent.booking
                     && report.user.as_ref().is_none_or(|user| *user == booking.user)
                 {
                     let line = booking_line(booking);

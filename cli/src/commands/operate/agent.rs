@@ -11,9 +11,8 @@ use fleetune_agent::workstation::{meant_gpus, run_in};
 use fleetune_agent::{
     AgentError, GpuChoice, GpuSelection, GpuSettings, Settings, ShareSettings, VISIBLE_DEVICES,
 };
+use fleetune_proto::ErrorCode;
 use fleetune_proto::tls::{Token, TokenKind};
-use fleetune_proto::{Client, ErrorCode};
-use fleetune_shared::open_view::AgentDetails;
 use fleetune_shared::view::AgentView;
 use fleetune_shared::{AgentName, ByteSize};
 use serde_json::json;
@@ -301,7 +300,7 @@ impl Agent {
                         let drain = async { Ok(context.client()?.drain(&name, !undo).await?) };
                         let agent =
                             drain.await.or_else(|why| Err(explain_drain(context, &name, why)?))?;
-                        vec![with_extras(context, &context.client()?, agent).await]
+                        vec![agent]
                     }
                     Action::Pause { name } => pause(context, &name, true).await?,
                     Action::Resume { name } => resume(context, &name).await?,
@@ -368,7 +367,7 @@ fn explain_drain(
 }
 
 /// Ends a pause, and warns of a drain, which only an admin may end.
-async fn resume(context: &Context, name: &AgentName) -> Result<Vec<AgentDetails>, Failure> {
+async fn resume(context: &Context, name: &AgentName) -> Result<Vec<AgentView>, Failure> {
     let agents = pause(context, name, false).await?;
     for agent in agents.iter().filter(|agent| agent.draining) {
         let name = &agent.name;
@@ -385,7 +384,7 @@ async fn pause(
     context: &Context,
     name: &AgentName,
     paused: bool,
-) -> Result<Vec<AgentDetails>, Failure> {
+) -> Result<Vec<AgentView>, Failure> {
     let (mut own, mut here) = (Vec::new(), Vec::new());
     for roster in local_rosters()?.iter().filter(|roster| context.may_mean(&roster.address)) {
         own.extend(roster.clients(name).map_err(to_failure)?);
@@ -395,7 +394,7 @@ async fn pause(
         let as_user = async {
             let client = context.client()?;
             let agent = client.pause(name, paused).await?;
-            Ok::<_, Failure>(vec![with_extras(context, &client, agent).await])
+            Ok::<_, Failure>(vec![agent])
         };
         return as_user.await.map_err(|failure| match here.as_slice() {
             [] => failure,
@@ -408,34 +407,13 @@ async fn pause(
     let mut agents = Vec::new();
     for (name, client) in own {
         agents.push(match (client.pause(&name, paused).await, context.client()) {
-            // Coordinators of the releases take it only from an admin.
             (Err(error), Ok(user)) if error.code == ErrorCode::Denied => {
-                with_extras(context, &user, user.pause(&name, paused).await?).await
+                user.pause(&name, paused).await?
             }
-            (answer, _) => with_extras(context, &client, answer?).await,
+            (answer, _) => answer?,
         });
     }
     Ok(agents)
-}
-
-/// Reads what the reply to a change lacks. The change is made, so an error here is only a note.
-async fn with_extras(context: &Context, client: &Client, agent: AgentView) -> AgentDetails {
-    match Box::pin(client.views().agents()).await {
-        Ok(listed) => as_listed(agent, listed),
-        Err(error) => {
-            let why = match error.code {
-                ErrorCode::Denied => "that needs a user's login".to_owned(),
-                _ => error.to_string(),
-            };
-            context.output.note(&format!("a booking of `{}` is not shown: {why}", agent.name));
-            AgentDetails::bare(agent)
-        }
-    }
-}
-
-fn as_listed(agent: AgentView, listed: Vec<AgentDetails>) -> AgentDetails {
-    let extras = listed.into_iter().find(|it| it.name == agent.name).map(|it| it.extras);
-    AgentDetails::new(agent, extras.unwrap_or_default())
 }
 
 /// Converts an agent's error for display.
@@ -452,8 +430,6 @@ mod tests {
     use clap::FromArgMatches;
 
     use super::*;
-    use crate::output::tests::views;
-    use crate::output::{Show, Style};
 
     #[test]
     fn the_last_idle_limit_counts() {
@@ -466,14 +442,5 @@ mod tests {
         assert_eq!(last("2s"), Some(IdleLimit(Some(Duration::from_secs(2)))));
         assert_eq!(last("never"), Some(IdleLimit(None)));
         assert_eq!([last("0s"), last("soon")], [None, None]);
-    }
-
-    #[test]
-    fn a_changed_temporary_agent_that_has_gone_is_shown_as_ended() {
-        let agent = AgentView { connected: false, jobs: Vec::new(), ..views::agents().remove(0) };
-        let mut listed = views::opened(views::agents());
-        listed[0].extras.temporary = true;
-        let table = ChangedAgents(vec![as_listed(agent, listed)]).table(Style::PLAIN);
-        assert!(table.contains("ended") && !table.contains("away"), "{table}");
     }
 }

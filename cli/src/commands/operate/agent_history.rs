@@ -53,7 +53,7 @@ impl ShowAgent {
             let why = format!("the coordinator sent no history of agent `{}`", self.name);
             return Err(Failure::new("internal", why));
         };
-        let mut agents = client.views().agents().await?;
+        let mut agents = client.agents().await?;
         agents.retain(|agent| agent.name == self.name);
         context.output.show(&AgentCard { now: &AgentList::new(&agents), history: &history })
     }

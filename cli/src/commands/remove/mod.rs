@@ -95,8 +95,8 @@ impl Remove {
 /// Names the sweeps and pipelines whose results a selection by age leaves out.
 async fn note_unfinished(client: &Client, output: &Output) -> Result<(), Failure> {
     let unfinished = GroupFilter { unfinished: true, ..GroupFilter::default() };
-    let sweeps = client.views().sweeps(&unfinished).await?.map(|it| it.into_released().name);
-    let pipelines = client.views().pipelines(&unfinished).await?.map(|it| it.into_released().name);
+    let sweeps = client.sweep_page(&unfinished).await?.map(|it| it.name);
+    let pipelines = client.pipeline_page(&unfinished).await?.map(|it| it.name);
     let names = [sweeps.groups, pipelines.groups].concat();
     if !names.is_empty() {
         let names = sanitize_line(&names.join(", "));

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use fleetune_shared::open_view::JobDetails;
+use fleetune_shared::view::JobView;
 use fleetune_shared::{JobId, job_ranges};
 
 use crate::output::{JobGroups, JobMarks, numbered_jobs, sanitize_line};
@@ -10,7 +10,7 @@ use crate::output::{JobGroups, JobMarks, numbered_jobs, sanitize_line};
 /// Jobs that a removal would take.
 #[derive(Default)]
 pub(super) struct Plan {
-    pub(super) jobs: Vec<JobDetails>,
+    pub(super) jobs: Vec<JobView>,
     /// Sweeps of the jobs, by name.
     pub(super) sweeps: BTreeMap<String, Ranking>,
 }
@@ -79,7 +79,7 @@ impl Plan {
     /// a sweep's best, tagged, shared or being served. Of a job that `is_named_alone`, only the last
     /// counts, because its owner may not know of the requests.
     pub(super) fn valued(&self, is_named_alone: bool) -> JobGroups {
-        let is_valued = |(job, marks): &(&JobDetails, JobMarks)| {
+        let is_valued = |(job, marks): &(&JobView, JobMarks)| {
             let is_marked =
                 marks.best_of.is_some() || !marks.tags.is_empty() || !marks.readers.is_empty();
             (job.artifact.is_some() || job.checkpoint.is_some())
@@ -88,15 +88,15 @@ impl Plan {
         self.marked().filter(is_valued).map(|(job, marks)| (job.id, marks)).collect()
     }
 
-    fn marked(&self) -> impl Iterator<Item = (&JobDetails, JobMarks)> {
+    fn marked(&self) -> impl Iterator<Item = (&JobView, JobMarks)> {
         let best = BTreeSet::from_iter(self.sweeps.values().flat_map(|it| it.best_stored(1)));
         self.jobs.iter().map(move |job| {
             let marks = JobMarks {
                 user: job.user.clone(),
                 tags: job.annotation.tags.iter().cloned().collect(),
-                readers: job.extras.readers.clone(),
+                readers: job.readers.clone(),
                 best_of: job.sweep.clone().filter(|_| best.contains(&job.id)),
-                is_served: job.extras.served,
+                is_served: job.served,
             };
             (job, marks)
         })
@@ -129,9 +129,9 @@ mod tests {
         assert_eq!(valued(&plan), "3");
         plan.jobs[0].annotation.tags.insert("prod".into());
         assert_eq!(valued(&plan), "1 3");
-        plan.jobs[3].extras.readers.push("ann".into());
+        plan.jobs[3].readers.push("ann".into());
         assert_eq!(valued(&plan), "1 3-4");
-        plan.jobs[1].extras.served = true;
+        plan.jobs[1].served = true;
         assert_eq!(valued(&plan), "1-4");
         assert_eq!(job_ranges(&plan.valued(true).jobs()), "2");
         // A job without stored weights loses no result.

@@ -175,7 +175,7 @@ async fn plan_of(client: &Client, ids: &BTreeSet<JobId>) -> Result<Plan, Failure
     let names = BTreeSet::from_iter(jobs.iter().filter_map(|job| job.sweep.clone()));
     let mut plan = Plan { jobs, ..Plan::default() };
     for name in names {
-        let places = match client.views().sweep(&name, Importances::Omitted).await {
+        let places = match client.sweep_with(&name, Importances::Omitted).await {
             Err(error) if error.code == ErrorCode::NotFound => Vec::new(),
             sweep => sweep?.ranked_jobs(),
         };

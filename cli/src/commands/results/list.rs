@@ -6,9 +6,8 @@ use std::collections::BTreeMap;
 use clap::Args;
 use fleetune_proto::Client;
 use fleetune_shared::Role;
-use fleetune_shared::open_view::JobLine;
 use fleetune_shared::result_filter::{ResultFilter, ResultKind};
-use fleetune_shared::view::{JobFilter, JobPhase};
+use fleetune_shared::view::{JobFilter, JobPhase, JobSummary};
 
 use crate::Failure;
 use crate::commands::options::annotation::parse_tag;
@@ -91,19 +90,18 @@ impl List {
 
 /// Returns the readable jobs of other users that the coordinator leaves out of a list of results,
 /// with their results. An admin's list leaves out none.
-async fn shared_results(client: &Client, stored: JobFilter) -> Result<Vec<JobLine>, Failure> {
+async fn shared_results(client: &Client, stored: JobFilter) -> Result<Vec<JobSummary>, Failure> {
     let caller = match Box::pin(client.identity()).await? {
         Some((name, role)) if role != Role::Admin && stored.user.as_ref() != Some(&name) => name,
         _ => return Ok(Vec::new()),
     };
     let phases = vec![JobPhase::Succeeded];
     let succeeded = JobFilter { phases, results: false, limit: None, ..stored };
-    let is_shared = |job: &JobLine| !job.private && job.user != caller;
+    let is_shared = |job: &JobSummary| !job.private && job.user != caller;
     let mut lines = jobs_where(client, succeeded, is_shared).await?.jobs;
     let ids = Vec::from_iter(lines.iter().map(|job| job.id));
     let details = client.readable_jobs(&ids).await?;
-    let mut details =
-        BTreeMap::from_iter(details.into_iter().map(|it| (it.id, it.into_released())));
+    let mut details = BTreeMap::from_iter(details.into_iter().map(|it| (it.id, it)));
     for line in &mut lines {
         if let Some(job) = details.remove(&line.id) {
             line.artifact = job.artifact;

@@ -88,7 +88,7 @@ impl Pull {
                 version: None,
                 result,
                 base: base_files(&weights.job),
-                main_score: weights.job.extras.main_score.clone(),
+                main_score: weights.job.main_score.clone(),
             })?;
             history.into_iter().try_for_each(|(name, content)| folder.describe(name, content))
         })?;

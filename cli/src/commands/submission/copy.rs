@@ -31,7 +31,7 @@ pub(super) async fn check(
     let (specs, checkpoint) = match submission {
         Submission::Jobs(specs) => (specs.as_slice(), None),
         Submission::Resume { from, spec: Some(spec), .. } => {
-            (std::slice::from_ref(&**spec), client.job(*from).await?.into_released().checkpoint)
+            (std::slice::from_ref(&**spec), client.job(*from).await?.checkpoint)
         }
         _ => return Ok(found),
     };

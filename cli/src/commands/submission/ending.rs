@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use fleetune_proto::{Client, ErrorCode};
 use fleetune_shared::ending::Ending;
-use fleetune_shared::open_view::JobLine;
+use fleetune_shared::view::JobSummary;
 use fleetune_shared::{JobId, job_ranges};
 
 use super::report::require_success;
@@ -18,7 +18,7 @@ pub(crate) async fn until_ended(
     client: &Client,
     ids: &[JobId],
     output: &Output,
-) -> Result<Vec<JobLine>, Failure> {
+) -> Result<Vec<JobSummary>, Failure> {
     wait(client, Awaited::Jobs, Box::pin(count_ended(client, ids, output))).await
 }
 
@@ -27,7 +27,7 @@ pub(crate) async fn count_ended(
     client: &Client,
     ids: &[JobId],
     output: &Output,
-) -> Result<Vec<JobLine>, Failure> {
+) -> Result<Vec<JobSummary>, Failure> {
     let mut watch = client.watch_jobs(ids);
     let mut progress = Progress::steps(output, "waiting");
     let mut long_phases = LongPhases::new(client, output);
@@ -50,7 +50,7 @@ pub(crate) async fn count_ended(
 /// Returns an error unless all jobs have succeeded: that of `submit --wait` if only one has not.
 pub(crate) async fn require_all_succeeded(
     client: &Client,
-    jobs: &[JobLine],
+    jobs: &[JobSummary],
 ) -> Result<(), Failure> {
     let others = jobs.iter().filter(|job| !job.ending().is_some_and(Ending::is_success));
     let others: Vec<_> = others.map(|job| job.id).collect();

@@ -4,8 +4,7 @@ use std::collections::HashMap;
 
 use fleetune_proto::Client;
 use fleetune_shared::ending::Ending;
-use fleetune_shared::open_view::{JobDetails, JobLine};
-use fleetune_shared::view::JobPhase;
+use fleetune_shared::view::{JobPhase, JobSummary, JobView};
 use fleetune_shared::{JobId, JobPlan};
 use serde_json::{Value, json};
 
@@ -76,7 +75,7 @@ fn headline(message: &str) -> &str {
 
 /// Returns an error unless the ending of the job [is a success](Ending::is_success). One that a limit
 /// or its script has cut short is none, even if it has a result.
-pub(crate) fn require_success(job: &JobDetails) -> Result<(), Failure> {
+pub(crate) fn require_success(job: &JobView) -> Result<(), Failure> {
     let id = job.id;
     match job.ending() {
         Some(Ending::Complete) => Ok(()),
@@ -102,7 +101,7 @@ pub(crate) fn require_success(job: &JobDetails) -> Result<(), Failure> {
 }
 
 /// Returns the error of a job that was cut short, with the way to use what it has kept.
-fn cut_short(job: &JobDetails, message: String) -> Failure {
+fn cut_short(job: &JobView, message: String) -> Failure {
     let id = job.id;
     if job.phase == JobPhase::Cancelled {
         return Failure::new("cancelled", message);
@@ -120,7 +119,7 @@ pub(crate) struct StepLines(HashMap<JobId, u64>);
 
 impl StepLines {
     /// Prints the job's latest step as a note, if it is new.
-    pub(crate) fn note(&mut self, job: &JobLine, output: &Output) {
+    pub(crate) fn note(&mut self, job: &JobSummary, output: &Output) {
         let Some((step, loss)) = job.steps.zip(job.loss) else { return };
         if self.0.insert(job.id, step) != Some(step) {
             let of = job.steps_total.map_or_else(String::new, |total| format!("/{total}"));

@@ -9,12 +9,11 @@ use fleetune_proto::{Client, ErrorCode};
 use fleetune_rewards::externals::project::PythonProject;
 use fleetune_rewards::tools::toolbox::Toolbox;
 use fleetune_scheduler::ends::length::EpochRows;
-use fleetune_shared::open_view::JobDetails;
 use fleetune_shared::recipe::RecipeKeys;
 use fleetune_shared::recipe::reward::PythonFunction;
 use fleetune_shared::recipe::settings::tools::HasTools;
 use fleetune_shared::sweep_control::SweepAdjustment;
-use fleetune_shared::view::JobFilter;
+use fleetune_shared::view::{JobFilter, JobView};
 use fleetune_shared::{
     Annotation, Device, JobId, JobSpec, PipelineSpec, Prospect, StageSpec, Submission, SweepSpec,
     job_ranges,
@@ -226,7 +225,7 @@ impl Submitter {
     pub(crate) async fn derived(
         &mut self,
         context: &Context,
-        job: &JobDetails,
+        job: &JobView,
         earlier: &RecipeKeys,
         changes: &Changes,
         args: &TrainingArgs,
@@ -249,7 +248,7 @@ impl Submitter {
     pub(crate) async fn repeated(
         &mut self,
         context: &Context,
-        job: &JobDetails,
+        job: &JobView,
         changes: &Changes,
         args: &TrainingArgs,
     ) -> Result<JobSpec, Failure> {
@@ -272,7 +271,7 @@ impl Submitter {
     pub(crate) async fn resumption(
         &mut self,
         client: &Client,
-        job: &JobDetails,
+        job: &JobView,
         spec: Option<JobSpec>,
     ) -> Result<Submission, Failure> {
         let from = job.id;
@@ -503,7 +502,7 @@ impl Submitter {
 }
 
 /// Refuses a changed key that the checkpoints of `job` depend on.
-pub(super) fn check_resumes(job: &JobDetails, spec: &JobSpec) -> Result<(), Failure> {
+pub(super) fn check_resumes(job: &JobView, spec: &JobSpec) -> Result<(), Failure> {
     let Some(recipe) = spec.recipe() else { return Ok(()) };
     recipe.keys().check_resumes(&recipe_of(job)?, Some(&job.model)).map_err(|why| {
         Failure::new("input", format!("checkpoint of job {} cannot be resumed: {why}", job.id))
@@ -524,7 +523,7 @@ fn is_not_stored(failure: &Failure) -> bool {
 }
 
 /// Returns the recent jobs that continue `job`.
-async fn resumptions(client: &Client, job: &JobDetails) -> Result<Vec<JobDetails>, Failure> {
+async fn resumptions(client: &Client, job: &JobView) -> Result<Vec<JobView>, Failure> {
     let mut later = BTreeSet::new();
     for (name, user) in [(Some(job.name.clone()), None), (None, Some(job.user.clone()))] {
         let filter =

@@ -6,8 +6,7 @@ use std::pin::pin;
 use clap::Args;
 use fleetune_proto::Client;
 use fleetune_shared::JobId;
-use fleetune_shared::open_view::JobLine;
-use fleetune_shared::view::JobPhase;
+use fleetune_shared::view::{JobPhase, JobSummary};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 
@@ -36,7 +35,7 @@ pub(super) struct Members {
     pub(super) end: Option<String>,
     /// Reason why it will not end by itself.
     pub(super) obstacle: Option<String>,
-    pub(super) jobs: Vec<JobLine>,
+    pub(super) jobs: Vec<JobSummary>,
 }
 
 impl GroupLogs {

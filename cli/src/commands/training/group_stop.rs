@@ -34,7 +34,7 @@ pub(super) async fn stop(
 
 /// Names the sweeps of an ended pipeline that run again, after an extension or a retry.
 async fn note_reopened_sweeps(client: &Client, name: &str, output: &Output) -> Result<(), Failure> {
-    let pipeline = client.views().pipeline(name).await?;
+    let pipeline = client.pipeline(name).await?;
     for sweep in pipeline.stages.iter().filter_map(|stage| stage.sweep.as_deref()) {
         if !phase_of(client, sweep).await?.is_final() {
             output.note(&sanitize_line(&format!(
@@ -58,9 +58,8 @@ pub(super) async fn has_ended(
     kind: GroupKind,
     name: &str,
 ) -> Result<bool, Failure> {
-    let views = client.views();
     Ok(match kind {
-        GroupKind::Sweep => views.sweep(name, Importances::Omitted).await?.phase.is_final(),
-        GroupKind::Pipeline => views.pipeline(name).await?.phase != PipelinePhase::Running,
+        GroupKind::Sweep => client.sweep_with(name, Importances::Omitted).await?.phase.is_final(),
+        GroupKind::Pipeline => client.pipeline(name).await?.phase != PipelinePhase::Running,
     })
 }

@@ -1,15 +1,14 @@
 //! A sweep that may have been removed, for the commands of sweeps and of pipelines.
 
 use fleetune_proto::{Client, ErrorCode};
-use fleetune_shared::SweepPhase;
-use fleetune_shared::open_view::SweepDetails;
 use fleetune_shared::view_query::Importances;
+use fleetune_shared::{SweepPhase, SweepView};
 
 use crate::Failure;
 
 /// Returns a sweep; `None` if it was removed, or submitted as a list of jobs.
-pub(super) async fn stored(client: &Client, name: &str) -> Result<Option<SweepDetails>, Failure> {
-    match client.views().sweep(name, Importances::Omitted).await {
+pub(super) async fn stored(client: &Client, name: &str) -> Result<Option<SweepView>, Failure> {
+    match client.sweep_with(name, Importances::Omitted).await {
         Err(error) if error.code == ErrorCode::NotFound => Ok(None),
         sweep => Ok(Some(sweep?)),
     }

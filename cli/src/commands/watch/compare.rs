@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use fleetune_proto::Client;
-use fleetune_proto::v1::CompareRequest;
+use fleetune_proto::routes::messages::CompareRequest;
 use fleetune_scheduler::compare::order::group_order_note;
 use fleetune_scheduler::compare::versions::VersionComparison;
 use fleetune_scheduler::compare::{Order, name_jobs, to_csv};

@@ -6,8 +6,7 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 use fleetune_proto::Client;
 use fleetune_shared::AgentName;
-use fleetune_shared::open_view::{JobLine, LinePage};
-use fleetune_shared::view::{JobFilter, JobPhase};
+use fleetune_shared::view::{JobFilter, JobPage, JobPhase, JobSummary};
 use fleetune_shared::view_query::Importances;
 
 use crate::Failure;
@@ -102,14 +101,14 @@ impl LocalFilter {
         *self == Self::default()
     }
 
-    fn passes(&self, job: &JobLine) -> bool {
+    fn passes(&self, job: &JobSummary) -> bool {
         (!self.omits_completed || job.was_stopped() || job.phase != JobPhase::Succeeded)
             && self.since.is_none_or(|since| job.submitted_ms >= since)
             && (self.agent.is_none() || self.agent == job.agent)
     }
 
     /// Returns the jobs that pass both this filter and the coordinator's.
-    async fn page(&self, client: &Client, filter: JobFilter) -> Result<LinePage, Failure> {
+    async fn page(&self, client: &Client, filter: JobFilter) -> Result<JobPage, Failure> {
         if self.is_empty() {
             return matching_jobs(client, filter).await;
         }
@@ -132,7 +131,7 @@ impl Jobs {
         let (jobs, note) = self.list(&client, user.as_deref(), context).await?;
         if let Some(sweep) = self.sweep.as_ref().filter(|_| jobs.is_empty()) {
             // An unknown sweep is an error, not an empty list.
-            client.views().sweep(sweep, Importances::Omitted).await?;
+            client.sweep_with(sweep, Importances::Omitted).await?;
         }
         self.show(&client, &jobs, &context.output).await?;
         if let Some(note) = note {
@@ -159,7 +158,7 @@ impl Jobs {
     async fn show(
         &self,
         client: &Client,
-        jobs: &[JobLine],
+        jobs: &[JobSummary],
         output: &Output,
     ) -> Result<(), Failure> {
         if output.mode == Mode::Json {
@@ -193,7 +192,7 @@ impl Jobs {
         client: &Client,
         user: Option<&str>,
         context: &Context,
-    ) -> Result<(Vec<JobLine>, Option<String>), Failure> {
+    ) -> Result<(Vec<JobSummary>, Option<String>), Failure> {
         let (mut listed, mut left_out) = (BTreeMap::new(), Vec::new());
         for (what, filter) in self.groups(user, self.length.limit(context.output.mode)) {
             let page = self.local_filter().page(client, filter).await?;
@@ -201,7 +200,7 @@ impl Jobs {
             // A job whose phase changes between two requests is listed once, with its latest state.
             listed.extend(page.jobs.into_iter().map(|job| (job.id, job)));
         }
-        let mut jobs: Vec<JobLine> = listed.into_values().rev().collect();
+        let mut jobs: Vec<JobSummary> = listed.into_values().rev().collect();
         if left_out.len() > 1 {
             jobs.sort_by_key(|job| phase_order(job.phase));
         }
@@ -259,7 +258,7 @@ mod tests {
     #[test]
     fn jobs_are_filtered_by_time_and_agent() {
         let named = |name: &str| AgentName::try_from(name.to_owned()).ok();
-        let mut job = JobLine::from(&crate::output::tests::views::jobs()[0]);
+        let mut job = JobSummary::from(&crate::output::tests::views::jobs()[0]);
         job.submitted_ms = 5;
         job.agent = named("ws1");
         let passes =

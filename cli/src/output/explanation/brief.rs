@@ -2,8 +2,7 @@
 
 use std::cmp::Reverse;
 
-use fleetune_shared::open_view::JobLine;
-use fleetune_shared::view::{Explanation, GpuVerdict, Verdict};
+use fleetune_shared::view::{Explanation, GpuVerdict, JobSummary, Verdict};
 use fleetune_shared::{ByteSize, job_ranges};
 
 use super::{ExplanationReport, label};
@@ -158,7 +157,7 @@ fn start_line(why: &Explanation) -> Option<String> {
 }
 
 /// Names a job on a GPU, with its user and the rest of its time.
-fn holder(job: &JobLine) -> String {
+fn holder(job: &JobSummary) -> String {
     let mut text = format!("job {}", job.id);
     if !job.user.is_empty() {
         text += &format!(" of {}", sanitize_line(&job.user));

@@ -81,8 +81,8 @@ pub(super) fn with_sample(lines: &[String], sample: Option<String>) -> String {
 #[cfg(test)]
 mod tests {
     use fleetune_shared::StepMetrics;
-    use fleetune_shared::open_view::JobDetails;
     use fleetune_shared::result_check::ShownAnswer;
+    use fleetune_shared::view::JobView;
 
     use super::*;
     use crate::output::tests::views;
@@ -92,7 +92,7 @@ mod tests {
 
     /// Returns a job of a recipe of `init`, with an evaluation before the first and after every
     /// tenth of its `steps`.
-    fn trained(steps: u64, warnings: usize) -> (JobDetails, JobHistory) {
+    fn trained(steps: u64, warnings: usize) -> (JobView, JobHistory) {
         let step = |step: u64| {
             let loss = 4.0 / (1.0 + 7.0 * step as f64 / steps as f64);
             let scores = [("eval_loss", loss), ("eval_exact_match", 0.75), ("eval_macro_f1", 0.7)];
@@ -112,7 +112,7 @@ mod tests {
             base: Some("I do not know.".into()),
             answer: "delivery".into(),
         };
-        job.extras.check = Some(Box::new(ResultCheck {
+        job.check = Some(Box::new(ResultCheck {
             warnings: vec!["the result is no better than its base; ".repeat(5); warnings],
             notes: vec!["the rows are too few to compare".into()],
             answers: vec![answer; 3],

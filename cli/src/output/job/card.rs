@@ -7,10 +7,9 @@ use fleetune_scheduler::calibration::DtypeKind;
 use fleetune_scheduler::view::Evaluated;
 use fleetune_shared::job_kind::JobKind;
 use fleetune_shared::main_score::MainScore;
-use fleetune_shared::open_view::{JobDetails, JobLine, JobRetention};
 use fleetune_shared::shared_tokens::SHARED_TOKENS_TOTAL;
 use fleetune_shared::tool_use::ToolUse;
-use fleetune_shared::view::JobPhase;
+use fleetune_shared::view::{JobPhase, JobRetention, JobSummary, JobView};
 use fleetune_shared::{
     Device, JobId, Recipe, ResultScores, RewardProgress, SavedCheckpoint, TrainSummary, Weights,
     format_duration, job_ranges,
@@ -30,8 +29,8 @@ use crate::output::{
 
 /// Job with the curve of its loss or reward.
 pub(crate) struct JobCard<'a> {
-    job: &'a JobDetails,
-    summary: JobLine,
+    job: &'a JobView,
+    summary: JobSummary,
     scores: Option<ResultScores>,
     losses: &'a [f64],
     history: Option<&'a JobHistory>,
@@ -47,7 +46,7 @@ pub(crate) struct JobCard<'a> {
 type Facts = Vec<Fact>;
 
 impl<'a> JobCard<'a> {
-    pub(crate) fn new(job: &'a JobDetails, losses: &'a [f64]) -> Self {
+    pub(crate) fn new(job: &'a JobView, losses: &'a [f64]) -> Self {
         let scores = job.result_scores();
         Self {
             job,
@@ -62,7 +61,7 @@ impl<'a> JobCard<'a> {
         }
     }
 
-    pub(crate) fn of(job: &'a JobDetails, history: &'a JobHistory) -> Self {
+    pub(crate) fn of(job: &'a JobView, history: &'a JobHistory) -> Self {
         let mut card = Self { history: Some(history), ..Self::new(job, &history.losses) };
         history.complete(&mut card.summary, job.summary.is_some());
         card.scores = card.scores.map(|scores| scores.with_steps(&history.evaluated));
@@ -73,9 +72,9 @@ impl<'a> JobCard<'a> {
     }
 
     /// Adds the facts that only the job's line in a list has.
-    pub(crate) fn add_listed(&mut self, listed: JobLine) {
+    pub(crate) fn add_listed(&mut self, listed: JobSummary) {
         self.summary.expected_end_ms = listed.expected_end_ms;
-        self.summary.end_reason = listed.into_released().end_reason;
+        self.summary.end_reason = listed.end_reason;
     }
 
     /// Returns what happens to the job, and whose it is.
@@ -112,7 +111,7 @@ impl<'a> JobCard<'a> {
             fact("ended by", self.summary.end_reason.as_deref().map(sanitize_line)),
             fact("agent", agent),
             fact("user", sanitize_line(&job.user)),
-            fact("readers", sanitize_line(&job.extras.readers.join(", "))),
+            fact("readers", sanitize_line(&job.readers.join(", "))),
             fact("sweep", job.sweep.as_deref().map(sanitize_line)),
             fact("set", keys),
             fact("tags", sanitize_line(&jobs::tags(&self.summary))),
@@ -122,11 +121,11 @@ impl<'a> JobCard<'a> {
             fact("evaluates", self.evaluates.as_ref().map(|it| sanitize_line(&it.to_string()))),
             fact(
                 "generates",
-                job.extras.max_new_tokens.map(|it| format!("at most {it} tokens for a row")),
+                job.max_new_tokens.map(|it| format!("at most {it} tokens for a row")),
             ),
             fact(
                 "quantises",
-                job.extras.quantization.as_deref().map(|it| format!("to {}", sanitize_line(it))),
+                job.quantization.as_deref().map(|it| format!("to {}", sanitize_line(it))),
             ),
             fact("resumes", job.resumed_from.map(|earlier| format!("job {earlier}"))),
         ]
@@ -187,12 +186,12 @@ impl<'a> JobCard<'a> {
         let why = "were not computed again, because rows begin with the same prompt";
         facts.push(detail("shared", shared.map(|tokens| format!("{tokens} {why}"))));
         facts.push(fact("warning", self.missing_signal()));
-        let warnings = job.extras.check.iter().flat_map(|check| &check.warnings);
+        let warnings = job.check.iter().flat_map(|check| &check.warnings);
         facts.extend(warnings.map(|text| fact("warning", sanitize_line(text))));
-        let notes = job.extras.check.iter().flat_map(|check| &check.notes);
+        let notes = job.check.iter().flat_map(|check| &check.notes);
         facts.extend(notes.map(|text| fact("check", sanitize_line(text))));
         if let Some(metrics) = self.history.map(JobHistory::at_start) {
-            let line = brief::metrics_line(job.extras.main_score.as_ref(), &metrics);
+            let line = brief::metrics_line(job.main_score.as_ref(), &metrics);
             facts.push(fact("at the start", initial(&metrics)).briefly(line));
         }
         facts
@@ -256,7 +255,7 @@ impl<'a> JobCard<'a> {
 
     /// Returns the evaluation after `step`, with a line for each metric.
     fn evaluation(&self, title: &str, step: u64, metrics: &BTreeMap<String, f64>) -> Fact {
-        let brief = brief::metrics_line(self.job.extras.main_score.as_ref(), metrics)
+        let brief = brief::metrics_line(self.job.main_score.as_ref(), metrics)
             .map(|line| format!("{line} at step {step}"));
         let kept = self.scores.as_ref().map(|scores| scores.step);
         let best = self.history.and_then(|it| it.best).filter(|(step, _)| Some(*step) != kept);
@@ -266,7 +265,7 @@ impl<'a> JobCard<'a> {
             let name = sanitize_line(name.strip_prefix("eval_").unwrap_or(name));
             format!("{name} {value:.4} at step {step}{}", best.unwrap_or_default())
         };
-        let metrics = MainScore::sorted(self.job.extras.main_score.as_ref(), metrics);
+        let metrics = MainScore::sorted(self.job.main_score.as_ref(), metrics);
         fact(title, metrics.into_iter().map(line).collect::<Vec<_>>().join("\n")).briefly(brief)
     }
 
@@ -319,11 +318,10 @@ impl<'a> JobCard<'a> {
                 detail("trained", counted(summary.trainable_parameters, "parameter")),
             ]);
         }
-        let results =
-            MainScore::sorted(self.job.extras.main_score.as_ref(), &summary.results).into_iter();
+        let results = MainScore::sorted(self.job.main_score.as_ref(), &summary.results).into_iter();
         facts.extend(results.map(|(name, value)| fact(&sanitize_line(name), figure(name, *value))));
         facts.push(fact("tools", ToolUse::of(&summary.results).map(|it| it.to_string())));
-        facts.push(fact("scores", self.job.extras.score_mark.as_deref().map(sanitize_line)));
+        facts.push(fact("scores", self.job.score_mark.as_deref().map(sanitize_line)));
         let difference = summary.merge_logit_difference;
         facts.push(fact(
             "verified",
@@ -380,7 +378,7 @@ impl<'a> JobCard<'a> {
         let best = best.map(|it| format!("step {}; {}", it.step, pull("@best")));
         let saves = Vec::from_iter(self.saves.iter().flatten().map(saved_line));
         let evaluations = job_ranges(&job.evaluations);
-        let retention = job.extras.retention.as_deref();
+        let retention = job.retention.as_deref();
         let expires_ms = retention.filter(|it| it.kept_by.is_none()).and_then(|it| it.expires_ms);
         let expiry = expires_ms.map(|ms| format!("expire {}", local_time(ms)));
         vec![
@@ -450,7 +448,7 @@ impl Show for JobCard<'_> {
             lines.push(String::new());
             lines.extend(self.chart.iter().cloned());
         }
-        if let Some(answers) = job.extras.check.as_ref().and_then(|it| shown_answers(it, style)) {
+        if let Some(answers) = job.check.as_ref().and_then(|it| shown_answers(it, style)) {
             lines.extend([String::new(), answers]);
         }
         let samples = self.history.and_then(|history| history.samples.as_ref());
@@ -465,7 +463,7 @@ impl Show for JobCard<'_> {
         let more = style.paint(Colour::Quiet, "(--verbose shows more)");
         let mut lines = vec![format!("{}  {more}", self.title(style))];
         lines.extend(brief::fact_lines(&self.facts(Style { colour: false, ..style }), style));
-        let answer = self.job.extras.check.as_ref().and_then(|it| brief::first_answer(it, style));
+        let answer = self.job.check.as_ref().and_then(|it| brief::first_answer(it, style));
         let samples = self.history.and_then(|history| history.samples.as_ref());
         brief::with_sample(&lines, answer.or_else(|| brief::first_samples(samples?, style)))
     }

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use fleetune_shared::Ratio;
 use fleetune_shared::inputs::JobInputs;
-use fleetune_shared::open_view::{JobDetails, JobLine};
+use fleetune_shared::recipe::keys::Key;
+use fleetune_shared::view::{JobSummary, JobView};
 use serde_json::{Value, json};
 
 use crate::output::time::with_times;
@@ -12,9 +13,9 @@ use crate::output::typed_value;
 
 /// Adds all details of a job to the JSON of its line in a list. The line keeps its values, so a job
 /// that has changed since still matches the list's filter.
-pub(crate) fn add_details(line: &mut Value, job: &JobDetails) {
+pub(crate) fn add_details(line: &mut Value, job: &JobView) {
     fill(line, details(job));
-    line["job_kind"] = json!(job.extras.job_kind);
+    line["job_kind"] = json!(job.job_kind);
 }
 
 /// Sets the keys that an object lacks, or has as `null`.
@@ -28,17 +29,17 @@ pub(super) fn fill(object: &mut Value, more: Value) {
     }
 }
 
-/// Returns the recipe of a job without `vision`, which no user wrote; null if it has no recipe.
-pub(crate) fn shown_recipe(job: &JobDetails) -> Value {
+/// Returns the recipe of a job without the keys that no user wrote; null if it has no recipe.
+pub(crate) fn shown_recipe(job: &JobView) -> Value {
     let mut recipe: Value = serde_json::from_str(&job.recipe_json).unwrap_or_default();
     if let Value::Object(keys) = &mut recipe {
-        keys.shift_remove("vision");
+        keys.retain(|name, _| !Key::named(name).is_some_and(Key::is_internal));
     }
     recipe
 }
 
 /// Converts a job to JSON, with its recipe as an object.
-pub(super) fn details(job: &JobDetails) -> Value {
+pub(super) fn details(job: &JobView) -> Value {
     let mut value = with_times(serde_json::to_value(job).unwrap_or_default());
     if let Value::Object(map) = &mut value {
         let recipe = shown_recipe(job);
@@ -57,7 +58,7 @@ pub(super) fn details(job: &JobDetails) -> Value {
             value["correction"] = record.correction.as_f64().into();
             value["error"] = record.error().map(Ratio::as_f64).into();
         }
-        map.insert("loss".into(), JobLine::from(job).loss.into());
+        map.insert("loss".into(), JobSummary::from(job).loss.into());
     }
     value
 }

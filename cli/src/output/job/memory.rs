@@ -1,12 +1,12 @@
 //! Memory of a job: its estimate, and one line on what it got and used.
 
-use fleetune_shared::open_view::JobDetails;
+use fleetune_shared::view::JobView;
 use fleetune_shared::{AttemptRecord, ByteSize, PeakSource, Ratio};
 
 use crate::output::estimated_for;
 
 /// Returns the estimate, as `init` and `estimate` state it, and the details of the last attempt.
-pub(super) fn lines(job: &JobDetails) -> Vec<String> {
+pub(super) fn lines(job: &JobView) -> Vec<String> {
     let mut lines = vec![format!("{} {}", job.estimate.total(), estimated_for(job.device))];
     let record = job.attempts.last().filter(|record| record.attempt == job.attempt);
     let peak = match &job.summary {
@@ -34,7 +34,7 @@ fn usage(peak: Option<(ByteSize, PeakSource)>, reserved: Option<ByteSize>) -> Op
 }
 
 /// Says why a reservation differs from the estimate.
-fn reason(job: &JobDetails, record: &AttemptRecord) -> Option<String> {
+fn reason(job: &JobView, record: &AttemptRecord) -> Option<String> {
     let is_larger =
         record.vram_bytes_reserved > record.correction.times(record.vram_bytes_estimated);
     let spare = "the estimate is its minimum: with spare memory, it";

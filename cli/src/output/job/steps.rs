@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use fleetune_shared::open_view::JobLine;
 use fleetune_shared::result_check::INT8_GRADIENT_ERROR;
 use fleetune_shared::tool_use::{ToolUse, is_tool_metric};
+use fleetune_shared::view::JobSummary;
 use fleetune_shared::{ResultScores, Samples, StepMetrics};
 
 use crate::output::measure::{Measure, initial_metrics};
@@ -88,7 +88,7 @@ impl JobHistory {
     }
 
     /// Adds the losses on held-out rows to a job. Its totals, if it has them, describe its result.
-    pub(super) fn complete(&self, job: &mut JobLine, has_totals: bool) {
+    pub(super) fn complete(&self, job: &mut JobSummary, has_totals: bool) {
         let last = self.evaluation.as_ref().and_then(|(_, it)| it.get("eval_loss").copied());
         if !has_totals {
             job.eval_loss = last;

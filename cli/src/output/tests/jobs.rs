@@ -1,9 +1,10 @@
 //! Output for jobs that were evaluated, stopped, or computed by a CPU.
 
+use fleetune_shared::chosen_by::ChosenBy;
 use fleetune_shared::ending::{Status, StopCause};
 use fleetune_shared::job_kind::JobKind;
-use fleetune_shared::open_view::{ChosenBy, JobDetails, JobLine};
-use fleetune_shared::view::JobPhase;
+use fleetune_shared::overview::stored::Recorded;
+use fleetune_shared::view::{JobPhase, JobSummary, JobView};
 use fleetune_shared::{BestEvaluation, Device, JobId, RewardProgress, StepMetrics, Stop, Weights};
 use insta::assert_snapshot;
 use serde_json::json;
@@ -20,7 +21,7 @@ fn steps() -> Vec<StepMetrics> {
     [(10, 2.0), (20, 1.25), (40, 1.5)].map(step).into()
 }
 
-fn on_cpu(mut job: JobDetails) -> JobDetails {
+fn on_cpu(mut job: JobView) -> JobView {
     let recipe = json!({
         "model_name_or_path": "org/small", "dataset_name": "data/tone.jsonl", "learning_rate": 3e-4,
     });
@@ -35,10 +36,10 @@ fn on_cpu(mut job: JobDetails) -> JobDetails {
 fn a_stopped_job_says_what_it_kept() {
     let stop = Some(Stop { weights: Weights::Best, reason: "stopped by ann".into() });
     let history = JobHistory::new(&steps(), None);
-    let card = |job: JobDetails| {
+    let card = |job: JobView| {
         let mut job = on_cpu(job);
         job.stop.clone_from(&stop);
-        job.extras.status = Status::of_job(job.phase, Some(StopCause::User));
+        job.status = Status::of_job(job.phase, Some(StopCause::User));
         job.resumed_from = Some(JobId(1));
         JobCard::of(&job, &history).table(Style::PLAIN)
     };
@@ -68,7 +69,7 @@ fn the_time_of_the_last_attempt_is_not_that_of_all_tokens() {
 #[test]
 fn a_list_has_the_mean_reward_of_a_finished_generation() {
     let mut job = views::summaries().remove(2);
-    job.extras.job_kind = JobKind::Generate;
+    job.job_kind = JobKind::Generate;
     job.rewards = Some(RewardProgress { reward: 0.2896, ..RewardProgress::default() });
     job.results.insert("reward".into(), 0.2121);
     let text = JobList::new(&[job]).table(Style::PLAIN);
@@ -95,7 +96,7 @@ fn a_result_leads_with_the_scores_of_its_weights() {
 fn a_list_has_the_score_that_chose_a_result() {
     let mut jobs = views::summaries();
     let chosen = json!({"metric": "eval_rougeL", "value": 0.625});
-    jobs[2].extras.chosen_by = serde_json::from_value(chosen).unwrap();
+    jobs[2].chosen_by = serde_json::from_value(chosen).unwrap();
     let text = JobList::new(&jobs).table(Style::PLAIN);
     assert!(text.contains("rougeL 0.6250"), "{text}");
 }
@@ -112,7 +113,7 @@ fn a_job_that_never_started_counts_from_its_submission() {
 fn one_job_has_every_key_of_a_list() {
     let (job, history) = (on_cpu(views::jobs().remove(1)), JobHistory::new(&steps(), None));
     let shown = JobCard::of(&job, &history).json();
-    let listed = JobList::new(&[JobLine::from(&job)]).json();
+    let listed = JobList::new(&[JobSummary::from(&job)]).json();
     assert!(listed[0].as_object().unwrap().keys().all(|key| shown.get(key).is_some()));
     assert_eq!((&shown["eval_loss"], &shown["eval_loss_best"]), (&json!(1.5), &json!(1.25)));
     assert_eq!(shown["eval_metrics"], json!({"eval_acc": 0.5, "eval_loss": 1.5}));
@@ -128,7 +129,7 @@ fn a_narrow_list_gives_up_losses_before_the_machine() {
     jobs[1].name = "a-name-that-fills-its-column".into();
     jobs[1].user = "ben".into();
     jobs[1].eval_loss = Some(1.25);
-    jobs[1].extras.chosen_by = Some(ChosenBy { metric: "eval_rougeL".into(), value: 0.25 });
+    jobs[1].chosen_by = Some(ChosenBy { metric: "eval_rougeL".into(), value: 0.25 });
     let list = JobList { jobs: &jobs, now_ms: views::NOW };
     let table = list.table(Style { colour: false, width: Some(80) });
     assert!(table.contains("AGENT") && table.contains("CHOSEN BY"), "{table}");
@@ -142,10 +143,10 @@ fn a_narrow_list_keeps_its_reasons() {
     jobs[1].expected_end_ms = Some(views::NOW + 90_000);
     let mut server = jobs[3].clone();
     server.id = JobId(5);
-    server.extras.job_kind = JobKind::Serve;
+    server.job_kind = JobKind::Serve;
     server.kind = "serve".into();
     server.phase = JobPhase::Cancelled;
-    server.extras.status = Status::of_job(server.phase, None);
+    server.status = Status::of_job(server.phase, None);
     server.end_reason = Some("job 1 waits for its GPU".into());
     jobs.push(server);
     let list = JobList { jobs: &jobs, now_ms: views::NOW };
@@ -169,30 +170,31 @@ fn the_kind_of_a_released_view_is_derived_and_then_kept() {
         ("serve", String::new(), JobKind::Serve),
         ("unknown", String::new(), JobKind::Unknown),
     ] {
-        let mut job = views::jobs().remove(0).into_released();
+        let mut job = views::jobs().remove(0);
         job.kind = name.into();
         job.recipe_json = recipe;
         // A recording of a release has no `job_kind`.
-        let job: JobDetails = serde_json::from_value(json!(job)).unwrap();
+        let mut recorded = json!(job);
+        recorded.as_object_mut().unwrap().remove("job_kind").unwrap();
+        let job = serde_json::from_value::<JobView>(recorded).unwrap().completed();
         assert_eq!(job.kind(), expected);
-        let line = JobLine::from(&job);
+        let line = JobSummary::from(&job);
         assert_eq!(line.kind(), expected);
-        assert_eq!(serde_json::from_value::<JobLine>(json!(line)).unwrap(), line);
+        assert_eq!(serde_json::from_value::<JobSummary>(json!(line)).unwrap(), line);
         assert_eq!(expected.name(), name);
     }
 }
 
 #[test]
-fn every_extra_is_printed_and_hides_no_released_key() {
+fn a_card_and_a_list_print_the_kind_and_the_status() {
     let mut job = views::jobs().remove(2);
-    job.extras.job_kind = JobKind::Loop;
-    let line = JobLine::from(&job);
+    job.job_kind = JobKind::Loop;
+    let line = JobSummary::from(&job);
     let shown = JobCard::new(&job, &[]).json();
     let listed = JobList::new(std::slice::from_ref(&line)).json();
-    let released = [json!(*job), json!(*line)];
     assert_eq!(shown["job_kind"], "loop");
-    for (key, value) in json!(job.extras).as_object().unwrap() {
-        assert_eq!([&shown[key], &listed[0][key]], [value, value], "{key}");
-        assert!(released.iter().all(|view| view.get(key).is_none()), "{key}");
+    let whole = json!(job);
+    for key in ["job_kind", "ending", "status"] {
+        assert_eq!([&shown[key], &listed[0][key]], [&whole[key]; 2], "{key}");
     }
 }

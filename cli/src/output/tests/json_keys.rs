@@ -8,7 +8,7 @@ use fleetune_analysis::{Answers, Page};
 use fleetune_estimate::{Rollout, Sizer};
 use fleetune_scheduler::compare::Comparison;
 use fleetune_scheduler::compare::study::Study;
-use fleetune_shared::open_view::JobLine;
+use fleetune_shared::view::JobSummary;
 use fleetune_shared::{
     ByteSize, Device, JobLimit, LimitsView, ModelSpec, Recipe, Removal, Role, UsageReport,
     UsageRow, UserLimits,
@@ -87,26 +87,26 @@ fn a_difference_in_either_direction_fails() {
 fn jobs() {
     let mut lines = views::summaries();
     lines[0].end_reason = Some("idle".into());
-    lines[0].extras.script_failed = true;
-    lines[0].extras.status.stopping = true;
-    lines[0].extras.max_new_tokens = Some(64);
-    lines[0].extras.unused_max_new_tokens = Some(64);
-    lines[0].extras.quantization = Some("nf4".into());
-    lines[0].extras.main_score = from_value(json!("acc")).unwrap();
-    lines[0].extras.score_mark = Some("spoiled".into());
-    lines[0].extras.readers = vec!["ann".into()];
+    lines[0].script_failed = true;
+    lines[0].status.stopping = true;
+    lines[0].max_new_tokens = Some(64);
+    lines[0].unused_max_new_tokens = Some(64);
+    lines[0].quantization = Some("nf4".into());
+    lines[0].main_score = from_value(json!("acc")).unwrap();
+    lines[0].score_mark = Some("spoiled".into());
+    lines[0].readers = vec!["ann".into()];
     lines[0].results.insert("acc".into(), 1.0);
-    lines[0].extras.chosen_by = from_value(json!({"metric": "eval_acc", "value": 1.0})).unwrap();
-    lines.push(JobLine::from(&rewards::job()));
+    lines[0].chosen_by = from_value(json!({"metric": "eval_acc", "value": 1.0})).unwrap();
+    lines.push(JobSummary::from(&rewards::job()));
     assert_describes(&["Adapters and models"], &AdapterList(&lines).json());
     let mut samples = Vec::from_iter(lines.iter().map(job_line));
     assert_describes(&["Jobs"], &json!(samples));
 
     let mut ended = views::jobs().remove(2);
     ended.stop = from_value(json!({"weights": "best", "reason": "stopped by ann"})).unwrap();
-    ended.extras.retention = from_value(json!({"keep_tags": ["paper"]})).unwrap();
-    ended.extras.served = true;
-    ended.extras.check = from_value(json!({"notes": ["too few rows"]})).unwrap();
+    ended.retention = from_value(json!({"keep_tags": ["paper"]})).unwrap();
+    ended.served = true;
+    ended.check = from_value(json!({"notes": ["too few rows"]})).unwrap();
     let mut card = JobCard::new(&ended, &[]);
     card.evaluates = from_value(json!({"job": 1, "data": []})).unwrap();
     card.saves = Some(Vec::new());
@@ -189,16 +189,16 @@ fn estimates() {
 fn sweeps_and_comparisons() {
     let mut sweep = views::sweep();
     sweep.sweep.trials[0].results[0].eval_loss = Some(1.0);
-    sweep.sweep.extras.mean_over_seeds = Some(2);
-    sweep.sweep.extras.best_std = Some(0.5);
-    sweep.sweep.extras.incomparable = Some("other rows".into());
-    sweep.sweep.extras.best_warnings = vec!["2 of 10 answers do not end".into()];
-    sweep.sweep.extras.rungs_by_loss = vec![0];
+    sweep.sweep.mean_over_seeds = Some(2);
+    sweep.sweep.best_std = Some(0.5);
+    sweep.sweep.incomparable = Some("other rows".into());
+    sweep.sweep.best_warnings = vec!["2 of 10 answers do not end".into()];
+    sweep.sweep.rungs_by_loss = vec![0];
     let edges = json!([{"key": "r", "side": "high", "next": 64, "message": "at the edge"}]);
-    sweep.sweep.extras.edges = from_value(edges).unwrap();
-    sweep.sweep.extras.stopping = true;
-    sweep.sweep.extras.stopped_trials = from_value(json!([{"job": 1, "seen": 0.5}])).unwrap();
-    sweep.sweep.extras.tie_break = Some("tied".into());
+    sweep.sweep.edges = from_value(edges).unwrap();
+    sweep.sweep.stopping = true;
+    sweep.sweep.stopped_trials = from_value(json!([{"job": 1, "seen": 0.5}])).unwrap();
+    sweep.sweep.tie_break = Some("tied".into());
     assert_describes(&["Sweeps and pipelines"], &sweep.json());
 
     let job = json!({"id": 1, "name": "", "user": "", "phase": "succeeded", "status": "",
@@ -257,10 +257,10 @@ fn analyses() {
 
 #[test]
 fn agents() {
-    let mut agents = views::opened(views::closed_agents());
-    agents[0].extras.needed_upgrade = Some(String::new());
-    agents[0].extras.host_link.whole_machine = true;
-    agents[0].extras.host_link.programs_bytes = Some(ByteSize(1));
+    let mut agents = views::closed_agents();
+    agents[0].needed_upgrade = Some(String::new());
+    agents[0].host_link.whole_machine = true;
+    agents[0].host_link.programs_bytes = Some(ByteSize(1));
     let offer = &mut agents[0].offer;
     offer.host_memory_bytes = Some(ByteSize(1));
     offer.host_id = Some(1);

@@ -6,8 +6,8 @@ pub(crate) mod rewards;
 pub(crate) mod views;
 
 use fleetune_estimate::{Change, EstimateInterval, Fit, Headroom};
-use fleetune_shared::open_view::JobLine;
 use fleetune_shared::peft::{Lint, Reader};
+use fleetune_shared::view::JobSummary;
 use fleetune_shared::{ByteSize, view};
 use insta::assert_snapshot;
 use serde_json::Value;
@@ -58,7 +58,7 @@ fn a_job_whole() {
 
 #[test]
 fn agents_table_shows_reservations() {
-    let agents = views::opened(agents());
+    let agents = agents();
     let list = |agents| AgentList { agents, now_ms: views::NOW };
     assert_snapshot!("agents_table", list(&agents).table(Style::PLAIN));
     assert_snapshot!("agents_json", pretty(&list(&agents[..1]).json()));
@@ -66,10 +66,10 @@ fn agents_table_shows_reservations() {
 
 #[test]
 fn agents_table_shows_a_booking_in_place_of_its_programs() {
-    let mut agents = views::opened(closed_agents());
+    let mut agents = closed_agents();
     let booking = serde_json::json!({"id": 3, "user": "ann", "phase": "active", "priority": 0,
         "duration_ms": 1, "requested_ms": 0, "end_ms": 0, "note": "", "private": true});
-    agents[0].extras.booking = serde_json::from_value(booking).unwrap();
+    agents[0].booking = serde_json::from_value(booking).unwrap();
     let list = AgentList { agents: &agents[..1], now_ms: views::NOW };
     let table = list.table(Style::PLAIN);
     assert!(table.contains(" booked ") && !table.contains("blender"), "{table}");
@@ -79,7 +79,7 @@ fn agents_table_shows_a_booking_in_place_of_its_programs() {
 
 #[test]
 fn agents_table_shows_versions_that_differ() {
-    let mut agents = views::opened(agents());
+    let mut agents = agents();
     agents[1].version = "0.4.0".into();
     agents[2].version.clear();
     let table = AgentList { agents: &agents[..3], now_ms: views::NOW }.table(Style::PLAIN);
@@ -89,12 +89,12 @@ fn agents_table_shows_versions_that_differ() {
 
 #[test]
 fn agents_table_marks_temporary_agents() {
-    let mut agents = views::opened(agents());
+    let mut agents = agents();
     let table = |agents: &[_]| AgentList { agents, now_ms: views::NOW }.table(Style::PLAIN);
     assert!(!table(&agents).contains("temporary"));
     for (agent, connected) in agents.iter_mut().zip([true, false]) {
         agent.connected = connected;
-        agent.extras.temporary = true;
+        agent.temporary = true;
     }
     agents[1].jobs = vec![fleetune_shared::JobId(1)];
     assert!(!table(&agents).contains(" ended "));
@@ -106,7 +106,7 @@ fn agents_table_marks_temporary_agents() {
 
 #[test]
 fn agents_table_shows_owner_activity() {
-    let agents = views::opened(closed_agents());
+    let agents = closed_agents();
     let list = |agents| AgentList { agents, now_ms: views::NOW };
     assert_snapshot!("agents_closed_table", list(&agents).table(Style::PLAIN));
     assert_snapshot!(
@@ -310,7 +310,7 @@ fn a_remote_name_cannot_paint_the_screen() {
     let mut jobs = jobs();
     jobs[0].name = "x\u{1b}[2Jx".into();
     jobs[0].waiting = Some("\u{1b}]0;gotcha\u{7}".into());
-    let lines = [JobLine::from(&jobs[0])];
+    let lines = [JobSummary::from(&jobs[0])];
     let list = JobList { jobs: &lines, now_ms: views::NOW }.table(Style::PLAIN);
     let whole = JobCard::new(&jobs[0], &[]).table(Style::PLAIN);
     assert!(!list.contains('\u{1b}') && !whole.contains('\u{1b}'), "{list}\n{whole}");

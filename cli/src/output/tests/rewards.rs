@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use fleetune_shared::open_view::{JobDetails, JobLine};
+use fleetune_shared::view::{JobSummary, JobView};
 use fleetune_shared::{RewardProgress, SampleAnswer, Samples, StepMetrics};
 use insta::assert_snapshot;
 use ratatui::text::Span;
@@ -34,7 +34,7 @@ pub(crate) fn steps() -> Vec<StepMetrics> {
 }
 
 /// Returns job 5, which has run [`steps`].
-pub(crate) fn job() -> JobDetails {
+pub(crate) fn job() -> JobView {
     let mut job = views::jobs().remove(1);
     job.id = fleetune_shared::JobId(5);
     job.name = "answer-in-json".into();
@@ -74,7 +74,7 @@ fn a_job_shows_its_reward_first_and_its_samples_last() {
 
 #[test]
 fn a_list_has_a_column_for_each_measure_of_its_jobs() {
-    let jobs = [JobLine::from(&job()), views::summaries().remove(1)];
+    let jobs = [JobSummary::from(&job()), views::summaries().remove(1)];
     let table = |jobs| JobList { jobs, now_ms: views::NOW }.table(Style::PLAIN);
     assert_snapshot!("jobs_rewards", format!("{}\n\n{}", table(&jobs), table(&jobs[..1])));
 }

@@ -2,14 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use fleetune_shared::compat_view::ReleasedView;
-use fleetune_shared::open_view::{
-    AgentDetails, JobDetails, JobLine, SweepDetails, SweepExtras, SweepLine, TrialCounts,
-};
+use fleetune_shared::job_kind::JobKind;
 use fleetune_shared::recipe::{CheckpointingLevel, SweepGoal, SweepStrategy};
+use fleetune_shared::sweep_view::{SweepSummary, TrialCounts};
 use fleetune_shared::view::{
     AgentHistory, AgentView, CalibrationView, Explanation, FailureView, GpuVerdict, HistoryView,
-    JobPhase, JobView, OomRetryKind, OomRetryView, Verdict,
+    JobPhase, JobSummary, JobView, OomRetryKind, OomRetryView, Verdict,
 };
 use fleetune_shared::{
     Accuracy, Artifact, ArtifactFile, ArtifactKind, Attempt, AttemptEnd, AttemptRecord,
@@ -73,44 +71,20 @@ fn job(id: u64, phase: JobPhase) -> JobView {
     let config = r#"{"model_type":"llama","hidden_size":64,"intermediate_size":160,
         "num_hidden_layers":2,"num_attention_heads":4,"vocab_size":512,
         "max_position_embeddings":512,"rms_norm_eps":1e-5}"#;
+    let model = ModelSpec::from_hf_config(config).unwrap();
     JobView {
-        id: JobId(id),
         name: format!("tone-{id}"),
-        kind: "train".into(),
         user: "ann".into(),
-        priority: 0,
         sweep: Some("tone".into()),
         sweep_keys: BTreeMap::from([("r".into(), (4 << id).to_string())]),
-        phase,
         attempt: Attempt(1),
         agent: Some("bench-3".parse().unwrap()),
         estimate: estimate(),
         submitted_ms: NOW - 600_000,
         started_ms: Some(NOW - 500_000),
-        ended_ms: None,
         steps_total: Some(120),
-        latest: None,
-        rewards: None,
-        checkpoint_step: None,
-        checkpoint: None,
-        stop: None,
-        resumed_from: None,
-        annotation: Default::default(),
-        gpu_ms: 0,
-        device: None,
-        evaluations: Vec::new(),
-        summary: None,
-        artifact: None,
-        lineage: None,
-        files_removed_ms: None,
-        failure: None,
-        attempts: Vec::new(),
-        oom_retry: None,
-        waiting: None,
-        expected_start_ms: None,
         recipe_json: r#"{"name":"tone","r":8}"#.into(),
-        inputs: Vec::new(),
-        model: ModelSpec::from_hf_config(config).unwrap(),
+        ..JobView::new(JobId(id), JobKind::Train, phase, model)
     }
 }
 
@@ -182,7 +156,7 @@ pub(crate) fn history() -> HistoryView {
 }
 
 /// Returns a queued, a running, a succeeded and a failed job.
-pub(crate) fn jobs() -> Vec<JobDetails> {
+pub(crate) fn jobs() -> Vec<JobView> {
     let queued = JobView {
         agent: None,
         attempt: Attempt(0),
@@ -254,34 +228,29 @@ pub(crate) fn jobs() -> Vec<JobDetails> {
         }),
         ..job(4, JobPhase::Failed)
     };
-    [queued, running, succeeded, failed].map(JobView::with_derived_extras).into()
+    [queued, running, succeeded, failed].map(JobView::with_derived_status).into()
 }
 
 /// Returns the summaries of the same jobs.
-pub(crate) fn summaries() -> Vec<JobLine> {
-    jobs().iter().map(JobLine::from).collect()
+pub(crate) fn summaries() -> Vec<JobSummary> {
+    jobs().iter().map(JobSummary::from).collect()
 }
 
 pub(crate) fn agents() -> Vec<AgentView> {
     let agent = |name: &str, gib: u64, reserved: u64, jobs: Vec<JobId>| AgentView {
-        name: name.parse().unwrap(),
         version: "0.1.0".into(),
         connected: true,
-        draining: false,
-        offer: Offer { vram_bytes_foreign: ByteSize(1 << 30), ..Offer::of(gpu(gib)) },
-        telemetry: None,
         vram_bytes_reserved: ByteSize(reserved << 30),
         vram_bytes_available: ByteSize((gib - reserved - 1) << 30),
         jobs,
         accuracy: if reserved > 0 { accuracy(0) } else { Accuracy::default() },
+        ..AgentView::new(
+            name.parse().unwrap(),
+            Offer { vram_bytes_foreign: ByteSize(1 << 30), ..Offer::of(gpu(gib)) },
+        )
     };
     let away = AgentView { connected: false, ..agent("attic", 12, 0, Vec::new()) };
     vec![agent("bench-3", 10, 8, vec![JobId(2)]), agent("bench-4", 24, 0, Vec::new()), away]
-}
-
-/// Returns agents with the default extras.
-pub(crate) fn opened(agents: Vec<AgentView>) -> Vec<AgentDetails> {
-    agents.into_iter().map(AgentDetails::bare).collect()
 }
 
 /// Returns an agent for each reason to be unavailable.
@@ -357,7 +326,7 @@ pub(crate) fn explanation() -> Explanation {
 #[test]
 fn a_key_without_an_effect_has_no_best_value() {
     let mut table = sweep();
-    table.sweep.extras.idle_keys.push("r".into());
+    table.sweep.idle_keys.push("r".into());
     table.sweep = table.sweep.with_best();
     let text = table.table(Style::PLAIN);
     assert!(
@@ -367,13 +336,13 @@ fn a_key_without_an_effect_has_no_best_value() {
 }
 
 #[test]
-fn a_list_of_sweeps_counts_trials_unless_the_coordinator_is_older() {
-    let cells = |sweep: SweepDetails| {
-        let text = SweepList(&[SweepLine::from(sweep)]).table(Style::PLAIN);
+fn a_list_of_sweeps_counts_trials_if_the_view_does() {
+    let cells = |sweep: SweepView| {
+        let text = SweepList(&[SweepSummary::from(sweep)]).table(Style::PLAIN);
         Vec::from_iter(text.lines().nth(1).unwrap().split_whitespace().skip(4)).join(" ")
     };
     assert_eq!(cells(sweep().sweep), "5/24 2 1 21 0 1 – 1.5000 1.50 r=32");
-    let older = cells(SweepDetails::bare(sweep().sweep.into_released()));
+    let older = cells(unranked_sweep());
     assert!(older.starts_with("5/24 – – – – – "), "{older}");
 }
 
@@ -381,13 +350,13 @@ fn a_list_of_sweeps_counts_trials_unless_the_coordinator_is_older() {
 fn a_sweep_names_the_rungs_that_prune_by_loss() {
     let mut table = sweep();
     table.sweep.rungs = vec![1.0 / 9.0, 1.0 / 3.0, 1.0];
-    table.sweep.extras.rungs_by_loss = vec![0, 1];
+    table.sweep.rungs_by_loss = vec![0, 1];
     let text = table.table(Style::PLAIN);
     assert!(text.contains("pruned by validation loss at 11 % and 33 % of the run"), "{text}");
 }
 
-/// Returns a sweep with a trial in every state.
-pub(crate) fn sweep() -> SweepTable {
+/// Returns a sweep with a trial in every state, without counts and without a best value.
+pub(crate) fn unranked_sweep() -> SweepView {
     let result =
         |rung: u32, value| RungResult { rung, step: 13 * 3u64.pow(rung), value, eval_loss: None };
     let trial = |job: u64, r: u64, results: &[RungResult], excluded: Option<&str>| TrialView {
@@ -396,11 +365,8 @@ pub(crate) fn sweep() -> SweepTable {
         results: results.to_vec(),
         excluded: excluded.map(str::to_owned),
     };
-    let view = SweepView {
-        name: "tone".into(),
+    SweepView {
         user: "ann".into(),
-        phase: SweepPhase::Running,
-        note: None,
         submitted_ms: NOW - 600_000,
         ended_ms: None,
         strategy: SweepStrategy::Asha,
@@ -417,12 +383,18 @@ pub(crate) fn sweep() -> SweepTable {
             trial(0, 999, &[], Some("recipe: `r` is 999, expected at most 64")),
         ],
         importance: vec![("r".into(), 1.0)],
-    };
-    let extras = SweepExtras {
+        ..SweepView::new("tone".into(), SweepPhase::Running)
+    }
+}
+
+/// Returns the same sweep with its counts, its best value and its jobs.
+pub(crate) fn sweep() -> SweepTable {
+    let view = unranked_sweep();
+    let sweep = SweepView {
         trial_counts: Some(TrialCounts { done: 2, running: 1, waiting: 21, pruned: 0, lost: 1 }),
         best_value: Some(1.5),
         best_values: view.trials[2].values.clone(),
-        ..SweepExtras::default()
+        ..view
     };
-    SweepTable::new(SweepDetails::new(view, extras), summaries())
+    SweepTable::new(sweep, summaries())
 }

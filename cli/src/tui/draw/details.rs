@@ -1,9 +1,8 @@
 //! Details of the selected thing, as a page of its own or as a preview.
 
 use fleetune_shared::JobId;
-use fleetune_shared::open_view::JobLine;
 use fleetune_shared::tool_use::ToolUse;
-use fleetune_shared::view::JobPhase;
+use fleetune_shared::view::{JobPhase, JobSummary};
 use ratatui::Frame;
 use ratatui::layout::{Constraint, Layout, Rect};
 use ratatui::style::Stylize;
@@ -65,7 +64,7 @@ fn draw_text(frame: &mut Frame<'_>, top: &Top, text: String, area: Rect) {
     frame.render_widget(Paragraph::new(text).scroll((from, 0)), area);
 }
 
-fn draw_job(frame: &mut Frame<'_>, top: &Top, job: &JobLine, area: Rect, is_page: bool) {
+fn draw_job(frame: &mut Frame<'_>, top: &Top, job: &JobSummary, area: Rect, is_page: bool) {
     let (main, side) = if is_page && area.width >= 120 {
         let [main, _, side] = Layout::horizontal([
             Constraint::Fill(1),
@@ -99,7 +98,7 @@ fn draw_job(frame: &mut Frame<'_>, top: &Top, job: &JobLine, area: Rect, is_page
     .areas(main);
     frame.render_widget(Paragraph::new(facts).wrap(Wrap { trim: true }), head);
     if has_curve {
-        curve::draw(steps, job.extras.main_score.as_ref(), body, frame.buffer_mut());
+        curve::draw(steps, job.main_score.as_ref(), body, frame.buffer_mut());
     } else if let Some(text) = text_of(top, job, body.width) {
         frame.render_widget(Paragraph::new(text).wrap(Wrap { trim: false }), body);
     }
@@ -113,7 +112,7 @@ fn draw_job(frame: &mut Frame<'_>, top: &Top, job: &JobLine, area: Rect, is_page
 }
 
 /// Returns the most important facts of a job, one on each line.
-fn facts(top: &Top, job: &JobLine, width: u16) -> Vec<Line<'static>> {
+fn facts(top: &Top, job: &JobSummary, width: u16) -> Vec<Line<'static>> {
     let mut lines = Vec::new();
     match job.phase {
         JobPhase::Assigned if job.kind().serves() => lines.push("loads its model".into()),
@@ -186,14 +185,14 @@ fn facts(top: &Top, job: &JobLine, width: u16) -> Vec<Line<'static>> {
 }
 
 /// Returns why a job waits, with the values of every GPU.
-fn text_of(top: &Top, job: &JobLine, width: u16) -> Option<Text<'static>> {
+fn text_of(top: &Top, job: &JobSummary, width: u16) -> Option<Text<'static>> {
     let explained = top.explained.get(&job.id).filter(|_| job.phase == JobPhase::Queued)?;
     let style = TextStyle { width: Some(width), ..TextStyle::PLAIN };
     Some(ExplanationReport::new(explained, None).table(style).into())
 }
 
 /// Returns the memory estimate, the recipe and the attempts of a job.
-fn numbers(top: &Top, job: &JobLine) -> Vec<Line<'static>> {
+fn numbers(top: &Top, job: &JobSummary) -> Vec<Line<'static>> {
     let Some(details) = top.details.get(&job.id) else { return Vec::new() };
     let total = details.estimate.total().0.max(1) as f64;
     let mut lines = vec![Line::from(vec!["MEMORY ".bold(), estimated_for(job.device).dim()])];

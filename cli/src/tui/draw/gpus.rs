@@ -2,7 +2,7 @@
 
 use fleetune_shared::agent_status::ShownStatus;
 use fleetune_shared::booking::BookingView;
-use fleetune_shared::open_view::AgentDetails;
+use fleetune_shared::view::AgentView;
 use fleetune_shared::{Device, Throttle};
 use ratatui::style::Stylize;
 use ratatui::text::{Line, Span};
@@ -39,7 +39,7 @@ pub(super) fn table<'a>(top: &'a Top, rows: &'a Rows<'a>) -> Table<'a> {
     })
 }
 
-fn cells(top: &Top, agent: &AgentDetails) -> [Line<'static>; 9] {
+fn cells(top: &Top, agent: &AgentView) -> [Line<'static>; 9] {
     let bar_width = if top.is_wide { 24 } else { 10 };
     let telemetry = agent.telemetry.as_ref().filter(|_| agent.connected);
     let is_hot = telemetry.is_some_and(|it| it.throttled.contains(&Throttle::Heat));
@@ -79,7 +79,7 @@ fn load(percent: f64, width: usize) -> Line<'static> {
 }
 
 /// Returns a memory bar: reserved, used by others, and free.
-fn memory(agent: &AgentDetails, width: usize) -> Line<'static> {
+fn memory(agent: &AgentView, width: usize) -> Line<'static> {
     if !agent.connected {
         return Line::default();
     }
@@ -102,25 +102,25 @@ fn booked(booking: &BookingView, now_ms: u64) -> String {
 }
 
 /// Returns all that keeps jobs from a GPU, and then its jobs.
-fn state(top: &Top, agent: &AgentDetails) -> Line<'static> {
+fn state(top: &Top, agent: &AgentView) -> Line<'static> {
     let mut parts: Vec<Span<'static>> = Vec::new();
     let colour = if agent.has_problem() { BAD } else { OTHERS };
     if !agent.connected {
         parts.push("away".fg(colour));
     }
-    parts.extend(agent.extras.booking.as_ref().map(|it| booked(it, top.now_ms).fg(OTHERS)));
+    parts.extend(agent.booking.as_ref().map(|it| booked(it, top.now_ms).fg(OTHERS)));
     parts.extend(unavailable_reason(agent, top.now_ms).map(|why| why.fg(colour)));
     if agent.draining {
         let word = if agent.jobs.is_empty() { "drained" } else { "draining" };
         parts.push(word.fg(WARNING));
     }
-    if agent.extras.needed_upgrade.is_some() {
+    if agent.needed_upgrade.is_some() {
         parts.push(ShownStatus::Outdated.as_str().fg(WARNING));
     }
     if agent.status() == ShownStatus::Idle {
         parts.push("free".fg(GOOD));
     }
-    if agent.extras.temporary {
+    if agent.temporary {
         parts.push("temporary".dim());
     }
     for id in &agent.jobs {
@@ -131,7 +131,7 @@ fn state(top: &Top, agent: &AgentDetails) -> Line<'static> {
 }
 
 /// Describes the state and the memory of a GPU in full.
-pub(super) fn description(top: &Top, agent: &AgentDetails) -> String {
+pub(super) fn description(top: &Top, agent: &AgentView) -> String {
     let reserved = gib(agent.vram_bytes_reserved.0);
     let others = gib(agent.offer.vram_bytes_foreign.0);
     format!("{}; {reserved:.1} GiB reserved, {others:.1} GiB used by others", state(top, agent))

@@ -1,7 +1,6 @@
 //! Tables of jobs: running, queued, failed and done.
 
-use fleetune_shared::open_view::JobLine;
-use fleetune_shared::view::JobPhase;
+use fleetune_shared::view::{JobPhase, JobSummary};
 use ratatui::style::Stylize;
 use ratatui::text::Line;
 
@@ -64,7 +63,7 @@ const DONE: [Column; 7] = [
     SCORE,
 ];
 
-pub(super) fn running<'a>(top: &'a Top, jobs: &'a [&'a JobLine]) -> Table<'a> {
+pub(super) fn running<'a>(top: &'a Top, jobs: &'a [&'a JobSummary]) -> Table<'a> {
     // Until a job is evaluated, LOSS and REWARD would only repeat SCORE.
     let shows_training = jobs.iter().any(|job| has_separate_score(&top.fleet, job));
     Table::new(&RUNNING, jobs.len(), move |row| running_job(top, jobs[row], shows_training))
@@ -76,20 +75,21 @@ pub(super) fn queued<'a>(top: &'a Top, jobs: &'a [Waiting<'a>]) -> Table<'a> {
         .fitting("NAME", move |rows, width| waiting_names(top, &jobs[rows], width))
 }
 
-pub(super) fn failed<'a>(top: &'a Top, jobs: &'a [&'a JobLine]) -> Table<'a> {
+pub(super) fn failed<'a>(top: &'a Top, jobs: &'a [&'a JobSummary]) -> Table<'a> {
     Table::new(&FAILED, jobs.len(), move |row| failed_job(top, jobs[row]))
         .fitting("NAME", move |rows, width| names(top, &jobs[rows], width))
 }
 
-pub(super) fn done<'a>(top: &'a Top, jobs: &'a [&'a JobLine]) -> Table<'a> {
+pub(super) fn done<'a>(top: &'a Top, jobs: &'a [&'a JobSummary]) -> Table<'a> {
     Table::new(&DONE, jobs.len(), move |row| done_job(top, jobs[row]))
         .fitting("NAME", move |rows, width| names(top, &jobs[rows], width))
 }
 
 /// Returns the names of jobs with their values. A trial also differs from those of its sweep in other tables.
-fn names(top: &Top, jobs: &[&JobLine], width: usize) -> Vec<Line<'static>> {
-    let is_related =
-        |other: &&JobLine| other.sweep.is_some() && jobs.iter().any(|job| job.sweep == other.sweep);
+fn names(top: &Top, jobs: &[&JobSummary], width: usize) -> Vec<Line<'static>> {
+    let is_related = |other: &&JobSummary| {
+        other.sweep.is_some() && jobs.iter().any(|job| job.sweep == other.sweep)
+    };
     let others = top.fleet.ended.iter().chain(&top.fleet.jobs).filter(is_related);
     let all = Vec::from_iter(jobs.iter().copied().chain(others.take(OTHER_TRIALS_MAX)));
     let labels = job_labels(&all, width, &Wording::default());
@@ -113,7 +113,7 @@ fn trials_name(row: &Waiting<'_>, width: usize) -> Option<String> {
 }
 
 /// Returns the GPU of a running job, or the number of GPUs that a generation has.
-fn gpus(top: &Top, job: &JobLine) -> Option<String> {
+fn gpus(top: &Top, job: &JobSummary) -> Option<String> {
     match top.fleet.agents.iter().filter(|agent| agent.jobs.contains(&job.id)).count() {
         0 | 1 => placement(job),
         count => Some(quantity(count as u64, "GPU")),
@@ -121,11 +121,11 @@ fn gpus(top: &Top, job: &JobLine) -> Option<String> {
 }
 
 /// Makes the text of own jobs bold.
-fn own(top: &Top, job: &JobLine, text: String) -> Line<'static> {
+fn own(top: &Top, job: &JobSummary, text: String) -> Line<'static> {
     if top.is_own(job) { text.bold().into() } else { text.into() }
 }
 
-fn progress(job: &JobLine, bar_width: usize) -> Line<'static> {
+fn progress(job: &JobSummary, bar_width: usize) -> Line<'static> {
     match job.phase {
         _ if job.is_stopping() => phase_word(job).fg(WARNING).into(),
         JobPhase::Assigned => "starts".fg(ACTIVE).into(),
@@ -142,7 +142,7 @@ fn progress(job: &JobLine, bar_width: usize) -> Line<'static> {
 }
 
 /// Returns the training curve in one line. Only a wide screen follows the steps of all jobs.
-fn curve(top: &Top, job: &JobLine) -> Line<'static> {
+fn curve(top: &Top, job: &JobSummary) -> Line<'static> {
     match top.steps.get(&job.id) {
         Some(steps) if top.is_wide => {
             let measure = Measure::of(steps);
@@ -153,7 +153,7 @@ fn curve(top: &Top, job: &JobLine) -> Line<'static> {
     }
 }
 
-fn running_job(top: &Top, job: &JobLine, shows_training: bool) -> [Line<'static>; 14] {
+fn running_job(top: &Top, job: &JobSummary, shows_training: bool) -> [Line<'static>; 14] {
     let left = job.expected_end_ms.map(|end| end.saturating_sub(top.now_ms));
     let total = job.steps_total.map_or_else(|| "?".to_owned(), |it| it.to_string());
     let steps = format!("{}/{total}", job.steps.unwrap_or(0));
@@ -189,11 +189,11 @@ fn waiting_job(top: &Top, row: &Waiting<'_>) -> [Line<'static>; 6] {
     ]
 }
 
-fn end_time(top: &Top, job: &JobLine) -> Line<'static> {
+fn end_time(top: &Top, job: &JobSummary) -> Line<'static> {
     or_dash(job.ended_ms.map(|ms| time_of(ms, top.now_ms)))
 }
 
-fn failed_job(top: &Top, job: &JobLine) -> [Line<'static>; 5] {
+fn failed_job(top: &Top, job: &JobSummary) -> [Line<'static>; 5] {
     [
         own(top, job, job.id.to_string()),
         own(top, job, labelled_name(job)),
@@ -203,7 +203,7 @@ fn failed_job(top: &Top, job: &JobLine) -> [Line<'static>; 5] {
     ]
 }
 
-fn done_job(top: &Top, job: &JobLine) -> [Line<'static>; 7] {
+fn done_job(top: &Top, job: &JobSummary) -> [Line<'static>; 7] {
     let work = match job.kind().step() {
         Some(step) => quantity(job.steps.unwrap_or(0), step),
         None if job.kind().makes_scores() => "evaluated".to_owned(),
@@ -225,7 +225,7 @@ fn done_job(top: &Top, job: &JobLine) -> [Line<'static>; 7] {
 }
 
 /// Says why a job waits or has failed, or else what it needs.
-pub(super) fn description(job: &JobLine) -> String {
+pub(super) fn description(job: &JobSummary) -> String {
     match job.phase {
         JobPhase::Queued => sanitize_line(job.waiting.as_deref().unwrap_or("waits")),
         JobPhase::Failed => {

@@ -20,7 +20,7 @@ mod trials;
 
 use fleetune_shared::Device;
 use fleetune_shared::agent_status::ShownStatus;
-use fleetune_shared::open_view::AgentDetails;
+use fleetune_shared::view::AgentView;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use ratatui::Frame;
@@ -141,7 +141,7 @@ fn short_time(ms: u64) -> String {
 /// Returns the numbers of GPUs and jobs in the whole fleet, after the program's name.
 fn summary(top: &Top) -> Line<'static> {
     let fleet = &top.fleet;
-    let count = |is: fn(&AgentDetails) -> bool| {
+    let count = |is: fn(&AgentView) -> bool| {
         fleet
             .agents
             .iter()

@@ -1,7 +1,6 @@
 //! Table of pipelines, and the stages of one.
 
-use fleetune_shared::open_view::PipelineDetails;
-use fleetune_shared::{StagePhase, StageView};
+use fleetune_shared::{PipelineView, StagePhase, StageView};
 use ratatui::style::Stylize;
 use ratatui::text::{Line, Span};
 
@@ -21,20 +20,20 @@ const COLUMNS: [Column; 5] = [
     Column::text("NOW", 20, 0),
 ];
 
-pub(super) fn table<'a>(top: &'a Top, pipelines: &'a [&'a PipelineDetails]) -> Table<'a> {
+pub(super) fn table<'a>(top: &'a Top, pipelines: &'a [&'a PipelineView]) -> Table<'a> {
     Table::new(&COLUMNS, pipelines.len(), move |row| cells(top, pipelines[row]))
 }
 
-fn cells(top: &Top, pipeline: &PipelineDetails) -> [Line<'static>; 5] {
+fn cells(top: &Top, pipeline: &PipelineView) -> [Line<'static>; 5] {
     let is_done = |it: &&StageView| matches!(it.phase, StagePhase::Succeeded | StagePhase::Reused);
     let done = pipeline.stages.iter().filter(is_done).count();
     let all = pipeline.stages.len();
     let mut bar = progress_bar(done as f64 / all.max(1) as f64, 6);
     bar.push(format!(" {done}/{all}").into());
-    let end = if pipeline.extras.stopping {
+    let end = if pipeline.stopping {
         Some(pipeline.status().word)
     } else {
-        pipeline.extras.expected_end.map(|it| expected_end(&it, top.now_ms))
+        pipeline.expected_end.map(|it| expected_end(&it, top.now_ms))
     };
     let lost = losses(pipeline).map(|text| text.fg(BAD));
     [
@@ -46,20 +45,19 @@ fn cells(top: &Top, pipeline: &PipelineDetails) -> [Line<'static>; 5] {
     ]
 }
 
-fn losses(pipeline: &PipelineDetails) -> Option<String> {
-    let lost = pipeline.extras.lost_trials;
+fn losses(pipeline: &PipelineView) -> Option<String> {
+    let lost = pipeline.lost_trials;
     (lost > 0).then(|| output::quantity(lost, "lost trial"))
 }
 
 /// Returns the expected end with what it leaves out, or why there is none, and the lost trials.
-pub(super) fn remarks(top: &Top, pipeline: &PipelineDetails) -> Vec<String> {
-    let extras = &pipeline.extras;
-    let end = end_line(extras.expected_end, extras.end_note.as_deref(), top.now_ms);
+pub(super) fn remarks(top: &Top, pipeline: &PipelineView) -> Vec<String> {
+    let end = end_line(pipeline.expected_end, pipeline.end_note.as_deref(), top.now_ms);
     end.into_iter().chain(losses(pipeline)).collect()
 }
 
 /// Names a stage that runs or has failed.
-fn current(pipeline: &PipelineDetails, index: usize) -> Option<Span<'static>> {
+fn current(pipeline: &PipelineView, index: usize) -> Option<Span<'static>> {
     let stage = &pipeline.stages[index];
     let name = sanitize_line(&stage.name);
     match (stage.phase, work(stage)) {
@@ -78,7 +76,7 @@ fn work(stage: &StageView) -> Option<String> {
 }
 
 /// Gives the end of a pipeline and the phase of each stage.
-pub(super) fn description(top: &Top, pipeline: &PipelineDetails) -> String {
+pub(super) fn description(top: &Top, pipeline: &PipelineView) -> String {
     let stage = |(index, it): (usize, &StageView)| {
         sanitize_line(&format!("{} {}", it.name, pipeline.stage_status(index)))
     };
@@ -87,7 +85,7 @@ pub(super) fn description(top: &Top, pipeline: &PipelineDetails) -> String {
 }
 
 /// Returns the stages of a pipeline as a table.
-pub(super) fn stages(pipeline: &PipelineDetails, style: Style) -> String {
+pub(super) fn stages(pipeline: &PipelineView, style: Style) -> String {
     let mut table = output::Table::new(style, &["stage", "phase", "work", "?needs", ""]);
     for (index, stage) in pipeline.stages.iter().enumerate() {
         table.row([

@@ -1,7 +1,8 @@
 //! Scores of jobs in the tables of the overview.
 
 use fleetune_shared::main_score::MainScore;
-use fleetune_shared::open_view::{JobLine, Overview};
+use fleetune_shared::overview::Overview;
+use fleetune_shared::view::JobSummary;
 use ratatui::style::Stylize;
 use ratatui::text::{Line, Span};
 
@@ -22,8 +23,8 @@ pub(super) fn metric_name(metric: &str) -> String {
 }
 
 /// Returns the metric that ranks a job with its value, unless it is one of [`LISTED`].
-fn own_metric<'a>(fleet: &'a Overview, job: &'a JobLine) -> Option<(&'a str, f64)> {
-    if let Some(chosen) = &job.extras.chosen_by {
+fn own_metric<'a>(fleet: &'a Overview, job: &'a JobSummary) -> Option<(&'a str, f64)> {
+    if let Some(chosen) = &job.chosen_by {
         return Some((chosen.metric.as_str(), chosen.value));
     }
     // An old recording states it only in the sweep.
@@ -36,7 +37,7 @@ fn own_metric<'a>(fleet: &'a Overview, job: &'a JobLine) -> Option<(&'a str, f64
 }
 
 /// Returns the held-out reward or loss of a job, and before an evaluation that of its training.
-fn listed_metric(job: &JobLine) -> Option<(&'static str, f64)> {
+fn listed_metric(job: &JobSummary) -> Option<(&'static str, f64)> {
     let values = match job.rewards {
         Some(it) => [it.eval_reward, None, Some(it.reward), None],
         None => [None, job.eval_loss, None, job.loss],
@@ -46,7 +47,7 @@ fn listed_metric(job: &JobLine) -> Option<(&'static str, f64)> {
 
 /// Returns the value that ranks a job, and then its name, which a narrow column cuts first. An arrow
 /// marks a held-out loss or reward that has become worse.
-pub(super) fn score(fleet: &Overview, job: &JobLine) -> Line<'static> {
+pub(super) fn score(fleet: &Overview, job: &JobSummary) -> Line<'static> {
     if !job.kind().trains() && !job.results.is_empty() {
         return Line::from(results(job));
     }
@@ -62,13 +63,13 @@ pub(super) fn score(fleet: &Overview, job: &JobLine) -> Line<'static> {
 }
 
 /// Returns whether a job's [`score`] is another value than the loss or reward of its training.
-pub(super) fn has_separate_score(fleet: &Overview, job: &JobLine) -> bool {
+pub(super) fn has_separate_score(fleet: &Overview, job: &JobSummary) -> bool {
     listed_metric(job).is_some_and(|(metric, _)| metric.starts_with("eval_"))
         || own_metric(fleet, job).is_some()
 }
 
 /// Returns the best held-out reward or loss so far, if that is what ranks the job.
-pub(super) fn best_held_out(fleet: &Overview, job: &JobLine) -> Option<f64> {
+pub(super) fn best_held_out(fleet: &Overview, job: &JobSummary) -> Option<f64> {
     if own_metric(fleet, job).is_some() {
         return None;
     }
@@ -76,8 +77,8 @@ pub(super) fn best_held_out(fleet: &Overview, job: &JobLine) -> Option<f64> {
 }
 
 /// Returns a job's scores on tasks, with their names.
-pub(super) fn results(job: &JobLine) -> String {
-    let scores = MainScore::sorted(job.extras.main_score.as_ref(), &job.results);
+pub(super) fn results(job: &JobSummary) -> String {
+    let scores = MainScore::sorted(job.main_score.as_ref(), &job.results);
     let scores = scores.into_iter().filter_map(|(name, value)| {
         Some(format!("{name} {}", fleetune_card::figures::figure(name, *value)?))
     });
@@ -92,7 +93,7 @@ pub(super) fn figure(value: f64) -> String {
 
 /// Returns an arrow and a description if the last evaluation was clearly worse than the best one.
 /// Rewards have a larger tolerance than losses, because sampled answers make them noisy.
-pub(super) fn decline(job: &JobLine) -> Option<(char, &'static str)> {
+pub(super) fn decline(job: &JobSummary) -> Option<(char, &'static str)> {
     match job.rewards {
         Some(rewards) => {
             let (last, best) = rewards.eval_reward.zip(rewards.eval_reward_best)?;

@@ -1,8 +1,8 @@
 //! Table of sweeps.
 
 use fleetune_scheduler::sweep::effective_values;
-use fleetune_shared::SweepPhase;
-use fleetune_shared::open_view::{SweepDetails, TrialCounts};
+use fleetune_shared::sweep_view::TrialCounts;
+use fleetune_shared::{SweepPhase, SweepView};
 use ratatui::style::Stylize;
 use ratatui::text::Line;
 
@@ -27,15 +27,15 @@ const COLUMNS: [Column; 10] = [
     Column::text("BEST", 18, 0),
 ];
 
-pub(super) fn table<'a>(top: &'a Top, sweeps: &'a [&'a SweepDetails]) -> Table<'a> {
+pub(super) fn table<'a>(top: &'a Top, sweeps: &'a [&'a SweepView]) -> Table<'a> {
     Table::new(&COLUMNS, sweeps.len(), move |row| cells(top, sweeps[row]))
         .fitting("BEST", move |rows, width| {
             sweeps[rows].iter().map(|sweep| best_cell(top, sweep, width)).collect()
         })
 }
 
-fn cells(top: &Top, sweep: &SweepDetails) -> [Line<'static>; 10] {
-    let counts = sweep.extras.trial_counts;
+fn cells(top: &Top, sweep: &SweepView) -> [Line<'static>; 10] {
+    let counts = sweep.trial_counts;
     let count = |of: fn(TrialCounts) -> u64| or_dash(counts.map(|it| of(it).to_string()));
     let if_any = |of: fn(TrialCounts) -> u64| {
         or_dash(counts.map(of).filter(|count| *count > 0).map(|count| count.to_string()))
@@ -57,24 +57,24 @@ fn cells(top: &Top, sweep: &SweepDetails) -> [Line<'static>; 10] {
 }
 
 /// Returns the expected end of a sweep that goes on, and the word for any other.
-fn end(top: &Top, sweep: &SweepDetails) -> Option<String> {
-    if sweep.phase == SweepPhase::Running && !sweep.extras.stopping {
-        return sweep.extras.expected_end.map(|it| expected_end(&it, top.now_ms));
+fn end(top: &Top, sweep: &SweepView) -> Option<String> {
+    if sweep.phase == SweepPhase::Running && !sweep.stopping {
+        return sweep.expected_end.map(|it| expected_end(&it, top.now_ms));
     }
     Some(sweep.status().word)
 }
 
-fn best_cell(top: &Top, sweep: &SweepDetails, width: usize) -> Line<'static> {
+fn best_cell(top: &Top, sweep: &SweepView, width: usize) -> Line<'static> {
     best(top, sweep, width).unwrap_or_else(|| Line::from(UNKNOWN))
 }
 
 /// Returns the best value with its metric and parameters; until a trial is complete, the leader's. The
 /// parameters are left out if `width` has no room for their keys.
-fn best(top: &Top, sweep: &SweepDetails, width: usize) -> Option<Line<'static>> {
+fn best(top: &Top, sweep: &SweepView, width: usize) -> Option<Line<'static>> {
     let idle_keys = top.idle_keys(sweep);
-    let is_mean = sweep.extras.mean_over_seeds.is_some();
-    let (value, mut values) = match sweep.extras.best_value {
-        Some(value) => (value, sweep.extras.best_values.clone()),
+    let is_mean = sweep.mean_over_seeds.is_some();
+    let (value, mut values) = match sweep.best_value {
+        Some(value) => (value, sweep.best_values.clone()),
         // A single seed says nothing about the best mean.
         None if is_mean => return None,
         None => {
@@ -96,8 +96,8 @@ fn best(top: &Top, sweep: &SweepDetails, width: usize) -> Option<Line<'static>> 
 }
 
 /// Gives the end and the best trial of a sweep in full.
-pub(super) fn description(top: &Top, sweep: &SweepDetails) -> String {
-    let remark = sanitize_line(&sweep.extras.best_remark());
+pub(super) fn description(top: &Top, sweep: &SweepView) -> String {
+    let remark = sanitize_line(&sweep.best_remark());
     let best = best(top, sweep, usize::MAX).map(|best| format!("best {best}{remark}"));
     let parts = end(top, sweep).into_iter().chain(best).chain(["Enter shows trials".to_owned()]);
     parts.collect::<Vec<_>>().join("; ")

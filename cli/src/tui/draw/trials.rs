@@ -1,8 +1,7 @@
 //! An opened sweep: its table with the selected trial, and the curves of its best trials.
 
-use fleetune_shared::open_view::SweepDetails;
 use fleetune_shared::trial_label::configuration;
-use fleetune_shared::{JobId, StepMetrics, TrialView};
+use fleetune_shared::{JobId, StepMetrics, SweepView, TrialView};
 use ratatui::Frame;
 use ratatui::layout::{Constraint, Layout, Rect};
 use ratatui::style::{Color, Style, Stylize};
@@ -27,7 +26,7 @@ pub(super) fn draw(frame: &mut Frame<'_>, top: &Top, name: &str, area: Rect, is_
     let Some(sweep) = top.sweep_named(name) else { return };
     let jobs = top.trials.as_ref().filter(|(of, _)| of == name);
     let mut table = SweepTable::new(sweep.clone(), jobs.map(|it| it.1.clone()).unwrap_or_default());
-    table.sweep.extras.idle_keys = top.idle_keys(sweep).to_vec();
+    table.sweep.idle_keys = top.idle_keys(sweep).to_vec();
     let style = TextStyle { width: Some(area.width), ..TextStyle::PLAIN };
     let text = table.table(style);
     let row = top.selected_trial().and_then(|job| table.lines_of(job, style)).unwrap_or_default();
@@ -72,7 +71,7 @@ struct Curve<'a> {
 /// enough values of it, the loss or the reward of training takes its place.
 fn curves<'a>(
     top: &Top,
-    sweep: &'a SweepDetails,
+    sweep: &'a SweepView,
     selected: JobId,
     width: u16,
 ) -> (String, Vec<Curve<'a>>) {
@@ -90,7 +89,7 @@ fn curves<'a>(
 
 fn curves_of<'a>(
     top: &Top,
-    sweep: &'a SweepDetails,
+    sweep: &'a SweepView,
     selected: JobId,
     points_of: impl Fn(&[StepMetrics]) -> Vec<(f64, f64)>,
 ) -> Vec<Curve<'a>> {

@@ -146,7 +146,7 @@ fn rules_mark(base: &EvaluationJob, result: &EvaluationJob) -> Option<String> {
 /// Returns what identifies the way in which a job has asked its base.
 fn settings(by: &EvaluationJob) -> String {
     let files = Vec::from_iter(by.evaluation.setting_files().map(|it| it.file.blob));
-    json!([files, by.job.extras.max_new_tokens, by.job.extras.quantization]).to_string()
+    json!([files, by.job.max_new_tokens, by.job.quantization]).to_string()
 }
 
 fn base(by: &EvaluationJob, values: Map<String, Value>, scores: BTreeMap<String, f64>) -> Baseline {

@@ -16,7 +16,7 @@ pub fn metric_columns(runs: &[WholeRun], comparison: &Comparison) -> Vec<String>
     let ranking = MainScore::of_training(score_in(&comparison.metric));
     let place = |score: &str| {
         let evaluations = runs.iter().flat_map(|run| &run.evaluations);
-        let mut mains = evaluations.filter_map(|it| it.job.extras.main_score.as_ref());
+        let mut mains = evaluations.filter_map(|it| it.job.main_score.as_ref());
         let ranks = ranking.is(score) && !ranking.is("loss");
         (!ranks, MainScore::place(mains.find(|it| it.is(score)), score))
     };

@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use fleetune_shared::conditions::{Aspect, Condition, Conditions, Difference, differences};
 use fleetune_shared::job_evaluation::JobEvaluation;
-use fleetune_shared::open_view::JobDetails;
 use fleetune_shared::recipe::keys::SlotKind;
 use fleetune_shared::recipe::metric::is_scorer_metric;
 use fleetune_shared::recipe::{is_task_metric, task_metrics};
 use fleetune_shared::result_files::VALIDATION_ROWS_FILE;
 use fleetune_shared::score_rules::ScoreRules;
 use fleetune_shared::tool_use::is_tool_metric;
+use fleetune_shared::view::JobView;
 use fleetune_shared::{Artifact, BlobHash, Input, InputRole, JobId};
 use serde_json::{Value, json};
 
@@ -24,13 +24,13 @@ pub(super) const NAMED_MAX: usize = 4;
 #[derive(Clone, Debug)]
 pub struct EvaluationJob {
     /// The job, whose summary has the scores.
-    pub job: JobDetails,
+    pub job: JobView,
     /// Rows, options, scorers and token limit of the job.
     pub evaluation: JobEvaluation,
 }
 
-impl From<JobDetails> for EvaluationJob {
-    fn from(job: JobDetails) -> Self {
+impl From<JobView> for EvaluationJob {
+    fn from(job: JobView) -> Self {
         Self { evaluation: JobEvaluation::of_view(&job), job }
     }
 }
@@ -162,7 +162,7 @@ impl<'a> TrainingFiles<'a> {
         Self { id: job.id, inputs: job.spec.inputs(), result, checkpoint: job.checkpoint.as_ref() }
     }
 
-    pub(super) fn of_view(job: &'a JobDetails) -> Self {
+    pub(super) fn of_view(job: &'a JobView) -> Self {
         let (result, checkpoint) = (job.artifact.as_ref(), job.checkpoint.as_ref());
         Self { id: job.id, inputs: &job.inputs, result, checkpoint }
     }

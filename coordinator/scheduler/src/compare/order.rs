@@ -3,10 +3,9 @@
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 
-use fleetune_shared::open_view::SweepDetails;
 use fleetune_shared::recipe::metric::selects_by_tasks;
 use fleetune_shared::recipe::{Ranking, eval_metric_name};
-use fleetune_shared::{JobId, RungResult};
+use fleetune_shared::{JobId, RungResult, SweepView};
 use serde_json::Value;
 use thiserror::Error;
 
@@ -149,7 +148,7 @@ pub(super) fn best_first<R: ScoreRow>(
 
 /// Gives a comparison of a sweep's trials by its metric the order of that sweep, which knows their
 /// rungs, numbers and groups of seeds. Jobs without a result there keep their order, at the end.
-pub fn follow_sweep(comparison: &mut Comparison, sweep: &SweepDetails) {
+pub fn follow_sweep(comparison: &mut Comparison, sweep: &SweepView) {
     if comparison.metric != sweep.metric || comparison.goal != sweep.goal {
         return;
     }
@@ -158,7 +157,7 @@ pub fn follow_sweep(comparison: &mut Comparison, sweep: &SweepDetails) {
     let places: BTreeMap<JobId, usize> = counted.filter_map(|it| it.job).zip(0..).collect();
     let place = |job: &JobId| places.get(job).copied().unwrap_or(usize::MAX);
     comparison.jobs.sort_by_key(|row| place(&row.id));
-    if sweep.extras.mean_over_seeds.is_some() && !places.is_empty() {
+    if sweep.mean_over_seeds.is_some() && !places.is_empty() {
         comparison.groups.sort_by_key(|it| it.jobs.iter().map(place).min().unwrap_or(usize::MAX));
         comparison.warnings.push(group_order_note(&sweep.name, &sweep.metric));
     }

@@ -2,8 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use fleetune_shared::open_view::JobDetails;
-use fleetune_shared::view::JobPhase;
+use fleetune_shared::view::{JobPhase, JobView};
 use fleetune_shared::{Recipe, ResultScores, StepMetrics, Weights};
 
 use super::comparable::EvaluationJob;
@@ -12,7 +11,7 @@ use super::comparable::EvaluationJob;
 #[derive(Clone, Debug)]
 pub struct WholeRun {
     /// The job, with its latest step.
-    pub job: JobDetails,
+    pub job: JobView,
     /// Its recipe.
     pub recipe: Recipe,
     /// Steps with an evaluation. Of two with the same number, the later one counts.

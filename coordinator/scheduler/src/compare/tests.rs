@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use fleetune_shared::compat_view::ReleasedView;
 use fleetune_shared::score_rules::{Correction, ScoreRules};
 use fleetune_shared::view::{JobPhase, JobView};
 use fleetune_shared::{
@@ -42,7 +41,7 @@ fn run(id: u64, keys: Value, losses: &[f64]) -> WholeRun {
         "model": ModelSpec::from_hf_config(config).unwrap(), "gpu_ms": 1_800_000,
     });
     WholeRun {
-        job: serde_json::from_value::<JobView>(job).unwrap().with_derived_extras(),
+        job: serde_json::from_value::<JobView>(job).unwrap().with_derived_status(),
         recipe: Recipe::read(&all.to_string()).unwrap(),
         evaluated_steps: losses.iter().zip(1..).map(step).collect(),
         evaluations: Vec::new(),
@@ -51,7 +50,7 @@ fn run(id: u64, keys: Value, losses: &[f64]) -> WholeRun {
 
 /// Makes the status of a run follow its changed phase or stop.
 fn update_status(run: &mut WholeRun) {
-    run.job = JobView::clone(&run.job).with_derived_extras();
+    run.job = run.job.clone().with_derived_status();
 }
 
 fn compared(runs: &[WholeRun]) -> Comparison {
@@ -346,7 +345,7 @@ fn evaluated(settings: [(u32, Value, Value); 2], is_read: bool) -> Vec<String> {
         let mut whole = run(id, json!({}), &[1.0]);
         let mut job = whole.job.clone();
         job.inputs = vec![files[0].0.clone(), files[1].0.clone(), data("quiz", 5)];
-        job.extras.max_new_tokens = Some(limit);
+        job.max_new_tokens = Some(limit);
         job.summary.as_mut().unwrap().results =
             [("loss".into(), 1.0), ("rougeL".into(), 0.5)].into();
         let mut job = EvaluationJob::from(job);

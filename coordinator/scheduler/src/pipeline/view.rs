@@ -77,11 +77,10 @@ pub fn view(state: &State, pipeline: &Pipeline, _now_ms: u64) -> PipelineView {
         }
     });
     PipelineView {
-        name: pipeline.spec.name.clone(),
         user: pipeline.spec.user.clone(),
-        phase: pipeline.phase,
         submitted_ms: pipeline.submitted_ms,
         ended_ms: pipeline.ended_ms,
         stages: stages.collect(),
+        ..PipelineView::new(pipeline.spec.name.clone(), pipeline.phase)
     }
 }

@@ -5,7 +5,7 @@ pub mod judges;
 use std::collections::BTreeSet;
 
 use fleetune_shared::JobId;
-use fleetune_shared::open_view::JobRetention;
+use fleetune_shared::view::JobRetention;
 
 use crate::serving::in_use::ModelsInUse;
 use crate::serving::model::ModelOrigin;

@@ -1,9 +1,9 @@
-//! The open view of a sweep, which orders its trials.
+//! The fields of a sweep's view that rank its trials.
 
-use fleetune_shared::compat_view::DefaultExtras;
 use fleetune_shared::conditions::Condition;
-use fleetune_shared::open_view::{StoppedTrial, SweepDetails, SweepExtras};
+use fleetune_shared::overview::stored::Recorded;
 use fleetune_shared::sweep::recipe_of_sweep;
+use fleetune_shared::sweep_view::StoppedTrial;
 use fleetune_shared::{SweepView, job_ranges};
 
 use super::ending::sweep_ending;
@@ -19,19 +19,19 @@ use crate::compare::comparable::{
 };
 use crate::state::{Job, State, Sweep};
 
-/// Joins a view with its extras, and adds those that rank its trials.
+/// Fills the fields that rank the trials. The view must have its losses and idle keys.
 #[must_use]
-pub fn ranked_sweep(state: &State, view: SweepView, mut extras: SweepExtras) -> SweepDetails {
+pub fn ranked_sweep(state: &State, mut view: SweepView) -> SweepView {
     let sweep = state.sweep(&view.name);
     let recipe = sweep.map(|it| recipe_of_sweep(&it.spec));
     let seeds = recipe.as_ref().map(|it| it.averaged_seeds().len()).filter(|count| *count > 0);
     // `top` asks each second, and a large grid is dear to list.
     let needs_search = view.rungs.len() > 1 || view.phase.is_final();
     let search = recipe.as_ref().filter(|_| needs_search).and_then(|it| Search::of_keys(it).ok());
-    extras.stopping = !view.phase.is_final() && state.is_stopped_sweep(&view.name);
-    extras.stopped_trials = sweep.map(|it| stopped_trials(state, it)).unwrap_or_default();
+    view.stopping = !view.phase.is_final() && state.is_stopped_sweep(&view.name);
+    view.stopped_trials = sweep.map(|it| stopped_trials(state, it)).unwrap_or_default();
     let reasons = [
-        stop_warning(state, &view.name, &extras.stopped_trials),
+        stop_warning(state, &view.name, &view.stopped_trials),
         rows_warning(state, &view, seeds.unwrap_or(1)),
         sweep.and_then(|sweep| inputs_warning(state, sweep, &view.metric)),
         rules_warning(&view.metric, ranked_jobs(state, &view).map(TrainingFiles::of_job)),
@@ -41,18 +41,18 @@ pub fn ranked_sweep(state: &State, view: SweepView, mut extras: SweepExtras) -> 
             .zip(search.as_ref())
             .and_then(|(file, search)| length_warning(file, search)),
     ];
-    extras.mean_over_seeds = seeds;
+    view.mean_over_seeds = seeds;
     match sweep {
-        Some(sweep) => extras.ending = sweep_ending(state, sweep, extras.losses.lost),
+        Some(sweep) => view.ending = sweep_ending(state, sweep, view.losses.lost),
         // The first release stored a sweep only as a name on its jobs.
-        None => extras.add_endings(&view),
+        None => view = view.completed(),
     }
-    extras.incomparable = reasons.into_iter().flatten().reduce(|a, b| format!("{a}; also, {b}"));
+    view.incomparable = reasons.into_iter().flatten().reduce(|a, b| format!("{a}; also, {b}"));
     if let Some((sweep, search)) = sweep.zip(search) {
-        extras.rungs_by_loss = rungs_by_loss(sweep, &search);
-        extras.edges = remaining_edges(state, sweep, &search);
+        view.rungs_by_loss = rungs_by_loss(sweep, &search);
+        view.edges = remaining_edges(state, sweep, &search);
     }
-    SweepDetails::new(view, extras).with_best()
+    view.with_best()
 }
 
 /// Returns the trials that are ranked although they were stopped.

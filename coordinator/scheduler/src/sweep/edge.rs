@@ -5,10 +5,10 @@
 use std::collections::BTreeMap;
 
 use fleetune_shared::loss_scale::LossScale;
-use fleetune_shared::open_view::EdgeSide;
 use fleetune_shared::recipe::keys::{Key, Topic};
 use fleetune_shared::recipe::{SweepRange, SweepValues};
 use fleetune_shared::sweep::recipe_of_sweep;
+use fleetune_shared::sweep_view::EdgeSide;
 use serde_json::{Value, json};
 
 use super::effect::idle_keys;

@@ -3,9 +3,9 @@
 //! The grid follows from the stored trials, so each leader finds the same grid.
 
 use fleetune_shared::SweepPhase;
-use fleetune_shared::open_view::{EdgeSide, SweepEdge};
 use fleetune_shared::recipe::keys::Fact;
 use fleetune_shared::recipe::{RecipeKeys, SweepValues};
+use fleetune_shared::sweep_view::{EdgeSide, SweepEdge};
 
 use super::edge::{Edge, VALUES_MIN, edges};
 use super::hints::when_changeable;

@@ -2,10 +2,10 @@
 
 use fleetune_shared::SweepView;
 use fleetune_shared::ending::Ending;
-use fleetune_shared::open_view::TrialCounts;
 use fleetune_shared::recipe::SweepStrategy;
 use fleetune_shared::sweep::recipe_of_sweep;
 use fleetune_shared::sweep_control::TrialLosses;
+use fleetune_shared::sweep_view::TrialCounts;
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::view_query::Importances;
 

@@ -18,10 +18,7 @@ const ROUNDING: f64 = 1e-9;
 
 /// Writes the default of `sweep_prune_by_loss` into the sweeps that a command submits. A stored sweep
 /// without the key prunes by its metric alone.
-///
-/// # Errors
-/// None.
-pub fn set_default(command: &mut Command) -> Result<(), RecipeError> {
+pub fn set_default(command: &mut Command) {
     match command {
         Command::StartSweep { spec, .. } => set_default_of(&mut spec.recipe),
         Command::StartPipeline { spec, .. } => {
@@ -33,7 +30,6 @@ pub fn set_default(command: &mut Command) -> Result<(), RecipeError> {
         }
         _ => {}
     }
-    Ok(())
 }
 
 fn set_default_of(file: &mut RecipeKeys) {

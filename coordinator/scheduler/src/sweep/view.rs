@@ -45,9 +45,7 @@ pub(super) fn without_importances(state: &State, sweep: &Sweep, now_ms: u64) -> 
         excluded: trial.excluded.as_ref().map(|it| it.message.clone()),
     };
     SweepView {
-        name: sweep.spec.name.clone(),
         user: sweep.spec.user.clone(),
-        phase: sweep.phase,
         note: sweep.note.clone(),
         submitted_ms: sweep.submitted_ms,
         ended_ms: sweep.ended_ms,
@@ -60,7 +58,7 @@ pub(super) fn without_importances(state: &State, sweep: &Sweep, now_ms: u64) -> 
         rungs: search.as_ref().map_or_else(Vec::new, |search| search.rungs.clone()),
         gpu_ms: state.gpu_ms(sweep, now_ms),
         trials: sweep.trials.iter().map(trial).collect(),
-        importance: Vec::new(),
+        ..SweepView::new(sweep.spec.name.clone(), sweep.phase)
     }
 }
 

@@ -18,7 +18,6 @@ use fleetune_scheduler::sweep::check::{check, warnings};
 use fleetune_scheduler::sweep::details::ranked_sweep;
 use fleetune_scheduler::sweep::trials::{expand, prepare};
 use fleetune_scheduler::sweep::{SweepError, check_extension, view};
-use fleetune_shared::open_view::{SweepDetails, SweepExtras};
 use fleetune_shared::recipe::RecipeKeys;
 use fleetune_shared::sweep::recipe_of_sweep;
 use fleetune_shared::view::JobPhase;
@@ -197,7 +196,7 @@ impl Simulation {
 
     /// Runs until the sweep has ended. With `faults`, agents are lost, machines fail, and the
     /// coordinator restarts.
-    fn finish(&mut self, sweep: &str, faults: bool) -> SweepDetails {
+    fn finish(&mut self, sweep: &str, faults: bool) -> SweepView {
         for _ in 0..2000 {
             self.fleet.settle();
             if self.view(sweep).phase != SweepPhase::Running {
@@ -235,8 +234,8 @@ impl Simulation {
         view::sweep(&self.fleet.state, self.fleet.state.sweep(name).unwrap(), self.fleet.now_ms)
     }
 
-    fn details(&self, name: &str) -> SweepDetails {
-        ranked_sweep(&self.fleet.state, self.view(name), SweepExtras::default())
+    fn details(&self, name: &str) -> SweepView {
+        ranked_sweep(&self.fleet.state, self.view(name))
     }
 }
 
@@ -601,7 +600,7 @@ fn extension_keeps_a_pause_unless_an_earlier_leader_decided_it() {
     assert_eq!((simulation.next(), simulation.view(&name).phase), (None, SweepPhase::Paused));
     simulation.fleet.apply(command(SweepChange::Resume));
     for results in [4, 5] {
-        let trials = simulation.finish(&name, false).into_released().trials;
+        let trials = simulation.finish(&name, false).trials;
         assert_eq!(trials.iter().filter(|trial| !trial.results.is_empty()).count(), results);
         simulation.fleet.apply(extend()).reply.unwrap();
     }

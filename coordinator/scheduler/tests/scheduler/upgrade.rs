@@ -7,7 +7,6 @@ use crate::scenario::{Fleet, name, needs, with_whole_jobs};
 use fleetune_scheduler::state::stored::{listed_sweep, replay, upgraded};
 use fleetune_scheduler::state::{Command, Entry, Phase, Reply, Report, State, Submitted};
 use fleetune_scheduler::sweep::details::ranked_sweep;
-use fleetune_shared::open_view::SweepExtras;
 use fleetune_shared::stored::Release;
 use fleetune_shared::{Attempt, JobId, JobSpec, PeakSource, RequestId, SweepPhase};
 use serde_json::{Value, json};
@@ -191,7 +190,7 @@ fn jobs_with_only_the_name_of_a_sweep_are_ranked_by_their_loss() {
         fleet.report(job, 1, "a", report);
     }
     let sweep = listed_sweep(&fleet.state, "old").unwrap();
-    let sweep = ranked_sweep(&fleet.state, sweep, SweepExtras::default());
+    let sweep = ranked_sweep(&fleet.state, sweep);
     assert_eq!((sweep.phase, sweep.best().unwrap().job), (SweepPhase::Ended, Some(jobs[1])));
     assert!(listed_sweep(&fleet.state, "other").is_none());
 }

@@ -1,6 +1,7 @@
 //! Identity, rate, role and audit line of a request that this member answers.
 
 mod guard;
+mod subject;
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -12,14 +13,12 @@ use axum::extract::Request;
 use axum::http::request::Parts;
 use axum::middleware::Next;
 use axum::response::Response;
+use fleetune_proto::routes::rule::{Open, Rule};
 use fleetune_proto::tls::acceptor::Channel;
-use fleetune_proto::v1;
-use prost::Message as _;
 use tonic::{Code, Status};
 
 use super::forward::Forwarded;
 use super::protocol::{Ending, Protocol};
-use super::routes::{Open, Rule};
 use super::sender::Sender;
 use crate::audit::AuditLine;
 use crate::coordinator::Coordinator;
@@ -173,7 +172,7 @@ impl Passage {
         if self.protocol == Protocol::Grpc && self.rule.is_named {
             let read = axum::body::to_bytes(body, NAMED_BYTES_MAX);
             if let Ok(Ok(frame)) = tokio::time::timeout(NAMED_WITHIN, read).await {
-                self.caller.set_subject(subject_of(&frame));
+                self.caller.set_subject(subject::of_frame(&frame, self.rule));
             }
         }
         self.record(Some(&Status::unknown(error.to_string())));
@@ -230,13 +229,4 @@ fn failure_of(response: &Response) -> Option<Status> {
     let code = response.status();
     let unexplained = || (!code.is_success()).then(|| Status::invalid_argument(code.to_string()));
     response.extensions().get::<Status>().cloned().or_else(unexplained)
-}
-
-/// Returns field 1 of the message in a gRPC frame: the number of a job, or a name.
-fn subject_of(frame: &[u8]) -> String {
-    // The frame begins with a flag and a length.
-    let message = frame.get(5..).unwrap_or_default();
-    let job = v1::JobRequest::decode(message).ok().filter(|request| request.job > 0);
-    let name = || v1::AgentRequest::decode(message).unwrap_or_default().agent;
-    job.map_or_else(name, |request| request.job.to_string())
 }

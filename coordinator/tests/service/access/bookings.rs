@@ -5,10 +5,8 @@ use std::time::Duration;
 use fleetune_proto::ErrorCode;
 use fleetune_proto::client::REQUEST_ID_HEADER;
 use fleetune_proto::client::bookings::Bookings;
-use fleetune_proto::convert::json::to_json;
 use fleetune_shared::booking::{BOOKABLE_LABEL, BookingId, BookingPhase, BookingRequest};
 use fleetune_shared::{Offer, Role};
-use prost::Message as _;
 
 use super::{KEY, Sender};
 use crate::agent::{FakeAgent, offer};
@@ -30,7 +28,7 @@ async fn a_booking_is_made_once_and_belongs_to_its_user() {
     while rig.client().agents().await.unwrap().is_empty() {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    let body = to_json(&request).encode_to_vec();
+    let body = serde_json::to_vec(&request).unwrap();
     for _ in 0..2 {
         ann.send("Bookings/Book", &body, &[(REQUEST_ID_HEADER, "again")]).await.rest().await;
     }

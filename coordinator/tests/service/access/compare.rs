@@ -1,7 +1,7 @@
 //! A comparison has only the jobs that its user may read.
 
 use fleetune_proto::ErrorCode;
-use fleetune_proto::v1::CompareRequest;
+use fleetune_proto::routes::messages::CompareRequest;
 use fleetune_shared::Role;
 use serde_json::Value;
 

@@ -19,11 +19,10 @@ const OTHER_KEY: &str = "00000000-0000-4000-8000-000000000002";
 async fn streams(sender: &Sender) -> Vec<(&'static str, Reply)> {
     let mut replies = Vec::new();
     for (route, body) in [
-        ("Fleet/Watch", v1::WatchRequest { job: 1, logs: true }.encode_to_vec()),
-        ("JobViews/Watch", v1::WatchRequest { job: 1, logs: true }.encode_to_vec()),
-        ("Fleet/Logs", v1::LogsRequest { job: 1, follow: true }.encode_to_vec()),
+        ("Jobs/Watch", br#"{"job": 1, "logs": true}"#.to_vec()),
+        ("Jobs/Logs", br#"{"job": 1, "follow": true}"#.to_vec()),
         ("GET /events/jobs/1?step=0&lines=0", Vec::new()),
-        ("Fleet/WatchJobs", v1::WatchJobsRequest { jobs: vec![1] }.encode_to_vec()),
+        ("Jobs/WatchMany", b"[1]".to_vec()),
         ("GET /events/fleet", Vec::new()),
     ] {
         let reply = sender.send(route, &body, &[]).await;

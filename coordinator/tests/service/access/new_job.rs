@@ -1,6 +1,5 @@
 //! The page runs a job again with the files that its new recipe names, or refuses it.
 
-use fleetune_proto::client::Remarks;
 use fleetune_shared::InputRole::{Adapter, Model};
 use fleetune_shared::{InputSlot, JobId, JobSpec, RequestId, Role};
 use serde_json::{Value, json};
@@ -86,7 +85,7 @@ async fn a_viewer_starts_no_preflight_and_learns_no_names_or_swept_keys() {
     for (user, named, idle) in [(&ann, Some(1), &["save_steps"][..]), (&vic, None, &[])] {
         assert_eq!(send(user, "GET /api/jobs/tone", "").await["job"]["id"].as_u64(), named);
         assert_eq!(send(user, "GET /api/sweeps/sweep", "").await["idle_keys"], json!(idle));
-        assert_eq!(Remarks::collect(user.client.sweep("sweep")).await.1.idle_keys, idle);
+        assert_eq!(user.client.sweep("sweep").await.unwrap().idle_keys, idle);
     }
     let many = format!("GET /api/compare?jobs={}", "1-9999,".repeat(101));
     assert!(send(&vic, &many, "").await["error"].to_string().contains("names and ranges"));

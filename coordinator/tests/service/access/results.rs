@@ -66,9 +66,9 @@ async fn a_share_needs_a_user_and_only_readers_see_the_readers() {
     share("eve", true).await.unwrap();
     let refusal = share("anne", false).await.unwrap_err().to_string();
     assert!(refusal.contains("the fleet has no user `anne`"), "{refusal}");
-    assert_eq!(ann.job(JobId(1)).await.unwrap().extras.readers, ["ann"]);
+    assert_eq!(ann.job(JobId(1)).await.unwrap().readers, ["ann"]);
     let listed = vic.jobs(Default::default()).await.unwrap().jobs;
-    assert_eq!(listed[0].extras.readers, [""; 0]);
+    assert_eq!(listed[0].readers, [""; 0]);
 }
 
 #[tokio::test]
@@ -87,7 +87,7 @@ async fn a_share_outlasts_a_new_token_and_ends_with_its_user() {
     renewed.job(id).await.unwrap();
 
     rig.client().revoke_user(&ann).await.unwrap();
-    assert_eq!(bob.job(id).await.unwrap().extras.readers, ["vic"]);
+    assert_eq!(bob.job(id).await.unwrap().readers, ["vic"]);
     bob.share(id, &ann, false).await.unwrap_err();
     let next = Sender::user(&rig, "ann", Role::Viewer).await.client;
     next.job(id).await.unwrap_err();
@@ -98,7 +98,7 @@ async fn a_share_outlasts_a_new_token_and_ends_with_its_user() {
         std::fs::remove_file(settings.data_dir.join(name)).unwrap();
     }
     let rig = Rig::start_in(folder, settings).await;
-    assert_eq!(rig.client().job(id).await.unwrap().extras.readers, ["vic"]);
+    assert_eq!(rig.client().job(id).await.unwrap().readers, ["vic"]);
     let next = Sender::user(&rig, "vic", Role::Viewer).await.client;
     next.job(id).await.unwrap_err();
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use fleetune_coordinator::gate::HTTP_ROUTES;
+use fleetune_proto::routes::RULES;
 use fleetune_proto::tls::Proof;
 use fleetune_proto::{Client, v1};
 use fleetune_shared::{Endpoint, JobId, JobSpec, RequestId, Role};
@@ -27,24 +28,23 @@ fn table(job: &JobSpec) -> Vec<Row> {
     let first = || v1::JobRequest { job: 1 }.encode_to_vec();
     let named = |name: &str| v1::AgentRequest { agent: name.into() }.encode_to_vec();
     let blob = || v1::OutboardRequest { hash: job.inputs[0].file.blob.0.to_vec() }.encode_to_vec();
-    let removal =
-        || v1::RemoveRequest { jobs: vec![1], dry_run: true, ..Default::default() }.encode_to_vec();
-    let pause = Some(v1::change_sweep_request::Change::Paused(true));
-    let pause = v1::ChangeSweepRequest { sweep: "sweep".into(), change: pause }.encode_to_vec();
-    let resume =
-        v1::ResumeJobRequest { job: 1, request_id: "resume".into(), spec: None, priority: None };
     let json = |text: &str| text.as_bytes().to_vec();
-    let in_json = |text: &str| v1::Json { text: text.into() }.encode_to_vec();
+    let one = || json("1");
+    let of_job = |rest: &str| json(&format!(r#"{{"job": 1, {rest}}}"#));
+    let removal = || json(r#"{"selection": {"jobs": [1]}, "dry_run": true}"#);
+    let switch = || json(r#"{"agent": "other", "is_on": false}"#);
+    let saved = || json(r#"{"path": "tinker://1/weights/a", "sequence": 0, "overwrite": false}"#);
+    let site = v1::Json { text: r#"{"agent": "desk"}"#.into() }.encode_to_vec();
     let new_job = || json(r#"{"from": 1, "recipe": ""}"#);
     vec![
         ("Access/Enroll", none(), ALL, false),
         ("Access/Ping", none(), ALL, false),
-        ("Access/WhoAmI", none(), USERS, false),
+        ("Logins/WhoAmI", none(), USERS, false),
         ("Access/CheckAgent", named("desk"), "g", false),
-        ("Access/CreateJoinToken", none(), "a", true),
-        ("Access/CreateUser", none(), "a", true),
-        ("Access/ListIdentities", none(), "a", false),
-        ("Access/Revoke", none(), "a", true),
+        ("Logins/CreateJoinToken", none(), "a", true),
+        ("Logins/CreateUser", none(), "a", true),
+        ("Logins/List", none(), "a", false),
+        ("Logins/Revoke", none(), "a", true),
         ("Accounting/GetLimits", none(), USERS, false),
         ("Accounting/ChangeLimits", none(), "a", true),
         ("Accounting/GetUsage", none(), USERS, false),
@@ -52,7 +52,6 @@ fn table(job: &JobSpec) -> Vec<Row> {
         ("Admission/Submit", none(), "soac", true),
         ("Pipelines/Check", none(), "soac", false),
         ("Pipelines/Submit", none(), "soac", true),
-        ("Annotations/Change", first(), "oa", true),
         ("AgentHistories/Get", none(), USERS, false),
         ("Agents/Session", none(), "g", false),
         ("Serving/Tunnel", none(), "g", false),
@@ -73,15 +72,15 @@ fn table(job: &JobSpec) -> Vec<Row> {
         ("Bookings/End", none(), "soac", true),
         (
             "Registry/Register",
-            in_json(r#"{"name": "qtype", "source": {"stored": "model:qtype@1"}}"#),
+            json(r#"{"name": "qtype", "source": {"stored": "model:qtype@1"}}"#),
             "oa",
             true,
         ),
         ("Registry/List", none(), USERS, false),
-        ("Registry/Get", in_json(r#""qtype""#), USERS, false),
-        ("Registry/GetVersion", in_json(r#"{"reference": "qtype@prod"}"#), USERS, false),
-        ("Registry/SetAlias", in_json(r#"{"version": "qtype@1", "alias": "old"}"#), "oa", true),
-        ("Registry/Remove", in_json(r#"{"versions": ["qtype@2"], "dry_run": true}"#), "oa", true),
+        ("Registry/Get", json(r#""qtype""#), USERS, false),
+        ("Registry/GetVersion", json(r#"{"reference": "qtype@prod"}"#), USERS, false),
+        ("Registry/SetAlias", json(r#"{"version": "qtype@1", "alias": "old"}"#), "oa", true),
+        ("Registry/Remove", json(r#"{"versions": ["qtype@2"], "dry_run": true}"#), "oa", true),
         ("Cluster/Members", none(), USERS, false),
         ("Cluster/RemoveMember", none(), "a", true),
         ("Cluster/TransferLeadership", none(), "a", true),
@@ -104,78 +103,68 @@ fn table(job: &JobSpec) -> Vec<Row> {
         ("Replication/WatchFiles", none(), "", false),
         ("Replication/ReadFiles", none(), "", false),
         ("Replication/MergeFile", none(), "", false),
-        ("LoopJobs/Get", first(), READERS, false),
-        ("LoopJobs/Finish", first(), "oa", true),
-        ("LoopJobs/NameCheckpoint", named("tinker://1/weights/a"), "oa", true),
-        ("LoopJobs/ExpireCheckpoint", named("tinker://1/weights/a"), "oa", true),
-        ("LoopJobs/DeleteCheckpoint", named("tinker://1/weights/a"), "oa", true),
+        ("LoopJobs/Get", one(), READERS, false),
+        ("LoopJobs/Finish", of_job(r#""end": "success""#), "oa", true),
+        ("LoopJobs/NameCheckpoint", saved(), "oa", true),
+        ("LoopJobs/ExpireCheckpoint", saved(), "oa", true),
+        ("LoopJobs/DeleteCheckpoint", json(r#""tinker://1/weights/a""#), "oa", true),
         (
-            "SweepControl/Adjust",
-            in_json(r#"{"sweep": "sweep", "adjustment": {"change": "retry"}}"#),
+            "Sweeps/Adjust",
+            json(r#"{"sweep": "sweep", "adjustment": {"change": "retry"}}"#),
             "oa",
             true,
         ),
-        ("SweepSpecs/Get", in_json(r#""sweep""#), "oa", false),
-        ("GroupStops/StopSweep", in_json(r#"{"name": "sweep"}"#), "oa", true),
-        ("GroupStops/StopPipeline", in_json(r#"{"name": "pipeline"}"#), "oa", true),
+        ("Sweeps/GetSpec", json(r#""sweep""#), "oa", false),
+        ("Sweeps/Stop", json(r#"{"name": "sweep"}"#), "oa", true),
+        ("Pipelines/Stop", json(r#"{"name": "pipeline"}"#), "oa", true),
         ("Autoscalers/Announce", none(), "soac", true),
-        ("AgentSites/Report", in_json(r#"{"agent": "desk"}"#), "g", false),
+        ("AgentSites/Report", site, "g", false),
         ("Downloads/Turn", none(), "g", false),
         ("Demands/Get", none(), USERS, false),
         ("Speeds/Get", none(), USERS, false),
         ("Corrections/Get", none(), USERS, false),
         ("Hub/Check", none(), "soac", false),
         ("Hub/Fetch", none(), "soac", false),
-        ("JobViews/ListJobs", none(), USERS, false),
-        ("JobViews/Queue", none(), USERS, false),
-        ("JobViews/GetJobs", none(), USERS, false),
-        ("JobViews/WatchJobs", none(), USERS, false),
-        ("JobViews/GetJob", first(), READERS, false),
-        ("JobViews/Watch", first(), READERS, false),
-        ("FleetViews/Overview", none(), USERS, false),
-        ("FleetViews/ListAgents", none(), USERS, false),
-        ("FleetViews/ListSweeps", none(), USERS, false),
-        ("FleetViews/ListWholeSweeps", none(), USERS, false),
-        ("FleetViews/GetSweep", none(), USERS, false),
-        ("FleetViews/ListPipelines", none(), USERS, false),
-        ("FleetViews/GetPipeline", none(), USERS, false),
-        ("FleetViews/FindName", none(), USERS, false),
-        ("FleetViews/LastJob", none(), USERS, false),
-        ("Fleet/Submit", none(), "soac", true),
-        ("Fleet/Plan", none(), USERS, false),
-        ("Fleet/ListJobs", none(), USERS, false),
-        ("Fleet/Queue", none(), USERS, false),
-        ("Fleet/ListAgents", none(), USERS, false),
-        ("Fleet/History", none(), USERS, false),
-        ("Fleet/GetJobs", none(), USERS, false),
-        ("Fleet/WatchJobs", none(), USERS, false),
-        ("Fleet/Explain", first(), USERS, false),
-        ("Fleet/Compare", first(), READERS, false),
-        ("Fleet/GetJob", first(), READERS, false),
-        ("Fleet/Watch", first(), READERS, false),
+        ("Jobs/Plan", none(), USERS, false),
+        ("Jobs/List", none(), USERS, false),
+        ("Jobs/Queue", none(), USERS, false),
+        ("Jobs/GetMany", none(), USERS, false),
+        ("Jobs/Last", none(), USERS, false),
+        ("Jobs/WatchMany", none(), USERS, false),
+        ("Sweeps/List", none(), USERS, false),
+        ("Sweeps/ListWhole", none(), USERS, false),
+        ("Pipelines/List", none(), USERS, false),
+        ("Groups/FindName", none(), USERS, false),
+        ("Overview/Get", none(), USERS, false),
+        ("FleetAgents/List", none(), USERS, false),
+        ("Estimates/History", none(), USERS, false),
+        ("Jobs/Explain", one(), USERS, false),
+        ("Jobs/Get", one(), READERS, false),
+        ("Jobs/GetSpec", one(), READERS, false),
+        ("Jobs/GetSamples", one(), READERS, false),
+        ("Jobs/Compare", json(r#"{"jobs": [1]}"#), READERS, false),
+        ("Jobs/Watch", of_job(r#""logs": false"#), READERS, false),
+        ("Jobs/Logs", of_job(r#""follow": false"#), READERS, false),
         ("Fleet/Metrics", first(), READERS, false),
-        ("Fleet/GetJobSpec", first(), READERS, false),
-        ("Fleet/GetSamples", first(), READERS, false),
-        ("Fleet/Logs", first(), READERS, false),
-        ("Fleet/Cancel", first(), "oa", true),
-        ("Fleet/StopJob", first(), "oa", true),
-        ("Fleet/ResumeJob", resume.encode_to_vec(), "oa", true),
-        ("Fleet/SetPriority", first(), "oa", true),
-        ("Fleet/Share", first(), "oa", true),
-        ("Fleet/RemoveJobs", removal(), "oa", true),
-        ("Fleet/RemoveFiles", removal(), "oa", true),
-        ("Fleet/StartSweep", none(), "soac", true),
-        ("Fleet/ListSweeps", none(), USERS, false),
-        ("Fleet/GetSweep", named("sweep"), USERS, false),
-        ("Fleet/ChangeSweep", pause, "oa", true),
-        ("Fleet/StartPipeline", none(), "soac", true),
-        ("Fleet/ListPipelines", none(), USERS, false),
-        ("Fleet/GetPipeline", named("pipeline"), USERS, false),
-        ("Fleet/CancelPipeline", named("pipeline"), "oa", true),
-        ("Fleet/Drain", named("other"), "a", true),
+        ("Jobs/Annotate", of_job(r#""change": {}"#), "oa", true),
+        ("Jobs/Cancel", one(), "oa", true),
+        ("Jobs/Stop", of_job(r#""keep": null"#), "oa", true),
+        ("Jobs/Resume", of_job(r#""request_id": "resume""#), "oa", true),
+        ("Jobs/SetPriority", of_job(r#""priority": 0"#), "oa", true),
+        ("Jobs/Share", of_job(r#""user": "nobody", "undo": true"#), "oa", true),
+        ("Jobs/Remove", removal(), "oa", true),
+        ("Jobs/RemoveFiles", removal(), "oa", true),
+        ("Sweeps/Start", none(), "soac", true),
+        ("Sweeps/Get", json(r#"{"name": "sweep", "importances": "computed"}"#), USERS, false),
+        ("Sweeps/Change", json(r#"{"sweep": "sweep", "change": {"change": "pause"}}"#), "oa", true),
+        ("Pipelines/Start", none(), "soac", true),
+        ("Pipelines/Get", json(r#"{"name": "pipeline"}"#), USERS, false),
+        ("Pipelines/Cancel", json(r#""pipeline""#), "oa", true),
+        ("FleetAgents/Drain", switch(), "a", true),
+        ("FleetAgents/Pause", switch(), "a", true),
         ("Fleet/Pause", named("other"), "a", true),
-        ("Fleet/ForgetAgent", named("other"), "a", true),
-        ("Fleet/CollectGarbage", none(), "a", true),
+        ("FleetAgents/Forget", json(r#""other""#), "a", true),
+        ("DiskUse/CollectGarbage", json("null"), "a", true),
         ("GET /", none(), ALL, false),
         ("GET /jobs", none(), ALL, false),
         ("GET /jobs/{id}", none(), ALL, false),
@@ -247,7 +236,7 @@ const OF_VERSIONS: [&str; 6] = [
     "GET /v1/models/model:qtype@prod",
 ];
 
-/// Returns the routes in the `.proto` files and in the source of the page.
+/// Returns the routes in the table of clients, in the `.proto` files and in the source of the page.
 fn declared() -> BTreeSet<String> {
     let files = |folder: &str| {
         let entries =
@@ -264,6 +253,7 @@ fn declared() -> BTreeSet<String> {
             _ => {}
         }
     }
+    routes.extend(RULES.iter().map(|(method, _)| (*method).to_owned()));
     // A path is the first argument of `route`, or the first field in the list of pages.
     let page = files("src/web") + &files("src/serving") + &files("src/hub_api");
     for (at, _) in page.match_indices("(\"/") {
@@ -388,8 +378,8 @@ async fn the_audit_log_names_who_did_what_to_which_jobs() {
     }
     let before = rig.audit_end();
     vic.client.cancel(JobId(2)).await.unwrap_err();
-    let all = v1::RemoveRequest { ended_before_ms: Some(u64::MAX), ..Default::default() };
-    ann.send("Fleet/RemoveJobs", &all.encode_to_vec(), &[]).await;
+    let all = serde_json::json!({"selection": {"ended_before_ms": u64::MAX}, "dry_run": false});
+    ann.send("Jobs/Remove", all.to_string().as_bytes(), &[]).await;
     let line = |line: &serde_json::Value| ["who", "action", "subject"].map(|key| line[key].clone());
     let lines: Vec<_> = rig.audit_from(before).iter().map(line).collect();
     assert_eq!(lines, [["user vic", "cancel", "2"], ["user ann", "remove jobs", "1-2"]]);
@@ -418,8 +408,8 @@ async fn another_page_changes_nothing_on_a_coordinator_without_tokens() {
     let id = submit(&sender.client, "r", spec(&sender.client, rig.folder.path(), "job").await)
         .await
         .unwrap();
-    let body = v1::JobRequest { job: id.0 }.encode_to_vec();
-    for route in ["POST /api/jobs/1/cancel", "Fleet/Cancel"] {
+    let body = id.to_string().into_bytes();
+    for route in ["POST /api/jobs/1/cancel", "Jobs/Cancel"] {
         for origin in ["null", "", "https://other.test", "http://127.0.0.1:1"] {
             let reply = sender.send(route, &body, &[("origin", origin)]).await;
             assert!(reply.is_refusal(), "{route} from `{origin}`");

@@ -2,12 +2,10 @@
 
 use fleetune_proto::ErrorCode;
 use fleetune_proto::v1::{self, report::Change};
-use fleetune_shared::open_view::SweepDetails;
 use fleetune_shared::{
     ArtifactKind, JobId, JobSpec, MergeSpec, PipelineSpec, Recipe, RequestId, Role, StageSpec,
     StageWork, TrainSummary, Work,
 };
-use prost::Message as _;
 
 use super::{KEY, Sender};
 use crate::agent::{FakeAgent, offer, started};
@@ -78,14 +76,7 @@ async fn no_list_shows_values_losses_messages_or_hashes_to_others() {
         Sender::user(&rig, "vic", Role::Viewer).await,
         Sender::user(&rig, "root", Role::Admin).await,
     );
-    assert_hidden(
-        &vic,
-        &admin,
-        "Fleet/Explain",
-        &v1::JobRequest { job: 7 }.encode_to_vec(),
-        &hash.0,
-    )
-    .await;
+    assert_hidden(&vic, &admin, "Jobs/Explain", b"7", &hash.0).await;
     for id in [4, 5] {
         agent
             .say(v1::agent_message::Message::Report(v1::Report {
@@ -100,40 +91,28 @@ async fn no_list_shows_values_losses_messages_or_hashes_to_others() {
         tokio::time::sleep(std::time::Duration::from_millis(20)).await;
     }
 
-    let all: Vec<u64> = (1..=7).collect();
-    let named = |name: &str| v1::AgentRequest { agent: name.into() }.encode_to_vec();
-    let json = |text: &str| v1::Json { text: text.into() }.encode_to_vec();
+    let json = |text: &str| text.as_bytes().to_vec();
     let mut requests = vec![
-        ("FleetViews/Overview", json("null")),
-        ("FleetViews/ListAgents", json("null")),
-        ("FleetViews/ListSweeps", json("{}")),
-        ("FleetViews/ListWholeSweeps", json("{}")),
-        ("FleetViews/GetSweep", json(r#"{"name": "sweep", "importances": "computed"}"#)),
-        ("FleetViews/ListPipelines", json("{}")),
-        ("FleetViews/GetPipeline", json(r#"{"name": "pipeline"}"#)),
-        ("Fleet/Queue", v1::QueueRequest { limit: 9 }.encode_to_vec()),
-        (
-            "Fleet/ListJobs",
-            v1::ListJobsRequest { results: true, ..Default::default() }.encode_to_vec(),
-        ),
-        ("Fleet/GetJobs", v1::GetJobsRequest { jobs: all.clone() }.encode_to_vec()),
-        ("Fleet/WatchJobs", v1::WatchJobsRequest { jobs: vec![1, 3] }.encode_to_vec()),
-        ("Fleet/Explain", v1::JobRequest { job: 3 }.encode_to_vec()),
-        ("Fleet/GetSweep", named("sweep")),
-        ("Fleet/GetPipeline", named("pipeline")),
-        ("AgentHistories/Get", v1::Json { text: "{}".into() }.encode_to_vec()),
+        ("Overview/Get", json("null")),
+        ("FleetAgents/List", json("null")),
+        ("Sweeps/List", json("{}")),
+        ("Sweeps/ListWhole", json("{}")),
+        ("Sweeps/Get", json(r#"{"name": "sweep", "importances": "computed"}"#)),
+        ("Pipelines/List", json("{}")),
+        ("Pipelines/Get", json(r#"{"name": "pipeline"}"#)),
+        ("Jobs/Queue", json("9")),
+        ("Jobs/List", json("{}")),
+        ("Jobs/List", json(r#"{"results": true}"#)),
+        ("Jobs/GetMany", json("[1, 2, 3, 4, 5, 6, 7]")),
+        ("Jobs/WatchMany", json("[1, 3]")),
+        ("Jobs/Explain", json("3")),
+        ("AgentHistories/Get", json("{}")),
         ("GET /api/agents/desk/history?since_ms=1&by_week=true", Vec::new()),
     ];
-    let lists = "Fleet/ListJobs,Fleet/ListAgents,Fleet/ListSweeps,Fleet/ListPipelines,\
-        GET /metrics,GET /api/fleet,GET /events/fleet,GET /api/jobs,GET /api/results,GET /api/sweeps,\
+    let lists = "GET /metrics,GET /api/fleet,GET /events/fleet,GET /api/jobs,GET /api/results,GET /api/sweeps,\
         GET /api/sweeps/sweep,GET /api/pipelines";
     requests.extend(lists.split(',').map(|route| (route, Vec::new())));
     for (route, body) in requests {
-        if let Some(method @ ("Queue" | "ListJobs" | "GetJobs" | "WatchJobs")) =
-            route.strip_prefix("Fleet/")
-        {
-            assert_hidden(&vic, &admin, &format!("JobViews/{method}"), &body, &hash.0).await;
-        }
         assert_hidden(&vic, &admin, route, &body, &hash.0).await;
     }
 
@@ -146,7 +125,7 @@ async fn no_list_shows_values_losses_messages_or_hashes_to_others() {
     // A sweep is ranked only for those who may read all its trials.
     for (id, values) in [(1, 0), (2, 1)] {
         ann.client.share(JobId(id), &"vic".parse().unwrap(), false).await.unwrap();
-        let sweep = SweepDetails::bare(vic.client.sweep("sweep").await.unwrap());
+        let sweep = vic.client.sweep("sweep").await.unwrap();
         assert!(sweep.trials.iter().all(|trial| trial.values.len() == values), "{sweep:?}");
         assert!(values > 0 || sweep.best().is_none(), "{sweep:?}");
     }

@@ -169,7 +169,7 @@ async fn a_waiting_attempt_and_a_waiting_request_say_why() {
         agent
             .say(Message::Waiting(v1::Log { job: 1, attempt: 1, at_ms: 1, text: "disk".into() }))
             .await;
-        client.job(JobId(1)).await.unwrap().into_released().waiting
+        client.job(JobId(1)).await.unwrap().waiting
     })
     .await;
     assert_eq!(shown, "disk");

@@ -3,12 +3,11 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use fleetune_proto::client::{REQUEST_ID_HEADER, Transport};
-use fleetune_proto::v1::access_client::AccessClient;
-use fleetune_proto::v1::fleet_client::FleetClient;
-use fleetune_proto::{Client, v1};
+use fleetune_proto::client::REQUEST_ID_HEADER;
+use fleetune_proto::routes::messages::{ChangeSweepRequest, NewUser, RemoveRequest, Revocation};
+use fleetune_proto::{Client, routes};
 use fleetune_shared::recipe::RecipeKeys;
-use fleetune_shared::{JobId, RequestId, SweepChange, SweepInputs, SweepSpec};
+use fleetune_shared::{JobId, JobSelection, RequestId, Role, SweepChange, SweepInputs, SweepSpec};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tonic::{Code, Request};
@@ -20,10 +19,6 @@ fn with_id<T>(id: &str, message: T) -> Request<T> {
     let mut request = Request::new(message);
     request.metadata_mut().insert(REQUEST_ID_HEADER, id.parse().unwrap());
     request
-}
-
-fn fleet(rig: &Rig) -> FleetClient<Transport> {
-    FleetClient::new(rig.client().transport())
 }
 
 /// Starts a sweep named `ranks` with two random trials.
@@ -51,23 +46,37 @@ async fn the_next_leader_repeats_replies_and_changes_nothing() {
     client.cancel(JobId(1)).await.unwrap();
     start_sweep(first).await;
     let changes = async |rig: &Rig| {
-        let removal = v1::RemoveRequest { jobs: vec![1], ..Default::default() };
-        let removed = fleet(rig).remove_jobs(with_id("a", removal)).await.unwrap().into_inner();
-        let change = Some(SweepChange::Cancel.into());
-        let cancel = v1::ChangeSweepRequest { sweep: "ranks".into(), change };
-        fleet(rig).change_sweep(with_id("b", cancel.clone())).await.unwrap();
-        let refused = fleet(rig).change_sweep(with_id("other", cancel)).await.unwrap_err();
+        let selection = JobSelection { jobs: [JobId(1)].into(), ..JobSelection::default() };
+        let removal = RemoveRequest { selection, dry_run: false };
+        let removed = routes::REMOVE_JOBS
+            .send(rig.client().transport(), with_id("a", removal))
+            .await
+            .unwrap()
+            .into_inner();
+        let cancel = ChangeSweepRequest { sweep: "ranks".into(), change: SweepChange::Cancel };
+        routes::CHANGE_SWEEP
+            .send(rig.client().transport(), with_id("b", cancel.clone()))
+            .await
+            .unwrap();
+        let refused = routes::CHANGE_SWEEP
+            .send(rig.client().transport(), with_id("other", cancel))
+            .await
+            .unwrap_err();
         assert_eq!(refused.code(), Code::FailedPrecondition);
-        let mut access = AccessClient::new(rig.client().transport());
-        let ann = v1::User { name: "ann".into(), role: v1::Role::Viewer.into() };
-        let token = access.create_user(with_id("c", ann)).await.unwrap().into_inner().token;
-        let who = Some(v1::revoke_request::Who::User("ann".into()));
-        access.revoke(with_id("d", v1::RevokeRequest { who })).await.unwrap();
+        let ann = NewUser { name: "ann".parse().unwrap(), role: Role::Viewer };
+        let token = routes::CREATE_USER
+            .send(rig.client().transport(), with_id("c", ann))
+            .await
+            .unwrap()
+            .into_inner()
+            .token;
+        let who = Revocation::User("ann".parse().unwrap());
+        routes::REVOKE.send(rig.client().transport(), with_id("d", who)).await.unwrap();
         (removed, token)
     };
     // An id counts for one sender, so both rounds have the admin of one member.
     let before = changes(&cluster.members[1]).await;
-    assert_eq!(before.0.jobs, [1]);
+    assert_eq!(before.0.jobs, [JobId(1)].into());
     cluster.stop(0).await;
     cluster.leader().await;
     assert_eq!(changes(&cluster.members[0]).await, before);

@@ -772,12 +772,4 @@ impl RecipeKeys {
         }
         Self::deserialize(&value)
     }
-
-    /// Returns a copy, as a sweep stores it.
-    ///
-    /// # Errors
-    /// None.
-    pub fn to_released(&self) -> Result<Self, super::RecipeError> {
-        Ok(self.clone())
-    }
 }

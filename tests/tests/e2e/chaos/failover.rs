@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use fleetune_proto::client::Outcome;
 use fleetune_proto::protocol::numbered;
-use fleetune_proto::v1::fleet_client::FleetClient;
-use fleetune_proto::{Client, v1};
+use fleetune_proto::routes::messages::SubmitRequest;
+use fleetune_proto::{Client, routes};
 use fleetune_shared::view::{JobFilter, JobPhase};
-use fleetune_shared::{Attempt, JobId, JobSpec, RequestId};
+use fleetune_shared::{Attempt, JobId, JobSpec, RequestId, Submission};
 use fleetune_tests::TIMEOUT;
 use fleetune_tests::network::shell;
 use nix::sys::signal::Signal;
@@ -142,8 +142,10 @@ async fn a_stopped_leader_is_fenced_when_it_wakes() {
     let agent = BusyAgent::start(&homes, &fleet, old, first).await;
     // Unlike `Client`, this connection never turns to another member.
     let url = format!("http://{}", fleet.members[old].address);
-    let mut reader = FleetClient::connect(url).await.expect("a connection");
-    let mut writer = reader.clone();
+    let reader = Client::connect(&url).expect("a client").channel();
+    let first_page = routes::LIST_JOBS.send(reader.clone(), numbered(JobFilter::default()));
+    first_page.await.expect("a connection");
+    let writer = reader.clone();
 
     fleet.members[old].machine.signal(Signal::SIGSTOP);
     let asleep = sleep(BEYOND_ALL_TIMEOUTS);
@@ -155,12 +157,10 @@ async fn a_stopped_leader_is_fenced_when_it_wakes() {
     let meanwhile = submit_as(&client, "meanwhile", &spec).await;
     // These requests are the first that the old leader sees when it wakes.
     let late = JobSpec { name: "late".into(), ..spec.clone() };
-    let late = v1::SubmitRequest { request_id: "late".into(), specs: vec![late.into()] };
-    let write = tokio::spawn(async move { writer.submit(numbered(late)).await });
-    let read =
-        tokio::spawn(
-            async move { reader.list_jobs(numbered(v1::ListJobsRequest::default())).await },
-        );
+    let work = Submission::Jobs(vec![late]).into();
+    let late = SubmitRequest { request_id: RequestId("late".into()), work };
+    let write = tokio::spawn(routes::SUBMIT_WORK.send(writer, numbered(late)));
+    let read = tokio::spawn(routes::LIST_JOBS.send(reader, numbered(JobFilter::default())));
     asleep.await;
     fleet.members[old].machine.signal(Signal::SIGCONT);
 

@@ -2,9 +2,9 @@
 
 use fleetune_shared::ending::Ending;
 use fleetune_shared::inputs::{JobInputs, MeasuredBases};
-use fleetune_shared::open_view::JobDetails;
 use fleetune_shared::recipe::Quantization;
 use fleetune_shared::score_rules::may_be_outdated;
+use fleetune_shared::view::JobView;
 use fleetune_shared::{JobId, JobSpec, Work};
 
 /// Job that a command would submit.
@@ -14,7 +14,7 @@ pub(super) struct Wanted {
     /// Storage of the base in the training, if that quantised it.
     pub(super) storage: Option<Quantization>,
     /// Evaluations of the same weights.
-    pub(super) earlier: Vec<JobDetails>,
+    pub(super) earlier: Vec<JobView>,
 }
 
 impl Wanted {
@@ -25,8 +25,8 @@ impl Wanted {
     /// Returns the first earlier job that gives or will give the wanted scores, and whose inputs count.
     fn equal(&self, counts: impl Fn(JobInputs<'_>) -> bool) -> Option<JobId> {
         let Work::Eval(eval) = &self.spec.work else { return None };
-        let is_equal = |job: &&JobDetails| {
-            let has_scores = match job.extras.status.ending {
+        let is_equal = |job: &&JobView| {
+            let has_scores = match job.status.ending {
                 None => !job.is_stopping(),
                 Some(ending) => {
                     let is_current = |(result, summary)| {
@@ -37,8 +37,8 @@ impl Wanted {
                 }
             };
             // If no expected answer fitted 8 tokens, none fits 4 either, but some may fit 64.
-            let has_limit = job.extras.max_new_tokens == Some(eval.max_new_tokens)
-                || job.extras.unused_max_new_tokens >= Some(eval.max_new_tokens);
+            let has_limit = job.max_new_tokens == Some(eval.max_new_tokens)
+                || job.unused_max_new_tokens >= Some(eval.max_new_tokens);
             has_scores && has_limit && counts(JobInputs(&job.inputs))
         };
         self.earlier.iter().find(is_equal).map(|job| job.id)

@@ -5,8 +5,8 @@ use std::fs::File;
 use std::path::Path;
 
 use fleetune_proto::Client;
-use fleetune_shared::open_view::JobDetails;
 use fleetune_shared::recipe::settings::scorer::Scorer;
+use fleetune_shared::view::JobView;
 use fleetune_shared::vision::Vision;
 use fleetune_shared::{Artifact, InputRole, JobSpec, Notice, Recipe, Submission};
 use fleetune_train::tasks::TaskSet;
@@ -72,7 +72,7 @@ impl Eval {
             require_success(&job)?;
             Box::pin(repeat_warnings(&client, job.id, output)).await;
             let mut training = request.training;
-            training.main = job.extras.main_score.clone().or(training.main);
+            training.main = job.main_score.clone().or(training.main);
             let stored = |name| download(&client, job.artifact.as_ref(), name, scratch.path());
             let lines = stored(Artifact::ANSWERS).await?.map_or_else(scratch_file, Ok)?;
             if let Some(mut file) = answers {
@@ -94,7 +94,7 @@ impl Eval {
                     training.main.as_ref(),
                 )
             };
-            evaluated.quantization.clone_from(&job.extras.quantization);
+            evaluated.quantization.clone_from(&job.quantization);
             let name = subject.reference();
             evaluated.results.push(measured(&name, summary.results, lines)?);
             if let Some(of_base) = stored(Artifact::BASE_RESULTS).await? {
@@ -186,7 +186,7 @@ impl Eval {
         subject: &Subject,
         request: &mut EvalRequest,
         output: &Output,
-    ) -> Result<Option<JobDetails>, Failure> {
+    ) -> Result<Option<JobView>, Failure> {
         let (had_tools, training) = match subject {
             Subject::Named(model) => (model.has_tools, None),
             Subject::Stored(weights) => {
@@ -209,14 +209,14 @@ impl Eval {
 }
 
 /// Returns whether an evaluation takes Python files from a `training` whose files were removed.
-fn needs_removed_code(evaluation: &JobSpec, training: &JobDetails) -> bool {
+fn needs_removed_code(evaluation: &JobSpec, training: &JobView) -> bool {
     let mut code = evaluation.inputs.iter().filter(|input| input.role == InputRole::Reward);
     training.files_removed_ms.is_some() && code.any(|input| training.inputs.contains(input))
 }
 
 /// Says that an evaluation has the tools of a `training`. A merge can outlive the files of its training, which
 /// then remain only if another job has them too.
-fn stored_tools_notice(training: &JobDetails) -> Notice {
+fn stored_tools_notice(training: &JobView) -> Notice {
     let id = training.id;
     if training.files_removed_ms.is_none() {
         return Notice::note(format!("with the tools of job {id}; --no-tools leaves them out"));

@@ -10,13 +10,13 @@ use fleetune_proto::Client;
 use fleetune_scheduler::compare::direction::Directions;
 use fleetune_shared::Recipe;
 use fleetune_shared::main_score::MainScore;
-use fleetune_shared::open_view::JobDetails;
 use fleetune_shared::recipe::reward::PythonFunction;
 use fleetune_shared::recipe::settings::scorer::{HasScorers, Scorer, ScorerKind};
 use fleetune_shared::recipe::settings::text_score::TextScore;
 use fleetune_shared::recipe::validate::scorers::ScorerList;
 use fleetune_shared::recipe::validate::tools::ToolKeys;
 use fleetune_shared::recipe::{FinetuningTask, OneOrMany, Prompting, RecipeKeys};
+use fleetune_shared::view::JobView;
 use fleetune_train::tasks::options::set_scorers;
 use fleetune_train::tasks::references::check_scorable;
 use fleetune_train::tasks::{EvalOptions, TaskSet};
@@ -77,9 +77,9 @@ impl Scoring {
     }
 
     /// Returns that of a job. Its Python files are among its inputs.
-    fn of_job(job: &JobDetails) -> Result<Self, Failure> {
+    fn of_job(job: &JobView) -> Result<Self, Failure> {
         if !has_scorers(job) {
-            let training = ScoredTraining::own(job.extras.main_score.clone());
+            let training = ScoredTraining::own(job.main_score.clone());
             return Ok(Self { training, ..Self::default() });
         }
         Ok(Self::of(&recipe_of(job)?.into_accepted()?, Path::new("")))
@@ -168,7 +168,7 @@ pub(super) fn drop_unfit_scorers(
 }
 
 /// Returns the training of a job's weights. A merge stands for the training of its adapter.
-pub(super) async fn training_of(client: &Client, job: &JobDetails) -> Result<JobDetails, Failure> {
+pub(super) async fn training_of(client: &Client, job: &JobView) -> Result<JobView, Failure> {
     let parents = job.lineage.as_ref().map_or(&[][..], |it| &it.parents);
     let parent = client.readable_jobs(parents).await?.into_iter().next();
     Ok(parent.unwrap_or_else(|| job.clone()))
@@ -178,11 +178,11 @@ pub(super) async fn training_of(client: &Client, job: &JobDetails) -> Result<Job
 /// the nearest earlier one that sets it.
 pub(super) async fn scoring_of(
     client: &Client,
-    job: &JobDetails,
+    job: &JobView,
     output: &Output,
-) -> Result<(Scoring, JobDetails), Failure> {
+) -> Result<(Scoring, JobView), Failure> {
     let training = training_of(client, job).await?;
-    let inherit = |earlier: JobDetails| -> Result<_, Failure> {
+    let inherit = |earlier: JobView| -> Result<_, Failure> {
         Ok((Scoring::of_job(&earlier)?.for_later_stage()?, earlier))
     };
     let found = scored_ancestor_of(client, &training).await;
@@ -257,8 +257,9 @@ pub(super) fn complete(file: &mut RecipeKeys) {
 
 /// Keys that no evaluation reads from its recipe. It gets its images in packs, has its own option for
 /// text, decodes greedily, and neither makes rows nor trains. Its estimate lets it stream.
-const UNREAD_KEYS: [&str; 14] = [
+const UNREAD_KEYS: [&str; 15] = [
     "check_result",
+    "defaults_edition",
     "eval_do_sample",
     "fan_in_fan_out",
     "first_part",

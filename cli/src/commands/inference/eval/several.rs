@@ -4,16 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroUsize;
 
 use fleetune_proto::Client;
-use fleetune_proto::v1::CompareRequest;
+use fleetune_proto::routes::messages::CompareRequest;
 use fleetune_scheduler::compare::study::{Baseline, Configuration, Study, TestSet};
 use fleetune_shared::main_score::MainScore;
-use fleetune_shared::open_view::{JobDetails, JobLine, SweepDetails};
-use fleetune_shared::sweep::final_result;
+use fleetune_shared::sweep_view::final_result;
 use fleetune_shared::tool_use::{ToolUse, is_tool_metric};
 use fleetune_shared::trial_label::configuration;
-use fleetune_shared::view::JobFilter;
+use fleetune_shared::view::{JobFilter, JobSummary, JobView};
 use fleetune_shared::view_query::Importances;
-use fleetune_shared::{JobId, JobSpec, Submission, job_ranges};
+use fleetune_shared::{JobId, JobSpec, Submission, SweepView, job_ranges};
 use serde_json::{Map, Value, json};
 
 use super::earlier::{Wanted, equal_evaluations};
@@ -39,7 +38,7 @@ impl Eval {
     ) -> Result<(), Failure> {
         let (client, output) = (context.client()?, &context.output);
         let name = sweep_name(&client, name).await?;
-        let sweep = client.views().sweep(&name, Importances::Omitted).await?;
+        let sweep = client.sweep_with(&name, Importances::Omitted).await?;
         for warning in sweep.warnings() {
             output.warn(&sanitize_line(&warning));
         }
@@ -139,7 +138,7 @@ impl Eval {
                 rows.push(JobScores::new(weights, &evaluation));
                 evaluations.push((weights.job.id, evaluation));
             }
-            let main = evaluations.iter().find_map(|(_, job)| job.extras.main_score.clone());
+            let main = evaluations.iter().find_map(|(_, job)| job.main_score.clone());
             let baselines = match output.mode {
                 Mode::Table => Box::pin(baselines_of(client, &evaluated, &ended, output)).await,
                 Mode::Json | Mode::Quiet => Vec::new(),
@@ -192,7 +191,7 @@ impl Eval {
 async fn baselines_of(
     client: &Client,
     evaluated: &[JobWeights],
-    evaluations: &[JobLine],
+    evaluations: &[JobSummary],
     output: &Output,
 ) -> Vec<Baseline> {
     let trainings = evaluated.iter().map(|it| &it.job).filter(|job| job.kind().trains());
@@ -217,7 +216,7 @@ async fn baselines_of(
 /// those of that many complete groups of seeds.
 async fn chosen_trials(
     client: &Client,
-    sweep: &SweepDetails,
+    sweep: &SweepView,
     best: Option<NonZeroUsize>,
     output: &Output,
 ) -> Result<Vec<JobId>, Failure> {
@@ -247,7 +246,7 @@ async fn chosen_trials(
     if !sweep.phase.is_final() {
         output.note("the sweep has not ended; these are its complete trials so far");
     }
-    let seeds = sweep.extras.mean_over_seeds.unwrap_or(1);
+    let seeds = sweep.mean_over_seeds.unwrap_or(1);
     let wanted = best.map_or(sweep.trials.len(), |best| best.get().saturating_mul(seeds));
     if ids.len() < wanted {
         let (count, all) = (ids.len(), sweep.trials.len());
@@ -288,7 +287,7 @@ struct JobScores {
 }
 
 impl JobScores {
-    fn new(weights: &JobWeights, evaluation: &JobDetails) -> Self {
+    fn new(weights: &JobWeights, evaluation: &JobView) -> Self {
         let summary = evaluation.summary.as_ref();
         Self {
             job: weights.job.id,

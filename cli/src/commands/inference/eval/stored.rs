@@ -11,7 +11,7 @@ use fleetune_card::card::ranking_on;
 use fleetune_proto::Client;
 use fleetune_scheduler::compare::direction::Directions;
 use fleetune_shared::main_score::MainScore;
-use fleetune_shared::open_view::JobDetails;
+use fleetune_shared::view::JobView;
 use fleetune_shared::{Artifact, ArtifactFile, JobId, JobRef, Weights};
 
 use crate::Failure;
@@ -30,7 +30,7 @@ pub(super) struct Stored {
     path: PathBuf,
     pub(super) answers: Answers,
     /// The evaluation job that wrote them, if one did.
-    pub(super) evaluation: Option<Box<JobDetails>>,
+    pub(super) evaluation: Option<Box<JobView>>,
 }
 
 /// Answers of a model and of its base.
@@ -136,7 +136,7 @@ impl Source {
         } else {
             Directions::default()
         };
-        Ok(Self { name, own, base, directions, main: weights.job.extras.main_score.clone() })
+        Ok(Self { name, own, base, directions, main: weights.job.main_score.clone() })
     }
 
     fn of_folder(name: &str, output: &Output) -> Result<Self, Failure> {

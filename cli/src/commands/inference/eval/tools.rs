@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 
 use fleetune_shared::Recipe;
-use fleetune_shared::open_view::JobDetails;
 use fleetune_shared::recipe::settings::tools::{HasTools, TOOL_EVAL_NEW_TOKENS};
 use fleetune_shared::recipe::validate::tools::ToolKeys;
+use fleetune_shared::view::JobView;
 use serde_json::Value;
 
 use super::code::CodeSource;
@@ -40,7 +40,7 @@ impl DefaultTools {
 }
 
 /// Returns the recipe of a job if it has tools. No other recipe is read, since a later version may have written it.
-pub(super) fn recipe_with_tools(job: &JobDetails) -> Result<Option<Recipe>, Failure> {
+pub(super) fn recipe_with_tools(job: &JobView) -> Result<Option<Recipe>, Failure> {
     let keys = serde_json::from_str::<Value>(&job.recipe_json);
     if !keys.is_ok_and(|keys| ToolKeys::NAMES.iter().any(|name| !keys[name].is_null())) {
         return Ok(None);

@@ -8,8 +8,8 @@ use fleetune_agent::probe::DriverSurvey;
 use fleetune_agent::trial_gpus::CudaDriver;
 use fleetune_proto::client::LastBackup;
 use fleetune_proto::health::FleetHealth;
-use fleetune_shared::open_view::AgentDetails;
 use fleetune_shared::stored_bytes::StoredBytes;
+use fleetune_shared::view::AgentView;
 use fleetune_shared::{AgentName, ByteSize, Role};
 
 use crate::Failure;
@@ -59,7 +59,7 @@ pub(super) struct Fleet {
     pub(super) user: Fact<Option<(String, Role)>>,
     /// Result of verifying the coordinator as Python and curl do; `None` without TLS.
     pub(super) certificate: Option<Fact<()>>,
-    pub(super) agents: Fact<Vec<AgentDetails>>,
+    pub(super) agents: Fact<Vec<AgentView>>,
     pub(super) failing_autoscalers: Fact<Vec<String>>,
     pub(super) backup: Fact<LastBackup>,
     /// Stored bytes that the user may see; `None` unless a coordinator's disk has a problem.

@@ -6,8 +6,8 @@ use fleetune_proto::client::LastBackup;
 use fleetune_proto::health::{FleetHealth, Problem, ProblemKind, clock_difference};
 use fleetune_proto::members::{MemberView, MembersView};
 use fleetune_shared::agent_status::ShownStatus;
-use fleetune_shared::open_view::AgentDetails;
 use fleetune_shared::stored_bytes::{StoredBytes, StoredKind};
+use fleetune_shared::view::AgentView;
 use fleetune_shared::{Availability, ByteSize};
 
 use super::facts::{Fact, Fleet, NoFleet, VERSION};
@@ -212,9 +212,9 @@ fn copies(view: &MembersView) -> Vec<Finding> {
     findings
 }
 
-fn agents(agents: &[AgentDetails], now_ms: u64) -> Vec<Finding> {
+fn agents(agents: &[AgentView], now_ms: u64) -> Vec<Finding> {
     let connected = agents.iter().filter(|agent| agent.connected).count();
-    let expected = agents.iter().filter(|it| it.connected || !it.extras.temporary).count();
+    let expected = agents.iter().filter(|it| it.connected || !it.temporary).count();
     let problems = |status: ShownStatus| {
         agents.iter().filter(move |it| it.has_problem() && it.status() == status)
     };
@@ -232,7 +232,7 @@ fn agents(agents: &[AgentDetails], now_ms: u64) -> Vec<Finding> {
         _ if is_stuck => Agents.found(Warning, message, "`fleetune agent list` says why for each"),
         _ => Agents.ok(message),
     };
-    let fault = |agent: &AgentDetails| {
+    let fault = |agent: &AgentView| {
         let remedy = match agent.offer.availability {
             Availability::TooHot { .. } => "check the cooling of its GPU",
             Availability::Backoff { .. } => {
@@ -259,7 +259,7 @@ fn autoscalers(failing: &Fact<Vec<String>>) -> Vec<Finding> {
     }
 }
 
-fn versions(leader: &str, agents: &[AgentDetails]) -> Vec<Finding> {
+fn versions(leader: &str, agents: &[AgentView]) -> Vec<Finding> {
     let agents = agents.iter().filter(|agent| agent.connected);
     let parts = agents.map(|agent| (agent.name.as_str(), agent.version.as_str()));
     let differing = |(name, version): (&str, &str)| {

@@ -162,8 +162,8 @@ pub(super) async fn fleet(context: &Context, limit: Duration) -> Result<Fleet, N
     let (stored, user, agents, overview, backup, certificate) = tokio::join!(
         Box::pin(stored),
         within(limit, client.identity()),
-        within(limit, client.views().agents()),
-        within(limit, Box::pin(client.views().overview())),
+        within(limit, client.agents()),
+        within(limit, Box::pin(client.overview())),
         within(limit, client.last_backup()),
         certificate
     );

@@ -6,7 +6,6 @@ use fleetune_agent::trial_gpus::CudaDriver;
 use fleetune_proto::client::LastBackup;
 use fleetune_proto::health::{FREE_BYTES_MIN, FleetHealth, Problem, ProblemKind};
 use fleetune_proto::members::{MemberId, MemberRole, MemberView, MembersView};
-use fleetune_shared::open_view::AgentDetails;
 use fleetune_shared::stored_bytes::{StoredBytes, StoredKind};
 use fleetune_shared::view::AgentView;
 use fleetune_shared::{Availability, ByteSize};
@@ -56,10 +55,7 @@ fn healthy() -> Fleet {
         asked_ms: NOW_MS..=NOW_MS,
         user: Ok(None),
         certificate: Some(Ok(())),
-        agents: Ok(vec![AgentDetails::bare(AgentView {
-            version: VERSION.into(),
-            ..views::agents().remove(0)
-        })]),
+        agents: Ok(vec![AgentView { version: VERSION.into(), ..views::agents().remove(0) }]),
         failing_autoscalers: Ok(Vec::new()),
         backup: Ok(LastBackup::At { taken_ms: NOW_MS - 7 * DAY_MS }),
         stored: None,
@@ -70,7 +66,7 @@ fn health(fleet: &mut Fleet) -> &mut FleetHealth {
     &mut fleet.health
 }
 
-fn agent(fleet: &mut Fleet) -> &mut AgentDetails {
+fn agent(fleet: &mut Fleet) -> &mut AgentView {
     &mut fleet.agents.as_mut().unwrap()[0]
 }
 
@@ -121,7 +117,7 @@ fn each_fault_of_a_fleet_gives_its_own_finding() {
         (
             |it| {
                 agent(it).connected = false;
-                agent(it).extras.temporary = true;
+                agent(it).temporary = true;
             },
             "",
         ),
@@ -160,7 +156,7 @@ fn one_absent_agent_is_named_without_a_warning() {
         let mut absent = agent(&mut facts).clone();
         absent.connected = false;
         absent.draining = draining;
-        absent.extras.temporary = temporary;
+        absent.temporary = temporary;
         facts.agents.as_mut().unwrap().push(absent);
         let findings = fleet::judge(&Ok(facts), false);
         assert_eq!(summary(&findings), "");

@@ -73,7 +73,7 @@ impl Register {
         if let Some(result) = result_named(context, &self.source).await? {
             let weights = result.weights(&client, None).await?;
             weights.announce(&context.output);
-            let warnings = weights.job.extras.check.iter().flat_map(|check| &check.warnings);
+            let warnings = weights.job.check.iter().flat_map(|check| &check.warnings);
             for warning in warnings.filter(|_| weights.of_checkpoint().is_none()) {
                 context.output.warn(&sanitize_line(&format!("job {}: {warning}", weights.job.id)));
             }

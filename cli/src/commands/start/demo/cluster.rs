@@ -7,7 +7,7 @@ use fleetune_agent::{DeviceChoice, GpuSettings};
 use fleetune_compute::GpuInfo;
 use fleetune_coordinator::Settings;
 use fleetune_proto::Client;
-use fleetune_shared::open_view::AgentDetails;
+use fleetune_shared::view::AgentView;
 use fleetune_shared::{AgentName, ByteSize};
 
 use crate::Failure;
@@ -77,8 +77,8 @@ impl LocalCluster {
     }
 
     /// Returns the agents, smallest GPU first.
-    pub(super) async fn agents(&self) -> Result<Vec<AgentDetails>, Failure> {
-        let mut agents = self.client.views().agents().await?;
+    pub(super) async fn agents(&self) -> Result<Vec<AgentView>, Failure> {
+        let mut agents = self.client.agents().await?;
         agents.sort_by_key(|agent| agent.offer.gpu.vram_bytes_total);
         Ok(agents)
     }

@@ -16,8 +16,7 @@ use fleetune_agent::private_tempdir;
 use fleetune_compute::GpuInfo;
 use fleetune_model::generate::Generator;
 use fleetune_proto::client::watch::JobEvent;
-use fleetune_shared::open_view::{JobDetails, JobLine};
-use fleetune_shared::view::{Explanation, JobFilter, JobPhase};
+use fleetune_shared::view::{Explanation, JobFilter, JobPhase, JobSummary, JobView};
 use fleetune_shared::{ByteSize, JobId, Submission};
 use serde_json::json;
 
@@ -159,7 +158,7 @@ async fn run_steps(
     if let Some(job) = jobs.iter().find(|job| job.phase != JobPhase::Succeeded) {
         crate::commands::submission::require_success(job)?;
     }
-    let jobs: Vec<JobLine> = jobs.iter().map(JobLine::from).collect();
+    let jobs: Vec<JobSummary> = jobs.iter().map(JobSummary::from).collect();
     let results = sweep::table(client, &name).await?;
     narrator.print("")?;
     narrator.show(&results)?;
@@ -217,7 +216,7 @@ async fn run_steps(
 async fn placed(
     cluster: &LocalCluster,
     count: usize,
-) -> Result<(Vec<JobLine>, BTreeMap<JobId, Explanation>), Failure> {
+) -> Result<(Vec<JobSummary>, BTreeMap<JobId, Explanation>), Failure> {
     let client = &cluster.client;
     let mut jobs = Vec::new();
     for _ in 0..100 {
@@ -240,7 +239,7 @@ async fn placed(
 
 /// Table of the GPUs that each job fits on, and of its placement.
 struct Placement<'a> {
-    jobs: &'a [JobLine],
+    jobs: &'a [JobSummary],
     explanations: &'a BTreeMap<JobId, Explanation>,
 }
 
@@ -293,10 +292,10 @@ async fn train(
     output: &Output,
     cluster: &LocalCluster,
     ids: &[JobId],
-) -> Result<Vec<JobDetails>, Failure> {
+) -> Result<Vec<JobView>, Failure> {
     let mut watch = MultiJobWatch::watch(&cluster.client, ids);
     let mut bars = Bars::new(output);
-    let mut jobs: BTreeMap<JobId, JobDetails> = BTreeMap::new();
+    let mut jobs: BTreeMap<JobId, JobView> = BTreeMap::new();
     while let Some((id, event)) = watch.next().await? {
         match event {
             JobEvent::Job(job) => {

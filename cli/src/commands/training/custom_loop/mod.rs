@@ -14,8 +14,7 @@ use fleetune_proto::Client;
 use fleetune_proto::client::retry::extend_retries;
 use fleetune_proto::client::retry_period::RetryPeriod;
 use fleetune_shared::ScriptEnd;
-use fleetune_shared::open_view::JobDetails;
-use fleetune_shared::view::JobPhase;
+use fleetune_shared::view::{JobPhase, JobView};
 
 use crate::Failure;
 use crate::commands::account::env::Variables;
@@ -192,7 +191,7 @@ async fn finish(
 
 /// Describes a job that has ended. It is an error if the job failed or met a limit, or its steps
 /// gave no result.
-fn describe_end(job: &JobDetails) -> Result<String, String> {
+fn describe_end(job: &JobView) -> Result<String, String> {
     let id = job.id;
     match job.phase {
         JobPhase::Succeeded => {
@@ -203,7 +202,7 @@ fn describe_end(job: &JobDetails) -> Result<String, String> {
                 "job {id} {ended}; `fleetune adapters pull {id} --out DIR` fetches its weights"
             );
             // A script that has failed gives the command its own exit status.
-            if unwanted.is_some() && !job.extras.script_failed { Err(text) } else { Ok(text) }
+            if unwanted.is_some() && !job.script_failed { Err(text) } else { Ok(text) }
         }
         JobPhase::Cancelled if !has_saved_step(job) => {
             Ok(format!("job {id} took no optimizer step, so it has no result"))
@@ -226,7 +225,7 @@ mod tests {
 
         let described = |cause| {
             let mut job = jobs().remove(2);
-            job.extras.status = Status::of_job(job.phase, Some(cause));
+            job.status = Status::of_job(job.phase, Some(cause));
             describe_end(&job)
         };
         assert!(described(StopCause::User).unwrap().starts_with("job 3 was stopped; "));

@@ -1,10 +1,11 @@
 //! Jobs that a pipeline has started, and their removal.
 
 use fleetune_proto::{Client, ErrorCode};
-use fleetune_shared::open_view::{JobLine, PipelineDetails};
-use fleetune_shared::view::{JobFilter, JobPhase};
+use fleetune_shared::view::{JobFilter, JobPhase, JobSummary};
 use fleetune_shared::view_query::{GroupFilter, Importances};
-use fleetune_shared::{JobSelection, PipelinePhase, StagePhase, SweepPhase, job_ranges};
+use fleetune_shared::{
+    JobSelection, PipelinePhase, PipelineView, StagePhase, SweepPhase, job_ranges,
+};
 
 use crate::Failure;
 use crate::commands::remove::{RemovalArgs, RemovalRequest};
@@ -18,15 +19,15 @@ use crate::output::{Output, sanitize_line};
 /// Returns the jobs and trials of the stages that were not reused, oldest first.
 pub(super) async fn started_by(
     client: &Client,
-    pipeline: &PipelineDetails,
-) -> Result<Vec<JobLine>, Failure> {
+    pipeline: &PipelineView,
+) -> Result<Vec<JobSummary>, Failure> {
     // A reused stage shows as failed once its result is removed, and a later sweep may have taken
     // the name of a removed one.
     let run_ms = pipeline.submitted_ms..=pipeline.ended_ms.unwrap_or(u64::MAX);
-    let mut jobs: Vec<JobLine> = Vec::new();
+    let mut jobs: Vec<JobSummary> = Vec::new();
     for stage in pipeline.stages.iter().filter(|stage| stage.phase != StagePhase::Reused) {
         if let Some(name) = &stage.sweep {
-            let sweep = match client.views().sweep(name, Importances::Omitted).await {
+            let sweep = match client.sweep_with(name, Importances::Omitted).await {
                 Err(error) if error.code == ErrorCode::NotFound => continue,
                 sweep => sweep?,
             };
@@ -39,7 +40,7 @@ pub(super) async fn started_by(
             jobs.extend(trials);
         } else if let Some(id) = stage.job {
             let found = client.readable_jobs(&[id]).await?;
-            let lines = found.iter().map(JobLine::from);
+            let lines = found.iter().map(JobSummary::from);
             jobs.extend(lines.filter(|job| run_ms.contains(&job.submitted_ms)));
         }
     }
@@ -50,8 +51,8 @@ pub(super) async fn started_by(
 /// Returns the jobs and trials of a running pipeline that are on an agent.
 pub(super) async fn on_agents(
     client: &Client,
-    pipeline: &PipelineDetails,
-) -> Result<Vec<JobLine>, Failure> {
+    pipeline: &PipelineView,
+) -> Result<Vec<JobSummary>, Failure> {
     let phases = vec![JobPhase::Assigned, JobPhase::Running];
     let mut jobs = client.jobs(JobFilter { phases, ..JobFilter::default() }).await?.jobs;
     jobs.retain(|job| {
@@ -62,14 +63,14 @@ pub(super) async fn on_agents(
 }
 
 /// Returns the names of the sweeps that a pipeline waits for.
-fn running_sweeps(pipeline: &PipelineDetails) -> impl Iterator<Item = &str> {
+fn running_sweeps(pipeline: &PipelineView) -> impl Iterator<Item = &str> {
     let running = pipeline.stages.iter().filter(|stage| stage.phase == StagePhase::Running);
     running.filter_map(|stage| stage.sweep.as_deref())
 }
 
 /// Returns the jobs of [`started_by`], for their logs.
 pub(super) async fn members(client: &Client, name: &str) -> Result<Members, Failure> {
-    let pipeline = client.views().pipeline(name).await?;
+    let pipeline = client.pipeline(name).await?;
     let mut obstacle = None;
     for sweep in running_sweeps(&pipeline) {
         if phase_of(client, sweep).await? == SweepPhase::Paused {
@@ -82,7 +83,7 @@ pub(super) async fn members(client: &Client, name: &str) -> Result<Members, Fail
 }
 
 /// Names the reused stages, each with the command that prints its log.
-pub(super) fn note_reused(pipeline: &PipelineDetails, output: &Output) {
+pub(super) fn note_reused(pipeline: &PipelineView, output: &Output) {
     for stage in pipeline.stages.iter().filter(|stage| stage.phase == StagePhase::Reused) {
         let command = match (&stage.sweep, stage.job) {
             (Some(sweep), _) => format!("sweep logs {sweep}"),
@@ -95,7 +96,7 @@ pub(super) fn note_reused(pipeline: &PipelineDetails, output: &Output) {
 }
 
 /// Returns whether a job is a stage of a pipeline, or a trial of one.
-fn is_part_of(job: &JobLine, pipeline: &PipelineDetails) -> bool {
+fn is_part_of(job: &JobSummary, pipeline: &PipelineView) -> bool {
     // A later pipeline may have continued its sweep.
     let existed = pipeline.ended_ms.is_none_or(|end_ms| job.submitted_ms <= end_ms);
     pipeline.stages.iter().any(|stage| {
@@ -113,12 +114,12 @@ pub(super) async fn remove_ended(
 ) -> Result<(), Failure> {
     let name = pipeline_name(client, typed).await?;
     let name = name.as_str();
-    let pipeline = client.views().pipeline(name).await?;
+    let pipeline = client.pipeline(name).await?;
     if pipeline.phase == PipelinePhase::Running {
         return Err(Group::pipeline(name).not_ended());
     }
     let started = started_by(client, &pipeline).await?;
-    let all = client.views().pipelines(&GroupFilter::default()).await?.groups;
+    let all = client.pipeline_page(&GroupFilter::default()).await?.groups;
     let (shared, own): (Vec<_>, Vec<_>) = started
         .into_iter()
         .partition(|job| all.iter().any(|other| other.name != name && is_part_of(job, other)));

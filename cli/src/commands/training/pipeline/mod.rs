@@ -147,7 +147,7 @@ impl PipelineAction {
             Self::List { length, user } => {
                 let user = user.name(&client).await?;
                 let query = GroupQuery { user, limit: length.limit(output.mode) };
-                let mut page = client.views().pipelines(&query.request()).await?;
+                let mut page = client.pipeline_page(&query.request()).await?;
                 query.apply(&mut page, |pipeline| pipeline.user.as_str());
                 let has_no_match = query.user.is_some() && page.total == 0;
                 output.show_list(&PipelineList(&page.groups), has_no_match)?;
@@ -160,7 +160,7 @@ impl PipelineAction {
                 let list = async || jobs::members(&client, &name).await;
                 let printing = Box::pin(async {
                     logs.print(&client, Group::pipeline(&name), list, output).await?;
-                    jobs::note_reused(&client.views().pipeline(&name).await?, output);
+                    jobs::note_reused(&client.pipeline(&name).await?, output);
                     Ok(())
                 });
                 return logs.limit(&client, printing).await;
@@ -175,7 +175,7 @@ impl PipelineAction {
                 let stopping = Box::pin(async {
                     Box::pin(group_stop::stop(&client, GroupKind::Pipeline, &name, output)).await?;
                     // Only a pipeline with unfinished stages gains from another submission.
-                    if client.views().pipeline(&name).await?.phase != PipelinePhase::Succeeded {
+                    if client.pipeline(&name).await?.phase != PipelinePhase::Succeeded {
                         output.note(RERUN);
                     }
                     show(&client, &name, output).await
@@ -183,7 +183,10 @@ impl PipelineAction {
                 return timeout.limit(&client, stopping).await;
             }
             Self::Cancel { name } => {
-                client.cancel_pipeline(&pipeline_name(&client, &name).await?).await?.name
+                let name = pipeline_name(&client, &name).await?;
+                let cancelled = client.cancel_pipeline(&name).await?;
+                let card = Box::pin(PipelineCard::fetch(&client, cancelled)).await?;
+                return Box::pin(card.show(&client, output)).await;
             }
             Self::Remove { name, args } => {
                 return Box::pin(jobs::remove_ended(&client, &name, args, output)).await;
@@ -194,7 +197,7 @@ impl PipelineAction {
 }
 
 async fn show(client: &Client, name: &str, output: &Output) -> Result<(), Failure> {
-    let pipeline = client.views().pipeline(name).await?;
+    let pipeline = client.pipeline(name).await?;
     PipelineCard::fetch(client, pipeline).await?.show(client, output).await
 }
 
@@ -224,7 +227,7 @@ impl Pipeline {
             let wait = Box::pin(wait_for(&client, &name, send.follow, output));
             return send.timeout.limit(&client, wait).await;
         }
-        output.show(&PipelineCard::fetch(&client, client.views().pipeline(&name).await?).await?)?;
+        output.show(&PipelineCard::fetch(&client, client.pipeline(&name).await?).await?)?;
         output.note(&format!("`fleetune pipeline show {name}` shows its stages"));
         Ok(())
     }

@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 
 use fleetune_proto::Client;
-use fleetune_shared::open_view::PipelineDetails;
-use fleetune_shared::{PipelinePhase, StagePhase};
+use fleetune_shared::{PipelinePhase, PipelineView, StagePhase};
 
 use super::jobs;
 use super::report::PipelineCard;
@@ -20,7 +19,7 @@ pub(super) async fn poll_until_ended(
     name: &str,
     follows: bool,
     output: &Output,
-) -> Result<PipelineDetails, Failure> {
+) -> Result<PipelineView, Failure> {
     let output = &output.verbose_if(follows);
     // The bar takes the place of the lines about stages.
     let mut bar = output.has_brief_notes().then(|| Progress::steps(output, "pipeline"));
@@ -29,7 +28,7 @@ pub(super) async fn poll_until_ended(
     let mut steps = StepLines::default();
     let mut long_phases = LongPhases::new(client, output);
     loop {
-        let found = client.views().pipeline(name).await?;
+        let found = client.pipeline(name).await?;
         if follows {
             let card = PipelineCard::fetch(client, found.clone()).await?;
             card.jobs.values().for_each(|job| steps.note(job, output));
@@ -53,7 +52,7 @@ pub(super) async fn poll_until_ended(
     }
 }
 
-fn stage_line(pipeline: &PipelineDetails, index: usize) -> String {
+fn stage_line(pipeline: &PipelineView, index: usize) -> String {
     let stage = &pipeline.stages[index];
     let job = stage.job.map_or_else(String::new, |job| format!(" as job {job}"));
     // A stage counts as running while its job is still queued.
@@ -62,19 +61,19 @@ fn stage_line(pipeline: &PipelineDetails, index: usize) -> String {
     sanitize_line(&format!("{} {word}{job}", stage.name))
 }
 
-fn stages_done(pipeline: &PipelineDetails) -> u64 {
+fn stages_done(pipeline: &PipelineView) -> u64 {
     let is_done = |phase| matches!(phase, StagePhase::Succeeded | StagePhase::Reused);
     pipeline.stages.iter().filter(|stage| is_done(stage.phase)).count() as u64
 }
 
 /// Returns the stages that have begun or failed, and the expected end.
-fn bar_message(pipeline: &PipelineDetails) -> String {
+fn bar_message(pipeline: &PipelineView) -> String {
     let mut parts = vec!["stages done".to_owned()];
     for (index, stage) in pipeline.stages.iter().enumerate() {
         if matches!(stage.phase, StagePhase::Running | StagePhase::Failed) {
             parts.push(stage_line(pipeline, index));
         }
     }
-    parts.extend(end_line(pipeline.extras.expected_end, None, now_ms()));
+    parts.extend(end_line(pipeline.expected_end, None, now_ms()));
     parts.join("; ")
 }

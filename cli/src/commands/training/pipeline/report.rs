@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use fleetune_card::figures::kept;
 use fleetune_proto::{Client, ClientError};
 use fleetune_shared::ending::Ending;
-use fleetune_shared::open_view::{JobDetails, JobLine, PipelineDetails};
 use fleetune_shared::tool_use::ToolUse;
+use fleetune_shared::view::{JobSummary, JobView};
 use fleetune_shared::view_query::Importances;
-use fleetune_shared::{JobId, Notice, PipelinePhase, StagePhase, StageView};
+use fleetune_shared::{JobId, Notice, PipelinePhase, PipelineView, StagePhase, StageView};
 use serde_json::{Value, json};
 
 use crate::Failure;
@@ -39,7 +39,7 @@ fn colour(phase: StagePhase) -> Colour {
 
 /// Returns the numbers of the stages that are done, running and waiting. After the pipeline's end,
 /// none waits, though a stage that never began keeps that phase.
-fn stage_counts(pipeline: &PipelineDetails) -> [usize; 3] {
+fn stage_counts(pipeline: &PipelineView) -> [usize; 3] {
     let count = |phase| pipeline.stages.iter().filter(|stage| stage.phase == phase).count();
     let done = count(StagePhase::Succeeded) + count(StagePhase::Reused);
     let is_running = pipeline.phase == PipelinePhase::Running;
@@ -48,14 +48,14 @@ fn stage_counts(pipeline: &PipelineDetails) -> [usize; 3] {
 
 /// Stages of a pipeline.
 pub(super) struct PipelineCard {
-    pipeline: PipelineDetails,
+    pipeline: PipelineView,
     /// Jobs of the stages that the user may read.
-    pub(super) jobs: BTreeMap<JobId, JobLine>,
-    details: Vec<JobDetails>,
+    pub(super) jobs: BTreeMap<JobId, JobSummary>,
+    details: Vec<JobView>,
 }
 
 impl PipelineCard {
-    pub(super) async fn fetch(client: &Client, pipeline: PipelineDetails) -> Result<Self, Failure> {
+    pub(super) async fn fetch(client: &Client, pipeline: PipelineView) -> Result<Self, Failure> {
         let ids: Vec<JobId> = pipeline.stages.iter().filter_map(|stage| stage.job).collect();
         let details = client.readable_jobs(&ids).await?;
         let jobs = details.iter().map(|job| (job.id, job.into())).collect();
@@ -88,10 +88,9 @@ impl PipelineCard {
 
     /// Returns an error unless the ending of the pipeline [is a success](Ending::is_success).
     pub(super) fn require_success(&self) -> Result<(), Failure> {
-        let extras = &self.pipeline.extras;
         let failure = |message: String| Failure::new("job_failed", message);
-        let lost = extras.lost_trials;
-        match extras.ending {
+        let lost = self.pipeline.lost_trials;
+        match self.pipeline.ending {
             Some(ending) if ending.is_success() => Ok(()),
             Some(Ending::Cancelled) => {
                 Err(failure("the pipeline was cancelled".into()).hint(RERUN))
@@ -114,24 +113,24 @@ impl PipelineCard {
     }
 
     fn first_stage(&self, has_ended_so: impl Fn(Ending) -> bool) -> Option<&StageView> {
-        let mut stages = self.pipeline.stages.iter().zip(&self.pipeline.extras.stage_statuses);
+        let mut stages = self.pipeline.stages.iter().zip(&self.pipeline.stage_statuses);
         stages.find(|(_, status)| status.ending.is_some_and(&has_ended_so)).map(|it| it.0)
     }
 
-    fn job(&self, stage: &StageView) -> Option<&JobLine> {
+    fn job(&self, stage: &StageView) -> Option<&JobSummary> {
         self.jobs.get(&stage.job?)
     }
 
-    fn details(&self, stage: &StageView) -> Option<&JobDetails> {
+    fn details(&self, stage: &StageView) -> Option<&JobView> {
         self.details.iter().find(|job| Some(job.id) == stage.job)
     }
 }
 
 /// Returns what a job has kept and measured.
-fn outcome(job: &JobDetails) -> String {
+fn outcome(job: &JobView) -> String {
     let generated = if job.kind().makes_rows() { job.summary.as_ref() } else { None };
     let mut parts = Vec::from_iter(generated.map(|it| kept(it.rows, it.results.keys())));
-    parts.push(scores(&JobLine::from(job)));
+    parts.push(scores(&JobSummary::from(job)));
     parts.extend(job.summary.iter().filter_map(|it| Some(ToolUse::of(&it.results)?.to_string())));
     parts.retain(|part| !part.is_empty());
     parts.join(", ")
@@ -140,17 +139,17 @@ fn outcome(job: &JobDetails) -> String {
 async fn warnings_of(
     client: &Client,
     stage: &StageView,
-    job: &JobDetails,
+    job: &JobView,
 ) -> Result<Vec<String>, ClientError> {
     let mut warnings = Vec::new();
     if job.kind().makes_scores() {
         warnings.extend(logged_warnings(client, job.id).await?);
     }
-    warnings.extend(job.extras.check.iter().flat_map(|it| it.warnings.clone()));
+    warnings.extend(job.check.iter().flat_map(|it| it.warnings.clone()));
     if let Some(name) = &stage.sweep {
-        let extras = client.views().sweep(name, Importances::Omitted).await?.extras;
-        warnings.extend(extras.incomparable);
-        warnings.extend(extras.edges.into_iter().map(|it| it.message));
+        let sweep = client.sweep_with(name, Importances::Omitted).await?;
+        warnings.extend(sweep.incomparable);
+        warnings.extend(sweep.edges.into_iter().map(|it| it.message));
     }
     Ok(warnings)
 }
@@ -187,9 +186,9 @@ impl Show for PipelineCard {
         let mut lines = vec![format!("{}\n\npipeline {name}: {status}", table.text("no stages"))];
         if self.pipeline.phase == PipelinePhase::Running {
             let [done, running, waiting] = stage_counts(&self.pipeline);
-            let extras = &self.pipeline.extras;
+            let pipeline = &self.pipeline;
             lines.push(format!("{done} done, {running} running, {waiting} waiting"));
-            lines.extend(end_line(extras.expected_end, extras.end_note.as_deref(), now_ms()));
+            lines.extend(end_line(pipeline.expected_end, pipeline.end_note.as_deref(), now_ms()));
         }
         lines.join("\n")
     }
@@ -211,18 +210,18 @@ impl Show for PipelineCard {
 }
 
 /// Returns the word for a pipeline, with the number of its lost trials or else of its stopped stages.
-fn status_text(pipeline: &PipelineDetails) -> String {
-    let (word, extras) = (pipeline.status().word, &pipeline.extras);
-    let endings = extras.stage_statuses.iter().filter_map(|status| status.ending);
-    match (extras.lost_trials, endings.filter(|ending| ending.is_stop()).count()) {
-        (0, stopped) if stopped == 0 || extras.ending.is_some_and(Ending::is_stop) => word,
+fn status_text(pipeline: &PipelineView) -> String {
+    let word = pipeline.status().word;
+    let endings = pipeline.stage_statuses.iter().filter_map(|status| status.ending);
+    match (pipeline.lost_trials, endings.filter(|ending| ending.is_stop()).count()) {
+        (0, stopped) if stopped == 0 || pipeline.ending.is_some_and(Ending::is_stop) => word,
         (0, stopped) => format!("{word}, {stopped} stopped"),
         (lost, _) => format!("{word}, {lost} lost"),
     }
 }
 
 /// List of pipelines.
-pub(super) struct PipelineList<'a>(pub(super) &'a [PipelineDetails]);
+pub(super) struct PipelineList<'a>(pub(super) &'a [PipelineView]);
 
 impl Show for PipelineList<'_> {
     fn table(&self, style: Style) -> String {
@@ -231,7 +230,7 @@ impl Show for PipelineList<'_> {
         let mut table = Table::new(style, &columns);
         for pipeline in self.0 {
             let [done, begun, waiting] = stage_counts(pipeline);
-            let end = match (pipeline.extras.expected_end, &pipeline.extras.end_note) {
+            let end = match (pipeline.expected_end, &pipeline.end_note) {
                 (Some(end), None) => expected_end(&end, now_ms()),
                 (Some(end), Some(_)) => {
                     format!("{}, without some stages", expected_end(&end, now_ms()))
@@ -243,7 +242,7 @@ impl Show for PipelineList<'_> {
             table.row([
                 sanitize_line(&pipeline.name).into(),
                 sanitize_line(&pipeline.user).into(),
-                Field::new(status_text(pipeline), ending_colour(pipeline.extras.ending)),
+                Field::new(status_text(pipeline), ending_colour(pipeline.ending)),
                 format!("{done}/{}", pipeline.stages.len()).into(),
                 begun.to_string().into(),
                 waiting.to_string().into(),
@@ -265,6 +264,8 @@ impl Show for PipelineList<'_> {
 
 #[cfg(test)]
 mod tests {
+    use fleetune_shared::overview::stored::Recorded;
+
     use super::*;
 
     #[test]
@@ -281,7 +282,7 @@ mod tests {
                 "stages": [{"name": "sft", "needs": [], "phase": "failed"}],
                 "stage_statuses": [{"ending": limit, "status": "stopped"}],
             });
-            let pipeline: PipelineDetails = serde_json::from_value(pipeline).unwrap();
+            let pipeline = serde_json::from_value::<PipelineView>(pipeline).unwrap().completed();
             let list = PipelineList(std::slice::from_ref(&pipeline)).table(Style::PLAIN);
             assert!(list.contains(&format!("  {expected}  ")), "{list}");
             let card = PipelineCard { pipeline, jobs: BTreeMap::new(), details: Vec::new() };
@@ -298,7 +299,7 @@ mod tests {
             let pipeline = json!({
                 "name": "p", "user": "", "phase": phase, "submitted_ms": 0, "stages": stages,
             });
-            let pipeline: PipelineDetails = serde_json::from_value(pipeline).unwrap();
+            let pipeline = serde_json::from_value::<PipelineView>(pipeline).unwrap().completed();
             assert_eq!(stage_counts(&pipeline), [0, 0, waiting]);
             let card = PipelineCard { pipeline, jobs: BTreeMap::new(), details: Vec::new() };
             assert_eq!(card.table(Style::PLAIN).contains("waiting"), waiting > 0);

@@ -4,10 +4,10 @@ use clap::Args;
 use fleetune_proto::{Client, ErrorCode};
 use fleetune_scheduler::sweep::job_name;
 use fleetune_shared::inputs::InputKind;
-use fleetune_shared::open_view::{JobDetails, SweepDetails};
 use fleetune_shared::recipe::keys::{Fact, Topic};
 use fleetune_shared::recipe::{OneOrMany, RecipeKeys, SweepStrategy};
-use fleetune_shared::{DataFiles, Input, InputSlot, Submission};
+use fleetune_shared::view::JobView;
+use fleetune_shared::{DataFiles, Input, InputSlot, Submission, SweepView};
 use serde_json::json;
 
 use crate::Failure;
@@ -45,20 +45,20 @@ pub(super) struct Best {
 
 impl Best {
     /// Shows the recipe of the best trial, or submits it.
-    pub(super) async fn run(&self, context: &Context, sweep: &SweepDetails) -> Result<(), Failure> {
+    pub(super) async fn run(&self, context: &Context, sweep: &SweepView) -> Result<(), Failure> {
         let (client, output, changes) = (context.client()?, &context.output, self.set.changes()?);
         let mut job = best_job(&client, sweep).await?;
         if !sweep.phase.is_final() {
             output.note(&format!("the sweep has not ended; job {} is the best so far", job.id));
         }
-        if let Some(seeds) = sweep.extras.mean_over_seeds {
+        if let Some(seeds) = sweep.mean_over_seeds {
             let id = job.id;
             output.note(&format!(
                 "the best values have the best mean of {seeds} seeds; the recipe is from job \
                  {id}, which has the first seed"
             ));
         }
-        if let Some(why) = &sweep.extras.tie_break {
+        if let Some(why) = &sweep.tie_break {
             output.note(&sanitize_line(&format!("the best is {why}")));
         }
         if sweep.strategy == SweepStrategy::Pbt {
@@ -115,8 +115,8 @@ impl Best {
 /// words that precede it in a note.
 async fn winning_length(
     client: &Client,
-    sweep: &SweepDetails,
-    best: &JobDetails,
+    sweep: &SweepView,
+    best: &JobView,
     output: &Output,
 ) -> Result<Option<(KeptLength, String)>, Failure> {
     let mut lengths = Vec::from_iter(KeptLength::of(best));

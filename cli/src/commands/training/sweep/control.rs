@@ -22,7 +22,7 @@ pub(super) async fn change(
     change: SweepChange,
     output: &Output,
 ) -> Result<SweepView, Failure> {
-    let before = client.views().sweep(name, Importances::Omitted).await?.phase;
+    let before = client.sweep_with(name, Importances::Omitted).await?.phase;
     let changed = client.change_sweep(name, change).await?;
     match (change, before) {
         (SweepChange::Extend { .. }, _) if changed.phase == SweepPhase::Paused => {
@@ -85,7 +85,7 @@ pub(super) async fn adjust_and_show(
     if sweep.phase == SweepPhase::Paused {
         output.note(&pause_note(name, "stays"));
     }
-    show_sweeps(client, vec![sweep], output).await
+    show_sweeps(vec![sweep], output)
 }
 
 /// Returns the jobs of a sweep.

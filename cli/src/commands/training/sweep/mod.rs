@@ -421,11 +421,11 @@ impl SweepAction {
                     let wait = Box::pin(wait_for(&client, &name, false, output));
                     return timeout.limit(&client, wait).await;
                 }
-                return show_sweeps(&client, vec![client.sweep(&name).await?], output).await;
+                return show_sweeps(vec![client.sweep(&name).await?], output);
             }
         };
         let changed = control::change(&client, &name, change, output).await?;
-        show_sweeps(&client, vec![changed], output).await
+        show_sweeps(vec![changed], output)
     }
 }
 
@@ -442,11 +442,10 @@ async fn table_with(
     name: &str,
     importances: Importances,
 ) -> Result<SweepTable, Failure> {
-    let sweep = match client.views().sweep(name, importances).await {
+    let sweep = match client.sweep_with(name, importances).await {
         Err(error) if error.code == ErrorCode::NotFound => {
             let latest = GroupFilter { limit: Some(SUGGESTED_MAX), ..GroupFilter::default() };
-            let names =
-                client.views().sweeps(&latest).await?.map(|it| it.into_released().name).groups;
+            let names = client.sweep_page(&latest).await?.map(|it| it.name).groups;
             let failure = Failure::new("not_found", format!("no sweep is named `{name}`"));
             return Err(match names.as_slice() {
                 [] => failure.hint("`fleetune sweep RECIPE` starts one"),
@@ -477,7 +476,7 @@ async fn wait_for(
     let verdict = require_success(&found);
     if output.mode == Mode::Table {
         // The error below the table says it.
-        found.sweep.extras.losses.message = None;
+        found.sweep.losses.message = None;
     }
     show_sweep(client, &found, output).await?;
     verdict
@@ -488,8 +487,8 @@ fn require_success(SweepTable { sweep, .. }: &SweepTable) -> Result<(), Failure>
     let none = format!("no {} of the sweep is complete", sweep.ranked_noun());
     // Other users may not see the best trial.
     let may_have_best = sweep.best().is_some() || sweep.is_private();
-    let lost = sweep.extras.losses.message.as_deref().map(sanitize_line);
-    let message = match (sweep.extras.ending, lost) {
+    let lost = sweep.losses.message.as_deref().map(sanitize_line);
+    let message = match (sweep.ending, lost) {
         (Some(ending), _) if ending.is_success() => return Ok(()),
         (Some(Ending::Cancelled), _) => "the sweep was cancelled".into(),
         (_, Some(lost)) if may_have_best => lost,
@@ -582,12 +581,12 @@ mod tests {
         table.sweep.phase = SweepPhase::Ended;
         table.sweep.note = Some(SweepView::PRIVATE_NOTE.into());
         table.sweep.trials.iter_mut().for_each(|trial| trial.results.clear());
-        table.sweep.extras.ending = Some(Ending::Complete);
+        table.sweep.ending = Some(Ending::Complete);
         assert!(require_success(&table).is_ok());
 
         let lost = "1 of its trials did not finish";
-        table.sweep.extras.ending = Some(Ending::Failed);
-        table.sweep.extras.losses.message = Some(lost.into());
+        table.sweep.ending = Some(Ending::Failed);
+        table.sweep.losses.message = Some(lost.into());
         let Err(Failure::Error(report)) = require_success(&table) else { panic!("no error") };
         assert_eq!(report.message, lost);
     }

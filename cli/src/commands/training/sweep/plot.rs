@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use fleetune_proto::v1::CompareRequest;
+use fleetune_proto::routes::messages::CompareRequest;
 use fleetune_proto::{Client, ErrorCode};
 use fleetune_shared::TrialView;
 use fleetune_shared::view::JobPhase;

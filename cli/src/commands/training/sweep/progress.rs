@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 
 use fleetune_proto::Client;
-use fleetune_shared::open_view::JobLine;
-use fleetune_shared::view::JobPhase;
+use fleetune_shared::view::{JobPhase, JobSummary};
 use fleetune_shared::view_query::Importances;
 use fleetune_shared::{JobId, SweepPhase, SweepView};
 
@@ -39,7 +38,7 @@ pub(super) async fn poll_until_ended(
                 progress.event(topic_of(job), &phase_line(job));
             }
         }
-        let SweepView { trials_max, phase, .. } = &*found.sweep;
+        let SweepView { trials_max, phase, .. } = &found.sweep;
         if phase.is_final() {
             progress.clear();
             return table(client, name).await;
@@ -57,7 +56,7 @@ pub(super) async fn poll_until_ended(
     }
 }
 
-fn topic_of(job: &JobLine) -> Topic {
+fn topic_of(job: &JobSummary) -> Topic {
     match job.phase {
         JobPhase::Queued | JobPhase::Paused => Topic::TrialWaits(job.id),
         JobPhase::Assigned | JobPhase::Running => Topic::TrialRuns(job.id),
@@ -67,7 +66,7 @@ fn topic_of(job: &JobLine) -> Topic {
     }
 }
 
-fn phase_line(job: &JobLine) -> String {
+fn phase_line(job: &JobSummary) -> String {
     let place = if job.agent.is_some() { placement(job) } else { None };
     let agent = place.map_or_else(String::new, |place| format!(" on {place}"));
     format!("job {} ({}) {}{agent}", job.id, sanitize_line(&sweep_keys(job)), phase_word(job))

@@ -46,7 +46,7 @@ async fn replace(
     sweep: &str,
     references: Vec<&mut String>,
 ) -> Result<(), Failure> {
-    let pipelines = client.views().pipelines(&GroupFilter::default()).await?.groups;
+    let pipelines = client.pipeline_page(&GroupFilter::default()).await?.groups;
     let has_sweep = |stage: &StageView| stage.sweep.as_deref() == Some(sweep);
     let Some(pipeline) = pipelines.iter().find(|it| it.stages.iter().any(has_sweep)) else {
         return Ok(());

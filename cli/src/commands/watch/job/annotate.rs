@@ -2,14 +2,13 @@
 
 use clap::Args;
 use fleetune_shared::AnnotationChange;
-use fleetune_shared::compat_view::ReleasedView;
-use fleetune_shared::open_view::JobDetails;
+use fleetune_shared::view::JobView;
 
 use super::change::change_each;
 use super::selection::JobArgs;
 use crate::Failure;
 use crate::context::Context;
-use crate::fleet::show_jobs;
+use crate::fleet::show_whole_jobs;
 
 /// Add tags to jobs, or remove some
 #[derive(Debug, Args)]
@@ -80,17 +79,17 @@ async fn apply(context: &Context, jobs: &JobArgs, change: AnnotationChange) -> R
     let (client, output) = (context.client()?, &context.output);
     let ids = jobs.own(&client, output, |_| true).await?;
     let annotate = async |id| {
-        let job = client.annotate(id, change.clone()).await.map(ReleasedView::with_derived_extras);
+        let job = client.annotate(id, change.clone()).await;
         if let Some(warning) = job.as_ref().ok().and_then(|it| late_tag_warning(it, &change)) {
             output.warn(&warning);
         }
         job
     };
-    show_jobs(&client, &change_each(jobs, &ids, output, annotate).await?, output).await
+    show_whole_jobs(&change_each(jobs, &ids, output, annotate).await?, output)
 }
 
 /// Returns a warning if a job gets a tag after its files are gone, since a tag can be meant to keep them.
-fn late_tag_warning(job: &JobDetails, change: &AnnotationChange) -> Option<String> {
+fn late_tag_warning(job: &JobView, change: &AnnotationChange) -> Option<String> {
     (job.files_removed_ms.is_some() && !change.add.is_empty()).then(|| {
         format!("the files of job {} are already removed, and no tag restores them", job.id)
     })

@@ -3,8 +3,7 @@
 use clap::{Args, ValueEnum};
 use fleetune_proto::Client;
 use fleetune_shared::JobId;
-use fleetune_shared::compat_view::ReleasedView;
-use fleetune_shared::view::JobPhase;
+use fleetune_shared::view::{JobPhase, JobSummary, JobView};
 use fleetune_shared::view_query::Importances;
 
 use super::cancellation::{Cancellation, Filter, cancel_sweep};
@@ -14,7 +13,7 @@ use crate::Failure;
 use crate::commands::options::user::UserFilter;
 use crate::commands::question::Question;
 use crate::context::Context;
-use crate::fleet::{Selector, fleet_user, show_jobs, sweep_jobs, sweep_name};
+use crate::fleet::{Selector, fleet_user, show_whole_jobs, sweep_jobs, sweep_name};
 use crate::output::{JobList, Mode, Output, Show, describe_cancelled, sanitize_line};
 use crate::terminal;
 
@@ -82,7 +81,7 @@ impl Cancel {
         if let Some(name) = &self.jobs.sweep {
             let name = sweep_name(&client, name).await?;
             // New trials would take the places of the cancelled ones.
-            if !client.views().sweep(&name, Importances::Omitted).await?.phase.is_final() {
+            if !client.sweep_with(&name, Importances::Omitted).await?.phase.is_final() {
                 cancel_sweep(&client, &name, output).await?;
             }
         }
@@ -138,7 +137,7 @@ impl Cancel {
         output: &Output,
     ) -> Result<(), Failure> {
         let cancel = async |id| {
-            let job = client.cancel(id).await?.with_derived_extras();
+            let job = client.cancel(id).await?;
             if let Some(kept) = describe_cancelled(&job) {
                 output.note(&kept);
             }
@@ -147,15 +146,19 @@ impl Cancel {
         let cancelled = change_each(&self.jobs, ids, output, cancel).await?;
         let (done, ended): (Vec<_>, Vec<_>) =
             cancelled.iter().partition(|job| job.phase == JobPhase::Cancelled);
-        if done.iter().any(|job| job.kind().trains() && job.steps.or(job.checkpoint_step).is_some())
-        {
+        if done.into_iter().any(has_trained) {
             output.note(
                 "steps after the last checkpoint are lost; `fleetune job stop` in place of `cancel` saves them and makes a result",
             );
         }
         note_ended("not cancelled", ended, output);
-        show_jobs(client, &cancelled, output).await
+        show_whole_jobs(&cancelled, output)
     }
+}
+
+/// Returns whether a job has trained for at least one step.
+fn has_trained(job: &JobView) -> bool {
+    job.kind().trains() && JobSummary::from(job).steps.or(job.checkpoint_step).is_some()
 }
 
 /// Prints the first jobs of a cancellation.

@@ -3,8 +3,7 @@
 use std::collections::BTreeSet;
 
 use fleetune_proto::{Client, ClientError, ErrorCode};
-use fleetune_shared::open_view::JobLine;
-use fleetune_shared::view::{JobFilter, JobPhase};
+use fleetune_shared::view::{JobFilter, JobPhase, JobSummary};
 use fleetune_shared::view_query::GroupFilter;
 use fleetune_shared::{JobId, PipelineView, SweepChange, job_ranges};
 
@@ -37,7 +36,7 @@ struct OpenSweep {
 #[derive(Default)]
 pub(super) struct Cancellation {
     /// Oldest first.
-    pub(super) jobs: Vec<JobLine>,
+    pub(super) jobs: Vec<JobSummary>,
     sweeps: BTreeSet<String>,
     pipelines: BTreeSet<String>,
     /// Sentences on the sweeps and pipelines that lose jobs, but are not cancelled.
@@ -52,16 +51,16 @@ impl Cancellation {
             JobFilter { phases, user: user.clone(), sweep: sweep.clone(), ..JobFilter::default() };
         let jobs = matching_jobs(client, asked).await?.jobs;
         let unfinished = GroupFilter { unfinished: true, ..GroupFilter::default() };
-        let sweeps = client.views().sweeps(&unfinished).await?;
-        let sweeps = sweeps.map(|it| OpenSweep { name: it.name.clone(), user: it.user.clone() });
-        let pipelines = client.views().pipelines(&unfinished).await?.map(|it| it.into_released());
+        let sweeps = client.sweep_page(&unfinished).await?;
+        let sweeps = sweeps.map(|it| OpenSweep { name: it.name, user: it.user });
+        let pipelines = client.pipeline_page(&unfinished).await?;
         Ok(Self::of(filter, jobs, &sweeps.groups, &pipelines.groups))
     }
 
     /// Decides from the `jobs` that the coordinator has filtered, and from all unfinished groups.
     fn of(
         filter: &Filter,
-        mut jobs: Vec<JobLine>,
+        mut jobs: Vec<JobSummary>,
         sweeps: &[OpenSweep],
         pipelines: &[PipelineView],
     ) -> Self {
@@ -177,7 +176,7 @@ mod tests {
     /// Returns what a filter selects of Ann's trial 1 and stage 2, beside Bob's sweep.
     fn selected(filter: &Filter) -> (String, Vec<String>) {
         let job = |(id, sweep): (u64, Option<&str>)| {
-            let mut job = JobLine::from(&views::jobs()[0]);
+            let mut job = JobSummary::from(&views::jobs()[0]);
             (job.id, job.sweep) = (JobId(id), sweep.map(Into::into));
             job
         };

@@ -1,7 +1,7 @@
 //! One change applied to several jobs.
 
 use fleetune_proto::ErrorCode;
-use fleetune_shared::open_view::{JobDetails, JobLine};
+use fleetune_shared::view::JobView;
 use fleetune_shared::{JobId, job_ranges};
 
 use super::selection::JobArgs;
@@ -14,13 +14,13 @@ pub(super) async fn change_each<E: Into<Failure>>(
     args: &JobArgs,
     ids: &[JobId],
     output: &Output,
-    mut change: impl AsyncFnMut(JobId) -> Result<JobDetails, E>,
-) -> Result<Vec<JobLine>, Failure> {
+    mut change: impl AsyncFnMut(JobId) -> Result<JobView, E>,
+) -> Result<Vec<JobView>, Failure> {
     let (mut changed, mut skipped) = (Vec::new(), Vec::new());
     let mut refusal = None;
     for (at, id) in ids.iter().enumerate() {
         match change(*id).await.map_err(Into::into) {
-            Ok(job) => changed.push(JobLine::from(&job)),
+            Ok(job) => changed.push(job),
             // It stays an error if no job is left.
             Err(Failure::Error(error))
                 if error.code == ErrorCode::Denied.as_str()
@@ -49,7 +49,7 @@ pub(super) async fn change_each<E: Into<Failure>>(
 /// know whether its job has just ended.
 pub(super) fn note_ended<'a>(
     outcome: &str,
-    ended: impl IntoIterator<Item = &'a JobLine>,
+    ended: impl IntoIterator<Item = &'a JobView>,
     output: &Output,
 ) {
     let ended: Vec<_> = ended.into_iter().collect();

@@ -2,8 +2,8 @@
 
 use clap::Args;
 use fleetune_shared::Submission;
-use fleetune_shared::open_view::JobDetails;
 use fleetune_shared::recipe::RecipeKeys;
+use fleetune_shared::view::JobView;
 use serde_json::{Value, json};
 
 use crate::Failure;
@@ -85,7 +85,7 @@ impl CloneJob {
 /// Names the step of a trial whose weights are early ones. Ends its `recipe` there if `changes` remove
 /// the validation set, without which the clone cannot choose a step itself.
 fn keep_length(
-    job: &JobDetails,
+    job: &JobView,
     recipe: &mut RecipeKeys,
     changes: &Changes,
     output: &Output,

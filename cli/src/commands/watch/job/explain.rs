@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 
 use clap::Args;
 use fleetune_shared::AgentName;
-use fleetune_shared::open_view::JobLine;
-use fleetune_shared::view::{AgentView, JobFilter, JobPhase};
+use fleetune_shared::view::{AgentView, JobFilter, JobPhase, JobSummary};
 
 use crate::Failure;
 use crate::context::Context;
@@ -44,7 +43,7 @@ impl Explain {
 }
 
 /// Returns the `running` jobs of each agent.
-fn holders(agents: &[AgentView], running: &[JobLine]) -> BTreeMap<AgentName, Vec<JobLine>> {
+fn holders(agents: &[AgentView], running: &[JobSummary]) -> BTreeMap<AgentName, Vec<JobSummary>> {
     let jobs_of = |agent: &AgentView| {
         running.iter().filter(|job| agent.jobs.contains(&job.id)).cloned().collect()
     };

@@ -9,7 +9,7 @@ use clap::{Args, ValueEnum};
 use fleetune_proto::Client;
 use fleetune_proto::client::watch::JobEvent;
 use fleetune_scheduler::compare::csv_table;
-use fleetune_shared::open_view::JobDetails;
+use fleetune_shared::view::JobView;
 use fleetune_shared::view_query::GroupFilter;
 use fleetune_shared::{JobId, StepMetrics};
 use serde_json::{Value, json};
@@ -154,7 +154,7 @@ impl Metrics {
             if let Some(name) = sweep.take() {
                 // A sweep that has ended before its trials are listed gets no further one.
                 let filter = GroupFilter { unfinished: true, ..GroupFilter::default() };
-                let unfinished = client.views().sweeps(&filter).await?.groups;
+                let unfinished = client.sweep_page(&filter).await?.groups;
                 let (name, trials) = sweep_jobs(client, &name).await?;
                 open.extend(trials.iter().map(|job| job.id).filter(|id| known.insert(*id)));
                 sweep = unfinished.iter().any(|it| it.name == name).then_some(name);
@@ -201,7 +201,7 @@ impl Runs {
     async fn update(
         &mut self,
         out: &Path,
-        job: &JobDetails,
+        job: &JobView,
         steps: &[StepMetrics],
     ) -> Result<Option<Value>, Failure> {
         let course = metrics::Course::new(job, steps, now_ms());
@@ -219,7 +219,7 @@ impl Runs {
 fn append_events(
     files: &mut BTreeMap<JobId, metrics::Events>,
     out: &Path,
-    job: &JobDetails,
+    job: &JobView,
     course: metrics::Course<'_>,
 ) -> std::io::Result<Option<PathBuf>> {
     let (events, folder) = match files.entry(job.id) {

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use fleetune_shared::open_view::JobLine;
+use fleetune_shared::view::JobSummary;
 
 use super::selection::JobArgs;
 use crate::Failure;
@@ -45,7 +45,7 @@ impl Plot {
                 context.output.note(&format!("job {id} has no steps to plot"));
                 continue;
             }
-            jobs.push(JobLine::from(&job));
+            jobs.push(JobSummary::from(&job));
             histories.push(steps);
         }
         let wording = self.wording.wording();
@@ -55,7 +55,7 @@ impl Plot {
             let label = wording
                 .label(&[&job.name, &job.id.to_string()])
                 .unwrap_or(format!("{} {label}", job.id));
-            curves.push(JobCurves { label, steps, main: job.extras.main_score });
+            curves.push(JobCurves { label, steps, main: job.main_score });
         }
         let picture = plot::jobs(&curves, &wording);
         file.write_in_place(&context.output, || plot::write(&picture, &self.out))?;

@@ -1,13 +1,12 @@
 //! `fleetune job priority`.
 
 use clap::Args;
-use fleetune_shared::compat_view::ReleasedView;
 
 use super::change::{change_each, note_ended};
 use super::selection::JobArgs;
 use crate::Failure;
 use crate::context::Context;
-use crate::fleet::show_jobs;
+use crate::fleet::show_whole_jobs;
 use crate::output::sanitize_line;
 
 /// Change the priority of jobs that have not ended.
@@ -43,14 +42,12 @@ impl Priority {
             )));
         }
         let ids = args.own(&client, output, |job| !job.phase.is_final()).await?;
-        let change = async |id| {
-            client.set_priority(id, priority).await.map(ReleasedView::with_derived_extras)
-        };
+        let change = async |id| client.set_priority(id, priority).await;
         let jobs = change_each(&args, &ids, output, change).await?;
         note_ended("not changed", jobs.iter().filter(|job| job.phase.is_final()), output);
         for job in jobs.iter().filter(|job| !job.phase.is_final()) {
             output.note(&format!("job {} has priority {}", job.id, job.priority));
         }
-        show_jobs(&client, &jobs, output).await
+        show_whole_jobs(&jobs, output)
     }
 }

@@ -4,7 +4,7 @@ use clap::Args;
 use fleetune_proto::ErrorCode;
 use fleetune_shared::JobSpec;
 use fleetune_shared::ending::Ending;
-use fleetune_shared::open_view::JobLine;
+use fleetune_shared::view::JobSummary;
 
 use super::change::change_each;
 use super::selection::JobArgs;
@@ -49,7 +49,7 @@ impl Resume {
         let ids = self.jobs.own_unrepeated(&client, output, is_unfinished).await?;
         let resume = async |id| {
             let job = client.job(id).await?;
-            refuse_stopping(&JobLine::from(&job))?;
+            refuse_stopping(&JobSummary::from(&job))?;
             let (mut submitter, mut spec) = (Submitter::new(send, output), None);
             submitter.resumes = true;
             if is_changed {
@@ -92,7 +92,7 @@ impl Resume {
 }
 
 /// Refuses a job that was told to stop and has not ended yet.
-fn refuse_stopping(job: &JobLine) -> Result<(), Failure> {
+fn refuse_stopping(job: &JobSummary) -> Result<(), Failure> {
     if !job.is_stopping() {
         return Ok(());
     }
@@ -101,7 +101,7 @@ fn refuse_stopping(job: &JobLine) -> Result<(), Failure> {
 }
 
 /// Returns whether a trial has ended with a checkpoint, and not by the decision of its sweep.
-fn is_unfinished(trial: &JobLine) -> bool {
+fn is_unfinished(trial: &JobSummary) -> bool {
     matches!(trial.ending(), Some(Ending::Stopped(_) | Ending::Failed | Ending::Cancelled))
         && trial.checkpoint_step.is_some()
 }

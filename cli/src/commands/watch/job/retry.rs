@@ -3,8 +3,7 @@
 use clap::Args;
 use fleetune_proto::client::sweep_control::as_retries;
 use fleetune_proto::{Client, ErrorCode};
-use fleetune_shared::open_view::JobDetails;
-use fleetune_shared::view::JobPhase;
+use fleetune_shared::view::{JobPhase, JobView};
 use fleetune_shared::{JobId, JobSpec, Submission, job_ranges};
 use serde_json::{Value, json};
 
@@ -90,7 +89,7 @@ impl Retry {
     }
 
     /// Returns the selected jobs that can be retried, oldest first for a sweep.
-    async fn select(&self, client: &Client, output: &Output) -> Result<Vec<JobDetails>, Failure> {
+    async fn select(&self, client: &Client, output: &Output) -> Result<Vec<JobView>, Failure> {
         let ids = self
             .jobs
             .own_unrepeated(client, output, |trial| trial.phase == JobPhase::Failed)

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use fleetune_proto::Client;
-use fleetune_shared::open_view::JobLine;
+use fleetune_shared::view::JobSummary;
 use fleetune_shared::{JobId, JobLookup};
 
 use crate::Failure;
@@ -37,7 +37,7 @@ impl JobArgs {
         &self,
         client: &Client,
         output: &Output,
-        applies: fn(&JobLine) -> bool,
+        applies: fn(&JobSummary) -> bool,
     ) -> Result<Vec<JobId>, Failure> {
         let Some(name) = &self.sweep else {
             return Selector::resolve_own(&self.jobs, client).await;
@@ -56,7 +56,7 @@ impl JobArgs {
         &self,
         client: &Client,
         output: &Output,
-        applies: fn(&JobLine) -> bool,
+        applies: fn(&JobSummary) -> bool,
     ) -> Result<Vec<JobId>, Failure> {
         let mut ids = self.own(client, output, applies).await?;
         if let Some(name) = &self.sweep {

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use fleetune_shared::UserName;
-use fleetune_shared::compat_view::ReleasedView;
+use fleetune_shared::view::JobSummary;
 
 use super::change::change_each;
 use super::selection::JobArgs;
@@ -37,10 +37,9 @@ impl Share {
                 Selector::resolve_checked(&self.jobs.jobs, &client, Selected::refuse_sweep).await?
             }
         };
-        let change = async |id| {
-            client.share(id, &self.with, self.undo).await.map(ReleasedView::with_derived_extras)
-        };
+        let change = async |id| client.share(id, &self.with, self.undo).await;
         let shared = Box::pin(change_each(&self.jobs, &ids, &context.output, change)).await?;
-        context.output.show(&JobList::new(&shared))
+        let lines = Vec::from_iter(shared.iter().map(JobSummary::from));
+        context.output.show(&JobList::new(&lines))
     }
 }

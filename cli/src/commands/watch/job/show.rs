@@ -3,8 +3,7 @@
 use clap::Args;
 use fleetune_proto::{Client, ClientError};
 use fleetune_shared::Samples;
-use fleetune_shared::open_view::JobDetails;
-use fleetune_shared::view::JobPhase;
+use fleetune_shared::view::{JobPhase, JobView};
 
 use super::selection::JobArgs;
 use crate::Failure;
@@ -63,8 +62,7 @@ impl Show {
             }
             if output.mode == Mode::Table {
                 if metrics.len() > 1 && (job.kind().trains() || job.rewards.is_some()) {
-                    card.chart =
-                        tui::curve::lines(&metrics, job.extras.main_score.as_ref(), 78, 12);
+                    card.chart = tui::curve::lines(&metrics, job.main_score.as_ref(), 78, 12);
                 }
                 if !std::mem::take(&mut is_first) {
                     output.line("")?;
@@ -81,7 +79,7 @@ impl Show {
 
 /// Returns the latest sample answers of a job. Only a job with rewards or an environment has any, and
 /// the coordinators of earlier releases do not know the request.
-async fn samples_of(client: &Client, job: &JobDetails) -> Result<Option<Samples>, ClientError> {
+async fn samples_of(client: &Client, job: &JobView) -> Result<Option<Samples>, ClientError> {
     let recipe = serde_json::from_str::<serde_json::Value>(&job.recipe_json);
     let is_scored = recipe.is_ok_and(|recipe| {
         recipe["rewards"].is_array() || !recipe["environment_factory"].is_null()

@@ -3,9 +3,7 @@
 use clap::{Args, ValueEnum};
 use fleetune_proto::Client;
 use fleetune_shared::Weights;
-use fleetune_shared::compat_view::ReleasedView;
-use fleetune_shared::open_view::JobLine;
-use fleetune_shared::view::JobPhase;
+use fleetune_shared::view::{JobPhase, JobSummary, JobView};
 
 use super::change::change_each;
 use super::selection::JobArgs;
@@ -13,7 +11,7 @@ use crate::Failure;
 use crate::commands::options::timeout::{Timeout, needs};
 use crate::commands::submission::{count_ended, require_all_succeeded, until_ended};
 use crate::context::Context;
-use crate::fleet::show_jobs;
+use crate::fleet::show_whole_jobs;
 use crate::output::{Output, describe_stopped};
 
 /// End trainings early, with their best or latest weights as the result.
@@ -60,7 +58,7 @@ impl Stop {
             Keep::Latest => Weights::Latest,
         });
         let ids = self.jobs.own(&client, output, |job| !job.phase.is_final()).await?;
-        let stop = async |id| client.stop(id, keep).await.map(ReleasedView::with_derived_extras);
+        let stop = async |id| client.stop(id, keep).await;
         let asked = change_each(&self.jobs, &ids, output, stop).await?;
         let showing = Box::pin(self.show_stopped(&client, asked, keep, output));
         self.timeout.limit_if(self.wait, &client, showing).await
@@ -70,7 +68,7 @@ impl Stop {
     async fn show_stopped(
         &self,
         client: &Client,
-        asked: Vec<JobLine>,
+        asked: Vec<JobView>,
         keep: Option<Weights>,
         output: &Output,
     ) -> Result<(), Failure> {
@@ -86,12 +84,13 @@ impl Stop {
         for job in asked {
             let job = client.job(job.id).await?;
             output.note(&describe_stopped(&job, keep));
-            jobs.push(JobLine::from(&job));
+            jobs.push(job);
         }
         if self.jobs.sweep.is_some() && !jobs.is_empty() {
             output.note("the sweep may begin further trials; `fleetune sweep stop` ends it");
         }
-        show_jobs(client, &jobs, output).await?;
+        show_whole_jobs(&jobs, output)?;
+        let jobs = Vec::from_iter(jobs.iter().map(JobSummary::from));
         if self.wait { require_all_succeeded(client, &jobs).await } else { Ok(()) }
     }
 }

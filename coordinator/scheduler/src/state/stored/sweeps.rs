@@ -17,11 +17,9 @@ pub fn listed_sweep(state: &State, name: &str) -> Option<SweepView> {
     let jobs: Vec<&Job> = state.in_sweep(name).iter().filter_map(|id| state.job(*id)).collect();
     let (first, has_ended) = (jobs.first()?, jobs.iter().all(|job| job.is_final()));
     let attempts = jobs.iter().flat_map(|job| &job.attempts);
+    let phase = if has_ended { SweepPhase::Ended } else { SweepPhase::Running };
     Some(SweepView {
-        name: name.to_owned(),
         user: first.spec.user.clone(),
-        phase: if has_ended { SweepPhase::Ended } else { SweepPhase::Running },
-        note: None,
         submitted_ms: first.submitted_ms,
         ended_ms: jobs.iter().filter_map(|job| job.ended_ms).max().filter(|_| has_ended),
         strategy: SweepStrategy::Grid,
@@ -31,7 +29,7 @@ pub fn listed_sweep(state: &State, name: &str) -> Option<SweepView> {
         rungs: vec![1.0],
         gpu_ms: attempts.map(|attempt| attempt.ended_ms.saturating_sub(attempt.started_ms)).sum(),
         trials: jobs.iter().map(|job| trial(job)).collect(),
-        importance: Vec::new(),
+        ..SweepView::new(name.to_owned(), phase)
     })
 }
 

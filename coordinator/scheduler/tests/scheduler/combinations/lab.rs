@@ -10,8 +10,8 @@ use fleetune_scheduler::state::{Command, Job, Reply, Report, State, Sweep};
 use fleetune_scheduler::sweep::control::losses;
 use fleetune_scheduler::sweep::details::ranked_sweep;
 use fleetune_scheduler::{pipeline, sweep};
+use fleetune_shared::SweepView;
 use fleetune_shared::ending::Ending;
-use fleetune_shared::open_view::{SweepDetails, SweepExtras};
 use fleetune_shared::{
     Artifact, ArtifactKind, FileName, JobId, PipelinePhase, PipelineView, RequestId, TrainSummary,
 };
@@ -163,9 +163,9 @@ impl Lab {
     }
 
     /// Returns a sweep as `sweep show` has it.
-    pub(super) fn details(&self, sweep: &Sweep) -> SweepDetails {
-        let extras = SweepExtras { losses: losses(self.state(), sweep), ..SweepExtras::default() };
-        ranked_sweep(self.state(), sweep::view::sweep(self.state(), sweep, self.now_ms()), extras)
+    pub(super) fn details(&self, sweep: &Sweep) -> SweepView {
+        let view = sweep::view::sweep(self.state(), sweep, self.now_ms());
+        ranked_sweep(self.state(), SweepView { losses: losses(self.state(), sweep), ..view })
     }
 
     /// Lets the leader decide until nothing changes, and checks the promises about what it has done.

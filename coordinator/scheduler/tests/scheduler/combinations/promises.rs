@@ -3,7 +3,7 @@
 use fleetune_scheduler::state::{Job, Phase};
 use fleetune_shared::ending::Ending;
 use fleetune_shared::input_names::EvalFile;
-use fleetune_shared::sweep::final_result;
+use fleetune_shared::sweep_view::final_result;
 use fleetune_shared::view_query::GroupKind;
 use fleetune_shared::{EvalSpec, FailureKind, JobId, JobSelection, Limits, Work};
 

@@ -201,7 +201,7 @@ fn a_late_member_of_a_population_trains_alone() {
     let (mut simulation, _) = Simulation::with_failure(&format!("strategy: pbt, {GRID}"));
     simulation.finish("s", false);
     assert_eq!(simulation.retry_sweep(), Ok(1));
-    let results = simulation.finish("s", false).into_released().trials.remove(0).results;
+    let results = simulation.finish("s", false).trials.remove(0).results;
     assert_eq!(Vec::from_iter(results.iter().map(|it| it.rung)), [9]);
 }
 

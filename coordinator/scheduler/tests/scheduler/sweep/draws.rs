@@ -77,12 +77,12 @@ fn an_extension_fills_the_gaps_and_tpe_follows_results_after_its_first_trials() 
     simulation.finish(&name, false);
     let (change, now_ms) = (SweepChange::Extend { trials: 6 }, simulation.fleet.now_ms);
     simulation.fleet.apply(Command::ChangeSweep { sweep: name.clone(), change, now_ms });
-    let trials = simulation.finish(&name, false).into_released().trials;
+    let trials = simulation.finish(&name, false).trials;
     assert!(trials.len() == 12 && is_even(trials.iter().map(|it| &it.values["learning_rate"])));
 
     let name = simulation
         .begin(&sweep("strategy: tpe, stratified: true, max_trials: 20, max_concurrent: 1"));
-    let trials = simulation.finish(&name, false).into_released().trials;
+    let trials = simulation.finish(&name, false).trials;
     let halves =
         trials.chunks(10).map(|half| is_even(half.iter().map(|it| &it.values["learning_rate"])));
     assert_eq!(Vec::from_iter(halves), [true, false]);

@@ -2,8 +2,8 @@
 
 use fleetune_scheduler::sweep::growth::growth_hint;
 use fleetune_scheduler::sweep::progress::trial_counts;
-use fleetune_shared::open_view::EdgeSide;
 use fleetune_shared::sweep_control::TrialLosses;
+use fleetune_shared::sweep_view::EdgeSide;
 use fleetune_shared::{BestEvaluation, Limits};
 use serde_json::{Value, json};
 
@@ -55,7 +55,7 @@ fn end_trial(
 }
 
 /// Runs all trials. After each, a new leader takes over from a snapshot.
-fn run(simulation: &mut Simulation, end: impl Fn(f64) -> Result<f64, FailureKind>) -> SweepDetails {
+fn run(simulation: &mut Simulation, end: impl Fn(f64) -> Result<f64, FailureKind>) -> SweepView {
     while let Some(job) = simulation.next() {
         end_trial(simulation, job, &end);
         let stored = serde_json::to_string(&simulation.fleet.state).unwrap();
@@ -90,7 +90,7 @@ fn a_grid_reaches_an_optimum_that_is_thirty_times_off() {
         assert_eq!(&rates(&sweep)[3..], added);
         assert_eq!(sweep.best(), Some(&sweep.trials[best]));
         assert_eq!((sweep.phase, sweep.trials_max), (SweepPhase::Ended, 3 + added.len() as u64));
-        assert!(sweep.extras.edges.is_empty() && simulation.extension("s", 1).is_err());
+        assert!(sweep.edges.is_empty() && simulation.extension("s", 1).is_err());
     }
 }
 
@@ -108,7 +108,7 @@ fn a_few_trials_match_the_best_of_twelve_by_optuna() {
             "{{max_trials: {trials}, parameters: {{learning_rate: {first}}}}}\nsweep_grow: true"
         );
         let at = |rate: f64| losses.iter().find(|it| (it.0 / rate - 1.0).abs() < 0.01).unwrap().1;
-        let best = run(&mut started(&grid), |rate| Ok(at(rate))).extras.best_value.unwrap();
+        let best = run(&mut started(&grid), |rate| Ok(at(rate))).best_value.unwrap();
         assert!(optuna.iter().any(|seed| best <= *seed), "{task}: {best} against {optuna:?}");
     }
 }
@@ -117,7 +117,7 @@ fn a_few_trials_match_the_best_of_twelve_by_optuna() {
 fn growth_is_bounded_and_an_extension_continues_it() {
     assert_eq!(run(&mut started(&growing("")), valley(9.0)).trials.len(), 8);
     let sweep = run(&mut started(&growing("max_trials: 50,")), valley(1e3));
-    assert_eq!((sweep.trials.len(), sweep.extras.edges.len()), (11, 0), "no rate is above 10");
+    assert_eq!((sweep.trials.len(), sweep.edges.len()), (11, 0), "no rate is above 10");
     let sweep = run(&mut started(&growing("budget: {steps: 300},")), valley(9.0));
     assert!(sweep.trials_max == 4 && sweep.warnings()[0].ends_with("0.0081 in a new sweep"));
 
@@ -127,13 +127,13 @@ fn growth_is_bounded_and_an_extension_continues_it() {
     assert_eq!(simulation.extension("s", 3), Ok(()));
     apply_change(&mut simulation, SweepChange::Extend { trials: 3 });
     let sweep = run(&mut simulation, valley(9e-3));
-    assert_eq!((sweep.trials.len(), sweep.trials_max, sweep.extras.edges.len()), (6, 6, 0));
+    assert_eq!((sweep.trials.len(), sweep.trials_max, sweep.edges.len()), (6, 6, 0));
 }
 
 #[test]
 fn a_tie_or_a_trial_without_a_value_ends_growth() {
     let sweep = run(&mut started(&growing("")), |_| Ok(1.0));
-    assert_eq!((sweep.trials.len(), sweep.extras.edges.len()), (3, 0));
+    assert_eq!((sweep.trials.len(), sweep.edges.len()), (3, 0));
     for kind in [FailureKind::Diverged, FailureKind::Input] {
         let end = |rate: f64| if rate < 1e-3 { Ok(1.0 - rate) } else { Err(kind) };
         let sweep = run(&mut started(&growing("")), end);
@@ -164,7 +164,7 @@ fn a_tie_of_scores_has_an_edge_only_if_the_losses_are_comparable() {
         }
         let sweep = run(&mut simulation, |_| unreachable!("all trials have ended"));
         assert_eq!(sweep.best(), Some(&sweep.trials[2]));
-        assert_eq!((sweep.phase, sweep.extras.edges.len()), (SweepPhase::Ended, edges), "{values}");
+        assert_eq!((sweep.phase, sweep.edges.len()), (SweepPhase::Ended, edges), "{values}");
     }
 }
 
@@ -184,7 +184,7 @@ fn the_rate_falls_while_all_trials_keep_their_first_weights() {
     assert_eq!(sweep.best(), Some(&sweep.trials[4]));
 
     let sweep = run(&mut started(&format!("{{parameters: {{{THREE}}}}}")), end);
-    assert_eq!((sweep.trials.len(), sweep.extras.edges[0].next.as_f64()), (3, Some(3.333e-5)));
+    assert_eq!((sweep.trials.len(), sweep.edges[0].next.as_f64()), (3, Some(3.333e-5)));
     assert!(sweep.warnings()[0].starts_with("even the lowest `learning_rate` did not improve"));
 }
 
@@ -241,11 +241,11 @@ fn other_sweeps_keep_their_trials_and_name_their_edge() {
             "`fleetune sweep extend s --set learning_rate=0.0027`"
         };
         let sweep = run(&mut started(sweep), valley(optimum));
-        let edge = &sweep.extras.edges[0];
+        let edge = &sweep.edges[0];
         assert_eq!((sweep.trials.len(), edge.side, edge.next.as_f64()), (trials, side, Some(next)));
         assert!(sweep.warnings()[0].contains(advice));
     }
-    assert!(run(&mut started(range), valley(2e-4)).extras.edges.is_empty());
+    assert!(run(&mut started(range), valley(2e-4)).edges.is_empty());
 }
 
 #[test]
@@ -264,11 +264,8 @@ fn the_edge_of_a_length_is_named_only_if_all_trials_ran_to_their_ends() {
             simulation.report(id, Report::Finished { artifact: artifact(kind, steps), summary });
         }
         let view = simulation.view("s");
-        let sweep = ranked_sweep(&simulation.fleet.state, view, SweepExtras::default());
-        assert_eq!(
-            (sweep.phase, &*sweep.extras.best_values["max_steps"]),
-            (SweepPhase::Ended, "270")
-        );
+        let sweep = ranked_sweep(&simulation.fleet.state, view);
+        assert_eq!((sweep.phase, &*sweep.best_values["max_steps"]), (SweepPhase::Ended, "270"));
         let said = sweep.warnings().concat();
         assert_eq!(said.contains("compares different amounts of training"), prunes, "{said}");
         assert_eq!(said.contains("`max_steps` is at the high edge"), !prunes, "{said}");

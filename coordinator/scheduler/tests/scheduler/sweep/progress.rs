@@ -3,7 +3,7 @@
 use fleetune_scheduler::groups;
 use fleetune_scheduler::sweep::control::losses_in;
 use fleetune_scheduler::sweep::progress::trial_counts;
-use fleetune_shared::open_view::TrialCounts;
+use fleetune_shared::sweep_view::TrialCounts;
 
 use super::*;
 

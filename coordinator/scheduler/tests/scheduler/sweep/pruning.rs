@@ -14,7 +14,7 @@ const STEPS: [u64; 3] = [10, 30, 90];
 type Curve = [(f64, f64); 3];
 
 /// Runs ASHA with further recipe `keys`, one trial at a time, on trials that report these curves.
-fn replay(curves: &[Curve], keys: &str) -> SweepDetails {
+fn replay(curves: &[Curve], keys: &str) -> SweepView {
     let mut simulation = Simulation::current(0);
     let limits = format!("max_trials: {}, max_concurrent: 1", curves.len());
     simulation.begin(&format!("{{{limits}, parameters: {{{RATES}}}}}\n{SCORER}\n{keys}"));
@@ -43,29 +43,29 @@ fn lines(slopes: [f64; 3]) -> Vec<Curve> {
 #[test]
 fn the_loss_prunes_at_each_rung_without_a_signal() {
     let sweep = replay(&lines([-1.0, -1.0, 1.0]), BY_LOSS);
-    assert_eq!(sweep.extras.best_value, Some(9.0));
-    assert_eq!(sweep.extras.rungs_by_loss, [0, 1]);
-    assert_eq!(replay(&lines([0.0, 1.0, 1.0]), BY_LOSS).extras.rungs_by_loss, [0]);
-    assert_eq!(replay(&lines([1.0, -1.0, 1.0]), BY_LOSS).extras.rungs_by_loss, [1]);
+    assert_eq!(sweep.best_value, Some(9.0));
+    assert_eq!(sweep.rungs_by_loss, [0, 1]);
+    assert_eq!(replay(&lines([0.0, 1.0, 1.0]), BY_LOSS).rungs_by_loss, [0]);
+    assert_eq!(replay(&lines([1.0, -1.0, 1.0]), BY_LOSS).rungs_by_loss, [1]);
 
     let overconfident = lines([1.0, 1.0, -1.0]);
     let sweep = replay(&overconfident, BY_LOSS);
-    assert!(sweep.extras.rungs_by_loss.is_empty());
+    assert!(sweep.rungs_by_loss.is_empty());
     assert_eq!(sweep.trials, replay(&overconfident, "").trials);
 }
 
 #[test]
 fn a_stored_sweep_without_the_key_prunes_by_its_score() {
     let sweep = replay(&lines([-1.0, -1.0, 1.0]), "");
-    assert_eq!(sweep.extras.best_value, Some(1.0));
-    assert!(sweep.extras.rungs_by_loss.is_empty());
+    assert_eq!(sweep.best_value, Some(1.0));
+    assert!(sweep.rungs_by_loss.is_empty());
 }
 
 /// Returns a sweep as the leader stores it.
 fn with_default(sweep: &str) -> SweepSpec {
     let request = RequestId("request".into());
     let mut command = Command::StartSweep { request, spec: Box::new(spec(sweep)), now_ms: 0 };
-    set_default(&mut command).unwrap();
+    set_default(&mut command);
     let Command::StartSweep { spec: stored, .. } = command else { unreachable!() };
     *stored
 }
@@ -132,7 +132,7 @@ fn measure(all: &[Curve], keys: &str) -> Figures {
         }
         let sweep = replay(&curves, keys);
         let best = curves.iter().map(|curve| curve[2].0).fold(f64::MIN, f64::max);
-        let lost = best - sweep.extras.best_value.unwrap();
+        let lost = best - sweep.best_value.unwrap();
         let steps: u64 = sweep.trials.iter().map(|it| it.results.last().unwrap().step).sum();
         figures.dropped += i32::from(lost > 0.0);
         figures.score_lost += lost / 100.0;

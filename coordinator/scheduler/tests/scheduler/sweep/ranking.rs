@@ -14,7 +14,7 @@ const ALPHA: &str = "sweep_tied_keys: {lora_alpha: {follows: lora_r, factor: 2}}
 
 impl Simulation {
     /// Runs the sweep `s`. Each trial gets its loss, or fails for `None`.
-    fn scored(&mut self, losses: &[Option<f64>]) -> SweepDetails {
+    fn scored(&mut self, losses: &[Option<f64>]) -> SweepView {
         while let Some(id) = self.next() {
             let number = self.view("s").trials.iter().position(|it| it.job == Some(id)).unwrap();
             let Some(loss) = losses[number] else {
@@ -56,7 +56,7 @@ fn a_grid_and_a_random_search_rank_complete_groups_by_their_mean() {
         }
         assert_ne!(sweep.trials[0].values, sweep.trials[2].values);
         assert_eq!(sweep.ranked(), [2, 3, 0, 1, 4, 5]);
-        assert_eq!(sweep.extras.best_value, Some(1.25));
+        assert_eq!(sweep.best_value, Some(1.25));
         assert_eq!(sweep.best(), Some(&sweep.trials[2]));
         assert_eq!(simulation.referred_job(), sweep.trials[2].job);
         assert!(simulation.extension("s", 1).unwrap_err().contains("a multiple of 2"));
@@ -69,7 +69,7 @@ fn seeds_without_the_option_keep_their_ranking_and_get_a_warning() {
     let mut simulation = Simulation::new(0);
     simulation.begin(grid);
     let sweep = simulation.scored(&LOSSES);
-    assert_eq!(sweep.extras.best_value, Some(0.25));
+    assert_eq!(sweep.best_value, Some(0.25));
     assert_eq!(simulation.referred_job(), sweep.trials[0].job);
     assert!(
         warnings(&recipe_of_sweep(&spec(grid))).concat().contains("`sweep_mean_over_seeds: true`")
@@ -101,7 +101,7 @@ fn a_spent_budget_completes_the_last_group() {
     simulation.begin(&format!("{{max_concurrent: 1, budget: {{steps: 1}}, {parameters}}}\n{MEAN}"));
     let sweep = simulation.scored(&[Some(1.0), Some(2.0), Some(3.0)]);
     assert_eq!((sweep.phase, sweep.trials.len()), (SweepPhase::Ended, 3));
-    assert_eq!((sweep.extras.best_value, sweep.extras.best_std), (Some(2.0), Some(1.0)));
+    assert_eq!((sweep.best_value, sweep.best_std), (Some(2.0), Some(1.0)));
 }
 
 #[test]
@@ -126,7 +126,7 @@ fn a_tied_key_follows_each_change_in_a_population() {
     let recipe = recipe_of_sweep(&simulation.fleet.state.sweep(&name).unwrap().spec);
     let first = expand(&recipe).unwrap();
     assert_eq!(first[0].recipe.keys().check_resumes(first[1].recipe.keys(), None), Ok(()));
-    let last = simulation.finish(&name, false).into_released().trials;
+    let last = simulation.finish(&name, false).trials;
     assert!(first.iter().zip(&last).any(|(first, last)| first.keys != last.values));
     assert!(last.iter().all(|it| it.values["weight_decay"] == it.values["learning_rate"]));
 }

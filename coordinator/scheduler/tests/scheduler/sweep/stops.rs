@@ -400,7 +400,7 @@ fn a_resumed_job_fills_a_trial_that_a_second_stop_kept_from_beginning_again() {
 
     let resumed = simulation.resume(JobId(3));
     assert_eq!(simulation.view("s").trials[2].job, Some(resumed));
-    assert!(simulation.details("s").extras.stopping);
+    assert!(simulation.details("s").stopping);
 }
 
 #[test]

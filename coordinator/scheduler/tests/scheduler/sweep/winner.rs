@@ -14,11 +14,12 @@ use fleetune_scheduler::sweep::control::{fill, losses_in, retry, retry_candidate
 use fleetune_scheduler::sweep::details::ranked_sweep;
 use fleetune_scheduler::sweep::progress::{trial_counts, view_with};
 use fleetune_scheduler::sweep::stopped::{exclusion, replacing};
-use fleetune_shared::compat_view::ReleasedView;
 use fleetune_shared::ending::{Ending, StopCause};
-use fleetune_shared::open_view::{SweepDetails, SweepExtras, SweepLine};
+use fleetune_shared::sweep_view::SweepSummary;
 use fleetune_shared::view_query::Importances;
-use fleetune_shared::{Artifact, JobSpec, Limits, PipelineSpec, StageNeed, StageSpec, StageWork};
+use fleetune_shared::{
+    Artifact, JobSpec, Limits, PipelineSpec, StageNeed, StageSpec, StageWork, SweepView,
+};
 
 use super::ranking::{Admin, MEAN};
 use super::*;
@@ -169,13 +170,13 @@ impl Lab {
     }
 
     /// Returns the view that `sweep show`, `adapters pull` and the web UI get.
-    fn shown(&self, name: &str) -> SweepDetails {
+    fn shown(&self, name: &str) -> SweepView {
         let (state, now_ms) = (self.state(), self.simulation.fleet.now_ms);
         let view = view_with(state, name, Importances::Omitted, now_ms).unwrap();
         let losses = losses_in(state, &view);
         let trial_counts = Some(trial_counts(state, &view, &losses, now_ms));
-        let extras = SweepExtras { trial_counts, losses, ..SweepExtras::default() };
-        serde_json::from_value(serde_json::json!(ranked_sweep(state, view, extras))).unwrap()
+        let view = SweepView { trial_counts, losses, ..view };
+        serde_json::from_value(serde_json::json!(ranked_sweep(state, view))).unwrap()
     }
 
     fn best(&self, name: &str) -> Option<JobId> {
@@ -185,7 +186,7 @@ impl Lab {
     fn compared(&self, name: &str) -> Comparison {
         let Fleet { state, liveness, .. } = &self.simulation.fleet;
         let run = |job: &Job| WholeRun {
-            job: fleetune_scheduler::view::job(state, liveness, job).with_derived_extras(),
+            job: fleetune_scheduler::view::job(state, liveness, job).with_derived_status(),
             recipe: job.spec.to_spec().recipe().unwrap().clone(),
             evaluated_steps: Vec::new(),
             evaluations: Vec::new(),
@@ -243,7 +244,7 @@ impl Lab {
         let (case, shown) = (format!("seed {seed}: {oracle:?}"), self.shown(name));
         assert_eq!((shown.phase, self.best(name)), (SweepPhase::Ended, job), "{case}");
 
-        let listed = SweepLine::from(shown.clone()).extras;
+        let listed = SweepSummary::from(shown.clone());
         let rate = job.map(|it| &self.simulation.fleet.job(it).spec.sweep_keys["learning_rate"]);
         assert_eq!(
             (listed.best_value, listed.best_values.get("learning_rate")),
@@ -374,14 +375,14 @@ fn a_trial_that_was_cut_short_is_lost_until_it_is_repeated() {
         for repair in repairs {
             let mut lab = with_short_trial(keys, end, true);
             let shown = lab.shown("s");
-            let counts = shown.extras.trial_counts.unwrap();
+            let counts = shown.trial_counts.unwrap();
             assert_eq!((lab.best("s"), counts.done, counts.lost), (Some(JobId(3)), 3, 1));
-            let message = shown.extras.losses.message.unwrap();
+            let message = shown.losses.message.unwrap();
             assert!(message.starts_with("1 of 4 combinations stopped early ("), "{message}");
             assert!(message.ends_with("after step 1); `fleetune job resume 1` continues them"));
             repair(&mut lab);
             lab.run(&[(End::Finish, 2.0)]);
-            assert_eq!((lab.best("s"), lab.shown("s").extras.losses.lost), (Some(JobId(5)), 0));
+            assert_eq!((lab.best("s"), lab.shown("s").losses.lost), (Some(JobId(5)), 0));
         }
     }
 }
@@ -419,8 +420,8 @@ fn an_ended_pipeline_keeps_its_ending_while_its_trials_are_resumed() {
 fn a_trial_that_was_cut_short_stays_lost_without_its_job() {
     let mut lab = with_short_trial("", End::Limit, true);
     lab.log(Command::RemoveJobs { jobs: [JobId(1)].into() }, None);
-    assert_eq!((lab.best("s"), lab.shown("s").extras.losses.lost), (Some(JobId(3)), 1));
-    assert_eq!(lab.shown("s").extras.ending, Some(Ending::Stopped(StopCause::TimeLimit)));
+    assert_eq!((lab.best("s"), lab.shown("s").losses.lost), (Some(JobId(3)), 1));
+    assert_eq!(lab.shown("s").ending, Some(Ending::Stopped(StopCause::TimeLimit)));
 }
 
 #[test]
@@ -489,7 +490,7 @@ fn stopped_and_failed_trials_each_get_their_remedy() {
     let mut lab = Lab::new(0);
     lab.simulation.begin(&grid(""));
     lab.run(&[(End::Limit, 1.0), (End::Fail, 0.0), (End::Limit, 1.0), (End::Finish, 2.0)]);
-    let message = lab.shown("s").extras.losses.message.unwrap();
+    let message = lab.shown("s").losses.message.unwrap();
     let remedy =
         "`fleetune job resume 1 3` continues the stopped ones, then `fleetune sweep retry s`";
     assert!(message.contains(remedy), "{message}");

@@ -13,8 +13,7 @@ use std::fs;
 use std::time::Instant;
 
 use fleetune_proto::Client;
-use fleetune_shared::open_view::JobLine;
-use fleetune_shared::view::{JobFilter, JobPhase};
+use fleetune_shared::view::{JobFilter, JobPhase, JobSummary};
 use fleetune_shared::{JobId, JobSpec};
 use fleetune_tests::network::{Network, in_namespaces};
 use jiff::Timestamp;
@@ -193,7 +192,7 @@ impl Lab {
         assert_eq!(self.fork_reports(), self.forks_reported, "a fork is reported without one");
     }
 
-    async fn unfinished(&self) -> Vec<JobLine> {
+    async fn unfinished(&self) -> Vec<JobSummary> {
         let phases = JobPhase::ALL.into_iter().filter(|phase| !phase.is_final()).collect();
         self.client.jobs(JobFilter { phases, ..JobFilter::default() }).await.expect("jobs").jobs
     }
@@ -204,7 +203,7 @@ impl Lab {
         until("a checkpoint", async || {
             let (is_submitted, jobs) = (is_submitted(), self.unfinished().await);
             let is_fit =
-                |it: &&JobLine| it.phase == JobPhase::Running && it.checkpoint_step.is_some();
+                |it: &&JobSummary| it.phase == JobPhase::Running && it.checkpoint_step.is_some();
             match jobs.iter().find(is_fit) {
                 Some(job) => Ok(job.agent.as_ref().map(ToString::to_string)),
                 None if is_submitted && jobs.is_empty() => Ok(None),

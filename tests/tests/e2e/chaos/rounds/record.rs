@@ -5,7 +5,6 @@ use std::fs;
 use std::path::Path;
 
 use fleetune_proto::Client;
-use fleetune_shared::open_view::JobLine;
 use fleetune_shared::view::{JobFilter, JobPhase, JobSummary};
 use fleetune_shared::{Artifact, Attempt, AttemptEnd, BlobHash, JobId};
 
@@ -52,7 +51,7 @@ impl Record {
         assert_eq!(page.total, self.jobs() as u64, "jobs of the fleet, and acknowledged ones");
         let stored =
             |it: JobSummary| (it.id, it.name, it.phase, it.attempt, it.submitted_ms, it.ended_ms);
-        page.jobs.into_iter().map(JobLine::into_released).map(stored).collect()
+        page.jobs.into_iter().map(stored).collect()
     }
 
     /// Checks that all results seen so far are unchanged, and pulls new ones into `folder`.
@@ -62,8 +61,7 @@ impl Record {
             (id, Published { artifact: artifact.expect("a result"), attempt, ended_ms })
         };
         let jobs = client.jobs(filter).await.expect("the results").jobs;
-        let now: BTreeMap<_, _> =
-            jobs.into_iter().map(JobLine::into_released).map(published).collect();
+        let now: BTreeMap<_, _> = jobs.into_iter().map(published).collect();
         for (id, before) in &self.results {
             assert_eq!(now.get(id), Some(before), "the result of job {id} is lost or changed");
         }
@@ -91,7 +89,7 @@ impl Record {
     pub(super) async fn check_attempts(&self, client: &Client) -> (usize, usize) {
         let (mut reassigned, mut killed) = (0, 0);
         for id in self.trainings.keys() {
-            let attempts = client.job(*id).await.expect("the job").into_released().attempts;
+            let attempts = client.job(*id).await.expect("the job").attempts;
             let (finished, others): (Vec<_>, Vec<_>) =
                 attempts.iter().partition(|attempt| attempt.end == AttemptEnd::Finished);
             assert_eq!(finished.len(), 1, "attempts of job {id}: {attempts:#?}");

@@ -3,7 +3,6 @@ mod questions;
 mod roles;
 
 use fleetune_estimate::known_config;
-use fleetune_shared::open_view::Open;
 use fleetune_shared::{Device, Gpu, ModelSpec, Offer, Recipe};
 
 use super::evaluations::Validation;
@@ -207,8 +206,7 @@ fn keys_that_the_user_sets_stay_and_the_others_follow_them() {
 fn a_gpu_that_is_away_does_not_count() {
     let mut agents = fleet_of(gpus(&[10, 24]).into_iter().map(Offer::of)).agents;
     agents[1].connected = false;
-    let agents = agents.into_iter().map(|it| Open::new(it, Default::default()));
-    let fleet = MeasuredFleet::of(agents.collect(), Err(String::new()));
+    let fleet = MeasuredFleet::of(agents, Err(String::new()));
     assert_eq!(fleet.away.len(), 1);
     let text = written_on(&qwen(), fleet, 1024, &[]).unwrap();
     assert!(text.contains("QLoRA") && text.contains("the fleet's GPU, GPU (10.00 GiB)"), "{text}");

@@ -94,7 +94,6 @@ impl Job<'_> {
         let steps = client.metrics(id).await?;
         Ok(Training {
             summary: job
-                .into_released()
                 .summary
                 .ok_or_else(|| Failure::new("internal", "the job has no summary"))?,
             tokens_per_second: median(

@@ -1,0 +1,143 @@
+//! Checks of requests, for what their types allow and a coordinator must refuse.
+
+use fleetune_shared::recipe::RecipeKeys;
+use fleetune_shared::sweep::recipe_of_sweep;
+use fleetune_shared::{
+    Input, JobSelection, JobSpec, LimitsChange, PipelineSpec, StageSpec, StageWork, Submission,
+    SweepInputs, SweepSpec, UsageFilter,
+};
+
+use crate::convert::error::{Field, text};
+use crate::convert::job::check_model;
+use crate::{ConvertError, v1};
+
+type Checked<T> = Result<T, ConvertError>;
+
+/// Checks a job as its agent will.
+///
+/// # Errors
+/// For the first invalid field, as all functions here.
+pub fn job(spec: JobSpec) -> Checked<JobSpec> {
+    JobSpec::try_from(v1::JobSpec::from(spec))
+}
+
+/// Checks all jobs, sweeps and stages of a submission.
+pub fn submission(submission: Submission) -> Checked<Submission> {
+    Ok(match submission {
+        Submission::Jobs(specs) => {
+            Submission::Jobs(specs.into_iter().map(job).collect::<Checked<_>>()?)
+        }
+        Submission::Resume { from, spec, priority } => {
+            let spec = spec.map(|spec| job(*spec)).transpose()?.map(Box::new);
+            Submission::Resume { from, spec, priority }
+        }
+        Submission::ResumeSaved { path, spec } => {
+            Submission::ResumeSaved { path, spec: Box::new(job(*spec).field("spec")?) }
+        }
+        Submission::Sweep(spec) => Submission::Sweep(Box::new(sweep(*spec).field("spec")?)),
+        Submission::Pipeline(spec) => {
+            Submission::Pipeline(Box::new(pipeline(*spec).field("spec")?))
+        }
+    })
+}
+
+/// Checks a sweep, and clears what only the coordinator sets.
+fn sweep(spec: SweepSpec) -> Checked<SweepSpec> {
+    sweep_recipe(&recipe_of_sweep(&spec)).field("recipe")?;
+    Ok(SweepSpec {
+        name: text("name", spec.name)?,
+        user: owner(spec.user)?,
+        inputs: each("inputs", spec.inputs, sweep_inputs)?,
+        dtype_for: None,
+        ..spec
+    })
+}
+
+/// Reads the keys as a user's file is read, which is stricter than the reader of stored ones.
+fn sweep_recipe(keys: &RecipeKeys) -> Checked<()> {
+    let json = serde_json::to_string(keys).map_err(|error| ConvertError::new(refused(&error)))?;
+    let keys = RecipeKeys::read(&json).map_err(|error| ConvertError::new(refused(&error)))?;
+    keys.check_received().map_err(|error| ConvertError::forbidden(refused(&error)))?;
+    Ok(())
+}
+
+fn refused(error: &impl std::fmt::Display) -> String {
+    format!("is refused: {error}")
+}
+
+fn sweep_inputs(inputs: SweepInputs) -> Checked<SweepInputs> {
+    check_model(&inputs.model).field("model")?;
+    let files = each("files", inputs.files, |file| Input::try_from(v1::Input::from(file)))?;
+    Ok(SweepInputs { files, ..inputs })
+}
+
+fn pipeline(spec: PipelineSpec) -> Checked<PipelineSpec> {
+    let stages = each("stages", spec.stages, stage)?;
+    if stages.iter().enumerate().any(|(index, stage)| needs_later_stage(index, stage)) {
+        return Err(ConvertError::of("stages", "needs a later stage"));
+    }
+    Ok(PipelineSpec { name: text("name", spec.name)?, user: owner(spec.user)?, stages })
+}
+
+fn needs_later_stage(index: usize, stage: &StageSpec) -> bool {
+    stage.needs.iter().any(|need| need.stage as usize >= index)
+}
+
+fn stage(stage: StageSpec) -> Checked<StageSpec> {
+    let name = text("name", stage.name)?;
+    let work = match stage.work {
+        StageWork::Job { spec } => StageWork::Job { spec: Box::new(job(*spec).field("job")?) },
+        StageWork::Sweep { spec } => {
+            StageWork::Sweep { spec: Box::new(sweep(*spec).field("sweep")?) }
+        }
+        StageWork::Register { spec } => StageWork::Register { spec },
+    };
+    Ok(StageSpec { name, needs: stage.needs, work })
+}
+
+/// Checks the name of an owner, which is empty if unknown.
+fn owner(user: String) -> Checked<String> {
+    if user.is_empty() { Ok(user) } else { text("user", user) }
+}
+
+/// Checks the items of a list, and names the invalid one.
+fn each<T>(field: &str, items: Vec<T>, check: impl Fn(T) -> Checked<T>) -> Checked<Vec<T>> {
+    let mut checked = Vec::new();
+    for (index, item) in items.into_iter().enumerate() {
+        checked.push(check(item).field(&format!("{field}[{index}]"))?);
+    }
+    Ok(checked)
+}
+
+/// Checks that a selection has a criterion, and clears its user, whom the coordinator sets.
+pub fn selection(selection: JobSelection) -> Checked<JobSelection> {
+    let selection = JobSelection { user: None, ..selection };
+    if selection == JobSelection::default() {
+        return Err(ConvertError::of("jobs", "is empty, expected jobs or a criterion"));
+    }
+    Ok(selection)
+}
+
+/// Checks that a change of limits changes something, and leaves room for a job.
+pub fn limits_change(change: &LimitsChange) -> Checked<()> {
+    if let Some(max @ ..0) = change.set.priority_max {
+        let why = format!("is {max}, expected at least 0, the priority of a job that sets none");
+        return Err(ConvertError::of("set.priority_max", why));
+    }
+    if let Some(max @ ..1000) = change.set.job_ms_max {
+        let why = format!("is {max}, expected at least 1000");
+        return Err(ConvertError::of("set.job_ms_max", why));
+    }
+    if change.set.is_empty() && change.clear.is_empty() {
+        return Err(ConvertError::of("set", "is empty, expected a limit to set or clear"));
+    }
+    Ok(())
+}
+
+/// Checks the order of the days of a filter.
+pub fn usage_filter(filter: &UsageFilter) -> Checked<()> {
+    if filter.until.is_some_and(|until| until < filter.since) {
+        return Err(ConvertError::of("until_day", "is before `since_day`"));
+    }
+    Ok(())
+}
