@@ -197,7 +197,8 @@ impl Show for AgentList<'_> {
 }
 
 /// Keys that the JSON of a changed agent leaves out.
-const LISTED_ONLY_KEYS: [&str; 4] = ["temporary", "booking", "relative_speed", "host_link"];
+const LISTED_ONLY_KEYS: [&str; 5] =
+    ["temporary", "booking", "relative_speed", "host_link", "needed_upgrade"];
 
 /// Agents after a change.
 pub(crate) struct ChangedAgents(pub(crate) Vec<AgentView>);

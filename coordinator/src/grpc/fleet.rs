@@ -1,4 +1,4 @@
-//! The stream of a job's metrics, and the pause of an agent of any protocol number.
+//! The stream of a job's metrics, and the pause of an agent of version 0.8.0.
 
 use std::sync::Arc;
 

@@ -51,7 +51,12 @@ pub(super) async fn pause(
         call.caller.require(Role::Admin, "pause other agents")?;
     }
     let command = Command::Pause { agent: agent.clone(), paused };
-    update(&coordinator, &call.caller, agent, command).await
+    let mut view = update(&coordinator, &call.caller, agent, command).await?;
+    // Only users may see who has booked a GPU.
+    if matches!(call.caller.identity(), Identity::Agent(_)) {
+        view.booking = None;
+    }
+    Ok(view)
 }
 
 /// Removes an agent. Returns an error if it is connected.

@@ -1,7 +1,6 @@
 //! Checks of requests, for what their types allow and a coordinator must refuse.
 
 use fleetune_shared::recipe::RecipeKeys;
-use fleetune_shared::sweep::recipe_of_sweep;
 use fleetune_shared::{
     Input, JobSelection, JobSpec, LimitsChange, PipelineSpec, StageSpec, StageWork, Submission,
     SweepInputs, SweepSpec, UsageFilter,
@@ -43,8 +42,8 @@ pub fn submission(submission: Submission) -> Checked<Submission> {
 
 /// Checks a sweep, and clears what only the coordinator sets.
 fn sweep(spec: SweepSpec) -> Checked<SweepSpec> {
-    sweep_recipe(&recipe_of_sweep(&spec)).field("recipe")?;
     Ok(SweepSpec {
+        recipe: sweep_recipe(&spec.recipe).field("recipe")?,
         name: text("name", spec.name)?,
         user: owner(spec.user)?,
         inputs: each("inputs", spec.inputs, sweep_inputs)?,
@@ -54,11 +53,11 @@ fn sweep(spec: SweepSpec) -> Checked<SweepSpec> {
 }
 
 /// Reads the keys as a user's file is read, which is stricter than the reader of stored ones.
-fn sweep_recipe(keys: &RecipeKeys) -> Checked<()> {
+fn sweep_recipe(keys: &RecipeKeys) -> Checked<RecipeKeys> {
     let json = serde_json::to_string(keys).map_err(|error| ConvertError::new(refused(&error)))?;
     let keys = RecipeKeys::read(&json).map_err(|error| ConvertError::new(refused(&error)))?;
     keys.check_received().map_err(|error| ConvertError::forbidden(refused(&error)))?;
-    Ok(())
+    Ok(keys)
 }
 
 fn refused(error: &impl std::fmt::Display) -> String {
@@ -137,7 +136,7 @@ pub fn limits_change(change: &LimitsChange) -> Checked<()> {
 /// Checks the order of the days of a filter.
 pub fn usage_filter(filter: &UsageFilter) -> Checked<()> {
     if filter.until.is_some_and(|until| until < filter.since) {
-        return Err(ConvertError::of("until_day", "is before `since_day`"));
+        return Err(ConvertError::of("until", "is before `since`"));
     }
     Ok(())
 }
