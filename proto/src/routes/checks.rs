@@ -48,7 +48,6 @@ fn sweep(spec: SweepSpec) -> Checked<SweepSpec> {
         user: owner(spec.user)?,
         inputs: each("inputs", spec.inputs, sweep_inputs)?,
         dtype_for: None,
-        ..spec
     })
 }
 
