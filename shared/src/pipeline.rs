@@ -4,7 +4,6 @@ use fleetune_spec::recipe::RecipeKeys;
 use serde::{Deserialize, Serialize};
 
 use crate::model_names::{Alias, ModelName};
-use crate::sweep::recipe_of_sweep;
 use crate::{ArtifactFile, InputRole, InputSlot, JobId, JobSpec, SweepSpec};
 
 /// Jobs and sweeps that use the results of each other.
@@ -50,7 +49,7 @@ pub struct StageSpec {
 pub fn recipe_of_stage(stage: &StageSpec) -> Option<RecipeKeys> {
     match &stage.work {
         StageWork::Job { spec } => spec.recipe().map(|recipe| recipe.keys().clone()),
-        StageWork::Sweep { spec } => Some(recipe_of_sweep(spec)),
+        StageWork::Sweep { spec } => Some(spec.recipe.clone()),
         StageWork::Register { .. } => None,
     }
 }

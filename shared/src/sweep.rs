@@ -28,12 +28,6 @@ pub struct SweepSpec {
     pub dtype_for: Option<crate::Device>,
 }
 
-/// Returns a copy of the recipe of a sweep.
-#[must_use]
-pub fn recipe_of_sweep(spec: &SweepSpec) -> RecipeKeys {
-    spec.recipe.clone()
-}
-
 /// Input files of the trials with certain values.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct SweepInputs {
@@ -197,7 +191,7 @@ mod tests {
         let stored: SweepSpec =
             serde_json::from_slice(&serde_json::to_vec(&spec).unwrap()).unwrap();
         assert_eq!(stored, spec);
-        let recipe = recipe_of_sweep(&stored);
+        let recipe = &stored.recipe;
         assert!(recipe.swept("scorers").is_none());
         let ranking = recipe.ranking();
         assert_eq!((ranking.metric.as_str(), ranking.goal), ("eval_chrf", SweepGoal::Maximize));

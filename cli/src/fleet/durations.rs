@@ -12,7 +12,6 @@ use fleetune_scheduler::state::idle_fleet::IdleFleet;
 use fleetune_scheduler::sweep::Values;
 use fleetune_scheduler::sweep::trials::with_values;
 use fleetune_shared::host_link::HostLink;
-use fleetune_shared::sweep::recipe_of_sweep;
 use fleetune_shared::view::AgentView;
 use fleetune_shared::{AgentName, Device, Requirements, StageSpec, StageWork, Submission};
 
@@ -98,7 +97,7 @@ impl MeasuredFleet {
                 )
             }
             Submission::Sweep(spec) => {
-                let first = with_values(&recipe_of_sweep(spec), &Values::new());
+                let first = with_values(&spec.recipe, &Values::new());
                 let is_counted = first.is_ok_and(|recipe| rows.steps(&recipe).is_some());
                 (alone(StageWork::Sweep { spec: spec.clone() }), is_counted)
             }

@@ -30,7 +30,6 @@ use fleetune_scheduler::sweep::effect::idle_keys;
 use fleetune_scheduler::sweep::progress::view_with;
 use fleetune_shared::ending::Ending;
 use fleetune_shared::secret::Secret;
-use fleetune_shared::sweep::recipe_of_sweep;
 use fleetune_shared::view::JobSummary;
 use fleetune_shared::view_query::Importances;
 use fleetune_shared::{JobId, NotifyTarget, NotifyUrl, SweepView, Work};
@@ -131,11 +130,11 @@ impl Notifier {
         coordinator.state(|state| {
             for sweep in sweeps_ended_since(state, since_ms) {
                 // A sweep that an earlier release accepted may name a program.
-                let own = recipe_of_sweep(&sweep.spec).notify_url().unwrap_or_default();
+                let own = sweep.spec.recipe.notify_url().unwrap_or_default();
                 let own = own.filter(|_| !state.access().is_revoked(&sweep.spec.user));
                 self.notify(own, &key_of(state, sweep), || {
                     let view = view_with(state, &sweep.spec.name, Importances::Omitted, now_ms)?;
-                    let idle = idle_keys(&recipe_of_sweep(&sweep.spec));
+                    let idle = idle_keys(&sweep.spec.recipe);
                     let idle_keys = idle.into_iter().map(String::from).collect();
                     let losses = losses_in(state, &view);
                     let view = ranked_sweep(state, SweepView { idle_keys, losses, ..view });

@@ -19,7 +19,6 @@ use fleetune_shared::ending::Ending;
 use fleetune_shared::inputs::InputKind;
 use fleetune_shared::pipeline::recipe_of_stage;
 use fleetune_shared::recipe::settings::scorer::HasScorers;
-use fleetune_shared::sweep::recipe_of_sweep;
 use fleetune_shared::trial_tests::TrialTests;
 use fleetune_shared::{
     AnnotatedSubmission, Annotation, Artifact, ArtifactFile, Device, Input, JobId, JobSpec,
@@ -89,7 +88,7 @@ impl Valid {
             }
             Submission::Sweep(spec) => {
                 let spec = SweepSpec { user: owner_of(caller, spec.user)?, ..*spec };
-                secrets::require_own(Some(&recipe_of_sweep(&spec)))?;
+                secrets::require_own(Some(&spec.recipe))?;
                 let Admitted { spec, parts, .. } = admit::sweep(state, spec)?;
                 state.require_sweep_priority(&spec)?;
                 (Command::StartSweep { request, spec: Box::new(spec), now_ms }, parts)

@@ -7,7 +7,6 @@ use fleetune_scheduler::state::{Job, State};
 use fleetune_shared::recipe::secrets::{has_placeholder, hide_value, public_values, restore_value};
 use fleetune_shared::recipe::{RecipeError, RecipeKeys};
 use fleetune_shared::reward_permissions::without_commands;
-use fleetune_shared::sweep::recipe_of_sweep;
 use fleetune_shared::view::{Explanation, JobSummary, JobView};
 use fleetune_shared::{JobSpec, PipelineView, SweepSpec, SweepView, Work};
 
@@ -74,7 +73,7 @@ pub(super) fn hidden_job_spec(spec: JobSpec) -> Result<JobSpec, Error> {
 pub(super) fn hidden_sweep_spec(mut spec: SweepSpec) -> SweepSpec {
     let values = spec.inputs.iter_mut().flat_map(|inputs| &mut inputs.values);
     values.for_each(|(key, value)| hide_value(key, value));
-    let recipe = recipe_of_sweep(&spec).with_placeholders();
+    let recipe = spec.recipe.clone().with_placeholders();
     SweepSpec { recipe, ..spec }
 }
 
@@ -102,7 +101,7 @@ pub(super) fn restored_sweep(mut spec: SweepSpec, stored: &SweepSpec) -> SweepSp
             originals.values.get(key).into_iter().for_each(|it| restore_value(key, value, it));
         }
     }
-    let keys = recipe_of_sweep(&spec).with_secrets_of(&recipe_of_sweep(stored));
+    let keys = spec.recipe.clone().with_secrets_of(&stored.recipe);
     SweepSpec { recipe: keys, ..spec }
 }
 

@@ -34,7 +34,6 @@ use fleetune_shared::overview::Overview;
 use fleetune_shared::recipe::eval_metric_name;
 use fleetune_shared::result_check::ResultCheck;
 use fleetune_shared::reward_permissions::without_keys;
-use fleetune_shared::sweep::recipe_of_sweep;
 use fleetune_shared::sweep_view::SweepSummary;
 use fleetune_shared::view::{
     AgentView, Explanation, JobFilter, JobPage, JobPhase, JobSummary, JobView,
@@ -482,10 +481,7 @@ impl<'a> Views<'a> {
     /// Returns the parameters of the caller's sweep that have no effect.
     fn idle_keys(&self, name: &str) -> Vec<String> {
         let own = self.state.sweep(name).filter(|it| self.caller.owns(&it.spec.user));
-        own.into_iter()
-            .flat_map(|it| idle_keys(&recipe_of_sweep(&it.spec)))
-            .map(Into::into)
-            .collect()
+        own.into_iter().flat_map(|it| idle_keys(&it.spec.recipe)).map(Into::into).collect()
     }
 
     /// Returns the view of a sweep as its owner sees it.

@@ -20,7 +20,6 @@ use fleetune_shared::inputs::written_recipe;
 use fleetune_shared::job::name_of_work;
 use fleetune_shared::model_files::PROMPTING;
 use fleetune_shared::stored::prompting::unsaved_prompting;
-use fleetune_shared::sweep::recipe_of_sweep;
 use fleetune_shared::sweep_control::SweepAdjustment;
 use fleetune_shared::view::{AgentView, JobFilter, JobPhase, JobSummary};
 use fleetune_shared::view_query::{GroupFilter, GroupKind, GroupPosition, Importances};
@@ -407,7 +406,7 @@ pub(super) async fn pipelines(visit: Visit, Query(query): Query<GroupsQuery>) ->
 /// Returns the values that the owner of a sweep can change; `None` for other visitors.
 fn sweep_settings(views: &Views<'_>, name: &str) -> Option<Value> {
     let sweep = views.state().sweep(name).filter(|it| views.caller.owns(&it.spec.user))?;
-    let recipe = recipe_of_sweep(&sweep.spec);
+    let recipe = &sweep.spec.recipe;
     let max_concurrent = recipe.sweep.as_ref().and_then(|it| it.max_concurrent);
     Some(json!({"priority": recipe.priority, "max_concurrent": max_concurrent}))
 }

@@ -5,7 +5,6 @@ use fleetune_proto::{Client, ErrorCode};
 use fleetune_scheduler::sweep::check::warnings;
 use fleetune_shared::InputRole::{Adapter, Data, Model};
 use fleetune_shared::inputs::JobInputs;
-use fleetune_shared::sweep::recipe_of_sweep;
 use fleetune_shared::{
     ArtifactKind, BlobHash, ByteSize, Device, EvalSpec, InputRole, InputSlot, JobId, JobSpec,
     Limits, LimitsChange, MergeSpec, PipelineSpec, Prospect, Recipe, RequestId, StageNeed,
@@ -269,7 +268,7 @@ async fn verdicts_warnings_and_the_wish_to_skip_pass_through_a_follower() {
 async fn no_stage_waits_for_a_sweep_without_evaluations() {
     let (rig, client, plain) = fleet().await;
     let spec = Box::new(sweep(&plain, "eval_strategy: 'no'\nsweep: {parameters: {r: [2, 4]}}"));
-    assert!(warnings(&recipe_of_sweep(&spec))[0].contains("get no rank"));
+    assert!(warnings(&spec.recipe)[0].contains("get no rank"));
     assert_eq!(error_of(&client, Submission::Sweep(spec.clone())).await, None);
     let Submission::Pipeline(mut pipeline) = after(&plain, None, stage(&plain)) else { panic!() };
     pipeline.stages[0].work = StageWork::Sweep { spec };

@@ -4,7 +4,6 @@ use fleetune_estimate::streaming::has_streamed_estimate;
 use fleetune_estimate::tower::EvalTower;
 use fleetune_shared::pipeline::{RegisterSpec, recipe_of_stage};
 use fleetune_shared::recipe::Quantization;
-use fleetune_shared::sweep::recipe_of_sweep;
 use fleetune_shared::trial_tests::TrialTests;
 use fleetune_shared::vision::Vision;
 use fleetune_shared::{
@@ -228,7 +227,7 @@ impl Trained {
 fn require_result(subject: &str, need: StageNeed, earlier: &[StageSpec]) -> Result<(), AdmitError> {
     if let Some(StageSpec { name, work: StageWork::Sweep { spec }, .. }) =
         earlier.get(need.stage as usize)
-        && let Some(why) = why_unranked(&recipe_of_sweep(spec))
+        && let Some(why) = why_unranked(&spec.recipe)
     {
         return Err(AdmitError::Invalid(format!(
             "{subject} needs the best trial of `{name}`: {why}"

@@ -1,7 +1,6 @@
 //! Admission of a sweep, alone or as a stage.
 
 use fleetune_shared::recipe::keys::{Key, SlotKind};
-use fleetune_shared::sweep::recipe_of_sweep;
 use fleetune_shared::{Device, InputSlot, JobSpec, SweepInputs, SweepSpec};
 use serde_json::Value;
 
@@ -40,7 +39,7 @@ pub(super) fn admit(
     spec.inputs.iter().try_for_each(|inputs| check_names(subject, &inputs.files))?;
     let invalid = |why| AdmitError::Invalid(format!("{subject}: {why}"));
     // The error of the whole sweep says more than that of its first trial.
-    let first = with_values(&recipe_of_sweep(&spec), &Values::new());
+    let first = with_values(&spec.recipe, &Values::new());
     let device = first.as_ref().ok().map(|first| state.default_device(&first.requirements));
     spec.dtype_for = device.filter(|device| *device != Device::Cpu);
     let mut checked = Ok(());
@@ -59,7 +58,7 @@ pub(super) fn admit(
 
 /// Returns an error if a trial would get the files of another value than its own.
 fn check_varied_files(spec: &SweepSpec, provided: &[InputSlot]) -> Result<(), String> {
-    let recipe = recipe_of_sweep(spec);
+    let recipe = &spec.recipe;
     // Reward models are found by their names, so the check of each trial covers them.
     for key in Key::all().filter(|key| !matches!(key.slots(), [] | [SlotKind::RewardModel])) {
         let name = key.name();

@@ -18,7 +18,6 @@ mod workload;
 
 use std::collections::BTreeMap;
 
-use fleetune_shared::sweep::recipe_of_sweep;
 use fleetune_shared::{JobId, SweepPhase};
 
 use crate::Liveness;
@@ -84,7 +83,7 @@ pub struct SweepSubject {
 
 impl SweepSubject {
     fn of(state: &State, sweep: &Sweep) -> Self {
-        let recipe = recipe_of_sweep(&sweep.spec);
+        let recipe = &sweep.spec.recipe;
         Self {
             name: sweep.spec.name.clone(),
             phase: sweep.phase,

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use fleetune_shared::sweep::recipe_of_sweep;
 use fleetune_shared::{AgentName, Gpu, GpuFamily, JobId, JobSpec, StageSpec, StageWork};
 
 use super::length::EpochRows;
@@ -102,7 +101,7 @@ fn takers<'a>(state: &State, agents: &[&'a Agent], stages: &[StageSpec]) -> Vec<
 fn first_jobs(state: &State, work: &StageWork) -> Vec<JobSpec> {
     match work {
         StageWork::Job { spec } => vec![(**spec).clone()],
-        StageWork::Sweep { spec } => Search::of_keys(&recipe_of_sweep(spec))
+        StageWork::Sweep { spec } => Search::of_keys(&spec.recipe)
             .map(|search| upcoming(state, spec, None, &search, search.trials_max, BUILDS_MAX).jobs)
             .unwrap_or_default(),
         StageWork::Register { .. } => Vec::new(),
@@ -123,7 +122,7 @@ fn with_defaults(state: &State, stage: &StageSpec) -> StageSpec {
             }
         }
         StageWork::Sweep { spec } => {
-            let first = with_values(&recipe_of_sweep(spec), &Values::new());
+            let first = with_values(&spec.recipe, &Values::new());
             spec.dtype_for = first.ok().map(|first| state.default_device(&first.requirements));
         }
         StageWork::Register { .. } => {}

@@ -3,7 +3,6 @@
 use std::collections::{BTreeSet, HashMap};
 
 use fleetune_shared::recipe::SweepStrategy;
-use fleetune_shared::sweep::recipe_of_sweep;
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{JobId, JobSpec, RungResult, StageSpec, StageWork, SweepSpec};
 
@@ -243,9 +242,9 @@ impl<'a> WorkloadBuilder<'a> {
         sweep: Option<&Sweep>,
     ) -> Result<Work, String> {
         let state = self.state;
-        let keys = recipe_of_sweep(spec);
+        let keys = &spec.recipe;
         // The message of an invalid search would show its values to other users.
-        let search = Search::of_keys(&keys).map_err(|_| "its search is invalid")?;
+        let search = Search::of_keys(keys).map_err(|_| "its search is invalid")?;
         let search = match sweep {
             Some(sweep) => grown(state, sweep, search),
             None => search,

@@ -2,7 +2,6 @@
 
 use fleetune_shared::ending::Ending;
 use fleetune_shared::stop_reason::cut_short_message;
-use fleetune_shared::sweep::recipe_of_sweep;
 use fleetune_shared::{JobId, StagePhase, SweepPhase};
 
 use crate::state::{Job, Phase, RegisterEnd, Stage, State};
@@ -44,7 +43,7 @@ pub(super) fn outcome(state: &State, stage: &Stage) -> (StagePhase, Option<JobId
                     (StagePhase::Failed, None, Some(format!("its sweep was {end}")))
                 }
                 Some(job) => of_job(job, *reused),
-                None if !recipe_of_sweep(&found.spec).averaged_seeds().is_empty() => {
+                None if !found.spec.recipe.averaged_seeds().is_empty() => {
                     let why = "no group of seeds of its sweep is complete";
                     (StagePhase::Failed, None, Some(why.into()))
                 }

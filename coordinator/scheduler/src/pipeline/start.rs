@@ -6,7 +6,6 @@ use fleetune_shared::ending::Ending;
 use fleetune_shared::input_names::pack_beside_generated_rows;
 use fleetune_shared::inputs::{InputKind, JobInputs};
 use fleetune_shared::pipeline::recipe_of_stage;
-use fleetune_shared::sweep::recipe_of_sweep;
 use fleetune_shared::trial_tests::TrialTests;
 use fleetune_shared::vision::Vision;
 use fleetune_shared::{
@@ -170,7 +169,7 @@ impl<'a> Starter<'a, '_> {
         for one in &mut spec.inputs {
             one.files.extend(provided.inputs.iter().cloned());
         }
-        let (keys, sets) = (recipe_of_sweep(&spec), spec.inputs.iter());
+        let (keys, sets) = (spec.recipe.clone(), spec.inputs.iter());
         let visions = Vec::from_iter(sets.map(|one| tower_of(&provided.generators, &one.model)));
         if keys.vision.is_none() && visions.iter().any(Option::is_some) {
             spec = SweepSpec { recipe: keys.with_visions(visions), ..spec };

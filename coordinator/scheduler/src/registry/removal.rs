@@ -7,7 +7,6 @@ use fleetune_shared::recipe::RecipeKeys;
 use fleetune_shared::registry::{
     ModelRef, ModelVersion, RemoveModelReply, VersionId, WeightsKey, weight_names,
 };
-use fleetune_shared::sweep::recipe_of_sweep;
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{BlobHash, ByteSize, Input, StageWork};
 
@@ -91,7 +90,7 @@ impl Uses {
     fn of(state: &State) -> Self {
         let mut uses = Self::default();
         for sweep in state.unfinished_sweeps() {
-            uses.add_recipe(recipe_of_sweep(&sweep.spec), &Holder::Sweep(sweep).to_string());
+            uses.add_recipe(sweep.spec.recipe.clone(), &Holder::Sweep(sweep).to_string());
         }
         for pipeline in state.running_pipelines() {
             let stages = pipeline.spec.stages.iter().zip(&pipeline.stages);

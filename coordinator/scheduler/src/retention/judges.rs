@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use fleetune_shared::job_evaluation::JobEvaluation;
 use fleetune_shared::recipe::settings::scorer::{HasScorers, Scorer, judge_names};
-use fleetune_shared::sweep::recipe_of_sweep;
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{
     ArtifactFile, BlobHash, JobId, JobSelection, JobSpec, Removal, Role, StageWork, SweepSpec,
@@ -165,7 +164,7 @@ fn in_recipe(work: &impl HasScorers) -> Vec<String> {
 /// Returns the judges of all possible trials, so also those in the values of parameters.
 fn in_sweep(spec: &SweepSpec) -> Vec<String> {
     let mut names = Vec::new();
-    let mut open = vec![json!(recipe_of_sweep(spec))];
+    let mut open = vec![json!(spec.recipe)];
     while let Some(value) = open.pop() {
         match value {
             Value::Array(mut entries) => {

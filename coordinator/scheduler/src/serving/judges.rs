@@ -1,7 +1,6 @@
 //! Servers that judge for a job, which keeps its own GPU while it waits for them.
 
 use fleetune_shared::recipe::settings::scorer::{HasScorers, Scorer};
-use fleetune_shared::sweep::recipe_of_sweep;
 use fleetune_shared::{JobId, JobSpec, SweepSpec};
 
 use super::model::ServedModel;
@@ -61,7 +60,7 @@ pub fn judge_warning(state: &State, jobs: &[JobSpec], sweep: Option<&SweepSpec>)
         ));
     }
     // Admission has refused an invalid search.
-    let search = Search::of_keys(&recipe_of_sweep(sweep?)).ok()?;
+    let search = Search::of_keys(&sweep?.recipe).ok()?;
     let at_once = search.trials_max.min(search.concurrent_max.unwrap_or(u64::MAX));
     (2..=at_once).contains(&places).then(|| {
         format!(

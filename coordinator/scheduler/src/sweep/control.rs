@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use fleetune_shared::inputs::JobInputs;
 use fleetune_shared::recipe::keys::Topic;
-use fleetune_shared::sweep::recipe_of_sweep;
 use fleetune_shared::sweep_control::{TrialGap, TrialLosses};
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{JobId, JobSpec, SweepPhase, SweepView, TrialView};
@@ -27,7 +26,7 @@ fn refused(sweep: &Sweep, why: String) -> Refusal {
 /// If it is above the user's limit, or the sweep varies it.
 pub fn set_priority(state: &State, sweep: &Sweep, priority: i32) -> Result<Command, Refusal> {
     let name = sweep.spec.name.clone();
-    if recipe_of_sweep(&sweep.spec).swept("priority").is_some() {
+    if sweep.spec.recipe.swept("priority").is_some() {
         let why = "has `priority` among its parameters; `fleetune job priority` changes the \
             priority of single trials";
         return Err(refused(sweep, why.into()));
@@ -135,7 +134,7 @@ fn count_retries(
     now_ms: u64,
 ) -> Result<usize, Refusal> {
     let cannot = |why: String| refused(sweep, format!("cannot repeat its trials: {why}"));
-    let search = Search::of_keys(&recipe_of_sweep(&sweep.spec));
+    let search = Search::of_keys(&sweep.spec.recipe);
     let budget = search.map_err(|error| cannot(error.to_string()))?.budget;
     if let Some(why) = state.obstacle_to_repair(sweep) {
         return Err(cannot(why));
@@ -211,7 +210,7 @@ pub fn fill(
             return None;
         }
         let number = earlier.trial?.number;
-        let search = Search::of_keys(&recipe_of_sweep(&sweep.spec));
+        let search = Search::of_keys(&sweep.spec.recipe);
         let change = change_of(earlier, sweep.trials.get(number as usize)?, spec);
         Some(TrialFilling {
             position,

@@ -6,7 +6,6 @@ use fleetune_shared::SweepSpec;
 use fleetune_shared::inputs::JobInputs;
 use fleetune_shared::recipe::RecipeKeys;
 use fleetune_shared::recipe::keys::Key;
-use fleetune_shared::sweep::recipe_of_sweep;
 
 use super::search::Search;
 use super::trial_job::fitted;
@@ -38,7 +37,7 @@ pub(super) struct Searched<'a> {
 
 impl<'a> Searched<'a> {
     pub(super) fn of(spec: &'a SweepSpec) -> Result<Self, String> {
-        let recipe = recipe_of_sweep(spec);
+        let recipe = spec.recipe.clone();
         let search = Search::of_keys(&recipe).map_err(|error| error.to_string())?;
         Ok(Self { spec, recipe, search })
     }

@@ -1,7 +1,6 @@
 //! Decisions of the leader about the sweeps of the fleet.
 
 use fleetune_shared::recipe::SweepStrategy;
-use fleetune_shared::sweep::recipe_of_sweep;
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{RungResult, SweepPhase};
 
@@ -46,7 +45,7 @@ fn decide_one(state: &State, sweep: &Sweep, idle_gpus: Option<usize>, now_ms: u6
     if state.is_stopped_sweep(&sweep.spec.name) {
         return if state.unended_trials(sweep).is_empty() { end(None) } else { Vec::new() };
     }
-    let search = match Search::of_keys(&recipe_of_sweep(&sweep.spec)) {
+    let search = match Search::of_keys(&sweep.spec.recipe) {
         Ok(search) => grown(state, sweep, search),
         Err(error) => return end(Some(error.to_string())),
     };

@@ -2,7 +2,6 @@
 
 use fleetune_shared::conditions::Condition;
 use fleetune_shared::overview::stored::Recorded;
-use fleetune_shared::sweep::recipe_of_sweep;
 use fleetune_shared::sweep_view::StoppedTrial;
 use fleetune_shared::{SweepView, job_ranges};
 
@@ -23,7 +22,7 @@ use crate::state::{Job, State, Sweep};
 #[must_use]
 pub fn ranked_sweep(state: &State, mut view: SweepView) -> SweepView {
     let sweep = state.sweep(&view.name);
-    let recipe = sweep.map(|it| recipe_of_sweep(&it.spec));
+    let recipe = sweep.map(|it| it.spec.recipe.clone());
     let seeds = recipe.as_ref().map(|it| it.averaged_seeds().len()).filter(|count| *count > 0);
     // `top` asks each second, and a large grid is dear to list.
     let needs_search = view.rungs.len() > 1 || view.phase.is_final();

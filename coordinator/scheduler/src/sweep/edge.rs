@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use fleetune_shared::loss_scale::LossScale;
 use fleetune_shared::recipe::keys::{Key, Topic};
 use fleetune_shared::recipe::{SweepRange, SweepValues};
-use fleetune_shared::sweep::recipe_of_sweep;
 use fleetune_shared::sweep_view::EdgeSide;
 use serde_json::{Value, json};
 
@@ -101,16 +100,16 @@ fn edge(sweep: &Sweep, search: &Search, trial: &SweepTrial, key: &str) -> Option
     if Key::named(key)?.topic() != Topic::Training || key.ends_with("seed") {
         return None;
     }
-    let file = recipe_of_sweep(&sweep.spec);
+    let file = &sweep.spec.recipe;
     let swept = file.swept(key)?;
     // A value counts even if its trial failed, diverged or was cancelled, so growth stops there.
     let tried = sweep.trials.iter().filter_map(|it| number(it, key));
     let Step { from, factor } = step(swept, tried.collect(), value)?;
-    if idle_keys(&file).contains(&key) {
+    if idle_keys(file).contains(&key) {
         return None;
     }
     // Pruning has favoured the long trials, so their win says nothing about longer ones.
-    if uneven_keys(&file, search).contains(&key) {
+    if uneven_keys(file, search).contains(&key) {
         return None;
     }
     let side = if factor > 1.0 { EdgeSide::High } else { EdgeSide::Low };

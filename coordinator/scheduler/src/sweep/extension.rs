@@ -2,7 +2,6 @@
 
 use fleetune_shared::recipe::keys::Key;
 use fleetune_shared::recipe::{RecipeKeys, SweepStrategy};
-use fleetune_shared::sweep::recipe_of_sweep;
 use fleetune_shared::{SweepPhase, SweepSpec};
 
 use super::TRIALS_MAX;
@@ -41,8 +40,7 @@ fn open_search(state: &State, sweep: &Sweep, now_ms: u64) -> Result<Search, Stri
     if sweep.spec.inputs.is_empty() {
         return never("it was submitted as a list of jobs");
     }
-    let search =
-        Search::of_keys(&recipe_of_sweep(&sweep.spec)).map_err(|error| error.to_string())?;
+    let search = Search::of_keys(&sweep.spec.recipe).map_err(|error| error.to_string())?;
     if let Some(why) = invalid(sweep).or_else(|| spent(state, sweep, search.budget?, now_ms)) {
         return never(&why);
     }
@@ -109,8 +107,8 @@ pub fn add_values(
         why: format!("cannot be extended: {why}"),
     };
     let added = count_added(state, sweep, &wider, now_ms).map_err(refused)?;
-    let new = recipe_of_sweep(&wider);
-    let mut recipe = with_search_of(recipe_of_sweep(&sweep.spec), &new);
+    let new = wider.recipe;
+    let mut recipe = with_search_of(sweep.spec.recipe.clone(), &new);
     // These keys go with the inputs of `wider`, which name a reward model as its recipe does.
     (recipe.vision, recipe.sweep_visions, recipe.rewards) =
         (new.vision, new.sweep_visions, new.rewards);

@@ -2,7 +2,6 @@
 
 use fleetune_shared::FailureKind;
 use fleetune_shared::recipe::SweepBudget;
-use fleetune_shared::sweep::recipe_of_sweep;
 use fleetune_shared::view::JobPhase;
 
 use crate::state::{State, Sweep, SweepTrial};
@@ -18,7 +17,7 @@ pub(super) fn trials_left(state: &State, sweep: &Sweep, trials_max: u64) -> u64 
         return 0;
     }
     // Other values could not complete the group of a lost seed.
-    if !recipe_of_sweep(&sweep.spec).averaged_seeds().is_empty() {
+    if !sweep.spec.recipe.averaged_seeds().is_empty() {
         return trials_max.saturating_sub(sweep.trials.len() as u64);
     }
     // A trial that succeeded without an evaluation, or that a limit cut short, has no rank, and

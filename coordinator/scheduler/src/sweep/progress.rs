@@ -3,7 +3,6 @@
 use fleetune_shared::SweepView;
 use fleetune_shared::ending::Ending;
 use fleetune_shared::recipe::SweepStrategy;
-use fleetune_shared::sweep::recipe_of_sweep;
 use fleetune_shared::sweep_control::TrialLosses;
 use fleetune_shared::sweep_view::TrialCounts;
 use fleetune_shared::view::JobPhase;
@@ -73,7 +72,7 @@ pub(crate) fn trials_to_create(state: &State, sweep: &Sweep, now_ms: u64) -> u64
     {
         return 0;
     }
-    let Ok(search) = Search::of_keys(&recipe_of_sweep(&sweep.spec)) else { return 0 };
+    let Ok(search) = Search::of_keys(&sweep.spec.recipe) else { return 0 };
     let search = grown(state, sweep, search);
     let is_complete = search.strategy == SweepStrategy::Pbt && has_evolved(sweep);
     let is_spent = search.budget.is_some_and(|it| spent(state, sweep, it, now_ms).is_some());

@@ -7,7 +7,6 @@
 
 use fleetune_shared::ending::Ending;
 use fleetune_shared::stop_reason::{cut_short_cause, cut_short_message};
-use fleetune_shared::sweep::recipe_of_sweep;
 use fleetune_shared::{JobId, RungResult};
 
 use crate::state::sweep_control::SweepOperation;
@@ -21,7 +20,7 @@ pub fn exclusion(state: &State, command: &Command) -> Option<Command> {
     let job = state.job(*id)?;
     let sweep = state.sweep(job.spec.sweep.as_ref()?)?;
     let (cause, reason) = job.stop_cause().zip(job.stop_reason())?;
-    let is_in_mean = !recipe_of_sweep(&sweep.spec).averaged_seeds().is_empty();
+    let is_in_mean = !sweep.spec.recipe.averaged_seeds().is_empty();
     if Ending::Stopped(cause).is_ranked(is_in_mean) {
         return None;
     }

@@ -6,7 +6,6 @@
 use std::collections::BTreeSet;
 
 use fleetune_shared::recipe::SweepStrategy;
-use fleetune_shared::sweep::recipe_of_sweep;
 use fleetune_shared::sweep_ranking::Standings;
 use fleetune_shared::{AgentName, StageWork, SweepPhase, SweepSpec, TrainSummary};
 
@@ -191,7 +190,7 @@ fn with_files_of<'a>(
 ) -> Option<SweepSpec> {
     let own = spec.inputs.len();
     let mut spec = SweepSpec { name: sweep.spec.name.clone(), ..spec.clone() };
-    let [recipe, earlier] = [&spec, &sweep.spec].map(recipe_of_sweep);
+    let (recipe, earlier) = (spec.recipe.clone(), &sweep.spec.recipe);
     // The recipe lists the towers in the order of the inputs.
     let mut visions = Vec::from_iter((0..own).map(|at| recipe.vision_of_inputs(at).cloned()));
     for values in values {
@@ -211,7 +210,7 @@ fn with_files_of<'a>(
 /// not begun.
 fn with_values_of(sweep: &Sweep, spec: &SweepSpec) -> Option<SweepSpec> {
     let spec = with_files_of(sweep, spec, sweep.spec.inputs.iter().map(|it| &it.values))?;
-    let recipe = with_search_of(recipe_of_sweep(&spec), &recipe_of_sweep(&sweep.spec));
+    let recipe = with_search_of(spec.recipe.clone(), &sweep.spec.recipe);
     Some(SweepSpec { recipe, ..spec })
 }
 

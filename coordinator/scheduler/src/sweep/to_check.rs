@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use fleetune_shared::recipe::RecipeKeys;
 use fleetune_shared::recipe::keys::{Key, Topic};
-use fleetune_shared::sweep::recipe_of_sweep;
 use fleetune_shared::{JobSpec, SweepSpec};
 use serde_json::json;
 
@@ -31,8 +30,8 @@ pub(crate) fn jobs_to_check(
     spec: &SweepSpec,
     mut visit: impl FnMut(JobSpec),
 ) -> Result<(), String> {
-    let file = recipe_of_sweep(spec);
-    let search = check(&file).and_then(|()| Search::of_keys(&file));
+    let file = &spec.recipe;
+    let search = check(file).and_then(|()| Search::of_keys(file));
     let search = search.map_err(|error| error.to_string())?;
     let affects = |key: &Key| key.affects_check() || key.topic() == Topic::Placement;
     let mut seen = BTreeSet::new();

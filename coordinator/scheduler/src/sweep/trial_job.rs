@@ -1,7 +1,6 @@
 //! The job of a trial, for all strategies.
 
 use fleetune_shared::recipe::RecipeKeys;
-use fleetune_shared::sweep::recipe_of_sweep;
 use fleetune_shared::{InputSlot, JobSpec, Recipe, SweepInputs, SweepSpec, Work};
 
 use super::search::Search;
@@ -16,9 +15,9 @@ pub(super) fn fitted<'a>(
 ) -> Result<(Recipe, &'a SweepInputs), String> {
     let inputs = sweep.inputs_of(values).ok_or("no input files were uploaded for it")?;
     let index = sweep.inputs.iter().take_while(|other| !std::ptr::eq(*other, inputs)).count();
-    let file = recipe_of_sweep(sweep);
+    let file = &sweep.recipe;
     let vision = file.vision_of_inputs(index).cloned().map(Box::new);
-    let file = RecipeKeys { name: Some(sweep.name.clone()), vision, ..file }.into_stored();
+    let file = RecipeKeys { name: Some(sweep.name.clone()), vision, ..file.clone() }.into_stored();
     let mut keys = values.clone();
     keys.remove(InputSlot::Template.key());
     let recipe = recipe(&file, number, &keys).map_err(|error| error.to_string())?;

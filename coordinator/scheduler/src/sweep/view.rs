@@ -1,7 +1,6 @@
 //! Views of sweeps for clients.
 
 use fleetune_shared::recipe::{Ranking, SweepStrategy};
-use fleetune_shared::sweep::recipe_of_sweep;
 use fleetune_shared::{SweepView, TrialView};
 
 use super::display_values;
@@ -19,15 +18,15 @@ const RESULTS_MIN: usize = 30;
 #[must_use]
 pub fn sweep(state: &State, sweep: &Sweep, now_ms: u64) -> SweepView {
     let mut view = without_importances(state, sweep, now_ms);
-    if let Ok(search) = Search::of_keys(&recipe_of_sweep(&sweep.spec)) {
+    if let Ok(search) = Search::of_keys(&sweep.spec.recipe) {
         view.importance = importance(sweep, &search);
     }
     view
 }
 
 pub(super) fn without_importances(state: &State, sweep: &Sweep, now_ms: u64) -> SweepView {
-    let recipe = recipe_of_sweep(&sweep.spec);
-    let search = Search::of_keys(&recipe).ok().map(|search| grown(state, sweep, search));
+    let recipe = &sweep.spec.recipe;
+    let search = Search::of_keys(recipe).ok().map(|search| grown(state, sweep, search));
     let Ranking { metric, goal } = recipe.ranking();
     let last_rung = search.as_ref().map_or(0, |search| search.rungs.len() as u32 - 1);
     let results = |trial: &SweepTrial| {

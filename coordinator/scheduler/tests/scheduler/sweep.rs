@@ -19,7 +19,6 @@ use fleetune_scheduler::sweep::details::ranked_sweep;
 use fleetune_scheduler::sweep::trials::{expand, prepare};
 use fleetune_scheduler::sweep::{SweepError, check_extension, view};
 use fleetune_shared::recipe::RecipeKeys;
-use fleetune_shared::sweep::recipe_of_sweep;
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{
     ArtifactFile, ArtifactKind, BlobHash, ByteSize, FailureKind, Input, InputRole, JobId,
@@ -482,7 +481,7 @@ fn sweep_with_rewards_is_ranked_by_a_held_out_reward_that_all_trials_share() {
 
 #[test]
 fn likely_mistakes_get_a_warning() {
-    let warned = |sweep: &str| warnings(&recipe_of_sweep(&spec(sweep))).join("\n");
+    let warned = |sweep: &str| warnings(&spec(sweep).recipe).join("\n");
     assert_eq!(warned(&format!("{{parameters: {{{RATES}}}}}")), "");
     assert!(
         warned("{parameters: {learning_rate: {min: 1e-5, max: 1e-2}}}").contains("log_uniform")

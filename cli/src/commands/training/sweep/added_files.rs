@@ -7,7 +7,6 @@ use fleetune_scheduler::sweep::Values;
 use fleetune_shared::inputs::written_recipe;
 use fleetune_shared::recipe::keys::Key;
 use fleetune_shared::recipe::{RecipeKeys, SweepOptions, SweepValues};
-use fleetune_shared::sweep::recipe_of_sweep;
 use fleetune_shared::vision::Vision;
 use fleetune_shared::{SweepInputs, SweepSpec};
 use serde_json::Value;
@@ -43,9 +42,9 @@ pub(super) async fn with_inputs(
     stored: &SweepSpec,
     mut wider: RecipeKeys,
 ) -> Result<SweepSpec, Failure> {
-    let earlier = recipe_of_sweep(stored);
+    let earlier = &stored.recipe;
     let combinations = file_values(&wider)?;
-    if combinations == file_values(&earlier)? {
+    if combinations == file_values(earlier)? {
         return Ok(SweepSpec { recipe: wider, ..stored.clone() });
     }
     let known = Vec::from_iter(stored.inputs.iter().enumerate().map(|(index, inputs)| {

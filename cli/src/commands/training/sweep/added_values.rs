@@ -5,7 +5,6 @@ use fleetune_scheduler::sweep::trials::expand;
 use fleetune_shared::SweepSpec;
 use fleetune_shared::recipe::keys::Key;
 use fleetune_shared::recipe::{RecipeKeys, SweepStrategy};
-use fleetune_shared::sweep::recipe_of_sweep;
 use serde_json::Value;
 
 use super::added_files::{choices_mut, with_inputs};
@@ -25,7 +24,7 @@ pub(super) async fn with_added_values(
 ) -> Result<(Submitter, SweepSpec), Failure> {
     let client = context.client()?;
     let stored = sweep_spec(&client, name).await?;
-    let earlier = recipe_of_sweep(&stored);
+    let earlier = stored.recipe.clone();
     let (mut values, others) = changes.split_searched(&earlier, &context.output)?;
     Box::pin(name_values_by_jobs(&client, name, &mut values)).await?;
     let recipe = wider_recipe(name, earlier, (values, others), &context.output)?;

@@ -18,7 +18,6 @@ use fleetune_proto::{Client, ErrorCode};
 use fleetune_scheduler::sweep::Trial;
 use fleetune_scheduler::sweep::trials::expand;
 use fleetune_shared::ending::Ending;
-use fleetune_shared::sweep::recipe_of_sweep;
 use fleetune_shared::sweep_control::SweepAdjustment;
 use fleetune_shared::view::JobFilter;
 use fleetune_shared::view_query::{GroupFilter, GroupKind, Importances};
@@ -514,7 +513,7 @@ impl<'a> Trials<'a> {
             let model = &sweep.inputs_of(&trial.values).ok_or_else(lacks)?.model;
             Ok((Trial { recipe: trial.recipe.fit_model(model)?, ..trial }, model))
         };
-        expand(&recipe_of_sweep(sweep))
+        expand(&sweep.recipe)
             .map_err(refused)?
             .into_iter()
             .map(fitted)

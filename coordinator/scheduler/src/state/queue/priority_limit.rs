@@ -4,7 +4,6 @@
 //! jobs that already wait are.
 
 use fleetune_shared::recipe::{RecipeKeys, SweepValues};
-use fleetune_shared::sweep::recipe_of_sweep;
 use fleetune_shared::view::Explanation;
 use fleetune_shared::{JobLimit, JobSpec, PipelineSpec, StageWork, SweepSpec};
 use serde_json::Value;
@@ -58,7 +57,7 @@ impl State {
     /// As [`Self::require_priority`].
     pub fn require_sweep_priority(&self, sweep: &SweepSpec) -> Result<(), Refusal> {
         let work = format!("sweep `{}`", sweep.name);
-        self.require_priority(&sweep.user, highest_priority(&recipe_of_sweep(sweep)), &work)
+        self.require_priority(&sweep.user, highest_priority(&sweep.recipe), &work)
     }
 
     /// Checks the priorities of all stages of a pipeline.
@@ -69,7 +68,7 @@ impl State {
         pipeline.stages.iter().try_for_each(|stage| {
             let priority = match &stage.work {
                 StageWork::Job { spec } => spec.priority,
-                StageWork::Sweep { spec } => highest_priority(&recipe_of_sweep(spec)),
+                StageWork::Sweep { spec } => highest_priority(&spec.recipe),
                 StageWork::Register { .. } => return Ok(()),
             };
             self.require_priority(&pipeline.user, priority, &format!("stage `{}`", stage.name))

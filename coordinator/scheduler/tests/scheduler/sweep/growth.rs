@@ -279,7 +279,7 @@ fn a_submission_says_how_far_it_may_grow() {
         ("max_trials: 3,", "keeps the grid from growing"),
         ("strategy: asha,", "has no effect"),
     ] {
-        let hint = growth_hint(&recipe_of_sweep(&spec(&growing(settings)))).unwrap();
+        let hint = growth_hint(&spec(&growing(settings)).recipe).unwrap();
         assert!(hint.contains(expected), "{hint}");
     }
 }

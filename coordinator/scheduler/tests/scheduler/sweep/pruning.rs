@@ -74,11 +74,8 @@ fn with_default(sweep: &str) -> SweepSpec {
 fn the_default_is_a_key_of_the_sweep_but_not_of_its_trials() {
     let sweep = format!("{{parameters: {{{RATES}}}}}\n{SCORER}");
     let stored = with_default(&sweep);
-    assert_eq!(recipe_of_sweep(&stored).sweep_prune_by_loss, Some(true));
-    assert_eq!(
-        expand(&recipe_of_sweep(&stored)).unwrap()[0].recipe.keys().sweep_prune_by_loss,
-        None
-    );
+    assert_eq!(stored.recipe.sweep_prune_by_loss, Some(true));
+    assert_eq!(expand(&stored.recipe).unwrap()[0].recipe.keys().sweep_prune_by_loss, None);
     for key in ["sweep_prune_by_loss: false", "task: dpo"] {
         let sweep = format!("{sweep}\n{key}");
         assert_eq!(with_default(&sweep), spec(&sweep));
@@ -93,7 +90,7 @@ fn a_loss_that_cannot_prune_is_no_default_and_is_refused() {
         (format!("{{parameters: {{{RATES}, max_length: [128, 256]}}}}\n{SCORER}"), "`max_length`"),
     ] {
         assert_eq!(with_default(&sweep), spec(&sweep));
-        let file = recipe_of_sweep(&spec(&format!("{sweep}\n{BY_LOSS}")));
+        let file = spec(&format!("{sweep}\n{BY_LOSS}")).recipe;
         let message = check(&file).unwrap_err().to_string();
         assert!(message.contains("sweep_prune_by_loss") && message.contains(why), "{message}");
     }

@@ -71,13 +71,8 @@ fn seeds_without_the_option_keep_their_ranking_and_get_a_warning() {
     let sweep = simulation.scored(&LOSSES);
     assert_eq!(sweep.best_value, Some(0.25));
     assert_eq!(simulation.referred_job(), sweep.trials[0].job);
-    assert!(
-        warnings(&recipe_of_sweep(&spec(grid))).concat().contains("`sweep_mean_over_seeds: true`")
-    );
-    assert_eq!(
-        warnings(&recipe_of_sweep(&spec(&format!("{grid}\n{MEAN}\nsplit_seed: 1")))),
-        [""; 0]
-    );
+    assert!(warnings(&spec(grid).recipe).concat().contains("`sweep_mean_over_seeds: true`"));
+    assert_eq!(warnings(&spec(&format!("{grid}\n{MEAN}\nsplit_seed: 1")).recipe), [""; 0]);
 }
 
 #[test]
@@ -108,13 +103,13 @@ fn a_spent_budget_completes_the_last_group() {
 fn a_tied_key_follows_in_each_trial() {
     let grid = "{parameters: {r: [4, 8]}}";
     let tied = spec(&format!("{grid}\n{ALPHA}"));
-    for (trial, alpha) in expand(&recipe_of_sweep(&tied)).unwrap().iter().zip([8, 16]) {
+    for (trial, alpha) in expand(&tied.recipe).unwrap().iter().zip([8, 16]) {
         assert_eq!(trial.keys["lora_alpha"], alpha.to_string());
         assert_eq!(trial.recipe.keys().lora_alpha, Some(f64::from(alpha)));
         assert_eq!(trial.recipe.keys().sweep_tied_keys, None);
     }
-    assert!(scaling_hint(&recipe_of_sweep(&tied)).is_none());
-    assert!(scaling_hint(&recipe_of_sweep(&spec(grid))).is_some());
+    assert!(scaling_hint(&tied.recipe).is_none());
+    assert!(scaling_hint(&spec(grid).recipe).is_some());
 }
 
 #[test]
@@ -123,7 +118,7 @@ fn a_tied_key_follows_each_change_in_a_population() {
     let tied = "sweep_tied_keys: {weight_decay: {follows: learning_rate}}";
     let population = "strategy: pbt, max_trials: 4, min_resource: 0.5";
     let name = simulation.begin(&format!("{{{population}, parameters: {{{RATES}}}}}\n{tied}"));
-    let recipe = recipe_of_sweep(&simulation.fleet.state.sweep(&name).unwrap().spec);
+    let recipe = simulation.fleet.state.sweep(&name).unwrap().spec.recipe.clone();
     let first = expand(&recipe).unwrap();
     assert_eq!(first[0].recipe.keys().check_resumes(first[1].recipe.keys(), None), Ok(()));
     let last = simulation.finish(&name, false).trials;

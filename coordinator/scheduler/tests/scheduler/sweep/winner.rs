@@ -452,7 +452,7 @@ fn a_spread_over_seeds_says_when_it_includes_the_split() {
         let keys = format!("{MEAN}\n{key}");
         let shown = with_short_trial(&keys, End::Finish, true).shown("s").warnings();
         assert_eq!(shown.iter().filter(|it| it.contains("`split_seed")).count(), count);
-        assert_eq!(shown, warnings(&recipe_of_sweep(&spec(&grid(&keys)))));
+        assert_eq!(shown, warnings(&spec(&grid(&keys)).recipe));
     }
 }
 

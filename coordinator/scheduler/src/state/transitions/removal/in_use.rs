@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use fleetune_shared::sweep::{complete_result, recipe_of_sweep};
+use fleetune_shared::sweep::complete_result;
 use fleetune_shared::sweep_ranking::Standings;
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{ArtifactFile, JobId, RungResult, StageSpec, SweepPhase};
@@ -89,7 +89,7 @@ impl State {
     }
 
     pub(crate) fn standings(&self, sweep: &Sweep) -> Standings {
-        let recipe = recipe_of_sweep(&sweep.spec);
+        let recipe = &sweep.spec.recipe;
         Standings {
             results: sweep.trials.iter().map(|it| self.final_result(it)).collect(),
             seeds: Some(recipe.averaged_seeds().len()).filter(|count| *count > 0),
