@@ -281,7 +281,7 @@ mod tests {
     const SOURCES: [&str; 7] =
         ["agent", "cli", "coordinator", "engine", "packaging", "proto", "shared"];
     /// Starts of the names that no user sets, after `FLEETUNE_`.
-    const INTERNAL: [&str; 9] = [
+    const INTERNAL: [&str; 10] = [
         // From one of our processes to its child.
         "CONFINED_BY",
         "CRASHED_KERNELS",
@@ -291,6 +291,7 @@ mod tests {
         // For the build and for unit tests.
         "VERSION",
         "SEEDS",
+        "FREEZE",
         "TEST_CRASH_FOLDER",
         "STAND_IN_",
     ];
