@@ -164,6 +164,7 @@ fn an_ended_job_is_read_once_and_again_after_a_late_step() {
     let cancelled = serde_json::json!({
         "id": JOB, "name": "a", "kind": "train", "priority": 0, "sweep_keys": {}, "attempt": 1,
         "phase": "cancelled", "vram_bytes_needed": 1, "submitted_ms": 1, "started_ms": 2,
+        "job_kind": "train",
     });
     let loss = || {
         let mut job = serde_json::from_value(cancelled.clone()).unwrap();
