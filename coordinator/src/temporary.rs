@@ -19,7 +19,7 @@ impl Coordinator {
         }
     }
 
-    /// Admits a temporary agent, unless its key has too many names. Returns whether it has.
+    /// Admits a temporary agent, unless its key has too many names. Returns whether the agent was admitted.
     ///
     /// # Errors
     /// [`Error::Refused`] for its token or name, and as [`Self::replace_temporary`].

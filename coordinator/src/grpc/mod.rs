@@ -1,5 +1,5 @@
-//! gRPC routes for users and agents. A request becomes a command or a read of the state. Those of
-//! clients carry the types of `shared` as JSON; the others convert protobuf messages.
+//! gRPC routes for users and agents. A request becomes a command or a read of the state. The routes
+//! of clients encode the types of `shared` as JSON; the other routes convert protobuf messages.
 
 pub(crate) mod access;
 mod accounting;

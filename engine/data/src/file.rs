@@ -44,7 +44,7 @@ pub(crate) fn open(path: &Path) -> Result<(File, u64)> {
 /// Reads a user's text file of at most `bytes_max` bytes with [`decode_text`].
 ///
 /// # Errors
-/// Those of [`decode_text`], and if the file is unreadable, too large or no regular file.
+/// Fails if [`decode_text`] does, or if the file is unreadable, too large or no regular file.
 pub fn read_text(path: &Path, bytes_max: u64) -> Result<String> {
     decode_text(&contents(path, bytes_max)?, path.display())
 }

@@ -1,4 +1,4 @@
-//! Calls of the routes that carry JSON, with retries.
+//! Calls of the JSON routes, with retries.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;

@@ -387,7 +387,7 @@ pub(crate) fn unranked_sweep() -> SweepView {
     }
 }
 
-/// Returns the same sweep with its counts, its best value and its jobs.
+/// Returns the sweep of `unranked_sweep` with its counts, its best value and its jobs.
 pub(crate) fn sweep() -> SweepTable {
     let view = unranked_sweep();
     let sweep = SweepView {

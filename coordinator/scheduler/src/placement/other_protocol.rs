@@ -8,8 +8,8 @@ use crate::state::{Command, Report, State};
 /// Time in which an agent that has joined again reports the attempts that it began meanwhile.
 const BACKLOG_MS: u64 = 60_000;
 
-/// Returns the commands that put such jobs back into the queue. Their agents are not sent them, so
-/// the leader reports in their place.
+/// Returns the commands that requeue the jobs which an agent of another number has not begun. Such
+/// an agent is not sent its assignments, so the leader reports in its place.
 pub(super) fn releases(state: &State, liveness: &Liveness, now_ms: u64) -> Vec<Command> {
     let release = |id| {
         let job = state.job(id)?;

@@ -97,7 +97,7 @@ impl State {
         shown
     }
 
-    /// Returns the same without a stage that registers a result.
+    /// Returns the indices of the shown stages, without a stage that registers a result.
     pub(crate) fn shown_working_stages(&self, pipeline: &Pipeline) -> Vec<usize> {
         let appended: usize = self.trial_tests(pipeline).iter().map(|it| it.stages.len()).sum();
         let submitted = 0..pipeline.spec.working_stages().len() - appended;

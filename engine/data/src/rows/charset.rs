@@ -42,7 +42,7 @@ pub(super) fn named(name: &str) -> Result<&'static Encoding> {
 /// Encoding in which a file is read.
 pub(super) struct Choice {
     pub(super) encoding: &'static Encoding,
-    /// What the user is told about the file.
+    /// Note about the file for the user.
     pub(super) note: Option<String>,
 }
 

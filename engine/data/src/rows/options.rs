@@ -67,7 +67,7 @@ impl FileOptions {
             && settings.stratify_by.is_none()
     }
 
-    /// Returns them as new work has them, without the guess of encodings.
+    /// Returns the options of new work, without the guess of encodings.
     #[must_use]
     pub fn without_guess(&self) -> Self {
         Self { guesses_encoding: false, ..self.clone() }
@@ -76,7 +76,7 @@ impl FileOptions {
     /// Checks a new file for work that guesses encodings, so that only stored files get the guess.
     ///
     /// # Errors
-    /// Those of a reader without the guess, if the guess would apply to the file.
+    /// The errors of a reader without the guess, if the guess would apply to the file.
     pub fn refuse_guess(&self, path: &Path) -> Result<()> {
         if self.encoding.is_none() && stored::encoding::guess(path)?.is_some() {
             // The reader accepts a file whose first bytes show its encoding.

@@ -32,8 +32,8 @@ pub fn record_turn(
     Some(turn.tool_calls().iter().map(function_call).collect())
 }
 
-/// Counts the `results` of a turn's calls in its episode. Returns their messages for a chat template, and
-/// as a row has them. The caller adds those to the episode if they fit.
+/// Counts the `results` of a turn's calls in its episode. Returns the results as messages for a chat
+/// template, and as messages of a row. The caller adds the row's messages to the episode if they fit.
 ///
 /// # Errors
 /// Unless each call has one result.

@@ -31,7 +31,7 @@ fn the_mark_enters_no_prompt() {
     assert_eq!(tokens(1), tokens(0));
 }
 
-/// Of two marks one is text, so the first step has the tokens that 0.8.0 made of a file with one.
+/// Writes two marks. The second is text, so the first step has the tokens that 0.8.0 made of one mark.
 #[test]
 fn a_run_that_began_with_the_mark_resumes_with_it() {
     let base = Base::new();

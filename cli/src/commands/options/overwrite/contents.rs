@@ -84,8 +84,8 @@ impl<'a> Contents<'a> {
         self.names.iter().filter(has_step).map(|name| self.folder.join(name))
     }
 
-    /// Returns whether one of those is another program's. Beside Fleetune's own steps, one without a
-    /// manifest is damaged, unless it has the state of transformers.
+    /// Returns whether a checkpoint is another program's. In a folder with Fleetune's own steps, a
+    /// checkpoint without a manifest is damaged, unless it has the state of transformers.
     pub(super) fn has_foreign_checkpoint(&self) -> Result<bool, Failure> {
         for folder in self.checkpoints() {
             let may_be_damaged =

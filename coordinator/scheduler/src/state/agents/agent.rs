@@ -68,7 +68,7 @@ impl Agent {
         self.is_schedulable() && self.availability(now_ms).is_available()
     }
 
-    /// Returns whether it has another protocol number than the leader, and so gets no new job.
+    /// Returns whether the agent has another protocol number than the leader, and so gets no new job.
     #[must_use]
     pub fn has_other_protocol(&self) -> bool {
         self.protocol != Some(PROTOCOL)

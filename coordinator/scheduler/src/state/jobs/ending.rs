@@ -11,7 +11,7 @@ impl Job {
         self.stop_reason().map(StopCause::of_reason)
     }
 
-    /// Returns that cause as a clause to quote, such as "stopped by ann".
+    /// Returns the cause of the stop as a clause to quote, such as "stopped by ann".
     pub fn stop_reason(&self) -> Option<&str> {
         self.stop.as_ref().map(|stop| stop.reason.as_str())
     }
