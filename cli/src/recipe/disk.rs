@@ -48,6 +48,8 @@ pub(crate) struct RecipeOnDisk {
     pub(crate) reward_models: RewardModels,
     /// Whether the run continues from a checkpoint, which a release may have written.
     pub(crate) resumes: bool,
+    /// Whether the run continues one that guessed the encodings of its files.
+    pub(super) keeps_guess: bool,
     /// Start of added tokens. A resumed run keeps the one that it began with.
     pub(crate) spare_rows: SpareRows,
     /// Folders that stand in for the results of earlier stages, by the names in the recipe.
@@ -110,6 +112,7 @@ impl RecipeOnDisk {
             data,
             reward_models,
             resumes: false,
+            keeps_guess: false,
             spare_rows: SpareRows::Replaced,
             provided: HashMap::new(),
             stage_base: None,
@@ -118,6 +121,12 @@ impl RecipeOnDisk {
             images: KnownImages::default(),
             output: Output::new(Mode::Quiet),
         }
+    }
+
+    /// Gives a recipe that resumes a run the defaults of that run, unless it names its own.
+    pub(crate) fn keep_defaults_of(&mut self, begun: &RecipeKeys) {
+        self.file.keep_defaults_of(begun);
+        self.keeps_guess = begun.guesses_encoding();
     }
 
     /// Wraps a recipe that was created in this process. Its paths are relative to the current

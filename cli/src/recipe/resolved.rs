@@ -396,14 +396,16 @@ fn local_data(
     if !slots.contains(&InputSlot::HeldOut) {
         wanted.data.held_out = HeldOut::None;
     }
-    if disk.earlier.is_none() {
+    if disk.keeps_guess {
         return disk.data.files(&wanted, options, disk.resumes);
     }
-    // The earlier job's guess of encodings is only for its own files.
-    let found = disk.data.files(&wanted, &options.without_guess(), disk.resumes);
-    let data = found.map_err(|failure| {
-        failure.hint("data that --set changes is read on this machine, from the current folder")
-    })?;
+    // A recipe of the first edition guesses encodings, but only for the files that old work has.
+    let mut found = disk.data.files(&wanted, &options.without_guess(), disk.resumes);
+    if disk.earlier.is_some() {
+        let hint = "data that --set changes is read on this machine, from the current folder";
+        found = found.map_err(|failure| failure.hint(hint));
+    }
+    let data = found?;
     if options.guesses_encoding {
         data.iter().chain(&data.tasks).try_for_each(|path| options.refuse_guess(path))?;
     }
@@ -470,6 +472,26 @@ mod tests {
         resolve("dataset_name: new.csv\ndataset_encoding: windows-1250", polish).unwrap();
         resolve("dataset_name: new.csv", "text\ndługi\n".as_bytes()).unwrap();
         resolve("dataset_name: new.csv", b"\xFF\xFEt\0e\0x\0t\0\n\0\xE9\0\n\0").unwrap();
+    }
+
+    #[test]
+    fn a_recipe_of_the_first_edition_gets_the_guess_only_if_it_resumes_old_work() {
+        let resolve = |own: &str, begun: Option<&str>| {
+            let text = format!("model_name_or_path: ../base\ndataset_name: rows.csv\n{own}");
+            let (folder, mut disk) = laid_out(&text);
+            std::fs::write(folder.path().join("recipes/rows.csv"), b"text\ncaf\xE9\n").unwrap();
+            if let Some(begun) = begun {
+                disk.keep_defaults_of(&RecipeKeys::read(begun).unwrap());
+            }
+            ResolvedRecipe::new(&disk, disk.recipe().unwrap()).map(drop)
+        };
+        let old = "defaults_edition: 1";
+        for begun in [None, Some("r: 8")] {
+            let Err(Failure::Error(report)) = resolve(old, begun) else { panic!("{begun:?}") };
+            assert!(report.message.contains("`dataset_encoding`"), "{}", report.message);
+        }
+        resolve("", Some(old)).unwrap();
+        resolve(old, Some(old)).unwrap();
     }
 
     #[test]

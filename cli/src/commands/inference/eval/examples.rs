@@ -38,7 +38,8 @@ impl TrainingSets {
             names,
             config,
             split,
-            options: FileOptions::of(recipe.keys()),
+            // An evaluation is new work, also with the recipe of an old job.
+            options: FileOptions::of(recipe.keys()).without_guess(),
         }
     }
 
