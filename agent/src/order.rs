@@ -1,6 +1,8 @@
 //! Protocol between an agent and its trainer, in addition to `TrainerEvent`: the order file, the
 //! stop request, reports of bans and requests for rewards and tools.
 
+mod stored;
+
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -9,6 +11,7 @@ use fleetune_estimate::streaming::Streaming;
 use fleetune_rewards::tools::messages::{EpisodeId, ToolDescription, ToolReply, ToolRequest};
 use fleetune_shared::job_evaluation::JobEvaluation;
 use fleetune_shared::recipe::Quantization;
+use fleetune_shared::recipe::defaults::Edition;
 use fleetune_shared::{
     ByteSize, DecodeLimits, Device, EvalOrder, InputRole, JobFolder, MergeOnto, MergeOrder, Scores,
     TrainOrder, TrainerEvent, Work,
@@ -56,8 +59,8 @@ pub(crate) enum OrderedWork {
     Eval {
         #[serde(flatten)]
         order: EvalOrder,
-        /// File with its `EvalOptions`, if the job has any.
-        options: Option<PathBuf>,
+        #[serde(flatten)]
+        options: OptionsOrder,
         /// Folder in which evaluations share the results of their base.
         cache: Option<PathBuf>,
         /// Blocks that stream from host memory.
@@ -94,7 +97,11 @@ impl OrderedWork {
                 if recipe.kind().is_scripted() { Self::Loop(order) } else { Self::Train(order) }
             }
             Work::Eval(eval) => Self::Eval {
-                options: options_file(job),
+                options: OptionsOrder {
+                    options: options_file(job),
+                    no_base: eval.no_base,
+                    defaults_edition: eval.defaults_edition,
+                },
                 cache: None,
                 streamed_blocks: Streaming::of_job(spec)
                     .zip(memory_bytes_limit.filter(|_| device == Device::Cuda))
@@ -135,12 +142,25 @@ pub(crate) fn options_file(job: &JobFolder) -> Option<PathBuf> {
     JobEvaluation::of_spec(job.spec())?.setting_files().next().map(|it| job.path_of(it))
 }
 
-/// Reads the options of an evaluation job from its [`options_file`]. The job stores no edition of the
-/// defaults, so it keeps the guess of encodings. Submission refuses a new file that needs the guess.
-pub(crate) fn eval_options(file: Option<&Path>) -> fleetune_compute::Result<EvalOptions> {
-    let mut options = file.map(EvalOptions::read).transpose()?.unwrap_or_default();
-    options.guesses_encoding = true;
-    Ok(options)
+/// What the trainer of an evaluation needs to make its `EvalOptions`.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct OptionsOrder {
+    /// The job's [`options_file`].
+    options: Option<PathBuf>,
+    #[serde(default)]
+    no_base: bool,
+    #[serde(default = "Edition::unstated")]
+    defaults_edition: Edition,
+}
+
+impl OptionsOrder {
+    /// Reads the options of the evaluation with this `order`.
+    pub(crate) fn read(&self, order: &EvalOrder) -> fleetune_compute::Result<EvalOptions> {
+        let (no_base, edition) = stored::settings((self.no_base, self.defaults_edition), order)?;
+        let mut options = EvalOptions::read(self.options.as_deref(), edition)?;
+        options.no_base = no_base;
+        Ok(options)
+    }
 }
 
 fn rows_file(job: &JobFolder) -> Option<PathBuf> {
@@ -251,12 +271,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_evaluation_job_keeps_the_guess_of_encodings() {
-        let folder = tempfile::tempdir().unwrap();
-        let options = folder.path().join("options.json");
-        std::fs::write(&options, "{}").unwrap();
-        for file in [None, Some(options.as_path())] {
-            assert!(file_options(&eval_options(file).unwrap()).guesses_encoding);
-        }
+    fn an_order_has_the_fields_of_its_evaluation_or_else_the_marker_of_a_release() {
+        let adapter = tempfile::tempdir().unwrap();
+        let read = |fields: &str| {
+            let text = format!(
+                r#"{{"kind": "eval", "model": "m", "adapter": {}, "data": "d", "max_new_tokens": 1,
+                    "out": "o", "options": null, "cache": null{fields}}}"#,
+                serde_json::json!(adapter.path())
+            );
+            let OrderedWork::Eval { order, options, .. } = serde_json::from_str(&text).unwrap()
+            else {
+                panic!("{text}")
+            };
+            let options = options.read(&order).unwrap();
+            (options.no_base, file_options(&options).guesses_encoding)
+        };
+        assert_eq!(read(""), (false, true));
+        assert_eq!(read(r#", "no_base": true, "defaults_edition": 2"#), (true, false));
+        std::fs::write(adapter.path().join("eval_no_base.json"), "true").unwrap();
+        assert_eq!(read(""), (true, true));
+        assert_eq!(read(r#", "no_base": false, "defaults_edition": 1"#), (false, true));
     }
 }

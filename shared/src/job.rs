@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use fleetune_spec::recipe::RecipeKeys;
+use fleetune_spec::recipe::defaults::{Edition, EvalDefaults};
 use fleetune_spec::recipe::settings::scorer::{HasScorers, Scorer, ScorerRole};
 use fleetune_spec::recipe::settings::tools::{HasTools, ToolSettings};
 use serde::{Deserialize, Serialize};
@@ -38,6 +39,29 @@ pub struct EvalSpec {
     /// Storage of the base during the training that led to the result.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub quantization: Option<Quantization>,
+    /// Whether the job measures its adapter without also measuring the base.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub no_base: bool,
+    /// Whether blocks may stream from host memory. The coordinator clears it unless the job gains GPUs by it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub may_stream: bool,
+    /// Vision tower, if the rows have images.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tower: Option<EvalTower>,
+    /// Edition of its [`EvalDefaults`], and of the defaults of the recipe among its options.
+    #[serde(default = "Edition::unstated")]
+    pub defaults_edition: Edition,
+}
+
+/// Memory that a vision tower adds to an evaluation. Only a client can read the files that describe a tower.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EvalTower {
+    /// Bytes on the CPU.
+    pub cpu_bytes: u64,
+    /// Bytes on a GPU.
+    pub gpu_bytes: u64,
+    /// Storage of the text model for which `gpu_bytes` holds.
+    pub quantization: Option<Quantization>,
 }
 
 /// Returns the name of a job that does `work` with some `weights`, such as "merge of tone".
@@ -66,13 +90,25 @@ impl EvalSpec {
     /// base: the weights then stay as their file stores them, and activations are f32.
     #[must_use]
     pub fn storage(&self, model: &ModelSpec, device: Device) -> Option<Quantization> {
+        let defaults = EvalDefaults::of(self.defaults_edition);
         match (device, model.stored) {
             (Device::Cpu, _) => self.quantization.filter(|how| how.quantizes()),
-            (Device::Cuda, None) => self.quantization.or(Some(Quantization::Bfloat16)),
-            (Device::Cuda, Some(_)) => {
-                self.quantization.or(Some(Quantization::AsStored { bfloat16: true }))
-            }
+            (Device::Cuda, None) => self.quantization.or(Some(defaults.dense_storage)),
+            (Device::Cuda, Some(_)) => self.quantization.or(Some(defaults.quantized_storage)),
         }
+    }
+
+    /// Returns whether this work gives all that the `wanted` work gives on equal inputs. An evaluation that
+    /// measures the base counts for one that skips the base, but not the other way round.
+    #[must_use]
+    pub fn counts_for(&self, wanted: &Self) -> bool {
+        // These only size the job.
+        let Self { task_tokens, may_stream, tower, .. } = *wanted;
+        let (no_base, defaults_edition) = (wanted.no_base, wanted.defaults_edition);
+        Self { task_tokens, may_stream, tower, no_base, defaults_edition, ..*self } == *wanted
+            && (no_base || !self.no_base)
+            && EvalDefaults::of(self.defaults_edition)
+                .score_like(EvalDefaults::of(defaults_edition))
     }
 }
 
@@ -184,6 +220,15 @@ impl JobSpec {
         match &self.work {
             Work::Serve(server) => Some(server),
             Work::Train { .. } | Work::Merge(_) | Work::Eval(_) => None,
+        }
+    }
+
+    /// Returns the settings of an evaluation; `None` for other work.
+    #[must_use]
+    pub fn evaluation(&self) -> Option<&EvalSpec> {
+        match &self.work {
+            Work::Eval(eval) => Some(eval),
+            Work::Train { .. } | Work::Merge(_) | Work::Serve(_) => None,
         }
     }
 

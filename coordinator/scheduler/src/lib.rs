@@ -34,6 +34,8 @@ mod liveness;
 pub mod oom_retry;
 pub mod pipeline;
 pub mod placement;
+#[cfg(test)]
+mod recorded_defaults;
 pub mod registry;
 pub mod repos;
 pub mod retention;

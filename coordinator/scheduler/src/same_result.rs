@@ -5,7 +5,7 @@ use fleetune_shared::inputs::JobInputs;
 use fleetune_shared::recipe::RecipeKeys;
 use fleetune_shared::recipe::keys::{Fact, Key, Topic};
 use fleetune_shared::score_rules::may_be_outdated;
-use fleetune_shared::{EvalSpec, FailureKind, Input, InputSlot, JobSpec, Work};
+use fleetune_shared::{FailureKind, Input, InputSlot, JobSpec, Work};
 use serde_json::Value;
 
 use crate::state::{Job, Phase};
@@ -89,8 +89,7 @@ pub(crate) fn does_work_of(job: &Job, spec: &JobSpec) -> bool {
         {
             false
         }
-        // The length of the tasks only sizes the job.
-        (Work::Eval(a), Work::Eval(b)) => EvalSpec { task_tokens: b.task_tokens, ..*a } == *b,
+        (Work::Eval(a), Work::Eval(b)) => a.counts_for(b),
         (a, b) => a == b,
     }
 }

@@ -2,29 +2,55 @@
 
 use std::collections::{BTreeMap, HashMap};
 
+use fleetune_shared::recipe::defaults::Edition;
 use fleetune_shared::{Device, EvalSpec, JobId, JobSpec, MergeSpec, ModelSpec, Recipe, Work};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
 use super::{ConvertError, Field, enumeration, list, printable, required, text};
 use crate::v1;
 
 impl From<EvalSpec> for v1::EvalSpec {
     fn from(eval: EvalSpec) -> Self {
-        let EvalSpec { max_new_tokens, task_tokens, result_of, quantization } = eval;
-        let json = quantization.map(|how| serde_json::json!(how).to_string());
-        let (result_of, quantization_json) = (result_of.map(|id| id.0), json.unwrap_or_default());
-        Self { max_new_tokens, task_tokens, result_of, quantization_json }
+        Self {
+            max_new_tokens: eval.max_new_tokens,
+            task_tokens: eval.task_tokens,
+            result_of: eval.result_of.map(|id| id.0),
+            quantization_json: optional_to_json(eval.quantization),
+            no_base: eval.no_base,
+            may_stream: eval.may_stream,
+            tower_json: optional_to_json(eval.tower),
+            defaults_edition: eval.defaults_edition.0,
+        }
     }
 }
 
 impl TryFrom<v1::EvalSpec> for EvalSpec {
     type Error = ConvertError;
     fn try_from(eval: v1::EvalSpec) -> Result<Self, ConvertError> {
-        let v1::EvalSpec { max_new_tokens, task_tokens, result_of, quantization_json: json } = eval;
-        let quantization = (!json.is_empty()).then(|| serde_json::from_str(&json)).transpose();
-        let quantization = quantization.map_err(|error| ConvertError::new(error.to_string()));
-        let quantization = quantization.field("quantization_json")?;
-        Ok(Self { max_new_tokens, task_tokens, result_of: result_of.map(JobId), quantization })
+        let edition = Edition(eval.defaults_edition).checked();
+        let edition = edition.map_err(|error| ConvertError::new(format!("is refused: {error}")));
+        Ok(Self {
+            max_new_tokens: eval.max_new_tokens,
+            task_tokens: eval.task_tokens,
+            result_of: eval.result_of.map(JobId),
+            quantization: optional_from_json(&eval.quantization_json).field("quantization_json")?,
+            no_base: eval.no_base,
+            may_stream: eval.may_stream,
+            tower: optional_from_json(&eval.tower_json).field("tower_json")?,
+            defaults_edition: edition?,
+        })
     }
+}
+
+/// Returns the JSON of a value, or an empty text for `None`.
+fn optional_to_json(value: Option<impl Serialize>) -> String {
+    value.map(|it| serde_json::json!(it).to_string()).unwrap_or_default()
+}
+
+fn optional_from_json<T: DeserializeOwned>(json: &str) -> Result<Option<T>, ConvertError> {
+    let value = (!json.is_empty()).then(|| serde_json::from_str(json)).transpose();
+    value.map_err(|error| ConvertError::new(error.to_string()))
 }
 
 impl From<JobSpec> for v1::JobSpec {
@@ -149,5 +175,34 @@ pub fn check_model(model: &ModelSpec) -> Result<(), ConvertError> {
             Err(ConvertError::new(format!("has {key} {size}, expected 1 to {most}")))
         }
         None => model.check().map_err(|why| ConvertError::new(format!("is contradictory: {why}"))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use fleetune_shared::job::EvalTower;
+    use fleetune_shared::recipe::Quantization;
+
+    use super::*;
+
+    #[test]
+    fn an_evaluation_keeps_all_its_fields_and_needs_a_known_edition() {
+        let eval = EvalSpec {
+            max_new_tokens: 1,
+            task_tokens: Some(2),
+            result_of: Some(JobId(3)),
+            quantization: Some(Quantization::Float32),
+            no_base: true,
+            may_stream: true,
+            tower: Some(EvalTower { cpu_bytes: 4, gpu_bytes: 5, quantization: None }),
+            defaults_edition: Edition::FIRST,
+        };
+        let travelled = |eval: EvalSpec| EvalSpec::try_from(v1::EvalSpec::from(eval)).ok();
+        for eval in [eval, EvalSpec::default()] {
+            assert_eq!(travelled(eval), Some(eval));
+        }
+        for defaults_edition in [Edition::unstated(), Edition(Edition::NEWEST.0 + 1)] {
+            assert_eq!(travelled(EvalSpec { defaults_edition, ..eval }), None);
+        }
     }
 }

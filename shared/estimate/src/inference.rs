@@ -101,7 +101,7 @@ impl<'a> EvalSizing<'a> {
 
     pub(crate) fn of_job(model: &'a ModelSpec, eval: &EvalSpec, device: Device) -> Self {
         let tokens = eval.task_tokens.unwrap_or(TASK_TOKENS).saturating_add(eval.max_new_tokens);
-        Self::new(model, eval.quantization, device, usize::MAX, tokens as usize)
+        Self::new(model, eval.storage(model, device), device, usize::MAX, tokens as usize)
     }
 
     /// Returns the decoder's limits within `memory`; without it, those of the job's estimate.
@@ -134,7 +134,7 @@ pub fn with_least_decoder(spec: &JobSpec) -> Option<JobSpec> {
     let mut spec = spec.clone();
     for (device, estimate) in &mut spec.estimates {
         let sizing = EvalSizing::of_job(&spec.model, eval, *device);
-        // Neither depends on the decoder. They tell of the job's tower and of its streamed blocks.
+        // Neither depends on the decoder. The workspace has the tower, and the weights lack streamed blocks.
         let Estimate { workspace, weights, .. } = *estimate;
         *estimate = Estimate { workspace, weights, ..sizing.with(&sizing.sizes.least) };
     }

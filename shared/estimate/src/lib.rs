@@ -116,7 +116,7 @@ pub fn estimate_work(work: &Work, model: &ModelSpec) -> BTreeMap<Device, Estimat
     let of = |device| match work {
         Work::Train { recipe } => estimate_training(model, recipe, device),
         Work::Merge(_) => estimate_merge(model, device),
-        Work::Eval(eval) => EvalSizing::of_job(model, eval, device).estimate(),
+        Work::Eval(eval) => eval_job::estimate(model, eval, device),
         Work::Serve(server) => {
             let storage = server.storage(model, device);
             estimate_serving(model, storage, &server.limits, server.adapter_bytes.0, device)

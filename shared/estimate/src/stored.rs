@@ -4,6 +4,8 @@
 //! This copy shares no formula or constant with `crate::training`, which explains them. Never
 //! change its results: `coordinator/scheduler/tests/scheduler/upgrade.rs` compares them with those of the releases.
 
+pub mod evaluation;
+
 use fleetune_shared::model_spec::ModuleRole;
 use fleetune_shared::peft::{AdapterLayout, ModuleKind};
 use fleetune_shared::recipe::{CheckpointingLevel, Method, Objective, OptimName, Quantization};

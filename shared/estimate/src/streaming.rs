@@ -9,11 +9,11 @@
 
 use std::sync::Arc;
 
-use fleetune_shared::input_names::EvalFile;
-use fleetune_shared::inputs::{InputKind, JobInputs};
 use fleetune_shared::model_spec::packed::blocks::gguf_bytes;
 use fleetune_shared::recipe::{CheckpointingLevel, Quantization};
-use fleetune_shared::{ByteSize, Device, EvalSpec, Gpu, JobSpec, ModelSpec, Recipe, Work};
+use fleetune_shared::{
+    ByteSize, Device, Estimate, EvalSpec, Gpu, JobSpec, ModelSpec, Recipe, Work,
+};
 
 use crate::base_size::{Base, Streamed};
 use crate::int8::Int8Use;
@@ -54,25 +54,6 @@ pub struct StreamingLevel {
     bus_bytes_per_second: Option<u64>,
 }
 
-/// Returns an evaluation job that may stream blocks; `None` for other work, and for a base that cannot stream.
-/// No released message has a field for that, so its estimate counts only the weights that stay on the GPU.
-#[must_use]
-pub fn with_streamed_estimate(spec: &JobSpec) -> Option<JobSpec> {
-    let (levels, is_stated) = Streaming::of_evaluation(spec)?;
-    let mut spec = spec.clone();
-    if !is_stated {
-        let weights = &mut spec.estimates.get_mut(&Device::Cuda)?.weights;
-        weights.0 = weights.0.saturating_sub(levels.least().saved.0);
-    }
-    Some(spec)
-}
-
-/// Returns whether a job has the estimate of [`with_streamed_estimate`].
-#[must_use]
-pub fn has_streamed_estimate(spec: &JobSpec) -> bool {
-    Streaming::of_evaluation(spec).is_some_and(|(_, is_stated)| is_stated)
-}
-
 impl Int8Use {
     /// Decides for an attempt of a job on `gpu`, which streams as many blocks as its `budget` requires.
     #[must_use]
@@ -93,24 +74,20 @@ impl Streaming {
         if let Work::Train { recipe } = &spec.work {
             return Self::of_run(&spec.model, recipe, Device::Cuda);
         }
-        // Version 0.7.0 has a marker file in place of the estimate.
-        let has_marker = JobInputs(&spec.inputs).has(InputKind::Eval(EvalFile::LayerOffloading));
-        let (levels, is_stated) = Self::of_evaluation(spec)?;
-        (is_stated || has_marker).then_some(levels)
+        Self::of_evaluation(&spec.model, spec.evaluation()?, *spec.estimates.get(&Device::Cuda)?)
     }
 
-    /// Returns the levels of an evaluation job, and whether its estimate is that of the last one.
-    fn of_evaluation(spec: &JobSpec) -> Option<(Self, bool)> {
-        let Work::Eval(eval) = &spec.work else { return None };
-        let (how, stated) =
-            (eval.storage(&spec.model, Device::Cuda)?, spec.estimates.get(&Device::Cuda)?);
-        let all = EvalSizing::of_job(&spec.model, eval, Device::Cuda).estimate().weights;
-        let most_saved = Streamed::of(&Base::of(&spec.model).streamable(how)).saved;
-        // Another version may estimate the weights a little differently.
-        let is_stated =
-            all.0.saturating_sub(stated.weights.0).abs_diff(most_saved) < most_saved / 16;
-        let need = stated.total().0.saturating_add(if is_stated { most_saved } else { 0 });
-        Some((Self::of_decoding(&spec.model, how, ByteSize(need))?, is_stated))
+    /// Returns the levels of an evaluation that needs this `estimate` on a GPU, apart from its weights.
+    /// Returns `None` unless it may stream and saves memory by that.
+    pub(crate) fn of_evaluation(
+        model: &ModelSpec,
+        eval: &EvalSpec,
+        estimate: Estimate,
+    ) -> Option<Self> {
+        let how = eval.storage(model, Device::Cuda).filter(|_| eval.may_stream)?;
+        let weights = EvalSizing::of_job(model, eval, Device::Cuda).estimate().weights;
+        let levels = Self::of_decoding(model, how, Estimate { weights, ..estimate }.total());
+        levels.filter(|it| it.least().blocks > 0)
     }
 
     /// Returns those of a prepared recipe; `None` unless it [may stream](Recipe::may_stream).

@@ -16,12 +16,8 @@ pub enum EvalFile {
     Options,
     /// Data file with the chat template of those options.
     Template,
-    /// Data file with a list of scorers. The list of a stored job may be empty.
+    /// Data file with a list of scorers.
     Scorers,
-    /// File of the adapter that makes the job skip the base.
-    NoBase,
-    /// Data file by which version 0.7.0 lets the job stream blocks. New jobs say so in their estimates.
-    LayerOffloading,
 }
 
 impl EvalFile {
@@ -32,15 +28,13 @@ impl EvalFile {
             Self::Options => "eval_options.json",
             Self::Template => "eval_template.jinja",
             Self::Scorers => "eval_scorers.json",
-            Self::NoBase => "eval_no_base.json",
-            Self::LayerOffloading => "eval_layer_offloading.json",
         }
     }
 
     /// Returns the data file of this name.
     #[must_use]
     pub fn of_data(name: &str) -> Option<Self> {
-        [Self::Options, Self::Template, Self::Scorers, Self::LayerOffloading]
+        [Self::Options, Self::Template, Self::Scorers]
             .into_iter()
             .find(|it| it.name() == name)
             .or_else(|| (name == stored::EVAL_OPTIONS_FILE).then_some(Self::Options))

@@ -2,11 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use fleetune_spec::input_names::EvalFile;
-
 use super::job_inputs::JobInputs;
 use super::kind::InputKind;
-use super::stored::is_empty_list;
 use crate::{BlobHash, Input, InputRole, InputSlot};
 
 /// Everything about an input that can change a result.
@@ -22,7 +19,7 @@ struct Content<'a> {
 
 impl<'a> JobInputs<'a> {
     /// Returns an input that only one of two jobs reads, or that they read in different places. It is one
-    /// of `later` if possible. Whether an evaluation measures the base makes no difference.
+    /// of `later` if possible.
     #[must_use]
     pub fn difference(self, later: Self) -> Option<&'a Input> {
         let (before, now) = (self.contents(), later.contents());
@@ -31,15 +28,12 @@ impl<'a> JobInputs<'a> {
         Some(input)
     }
 
-    /// Returns whether the same work on these inputs gives all that it gives on the `wanted` ones. An
-    /// evaluation that measures the base counts for one that skips the base, but not the other way round.
+    /// Returns whether the same work on these inputs gives what it gives on the `wanted` ones.
     #[must_use]
     pub fn counts_for(self, wanted: Self) -> bool {
         // Most jobs have other rows, which shows without a look at their names.
         let is_read = |rows: &Input| self.0.iter().any(|it| it.file.blob == rows.file.blob);
-        wanted.of_kind(InputKind::Rows).all(is_read)
-            && (wanted.no_base_marker().is_some() || self.no_base_marker().is_none())
-            && self.difference(wanted).is_none()
+        wanted.of_kind(InputKind::Rows).all(is_read) && self.difference(wanted).is_none()
     }
 
     fn contents(self) -> BTreeMap<Content<'a>, &'a Input> {
@@ -48,9 +42,7 @@ impl<'a> JobInputs<'a> {
             let whole = input.file.name.as_str();
             let extension = whole.rsplit('.').next().unwrap_or(whole);
             let (place, name) = match InputKind::of(input) {
-                InputKind::Record
-                | InputKind::Eval(EvalFile::NoBase | EvalFile::LayerOffloading) => continue,
-                InputKind::Eval(EvalFile::Scorers) if is_empty_list(input) => continue,
+                InputKind::Record => continue,
                 InputKind::Eval(file) => (None, file.name()),
                 InputKind::Rows | InputKind::ImagePack => {
                     let count: &mut usize = rows_by_slot.entry(input.slot()).or_default();
@@ -73,8 +65,10 @@ impl<'a> JobInputs<'a> {
 
 #[cfg(test)]
 mod tests {
+    use fleetune_spec::input_names::EvalFile;
+
     use super::*;
-    use crate::InputRole::{Adapter, Data, Model};
+    use crate::InputRole::{Data, Model};
     use crate::{ArtifactFile, ByteSize};
 
     fn inputs(files: &[(InputRole, &str, u8)]) -> Vec<Input> {
@@ -113,14 +107,5 @@ mod tests {
             stored[0].file.bytes = ByteSize(bytes);
             assert_eq!(JobInputs(&stored).counts_for(JobInputs(&wanted)), counts);
         }
-    }
-
-    #[test]
-    fn an_evaluation_with_the_base_counts_for_one_without() {
-        let rows = (Data, "test.csv", 1);
-        let with_base = inputs(&[rows, (Data, EvalFile::LayerOffloading.name(), 2)]);
-        let without = inputs(&[rows, (Adapter, EvalFile::NoBase.name(), 2)]);
-        assert!(JobInputs(&with_base).counts_for(JobInputs(&without)));
-        assert!(!JobInputs(&without).counts_for(JobInputs(&with_base)));
     }
 }

@@ -3,10 +3,10 @@
 use fleetune_spec::input_names::{EvalFile, is_image_pack};
 use fleetune_spec::python_part::PythonPart;
 
-use super::commit;
 use super::encoder::is_encoder_file;
 use super::record::Record;
 use super::slot::python_part;
+use super::{commit, stored};
 use crate::{Input, InputRole, InputSlot};
 
 /// Kind of an input. Its [slot](Input::slot) says which key of the recipe it serves.
@@ -56,9 +56,9 @@ impl InputKind {
     fn of_data(input: &Input) -> Option<Self> {
         let name = input.file.name.as_str();
         Some(match input.role {
+            _ if stored::is_marker(input) => Self::Record,
             InputRole::Data if is_image_pack(name) => Self::ImagePack,
             InputRole::Data => EvalFile::of_data(name).map_or(Self::Rows, Self::Eval),
-            InputRole::Adapter if name == EvalFile::NoBase.name() => Self::Eval(EvalFile::NoBase),
             _ => return None,
         })
     }
@@ -94,7 +94,8 @@ mod tests {
             (Model, "chat_template.jinja", InputKind::ModelFile),
             (Model, "a.imagepack", InputKind::ModelFile),
             (Adapter, "recipe_template.jinja", InputKind::Template),
-            (Adapter, "eval_no_base.json", InputKind::Eval(EvalFile::NoBase)),
+            (Adapter, "eval_no_base.json", InputKind::Record),
+            (Data, "eval_layer_offloading.json", InputKind::Record),
             (Data, "eval_no_base.json", InputKind::Rows),
             (Data, "0/0/eval_options.json", InputKind::Rows),
             (Data, "eval/0/a.0.imagepack", InputKind::ImagePack),

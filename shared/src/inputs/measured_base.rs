@@ -1,28 +1,12 @@
 //! The base that the evaluation of an adapter measures beside it. Of the tests of a sweep, one for each base does.
 
-use fleetune_spec::input_names::EvalFile;
 use fleetune_spec::vision::ImageProcessor;
 
 use super::job_inputs::JobInputs;
-use super::kind::InputKind;
 use crate::recipe::Quantization;
-use crate::{Input, InputRole, model_files};
+use crate::{InputRole, model_files};
 
-const NO_BASE: InputKind = InputKind::Eval(EvalFile::NoBase);
-
-impl<'a> JobInputs<'a> {
-    /// Returns the file that tells an evaluation to skip its base, if it has one.
-    #[must_use]
-    pub fn no_base_marker(self) -> Option<&'a Input> {
-        self.of_kind(NO_BASE).next()
-    }
-
-    /// Returns the inputs of the same evaluation, if it also measures its base.
-    #[must_use]
-    pub fn measuring_base(self) -> Vec<Input> {
-        self.0.iter().filter(|input| !NO_BASE.includes(input)).cloned().collect()
-    }
-
+impl JobInputs<'_> {
     /// Returns a hash of all but the adapter's own weights and records.
     fn digest_of_base(self) -> Option<String> {
         self.digest_of(|input| {

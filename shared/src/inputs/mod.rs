@@ -15,7 +15,7 @@ mod kind;
 mod measured_base;
 mod record;
 mod slot;
-mod stored;
+pub mod stored;
 mod template;
 #[cfg(test)]
 mod tests;

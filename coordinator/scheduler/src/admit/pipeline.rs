@@ -1,7 +1,7 @@
 //! Admission of a pipeline.
 
-use fleetune_estimate::streaming::has_streamed_estimate;
-use fleetune_estimate::tower::EvalTower;
+use fleetune_estimate::estimate_work;
+use fleetune_shared::inputs::JobInputs;
 use fleetune_shared::pipeline::{RegisterSpec, recipe_of_stage};
 use fleetune_shared::recipe::Quantization;
 use fleetune_shared::trial_tests::TrialTests;
@@ -148,20 +148,25 @@ pub fn duplicate_warning(state: &State, spec: &PipelineSpec) -> Option<String> {
     ))
 }
 
-/// Returns whether two stages are equal, apart from what the version of their submission adds: estimates,
-/// and an edition of the defaults that changes no value in effect.
+/// Returns whether two stages are equal, apart from what the version of their submission adds: sizes,
+/// records among the inputs, and an edition of the defaults that changes no value in effect.
 fn is_same_stage(a: &StageSpec, b: &StageSpec) -> bool {
     if (&a.name, &a.needs) != (&b.name, &b.needs) {
         return false;
     }
     match (&a.work, &b.work) {
         (StageWork::Job { spec: a }, StageWork::Job { spec: b }) => {
-            let is_same_work = match a.recipe().zip(b.recipe()) {
-                Some((a, b)) => a.keys().differing_keys(b.keys()).is_empty(),
-                None => a.work == b.work,
+            let is_same_work = match (&a.work, &b.work) {
+                (Work::Train { recipe: a }, Work::Train { recipe: b }) => {
+                    a.keys().differing_keys(b.keys()).is_empty()
+                }
+                (Work::Eval(a), Work::Eval(b)) => a.counts_for(b) && b.counts_for(a),
+                (a, b) => a == b,
             };
-            let JobSpec { work, estimates, .. } = JobSpec::clone(b);
-            is_same_work && JobSpec { work, estimates, ..JobSpec::clone(a) } == **b
+            let JobSpec { work, inputs, estimates, .. } = JobSpec::clone(b);
+            is_same_work
+                && JobInputs(&a.inputs).files().eq(JobInputs(&b.inputs).files())
+                && JobSpec { work, inputs, estimates, ..JobSpec::clone(a) } == **b
         }
         (StageWork::Sweep { spec: a }, StageWork::Sweep { spec: b }) => {
             has_same_keys(a, b)
@@ -211,12 +216,12 @@ impl Trained {
             return JobSpec { estimates, ..job.clone() };
         }
         let Work::Eval(eval) = job.work else { return job.clone() };
-        let tower = EvalTower::of_job(job);
         let sized = |how: &Quantization| {
             let (eval, model) = evaluated_as(eval, job.model.clone(), Some(*how), self.is_merged);
-            let estimates = EvalTower::estimates(tower.as_slice(), &eval, &model);
-            let spec = JobSpec { work: Work::Eval(eval), model, estimates, ..job.clone() };
-            state.shrunk_if_needed(state.streamed_if_useful(spec, has_streamed_estimate(job)))
+            let work = Work::Eval(eval);
+            let estimates = estimate_work(&work, &model);
+            let spec = JobSpec { work, model, estimates, ..job.clone() };
+            state.shrunk_if_needed(state.streamed_if_useful(spec))
         };
         let jobs = self.storages.iter().map(sized);
         jobs.min_by_key(|job| state.refuses_as_unfit(job)).unwrap_or_else(|| job.clone())

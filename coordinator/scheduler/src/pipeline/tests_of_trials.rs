@@ -86,8 +86,11 @@ pub(super) fn tests_of(
         let (mut spec, stage) = match job.and_then(|job| Some((job, test_of(template, job)?))) {
             Some((job, mut spec)) => {
                 let storage = job.spec.training().map(|it| it.quantization());
-                if !tests.no_base && measured_bases.insert(JobInputs(&spec.inputs), storage) {
-                    spec.inputs = JobInputs(&spec.inputs).measuring_base();
+                if !tests.no_base
+                    && measured_bases.insert(JobInputs(&spec.inputs), storage)
+                    && let Work::Eval(eval) = &mut spec.work
+                {
+                    eval.no_base = false;
                 }
                 (spec, Stage::Waiting)
             }
@@ -114,15 +117,11 @@ fn test_of(template: &JobSpec, trial: &Job) -> Option<JobSpec> {
     else {
         return None;
     };
-    let is_adapter = artifact.kind == ArtifactKind::Adapter;
-    let marker = JobInputs(&template.inputs).no_base_marker().filter(|_| is_adapter);
-    let is_kept = |input: &&Input| match input.role {
-        InputRole::Data | InputRole::Reward => true,
-        InputRole::Model | InputRole::Adapter => marker == Some(*input),
-    };
+    let no_base = eval.no_base && artifact.kind == ArtifactKind::Adapter;
+    let is_kept = |input: &&Input| matches!(input.role, InputRole::Data | InputRole::Reward);
     let trained = trial.has_result().then(|| trial.spec.to_spec())?;
     let mut inputs = artifact.clone().as_inputs(&trained.inputs);
     inputs.extend(template.inputs.iter().filter(is_kept).cloned());
-    let work = Work::Eval(EvalSpec { result_of: Some(trial.id), ..*eval });
+    let work = Work::Eval(EvalSpec { result_of: Some(trial.id), no_base, ..*eval });
     Some(JobSpec { work, inputs, model: trained.model, ..template.clone() })
 }

@@ -91,7 +91,7 @@ use log::uptime::Uptime;
 use moves::Move;
 use queue::index::{Index, JobClass};
 use registry::Registry;
-use stored::{StoredRegisterStage, add_register_stages};
+use stored::{StoredRegisterStage, add_register_stages, convert_in_stages};
 use sweep_control::SweepRepairs;
 use trial_tests::TestStages;
 use workers::Share;
@@ -298,6 +298,7 @@ impl From<Snapshot> for State {
             registry,
         } = stored;
         add_register_stages(&mut pipelines, register_stages);
+        convert_in_stages(pipelines.values_mut().flat_map(|it| &mut it.spec.stages));
         let ledger = ledger.unwrap_or_else(|| Ledger::of(jobs.iter().map(|job| &**job)));
         let mut index = Index::default();
         for job in &mut jobs {

@@ -72,6 +72,9 @@ impl<'a> Searched<'a> {
         if let Some(key) = self.changed_keys(later, keys_of_result()).first() {
             return Err(Difference::Key(key.name()));
         }
+        if !has_search_defaults_of(self.spec, later.spec) {
+            return Err(Difference::Key("sweep"));
+        }
         // Most trials share their files.
         let mut compared = BTreeSet::new();
         for trial in &sweep.trials {
@@ -122,13 +125,22 @@ impl<'a> Searched<'a> {
     }
 }
 
-/// Returns whether two sweeps write the same keys, and their first trials have the same defaults.
+/// Returns whether two sweeps write the same keys, and their searches and first trials have the same defaults.
 pub(crate) fn has_same_keys(spec: &SweepSpec, other: &SweepSpec) -> bool {
     spec.recipe.keys_written_differently(&other.recipe).is_empty()
+        && has_search_defaults_of(spec, other)
         && Search::of_keys(&spec.recipe).is_ok_and(|search| {
             let first = search.next_values(&[], 1);
             first.iter().all(|values| changed_default(spec, other, values).is_none())
         })
+}
+
+/// Returns whether the search of `spec` is the same in the edition of `later`.
+fn has_search_defaults_of(spec: &SweepSpec, later: &SweepSpec) -> bool {
+    let (own, defaults_edition) = (&spec.recipe, later.recipe.defaults_edition);
+    own.defaults_edition == defaults_edition
+        || Search::of_keys(own).ok()
+            == Search::of_keys(&RecipeKeys { defaults_edition, ..own.clone() }).ok()
 }
 
 /// Returns a key whose default would give the trial with `values` another result in the edition of

@@ -195,6 +195,37 @@ impl Search {
         Ok(search)
     }
 
+    /// Returns the options in effect, for the record of the defaults.
+    #[cfg(test)]
+    pub(crate) fn options(&self) -> Value {
+        let Self {
+            parameters: _,
+            tied_keys: _,
+            grid: _,
+            seeds,
+            seed,
+            sampler,
+            is_stratified,
+            prunes_by_loss,
+            grown_max,
+            strategy,
+            trials_max,
+            concurrent_max,
+            budget,
+            metric,
+            goal,
+            rungs,
+            reduction,
+        } = self;
+        serde_json::json!({
+            "averaged_seeds": seeds.group_size(), "seed": seed, "sampler": sampler,
+            "stratified": is_stratified, "prune_by_loss": prunes_by_loss, "grown_trials": grown_max,
+            "strategy": strategy, "max_trials": trials_max, "max_concurrent": concurrent_max,
+            "budget": budget, "metric": metric, "goal": goal, "rungs": rungs,
+            "reduction_factor": reduction,
+        })
+    }
+
     /// Returns the number of trials of a sweep that was extended by `added`. A growing grid counts
     /// only the configurations that it has so far.
     pub(super) fn trials_wanted(&self, added: u64) -> u64 {

@@ -1,13 +1,18 @@
 //! Entries and snapshots as version 0.8.0 wrote them.
 
+use fleetune_estimate::streaming::Streaming;
 use fleetune_scheduler::pipeline::registration::registered_version;
 use fleetune_scheduler::pipeline::view;
 use fleetune_scheduler::state::kept_tags::KeptTags;
 use fleetune_scheduler::state::stored::read_entry;
-use fleetune_scheduler::state::{Command, Effect, Refusal, Reply, State};
+use fleetune_scheduler::state::{Command, Effect, Refusal, Reply, Report, StageStart, State};
+use fleetune_shared::inputs::{InputKind, JobInputs};
+use fleetune_shared::job::EvalTower;
+use fleetune_shared::recipe::defaults::Edition;
+use fleetune_shared::{ArtifactKind, BlobHash, Device, EvalSpec, JobSpec, Work};
 use serde_json::{Value, json};
 
-use crate::scenario::{Fleet, name, needs};
+use crate::scenario::{Fleet, artifact, name, needs, pipeline_commands, with_whole_jobs};
 
 /// Returns an entry of 0.8.0. One without an operation lacks that key.
 fn entry(command: &Value, operation: Option<&Value>) -> Vec<u8> {
@@ -174,5 +179,184 @@ fn a_registering_stage_in_a_snapshot_becomes_the_last_of_its_pipeline() {
         let written = json!(state);
         assert!(written.get("register_stages").is_none());
         assert_eq!(serde_json::from_str::<State>(&written.to_string()).unwrap(), state);
+    }
+}
+
+/// Role, name and size of an input.
+type InputFile = (&'static str, &'static str, u64);
+
+const NO_BASE: InputFile = ("adapter", "eval_no_base.json", 4);
+
+/// Returns an evaluation of an adapter that 0.8.0 has stored, with further input `files`.
+fn evaluation(files: &[InputFile]) -> Value {
+    let mut spec: Value = serde_json::from_str(include_str!("stored/evaluation.json")).unwrap();
+    for &(role, name, bytes) in files {
+        let blob = BlobHash([bytes as u8; 32]);
+        let input = json!({"role": role, "name": name, "blob": blob, "bytes": bytes});
+        spec["inputs"].as_array_mut().unwrap().push(input);
+    }
+    spec
+}
+
+fn submission(spec: &Value) -> Value {
+    json!({"command": "submit", "request": "s", "specs": [spec], "now_ms": 2_000})
+}
+
+fn stage_of(spec: &Value) -> Value {
+    json!({"name": "test", "needs": [], "work": {"kind": "job", "spec": spec}})
+}
+
+fn pipeline_of(spec: &Value) -> Value {
+    let spec = json!({"name": "p", "user": "ann", "stages": [stage_of(spec)]});
+    json!({"command": "start_pipeline", "request": "p", "spec": spec, "now_ms": 2_000})
+}
+
+fn converted(command: &Value) -> Command {
+    read_entry(&entry(command, None)).unwrap().changes.remove(0)
+}
+
+fn submitted(spec: &Value) -> JobSpec {
+    let Command::Submit { mut specs, .. } = converted(&submission(spec)) else { panic!("{spec}") };
+    specs.remove(0)
+}
+
+#[test]
+fn markers_and_altered_estimates_become_the_fields_of_an_evaluation() {
+    let work = |stored: &Value| {
+        let spec = submitted(stored);
+        let written = json!(spec);
+        assert_eq!(
+            [&written["inputs"], &written["estimates"]],
+            [&stored["inputs"], &stored["estimates"]]
+        );
+        assert_eq!(JobInputs(&spec.inputs).of_kind(InputKind::Rows).count(), 1);
+        *spec.evaluation().unwrap()
+    };
+    let plain = work(&evaluation(&[]));
+    assert_eq!(
+        (plain.no_base, plain.may_stream, plain.tower, plain.defaults_edition),
+        (false, false, None, Edition::FIRST)
+    );
+    assert_eq!(work(&evaluation(&[NO_BASE])), EvalSpec { no_base: true, ..plain });
+
+    let of_0_7 = evaluation(&[("data", "eval_layer_offloading.json", 4)]);
+    let mut streamed = evaluation(&[]);
+    // One of the two blocks has 36,864 bytes.
+    streamed["estimates"]["cuda"]["weights"] = json!(205_440 - 36_864);
+    let whole = submitted(&evaluation(&[])).vram_bytes_needed(Device::Cuda);
+    for stored in [of_0_7, streamed] {
+        assert_eq!(work(&stored), EvalSpec { may_stream: true, ..plain });
+        assert_eq!(Streaming::of_job(&submitted(&stored)).map(|it| it.resident().need), whole);
+    }
+
+    let mut seeing =
+        evaluation(&[("data", "eval_scorers.json", 2), ("data", "others.0.imagepack", 9)]);
+    seeing["estimates"]["cpu"]["workspace"] = json!(700);
+    seeing["estimates"]["cuda"]["workspace"] = json!(8_192 + 500);
+    let tower = EvalTower { cpu_bytes: 700, gpu_bytes: 500, quantization: plain.quantization };
+    assert_eq!(work(&seeing), EvalSpec { tower: Some(tower), ..plain });
+}
+
+#[test]
+fn an_evaluation_is_converted_in_each_entry_that_can_have_one() {
+    let spec = evaluation(&[NO_BASE]);
+    let begin = json!({
+        "command": "begin_stage", "pipeline": "p", "stage": 0,
+        "start": {"start": "job", "spec": spec}, "now_ms": 2_000,
+    });
+    let tests = json!({"pipeline_control": {"add_tests": {
+        "pipeline": "p", "template": 0, "after": 0,
+        "stages": [[stage_of(&spec), {"state": "waiting"}]], "is_last": true,
+    }}});
+    for (command, operation) in [
+        (submission(&spec), None),
+        (pipeline_of(&spec), None),
+        (begin, None),
+        (clock(), Some(&tests)),
+    ] {
+        let written = json!(read_entry(&entry(&command, operation)).unwrap()).to_string();
+        assert!(written.contains(r#""no_base":true,"defaults_edition":1"#), "{written}");
+    }
+}
+
+#[test]
+fn an_evaluation_in_a_snapshot_is_converted_once() {
+    let (mut fleet, spec) = (Fleet::with(&[("one", 10.0)]), evaluation(&[NO_BASE]));
+    for command in [submission(&spec), pipeline_of(&spec)] {
+        fleet.apply(converted(&command)).reply.unwrap();
+    }
+    let stage = "/pipelines/p/spec/stages/0/work/spec/work";
+    for (snapshot, job) in [
+        (json!(fleet.state), "/jobs/0/common/work"),
+        (with_whole_jobs(&fleet.state), "/jobs/1/spec/work"),
+    ] {
+        let read_with = |work: &Value| {
+            let mut stored = snapshot.clone();
+            for place in [job, stage] {
+                stored.pointer_mut(place).unwrap().clone_from(work);
+            }
+            let read = json!(serde_json::from_str::<State>(&stored.to_string()).unwrap());
+            ["/jobs/0/common/work", stage].map(|place| read.pointer(place).unwrap().clone())
+        };
+        let fields = json!(submitted(&spec).work);
+        assert_eq!(read_with(&spec["work"]), [fields.clone(), fields]);
+        // Once the job has an edition, its marker decides nothing.
+        let with_base = json!(submitted(&evaluation(&[])).work);
+        assert_eq!(read_with(&with_base), [with_base.clone(), with_base]);
+    }
+}
+
+/// Returns a fleet with a complete training, and an evaluation of its result with further `files`.
+fn with_training(files: &[InputFile]) -> (Fleet, Value) {
+    let (mut fleet, training, mut spec) =
+        (Fleet::with(&[("one", 10.0)]), needs(1.0), evaluation(files));
+    spec["work"]["quantization"] = json!(training.recipe().unwrap().quantization);
+    let id = fleet.submit(training);
+    fleet.settle();
+    fleet.start(id);
+    fleet.finish(id);
+    spec["work"]["result_of"] = json!(id);
+    (fleet, spec)
+}
+
+/// Starts a pipeline whose only stage has `spec`, and returns how that stage begins.
+fn start_of(fleet: &mut Fleet, spec: &Value) -> StageStart {
+    fleet.apply(converted(&pipeline_of(spec))).reply.unwrap();
+    match pipeline_commands(&fleet.state, fleet.now_ms).remove(0) {
+        Command::BeginStage { start, .. } => start,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn a_waiting_evaluation_begins_with_its_fields_and_its_edition() {
+    let (mut fleet, spec) = with_training(&[NO_BASE]);
+    let StageStart::Job { spec } = start_of(&mut fleet, &spec) else { panic!("no job begins") };
+    let eval = spec.evaluation().unwrap();
+    assert_eq!((eval.no_base, eval.defaults_edition), (true, Edition::FIRST));
+}
+
+#[test]
+fn a_new_stage_reuses_an_evaluation_unless_that_lacks_the_wanted_base() {
+    for (lacks_base, no_base, is_reused) in
+        [(false, false, true), (false, true, true), (true, true, true), (true, false, false)]
+    {
+        let mut files =
+            vec![("data", "eval_scorers.json", 2), ("data", "eval_options_0.8.json", 9)];
+        files.extend(lacks_base.then_some(NO_BASE));
+        let (mut fleet, stored) = with_training(&files);
+        let id = fleet.submit(submitted(&stored));
+        fleet.settle();
+        fleet.start(id);
+        let artifact = artifact(ArtifactKind::Report, 4);
+        let report = Report::Finished { artifact, summary: Box::default() };
+        fleet.report(id, 1, "one", report).reply.unwrap();
+
+        let eval = *submitted(&stored).evaluation().unwrap();
+        let mut new = evaluation(&[("data", "eval_options.json", 9)]);
+        new["work"] =
+            json!(Work::Eval(EvalSpec { no_base, defaults_edition: Edition::NEWEST, ..eval }));
+        let start = start_of(&mut fleet, &new);
+        assert_eq!(matches!(start, StageStart::Reuse { .. }), is_reused, "{lacks_base} {no_base}");
     }
 }

@@ -1,7 +1,6 @@
 //! Jobs with `layer_offloading` in a fleet.
 
 use fleetune_estimate::known_config;
-use fleetune_estimate::streaming::has_streamed_estimate;
 use fleetune_scheduler::placement::Policy;
 use fleetune_scheduler::state::host_links::{
     host_bytes_of_programs, logged_host_link, programs_note,
@@ -404,7 +403,7 @@ fn a_retry_that_streams_more_needs_the_host_memory_for_that() {
 }
 
 #[test]
-fn the_evaluation_of_a_result_streams_as_its_training_may_and_needs_no_file_for_that() {
+fn the_evaluation_of_a_result_streams_as_its_training_may() {
     for (gib, keys, streams) in [(SMALL, KEY, true), (48.0, KEY, false), (48.0, "", false)] {
         let mut fleet = fleet(&[("desk", gib)]);
         let training = job(&fleet, "qwen3-32b", keys);
@@ -415,7 +414,7 @@ fn the_evaluation_of_a_result_streams_as_its_training_may_and_needs_no_file_for_
         let eval = EvalSpec { max_new_tokens: 8, task_tokens: Some(64), ..EvalSpec::default() };
         let work = Work::Eval(EvalSpec { result_of: Some(trained), ..eval });
         let spec = fleet.state.with_defaults(JobSpec { work, ..training }).unwrap();
-        assert_eq!((has_streamed_estimate(&spec), spec.inputs.len()), (streams, 0), "{gib} GiB");
+        assert_eq!(spec.evaluation().unwrap().may_stream, streams, "{gib} GiB");
         let id = fleet.submit(spec);
         fleet.settle();
         assert_eq!(fleet.place(id), Some("desk"), "{gib} GiB");

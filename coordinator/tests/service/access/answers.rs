@@ -87,7 +87,7 @@ async fn an_evaluation_has_the_direction_of_its_training() {
         max_new_tokens: 8,
         task_tokens: Some(8),
         result_of: Some(JobId(1)),
-        quantization: None,
+        ..EvalSpec::default()
     };
     let works = [
         (Work::Train { recipe: Box::new(Recipe::read(keys).unwrap()) }, ArtifactKind::Adapter),

@@ -15,7 +15,6 @@ use fleetune_shared::{Artifact, EvalOrder, Notice, PeakSource, TrainSummary, Tra
 use serde_json::json;
 
 use super::evaluator::{Candidate, Evaluator};
-use super::job_files::measures_base;
 use super::measure::{BASE_PHASE, PHASE};
 use super::options::EvalOptions;
 use super::records::write_records;
@@ -60,7 +59,7 @@ pub fn evaluate_with_cache(
     let adapters = std::slice::from_ref(&order.adapter);
     let candidate = Candidate::read_all(order, options, adapters)?.remove(0);
     let mut evaluator = Evaluator::load(order, options)?;
-    let has_base = order.adapter.as_deref().map_or(Ok(false), measures_base)?;
+    let has_base = order.adapter.is_some() && !options.no_base;
     if let Some(folder) = cache.filter(|_| has_base) {
         match cache_of_base(folder, order, &evaluator.ops, known) {
             Ok(cache) => evaluator.base_cache = Some(cache),

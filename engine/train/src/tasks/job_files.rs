@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use fleetune_shared::eval_files::eval_setting_files;
 use fleetune_shared::input_names::EvalFile;
 use fleetune_shared::job_folder::encoder_beside;
+use fleetune_shared::recipe::defaults::Edition;
 use fleetune_shared::recipe::settings::scorer::{HasScorers, encoder_names};
 use fleetune_shared::recipe::validate::scorers::ScorerList;
 use serde::de::DeserializeOwned;
@@ -32,19 +33,6 @@ pub fn write_option_files(
     Ok(files)
 }
 
-/// Writes the file that makes a job skip the base if it is among those of the adapter.
-///
-/// # Errors
-/// If it cannot be written.
-pub fn write_no_base_file(folder: &Path) -> Result<PathBuf> {
-    write(folder, EvalFile::NoBase.name(), &json!(true))
-}
-
-/// Returns whether a job also measures the base of the adapter in this folder.
-pub(super) fn measures_base(adapter: &Path) -> Result<bool> {
-    Ok(!exists(&adapter.join(EvalFile::NoBase.name()))?)
-}
-
 impl EvalOptions {
     /// Name of the options among a job's data files.
     pub const FILE: &str = EvalFile::Options.name();
@@ -57,16 +45,17 @@ impl EvalOptions {
         path.file_name().and_then(|name| EvalFile::of_data(name.to_str()?)).is_some()
     }
 
-    /// Reads the options of a job, and the file of its scorers beside them. A job that has only
-    /// that file names it instead.
+    /// Reads the options of a job with the defaults of `edition`, and the file of its scorers beside them.
+    /// A job that has only that file names it instead, and one with neither names no file.
     ///
     /// # Errors
     /// If the file is damaged, and as [`Self::check_for_fleet`].
-    pub fn read(path: &Path) -> Result<Self> {
+    pub fn read(path: Option<&Path>, edition: Edition) -> Result<Self> {
+        let unset = Self { edition, ..Self::default() };
+        let Some(path) = path else { return Ok(unset) };
         let name = EvalFile::Scorers.name();
         let scorers = path.with_file_name(name);
-        let mut options =
-            if *path == *scorers { Self::default() } else { read_json(path, Self::FILE)? };
+        let mut options = if *path == *scorers { unset } else { read_options(path, edition)? };
         if exists(&scorers)? {
             options.scorers = ScorerList::read(read_json(&scorers, name)?)
                 .map_err(|error| EngineError::input(format!("{name}: {error}")))?;
@@ -78,6 +67,17 @@ impl EvalOptions {
         options.template = named.map(|_| path.with_file_name(Self::TEMPLATE_FILE));
         Ok(options)
     }
+}
+
+/// Reads the file of options. Its recipe gets the job's `edition`, whichever edition it names itself.
+fn read_options(path: &Path, edition: Edition) -> Result<EvalOptions> {
+    let mut content: Value = read_json(path, EvalOptions::FILE)?;
+    if let Some(Value::Object(keys)) = content.get_mut("recipe") {
+        keys.insert("defaults_edition".into(), json!(edition.key_value()));
+    }
+    let options: EvalOptions = serde_json::from_value(content)
+        .map_err(|error| EngineError::input(format!("{}: {error}", EvalOptions::FILE)))?;
+    Ok(EvalOptions { edition, ..options })
 }
 
 fn write(folder: &Path, name: &str, content: &Value) -> Result<PathBuf> {
@@ -93,4 +93,28 @@ fn exists(path: &Path) -> Result<bool> {
 fn read_json<T: DeserializeOwned>(path: &Path, name: &str) -> Result<T> {
     let bytes = fs::read(path).map_err(|error| EngineError::io(path, error))?;
     serde_json::from_slice(&bytes).map_err(|error| EngineError::input(format!("{name}: {error}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tasks::options::file_options;
+
+    #[test]
+    fn the_edition_of_the_job_decides_the_defaults_of_its_options() {
+        let folder = tempfile::tempdir().unwrap();
+        let plain = json!({"model_name_or_path": "m", "dataset_name": "d"});
+        let mut old = plain.clone();
+        old["defaults_edition"] = json!(1);
+        for (edition, guesses) in [(Edition::FIRST, true), (Edition::NEWEST, false)] {
+            let guesses_encoding = |options: &EvalOptions| file_options(options).guesses_encoding;
+            assert_eq!(guesses_encoding(&EvalOptions::read(None, edition).unwrap()), guesses);
+            for recipe in [&plain, &old] {
+                let path = write(folder.path(), EvalOptions::FILE, &json!({"recipe": recipe}));
+                let options = EvalOptions::read(Some(&path.unwrap()), edition).unwrap();
+                assert_eq!(guesses_encoding(&options), guesses);
+                assert_eq!(options.recipe.unwrap().keys().edition(), edition);
+            }
+        }
+    }
 }

@@ -10,6 +10,7 @@ use fleetune_estimate::streaming::StreamingLevel;
 use fleetune_rewards::tools::toolbox::Toolbox;
 use fleetune_shared::Recipe;
 use fleetune_shared::recipe::asking::prompting_of_recipe;
+use fleetune_shared::recipe::defaults::{Edition, EvalDefaults};
 use fleetune_shared::recipe::sample_by::SampleBy;
 use fleetune_shared::recipe::settings::rewards_in_effect;
 use fleetune_shared::recipe::settings::scorer::{HasScorers, Scorer, ScorerRole};
@@ -35,9 +36,12 @@ pub struct EvalOptions {
     pub prompting: Prompting,
     /// Encoding of the file with the rows.
     pub encoding: Option<String>,
-    /// See [`FileOptions::guesses_encoding`].
+    /// Edition of the [defaults](Self::defaults). A job has it as a field.
     #[serde(skip)]
-    pub guesses_encoding: bool,
+    pub(crate) edition: Edition,
+    /// Whether a job measures its adapter without also measuring the base. It has that as a field too.
+    #[serde(skip)]
+    pub no_base: bool,
     /// Whether quotation marks enclose the cells of a CSV file. `None` detects it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub quoting: Option<bool>,
@@ -99,11 +103,10 @@ pub struct EvalOptions {
 pub fn file_options(options: &EvalOptions) -> FileOptions {
     let own = options.recipe.as_ref().map(|it| FileOptions::of(it.keys())).unwrap_or_default();
     let image_folder = options.image_folder.clone().or(own.image_folder);
-    let (encoding, guesses_encoding) = (options.encoding.clone(), options.guesses_encoding);
     let sample_by = options.sample_by.or(own.sample_by);
     FileOptions {
-        encoding,
-        guesses_encoding,
+        encoding: options.encoding.clone(),
+        guesses_encoding: options.defaults().guesses_encoding,
         quoting: options.quoting,
         sample_by,
         image_folder,
@@ -226,6 +229,11 @@ impl EvalOptions {
         }
     }
 
+    /// Returns the values for what the options do not say.
+    pub(super) fn defaults(&self) -> EvalDefaults {
+        EvalDefaults::of(self.edition)
+    }
+
     /// Returns the rewards of any kind by which the answers are scored.
     pub(super) fn rewards_in_effect(&self) -> Vec<Scorer> {
         self.recipe.as_ref().map(rewards_in_effect).unwrap_or_default()
@@ -236,7 +244,7 @@ impl EvalOptions {
         let keys = recipe.keys();
         Self {
             encoding: keys.dataset_encoding.clone(),
-            guesses_encoding: keys.guesses_encoding(),
+            edition: keys.edition(),
             quoting: keys.dataset_quoting,
             image_folder: keys.image_folder.clone(),
             limit,

@@ -5,7 +5,7 @@
 //!   trained:  all views ─▶ tape, rows and their gradient ─ text forward and backward ─▶ tower backward
 //! ```
 
-mod evaluation;
+pub mod evaluation;
 mod lora;
 #[cfg(test)]
 mod tests;
@@ -20,7 +20,6 @@ use fleetune_shared::{
     ByteSize, DecodeLimits, Device, Estimate, ModelSpec, Recipe, SavedActivations,
 };
 
-pub use self::evaluation::EvalTower;
 pub(crate) use self::lora::TowerLora;
 use crate::base_size::Base;
 use crate::walk::{Pass, Walk};

@@ -12,7 +12,7 @@
 //! so.
 
 pub mod asking;
-mod defaults;
+pub mod defaults;
 mod enums;
 mod error;
 pub(crate) mod file;

@@ -123,6 +123,25 @@ fn later_stages_and_trials() {
 
 #[test]
 #[ignore = "slow"]
+fn new_work_gets_no_guess_of_an_encoding() {
+    let mut lab = Lab::new();
+    lab.0.start_agent("desk", "2GiB");
+    lab.recipe("run", "");
+    lab.run("submit run.json --wait").unwrap();
+    // A preview reads only the first rows.
+    let rows = [&b"question,answer\n"[..], &b"sky,blue\n".repeat(20_000), b"drink,caf\xE9\n"];
+    lab.write("western.csv", rows.concat());
+    lab.recipe("old", "defaults_edition=1 dataset_name=western.csv");
+    let stages = json!({"a": {"recipe": "run.json"}, "b": {"eval": "western.csv", "of": "a"}});
+    lab.write("p.json", json!({"stages": stages}).to_string());
+    for line in ["submit old.json", "eval 1 --fleet --data western.csv", "pipeline p.json"] {
+        assert_refused(line, lab.run(line), "`dataset_encoding`");
+    }
+    assert_eq!(jobs(&lab), 1);
+}
+
+#[test]
+#[ignore = "slow"]
 fn an_unchecked_job_fails_with_the_users_file_and_is_not_queued_again() {
     let mut lab = Lab::new();
     lab.0.start_agent("desk", "2GiB");

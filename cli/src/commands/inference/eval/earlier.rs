@@ -1,31 +1,50 @@
 //! Evaluations that the fleet has already, so that `eval --sweep` repeats none.
 
+use fleetune_proto::Client;
 use fleetune_shared::ending::Ending;
 use fleetune_shared::inputs::{JobInputs, MeasuredBases};
 use fleetune_shared::recipe::Quantization;
 use fleetune_shared::score_rules::may_be_outdated;
 use fleetune_shared::view::JobView;
-use fleetune_shared::{JobId, JobSpec, Work};
+use fleetune_shared::{EvalSpec, JobId, JobSpec};
+
+use crate::Failure;
 
 /// Job that a command would submit.
 pub(super) struct Wanted {
     /// The job, with the real hashes of its inputs.
-    pub(super) spec: JobSpec,
+    spec: JobSpec,
     /// Storage of the base in the training, if that quantised it.
-    pub(super) storage: Option<Quantization>,
+    storage: Option<Quantization>,
     /// Evaluations of the same weights.
-    pub(super) earlier: Vec<JobView>,
+    earlier: Vec<(JobView, EvalSpec)>,
 }
 
 impl Wanted {
+    /// Returns the wanted job, and asks for the work of the `evaluations` of its weights.
+    pub(super) async fn new(
+        client: &Client,
+        spec: JobSpec,
+        storage: Option<Quantization>,
+        evaluations: Vec<JobView>,
+    ) -> Result<Self, Failure> {
+        let mut earlier = Vec::new();
+        for job in evaluations {
+            let work = client.job_spec(job.id).await?.evaluation().copied();
+            earlier.extend(work.map(|eval| (job, eval)));
+        }
+        Ok(Self { spec, storage, earlier })
+    }
+
     fn inputs(&self) -> JobInputs<'_> {
         JobInputs(&self.spec.inputs)
     }
 
-    /// Returns the first earlier job that gives or will give the wanted scores, and whose inputs count.
-    fn equal(&self, counts: impl Fn(JobInputs<'_>) -> bool) -> Option<JobId> {
-        let Work::Eval(eval) = &self.spec.work else { return None };
-        let is_equal = |job: &&JobView| {
+    /// Returns the first earlier job that gives or will give the wanted scores. It may lack those of the base
+    /// if another job `has_base`.
+    fn equal(&self, has_base: bool) -> Option<JobId> {
+        let eval = self.spec.evaluation()?;
+        let is_equal = |(job, work): &&(JobView, EvalSpec)| {
             let has_scores = match job.status.ending {
                 None => !job.is_stopping(),
                 Some(ending) => {
@@ -39,9 +58,14 @@ impl Wanted {
             // If no expected answer fitted 8 tokens, none fits 4 either, but some may fit 64.
             let has_limit = job.max_new_tokens == Some(eval.max_new_tokens)
                 || job.unused_max_new_tokens >= Some(eval.max_new_tokens);
-            has_scores && has_limit && counts(JobInputs(&job.inputs))
+            // The coordinator would give the wanted job the same storage.
+            let (no_base, defaults_edition) = (eval.no_base || has_base, eval.defaults_edition);
+            has_scores
+                && has_limit
+                && work.counts_for(&EvalSpec { no_base, defaults_edition, ..*work })
+                && JobInputs(&job.inputs).counts_for(self.inputs())
         };
-        self.earlier.iter().find(is_equal).map(|job| job.id)
+        self.earlier.iter().find(is_equal).map(|(job, _)| job.id)
     }
 }
 
@@ -50,15 +74,14 @@ impl Wanted {
 /// A pipeline measures each base in only one of its tests. A test without the base therefore counts once another
 /// job of the list has that base.
 pub(super) fn equal_evaluations(wanted: &[Wanted]) -> Vec<Option<JobId>> {
-    let mut found =
-        Vec::from_iter(wanted.iter().map(|job| job.equal(|it| it.counts_for(job.inputs()))));
+    let mut found = Vec::from_iter(wanted.iter().map(|job| job.equal(false)));
     let mut measured = MeasuredBases::default();
     for (job, _) in wanted.iter().zip(&found).filter(|(_, equal)| equal.is_some()) {
         measured.insert(job.inputs(), job.storage);
     }
     for (job, equal) in wanted.iter().zip(&mut found).filter(|(_, equal)| equal.is_none()) {
         if !measured.insert(job.inputs(), job.storage) {
-            *equal = job.equal(|it| it.difference(job.inputs()).is_none());
+            *equal = job.equal(true);
         }
     }
     found

@@ -19,7 +19,7 @@ use fleetune_shared::recipe::settings::tools::{HasTools, TOOL_EVAL_NEW_TOKENS};
 use fleetune_shared::{Input, InputRole, InputSlot, JobSpec};
 use fleetune_train::tasks::fewshot_draw::draw_examples;
 use fleetune_train::tasks::images::task_tokens;
-use fleetune_train::tasks::job_files::{write_no_base_file, write_option_files};
+use fleetune_train::tasks::job_files::write_option_files;
 use fleetune_train::tasks::options::{file_options, requested_prompting, set_scorers};
 use fleetune_train::tasks::read::file_options_of;
 use fleetune_train::tasks::{EvalOptions, TaskSet};
@@ -150,11 +150,9 @@ impl EvalRequest {
         submitter: &mut Submitter,
         scratch: &Path,
     ) -> Result<JobSpec, Failure> {
-        let EvalWeights { measured, mut files, is_adapter, scorer_inputs } = weights;
+        let EvalWeights { mut measured, mut files, is_adapter, scorer_inputs } = weights;
         files.extend(data_files(rows, file_options_of(tasks), &self.options, scratch)?);
-        if is_adapter && self.keys.no_base {
-            files.push(InputFile::new(InputRole::Adapter, write_no_base_file(scratch)?, None)?);
-        }
+        measured.no_base = is_adapter && self.keys.no_base;
         let here = || CodeSource::Folder(self.options.reward_folder.clone());
         let of_scorers = scorer_inputs.map_or_else(here, CodeSource::Job);
         let (mut inputs, local) =
@@ -188,7 +186,7 @@ fn data_files(
     options: &EvalOptions,
     scratch: &Path,
 ) -> Result<Vec<InputFile>, Failure> {
-    // A job would guess the encoding, and a preview may have read only the first rows.
+    // The checks of a large file read only its first rows, so the job would fail late.
     of_file.refuse_guess(data)?;
     let mut files = Vec::new();
     let rows = packed_rows(data, of_file)?;

@@ -256,7 +256,8 @@ pub(super) fn complete(file: &mut RecipeKeys) {
 }
 
 /// Keys that no evaluation reads from its recipe. It gets its images in packs, has its own option for
-/// text, decodes greedily, and neither makes rows nor trains. Its estimate lets it stream.
+/// text, decodes greedily, and neither makes rows nor trains. Its job has fields for streaming and for
+/// the edition of its defaults.
 const UNREAD_KEYS: [&str; 15] = [
     "check_result",
     "defaults_edition",

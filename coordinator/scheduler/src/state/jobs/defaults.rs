@@ -1,12 +1,13 @@
-//! Settings that a new job takes from the fleet: its data type, and the quantisation of an
-//! evaluation. They are decided once and stored in the job.
+//! Settings that a new job takes from the fleet: its data type, and the quantisation, the tower
+//! and the streaming of an evaluation. They are decided once and stored in the job.
 
 use std::collections::BTreeMap;
 
 use fleetune_estimate::inference::with_least_decoder;
-use fleetune_estimate::streaming::has_streamed_estimate;
-use fleetune_estimate::tower::{EvalTower, tower_inference_bytes};
+use fleetune_estimate::tower::evaluation::{UNKNOWN_TOWER, eval_tower, largest_tower};
+use fleetune_estimate::tower::tower_inference_bytes;
 use fleetune_shared::inputs::{InputKind, JobInputs};
+use fleetune_shared::job::EvalTower;
 use fleetune_shared::model_spec::packed::blocks::dequantized_model;
 use fleetune_shared::recipe::{FourBit, Quantization, RecipeError};
 use fleetune_shared::registry::{ModelFileSet, WeightsKey};
@@ -68,9 +69,6 @@ impl State {
     /// # Errors
     /// The recipe does not fit its model.
     pub fn with_defaults(&self, spec: JobSpec) -> Result<JobSpec, RecipeError> {
-        let has_packs = JobInputs(&spec.inputs).has(InputKind::ImagePack);
-        let stated = if has_packs { EvalTower::of_job(&spec) } else { None };
-        let may_stream = has_streamed_estimate(&spec) || self.was_trained_streaming(&spec.work);
         let JobSpec { work, model, .. } = spec;
         let (work, model) = match work {
             Work::Train { recipe } => {
@@ -80,34 +78,38 @@ impl State {
             }
             Work::Eval(eval) => {
                 let (eval, model) = self.as_trained(eval, model);
-                (Work::Eval(eval), model)
+                let may_stream = eval.may_stream || self.was_trained_streaming(&eval);
+                let tower = self.tower_of(&eval, &model, &spec.inputs);
+                (Work::Eval(EvalSpec { may_stream, tower, ..eval }), model)
             }
             Work::Merge(_) | Work::Serve(_) => (work, model),
         };
-        let mut estimates = match &work {
-            Work::Eval(eval) if has_packs => {
-                // A client that skips its checks does not know the sizes of images in the training.
-                let vision = self.training_behind(eval).0.and_then(|it| it.vision());
-                let trained = vision.map(|it| EvalTower::new(it, eval, &model));
-                let first = stated.or(trained).unwrap_or(EvalTower::UNKNOWN);
-                EvalTower::estimates(&[first, trained.unwrap_or(first)], eval, &model)
-            }
-            _ => estimates(&work, &model),
-        };
+        let mut estimates = estimates(&work, &model);
         if let Work::Merge(merge) = &work
             && let Some(vision) = self.vision_of_merge(merge, &spec.inputs)
         {
             add_tower_of_merge(&mut estimates, &model, vision);
         }
-        let spec = self.streamed_if_useful(JobSpec { work, model, estimates, ..spec }, may_stream);
+        let spec = self.streamed_if_useful(JobSpec { work, model, estimates, ..spec });
         Ok(self.shrunk_if_needed(spec))
     }
 
-    /// Returns whether `work` evaluates the result of a training with `layer_offloading`.
-    fn was_trained_streaming(&self, work: &Work) -> bool {
-        let Work::Eval(eval) = work else { return false };
+    /// Returns whether `eval` measures the result of a training with `layer_offloading`.
+    fn was_trained_streaming(&self, eval: &EvalSpec) -> bool {
         let recipe = self.training_behind(eval).0.and_then(StoredSpec::to_recipe);
         recipe.is_some_and(|it| it.keys().layer_offloading == Some(true))
+    }
+
+    /// Returns the tower of an evaluation with these `inputs`; `None` if its rows have no images.
+    fn tower_of(&self, eval: &EvalSpec, model: &ModelSpec, inputs: &[Input]) -> Option<EvalTower> {
+        if !JobInputs(inputs).has(InputKind::ImagePack) {
+            return None;
+        }
+        // A client that skips its checks does not know the sizes of images in the training.
+        let vision = self.training_behind(eval).0.and_then(|it| it.vision());
+        let trained = vision.map(|it| eval_tower(it, eval, model));
+        let first = eval.tower.or(trained).unwrap_or(UNKNOWN_TOWER);
+        largest_tower(&[first, trained.unwrap_or(first)], eval.quantization)
     }
 
     /// Returns a new job in the slower form that needs less memory, if only that lets it run. A training
@@ -204,28 +206,28 @@ mod tests {
         let vision = Vision { tower, processor };
         let model = ModelSpec::from_hf_config(&config).unwrap();
         let eval = EvalSpec { task_tokens: Some(300), ..EvalSpec::default() };
-        let job = |ending: &str, towers: &[EvalTower]| {
+        let job = |ending: &str, tower: Option<EvalTower>| {
             let name = format!("rows.{ending}").try_into().unwrap();
             let file = ArtifactFile { name, blob: BlobHash([1; 32]), bytes: ByteSize(1) };
             let inputs = vec![Input { role: InputRole::Data, file }];
-            let spec = JobSpec::new("eval".into(), Work::Eval(eval), inputs, model.clone());
-            let spec = JobSpec { estimates: EvalTower::estimates(towers, &eval, &model), ..spec };
+            let work = Work::Eval(EvalSpec { tower, ..eval });
+            let spec = JobSpec::new("eval".into(), work, inputs, model.clone());
             State::default().with_defaults(spec).unwrap()
         };
         let bytes = |estimates: &Estimates| estimates[&Device::Cuda].total().0;
-        let towers = [EvalTower::new(&vision, &eval, &model)];
-        let text = bytes(&job("jsonl", &towers).estimates);
-        assert_eq!(bytes(&job("imagepack", &[]).estimates) - text, 3 << 30);
-        let stated = job("imagepack", &towers);
+        let tower = eval_tower(&vision, &eval, &model);
+        let text = bytes(&job("jsonl", Some(tower)).estimates);
+        assert_eq!(bytes(&job("imagepack", None).estimates) - text, 3 << 30);
+        let stated = job("imagepack", Some(tower));
         // The tower has 0.33 billion weights.
         assert!((660_000_000..1 << 30).contains(&(bytes(&stated.estimates) - text)));
         // A stage of a pipeline gets its defaults again when it begins.
         assert_eq!(State::default().with_defaults(stated.clone()).unwrap(), stated);
 
         let in_f32 = EvalSpec { quantization: Some(Quantization::Float32), ..eval };
-        let [scaled, exact] =
-            [EvalTower::of_job(&stated).unwrap(), EvalTower::new(&vision, &in_f32, &model)]
-                .map(|tower| bytes(&EvalTower::estimates(&[tower], &in_f32, &model)));
+        let [scaled, exact] = [tower, eval_tower(&vision, &in_f32, &model)].map(|tower| {
+            bytes(&estimates(&Work::Eval(EvalSpec { tower: Some(tower), ..in_f32 }), &model))
+        });
         assert!(scaled >= exact, "{scaled} of {exact}");
     }
 }

@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
+use fleetune_estimate::stored::evaluation::convert_evaluation;
 use fleetune_shared::{JobId, JobSpec};
 use imbl::OrdMap;
 use serde::de::{self, MapAccess, SeqAccess, Visitor};
@@ -64,7 +65,10 @@ impl<'de> Visitor<'de> for Jobs {
         let (mut jobs, mut commons) = (Vec::new(), Vec::new());
         while let Some(item) = items.next_element::<Item<JobSpec>>()? {
             match item {
-                Item::Common(spec) => commons.push(Common::new(spec)),
+                Item::Common(mut spec) => {
+                    convert_evaluation(&mut spec);
+                    commons.push(Common::new(spec));
+                }
                 Item::Job(job) => {
                     let Some(common) = commons.get(job.spec.common) else {
                         let (id, position, count) = (job.id, job.spec.common, commons.len());

@@ -1,7 +1,7 @@
 //! When the fleet switches `activation_offloading` on for a job that leaves it open.
 
-use fleetune_estimate::streaming::with_streamed_estimate;
-use fleetune_shared::{Device, JobSpec, Recipe, Work};
+use fleetune_estimate::streaming::Streaming;
+use fleetune_shared::{Device, EvalSpec, JobSpec, Recipe, Work};
 
 use crate::state::queue::fit::is_accepted;
 use crate::state::{ResourceRequest, Room, State};
@@ -14,13 +14,14 @@ impl State {
         offloaded.filter(|offloaded| self.can_offload(offloaded)).unwrap_or(spec)
     }
 
-    /// Returns an evaluation that `may_stream` with the estimate that lets it, unless as many GPUs hold it
-    /// whole.
-    pub(crate) fn streamed_if_useful(&self, spec: JobSpec, may_stream: bool) -> JobSpec {
-        let streamed = may_stream.then(|| with_streamed_estimate(&spec)).flatten();
-        let Some(streamed) = streamed else { return spec };
-        let whole = self.reach(&spec);
-        if whole != [0; 3] && whole >= self.reach(&streamed) { spec } else { streamed }
+    /// Returns a job that is unchanged, unless it is an evaluation that may stream and as many GPUs hold
+    /// it whole.
+    pub(crate) fn streamed_if_useful(&self, spec: JobSpec) -> JobSpec {
+        let Some(&eval) = spec.evaluation().filter(|it| it.may_stream) else { return spec };
+        let whole = with_work(&spec, Work::Eval(EvalSpec { may_stream: false, ..eval }));
+        let reach = self.reach(&whole);
+        let gains = reach == [0; 3] || reach < self.reach(&spec);
+        if gains && Streaming::of_job(&spec).is_some() { spec } else { whole }
     }
 
     /// Counts the GPUs that can run a job: those that take jobs now, all, and those that may come to.
@@ -47,7 +48,10 @@ pub(super) fn offloaded_by_auto(spec: &JobSpec) -> Option<JobSpec> {
 
 /// Returns the job with another recipe, and the estimates of that.
 pub(in crate::state) fn with_recipe(spec: &JobSpec, recipe: Recipe) -> JobSpec {
-    let work = Work::Train { recipe: Box::new(recipe) };
+    with_work(spec, Work::Train { recipe: Box::new(recipe) })
+}
+
+fn with_work(spec: &JobSpec, work: Work) -> JobSpec {
     JobSpec {
         estimates: fleetune_estimate::estimate_work(&work, &spec.model),
         work,

@@ -13,6 +13,7 @@ use serde::de::{Error, IgnoredAny};
 use serde::{Deserialize, Deserializer};
 use serde_json::{Map, Value};
 
+use super::evaluations::{convert_in_command, convert_in_stages};
 use super::register_stage::RegisterStage;
 use crate::state::agents::autoscalers::Autoscaler;
 use crate::state::agents::temporary::TemporaryChange;
@@ -120,7 +121,10 @@ pub fn read_command(mut keys: Map<String, Value>) -> serde_json::Result<Command>
     let Some(Value::String(name)) = keys.shift_remove(TAG) else {
         return Err(Error::missing_field(TAG));
     };
-    serde_json::from_value(Value::Object(Map::from_iter([(name, Value::Object(keys))])))
+    let named = Value::Object(Map::from_iter([(name, Value::Object(keys))]));
+    let mut command: Command = serde_json::from_value(named)?;
+    convert_in_command(&mut command);
+    Ok(command)
 }
 
 fn tagged_command<'de, D: Deserializer<'de>>(from: D) -> Result<Command, D::Error> {
@@ -155,7 +159,10 @@ fn pipeline_changes(
         PipelineOperation::Templates { request, tests } => {
             PipelineChange::Templates { request, tests }
         }
-        PipelineOperation::AddTests(added) => PipelineChange::AddTests(added),
+        PipelineOperation::AddTests(mut added) => {
+            convert_in_stages(added.stages.iter_mut().map(|(spec, _)| spec));
+            PipelineChange::AddTests(added)
+        }
         PipelineOperation::Resume { pipeline, stage, from } => {
             PipelineChange::Resume { pipeline, stage, from }
         }

@@ -8,6 +8,7 @@
 
 mod checkpoints;
 mod entry;
+mod evaluations;
 mod first;
 mod register_stage;
 mod speed;
@@ -18,6 +19,7 @@ use fleetune_shared::stored::Release;
 use thiserror::Error;
 
 pub use entry::{read_command, read_entry};
+pub(super) use evaluations::convert_in_stages;
 pub(super) use register_stage::{StoredRegisterStage, add_register_stages};
 pub use sweeps::listed_sweep;
 

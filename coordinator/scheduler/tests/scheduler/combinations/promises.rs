@@ -2,7 +2,6 @@
 
 use fleetune_scheduler::state::{Job, Phase};
 use fleetune_shared::ending::Ending;
-use fleetune_shared::input_names::EvalFile;
 use fleetune_shared::sweep_view::final_result;
 use fleetune_shared::view_query::GroupKind;
 use fleetune_shared::{EvalSpec, FailureKind, JobId, JobSelection, Limits, Work};
@@ -22,7 +21,7 @@ pub(super) fn tests_of(lab: &Lab, tested: JobId) -> Vec<&Job> {
 }
 
 pub(super) fn measures_base(test: &Job) -> bool {
-    test.spec.to_spec().inputs.iter().all(|it| it.file.name.as_str() != EvalFile::NoBase.name())
+    !matches!(test.spec.to_work(), Work::Eval(EvalSpec { no_base: true, .. }))
 }
 
 /// Status 0 means that all the work that was asked for is there.

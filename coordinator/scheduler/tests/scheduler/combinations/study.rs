@@ -1,6 +1,5 @@
 //! The file of a study, as the command line would submit it.
 
-use fleetune_shared::input_names::EvalFile;
 use fleetune_shared::recipe::RecipeKeys;
 use fleetune_shared::trial_tests::{TestTemplate, TrialTests};
 use fleetune_shared::{
@@ -105,11 +104,13 @@ impl Study {
             StageSpec { name: name.into(), needs: needs.into_iter().collect(), work }
         };
         let sft = JobSpec { inputs: self.inputs(), ..asks(1.0, "max_length: 64") };
-        let mut files = vec![self.inputs().remove(0), input(InputRole::Data, "test.jsonl", "test")];
-        files.extend(
-            self.tests_all.then(|| input(InputRole::Adapter, EvalFile::NoBase.name(), "true")),
-        );
-        let eval = EvalSpec { max_new_tokens: 8, task_tokens: Some(64), ..EvalSpec::default() };
+        let files = vec![self.inputs().remove(0), input(InputRole::Data, "test.jsonl", "test")];
+        let eval = EvalSpec {
+            max_new_tokens: 8,
+            task_tokens: Some(64),
+            no_base: self.tests_all,
+            ..EvalSpec::default()
+        };
         let mut stages = vec![
             stage("sft", job(sft), None),
             stage("search", StageWork::Sweep { spec: Box::new(self.sweep("job:sft")) }, Some(0)),

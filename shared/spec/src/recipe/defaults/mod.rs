@@ -5,9 +5,12 @@
 //!   a release's work, without the key ──read──▶ defaults_edition: 1
 //! ```
 //!
-//! In memory and between programs, only work of an earlier edition has the key. The module `stored`
-//! writes and reads it. `docs/contributing/recipe-keys.md` says how to change a default.
+//! In memory and between programs, only a recipe of an earlier edition has the key. The module `stored`
+//! writes and reads it. An evaluation job always has a field of that name.
+//! `docs/contributing/recipe-keys.md` says how to change a default.
 
+mod edition;
+mod evaluation;
 #[cfg(test)]
 mod tests;
 
@@ -15,25 +18,22 @@ use std::collections::BTreeSet;
 
 use encoding_rs::{Encoding, WINDOWS_1252};
 
+pub use self::edition::Edition;
+pub use self::evaluation::EvalDefaults;
 use super::keys::{Key, Topic};
-use super::{Recipe, RecipeError, RecipeKeys, refuse};
-
-/// Edition of releases up to 0.8.0, which stored none.
-pub(super) const FIRST: u64 = 1;
-/// Edition of new work. Raise it before a default changes, if a release has the present one.
-const NEWEST: u64 = 2;
+use super::{Recipe, RecipeError, RecipeKeys};
 
 impl RecipeKeys {
-    /// Returns the default of this recipe, where `edition` has replaced the default `old` by `new`.
+    /// Returns the default of this recipe, as [`Edition::default_since`].
     #[must_use]
     pub fn default_since<T>(&self, edition: u64, new: T, old: T) -> T {
-        if self.edition() >= edition { new } else { old }
+        self.edition().default_since(edition, new, old)
     }
 
     /// Returns whether the encoding of data files is guessed from their bytes.
     #[must_use]
     pub fn guesses_encoding(&self) -> bool {
-        self.default_since(2, false, true)
+        self.edition().guesses_encoding()
     }
 
     /// Returns whether one recipe guesses the encoding and the other writes Windows-1252 under `key`.
@@ -85,17 +85,15 @@ impl RecipeKeys {
         self.defaults_edition = self.defaults_edition.or(begun.defaults_edition);
     }
 
-    pub(super) fn edition(&self) -> u64 {
-        self.defaults_edition.unwrap_or(NEWEST)
+    /// Returns the edition of the recipe's defaults.
+    #[must_use]
+    pub fn edition(&self) -> Edition {
+        self.defaults_edition.map_or(Edition::NEWEST, Edition)
     }
 
-    /// Returns the recipe with the defaults of `edition`. The newest one is not written out.
-    pub(super) fn with_edition(self, edition: u64) -> Result<Self, RecipeError> {
-        if !(FIRST..=NEWEST).contains(&edition) {
-            let expected = format!("{FIRST} to {NEWEST}; a higher one needs a later version");
-            return refuse("defaults_edition", edition, expected);
-        }
-        Ok(Self { defaults_edition: (edition != NEWEST).then_some(edition), ..self })
+    /// Returns the recipe with the defaults of `edition`.
+    pub(super) fn with_edition(self, edition: Edition) -> Result<Self, RecipeError> {
+        Ok(Self { defaults_edition: edition.checked()?.key_value(), ..self })
     }
 }
 

@@ -10,14 +10,14 @@ pub mod keys {
 
     use super::fixed_keys::with_fixed_keys;
     use crate::recipe::RecipeKeys;
-    use crate::recipe::defaults::FIRST;
+    use crate::recipe::defaults::Edition;
 
     /// Writes the keys with the edition of their defaults.
     ///
     /// # Errors
     /// Those of the serialiser.
     pub fn serialize<S: Serializer>(keys: &RecipeKeys, to: S) -> Result<S::Ok, S::Error> {
-        RecipeKeys { defaults_edition: Some(keys.edition()), ..keys.clone() }.serialize(to)
+        RecipeKeys { defaults_edition: Some(keys.edition().0), ..keys.clone() }.serialize(to)
     }
 
     /// Reads the keys that any version has stored.
@@ -30,7 +30,7 @@ pub mod keys {
             value = with_fixed_keys(value);
         }
         let keys = RecipeKeys::from_json(value).map_err(<D::Error as de::Error>::custom)?;
-        let edition = keys.defaults_edition.unwrap_or(FIRST);
+        let edition = keys.defaults_edition.map_or(Edition::FIRST, Edition);
         keys.with_edition(edition).map_err(de::Error::custom)
     }
 }

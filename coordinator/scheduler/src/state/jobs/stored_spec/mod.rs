@@ -13,6 +13,7 @@ mod shared_values;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use fleetune_estimate::stored::evaluation::convert_evaluation;
 use fleetune_shared::main_score::MainScore;
 use fleetune_shared::recipe::Duration;
 use fleetune_shared::registry::names_stored_weights;
@@ -156,6 +157,8 @@ impl Serialize for StoredSpec {
 
 impl<'de> Deserialize<'de> for StoredSpec {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        JobSpec::deserialize(from).map(Self::from)
+        let mut spec = JobSpec::deserialize(from)?;
+        convert_evaluation(&mut spec);
+        Ok(spec.into())
     }
 }

@@ -1,0 +1,37 @@
+//! Defaults that an evaluation job gets after its submission.
+
+use serde::Serialize;
+
+use super::edition::Edition;
+use crate::recipe::Quantization;
+
+/// Values for what neither an evaluation job nor its options say. The coordinator and the evaluator take
+/// each such value from here, so that a stored job keeps it and reuse compares it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+pub struct EvalDefaults {
+    /// Whether the encoding of the rows is guessed from their bytes.
+    pub guesses_encoding: bool,
+    /// Storage on a GPU of a base whose files are not quantised.
+    pub dense_storage: Quantization,
+    /// Storage on a GPU of a base whose files are quantised.
+    pub quantized_storage: Quantization,
+}
+
+impl EvalDefaults {
+    /// Returns the defaults of an edition.
+    #[must_use]
+    pub fn of(edition: Edition) -> Self {
+        Self {
+            guesses_encoding: edition.guesses_encoding(),
+            dense_storage: Quantization::Bfloat16,
+            quantized_storage: Quantization::AsStored { bfloat16: true },
+        }
+    }
+
+    /// Returns whether equal inputs get equal scores under both. The guess of encodings makes no
+    /// difference, because it only reads files that are otherwise refused.
+    #[must_use]
+    pub fn score_like(self, other: Self) -> bool {
+        Self { guesses_encoding: other.guesses_encoding, ..self } == other
+    }
+}
